@@ -16,40 +16,40 @@ use raft_log::BulkBudget;
 use crate::clock_advance::ClockAdvance;
 use crate::config::{Identity, LiveConfig};
 use crate::error::BrokerError;
-use crate::feature::Service;
-use crate::grpc::{GrpcEndpoint, GrpcParts, LocalBroker, LocalParts};
+use crate::feature::BackgroundService;
+use crate::grpc::{GrpcEndpoint, GrpcParts, LocalBroker, LocalBrokerParts};
 use crate::health::ProcessHealth;
 use crate::lifecycle::{
-    announcement, host_names, housekeeping, liveness, planned_stop, readiness, request_rows, services,
+    announcement, host_names, housekeeping, liveness, planned_stop, readiness, request_handlers, services,
 };
 use crate::log::LogPorts;
 use crate::metrics;
-use crate::name_server::{NameClaim, Registrar, RegistrarParts, keep_reporting_waits};
+use crate::name_server::{NameClaim, Registrar, RegistrarParts, run_wait_reports};
 use crate::parts::BrokerParts;
-use crate::request::{Dispatch, DispatchParts, Forwarder, Listeners, Router, RpcLatency};
-pub use crate::start::Start;
+use crate::request::{ConnectionRouter, Dispatcher, DispatcherParts, Forwarder, Listeners, RpcLatency};
+pub use crate::start::StartParams;
 
 /// How long a start waits for the name servers, and a stop for the broker's own tasks.
-const FIRST_REGISTRATION: Duration = Duration::from_secs(3);
-const TASKS_STOP: Duration = Duration::from_secs(5);
+const FIRST_REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
+const TASK_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a master waits for the name servers before it serves. One of them may know that another store has had its name.
-const NAME_CLAIMED_WITHIN: Duration = Duration::from_millis(500);
+const NAME_CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A running broker.
 #[derive(Debug)]
 pub struct Broker {
     parts: Arc<BrokerParts>,
     listeners: Listeners,
-    router: Arc<Router>,
+    router: Arc<ConnectionRouter>,
     /// The endpoint of the process, which the last of its brokers stops.
     grpc: Option<Arc<GrpcEndpoint>>,
     grpc_addr: Option<SocketAddr>,
     /// This broker as that endpoint knows it.
     local: LocalBroker,
-    dispatch: Dispatch,
+    dispatcher: Dispatcher,
     /// Those of the features.
-    services: Vec<Box<dyn Service>>,
-    redirects: planned_stop::Redirects,
+    services: Vec<Box<dyn BackgroundService>>,
+    redirects: planned_stop::RedirectBarrier,
     registration: Tasks,
     tasks: Tasks,
 }
@@ -57,34 +57,35 @@ pub struct Broker {
 impl Broker {
     /// Starts a broker: first the ports, because other parts need the address; then files, then background tasks; and last the
     /// registration at the name servers, when everything is ready. Must run on a tokio runtime.
-    pub fn start(start: Start) -> BoxFuture<'static, Result<Self, BrokerError>> {
+    pub fn start(start: StartParams) -> BoxFuture<'static, Result<Self, BrokerError>> {
         Box::pin(async move { Ok(Self::start_all(vec![start]).await?.remove(0)) })
     }
 
     /// Starts the brokers of one process concurrently, and one gRPC endpoint for all of them, on each port that they name. If one
     /// cannot start, the others end as in a crash, which is harmless at this point.
-    pub fn start_all(starts: Vec<Start>) -> BoxFuture<'static, Result<Vec<Self>, BrokerError>> {
+    pub fn start_all(starts: Vec<StartParams>) -> BoxFuture<'static, Result<Vec<Self>, BrokerError>> {
         Self::start_all_with(starts.into_iter().map(|start| (start, None)).collect())
     }
 
     /// The same for tests and simulations: a bucket replaces the one that its broker's configuration names.
     pub fn start_all_with(
-        starts: Vec<(Start, Option<Arc<dyn Bucket>>)>,
+        starts: Vec<(StartParams, Option<Arc<dyn Bucket>>)>,
     ) -> BoxFuture<'static, Result<Vec<Self>, BrokerError>> {
         Box::pin(async move {
             let bulk_budget = Arc::default();
             let count = starts.len() as u64;
-            let open = |(mut start, bucket): (Start, _)| {
+            let open = |(mut start, bucket): (StartParams, _)| {
                 start.memory_bytes /= count;
                 Self::open(start, Arc::clone(&bulk_budget), (ClockAdvance::default(), bucket), async {})
             };
             let opened = starts.into_iter().map(open);
             let mut brokers = try_join_all(opened).await?;
-            let redirects = planned_stop::Redirects::default();
+            let redirects = planned_stop::RedirectBarrier::default();
             brokers.iter_mut().for_each(|broker| broker.redirects = redirects.clone());
             serve_grpc(&mut brokers, None);
-            let registered =
-                brokers.iter().map(|broker| broker.parts.registration.register_within(FIRST_REGISTRATION));
+            let registered = brokers
+                .iter()
+                .map(|broker| broker.parts.registration.register_with_timeout(FIRST_REGISTRATION_TIMEOUT));
             if join_all(registered).await.contains(&false) {
                 tracing::warn!("not registered at every name server yet; serving, and retrying");
             }
@@ -94,16 +95,17 @@ impl Broker {
 
     /// `opened` runs when the ports and files are open, and before the log begins to look for its group.
     pub(crate) fn open<'a>(
-        start: Start,
+        start: StartParams,
         bulk_budget: Arc<BulkBudget>,
-        of_test: (ClockAdvance, Option<Arc<dyn Bucket>>),
-        opened: impl Future<Output = ()> + Send + 'a,
+        test_overrides: (ClockAdvance, Option<Arc<dyn Bucket>>),
+        on_opened: impl Future<Output = ()> + Send + 'a,
     ) -> BoxFuture<'a, Result<Self, BrokerError>> {
         Box::pin(async move {
             let mut start = start.with_remembered_name()?;
             let tls = TlsFiles::open(&start.config.tls)?;
-            start.network = tls.over(&start.network);
-            let router = Arc::new(Router::new(start.config.protection().audience(&start.network)));
+            start.network = tls.apply_to(&start.network);
+            let router =
+                Arc::new(ConnectionRouter::new(start.config.protection().allowed_hosts(&start.network)));
             let (config, network, runtime) =
                 (start.config.clone(), start.network.clone(), start.runtime.clone());
             let listeners = Listeners::bind(&config, &network, &router)?;
@@ -114,19 +116,22 @@ impl Broker {
             let peers = config.raft.peer_list().unwrap_or_default().into_iter().map(|peer| peer.address);
             peers.chain(config.name_servers()).for_each(|address| network.resolver().prefetch(&address));
             // This resolves a host name, which may take a while.
-            let names = network.clone();
+            let resolver_network = network.clone();
             let identity = runtime
-                .blocking(move || Identity::resolved_by(names.resolver(), &config, port, ha_port))
+                .run_blocking(move || {
+                    Identity::with_resolver(resolver_network.resolver(), &config, port, ha_port)
+                })
                 .await;
-            let (waiting, first_config) = (ports.waiting.clone(), LiveConfig::new(start.config.clone()));
-            router.show_waits(&waiting, &start.config);
+            let (wait_diagnostics, first_config) =
+                (ports.wait_diagnostics.clone(), LiveConfig::new(start.config.clone()));
+            router.expose_wait_diagnostics(&wait_diagnostics, &start.config);
             let parts = tokio::select! {
                 biased;
-                parts = BrokerParts::open(start, identity.clone(), ports, bulk_budget, of_test) => parts?,
-                never = keep_reporting_waits(&waiting, &first_config, &identity, &network) => match never {},
+                parts = BrokerParts::open(start, identity.clone(), ports, bulk_budget, test_overrides) => parts?,
+                never = run_wait_reports(&wait_diagnostics, &first_config, &identity, &network) => match never {},
             };
-            opened.await;
-            let tasks = Tasks::on(runtime.grid());
+            on_opened.await;
+            let tasks = Tasks::with_grid(runtime.grid());
             parts.stats.history.tls.get_or_init(|| tls.clone());
             tls.watch(&tasks, &runtime);
             housekeeping::start(&tasks, &parts);
@@ -140,11 +145,11 @@ impl Broker {
             ));
             let services = services::start(&parts, &tasks, &forwarder)?;
             let clients = Arc::clone(&parts.clients);
-            let table = request_rows::table(&parts, &tasks);
-            let latency = metrics::are_wanted(&parts.config.get())
+            let table = request_handlers::table(&parts, &tasks);
+            let latency = metrics::is_enabled(&parts.config.get())
                 .then(|| Arc::new(RpcLatency::new(table.codes(), parts.runtime.clone())));
             metrics::start(&tasks, &parts, latency.as_ref())?;
-            let dispatch = Dispatch::new(DispatchParts {
+            let dispatcher = Dispatcher::new(DispatcherParts {
                 broker: Arc::clone(&parts.identity.broker),
                 config: Arc::clone(&parts.config),
                 runtime: runtime.clone(),
@@ -155,14 +160,20 @@ impl Broker {
                 forwarder: Arc::clone(&forwarder),
                 guard: parts.guard.clone().map(|guard| guard as _),
                 workers: Arc::clone(&parts.workers),
-                closed: Box::new(move |connection| clients.closed(connection)),
+                on_closed: Box::new(move |connection| clients.on_closed(connection)),
             });
-            dispatch.start(&tasks);
+            dispatcher.start(&tasks);
             host_names::start(&tasks, &parts);
             announcement::start(&tasks, &parts, &forwarder);
-            tasks.until_stopped("leader link", Arc::clone(&forwarder).keep_linked(Arc::clone(&parts.health)));
-            tasks.until_stopped("readiness", readiness::watch(Arc::clone(&parts), Arc::clone(&forwarder)));
-            tasks.until_stopped("liveness", liveness::serve_checks(Arc::clone(&parts)));
+            tasks.spawn_until_stopped(
+                "leader link",
+                Arc::clone(&forwarder).maintain_link(Arc::clone(&parts.health)),
+            );
+            tasks.spawn_until_stopped(
+                "readiness",
+                readiness::watch(Arc::clone(&parts), Arc::clone(&forwarder)),
+            );
+            tasks.spawn_until_stopped("liveness", liveness::serve_checks(Arc::clone(&parts)));
             let claim = |id| {
                 NameClaim::new(
                     id,
@@ -173,8 +184,8 @@ impl Broker {
             };
             let registration = Tasks::new();
             let (config, reporter) = (Arc::clone(&parts.config), network.clone());
-            registration.until_stopped("report waits", async move {
-                keep_reporting_waits(&waiting, &config, &identity, &reporter).await;
+            registration.spawn_until_stopped("report waits", async move {
+                run_wait_reports(&wait_diagnostics, &config, &identity, &reporter).await;
             });
             Registrar::start(
                 &registration,
@@ -192,17 +203,21 @@ impl Broker {
                 },
             );
             if parts.store_id.is_some() {
-                parts.registration.register_within(NAME_CLAIMED_WITHIN).await;
+                parts.registration.register_with_timeout(NAME_CLAIM_TIMEOUT).await;
             }
-            router.serve(Arc::new(dispatch.clone()), Arc::clone(&parts.health), Arc::clone(&parts.refusals));
-            let local_parts = LocalParts {
+            router.serve(
+                Arc::new(dispatcher.clone()),
+                Arc::clone(&parts.health),
+                Arc::clone(&parts.refusals),
+            );
+            let local_parts = LocalBrokerParts {
                 topics: Arc::clone(&parts.topics),
                 groups: Arc::clone(&parts.groups),
                 config: Arc::clone(&parts.config),
                 log: Arc::clone(&parts.log),
                 identity: parts.identity.clone(),
             };
-            let (grpc, grpc_addr, local) = (None, None, LocalBroker::new(local_parts, &dispatch));
+            let (grpc, grpc_addr, local) = (None, None, LocalBroker::new(local_parts, &dispatcher));
             Ok(Self {
                 parts,
                 listeners,
@@ -210,9 +225,9 @@ impl Broker {
                 grpc,
                 grpc_addr,
                 local,
-                dispatch,
+                dispatcher,
                 services,
-                redirects: planned_stop::Redirects::default(),
+                redirects: planned_stop::RedirectBarrier::default(),
                 registration,
                 tasks,
             })
@@ -242,8 +257,8 @@ impl Broker {
 
     /// Serves requests of any protocol.
     #[cfg(test)]
-    pub(crate) fn dispatch(&self) -> &Dispatch {
-        &self.dispatch
+    pub(crate) fn dispatcher(&self) -> &Dispatcher {
+        &self.dispatcher
     }
 
     /// This broker as the gRPC endpoint knows it.
@@ -258,7 +273,7 @@ impl Broker {
     }
 
     /// The background services of the features.
-    pub(crate) fn services(&self) -> &[Box<dyn Service>] {
+    pub(crate) fn services(&self) -> &[Box<dyn BackgroundService>] {
         &self.services
     }
 
@@ -269,40 +284,40 @@ impl Broker {
 
     /// Stops the broker: new clients are sent elsewhere, waiting requests are answered, and everything is written to the disk.
     pub fn stop(self) -> BoxFuture<'static, Result<(), BrokerError>> {
-        Box::pin(async move { self.stop_unless_hurried(&Shutdown::new()).await })
+        Box::pin(async move { self.stop_gracefully(&Shutdown::new()).await })
     }
 
     /// The same, but stops waiting for clients once `shutdown` is in a hurry.
-    pub fn stop_unless_hurried(self, shutdown: &Shutdown) -> BoxFuture<'_, Result<(), BrokerError>> {
+    pub fn stop_gracefully(self, shutdown: &Shutdown) -> BoxFuture<'_, Result<(), BrokerError>> {
         Box::pin(async move {
             let parts = self.parts;
             self.grpc.iter().for_each(|endpoint| endpoint.drain());
-            parts.features.iter().for_each(|feature| feature.stop_begins());
-            parts.log.gather();
+            parts.features.iter().for_each(|feature| feature.before_stop());
+            parts.log.flush_buffered();
             if parts.log.has_peers() {
-                let forwarder = self.dispatch.forwarder();
+                let forwarder = self.dispatcher.forwarder();
                 tokio::select! {
                     biased;
                     () = shutdown.hurried() => {}
-                    () = planned_stop::hand_over(&parts, forwarder, &self.listeners, self.grpc.as_deref(), &self.redirects) => {}
+                    () = planned_stop::transfer_and_drain(&parts, forwarder, &self.listeners, self.grpc.as_deref(), &self.redirects) => {}
                 }
             }
             parts.health.close();
-            self.registration.stop(TASKS_STOP).await;
+            self.registration.stop(TASK_STOP_TIMEOUT).await;
             match self.grpc.and_then(Arc::into_inner) {
                 Some(endpoint) => endpoint.stop().await,
-                None => self.local.withdraw(),
+                None => self.local.mark_stopped(),
             }
             parts.features.iter().for_each(|feature| feature.close());
             self.listeners.stop().await;
             for service in self.services {
                 service.stop().await;
             }
-            self.tasks.stop(TASKS_STOP).await;
-            self.dispatch.refuse_parked();
+            self.tasks.stop(TASK_STOP_TIMEOUT).await;
+            self.dispatcher.refuse_parked();
             let pools = [&parts.workers, &parts.cold_reads, &parts.scans].map(Arc::clone);
             let stop_pools = move || pools.iter().for_each(|pool| pool.stop());
-            parts.runtime.blocking(stop_pools).await;
+            parts.runtime.run_blocking(stop_pools).await;
             Ok(parts.log.close().await?)
         })
     }
@@ -313,7 +328,7 @@ impl Broker {
 pub(crate) fn serve_grpc(brokers: &mut [Broker], push_polling_max: Option<Duration>) {
     let Some(first) = brokers.first().map(|broker| &broker.parts) else { return };
     let (config, runtime, network) =
-        (Arc::clone(&first.config), first.machine.clone(), first.network.clone());
+        (Arc::clone(&first.config), first.machine_runtime.clone(), first.network.clone());
     let local = brokers.iter().map(|broker| broker.local.clone()).collect();
     let health =
         Arc::new(ProcessHealth(brokers.iter().map(|broker| Arc::clone(&broker.parts.health)).collect()));
@@ -332,8 +347,8 @@ pub(crate) fn serve_grpc(brokers: &mut [Broker], push_polling_max: Option<Durati
 }
 
 /// Runs a broker until `shutdown` is requested.
-pub async fn run(start: Start, shutdown: Shutdown) -> Result<(), BrokerError> {
+pub async fn run(start: StartParams, shutdown: Shutdown) -> Result<(), BrokerError> {
     let broker = Broker::start(start).await?;
     shutdown.requested().await;
-    broker.stop_unless_hurried(&shutdown).await
+    broker.stop_gracefully(&shutdown).await
 }

@@ -5,13 +5,13 @@ use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use runtime::{Next, Work, Worker};
+use runtime::{NextStep, Work, Worker};
 use tokio::sync::oneshot;
 
 /// Work that can tell whether anything is due.
 pub(crate) trait DueWork: Work {
     /// The next step must not rely on what earlier ones have read from the clock.
-    fn look_again(&mut self, _now: Instant) {}
+    fn refresh(&mut self, _now: Instant) {}
 
     /// Whether the step at `now` has left nothing that is due or in progress.
     fn has_caught_up(&self, now: Instant) -> bool;
@@ -19,12 +19,12 @@ pub(crate) trait DueWork: Work {
 
 /// The callers that wait for one piece of work. Dropping a sender releases its caller.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct CatchUp(Arc<Mutex<Vec<oneshot::Sender<()>>>>);
+pub(crate) struct CatchUpWaiters(Arc<Mutex<Vec<oneshot::Sender<()>>>>);
 
-impl CatchUp {
+impl CatchUpWaiters {
     /// The work to spawn in place of `work`.
     pub(crate) fn watch(&self, work: impl DueWork) -> impl Work {
-        Watched { work, new: self.clone(), waiting: Vec::new() }
+        WatchedWork { work, new_waiters: self.clone(), waiters: Vec::new() }
     }
 
     /// Ends when a step that begins after this call has caught up.
@@ -36,24 +36,24 @@ impl CatchUp {
     }
 }
 
-struct Watched<W> {
+struct WatchedWork<W> {
     work: W,
-    new: CatchUp,
-    waiting: Vec<oneshot::Sender<()>>,
+    new_waiters: CatchUpWaiters,
+    waiters: Vec<oneshot::Sender<()>>,
 }
 
-impl<W: DueWork> Work for Watched<W> {
-    fn step(&mut self, now: Instant) -> Next {
-        self.waiting.append(&mut self.new.0.lock());
-        if self.waiting.is_empty() {
+impl<W: DueWork> Work for WatchedWork<W> {
+    fn step(&mut self, now: Instant) -> NextStep {
+        self.waiters.append(&mut self.new_waiters.0.lock());
+        if self.waiters.is_empty() {
             return self.work.step(now);
         }
-        self.work.look_again(now);
+        self.work.refresh(now);
         let next = self.work.step(now);
         if self.work.has_caught_up(now) {
-            self.waiting.clear();
+            self.waiters.clear();
         }
-        self.waiting.retain(|sender| !sender.is_closed());
+        self.waiters.retain(|sender| !sender.is_closed());
         next
     }
 }

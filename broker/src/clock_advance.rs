@@ -17,21 +17,21 @@ pub(crate) struct ClockAdvance(Option<Arc<AdvancedClock>>);
 #[derive(Debug)]
 struct AdvancedClock {
     ms: AtomicI64,
-    moving: RwLock<()>,
+    jump_lock: RwLock<()>,
 }
 
 impl ClockAdvance {
     /// An advance that can move.
     pub(crate) fn starting_at(ms: i64) -> Self {
-        Self(Some(Arc::new(AdvancedClock { ms: AtomicI64::new(ms), moving: RwLock::new(()) })))
+        Self(Some(Arc::new(AdvancedClock { ms: AtomicI64::new(ms), jump_lock: RwLock::new(()) })))
     }
 
     /// The runtime that has the clock of messages.
-    pub(crate) fn over(&self, machine: &Runtime) -> Runtime {
+    pub(crate) fn wrap_runtime(&self, machine: &Runtime) -> Runtime {
         self.0.clone().map_or_else(|| machine.clone(), |clock| Runtime::with_clock(clock))
     }
 
-    pub(crate) fn can_move(&self) -> bool {
+    pub(crate) fn is_adjustable(&self) -> bool {
         self.0.is_some()
     }
 
@@ -44,14 +44,14 @@ impl ClockAdvance {
     }
 
     /// The clock does not jump while the result lives.
-    pub(crate) fn hold(&self) -> Option<RwLockReadGuard<'_, ()>> {
-        self.0.as_ref().map(|clock| clock.moving.read())
+    pub(crate) fn block_jumps(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        self.0.as_ref().map(|clock| clock.jump_lock.read())
     }
 
     /// Moves forwards to `ms`. `prepare` gets the size of the jump, and no holder runs between it and the jump.
-    pub(crate) fn move_to(&self, ms: i64, prepare: impl FnOnce(i64)) {
+    pub(crate) fn advance_to(&self, ms: i64, prepare: impl FnOnce(i64)) {
         let Some(clock) = &self.0 else { return };
-        let _moving = clock.moving.write();
+        let _jump_guard = clock.jump_lock.write();
         if ms > self.ms() {
             prepare(ms - self.ms());
             clock.ms.store(ms, SeqCst);

@@ -12,24 +12,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
-use daemon::command::{self, ServerOptions, say};
+use daemon::command::{self, ServerOptions, print_line};
 use daemon::notify::Watchdog;
 use daemon::suggestion::nearest_of_each;
-use daemon::{Bound, Shutdown};
+use daemon::{BindReport, Shutdown};
 use futures_util::future::{join_all, try_join_all};
-use net::Environment;
+use net::HostEnvironment;
 use remoting::event_loop_tick;
 
 use crate::auth::AccountFiles;
-use crate::broker::{Broker, Start};
+use crate::broker::{Broker, StartParams};
 use crate::config::reachability;
 use crate::config::{Config, add_name_servers};
 use crate::error::BrokerError;
 use crate::forced_recovery::{self, RecoveryError, RecoveryOptions};
 use crate::lifecycle::liveness;
 use crate::lifecycle::store_watch::StoreWatch;
-use crate::other_machines;
 use crate::proxy_file::{ProxyFile, with_long_options};
+use crate::remote_host_check;
 
 /// The variable with the broker's zone, if neither option nor file names it. Source: RocketMQ 5.3.3 `MixAll.ROCKETMQ_ZONE_ENV`.
 const ZONE_VARIABLE: &str = "ROCKETMQ_ZONE";
@@ -38,9 +38,9 @@ const ZONE_VARIABLE: &str = "ROCKETMQ_ZONE";
 const NETWORK_THREADS_MIN: usize = 2;
 
 /// How long a start may continue after a signal. A replica that waits for the repair of its log would never stop otherwise.
-const START_AFTER_SIGNAL: Duration = Duration::from_secs(10);
+const START_ABORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a long start is logged.
-const START_REPORT_PERIOD: Duration = Duration::from_secs(30);
+const START_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A RocketMQ-compatible broker: stores messages and serves producers and consumers.
 #[derive(Debug, Parser)]
@@ -105,17 +105,17 @@ pub fn run_command(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn serve(arguments: &Arguments) -> Result<(), RecoveryError> {
     let (starts, bound) = load_all(arguments)?;
-    let threads = network_threads()?;
+    let io_runtime = network_runtime()?;
     if !arguments.begin_new_group {
-        let checks = starts.iter().map(|start| other_machines::check(&start.config, &start.network));
-        threads.block_on(try_join_all(checks)).map_err(BrokerError::from)?;
+        let checks = starts.iter().map(|start| remote_host_check::check(&start.config, &start.network));
+        io_runtime.block_on(try_join_all(checks)).map_err(BrokerError::from)?;
     }
-    if let Some(important_only) = arguments.options.print() {
+    if let Some(important_only) = arguments.options.print_mode() {
         command::print_warnings(&bound);
-        for start @ Start { config, .. } in &starts {
+        for start @ StartParams { config, .. } in &starts {
             check_accounts(start)?;
-            config.protection().notice().iter().for_each(|notice| say(&format!("# {notice}")));
-            say(config.effective(&config.identity(), important_only).to_text().trim_end());
+            config.protection().notice().iter().for_each(|notice| print_line(&format!("# {notice}")));
+            print_line(config.effective(&config.identity(), important_only).to_text().trim_end());
         }
         return Ok(());
     }
@@ -128,21 +128,21 @@ fn serve(arguments: &Arguments) -> Result<(), RecoveryError> {
     let protections = Vec::from_iter(starts.iter().map(|start| start.config.protection()));
     arguments
         .options
-        .begin_start("broker", log_directory, &protections, &bound)
+        .prepare_start("broker", log_directory, &protections, &bound)
         .map_err(BrokerError::from)?;
     starts.iter().for_each(|start| log_store(&start.config));
     starts.iter().for_each(|start| log_reachability(&start.config));
     // With --enable-proxy, RocketMQ reports the broker's startup in the proxy's log too.
     let logs: &[&str] = if arguments.enable_proxy { &["broker", "proxy"] } else { &["broker"] };
-    Ok(threads.block_on(run_all(starts, logs))?)
+    Ok(io_runtime.block_on(run_all(starts, logs))?)
 }
 
 /// Logs which clients cannot reach the advertised address.
 fn log_reachability(config: &Config) {
-    let environment = Environment::here();
+    let environment = HostEnvironment::detect();
     let Some(advice) = reachability::advice(config, environment) else { return };
     // A compose file works with the container's address for other containers, and with the loopback address for its host.
-    if environment == Environment::Container {
+    if environment == HostEnvironment::Container {
         tracing::info!("{advice}");
     } else {
         tracing::warn!("{advice}");
@@ -150,7 +150,7 @@ fn log_reachability(config: &Config) {
 }
 
 /// Refuses the accounts that would stop the start. `-p` also runs on machines that do not have their file.
-fn check_accounts(Start { config, disk, runtime, .. }: &Start) -> Result<(), BrokerError> {
+fn check_accounts(StartParams { config, disk, runtime, .. }: &StartParams) -> Result<(), BrokerError> {
     let path = config.auth.plain_acl_path();
     if (config.auth.acl_enable || config.auth.migrate_accounts) && disk.exists(&path) {
         AccountFiles::open(Arc::clone(disk), path, runtime.clone())?;
@@ -164,7 +164,7 @@ fn log_store(config: &Config) {
         [config.root_dir(), config.commit_log_dir()].map(|path| std::path::absolute(&path).unwrap_or(path));
     let (root, log) = (root.display(), log.display());
     tracing::info!("opening the store: storePathRootDir={root} storePathCommitLog={log}");
-    if let Some(home) = &daemon::home::OF_STORE.passed_over
+    if let Some(home) = &daemon::home::STORE_HOME.unused_rocketmq_home
         && config.root_dir() == Config::default().root_dir()
     {
         tracing::warn!(
@@ -175,9 +175,9 @@ fn log_store(config: &Config) {
 }
 
 /// The runtime that serves connections.
-pub(crate) fn network_threads() -> Result<tokio::runtime::Runtime, BrokerError> {
+pub(crate) fn network_runtime() -> Result<tokio::runtime::Runtime, BrokerError> {
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get).max(NETWORK_THREADS_MIN);
-    let runtime = event_loop_tick::keep(&mut tokio::runtime::Builder::new_multi_thread())
+    let runtime = event_loop_tick::install(&mut tokio::runtime::Builder::new_multi_thread())
         .worker_threads(threads)
         .enable_all()
         .thread_name("network")
@@ -187,16 +187,16 @@ pub(crate) fn network_threads() -> Result<tokio::runtime::Runtime, BrokerError> 
 
 /// Runs all brokers of this process until a signal arrives. They start and stop concurrently, so that none waits for another's
 /// group. `logs` names RocketMQ's log files that report the startup.
-async fn run_all(starts: Vec<Start>, logs: &[&str]) -> Result<(), BrokerError> {
+async fn run_all(starts: Vec<StartParams>, logs: &[&str]) -> Result<(), BrokerError> {
     let shutdown = Shutdown::on_signals()?;
     for warning in starts.iter().filter_map(|start| start.config.tiered.warning()) {
         tracing::warn!("{warning}");
     }
     let abandoned = async {
         shutdown.requested().await;
-        tokio::time::sleep(START_AFTER_SIGNAL).await;
+        tokio::time::sleep(START_ABORT_TIMEOUT).await;
     };
-    let watchdog = Watchdog::of_environment();
+    let watchdog = Watchdog::from_environment();
     // A task of its own, because the recovery of a replica blocks this thread.
     let reports = tokio::spawn(report_long_start());
     let brokers = tokio::select! {
@@ -210,12 +210,12 @@ async fn run_all(starts: Vec<Start>, logs: &[&str]) -> Result<(), BrokerError> {
     reports.abort();
     let _watches =
         brokers.iter().map(|broker| StoreWatch::start(broker.parts())).collect::<Result<Vec<_>, _>>()?;
-    brokers.iter().for_each(|broker| announce(broker, logs));
+    brokers.iter().for_each(|broker| print_boot_line(broker, logs));
     daemon::notify::ready();
     let probe = || join_all(brokers.iter().map(|broker| liveness::probe(broker.parts())));
-    watchdog.during(shutdown.requested(), probe).await;
+    watchdog.feed_during(shutdown.requested(), probe).await;
     watchdog.stopping();
-    let stopped = join_all(brokers.into_iter().map(|broker| broker.stop_unless_hurried(&shutdown))).await;
+    let stopped = join_all(brokers.into_iter().map(|broker| broker.stop_gracefully(&shutdown))).await;
     stopped.into_iter().collect::<Result<(), _>>()?;
     tracing::info!("stopped");
     Ok(())
@@ -225,28 +225,30 @@ async fn run_all(starts: Vec<Start>, logs: &[&str]) -> Result<(), BrokerError> {
 async fn report_long_start() {
     let mut elapsed = Duration::ZERO;
     loop {
-        tokio::time::sleep(START_REPORT_PERIOD).await;
-        elapsed += START_REPORT_PERIOD;
+        tokio::time::sleep(START_REPORT_INTERVAL).await;
+        elapsed += START_REPORT_INTERVAL;
         tracing::info!(seconds = elapsed.as_secs(), "the broker is still starting");
     }
 }
 
 /// Prints the line that start scripts wait for.
-fn announce(broker: &Broker, logs: &[&str]) {
+fn print_boot_line(broker: &Broker, logs: &[&str]) {
     let (name, address) = (&broker.identity().broker, &broker.identity().advertised);
     if let Some(needs) = broker.needs_operator() {
-        return say(&format!("The broker[{name}, {address}] is running but cannot serve clients: {needs}"));
+        return print_line(&format!(
+            "The broker[{name}, {address}] is running but cannot serve clients: {needs}"
+        ));
     }
     let servers = &broker.parts().config.get().broker.namesrv_addr;
     let servers = if servers.is_empty() { String::new() } else { format!(" and name server is {servers}") };
-    command::announce(
+    command::announce_startup(
         logs,
         &format!("The broker[{name}, {address}] boot success. serializeType=JSON{servers}"),
     );
 }
 
 /// One start for each file; without a file one with the defaults.
-fn load_all(arguments: &Arguments) -> Result<(Vec<Start>, Bound), BrokerError> {
+fn load_all(arguments: &Arguments) -> Result<(Vec<StartParams>, BindReport), BrokerError> {
     // --beginNewGroup changes a store for good, and an unknown word may be a misspelt `false`.
     let ignores_unknown = !arguments.config_files.is_empty() && !arguments.begin_new_group;
     arguments.options.check_ignored("mqbroker", ignores_unknown)?;
@@ -255,7 +257,7 @@ fn load_all(arguments: &Arguments) -> Result<(Vec<Start>, Bound), BrokerError> {
         files.push(None);
     }
     let brokers = files.len();
-    let (mut starts, mut all) = (Vec::new(), Bound::default());
+    let (mut starts, mut all) = (Vec::new(), BindReport::default());
     let has_proxy_file = arguments.enable_proxy || arguments.proxy_file.is_some();
     let proxy =
         if has_proxy_file { ProxyFile::read(arguments.proxy_file.as_deref())? } else { ProxyFile::default() };
@@ -276,7 +278,7 @@ fn load_all(arguments: &Arguments) -> Result<(Vec<Start>, Bound), BrokerError> {
         }
         all.known = bound.known;
         all.replaced.extend(bound.replaced);
-        starts.push(Start { config_file, ..Start::new(config) }.with_remembered_name()?);
+        starts.push(StartParams { config_file, ..StartParams::new(config) }.with_remembered_name()?);
     }
     Ok((starts, all))
 }
@@ -315,7 +317,7 @@ fn load(
     arguments: &Arguments,
     file: Option<&PathBuf>,
     proxy: &ProxyFile,
-) -> Result<(Config, Bound), BrokerError> {
+) -> Result<(Config, BindReport), BrokerError> {
     let mut properties = arguments.options.properties(file.map(PathBuf::as_path))?;
     proxy.add_to_broker(&mut properties);
     arguments.options.settings.iter().for_each(|(key, value)| properties.insert(key, value));
@@ -326,11 +328,11 @@ fn load(
     if let (None, Ok(zone)) = (properties.get("rocketmq.zone"), std::env::var(ZONE_VARIABLE)) {
         properties.insert("rocketmq.zone", zone);
     }
-    let ignored = daemon::tls::complete(&mut properties)?;
+    let ignored = daemon::tls::add_external_settings(&mut properties)?;
     if let Some(store) = import::use_imported_store(&disk::RealDisk, &mut properties)? {
-        say(&format!("# using the imported store {}", store.display()));
+        print_line(&format!("# using the imported store {}", store.display()));
         if import::close_grpc_port(&disk::RealDisk, &store, &mut properties)? {
-            say(&format!("# the gRPC port stays closed: {}", crate::config::USERS_OF_PROXY));
+            print_line(&format!("# the gRPC port stays closed: {}", crate::config::PROXY_USERS_WARNING));
         }
     }
     let (mut config, mut bound) = Config::parse(&properties)?;
@@ -344,7 +346,7 @@ fn load(
 mod tests {
     use super::*;
 
-    fn loaded(options: impl IntoIterator<Item = String>) -> Config {
+    fn load_config(options: impl IntoIterator<Item = String>) -> Config {
         let arguments = Arguments::parse_from(std::iter::once("mqbroker".to_owned()).chain(options));
         load_all(&arguments).unwrap().0.remove(0).config
     }
@@ -359,8 +361,13 @@ mod tests {
             "storePathRootDir=store/n0",
             "storePathCommitLog=log/n0",
         ];
-        let again = loaded(loaded(settings.map(|setting| format!("--set={setting}"))).start_options.unwrap());
+        let reloaded = load_config(
+            load_config(settings.map(|setting| format!("--set={setting}"))).start_options.unwrap(),
+        );
         let here = std::env::current_dir().unwrap();
-        assert_eq!([again.root_dir(), again.commit_log_dir()], [here.join("store/n0"), here.join("log/n0")]);
+        assert_eq!(
+            [reloaded.root_dir(), reloaded.commit_log_dir()],
+            [here.join("store/n0"), here.join("log/n0")]
+        );
     }
 }

@@ -14,7 +14,7 @@ use store::StoreError;
 use store_dir::ForeignStore;
 use timer::TimerError;
 
-pub use self::reasons::{RecallReason, RedeliveryReason, TimerReason};
+pub use self::reasons::{RecallRejection, RedeliveryRejection, TimerRejection};
 use crate::config::SendLimit;
 use crate::config::queue_mapping::MappingError;
 use crate::log::{LogError, OperationError, ReplicaError};
@@ -72,7 +72,7 @@ pub enum BrokerError {
     #[error("the broker refuses transactional messages (rejectTransactionMessage)")]
     TransactionRejected,
     #[error("{what}")]
-    TransactionWrong { what: &'static str },
+    TransactionInvalid { what: &'static str },
     #[error("delayed messages with a delivery time are disabled: set timerWheelEnable=true")]
     TimersDisabled,
     #[error("lite topics and light queues are disabled: set enableLmq=true and enableMultiDispatch=true")]
@@ -82,23 +82,23 @@ pub enum BrokerError {
     )]
     LightQuota { max: usize },
     #[error("timer message illegal, {reason}")]
-    TimerIllegal { reason: TimerReason },
+    TimerIllegal { reason: TimerRejection },
     #[error("recall failed, {reason}")]
-    RecallRefused { reason: RecallReason },
+    RecallRefused { reason: RecallRejection },
     #[error("recall failed, operation is forbidden (recallMessageEnable)")]
     RecallDisabled,
     #[error("the broker accepts messages from {from_ms} on (startAcceptSendRequestTimeStamp)")]
     NotYetAccepting { from_ms: i64 },
-    #[error("the send limit of {} {} is exceeded: at most {}; back off and retry", .limit.of.name(), .limit.name, .limit.rates())]
+    #[error("the send limit of {} {} is exceeded: at most {}; back off and retry", .limit.scope.name(), .limit.name, .limit.rates())]
     SendLimit { limit: SendLimit },
     #[error("the broker is starting")]
-    Opening,
+    Starting,
     #[error(
         "the name servers keep this broker's name for another broker, so no consumer would find the message; see this broker's log"
     )]
     NameTaken,
     #[error("the client cancelled the request")]
-    CallerGone,
+    Cancelled,
     /// The log refused or failed.
     #[error(transparent)]
     Log(#[from] LogError),
@@ -144,10 +144,12 @@ pub enum BrokerError {
     SubscriptionUnknown { group: String },
     #[error("the consumer's subscription not exist: {group} does not subscribe to {topic}")]
     TopicUnsubscribed { group: String, topic: String },
-    #[error("the consumer's subscription not latest: {group} and {topic}, {known} is older than {asked}")]
-    SubscriptionOld { group: String, topic: String, known: i64, asked: i64 },
+    #[error(
+        "the consumer's subscription not latest: {group} and {topic}, {current} is older than {requested}"
+    )]
+    SubscriptionOutdated { group: String, topic: String, current: i64, requested: i64 },
     #[error("the broker does not support consumer to filter message by {0}")]
-    FilterUnserved(String),
+    FilterUnsupported(String),
     #[error("Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first")]
     OffsetUnknown,
     #[error("no consumer for this group, {group}")]
@@ -159,7 +161,7 @@ pub enum BrokerError {
     #[error("client {client} of group {group} is too old (version {version}) for this request")]
     ClientTooOld { client: String, group: String, version: i32 },
     #[error("client {client} did not respond: {source}")]
-    ClientSilent { client: String, source: RemotingError },
+    ClientUnresponsive { client: String, source: RemotingError },
 
     // consumers that pop
     #[error("offset is illegal, this group has no message in flight at offset {offset}")]
@@ -167,7 +169,7 @@ pub enum BrokerError {
     #[error("retry topic is not allowed to set mode")]
     RetryTopicMode,
     #[error("cannot redeliver to group {group}: {reason}")]
-    RedeliveryRefused { group: String, reason: RedeliveryReason },
+    RedeliveryRefused { group: String, reason: RedeliveryRejection },
 
     // lite groups
     #[error("{what}")]
@@ -183,9 +185,9 @@ pub enum BrokerError {
     #[error("push reply message fail, channel of <{client}> not found.")]
     ReplyClientOffline { client: String },
     #[error("reply message properties[REPLY_TO_CLIENT] is null")]
-    ReplyToNobody,
+    ReplyTargetMissing,
     #[error("push reply message to {client}fail.")]
-    ReplySilent { client: String },
+    ReplyNoResponse { client: String },
     #[error("push reply message to {client} return fail, response code: {code}")]
     ReplyRefused { client: String, code: i32 },
 
@@ -214,14 +216,14 @@ pub enum BrokerError {
         "{keys}: changed on this replica, but not on every replica of its group, so a failover may undo it. Repeat the command. The \
          cause: {cause}"
     )]
-    ConfigUnshared { keys: String, cause: String },
+    ConfigNotReplicated { keys: String, cause: String },
     #[error("limit reached: at most {max} {what}")]
-    TableFull { what: &'static str, max: usize },
+    LimitReached { what: &'static str, max: usize },
 
     // authentication and authorization
     #[error(transparent)]
     Auth(#[from] AuthError),
-    /// Not run, and answered with a success: see `auth::own_change`.
+    /// Not run, and answered with a success: see `auth::self_change`.
     #[error("the change is in force already")]
     AlreadyApplied,
     /// In RocketMQ 4's words.
@@ -258,11 +260,11 @@ pub enum BrokerError {
     #[error("cannot start the threads of {what}: {source}")]
     Threads { what: &'static str, source: Arc<std::io::Error> },
     #[error("{mode} is not supported by this release")]
-    ModeUnserved { mode: &'static str },
+    ModeUnsupported { mode: &'static str },
     #[error(transparent)]
     ForeignStore(#[from] ForeignStore),
     #[error(transparent)]
-    StoreRefused(store_dir::Refusal),
+    StoreRefused(store_dir::StoreRefusal),
 
     // Raft mode
     #[error("raft: {0}")]
@@ -290,7 +292,7 @@ impl From<OperationError> for BrokerError {
             OperationError::ConfigDirectory { path, source } => Self::ConfigDirectory { path, source },
             OperationError::Bind { address, source } => Self::Bind { address, source },
             OperationError::Threads { what, source } => Self::Threads { what, source },
-            OperationError::Refused(store_dir::Refusal::Foreign(error)) => Self::ForeignStore(error),
+            OperationError::Refused(store_dir::StoreRefusal::Foreign(error)) => Self::ForeignStore(error),
             OperationError::Refused(error) => Self::StoreRefused(error),
             OperationError::Raft(error) => Self::Raft(error),
         }
@@ -353,7 +355,7 @@ impl From<&BrokerError> for ResponseCode {
             BrokerError::LiteOffsetUnknown { .. } => Self::NoMessage,
             BrokerError::LightQuota { .. } => Self::LmqQuotaExceeded,
             BrokerError::LogicalQueueElsewhere { .. } => Self::NotLeaderForQueue,
-            BrokerError::Opening | BrokerError::NameTaken | BrokerError::NotReady { .. } => Self::ServiceNotAvailable,
+            BrokerError::Starting | BrokerError::NameTaken | BrokerError::NotReady { .. } => Self::ServiceNotAvailable,
             BrokerError::SendLimit { .. } => Self::SystemBusy,
             BrokerError::Log(error) => log_code(error),
             BrokerError::Store(error) => store_code(error),
@@ -366,31 +368,31 @@ impl From<&BrokerError> for ResponseCode {
             BrokerError::SubscriptionUnknown { .. } | BrokerError::TopicUnsubscribed { .. } => {
                 Self::SubscriptionNotExist
             }
-            BrokerError::SubscriptionOld { .. } => Self::SubscriptionNotLatest,
+            BrokerError::SubscriptionOutdated { .. } => Self::SubscriptionNotLatest,
             BrokerError::OffsetUnknown | BrokerError::QueryEmpty => Self::QueryNotFound,
             BrokerError::PopOffsetUnknown { .. } => Self::NoMessage,
             BrokerError::ConsumerOffline { .. } => Self::ConsumerNotOnline,
-            BrokerError::ClientSilent { .. } => Self::ConsumeMsgTimeout,
+            BrokerError::ClientUnresponsive { .. } => Self::ConsumeMsgTimeout,
             BrokerError::Header(_)
             | BrokerError::Body(_)
-            | BrokerError::TransactionWrong { .. }
+            | BrokerError::TransactionInvalid { .. }
             | BrokerError::TimersDisabled
             | BrokerError::NotYetAccepting { .. }
-            | BrokerError::FilterUnserved(_)
+            | BrokerError::FilterUnsupported(_)
             | BrokerError::GroupEmpty { .. }
             | BrokerError::ResetOutsideQueue { .. }
             | BrokerError::ConsumeQueueUnknown { .. }
             | BrokerError::ProducerOffline { .. }
             | BrokerError::ReplyClientOffline { .. }
-            | BrokerError::ReplyToNobody
-            | BrokerError::CallerGone
-            | BrokerError::ReplySilent { .. }
+            | BrokerError::ReplyTargetMissing
+            | BrokerError::Cancelled
+            | BrokerError::ReplyNoResponse { .. }
             | BrokerError::ReplyRefused { .. }
             | BrokerError::ClientTooOld { .. }
             | BrokerError::MessageMissing { .. }
             | BrokerError::StatsUnknown { .. }
-            | BrokerError::TableFull { .. }
-            | BrokerError::ConfigUnshared { .. }
+            | BrokerError::LimitReached { .. }
+            | BrokerError::ConfigNotReplicated { .. }
             // Clients of RocketMQ 4 expect this code.
             | BrokerError::Account(_)
             | BrokerError::AccountFile { .. }
@@ -414,7 +416,7 @@ impl From<&BrokerError> for ResponseCode {
             | BrokerError::Bucket(_)
             | BrokerError::Tiered(_)
             | BrokerError::TieredRefused { .. }
-            | BrokerError::ModeUnserved { .. } => Self::SystemError,
+            | BrokerError::ModeUnsupported { .. } => Self::SystemError,
         }
     }
 }
@@ -427,7 +429,7 @@ impl BrokerError {
 
     /// Whether this is a fault of the broker, and not of the request.
     pub(crate) fn is_fault(&self) -> bool {
-        let is_of_store = |error: &StoreError| {
+        let is_store_fault = |error: &StoreError| {
             // Tiered storage logs its failures itself, once for all reads.
             store_code(error) == ResponseCode::SystemError && !matches!(error, StoreError::Remote { .. })
         };
@@ -436,7 +438,7 @@ impl BrokerError {
             Self::Log(
                 LogError::File(_) | LogError::State(_) | LogError::Unknown(_) | LogError::Unfinished(_),
             ) => true,
-            Self::Log(LogError::Store(error)) | Self::Store(error) => is_of_store(error),
+            Self::Log(LogError::Store(error)) | Self::Store(error) => is_store_fault(error),
             _ => false,
         }
     }
@@ -465,14 +467,14 @@ fn log_code(error: &LogError) -> ResponseCode {
 fn store_code(error: &StoreError) -> ResponseCode {
     match error {
         StoreError::Busy { .. } | StoreError::Downloading(_) => ResponseCode::SystemBusy,
-        StoreError::DiskFull { .. } | StoreError::ShuttingDown | StoreError::ForeignLog => {
+        StoreError::DiskFull { .. } | StoreError::ShuttingDown | StoreError::ExternalWriter => {
             ResponseCode::ServiceNotAvailable
         }
-        StoreError::TooLarge { .. } | StoreError::NotRecords { .. } | StoreError::PropertiesHole { .. } => {
-            ResponseCode::MessageIllegal
-        }
-        StoreError::LightUnsearched => ResponseCode::IllegalOperation,
-        StoreError::TopicName { .. } => ResponseCode::InvalidParameter,
+        StoreError::TooLarge { .. }
+        | StoreError::InvalidRecords { .. }
+        | StoreError::PropertiesHole { .. } => ResponseCode::MessageIllegal,
+        StoreError::LightUnindexed => ResponseCode::IllegalOperation,
+        StoreError::InvalidTopicName { .. } => ResponseCode::InvalidParameter,
         StoreError::QueueDeleted { .. } => ResponseCode::TopicNotExist,
         _ => ResponseCode::SystemError,
     }
@@ -483,7 +485,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_producer_may_try_elsewhere_has_a_code_that_makes_it_try() {
+    fn errors_that_another_broker_may_not_have_get_a_retryable_code() {
         let retried = [17, 14, 1, 16];
         for error in [
             BrokerError::TopicUnknown { topic: "T".to_owned() },
@@ -497,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_code_is_answered_with_rocketmqs_words() {
+    fn an_unknown_code_gets_rocketmqs_error_text() {
         let error = BrokerError::CodeUnsupported(4242);
         assert_eq!(error.to_string(), " request type 4242 not supported");
         assert_eq!(ResponseCode::from(&error), ResponseCode::RequestCodeNotSupported);

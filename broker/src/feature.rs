@@ -11,7 +11,7 @@ use runtime::Activity;
 use store::{Arrival, LightArrival, MessageStore, QueuePositions};
 
 use crate::consumer_offset::QueueOffsets;
-use crate::log::{OperationError, StoreOrigin};
+use crate::log::{OperationError, StoreKind};
 use crate::state::{Change, Table};
 
 /// The features of one broker.
@@ -21,11 +21,11 @@ pub(crate) type Features = Arc<[Arc<dyn Feature>]>;
 pub(crate) type OnArrival = Box<dyn Fn(&Arrival<'_>) + Send + Sync>;
 
 /// Notes each message of this topic for the service that reads it.
-pub(crate) fn note_arrivals(topic: &'static str, activity: &Activity) -> OnArrival {
+pub(crate) fn notify_on_arrival(topic: &'static str, activity: &Activity) -> OnArrival {
     let activity = activity.clone();
     Box::new(move |arrival| {
         if &**arrival.queue.topic() == topic {
-            activity.note();
+            activity.signal();
         }
     })
 }
@@ -50,18 +50,18 @@ pub(crate) trait Feature: Debug + Send + Sync {
     fn light_arrived(&self, _arrival: &LightArrival<'_>) {}
 
     /// The store is open and the tables are loaded; neither receives anything before this returns.
-    fn store_opened(&self, _store: &Arc<MessageStore>, _origin: StoreOrigin) -> Result<(), OperationError> {
+    fn store_opened(&self, _store: &Arc<MessageStore>, _origin: StoreKind) -> Result<(), OperationError> {
         Ok(())
     }
 
     /// The position of its first message that waits, from which on retention keeps the log; `u64::MAX` without any. Followers and
     /// slaves answer too.
-    fn waiting_from(&self, _queues: &dyn QueuePositions) -> u64 {
+    fn first_pending_position(&self, _queues: &dyn QueuePositions) -> u64 {
         u64::MAX
     }
 
     /// The changes that a new leader proposes before it serves requests. Entries that the tables have stay as they are.
-    fn founding_changes(&self) -> Vec<Change> {
+    fn bootstrap_changes(&self) -> Vec<Change> {
         Vec::new()
     }
 
@@ -77,38 +77,38 @@ pub(crate) trait Feature: Debug + Send + Sync {
     }
 
     /// The changes that remove what is left of deleted groups. A leader that died during a deletion may have logged more after it.
-    fn remains_of_groups(&self, _is_missing: &dyn Fn(&str) -> bool) -> Vec<Change> {
+    fn deleted_group_cleanup(&self, _is_missing: &dyn Fn(&str) -> bool) -> Vec<Change> {
         Vec::new()
     }
 
     /// The changes that the leader noted since the last call, of limited size. The consumer offsets that this call notes reach the
     /// log together with these changes.
-    fn noted_changes(&self) -> Vec<Change> {
+    fn take_buffered_changes(&self) -> Vec<Change> {
         Vec::new()
     }
 
     /// This leader is about to transfer the leadership: the next noted changes hold nothing back.
-    fn transfer_begins(&self) {}
+    fn before_leader_transfer(&self) {}
 
     /// This broker became the leader, or stopped leading: drops the state that only a leader has, and answers waiting requests.
-    fn leadership_changes(&self) {}
+    fn leadership_changed(&self) {}
 
     /// This broker becomes the leader, and has not served a request yet. Its predecessor may not have answered the messages from
     /// the position `answered` on.
-    fn begins_to_lead(&self, _store: &MessageStore, _answered: u64) {}
+    fn before_leading(&self, _store: &MessageStore, _acknowledged: u64) {}
 
     /// A topic was deleted, or its consumer offsets were reset: requests that wait for its messages run again.
     fn wake_topic(&self, _topic: &str) {}
 
     /// The broker begins to stop. It still serves requests, and a replica still has to transfer its leadership.
-    fn stop_begins(&self) {}
+    fn before_stop(&self) {}
 
     /// Answers all waiting requests, and lets none wait from now on: the broker closes its connections next.
     fn close(&self) {}
 }
 
 /// A running service of a feature.
-pub(crate) trait Service: Debug + Send + Sync {
+pub(crate) trait BackgroundService: Debug + Send + Sync {
     /// Ends when the service has done everything that is due now.
     fn catch_up(&self) -> BoxFuture<'static, ()>;
 

@@ -6,21 +6,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::health_check::{Checked, Verdict};
+use daemon::health_check::{HealthProbe, ProbeResult};
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 /// How long a readiness check shows that a balancer watches. AWS checks every 30 s by default.
-const CHECK_COUNTS_FOR: Duration = Duration::from_secs(35);
+const CHECK_TTL: Duration = Duration::from_secs(35);
 /// How long a liveness check waits for the probe.
-const ALIVE_WITHIN: Duration = Duration::from_secs(4);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a readiness check waits for a follower that is just connecting to a new leader.
-const LINKED_WITHIN: Duration = Duration::from_millis(500);
+const LINK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a cut-off replica keeps a connection that gets nothing but "no leader". The replica cannot tell whether another one
 /// would serve it, and some clients need half a minute to recover from a disconnection.
-pub(crate) const UNSERVED_MAX: Duration = Duration::from_secs(10);
+pub(crate) const UNSERVED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether a broker can serve clients.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(crate) enum Readiness {
     #[default]
     Unready,
     /// It has had no leader for longer than an election takes.
-    CutOff,
+    Disconnected,
     Ready,
     /// It is ready, and leads.
     Leading,
@@ -37,32 +37,32 @@ pub(crate) enum Readiness {
 
 /// The health of one broker, or of `mqproxy`.
 #[derive(Debug, Default)]
-pub(crate) struct Health {
-    state: Mutex<State>,
-    probe_wanted: Notify,
+pub(crate) struct BrokerHealth {
+    state: Mutex<HealthState>,
+    probe_requested: Notify,
     probe_passed: Notify,
     linked: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct HealthState {
     readiness: Readiness,
     is_closing: bool,
     has_probe: bool,
     /// Whether this is a replica that cannot forward requests to a leader.
-    lacks_link: bool,
+    is_link_missing: bool,
     /// When each drain time was last asked for. These are whole seconds, up to 30.
     drains: BTreeMap<Duration, Instant>,
 }
 
-impl Health {
+impl BrokerHealth {
     pub(crate) fn set(&self, readiness: Readiness) {
         self.state.lock().readiness = readiness;
     }
 
     /// Records whether this replica has the connection to its leader, or needs none.
     pub(crate) fn set_linked(&self, is_linked: bool) {
-        self.state.lock().lacks_link = !is_linked;
+        self.state.lock().is_link_missing = !is_linked;
         if is_linked {
             self.linked.notify_waiters();
         }
@@ -71,14 +71,14 @@ impl Health {
     /// Whether this broker has the connection to its leader, or needs none. Waits a moment for it.
     pub(crate) async fn is_linked(&self) -> bool {
         let linked = self.linked.notified();
-        let lacks_link = self.state.lock().lacks_link;
-        !lacks_link || timeout(LINKED_WITHIN, linked).await.is_ok()
+        let is_link_missing = self.state.lock().is_link_missing;
+        !is_link_missing || timeout(LINK_TIMEOUT, linked).await.is_ok()
     }
 
     /// Fails readiness checks from now on. Returns the time at which every balancer will have noticed.
     pub(crate) fn close(&self) -> Instant {
         self.state.lock().is_closing = true;
-        Instant::now() + self.drain().unwrap_or_default()
+        Instant::now() + self.drain_time().unwrap_or_default()
     }
 
     /// Whether a planned stop is about to close the ports.
@@ -87,56 +87,56 @@ impl Health {
     }
 
     /// Whether a balancer has checked the readiness recently.
-    pub(crate) fn is_watched(&self) -> bool {
-        self.drain().is_some()
+    pub(crate) fn has_balancer(&self) -> bool {
+        self.drain_time().is_some()
     }
 
     /// Whether this replica is cut off, and a balancer would give its clients another one.
     pub(crate) fn sheds_clients(&self) -> bool {
-        self.is_watched() && self.state.lock().readiness == Readiness::CutOff
+        self.has_balancer() && self.state.lock().readiness == Readiness::Disconnected
     }
 
     /// Runs `probe` for liveness checks, one at a time, so that probes do not pile up behind a lock that hangs. Never returns.
     pub(crate) async fn serve_probes<F: Future<Output = ()>>(&self, probe: impl Fn() -> F) {
         self.state.lock().has_probe = true;
         loop {
-            self.probe_wanted.notified().await;
+            self.probe_requested.notified().await;
             probe().await;
             self.probe_passed.notify_waiters();
         }
     }
 
     /// The longest time that a recent check has asked for.
-    fn drain(&self) -> Option<Duration> {
+    fn drain_time(&self) -> Option<Duration> {
         let state = self.state.lock();
-        state.drains.iter().rev().find(|(_, at)| at.elapsed() < CHECK_COUNTS_FOR).map(|(drain, _)| *drain)
+        state.drains.iter().rev().find(|(_, at)| at.elapsed() < CHECK_TTL).map(|(drain, _)| *drain)
     }
 
-    fn verdict(&self) -> Verdict {
+    fn status(&self) -> ProbeResult {
         let state = self.state.lock();
         match state.readiness {
             _ if state.is_closing => Err("stopping"),
-            Readiness::Unready | Readiness::CutOff => Err("not ready"),
+            Readiness::Unready | Readiness::Disconnected => Err("not ready"),
             Readiness::Ready => Ok("ready"),
             Readiness::Leading => Ok("ready, leader"),
         }
     }
 }
 
-impl Checked for Health {
-    fn readiness(&self, drain: Duration) -> Verdict {
+impl HealthProbe for BrokerHealth {
+    fn readiness(&self, drain: Duration) -> ProbeResult {
         self.state.lock().drains.insert(drain, Instant::now());
-        self.verdict()
+        self.status()
     }
 
-    fn liveness(&self) -> BoxFuture<'_, Verdict> {
+    fn liveness(&self) -> BoxFuture<'_, ProbeResult> {
         Box::pin(async move {
             // A broker that starts has nothing to probe yet, and one that closes may have stopped the probe's task.
             let has_probe = self.state.lock().has_probe;
             if has_probe && !self.is_closing() {
                 let passed = self.probe_passed.notified();
-                self.probe_wanted.notify_one();
-                timeout(ALIVE_WITHIN, passed).await.map_err(|_| "stalled")?;
+                self.probe_requested.notify_one();
+                timeout(LIVENESS_TIMEOUT, passed).await.map_err(|_| "stalled")?;
             }
             Ok("alive")
         })
@@ -146,11 +146,11 @@ impl Checked for Health {
 /// The health of all brokers of a process. One ready broker makes it ready, so that a Raft group without a leader does not take gRPC
 /// away from the others.
 #[derive(Debug, Default)]
-pub(crate) struct ProcessHealth(pub(crate) Vec<Arc<Health>>);
+pub(crate) struct ProcessHealth(pub(crate) Vec<Arc<BrokerHealth>>);
 
 impl ProcessHealth {
     pub(crate) fn is_ready(&self) -> bool {
-        self.0.iter().any(|health| health.verdict().is_ok())
+        self.0.iter().any(|health| health.status().is_ok())
     }
 
     pub(crate) fn sheds_clients(&self) -> bool {
@@ -158,16 +158,16 @@ impl ProcessHealth {
     }
 }
 
-impl Checked for ProcessHealth {
-    fn readiness(&self, drain: Duration) -> Verdict {
+impl HealthProbe for ProcessHealth {
+    fn readiness(&self, drain: Duration) -> ProbeResult {
         // Every broker records the check, because any of them may be the last to stop.
         let ready = self.0.iter().filter(|health| health.readiness(drain).is_ok()).count();
         if ready > 0 { Ok("ready") } else { Err("not ready") }
     }
 
-    fn liveness(&self) -> BoxFuture<'_, Verdict> {
-        let verdicts = join_all(self.0.iter().map(|health| health.liveness()));
-        Box::pin(async move { verdicts.await.into_iter().find(Result::is_err).unwrap_or(Ok("alive")) })
+    fn liveness(&self) -> BoxFuture<'_, ProbeResult> {
+        let statuses = join_all(self.0.iter().map(|health| health.liveness()));
+        Box::pin(async move { statuses.await.into_iter().find(Result::is_err).unwrap_or(Ok("alive")) })
     }
 }
 
@@ -182,7 +182,7 @@ mod tests {
         tokio::select! {
             biased;
             () = process.0[1].serve_probes(std::future::pending::<()>) => unreachable!(),
-            verdict = process.liveness() => assert_eq!(verdict, Err("stalled")),
+            status = process.liveness() => assert_eq!(status, Err("stalled")),
         }
     }
 }

@@ -10,26 +10,26 @@ use std::time::Duration;
 
 use auth::{Account, Credentials};
 use clap::Parser;
-use daemon::command::{self, say};
+use daemon::command::{self, print_line};
 use daemon::tls::TlsFiles;
-use import::{Comparison, Host, Import, LogPosition, Rehearsal, Settings};
+use import::{Import, ImportHost, ImportSettings, LogPosition, Rehearsal, RehearsalResult};
 use net::Resolver;
 use protocol::RemotingCommand;
 use remoting::{ClientConfig, NoRequests, RemotingClient};
 
 use crate::auth::AccountFiles;
-use crate::broker::Start;
+use crate::broker::StartParams;
 use crate::config::Config;
 use crate::error::BrokerError;
 use crate::store_config::store_config;
-use crate::{other_machines, rehearsal};
+use crate::{rehearsal, remote_host_check};
 
 /// How long a server of RocketMQ may take to respond.
-const RESPONSE_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A replica whose machine is down must not prolong the time without service.
-const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two passes of `--follow`.
-const PAUSE: Duration = Duration::from_millis(500);
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Write a new store from that of a RocketMQ broker: a master, a DLedger replica, in controller mode, or with RocksDB.
 ///
@@ -65,10 +65,10 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn import(arguments: &Arguments) -> Result<(), BrokerError> {
     let mut properties = daemon::config::read_file(&arguments.config_file)?;
     daemon::add_open_to_all(&mut properties)?;
-    daemon::tls::complete(&mut properties)?;
-    let settings = Settings::parse(properties)?;
-    let Start { config, disk, runtime, network, .. } = Start::new(settings.config.clone());
-    config.protection().notice().iter().for_each(|notice| say(&format!("# {notice}")));
+    daemon::tls::add_external_settings(&mut properties)?;
+    let settings = ImportSettings::parse(properties)?;
+    let StartParams { config, disk, runtime, network, .. } = StartParams::new(settings.config.clone());
+    config.protection().notice().iter().for_each(|notice| print_line(&format!("# {notice}")));
     let first_user = config
         .auth
         .init_user()
@@ -86,21 +86,21 @@ fn import(arguments: &Arguments) -> Result<(), BrokerError> {
         .or_else(admin_account)
         .or(first_user)
         .or_else(|| config.auth.credentials());
-    let client = ClientConfig { credentials, connect_timeout: CONNECT_WITHIN, ..ClientConfig::default() };
-    let network = TlsFiles::open(&config.tls)?.over(&network);
-    let threads = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let threads =
-        threads.map_err(|source| BrokerError::Threads { what: "the network", source: Arc::new(source) })?;
+    let client = ClientConfig { credentials, connect_timeout: CONNECT_TIMEOUT, ..ClientConfig::default() };
+    let network = TlsFiles::open(&config.tls)?.apply_to(&network);
+    let io_runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let io_runtime = io_runtime
+        .map_err(|source| BrokerError::Threads { what: "the network", source: Arc::new(source) })?;
     // The broker would otherwise refuse its start only when RocketMQ has stopped.
-    threads.block_on(other_machines::check(&config, &network))?;
-    let client = threads.block_on(async { RemotingClient::new(client, network, Arc::new(NoRequests)) });
+    io_runtime.block_on(remote_host_check::check(&config, &network))?;
+    let client = io_runtime.block_on(async { RemotingClient::new(client, network, Arc::new(NoRequests)) });
     let import = Import {
         settings: &settings,
         target: arguments.to.clone().unwrap_or_else(|| settings.default_target()),
         store: store_config(&config),
         disk,
         runtime,
-        host: &Terminal { config, client, threads },
+        host: &CliHost { config, client, io_runtime },
     };
     match arguments.join {
         Some(imported) => import.join(imported),
@@ -116,36 +116,36 @@ fn read_credentials(path: &str) -> Result<Credentials, String> {
     read.ok_or_else(|| "expected the lines accessKey: <user> and secretKey: <password>".to_owned())
 }
 
-struct Terminal {
+struct CliHost {
     config: Config,
     client: RemotingClient,
-    threads: tokio::runtime::Runtime,
+    io_runtime: tokio::runtime::Runtime,
 }
 
-impl Host for Terminal {
-    fn say(&self, line: &str) {
-        say(line);
+impl ImportHost for CliHost {
+    fn print(&self, line: &str) {
+        print_line(line);
     }
 
     fn call(&self, address: &str, request: RemotingCommand) -> Result<RemotingCommand, String> {
-        self.threads
-            .block_on(self.client.call_after_lookup(address, request, RESPONSE_WITHIN))
+        self.io_runtime
+            .block_on(self.client.call_after_lookup(address, request, RESPONSE_TIMEOUT))
             .map_err(|error| error.to_string())
     }
 
-    fn is_closed(&self, address: &str) -> bool {
+    fn refuses_connections(&self, address: &str) -> bool {
         let refuses = |address| {
-            TcpStream::connect_timeout(&address, CONNECT_WITHIN)
+            TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)
                 .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
         };
         Resolver::System.addresses_blocking(address).is_ok_and(|addresses| addresses.into_iter().all(refuses))
     }
 
     fn pause(&self) {
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(FOLLOW_INTERVAL);
     }
 
-    fn compare(&self, sides: &Rehearsal<'_>) -> Comparison {
-        self.threads.block_on(rehearsal::compare(&self.config, sides))
+    fn compare(&self, rehearsal_input: &Rehearsal<'_>) -> RehearsalResult {
+        self.io_runtime.block_on(rehearsal::compare(&self.config, rehearsal_input))
     }
 }

@@ -17,15 +17,15 @@ use net::Network;
 use parking_lot::Mutex;
 use protocol::body::HARuntimeInfo;
 use raft_log::{BulkBudget, RaftLog};
-use runtime::{Pool, Runtime};
-use store::{Hooks, MessageStore, StoreError};
+use runtime::{BlockingPool, Runtime};
+use store::{MessageStore, StoreError, StoreHooks};
 use store_dir::StoreId;
 
-use self::pools::{SCAN_THREADS, WAITING_MAX, WORKER_THREADS, pool};
+use self::pools::{QUEUED_MAX, SCAN_THREADS, WORKER_THREADS, start_pool};
 use crate::auth::{
     AccountFiles, AuthFeature, AuthGuard, ConfiguredUsers, GuardParts, PolicyTable, UserTable,
 };
-use crate::callbacks::{Arrivals, BrokerOwner};
+use crate::callbacks::{ArrivalFanout, LogCallbacks};
 use crate::client::{Clients, OrderLocks, RelayedClients};
 use crate::clock_advance::ClockAdvance;
 use crate::config::{BrokerRole, Config, Identity, LiveConfig};
@@ -34,24 +34,24 @@ use crate::consumer_offset::{OFFSETS_MAX, OffsetTable};
 use crate::delay::{DelayFeature, DelayProgress};
 use crate::error::BrokerError;
 use crate::feature::Features;
-use crate::floor::{Floor, Unread};
-use crate::health::Health;
+use crate::health::BrokerHealth;
 use crate::lite::LiteFeature;
 use crate::log::raft::{GroupClock, IntegrityStatus, LogStart, RaftReplica, ReplicaAddresses, VersionTable};
-use crate::log::{self, BrokerLog, LogPorts, Opened, Opening};
+use crate::log::{self, BrokerLog, LogPorts, OpenParams, OpenedLog};
 use crate::message::{
-    BacklogReads, LastRoom, LongPolling, MessageWriter, Purges, RepeatedSendsFeature, SendLimiter,
+    BacklogReadThrottle, LongPolling, MessageWriter, PurgeIndex, SendLimiter, SendRetryFeature, SpaceReserve,
 };
 use crate::migrations::drop_outdated_mappings;
+use crate::pin::{RetentionPin, UnreadTracker};
 use crate::pop::PopFeature;
 use crate::shared_config::SharedConfig;
-use crate::start::{Start, mark_served, own_store};
+use crate::start::{StartParams, lock_store, mark_served};
 use crate::state::{Table, Tables};
-use crate::stats::{RecentRefusals, Stats};
+use crate::stats::{RefusalRecorder, Stats};
 use crate::tiered::TieredFeature;
 use crate::timer::{TimerFeature, TimerProgress};
 use crate::topic::{MappingFile, RegistrationBarrier, TopicTable, TopicWriter};
-use crate::transaction::{Questions, TransactionFeature, TransactionTable, Transactions};
+use crate::transaction::{TransactionChecker, TransactionFeature, TransactionService, TransactionTable};
 
 /// The most locks of orderly consumers.
 const LOCKS_MAX: usize = 1_000_000;
@@ -62,7 +62,7 @@ pub struct BrokerParts {
     /// The current configuration.
     pub config: Arc<LiveConfig>,
     /// The configuration at the start, without the changes of administrators and of its group.
-    pub(crate) started_with: Arc<Config>,
+    pub(crate) startup_config: Arc<Config>,
     /// The values that administration has set, and that take effect at the next startup, by key.
     pub(crate) pending_settings: Mutex<BTreeMap<String, String>>,
     /// The configuration file, to which administration writes its changes.
@@ -74,11 +74,11 @@ pub struct BrokerParts {
     /// Time, threads and random numbers. The wall clock of a replica is its group's.
     pub(crate) runtime: Runtime,
     /// The same with the machine's wall clock, which a test does not advance: for clients, and the replica's health.
-    pub(crate) machine: Runtime,
+    pub(crate) machine_runtime: Runtime,
     /// The same with the group's wall clock, not advanced: for the locks of orderly consumers, which the next leader judges.
-    pub(crate) of_locks: Runtime,
+    pub(crate) lock_runtime: Runtime,
     /// How far the wall clock of `runtime` is ahead of that.
-    pub(crate) advance: ClockAdvance,
+    pub(crate) clock_advance: ClockAdvance,
     /// Connections.
     pub(crate) network: Network,
     /// Files.
@@ -96,9 +96,9 @@ pub struct BrokerParts {
     /// The state of transactions.
     pub transaction_table: Arc<TransactionTable>,
     /// Ends transactions.
-    pub(crate) transactions: Arc<Transactions>,
+    pub(crate) transactions: Arc<TransactionService>,
     /// Checks back with producers about open transactions.
-    pub(crate) questions: Arc<Questions>,
+    pub(crate) transaction_checker: Arc<TransactionChecker>,
     /// The progress of messages with a delivery time.
     pub timers: Arc<TimerProgress>,
     /// Reads messages.
@@ -134,23 +134,23 @@ pub struct BrokerParts {
     /// All features.
     pub(crate) features: Features,
     /// Their waiting messages, which retention keeps.
-    pub(crate) floor: Arc<Floor>,
+    pub(crate) retention_pin: Arc<RetentionPin>,
     /// Statistics.
     pub stats: Arc<Stats>,
     /// What clients were refused.
-    pub(crate) refusals: Arc<RecentRefusals>,
+    pub(crate) refusals: Arc<RefusalRecorder>,
     /// Delays consumers that replay a backlog.
-    pub(crate) backlog_reads: Arc<BacklogReads>,
+    pub(crate) backlog_reads: Arc<BacklogReadThrottle>,
     /// Enforces the send limits.
     pub(crate) send_limiter: Arc<SendLimiter>,
     /// Registration at the name servers.
     pub(crate) registration: Arc<RegistrationBarrier>,
     /// Threads for requests that may wait for a disk.
-    pub(crate) workers: Arc<Pool>,
+    pub(crate) workers: Arc<BlockingPool>,
     /// Threads for pulls that may wait for a disk, so that a slow disk delays nothing else.
-    pub(crate) cold_reads: Arc<Pool>,
+    pub(crate) cold_reads: Arc<BlockingPool>,
     /// Threads for the requests of tools that read all waiting messages or many queues, so that they delay no consumer.
-    pub(crate) scans: Arc<Pool>,
+    pub(crate) scans: Arc<BlockingPool>,
     /// Changes topics.
     pub(crate) topic_writer: Arc<TopicWriter>,
     /// Changes consumer groups.
@@ -158,13 +158,13 @@ pub struct BrokerParts {
     /// Stores messages.
     pub(crate) writer: Arc<MessageWriter>,
     /// Sends that a client may repeat.
-    pub(crate) repeated_sends: Arc<RepeatedSendsFeature>,
+    pub(crate) repeated_sends: Arc<SendRetryFeature>,
     /// The settings that the replicas of a group share.
     pub(crate) shared_config: Arc<SharedConfig>,
     /// The address of the metrics page, if it is served.
     pub(crate) metrics_address: OnceLock<SocketAddr>,
     /// What balancers and probes are told.
-    pub(crate) health: Arc<Health>,
+    pub(crate) health: Arc<BrokerHealth>,
     /// The start time of the broker, in milliseconds since 1970.
     pub(crate) started_ms: i64,
 }
@@ -172,20 +172,21 @@ pub struct BrokerParts {
 impl BrokerParts {
     /// Opens files and creates the parts. Must run on the runtime that serves connections.
     pub(crate) async fn open(
-        start: Start,
+        start: StartParams,
         identity: Identity,
         ports: LogPorts,
         bulk_budget: Arc<BulkBudget>,
-        (advance, bucket): (ClockAdvance, Option<Arc<dyn Bucket>>),
+        (clock_advance, bucket): (ClockAdvance, Option<Arc<dyn Bucket>>),
     ) -> Result<Arc<Self>, BrokerError> {
-        let Start { config, config_file, disk, runtime: machine, network, memory_bytes } = start;
-        let directory = own_store(&disk, &config, &identity)?;
+        let StartParams { config, config_file, disk, runtime: machine_runtime, network, memory_bytes } =
+            start;
+        let directory = lock_store(&disk, &config, &identity)?;
         let disk = Arc::clone(directory.disk());
-        let clock = Arc::new(GroupClock::new(Arc::clone(machine.clock())));
-        let of_locks = machine.on_clock(Arc::clone(&clock) as _);
-        let runtime = advance.over(&of_locks);
-        let keys = &config.broker;
-        let (topics_max, groups_max) = (keys.topics_max, keys.groups_max);
+        let clock = Arc::new(GroupClock::new(Arc::clone(machine_runtime.clock())));
+        let lock_runtime = machine_runtime.with_derived_clock(Arc::clone(&clock) as _);
+        let runtime = clock_advance.wrap_runtime(&lock_runtime);
+        let settings = &config.broker;
+        let (topics_max, groups_max) = (settings.topics_max, settings.groups_max);
         let mapping_file = Arc::new(MappingFile::new(&directory, &config, Arc::clone(&identity.broker)));
         let mappings =
             mapping_file.read(|mappings, topics| drop_outdated_mappings(&directory, mappings, topics))?;
@@ -198,11 +199,11 @@ impl BrokerParts {
         let addresses = Arc::new(ReplicaAddresses::new(Arc::clone(&log_start)));
         let version = Arc::new(VersionTable::default());
         let locks = Arc::new(OrderLocks::new(LOCKS_MAX));
-        let transaction_table = Arc::new(TransactionTable::new(runtime.clone(), advance.clone()));
-        let long_polling = Arc::new(LongPolling::new(keys.held_pulls_max));
+        let transaction_table = Arc::new(TransactionTable::new(runtime.clone(), clock_advance.clone()));
+        let long_polling = Arc::new(LongPolling::new(settings.held_pulls_max));
         let timer = Arc::new(TimerFeature::default());
         let shared_config = Arc::new(SharedConfig::default());
-        let pop = Arc::new(PopFeature::new(&offsets, keys.held_pulls_max, memory_bytes, &runtime));
+        let pop = Arc::new(PopFeature::new(&offsets, settings.held_pulls_max, memory_bytes, &runtime));
         let lite = Arc::new(LiteFeature::new(&groups, &runtime));
         let has_users = config.auth.authentication_enabled;
         let (users, policies) = (Arc::new(UserTable::new(has_users)), Arc::new(PolicyTable::new(has_users)));
@@ -214,14 +215,15 @@ impl BrokerParts {
         let configured_users =
             Arc::new(ConfiguredUsers::new(&config.auth, config_file.as_deref(), accounts.clone()));
         let registration = Arc::new(RegistrationBarrier::new(&config.name_servers()));
-        let workers = pool(&runtime, "worker", WORKER_THREADS, WAITING_MAX)?;
-        let cold_reads = pool(&runtime, "cold-read", keys.cold_read_threads, keys.cold_reads_max)?;
-        let scans = pool(&runtime, "scan", SCAN_THREADS, WAITING_MAX)?;
+        let workers = start_pool(&runtime, "worker", WORKER_THREADS, QUEUED_MAX)?;
+        let cold_reads =
+            start_pool(&runtime, "cold-read", settings.cold_read_threads, settings.cold_reads_max)?;
+        let scans = start_pool(&runtime, "scan", SCAN_THREADS, QUEUED_MAX)?;
         let delay_levels = config.delay_levels();
         let config = Arc::new(LiveConfig::new(config));
-        let repeated_sends = Arc::new(RepeatedSendsFeature {
-            sends: Arc::default(),
-            is_of_test: advance.can_move(),
+        let repeated_sends = Arc::new(SendRetryFeature {
+            retries: Arc::default(),
+            is_test_broker: clock_advance.is_adjustable(),
             config: Arc::clone(&config),
             runtime: runtime.clone(),
         });
@@ -257,12 +259,12 @@ impl BrokerParts {
             Arc::clone(&shared_config) as _,
         ];
         tables.extend(features.iter().flat_map(|feature| feature.tables()));
-        let unread = Unread::new(&config, &topics, &groups, &offsets, (&lite, &pop), &runtime);
-        let floor = Arc::new(Floor::new(Arc::clone(&features), unread));
-        let arrivals = Arrivals::new(&long_polling, &features, Arc::clone(&registration));
-        let refusals = Arc::new(RecentRefusals::new(machine.clone()));
-        let owner = Arc::new(BrokerOwner {
-            started_with: config.get(),
+        let unread = UnreadTracker::new(&config, &topics, &groups, &offsets, (&lite, &pop), &runtime);
+        let retention_pin = Arc::new(RetentionPin::new(Arc::clone(&features), unread));
+        let arrivals = ArrivalFanout::new(&long_polling, &features, Arc::clone(&registration));
+        let refusals = Arc::new(RefusalRecorder::new(machine_runtime.clone()));
+        let callbacks = Arc::new(LogCallbacks {
+            startup_config: config.get(),
             config: Arc::clone(&config),
             identity: identity.clone(),
             disk: Arc::clone(&disk),
@@ -276,23 +278,23 @@ impl BrokerParts {
             guard: OnceLock::new(),
         });
         let fatal = |error: &StoreError| daemon::fatal(format_args!("the store failed: {error}"));
-        let Opened { log, store } = log::open(Opening {
+        let OpenedLog { log, store } = log::open(OpenParams {
             config: Arc::clone(&config),
             identity: identity.clone(),
             directory: Arc::clone(&directory),
-            hooks: Hooks {
+            hooks: StoreHooks {
                 remote: Some(Arc::clone(tiered.reader()) as _),
-                waiting: Some(Arc::clone(&floor) as _),
-                unread: Some(Arc::clone(&floor) as _),
-                ..Hooks::new(Arc::new(arrivals), Arc::new(fatal), runtime.clone())
+                pending: Some(Arc::clone(&retention_pin) as _),
+                unread: Some(Arc::clone(&retention_pin) as _),
+                ..StoreHooks::new(Arc::new(arrivals), Arc::new(fatal), runtime.clone())
             },
             tables: Arc::new(Tables::new(tables)),
             addresses,
             version,
             log_start,
             clock,
-            owner: Arc::clone(&owner) as _,
-            runtime: machine.clone(),
+            owner: Arc::clone(&callbacks) as _,
+            runtime: machine_runtime.clone(),
             network: network.clone(),
             ports,
             bulk_budget: Arc::clone(&bulk_budget),
@@ -309,13 +311,13 @@ impl BrokerParts {
             runtime: runtime.clone(),
         };
         let guard = AuthGuard::new(&config.get(), guard_parts);
-        owner.guard.get_or_init(|| guard.as_ref().map(Arc::downgrade).unwrap_or_default());
+        callbacks.guard.get_or_init(|| guard.as_ref().map(Arc::downgrade).unwrap_or_default());
         let clients = Clients::new(
             Arc::clone(&groups),
             Arc::clone(&shared_config),
             Arc::clone(&config),
             Arc::clone(&stats),
-            machine.clone(),
+            machine_runtime.clone(),
         );
         let writer = MessageWriter {
             store: Arc::clone(&store),
@@ -323,26 +325,27 @@ impl BrokerParts {
             identity: identity.clone(),
             delay_levels,
             runtime: runtime.clone(),
-            advance: advance.clone(),
+            clock_advance: clock_advance.clone(),
             unique_keys: AtomicU16::new(0),
-            last_room: LastRoom::default(),
-            purges: Arc::new(Purges::new(Arc::clone(&store))),
+            space_reserve: SpaceReserve::default(),
+            purges: Arc::new(PurgeIndex::new(Arc::clone(&store))),
         };
         let writer = Arc::new(writer);
         let clients = Arc::new(clients);
-        let transactions = Transactions::new(
+        let transactions = TransactionService::new(
             Arc::clone(&transaction_table),
             Arc::clone(&writer),
             Arc::clone(&topics),
             Arc::clone(&workers),
         );
         let transactions = Arc::new(transactions);
-        let asked = guard.clone().map(|guard| guard as _);
-        let questions = Questions::new(Arc::clone(&clients), Arc::clone(&transactions), asked);
+        let check_guard = guard.clone().map(|guard| guard as _);
+        let transaction_checker =
+            TransactionChecker::new(Arc::clone(&clients), Arc::clone(&transactions), check_guard);
         mapping_file.write(&topics);
         let topic_writer = TopicWriter {
             mapping_file,
-            creations: log::Creations::default(),
+            creations: log::PendingCreations::default(),
             table: Arc::clone(&topics),
             offsets: Arc::clone(&offsets),
             log: Arc::clone(&log),
@@ -352,7 +355,7 @@ impl BrokerParts {
             runtime: runtime.clone(),
         };
         let group_writer = GroupWriter {
-            creations: log::Creations::default(),
+            creations: log::PendingCreations::default(),
             table: Arc::clone(&groups),
             log: Arc::clone(&log),
             config: Arc::clone(&config),
@@ -361,13 +364,13 @@ impl BrokerParts {
         Ok(Arc::new(Self {
             topic_writer: Arc::new(topic_writer),
             group_writer: Arc::new(group_writer),
-            store_id: mark_served(&directory, &config.get(), &identity, &machine),
+            store_id: mark_served(&directory, &config.get(), &identity, &machine_runtime),
             shared_config,
-            started_with: config.get(),
+            startup_config: config.get(),
             pending_settings: Mutex::default(),
             refusals,
             send_limiter: Arc::default(),
-            backlog_reads: Arc::new(BacklogReads::new(
+            backlog_reads: Arc::new(BacklogReadThrottle::new(
                 bulk_budget,
                 Arc::clone(&log),
                 &config.get(),
@@ -382,14 +385,14 @@ impl BrokerParts {
             clients,
             transaction_table,
             transactions,
-            questions: Arc::new(questions),
+            transaction_checker: Arc::new(transaction_checker),
             config,
             config_file,
             identity,
             runtime,
-            machine,
-            of_locks,
-            advance,
+            machine_runtime,
+            lock_runtime,
+            clock_advance,
             network,
             disk,
             topics,
@@ -412,7 +415,7 @@ impl BrokerParts {
             timer,
             tiered,
             features,
-            floor,
+            retention_pin,
             stats,
             registration,
             workers,
@@ -427,7 +430,7 @@ impl BrokerParts {
     }
 
     /// What is in the object store; `None` unless tiered storage is configured, or was used.
-    pub fn tiered_status(&self) -> Option<diagnostics::Tiered> {
+    pub fn tiered_status(&self) -> Option<diagnostics::TieredFacts> {
         self.tiered.status(&self.store)
     }
 
@@ -447,8 +450,8 @@ impl BrokerParts {
     }
 
     /// How often this replica of a Raft group gave the lead away, by reason.
-    pub fn gave_away_for(&self) -> Vec<(&'static str, u64)> {
-        self.log.replica().into_iter().flat_map(RaftReplica::gave_away_for).collect()
+    pub fn transfers_by_reason(&self) -> Vec<(&'static str, u64)> {
+        self.log.replica().into_iter().flat_map(RaftReplica::transfers_by_reason).collect()
     }
 
     /// How often this replica of a Raft group began a transfer to a preferred leader.
@@ -468,7 +471,7 @@ impl BrokerParts {
 
     /// The follower whose full disk makes this leader refuse sends.
     pub fn full_follower(&self) -> Option<u64> {
-        self.log.replica()?.follower_without_room(store::Admission::Send)
+        self.log.replica()?.follower_without_space(store::AdmissionClass::Send)
     }
 
     /// The replicated log of a member of a Raft group.

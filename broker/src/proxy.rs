@@ -14,17 +14,17 @@ use runtime::Runtime;
 use crate::config::{Config, LiveConfig};
 use crate::error::BrokerError;
 use crate::grpc::{GrpcEndpoint, GrpcParts};
-use crate::health::{Health, ProcessHealth, Readiness};
+use crate::health::{BrokerHealth, ProcessHealth, Readiness};
 
 /// How long a stop waits for the task that reloads certificates.
-const TASKS_STOP: Duration = Duration::from_secs(5);
+const TASKS_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running proxy.
 #[derive(Debug)]
 pub struct Proxy {
     endpoint: GrpcEndpoint,
     address: SocketAddr,
-    health: Arc<Health>,
+    health: Arc<BrokerHealth>,
     tasks: Tasks,
 }
 
@@ -33,10 +33,10 @@ impl Proxy {
     pub fn start(config: Config, runtime: Runtime, network: &Network) -> Result<Self, BrokerError> {
         check(&config)?;
         let tls = TlsFiles::open(&config.tls)?;
-        let (network, tasks) = (tls.over(network), Tasks::new());
+        let (network, tasks) = (tls.apply_to(network), Tasks::new());
         tls.watch(&tasks, &runtime);
         config.name_servers().iter().for_each(|server| network.resolver().prefetch(server));
-        let health = Arc::new(Health::default());
+        let health = Arc::new(BrokerHealth::default());
         health.set(Readiness::Ready);
         let parts = GrpcParts {
             health: Arc::new(ProcessHealth(vec![Arc::clone(&health)])),
@@ -46,7 +46,7 @@ impl Proxy {
             network: network.clone(),
         };
         let mut endpoint = GrpcEndpoint::start(parts, Vec::new());
-        let address = endpoint.listen(&config, &network).map_err(with_advice)?;
+        let address = endpoint.listen(&config, &network).map_err(with_bind_hint)?;
         Ok(Self { endpoint, address: address.expect("the port was checked"), health, tasks })
     }
 
@@ -70,12 +70,12 @@ impl Proxy {
             () = tokio::time::sleep_until(noticed_at) => {}
         }
         self.endpoint.stop().await;
-        self.tasks.stop(TASKS_STOP).await;
+        self.tasks.stop(TASKS_STOP_TIMEOUT).await;
     }
 }
 
 /// RocketMQ's instructions start a proxy beside the broker, which has the port here.
-fn with_advice(error: GrpcError) -> BrokerError {
+fn with_bind_hint(error: GrpcError) -> BrokerError {
     match error {
         GrpcError::Bind { address, source } if source.kind() == io::ErrorKind::AddrInUse => {
             let text = format!(
@@ -90,7 +90,7 @@ fn with_advice(error: GrpcError) -> BrokerError {
 
 /// The settings that a broker can do without, and a proxy cannot.
 fn check(config: &Config) -> Result<(), BrokerError> {
-    let has_credentials = !config.auth.is_closed() || config.auth.credentials().is_some();
+    let has_credentials = !config.auth.requires_authentication() || config.auth.credentials().is_some();
     Binding::new(&Properties::new())
         .check(!config.name_servers().is_empty(), "namesrvAddr", "", "host:port;host:port, here or with -n")
         .check(config.broker.grpc_server_port != 0, "grpcServerPort", 0, "a port")

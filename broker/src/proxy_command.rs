@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
-use daemon::command::{self, ServerOptions, say};
-use daemon::{Bound, Properties, Shutdown};
+use daemon::command::{self, ServerOptions, print_line};
+use daemon::{BindReport, Properties, Shutdown};
 use net::Network;
 use runtime::Runtime;
 
-use crate::command::network_threads;
+use crate::command::network_runtime;
 use crate::config::Config;
 use crate::config::add_name_servers;
 use crate::error::BrokerError;
@@ -43,22 +43,29 @@ pub fn run_proxy_command(arguments: impl IntoIterator<Item = OsString>) -> ExitC
 
 fn serve(arguments: &Arguments) -> Result<(), BrokerError> {
     arguments.options.check_ignored("mqproxy", arguments.config_file.is_some())?;
-    let (config, bound) = load(arguments)?;
-    if let Some(important_only) = arguments.options.print() {
-        command::print_warnings(&bound);
-        config.protection().notice().iter().for_each(|notice| say(&format!("# {notice}")));
+    let (config, report) = load(arguments)?;
+    if let Some(important_only) = arguments.options.print_mode() {
+        command::print_warnings(&report);
+        config.protection().notice().iter().for_each(|notice| print_line(&format!("# {notice}")));
         let all = config.effective(&config.identity(), important_only);
-        say(Properties::from_iter(all.iter().filter(|(key, _)| is_proxy_setting(key))).to_text().trim_end());
+        print_line(
+            Properties::from_iter(all.iter().filter(|(key, _)| is_proxy_setting(key))).to_text().trim_end(),
+        );
         return Ok(());
     }
-    arguments.options.begin_start("proxy", &config.broker.log_directory, &[config.protection()], &bound)?;
+    arguments.options.prepare_start(
+        "proxy",
+        &config.broker.log_directory,
+        &[config.protection()],
+        &report,
+    )?;
     daemon::raise_open_files();
-    network_threads()?.block_on(async {
+    network_runtime()?.block_on(async {
         let shutdown = Shutdown::on_signals()?;
         let proxy = Proxy::start(config, Runtime::system(), &Network::default())?;
         // Start scripts wait for RocketMQ's words.
         let line = format!("rocketmq-proxy startup successfully: serving gRPC on {}", proxy.local_addr());
-        command::announce(&["proxy"], &line);
+        command::announce_startup(&["proxy"], &line);
         daemon::notify::ready();
         shutdown.requested().await;
         proxy.stop_unless_hurried(&shutdown).await;
@@ -67,7 +74,7 @@ fn serve(arguments: &Arguments) -> Result<(), BrokerError> {
     })
 }
 
-fn load(arguments: &Arguments) -> Result<(Config, Bound), BrokerError> {
+fn load(arguments: &Arguments) -> Result<(Config, BindReport), BrokerError> {
     let file = ProxyFile::read(arguments.config_file.as_deref())?;
     let mut properties = file.settings().clone();
     let (known, unknown): (Vec<_>, Vec<_>) =
@@ -75,10 +82,10 @@ fn load(arguments: &Arguments) -> Result<(Config, Bound), BrokerError> {
     known.into_iter().for_each(|(key, value)| properties.insert(key, value));
     add_name_servers(&mut properties, arguments.namesrv_addr.as_deref());
     daemon::add_open_to_all(&mut properties)?;
-    let ignored = daemon::tls::complete(&mut properties)?;
-    let (config, mut bound) = Config::parse(&properties)?;
-    bound.replaced.extend(ignored);
-    file.report(&mut bound, false);
-    bound.unknown.extend(unknown.into_iter().map(|(key, _)| key.clone()));
-    Ok((config, bound))
+    let ignored = daemon::tls::add_external_settings(&mut properties)?;
+    let (config, mut report) = Config::parse(&properties)?;
+    report.replaced.extend(ignored);
+    file.report(&mut report, false);
+    report.unknown.extend(unknown.into_iter().map(|(key, _)| key.clone()));
+    Ok((config, report))
 }

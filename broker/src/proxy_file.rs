@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use daemon::suggestion::nearest_of_each;
-use daemon::{Bound, Properties};
+use daemon::{BindReport, Properties};
 use diagnostics::UnknownSettings;
 use protocol::json::{Json, Value};
 
@@ -15,14 +15,14 @@ use crate::config::{Config, json_file};
 use crate::error::BrokerError;
 
 /// The settings of the endpoint alone. They override a broker's own file.
-const OF_ENDPOINT: [&str; 4] =
+const ENDPOINT_KEYS: [&str; 4] =
     ["grpcServerPort", "enableTopicMessageTypeCheck", "maxDelayTimeMills", "defaultTopicMessageType"];
-/// Those that a broker takes if its own file lacks them; so are all that begin with [`TLS`].
-const SHARED: [&str; 2] = ["namesrvAddr", "proxyProtocolTrustedPeers"];
-const TLS: &str = "tls.";
+/// Those that a broker takes if its own file lacks them; so are all that begin with [`TLS_PREFIX`].
+const SHARED_KEYS: [&str; 2] = ["namesrvAddr", "proxyProtocolTrustedPeers"];
+const TLS_PREFIX: &str = "tls.";
 /// Those of `mqproxy` alone: a broker has them in its own file.
-const OF_PROXY: [&str; 9] = [
-    AUTHENTICATION,
+const PROXY_KEYS: [&str; 9] = [
+    AUTHENTICATION_KEY,
     "authenticationWhitelist",
     "bindAddress",
     "connectionsMax",
@@ -32,20 +32,20 @@ const OF_PROXY: [&str; 9] = [
     "openToAll",
     "shutdownWaitTimeSeconds",
 ];
-const AUTHENTICATION: &str = "authenticationEnabled";
+const AUTHENTICATION_KEY: &str = "authenticationEnabled";
 /// Each of them asks for users when it is true. The brokers decide what a user may do.
-const ASK_FOR_USERS: [&str; 3] = [AUTHENTICATION, "authorizationEnabled", "enableACL"];
+const AUTH_SWITCH_KEYS: [&str; 3] = [AUTHENTICATION_KEY, "authorizationEnabled", "enableACL"];
 /// The proxy's names for settings that brokers have too.
-const RENAMED: [(&str, &str); 3] = [
+const RENAMED_KEYS: [(&str, &str); 3] = [
     ("tlsTestModeEnable", "tls.test.mode.enable"),
     ("tlsKeyPath", "tls.server.keyPath"),
     ("tlsCertPath", "tls.server.certPath"),
 ];
 /// Parts of the names of keys that mean nothing here.
-const INERT: [&str; 6] =
+const INERT_KEY_PARTS: [&str; 6] =
     ["ClusterName", "LoopNum", "ThreadPool", "Epoll", "proxyMode", "useEndpointPortFromRequest"];
 /// The keys of the proxy's remoting port, and what replaces that port.
-const OF_REMOTING: [&str; 2] = ["remotingListenPort", "remotingAccessAddr"];
+const REMOTING_KEYS: [&str; 2] = ["remotingListenPort", "remotingAccessAddr"];
 const REMOTING_ADVICE: &str = "no effect: remoting clients connect to the brokers. For those outside the brokers' network, set \
     externalAddress on each broker and externalListenPort on the name servers";
 /// The variables that name the installation directory.
@@ -58,7 +58,7 @@ pub(crate) struct ProxyFile {
     settings: Properties,
     unknown: Vec<String>,
     inert: Vec<String>,
-    of_remoting: Vec<String>,
+    remoting_keys: Vec<String>,
 }
 
 impl ProxyFile {
@@ -66,8 +66,8 @@ impl ProxyFile {
     pub(crate) fn read(named: Option<&Path>) -> Result<Self, BrokerError> {
         let home =
             HOME_VARIABLES.into_iter().find_map(std::env::var_os).map(PathBuf::from).unwrap_or_default();
-        let usual = home.join("conf").join("rmq-proxy.json");
-        let Some(path) = named.or_else(|| usual.exists().then_some(usual.as_path())) else {
+        let default_path = home.join("conf").join("rmq-proxy.json");
+        let Some(path) = named.or_else(|| default_path.exists().then_some(default_path.as_path())) else {
             return Ok(Self::default());
         };
         let file =
@@ -95,17 +95,19 @@ impl ProxyFile {
                 continue;
             }
             let value = text_of(value);
-            let name =
-                RENAMED.iter().find(|(theirs, _)| *theirs == key).map_or(key.as_str(), |(_, ours)| ours);
-            if ASK_FOR_USERS.contains(&name) {
+            let name = RENAMED_KEYS
+                .iter()
+                .find(|(proxy_name, _)| *proxy_name == key)
+                .map_or(key.as_str(), |(_, broker_name)| broker_name);
+            if AUTH_SWITCH_KEYS.contains(&name) {
                 if !value.trim().eq_ignore_ascii_case("false") {
-                    file.settings.insert(AUTHENTICATION, value);
+                    file.settings.insert(AUTHENTICATION_KEY, value);
                 }
             } else if is_proxy_setting(name) {
                 file.settings.insert(name, value);
-            } else if OF_REMOTING.contains(&name) {
-                file.of_remoting.push(key);
-            } else if INERT.iter().any(|part| key.contains(part)) {
+            } else if REMOTING_KEYS.contains(&name) {
+                file.remoting_keys.push(key);
+            } else if INERT_KEY_PARTS.iter().any(|part| key.contains(part)) {
                 file.inert.push(key);
             } else {
                 file.unknown.push(key);
@@ -122,7 +124,7 @@ impl ProxyFile {
     /// Adds the settings for a broker to those of its own file.
     pub(crate) fn add_to_broker(&self, own: &mut Properties) {
         for (key, value) in self.settings.iter() {
-            if OF_ENDPOINT.contains(&key) || !OF_PROXY.contains(&key) && own.get(key).is_none() {
+            if ENDPOINT_KEYS.contains(&key) || !PROXY_KEYS.contains(&key) && own.get(key).is_none() {
                 own.insert(key, value);
             }
         }
@@ -130,34 +132,35 @@ impl ProxyFile {
 
     /// Refuses a broker that would serve gRPC without the authentication that the file asks for.
     pub(crate) fn check_broker(&self, config: &Config) -> Result<(), BrokerError> {
-        if self.settings.get(AUTHENTICATION).is_none() || config.auth.is_closed() {
+        if self.settings.get(AUTHENTICATION_KEY).is_none() || config.auth.requires_authentication() {
             return Ok(());
         }
         let reason =
-            format!("it asks for authentication; set {AUTHENTICATION}=true in the broker's own file");
+            format!("it asks for authentication; set {AUTHENTICATION_KEY}=true in the broker's own file");
         Err(BrokerError::ProxyFile { path: self.path.clone(), reason })
     }
 
     /// The unknown keys, each with the nearest key of this file. A broker's keys are no candidates: they have no effect here.
     pub(crate) fn unknown_settings(&self) -> UnknownSettings {
-        let renamed = RENAMED.map(|(theirs, _)| theirs);
-        let known = [&OF_ENDPOINT[..], &SHARED, &OF_PROXY, &ASK_FOR_USERS, &renamed].concat();
+        let renamed = RENAMED_KEYS.map(|(proxy_name, _)| proxy_name);
+        let known = [&ENDPOINT_KEYS[..], &SHARED_KEYS, &PROXY_KEYS, &AUTH_SWITCH_KEYS, &renamed].concat();
         nearest_of_each(&self.unknown, &known)
     }
 
     /// Adds the keys that have no effect in a broker, or in `mqproxy`, to those that are logged.
-    pub(crate) fn report(&self, bound: &mut Bound, is_broker: bool) {
-        let of_proxy =
-            self.settings.iter().map(|(key, _)| key).filter(|key| is_broker && OF_PROXY.contains(key));
-        bound.inert.extend(self.inert.iter().cloned().chain(of_proxy.map(str::to_owned)));
-        bound.unknown.extend(self.unknown.iter().cloned());
-        bound.replaced.extend(self.of_remoting.iter().map(|key| (key.clone(), REMOTING_ADVICE)));
+    pub(crate) fn report(&self, report: &mut BindReport, is_broker: bool) {
+        let proxy_keys =
+            self.settings.iter().map(|(key, _)| key).filter(|key| is_broker && PROXY_KEYS.contains(key));
+        report.inert.extend(self.inert.iter().cloned().chain(proxy_keys.map(str::to_owned)));
+        report.unknown.extend(self.unknown.iter().cloned());
+        report.replaced.extend(self.remoting_keys.iter().map(|key| (key.clone(), REMOTING_ADVICE)));
     }
 }
 
 /// Whether `mqproxy` has a use for this setting of brokers.
 pub(crate) fn is_proxy_setting(key: &str) -> bool {
-    key.starts_with(TLS) || OF_ENDPOINT.iter().chain(&SHARED).chain(&OF_PROXY).any(|known| *known == key)
+    key.starts_with(TLS_PREFIX)
+        || ENDPOINT_KEYS.iter().chain(&SHARED_KEYS).chain(&PROXY_KEYS).any(|known| *known == key)
 }
 
 /// Replaces RocketMQ's options of two letters, which would be read as two options of one.
@@ -186,16 +189,16 @@ mod tests {
             "namesrvAddr": "ns:9876", "tlsKeyPath": "/k", "maxMessageSize": 1024, "grpcServerPrt": 1,
             "remotingListenPort": 8080}"#;
         let file = ProxyFile::parse(text).unwrap();
-        let (config, mut bound) = Config::parse(file.settings()).unwrap();
+        let (config, mut report) = Config::parse(file.settings()).unwrap();
         assert_eq!((config.broker.grpc_server_port, config.broker.check_message_type), (9081, false));
         assert_eq!(
             (config.store.max_message_size.0, file.settings().get("tls.server.keyPath")),
             (1024, Some("/k"))
         );
-        file.report(&mut bound, true);
-        assert_eq!(bound.unknown, ["grpcServerPrt"]);
-        assert_eq!(bound.replaced, [("remotingListenPort".to_owned(), REMOTING_ADVICE)]);
-        assert_eq!(bound.inert, ["rocketMQClusterName", "maxMessageSize"]);
+        file.report(&mut report, true);
+        assert_eq!(report.unknown, ["grpcServerPrt"]);
+        assert_eq!(report.replaced, [("remotingListenPort".to_owned(), REMOTING_ADVICE)]);
+        assert_eq!(report.inert, ["rocketMQClusterName", "maxMessageSize"]);
 
         let mut own = Properties::from_iter([("grpcServerPort", "0"), ("namesrvAddr", "own:9876")]);
         file.add_to_broker(&mut own);
@@ -220,8 +223,8 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_asks_for_users_starts_no_open_broker() {
-        for key in ASK_FOR_USERS {
+    fn a_file_that_requires_authentication_starts_no_open_broker() {
+        for key in AUTH_SWITCH_KEYS {
             let file = |value| ProxyFile::parse(format!(r#"{{"{key}": {value}}}"#).as_bytes()).unwrap();
             assert!(file(true).check_broker(&Config::default()).is_err(), "{key}");
             assert!(file(false).check_broker(&Config::default()).is_ok(), "{key}");

@@ -12,21 +12,21 @@ use std::sync::Arc;
 
 use bucket::Bucket;
 use clap::{ArgGroup, Parser};
-use daemon::command::{self, say};
+use daemon::command::{self, print_line};
 use disk::{DiskError, Segments, replace_file};
-use store::{Hooks, NoListener, SPACER, StoreConfig, StoreError};
-use store_dir::{OwnedStore, Purpose, Refusal, Source, StoreDir, decide};
-use tiered::restore::{Restored, RestoredLight};
+use store::{NoopListener, SPACER, StoreConfig, StoreError, StoreHooks};
+use store_dir::{OpenPurpose, OwnedStore, RestoreSource, StoreDir, StoreRefusal, decide};
+use tiered::restore::{RestoredLightQueue, RestoredState};
 
-use crate::broker::Start;
+use crate::broker::StartParams;
 use crate::config::{Config, add_name_servers};
 use crate::error::BrokerError;
-use crate::forced_recovery::OWN_OFFSETS;
+use crate::forced_recovery::OWN_OFFSETS_WARNING;
 use crate::log::OperationError;
-use crate::restore_backup::{self, Options, PROGRESS_PERIOD};
+use crate::restore_backup::{self, PROGRESS_INTERVAL, RestoreOptions};
 use crate::store_config::store_config;
 
-const PURPOSE: Purpose<'_> = Purpose::Restore(Source::Bucket);
+const PURPOSE: OpenPurpose<'_> = OpenPurpose::Restore(RestoreSource::Bucket);
 
 /// Restore the store of a stopped broker: from a backup, or else from its object store.
 ///
@@ -40,7 +40,7 @@ struct Arguments {
     #[arg(short = 'c', long = "configFile", value_name = "file", required_unless_present = "settings")]
     config_files: Vec<PathBuf>,
     /// Override a setting of the configuration files; can be repeated.
-    #[arg(long = "set", value_name = "key=value", value_parser = command::setting)]
+    #[arg(long = "set", value_name = "key=value", value_parser = command::parse_setting)]
     settings: Vec<(String, String)>,
     /// Name servers, separated by semicolons; overrides the configuration file and NAMESRV_ADDR.
     #[arg(short = 'n', long = "namesrvAddr", value_name = "addresses")]
@@ -86,13 +86,13 @@ pub enum RestoreError {
     #[error(
         "two of the files are for {location}: restore one replica of a group, and start the others with empty stores"
     )]
-    Twice { location: String },
+    DuplicateLocation { location: String },
     #[error("brokerRole is SLAVE: restore the master, and start its slaves with empty stores")]
     Slave,
     #[error(transparent)]
-    NotEmpty(Refusal),
+    NotEmpty(StoreRefusal),
     #[error(transparent)]
-    Locked(Refusal),
+    Locked(StoreRefusal),
     #[error(
         "{location} has segments of {found} bytes, and mappedFileSizeCommitLog is {configured}: set it to {found} for every replica \
          and slave"
@@ -110,11 +110,11 @@ pub enum RestoreError {
     Broker(#[from] BrokerError),
 }
 
-impl From<Refusal> for RestoreError {
-    fn from(refusal: Refusal) -> Self {
+impl From<StoreRefusal> for RestoreError {
+    fn from(refusal: StoreRefusal) -> Self {
         match refusal {
-            Refusal::NotEmpty { .. } => Self::NotEmpty(refusal),
-            Refusal::Locked { .. } => Self::Locked(refusal),
+            StoreRefusal::NotEmpty { .. } => Self::NotEmpty(refusal),
+            StoreRefusal::Locked { .. } => Self::Locked(refusal),
             _ => Self::Broker(OperationError::from(refusal).into()),
         }
     }
@@ -128,7 +128,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn restore(arguments: &Arguments) -> Result<(), Box<dyn std::error::Error>> {
     // Each segment that is read stays open.
     daemon::raise_open_files();
-    let starts: Vec<Start> = match &arguments.config_files[..] {
+    let starts: Vec<StartParams> = match &arguments.config_files[..] {
         [] => vec![load(None, arguments)?],
         files => files.iter().map(|file| load(Some(file.as_path()), arguments)).collect::<Result<_, _>>()?,
     };
@@ -138,17 +138,17 @@ fn restore(arguments: &Arguments) -> Result<(), Box<dyn std::error::Error>> {
     let Arguments { ref backup, ref deleted_logs, replace, salvage, dry_run, .. } = *arguments;
     Ok(restore_backup::run(
         &starts,
-        Options { backup: backup.as_deref(), deleted_logs, replace, salvage, dry_run },
+        RestoreOptions { backup: backup.as_deref(), deleted_logs, replace, salvage, dry_run },
     )?)
 }
 
-fn restore_all(starts: Vec<Start>) -> Result<(), RestoreError> {
-    let threads = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let threads =
-        threads.map_err(|source| BrokerError::Threads { what: "the network", source: Arc::new(source) })?;
-    threads.block_on(async {
+fn restore_all(starts: Vec<StartParams>) -> Result<(), RestoreError> {
+    let io_runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let io_runtime = io_runtime
+        .map_err(|source| BrokerError::Threads { what: "the network", source: Arc::new(source) })?;
+    io_runtime.block_on(async {
         // Every refusal comes before the first write, so that the same command can be repeated.
-        let mut all: Vec<(Start, String, StoreDir, Restored)> = Vec::new();
+        let mut all: Vec<(StartParams, String, StoreDir, RestoredState)> = Vec::new();
         for start in starts {
             let file = start.config_file.clone().unwrap_or_else(|| "the configuration".into());
             let settings = start.config.bucket_settings();
@@ -157,13 +157,13 @@ fn restore_all(starts: Vec<Start>) -> Result<(), RestoreError> {
                 bucket::open(&settings, Arc::clone(&start.disk)).map_err(tiered::TieredError::from)?;
             let location = bucket.location().to_owned();
             if all.iter().any(|(_, other, ..)| *other == location) {
-                return Err(RestoreError::Twice { location });
+                return Err(RestoreError::DuplicateLocation { location });
             }
-            let mut say_at = start.runtime.now();
+            let mut next_report_at = start.runtime.now();
             let progress = |done: u64, total: u64| {
-                if done == total || start.runtime.now() >= say_at {
-                    say(&format!("{location}: read {done} of {total} objects"));
-                    say_at = start.runtime.now() + PROGRESS_PERIOD;
+                if done == total || start.runtime.now() >= next_report_at {
+                    print_line(&format!("{location}: read {done} of {total} objects"));
+                    next_report_at = start.runtime.now() + PROGRESS_INTERVAL;
                 }
             };
             let (directory, restored) = read(&start, &bucket, progress).await?;
@@ -171,29 +171,29 @@ fn restore_all(starts: Vec<Start>) -> Result<(), RestoreError> {
         }
         for (start, location, directory, restored) in all {
             write(&start, directory, &restored)?;
-            say(&report(&start.config, &location, &restored));
+            print_line(&report(&start.config, &location, &restored));
         }
         Ok(())
     })
 }
 
 /// The configuration as `mqbroker` reads it.
-fn load(file: Option<&Path>, arguments: &Arguments) -> Result<Start, BrokerError> {
+fn load(file: Option<&Path>, arguments: &Arguments) -> Result<StartParams, BrokerError> {
     let mut properties = file.map(daemon::config::read_file).transpose()?.unwrap_or_default();
     arguments.settings.iter().for_each(|(key, value)| properties.insert(key, value));
     add_name_servers(&mut properties, arguments.namesrv_addr.as_deref());
     if let (None, Some(addresses)) = (properties.get("namesrvAddr"), &arguments.default_namesrv_addr) {
         properties.insert("namesrvAddr", addresses);
     }
-    daemon::tls::complete(&mut properties)?;
+    daemon::tls::add_external_settings(&mut properties)?;
     import::use_imported_store(&disk::RealDisk, &mut properties)?;
-    let start = Start::new(Config::parse(&properties)?.0);
-    Start { config_file: file.map(Path::to_owned), ..start }.with_remembered_name()
+    let start = StartParams::new(Config::parse(&properties)?.0);
+    StartParams { config_file: file.map(Path::to_owned), ..start }.with_remembered_name()
 }
 
 /// Writes the store of this broker from a bucket, as `mqbroker restore` does, and returns the report for the operator. It blocks on
 /// the disk.
-pub async fn restore_store(start: &Start, bucket: &Arc<dyn Bucket>) -> Result<String, RestoreError> {
+pub async fn restore_store(start: &StartParams, bucket: &Arc<dyn Bucket>) -> Result<String, RestoreError> {
     let (directory, restored) = read(start, bucket, |_, _| {}).await?;
     write(start, directory, &restored)?;
     Ok(report(&start.config, bucket.location(), &restored))
@@ -201,11 +201,11 @@ pub async fn restore_store(start: &Start, bucket: &Arc<dyn Bucket>) -> Result<St
 
 /// Locks the store, reads the bucket, and checks that its content fits this broker.
 async fn read(
-    start: &Start,
+    start: &StartParams,
     bucket: &Arc<dyn Bucket>,
     progress: impl FnMut(u64, u64),
-) -> Result<(StoreDir, Restored), RestoreError> {
-    let Start { config, disk, .. } = start;
+) -> Result<(StoreDir, RestoredState), RestoreError> {
+    let StartParams { config, disk, .. } = start;
     if config.is_slave() {
         return Err(RestoreError::Slave);
     }
@@ -218,7 +218,7 @@ async fn read(
     if found != configured {
         return Err(RestoreError::SegmentSize { location, found, configured });
     }
-    if config.tiered.kept_hours() < restored.reserved_hours {
+    if config.tiered.retention_hours() < restored.reserved_hours {
         let setting = match restored.reserved_hours {
             u64::MAX => "tieredStoreDeleteFileEnable=false".to_owned(),
             hours => format!("tieredStoreFileReservedTime={hours}"),
@@ -238,13 +238,15 @@ async fn read(
     Err(RestoreError::Manifest { location, what })
 }
 
-fn is_valid(name: &str, queue: &RestoredLight) -> bool {
-    name.len() <= protocol::light::NAME_BYTES_MAX && queue.begins_at <= queue.last_position && queue.end > 0
+fn is_valid(name: &str, queue: &RestoredLightQueue) -> bool {
+    name.len() <= protocol::light_queue::NAME_BYTES_MAX
+        && queue.start_position <= queue.last_position
+        && queue.end > 0
 }
 
-fn write(start: &Start, directory: StoreDir, restored: &Restored) -> Result<(), RestoreError> {
+fn write(start: &StartParams, directory: StoreDir, restored: &RestoredState) -> Result<(), RestoreError> {
     let owned = directory.own(PURPOSE)?;
-    owned.begin_restore()?;
+    owned.start_restore()?;
     write_messages(start, &owned, restored)?;
     let (disk, tables) = (owned.disk(), owned.facts().root.join("config"));
     disk.create_dir_all(&tables).map_err(|error| DiskError::io("create", &tables, error))?;
@@ -255,24 +257,28 @@ fn write(start: &Start, directory: StoreDir, restored: &Restored) -> Result<(), 
 }
 
 /// Writes a log that begins where the uploaded one ends, and queues that continue at their ends.
-fn write_messages(start: &Start, owned: &OwnedStore, restored: &Restored) -> Result<(), StoreError> {
-    let Start { config, runtime, .. } = start;
-    let Restored { log_end, segment_bytes, .. } = *restored;
+fn write_messages(
+    start: &StartParams,
+    owned: &OwnedStore,
+    restored: &RestoredState,
+) -> Result<(), StoreError> {
+    let StartParams { config, runtime, .. } = start;
+    let RestoredState { log_end, segment_bytes, .. } = *restored;
     // A log without a byte would be a new one, which begins at 0.
     let segments = Segments::open(Arc::clone(owned.disk()), config.commit_log_dir(), segment_bytes)?;
     segments.write_at(log_end, &[IoSlice::new(&SPACER)])?;
     segments.sync(log_end, log_end + SPACER.len() as u64)?;
     drop(segments);
     // After a failure of the disk the store refuses the next call.
-    let hooks = Hooks::new(Arc::new(NoListener), Arc::new(|_| {}), runtime.clone());
+    let hooks = StoreHooks::new(Arc::new(NoopListener), Arc::new(|_| {}), runtime.clone());
     let store = owned.open_store(hooks)?;
     store.set_queue_ends(&restored.queue_ends)?;
     store.set_light_ends(restored.light.iter().map(|(name, queue)| (&**name, queue.queue())).collect())?;
     store.close()
 }
 
-fn report(config: &Config, location: &str, restored: &Restored) -> String {
-    let Restored { log_end, last_stored_ms, queue_ends, light, files, lost, .. } = restored;
+fn report(config: &Config, location: &str, restored: &RestoredState) -> String {
+    let RestoredState { log_end, last_stored_ms, queue_ends, light, files, lost, .. } = restored;
     let (broker, root) = (config.identity().broker, config.root_dir());
     let queues: usize = queue_ends.values().map(|queues| queues.len()).sum();
     let files: Vec<&str> = files.keys().map(String::as_str).collect();
@@ -298,7 +304,7 @@ WARNING: NOT RESTORED, because the object store does not have them:
   - users and permissions
   - topics, groups and offsets that changed after the last manifest; consumers get some messages again
   - settings that mqadmin updateBrokerConfig changed and this configuration file lacks
-{OWN_OFFSETS}
+{OWN_OFFSETS_WARNING}
 {next}. It only reads the object store, so a rehearsal changes nothing there.
 To go on for good, make sure that the lost broker never runs again, and run mqadmin takeOverTiered. Messages then expire after \
 tieredStoreFileReservedTime={hours} (hours), unless their topic has its own reserve.time.",

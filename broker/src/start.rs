@@ -6,7 +6,7 @@ use std::sync::Arc;
 use disk::{Disk, RealDisk};
 use net::Network;
 use runtime::Runtime;
-use store_dir::{OwnedStore, Purpose, StoreDir, StoreId, Usage};
+use store_dir::{OpenPurpose, OwnedStore, StoreDir, StoreId, StoreUsage};
 
 use crate::config::{Config, Identity};
 use crate::error::BrokerError;
@@ -15,7 +15,7 @@ use crate::store_config::store_config;
 
 /// What a broker is started with.
 #[derive(Debug, Clone)]
-pub struct Start {
+pub struct StartParams {
     /// The configuration.
     pub config: Config,
     /// The configuration file, if there is one.
@@ -30,7 +30,7 @@ pub struct Start {
     pub memory_bytes: u64,
 }
 
-impl Start {
+impl StartParams {
     /// A start on this machine.
     pub fn new(config: Config) -> Self {
         Self {
@@ -47,9 +47,9 @@ impl Start {
     /// host name.
     pub(crate) fn with_remembered_name(mut self) -> Result<Self, BrokerError> {
         if self.config.broker.broker_name.is_empty() {
-            let remembered = store_dir::remembered_name(&*self.disk, &self.config.root_dir());
+            let remembered = store_dir::saved_broker_name(&*self.disk, &self.config.root_dir());
             let remembered =
-                remembered.map_err(|error| OperationError::from(store_dir::Refusal::from(error)))?;
+                remembered.map_err(|error| OperationError::from(store_dir::StoreRefusal::from(error)))?;
             self.config.broker.broker_name = remembered.unwrap_or_default();
         }
         Ok(self)
@@ -57,18 +57,18 @@ impl Start {
 }
 
 /// Locks the store, and refuses one that this broker must not serve. No part opens a file before that.
-pub(crate) fn own_store(
+pub(crate) fn lock_store(
     disk: &Arc<dyn Disk>,
     config: &Config,
     identity: &Identity,
 ) -> Result<Arc<OwnedStore>, BrokerError> {
     let mode = log::mode(config, identity)?;
     let directory = StoreDir::lock(disk, store_config(config)).map_err(OperationError::from)?;
-    if directory.facts().usage <= Usage::Foreign {
+    if directory.facts().usage <= StoreUsage::Foreign {
         import::refuse_light_queues(&**disk, config)?;
         import::refuse_tiered_data(&**disk, config)?;
     }
-    Ok(Arc::new(directory.own(Purpose::Serve(&mode)).map_err(OperationError::from)?))
+    Ok(Arc::new(directory.own(OpenPurpose::Serve(&mode)).map_err(OperationError::from)?))
 }
 
 /// Records under which name the store is served, and returns its id if it is a master's. The log must be open: a start that fails
@@ -79,10 +79,10 @@ pub(crate) fn mark_served(
     identity: &Identity,
     runtime: &Runtime,
 ) -> Option<StoreId> {
-    directory.remember_name(&identity.broker);
+    directory.save_broker_name(&identity.broker);
     if config.is_slave() {
-        directory.give_up_id();
+        directory.clear_id();
     }
     let is_master = !config.raft.enabled && !config.is_slave();
-    is_master.then(|| directory.keep_id(|| runtime.random()))
+    is_master.then(|| directory.load_or_create_id(|| runtime.random()))
 }

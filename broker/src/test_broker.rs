@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 
-use crate::broker::{Broker, Start, serve_grpc};
+use crate::broker::{Broker, StartParams, serve_grpc};
 use crate::clock_advance::ClockAdvance;
 use crate::error::BrokerError;
 use crate::log::{Leadership, fence};
 use crate::state::TableId;
 
 /// How often to check for what has no notification: a renewed lease, a new group's version, or the right to vote.
-const RECHECK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A push consumer that speaks gRPC would otherwise take 20 s to shut down.
 const PUSH_POLLING_MAX: Duration = Duration::from_millis(500);
@@ -28,14 +28,18 @@ impl TestBroker {
     ///
     /// A replica listens for its peers before `opened` runs, and calls them after it. So a new group is formed at the first attempt.
     pub fn start(
-        start: Start,
+        start: StartParams,
         advance_ms: i64,
-        opened: BoxFuture<'_, ()>,
+        on_opened: BoxFuture<'_, ()>,
     ) -> BoxFuture<'_, Result<Self, BrokerError>> {
         Box::pin(async move {
-            let mut brokers =
-                [Broker::open(start, Arc::default(), (ClockAdvance::starting_at(advance_ms), None), opened)
-                    .await?];
+            let mut brokers = [Broker::open(
+                start,
+                Arc::default(),
+                (ClockAdvance::starting_at(advance_ms), None),
+                on_opened,
+            )
+            .await?];
             serve_grpc(&mut brokers, Some(PUSH_POLLING_MAX));
             let [broker] = brokers;
             Ok(Self(broker))
@@ -47,14 +51,15 @@ impl TestBroker {
         Box::pin(async move {
             let parts = self.0.parts();
             // A new leader asks for a registration when it begins to serve.
-            let (mut leadership, mut wishes) = (parts.log.leadership(), parts.registration.wishes());
-            let may_vote = || parts.raft_log().is_none_or(|log| !log.status().borrow().may_not_vote);
+            let (mut leadership, mut registration_requests) =
+                (parts.log.leadership(), parts.registration.subscribe());
+            let may_vote = || parts.raft_log().is_none_or(|log| !log.status().borrow().is_vote_suspended);
             let term = loop {
                 match *leadership.borrow_and_update() {
-                    Leadership::Leads { term } if term >= term_min && parts.log.has_lease() => {
+                    Leadership::Leader { term } if term >= term_min && parts.log.has_lease() => {
                         break Some(term);
                     }
-                    Leadership::Follows { term, leader: Some(_) } if term >= term_min && may_vote() => {
+                    Leadership::Follower { term, leader: Some(_) } if term >= term_min && may_vote() => {
                         break None;
                     }
                     _ => {}
@@ -62,8 +67,8 @@ impl TestBroker {
                 tokio::select! {
                     biased;
                     Ok(()) = leadership.changed() => {}
-                    Ok(()) = wishes.changed() => {}
-                    () = tokio::time::sleep(RECHECK) => {}
+                    Ok(()) = registration_requests.changed() => {}
+                    () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
             };
             parts.registration.register().await;
@@ -74,7 +79,7 @@ impl TestBroker {
     /// Sets the clock `advance_ms` ahead of the machine's. It never goes back.
     pub fn advance_clock_to(&self, advance_ms: i64) {
         let parts = self.0.parts();
-        parts.advance.move_to(advance_ms, |jump_ms| {
+        parts.clock_advance.advance_to(advance_ms, |jump_ms| {
             let groups = parts.groups.read().names();
             groups.iter().for_each(|group| parts.pop.table.extend_leases(group, jump_ms));
         });
@@ -85,10 +90,10 @@ impl TestBroker {
     pub fn deliver_due(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let parts = self.0.parts();
-            let led = parts.log.has_lease();
+            let was_leader = parts.log.has_lease();
             join_all(self.0.services().iter().map(|service| service.catch_up())).await;
-            parts.pop.waiting.expire(parts.runtime.now());
-            led && parts.log.has_lease()
+            parts.pop.pending_pops.expire(parts.runtime.now());
+            was_leader && parts.log.has_lease()
         })
     }
 

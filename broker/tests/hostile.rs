@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 #[path = "serving/good_requests.rs"]
 mod good_requests;
 
-use broker::{Broker, Config, Start};
+use broker::{Broker, Config, StartParams};
 use daemon::Properties;
 use doubles::hostile::{combinations, variants};
-use good_requests::{good, served};
+use good_requests::{served_codes, valid_request};
 use net::Network;
 use peak_alloc::PeakAlloc;
 use protocol::{RemotingCommand, RequestCode};
@@ -23,7 +23,7 @@ use tokio::sync::Mutex;
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
 /// Each test holds this while it runs, because `MEMORY` counts for the whole process.
-static MEASURING: Mutex<()> = Mutex::const_new(());
+static MEMORY_LOCK: Mutex<()> = Mutex::const_new(());
 
 /// A variant has at most a megabyte, which takes some hundred milliseconds without optimisation on a busy machine.
 const TIME_MAX: Duration = Duration::from_secs(30);
@@ -42,37 +42,37 @@ async fn start(directory: &Path) -> Broker {
     ] {
         keys.insert(key, value);
     }
-    Broker::start(Start::new(Config::parse(&keys).unwrap().0)).await.unwrap()
+    Broker::start(StartParams::new(Config::parse(&keys).unwrap().0)).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_request_with_extreme_values_is_answered_in_bounded_time_and_memory() {
-    let _alone = MEASURING.lock().await;
+async fn every_request_with_extreme_values_gets_a_response_in_bounded_time_and_memory() {
+    let _guard = MEMORY_LOCK.lock().await;
     let step = std::env::var("HOSTILE_STEP").map_or(97, |step| step.parse().unwrap());
     let directory = tempfile::tempdir().unwrap();
     let broker = start(directory.path()).await;
     let address = broker.local_addr().to_string();
     let client = || RemotingClient::new(ClientConfig::default(), Network::Tcp, Arc::new(NoRequests));
-    let (victim, stranger) = (client(), client());
-    let send = || good(RequestCode::SendMessageV2);
+    let (victim, outsider) = (client(), client());
+    let send = || valid_request(RequestCode::SendMessageV2);
     assert_eq!(victim.call(&address, send(), TIME_MAX).await.unwrap().code, 0);
 
     let mut number = 0;
-    for code in served() {
-        let good = good(code);
-        for variant in variants(&good) {
+    for code in served_codes() {
+        let valid = valid_request(code);
+        for variant in variants(&valid) {
             number += 1;
             if number % step != 0 {
                 continue;
             }
-            let what = format!("{code:?}: {}", variant.what);
+            let description = format!("{code:?}: {}", variant.description);
             let request = variant.request();
             MEMORY.reset_peak_usage();
             let started = Instant::now();
-            let answer = stranger.call(&address, request, TIME_MAX).await;
-            assert!(answer.is_ok(), "{what}: {answer:?} after {:?}", started.elapsed());
-            let taken = MEMORY.peak_usage();
-            assert!(taken < MEMORY_MAX, "{what}: {taken} bytes of memory are in use");
+            let response = outsider.call(&address, request, TIME_MAX).await;
+            assert!(response.is_ok(), "{description}: {response:?} after {:?}", started.elapsed());
+            let used_bytes = MEMORY.peak_usage();
+            assert!(used_bytes < MEMORY_MAX, "{description}: {used_bytes} bytes of memory are in use");
         }
     }
     // The client that connected first is still served.
@@ -81,7 +81,7 @@ async fn every_request_with_extreme_values_is_answered_in_bounded_time_and_memor
 }
 
 /// Requests that read or use what an earlier request stored.
-const USES: [RequestCode; 12] = [
+const DEPENDENT_REQUESTS: [RequestCode; 12] = [
     RequestCode::HeartBeat,
     RequestCode::SendMessageV2,
     RequestCode::PullMessage,
@@ -97,13 +97,13 @@ const USES: [RequestCode; 12] = [
 ];
 
 /// The most that a request of some megabytes may cost, together with all requests that use what it stored.
-const MEMORY_OF_ONE_MAX: usize = 200 << 20;
+const REQUEST_MEMORY_MAX: usize = 200 << 20;
 
 /// Combines long texts with long lists, and sets all numbers to their limits at once. Other requests then use what was stored: for
 /// the topic itself, and for the group's retry topic, whose numbers come from the group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_one_request_stores_and_others_use_stays_a_small_multiple_of_its_bytes() {
-    let _alone = MEASURING.lock().await;
+    let _guard = MEMORY_LOCK.lock().await;
     let step = std::env::var("HOSTILE_STEP").map_or(11, |step| step.parse().unwrap());
     let directory = tempfile::tempdir().unwrap();
     let broker = start(directory.path()).await;
@@ -121,25 +121,28 @@ async fn what_one_request_stores_and_others_use_stays_a_small_multiple_of_its_by
     ];
     let mut number = 0;
     for code in changes {
-        let good_one = good(code);
-        for variant in combinations(&good_one) {
+        let valid = valid_request(code);
+        for variant in combinations(&valid) {
             number += 1;
             if number % step != 0 {
                 continue;
             }
-            let what = format!("{code:?}: {}", variant.what);
+            let description = format!("{code:?}: {}", variant.description);
             let request = variant.request();
             let before = MEMORY.current_usage();
             MEMORY.reset_peak_usage();
-            let mut asked = vec![request];
-            asked.extend(USES.map(good));
-            asked.extend(USES.map(|code| good(code).with_ext("topic", "%RETRY%G")));
-            for request in asked {
-                let used = request.code;
-                let answer = client.call(&address, request, TIME_MAX).await;
-                assert!(answer.is_ok(), "{what}, then {used}: {answer:?}");
-                let taken = MEMORY.peak_usage().saturating_sub(before);
-                assert!(taken < MEMORY_OF_ONE_MAX, "{what}, then {used}: {taken} bytes of memory are taken");
+            let mut requests = vec![request];
+            requests.extend(DEPENDENT_REQUESTS.map(valid_request));
+            requests.extend(DEPENDENT_REQUESTS.map(|code| valid_request(code).with_ext("topic", "%RETRY%G")));
+            for request in requests {
+                let used_code = request.code;
+                let response = client.call(&address, request, TIME_MAX).await;
+                assert!(response.is_ok(), "{description}, then {used_code}: {response:?}");
+                let used_bytes = MEMORY.peak_usage().saturating_sub(before);
+                assert!(
+                    used_bytes < REQUEST_MEMORY_MAX,
+                    "{description}, then {used_code}: {used_bytes} bytes of memory are taken"
+                );
             }
         }
     }
@@ -149,7 +152,7 @@ async fn what_one_request_stores_and_others_use_stays_a_small_multiple_of_its_by
 /// Three requests that once cost gigabytes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_names_of_many_things_and_large_numbers_are_refused_or_cheap() {
-    let _alone = MEASURING.lock().await;
+    let _guard = MEMORY_LOCK.lock().await;
     let directory = tempfile::tempdir().unwrap();
     let broker = start(directory.path()).await;
     let address = broker.local_addr().to_string();
@@ -170,20 +173,20 @@ async fn long_names_of_many_things_and_large_numbers_are_refused_or_cheap() {
     assert_ne!(call(RequestCode::LockBatchMq, lock(&"x".repeat(100_000))).await, 0);
     assert_eq!(call(RequestCode::LockBatchMq, lock("10.0.0.1@1")).await, 0);
 
-    let beat = |group: usize, bytes: usize| {
+    let heartbeat = |group: usize, bytes: usize| {
         let expression = "x".repeat(bytes);
         format!(
             r#"{{"clientID":"c","consumerDataSet":[{{"groupName":"G{group}","subscriptionDataSet":[{{"topic":"T","subString":"{expression}","subVersion":1}}]}}]}}"#
         )
     };
-    assert_ne!(call(RequestCode::HeartBeat, beat(0, 1 << 20)).await, 0);
+    assert_ne!(call(RequestCode::HeartBeat, heartbeat(0, 1 << 20)).await, 0);
     let before = MEMORY.current_usage();
-    let mut taken = 0;
+    let mut accepted = 0;
     for group in 0..200 {
-        taken += usize::from(call(RequestCode::HeartBeat, beat(group, 60_000)).await == 0);
+        accepted += usize::from(call(RequestCode::HeartBeat, heartbeat(group, 60_000)).await == 0);
     }
-    assert!((10..100).contains(&taken), "{taken} groups with long subscriptions of one connection");
-    let kept = MEMORY.current_usage().saturating_sub(before);
-    assert!(kept < 64 << 20, "{kept} bytes are kept");
+    assert!((10..100).contains(&accepted), "{accepted} groups with long subscriptions of one connection");
+    let retained = MEMORY.current_usage().saturating_sub(before);
+    assert!(retained < 64 << 20, "{retained} bytes are kept");
     broker.stop().await.unwrap();
 }

@@ -15,8 +15,8 @@ use protocol::message::{MessageExt, decode_all};
 use protocol::message_id::OffsetMessageId;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, topic};
 
-use crate::client::{Client, refused};
-use crate::consumer::assigned::signed;
+use crate::client::{Client, refusal_error};
+use crate::consumer::assigned_queue::signed_offset;
 use crate::error::ClientError;
 use crate::queue_offsets::{self, Which};
 use crate::route::MASTER_ID;
@@ -69,21 +69,21 @@ impl Admin {
     /// Brokers and clusters according to a name server.
     pub async fn cluster_info(&self) -> Result<ClusterInfo, ClientError> {
         let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo);
-        let answer = self.client.core().routes.ask_name_server(request).await?;
-        if answer.code != ResponseCode::Success.number() {
-            return Err(refused("name server", answer));
+        let response = self.client.inner().routes.ask_name_server(request).await?;
+        if response.code != ResponseCode::Success.number() {
+            return Err(refusal_error("name server", response));
         }
-        read("name server", &answer)
+        decode_body("name server", &response)
     }
 
     /// The route of a topic, read from a name server.
     pub async fn topic_route(&self, topic: &str) -> Result<TopicRouteData, ClientError> {
-        Ok(self.client.core().routes.refresh(topic).await?.data.clone())
+        Ok(self.client.inner().routes.refresh(topic).await?.data.clone())
     }
 
     /// Creates or changes a topic at every master of a cluster.
     pub async fn create_topic(&self, cluster: &str, config: &TopicConfig) -> Result<(), ClientError> {
-        for address in self.masters(cluster).await? {
+        for address in self.master_addresses(cluster).await? {
             self.create_topic_at(&address, config).await?;
         }
         Ok(())
@@ -105,13 +105,15 @@ impl Admin {
             attributes: (!attributes.is_empty()).then(|| attributes.join(",").into()),
             force: None,
         };
-        self.do_at(address, RemotingCommand::request_with(RequestCode::UpdateAndCreateTopic, &header)).await
+        self.execute_at(address, RemotingCommand::request_with(RequestCode::UpdateAndCreateTopic, &header))
+            .await
     }
 
     /// Deletes a topic at one broker.
     pub async fn delete_topic_at(&self, address: &str, topic: &str) -> Result<(), ClientError> {
         let header = DeleteTopicRequestHeader { topic: topic.into() };
-        self.do_at(address, RemotingCommand::request_with(RequestCode::DeleteTopicInBroker, &header)).await
+        self.execute_at(address, RemotingCommand::request_with(RequestCode::DeleteTopicInBroker, &header))
+            .await
     }
 
     /// Creates or changes a consumer group at one broker.
@@ -121,13 +123,13 @@ impl Admin {
         config: &SubscriptionGroupConfig,
     ) -> Result<(), ClientError> {
         let request = RemotingCommand::request(RequestCode::UpdateAndCreateSubscriptionGroup);
-        self.do_at(address, request.with_body(config.encode())).await
+        self.execute_at(address, request.with_body(config.encode())).await
     }
 
     /// The offsets of all queues of a topic at one broker.
     pub async fn topic_stats_at(&self, address: &str, topic: &str) -> Result<TopicStatsTable, ClientError> {
         let header = GetTopicStatsInfoRequestHeader { topic: topic.into() };
-        self.ask_at(address, RemotingCommand::request_with(RequestCode::GetTopicStatsInfo, &header)).await
+        self.query_at(address, RemotingCommand::request_with(RequestCode::GetTopicStatsInfo, &header)).await
     }
 
     /// The members of a consumer group at one broker.
@@ -137,20 +139,20 @@ impl Admin {
         group: &str,
     ) -> Result<ConsumerConnection, ClientError> {
         let header = GetConsumerConnectionListRequestHeader { consumer_group: group.into() };
-        self.ask_at(address, RemotingCommand::request_with(RequestCode::GetConsumerConnectionList, &header))
+        self.query_at(address, RemotingCommand::request_with(RequestCode::GetConsumerConnectionList, &header))
             .await
     }
 
     /// An offset of a queue.
     pub async fn offset(&self, queue: &MessageQueue, which: Which) -> Result<u64, ClientError> {
-        self.client.core().routes.route(&queue.topic).await?;
-        queue_offsets::of(self.client.core(), queue, which).await
+        self.client.inner().routes.route(&queue.topic).await?;
+        queue_offsets::fetch(self.client.inner(), queue, which).await
     }
 
     /// The consumer offset of a group in a queue, if the broker has one.
     pub async fn consumed(&self, group: &str, queue: &MessageQueue) -> Result<Option<u64>, ClientError> {
-        self.client.core().routes.route(&queue.topic).await?;
-        queue_offsets::consumed(self.client.core(), group, queue).await
+        self.client.inner().routes.route(&queue.topic).await?;
+        queue_offsets::fetch_committed(self.client.inner(), group, queue).await
     }
 
     /// The message with this offset message id, read from the broker that the id names.
@@ -161,10 +163,10 @@ impl Admin {
     ) -> Result<MessageExt, ClientError> {
         let id = OffsetMessageId::parse(offset_message_id)?;
         let header =
-            ViewMessageRequestHeader { topic: Some(topic.into()), offset: signed(id.physical_offset) };
+            ViewMessageRequestHeader { topic: Some(topic.into()), offset: signed_offset(id.physical_offset) };
         let request = RemotingCommand::request_with(RequestCode::ViewMessageById, &header);
-        let answer = self.client.core().ask(&id.store_host.to_string(), request, QUERY_TIMEOUT).await?;
-        Ok(MessageExt::decode(&answer.body)?)
+        let response = self.client.inner().call(&id.store_host.to_string(), request, QUERY_TIMEOUT).await?;
+        Ok(MessageExt::decode(&response.body)?)
     }
 
     /// Up to `max` messages of a topic that have this key, stored between the two times (milliseconds since 1970).
@@ -213,23 +215,23 @@ impl Admin {
             begin_timestamp: begin,
             end_timestamp: end,
         };
-        let core = self.client.core();
-        let mut found = QueryResult::default();
-        for broker in &core.routes.route(topic).await?.data.broker_datas {
-            let address = core.replica(&broker.broker_name, topic).await?;
+        let client = self.client.inner();
+        let mut result = QueryResult::default();
+        for broker in &client.routes.route(topic).await?.data.broker_datas {
+            let address = client.replica_address(&broker.broker_name, topic).await?;
             let request = RemotingCommand::request_with(RequestCode::QueryMessage, &header)
                 .with_ext("_UNIQUE_KEY_QUERY", if is_unique { "true" } else { "false" });
-            match core.ask(&address, request, QUERY_TIMEOUT).await {
-                Ok(answer) => {
-                    found.messages.extend(decode_all(&answer.body)?);
-                    let reason = answer.remark.filter(|remark| !remark.is_empty());
-                    found.partial.extend(reason.map(|reason| (broker.broker_name.clone(), reason)));
+            match client.call(&address, request, QUERY_TIMEOUT).await {
+                Ok(response) => {
+                    result.messages.extend(decode_all(&response.body)?);
+                    let reason = response.remark.filter(|remark| !remark.is_empty());
+                    result.partial.extend(reason.map(|reason| (broker.broker_name.clone(), reason)));
                 }
                 Err(error) if error.response_code() == Some(ResponseCode::QueryNotFound) => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(found)
+        Ok(result)
     }
 
     /// Sends any request to one broker, for operations without a function here.
@@ -238,26 +240,26 @@ impl Admin {
         address: &str,
         request: RemotingCommand,
     ) -> Result<RemotingCommand, ClientError> {
-        self.client.core().ask(address, request, QUERY_TIMEOUT).await
+        self.client.inner().call(address, request, QUERY_TIMEOUT).await
     }
 
-    async fn masters(&self, cluster: &str) -> Result<Vec<String>, ClientError> {
+    async fn master_addresses(&self, cluster: &str) -> Result<Vec<String>, ClientError> {
         let info = self.cluster_info().await?;
         let names = info.cluster_addr_table.get(cluster).into_iter().flatten();
         let master = |broker: &BrokerData| broker.broker_addrs.get(&MASTER_ID).cloned();
         Ok(names.filter_map(|name| info.broker_addr_table.get(name).and_then(master)).collect())
     }
 
-    async fn do_at(&self, address: &str, request: RemotingCommand) -> Result<(), ClientError> {
-        self.client.core().ask(address, request, QUERY_TIMEOUT).await.map(drop)
+    async fn execute_at(&self, address: &str, request: RemotingCommand) -> Result<(), ClientError> {
+        self.client.inner().call(address, request, QUERY_TIMEOUT).await.map(drop)
     }
 
-    async fn ask_at<B: Body>(&self, address: &str, request: RemotingCommand) -> Result<B, ClientError> {
-        let answer = self.client.core().ask(address, request, QUERY_TIMEOUT).await?;
-        read(address, &answer)
+    async fn query_at<B: Body>(&self, address: &str, request: RemotingCommand) -> Result<B, ClientError> {
+        let response = self.client.inner().call(address, request, QUERY_TIMEOUT).await?;
+        decode_body(address, &response)
     }
 }
 
-fn read<B: Body>(peer: &str, answer: &RemotingCommand) -> Result<B, ClientError> {
-    B::decode(&answer.body).map_err(|source| ClientError::Body { peer: peer.to_owned(), source })
+fn decode_body<B: Body>(peer: &str, response: &RemotingCommand) -> Result<B, ClientError> {
+    B::decode(&response.body).map_err(|source| ClientError::Body { peer: peer.to_owned(), source })
 }

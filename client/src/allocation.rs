@@ -21,23 +21,23 @@ pub fn allocate_averagely(
 
 /// The changes when `wanted` replaces the present queues of one topic.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Difference {
+pub struct AssignmentDiff {
     /// Queues to give up.
-    pub lost: Vec<MessageQueue>,
+    pub revoked: Vec<MessageQueue>,
     /// Queues to take.
-    pub gained: Vec<MessageQueue>,
+    pub added: Vec<MessageQueue>,
 }
 
 /// Compares the assigned queues of `topic` with those wanted.
-pub fn difference<T>(
+pub fn diff_assignment<T>(
     topic: &str,
     assignment: &BTreeMap<MessageQueue, T>,
-    wanted: &BTreeSet<MessageQueue>,
-) -> Difference {
-    let of_topic = assignment.keys().filter(|queue| queue.topic == topic);
-    Difference {
-        lost: of_topic.filter(|queue| !wanted.contains(queue)).cloned().collect(),
-        gained: wanted.iter().filter(|queue| !assignment.contains_key(queue)).cloned().collect(),
+    desired: &BTreeSet<MessageQueue>,
+) -> AssignmentDiff {
+    let topic_queues = assignment.keys().filter(|queue| queue.topic == topic);
+    AssignmentDiff {
+        revoked: topic_queues.filter(|queue| !desired.contains(queue)).cloned().collect(),
+        added: desired.iter().filter(|queue| !assignment.contains_key(queue)).cloned().collect(),
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_listed_gets_nothing() {
+    fn an_unlisted_client_gets_no_queues() {
         assert_eq!(share("x", &["a", "b"], 4), [] as [i32; 0]);
         assert_eq!(share("x", &[], 4), [] as [i32; 0]);
     }
@@ -99,14 +99,14 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_touches_only_its_topic() {
+    fn a_diff_touches_only_its_topic() {
         let mut assignment: BTreeMap<MessageQueue, ()> = BTreeMap::new();
         assignment.insert(MessageQueue::new("T", "broker-a", 0), ());
         assignment.insert(MessageQueue::new("T", "broker-a", 1), ());
         assignment.insert(MessageQueue::new("U", "broker-a", 0), ());
-        let wanted: BTreeSet<_> = [1, 2].map(|id| MessageQueue::new("T", "broker-a", id)).into();
-        let found = difference("T", &assignment, &wanted);
-        assert_eq!(found.lost, [MessageQueue::new("T", "broker-a", 0)]);
-        assert_eq!(found.gained, [MessageQueue::new("T", "broker-a", 2)]);
+        let desired: BTreeSet<_> = [1, 2].map(|id| MessageQueue::new("T", "broker-a", id)).into();
+        let diff = diff_assignment("T", &assignment, &desired);
+        assert_eq!(diff.revoked, [MessageQueue::new("T", "broker-a", 0)]);
+        assert_eq!(diff.added, [MessageQueue::new("T", "broker-a", 2)]);
     }
 }

@@ -16,16 +16,16 @@ use runtime::Runtime;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use crate::checker::Checker;
 use crate::config::ClientConfig;
 use crate::consumer::Consumer;
 use crate::error::ClientError;
 use crate::failover::probe_leaders;
-use crate::heartbeat::Heartbeat;
-use crate::inbound::Inbound;
-use crate::request::Replies;
+use crate::heartbeat::HeartbeatSender;
+use crate::inbound::InboundHandler;
+use crate::request::PendingReplies;
 use crate::route::MASTER_ID;
-use crate::routes::{REFRESH_GAP, Routes};
+use crate::routes::{REFRESH_INTERVAL_MIN, Routes};
+use crate::transaction_checker::TransactionChecker;
 use crate::unique_key::process_id;
 
 /// A client. Cheap to clone; the connections close when the last clone and the last producer or consumer are gone.
@@ -47,7 +47,7 @@ use crate::unique_key::process_id;
 /// ```
 #[derive(Debug, Clone)]
 pub struct Client {
-    core: Arc<ClientInner>,
+    inner: Arc<ClientInner>,
 }
 
 impl Client {
@@ -58,46 +58,46 @@ impl Client {
 
     /// Starts a client with this clock and random numbers and on this network, for instance those of a simulation.
     pub fn start_on(config: ClientConfig, runtime: &Runtime, network: &Network) -> Result<Self, ClientError> {
-        Ok(Self { core: Arc::new(ClientInner::start(config, runtime, network)?) })
+        Ok(Self { inner: Arc::new(ClientInner::start(config, runtime, network)?) })
     }
 
     /// The client's id towards brokers.
     pub fn id(&self) -> &str {
-        &self.core.id
+        &self.inner.id
     }
 
     /// The route cache.
     pub fn routes(&self) -> &Routes {
-        &self.core.routes
+        &self.inner.routes
     }
 
     /// Sends heartbeats to the brokers now instead of at the next interval.
     pub async fn heartbeat(&self) {
-        self.core.heartbeat.send().await;
+        self.inner.heartbeat.send().await;
     }
 
     /// Closes the connections. Stop producers and consumers first.
     pub async fn stop(&self) {
-        self.core.stop().await;
+        self.inner.stop().await;
     }
 
-    pub(crate) fn core(&self) -> &Arc<ClientInner> {
-        &self.core
+    pub(crate) fn inner(&self) -> &Arc<ClientInner> {
+        &self.inner
     }
 }
 
 /// The producer and consumer groups of this process.
 #[derive(Debug, Default)]
-pub(crate) struct Members {
+pub(crate) struct GroupRegistry {
     producers: Mutex<BTreeMap<String, usize>>,
     consumers: Mutex<BTreeMap<String, Arc<Consumer>>>,
     /// Of the producer groups with transactions.
-    checkers: Mutex<BTreeMap<String, Arc<Checker>>>,
-    pub(crate) replies: Replies,
+    checkers: Mutex<BTreeMap<String, Arc<TransactionChecker>>>,
+    pub(crate) replies: PendingReplies,
 }
 
-impl Members {
-    pub(crate) fn checker(&self, group: &str) -> Option<Arc<Checker>> {
+impl GroupRegistry {
+    pub(crate) fn checker(&self, group: &str) -> Option<Arc<TransactionChecker>> {
         self.checkers.lock().get(group).cloned()
     }
 
@@ -110,7 +110,7 @@ impl Members {
     }
 
     pub(crate) fn consumer_data(&self) -> Vec<ConsumerData> {
-        self.consumers.lock().values().map(|consumer| consumer.data()).collect()
+        self.consumers.lock().values().map(|consumer| consumer.heartbeat_data()).collect()
     }
 
     pub(crate) fn has_consumers(&self) -> bool {
@@ -130,14 +130,14 @@ pub(crate) const DEFAULT_INSTANCE: &str = "DEFAULT";
 pub(crate) struct ClientInner {
     pub(crate) id: String,
     /// Under this name broadcasting consumers keep their offsets. The next process has the same one.
-    pub(crate) offsets_name: String,
+    pub(crate) offset_store_name: String,
     pub(crate) ip: IpAddr,
     pub(crate) runtime: Runtime,
     pub(crate) remoting: Arc<RemotingClient>,
     pub(crate) routes: Arc<Routes>,
     pub(crate) call_timeout: Duration,
-    pub(crate) heartbeat: Arc<Heartbeat>,
-    members: Arc<Members>,
+    pub(crate) heartbeat: Arc<HeartbeatSender>,
+    groups: Arc<GroupRegistry>,
     /// Held here, so that the tasks end with the client.
     tasks: Mutex<JoinSet<()>>,
 }
@@ -152,34 +152,34 @@ impl ClientInner {
             None => network.clone(),
         };
         let ip = network.local_ip();
-        let (id, offsets_name) = if config.client_id.is_empty() {
+        let (id, offset_store_name) = if config.client_id.is_empty() {
             let id = format!("{ip}@{}#{}", process_id(runtime), runtime.random());
             (id, format!("{ip}@{DEFAULT_INSTANCE}"))
         } else {
             (config.client_id.clone(), config.client_id.clone())
         };
-        let members = Arc::new(Members::default());
-        let sockets = remoting::ClientConfig {
+        let groups = Arc::new(GroupRegistry::default());
+        let remoting_config = remoting::ClientConfig {
             connect_timeout: config.connect_timeout,
             credentials: config.credentials.clone(),
             ..remoting::ClientConfig::default()
         };
         let remoting = Arc::new(RemotingClient::new(
-            sockets,
+            remoting_config,
             network,
-            Arc::new(Inbound::new(members.clone(), runtime.clone())),
+            Arc::new(InboundHandler::new(groups.clone(), runtime.clone())),
         ));
         let routes = Arc::new(Routes::new(remoting.clone(), &config));
-        let heartbeat = Arc::new(Heartbeat {
+        let heartbeat = Arc::new(HeartbeatSender {
             client_id: id.clone(),
             remoting: remoting.clone(),
             routes: routes.clone(),
-            members: members.clone(),
+            groups: groups.clone(),
             call_timeout: config.call_timeout,
-            informed: Mutex::default(),
-            introduced: Mutex::default(),
-            refused: Mutex::default(),
-            soon: Notify::new(),
+            registered: Mutex::default(),
+            producer_connections: Mutex::default(),
+            refused_parts: Mutex::default(),
+            wakeup: Notify::new(),
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(poll_routes(routes.clone(), config.route_poll));
@@ -188,57 +188,57 @@ impl ClientInner {
         let call_timeout = config.call_timeout;
         Ok(Self {
             id,
-            offsets_name,
+            offset_store_name,
             ip,
             runtime: runtime.clone(),
             remoting,
             routes,
             call_timeout,
             heartbeat,
-            members,
+            groups,
             tasks: Mutex::new(tasks),
         })
     }
 
     /// Sends a request to a broker; any answer but success is an error.
-    pub(crate) async fn ask(
+    pub(crate) async fn call(
         &self,
         address: &str,
         command: RemotingCommand,
         timeout: Duration,
     ) -> Result<RemotingCommand, ClientError> {
-        let answer = self.remoting.call(address, command, timeout).await?;
-        self.routes.note_answer(&answer);
-        match answer.response_code() {
-            Some(ResponseCode::Success) => Ok(answer),
-            _ => Err(refused(address, answer)),
+        let response = self.remoting.call(address, command, timeout).await?;
+        self.routes.check_forwarded(&response);
+        match response.response_code() {
+            Some(ResponseCode::Success) => Ok(response),
+            _ => Err(refusal_error(address, response)),
         }
     }
 
     /// The master of a broker; reads the route of `topic` again if none is known.
-    pub(crate) async fn master(&self, broker: &str, topic: &str) -> Result<String, ClientError> {
+    pub(crate) async fn master_address(&self, broker: &str, topic: &str) -> Result<String, ClientError> {
         if let Some(address) = self.routes.master(broker) {
             return Ok(address);
         }
-        self.routes.refresh_older_than(topic, REFRESH_GAP).await?;
+        self.routes.refresh_older_than(topic, REFRESH_INTERVAL_MIN).await?;
         self.routes.master(broker).ok_or_else(|| ClientError::BrokerUnknown { broker: broker.to_owned() })
     }
 
     /// The master of a broker, else any replica.
-    pub(crate) async fn replica(&self, broker: &str, topic: &str) -> Result<String, ClientError> {
-        match self.master(broker, topic).await {
+    pub(crate) async fn replica_address(&self, broker: &str, topic: &str) -> Result<String, ClientError> {
+        match self.master_address(broker, topic).await {
             Ok(address) => Ok(address),
             Err(error) => self.routes.address(broker, MASTER_ID).ok_or(error),
         }
     }
 
-    pub(crate) fn join_producer(&self, group: &str) {
-        *self.members.producers.lock().entry(group.to_owned()).or_default() += 1;
-        self.heartbeat.soon.notify_one();
+    pub(crate) fn add_producer(&self, group: &str) {
+        *self.groups.producers.lock().entry(group.to_owned()).or_default() += 1;
+        self.heartbeat.wakeup.notify_one();
     }
 
-    pub(crate) fn leave_producer(&self, group: &str) {
-        let mut producers = self.members.producers.lock();
+    pub(crate) fn remove_producer(&self, group: &str) {
+        let mut producers = self.groups.producers.lock();
         if let Some(count) = producers.get_mut(group) {
             *count -= 1;
             if *count == 0 {
@@ -248,47 +248,47 @@ impl ClientInner {
     }
 
     pub(crate) fn has_producer(&self, group: &str) -> bool {
-        self.members.producers.lock().contains_key(group)
+        self.groups.producers.lock().contains_key(group)
     }
 
     /// Adds a producer with transactions; `false` if its group has one.
-    pub(crate) fn join_checker(&self, group: &str, checker: Arc<Checker>) -> bool {
-        match self.members.checkers.lock().entry(group.to_owned()) {
+    pub(crate) fn add_transaction_producer(&self, group: &str, checker: Arc<TransactionChecker>) -> bool {
+        match self.groups.checkers.lock().entry(group.to_owned()) {
             Entry::Occupied(_) => return false,
-            Entry::Vacant(free) => free.insert(checker),
+            Entry::Vacant(vacant) => vacant.insert(checker),
         };
-        self.join_producer(group);
+        self.add_producer(group);
         true
     }
 
     /// Removes a producer with transactions. Brokers must stop asking it: they give up after some checks without an answer.
-    pub(crate) fn leave_checker(&self, group: &str) {
-        self.members.checkers.lock().remove(group);
-        self.leave_producer(group);
+    pub(crate) fn remove_transaction_producer(&self, group: &str) {
+        self.groups.checkers.lock().remove(group);
+        self.remove_producer(group);
         if !self.has_producer(group) {
             self.heartbeat.unregister_oneway(group);
         }
     }
 
-    pub(crate) fn replies(&self) -> &Replies {
-        &self.members.replies
+    pub(crate) fn replies(&self) -> &PendingReplies {
+        &self.groups.replies
     }
 
-    pub(crate) fn join_consumer(&self, consumer: Arc<Consumer>) {
-        self.members.consumers.lock().insert(consumer.group().to_owned(), consumer);
-        self.heartbeat.soon.notify_one();
+    pub(crate) fn add_consumer(&self, consumer: Arc<Consumer>) {
+        self.groups.consumers.lock().insert(consumer.group().to_owned(), consumer);
+        self.heartbeat.wakeup.notify_one();
     }
 
-    pub(crate) fn leave_consumer(&self, group: &str) {
-        self.members.consumers.lock().remove(group);
+    pub(crate) fn remove_consumer(&self, group: &str) {
+        self.groups.consumers.lock().remove(group);
     }
 
     /// Unregisters a group of this process at all brokers.
     pub(crate) async fn unregister(&self, producer_group: Option<&str>, consumer_group: Option<&str>) {
         // The brokers stay in the set: another group that stops now has to unregister there as well.
-        let informed = self.heartbeat.informed.lock().clone();
-        self.heartbeat.unregister(&informed, producer_group, consumer_group).await;
-        self.heartbeat.soon.notify_one();
+        let registered = self.heartbeat.registered.lock().clone();
+        self.heartbeat.unregister(&registered, producer_group, consumer_group).await;
+        self.heartbeat.wakeup.notify_one();
     }
 
     async fn stop(&self) {
@@ -299,23 +299,23 @@ impl ClientInner {
 }
 
 /// The error of an answer that is no success.
-pub(crate) fn refused(peer: &str, answer: RemotingCommand) -> ClientError {
-    ClientError::Refused { peer: peer.to_owned(), code: answer.code, remark: answer.remark }
+pub(crate) fn refusal_error(peer: &str, response: RemotingCommand) -> ClientError {
+    ClientError::Refused { peer: peer.to_owned(), code: response.code, remark: response.remark }
 }
 
 /// The least time between two refreshes of old routes: a replica goes on forwarding requests until the name server has the
 /// new route.
-const OLD_ROUTES_PAUSE: Duration = Duration::from_millis(100);
+const STALE_ROUTES_REFRESH_DELAY: Duration = Duration::from_millis(100);
 
-async fn poll_routes(routes: Arc<Routes>, every: Duration) {
-    let mut next = tokio::time::Instant::now() + every;
+async fn poll_routes(routes: Arc<Routes>, interval: Duration) {
+    let mut next = tokio::time::Instant::now() + interval;
     loop {
         tokio::select! {
             biased;
-            () = tokio::time::sleep_until(next) => next = tokio::time::Instant::now() + every,
-            () = routes.old() => {}
+            () = tokio::time::sleep_until(next) => next = tokio::time::Instant::now() + interval,
+            () = routes.wait_until_stale() => {}
         }
         routes.refresh_all().await;
-        tokio::time::sleep(OLD_ROUTES_PAUSE).await;
+        tokio::time::sleep(STALE_ROUTES_REFRESH_DELAY).await;
     }
 }

@@ -170,7 +170,7 @@ impl ConsumerConfig {
     }
 
     /// Where a queue begins in which the group has no offset.
-    pub(crate) fn beginning(&self) -> Which {
+    pub(crate) fn initial_offset(&self) -> Which {
         match self.from_where {
             ConsumeFromWhere::ConsumeFromFirstOffset | ConsumeFromWhere::ConsumeFromMinOffset => Which::First,
             ConsumeFromWhere::ConsumeFromTimestamp => Which::At(self.from_timestamp),

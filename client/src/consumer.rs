@@ -4,7 +4,7 @@
 //! application's own `poll`) empty them, and the offsets here follow. Always true: an offset is sent to the broker only
 //! when every message before it was consumed or sent back to the broker.
 
-pub(crate) mod assigned;
+pub(crate) mod assigned_queue;
 pub(crate) mod concurrent;
 pub(crate) mod failures;
 pub(crate) mod listener;
@@ -31,12 +31,12 @@ use crate::client::ClientInner;
 use crate::config::{ConsumerConfig, ProducerConfig};
 use crate::error::ClientError;
 use crate::local_offsets::LocalOffsets;
-use crate::offsets::OffsetTable;
+use crate::offset_table::OffsetTable;
 use crate::process_queue::CacheLimits;
-use crate::sender::Sender;
+use crate::sender::MessageSender;
 use crate::{queue_offsets, subscription};
-use assigned::{Assigned, Ready};
-use failures::Failures;
+use assigned_queue::{AssignedQueue, ReadyQueues};
+use failures::BackgroundFailures;
 use listener::Listener;
 use pull::{PullResult, PullStatus};
 
@@ -45,17 +45,17 @@ use pull::{PullResult, PullStatus};
 const INNER_PRODUCER_GROUP: &str = "CLIENT_INNER_PRODUCER";
 
 /// How long `stop` waits for listeners to finish.
-const FINISH_MAX: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// For how many queues a consumer has requests in flight when it commits or rebalances. They share round trips and syncs.
-const QUEUES_AT_ONCE: usize = 64;
+const QUEUE_CONCURRENCY: usize = 64;
 
 /// How long a stream waits for a message before it reports a failure that may pass, such as a failover.
-pub(crate) const STREAM_WAIT: Duration = Duration::from_secs(20);
+pub(crate) const STREAM_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How messages reach the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ConsumerKind {
     /// A listener, many at once.
     Concurrent,
     /// A listener, one batch of a queue after the other.
@@ -67,22 +67,22 @@ pub(crate) enum Kind {
 /// A member of a consumer group.
 #[derive(Debug)]
 pub(crate) struct Consumer {
-    pub(crate) core: Arc<ClientInner>,
+    pub(crate) client: Arc<ClientInner>,
     pub(crate) config: ConsumerConfig,
-    pub(crate) kind: Kind,
+    pub(crate) kind: ConsumerKind,
     pub(crate) listener: Option<Listener>,
     pub(crate) subscriptions: RwLock<BTreeMap<String, SubscriptionData>>,
     pub(crate) offsets: Mutex<OffsetTable>,
-    pub(crate) assignment: Mutex<BTreeMap<MessageQueue, Arc<Assigned>>>,
-    pub(crate) ready: Ready,
-    pub(crate) failures: Failures,
-    pub(crate) rebalance_soon: Notify,
+    pub(crate) assignment: Mutex<BTreeMap<MessageQueue, Arc<AssignedQueue>>>,
+    pub(crate) ready: ReadyQueues,
+    pub(crate) failures: BackgroundFailures,
+    pub(crate) rebalance_needed: Notify,
     /// Sends messages back when brokers do not take them back.
-    pub(crate) sender: Sender,
+    pub(crate) sender: MessageSender,
     pub(crate) consumed: AtomicU64,
     pub(crate) failed: AtomicU64,
-    persist_soon: Notify,
-    file: Option<Mutex<LocalOffsets>>,
+    persist_needed: Notify,
+    local_offsets: Option<Mutex<LocalOffsets>>,
     stopping: AtomicBool,
     started_millis: i64,
     /// Ended at once by `stop`.
@@ -90,86 +90,86 @@ pub(crate) struct Consumer {
     /// Ended by `stop` after their listeners have finished.
     workers: Mutex<JoinSet<()>>,
     /// Workers of orderly queues; one may run on after its queue was given up.
-    orderly: Mutex<BTreeMap<MessageQueue, AbortHandle>>,
+    orderly_workers: Mutex<BTreeMap<MessageQueue, AbortHandle>>,
 }
 
 impl Consumer {
     /// Joins the group and starts to consume.
     pub(crate) async fn start(
-        core: Arc<ClientInner>,
+        client: Arc<ClientInner>,
         config: ConsumerConfig,
-        kind: Kind,
+        kind: ConsumerKind,
         listener: Option<Listener>,
     ) -> Result<Arc<Self>, ClientError> {
-        let consumer = Arc::new(Self::new(core, config, kind, listener)?);
-        let core = &consumer.core;
-        for subscription in &consumer.data().subscription_data_set {
-            subscription::check(core, consumer.group(), subscription).await?;
+        let consumer = Arc::new(Self::new(client, config, kind, listener)?);
+        let client = &consumer.client;
+        for subscription in &consumer.heartbeat_data().subscription_data_set {
+            subscription::check(client, consumer.group(), subscription).await?;
         }
-        core.join_consumer(consumer.clone());
+        client.add_consumer(consumer.clone());
         let topics: Vec<String> = consumer.subscriptions.read().keys().cloned().collect();
         for topic in &topics {
             // Heartbeats are sent to the brokers of known routes. A topic without a route gets one later.
-            if let Err(error) = core.routes.route(topic).await {
+            if let Err(error) = client.routes.route(topic).await {
                 tracing::debug!(topic, %error, "no route at start");
             }
         }
-        core.heartbeat.send().await;
-        consumer.run(rebalance::run(consumer.clone()));
-        consumer.run(persist_on(consumer.clone()));
+        client.heartbeat.send().await;
+        consumer.spawn_loop(rebalance::rebalance_loop(consumer.clone()));
+        consumer.spawn_loop(persist_loop(consumer.clone()));
         if consumer.needs_lock() {
-            consumer.run(rebalance::lock_on(consumer.clone()));
+            consumer.spawn_loop(rebalance::renew_locks_loop(consumer.clone()));
         }
-        if kind == Kind::Concurrent {
+        if kind == ConsumerKind::Concurrent {
             for _ in 0..consumer.config.concurrency.max(1) {
-                consumer.work(concurrent::consume_on(consumer.clone()));
+                consumer.spawn_worker(concurrent::consume_loop(consumer.clone()));
             }
         }
         Ok(consumer)
     }
 
     fn new(
-        core: Arc<ClientInner>,
+        client: Arc<ClientInner>,
         config: ConsumerConfig,
-        kind: Kind,
+        kind: ConsumerKind,
         listener: Option<Listener>,
     ) -> Result<Self, ClientError> {
         topic::validate_group(&config.group)?;
-        let now = core.runtime.unix_ms();
+        let now = client.runtime.unix_ms();
         let mut subscriptions = BTreeMap::new();
         for (topic, expression) in &config.subscriptions {
             subscriptions.insert(topic.clone(), subscription::parse(topic, expression, now)?);
         }
-        if config.model == MessageModel::Clustering && kind != Kind::Pull {
+        if config.model == MessageModel::Clustering && kind != ConsumerKind::Pull {
             let retry = topic::retry_topic(&config.group);
             let all = SubscriptionData::of_tags(&retry, tags::SUBSCRIBE_ALL, now)?;
             subscriptions.insert(retry, all);
         }
         let mut offsets = OffsetTable::default();
         let file = (config.model == MessageModel::Broadcasting)
-            .then(|| LocalOffsets::open(&config, &core.offsets_name, &mut offsets))
+            .then(|| LocalOffsets::open(&config, &client.offset_store_name, &mut offsets))
             .transpose()?;
-        let sender = Sender::new(core.clone(), ProducerConfig::new(INNER_PRODUCER_GROUP));
+        let sender = MessageSender::new(client.clone(), ProducerConfig::new(INNER_PRODUCER_GROUP));
         Ok(Self {
-            core,
+            client,
             kind,
             listener,
             subscriptions: RwLock::new(subscriptions),
             offsets: Mutex::new(offsets),
             assignment: Mutex::default(),
-            ready: Ready::default(),
-            failures: Failures::default(),
-            rebalance_soon: Notify::new(),
+            ready: ReadyQueues::default(),
+            failures: BackgroundFailures::default(),
+            rebalance_needed: Notify::new(),
             sender,
             consumed: AtomicU64::new(0),
             failed: AtomicU64::new(0),
-            persist_soon: Notify::new(),
-            file: file.map(Mutex::new),
+            persist_needed: Notify::new(),
+            local_offsets: file.map(Mutex::new),
             stopping: AtomicBool::new(false),
             started_millis: now,
             loops: Mutex::default(),
             workers: Mutex::default(),
-            orderly: Mutex::default(),
+            orderly_workers: Mutex::default(),
             config,
         })
     }
@@ -183,26 +183,26 @@ impl Consumer {
         loops.shutdown().await;
         self.ready.close();
         let assignment: Vec<_> = self.assignment.lock().values().cloned().collect();
-        assignment.iter().for_each(|assigned| assigned.work.notify_one());
+        assignment.iter().for_each(|assigned| assigned.worker_wakeup.notify_one());
         let mut workers = std::mem::take(&mut *self.workers.lock());
         let finished = async { while workers.join_next().await.is_some() {} };
-        if tokio::time::timeout(FINISH_MAX, finished).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, finished).await.is_err() {
             tracing::warn!(group = self.group(), "listeners did not finish in time");
             workers.shutdown().await;
         }
         self.persist(true).await;
         self.assignment.lock().clear();
-        self.core.leave_consumer(self.group());
-        self.core.unregister(None, Some(self.group())).await;
+        self.client.remove_consumer(self.group());
+        self.client.unregister(None, Some(self.group())).await;
     }
 
     /// Ends everything at once, for a handle that was dropped without `stop`.
-    pub(crate) fn abandon(&self) {
+    pub(crate) fn abort(&self) {
         self.stopping.store(true, Ordering::Release);
         self.loops.lock().abort_all();
         self.workers.lock().abort_all();
         self.ready.close();
-        self.core.leave_consumer(self.group());
+        self.client.remove_consumer(self.group());
     }
 
     pub(crate) fn group(&self) -> &str {
@@ -214,51 +214,51 @@ impl Consumer {
     }
 
     /// Runs a loop of this consumer.
-    pub(crate) fn run(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+    pub(crate) fn spawn_loop(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         spawn(&self.loops, task)
     }
 
     /// Runs a task that may be in the application's code.
-    pub(crate) fn work(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+    pub(crate) fn spawn_worker(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         spawn(&self.workers, task)
     }
 
     /// Consumes a queue in order.
-    pub(crate) fn work_in_order(self: &Arc<Self>, assigned: Arc<Assigned>) {
+    pub(crate) fn spawn_orderly_worker(self: &Arc<Self>, assigned: Arc<AssignedQueue>) {
         let queue = (*assigned.queue).clone();
-        let worker = self.work(orderly::consume_on(self.clone(), assigned));
-        self.orderly.lock().insert(queue, worker);
+        let worker = self.spawn_worker(orderly::consume_loop(self.clone(), assigned));
+        self.orderly_workers.lock().insert(queue, worker);
     }
 
     /// Whether a worker has not finished with an orderly queue, even if the queue was given up.
-    pub(crate) fn is_at_work(&self, queue: &MessageQueue) -> bool {
-        let mut workers = self.orderly.lock();
+    pub(crate) fn has_orderly_worker(&self, queue: &MessageQueue) -> bool {
+        let mut workers = self.orderly_workers.lock();
         workers.retain(|_, worker| !worker.is_finished());
         workers.contains_key(queue)
     }
 
     /// Whether queues must be locked at the broker.
     pub(crate) fn needs_lock(&self) -> bool {
-        self.kind == Kind::Orderly && self.config.model == MessageModel::Clustering
+        self.kind == ConsumerKind::Orderly && self.config.model == MessageModel::Clustering
     }
 
     /// Whether an orderly queue may be consumed now.
-    pub(crate) fn owns(&self, assigned: &Assigned, now: Instant) -> bool {
+    pub(crate) fn may_consume(&self, assigned: &AssignedQueue, now: Instant) -> bool {
         !self.needs_lock() || assigned.is_locked(now)
     }
 
     /// Whether offsets advance without the application's `commit`.
-    fn commits_by_itself(&self) -> bool {
-        self.kind != Kind::Pull || self.config.auto_commit
+    fn is_auto_commit(&self) -> bool {
+        self.kind != ConsumerKind::Pull || self.config.auto_commit
     }
 
     /// Notes that consumption of a queue begins at `offset`.
-    pub(crate) fn begin(&self, queue: &MessageQueue, offset: u64) {
+    pub(crate) fn record_start_offset(&self, queue: &MessageQueue, offset: u64) {
         // The queue may be given up before its first message comes. Without a stored offset it would begin at its new
         // end when it returns, and the messages in between would be missed. So would the first messages after a crash.
-        if self.file.is_some() && self.commits_by_itself() {
+        if self.local_offsets.is_some() && self.is_auto_commit() {
             self.offsets.lock().advance(queue, offset);
-            self.persist_soon.notify_one();
+            self.persist_needed.notify_one();
         }
     }
 
@@ -267,7 +267,11 @@ impl Consumer {
             messages_max: self.config.cached_messages_max,
             bytes_max: self.config.cached_bytes_max,
             // Orderly consumption leaves no holes, so the span is the number of messages.
-            span_max: if self.kind == Kind::Concurrent { self.config.cached_span_max } else { u64::MAX },
+            span_max: if self.kind == ConsumerKind::Concurrent {
+                self.config.cached_span_max
+            } else {
+                u64::MAX
+            },
         }
     }
 
@@ -282,57 +286,58 @@ impl Consumer {
 
     /// The consumer offset that a pull sends along.
     pub(crate) fn offset_to_commit(&self, queue: &MessageQueue) -> Option<u64> {
-        let is_kept_there = self.config.model == MessageModel::Clustering && self.kind != Kind::Pull;
-        if is_kept_there { self.offsets.lock().get(queue).filter(|offset| *offset > 0) } else { None }
+        let is_stored_at_broker =
+            self.config.model == MessageModel::Clustering && self.kind != ConsumerKind::Pull;
+        if is_stored_at_broker { self.offsets.lock().get(queue).filter(|offset| *offset > 0) } else { None }
     }
 
     /// Takes over the result of a pull, unless the queue was set to another offset meanwhile.
-    pub(crate) fn take_in(&self, assigned: &Arc<Assigned>, epoch: u64, result: PullResult) {
+    pub(crate) fn apply_pull_result(&self, assigned: &Arc<AssignedQueue>, epoch: u64, result: PullResult) {
         let mut state = assigned.state.lock();
         if assigned.is_dropped() || state.epoch != epoch {
             return;
         }
         let next = result.next_offset;
-        state.next_pull = next;
-        state.replica = result.replica;
+        state.next_pull_offset = next;
+        state.suggested_broker_id = result.suggested_broker_id;
         if result.status == PullStatus::OffsetIllegal {
             tracing::warn!(queue = ?assigned.queue, next, min = result.offset_min, max = result.offset_max, "offset moved");
-            state.process.reset(next);
+            state.process_queue.reset(next);
             state.epoch += 1;
             drop(state);
             self.offsets.lock().reset(&assigned.queue, next);
             return;
         }
-        let new = state.process.put(result.messages);
-        state.process.skip_to(next);
-        let may_commit = self.commits_by_itself() && state.process.is_empty();
+        let added = state.process_queue.put(result.messages);
+        state.process_queue.skip_to(next);
+        let may_commit = self.is_auto_commit() && state.process_queue.is_empty();
         // Under the lock, so that a reset is not overwritten.
-        if let Some(offset) = state.process.commit_offset().filter(|_| may_commit) {
+        if let Some(offset) = state.process_queue.commit_offset().filter(|_| may_commit) {
             self.offsets.lock().advance(&assigned.queue, offset);
         }
         drop(state);
-        if new > 0 {
+        if added > 0 {
             match self.kind {
-                Kind::Orderly => assigned.work.notify_one(),
-                Kind::Concurrent => {
-                    self.ready.push(assigned, new.div_ceil(self.config.consume_batch_max.max(1)))
+                ConsumerKind::Orderly => assigned.worker_wakeup.notify_one(),
+                ConsumerKind::Concurrent => {
+                    self.ready.push(assigned, added.div_ceil(self.config.consume_batch_max.max(1)))
                 }
-                Kind::Pull => self.ready.push(assigned, 1),
+                ConsumerKind::Pull => self.ready.push(assigned, 1),
             }
         }
     }
 
     /// Notes that messages were consumed.
-    pub(crate) fn finish(&self, assigned: &Assigned, offsets: impl IntoIterator<Item = u64>) {
+    pub(crate) fn mark_consumed(&self, assigned: &AssignedQueue, offsets: impl IntoIterator<Item = u64>) {
         let mut state = assigned.state.lock();
-        let commit = state.process.done(offsets);
-        state.last_consume_millis = self.core.runtime.unix_ms();
+        let commit = state.process_queue.complete(offsets);
+        state.last_consume_millis = self.client.runtime.unix_ms();
         // Under the lock, so that a reset is not overwritten by the offset of messages that it dropped.
         if let Some(commit) = commit.filter(|_| !assigned.is_dropped()) {
             self.offsets.lock().advance(&assigned.queue, commit);
         }
         drop(state);
-        assigned.room.notify_one();
+        assigned.pull_wakeup.notify_one();
     }
 
     /// Sets these queues to other offsets.
@@ -350,74 +355,79 @@ impl Consumer {
     /// Sends changed offsets to the brokers, or writes them to the file. With `surely` it waits for the brokers'
     /// answers, and repeats offsets that were sent without one: they may be lost, and this is the last chance to send
     /// them.
-    pub(crate) async fn try_persist(self: &Arc<Self>, surely: bool) -> Result<(), ClientError> {
+    pub(crate) async fn try_persist(self: &Arc<Self>, await_ack: bool) -> Result<(), ClientError> {
         let unsent = {
             let offsets = self.offsets.lock();
-            if surely { offsets.unconfirmed() } else { offsets.dirty() }
+            if await_ack { offsets.unconfirmed() } else { offsets.dirty() }
         };
         if unsent.is_empty() {
             return Ok(());
         }
-        if self.file.is_some() {
-            if self.core.runtime.is_simulated() {
+        if self.local_offsets.is_some() {
+            if self.client.runtime.is_simulated() {
                 // A simulation has one thread.
-                return self.save();
+                return self.save_local_offsets();
             }
             let consumer = self.clone();
             // The file is written completely even if the caller stops waiting.
-            let saved = tokio::task::spawn_blocking(move || consumer.save()).await;
+            let saved = tokio::task::spawn_blocking(move || consumer.save_local_offsets()).await;
             return saved.unwrap_or(Err(ClientError::Stopped));
         }
         let failed = &Mutex::new(BTreeMap::new());
         let send = |(queue, offset): (MessageQueue, u64)| async move {
             // Further requests to a broker that has failed would only time out as well.
             let has_failed = failed.lock().contains_key(&queue.broker_name);
-            if !has_failed && let Err(error) = self.send_offset(&queue, offset, surely).await {
+            if !has_failed && let Err(error) = self.send_offset(&queue, offset, await_ack).await {
                 failed.lock().entry(queue.broker_name).or_insert(error);
             }
         };
-        stream::iter(unsent).for_each_concurrent(QUEUES_AT_ONCE, send).await;
+        stream::iter(unsent).for_each_concurrent(QUEUE_CONCURRENCY, send).await;
         failed.lock().pop_first().map_or(Ok(()), |(_, error)| Err(error))
     }
 
     /// Like [`Self::try_persist`], but logs a failure. The next call sends those offsets again.
-    pub(crate) async fn persist(self: &Arc<Self>, surely: bool) {
-        if let Err(error) = self.try_persist(surely).await {
+    pub(crate) async fn persist(self: &Arc<Self>, await_ack: bool) {
+        if let Err(error) = self.try_persist(await_ack).await {
             tracing::warn!(group = self.group(), %error, "failed to commit offsets");
         }
     }
 
     /// Sends one offset. Succeeds if it arrived or, without `surely`, if it was sent.
-    async fn send_offset(&self, queue: &MessageQueue, offset: u64, surely: bool) -> Result<(), ClientError> {
-        queue_offsets::set_consumed(&self.core, self.group(), queue, offset, surely).await?;
+    async fn send_offset(
+        &self,
+        queue: &MessageQueue,
+        offset: u64,
+        await_ack: bool,
+    ) -> Result<(), ClientError> {
+        queue_offsets::commit(&self.client, self.group(), queue, offset, await_ack).await?;
         let mut offsets = self.offsets.lock();
-        if surely {
+        if await_ack {
             offsets.confirm(queue, offset);
         } else {
-            offsets.sent(queue, offset);
+            offsets.mark_sent(queue, offset);
         }
         Ok(())
     }
 
     /// Sends the offset of a queue that this consumer gives up, and forgets it then.
-    pub(crate) async fn leave(self: &Arc<Self>, queue: &MessageQueue) {
-        if self.file.is_some() {
+    pub(crate) async fn commit_revoked_queue(self: &Arc<Self>, queue: &MessageQueue) {
+        if self.local_offsets.is_some() {
             // No other consumer has the queue meanwhile: only this file knows where it goes on.
             self.persist(true).await;
             return;
         }
         let unconfirmed = self.offsets.lock().unconfirmed();
-        if let Some((queue, offset)) = unconfirmed.into_iter().find(|(one, _)| one == queue)
+        if let Some((queue, offset)) = unconfirmed.into_iter().find(|(other, _)| other == queue)
             && let Err(error) = self.send_offset(&queue, offset, true).await
         {
             tracing::debug!(?queue, offset, %error, "failed to commit the offset of a revoked queue");
         }
-        self.offsets.lock().forget(queue);
+        self.offsets.lock().remove(queue);
     }
 
     /// Writes the file. One thread at a time writes, each with the latest offsets, so the last write is right.
-    fn save(&self) -> Result<(), ClientError> {
-        let Some(file) = &self.file else { return Ok(()) };
+    fn save_local_offsets(&self) -> Result<(), ClientError> {
+        let Some(file) = &self.local_offsets else { return Ok(()) };
         let file = file.lock();
         let (all, dirty) = {
             let offsets = self.offsets.lock();
@@ -430,7 +440,7 @@ impl Consumer {
     }
 
     /// The consumer's part of a heartbeat.
-    pub(crate) fn data(&self) -> ConsumerData {
+    pub(crate) fn heartbeat_data(&self) -> ConsumerData {
         ConsumerData {
             consume_from_where: self.config.from_where,
             consume_type: self.consume_type(),
@@ -443,7 +453,7 @@ impl Consumer {
 
     /// The consumer's state, for tools.
     pub(crate) fn running_info(&self) -> ConsumerRunningInfo {
-        let now = self.core.runtime.now();
+        let now = self.client.runtime.now();
         let assignment: Vec<_> = self.assignment.lock().values().cloned().collect();
         let mq_table = assignment.iter().map(|assigned| {
             let committed = self.offsets.lock().get(&assigned.queue);
@@ -451,9 +461,9 @@ impl Consumer {
         });
         let properties = [
             ("PROP_CONSUME_TYPE", self.consume_type().name().to_owned()),
-            ("PROP_CONSUMEORDERLY", (self.kind == Kind::Orderly).to_string()),
+            ("PROP_CONSUMEORDERLY", (self.kind == ConsumerKind::Orderly).to_string()),
             ("PROP_THREADPOOL_CORE_SIZE", self.config.concurrency.to_string()),
-            ("PROP_NAMESERVER_ADDR", self.core.routes.name_servers().join(";")),
+            ("PROP_NAMESERVER_ADDR", self.client.routes.name_servers().join(";")),
             ("PROP_CONSUMER_START_TIMESTAMP", self.started_millis.to_string()),
             ("PROP_CLIENT_VERSION", "V5_3_3".to_owned()),
         ];
@@ -471,7 +481,11 @@ impl Consumer {
     }
 
     fn consume_type(&self) -> ConsumeType {
-        if self.kind == Kind::Pull { ConsumeType::ConsumeActively } else { ConsumeType::ConsumePassively }
+        if self.kind == ConsumerKind::Pull {
+            ConsumeType::ConsumeActively
+        } else {
+            ConsumeType::ConsumePassively
+        }
     }
 }
 
@@ -481,9 +495,9 @@ fn spawn(tasks: &Mutex<JoinSet<()>>, task: impl Future<Output = ()> + Send + 'st
     tasks.spawn(task)
 }
 
-async fn persist_on(consumer: Arc<Consumer>) {
+async fn persist_loop(consumer: Arc<Consumer>) {
     loop {
-        let _ = tokio::time::timeout(consumer.config.persist, consumer.persist_soon.notified()).await;
+        let _ = tokio::time::timeout(consumer.config.persist, consumer.persist_needed.notified()).await;
         consumer.persist(false).await;
     }
 }

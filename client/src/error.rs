@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_is_retryable_if_it_passes_by_itself() {
+    fn an_error_is_retryable_if_it_is_transient() {
         let refused =
             |code: ResponseCode| ClientError::Refused { peer: "b".into(), code: code as i32, remark: None };
         let spent =

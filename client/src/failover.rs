@@ -16,31 +16,32 @@ use tokio::time::Instant;
 
 use crate::client::ClientInner;
 use crate::error::ClientError;
-use crate::retry::{Failure, Next, RetryPolicy, may_be_failover};
-use crate::routes::{REFRESH_GAP, Routes};
+use crate::retry::{Failure, RetryDecision, RetryPolicy, may_be_failover};
+use crate::routes::{REFRESH_INTERVAL_MIN, Routes};
 
 /// How often a leader at which requests wait is probed.
-const PROBE_PERIOD: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// After this silence the name servers are asked. A leader is left only for a successor, so a slow one costs two route requests a second.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a request is repeated after its response was lost.
-const UNKNOWN_MAX: u32 = 5;
+const UNKNOWN_OUTCOME_RETRIES_MAX: u32 = 5;
 
 impl ClientInner {
     /// Sends a request that may be repeated to the leader of `broker`, and to its successors until `budget` is spent.
-    pub(crate) async fn ask_leader(
+    pub(crate) async fn call_leader(
         &self,
         (broker, topic): (&str, &str),
         request: RemotingCommand,
         budget: Duration,
     ) -> Result<RemotingCommand, ClientError> {
         let started = Instant::now();
-        let left = || budget.saturating_sub(started.elapsed());
-        let policy = RetryPolicy { budget, unknown_max: UNKNOWN_MAX };
+        let remaining = || budget.saturating_sub(started.elapsed());
+        let policy = RetryPolicy { budget, unknown_retries_max: UNKNOWN_OUTCOME_RETRIES_MAX };
         let (mut attempts, mut unknowns) = (0, 0);
         loop {
-            let attempt =
-                async { self.ask(&self.master(broker, topic).await?, request.clone(), left()).await };
+            let attempt = async {
+                self.call(&self.master_address(broker, topic).await?, request.clone(), remaining()).await
+            };
             let error = match attempt.await {
                 Err(error) if may_be_failover(&error) => error,
                 outcome => return outcome,
@@ -48,29 +49,30 @@ impl ClientInner {
             let failure = Failure::of(&error);
             attempts += 1;
             unknowns += u32::from(failure == Failure::Unknown);
-            let Next::Again(pause) = policy.next(failure, attempts, unknowns, started.elapsed()) else {
+            let RetryDecision::Retry(pause) = policy.decide(failure, attempts, unknowns, started.elapsed())
+            else {
                 return Err(error);
             };
-            self.routes.pause_and_refresh(topic, pause, left()).await;
-            if left().is_zero() {
+            self.routes.pause_and_refresh(topic, pause, remaining()).await;
+            if remaining().is_zero() {
                 return Err(error);
             }
         }
     }
 
     /// Sends a request that may be repeated to `address`, and once more if that fails and `broker` has another leader.
-    /// Unlike [`Self::ask_leader`] it does not wait for an election.
-    pub(crate) async fn ask_or_successor(
+    /// Unlike [`Self::call_leader`] it does not wait for an election.
+    pub(crate) async fn call_with_failover(
         &self,
         (broker, topic): (&str, &str),
         address: &str,
         request: RemotingCommand,
         timeout: Duration,
     ) -> Result<RemotingCommand, ClientError> {
-        match self.ask(address, request.clone(), timeout).await {
+        match self.call(address, request.clone(), timeout).await {
             Err(error) if may_be_failover(&error) => {
-                match self.successor((broker, topic), address, REFRESH_GAP).await {
-                    Some(successor) => self.ask(&successor, request, timeout).await,
+                match self.find_successor((broker, topic), address, REFRESH_INTERVAL_MIN).await {
+                    Some(successor) => self.call(&successor, request, timeout).await,
                     None => Err(error),
                 }
             }
@@ -79,7 +81,7 @@ impl ClientInner {
     }
 
     /// The leader of `broker` if it is not `failed`, by a route that is at most `age_max` old.
-    pub(crate) async fn successor(
+    pub(crate) async fn find_successor(
         &self,
         (broker, topic): (&str, &str),
         failed: &str,
@@ -95,52 +97,63 @@ impl ClientInner {
     }
 
     /// Pauses after a request to the leader at `failed` failed, but only until `broker` has another leader.
-    pub(crate) async fn pause_until_successor(&self, names: (&str, &str), failed: &str, pause: Duration) {
-        let (until, step) = (Instant::now() + pause, REFRESH_GAP.max(pause / 4));
-        while self.successor(names, failed, step).await.is_none() && Instant::now() < until {
+    pub(crate) async fn wait_for_successor(&self, names: (&str, &str), failed: &str, pause: Duration) {
+        let (deadline, step) = (Instant::now() + pause, REFRESH_INTERVAL_MIN.max(pause / 4));
+        while self.find_successor(names, failed, step).await.is_none() && Instant::now() < deadline {
             let due = Instant::now() + self.routes.refresh_due_in(names.1, step);
-            tokio::time::sleep_until(until.min(due)).await;
+            tokio::time::sleep_until(deadline.min(due)).await;
         }
     }
 }
 
 /// Probes the present and former leaders at which requests wait, until the client stops.
 pub(crate) async fn probe_leaders(remoting: Arc<RemotingClient>, routes: Arc<Routes>) {
-    let mut pause = PROBE_PERIOD;
+    let mut pause = PROBE_INTERVAL;
     loop {
         tokio::time::sleep(pause).await;
         let mut probes = JoinSet::new();
         for (address, broker) in routes.leaders_in_use() {
-            if let Some(connection) = remoting.connected(&address).filter(|one| one.calls_waiting() > 0) {
+            if let Some(connection) =
+                remoting.connected(&address).filter(|connection| connection.pending_calls() > 0)
+            {
                 probes.spawn(probe(connection, routes.clone(), address, broker));
             }
         }
         // A leader that is silent is probed again at once: its successor may be elected any moment.
-        pause = if probes.join_all().await.contains(&Probed::Silent) { Duration::ZERO } else { PROBE_PERIOD };
+        pause = if probes.join_all().await.contains(&ProbeResult::Unresponsive) {
+            Duration::ZERO
+        } else {
+            PROBE_INTERVAL
+        };
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Probed {
-    Done,
-    Silent,
+enum ProbeResult {
+    Responsive,
+    Unresponsive,
 }
 
 /// Closes the connection to a leader that is silent and has a successor. Its requests then fail, and are repeated there.
-async fn probe(connection: Arc<Connection>, routes: Arc<Routes>, address: String, broker: String) -> Probed {
-    if !is_silent(&connection).await {
-        return Probed::Done;
+async fn probe(
+    connection: Arc<Connection>,
+    routes: Arc<Routes>,
+    address: String,
+    broker: String,
+) -> ProbeResult {
+    if !is_unresponsive(&connection).await {
+        return ProbeResult::Responsive;
     }
     routes.refresh_broker(&broker).await;
     if routes.master(&broker).is_some_and(|master| master != address) {
         tracing::info!(broker, address, "leaving a former leader that does not respond");
         connection.close();
     }
-    Probed::Silent
+    ProbeResult::Unresponsive
 }
 
 /// Whether a broker leaves a probe unanswered. A frozen one also stops reading, and then the connection may be too full for a probe.
-async fn is_silent(connection: &Arc<Connection>) -> bool {
+async fn is_unresponsive(connection: &Arc<Connection>) -> bool {
     // Every broker answers this by itself, and a refusal is a sign of life too.
     let body = CheckClientRequestBody::default().encode();
     let request = RemotingCommand::request(RequestCode::CheckClientConfig).with_body(body);

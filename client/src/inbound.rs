@@ -16,26 +16,26 @@ use protocol::{Header, RemotingCommand, RequestCode, ResponseCode, properties};
 use remoting::{Connection, Handler};
 use runtime::Runtime;
 
-use crate::client::Members;
-use crate::consumer::concurrent::{listen, restore_topics};
+use crate::client::GroupRegistry;
+use crate::consumer::concurrent::{call_listener, restore_topics};
 use crate::consumer::listener::{ConsumeOutcome, Delivery};
-use crate::consumer::{Consumer, Kind};
+use crate::consumer::{Consumer, ConsumerKind};
 use crate::error::ClientError;
 
 /// The handler of all connections that a client makes.
 #[derive(Debug)]
-pub(crate) struct Inbound {
-    members: Arc<Members>,
+pub(crate) struct InboundHandler {
+    groups: Arc<GroupRegistry>,
     runtime: Runtime,
 }
 
-impl Inbound {
-    pub(crate) fn new(members: Arc<Members>, runtime: Runtime) -> Self {
-        Self { members, runtime }
+impl InboundHandler {
+    pub(crate) fn new(groups: Arc<GroupRegistry>, runtime: Runtime) -> Self {
+        Self { groups, runtime }
     }
 
     /// The answer; `None` if it is sent later.
-    fn answer(&self, connection: &Arc<Connection>, request: &RemotingCommand) -> Option<RemotingCommand> {
+    fn respond(&self, connection: &Arc<Connection>, request: &RemotingCommand) -> Option<RemotingCommand> {
         match request.request_code() {
             Some(RequestCode::NotifyConsumerIdsChanged) => Some(self.ids_changed(request)),
             Some(RequestCode::ResetConsumerClientOffset) => Some(self.reset(request)),
@@ -43,10 +43,10 @@ impl Inbound {
             Some(RequestCode::GetConsumerRunningInfo) => Some(self.running_info(request)),
             Some(RequestCode::ConsumeMessageDirectly) => self.consume_directly(connection, request),
             Some(RequestCode::CheckTransactionState) => {
-                Some(acknowledge(request, self.check_transaction(connection, request)))
+                Some(status_response(request, self.check_transaction(connection, request)))
             }
             Some(RequestCode::PushReplyMessageToClient) => {
-                Some(acknowledge(request, self.take_reply(connection, request)))
+                Some(status_response(request, self.receive_reply(connection, request)))
             }
             _ => Some(
                 RemotingCommand::response(ResponseCode::RequestCodeNotSupported)
@@ -60,10 +60,10 @@ impl Inbound {
         connection: &Arc<Connection>,
         request: &RemotingCommand,
     ) -> Result<(), ClientError> {
-        let header: CheckTransactionStateRequestHeader = header_of(connection, request)?;
+        let header: CheckTransactionStateRequestHeader = decode_header(connection, request)?;
         let half = MessageExt::decode(&request.body)?;
         let group = half.properties.get(properties::PRODUCER_GROUP).unwrap_or_default().to_owned();
-        match self.members.checker(&group) {
+        match self.groups.checker(&group) {
             Some(checker) => checker.check(connection, &group, &header, half),
             None => tracing::warn!(
                 group,
@@ -73,9 +73,9 @@ impl Inbound {
         Ok(())
     }
 
-    fn take_reply(&self, connection: &Connection, request: &RemotingCommand) -> Result<(), ClientError> {
-        let header: ReplyMessageRequestHeader = header_of(connection, request)?;
-        Ok(self.members.replies.receive(&header, &request.body, connection.peer())?)
+    fn receive_reply(&self, connection: &Connection, request: &RemotingCommand) -> Result<(), ClientError> {
+        let header: ReplyMessageRequestHeader = decode_header(connection, request)?;
+        Ok(self.groups.replies.receive(&header, &request.body, connection.peer())?)
     }
 
     fn ids_changed(&self, request: &RemotingCommand) -> RemotingCommand {
@@ -83,7 +83,7 @@ impl Inbound {
             request,
             |header: &NotifyConsumerIdsChangedRequestHeader| &header.consumer_group,
             |_, consumer| {
-                consumer.rebalance_soon.notify_one();
+                consumer.rebalance_needed.notify_one();
                 RemotingCommand::response(ResponseCode::Success)
             },
         )
@@ -95,16 +95,16 @@ impl Inbound {
             |header: &ResetOffsetRequestHeader| &header.group,
             |header, consumer| match ResetOffsetBody::decode(&request.body) {
                 Ok(body) => {
-                    let of_topic =
+                    let topic_queues =
                         body.offset_table.into_iter().filter(|(queue, _)| *queue.topic == *header.topic);
-                    let offsets = of_topic
+                    let offsets = topic_queues
                         .filter_map(|(queue, offset)| Some((queue, u64::try_from(offset).ok()?)))
                         .collect();
                     tracing::info!(group = consumer.group(), ?offsets, "resetting offsets on request");
                     consumer.reset(&offsets);
                     RemotingCommand::response(ResponseCode::Success)
                 }
-                Err(error) => failed(error.to_string()),
+                Err(error) => error_response(error.to_string()),
             },
         )
     }
@@ -142,25 +142,26 @@ impl Inbound {
     ) -> Option<RemotingCommand> {
         let header: ConsumeMessageDirectlyResultRequestHeader = match request.header() {
             Ok(header) => header,
-            Err(error) => return Some(failed(error.to_string())),
+            Err(error) => return Some(error_response(error.to_string())),
         };
         let message = match MessageExt::decode(&request.body) {
             Ok(message) => message,
-            Err(error) => return Some(failed(error.to_string())),
+            Err(error) => return Some(error_response(error.to_string())),
         };
         let Some(consumer) =
-            self.members.consumer(&header.consumer_group).filter(|one| one.listener.is_some())
+            self.groups.consumer(&header.consumer_group).filter(|consumer| consumer.listener.is_some())
         else {
-            return Some(no_consumer(&header.consumer_group));
+            return Some(unknown_group_response(&header.consumer_group));
         };
         let broker = header.broker_name.as_ref().map_or("", |name| name.as_str());
         let queue = MessageQueue::new(&message.topic, broker, message.queue_id);
-        let head = RemotingCommand { body: bytes::Bytes::new(), ..request.clone() };
-        let (connection, running, runtime) = (connection.clone(), consumer.clone(), self.runtime.clone());
-        consumer.work(async move {
-            let result = consume_one(&running, message, queue, &runtime).await;
-            let answer = RemotingCommand::response(ResponseCode::Success).with_body(result.encode());
-            connection.send(answer.answers(&head));
+        let request_head = RemotingCommand { body: bytes::Bytes::new(), ..request.clone() };
+        let (connection, task_consumer, runtime) =
+            (connection.clone(), consumer.clone(), self.runtime.clone());
+        consumer.spawn_worker(async move {
+            let result = consume_one(&task_consumer, message, queue, &runtime).await;
+            let response = RemotingCommand::response(ResponseCode::Success).with_body(result.encode());
+            connection.send(response.answers(&request_head));
         });
         None
     }
@@ -169,25 +170,25 @@ impl Inbound {
         &self,
         request: &RemotingCommand,
         group: impl Fn(&H) -> &protocol::Text,
-        answer: impl FnOnce(&H, Arc<Consumer>) -> RemotingCommand,
+        handle: impl FnOnce(&H, Arc<Consumer>) -> RemotingCommand,
     ) -> RemotingCommand {
         match request.header::<H>() {
-            Ok(header) => match self.members.consumer(group(&header)) {
-                Some(consumer) => answer(&header, consumer),
-                None => no_consumer(group(&header)),
+            Ok(header) => match self.groups.consumer(group(&header)) {
+                Some(consumer) => handle(&header, consumer),
+                None => unknown_group_response(group(&header)),
             },
-            Err(error) => failed(error.to_string()),
+            Err(error) => error_response(error.to_string()),
         }
     }
 }
 
-impl Handler for Inbound {
+impl Handler for InboundHandler {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         for request in requests.drain(..) {
-            if let Some(answer) = self.answer(connection, &request)
+            if let Some(response) = self.respond(connection, &request)
                 && !request.is_oneway()
             {
-                connection.send(answer.answers(&request));
+                connection.send(response.answers(&request));
             }
         }
     }
@@ -202,37 +203,37 @@ async fn consume_one(
     let started = runtime.now();
     let listener = consumer.listener.as_ref().expect("asked for before");
     let delivery = Delivery::new(restore_topics(vec![message]), Arc::new(queue));
-    let outcome = listen(consumer, listener, delivery).await;
+    let outcome = call_listener(consumer, listener, delivery).await;
     ConsumeMessageDirectlyResult {
         consume_result: Some(match outcome {
             ConsumeOutcome::Success => CMResult::CrSuccess,
             ConsumeOutcome::Later { .. } => CMResult::CrLater,
         }),
-        order: consumer.kind == Kind::Orderly,
+        order: consumer.kind == ConsumerKind::Orderly,
         spent_time_mills: i64::try_from((runtime.now() - started).as_millis()).unwrap_or(i64::MAX),
         ..ConsumeMessageDirectlyResult::default()
     }
 }
 
-fn header_of<H: Header>(connection: &Connection, request: &RemotingCommand) -> Result<H, ClientError> {
+fn decode_header<H: Header>(connection: &Connection, request: &RemotingCommand) -> Result<H, ClientError> {
     request.header().map_err(|source| ClientError::Header { peer: connection.peer().to_string(), source })
 }
 
 /// The response to a request that has no result. A failure is logged, because the request may be one-way.
-fn acknowledge(request: &RemotingCommand, outcome: Result<(), ClientError>) -> RemotingCommand {
+fn status_response(request: &RemotingCommand, outcome: Result<(), ClientError>) -> RemotingCommand {
     match outcome {
         Ok(()) => RemotingCommand::response(ResponseCode::Success),
         Err(error) => {
             tracing::warn!(code = request.code, %error, "failed to read a request of a broker");
-            failed(error.to_string())
+            error_response(error.to_string())
         }
     }
 }
 
-fn failed(remark: String) -> RemotingCommand {
+fn error_response(remark: String) -> RemotingCommand {
     RemotingCommand::response(ResponseCode::SystemError).with_remark(remark)
 }
 
-fn no_consumer(group: &str) -> RemotingCommand {
-    failed(format!("the consumer group {group} is not in this client"))
+fn unknown_group_response(group: &str) -> RemotingCommand {
+    error_response(format!("the consumer group {group} is not in this client"))
 }

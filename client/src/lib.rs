@@ -39,7 +39,6 @@
 
 mod admin;
 mod allocation;
-mod checker;
 mod client;
 mod config;
 mod consumer;
@@ -50,7 +49,7 @@ mod inbound;
 mod local_offsets;
 mod message;
 mod offset_file;
-mod offsets;
+mod offset_table;
 mod pop;
 mod probe;
 mod process_queue;
@@ -65,12 +64,12 @@ mod routes;
 mod sender;
 mod subscription;
 mod transaction;
+mod transaction_checker;
 mod unique_key;
 
 pub use admin::{Admin, QueryResult};
 pub use auth::{AuthError, Credentials};
 pub use bytes::Bytes;
-pub use checker::Decision;
 pub use client::Client;
 pub use config::{ClientConfig, ConsumerConfig, ProducerConfig};
 pub use consumer::listener::{ConsumeOutcome, Delivery, fallible};
@@ -99,6 +98,7 @@ pub use route::{MASTER_ID, Route};
 pub use routes::Routes;
 pub use runtime::Runtime;
 pub use transaction::{Transaction, TransactionProducer};
+pub use transaction_checker::Decision;
 
 // For `mqadmin`, the console and the benchmarks. Applications get no promise for hidden items.
 #[doc(hidden)]

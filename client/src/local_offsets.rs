@@ -17,18 +17,18 @@ use crate::client::DEFAULT_INSTANCE;
 use crate::config::ConsumerConfig;
 use crate::error::ClientError;
 use crate::offset_file::OffsetFile;
-use crate::offsets::OffsetTable;
+use crate::offset_table::OffsetTable;
 use crate::queue_offsets::Which;
 
 /// The default of `offset_directory`. Source: RocketMQ 5.3.3 `LocalFileOffsetStore.LOCAL_OFFSET_STORE_DIR`.
 pub(crate) const DIRECTORY: &str = ".rocketmq_offsets";
 /// An empty file beside each copy that no other consumer has continued. Its consumer locks it while it runs.
-const MARK: &str = "current";
+const MARKER_FILE: &str = "current";
 
 /// The files of one consumer.
 #[derive(Debug)]
 pub(crate) struct LocalOffsets {
-    own: OffsetFile,
+    primary: OffsetFile,
     copy: OffsetFile,
     _lock: Option<File>,
 }
@@ -44,26 +44,32 @@ impl LocalOffsets {
         let absolute = std::path::absolute(directory).unwrap_or_else(|_| directory.clone());
         let home = std::env::home_dir().filter(|_| directory == Path::new(DIRECTORY));
         let shared = home.map_or_else(|| absolute.clone(), |home| home.join(DIRECTORY));
-        let copies = copies_of(&shared, client, &config.group);
-        Self::open_at(OffsetFile::new(&absolute, client, &config.group), &copies, config.beginning(), table)
+        let copies = copies_directory(&shared, client, &config.group);
+        Self::open_at(
+            OffsetFile::new(&absolute, client, &config.group),
+            &copies,
+            config.initial_offset(),
+            table,
+        )
     }
 
     fn open_at(
-        own: OffsetFile,
+        primary: OffsetFile,
         copies: &Path,
-        beginning: Which,
+        initial_offset: Which,
         table: &mut OffsetTable,
     ) -> Result<Self, ClientError> {
-        let name = format!("{:08x}", body_crc(own.folder().as_os_str().as_encoded_bytes()));
+        let name = format!("{:08x}", body_crc(primary.folder().as_os_str().as_encoded_bytes()));
         let copy = OffsetFile::in_folder(&copies.join(name));
         // Many services run as a user without a home directory.
-        let files = Self { _lock: mark_and_lock(&copy).ok(), own, copy };
-        let newer = if files.copy.saved_at() > files.own.saved_at() { &files.copy } else { &files.own };
+        let files = Self { _lock: create_and_lock_marker(&copy).ok(), primary, copy };
+        let newer =
+            if files.copy.saved_at() > files.primary.saved_at() { &files.copy } else { &files.primary };
         let offsets = newer.load()?;
-        offsets.iter().for_each(|(queue, offset)| table.learn(queue, *offset));
+        offsets.iter().for_each(|(queue, offset)| table.set_confirmed(queue, *offset));
         if offsets.is_empty() {
-            files.continue_others(copies, beginning, table)?;
-        } else if files.copy.saved_at() < files.own.saved_at() {
+            files.inherit_from_copies(copies, initial_offset, table)?;
+        } else if files.copy.saved_at() < files.primary.saved_at() {
             // The consumer may get no message before it moves. Without a home directory it has no copy.
             let _ = files.copy.save(table.all());
         }
@@ -71,24 +77,25 @@ impl LocalOffsets {
     }
 
     /// Begins at the lowest offsets of the other copies.
-    fn continue_others(
+    fn inherit_from_copies(
         &self,
         copies: &Path,
-        beginning: Which,
+        initial_offset: Which,
         table: &mut OffsetTable,
     ) -> Result<(), ClientError> {
         let folders = std::fs::read_dir(copies).into_iter().flatten().flatten().map(|entry| entry.path());
         let mut stopped = Vec::new();
         for other in folders.map(|folder| OffsetFile::in_folder(&folder)) {
-            let Ok(is_running) = File::open(mark(&other)).map(|mark| mark.try_lock().is_err()) else {
+            let Ok(is_running) = File::open(marker_path(&other)).map(|marker| marker.try_lock().is_err())
+            else {
                 continue;
             };
             // A running consumer may be about to hand over, but it may also be ahead of any beginning other than the end.
-            if is_running && beginning != Which::End {
+            if is_running && initial_offset != Which::End {
                 continue;
             }
             for (queue, offset) in other.load()? {
-                table.learn(&queue, table.get(&queue).map_or(offset, |lowest| lowest.min(offset)));
+                table.set_confirmed(&queue, table.get(&queue).map_or(offset, |lowest| lowest.min(offset)));
             }
             if !is_running {
                 stopped.push(other);
@@ -101,31 +108,31 @@ impl LocalOffsets {
         // Otherwise each move would repeat all messages since the first. The earlier copies stay for other processes that move.
         if let Some(latest) = stopped.into_iter().max_by_key(OffsetFile::saved_at) {
             // A mark that stays only repeats messages.
-            let _ = std::fs::remove_file(mark(&latest));
+            let _ = std::fs::remove_file(marker_path(&latest));
         }
         Ok(())
     }
 
     /// Replaces both files. One is enough, because the working directory or the home directory may be read-only.
     pub(crate) fn save(&self, offsets: &BTreeMap<MessageQueue, i64>) -> Result<(), ClientError> {
-        let own = self.own.save(offsets.clone());
-        self.copy.save(offsets.clone()).or(own)
+        let primary = self.primary.save(offsets.clone());
+        self.copy.save(offsets.clone()).or(primary)
     }
 }
 
 /// The directory of a group's copies. Clients without an id share it, because a machine's address can change.
-fn copies_of(directory: &Path, client: &str, group: &str) -> PathBuf {
+fn copies_directory(directory: &Path, client: &str, group: &str) -> PathBuf {
     let is_unnamed = client.split_once('@').is_some_and(|(_, instance)| instance == DEFAULT_INSTANCE);
     directory.join("copies").join(if is_unnamed { DEFAULT_INSTANCE } else { client }).join(group)
 }
 
-fn mark(copy: &OffsetFile) -> PathBuf {
-    copy.folder().join(MARK)
+fn marker_path(copy: &OffsetFile) -> PathBuf {
+    copy.folder().join(MARKER_FILE)
 }
 
-fn mark_and_lock(copy: &OffsetFile) -> io::Result<File> {
+fn create_and_lock_marker(copy: &OffsetFile) -> io::Result<File> {
     std::fs::create_dir_all(copy.folder())?;
-    let file = File::options().read(true).append(true).create(true).open(mark(copy))?;
+    let file = File::options().read(true).append(true).create(true).open(marker_path(copy))?;
     file.lock_shared()?;
     Ok(file)
 }
@@ -138,27 +145,27 @@ mod tests {
         MessageQueue::new("T", "broker-a", 0)
     }
 
-    struct Machine(tempfile::TempDir, Which);
+    struct TestHost(tempfile::TempDir, Which);
 
-    impl Machine {
-        fn new(beginning: Which) -> Self {
-            Self(tempfile::tempdir().unwrap(), beginning)
+    impl TestHost {
+        fn new(initial_offset: Which) -> Self {
+            Self(tempfile::tempdir().unwrap(), initial_offset)
         }
 
         fn file(&self, directory: &str) -> OffsetFile {
             OffsetFile::new(&self.0.path().join(directory), "10.0.0.1@DEFAULT", "G")
         }
 
-        fn start(&self, directory: &str, begins_at: Option<u64>) -> LocalOffsets {
+        fn start(&self, directory: &str, expected_offset: Option<u64>) -> LocalOffsets {
             let (copies, mut table) = (self.0.path().join("home"), OffsetTable::default());
             let files = LocalOffsets::open_at(self.file(directory), &copies, self.1, &mut table).unwrap();
-            assert_eq!(table.get(&queue()), begins_at, "in {directory}");
+            assert_eq!(table.get(&queue()), expected_offset, "in {directory}");
             files
         }
 
         /// A process that runs until the result is dropped.
-        fn consume(&self, directory: &str, begins_at: Option<u64>, up_to: i64) -> LocalOffsets {
-            let files = self.start(directory, begins_at);
+        fn consume(&self, directory: &str, expected_offset: Option<u64>, up_to: i64) -> LocalOffsets {
+            let files = self.start(directory, expected_offset);
             files.save(&[(queue(), up_to)].into()).unwrap();
             files
         }
@@ -166,49 +173,49 @@ mod tests {
 
     #[test]
     fn a_lone_consumer_continues_in_each_new_directory() {
-        for machine in [Which::End, Which::First].map(Machine::new) {
-            machine.file("a").save([(queue(), 5)].into()).unwrap();
-            machine.start("a", Some(5));
-            machine.consume("b", Some(5), 6);
-            machine.start("c", Some(6));
-            machine.consume("d", Some(6), 7);
-            machine.start("e", Some(7));
+        for host in [Which::End, Which::First].map(TestHost::new) {
+            host.file("a").save([(queue(), 5)].into()).unwrap();
+            host.start("a", Some(5));
+            host.consume("b", Some(5), 6);
+            host.start("c", Some(6));
+            host.consume("d", Some(6), 7);
+            host.start("e", Some(7));
         }
     }
 
     #[test]
     fn two_processes_skip_nothing_when_they_restart_or_move() {
-        let machine = Machine::new(Which::End);
-        drop((machine.consume("a", None, 2), machine.consume("b", Some(2), 8)));
-        machine.start("a", Some(2));
-        machine.consume("b", Some(8), 9);
-        let _first = machine.consume("c", Some(2), 12);
-        machine.start("d", Some(2));
+        let host = TestHost::new(Which::End);
+        drop((host.consume("a", None, 2), host.consume("b", Some(2), 8)));
+        host.start("a", Some(2));
+        host.consume("b", Some(8), 9);
+        let _first = host.consume("c", Some(2), 12);
+        host.start("d", Some(2));
     }
 
     #[test]
-    fn a_second_process_that_asks_for_the_first_message_gets_it() {
-        let machine = Machine::new(Which::First);
-        let _first = machine.consume("a", None, 5);
-        machine.start("b", None);
+    fn a_second_process_that_starts_at_the_first_message_gets_it() {
+        let host = TestHost::new(Which::First);
+        let _first = host.consume("a", None, 5);
+        host.start("b", None);
     }
 
     #[test]
     fn one_writable_directory_is_enough() {
         for unusable in ["home", "a"] {
-            let machine = Machine::new(Which::End);
-            let files = machine.start("a", None);
-            let path = machine.0.path().join(unusable);
+            let host = TestHost::new(Which::End);
+            let files = host.start("a", None);
+            let path = host.0.path().join(unusable);
             let _ = std::fs::remove_dir_all(&path);
             std::fs::write(path, "").unwrap();
             files.save(&[(queue(), 4)].into()).unwrap();
-            machine.start("a", Some(4));
+            host.start("a", Some(4));
         }
     }
 
     #[test]
     fn only_clients_without_an_id_find_the_copies_of_another_address() {
-        let copies = |client| copies_of(Path::new("home"), client, "G");
+        let copies = |client| copies_directory(Path::new("home"), client, "G");
         assert_eq!(copies("10.0.0.1@DEFAULT"), copies("10.0.0.2@DEFAULT"));
         assert_ne!(copies("billing-1"), copies("billing-2"));
     }

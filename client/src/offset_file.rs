@@ -52,15 +52,15 @@ impl OffsetFile {
         let text = ResetOffsetBody { offset_table: offsets }.encode();
         let replace = || {
             std::fs::create_dir_all(self.folder())?;
-            let fresh = self.path.with_extension("json.tmp");
-            std::fs::write(&fresh, &text)?;
-            std::fs::File::open(&fresh)?.sync_data()?;
+            let temporary = self.path.with_extension("json.tmp");
+            std::fs::write(&temporary, &text)?;
+            std::fs::File::open(&temporary)?.sync_data()?;
             if self.path.exists() {
                 std::fs::rename(&self.path, self.backup())?;
             }
-            std::fs::rename(&fresh, &self.path)
+            std::fs::rename(&temporary, &self.path)
         };
-        replace().map_err(|source| self.failed(&self.path, source))
+        replace().map_err(|source| self.io_error(&self.path, source))
     }
 
     fn backup(&self) -> PathBuf {
@@ -71,7 +71,7 @@ impl OffsetFile {
         let text = match std::fs::read(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(self.failed(path, error)),
+            Err(error) => return Err(self.io_error(path, error)),
         };
         let body = ResetOffsetBody::decode(&text)
             .map_err(|source| ClientError::OffsetFileBroken { path: path.to_owned(), source })?;
@@ -79,7 +79,7 @@ impl OffsetFile {
         Ok(Some(offsets.filter_map(|(queue, offset)| Some((queue, u64::try_from(offset).ok()?))).collect()))
     }
 
-    fn failed(&self, path: &Path, source: io::Error) -> ClientError {
+    fn io_error(&self, path: &Path, source: io::Error) -> ClientError {
         ClientError::OffsetFile { path: path.to_owned(), source: Arc::new(source) }
     }
 }
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_gives_back_what_was_saved_and_survives_a_torn_write() {
+    fn the_file_returns_what_was_saved_and_survives_a_torn_write() {
         let directory = tempfile::tempdir().unwrap();
         let file = OffsetFile::new(directory.path(), "client", "group");
         assert!(file.load().unwrap().is_empty());
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_has_the_form_of_javas() {
+    fn the_file_has_the_format_of_the_java_client() {
         let directory = tempfile::tempdir().unwrap();
         let file = OffsetFile::new(directory.path(), "client", "group");
         file.save([(queue(2), 10)].into()).unwrap();

@@ -18,18 +18,18 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::config::ProducerConfig;
-use crate::consumer::assigned::signed;
+use crate::consumer::assigned_queue::signed_offset;
 use crate::error::ClientError;
 use crate::message::Message;
-use crate::sender::{Sender, Target};
+use crate::sender::{MessageSender, SendTarget};
 
 /// RocketMQ's producers close a connection on which a send has timed out. Source: RocketMQ 5.3.3 `sendMsgTimeout`.
-const RECONNECT_AFTER: Duration = Duration::from_secs(3);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Makes round trips through the addresses that RocketMQ's clients use.
 #[derive(Debug)]
 pub struct Probe {
-    sender: Sender,
+    sender: MessageSender,
     /// By broker name, since when no round trip has succeeded on the present connection.
     failing_since: Mutex<BTreeMap<String, Instant>>,
 }
@@ -38,52 +38,52 @@ impl Probe {
     /// A round trip follows a failover for up to `budget`. The client must be new, and serve nothing else: its routes will name the
     /// address of a Raft group in place of the leader.
     pub fn new(client: &Client, budget: Duration) -> Self {
-        client.routes().wants_leaders.store(false, Ordering::Relaxed);
+        client.routes().resolves_leaders.store(false, Ordering::Relaxed);
         let config = ProducerConfig {
             send_timeout: budget,
             default_topic_queue_nums: 1,
             ..ProducerConfig::new(PROBE_GROUP)
         };
-        Self { sender: Sender::new(client.core().clone(), config), failing_since: Mutex::default() }
+        Self { sender: MessageSender::new(client.inner().clone(), config), failing_since: Mutex::default() }
     }
 
     /// Sends a small message to a broker name, and returns the body of the message that it pulls from the acknowledged offset.
     pub async fn round_trip(&self, cluster: &str, broker: &str, body: &str) -> Result<Vec<u8>, ClientError> {
-        let began = Instant::now();
-        self.leave_silent_connection(broker, began);
+        let started = Instant::now();
+        self.close_unresponsive_connection(broker, started);
         // RocketMQ's brokers do not know the topic. They create it from the cluster's topic, also without `autoCreateTopicEnable`.
-        let outgoing = self.sender.prepare(Message::new(PROBE, body.to_owned()))?.inheriting_from(cluster);
+        let outgoing = self.sender.prepare(Message::new(PROBE, body.to_owned()))?.with_default_topic(cluster);
         let sent =
-            self.sender.deliver(&outgoing, Target::Queue(&MessageQueue::new(PROBE, broker, 0))).await?;
-        let left = self.sender.config.send_timeout.saturating_sub(began.elapsed());
+            self.sender.deliver(&outgoing, SendTarget::Queue(&MessageQueue::new(PROBE, broker, 0))).await?;
+        let remaining = self.sender.config.send_timeout.saturating_sub(started.elapsed());
         let header = PullMessageRequestHeader {
             consumer_group: PROBE_GROUP.into(),
             topic: PROBE.into(),
             queue_id: sent.queue.queue_id,
-            queue_offset: signed(sent.queue_offset),
+            queue_offset: signed_offset(sent.queue_offset),
             max_msg_nums: 1,
             // A broker may acknowledge a message before consumers can see it.
             sys_flag: pull_flag::build(false, true, true, false),
-            suspend_timeout_millis: i64::try_from(left.as_millis()).unwrap_or(i64::MAX),
+            suspend_timeout_millis: i64::try_from(remaining.as_millis()).unwrap_or(i64::MAX),
             subscription: Some("*".into()),
             ..PullMessageRequestHeader::default()
         };
         let pull = RemotingCommand::request_with(RequestCode::PullMessage, &header);
-        let response = self.sender.core.ask_leader((broker, PROBE), pull, left).await?;
+        let response = self.sender.client.call_leader((broker, PROBE), pull, remaining).await?;
         self.failing_since.lock().remove(broker);
         Ok(MessageExt::decode(&response.body)?.body.to_vec())
     }
 
     /// A connection to a virtual IP may get no reset when that address moves, and the route does not change either.
-    fn leave_silent_connection(&self, broker: &str, now: Instant) {
+    fn close_unresponsive_connection(&self, broker: &str, now: Instant) {
         let since = *self.failing_since.lock().entry(broker.to_owned()).or_insert(now);
-        if now - since < RECONNECT_AFTER {
+        if now - since < RECONNECT_TIMEOUT {
             return;
         }
         self.failing_since.lock().insert(broker.to_owned(), now);
-        let core = &self.sender.core;
+        let client = &self.sender.client;
         if let Some(connection) =
-            core.routes.master(broker).and_then(|address| core.remoting.connected(&address))
+            client.routes.master(broker).and_then(|address| client.remoting.connected(&address))
         {
             connection.close();
         }

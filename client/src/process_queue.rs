@@ -22,81 +22,81 @@ pub struct CacheLimits {
 #[derive(Debug, Default)]
 pub struct ProcessQueue {
     /// Not given to a listener yet.
-    waiting: BTreeMap<u64, MessageExt>,
+    pending: BTreeMap<u64, MessageExt>,
     /// Being consumed by a listener, by offset, with their sizes.
-    in_hand: BTreeMap<u64, usize>,
+    in_flight: BTreeMap<u64, usize>,
     /// Bytes of both.
     bytes: usize,
     /// One past the highest offset put in; the offset to commit when there are no messages.
-    next: Option<u64>,
+    next_offset: Option<u64>,
 }
 
 impl ProcessQueue {
     /// Adds pulled messages; those that are here already are skipped. Returns how many were new.
     pub fn put(&mut self, messages: impl IntoIterator<Item = MessageExt>) -> usize {
-        let mut new = 0;
+        let mut added = 0;
         for message in messages {
             let offset = message.queue_offset;
-            if self.waiting.contains_key(&offset) || self.in_hand.contains_key(&offset) {
+            if self.pending.contains_key(&offset) || self.in_flight.contains_key(&offset) {
                 continue;
             }
             self.bytes += message.body.len();
-            self.next = Some(self.next.map_or(offset + 1, |next| next.max(offset + 1)));
-            self.waiting.insert(offset, message);
-            new += 1;
+            self.next_offset = Some(self.next_offset.map_or(offset + 1, |next| next.max(offset + 1)));
+            self.pending.insert(offset, message);
+            added += 1;
         }
-        new
+        added
     }
 
     /// Notes that no other messages up to `next` have to be consumed, because a tag filter skipped them.
     pub fn skip_to(&mut self, next: u64) {
-        self.next = Some(self.next.map_or(next, |known| known.max(next)));
+        self.next_offset = Some(self.next_offset.map_or(next, |current| current.max(next)));
     }
 
     /// Takes up to `count` messages in order.
     pub fn take(&mut self, count: usize) -> Vec<MessageExt> {
         let mut taken = Vec::new();
         while taken.len() < count {
-            let Some((offset, message)) = self.waiting.pop_first() else { break };
-            self.in_hand.insert(offset, message.body.len());
+            let Some((offset, message)) = self.pending.pop_first() else { break };
+            self.in_flight.insert(offset, message.body.len());
             taken.push(message);
         }
         taken
     }
 
     /// Puts messages back, to be taken again.
-    pub fn give_back(&mut self, messages: Vec<MessageExt>) {
+    pub fn requeue(&mut self, messages: Vec<MessageExt>) {
         for message in messages {
             // After a reset they do not belong here any more.
-            if self.in_hand.remove(&message.queue_offset).is_some() {
-                self.waiting.insert(message.queue_offset, message);
+            if self.in_flight.remove(&message.queue_offset).is_some() {
+                self.pending.insert(message.queue_offset, message);
             }
         }
     }
 
     /// Removes consumed messages. Returns the offset to commit, unless a reset has dropped them.
-    pub fn done(&mut self, offsets: impl IntoIterator<Item = u64>) -> Option<u64> {
-        let mut known = false;
+    pub fn complete(&mut self, offsets: impl IntoIterator<Item = u64>) -> Option<u64> {
+        let mut any_removed = false;
         for offset in offsets {
-            if let Some(size) = self.in_hand.remove(&offset) {
+            if let Some(size) = self.in_flight.remove(&offset) {
                 self.bytes -= size;
-                known = true;
+                any_removed = true;
             }
         }
-        if known { self.commit_offset() } else { None }
+        if any_removed { self.commit_offset() } else { None }
     }
 
-    /// Removes all messages that were taken, like [`Self::done`].
-    pub fn all_done(&mut self) -> Option<u64> {
-        self.done(Vec::from_iter(self.in_hand.keys().copied()))
+    /// Removes all messages that were taken, like [`Self::complete`].
+    pub fn complete_all(&mut self) -> Option<u64> {
+        self.complete(Vec::from_iter(self.in_flight.keys().copied()))
     }
 
     /// The first offset that is not consumed; `None` before anything was pulled.
     pub fn commit_offset(&self) -> Option<u64> {
-        let waiting = self.waiting.first_key_value().map(|(offset, _)| *offset);
-        let in_hand = self.in_hand.first_key_value().map(|(offset, _)| *offset);
-        match (waiting, in_hand) {
-            (None, None) => self.next,
+        let pending = self.pending.first_key_value().map(|(offset, _)| *offset);
+        let in_flight = self.in_flight.first_key_value().map(|(offset, _)| *offset);
+        match (pending, in_flight) {
+            (None, None) => self.next_offset,
             (one, other) => one.into_iter().chain(other).min(),
         }
     }
@@ -108,12 +108,12 @@ impl ProcessQueue {
 
     /// Drops everything; consumption goes on at `next`.
     pub fn reset(&mut self, next: u64) {
-        *self = Self { next: Some(next), ..Self::default() };
+        *self = Self { next_offset: Some(next), ..Self::default() };
     }
 
     /// Messages held.
     pub fn len(&self) -> usize {
-        self.waiting.len() + self.in_hand.len()
+        self.pending.len() + self.in_flight.len()
     }
 
     /// Whether nothing is held.
@@ -122,8 +122,8 @@ impl ProcessQueue {
     }
 
     /// Messages that wait for a listener.
-    pub fn waiting(&self) -> usize {
-        self.waiting.len()
+    pub fn pending_len(&self) -> usize {
+        self.pending.len()
     }
 
     /// Bytes held.
@@ -133,9 +133,9 @@ impl ProcessQueue {
 
     /// The first and the last offset held.
     pub fn range(&self) -> Option<(u64, u64)> {
-        let first = self.waiting.keys().next().into_iter().chain(self.in_hand.keys().next()).min()?;
+        let first = self.pending.keys().next().into_iter().chain(self.in_flight.keys().next()).min()?;
         let last =
-            self.waiting.keys().next_back().into_iter().chain(self.in_hand.keys().next_back()).max()?;
+            self.pending.keys().next_back().into_iter().chain(self.in_flight.keys().next_back()).max()?;
         Some((*first, *last))
     }
 
@@ -173,7 +173,7 @@ pub(crate) mod tests {
         }
     }
 
-    fn held(offsets: std::ops::Range<u64>) -> ProcessQueue {
+    fn queue_with(offsets: std::ops::Range<u64>) -> ProcessQueue {
         let mut queue = ProcessQueue::default();
         queue.put(offsets.map(|offset| message(offset, 10)));
         queue
@@ -185,27 +185,27 @@ pub(crate) mod tests {
 
     #[test]
     fn the_commit_offset_never_passes_a_message_that_is_not_consumed() {
-        let mut queue = held(5..9);
+        let mut queue = queue_with(5..9);
         assert_eq!(queue.commit_offset(), Some(5));
         assert_eq!(offsets(&queue.take(3)), [5, 6, 7]);
-        assert_eq!(queue.done([6, 7]), Some(5));
-        assert_eq!(queue.done([5]), Some(8));
+        assert_eq!(queue.complete([6, 7]), Some(5));
+        assert_eq!(queue.complete([5]), Some(8));
         queue.take(1);
-        assert_eq!(queue.done([8]), Some(9));
+        assert_eq!(queue.complete([8]), Some(9));
         assert!(queue.is_empty() && queue.bytes() == 0);
     }
 
     #[test]
-    fn messages_given_back_come_again_in_order() {
-        let mut queue = held(0..4);
+    fn requeued_messages_are_taken_again_in_order() {
+        let mut queue = queue_with(0..4);
         let taken = queue.take(2);
-        queue.give_back(taken);
+        queue.requeue(taken);
         assert_eq!(offsets(&queue.take(9)), [0, 1, 2, 3]);
     }
 
     #[test]
     fn a_message_pulled_twice_is_held_once() {
-        let mut queue = held(0..4);
+        let mut queue = queue_with(0..4);
         queue.take(2);
         assert_eq!(queue.put((0..6).map(|offset| message(offset, 10))), 2);
         assert_eq!((queue.len(), queue.bytes()), (6, 60));
@@ -213,20 +213,20 @@ pub(crate) mod tests {
 
     #[test]
     fn filtered_messages_move_the_commit_offset_only_past_what_is_consumed() {
-        let mut queue = held(0..1);
+        let mut queue = queue_with(0..1);
         queue.skip_to(50);
         assert_eq!(queue.commit_offset(), Some(0));
         queue.take(1);
-        assert_eq!(queue.done([0]), Some(50));
+        assert_eq!(queue.complete([0]), Some(50));
     }
 
     #[test]
-    fn a_reset_forgets_what_is_in_hand() {
-        let mut queue = held(10..14);
+    fn a_reset_drops_the_messages_in_flight() {
+        let mut queue = queue_with(10..14);
         let taken = queue.take(2);
         queue.reset(3);
-        assert_eq!(queue.done(offsets(&taken)), None);
-        queue.give_back(taken);
+        assert_eq!(queue.complete(offsets(&taken)), None);
+        queue.requeue(taken);
         assert!(queue.is_empty());
         assert_eq!(queue.commit_offset(), Some(3));
     }
@@ -234,8 +234,8 @@ pub(crate) mod tests {
     #[test]
     fn each_limit_alone_stops_the_pull() {
         let limits = CacheLimits { messages_max: 3, bytes_max: 1000, span_max: 100 };
-        assert!(!held(0..2).is_full(limits));
-        assert!(held(0..3).is_full(limits));
+        assert!(!queue_with(0..2).is_full(limits));
+        assert!(queue_with(0..3).is_full(limits));
         let mut wide = ProcessQueue::default();
         wide.put([message(0, 1), message(101, 1)]);
         assert!(wide.is_full(limits));

@@ -13,8 +13,8 @@ use crate::client::Client;
 use crate::config::ProducerConfig;
 use crate::error::ClientError;
 use crate::message::Message;
-use crate::routes::REFRESH_GAP;
-use crate::sender::{FailedBrokers, Sender, Target};
+use crate::routes::REFRESH_INTERVAL_MIN;
+use crate::sender::{FailedBrokers, MessageSender, SendTarget};
 
 /// How far an accepted message got. None of these is an error: the message is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl SendResult {
 /// ```
 #[derive(Debug)]
 pub struct Producer {
-    pub(crate) sender: Arc<Sender>,
+    pub(crate) sender: Arc<MessageSender>,
     /// Sends by callback.
     sends: Mutex<JoinSet<()>>,
     permits: Arc<Semaphore>,
@@ -79,10 +79,10 @@ impl Producer {
     /// Starts a producer of the client.
     pub fn start(client: &Client, config: ProducerConfig) -> Result<Self, ClientError> {
         topic::validate_group(&config.group)?;
-        let core = client.core().clone();
-        core.join_producer(&config.group);
+        let client = client.inner().clone();
+        client.add_producer(&config.group);
         let permits = Arc::new(Semaphore::new(config.sends_max));
-        Ok(Self { sender: Arc::new(Sender::new(core, config)), sends: Mutex::default(), permits })
+        Ok(Self { sender: Arc::new(MessageSender::new(client, config)), sends: Mutex::default(), permits })
     }
 
     /// Sends a message and waits until the broker has taken it. Looks for a new leader, or uses another broker name, until
@@ -94,13 +94,13 @@ impl Producer {
     /// closed connection, and if the call is cancelled, the message may be stored all the same.
     pub async fn send(&self, message: Message) -> Result<SendResult, ClientError> {
         let outgoing = self.sender.prepare(message)?;
-        self.sender.deliver(&outgoing, Target::Any).await
+        self.sender.deliver(&outgoing, SendTarget::Any).await
     }
 
     /// Sends a message to this queue.
     pub async fn send_to(&self, message: Message, queue: &MessageQueue) -> Result<SendResult, ClientError> {
         let outgoing = self.sender.prepare(message)?;
-        self.sender.deliver(&outgoing, Target::Queue(queue)).await
+        self.sender.deliver(&outgoing, SendTarget::Queue(queue)).await
     }
 
     /// Sends a message to the queue that `select` names by its position. Messages for the same queue are consumed in
@@ -112,7 +112,7 @@ impl Producer {
         select: impl FnOnce(&[MessageQueue]) -> usize,
     ) -> Result<SendResult, ClientError> {
         let queues_max = self.sender.config.default_topic_queue_nums;
-        let route = self.sender.core.routes.route_to_send(&message.topic, queues_max).await?;
+        let route = self.sender.client.routes.route_to_send(&message.topic, queues_max).await?;
         let queues = route.queues_for_keys();
         let chosen = select(&queues);
         let Some(queue) = queues.get(chosen) else {
@@ -132,7 +132,7 @@ impl Producer {
     pub async fn send_fifo(&self, message: Message, message_group: &str) -> Result<SendResult, ClientError> {
         let topic = &message.topic;
         topic::validate(topic)?;
-        let queue = self.sender.core.routes.queue_of_group(topic, message_group).await?;
+        let queue = self.sender.client.routes.queue_of_group(topic, message_group).await?;
         self.send_to(message.with_property(properties::SHARDING_KEY, message_group), &queue).await
     }
 
@@ -150,7 +150,7 @@ impl Producer {
         let mut sends = self.sends.lock();
         while sends.try_join_next().is_some() {}
         sends.spawn(async move {
-            let outcome = sender.deliver(&outgoing, Target::Any).await;
+            let outcome = sender.deliver(&outgoing, SendTarget::Any).await;
             drop(permit);
             done(outcome);
         });
@@ -160,19 +160,19 @@ impl Producer {
     /// Sends a message one-way, without a result.
     pub async fn send_oneway(&self, message: Message) -> Result<(), ClientError> {
         let outgoing = self.sender.prepare(message)?;
-        let queue = self.sender.choose(&outgoing, &FailedBrokers::default()).await?;
-        let request = self.sender.request(&outgoing, &queue);
-        let (core, names) = (&self.sender.core, (queue.broker_name.as_str(), queue.topic.as_str()));
-        let address = core.master(names.0, names.1).await?;
-        let Err(error) = core.remoting.oneway(&address, request.clone()).await else { return Ok(()) };
-        let successor = core.successor(names, &address, REFRESH_GAP).await.ok_or(error)?;
-        Ok(core.remoting.oneway(&successor, request).await?)
+        let queue = self.sender.select_queue(&outgoing, &FailedBrokers::default()).await?;
+        let request = self.sender.build_request(&outgoing, &queue);
+        let (client, names) = (&self.sender.client, (queue.broker_name.as_str(), queue.topic.as_str()));
+        let address = client.master_address(names.0, names.1).await?;
+        let Err(error) = client.remoting.oneway(&address, request.clone()).await else { return Ok(()) };
+        let successor = client.find_successor(names, &address, REFRESH_INTERVAL_MIN).await.ok_or(error)?;
+        Ok(client.remoting.oneway(&successor, request).await?)
     }
 
     /// Sends messages of one topic as one: they get neighbouring offsets in one queue, or none is stored.
     pub async fn send_batch(&self, messages: Vec<Message>) -> Result<SendResult, ClientError> {
         let outgoing = self.sender.prepare_batch(messages)?;
-        self.sender.deliver(&outgoing, Target::Any).await
+        self.sender.deliver(&outgoing, SendTarget::Any).await
     }
 
     /// Withdraws a message that waits for its delivery time, and returns its id. No consumer gets it then.
@@ -200,8 +200,8 @@ impl Producer {
         };
         let request = RemotingCommand::request_with(RequestCode::RecallMessage, &header);
         let budget = self.sender.config.send_timeout;
-        let answer = self.sender.core.ask_leader((&handle.broker_name, topic), request, budget).await?;
-        let header: RecallMessageResponseHeader = answer
+        let response = self.sender.client.call_leader((&handle.broker_name, topic), request, budget).await?;
+        let header: RecallMessageResponseHeader = response
             .header()
             .map_err(|source| ClientError::Header { peer: handle.broker_name.to_string(), source })?;
         Ok(header.msg_id.into())
@@ -209,8 +209,12 @@ impl Producer {
 
     /// The topic's writable queues.
     pub async fn queues(&self, topic: &str) -> Result<Vec<MessageQueue>, ClientError> {
-        let route =
-            self.sender.core.routes.route_to_send(topic, self.sender.config.default_topic_queue_nums).await?;
+        let route = self
+            .sender
+            .client
+            .routes
+            .route_to_send(topic, self.sender.config.default_topic_queue_nums)
+            .await?;
         Ok(route.writable.clone())
     }
 
@@ -218,7 +222,7 @@ impl Producer {
     pub async fn stop(self) {
         let mut sends = std::mem::take(&mut *self.sends.lock());
         while sends.join_next().await.is_some() {}
-        self.sender.core.leave_producer(&self.sender.config.group);
-        self.sender.core.unregister(Some(&self.sender.config.group), None).await;
+        self.sender.client.remove_producer(&self.sender.config.group);
+        self.sender.client.unregister(Some(&self.sender.config.group), None).await;
     }
 }

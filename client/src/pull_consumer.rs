@@ -13,15 +13,15 @@ use protocol::message::MessageExt;
 
 use crate::client::Client;
 use crate::config::ConsumerConfig;
-use crate::consumer::assigned::Assigned;
+use crate::consumer::assigned_queue::AssignedQueue;
 use crate::consumer::concurrent::restore_topics;
-use crate::consumer::pull::{PullQuestion, PullResult, ask};
-use crate::consumer::{Consumer, Kind, STREAM_WAIT, rebalance};
+use crate::consumer::pull::{PullRequest, PullResult, send_pull};
+use crate::consumer::{Consumer, ConsumerKind, STREAM_POLL_TIMEOUT, rebalance};
 use crate::error::ClientError;
 use crate::queue_offsets::{self, Which};
 use crate::retry::may_be_failover;
 use crate::route::MASTER_ID;
-use crate::routes::REFRESH_GAP;
+use crate::routes::REFRESH_INTERVAL_MIN;
 
 /// A pull consumer. Dropping it without [`PullConsumer::stop`] ends it at once.
 ///
@@ -46,14 +46,14 @@ use crate::routes::REFRESH_GAP;
 pub struct PullConsumer {
     consumer: Arc<Consumer>,
     /// The queues whose polled messages the application may still be processing.
-    polled: Mutex<Vec<Arc<Assigned>>>,
+    polled: Mutex<Vec<Arc<AssignedQueue>>>,
 }
 
 impl PullConsumer {
     /// Starts a consumer. With subscriptions it shares their queues with its group; without, it has the queues that
     /// [`PullConsumer::assign`] names.
     pub async fn start(client: &Client, config: ConsumerConfig) -> Result<Self, ClientError> {
-        let consumer = Consumer::start(client.core().clone(), config, Kind::Pull, None).await?;
+        let consumer = Consumer::start(client.inner().clone(), config, ConsumerKind::Pull, None).await?;
         Ok(Self { consumer, polled: Mutex::default() })
     }
 
@@ -94,7 +94,12 @@ impl PullConsumer {
         Box::pin(
             stream::unfold(self, |consumer| async move {
                 loop {
-                    match consumer.try_poll_up_to(1, STREAM_WAIT).await.map(|mut one| one.pop()).transpose() {
+                    match consumer
+                        .try_poll_up_to(1, STREAM_POLL_TIMEOUT)
+                        .await
+                        .map(|mut messages| messages.pop())
+                        .transpose()
+                    {
                         Some(Err(error)) if error.is_stopped() => return None,
                         Some(item) => return Some((item, consumer)),
                         None => {}
@@ -123,14 +128,14 @@ impl PullConsumer {
     async fn next_batch(&self, count: usize) -> Vec<MessageExt> {
         let consumer = &self.consumer;
         while let Some(assigned) = consumer.ready.next().await {
-            let (messages, is_more) = {
+            let (messages, has_more) = {
                 let mut state = assigned.state.lock();
-                let messages = state.process.take(count);
+                let messages = state.process_queue.take(count);
                 // RocketMQ's brokers have no offset of a new group, from which its first batch could come again.
-                self.commit_by_itself(&assigned, state.process.commit_offset());
-                (messages, state.process.waiting() > 0)
+                self.auto_commit(&assigned, state.process_queue.commit_offset());
+                (messages, state.process_queue.pending_len() > 0)
             };
-            if is_more {
+            if has_more {
                 consumer.ready.push(&assigned, 1);
             }
             if assigned.is_dropped() || messages.is_empty() {
@@ -148,14 +153,14 @@ impl PullConsumer {
         let polled = std::mem::take(&mut *self.polled.lock());
         for assigned in polled {
             let mut state = assigned.state.lock();
-            self.commit_by_itself(&assigned, state.process.all_done());
+            self.auto_commit(&assigned, state.process_queue.complete_all());
             drop(state);
-            assigned.room.notify_one();
+            assigned.pull_wakeup.notify_one();
         }
     }
 
     /// The caller holds the lock of the queue's state, so that a reset is not overwritten.
-    fn commit_by_itself(&self, assigned: &Assigned, offset: Option<u64>) {
+    fn auto_commit(&self, assigned: &AssignedQueue, offset: Option<u64>) {
         // A queue that was given up may have a later offset by now, from another member.
         if let Some(offset) = offset.filter(|_| self.consumer.config.auto_commit && !assigned.is_dropped()) {
             self.consumer.offsets.lock().advance(&assigned.queue, offset);
@@ -187,7 +192,7 @@ impl PullConsumer {
         for assigned in assignment {
             // Messages in the cache were not polled yet.
             let state = assigned.state.lock();
-            if let Some(offset) = state.process.commit_offset() {
+            if let Some(offset) = state.process_queue.commit_offset() {
                 self.consumer.offsets.lock().advance(&assigned.queue, offset);
             }
         }
@@ -195,15 +200,15 @@ impl PullConsumer {
 
     /// Assigns exactly these queues, each from the group's offset on. Commit first, or the last poll of a dropped queue comes again.
     pub async fn assign(&self, queues: impl IntoIterator<Item = MessageQueue>) -> Result<(), ClientError> {
-        let wanted: BTreeSet<_> = queues.into_iter().collect();
+        let desired: BTreeSet<_> = queues.into_iter().collect();
         let assignment: BTreeSet<_> = self.consumer.assignment.lock().keys().cloned().collect();
-        for queue in assignment.difference(&wanted) {
-            rebalance::give_up(&self.consumer, queue).await;
+        for queue in assignment.difference(&desired) {
+            rebalance::revoke_queue(&self.consumer, queue).await;
         }
-        for queue in wanted.difference(&assignment) {
+        for queue in desired.difference(&assignment) {
             // The brokers of the route must have a heartbeat before the first pull.
-            self.consumer.core.routes.route(&queue.topic).await?;
-            rebalance::take(&self.consumer, queue, None).await?;
+            self.consumer.client.routes.route(&queue.topic).await?;
+            rebalance::assign_queue(&self.consumer, queue, None).await?;
         }
         Ok(())
     }
@@ -228,22 +233,22 @@ impl PullConsumer {
 
     /// All queues of a topic.
     pub async fn queues(&self, topic: &str) -> Result<Vec<MessageQueue>, ClientError> {
-        Ok(self.consumer.core.routes.route(topic).await?.readable.iter().cloned().collect())
+        Ok(self.consumer.client.routes.route(topic).await?.readable.iter().cloned().collect())
     }
 
     /// An offset of a queue.
     pub async fn offset(&self, queue: &MessageQueue, which: Which) -> Result<u64, ClientError> {
-        queue_offsets::of(&self.consumer.core, queue, which).await
+        queue_offsets::fetch(&self.consumer.client, queue, which).await
     }
 
     /// The group's offset in a queue, if the broker has one.
     pub async fn consumed(&self, queue: &MessageQueue) -> Result<Option<u64>, ClientError> {
-        queue_offsets::consumed(&self.consumer.core, self.consumer.group(), queue).await
+        queue_offsets::fetch_committed(&self.consumer.client, self.consumer.group(), queue).await
     }
 
     /// Sets the group's offset in a queue at the broker.
     pub async fn set_consumed(&self, queue: &MessageQueue, offset: u64) -> Result<(), ClientError> {
-        queue_offsets::set_consumed(&self.consumer.core, self.consumer.group(), queue, offset, true).await
+        queue_offsets::commit(&self.consumer.client, self.consumer.group(), queue, offset, true).await
     }
 
     /// Pulls once up to `count` messages from an offset. With `hold` the broker may wait this long for new ones.
@@ -254,28 +259,30 @@ impl PullConsumer {
         count: i32,
         hold: Option<Duration>,
     ) -> Result<PullResult, ClientError> {
-        let core = &self.consumer.core;
-        core.routes.route(&queue.topic).await?;
-        let address = core
+        let client = &self.consumer.client;
+        client.routes.route(&queue.topic).await?;
+        let address = client
             .routes
             .address(&queue.broker_name, MASTER_ID)
             .ok_or_else(|| ClientError::BrokerUnknown { broker: queue.broker_name.clone() })?;
         let subscription = self.consumer.subscription(&queue.topic);
-        let question = PullQuestion {
+        let request = PullRequest {
             group: self.consumer.group(),
             queue,
             offset,
             count,
-            commit: None,
-            hold,
+            commit_offset: None,
+            hold_timeout: hold,
             subscription: &subscription,
             is_lite: false,
         };
-        let timeout = hold.unwrap_or_default() + core.call_timeout;
-        match ask(core, &address, &question, timeout).await {
+        let timeout = hold.unwrap_or_default() + client.call_timeout;
+        match send_pull(client, &address, &request, timeout).await {
             Err(error) if may_be_failover(&error) => {
-                let successor = core.successor(queue_offsets::names(queue), &address, REFRESH_GAP).await;
-                ask(core, &successor.ok_or(error)?, &question, timeout).await
+                let successor = client
+                    .find_successor(queue_offsets::broker_and_topic(queue), &address, REFRESH_INTERVAL_MIN)
+                    .await;
+                send_pull(client, &successor.ok_or(error)?, &request, timeout).await
             }
             outcome => outcome,
         }
@@ -291,7 +298,7 @@ impl PullConsumer {
 impl Drop for PullConsumer {
     fn drop(&mut self) {
         if !self.consumer.is_stopping() {
-            self.consumer.abandon();
+            self.consumer.abort();
         }
     }
 }

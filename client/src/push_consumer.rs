@@ -7,7 +7,7 @@ use protocol::body::MessageQueue;
 use crate::client::Client;
 use crate::config::ConsumerConfig;
 use crate::consumer::listener::{ConsumeOutcome, Delivery, Listener};
-use crate::consumer::{Consumer, Kind};
+use crate::consumer::{Consumer, ConsumerKind};
 use crate::error::ClientError;
 
 /// A push consumer. Dropping it without [`PushConsumer::stop`] ends it at once; messages that are being consumed come
@@ -45,7 +45,7 @@ impl PushConsumer {
         L: Fn(Delivery) -> F + Send + Sync + 'static,
         F: Future<Output = ConsumeOutcome> + Send + 'static,
     {
-        Self::start(client, config, Kind::Concurrent, Listener::new(listen)).await
+        Self::start(client, config, ConsumerKind::Concurrent, Listener::new(listen)).await
     }
 
     /// Starts a consumer that gives the batches of each queue to the listener one after the other. Messages that fail
@@ -59,16 +59,16 @@ impl PushConsumer {
         L: Fn(Delivery) -> F + Send + Sync + 'static,
         F: Future<Output = ConsumeOutcome> + Send + 'static,
     {
-        Self::start(client, config, Kind::Orderly, Listener::new(listen)).await
+        Self::start(client, config, ConsumerKind::Orderly, Listener::new(listen)).await
     }
 
     async fn start(
         client: &Client,
         config: ConsumerConfig,
-        kind: Kind,
+        kind: ConsumerKind,
         listener: Listener,
     ) -> Result<Self, ClientError> {
-        Ok(Self { consumer: Consumer::start(client.core().clone(), config, kind, Some(listener)).await? })
+        Ok(Self { consumer: Consumer::start(client.inner().clone(), config, kind, Some(listener)).await? })
     }
 
     /// The assigned queues, those of the retry topic included.
@@ -95,7 +95,7 @@ impl PushConsumer {
 impl Drop for PushConsumer {
     fn drop(&mut self) {
         if !self.consumer.is_stopping() {
-            self.consumer.abandon();
+            self.consumer.abort();
         }
     }
 }

@@ -9,7 +9,7 @@ use protocol::header::{
 use protocol::{Header, RemotingCommand, RequestCode, ResponseCode};
 
 use crate::client::ClientInner;
-use crate::consumer::assigned::signed;
+use crate::consumer::assigned_queue::signed_offset;
 use crate::error::ClientError;
 
 /// Which offset of a queue.
@@ -24,7 +24,11 @@ pub enum Which {
 }
 
 /// An offset of a queue.
-pub(crate) async fn of(core: &ClientInner, queue: &MessageQueue, which: Which) -> Result<u64, ClientError> {
+pub(crate) async fn fetch(
+    client: &ClientInner,
+    queue: &MessageQueue,
+    which: Which,
+) -> Result<u64, ClientError> {
     let (topic, queue_id) = (queue.topic.as_str().into(), queue.queue_id);
     let request = match which {
         Which::First => {
@@ -41,19 +45,20 @@ pub(crate) async fn of(core: &ClientInner, queue: &MessageQueue, which: Which) -
             RemotingCommand::request_with(RequestCode::SearchOffsetByTimestamp, &header)
         }
     };
-    let address = core.master(&queue.broker_name, &queue.topic).await?;
-    let answer = core.ask_or_successor(names(queue), &address, request, core.call_timeout).await?;
+    let address = client.master_address(&queue.broker_name, &queue.topic).await?;
+    let response =
+        client.call_with_failover(broker_and_topic(queue), &address, request, client.call_timeout).await?;
     let offset = match which {
-        Which::First => read::<GetMinOffsetResponseHeader>(&answer, &address)?.offset,
-        Which::End => read::<GetMaxOffsetResponseHeader>(&answer, &address)?.offset,
-        Which::At(_) => read::<SearchOffsetResponseHeader>(&answer, &address)?.offset,
+        Which::First => decode_header::<GetMinOffsetResponseHeader>(&response, &address)?.offset,
+        Which::End => decode_header::<GetMaxOffsetResponseHeader>(&response, &address)?.offset,
+        Which::At(_) => decode_header::<SearchOffsetResponseHeader>(&response, &address)?.offset,
     };
     Ok(u64::try_from(offset).unwrap_or_default())
 }
 
 /// The group's offset in a queue, if the broker has one.
-pub(crate) async fn consumed(
-    core: &ClientInner,
+pub(crate) async fn fetch_committed(
+    client: &ClientInner,
     group: &str,
     queue: &MessageQueue,
 ) -> Result<Option<u64>, ClientError> {
@@ -63,11 +68,11 @@ pub(crate) async fn consumed(
         queue_id: queue.queue_id,
         set_zero_if_not_found: None,
     };
-    let address = core.replica(&queue.broker_name, &queue.topic).await?;
+    let address = client.replica_address(&queue.broker_name, &queue.topic).await?;
     let request = RemotingCommand::request_with(RequestCode::QueryConsumerOffset, &header);
-    match core.ask_or_successor(names(queue), &address, request, core.call_timeout).await {
-        Ok(answer) => {
-            let offset = read::<QueryConsumerOffsetResponseHeader>(&answer, &address)?.offset;
+    match client.call_with_failover(broker_and_topic(queue), &address, request, client.call_timeout).await {
+        Ok(response) => {
+            let offset = decode_header::<QueryConsumerOffsetResponseHeader>(&response, &address)?.offset;
             Ok(u64::try_from(offset).ok())
         }
         Err(error) if error.response_code() == Some(ResponseCode::QueryNotFound) => Ok(None),
@@ -76,34 +81,34 @@ pub(crate) async fn consumed(
 }
 
 /// Sends a group's offset to the broker; with `surely` waits for the answer.
-pub(crate) async fn set_consumed(
-    core: &ClientInner,
+pub(crate) async fn commit(
+    client: &ClientInner,
     group: &str,
     queue: &MessageQueue,
     offset: u64,
-    surely: bool,
+    await_ack: bool,
 ) -> Result<(), ClientError> {
     let header = UpdateConsumerOffsetRequestHeader {
         consumer_group: group.into(),
         topic: queue.topic.as_str().into(),
         queue_id: queue.queue_id,
-        commit_offset: signed(offset),
+        commit_offset: signed_offset(offset),
     };
-    let address = core.replica(&queue.broker_name, &queue.topic).await?;
+    let address = client.replica_address(&queue.broker_name, &queue.topic).await?;
     let request = RemotingCommand::request_with(RequestCode::UpdateConsumerOffset, &header);
-    if surely {
-        core.ask_or_successor(names(queue), &address, request, core.call_timeout).await?;
+    if await_ack {
+        client.call_with_failover(broker_and_topic(queue), &address, request, client.call_timeout).await?;
     } else {
-        core.remoting.oneway(&address, request).await?;
+        client.remoting.oneway(&address, request).await?;
     }
     Ok(())
 }
 
 /// The broker name and the topic of a queue.
-pub(crate) fn names(queue: &MessageQueue) -> (&str, &str) {
+pub(crate) fn broker_and_topic(queue: &MessageQueue) -> (&str, &str) {
     (&queue.broker_name, &queue.topic)
 }
 
-fn read<H: Header>(answer: &RemotingCommand, peer: &str) -> Result<H, ClientError> {
-    answer.header().map_err(|source| ClientError::Header { peer: peer.to_owned(), source })
+fn decode_header<H: Header>(response: &RemotingCommand, peer: &str) -> Result<H, ClientError> {
+    response.header().map_err(|source| ClientError::Header { peer: peer.to_owned(), source })
 }

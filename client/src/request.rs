@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use crate::error::Error;
 use crate::message::Message;
 use crate::producer::Producer;
-use crate::sender::{Purpose, Target};
+use crate::sender::{SendKind, SendTarget};
 
 impl Producer {
     /// Sends a message, and waits until a consumer has answered it with [`Producer::reply`] or its counterpart in another client.
@@ -34,15 +34,15 @@ impl Producer {
     /// cancelling the call withdraws the request.
     pub async fn request(&self, message: Message, timeout: Duration) -> Result<MessageExt, Error> {
         let (sender, topic) = (&self.sender, message.topic.clone());
-        let (waiting, reply) = sender.core.replies().expect(sender.new_id());
+        let (pending, reply) = sender.client.replies().register(sender.new_id());
         let message = message
-            .with_property(properties::CORRELATION_ID, &waiting.correlation_id)
-            .with_property(properties::REPLY_TO_CLIENT, &sender.core.id)
+            .with_property(properties::CORRELATION_ID, &pending.correlation_id)
+            .with_property(properties::REPLY_TO_CLIENT, &sender.client.id)
             .with_property(properties::TTL, &timeout.as_millis().to_string());
-        let outgoing = sender.prepare(message)?.with_purpose(Purpose::Request);
+        let outgoing = sender.prepare(message)?.with_kind(SendKind::Request);
         let exchange = async {
             self.find_reply_brokers(&topic).await;
-            sender.deliver(&outgoing, Target::Any).await?;
+            sender.deliver(&outgoing, SendTarget::Any).await?;
             Ok::<_, Error>(reply.await.ok())
         };
         let reply = tokio::time::timeout(timeout, exchange).await.unwrap_or(Ok(None))?;
@@ -55,25 +55,25 @@ impl Producer {
     ///
     /// [`Error::NotARequest`], or the send fails as [`Producer::send`] does. The broker refuses a reply whose requester has gone.
     pub async fn reply(&self, request: &MessageExt, body: impl Into<Bytes>) -> Result<(), Error> {
-        let needed = |name| {
+        let required = |name| {
             let missing = || Error::NotARequest { message_id: request.message_id(), property: name };
             request.properties.get(name).ok_or_else(missing)
         };
-        let mut reply = Message::new(reply_topic(needed(properties::CLUSTER)?), body)
+        let mut reply = Message::new(reply_topic(required(properties::CLUSTER)?), body)
             .with_property(properties::MSG_TYPE, "reply")
-            .with_property(properties::CORRELATION_ID, needed(properties::CORRELATION_ID)?)
-            .with_property(properties::REPLY_TO_CLIENT, needed(properties::REPLY_TO_CLIENT)?);
+            .with_property(properties::CORRELATION_ID, required(properties::CORRELATION_ID)?)
+            .with_property(properties::REPLY_TO_CLIENT, required(properties::REPLY_TO_CLIENT)?);
         if let Some(ttl) = request.properties.get(properties::TTL) {
             reply.properties.set(properties::TTL, ttl);
         }
-        let outgoing = self.sender.prepare(reply)?.with_purpose(Purpose::Reply);
-        self.sender.deliver(&outgoing, Target::Any).await?;
+        let outgoing = self.sender.prepare(reply)?.with_kind(SendKind::Reply);
+        self.sender.deliver(&outgoing, SendTarget::Any).await?;
         Ok(())
     }
 
     /// Reads the routes of the reply topics. A reply may go to any broker of the cluster, so all of them need heartbeats.
     async fn find_reply_brokers(&self, topic: &str) {
-        let routes = &self.sender.core.routes;
+        let routes = &self.sender.client.routes;
         // The send reports a missing route.
         let Ok(route) = routes.route_to_send(topic, self.sender.config.default_topic_queue_nums).await else {
             return;
@@ -92,19 +92,19 @@ fn reply_topic(cluster: &str) -> String {
 
 /// The requests of a client that wait for replies, by correlation id.
 #[derive(Debug, Default)]
-pub(crate) struct Replies(Mutex<BTreeMap<String, oneshot::Sender<MessageExt>>>);
+pub(crate) struct PendingReplies(Mutex<BTreeMap<String, oneshot::Sender<MessageExt>>>);
 
-/// A request's entry in [`Replies`], which is removed when this is dropped.
-struct Waiting<'a> {
-    replies: &'a Replies,
+/// A request's entry in [`PendingReplies`], which is removed when this is dropped.
+struct PendingReplyGuard<'a> {
+    replies: &'a PendingReplies,
     correlation_id: String,
 }
 
-impl Replies {
-    fn expect(&self, correlation_id: String) -> (Waiting<'_>, oneshot::Receiver<MessageExt>) {
+impl PendingReplies {
+    fn register(&self, correlation_id: String) -> (PendingReplyGuard<'_>, oneshot::Receiver<MessageExt>) {
         let (sender, receiver) = oneshot::channel();
         self.0.lock().insert(correlation_id.clone(), sender);
-        (Waiting { replies: self, correlation_id }, receiver)
+        (PendingReplyGuard { replies: self, correlation_id }, receiver)
     }
 
     /// Passes a reply that `broker` has pushed to its request. A late or repeated one is dropped.
@@ -125,17 +125,16 @@ impl Replies {
         encode_record(&fields, &mut record)?;
         patch_record(&mut record, 0, 0, header.store_timestamp);
         let reply = MessageExt::decode(&record.freeze())?;
-        let waiting =
-            reply.properties.get(properties::CORRELATION_ID).and_then(|id| self.0.lock().remove(id));
-        if let Some(waiting) = waiting {
+        let waiter = reply.properties.get(properties::CORRELATION_ID).and_then(|id| self.0.lock().remove(id));
+        if let Some(waiter) = waiter {
             // The request may have timed out just now.
-            let _ = waiting.send(reply);
+            let _ = waiter.send(reply);
         }
         Ok(())
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingReplyGuard<'_> {
     fn drop(&mut self) {
         self.replies.0.lock().remove(&self.correlation_id);
     }

@@ -29,14 +29,14 @@ impl Failure {
             | ClientError::NoQueue { .. }
             | ClientError::BrokerUnknown { .. } => Self::NotDone,
             ClientError::Refused { .. } if error.is_denial() => Self::Final,
-            ClientError::Refused { code, .. } => Self::of_code(*code),
+            ClientError::Refused { code, .. } => Self::from_code(*code),
             _ => Self::Final,
         }
     }
 
     /// The codes that Java's producers retry (RocketMQ 5.3.3 `DefaultMQProducer.retryResponseCodes`) except denials, and
     /// those by which a broker answers that another one leads.
-    fn of_code(code: i32) -> Self {
+    fn from_code(code: i32) -> Self {
         match ResponseCode::try_from(code) {
             Ok(
                 ResponseCode::ServiceNotAvailable
@@ -70,16 +70,16 @@ pub(crate) fn may_be_failover(error: &ClientError) -> bool {
 
 /// What to do after a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
+pub enum RetryDecision {
     /// Refresh the route and try again after this pause.
-    Again(Duration),
+    Retry(Duration),
     /// Return the error to the application.
     GiveUp,
 }
 
 /// Pauses between attempts that did nothing; the last one repeats. The first retry comes at once, because another broker may
 /// work; the later ones wait for an election.
-const PAUSES: [Duration; 4] =
+const BACKOFFS: [Duration; 4] =
     [Duration::ZERO, Duration::from_millis(20), Duration::from_millis(50), Duration::from_millis(100)];
 
 /// The limits of one send.
@@ -88,48 +88,52 @@ pub struct RetryPolicy {
     /// The time for all attempts.
     pub budget: Duration,
     /// How many failures that may have stored the message are retried.
-    pub unknown_max: u32,
+    pub unknown_retries_max: u32,
 }
 
 impl RetryPolicy {
     /// Decides after an attempt failed. `unknowns` counts failures of that kind, this one included; `attempts` all.
-    pub fn next(&self, failure: Failure, attempts: u32, unknowns: u32, elapsed: Duration) -> Next {
-        let pause = PAUSES[(attempts.max(1) as usize - 1).min(PAUSES.len() - 1)];
+    pub fn decide(&self, failure: Failure, attempts: u32, unknowns: u32, elapsed: Duration) -> RetryDecision {
+        let backoff = BACKOFFS[(attempts.max(1) as usize - 1).min(BACKOFFS.len() - 1)];
         let allowed = match failure {
             Failure::NotDone => true,
-            Failure::Unknown => unknowns <= self.unknown_max,
+            Failure::Unknown => unknowns <= self.unknown_retries_max,
             Failure::Final => false,
         };
-        if allowed && elapsed + pause < self.budget { Next::Again(pause) } else { Next::GiveUp }
+        if allowed && elapsed + backoff < self.budget {
+            RetryDecision::Retry(backoff)
+        } else {
+            RetryDecision::GiveUp
+        }
     }
 }
 
 /// How long a broker that failed is avoided, if there is another.
-const AVOID: Duration = Duration::from_secs(2);
+const AVOIDANCE_TTL: Duration = Duration::from_secs(2);
 
 /// Brokers that have failed lately.
 #[derive(Debug, Default)]
-pub struct Faults {
-    until: BTreeMap<String, Instant>,
+pub struct FaultyBrokers {
+    avoided_until: BTreeMap<String, Instant>,
 }
 
-impl Faults {
+impl FaultyBrokers {
     /// A send to the broker failed.
-    pub fn note_failure(&mut self, broker: &str, now: Instant) {
-        self.until.retain(|_, until| *until > now);
-        self.until.insert(broker.to_owned(), now + AVOID);
+    pub fn record_failure(&mut self, broker: &str, now: Instant) {
+        self.avoided_until.retain(|_, until| *until > now);
+        self.avoided_until.insert(broker.to_owned(), now + AVOIDANCE_TTL);
     }
 
     /// A send to the broker succeeded.
-    pub fn note_success(&mut self, broker: &str) {
-        if !self.until.is_empty() {
-            self.until.remove(broker);
+    pub fn record_success(&mut self, broker: &str) {
+        if !self.avoided_until.is_empty() {
+            self.avoided_until.remove(broker);
         }
     }
 
     /// Whether another broker is preferred to this one.
     pub fn is_avoided(&self, broker: &str, now: Instant) -> bool {
-        self.until.get(broker).is_some_and(|until| *until > now)
+        self.avoided_until.get(broker).is_some_and(|until| *until > now)
     }
 }
 
@@ -141,7 +145,7 @@ mod tests {
 
     use super::*;
 
-    const POLICY: RetryPolicy = RetryPolicy { budget: Duration::from_secs(3), unknown_max: 2 };
+    const POLICY: RetryPolicy = RetryPolicy { budget: Duration::from_secs(3), unknown_retries_max: 2 };
 
     fn refused(code: i32) -> ClientError {
         ClientError::Refused { peer: "b".to_owned(), code, remark: None }
@@ -183,36 +187,42 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_done_is_tried_again_until_the_budget_ends() {
-        assert_eq!(POLICY.next(Failure::NotDone, 1, 0, Duration::ZERO), Next::Again(Duration::ZERO));
+    fn a_send_that_stored_nothing_is_retried_until_the_budget_ends() {
         assert_eq!(
-            POLICY.next(Failure::NotDone, 30, 0, Duration::from_millis(2800)),
-            Next::Again(Duration::from_millis(100))
+            POLICY.decide(Failure::NotDone, 1, 0, Duration::ZERO),
+            RetryDecision::Retry(Duration::ZERO)
         );
-        assert_eq!(POLICY.next(Failure::NotDone, 30, 0, Duration::from_millis(2950)), Next::GiveUp);
+        assert_eq!(
+            POLICY.decide(Failure::NotDone, 30, 0, Duration::from_millis(2800)),
+            RetryDecision::Retry(Duration::from_millis(100))
+        );
+        assert_eq!(
+            POLICY.decide(Failure::NotDone, 30, 0, Duration::from_millis(2950)),
+            RetryDecision::GiveUp
+        );
     }
 
     #[test]
-    fn what_may_be_stored_is_tried_again_only_so_often() {
+    fn a_send_that_may_be_stored_has_limited_retries() {
         for unknowns in 1..=2 {
             assert!(matches!(
-                POLICY.next(Failure::Unknown, unknowns, unknowns, Duration::ZERO),
-                Next::Again(_)
+                POLICY.decide(Failure::Unknown, unknowns, unknowns, Duration::ZERO),
+                RetryDecision::Retry(_)
             ));
         }
-        assert_eq!(POLICY.next(Failure::Unknown, 3, 3, Duration::ZERO), Next::GiveUp);
-        assert_eq!(POLICY.next(Failure::Final, 1, 0, Duration::ZERO), Next::GiveUp);
+        assert_eq!(POLICY.decide(Failure::Unknown, 3, 3, Duration::ZERO), RetryDecision::GiveUp);
+        assert_eq!(POLICY.decide(Failure::Final, 1, 0, Duration::ZERO), RetryDecision::GiveUp);
     }
 
     #[test]
     fn a_broker_that_failed_is_avoided_for_a_while_or_until_it_succeeds() {
-        let (start, mut faults) = (Instant::now(), Faults::default());
-        faults.note_failure("a", start);
-        faults.note_failure("b", start);
+        let (start, mut faults) = (Instant::now(), FaultyBrokers::default());
+        faults.record_failure("a", start);
+        faults.record_failure("b", start);
         assert!(faults.is_avoided("a", start + Duration::from_secs(1)));
         assert!(!faults.is_avoided("c", start));
-        faults.note_success("a");
+        faults.record_success("a");
         assert!(!faults.is_avoided("a", start + Duration::from_secs(1)));
-        assert!(!faults.is_avoided("b", start + AVOID));
+        assert!(!faults.is_avoided("b", start + AVOIDANCE_TTL));
     }
 }

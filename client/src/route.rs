@@ -76,69 +76,78 @@ impl Route {
 /// Always true: a broker name with write queues keeps them while it has no master or is absent from the route. A name server also
 /// drops a broker name that is down, and the groups of all queues would move.
 #[derive(Debug, Default)]
-pub(crate) struct GroupQueues {
-    names: BTreeMap<String, Share>,
+pub(crate) struct MessageGroupQueues {
+    brokers: BTreeMap<String, BrokerShare>,
 }
 
-/// A broker name's part of [`GroupQueues`].
+/// A broker name's part of [`MessageGroupQueues`].
 #[derive(Debug, Clone, Default)]
-struct Share {
+struct BrokerShare {
     queues: u32,
     /// The address of its last master.
     master: Option<String>,
     is_absent: bool,
     /// The queues are known only from a name server's report that the name is down, and end with that report.
-    is_reported: bool,
+    is_reported_down: bool,
 }
 
-impl GroupQueues {
+impl MessageGroupQueues {
     /// The queues after a name server has answered with this route.
-    pub(crate) fn followed_by(&self, route: &Route) -> Self {
+    pub(crate) fn updated_with(&self, route: &Route) -> Self {
         let data = &route.data;
         let mut names = BTreeMap::new();
         if data.order_topic_conf.as_deref().is_some_and(|conf| !conf.is_empty()) {
             // The configuration also lists the broker names that are down.
             for queue in &route.writable {
-                let none = Share::default();
-                names.entry(queue.broker_name.clone()).or_insert(none).queues += 1;
+                let empty = BrokerShare::default();
+                names.entry(queue.broker_name.clone()).or_insert(empty).queues += 1;
             }
-            return Self { names };
+            return Self { brokers: names };
         }
-        for (name, share) in self.names.iter().filter(|(_, share)| share.queues > 0 && !share.is_reported) {
-            names.insert(name.clone(), Share { is_absent: true, ..share.clone() });
+        for (name, share) in
+            self.brokers.iter().filter(|(_, share)| share.queues > 0 && !share.is_reported_down)
+        {
+            names.insert(name.clone(), BrokerShare { is_absent: true, ..share.clone() });
         }
         for listed in &data.queue_datas {
             let broker = data.broker_datas.iter().find(|broker| broker.broker_name == listed.broker_name);
             let master = broker.and_then(|broker| broker.broker_addrs.get(&MASTER_ID)).cloned();
             // With `supportActingMaster`, a name server lists a read-only slave under the master's id.
-            let may_act =
+            let may_be_acting_master =
                 broker.is_some_and(|broker| broker.enable_acting_master) && !perm::is_writable(listed.perm);
             match names.get_mut(&listed.broker_name) {
                 // Without the master, the name server may have taken the write permission itself.
-                Some(known) if master.is_none() || may_act && master != known.master => {
-                    known.is_absent = false
+                Some(previous) if master.is_none() || may_be_acting_master && master != previous.master => {
+                    previous.is_absent = false
                 }
                 _ => {
                     let count = if perm::is_writable(listed.perm) { listed.write_queue_nums } else { 0 };
                     let queues = count.clamp(0, QUEUES_MAX).unsigned_abs();
-                    names.insert(listed.broker_name.clone(), Share { queues, master, ..Share::default() });
+                    names.insert(
+                        listed.broker_name.clone(),
+                        BrokerShare { queues, master, ..BrokerShare::default() },
+                    );
                 }
             }
         }
         for down in route.down.chunk_by(|one, other| one.broker_name == other.broker_name) {
             let share = names.entry(down[0].broker_name.clone()).or_default();
             if share.queues == 0 {
-                *share = Share { queues: down.len() as u32, is_reported: true, ..Share::default() };
+                *share = BrokerShare {
+                    queues: down.len() as u32,
+                    is_reported_down: true,
+                    ..BrokerShare::default()
+                };
             }
         }
-        Self { names }
+        Self { brokers: names }
     }
 
     /// The queue of a message group, as the endpoints of the 5.x clients choose it.
     pub(crate) fn queue_of(&self, topic: &str, group: &str) -> Option<MessageQueue> {
-        let all = self.names.values().fold(0, |all: u32, share| all.saturating_add(share.queues));
+        let all = self.brokers.values().fold(0, |all: u32, share| all.saturating_add(share.queues));
         let mut index = message_group::queue_of_group(group, all);
-        for (name, share) in &self.names {
+        for (name, share) in &self.brokers {
             if index < share.queues {
                 return Some(MessageQueue::new(topic, name, i32::try_from(index).ok()?));
             }
@@ -149,13 +158,13 @@ impl GroupQueues {
 
     /// The broker names that are absent from the route, each with the address of its last master.
     pub(crate) fn absent(&self) -> impl Iterator<Item = (&String, &String)> {
-        let absent = self.names.iter().filter(|(_, share)| share.is_absent);
+        let absent = self.brokers.iter().filter(|(_, share)| share.is_absent);
         absent.filter_map(|(name, share)| Some((name, share.master.as_ref()?)))
     }
 
     /// Removes a broker name that no longer has the topic or is gone for good, unless it is in the route again.
     pub(crate) fn remove_absent(&mut self, name: &str) {
-        self.names.retain(|known, share| known != name || !share.is_absent);
+        self.brokers.retain(|known, share| known != name || !share.is_absent);
     }
 }
 
@@ -203,7 +212,7 @@ mod tests {
         }
     }
 
-    fn at(name: &str, perm: i32, read: i32, write: i32) -> QueueData {
+    fn queue_data(name: &str, perm: i32, read: i32, write: i32) -> QueueData {
         QueueData {
             broker_name: name.to_owned(),
             perm,
@@ -216,7 +225,7 @@ mod tests {
     fn data() -> TopicRouteData {
         TopicRouteData {
             broker_datas: vec![broker("b", &[0, 1]), broker("a", &[0]), broker("c", &[1])],
-            queue_datas: vec![at("b", 6, 2, 1), at("a", 4, 1, 1), at("c", 6, 1, 2)],
+            queue_datas: vec![queue_data("b", 6, 2, 1), queue_data("a", 4, 1, 1), queue_data("c", 6, 1, 2)],
             ..TopicRouteData::default()
         }
     }
@@ -243,10 +252,10 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_to_be_made_has_no_more_queues_than_the_producer_wants() {
+    fn an_auto_created_topic_has_no_more_queues_than_the_producer_requests() {
         let broad = TopicRouteData {
             broker_datas: vec![broker("b", &[0])],
-            queue_datas: vec![at("b", 7, 8, 8)],
+            queue_datas: vec![queue_data("b", 7, 8, 8)],
             ..TopicRouteData::default()
         };
         assert_eq!(Route::inherited("T", broad, 4).writable.len(), 4);
@@ -256,7 +265,7 @@ mod tests {
     fn absurd_queue_numbers_take_no_memory() {
         let hostile = TopicRouteData {
             broker_datas: vec![broker("b", &[0])],
-            queue_datas: vec![at("b", 6, -5, i32::MAX)],
+            queue_datas: vec![queue_data("b", 6, -5, i32::MAX)],
             ..TopicRouteData::default()
         };
         let route = Route::new("T", hostile);

@@ -13,7 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use protocol::body::{Body, MessageQueue, TopicRouteData};
 use protocol::header::{GetTopicConfigRequestHeader, route_request};
 use protocol::json::Json;
-use protocol::own_fields::{DOWN_BROKERS, FORGOTTEN_BROKERS, REAL_LEADER};
+use protocol::trireme_fields::{DOWN_BROKERS, FORGOTTEN_BROKERS, REAL_LEADER};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, topic};
 use remoting::RemotingClient;
 use tokio::sync::{Notify, OnceCell, watch};
@@ -21,40 +21,40 @@ use tokio::time::Instant;
 
 use crate::config::ClientConfig;
 use crate::error::ClientError;
-use crate::route::{GroupQueues, MASTER_ID, Route};
+use crate::route::{MASTER_ID, MessageGroupQueues, Route};
 
 /// The field of an answer that a replica forwarded from the leader: the client's route is old. Brokers of RocketMQ
 /// never send it.
 const FORWARDED_TO: &str = "forwardedTo";
 
 /// The least time between two reads of a route that failures cause, however many requests fail.
-pub(crate) const REFRESH_GAP: Duration = Duration::from_millis(100);
+pub(crate) const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// No caller accepts an older result of a refresh.
-const REFRESH_KEPT: Duration = Duration::from_secs(1);
+const REFRESH_RESULT_TTL: Duration = Duration::from_secs(1);
 /// After this silence of a name server the next one is asked for the route too.
-const NAME_SERVER_PATIENCE: Duration = Duration::from_millis(250);
+const NAME_SERVER_HEDGE_DELAY: Duration = Duration::from_millis(250);
 /// How many routes are read at most to find the addresses of one broker.
-const TOPICS_TRIED: usize = 3;
+const REFRESH_TOPICS_MAX: usize = 3;
 /// How often the sends of other message groups ask an absent broker name whether it still has the topic, and how long they wait.
-const ABSENT_PERIOD: Duration = Duration::from_secs(30);
-const ABSENT_PATIENCE: Duration = Duration::from_secs(1);
+const ABSENT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const ABSENT_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
-type Shared = Result<Arc<Route>, ClientError>;
+type RouteResult = Result<Arc<Route>, ClientError>;
 
 #[derive(Debug)]
-struct Entry {
+struct RouteEntry {
     route: Arc<Route>,
     /// Taken from the topic for automatic creation, because this one does not exist yet.
     is_inherited: bool,
-    used: AtomicU64,
-    groups: GroupQueues,
+    last_used: AtomicU64,
+    groups: MessageGroupQueues,
     /// When the absent broker names were last asked for the topic.
-    absent_asked: Option<Instant>,
+    absent_checked_at: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
-struct Table {
-    topics: BTreeMap<String, Entry>,
+struct RouteTable {
+    topics: BTreeMap<String, RouteEntry>,
     /// Broker name → id → address.
     brokers: BTreeMap<String, BTreeMap<i64, String>>,
     /// Address → broker name, of present leaders and of former ones that may still be connected.
@@ -69,16 +69,16 @@ pub struct Routes {
     /// The name server that answered last.
     current: AtomicUsize,
     /// Whether routes name a Raft group's leader. Otherwise they name the group's address, as those of RocketMQ's clients do.
-    pub(crate) wants_leaders: AtomicBool,
+    pub(crate) resolves_leaders: AtomicBool,
     call_timeout: Duration,
     topics_max: usize,
-    table: RwLock<Table>,
-    asking: Mutex<BTreeMap<String, Arc<OnceCell<Shared>>>>,
+    table: RwLock<RouteTable>,
+    in_flight: Mutex<BTreeMap<String, Arc<OnceCell<RouteResult>>>>,
     /// The latest refreshes that failures caused.
-    refreshed: Mutex<BTreeMap<String, (Instant, Shared)>>,
-    uses: AtomicU64,
+    refreshed: Mutex<BTreeMap<String, (Instant, RouteResult)>>,
+    use_counter: AtomicU64,
     version: watch::Sender<u64>,
-    old: Notify,
+    stale: Notify,
 }
 
 impl Routes {
@@ -87,30 +87,30 @@ impl Routes {
             remoting,
             name_servers: config.name_servers.clone(),
             current: AtomicUsize::new(0),
-            wants_leaders: AtomicBool::new(true),
+            resolves_leaders: AtomicBool::new(true),
             call_timeout: config.call_timeout,
             topics_max: config.routes_max.max(1),
             table: RwLock::default(),
-            asking: Mutex::default(),
+            in_flight: Mutex::default(),
             refreshed: Mutex::default(),
-            uses: AtomicU64::new(0),
+            use_counter: AtomicU64::new(0),
             version: watch::Sender::new(0),
-            old: Notify::new(),
+            stale: Notify::new(),
         }
     }
 
     /// The topic's route, from the cache if it is there.
-    pub async fn route(&self, topic: &str) -> Shared {
-        match self.known(topic) {
+    pub async fn route(&self, topic: &str) -> RouteResult {
+        match self.cached(topic) {
             Some(route) => Ok(route),
             None => self.refresh(topic).await,
         }
     }
 
     /// The route of a topic that exists: never the one from which a send would create it.
-    pub(crate) async fn existing(&self, topic: &str) -> Shared {
+    pub(crate) async fn existing_route(&self, topic: &str) -> RouteResult {
         let is_inherited = self.table.read().topics.get(topic).is_some_and(|entry| entry.is_inherited);
-        match self.known(topic) {
+        match self.cached(topic) {
             Some(route) if !is_inherited => Ok(route),
             _ => self.refresh(topic).await,
         }
@@ -119,13 +119,13 @@ impl Routes {
     /// The queue of a FIFO message group. An absent broker name loses its groups only when it says itself that it no longer has the
     /// topic, or after `mqadmin forgetBroker`.
     pub(crate) async fn queue_of_group(&self, topic: &str, group: &str) -> Result<MessageQueue, ClientError> {
-        self.existing(topic).await?;
-        for (name, address) in self.absent_to_ask(topic, group) {
+        self.existing_route(topic).await?;
+        for (name, address) in self.absent_brokers_to_check(topic, group) {
             let header = GetTopicConfigRequestHeader { topic: topic.into() };
             let request = RemotingCommand::request_with(RequestCode::GetTopicConfig, &header);
-            let answer = self.remoting.call(&address, request, ABSENT_PATIENCE).await;
-            if answer.is_ok_and(|answer| ResponseCode::TopicNotExist == answer.code)
-                && self.is_at(&name, &address).await
+            let response = self.remoting.call(&address, request, ABSENT_CHECK_TIMEOUT).await;
+            if response.is_ok_and(|response| ResponseCode::TopicNotExist == response.code)
+                && self.has_broker_name(&name, &address).await
                 && let Some(entry) = self.table.write().topics.get_mut(topic)
             {
                 entry.groups.remove_absent(&name);
@@ -136,26 +136,28 @@ impl Routes {
     }
 
     /// Whether the broker at this address says that it has this name. One without the topic is in none of its routes.
-    async fn is_at(&self, name: &str, address: &str) -> bool {
+    async fn has_broker_name(&self, name: &str, address: &str) -> bool {
         let request = RemotingCommand::request(RequestCode::GetBrokerConfig);
-        let Ok(answer) = self.remoting.call(address, request, ABSENT_PATIENCE).await else { return false };
-        let text = String::from_utf8_lossy(&answer.body);
+        let Ok(response) = self.remoting.call(address, request, ABSENT_CHECK_TIMEOUT).await else {
+            return false;
+        };
+        let text = String::from_utf8_lossy(&response.body);
         text.lines().any(|line| line.strip_prefix("brokerName=") == Some(name))
     }
 
     /// Name and address of the group's broker name if that is absent, and of all absent ones once in a period.
-    fn absent_to_ask(&self, topic: &str, group: &str) -> Vec<(String, String)> {
-        let Table { topics, brokers, .. } = &mut *self.table.write();
+    fn absent_brokers_to_check(&self, topic: &str, group: &str) -> Vec<(String, String)> {
+        let RouteTable { topics, brokers, .. } = &mut *self.table.write();
         let Some(entry) = topics.get_mut(topic).filter(|entry| entry.groups.absent().next().is_some()) else {
             return Vec::new();
         };
-        let is_due = entry.absent_asked.is_none_or(|at| at.elapsed() >= ABSENT_PERIOD);
+        let is_due = entry.absent_checked_at.is_none_or(|at| at.elapsed() >= ABSENT_CHECK_INTERVAL);
         if is_due {
-            entry.absent_asked = Some(Instant::now());
+            entry.absent_checked_at = Some(Instant::now());
         }
         let own = entry.groups.queue_of(topic, group).map(|queue| queue.broker_name);
-        let asked = entry.groups.absent().filter(|(name, _)| is_due || own.as_ref() == Some(*name));
-        let addressed = asked.filter_map(|(name, last)| {
+        let to_check = entry.groups.absent().filter(|(name, _)| is_due || own.as_ref() == Some(*name));
+        let addressed = to_check.filter_map(|(name, last)| {
             let address = brokers.get(name).and_then(|addresses| addresses.get(&MASTER_ID)).unwrap_or(last);
             // Another broker name that has got the address cannot answer for this one.
             let is_taken = brokers
@@ -168,10 +170,10 @@ impl Routes {
 
     /// The topic's route for sending. If the topic does not exist, the route of the topic from which it would be
     /// created, with at most this many queues at each broker.
-    pub async fn route_to_send(&self, topic: &str, queues_max: i32) -> Shared {
-        let outcome = match self.known(topic) {
+    pub async fn route_to_send(&self, topic: &str, queues_max: i32) -> RouteResult {
+        let outcome = match self.cached(topic) {
             Some(route) if !route.writable.is_empty() => return Ok(route),
-            Some(_) => self.refresh_older_than(topic, REFRESH_GAP).await,
+            Some(_) => self.refresh_older_than(topic, REFRESH_INTERVAL_MIN).await,
             None => self.refresh(topic).await,
         };
         match outcome {
@@ -181,18 +183,18 @@ impl Routes {
     }
 
     /// Reads the topic's route from the name servers.
-    pub async fn refresh(&self, topic: &str) -> Shared {
-        let question = self.asking.lock().entry(topic.to_owned()).or_default().clone();
-        let outcome = question.get_or_init(|| self.ask(topic)).await.clone();
-        let mut asking = self.asking.lock();
-        if asking.get(topic).is_some_and(|current| Arc::ptr_eq(current, &question)) {
-            asking.remove(topic);
+    pub async fn refresh(&self, topic: &str) -> RouteResult {
+        let request = self.in_flight.lock().entry(topic.to_owned()).or_default().clone();
+        let outcome = request.get_or_init(|| self.fetch(topic)).await.clone();
+        let mut in_flight = self.in_flight.lock();
+        if in_flight.get(topic).is_some_and(|current| Arc::ptr_eq(current, &request)) {
+            in_flight.remove(topic);
         }
         outcome
     }
 
     /// Reads the topic's route after a failure, unless another failure has caused that within `age_max`.
-    pub(crate) async fn refresh_older_than(&self, topic: &str, age_max: Duration) -> Shared {
+    pub(crate) async fn refresh_older_than(&self, topic: &str, age_max: Duration) -> RouteResult {
         if let Some((at, outcome)) = self.refreshed.lock().get(topic)
             && at.elapsed() < age_max
         {
@@ -200,7 +202,7 @@ impl Routes {
         }
         let outcome = self.refresh(topic).await;
         let mut refreshed = self.refreshed.lock();
-        refreshed.retain(|_, (at, _)| at.elapsed() < REFRESH_KEPT);
+        refreshed.retain(|_, (at, _)| at.elapsed() < REFRESH_RESULT_TTL);
         refreshed.insert(topic.to_owned(), (Instant::now(), outcome.clone()));
         outcome
     }
@@ -215,11 +217,14 @@ impl Routes {
 
     /// Pauses before another attempt, but only until the topic's route may be read again, and then reads it if it may. If the name
     /// servers fail or take longer than `left`, that attempt reports it.
-    pub(crate) async fn pause_and_refresh(&self, topic: &str, pause: Duration, left: Duration) {
-        let pause = pause.min(self.refresh_due_in(topic, REFRESH_GAP));
+    pub(crate) async fn pause_and_refresh(&self, topic: &str, pause: Duration, remaining: Duration) {
+        let pause = pause.min(self.refresh_due_in(topic, REFRESH_INTERVAL_MIN));
         tokio::time::sleep(pause).await;
-        let _ = tokio::time::timeout(left.saturating_sub(pause), self.refresh_older_than(topic, REFRESH_GAP))
-            .await;
+        let _ = tokio::time::timeout(
+            remaining.saturating_sub(pause),
+            self.refresh_older_than(topic, REFRESH_INTERVAL_MIN),
+        )
+        .await;
     }
 
     /// Reads the addresses of a broker after a failure, with the first route that still has them.
@@ -228,14 +233,16 @@ impl Routes {
             |route: &Route| route.data.broker_datas.iter().any(|data| data.broker_name == broker);
         let topics: Vec<String> = {
             let table = self.table.read();
-            let of_broker =
+            let broker_topics =
                 table.topics.iter().filter(|(_, entry)| !entry.is_inherited && has_broker(&entry.route));
-            of_broker.map(|(topic, _)| topic.clone()).take(TOPICS_TRIED).collect()
+            broker_topics.map(|(topic, _)| topic.clone()).take(REFRESH_TOPICS_MAX).collect()
         };
         for topic in topics {
             // The topic may have been deleted.
-            if !matches!(self.refresh_older_than(&topic, REFRESH_GAP).await, Err(ClientError::NoRoute { .. }))
-            {
+            if !matches!(
+                self.refresh_older_than(&topic, REFRESH_INTERVAL_MIN).await,
+                Err(ClientError::NoRoute { .. })
+            ) {
                 return;
             }
         }
@@ -243,7 +250,7 @@ impl Routes {
 
     /// Address and broker name of the present leaders, and of former ones that are still connected.
     pub(crate) fn leaders_in_use(&self) -> BTreeMap<String, String> {
-        let Table { brokers, leaders, .. } = &mut *self.table.write();
+        let RouteTable { brokers, leaders, .. } = &mut *self.table.write();
         leaders.retain(|address, broker| {
             brokers.get(broker).and_then(|addresses| addresses.get(&MASTER_ID)) == Some(address)
                 || self.remoting.connected(address).is_some()
@@ -262,15 +269,15 @@ impl Routes {
     }
 
     /// Checks a broker's answer: one that was forwarded from another broker shows that the routes are old.
-    pub(crate) fn note_answer(&self, answer: &RemotingCommand) {
-        if answer.ext_fields.contains(FORWARDED_TO) {
-            self.old.notify_one();
+    pub(crate) fn check_forwarded(&self, response: &RemotingCommand) {
+        if response.ext_fields.contains(FORWARDED_TO) {
+            self.stale.notify_one();
         }
     }
 
     /// Waits until routes are known to be old.
-    pub(crate) async fn old(&self) {
-        self.old.notified().await;
+    pub(crate) async fn wait_until_stale(&self) {
+        self.stale.notified().await;
     }
 
     /// The master's address.
@@ -297,38 +304,45 @@ impl Routes {
 
     /// Calls the name servers, beginning with the one that answered last, until one answers.
     pub async fn ask_name_server(&self, command: RemotingCommand) -> Result<RemotingCommand, ClientError> {
-        self.ask_from(self.current.load(Ordering::Relaxed), command).await
+        self.call_name_servers_from(self.current.load(Ordering::Relaxed), command).await
     }
 
     /// The same for a request that may be repeated: the next name server is soon asked too. The first may have frozen together
     /// with the leader on its machine.
-    async fn ask_impatiently(&self, command: RemotingCommand) -> Result<RemotingCommand, ClientError> {
+    async fn call_hedged(&self, command: RemotingCommand) -> Result<RemotingCommand, ClientError> {
         let start = self.current.load(Ordering::Relaxed);
         let next = async {
-            tokio::time::sleep(NAME_SERVER_PATIENCE).await;
-            self.ask_from(start + 1, command.clone()).await
+            tokio::time::sleep(NAME_SERVER_HEDGE_DELAY).await;
+            self.call_name_servers_from(start + 1, command.clone()).await
         };
         tokio::select! {
             biased;
-            outcome = self.ask_from(start, command.clone()) => outcome,
-            Ok(answer) = next, if self.name_servers.len() > 1 => Ok(answer),
+            outcome = self.call_name_servers_from(start, command.clone()) => outcome,
+            Ok(response) = next, if self.name_servers.len() > 1 => Ok(response),
         }
     }
 
-    async fn ask_from(&self, start: usize, command: RemotingCommand) -> Result<RemotingCommand, ClientError> {
+    async fn call_name_servers_from(
+        &self,
+        start: usize,
+        command: RemotingCommand,
+    ) -> Result<RemotingCommand, ClientError> {
         let tried = self.name_servers.len();
-        let mut last = None;
+        let mut last_error = None;
         for step in 0..tried {
             let index = (start + step) % tried;
             match self.remoting.call(&self.name_servers[index], command.clone(), self.call_timeout).await {
-                Ok(answer) => {
+                Ok(response) => {
                     self.current.store(index, Ordering::Relaxed);
-                    return Ok(answer);
+                    return Ok(response);
                 }
-                Err(error) => last = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        Err(last.map_or(ClientError::NoNameServer, |last| ClientError::NameServers { tried, last }))
+        Err(last_error.map_or(ClientError::NoNameServer, |last_error| ClientError::NameServers {
+            tried,
+            last: last_error,
+        }))
     }
 
     /// The name servers in use.
@@ -336,31 +350,31 @@ impl Routes {
         &self.name_servers
     }
 
-    fn known(&self, topic: &str) -> Option<Arc<Route>> {
+    fn cached(&self, topic: &str) -> Option<Arc<Route>> {
         let table = self.table.read();
         let entry = table.topics.get(topic)?;
-        entry.used.store(self.uses.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
+        entry.last_used.store(self.use_counter.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
         Some(entry.route.clone())
     }
 
-    async fn ask(&self, topic: &str) -> Shared {
+    async fn fetch(&self, topic: &str) -> RouteResult {
         let request = route_request(topic).with_ext(DOWN_BROKERS, "true").with_ext(FORGOTTEN_BROKERS, "true");
-        let wants_leader = if self.wants_leaders.load(Ordering::Relaxed) { "true" } else { "false" };
-        let answer = self.ask_impatiently(request.with_ext(REAL_LEADER, wants_leader)).await?;
+        let resolves_leader = if self.resolves_leaders.load(Ordering::Relaxed) { "true" } else { "false" };
+        let response = self.call_hedged(request.with_ext(REAL_LEADER, resolves_leader)).await?;
         let peer = || "name server".to_owned();
-        match answer.response_code() {
+        match response.response_code() {
             Some(ResponseCode::Success) => {
-                let data = TopicRouteData::decode(&answer.body)
+                let data = TopicRouteData::decode(&response.body)
                     .map_err(|source| ClientError::Body { peer: peer(), source })?;
-                let down = answer.ext_fields.get(DOWN_BROKERS).unwrap_or_default();
-                let route = self.learn(topic, Route::new(topic, data).with_down(topic, down), false);
-                if let Some(names) = answer.ext_fields.get(FORGOTTEN_BROKERS) {
+                let down = response.ext_fields.get(DOWN_BROKERS).unwrap_or_default();
+                let route = self.update(topic, Route::new(topic, data).with_down(topic, down), false);
+                if let Some(names) = response.ext_fields.get(FORGOTTEN_BROKERS) {
                     self.remove_forgotten(topic, names);
                 }
                 Ok(route)
             }
             Some(ResponseCode::TopicNotExist) => Err(ClientError::NoRoute { topic: topic.to_owned() }),
-            _ => Err(ClientError::Refused { peer: peer(), code: answer.code, remark: answer.remark }),
+            _ => Err(ClientError::Refused { peer: peer(), code: response.code, remark: response.remark }),
         }
     }
 
@@ -372,43 +386,49 @@ impl Routes {
         }
     }
 
-    async fn inherit(&self, topic: &str, queues_max: i32) -> Shared {
-        let model = match self.route(topic::AUTO_CREATE).await {
+    async fn inherit(&self, topic: &str, queues_max: i32) -> RouteResult {
+        let template = match self.route(topic::AUTO_CREATE).await {
             Err(ClientError::NoRoute { .. }) => return Err(ClientError::NoRoute { topic: topic.to_owned() }),
             outcome => outcome?,
         };
-        Ok(self.learn(topic, Route::inherited(topic, model.data.clone(), queues_max), true))
+        Ok(self.update(topic, Route::inherited(topic, template.data.clone(), queues_max), true))
     }
 
-    fn learn(&self, topic: &str, route: Route, is_inherited: bool) -> Arc<Route> {
+    fn update(&self, topic: &str, route: Route, is_inherited: bool) -> Arc<Route> {
         let mut table = self.table.write();
-        let mut is_news = false;
+        let mut has_changed = false;
         for broker in &route.data.broker_datas {
             if table.brokers.get(&broker.broker_name) != Some(&broker.broker_addrs) {
                 table.brokers.insert(broker.broker_name.clone(), broker.broker_addrs.clone());
                 if let Some(leader) = broker.broker_addrs.get(&MASTER_ID) {
                     table.leaders.insert(leader.clone(), broker.broker_name.clone());
                 }
-                is_news = true;
+                has_changed = true;
             }
         }
-        let used = AtomicU64::new(self.uses.fetch_add(1, Ordering::Relaxed));
+        let last_used = AtomicU64::new(self.use_counter.fetch_add(1, Ordering::Relaxed));
         let route = match table.topics.get(topic) {
             Some(entry) if *entry.route == route && entry.is_inherited == is_inherited => entry.route.clone(),
             before => {
-                is_news = true;
+                has_changed = true;
                 let groups = match before.filter(|before| !before.is_inherited) {
-                    Some(before) => before.groups.followed_by(&route),
-                    None => GroupQueues::default().followed_by(&route),
+                    Some(before) => before.groups.updated_with(&route),
+                    None => MessageGroupQueues::default().updated_with(&route),
                 };
                 let route = Arc::new(route);
-                let entry = Entry { route: route.clone(), is_inherited, used, groups, absent_asked: None };
+                let entry = RouteEntry {
+                    route: route.clone(),
+                    is_inherited,
+                    last_used,
+                    groups,
+                    absent_checked_at: None,
+                };
                 table.topics.insert(topic.to_owned(), entry);
                 route
             }
         };
-        if is_news {
-            table.forget_beyond(self.topics_max);
+        if has_changed {
+            table.evict_beyond(self.topics_max);
             drop(table);
             self.version.send_modify(|version| *version += 1);
         }
@@ -416,11 +436,11 @@ impl Routes {
     }
 }
 
-impl Table {
+impl RouteTable {
     /// Removes the least recently used routes, and brokers that are in no route any more.
-    fn forget_beyond(&mut self, topics_max: usize) {
+    fn evict_beyond(&mut self, topics_max: usize) {
         while self.topics.len() > topics_max {
-            let oldest = self.topics.iter().min_by_key(|(_, entry)| entry.used.load(Ordering::Relaxed));
+            let oldest = self.topics.iter().min_by_key(|(_, entry)| entry.last_used.load(Ordering::Relaxed));
             let Some(topic) = oldest.map(|(topic, _)| topic.clone()) else { break };
             self.topics.remove(&topic);
         }

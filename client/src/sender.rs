@@ -13,29 +13,31 @@ use parking_lot::Mutex;
 use protocol::body::MessageQueue;
 use protocol::header::{SendMessageRequestHeader, SendMessageResponseHeader};
 use protocol::message::{BatchMessage, encode_batch_message};
-use protocol::{RemotingCommand, RequestCode, ResponseCode, Text, own_fields, properties, sys_flag, topic};
+use protocol::{
+    RemotingCommand, RequestCode, ResponseCode, Text, properties, sys_flag, topic, trireme_fields,
+};
 
-use crate::client::{ClientInner, refused};
+use crate::client::{ClientInner, refusal_error};
 use crate::config::ProducerConfig;
 use crate::error::ClientError;
 use crate::message::Message;
 use crate::producer::{SendResult, SendStatus};
-use crate::retry::{Failure, Faults, Next, RetryPolicy};
-use crate::unique_key::UniqueKeys;
+use crate::retry::{Failure, FaultyBrokers, RetryDecision, RetryPolicy};
+use crate::unique_key::UniqueKeyGenerator;
 
 /// The zlib bits of the compression type. Source: RocketMQ 5.3.3 `MessageSysFlag.COMPRESSION_ZLIB_TYPE`.
 const COMPRESSION_ZLIB: i32 = 3 << 8;
 
 /// Where a send may go.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Target<'a> {
+pub(crate) enum SendTarget<'a> {
     Any,
     Queue(&'a MessageQueue),
 }
 
 /// What a send is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum SendKind {
     Message,
     Batch,
     /// The half message of a transaction.
@@ -46,7 +48,7 @@ pub(crate) enum Purpose {
 
 /// A message, or a batch, ready for any queue.
 #[derive(Debug)]
-pub(crate) struct Outgoing {
+pub(crate) struct OutgoingMessage {
     topic: Text,
     /// The topic from which a broker creates `topic` if it lacks it.
     default_topic: Text,
@@ -56,7 +58,7 @@ pub(crate) struct Outgoing {
     sys_flag: i32,
     born_timestamp: i64,
     message_ids: Vec<String>,
-    purpose: Purpose,
+    kind: SendKind,
     /// Whether this producer made all the ids, so that no other send has them.
     has_new_ids: bool,
     /// For a message that a consumer sends back.
@@ -64,15 +66,15 @@ pub(crate) struct Outgoing {
     max_reconsume_times: Option<i32>,
 }
 
-impl Outgoing {
-    pub(crate) fn with_purpose(mut self, purpose: Purpose) -> Self {
-        if purpose == Purpose::Half {
+impl OutgoingMessage {
+    pub(crate) fn with_kind(mut self, kind: SendKind) -> Self {
+        if kind == SendKind::Half {
             self.sys_flag |= sys_flag::TRANSACTION_PREPARED;
         }
-        Self { purpose, ..self }
+        Self { kind, ..self }
     }
 
-    pub(crate) fn inheriting_from(self, default_topic: &str) -> Self {
+    pub(crate) fn with_default_topic(self, default_topic: &str) -> Self {
         Self { default_topic: default_topic.into(), ..self }
     }
 
@@ -101,18 +103,18 @@ impl FailedBrokers {
 
 /// The sending side; also the inner producer of consumers.
 #[derive(Debug)]
-pub(crate) struct Sender {
-    pub(crate) core: Arc<ClientInner>,
+pub(crate) struct MessageSender {
+    pub(crate) client: Arc<ClientInner>,
     pub(crate) config: ProducerConfig,
-    keys: UniqueKeys,
-    turn: AtomicUsize,
-    faults: Mutex<Faults>,
+    keys: UniqueKeyGenerator,
+    round_robin: AtomicUsize,
+    faulty_brokers: Mutex<FaultyBrokers>,
 }
 
-impl Sender {
-    pub(crate) fn new(core: Arc<ClientInner>, config: ProducerConfig) -> Self {
-        let keys = UniqueKeys::new(core.ip, &core.runtime);
-        Self { core, config, keys, turn: AtomicUsize::new(0), faults: Mutex::default() }
+impl MessageSender {
+    pub(crate) fn new(client: Arc<ClientInner>, config: ProducerConfig) -> Self {
+        let keys = UniqueKeyGenerator::new(client.ip, &client.runtime);
+        Self { client, config, keys, round_robin: AtomicUsize::new(0), faulty_brokers: Mutex::default() }
     }
 
     /// Sends a message that failed to be consumed to its retry topic.
@@ -123,33 +125,34 @@ impl Sender {
         max_reconsume_times: Option<i32>,
     ) -> Result<SendResult, ClientError> {
         let outgoing = self.prepare(message)?;
-        let outgoing = Outgoing { reconsume_times: Some(reconsume_times), max_reconsume_times, ..outgoing };
-        self.deliver(&outgoing, Target::Any).await
+        let outgoing =
+            OutgoingMessage { reconsume_times: Some(reconsume_times), max_reconsume_times, ..outgoing };
+        self.deliver(&outgoing, SendTarget::Any).await
     }
 
-    pub(crate) fn prepare(&self, mut message: Message) -> Result<Outgoing, ClientError> {
+    pub(crate) fn prepare(&self, mut message: Message) -> Result<OutgoingMessage, ClientError> {
         self.check(&message.topic, message.body.len())?;
         message.check_properties()?;
         let has_new_ids = !message.properties.contains(properties::UNIQ_KEY);
-        let message_id = self.give_id(&mut message);
+        let message_id = self.assign_id(&mut message);
         let (body, sys_flag) = self.compress(message.body);
-        Ok(Outgoing {
+        Ok(OutgoingMessage {
             topic: message.topic.into(),
             default_topic: Text::from_static(topic::AUTO_CREATE),
             properties: message.properties.to_text().into(),
             body,
             flag: message.flag,
             sys_flag,
-            born_timestamp: self.core.runtime.unix_ms(),
+            born_timestamp: self.client.runtime.unix_ms(),
             message_ids: vec![message_id],
-            purpose: Purpose::Message,
+            kind: SendKind::Message,
             has_new_ids,
             reconsume_times: None,
             max_reconsume_times: None,
         })
     }
 
-    pub(crate) fn prepare_batch(&self, messages: Vec<Message>) -> Result<Outgoing, ClientError> {
+    pub(crate) fn prepare_batch(&self, messages: Vec<Message>) -> Result<OutgoingMessage, ClientError> {
         let refuse = |reason| ClientError::Batch { reason };
         let Some(first) = messages.first() else { return Err(refuse("it has no message")) };
         let topic = first.topic.clone();
@@ -166,22 +169,22 @@ impl Sender {
                 return Err(refuse("delayed messages go alone"));
             }
             message.check_properties()?;
-            message_ids.push(self.give_id(&mut message));
+            message_ids.push(self.assign_id(&mut message));
             let text = message.properties.to_text();
-            let one = BatchMessage { flag: message.flag, body: &message.body, properties: &text };
-            encode_batch_message(&one, &mut body)?;
+            let entry = BatchMessage { flag: message.flag, body: &message.body, properties: &text };
+            encode_batch_message(&entry, &mut body)?;
         }
         self.check(&topic, body.len())?;
-        Ok(Outgoing {
+        Ok(OutgoingMessage {
             topic: topic.into(),
             default_topic: Text::from_static(topic::AUTO_CREATE),
             properties: Text::new(),
             body: body.freeze(),
             flag: 0,
             sys_flag: 0,
-            born_timestamp: self.core.runtime.unix_ms(),
+            born_timestamp: self.client.runtime.unix_ms(),
             message_ids,
-            purpose: Purpose::Batch,
+            kind: SendKind::Batch,
             has_new_ids,
             reconsume_times: None,
             max_reconsume_times: None,
@@ -190,7 +193,7 @@ impl Sender {
 
     /// An id that no message has.
     pub(crate) fn new_id(&self) -> String {
-        self.keys.make()
+        self.keys.generate()
     }
 
     fn check(&self, topic: &str, len: usize) -> Result<(), ClientError> {
@@ -199,11 +202,11 @@ impl Sender {
         if len > max { Err(ClientError::MessageSize { len, max }) } else { Ok(()) }
     }
 
-    fn give_id(&self, message: &mut Message) -> String {
-        if let Some(known) = message.properties.get(properties::UNIQ_KEY) {
-            return known.to_owned();
+    fn assign_id(&self, message: &mut Message) -> String {
+        if let Some(existing) = message.properties.get(properties::UNIQ_KEY) {
+            return existing.to_owned();
         }
-        let id = self.keys.make();
+        let id = self.keys.generate();
         message.properties.set(properties::UNIQ_KEY, id.clone());
         id
     }
@@ -222,17 +225,18 @@ impl Sender {
 
     pub(crate) async fn deliver(
         &self,
-        outgoing: &Outgoing,
-        target: Target<'_>,
+        outgoing: &OutgoingMessage,
+        target: SendTarget<'_>,
     ) -> Result<SendResult, ClientError> {
-        let runtime = &self.core.runtime;
+        let runtime = &self.client.runtime;
         let started = runtime.now();
-        let policy = RetryPolicy { budget: self.config.send_timeout, unknown_max: self.config.retries };
+        let policy =
+            RetryPolicy { budget: self.config.send_timeout, unknown_retries_max: self.config.retries };
         let (mut attempts, mut unknowns, mut failures) = (0, 0, FailedBrokers::default());
         let mut choice = self.queue_for(outgoing, target, &failures).await;
         loop {
-            let left = policy.budget.saturating_sub(runtime.now() - started);
-            let (broker, outcome) = self.attempt(outgoing, choice, attempts > 0, left).await;
+            let remaining = policy.budget.saturating_sub(runtime.now() - started);
+            let (broker, outcome) = self.attempt(outgoing, choice, attempts > 0, remaining).await;
             let error = match outcome {
                 Ok(result) => return Ok(result),
                 Err(error) => error,
@@ -240,90 +244,92 @@ impl Sender {
             attempts += 1;
             let failure = match target {
                 // Another broker name has permissions of its own, and stays open while this one is drained.
-                Target::Any if error.is_denial() && broker.is_some() => Failure::NotDone,
+                SendTarget::Any if error.is_denial() && broker.is_some() => Failure::NotDone,
                 _ => Failure::of(&error),
             };
             unknowns += u32::from(failure == Failure::Unknown);
             if let Some(broker) = broker.filter(|_| failure != Failure::Final) {
-                self.faults.lock().note_failure(&broker, runtime.now());
+                self.faulty_brokers.lock().record_failure(&broker, runtime.now());
                 failures.add(broker, &error);
             }
-            let give_up = |error| match attempts {
+            let final_error = |error| match attempts {
                 1 => error,
                 _ => ClientError::BudgetSpent { budget: policy.budget, attempts, last: Arc::new(error) },
             };
-            let Next::Again(pause) = policy.next(failure, attempts, unknowns, runtime.now() - started) else {
-                return Err(give_up(error));
+            let RetryDecision::Retry(pause) =
+                policy.decide(failure, attempts, unknowns, runtime.now() - started)
+            else {
+                return Err(final_error(error));
             };
             tracing::debug!(topic = %outgoing.topic, attempts, %error, "send is tried again");
-            let left = policy.budget.saturating_sub(runtime.now() - started);
-            self.core.routes.pause_and_refresh(&outgoing.topic, pause, left).await;
+            let remaining = policy.budget.saturating_sub(runtime.now() - started);
+            self.client.routes.pause_and_refresh(&outgoing.topic, pause, remaining).await;
             choice = self.queue_for(outgoing, target, &failures).await;
             if choice.as_ref().is_ok_and(|queue| failures.denied.contains(&queue.broker_name)) {
-                return Err(give_up(error));
+                return Err(final_error(error));
             }
         }
     }
 
     async fn queue_for(
         &self,
-        outgoing: &Outgoing,
-        target: Target<'_>,
+        outgoing: &OutgoingMessage,
+        target: SendTarget<'_>,
         failures: &FailedBrokers,
     ) -> Result<MessageQueue, ClientError> {
         match target {
-            Target::Queue(queue) => Ok(queue.clone()),
-            Target::Any => self.choose(outgoing, failures).await,
+            SendTarget::Queue(queue) => Ok(queue.clone()),
+            SendTarget::Any => self.select_queue(outgoing, failures).await,
         }
     }
 
     /// Makes one attempt. Also returns the broker, if one was chosen.
     async fn attempt(
         &self,
-        outgoing: &Outgoing,
+        outgoing: &OutgoingMessage,
         choice: Result<MessageQueue, ClientError>,
         is_retry: bool,
-        left: Duration,
+        remaining: Duration,
     ) -> (Option<String>, Result<SendResult, ClientError>) {
         let queue = match choice {
             Ok(queue) => queue,
             Err(error) => return (None, Err(error)),
         };
         let broker = queue.broker_name.clone();
-        let outcome = self.send_once(outgoing, queue, is_retry, left).await;
+        let outcome = self.send_once(outgoing, queue, is_retry, remaining).await;
         if outcome.is_ok() {
-            self.faults.lock().note_success(&broker);
+            self.faulty_brokers.lock().record_success(&broker);
         }
         (Some(broker), outcome)
     }
 
     async fn send_once(
         &self,
-        outgoing: &Outgoing,
+        outgoing: &OutgoingMessage,
         queue: MessageQueue,
         is_retry: bool,
-        left: Duration,
+        remaining: Duration,
     ) -> Result<SendResult, ClientError> {
-        let address = self.core.master(&queue.broker_name, &queue.topic).await?;
-        if outgoing.purpose == Purpose::Request {
+        let address = self.client.master_address(&queue.broker_name, &queue.topic).await?;
+        if outgoing.kind == SendKind::Request {
             // The broker pushes a reply only to a producer that it knows.
-            self.core.heartbeat.introduce_producers(&address).await;
+            self.client.heartbeat.register_producers(&address).await;
         }
-        let mut request = self.request(outgoing, &queue);
+        let mut request = self.build_request(outgoing, &queue);
         if is_retry && outgoing.has_new_ids {
-            request.ext_fields.insert(own_fields::ID_PER_SEND, "1");
+            request.ext_fields.insert(trireme_fields::ID_PER_SEND, "1");
         }
-        let answer = self.core.remoting.call(&address, request, left).await?;
-        self.core.routes.note_answer(&answer);
-        let status = match answer.response_code() {
+        let response = self.client.remoting.call(&address, request, remaining).await?;
+        self.client.routes.check_forwarded(&response);
+        let status = match response.response_code() {
             Some(ResponseCode::Success) => SendStatus::Ok,
             Some(ResponseCode::FlushDiskTimeout) => SendStatus::FlushDiskTimeout,
             Some(ResponseCode::FlushSlaveTimeout) => SendStatus::FlushSlaveTimeout,
             Some(ResponseCode::SlaveNotAvailable) => SendStatus::SlaveNotAvailable,
-            _ => return Err(refused(&address, answer)),
+            _ => return Err(refusal_error(&address, response)),
         };
         let header: SendMessageResponseHeader =
-            answer.header().map_err(|source| ClientError::Header { peer: address, source })?;
+            response.header().map_err(|source| ClientError::Header { peer: address, source })?;
         Ok(SendResult {
             status,
             message_ids: outgoing.message_ids.clone(),
@@ -336,33 +342,34 @@ impl Sender {
     }
 
     /// The next queue in turn, if possible at a broker that has not just failed.
-    pub(crate) async fn choose(
+    pub(crate) async fn select_queue(
         &self,
-        outgoing: &Outgoing,
+        outgoing: &OutgoingMessage,
         failures: &FailedBrokers,
     ) -> Result<MessageQueue, ClientError> {
         let queues_max = self.config.default_topic_queue_nums;
-        let route = self.core.routes.route_to_send(&outgoing.topic, queues_max).await?;
+        let route = self.client.routes.route_to_send(&outgoing.topic, queues_max).await?;
         let queues = &route.writable;
         if queues.is_empty() {
             return Err(ClientError::NoQueue { topic: outgoing.topic.to_string(), what: "writable" });
         }
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let in_turn = || (0..queues.len()).map(|step| &queues[(turn % queues.len() + step) % queues.len()]);
-        let now = self.core.runtime.now();
-        let faults = self.faults.lock();
+        let round_robin = self.round_robin.fetch_add(1, Ordering::Relaxed);
+        let candidates =
+            || (0..queues.len()).map(|step| &queues[(round_robin % queues.len() + step) % queues.len()]);
+        let now = self.client.runtime.now();
+        let faulty_brokers = self.faulty_brokers.lock();
         let is_allowed = |queue: &&MessageQueue| !failures.denied.contains(&queue.broker_name);
         let is_other =
             |queue: &&MessageQueue| is_allowed(queue) && failures.last.as_ref() != Some(&queue.broker_name);
-        let queue = in_turn()
-            .find(|queue| is_other(queue) && !faults.is_avoided(&queue.broker_name, now))
-            .or_else(|| in_turn().find(is_other))
-            .or_else(|| in_turn().find(is_allowed))
-            .or_else(|| in_turn().next());
+        let queue = candidates()
+            .find(|queue| is_other(queue) && !faulty_brokers.is_avoided(&queue.broker_name, now))
+            .or_else(|| candidates().find(is_other))
+            .or_else(|| candidates().find(is_allowed))
+            .or_else(|| candidates().next());
         Ok(queue.expect("the route has queues").clone())
     }
 
-    pub(crate) fn request(&self, outgoing: &Outgoing, queue: &MessageQueue) -> RemotingCommand {
+    pub(crate) fn build_request(&self, outgoing: &OutgoingMessage, queue: &MessageQueue) -> RemotingCommand {
         let header = SendMessageRequestHeader {
             producer_group: self.config.group.as_str().into(),
             topic: outgoing.topic.clone(),
@@ -376,13 +383,13 @@ impl Sender {
             reconsume_times: Some(outgoing.reconsume_times.unwrap_or_default()),
             unit_mode: Some(false),
             max_reconsume_times: outgoing.max_reconsume_times,
-            batch: Some(outgoing.purpose == Purpose::Batch),
+            batch: Some(outgoing.kind == SendKind::Batch),
             broker_name: Some(queue.broker_name.as_str().into()),
         };
-        let code = match outgoing.purpose {
-            Purpose::Batch => RequestCode::SendBatchMessage,
-            Purpose::Reply => RequestCode::SendReplyMessageV2,
-            Purpose::Message | Purpose::Half | Purpose::Request => RequestCode::SendMessageV2,
+        let code = match outgoing.kind {
+            SendKind::Batch => RequestCode::SendBatchMessage,
+            SendKind::Reply => RequestCode::SendReplyMessageV2,
+            SendKind::Message | SendKind::Half | SendKind::Request => RequestCode::SendMessageV2,
         };
         // Of a static topic this client knows the physical queues, not the logical ones.
         RemotingCommand::request_with(code, &header).with_ext("lo", "false").with_body(outgoing.body.clone())

@@ -9,17 +9,17 @@ use crate::error::ClientError;
 
 /// Marks a condition among the tag expressions of `ConsumerConfig`, which cannot get another field. No tag has the first character:
 /// it separates a property's name from its value.
-const SQL_MARK: &str = "\u{1}SQL92 ";
+const SQL_PREFIX: &str = "\u{1}SQL92 ";
 
 /// The expression that [`parse`] reads as this SQL92 condition.
 pub(crate) fn sql(condition: &str) -> String {
-    format!("{SQL_MARK}{condition}")
+    format!("{SQL_PREFIX}{condition}")
 }
 
 /// The subscription to `topic` with this expression.
 pub(crate) fn parse(topic: &str, expression: &str, version: i64) -> Result<SubscriptionData, ClientError> {
     topic::validate(topic)?;
-    let Some(condition) = expression.strip_prefix(SQL_MARK) else {
+    let Some(condition) = expression.strip_prefix(SQL_PREFIX) else {
         return Ok(SubscriptionData::of_tags(topic, expression, version)?);
     };
     Ok(SubscriptionData {
@@ -32,28 +32,28 @@ pub(crate) fn parse(topic: &str, expression: &str, version: i64) -> Result<Subsc
 }
 
 /// Whether a message that a broker has delivered is wanted: brokers compare only the hashes of tags.
-pub(crate) fn wants(subscription: &SubscriptionData, message: &MessageExt) -> bool {
+pub(crate) fn matches(subscription: &SubscriptionData, message: &MessageExt) -> bool {
     let tags = &subscription.tags_set;
     !subscription.is_tag() || tags.is_empty() || message.tags().is_some_and(|tag| tags.contains(tag))
 }
 
 /// Whether the hash of a message's tag is that of a wanted tag.
-pub(crate) fn has_wanted_hash(subscription: &SubscriptionData, message: &MessageExt) -> bool {
+pub(crate) fn matches_tag_hash(subscription: &SubscriptionData, message: &MessageExt) -> bool {
     subscription.code_set.contains(&tags::java_hash(message.tags().unwrap_or_default()))
 }
 
 /// Fails if a broker of the topic refuses an SQL92 condition. A broker that cannot be asked now refuses the reads later.
 pub(crate) async fn check(
-    core: &ClientInner,
+    client: &ClientInner,
     group: &str,
     subscription: &SubscriptionData,
 ) -> Result<(), ClientError> {
     if subscription.is_tag() {
         return Ok(());
     }
-    let Ok(route) = core.routes.route(&subscription.topic).await else { return Ok(()) };
+    let Ok(route) = client.routes.route(&subscription.topic).await else { return Ok(()) };
     let body = CheckClientRequestBody {
-        client_id: core.id.clone(),
+        client_id: client.id.clone(),
         group: group.to_owned(),
         namespace: None,
         subscription_data: subscription.clone(),
@@ -62,7 +62,7 @@ pub(crate) async fn check(
     // A broker without `enablePropertyFilter` reports a system error.
     let refusals = [ResponseCode::SubscriptionParseFailed, ResponseCode::SystemError];
     for address in route.data.broker_datas.iter().filter_map(|broker| broker.broker_addrs.values().next()) {
-        if let Err(error) = core.ask(address, request.clone(), core.call_timeout).await
+        if let Err(error) = client.call(address, request.clone(), client.call_timeout).await
             && error.response_code().is_some_and(|code| refusals.contains(&code))
         {
             return Err(error);

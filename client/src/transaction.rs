@@ -8,17 +8,17 @@ use std::sync::Arc;
 use protocol::header::EndTransactionRequestHeader;
 use protocol::message::MessageExt;
 use protocol::message_id::OffsetMessageId;
-use protocol::{RemotingCommand, RequestCode, own_fields, properties, topic};
+use protocol::{RemotingCommand, RequestCode, properties, topic, trireme_fields};
 
-use crate::checker::{Checker, Decision, Open};
 use crate::client::Client;
 use crate::config::ProducerConfig;
-use crate::consumer::assigned::signed;
+use crate::consumer::assigned_queue::signed_offset;
 use crate::error::{ClientError, Error};
 use crate::message::Message;
 use crate::producer::SendResult;
-use crate::queue_offsets::names;
-use crate::sender::{Purpose, Sender, Target};
+use crate::queue_offsets::broker_and_topic;
+use crate::sender::{MessageSender, SendKind, SendTarget};
+use crate::transaction_checker::{CheckSuspension, Decision, TransactionChecker};
 
 /// A producer whose messages reach consumers only if the application's own transaction succeeds.
 ///
@@ -42,8 +42,8 @@ use crate::sender::{Purpose, Sender, Target};
 /// ```
 #[derive(Debug)]
 pub struct TransactionProducer {
-    sender: Arc<Sender>,
-    checker: Arc<Checker>,
+    sender: Arc<MessageSender>,
+    checker: Arc<TransactionChecker>,
 }
 
 impl TransactionProducer {
@@ -65,18 +65,18 @@ impl TransactionProducer {
         C: Fn(MessageExt) -> F + Send + Sync + 'static,
         F: Future<Output = Decision> + Send + 'static,
     {
-        let core = client.core();
+        let client = client.inner();
         topic::validate_group(&config.group).map_err(ClientError::from)?;
         for topic in topics {
             topic::validate(topic).map_err(ClientError::from)?;
-            core.routes.route_to_send(topic, config.default_topic_queue_nums).await?;
+            client.routes.route_to_send(topic, config.default_topic_queue_nums).await?;
         }
-        let checker = Arc::new(Checker::new(check));
-        if !core.join_checker(&config.group, checker.clone()) {
+        let checker = Arc::new(TransactionChecker::new(check));
+        if !client.add_transaction_producer(&config.group, checker.clone()) {
             return Err(Error::GroupInUse { group: config.group });
         }
-        let producer = Self { sender: Arc::new(Sender::new(core.clone(), config)), checker };
-        core.heartbeat.send().await;
+        let producer = Self { sender: Arc::new(MessageSender::new(client.clone(), config)), checker };
+        client.heartbeat.send().await;
         Ok(producer)
     }
 
@@ -93,20 +93,20 @@ impl TransactionProducer {
         let message = message
             .with_property(properties::TRANSACTION_PREPARED, "true")
             .with_property(properties::PRODUCER_GROUP, &self.sender.config.group);
-        let outgoing = self.sender.prepare(message)?.with_purpose(Purpose::Half);
-        let open = self.checker.open(outgoing.message_id());
-        let sent = self.sender.deliver(&outgoing, Target::Any).await?;
-        let place = sent.offset_message_ids.first().map_or("", String::as_str);
-        let physical_offset = OffsetMessageId::parse(place).map_err(ClientError::from)?.physical_offset;
-        Ok(Transaction { sender: self.sender.clone(), sent, physical_offset, _open: open })
+        let outgoing = self.sender.prepare(message)?.with_kind(SendKind::Half);
+        let suspension = self.checker.suspend_checks(outgoing.message_id());
+        let sent = self.sender.deliver(&outgoing, SendTarget::Any).await?;
+        let offset_id = sent.offset_message_ids.first().map_or("", String::as_str);
+        let physical_offset = OffsetMessageId::parse(offset_id).map_err(ClientError::from)?.physical_offset;
+        Ok(Transaction { sender: self.sender.clone(), sent, physical_offset, _suspension: suspension })
     }
 
     /// Leaves the group, as dropping does, and waits until the brokers know it. Transactions that have begun can still end.
     pub async fn stop(self) {
         let sender = self.sender.clone();
         drop(self);
-        if !sender.core.has_producer(&sender.config.group) {
-            sender.core.unregister(Some(&sender.config.group), None).await;
+        if !sender.client.has_producer(&sender.config.group) {
+            sender.client.unregister(Some(&sender.config.group), None).await;
         }
     }
 }
@@ -114,7 +114,7 @@ impl TransactionProducer {
 impl Drop for TransactionProducer {
     fn drop(&mut self) {
         self.checker.stop();
-        self.sender.core.leave_checker(&self.sender.config.group);
+        self.sender.client.remove_transaction_producer(&self.sender.config.group);
     }
 }
 
@@ -122,10 +122,10 @@ impl Drop for TransactionProducer {
 #[derive(Debug)]
 #[must_use = "without a commit or a rollback the message waits for a check-back"]
 pub struct Transaction {
-    sender: Arc<Sender>,
+    sender: Arc<MessageSender>,
     sent: SendResult,
     physical_offset: u64,
-    _open: Open,
+    _suspension: CheckSuspension,
 }
 
 impl Transaction {
@@ -158,16 +158,20 @@ impl Transaction {
         let header = EndTransactionRequestHeader {
             topic: Some(sent.queue.topic.as_str().into()),
             producer_group: config.group.as_str().into(),
-            tran_state_table_offset: signed(sent.queue_offset),
-            commit_log_offset: signed(self.physical_offset),
+            tran_state_table_offset: signed_offset(sent.queue_offset),
+            commit_log_offset: signed_offset(self.physical_offset),
             commit_or_rollback: decision.sys_flag(),
             from_transaction_check: false,
             msg_id: sent.message_id().into(),
             transaction_id: sent.transaction_id.as_deref().map(Into::into),
         };
         let request = RemotingCommand::request_with(RequestCode::EndTransaction, &header);
-        let answer = self.sender.core.ask_leader(names(&sent.queue), request, config.send_timeout).await?;
-        if answer.ext_fields.contains(own_fields::WITHOUT_EFFECT) {
+        let response = self
+            .sender
+            .client
+            .call_leader(broker_and_topic(&sent.queue), request, config.send_timeout)
+            .await?;
+        if response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT) {
             return Err(Error::AlreadyDecided { message_id: sent.message_id().to_owned() });
         }
         Ok(())

@@ -8,7 +8,7 @@ use runtime::Runtime;
 
 /// A generator of keys. Two generators of one process differ by their number, two of one machine by the process.
 #[derive(Debug)]
-pub struct UniqueKeys {
+pub struct UniqueKeyGenerator {
     runtime: Runtime,
     ip: IpAddr,
     pid: u16,
@@ -16,7 +16,7 @@ pub struct UniqueKeys {
     counter: AtomicU32,
 }
 
-impl UniqueKeys {
+impl UniqueKeyGenerator {
     /// A generator for a process at this address.
     #[expect(clippy::cast_possible_truncation, reason = "the low 16 bits are what the format takes")]
     pub fn new(ip: IpAddr, runtime: &Runtime) -> Self {
@@ -28,7 +28,7 @@ impl UniqueKeys {
 
     /// The next key.
     #[expect(clippy::cast_possible_truncation, reason = "the counter wraps after 65536 keys, as Java's does")]
-    pub fn make(&self) -> String {
+    pub fn generate(&self) -> String {
         let key = UniqueKey {
             ip: self.ip,
             pid: self.pid,
@@ -54,11 +54,11 @@ fn month_millis(now: i64) -> u32 {
 
 /// Day of the month of a day since 1970: the Gregorian calendar counted from March, so that leap days come last.
 fn civil_day(days: i64) -> i64 {
-    let of_era = (days + 719_468).rem_euclid(146_097);
-    let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let month = (5 * of_year + 2) / 153;
-    of_year - (153 * month + 2) / 5 + 1
+    let day_of_era = (days + 719_468).rem_euclid(146_097);
+    let year = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year + year / 4 - year / 100);
+    let month = (5 * day_of_year + 2) / 153;
+    day_of_year - (153 * month + 2) / 5 + 1
 }
 
 #[cfg(test)]
@@ -68,10 +68,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_never_repeat_across_makers() {
+    fn keys_never_repeat_across_generators() {
         let (runtime, ip) = (Runtime::system(), [10, 0, 0, 1].into());
-        let (one, other) = (UniqueKeys::new(ip, &runtime), UniqueKeys::new(ip, &runtime));
-        let keys: HashSet<String> = (0..1000).flat_map(|_| [one.make(), other.make()]).collect();
+        let (one, other) = (UniqueKeyGenerator::new(ip, &runtime), UniqueKeyGenerator::new(ip, &runtime));
+        let keys: HashSet<String> = (0..1000).flat_map(|_| [one.generate(), other.generate()]).collect();
         assert_eq!(keys.len(), 2000);
         assert!(keys.iter().all(|key| UniqueKey::parse(key).is_ok()));
     }

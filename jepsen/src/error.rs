@@ -7,10 +7,10 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file of the harness or of a node could not be read or written.
-    #[error("{doing} {path}: {source}")]
+    #[error("{action} {path}: {source}")]
     File {
         /// What was being done, as a verb: `reading`, `writing`.
-        doing: &'static str,
+        action: &'static str,
         /// The file.
         path: PathBuf,
         /// The system's answer.
@@ -34,12 +34,12 @@ pub enum Error {
         source: std::io::Error,
     },
     /// A system tool failed.
-    #[error("{command} failed: {answer}")]
+    #[error("{command} failed: {output}")]
     ToolFailed {
         /// The whole command line.
         command: String,
         /// What it printed.
-        answer: String,
+        output: String,
     },
     /// A socket of the fault proxy or of the harness could not be made.
     #[error("socket {address}: {source}")]
@@ -51,7 +51,7 @@ pub enum Error {
     },
     /// A server of the cluster did not do what it had to in time.
     #[error("{member} was not {state} within {seconds} s")]
-    NotInTime {
+    TimedOut {
         /// Which server.
         member: String,
         /// The state that it did not reach.
@@ -61,7 +61,7 @@ pub enum Error {
     },
     /// A server ended before the run began.
     #[error("a server ended while it was starting; see {}", log.display())]
-    EndedAtStart {
+    ExitedAtStartup {
         /// Its output.
         log: PathBuf,
     },
@@ -72,10 +72,10 @@ pub enum Error {
         path: PathBuf,
     },
     /// Every address range that the harness may use is taken.
-    #[error("no free address range after {tried} tries")]
+    #[error("no free address range after {attempts} tries")]
     NoAddresses {
         /// How many were tried.
-        tried: u32,
+        attempts: u32,
     },
     /// The command line asks for something that does not exist or cannot be combined.
     #[error("{0}")]

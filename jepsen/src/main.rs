@@ -8,14 +8,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
-use jepsen::cluster::Ledger;
-use jepsen::nemesis::StopSign;
-use jepsen::report::say;
-use jepsen::run::{self, Length, Nemesis, PLANTS, TestSettings};
+use jepsen::cluster::CleanupLedger;
+use jepsen::nemesis::StopSignal;
+use jepsen::report::print_line;
+use jepsen::run::{self, MatrixLength, Nemesis, PLANTED_BUGS, TestSettings};
 use jepsen::schedule::FaultKind;
 use workloads::check::Verdict;
 use workloads::view::Mode;
-use workloads::workload::Kind;
+use workloads::workload::WorkloadKind;
 
 /// Faults on real brokers, histories of what clients saw, and checkers that judge them.
 #[derive(Debug, Parser)]
@@ -42,7 +42,7 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct Common {
+struct CommonArgs {
     /// Repeats the schedule of an earlier run.
     #[arg(long)]
     seed: Option<u64>,
@@ -93,7 +93,7 @@ struct TestArgs {
     #[arg(long)]
     plant: Option<String>,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 #[derive(Debug, Args)]
@@ -111,7 +111,7 @@ struct MatrixArgs {
     #[arg(long)]
     seconds: Option<u64>,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 #[derive(Debug, Args)]
@@ -120,7 +120,7 @@ struct PlantedArgs {
     #[arg(long)]
     only: Option<String>,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 #[derive(Debug, Args)]
@@ -140,21 +140,21 @@ struct CheckArgs {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let stop = StopSign::default();
+    let stop = StopSignal::default();
     listen_for_signals(stop.clone());
-    match act(Cli::parse().command, &stop).await {
+    match run_command(Cli::parse().command, &stop).await {
         Ok(Verdict::Valid) => ExitCode::SUCCESS,
         Ok(Verdict::Invalid) => ExitCode::from(1),
         Ok(Verdict::Unknown) => ExitCode::from(2),
         Err(error) => {
-            say(&format!("jepsen failed: {error:#}"));
+            print_line(&format!("jepsen failed: {error:#}"));
             ExitCode::from(2)
         }
     }
 }
 
 /// Ctrl-C and SIGTERM end the run in order, so that it removes everything that it created.
-fn listen_for_signals(stop: StopSign) {
+fn listen_for_signals(stop: StopSignal) {
     tokio::spawn(async move {
         let Ok(mut terminate) = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())
         else {
@@ -164,25 +164,27 @@ fn listen_for_signals(stop: StopSign) {
             _ = tokio::signal::ctrl_c() => {}
             _ = terminate.recv() => {}
         }
-        say("stopping: healing, killing, unmounting; a moment");
+        print_line("stopping: healing, killing, unmounting; a moment");
         stop.raise();
     });
 }
 
-async fn act(command: Command, stop: &StopSign) -> anyhow::Result<Verdict> {
+async fn run_command(command: Command, stop: &StopSignal) -> anyhow::Result<Verdict> {
     match command {
         Command::Test(args) => {
             let settings = test_settings(&args)?;
             Ok(run::test(&settings, stop).await?.0)
         }
         Command::Matrix(args) => {
-            let length = if args.nightly && !args.short { Length::Nightly } else { Length::Short };
-            let like = like(&args.common, true)?;
+            let length =
+                if args.nightly && !args.short { MatrixLength::Nightly } else { MatrixLength::Short };
+            let base = base_settings(&args.common, true)?;
             let seconds = args.seconds.map(Duration::from_secs);
-            Ok(run::matrix(length, &like, args.only.as_deref(), seconds, stop).await?)
+            Ok(run::matrix(length, &base, args.only.as_deref(), seconds, stop).await?)
         }
         Command::Planted(args) => {
-            let missed = run::planted(&like(&args.common, false)?, args.only.as_deref(), stop).await?;
+            let missed =
+                run::planted(&base_settings(&args.common, false)?, args.only.as_deref(), stop).await?;
             Ok(if missed.is_empty() { Verdict::Valid } else { Verdict::Invalid })
         }
         Command::Check(args) => check(&args),
@@ -191,8 +193,8 @@ async fn act(command: Command, stop: &StopSign) -> anyhow::Result<Verdict> {
             Ok(Verdict::Valid)
         }
         Command::Clean => {
-            for cleared in Ledger::clear_dead_runs()? {
-                say(&format!("cleared {}", cleared.display()));
+            for cleared in CleanupLedger::clear_dead_runs()? {
+                print_line(&format!("cleared {}", cleared.display()));
             }
             Ok(Verdict::Valid)
         }
@@ -201,32 +203,32 @@ async fn act(command: Command, stop: &StopSign) -> anyhow::Result<Verdict> {
 
 fn test_settings(args: &TestArgs) -> anyhow::Result<TestSettings> {
     anyhow::ensure!(
-        !Kind::named(&args.workload).is_some_and(Kind::is_simulated_only),
+        !WorkloadKind::from_name(&args.workload).is_some_and(WorkloadKind::is_simulated_only),
         "the workload {} runs only in the simulator, mqsim",
         args.workload
     );
     Ok(TestSettings {
-        workload: Kind::named(&args.workload)
+        workload: WorkloadKind::from_name(&args.workload)
             .with_context(|| format!("there is no workload {:?}", args.workload))?,
         nemesis: Nemesis::parse(&args.nemesis)?,
-        mode: Mode::named(&args.mode).with_context(|| format!("there is no mode {:?}", args.mode))?,
+        mode: Mode::from_name(&args.mode).with_context(|| format!("there is no mode {:?}", args.mode))?,
         is_generated: args.generated,
         time: Duration::from_secs(args.time),
         rate: args.rate.clamp(1, 20_000),
         plant: args.plant.clone(),
-        ..like(&args.common, true)?
+        ..base_settings(&args.common, true)?
     })
 }
 
 /// Everything that matrices and tests share.
-fn like(common: &Common, builds: bool) -> anyhow::Result<TestSettings> {
+fn base_settings(common: &CommonArgs, should_build: bool) -> anyhow::Result<TestSettings> {
     let binaries = match &common.bin_dir {
         Some(directory) => directory.clone(),
-        None if common.no_build || !builds => run::binaries(),
+        None if common.no_build || !should_build => run::binaries(),
         None => run::build(false)?,
     };
     Ok(TestSettings {
-        workload: Kind::Log,
+        workload: WorkloadKind::Log,
         nemesis: Nemesis::None,
         mode: Mode::Raft,
         is_generated: false,
@@ -250,7 +252,7 @@ fn fresh_seed() -> u64 {
 }
 
 fn check(args: &CheckArgs) -> anyhow::Result<Verdict> {
-    let common = Common {
+    let common = CommonArgs {
         seed: Some(0),
         bin_dir: Some(Path::new("").to_owned()),
         previous_bin_dir: None,
@@ -261,24 +263,24 @@ fn check(args: &CheckArgs) -> anyhow::Result<Verdict> {
         results: None,
     };
     let settings = TestSettings {
-        workload: Kind::named(&args.workload)
+        workload: WorkloadKind::from_name(&args.workload)
             .with_context(|| format!("there is no workload {:?}", args.workload))?,
         nemesis: Nemesis::parse(&args.nemesis)?,
-        mode: Mode::named(&args.mode).with_context(|| format!("there is no mode {:?}", args.mode))?,
-        ..like(&common, false)?
+        mode: Mode::from_name(&args.mode).with_context(|| format!("there is no mode {:?}", args.mode))?,
+        ..base_settings(&common, false)?
     };
     let (verdict, findings) = run::recheck(&settings, &args.directory)?;
-    say(&serde_json::to_string_pretty(&findings)?);
+    print_line(&serde_json::to_string_pretty(&findings)?);
     Ok(verdict)
 }
 
 fn list() {
     let names = |names: &mut dyn Iterator<Item = &'static str>| names.collect::<Vec<_>>().join("\n  ");
-    let workloads = Kind::ALL.iter().filter(|(_, kind)| !kind.is_simulated_only());
-    say(&format!("workloads:\n  {}", names(&mut workloads.map(|(name, _)| *name))));
-    say(&format!("modes:\n  {}", names(&mut Mode::ALL.iter().map(|(name, _)| *name))));
-    say(&format!("nemeses:\n  none\n  mix\n  {}", names(&mut FaultKind::names())));
+    let workloads = WorkloadKind::ALL.iter().filter(|(_, kind)| !kind.is_simulated_only());
+    print_line(&format!("workloads:\n  {}", names(&mut workloads.map(|(name, _)| *name))));
+    print_line(&format!("modes:\n  {}", names(&mut Mode::ALL.iter().map(|(name, _)| *name))));
+    print_line(&format!("nemeses:\n  none\n  mix\n  {}", names(&mut FaultKind::names())));
     let plants: Vec<String> =
-        PLANTS.iter().map(|plant| format!("{:<22} {}", plant.name, plant.what)).collect();
-    say(&format!("planted bugs:\n  {}", plants.join("\n  ")));
+        PLANTED_BUGS.iter().map(|plant| format!("{:<22} {}", plant.name, plant.description)).collect();
+    print_line(&format!("planted bugs:\n  {}", plants.join("\n  ")));
 }

@@ -3,7 +3,7 @@
 //! RocketMQ's clients read `http://<domain>:8080/rocketmq/nsaddr` at their start and every two minutes, and follow the answer. So
 //! a name server can be replaced without a change of the clients: `mqadmin updateNamesrvConfig -k addressServerList` is enough.
 
-use daemon::{Asked, PLAIN, Page};
+use daemon::{PLAIN_TEXT, Page, PageRequest};
 
 use crate::config::Config;
 
@@ -11,17 +11,17 @@ use crate::config::Config;
 const PATH: &str = "/rocketmq/";
 
 /// The answer to one client.
-pub(crate) fn page(config: &Config, asked: Asked<'_>) -> Page {
-    if !asked.path.starts_with(PATH) {
+pub(crate) fn page(config: &Config, request: PageRequest<'_>) -> Page {
+    if !request.path.starts_with(PATH) {
         return Page::Missing("name servers are at /rocketmq/nsaddr\n");
     }
     let listed = config.namesrv.address_server_list.trim();
     if !listed.is_empty() {
-        return Page::Text(PLAIN, listed.to_owned());
+        return Page::Text(PLAIN_TEXT, listed.to_owned());
     }
-    match host_of(asked.host) {
+    match host_of(request.host) {
         "" => Page::Failed("addressServerList is empty, and the request names no host\n"),
-        host => Page::Text(PLAIN, format!("{host}:{}", config.netty.listen_port)),
+        host => Page::Text(PLAIN_TEXT, format!("{host}:{}", config.netty.listen_port)),
     }
 }
 
@@ -37,18 +37,18 @@ fn host_of(host: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn answer(list: &str, path: &str, host: &str) -> Page {
+    fn respond(list: &str, path: &str, host: &str) -> Page {
         let mut config = Config::default();
         config.namesrv.address_server_list = list.to_owned();
-        page(&config, Asked { path, host })
+        page(&config, PageRequest { path, host })
     }
 
     #[test]
     fn clients_get_the_list() {
-        let listed = Page::Text(PLAIN, "a:9876;b:9876".to_owned());
-        assert_eq!(answer("a:9876;b:9876", "/rocketmq/nsaddr", "ns:8080"), listed);
-        assert_eq!(answer("a:9876;b:9876", "/rocketmq/nsaddr-unit1", ""), listed);
-        assert!(matches!(answer("a:9876", "/other", "ns"), Page::Missing(_)));
+        let listed = Page::Text(PLAIN_TEXT, "a:9876;b:9876".to_owned());
+        assert_eq!(respond("a:9876;b:9876", "/rocketmq/nsaddr", "ns:8080"), listed);
+        assert_eq!(respond("a:9876;b:9876", "/rocketmq/nsaddr-unit1", ""), listed);
+        assert!(matches!(respond("a:9876", "/other", "ns"), Page::Missing(_)));
     }
 
     #[test]
@@ -56,8 +56,8 @@ mod tests {
         for (host, listed) in
             [("ns:8080", "ns:9876"), ("ns", "ns:9876"), ("[::1]:8080", "[::1]:9876"), ("[::1]", "[::1]:9876")]
         {
-            assert_eq!(answer("", "/rocketmq/nsaddr", host), Page::Text(PLAIN, listed.to_owned()));
+            assert_eq!(respond("", "/rocketmq/nsaddr", host), Page::Text(PLAIN_TEXT, listed.to_owned()));
         }
-        assert!(matches!(answer("", "/rocketmq/nsaddr", ""), Page::Failed(_)));
+        assert!(matches!(respond("", "/rocketmq/nsaddr", ""), Page::Failed(_)));
     }
 }

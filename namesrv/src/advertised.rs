@@ -5,11 +5,11 @@
 
 use protocol::body::BrokerData;
 
-use crate::route_table::{BrokerAddress, Live, MASTER_ID, RouteTable};
+use crate::route_table::{BrokerAddress, BrokerLiveInfo, MASTER_ID, RouteTable};
 
 /// What a broker advertises besides the address that it registers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Advertised {
+pub struct AdvertisedAddresses {
     /// Its address for clients outside.
     pub external: Option<String>,
     /// The address that leads to any replica of its group.
@@ -22,36 +22,36 @@ pub struct Advertised {
 
 /// Who asks for addresses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Audience {
+pub struct RouteAudience {
     /// The request came through `externalListenPort`.
-    pub is_outside: bool,
+    pub is_external: bool,
     /// Id 0 is to be the leader itself, and not its group's address.
     pub wants_leader: bool,
 }
 
-impl Advertised {
+impl AdvertisedAddresses {
     /// Its addresses.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> {
         [&self.external, &self.group, &self.group_external].into_iter().flatten()
     }
 
     /// A broker without an external address looks the same from both sides.
-    fn group_for(&self, audience: Audience) -> Option<&String> {
-        if audience.is_outside && self.external.is_some() { &self.group_external } else { &self.group }
+    fn group_for(&self, audience: RouteAudience) -> Option<&String> {
+        if audience.is_external && self.external.is_some() { &self.group_external } else { &self.group }
             .as_ref()
     }
 }
 
 impl RouteTable {
     /// Replaces the registered addresses of a broker name with those for this audience.
-    pub(crate) fn advertise(&self, data: &mut BrokerData, audience: Audience) {
+    pub(crate) fn advertise(&self, data: &mut BrokerData, audience: RouteAudience) {
         // Consumers send heartbeats to every address of the route, so the leader keeps a place in it.
         if let Some((group, leader_id)) = self.group_address(data, audience)
             && let Some(leader) = data.broker_addrs.insert(MASTER_ID, group.clone())
         {
             data.broker_addrs.insert(leader_id, leader);
         }
-        if audience.is_outside {
+        if audience.is_external {
             for address in data.broker_addrs.values_mut() {
                 let advertised = self.advertised(&data.cluster, address);
                 if let Some(external) = advertised.and_then(|advertised| advertised.external.as_ref()) {
@@ -63,7 +63,7 @@ impl RouteTable {
 
     /// The group's address for this audience, and the own id of the replica that it replaces as id 0. Every replica must advertise
     /// one: a replica that stops withdraws it, so that clients leave their connections to it before it closes them.
-    pub(crate) fn group_address(&self, data: &BrokerData, audience: Audience) -> Option<(&String, i64)> {
+    pub(crate) fn group_address(&self, data: &BrokerData, audience: RouteAudience) -> Option<(&String, i64)> {
         let advertised = |address: &String| self.advertised(&data.cluster, address);
         let group_of = |address: &String| advertised(address)?.group_for(audience);
         if audience.wants_leader || data.broker_addrs.values().any(|address| group_of(address).is_none()) {
@@ -72,14 +72,14 @@ impl RouteTable {
         let leader = data.broker_addrs.get(&MASTER_ID)?;
         let group = group_of(leader)?;
         // After a copied file or a wrong port, it leads the clients of this name to the queues of another one.
-        let is_of_other = |(other, live): (&BrokerAddress, &Live)| {
-            let external = live.advertised.external.as_ref().filter(|_| audience.is_outside);
+        let is_used_by_other_name = |(other, live): (&BrokerAddress, &BrokerLiveInfo)| {
+            let external = live.advertised.external.as_ref().filter(|_| audience.is_external);
             live.broker_name != data.broker_name
                 && (external.unwrap_or(&other.address) == group
                     || live.advertised.group_for(audience) == Some(group))
         };
         let replica_id = advertised(leader)?.replica_id?;
-        (!self.live.iter().any(is_of_other)).then_some((group, replica_id))
+        (!self.live.iter().any(is_used_by_other_name)).then_some((group, replica_id))
     }
 
     /// The external address of the broker that is registered under this one.
@@ -88,7 +88,7 @@ impl RouteTable {
         live.advertised.external.clone()
     }
 
-    fn advertised(&self, cluster: &str, address: &str) -> Option<&Advertised> {
+    fn advertised(&self, cluster: &str, address: &str) -> Option<&AdvertisedAddresses> {
         let key = BrokerAddress { cluster: cluster.to_owned(), address: address.to_owned() };
         self.live.get(&key).map(|live| &live.advertised)
     }

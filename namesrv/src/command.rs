@@ -8,9 +8,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::Parser;
-use daemon::command::{self, ServerOptions, say};
+use daemon::command::{self, ServerOptions, print_line};
 use daemon::suggestion::nearest_of_each;
-use daemon::{Bound, Shutdown};
+use daemon::{BindReport, Shutdown};
 use disk::RealDisk;
 use net::Network;
 use runtime::Runtime;
@@ -48,13 +48,13 @@ fn serve(arguments: &Arguments) -> Result<(), NamesrvError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build();
     let runtime = runtime.map_err(NamesrvError::Thread)?;
     runtime.block_on(other_machines::check(&config, &Network::Tcp, Arc::new(RealDisk)))?;
-    if let Some(important_only) = arguments.options.print() {
+    if let Some(important_only) = arguments.options.print_mode() {
         command::print_warnings(&bound);
-        config.protection().notice().iter().for_each(|notice| say(&format!("# {notice}")));
-        say(config.effective(important_only).to_text().trim_end());
+        config.protection().notice().iter().for_each(|notice| print_line(&format!("# {notice}")));
+        print_line(config.effective(important_only).to_text().trim_end());
         return Ok(());
     }
-    arguments.options.begin_start(
+    arguments.options.prepare_start(
         "namesrv",
         &config.namesrv.log_directory,
         &[config.protection()],
@@ -65,7 +65,7 @@ fn serve(arguments: &Arguments) -> Result<(), NamesrvError> {
         let server = NameServer::start(config, &Runtime::system(), &Network::Tcp, Arc::new(RealDisk))?;
         let line =
             format!("The Name Server boot success. serializeType=JSON, address {}", server.local_addr());
-        command::announce(&["namesrv"], &line);
+        command::announce_startup(&["namesrv"], &line);
         daemon::notify::ready();
         shutdown.requested().await;
         server.stop().await;
@@ -75,11 +75,11 @@ fn serve(arguments: &Arguments) -> Result<(), NamesrvError> {
 }
 
 /// The configuration from a file; changes at run time are then written to that file.
-fn load(arguments: &Arguments) -> Result<(Config, Bound), NamesrvError> {
+fn load(arguments: &Arguments) -> Result<(Config, BindReport), NamesrvError> {
     let mut config = Config::default();
     let file = arguments.config_file.as_deref();
     let mut properties = arguments.options.properties(file)?;
-    let ignored = daemon::tls::complete(&mut properties)?;
+    let ignored = daemon::tls::add_external_settings(&mut properties)?;
     let mut bound = config.update(&properties)?;
     bound.replaced.extend(ignored);
     config.unknown_settings = nearest_of_each(&bound.unknown, &bound.known);

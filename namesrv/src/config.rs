@@ -8,13 +8,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use daemon::config::{effective, host_ip};
-use daemon::home::OF_NAMESRV;
+use daemon::home::NAMESRV_HOME;
 use daemon::tls::TlsKeys;
-use daemon::{Binding, Bound, DaemonError, Millis, Properties, Protection, Seconds, Section};
+use daemon::{
+    AccessProtection, BindReport, Binding, ConfigSection, DaemonError, Millis, Properties, Seconds,
+};
 use diagnostics::UnknownSettings;
 use net::TrustedProxies;
 
-use crate::guard::GuardKeys;
+use crate::guard::AuthKeys;
 use crate::route_table::RouteRules;
 
 daemon::setting_words! {
@@ -31,9 +33,9 @@ daemon::settings! {
     /// Routing, storage, logging and metrics.
     pub struct NamesrvConfig {
         /// File that stores the KV configuration, including that of ordered topics. The known Raft groups are stored beside it.
-        kv_config_path: String = OF_NAMESRV.path.clone() + "/namesrv/kvConfig.json", "kvConfigPath", important, local, path;
+        kv_config_path: String = NAMESRV_HOME.path.clone() + "/namesrv/kvConfig.json", "kvConfigPath", important, local, path;
         /// File to which `mqadmin updateNamesrvConfig` saves changes. With `-c`, that file is used.
-        config_store_path: String = OF_NAMESRV.path.clone() + "/namesrv/namesrv.properties", "configStorePath", important, local, path;
+        config_store_path: String = NAMESRV_HOME.path.clone() + "/namesrv/namesrv.properties", "configStorePath", important, local, path;
         /// Whether routes include the topic's order configuration (KV namespace ORDER_TOPIC_CONFIG). If set, it is also
         /// the default of orderedTopicKeepQueues.
         order_message_enable: bool = false, "orderMessageEnable", live;
@@ -145,14 +147,14 @@ pub struct Config {
     /// TLS.
     pub tls: TlsKeys,
     /// Who may change something.
-    pub guard: GuardKeys,
+    pub guard: AuthKeys,
     /// The unknown keys that the name server was started with. Only the command line sets it.
     pub unknown_settings: UnknownSettings,
 }
 
 impl Config {
     /// Sets the values of the text; one error lists all that is wrong.
-    pub fn update(&mut self, properties: &Properties) -> Result<Bound, DaemonError> {
+    pub fn update(&mut self, properties: &Properties) -> Result<BindReport, DaemonError> {
         let mut binding = Binding::new(properties)
             .bind(&mut self.namesrv)
             .bind(&mut self.netty)
@@ -164,15 +166,15 @@ impl Config {
         {
             self.namesrv.ordered_topic_keep_queues = self.namesrv.order_message_enable;
         }
-        for wrong in self.tls.wrong() {
-            binding = binding.check(false, &wrong.key, wrong.value, &wrong.allowed);
+        for invalid in self.tls.validate() {
+            binding = binding.check(false, &invalid.key, invalid.value, &invalid.allowed);
         }
         let address = host_ip(&self.netty.bind_address).is_some();
         let host = &self.namesrv.metrics_prom_exporter_host;
-        let path_text = |path: &str| !path.trim().is_empty();
+        let is_path = |path: &str| !path.trim().is_empty();
         let list = &self.namesrv.address_server_list;
-        let wrong_user = self.guard.wrong();
-        let (user_key, allowed) = wrong_user.unwrap_or_default();
+        let invalid_user = self.guard.first_invalid();
+        let (user_key, allowed) = invalid_user.unwrap_or_default();
         let external = self.netty.external_listen_port;
         binding
             .check(
@@ -181,7 +183,7 @@ impl Config {
                 external,
                 "another port than listenPort, or 0",
             )
-            .check(wrong_user.is_none(), user_key, "******", allowed)
+            .check(invalid_user.is_none(), user_key, "******", allowed)
             .check(is_address_list(list), "addressServerList", list, "host:port;host:port, or nothing")
             .check(address, "bindAddress", &self.netty.bind_address, "an IP address of this machine")
             .check(
@@ -190,8 +192,8 @@ impl Config {
                 host,
                 "an IP address of this machine, or nothing",
             )
-            .check(path_text(&self.namesrv.kv_config_path), "kvConfigPath", "", "the path of a file")
-            .check(path_text(&self.namesrv.config_store_path), "configStorePath", "", "the path of a file")
+            .check(is_path(&self.namesrv.kv_config_path), "kvConfigPath", "", "the path of a file")
+            .check(is_path(&self.namesrv.config_store_path), "configStorePath", "", "the path of a file")
             .finish()
     }
 
@@ -212,8 +214,8 @@ impl Config {
     }
 
     /// What keeps strangers out of this name server.
-    pub fn protection(&self) -> Protection {
-        Protection::of(self.guard.authentication_enabled, &self.tls, self.guard.open_to_all)
+    pub fn protection(&self) -> AccessProtection {
+        AccessProtection::from_settings(self.guard.authentication_enabled, &self.tls, self.guard.open_to_all)
     }
 
     /// Where to listen. Port 0 lets the system choose.
@@ -232,8 +234,8 @@ impl Config {
     pub fn metrics_address(&self) -> Option<SocketAddr> {
         let address =
             host_ip(&self.namesrv.metrics_prom_exporter_host).unwrap_or_else(|| self.listen_address().ip());
-        let shown = self.namesrv.metrics_exporter_type == MetricsExporter::Prom;
-        shown.then(|| SocketAddr::new(address, self.namesrv.metrics_prom_exporter_port))
+        let is_enabled = self.namesrv.metrics_exporter_type == MetricsExporter::Prom;
+        is_enabled.then(|| SocketAddr::new(address, self.namesrv.metrics_prom_exporter_port))
     }
 
     /// The address of the address server, if it is enabled.
@@ -265,8 +267,8 @@ impl Config {
             return Some(kv.with_extension(format!("{kind}.json")));
         }
         let directory = std::env::current_dir().unwrap_or_default();
-        let place = format!("{}\n{}", directory.display(), self.namesrv.config_store_path);
-        let name = format!("{kind}-{port}-{:08x}.json", protocol::message::body_crc(place.as_bytes()));
+        let instance_key = format!("{}\n{}", directory.display(), self.namesrv.config_store_path);
+        let name = format!("{kind}-{port}-{:08x}.json", protocol::message::body_crc(instance_key.as_bytes()));
         (port != 0).then(|| kv.with_file_name(name))
     }
 
@@ -280,8 +282,8 @@ impl Config {
 
     /// Whether UPDATE_NAMESRV_CONFIG may not change this key: it is on the black list, or names a file, an address or a port.
     pub fn is_black_listed(&self, key: &str) -> bool {
-        let sections: [&dyn Section; 4] = [&self.namesrv, &self.netty, &self.tls, &self.guard];
-        let mut keys = sections.into_iter().flat_map(Section::keys);
+        let sections: [&dyn ConfigSection; 4] = [&self.namesrv, &self.netty, &self.tls, &self.guard];
+        let mut keys = sections.into_iter().flat_map(ConfigSection::keys);
         keys.any(|known| known.name == key && known.is_local())
             || self.namesrv.config_black_list.split(';').any(|listed| listed.trim() == key)
     }
@@ -299,7 +301,7 @@ fn is_address_list(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<(Config, Bound), DaemonError> {
+    fn read(text: &str) -> Result<(Config, BindReport), DaemonError> {
         let mut config = Config::default();
         let bound = config.update(&Properties::parse(text)?)?;
         Ok((config, bound))
@@ -373,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_wrong_is_one_line() {
+    fn all_invalid_values_are_reported_in_one_line() {
         let error = read("listenPort=no\nbindAddress=here\nkvConfigPath=\nneedWaitForService=1").unwrap_err();
         assert_eq!(
             error.to_string(),

@@ -7,9 +7,9 @@ use auth::AuthError;
 use daemon::DaemonError;
 use disk::DiskError;
 use protocol::{BodyError, HeaderError, ResponseCode};
-use raft_rules::Objection;
+use raft_rules::ClaimObjection;
 use remoting::RemotingError;
-use runtime::account::advice_to_write;
+use runtime::account::write_permission_hint;
 
 /// Why a name server does not start.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +24,7 @@ pub enum NamesrvError {
     #[error(
         "the Raft group {broker_name} has a replica at {address}, which is another machine, but a name server without users serves only \
          its own. {}. If that group is gone, delete {} and its backup",
-        net::advice_to_open(),
+        net::open_to_all_advice(),
         path.display()
     )]
     KnowsOtherMachine {
@@ -36,10 +36,10 @@ pub enum NamesrvError {
         path: PathBuf,
     },
     /// The KV configuration cannot be read.
-    #[error("kvConfigPath: {0}{advice}", advice = .0.advice_to_write("kvConfigPath"))]
+    #[error("kvConfigPath: {0}{advice}", advice = .0.write_permission_hint("kvConfigPath"))]
     KvUnreadable(DiskError),
     /// The KV configuration cannot be written.
-    #[error("kvConfigPath={} is not writable: {source}{}", path.display(), advice_to_write(source, "kvConfigPath"))]
+    #[error("kvConfigPath={} is not writable: {source}{}", path.display(), write_permission_hint(source, "kvConfigPath"))]
     KvUnwritable {
         /// The file.
         path: PathBuf,
@@ -52,11 +52,11 @@ pub enum NamesrvError {
 }
 
 /// The longest name that an answer repeats.
-const SHOWN_CHARS_MAX: usize = 512;
+const ECHO_CHARS_MAX: usize = 512;
 
 /// A name as an answer repeats it: a peer may have sent megabytes.
-pub(crate) fn shown(name: &str) -> String {
-    name.chars().take(SHOWN_CHARS_MAX).collect()
+pub(crate) fn truncate_name(name: &str) -> String {
+    name.chars().take(ECHO_CHARS_MAX).collect()
 }
 
 /// Why a broker does not get its name.
@@ -66,7 +66,7 @@ pub enum NameTaken {
     #[error(
         "the master at {address} runs under this name. Set another brokerName, or brokerRole=SLAVE with a brokerId above 0"
     )]
-    MasterRuns { address: String },
+    MasterRunning { address: String },
     #[error(
         "a Raft group, or a master with a higher state version, runs under this name. Set another brokerName"
     )]
@@ -75,13 +75,13 @@ pub enum NameTaken {
         "a Raft group has messages under this name, and this master's store is empty. Set another brokerName, start that group, \
          or give up its messages with mqadmin forgetBroker"
     )]
-    OfGroup,
+    OwnedByGroup,
     #[error(
         "this broker has run beside the master at {address}, which may be restarting. The name passes {} s after that master \
          has left, or after mqadmin forgetBroker",
         .wait.as_secs()
     )]
-    Awaited { address: String, wait: Duration },
+    AwaitingMaster { address: String, wait: Duration },
     #[error(
         "a later store, at {address}, has messages that this one lacks. Fetch them if you need them, and then run mqadmin \
          forgetBroker while only this store runs. To fetch them, start the broker on that store, which may lie below a mount point, \
@@ -99,7 +99,7 @@ pub enum NameTaken {
 
 /// Why a request is refused.
 #[derive(Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum RequestError {
     /// The request code does not exist, or is not served by name servers.
     #[error(" request type {0} not supported{advice}", advice = protocol::controller::advice_for_request(*.0))]
     CodeUnknown(i32),
@@ -117,7 +117,7 @@ pub enum Refusal {
     SingleTopic,
     /// The table is full, or a name too long.
     #[error("register broker failed, a limit of this name server is reached")]
-    TooMuch,
+    LimitExceeded,
     /// A replica that does not lead has an earlier generation. Only the replica knows whether it is copying the later one.
     #[error(
         "register broker failed: the group is in generation {known}, and this replica's log has reached generation {claimed}. A \
@@ -133,11 +133,11 @@ pub enum Refusal {
     #[error(
         "register broker failed: this name server {objection}. mqadmin doctor says whether to run mqadmin forgetBroker -b {broker_name}"
     )]
-    Group {
+    GroupRejected {
         /// The broker name.
         broker_name: String,
         /// Why.
-        objection: Objection,
+        objection: ClaimObjection,
     },
     /// The broker name is kept for another broker.
     #[error("the broker name {broker_name} is taken: {reason}")]
@@ -153,7 +153,7 @@ pub enum Refusal {
         /// The connection of that master.
         connection: u64,
         /// How long it may take to respond.
-        within: Duration,
+        timeout: Duration,
         /// Whether the applicant serves under another name server's route. A master that refuses sends yields to it.
         is_serving: bool,
     },
@@ -196,7 +196,7 @@ pub enum Refusal {
     ConfigForbidden,
     /// Wrong values for the configuration.
     #[error(transparent)]
-    ConfigWrong(#[from] DaemonError),
+    ConfigInvalid(#[from] DaemonError),
     /// Too many changes wait for the disk.
     #[error("too many configuration changes are pending: try again")]
     FilesBusy,
@@ -205,35 +205,37 @@ pub enum Refusal {
     Auth(#[from] AuthError),
     /// The caller is on a machine that this name server does not serve.
     #[error(transparent)]
-    OtherMachine(#[from] net::OtherMachine),
+    OtherMachine(#[from] net::RemoteHostRefused),
     /// A change could not be written to the disk, and was not made.
     #[error(transparent)]
-    NotKept(#[from] DiskError),
+    NotPersisted(#[from] DiskError),
 }
 
-impl From<&Refusal> for ResponseCode {
-    fn from(refusal: &Refusal) -> Self {
+impl From<&RequestError> for ResponseCode {
+    fn from(refusal: &RequestError) -> Self {
         match refusal {
-            Refusal::CodeUnknown(_) => Self::RequestCodeNotSupported,
-            Refusal::TopicUnknown { .. } => Self::TopicNotExist,
-            Refusal::KeyUnknown { .. } | Refusal::NamespaceUnknown { .. } => Self::QueryNotFound,
-            Refusal::ConfigForbidden | Refusal::Auth(_) | Refusal::OtherMachine(_) => Self::NoPermission,
-            Refusal::FilesBusy => Self::SystemBusy,
-            Refusal::Header(_)
-            | Refusal::Body(_)
-            | Refusal::BodyCrc
-            | Refusal::SingleTopic
-            | Refusal::TooMuch
-            | Refusal::EarlierGeneration { .. }
-            | Refusal::Group { .. }
-            | Refusal::NameTaken { .. }
-            | Refusal::Contested { .. }
-            | Refusal::NotReady
-            | Refusal::ListDisabled
-            | Refusal::KvFull
-            | Refusal::ConfigFull
-            | Refusal::ConfigWrong(_)
-            | Refusal::NotKept(_) => Self::SystemError,
+            RequestError::CodeUnknown(_) => Self::RequestCodeNotSupported,
+            RequestError::TopicUnknown { .. } => Self::TopicNotExist,
+            RequestError::KeyUnknown { .. } | RequestError::NamespaceUnknown { .. } => Self::QueryNotFound,
+            RequestError::ConfigForbidden | RequestError::Auth(_) | RequestError::OtherMachine(_) => {
+                Self::NoPermission
+            }
+            RequestError::FilesBusy => Self::SystemBusy,
+            RequestError::Header(_)
+            | RequestError::Body(_)
+            | RequestError::BodyCrc
+            | RequestError::SingleTopic
+            | RequestError::LimitExceeded
+            | RequestError::EarlierGeneration { .. }
+            | RequestError::GroupRejected { .. }
+            | RequestError::NameTaken { .. }
+            | RequestError::Contested { .. }
+            | RequestError::NotReady
+            | RequestError::ListDisabled
+            | RequestError::KvFull
+            | RequestError::ConfigFull
+            | RequestError::ConfigInvalid(_)
+            | RequestError::NotPersisted(_) => Self::SystemError,
         }
     }
 }
@@ -244,7 +246,7 @@ mod tests {
 
     /// The doctor shows the first 255 characters of a refusal.
     #[test]
-    fn a_superseded_store_hears_of_the_command_before_the_text_is_cut() {
+    fn the_error_for_a_superseded_store_names_the_command_before_it_is_truncated() {
         let address = "mq-trireme-broker-0-0.mq-trireme-broker:10911";
         let text = format!("{address} has no route: {}", NameTaken::Superseded { address: address.into() });
         assert!(text[..255].contains("mqadmin forgetBroker"), "{text}");

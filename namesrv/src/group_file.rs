@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-use daemon::Saver;
+use daemon::FileSaver;
 use diagnostics::FailingTask;
 use disk::{Disk, DiskError};
 use parking_lot::Mutex;
@@ -16,14 +16,14 @@ use runtime::Runtime;
 use serde::de::DeserializeOwned;
 
 use crate::known_names::KnownNames;
-use crate::state::{State, keep};
+use crate::state::{NamesrvState, persist_file};
 
 /// The shortest time between two writes, whatever the number of groups.
-const WRITES_APART: Duration = Duration::from_millis(200);
+const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 /// The shortest time between two rounds of snapshots. Each snapshot looks at every topic, and may cause a write of megabytes.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
 /// A group that runs registers within this time after the name server's start: its replicas try every 2 s.
-const REGISTERED_WITHIN: Duration = Duration::from_secs(10);
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The groups and their file.
 #[derive(Debug)]
@@ -32,8 +32,8 @@ pub(crate) struct GroupFile {
     /// Whether the file of masters is outdated. It is larger than that of groups, and changes far less often.
     has_unsaved_masters: AtomicBool,
     /// Learns of every request that may have changed the route table.
-    pub(crate) snapshots: Saver,
-    saver: Saver,
+    pub(crate) snapshots: FileSaver,
+    saver: FileSaver,
     /// Locked while the file is written.
     path: Mutex<Option<PathBuf>>,
     disk: Arc<dyn Disk>,
@@ -47,8 +47,8 @@ impl GroupFile {
         Self {
             names: Mutex::new(KnownNames::read(groups, masters)),
             has_unsaved_masters: AtomicBool::new(false),
-            snapshots: Saver::default(),
-            saver: Saver::default(),
+            snapshots: FileSaver::default(),
+            saver: FileSaver::default(),
             path: Mutex::new(path),
             disk,
         }
@@ -61,7 +61,7 @@ impl GroupFile {
         let changed = std::mem::take(&mut names.changed);
         self.has_unsaved_masters.fetch_or(changed.masters, SeqCst);
         if changed.groups || changed.masters {
-            self.saver.note_change();
+            self.saver.mark_dirty();
         }
         outcome
     }
@@ -74,10 +74,10 @@ impl GroupFile {
         let groups = serde_json::to_vec_pretty(&names.groups()).expect("the keys are texts");
         let masters = self.has_unsaved_masters.swap(false, SeqCst).then(|| names.masters());
         drop(names);
-        let saved = keep(&*self.disk, path, &groups);
+        let saved = persist_file(&*self.disk, path, &groups);
         let Some(masters) = masters else { return saved };
         let masters = serde_json::to_vec_pretty(&masters).expect("the keys are texts");
-        let saved = saved.and_then(|()| keep(&*self.disk, &masters_path(path), &masters));
+        let saved = saved.and_then(|()| persist_file(&*self.disk, &masters_path(path), &masters));
         self.has_unsaved_masters.fetch_or(saved.is_err(), SeqCst);
         saved
     }
@@ -92,20 +92,20 @@ impl GroupFile {
 
     /// Gives the groups of the file their time to register, in which no other group replaces them.
     pub(crate) async fn await_groups(self: Arc<Self>) {
-        tokio::time::sleep(REGISTERED_WITHIN).await;
-        self.names.lock().stop_waiting();
+        tokio::time::sleep(STARTUP_GRACE_PERIOD).await;
+        self.names.lock().end_grace_period();
     }
 
     /// Writes the file after each change. Runs until it is dropped.
-    pub(crate) async fn keep_saving(self: Arc<Self>, runtime: Runtime) {
+    pub(crate) async fn run_saver(self: Arc<Self>, runtime: Runtime) {
         let file = Arc::clone(&self);
-        self.saver.run("the known Raft groups", WRITES_APART, &runtime, move || file.save()).await;
+        self.saver.run("the known Raft groups", WRITE_INTERVAL, &runtime, move || file.save()).await;
     }
 }
 
-impl State {
+impl NamesrvState {
     /// Records the snapshots of the broker names after each change. Runs until it is dropped.
-    pub(crate) async fn keep_recording_snapshots(self: Arc<Self>) {
+    pub(crate) async fn run_snapshot_recorder(self: Arc<Self>) {
         let state = Arc::clone(&self);
         let record = move || {
             state.record_snapshots();
@@ -122,7 +122,7 @@ impl State {
             state.record_snapshots();
             if state.group_file.has_unsaved_masters.load(SeqCst) { state.group_file.save() } else { Ok(()) }
         };
-        self.runtime.blocking(flush).await
+        self.runtime.run_blocking(flush).await
     }
 
     fn record_snapshots(&self) {
@@ -131,7 +131,7 @@ impl State {
             // The lock is held until the snapshot is recorded, so that it cannot overwrite that of a later departure.
             let table = self.table.read();
             if let Some(snapshot) = table.snapshot(&name) {
-                self.group_file.change(|names| names.note_snapshot(&name, snapshot, None));
+                self.group_file.change(|names| names.record_snapshot(&name, snapshot, None));
             }
         }
     }

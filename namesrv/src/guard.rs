@@ -5,22 +5,22 @@
 
 use std::time::Instant;
 
-use auth::{ACCESS_KEY, Action, Attempts, AuthError, Permission, User, is_administration, permission};
+use auth::{ACCESS_KEY, Action, AuthError, LoginThrottle, Permission, User, is_admin_request, permission};
 use daemon::Secret;
 use protocol::RequestCode;
 use protocol::body::UserInfo;
 use protocol::json::Json;
 
 use crate::kv_config::ORDER_TOPIC_CONFIG;
-use crate::requests::Request;
+use crate::requests::NamesrvRequest;
 
 /// The keys with the users of brokers and of tools.
-const BROKERS: &str = "innerClientAuthenticationCredentials";
-const TOOLS: &str = "initAuthenticationUser";
+const BROKER_USER_KEY: &str = "innerClientAuthenticationCredentials";
+const TOOL_USER_KEY: &str = "initAuthenticationUser";
 
 daemon::settings! {
     /// Authentication. RocketMQ has these keys for brokers.
-    pub struct GuardKeys {
+    pub struct AuthKeys {
         /// Whether brokers and tools must sign requests that change state. Route queries need no signature.
         authentication_enabled: bool = false, "authenticationEnabled", important, local;
         /// Credentials that brokers sign with, as {"accessKey":"…","secretKey":"…"}. Must match the brokers' setting. While the
@@ -36,27 +36,28 @@ daemon::settings! {
     }
 }
 
-impl GuardKeys {
+impl AuthKeys {
     /// The first wrong key, and what it allows.
-    pub(crate) fn wrong(&self) -> Option<(&'static str, &'static str)> {
-        if !self.inner_credentials.text().is_empty() && self.broker().is_none() {
-            return Some((BROKERS, r#"{"accessKey":"…","secretKey":"…"}"#));
+    pub(crate) fn first_invalid(&self) -> Option<(&'static str, &'static str)> {
+        if !self.inner_credentials.text().is_empty() && self.broker_user().is_none() {
+            return Some((BROKER_USER_KEY, r#"{"accessKey":"…","secretKey":"…"}"#));
         }
-        if !self.init_user.text().is_empty() && self.tool().is_none() {
-            return Some((TOOLS, r#"{"username":"…","password":"…"}"#));
+        if !self.init_user.text().is_empty() && self.tool_user().is_none() {
+            return Some((TOOL_USER_KEY, r#"{"username":"…","password":"…"}"#));
         }
-        let is_open_to_nobody = self.authentication_enabled && self.broker().is_none();
-        is_open_to_nobody.then_some((BROKERS, "the brokers' credentials, which they need to register"))
+        let is_broker_user_missing = self.authentication_enabled && self.broker_user().is_none();
+        is_broker_user_missing
+            .then_some((BROKER_USER_KEY, "the brokers' credentials, which they need to register"))
     }
 
     /// The brokers' user. It is an administrator only if no user for tools is configured.
-    fn broker(&self) -> Option<User> {
+    fn broker_user(&self) -> Option<User> {
         let kind = if self.init_user.text().is_empty() { "Super" } else { "Normal" };
         let change = UserInfo { user_type: Some(kind.to_owned()), ..UserInfo::default() };
-        User::of_brokers(self.inner_credentials.text())?.updated(&change).ok()
+        User::from_inner_credentials(self.inner_credentials.text())?.updated(&change).ok()
     }
 
-    fn tool(&self) -> Option<User> {
+    fn tool_user(&self) -> Option<User> {
         let user = UserInfo::from_json(self.init_user.text().as_bytes()).ok()?;
         User::create(UserInfo { user_type: Some("Super".to_owned()), user_status: None, ..user }).ok()
     }
@@ -64,42 +65,43 @@ impl GuardKeys {
 
 /// Checks each request before it is served.
 #[derive(Debug)]
-pub(crate) struct Guard {
+pub(crate) struct AuthGuard {
     /// Each user with its configuration key; `None` when requests need no signature.
     users: Option<Vec<(&'static str, User)>>,
     is_admin_local: bool,
-    attempts: Attempts,
+    attempts: LoginThrottle,
 }
 
-impl Guard {
-    pub(crate) fn new(keys: &GuardKeys) -> Self {
+impl AuthGuard {
+    pub(crate) fn new(keys: &AuthKeys) -> Self {
         // A tool that uses the brokers' name is found first.
-        let named = [(TOOLS, keys.tool()), (BROKERS, keys.broker())];
+        let named = [(TOOL_USER_KEY, keys.tool_user()), (BROKER_USER_KEY, keys.broker_user())];
         let named = named.into_iter().filter_map(|(key, user)| Some((key, user?)));
         let users = keys.authentication_enabled.then(|| named.collect());
-        Self { users, is_admin_local: keys.local_admin_only, attempts: Attempts::default() }
+        Self { users, is_admin_local: keys.local_admin_only, attempts: LoginThrottle::default() }
     }
 
     /// Lets a request pass, or says why not.
     pub(crate) fn check(
         &self,
         code: RequestCode,
-        request: &Request<'_>,
+        request: &NamesrvRequest<'_>,
         now: Instant,
     ) -> Result<(), AuthError> {
-        if self.is_admin_local && is_administration(code) && !request.connection.ends().is_local() {
+        if self.is_admin_local && is_admin_request(code) && !request.connection.addrs().is_local() {
             return Err(AuthError::NotHere);
         }
-        let changes = matches!(permission(code), Permission::Cluster(actions) if actions.has(Action::Update));
-        let Some(users) = self.users.as_ref().filter(|_| changes) else { return Ok(()) };
+        let is_update =
+            matches!(permission(code), Permission::Cluster(actions) if actions.contains(Action::Update));
+        let Some(users) = self.users.as_ref().filter(|_| is_update) else { return Ok(()) };
         let name = request.command.ext_fields.get(ACCESS_KEY).ok_or(AuthError::NoUser)?;
         // This request arrived together with one that failed.
-        if request.connection.rest_left().is_some() {
+        if request.connection.throttle_remaining().is_some() {
             return Err(AuthError::TooManyAttempts);
         }
         let outcome = check_user(users, name, code, request);
         if outcome.as_ref().is_err_and(AuthError::is_wrong_credential) {
-            self.note_failure(name, request, now);
+            self.record_failure(name, request, now);
         }
         outcome
     }
@@ -107,22 +109,23 @@ impl Guard {
     /// The configuration key that has another password for the signer of a request which needs no signature.
     pub(crate) fn key_with_other_password(
         &self,
-        request: &Request<'_>,
+        request: &NamesrvRequest<'_>,
         now: Instant,
     ) -> Option<&'static str> {
         let name = request.command.ext_fields.get(ACCESS_KEY)?;
         let (key, user) = self.users.as_ref()?.iter().find(|(_, user)| user.name() == name)?;
         // The result tells whether a password is right, so guesses are slowed down as in `check`.
-        if request.connection.rest_left().is_some() || user.check_signature(request.command).is_ok() {
+        if request.connection.throttle_remaining().is_some() || user.check_signature(request.command).is_ok()
+        {
             return None;
         }
-        self.note_failure(name, request, now);
+        self.record_failure(name, request, now);
         Some(key)
     }
 
-    fn note_failure(&self, name: &str, request: &Request<'_>, now: Instant) {
-        let rest = self.attempts.note(request.connection.peer().ip().to_canonical(), name, now);
-        rest.into_iter().for_each(|rest| request.connection.rest(rest));
+    fn record_failure(&self, name: &str, request: &NamesrvRequest<'_>, now: Instant) {
+        let delay = self.attempts.record_failure(request.connection.peer().ip().to_canonical(), name, now);
+        delay.into_iter().for_each(|delay| request.connection.throttle(delay));
     }
 }
 
@@ -130,17 +133,17 @@ fn check_user(
     users: &[(&str, User)],
     name: &str,
     code: RequestCode,
-    request: &Request<'_>,
+    request: &NamesrvRequest<'_>,
 ) -> Result<(), AuthError> {
     // Both keys may name one user, whose passwords differ while they change.
     let named = users.iter().filter(|(_, user)| user.name() == name);
     let checked = named.map(|(_, user)| user.check_signature(request.command).map(|_| user));
     let user = checked.reduce(Result::or).ok_or_else(|| AuthError::UserUnknown(name.to_owned()))??;
     // Brokers delete a topic's route and its order for their super users.
-    let is_of_order = request.command.ext_fields.get("namespace") == Some(ORDER_TOPIC_CONFIG);
+    let is_order_config = request.command.ext_fields.get("namespace") == Some(ORDER_TOPIC_CONFIG);
     let deletes_topic =
-        code == RequestCode::DeleteTopicInNamesrv || (code == RequestCode::DeleteKvConfig && is_of_order);
-    if is_administration(code) && !deletes_topic && !user.is_super() {
+        code == RequestCode::DeleteTopicInNamesrv || (code == RequestCode::DeleteKvConfig && is_order_config);
+    if is_admin_request(code) && !deletes_topic && !user.is_super() {
         return Err(AuthError::NotAdmin { code: code.number(), access_key: name.to_owned() });
     }
     Ok(())

@@ -67,8 +67,11 @@ impl KvConfig {
     }
 
     fn bytes(&self) -> usize {
-        let of = |(key, value): (&String, &String)| key.len() + value.len();
-        self.config_table.iter().map(|(name, keys)| name.len() + keys.iter().map(of).sum::<usize>()).sum()
+        let entry_bytes = |(key, value): (&String, &String)| key.len() + value.len();
+        self.config_table
+            .iter()
+            .map(|(name, keys)| name.len() + keys.iter().map(entry_bytes).sum::<usize>())
+            .sum()
     }
 }
 
@@ -111,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_may_be_replaced_by_one_that_fits_in_its_place() {
+    fn a_value_may_be_replaced_by_one_within_the_limit() {
         let mut kv = KvConfig::default();
         let value = "v".repeat(BYTES_MAX - 2);
         assert!(kv.put("N", "k", &value) && kv.put("N", "k", &value) && kv.put("N", "k", "short"));

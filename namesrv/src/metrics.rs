@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use protocol::{RequestCode, ResponseCode};
 use remoting::Server;
 
-use crate::state::State;
+use crate::state::NamesrvState;
 
 /// The requests that a name server answers.
 pub const REQUESTS: &[RequestCode] = &[
@@ -42,14 +42,14 @@ pub const REQUESTS: &[RequestCode] = &[
 
 /// Counters of requests and refusals.
 #[derive(Debug)]
-pub(crate) struct Counters {
+pub(crate) struct RequestCounters {
     requests: HashMap<i32, AtomicU64>,
     unknown: AtomicU64,
     refused: Mutex<BTreeMap<&'static str, u64>>,
     routes_cached: AtomicU64,
 }
 
-impl Default for Counters {
+impl Default for RequestCounters {
     fn default() -> Self {
         Self {
             requests: REQUESTS.iter().map(|code| (code.number(), AtomicU64::new(0))).collect(),
@@ -60,31 +60,31 @@ impl Default for Counters {
     }
 }
 
-impl Counters {
+impl RequestCounters {
     /// A request with this code came.
-    pub(crate) fn request(&self, code: i32) {
+    pub(crate) fn count_request(&self, code: i32) {
         self.requests.get(&code).unwrap_or(&self.unknown).fetch_add(1, Ordering::Relaxed);
     }
 
     /// A request was refused with this code.
-    pub(crate) fn refused(&self, code: ResponseCode) {
+    pub(crate) fn count_refusal(&self, code: ResponseCode) {
         *self.refused.lock().entry(code.name()).or_default() += 1;
     }
 
     /// A route was answered without encoding it.
-    pub(crate) fn route_cached(&self) {
+    pub(crate) fn count_cache_hit(&self) {
         self.routes_cached.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 /// Writes the page for each reader.
 #[derive(Debug)]
-pub(crate) struct Page {
-    pub(crate) state: Weak<State>,
+pub(crate) struct NamesrvCollector {
+    pub(crate) state: Weak<NamesrvState>,
     pub(crate) servers: Weak<Vec<Server>>,
 }
 
-impl Collector for Page {
+impl Collector for NamesrvCollector {
     fn encode(&self, mut page: DescriptorEncoder<'_>) -> fmt::Result {
         // Both are gone only while the name server stops.
         let (Some(state), Some(servers)) = (self.state.upgrade(), self.servers.upgrade()) else {

@@ -19,21 +19,21 @@ use tokio::sync::mpsc;
 use crate::address_server;
 use crate::config::Config;
 use crate::error::NamesrvError;
-use crate::metrics::Page;
-use crate::requests::Requests;
-use crate::state::{Notice, State};
+use crate::metrics::NamesrvCollector;
+use crate::requests::RequestHandler;
+use crate::state::{NamesrvState, Notification};
 
 /// How many notices to brokers may wait to be sent.
-const NOTICES_MAX: usize = 1024;
+const NOTIFICATIONS_MAX: usize = 1024;
 
 /// File descriptors that are not available to clients: for configuration files, notices, the metrics page.
-const DESCRIPTORS_KEPT: u64 = 256;
+const RESERVED_DESCRIPTORS: u64 = 256;
 
 /// The limit for unfinished frames, of all connections together: only registrations are long, and a few come at a time.
-const UNFINISHED_BYTES_MAX: usize = 64 << 20;
+const PARTIAL_FRAME_BYTES_MAX: usize = 64 << 20;
 
 /// How long a notice may take, connecting included.
-const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a stop waits for the name server's own tasks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -41,7 +41,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// A name server that listens.
 #[derive(Debug)]
 pub struct NameServer {
-    state: Arc<State>,
+    state: Arc<NamesrvState>,
     /// That of `listenPort`, and that of `externalListenPort` if there is one.
     servers: Arc<Vec<Server>>,
     tasks: Tasks,
@@ -58,45 +58,47 @@ impl NameServer {
         disk: Arc<dyn Disk>,
     ) -> Result<Self, NamesrvError> {
         let tls = TlsFiles::open(&config.tls)?;
-        let network = &tls.over(network);
-        let (notices, waiting) = mpsc::channel(NOTICES_MAX);
-        let scan_period = config.namesrv.scan_not_active_broker_interval.duration();
+        let network = &tls.apply_to(network);
+        let (notifications, notification_queue) = mpsc::channel(NOTIFICATIONS_MAX);
+        let scan_interval = config.namesrv.scan_not_active_broker_interval.duration();
         let (sockets, metrics_address) = (socket_configs(&config), config.metrics_address());
         let address_server = config.address_server();
-        let audience = config.protection().audience(network);
-        let state = Arc::new(State::open(config, tls.clone(), runtime, disk, notices)?);
-        let bind = |(socket, is_outside)| {
-            let requests = Requests { state: Arc::clone(&state), audience: audience.clone(), is_outside };
+        let audience = config.protection().allowed_hosts(network);
+        let state = Arc::new(NamesrvState::open(config, tls.clone(), runtime, disk, notifications)?);
+        let bind = |(socket, is_external)| {
+            let requests =
+                RequestHandler { state: Arc::clone(&state), audience: audience.clone(), is_external };
             Server::bind(socket, network, Arc::new(requests))
         };
         let servers = Arc::new(sockets.into_iter().map(bind).collect::<Result<Vec<_>, _>>()?);
         let tasks = Tasks::new();
         tls.watch(&tasks, runtime);
-        let show = |address| {
-            let page = Page { state: Arc::downgrade(&state), servers: Arc::downgrade(&servers) };
+        let start_metrics = |address| {
+            let page = NamesrvCollector { state: Arc::downgrade(&state), servers: Arc::downgrade(&servers) };
             let mut registry = Registry::default();
             registry.register_collector(Box::new(page));
             MetricsServer::start(address, network, registry, &tasks)
         };
-        let metrics = metrics_address.map(show).transpose()?;
+        let metrics = metrics_address.map(start_metrics).transpose()?;
         let page_state = Arc::clone(&state);
         let start_address_server = |address| {
-            let page = move |asked: daemon::Asked<'_>| address_server::page(&page_state.config(), asked);
+            let page =
+                move |request: daemon::PageRequest<'_>| address_server::page(&page_state.config(), request);
             PageServer::start("the address server", address, network, &tasks, page)
         };
         let addresses = address_server.map(start_address_server).transpose()?;
         let scanned = Arc::clone(&state);
-        tasks.every("scan of silent brokers", scan_period, move || scanned.expire());
+        tasks.spawn_periodic("scan of silent brokers", scan_interval, move || scanned.expire());
         let file = &state.group_file;
         let (awaiting, saving) =
-            (Arc::clone(file).await_groups(), Arc::clone(file).keep_saving(runtime.clone()));
-        let recording = Arc::clone(&state).keep_recording_snapshots();
-        tasks.until_stopped("known groups", async move {
+            (Arc::clone(file).await_groups(), Arc::clone(file).run_saver(runtime.clone()));
+        let recording = Arc::clone(&state).run_snapshot_recorder();
+        tasks.spawn_until_stopped("known groups", async move {
             tokio::join!(biased; awaiting, saving, recording);
         });
-        tasks.until_stopped("ordered topics", Arc::clone(&state).keep_saving_order());
+        tasks.spawn_until_stopped("ordered topics", Arc::clone(&state).run_order_saver());
         let client = RemotingClient::new(ClientConfig::default(), network.clone(), Arc::new(NoRequests));
-        tasks.spawn("notices", |shutdown| send_notices(client, waiting, shutdown));
+        tasks.spawn("notices", |shutdown| send_notifications(client, notification_queue, shutdown));
         Ok(Self { state, servers, tasks, metrics, addresses })
     }
 
@@ -151,32 +153,36 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), NamesrvError>
 fn socket_configs(config: &Config) -> Vec<(ServerConfig, bool)> {
     let mut ports = vec![(config.listen_address(), false)];
     ports.extend(config.external_address().map(|address| (address, true)));
-    let wanted = config.netty.server_connections_max * ports.len();
-    let all = daemon::connections_within(daemon::raise_open_files(), wanted, DESCRIPTORS_KEPT);
+    let desired = config.netty.server_connections_max * ports.len();
+    let all = daemon::connection_limit(daemon::raise_open_files(), desired, RESERVED_DESCRIPTORS);
     let connections_max = all.div_ceil(ports.len());
-    let socket = |address, is_outside: bool| ServerConfig {
+    let socket = |address, is_external: bool| ServerConfig {
         connections_max,
-        has_member_places: !is_outside,
+        has_member_permits: !is_external,
         limits: ConnectionLimits {
             idle_max: config.netty.server_channel_max_idle_time_seconds.duration(),
-            unfinished_bytes_max: UNFINISHED_BYTES_MAX,
+            partial_frame_bytes_max: PARTIAL_FRAME_BYTES_MAX,
             ..ConnectionLimits::default()
         },
         trusted_proxies: config.netty.trusted_proxies.clone(),
         ..ServerConfig::new(address)
     };
-    ports.into_iter().map(|(address, is_outside)| (socket(address, is_outside), is_outside)).collect()
+    ports.into_iter().map(|(address, is_external)| (socket(address, is_external), is_external)).collect()
 }
 
 /// Sends notices one by one: a broker that cannot be reached holds up the others for a second at most.
-async fn send_notices(client: RemotingClient, mut waiting: mpsc::Receiver<Notice>, shutdown: Shutdown) {
+async fn send_notifications(
+    client: RemotingClient,
+    mut notification_queue: mpsc::Receiver<Notification>,
+    shutdown: Shutdown,
+) {
     loop {
         let (address, command) = tokio::select! {
             biased;
             () = shutdown.requested() => break,
-            Some(notice) = waiting.recv() => notice,
+            Some(notification) = notification_queue.recv() => notification,
         };
-        match tokio::time::timeout(NOTICE_TIMEOUT, client.oneway(&address, command)).await {
+        match tokio::time::timeout(NOTIFICATION_TIMEOUT, client.oneway(&address, command)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::warn!("failed to notify a broker of the new smallest broker id: {error}")

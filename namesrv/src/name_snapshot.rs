@@ -29,14 +29,14 @@ pub struct NameSnapshot {
     pub(crate) is_open: bool,
     pub(crate) has_master: bool,
     /// When a failover last undid `wipeWritePerm`.
-    reopened: Option<Instant>,
+    reopened_at: Option<Instant>,
 }
 
 impl NameSnapshot {
     /// The snapshot of a name whose last process leaves now.
     pub(crate) fn at_departure(&self, now: Instant) -> Self {
-        let is_stopping_in_turn = self.reopened.is_some_and(|at| now < at + STOP_TIMEOUT);
-        Self { is_open: self.is_open && !is_stopping_in_turn, ..self.clone() }
+        let is_rolling_stop = self.reopened_at.is_some_and(|at| now < at + STOP_TIMEOUT);
+        Self { is_open: self.is_open && !is_rolling_stop, ..self.clone() }
     }
 
     /// Whether any process of the name has registered its topics.
@@ -61,7 +61,7 @@ impl RouteTable {
             topics: TopicHashes::new(hashes),
             is_open,
             has_master: broker.has_master(),
-            reopened: broker.reopened,
+            reopened_at: broker.reopened_at,
         })
     }
 }

@@ -7,20 +7,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use daemon::Saver;
+use daemon::FileSaver;
 use disk::{Disk, DiskError};
 use parking_lot::Mutex;
 
 use crate::ordered_topics::OrderedTopics;
-use crate::state::{State, keep};
+use crate::state::{NamesrvState, persist_file};
 
 /// The shortest time between two updates of the record, each of which looks at every topic.
-const UPDATES_APART: Duration = Duration::from_millis(200);
+const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(crate) struct OrderFile {
     /// Learns of every request that may have changed the route table.
-    pub(crate) saver: Saver,
+    pub(crate) saver: FileSaver,
     /// Locked while the file is written. Without a path the record is kept in memory.
     path: Mutex<Option<PathBuf>>,
     /// The revision of the record that the file has.
@@ -29,7 +29,7 @@ pub(crate) struct OrderFile {
 
 impl OrderFile {
     pub(crate) fn new(path: Option<PathBuf>) -> Self {
-        Self { saver: Saver::default(), path: Mutex::new(path), saved: AtomicU64::new(0) }
+        Self { saver: FileSaver::default(), path: Mutex::new(path), saved: AtomicU64::new(0) }
     }
 
     /// The record in the file. Without it the name server learns the queues again from the brokers that are up.
@@ -42,7 +42,7 @@ impl OrderFile {
     }
 }
 
-impl State {
+impl NamesrvState {
     /// Writes the file if it is outdated; blocks.
     pub(crate) fn save_order(&self) -> Result<(), DiskError> {
         let path = self.order_file.path.lock();
@@ -54,7 +54,7 @@ impl State {
         let text = serde_json::to_vec_pretty(&table.ordered).expect("the keys are texts");
         drop(table);
         if let Some(path) = &*path {
-            keep(&*self.disk, path, &text)?;
+            persist_file(&*self.disk, path, &text)?;
         }
         self.order_file.saved.store(revision, Relaxed);
         Ok(())
@@ -66,14 +66,14 @@ impl State {
             return Ok(());
         }
         let state = Arc::clone(self);
-        self.runtime.blocking(move || state.save_order()).await
+        self.runtime.run_blocking(move || state.save_order()).await
     }
 
     /// Writes the file after each change. Runs until it is dropped.
-    pub(crate) async fn keep_saving_order(self: Arc<Self>) {
+    pub(crate) async fn run_order_saver(self: Arc<Self>) {
         let state = Arc::clone(&self);
         let save = move || state.save_order();
-        self.order_file.saver.run("the queues of ordered topics", UPDATES_APART, &self.runtime, save).await;
+        self.order_file.saver.run("the queues of ordered topics", UPDATE_INTERVAL, &self.runtime, save).await;
     }
 
     fn has_unsaved_order(&self) -> bool {

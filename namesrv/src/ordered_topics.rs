@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::perm;
 use serde::{Deserialize, Serialize};
 
-use crate::route_table::{QUEUE_ENTRIES_MAX, RouteTable, Topic};
+use crate::route_table::{QUEUE_ENTRIES_MAX, RouteTable, TopicEntry};
 
 /// The number of a topic's write queues, by broker name. A name that is closed to producers has 0.
 type WriteQueues = BTreeMap<String, i32>;
@@ -20,14 +20,14 @@ type WriteQueues = BTreeMap<String, i32>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct OrderedTopics {
-    brokers: BTreeMap<String, Location>,
+    brokers: BTreeMap<String, MasterLocation>,
     topics: BTreeMap<String, WriteQueues>,
 }
 
 /// Where the last master of a broker name was.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Location {
+pub(crate) struct MasterLocation {
     pub(crate) cluster: String,
     pub(crate) address: String,
     zone: Option<String>,
@@ -36,7 +36,7 @@ pub(crate) struct Location {
 impl RouteTable {
     /// The write queues of the topic's broker names that are down, such as `broker-b:4`.
     pub(crate) fn down_queues(&self, topic: &str) -> Option<String> {
-        to_conf(self.down(topic))
+        to_conf(self.down_write_queues(topic))
     }
 
     /// While a broker name of the topic is down: the order configuration that gives producers the queues of the healthy topic.
@@ -45,7 +45,7 @@ impl RouteTable {
             let own = || self.location(name)?.zone;
             zone.is_none_or(|zone| own().is_some_and(|own| own.eq_ignore_ascii_case(zone)))
         };
-        if !self.down(topic).keys().any(is_in_zone) {
+        if !self.down_write_queues(topic).keys().any(is_in_zone) {
             return None;
         }
         let mut all = self.write_queues(topic);
@@ -54,9 +54,9 @@ impl RouteTable {
     }
 
     /// The broker names without a registered process for which the keys of a served topic wait.
-    pub(crate) fn awaited_brokers(&self) -> BTreeMap<&str, &Location> {
+    pub(crate) fn awaited_brokers(&self) -> BTreeMap<&str, &MasterLocation> {
         let served = self.ordered.topics.keys().filter(|topic| self.topics.contains_key(*topic));
-        let down: BTreeSet<_> = served.flat_map(|topic| self.down(topic).into_keys()).collect();
+        let down: BTreeSet<_> = served.flat_map(|topic| self.down_write_queues(topic).into_keys()).collect();
         let all = self.ordered.brokers.iter();
         let awaited = all.filter(|(name, _)| down.contains(*name) && !self.brokers.contains_key(*name));
         awaited.map(|(name, location)| (name.as_str(), location)).collect()
@@ -100,10 +100,10 @@ impl RouteTable {
     }
 
     /// Forgets the queues of a deleted topic, everywhere or in one cluster.
-    pub(crate) fn forget_ordered(&mut self, topic: &str, cluster: Option<&str>) {
+    pub(crate) fn remove_ordered(&mut self, topic: &str, cluster: Option<&str>) {
         let OrderedTopics { brokers, topics } = &mut self.ordered;
         let Some(queues) = topics.get_mut(topic) else { return };
-        let is_elsewhere = |at: &Location| cluster.is_some_and(|cluster| cluster != at.cluster);
+        let is_elsewhere = |at: &MasterLocation| cluster.is_some_and(|cluster| cluster != at.cluster);
         queues.retain(|name, _| brokers.get(name).is_some_and(is_elsewhere));
         self.ordered_revision += 1;
         self.generation += 1;
@@ -112,7 +112,7 @@ impl RouteTable {
     /// The write queues of all broker names of a topic, whether they are up or down.
     fn write_queues(&self, topic: &str) -> WriteQueues {
         let listed = self.topics.get(topic).into_iter().flat_map(|listed| &listed.queues);
-        let mut all = self.down(topic);
+        let mut all = self.down_write_queues(topic);
         for (name, queues) in listed.filter(|(name, _)| self.is_up(name, topic)) {
             all.insert(name.clone(), if perm::is_writable(queues.perm) { queues.write_nums } else { 0 });
         }
@@ -120,10 +120,11 @@ impl RouteTable {
     }
 
     /// The recorded write queues of the broker names that are down.
-    fn down(&self, topic: &str) -> WriteQueues {
+    fn down_write_queues(&self, topic: &str) -> WriteQueues {
         let Some(recorded) = self.ordered.topics.get(topic) else { return WriteQueues::new() };
-        let is_same =
-            |listed: &Topic| is_keyed(listed) && listed.queues.keys().any(|name| recorded.contains_key(name));
+        let is_same = |listed: &TopicEntry| {
+            is_keyed(listed) && listed.queues.keys().any(|name| recorded.contains_key(name))
+        };
         if !self.topics.get(topic).is_none_or(is_same) {
             return WriteQueues::new();
         }
@@ -138,16 +139,16 @@ impl RouteTable {
         broker.is_some_and(|broker| broker.has_master() || (broker.raft_group && is_listed()))
     }
 
-    fn location(&self, broker_name: &str) -> Option<Location> {
+    fn location(&self, broker_name: &str) -> Option<MasterLocation> {
         let live = self.brokers.get(broker_name).filter(|broker| broker.has_master() || broker.raft_group);
         let Some(broker) = live else { return self.ordered.brokers.get(broker_name).cloned() };
         let address = broker.addresses.values().next()?.clone();
-        Some(Location { cluster: broker.cluster.clone(), address, zone: broker.zone.clone() })
+        Some(MasterLocation { cluster: broker.cluster.clone(), address, zone: broker.zone.clone() })
     }
 }
 
 /// Whether a key chooses the queue. The queues of a static topic do not depend on its broker names.
-fn is_keyed(topic: &Topic) -> bool {
+fn is_keyed(topic: &TopicEntry) -> bool {
     topic.mappings.is_empty() && topic.queues.values().any(|queues| queues.is_ordered || queues.is_lite)
 }
 

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use daemon::Protection;
-use daemon::machines::first_elsewhere;
+use daemon::AccessProtection;
+use daemon::remote_hosts::first_remote;
 use disk::Disk;
 use net::Network;
 
@@ -19,10 +19,10 @@ pub(crate) async fn check(
     network: &Network,
     disk: Arc<dyn Disk>,
 ) -> Result<(), NamesrvError> {
-    let is_closed = config.protection() == Protection::OwnMachine;
+    let is_closed = config.protection() == AccessProtection::LocalOnly;
     let Some(path) = config.groups_path().filter(|_| is_closed) else { return Ok(()) };
     let replicas = GroupFile::open(disk, Some(path.clone())).names.lock().replicas_on_several_hosts();
-    match first_elsewhere(replicas, network).await {
+    match first_remote(replicas, network).await {
         Some((broker_name, address)) => Err(NamesrvError::KnowsOtherMachine { broker_name, address, path }),
         None => Ok(()),
     }
@@ -36,18 +36,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::state::keep;
+    use crate::state::persist_file;
 
     /// The error of a name server at 10.0.0.1 that knows a group on these hosts.
     async fn refusal(file: &str, hosts: [&str; 2], is_forgotten: bool) -> Option<String> {
         let mut config = Config::default();
         config.update(&Properties::parse(&format!("kvConfigPath=/kv.json\n{file}")).unwrap()).unwrap();
         let mut group = serde_json::to_value(raft_rules::GroupIdentity::default()).unwrap();
-        group["committed"] = json!(raft_rules::Mark::default());
+        group["committed"] = json!(raft_rules::CommitPoint::default());
         group["is_forgotten"] = json!(is_forgotten);
         group["replicas"] = json!({ format!("{}:1", hosts[0]): {}, format!("{}:2", hosts[1]): {} });
         let disk = Arc::new(MemDisk::new());
-        keep(&*disk, &config.groups_path().unwrap(), json!({ "a": group }).to_string().as_bytes()).unwrap();
+        persist_file(&*disk, &config.groups_path().unwrap(), json!({ "a": group }).to_string().as_bytes())
+            .unwrap();
         let network = Network::Memory { network: MemoryNetwork::new(1), host: [10, 0, 0, 1].into() };
         check(&config, &network, disk).await.err().map(|error| error.to_string())
     }

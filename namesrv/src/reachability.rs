@@ -10,25 +10,25 @@ use daemon::config::host_ip;
 use parking_lot::Mutex;
 use remoting::Connection;
 
-use crate::state::State;
+use crate::state::NamesrvState;
 
 /// How many addresses are remembered; after that many the log has had enough warnings.
 const CLIENTS_MAX: usize = 1000;
 
 /// The clients that were checked.
 #[derive(Debug, Default)]
-pub(crate) struct Reachability(Mutex<HashSet<IpAddr>>);
+pub(crate) struct ReachabilityCheck(Mutex<HashSet<IpAddr>>);
 
-impl Reachability {
+impl ReachabilityCheck {
     /// Checks a client that requests a route; the log names the brokers that it cannot reach.
-    pub(crate) fn check(&self, state: &State, connection: &Connection) {
+    pub(crate) fn check(&self, state: &NamesrvState, connection: &Connection) {
         let (client, own) = (connection.peer().ip(), connection.local().ip());
         if state.table.read().address_count() == 0 || !self.is_new(client) {
             return;
         }
         let brokers = state.table.read().cluster_info().broker_addr_table;
         for address in brokers.values().flat_map(|broker| broker.broker_addrs.values()) {
-            if is_hopeless(address, client, own) {
+            if is_unreachable(address, client, own) {
                 tracing::warn!(
                     %client,
                     broker = address,
@@ -47,10 +47,10 @@ impl Reachability {
 
 /// Whether a client cannot reach a broker under this address. `own` is the address under which the client reached this name
 /// server: a client on the same machine may well use a loopback address.
-fn is_hopeless(broker: &str, client: IpAddr, own: IpAddr) -> bool {
-    let is_here = client.is_loopback() || client == own;
+fn is_unreachable(broker: &str, client: IpAddr, own: IpAddr) -> bool {
+    let is_local = client.is_loopback() || client == own;
     let host = broker.rsplit_once(':').map_or(broker, |(host, _)| host);
-    !is_here && host_ip(host).is_some_and(|ip| ip.is_loopback() || ip.is_unspecified())
+    !is_local && host_ip(host).is_some_and(|ip| ip.is_loopback() || ip.is_unspecified())
 }
 
 #[cfg(test)]
@@ -62,17 +62,17 @@ mod tests {
         let ip = |text: &str| text.parse().unwrap();
         let (own, near, far) = (ip("10.0.0.1"), ip("127.0.0.1"), ip("10.0.0.9"));
         for broker in ["127.0.0.1:10911", "localhost:10911", "[::1]:10911", "0.0.0.0:10911"] {
-            assert!(is_hopeless(broker, far, own), "{broker}");
-            assert!(!is_hopeless(broker, near, near) && !is_hopeless(broker, own, own), "{broker}");
+            assert!(is_unreachable(broker, far, own), "{broker}");
+            assert!(!is_unreachable(broker, near, near) && !is_unreachable(broker, own, own), "{broker}");
         }
         for broker in ["10.0.0.1:10911", "broker-a.example.com:10911"] {
-            assert!(!is_hopeless(broker, far, own), "{broker}");
+            assert!(!is_unreachable(broker, far, own), "{broker}");
         }
     }
 
     #[test]
-    fn a_client_is_looked_at_once() {
-        let clients = Reachability::default();
+    fn a_client_is_checked_once() {
+        let clients = ReachabilityCheck::default();
         let client = "10.0.0.9".parse().unwrap();
         assert!(clients.is_new(client) && !clients.is_new(client));
     }

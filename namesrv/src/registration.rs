@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use protocol::body::DataVersion;
 use protocol::json::{Json, Value};
 
-use crate::advertised::Advertised;
+use crate::advertised::AdvertisedAddresses;
 use crate::route_table::{
-    ADDRESSES_MAX, ADDRESSES_OF_CONNECTION_MAX, Broker, BrokerAddress, FILTER_SERVERS_MAX, Live,
-    MAPPING_BYTES_MAX, MAPPINGS_MAX, MASTER_ID, MinIdChange, NAME_BYTES_MAX, QUEUE_ENTRIES_MAX, Queues,
-    RouteTable, SILENCE_MAX,
+    ADDRESSES_MAX, ADDRESSES_PER_CONNECTION_MAX, BrokerAddress, BrokerEntry, BrokerLiveInfo,
+    DEFAULT_HEARTBEAT_TIMEOUT, FILTER_SERVERS_MAX, MAPPING_BYTES_MAX, MAPPINGS_MAX, MASTER_ID, MinIdChange,
+    NAME_BYTES_MAX, QUEUE_ENTRIES_MAX, RouteTable, TopicQueues,
 };
 
 /// The content of a broker's registration.
@@ -30,11 +30,11 @@ pub struct Registration {
     /// Where it serves replication.
     pub ha_address: String,
     /// Its further addresses for clients.
-    pub advertised: Advertised,
+    pub advertised: AdvertisedAddresses,
     /// Its availability zone.
     pub zone: Option<String>,
     /// After this silence the broker is removed; `None` is the default.
-    pub silence_max: Option<Duration>,
+    pub heartbeat_timeout: Option<Duration>,
     /// Whether a slave may act for it; `None` for a 4.x broker.
     pub acting_master: Option<bool>,
     /// Whether its broker name is a Raft group, whose id 0 must never stay empty.
@@ -42,7 +42,7 @@ pub struct Registration {
     /// Version of its topics; its state version fences the id.
     pub data_version: DataVersion,
     /// Its topics.
-    pub topics: BTreeMap<String, Queues>,
+    pub topics: BTreeMap<String, TopicQueues>,
     /// Its static topics, passed on unchanged.
     pub mappings: BTreeMap<String, Value>,
     /// Its filter servers; `None` leaves them unchanged.
@@ -53,7 +53,7 @@ pub struct Registration {
 
 /// The live master of a broker name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Master {
+pub struct MasterAddresses {
     /// Its address.
     pub address: String,
     /// Where it serves replication.
@@ -62,11 +62,11 @@ pub struct Master {
 
 /// The result of a registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Registered {
+pub enum RegistrationResult {
     /// The broker is in the table.
     Accepted {
         /// For an id other than 0: the live master.
-        master: Option<Master>,
+        master: Option<MasterAddresses>,
         /// Set when the new broker has the smallest id now.
         min_id_change: Option<MinIdChange>,
     },
@@ -77,31 +77,31 @@ pub enum Registered {
     },
     /// A live replica of a Raft group holds the id, and the new process does not belong to the group: ignored, and answered as
     /// a success without data.
-    Stranger,
+    ForeignProcess,
     /// A first registration with a single topic: the full one must come first.
     SingleTopic,
     /// The table would grow past its limits, or a name is too long.
-    TooMuch,
+    LimitExceeded,
 }
 
 impl RouteTable {
     /// Whether brokers may register only their changed topics. A deletion is not among the changes.
-    pub fn takes_changes(&self) -> bool {
+    pub fn accepts_deltas(&self) -> bool {
         !self.rules.delete_missing_topics
     }
 
     /// Whether a registration with only the changed topics continues the last one of its broker: that came over the same connection,
     /// and the broker has its id since.
     pub fn is_continued_by(&self, new: &Registration) -> bool {
-        let holder =
+        let owner =
             self.brokers.get(&new.broker_name).and_then(|broker| broker.addresses.get(&new.broker_id));
-        self.takes_changes()
-            && holder == Some(&new.broker.address)
+        self.accepts_deltas()
+            && owner == Some(&new.broker.address)
             && self.live.get(&new.broker).is_some_and(|live| live.connection == new.connection)
     }
 
     /// The address that has an id of a broker name.
-    pub(crate) fn holder(&self, broker_name: &str, id: i64) -> Option<&str> {
+    pub(crate) fn owner(&self, broker_name: &str, id: i64) -> Option<&str> {
         self.brokers.get(broker_name)?.addresses.get(&id).map(String::as_str)
     }
 
@@ -120,55 +120,62 @@ impl RouteTable {
     }
 
     /// Applies a registration.
-    pub fn register(&mut self, new: Registration, now: Instant) -> Registered {
-        if self.is_too_much(&new) {
-            return Registered::TooMuch;
+    pub fn register(&mut self, new: Registration, now: Instant) -> RegistrationResult {
+        if self.exceeds_limits(&new) {
+            return RegistrationResult::LimitExceeded;
         }
-        if self.is_stranger(&new) {
-            self.forget_newcomer(&new.broker);
-            return Registered::Stranger;
+        if self.is_foreign(&new) {
+            self.remove_if_without_id(&new.broker);
+            return RegistrationResult::ForeignProcess;
         }
         if let Some(by) = self.fence(&new) {
-            self.forget_newcomer(&new.broker);
-            return Registered::Fenced { by };
+            self.remove_if_without_id(&new.broker);
+            return RegistrationResult::Fenced { by };
         }
         let slot_free = self
             .brokers
             .get(&new.broker_name)
             .is_none_or(|broker| !broker.addresses.contains_key(&new.broker_id));
         if slot_free && new.topics.len() == 1 {
-            return Registered::SingleTopic;
+            return RegistrationResult::SingleTopic;
         }
-        self.leave_old_name(&new);
-        let entered = self.enter(&new);
-        if entered.is_source {
+        self.unregister_old_name(&new);
+        let inserted = self.insert_address(&new);
+        if inserted.is_source {
             self.confirm_topics(&new);
-            let is_successor = entered.first || new.broker_id != MASTER_ID;
+            let is_successor = inserted.is_first || new.broker_id != MASTER_ID;
             let was_wiped = is_successor && self.is_wiped(&new.broker_name);
-            self.take_topics(&new, entered.first);
+            self.update_topics(&new, inserted.is_first);
             if was_wiped && !self.is_wiped(&new.broker_name) {
-                self.brokers.entry(new.broker_name.clone()).and_modify(|broker| broker.reopened = Some(now));
+                self.brokers
+                    .entry(new.broker_name.clone())
+                    .and_modify(|broker| broker.reopened_at = Some(now));
             }
         }
-        let min_id_change = entered.is_new_min.then(|| self.min_id_change(&new)).flatten();
+        let min_id_change = inserted.is_new_min.then(|| self.min_id_change(&new)).flatten();
         let master = self.master_for(&new);
         self.refresh(new, now);
-        Registered::Accepted { master, min_id_change }
+        RegistrationResult::Accepted { master, min_id_change }
     }
 
     fn is_wiped(&self, broker_name: &str) -> bool {
         self.queues_of(broker_name).any(|(_, queues)| queues.is_wiped)
     }
 
-    fn is_too_much(&self, new: &Registration) -> bool {
-        let long = |name: &String| name.len() > NAME_BYTES_MAX;
+    fn exceeds_limits(&self, new: &Registration) -> bool {
+        let is_too_long = |name: &String| name.len() > NAME_BYTES_MAX;
         let names = [&new.broker.cluster, &new.broker.address, &new.broker_name, &new.ha_address];
-        names.into_iter().chain(&new.zone).chain(new.topics.keys()).chain(new.mappings.keys()).any(long)
-            || new.filter_servers.iter().flatten().chain(new.advertised.addresses()).any(long)
+        names
+            .into_iter()
+            .chain(&new.zone)
+            .chain(new.topics.keys())
+            .chain(new.mappings.keys())
+            .any(is_too_long)
+            || new.filter_servers.iter().flatten().chain(new.advertised.addresses()).any(is_too_long)
             || new.filter_servers.as_ref().is_some_and(|servers| servers.len() > FILTER_SERVERS_MAX)
             || (!new.mappings.is_empty() && self.has_too_many_mappings(new))
             || new.mappings.values().any(|mapping| mapping.to_json().len() > MAPPING_BYTES_MAX)
-            || (!self.live.contains_key(&new.broker) && self.has_no_place(new.connection))
+            || (!self.live.contains_key(&new.broker) && self.is_at_address_limit(new.connection))
             || (self.queue_entries + new.topics.len() > QUEUE_ENTRIES_MAX && self.grows_past_limit(new))
     }
 
@@ -180,19 +187,18 @@ impl RouteTable {
     }
 
     /// Whether the table, or the connection, has as many brokers as it may have.
-    fn has_no_place(&self, connection: u64) -> bool {
-        let of_connection = || self.live.values().filter(|live| live.connection == connection).count();
-        self.live.len() >= ADDRESSES_MAX || of_connection() >= ADDRESSES_OF_CONNECTION_MAX
+    fn is_at_address_limit(&self, connection: u64) -> bool {
+        let connection_count = || self.live.values().filter(|live| live.connection == connection).count();
+        self.live.len() >= ADDRESSES_MAX || connection_count() >= ADDRESSES_PER_CONNECTION_MAX
     }
 
     /// Whether a process outside a Raft group wants an id that a live replica of the group holds. A process that registered
     /// under the broker name before belongs to the group, and so does one whose term another replica knows.
-    fn is_stranger(&self, new: &Registration) -> bool {
+    fn is_foreign(&self, new: &Registration) -> bool {
         let Some(broker) = self.brokers.get(&new.broker_name).filter(|broker| broker.raft_group) else {
             return false;
         };
-        let is_taken =
-            broker.addresses.get(&new.broker_id).is_some_and(|holder| *holder != new.broker.address);
+        let is_taken = broker.addresses.get(&new.broker_id).is_some_and(|owner| *owner != new.broker.address);
         let is_known = self.live.get(&new.broker).is_some_and(|live| live.broker_name == new.broker_name);
         let term = new.data_version.state_version;
         new.broker.cluster != broker.cluster
@@ -200,7 +206,7 @@ impl RouteTable {
     }
 
     /// The highest state version that a live process with an id of this broker name registered.
-    pub(crate) fn known_term(&self, broker: &Broker) -> Option<i64> {
+    pub(crate) fn known_term(&self, broker: &BrokerEntry) -> Option<i64> {
         let key =
             |address: &String| BrokerAddress { cluster: broker.cluster.clone(), address: address.clone() };
         let members = broker.addresses.values().filter_map(|address| self.live.get(&key(address)));
@@ -223,26 +229,26 @@ impl RouteTable {
         if broker.raft_group && new.broker_id == MASTER_ID && broker.fence > version {
             return Some(broker.fence);
         }
-        let holder = broker.addresses.get(&new.broker_id).filter(|holder| **holder != new.broker.address)?;
-        let key = BrokerAddress { cluster: new.broker.cluster.clone(), address: holder.clone() };
-        let of_holder = self.live.get(&key)?.data_version.state_version;
-        (of_holder > version).then_some(of_holder)
+        let owner = broker.addresses.get(&new.broker_id).filter(|owner| **owner != new.broker.address)?;
+        let key = BrokerAddress { cluster: new.broker.cluster.clone(), address: owner.clone() };
+        let owner_version = self.live.get(&key)?.data_version.state_version;
+        (owner_version > version).then_some(owner_version)
     }
 
     /// A process that was refused an id must not stay alive without one. Under another id of the group it stays as it is.
-    fn forget_newcomer(&mut self, newcomer: &BrokerAddress) {
-        let Some(live) = self.live.get(newcomer) else { return };
+    fn remove_if_without_id(&mut self, process: &BrokerAddress) {
+        let Some(live) = self.live.get(process) else { return };
         let stays = self
             .brokers
             .get(&live.broker_name)
-            .is_some_and(|broker| broker.addresses.values().any(|address| *address == newcomer.address));
+            .is_some_and(|broker| broker.addresses.values().any(|address| *address == process.address));
         if !stays {
-            self.live.remove(newcomer);
+            self.live.remove(process);
         }
     }
 
     /// One address is one broker: when it registers under another broker name or cluster, its old registration is removed.
-    fn leave_old_name(&mut self, new: &Registration) {
+    fn unregister_old_name(&mut self, new: &Registration) {
         if self.live.get(&new.broker).is_some_and(|live| live.broker_name == new.broker_name) {
             return;
         }
@@ -253,9 +259,9 @@ impl RouteTable {
     }
 
     /// Enters the address under its broker name and cluster.
-    fn enter(&mut self, new: &Registration) -> Entered {
-        let first_name = !self.brokers.contains_key(&new.broker_name);
-        let broker = self.brokers.entry(new.broker_name.clone()).or_insert_with(|| Broker {
+    fn insert_address(&mut self, new: &Registration) -> InsertResult {
+        let is_new_name = !self.brokers.contains_key(&new.broker_name);
+        let broker = self.brokers.entry(new.broker_name.clone()).or_insert_with(|| BrokerEntry {
             cluster: new.broker.cluster.clone(),
             addresses: BTreeMap::new(),
             zone: None,
@@ -263,9 +269,9 @@ impl RouteTable {
             raft_group: false,
             fence: i64::MIN,
             unconfirmed_topics: BTreeSet::new(),
-            reopened: None,
+            reopened_at: None,
         });
-        let before = (broker.shown_addresses(), broker.zone.clone(), broker.enable_acting_master);
+        let before = (broker.route_addresses(), broker.zone.clone(), broker.enable_acting_master);
         let had_master = broker.has_master();
         let min_before = broker.min_id().unwrap_or(MASTER_ID);
         broker.enable_acting_master = new.acting_master.unwrap_or(false);
@@ -282,20 +288,20 @@ impl RouteTable {
         if is_smallest {
             broker.zone.clone_from(&new.zone);
         }
-        let entered = Entered {
-            first: first_name || replaced.is_none(),
+        let inserted = InsertResult {
+            is_first: is_new_name || replaced.is_none(),
             is_source: new.broker_id == MASTER_ID || (knows_roles && is_smallest),
             is_new_min: new.broker_id < min_before,
         };
         let is_changed =
-            before != (broker.shown_addresses(), broker.zone.clone(), broker.enable_acting_master);
+            before != (broker.route_addresses(), broker.zone.clone(), broker.enable_acting_master);
         // A stand-in that becomes the leader keeps its place in the routes, but now decides which ordered topics the name has.
         let is_changed = is_changed || had_master != broker.has_master();
         let names = self.clusters.entry(new.broker.cluster.clone()).or_default();
         if names.insert(new.broker_name.clone()) || is_changed {
-            self.name_changed(&new.broker_name);
+            self.mark_name_changed(&new.broker_name);
         }
-        entered
+        inserted
     }
 
     /// A follower that replays its log registers topics that were deleted later. So the topics that a follower adds stay only if
@@ -315,22 +321,22 @@ impl RouteTable {
     }
 
     /// Sets the topics of the broker name from its master, or from the replica that acts as master.
-    fn take_topics(&mut self, new: &Registration, first: bool) {
+    fn update_topics(&mut self, new: &Registration, is_first: bool) {
         if self.rules.delete_missing_topics && new.mappings.is_empty() {
             self.drop_queues(&new.broker_name, |topic| !new.topics.contains_key(topic));
         }
         let version_changed = self.data_version(&new.broker) != Some(new.data_version);
-        let stands_in_readonly =
+        let is_acting_master =
             new.broker_id != MASTER_ID && new.acting_master == Some(true) && !new.raft_group;
         for (topic, queues) in &new.topics {
             let known =
                 self.topics.get(topic).is_some_and(|topic| topic.queues.contains_key(&new.broker_name));
-            if first || version_changed || !known {
-                let queues = if stands_in_readonly { queues.without_write() } else { *queues };
+            if is_first || version_changed || !known {
+                let queues = if is_acting_master { queues.without_write() } else { *queues };
                 self.set_queues(topic, &new.broker_name, queues);
             }
         }
-        if first || version_changed {
+        if is_first || version_changed {
             for (topic, mapping) in &new.mappings {
                 if let Some(entry) = self.topics.get_mut(topic) {
                     entry.mappings.insert(new.broker_name.clone(), mapping.clone());
@@ -363,16 +369,16 @@ impl RouteTable {
 
     fn refresh(&mut self, new: Registration, now: Instant) {
         let before = self.live.remove(&new.broker);
-        let (kept, advertised) =
+        let (previous_servers, advertised) =
             before.map(|live| (live.filter_servers, live.advertised)).unwrap_or_default();
-        let filter_servers = new.filter_servers.unwrap_or_else(|| kept.clone());
-        if filter_servers != kept || new.advertised != advertised {
+        let filter_servers = new.filter_servers.unwrap_or_else(|| previous_servers.clone());
+        if filter_servers != previous_servers || new.advertised != advertised {
             self.generation += 1;
         }
-        let live = Live {
+        let live = BrokerLiveInfo {
             broker_name: new.broker_name,
             last_seen: now,
-            silence_max: new.silence_max.unwrap_or(SILENCE_MAX),
+            heartbeat_timeout: new.heartbeat_timeout.unwrap_or(DEFAULT_HEARTBEAT_TIMEOUT),
             data_version: new.data_version,
             connection: new.connection,
             ha_address: new.ha_address,
@@ -382,14 +388,14 @@ impl RouteTable {
         self.live.insert(new.broker, live);
     }
 
-    fn master_for(&self, new: &Registration) -> Option<Master> {
+    fn master_for(&self, new: &Registration) -> Option<MasterAddresses> {
         if new.broker_id == MASTER_ID {
             return None;
         }
         let address = self.brokers.get(&new.broker_name)?.addresses.get(&MASTER_ID)?;
         let key = BrokerAddress { cluster: new.broker.cluster.clone(), address: address.clone() };
         let live = self.live.get(&key)?;
-        Some(Master { address: key.address, ha_address: live.ha_address.clone() })
+        Some(MasterAddresses { address: key.address, ha_address: live.ha_address.clone() })
     }
 
     fn min_id_change(&self, new: &Registration) -> Option<MinIdChange> {
@@ -409,9 +415,9 @@ impl RouteTable {
 }
 
 /// How the new entry affects the rest of a registration.
-struct Entered {
+struct InsertResult {
     /// Broker name or id are new: topics are taken whatever their version.
-    first: bool,
+    is_first: bool,
     /// Its topics count for the broker name.
     is_source: bool,
     /// It has a smaller id than any before it.

@@ -7,13 +7,13 @@
 use std::time::Instant;
 
 use crate::name_snapshot::NameSnapshot;
-use crate::route_table::{BrokerAddress, MinIdChange, Queues, RouteTable};
+use crate::route_table::{BrokerAddress, MinIdChange, RouteTable, TopicQueues};
 
 /// The brokers that left, and the consequences.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Removal {
     /// The processes that left.
-    pub gone: Vec<BrokerAddress>,
+    pub removed: Vec<BrokerAddress>,
     /// The broker name of each.
     pub broker_names: Vec<String>,
     /// Their connections.
@@ -32,29 +32,29 @@ impl RouteTable {
 
     /// Removes all processes of a broker name in this cluster.
     pub(crate) fn unregister_name(&mut self, cluster: &str, broker_name: &str) -> Removal {
-        let gone = self
+        let removed = self
             .live
             .iter()
             .filter(|(broker, live)| live.broker_name == broker_name && broker.cluster == cluster);
-        let gone = gone.map(|(broker, _)| broker.clone()).collect();
-        self.remove(gone)
+        let removed = removed.map(|(broker, _)| broker.clone()).collect();
+        self.remove(removed)
     }
 
     /// Removes the brokers that last registered over a closed connection.
     pub fn connection_closed(&mut self, connection: u64) -> Removal {
-        let gone = self.live.iter().filter(|(_, live)| live.connection == connection);
-        let gone = gone.map(|(broker, _)| broker.clone()).collect();
-        self.remove(gone)
+        let removed = self.live.iter().filter(|(_, live)| live.connection == connection);
+        let removed = removed.map(|(broker, _)| broker.clone()).collect();
+        self.remove(removed)
     }
 
     /// Removes brokers that were silent for too long; the caller closes the connections.
     pub fn expire(&mut self, now: Instant) -> Removal {
-        let silent = self
+        let expired = self
             .live
             .iter()
-            .filter(|(_, live)| now.saturating_duration_since(live.last_seen) > live.silence_max);
-        let silent = silent.map(|(broker, _)| broker.clone()).collect();
-        self.remove(silent)
+            .filter(|(_, live)| now.saturating_duration_since(live.last_seen) > live.heartbeat_timeout);
+        let expired = expired.map(|(broker, _)| broker.clone()).collect();
+        self.remove(expired)
     }
 
     fn remove(&mut self, brokers: Vec<BrokerAddress>) -> Removal {
@@ -69,7 +69,7 @@ impl RouteTable {
                 removal.vacated.push((live.broker_name.clone(), snapshot));
             }
             removal.min_id_changes.extend(self.remove_address(&live.broker_name, &broker));
-            removal.gone.push(broker);
+            removal.removed.push(broker);
             removal.broker_names.push(live.broker_name);
         }
         removal.connections.sort_unstable();
@@ -82,21 +82,21 @@ impl RouteTable {
     }
 
     /// The topics of a broker name, with their queues there.
-    pub(crate) fn queues_of(&self, broker_name: &str) -> impl Iterator<Item = (&str, &Queues)> {
+    pub(crate) fn queues_of(&self, broker_name: &str) -> impl Iterator<Item = (&str, &TopicQueues)> {
         self.topics
             .iter()
             .filter_map(move |(name, topic)| Some((name.as_str(), topic.queues.get(broker_name)?)))
     }
 
     /// Removes an address from its broker name, with everything that depended on it.
-    fn remove_address(&mut self, broker_name: &str, gone: &BrokerAddress) -> Option<MinIdChange> {
+    fn remove_address(&mut self, broker_name: &str, process: &BrokerAddress) -> Option<MinIdChange> {
         // A term that no other replica knows leaves with the process that claimed it.
         let known = self.known_term(self.brokers.get(broker_name)?).unwrap_or(i64::MIN);
         let broker = self.brokers.get_mut(broker_name)?;
         broker.fence = broker.fence.min(known);
         let min_before = broker.min_id();
         let count_before = broker.addresses.len();
-        broker.addresses.retain(|_, address| *address != gone.address);
+        broker.addresses.retain(|_, address| *address != process.address);
         if broker.addresses.len() == count_before {
             return None;
         }
@@ -110,7 +110,7 @@ impl RouteTable {
             broker_name: broker_name.to_owned(),
             id: *id,
             address: address.clone(),
-            offline_address: Some(gone.address.clone()),
+            offline_address: Some(process.address.clone()),
             ha_address: None,
             members: broker.addresses.values().cloned().collect(),
         });

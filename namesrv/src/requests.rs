@@ -9,14 +9,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use auth::{ACCESS_KEY, AuthError};
-use diagnostics::{LOST_BROKERS, RefusalKind, Refused};
-use net::{Audience, Begun, OtherMachine};
-use protocol::own_fields::FORGOTTEN_BROKERS;
-use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields, topic};
+use diagnostics::{LOST_BROKERS, RefusalKey, RefusalKind};
+use net::{AllowedHosts, PeekedStream, RemoteHostRefused};
+use protocol::trireme_fields::FORGOTTEN_BROKERS;
+use protocol::{RemotingCommand, RequestCode, ResponseCode, topic, trireme_fields};
 use remoting::{Connection, Handler};
 
-use crate::error::Refusal;
-use crate::state::State;
+use crate::error::RequestError;
+use crate::state::NamesrvState;
 
 mod admin;
 mod brokers;
@@ -26,31 +26,36 @@ mod masters;
 pub use brokers::RAFT_GROUP;
 
 /// The answer to a request.
-pub(crate) type Answer = Result<RemotingCommand, Refusal>;
+pub(crate) type RequestResult = Result<RemotingCommand, RequestError>;
 
 /// A request and its connection.
-pub(crate) struct Request<'a> {
+pub(crate) struct NamesrvRequest<'a> {
     pub(crate) connection: &'a Arc<Connection>,
     pub(crate) command: &'a RemotingCommand,
     /// Whether it came through `externalListenPort`.
-    pub(crate) is_outside: bool,
+    pub(crate) is_external: bool,
 }
 
 /// Answers the requests of all connections of one port.
 #[derive(Debug)]
-pub(crate) struct Requests {
-    pub(crate) state: Arc<State>,
-    pub(crate) audience: Audience,
+pub(crate) struct RequestHandler {
+    pub(crate) state: Arc<NamesrvState>,
+    pub(crate) audience: AllowedHosts,
     /// Whether the port is `externalListenPort`.
-    pub(crate) is_outside: bool,
+    pub(crate) is_external: bool,
 }
 
-impl Requests {
+impl RequestHandler {
     /// Java's clients ask another name server for routes only when their connection has closed.
-    fn refuse(&self, connection: &Connection, requests: &mut Vec<RemotingCommand>, refusal: OtherMachine) {
+    fn refuse(
+        &self,
+        connection: &Connection,
+        requests: &mut Vec<RemotingCommand>,
+        refusal: RemoteHostRefused,
+    ) {
         let wants_route = requests.iter().any(|command| command.code == RequestCode::GetRouteInfoByTopic);
         for command in requests.drain(..) {
-            self.state.counters.request(command.code);
+            self.state.counters.count_request(command.code);
             reply(&self.state, connection, &command, Err(refusal.into()));
         }
         if wants_route {
@@ -59,26 +64,26 @@ impl Requests {
     }
 }
 
-impl Handler for Requests {
+impl Handler for RequestHandler {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         if let Err(refusal) = connection.admission(&self.audience) {
             return self.refuse(connection, requests, refusal);
         }
         for command in requests.drain(..) {
-            self.state.counters.request(command.code);
-            let request = Request { connection, command: &command, is_outside: self.is_outside };
-            let answer = dispatch(&self.state, &request);
-            let is_change = |code| code == RequestCode::RegisterBroker || CHANGES.contains(&code);
+            self.state.counters.count_request(command.code);
+            let request = NamesrvRequest { connection, command: &command, is_external: self.is_external };
+            let response = dispatch(&self.state, &request);
+            let is_change = |code| code == RequestCode::RegisterBroker || ADMIN_CHANGES.contains(&code);
             if command.request_code().is_some_and(is_change) {
-                self.state.note_table_change();
+                self.state.notify_table_change();
             }
-            if let Some(answer) = answer {
-                reply(&self.state, connection, &command, answer);
+            if let Some(response) = response {
+                reply(&self.state, connection, &command, response);
             }
         }
     }
 
-    fn is_of_member(&self, first: &RemotingCommand) -> bool {
+    fn is_member_request(&self, first: &RemotingCommand) -> bool {
         use RequestCode::{BrokerHeartbeat, QueryDataVersion, RegisterBroker, UnregisterBroker};
         matches!(
             first.request_code(),
@@ -86,14 +91,14 @@ impl Handler for Requests {
         )
     }
 
-    fn http(&self, begun: Begun) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+    fn serve_http(&self, http_connection: PeekedStream) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
         let reason = "a gRPC client has connected to a name server; give it a broker's grpcServerPort";
-        self.refused(begun.peer(), &reason);
+        self.refused(http_connection.peer(), &reason);
         None
     }
 
     fn refused(&self, peer: SocketAddr, reason: &dyn Display) {
-        self.state.note_refusal(Refused::CONNECTION, peer, reason);
+        self.state.record_refusal(RefusalKey::CONNECTION, peer, reason);
     }
 
     fn closed(&self, connection: &Arc<Connection>) {
@@ -102,7 +107,7 @@ impl Handler for Requests {
 }
 
 /// The requests by which an administrator changes something.
-const CHANGES: [RequestCode; 8] = [
+const ADMIN_CHANGES: [RequestCode; 8] = [
     RequestCode::PutKvConfig,
     RequestCode::DeleteKvConfig,
     RequestCode::UpdateNamesrvConfig,
@@ -118,7 +123,7 @@ const AUDIT_CHARS_MAX: usize = 1_024;
 
 /// Logs one line for each change: the user, its address and the request. A refusal has a line of its own.
 fn audit(connection: &Connection, command: &RemotingCommand) {
-    let Some(code) = command.request_code().filter(|code| CHANGES.contains(code)) else { return };
+    let Some(code) = command.request_code().filter(|code| ADMIN_CHANGES.contains(code)) else { return };
     let user = command.ext_fields.get(ACCESS_KEY).unwrap_or_default();
     // The credentials of the client are no part of the change.
     let fields = command.ext_fields.iter();
@@ -129,7 +134,7 @@ fn audit(connection: &Connection, command: &RemotingCommand) {
 }
 
 /// Serves a request. `None`: the answer is sent when a file is written, or a master was probed.
-fn dispatch(state: &Arc<State>, request: &Request<'_>) -> Option<Answer> {
+fn dispatch(state: &Arc<NamesrvState>, request: &NamesrvRequest<'_>) -> Option<RequestResult> {
     let command = request.command;
     let code = command.request_code();
     if let Some(Err(refusal)) = code.map(|code| state.guard.check(code, request, state.runtime.now())) {
@@ -143,7 +148,7 @@ fn dispatch(state: &Arc<State>, request: &Request<'_>) -> Option<Answer> {
     audit(request.connection, command);
     Some(match code {
         Some(RequestCode::GetRouteInfoByTopic) => {
-            if !request.is_outside {
+            if !request.is_external {
                 state.reachability.check(state, request.connection);
             }
             clients::route(state, request)
@@ -173,70 +178,82 @@ fn dispatch(state: &Arc<State>, request: &Request<'_>) -> Option<Answer> {
         Some(RequestCode::PutKvConfig) => return admin::put_kv(state, request).err().map(Err),
         Some(RequestCode::DeleteKvConfig) => return admin::delete_kv(state, request).err().map(Err),
         Some(RequestCode::UpdateNamesrvConfig) => return admin::update_config(state, request).err().map(Err),
-        Some(_) | None => Err(Refusal::CodeUnknown(command.code)),
+        Some(_) | None => Err(RequestError::CodeUnknown(command.code)),
     })
 }
 
 /// Sends the answer, unless the request is one-way.
-fn reply(state: &State, connection: &Connection, command: &RemotingCommand, answer: Answer) {
+fn reply(state: &NamesrvState, connection: &Connection, command: &RemotingCommand, response: RequestResult) {
     // A topic is unknown if its only broker name was forgotten.
-    let is_served = matches!(answer, Ok(_) | Err(Refusal::TopicUnknown { .. }));
-    let mut answer = answer.unwrap_or_else(|refusal| refused(state, connection, command, &refusal));
+    let is_served = matches!(response, Ok(_) | Err(RequestError::TopicUnknown { .. }));
+    let mut response = response.unwrap_or_else(|refusal| refused(state, connection, command, &refusal));
     if is_served
         && command.ext_fields.contains(FORGOTTEN_BROKERS)
         && let Some(names) = state.forgotten.lock().to_json()
     {
-        answer.ext_fields.insert(FORGOTTEN_BROKERS, &names);
+        response.ext_fields.insert(FORGOTTEN_BROKERS, &names);
     }
     if is_served
         && command.ext_fields.contains(LOST_BROKERS)
         && command.request_code() == Some(RequestCode::GetRouteInfoByTopic)
     {
         let lost = clients::lost_brokers(state, command.ext_fields.get("topic"));
-        answer.ext_fields.insert(LOST_BROKERS, &lost);
+        response.ext_fields.insert(LOST_BROKERS, &lost);
     }
     if !command.is_oneway() {
-        connection.send(answer.answers(command));
+        connection.send(response.answers(command));
     }
 }
 
 fn refused(
-    state: &State,
+    state: &NamesrvState,
     connection: &Connection,
     command: &RemotingCommand,
-    refusal: &Refusal,
+    refusal: &RequestError,
 ) -> RemotingCommand {
     let code = ResponseCode::from(refusal);
-    state.counters.refused(code);
-    note(state, connection, command, refusal);
+    state.counters.count_refusal(code);
+    record_refusal(state, connection, command, refusal);
     // A lookup that finds nothing is routine: clients poll for topics, and tools for KV entries. The audience has logged another machine.
     let is_not_found = matches!(code, ResponseCode::TopicNotExist | ResponseCode::QueryNotFound);
-    if !is_not_found && !matches!(refusal, Refusal::OtherMachine(_)) {
+    if !is_not_found && !matches!(refusal, RequestError::OtherMachine(_)) {
         tracing::info!(peer = %connection.peer(), request = command.code, "refused: {refusal}");
     }
     let response = RemotingCommand::response(code).with_remark(refusal.to_string());
     match refusal {
-        Refusal::NameTaken { .. } => response.with_ext(own_fields::NAME_TAKEN, "true"),
+        RequestError::NameTaken { .. } => response.with_ext(trireme_fields::NAME_TAKEN, "true"),
         _ => response,
     }
 }
 
 /// Records a refusal that an operator should see. Any client may read the record, so it names no user.
-fn note(state: &State, connection: &Connection, command: &RemotingCommand, refusal: &Refusal) {
+fn record_refusal(
+    state: &NamesrvState,
+    connection: &Connection,
+    command: &RemotingCommand,
+    refusal: &RequestError,
+) {
     let (kind, topic, reason): (_, _, &dyn Display) = match refusal {
-        Refusal::TopicUnknown { topic } if !topic::is_optional(topic) => {
+        RequestError::TopicUnknown { topic } if !topic::is_optional(topic) => {
             (RefusalKind::UnknownTopic, topic.as_str(), &"no broker has registered the topic")
         }
-        Refusal::OtherMachine(_) => (RefusalKind::OtherMachine, "", refusal),
-        Refusal::CodeUnknown(_) => (RefusalKind::Unsupported, "", refusal),
-        Refusal::Auth(_) => (RefusalKind::Disallowed, "", &"the credentials are missing or insufficient"),
-        Refusal::TooMuch | Refusal::BodyCrc => (RefusalKind::Registration, "", refusal),
+        RequestError::OtherMachine(_) => (RefusalKind::OtherMachine, "", refusal),
+        RequestError::CodeUnknown(_) => (RefusalKind::Unsupported, "", refusal),
+        RequestError::Auth(_) => {
+            (RefusalKind::Disallowed, "", &"the credentials are missing or insufficient")
+        }
+        RequestError::LimitExceeded | RequestError::BodyCrc => (RefusalKind::Registration, "", refusal),
         _ => return,
     };
     let request = command.request_code().map_or("UNKNOWN", |code| code.name());
-    let refused =
-        Refused { kind, request, code: ResponseCode::from(refusal).name(), topic, ..Refused::default() };
-    state.note_refusal(refused, connection.peer(), reason);
+    let refused = RefusalKey {
+        kind,
+        request,
+        code: ResponseCode::from(refusal).name(),
+        topic,
+        ..RefusalKey::default()
+    };
+    state.record_refusal(refused, connection.peer(), reason);
 }
 
 fn success() -> RemotingCommand {

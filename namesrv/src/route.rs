@@ -7,7 +7,7 @@ use protocol::body::{BrokerData, BrokerMemberGroup, ClusterInfo, QueueData, Topi
 use protocol::json::Value;
 use protocol::perm;
 
-use crate::route_table::{Broker, BrokerAddress, Queues, RouteTable, Topic};
+use crate::route_table::{BrokerAddress, BrokerEntry, RouteTable, TopicEntry, TopicQueues};
 
 /// Topics by which the members of a broker name find each other; their routes show every broker under its own id.
 /// Source: RocketMQ 5.3.3 `TopicValidator.SYNC_BROKER_MEMBER_GROUP_PREFIX`.
@@ -24,7 +24,7 @@ impl RouteTable {
             route.queue_datas.push(queue_data(name, queues));
             let Some(broker) = self.brokers.get(name) else { continue };
             let mut data = broker_data(name, broker);
-            if acting_masters && is_acted_for(broker, queues) {
+            if acting_masters && needs_acting_master(broker, queues) {
                 data.broker_addrs = broker.with_smallest_as_master();
             }
             for address in data.broker_addrs.values() {
@@ -72,14 +72,14 @@ impl RouteTable {
 }
 
 /// Keeps the brokers of one zone, and those without a master: their slaves serve any zone.
-pub fn keep_zone(route: &mut TopicRouteData, zone: &str) {
+pub fn retain_zone(route: &mut TopicRouteData, zone: &str) {
     let in_zone = |data: &BrokerData| {
         let same = data.zone_name.as_deref().is_some_and(|name| name.eq_ignore_ascii_case(zone));
         same || !data.broker_addrs.contains_key(&crate::route_table::MASTER_ID)
     };
-    let (kept, removed): (Vec<_>, Vec<_>) =
+    let (retained, removed): (Vec<_>, Vec<_>) =
         std::mem::take(&mut route.broker_datas).into_iter().partition(in_zone);
-    route.broker_datas = kept;
+    route.broker_datas = retained;
     for data in removed {
         route.queue_datas.retain(|queues| queues.broker_name != data.broker_name);
         for address in data.broker_addrs.values() {
@@ -89,21 +89,21 @@ pub fn keep_zone(route: &mut TopicRouteData, zone: &str) {
 }
 
 /// Whether the smallest slave acts for a missing master: only where the write permission was taken away.
-fn is_acted_for(broker: &Broker, queues: &Queues) -> bool {
+fn needs_acting_master(broker: &BrokerEntry, queues: &TopicQueues) -> bool {
     !broker.has_master() && broker.enable_acting_master && !perm::is_writable(queues.perm)
 }
 
-fn broker_data(name: &str, broker: &Broker) -> BrokerData {
+fn broker_data(name: &str, broker: &BrokerEntry) -> BrokerData {
     BrokerData {
         cluster: broker.cluster.clone(),
         broker_name: name.to_owned(),
-        broker_addrs: broker.shown_addresses(),
+        broker_addrs: broker.route_addresses(),
         zone_name: broker.zone.clone(),
         enable_acting_master: broker.enable_acting_master,
     }
 }
 
-fn queue_data(broker_name: &str, queues: &Queues) -> QueueData {
+fn queue_data(broker_name: &str, queues: &TopicQueues) -> QueueData {
     QueueData {
         broker_name: broker_name.to_owned(),
         read_queue_nums: queues.read_nums,
@@ -114,7 +114,7 @@ fn queue_data(broker_name: &str, queues: &Queues) -> QueueData {
 }
 
 /// The static mapping of the topic, by broker name; `None` for a topic that has none.
-fn mappings(topic: &Topic) -> Option<Value> {
+fn mappings(topic: &TopicEntry) -> Option<Value> {
     let members = topic.mappings.iter().map(|(name, mapping)| (Value::String(name.clone()), mapping.clone()));
     (!topic.mappings.is_empty()).then(|| Value::Object(members.collect()))
 }

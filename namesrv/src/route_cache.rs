@@ -8,14 +8,14 @@ use std::collections::HashMap;
 use protocol::Bytes;
 use protocol::json::Dialect;
 
-use crate::advertised::Audience;
+use crate::advertised::RouteAudience;
 
 /// The size of the cache. A route with three brokers takes about 600 bytes.
 pub const BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// What makes two answers about one topic differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Form {
+pub struct RouteVariant {
     /// How the JSON is written.
     pub dialect: Dialect,
     /// Whether a Raft group has a second broker name in it.
@@ -25,41 +25,41 @@ pub struct Form {
     /// Whether RocketMQ's proxy must be able to load that configuration.
     pub may_be_proxy: bool,
     /// Whose addresses it has.
-    pub audience: Audience,
+    pub audience: RouteAudience,
 }
 
 /// Answers by topic, for one generation of the table.
 #[derive(Debug, Default)]
 pub struct RouteCache {
     generation: u64,
-    answers: HashMap<String, Vec<(Form, Bytes)>>,
+    responses: HashMap<String, Vec<(RouteVariant, Bytes)>>,
     bytes: usize,
 }
 
 impl RouteCache {
     /// An answer, if it is in the cache and the table has not changed since.
-    pub fn get(&self, generation: u64, topic: &str, form: Form) -> Option<Bytes> {
+    pub fn get(&self, generation: u64, topic: &str, variant: RouteVariant) -> Option<Bytes> {
         if generation != self.generation {
             return None;
         }
-        let (_, answer) = self.answers.get(topic)?.iter().find(|(known, _)| *known == form)?;
-        Some(answer.clone())
+        let (_, response) = self.responses.get(topic)?.iter().find(|(known, _)| *known == variant)?;
+        Some(response.clone())
     }
 
     /// Keeps an answer that was encoded from this generation.
-    pub fn put(&mut self, generation: u64, topic: &str, form: Form, answer: Bytes) {
+    pub fn put(&mut self, generation: u64, topic: &str, variant: RouteVariant, response: Bytes) {
         if generation < self.generation {
             return;
         }
-        if generation > self.generation || self.bytes + answer.len() > BYTES_MAX {
-            self.answers.clear();
+        if generation > self.generation || self.bytes + response.len() > BYTES_MAX {
+            self.responses.clear();
             self.bytes = 0;
             self.generation = generation;
         }
-        self.bytes += answer.len() + topic.len();
-        let answers = self.answers.entry(topic.to_owned()).or_default();
-        answers.retain(|(known, _)| *known != form);
-        answers.push((form, answer));
+        self.bytes += response.len() + topic.len();
+        let responses = self.responses.entry(topic.to_owned()).or_default();
+        responses.retain(|(known, _)| *known != variant);
+        responses.push((variant, response));
     }
 }
 
@@ -67,23 +67,23 @@ impl RouteCache {
 mod tests {
     use super::*;
 
-    const INSIDE: Audience = Audience { is_outside: false, wants_leader: false };
-    const STANDARD: Form = Form {
+    const INSIDE: RouteAudience = RouteAudience { is_external: false, wants_leader: false };
+    const STANDARD: RouteVariant = RouteVariant {
         dialect: Dialect::Standard,
         has_second_name: false,
         keeps_queues: false,
         may_be_proxy: false,
         audience: INSIDE,
     };
-    const FAST_JSON: Form = Form { dialect: Dialect::FastJson, ..STANDARD };
+    const FAST_JSON: RouteVariant = RouteVariant { dialect: Dialect::FastJson, ..STANDARD };
 
     #[test]
-    fn an_answer_lives_as_long_as_its_generation() {
+    fn a_cached_response_is_valid_only_for_its_generation() {
         let mut cache = RouteCache::default();
         cache.put(1, "T", STANDARD, Bytes::from_static(b"one"));
         assert_eq!(cache.get(1, "T", STANDARD).unwrap(), "one");
         assert_eq!(cache.get(1, "T", FAST_JSON), None);
-        assert_eq!(cache.get(1, "T", Form { has_second_name: true, ..STANDARD }), None);
+        assert_eq!(cache.get(1, "T", RouteVariant { has_second_name: true, ..STANDARD }), None);
         assert_eq!(cache.get(2, "T", STANDARD), None);
         cache.put(2, "U", STANDARD, Bytes::from_static(b"two"));
         cache.put(1, "T", STANDARD, Bytes::from_static(b"late"));
@@ -95,9 +95,9 @@ mod tests {
     #[test]
     fn it_keeps_a_limited_number_of_bytes() {
         let mut cache = RouteCache::default();
-        let answer = Bytes::from(vec![0; BYTES_MAX / 4]);
+        let response = Bytes::from(vec![0; BYTES_MAX / 4]);
         for topic in ["a", "b", "c", "d", "e"] {
-            cache.put(1, topic, FAST_JSON, answer.clone());
+            cache.put(1, topic, FAST_JSON, response.clone());
             assert!(cache.bytes <= BYTES_MAX && cache.get(1, topic, FAST_JSON).is_some());
         }
         assert_eq!(cache.get(1, "a", FAST_JSON), None);

@@ -15,7 +15,7 @@ use protocol::body::DataVersion;
 use protocol::json::Value;
 use protocol::{perm, topic};
 
-use crate::advertised::Advertised;
+use crate::advertised::AdvertisedAddresses;
 use crate::ordered_topics::OrderedTopics;
 
 /// The id of a master.
@@ -23,13 +23,13 @@ pub const MASTER_ID: i64 = 0;
 
 /// A broker that is silent for this long is removed, unless its registration says otherwise. Source: RocketMQ 5.3.3
 /// `RouteInfoManager.DEFAULT_BROKER_CHANNEL_EXPIRED_TIME`.
-pub const SILENCE_MAX: Duration = Duration::from_secs(120);
+pub const DEFAULT_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How many addresses may be registered at a time.
 pub const ADDRESSES_MAX: usize = 10_000;
 
 /// How many addresses may be registered over one connection: one, or those of a few brokers in one process.
-pub const ADDRESSES_OF_CONNECTION_MAX: usize = 64;
+pub const ADDRESSES_PER_CONNECTION_MAX: usize = 64;
 
 /// The limit for queue entries (a topic on a broker name) of the whole table. At about 150 bytes each they stay below
 /// 150 MiB.
@@ -67,7 +67,7 @@ pub struct BrokerAddress {
 
 /// Queues of one topic on one broker name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Queues {
+pub struct TopicQueues {
     /// Queues to read from.
     pub read_nums: i32,
     /// Queues to write to.
@@ -84,9 +84,9 @@ pub struct Queues {
     pub is_wiped: bool,
 }
 
-impl Queues {
+impl TopicQueues {
     /// With valid numbers of queues: clients allocate something for each queue in a route.
-    pub(crate) fn checked(self) -> Self {
+    pub(crate) fn clamped(self) -> Self {
         let number = |queues: i32| queues.clamp(0, topic::QUEUES_MAX);
         Self { read_nums: number(self.read_nums), write_nums: number(self.write_nums), ..self }
     }
@@ -98,16 +98,16 @@ impl Queues {
 
 /// A topic on all the brokers that hold it.
 #[derive(Debug, Default)]
-pub(crate) struct Topic {
+pub(crate) struct TopicEntry {
     /// By broker name.
-    pub(crate) queues: BTreeMap<String, Queues>,
+    pub(crate) queues: BTreeMap<String, TopicQueues>,
     /// Static topics: by broker name, passed on unchanged.
     pub(crate) mappings: BTreeMap<String, Value>,
     /// Brokers whose last registration had the topic without the mapping that is known.
     pub(crate) unconfirmed_mappings: BTreeSet<String>,
 }
 
-impl Topic {
+impl TopicEntry {
     /// Forgets the static mapping of a broker name; false when there was none.
     pub(crate) fn drop_mapping(&mut self, broker_name: &str) -> bool {
         self.unconfirmed_mappings.remove(broker_name);
@@ -117,7 +117,7 @@ impl Topic {
 
 /// A broker name and the processes behind it.
 #[derive(Debug)]
-pub(crate) struct Broker {
+pub(crate) struct BrokerEntry {
     pub(crate) cluster: String,
     /// Id to address.
     pub(crate) addresses: BTreeMap<i64, String>,
@@ -131,10 +131,10 @@ pub(crate) struct Broker {
     /// The topics that a follower has added while no leader was registered.
     pub(crate) unconfirmed_topics: BTreeSet<String>,
     /// When the next leader, or a slave, last undid `wipeWritePerm` by its registration.
-    pub(crate) reopened: Option<Instant>,
+    pub(crate) reopened_at: Option<Instant>,
 }
 
-impl Broker {
+impl BrokerEntry {
     pub(crate) fn min_id(&self) -> Option<i64> {
         self.addresses.keys().next().copied()
     }
@@ -153,23 +153,23 @@ impl Broker {
     }
 
     /// The addresses in answers to clients: in a Raft group there is always an id 0.
-    pub(crate) fn shown_addresses(&self) -> BTreeMap<i64, String> {
+    pub(crate) fn route_addresses(&self) -> BTreeMap<i64, String> {
         if self.raft_group { self.with_smallest_as_master() } else { self.addresses.clone() }
     }
 }
 
 /// A registered process.
 #[derive(Debug)]
-pub(crate) struct Live {
+pub(crate) struct BrokerLiveInfo {
     pub(crate) broker_name: String,
     pub(crate) last_seen: Instant,
-    pub(crate) silence_max: Duration,
+    pub(crate) heartbeat_timeout: Duration,
     pub(crate) data_version: DataVersion,
     /// The connection that registered last.
     pub(crate) connection: u64,
     pub(crate) ha_address: String,
     pub(crate) filter_servers: Vec<String>,
-    pub(crate) advertised: Advertised,
+    pub(crate) advertised: AdvertisedAddresses,
 }
 
 /// A change of the smallest id of a broker name, of which its members may be notified.
@@ -193,10 +193,10 @@ pub struct MinIdChange {
 #[derive(Debug, Default)]
 pub struct RouteTable {
     pub(crate) rules: RouteRules,
-    pub(crate) topics: BTreeMap<String, Topic>,
-    pub(crate) brokers: BTreeMap<String, Broker>,
+    pub(crate) topics: BTreeMap<String, TopicEntry>,
+    pub(crate) brokers: BTreeMap<String, BrokerEntry>,
     pub(crate) clusters: BTreeMap<String, BTreeSet<String>>,
-    pub(crate) live: BTreeMap<BrokerAddress, Live>,
+    pub(crate) live: BTreeMap<BrokerAddress, BrokerLiveInfo>,
     pub(crate) queue_entries: usize,
     pub(crate) generation: u64,
     pub(crate) ordered: OrderedTopics,
@@ -217,7 +217,7 @@ impl RouteTable {
     /// Changes the rules.
     pub fn set_rules(&mut self, rules: RouteRules) {
         self.rules = rules;
-        self.changed();
+        self.bump_generation();
     }
 
     /// Grows whenever an answer to a client can have changed: encoded answers are cached by it.
@@ -226,12 +226,12 @@ impl RouteTable {
     }
 
     /// Notes a change outside the table that affects answers.
-    pub fn changed(&mut self) {
+    pub fn bump_generation(&mut self) {
         self.generation += 1;
     }
 
     /// Notes a change of a broker name's addresses or topics.
-    pub(crate) fn name_changed(&mut self, broker_name: &str) {
+    pub(crate) fn mark_name_changed(&mut self, broker_name: &str) {
         self.generation += 1;
         if !self.changed_names.contains(broker_name) {
             self.changed_names.insert(broker_name.to_owned());
@@ -259,7 +259,7 @@ impl RouteTable {
     }
 
     /// Sets the queues of a topic on a broker name.
-    pub(crate) fn set_queues(&mut self, topic: &str, broker_name: &str, queues: Queues) {
+    pub(crate) fn set_queues(&mut self, topic: &str, broker_name: &str, queues: TopicQueues) {
         let entry = match self.topics.get_mut(topic) {
             Some(entry) => entry,
             None => self.topics.entry(topic.to_owned()).or_default(),
@@ -272,14 +272,14 @@ impl RouteTable {
                 self.queue_entries += 1;
             }
         }
-        self.name_changed(broker_name);
+        self.mark_name_changed(broker_name);
     }
 
     /// Removes a broker name from the topics for which `goes` is true; topics without a broker are removed.
-    pub(crate) fn drop_queues(&mut self, broker_name: &str, goes: impl Fn(&str) -> bool) {
+    pub(crate) fn drop_queues(&mut self, broker_name: &str, should_drop: impl Fn(&str) -> bool) {
         let (mut dropped, mut is_changed) = (0, false);
         self.topics.retain(|name, topic| {
-            if goes(name) {
+            if should_drop(name) {
                 let had_queues = topic.queues.remove(broker_name).is_some();
                 // A broker may have a mapping without queues of its own.
                 is_changed |= topic.drop_mapping(broker_name) | had_queues;
@@ -289,16 +289,20 @@ impl RouteTable {
         });
         self.queue_entries -= dropped;
         if is_changed {
-            self.name_changed(broker_name);
+            self.mark_name_changed(broker_name);
         }
     }
 
     /// Clears the write bit of all queues of a broker name; returns how many topics it has.
     pub(crate) fn clear_write(&mut self, broker_name: &str) -> usize {
-        self.update_queues(broker_name, Queues::without_write)
+        self.update_queues(broker_name, TopicQueues::without_write)
     }
 
-    pub(crate) fn update_queues(&mut self, broker_name: &str, update: impl Fn(Queues) -> Queues) -> usize {
+    pub(crate) fn update_queues(
+        &mut self,
+        broker_name: &str,
+        update: impl Fn(TopicQueues) -> TopicQueues,
+    ) -> usize {
         let mut count = 0;
         for topic in self.topics.values_mut() {
             if let Some(queues) = topic.queues.get_mut(broker_name) {
@@ -306,7 +310,7 @@ impl RouteTable {
                 count += 1;
             }
         }
-        self.name_changed(broker_name);
+        self.mark_name_changed(broker_name);
         count
     }
 }

@@ -3,12 +3,12 @@
 use super::*;
 
 #[test]
-fn in_a_raft_group_a_survivor_stands_as_id_0_with_all_permissions() {
+fn in_a_raft_group_a_survivor_is_listed_as_id_0_with_all_permissions() {
     let mut table = table_with([raft(0, 1, 5), raft(1, 2, 5), raft(2, 3, 5)]);
     table.connection_closed(1);
     assert_eq!(ports(&table, "T"), [(0, 2), (2, 3)]);
     assert_eq!(perm_of(&table, "T"), 6);
-    let shown = table.cluster_info().brokers_shown();
+    let shown = table.cluster_info().broker_ids();
     assert_eq!(shown, [0, 2], "tools see it too");
     table.connection_closed(2);
     assert_eq!(ports(&table, "T"), [(0, 3)]);
@@ -17,7 +17,7 @@ fn in_a_raft_group_a_survivor_stands_as_id_0_with_all_permissions() {
 }
 
 #[test]
-fn the_new_leader_of_a_raft_group_takes_id_0_from_the_one_that_stands_there() {
+fn the_new_leader_of_a_raft_group_takes_id_0_from_the_substitute() {
     let mut table = table_with([raft(0, 1, 5), raft(1, 2, 5), raft(2, 3, 5)]);
     table.connection_closed(1);
     accept(&mut table, raft(0, 3, 6));
@@ -35,36 +35,36 @@ fn in_a_raft_group_an_older_term_never_comes_back_as_id_0() {
     assert_eq!(table.route("T"), None, "the deposed leader was not a member any more");
     let mut table = table_with([raft(0, 1, 6), raft(1, 2, 6), raft(2, 3, 6)]);
     table.connection_closed(1);
-    assert_eq!(table.register(raft(0, 1, 5), Instant::now()), Registered::Fenced { by: 6 });
-    assert_eq!(table.register(raft(0, 2, 5), Instant::now()), Registered::Fenced { by: 6 });
+    assert_eq!(table.register(raft(0, 1, 5), Instant::now()), RegistrationResult::Fenced { by: 6 });
+    assert_eq!(table.register(raft(0, 2, 5), Instant::now()), RegistrationResult::Fenced { by: 6 });
     assert_eq!(ports(&table, "T"), [(0, 2), (2, 3)], "a refused follower stays what it was");
-    check(&table);
+    assert_invariants(&table);
     accept(&mut table, raft(0, 1, 6));
     assert_eq!(ports(&table, "T"), [(0, 1), (1, 2), (2, 3)]);
 }
 
 #[test]
-fn a_stranger_with_the_name_of_a_raft_group_changes_nothing() {
+fn a_foreign_process_with_the_name_of_a_raft_group_changes_nothing() {
     let mut table = table_with([raft(0, 1, 5), raft(1, 2, 5), raft(2, 3, 5)]);
     let route = ports(&table, "T");
     // A test system has the same broker name, and its term is higher.
-    assert_eq!(table.register(raft(0, 9, 99), Instant::now()), Registered::Stranger);
-    assert_eq!(table.register(raft(1, 8, 99), Instant::now()), Registered::Stranger);
+    assert_eq!(table.register(raft(0, 9, 99), Instant::now()), RegistrationResult::ForeignProcess);
+    assert_eq!(table.register(raft(1, 8, 99), Instant::now()), RegistrationResult::ForeignProcess);
     let mut elsewhere = raft(0, 7, 99);
     elsewhere.broker.cluster = "D".to_owned();
-    assert_eq!(table.register(elsewhere, Instant::now()), Registered::Stranger);
-    check(&table);
+    assert_eq!(table.register(elsewhere, Instant::now()), RegistrationResult::ForeignProcess);
+    assert_invariants(&table);
     assert_eq!((ports(&table, "T"), table.address_count()), (route, 3));
     // The name server accepts a replica that it does not know yet by its term, once another replica has registered the
     // same term.
-    assert_eq!(table.register(raft(0, 4, 6), Instant::now()), Registered::Stranger);
+    assert_eq!(table.register(raft(0, 4, 6), Instant::now()), RegistrationResult::ForeignProcess);
     accept(&mut table, raft(1, 2, 6));
     accept(&mut table, raft(0, 4, 6));
     assert_eq!(ports(&table, "T"), [(0, 4), (1, 2), (2, 3)]);
 }
 
 #[test]
-fn a_stranger_that_came_while_the_leader_was_away_keeps_no_replica_out_once_it_is_gone() {
+fn a_foreign_process_that_registered_while_the_leader_was_down_blocks_no_replica_after_it_left() {
     let mut table = table_with([raft(0, 1, 5), raft(1, 2, 5)]);
     table.connection_closed(1);
     accept(&mut table, raft(0, 9, 99));
@@ -88,17 +88,17 @@ fn a_broker_that_registers_in_parts_has_all_its_topics() {
 }
 
 #[test]
-fn one_connection_registers_a_few_brokers_and_not_all_there_may_be() {
+fn one_connection_registers_a_limited_number_of_brokers() {
     let mut table = RouteTable::default();
-    let of = |number: usize| Registration {
+    let registration = |number: usize| Registration {
         connection: 7,
         ..named(&format!("b{number}"), broker(0, number as u64))
     };
-    for number in 0..ADDRESSES_OF_CONNECTION_MAX {
-        accept(&mut table, of(number));
+    for number in 0..ADDRESSES_PER_CONNECTION_MAX {
+        accept(&mut table, registration(number));
     }
-    assert_eq!(table.register(of(1000), Instant::now()), Registered::TooMuch);
-    accept(&mut table, of(3));
+    assert_eq!(table.register(registration(1000), Instant::now()), RegistrationResult::LimitExceeded);
+    accept(&mut table, registration(3));
     accept(&mut table, named("other", broker(0, 2000)));
 }
 
@@ -110,7 +110,7 @@ fn followers_alone_make_a_route_after_a_restart_of_the_name_server() {
 }
 
 #[test]
-fn a_raft_group_that_was_wholly_gone_starts_anew() {
+fn a_raft_group_whose_replicas_all_left_may_start_at_a_lower_term() {
     let mut table = table_with([raft(0, 1, 9)]);
     table.connection_closed(1);
     accept(&mut table, raft(0, 1, 1));

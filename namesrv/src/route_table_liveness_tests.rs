@@ -5,9 +5,9 @@ use super::*;
 #[test]
 fn the_last_address_takes_name_cluster_and_topics_with_it() {
     let mut table = table_with([broker(0, 1), named("broker-b", broker(0, 5))]);
-    let gone = table.unregister(&broker(0, 1).broker);
-    assert_eq!(gone.gone, [broker(0, 1).broker]);
-    check(&table);
+    let removal = table.unregister(&broker(0, 1).broker);
+    assert_eq!(removal.removed, [broker(0, 1).broker]);
+    assert_invariants(&table);
     assert_eq!(ports(&table, "T"), [(0, 5)]);
     table.unregister(&broker(0, 5).broker);
     assert_eq!((table.route("T"), table.topic_count(), table.address_count()), (None, 0, 0));
@@ -24,7 +24,7 @@ fn slaves_keep_the_queues_of_a_master_that_left() {
 }
 
 #[test]
-fn a_group_that_may_act_loses_its_write_bits_with_its_master() {
+fn a_group_with_acting_master_enabled_loses_its_write_bits_with_its_master() {
     let acting = |id, port| Registration { acting_master: Some(true), ..broker(id, port) };
     let mut table = table_with([acting(0, 1), acting(1, 2)]);
     assert_eq!(perm_of(&table, "T"), 6);
@@ -38,29 +38,29 @@ fn a_closed_connection_removes_the_brokers_that_registered_over_it_last() {
         table_with([broker(0, 1), named("broker-b", Registration { connection: 1, ..broker(0, 5) })]);
     accept(&mut table, Registration { connection: 77, ..broker(0, 1) });
     let removal = table.connection_closed(1);
-    assert_eq!(removal.gone, [broker(0, 5).broker], "the other one came back over a new connection");
-    assert_eq!(table.connection_closed(77).gone, [broker(0, 1).broker]);
-    assert_eq!(table.connection_closed(77).gone, []);
+    assert_eq!(removal.removed, [broker(0, 5).broker], "the other one came back over a new connection");
+    assert_eq!(table.connection_closed(77).removed, [broker(0, 1).broker]);
+    assert_eq!(table.connection_closed(77).removed, []);
 }
 
 #[test]
-fn a_silent_broker_is_removed_after_120_seconds() {
+fn an_unresponsive_broker_is_removed_after_120_seconds() {
     let start = Instant::now();
     let mut table = RouteTable::default();
     table.register(broker(0, 1), start);
-    assert_eq!(table.expire(start + SILENCE_MAX).gone, []);
-    let removal = table.expire(start + SILENCE_MAX + Duration::from_millis(1));
-    assert_eq!((removal.gone, removal.connections), (vec![broker(0, 1).broker], vec![1]));
+    assert_eq!(table.expire(start + DEFAULT_HEARTBEAT_TIMEOUT).removed, []);
+    let removal = table.expire(start + DEFAULT_HEARTBEAT_TIMEOUT + Duration::from_millis(1));
+    assert_eq!((removal.removed, removal.connections), (vec![broker(0, 1).broker], vec![1]));
     assert_eq!(table.route("T"), None);
 }
 
 #[test]
-fn a_registration_may_ask_for_another_silence() {
+fn a_registration_may_set_its_heartbeat_timeout() {
     let start = Instant::now();
     let mut table = RouteTable::default();
-    table.register(Registration { silence_max: Some(Duration::from_secs(10)), ..broker(0, 1) }, start);
-    assert_eq!(table.expire(start + Duration::from_secs(10)).gone.len(), 0);
-    assert_eq!(table.expire(start + Duration::from_millis(10_001)).gone.len(), 1);
+    table.register(Registration { heartbeat_timeout: Some(Duration::from_secs(10)), ..broker(0, 1) }, start);
+    assert_eq!(table.expire(start + Duration::from_secs(10)).removed.len(), 0);
+    assert_eq!(table.expire(start + Duration::from_millis(10_001)).removed.len(), 1);
 }
 
 #[test]
@@ -68,8 +68,8 @@ fn a_heartbeat_keeps_a_broker_and_registers_none() {
     let start = Instant::now();
     let mut table = RouteTable::default();
     table.register(broker(0, 1), start);
-    assert!(table.heartbeat(&broker(0, 1).broker, start + SILENCE_MAX));
-    assert_eq!(table.expire(start + SILENCE_MAX * 2).gone, []);
+    assert!(table.heartbeat(&broker(0, 1).broker, start + DEFAULT_HEARTBEAT_TIMEOUT));
+    assert_eq!(table.expire(start + DEFAULT_HEARTBEAT_TIMEOUT * 2).removed, []);
     assert!(!table.heartbeat(&broker(0, 9).broker, start));
     assert_eq!(table.address_count(), 1);
 }

@@ -7,8 +7,8 @@ use protocol::body::DataVersion;
 use protocol::json::Json;
 
 use super::*;
-use crate::registration::{Master, Registered, Registration};
-use crate::route::keep_zone;
+use crate::registration::{MasterAddresses, Registration, RegistrationResult};
+use crate::route::retain_zone;
 use crate::topics::UnitTopics;
 
 #[path = "route_table_group_tests.rs"]
@@ -18,7 +18,7 @@ mod liveness;
 #[path = "route_table_mapping_tests.rs"]
 mod mappings;
 
-const RW: Queues = Queues {
+const RW: TopicQueues = TopicQueues {
     read_nums: 8,
     write_nums: 8,
     perm: 6,
@@ -39,9 +39,9 @@ fn broker(id: i64, port: u64) -> Registration {
         broker_name: "broker-a".to_owned(),
         broker_id: id,
         ha_address: format!("10.0.0.1:{}", port + 1),
-        advertised: crate::Advertised::default(),
+        advertised: crate::AdvertisedAddresses::default(),
         zone: None,
-        silence_max: None,
+        heartbeat_timeout: None,
         acting_master: Some(false),
         raft_group: false,
         data_version: version(0, 1),
@@ -52,7 +52,7 @@ fn broker(id: i64, port: u64) -> Registration {
     }
 }
 
-fn topics(names: &[&str]) -> BTreeMap<String, Queues> {
+fn topics(names: &[&str]) -> BTreeMap<String, TopicQueues> {
     names.iter().map(|name| ((*name).to_owned(), RW)).collect()
 }
 
@@ -65,10 +65,10 @@ fn named(name: &str, registration: Registration) -> Registration {
 }
 
 fn table_with(registrations: impl IntoIterator<Item = Registration>) -> RouteTable {
-    table_under(RouteRules::default(), registrations)
+    table_with_rules(RouteRules::default(), registrations)
 }
 
-fn table_under(rules: RouteRules, registrations: impl IntoIterator<Item = Registration>) -> RouteTable {
+fn table_with_rules(rules: RouteRules, registrations: impl IntoIterator<Item = Registration>) -> RouteTable {
     let mut table = RouteTable::new(rules);
     for registration in registrations {
         accept(&mut table, registration);
@@ -78,12 +78,12 @@ fn table_under(rules: RouteRules, registrations: impl IntoIterator<Item = Regist
 
 fn accept(table: &mut RouteTable, registration: Registration) {
     let registered = table.register(registration, Instant::now());
-    assert!(matches!(registered, Registered::Accepted { .. }), "{registered:?}");
-    check(table);
+    assert!(matches!(registered, RegistrationResult::Accepted { .. }), "{registered:?}");
+    assert_invariants(table);
 }
 
 /// Checks what the header of `route_table.rs` promises.
-fn check(table: &RouteTable) {
+fn assert_invariants(table: &RouteTable) {
     let mut entries = 0;
     for (name, topic) in &table.topics {
         assert!(!topic.queues.is_empty(), "{name} is held by no broker");
@@ -155,7 +155,7 @@ fn an_older_state_version_does_not_take_an_id_and_an_equal_or_newer_one_does() {
     let at = |state, port| Registration { data_version: version(state, 1), ..broker(0, port) };
     let mut table = table_with([at(5, 1)]);
     let generation = table.generation();
-    assert_eq!(table.register(at(4, 2), Instant::now()), Registered::Fenced { by: 5 });
+    assert_eq!(table.register(at(4, 2), Instant::now()), RegistrationResult::Fenced { by: 5 });
     assert_eq!(ports(&table, "T"), [(0, 1)]);
     assert_eq!(table.address_count(), 1, "the loser is not alive");
     assert_eq!(table.generation(), generation);
@@ -166,7 +166,7 @@ fn an_older_state_version_does_not_take_an_id_and_an_equal_or_newer_one_does() {
 }
 
 #[test]
-fn a_state_version_fences_only_while_its_holder_lives() {
+fn a_state_version_fences_only_while_its_owner_is_registered() {
     let at = |state, port| Registration { data_version: version(state, 1), ..broker(0, port) };
     let mut table = table_with([at(5, 1), broker(1, 9)]);
     table.connection_closed(1);
@@ -186,7 +186,7 @@ fn the_same_address_may_come_back_with_an_older_state_version() {
 fn a_first_registration_with_a_single_topic_is_refused() {
     let single = || Registration { topics: topics(&["T"]), ..broker(0, 1) };
     let mut table = RouteTable::default();
-    assert_eq!(table.register(single(), Instant::now()), Registered::SingleTopic);
+    assert_eq!(table.register(single(), Instant::now()), RegistrationResult::SingleTopic);
     assert_eq!(table.route("T"), None);
     assert_eq!(table.cluster_info().to_json(), r#"{"brokerAddrTable":{},"clusterAddrTable":{}}"#);
     accept(&mut table, broker(0, 1));
@@ -217,7 +217,7 @@ fn without_a_master_topics_come_from_the_smallest_id_of_a_new_broker_only() {
 }
 
 #[test]
-fn a_slave_that_may_act_brings_its_topics_without_write_permission() {
+fn an_acting_master_registers_its_topics_without_write_permission() {
     let acting = Registration { acting_master: Some(true), ..broker(1, 2) };
     let table = table_with([acting]);
     assert_eq!(perm_of(&table, "T"), perm::READ);
@@ -227,7 +227,7 @@ fn a_slave_that_may_act_brings_its_topics_without_write_permission() {
 fn topics_change_only_with_the_data_version() {
     let mut table = table_with([broker(0, 1)]);
     let narrow = |counter| Registration {
-        topics: BTreeMap::from([("T".to_owned(), Queues { read_nums: 1, ..RW }), ("U".to_owned(), RW)]),
+        topics: BTreeMap::from([("T".to_owned(), TopicQueues { read_nums: 1, ..RW }), ("U".to_owned(), RW)]),
         data_version: version(0, counter),
         ..broker(0, 1)
     };
@@ -250,7 +250,7 @@ fn topics_that_are_no_longer_named_stay_unless_the_configuration_says_otherwise(
     accept(&mut table, without());
     assert_eq!(table.all_topics(), ["A", "B", "T", "TBW102"]);
     let rules = RouteRules { delete_missing_topics: true, ..RouteRules::default() };
-    let mut table = table_under(rules, [broker(0, 1)]);
+    let mut table = table_with_rules(rules, [broker(0, 1)]);
     accept(&mut table, without());
     assert_eq!(table.all_topics(), ["A", "B"]);
 }
@@ -259,10 +259,12 @@ fn topics_that_are_no_longer_named_stay_unless_the_configuration_says_otherwise(
 fn a_slave_gets_its_live_master() {
     let mut table = table_with([broker(0, 1)]);
     let registered = table.register(broker(1, 2), Instant::now());
-    let master = Master { address: "10.0.0.1:1".to_owned(), ha_address: "10.0.0.1:2".to_owned() };
-    assert!(matches!(registered, Registered::Accepted { master: Some(found), .. } if found == master));
+    let master = MasterAddresses { address: "10.0.0.1:1".to_owned(), ha_address: "10.0.0.1:2".to_owned() };
+    assert!(
+        matches!(registered, RegistrationResult::Accepted { master: Some(found), .. } if found == master)
+    );
     let registered = table.register(broker(0, 1), Instant::now());
-    assert!(matches!(registered, Registered::Accepted { master: None, .. }));
+    assert!(matches!(registered, RegistrationResult::Accepted { master: None, .. }));
 }
 
 #[test]
@@ -278,15 +280,15 @@ fn members_are_notified_when_a_smaller_id_comes() {
         members: vec!["10.0.0.1:2".to_owned()],
     };
     assert!(
-        matches!(registered, Registered::Accepted { min_id_change: Some(ref change), .. } if *change == expected),
+        matches!(registered, RegistrationResult::Accepted { min_id_change: Some(ref change), .. } if *change == expected),
         "{registered:?}"
     );
     let again = table.register(broker(1, 1), Instant::now());
-    assert!(matches!(again, Registered::Accepted { min_id_change: None, .. }));
+    assert!(matches!(again, RegistrationResult::Accepted { min_id_change: None, .. }));
 }
 
 #[test]
-fn a_registration_that_changes_nothing_keeps_encoded_answers_valid() {
+fn a_registration_that_changes_nothing_keeps_cached_responses_valid() {
     let mut table = table_with([broker(0, 1), broker(1, 2)]);
     let generation = table.generation();
     accept(&mut table, broker(0, 1));
@@ -315,20 +317,20 @@ fn a_broker_that_comes_back_under_another_name_leaves_the_old_one() {
 fn names_and_tables_have_limits() {
     let mut table = RouteTable::default();
     let long = "n".repeat(NAME_BYTES_MAX + 1);
-    assert_eq!(table.register(named(&long, broker(0, 1)), Instant::now()), Registered::TooMuch);
+    assert_eq!(table.register(named(&long, broker(0, 1)), Instant::now()), RegistrationResult::LimitExceeded);
     let topic = Registration { topics: topics(&["T", &long]), ..broker(0, 1) };
-    assert_eq!(table.register(topic, Instant::now()), Registered::TooMuch);
+    assert_eq!(table.register(topic, Instant::now()), RegistrationResult::LimitExceeded);
     accept(&mut table, broker(0, 1));
     table.queue_entries = QUEUE_ENTRIES_MAX;
     let more = Registration { topics: topics(&["T", "U"]), ..broker(0, 1) };
-    assert_eq!(table.register(more, Instant::now()), Registered::TooMuch);
+    assert_eq!(table.register(more, Instant::now()), RegistrationResult::LimitExceeded);
     let same = table.register(broker(0, 1), Instant::now());
-    assert!(matches!(same, Registered::Accepted { .. }), "what is known stays welcome");
+    assert!(matches!(same, RegistrationResult::Accepted { .. }), "what is known stays welcome");
     assert!(!table.register_topic("U", &[("broker-a".to_owned(), RW)]));
 }
 
 #[test]
-fn filter_servers_stand_in_the_route_under_their_broker() {
+fn filter_servers_are_listed_in_the_route_under_their_broker() {
     let mut table =
         table_with([Registration { filter_servers: Some(vec!["f:1".to_owned()]), ..broker(0, 1) }]);
     assert_eq!(table.route("T").unwrap().filter_server_table["10.0.0.1:1"], ["f:1"]);
@@ -342,7 +344,7 @@ fn filter_servers_stand_in_the_route_under_their_broker() {
 fn an_acting_master_is_shown_as_id_0_where_it_is_supported() {
     let acting = |id, port| Registration { acting_master: Some(true), ..broker(id, port) };
     let rules = RouteRules { support_acting_master: true, ..RouteRules::default() };
-    let mut table = table_under(rules, [acting(0, 1), acting(1, 2), acting(2, 3)]);
+    let mut table = table_with_rules(rules, [acting(0, 1), acting(1, 2), acting(2, 3)]);
     table.unregister(&acting(0, 1).broker);
     assert_eq!(ports(&table, "T"), [(0, 2), (2, 3)]);
     assert_eq!(perm_of(&table, "T"), perm::READ);
@@ -354,7 +356,7 @@ fn an_acting_master_is_shown_as_id_0_where_it_is_supported() {
 #[test]
 fn no_slave_acts_for_a_master_whose_queues_may_be_written() {
     let rules = RouteRules { support_acting_master: true, ..RouteRules::default() };
-    let mut table = table_under(rules, [broker(0, 1), broker(1, 2)]);
+    let mut table = table_with_rules(rules, [broker(0, 1), broker(1, 2)]);
     table.unregister(&broker(0, 1).broker);
     assert_eq!(ports(&table, "T"), [(1, 2)]);
 }
@@ -368,7 +370,7 @@ fn member_group_topics_show_no_acting_master() {
         ..broker(id, port)
     };
     let rules = RouteRules { support_acting_master: true, ..RouteRules::default() };
-    let table = table_under(rules, [acting(1, 2)]);
+    let table = table_with_rules(rules, [acting(1, 2)]);
     assert_eq!(ports(&table, topic), [(1, 2)]);
     assert_eq!(ports(&table, "T"), [(0, 2)]);
 }
@@ -380,7 +382,7 @@ fn a_zone_keeps_its_own_brokers_and_those_without_a_master() {
     };
     let table = table_with([zoned("a", "z1", 0, 1), zoned("b", "z2", 0, 2), zoned("c", "z2", 1, 3)]);
     let mut route = table.route("T").unwrap();
-    keep_zone(&mut route, "Z1");
+    retain_zone(&mut route, "Z1");
     let names: Vec<_> = route.broker_datas.iter().map(|data| data.broker_name.as_str()).collect();
     assert_eq!(names, ["a", "c"]);
     let queues: Vec<_> = route.queue_datas.iter().map(|data| data.broker_name.as_str()).collect();
@@ -395,9 +397,9 @@ fn topics_are_listed_whole_by_cluster_and_by_unit() {
     second.broker.cluster = "D".to_owned();
     second.topics = BTreeMap::from([
         ("T".to_owned(), RW),
-        ("Unit".to_owned(), Queues { sys_flag: 1, ..RW }),
-        ("Both".to_owned(), Queues { sys_flag: 3, ..RW }),
-        ("Sub".to_owned(), Queues { sys_flag: 2, ..RW }),
+        ("Unit".to_owned(), TopicQueues { sys_flag: 1, ..RW }),
+        ("Both".to_owned(), TopicQueues { sys_flag: 3, ..RW }),
+        ("Sub".to_owned(), TopicQueues { sys_flag: 2, ..RW }),
     ]);
     let table = table_with([broker(0, 1), second]);
     assert_eq!(table.all_topics(), ["Both", "Sub", "T", "TBW102", "Unit"]);
@@ -423,7 +425,7 @@ fn a_topic_is_deleted_everywhere_or_in_one_cluster() {
     assert_eq!(ports(&table, "T"), [(0, 1)]);
     table.delete_topic("TBW102", None);
     assert_eq!(table.all_topics(), ["T"]);
-    check(&table);
+    assert_invariants(&table);
 }
 
 #[test]
@@ -435,7 +437,7 @@ fn a_topic_registered_by_hand_needs_known_brokers() {
     assert_eq!(ports(&table, "U"), [(0, 1)]);
     assert!(table.register_topic("V", &[]), "nothing to do");
     assert_eq!(table.route("V"), None);
-    check(&table);
+    assert_invariants(&table);
 }
 
 #[test]
@@ -455,12 +457,12 @@ fn write_permission_is_taken_until_the_next_changed_registration() {
     assert_eq!(table.wipe_write_perm("unknown"), 0);
 }
 
-trait Shown {
-    fn brokers_shown(&self) -> Vec<i64>;
+trait BrokerIds {
+    fn broker_ids(&self) -> Vec<i64>;
 }
 
-impl Shown for protocol::body::ClusterInfo {
-    fn brokers_shown(&self) -> Vec<i64> {
+impl BrokerIds for protocol::body::ClusterInfo {
+    fn broker_ids(&self) -> Vec<i64> {
         self.broker_addr_table["broker-a"].broker_addrs.keys().copied().collect()
     }
 }
@@ -485,7 +487,7 @@ fn changed_topics_continue_only_the_last_registration_of_their_connection_and_id
 #[test]
 fn adding_the_write_permission_restores_what_each_topic_had() {
     let perms = [("Closed", 0), ("ReadOnly", 4), ("WriteOnly", 2), ("Inherited", 7)];
-    let topics = perms.map(|(name, perm)| (name.to_owned(), Queues { perm, ..RW }));
+    let topics = perms.map(|(name, perm)| (name.to_owned(), TopicQueues { perm, ..RW }));
     let mut table = table_with([broker(0, 1)]);
     for (name, queues) in topics {
         assert!(table.register_topic(&name, &[("broker-a".to_owned(), queues)]));

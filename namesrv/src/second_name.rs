@@ -15,13 +15,13 @@ use protocol::{LanguageCode, RemotingCommand, perm, topic};
 use crate::route_table::{MASTER_ID, RouteTable};
 
 /// The first version of RocketMQ's client whose source has the retry at another name. Source: `MQVersion.V4_0_0`.
-const RETRIES_ELSEWHERE: i32 = 213;
+const FIRST_VERSION_WITH_RETRY: i32 = 213;
 
 /// Whether a route request comes from RocketMQ's Java client. All other clients and tools that give its language ask for standard
 /// JSON by a field that it does not send.
-pub(crate) fn profits(request: &RemotingCommand, accepts_standard_json_only: Option<bool>) -> bool {
+pub(crate) fn applies_to(request: &RemotingCommand, accepts_standard_json_only: Option<bool>) -> bool {
     request.language == LanguageCode::Java
-        && request.version >= RETRIES_ELSEWHERE
+        && request.version >= FIRST_VERSION_WITH_RETRY
         && accepts_standard_json_only.is_none()
 }
 
@@ -39,8 +39,8 @@ impl RouteTable {
             return;
         }
         // While no follower is registered, the second name leads to the leader, so that the number of queues stays.
-        let shown = broker.shown_addresses();
-        let Some(address) = shown.values().nth(1).or_else(|| shown.values().next()) else { return };
+        let addresses = broker.route_addresses();
+        let Some(address) = addresses.values().nth(1).or_else(|| addresses.values().next()) else { return };
         let second_name = format!("{name}{SECOND_NAME_SUFFIX}");
         route.queue_datas.push(QueueData {
             broker_name: second_name.clone(),

@@ -5,10 +5,10 @@ use std::time::Instant;
 use protocol::body::DataVersion;
 
 use super::*;
-use crate::registration::{Registered, Registration};
-use crate::route_table::{BrokerAddress, Queues, RouteRules};
+use crate::registration::{Registration, RegistrationResult};
+use crate::route_table::{BrokerAddress, RouteRules, TopicQueues};
 
-const RW: Queues = Queues {
+const RW: TopicQueues = TopicQueues {
     read_nums: 8,
     write_nums: 4,
     perm: 6,
@@ -22,8 +22,8 @@ const RW: Queues = Queues {
 fn replica(name: &str, id: i64, port: u64) -> Registration {
     let topics = [
         ("T", RW),
-        ("Ordered", Queues { is_ordered: true, ..RW }),
-        ("ReadOnly", Queues { perm: 4, ..RW }),
+        ("Ordered", TopicQueues { is_ordered: true, ..RW }),
+        ("ReadOnly", TopicQueues { perm: 4, ..RW }),
         ("%RETRY%G", RW),
         ("TBW102", RW),
         ("C", RW),
@@ -34,9 +34,9 @@ fn replica(name: &str, id: i64, port: u64) -> Registration {
         broker_name: name.to_owned(),
         broker_id: id,
         ha_address: String::new(),
-        advertised: crate::Advertised::default(),
+        advertised: crate::AdvertisedAddresses::default(),
         zone: None,
-        silence_max: None,
+        heartbeat_timeout: None,
         acting_master: Some(false),
         raft_group: true,
         data_version: DataVersion { counter: 1, state_version: 1, timestamp: 1 },
@@ -51,7 +51,7 @@ fn table_with(registrations: impl IntoIterator<Item = Registration>) -> RouteTab
     let mut table = RouteTable::new(RouteRules::default());
     for new in registrations {
         let registered = table.register(new, Instant::now());
-        assert!(matches!(registered, Registered::Accepted { .. }), "{registered:?}");
+        assert!(matches!(registered, RegistrationResult::Accepted { .. }), "{registered:?}");
     }
     table
 }
@@ -64,13 +64,13 @@ fn route_of(table: &RouteTable, topic: &str) -> TopicRouteData {
 
 /// Each broker name, its queues to read and to write, and the port of its id 0.
 fn names(route: &TopicRouteData) -> Vec<(&str, i32, i32, &str)> {
-    let of = |(queues, broker): (&'_ QueueData, &'_ BrokerData)| {
+    let queue_counts = |(queues, broker): (&'_ QueueData, &'_ BrokerData)| {
         assert_eq!(queues.broker_name, broker.broker_name);
         (queues.read_queue_nums, queues.write_queue_nums)
     };
     let both = route.queue_datas.iter().zip(&route.broker_datas);
     both.map(|(queues, broker)| {
-        let (read, write) = of((queues, broker));
+        let (read, write) = queue_counts((queues, broker));
         let port = broker.broker_addrs[&0].rsplit_once(':').unwrap().1;
         (broker.broker_name.as_str(), read, write, port)
     })
@@ -113,14 +113,14 @@ fn other_topics_and_other_brokers_have_one_name() {
 }
 
 #[test]
-fn only_rocketmqs_java_clients_profit() {
+fn only_rocketmqs_java_clients_get_the_second_name() {
     let request = |language, version| RemotingCommand {
         language,
         version,
         ..RemotingCommand::request(protocol::RequestCode::GetRouteInfoByTopic)
     };
-    assert!(profits(&request(LanguageCode::Java, 409), None));
-    assert!(!profits(&request(LanguageCode::Java, 409), Some(true)), "our own client");
-    assert!(!profits(&request(LanguageCode::Java, 121), None), "the client for Node.js");
-    assert!(!profits(&request(LanguageCode::Go, 317), None));
+    assert!(applies_to(&request(LanguageCode::Java, 409), None));
+    assert!(!applies_to(&request(LanguageCode::Java, 409), Some(true)), "our own client");
+    assert!(!applies_to(&request(LanguageCode::Java, 121), None), "the client for Node.js");
+    assert!(!applies_to(&request(LanguageCode::Go, 317), None));
 }

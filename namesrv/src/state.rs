@@ -11,25 +11,25 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use daemon::tls::{TlsFiles, TlsServerMode};
-use diagnostics::{Certificate, NameServerFacts, Refusals, Refused};
+use diagnostics::{CertificateFacts, NameServerFacts, RefusalKey, RefusalTable};
 use disk::{Disk, DiskError};
 use parking_lot::{Mutex, RwLock};
 use protocol::header::NotifyMinBrokerIdChangeRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 use remoting::Connection;
-use runtime::{Pool, PoolLimits, Runtime};
+use runtime::{BlockingPool, PoolLimits, Runtime};
 use tokio::sync::mpsc;
 
 use crate::config::Config;
-use crate::departures::{Departure, Departures};
+use crate::departures::{DepartureReason, Departures};
 use crate::error::NamesrvError;
 use crate::forgotten_brokers::ForgottenBrokers;
 use crate::group_file::GroupFile;
-use crate::guard::Guard;
+use crate::guard::AuthGuard;
 use crate::kv_config::{self, KvConfig};
-use crate::metrics::Counters;
+use crate::metrics::RequestCounters;
 use crate::order_file::OrderFile;
-use crate::reachability::Reachability;
+use crate::reachability::ReachabilityCheck;
 use crate::removal::Removal;
 use crate::route_cache::RouteCache;
 use crate::route_table::{MinIdChange, RouteTable};
@@ -37,54 +37,54 @@ use crate::waiting_replicas::WaitingReplicas;
 
 /// The limits for changes that wait for the disk.
 const FILE_JOBS: PoolLimits =
-    PoolLimits { threads: 1, jobs_max: 256, jobs_of_owner_max: 64, bytes_max: 4 * kv_config::BYTES_MAX };
+    PoolLimits { threads: 1, jobs_max: 256, jobs_per_owner_max: 64, bytes_max: 4 * kv_config::BYTES_MAX };
 
 /// A request that the name server itself sends to a broker.
-pub(crate) type Notice = (String, RemotingCommand);
+pub(crate) type Notification = (String, RemotingCommand);
 
 /// The state that all connections share.
 #[derive(Debug)]
-pub(crate) struct State {
+pub(crate) struct NamesrvState {
     pub(crate) config: RwLock<Arc<Config>>,
     /// Checks each request first.
-    pub(crate) guard: Guard,
+    pub(crate) guard: AuthGuard,
     tls: TlsFiles,
     pub(crate) table: RwLock<RouteTable>,
     pub(crate) cache: Mutex<RouteCache>,
     pub(crate) forgotten: Mutex<ForgottenBrokers>,
     pub(crate) departures: Mutex<Departures>,
-    pub(crate) refusals: Mutex<Refusals>,
-    pub(crate) waiting: Mutex<WaitingReplicas>,
+    pub(crate) refusals: Mutex<RefusalTable>,
+    pub(crate) waiting_replicas: Mutex<WaitingReplicas>,
     pub(crate) kv: RwLock<KvConfig>,
     pub(crate) group_file: Arc<GroupFile>,
     pub(crate) order_file: OrderFile,
     /// The one thread that writes the two configurations, so that no socket waits for a disk.
-    pub(crate) file_jobs: Pool,
+    pub(crate) file_jobs: BlockingPool,
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) counters: Counters,
+    pub(crate) counters: RequestCounters,
     pub(crate) runtime: Runtime,
     pub(crate) started: Instant,
     /// The start in milliseconds since 1970.
     pub(crate) started_ms: i64,
     /// Connections over which brokers have registered, so that a silent one can be closed.
     registered: Mutex<HashMap<u64, Arc<Connection>>>,
-    notices: mpsc::Sender<Notice>,
-    pub(crate) reachability: Reachability,
+    notifications: mpsc::Sender<Notification>,
+    pub(crate) reachability: ReachabilityCheck,
 }
 
-impl State {
+impl NamesrvState {
     pub(crate) fn open(
         config: Config,
         tls: TlsFiles,
         runtime: &Runtime,
         disk: Arc<dyn Disk>,
-        notices: mpsc::Sender<Notice>,
+        notifications: mpsc::Sender<Notification>,
     ) -> Result<Self, NamesrvError> {
         let kv = load_kv(disk.as_ref(), &config.kv_config_path())?;
         let order_file = OrderFile::new(config.order_path());
         let table = RouteTable { ordered: order_file.read(&*disk), ..RouteTable::new(config.route_rules()) };
         Ok(Self {
-            guard: Guard::new(&config.guard),
+            guard: AuthGuard::new(&config.guard),
             tls,
             table: RwLock::new(table),
             order_file,
@@ -92,18 +92,19 @@ impl State {
             forgotten: Mutex::default(),
             departures: Mutex::default(),
             refusals: Mutex::default(),
-            waiting: Mutex::default(),
+            waiting_replicas: Mutex::default(),
             kv: RwLock::new(kv),
             group_file: Arc::new(GroupFile::open(Arc::clone(&disk), config.groups_path())),
-            file_jobs: Pool::start(runtime, "namesrv-files", FILE_JOBS).map_err(NamesrvError::Thread)?,
+            file_jobs: BlockingPool::start(runtime, "namesrv-files", FILE_JOBS)
+                .map_err(NamesrvError::Thread)?,
             disk,
-            counters: Counters::default(),
+            counters: RequestCounters::default(),
             started: runtime.now(),
             started_ms: runtime.unix_ms(),
             runtime: runtime.clone(),
             registered: Mutex::default(),
-            notices,
-            reachability: Reachability::default(),
+            notifications,
+            reachability: ReachabilityCheck::default(),
             config: RwLock::new(Arc::new(config)),
         })
     }
@@ -113,18 +114,18 @@ impl State {
     }
 
     /// Records a refusal for `mqadmin doctor`.
-    pub(crate) fn note_refusal(&self, refused: Refused<'_>, peer: SocketAddr, reason: &dyn Display) {
-        self.refusals.lock().note(refused, peer.ip(), reason, self.runtime.now());
+    pub(crate) fn record_refusal(&self, refused: RefusalKey<'_>, peer: SocketAddr, reason: &dyn Display) {
+        self.refusals.lock().record(refused, peer.ip(), reason, self.runtime.now());
     }
 
     /// Has the records that are derived from the route table brought up to date.
-    pub(crate) fn note_table_change(&self) {
-        self.order_file.saver.note_change();
-        self.group_file.snapshots.note_change();
+    pub(crate) fn notify_table_change(&self) {
+        self.order_file.saver.mark_dirty();
+        self.group_file.snapshots.mark_dirty();
     }
 
     /// Remembers a connection that carried a registration.
-    pub(crate) fn remember(&self, connection: &Arc<Connection>) {
+    pub(crate) fn track_connection(&self, connection: &Arc<Connection>) {
         let mut registered = self.registered.lock();
         registered.entry(connection.id()).or_insert_with(|| Arc::clone(connection));
     }
@@ -135,20 +136,20 @@ impl State {
     }
 
     /// Removes the brokers of a connection that has not responded to a probe, and closes it.
-    pub(crate) fn drop_silent(&self, id: u64) {
+    pub(crate) fn drop_unresponsive(&self, id: u64) {
         let removal = self.table.write().connection_closed(id);
         self.connection(id).iter().for_each(|connection| connection.close());
-        self.after_removal(&removal, Departure::Silent);
+        self.after_removal(&removal, DepartureReason::Unresponsive);
     }
 
     /// Removes the brokers that registered over a closed connection.
     pub(crate) fn connection_closed(&self, connection: &Connection) {
-        self.waiting.lock().connection_closed(connection.id());
+        self.waiting_replicas.lock().connection_closed(connection.id());
         if self.registered.lock().remove(&connection.id()).is_none() {
             return;
         }
         let removal = self.table.write().connection_closed(connection.id());
-        self.after_removal(&removal, Departure::ConnectionClosed);
+        self.after_removal(&removal, DepartureReason::ConnectionClosed);
     }
 
     /// What `mqadmin doctor` checks of this process.
@@ -157,12 +158,13 @@ impl State {
         let status = self.tls.status();
         let now_ms = self.runtime.unix_ms();
         let used = status.expiries.into_iter();
-        let used = used.map(|(path, end)| Certificate::expiring(path, end.at, end.is_of_authority, now_ms));
+        let used =
+            used.map(|(path, end)| CertificateFacts::expiring(path, end.at, end.is_ca_certificate, now_ms));
         NameServerFacts {
             requires_authentication: config.guard.authentication_enabled,
             key_with_other_password: key_with_other_password.map(str::to_owned),
             requires_tls: config.tls.mode == TlsServerMode::Enforcing,
-            certificates: used.chain(status.errors.into_iter().map(Certificate::unusable)).collect(),
+            certificates: used.chain(status.errors.into_iter().map(CertificateFacts::unusable)).collect(),
             failing_tasks: Vec::from_iter(self.group_file.failure(self.runtime.now())),
             unknown_settings: config.unknown_settings.clone(),
         }
@@ -171,24 +173,25 @@ impl State {
     /// Removes brokers that were silent for too long and closes their connections.
     pub(crate) fn expire(&self) {
         let removal = self.table.write().expire(self.runtime.now());
-        let silent: Vec<_> = {
+        let expired: Vec<_> = {
             let registered = self.registered.lock();
             removal.connections.iter().filter_map(|id| registered.get(id).cloned()).collect()
         };
-        silent.iter().for_each(|connection| connection.close());
-        self.after_removal(&removal, Departure::Silent);
+        expired.iter().for_each(|connection| connection.close());
+        self.after_removal(&removal, DepartureReason::Unresponsive);
     }
 
     /// Logs and remembers which brokers left, and notifies the other members.
-    pub(crate) fn after_removal(&self, removal: &Removal, how: Departure) {
-        let why = how.text();
-        for (broker, name) in removal.gone.iter().zip(&removal.broker_names) {
-            self.departures.lock().add(name, &broker.address, how, self.runtime.now());
+    pub(crate) fn after_removal(&self, removal: &Removal, reason: DepartureReason) {
+        let why = reason.text();
+        for (broker, name) in removal.removed.iter().zip(&removal.broker_names) {
+            self.departures.lock().add(name, &broker.address, reason, self.runtime.now());
             tracing::info!(cluster = broker.cluster, address = broker.address, "broker unregistered: {why}");
         }
         for (name, snapshot) in &removal.vacated {
             let snapshot = snapshot.at_departure(self.runtime.now());
-            self.group_file.change(|names| names.note_snapshot(name, snapshot, Some(self.runtime.unix_ms())));
+            self.group_file
+                .change(|names| names.record_snapshot(name, snapshot, Some(self.runtime.unix_ms())));
         }
         removal.min_id_changes.iter().for_each(|change| self.notify_members(change));
     }
@@ -207,7 +210,7 @@ impl State {
         };
         for address in &change.members {
             let command = RemotingCommand::request_with(RequestCode::NotifyMinBrokerIdChange, &header);
-            if self.notices.try_send((address.clone(), command)).is_err() {
+            if self.notifications.try_send((address.clone(), command)).is_err() {
                 tracing::warn!(
                     address,
                     "notification queue is full; dropping a change of the smallest broker id"
@@ -220,12 +223,13 @@ impl State {
 /// Reads the KV configuration and checks that it can be written, before the name server serves.
 fn load_kv(disk: &dyn Disk, path: &Path) -> Result<KvConfig, NamesrvError> {
     let kv = disk::read_or_bak(disk, path, KvConfig::parse).map_err(NamesrvError::KvUnreadable)?;
-    probe(disk, path).map_err(|source| NamesrvError::KvUnwritable { path: path.to_owned(), source })?;
+    check_writable(disk, path)
+        .map_err(|source| NamesrvError::KvUnwritable { path: path.to_owned(), source })?;
     Ok(kv.unwrap_or_default())
 }
 
 /// Creates the directory and a file beside `path`, as a later change will.
-fn probe(disk: &dyn Disk, path: &Path) -> std::io::Result<()> {
+fn check_writable(disk: &dyn Disk, path: &Path) -> std::io::Result<()> {
     if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
         disk.create_dir_all(directory)?;
         disk.sync_dir(directory)?;
@@ -233,7 +237,7 @@ fn probe(disk: &dyn Disk, path: &Path) -> std::io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(".probe");
     let name = PathBuf::from(name);
-    drop(disk.open(&name, disk::OpenHow::Create)?);
+    drop(disk.open(&name, disk::OpenMode::Create)?);
     match disk.remove(&name) {
         // Another name server with this directory has started at the same moment.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -242,7 +246,7 @@ fn probe(disk: &dyn Disk, path: &Path) -> std::io::Result<()> {
 }
 
 /// Replaces a file, and creates its directory first.
-pub(crate) fn keep(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), DiskError> {
+pub(crate) fn persist_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), DiskError> {
     if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
         disk.create_dir_all(directory).map_err(|source| DiskError::io("create", directory, source))?;
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use protocol::perm;
 use protocol::sys_flag::topic::{UNIT, UNIT_SUBSCRIPTION};
 
-use crate::route_table::{NAME_BYTES_MAX, QUEUE_ENTRIES_MAX, Queues, RouteTable};
+use crate::route_table::{NAME_BYTES_MAX, QUEUE_ENTRIES_MAX, RouteTable, TopicQueues};
 
 /// Which unit topics are listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,21 +42,20 @@ impl RouteTable {
 
     /// The topics with these unit flags, by their flags on the first broker that holds them.
     pub fn unit_topics(&self, which: UnitTopics) -> Vec<String> {
-        let wanted = |flag: i32| match which {
+        let is_match = |flag: i32| match which {
             UnitTopics::Unit => flag & UNIT != 0,
             UnitTopics::HasUnitSubscription => flag & UNIT_SUBSCRIPTION != 0,
             UnitTopics::HasUnitSubscriptionAndNoUnit => flag & UNIT_SUBSCRIPTION != 0 && flag & UNIT == 0,
         };
-        let flagged = self
-            .topics
-            .iter()
-            .filter(|(_, topic)| topic.queues.values().next().is_some_and(|queues| wanted(queues.sys_flag)));
+        let flagged = self.topics.iter().filter(|(_, topic)| {
+            topic.queues.values().next().is_some_and(|queues| is_match(queues.sys_flag))
+        });
         flagged.map(|(name, _)| name.clone()).collect()
     }
 
     /// Removes a topic, everywhere or on the brokers of one cluster.
     pub fn delete_topic(&mut self, topic: &str, cluster: Option<&str>) {
-        self.forget_ordered(topic, cluster);
+        self.remove_ordered(topic, cluster);
         let names: Vec<_> = match (cluster, self.topics.get(topic)) {
             (None, Some(entry)) => entry.queues.keys().cloned().collect(),
             (Some(cluster), Some(_)) => self.clusters.get(cluster).into_iter().flatten().cloned().collect(),
@@ -68,7 +67,7 @@ impl RouteTable {
     }
 
     /// Adds a topic by hand; false, and nothing changed, when a broker name is unknown or the table is full.
-    pub fn register_topic(&mut self, topic: &str, queues: &[(String, Queues)]) -> bool {
+    pub fn register_topic(&mut self, topic: &str, queues: &[(String, TopicQueues)]) -> bool {
         let known = queues.iter().all(|(name, _)| self.brokers.contains_key(name));
         let fits = topic.len() <= NAME_BYTES_MAX && self.queue_entries + queues.len() <= QUEUE_ENTRIES_MAX;
         if !known || !fits {
@@ -84,7 +83,7 @@ impl RouteTable {
     /// many topics it has.
     pub fn wipe_write_perm(&mut self, broker_name: &str) -> usize {
         self.release_keys(broker_name);
-        self.update_queues(broker_name, |queues| Queues {
+        self.update_queues(broker_name, |queues| TopicQueues {
             is_wiped: queues.is_wiped || perm::is_writable(queues.perm),
             ..queues.without_write()
         })
@@ -94,7 +93,7 @@ impl RouteTable {
     pub fn add_write_perm(&mut self, broker_name: &str) -> usize {
         self.update_queues(broker_name, |queues| {
             let restored = if queues.is_wiped { perm::WRITE } else { 0 };
-            Queues { perm: queues.perm | restored, is_wiped: false, ..queues }
+            TopicQueues { perm: queues.perm | restored, is_wiped: false, ..queues }
         })
     }
 }

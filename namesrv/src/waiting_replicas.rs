@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// A replica repeats its report every second or two.
-const KEPT_FOR: Duration = Duration::from_secs(5);
+const REPORT_TTL: Duration = Duration::from_secs(5);
 /// The most reports, and the longest.
 const REPORTS_MAX: usize = 128;
 const REPORT_BYTES_MAX: usize = 32 << 10;
@@ -14,8 +14,8 @@ const REPORT_BYTES_MAX: usize = 32 << 10;
 pub(crate) struct WaitingReplicas(BTreeMap<u64, (String, Instant)>);
 
 impl WaitingReplicas {
-    pub(crate) fn note(&mut self, connection: u64, report: &str, now: Instant) {
-        self.0.retain(|id, (_, at)| *id != connection && now < *at + KEPT_FOR);
+    pub(crate) fn record(&mut self, connection: u64, report: &str, now: Instant) {
+        self.0.retain(|id, (_, at)| *id != connection && now < *at + REPORT_TTL);
         if self.0.len() < REPORTS_MAX && report.len() <= REPORT_BYTES_MAX {
             self.0.insert(connection, (report.to_owned(), now));
         }
@@ -26,7 +26,7 @@ impl WaitingReplicas {
     }
 
     pub(crate) fn recent(&self, now: Instant) -> Vec<&str> {
-        self.0.values().filter(|(_, at)| now < *at + KEPT_FOR).map(|(report, _)| report.as_str()).collect()
+        self.0.values().filter(|(_, at)| now < *at + REPORT_TTL).map(|(report, _)| report.as_str()).collect()
     }
 }
 
@@ -40,10 +40,10 @@ mod tests {
         for (connection, report) in
             [(1, "old"), (1, "new"), (2, "closed"), (3, &"x".repeat(REPORT_BYTES_MAX + 1))]
         {
-            waiting.note(connection, report, now);
+            waiting.record(connection, report, now);
         }
         waiting.connection_closed(2);
         assert_eq!(waiting.recent(now), ["new"]);
-        assert!(waiting.recent(now + KEPT_FOR).is_empty());
+        assert!(waiting.recent(now + REPORT_TTL).is_empty());
     }
 }

@@ -30,22 +30,23 @@ const TIME_MAX: Duration = Duration::from_secs(60);
 const MEMORY_MAX: usize = 500 << 20;
 
 /// A good request of each code.
-fn good(code: RequestCode) -> RemotingCommand {
+fn valid_request(code: RequestCode) -> RemotingCommand {
     let request = |fields: &[(&str, &str)]| {
         let request = RemotingCommand::request(code);
         fields.iter().fold(request, |request, (key, value)| request.with_ext(key, value))
     };
-    let who = [("clusterName", "C"), ("brokerName", "b"), ("brokerAddr", "10.0.0.9:1"), ("brokerId", "0")];
-    let of_key = [("namespace", "N"), ("key", "k"), ("value", "v")];
+    let broker_fields =
+        [("clusterName", "C"), ("brokerName", "b"), ("brokerAddr", "10.0.0.9:1"), ("brokerId", "0")];
+    let kv_fields = [("namespace", "N"), ("key", "k"), ("value", "v")];
     match code {
         RequestCode::RegisterBroker => registration("b", "10.0.0.9:1"),
         RequestCode::UnregisterBroker | RequestCode::BrokerHeartbeat | RequestCode::GetBrokerMemberGroup => {
-            request(&who)
+            request(&broker_fields)
         }
-        RequestCode::QueryDataVersion => request(&who).with_body(DataVersion::default().encode()),
-        RequestCode::PutKvConfig => request(&of_key),
-        RequestCode::GetKvConfig | RequestCode::DeleteKvConfig => request(&of_key[..2]),
-        RequestCode::GetKvListByNamespace => request(&of_key[..1]),
+        RequestCode::QueryDataVersion => request(&broker_fields).with_body(DataVersion::default().encode()),
+        RequestCode::PutKvConfig => request(&kv_fields),
+        RequestCode::GetKvConfig | RequestCode::DeleteKvConfig => request(&kv_fields[..2]),
+        RequestCode::GetKvListByNamespace => request(&kv_fields[..1]),
         RequestCode::GetRouteInfoByTopic => request(&[
             ("topic", "T"),
             ("acceptStandardJsonOnly", "true"),
@@ -54,7 +55,7 @@ fn good(code: RequestCode) -> RemotingCommand {
         ]),
         RequestCode::WipeWritePermOfBroker
         | RequestCode::AddWritePermOfBroker
-        | RequestCode::ForgetBroker => request(&who[1..2]),
+        | RequestCode::ForgetBroker => request(&broker_fields[1..2]),
         RequestCode::DeleteTopicInNamesrv => request(&[("topic", "Other"), ("clusterName", "C")]),
         RequestCode::RegisterTopicInNamesrv => request(&[("topic", "Other")]).with_body(route().encode()),
         RequestCode::GetTopicsByCluster => request(&[("cluster", "C")]),
@@ -113,7 +114,7 @@ fn start() -> NameServer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_request_with_extreme_values_is_answered_in_bounded_time_and_memory() {
+async fn every_request_with_extreme_values_gets_a_response_in_bounded_time_and_memory() {
     let step = std::env::var("HOSTILE_STEP").map_or(10, |step| step.parse().unwrap());
     let (server, address) = match std::env::var("HOSTILE_NAMESRV") {
         Ok(address) => (None, address),
@@ -124,32 +125,32 @@ async fn every_request_with_extreme_values_is_answered_in_bounded_time_and_memor
         }
     };
     let client = || RemotingClient::new(ClientConfig::default(), Network::Tcp, Arc::new(NoRequests));
-    let (victim, stranger) = (client(), client());
+    let (victim, outsider) = (client(), client());
     let registered = victim.call(&address, registration("victim", "10.0.0.1:1"), TIME_MAX).await.unwrap();
     assert_eq!(registered.code, ResponseCode::Success);
     let header = GetRouteInfoRequestHeader { topic: "T".into(), accept_standard_json_only: None };
-    let ask = || RemotingCommand::request_with(RequestCode::GetRouteInfoByTopic, &header);
+    let route_query = || RemotingCommand::request_with(RequestCode::GetRouteInfoByTopic, &header);
 
     let mut number = 0;
     for code in REQUESTS {
-        let good = good(*code);
-        for variant in variants(&good).into_iter().chain(combinations(&good)) {
+        let valid = valid_request(*code);
+        for variant in variants(&valid).into_iter().chain(combinations(&valid)) {
             number += 1;
             if number % step != 0 {
                 continue;
             }
-            let what = format!("{code:?}: {}", variant.what);
+            let what = format!("{code:?}: {}", variant.description);
             let request = variant.request();
             MEMORY.reset_peak_usage();
             let started = Instant::now();
-            let answer = stranger.call(&address, request, TIME_MAX).await;
-            assert!(answer.is_ok(), "{what}: {answer:?} after {:?}", started.elapsed());
+            let response = outsider.call(&address, request, TIME_MAX).await;
+            assert!(response.is_ok(), "{what}: {response:?} after {:?}", started.elapsed());
             let taken = MEMORY.peak_usage();
             assert!(taken < MEMORY_MAX, "{what}: {taken} bytes of memory are in use");
         }
     }
     // Earlier registrations are still there.
-    let route = victim.call(&address, ask(), TIME_MAX).await.unwrap();
+    let route = victim.call(&address, route_query(), TIME_MAX).await.unwrap();
     let route = TopicRouteData::decode(&route.body).unwrap();
     assert!(
         route

@@ -17,46 +17,48 @@ use disk::{RealDisk, Segments};
 use net::{Listener, Network};
 use raft_log::*;
 
-use crate::owner::{NoStamps, Sink};
+use crate::owner::{AckSink, NoopStamper};
 
 /// Records under way at a time.
 const IN_FLIGHT: usize = 256;
 const RECORD_BYTES: usize = 4096;
 
 /// Counts a record that is done.
-struct Count {
-    under_way: Arc<AtomicU64>,
+struct CountingTicket {
+    in_flight: Arc<AtomicU64>,
     committed: Arc<AtomicU64>,
 }
 
-impl Ticket for Count {
+impl Ticket for CountingTicket {
     fn as_any(&mut self) -> &mut dyn Any {
         self
     }
-    fn done(self: Box<Self>, outcome: Result<Placed, ProposeError>) {
-        self.under_way.fetch_sub(1, Ordering::SeqCst);
+    fn complete(self: Box<Self>, outcome: Result<CommitLocation, ProposeError>) {
+        self.in_flight.fetch_sub(1, Ordering::SeqCst);
         self.committed.fetch_add(outcome.is_ok().into(), Ordering::SeqCst);
     }
 }
 
 async fn start(root: &std::path::Path) -> Vec<RaftLog> {
-    let any = "127.0.0.1:0".parse().expect("an address");
-    let listeners: Vec<Listener> = (0..3).map(|_| Network::Tcp.bind(any).expect("a free port")).collect();
+    let any_address = "127.0.0.1:0".parse().expect("an address");
+    let listeners: Vec<Listener> =
+        (0..3).map(|_| Network::Tcp.bind(any_address).expect("a free port")).collect();
     let members: BTreeMap<u64, String> = (1..)
         .zip(listeners.iter().map(|listener| listener.local_addr().expect("bound").to_string()))
         .collect();
     let mut logs = Vec::new();
     for (node, listener) in (1..).zip(listeners) {
-        let home = root.join(node.to_string());
-        let segments = Segments::open(Arc::new(RealDisk), home.join("commitlog"), 1 << 28).expect("segments");
-        let (address, fatal) = (members[&node].clone(), Fatal::new(|error| panic!("{error}")));
+        let directory = root.join(node.to_string());
+        let segments =
+            Segments::open(Arc::new(RealDisk), directory.join("commitlog"), 1 << 28).expect("segments");
+        let (address, fatal) = (members[&node].clone(), FatalHandler::new(|error| panic!("{error}")));
         let config =
-            RaftLogConfig::new("overload", node, address, home.join("raft"), FlushMode::Async, fatal);
+            RaftLogConfig::new("overload", node, address, directory.join("raft"), FlushMode::Async, fatal);
         let (disk, segments) = (Arc::new(RealDisk), Arc::new(segments));
-        let log = RaftLog::start(config, listener, disk, segments, Box::new(NoStamps), Box::new(Sink));
+        let log = RaftLog::start(config, listener, disk, segments, Box::new(NoopStamper), Box::new(AckSink));
         logs.push(log.await.expect("start"));
     }
-    logs[0].initialize(members, Bootstrap::Everybody).await.expect("form the group");
+    logs[0].initialize(members, BootstrapQuorum::Everybody).await.expect("form the group");
     logs
 }
 
@@ -69,33 +71,34 @@ fn main() {
     let root = tempfile::tempdir().expect("a directory");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let logs = runtime.block_on(start(root.path()));
-    let ends = Arc::new(AtomicBool::new(false));
+    let should_stop = Arc::new(AtomicBool::new(false));
     let threads: Vec<_> = (0..busy)
         .map(|_| {
-            let ends = ends.clone();
-            std::thread::spawn(move || while !ends.load(Ordering::Relaxed) {})
+            let should_stop = should_stop.clone();
+            std::thread::spawn(move || while !should_stop.load(Ordering::Relaxed) {})
         })
         .collect();
-    let (under_way, committed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let (began, mut terms, mut without_leader) = (Instant::now(), Vec::new(), Duration::ZERO);
-    while began.elapsed() < Duration::from_secs(seconds) {
-        let looked = Instant::now();
+    let (in_flight, committed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let (started_at, mut terms, mut without_leader) = (Instant::now(), Vec::new(), Duration::ZERO);
+    while started_at.elapsed() < Duration::from_secs(seconds) {
+        let checked_at = Instant::now();
         let leader = logs.iter().find(|log| log.status().borrow().ready);
         if let Some(leader) = leader {
             let term = leader.status().borrow().term;
             if terms.last() != Some(&term) {
                 terms.push(term);
             }
-            while under_way.load(Ordering::SeqCst) < IN_FLIGHT as u64 {
-                under_way.fetch_add(1, Ordering::SeqCst);
-                let ticket = Box::new(Count { under_way: under_way.clone(), committed: committed.clone() });
+            while in_flight.load(Ordering::SeqCst) < IN_FLIGHT as u64 {
+                in_flight.fetch_add(1, Ordering::SeqCst);
+                let ticket =
+                    Box::new(CountingTicket { in_flight: in_flight.clone(), committed: committed.clone() });
                 leader.propose(Proposal { records: BytesMut::zeroed(RECORD_BYTES), count: 1, ticket });
             }
         }
         std::thread::sleep(Duration::from_millis(1));
-        without_leader += if leader.is_none() { looked.elapsed() } else { Duration::ZERO };
+        without_leader += if leader.is_none() { checked_at.elapsed() } else { Duration::ZERO };
     }
-    ends.store(true, Ordering::Relaxed);
+    should_stop.store(true, Ordering::Relaxed);
     threads.into_iter().for_each(|thread| thread.join().expect("a busy thread"));
     let committed = committed.load(Ordering::SeqCst);
     println!(

@@ -18,61 +18,62 @@ use disk::{RealDisk, Segments};
 use net::{Listener, Network};
 use raft_log::*;
 
-use crate::owner::{NoStamps, Sink};
+use crate::owner::{AckSink, NoopStamper};
 
 const MESSAGE_BYTES: usize = 1024;
 const SEGMENT_BYTES: u64 = 1 << 30;
 
-struct Lap {
+struct TimedTicket {
     started: Instant,
     done: Sender<(Duration, bool)>,
 }
 
-impl Ticket for Lap {
+impl Ticket for TimedTicket {
     fn as_any(&mut self) -> &mut dyn Any {
         self
     }
-    fn done(self: Box<Self>, outcome: Result<Placed, ProposeError>) {
+    fn complete(self: Box<Self>, outcome: Result<CommitLocation, ProposeError>) {
         let _ = self.done.send((self.started.elapsed(), outcome.is_ok()));
     }
 }
 
 async fn start(root: &Path, flush: FlushMode) -> Vec<RaftLog> {
-    let any = "127.0.0.1:0".parse().expect("an address");
-    let listeners: Vec<Listener> = (0..3).map(|_| Network::Tcp.bind(any).expect("a free port")).collect();
+    let any_address = "127.0.0.1:0".parse().expect("an address");
+    let listeners: Vec<Listener> =
+        (0..3).map(|_| Network::Tcp.bind(any_address).expect("a free port")).collect();
     let members: BTreeMap<u64, String> = (1..)
         .zip(listeners.iter().map(|listener| listener.local_addr().expect("bound").to_string()))
         .collect();
     let mut logs = Vec::new();
     for (node, listener) in (1..).zip(listeners) {
-        let home = root.join(format!("{flush:?}-{node}"));
+        let directory = root.join(format!("{flush:?}-{node}"));
         let segments =
-            Segments::open(Arc::new(RealDisk), home.join("commitlog"), SEGMENT_BYTES).expect("segments");
-        let fatal = Fatal::new(|error| panic!("{error}"));
+            Segments::open(Arc::new(RealDisk), directory.join("commitlog"), SEGMENT_BYTES).expect("segments");
+        let fatal = FatalHandler::new(|error| panic!("{error}"));
         let address = members[&node].clone();
-        let config = RaftLogConfig::new("bench", node, address, home.join("raft"), flush, fatal);
+        let config = RaftLogConfig::new("bench", node, address, directory.join("raft"), flush, fatal);
         let log = RaftLog::start(
             config,
             listener,
             Arc::new(RealDisk),
             Arc::new(segments),
-            Box::new(NoStamps),
-            Box::new(Sink),
+            Box::new(NoopStamper),
+            Box::new(AckSink),
         );
         logs.push(log.await.expect("start"));
     }
-    logs[0].initialize(members, Bootstrap::Everybody).await.expect("form the group");
+    logs[0].initialize(members, BootstrapQuorum::Everybody).await.expect("form the group");
     logs
 }
 
 fn propose(leader: &RaftLog, record: &[u8], done: &Sender<(Duration, bool)>) {
-    let ticket = Box::new(Lap { started: Instant::now(), done: done.clone() });
+    let ticket = Box::new(TimedTicket { started: Instant::now(), done: done.clone() });
     leader.propose(Proposal { records: BytesMut::from(record), count: 1, ticket });
 }
 
 fn measure(leader: &RaftLog, in_flight: usize, seconds: u64) {
     let record = vec![7; MESSAGE_BYTES];
-    let (done, laps) = channel();
+    let (done, latencies) = channel();
     for _ in 0..in_flight {
         propose(leader, &record, &done);
     }
@@ -80,8 +81,8 @@ fn measure(leader: &RaftLog, in_flight: usize, seconds: u64) {
     let mut times = Vec::new();
     let mut refused = 0_u64;
     while started.elapsed() < Duration::from_secs(seconds) {
-        let Ok((time, is_done)) = laps.recv() else { return };
-        if is_done {
+        let Ok((time, is_committed)) = latencies.recv() else { return };
+        if is_committed {
             times.push(time);
         } else {
             refused += 1;
@@ -90,14 +91,14 @@ fn measure(leader: &RaftLog, in_flight: usize, seconds: u64) {
     }
     let rate = times.len() as f64 / started.elapsed().as_secs_f64();
     for _ in 0..in_flight {
-        let _ = laps.recv_timeout(Duration::from_secs(5));
+        let _ = latencies.recv_timeout(Duration::from_secs(5));
     }
     times.sort_unstable();
-    let at = |part: f64| times.get((times.len() as f64 * part) as usize).copied().unwrap_or_default();
+    let percentile = |part: f64| times.get((times.len() as f64 * part) as usize).copied().unwrap_or_default();
     println!(
         "{in_flight:5} in flight: {rate:9.0} msg/s, p50 {:?}, p99 {:?}, {refused} refused",
-        at(0.5),
-        at(0.99)
+        percentile(0.5),
+        percentile(0.99)
     );
 }
 

@@ -10,36 +10,38 @@ use disk::StagedSegment;
 use futures_util::future::BoxFuture;
 
 use crate::error::{GroupError, LogError};
-use crate::membership::replica::Replica;
-use crate::net::connection::Connection;
-use crate::net::handshake::{CallError, Caller, Channel};
+use crate::membership::replica::ReplicaState;
+use crate::net::connection::PeerConnection;
+use crate::net::handshake::{CallError, Channel, Dialer};
 use crate::raft_log::RaftLog;
-use crate::repair::peer_log::{ANSWER_TIMEOUT, fetch};
+use crate::repair::peer_log::{RESPONSE_TIMEOUT, fetch};
 use crate::storage::members::Member;
 
 impl RaftLog {
     /// Fills a segment with the bytes of the other members. Where one of them fails, the next one continues.
     pub fn fetch_segment(&self, staged: StagedSegment) -> BoxFuture<'_, Result<(), GroupError>> {
-        let (replica, caller) = (Arc::clone(&self.replica), self.caller.clone());
-        Box::pin(async move { self.host.run(async move { fill(&replica, &caller, staged).await }).await? })
+        let (replica, dialer) = (Arc::clone(&self.replica), self.dialer.clone());
+        Box::pin(
+            async move { self.executor.run(async move { fill(&replica, &dialer, staged).await }).await? },
+        )
     }
 }
 
 async fn connect(
-    replica: &Replica,
-    caller: &Caller,
+    replica: &ReplicaState,
+    dialer: &Dialer,
     (node, member): (u64, &Member),
-) -> Result<Connection, CallError> {
-    let acked = replica.acked.of(member.store);
-    Ok(caller.connect(node, member, Channel::Control, acked, ANSWER_TIMEOUT).await?.0)
+) -> Result<PeerConnection, CallError> {
+    let acked = replica.acked.get(member.store);
+    Ok(dialer.connect(node, member, Channel::Control, acked, RESPONSE_TIMEOUT).await?.0)
 }
 
-async fn fill(replica: &Replica, caller: &Caller, staged: StagedSegment) -> Result<(), GroupError> {
+async fn fill(replica: &ReplicaState, dialer: &Dialer, staged: StagedSegment) -> Result<(), GroupError> {
     let (mut position, end) = (staged.start(), staged.start() + replica.log.segments().segment_bytes());
     loop {
-        let reached = position;
-        for (node, member) in replica.others() {
-            let Ok(mut connection) = connect(replica, caller, (node, &member)).await else { continue };
+        let round_start = position;
+        for (node, member) in replica.other_members() {
+            let Ok(mut connection) = connect(replica, dialer, (node, &member)).await else { continue };
             while let Ok(bytes) = fetch(&mut connection, position, end - position).await {
                 position += write(replica, &staged, position, bytes).await?;
                 if position >= end {
@@ -47,7 +49,7 @@ async fn fill(replica: &Replica, caller: &Caller, staged: StagedSegment) -> Resu
                 }
             }
         }
-        if position == reached {
+        if position == round_start {
             return Err(GroupError::Refused(format!(
                 "no member that answers has position {position} of the log"
             )));
@@ -57,12 +59,12 @@ async fn fill(replica: &Replica, caller: &Caller, staged: StagedSegment) -> Resu
 
 /// Returns the number of bytes.
 async fn write(
-    replica: &Replica,
+    replica: &ReplicaState,
     staged: &StagedSegment,
     position: u64,
     bytes: Bytes,
 ) -> Result<u64, LogError> {
     let (staged, count) = (staged.clone(), bytes.len() as u64);
-    replica.runtime.blocking(move || staged.write_at(position, &bytes)).await?;
+    replica.runtime.run_blocking(move || staged.write_at(position, &bytes)).await?;
     Ok(count)
 }

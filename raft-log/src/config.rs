@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use ::net::Network;
 use auth::PeerPasswords;
-use raft_rules::{ReplicaFacts, Witness};
+use raft_rules::{NameServerReport, ReplicaFacts};
 use runtime::Runtime;
 
 use crate::bulk::BulkBudget;
 use crate::error::LogError;
-use crate::fatal::Fatal;
+use crate::fatal::FatalHandler;
 use crate::storage::entry_header::{ENTRY_HEADER_BYTES, FILLER_BYTES};
 
 /// The largest system command, and by default the largest proposal of any kind. Members of every release accept it.
@@ -25,9 +25,9 @@ pub(crate) const ENTRY_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The smallest segment that holds the largest entry of the default configuration.
 pub const SEGMENT_BYTES_MIN: u64 = (PROPOSAL_BYTES_DEFAULT + ENTRY_HEADER_BYTES + FILLER_BYTES) as u64;
 use crate::storage::flush::FlushMode;
-use crate::storage::manifest::Shape;
-use crate::storage::pieces::IsRecord;
-use crate::waiting::Waiting;
+use crate::storage::manifest::ManifestSpec;
+use crate::storage::segment_scanner::RecordValidator;
+use crate::wait_diagnostics::WaitDiagnostics;
 
 /// The configuration of a replicated log.
 #[derive(Debug, Clone)]
@@ -84,7 +84,7 @@ pub struct RaftLogConfig {
     /// Whether an import has created the store. Without records, it then waits for the member that has them. Default false.
     pub is_import: bool,
     /// How the records before `prefix_end` are checked, on every member. Without it they are neither checked nor repaired.
-    pub is_record: Option<IsRecord>,
+    pub record_validator: Option<RecordValidator>,
     /// A node whose log begins behind this position, and behind what has expired, sends no snapshot: the receiver would drop its
     /// segments, and they may be the last copy. Default `u64::MAX`.
     pub needed_from: Arc<AtomicU64>,
@@ -95,19 +95,19 @@ pub struct RaftLogConfig {
     /// The latest group version that the owner reads; see [`RaftLog::version_max_of`](crate::RaftLog::version_max_of). Default 1.
     pub version_max: u32,
     /// What the name servers say until [`RaftLog::set_witness`](crate::RaftLog::set_witness) is called. Default: nothing.
-    pub witness: Witness,
+    pub witness: NameServerReport,
     /// What the owner knows of this replica, for the diagnosis of a log that does not run.
     pub facts: ReplicaFacts,
     /// Where a log that waits for a repair publishes what it sees.
-    pub waiting: Waiting,
+    pub wait_diagnostics: WaitDiagnostics,
     /// The budget of the process for bulk reads. Default: one for this log alone.
     pub bulk_budget: Arc<BulkBudget>,
     /// Called when the log cannot go on.
-    pub fatal: Fatal,
+    pub fatal: FatalHandler,
 }
 
 /// Called with the address of a peer that did not prove the secret, and with the reason.
-pub type OnUnproven = Arc<dyn Fn(SocketAddr, &dyn fmt::Display) + Send + Sync>;
+pub type OnAuthFailure = Arc<dyn Fn(SocketAddr, &dyn fmt::Display) + Send + Sync>;
 
 /// The secret that members prove to each other. Members without one accept each other.
 #[derive(Clone, Default)]
@@ -117,7 +117,7 @@ pub struct GroupSecret {
     /// Whether it refuses peers without a proof.
     pub is_needed: bool,
     /// Reports such a peer.
-    pub on_unproven: Option<OnUnproven>,
+    pub on_auth_failure: Option<OnAuthFailure>,
 }
 
 impl fmt::Debug for GroupSecret {
@@ -134,7 +134,7 @@ impl RaftLogConfig {
         address: impl Into<String>,
         directory: PathBuf,
         flush: FlushMode,
-        fatal: Fatal,
+        fatal: FatalHandler,
     ) -> Self {
         Self {
             runtime: Runtime::system(),
@@ -161,14 +161,14 @@ impl RaftLogConfig {
             scrub_interval: Duration::from_secs(3600),
             prefix_end: 0,
             is_import: false,
-            is_record: None,
+            record_validator: None,
             needed_from: Arc::new(AtomicU64::new(u64::MAX)),
             applied_end: 0,
             has_priority: true,
             version_max: 1,
             facts: ReplicaFacts::default(),
-            waiting: Waiting::default(),
-            witness: Witness::Nothing,
+            wait_diagnostics: WaitDiagnostics::default(),
+            witness: NameServerReport::Unknown,
             bulk_budget: Arc::default(),
             fatal,
         }
@@ -184,16 +184,21 @@ impl RaftLogConfig {
     }
 
     /// What the manifest of this log says, in segments of this size.
-    pub(crate) fn shape(&self, segment_bytes: u64) -> Shape {
-        Shape { group: self.group.clone(), node: self.node, segment_bytes, prefix_end: self.prefix_end }
+    pub(crate) fn manifest_spec(&self, segment_bytes: u64) -> ManifestSpec {
+        ManifestSpec {
+            group: self.group.clone(),
+            node: self.node,
+            segment_bytes,
+            prefix_end: self.prefix_end,
+        }
     }
 
     /// Lists all wrong values.
     pub(crate) fn validate(&self, segment_bytes: u64) -> Result<(), LogError> {
-        let mut wrong = Vec::new();
+        let mut errors = Vec::new();
         let mut check = |is_wrong: bool, text: &str| {
             if is_wrong {
-                wrong.push(text.to_owned());
+                errors.push(text.to_owned());
             }
         };
         check(self.group.is_empty(), "the group has no name");
@@ -205,6 +210,6 @@ impl RaftLogConfig {
         let largest = self.proposal_bytes_max.max(self.batch_bytes_max) + ENTRY_HEADER_BYTES + FILLER_BYTES;
         check(largest as u64 > segment_bytes, "the largest entry does not fit into a segment");
         check(largest as u64 > ENTRY_BYTES_MAX, "the largest entry must not exceed 16 MiB");
-        if wrong.is_empty() { Ok(()) } else { Err(LogError::Config(wrong)) }
+        if errors.is_empty() { Ok(()) } else { Err(LogError::Config(errors)) }
     }
 }

@@ -30,7 +30,7 @@ pub enum LogError {
         "n{node} runs and has data, but does not prove the same password: give both replicas the same \
          innerClientAuthenticationCredentials, or stop n{node}"
     )]
-    MemberUnproven {
+    MemberAuthFailed {
         /// The member.
         node: u64,
     },
@@ -73,7 +73,7 @@ pub enum LogError {
     #[error(
         "the log is corrupt at {position}, below its durable end {durable}; it must be repaired from a peer"
     )]
-    Damaged {
+    Corrupt {
         /// Where the first bad entry begins.
         position: u64,
         /// The position up to which all was durable once.
@@ -84,7 +84,7 @@ pub enum LogError {
         "the log is corrupt at {position}, and no other replica has a copy: restore a backup, or run mqbroker --beginNewGroup --salvage, \
          which keeps every sound entry, and lists what is lost"
     )]
-    LastCopy {
+    LastCopyCorrupt {
         /// Where the damage begins.
         position: u64,
     },
@@ -112,7 +112,7 @@ pub enum LogError {
     #[error(
         "the leader would truncate this log from entry {from}, but entries up to {committed} are committed here: this replica does not belong to that group"
     )]
-    CommittedContradicted {
+    CommittedConflict {
         /// The first entry that would be cut.
         from: u64,
         /// The last committed one.
@@ -190,13 +190,13 @@ pub enum GroupError {
         "node {node} had data when it was last seen, and does not answer: start it. If its data is lost, start it with an empty \
          store, or empty the stores of the other nodes"
     )]
-    DataAbsent {
+    DataOwnerAbsent {
         /// The node.
         node: u64,
     },
     /// The group may exist elsewhere.
     #[error("the name servers have not answered yet, or know of messages under this broker name")]
-    Witnessed,
+    MayExistElsewhere,
     /// A peer did not answer.
     #[error("node {node} at {address} is unreachable: {reason}")]
     PeerUnreachable {
@@ -212,7 +212,7 @@ pub enum GroupError {
         "n{node} at {address} does not prove the same password: give all replicas the same innerClientAuthenticationCredentials, or \
          stop n{node}"
     )]
-    PeerUnproven {
+    PeerAuthFailed {
         /// The node.
         node: u64,
         /// Its address.
@@ -261,7 +261,7 @@ pub enum ProposeError {
     Busy,
     /// It was not appended: it would not have been committed while its proposer waits.
     #[error("the proposal has waited too long")]
-    Late,
+    Expired,
     /// It was not appended: it is larger than an entry may be.
     #[error("{bytes} bytes are more than an entry may hold ({bytes_max})")]
     TooLarge {

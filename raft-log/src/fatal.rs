@@ -8,12 +8,12 @@ use crate::error::LogError;
 
 /// Called once, from any thread, when the log cannot go on. The process is expected to end.
 #[derive(Clone)]
-pub struct Fatal {
+pub struct FatalHandler {
     stop: Arc<dyn Fn(&LogError) + Send + Sync>,
     is_called: Arc<AtomicBool>,
 }
 
-impl Fatal {
+impl FatalHandler {
     /// Calls `stop` for the first error.
     pub fn new(stop: impl Fn(&LogError) + Send + Sync + 'static) -> Self {
         Self { stop: Arc::new(stop), is_called: Arc::default() }
@@ -27,7 +27,7 @@ impl Fatal {
     }
 }
 
-impl fmt::Debug for Fatal {
+impl fmt::Debug for FatalHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Fatal")
     }

@@ -6,16 +6,16 @@ use std::fmt::Debug;
 use std::path::Path;
 
 use bytes::Bytes;
-use disk::{Disk, OpenHow, read_whole};
+use disk::{Disk, OpenMode, read_file};
 use doubles::MemDisk;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::net::frame::{
-    AppendRequest, Appended, AskVote, Control, Controlled, Transferred, decode_append, decode_appended,
-    encode_append, encode_appended,
+    AppendRequest, AppendResponse, ControlRequest, ControlResponse, RequestVote, TransferResult,
+    decode_append, decode_append_response, encode_append, encode_append_response,
 };
-use crate::net::handshake::{Channel, Hello, Refusal, Welcome, decode_first, encode_first};
+use crate::net::handshake::{Channel, HandshakeRefusal, Hello, Welcome, decode_handshake, encode_handshake};
 use crate::storage::codec;
 use crate::storage::entry_header::{EntryHeader, EntryId, EntryKind};
 use crate::storage::manifest::Manifest;
@@ -34,26 +34,26 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// The kept bytes of a format, which must be the same as the bytes written now.
-fn sample(name: &str, written: &[u8]) -> Vec<u8> {
+fn assert_golden(name: &str, written: &[u8]) -> Vec<u8> {
     let line = format!("{name} {}", hex(written));
-    let kept = SAMPLES.lines().find(|kept| kept.starts_with(&format!("{name} ")));
-    assert_eq!(kept, Some(line.as_str()), "the format of {name} has changed");
+    let golden = SAMPLES.lines().find(|golden| golden.starts_with(&format!("{name} ")));
+    assert_eq!(golden, Some(line.as_str()), "the format of {name} has changed");
     written.to_vec()
 }
 
-fn file<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &'static str, value: T) {
-    let kept = sample(name, &codec::encode_file(name, &value).unwrap());
-    assert_eq!(codec::decode_file::<T>(name, &kept), Some(value));
+fn assert_file_format<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &'static str, value: T) {
+    let golden = assert_golden(name, &codec::encode_file(name, &value).unwrap());
+    assert_eq!(codec::decode_file::<T>(name, &golden), Some(value));
 }
 
-fn part<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &'static str, value: T) {
-    let kept = sample(name, &codec::encode(name, &value).unwrap());
-    assert_eq!(codec::decode::<T>(name, &kept).unwrap(), value);
+fn assert_encoding<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &'static str, value: T) {
+    let golden = assert_golden(name, &codec::encode(name, &value).unwrap());
+    assert_eq!(codec::decode::<T>(name, &golden).unwrap(), value);
 }
 
-fn first<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &'static str, value: T) {
-    let kept = sample(name, &encode_first(&value).unwrap());
-    assert_eq!(decode_first::<T>(&kept).unwrap(), value);
+fn assert_handshake_frame<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &'static str, value: T) {
+    let golden = assert_golden(name, &encode_handshake(&value).unwrap());
+    assert_eq!(decode_handshake::<T>(&golden).unwrap(), value);
 }
 
 fn members() -> Members {
@@ -75,7 +75,7 @@ fn snapshot() -> Snapshot {
 
 #[test]
 fn files_of_this_version_are_read() {
-    file(
+    assert_file_format(
         "manifest",
         Manifest {
             format: 1,
@@ -92,8 +92,8 @@ fn files_of_this_version_are_read() {
             is_clean: true,
         },
     );
-    file("snapshot", snapshot());
-    file(
+    assert_file_format("snapshot", snapshot());
+    assert_file_format(
         "recovery-checkpoint",
         RecoveryCheckpoint {
             segment: 1024,
@@ -106,22 +106,22 @@ fn files_of_this_version_are_read() {
             end: 1700,
         },
     );
-    part("members", members());
-    part("vote", VOTE);
-    part("commit-index", ID);
+    assert_encoding("members", members());
+    assert_encoding("vote", VOTE);
+    assert_encoding("commit-index", ID);
     let (disk, path) = (MemDisk::new(), Path::new("/slots"));
     SlotFile::open(&disk, path).unwrap().0.write(b"record", true).unwrap();
-    let mut written = read_whole(&disk, path).unwrap().unwrap();
+    let mut written = read_file(&disk, path).unwrap().unwrap();
     // The first record lies in the second slot.
-    let kept = sample("slot", &written.split_off(4096)[..32]);
+    let golden = assert_golden("slot", &written.split_off(4096)[..32]);
     let copy = MemDisk::new();
-    copy.open(path, OpenHow::Create).unwrap().write_at(4096, &kept).unwrap();
+    copy.open(path, OpenMode::Create).unwrap().write_at(4096, &golden).unwrap();
     assert_eq!(SlotFile::open(&copy, path).unwrap().1.unwrap(), b"record");
 }
 
 #[test]
 fn frames_of_this_version_are_understood() {
-    first(
+    assert_handshake_frame(
         "hello",
         Hello {
             format: 1,
@@ -135,7 +135,7 @@ fn frames_of_this_version_are_understood() {
             acked: Some(41),
         },
     );
-    first(
+    assert_handshake_frame(
         "welcome",
         Welcome {
             store: 7,
@@ -146,25 +146,28 @@ fn frames_of_this_version_are_understood() {
             can_lead: true,
         },
     );
-    first("refusal", Refusal::SegmentBytes { ours: 1, theirs: 2 });
-    let ask = AskVote { vote: VOTE, last: Some(ID), is_transfer: true };
-    part("ask-vote", Control::Vote(ask));
-    part("ask-pre-vote", Control::PreVote(ask));
-    part("transfer", Control::Transfer { from_leader: VOTE, to: 2, last: Some(ID) });
-    let begin = Control::Snapshot {
+    assert_handshake_frame("refusal", HandshakeRefusal::SegmentBytes { caller: 1, peer: 2 });
+    let request_vote = RequestVote { vote: VOTE, last: Some(ID), is_transfer: true };
+    assert_encoding("ask-vote", ControlRequest::Vote(request_vote));
+    assert_encoding("ask-pre-vote", ControlRequest::PreVote(request_vote));
+    assert_encoding("transfer", ControlRequest::Transfer { from_leader: VOTE, to: 2, last: Some(ID) });
+    let start_snapshot = ControlRequest::Snapshot {
         vote: VOTE,
         snapshot: Box::new(Snapshot { state: Vec::new(), ..snapshot() }),
         state_bytes: 5,
         first_position: 1024,
     };
-    part("begin-snapshot", begin);
-    part("install", Control::Install);
-    part("fetch", Control::Fetch { position: 1024, len: 64 });
-    part("voted", Controlled::Vote { vote: VOTE, last: Some(ID), is_granted: true });
-    part("transferred", Controlled::Transferred(Transferred::VoteChanged { expected: VOTE, actual: VOTE }));
-    part("installed", Controlled::Installed(VOTE));
+    assert_encoding("begin-snapshot", start_snapshot);
+    assert_encoding("install", ControlRequest::Install);
+    assert_encoding("fetch", ControlRequest::Fetch { position: 1024, len: 64 });
+    assert_encoding("voted", ControlResponse::Vote { vote: VOTE, last: Some(ID), is_granted: true });
+    assert_encoding(
+        "transferred",
+        ControlResponse::Transferred(TransferResult::VoteChanged { expected: VOTE, actual: VOTE }),
+    );
+    assert_encoding("installed", ControlResponse::Installed(VOTE));
     let mut header = EntryHeader {
-        total: 0,
+        total_bytes: 0,
         crc: 0,
         kind: EntryKind::Records,
         id: ID,
@@ -181,15 +184,15 @@ fn frames_of_this_version_are_understood() {
         leader_last: 99,
         entries: vec![Bytes::from(entry)],
     };
-    let kept = sample("append", &[encode_append(&request).as_ref(), &request.entries[0]].concat());
-    let read = decode_append(kept.into(), |entry| Ok(entry.bytes)).unwrap();
+    let golden = assert_golden("append", &[encode_append(&request).as_ref(), &request.entries[0]].concat());
+    let read = decode_append(golden.into(), |entry| Ok(entry.bytes)).unwrap();
     assert_eq!(format!("{read:?}"), format!("{request:?}"));
-    for (name, answer) in [
-        ("matched", Appended::Matched(Some(ID))),
-        ("conflict", Appended::Conflict(ID)),
-        ("higher-vote", Appended::HigherVote(VOTE)),
+    for (name, response) in [
+        ("matched", AppendResponse::Matched(Some(ID))),
+        ("conflict", AppendResponse::Conflict(ID)),
+        ("higher-vote", AppendResponse::HigherVote(VOTE)),
     ] {
-        let kept = sample(name, &encode_appended(&answer));
-        assert_eq!(decode_appended(kept.into()).unwrap(), answer);
+        let golden = assert_golden(name, &encode_append_response(&response));
+        assert_eq!(decode_append_response(golden.into()).unwrap(), response);
     }
 }

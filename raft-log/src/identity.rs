@@ -4,38 +4,38 @@ use std::path::Path;
 use std::sync::Arc;
 
 use disk::Disk;
-use raft_rules::{GroupIdentity, LogEnd, Witness};
+use raft_rules::{GroupIdentity, LogEnd, NameServerReport};
 
 use crate::error::LogError;
 use crate::membership::group_file::GroupFile;
 use crate::raft_log::RaftLog;
-use crate::status::Loss;
+use crate::status::DataLoss;
 
 /// The identity in the file of a stopped log.
-pub fn kept_identity(disk: &Arc<dyn Disk>, directory: &Path) -> GroupIdentity {
+pub fn persisted_identity(disk: &Arc<dyn Disk>, directory: &Path) -> GroupIdentity {
     GroupFile::open(Arc::clone(disk), directory).identity()
 }
 
 impl RaftLog {
     /// The identity in this store's own file.
-    pub fn kept_identity(&self) -> GroupIdentity {
-        self.replica.group.identity()
+    pub fn persisted_identity(&self) -> GroupIdentity {
+        self.replica.group_file.identity()
     }
 
     /// Replaces it, durably; blocks.
-    pub fn keep_identity(&self, identity: GroupIdentity) -> Result<(), LogError> {
-        self.replica.group.change(|kept| kept.identity = identity)
+    pub fn persist_identity(&self, identity: GroupIdentity) -> Result<(), LogError> {
+        self.replica.group_file.update(|state| state.identity = identity)
     }
 
     /// Whether a later generation has taken the group over. This node then takes no part in anything.
     pub fn is_retired(&self) -> bool {
-        self.replica.group.superseded_by().is_some()
+        self.replica.group_file.superseded_by().is_some()
     }
 
     /// Notes what the name servers say.
-    pub fn set_witness(&self, witness: Witness) {
+    pub fn set_witness(&self, witness: NameServerReport) {
         self.replica.eligibility.set_witness(witness);
-        self.replica.changed.notify_one();
+        self.replica.status_changed.notify_one();
     }
 
     /// Notes the standbys that the name servers know. A replica without a group asks them for their facts.
@@ -55,6 +55,6 @@ impl RaftLog {
 
     /// Notes that the group continues without entries that consumers may have read; blocks.
     pub fn accept_loss(&self) -> Result<(), LogError> {
-        Ok(self.replica.eligibility.record_loss(Loss::Restore)?)
+        Ok(self.replica.eligibility.record_loss(DataLoss::Restore)?)
     }
 }

@@ -15,15 +15,15 @@ use disk::{Disk, DiskError, Segments, boot_id, read_or_bak, replace_file};
 use serde::{Deserialize, Serialize};
 
 use crate::config::RaftLogConfig;
-use crate::consensus::sink::{Applied, ApplySink, Restore, SinkError};
+use crate::consensus::sink::{AppliedEntry, ApplySink, SinkError, SnapshotRestore};
 use crate::error::LogError;
 use crate::storage::batch::Completions;
 use crate::storage::codec;
 use crate::storage::entry_header::{ENTRY_HEADER_BYTES, EntryId, EntryKind};
-use crate::storage::log::position_of;
-use crate::storage::manifest::{Manifest, ManifestFile, Shape, check, new_identity};
+use crate::storage::log::decode_position;
+use crate::storage::manifest::{Manifest, ManifestFile, ManifestSpec, check_manifest, new_identity};
 use crate::storage::members::{Member, Members, MembersAt};
-use crate::storage::recovery::{Recovered, Start, next_entry, walk_on};
+use crate::storage::recovery::{ScanCursor, ScanResult, next_entry, scan_to_end};
 use crate::storage::slot_file;
 use crate::storage::snapshots::Snapshot;
 
@@ -39,7 +39,7 @@ pub struct LegacyLog {
     manifest: Manifest,
     snapshot: Option<LegacySnapshot>,
     /// Where its entries end.
-    end: Start,
+    end: ScanCursor,
 }
 
 /// A snapshot in the first format.
@@ -54,7 +54,7 @@ struct LegacySnapshot {
 }
 
 /// Translates what the owner wrote in the first format.
-pub trait Translate {
+pub trait TranslateLegacy {
     /// A system command.
     fn command(&self, command: &[u8]) -> Result<Vec<u8>, SinkError>;
     /// The system state of a snapshot.
@@ -73,7 +73,7 @@ impl LegacyLog {
         let manifest = ManifestFile::read(&**disk, &config.directory)?;
         let Some(manifest) = manifest.filter(|manifest| manifest.group == bare_name) else { return Ok(None) };
         let (group, node, segment_bytes) = (bare_name.to_owned(), config.node, segments.segment_bytes());
-        check(&manifest, &Shape { group, node, segment_bytes, prefix_end: 0 })?;
+        check_manifest(&manifest, &ManifestSpec { group, node, segment_bytes, prefix_end: 0 })?;
         let snapshot = config.directory.join("snapshots").join("snapshot");
         let snapshot = if manifest.is_resetting {
             None
@@ -84,8 +84,8 @@ impl LegacyLog {
                 .flatten()
         };
         let durable = slot_file::read_version(&**disk, &config.directory.join("durable"), SLOT_VERSION)?;
-        let durable = if manifest.is_resetting { 0 } else { position_of(durable.as_deref()) };
-        let end = walk_on(segments, Recovered::at(manifest.beginning()), durable)?.here();
+        let durable = if manifest.is_resetting { 0 } else { decode_position(durable.as_deref()) };
+        let end = scan_to_end(segments, ScanResult::at(manifest.start_cursor()), durable)?.cursor();
         let (disk, segments, config) = (Arc::clone(disk), Arc::clone(segments), config.clone());
         Ok(Some(Self { disk, segments, config, manifest, snapshot, end }))
     }
@@ -96,55 +96,56 @@ impl LegacyLog {
     }
 
     /// Replays the whole log to the sink, which has to make it durable before `replace_files` is called.
-    pub fn replay(&self, sink: &mut dyn ApplySink, translate: &dyn Translate) -> Result<(), LogError> {
+    pub fn replay(&self, sink: &mut dyn ApplySink, translate: &dyn TranslateLegacy) -> Result<(), LogError> {
         let last = self.last().ok_or(LogError::NoGroup)?;
-        let mut done = sink.checkpoint();
-        if done == Some(last.index) {
+        let mut applied = sink.checkpoint();
+        if applied == Some(last.index) {
             return Ok(());
         }
         let failed = LogError::Sink;
         match &self.snapshot {
-            Some(snapshot) if done < Some(snapshot.last.index) => {
+            Some(snapshot) if applied < Some(snapshot.last.index) => {
                 let state = translate.state(&snapshot.state).map_err(failed)?;
                 let (last, next_position) = (snapshot.last, snapshot.next_position);
                 let first_position = self.segments.start().min(next_position);
-                sink.restore(Restore { state: &state, last, first_position, next_position })
+                sink.restore(SnapshotRestore { state: &state, last, first_position, next_position })
                     .map_err(failed)?;
-                done = Some(last.index);
+                applied = Some(last.index);
             }
-            None if self.manifest.purged.is_some_and(|purged| done < Some(purged.index)) => {
+            None if self.manifest.purged.is_some_and(|purged| applied < Some(purged.index)) => {
                 let purged = self.manifest.purged.map_or(0, |purged| purged.index);
                 return Err(LogError::SnapshotMissing { purged });
             }
             Some(_) | None => {}
         }
-        let mut found = Recovered::at(self.manifest.beginning());
-        while let Some((header, position)) = next_entry(&self.segments, &found)? {
-            found.pass(&header, position);
-            if Some(header.id.index) <= done {
+        let mut scan = ScanResult::at(self.manifest.start_cursor());
+        while let Some((header, position)) = next_entry(&self.segments, &scan)? {
+            scan.advance(&header, position);
+            if Some(header.id.index) <= applied {
                 continue;
             }
-            let mut body = self.segments.read(position, header.total as usize)?.slice(ENTRY_HEADER_BYTES..);
+            let mut body =
+                self.segments.read(position, header.total_bytes as usize)?.slice(ENTRY_HEADER_BYTES..);
             if header.kind == EntryKind::System {
                 body = translate.command(&body).map_err(failed)?.into();
             }
-            let entry = Applied {
+            let entry = AppliedEntry {
                 kind: header.kind,
                 id: header.id,
                 position,
                 body_position: position + ENTRY_HEADER_BYTES as u64,
-                end: position + u64::from(header.total),
+                end: position + u64::from(header.total_bytes),
                 body,
                 count: header.count,
                 timestamp: header.timestamp,
             };
-            sink.applied(entry, Completions::default()).map_err(failed)?;
+            sink.apply(entry, Completions::default()).map_err(failed)?;
         }
         Ok(())
     }
 
     /// Writes the log's files in today's format: one snapshot with this state replaces all entries, and this node is the only
-    /// member. `begin_new_group` does the rest.
+    /// member. `start_new_group` does the rest.
     pub fn replace_files(self, state: Vec<u8>) -> Result<(), LogError> {
         let last = self.last().ok_or(LogError::NoGroup)?;
         let Self { disk, segments, config, manifest, end, .. } = self;
@@ -191,14 +192,14 @@ pub(crate) fn remove_spare_segments(disk: &dyn Disk, segments: &Segments) {
 }
 
 /// Removes everything from a directory except these names.
-fn remove_others(disk: &dyn Disk, directory: &Path, kept: &[&str]) -> Result<(), LogError> {
+fn remove_others(disk: &dyn Disk, directory: &Path, retained: &[&str]) -> Result<(), LogError> {
     if !disk.exists(directory) {
         return Ok(disk
             .create_dir_all(directory)
             .map_err(|error| DiskError::io("create", directory, error))?);
     }
     for entry in disk.list(directory).map_err(|error| DiskError::io("list", directory, error))? {
-        if kept.contains(&entry.name.as_str()) {
+        if retained.contains(&entry.name.as_str()) {
             continue;
         }
         let path = directory.join(&entry.name);
@@ -217,7 +218,7 @@ mod tests {
     #[tokio::test]
     async fn a_start_removes_the_spare_segments_of_an_earlier_release() {
         let replica = TestReplica::new(1);
-        replica.make(BTreeMap::new(), 3);
+        replica.write_log(BTreeMap::new(), 3);
         let spares = Path::new("/commitlog.spare");
         replica.disk.create_dir_all(spares).unwrap();
         replace_file(&replica.disk, &spares.join(format!("{:020}", 0)), b"expired").unwrap();

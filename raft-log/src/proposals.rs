@@ -27,8 +27,8 @@ impl RaftLog {
     }
 
     /// Proposes records that retention waits for. A disk without space for the next segment takes them while they fit.
-    pub fn propose_to_free_space(&self, proposal: Proposal) {
-        self.batcher.propose_to_free_space(proposal);
+    pub fn propose_for_retention(&self, proposal: Proposal) {
+        self.batcher.propose_for_retention(proposal);
         self.submit_queued();
     }
 

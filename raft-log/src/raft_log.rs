@@ -14,7 +14,7 @@ use ::net::Listener;
 use bytes::Bytes;
 use disk::{Disk, Segments};
 use futures_util::future::BoxFuture;
-use raft_rules::{Bootstrap, Witness};
+use raft_rules::{BootstrapQuorum, NameServerReport};
 use runtime::watch;
 use tokio::time::Instant;
 
@@ -22,37 +22,37 @@ use crate::config::RaftLogConfig;
 use crate::consensus::batcher::Batcher;
 use crate::consensus::group_changes::GroupChanges;
 use crate::consensus::leader_lease::LeaderLease;
-use crate::consensus::sink::{Applied, ApplySink};
+use crate::consensus::sink::{AppliedEntry, ApplySink};
 use crate::error::{GroupError, LogError};
-use crate::host::Host;
-use crate::membership::bootstrap::{self, Asked};
+use crate::executor::LogExecutor;
+use crate::membership::bootstrap::{self, ProbedMember};
 use crate::membership::members_with_data::HAS_DATA;
-use crate::membership::replica::Replica;
-use crate::net::handshake::{CallError, Caller, Channel, Refusal, Welcome, announced_version};
-use crate::net::kept_connections::KeptConnections;
-use crate::repair::running::OnlineRepair;
-use crate::start::{self, Parts, RecoveredLog, Started};
-use crate::status::{Outcast, Status};
+use crate::membership::replica::ReplicaState;
+use crate::net::connection_pool::ConnectionPool;
+use crate::net::handshake::{CallError, Channel, Dialer, HandshakeRefusal, Welcome, read_version};
+use crate::repair::online::OnlineRepair;
+use crate::start::{self, RecoveredLog, RunningLog, StartArgs};
+use crate::status::{Exclusion, Status};
 use crate::storage::members::Member;
 use crate::storage::stamper::Stamper;
 
 /// How long a member may take to answer a greeting.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the first member of a new group may take until it leads.
 const FIRST_TERM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A replicated log. Dropping it ends it at once, as a crash would; see [`RaftLog::stop`].
 #[derive(Debug)]
 pub struct RaftLog {
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) replica: Arc<ReplicaState>,
     pub(crate) batcher: Arc<Batcher>,
     pub(crate) changes: GroupChanges,
-    pub(crate) caller: Caller,
-    pub(crate) kept_connections: Arc<KeptConnections>,
+    pub(crate) dialer: Dialer,
+    pub(crate) connection_pool: Arc<ConnectionPool>,
     pub(crate) repair: Arc<OnlineRepair>,
     address: String,
     status: watch::Receiver<Status>,
-    pub(crate) host: Host,
+    pub(crate) executor: LogExecutor,
     lease: LeaderLease,
 }
 
@@ -83,19 +83,20 @@ impl RaftLog {
             let (runtime, address) = (config.runtime.clone(), config.address.clone());
             let has_priority = config.has_priority;
             let lease = LeaderLease::new(config.election_max, runtime.now());
-            let parts = Parts { recovered, listener, stamper, sink };
-            let (host, started) = Host::start(&runtime, has_priority, Box::pin(start::start(parts))).await?;
-            let Started { replica, raft, batcher, caller, repair, status } = started;
+            let args = StartArgs { recovered, listener, stamper, sink };
+            let (executor, started) =
+                LogExecutor::start(&runtime, has_priority, Box::pin(start::start(args))).await?;
+            let RunningLog { replica, raft, batcher, dialer, repair, status } = started;
             Ok(Self {
                 replica,
                 batcher,
                 changes: GroupChanges(raft),
-                caller,
-                kept_connections: Arc::default(),
+                dialer,
+                connection_pool: Arc::default(),
                 repair,
                 address,
                 status,
-                host,
+                executor,
                 lease,
             })
         })
@@ -127,7 +128,7 @@ impl RaftLog {
     }
 
     /// About how many bytes the log holds behind the entry `index`.
-    pub fn bytes_behind(&self, index: u64) -> u64 {
+    pub fn bytes_after(&self, index: u64) -> u64 {
         let is_last = self.replica.log.last().is_none_or(|last| last.index <= index);
         if is_last { 0 } else { self.replica.log.distance_to_end(index + 1).0 }
     }
@@ -147,25 +148,25 @@ impl RaftLog {
         self.replica.log.flush().map(|_| ())
     }
 
-    /// Why the group may have lost committed entries, until `forget_loss`. A leader knows it before it is `ready`.
-    pub fn loss(&self) -> Option<crate::Loss> {
+    /// Why the group may have lost committed entries, until `clear_loss`. A leader knows it before it is `ready`.
+    pub fn loss(&self) -> Option<crate::DataLoss> {
         self.replica.eligibility.loss()
     }
 
     /// Called when the log has the owner's response to the loss. Makes that durable first; blocks.
-    pub fn forget_loss(&self) -> Result<(), LogError> {
+    pub fn clear_loss(&self) -> Result<(), LogError> {
         self.flush()?;
         Ok(self.replica.eligibility.set_loss(None)?)
     }
 
     /// Raw bytes of the log, shared and not copied.
     pub fn read(&self, position: u64, len: usize) -> Result<Bytes, LogError> {
-        self.replica.log.raw(position, len)
+        self.replica.log.read_raw(position, len)
     }
 
     /// Reads committed entries again, without the purged ones: as many as `bytes_max` allows, and at least one. Blocks.
-    pub fn entries(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<Applied>, LogError> {
-        self.replica.log.read(range, bytes_max, |entry| Ok(Applied::new(&entry.header, &entry.bytes)))
+    pub fn entries(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<AppliedEntry>, LogError> {
+        self.replica.log.read(range, bytes_max, |entry| Ok(AppliedEntry::new(&entry.header, &entry.bytes)))
     }
 
     /// The identity of this store.
@@ -183,37 +184,39 @@ impl RaftLog {
     /// member that does not answer joins later.
     ///
     /// A node with a classic store's records begins alone, when all members answer, and serves. The others copy its log, and get
-    /// their votes when they have it. Call this again while [`RaftLog::has_founders_to_add`] says that a member was not added.
+    /// their votes when they have it. Call this again while [`RaftLog::has_initial_members_to_add`] says that a member was not added.
     pub fn initialize(
         &self,
         members: BTreeMap<u64, String>,
-        bootstrap: Bootstrap,
+        bootstrap: BootstrapQuorum,
     ) -> BoxFuture<'_, Result<(), GroupError>> {
         Box::pin(async move {
             let is_formed = self.replica.is_formed();
-            if is_formed && !self.has_founders_to_add(members.keys().copied()) {
+            if is_formed && !self.has_initial_members_to_add(members.keys().copied()) {
                 return Err(GroupError::AlreadyFormed);
             }
-            let begins_alone = is_formed || self.replica.log.begins_with_classic_store();
-            let asked = self.ask_all(&members).await?;
-            let me = Member::new(self.address.clone(), self.store_identity());
-            let bootstrap = if begins_alone { Bootstrap::Everybody } else { bootstrap };
-            let witness = if is_formed { Witness::Nothing } else { self.replica.eligibility.witness() };
+            let starts_alone = is_formed || self.replica.log.starts_with_classic_store();
+            let probed = self.probe_all(&members).await?;
+            let own_member = Member::new(self.address.clone(), self.store_identity());
+            let bootstrap = if starts_alone { BootstrapQuorum::Everybody } else { bootstrap };
+            let witness =
+                if is_formed { NameServerReport::Unknown } else { self.replica.eligibility.witness() };
             let had_data = |node| self.replica.members_with_data.contains(node);
-            let first_members = bootstrap::first_members(&asked, &me, (bootstrap, witness), had_data);
-            if matches!(first_members, Err(GroupError::AlreadyFormed))
-                && self.replica.log.has_records_of_its_own()
+            let initial_members =
+                bootstrap::initial_members(&probed, &own_member, (bootstrap, witness), had_data);
+            if matches!(initial_members, Err(GroupError::AlreadyFormed))
+                && self.replica.log.has_unadopted_records()
             {
-                self.replica.cast_out(Outcast::HoldsRecords);
+                self.replica.exclude(Exclusion::HoldsRecords);
             }
-            let mut others = first_members?;
-            if !begins_alone {
-                return self.host.run(self.changes.clone().initialize(others)).await?;
+            let mut others = initial_members?;
+            if !starts_alone {
+                return self.executor.run(self.changes.clone().initialize(others)).await?;
             }
             others.remove(&self.replica.node);
             if !is_formed {
-                let alone = BTreeMap::from([(self.replica.node, me)]);
-                self.host.run(self.changes.clone().initialize(alone)).await??;
+                let alone = BTreeMap::from([(self.replica.node, own_member)]);
+                self.executor.run(self.changes.clone().initialize(alone)).await??;
             }
             self.wait_until(FIRST_TERM_TIMEOUT, |status| status.ready).await?;
             if others.is_empty() {
@@ -221,19 +224,19 @@ impl RaftLog {
             }
             // No other node may learn of a group that a power cut takes back.
             let replica = self.replica.clone();
-            self.block(move || replica.log.flush()).await??;
-            self.host.run(self.changes.clone().until_replicable(self.replica.clone())).await??;
-            self.host.run(self.changes.clone().add_members(others)).await?
+            self.run_blocking(move || replica.log.flush()).await??;
+            self.executor.run(self.changes.clone().wait_until_replicable(self.replica.clone())).await??;
+            self.executor.run(self.changes.clone().add_members(others)).await?
         })
     }
 
     /// Whether this node holds a classic store's records that no group has taken over yet: it must be the one that forms the group.
     pub fn holds_classic_store(&self) -> bool {
-        self.replica.log.has_records_of_its_own()
+        self.replica.log.has_unadopted_records()
     }
 
     /// Whether this node formed its group alone, and has not added any of these members since.
-    pub fn has_founders_to_add(&self, members: impl IntoIterator<Item = u64>) -> bool {
+    pub fn has_initial_members_to_add(&self, members: impl IntoIterator<Item = u64>) -> bool {
         let is_alone = self.replica.members.read().keys().eq([&self.replica.node]);
         let is_first = || {
             let newest = self.replica.log.members_at(u64::MAX).ok().flatten();
@@ -244,7 +247,7 @@ impl RaftLog {
 
     /// Returns when the log's thread has run a task, or has ended.
     pub fn ping(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async { _ = self.host.run(async {}).await })
+        Box::pin(async { _ = self.executor.run(async {}).await })
     }
 
     /// Asks a node for the latest group version that its owner reads. The log does not know what a version means.
@@ -253,19 +256,19 @@ impl RaftLog {
         node: u64,
         address: &'a str,
     ) -> BoxFuture<'a, Result<u32, GroupError>> {
-        let (caller, target) = (self.caller.clone(), Member::new(address.to_owned(), 0));
+        let (dialer, target) = (self.dialer.clone(), Member::new(address.to_owned(), 0));
         let has_data = self.replica.has_data().then_some(HAS_DATA);
-        let ask = async move {
+        let request = async move {
             let (mut connection, _) =
-                caller.connect(node, &target, Channel::Greeting, has_data, GREETING_TIMEOUT).await?;
-            let announced = tokio::time::timeout(GREETING_TIMEOUT, announced_version(&mut connection));
+                dialer.connect(node, &target, Channel::Handshake, has_data, HANDSHAKE_TIMEOUT).await?;
+            let announced = tokio::time::timeout(HANDSHAKE_TIMEOUT, read_version(&mut connection));
             announced.await.unwrap_or(Err(CallError::TimedOut))
         };
         Box::pin(async move {
-            let address = self.caller.addresses.get(&node).map_or(address, String::as_str);
-            self.host.run(ask).await?.map_err(|error| match error {
-                CallError::Refused(Refusal::Unproven { .. }) => {
-                    GroupError::PeerUnproven { node, address: address.to_owned() }
+            let address = self.dialer.addresses.get(&node).map_or(address, String::as_str);
+            self.executor.run(request).await?.map_err(|error| match error {
+                CallError::Refused(HandshakeRefusal::AuthFailed { .. }) => {
+                    GroupError::PeerAuthFailed { node, address: address.to_owned() }
                 }
                 error => bootstrap::unreachable(node, address, &error),
             })
@@ -276,24 +279,24 @@ impl RaftLog {
     pub fn transfer_leader(&self, to: u64, timeout: Duration) -> BoxFuture<'_, Result<(), GroupError>> {
         Box::pin(async move {
             if to != self.replica.node {
-                self.replica.leader_signs.note_transfer(self.status.borrow().term);
-                self.replica.await_transfer();
-                self.host.run(self.changes.clone().transfer_leader(to)).await??;
+                self.replica.leader_liveness.record_transfer(self.status.borrow().term);
+                self.replica.defer_for_transfer();
+                self.executor.run(self.changes.clone().transfer_leader(to)).await??;
             }
             self.wait_until(timeout, |status| status.leader == Some(to)).await
         })
     }
 
     /// The last term whose leader began to hand over, as far as this node has heard since its start.
-    pub fn last_transfer(&self) -> Option<u64> {
-        self.replica.leader_signs.last_transfer()
+    pub fn last_transfer_term(&self) -> Option<u64> {
+        self.replica.leader_liveness.last_transfer_term()
     }
 
     /// Lets this node vote although it lacks entries and there is no leader to catch up with. An operator decides so, when losing
     /// what the other members may lack is better than waiting for them.
     pub async fn force_vote_eligibility(&self) -> Result<(), GroupError> {
-        self.replica.eligibility.overrule(self.replica.log.last()).map_err(LogError::from)?;
-        self.replica.changed.notify_one();
+        self.replica.eligibility.force(self.replica.log.last()).map_err(LogError::from)?;
+        self.replica.status_changed.notify_one();
         Ok(())
     }
 
@@ -307,7 +310,7 @@ impl RaftLog {
     pub fn stop_with<'a>(
         &'a self,
         grace: Duration,
-        make_room: impl FnOnce() + Send + 'a,
+        free_space: impl FnOnce() + Send + 'a,
     ) -> BoxFuture<'a, Result<(), GroupError>> {
         Box::pin(async move {
             self.batcher.stop();
@@ -315,22 +318,23 @@ impl RaftLog {
             while !self.batcher.is_drained() && Instant::now() < deadline {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            let _ = tokio::time::timeout_at(deadline + grace, self.host.run(self.changes.clone().shutdown()))
-                .await;
-            make_room();
+            let _ =
+                tokio::time::timeout_at(deadline + grace, self.executor.run(self.changes.clone().shutdown()))
+                    .await;
+            free_space();
             let log = self.replica.log.clone();
-            let closed = self.block(move || log.close()).await?;
-            self.host.stop();
+            let closed = self.run_blocking(move || log.close()).await?;
+            self.executor.stop();
             Ok(closed?)
         })
     }
 
     /// Greets a node to get its address and store.
-    pub(crate) async fn ask(&self, node: u64, address: &str) -> Result<Member, GroupError> {
+    pub(crate) async fn resolve_member(&self, node: u64, address: &str) -> Result<Member, GroupError> {
         if node == self.replica.node {
             return Ok(Member::new(self.address.clone(), self.store_identity()));
         }
-        match self.greet(node, address).await? {
+        match self.handshake(node, address).await? {
             // It belongs to a group that does not know this node, and does not reveal its store.
             Ok(welcome) if welcome.store == 0 => Err(GroupError::Refused(format!(
                 "node {node} belongs to another group: move its store away, and keep it, because it holds the messages of that group"
@@ -342,52 +346,55 @@ impl RaftLog {
             Ok(welcome) => Ok(Member::new(address.to_owned(), welcome.store)),
             Err(error) => {
                 // The error names the address that was called: this node's own configuration has precedence over the given address.
-                let address = self.caller.addresses.get(&node).map_or(address, String::as_str);
+                let address = self.dialer.addresses.get(&node).map_or(address, String::as_str);
                 Err(bootstrap::unreachable(node, address, &error))
             }
         }
     }
 
     /// Greets all members at once, except this node.
-    async fn ask_all(&self, members: &BTreeMap<u64, String>) -> Result<Vec<Asked>, GroupError> {
-        let asked = members.iter().map(|(node, address)| async {
-            let is_me = *node == self.replica.node;
-            let own_refusal = || self.replica.awaits_import().then(|| Err(Refusal::AwaitsImport.into()));
-            let answer = if is_me { own_refusal() } else { Some(self.greet(*node, address).await?) };
-            Ok::<Asked, GroupError>((*node, address.clone(), answer))
+    async fn probe_all(&self, members: &BTreeMap<u64, String>) -> Result<Vec<ProbedMember>, GroupError> {
+        let probes = members.iter().map(|(node, address)| async {
+            let is_self = *node == self.replica.node;
+            let own_refusal =
+                || self.replica.awaits_import().then(|| Err(HandshakeRefusal::AwaitsImport.into()));
+            let response = if is_self { own_refusal() } else { Some(self.handshake(*node, address).await?) };
+            Ok::<ProbedMember, GroupError>((*node, address.clone(), response))
         });
-        futures_util::future::join_all(asked).await.into_iter().collect()
+        futures_util::future::join_all(probes).await.into_iter().collect()
     }
 
-    pub(crate) async fn greet(
+    pub(crate) async fn handshake(
         &self,
         node: u64,
         address: &str,
     ) -> Result<Result<Welcome, CallError>, GroupError> {
-        let (caller, target) = (self.caller.clone(), Member::new(address.to_owned(), 0));
+        let (dialer, target) = (self.dialer.clone(), Member::new(address.to_owned(), 0));
         let replica = self.replica.clone();
-        let greet = async move {
+        let handshake = async move {
             let has_data = replica.has_data().then_some(HAS_DATA);
-            let greeted = caller.connect(node, &target, Channel::Greeting, has_data, GREETING_TIMEOUT).await;
-            if let Err(CallError::Refused(Refusal::Unproven { has_data: true })) = greeted {
-                replica.note_member(node, true);
+            let handshake_result =
+                dialer.connect(node, &target, Channel::Handshake, has_data, HANDSHAKE_TIMEOUT).await;
+            if let Err(CallError::Refused(HandshakeRefusal::AuthFailed { has_data: true })) = handshake_result
+            {
+                replica.record_member_data(node, true);
             }
-            let (_, welcome) = greeted?;
+            let (_, welcome) = handshake_result?;
             // A member of a group shows its last entry only to other members.
             let has_entries = welcome.is_formed && welcome.last.is_none_or(|last| last.index > 0);
-            replica.note_member(node, welcome.has_records || has_entries);
+            replica.record_member_data(node, welcome.has_records || has_entries);
             Ok(welcome)
         };
-        self.host.run(greet).await
+        self.executor.run(handshake).await
     }
 
     async fn wait_until(
         &self,
         timeout: Duration,
-        is_it: impl FnMut(&Status) -> bool,
+        predicate: impl FnMut(&Status) -> bool,
     ) -> Result<(), GroupError> {
         let mut status = self.status.clone();
-        match tokio::time::timeout(timeout, status.wait_for(is_it)).await {
+        match tokio::time::timeout(timeout, status.wait_for(predicate)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(GroupError::Stopped),
             Err(_) => Err(GroupError::TimedOut),
@@ -395,18 +402,18 @@ impl RaftLog {
     }
 
     /// Does disk work without holding up the log's own thread.
-    pub(crate) async fn block<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, GroupError> {
         let runtime = self.replica.runtime.clone();
-        self.host.run(async move { runtime.blocking(work).await }).await
+        self.executor.run(async move { runtime.run_blocking(work).await }).await
     }
 }
 
 impl Drop for RaftLog {
     fn drop(&mut self) {
-        self.host.stop();
+        self.executor.stop();
     }
 }
 

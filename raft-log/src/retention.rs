@@ -23,7 +23,7 @@ impl RaftLog {
             // What lies before the first entry needs no snapshot: a classic store, or segments that were copied.
             let prefix_end = log.segments().segment_start(log.manifest().first_position);
             let (replica, limit) = (self.replica.clone(), position);
-            let boundary = self.block(move || replica.snapshots.boundary_before(limit)).await?;
+            let boundary = self.run_blocking(move || replica.snapshots.boundary_before(limit)).await?;
             let mut drop_to = position.min(prefix_end);
             if let Some(snapshot) = boundary
                 && let Some(last) = snapshot.last
@@ -31,11 +31,11 @@ impl RaftLog {
                 drop_to = snapshot.next_position;
                 // The log decides, not the snapshots: an earlier call may have ended after the snapshot and before the purge.
                 if self.replica.log.purged() < Some(last) {
-                    self.purge_behind(snapshot, last.index).await?;
+                    self.purge_to_boundary(snapshot, last.index).await?;
                 }
             }
             let replica = self.replica.clone();
-            self.block(move || {
+            self.run_blocking(move || {
                 replica.log.save_purged()?;
                 // If the purge did not succeed, a start still begins to read further below.
                 let drop_to = drop_to.min(replica.log.manifest().first_position);
@@ -55,12 +55,12 @@ impl RaftLog {
 
     /// Makes a boundary's snapshot the current one, and purges everything up to `index`. The snapshot is saved here and not by
     /// openraft, which would stop for good if the disk had no room for it; and retention runs when the disk is full.
-    async fn purge_behind(&self, boundary: Arc<Snapshot>, index: u64) -> Result<(), GroupError> {
+    async fn purge_to_boundary(&self, boundary: Arc<Snapshot>, index: u64) -> Result<(), GroupError> {
         let replica = self.replica.clone();
         let advance = move || replica.log.flush().and_then(|_| replica.snapshots.advance(boundary));
-        let current = self.block(advance).await??;
+        let current = self.run_blocking(advance).await??;
         self.replica.choose_snapshot(Some(current));
         let (changes, replica) = (self.changes.clone(), self.replica.clone());
-        self.host.run(async move { changes.snapshot_and_purge(&replica, index).await }).await?
+        self.executor.run(async move { changes.snapshot_and_purge(&replica, index).await }).await?
     }
 }

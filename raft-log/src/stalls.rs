@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use disk::SyncPace;
-use runtime::Durations;
+use disk::SyncLatency;
+use runtime::HistogramSnapshot;
 
 use crate::raft_log::RaftLog;
 
@@ -11,8 +11,9 @@ impl RaftLog {
     /// How long the log has been stalled, as by a disk that hangs. Meanwhile it cannot learn who leads.
     pub fn stalled_for(&self) -> Duration {
         let now = self.replica.runtime.now();
-        let by_vote = self.replica.vote_sync_began.lock().map_or(Duration::ZERO, |began| now - began);
-        self.replica.stalls.stalled_for(now).max(by_vote)
+        let vote_stall =
+            self.replica.vote_sync_started_at.lock().map_or(Duration::ZERO, |started_at| now - started_at);
+        self.replica.stall_guard.stalled_for(now).max(vote_stall)
     }
 
     /// How long a sync of this node takes at present, up to a few seconds.
@@ -21,23 +22,23 @@ impl RaftLog {
     }
 
     /// How the log's syncs go now.
-    pub fn sync_pace(&self) -> SyncPace {
+    pub fn sync_pace(&self) -> SyncLatency {
         self.replica.log.sync_pace()
     }
 
     /// How long entries have stayed in each stage of the log, with its name.
-    pub fn stages(&self) -> [(&'static str, Durations); 5] {
+    pub fn stages(&self) -> [(&'static str, HistogramSnapshot); 5] {
         self.replica.log.stages.read()
     }
 
     /// Whether this process was stalled for a moment, and may be reading messages that came meanwhile.
-    pub fn may_read_late(&self) -> bool {
-        self.replica.stalls.may_read_late(self.replica.runtime.now())
+    pub fn may_read_stale(&self) -> bool {
+        self.replica.stall_guard.may_read_stale(self.replica.runtime.now())
     }
 
     /// Whether the leader of this term stopped sending to this member without a leadership transfer: it is frozen, cut off or dead.
     /// Only the last such term is known.
-    pub fn leader_went_silent(&self, term: u64) -> bool {
-        self.replica.leader_signs.went_silent(term)
+    pub fn leader_was_unresponsive(&self, term: u64) -> bool {
+        self.replica.leader_liveness.was_unresponsive(term)
     }
 }

@@ -17,38 +17,38 @@ use crate::consensus::async_runtime::spawn;
 use crate::consensus::batcher::Batcher;
 use crate::consensus::flush_callbacks::FlushCallbacks;
 use crate::consensus::group_changes::GroupChanges;
+use crate::consensus::heartbeat_loop;
 use crate::consensus::leader_watch::LeaderWatch;
 use crate::consensus::log_store::{LogStore, REQUEST_BYTES_MAX};
-use crate::consensus::member_silence::MemberSilence;
-use crate::consensus::metrics::{describe_change, heard, translate};
-use crate::consensus::pacemaker;
+use crate::consensus::member_liveness::MemberLiveness;
+use crate::consensus::metrics::{ack_ages, describe_change, to_status};
 use crate::consensus::peer_client::PeerClients;
 use crate::consensus::peer_server;
-use crate::consensus::proposal_queue::Limits;
+use crate::consensus::proposal_queue::BatchLimits;
 use crate::consensus::role_watch::RoleWatch;
-use crate::consensus::sink::{ApplySink, Restore};
+use crate::consensus::sink::{ApplySink, SnapshotRestore};
 use crate::consensus::state_machine::StateMachine;
 use crate::consensus::types::RaftHandle;
 use crate::error::LogError;
 use crate::membership::group_file::GroupFile;
-use crate::membership::mark_file::{LOG_CHECK, MarkFile, REPAIR_DUTY};
+use crate::membership::marker_file::{LOG_CHECK, MarkerFile, REPAIR_DUTY};
 use crate::membership::members_with_data::MembersWithData;
 use crate::membership::repair_duty::RepairDuty;
-use crate::membership::replica::Replica;
-use crate::membership::vote_eligibility::{Past, VoteEligibility};
+use crate::membership::replica::ReplicaState;
+use crate::membership::vote_eligibility::{PreviousRun, VoteEligibility};
 use crate::membership::{admission, log_loss_check, retirement};
 use crate::migrations;
-use crate::net::handshake::Caller;
-use crate::net::proof::Proofs;
-use crate::repair::running::{OnlineRepair, offer_repair};
+use crate::net::authenticator::PeerAuthenticator;
+use crate::net::handshake::Dialer;
+use crate::repair::online::{OnlineRepair, advertise_repair};
 use crate::repair::scrub;
-use crate::status::{Outcast, Status};
+use crate::status::{Exclusion, Status};
 use crate::storage::flush::FlushMode;
-use crate::storage::log::{Log, Opening, Reset, position_of};
+use crate::storage::log::{LocalLog, LogOptions, ResetPoint, decode_position};
 use crate::storage::manifest::ManifestFile;
-use crate::storage::recovery::{Start, first_bad};
+use crate::storage::recovery::{ScanCursor, first_corrupt};
 use crate::storage::slot_file::SlotFile;
-use crate::storage::snapshots::{Snapshot, Snapshots};
+use crate::storage::snapshots::{Snapshot, SnapshotStore};
 use crate::storage::stamper::Stamper;
 use crate::storage::vote::{Vote, VoteFile};
 
@@ -61,9 +61,9 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(40);
 pub struct RecoveredLog {
     pub(crate) config: RaftLogConfig,
     callbacks: Arc<FlushCallbacks>,
-    replica: Arc<Replica>,
+    replica: Arc<ReplicaState>,
     snapshot: Option<Arc<Snapshot>>,
-    scrubbed: scrub::Cursor,
+    scrub_progress: scrub::ScrubProgress,
 }
 
 impl std::fmt::Debug for RecoveredLog {
@@ -82,10 +82,11 @@ impl RecoveredLog {
         config.validate(segments.segment_bytes())?;
         let callbacks = Arc::new(FlushCallbacks::new(config.flush, config.fatal.clone()));
         let replica = Arc::new(open(&config, &callbacks, disk.clone(), segments)?);
-        let scrubbed = scrub::Cursor::new(SlotFile::open(&*disk, &config.directory.join("scrub")));
+        let scrub_progress =
+            scrub::ScrubProgress::new(SlotFile::open(&*disk, &config.directory.join("scrub")));
         // The members are not known yet, and the owner may read the log before it runs.
         replica.log.segments().offer_repair(Some(0));
-        Ok(Self { config, callbacks, snapshot: replica.snapshots.current(), replica, scrubbed })
+        Ok(Self { config, callbacks, snapshot: replica.snapshots.current(), replica, scrub_progress })
     }
 
     /// Where the last entry ends.
@@ -94,11 +95,11 @@ impl RecoveredLog {
     }
 
     /// The current snapshot, from which the owner can rebuild its state.
-    pub fn snapshot(&self) -> Option<Restore<'_>> {
+    pub fn snapshot(&self) -> Option<SnapshotRestore<'_>> {
         let Snapshot { state, last, next_position, .. } = self.snapshot.as_deref()?;
         let (segments, next_position) = (self.replica.log.segments(), *next_position);
         let first_position = if segments.start() < segments.end() { segments.start() } else { next_position };
-        (first_position <= next_position).then_some(Restore {
+        (first_position <= next_position).then_some(SnapshotRestore {
             state,
             last: (*last)?,
             first_position,
@@ -122,13 +123,13 @@ impl RecoveredLog {
     /// The end of the classic store with which the log begins, as long as no snapshot replaces it.
     pub fn classic_end(&self) -> Option<u64> {
         let log = &self.replica.log;
-        log.begins_with_classic_store().then(|| log.manifest().prefix_end)
+        log.starts_with_classic_store().then(|| log.manifest().prefix_end)
     }
 }
 
 /// Whether the store in this directory belongs to a group. A store that does not is new, or a classic one: no group has written
 /// to its log, and it may be opened and written as a classic one.
-pub fn is_of_group(
+pub fn belongs_to_group(
     directory: &Path,
     disk: &Arc<dyn Disk>,
     segments: &Arc<Segments>,
@@ -137,12 +138,14 @@ pub fn is_of_group(
     if manifest.purged.is_some() || manifest.is_resetting {
         return Ok(true);
     }
-    let begin = Start::at(manifest.first_position);
+    let start = ScanCursor::at(manifest.first_position);
     // A first entry that was durable is damaged, not lost.
-    let was_durable =
-        || SlotFile::open(&**disk, &directory.join("durable")).map(|(_, mark)| position_of(mark.as_deref()));
-    if begin.position < segments.end()
-        && (first_bad(segments, begin, begin.position + 1)?.is_none() || was_durable()? > begin.position)
+    let was_durable = || {
+        SlotFile::open(&**disk, &directory.join("durable"))
+            .map(|(_, watermark)| decode_position(watermark.as_deref()))
+    };
+    if start.position < segments.end()
+        && (first_corrupt(segments, start, start.position + 1)?.is_none() || was_durable()? > start.position)
     {
         return Ok(true);
     }
@@ -152,7 +155,7 @@ pub fn is_of_group(
 }
 
 /// The parts of a log that starts.
-pub(crate) struct Parts {
+pub(crate) struct StartArgs {
     pub(crate) recovered: RecoveredLog,
     pub(crate) listener: Listener,
     pub(crate) stamper: Box<dyn Stamper>,
@@ -160,31 +163,31 @@ pub(crate) struct Parts {
 }
 
 /// The parts of a log that runs.
-pub(crate) struct Started {
-    pub(crate) replica: Arc<Replica>,
+pub(crate) struct RunningLog {
+    pub(crate) replica: Arc<ReplicaState>,
     pub(crate) raft: RaftHandle,
     pub(crate) batcher: Arc<Batcher>,
-    pub(crate) caller: Caller,
+    pub(crate) dialer: Dialer,
     pub(crate) repair: Arc<OnlineRepair>,
     pub(crate) status: watch::Receiver<Status>,
 }
 
 /// Starts a log. Its tasks run on the caller's runtime.
-pub(crate) async fn start(parts: Parts) -> Result<Started, LogError> {
-    let Parts { recovered, listener, stamper, sink } = parts;
-    let RecoveredLog { config, callbacks, replica, scrubbed, .. } = recovered;
-    let caller = caller(&config, &replica);
-    let repair = Arc::new(OnlineRepair::new(caller.clone()));
-    let listener = listener.watched_here();
+pub(crate) async fn start(args: StartArgs) -> Result<RunningLog, LogError> {
+    let StartArgs { recovered, listener, stamper, sink } = args;
+    let RecoveredLog { config, callbacks, replica, scrub_progress, .. } = recovered;
+    let dialer = dialer(&config, &replica);
+    let repair = Arc::new(OnlineRepair::new(dialer.clone()));
+    let listener = listener.move_to_current_runtime();
     let listener = listener.map_err(|source| LogError::Network { action: "use the listener", source })?;
     let store = LogStore::new(replica.clone(), callbacks, repair.clone(), stamper);
     let machine = StateMachine::open(replica.clone(), sink)?;
-    let clients = PeerClients::new(replica.clone(), caller.clone());
+    let clients = PeerClients::new(replica.clone(), dialer.clone());
     let raft_config = Arc::new(raft_config(&config)?);
     let raft = RaftHandle::build(config.node, raft_config, clients, store, machine).await;
     let raft = raft.map_err(|error| LogError::Raft(error.to_string()))?;
     replica.is_running.store(true, Ordering::Relaxed);
-    if replica.eligibility.lacks_entries() {
+    if replica.eligibility.is_missing_entries() {
         tracing::warn!(
             "entries may be missing here: this node does not vote before it has caught up with a leader"
         );
@@ -192,38 +195,38 @@ pub(crate) async fn start(parts: Parts) -> Result<Started, LogError> {
     raft.runtime_config().elect(replica.eligibility.may_vote_for(replica.log.last()));
     raft.run();
     // Before openraft has run once, its metrics show term 0 and no members.
-    let ran = raft.with_raft_state(|_| ()).await;
-    ran.map_err(|error| LogError::Raft(error.to_string()))?;
+    let first_run = raft.with_raft_state(|_| ()).await;
+    first_run.map_err(|error| LogError::Raft(error.to_string()))?;
     let batcher = Arc::new(Batcher::new(limits(&config), replica.clone()));
-    let (publish, status) = watch::channel(translate(&raft.metrics().borrow_watched(), &replica));
+    let (publish, status) = watch::channel(to_status(&raft.metrics().borrow_watched(), &replica));
     // A request holds a megabyte of entries, or one larger entry.
     let request_bytes_max = REQUEST_BYTES_MAX + config.proposal_bytes_max + config.batch_bytes_max;
     spawn(peer_server::serve(listener, replica.clone(), raft.clone(), request_bytes_max, config.version_max));
     spawn(batcher.clone().run(raft.clone()));
-    offer_repair(&replica);
+    advertise_repair(&replica);
     spawn(repair.clone().run(replica.clone()));
     spawn(scrub::run(
         replica.clone(),
         repair.clone(),
-        scrubbed,
+        scrub_progress,
         config.scrub_interval,
         config.scrub_bytes_per_second,
     ));
-    spawn(pacemaker::run(raft.clone(), replica.clone(), config.heartbeat, config.election_min));
-    spawn(log_loss_check::run(replica.clone(), caller.clone()));
-    spawn(retirement::run(replica.clone(), caller.clone()));
+    spawn(heartbeat_loop::run(raft.clone(), replica.clone(), config.heartbeat, config.election_min));
+    spawn(log_loss_check::run(replica.clone(), dialer.clone()));
+    spawn(retirement::run(replica.clone(), dialer.clone()));
     let watch = LeaderWatch {
         raft: raft.clone(),
         replica: replica.clone(),
-        caller: caller.clone(),
+        dialer: dialer.clone(),
         lease: config.election_max,
         election_min: config.election_min,
     };
     spawn(watch.run());
     let changes = GroupChanges(raft.clone());
-    spawn(admission::run(changes, replica.clone(), caller.clone(), status.clone()));
-    spawn(watch_over(raft.clone(), replica.clone(), batcher.clone(), publish));
-    Ok(Started { replica, raft, batcher, caller, repair, status })
+    spawn(admission::run(changes, replica.clone(), dialer.clone(), status.clone()));
+    spawn(supervise(raft.clone(), replica.clone(), batcher.clone(), publish));
+    Ok(RunningLog { replica, raft, batcher, dialer, repair, status })
 }
 
 /// Opens the log, and decides from its last run whether this node may vote.
@@ -232,50 +235,51 @@ fn open(
     callbacks: &Arc<FlushCallbacks>,
     disk: Arc<dyn Disk>,
     segments: Arc<Segments>,
-) -> Result<Replica, LogError> {
+) -> Result<ReplicaState, LogError> {
     let (directory, callbacks) = (&config.directory, callbacks.clone());
-    let shape = config.shape(segments.segment_bytes());
+    let spec = config.manifest_spec(segments.segment_bytes());
     migrations::remove_spare_segments(&*disk, &segments);
-    let log = Arc::new(Log::open(Opening {
+    let log = Arc::new(LocalLog::open(LogOptions {
         node: config.node,
         runtime: config.runtime.clone(),
         disk: disk.clone(),
         directory: directory.clone(),
         segments,
-        shape,
+        spec,
         flush: config.flush,
         flush_interval: config.flush_interval,
-        on_flushed: Box::new(move |outcome| callbacks.flushed(outcome)),
+        on_flushed: Box::new(move |outcome| callbacks.on_flushed(outcome)),
     })?);
     let eligibility = SlotFile::open(&*disk, &directory.join("vote_eligibility"))?;
     let members_with_data = MembersWithData::open(disk.clone(), directory)?;
     let group = GroupFile::open(disk.clone(), directory);
-    let log_check = MarkFile::open(disk.clone(), directory, LOG_CHECK);
-    let repair_duty = RepairDuty::new(MarkFile::open(disk.clone(), directory, REPAIR_DUTY));
-    let snapshots = Arc::new(Snapshots::open(disk, directory.join("snapshots"), log.lost_copy)?);
+    let log_check = MarkerFile::open(disk.clone(), directory, LOG_CHECK);
+    let repair_duty = RepairDuty::new(MarkerFile::open(disk.clone(), directory, REPAIR_DUTY));
+    let snapshots =
+        Arc::new(SnapshotStore::open(disk, directory.join("snapshots"), log.is_copy_interrupted)?);
     match snapshots.current() {
-        Some(snapshot) => log.read_whole_after_damage(agree(&log, &snapshot))?,
+        Some(snapshot) => log.drop_checkpoints_if_corrupt(reconcile_with_snapshot(&log, &snapshot))?,
         None => {
             if let Some(purged) = log.purged() {
                 return Err(LogError::SnapshotMissing { purged: purged.index });
             }
         }
     }
-    if log.has_records_of_its_own() && log.vote().is_some_and(|vote| vote.term > 0) {
+    if log.has_unadopted_records() && log.vote().is_some_and(|vote| vote.term > 0) {
         // This node began to form a group, and lost the first entry. It had added no other member, and can try again.
         log.save_vote(Vote { term: 0, node: config.node, is_committed: false })?;
     }
     // A vote is always durable: it distinguishes a member that lost its whole log from a node that never was a member.
     let was_member = log.last().is_some() || log.vote().is_some_and(|vote| vote.term > 0);
     let lost_vote = log.lost_vote();
-    let past = if !was_member {
-        Past::New
+    let history = if !was_member {
+        PreviousRun::New
     } else if lost_vote.is_some() || log.lost_power {
-        Past::LostEntries
+        PreviousRun::LostEntries
     } else {
-        Past::Member
+        PreviousRun::Member
     };
-    let eligibility = VoteEligibility::open(eligibility, past)?;
+    let eligibility = VoteEligibility::open(eligibility, history)?;
     eligibility.configure(config.flush == FlushMode::Async, config.witness);
     // Not earlier: after a crash before this line, the next start has to see the old vote again.
     if let Some(vote) = lost_vote {
@@ -286,28 +290,28 @@ fn open(
         );
         log.save_vote(vote)?;
     }
-    log.begin_run(config.flush)?;
+    log.record_start(config.flush)?;
     let (runtime, fatal) = (config.runtime.clone(), config.fatal.clone());
-    let replica = Replica::new(runtime, config.node, log, snapshots, fatal, eligibility);
+    let replica = ReplicaState::new(runtime, config.node, log, snapshots, fatal, eligibility);
     let mut replica = replica.map_err(|source| LogError::Network { action: "start a thread", source })?;
-    (replica.members_with_data, replica.is_record) = (members_with_data, config.is_record);
-    (replica.needed_from, replica.group) = (Arc::clone(&config.needed_from), group);
+    (replica.members_with_data, replica.record_validator) = (members_with_data, config.record_validator);
+    (replica.needed_from, replica.group_file) = (Arc::clone(&config.needed_from), group);
     replica.is_import = config.is_import;
     replica.log_check = log_check;
     replica.repair_duty = repair_duty;
-    replica.proofs = Arc::new(Proofs::new(config.secret.clone(), config.runtime.clone()));
+    replica.authenticator = Arc::new(PeerAuthenticator::new(config.secret.clone(), config.runtime.clone()));
     replica.bulk_budget = Arc::clone(&config.bulk_budget);
     Ok(replica)
 }
 
 /// Brings the log in line with the snapshot. A snapshot is saved before the log begins behind it, and covers committed entries
 /// only.
-fn agree(log: &Log, snapshot: &Snapshot) -> Result<(), LogError> {
+fn reconcile_with_snapshot(log: &LocalLog, snapshot: &Snapshot) -> Result<(), LogError> {
     let Some(last) = snapshot.last else { return Ok(()) };
-    if !log.holds(last)? {
+    if !log.contains(last)? {
         tracing::warn!(last = last.index, "resuming an interrupted snapshot installation");
         let (last_crc, next_position) = (snapshot.last_crc, snapshot.next_position);
-        log.reset(Reset { last, last_crc, next_position, is_copied: false })?;
+        log.reset(ResetPoint { last, last_crc, next_position, is_copied: false })?;
     }
     if log.committed() < Some(last) {
         log.save_committed(Some(last))?;
@@ -316,21 +320,21 @@ fn agree(log: &Log, snapshot: &Snapshot) -> Result<(), LogError> {
 }
 
 /// How this node introduces itself to other members.
-fn caller(config: &RaftLogConfig, replica: &Replica) -> Caller {
+fn dialer(config: &RaftLogConfig, replica: &ReplicaState) -> Dialer {
     let manifest = replica.log.manifest();
-    Caller {
+    Dialer {
         network: config.network.clone(),
         group: config.group.clone(),
         node: config.node,
         store: manifest.store,
         segment_bytes: manifest.segment_bytes,
         addresses: Arc::new(config.peer_addresses.clone()),
-        proofs: Arc::clone(&replica.proofs),
+        authenticator: Arc::clone(&replica.authenticator),
     }
 }
 
-fn limits(config: &RaftLogConfig) -> Limits {
-    Limits {
+fn limits(config: &RaftLogConfig) -> BatchLimits {
+    BatchLimits {
         in_flight_max: config.batches_in_flight(),
         records_max: config.batch_records_max,
         bytes_max: config.batch_bytes_max,
@@ -368,43 +372,43 @@ fn raft_config(config: &RaftLogConfig) -> Result<Config, LogError> {
 
 /// Publishes the status, tells the batcher and openraft whether this node may propose and vote, and notices when openraft stops
 /// by itself.
-async fn watch_over(
+async fn supervise(
     raft: RaftHandle,
-    replica: Arc<Replica>,
+    replica: Arc<ReplicaState>,
     batcher: Arc<Batcher>,
     publish: watch::Sender<Status>,
 ) {
     let metrics = raft.metrics();
     let mut role = RoleWatch::new(&raft);
-    let mut silence = MemberSilence::default();
+    let mut liveness = MemberLiveness::default();
     let mut has_ended = false;
     loop {
-        let (mut status, heard, failure) = {
+        let (mut status, ack_ages, failure) = {
             let metrics = metrics.borrow_watched();
-            (translate(&metrics, &replica), heard(&metrics), metrics.running_state.clone().err())
+            (to_status(&metrics, &replica), ack_ages(&metrics), metrics.running_state.clone().err())
         };
-        for change in silence.judge(&mut status, &heard, replica.node, replica.runtime.now()) {
+        for change in liveness.update(&mut status, &ack_ages, replica.node, replica.runtime.now()) {
             tracing::warn!("{change}");
         }
         batcher.set_term(status.ready.then_some(status.term), status.leader);
-        batcher.refuse_late();
+        batcher.refuse_expired();
         match replica.eligibility.catch_up(status.committed) {
             Ok(false) => {}
             Ok(true) => tracing::info!("this node has caught up with the group and votes again"),
             Err(error) => replica.fatal.stop(&LogError::from(error)),
         }
-        if status.ready && replica.eligibility.lacks_entries() {
+        if status.ready && replica.eligibility.is_missing_entries() {
             // It was elected after every voter had reported: no voter holds more.
-            if let Err(error) = replica.eligibility.voted().and_then(|_| replica.eligibility.trust()) {
+            if let Err(error) = replica.eligibility.record_vote().and_then(|_| replica.eligibility.regain()) {
                 replica.fatal.stop(&LogError::from(error));
             }
         }
-        pacemaker::switch_elections(&raft, &replica);
+        heartbeat_loop::update_election_timer(&raft, &replica);
         if let Some(change) = describe_change(&publish.borrow(), &status, replica.node) {
             tracing::info!("{change}");
         }
         publish.send_if_modified(|last| std::mem::replace(last, status.clone()) != status);
-        let is_retired = matches!(status.outcast, Some(Outcast::Retired { .. }));
+        let is_retired = matches!(status.exclusion, Some(Exclusion::Retired { .. }));
         match failure {
             // Its next metrics say that it has stopped.
             None if is_retired && !has_ended => _ = raft.shutdown().await,
@@ -419,8 +423,8 @@ async fn watch_over(
             biased;
             // openraft closes this channel without a word. Its last metrics say why it ended.
             changed = role.changed() => has_ended = changed.is_err(),
-            () = replica.changed.notified() => {}
-            () = replica.rest(STATUS_INTERVAL) => {}
+            () = replica.status_changed.notified() => {}
+            () = replica.sleep_until_tick(STATUS_INTERVAL) => {}
         }
     }
 }

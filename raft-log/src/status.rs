@@ -36,7 +36,7 @@ pub struct PeerStatus {
 
 /// Why this node takes no part in its group until an operator acts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcast {
+pub enum Exclusion {
     /// The group knows this node by another store: its disk was emptied or replaced. No leader has taken it in, because the
     /// others are no majority.
     StoreReplaced,
@@ -53,7 +53,7 @@ pub enum Outcast {
 
 /// Why a group may have lost entries that it had committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Loss {
+pub enum DataLoss {
     /// A leader was elected with the vote of a member that lacked entries.
     PowerCut = 2,
     /// An operator began a new group with one store.
@@ -73,9 +73,9 @@ pub struct Status {
     /// proposals, and what it has applied is up to date.
     pub ready: bool,
     /// Whether this node neither votes nor asks for votes, because it lacks entries that it acknowledged.
-    pub may_not_vote: bool,
+    pub is_vote_suspended: bool,
     /// Why this node takes no part in its group, if an operator has to act.
-    pub outcast: Option<Outcast>,
+    pub exclusion: Option<Exclusion>,
     /// The last committed index known here.
     pub committed: Option<u64>,
     /// The last applied index.
@@ -101,11 +101,11 @@ impl Status {
 
 /// How far a member that does not lead is behind its group, by its own account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lag {
+pub struct ReplicaLag {
     /// The time since it last had everything that its leader had committed; `None` while it has applied nothing.
     pub behind: Option<Duration>,
     /// The time since the last message of a leader, or since the start.
-    pub silence: Duration,
+    pub leader_idle_time: Duration,
 }
 
 /// Whether a member has applied what its group has committed, as far as its leader's heartbeats show.
@@ -116,7 +116,7 @@ pub enum Freshness {
     /// It hears from a leader, and may lack more.
     CatchingUp,
     /// It hears from no leader. It had caught up when it last did.
-    CutOff,
+    Disconnected,
     /// It hears from no leader, and may lack any number of entries.
     Unknown,
 }
@@ -124,14 +124,14 @@ pub enum Freshness {
 #[cfg(test)]
 impl Status {
     /// The status of an empty log.
-    pub(crate) fn of(role: Role, term: u64) -> Self {
+    pub(crate) fn empty(role: Role, term: u64) -> Self {
         Self {
             role,
             term,
             leader: None,
             ready: false,
-            may_not_vote: false,
-            outcast: None,
+            is_vote_suspended: false,
+            exclusion: None,
             committed: None,
             applied: None,
             applied_position: 0,

@@ -8,26 +8,26 @@ use std::time::{Duration, Instant};
 
 use ::net::Network;
 use bytes::BytesMut;
-use disk::{Disk, OpenHow, Segments};
+use disk::{Disk, OpenMode, Segments};
 use doubles::MemDisk;
 use runtime::Runtime;
 
 use crate::config::RaftLogConfig;
-use crate::consensus::sink::{Applied, ApplySink, Restore, SinkError};
+use crate::consensus::sink::{AppliedEntry, ApplySink, SinkError, SnapshotRestore};
 use crate::error::{LogError, ProposeError};
-use crate::fatal::Fatal;
-use crate::membership::replica::Replica;
-use crate::membership::vote_eligibility::{Past, VoteEligibility};
+use crate::fatal::FatalHandler;
+use crate::membership::replica::ReplicaState;
+use crate::membership::vote_eligibility::{PreviousRun, VoteEligibility};
 use crate::raft_log::RaftLog;
-use crate::storage::batch::{Batch, Completions, Placed, Proposal, ProposedBatch, Ticket};
-use crate::storage::entry::{Content, NewEntry};
+use crate::storage::batch::{CommitLocation, Completions, Proposal, ProposalBatch, SharedBatch, Ticket};
+use crate::storage::entry::{EntryContent, NewEntry};
 use crate::storage::entry_header::{EntryId, EntryKind};
 use crate::storage::flush::FlushMode;
-use crate::storage::log::{Log, Opening};
-use crate::storage::manifest::Shape;
+use crate::storage::log::{LocalLog, LogOptions};
+use crate::storage::manifest::ManifestSpec;
 use crate::storage::members::{Member, Members};
 use crate::storage::slot_file::SlotFile;
-use crate::storage::snapshots::{Snapshots, SystemState};
+use crate::storage::snapshots::{SnapshotStore, SystemState};
 use crate::storage::stamper::Stamper;
 use crate::storage::vote::Vote;
 
@@ -35,22 +35,22 @@ pub(crate) const SEGMENT_BYTES: u64 = 4096;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A stamper, ticket and sink that does nothing.
-pub(crate) struct Nothing;
+pub(crate) struct Noop;
 
-impl Stamper for Nothing {
-    fn stamp(&mut self, _: u64, _: u64, _: u64, _: &mut Batch) {}
+impl Stamper for Noop {
+    fn stamp(&mut self, _: u64, _: u64, _: u64, _: &mut ProposalBatch) {}
     fn reset(&mut self) {}
 }
 
-impl Ticket for Nothing {
+impl Ticket for Noop {
     fn as_any(&mut self) -> &mut dyn std::any::Any {
         self
     }
-    fn done(self: Box<Self>, _: Result<Placed, ProposeError>) {}
+    fn complete(self: Box<Self>, _: Result<CommitLocation, ProposeError>) {}
 }
 
-impl ApplySink for Nothing {
-    fn applied(&mut self, _: Applied, _: Completions) -> Result<(), SinkError> {
+impl ApplySink for Noop {
+    fn apply(&mut self, _: AppliedEntry, _: Completions) -> Result<(), SinkError> {
         Ok(())
     }
     fn checkpoint(&self) -> Option<u64> {
@@ -59,16 +59,16 @@ impl ApplySink for Nothing {
     fn system_state(&mut self) -> Result<SystemState, SinkError> {
         Ok(Box::new(|| Ok(b"state".to_vec())))
     }
-    fn restore(&mut self, _: Restore<'_>) -> Result<(), SinkError> {
+    fn restore(&mut self, _: SnapshotRestore<'_>) -> Result<(), SinkError> {
         Ok(())
     }
 }
 
 /// Records of this many bytes, each of them `byte`.
-pub(crate) fn records(byte: u8, bytes: usize) -> Content {
+pub(crate) fn records(byte: u8, bytes: usize) -> EntryContent {
     let proposal =
-        Proposal { records: BytesMut::from(&vec![byte; bytes][..]), count: 1, ticket: Box::new(Nothing) };
-    Content::Proposed(ProposedBatch::new(EntryKind::Records, Batch { proposals: vec![proposal] }))
+        Proposal { records: BytesMut::from(&vec![byte; bytes][..]), count: 1, ticket: Box::new(Noop) };
+    EntryContent::Proposed(SharedBatch::new(EntryKind::Records, ProposalBatch { proposals: vec![proposal] }))
 }
 
 /// The replica.
@@ -83,24 +83,24 @@ impl TestReplica {
     }
 
     /// Sets the machine's boot id.
-    pub(crate) fn set_boot(&self, id: &str) {
+    pub(crate) fn set_boot_id(&self, id: &str) {
         let path = Path::new("/proc/sys/kernel/random/boot_id");
         self.disk.create_dir_all(path.parent().unwrap()).unwrap();
-        self.disk.open(path, OpenHow::Create).unwrap().write_at(0, id.as_bytes()).unwrap();
+        self.disk.open(path, OpenMode::Create).unwrap().write_at(0, id.as_bytes()).unwrap();
     }
 
     fn segments(&self) -> Result<Arc<Segments>, LogError> {
         Ok(Arc::new(Segments::open(Arc::new(self.disk.clone()), "/commitlog".into(), SEGMENT_BYTES)?))
     }
 
-    pub(crate) fn open(&self, flush: FlushMode) -> Result<Log, LogError> {
-        Log::open(Opening {
+    pub(crate) fn open(&self, flush: FlushMode) -> Result<LocalLog, LogError> {
+        LocalLog::open(LogOptions {
             node: 0,
             runtime: Runtime::system(),
             disk: Arc::new(self.disk.clone()),
             directory: "/raft".into(),
             segments: self.segments()?,
-            shape: Shape {
+            spec: ManifestSpec {
                 group: "g".to_owned(),
                 node: self.node,
                 segment_bytes: SEGMENT_BYTES,
@@ -113,31 +113,39 @@ impl TestReplica {
     }
 
     /// Writes its log: the other members as given, then records up to `last`, all of term 1 and committed.
-    pub(crate) fn make(&self, others: BTreeMap<u64, Member>, last: u64) {
+    pub(crate) fn write_log(&self, others: BTreeMap<u64, Member>, last: u64) {
         let log = self.open(FlushMode::Sync).unwrap();
         let mut nodes = others;
         let own = Member::new("127.0.0.1:1".to_owned(), log.manifest().store);
         nodes.insert(self.node, own);
         let voters: BTreeSet<u64> = nodes.keys().copied().collect();
-        let members = Content::Members(Members { voters: vec![voters], nodes });
+        let members = EntryContent::Members(Members { voters: vec![voters], nodes });
         let contents = std::iter::once(members).chain((1..=last).map(|index| records(index as u8, 300)));
         let id = |index| EntryId { term: 1, node: 1, index };
         let entries = (0..).zip(contents).map(|(index, content)| NewEntry { id: id(index), content });
-        log.append(entries, &mut Nothing, |_| {}).unwrap();
+        log.append(entries, &mut Noop, |_| {}).unwrap();
         log.save_vote(Vote { term: 1, node: 1, is_committed: true }).unwrap();
         log.save_committed(Some(id(last))).unwrap();
         log.close().unwrap();
         // Without the other members, a start after a power cut could not find out again that this is committed.
-        self.disk.open(Path::new("/raft/committed"), OpenHow::Create).unwrap().sync_data().unwrap();
+        self.disk.open(Path::new("/raft/committed"), OpenMode::Create).unwrap().sync_data().unwrap();
     }
 
     /// Its parts, without anything that runs.
-    pub(crate) fn replica(&self, past: Past) -> Replica {
+    pub(crate) fn replica(&self, past: PreviousRun) -> ReplicaState {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let log = Arc::new(self.open(FlushMode::Sync).unwrap());
-        let snapshots = Arc::new(Snapshots::open(disk, "/raft/snapshots".into(), false).unwrap());
+        let snapshots = Arc::new(SnapshotStore::open(disk, "/raft/snapshots".into(), false).unwrap());
         let eligibility = VoteEligibility::open(self.eligibility(), past).unwrap();
-        Replica::new(Runtime::system(), self.node, log, snapshots, Fatal::new(|_| {}), eligibility).unwrap()
+        ReplicaState::new(
+            Runtime::system(),
+            self.node,
+            log,
+            snapshots,
+            FatalHandler::new(|_| {}),
+            eligibility,
+        )
+        .unwrap()
     }
 
     pub(crate) fn eligibility(&self) -> (SlotFile, Option<Vec<u8>>) {
@@ -148,20 +156,20 @@ impl TestReplica {
     pub(crate) async fn start(&self, flush: FlushMode) -> Result<(RaftLog, String), LogError> {
         let listener = Network::Tcp.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (directory, fatal) = ("/raft".into(), Fatal::new(|_| {}));
+        let (directory, fatal) = ("/raft".into(), FatalHandler::new(|_| {}));
         let mut config = RaftLogConfig::new("g", self.node, &address, directory, flush, fatal);
         (config.batch_bytes_max, config.proposal_bytes_max) = (1024, 1024);
         let (disk, segments) = (Arc::new(self.disk.clone()), self.segments()?);
-        let log = RaftLog::start(config, listener, disk, segments, Box::new(Nothing), Box::new(Nothing));
+        let log = RaftLog::start(config, listener, disk, segments, Box::new(Noop), Box::new(Noop));
         Ok((log.await?, address))
     }
 }
 
 /// Waits for a condition by checking it again and again.
-pub(crate) async fn until<T>(what: &str, mut is_it: impl FnMut() -> Option<T>) -> T {
+pub(crate) async fn wait_until<T>(what: &str, mut predicate: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(found) = is_it() {
+        if let Some(found) = predicate() {
             return found;
         }
         assert!(Instant::now() < deadline, "waited in vain until {what}");

@@ -9,39 +9,41 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 
 /// Every crate that a narrower command would compile again, as sentences.
-pub(crate) fn faults(root: &Path) -> anyhow::Result<Vec<String>> {
-    let of_workspace = builds(root, &["--workspace"], WITH_TESTS)?;
-    let mut faults = BTreeSet::new();
+pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
+    let workspace_builds = builds(root, &["--workspace"], WITH_TESTS)?;
+    let mut violations = BTreeSet::new();
     let mut compare = |command: &str, own: BTreeSet<String>| {
-        let differing = own.difference(&of_workspace).map(|build| fault(command, build, &of_workspace));
-        faults.extend(differing.take(1));
+        let differing =
+            own.difference(&workspace_builds).map(|build| violation(command, build, &workspace_builds));
+        violations.extend(differing.take(1));
     };
     compare("cargo run", builds(root, &[], WITHOUT_TESTS)?);
     compare("cargo run -p xtask", builds(root, &["-p", "xtask"], WITHOUT_TESTS)?);
-    for member in run(root, &["--workspace", "--depth", "0", "--format", "{p}"])?.lines() {
+    for member in cargo_tree(root, &["--workspace", "--depth", "0", "--format", "{p}"])?.lines() {
         if let Some(name) = member.split_whitespace().next() {
             compare(&format!("cargo test -p {name}"), builds(root, &["-p", name], WITH_TESTS)?);
         }
     }
-    Ok(faults.into_iter().collect())
+    Ok(violations.into_iter().collect())
 }
 
 const WITH_TESTS: &str = "normal,build,dev";
 const WITHOUT_TESTS: &str = "normal,build";
 
-fn fault(command: &str, build: &str, of_workspace: &BTreeSet<String>) -> String {
+fn violation(command: &str, build: &str, workspace_builds: &BTreeSet<String>) -> String {
     let package = build.split_inclusive('[').next().unwrap_or(build);
-    let wanted = of_workspace.iter().filter(|other| other.starts_with(package));
-    let wanted = Vec::from_iter(wanted.map(|other| &other[package.len() - 1..])).join(" or ");
+    let workspace_features = workspace_builds.iter().filter(|other| other.starts_with(package));
+    let workspace_features =
+        Vec::from_iter(workspace_features.map(|other| &other[package.len() - 1..])).join(" or ");
     format!(
-        "`{command}` compiles {build}, and the workspace has the features {wanted}: add them to testing/features, and make that \
+        "`{command}` compiles {build}, and the workspace has the features {workspace_features}: add them to testing/features, and make that \
          a dev-dependency of the crate"
     )
 }
 
 /// The packages that a command compiles, each with its features.
 fn builds(root: &Path, selection: &[&str], edges: &str) -> anyhow::Result<BTreeSet<String>> {
-    let tree = run(root, &[selection, &["--edges", edges, "--format", "{p} [{f}]"]].concat())?;
+    let tree = cargo_tree(root, &[selection, &["--edges", edges, "--format", "{p} [{f}]"]].concat())?;
     Ok(tree
         .lines()
         .filter(|line| !line.is_empty())
@@ -49,7 +51,7 @@ fn builds(root: &Path, selection: &[&str], edges: &str) -> anyhow::Result<BTreeS
         .collect())
 }
 
-fn run(root: &Path, arguments: &[&str]) -> anyhow::Result<String> {
+fn cargo_tree(root: &Path, arguments: &[&str]) -> anyhow::Result<String> {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo
         .current_dir(root)

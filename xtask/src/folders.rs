@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 
 /// Crate, and its modules, the lowest first. Only `lib.rs`, `main.rs` and tests are not bound.
-const MODULES: &[(&str, &[&str])] = &[
+const MODULE_ORDER: &[(&str, &[&str])] = &[
     (
         "broker",
         &[
@@ -132,7 +132,7 @@ const MODULES: &[(&str, &[&str])] = &[
 ];
 
 /// The same for the files of the gRPC endpoint.
-const ENDPOINT: (&str, &str) = (
+const GRPC_ENDPOINT_ORDER: (&str, &str) = (
     "broker/src/grpc",
     "status names authorization known_clients filter settings long_polling transaction_id delivered popped send_properties \
      recent_changes command_queue client_commands cluster authenticator admission shared demand \
@@ -141,7 +141,7 @@ const ENDPOINT: (&str, &str) = (
 );
 
 /// The same for a replica: its parts, the struct that holds them, what works on that, and its start.
-const REPLICA: (&str, &str) = (
+const RAFT_REPLICA_ORDER: (&str, &str) = (
     "crates/broker-log/src/raft",
     "keys group_room retention_state answered in_flight appends leader_state room_search succession group_clock group_history \
      group_record naming change_lock log_start version_table replica_addresses state_file snapshot derived_state integrity role apply \
@@ -165,17 +165,18 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
 ];
 
 /// Every import that points to the right, every module that the table does not know, and every exception that is not needed.
-pub(crate) fn faults(root: &Path) -> anyhow::Result<Vec<String>> {
-    let mut faults = Vec::new();
+pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
+    let mut violations = Vec::new();
     let mut unused: BTreeSet<_> = EXCEPTIONS.iter().collect();
-    for (name, modules) in MODULES {
+    for (name, modules) in MODULE_ORDER {
         let sources = crate::workspace::directory(root, name)?.join("src");
         let exports = paths(&std::fs::read_to_string(sources.join("lib.rs"))?, "use ");
-        for path in bound_files(&sources)? {
+        for path in checked_files(&sources)? {
             let file = path.strip_prefix(&sources)?.to_string_lossy();
             let module = file.split(['/', '.']).next().unwrap_or_default();
             let Some(level) = modules.iter().position(|known| *known == module) else {
-                faults.push(format!("{name}/src/{module} is missing from the order in xtask/src/folders.rs"));
+                violations
+                    .push(format!("{name}/src/{module} is missing from the order in xtask/src/folders.rs"));
                 continue;
             };
             let depth = file.split('/').filter(|part| *part != "mod.rs").count();
@@ -185,30 +186,29 @@ pub(crate) fn faults(root: &Path) -> anyhow::Result<Vec<String>> {
                 }
                 match EXCEPTIONS.iter().find(|known| **known == (*name, &*file, &*import)) {
                     Some(exception) => drop(unused.remove(exception)),
-                    None => {
-                        faults.push(format!("{name}/src/{file} imports crate::{import}, which is above it"))
-                    }
+                    None => violations
+                        .push(format!("{name}/src/{file} imports crate::{import}, which is above it")),
                 }
             }
         }
     }
-    faults.extend(
+    violations.extend(
         unused.iter().map(|known| format!("remove the unused exception {known:?} from xtask/src/folders.rs")),
     );
-    faults.extend(faults_in_folder(root, ENDPOINT)?);
-    faults.extend(faults_in_folder(root, REPLICA)?);
-    faults.sort();
-    faults.dedup();
-    Ok(faults)
+    violations.extend(violations_in_folder(root, GRPC_ENDPOINT_ORDER)?);
+    violations.extend(violations_in_folder(root, RAFT_REPLICA_ORDER)?);
+    violations.sort();
+    violations.dedup();
+    Ok(violations)
 }
 
 /// Every import between the modules of one folder that points to the right. A module that the order lacks has the place of its folder,
 /// or else comes first.
-fn faults_in_folder(root: &Path, (folder, order): (&str, &str)) -> anyhow::Result<Vec<String>> {
-    let (sources, mut faults) = (root.join(folder), Vec::new());
+fn violations_in_folder(root: &Path, (folder, order): (&str, &str)) -> anyhow::Result<Vec<String>> {
+    let (sources, mut violations) = (root.join(folder), Vec::new());
     let from_root = format!("crate::{}::", folder.rsplit('/').next().unwrap_or(folder));
     let level = |module: &str| order.split_whitespace().position(|known| known == module);
-    for path in bound_files(&sources)? {
+    for path in checked_files(&sources)? {
         let file = path.strip_prefix(&sources)?.to_string_lossy();
         let own = file
             .split(['/', '.'])
@@ -220,22 +220,22 @@ fn faults_in_folder(root: &Path, (folder, order): (&str, &str)) -> anyhow::Resul
         let modules =
             imports.iter().filter_map(|path| path.iter().take(2).rfind(|part| level(part).is_some()));
         let above = modules.filter(|import| level(import) > own);
-        faults.extend(above.map(|import| {
+        violations.extend(above.map(|import| {
             format!("{folder}/{file} imports {import}, which is above it in xtask/src/folders.rs")
         }));
     }
-    Ok(faults)
+    Ok(violations)
 }
 
 /// The Rust files below a folder, without tests and crate roots.
-fn bound_files(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
+fn checked_files(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let is_test = name.ends_with("_tests.rs") || name.starts_with("test_");
         if path.is_dir() {
-            files.append(&mut bound_files(&path)?);
+            files.append(&mut checked_files(&path)?);
         } else if name.ends_with(".rs") && !is_test && name != "lib.rs" && name != "main.rs" {
             files.push(path);
         }
@@ -307,21 +307,27 @@ fn expand<'a>(text: &'a str, mut path: Vec<String>, paths: &mut Vec<Vec<String>>
 mod tests {
     use super::*;
 
-    fn seen(text: &str) -> Vec<String> {
+    fn imported_modules(text: &str) -> Vec<String> {
         imports(text, 2, &paths("pub use parts::{BrokerParts, Start};", "use ")).into_iter().collect()
     }
 
     #[test]
     fn every_form_of_an_import_is_seen() {
-        assert_eq!(seen("use crate::log::Log;\nfn f(a: crate::topic::Topic) {}"), ["log", "topic"]);
-        assert_eq!(seen("use crate::{\na::{self, X},\nb as c,\nd::*,\n};\nuse e::f;"), ["a", "b", "d"]);
-        assert_eq!(seen("use super::sibling;\nuse super::super::admin::X;"), ["admin"]);
-        assert_eq!(seen("use crate::BrokerParts;"), ["parts"]);
+        assert_eq!(
+            imported_modules("use crate::log::Log;\nfn f(a: crate::topic::Topic) {}"),
+            ["log", "topic"]
+        );
+        assert_eq!(
+            imported_modules("use crate::{\na::{self, X},\nb as c,\nd::*,\n};\nuse e::f;"),
+            ["a", "b", "d"]
+        );
+        assert_eq!(imported_modules("use super::sibling;\nuse super::super::admin::X;"), ["admin"]);
+        assert_eq!(imported_modules("use crate::BrokerParts;"), ["parts"]);
     }
 
     #[test]
     fn imports_of_tests_and_comments_are_not_seen() {
         let text = "/// [`crate::a`]\n#[cfg(test)]\nuse crate::b;\nuse crate::c;\n#[cfg(test)]\nmod tests {\nuse crate::d;";
-        assert_eq!(seen(text), ["c"]);
+        assert_eq!(imported_modules(text), ["c"]);
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Context;
 
 /// Room, its level, and, where the design names them, the only rooms it may import.
-const ROOMS: &[(&str, u8, Option<&[&str]>)] = &[
+const CRATES: &[(&str, u8, Option<&[&str]>)] = &[
     ("protocol", 0, Some(&[])),
     ("filter", 0, Some(&[])),
     ("diagnostics", 0, Some(&[])),
@@ -63,20 +63,21 @@ const ROOMS: &[(&str, u8, Option<&[&str]>)] = &[
 ];
 
 /// Libraries that one room alone may name.
-const OWNED: &[(&str, &str)] = &[("openraft", "raft-log"), ("bincode", "raft-log"), ("memmap2", "disk")];
+const EXCLUSIVE_DEPENDENCIES: &[(&str, &str)] =
+    &[("openraft", "raft-log"), ("bincode", "raft-log"), ("memmap2", "disk")];
 
 /// Every import edge that the design does not allow, as sentences.
-pub(crate) fn faults(root: &Path) -> anyhow::Result<Vec<String>> {
-    let mut faults = Vec::new();
-    for (room, _, _) in ROOMS {
-        let manifest = crate::workspace::directory(root, room)?.join("Cargo.toml");
+pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
+    let mut violations = Vec::new();
+    for (crate_name, _, _) in CRATES {
+        let manifest = crate::workspace::directory(root, crate_name)?.join("Cargo.toml");
         let text =
             std::fs::read_to_string(&manifest).with_context(|| format!("reading {}", manifest.display()))?;
         for import in imports(&text) {
-            faults.extend(fault(room, &import));
+            violations.extend(violation(crate_name, &import));
         }
     }
-    Ok(faults)
+    Ok(violations)
 }
 
 /// The names on the left side of every dependency table of a manifest.
@@ -102,16 +103,17 @@ fn imports(manifest: &str) -> Vec<String> {
     names
 }
 
-fn fault(room: &str, import: &str) -> Option<String> {
-    if let Some((_, owner)) = OWNED.iter().find(|(library, _)| import.starts_with(library))
-        && *owner != room
+fn violation(crate_name: &str, import: &str) -> Option<String> {
+    if let Some((_, owner)) = EXCLUSIVE_DEPENDENCIES.iter().find(|(library, _)| import.starts_with(library))
+        && *owner != crate_name
     {
-        return Some(format!("{room} imports {import}, which only {owner} may name"));
+        return Some(format!("{crate_name} imports {import}, which only {owner} may name"));
     }
-    let (_, level, allowed) = ROOMS.iter().find(|(name, _, _)| *name == room)?;
-    let (_, import_level, _) = ROOMS.iter().find(|(name, _, _)| *name == import)?;
-    let fits = allowed.map_or(import_level < level, |allowed| allowed.contains(&import));
-    (!fits).then(|| format!("{room} (level {level}) may not import {import} (level {import_level})"))
+    let (_, level, allowed) = CRATES.iter().find(|(name, _, _)| *name == crate_name)?;
+    let (_, import_level, _) = CRATES.iter().find(|(name, _, _)| *name == import)?;
+    let is_allowed = allowed.map_or(import_level < level, |allowed| allowed.contains(&import));
+    (!is_allowed)
+        .then(|| format!("{crate_name} (level {level}) may not import {import} (level {import_level})"))
 }
 
 #[cfg(test)]
@@ -119,14 +121,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_edge_that_points_upwards_is_a_fault() {
-        assert!(fault("store", "broker").is_some());
-        assert!(fault("store", "raft-log").is_some());
-        assert!(fault("broker", "client").is_some());
-        assert!(fault("broker", "openraft").is_some());
-        assert!(fault("broker", "store").is_none());
-        assert!(fault("raft-log", "openraft-rt").is_none());
-        assert!(fault("store", "bytes").is_none());
+    fn an_edge_that_points_upwards_is_a_violation() {
+        assert!(violation("store", "broker").is_some());
+        assert!(violation("store", "raft-log").is_some());
+        assert!(violation("broker", "client").is_some());
+        assert!(violation("broker", "openraft").is_some());
+        assert!(violation("broker", "store").is_none());
+        assert!(violation("raft-log", "openraft-rt").is_none());
+        assert!(violation("store", "bytes").is_none());
     }
 
     #[test]

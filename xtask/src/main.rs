@@ -28,7 +28,7 @@ fn main() -> anyhow::Result<()> {
     let programs = || std::env::args_os().nth(2).context("the directory of the programs is missing");
     match command.as_str() {
         "check" => check(&root()),
-        "features" => report(&features::faults(&root())?),
+        "features" => report(&features::violations(&root())?),
         "promises" => promises::check(&root(), Path::new(&programs()?)),
         "record-promises" => recording::record(&root(), Path::new(&programs()?)),
         "public-items" => promises::print(&root(), &std::env::args().skip(2).collect::<Vec<_>>()),
@@ -39,19 +39,19 @@ fn main() -> anyhow::Result<()> {
 }
 
 fn check(root: &Path) -> anyhow::Result<()> {
-    let mut faults = imports::faults(root)?;
-    faults.extend(folders::faults(root)?);
-    faults.extend(sources::faults(root)?);
-    faults.extend(skipped_tests::faults(root)?);
-    faults.extend(planted::faults(root)?);
-    report(&faults)
+    let mut violations = imports::violations(root)?;
+    violations.extend(folders::violations(root)?);
+    violations.extend(sources::violations(root)?);
+    violations.extend(skipped_tests::violations(root)?);
+    violations.extend(planted::violations(root)?);
+    report(&violations)
 }
 
-fn report(faults: &[String]) -> anyhow::Result<()> {
-    if faults.is_empty() {
+fn report(violations: &[String]) -> anyhow::Result<()> {
+    if violations.is_empty() {
         return Ok(());
     }
-    anyhow::bail!("{} house rules broken:\n  {}", faults.len(), faults.join("\n  "))
+    anyhow::bail!("{} house rules broken:\n  {}", violations.len(), violations.join("\n  "))
 }
 
 /// The workspace this binary was built from.
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_house_is_in_order() {
+    fn the_workspace_passes_all_checks() {
         check(&root()).unwrap();
     }
 }

@@ -18,41 +18,43 @@ const ALLOWED: &[(&str, &str)] = &[
 const BUILDERS: &[&str] = &["jepsen/src/run/build.rs", "testing/sim/src/planted/build.rs"];
 
 /// Every place that would let a planted bug into a build that did not ask for one, as sentences.
-pub(crate) fn faults(root: &Path) -> anyhow::Result<Vec<String>> {
-    let mut faults = Vec::new();
+pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
+    let mut violations = Vec::new();
     for folder in crate::workspace::crates(root)? {
-        let room = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        faults.extend(faults_of(&room, &read(&folder.join("Cargo.toml"))?));
+        let crate_name = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        violations.extend(violations_in(&crate_name, &read(&folder.join("Cargo.toml"))?));
     }
     for name in BUILDERS {
         let builder = read(&root.join(name))?;
         if builder.matches(FEATURE).count() != 1 || !builder.contains("--target-dir") {
-            faults.push(format!(
+            violations.push(format!(
                 "{name} builds planted bugs in more than one way, or beside the real programs"
             ));
         }
     }
     for script in ["Cargo.toml", "justfile", ".ci/run", ".cargo/config.toml"] {
         let path = root.join(script);
-        if path.exists() && builds(&read(&path)?) {
-            faults.push(format!("{script} names {FEATURE} where something is built"));
+        if path.exists() && builds_with_feature(&read(&path)?) {
+            violations.push(format!("{script} names {FEATURE} where something is built"));
         }
     }
-    Ok(faults)
+    Ok(violations)
 }
 
 /// Whether a script does more with the feature than to look whether it compiles.
-fn builds(script: &str) -> bool {
+fn builds_with_feature(script: &str) -> bool {
     script.lines().map(str::trim).any(|line| line.contains(FEATURE) && !line.starts_with("cargo clippy "))
 }
 
-fn faults_of(room: &str, manifest: &str) -> Vec<String> {
+fn violations_in(crate_name: &str, manifest: &str) -> Vec<String> {
     let names =
         manifest.lines().map(str::trim).filter(|line| !line.starts_with('#') && line.contains(FEATURE));
-    let allowed = |line: &&str| ALLOWED.iter().any(|(at, text)| *at == room && text == line);
+    let allowed = |line: &&str| {
+        ALLOWED.iter().any(|(allowed_crate, text)| *allowed_crate == crate_name && text == line)
+    };
     names
         .filter(|line| !allowed(line))
-        .map(|line| format!("{room}'s manifest lets planted bugs in: {line}"))
+        .map(|line| format!("{crate_name}'s manifest lets planted bugs in: {line}"))
         .collect()
 }
 
@@ -65,17 +67,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_two_doors_may_name_the_feature() {
-        for (room, line) in ALLOWED {
-            assert!(faults_of(room, &format!("[features]\n{line}\n")).is_empty());
-            assert_eq!(faults_of("local", &format!("[features]\n{line}\n")).len(), 1);
+    fn only_the_two_allowed_manifests_may_name_the_feature() {
+        for (crate_name, line) in ALLOWED {
+            assert!(violations_in(crate_name, &format!("[features]\n{line}\n")).is_empty());
+            assert_eq!(violations_in("local", &format!("[features]\n{line}\n")).len(), 1);
         }
-        assert_eq!(faults_of("disk", &format!("[features]\ndefault = [\"{FEATURE}\"]\n")).len(), 1);
+        assert_eq!(violations_in("disk", &format!("[features]\ndefault = [\"{FEATURE}\"]\n")).len(), 1);
         let dependency =
             format!("[dependencies]\nbroker = {{ workspace = true, features = [\"{FEATURE}\"] }}\n");
-        assert_eq!(faults_of("local", &dependency).len(), 1);
-        assert!(faults_of("local", "[dependencies]\nbroker.workspace = true\n").is_empty());
-        assert!(builds(&format!("cargo build --features {FEATURE}\n")));
-        assert!(!builds(&format!("cargo clippy -p broker --features {FEATURE}\ncargo build\n")));
+        assert_eq!(violations_in("local", &dependency).len(), 1);
+        assert!(violations_in("local", "[dependencies]\nbroker.workspace = true\n").is_empty());
+        assert!(builds_with_feature(&format!("cargo build --features {FEATURE}\n")));
+        assert!(!builds_with_feature(&format!("cargo clippy -p broker --features {FEATURE}\ncargo build\n")));
     }
 }

@@ -55,8 +55,8 @@ fn broken_outputs(root: &Path, programs: &Path) -> anyhow::Result<Vec<String>> {
     let mut broken = Vec::new();
     for (command, words) in by_command {
         let text = output_of(programs, command)?;
-        let is_of_word = |letter: char| letter.is_alphanumeric() || "-_.".contains(letter);
-        let found: HashSet<&str> = text.split(|letter| !is_of_word(letter)).collect();
+        let is_word_char = |letter: char| letter.is_alphanumeric() || "-_.".contains(letter);
+        let found: HashSet<&str> = text.split(|letter| !is_word_char(letter)).collect();
         broken.extend(
             words.iter().filter(|word| !found.contains(**word)).map(|word| format!("{command}: {word}")),
         );

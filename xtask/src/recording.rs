@@ -13,11 +13,11 @@ const SERVERS: [&str; 4] = ["mqbroker", "mqnamesrv", "mqconsole", "mqproxy"];
 /// The other command lines that print their options for `--help`.
 const COMMANDS: [&str; 4] = ["mqbroker import", "mqbroker restore", "mqlocal", "mqlocal testkit"];
 /// The command lines that list subcommands, and the indentation of those.
-const LISTS: [(&str, &str); 2] = [("mqadmin help", "   "), ("mqbench help", "  ")];
+const SUBCOMMAND_LISTS: [(&str, &str); 2] = [("mqadmin help", "   "), ("mqbench help", "  ")];
 /// The libraries that are promised whole. Of the others, only the types that their lists already name are.
 const WHOLE_LIBRARIES: [&str; 2] = ["client", "testkit"];
 /// What derived traits add for the compiler's own use, and another toolchain may not.
-const OF_COMPILER: [&str; 2] = ["assert_fields_are_eq", "TrivialClone"];
+const COMPILER_INTERNALS: [&str; 2] = ["assert_fields_are_eq", "TrivialClone"];
 
 /// `programs` is the directory of the programs.
 pub fn record(root: &Path, programs: &Path) -> anyhow::Result<()> {
@@ -28,7 +28,7 @@ pub fn record(root: &Path, programs: &Path) -> anyhow::Result<()> {
         let name =
             path.file_stem().and_then(|name| name.to_str()).context("a file is named after a crate")?;
         let mut items = public_items(root, name)?;
-        items.retain(|item| !OF_COMPILER.iter().any(|word| item.contains(word)));
+        items.retain(|item| !COMPILER_INTERNALS.iter().any(|word| item.contains(word)));
         if !WHOLE_LIBRARIES.contains(&name) {
             let promised = fs::read_to_string(&path)?;
             let types: HashSet<&str> = promised.lines().filter_map(type_of).collect();
@@ -50,7 +50,7 @@ fn program_lines(programs: &Path) -> anyhow::Result<Vec<String>> {
     }
     let mut helps =
         Vec::from_iter(SERVERS.iter().chain(&COMMANDS).map(|command| format!("{command} --help")));
-    for (command, indentation) in LISTS {
+    for (command, indentation) in SUBCOMMAND_LISTS {
         let text = output_of(programs, command)?;
         let names = text.lines().filter_map(|line| line.strip_prefix(indentation)?.split(' ').next());
         for name in names.filter(|name| name.starts_with(char::is_alphabetic)) {

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 /// Every file with a test that does not run, as sentences.
-pub(crate) fn faults(root: &Path) -> anyhow::Result<Vec<String>> {
-    let mut faults = Vec::new();
+pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
+    let mut violations = Vec::new();
     for folder in crate::workspace::crates(root)? {
         for table in std::fs::read_to_string(folder.join("Cargo.toml"))?.split("\n[") {
             let mut files = Vec::new();
@@ -17,13 +17,13 @@ pub(crate) fn faults(root: &Path) -> anyhow::Result<Vec<String>> {
             for file in files.iter().filter(|file| file.is_file()) {
                 if let Some(line) = skipping_line(table, &std::fs::read_to_string(file)?) {
                     let name = file.strip_prefix(root).unwrap_or(file).display();
-                    faults
+                    violations
                         .push(format!("{name} has a test that never runs: remove `{line}` from Cargo.toml"));
                 }
             }
         }
     }
-    Ok(faults)
+    Ok(violations)
 }
 
 /// The line of a target's table that skips a test in `source`.
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_test_is_a_fault_only_where_its_kind_is_turned_off() {
+    fn a_test_is_a_violation_only_where_its_kind_is_turned_off() {
         let (unit, doc) = ("#[cfg(test)]\nmod tests;", "/// ```\n/// run();\n/// ```");
         assert!(skipping_line("test = false", unit).is_some());
         assert!(skipping_line("doctest = false", doc).is_some());

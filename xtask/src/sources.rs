@@ -6,29 +6,29 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 500;
 
 /// Words that mark unfinished work. Spelt apart, so that this file may name them.
-const UNFINISHED: &[&str] =
+const UNFINISHED_MARKERS: &[&str] =
     &[concat!("TO", "DO"), concat!("FIX", "ME"), concat!("unimple", "mented!"), concat!("todo", "!(")];
 
 /// File names that say nothing about the content.
-const HOMELESS: &[&str] = &["common", "util", "utils", "helper", "helpers", "misc"];
+const VAGUE_FILE_NAMES: &[&str] = &["common", "util", "utils", "helper", "helpers", "misc"];
 
 /// How a file begins that a program wrote. The rules are for files that people edit.
-const GENERATED: &str = "// This file is @generated";
+const GENERATED_HEADER: &str = "// This file is @generated";
 
 /// Every broken rule, as sentences.
-pub(crate) fn faults(root: &Path) -> anyhow::Result<Vec<String>> {
+pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut files = Vec::new();
     for folder in crate::workspace::crates(root)? {
         collect(&folder, &mut files)?;
     }
     files.sort();
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     for file in files {
         let text = std::fs::read_to_string(&file)?;
         let name = file.strip_prefix(root).unwrap_or(&file).display().to_string();
-        faults.extend(faults_of(&name, &text));
+        violations.extend(violations_in(&name, &text));
     }
-    Ok(faults)
+    Ok(violations)
 }
 
 /// Adds the Rust files under `folder`.
@@ -45,34 +45,34 @@ pub(crate) fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result
     Ok(())
 }
 
-fn faults_of(name: &str, text: &str) -> Vec<String> {
-    let mut faults = Vec::new();
-    if text.starts_with(GENERATED) {
-        return faults;
+fn violations_in(name: &str, text: &str) -> Vec<String> {
+    let mut violations = Vec::new();
+    if text.starts_with(GENERATED_HEADER) {
+        return violations;
     }
     let first = text.lines().find(|line| !line.starts_with("#!"));
     if !first.is_some_and(|line| line.starts_with("//!")) {
-        faults.push(format!("{name} does not open with a //! header"));
+        violations.push(format!("{name} does not open with a //! header"));
     }
-    let proof =
+    let is_test_code =
         ["/tests/", "/benches/", "/examples/", "fuzz/", "_tests.rs"].iter().any(|part| name.contains(part));
     let lines = text.lines().take_while(|line| !line.starts_with("mod tests")).count();
-    if !proof && lines > LINES_MAX {
-        faults.push(format!("{name} has {lines} production lines, more than {LINES_MAX}"));
+    if !is_test_code && lines > LINES_MAX {
+        violations.push(format!("{name} has {lines} production lines, more than {LINES_MAX}"));
     }
-    for word in UNFINISHED {
+    for word in UNFINISHED_MARKERS {
         if text.contains(word) {
-            faults.push(format!("{name} says {word}"));
+            violations.push(format!("{name} says {word}"));
         }
     }
     let stem = Path::new(name).file_stem().unwrap_or_default().to_string_lossy().into_owned();
-    if HOMELESS.contains(&stem.as_str()) {
-        faults.push(format!("{name} bears a name that says nobody decided"));
+    if VAGUE_FILE_NAMES.contains(&stem.as_str()) {
+        violations.push(format!("{name} bears a name that says nobody decided"));
     }
     if text.contains(concat!("/wo", "rk/")) || text.contains(concat!("/ro", "ot/")) {
-        faults.push(format!("{name} names a path of one machine"));
+        violations.push(format!("{name} names a path of one machine"));
     }
-    faults
+    violations
 }
 
 #[cfg(test)]
@@ -80,18 +80,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_without_a_header_is_named() {
-        assert_eq!(faults_of("crates/store/src/a.rs", "use x;\n").len(), 1);
-        assert!(faults_of("crates/store/src/a.rs", "//! Why.\nuse x;\n").is_empty());
+    fn a_file_without_a_header_is_a_violation() {
+        assert_eq!(violations_in("crates/store/src/a.rs", "use x;\n").len(), 1);
+        assert!(violations_in("crates/store/src/a.rs", "//! Why.\nuse x;\n").is_empty());
     }
 
     #[test]
-    fn a_room_past_its_walls_is_named_but_tests_may_be_long() {
+    fn a_file_over_the_line_limit_is_a_violation_but_tests_may_be_long() {
         let long = format!("//! Why.\n{}", "let a = 1;\n".repeat(501));
-        assert_eq!(faults_of("crates/store/src/a.rs", &long).len(), 1);
-        assert!(faults_of("crates/store/src/a_tests.rs", &long).is_empty());
+        assert_eq!(violations_in("crates/store/src/a.rs", &long).len(), 1);
+        assert!(violations_in("crates/store/src/a_tests.rs", &long).is_empty());
         assert!(
-            faults_of(
+            violations_in(
                 "crates/store/src/a.rs",
                 &format!("//! Why.\nmod tests {{\n{}}}", "x();\n".repeat(600))
             )
@@ -100,9 +100,13 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_work_is_named() {
+    fn unfinished_work_is_a_violation() {
         assert_eq!(
-            faults_of("crates/store/src/a.rs", &format!("//! Why.\n// {} later\n", UNFINISHED[0])).len(),
+            violations_in(
+                "crates/store/src/a.rs",
+                &format!("//! Why.\n// {} later\n", UNFINISHED_MARKERS[0])
+            )
+            .len(),
             1
         );
     }

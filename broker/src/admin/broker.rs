@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use protocol::body::{Body, KVTable};
-use protocol::own_fields::MIDNIGHT;
+use protocol::trireme_fields::MIDNIGHT;
 
 use super::runtime_info;
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
-use crate::request::{Answer, Request, success};
+use crate::request::{HandlerResult, Request, success};
 use crate::stats::last_backup;
 
 /// GET_BROKER_RUNTIME_INFO.
-pub(super) fn runtime_info(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+pub(super) fn runtime_info(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let mut table = runtime_info::table(parts)?;
     if !request.command.ext_fields.contains(MIDNIGHT) {
         table.remove(MIDNIGHT);
@@ -21,19 +21,19 @@ pub(super) fn runtime_info(parts: &Arc<BrokerParts>, request: &Request) -> Answe
 }
 
 /// GET_BROKER_HA_STATUS.
-pub(super) fn ha_status(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
+pub(super) fn ha_status(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
     Ok(success().with_body(parts.log.ha_status().encode()))
 }
 
 /// RECORD_BACKUP: `mqadmin backup` has completed a backup of this broker, or of another replica of its group.
-pub(super) fn record_backup(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
-    last_backup::record(&*parts.disk, &parts.started_with.root_dir(), parts.runtime.unix_ms())
+pub(super) fn record_backup(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
+    last_backup::record(&*parts.disk, &parts.startup_config.root_dir(), parts.runtime.unix_ms())
         .map_err(|error| BrokerError::Disk(Arc::new(error)))?;
     Ok(success())
 }
 
 /// CLEAN_EXPIRED_CONSUMEQUEUE: deletes the light queues without messages. Consume queues follow the log's deletions by themselves.
-pub(super) async fn clean_expired_queues(parts: Arc<BrokerParts>, _request: Request) -> Answer {
+pub(super) async fn clean_expired_queues(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
     if parts.log.is_leader() {
         let deleted = parts.writer.delete_empty_light_queues().await?;
         tracing::info!(deleted, "deleted light queues without messages on request");
@@ -42,8 +42,8 @@ pub(super) async fn clean_expired_queues(parts: Arc<BrokerParts>, _request: Requ
 }
 
 /// DELETE_EXPIRED_COMMITLOG: deletes the expired files of this broker now, whatever the hour.
-pub(super) async fn delete_expired(parts: Arc<BrokerParts>, _request: Request) -> Answer {
-    parts.floor.unread.search_anew();
+pub(super) async fn delete_expired(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
+    parts.retention_pin.unread.invalidate_cache();
     let deleted = parts.log.delete_expired().await?;
     tracing::info!(deleted, "deleted expired files on request");
     Ok(success())

@@ -15,9 +15,9 @@ use super::shared_config;
 use crate::config::Config;
 use crate::error::BrokerError;
 use crate::log::LogError;
-use crate::other_machines;
 use crate::parts::BrokerParts;
-use crate::request::{Answer, Request, success};
+use crate::remote_host_check;
+use crate::request::{HandlerResult, Request, success};
 use crate::shared_config::UNSET;
 use crate::store_config;
 
@@ -25,13 +25,13 @@ use crate::store_config;
 const VALUE_BYTES_MAX: usize = 4_096;
 
 /// RocketMQ 4's `exportConfigs` fails without these, although they have no effect here.
-const EXPORTED: [(&str, &str); 2] = [("filterServerNums", "0"), ("useTLS", "false")];
+const EXPORT_PLACEHOLDERS: [(&str, &str); 2] = [("filterServerNums", "0"), ("useTLS", "false")];
 
 /// In the response to GET_BROKER_CONFIG: the values that wait for a restart, as a JSON object.
 const PENDING_SETTINGS: &str = "pendingSettings";
 
 /// The keys of which the name servers must learn a change.
-const REGISTERED: [&str; 8] = [
+const REGISTRATION_KEYS: [&str; 8] = [
     "brokerIP1",
     "brokerPermission",
     "externalAddress",
@@ -43,12 +43,12 @@ const REGISTERED: [&str; 8] = [
 ];
 
 /// GET_BROKER_CONFIG: all values as properties text.
-pub(super) fn get(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
+pub(super) fn get(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
     let version = parts.topics.read().version().encode();
     let version = String::from_utf8_lossy(&version).into_owned();
     let header = GetBrokerConfigResponseHeader { version: version.into() };
     let mut values = parts.config.get().effective(&parts.identity, false);
-    EXPORTED.iter().for_each(|(key, value)| values.insert(*key, *value));
+    EXPORT_PLACEHOLDERS.iter().for_each(|(key, value)| values.insert(*key, *value));
     let mut response = success().with_header(&header).with_body(values.to_text());
     let pending = parts.pending_settings.lock();
     if !pending.is_empty() {
@@ -59,43 +59,45 @@ pub(super) fn get(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
 
 /// UPDATE_BROKER_CONFIG. The answer lists the keys that are in force, and those that need a restart. A key after a `-` returns to the
 /// value that the broker was started with.
-pub(super) async fn update(parts: Arc<BrokerParts>, request: Request) -> Answer {
-    let mut changes = properties(&request)?;
+pub(super) async fn update(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
+    let mut changes = parse_properties(&request)?;
     let unset: Vec<String> =
         changes.iter().filter_map(|(key, _)| key.strip_prefix(UNSET)).map(str::to_owned).collect();
     let mut values = String::new();
     for key in &unset {
-        let own = &parts.started_with;
-        let unknown = || BrokerError::SettingUnknown { key: key.clone(), similar: own.similar_key(key) };
-        let value = own.value(key).ok_or_else(unknown)?;
+        let startup_config = &parts.startup_config;
+        let unknown =
+            || BrokerError::SettingUnknown { key: key.clone(), similar: startup_config.similar_key(key) };
+        let value = startup_config.value(key).ok_or_else(unknown)?;
         values += &format!("; {key}={value} here, as at the last start");
         changes.insert(key, value);
     }
-    let asked: Properties = changes.iter().filter(|(key, _)| !key.starts_with(UNSET)).collect();
-    other_machines::check_change(&parts.config.get(), &asked, &parts.network).await?;
-    let there = Arc::clone(&parts);
+    let requested: Properties = changes.iter().filter(|(key, _)| !key.starts_with(UNSET)).collect();
+    remote_host_check::check_change(&parts.config.get(), &requested, &parts.network).await?;
+    let task_parts = Arc::clone(&parts);
     // This writes the file.
     let work = move || {
-        check_allowed(&there.config.get(), &asked)?;
-        apply(&there, &asked)
+        check_allowed(&task_parts.config.get(), &requested)?;
+        apply(&task_parts, &requested)
     };
     let mut effect =
-        parts.workers.run(request.caller.number(), 0, work).await.map_err(|_| LogError::Busy)??;
-    let scope = shared_config::share(&parts, &request, &changes).await;
+        parts.workers.run(request.caller.connection_id(), 0, work).await.map_err(|_| LogError::Busy)??;
+    let scope = shared_config::replicate(&parts, &request, &changes).await;
     if effect.needs_registration {
         parts.registration.register().await;
     }
-    effect
-        .mark_lasting(|key| shared_config::is_logged(&parts, key) || unset.iter().any(|unset| unset == key));
+    effect.mark_durable(|key| {
+        shared_config::is_replicated(&parts, key) || unset.iter().any(|unset| unset == key)
+    });
     Ok(success().with_remark(format!("{effect}{}{values}", scope?)))
 }
 
 /// Changes the configuration of this broker, and its file.
-pub(super) fn apply(parts: &BrokerParts, changes: &Properties) -> Result<Effect, BrokerError> {
-    let mut effect = Effect::default();
+pub(super) fn apply(parts: &BrokerParts, changes: &Properties) -> Result<ConfigUpdate, BrokerError> {
+    let mut effect = ConfigUpdate::default();
     parts.config.update(|current| {
-        let (next, found) = change(parts, current, changes)?;
-        effect = found;
+        let (next, new_effect) = apply_and_persist(parts, current, changes)?;
+        effect = new_effect;
         parts.store.reconfigure(store_config::read_limits(&next), store_config::retention(&next));
         if changes.get("raftBulkReadBytesPerSecond").is_some() {
             parts.backlog_reads.set_limit(&next);
@@ -111,53 +113,53 @@ pub(super) fn apply(parts: &BrokerParts, changes: &Properties) -> Result<Effect,
 
 /// The audit line of a change: the keys, and the values that cannot be secrets.
 pub(super) fn describe(request: &Request) -> String {
-    let changes = properties(request);
+    let changes = parse_properties(request);
     changes.map_or_else(|_| "not properties text".to_owned(), |changes| Config::without_secrets(&changes))
 }
 
-fn properties(request: &Request) -> Result<Properties, DaemonError> {
+fn parse_properties(request: &Request) -> Result<Properties, DaemonError> {
     Ok(Properties::parse(&String::from_utf8_lossy(request.body()))?)
 }
 
 /// The effect of changed keys on the running broker.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Effect {
-    in_force: Vec<String>,
+pub(super) struct ConfigUpdate {
+    applied: Vec<String>,
     /// Keys that are in force, and need no file to stay so.
-    lasting: Vec<String>,
+    durable: Vec<String>,
     /// Keys in the file that take effect after the next start.
-    pub(super) waiting: Vec<String>,
+    pub(super) needs_restart: Vec<String>,
     /// Keys of RocketMQ that have no effect here.
-    inert: Vec<String>,
+    no_effect: Vec<String>,
     /// Why the change is in no file, if it is not.
-    forgotten: Option<String>,
+    unsaved_reason: Option<String>,
     /// Whether the name servers must learn of the change.
     pub(super) needs_registration: bool,
 }
 
-impl Effect {
+impl ConfigUpdate {
     /// Notes which of the keys in force outlast a restart even if no file has them.
-    pub(super) fn mark_lasting(&mut self, is_lasting: impl Fn(&str) -> bool) {
-        if self.forgotten.is_some() {
-            (self.lasting, self.in_force) = self.in_force.drain(..).partition(|key| is_lasting(key));
+    pub(super) fn mark_durable(&mut self, is_durable: impl Fn(&str) -> bool) {
+        if self.unsaved_reason.is_some() {
+            (self.durable, self.applied) = self.applied.drain(..).partition(|key| is_durable(key));
         }
     }
 }
 
-impl fmt::Display for Effect {
+impl fmt::Display for ConfigUpdate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let until = self.forgotten.as_ref().map(|why| format!(" until the next start: {why}"));
+        let until = self.unsaved_reason.as_ref().map(|reason| format!(" until the next start: {reason}"));
         let until = until.unwrap_or_default();
         let parts = [
-            (&self.lasting, "in force now".to_owned()),
-            (&self.in_force, format!("in force now{until}")),
-            (&self.waiting, "kept in the configuration file, in force after the next start".to_owned()),
-            (&self.inert, "without effect in this broker".to_owned()),
+            (&self.durable, "in force now".to_owned()),
+            (&self.applied, format!("in force now{until}")),
+            (&self.needs_restart, "kept in the configuration file, in force after the next start".to_owned()),
+            (&self.no_effect, "without effect in this broker".to_owned()),
         ];
         let parts = parts.iter().filter(|(keys, _)| !keys.is_empty());
         let mut text: Vec<String> =
-            parts.map(|(keys, means)| format!("{}: {means}", keys.join(", "))).collect();
-        if self.in_force.iter().any(|key| key == "listenPort") {
+            parts.map(|(keys, description)| format!("{}: {description}", keys.join(", "))).collect();
+        if self.applied.iter().any(|key| key == "listenPort") {
             text.push(
                 "routes have the new listenPort, but the broker listens on the old one until it is restarted"
                     .to_owned(),
@@ -168,37 +170,47 @@ impl fmt::Display for Effect {
 }
 
 /// The configuration in force after these changes. The file contains them when this returns.
-fn change(
+fn apply_and_persist(
     parts: &BrokerParts,
     current: &Config,
     changes: &Properties,
-) -> Result<(Config, Effect), BrokerError> {
-    let (wanted, bound) = current.with(changes)?;
+) -> Result<(Config, ConfigUpdate), BrokerError> {
+    let (desired, bound) = current.with(changes)?;
     if let Some(key) = bound.unknown.first() {
         return Err(BrokerError::SettingUnknown { key: key.clone(), similar: current.similar_key(key) });
     }
-    let (in_force, waiting): (Vec<_>, Vec<_>) = bound.set.into_iter().partition(|key| current.is_live(key));
-    if let Some(key) = waiting.first().filter(|_| parts.config_file.is_none()) {
+    let (applied, needs_restart): (Vec<_>, Vec<_>) =
+        bound.set.into_iter().partition(|key| current.is_live(key));
+    if let Some(key) = needs_restart.first().filter(|_| parts.config_file.is_none()) {
         return Err(BrokerError::ConfigKeyNeedsFile { key: key.clone() });
     }
     let live: Properties = changes.iter().filter(|(key, _)| current.is_live(key)).collect();
     let (next, _) = current.with(&live)?;
-    let forgotten = match write_file(parts, changes) {
+    let unsaved_reason = match write_file(parts, changes) {
         Ok(true) => None,
         Ok(false) => Some("this broker has no configuration file".to_owned()),
         // In a container the file is often mounted read-only.
-        Err(error) if waiting.is_empty() => Some(format!("its configuration file cannot keep it: {error}")),
+        Err(error) if needs_restart.is_empty() => {
+            Some(format!("its configuration file cannot keep it: {error}"))
+        }
         Err(error) => return Err(error),
     };
     let mut pending = parts.pending_settings.lock();
-    pending.retain(|key, _| !waiting.contains(key));
-    for key in waiting.iter().filter(|key| current.value(key) != wanted.value(key)) {
-        pending.insert(key.clone(), wanted.value(key).unwrap_or_default());
+    pending.retain(|key, _| !needs_restart.contains(key));
+    for key in needs_restart.iter().filter(|key| current.value(key) != desired.value(key)) {
+        pending.insert(key.clone(), desired.value(key).unwrap_or_default());
     }
-    let needs_registration = REGISTERED.iter().any(|key| current.value(key) != next.value(key));
+    let needs_registration = REGISTRATION_KEYS.iter().any(|key| current.value(key) != next.value(key));
     Ok((
         next,
-        Effect { in_force, lasting: Vec::new(), waiting, inert: bound.inert, forgotten, needs_registration },
+        ConfigUpdate {
+            applied,
+            durable: Vec::new(),
+            needs_restart,
+            no_effect: bound.inert,
+            unsaved_reason,
+            needs_registration,
+        },
     ))
 }
 

@@ -15,44 +15,49 @@ use protocol::header::{
 };
 
 use super::lite_lag::groups_by_parent;
-use super::usage::{self, Subject, UsageRequests};
+use super::usage::{self, UsageRequests, UsageSubject};
 use crate::log::LogError;
 use crate::parts::BrokerParts;
-use crate::request::{Access, Answer, Request, Row, Run, header_and_body, success};
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, header_and_body, success};
 
 /// The requests about consumer groups.
-pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
+pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;
     let usage = UsageRequests { parts: Arc::clone(parts), scans: Arc::default() };
     vec![
-        Row::new(Code::UpdateAndCreateSubscriptionGroup, Change, Run::waits(parts, update))
+        HandlerSpec::new(Code::UpdateAndCreateSubscriptionGroup, Change, Runner::task(parts, update))
             .audited(header_and_body),
-        Row::new(Code::UpdateAndCreateSubscriptionGroupList, Change, Run::waits(parts, update_list))
-            .audited(header_and_body),
-        Row::new(Code::UpdateAndGetGroupForbidden, Change, Run::waits(parts, forbid)),
-        Row::new(Code::GetAllSubscriptionGroupConfig, Read, Run::worker(parts, all)),
-        Row::new(Code::GetSubscriptionGroupConfig, Read, Run::waits(parts, get)),
-        Row::new(Code::QueryTopicConsumeByWho, Read, Run::waits(&usage, groups_of_topic)),
-        Row::new(Code::QueryTopicsByConsumer, Read, Run::waits(&usage, topics_of_group)),
-        Row::new(Code::QuerySubscriptionByConsumer, Read, Run::here(parts, subscription)).unfenced(),
+        HandlerSpec::new(
+            Code::UpdateAndCreateSubscriptionGroupList,
+            Change,
+            Runner::task(parts, update_list),
+        )
+        .audited(header_and_body),
+        HandlerSpec::new(Code::UpdateAndGetGroupForbidden, Change, Runner::task(parts, update_forbidden)),
+        HandlerSpec::new(Code::GetAllSubscriptionGroupConfig, Read, Runner::worker(parts, get_all)),
+        HandlerSpec::new(Code::GetSubscriptionGroupConfig, Read, Runner::task(parts, get)),
+        HandlerSpec::new(Code::QueryTopicConsumeByWho, Read, Runner::task(&usage, groups_of_topic)),
+        HandlerSpec::new(Code::QueryTopicsByConsumer, Read, Runner::task(&usage, topics_of_group)),
+        HandlerSpec::new(Code::QuerySubscriptionByConsumer, Read, Runner::inline(parts, query_subscription))
+            .unfenced(),
     ]
 }
 
 /// UPDATE_AND_CREATE_SUBSCRIPTIONGROUP.
-async fn update(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn update(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     parts.group_writer.put(vec![SubscriptionGroupConfig::decode(request.body())?]).await?;
     Ok(success())
 }
 
 /// UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST.
-async fn update_list(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn update_list(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     parts.group_writer.put(SubscriptionGroupList::decode(request.body())?.group_config_list).await?;
     Ok(success())
 }
 
 /// UPDATE_AND_GET_GROUP_FORBIDDEN: whether a group may read a topic.
-async fn forbid(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn update_forbidden(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: UpdateGroupForbiddenRequestHeader = request.header()?;
     let (group, topic) = (header.group.as_str().to_owned(), header.topic.as_str().to_owned());
     if let Some(is_readable) = header.readable {
@@ -63,47 +68,47 @@ async fn forbid(parts: Arc<BrokerParts>, request: Request) -> Answer {
 }
 
 /// GET_ALL_SUBSCRIPTIONGROUP_CONFIG, for tools and slaves.
-fn all(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
+fn get_all(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
     Ok(success().with_body(parts.groups.read().body().encode()))
 }
 
 /// GET_SUBSCRIPTIONGROUP_CONFIG. As in RocketMQ this creates a new group: its proxy sends this request before any other.
-async fn get(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn get(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: GetSubscriptionGroupConfigRequestHeader = request.header()?;
     let group = parts.group_writer.get_or_create(&header.group).await?;
     Ok(success().with_body(group.config.encode()))
 }
 
 /// QUERY_TOPIC_CONSUME_BY_WHO: groups that are online or have offsets.
-async fn groups_of_topic(service: UsageRequests, request: Request) -> Answer {
+async fn groups_of_topic(service: UsageRequests, request: Request) -> HandlerResult {
     let header: QueryTopicConsumeByWhoRequestHeader = request.header()?;
     if request.command.ext_fields.contains(USAGE) {
-        return usage::respond(service, &request, Subject::Topic(header.topic.into())).await;
+        return usage::respond(service, &request, UsageSubject::Topic(header.topic.into())).await;
     }
     let parts = service.parts;
-    let there = Arc::clone(&parts);
+    let task_parts = Arc::clone(&parts);
     let list = move || {
-        let mut group_list = there.clients.read().groups_consuming(&header.topic);
-        group_list.append(&mut there.offsets.groups_of(&header.topic));
-        let lite_groups = groups_by_parent(&there).remove(header.topic.as_str()).unwrap_or_default();
+        let mut group_list = task_parts.clients.read().groups_consuming(&header.topic);
+        group_list.append(&mut task_parts.offsets.groups_of(&header.topic));
+        let lite_groups = groups_by_parent(&task_parts).remove(header.topic.as_str()).unwrap_or_default();
         group_list.extend(lite_groups.iter().map(|group| group.config.group_name.clone()));
         success().with_body(GroupList { group_list }.encode())
     };
-    Ok(parts.workers.run(request.caller.number(), 0, list).await.map_err(|_| LogError::Busy)?)
+    Ok(parts.workers.run(request.caller.connection_id(), 0, list).await.map_err(|_| LogError::Busy)?)
 }
 
 /// QUERY_TOPICS_BY_CONSUMER.
-async fn topics_of_group(service: UsageRequests, request: Request) -> Answer {
+async fn topics_of_group(service: UsageRequests, request: Request) -> HandlerResult {
     let header: QueryTopicsByConsumerRequestHeader = request.header()?;
     if request.command.ext_fields.contains(USAGE) {
-        return usage::respond(service, &request, Subject::Group(header.group.into())).await;
+        return usage::respond(service, &request, UsageSubject::Group(header.group.into())).await;
     }
     let topics = service.parts.offsets.consumed_by(&header.group);
     Ok(success().with_body(TopicList { topic_list: topics, broker_addr: None }.encode()))
 }
 
 /// QUERY_SUBSCRIPTION_BY_CONSUMER.
-fn subscription(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+fn query_subscription(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: QuerySubscriptionByConsumerRequestHeader = request.header()?;
     let topic = header.topic.as_deref().unwrap_or_default().to_owned();
     let found =

@@ -11,22 +11,32 @@ use protocol::header::{
     GetConsumeStatsInBrokerHeader, GetConsumeStatsRequestHeader, QueryConsumeTimeSpanRequestHeader,
 };
 use protocol::topic::DEAD_LETTERS_GROUP;
-use protocol::{RequestCode, own_fields};
+use protocol::{RequestCode, trireme_fields};
 
 use super::lite_lag;
 use super::store_times::StoreTimes;
 use super::subscriber::Subscriber;
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
-use crate::request::{Access, Answer, Request, Row, Run, signed, signed_id, success, unsigned};
+use crate::request::{
+    Access, HandlerResult, HandlerSpec, Request, Runner, signed, signed_id, success, unsigned,
+};
 use crate::stats::StatName;
 use crate::topic::Topic;
 
-pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
+pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     vec![
-        Row::new(RequestCode::GetConsumeStats, Access::Read, Run::worker(parts, of_group)),
-        Row::new(RequestCode::GetBrokerConsumeStats, Access::Read, Run::worker(parts, of_broker)),
-        Row::new(RequestCode::QueryConsumeTimeSpan, Access::Read, Run::worker(parts, time_span)),
+        HandlerSpec::new(
+            RequestCode::GetConsumeStats,
+            Access::Read,
+            Runner::worker(parts, group_consume_stats),
+        ),
+        HandlerSpec::new(
+            RequestCode::GetBrokerConsumeStats,
+            Access::Read,
+            Runner::worker(parts, broker_consume_stats),
+        ),
+        HandlerSpec::new(RequestCode::QueryConsumeTimeSpan, Access::Read, Runner::worker(parts, time_span)),
     ]
 }
 
@@ -41,20 +51,20 @@ const QUEUE_SUMS: &str = "queueSums";
 
 /// Counts the queues of an answer. A topic may have many, and a group may consume many topics.
 #[derive(Debug, Default)]
-struct Room(usize);
+struct QueueBudget(usize);
 
-impl Room {
-    fn take(&mut self, topic: &Topic) -> Result<(), BrokerError> {
+impl QueueBudget {
+    fn charge(&mut self, topic: &Topic) -> Result<(), BrokerError> {
         self.0 += topic.read_queues() as usize;
         if self.0 > QUEUES_MAX {
-            return Err(BrokerError::TableFull { what: "queues in one answer", max: QUEUES_MAX });
+            return Err(BrokerError::LimitReached { what: "queues in one answer", max: QUEUES_MAX });
         }
         Ok(())
     }
 }
 
 /// GET_CONSUME_STATS.
-fn of_group(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+fn group_consume_stats(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: GetConsumeStatsRequestHeader = request.header()?;
     let listed = header.topic_list.as_deref().unwrap_or_default().split(';').map(str::trim);
     let mut topics: BTreeSet<String> = listed.filter(|topic| !topic.is_empty()).map(str::to_owned).collect();
@@ -64,11 +74,11 @@ fn of_group(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
         _ => {}
     }
     let mut stats = ConsumeStats::default();
-    let mut room = Room::default();
+    let mut budget = QueueBudget::default();
     let times = StoreTimes::new(&parts.store);
     for topic in topics {
         let Some(topic) = parts.topic_writer.find(&topic) else { continue };
-        room.take(&topic)?;
+        budget.charge(&topic)?;
         add_topic(parts, request, &header.consumer_group, &topic, &times, &mut stats)?;
     }
     times.finish(request)?;
@@ -78,7 +88,7 @@ fn of_group(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
         return Ok(response);
     };
     let subscriber = Subscriber::new(parts, &header.consumer_group, topic);
-    let queues = parts.offsets.of(&header.consumer_group, topic).into_keys();
+    let queues = parts.offsets.queue_offsets(&header.consumer_group, topic).into_keys();
     let positions = queues.filter_map(|queue| Some((queue, subscriber.pop_position(queue)?)));
     let positions = serde_json::json!(positions.collect::<BTreeMap<_, _>>());
     Ok(response.with_ext(POP_POSITIONS, &positions.to_string()))
@@ -110,11 +120,11 @@ fn add_topic(
         let queue = MessageQueue::new(topic.name(), &*parts.identity.broker, ALL_LITE_TOPICS);
         stats.offset_table.insert(queue, lite_sums(parts, group));
     }
-    let wants_committed = request.command.ext_fields.contains(own_fields::COMMITTED_OFFSETS);
+    let is_committed_only = request.command.ext_fields.contains(trireme_fields::COMMITTED_OFFSETS);
     for queue in 0..if is_lite { 0 } else { topic.read_queues() } {
         let (position, lag) = subscriber.in_queue(queue);
         // A POP group's offset stays at its first open delivery, and RocketMQ's tools would count all that follows as lag.
-        let included = if wants_committed { 0 } else { position.acknowledged };
+        let included = if is_committed_only { 0 } else { position.acknowledged };
         let consumer_offset = position.committed.unwrap_or(0) + included;
         let mut offset = OffsetWrapper {
             broker_offset: position.max,
@@ -131,14 +141,14 @@ fn add_topic(
             .insert(MessageQueue::new(topic.name(), &*parts.identity.broker, signed_id(queue)), offset);
     }
     let key = format!("{}@{group}", topic.name());
-    let read = parts.stats.by_name.find(StatName::GroupGetNums, &key);
-    stats.consume_tps += read.map_or(0.0, |item| item.windows().minute.per_second);
+    let read_stat = parts.stats.by_name.find(StatName::GroupGetNums, &key);
+    stats.consume_tps += read_stat.map_or(0.0, |item| item.windows().minute.per_second);
     Ok(())
 }
 
 /// A lite group has no offsets in the queues of its parent. Tools get the sums over its lite topics as one queue.
 fn lite_sums(parts: &BrokerParts, group: &str) -> OffsetWrapper {
-    let lags = lite_lag::of_all(parts);
+    let lags = lite_lag::cached_lags(parts);
     let Some(lag) = lags.get(group) else { return OffsetWrapper::default() };
     let consumed = lag.stored - lag.messages;
     OffsetWrapper {
@@ -164,17 +174,17 @@ fn consumed_time(
 }
 
 /// GET_BROKER_CONSUME_STATS: all groups that have offsets.
-fn of_broker(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+fn broker_consume_stats(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: GetConsumeStatsInBrokerHeader = request.header()?;
     let mut body = ConsumeStatsList {
         broker_addr: Some(parts.config.get().advertised(&parts.identity)),
         ..ConsumeStatsList::default()
     };
-    let mut room = Room::default();
+    let mut budget = QueueBudget::default();
     let times = StoreTimes::new(&parts.store);
-    let wants_sums = request.command.ext_fields.contains(QUEUE_SUMS);
+    let is_summed = request.command.ext_fields.contains(QUEUE_SUMS);
     // The sums replace GET_CONSUME_STATS, so they include light queues.
-    let find = |name: &str| if wants_sums { parts.topic_writer.find(name) } else { parts.topics.get(name) };
+    let find = |name: &str| if is_summed { parts.topic_writer.find(name) } else { parts.topics.get(name) };
     let groups = parts.groups.read().names();
     for group in groups.into_iter().filter(|group| group != DEAD_LETTERS_GROUP) {
         let mut list = Vec::new();
@@ -182,39 +192,39 @@ fn of_broker(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
             let Some(topic) = find(&topic).filter(|topic| !header.is_order || topic.config.order) else {
                 continue;
             };
-            room.take(&topic)?;
+            budget.charge(&topic)?;
             let mut stats = ConsumeStats::default();
             add_topic(parts, request, &group, &topic, &times, &mut stats)?;
             for offset in stats.offset_table.values() {
                 body.total_diff += offset.lag();
                 body.total_inflight_diff += offset.in_flight();
             }
-            list.push(if wants_sums { summed(stats) } else { stats });
+            list.push(if is_summed { sum_queues(stats) } else { stats });
         }
         body.consume_stats_list.push(BTreeMap::from([(group, list)]));
     }
     times.finish(request)?;
     let response = success().with_body(body.encode());
-    Ok(if wants_sums { response.with_ext(QUEUE_SUMS, "true") } else { response })
+    Ok(if is_summed { response.with_ext(QUEUE_SUMS, "true") } else { response })
 }
 
 /// The ends and the lags of a topic's queues as one row, under the name of the first queue.
-fn summed(stats: ConsumeStats) -> ConsumeStats {
+fn sum_queues(stats: ConsumeStats) -> ConsumeStats {
     let queues = || stats.offset_table.values();
     let broker_offset = queues().map(|queue| queue.broker_offset).sum();
     let lag: i64 = queues().map(|queue| queue.lag().max(0)).sum();
-    let row = OffsetWrapper {
+    let total = OffsetWrapper {
         broker_offset,
         consumer_offset: broker_offset - lag,
         last_timestamp: queues().map(|queue| queue.last_timestamp).max().unwrap_or(0),
         ..OffsetWrapper::default()
     };
     let first = stats.offset_table.into_keys().next();
-    ConsumeStats { offset_table: first.map(|queue| (queue, row)).into_iter().collect(), ..stats }
+    ConsumeStats { offset_table: first.map(|queue| (queue, total)).into_iter().collect(), ..stats }
 }
 
 /// QUERY_CONSUME_TIME_SPAN: the times of the first and last message of each queue, and of the group's position.
-fn time_span(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+fn time_span(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: QueryConsumeTimeSpanRequestHeader = request.header()?;
     let topic = parts.topic_writer.find(&header.topic);
     let topic =

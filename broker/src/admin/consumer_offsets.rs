@@ -5,55 +5,56 @@ use std::sync::Arc;
 use diagnostics::GroupsByTopic;
 use protocol::body::{Body, QueryCorrectionOffsetBody};
 use protocol::header::{CloneGroupOffsetRequestHeader, QueryCorrectionOffsetHeader};
-use protocol::{RequestCode, own_fields, topic};
+use protocol::{RequestCode, topic, trireme_fields};
 
 use super::offset_reset::{reset_at_broker, save_deliveries};
 use super::subscriber::Subscriber;
 use crate::consumer_offset::{OffsetChange, QueueOffsets};
 use crate::error::BrokerError;
-use crate::log::{change, fence};
+use crate::log::{commit_changes, fence};
 use crate::parts::BrokerParts;
-use crate::pop::QueueName;
-use crate::request::{Access, Answer, Request, Row, Run, success};
+use crate::pop::GroupQueue;
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success};
 
 /// The field with which a clone from a group to itself, which otherwise changes nothing, forgets its offsets in the topic.
-const FORGET: &str = "forget";
+const REMOVE_OFFSETS: &str = "forget";
 
-pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
+pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     vec![
-        Row::new(RequestCode::GetAllConsumerOffset, Read, Run::worker(parts, all)),
-        Row::new(RequestCode::GetAllDelayOffset, Read, Run::here(parts, all_delays)),
-        Row::new(RequestCode::CloneGroupOffset, Change, Run::waits(parts, clone_group)),
-        Row::new(RequestCode::InitConsumerOffsets, Change, Run::waits(parts, init)).fenced(),
-        Row::new(RequestCode::QueryCorrectionOffset, Read, Run::worker(parts, correction)),
+        HandlerSpec::new(RequestCode::GetAllConsumerOffset, Read, Runner::worker(parts, get_all)),
+        HandlerSpec::new(RequestCode::GetAllDelayOffset, Read, Runner::inline(parts, get_all_delay_offsets)),
+        HandlerSpec::new(RequestCode::CloneGroupOffset, Change, Runner::task(parts, clone_group)),
+        HandlerSpec::new(RequestCode::InitConsumerOffsets, Change, Runner::task(parts, init_offsets))
+            .fenced(),
+        HandlerSpec::new(RequestCode::QueryCorrectionOffset, Read, Runner::worker(parts, query_correction)),
     ]
 }
 
 /// GET_ALL_CONSUMER_OFFSET.
-fn all(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
+fn get_all(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
     Ok(success().with_body(parts.offsets.body().encode()))
 }
 
 /// GET_ALL_DELAY_OFFSET, for slaves. One whose log is pinned by waiting messages says so: it cannot move them itself.
-fn all_delays(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
-    if let Ok(before) = request.field(own_fields::HELD_BACK_BEFORE) {
-        parts.store.move_waiting_before(before);
+fn get_all_delay_offsets(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
+    if let Ok(before) = request.field(trireme_fields::PINNED_BEFORE) {
+        parts.store.move_pending_before(before);
     }
     Ok(success().with_body(parts.delays.body().encode()))
 }
 
 /// CLONE_GROUP_OFFSET: copies the offsets of one group to another.
-async fn clone_group(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn clone_group(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: CloneGroupOffsetRequestHeader = request.header()?;
     let topic = header.topic.as_deref().filter(|topic| !topic.is_empty()).map(str::to_owned);
     let (source, target) = (header.src_group.as_str(), header.dest_group.as_str());
-    if request.command.ext_fields.contains(FORGET) {
-        return forget(&parts, target, &topic.unwrap_or_default()).await;
+    if request.command.ext_fields.contains(REMOVE_OFFSETS) {
+        return remove_offsets(&parts, target, &topic.unwrap_or_default()).await;
     }
     let clone =
         OffsetChange::Clone { source: source.to_owned(), target: target.to_owned(), topic: topic.clone() };
-    change(&*parts.log, &[clone.into()]).await?;
+    commit_changes(&*parts.log, &[clone.into()]).await?;
     for topic in topic.map_or_else(|| parts.offsets.topics_of(source), |topic| [topic].into()) {
         clone_positions(&parts, source, target, &topic).await?;
     }
@@ -61,7 +62,7 @@ async fn clone_group(parts: Arc<BrokerParts>, request: Request) -> Answer {
 }
 
 /// Forgets a group's offsets and open deliveries in one topic. Its retries and dead letters stay.
-async fn forget(parts: &BrokerParts, group: &str, name: &str) -> Answer {
+async fn remove_offsets(parts: &BrokerParts, group: &str, name: &str) -> HandlerResult {
     let invalid =
         |name, value: &str, allowed| Err(BrokerError::Parameter { name, value: value.to_owned(), allowed });
     // Without offsets, all retries would come again, and all dead letters would be open.
@@ -71,22 +72,22 @@ async fn forget(parts: &BrokerParts, group: &str, name: &str) -> Answer {
     if group.starts_with(topic::SYSTEM_GROUP_PREFIX) {
         return invalid("group", group, "a consumer group of an application");
     }
-    if parts.groups.get(group).is_some_and(|known| known.lite().is_some_and(|lite| lite.parent == name)) {
+    if parts.groups.get(group).is_some_and(|config| config.lite().is_some_and(|lite| lite.parent == name)) {
         return invalid("group", group, "no lite group, which is bound to its topic until it is deleted");
     }
-    let mut was_known = false;
+    let mut had_offsets = false;
     // The fence brings the offsets that consumers have reported into the log. The second round removes those of the first one's time.
     for _ in 0..2 {
-        let mut changes = parts.pop.table.forgetting(group, name);
+        let mut changes = parts.pop.table.removal_changes(group, name);
         fence(&*parts.log).await?;
-        changes.extend(parts.offsets.forgetting(group, name));
+        changes.extend(parts.offsets.removal_changes(group, name));
         if !changes.is_empty() {
-            change(&*parts.log, &changes).await?;
-            was_known = true;
+            commit_changes(&*parts.log, &changes).await?;
+            had_offsets = true;
         }
     }
     let remark = format!("consumer group {group} has no offsets in topic {name}");
-    Ok(if was_known { success() } else { success().with_remark(remark) })
+    Ok(if had_offsets { success() } else { success().with_remark(remark) })
 }
 
 /// A waiting reset, and the deliveries of pops, count for more than the stored offset. The target loses its own, and gets the
@@ -101,15 +102,16 @@ async fn clone_positions(
         return Ok(());
     }
     let table = &parts.pop.table;
-    let of_source = Subscriber::new(parts, source, topic);
-    let is_copied = |queue: u32| of_source.pop_position(queue).is_some_and(|position| !position.is_ordered);
-    let mut offsets = parts.offsets.of(source, topic);
+    let source_subscriber = Subscriber::new(parts, source, topic);
+    let is_copied =
+        |queue: u32| source_subscriber.pop_position(queue).is_some_and(|position| !position.is_ordered);
+    let mut offsets = parts.offsets.queue_offsets(source, topic);
     let copied: Vec<u32> = offsets.keys().copied().filter(|queue| is_copied(*queue)).collect();
     offsets.retain(|queue, _| {
         copied.contains(queue)
             || table.is_popped(target, topic)
             || table.progress(target, topic, *queue).is_some()
-            || parts.offsets.waiting_reset(target, topic, *queue).is_some()
+            || parts.offsets.pending_reset(target, topic, *queue).is_some()
     });
     if !offsets.is_empty() {
         reset_at_broker(parts, target, topic, offsets).await?;
@@ -117,20 +119,20 @@ async fn clone_positions(
     if copied.is_empty() {
         return Ok(());
     }
-    let name_of = |queue| QueueName { group: target.into(), topic: topic.into(), queue };
-    let names: Vec<QueueName> = copied.into_iter().map(name_of).collect();
+    let name_of = |queue| GroupQueue { group: target.into(), topic: topic.into(), queue };
+    let names: Vec<GroupQueue> = copied.into_iter().map(name_of).collect();
     // No pop may continue from the target's old state when the reset has ended.
     table.reload(&names);
     let now_ms = parts.runtime.unix_ms();
     let changes: Vec<_> = names.iter().flat_map(|name| table.copy_position(source, name, now_ms)).collect();
     let saved = save_deliveries(parts, &changes).await;
     table.reload(&names);
-    parts.pop.waiting.wake_topic(topic);
+    parts.pop.pending_pops.wake_topic(topic);
     saved
 }
 
 /// INIT_CONSUMER_OFFSETS: each group begins the queues in which it has no offset at their first messages.
-async fn init(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn init_offsets(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     parts.topic_writer.init_offsets(&groups_by_topic(&request)?).await?;
     Ok(success())
 }
@@ -146,21 +148,21 @@ pub(super) fn groups_by_topic(request: &Request) -> Result<GroupsByTopic, Broker
 
 /// QUERY_CORRECTION_OFFSET: for each queue of the compared group the smallest offset of any other group, or the largest number if
 /// the compared group itself is behind that.
-fn correction(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+fn query_correction(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: QueryCorrectionOffsetHeader = request.header()?;
-    let left_out: Vec<&str> = header.filter_groups.as_deref().unwrap_or_default().split(',').collect();
+    let excluded: Vec<&str> = header.filter_groups.as_deref().unwrap_or_default().split(',').collect();
     let offsets = &parts.offsets;
     let mut smallest = QueueOffsets::new();
-    for group in offsets.groups_of(&header.topic).iter().filter(|group| !left_out.contains(&group.as_str())) {
-        for (queue, offset) in offsets.of(group, &header.topic) {
-            let known = smallest.entry(queue).or_insert(offset);
-            *known = offset.min(*known);
+    for group in offsets.groups_of(&header.topic).iter().filter(|group| !excluded.contains(&group.as_str())) {
+        for (queue, offset) in offsets.queue_offsets(group, &header.topic) {
+            let min_offset = smallest.entry(queue).or_insert(offset);
+            *min_offset = offset.min(*min_offset);
         }
     }
-    for (queue, compared) in offsets.of(&header.compare_group, &header.topic) {
-        let known = smallest.entry(queue).or_insert(i64::MAX);
-        if *known > compared {
-            *known = i64::MAX;
+    for (queue, compared) in offsets.queue_offsets(&header.compare_group, &header.topic) {
+        let min_offset = smallest.entry(queue).or_insert(i64::MAX);
+        if *min_offset > compared {
+            *min_offset = i64::MAX;
         }
     }
     let by_id = smallest.into_iter().filter_map(|(queue, offset)| Some((i32::try_from(queue).ok()?, offset)));

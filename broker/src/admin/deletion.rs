@@ -7,14 +7,14 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use protocol::body::{Body, DeleteSubscriptionGroupListRequestBody, DeleteTopicListRequestBody};
 use protocol::header::{DeleteSubscriptionGroupRequestHeader, DeleteTopicRequestHeader};
-use protocol::{RequestCode, light};
+use protocol::{RequestCode, light_queue};
 
 use crate::consumer_offset::OffsetChange;
 use crate::error::BrokerError;
 use crate::lite::delete_lite_topics;
-use crate::log::{Leadership, change};
+use crate::log::{Leadership, commit_changes};
 use crate::parts::BrokerParts;
-use crate::request::{Access, Answer, Request, Row, Run, header_and_body, success};
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, header_and_body, success};
 
 /// The most names of one list.
 const NAMES_MAX: usize = 10_000;
@@ -24,49 +24,54 @@ const CONCURRENT_MAX: usize = 32;
 /// tools do not send it.
 const PURGE: &str = "purge";
 
-pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
+pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     use Access::Change;
     use RequestCode as Code;
     vec![
-        Row::new(Code::DeleteTopicInBroker, Change, Run::waits(parts, topic)),
-        Row::new(Code::DeleteTopicInBrokerList, Change, Run::waits(parts, topic_list))
+        HandlerSpec::new(Code::DeleteTopicInBroker, Change, Runner::task(parts, handle_topic)),
+        HandlerSpec::new(Code::DeleteTopicInBrokerList, Change, Runner::task(parts, handle_topic_list))
             .audited(header_and_body),
-        Row::new(Code::DeleteSubscriptionGroup, Change, Run::waits(parts, group)),
-        Row::new(Code::DeleteSubscriptionGroupList, Change, Run::waits(parts, group_list))
+        HandlerSpec::new(Code::DeleteSubscriptionGroup, Change, Runner::task(parts, handle_group)),
+        HandlerSpec::new(Code::DeleteSubscriptionGroupList, Change, Runner::task(parts, handle_group_list))
             .audited(header_and_body),
     ]
 }
 
 /// What the names of a request stand for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum DeletionTarget {
     Topic { purges: bool },
     Group { with_offsets: bool },
 }
 
 /// DELETE_TOPIC_IN_BROKER.
-async fn topic(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn handle_topic(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: DeleteTopicRequestHeader = request.header()?;
     delete_topics(&parts, &request, &[header.topic.into()]).await
 }
 
 /// DELETE_TOPIC_IN_BROKER_LIST.
-async fn topic_list(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn handle_topic_list(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let names = distinct("topicList", DeleteTopicListRequestBody::decode(request.body())?.topic_list)?;
     delete_topics(&parts, &request, &names).await
 }
 
 /// DELETE_SUBSCRIPTIONGROUP.
-async fn group(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn handle_group(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: DeleteSubscriptionGroupRequestHeader = request.header()?;
-    delete_all(&parts, Kind::Group { with_offsets: header.clean_offset }, &[header.group_name.into()]).await
+    delete_all(
+        &parts,
+        DeletionTarget::Group { with_offsets: header.clean_offset },
+        &[header.group_name.into()],
+    )
+    .await
 }
 
 /// DELETE_SUBSCRIPTION_GROUP_LIST.
-async fn group_list(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn handle_group_list(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let body = DeleteSubscriptionGroupListRequestBody::decode(request.body())?;
     let names = distinct("groupNameList", body.group_name_list)?;
-    delete_all(&parts, Kind::Group { with_offsets: body.clean_offset }, &names).await
+    delete_all(&parts, DeletionTarget::Group { with_offsets: body.clean_offset }, &names).await
 }
 
 /// The names of a valid list, each once.
@@ -84,34 +89,34 @@ fn distinct(field: &'static str, mut names: Vec<String>) -> Result<Vec<String>, 
     Ok(names)
 }
 
-async fn delete_topics(parts: &BrokerParts, request: &Request, names: &[String]) -> Answer {
+async fn delete_topics(parts: &BrokerParts, request: &Request, names: &[String]) -> HandlerResult {
     for name in names.iter().filter(|name| !is_light_queue(parts, name)) {
         parts.topic_writer.check_deletion(name)?;
     }
     let purges = request.command.ext_fields.get(PURGE) == Some("true");
-    delete_all(parts, Kind::Topic { purges }, names).await
+    delete_all(parts, DeletionTarget::Topic { purges }, names).await
 }
 
-async fn delete_all(parts: &BrokerParts, kind: Kind, names: &[String]) -> Answer {
+async fn delete_all(parts: &BrokerParts, kind: DeletionTarget, names: &[String]) -> HandlerResult {
     // RocketMQ's tools ask masters and slaves in any order, and stop at the first error.
-    if *parts.log.leadership().borrow() == Leadership::Copies {
+    if *parts.log.leadership().borrow() == Leadership::Slave {
         return Ok(
             success().with_remark("this is a slave: the deletion takes effect when its master has made it")
         );
     }
-    for some in names.chunks(CONCURRENT_MAX) {
-        let outcomes = join_all(some.iter().map(|name| delete(parts, kind, name))).await;
-        outcomes.into_iter().collect::<Result<(), _>>()?;
+    for batch in names.chunks(CONCURRENT_MAX) {
+        let results = join_all(batch.iter().map(|name| delete(parts, kind, name))).await;
+        results.into_iter().collect::<Result<(), _>>()?;
     }
     Ok(success())
 }
 
-async fn delete(parts: &BrokerParts, kind: Kind, name: &str) -> Result<(), BrokerError> {
+async fn delete(parts: &BrokerParts, kind: DeletionTarget, name: &str) -> Result<(), BrokerError> {
     match kind {
-        Kind::Topic { purges } => delete_topic(parts, name, purges).await?,
-        Kind::Group { with_offsets } => parts.group_writer.delete(name, with_offsets).await?,
+        DeletionTarget::Topic { purges } => delete_topic(parts, name, purges).await?,
+        DeletionTarget::Group { with_offsets } => parts.group_writer.delete(name, with_offsets).await?,
     }
-    parts.stats.forget(name);
+    parts.stats.remove(name);
     Ok(())
 }
 
@@ -122,11 +127,12 @@ async fn delete_topic(parts: &BrokerParts, name: &str, purges: bool) -> Result<(
         if let Some(queue) = queue {
             parts.writer.delete_light_queue(name, queue).await?;
         }
-        change(&*parts.log, &[OffsetChange::RemoveTopic { topic: name.to_owned() }.into()]).await?;
+        commit_changes(&*parts.log, &[OffsetChange::RemoveTopic { topic: name.to_owned() }.into()]).await?;
     } else {
-        let began = parts.store.applied();
-        let purge =
-            async { if purges { parts.writer.purge(&parts.topics, name, began).await } else { Ok(()) } };
+        let start_position = parts.store.applied();
+        let purge = async {
+            if purges { parts.writer.purge(&parts.topics, name, start_position).await } else { Ok(()) }
+        };
         parts.topic_writer.delete(name, purge).await?;
         delete_lite_topics(&parts.writer, name).await?;
     }
@@ -137,5 +143,5 @@ async fn delete_topic(parts: &BrokerParts, name: &str, purges: bool) -> Result<(
 /// Tools ask every broker name, and most lack the light queue. Its name need not be valid for a topic.
 fn is_light_queue(parts: &BrokerParts, name: &str) -> bool {
     (parts.store.light().get(name).is_some() || parts.topics.check_light_name(name, &parts.store).is_ok())
-        && light::lite_topic_of(name).is_none()
+        && light_queue::lite_topic_of(name).is_none()
 }

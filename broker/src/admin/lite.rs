@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use protocol::body::{
     Body, ClientGroup, GetBrokerLiteInfoResponseBody, GetLiteClientInfoResponseBody,
-    GetLiteGroupInfoResponseBody, GetLiteTopicInfoResponseBody, GetParentTopicInfoResponseBody, LiteHolder,
-    LiteLagInfo, OffsetWrapper, TopicOffset, TopicRouteData,
+    GetLiteGroupInfoResponseBody, GetLiteTopicInfoResponseBody, GetParentTopicInfoResponseBody,
+    LiteDeliveryOwner, LiteLagInfo, OffsetWrapper, TopicOffset, TopicRouteData,
 };
 use protocol::header::{
     GetLiteClientInfoRequestHeader, GetLiteGroupInfoRequestHeader, GetLiteTopicInfoRequestHeader,
     GetParentTopicInfoRequestHeader, TriggerLiteDispatchRequestHeader,
 };
 use protocol::message_group::queue_of_group;
-use protocol::{RequestCode, light, perm};
+use protocol::{RequestCode, light_queue, perm};
 
 use super::lite_lag::{self, groups_by_parent};
 use super::lite_search::{LITE_SEARCH, search};
@@ -21,33 +21,34 @@ use crate::consumer_group::Group;
 use crate::error::BrokerError;
 use crate::log::LogError;
 use crate::message::light_queues_max;
-use crate::name_server::Routes;
+use crate::name_server::TopicRouteCache;
 use crate::parts::BrokerParts;
-use crate::request::{Access, Answer, Request, Row, Run, signed, success};
-use crate::stats::lite_lag::Behind;
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, signed, success};
+use crate::stats::lite_lag::LaggingLiteTopic;
 use crate::topic::Topic;
 
 /// The most names of a client in one answer. Source: RocketMQ 5.5.0 `LiteManagerProcessor.MAX_RETURN_COUNT`.
 const NAMES_MAX: usize = 10_000;
 
-pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
+pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;
-    let routes = Routes::new(Arc::clone(&parts.config), parts.network.clone(), parts.runtime.clone());
+    let routes =
+        TopicRouteCache::new(Arc::clone(&parts.config), parts.network.clone(), parts.runtime.clone());
     let with_routes = (Arc::clone(parts), Arc::new(routes));
     vec![
-        Row::new(Code::GetBrokerLiteInfo, Read, Run::worker(parts, of_broker)),
-        Row::new(Code::GetParentTopicInfo, Read, Run::worker(parts, of_parent)),
-        Row::new(Code::GetLiteTopicInfo, Read, Run::waits(&with_routes, of_lite_topic)),
-        Row::new(Code::GetLiteClientInfo, Read, Run::worker(parts, of_client)),
-        Row::new(Code::GetLiteGroupInfo, Read, Run::worker(parts, of_group)),
-        Row::new(Code::TriggerLiteDispatch, Change, Run::worker(parts, dispatch)),
+        HandlerSpec::new(Code::GetBrokerLiteInfo, Read, Runner::worker(parts, broker_info)),
+        HandlerSpec::new(Code::GetParentTopicInfo, Read, Runner::worker(parts, parent_info)),
+        HandlerSpec::new(Code::GetLiteTopicInfo, Read, Runner::task(&with_routes, lite_topic_info)),
+        HandlerSpec::new(Code::GetLiteClientInfo, Read, Runner::worker(parts, client_info)),
+        HandlerSpec::new(Code::GetLiteGroupInfo, Read, Runner::worker(parts, group_info)),
+        HandlerSpec::new(Code::TriggerLiteDispatch, Change, Runner::worker(parts, trigger_dispatch)),
     ]
 }
 
 /// GET_BROKER_LITE_INFO.
-fn of_broker(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
-    let (totals, queues) = (parts.lite.table.totals(), count(parts.store.light().len()));
+fn broker_info(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
+    let (totals, queues) = (parts.lite.table.totals(), signed_count(parts.store.light().len()));
     let topics = parts.topics.read();
     let parents = topics.iter().filter(|topic| topic.is_lite());
     let topic_meta =
@@ -56,14 +57,14 @@ fn of_broker(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
     let groups = groups_by_parent(parts).into_iter();
     let body = GetBrokerLiteInfoResponseBody {
         store_type: "default".to_owned(),
-        max_lmq_num: count(light_queues_max(&parts.config.get())),
+        max_lmq_num: signed_count(light_queues_max(&parts.config.get())),
         current_lmq_num: queues,
-        lite_subscription_count: count(totals.subscriptions),
-        order_info_count: count(totals.deliveries),
+        lite_subscription_count: signed_count(totals.subscriptions),
+        order_info_count: signed_count(totals.deliveries),
         // RocketMQ has each light queue as a topic in its table of queues.
-        cq_table_size: queues + count(parts.store.topics().len()),
-        offset_table_size: count(totals.offsets),
-        event_map_size: count(totals.ready),
+        cq_table_size: queues + signed_count(parts.store.topics().len()),
+        offset_table_size: signed_count(totals.offsets),
+        event_map_size: signed_count(totals.ready),
         topic_meta,
         group_meta: groups.map(|(parent, groups)| (parent, names(&groups))).collect(),
     };
@@ -71,15 +72,15 @@ fn of_broker(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
 }
 
 /// GET_PARENT_TOPIC_INFO.
-fn of_parent(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+fn parent_info(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: GetParentTopicInfoRequestHeader = request.header()?;
-    let topic = parent(parts, &header.topic)?;
+    let topic = find_parent(parts, &header.topic)?;
     let body = GetParentTopicInfoResponseBody {
         topic: topic.name().to_owned(),
         ttl: topic.lite_expiration_minutes(),
         groups: groups_by_parent(parts).get(topic.name()).map(|groups| names(groups)),
-        lmq_num: count(parts.store.light().len()),
-        lite_topic_count: count(parts.store.light().count_of(topic.name())),
+        lmq_num: signed_count(parts.store.light().len()),
+        lite_topic_count: signed_count(parts.store.light().lite_topic_count(topic.name())),
     };
     let mut response = success().with_body(body.encode());
     if let Some(text) = request.command.ext_fields.get(LITE_SEARCH) {
@@ -90,15 +91,21 @@ fn of_parent(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
 }
 
 /// GET_LITE_TOPIC_INFO.
-async fn of_lite_topic((parts, routes): (Arc<BrokerParts>, Arc<Routes>), request: Request) -> Answer {
+async fn lite_topic_info(
+    (parts, routes): (Arc<BrokerParts>, Arc<TopicRouteCache>),
+    request: Request,
+) -> HandlerResult {
     let header: GetLiteTopicInfoRequestHeader = request.header()?;
-    parent(&parts, &header.parent_topic)?;
-    light::validate_lite_topic(&header.lite_topic)?;
-    let route = routes.of(&header.parent_topic).await;
+    find_parent(&parts, &header.parent_topic)?;
+    light_queue::validate_lite_topic(&header.lite_topic)?;
+    let route = routes.get(&header.parent_topic).await;
     let is_chosen = route.map(|route| broker_of(&route, &header.lite_topic) == Some(&*parts.identity.broker));
     // The first offset may have to be read from the disk.
-    let there = Arc::clone(&parts);
-    let found = parts.workers.run(request.caller.number(), 0, move || described(&there, &header)).await;
+    let task_parts = Arc::clone(&parts);
+    let found = parts
+        .workers
+        .run(request.caller.connection_id(), 0, move || describe_lite_topic(&task_parts, &header))
+        .await;
     let mut body = found.map_err(|_| LogError::Busy)?;
     body.sharding_to_broker = is_chosen.unwrap_or(body.topic_offset.max_offset > 0);
     Ok(success().with_body(body.encode()))
@@ -120,9 +127,12 @@ fn broker_of<'a>(route: &'a TopicRouteData, lite_topic: &str) -> Option<&'a str>
     None
 }
 
-fn described(parts: &BrokerParts, header: &GetLiteTopicInfoRequestHeader) -> GetLiteTopicInfoResponseBody {
+fn describe_lite_topic(
+    parts: &BrokerParts,
+    header: &GetLiteTopicInfoRequestHeader,
+) -> GetLiteTopicInfoResponseBody {
     let (parent, lite_topic) = (header.parent_topic.as_str(), header.lite_topic.as_str());
-    let name = light::queue_of(parent, lite_topic);
+    let name = light_queue::queue_of(parent, lite_topic);
     let queue = parts.store.light().get(&name);
     let mut subscriber = Vec::new();
     for group in groups_by_parent(parts).remove(parent).unwrap_or_default() {
@@ -151,9 +161,9 @@ fn described(parts: &BrokerParts, header: &GetLiteTopicInfoRequestHeader) -> Get
 }
 
 /// GET_LITE_CLIENT_INFO.
-fn of_client(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+fn client_info(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: GetLiteClientInfoRequestHeader = request.header()?;
-    let topic = parent(parts, &header.parent_topic)?;
+    let topic = find_parent(parts, &header.parent_topic)?;
     if parent_of(parts, &header.group)? != topic.name() {
         return Err(invalid("parentTopic", topic.name(), "the lite.bind.topic of the group"));
     }
@@ -166,16 +176,16 @@ fn of_client(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
         ..GetLiteClientInfoResponseBody::default()
     };
     if let Some(client) = parts.lite.table.client(&header.group, &header.client_id, names_max) {
-        body.lite_topic_count = count(client.count);
+        body.lite_topic_count = signed_count(client.count);
         body.lite_topic_set =
-            Some(client.names.iter().map(|name| light::queue_of(topic.name(), name)).collect());
+            Some(client.names.iter().map(|name| light_queue::queue_of(topic.name(), name)).collect());
         (body.last_access_time, body.last_consume_time) = (client.last_access_ms, client.last_consume_ms);
     }
     Ok(success().with_body(body.encode()))
 }
 
 /// GET_LITE_GROUP_INFO.
-fn of_group(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+fn group_info(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: GetLiteGroupInfoRequestHeader = request.header()?;
     let mut body = GetLiteGroupInfoResponseBody {
         group: header.group.as_str().to_owned(),
@@ -184,33 +194,33 @@ fn of_group(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
         ..GetLiteGroupInfoResponseBody::default()
     };
     match header.lite_topic.as_deref().filter(|name| !name.is_empty()) {
-        Some(lite_topic) => add_one(parts, lite_topic, &mut body)?,
-        None => add_all(parts, usize::try_from(header.top_k).unwrap_or(0), &mut body),
+        Some(lite_topic) => add_topic_lag(parts, lite_topic, &mut body)?,
+        None => add_total_lag(parts, usize::try_from(header.top_k).unwrap_or(0), &mut body),
     }
     Ok(success().with_body(body.encode()))
 }
 
 /// The group's position in one lite topic, as it is now.
-fn add_one(
+fn add_topic_lag(
     parts: &BrokerParts,
     lite_topic: &str,
     body: &mut GetLiteGroupInfoResponseBody,
 ) -> Result<(), BrokerError> {
-    light::validate_lite_topic(lite_topic)?;
+    light_queue::validate_lite_topic(lite_topic)?;
     (body.lite_topic, body.total_lag_count) = (Some(lite_topic.to_owned()), -1);
-    let name = light::queue_of(&body.parent_topic, lite_topic);
+    let name = light_queue::queue_of(&body.parent_topic, lite_topic);
     let Some(queue) = parts.store.light().get(&name) else { return Ok(()) };
     let session = parts.lite.table.session(&body.group, lite_topic, Some(&queue));
     let offset = session.offset.unwrap_or(0).max(parts.store.min_offset(&name, 0)).min(queue.end);
     let time_at = |offset: Option<u64>| offset.map_or(Ok(None), |at| parts.store.store_time(&name, 0, at));
     body.total_lag_count = signed(queue.end - offset);
     body.earliest_unconsumed_timestamp = time_at((offset < queue.end).then_some(offset))?.unwrap_or(-1);
-    body.holder = session.holder.map(|holder| LiteHolder {
-        client_id: holder.client_id,
-        open: count(holder.open),
-        until_timestamp: holder.until_ms,
+    body.holder = session.owner.map(|owner| LiteDeliveryOwner {
+        client_id: owner.client_id,
+        open: signed_count(owner.unacked),
+        until_timestamp: owner.until_ms,
     });
-    let open = body.holder.as_ref().map_or(0, |holder| holder.open);
+    let open = body.holder.as_ref().map_or(0, |owner| owner.open);
     body.lite_topic_offset_wrapper = Some(OffsetWrapper {
         broker_offset: signed(queue.end),
         consumer_offset: signed(offset),
@@ -222,18 +232,18 @@ fn add_one(
 }
 
 /// The group's lag in all lite topics, and the worst of them.
-fn add_all(parts: &BrokerParts, ranks: usize, body: &mut GetLiteGroupInfoResponseBody) {
-    let lags = lite_lag::of_all(parts);
+fn add_total_lag(parts: &BrokerParts, ranks: usize, body: &mut GetLiteGroupInfoResponseBody) {
+    let lags = lite_lag::cached_lags(parts);
     let Some(lag) = lags.get(&body.group) else { return };
-    let dated = |ranking: &[Behind]| -> Vec<LiteLagInfo> {
-        let info = |behind: &Behind| LiteLagInfo {
-            lite_topic: behind.lite_topic.clone(),
-            lag_count: signed(behind.messages),
-            earliest_unconsumed_timestamp: lite_lag::waiting_since(parts, &lag.parent, behind),
+    let with_timestamps = |ranking: &[LaggingLiteTopic]| -> Vec<LiteLagInfo> {
+        let info = |entry: &LaggingLiteTopic| LiteLagInfo {
+            lite_topic: entry.lite_topic.clone(),
+            lag_count: signed(entry.messages),
+            earliest_unconsumed_timestamp: lite_lag::first_unconsumed_ms(parts, &lag.parent, entry),
         };
         ranking.iter().take(ranks).map(info).collect()
     };
-    let (longest, mut oldest) = (dated(&lag.longest), dated(&lag.stalest));
+    let (longest, mut oldest) = (with_timestamps(&lag.longest), with_timestamps(&lag.stalest));
     // A long lite topic that keeps getting messages may have the oldest one too.
     oldest.extend(longest.iter().cloned());
     oldest.sort_by_cached_key(|info| (info.earliest_unconsumed_timestamp, info.lite_topic.clone()));
@@ -247,14 +257,14 @@ fn add_all(parts: &BrokerParts, ranks: usize, body: &mut GetLiteGroupInfoRespons
 }
 
 /// TRIGGER_LITE_DISPATCH: looks for news for all clients of the group, also if the request names one.
-fn dispatch(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+fn trigger_dispatch(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: TriggerLiteDispatchRequestHeader = request.header()?;
     parent_of(parts, &header.group)?;
     parts.lite.table.rescan(&header.group);
     Ok(success())
 }
 
-fn parent(parts: &BrokerParts, name: &str) -> Result<Arc<Topic>, BrokerError> {
+fn find_parent(parts: &BrokerParts, name: &str) -> Result<Arc<Topic>, BrokerError> {
     match parts.topics.get(name) {
         Some(topic) if topic.is_lite() => Ok(topic),
         Some(_) => Err(invalid("parent topic", name, "a topic with message.type=LITE")),
@@ -263,9 +273,9 @@ fn parent(parts: &BrokerParts, name: &str) -> Result<Arc<Topic>, BrokerError> {
 }
 
 fn parent_of(parts: &BrokerParts, group: &str) -> Result<String, BrokerError> {
-    let known =
+    let config =
         parts.groups.get(group).ok_or_else(|| BrokerError::GroupUnknown { group: group.to_owned() })?;
-    let parent = known.lite().map(|lite| lite.parent.clone());
+    let parent = config.lite().map(|lite| lite.parent.clone());
     parent.ok_or_else(|| invalid("group", group, "a lite group, which has the attribute lite.bind.topic"))
 }
 
@@ -277,7 +287,7 @@ fn names(groups: &[Arc<Group>]) -> BTreeSet<String> {
     groups.iter().map(|group| group.config.group_name.clone()).collect()
 }
 
-fn count(number: usize) -> i64 {
+fn signed_count(number: usize) -> i64 {
     signed(number as u64)
 }
 

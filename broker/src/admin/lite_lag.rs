@@ -9,23 +9,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use protocol::light;
+use protocol::light_queue;
 use store::LightQueue;
 
 use crate::consumer_group::Group;
 use crate::parts::BrokerParts;
-use crate::stats::lite_lag::{Behind, LiteLag, LiteLags};
+use crate::stats::lite_lag::{LaggingLiteTopic, LiteLag, LiteLags};
 
 /// A result is reused for at least this time,
-const REUSED_MIN: Duration = Duration::from_secs(3);
+const CACHE_TTL_MIN: Duration = Duration::from_secs(3);
 /// and for so many times as long as its walk took.
-const REUSED_FACTOR: u32 = 9;
+const CACHE_TTL_FACTOR: u32 = 9;
 /// While another thread walks, a result that has expired within this time is used rather than waiting.
-const EXPIRED_MAX: Duration = Duration::from_secs(60);
+const STALENESS_MAX: Duration = Duration::from_secs(60);
 /// The most first offsets that one walk reads from the disk. Beyond that, messages that retention has deleted can count as lag.
 const FIRST_OFFSETS_MAX: usize = 10_000;
 /// For so many lite topics of each ranking a walk reads the time of the first unconsumed message.
-const DATED_MAX: usize = 10;
+const TIMESTAMP_READS_MAX: usize = 10;
 
 /// The lite groups of each parent, sorted.
 pub(crate) fn groups_by_parent(parts: &BrokerParts) -> BTreeMap<String, Vec<Arc<Group>>> {
@@ -42,44 +42,46 @@ pub(crate) fn groups_by_parent(parts: &BrokerParts) -> BTreeMap<String, Vec<Arc<
 }
 
 /// The lag of all lite groups, a few seconds ago at most. Must not be called on a network thread.
-pub(crate) fn of_all(parts: &BrokerParts) -> Arc<LiteLags> {
-    let last = &parts.stats.history.lite_lags;
-    let reused = |grace: Duration| {
-        let result = last.result.lock().clone();
-        result.filter(|(until, _)| parts.machine.now() < *until + grace).map(|(_, lags)| lags)
+pub(crate) fn cached_lags(parts: &BrokerParts) -> Arc<LiteLags> {
+    let cache = &parts.stats.history.lite_lags;
+    let cached = |grace: Duration| {
+        let result = cache.result.lock().clone();
+        result
+            .filter(|(expires_at, _)| parts.machine_runtime.now() < *expires_at + grace)
+            .map(|(_, lags)| lags)
     };
-    if let Some(lags) = reused(if last.walking.is_locked() { EXPIRED_MAX } else { Duration::ZERO }) {
+    if let Some(lags) = cached(if cache.scan_lock.is_locked() { STALENESS_MAX } else { Duration::ZERO }) {
         return lags;
     }
-    let _walking = last.walking.lock();
-    if let Some(lags) = reused(Duration::ZERO) {
+    let _scan_guard = cache.scan_lock.lock();
+    if let Some(lags) = cached(Duration::ZERO) {
         return lags;
     }
     let groups = groups_by_parent(parts);
     if groups.is_empty() {
         return Arc::default();
     }
-    let began = parts.machine.now();
-    let lags = Arc::new(walk(parts, &groups));
-    let ended = parts.machine.now();
-    let until = ended + REUSED_MIN.max(ended.saturating_duration_since(began) * REUSED_FACTOR);
-    *last.result.lock() = Some((until, Arc::clone(&lags)));
+    let started = parts.machine_runtime.now();
+    let lags = Arc::new(compute_lags(parts, &groups));
+    let ended = parts.machine_runtime.now();
+    let expires_at = ended + CACHE_TTL_MIN.max(ended.saturating_duration_since(started) * CACHE_TTL_FACTOR);
+    *cache.result.lock() = Some((expires_at, Arc::clone(&lags)));
     lags
 }
 
 /// The same as of now, for a caller that must not miss a message.
-pub(super) fn of_all_now(parts: &BrokerParts) -> Arc<LiteLags> {
-    let (_walking, groups) = (parts.stats.history.lite_lags.walking.lock(), groups_by_parent(parts));
-    if groups.is_empty() { Arc::default() } else { Arc::new(walk(parts, &groups)) }
+pub(super) fn fresh_lags(parts: &BrokerParts) -> Arc<LiteLags> {
+    let (_scan_guard, groups) = (parts.stats.history.lite_lags.scan_lock.lock(), groups_by_parent(parts));
+    if groups.is_empty() { Arc::default() } else { Arc::new(compute_lags(parts, &groups)) }
 }
 
 /// The store time of the first unconsumed message; that of the last one if it cannot be read.
-pub(super) fn waiting_since(parts: &BrokerParts, parent: &str, behind: &Behind) -> i64 {
-    let stored = parts.store.store_time(&light::queue_of(parent, &behind.lite_topic), 0, behind.offset);
-    stored.ok().flatten().unwrap_or(behind.last_ms)
+pub(super) fn first_unconsumed_ms(parts: &BrokerParts, parent: &str, entry: &LaggingLiteTopic) -> i64 {
+    let stored = parts.store.store_time(&light_queue::queue_of(parent, &entry.lite_topic), 0, entry.offset);
+    stored.ok().flatten().unwrap_or(entry.last_ms)
 }
 
-fn walk(parts: &BrokerParts, groups: &BTreeMap<String, Vec<Arc<Group>>>) -> LiteLags {
+fn compute_lags(parts: &BrokerParts, groups: &BTreeMap<String, Vec<Arc<Group>>>) -> LiteLags {
     let mut tallies = BTreeMap::<&str, Vec<(&Group, LiteLag)>>::new();
     for (parent, groups) in groups {
         let empty = || LiteLag { parent: parent.clone(), ..LiteLag::default() };
@@ -89,16 +91,16 @@ fn walk(parts: &BrokerParts, groups: &BTreeMap<String, Vec<Arc<Group>>>) -> Lite
     let mut first_offset = |name: &str, queue: &LightQueue| {
         if queue.last_position < log_min {
             queue.end
-        } else if queue.begins_at < log_min && reads_left > 0 {
+        } else if queue.first_position < log_min && reads_left > 0 {
             reads_left -= 1;
             parts.store.min_offset(name, 0)
         } else {
             0
         }
     };
-    let (table, queues) = (&parts.lite.table, parts.store.light().frozen());
+    let (table, queues) = (&parts.lite.table, parts.store.light().snapshot());
     for (name, queue) in queues.iter() {
-        let Some((parent, lite_topic)) = light::lite_topic_of(name) else { continue };
+        let Some((parent, lite_topic)) = light_queue::lite_topic_of(name) else { continue };
         let (mut first, mut is_claimed) = (None, false);
         for (group, lag) in tallies.get_mut(parent).into_iter().flatten() {
             let group_name = group.config.group_name.as_str();
@@ -110,7 +112,7 @@ fn walk(parts: &BrokerParts, groups: &BTreeMap<String, Vec<Arc<Group>>>) -> Lite
             let session = table.session(group_name, lite_topic, Some(queue));
             if session.is_read() || group.lite().is_some_and(|lite| lite.is_wildcard) {
                 let first = *first.get_or_insert_with(|| first_offset(name, queue));
-                let open = session.holder.map_or(0, |holder| holder.open as u64);
+                let open = session.owner.map_or(0, |owner| owner.unacked as u64);
                 let unconsumed = (session.offset.unwrap_or(0).max(first), queue.end);
                 lag.add(lite_topic, unconsumed, open, queue.last_time_ms);
                 is_claimed = true;
@@ -120,10 +122,11 @@ fn walk(parts: &BrokerParts, groups: &BTreeMap<String, Vec<Arc<Group>>>) -> Lite
             tallies.get_mut(parent).into_iter().flatten().for_each(|(_, lag)| lag.unclaimed += queue.end);
         }
     }
-    let dated = tallies.into_values().flatten().map(|(group, mut lag)| {
-        let worst = lag.longest.iter().take(DATED_MAX).chain(lag.stalest.iter().take(DATED_MAX));
-        lag.oldest_ms = worst.map(|behind| waiting_since(parts, &lag.parent, behind)).min();
+    let with_timestamps = tallies.into_values().flatten().map(|(group, mut lag)| {
+        let worst =
+            lag.longest.iter().take(TIMESTAMP_READS_MAX).chain(lag.stalest.iter().take(TIMESTAMP_READS_MAX));
+        lag.oldest_ms = worst.map(|entry| first_unconsumed_ms(parts, &lag.parent, entry)).min();
         (group.config.group_name.clone(), lag)
     });
-    dated.collect()
+    with_timestamps.collect()
 }

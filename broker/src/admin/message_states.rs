@@ -12,37 +12,42 @@ use super::diagnostics::parked_transactions;
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
 use crate::pop::ORIGIN_TOPIC;
-use crate::request::{Access, Answer, Request, Row, Run, success, unsigned};
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success, unsigned};
 
-pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
-    vec![Row::new(RequestCode::GetMessageStates, Access::Read, Run::worker(parts, states))]
+pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
+    vec![HandlerSpec::new(RequestCode::GetMessageStates, Access::Read, Runner::worker(parts, states))]
 }
 
 /// The request names a message by topic, queue and offset: a half message, or any other together with a consumer group.
 /// For TRANS_CHECK_MAX_TIME_TOPIC the response lists the parked transactions, from an offset of the half queue on.
-fn states(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+fn states(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let topic: String = request.field("topic")?;
     let (queue, offset) = (request.field("queueId")?, request.field("queueOffset")?);
     let body = if topic == topic::TRANSACTION_HALF {
-        transaction(parts, offset)
+        transaction_state(parts, offset)
     } else if topic == topic::TRANSACTION_CHECK_MAX_TIME
         && !request.command.ext_fields.contains("consumerGroup")
     {
         json!(parked_transactions::list(parts, offset)?)
     } else {
         let group: String = request.field("consumerGroup")?;
-        of_group(parts, (&group, &topic, queue), offset, request.command.ext_fields.get(ORIGIN_TOPIC))?
+        consumption_state(
+            parts,
+            (&group, &topic, queue),
+            offset,
+            request.command.ext_fields.get(ORIGIN_TOPIC),
+        )?
     };
     Ok(success().with_body(body.to_string()))
 }
 
-fn transaction(parts: &BrokerParts, offset: u64) -> Value {
+fn transaction_state(parts: &BrokerParts, offset: u64) -> Value {
     let table = &parts.transaction_table;
     json!({ "is_open": table.is_open(offset), "is_undecided": table.is_undecided(offset) })
 }
 
 /// With `origin`, the message is a dead letter, and the group is described as a consumer of that topic.
-fn of_group(
+fn consumption_state(
     parts: &BrokerParts,
     queue: (&str, &str, u32),
     offset: u64,
@@ -50,7 +55,7 @@ fn of_group(
 ) -> Result<Value, BrokerError> {
     let (group, topic, id) = queue;
     let now_ms = parts.runtime.unix_ms();
-    let (last, last_of_retries) = {
+    let (last, last_retry_subscription) = {
         let registry = parts.clients.read();
         (
             registry.last_subscription(group, origin.unwrap_or(topic)),
@@ -59,12 +64,12 @@ fn of_group(
     };
     let subscription = last.as_ref().and_then(|(_, subscription)| subscription.as_ref());
     let subscription = subscription
-        .map(|known| json!({ "is_sql": !known.data.is_tag(), "expression": known.data.sub_string }));
+        .map(|entry| json!({ "is_sql": !entry.data.is_tag(), "expression": entry.data.sub_string }));
 
     let committed = parts.offsets.get(group, topic, id).map(unsigned);
-    let is_reset = parts.offsets.waiting_reset(group, topic, id).is_some();
+    let is_reset = parts.offsets.pending_reset(group, topic, id).is_some();
     let popped = match origin {
-        Some(origin) => (0..parts.topics.get(origin).map_or(0, |known| known.read_queues()))
+        Some(origin) => (0..parts.topics.get(origin).map_or(0, |entry| entry.read_queues()))
             .find_map(|id| parts.pop.state_of((group, origin, id), 0, None, &parts.clients)),
         None => parts.pop.state_of(queue, offset, committed, &parts.clients).filter(|_| !is_reset),
     };
@@ -89,8 +94,8 @@ fn of_group(
         "now_ms": now_ms,
         "subscription": subscription,
         "is_broadcasting": last.is_some_and(|(settings, _)| settings.message_model == MessageModel::Broadcasting),
-        "reads_retry_topic": last_of_retries.map(|(_, subscription)| subscription.is_some()),
-        "is_orderly": parts.locks.is_group_live(group, parts.of_locks.unix_ms()),
+        "reads_retry_topic": last_retry_subscription.map(|(_, subscription)| subscription.is_some()),
+        "is_orderly": parts.locks.is_group_live(group, parts.lock_runtime.unix_ms()),
         "redelivered_ms": redelivered.map(|last| last.at_ms),
         "redelivered_log_end": redelivered.map(|last| last.log_end),
         "pop": pop,

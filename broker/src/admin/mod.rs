@@ -5,14 +5,15 @@ mod config;
 mod consumer_groups;
 mod consumer_lag;
 mod consumer_offsets;
+mod delayed_messages;
 mod deletion;
 mod diagnostics;
 mod lite;
 pub(crate) mod lite_lag;
 mod lite_search;
-mod message_delays;
 mod message_states;
 mod offset_reset;
+mod pending_scan;
 mod raft;
 mod runtime_info;
 mod shared_config;
@@ -21,7 +22,6 @@ mod store_times;
 pub(crate) mod subscriber;
 mod topics;
 mod usage;
-mod waiting_scan;
 
 use std::sync::Arc;
 
@@ -30,52 +30,59 @@ use protocol::RequestCode;
 pub(crate) use self::diagnostics::{sample_machine, sample_queues};
 pub(crate) use self::raft::{RESTORED, check_ready, has_lost_leader};
 pub(crate) use self::shared_config::follow as follow_shared_config;
-use crate::beginning::StartOffsets;
+use crate::initial_offset::StartOffsetSeeder;
 use crate::parts::BrokerParts;
-use crate::request::{Access, Row, Run, header_fields};
+use crate::request::{Access, HandlerSpec, Runner, header_fields};
 
 /// The requests of administration.
-pub(crate) fn rows(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffsets>) -> Vec<Row> {
-    let of_subjects = [
-        topics::rows(parts, start_offsets),
-        consumer_groups::rows(parts),
-        deletion::rows(parts),
-        consumer_offsets::rows(parts),
-        offset_reset::rows(parts),
-        consumer_lag::rows(parts),
-        diagnostics::rows(parts),
-        lite::rows(parts),
-        message_delays::rows(parts),
-        message_states::rows(parts),
-        raft::rows(parts),
+pub(crate) fn handlers(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffsetSeeder>) -> Vec<HandlerSpec> {
+    let by_subject = [
+        topics::handlers(parts, start_offsets),
+        consumer_groups::handlers(parts),
+        deletion::handlers(parts),
+        consumer_offsets::handlers(parts),
+        offset_reset::handlers(parts),
+        consumer_lag::handlers(parts),
+        diagnostics::handlers(parts),
+        lite::handlers(parts),
+        delayed_messages::handlers(parts),
+        message_states::handlers(parts),
+        raft::handlers(parts),
     ];
-    let of_administrators = of_subjects.into_iter().flatten().chain(of_broker(parts));
-    of_administrators.map(audited).chain([raft::announcement(parts)]).collect()
+    let admin_handlers = by_subject.into_iter().flatten().chain(broker_handlers(parts));
+    admin_handlers.map(with_default_audit).chain([raft::announcement_handler(parts)]).collect()
 }
 
 /// Every change by an administrator is logged. For most the header contains everything.
-fn audited(row: Row) -> Row {
-    if row.access == Access::Change && row.audit.is_none() { row.audited(header_fields) } else { row }
+fn with_default_audit(spec: HandlerSpec) -> HandlerSpec {
+    if spec.access == Access::Change && spec.audit.is_none() { spec.audited(header_fields) } else { spec }
 }
 
 /// Most of these are about this process, so every broker answers for itself.
-fn of_broker(parts: &Arc<BrokerParts>) -> Vec<Row> {
+fn broker_handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;
     vec![
-        Row::new(Code::GetBrokerRuntimeInfo, Read, Run::worker(parts, broker::runtime_info))
+        HandlerSpec::new(Code::GetBrokerRuntimeInfo, Read, Runner::worker(parts, broker::runtime_info))
             .served_by_followers(),
-        Row::new(Code::GetBrokerHaStatus, Read, Run::here(parts, broker::ha_status)).served_by_followers(),
-        Row::new(Code::CleanExpiredConsumeQueue, Change, Run::waits(parts, broker::clean_expired_queues)),
-        Row::new(Code::DeleteExpiredCommitLog, Change, Run::waits(parts, broker::delete_expired))
+        HandlerSpec::new(Code::GetBrokerHaStatus, Read, Runner::inline(parts, broker::ha_status))
             .served_by_followers(),
-        Row::new(Code::RecordBackup, Change, Run::worker(parts, broker::record_backup)).served_by_followers(),
-        Row::new(Code::GetBrokerConfig, Read, Run::here(parts, config::get)).served_by_followers(),
-        Row::new(Code::UpdateBrokerConfig, Change, Run::waits(parts, config::update))
+        HandlerSpec::new(
+            Code::CleanExpiredConsumeQueue,
+            Change,
+            Runner::task(parts, broker::clean_expired_queues),
+        ),
+        HandlerSpec::new(Code::DeleteExpiredCommitLog, Change, Runner::task(parts, broker::delete_expired))
+            .served_by_followers(),
+        HandlerSpec::new(Code::RecordBackup, Change, Runner::worker(parts, broker::record_backup))
+            .served_by_followers(),
+        HandlerSpec::new(Code::GetBrokerConfig, Read, Runner::inline(parts, config::get))
+            .served_by_followers(),
+        HandlerSpec::new(Code::UpdateBrokerConfig, Change, Runner::task(parts, config::update))
             .served_by_followers()
             .audited(config::describe),
-        Row::new(Code::GetTopicStatsInfo, Read, Run::worker(parts, statistics::topic_stats)),
-        Row::new(Code::ViewBrokerStatsData, Read, Run::here(parts, statistics::broker_stats))
+        HandlerSpec::new(Code::GetTopicStatsInfo, Read, Runner::worker(parts, statistics::topic_stats)),
+        HandlerSpec::new(Code::ViewBrokerStatsData, Read, Runner::inline(parts, statistics::broker_stats))
             .served_by_followers(),
     ]
 }

@@ -11,29 +11,31 @@ use std::sync::Arc;
 
 use protocol::body::{Body, ConsumeType, MessageQueue, ResetOffsetBody, ResetOffsetBodyForC};
 use protocol::header::ResetOffsetRequestHeader;
-use protocol::{LanguageCode, RemotingCommand, RequestCode, light};
-use store::{Boundary, LightQueue};
+use protocol::{LanguageCode, RemotingCommand, RequestCode, light_queue};
+use store::{LightQueue, TimeBoundary};
 
 use super::subscriber::Subscriber;
 use crate::client::check_queue;
 use crate::consumer_offset::{OffsetChange, QueueOffsets};
 use crate::error::BrokerError;
-use crate::log::change;
+use crate::log::commit_changes;
 use crate::parts::BrokerParts;
-use crate::pop::{PopPosition, QueueName};
-use crate::request::{Access, Answer, Request, Row, Run, read_in, signed, signed_id, success, unsigned};
+use crate::pop::{GroupQueue, PopPosition};
+use crate::request::{
+    Access, HandlerResult, HandlerSpec, Request, Runner, read_in_pool, signed, signed_id, success, unsigned,
+};
 use crate::state::{Change, TableId};
 use crate::topic::Topic;
 
 /// The time that means "the end of the queue".
-const TO_THE_END: i64 = -1;
+const QUEUE_END_TIME: i64 = -1;
 /// The offset that means "search by the time".
 const BY_TIME: i64 = -1;
 /// The most lite topics in one change, and in the response.
-const LITE_TOPICS_TOGETHER: usize = 1_000;
+const LITE_TOPIC_BATCH: usize = 1_000;
 
 /// What a reset does in one queue.
-enum Step {
+enum QueueReset {
     /// The group forgets its deliveries, and continues at this offset.
     Move(i64),
     /// An unordered group goes back, and keeps its older open messages.
@@ -42,11 +44,14 @@ enum Step {
     Stay,
 }
 
-pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
-    vec![Row::new(RequestCode::InvokeBrokerToResetOffset, Access::Change, Run::waits(parts, reset)).fenced()]
+pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
+    vec![
+        HandlerSpec::new(RequestCode::InvokeBrokerToResetOffset, Access::Change, Runner::task(parts, reset))
+            .fenced(),
+    ]
 }
 
-async fn reset(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn reset(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: ResetOffsetRequestHeader = request.header()?;
     let topic = parts.topic_writer.find(&header.topic);
     let topic =
@@ -57,9 +62,11 @@ async fn reset(parts: Arc<BrokerParts>, request: Request) -> Answer {
         return reset_lite_group(&parts, header, &lite.parent).await;
     }
     // Searching an offset by time reads the log.
-    let (there, asked) = (Arc::clone(&parts), header.clone());
-    let offsets =
-        read_in(&parts.workers, request.caller.number(), move || new_offsets(&there, &asked, &topic)).await?;
+    let (task_parts, reset_header) = (Arc::clone(&parts), header.clone());
+    let offsets = read_in_pool(&parts.workers, request.caller.connection_id(), move || {
+        new_offsets(&task_parts, &reset_header, &topic)
+    })
+    .await?;
     let body = reset_body(&parts, &header, &offsets);
     if needs_members(&parts, &header)? || prefers_members(&parts, &header, &offsets) {
         notify_members(&parts, &header, &body)?;
@@ -67,7 +74,7 @@ async fn reset(parts: Arc<BrokerParts>, request: Request) -> Answer {
         move_group(&parts, &header, offsets).await?;
     }
     if header.queue_id < 0 {
-        parts.clients.forget_skips(&header.group, &header.topic);
+        parts.clients.clear_skips(&header.group, &header.topic);
     }
     Ok(success().with_body(body.encode()))
 }
@@ -82,47 +89,47 @@ async fn move_group(
     let mut moved = QueueOffsets::new();
     let mut rewinds = Vec::new();
     for (queue, offset) in offsets {
-        match step(parts, header, (queue, offset), subscriber.pop_position(queue)) {
-            Step::Move(offset) => drop(moved.insert(queue, offset)),
-            Step::Rewind => {
-                let name = QueueName { group: group.into(), topic: topic.into(), queue };
+        match plan_reset(parts, header, (queue, offset), subscriber.pop_position(queue)) {
+            QueueReset::Move(offset) => drop(moved.insert(queue, offset)),
+            QueueReset::Rewind => {
+                let name = GroupQueue { group: group.into(), topic: topic.into(), queue };
                 // The table refuses if the group has just finished its older messages.
                 match parts.pop.table.rewind(&name, unsigned(offset), parts.runtime.unix_ms())? {
                     Some(changes) => rewinds.extend(changes),
                     None => drop(moved.insert(queue, offset)),
                 }
             }
-            Step::Stay => {}
+            QueueReset::Stay => {}
         }
     }
     if !rewinds.is_empty() {
-        parts.pop.waiting.wake_topic(topic);
+        parts.pop.pending_pops.wake_topic(topic);
         save_deliveries(parts, &rewinds).await?;
     }
     if moved.is_empty() { Ok(()) } else { reset_at_broker(parts, group, topic, moved).await }
 }
 
 /// Decides about one queue, in which the group has open messages if it has a `position`.
-fn step(
+fn plan_reset(
     parts: &BrokerParts,
     header: &ResetOffsetRequestHeader,
     (queue, offset): (u32, i64),
     position: Option<PopPosition>,
-) -> Step {
-    let Some(position) = position.filter(|at| at.first_open < offset && offset <= at.next) else {
-        return Step::Move(offset);
+) -> QueueReset {
+    let Some(position) = position.filter(|at| at.first_unacked < offset && offset <= at.next) else {
+        return QueueReset::Move(offset);
     };
-    let is_named = named_offset(header).is_some();
-    let is_to_end = header.timestamp == TO_THE_END
+    let is_explicit = explicit_offset(header).is_some();
+    let is_to_end = header.timestamp == QUEUE_END_TIME
         && may_skip(parts, header)
-        && (!is_named || offset >= signed(parts.store.max_offset(&header.topic, queue)));
+        && (!is_explicit || offset >= signed(parts.store.max_offset(&header.topic, queue)));
     match position.is_ordered {
-        _ if is_to_end => Step::Move(offset),
-        false => Step::Rewind,
+        _ if is_to_end => QueueReset::Move(offset),
+        false => QueueReset::Rewind,
         // This is how an operator skips the message that blocks a queue.
-        true if is_named => Step::Move(offset),
-        true if position.has_acknowledged() => Step::Move(position.first_open),
-        true => Step::Stay,
+        true if is_explicit => QueueReset::Move(offset),
+        true if position.has_acknowledged() => QueueReset::Move(position.first_unacked),
+        true => QueueReset::Stay,
     }
 }
 
@@ -132,7 +139,7 @@ fn may_skip(parts: &BrokerParts, header: &ResetOffsetRequestHeader) -> bool {
 }
 
 /// The offset that the request names for its one queue.
-fn named_offset(header: &ResetOffsetRequestHeader) -> Option<i64> {
+fn explicit_offset(header: &ResetOffsetRequestHeader) -> Option<i64> {
     header.offset.filter(|offset| *offset != BY_TIME && header.queue_id >= 0)
 }
 
@@ -140,10 +147,10 @@ fn named_offset(header: &ResetOffsetRequestHeader) -> Option<i64> {
 pub(super) async fn save_deliveries(parts: &BrokerParts, changes: &[Change]) -> Result<(), BrokerError> {
     // Each change is correct without the ones after it, and together they may be too large for one entry.
     for one in changes.chunks(1) {
-        change(&*parts.log, one).await?;
+        commit_changes(&*parts.log, one).await?;
     }
     let log = Arc::clone(&parts.log);
-    Ok(parts.runtime.blocking(move || log.write_tables(&[TableId::Pops])).await?)
+    Ok(parts.runtime.run_blocking(move || log.write_tables(&[TableId::Pops])).await?)
 }
 
 /// Moves a group to these offsets with its next pull or pop.
@@ -156,7 +163,7 @@ pub(super) async fn reset_at_broker(
     let others = parts.features.iter().flat_map(|feature| feature.reset_changes(group, topic, &offsets));
     let mut changes: Vec<_> = others.collect();
     changes.push(OffsetChange::Reset { group: group.to_owned(), topic: topic.to_owned(), offsets }.into());
-    change(&*parts.log, &changes).await?;
+    commit_changes(&*parts.log, &changes).await?;
     parts.features.iter().for_each(|feature| feature.wake_topic(topic));
     Ok(())
 }
@@ -194,13 +201,15 @@ async fn reset_lite_group(
     parts: &Arc<BrokerParts>,
     header: ResetOffsetRequestHeader,
     parent: &str,
-) -> Answer {
-    let is_own = |queue: &str| light::lite_topic_of(queue).is_some_and(|(own, _)| own == parent);
-    let queues: Vec<Arc<str>> = if is_own(&header.topic) && header.queue_id <= 0 {
+) -> HandlerResult {
+    let is_in_parent = |queue: &str| {
+        light_queue::lite_topic_of(queue).is_some_and(|(queue_parent, _)| queue_parent == parent)
+    };
+    let queues: Vec<Arc<str>> = if is_in_parent(&header.topic) && header.queue_id <= 0 {
         vec![header.topic.as_str().into()]
     } else if header.topic.as_str() == parent && header.queue_id < 0 {
-        let all = parts.store.light().frozen();
-        all.iter().map(|(queue, _)| queue).filter(|queue| is_own(queue)).map(Arc::from).collect()
+        let all = parts.store.light().snapshot();
+        all.iter().map(|(queue, _)| queue).filter(|queue| is_in_parent(queue)).map(Arc::from).collect()
     } else {
         let allowed = "for a lite group its parent without a queue, or %LMQ%$parent$name with queue 0";
         return Err(BrokerError::Parameter {
@@ -210,29 +219,30 @@ async fn reset_lite_group(
         });
     };
     let mut body = ResetOffsetBody::default();
-    for some in queues.chunks(LITE_TOPICS_TOGETHER) {
-        let (there, asked, some) = (Arc::clone(parts), header.clone(), some.to_vec());
+    for batch in queues.chunks(LITE_TOPIC_BATCH) {
+        let (task_parts, reset_header, batch) = (Arc::clone(parts), header.clone(), batch.to_vec());
         let search = move || -> Result<Vec<_>, BrokerError> {
             let mut found = Vec::new();
-            for name in some {
+            for name in batch {
                 // Before the search: an offset of a queue that expires meanwhile must not count for the next one.
-                let Some(queue) = there.store.light().get(&name) else { continue };
-                let asked = ResetOffsetRequestHeader { topic: (&*name).into(), ..asked.clone() };
-                found.push((name, queue, wanted_offset(&there, &asked, 0)?));
+                let Some(queue) = task_parts.store.light().get(&name) else { continue };
+                let reset_header =
+                    ResetOffsetRequestHeader { topic: (&*name).into(), ..reset_header.clone() };
+                found.push((name, queue, target_offset(&task_parts, &reset_header, 0)?));
             }
             Ok(found)
         };
-        let found = read_in(&parts.workers, 0, search).await?;
+        let found = read_in_pool(&parts.workers, 0, search).await?;
         let moved = |(name, queue, offset): &(Arc<str>, LightQueue, i64)| {
             let position = parts.lite.table.position(parent, &header.group, name, queue);
-            match step(parts, &header, (0, *offset), position) {
-                Step::Move(offset) => Some((Arc::clone(name), *queue, offset)),
-                Step::Rewind | Step::Stay => None,
+            match plan_reset(parts, &header, (0, *offset), position) {
+                QueueReset::Move(offset) => Some((Arc::clone(name), *queue, offset)),
+                QueueReset::Rewind | QueueReset::Stay => None,
             }
         };
         let moved: Vec<_> = found.iter().filter_map(moved).collect();
-        change(&*parts.log, &[parts.lite.table.reset(parent, &header.group, &moved)?]).await?;
-        let listed = found.iter().take(LITE_TOPICS_TOGETHER - body.offset_table.len());
+        commit_changes(&*parts.log, &[parts.lite.table.reset(parent, &header.group, &moved)?]).await?;
+        let listed = found.iter().take(LITE_TOPIC_BATCH - body.offset_table.len());
         let broker = &*parts.identity.broker;
         body.offset_table
             .extend(listed.map(|(name, _, offset)| (MessageQueue::new(&**name, broker, 0), *offset)));
@@ -252,44 +262,46 @@ fn new_offsets(
         queue..queue + 1
     };
     let subscriber = Subscriber::new(parts, &header.group, &header.topic);
-    let (mut offsets, mut waits) = (QueueOffsets::new(), None);
+    let (mut offsets, mut download_error) = (QueueOffsets::new(), None);
     for queue in queues {
         // The downloads of all queues run at the same time.
-        let wanted = match wanted_offset(parts, header, queue) {
-            Ok(wanted) => wanted,
+        let target = match target_offset(parts, header, queue) {
+            Ok(target) => target,
             Err(error) if error.download().is_some() => {
-                waits = Some(error);
+                download_error = Some(error);
                 continue;
             }
-            Err(error) => return Err(waits.unwrap_or(error)),
+            Err(error) => return Err(download_error.unwrap_or(error)),
         };
         let position = subscriber.pop_position(queue).map(|position| position.next);
         let consumed = position.or_else(|| parts.offsets.get(&header.group, &header.topic, queue));
         let consumed = consumed.filter(|_| !may_skip(parts, header));
-        let offset = consumed.map_or(wanted, |consumed| wanted.min(consumed));
+        let offset = consumed.map_or(target, |consumed| target.min(consumed));
         offsets.insert(queue, offset);
     }
-    waits.map_or(Ok(offsets), Err)
+    download_error.map_or(Ok(offsets), Err)
 }
 
-fn wanted_offset(
+fn target_offset(
     parts: &BrokerParts,
     header: &ResetOffsetRequestHeader,
     queue: u32,
 ) -> Result<i64, BrokerError> {
     let (min, max) =
-        (parts.store.min_offset(&header.topic, queue), parts.store.show_max_offset(&header.topic, queue)?);
-    if let Some(offset) = named_offset(header) {
+        (parts.store.min_offset(&header.topic, queue), parts.store.expose_max_offset(&header.topic, queue)?);
+    if let Some(offset) = explicit_offset(header) {
         // A mistyped offset would skip the backlog. RocketMQ allows one past the end. An expired offset skips nothing.
         if !(0..=signed(max) + 1).contains(&offset) {
             return Err(BrokerError::ResetOutsideQueue { offset, min, max });
         }
         return Ok(offset.clamp(signed(min), signed(max)));
     }
-    if header.timestamp == TO_THE_END {
+    if header.timestamp == QUEUE_END_TIME {
         return Ok(signed(max));
     }
-    Ok(signed(parts.store.offset_by_time(&header.topic, queue, header.timestamp, Boundary::Lower)?.min(max)))
+    Ok(signed(
+        parts.store.offset_by_time(&header.topic, queue, header.timestamp, TimeBoundary::Lower)?.min(max),
+    ))
 }
 
 fn reset_body(
@@ -312,7 +324,7 @@ fn notify_members(
     let clients = parts.clients.read();
     let offline = || BrokerError::ConsumerOffline { group: header.group.as_str().to_owned() };
     let mut members: Vec<_> = clients.consumer_group(&header.group).ok_or_else(offline)?.members().collect();
-    parts.clients.keep_one_each(&mut members, |member| &member.client_id);
+    parts.clients.dedup_by_client_id(&mut members, |member| &member.client_id);
     for member in members {
         // C++ clients cannot parse objects as keys.
         let body = match member.language {

@@ -8,15 +8,15 @@ use protocol::header::{
     RaftAddReplicaRequestHeader, RaftAnnounceReplicaRequestHeader, RaftRemoveReplicaRequestHeader,
     RaftTransferLeaderRequestHeader, RaftUpdateReplicaRequestHeader, ZONE_NAME,
 };
-use protocol::{RemotingCommand, RequestCode, own_fields};
+use protocol::{RemotingCommand, RequestCode, trireme_fields};
 use raft_log::{Freshness, Role};
 
-use crate::config::number_of;
+use crate::config::parse_node_id;
 use crate::error::BrokerError;
-use crate::log::change;
+use crate::log::commit_changes;
 use crate::log::raft::RaftReplica;
 use crate::parts::BrokerParts;
-use crate::request::{Access, Answer, Request, Row, Run, success};
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success};
 use crate::shared_config::GroupZone;
 
 /// The field of READY that asks whether the store was restored. The response has the generation of a Raft group, or the position up to
@@ -24,41 +24,43 @@ use crate::shared_config::GroupZone;
 pub(crate) const RESTORED: &str = "restored";
 
 /// These requests are our own, and unknown to RocketMQ.
-pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
+pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;
     vec![
-        Row::new(Code::RaftStatus, Read, Run::here(parts, status)).served_by_followers(),
-        Row::new(Code::Ready, Read, Run::waits(parts, ready)).served_by_followers(),
-        Row::new(Code::ReserveBulkRead, Read, Run::waits(parts, reserve_bulk_read)).served_by_followers(),
-        Row::new(Code::RaftAddReplica, Change, Run::waits(parts, add_replica)),
-        Row::new(Code::RaftUpdateReplica, Change, Run::waits(parts, update_replica)),
-        Row::new(Code::RaftRemoveReplica, Change, Run::waits(parts, remove_replica)),
-        Row::new(Code::RaftTransferLeader, Change, Run::waits(parts, transfer_leader)),
-        Row::new(Code::RaftFinalizeUpgrade, Change, Run::waits(parts, finalize_upgrade)),
-        Row::new(Code::RaftTrustReplica, Change, Run::waits(parts, trust_replica)).served_by_followers(),
+        HandlerSpec::new(Code::RaftStatus, Read, Runner::inline(parts, status)).served_by_followers(),
+        HandlerSpec::new(Code::Ready, Read, Runner::task(parts, ready)).served_by_followers(),
+        HandlerSpec::new(Code::ReserveBulkRead, Read, Runner::task(parts, reserve_bulk_read))
+            .served_by_followers(),
+        HandlerSpec::new(Code::RaftAddReplica, Change, Runner::task(parts, add_replica)),
+        HandlerSpec::new(Code::RaftUpdateReplica, Change, Runner::task(parts, update_replica)),
+        HandlerSpec::new(Code::RaftRemoveReplica, Change, Runner::task(parts, remove_replica)),
+        HandlerSpec::new(Code::RaftTransferLeader, Change, Runner::task(parts, transfer_leader)),
+        HandlerSpec::new(Code::RaftFinalizeUpgrade, Change, Runner::task(parts, finalize_upgrade)),
+        HandlerSpec::new(Code::RaftTrustReplica, Change, Runner::task(parts, trust_replica))
+            .served_by_followers(),
     ]
 }
 
 /// The request with which a replica announces itself to the leader.
-pub(super) fn announcement(parts: &Arc<BrokerParts>) -> Row {
-    Row::new(RequestCode::RaftAnnounceReplica, Access::Change, Run::waits(parts, announce_replica))
+pub(super) fn announcement_handler(parts: &Arc<BrokerParts>) -> HandlerSpec {
+    HandlerSpec::new(RequestCode::RaftAnnounceReplica, Access::Change, Runner::task(parts, announce_replica))
 }
 
 fn replica(parts: &BrokerParts) -> Result<&RaftReplica, BrokerError> {
     let mode = "Raft administration without enableDLegerCommitLog=true";
-    parts.log.replica().ok_or(BrokerError::ModeUnserved { mode })
+    parts.log.replica().ok_or(BrokerError::ModeUnsupported { mode })
 }
 
 /// RESERVE_BULK_READ: responds when a backup may copy its next part.
-async fn reserve_bulk_read(parts: Arc<BrokerParts>, _request: Request) -> Answer {
+async fn reserve_bulk_read(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
     replica(&parts)?;
     parts.backlog_reads.wait_for_backup().await;
     Ok(success())
 }
 
 /// RAFT_STATUS.
-fn status(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+fn status(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let replica = replica(parts)?;
     let response = success().with_body(replica.status().encode());
     if !request.command.ext_fields.contains(GROUP_VIEW) {
@@ -73,18 +75,18 @@ pub(crate) async fn check_ready(parts: &BrokerParts) -> Result<(), BrokerError> 
         return Err(BrokerError::NotReady { what: "is shutting down" });
     }
     if let Some(replica) = parts.log.replica()
-        && let Some(what) = replica.lacks_for_restart().await
+        && let Some(missing) = replica.restart_blocker().await
     {
-        return Err(BrokerError::NotReady { what });
+        return Err(BrokerError::NotReady { what: missing });
     }
     if has_lost_leader(parts) {
         return Err(BrokerError::NotReady { what: "does not hear from its leader" });
     }
     if !parts.health.is_linked().await {
-        let what = "cannot connect to its leader's client port: check the leader's connectionsMax, its brokerIP1 and the firewall";
-        return Err(BrokerError::NotReady { what });
+        let missing = "cannot connect to its leader's client port: check the leader's connectionsMax, its brokerIP1 and the firewall";
+        return Err(BrokerError::NotReady { what: missing });
     }
-    parts.clients.until_copied().await
+    parts.clients.wait_until_copied().await
 }
 
 /// Whether this follower has heard no leader for longer than a lease. Without a majority, it keeps following one that has exited.
@@ -93,15 +95,15 @@ pub(crate) fn has_lost_leader(parts: &BrokerParts) -> bool {
     let role = log.status().borrow().role;
     // The lag comes last, because it may read the disk.
     role == Role::Follower
-        && matches!(log.freshness(), Freshness::CutOff | Freshness::Unknown)
-        && log.lag().silence > parts.config.get().raft.election_max.duration()
+        && matches!(log.freshness(), Freshness::Disconnected | Freshness::Unknown)
+        && log.lag().leader_idle_time > parts.config.get().raft.election_max.duration()
 }
 
 /// READY.
-async fn ready(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn ready(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     check_ready(&parts).await?;
-    let role = if parts.log.is_leader() { own_fields::LEADER } else { own_fields::FOLLOWER };
-    let response = success().with_ext(own_fields::ROLE, role);
+    let role = if parts.log.is_leader() { trireme_fields::LEADER } else { trireme_fields::FOLLOWER };
+    let response = success().with_ext(trireme_fields::ROLE, role);
     if !request.command.ext_fields.contains(RESTORED) {
         return Ok(response);
     }
@@ -113,16 +115,16 @@ async fn ready(parts: Arc<BrokerParts>, request: Request) -> Answer {
 }
 
 /// RAFT_ADD_REPLICA.
-async fn add_replica(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn add_replica(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: RaftAddReplicaRequestHeader = request.header()?;
-    replica(&parts)?.add_replica(number(&header.node)?, &header.address).await?;
+    replica(&parts)?.add_replica(parse_node(&header.node)?, &header.address).await?;
     Ok(success())
 }
 
 /// RAFT_UPDATE_REPLICA.
-async fn update_replica(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn update_replica(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: RaftUpdateReplicaRequestHeader = request.header()?;
-    let (replica, node) = (replica(&parts)?, number(&header.node)?);
+    let (replica, node) = (replica(&parts)?, parse_node(&header.node)?);
     match &header.address {
         Some(address) if header.standby => replica.add_standby(node, address).await?,
         Some(address) => replica.add_replica(node, address).await?,
@@ -132,32 +134,34 @@ async fn update_replica(parts: Arc<BrokerParts>, request: Request) -> Answer {
 }
 
 /// RAFT_REMOVE_REPLICA.
-async fn remove_replica(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn remove_replica(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: RaftRemoveReplicaRequestHeader = request.header()?;
-    replica(&parts)?.remove_replica(number(&header.node)?).await?;
+    replica(&parts)?.remove_replica(parse_node(&header.node)?).await?;
     Ok(success())
 }
 
 /// RAFT_TRANSFER_LEADER. A group without a preferred leader moves to the zone of the target, once that leads.
-async fn transfer_leader(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn transfer_leader(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: RaftTransferLeaderRequestHeader = request.header()?;
-    let to = header.node.as_ref().map(|node| number(node)).transpose()?;
-    let known = parts.shared_config.group_zone().filter(|_| parts.config.get().raft.preferred().is_empty());
-    let moved = known.zip(to);
+    let to = header.node.as_ref().map(|node| parse_node(node)).transpose()?;
+    let zone = parts.shared_config.group_zone().filter(|_| parts.config.get().raft.preferred().is_empty());
+    let moved = zone.zip(to);
     // A full disk refuses these changes, and must not prevent the transfer.
-    if let Some((known, to)) = &moved {
-        let _ = change(&*parts.log, &[GroupZone { home: format!("n{to}"), ..known.clone() }.change()]).await;
+    if let Some((zone, to)) = &moved {
+        let _ =
+            commit_changes(&*parts.log, &[GroupZone { home: format!("n{to}"), ..zone.clone() }.to_change()])
+                .await;
     }
-    let outcome = replica(&parts)?.move_lead(to).await;
-    if let Some((known, _)) = moved.filter(|_| outcome.is_err()) {
-        let _ = change(&*parts.log, &[known.change()]).await;
+    let result = replica(&parts)?.transfer_leader(to).await;
+    if let Some((zone, _)) = moved.filter(|_| result.is_err()) {
+        let _ = commit_changes(&*parts.log, &[zone.to_change()]).await;
     }
-    outcome?;
-    Ok(RemotingCommand { remark: replica(&parts)?.undoing_of_transfer().await, ..success() })
+    result?;
+    Ok(RemotingCommand { remark: replica(&parts)?.transfer_reversal_warning().await, ..success() })
 }
 
 /// RAFT_FINALIZE_UPGRADE. A broker outside a Raft group has no version to raise, and a cluster may have both kinds.
-async fn finalize_upgrade(parts: Arc<BrokerParts>, _request: Request) -> Answer {
+async fn finalize_upgrade(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
     if let Some(replica) = parts.log.replica() {
         replica.finalize_upgrade().await?;
     }
@@ -165,29 +169,29 @@ async fn finalize_upgrade(parts: Arc<BrokerParts>, _request: Request) -> Answer 
 }
 
 /// RAFT_TRUST_REPLICA.
-async fn trust_replica(parts: Arc<BrokerParts>, _request: Request) -> Answer {
-    replica(&parts)?.trust().await?;
+async fn trust_replica(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
+    replica(&parts)?.force_vote_eligibility().await?;
     Ok(success())
 }
 
 /// RAFT_ANNOUNCE_REPLICA. Clients are sent to the announced address, so the replica must prove its identity with the name of its
 /// store.
-async fn announce_replica(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn announce_replica(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: RaftAnnounceReplicaRequestHeader = request.header()?;
-    let (replica, node) = (replica(&parts)?, number(&header.node)?);
+    let (replica, node) = (replica(&parts)?, parse_node(&header.node)?);
     if !replica.knows_store(node, &header.store) {
         return Err(BrokerError::StoreUnknown { node: header.node.into() });
     }
     replica.announce(node, header.address.into()).await?;
-    let known = parts.shared_config.group_zone().filter(|known| known.home == header.node.as_str());
-    if let Some((known, name)) = known.zip(request.command.ext_fields.get(ZONE_NAME)) {
-        change(&*parts.log, &[GroupZone { name: name.to_owned(), ..known }.change()]).await?;
+    let zone = parts.shared_config.group_zone().filter(|zone| zone.home == header.node.as_str());
+    if let Some((zone, name)) = zone.zip(request.command.ext_fields.get(ZONE_NAME)) {
+        commit_changes(&*parts.log, &[GroupZone { name: name.to_owned(), ..zone }.to_change()]).await?;
     }
     Ok(success())
 }
 
-fn number(name: &str) -> Result<u64, BrokerError> {
-    number_of(name).ok_or_else(|| BrokerError::Parameter {
+fn parse_node(name: &str) -> Result<u64, BrokerError> {
+    parse_node_id(name).ok_or_else(|| BrokerError::Parameter {
         name: "node",
         value: name.to_owned(),
         allowed: "a replica's name, such as n0",

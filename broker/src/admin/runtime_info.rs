@@ -5,33 +5,33 @@
 use crate::config::DelayLevels;
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
-use crate::stats::Totals;
+use crate::stats::MessageTotals;
 use daemon::byte_size;
-use protocol::{VERSION, own_fields, topic};
+use protocol::{VERSION, topic, trireme_fields};
 use std::collections::BTreeMap;
-use store::Figures;
+use store::StoreStats;
 
-type Table = BTreeMap<String, String>;
+type InfoTable = BTreeMap<String, String>;
 
 /// The whole table.
-pub fn table(parts: &BrokerParts) -> Result<Table, BrokerError> {
-    let figures = parts.store.figures()?;
-    let mut table = Table::new();
+pub fn table(parts: &BrokerParts) -> Result<InfoTable, BrokerError> {
+    let stats = parts.store.stats()?;
+    let mut table = InfoTable::new();
     let out = &mut table;
     put_identity(parts, out);
-    put_totals(parts, &figures, out);
+    put_totals(parts, &stats, out);
     put_rates(parts, out);
-    put_store(parts, &figures, out)?;
-    put_queues(parts, &figures, out);
+    put_store(parts, &stats, out)?;
+    put_queues(parts, &stats, out);
     put_delays(parts, out);
     Ok(table)
 }
 
-fn put(out: &mut Table, key: &str, value: impl ToString) {
+fn put(out: &mut InfoTable, key: &str, value: impl ToString) {
     out.insert(key.to_owned(), value.to_string());
 }
 
-fn put_identity(parts: &BrokerParts, out: &mut Table) {
+fn put_identity(parts: &BrokerParts, out: &mut InfoTable) {
     // Whether the broker does the work of a master, such as delivering delayed messages. Source: `isSpecialServiceRunning`.
     put(out, "brokerActive", parts.log.is_leader());
     put(out, "brokerVersion", VERSION);
@@ -48,19 +48,19 @@ fn uptime(ms: i64) -> String {
     format!("[ {days} days, {hours} hours, {minutes} minutes, {} seconds ]", seconds % 60)
 }
 
-fn put_totals(parts: &BrokerParts, figures: &Figures, out: &mut Table) {
+fn put_totals(parts: &BrokerParts, stats: &StoreStats, out: &mut InfoTable) {
     let mut days = parts.stats.day_totals.lock();
-    let now = Totals { put: figures.put_messages, got: figures.get_messages };
-    put(out, own_fields::MIDNIGHT, days.tick_now(&parts.runtime, now));
+    let now = MessageTotals { put: stats.put_messages, read: stats.get_messages };
+    put(out, trireme_fields::MIDNIGHT, days.tick_now(&parts.runtime, now));
     put(out, "msgPutTotalYesterdayMorning", days.yesterday_morning.put);
     put(out, "msgPutTotalTodayMorning", days.today_morning.put);
     put(out, "msgPutTotalTodayNow", now.put);
-    put(out, "msgGetTotalYesterdayMorning", days.yesterday_morning.got);
-    put(out, "msgGetTotalTodayMorning", days.today_morning.got);
-    put(out, "msgGetTotalTodayNow", now.got);
+    put(out, "msgGetTotalYesterdayMorning", days.yesterday_morning.read);
+    put(out, "msgGetTotalTodayMorning", days.today_morning.read);
+    put(out, "msgGetTotalTodayNow", now.read);
 }
 
-fn put_rates(parts: &BrokerParts, out: &mut Table) {
+fn put_rates(parts: &BrokerParts, out: &mut InfoTable) {
     put(out, "putTps", parts.stats.throughput.put_rates());
     put(out, "getFoundTps", parts.stats.throughput.found_rates());
     put(out, "getMissTps", parts.stats.throughput.missed_rates());
@@ -70,46 +70,46 @@ fn put_rates(parts: &BrokerParts, out: &mut Table) {
     put(out, "getTransferedTps", parts.stats.throughput.transferred_rates());
 }
 
-fn put_store(parts: &BrokerParts, figures: &Figures, out: &mut Table) -> Result<(), BrokerError> {
-    let average = figures.put_bytes.checked_div(figures.put_messages).unwrap_or(0);
-    put(out, "putMessageTimesTotal", figures.put_messages);
-    put(out, "putMessageFailedTimes", figures.put_failed);
-    put(out, "putMessageSizeTotal", figures.put_bytes);
+fn put_store(parts: &BrokerParts, stats: &StoreStats, out: &mut InfoTable) -> Result<(), BrokerError> {
+    let average = stats.put_bytes.checked_div(stats.put_messages).unwrap_or(0);
+    put(out, "putMessageTimesTotal", stats.put_messages);
+    put(out, "putMessageFailedTimes", stats.put_failed);
+    put(out, "putMessageSizeTotal", stats.put_bytes);
     put(out, "putMessageAverageSize", average);
-    put(out, "putMessageEntireTimeMax", figures.put_time_max.as_millis());
-    put(out, "putMessageDistributeTime", put_times(figures));
-    let percentile = |part| parts.stats.put_latency.percentile(part, &figures.put_times_fine);
+    put(out, "putMessageEntireTimeMax", stats.put_time_max.as_millis());
+    put(out, "putMessageDistributeTime", put_times(stats));
+    let percentile = |fraction| parts.stats.put_latency.percentile(fraction, &stats.put_times_fine);
     put(out, "putLatency99", format!("{:?}", percentile(0.99)));
     put(out, "putLatency999", format!("{:?}", percentile(0.999)));
-    put(out, "getMessageEntireTimeMax", figures.get_time_max.as_millis());
-    put(out, "dispatchBehindBytes", figures.dispatch_behind);
+    put(out, "getMessageEntireTimeMax", stats.get_time_max.as_millis());
+    put(out, "dispatchBehindBytes", stats.dispatch_behind);
     put(out, "dispatchMaxBuffer", 0);
-    put(out, "pageCacheLockTimeMills", figures.append_stalled.as_millis());
+    put(out, "pageCacheLockTimeMills", stats.append_stalled.as_millis());
     put(out, "earliestMessageTimeStamp", parts.store.earliest_log_time()?.unwrap_or(-1));
     put(out, "remainTransientStoreBufferNumbs", i32::MAX);
     put(out, "remainHowManyDataToCommit", 0);
-    put(out, "remainHowManyDataToFlush", byte_size(figures.flush_behind));
-    let (total, free) = (byte_size(figures.disk_total), byte_size(figures.disk_available));
+    put(out, "remainHowManyDataToFlush", byte_size(stats.flush_behind));
+    let (total, free) = (byte_size(stats.disk_total), byte_size(stats.disk_available));
     put(out, "commitLogDirCapacity", format!("Total : {total}, Free : {free}."));
-    put(out, "commitLogDiskRatio", figures.commit_log_disk_ratio);
+    put(out, "commitLogDiskRatio", stats.commit_log_disk_ratio);
     let directory = parts.config.get().commit_log_dir();
-    put(out, &format!("commitLogDiskRatio_{}", directory.display()), figures.commit_log_disk_ratio);
-    put(out, "consumeQueueDiskRatio", figures.consume_queue_disk_ratio);
-    put(out, "commitLogMinOffset", figures.commit_log_min);
-    put(out, "commitLogMaxOffset", figures.commit_log_max);
+    put(out, &format!("commitLogDiskRatio_{}", directory.display()), stats.commit_log_disk_ratio);
+    put(out, "consumeQueueDiskRatio", stats.consume_queue_disk_ratio);
+    put(out, "commitLogMinOffset", stats.commit_log_min);
+    put(out, "commitLogMaxOffset", stats.commit_log_max);
     if let Some(position) = parts.offsets.restored_at(&parts.store) {
         put(out, "commitLogRestoredOffset", position);
     }
-    let timers = parts.timers.figures();
-    put(out, "timerReadBehind", timers.behind_ms / 1_000);
-    put(out, "timerOffsetBehind", parts.store.max_offset(topic::TIMER, 0).saturating_sub(timers.read));
-    put(out, "timerCongestNum", timers.waiting);
-    put(out, "timerEnqueueTps", format!("{:.1}", timers.came_rate));
+    let timers = parts.timers.stats();
+    put(out, "timerReadBehind", timers.lag_ms / 1_000);
+    put(out, "timerOffsetBehind", parts.store.max_offset(topic::TIMER, 0).saturating_sub(timers.read_offset));
+    put(out, "timerCongestNum", timers.pending);
+    put(out, "timerEnqueueTps", format!("{:.1}", timers.enqueue_rate));
     put(out, "timerDequeueTps", format!("{:.1}", timers.delivered_rate));
     Ok(())
 }
 
-fn put_times(figures: &Figures) -> String {
+fn put_times(stats: &StoreStats) -> String {
     const SPANS: [&str; 13] = [
         "<=0ms",
         "0~10ms",
@@ -125,19 +125,19 @@ fn put_times(figures: &Figures) -> String {
         "5~10s",
         "10s~",
     ];
-    let spans = SPANS.iter().zip(figures.put_times);
+    let spans = SPANS.iter().zip(stats.put_times);
     spans.map(|(span, count)| format!("[{span}]:{count} ")).collect()
 }
 
-fn put_queues(parts: &BrokerParts, figures: &Figures, out: &mut Table) {
-    let waiting = [
-        ("send", figures.puts_waiting, 5_000),
-        ("pull", parts.cold_reads.waiting(), parts.cold_reads.waiting_max()),
-        ("litePull", 0, parts.cold_reads.waiting_max()),
-        ("query", parts.workers.waiting(), parts.workers.waiting_max()),
+fn put_queues(parts: &BrokerParts, stats: &StoreStats, out: &mut InfoTable) {
+    let queues = [
+        ("send", stats.puts_waiting, 5_000),
+        ("pull", parts.cold_reads.queued(), parts.cold_reads.queued_max()),
+        ("litePull", 0, parts.cold_reads.queued_max()),
+        ("query", parts.workers.queued(), parts.workers.queued_max()),
         ("ack", 0, 0),
     ];
-    for (name, size, capacity) in waiting {
+    for (name, size, capacity) in queues {
         put(out, &format!("{name}ThreadPoolQueueSize"), size);
         put(out, &format!("{name}ThreadPoolQueueCapacity"), capacity);
         put(out, &format!("{name}ThreadPoolQueueHeadWaitTimeMills"), 0);
@@ -146,7 +146,7 @@ fn put_queues(parts: &BrokerParts, figures: &Figures, out: &mut Table) {
     put(out, "EndTransactionThreadPoolQueueCapacity", 0);
 }
 
-fn put_delays(parts: &BrokerParts, out: &mut Table) {
+fn put_delays(parts: &BrokerParts, out: &mut InfoTable) {
     for level in 1..=parts.writer.delay_levels.max() {
         let delivered = parts.delays.get(level).unwrap_or(0);
         let max = parts.store.max_offset(topic::SCHEDULE, DelayLevels::queue(level));

@@ -9,38 +9,40 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::{Properties, Tasks};
-use diagnostics::Overridden;
-use protocol::{RemotingCommand, RequestCode, own_fields};
+use diagnostics::OverriddenSetting;
+use protocol::{RemotingCommand, RequestCode, trireme_fields};
 
 use super::config;
 use crate::config::Config;
 use crate::error::BrokerError;
 use crate::log::raft::RaftReplica;
-use crate::log::{Leadership, LogError, change};
+use crate::log::{Leadership, LogError, commit_changes};
 use crate::parts::BrokerParts;
-use crate::request::{OtherReplicas, Request};
+use crate::request::{ReplicaClient, Request};
 use crate::shared_config::{TABLE, UNSET, longer_retention};
 use crate::state::Change;
 
 /// How long a replica waits for a leader, and then for another replica's response. Tools give up after 5 s.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before a change that no leader took is proposed again.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Puts the values into force that have changed since the last call. This writes the configuration file.
-fn take_over(parts: &BrokerParts) {
+fn apply_shared_settings(parts: &BrokerParts) {
     let is_restored = parts.log.replica().is_some_and(RaftReplica::is_being_restored);
-    parts.shared_config.take_over(|key, value| {
-        let Some(value) = value.map(str::to_owned).or_else(|| parts.started_with.value(key)) else { return };
+    parts.shared_config.apply_pending(|key, value| {
+        let Some(value) = value.map(str::to_owned).or_else(|| parts.startup_config.value(key)) else {
+            return;
+        };
         // The file must keep a raised retention until the log has it: the broker may be restarted before it leads.
-        let raised = longer_retention(&parts.started_with, key, &value).filter(|_| is_restored);
+        let raised = longer_retention(&parts.startup_config, key, &value).filter(|_| is_restored);
         let value = raised.as_deref().unwrap_or(&value);
         match config::apply(parts, &Properties::from_iter([(key, value)])) {
             Ok(mut effect) => {
-                effect.mark_lasting(|_| true);
+                effect.mark_durable(|_| true);
                 tracing::info!(value, "configuration of the group: {effect}");
-                let in_force = || parts.config.get().effective(&parts.identity, false);
-                if !effect.waiting.is_empty() && in_force().get(key) != Some(value) {
+                let effective = || parts.config.get().effective(&parts.identity, false);
+                if !effect.needs_restart.is_empty() && effective().get(key) != Some(value) {
                     tracing::warn!(
                         key,
                         value,
@@ -48,7 +50,7 @@ fn take_over(parts: &BrokerParts) {
                     );
                 }
                 if effect.needs_registration {
-                    parts.registration.ask();
+                    parts.registration.request();
                 }
             }
             Err(error) => {
@@ -61,16 +63,16 @@ fn take_over(parts: &BrokerParts) {
 /// Applies the table's values to this replica's configuration, now and whenever they change.
 pub(crate) fn follow(parts: &Arc<BrokerParts>, tasks: &Tasks) {
     // At once: the first registration and the first retention must not use the file's older values.
-    take_over(parts);
+    apply_shared_settings(parts);
     if parts.log.has_peers() {
-        tasks.until_stopped("overridden settings", report_overridden(Arc::clone(parts)));
+        tasks.spawn_until_stopped("overridden settings", report_overridden(Arc::clone(parts)));
     }
     let parts = Arc::clone(parts);
-    tasks.until_stopped("shared configuration", async move {
+    tasks.spawn_until_stopped("shared configuration", async move {
         loop {
             parts.shared_config.changed.notified().await;
-            let there = Arc::clone(&parts);
-            parts.runtime.blocking(move || take_over(&there)).await;
+            let task_parts = Arc::clone(&parts);
+            parts.runtime.run_blocking(move || apply_shared_settings(&task_parts)).await;
         }
     });
 }
@@ -78,15 +80,15 @@ pub(crate) fn follow(parts: &Arc<BrokerParts>, tasks: &Tasks) {
 /// Compares the settings that this replica was started with to those of its group, once it has caught up.
 async fn report_overridden(parts: Arc<BrokerParts>) {
     let Some(replica) = parts.log.replica() else { return };
-    while replica.lacks_for_restart().await.is_some() {
-        tokio::time::sleep(RETRY_AFTER).await;
+    while replica.restart_blocker().await.is_some() {
+        tokio::time::sleep(RETRY_DELAY).await;
     }
-    let own = &parts.started_with;
+    let startup_config = &parts.startup_config;
     parts.shared_config.find_overridden(|key, shared| {
-        let (changed, _) = own.with(&Properties::from_iter([(key, shared)])).ok()?;
-        own.value(key).filter(|value| changed.value(key).as_ref() != Some(value))
+        let (changed, _) = startup_config.with(&Properties::from_iter([(key, shared)])).ok()?;
+        startup_config.value(key).filter(|value| changed.value(key).as_ref() != Some(value))
     });
-    for (key, Overridden { given, shared }) in parts.shared_config.overridden() {
+    for (key, OverriddenSetting { given, shared }) in parts.shared_config.overridden() {
         // A default was probably not chosen.
         if Config::default().value(&key).as_ref() != Some(&given) {
             tracing::warn!(
@@ -97,12 +99,12 @@ async fn report_overridden(parts: Arc<BrokerParts>) {
 }
 
 /// Whether the group's log keeps a change of this key.
-pub(super) fn is_logged(parts: &BrokerParts, key: &str) -> bool {
+pub(super) fn is_replicated(parts: &BrokerParts, key: &str) -> bool {
     parts.log.has_peers() && parts.config.get().is_shared(key)
 }
 
 /// Passes the shared keys of a change, which this replica has made, on to its group. Returns the end of the response's remark.
-pub(super) async fn share(
+pub(super) async fn replicate(
     parts: &BrokerParts,
     request: &Request,
     changes: &Properties,
@@ -111,68 +113,75 @@ pub(super) async fn share(
         return Ok(String::new());
     }
     let config = parts.config.get();
-    let (shared, own): (BTreeMap<_, _>, BTreeMap<_, _>) =
+    let (shared, local): (BTreeMap<_, _>, BTreeMap<_, _>) =
         changes.iter().partition(|(key, _)| config.is_shared(key.trim_start_matches(UNSET)));
     let names = |keys: &BTreeMap<&str, &str>| {
         keys.keys().copied().filter(|key| !key.starts_with(UNSET)).collect::<Vec<_>>().join(", ")
     };
     let mut scope = String::new();
     if !shared.is_empty() {
-        let is_passed_on = request.command.ext_fields.contains(own_fields::FORWARDED_BY);
-        let outcome = through_log(parts, &shared, is_passed_on).await;
-        outcome.map_err(|cause| BrokerError::ConfigUnshared { keys: names(&shared), cause })?;
+        let is_forwarded = request.command.ext_fields.contains(trireme_fields::FORWARDED_BY);
+        let result = replicate_with_retries(parts, &shared, is_forwarded).await;
+        result.map_err(|cause| BrokerError::ConfigNotReplicated { keys: names(&shared), cause })?;
         scope += &format!("; {}: for every replica of the group", names(&shared));
-        if shared.keys().any(|key| is_logged(parts, key) && changes.get(&format!("{UNSET}{key}")).is_none()) {
+        if shared
+            .keys()
+            .any(|key| is_replicated(parts, key) && changes.get(&format!("{UNSET}{key}")).is_none())
+        {
             scope += ", and overrides configuration files and --set at every start, until updateBrokerConfig --unset";
         }
     }
-    if !own.is_empty() {
-        scope += &format!("; {}: for this replica only", names(&own));
+    if !local.is_empty() {
+        scope += &format!("; {}: for this replica only", names(&local));
     }
     Ok(scope)
 }
 
 /// The leader may change meanwhile, and the change can be repeated. The replica that got the request does that.
-async fn through_log(
+async fn replicate_with_retries(
     parts: &BrokerParts,
     shared: &BTreeMap<&str, &str>,
-    is_passed_on: bool,
+    is_forwarded: bool,
 ) -> Result<(), String> {
-    let give_up = parts.runtime.now() + WAIT_MAX;
+    let deadline = parts.runtime.now() + LEADER_TIMEOUT;
     loop {
-        let outcome = through_leader(parts, shared, is_passed_on).await;
-        if outcome.is_ok() || is_passed_on || parts.runtime.now() >= give_up {
-            return outcome;
+        let result = replicate_once(parts, shared, is_forwarded).await;
+        if result.is_ok() || is_forwarded || parts.runtime.now() >= deadline {
+            return result;
         }
-        tokio::time::sleep(RETRY_AFTER).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-async fn through_leader(
+async fn replicate_once(
     parts: &BrokerParts,
     shared: &BTreeMap<&str, &str>,
-    is_passed_on: bool,
+    is_forwarded: bool,
 ) -> Result<(), String> {
     let mut leadership = parts.log.leadership();
-    let is_known = |now: &Leadership| {
-        matches!(now, Leadership::Leads { .. } | Leadership::Follows { leader: Some(_), .. })
+    let has_leader = |now: &Leadership| {
+        matches!(now, Leadership::Leader { .. } | Leadership::Follower { leader: Some(_), .. })
     };
-    drop(tokio::time::timeout(WAIT_MAX, leadership.wait_for(is_known)).await);
-    let known = leadership.borrow().clone();
-    match known {
-        Leadership::Leads { .. } => {
-            change(&*parts.log, &[Change::new(TABLE, shared)]).await.map_err(|error| error.to_string())
-        }
-        Leadership::Follows { leader: Some(leader), .. } if !is_passed_on => {
-            pass_on(parts, &leader, shared).await
+    drop(tokio::time::timeout(LEADER_TIMEOUT, leadership.wait_for(has_leader)).await);
+    let current = leadership.borrow().clone();
+    match current {
+        Leadership::Leader { .. } => commit_changes(&*parts.log, &[Change::new(TABLE, shared)])
+            .await
+            .map_err(|error| error.to_string()),
+        Leadership::Follower { leader: Some(leader), .. } if !is_forwarded => {
+            forward_to_leader(parts, &leader, shared).await
         }
         _ => Err(LogError::NotLeader { leader: None }.to_string()),
     }
 }
 
-async fn pass_on(parts: &BrokerParts, address: &str, shared: &BTreeMap<&str, &str>) -> Result<(), String> {
+async fn forward_to_leader(
+    parts: &BrokerParts,
+    address: &str,
+    shared: &BTreeMap<&str, &str>,
+) -> Result<(), String> {
     let text = shared.iter().map(|(key, value)| (*key, *value)).collect::<Properties>().to_text();
     let command = RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(text);
-    let replicas = OtherReplicas::for_client(Arc::clone(&parts.log), &parts.config.get(), &parts.network);
-    replicas.pass_on(address, &parts.identity.address.to_string(), command, WAIT_MAX).await.map(drop)
+    let replicas = ReplicaClient::for_client(Arc::clone(&parts.log), &parts.config.get(), &parts.network);
+    replicas.forward(address, &parts.identity.address.to_string(), command, LEADER_TIMEOUT).await.map(drop)
 }

@@ -3,7 +3,7 @@
 use super::store_times::StoreTimes;
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
-use crate::request::{Answer, Request, signed, signed_id, success};
+use crate::request::{HandlerResult, Request, signed, signed_id, success};
 use crate::stats::{StatName, StatSummary};
 use protocol::body::{Body, BrokerStatsData, BrokerStatsItem, MessageQueue, TopicOffset, TopicStatsTable};
 use protocol::header::{GetTopicStatsInfoRequestHeader, ViewBrokerStatsDataRequestHeader};
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// GET_TOPIC_STATS_INFO: the ends of each queue, and the time of its last message.
-pub(super) fn topic_stats(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+pub(super) fn topic_stats(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: GetTopicStatsInfoRequestHeader = request.header()?;
     let topic = parts.topic_writer.find(&header.topic);
     let topic =
@@ -19,8 +19,10 @@ pub(super) fn topic_stats(parts: &Arc<BrokerParts>, request: &Request) -> Answer
     let mut offset_table = BTreeMap::new();
     let times = StoreTimes::new(&parts.store);
     for queue in 0..topic.queues() {
-        let (min, max) =
-            (parts.store.min_offset(topic.name(), queue), parts.store.show_max_offset(topic.name(), queue)?);
+        let (min, max) = (
+            parts.store.min_offset(topic.name(), queue),
+            parts.store.expose_max_offset(topic.name(), queue)?,
+        );
         let last = match max.checked_sub(1).filter(|last| *last >= min) {
             Some(last) => times.at(topic.name(), queue, last)?.unwrap_or(0),
             None => 0,
@@ -37,7 +39,7 @@ pub(super) fn topic_stats(parts: &Arc<BrokerParts>, request: &Request) -> Answer
 }
 
 /// VIEW_BROKER_STATS_DATA: one statistic over its three windows.
-pub(super) fn broker_stats(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+pub(super) fn broker_stats(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: ViewBrokerStatsDataRequestHeader = request.header()?;
     let unknown = || BrokerError::StatsUnknown {
         name: header.stats_name.as_str().to_owned(),

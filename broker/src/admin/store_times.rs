@@ -4,14 +4,14 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use store::{Download, MessageStore, StoreError};
+use store::{MessageStore, PendingDownload, StoreError};
 
 use crate::request::{DOWNLOADS_MAX, Request};
 
 /// While times are downloaded, a request runs again after this pause, so many times at most. Tools give up after 3 s or more.
-const PAUSE: Duration = Duration::from_millis(100);
-const REPEATS_MAX: u8 = 15;
-const _: () = assert!(REPEATS_MAX < DOWNLOADS_MAX);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+const RETRIES_MAX: u8 = 15;
+const _: () = assert!(RETRIES_MAX < DOWNLOADS_MAX);
 
 /// The times of one response. Their downloads run side by side.
 pub(super) struct StoreTimes<'a> {
@@ -36,9 +36,9 @@ impl<'a> StoreTimes<'a> {
 
     /// Has the request run again if times are missing that may come soon.
     pub(super) fn finish(self, request: &Request) -> Result<(), StoreError> {
-        if self.is_downloading.get() && request.repeats < REPEATS_MAX {
-            return Err(StoreError::Downloading(Download::new(
-                async { tokio::time::sleep(PAUSE).await }.shared(),
+        if self.is_downloading.get() && request.download_retries < RETRIES_MAX {
+            return Err(StoreError::Downloading(PendingDownload::new(
+                async { tokio::time::sleep(RETRY_DELAY).await }.shared(),
             )));
         }
         Ok(())

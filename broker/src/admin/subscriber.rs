@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use progress::{Lag, QueuePosition};
+use progress::{ConsumerLag, QueuePosition};
 use protocol::topic::DEAD_LETTERS_GROUP;
 
-use crate::beginning::is_young;
 use crate::client::Subscription;
+use crate::initial_offset::is_fresh_queue;
 use crate::parts::BrokerParts;
 use crate::pop::PopPosition;
 use crate::request::signed;
@@ -26,7 +26,8 @@ pub(crate) struct Subscriber<'a> {
 
 impl<'a> Subscriber<'a> {
     pub(crate) fn new(parts: &'a BrokerParts, group: &'a str, topic: &'a str) -> Self {
-        let subscription = parts.clients.read().subscription(group, topic).and_then(|(_, wanted)| wanted);
+        let subscription =
+            parts.clients.read().subscription(group, topic).and_then(|(_, subscription)| subscription);
         Self {
             parts,
             group,
@@ -44,23 +45,23 @@ impl<'a> Subscriber<'a> {
     }
 
     /// Where the group is in a queue, and its lag there.
-    pub(crate) fn in_queue(&self, queue: u32) -> (QueuePosition, Lag) {
+    pub(crate) fn in_queue(&self, queue: u32) -> (QueuePosition, ConsumerLag) {
         let Self { parts, group, topic, .. } = *self;
         let committed =
             parts.offsets.get(group, topic, queue).filter(|offset| *offset >= 0 && !self.is_broadcasting);
         let pulled = self.subscription.as_ref().and_then(|subscription| subscription.pulled.get(queue));
-        let pulled = pulled.filter(|_| parts.offsets.waiting_reset(group, topic, queue).is_none());
+        let pulled = pulled.filter(|_| parts.offsets.pending_reset(group, topic, queue).is_none());
         let popped = parts.pop.table.progress(group, topic, queue);
         let position = QueuePosition {
             min: signed(parts.store.min_offset(topic, queue)),
             max: signed(parts.store.max_offset(topic, queue)),
             committed,
-            fetched: pulled.max(popped.map(|popped| popped.delivered_to)),
+            fetched: pulled.max(popped.map(|popped| popped.delivered_end)),
             acknowledged: popped.map_or(0, |popped| popped.acknowledged),
         };
-        let begins_at_min =
-            || !self.is_broadcasting && is_young(&parts.store, &parts.config.get(), topic, queue);
-        (position, position.lag(begins_at_min))
+        let starts_at_min =
+            || !self.is_broadcasting && is_fresh_queue(&parts.store, &parts.config.get(), topic, queue);
+        (position, position.lag(starts_at_min))
     }
 }
 

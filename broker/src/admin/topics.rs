@@ -10,54 +10,54 @@ use protocol::body::{
 use protocol::header::{CreateTopicRequestHeader, GetTopicConfigRequestHeader};
 use protocol::{RequestCode, json, topic};
 
-use crate::beginning::StartOffsets;
 use crate::config::queue_mapping::{MappingError, QueueMapping};
 use crate::error::BrokerError;
+use crate::initial_offset::StartOffsetSeeder;
 use crate::lite::delete_lite_topics;
 use crate::log::fence;
 use crate::parts::BrokerParts;
-use crate::request::{Access, Answer, Request, Row, Run, header_and_body, success};
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, header_and_body, success};
 use crate::topic::Topic;
 use crate::topic::attributes::{self, Attributes};
 
 /// What the requests that create topics need.
-type Creation = (Arc<BrokerParts>, Arc<StartOffsets>);
+type CreationContext = (Arc<BrokerParts>, Arc<StartOffsetSeeder>);
 
 /// The requests about topics.
-pub(super) fn rows(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffsets>) -> Vec<Row> {
+pub(super) fn handlers(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffsetSeeder>) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;
     let creation = (Arc::clone(parts), Arc::clone(start_offsets));
     vec![
-        Row::new(Code::UpdateAndCreateTopic, Change, Run::waits(&creation, update)),
-        Row::new(Code::UpdateAndCreateTopicList, Change, Run::waits(&creation, update_list))
+        HandlerSpec::new(Code::UpdateAndCreateTopic, Change, Runner::task(&creation, update)),
+        HandlerSpec::new(Code::UpdateAndCreateTopicList, Change, Runner::task(&creation, update_list))
             .audited(header_and_body),
-        Row::new(Code::UpdateAndCreateStaticTopic, Change, Run::waits(&creation, update_static))
+        HandlerSpec::new(Code::UpdateAndCreateStaticTopic, Change, Runner::task(&creation, update_static))
             .audited(header_and_body),
-        Row::new(Code::CleanUnusedTopic, Change, Run::waits(parts, delete_unused)),
-        Row::new(Code::GetAllTopicConfig, Read, Run::worker(parts, all)),
-        Row::new(Code::GetTopicConfig, Read, Run::here(parts, get)),
-        Row::new(Code::GetSystemTopicListFromBroker, Read, Run::here(parts, system_list))
+        HandlerSpec::new(Code::CleanUnusedTopic, Change, Runner::task(parts, delete_unused)),
+        HandlerSpec::new(Code::GetAllTopicConfig, Read, Runner::worker(parts, get_all)),
+        HandlerSpec::new(Code::GetTopicConfig, Read, Runner::inline(parts, get)),
+        HandlerSpec::new(Code::GetSystemTopicListFromBroker, Read, Runner::inline(parts, system_list))
             .served_by_followers(),
     ]
 }
 
 /// UPDATE_AND_CREATE_TOPIC. The answer comes after the registration at the name servers.
-async fn update((parts, start_offsets): Creation, request: Request) -> Answer {
+async fn update((parts, start_offsets): CreationContext, request: Request) -> HandlerResult {
     let header: CreateTopicRequestHeader = request.header()?;
     let changes = attributes::parse(header.attributes.as_deref().unwrap_or_default())?;
-    let known = parts.topics.get(&header.topic);
-    let attributes = altered(&parts, known.as_deref(), &changes)?;
+    let existing = parts.topics.get(&header.topic);
+    let attributes = merged_attributes(&parts, existing.as_deref(), &changes)?;
     let mut config = TopicConfig { attributes, ..config_of(&header)? };
-    keep_static_queues(known.as_deref(), &mut config);
+    preserve_static_queues(existing.as_deref(), &mut config);
     put(&parts, &start_offsets, vec![config]).await?;
     Ok(success())
 }
 
 /// The attributes of a topic after the changes of a request.
-fn altered(
+fn merged_attributes(
     parts: &BrokerParts,
-    known: Option<&Topic>,
+    existing: Option<&Topic>,
     changes: &Attributes,
 ) -> Result<Attributes, BrokerError> {
     if !parts.config.get().broker.mixed_message_type {
@@ -68,17 +68,17 @@ fn altered(
             "reserve.time has no effect without tiered storage: messages expire after fileReservedTime"
         );
     }
-    attributes::alter(known.map(|topic| &topic.config.attributes), changes)
+    attributes::alter(existing.map(|topic| &topic.config.attributes), changes)
 }
 
 /// A static topic keeps its numbers of queues: consumers of logical queues would not see the messages of another one. The request
 /// succeeds all the same, because rocketmq-streams sends the total of all broker names to each of them.
-fn keep_static_queues(known: Option<&Topic>, config: &mut TopicConfig) {
-    let Some(known) = known.filter(|topic| topic.mapping().is_some()) else { return };
-    let kept = (known.config.read_queue_nums, known.config.write_queue_nums);
+fn preserve_static_queues(existing: Option<&Topic>, config: &mut TopicConfig) {
+    let Some(existing) = existing.filter(|topic| topic.mapping().is_some()) else { return };
+    let kept = (existing.config.read_queue_nums, existing.config.write_queue_nums);
     let asked = (config.read_queue_nums, config.write_queue_nums);
     if asked != kept {
-        let topic = known.name();
+        let topic = existing.name();
         tracing::warn!(
             topic,
             ?asked,
@@ -90,7 +90,7 @@ fn keep_static_queues(known: Option<&Topic>, config: &mut TopicConfig) {
 }
 
 /// UPDATE_AND_CREATE_STATIC_TOPIC.
-async fn update_static((parts, start_offsets): Creation, request: Request) -> Answer {
+async fn update_static((parts, start_offsets): CreationContext, request: Request) -> HandlerResult {
     let header: CreateTopicRequestHeader = request.header()?;
     let detail = json::parse(request.body())?;
     let mapping = match detail.field("bname").and_then(json::Value::as_str) {
@@ -100,9 +100,9 @@ async fn update_static((parts, start_offsets): Creation, request: Request) -> An
     };
     let mapping = mapping.map_err(|source| BrokerError::static_topic(&header.topic, source))?;
     let config = config_of(&header)?;
-    let growing = start_offsets.growing(std::slice::from_ref(&config));
+    let growing = start_offsets.growing_topics(std::slice::from_ref(&config));
     parts.topic_writer.put_static(config, mapping, header.force == Some(true)).await?;
-    start_offsets.give(growing).await;
+    start_offsets.seed(growing).await;
     Ok(success())
 }
 
@@ -122,12 +122,12 @@ fn config_of(header: &CreateTopicRequestHeader) -> Result<TopicConfig, BrokerErr
 }
 
 /// UPDATE_AND_CREATE_TOPIC_LIST.
-async fn update_list((parts, start_offsets): Creation, request: Request) -> Answer {
+async fn update_list((parts, start_offsets): CreationContext, request: Request) -> HandlerResult {
     let mut configs = CreateTopicListRequestBody::decode(request.body())?.topic_config_list;
     for config in &mut configs {
-        let known = parts.topics.get(&config.topic_name);
-        keep_static_queues(known.as_deref(), config);
-        config.attributes = altered(&parts, known.as_deref(), &config.attributes)?;
+        let existing = parts.topics.get(&config.topic_name);
+        preserve_static_queues(existing.as_deref(), config);
+        config.attributes = merged_attributes(&parts, existing.as_deref(), &config.attributes)?;
     }
     put(&parts, &start_offsets, configs).await?;
     Ok(success())
@@ -136,20 +136,20 @@ async fn update_list((parts, start_offsets): Creation, request: Request) -> Answ
 /// Creates or changes topics. A leader that died while it deleted one may have left its lite topics.
 async fn put(
     parts: &BrokerParts,
-    start_offsets: &StartOffsets,
+    start_offsets: &StartOffsetSeeder,
     configs: Vec<TopicConfig>,
 ) -> Result<(), BrokerError> {
     for TopicConfig { topic_name: name, .. } in &configs {
-        if parts.store.light().count_of(name) > 0 && parts.topics.get(name).is_none() {
+        if parts.store.light().lite_topic_count(name) > 0 && parts.topics.get(name).is_none() {
             fence(&*parts.log).await?;
             if parts.topics.get(name).is_none() && (parts.log.has_peers() || !parts.store.has_topic(name)) {
                 delete_lite_topics(&parts.writer, name).await?;
             }
         }
     }
-    let growing = start_offsets.growing(&configs);
+    let growing = start_offsets.growing_topics(&configs);
     parts.topic_writer.put(configs).await?;
-    start_offsets.give(growing).await;
+    start_offsets.seed(growing).await;
     Ok(())
 }
 
@@ -162,25 +162,25 @@ fn filter_type(text: &str) -> Result<TopicFilterType, BrokerError> {
 }
 
 /// CLEAN_UNUSED_TOPIC: deletes the queues of topics that have no configuration.
-async fn delete_unused(parts: Arc<BrokerParts>, _request: Request) -> Answer {
+async fn delete_unused(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
     let deleted = parts.topic_writer.delete_unused().await?;
     tracing::info!(?deleted, "deleted the queues of topics that are not configured");
     Ok(success())
 }
 
 /// GET_ALL_TOPIC_CONFIG, for tools and slaves.
-fn all(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
-    let known = parts.topics.read().body();
+fn get_all(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
+    let existing = parts.topics.read().body();
     let body = TopicConfigAndMappingSerializeWrapper {
-        data_version: known.data_version,
-        topic_config_table: known.topic_config_table,
+        data_version: existing.data_version,
+        topic_config_table: existing.topic_config_table,
         ..TopicConfigAndMappingSerializeWrapper::default()
     };
     Ok(success().with_body(body.encode()))
 }
 
 /// GET_TOPIC_CONFIG.
-fn get(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
+fn get(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: GetTopicConfigRequestHeader = request.header()?;
     let topic = parts.topics.get(&header.topic);
     let topic =
@@ -201,7 +201,7 @@ fn get(parts: &Arc<BrokerParts>, request: &Request) -> Answer {
 }
 
 /// GET_SYSTEM_TOPIC_LIST_FROM_BROKER.
-fn system_list(parts: &Arc<BrokerParts>, _request: &Request) -> Answer {
+fn system_list(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
     let identity = &parts.identity;
     let mut names: BTreeSet<String> = topic::SYSTEM_TOPICS.iter().map(|name| (*name).to_owned()).collect();
     names.insert(identity.cluster.to_string());

@@ -8,25 +8,25 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use diagnostics::{USAGE, USAGE_SCAN_ID, Usage, UsageQuery};
+use diagnostics::{ResourceUsage, USAGE, USAGE_SCAN_ID, UsageQuery};
 use progress::QueuePosition;
-use protocol::{light, topic};
-use store::Boundary;
+use protocol::{light_queue, topic};
+use store::TimeBoundary;
 
 use super::lite_lag;
+use super::pending_scan::{PendingScans, ScanRequest};
 use super::subscriber::{Subscriber, open_offsets};
-use super::waiting_scan::{ScanRequest, WaitingScans};
 use crate::error::BrokerError;
 use crate::log::LogError;
 use crate::parts::BrokerParts;
-use crate::request::{Answer, Request, read_in, success, unsigned};
+use crate::request::{HandlerResult, Request, read_in_pool, success, unsigned};
 
 /// A tool waits 10 s for the response.
-const SEARCH_MAX: Duration = Duration::from_secs(8);
+const SCAN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What a request is about.
 #[derive(Debug, Clone)]
-pub(super) enum Subject {
+pub(super) enum UsageSubject {
     Topic(String),
     Group(String),
 }
@@ -35,60 +35,67 @@ pub(super) enum Subject {
 #[derive(Clone)]
 pub(super) struct UsageRequests {
     pub(super) parts: Arc<BrokerParts>,
-    pub(super) scans: Arc<WaitingScans>,
+    pub(super) scans: Arc<PendingScans>,
 }
 
 /// Responds to a request with the field [`USAGE`].
-pub(super) async fn respond(service: UsageRequests, request: &Request, subject: Subject) -> Answer {
+pub(super) async fn respond(
+    service: UsageRequests,
+    request: &Request,
+    subject: UsageSubject,
+) -> HandlerResult {
     let UsageRequests { parts, scans } = service;
-    let asked = request.command.ext_fields.get(USAGE).unwrap_or_default();
+    let query_text = request.command.ext_fields.get(USAGE).unwrap_or_default();
     let invalid = || BrokerError::Parameter {
         name: USAGE,
-        value: asked.chars().take(64).collect(),
+        value: query_text.chars().take(64).collect(),
         allowed: "a change of this kind of resource, as JSON",
     };
-    let (owner, until) = (request.caller.number(), parts.runtime.now() + SEARCH_MAX);
-    let query = serde_json::from_str(asked).map_err(|_| invalid())?;
+    let (owner, deadline) = (request.caller.connection_id(), parts.runtime.now() + SCAN_TIMEOUT);
+    let query = serde_json::from_str(query_text).map_err(|_| invalid())?;
     let id = request.command.ext_fields.get(USAGE_SCAN_ID).and_then(|id| id.parse().ok());
-    let scan = ScanRequest { id, owner, until };
-    let there = Arc::clone(&parts);
+    let scan = ScanRequest { id, owner, deadline };
+    let task_parts = Arc::clone(&parts);
     let usage = match (subject, query) {
-        (Subject::Topic(name), UsageQuery::Deletion) => {
-            let waiting = scans.usage_of(&parts, scan, &name).await?;
-            let count = move || of_deleted_topic(&there, &name, waiting);
+        (UsageSubject::Topic(name), UsageQuery::Deletion) => {
+            let pending = scans.usage_of(&parts, scan, &name).await?;
+            let count = move || topic_deletion_usage(&task_parts, &name, pending);
             parts.scans.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
         }
-        (Subject::Topic(name), UsageQuery::HiddenQueues(ids)) => {
+        (UsageSubject::Topic(name), UsageQuery::HiddenQueues(ids)) => {
             // A message that has waited goes to another queue if its own is gone, so it is hidden only if all queues are.
-            let waiting =
-                if ids.start == 0 { scans.usage_of(&parts, scan, &name).await? } else { Usage::default() };
-            let count = move || with_unread(&there, &name, &ids, waiting);
+            let pending = if ids.start == 0 {
+                scans.usage_of(&parts, scan, &name).await?
+            } else {
+                ResourceUsage::default()
+            };
+            let count = move || with_unread(&task_parts, &name, &ids, pending);
             parts.scans.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
         }
-        (Subject::Group(name), UsageQuery::Deletion) => {
-            let waiting = scans.usage_of(&parts, scan, &topic::retry_topic(&name)).await?;
-            let count = move || of_deleted_group(&there, &name, waiting);
+        (UsageSubject::Group(name), UsageQuery::Deletion) => {
+            let pending = scans.usage_of(&parts, scan, &topic::retry_topic(&name)).await?;
+            let count = move || group_deletion_usage(&task_parts, &name, pending);
             parts.scans.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
         }
-        (Subject::Group(name), UsageQuery::LiteReset { topic, time_ms }) => {
-            let count = move || of_lite_reset(&there, &name, &topic, time_ms, until);
-            read_in(&parts.scans, owner, count).await?
+        (UsageSubject::Group(name), UsageQuery::LiteReset { topic, time_ms }) => {
+            let count = move || lite_reset_usage(&task_parts, &name, &topic, time_ms, deadline);
+            read_in_pool(&parts.scans, owner, count).await?
         }
         _ => return Err(invalid()),
     };
     Ok(success().with_ext(USAGE, "true").with_body(crate::state::encode(&usage)))
 }
 
-fn of_deleted_topic(parts: &BrokerParts, name: &str, waiting: Usage) -> Usage {
-    let mut usage = with_unread(parts, name, &(0..u32::MAX), waiting);
+fn topic_deletion_usage(parts: &BrokerParts, name: &str, pending: ResourceUsage) -> ResourceUsage {
+    let mut usage = with_unread(parts, name, &(0..u32::MAX), pending);
     let groups = parts.clients.read().groups_consuming(name);
     groups.iter().for_each(|group| add_consumers(parts, group, &mut usage));
     // A hidden queue takes no sends. A message that only the object store has is not recent, and its time would cost a download.
-    let configured = parts.topic_writer.find(name).map_or(0, |known| known.queues());
+    let configured = parts.topic_writer.find(name).map_or(0, |config| config.queues());
     let is_local = |id: &u32| {
         parts.store.find_queue(name, *id).is_none_or(|queue| queue.min_offset() < queue.max_offset())
     };
-    let mut queues = filled_queues(parts, name);
+    let mut queues = non_empty_queues(parts, name);
     queues.retain(|id| *id < configured && is_local(id));
     let times = queues.into_iter().filter_map(|id| {
         parts.store.store_time(name, id, parts.store.max_offset(name, id).checked_sub(1)?).ok()?
@@ -98,13 +105,13 @@ fn of_deleted_topic(parts: &BrokerParts, name: &str, waiting: Usage) -> Usage {
 }
 
 /// Adds the unread messages in these queues of a topic.
-fn with_unread(parts: &BrokerParts, name: &str, ids: &Range<u32>, mut usage: Usage) -> Usage {
-    let mut queues = filled_queues(parts, name);
+fn with_unread(parts: &BrokerParts, name: &str, ids: &Range<u32>, mut usage: ResourceUsage) -> ResourceUsage {
+    let mut queues = non_empty_queues(parts, name);
     queues.retain(|id| ids.contains(id));
     if queues.is_empty() {
         return usage;
     }
-    let lite_lags = lite_lag::groups_by_parent(parts).contains_key(name).then(|| lite_lag::of_all_now(parts));
+    let lite_lags = lite_lag::groups_by_parent(parts).contains_key(name).then(|| lite_lag::fresh_lags(parts));
     for (group, lag) in lite_lags.iter().flat_map(|lags| lags.iter()).filter(|(_, lag)| lag.parent == name) {
         usage.unread.insert(group.clone(), lag.messages + lag.unclaimed);
     }
@@ -112,7 +119,7 @@ fn with_unread(parts: &BrokerParts, name: &str, ids: &Range<u32>, mut usage: Usa
     groups.append(&mut parts.offsets.groups_of(name));
     groups.retain(|group| !usage.unread.contains_key(group));
     // The offsets of a system group or of a deleted one count only where no other group says what was read.
-    let is_reader = parts.floor.unread.is_reader();
+    let is_reader = parts.retention_pin.unread.reader_predicate();
     if !usage.unread.is_empty() || groups.iter().any(|group| is_reader(group, name)) {
         groups.retain(|group| is_reader(group, name));
     }
@@ -133,28 +140,28 @@ fn with_unread(parts: &BrokerParts, name: &str, ids: &Range<u32>, mut usage: Usa
     usage
 }
 
-fn of_deleted_group(parts: &BrokerParts, group: &str, mut usage: Usage) -> Usage {
+fn group_deletion_usage(parts: &BrokerParts, group: &str, mut usage: ResourceUsage) -> ResourceUsage {
     let (retries, dead_letters) = (topic::retry_topic(group), topic::dlq_topic(group));
     let mut unread = 0;
     for name in parts.offsets.consumed_by(group).iter().filter(|name| **name != retries) {
         let Some(topic) = parts.topic_writer.find(name) else { continue };
         let subscriber = Subscriber::new(parts, group, name);
-        for id in filled_queues(parts, name) {
+        for id in non_empty_queues(parts, name) {
             let (position, lag) = subscriber.in_queue(id);
             if id < topic.queues() || position.committed.is_some() {
                 unread += unsigned(lag.messages);
             }
         }
     }
-    if parts.groups.get(group).is_some_and(|known| known.lite().is_some()) {
-        unread += lite_lag::of_all_now(parts).get(group).map_or(0, |lag| lag.messages + lag.unclaimed);
+    if parts.groups.get(group).is_some_and(|config| config.lite().is_some()) {
+        unread += lite_lag::fresh_lags(parts).get(group).map_or(0, |lag| lag.messages + lag.unclaimed);
     }
     usage.unread.insert(group.to_owned(), unread);
     let subscriber = Subscriber::new(parts, group, &retries);
-    for id in filled_queues(parts, &retries) {
+    for id in non_empty_queues(parts, &retries) {
         usage.retries += unsigned(subscriber.in_queue(id).0.lag(|| true).messages);
     }
-    for id in filled_queues(parts, &dead_letters) {
+    for id in non_empty_queues(parts, &dead_letters) {
         usage.dead_letters += open_messages(parts, &dead_letters, id);
     }
     add_consumers(parts, group, &mut usage);
@@ -162,24 +169,24 @@ fn of_deleted_group(parts: &BrokerParts, group: &str, mut usage: Usage) -> Usage
 }
 
 /// What a reset in the parent, or in one of its lite topics, skips and repeats.
-fn of_lite_reset(
+fn lite_reset_usage(
     parts: &BrokerParts,
     group: &str,
     topic: &str,
     time_ms: i64,
-    until: Instant,
-) -> Result<Usage, BrokerError> {
-    let mut usage = Usage::default();
-    let Some(lite) = parts.groups.get(group).and_then(|known| known.lite().cloned()) else {
+    deadline: Instant,
+) -> Result<ResourceUsage, BrokerError> {
+    let mut usage = ResourceUsage::default();
+    let Some(lite) = parts.groups.get(group).and_then(|config| config.lite().cloned()) else {
         return Ok(usage);
     };
     let mut skipped = 0;
-    for (name, queue) in parts.store.light().frozen().iter() {
-        let Some((parent, lite_topic)) = light::lite_topic_of(name) else { continue };
+    for (name, queue) in parts.store.light().snapshot().iter() {
+        let Some((parent, lite_topic)) = light_queue::lite_topic_of(name) else { continue };
         if parent != lite.parent || (topic != parent && topic != name) {
             continue;
         }
-        if parts.runtime.now() >= until {
+        if parts.runtime.now() >= deadline {
             usage.is_partial = true;
             break;
         }
@@ -188,19 +195,19 @@ fn of_lite_reset(
             continue;
         }
         let next = session.offset.unwrap_or(0).max(parts.store.min_offset(name, 0));
-        let wanted = if queue.last_time_ms < time_ms {
+        let target = if queue.last_time_ms < time_ms {
             queue.end
         } else {
-            parts.store.offset_by_time(name, 0, time_ms, Boundary::Lower)?
+            parts.store.offset_by_time(name, 0, time_ms, TimeBoundary::Lower)?
         };
-        skipped += wanted.saturating_sub(next);
-        usage.repeated += next.saturating_sub(wanted);
+        skipped += target.saturating_sub(next);
+        usage.repeated += next.saturating_sub(target);
     }
     usage.unread.insert(group.to_owned(), skipped);
     Ok(usage)
 }
 
-fn add_consumers(parts: &BrokerParts, group: &str, usage: &mut Usage) {
+fn add_consumers(parts: &BrokerParts, group: &str, usage: &mut ResourceUsage) {
     let ids = parts.clients.read().consumer_group(group).map(|members| members.client_ids());
     usage
         .consumers
@@ -208,10 +215,10 @@ fn add_consumers(parts: &BrokerParts, group: &str, usage: &mut Usage) {
 }
 
 /// The queues of a topic that have messages, also those that an earlier change has hidden.
-fn filled_queues(parts: &BrokerParts, name: &str) -> Vec<u32> {
+fn non_empty_queues(parts: &BrokerParts, name: &str) -> Vec<u32> {
     let mut ids = Vec::from_iter(parts.store.queues_of(name).iter().map(|queue| queue.queue_id()));
     // A light queue has no consume queue, and neither may one whose messages are only in the object store.
-    ids.extend(0..parts.topic_writer.find(name).map_or(0, |known| known.queues()));
+    ids.extend(0..parts.topic_writer.find(name).map_or(0, |config| config.queues()));
     ids.sort_unstable();
     ids.dedup();
     ids.retain(|id| parts.store.min_offset(name, *id) < parts.store.max_offset(name, *id));

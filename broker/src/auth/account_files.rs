@@ -9,19 +9,19 @@ use std::time::Duration;
 
 use auth::PlainAcl;
 use daemon::Tasks;
-use disk::{Disk, close_to_others, read_whole, replace_file};
+use disk::{Disk, read_file, replace_file, revoke_world_access};
 use parking_lot::{Mutex, RwLock};
 use runtime::Runtime;
 
 use crate::error::BrokerError;
 
 /// Source: RocketMQ 4.9.7 `AclFileWatchService.WATCH_INTERVAL`, 5 s.
-const PERIOD: Duration = Duration::from_secs(2);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// The tools' own credentials, in the same directory. Source: RocketMQ `MixAll.ACL_CONF_TOOLS_FILE`.
 const TOOLS_FILE: &str = "tools.yml";
 
 /// The texts of all files, by their paths.
-type Texts = Vec<(PathBuf, Vec<u8>)>;
+type FileContents = Vec<(PathBuf, Vec<u8>)>;
 
 /// The accounts of one broker.
 #[derive(Debug)]
@@ -30,9 +30,9 @@ pub(crate) struct AccountFiles {
     main: PathBuf,
     current: RwLock<Arc<PlainAcl>>,
     /// The texts that were read last, valid or not. Locked while the files are read or written.
-    texts: Mutex<Texts>,
+    texts: Mutex<FileContents>,
     /// Why the files could not be read the last time; empty if they could.
-    unread: Mutex<String>,
+    last_error: Mutex<String>,
     runtime: Runtime,
 }
 
@@ -45,8 +45,8 @@ impl AccountFiles {
     ) -> Result<Arc<Self>, BrokerError> {
         let texts = read(&*disk, &main)?;
         let current = RwLock::new(Arc::new(parse(&texts)?));
-        let (texts, unread) = (Mutex::new(texts), Mutex::default());
-        Ok(Arc::new(Self { disk, main, current, texts, unread, runtime }))
+        let (texts, last_error) = (Mutex::new(texts), Mutex::default());
+        Ok(Arc::new(Self { disk, main, current, texts, last_error, runtime }))
     }
 
     /// The current accounts.
@@ -56,7 +56,7 @@ impl AccountFiles {
 
     /// Why the files cannot be used as they are now.
     pub(crate) fn error(&self) -> Option<String> {
-        Some(self.unread.lock().clone()).filter(|reason| !reason.is_empty())
+        Some(self.last_error.lock().clone()).filter(|reason| !reason.is_empty())
     }
 
     /// The current files.
@@ -67,42 +67,42 @@ impl AccountFiles {
 
     /// Follows changes of the files from now on.
     pub(crate) fn watch(self: &Arc<Self>, tasks: &Tasks) {
-        let there = Arc::clone(self);
+        let this = Arc::clone(self);
         tasks.spawn("files of accounts", |shutdown| async move {
             loop {
                 tokio::select! {
                     biased;
                     () = shutdown.requested() => return,
-                    () = there.runtime.grid().sleep(PERIOD) => {}
+                    () = this.runtime.grid().sleep(RELOAD_INTERVAL) => {}
                 }
-                let looking = Arc::clone(&there);
-                there.runtime.blocking(move || looking.reload()).await;
+                let files = Arc::clone(&this);
+                this.runtime.run_blocking(move || files.reload()).await;
             }
         });
     }
 
     /// Follows a change of the files, or logs why that is impossible.
     pub(super) fn reload(&self) {
-        if let Err(error) = self.look() {
+        if let Err(error) = self.try_reload() {
             tracing::error!(target: "audit", %error, "failed to reload the accounts; keeping the previous ones");
         }
     }
 
     /// Reads the files again if they changed. An error that lasts, such as a missing file, is returned once.
-    fn look(&self) -> Result<(), BrokerError> {
+    fn try_reload(&self) -> Result<(), BrokerError> {
         let mut texts = self.texts.lock();
-        let outcome = read(&*self.disk, &self.main).and_then(|now| {
-            if *texts == now && self.error().is_none() {
+        let result = read(&*self.disk, &self.main).and_then(|current_texts| {
+            if *texts == current_texts && self.error().is_none() {
                 return Ok(());
             }
-            texts.clone_from(&now);
-            *self.current.write() = Arc::new(parse(&now)?);
+            texts.clone_from(&current_texts);
+            *self.current.write() = Arc::new(parse(&current_texts)?);
             tracing::info!(target: "audit", "accounts reloaded");
             Ok(())
         });
-        let reason = outcome.as_ref().err().map(ToString::to_string).unwrap_or_default();
-        let is_known = std::mem::replace(&mut *self.unread.lock(), reason.clone()) == reason;
-        if is_known { Ok(()) } else { outcome }
+        let reason = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
+        let is_repeated = std::mem::replace(&mut *self.last_error.lock(), reason.clone()) == reason;
+        if is_repeated { Ok(()) } else { result }
     }
 
     /// Changes one file: the one that contains this account, otherwise the main one.
@@ -116,8 +116,8 @@ impl AccountFiles {
         for (path, text) in texts.iter() {
             files.push(parse_one(path, text)?);
         }
-        let has_it = |file: &PlainAcl| account.is_some_and(|account| file.has(account));
-        let at = files.iter().position(has_it).unwrap_or(0);
+        let has_account = |file: &PlainAcl| account.is_some_and(|account| file.has_account(account));
+        let at = files.iter().position(has_account).unwrap_or(0);
         let file = &mut files[at];
         let changed = change(file)?;
         file.version.counter += 1;
@@ -125,11 +125,11 @@ impl AccountFiles {
         let text = file.to_text().into_bytes();
         let path = &texts[at].0;
         // The new file and the `.bak` get the mode of this one.
-        let is_closed = close_to_others(&*self.disk, path);
+        let is_private = revoke_world_access(&*self.disk, path);
         replace_file(&*self.disk, path, &text).map_err(|error| BrokerError::Disk(Arc::new(error)))?;
-        if !is_closed {
+        if !is_private {
             // The old file was another user's, and the new one is this user's.
-            close_to_others(&*self.disk, path);
+            revoke_world_access(&*self.disk, path);
         }
         texts[at].1 = text;
         *self.current.write() = Arc::new(parse(&texts)?);
@@ -137,17 +137,17 @@ impl AccountFiles {
     }
 }
 
-fn fault(path: &Path, reason: impl ToString) -> BrokerError {
+fn file_error(path: &Path, reason: impl ToString) -> BrokerError {
     BrokerError::AccountFile { path: path.to_owned(), reason: reason.to_string() }
 }
 
 /// Reads all files. The main file must exist if accounts are enabled.
-fn read(disk: &dyn Disk, main: &Path) -> Result<Texts, BrokerError> {
+fn read(disk: &dyn Disk, main: &Path) -> Result<FileContents, BrokerError> {
     let mut paths = vec![main.to_owned()];
     let others =
         main.parent().map(|directory| directory.join("acl")).filter(|directory| disk.exists(directory));
     if let Some(directory) = others {
-        let entries = disk.list(&directory).map_err(|error| fault(&directory, error))?;
+        let entries = disk.list(&directory).map_err(|error| file_error(&directory, error))?;
         let mut more: Vec<PathBuf> = entries.into_iter().map(|entry| directory.join(entry.name)).collect();
         more.retain(|path| {
             let is_yaml = path.extension().is_some_and(|extension| extension == "yml" || extension == "yaml");
@@ -157,23 +157,23 @@ fn read(disk: &dyn Disk, main: &Path) -> Result<Texts, BrokerError> {
         paths.extend(more);
     }
     let text = |path: PathBuf| {
-        let bytes = read_whole(disk, &path).map_err(|error| fault(&path, error))?;
-        let bytes = bytes.ok_or_else(|| fault(&path, "there is no such file"))?;
+        let bytes = read_file(disk, &path).map_err(|error| file_error(&path, error))?;
+        let bytes = bytes.ok_or_else(|| file_error(&path, "there is no such file"))?;
         Ok((path, bytes))
     };
     paths.into_iter().map(text).collect()
 }
 
-fn parse(texts: &Texts) -> Result<PlainAcl, BrokerError> {
+fn parse(texts: &FileContents) -> Result<PlainAcl, BrokerError> {
     let mut all = PlainAcl::default();
     for (path, text) in texts {
-        all.add(parse_one(path, text)?);
+        all.merge(parse_one(path, text)?);
     }
     Ok(all)
 }
 
 fn parse_one(path: &Path, text: &[u8]) -> Result<PlainAcl, BrokerError> {
-    PlainAcl::parse(text).map_err(|error| fault(path, error))
+    PlainAcl::parse(text).map_err(|error| file_error(path, error))
 }
 
 #[cfg(test)]
@@ -200,17 +200,17 @@ mod tests {
         let files = open().unwrap();
         assert_eq!(files.current().accounts().count(), 2);
         write("/conf/plain_acl.yml", "accounts: [");
-        files.look().unwrap_err();
+        files.try_reload().unwrap_err();
         assert_eq!(files.current().accounts().count(), 2);
         write("/conf/plain_acl.yml", "accounts: []");
-        files.look().unwrap();
+        files.try_reload().unwrap();
         assert_eq!(files.current().accounts().count(), 1);
         for _ in 0..2 {
             disk.remove(main).unwrap();
-            files.look().unwrap_err();
-            files.look().expect("an error that lasts is logged once");
+            files.try_reload().unwrap_err();
+            files.try_reload().expect("an error that lasts is logged once");
             write("/conf/plain_acl.yml", "accounts: []");
-            files.look().unwrap();
+            files.try_reload().unwrap();
         }
     }
 
@@ -225,7 +225,7 @@ mod tests {
             disk.create_dir_all(Path::new("/conf")).unwrap();
             replace_file(&*disk, main, &file).unwrap();
             let files = AccountFiles::open(disk, main.to_owned(), Runtime::simulated(1, 5)).unwrap();
-            assert!(files.current().has("RocketMQ"), "{:?}", String::from_utf8_lossy(&file));
+            assert!(files.current().has_account("RocketMQ"), "{:?}", String::from_utf8_lossy(&file));
         }
     }
 
@@ -239,9 +239,9 @@ mod tests {
         let files = AccountFiles::open(Arc::clone(&disk) as _, main, Runtime::simulated(1, 5)).unwrap();
         assert!(files.change(Some("RocketMQ"), |file| Ok(file.remove("RocketMQ"))).unwrap());
         assert_eq!(files.current().accounts().count(), 0);
-        let text = read_whole(&*disk, Path::new("/conf/acl/more.yml")).unwrap().unwrap();
+        let text = read_file(&*disk, Path::new("/conf/acl/more.yml")).unwrap().unwrap();
         assert!(String::from_utf8(text).unwrap().contains("counter: 1"));
-        files.look().unwrap();
+        files.try_reload().unwrap();
         assert_eq!(files.current().accounts().count(), 0);
     }
 }

@@ -15,40 +15,46 @@ use protocol::{RequestCode, Secret, Text};
 
 use super::{AccountFiles, AuthRequests};
 use crate::error::BrokerError;
-use crate::request::{Access, Answer, Request, Row, Run, header_fields, success};
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, header_fields, success};
 
-type Requests = Arc<AuthRequests>;
+type SharedRequests = Arc<AuthRequests>;
 
-pub(super) fn rows(requests: &Requests) -> Vec<Row> {
+pub(super) fn handlers(requests: &SharedRequests) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;
-    let rows = [
-        Row::new(Code::UpdateAndCreateAclConfig, Change, Run::worker(requests, put)).audited(header_fields),
-        Row::new(Code::DeleteAclConfig, Change, Run::worker(requests, delete)).audited(header_fields),
-        Row::new(Code::UpdateGlobalWhiteAddrsConfig, Change, Run::worker(requests, put_white_list))
+    let specs = [
+        HandlerSpec::new(Code::UpdateAndCreateAclConfig, Change, Runner::worker(requests, put))
             .audited(header_fields),
-        Row::new(Code::GetBrokerClusterAclInfo, Read, Run::here(requests, versions)),
-        Row::new(Code::GetBrokerClusterAclConfig, Read, Run::worker(requests, all)),
+        HandlerSpec::new(Code::DeleteAclConfig, Change, Runner::worker(requests, delete))
+            .audited(header_fields),
+        HandlerSpec::new(
+            Code::UpdateGlobalWhiteAddrsConfig,
+            Change,
+            Runner::worker(requests, put_white_list),
+        )
+        .audited(header_fields),
+        HandlerSpec::new(Code::GetBrokerClusterAclInfo, Read, Runner::inline(requests, versions)),
+        HandlerSpec::new(Code::GetBrokerClusterAclConfig, Read, Runner::worker(requests, get_all)),
     ];
-    rows.into_iter().map(Row::served_by_followers).collect()
+    specs.into_iter().map(HandlerSpec::served_by_followers).collect()
 }
 
 /// `instead` says what does the same at a broker with users.
-fn files<'a>(requests: &'a Requests, instead: &'static str) -> Result<&'a Arc<AccountFiles>, BrokerError> {
+fn files<'a>(requests: &'a SharedRequests, hint: &'static str) -> Result<&'a Arc<AccountFiles>, BrokerError> {
     if requests.is_authenticated {
-        return Err(BrokerError::AuthRequest { reason: instead });
+        return Err(BrokerError::AuthRequest { reason: hint });
     }
     let reason = "this broker has no accounts: aclEnable is false";
     requests.accounts.as_ref().ok_or(BrokerError::AuthRequest { reason })
 }
 
-const PUT_INSTEAD: &str = "this broker has users instead of accounts: `mqadmin createUser -u <accessKey> -p <secretKey>` makes one, \
+const PUT_HINT: &str = "this broker has users instead of accounts: `mqadmin createUser -u <accessKey> -p <secretKey>` makes one, \
                            and `mqadmin createAcl -s User:<accessKey> -r Topic:<topic> -a Pub,Sub -d Allow` grants permissions";
-const DELETE_INSTEAD: &str =
+const DELETE_HINT: &str =
     "this broker has users instead of accounts: `mqadmin deleteUser -u <accessKey>` deletes one";
-const WHITE_LIST_INSTEAD: &str = "this broker has users instead of accounts, and all clients have to sign: the option -i of \
+const WHITE_LIST_HINT: &str = "this broker has users instead of accounts, and all clients have to sign: the option -i of \
                                   `mqadmin createAcl` says from which addresses a user may do something";
-const GET_INSTEAD: &str =
+const GET_HINT: &str =
     "this broker has users instead of accounts: `mqadmin listUser` and `mqadmin listAcl` show them";
 
 fn split(list: Option<&Text>) -> Option<Vec<String>> {
@@ -56,28 +62,28 @@ fn split(list: Option<&Text>) -> Option<Vec<String>> {
     Some(list.map(str::to_owned).collect())
 }
 
-fn put(requests: &Requests, request: &Request) -> Answer {
+fn put(requests: &SharedRequests, request: &Request) -> HandlerResult {
     let header: CreateAccessConfigRequestHeader = request.header()?;
     let text = |text: &Option<Text>| text.as_deref().filter(|text| !text.is_empty()).map(str::to_owned);
     let access_key = header.access_key.to_string();
-    let files = files(requests, PUT_INSTEAD)?;
+    let files = files(requests, PUT_HINT)?;
     let (topic_perms, group_perms) = (split(header.topic_perms.as_ref()), split(header.group_perms.as_ref()));
     files.change(Some(&access_key), |file| {
-        let known = file.accounts().find(|known| known.config().access_key == access_key);
-        let known = known.map(|known| known.config().clone()).unwrap_or_default();
+        let existing = file.accounts().find(|existing| existing.config().access_key == access_key);
+        let existing = existing.map(|existing| existing.config().clone()).unwrap_or_default();
         // Fields that the request omits stay as they are.
         let account = Account::new(PlainAccessConfig {
-            secret_key: text(&header.secret_key).map_or(known.secret_key, Secret::new),
+            secret_key: text(&header.secret_key).map_or(existing.secret_key, Secret::new),
             admin: header.admin,
             white_remote_address: header
                 .white_remote_address
                 .as_deref()
                 .map(str::to_owned)
-                .or(known.white_remote_address),
-            default_topic_perm: text(&header.default_topic_perm).or(known.default_topic_perm),
-            default_group_perm: text(&header.default_group_perm).or(known.default_group_perm),
-            topic_perms: topic_perms.or(known.topic_perms),
-            group_perms: group_perms.or(known.group_perms),
+                .or(existing.white_remote_address),
+            default_topic_perm: text(&header.default_topic_perm).or(existing.default_topic_perm),
+            default_group_perm: text(&header.default_group_perm).or(existing.default_group_perm),
+            topic_perms: topic_perms.or(existing.topic_perms),
+            group_perms: group_perms.or(existing.group_perms),
             access_key: access_key.clone(),
         })?;
         file.put(account);
@@ -86,27 +92,27 @@ fn put(requests: &Requests, request: &Request) -> Answer {
     Ok(success())
 }
 
-fn delete(requests: &Requests, request: &Request) -> Answer {
+fn delete(requests: &SharedRequests, request: &Request) -> HandlerResult {
     let header: DeleteAccessConfigRequestHeader = request.header()?;
     let access_key = &*header.access_key;
-    let files = files(requests, DELETE_INSTEAD)?;
-    if !files.current().has(access_key) {
+    let files = files(requests, DELETE_HINT)?;
+    if !files.current().has_account(access_key) {
         // Replicas on one machine may share the file.
-        return requests.done_already(BrokerError::AuthRequest { reason: "there is no such account" });
+        return requests.already_applied(BrokerError::AuthRequest { reason: "there is no such account" });
     }
     files.change(Some(access_key), |file| Ok(file.remove(access_key)))?;
     Ok(success())
 }
 
-fn put_white_list(requests: &Requests, request: &Request) -> Answer {
+fn put_white_list(requests: &SharedRequests, request: &Request) -> HandlerResult {
     let header: UpdateGlobalWhiteAddrsConfigRequestHeader = request.header()?;
     let hosts = split(Some(&header.global_white_addrs)).unwrap_or_default();
-    files(requests, WHITE_LIST_INSTEAD)?.change(None, |file| Ok(file.set_white_list(&hosts)?))?;
+    files(requests, WHITE_LIST_HINT)?.change(None, |file| Ok(file.set_white_list(&hosts)?))?;
     Ok(success())
 }
 
-fn versions(requests: &Requests, _request: &Request) -> Answer {
-    let files = files(requests, GET_INSTEAD)?.files();
+fn versions(requests: &SharedRequests, _request: &Request) -> HandlerResult {
+    let files = files(requests, GET_HINT)?.files();
     let main = files.first().map(|(_, file)| file.version).unwrap_or_default();
     let all: BTreeMap<String, DataVersion> =
         files.into_iter().map(|(path, file)| (path.display().to_string(), file.version)).collect();
@@ -122,6 +128,6 @@ fn versions(requests: &Requests, _request: &Request) -> Answer {
 }
 
 /// Only an administrator's account gets here. The answer contains the secrets, as in RocketMQ.
-fn all(requests: &Requests, _request: &Request) -> Answer {
-    Ok(success().with_body(files(requests, GET_INSTEAD)?.current().listed().encode()))
+fn get_all(requests: &SharedRequests, _request: &Request) -> HandlerResult {
+    Ok(success().with_body(files(requests, GET_HINT)?.current().to_response_body().encode()))
 }

@@ -1,6 +1,6 @@
 //! The users that a broker's files name. A broker creates the missing ones whenever it begins to lead (docs/adr/0082).
 //!
-//! Always true: once `key_of` has found no key for a user, this process creates that user only after a file has changed again.
+//! Always true: once `source_key` has found no key for a user, this process creates that user only after a file has changed again.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const MIGRATION_KEY: &str = "migrateAuthFromV1Enabled";
 pub(crate) struct ConfiguredUsers {
     initial: Mutex<Option<UserInfo>>,
     /// The configuration file, if the initial user came from there.
-    file_of_initial: Option<PathBuf>,
+    initial_user_file: Option<PathBuf>,
     inner: Option<UserInfo>,
     migrated: Option<Arc<AccountFiles>>,
 }
@@ -34,10 +34,11 @@ impl ConfiguredUsers {
         accounts: Option<Arc<AccountFiles>>,
     ) -> Self {
         let initial = keys.init_user();
-        let has_initial =
-            |path: &&Path| initial.as_ref().is_some_and(|user| path.is_file() && !lacks_initial(path, user));
+        let has_initial = |path: &&Path| {
+            initial.as_ref().is_some_and(|user| path.is_file() && !is_initial_missing(path, user))
+        };
         Self {
-            file_of_initial: config_file.filter(has_initial).map(Path::to_owned),
+            initial_user_file: config_file.filter(has_initial).map(Path::to_owned),
             initial: Mutex::new(initial),
             inner: keys.inner_user(),
             migrated: accounts.filter(|_| keys.migrate_accounts),
@@ -45,25 +46,25 @@ impl ConfiguredUsers {
     }
 
     /// The users whose names pass the filter, with their policies.
-    pub(super) fn select(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<(UserInfo, Option<AclInfo>)> {
+    pub(super) fn select(&self, matches: impl Fn(&str) -> bool) -> Vec<(UserInfo, Option<AclInfo>)> {
         let named = [self.initial.lock().clone(), self.inner.clone()].into_iter().flatten();
-        let mut users =
-            Vec::from_iter(named.filter(|user| is_wanted(&user.username)).map(|user| (user, None)));
+        let mut users = Vec::from_iter(named.filter(|user| matches(&user.username)).map(|user| (user, None)));
         if let Some(files) = &self.migrated {
             let accounts = files.current();
-            let wanted = accounts.accounts().filter(|account| is_wanted(&account.config().access_key));
-            users.extend(wanted.map(auth::Account::as_user));
+            let selected = accounts.accounts().filter(|account| matches(&account.config().access_key));
+            users.extend(selected.map(auth::Account::as_user));
         }
         users
     }
 
     /// The configuration key that would create this user. Reads the files again, so that taking a user out needs no restart.
-    pub(super) fn key_of(&self, name: &str) -> Option<&'static str> {
+    pub(super) fn source_key(&self, name: &str) -> Option<&'static str> {
         if self.inner.as_ref().is_some_and(|user| user.username == name) {
             return Some(INNER_KEY);
         }
-        if let Some(initial) = self.initial_called(name) {
-            let is_removed = self.file_of_initial.as_ref().is_some_and(|path| lacks_initial(path, &initial));
+        if let Some(initial) = self.initial_named(name) {
+            let is_removed =
+                self.initial_user_file.as_ref().is_some_and(|path| is_initial_missing(path, &initial));
             if !is_removed {
                 return Some(INITIAL_KEY);
             }
@@ -71,7 +72,7 @@ impl ConfiguredUsers {
         }
         let files = self.migrated.as_ref()?;
         files.reload();
-        files.current().has(name).then_some(MIGRATION_KEY)
+        files.current().has_account(name).then_some(MIGRATION_KEY)
     }
 
     /// The warning for an administrator who has changed a user, if files still grant what the change has taken away.
@@ -80,7 +81,7 @@ impl ConfiguredUsers {
         let inner = self.inner.clone().filter(|user| user.username == name);
         let (configured, key, servers) = match inner {
             Some(inner) => (inner, INNER_KEY, "brokers and name servers"),
-            None => (self.initial_called(name)?, INITIAL_KEY, "name servers"),
+            None => (self.initial_named(name)?, INITIAL_KEY, "name servers"),
         };
         let is_same = configured.password == changed.info().password
             && changed.is_super()
@@ -90,7 +91,7 @@ impl ConfiguredUsers {
         })
     }
 
-    fn initial_called(&self, name: &str) -> Option<UserInfo> {
+    fn initial_named(&self, name: &str) -> Option<UserInfo> {
         self.initial.lock().clone().filter(|user| user.username == name)
     }
 }
@@ -110,7 +111,7 @@ pub(super) fn remedy(key: &str) -> &'static str {
 }
 
 /// Whether a configuration file can be read, and does not have this initial user.
-fn lacks_initial(path: &Path, user: &UserInfo) -> bool {
+fn is_initial_missing(path: &Path, user: &UserInfo) -> bool {
     daemon::config::read_file(path).is_ok_and(|file| {
         let named = file.get(INITIAL_KEY).and_then(|text| UserInfo::from_json(text.as_bytes()).ok());
         named.is_none_or(|named| named.username != user.username)

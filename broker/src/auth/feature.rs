@@ -20,7 +20,7 @@ impl Feature for AuthFeature {
     }
 
     /// Creates the users of the configuration that the tables lack. Later changes by an administrator are kept.
-    fn founding_changes(&self) -> Vec<Change> {
+    fn bootstrap_changes(&self) -> Vec<Change> {
         let mut changes: Vec<Change> = Vec::new();
         for (user, mut acl) in self.configured.select(|name| self.users.get(name).is_none()) {
             let name = user.username.clone();

@@ -13,7 +13,7 @@ use runtime::Runtime;
 
 use super::guard::AuthGuard;
 use super::users::{UserChange, UserTable};
-use crate::log::{BrokerLog, LogError, change};
+use crate::log::{BrokerLog, LogError, commit_changes};
 use crate::state::Change;
 
 /// How often a leader or master looks for expired passwords.
@@ -24,11 +24,7 @@ const DROPPED_MAX: usize = 500;
 const REPORTED_MAX: usize = 100;
 
 /// Drops expired passwords whenever this broker is the leader or master. Runs until it is cancelled.
-pub(crate) async fn keep_dropping_expired_passwords(
-    users: Arc<UserTable>,
-    log: Arc<dyn BrokerLog>,
-    runtime: Runtime,
-) {
+pub(crate) async fn run_password_expiry(users: Arc<UserTable>, log: Arc<dyn BrokerLog>, runtime: Runtime) {
     loop {
         runtime.grid().sleep(CHECK_INTERVAL).await;
         if !log.is_leader() {
@@ -46,7 +42,7 @@ pub(crate) async fn keep_dropping_expired_passwords(
 /// Drops the expired former passwords of these users.
 pub(super) async fn drop_expired(log: &dyn BrokerLog, users: &[String]) -> Result<(), LogError> {
     let drops: Vec<Change> = users.iter().map(|user| UserChange::drop_former_password(user).into()).collect();
-    change(log, &drops).await?;
+    commit_changes(log, &drops).await?;
     for user in users {
         tracing::info!(target: "audit", user = user.as_str(), "former password expired");
     }
@@ -72,12 +68,12 @@ impl AuthGuard {
                 valid.insert(info.username.clone(), former);
             }
         }
-        for (user, signed) in self.last_signatures(|user| valid.contains_key(user)) {
-            if self.kind_of_password(&user, signed.key) == Some(PasswordKind::Former)
+        for (user, signature) in self.last_signatures(|user| valid.contains_key(user)) {
+            if self.password_kind(&user, signature.key) == Some(PasswordKind::Former)
                 && let Some(former) = valid.get_mut(&user)
             {
-                let ago_ms = now.saturating_duration_since(signed.at).as_millis() as i64;
-                former.last_use = Some(PasswordUse { client: signed.client.to_string(), ago_ms });
+                let ago_ms = now.saturating_duration_since(signature.at).as_millis() as i64;
+                former.last_use = Some(PasswordUse { client: signature.client.to_string(), ago_ms });
             }
         }
         let mut reported = Vec::from_iter(valid.into_values());

@@ -9,28 +9,28 @@ use std::slice::from_ref;
 use std::sync::Arc;
 
 use auth::{
-    ACCESS_KEY, Acl, Action, Actions, Attempts, AuthError, KeyId, PeerPasswords, Permission, Proof,
-    Requested, User, permission, requested, stored_message, topic_requested,
+    ACCESS_KEY, Acl, Action, Actions, AuthError, KeyId, LoginThrottle, PeerPasswords, Permission, Proof,
+    ResourceAccess, User, permission, required_accesses, stored_message_ref, topic_access,
 };
 use futures_util::future::BoxFuture;
 use protocol::body::PasswordKind;
 use protocol::header::TrustedLinkHeader;
-use protocol::{RequestCode, own_fields};
+use protocol::{RequestCode, trireme_fields};
 use raft_log::Freshness;
 use runtime::Runtime;
 
 use super::account_files::AccountFiles;
-use super::leader_tables::{AccessTables, LeaderTables};
-use super::links::Links;
-use super::own_change::signer_of_repeat;
+use super::leader_auth_cache::{AuthTables, LeaderAuthCache};
 use super::policies::PolicyTable;
-use super::signers::{Signed, Signers};
+use super::self_change::signer_of_repeat;
+use super::signature_history::{SignatureHistory, SignatureRecord};
+use super::trusted_links::TrustedLinks;
 use super::users::UserTable;
 use crate::config::{AuthKeys, Config};
 use crate::error::BrokerError;
 use crate::log::BrokerLog;
 use crate::log::raft::RaftReplica;
-use crate::request::{Admission, Answer, Forwarder, Guard, Request, success};
+use crate::request::{Forwarder, GuardDecision, HandlerResult, Request, RequestGuard, success};
 
 /// What a guard needs.
 pub(crate) struct GuardParts {
@@ -44,22 +44,22 @@ pub(crate) struct GuardParts {
 /// Checks every request of one broker.
 pub(crate) struct AuthGuard {
     pub(super) parts: GuardParts,
-    pub(super) own: AccessTables,
-    of_leader: LeaderTables,
+    pub(super) own_tables: AuthTables,
+    leader_tables: LeaderAuthCache,
     keys: AuthKeys,
     cluster: String,
     is_replica: bool,
     /// The user of this cluster's brokers, even before the tables contain it.
-    inner: Option<Arc<User>>,
+    inner_user: Option<Arc<User>>,
     /// The administrator that the configuration creates.
-    pub(super) initial: Option<User>,
+    pub(super) initial_user: Option<User>,
     /// The passwords with which other brokers of the group prove that they are.
-    of_peers: PeerPasswords,
-    unsigned: Vec<i32>,
-    unlimited: Vec<i32>,
-    attempts: Attempts,
-    links: Links,
-    signers: Signers,
+    peer_passwords: PeerPasswords,
+    unauthenticated_codes: Vec<i32>,
+    unrestricted_codes: Vec<i32>,
+    attempts: LoginThrottle,
+    links: TrustedLinks,
+    signers: SignatureHistory,
 }
 
 impl std::fmt::Debug for AuthGuard {
@@ -72,33 +72,33 @@ impl AuthGuard {
     /// The guard for this configuration; `None` if it needs none.
     pub(crate) fn new(config: &Config, parts: GuardParts) -> Option<Arc<Self>> {
         let keys = config.auth.clone();
-        if !keys.is_closed() && !keys.local_admin_only {
+        if !keys.requires_authentication() && !keys.local_admin_only {
             return None;
         }
         let codes = |list: &str| list.split(',').filter_map(|code| code.trim().parse().ok()).collect();
         Some(Arc::new(Self {
             cluster: config.broker.cluster_name.clone(),
             is_replica: config.raft.enabled,
-            inner: keys.inner_user().and_then(|user| User::create(user).ok()).map(Arc::new),
-            initial: keys.init_user().and_then(|user| User::create(user).ok()),
-            of_peers: keys.peer_passwords(),
-            unsigned: codes(&keys.authentication_whitelist),
-            unlimited: codes(&keys.authorization_whitelist),
-            attempts: Attempts::default(),
-            links: Links::default(),
-            signers: Signers::default(),
-            own: AccessTables { users: Arc::clone(&parts.users), policies: Arc::clone(&parts.policies) },
-            of_leader: LeaderTables::default(),
+            inner_user: keys.inner_user().and_then(|user| User::create(user).ok()).map(Arc::new),
+            initial_user: keys.init_user().and_then(|user| User::create(user).ok()),
+            peer_passwords: keys.peer_passwords(),
+            unauthenticated_codes: codes(&keys.authentication_whitelist),
+            unrestricted_codes: codes(&keys.authorization_whitelist),
+            attempts: LoginThrottle::default(),
+            links: TrustedLinks::default(),
+            signers: SignatureHistory::default(),
+            own_tables: AuthTables { users: Arc::clone(&parts.users), policies: Arc::clone(&parts.policies) },
+            leader_tables: LeaderAuthCache::default(),
             parts,
             keys,
         }))
     }
 
     /// TRUSTED_LINK: another broker of the group proves its identity.
-    pub(super) fn link(&self, request: &Request) -> Answer {
-        let connection = request.caller.number();
+    pub(super) fn handle_link(&self, request: &Request) -> HandlerResult {
+        let connection = request.caller.connection_id();
         let header: TrustedLinkHeader = request.header()?;
-        if self.of_peers.0.is_empty() {
+        if self.peer_passwords.0.is_empty() {
             return Err(BrokerError::CodeUnsupported(request.command.code));
         }
         match header.proof {
@@ -106,35 +106,46 @@ impl AuthGuard {
                 let challenge = Some(self.links.challenge(connection, &self.parts.runtime).into());
                 Ok(success().with_header(&TrustedLinkHeader { challenge, proof: None }))
             }
-            Some(proof) if self.links.prove(connection, request.caller.address(), &proof, &self.of_peers) => {
+            Some(proof)
+                if self.links.verify_proof(
+                    connection,
+                    request.caller.address(),
+                    &proof,
+                    &self.peer_passwords,
+                ) =>
+            {
                 Ok(success())
             }
-            Some(_) => Err(self.refused(request, AuthError::SignatureWrong).into()),
+            Some(_) => Err(self.record_refusal(request, AuthError::SignatureWrong).into()),
         }
     }
 
     /// The last signature of each password of the users that pass the filter. An open link counts as a signature of this moment.
-    pub(super) fn last_signatures(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<(String, Signed)> {
-        let mut all = self.signers.select(&is_wanted);
-        if let Some(inner) = self.inner.as_ref().filter(|inner| is_wanted(inner.name())) {
+    pub(super) fn last_signatures(&self, matches: impl Fn(&str) -> bool) -> Vec<(String, SignatureRecord)> {
+        let mut all = self.signers.select(&matches);
+        if let Some(inner_user) = self.inner_user.as_ref().filter(|inner_user| matches(inner_user.name())) {
             let at = self.parts.runtime.now();
             let links = self.links.trusted().into_iter();
-            all.extend(links.map(|(key, client)| (inner.name().to_owned(), Signed { key, client, at })));
+            all.extend(
+                links
+                    .map(|(key, client)| (inner_user.name().to_owned(), SignatureRecord { key, client, at })),
+            );
         }
         all
     }
 
     /// The brokers' user, if this process signs with a password that is not that user's current one.
-    pub(super) fn user_of_own_former_password(&self) -> Option<&str> {
-        let inner = self.inner.as_ref()?;
-        let kind = self.kind_of_password(inner.name(), inner.current_key());
-        (kind == Some(PasswordKind::Former)).then(|| inner.name())
+    pub(super) fn stale_inner_user(&self) -> Option<&str> {
+        let inner_user = self.inner_user.as_ref()?;
+        let kind = self.password_kind(inner_user.name(), inner_user.current_key());
+        (kind == Some(PasswordKind::Former)).then(|| inner_user.name())
     }
 
     /// What a password is to its user now; `None` if the user is deleted.
-    pub(super) fn kind_of_password(&self, name: &str, key: KeyId) -> Option<PasswordKind> {
-        let user = self.user(&self.own, name).ok()?;
-        let is_known = user.has_key(key) || self.inner_called(name).is_some_and(|inner| inner.has_key(key));
+    pub(super) fn password_kind(&self, name: &str, key: KeyId) -> Option<PasswordKind> {
+        let user = self.user(&self.own_tables, name).ok()?;
+        let is_known =
+            user.has_key(key) || self.inner_named(name).is_some_and(|inner_user| inner_user.has_key(key));
         Some(if !is_known || user.check_enabled().is_err() {
             PasswordKind::Ended
         } else if user.current_key() == key {
@@ -153,105 +164,112 @@ impl AuthGuard {
     /// Whether a replica whose tables may be outdated has to check a request by those of its leader.
     fn needs_leader(&self, code: RequestCode, request: &Request) -> bool {
         let name = request.user();
-        let is_of_broker = request.caller.is_vouched_for()
-            || self.inner_called(name).is_some_and(|inner| inner.check_proof(request.proof()).is_ok());
-        let is_exempt = self.unsigned.contains(&code.number())
-            && (!self.keys.authorization_enabled || self.unlimited.contains(&code.number()));
+        let is_from_broker = request.caller.is_verified_by_peer()
+            || self
+                .inner_named(name)
+                .is_some_and(|inner_user| inner_user.check_proof(request.proof()).is_ok());
+        let is_exempt = self.unauthenticated_codes.contains(&code.number())
+            && (!self.keys.authorization_enabled || self.unrestricted_codes.contains(&code.number()));
         // The diagnosis of a replica must not depend on its link to the leader.
-        let is_diagnosis = is_status(code) && self.check_sender(&self.own, code, request).is_ok();
-        !(name.is_empty() || is_of_broker || is_exempt || is_diagnosis)
+        let is_diagnosis = is_status(code) && self.check_sender(&self.own_tables, code, request).is_ok();
+        !(name.is_empty() || is_from_broker || is_exempt || is_diagnosis)
     }
 
     /// A user with the passwords that are valid now. The table has an expired one until a leader or master drops it.
-    pub(super) fn user(&self, tables: &AccessTables, name: &str) -> Result<Arc<User>, AuthError> {
-        let known = tables.users.get(name);
-        let known = known.or_else(|| self.inner_called(name).cloned());
-        let known = known.ok_or_else(|| AuthError::UserUnknown(name.to_owned()))?;
-        if known.has_expired_password(|| self.parts.runtime.unix_ms()) {
-            return known.with_former_password(None, None).map(Arc::new);
+    pub(super) fn user(&self, tables: &AuthTables, name: &str) -> Result<Arc<User>, AuthError> {
+        let user = tables.users.get(name);
+        let user = user.or_else(|| self.inner_named(name).cloned());
+        let user = user.ok_or_else(|| AuthError::UserUnknown(name.to_owned()))?;
+        if user.has_expired_password(|| self.parts.runtime.unix_ms()) {
+            return user.with_former_password(None, None).map(Arc::new);
         }
-        Ok(known)
+        Ok(user)
     }
 
-    pub(super) fn inner_called(&self, name: &str) -> Option<&Arc<User>> {
-        self.inner.as_ref().filter(|inner| inner.name() == name)
+    pub(super) fn inner_named(&self, name: &str) -> Option<&Arc<User>> {
+        self.inner_user.as_ref().filter(|inner_user| inner_user.name() == name)
     }
 
     /// Checks a signature. Brokers may also sign with the passwords in this one's file, so that those can change while they run.
     pub(super) fn check_proof(&self, user: &User, proof: Proof<'_>) -> Result<KeyId, AuthError> {
-        let outcome = user.check_proof(proof);
-        if outcome != Err(AuthError::SignatureWrong) {
-            return outcome;
+        let result = user.check_proof(proof);
+        if result != Err(AuthError::SignatureWrong) {
+            return result;
         }
-        if let Some(Ok(key)) = self.inner_called(user.name()).map(|inner| inner.check_proof(proof)) {
+        if let Some(Ok(key)) = self.inner_named(user.name()).map(|inner_user| inner_user.check_proof(proof)) {
             return Ok(key);
         }
         let former = self.parts.users.former(user.name());
         if former.is_some_and(|former| former.check_proof(proof).is_ok()) {
             Err(AuthError::OldPassword)
         } else {
-            outcome
+            result
         }
     }
 
     /// Whether a password of the brokers' user in this broker's file differs from that in the table. Both are accepted then.
     pub(crate) fn inner_password_differs(&self) -> bool {
-        let differs = |inner: &Arc<User>| {
-            self.parts.users.get(inner.name()).is_some_and(|user| {
-                user.current_key() != inner.current_key() || inner.info().former_password.is_some()
+        let differs = |inner_user: &Arc<User>| {
+            self.parts.users.get(inner_user.name()).is_some_and(|user| {
+                user.current_key() != inner_user.current_key() || inner_user.info().former_password.is_some()
             })
         };
         self.keys.authentication_enabled
             && self.freshness() == Freshness::Current
-            && self.inner.as_ref().is_some_and(differs)
+            && self.inner_user.as_ref().is_some_and(differs)
     }
 
     /// Whether the user that the request names has sent it. Requests in `authenticationWhitelist` are served without a signature,
     /// and so are those from hosts in the white list of accounts.
-    pub(super) fn knows_sender(&self, request: &Request) -> bool {
-        let was_checked = self.parts.accounts.is_none() && !self.unsigned.contains(&request.command.code);
+    pub(super) fn is_sender_verified(&self, request: &Request) -> bool {
+        let was_checked =
+            self.parts.accounts.is_none() && !self.unauthenticated_codes.contains(&request.command.code);
         let is_signed = |user: Arc<User>| self.check_proof(&user, request.proof()).is_ok();
-        was_checked || self.user(&self.own, request.user()).is_ok_and(is_signed)
+        was_checked || self.user(&self.own_tables, request.user()).is_ok_and(is_signed)
     }
 
     /// The configured administrator, if it asks for the status of a replica that has no users yet. It may do nothing else: the group
     /// may have changed its password.
-    fn initial_asking(&self, code: RequestCode, request: &Request) -> Option<&User> {
+    fn initial_status_user(&self, code: RequestCode, request: &Request) -> Option<&User> {
         let applies = is_status(code) && self.is_replica && self.parts.users.len() == 0;
-        self.initial.as_ref().filter(|user| applies && user.name() == request.user())
+        self.initial_user.as_ref().filter(|user| applies && user.name() == request.user())
     }
 
     fn check_user(
         &self,
-        tables: &AccessTables,
+        tables: &AuthTables,
         code: RequestCode,
         request: &Request,
         host: IpAddr,
     ) -> Result<(), AuthError> {
-        if self.initial_asking(code, request).is_some_and(|user| user.check_proof(request.proof()).is_ok()) {
+        if self
+            .initial_status_user(code, request)
+            .is_some_and(|user| user.check_proof(request.proof()).is_ok())
+        {
             return Ok(());
         }
         let number = code.number();
         let name = Some(request.user()).filter(|name| !name.is_empty());
-        if !self.unsigned.contains(&number) {
+        if !self.unauthenticated_codes.contains(&number) {
             let user = self.user(tables, name.ok_or(AuthError::NoUser)?)?;
-            if request.caller.is_vouched_for() {
+            if request.caller.is_verified_by_peer() {
                 user.check_enabled()?;
             } else {
                 let key = self.check_proof(&user, request.proof())?;
-                let signed = Signed { key, client: request.caller.address(), at: self.parts.runtime.now() };
-                self.signers.note(user.name(), signed, |name| self.user(tables, name).is_ok());
+                let signature =
+                    SignatureRecord { key, client: request.caller.address(), at: self.parts.runtime.now() };
+                self.signers.record(user.name(), signature, |name| self.user(tables, name).is_ok());
             }
         }
-        if self.unlimited.contains(&number) {
+        if self.unrestricted_codes.contains(&number) {
             return Ok(());
         }
-        let wanted = || requested(permission(code), &request.command, &self.cluster);
+        let resources = || required_accesses(permission(code), &request.command, &self.cluster);
         if !self.keys.authorization_enabled {
             return match denials_of(tables, request.user()) {
                 // The user could otherwise delete its rules, or sign as a user that it creates.
-                Some(acl) if changes_users(code) => acl.check(request.user(), &wanted()?, host),
-                Some(acl) => acl.check_denials(request.user(), &wanted()?, host),
+                Some(acl) if changes_users(code) => acl.check(request.user(), &resources()?, host),
+                Some(acl) => acl.check_denials(request.user(), &resources()?, host),
                 None => Ok(()),
             };
         }
@@ -261,54 +279,60 @@ impl AuthGuard {
         if user.is_super() {
             return Ok(());
         }
-        check_policies(tables, &user, &wanted()?, host)
+        check_policies(tables, &user, &resources()?, host)
     }
 
     /// Checks whether a user may use one resource; the signature was checked before.
-    fn check_resource(&self, user: &str, wanted: &Requested<'_>, host: IpAddr) -> Result<(), AuthError> {
+    fn check_resource(
+        &self,
+        user: &str,
+        resource: &ResourceAccess<'_>,
+        host: IpAddr,
+    ) -> Result<(), AuthError> {
         match &self.parts.accounts {
             // Brokers need no account.
-            Some(_) if self.inner_called(user).is_some() => Ok(()),
-            Some(accounts) => accounts.current().check_resource(user, wanted, host),
+            Some(_) if self.inner_named(user).is_some() => Ok(()),
+            Some(accounts) => accounts.current().check_resource(user, resource, host),
             None if self.keys.authentication_enabled => {
                 let is_catching_up = matches!(self.freshness(), Freshness::CatchingUp | Freshness::Unknown);
-                let of_leader = if is_catching_up { self.of_leader.last() } else { None };
-                let tables = of_leader.as_deref().unwrap_or(&self.own);
+                let leader_tables = if is_catching_up { self.leader_tables.last() } else { None };
+                let tables = leader_tables.as_deref().unwrap_or(&self.own_tables);
                 if !self.keys.authorization_enabled {
                     let denials = denials_of(tables, user);
-                    return denials.map_or(Ok(()), |acl| acl.check_denials(user, from_ref(wanted), host));
+                    return denials.map_or(Ok(()), |acl| acl.check_denials(user, from_ref(resource), host));
                 }
                 let user = self.user(tables, user)?;
-                if user.is_super() { Ok(()) } else { check_policies(tables, &user, from_ref(wanted), host) }
+                if user.is_super() { Ok(()) } else { check_policies(tables, &user, from_ref(resource), host) }
             }
             None => Ok(()),
         }
     }
 
     /// The error in the wording of the protocol's version.
-    fn in_version(&self, error: AuthError) -> BrokerError {
+    fn to_broker_error(&self, error: AuthError) -> BrokerError {
         if self.parts.accounts.is_some() { BrokerError::Account(error) } else { BrokerError::Auth(error) }
     }
 
     /// Whether the request comes from this machine, or from a broker of the cluster.
-    fn is_near(&self, code: RequestCode, request: &Request) -> bool {
+    fn is_local_or_peer(&self, code: RequestCode, request: &Request) -> bool {
         let is_inner = || {
-            let needs_signature = self.keys.is_closed() && !self.unsigned.contains(&code.number());
+            let needs_signature =
+                self.keys.requires_authentication() && !self.unauthenticated_codes.contains(&code.number());
             let name = request.command.ext_fields.get(ACCESS_KEY);
-            needs_signature && name.is_some_and(|name| self.inner_called(name).is_some())
+            needs_signature && name.is_some_and(|name| self.inner_named(name).is_some())
         };
         // Replicas ask each other for their producers, and sign nothing where there are no users.
-        let is_of_replica = self.is_replica
-            && !self.keys.is_closed()
+        let is_from_replica = self.is_replica
+            && !self.keys.requires_authentication()
             && matches!(code, RequestCode::GetProducerConnectionList | RequestCode::GetAllProducerInfo)
-            && request.command.ext_fields.contains(own_fields::OWN_CLIENTS);
-        request.caller.channel().is_local() || is_of_replica || is_inner()
+            && request.command.ext_fields.contains(trireme_fields::LOCAL_CLIENTS_ONLY);
+        request.caller.channel().is_local() || is_from_replica || is_inner()
     }
 
     /// Checks whether the sender may make this request.
     fn check_sender(
         &self,
-        tables: &AccessTables,
+        tables: &AuthTables,
         code: RequestCode,
         request: &Request,
     ) -> Result<(), AuthError> {
@@ -316,13 +340,13 @@ impl AuthGuard {
         let is_forwarded = request.caller.is_forwarded();
         match &self.parts.accounts {
             // Each broker has its own file of accounts, and the one that the client asked has decided.
-            Some(_) if request.caller.is_vouched_for() => {}
+            Some(_) if request.caller.is_verified_by_peer() => {}
             Some(accounts) => {
                 let (command, proof) = (&request.command, request.proof());
                 let name = command.ext_fields.get(ACCESS_KEY);
-                match name.and_then(|name| self.inner_called(name)) {
+                match name.and_then(|name| self.inner_named(name)) {
                     // Brokers need no account.
-                    Some(inner) => inner.check_proof(proof).map(drop)?,
+                    Some(inner_user) => inner_user.check_proof(proof).map(drop)?,
                     None => accounts.current().check_proof(code, command, proof, host)?,
                 }
             }
@@ -330,80 +354,84 @@ impl AuthGuard {
             None => {}
         }
         // Last, because it relies on the user name that was checked above.
-        let is_closed = self.keys.local_admin_only && !is_forwarded && auth::is_administration(code);
-        if is_closed && !self.is_near(code, request) { Err(AuthError::NotHere) } else { Ok(()) }
+        let is_local_only = self.keys.local_admin_only && !is_forwarded && auth::is_admin_request(code);
+        if is_local_only && !self.is_local_or_peer(code, request) { Err(AuthError::NotHere) } else { Ok(()) }
     }
 
     /// Whether this is a tool's next copy of a request that has changed its own signer.
     fn is_repeat(&self, code: RequestCode, request: &Request) -> bool {
         let signer = || signer_of_repeat(&self.parts.users, &self.parts.policies, code, request);
-        let has_signed =
-            |user: Arc<User>| request.caller.is_vouched_for() || user.check_proof(request.proof()).is_ok();
+        let has_signed = |user: Arc<User>| {
+            request.caller.is_verified_by_peer() || user.check_proof(request.proof()).is_ok()
+        };
         self.is_replica && signer().is_some_and(has_signed)
     }
 
     /// Logs a refusal, and slows down clients with wrong credentials.
-    fn refused(&self, request: &Request, error: AuthError) -> AuthError {
+    fn record_refusal(&self, request: &Request, error: AuthError) -> AuthError {
         let (user, client) = (request.user(), request.caller.address());
         // A broker is not slowed down for requests that it forwards.
         if error.is_wrong_credential() && !request.caller.is_forwarded() {
-            let rest = self.attempts.note(client.ip().to_canonical(), user, self.parts.runtime.now());
-            rest.into_iter().for_each(|rest| request.caller.channel().rest(rest));
+            let penalty =
+                self.attempts.record_failure(client.ip().to_canonical(), user, self.parts.runtime.now());
+            penalty.into_iter().for_each(|penalty| request.caller.channel().throttle(penalty));
         }
         tracing::warn!(target: "audit", user, %client, code = request.command.code, reason = %error, "request refused");
         error
     }
 }
 
-impl Guard for AuthGuard {
+impl RequestGuard for AuthGuard {
     fn check(
         &self,
         code: RequestCode,
         request: &Request,
         is_served_here: &dyn Fn() -> bool,
         has_waited: bool,
-    ) -> Result<Admission, BrokerError> {
+    ) -> Result<GuardDecision, BrokerError> {
         if permission(code) == Permission::Nothing {
-            return Ok(Admission::Admitted);
+            return Ok(GuardDecision::Admitted);
         }
         // Requests that arrived together with a failed one are refused unchecked, and not logged: a client that guesses
         // passwords can neither continue nor fill the log.
-        if request.caller.channel().rests() {
-            return Err(self.in_version(AuthError::TooManyAttempts));
+        if request.caller.channel().is_throttled() {
+            return Err(self.to_broker_error(AuthError::TooManyAttempts));
         }
         let freshness = self.freshness();
-        let mut of_leader = None;
+        let mut leader_tables = None;
         if freshness != Freshness::Current && self.needs_leader(code, request) {
-            of_leader = self.of_leader.valid(&self.own, self.parts.runtime.now());
+            leader_tables = self.leader_tables.get_valid(&self.own_tables, self.parts.runtime.now());
             let may_use_own = match freshness {
                 Freshness::Current => true,
                 // The leader may be unable to respond until an operator has freed this replica's disk.
                 Freshness::CatchingUp => has_waited && is_needed_without_leader(code),
-                Freshness::CutOff => is_served_here(),
+                Freshness::Disconnected => is_served_here(),
                 Freshness::Unknown => is_needed_without_leader(code),
             };
-            if of_leader.is_none() && !may_use_own {
-                return Ok(Admission::Undecided);
+            if leader_tables.is_none() && !may_use_own {
+                return Ok(GuardDecision::Undecided);
             }
         }
-        self.check_sender(of_leader.as_deref().unwrap_or(&self.own), code, request).map_err(|error| {
-            if self.is_repeat(code, request) {
-                return BrokerError::AlreadyApplied;
-            }
-            self.in_version(self.refused(request, error))
-        })?;
-        self.note_slave(code, request);
-        Ok(Admission::Admitted)
+        self.check_sender(leader_tables.as_deref().unwrap_or(&self.own_tables), code, request).map_err(
+            |error| {
+                if self.is_repeat(code, request) {
+                    return BrokerError::AlreadyApplied;
+                }
+                self.to_broker_error(self.record_refusal(request, error))
+            },
+        )?;
+        self.record_slave(code, request);
+        Ok(GuardDecision::Admitted)
     }
 
     fn refresh<'a>(&'a self, forwarder: &'a Forwarder) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let inner = self.inner.as_deref().map_or("", User::name);
+            let inner_user = self.inner_user.as_deref().map_or("", User::name);
             let mut leadership = self.parts.log.leadership();
             drop(leadership.borrow_and_update());
             tokio::select! {
                 biased;
-                () = self.of_leader.refresh(&self.own, inner, forwarder, &self.parts.runtime) => {}
+                () = self.leader_tables.refresh(&self.own_tables, inner_user, forwarder, &self.parts.runtime) => {}
                 // A leader that was replaced may never respond.
                 Ok(()) = leadership.changed() => {}
             }
@@ -411,24 +439,24 @@ impl Guard for AuthGuard {
     }
 
     fn check_topic(&self, request: &Request, topic: &str) -> Result<(), BrokerError> {
-        let stored = request.command.request_code().and_then(stored_message);
-        let actions = stored.map_or(Actions::of(&[Action::Pub]), |stored| stored.actions);
-        if self.unlimited.contains(&request.command.code) {
+        let stored = request.command.request_code().and_then(stored_message_ref);
+        let actions = stored.map_or(Actions::from_slice(&[Action::Pub]), |stored| stored.actions);
+        if self.unrestricted_codes.contains(&request.command.code) {
             return Ok(());
         }
-        let wanted = topic_requested(topic, actions);
-        let outcome =
-            self.check_resource(request.user(), &wanted, request.caller.address().ip().to_canonical());
-        outcome.map_err(|error| self.in_version(self.refused(request, error)))
+        let resource = topic_access(topic, actions);
+        let result =
+            self.check_resource(request.user(), &resource, request.caller.address().ip().to_canonical());
+        result.map_err(|error| self.to_broker_error(self.record_refusal(request, error)))
     }
 
     fn may_send(&self, user: &str, host: IpAddr, topic: &str) -> bool {
-        let wanted = topic_requested(topic, Actions::of(&[Action::Pub]));
-        self.check_resource(user, &wanted, host.to_canonical()).is_ok()
+        let resource = topic_access(topic, Actions::from_slice(&[Action::Pub]));
+        self.check_resource(user, &resource, host.to_canonical()).is_ok()
     }
 
     fn trusts(&self, connection: u64) -> Option<bool> {
-        self.keys.is_closed().then(|| self.links.is_trusted(connection))
+        self.keys.requires_authentication().then(|| self.links.is_trusted(connection))
     }
 
     fn closed(&self, connection: u64) {
@@ -438,18 +466,18 @@ impl Guard for AuthGuard {
 
 /// Checks whether the user's policies allow these resources.
 fn check_policies(
-    tables: &AccessTables,
+    tables: &AuthTables,
     user: &User,
-    wanted: &[Requested<'_>],
+    resources: &[ResourceAccess<'_>],
     host: IpAddr,
 ) -> Result<(), AuthError> {
-    let (acl, nothing) = (tables.policies.get(user.name()), Acl::default());
-    let acl = acl.as_deref().unwrap_or(&nothing);
-    acl.check(user.name(), wanted, host)
+    let (acl, empty) = (tables.policies.get(user.name()), Acl::default());
+    let acl = acl.as_deref().unwrap_or(&empty);
+    acl.check(user.name(), resources, host)
 }
 
 /// The policies of a user that is no super user, if they deny something. They hold without `authorizationEnabled` too.
-fn denials_of(tables: &AccessTables, user: &str) -> Option<Arc<Acl>> {
+fn denials_of(tables: &AuthTables, user: &str) -> Option<Arc<Acl>> {
     let acl = tables.policies.get(user).filter(|acl| acl.has_denials())?;
     tables.users.get(user).is_none_or(|user| !user.is_super()).then_some(acl)
 }

@@ -8,42 +8,43 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use protocol::body::{Body, LastSignature, LastSignatures, PasswordKind};
 use protocol::header::UserRequestHeader;
-use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, trireme_fields};
 
 use super::AuthRequests;
-use super::signers::Signed;
+use super::signature_history::SignatureRecord;
 use crate::log::raft::RaftReplica;
-use crate::request::{Answer, Request, success};
+use crate::request::{HandlerResult, Request, success};
 
 /// How long another replica may take.
-const RESPONSE_WITHIN: Duration = Duration::from_millis(1_500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-pub(super) async fn get(requests: Arc<AuthRequests>, request: Request) -> Answer {
+pub(super) async fn get(requests: Arc<AuthRequests>, request: Request) -> HandlerResult {
     let header: UserRequestHeader = request.header()?;
-    let mut all = own(&requests, header.username.as_deref());
-    let collects = !request.command.ext_fields.contains(own_fields::OWN_CLIENTS);
+    let mut all = local_signatures(&requests, header.username.as_deref());
+    let collects = !request.command.ext_fields.contains(trireme_fields::LOCAL_CLIENTS_ONLY);
     let status = requests.log.replica().filter(|_| collects).map(RaftReplica::status).unwrap_or_default();
     let mut others = status.peers;
     others.retain(|peer| peer.node != status.node);
     let reports =
-        join_all(others.iter().map(|peer| of_replica(&requests, &peer.broker_address, &header))).await;
+        join_all(others.iter().map(|peer| fetch_from_replica(&requests, &peer.broker_address, &header)))
+            .await;
     for (peer, report) in others.iter().zip(reports) {
         match report {
-            Some(report) => all.add_of_follower(report),
-            None => all.unasked.push(format!("replica {} of {}", peer.node, all.broker_name)),
+            Some(report) => all.merge_follower(report),
+            None => all.missing_brokers.push(format!("replica {} of {}", peer.node, all.broker_name)),
         }
     }
     Ok(success().with_body(all.encode()))
 }
 
 /// The signatures at this process, of one user or of all.
-fn own(requests: &AuthRequests, user: Option<&str>) -> LastSignatures {
-    let is_wanted = |name: &str| user.is_none_or(|user| user == name);
+fn local_signatures(requests: &AuthRequests, user: Option<&str>) -> LastSignatures {
+    let matches = |name: &str| user.is_none_or(|user| user == name);
     let now = requests.runtime.now();
     let mut signatures = Vec::new();
     if let Some(guard) = &requests.guard {
-        for (username, Signed { key, client, at }) in guard.last_signatures(is_wanted) {
-            let Some(password) = guard.kind_of_password(&username, key) else { continue };
+        for (username, SignatureRecord { key, client, at }) in guard.last_signatures(matches) {
+            let Some(password) = guard.password_kind(&username, key) else { continue };
             signatures.push(LastSignature {
                 age_ms: now.saturating_duration_since(at).as_millis() as i64,
                 broker: requests.identity.advertised.to_string(),
@@ -53,7 +54,7 @@ fn own(requests: &AuthRequests, user: Option<&str>) -> LastSignatures {
             });
         }
         // Signatures at name servers and on replication ports leave no record.
-        let user = guard.user_of_own_former_password().filter(|user| is_wanted(user));
+        let user = guard.stale_inner_user().filter(|user| matches(user));
         signatures.extend(user.map(|user| LastSignature {
             age_ms: 0,
             broker: requests.identity.advertised.to_string(),
@@ -67,12 +68,12 @@ fn own(requests: &AuthRequests, user: Option<&str>) -> LastSignatures {
         broker_name: requests.identity.broker.to_string(),
         signatures,
         slave_count: is_classic.then(|| requests.log.ha_status().ha_connection_info.len() as i64),
-        unasked: Vec::new(),
-        with_former_password: requests.users.with_former_password(is_wanted),
+        missing_brokers: Vec::new(),
+        with_former_password: requests.users.with_former_password(matches),
     }
 }
 
-async fn of_replica(
+async fn fetch_from_replica(
     requests: &AuthRequests,
     address: &str,
     header: &UserRequestHeader,
@@ -82,9 +83,9 @@ async fn of_replica(
         return None;
     }
     let request = RemotingCommand::request_with(RequestCode::GetLastSignatures, header);
-    let response = requests.replicas.ask_one(address, request, RESPONSE_WITHIN).await?;
+    let response = requests.replicas.call_one(address, request, RESPONSE_TIMEOUT).await?;
     // A replica that is catching up forwards the question.
-    let is_own =
-        ResponseCode::Success == response.code && !response.ext_fields.contains(own_fields::FORWARDED_TO);
-    LastSignatures::decode(&response.body).ok().filter(|_| is_own)
+    let is_direct =
+        ResponseCode::Success == response.code && !response.ext_fields.contains(trireme_fields::FORWARDED_TO);
+    LastSignatures::decode(&response.body).ok().filter(|_| is_direct)
 }

@@ -10,16 +10,16 @@ mod feature;
 mod former_passwords;
 mod guard;
 mod last_signatures;
-mod leader_tables;
-mod links;
+mod leader_auth_cache;
 mod oversized_account;
-mod own_change;
 mod policies;
 mod requests;
 mod route_deletion;
-mod signers;
+mod self_change;
+mod signature_history;
 mod slaves;
 mod table;
+mod trusted_links;
 mod user_deletion;
 mod users;
 
@@ -28,7 +28,7 @@ use std::sync::Arc;
 pub(crate) use account_files::AccountFiles;
 pub(crate) use configured_users::ConfiguredUsers;
 pub(crate) use feature::AuthFeature;
-pub(crate) use former_passwords::keep_dropping_expired_passwords;
+pub(crate) use former_passwords::run_password_expiry;
 pub(crate) use guard::{AuthGuard, GuardParts};
 pub(crate) use oversized_account::OversizedAccount;
 pub(crate) use policies::{PolicyChange, PolicyTable};
@@ -36,7 +36,7 @@ pub(crate) use route_deletion::NameServerRelay;
 pub(crate) use users::{UserChange, UserTable};
 
 use crate::log::BrokerLog;
-use crate::request::{OtherReplicas, Row};
+use crate::request::{HandlerSpec, ReplicaClient};
 
 /// Serves the requests about users and permissions.
 pub(crate) struct AuthRequests {
@@ -50,14 +50,14 @@ pub(crate) struct AuthRequests {
     pub(crate) guard: Option<Arc<AuthGuard>>,
     pub(crate) identity: crate::config::Identity,
     pub(crate) configured: Arc<ConfiguredUsers>,
-    pub(crate) replicas: OtherReplicas,
+    pub(crate) replicas: ReplicaClient,
     pub(crate) name_servers: NameServerRelay,
     pub(crate) runtime: runtime::Runtime,
 }
 
 /// The requests about users, policies and accounts.
-pub(crate) fn rows(served: &Arc<AuthRequests>) -> Vec<Row> {
-    let mut rows = requests::rows(served);
-    rows.append(&mut account_requests::rows(served));
-    rows
+pub(crate) fn handlers(service: &Arc<AuthRequests>) -> Vec<HandlerSpec> {
+    let mut specs = requests::handlers(service);
+    specs.append(&mut account_requests::handlers(service));
+    specs
 }

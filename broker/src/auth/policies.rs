@@ -7,7 +7,7 @@ use protocol::RequestCode;
 use protocol::body::AclInfo;
 use serde::{Deserialize, Serialize};
 
-use super::table::{AuthTable, Entries, Entry};
+use super::table::{AuthEntry, AuthTable, Entries};
 use crate::state::{Change, TableId, as_text};
 
 const TABLE: TableId = TableId::Policies;
@@ -54,7 +54,7 @@ impl PolicyTable {
     }
 }
 
-impl Entry for Acl {
+impl AuthEntry for Acl {
     const TABLE: TableId = TABLE;
     const FILE: &'static str = "acls.json";
     const SYNC_CODE: RequestCode = RequestCode::AuthListAcl;
@@ -71,14 +71,14 @@ impl Entry for Acl {
     fn apply(policies: &mut Entries<Self>, change: &PolicyChange) -> bool {
         let (user, after) = match change {
             PolicyChange::Update { user, acl } => {
-                let Ok(news) = Self::read(acl) else { return false };
-                let mut after = policies.get(user).map(|known| (**known).clone()).unwrap_or_default();
-                after.update(news);
+                let Ok(additions) = Self::from_info(acl) else { return false };
+                let mut after = policies.get(user).map(|existing| (**existing).clone()).unwrap_or_default();
+                after.update(additions);
                 (user, after)
             }
             PolicyChange::Remove { user, is_default, resource } => {
-                let Some(known) = policies.get(user) else { return false };
-                let mut after = (**known).clone();
+                let Some(existing) = policies.get(user) else { return false };
+                let mut after = (**existing).clone();
                 let kind = if *is_default { PolicyType::Default } else { PolicyType::Custom };
                 Resource::parse(resource).iter().for_each(|resource| after.remove(kind, resource));
                 (user, after)
@@ -89,7 +89,7 @@ impl Entry for Acl {
             return policies.remove(user).is_some();
         }
         let entries: usize = after.policies.iter().map(|policy| policy.entries.len()).sum();
-        if entries > ENTRIES_MAX || policies.get(user).is_some_and(|known| **known == after) {
+        if entries > ENTRIES_MAX || policies.get(user).is_some_and(|existing| **existing == after) {
             return false;
         }
         policies.insert(user.clone(), Arc::new(after));
@@ -100,10 +100,10 @@ impl Entry for Acl {
         self.info(user)
     }
 
-    fn of_info(info: AclInfo) -> Result<(String, Self), String> {
+    fn from_info(info: AclInfo) -> Result<(String, Self), String> {
         let subject = info.subject.as_deref().unwrap_or_default();
         let user = user_of(subject).ok_or_else(|| format!("{subject} is not a user"))?;
-        Ok((user.to_owned(), Self::read(&info).map_err(|error| error.to_string())?))
+        Ok((user.to_owned(), Self::from_info(&info).map_err(|error| error.to_string())?))
     }
 }
 
@@ -132,7 +132,7 @@ mod tests {
         change(PolicyChange::Update { user: user(), acl: acl("Topic:a") });
         change(PolicyChange::Update { user: user(), acl: acl("Topic:a") });
         change(PolicyChange::Update { user: user(), acl: acl("Topic:b") });
-        assert_eq!((table.changes(), table.get("u").unwrap().policies[0].entries.len()), (2, 2));
+        assert_eq!((table.revision(), table.get("u").unwrap().policies[0].entries.len()), (2, 2));
         let copy = PolicyTable::new(true);
         copy.restore(&table.snapshot()).unwrap();
         assert_eq!(copy.list(), table.list());

@@ -6,55 +6,66 @@ use std::sync::Arc;
 use auth::{Acl, AuthError, PolicyType, Resource, User};
 use protocol::body::{AclInfo, Body, PolicyEntryInfo, UserInfo};
 use protocol::header::{AclRequestHeader, ListAclsRequestHeader, ListUsersRequestHeader, UserRequestHeader};
-use protocol::own_fields::{FORMER_PASSWORD_TTL, REPLACED_BY_HAND};
+use protocol::trireme_fields::{FORMER_PASSWORD_TTL, REPLACED_BY_HAND};
 use protocol::{RequestCode, Secret};
 
 use super::policies::{ENTRIES_MAX, PolicyChange, user_of};
-use super::user_deletion::{self, asks_for_key, key_response};
+use super::user_deletion::{self, is_key_query, key_response};
 use super::users::{USERS_MAX, UserChange};
 use super::{AuthRequests, former_passwords, last_signatures, route_deletion};
 use crate::error::BrokerError;
-use crate::log::change;
-use crate::request::{Access, Answer, Request, Row, Run, header_and_body, header_fields, success};
+use crate::log::commit_changes;
+use crate::request::{
+    Access, HandlerResult, HandlerSpec, Request, Runner, header_and_body, header_fields, success,
+};
 use crate::state::Change;
 
-type Requests = Arc<AuthRequests>;
+type SharedRequests = Arc<AuthRequests>;
 
 /// The longest name, password or policy entry.
 const NAME_BYTES_MAX: usize = 1_024;
 
-pub(super) fn rows(requests: &Requests) -> Vec<Row> {
+pub(super) fn handlers(requests: &SharedRequests) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;
     vec![
         // The body contains the password.
-        Row::new(Code::AuthCreateUser, Change, Run::waits(requests, create_user)).audited(header_fields),
-        Row::new(Code::AuthUpdateUser, Change, Run::waits(requests, update_user)).audited(header_fields),
-        Row::new(Code::AuthDeleteUser, Change, Run::waits(requests, delete_user)).audited(header_fields),
-        Row::new(Code::AuthGetUser, Read, Run::worker(requests, get_user))
-            .served_by_followers_if(asks_for_key)
+        HandlerSpec::new(Code::AuthCreateUser, Change, Runner::task(requests, create_user))
+            .audited(header_fields),
+        HandlerSpec::new(Code::AuthUpdateUser, Change, Runner::task(requests, update_user))
+            .audited(header_fields),
+        HandlerSpec::new(Code::AuthDeleteUser, Change, Runner::task(requests, delete_user))
+            .audited(header_fields),
+        HandlerSpec::new(Code::AuthGetUser, Read, Runner::worker(requests, get_user))
+            .served_by_followers_if(is_key_query)
             .fenced(),
-        Row::new(Code::AuthListUser, Read, Run::worker(requests, list_users)),
-        Row::new(Code::AddPassword, Change, Run::waits(requests, add_password)).audited(header_fields),
-        Row::new(Code::DropFormerPassword, Change, Run::waits(requests, drop_former_password))
+        HandlerSpec::new(Code::AuthListUser, Read, Runner::worker(requests, list_users)),
+        HandlerSpec::new(Code::AddPassword, Change, Runner::task(requests, add_password))
             .audited(header_fields),
-        Row::new(Code::GetLastSignatures, Read, Run::waits(requests, last_signatures::get)).collected(),
-        Row::new(Code::DeleteTopicInNamesrv, Change, Run::waits(requests, route_deletion::pass_on))
+        HandlerSpec::new(Code::DropFormerPassword, Change, Runner::task(requests, drop_former_password))
             .audited(header_fields),
-        Row::new(Code::DeleteKvConfig, Change, Run::waits(requests, route_deletion::pass_on))
+        HandlerSpec::new(Code::GetLastSignatures, Read, Runner::task(requests, last_signatures::get))
+            .collected_by_leader(),
+        HandlerSpec::new(Code::DeleteTopicInNamesrv, Change, Runner::task(requests, route_deletion::relay))
             .audited(header_fields),
-        Row::new(Code::AuthCreateAcl, Change, Run::waits(requests, update_acl)).audited(header_and_body),
-        Row::new(Code::AuthUpdateAcl, Change, Run::waits(requests, update_acl)).audited(header_and_body),
-        Row::new(Code::AuthDeleteAcl, Change, Run::waits(requests, delete_acl)).audited(header_fields),
-        Row::new(Code::AuthGetAcl, Read, Run::here(requests, get_acl)),
-        Row::new(Code::AuthListAcl, Read, Run::worker(requests, list_acls)),
-        Row::new(Code::TrustedLink, Read, Run::here(requests, link)).served_by_followers(),
+        HandlerSpec::new(Code::DeleteKvConfig, Change, Runner::task(requests, route_deletion::relay))
+            .audited(header_fields),
+        HandlerSpec::new(Code::AuthCreateAcl, Change, Runner::task(requests, update_acl))
+            .audited(header_and_body),
+        HandlerSpec::new(Code::AuthUpdateAcl, Change, Runner::task(requests, update_acl))
+            .audited(header_and_body),
+        HandlerSpec::new(Code::AuthDeleteAcl, Change, Runner::task(requests, delete_acl))
+            .audited(header_fields),
+        HandlerSpec::new(Code::AuthGetAcl, Read, Runner::inline(requests, get_acl)),
+        HandlerSpec::new(Code::AuthListAcl, Read, Runner::worker(requests, list_acls)),
+        HandlerSpec::new(Code::TrustedLink, Read, Runner::inline(requests, handle_link))
+            .served_by_followers(),
     ]
 }
 
-fn link(requests: &Requests, request: &Request) -> Answer {
+fn handle_link(requests: &SharedRequests, request: &Request) -> HandlerResult {
     match &requests.guard {
-        Some(guard) => guard.link(request),
+        Some(guard) => guard.handle_link(request),
         None => Err(BrokerError::CodeUnsupported(request.command.code)),
     }
 }
@@ -62,7 +73,7 @@ fn link(requests: &Requests, request: &Request) -> Answer {
 impl AuthRequests {
     /// Whether an authenticated super user sent the request. The name in a request that needs no signature proves nothing.
     pub(super) fn is_super(&self, request: &Request) -> bool {
-        let is_proven = || self.guard.as_ref().is_some_and(|guard| guard.knows_sender(request));
+        let is_proven = || self.guard.as_ref().is_some_and(|guard| guard.is_sender_verified(request));
         self.is_authenticated
             && self.users.get(request.user()).is_some_and(|user| user.is_super())
             && is_proven()
@@ -78,18 +89,24 @@ impl AuthRequests {
 
     /// The response to a request whose result is in force already. RocketMQ's tools send a request to each replica of a group and
     /// abort at the first error, so only a broker without peers refuses it as RocketMQ does.
-    pub(super) fn done_already(&self, refusal: BrokerError) -> Answer {
+    pub(super) fn already_applied(&self, refusal: BrokerError) -> HandlerResult {
         if self.log.has_peers() { Ok(success()) } else { Err(refusal) }
     }
 
-    async fn change(&self, changes: &[Change]) -> Answer {
-        change(&*self.log, changes).await?;
+    async fn change(&self, changes: &[Change]) -> HandlerResult {
+        commit_changes(&*self.log, changes).await?;
         Ok(success())
     }
 
     /// Changes a user that exists into `updated`, and warns if files still grant what the changes take away.
-    async fn update(&self, request: &Request, known: &User, updated: &User, changes: &[Change]) -> Answer {
-        if known.is_super() || updated.is_super() {
+    async fn update(
+        &self,
+        request: &Request,
+        existing: &User,
+        updated: &User,
+        changes: &[Change],
+    ) -> HandlerResult {
+        if existing.is_super() || updated.is_super() {
             self.check_super(request)?;
         }
         let mut response = self.change(changes).await?;
@@ -124,14 +141,14 @@ impl AuthRequests {
     }
 
     /// The user's data for the sender of this request: only a super user gets passwords.
-    fn shown(&self, user: UserInfo, request: &Request) -> UserInfo {
+    fn redact(&self, user: UserInfo, request: &Request) -> UserInfo {
         if self.is_super(request) { user } else { UserInfo { password: None, former_password: None, ..user } }
     }
 }
 
 /// The user in the body, under the name in the header.
-pub(super) fn user_in(request: &Request) -> Result<UserInfo, BrokerError> {
-    let info = UserInfo { username: named_user(request)?, ..UserInfo::decode(request.body())? };
+pub(super) fn parse_user(request: &Request) -> Result<UserInfo, BrokerError> {
+    let info = UserInfo { username: parse_username(request)?, ..UserInfo::decode(request.body())? };
     let passwords = info.password.iter().chain(&info.former_password).map(Secret::reveal);
     if passwords.chain([&*info.username]).any(|text| text.len() > NAME_BYTES_MAX) {
         return Err(too_long("username or password"));
@@ -153,7 +170,7 @@ fn check_entry(entry: &PolicyEntryInfo) -> Result<(), BrokerError> {
     }
 }
 
-pub(super) fn named_user(request: &Request) -> Result<String, BrokerError> {
+pub(super) fn parse_username(request: &Request) -> Result<String, BrokerError> {
     let header: UserRequestHeader = request.header()?;
     let username = header.username.as_deref().unwrap_or_default().to_owned();
     if username.trim().is_empty() {
@@ -162,101 +179,101 @@ pub(super) fn named_user(request: &Request) -> Result<String, BrokerError> {
     Ok(username)
 }
 
-async fn create_user(requests: Requests, request: Request) -> Answer {
-    let mut info = user_in(&request)?;
+async fn create_user(requests: SharedRequests, request: Request) -> HandlerResult {
+    let mut info = parse_user(&request)?;
     info.former_password_expiry_ms =
         requests.requested_expiry_ms(&request)?.or(info.former_password_expiry_ms);
     let user = User::create(info.clone())?;
     if user.is_super() {
         requests.check_super(&request)?;
     }
-    if let Some(known) = requests.users.get(user.name()) {
+    if let Some(existing) = requests.users.get(user.name()) {
         let exists = AuthError::UserExists.into();
-        return if known.info() == user.info() { requests.done_already(exists) } else { Err(exists) };
+        return if existing.info() == user.info() { requests.already_applied(exists) } else { Err(exists) };
     }
     if requests.users.len() >= USERS_MAX {
-        return Err(BrokerError::TableFull { what: "users", max: USERS_MAX });
+        return Err(BrokerError::LimitReached { what: "users", max: USERS_MAX });
     }
     let mut changes = requests.take_two_passwords(&mut info.clone())?;
     changes.insert(0, UserChange::Create { user: info }.into());
     requests.change(&changes).await
 }
 
-async fn update_user(requests: Requests, request: Request) -> Answer {
-    let mut info = user_in(&request)?;
-    let known = requests.users.get(&info.username).ok_or(AuthError::UserMissing)?;
-    let updated = known.updated(&info)?;
+async fn update_user(requests: SharedRequests, request: Request) -> HandlerResult {
+    let mut info = parse_user(&request)?;
+    let existing = requests.users.get(&info.username).ok_or(AuthError::UserMissing)?;
+    let updated = existing.updated(&info)?;
     let mut changes = requests.take_two_passwords(&mut info)?;
     changes.push(UserChange::Update { user: info }.into());
-    requests.update(&request, &known, &updated, &changes).await
+    requests.update(&request, &existing, &updated, &changes).await
 }
 
-async fn add_password(requests: Requests, request: Request) -> Answer {
-    let UserInfo { username, password, .. } = user_in(&request)?;
+async fn add_password(requests: SharedRequests, request: Request) -> HandlerResult {
+    let UserInfo { username, password, .. } = parse_user(&request)?;
     let password = password.unwrap_or_default();
-    let known = requests.users.get(&username).ok_or(AuthError::UserMissing)?;
+    let existing = requests.users.get(&username).ok_or(AuthError::UserMissing)?;
     let expiry_ms = requests.requested_expiry_ms(&request)?;
-    let updated = known.with_added_password(&password, expiry_ms)?;
+    let updated = existing.with_added_password(&password, expiry_ms)?;
     // The refusal below tells whether a password is right.
-    if known.is_super() {
+    if existing.is_super() {
         requests.check_super(&request)?;
     }
     // The drop comes first, so that this request cannot make an expired password valid again by cancelling its expiry.
-    if known.has_expired_password(|| requests.runtime.unix_ms()) {
+    if existing.has_expired_password(|| requests.runtime.unix_ms()) {
         former_passwords::drop_expired(&*requests.log, std::slice::from_ref(&username)).await?;
-    } else if known.info().former_password.is_some() && !known.has_key(updated.current_key()) {
+    } else if existing.info().former_password.is_some() && !existing.has_key(updated.current_key()) {
         let reason = "the user has two passwords already: first run mqadmin updateUser --dropFormerPassword";
         return Err(BrokerError::AuthRequest { reason });
     }
-    let is_by_hand = request.command.ext_fields.contains(REPLACED_BY_HAND);
-    let add = UserChange::AddPassword { username, password, expiry_ms, is_by_hand };
-    requests.update(&request, &known, &updated, &[add.into()]).await
+    let is_manual = request.command.ext_fields.contains(REPLACED_BY_HAND);
+    let add = UserChange::AddPassword { username, password, expiry_ms, is_by_hand: is_manual };
+    requests.update(&request, &existing, &updated, &[add.into()]).await
 }
 
-async fn drop_former_password(requests: Requests, request: Request) -> Answer {
-    let username = named_user(&request)?;
-    let known = requests.users.get(&username).ok_or(AuthError::UserMissing)?;
-    if known.info().former_password.is_none() {
-        let inner = requests.guard.as_ref().and_then(|guard| guard.inner_called(&username));
+async fn drop_former_password(requests: SharedRequests, request: Request) -> HandlerResult {
+    let username = parse_username(&request)?;
+    let existing = requests.users.get(&username).ok_or(AuthError::UserMissing)?;
+    if existing.info().former_password.is_none() {
+        let inner = requests.guard.as_ref().and_then(|guard| guard.inner_named(&username));
         let remark = "servers accept the otherSecretKey in their innerClientAuthenticationCredentials: remove it on every machine, \
                       and restart them";
         let is_in_file = inner.is_some_and(|inner| inner.info().former_password.is_some());
         return Ok(if is_in_file { success().with_remark(remark) } else { success() });
     }
     let drop = UserChange::drop_former_password(&username);
-    requests.update(&request, &known, &known, &[drop.into()]).await
+    requests.update(&request, &existing, &existing, &[drop.into()]).await
 }
 
-async fn delete_user(requests: Requests, request: Request) -> Answer {
-    let username = named_user(&request)?;
-    let Some(known) = requests.users.get(&username) else { return Ok(success()) };
-    if known.is_super() {
+async fn delete_user(requests: SharedRequests, request: Request) -> HandlerResult {
+    let username = parse_username(&request)?;
+    let Some(existing) = requests.users.get(&username) else { return Ok(success()) };
+    if existing.is_super() {
         requests.check_super(&request)?;
     }
     user_deletion::delete(&requests, username).await
 }
 
 /// The answer for a missing user is empty.
-fn get_user(requests: &Requests, request: &Request) -> Answer {
-    let name = named_user(request)?;
-    if asks_for_key(request) {
+fn get_user(requests: &SharedRequests, request: &Request) -> HandlerResult {
+    let name = parse_username(request)?;
+    if is_key_query(request) {
         return Ok(key_response(requests, &name));
     }
     let user = requests.users.get(&name);
-    let user = user.map(|user| requests.shown(user.info().clone(), request));
+    let user = user.map(|user| requests.redact(user.info().clone(), request));
     Ok(user.map_or_else(success, |user| success().with_body(user.encode())))
 }
 
-fn list_users(requests: &Requests, request: &Request) -> Answer {
+fn list_users(requests: &SharedRequests, request: &Request) -> HandlerResult {
     let header: ListUsersRequestHeader = request.header()?;
     let users = requests.users.list(header.filter.as_deref().unwrap_or_default());
-    let users: Vec<UserInfo> = users.into_iter().map(|user| requests.shown(user, request)).collect();
+    let users: Vec<UserInfo> = users.into_iter().map(|user| requests.redact(user, request)).collect();
     Ok(if users.is_empty() { success() } else { success().with_body(users.encode()) })
 }
 
 /// The user in the header, who must exist.
-fn subject_in(
-    requests: &Requests,
+fn parse_subject(
+    requests: &SharedRequests,
     header: &AclRequestHeader,
     other: Option<&str>,
 ) -> Result<String, BrokerError> {
@@ -269,24 +286,24 @@ fn subject_in(
 }
 
 /// A creation adds to the existing entries, as an update does.
-async fn update_acl(requests: Requests, request: Request) -> Answer {
+async fn update_acl(requests: SharedRequests, request: Request) -> HandlerResult {
     let acl = AclInfo::decode(request.body())?;
     acl.policies.iter().flat_map(|policy| &policy.entries).try_for_each(check_entry)?;
-    let user = subject_in(&requests, &request.header()?, acl.subject.as_deref())?;
-    let mut after = requests.policies.get(&user).map(|known| (*known).clone()).unwrap_or_default();
-    after.update(Acl::read(&acl)?);
+    let user = parse_subject(&requests, &request.header()?, acl.subject.as_deref())?;
+    let mut after = requests.policies.get(&user).map(|existing| (*existing).clone()).unwrap_or_default();
+    after.update(Acl::from_info(&acl)?);
     if after.policies.iter().map(|policy| policy.entries.len()).sum::<usize>() > ENTRIES_MAX {
-        return Err(BrokerError::TableFull { what: "policy entries of one user", max: ENTRIES_MAX });
+        return Err(BrokerError::LimitReached { what: "policy entries of one user", max: ENTRIES_MAX });
     }
     let update = PolicyChange::Update { user: user.clone(), acl };
     requests.change(&[update.into()]).await
 }
 
-async fn delete_acl(requests: Requests, request: Request) -> Answer {
+async fn delete_acl(requests: SharedRequests, request: Request) -> HandlerResult {
     let header: AclRequestHeader = request.header()?;
-    let user = subject_in(&requests, &header, None)?;
+    let user = parse_subject(&requests, &header, None)?;
     if requests.policies.get(&user).is_none() {
-        return requests.done_already(AuthError::Illegal("The acl is not exist.").into());
+        return requests.already_applied(AuthError::Illegal("The acl is not exist.").into());
     }
     requests.change(&[acl_deletion(user, &header).into()]).await
 }
@@ -303,13 +320,13 @@ pub(super) fn acl_deletion(user: String, header: &AclRequestHeader) -> PolicyCha
     }
 }
 
-fn get_acl(requests: &Requests, request: &Request) -> Answer {
-    let user = subject_in(requests, &request.header()?, None)?;
+fn get_acl(requests: &SharedRequests, request: &Request) -> HandlerResult {
+    let user = parse_subject(requests, &request.header()?, None)?;
     let acl = requests.policies.get(&user);
     Ok(acl.map_or_else(success, |acl| success().with_body(acl.info(&user).encode())))
 }
 
-fn list_acls(requests: &Requests, request: &Request) -> Answer {
+fn list_acls(requests: &SharedRequests, request: &Request) -> HandlerResult {
     let header: ListAclsRequestHeader = request.header()?;
     let (subject, resource) = (header.subject_filter, header.resource_filter);
     let (subject, resource) =

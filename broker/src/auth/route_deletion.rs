@@ -15,10 +15,10 @@ use remoting::{NoRequests, RemotingClient};
 use super::AuthRequests;
 use crate::config::LiveConfig;
 use crate::error::BrokerError;
-use crate::request::{Answer, Request, success};
+use crate::request::{HandlerResult, Request, success};
 
 /// How long a name server may take.
-const RESPONSE_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The way to this broker's name servers.
 pub(crate) struct NameServerRelay {
@@ -34,11 +34,11 @@ impl NameServerRelay {
     }
 
     /// Sends a request to all of them. The response is a success only if each has served it.
-    async fn ask(&self, command: RemotingCommand) -> RemotingCommand {
+    async fn call_all(&self, command: RemotingCommand) -> RemotingCommand {
         let servers = self.config.get().name_servers_on(&self.network).await;
-        let calls = servers.iter().map(|server| self.client.call(server, command.clone(), RESPONSE_WITHIN));
-        for (server, outcome) in servers.iter().zip(join_all(calls).await) {
-            let reason = match outcome {
+        let calls = servers.iter().map(|server| self.client.call(server, command.clone(), RESPONSE_TIMEOUT));
+        for (server, result) in servers.iter().zip(join_all(calls).await) {
+            let reason = match result {
                 Ok(response) if ResponseCode::Success == response.code => continue,
                 Ok(response) => response.remark.unwrap_or_default(),
                 Err(error) => error.to_string(),
@@ -51,7 +51,7 @@ impl NameServerRelay {
 }
 
 /// DELETE_TOPIC_IN_NAMESRV, and DELETE_KV_CONFIG for the topic's order.
-pub(super) async fn pass_on(requests: Arc<AuthRequests>, request: Request) -> Answer {
+pub(super) async fn relay(requests: Arc<AuthRequests>, request: Request) -> HandlerResult {
     if !requests.is_super(&request) {
         return Err(BrokerError::AuthRequest {
             reason: "only a super user can delete a topic at the name servers",
@@ -64,5 +64,5 @@ pub(super) async fn pass_on(requests: Arc<AuthRequests>, request: Request) -> An
         let header: DeleteTopicFromNamesrvRequestHeader = request.header()?;
         RemotingCommand::request_with(RequestCode::DeleteTopicInNamesrv, &header)
     };
-    Ok(requests.name_servers.ask(command).await)
+    Ok(requests.name_servers.call_all(command).await)
 }

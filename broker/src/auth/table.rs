@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::BrokerError;
 use crate::state::{
-    Change, Digest, Effect, Keep, StateError, Table, TableFile, TableId, decode, pretty, read_file,
+    Change, Digest, Effect, Persistence, StateError, Table, TableFile, TableId, decode, pretty, read_file,
 };
 
 /// How many of the last changes a table remembers the former entries of.
@@ -23,7 +23,7 @@ const FORMER_MAX: usize = 64;
 pub(super) type Entries<E> = BTreeMap<String, Arc<E>>;
 
 /// The entry of a user in one of the tables.
-pub(crate) trait Entry: fmt::Debug + Send + Sync + Sized + 'static {
+pub(crate) trait AuthEntry: fmt::Debug + Send + Sync + Sized + 'static {
     /// The table's number in the log.
     const TABLE: TableId;
     /// The file's name.
@@ -46,7 +46,7 @@ pub(crate) trait Entry: fmt::Debug + Send + Sync + Sized + 'static {
         self.to_info(user)
     }
     /// The user and the entry, or the reason why it is invalid.
-    fn of_info(info: Self::Info) -> Result<(String, Self), String>;
+    fn from_info(info: Self::Info) -> Result<(String, Self), String>;
 }
 
 /// One of the tables.
@@ -60,7 +60,7 @@ pub(crate) struct AuthTable<E> {
     is_synced: bool,
 }
 
-impl<E: Entry> AuthTable<E> {
+impl<E: AuthEntry> AuthTable<E> {
     /// A table without entries.
     pub(crate) fn new(is_synced: bool) -> Self {
         Self { entries: RwLock::default(), former: Mutex::default(), changes: AtomicU64::new(0), is_synced }
@@ -77,9 +77,9 @@ impl<E: Entry> AuthTable<E> {
         let (count, mut differing) = (list.len(), Vec::new());
         for info in list {
             let json = |user: &str, entry: &E| entry.to_info(user).to_json();
-            match E::of_info(info) {
+            match E::from_info(info) {
                 Ok((user, entry))
-                    if self.get(&user).is_some_and(|own| json(&user, &own) == json(&user, &entry)) => {}
+                    if self.get(&user).is_some_and(|local| json(&user, &local) == json(&user, &entry)) => {}
                 Ok((user, _)) => differing.push(user),
                 Err(reason) => differing.push(format!("an invalid one ({reason})")),
             }
@@ -89,12 +89,14 @@ impl<E: Entry> AuthTable<E> {
 
     /// The entry of a user before its last change, if that change was recent.
     pub(super) fn former(&self, user: &str) -> Option<Arc<E>> {
-        self.former.lock().iter().rev().find(|(known, _)| known == user).map(|(_, entry)| Arc::clone(entry))
+        self.former.lock().iter().rev().find(|(name, _)| name == user).map(|(_, entry)| Arc::clone(entry))
     }
 
     /// Remembers a replaced entry, unless it equals the one in `entries`: a tool repeats a change for each replica.
-    fn keep_former(&self, user: String, entry: Arc<E>, entries: &Entries<E>) {
-        if entries.get(&user).is_none_or(|now| now.to_info(&user).to_json() != entry.to_info(&user).to_json())
+    fn remember_former(&self, user: String, entry: Arc<E>, entries: &Entries<E>) {
+        if entries
+            .get(&user)
+            .is_none_or(|current| current.to_info(&user).to_json() != entry.to_info(&user).to_json())
         {
             let mut former = self.former.lock();
             former.push_back((user, entry));
@@ -105,12 +107,13 @@ impl<E: Entry> AuthTable<E> {
     }
 
     /// The entry of a user before its last change, if that change was recent and had the same result as this one.
-    pub(super) fn before(&self, change: &E::Change) -> Option<Arc<E>> {
+    pub(super) fn entry_before(&self, change: &E::Change) -> Option<Arc<E>> {
         let user = E::user(change);
         let former = self.former(user)?;
         let mut repeated = Entries::from([(user.to_owned(), Arc::clone(&former))]);
-        let now = Entries::from_iter(self.get(user).map(|entry| (user.to_owned(), entry)));
-        (E::apply(&mut repeated, change) && body(&repeated) == body(&now)).then_some(former)
+        let current = Entries::from_iter(self.get(user).map(|entry| (user.to_owned(), entry)));
+        (E::apply(&mut repeated, change) && encode_entries(&repeated) == encode_entries(&current))
+            .then_some(former)
     }
 
     /// Replaces all entries. A master without entries sends an empty text.
@@ -119,14 +122,14 @@ impl<E: Entry> AuthTable<E> {
         let mut read = Entries::new();
         for info in list {
             let malformed = |reason| StateError::Malformed { table: E::TABLE.number(), reason };
-            let (user, entry) = E::of_info(info).map_err(malformed)?;
+            let (user, entry) = E::from_info(info).map_err(malformed)?;
             read.insert(user, Arc::new(entry));
         }
         let mut entries = self.entries.write();
-        let differs = body(&entries) != body(&read);
+        let differs = encode_entries(&entries) != encode_entries(&read);
         if differs {
             for (user, entry) in std::mem::replace(&mut *entries, read) {
-                self.keep_former(user, entry, &entries);
+                self.remember_former(user, entry, &entries);
             }
             self.changes.fetch_add(1, Ordering::Relaxed);
         }
@@ -134,11 +137,11 @@ impl<E: Entry> AuthTable<E> {
     }
 }
 
-fn body<E: Entry>(entries: &Entries<E>) -> Vec<u8> {
+fn encode_entries<E: AuthEntry>(entries: &Entries<E>) -> Vec<u8> {
     entries.iter().map(|(user, entry)| entry.to_info(user)).collect::<Vec<_>>().to_json().to_vec()
 }
 
-impl<E: Entry> Table for AuthTable<E> {
+impl<E: AuthEntry> Table for AuthTable<E> {
     fn id(&self) -> TableId {
         E::TABLE
     }
@@ -146,19 +149,19 @@ impl<E: Entry> Table for AuthTable<E> {
     fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
         let change = decode(E::TABLE, change)?;
         let mut entries = self.entries.write();
-        let before =
+        let entry_before =
             entries.get_key_value(E::user(&change)).map(|(user, entry)| (user.clone(), Arc::clone(entry)));
         if E::apply(&mut entries, &change) {
             self.changes.fetch_add(1, Ordering::Relaxed);
-            if let Some((user, entry)) = before {
-                self.keep_former(user, entry, &entries);
+            if let Some((user, entry)) = entry_before {
+                self.remember_former(user, entry, &entries);
             }
         }
         Ok(Vec::new())
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        body(&self.entries.read())
+        encode_entries(&self.entries.read())
     }
 
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
@@ -168,7 +171,7 @@ impl<E: Entry> Table for AuthTable<E> {
     fn digest(&self) -> Digest {
         let compared =
             Vec::from_iter(self.entries.read().iter().map(|(user, entry)| entry.to_compared_info(user)));
-        Digest::of(&compared.to_json())
+        Digest::from_bytes(&compared.to_json())
     }
 
     fn new_copy(&self) -> Option<Arc<dyn Table>> {
@@ -180,7 +183,7 @@ impl<E: Entry> Table for AuthTable<E> {
     }
 }
 
-impl<E: Entry> TableFile for AuthTable<E> {
+impl<E: AuthEntry> TableFile for AuthTable<E> {
     fn name(&self) -> &'static str {
         E::FILE
     }
@@ -189,8 +192,8 @@ impl<E: Entry> TableFile for AuthTable<E> {
         self.is_synced.then_some(E::SYNC_CODE)
     }
 
-    fn keep(&self) -> Keep {
-        Keep::BeforeSeen
+    fn persistence(&self) -> Persistence {
+        Persistence::WriteAhead
     }
 
     fn text_after(&self, changes: &[&[u8]]) -> Result<Option<Vec<u8>>, StateError> {
@@ -199,14 +202,14 @@ impl<E: Entry> TableFile for AuthTable<E> {
         for change in changes {
             is_changed |= E::apply(&mut entries, &decode(E::TABLE, change)?);
         }
-        Ok(is_changed.then(|| pretty(&body(&entries))))
+        Ok(is_changed.then(|| pretty(&encode_entries(&entries))))
     }
 
     fn text(&self) -> Vec<u8> {
         pretty(&self.snapshot())
     }
 
-    fn changes(&self) -> u64 {
+    fn revision(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)
     }
 

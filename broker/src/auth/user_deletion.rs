@@ -7,21 +7,21 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use protocol::header::UserRequestHeader;
-use protocol::own_fields::CONFIGURED_BY;
+use protocol::trireme_fields::CONFIGURED_BY;
 use protocol::{RemotingCommand, RequestCode};
 
 use super::configured_users::remedy;
 use super::{AuthRequests, PolicyChange, UserChange};
 use crate::error::BrokerError;
-use crate::log::change;
+use crate::log::commit_changes;
 use crate::log::raft::RaftReplica;
-use crate::request::{Answer, Request, success};
+use crate::request::{HandlerResult, Request, success};
 
 /// How long another replica may take. RocketMQ's tools wait at least 3 s for the leader.
-const RESPONSE_WITHIN: Duration = Duration::from_millis(1_500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Deletes a user and its policies, unless a file would create the user again.
-pub(super) async fn delete(requests: &AuthRequests, user: String) -> Answer {
+pub(super) async fn delete(requests: &AuthRequests, user: String) -> HandlerResult {
     let refusal = |address: &str, key: &str| BrokerError::UserConfigured {
         user: user.clone(),
         source_key: format!("{key} at {address}"),
@@ -29,13 +29,14 @@ pub(super) async fn delete(requests: &AuthRequests, user: String) -> Answer {
     };
     let configured = Arc::clone(&requests.configured);
     let name = user.clone();
-    if let Some(key) = requests.runtime.blocking(move || configured.key_of(&name)).await {
+    if let Some(key) = requests.runtime.run_blocking(move || configured.source_key(&name)).await {
         return Err(refusal(&requests.identity.advertised, key));
     }
     let status = requests.log.replica().map(RaftReplica::status).unwrap_or_default();
     let mut others = status.peers;
     others.retain(|peer| peer.node != status.node);
-    let keys = join_all(others.iter().map(|peer| key_at(requests, &peer.broker_address, &user))).await;
+    let keys =
+        join_all(others.iter().map(|peer| fetch_source_key(requests, &peer.broker_address, &user))).await;
     let mut unchecked = Vec::new();
     for (peer, key) in others.iter().zip(keys) {
         match key.as_deref() {
@@ -46,7 +47,7 @@ pub(super) async fn delete(requests: &AuthRequests, user: String) -> Answer {
     }
     let changes =
         [UserChange::Delete { username: user.clone() }.into(), PolicyChange::Delete { user }.into()];
-    change(&*requests.log, &changes).await?;
+    commit_changes(&*requests.log, &changes).await?;
     if unchecked.is_empty() {
         return Ok(success());
     }
@@ -58,17 +59,17 @@ pub(super) async fn delete(requests: &AuthRequests, user: String) -> Answer {
 }
 
 /// Whether this AUTH_GET_USER is a leader's question for the key that would create the user.
-pub(super) fn asks_for_key(request: &Request) -> bool {
+pub(super) fn is_key_query(request: &Request) -> bool {
     request.command.ext_fields.contains(CONFIGURED_BY)
 }
 
 /// The response to that question.
 pub(super) fn key_response(requests: &AuthRequests, user: &str) -> RemotingCommand {
-    success().with_ext(CONFIGURED_BY, requests.configured.key_of(user).unwrap_or_default())
+    success().with_ext(CONFIGURED_BY, requests.configured.source_key(user).unwrap_or_default())
 }
 
 /// The key in the response of another replica; `None` if that replica did not tell.
-async fn key_at(requests: &AuthRequests, address: &str, user: &str) -> Option<String> {
+async fn fetch_source_key(requests: &AuthRequests, address: &str, user: &str) -> Option<String> {
     // A new member has not announced its address yet.
     if address.is_empty() {
         return None;
@@ -76,6 +77,6 @@ async fn key_at(requests: &AuthRequests, address: &str, user: &str) -> Option<St
     let header = UserRequestHeader { username: Some(user.into()) };
     let request =
         RemotingCommand::request_with(RequestCode::AuthGetUser, &header).with_ext(CONFIGURED_BY, "true");
-    let fields = requests.replicas.ask_one(address, request, RESPONSE_WITHIN).await?.ext_fields;
+    let fields = requests.replicas.call_one(address, request, RESPONSE_TIMEOUT).await?.ext_fields;
     fields.get(CONFIGURED_BY).map(str::to_owned)
 }

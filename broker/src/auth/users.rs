@@ -8,7 +8,7 @@ use protocol::body::UserInfo;
 use protocol::{RequestCode, Secret};
 use serde::{Deserialize, Serialize};
 
-use super::table::{AuthTable, Entries, Entry};
+use super::table::{AuthEntry, AuthTable, Entries};
 use crate::state::{Change, TableId, as_text};
 
 const TABLE: TableId = TableId::Users;
@@ -83,11 +83,11 @@ impl UserTable {
     }
 
     /// The names of the users that pass the filter and have a former password.
-    pub(super) fn with_former_password(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeSet<String> {
+    pub(super) fn with_former_password(&self, matches: impl Fn(&str) -> bool) -> BTreeSet<String> {
         let users = self.entries.read();
         let names =
             users.values().filter(|user| user.info().former_password.is_some()).map(|user| user.name());
-        names.filter(|name| is_wanted(name)).map(str::to_owned).collect()
+        names.filter(|name| matches(name)).map(str::to_owned).collect()
     }
 }
 
@@ -97,13 +97,13 @@ fn replace(
     name: &str,
     changed: impl FnOnce(&User) -> Result<User, AuthError>,
 ) -> bool {
-    let Some(known) = users.get_mut(name) else { return false };
-    let Ok(user) = changed(known) else { return false };
-    *known = Arc::new(user);
+    let Some(existing) = users.get_mut(name) else { return false };
+    let Ok(user) = changed(existing) else { return false };
+    *existing = Arc::new(user);
     true
 }
 
-impl Entry for User {
+impl AuthEntry for User {
     const TABLE: TableId = TABLE;
     const FILE: &'static str = "users.json";
     const SYNC_CODE: RequestCode = RequestCode::AuthListUser;
@@ -129,14 +129,16 @@ impl Entry for User {
                 users.insert(user.name().to_owned(), Arc::new(user)).is_none()
             }
             UserChange::Create { .. } => false,
-            UserChange::Update { user } => replace(users, &user.username, |known| known.updated(user)),
+            UserChange::Update { user } => replace(users, &user.username, |existing| existing.updated(user)),
             UserChange::AddPassword { username, password, expiry_ms, is_by_hand } => {
-                replace(users, username, |known| {
-                    known.with_added_password(password, *expiry_ms)?.replaced_by_hand(*is_by_hand)
+                replace(users, username, |existing| {
+                    existing.with_added_password(password, *expiry_ms)?.with_replaced_by_hand(*is_by_hand)
                 })
             }
             UserChange::SetFormerPassword { username, password, expiry_ms } => {
-                replace(users, username, |known| known.with_former_password(password.clone(), *expiry_ms))
+                replace(users, username, |existing| {
+                    existing.with_former_password(password.clone(), *expiry_ms)
+                })
             }
             UserChange::Delete { username } => users.remove(username).is_some(),
         }
@@ -151,7 +153,7 @@ impl Entry for User {
         UserInfo { former_password_expiry_ms: None, is_replaced_by_hand: None, ..self.info().clone() }
     }
 
-    fn of_info(info: UserInfo) -> Result<(String, Self), String> {
+    fn from_info(info: UserInfo) -> Result<(String, Self), String> {
         let user = Self::create(info).map_err(|error| error.to_string())?;
         Ok((user.name().to_owned(), user))
     }
@@ -189,8 +191,8 @@ mod tests {
         restored.restore(&table.snapshot()).unwrap();
         assert_eq!(restored.list("")[0].former_password_expiry_ms, Some(7));
         assert_eq!(restored.list("")[0].is_replaced_by_hand, Some(true));
-        let of_0_11 = r#"[{"formerPassword":"1","password":"2","userStatus":"enable","userType":"Normal","username":"a"}]"#;
-        assert_eq!(table.digest(), Digest::of(of_0_11.as_bytes()));
+        let release_0_11_text = r#"[{"formerPassword":"1","password":"2","userStatus":"enable","userType":"Normal","username":"a"}]"#;
+        assert_eq!(table.digest(), Digest::from_bytes(release_0_11_text.as_bytes()));
     }
 
     #[test]
@@ -210,7 +212,7 @@ mod tests {
             copy.apply(&change.bytes).unwrap();
         }
         assert_eq!(copy.snapshot(), one.snapshot());
-        assert_eq!(one.changes(), 4);
+        assert_eq!(one.revision(), 4);
         assert_eq!(one.list("").len(), 1);
         assert_eq!(one.get("b").unwrap().info().password, Some(Secret::new("4")));
         other.restore(&one.snapshot()).unwrap();

@@ -9,33 +9,40 @@ use crate::consumer_group::{GroupChange, GroupTable};
 use crate::consumer_offset::OffsetTable;
 use crate::delay::DelayProgress;
 use crate::pop::{PopTable, RequestModes};
-use crate::state::{Change, Keep, Stamp, Table};
+use crate::state::{Change, ChangeStamp, Persistence, Table};
 use crate::topic::{TopicChange, TopicTable};
 
-fn keep(table: &dyn Table) -> Keep {
-    table.file().expect("it has a file").keep()
+fn persistence(table: &dyn Table) -> Persistence {
+    table.file().expect("it has a file").persistence()
 }
 
 /// A crash takes back no topic, group or permission that a client has seen, and no file calls messages consumed that the log lost.
 #[test]
 fn a_table_is_written_before_clients_see_it_unless_it_refers_to_messages() {
     let offsets = Arc::new(OffsetTable::new(9));
-    let seen: [&dyn Table; 5] = [
+    let written_first: [&dyn Table; 5] = [
         &TopicTable::new(9),
         &GroupTable::new(9),
         &UserTable::new(true),
         &PolicyTable::new(true),
         &RequestModes::default(),
     ];
-    assert!(seen.iter().all(|table| keep(*table) == Keep::BeforeSeen), "{seen:?}");
-    let behind_log: [&dyn Table; 3] = [&*offsets, &DelayProgress::default(), &PopTable::new(&offsets, 0)];
-    assert!(behind_log.iter().all(|table| keep(*table) == Keep::FromTimeToTime), "{behind_log:?}");
+    assert!(
+        written_first.iter().all(|table| persistence(*table) == Persistence::WriteAhead),
+        "{written_first:?}"
+    );
+    let written_after_log: [&dyn Table; 3] =
+        [&*offsets, &DelayProgress::default(), &PopTable::new(&offsets, 0)];
+    assert!(
+        written_after_log.iter().all(|table| persistence(*table) == Persistence::Periodic),
+        "{written_after_log:?}"
+    );
 }
 
 #[test]
-fn the_file_says_before_a_change_what_the_table_says_after_it() {
+fn the_file_written_before_a_change_equals_the_table_after_it() {
     let (topics, groups) = (TopicTable::new(9), GroupTable::new(9));
-    let stamp = Stamp { at_ms: 5, term: 0 };
+    let stamp = ChangeStamp { at_ms: 5, term: 0 };
     let topic = TopicChange::Put { configs: vec![TopicConfig::new("T", 1, 1, 6)], stamp, limit: None };
     let group = GroupChange::Put { configs: vec![SubscriptionGroupConfig::new("G")], stamp, limit: None };
     for (table, change) in [(&topics as &dyn Table, Change::from(topic)), (&groups, group.into())] {

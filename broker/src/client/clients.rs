@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{RwLock, RwLockReadGuard};
-use progress::Membership;
+use progress::GroupMessageModel;
 use protocol::body::{Body, ConsumerData, ConsumerRunningInfo, HeartbeatData, MessageModel};
 use protocol::header::{
     GetConsumerRunningInfoRequestHeader, NotifyConsumerIdsChangedRequestHeader,
@@ -20,29 +20,29 @@ use runtime::Runtime;
 use tokio::sync::{oneshot, watch};
 
 use self::filter_changes::FilterChanges;
-pub(crate) use self::filter_changes::FilterOf;
-use self::filter_record::FilterRecord;
+pub(crate) use self::filter_changes::FilterSource;
+use self::filter_record::FilterRecordState;
 use super::consumers::{ConsumerGroup, ConsumerSettings};
-use super::copied::PeerList;
+use super::copied_groups::PeerMemberList;
 use super::lite_channels::LiteChannels;
-use super::members::text_of;
-use super::registry::{Client, ClientRegistry, Registered, RegistryLimits};
+use super::members::filter_text_of;
+use super::registry::{Client, ClientRegistry, RegisterResult, RegistryLimits};
 use crate::config::LiveConfig;
 use crate::consumer_group::GroupTable;
 use crate::consumer_offset::OffsetTable;
 use crate::error::BrokerError;
-use crate::request::{Caller, ClientChannel, OtherReplicas};
+use crate::request::{Caller, ClientChannel, ReplicaClient};
 use crate::shared_config::SharedConfig;
 use crate::stats::{StatName, Stats};
 
 /// How long a client may take to report its subscriptions.
-const SUBSCRIPTIONS_WITHIN: Duration = Duration::from_secs(1);
+const SUBSCRIPTIONS_TIMEOUT: Duration = Duration::from_secs(1);
 /// In a leader's GET_CONSUMER_RUNNING_INFO: the address of the member to ask, in place of its client id.
 pub(super) const MEMBER_ADDRESS: &str = "memberAddress";
 /// In the response: that member's client id.
 pub(super) const MEMBER_ID: &str = "memberId";
 /// How long a request waits for a replica that starts to copy its peers' consumers.
-const COPIED_WITHIN: Duration = Duration::from_millis(1_500);
+const COPY_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The clients that are connected to one broker.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ pub(crate) struct Clients {
     has_copied: watch::Sender<bool>,
     lite_channels: LiteChannels,
     filter_changes: FilterChanges,
-    filter_record: FilterRecord,
+    filter_record: FilterRecordState,
     groups: Arc<GroupTable>,
     shared_config: Arc<SharedConfig>,
     config: Arc<LiveConfig>,
@@ -62,7 +62,7 @@ pub(crate) struct Clients {
 
 /// The sender of a heartbeat, and its connection.
 #[derive(Debug)]
-pub(crate) struct Sender {
+pub(crate) struct HeartbeatSender {
     pub(crate) channel: Arc<dyn ClientChannel>,
     pub(crate) user: Arc<str>,
     pub(crate) namespace: Arc<str>,
@@ -72,16 +72,16 @@ pub(crate) struct Sender {
 
 impl Clients {
     /// What heartbeats have said about the sender of a request in this group.
-    pub(crate) fn membership(&self, group: &str, caller: &Caller) -> Membership {
+    pub(crate) fn message_model(&self, group: &str, caller: &Caller) -> GroupMessageModel {
         let registry = self.read();
         // The connection of a forwarded request is that of many clients.
-        let client_id = || registry.consumer_id(caller.number()).filter(|_| !caller.is_forwarded());
+        let client_id = || registry.consumer_id(caller.connection_id()).filter(|_| !caller.is_forwarded());
         match registry.consumer_group(group).map(|group| group.settings) {
-            None => Membership::Unknown,
+            None => GroupMessageModel::Unknown,
             Some(settings) if settings.message_model == MessageModel::Broadcasting => {
-                Membership::Broadcasting(client_id().map(|id| id.to_string()))
+                GroupMessageModel::Broadcasting(client_id().map(|id| id.to_string()))
             }
-            Some(_) => Membership::Clustering,
+            Some(_) => GroupMessageModel::Clustering,
         }
     }
 
@@ -91,11 +91,12 @@ impl Clients {
         let broadcasts = |settings: ConsumerSettings| settings.message_model == MessageModel::Broadcasting;
         let registry = self.read();
         if let Some(members) = registry.consumer_group(group) {
-            return members.described().all(|(_, member)| broadcasts(member.settings));
+            return members.members_with_info().all(|(_, member)| broadcasts(member.settings));
         }
         let last = registry.last_subscription(group, topic);
         drop(registry);
-        last.is_some_and(|(settings, _)| broadcasts(settings)) && offsets.of(group, topic).is_empty()
+        last.is_some_and(|(settings, _)| broadcasts(settings))
+            && offsets.queue_offsets(group, topic).is_empty()
     }
 
     /// An empty registry.
@@ -113,7 +114,7 @@ impl Clients {
             has_copied,
             lite_channels: LiteChannels::default(),
             filter_changes: FilterChanges::default(),
-            filter_record: FilterRecord::default(),
+            filter_record: FilterRecordState::default(),
             groups,
             shared_config,
             config,
@@ -129,7 +130,7 @@ impl Clients {
 
     /// Keeps one connection of each client, where a client may have two: through the group's address, and directly. Elsewhere two
     /// connections with one id are two clients, and operators need to see both.
-    pub(crate) fn keep_one_each<T>(&self, connections: &mut Vec<T>, id: impl Fn(&T) -> &str) {
+    pub(crate) fn dedup_by_client_id<T>(&self, connections: &mut Vec<T>, id: impl Fn(&T) -> &str) {
         if self.config.get().has_group_address() {
             let mut seen = BTreeSet::new();
             connections.retain(|connection| seen.insert(id(connection).to_owned()));
@@ -143,41 +144,41 @@ impl Clients {
     }
 
     /// The same after a short wait for the copies.
-    pub(crate) async fn until_copied(&self) -> Result<(), BrokerError> {
+    pub(crate) async fn wait_until_copied(&self) -> Result<(), BrokerError> {
         let mut has_copied = self.has_copied.subscribe();
-        drop(tokio::time::timeout(COPIED_WITHIN, has_copied.wait_for(|has| *has)).await);
+        drop(tokio::time::timeout(COPY_TIMEOUT, has_copied.wait_for(|has| *has)).await);
         self.check_copied()
     }
 
     /// Records that every peer was asked once.
-    pub(super) fn note_copied(&self) {
+    pub(super) fn mark_copied(&self) {
         self.has_copied.send_replace(true);
     }
 
     /// Called when a replica starts.
     pub(super) fn expect_copies(&self) {
-        self.registry.write().copied.expect();
+        self.registry.write().copied.track_joins();
     }
 
     /// Applies a peer's list of a group's members.
-    pub(super) fn copy(&self, group: &str, peer: &str, mut listed: PeerList) {
+    pub(super) fn apply_peer_list(&self, group: &str, peer: &str, mut peer_list: PeerMemberList) {
         let mut registry = self.registry.write();
         let connected = registry.consumer_group(group).map(ConsumerGroup::client_ids).unwrap_or_default();
         if let Some(copied) = registry.copied.get(group) {
             // The filter of a connected member must not replace that of the copies, where it would outlive its member.
-            listed.list.subscription_table.retain(|topic, data| {
-                let text = text_of(data);
+            peer_list.list.subscription_table.retain(|topic, data| {
+                let text = filter_text_of(data);
                 let replaces = copied
                     .subscriptions
                     .get(topic.as_str())
-                    .is_some_and(|known| text_of(&known.data) != text);
+                    .is_some_and(|known| filter_text_of(&known.data) != text);
                 !(replaces
                     && registry.filters.get(group, topic).is_some_and(|filters| filters.is_live(&text)))
             });
         }
-        let has_left = registry.copied.apply(group, peer, listed, connected, self.runtime.now());
+        let has_left = registry.copied.apply(group, peer, peer_list, connected, self.runtime.now());
         if registry.copied.get(group).is_some_and(|copied| copied.is_changing_filter) {
-            self.filter_changes.note_change();
+            self.filter_changes.mark_changed();
         }
         drop(registry);
         if has_left {
@@ -194,19 +195,19 @@ impl Clients {
     }
 
     /// Records a consumer's request. It names no client, so on a connection without a heartbeat it may be that of any copied member.
-    pub(super) fn note_request(&self, group: &str, caller: &Caller) {
+    pub(super) fn record_request(&self, group: &str, caller: &Caller) {
         let registry = self.read();
         let may_be_copied =
-            registry.copied.get(group).is_some() && registry.consumer_id(caller.number()).is_none();
+            registry.copied.get(group).is_some() && registry.consumer_id(caller.connection_id()).is_none();
         drop(registry);
         if may_be_copied {
-            self.registry.write().copied.note_request(group, caller.address(), self.runtime.now());
+            self.registry.write().copied.record_request(group, caller.address(), self.runtime.now());
         }
     }
 
     /// Ends the copies of members that were killed, or whose clients never unregister.
-    pub(super) fn drop_silent_copies(&self) {
-        let changed = self.registry.write().copied.remove_silent(self.runtime.now());
+    pub(super) fn drop_idle_copies(&self) {
+        let changed = self.registry.write().copied.remove_idle(self.runtime.now());
         for group in &changed {
             tracing::info!(
                 group,
@@ -218,14 +219,14 @@ impl Clients {
 
     /// Counts only the clients that send heartbeats here from now on.
     pub(super) fn drop_copies(&self) {
-        self.note_copied();
+        self.mark_copied();
         let copied = std::mem::take(&mut self.registry.write().copied);
         copied.names().iter().for_each(|group| self.notify_members(group));
     }
 
     /// Registers a client after a heartbeat. Followers and slaves notify the members too: the master may be down, and the leader has
     /// no connection to a copied member.
-    pub(crate) fn register(&self, sender: Sender, data: HeartbeatData) -> Result<(), BrokerError> {
+    pub(crate) fn register(&self, sender: HeartbeatSender, data: HeartbeatData) -> Result<(), BrokerError> {
         let client = Client {
             connection_id: sender.channel.id(),
             channel: sender.channel,
@@ -237,32 +238,34 @@ impl Clients {
             last_heartbeat: self.runtime.now(),
             last_heartbeat_ms: self.runtime.unix_ms(),
         };
-        let outcome = self.register_groups(data, &client);
+        let result = self.register_groups(data, &client);
         if client.channel.is_closed() {
             // It was closed during this call, maybe after `closed` ran for it, so it must be removed here. That also holds for a
             // refused heartbeat: some of its groups may have the client.
-            self.closed(client.connection_id);
+            self.on_closed(client.connection_id);
         }
-        outcome
+        result
     }
 
     fn register_groups(&self, data: HeartbeatData, client: &Client) -> Result<(), BrokerError> {
-        let mut outcome = Ok(());
+        let mut result = Ok(());
         for consumer in data.consumer_data_set {
             // A refusal in one group must not keep the client out of its others.
             let registered = self.register_consumer(consumer, client);
-            outcome = outcome.and(registered);
+            result = result.and(registered);
         }
         for producer in data.producer_data_set {
             match self.registry.write().register_producer(&producer.group_name, client) {
-                Registered::Known => {}
-                Registered::Joined | Registered::Changed => {
+                RegisterResult::Unchanged => {}
+                RegisterResult::Joined | RegisterResult::Changed => {
                     self.stats.by_name.add(StatName::ProducerRegisterTime, &producer.group_name, 1)
                 }
-                Registered::Full { what, max } => return Err(BrokerError::TableFull { what, max }),
+                RegisterResult::LimitReached { what, max } => {
+                    return Err(BrokerError::LimitReached { what, max });
+                }
             }
         }
-        outcome
+        result
     }
 
     fn register_consumer(&self, consumer: ConsumerData, client: &Client) -> Result<(), BrokerError> {
@@ -273,19 +276,23 @@ impl Clients {
         };
         let group = consumer.group_name;
         // A relayed consumer may have got its group's subscriptions in place of its own.
-        let own = client.channel.rebalances().then(|| consumer.subscription_data_set.clone());
+        let own_subscriptions = client.channel.rebalances().then(|| consumer.subscription_data_set.clone());
         let mut registry = self.registry.write();
         registry.check_namespace(&group, &client.namespace)?;
-        let outcome = registry.register_consumer(&group, settings, consumer.subscription_data_set, client);
+        let result = registry.register_consumer(&group, settings, consumer.subscription_data_set, client);
         drop(registry);
-        if let Some(own) = own.filter(|_| !matches!(outcome, Registered::Full { .. })) {
-            self.describe(&group, client.connection_id, &own);
+        if let Some(own_subscriptions) =
+            own_subscriptions.filter(|_| !matches!(result, RegisterResult::LimitReached { .. }))
+        {
+            self.set_member_filters(&group, client.connection_id, &own_subscriptions);
         }
-        match outcome {
-            Registered::Known => {}
-            Registered::Full { what, max } => return Err(BrokerError::TableFull { what, max }),
-            Registered::Joined | Registered::Changed => {
-                if outcome == Registered::Joined {
+        match result {
+            RegisterResult::Unchanged => {}
+            RegisterResult::LimitReached { what, max } => {
+                return Err(BrokerError::LimitReached { what, max });
+            }
+            RegisterResult::Joined | RegisterResult::Changed => {
+                if result == RegisterResult::Joined {
                     let (client, peer) = (&*client.client_id, client.channel.peer());
                     tracing::info!(group, client, %peer, "a consumer joined its group");
                 }
@@ -300,33 +307,38 @@ impl Clients {
 
     /// Asks a client for the subscriptions of its group: it has a newer one than in its last heartbeat, and may send the next
     /// heartbeat only after 30 s.
-    pub(crate) async fn ask_subscriptions(&self, group: &str, caller: &Caller, replicas: &OtherReplicas) {
+    pub(crate) async fn fetch_subscriptions(&self, group: &str, caller: &Caller, replicas: &ReplicaClient) {
         let header =
             GetConsumerRunningInfoRequestHeader { consumer_group: group.into(), ..Default::default() };
         let command = RemotingCommand::request_with(RequestCode::GetConsumerRunningInfo, &header);
-        let answer = if caller.is_forwarded() {
+        let response = if caller.is_forwarded() {
             // Only the follower has the connection of this request.
             let command = command.with_ext(MEMBER_ADDRESS, &caller.address().to_string());
-            replicas.ask_any(command, SUBSCRIPTIONS_WITHIN).await
+            replicas.call_any(command, SUBSCRIPTIONS_TIMEOUT).await
         } else {
             let (sender, receiver) = oneshot::channel();
-            caller.channel().ask(
+            caller.channel().call(
                 command,
-                SUBSCRIPTIONS_WITHIN,
-                Box::new(move |outcome| drop(sender.send(outcome))),
+                SUBSCRIPTIONS_TIMEOUT,
+                Box::new(move |result| drop(sender.send(result))),
             );
             receiver.await.ok().and_then(Result::ok)
         };
-        let Some(info) = answer.as_ref().and_then(|answer| ConsumerRunningInfo::decode(&answer.body).ok())
+        let Some(info) =
+            response.as_ref().and_then(|response| ConsumerRunningInfo::decode(&response.body).ok())
         else {
             tracing::debug!(group, peer = %caller.address(), "a consumer did not say what it subscribes to");
             return;
         };
         // The client of a follower sends its heartbeats here on another connection.
-        let heartbeat_connection = answer.filter(|_| caller.is_forwarded()).and_then(|answer| {
-            Some(self.read().consumer_group(group)?.find(answer.ext_fields.get(MEMBER_ID)?)?.connection_id)
+        let heartbeat_connection = response.filter(|_| caller.is_forwarded()).and_then(|response| {
+            Some(self.read().consumer_group(group)?.find(response.ext_fields.get(MEMBER_ID)?)?.connection_id)
         });
-        self.describe(group, heartbeat_connection.unwrap_or_else(|| caller.number()), &info.subscription_set);
+        self.set_member_filters(
+            group,
+            heartbeat_connection.unwrap_or_else(|| caller.connection_id()),
+            &info.subscription_set,
+        );
         self.registry.write().subscribe(group, info.subscription_set);
     }
 
@@ -365,10 +377,13 @@ impl Clients {
     }
 
     /// Removes the client of a closed connection from all of its groups.
-    pub(crate) fn closed(&self, connection_id: u64) {
+    pub(crate) fn on_closed(&self, connection_id: u64) {
         let (client, changed) = {
             let mut registry = self.registry.write();
-            (registry.consumer_id(connection_id), registry.closed(connection_id, self.runtime.now()))
+            (
+                registry.consumer_id(connection_id),
+                registry.remove_connection(connection_id, self.runtime.now()),
+            )
         };
         for group in &changed {
             let client = client.as_deref();
@@ -381,8 +396,8 @@ impl Clients {
     pub(crate) fn expire(&self) {
         self.expire_filter_changes();
         self.lite_channels.expire(self.runtime.now());
-        let silence_max = self.config.get().broker.channel_expired_timeout.duration();
-        let expired = self.registry.write().expire(self.runtime.now(), silence_max);
+        let idle_timeout = self.config.get().broker.channel_expired_timeout.duration();
+        let expired = self.registry.write().expire(self.runtime.now(), idle_timeout);
         for channel in expired.connections {
             tracing::info!(peer = %channel.peer(), "closing a client that sends no heartbeats");
             channel.close();
@@ -394,7 +409,7 @@ impl Clients {
     }
 
     /// Records the connection of a LITE_SUBSCRIPTION_CTL, if it is a remoting client's own. The caller has checked the id's length.
-    pub(crate) fn note_lite_consumer(&self, client_id: &str, caller: &Caller) {
+    pub(crate) fn record_lite_consumer(&self, client_id: &str, caller: &Caller) {
         if caller.channel().rebalances() && !caller.is_forwarded() {
             self.lite_channels.insert(client_id, caller.channel(), self.runtime.now());
         }
@@ -426,9 +441,9 @@ impl Clients {
     /// Notifies the members of a group that they must rebalance, if group and broker have that enabled.
     fn notify_members(&self, group: &str) {
         // A slave has no row for a group that is new since its master went down.
-        let is_wanted =
+        let is_enabled =
             self.groups.get(group).is_none_or(|group| group.config.notify_consumer_ids_changed_enable);
-        if !is_wanted || !self.config.get().broker.notify_consumer_ids {
+        if !is_enabled || !self.config.get().broker.notify_consumer_ids {
             return;
         }
         let channels: Vec<_> = {
@@ -460,21 +475,21 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::consumer_group::GroupChange;
-    use crate::request::OnAnswered;
-    use crate::state::{Change, Stamp, Table};
+    use crate::request::OnResponse;
+    use crate::state::{Change, ChangeStamp, Table};
 
     /// A connection that counts what the broker sends.
     #[derive(Debug, Default)]
-    struct Member {
-        number: u64,
+    struct FakeChannel {
+        connection_id: u64,
         is_closed: bool,
         rebalances: bool,
         notified: AtomicUsize,
     }
 
-    impl ClientChannel for Member {
+    impl ClientChannel for FakeChannel {
         fn id(&self) -> u64 {
-            self.number
+            self.connection_id
         }
         fn peer(&self) -> SocketAddr {
             SocketAddr::from(([10, 0, 0, 1], 1))
@@ -487,7 +502,7 @@ mod tests {
             self.notified.fetch_add(1, Relaxed);
             Ok(())
         }
-        fn ask(&self, _command: RemotingCommand, _within: Duration, _done: OnAnswered) {}
+        fn call(&self, _command: RemotingCommand, _timeout: Duration, _done: OnResponse) {}
         fn rebalances(&self) -> bool {
             self.rebalances
         }
@@ -497,7 +512,7 @@ mod tests {
     fn clients() -> Clients {
         let groups = GroupTable::new(9);
         let configs = vec![SubscriptionGroupConfig::new("G")];
-        let created = GroupChange::Create { configs, stamp: Stamp { at_ms: 5, term: 0 }, limit: None };
+        let created = GroupChange::Create { configs, stamp: ChangeStamp { at_ms: 5, term: 0 }, limit: None };
         groups.apply(&Change::from(created).bytes).unwrap();
         let mut config = Config::default();
         config.broker.groups_max = 1;
@@ -505,17 +520,17 @@ mod tests {
         Clients::new(Arc::new(groups), Arc::default(), config, stats, Runtime::simulated(1, 5))
     }
 
-    fn register(clients: &Clients, member: &Arc<Member>, groups: &[&str]) -> Result<(), BrokerError> {
+    fn register(clients: &Clients, member: &Arc<FakeChannel>, groups: &[&str]) -> Result<(), BrokerError> {
         let consumer =
             |name: &&str| ConsumerData { group_name: (*name).to_owned(), ..ConsumerData::default() };
         let data = HeartbeatData {
-            client_id: format!("c{}", member.number),
+            client_id: format!("c{}", member.connection_id),
             consumer_data_set: groups.iter().map(consumer).collect(),
             ..HeartbeatData::default()
         };
         let channel = Arc::clone(member) as _;
         clients.register(
-            Sender {
+            HeartbeatSender {
                 channel,
                 user: "".into(),
                 namespace: "".into(),
@@ -529,17 +544,23 @@ mod tests {
     #[test]
     fn a_refused_heartbeat_of_a_closed_connection_leaves_no_member() {
         let clients = clients();
-        let closed = Arc::new(Member { number: 7, is_closed: true, ..Member::default() });
-        let outcome = register(&clients, &closed, &["G", "one too many"]);
-        assert!(matches!(outcome, Err(BrokerError::TableFull { .. })), "{outcome:?}");
+        let closed = Arc::new(FakeChannel { connection_id: 7, is_closed: true, ..FakeChannel::default() });
+        let result = register(&clients, &closed, &["G", "one too many"]);
+        assert!(matches!(result, Err(BrokerError::LimitReached { .. })), "{result:?}");
         assert!(clients.read().consumer_group("G").is_none());
     }
 
     #[test]
-    fn a_new_member_is_news_only_for_those_that_rebalance() {
+    fn a_new_member_is_announced_only_to_clients_that_rebalance() {
         let clients = clients();
         let members: Vec<_> = (0..4)
-            .map(|number| Arc::new(Member { number, rebalances: number % 2 == 0, ..Member::default() }))
+            .map(|connection_id| {
+                Arc::new(FakeChannel {
+                    connection_id,
+                    rebalances: connection_id % 2 == 0,
+                    ..FakeChannel::default()
+                })
+            })
             .collect();
         for member in &members {
             register(&clients, member, &["G"]).unwrap();

@@ -3,7 +3,7 @@
 //! Always true: a group exists only while it has a member. Its topics are those of the last heartbeat, and its filter for each is the
 //! one with the highest version, as in RocketMQ. Unlike there, it is replaced when its last member has left.
 
-use super::members::{Filters, Member, text_of};
+use super::members::{MemberFilters, MemberInfo, filter_text_of};
 use super::registry::Client;
 use super::subscription::Subscription;
 use super::topic_filters::TopicFilters;
@@ -38,7 +38,7 @@ pub struct ConsumerGroup<C> {
     pub subscriptions: BTreeMap<Box<str>, Arc<Subscription>>,
     pub(crate) members: HashMap<u64, Client<C>>,
     /// What each of them has said about itself, by connection.
-    pub(super) own: BTreeMap<u64, Member>,
+    pub(super) member_info: BTreeMap<u64, MemberInfo>,
     /// The approximate memory of the subscriptions.
     pub(crate) bytes: usize,
 }
@@ -49,7 +49,7 @@ impl<C: Clone> ConsumerGroup<C> {
             settings,
             subscriptions: BTreeMap::new(),
             members: HashMap::new(),
-            own: BTreeMap::new(),
+            member_info: BTreeMap::new(),
             bytes: 0,
         }
     }
@@ -60,8 +60,10 @@ impl<C: Clone> ConsumerGroup<C> {
     }
 
     /// The clients of the group, with what each has said about itself.
-    pub(crate) fn described(&self) -> impl Iterator<Item = (&Client<C>, &Member)> {
-        self.own.iter().filter_map(|(connection, member)| Some((self.members.get(connection)?, member)))
+    pub(crate) fn members_with_info(&self) -> impl Iterator<Item = (&Client<C>, &MemberInfo)> {
+        self.member_info
+            .iter()
+            .filter_map(|(connection, member)| Some((self.members.get(connection)?, member)))
     }
 
     /// The ids of its clients, each once.
@@ -87,8 +89,12 @@ impl<C: Clone> ConsumerGroup<C> {
     /// Adds or renews a member; returns whether it is new.
     pub(crate) fn join(&mut self, client: &Client<C>, settings: ConsumerSettings) -> bool {
         self.settings = settings;
-        let new = || Member { joined_ms: client.last_heartbeat_ms, settings, filters: Filters::default() };
-        self.own.entry(client.connection_id).or_insert_with(new).settings = settings;
+        let new = || MemberInfo {
+            joined_ms: client.last_heartbeat_ms,
+            settings,
+            filters: MemberFilters::default(),
+        };
+        self.member_info.entry(client.connection_id).or_insert_with(new).settings = settings;
         self.members.insert(client.connection_id, client.clone()).is_none()
     }
 
@@ -96,7 +102,7 @@ impl<C: Clone> ConsumerGroup<C> {
     pub(super) fn replace_abandoned<'a>(&mut self, filters_of: impl Fn(&str) -> Option<&'a TopicFilters>) {
         for (topic, subscription) in &mut self.subscriptions {
             if let Some(filters) = filters_of(topic)
-                && !filters.is_live(&text_of(&subscription.data))
+                && !filters.is_live(&filter_text_of(&subscription.data))
                 && let Some(data) = filters.successor()
             {
                 self.bytes -= subscription.bytes;
@@ -109,9 +115,9 @@ impl<C: Clone> ConsumerGroup<C> {
     /// Takes the subscriptions of a heartbeat; returns whether they changed.
     pub(crate) fn subscribe(&mut self, subscriptions: Vec<SubscriptionData>) -> bool {
         let mut changed = false;
-        let mut wanted: BTreeSet<Box<str>> = BTreeSet::new();
+        let mut topics: BTreeSet<Box<str>> = BTreeSet::new();
         for data in subscriptions {
-            wanted.insert(data.topic.as_str().into());
+            topics.insert(data.topic.as_str().into());
             let known = self.subscriptions.get(data.topic.as_str());
             let is_newer = known.is_none_or(|known| data.sub_version > known.data.sub_version);
             if !is_newer {
@@ -121,7 +127,7 @@ impl<C: Clone> ConsumerGroup<C> {
             self.subscriptions.insert(data.topic.as_str().into(), Arc::new(Subscription::new(data)));
         }
         let before = self.subscriptions.len();
-        self.subscriptions.retain(|topic, _| wanted.contains(topic));
+        self.subscriptions.retain(|topic, _| topics.contains(topic));
         self.bytes = self.subscriptions.values().map(|subscription| subscription.bytes).sum();
         changed | (self.subscriptions.len() != before)
     }

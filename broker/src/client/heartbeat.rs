@@ -5,25 +5,25 @@
 
 use std::sync::Arc;
 
-use diagnostics::{RefusalKind, Refused};
+use diagnostics::{RefusalKey, RefusalKind};
 use protocol::body::{
     Body, CheckClientRequestBody, ConsumerData, HeartbeatData, SubscriptionGroupConfig, TopicConfig,
 };
 use protocol::header::UnregisterClientRequestHeader;
 use protocol::{RequestCode, perm, sys_flag, topic};
 
-use super::clients::{Clients, Sender};
+use super::clients::{Clients, HeartbeatSender};
 use super::limits::{check_client_id, check_heartbeat, check_name};
 use super::namespaces::namespace_of;
 use super::relayed_clients::RelayedClients;
-use super::wanted::{FilterError, Wanted};
-use crate::beginning::{Beginnings, Place};
+use super::subscription_filter::{FilterError, SubscriptionFilter};
 use crate::config::LiveConfig;
 use crate::consumer_group::GroupWriter;
 use crate::error::BrokerError;
+use crate::initial_offset::{InitialOffsets, StartFrom};
 use crate::log::{BrokerLog, LogError};
-use crate::request::{Access, Answer, Request, Row, Run, success};
-use crate::stats::RecentRefusals;
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success};
+use crate::stats::RefusalRecorder;
 use crate::topic::TopicWriter;
 
 /// In CHECK_CLIENT_CONFIG: a gRPC endpoint asks only whether the client passes the guard. In the response: this broker checks users.
@@ -32,29 +32,30 @@ pub(crate) const AUTHENTICATE: &str = "authenticate";
 /// What heartbeats and related requests need.
 pub(crate) struct HeartbeatRequests {
     pub(crate) clients: Arc<Clients>,
-    pub(crate) beginnings: Arc<Beginnings>,
+    pub(crate) initial_offsets: Arc<InitialOffsets>,
     pub(crate) relayed: Arc<RelayedClients>,
     pub(crate) groups: Arc<GroupWriter>,
     pub(crate) topics: Arc<TopicWriter>,
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) config: Arc<LiveConfig>,
-    pub(crate) refusals: Arc<RecentRefusals>,
+    pub(crate) refusals: Arc<RefusalRecorder>,
 }
 
 /// Consumers send heartbeats to all replicas, so a new leader already knows them.
-pub(super) fn rows(heartbeats: &Arc<HeartbeatRequests>) -> Vec<Row> {
+pub(super) fn handlers(heartbeats: &Arc<HeartbeatRequests>) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;
     vec![
-        Row::new(Code::HeartBeat, Change, Run::waits(heartbeats, heartbeat)).served_by_followers(),
-        Row::new(Code::UnregisterClient, Change, Run::here(heartbeats, unregister)).served_by_followers(),
-        Row::new(Code::CheckClientConfig, Read, Run::here(heartbeats, check_subscription))
+        HandlerSpec::new(Code::HeartBeat, Change, Runner::task(heartbeats, heartbeat)).served_by_followers(),
+        HandlerSpec::new(Code::UnregisterClient, Change, Runner::inline(heartbeats, unregister))
+            .served_by_followers(),
+        HandlerSpec::new(Code::CheckClientConfig, Read, Runner::inline(heartbeats, check_subscription))
             .served_by_followers(),
     ]
 }
 
 /// HEART_BEAT.
-async fn heartbeat(service: Arc<HeartbeatRequests>, request: Request) -> Answer {
+async fn heartbeat(service: Arc<HeartbeatRequests>, request: Request) -> HandlerResult {
     let mut data = HeartbeatData::decode(request.body())?;
     check_heartbeat(&data)?;
     if data.client_id.is_empty() {
@@ -70,27 +71,27 @@ async fn heartbeat(service: Arc<HeartbeatRequests>, request: Request) -> Answer 
     let namespace = namespace_of(&request.command).into();
     let groups: Vec<String> =
         data.consumer_data_set.iter().map(|consumer| consumer.group_name.clone()).collect();
-    service.clients.register(Sender { channel, user, namespace, language, version }, data)?;
+    service.clients.register(HeartbeatSender { channel, user, namespace, language, version }, data)?;
     if service.log.is_leader() {
-        groups.iter().for_each(|group| service.begin_added_topics(group, request.caller.number()));
+        groups.iter().for_each(|group| service.start_added_topics(group, request.caller.connection_id()));
     }
     Ok(success())
 }
 
 impl HeartbeatRequests {
     /// In a rolling deployment, old members may be assigned all queues of a topic that only new ones read. No pull would then begin it.
-    fn begin_added_topics(&self, group: &str, connection_id: u64) {
+    fn start_added_topics(&self, group: &str, connection_id: u64) {
         if let Some((settings, topics)) = self.clients.differing_topics(group, connection_id)
             && settings.relies_on_offsets()
-            && Place::of(settings.consume_from_where) == Place::End
+            && StartFrom::from_consume_from_where(settings.consume_from_where) == StartFrom::End
         {
-            topics.into_iter().for_each(|topic| self.beginnings.begin_unassigned(group, topic));
+            topics.into_iter().for_each(|topic| self.initial_offsets.start_unassigned(group, topic));
         }
     }
 
     /// Records a heartbeat without a client id among the refusals. It still succeeds, because a producer works without an id.
     fn report_missing_id(&self, request: &Request, data: &HeartbeatData) {
-        let refused = Refused {
+        let refusal_key = RefusalKey {
             kind: RefusalKind::Invalid,
             request: RequestCode::HeartBeat.name(),
             code: "CLIENT_ID_REQUIRED",
@@ -100,7 +101,7 @@ impl HeartbeatRequests {
             missing: &[],
         };
         let reason = "the heartbeat has no clientID, so its consumers may get no queues: give the client an id, or upgrade its library";
-        self.refusals.note(refused, request.caller.address(), &reason);
+        self.refusals.record(refusal_key, request.caller.address(), &reason);
     }
 
     /// Creates missing groups and their retry topics, with one change for each kind, because every change is written to the disk.
@@ -153,7 +154,7 @@ impl HeartbeatRequests {
             .groups
             .table
             .get(&consumer.group_name)
-            .ok_or_else(|| self.groups.missing(&consumer.group_name))?;
+            .ok_or_else(|| self.groups.missing_error(&consumer.group_name))?;
         let queues = group.retry_queues().max(1);
         let topic_sys_flag = if consumer.unit_mode { sys_flag::topic::UNIT_SUBSCRIPTION } else { 0 };
         let name = topic::retry_topic(&consumer.group_name);
@@ -167,10 +168,10 @@ fn has_retry_topic(consumer: &&ConsumerData) -> bool {
 }
 
 /// UNREGISTER_CLIENT: a client leaves a group.
-fn unregister(service: &Arc<HeartbeatRequests>, request: &Request) -> Answer {
+fn unregister(service: &Arc<HeartbeatRequests>, request: &Request) -> HandlerResult {
     let header: UnregisterClientRequestHeader = request.header()?;
     let (producers, consumers) = (header.producer_group.as_deref(), header.consumer_group.as_deref());
-    service.clients.unregister(request.caller.number(), producers, consumers);
+    service.clients.unregister(request.caller.connection_id(), producers, consumers);
     if let Some(group) = consumers {
         check_client_id(&header.client_id)?;
         check_name("consumerGroup", group)?;
@@ -181,8 +182,10 @@ fn unregister(service: &Arc<HeartbeatRequests>, request: &Request) -> Answer {
 }
 
 /// CHECK_CLIENT_CONFIG: whether a subscription can be served. Clients ask this for expressions that are not tags.
-fn check_subscription(service: &Arc<HeartbeatRequests>, request: &Request) -> Answer {
-    if request.command.ext_fields.contains(AUTHENTICATE) && service.config.get().auth.is_closed() {
+fn check_subscription(service: &Arc<HeartbeatRequests>, request: &Request) -> HandlerResult {
+    if request.command.ext_fields.contains(AUTHENTICATE)
+        && service.config.get().auth.requires_authentication()
+    {
         return Ok(success().with_ext(AUTHENTICATE, "true"));
     }
     if request.body().is_empty() {
@@ -191,9 +194,9 @@ fn check_subscription(service: &Arc<HeartbeatRequests>, request: &Request) -> An
     let subscription = CheckClientRequestBody::decode(request.body())?.subscription_data;
     let expression_type = subscription.expression_type.as_deref().unwrap_or_default();
     if !subscription.is_tag() && !service.config.get().broker.property_filter {
-        return Err(BrokerError::FilterUnserved(expression_type.chars().take(64).collect()));
+        return Err(BrokerError::FilterUnsupported(expression_type.chars().take(64).collect()));
     }
     let malformed = |error: FilterError| BrokerError::FilterMalformed { reason: error.to_string() };
-    Wanted::parse(expression_type, &subscription.sub_string).map_err(malformed)?;
+    SubscriptionFilter::parse(expression_type, &subscription.sub_string).map_err(malformed)?;
     Ok(success())
 }

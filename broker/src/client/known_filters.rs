@@ -8,7 +8,7 @@ use protocol::topic;
 use super::topic_filters::{RecordedFilter, TopicFilters};
 
 /// The filters that differ, by group and topic.
-pub(super) type Record = BTreeMap<String, BTreeMap<String, Vec<RecordedFilter>>>;
+pub(super) type RecordedFilters = BTreeMap<String, BTreeMap<String, Vec<RecordedFilter>>>;
 
 /// The filters by group and topic.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub(super) struct KnownFilters {
     /// The groups and topics whose members disagree, or did so recently.
     changed: BTreeSet<(String, String)>,
     /// Whether the record may have changed since this was last cleared.
-    pub(super) has_news: bool,
+    pub(super) is_dirty: bool,
     /// The approximate memory.
     pub(super) bytes: usize,
 }
@@ -28,13 +28,13 @@ impl KnownFilters {
     }
 
     /// Those of one group, with their topics.
-    fn of_group(&self, group: &str) -> impl Iterator<Item = (&String, &TopicFilters)> {
+    fn group_filters(&self, group: &str) -> impl Iterator<Item = (&String, &TopicFilters)> {
         self.groups.get(group).into_iter().flatten()
     }
 
     /// Those that the application has chosen. Members that differ only in their topics wait for each other only in the retry topic.
-    pub(super) fn chosen_by(&self, group: &str) -> impl Iterator<Item = &TopicFilters> {
-        self.of_group(group).filter(|(name, _)| !topic::is_retry(name)).map(|(_, filters)| filters)
+    pub(super) fn user_filters(&self, group: &str) -> impl Iterator<Item = &TopicFilters> {
+        self.group_filters(group).filter(|(name, _)| !topic::is_retry(name)).map(|(_, filters)| filters)
     }
 
     /// Those whose members disagree, or did so recently, with their groups and topics.
@@ -56,7 +56,7 @@ impl KnownFilters {
         update(filters);
         self.bytes += filters.bytes();
         let has_changed = filters.has_changed() && !filters.is_empty();
-        self.has_news |= has_changed && filters.revision() != revision;
+        self.is_dirty |= has_changed && filters.revision() != revision;
         if has_changed && !had_changed {
             self.changed.insert((group.to_owned(), topic.to_owned()));
         } else if had_changed && !has_changed {
@@ -71,16 +71,16 @@ impl KnownFilters {
     }
 
     /// Forgets a client that says that it leaves a group.
-    pub(super) fn forget(&mut self, group: &str, client: &str) {
-        for topic in Vec::from_iter(self.of_group(group).map(|(topic, _)| topic.clone())) {
-            self.update(group, &topic, |filters| filters.forget(client));
+    pub(super) fn remove_client(&mut self, group: &str, client: &str) {
+        for topic in Vec::from_iter(self.group_filters(group).map(|(topic, _)| topic.clone())) {
+            self.update(group, &topic, |filters| filters.remove_client(client));
         }
     }
 
-    pub(super) fn record(&self) -> Record {
-        let mut record = Record::new();
+    pub(super) fn to_record(&self) -> RecordedFilters {
+        let mut record = RecordedFilters::new();
         for (group, topic, filters) in self.changed() {
-            if let Some(recorded) = filters.record() {
+            if let Some(recorded) = filters.to_record() {
                 record.entry(group.to_owned()).or_default().insert(topic.to_owned(), recorded);
             }
         }
@@ -88,8 +88,8 @@ impl KnownFilters {
     }
 
     /// Makes the filters of a record hold, in place of those of the last one.
-    pub(super) fn inherit(&mut self, record: &Record, now: Instant) {
-        self.disinherit(now, |group, topic| {
+    pub(super) fn inherit(&mut self, record: &RecordedFilters, now: Instant) {
+        self.clear_inherited(now, |group, topic| {
             record.get(group).is_none_or(|topics| !topics.contains_key(topic))
         });
         for (group, topics) in record {
@@ -100,8 +100,8 @@ impl KnownFilters {
     }
 
     /// From now on, only what this broker has heard holds in the chosen groups and topics.
-    pub(super) fn disinherit(&mut self, now: Instant, is_chosen: impl Fn(&str, &str) -> bool) {
-        for (group, topic) in self.changed.clone().iter().filter(|(group, topic)| is_chosen(group, topic)) {
+    pub(super) fn clear_inherited(&mut self, now: Instant, is_selected: impl Fn(&str, &str) -> bool) {
+        for (group, topic) in self.changed.clone().iter().filter(|(group, topic)| is_selected(group, topic)) {
             self.update(group, topic, |filters| filters.inherit(topic, &[], now));
         }
     }

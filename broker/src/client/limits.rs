@@ -64,7 +64,7 @@ pub(super) fn check_subscription(data: &SubscriptionData) -> Result<(), BrokerEr
 }
 
 /// The approximate memory of a subscription. Its expression is kept as text and in parsed form.
-pub(super) fn bytes_of(data: &SubscriptionData) -> usize {
+pub(super) fn subscription_bytes(data: &SubscriptionData) -> usize {
     let tags: usize = data.tags_set.iter().map(|tag| tag.len() + TAG_BYTES).sum();
     SUBSCRIPTION_BYTES + 2 * data.topic.len() + 4 * data.sub_string.len() + tags + 8 * data.code_set.len()
 }

@@ -22,35 +22,35 @@ use super::peer_consumers::{COPY_COUNT, FILTER_CHANGES, PeerConsumers, WITH_COPI
 use super::registry::Client;
 use super::subscription::Subscription;
 use crate::error::BrokerError;
-use crate::request::{Access, Answer, OtherReplicas, Request, Row, Run, success};
+use crate::request::{Access, HandlerResult, HandlerSpec, ReplicaClient, Request, Runner, success};
 
 /// How long another replica may take to list its clients.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the lists need.
 pub(crate) struct ClientLists {
     pub(crate) clients: Arc<Clients>,
-    pub(crate) replicas: Arc<OtherReplicas>,
+    pub(crate) replicas: Arc<ReplicaClient>,
     pub(crate) peers: Arc<PeerConsumers>,
 }
 
-pub(super) fn rows(lists: &Arc<ClientLists>) -> Vec<Row> {
+pub(super) fn handlers(lists: &Arc<ClientLists>) -> Vec<HandlerSpec> {
     use RequestCode as Code;
-    let row = |code, run| Row::new(code, Access::Read, run).collected();
+    let spec = |code, run| HandlerSpec::new(code, Access::Read, run).collected_by_leader();
     vec![
-        Row::new(Code::GetConsumerListByGroup, Access::Read, Run::waits(lists, members)).unfenced(),
-        row(Code::GetConsumerConnectionList, Run::waits(lists, consumers)),
-        row(Code::GetProducerConnectionList, Run::waits(lists, producers)),
-        row(Code::GetAllProducerInfo, Run::waits(lists, all_producers)),
+        HandlerSpec::new(Code::GetConsumerListByGroup, Access::Read, Runner::task(lists, members)).unfenced(),
+        spec(Code::GetConsumerConnectionList, Runner::task(lists, consumers)),
+        spec(Code::GetProducerConnectionList, Runner::task(lists, producers)),
+        spec(Code::GetAllProducerInfo, Runner::task(lists, all_producers)),
     ]
 }
 
 /// GET_CONSUMER_LIST_BY_GROUP. A group without members is an error: an empty list would make its consumers drop all
 /// their queues.
-async fn members(lists: Arc<ClientLists>, request: Request) -> Answer {
+async fn members(lists: Arc<ClientLists>, request: Request) -> HandlerResult {
     let GetConsumerListByGroupRequestHeader { consumer_group: group } = request.header()?;
-    lists.clients.until_copied().await?;
-    lists.clients.note_request(&group, &request.caller);
+    lists.clients.wait_until_copied().await?;
+    lists.clients.record_request(&group, &request.caller);
     lists.peers.refresh(&group).await;
     let consumer_id_list = lists.clients.read().member_ids(&group);
     if consumer_id_list.is_empty() {
@@ -60,30 +60,30 @@ async fn members(lists: Arc<ClientLists>, request: Request) -> Answer {
 }
 
 /// GET_CONSUMER_CONNECTION_LIST.
-async fn consumers(lists: Arc<ClientLists>, request: Request) -> Answer {
+async fn consumers(lists: Arc<ClientLists>, request: Request) -> HandlerResult {
     let header: GetConsumerConnectionListRequestHeader = request.header()?;
     let command = RemotingCommand::request_with(RequestCode::GetConsumerConnectionList, &header);
-    let of_others = lists.of_others::<ConsumerConnection>(&request, command).await;
+    let remote_lists = lists.fetch_from_replicas::<ConsumerConnection>(&request, command).await;
     let with_copies = request.command.ext_fields.contains(WITH_COPIES);
     if with_copies {
         lists.clients.check_copied()?;
     }
-    let (own, copied) = lists.consumers_of(&header.consumer_group, with_copies);
+    let (local, copied) = lists.consumers_of(&header.consumer_group, with_copies);
     let copy_count = copied.as_ref().map(|copied| copied.connection_set.len());
-    let mut all = own.into_iter().chain(of_others).chain(copied);
+    let mut all = local.into_iter().chain(remote_lists).chain(copied);
     let offline = || BrokerError::ConsumerOffline { group: header.consumer_group.as_str().to_owned() };
-    let mut whole = all.next().ok_or_else(offline)?;
+    let mut merged = all.next().ok_or_else(offline)?;
     for more in all {
-        add_clients(&mut whole.connection_set, more.connection_set, |client| &client.client_id);
+        add_clients(&mut merged.connection_set, more.connection_set, |client| &client.client_id);
         for (topic, subscription) in more.subscription_table {
-            whole.subscription_table.entry(topic).or_insert(subscription);
+            merged.subscription_table.entry(topic).or_insert(subscription);
         }
     }
     // The leader recognises a member's forwarded commits by their address, so a peer gets all connections.
     if !with_copies {
-        lists.clients.keep_one_each(&mut whole.connection_set, |client| &client.client_id);
+        lists.clients.dedup_by_client_id(&mut merged.connection_set, |client| &client.client_id);
     }
-    let mut response = success().with_body(whole.encode());
+    let mut response = success().with_body(merged.encode());
     if let Some(count) = copy_count {
         response = response.with_ext(COPY_COUNT, &count.to_string());
     }
@@ -92,16 +92,16 @@ async fn consumers(lists: Arc<ClientLists>, request: Request) -> Answer {
 }
 
 /// GET_PRODUCER_CONNECTION_LIST.
-async fn producers(lists: Arc<ClientLists>, request: Request) -> Answer {
+async fn producers(lists: Arc<ClientLists>, request: Request) -> HandlerResult {
     let header: GetProducerConnectionListRequestHeader = request.header()?;
     let command = RemotingCommand::request_with(RequestCode::GetProducerConnectionList, &header);
-    let of_others = lists.of_others::<ProducerConnection>(&request, command).await;
-    let own = lists.clients.read().producers_of(&header.producer_group);
-    let mut connection_set: Vec<_> = own.iter().map(connection_body).collect();
-    for more in of_others {
+    let remote_lists = lists.fetch_from_replicas::<ProducerConnection>(&request, command).await;
+    let local = lists.clients.read().producers_of(&header.producer_group);
+    let mut connection_set: Vec<_> = local.iter().map(connection_body).collect();
+    for more in remote_lists {
         add_clients(&mut connection_set, more.connection_set, |client| &client.client_id);
     }
-    lists.clients.keep_one_each(&mut connection_set, |client| &client.client_id);
+    lists.clients.dedup_by_client_id(&mut connection_set, |client| &client.client_id);
     if connection_set.is_empty() {
         return Err(BrokerError::ProducerOffline { group: header.producer_group.as_str().to_owned() });
     }
@@ -109,9 +109,9 @@ async fn producers(lists: Arc<ClientLists>, request: Request) -> Answer {
 }
 
 /// GET_ALL_PRODUCER_INFO.
-async fn all_producers(lists: Arc<ClientLists>, request: Request) -> Answer {
+async fn all_producers(lists: Arc<ClientLists>, request: Request) -> HandlerResult {
     let command = RemotingCommand::request(RequestCode::GetAllProducerInfo);
-    let of_others = lists.of_others::<ProducerTableInfo>(&request, command).await;
+    let remote_lists = lists.fetch_from_replicas::<ProducerTableInfo>(&request, command).await;
     let info = |client: &Client| ProducerInfo {
         client_id: client.client_id.to_string(),
         language: client.language,
@@ -120,22 +120,25 @@ async fn all_producers(lists: Arc<ClientLists>, request: Request) -> Answer {
         remote_ip: format!("/{}", client.channel.peer()),
         version: client.version,
     };
-    let own = lists.clients.read().all_producers().into_iter();
-    let mut whole = ProducerTableInfo {
-        data: own.map(|(group, members)| (group, members.iter().map(info).collect())).collect(),
+    let local = lists.clients.read().all_producers().into_iter();
+    let mut merged = ProducerTableInfo {
+        data: local.map(|(group, members)| (group, members.iter().map(info).collect())).collect(),
     };
-    for (group, members) in of_others.into_iter().flat_map(|more| more.data) {
-        add_clients(whole.data.entry(group).or_default(), members, |info| &info.client_id);
+    for (group, members) in remote_lists.into_iter().flat_map(|more| more.data) {
+        add_clients(merged.data.entry(group).or_default(), members, |info| &info.client_id);
     }
-    whole.data.values_mut().for_each(|members| lists.clients.keep_one_each(members, |info| &info.client_id));
-    Ok(success().with_body(whole.encode()))
+    merged
+        .data
+        .values_mut()
+        .for_each(|members| lists.clients.dedup_by_client_id(members, |info| &info.client_id));
+    Ok(success().with_body(merged.encode()))
 }
 
 impl ClientLists {
     /// The lists of the other replicas.
-    async fn of_others<B: Body>(&self, request: &Request, command: RemotingCommand) -> Vec<B> {
-        let answers = self.replicas.ask(request, command, ANSWER_WITHIN).await;
-        answers.iter().filter_map(|answer| B::decode(&answer.body).ok()).collect()
+    async fn fetch_from_replicas<B: Body>(&self, request: &Request, command: RemotingCommand) -> Vec<B> {
+        let responses = self.replicas.call_all(request, command, RESPONSE_TIMEOUT).await;
+        responses.iter().filter_map(|response| B::decode(&response.body).ok()).collect()
     }
 
     /// The members that are connected to this broker, and its copies. No member is in both lists.
@@ -145,13 +148,13 @@ impl ClientLists {
         with_copies: bool,
     ) -> (Option<ConsumerConnection>, Option<ConsumerConnection>) {
         let clients = self.clients.read();
-        let own = clients.consumer_group(group).map(|group| {
+        let local = clients.consumer_group(group).map(|group| {
             group_body(group.members().map(connection_body), group.settings, &group.subscriptions)
         });
         let copied = clients.copied.get(group).filter(|_| with_copies);
         let copied =
             copied.map(|group| group_body(group.members().cloned(), group.settings, &group.subscriptions));
-        (own, copied)
+        (local, copied)
     }
 }
 
@@ -167,7 +170,7 @@ fn group_body(
         message_model: Some(settings.message_model),
         subscription_table: subscriptions
             .iter()
-            .map(|(topic, wanted)| (topic.to_string(), wanted.data.clone()))
+            .map(|(topic, subscription)| (topic.to_string(), subscription.data.clone()))
             .collect(),
     }
 }

@@ -11,13 +11,13 @@ use crate::request::ClientChannel;
 /// The most clients. Further ones learn of no eviction, and the broker still gives them no messages.
 const CLIENTS_MAX: usize = 100_000;
 /// Clients repeat their sets every 30 s.
-const KEPT_FOR: Duration = Duration::from_secs(180);
+const CHANNEL_TTL: Duration = Duration::from_secs(180);
 
 /// The connection of each client's last LITE_SUBSCRIPTION_CTL.
 #[derive(Debug, Default)]
-pub(super) struct LiteChannels(Mutex<HashMap<Box<str>, Reported>>);
+pub(super) struct LiteChannels(Mutex<HashMap<Box<str>, ChannelEntry>>);
 
-type Reported = (Arc<dyn ClientChannel>, Instant);
+type ChannelEntry = (Arc<dyn ClientChannel>, Instant);
 
 impl LiteChannels {
     pub(super) fn insert(&self, client_id: &str, channel: &Arc<dyn ClientChannel>, now: Instant) {
@@ -32,6 +32,6 @@ impl LiteChannels {
     }
 
     pub(super) fn expire(&self, now: Instant) {
-        self.0.lock().retain(|_, (channel, at)| now < *at + KEPT_FOR && !channel.is_closed());
+        self.0.lock().retain(|_, (channel, at)| now < *at + CHANNEL_TTL && !channel.is_closed());
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::Tasks;
-use disk::{Disk, DiskError, OpenHow, read_whole, replace_file};
+use disk::{Disk, DiskError, OpenMode, read_file, replace_file};
 use parking_lot::Mutex;
 use runtime::Runtime;
 
@@ -22,7 +22,7 @@ use crate::state::{Change, encode};
 /// The file's name in `config/`.
 pub(crate) const LOCK_FILE: &str = "orderLocks.json";
 /// How long a response waits for the file. Source: RocketMQ `RebalanceImpl.lock`, which gives up after 1 s.
-const SAVED_WITHIN: Duration = Duration::from_millis(500);
+const SAVE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The text before the entries.
 const HEAD: &[u8] = br#"{"locks":["#;
 /// The text after the entries.
@@ -37,12 +37,12 @@ pub(crate) struct LockFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     /// Absent while the file takes no more entries.
-    list: Mutex<Option<List>>,
+    extent: Mutex<Option<ListExtent>>,
 }
 
 /// The list of entries in the file, which is not empty.
 #[derive(Debug, Clone, Copy)]
-struct List {
+struct ListExtent {
     end: u64,
     end_max: u64,
 }
@@ -57,24 +57,24 @@ impl LockFile {
         tasks: &Tasks,
     ) -> Arc<Self> {
         read_into(&locks, &*disk, &path);
-        let file = Arc::new(Self { locks, disk, path, list: Mutex::default() });
-        tasks.until_stopped("saved locks", Arc::clone(&file).keep_writing(runtime));
+        let file = Arc::new(Self { locks, disk, path, extent: Mutex::default() });
+        tasks.spawn_until_stopped("saved locks", Arc::clone(&file).write_loop(runtime));
         file
     }
 
     /// Waits until the file has the present owners. Requests that wait together share one write.
-    pub(crate) async fn until_written(&self) {
-        let _ = tokio::time::timeout(SAVED_WITHIN, self.locks.saver.until_tried()).await;
+    pub(crate) async fn wait_until_written(&self) {
+        let _ = tokio::time::timeout(SAVE_TIMEOUT, self.locks.saver.wait_for_attempt()).await;
     }
 
-    async fn keep_writing(self: Arc<Self>, runtime: Runtime) {
+    async fn write_loop(self: Arc<Self>, runtime: Runtime) {
         let (file, clock) = (Arc::clone(&self), runtime.clone());
         let save = move || file.save(clock.unix_ms());
         self.locks.saver.run("the locks of orderly consumers", Duration::ZERO, &runtime, save).await;
     }
 
     fn save(&self, now_ms: i64) -> Result<(), DiskError> {
-        let mut list = self.list.lock();
+        let mut list = self.extent.lock();
         *list = match (list.take().filter(|list| list.end < list.end_max), self.locks.take_unsaved()) {
             (Some(list), Some(changed)) => Some(self.extend(list, &changed)?),
             _ => self.replace(&self.locks.take_all_to_save(now_ms))?,
@@ -82,22 +82,22 @@ impl LockFile {
         Ok(())
     }
 
-    fn extend(&self, list: List, changed: &[SavedLock]) -> Result<List, DiskError> {
+    fn extend(&self, list: ListExtent, changed: &[SavedLock]) -> Result<ListExtent, DiskError> {
         if changed.is_empty() {
             return Ok(list);
         }
-        let text = text_of(b",", changed);
-        let file = self.disk.open(&self.path, OpenHow::Write);
+        let text = encode_entries(b",", changed);
+        let file = self.disk.open(&self.path, OpenMode::Write);
         let written = file.and_then(|file| file.write_at(list.end, &text).and_then(|()| file.sync_data()));
         written.map_err(|error| DiskError::io("write", &self.path, error))?;
-        Ok(List { end: list.end + (text.len() - TAIL.len()) as u64, ..list })
+        Ok(ListExtent { end: list.end + (text.len() - TAIL.len()) as u64, ..list })
     }
 
-    fn replace(&self, all: &[SavedLock]) -> Result<Option<List>, DiskError> {
-        let text = text_of(HEAD, all);
+    fn replace(&self, all: &[SavedLock]) -> Result<Option<ListExtent>, DiskError> {
+        let text = encode_entries(HEAD, all);
         replace_file(&*self.disk, &self.path, &text)?;
         let end = (text.len() - TAIL.len()) as u64;
-        Ok((!all.is_empty()).then_some(List { end, end_max: end + end.max(GROWTH_MIN) }))
+        Ok((!all.is_empty()).then_some(ListExtent { end, end_max: end + end.max(GROWTH_MIN) }))
     }
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn inherited_locks(disk: &dyn Disk, path: &Path, now_ms: i64) -> Vec<
 
 /// The `.bak` is not read: it has locks that were released since.
 fn read_into(locks: &OrderLocks, disk: &dyn Disk, path: &Path) {
-    let text = match read_whole(disk, path) {
+    let text = match read_file(disk, path) {
         Ok(Some(text)) => text,
         Ok(None) => return,
         Err(error) => return tracing::warn!(%error, "ignoring the saved locks of orderly consumers"),
@@ -126,7 +126,7 @@ fn read_into(locks: &OrderLocks, disk: &dyn Disk, path: &Path) {
 }
 
 /// The text from `head` to the end of the file.
-fn text_of(head: &[u8], entries: &[SavedLock]) -> Vec<u8> {
+fn encode_entries(head: &[u8], entries: &[SavedLock]) -> Vec<u8> {
     let list = encode(&entries);
     let without_brackets = &list[1..list.len() - 1];
     [head, without_brackets, TAIL].concat()

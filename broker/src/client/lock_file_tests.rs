@@ -8,7 +8,7 @@ use doubles::MemDisk;
 
 use super::super::order_locks::{LockChange, LockQueue};
 use super::*;
-use crate::state::{Change, Deleted, Table};
+use crate::state::{Change, DeletedObject, Table};
 
 const NOW_MS: i64 = 1_767_225_600_000;
 
@@ -17,9 +17,9 @@ fn queue(topic: &str, queue: i32) -> LockQueue {
 }
 
 impl LockFile {
-    fn on(disk: Arc<dyn Disk>) -> Self {
+    fn open(disk: Arc<dyn Disk>) -> Self {
         let locks = Arc::new(OrderLocks::new(100_000));
-        let file = Self { locks, disk, path: Path::new("/").join(LOCK_FILE), list: Mutex::default() };
+        let file = Self { locks, disk, path: Path::new("/").join(LOCK_FILE), extent: Mutex::default() };
         read_into(&file.locks, &*file.disk, &file.path);
         file
     }
@@ -40,11 +40,11 @@ impl LockFile {
     }
 
     fn text(&self) -> Vec<u8> {
-        read_whole(&*self.disk, &self.path).unwrap().unwrap()
+        read_file(&*self.disk, &self.path).unwrap().unwrap()
     }
 
     fn restarted(&self) -> Arc<OrderLocks> {
-        Self::on(Arc::clone(&self.disk)).locks
+        Self::open(Arc::clone(&self.disk)).locks
     }
 }
 
@@ -56,7 +56,7 @@ fn owners(locks: &OrderLocks, topic: &str) -> String {
 #[test]
 fn a_change_writes_only_its_own_locks() {
     let disk = Arc::new(MemDisk::new());
-    let file = LockFile::on(Arc::clone(&disk) as _);
+    let file = LockFile::open(Arc::clone(&disk) as _);
     file.lock("Other", 0..5_000, "o").unwrap();
     let before = file.text();
     file.lock("T", 0..3, "a").unwrap();
@@ -64,7 +64,7 @@ fn a_change_writes_only_its_own_locks() {
     file.unlock(0, "a");
     file.unlock(1, "a");
     file.lock("T", 1..2, "b").unwrap();
-    file.locks.forget(Deleted::Topic("Deleted"));
+    file.locks.remove_deleted(DeletedObject::Topic("Deleted"));
     file.save(NOW_MS).unwrap();
     disk.crash();
     let after = file.text();
@@ -80,19 +80,19 @@ fn in_a_file_of_release_0_11_0_the_last_entry_of_a_queue_counts() {
         ["G",{"topic":"T","broker":"broker-a","queue":1},["a",1767225600000]],
         ["G",{"topic":"T","broker":"broker-a","queue":0},["",0]],
         ["G",{"topic":"T","broker":"broker-a","queue":1},["b",1767225600000]]],"swept_ms":0}"#;
-    let file = LockFile::on(Arc::new(MemDisk::new()));
+    let file = LockFile::open(Arc::new(MemDisk::new()));
     replace_file(&*file.disk, &file.path, text.replace([' ', '\n'], "").as_bytes()).unwrap();
     assert_eq!(owners(&file.restarted(), "T"), "-b--");
 }
 
 #[test]
 fn a_torn_end_costs_only_the_locks_in_it() {
-    let file = LockFile::on(Arc::new(MemDisk::new()));
+    let file = LockFile::open(Arc::new(MemDisk::new()));
     file.lock("T", 0..2, "a").unwrap();
-    let kept = file.text().len() - TAIL.len();
+    let intact_len = file.text().len() - TAIL.len();
     file.lock("T", 2..3, "b").unwrap();
     let text = file.text();
-    for end in kept..text.len() - TAIL.len() {
+    for end in intact_len..text.len() - TAIL.len() {
         replace_file(&*file.disk, &file.path, &[&text[..end], &[0; 20]].concat()).unwrap();
         assert_eq!(owners(&file.restarted(), "T"), "aa--", "{end}");
     }
@@ -101,7 +101,7 @@ fn a_torn_end_costs_only_the_locks_in_it() {
 #[test]
 fn the_write_after_a_failed_one_has_its_locks() {
     let disk = Arc::new(MemDisk::new());
-    let file = LockFile::on(Arc::clone(&disk) as _);
+    let file = LockFile::open(Arc::clone(&disk) as _);
     file.lock("T", 0..1, "a").unwrap();
     disk.fail_write(1, ErrorKind::Other);
     file.lock("T", 1..2, "b").unwrap_err();
@@ -111,7 +111,7 @@ fn the_write_after_a_failed_one_has_its_locks() {
 
 #[test]
 fn released_locks_do_not_let_the_file_grow_without_end() {
-    let file = LockFile::on(Arc::new(MemDisk::new()));
+    let file = LockFile::open(Arc::new(MemDisk::new()));
     for _ in 0..1_000 {
         file.lock("T", 0..1, "a").unwrap();
         file.unlock(0, "a");

@@ -13,12 +13,12 @@ use runtime::Runtime;
 use tokio::sync::Notify;
 
 use crate::error::BrokerError;
-use crate::request::{OnAnswered, fits_response};
+use crate::request::{OnResponse, fits_response};
 
 /// How long a fetch waits for a request. The endpoint fetches again at once.
-const FETCH_WAIT: Duration = Duration::from_secs(1);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// An endpoint that has not fetched for this long is gone.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const ENDPOINT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most endpoints.
 const ENDPOINTS_MAX: usize = 4_096;
 /// The most requests without a response, and the most bytes of those that were not fetched, of all endpoints together.
@@ -30,15 +30,15 @@ const FETCHED_BYTES_MAX: usize = 1 << 20;
 
 /// A mailbox for each endpoint.
 pub(super) struct Mailboxes {
-    state: Mutex<State>,
+    state: Mutex<Inner>,
     runtime: Runtime,
 }
 
 #[derive(Default)]
-struct State {
+struct Inner {
     mailboxes: BTreeMap<u128, Mailbox>,
     /// By endpoint and `opaque`, with the deadline.
-    pending: BTreeMap<(u128, i32), (Instant, OnAnswered)>,
+    pending: BTreeMap<(u128, i32), (Instant, OnResponse)>,
     last_opaque: i32,
     queued_bytes: usize,
 }
@@ -66,7 +66,7 @@ impl Mailboxes {
     pub(super) fn open(&self, endpoint: u128) -> Result<(), BrokerError> {
         let mailboxes = &mut self.state.lock().mailboxes;
         if mailboxes.len() >= ENDPOINTS_MAX && !mailboxes.contains_key(&endpoint) {
-            return Err(BrokerError::TableFull { what: "gRPC endpoints", max: ENDPOINTS_MAX });
+            return Err(BrokerError::LimitReached { what: "gRPC endpoints", max: ENDPOINTS_MAX });
         }
         let fetched_at = self.runtime.now();
         let new = || Mailbox { queued: VecDeque::new(), posted: Arc::default(), fetched_at, is_new: true };
@@ -84,19 +84,19 @@ impl Mailboxes {
         &self,
         endpoint: u128,
         mut request: RemotingCommand,
-        within: Duration,
-        done: OnAnswered,
+        timeout: Duration,
+        on_response: OnResponse,
     ) {
         let mut state = self.state.lock();
-        let State { mailboxes, pending, last_opaque, queued_bytes } = &mut *state;
+        let Inner { mailboxes, pending, last_opaque, queued_bytes } = &mut *state;
         let has_capacity = pending.len() < PENDING_MAX && *queued_bytes < QUEUED_BYTES_MAX;
         let Some(mailbox) = mailboxes.get_mut(&endpoint).filter(|_| has_capacity) else {
             drop(state);
-            return fail(done, "the client's gRPC endpoint does not fetch its requests");
+            return fail(on_response, "the client's gRPC endpoint does not fetch its requests");
         };
         *last_opaque = last_opaque.wrapping_add(1);
         request.opaque = *last_opaque;
-        pending.insert((endpoint, request.opaque), (self.runtime.now() + within, done));
+        pending.insert((endpoint, request.opaque), (self.runtime.now() + timeout, on_response));
         *queued_bytes += request.body.len();
         mailbox.queued.push_back(request);
         mailbox.posted.notify_one();
@@ -109,12 +109,12 @@ impl Mailboxes {
         if !frames.is_empty() {
             return Some(frames);
         }
-        let _ = tokio::time::timeout(FETCH_WAIT, posted.notified()).await;
+        let _ = tokio::time::timeout(FETCH_TIMEOUT, posted.notified()).await;
         Some(self.take(endpoint)?.0)
     }
 
     fn take(&self, endpoint: u128) -> Option<(BytesMut, Arc<Notify>)> {
-        let State { mailboxes, queued_bytes, .. } = &mut *self.state.lock();
+        let Inner { mailboxes, queued_bytes, .. } = &mut *self.state.lock();
         let mailbox = mailboxes.get_mut(&endpoint)?;
         mailbox.fetched_at = self.runtime.now();
         if std::mem::take(&mut mailbox.is_new) {
@@ -137,8 +137,8 @@ impl Mailboxes {
     pub(super) fn respond(&self, endpoint: u128, mut frames: BytesMut) {
         while let Ok(Some(response)) = frame::decode(&mut frames) {
             let pending = self.state.lock().pending.remove(&(endpoint, response.opaque));
-            if let Some((_, done)) = pending {
-                done(Ok(response));
+            if let Some((_, on_response)) = pending {
+                on_response(Ok(response));
             }
         }
     }
@@ -147,25 +147,25 @@ impl Mailboxes {
     pub(super) fn expire(&self) {
         let now = self.runtime.now();
         let overdue: Vec<_> = {
-            let State { mailboxes, pending, queued_bytes, .. } = &mut *self.state.lock();
+            let Inner { mailboxes, pending, queued_bytes, .. } = &mut *self.state.lock();
             mailboxes.retain(|_, mailbox| mailbox.is_alive(now));
             let queued = mailboxes.values().flat_map(|mailbox| &mailbox.queued);
             *queued_bytes = queued.map(|request| request.body.len()).sum();
             pending.extract_if(.., |_, (deadline, _)| *deadline <= now).collect()
         };
-        for (_, (_, done)) in overdue {
-            fail(done, "the client's gRPC endpoint did not respond in time");
+        for (_, (_, on_response)) in overdue {
+            fail(on_response, "the client's gRPC endpoint did not respond in time");
         }
     }
 }
 
 impl Mailbox {
     fn is_alive(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.fetched_at) < SILENCE_MAX
+        now.saturating_duration_since(self.fetched_at) < ENDPOINT_IDLE_TIMEOUT
     }
 }
 
 /// Responds in place of a client that a request did not reach.
-pub(super) fn fail(done: OnAnswered, reason: &str) {
-    done(Ok(RemotingCommand::response(ResponseCode::SystemError).with_remark(reason)));
+pub(super) fn fail(on_response: OnResponse, reason: &str) {
+    on_response(Ok(RemotingCommand::response(ResponseCode::SystemError).with_remark(reason)));
 }

@@ -14,27 +14,27 @@ const ENTRY_BYTES: usize = 96;
 
 /// One connection of a consumer.
 #[derive(Debug, Clone)]
-pub(crate) struct Member {
+pub(crate) struct MemberInfo {
     /// When it joined its group, in milliseconds since 1970.
     pub(crate) joined_ms: i64,
     pub(crate) settings: ConsumerSettings,
-    pub(crate) filters: Filters,
+    pub(crate) filters: MemberFilters,
 }
 
 /// A member's filter for each topic. That for the group's retry topic lists the member's other topics. Clones share
 /// their memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Filters(pub(super) Arc<BTreeMap<String, String>>);
+pub(crate) struct MemberFilters(pub(super) Arc<BTreeMap<String, String>>);
 
-impl Filters {
-    pub(super) fn of(subscriptions: &[SubscriptionData]) -> Self {
-        Self(Arc::new(subscriptions.iter().map(|data| (data.topic.clone(), text_of(data))).collect()))
+impl MemberFilters {
+    pub(super) fn from_subscriptions(subscriptions: &[SubscriptionData]) -> Self {
+        Self(Arc::new(subscriptions.iter().map(|data| (data.topic.clone(), filter_text_of(data))).collect()))
     }
 
     /// The filters that the application has chosen.
-    pub(crate) fn chosen(&self) -> BTreeMap<String, String> {
-        let chosen = self.0.iter().filter(|(topic, _)| !topic::is_retry(topic));
-        chosen.map(|(topic, filter)| (topic.clone(), filter.clone())).collect()
+    pub(crate) fn user_filters(&self) -> BTreeMap<String, String> {
+        let user_filters = self.0.iter().filter(|(topic, _)| !topic::is_retry(topic));
+        user_filters.map(|(topic, filter)| (topic.clone(), filter.clone())).collect()
     }
 
     /// Their approximate memory.
@@ -45,7 +45,10 @@ impl Filters {
 
 /// A member's subscriptions as they are compared. Clients subscribe to their retry topic with `*`, and pass each retry to whatever
 /// listener they have. So its filter names the member's topics in place of tags.
-pub(super) fn compared(group: &str, subscriptions: &[SubscriptionData]) -> Vec<SubscriptionData> {
+pub(super) fn comparable_subscriptions(
+    group: &str,
+    subscriptions: &[SubscriptionData],
+) -> Vec<SubscriptionData> {
     let (retries, mut own): (Vec<_>, Vec<_>) =
         subscriptions.iter().cloned().partition(|data| topic::is_retry(&data.topic));
     let topic = topic::retry_topic(group);
@@ -57,6 +60,6 @@ pub(super) fn compared(group: &str, subscriptions: &[SubscriptionData]) -> Vec<S
 }
 
 /// The text by which filters are compared.
-pub(super) fn text_of(data: &SubscriptionData) -> String {
+pub(super) fn filter_text_of(data: &SubscriptionData) -> String {
     filter_text(data.is_tag(), &data.sub_string)
 }

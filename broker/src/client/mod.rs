@@ -2,8 +2,8 @@
 
 mod clients;
 mod consumers;
-mod copied;
-mod departed;
+mod copied_groups;
+mod departed_groups;
 mod filter_recorder;
 mod forwarded_requests;
 mod heartbeat;
@@ -27,10 +27,10 @@ pub(crate) mod relay;
 mod relay_requests;
 mod relayed_clients;
 mod subscription;
+mod subscription_filter;
 mod topic_filters;
-mod wanted;
 
-pub(crate) use clients::{Clients, FilterOf};
+pub(crate) use clients::{Clients, FilterSource};
 pub use consumers::{ConsumerGroup, ConsumerSettings};
 pub(crate) use filter_recorder::{FILTER_FILE, FilterRecorder};
 pub(crate) use forwarded_requests::ForwardedRequests;
@@ -39,36 +39,36 @@ pub(crate) use limits::{CLIENT_ID_BYTES_MAX, EXPRESSION_BYTES_MAX, check_attempt
 pub(crate) use lists::ClientLists;
 pub(crate) use lock_file::{LOCK_FILE, LockFile, inherited_locks};
 pub(crate) use lock_requests::LockRequests;
-pub(crate) use mixed_read::{MixedRead, records};
-pub(crate) use namespaces::{NAMESPACE, kept_namespace};
+pub(crate) use mixed_read::{MixedRead, split_records};
+pub(crate) use namespaces::{NAMESPACE, truncate_namespace};
 pub(crate) use offset_requests::{OffsetRequests, check_queue};
 pub use order_locks::{LockQueue, OrderLocks};
 pub(crate) use peer_consumers::PeerConsumers;
 pub use pulled_offsets::PulledOffsets;
 pub(crate) use registry::CLIENT_INNER_PRODUCER;
-pub use registry::{Client, ClientRegistry, Expired, Registered, RegistryLimits};
+pub use registry::{Client, ClientRegistry, ExpiredClients, RegisterResult, RegistryLimits};
 pub(crate) use relayed_clients::RelayedClients;
 pub use subscription::Subscription;
-pub use wanted::{FilterError, Wanted};
+pub use subscription_filter::{FilterError, SubscriptionFilter};
 
 use std::sync::Arc;
 
-use crate::request::Row;
-pub use crate::request::{ClientChannel, OnAnswered};
+use crate::request::HandlerSpec;
+pub use crate::request::{ClientChannel, OnResponse};
 
 /// The requests of clients about themselves, and those that the broker forwards to them.
-pub(crate) fn rows(
+pub(crate) fn handlers(
     heartbeats: &Arc<HeartbeatRequests>,
     locks: &LockRequests,
     offsets: &Arc<OffsetRequests>,
     forwarded: &Arc<ForwardedRequests>,
     lists: &Arc<ClientLists>,
-) -> Vec<Row> {
-    let mut rows = heartbeat::rows(heartbeats);
-    rows.append(&mut relay_requests::rows(heartbeats));
-    rows.append(&mut lock_requests::rows(locks));
-    rows.append(&mut offset_requests::rows(offsets));
-    rows.append(&mut forwarded_requests::rows(forwarded));
-    rows.append(&mut lists::rows(lists));
-    rows
+) -> Vec<HandlerSpec> {
+    let mut specs = heartbeat::handlers(heartbeats);
+    specs.append(&mut relay_requests::handlers(heartbeats));
+    specs.append(&mut lock_requests::handlers(locks));
+    specs.append(&mut offset_requests::handlers(offsets));
+    specs.append(&mut forwarded_requests::handlers(forwarded));
+    specs.append(&mut lists::handlers(lists));
+    specs
 }

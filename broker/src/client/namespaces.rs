@@ -18,11 +18,11 @@ const NAMESPACE_BYTES_MAX: usize = 255;
 
 /// The namespace of a request's client; empty if it has none.
 pub(super) fn namespace_of(command: &RemotingCommand) -> &str {
-    kept_namespace(command.ext_fields.get(NAMESPACE).unwrap_or_default())
+    truncate_namespace(command.ext_fields.get(NAMESPACE).unwrap_or_default())
 }
 
 /// The part of a namespace that is kept.
-pub(crate) fn kept_namespace(namespace: &str) -> &str {
+pub(crate) fn truncate_namespace(namespace: &str) -> &str {
     &namespace[..namespace.floor_char_boundary(NAMESPACE_BYTES_MAX)]
 }
 

@@ -1,7 +1,7 @@
 //! The locks of orderly consumers: which client of a group may consume which queue.
 //!
 //! Always true: a queue of a group belongs to at most one client at a time, even while the leader changes. A lock that was not
-//! renewed for [`LOCK_LIVE`] has no owner. RocketMQ keeps locks in the memory of one broker, so that after a failover a
+//! renewed for [`LOCK_TTL`] has no owner. RocketMQ keeps locks in the memory of one broker, so that after a failover a
 //! second client gets the queue while the first still consumes it. Here the locks are a replicated table, which a classic
 //! master keeps in a file.
 
@@ -9,33 +9,33 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::Saver;
+use daemon::FileSaver;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Change, Deleted, Effect, StateError, Table, TableId, decode, encode};
+use crate::state::{Change, DeletedObject, Effect, StateError, Table, TableId, decode, encode};
 
 /// The table's number in the log.
 const TABLE: TableId = TableId::OrderLocks;
 
 /// A lock that is not renewed lives this long. Source: RocketMQ `RebalanceLockManager.REBALANCE_LOCK_MAX_LIVE_TIME`.
-pub const LOCK_LIVE: Duration = Duration::from_secs(60);
+pub const LOCK_TTL: Duration = Duration::from_secs(60);
 
 /// Clients renew every 20 s and trust a lock for 30 s; the broker must remember it for longer than both.
-const _: () = assert!(LOCK_LIVE.as_secs() > 30);
+const _: () = assert!(LOCK_TTL.as_secs() > 30);
 
 /// A renewal needs a write only if the saved one is older than this. Clients renew every 20 s.
-const UNSAVED_MAX: Duration = Duration::from_secs(25);
+const UNSAVED_AGE_MAX: Duration = Duration::from_secs(25);
 
 /// After a restart a lock still lives for longer than its client trusts it.
-const _: () = assert!(LOCK_LIVE.as_secs() - UNSAVED_MAX.as_secs() > 30);
+const _: () = assert!(LOCK_TTL.as_secs() - UNSAVED_AGE_MAX.as_secs() > 30);
 
 /// The most entries that wait for a master's file while its disk stalls. After that the file is written whole.
 const UNSAVED_ENTRIES_MAX: usize = 100_000;
 
 /// How often a full table is searched for expired locks at most. A sweep visits every lock while all other requests for locks
 /// wait, and the clients that find the table full repeat requests for many queues.
-const SWEEP_EVERY: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A queue as clients identify it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -83,12 +83,12 @@ impl Lock {
 
     /// A clock that was wrong for a while must not make a lock live forever.
     fn is_live(&self, now_ms: i64) -> bool {
-        u128::from(self.renewed_ms.abs_diff(now_ms)) <= LOCK_LIVE.as_millis()
+        u128::from(self.renewed_ms.abs_diff(now_ms)) <= LOCK_TTL.as_millis()
     }
 }
 
 /// Group → queue → lock.
-type Groups = BTreeMap<Box<str>, BTreeMap<LockQueue, Lock>>;
+type LocksByGroup = BTreeMap<Box<str>, BTreeMap<LockQueue, Lock>>;
 
 /// The locked queues of one topic among those of a group.
 fn queues_of<'a>(
@@ -101,18 +101,18 @@ fn queues_of<'a>(
 
 /// Each client with the number of its locks.
 #[derive(Debug, Default)]
-struct Clients(HashMap<Arc<str>, usize>);
+struct LockCounts(HashMap<Arc<str>, usize>);
 
-impl Clients {
+impl LockCounts {
     /// Counts one more lock of a client.
-    fn take(&mut self, client: &str) -> Arc<str> {
+    fn increment(&mut self, client: &str) -> Arc<str> {
         let id = self.0.get_key_value(client).map_or_else(|| client.into(), |(id, _)| Arc::clone(id));
         *self.0.entry(Arc::clone(&id)).or_default() += 1;
         id
     }
 
     /// Counts one lock less.
-    fn give_back(&mut self, client: &str) {
+    fn decrement(&mut self, client: &str) {
         if let Some(count) = self.0.get_mut(client) {
             *count -= 1;
             if *count == 0 {
@@ -123,11 +123,11 @@ impl Clients {
 }
 
 #[derive(Debug, Default)]
-struct Locks {
-    groups: Groups,
+struct LockState {
+    groups: LocksByGroup,
     /// The groups that have locks in each topic.
     groups_by_topic: HashMap<Box<str>, BTreeSet<Box<str>>>,
-    clients: Clients,
+    clients: LockCounts,
     count: usize,
     swept_ms: i64,
     /// Whether the change that is being applied has to be saved.
@@ -139,16 +139,16 @@ struct Locks {
 /// The locks of one broker.
 #[derive(Debug)]
 pub struct OrderLocks {
-    locks: Mutex<Locks>,
+    locks: Mutex<LockState>,
     limit: usize,
     /// Learns of each change that a master has to save.
-    pub(super) saver: Saver,
+    pub(super) saver: FileSaver,
 }
 
 impl OrderLocks {
     /// An empty table that keeps at most `limit` locks.
     pub fn new(limit: usize) -> Self {
-        Self { locks: Mutex::default(), limit, saver: Saver::default() }
+        Self { locks: Mutex::default(), limit, saver: FileSaver::default() }
     }
 
     /// Adds the entries of a master's file, in their order.
@@ -182,11 +182,11 @@ impl OrderLocks {
         entries
     }
 
-    fn change(&self, change: impl FnOnce(&mut Locks)) {
+    fn change(&self, change: impl FnOnce(&mut LockState)) {
         let mut locks = self.locks.lock();
         change(&mut locks);
         if std::mem::take(&mut locks.needs_save) {
-            self.saver.note_change();
+            self.saver.mark_dirty();
         }
     }
 
@@ -205,16 +205,16 @@ impl OrderLocks {
     }
 
     /// The number of a client's locks, including expired ones until the next sweep.
-    pub(crate) fn held_by(&self, client: &str) -> usize {
+    pub(crate) fn lock_count(&self, client: &str) -> usize {
         self.locks.lock().clients.0.get(client).copied().unwrap_or(0)
     }
 
     /// The number of these queues whose lock the client does not have yet.
     pub(crate) fn count_new(&self, group: &str, queues: &[LockQueue], client: &str) -> usize {
         let locks = self.locks.lock();
-        let of_group = locks.groups.get(group);
-        let holder = |queue: &LockQueue| Some(&*of_group?.get(queue)?.client);
-        queues.iter().filter(|queue| holder(queue) != Some(client)).count()
+        let group_locks = locks.groups.get(group);
+        let owner = |queue: &LockQueue| Some(&*group_locks?.get(queue)?.client);
+        queues.iter().filter(|queue| owner(queue) != Some(client)).count()
     }
 
     /// Whether any queue of the group is locked now, which means that its consumers are orderly ones.
@@ -224,18 +224,18 @@ impl OrderLocks {
     }
 }
 
-impl Locks {
+impl LockState {
     fn lock(&mut self, group: &str, queue: LockQueue, client: &str, now_ms: i64, limit: usize) {
         let is_new_entry = match self.groups.get_mut(group).and_then(|locks| locks.get_mut(&queue)) {
             Some(lock) if &*lock.client == client => {
                 lock.renewed_ms = now_ms;
-                u128::from(lock.saved_ms.abs_diff(now_ms)) > UNSAVED_MAX.as_millis()
+                u128::from(lock.saved_ms.abs_diff(now_ms)) > UNSAVED_AGE_MAX.as_millis()
             }
             Some(lock) => !lock.is_live(now_ms),
-            None => self.has_room(now_ms, limit),
+            None => self.has_capacity(now_ms, limit),
         };
         if is_new_entry {
-            self.note_unsaved(group, &queue, client, now_ms);
+            self.record_unsaved(group, &queue, client, now_ms);
             self.insert(group, queue, client, now_ms);
         }
     }
@@ -247,29 +247,29 @@ impl Locks {
         }
     }
 
-    fn forget(&mut self, deleted: Deleted<'_>) {
+    fn remove_deleted(&mut self, deleted: DeletedObject<'_>) {
         match deleted {
-            Deleted::Group(group) => {
+            DeletedObject::Group(group) => {
                 let queues =
                     Vec::from_iter(self.groups.get(group).into_iter().flat_map(BTreeMap::keys).cloned());
                 queues.iter().for_each(|queue| self.release(group, queue));
             }
-            Deleted::Topic(topic) => {
+            DeletedObject::Topic(topic) => {
                 for group in self.groups_by_topic.remove(topic).unwrap_or_default() {
                     let queues = Vec::from_iter(queues_of(&self.groups[&group], topic).cloned());
                     queues.iter().for_each(|queue| self.release(&group, queue));
                 }
             }
-            Deleted::Offsets(_) => {}
+            DeletedObject::Offsets(_) => {}
         }
     }
 
     fn release(&mut self, group: &str, queue: &LockQueue) {
-        self.note_unsaved(group, queue, "", 0);
+        self.record_unsaved(group, queue, "", 0);
         self.remove(group, queue);
     }
 
-    fn note_unsaved(&mut self, group: &str, queue: &LockQueue, client: &str, renewed_ms: i64) {
+    fn record_unsaved(&mut self, group: &str, queue: &LockQueue, client: &str, renewed_ms: i64) {
         self.needs_save = true;
         self.unsaved.take_if(|unsaved| unsaved.len() >= UNSAVED_ENTRIES_MAX);
         if let Some(unsaved) = &mut self.unsaved {
@@ -282,9 +282,9 @@ impl Locks {
         if !self.groups_by_topic.get(&queue.topic).is_some_and(|groups| groups.contains(group)) {
             self.groups_by_topic.entry(queue.topic.clone()).or_default().insert(group.into());
         }
-        let lock = Lock::new(self.clients.take(client), renewed_ms);
+        let lock = Lock::new(self.clients.increment(client), renewed_ms);
         match self.groups.entry(group.into()).or_default().insert(queue, lock) {
-            Some(before) => self.clients.give_back(&before.client),
+            Some(before) => self.clients.decrement(&before.client),
             None => self.count += 1,
         }
     }
@@ -292,7 +292,7 @@ impl Locks {
     fn remove(&mut self, group: &str, queue: &LockQueue) {
         let Some(locks) = self.groups.get_mut(group) else { return };
         let Some(lock) = locks.remove(queue) else { return };
-        self.clients.give_back(&lock.client);
+        self.clients.decrement(&lock.client);
         self.count -= 1;
         if queues_of(locks, &queue.topic).next().is_none()
             && let Some(groups) = self.groups_by_topic.get_mut(&queue.topic)
@@ -311,16 +311,16 @@ impl Locks {
     fn sweep(&mut self, now_ms: i64) {
         let mut expired = Vec::new();
         for (group, locks) in &self.groups {
-            let of_group = locks.iter().filter(|(_, lock)| !lock.is_live(now_ms));
-            expired.extend(of_group.map(|(queue, _)| (group.clone(), queue.clone())));
+            let group_expired = locks.iter().filter(|(_, lock)| !lock.is_live(now_ms));
+            expired.extend(group_expired.map(|(queue, _)| (group.clone(), queue.clone())));
         }
         expired.iter().for_each(|(group, queue)| self.remove(group, queue));
         self.swept_ms = now_ms;
     }
 
     /// Whether one more lock fits, after a sweep if one is due.
-    fn has_room(&mut self, now_ms: i64, limit: usize) -> bool {
-        let is_due = u128::from(self.swept_ms.abs_diff(now_ms)) >= SWEEP_EVERY.as_millis();
+    fn has_capacity(&mut self, now_ms: i64, limit: usize) -> bool {
+        let is_due = u128::from(self.swept_ms.abs_diff(now_ms)) >= SWEEP_INTERVAL.as_millis();
         if self.count >= limit && is_due {
             self.sweep(now_ms);
         }
@@ -331,7 +331,7 @@ impl Locks {
 /// The content of a snapshot. It includes the time of the last sweep: replicas must sweep at the same changes, or full tables
 /// would differ.
 #[derive(Debug, Serialize, Deserialize)]
-struct Snapshot<Name, Queue> {
+struct LocksSnapshot<Name, Queue> {
     /// Group, queue, client, and the time at which the client renewed the lock.
     locks: Vec<(Name, Queue, (Name, i64))>,
     swept_ms: i64,
@@ -355,8 +355,8 @@ impl Table for OrderLocks {
         Ok(Vec::new())
     }
 
-    fn forget(&self, deleted: Deleted<'_>) {
-        self.change(|locks| locks.forget(deleted));
+    fn remove_deleted(&self, deleted: DeletedObject<'_>) {
+        self.change(|locks| locks.remove_deleted(deleted));
     }
 
     fn snapshot(&self) -> Vec<u8> {
@@ -367,12 +367,12 @@ impl Table for OrderLocks {
                 queues.iter().map(|(queue, lock)| (&**group, queue, (&*lock.client, lock.renewed_ms))),
             );
         }
-        encode(&Snapshot { locks: entries, swept_ms: locks.swept_ms })
+        encode(&LocksSnapshot { locks: entries, swept_ms: locks.swept_ms })
     }
 
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
-        let Snapshot { locks, swept_ms }: Snapshot<Box<str>, LockQueue> = decode(TABLE, snapshot)?;
-        let mut restored = Locks { swept_ms, ..Locks::default() };
+        let LocksSnapshot { locks, swept_ms }: LocksSnapshot<Box<str>, LockQueue> = decode(TABLE, snapshot)?;
+        let mut restored = LockState { swept_ms, ..LockState::default() };
         for (group, queue, (client, renewed_ms)) in locks {
             restored.insert(&group, queue, &client, renewed_ms);
         }
@@ -389,7 +389,7 @@ impl Table for OrderLocks {
 mod tests {
     use super::*;
 
-    const LIVE_MS: i64 = LOCK_LIVE.as_millis() as i64;
+    const TTL_MS: i64 = LOCK_TTL.as_millis() as i64;
 
     fn queue(id: i32) -> LockQueue {
         LockQueue { topic: "T".into(), broker: "broker-a".into(), queue: id }
@@ -421,15 +421,15 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_that_is_not_renewed_for_sixty_seconds_goes_to_the_next_asker() {
+    fn a_lock_that_is_not_renewed_for_sixty_seconds_goes_to_the_next_client() {
         let locks = OrderLocks::new(10);
         assert!(lock(&locks, "G", 0, "a", 0));
-        assert!(!lock(&locks, "G", 0, "b", LIVE_MS));
-        assert!(lock(&locks, "G", 0, "b", LIVE_MS + 1));
-        assert!(!lock(&locks, "G", 0, "a", LIVE_MS + 2));
+        assert!(!lock(&locks, "G", 0, "b", TTL_MS));
+        assert!(lock(&locks, "G", 0, "b", TTL_MS + 1));
+        assert!(!lock(&locks, "G", 0, "a", TTL_MS + 2));
         // The clock was hours ahead, and is right again.
-        assert!(lock(&locks, "G", 1, "a", 100 * LIVE_MS));
-        assert!(lock(&locks, "G", 1, "b", 2 * LIVE_MS));
+        assert!(lock(&locks, "G", 1, "a", 100 * TTL_MS));
+        assert!(lock(&locks, "G", 1, "b", 2 * TTL_MS));
     }
 
     #[test]
@@ -437,28 +437,28 @@ mod tests {
         let locks = OrderLocks::new(2);
         assert!(lock(&locks, "G", 0, "a", 10_000) && lock(&locks, "G", 1, "a", 10_500));
         assert!(!lock(&locks, "G", 2, "a", 10_600));
-        assert!(lock(&locks, "G", 2, "a", 10_001 + LIVE_MS), "the first has expired");
+        assert!(lock(&locks, "G", 2, "a", 10_001 + TTL_MS), "the first has expired");
         assert!(
-            !lock(&locks, "G", 3, "a", 10_501 + LIVE_MS),
+            !lock(&locks, "G", 3, "a", 10_501 + TTL_MS),
             "so has the second, but looking for it can wait"
         );
-        assert!(lock(&locks, "G", 3, "a", 11_001 + LIVE_MS));
+        assert!(lock(&locks, "G", 3, "a", 11_001 + TTL_MS));
     }
 
     #[test]
-    fn each_client_is_counted_with_its_locks_and_forgotten_with_the_last() {
+    fn each_client_is_counted_with_its_locks_and_removed_with_the_last() {
         let locks = OrderLocks::new(3);
         assert!(lock(&locks, "G", 0, "a", 10_000) && lock(&locks, "G", 1, "a", 10_000));
         assert!(lock(&locks, "G", 0, "a", 10_001), "a renewed lock is the same");
-        assert_eq!((locks.held_by("a"), locks.held_by("b")), (2, 0));
-        assert!(lock(&locks, "G", 0, "b", 10_002 + LIVE_MS));
-        assert_eq!((locks.held_by("a"), locks.held_by("b")), (1, 1));
+        assert_eq!((locks.lock_count("a"), locks.lock_count("b")), (2, 0));
+        assert!(lock(&locks, "G", 0, "b", 10_002 + TTL_MS));
+        assert_eq!((locks.lock_count("a"), locks.lock_count("b")), (1, 1));
         let copy = OrderLocks::new(3);
         copy.restore(&locks.snapshot()).unwrap();
-        assert_eq!((copy.held_by("a"), copy.held_by("b")), (1, 1));
+        assert_eq!((copy.lock_count("a"), copy.lock_count("b")), (1, 1));
         // A sweep removes expired locks.
-        assert!(lock(&copy, "G", 2, "b", 10_003 + LIVE_MS) && lock(&copy, "G", 3, "b", 10_004 + LIVE_MS));
-        assert_eq!((copy.held_by("a"), copy.held_by("b")), (0, 3));
+        assert!(lock(&copy, "G", 2, "b", 10_003 + TTL_MS) && lock(&copy, "G", 3, "b", 10_004 + TTL_MS));
+        assert_eq!((copy.lock_count("a"), copy.lock_count("b")), (0, 3));
         (0..4).for_each(|id| unlock(&copy, id, "b"));
         let emptied = copy.locks.lock();
         assert!(emptied.clients.0.is_empty() && emptied.groups_by_topic.is_empty());
@@ -467,12 +467,12 @@ mod tests {
     #[test]
     fn locks_go_with_their_topic_and_with_their_group() {
         let locks = OrderLocks::new(2);
-        for deleted in [Deleted::Topic("T"), Deleted::Group("G")] {
+        for deleted in [DeletedObject::Topic("T"), DeletedObject::Group("G")] {
             assert!(lock(&locks, "G", 0, "a", 0) && lock(&locks, "G", 1, "a", 0));
-            locks.forget(deleted);
+            locks.remove_deleted(deleted);
             assert!(!locks.is_group_live("G", 0));
             assert!(lock(&locks, "H", 0, "b", 1) && lock(&locks, "H", 1, "b", 1), "there is room again");
-            locks.forget(Deleted::Group("H"));
+            locks.remove_deleted(DeletedObject::Group("H"));
         }
     }
 

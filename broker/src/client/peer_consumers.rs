@@ -17,12 +17,12 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use tokio::time::Instant;
 
 use super::clients::Clients;
-use super::copied::{HEARTBEAT_WITHIN, PeerList};
+use super::copied_groups::{HEARTBEAT_TIMEOUT, PeerMemberList};
 use crate::config::LiveConfig;
 use crate::consumer_group::GroupTable;
 use crate::log::raft::RaftReplica;
 use crate::log::{BrokerLog, Leadership};
-use crate::request::OtherReplicas;
+use crate::request::ReplicaClient;
 
 /// In GET_CONSUMER_CONNECTION_LIST: the list is to include the receiver's copies, so that they outlast a quick rolling restart.
 pub(super) const WITH_COPIES: &str = "withCopies";
@@ -32,13 +32,13 @@ pub(super) const FILTER_CHANGES: &str = "filterChanges";
 pub(super) const COPY_COUNT: &str = "copyCount";
 
 /// How often a replica that starts checks whether it has caught up.
-const CATCH_UP_PERIOD: Duration = Duration::from_millis(20);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the copies are compared with the peers' lists.
-const PERIOD: Duration = Duration::from_secs(1);
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a peer may take to list a group.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same while a consumer waits.
-const REFRESH_WITHIN: Duration = Duration::from_millis(250);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
 /// The most requests in flight to one peer.
 const IN_FLIGHT_MAX: usize = 256;
 
@@ -46,7 +46,7 @@ const IN_FLIGHT_MAX: usize = 256;
 pub(crate) struct PeerConsumers {
     pub(crate) clients: Arc<Clients>,
     pub(crate) groups: Arc<GroupTable>,
-    pub(crate) replicas: Arc<OtherReplicas>,
+    pub(crate) replicas: Arc<ReplicaClient>,
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) config: Arc<LiveConfig>,
     /// The last other leader, until this replica leads and has asked it for all groups.
@@ -58,13 +58,17 @@ impl PeerConsumers {
     pub(crate) async fn run(self: Arc<Self>) {
         let Some(replica) = self.log.replica() else { return };
         self.clients.expect_copies();
-        self.until_caught_up(replica).await;
-        let mut unasked = BTreeSet::from_iter(replica.others());
+        self.wait_until_caught_up(replica).await;
+        let mut unsynced = BTreeSet::from_iter(replica.peer_client_addresses());
         loop {
             let keep_copies = async {
                 let lifetime = self.config.get().broker.channel_expired_timeout.duration();
-                let _ = tokio::time::timeout(lifetime, self.follow(replica.others(), &mut unasked)).await;
-                unasked.clear();
+                let _ = tokio::time::timeout(
+                    lifetime,
+                    self.sync_loop(replica.peer_client_addresses(), &mut unsynced),
+                )
+                .await;
+                unsynced.clear();
                 self.clients.drop_copies();
                 std::future::pending::<()>().await;
             };
@@ -83,8 +87,8 @@ impl PeerConsumers {
             let current = leadership.borrow_and_update().clone();
             let former = self.former_leader.lock().clone();
             match (current, former) {
-                (Leadership::Leads { .. }, Some(former)) => break former,
-                (Leadership::Follows { leader, .. }, _) => *self.former_leader.lock() = leader,
+                (Leadership::Leader { .. }, Some(former)) => break former,
+                (Leadership::Follower { leader, .. }, _) => *self.former_leader.lock() = leader,
                 _ => {}
             }
             leadership.changed().await.expect("the log keeps the sender");
@@ -98,45 +102,47 @@ impl PeerConsumers {
     pub(super) async fn refresh(&self, group: &str) {
         let has_copies = self.clients.read().copied.get(group).is_some();
         let peers = match self.log.replica() {
-            Some(replica) if has_copies => replica.others(),
+            Some(replica) if has_copies => replica.peer_client_addresses(),
             _ => Vec::from_iter(self.former_leader.lock().clone()),
         };
-        join_all(peers.iter().map(|peer| self.copy_group(peer, group, REFRESH_WITHIN))).await;
+        join_all(peers.iter().map(|peer| self.copy_group(peer, group, REFRESH_TIMEOUT))).await;
     }
 
     /// The names of the groups and the addresses of the peers come from the log.
-    async fn until_caught_up(&self, replica: &RaftReplica) {
-        while !self.log.is_leader() && replica.lacks_for_restart().await.is_some() {
-            tokio::time::sleep(CATCH_UP_PERIOD).await;
+    async fn wait_until_caught_up(&self, replica: &RaftReplica) {
+        while !self.log.is_leader() && replica.restart_blocker().await.is_some() {
+            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
         }
         let mut status = replica.status();
-        let wanted = status.last;
-        while status.applied < wanted.min(status.last) {
-            tokio::time::sleep(CATCH_UP_PERIOD).await;
+        let target = status.last;
+        while status.applied < target.min(status.last) {
+            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
             status = replica.status();
         }
     }
 
     /// `unasked` has the peers that have yet to list all groups once.
-    async fn follow(&self, peers: Vec<String>, unasked: &mut BTreeSet<String>) {
+    async fn sync_loop(&self, peers: Vec<String>, unsynced: &mut BTreeSet<String>) {
         let all = self.groups.read().names();
-        let mut sees_all_since = Instant::now();
+        let mut all_reachable_since = Instant::now();
         loop {
             let copied = self.clients.read().copied.names();
-            let groups_for = |peer| if unasked.contains(peer) { &all } else { &copied };
-            let answered = join_all(peers.iter().map(|peer| self.copy(peer, groups_for(peer)))).await;
-            unasked.retain(|unasked| peers.iter().zip(&answered).any(|(peer, has)| peer == unasked && !has));
-            self.clients.note_copied();
+            let groups_for = |peer| if unsynced.contains(peer) { &all } else { &copied };
+            let responded = join_all(peers.iter().map(|peer| self.copy(peer, groups_for(peer)))).await;
+            unsynced.retain(|unsynced| {
+                peers.iter().zip(&responded).any(|(peer, has_responded)| peer == unsynced && !has_responded)
+            });
+            self.clients.mark_copied();
             // Only the leader sees the commits, and any peer may get the heartbeats. The followers' copies end with the leader's.
-            if !self.log.is_leader() || answered.contains(&false) {
-                sees_all_since = Instant::now();
-            } else if sees_all_since.elapsed() >= HEARTBEAT_WITHIN {
-                self.clients.drop_silent_copies();
+            if !self.log.is_leader() || responded.contains(&false) {
+                all_reachable_since = Instant::now();
+            } else if all_reachable_since.elapsed() >= HEARTBEAT_TIMEOUT {
+                self.clients.drop_idle_copies();
             }
-            if unasked.is_empty() && self.clients.read().copied.names().is_empty() {
+            if unsynced.is_empty() && self.clients.read().copied.names().is_empty() {
                 return;
             }
-            tokio::time::sleep(PERIOD).await;
+            tokio::time::sleep(SYNC_INTERVAL).await;
         }
     }
 
@@ -145,8 +151,8 @@ impl PeerConsumers {
         // One request finds out whether the peer can be reached.
         let (first, rest) = groups.split_at(groups.len().min(1));
         for groups in std::iter::once(first).chain(rest.chunks(IN_FLIGHT_MAX)) {
-            let asked = groups.iter().map(|group| self.copy_group(peer, group, ANSWER_WITHIN));
-            if join_all(asked).await.contains(&false) {
+            let requests = groups.iter().map(|group| self.copy_group(peer, group, RESPONSE_TIMEOUT));
+            if join_all(requests).await.contains(&false) {
                 return false;
             }
         }
@@ -154,27 +160,33 @@ impl PeerConsumers {
     }
 
     /// Returns false if the peer is unavailable.
-    async fn copy_group(&self, peer: &str, group: &str, within: Duration) -> bool {
+    async fn copy_group(&self, peer: &str, group: &str, timeout: Duration) -> bool {
         let header = GetConsumerConnectionListRequestHeader { consumer_group: group.into() };
         let command = RemotingCommand::request_with(RequestCode::GetConsumerConnectionList, &header);
-        let Some(answer) = self.replicas.ask_one(peer, command.with_ext(WITH_COPIES, "true"), within).await
+        let Some(response) =
+            self.replicas.call_one(peer, command.with_ext(WITH_COPIES, "true"), timeout).await
         else {
             return false;
         };
-        let list = match answer.response_code() {
-            Some(ResponseCode::Success) => ConsumerConnection::decode(&answer.body).ok(),
+        let list = match response.response_code() {
+            Some(ResponseCode::Success) => ConsumerConnection::decode(&response.body).ok(),
             Some(ResponseCode::ConsumerNotOnline) => Some(ConsumerConnection::default()),
             Some(ResponseCode::ServiceNotAvailable | ResponseCode::SystemBusy) => return false,
             _ => None,
         };
-        let copy_count = answer.ext_fields.get(COPY_COUNT).and_then(|count| count.parse().ok()).unwrap_or(0);
-        let is_changing_filter = answer.ext_fields.contains(FILTER_CHANGES);
+        let copy_count =
+            response.ext_fields.get(COPY_COUNT).and_then(|count| count.parse().ok()).unwrap_or(0);
+        let is_changing_filter = response.ext_fields.contains(FILTER_CHANGES);
         match list {
-            Some(list) => self.clients.copy(group, peer, PeerList { list, copy_count, is_changing_filter }),
+            Some(list) => self.clients.apply_peer_list(
+                group,
+                peer,
+                PeerMemberList { list, copy_count, is_changing_filter },
+            ),
             None => tracing::warn!(
                 peer,
                 group,
-                code = answer.code,
+                code = response.code,
                 "failed to copy a consumer group's members from a peer"
             ),
         }

@@ -18,7 +18,7 @@ pub struct PulledOffsets {
 }
 
 /// The chunk of a queue, and its index there.
-fn place(queue: u32) -> (usize, usize) {
+fn locate(queue: u32) -> (usize, usize) {
     let number = queue as usize + 1;
     let chunk = number.ilog2() as usize;
     (chunk, number - (1 << chunk))
@@ -26,18 +26,18 @@ fn place(queue: u32) -> (usize, usize) {
 
 impl PulledOffsets {
     /// Notes the offset of the next pull of this queue.
-    pub(crate) fn note(&self, queue: u32, next: i64) {
-        let (chunk, place) = place(queue);
+    pub(crate) fn record(&self, queue: u32, next: i64) {
+        let (chunk, index) = locate(queue);
         if let Some(chunk_of_queue) = self.chunks.get(chunk) {
             let make = || (0..1 << chunk).map(|_| AtomicI64::new(NONE)).collect();
-            chunk_of_queue.get_or_init(make)[place].store(next, Ordering::Relaxed);
+            chunk_of_queue.get_or_init(make)[index].store(next, Ordering::Relaxed);
         }
     }
 
     /// The offset after the last pull of this queue.
     pub(crate) fn get(&self, queue: u32) -> Option<i64> {
-        let (chunk, place) = place(queue);
-        let offset = self.chunks.get(chunk)?.get()?[place].load(Ordering::Relaxed);
+        let (chunk, index) = locate(queue);
+        let offset = self.chunks.get(chunk)?.get()?[index].load(Ordering::Relaxed);
         Some(offset).filter(|offset| *offset != NONE)
     }
 }
@@ -47,18 +47,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_queue_has_a_place_of_its_own() {
+    fn each_queue_has_a_slot_of_its_own() {
         let pulled = PulledOffsets::default();
         let queues = [0, 1, 2, 3, 7, 8, 1_000, 65_535];
         for queue in queues {
             assert_eq!(pulled.get(queue), None);
-            pulled.note(queue, i64::from(queue) * 10);
+            pulled.record(queue, i64::from(queue) * 10);
         }
         for queue in queues {
             assert_eq!(pulled.get(queue), Some(i64::from(queue) * 10));
         }
         assert_eq!(pulled.get(4), None);
-        pulled.note(u32::MAX, 5);
+        pulled.record(u32::MAX, 5);
         assert_eq!(pulled.get(u32::MAX), None);
     }
 }

@@ -4,14 +4,14 @@
 //! Everything that heartbeats can grow has a limit. Heartbeats write to it; pulls and sends read it.
 
 use super::consumers::{ConsumerGroup, ConsumerSettings};
-use super::copied::CopiedGroups;
-use super::departed::{DepartedGroup, DepartedGroups};
+use super::copied_groups::CopiedGroups;
+use super::departed_groups::{DepartedGroup, DepartedGroups};
 use super::known_filters::KnownFilters;
-use super::limits::bytes_of;
-use super::members::{Filters, compared};
+use super::limits::subscription_bytes;
+use super::members::{MemberFilters, comparable_subscriptions};
 use super::producers::Producers;
 use super::subscription::Subscription;
-use super::wanted::Wanted;
+use super::subscription_filter::SubscriptionFilter;
 use crate::request::ClientChannel;
 use protocol::body::{MessageModel, SubscriptionData};
 use protocol::{LanguageCode, topic};
@@ -51,38 +51,38 @@ pub struct RegistryLimits {
     /// Groups, of producers and of consumers each.
     pub groups: usize,
     /// Groups of one connection.
-    pub groups_of_connection: usize,
+    pub groups_per_connection: usize,
     /// Topics that one group subscribes to.
-    pub topics_of_group: usize,
+    pub topics_per_group: usize,
     /// Bytes of all subscriptions.
     pub bytes: usize,
     /// Bytes of the subscriptions from one connection.
-    pub bytes_of_connection: usize,
+    pub bytes_per_connection: usize,
 }
 
 impl Default for RegistryLimits {
     fn default() -> Self {
         Self {
             groups: 100_000,
-            groups_of_connection: 4_096,
-            topics_of_group: 4_096,
+            groups_per_connection: 4_096,
+            topics_per_group: 4_096,
             bytes: 256 << 20,
-            bytes_of_connection: 16 << 20,
+            bytes_per_connection: 16 << 20,
         }
     }
 }
 
 /// The effect of a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Registered {
+pub enum RegisterResult {
     /// No change.
-    Known,
+    Unchanged,
     /// The group has a new member: its members must rebalance.
     Joined,
     /// The group's subscriptions changed: its members must rebalance.
     Changed,
     /// A limit was reached, and the client is not registered.
-    Full {
+    LimitReached {
         /// What the limit counts.
         what: &'static str,
         /// Its value.
@@ -92,7 +92,7 @@ pub enum Registered {
 
 /// The result of a scan for silent clients.
 #[derive(Debug)]
-pub struct Expired<C> {
+pub struct ExpiredClients<C> {
     /// Connections that were silent for too long, to be closed.
     pub connections: Vec<C>,
     /// Consumer groups that lost a member.
@@ -153,22 +153,22 @@ impl<C: Clone> ClientRegistry<C> {
     }
 
     /// Registers a producer after a heartbeat.
-    pub fn register_producer(&mut self, group: &str, client: &Client<C>) -> Registered {
+    pub fn register_producer(&mut self, group: &str, client: &Client<C>) -> RegisterResult {
         let is_known_group = self.producers.groups.contains_key(group);
         if !is_known_group && self.producers.groups.len() >= self.limits.groups {
-            return Registered::Full { what: "producer groups", max: self.limits.groups };
+            return RegisterResult::LimitReached { what: "producer groups", max: self.limits.groups };
         }
         let memberships = self.connections.entry(client.connection_id).or_default();
         if !memberships.producers.contains(group) {
-            if memberships.len() >= self.limits.groups_of_connection {
-                return Registered::Full {
+            if memberships.len() >= self.limits.groups_per_connection {
+                return RegisterResult::LimitReached {
                     what: "groups of one connection",
-                    max: self.limits.groups_of_connection,
+                    max: self.limits.groups_per_connection,
                 };
             }
             memberships.producers.insert(group.into());
         }
-        if self.producers.put(group, client) { Registered::Joined } else { Registered::Known }
+        if self.producers.put(group, client) { RegisterResult::Joined } else { RegisterResult::Unchanged }
     }
 
     /// Registers a consumer after a heartbeat.
@@ -178,64 +178,66 @@ impl<C: Clone> ClientRegistry<C> {
         settings: ConsumerSettings,
         subscriptions: Vec<SubscriptionData>,
         client: &Client<C>,
-    ) -> Registered {
+    ) -> RegisterResult {
         let is_known_group = self.consumers.contains_key(group);
         if !is_known_group && self.consumers.len() >= self.limits.groups {
-            return Registered::Full { what: "consumer groups", max: self.limits.groups };
+            return RegisterResult::LimitReached { what: "consumer groups", max: self.limits.groups };
         }
         if let Some(full) = self.exceeded_limit(group, &subscriptions) {
             return full;
         }
-        let brought = subscriptions.iter().map(bytes_of).sum();
+        let new_bytes = subscriptions.iter().map(subscription_bytes).sum();
         let memberships = self.connections.entry(client.connection_id).or_default();
         let is_member = memberships.consumers.contains_key(group);
-        if !is_member && memberships.len() >= self.limits.groups_of_connection {
-            return Registered::Full {
+        if !is_member && memberships.len() >= self.limits.groups_per_connection {
+            return RegisterResult::LimitReached {
                 what: "groups of one connection",
-                max: self.limits.groups_of_connection,
+                max: self.limits.groups_per_connection,
             };
         }
-        if memberships.bytes_with(group, brought) > self.limits.bytes_of_connection {
-            return Registered::Full {
+        if memberships.bytes_with(group, new_bytes) > self.limits.bytes_per_connection {
+            return RegisterResult::LimitReached {
                 what: "bytes of subscriptions of one connection",
-                max: self.limits.bytes_of_connection,
+                max: self.limits.bytes_per_connection,
             };
         }
-        memberships.consumers.insert(group.into(), brought);
+        memberships.consumers.insert(group.into(), new_bytes);
         let members = self.consumers.entry(group.into()).or_insert_with(|| ConsumerGroup::new(settings));
         let is_new = members.join(client, settings);
-        let wants_else = self.replace(group, subscriptions);
-        match (is_new, wants_else) {
+        let is_changed = self.replace_subscriptions(group, subscriptions);
+        match (is_new, is_changed) {
             // The group has counted on this member already.
-            (true, _) if self.copied.remove(group, &client.client_id) => Registered::Known,
-            (true, _) => Registered::Joined,
-            (false, true) => Registered::Changed,
-            (false, false) => Registered::Known,
+            (true, _) if self.copied.remove(group, &client.client_id) => RegisterResult::Unchanged,
+            (true, _) => RegisterResult::Joined,
+            (false, true) => RegisterResult::Changed,
+            (false, false) => RegisterResult::Unchanged,
         }
     }
 
     /// The limit of the group, or of all groups together, that these subscriptions would exceed.
-    fn exceeded_limit(&self, group: &str, subscriptions: &[SubscriptionData]) -> Option<Registered> {
-        if subscriptions.len() > self.limits.topics_of_group {
-            return Some(Registered::Full {
+    fn exceeded_limit(&self, group: &str, subscriptions: &[SubscriptionData]) -> Option<RegisterResult> {
+        if subscriptions.len() > self.limits.topics_per_group {
+            return Some(RegisterResult::LimitReached {
                 what: "topics of one consumer group",
-                max: self.limits.topics_of_group,
+                max: self.limits.topics_per_group,
             });
         }
         let before = self.consumers.get(group).map_or(0, |group| group.bytes);
-        let after: usize = subscriptions.iter().map(bytes_of).sum();
+        let after: usize = subscriptions.iter().map(subscription_bytes).sum();
         let is_too_large = after > before && self.bytes - before + after > self.limits.bytes;
-        is_too_large
-            .then_some(Registered::Full { what: "bytes of all subscriptions", max: self.limits.bytes })
+        is_too_large.then_some(RegisterResult::LimitReached {
+            what: "bytes of all subscriptions",
+            max: self.limits.bytes,
+        })
     }
 
     /// Replaces the subscriptions of an existing group; returns whether they changed.
-    fn replace(&mut self, group: &str, subscriptions: Vec<SubscriptionData>) -> bool {
+    fn replace_subscriptions(&mut self, group: &str, subscriptions: Vec<SubscriptionData>) -> bool {
         let Some(members) = self.consumers.get_mut(group) else { return false };
         let before = members.bytes;
-        let wants_else = members.subscribe(subscriptions);
+        let is_changed = members.subscribe(subscriptions);
         self.bytes = self.bytes - before + members.bytes;
-        wants_else
+        is_changed
     }
 
     /// The client id of a connection, while it consumes in any group.
@@ -248,29 +250,32 @@ impl<C: Clone> ClientRegistry<C> {
     /// Takes a group's subscriptions that a client reported outside a heartbeat.
     pub fn subscribe(&mut self, group: &str, subscriptions: Vec<SubscriptionData>) {
         if self.exceeded_limit(group, &subscriptions).is_none() {
-            self.replace(group, subscriptions);
+            self.replace_subscriptions(group, subscriptions);
         }
     }
 
     /// Records a member's own filters. Beyond the limit they count as unknown.
-    pub(super) fn describe(
+    pub(super) fn set_member_filters(
         &mut self,
         group: &str,
         connection_id: u64,
         subscriptions: &[SubscriptionData],
         now: Instant,
     ) {
-        let subscriptions = compared(group, subscriptions);
-        let subscriptions = if self.has_room_for_filters(&subscriptions) { &subscriptions[..] } else { &[] };
-        let Some(ConsumerGroup { members, own, .. }) = self.consumers.get_mut(group) else { return };
-        let mut filters = Filters::of(subscriptions);
+        let subscriptions = comparable_subscriptions(group, subscriptions);
+        let subscriptions =
+            if self.has_capacity_for_filters(&subscriptions) { &subscriptions[..] } else { &[] };
+        let Some(ConsumerGroup { members, member_info: local, .. }) = self.consumers.get_mut(group) else {
+            return;
+        };
+        let mut filters = MemberFilters::from_subscriptions(subscriptions);
         // Members that join one after the other nearly always have the same filters, and one copy serves them all.
-        if let Some((_, previous)) = own.range(..connection_id).next_back()
+        if let Some((_, previous)) = local.range(..connection_id).next_back()
             && previous.filters == filters
         {
             filters = previous.filters.clone();
         }
-        let Some((client, member)) = members.get(&connection_id).zip(own.get_mut(&connection_id)) else {
+        let Some((client, member)) = members.get(&connection_id).zip(local.get_mut(&connection_id)) else {
             return;
         };
         let before = std::mem::replace(&mut member.filters, filters);
@@ -280,12 +285,12 @@ impl<C: Clone> ClientRegistry<C> {
             self.filters
                 .update(group, topic, |filters| filters.add(text, by_topic[topic], &client.client_id, now));
         }
-        self.release(group, &before, None);
+        self.release_filters(group, &before, None);
     }
 
-    pub(super) fn has_room_for_filters(&self, subscriptions: &[SubscriptionData]) -> bool {
-        let brought: usize = subscriptions.iter().map(bytes_of).sum();
-        self.filter_bytes + self.filters.bytes + brought <= self.limits.bytes / 2
+    pub(super) fn has_capacity_for_filters(&self, subscriptions: &[SubscriptionData]) -> bool {
+        let new_bytes: usize = subscriptions.iter().map(subscription_bytes).sum();
+        self.filter_bytes + self.filters.bytes + new_bytes <= self.limits.bytes / 2
     }
 
     /// Whether a group has members, and the last heartbeat says that they broadcast.
@@ -295,10 +300,15 @@ impl<C: Clone> ClientRegistry<C> {
     }
 
     /// Takes back a member's own filters. `silent` has its id, and when it was last seen, unless it has given them up.
-    fn release(&mut self, group: &str, own: &Filters, silent: Option<(&str, Instant)>) {
-        self.filter_bytes -= own.bytes();
-        for (topic, text) in &*own.0 {
-            self.filters.update(group, topic, |filters| filters.remove(text, silent));
+    fn release_filters(
+        &mut self,
+        group: &str,
+        member_filters: &MemberFilters,
+        last_seen: Option<(&str, Instant)>,
+    ) {
+        self.filter_bytes -= member_filters.bytes();
+        for (topic, text) in &*member_filters.0 {
+            self.filters.update(group, topic, |filters| filters.remove(text, last_seen));
         }
         if let Some(members) = self.consumers.get_mut(group) {
             self.bytes -= members.bytes;
@@ -325,7 +335,7 @@ impl<C: Clone> ClientRegistry<C> {
     }
 
     /// Removes a closed connection, whose client was last seen at this time; returns the consumer groups that lost a member.
-    pub fn closed(&mut self, connection_id: u64, seen_at: Instant) -> BTreeSet<String> {
+    pub fn remove_connection(&mut self, connection_id: u64, seen_at: Instant) -> BTreeSet<String> {
         let Some(memberships) = self.connections.remove(&connection_id) else { return BTreeSet::new() };
         for group in &memberships.producers {
             self.producers.remove(group, connection_id);
@@ -336,21 +346,24 @@ impl<C: Clone> ClientRegistry<C> {
     }
 
     /// Removes the clients that were silent for longer than `silence_max`.
-    pub fn expire(&mut self, now: Instant, silence_max: Duration) -> Expired<C> {
-        let is_silent =
-            |client: &Client<C>| now.saturating_duration_since(client.last_heartbeat) > silence_max;
+    pub fn expire(&mut self, now: Instant, idle_timeout: Duration) -> ExpiredClients<C> {
+        let is_idle =
+            |client: &Client<C>| now.saturating_duration_since(client.last_heartbeat) > idle_timeout;
         let producers = self.producers.groups.values().flat_map(HashMap::values);
         let consumers = self.consumers.values().flat_map(|group| group.members.values());
-        let silent: HashMap<u64, Client<C>> = producers
+        let idle: HashMap<u64, Client<C>> = producers
             .chain(consumers)
-            .filter(|client| is_silent(client))
+            .filter(|client| is_idle(client))
             .map(|client| (client.connection_id, client.clone()))
             .collect();
         let mut changed_groups = BTreeSet::new();
-        for client in silent.values() {
-            changed_groups.append(&mut self.closed(client.connection_id, client.last_heartbeat));
+        for client in idle.values() {
+            changed_groups.append(&mut self.remove_connection(client.connection_id, client.last_heartbeat));
         }
-        Expired { connections: silent.into_values().map(|client| client.channel).collect(), changed_groups }
+        ExpiredClients {
+            connections: idle.into_values().map(|client| client.channel).collect(),
+            changed_groups,
+        }
     }
 
     /// A group of consumers, while it has members.
@@ -369,10 +382,12 @@ impl<C: Clone> ClientRegistry<C> {
         group: &str,
         topic: &str,
     ) -> Option<(ConsumerSettings, Option<Arc<Subscription>>)> {
-        let own = self.consumers.get(group).map(|group| (group.settings, group.subscriptions.get(topic)));
+        let local = self.consumers.get(group).map(|group| (group.settings, group.subscriptions.get(topic)));
         let copied = self.copied.get(group).map(|group| (group.settings, group.subscriptions.get(topic)));
-        let newest =
-            copied.into_iter().chain(own).max_by_key(|(_, known)| known.map(|known| known.data.sub_version));
+        let newest = copied
+            .into_iter()
+            .chain(local)
+            .max_by_key(|(_, known)| known.map(|known| known.data.sub_version));
         newest.map(|(settings, subscription)| (settings, subscription.cloned()))
     }
 
@@ -397,19 +412,19 @@ impl<C: Clone> ClientRegistry<C> {
     }
 
     /// A group's last filter for a topic, unless its members disagree about it.
-    pub(crate) fn agreed_filter(&self, group: &str, topic: &str) -> Option<Arc<Wanted>> {
-        if self.filters.get(group, topic).is_some_and(|filters| filters.differ_since().is_some()) {
+    pub(crate) fn agreed_filter(&self, group: &str, topic: &str) -> Option<Arc<SubscriptionFilter>> {
+        if self.filters.get(group, topic).is_some_and(|filters| filters.differs_since().is_some()) {
             return None;
         }
-        self.last_subscription(group, topic)?.1?.wanted.clone().ok()
+        self.last_subscription(group, topic)?.1?.filter.clone().ok()
     }
 
     /// A group's filters that read messages, by topic.
-    pub fn message_filters(&self, group: &str) -> BTreeMap<Box<str>, Arc<Wanted>> {
+    pub fn message_filters(&self, group: &str) -> BTreeMap<Box<str>, Arc<SubscriptionFilter>> {
         let subscriptions = self.consumers.get(group).into_iter().flat_map(|group| &group.subscriptions);
         let filters = subscriptions.filter_map(|(topic, subscription)| {
-            let wanted = subscription.wanted.as_ref().ok().filter(|wanted| wanted.reads_messages())?;
-            Some((topic.clone(), Arc::clone(wanted)))
+            let filter = subscription.filter.as_ref().ok().filter(|filter| filter.reads_messages())?;
+            Some((topic.clone(), Arc::clone(filter)))
         });
         filters.collect()
     }
@@ -467,9 +482,9 @@ impl<C: Clone> ClientRegistry<C> {
     fn leave(&mut self, group: &str, connection_id: u64, seen_at: Option<Instant>) -> bool {
         let Some(members) = self.consumers.get_mut(group) else { return false };
         let Some(client) = members.members.remove(&connection_id) else { return false };
-        if let Some(member) = members.own.remove(&connection_id) {
+        if let Some(member) = members.member_info.remove(&connection_id) {
             let seen_at = seen_at.filter(|_| member.settings.message_model != MessageModel::Broadcasting);
-            self.release(group, &member.filters, seen_at.map(|at| (&*client.client_id, at)));
+            self.release_filters(group, &member.filters, seen_at.map(|at| (&*client.client_id, at)));
         }
         if let Some(members) = self.consumers.get_mut(group).filter(|group| group.members.is_empty()) {
             self.bytes -= members.bytes;

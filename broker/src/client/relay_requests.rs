@@ -8,16 +8,17 @@ use protocol::RequestCode;
 use super::heartbeat::HeartbeatRequests;
 use super::limits::check_heartbeat;
 use super::relay::{ANNOUNCE, ClientEvent, ClientReport, RECONNECTED, endpoint_of};
-use crate::request::{Access, Answer, Request, Row, Run, success};
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success};
 
-pub(super) fn rows(service: &Arc<HeartbeatRequests>) -> Vec<Row> {
+pub(super) fn handlers(service: &Arc<HeartbeatRequests>) -> Vec<HandlerSpec> {
     vec![
-        Row::new(RequestCode::RelayHeartbeat, Access::Change, Run::waits(service, heartbeat)),
-        Row::new(RequestCode::RelayCommands, Access::Read, Run::waits(service, commands)).unfenced(),
+        HandlerSpec::new(RequestCode::RelayHeartbeat, Access::Change, Runner::task(service, heartbeat)),
+        HandlerSpec::new(RequestCode::RelayCommands, Access::Read, Runner::task(service, commands))
+            .unfenced(),
     ]
 }
 
-async fn heartbeat(service: Arc<HeartbeatRequests>, request: Request) -> Answer {
+async fn heartbeat(service: Arc<HeartbeatRequests>, request: Request) -> HandlerResult {
     let mut report = ClientReport::decode(&request.command)?;
     check_heartbeat(&report.data)?;
     if matches!(report.event, ClientEvent::Called | ClientEvent::StreamOpen) && service.log.is_leader() {
@@ -28,7 +29,7 @@ async fn heartbeat(service: Arc<HeartbeatRequests>, request: Request) -> Answer 
     Ok(if has_reconnected { success().with_ext(RECONNECTED, "true") } else { success() })
 }
 
-async fn commands(service: Arc<HeartbeatRequests>, request: Request) -> Answer {
+async fn commands(service: Arc<HeartbeatRequests>, request: Request) -> HandlerResult {
     let (mailboxes, endpoint) =
         (&service.relayed.mailboxes, endpoint_of(&request.command).unwrap_or_default());
     if !request.body().is_empty() {

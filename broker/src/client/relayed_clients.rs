@@ -12,35 +12,35 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use protocol::body::{Body, HeartbeatData, ProducerData, SubscriptionData};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
-use remoting::{RemotingError, connection_number};
+use remoting::{RemotingError, next_connection_id};
 use runtime::Runtime;
 
-use super::clients::{Clients, Sender};
+use super::clients::{Clients, HeartbeatSender};
 use super::mailboxes::{Mailboxes, fail};
 use super::namespaces::namespace_of;
 use super::relay::{self, ClientEvent, ClientReport, ReceivedFilter, StreamLocation};
 use crate::error::BrokerError;
-use crate::request::{ClientChannel, OnAnswered, Request};
+use crate::request::{ClientChannel, OnResponse, Request};
 
 /// The most clients.
 const CLIENTS_MAX: usize = 500_000;
 /// The most topics for which one producer gets transaction checks.
 const TOPICS_MAX: usize = 1_000;
 /// How long a client and its topics are kept after its last report: Go and Python reopen a telemetry stream only after five minutes.
-const KEPT_FOR: Duration = Duration::from_secs(600);
+const CLIENT_TTL: Duration = Duration::from_secs(600);
 /// Endpoints announce their streams every 30 s. One that was not announced for this long gives way to an older one: the report of
 /// its end may have been lost.
-const STREAM_KEPT_FOR: Duration = Duration::from_secs(70);
+const STREAM_TTL: Duration = Duration::from_secs(70);
 /// How long an endpoint may take to confirm a request that needs no response from the client.
-const CONFIRMED_WITHIN: Duration = Duration::from_secs(10);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A user and a client id.
-type Key = (Arc<str>, Arc<str>);
+type ClientKey = (Arc<str>, Arc<str>);
 
 /// The relayed clients of one broker.
 #[derive(Debug)]
 pub(crate) struct RelayedClients {
-    known: Mutex<BTreeMap<Key, Arc<RelayedClient>>>,
+    by_key: Mutex<BTreeMap<ClientKey, Arc<RelayedClient>>>,
     pub(super) mailboxes: Arc<Mailboxes>,
     clients: Arc<Clients>,
     runtime: Runtime,
@@ -49,15 +49,15 @@ pub(crate) struct RelayedClients {
 /// One client, and the channel to it.
 #[derive(Debug)]
 struct RelayedClient {
-    key: Key,
+    key: ClientKey,
     /// Stands for a connection in the registry.
-    number: u64,
+    connection_id: u64,
     mailboxes: Arc<Mailboxes>,
-    state: Mutex<State>,
+    state: Mutex<RelayedClientState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct RelayedClientState {
     /// The address of its last call.
     peer: SocketAddr,
     /// Its newest telemetry stream.
@@ -72,7 +72,7 @@ struct State {
 impl RelayedClients {
     pub(crate) fn new(clients: Arc<Clients>, runtime: Runtime) -> Self {
         Self {
-            known: Mutex::default(),
+            by_key: Mutex::default(),
             mailboxes: Arc::new(Mailboxes::new(runtime.clone())),
             clients,
             runtime,
@@ -81,18 +81,18 @@ impl RelayedClients {
 
     /// Applies an endpoint's report. Returns whether its stream replaces one that is open.
     pub(super) fn report(&self, request: &Request, report: ClientReport) -> Result<bool, BrokerError> {
-        let key: Key = (request.user().into(), report.data.client_id.as_str().into());
+        let key: ClientKey = (request.user().into(), report.data.client_id.as_str().into());
         match report.event {
             ClientEvent::Called | ClientEvent::StreamOpen => return self.register(key, request, report),
             ClientEvent::StreamClosed => {
-                let client = self.known.lock().get(&key).cloned();
+                let client = self.by_key.lock().get(&key).cloned();
                 let had_stream = |client: &Arc<RelayedClient>| {
                     client.state.lock().stream.take_if(|stream| Some(*stream) == report.stream).is_some()
                 };
                 client.into_iter().filter(had_stream).for_each(|client| self.unregister(&client));
             }
             ClientEvent::Terminated => {
-                let client = self.known.lock().remove(&key);
+                let client = self.by_key.lock().remove(&key);
                 client.into_iter().for_each(|client| self.unregister(&client));
                 for consumer in &report.data.consumer_data_set {
                     self.clients.end_filters(&consumer.group_name, &key.1);
@@ -102,14 +102,14 @@ impl RelayedClients {
         Ok(false)
     }
 
-    fn register(&self, key: Key, request: &Request, report: ClientReport) -> Result<bool, BrokerError> {
+    fn register(&self, key: ClientKey, request: &Request, report: ClientReport) -> Result<bool, BrokerError> {
         let ClientReport { event, stream, mut data, received } = report;
         // The filters of a refused consumer must not reach the group.
         for consumer in &data.consumer_data_set {
             self.clients.check_namespace(&consumer.group_name, &request.command)?;
         }
         if event == ClientEvent::Called {
-            self.note_received(&data, received);
+            self.record_received_filters(&data, received);
         }
         if let Some(stream) = stream {
             self.mailboxes.open(stream.endpoint)?;
@@ -124,7 +124,7 @@ impl RelayedClients {
         state.topics.extend(new_topics);
         let has_new_topics = state.topics.len() > had_topics;
         state.reported_at = self.runtime.now();
-        let is_announced = state.reported_at < state.stream_reported_at + STREAM_KEPT_FOR;
+        let is_announced = state.reported_at < state.stream_reported_at + STREAM_TTL;
         let known = had_stream.filter(|known| self.mailboxes.is_open(known.endpoint));
         state.stream = known.filter(|_| is_announced || stream.is_none()).max(stream);
         let has_reconnected = known.is_some() && stream > known;
@@ -150,25 +150,29 @@ impl RelayedClients {
         }
         let known =
             data.consumer_data_set.iter().filter(|consumer| !consumer.subscription_data_set.is_empty());
-        let own: Vec<_> =
-            known.map(|one| (one.group_name.clone(), one.subscription_data_set.clone())).collect();
+        let own_subscriptions: Vec<_> = known
+            .map(|consumer| (consumer.group_name.clone(), consumer.subscription_data_set.clone()))
+            .collect();
         data.consumer_data_set.iter_mut().for_each(|consumer| self.clients.share_subscriptions(consumer));
-        let number = client.number;
+        let connection_id = client.connection_id;
         if is_alive {
             let (language, version) = (request.command.language, request.command.version);
             let user = Arc::clone(&client.key.0);
             let namespace = namespace_of(&request.command).into();
-            self.clients.register(Sender { channel: client, user, namespace, language, version }, data)?;
+            self.clients
+                .register(HeartbeatSender { channel: client, user, namespace, language, version }, data)?;
         }
-        own.into_iter().for_each(|(group, filters)| self.clients.describe(&group, number, &filters));
+        own_subscriptions
+            .into_iter()
+            .for_each(|(group, filters)| self.clients.set_member_filters(&group, connection_id, &filters));
         Ok(has_reconnected)
     }
 
     /// The guard has checked only the groups of `data`.
-    fn note_received(&self, data: &HeartbeatData, received: Vec<ReceivedFilter>) {
+    fn record_received_filters(&self, data: &HeartbeatData, received: Vec<ReceivedFilter>) {
         for ReceivedFilter { group, topic, kind, expression } in received {
             if data.consumer_data_set.iter().any(|consumer| consumer.group_name == group) {
-                self.clients.note_receive(&group, Some(&data.client_id), || SubscriptionData {
+                self.clients.record_receive(&group, Some(&data.client_id), || SubscriptionData {
                     topic,
                     sub_string: expression,
                     expression_type: Some(kind),
@@ -179,20 +183,24 @@ impl RelayedClients {
     }
 
     /// A client, and whether it is new.
-    fn find_or_add(&self, key: Key, peer: SocketAddr) -> Result<(Arc<RelayedClient>, bool), BrokerError> {
-        let mut known = self.known.lock();
-        if let Some(client) = known.get(&key) {
+    fn find_or_add(
+        &self,
+        key: ClientKey,
+        peer: SocketAddr,
+    ) -> Result<(Arc<RelayedClient>, bool), BrokerError> {
+        let mut by_key = self.by_key.lock();
+        if let Some(client) = by_key.get(&key) {
             return Ok((Arc::clone(client), false));
         }
-        if known.len() >= CLIENTS_MAX {
-            return Err(BrokerError::TableFull { what: "gRPC clients", max: CLIENTS_MAX });
+        if by_key.len() >= CLIENTS_MAX {
+            return Err(BrokerError::LimitReached { what: "gRPC clients", max: CLIENTS_MAX });
         }
         let reported_at = self.runtime.now();
         let client = Arc::new(RelayedClient {
             key: key.clone(),
-            number: connection_number(),
+            connection_id: next_connection_id(),
             mailboxes: Arc::clone(&self.mailboxes),
-            state: Mutex::new(State {
+            state: Mutex::new(RelayedClientState {
                 peer,
                 stream: None,
                 stream_reported_at: reported_at,
@@ -201,13 +209,13 @@ impl RelayedClients {
                 is_offline: false,
             }),
         });
-        known.insert(key, Arc::clone(&client));
+        by_key.insert(key, Arc::clone(&client));
         Ok((client, true))
     }
 
     fn unregister(&self, client: &RelayedClient) {
         client.close();
-        self.clients.closed(client.number);
+        self.clients.on_closed(client.connection_id);
     }
 
     /// Forgets the clients that were not reported for long; all of them if this broker does not lead, because endpoints report only
@@ -215,17 +223,17 @@ impl RelayedClients {
     pub(crate) fn expire(&self, is_leader: bool) {
         self.mailboxes.expire();
         let now = self.runtime.now();
-        let is_forgotten = |_: &Key, client: &mut Arc<RelayedClient>| {
-            !is_leader || now.saturating_duration_since(client.state.lock().reported_at) > KEPT_FOR
+        let is_expired = |_: &ClientKey, client: &mut Arc<RelayedClient>| {
+            !is_leader || now.saturating_duration_since(client.state.lock().reported_at) > CLIENT_TTL
         };
-        let forgotten: Vec<_> = self.known.lock().extract_if(.., is_forgotten).collect();
-        forgotten.iter().for_each(|(_, client)| self.unregister(client));
+        let expired: Vec<_> = self.by_key.lock().extract_if(.., is_expired).collect();
+        expired.iter().for_each(|(_, client)| self.unregister(client));
     }
 }
 
 impl ClientChannel for RelayedClient {
     fn id(&self) -> u64 {
-        self.number
+        self.connection_id
     }
 
     fn peer(&self) -> SocketAddr {
@@ -251,20 +259,20 @@ impl ClientChannel for RelayedClient {
     }
 
     fn send_confirmed(&self, command: RemotingCommand, sent: Box<dyn FnOnce() + Send>) {
-        let done = move |outcome: Result<RemotingCommand, RemotingError>| {
-            if outcome.is_ok_and(|response| ResponseCode::Success == response.code) {
+        let done = move |result: Result<RemotingCommand, RemotingError>| {
+            if result.is_ok_and(|response| ResponseCode::Success == response.code) {
                 sent();
             }
         };
-        self.ask(command, CONFIRMED_WITHIN, Box::new(done));
+        self.call(command, CONFIRM_TIMEOUT, Box::new(done));
     }
 
-    fn ask(&self, command: RemotingCommand, within: Duration, done: OnAnswered) {
+    fn call(&self, command: RemotingCommand, timeout: Duration, done: OnResponse) {
         let stream = self.state.lock().stream;
         let Some(stream) = stream else { return fail(done, "the client has no telemetry stream") };
         let command = command.with_ext(relay::USER, &self.key.0).with_ext(relay::CLIENT, &self.key.1);
         let command = command.with_ext(relay::STREAM_OPENED, &stream.opened_ms.to_string());
-        self.mailboxes.post(stream.endpoint, command, within, done);
+        self.mailboxes.post(stream.endpoint, command, timeout, done);
     }
 
     /// The broker gives each message to any consumer that waits.

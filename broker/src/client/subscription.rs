@@ -4,9 +4,9 @@ use std::sync::{Arc, OnceLock};
 
 use protocol::body::SubscriptionData;
 
-use super::limits::bytes_of;
+use super::limits::subscription_bytes;
 use super::pulled_offsets::PulledOffsets;
-use super::wanted::{FilterError, Wanted};
+use super::subscription_filter::{FilterError, SubscriptionFilter};
 use crate::stats::ReadCounters;
 
 /// A subscription and the data derived from it.
@@ -15,7 +15,7 @@ pub struct Subscription {
     /// What the client sent.
     pub data: SubscriptionData,
     /// The filter, or why there is none.
-    pub wanted: Result<Arc<Wanted>, FilterError>,
+    pub filter: Result<Arc<SubscriptionFilter>, FilterError>,
     /// The counters for what the group reads of the topic; set by the first pull.
     pub counters: OnceLock<ReadCounters>,
     /// How far the group has pulled each queue.
@@ -27,17 +27,17 @@ pub struct Subscription {
 impl Subscription {
     /// Computes the filter.
     pub fn new(data: SubscriptionData) -> Self {
-        let (wanted, bytes) = (wanted_of(&data).map(Arc::new), bytes_of(&data));
-        Self { data, wanted, counters: OnceLock::new(), pulled: PulledOffsets::default(), bytes }
+        let (filter, bytes) = (parse_filter(&data).map(Arc::new), subscription_bytes(&data));
+        Self { data, filter, counters: OnceLock::new(), pulled: PulledOffsets::default(), bytes }
     }
 }
 
 /// Clients that send no hashes of their tags (ali-ons, C++) get the hashes of their expression.
-fn wanted_of(data: &SubscriptionData) -> Result<Wanted, FilterError> {
+fn parse_filter(data: &SubscriptionData) -> Result<SubscriptionFilter, FilterError> {
     if data.is_tag() && data.sub_string.trim() != "*" && !data.code_set.is_empty() {
-        return Ok(Wanted::tags(data.code_set.iter().map(|code| i64::from(*code)).collect()));
+        return Ok(SubscriptionFilter::tags(data.code_set.iter().map(|code| i64::from(*code)).collect()));
     }
-    Wanted::parse(data.expression_type.as_deref().unwrap_or_default(), &data.sub_string)
+    SubscriptionFilter::parse(data.expression_type.as_deref().unwrap_or_default(), &data.sub_string)
 }
 
 #[cfg(test)]
@@ -55,13 +55,13 @@ mod tests {
 
     #[test]
     fn hashes_come_from_the_client_or_from_its_expression() {
-        let tags = Wanted::tags(vec![2_598_919, 2_598_920]);
+        let tags = SubscriptionFilter::tags(vec![2_598_919, 2_598_920]);
         assert_eq!(
-            Subscription::new(data("TagA || TagB", &[2_598_919, 2_598_920])).wanted,
-            Ok(Arc::new(Wanted::tags(vec![2_598_919, 2_598_920])))
+            Subscription::new(data("TagA || TagB", &[2_598_919, 2_598_920])).filter,
+            Ok(Arc::new(SubscriptionFilter::tags(vec![2_598_919, 2_598_920])))
         );
-        assert_eq!(Subscription::new(data("TagA||TagB", &[])).wanted, Ok(Arc::new(tags)));
-        assert_eq!(Subscription::new(data("*", &[])).wanted, Ok(Arc::new(Wanted::All)));
-        assert_eq!(Subscription::new(data("", &[])).wanted, Ok(Arc::new(Wanted::All)));
+        assert_eq!(Subscription::new(data("TagA||TagB", &[])).filter, Ok(Arc::new(tags)));
+        assert_eq!(Subscription::new(data("*", &[])).filter, Ok(Arc::new(SubscriptionFilter::All)));
+        assert_eq!(Subscription::new(data("", &[])).filter, Ok(Arc::new(SubscriptionFilter::All)));
     }
 }

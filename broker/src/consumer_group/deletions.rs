@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use protocol::light;
+use protocol::light_queue;
 
 use super::table::GroupTable;
 
@@ -15,26 +15,26 @@ const NAMES_MAX: usize = 1_024;
 
 /// Group → the number of its deletions in flight.
 #[derive(Debug, Default)]
-pub(super) struct Deletions(Mutex<BTreeMap<String, usize>>);
+pub(super) struct GroupDeletions(Mutex<BTreeMap<String, usize>>);
 
 /// A deletion in flight.
-pub(super) struct Deleting<'a> {
-    deletions: &'a Deletions,
+pub(super) struct DeletionGuard<'a> {
+    deletions: &'a GroupDeletions,
     group: &'a str,
 }
 
-impl Deletions {
-    pub(super) fn begin<'a>(&'a self, group: &'a str) -> Deleting<'a> {
+impl GroupDeletions {
+    pub(super) fn start<'a>(&'a self, group: &'a str) -> DeletionGuard<'a> {
         let mut groups = self.0.lock();
         if groups.len() >= NAMES_MAX {
             groups.retain(|_, in_flight| *in_flight > 0);
         }
         *groups.entry(group.to_owned()).or_default() += 1;
-        Deleting { deletions: self, group }
+        DeletionGuard { deletions: self, group }
     }
 }
 
-impl Drop for Deleting<'_> {
+impl Drop for DeletionGuard<'_> {
     fn drop(&mut self) {
         if let Some(in_flight) = self.deletions.0.lock().get_mut(self.group) {
             *in_flight -= 1;
@@ -44,9 +44,10 @@ impl Drop for Deleting<'_> {
 
 impl GroupTable {
     /// Whether offsets of this group may go into the log. A light group exists again as soon as its deletion has ended.
-    pub(crate) fn takes_offsets(&self, group: &str) -> bool {
+    pub(crate) fn accepts_offsets(&self, group: &str) -> bool {
         let in_flight = self.deletions.0.lock().get(group).copied();
-        in_flight
-            .is_none_or(|in_flight| in_flight == 0 && (self.get(group).is_some() || light::is_light(group)))
+        in_flight.is_none_or(|in_flight| {
+            in_flight == 0 && (self.get(group).is_some() || light_queue::is_light(group))
+        })
     }
 }

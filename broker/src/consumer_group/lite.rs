@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use protocol::{light, topic};
+use protocol::{light_queue, topic};
 
 use super::table::{Group, GroupTable};
 use crate::config::{Config, LiveConfig};
@@ -33,24 +33,25 @@ pub(crate) struct LiteGroup {
 
 impl LiteGroup {
     /// `None` unless the attributes name a parent. An invalid value, which only a file can hold, counts as absent.
-    pub(super) fn of(attributes: &BTreeMap<String, String>) -> Option<Self> {
-        let parent = attributes.get(light::BIND_TOPIC).filter(|parent| !parent.is_empty())?.clone();
+    pub(super) fn from_attributes(attributes: &BTreeMap<String, String>) -> Option<Self> {
+        let parent = attributes.get(light_queue::BIND_TOPIC).filter(|parent| !parent.is_empty())?.clone();
         let is =
             |key: &str, word: &str| attributes.get(key).is_some_and(|value| value.eq_ignore_ascii_case(word));
-        let quota = attributes.get(light::CLIENT_QUOTA).and_then(|value| quota(value));
+        let quota = attributes.get(light_queue::CLIENT_QUOTA).and_then(|value| parse_quota(value));
         Some(Self {
             parent,
-            is_exclusive: is(light::SUB_MODEL, "Exclusive"),
+            is_exclusive: is(light_queue::SUB_MODEL, "Exclusive"),
             // RocketMQ takes any text for true.
-            is_wildcard: attributes.contains_key(light::WILDCARD) && !is(light::WILDCARD, "false"),
+            is_wildcard: attributes.contains_key(light_queue::WILDCARD)
+                && !is(light_queue::WILDCARD, "false"),
             client_quota: quota.unwrap_or(CLIENT_QUOTA_DEFAULT),
-            resets_at_eviction: is(light::RESET_AT_EVICTION, "true"),
-            resets_at_unsubscribe: is(light::RESET_AT_UNSUBSCRIBE, "true"),
+            resets_at_eviction: is(light_queue::RESET_AT_EVICTION, "true"),
+            resets_at_unsubscribe: is(light_queue::RESET_AT_UNSUBSCRIBE, "true"),
         })
     }
 }
 
-fn quota(value: &str) -> Option<usize> {
+fn parse_quota(value: &str) -> Option<usize> {
     if value == "-1" { Some(usize::MAX) } else { value.parse().ok() }
 }
 
@@ -58,26 +59,30 @@ fn quota(value: &str) -> Option<usize> {
 pub(super) fn check_attribute(key: &str, value: &str) -> Result<(), BrokerError> {
     let is_flag = value.eq_ignore_ascii_case("true") || value.eq_ignore_ascii_case("false");
     let (name, is_valid, allowed) = match key {
-        light::BIND_TOPIC => (light::BIND_TOPIC, topic::validate(value).is_ok(), "the name of a topic"),
-        light::SUB_MODEL => {
-            (light::SUB_MODEL, matches!(value, "Shared" | "Exclusive"), "Shared or Exclusive")
+        light_queue::BIND_TOPIC => {
+            (light_queue::BIND_TOPIC, topic::validate(value).is_ok(), "the name of a topic")
         }
-        light::CLIENT_QUOTA => (light::CLIENT_QUOTA, quota(value).is_some(), "0 or more, or -1 for no limit"),
-        light::RESET_AT_EVICTION => (light::RESET_AT_EVICTION, is_flag, "true or false"),
-        light::RESET_AT_UNSUBSCRIBE => (light::RESET_AT_UNSUBSCRIBE, is_flag, "true or false"),
+        light_queue::SUB_MODEL => {
+            (light_queue::SUB_MODEL, matches!(value, "Shared" | "Exclusive"), "Shared or Exclusive")
+        }
+        light_queue::CLIENT_QUOTA => {
+            (light_queue::CLIENT_QUOTA, parse_quota(value).is_some(), "0 or more, or -1 for no limit")
+        }
+        light_queue::RESET_AT_EVICTION => (light_queue::RESET_AT_EVICTION, is_flag, "true or false"),
+        light_queue::RESET_AT_UNSUBSCRIBE => (light_queue::RESET_AT_UNSUBSCRIBE, is_flag, "true or false"),
         EVENTS_MAX => (EVENTS_MAX, value.parse::<u64>().is_ok_and(|count| count >= 10), "10 or more"),
-        _ if key == light::WILDCARD || !key.starts_with("lite.") => return Ok(()),
+        _ if key == light_queue::WILDCARD || !key.starts_with("lite.") => return Ok(()),
         _ => {
             let allowed = "lite.bind.topic, lite.sub.model, lite.sub.wildcard, lite.sub.client.quota, \
                            lite.sub.client.max.event.cnt, lite.sub.reset.offset.exclusive or \
                            lite.sub.reset.offset.unsubscribe";
-            return Err(BrokerError::Parameter { name: "group attribute", value: shown(key), allowed });
+            return Err(BrokerError::Parameter { name: "group attribute", value: truncated(key), allowed });
         }
     };
-    if is_valid { Ok(()) } else { Err(BrokerError::Parameter { name, value: shown(value), allowed }) }
+    if is_valid { Ok(()) } else { Err(BrokerError::Parameter { name, value: truncated(value), allowed }) }
 }
 
-fn shown(text: &str) -> String {
+fn truncated(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
@@ -93,8 +98,8 @@ impl GroupTable {
     /// A group of the table, or a light group: one named `%LMQ%…`, of which only its offsets are kept. MQTT has one for each client.
     pub(crate) fn get_or_light(&self, name: &str, config: &LiveConfig) -> Option<Arc<Group>> {
         self.get(name).or_else(|| {
-            let is_light = light::is_light(name)
-                && light::validate(name).is_ok()
+            let is_light = light_queue::is_light(name)
+                && light_queue::validate(name).is_ok()
                 && require_light_queues(&config.get()).is_ok();
             is_light.then(|| Arc::new(Group::light(name)))
         })
@@ -106,17 +111,21 @@ mod tests {
     use super::*;
 
     fn lite(more: &[(&str, &str)]) -> LiteGroup {
-        let pairs = more.iter().chain(&[(light::BIND_TOPIC, "P")]);
-        LiteGroup::of(&pairs.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()).unwrap()
+        let pairs = more.iter().chain(&[(light_queue::BIND_TOPIC, "P")]);
+        LiteGroup::from_attributes(
+            &pairs.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
+        )
+        .unwrap()
     }
 
     #[test]
     fn false_is_no_wildcard_and_minus_one_is_no_quota() {
-        assert_eq!(LiteGroup::of(&BTreeMap::new()), None);
+        assert_eq!(LiteGroup::from_attributes(&BTreeMap::new()), None);
         assert_eq!((lite(&[]).is_wildcard, lite(&[]).client_quota), (false, 2_000));
         assert!(
-            lite(&[(light::WILDCARD, "*")]).is_wildcard && !lite(&[(light::WILDCARD, "false")]).is_wildcard
+            lite(&[(light_queue::WILDCARD, "*")]).is_wildcard
+                && !lite(&[(light_queue::WILDCARD, "false")]).is_wildcard
         );
-        assert_eq!(lite(&[(light::CLIENT_QUOTA, "-1")]).client_quota, usize::MAX);
+        assert_eq!(lite(&[(light_queue::CLIENT_QUOTA, "-1")]).client_quota, usize::MAX);
     }
 }

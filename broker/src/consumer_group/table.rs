@@ -10,14 +10,14 @@ use disk::{Bug, planted};
 use parking_lot::{RwLock, RwLockReadGuard};
 use protocol::body::{DataVersion, FORBIDDEN_TO_READ, SubscriptionGroupConfig, SubscriptionGroupWrapper};
 use protocol::json::Json;
-use protocol::{RequestCode, light, topic};
+use protocol::{RequestCode, light_queue, topic};
 use serde::{Deserialize, Serialize};
 
 use super::LiteGroup;
-use super::deletions::Deletions;
+use super::deletions::GroupDeletions;
 use crate::state::{
-    Change, Effect, Keep, Stamp, StateError, Table, TableFile, TableId, as_text, decode, next_version,
-    pretty, read_file,
+    Change, ChangeStamp, Effect, Persistence, StateError, Table, TableFile, TableId, as_text, decode,
+    next_version, pretty, read_file,
 };
 
 /// The table's number in the log.
@@ -33,7 +33,7 @@ pub(crate) enum GroupChange {
     Put {
         #[serde(with = "as_text")]
         configs: Vec<SubscriptionGroupConfig>,
-        stamp: Stamp,
+        stamp: ChangeStamp,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         limit: Option<usize>,
     },
@@ -41,14 +41,14 @@ pub(crate) enum GroupChange {
     Create {
         #[serde(with = "as_text")]
         configs: Vec<SubscriptionGroupConfig>,
-        stamp: Stamp,
+        stamp: ChangeStamp,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         limit: Option<usize>,
     },
     /// Deletes a group.
-    Delete { group: String, stamp: Stamp },
+    Delete { group: String, stamp: ChangeStamp },
     /// Forbids a topic to a group, or allows it again.
-    Forbid { group: String, topic: String, bits: i32, stamp: Stamp },
+    Forbid { group: String, topic: String, bits: i32, stamp: ChangeStamp },
 }
 
 impl From<GroupChange> for Change {
@@ -69,7 +69,7 @@ pub struct Group {
 
 impl Group {
     pub(crate) fn new(config: SubscriptionGroupConfig) -> Self {
-        Self { lite: LiteGroup::of(&config.attributes).map(Box::new), config, is_light: false }
+        Self { lite: LiteGroup::from_attributes(&config.attributes).map(Box::new), config, is_light: false }
     }
 
     pub(super) fn light(name: &str) -> Self {
@@ -98,13 +98,13 @@ impl Group {
     }
 
     /// The retries of a message: the number that its consumer has sent, or else the group's. A negative number sets no limit.
-    pub(crate) fn retry_limit(&self, of_consumer: Option<i32>) -> i32 {
-        let mut limits = of_consumer.into_iter().chain([self.config.retry_max_times]);
+    pub(crate) fn retry_limit(&self, consumer_limit: Option<i32>) -> i32 {
+        let mut limits = consumer_limit.into_iter().chain([self.config.retry_max_times]);
         limits.find(|limit| *limit >= 0).unwrap_or(i32::MAX)
     }
 
     /// Its name in statistics. All light groups share one.
-    pub(crate) fn counted_as(&self) -> &str {
+    pub(crate) fn stats_name(&self) -> &str {
         if self.is_light { topic::LMQ_PREFIX } else { &self.config.group_name }
     }
 
@@ -121,17 +121,17 @@ impl Group {
 }
 
 /// Topic → forbidden bits, by group.
-type Forbidden = BTreeMap<String, BTreeMap<String, i32>>;
+type ForbiddenTopics = BTreeMap<String, BTreeMap<String, i32>>;
 
 /// The consumer groups at one moment. A copy shares them.
 #[derive(Debug, Clone, Default)]
-pub struct Groups {
+pub struct GroupSet {
     groups: HashMap<Box<str>, Arc<Group>>,
-    forbidden: Forbidden,
+    forbidden: ForbiddenTopics,
     version: DataVersion,
 }
 
-impl Groups {
+impl GroupSet {
     /// A group.
     pub fn get(&self, name: &str) -> Option<&Arc<Group>> {
         self.groups.get(name)
@@ -166,7 +166,7 @@ impl Groups {
 
     /// Whether the group must not read the topic. For a lite topic its parent counts.
     pub fn is_forbidden(&self, group: &str, topic: &str) -> bool {
-        let topic = || light::lite_topic_of(topic).map_or(topic, |(parent, _)| parent);
+        let topic = || light_queue::lite_topic_of(topic).map_or(topic, |(parent, _)| parent);
         !self.forbidden.is_empty() && self.forbidden_bits(group, topic()) & FORBIDDEN_TO_READ != 0
     }
 
@@ -192,18 +192,20 @@ impl Groups {
     }
 
     fn apply(&mut self, change: &GroupChange, own_limit: usize) {
-        let decided =
+        let effective_limit =
             |limit: &Option<usize>| limit.filter(|_| !planted(Bug::LocalLimitDecides)).unwrap_or(own_limit);
         let (is_changed, stamp) = match change {
-            GroupChange::Put { configs, stamp, limit } => (self.put(configs.iter(), decided(limit)), stamp),
+            GroupChange::Put { configs, stamp, limit } => {
+                (self.put(configs.iter(), effective_limit(limit)), stamp)
+            }
             GroupChange::Create { configs, stamp, limit } => {
                 let missing: Vec<_> =
                     configs.iter().filter(|config| self.get(&config.group_name).is_none()).collect();
-                (self.put(missing.into_iter(), decided(limit)), stamp)
+                (self.put(missing.into_iter(), effective_limit(limit)), stamp)
             }
             GroupChange::Delete { group, stamp } => {
-                let was_there = self.groups.remove(group.as_str()).is_some();
-                (was_there | self.forbidden.remove(group).is_some(), stamp)
+                let existed = self.groups.remove(group.as_str()).is_some();
+                (existed | self.forbidden.remove(group).is_some(), stamp)
             }
             GroupChange::Forbid { group, topic, bits, stamp } => (self.forbid(group, topic, *bits), stamp),
         };
@@ -245,7 +247,7 @@ impl Groups {
     }
 }
 
-impl From<SubscriptionGroupWrapper> for Groups {
+impl From<SubscriptionGroupWrapper> for GroupSet {
     fn from(body: SubscriptionGroupWrapper) -> Self {
         let entry = |config: SubscriptionGroupConfig| {
             (config.group_name.as_str().into(), Arc::new(Group::new(config)))
@@ -261,16 +263,16 @@ impl From<SubscriptionGroupWrapper> for Groups {
 /// The consumer groups of one broker.
 #[derive(Debug)]
 pub struct GroupTable {
-    groups: RwLock<Groups>,
+    groups: RwLock<GroupSet>,
     /// Not replicated.
-    pub(super) deletions: Deletions,
+    pub(super) deletions: GroupDeletions,
     limit: usize,
 }
 
 impl GroupTable {
     /// An empty table for at most `limit` groups.
     pub fn new(limit: usize) -> Self {
-        Self { groups: RwLock::default(), deletions: Deletions::default(), limit }
+        Self { groups: RwLock::default(), deletions: GroupDeletions::default(), limit }
     }
 
     /// A group.
@@ -279,7 +281,7 @@ impl GroupTable {
     }
 
     /// All groups, as long as the guard is held.
-    pub fn read(&self) -> RwLockReadGuard<'_, Groups> {
+    pub fn read(&self) -> RwLockReadGuard<'_, GroupSet> {
         self.groups.read()
     }
 
@@ -337,8 +339,8 @@ impl TableFile for GroupTable {
         Some(RequestCode::GetAllSubscriptionGroupConfig)
     }
 
-    fn keep(&self) -> Keep {
-        Keep::BeforeSeen
+    fn persistence(&self) -> Persistence {
+        Persistence::WriteAhead
     }
 
     fn text_after(&self, changes: &[&[u8]]) -> Result<Option<Vec<u8>>, StateError> {
@@ -354,7 +356,7 @@ impl TableFile for GroupTable {
         pretty(&self.snapshot())
     }
 
-    fn changes(&self) -> u64 {
+    fn revision(&self) -> u64 {
         self.groups.read().version.counter.unsigned_abs()
     }
 
@@ -392,7 +394,7 @@ pub(crate) fn is_system_group(name: &str) -> bool {
 mod tests {
     use super::*;
 
-    const STAMP: Stamp = Stamp { at_ms: 5, term: 0 };
+    const STAMP: ChangeStamp = ChangeStamp { at_ms: 5, term: 0 };
 
     fn apply(table: &GroupTable, change: GroupChange) {
         table.apply(&Change::from(change).bytes).unwrap();
@@ -411,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forbidden_is_forgotten_with_its_group_or_when_it_is_allowed_again() {
+    fn a_ban_is_removed_with_its_group_or_when_the_topic_is_allowed_again() {
         let table = GroupTable::new(100);
         let forbid = |bits| GroupChange::Forbid { group: "G".into(), topic: "T".into(), bits, stamp: STAMP };
         apply(&table, GroupChange::Create { configs: system_groups(), stamp: STAMP, limit: None });
@@ -423,7 +425,7 @@ mod tests {
         apply(&table, forbid(1));
         apply(&table, GroupChange::Delete { group: "G".into(), stamp: STAMP });
         assert!(!table.read().is_forbidden("G", "T"));
-        assert_eq!(table.changes(), 5);
+        assert_eq!(table.revision(), 5);
     }
 
     #[test]
@@ -432,7 +434,7 @@ mod tests {
         for _ in 0..2 {
             apply(&table, GroupChange::Put { configs: system_groups(), stamp: STAMP, limit: None });
         }
-        assert_eq!(table.changes(), 1);
+        assert_eq!(table.revision(), 1);
         assert!(table.get("TOOLS_CONSUMER").is_some());
         let copy = GroupTable::new(100);
         copy.restore(&table.snapshot()).unwrap();

@@ -12,8 +12,8 @@ use super::table::{Group, GroupChange, GroupTable};
 use crate::config::LiveConfig;
 use crate::consumer_offset::OffsetChange;
 use crate::error::BrokerError;
-use crate::log::{BrokerLog, Creations, Leadership, change, delete_with_notes, stamp_now};
-use crate::state::{Change, Stamp};
+use crate::log::{BrokerLog, Leadership, PendingCreations, commit_changes, delete_with_buffered, stamp_now};
+use crate::state::{Change, ChangeStamp};
 
 /// The most pairs of a group and a forbidden topic.
 const FORBIDDEN_MAX: usize = 100_000;
@@ -26,19 +26,19 @@ type Attributes = BTreeMap<String, String>;
 /// Checks a group's configuration: its retry topic gets as many queues as this says.
 fn check(config: &SubscriptionGroupConfig) -> Result<(), BrokerError> {
     topic::validate_group(&config.group_name)?;
-    let wrong = |name, value, allowed| Err(BrokerError::Parameter { name, value, allowed });
+    let invalid = |name, value, allowed| Err(BrokerError::Parameter { name, value, allowed });
     if !(0..=topic::QUEUES_MAX).contains(&config.retry_queue_nums) {
-        return wrong("retryQueueNums", config.retry_queue_nums.to_string(), "0 to 65536");
+        return invalid("retryQueueNums", config.retry_queue_nums.to_string(), "0 to 65536");
     }
     match config.encode().len() {
         0..=CONFIG_BYTES_MAX => Ok(()),
-        bytes => wrong("group configuration", format!("{bytes} bytes long"), "at most 64 KiB"),
+        bytes => invalid("group configuration", format!("{bytes} bytes long"), "at most 64 KiB"),
     }
 }
 
 /// The attributes of a group after a request: `+key` sets one, `-key` removes it, and what is not named stays. Source: RocketMQ 5.3.3
 /// `AttributeUtil.alterCurrentAttributes`, which refuses a key without a sign; here it is set.
-fn altered(known: Option<Attributes>, changes: Attributes) -> Attributes {
+fn alter_attributes(known: Option<Attributes>, changes: Attributes) -> Attributes {
     let mut attributes = known.unwrap_or_default();
     for (change, value) in changes {
         match change.strip_prefix('-') {
@@ -54,13 +54,13 @@ fn altered(known: Option<Attributes>, changes: Attributes) -> Attributes {
 pub(crate) struct GroupWriter {
     pub(crate) table: Arc<GroupTable>,
     pub(crate) log: Arc<dyn BrokerLog>,
-    pub(crate) creations: Creations,
+    pub(crate) creations: PendingCreations,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) runtime: Runtime,
 }
 
 impl GroupWriter {
-    fn stamp(&self) -> Stamp {
+    fn stamp(&self) -> ChangeStamp {
         stamp_now(&*self.log, &self.runtime)
     }
 
@@ -70,7 +70,7 @@ impl GroupWriter {
             let known = self.table.get(&config.group_name);
             let changes = std::mem::take(&mut config.attributes);
             let before = known.as_ref().map(|known| &known.config.attributes);
-            config.attributes = altered(before.cloned(), changes);
+            config.attributes = alter_attributes(before.cloned(), changes);
             for (key, value) in &config.attributes {
                 if before.and_then(|before| before.get(key)) != Some(value) {
                     check_attribute(key, value)?;
@@ -80,7 +80,7 @@ impl GroupWriter {
         configs.iter().try_for_each(check)?;
         let names: Vec<String> = configs.iter().map(|config| config.group_name.clone()).collect();
         if !configs.is_empty() {
-            change(
+            commit_changes(
                 &*self.log,
                 &[GroupChange::Put { configs, stamp: self.stamp(), limit: Some(self.table.limit()) }.into()],
             )
@@ -90,7 +90,7 @@ impl GroupWriter {
         names
             .iter()
             .find(|name| self.table.get(name).is_none())
-            .map_or(Ok(()), |name| Err(self.missing(name)))
+            .map_or(Ok(()), |name| Err(self.missing_error(name)))
     }
 
     /// Creates the groups that are missing.
@@ -117,11 +117,11 @@ impl GroupWriter {
             return Ok(group);
         }
         self.check_new(name)?;
-        if *self.log.leadership().borrow() == Leadership::Copies {
+        if *self.log.leadership().borrow() == Leadership::Slave {
             return Ok(Arc::new(Group::new(SubscriptionGroupConfig::new(name))));
         }
         self.create(vec![SubscriptionGroupConfig::new(name)]).await?;
-        self.table.get(name).ok_or_else(|| self.missing(name))
+        self.table.get(name).ok_or_else(|| self.missing_error(name))
     }
 
     /// Checks whether a new group may be created automatically.
@@ -138,11 +138,11 @@ impl GroupWriter {
         let group = name.to_owned();
         let mut changes: Vec<Change> =
             vec![GroupChange::Delete { group: group.clone(), stamp: self.stamp() }.into()];
-        let _deleting = with_offsets.then(|| self.table.deletions.begin(name));
+        let _deleting = with_offsets.then(|| self.table.deletions.start(name));
         if with_offsets {
             changes.push(OffsetChange::RemoveGroup { group }.into());
         }
-        Ok(delete_with_notes(&*self.log, &changes).await?)
+        Ok(delete_with_buffered(&*self.log, &changes).await?)
     }
 
     /// Forbids a group to read a topic, or allows it again.
@@ -155,20 +155,20 @@ impl GroupWriter {
         topic::validate_group(group)?;
         topic::validate(topic)?;
         if !is_readable && self.table.read().forbidden_count() >= FORBIDDEN_MAX {
-            return Err(BrokerError::TableFull { what: "topics forbidden to groups", max: FORBIDDEN_MAX });
+            return Err(BrokerError::LimitReached { what: "topics forbidden to groups", max: FORBIDDEN_MAX });
         }
         let others = self.table.read().forbidden_bits(group, topic) & !FORBIDDEN_TO_READ;
         let bits = if is_readable { others } else { others | FORBIDDEN_TO_READ };
         let (group, topic) = (group.to_owned(), topic.to_owned());
         let forbid = GroupChange::Forbid { group, topic, bits, stamp: self.stamp() };
-        Ok(change(&*self.log, &[forbid.into()]).await?)
+        Ok(commit_changes(&*self.log, &[forbid.into()]).await?)
     }
 
     /// The error for a group that is missing after it was put: the table is full, or the group was deleted meanwhile.
-    pub(crate) fn missing(&self, group: &str) -> BrokerError {
+    pub(crate) fn missing_error(&self, group: &str) -> BrokerError {
         let max = self.table.limit();
         match self.table.read().len() >= max {
-            true => BrokerError::TableFull { what: "consumer groups", max },
+            true => BrokerError::LimitReached { what: "consumer groups", max },
             false => BrokerError::GroupUnknown { group: group.to_owned() },
         }
     }
@@ -184,9 +184,9 @@ mod tests {
             pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
         };
         let known = attributes(&[("a", "1"), ("b", "2")]);
-        assert_eq!(altered(Some(known.clone()), Attributes::new()), known);
+        assert_eq!(alter_attributes(Some(known.clone()), Attributes::new()), known);
         assert_eq!(
-            altered(Some(known), attributes(&[("+a", "3"), ("-b", ""), ("c", "4")])),
+            alter_attributes(Some(known), attributes(&[("+a", "3"), ("-b", ""), ("c", "4")])),
             attributes(&[("a", "3"), ("c", "4")])
         );
     }

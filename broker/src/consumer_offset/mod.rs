@@ -3,8 +3,8 @@
 pub(crate) mod table;
 
 pub(crate) use table::{
-    BEFORE_LIGHT_GROUP, Consumer, OffsetChange, OffsetCommit, Outage, Start, StartChange, hash_of,
-    is_deleted_with,
+    GroupStart, LIGHT_GROUP_SEPARATOR, OffsetChange, OffsetCommit, Outage, QueueConsumer, StartChange,
+    hash_of, is_deleted_with,
 };
 pub use table::{OffsetTable, QueueOffsets};
 

@@ -6,18 +6,18 @@
 //! commits of that queue are ignored. At most `limit` offsets are kept, and a reserve. A known offset is changed under a read lock, so that
 //! consumers do not wait for each other; a thread that reads the whole table takes the lock again for each group.
 
+mod buffer;
 mod file;
 mod first_pulls;
-mod forgotten;
 mod light;
 mod losses;
-mod notes;
 mod provenance;
 mod queue_offset;
 mod resets;
 mod slave_commits;
 mod snapshot;
 mod starts;
+mod tombstones;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -31,19 +31,21 @@ use serde::{Deserialize, Serialize};
 
 use self::first_pulls::FirstPulls;
 pub(crate) use self::first_pulls::hash_of;
-use self::forgotten::Forgotten;
-pub(crate) use self::light::{BEFORE_LIGHT_GROUP, is_deleted_with};
-use self::losses::Losses;
-pub(crate) use self::provenance::Consumer;
-use self::provenance::Readers;
+pub(crate) use self::light::{LIGHT_GROUP_SEPARATOR, is_deleted_with};
+use self::losses::SharedLossEpochs;
+pub(crate) use self::provenance::QueueConsumer;
+use self::provenance::VerifiedReaders;
 use self::queue_offset::{NONE, QueueOffset};
 use self::resets::SharedResets;
 use self::slave_commits::SlaveCommit;
-use self::snapshot::{Snapshot, SnapshotOf};
-use self::starts::Starts;
-pub(crate) use self::starts::{Outage, Start, StartChange};
+use self::snapshot::{OffsetSnapshot, OffsetSnapshotRef};
+use self::starts::StartsState;
+pub(crate) use self::starts::{GroupStart, Outage, StartChange};
+use self::tombstones::Tombstones;
 use crate::error::BrokerError;
-use crate::state::{Change, Digest, Effect, StateError, Table, TableFile, TableId, cut, decode, encode};
+use crate::state::{
+    Change, Digest, Effect, StateError, Table, TableFile, TableId, decode, encode, split_into_changes,
+};
 
 /// The table's number in the log.
 const TABLE: TableId = TableId::ConsumerOffsets;
@@ -99,7 +101,9 @@ impl OffsetChange {
 /// Changes that commit these offsets.
 fn commit_all(commits: Vec<OffsetCommit>) -> Vec<Change> {
     let bytes_of = |commit: &OffsetCommit| commit_bytes(&commit.group, &commit.topic);
-    cut(commits, bytes_of, |commits| OffsetChange::Commit { commits, loss: None, starts: Vec::new() }.into())
+    split_into_changes(commits, bytes_of, |commits| {
+        OffsetChange::Commit { commits, loss: None, starts: Vec::new() }.into()
+    })
 }
 
 /// The most that a change takes for one offset: the names, and the JSON and the numbers around them.
@@ -114,38 +118,38 @@ impl From<OffsetChange> for Change {
 }
 
 /// Group, topic, queue id.
-type QueueName = (Arc<str>, Arc<str>, u32);
-type Topics = HashMap<Arc<str>, HashMap<u32, QueueOffset>>;
-type Groups = HashMap<Arc<str>, Topics>;
+type QueueKey = (Arc<str>, Arc<str>, u32);
+type OffsetsByTopic = HashMap<Arc<str>, HashMap<u32, QueueOffset>>;
+type OffsetsByGroup = HashMap<Arc<str>, OffsetsByTopic>;
 
 /// The offsets of all groups.
 #[derive(Debug)]
 pub struct OffsetTable {
-    groups: RwLock<Groups>,
+    groups: RwLock<OffsetsByGroup>,
     /// Each topic of `groups` with each of its groups. It changes under the write lock of that.
     by_topic: Mutex<BTreeSet<(Arc<str>, Arc<str>)>>,
     /// The number of committed offsets. It is the same on all replicas, and so are the offsets that are refused beyond the limit.
     count: AtomicUsize,
     /// The number of queues that consumers have named, including those without a committed offset.
-    places: AtomicUsize,
+    slot_count: AtomicUsize,
     limit: usize,
-    changes: AtomicU64,
+    revision: AtomicU64,
     /// How many of the next saves write the whole file, because committed offsets were removed or resets have changed.
-    whole_saves: AtomicU8,
+    full_saves_due: AtomicU8,
     resets: SharedResets,
     /// The sum of the digests of the committed offsets.
     digest: Mutex<Digest>,
-    losses: Losses,
-    starts: RwLock<Starts>,
-    forgotten: Forgotten,
-    readers: Mutex<Readers>,
+    losses: SharedLossEpochs,
+    starts: RwLock<StartsState>,
+    tombstones: Tombstones,
+    readers: Mutex<VerifiedReaders>,
     pub(crate) first_pulls: FirstPulls,
     /// The queues with noted offsets, in the order of their notes.
-    noted: Mutex<VecDeque<QueueName>>,
+    buffered: Mutex<VecDeque<QueueKey>>,
     /// Notes for the log to collect, here or in a feature.
     pub(crate) activity: Activity,
     /// On a slave: the offsets that consumers committed here, until the master has them.
-    at_slave: Mutex<BTreeMap<QueueName, SlaveCommit>>,
+    slave_commits: Mutex<BTreeMap<QueueKey, SlaveCommit>>,
     /// On a slave: whether it has fetched its master's offsets since its start.
     has_copied_master: AtomicBool,
 }
@@ -157,36 +161,36 @@ impl OffsetTable {
             groups: RwLock::default(),
             by_topic: Mutex::default(),
             count: AtomicUsize::new(0),
-            places: AtomicUsize::new(0),
+            slot_count: AtomicUsize::new(0),
             limit,
-            changes: AtomicU64::new(0),
-            whole_saves: AtomicU8::new(0),
+            revision: AtomicU64::new(0),
+            full_saves_due: AtomicU8::new(0),
             resets: SharedResets::default(),
             digest: Mutex::default(),
-            losses: Losses::default(),
+            losses: SharedLossEpochs::default(),
             starts: RwLock::default(),
-            forgotten: Forgotten::default(),
+            tombstones: Tombstones::default(),
             readers: Mutex::default(),
             first_pulls: FirstPulls::default(),
-            noted: Mutex::default(),
+            buffered: Mutex::default(),
             activity: Activity::default(),
-            at_slave: Mutex::default(),
+            slave_commits: Mutex::default(),
             has_copied_master: AtomicBool::new(false),
         }
     }
 
     /// The group's committed offset in the queue.
     pub fn get(&self, group: &str, topic: &str, queue: u32) -> Option<i64> {
-        let committed = self.with_place(group, topic, queue, |place| place.committed());
+        let committed = self.with_slot(group, topic, queue, |slot| slot.committed());
         committed.filter(|offset| *offset != NONE)
     }
 
     /// Fails if the table is full and has no offset of the group in this queue.
-    pub(crate) fn check_room(&self, group: &str, topic: &str, queue: u32) -> Result<(), BrokerError> {
-        if self.admits(group, topic) || self.with_place(group, topic, queue, |_| ()).is_some() {
+    pub(crate) fn check_capacity(&self, group: &str, topic: &str, queue: u32) -> Result<(), BrokerError> {
+        if self.admits(group, topic) || self.with_slot(group, topic, queue, |_| ()).is_some() {
             return Ok(());
         }
-        Err(BrokerError::TableFull { what: "consumer offsets; delete unused groups", max: self.limit })
+        Err(BrokerError::LimitReached { what: "consumer offsets; delete unused groups", max: self.limit })
     }
 
     /// The number of committed offsets.
@@ -195,7 +199,7 @@ impl OffsetTable {
     }
 
     /// How many offsets may be given to groups that have not asked for them. Half of the table is left for commits.
-    pub(crate) fn spare_room(&self) -> usize {
+    pub(crate) fn spare_capacity(&self) -> usize {
         (self.limit / 2).saturating_sub(self.len())
     }
 
@@ -205,7 +209,7 @@ impl OffsetTable {
     }
 
     /// The offsets of a group in a topic.
-    pub fn of(&self, group: &str, topic: &str) -> QueueOffsets {
+    pub fn queue_offsets(&self, group: &str, topic: &str) -> QueueOffsets {
         let groups = self.groups.read();
         let queues = groups.get(group).and_then(|topics| topics.get(topic));
         queues.map(committed).unwrap_or_default()
@@ -250,48 +254,48 @@ impl OffsetTable {
     }
 
     fn commit(&self, group: &str, topic: &str, queue: u32, offset: i64) {
-        if self.waiting_reset(group, topic, queue).is_none() {
+        if self.pending_reset(group, topic, queue).is_none() {
             self.set(group, topic, queue, offset);
         }
     }
 
     fn set(&self, group: &str, topic: &str, queue: u32, offset: i64) {
-        let has_room = || self.count.load(Ordering::Relaxed) < self.limit_with_reserve();
-        let set = |place: &QueueOffset| {
-            if place.committed() == NONE {
-                if !has_room() {
+        let has_capacity = || self.count.load(Ordering::Relaxed) < self.limit_with_reserve();
+        let set = |slot: &QueueOffset| {
+            if slot.committed() == NONE {
+                if !has_capacity() {
                     return;
                 }
                 self.count.fetch_add(1, Ordering::Relaxed);
             }
-            let of = |offset| digest_of(group, topic, queue, offset);
+            let digest_at = |offset| digest_of(group, topic, queue, offset);
             let mut digest = self.digest.lock();
-            *digest = *digest - of(place.committed()) + of(offset);
-            place.commit(offset);
+            *digest = *digest - digest_at(slot.committed()) + digest_at(offset);
+            slot.commit(offset);
         };
-        if self.with_place(group, topic, queue, set).is_none() && has_room() {
-            self.add_place(group, topic, queue, set);
+        if self.with_slot(group, topic, queue, set).is_none() && has_capacity() {
+            self.add_slot(group, topic, queue, set);
         }
-        self.note_change();
+        self.bump_revision();
     }
 
-    fn note_change(&self) {
-        self.changes.fetch_add(1, Ordering::Release);
+    fn bump_revision(&self) {
+        self.revision.fetch_add(1, Ordering::Release);
     }
 
-    fn with_place<T>(
+    fn with_slot<T>(
         &self,
         group: &str,
         topic: &str,
         queue: u32,
-        look: impl FnOnce(&QueueOffset) -> T,
+        f: impl FnOnce(&QueueOffset) -> T,
     ) -> Option<T> {
         let groups = self.groups.read();
-        groups.get(group)?.get(topic)?.get(&queue).map(look)
+        groups.get(group)?.get(topic)?.get(&queue).map(f)
     }
 
     /// The queue's name, for the list of queues with a note.
-    fn name(&self, group: &str, topic: &str, queue: u32) -> Option<QueueName> {
+    fn queue_key(&self, group: &str, topic: &str, queue: u32) -> Option<QueueKey> {
         let groups = self.groups.read();
         let (group, topics) = groups.get_key_value(group)?;
         let (topic, _) = topics.get_key_value(topic)?;
@@ -299,7 +303,7 @@ impl OffsetTable {
     }
 
     /// Adds a queue.
-    fn add_place<T>(&self, group: &str, topic: &str, queue: u32, look: impl FnOnce(&QueueOffset) -> T) -> T {
+    fn add_slot<T>(&self, group: &str, topic: &str, queue: u32, f: impl FnOnce(&QueueOffset) -> T) -> T {
         let mut groups = self.groups.write();
         let topics = groups.entry(group.into());
         let group = Arc::clone(topics.key());
@@ -307,8 +311,8 @@ impl OffsetTable {
             self.by_topic.lock().insert((Arc::clone(topic), group));
             HashMap::new()
         });
-        let place = queues.entry(queue).or_insert_with(|| {
-            if self.places.fetch_add(1, Ordering::Relaxed) + 1 == self.limit {
+        let slot = queues.entry(queue).or_insert_with(|| {
+            if self.slot_count.fetch_add(1, Ordering::Relaxed) + 1 == self.limit {
                 tracing::error!(
                     limit = self.limit,
                     "the table of consumer offsets is full, and takes no further light queue and few others; delete unused groups"
@@ -316,47 +320,51 @@ impl OffsetTable {
             }
             QueueOffset::new()
         });
-        look(place)
+        f(slot)
     }
 
-    fn remove(&self, is_gone: impl Fn(&str, &str) -> bool) {
+    fn remove(&self, should_remove: impl Fn(&str, &str) -> bool) {
         let mut removed = 0;
         {
             let mut groups = self.groups.write();
             groups.retain(|group, topics| {
                 topics.retain(|topic, queues| {
-                    let is_gone = is_gone(group, topic);
-                    if is_gone {
+                    let should_remove = should_remove(group, topic);
+                    if should_remove {
                         self.by_topic.lock().remove(&(Arc::clone(topic), Arc::clone(group)));
-                        self.places.fetch_sub(queues.len(), Ordering::Relaxed);
+                        self.slot_count.fetch_sub(queues.len(), Ordering::Relaxed);
                         for (queue, offset) in committed(queues) {
                             let mut digest = self.digest.lock();
                             *digest = *digest - digest_of(group, topic, queue, offset);
                             removed += 1;
                         }
                     }
-                    !is_gone
+                    !should_remove
                 });
                 !topics.is_empty()
             });
             self.count.fetch_sub(removed, Ordering::Relaxed);
         }
-        self.forgotten.lock().retain(|(group, topic)| !is_gone(group, topic));
-        self.remove_starts(&is_gone);
-        self.resets.change(|resets| resets.remove(is_gone));
+        self.tombstones.lock().retain(|(group, topic)| !should_remove(group, topic));
+        self.remove_starts(&should_remove);
+        self.resets.change(|resets| resets.remove(should_remove));
         // The file contains only committed offsets. It is not written again for a deletion that removed none.
         if removed > 0 {
-            self.save_whole();
+            self.request_full_save();
         }
     }
 }
 
 fn digest_of(group: &str, topic: &str, queue: u32, offset: i64) -> Digest {
-    if offset == NONE { Digest::default() } else { Digest::of_offset(&[group, topic], queue, offset as u64) }
+    if offset == NONE {
+        Digest::default()
+    } else {
+        Digest::from_offset(&[group, topic], queue, offset as u64)
+    }
 }
 
 fn committed(queues: &HashMap<u32, QueueOffset>) -> QueueOffsets {
-    let offsets = queues.iter().map(|(queue, place)| (*queue, place.committed()));
+    let offsets = queues.iter().map(|(queue, slot)| (*queue, slot.committed()));
     offsets.filter(|(_, offset)| *offset != NONE).collect()
 }
 
@@ -368,7 +376,7 @@ impl Table for OffsetTable {
     fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
         match decode(TABLE, change)? {
             OffsetChange::Commit { commits, .. } if commits.first().is_some_and(|one| one.offset == NONE) => {
-                self.forget_offsets(&commits);
+                self.remove_offsets(&commits);
             }
             OffsetChange::Commit { commits, loss, starts } => {
                 starts.into_iter().for_each(|change| self.apply_start(change));
@@ -379,37 +387,37 @@ impl Table for OffsetTable {
             }
             OffsetChange::Reset { group, topic, offsets } => {
                 self.resets.change(|resets| resets.assign(&group, &topic, &offsets));
-                self.save_whole();
+                self.request_full_save();
                 for (&queue, &offset) in &offsets {
-                    self.forget_note(&group, &topic, queue);
+                    self.discard_buffered(&group, &topic, queue);
                     self.set(&group, &topic, queue, offset);
                 }
             }
             OffsetChange::TakeReset { group, topic, queue } => {
                 self.resets.change(|resets| resets.end(&group, &topic, queue));
-                self.save_whole();
+                self.request_full_save();
             }
             OffsetChange::Clone { source, target, topic } => {
                 let topics = topic.map_or_else(|| self.topics_of(&source), |topic| BTreeSet::from([topic]));
                 for topic in topics {
-                    for (queue, offset) in self.of(&source, &topic) {
-                        self.forget_note(&target, &topic, queue);
+                    for (queue, offset) in self.queue_offsets(&source, &topic) {
+                        self.discard_buffered(&target, &topic, queue);
                         self.set(&target, &topic, queue, offset);
                     }
                 }
             }
             OffsetChange::RemoveTopic { topic } => {
-                self.remove(|_, of| is_deleted_with(of, &topic));
+                self.remove(|_, name| is_deleted_with(name, &topic));
                 return Ok(vec![Effect::OffsetsDeleted { topic }]);
             }
-            OffsetChange::RemoveGroup { group } => self.remove(|of, _| of == group),
+            OffsetChange::RemoveGroup { group } => self.remove(|name, _| name == group),
             OffsetChange::Loss(change) => self.apply_loss(change),
         }
         Ok(Vec::new())
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        encode(&SnapshotOf {
+        encode(&OffsetSnapshotRef {
             commits: &self.all(),
             resets: self.resets.all(),
             losses: self.losses.snapshot(),
@@ -418,7 +426,7 @@ impl Table for OffsetTable {
     }
 
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
-        let Snapshot { commits, resets, losses, starts } = decode(TABLE, snapshot)?;
+        let OffsetSnapshot { commits, resets, losses, starts } = decode(TABLE, snapshot)?;
         self.losses.restore(losses);
         self.remove(|_, _| true);
         self.restore_starts(starts);
@@ -426,28 +434,28 @@ impl Table for OffsetTable {
             self.set(&commit.group, &commit.topic, commit.queue, commit.offset);
         }
         for (group, topic, offsets) in &resets {
-            self.resets.change(|waiting| waiting.assign(group, topic, offsets));
+            self.resets.change(|pending| pending.assign(group, topic, offsets));
         }
         Ok(())
     }
 
     fn digest(&self) -> Digest {
-        *self.digest.lock() + Digest::of(&encode(&self.resets.all()))
+        *self.digest.lock() + Digest::from_bytes(&encode(&self.resets.all()))
     }
 
     fn new_copy(&self) -> Option<Arc<dyn Table>> {
         Some(Arc::new(Self::new(self.limit)))
     }
 
-    fn note_again(&self, change: &[u8]) {
+    fn rebuffer(&self, change: &[u8]) {
         let Ok(OffsetChange::Commit { commits, .. }) = decode(TABLE, change) else { return };
-        let again = commits.into_iter().filter_map(|OffsetCommit { group, topic, queue, offset }| {
-            let is_noted = self.with_place(&group, &topic, queue, |place| place.note_again(offset))?;
-            if is_noted { self.name(&group, &topic, queue) } else { None }
+        let requeued = commits.into_iter().filter_map(|OffsetCommit { group, topic, queue, offset }| {
+            let is_buffered = self.with_slot(&group, &topic, queue, |slot| slot.rebuffer(offset))?;
+            if is_buffered { self.queue_key(&group, &topic, queue) } else { None }
         });
-        let again: Vec<QueueName> = again.collect();
-        self.noted.lock().extend(again);
-        self.activity.note();
+        let requeued: Vec<QueueKey> = requeued.collect();
+        self.buffered.lock().extend(requeued);
+        self.activity.signal();
     }
 
     fn file(&self) -> Option<&dyn TableFile> {

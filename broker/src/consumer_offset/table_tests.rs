@@ -1,6 +1,6 @@
 //! The promises of the table of consumer offsets.
 
-use super::notes::TAKEN_MAX;
+use super::buffer::FLUSH_BATCH_MAX;
 use super::*;
 
 fn apply(table: &OffsetTable, change: OffsetChange) {
@@ -9,8 +9,8 @@ fn apply(table: &OffsetTable, change: OffsetChange) {
 
 /// Notes an offset and applies the note, as the log does.
 fn commit(table: &OffsetTable, group: &str, topic: &str, queue: u32, offset: i64) {
-    table.note(group, topic, queue, offset);
-    for change in table.take_noted(|_| true) {
+    table.buffer(group, topic, queue, offset);
+    for change in table.take_buffered(|_| true) {
         table.apply(&change.bytes).unwrap();
     }
 }
@@ -28,62 +28,62 @@ fn the_last_commit_wins_forwards_and_backwards() {
 }
 
 #[test]
-fn what_is_noted_travels_once_and_the_newest_of_each_queue_only() {
+fn only_the_newest_buffered_offset_of_each_queue_is_proposed_and_only_once() {
     let offsets = OffsetTable::new(10);
     for offset in [1, 2, 3] {
-        offsets.note("G", "T", 0, offset);
+        offsets.buffer("G", "T", 0, offset);
     }
-    offsets.note("G", "T", 1, 7);
+    offsets.buffer("G", "T", 1, 7);
     assert_eq!(offsets.get("G", "T", 0), None, "a note is no commit");
-    let mut noted = offsets.take_noted(|_| true);
-    let change = noted.pop().expect("something was noted");
-    assert_eq!(noted, []);
+    let mut buffered = offsets.take_buffered(|_| true);
+    let change = buffered.pop().expect("something was noted");
+    assert_eq!(buffered, []);
     let commit = |queue, offset| OffsetCommit { group: "G".into(), topic: "T".into(), queue, offset };
     assert_eq!(
         change,
         OffsetChange::Commit { commits: vec![commit(0, 3), commit(1, 7)], loss: None, starts: Vec::new() }
             .into()
     );
-    assert_eq!(offsets.take_noted(|_| true), []);
+    assert_eq!(offsets.take_buffered(|_| true), []);
     offsets.apply(&change.bytes).unwrap();
-    offsets.note("G", "T", 0, 3);
-    assert_eq!(offsets.take_noted(|_| true), [], "what is known already is no news");
-    offsets.note("G", "T", 0, 4);
-    offsets.note("G", "T", 0, 3);
+    offsets.buffer("G", "T", 0, 3);
+    assert_eq!(offsets.take_buffered(|_| true), [], "what is known already is no news");
+    offsets.buffer("G", "T", 0, 4);
+    offsets.buffer("G", "T", 0, 3);
     assert_eq!(
-        offsets.take_noted(|_| true),
+        offsets.take_buffered(|_| true),
         [OffsetChange::Commit { commits: vec![commit(0, 3)], loss: None, starts: Vec::new() }.into()]
     );
 }
 
 /// Ends proposed entries as a leader's log does: they are committed or refused in the order of their proposal.
-fn end(table: &OffsetTable, proposed: Vec<Change>, is_committed: bool) {
+fn finish_proposals(table: &OffsetTable, proposed: Vec<Change>, is_committed: bool) {
     for change in proposed {
         match is_committed {
             true => drop(table.apply(&change.bytes).unwrap()),
-            false => table.note_again(&change.bytes),
+            false => table.rebuffer(&change.bytes),
         }
     }
 }
 
 #[test]
-fn what_the_log_refuses_is_noted_again_and_takes_no_newer_offset_back() {
+fn a_refused_offset_is_buffered_again_and_overwrites_no_newer_one() {
     // The offsets that a group reports one after the other. Each is on its way to the log when the next is reported, and some are
     // refused.
-    for said in [[5, 7, 9], [5, 7, 5], [9, 7, 5], [5, 5, 7]] {
+    for reported in [[5, 7, 9], [5, 7, 5], [9, 7, 5], [5, 5, 7]] {
         for refused in 0..8 {
             let offsets = OffsetTable::new(10);
             commit(&offsets, "G", "T", 0, 5);
-            let proposed = said.map(|offset| {
-                offsets.note("G", "T", 0, offset);
-                offsets.take_noted(|_| true)
+            let proposed = reported.map(|offset| {
+                offsets.buffer("G", "T", 0, offset);
+                offsets.take_buffered(|_| true)
             });
             for (number, changes) in proposed.into_iter().enumerate() {
-                end(&offsets, changes, refused & (1 << number) == 0);
+                finish_proposals(&offsets, changes, refused & (1 << number) == 0);
             }
-            end(&offsets, offsets.take_noted(|_| true), true);
-            assert_eq!(offsets.get("G", "T", 0), Some(said[2]), "{said:?}, refused {refused:b}");
-            assert_eq!(offsets.take_noted(|_| true), []);
+            finish_proposals(&offsets, offsets.take_buffered(|_| true), true);
+            assert_eq!(offsets.get("G", "T", 0), Some(reported[2]), "{reported:?}, refused {refused:b}");
+            assert_eq!(offsets.take_buffered(|_| true), []);
         }
     }
 }
@@ -97,59 +97,63 @@ fn a_refused_offset_does_not_come_back_after_a_reset_a_deletion_or_another_leade
     let meanwhile: [Meanwhile<'_>; 3] = [
         &|offsets| [&reset, &taken].into_iter().for_each(|change| apply(offsets, change.clone())),
         &|offsets| apply(offsets, deleted.clone()),
-        &|offsets| offsets.forget_notes(),
+        &|offsets| offsets.clear_buffered(),
     ];
     for (number, meanwhile) in meanwhile.into_iter().enumerate() {
         let offsets = OffsetTable::new(10);
-        offsets.note("G", "T", 0, 5);
-        let proposed = offsets.take_noted(|_| true);
+        offsets.buffer("G", "T", 0, 5);
+        let proposed = offsets.take_buffered(|_| true);
         meanwhile(&offsets);
-        end(&offsets, proposed, false);
-        assert_eq!(offsets.take_noted(|_| true), [], "{number}");
-        offsets.note("G", "T", 0, 8);
-        assert_eq!(offsets.take_noted(|_| true).len(), 1, "{number}: what is said afterwards counts");
+        finish_proposals(&offsets, proposed, false);
+        assert_eq!(offsets.take_buffered(|_| true), [], "{number}");
+        offsets.buffer("G", "T", 0, 8);
+        assert_eq!(offsets.take_buffered(|_| true).len(), 1, "{number}: what is said afterwards counts");
     }
 }
 
 #[test]
-fn many_notes_travel_in_changes_that_the_log_takes() {
+fn many_buffered_offsets_are_split_into_changes_that_the_log_accepts() {
     const QUEUES: u32 = 2_000;
     let offsets = OffsetTable::new(QUEUES as usize);
     let (group, topic) = ("g".repeat(250), "t".repeat(250));
-    (0..QUEUES).for_each(|queue| offsets.note(&group, &topic, queue, 7));
+    (0..QUEUES).for_each(|queue| offsets.buffer(&group, &topic, queue, 7));
     for is_committed in [false, true] {
-        let changes = offsets.take_noted(|_| true);
+        let changes = offsets.take_buffered(|_| true);
         assert!(changes.len() > 3 && changes.iter().all(|change| change.bytes.len() < 300_000));
-        end(&offsets, changes, is_committed);
+        finish_proposals(&offsets, changes, is_committed);
     }
-    assert_eq!(offsets.take_noted(|_| true), []);
-    assert_eq!(offsets.of(&group, &topic).values().filter(|offset| **offset == 7).count(), QUEUES as usize);
+    assert_eq!(offsets.take_buffered(|_| true), []);
+    assert_eq!(
+        offsets.queue_offsets(&group, &topic).values().filter(|offset| **offset == 7).count(),
+        QUEUES as usize
+    );
 }
 
 #[test]
-fn of_very_many_notes_the_first_are_taken_first_and_none_is_left() {
+fn buffered_offsets_beyond_one_batch_are_taken_in_order_and_none_is_left() {
     let offsets = OffsetTable::new(usize::MAX);
-    let count = TAKEN_MAX as u32 + 10;
-    (0..count).for_each(|queue| offsets.note("G", "T", queue, 7));
-    drop(offsets.take_noted(|_| true));
-    offsets.note("G", "T", 0, 8);
+    let count = FLUSH_BATCH_MAX as u32 + 10;
+    (0..count).for_each(|queue| offsets.buffer("G", "T", queue, 7));
+    drop(offsets.take_buffered(|_| true));
+    offsets.buffer("G", "T", 0, 8);
     let commit = |queue, offset| OffsetCommit { group: "G".into(), topic: "T".into(), queue, offset };
-    let commits = (TAKEN_MAX as u32..count).map(|queue| commit(queue, 7)).chain([commit(0, 8)]).collect();
+    let commits =
+        (FLUSH_BATCH_MAX as u32..count).map(|queue| commit(queue, 7)).chain([commit(0, 8)]).collect();
     assert_eq!(
-        offsets.take_noted(|_| true),
+        offsets.take_buffered(|_| true),
         [OffsetChange::Commit { commits, loss: None, starts: Vec::new() }.into()]
     );
-    assert_eq!(offsets.take_noted(|_| true), []);
+    assert_eq!(offsets.take_buffered(|_| true), []);
 }
 
 #[test]
 fn a_deletion_that_removes_no_offset_leaves_the_file_as_it_is() {
     let offsets = OffsetTable::new(10);
     commit(&offsets, "G", "T", 0, 5);
-    let before = offsets.changes();
+    let before = offsets.revision();
     for _ in 0..2 {
         apply(&offsets, OffsetChange::RemoveTopic { topic: "T".into() });
-        assert_eq!((offsets.changes(), offsets.len()), (before + 1, 0));
+        assert_eq!((offsets.revision(), offsets.len()), (before + 1, 0));
     }
 }
 
@@ -175,24 +179,24 @@ fn the_disk_gets_each_changed_offset_once_and_the_whole_table_after_a_removal_or
 }
 
 #[test]
-fn while_a_reset_waits_commits_are_ignored() {
+fn while_a_reset_is_pending_commits_are_ignored() {
     let offsets = OffsetTable::new(10);
     commit(&offsets, "G", "T", 0, 100);
     commit(&offsets, "G", "T", 1, 100);
-    offsets.note("G", "T", 0, 101);
+    offsets.buffer("G", "T", 0, 101);
     let reset = OffsetChange::Reset { group: "G".into(), topic: "T".into(), offsets: [(0, 7)].into() };
     apply(&offsets, reset);
-    assert_eq!(offsets.take_noted(|_| true), [], "what was noted before the reset is older than it");
+    assert_eq!(offsets.take_buffered(|_| true), [], "what was noted before the reset is older than it");
     commit(&offsets, "G", "T", 0, 102);
     commit(&offsets, "G", "T", 1, 101);
     assert_eq!((offsets.get("G", "T", 0), offsets.get("G", "T", 1)), (Some(7), Some(101)));
-    assert_eq!((offsets.waiting_reset("G", "T", 0), offsets.waiting_reset("G", "T", 1)), (Some(7), None));
+    assert_eq!((offsets.pending_reset("G", "T", 0), offsets.pending_reset("G", "T", 1)), (Some(7), None));
     let copy = OffsetTable::new(10);
     copy.restore(&offsets.snapshot()).unwrap();
-    assert_eq!(copy.waiting_reset("G", "T", 0), Some(7), "a snapshot keeps resets");
+    assert_eq!(copy.pending_reset("G", "T", 0), Some(7), "a snapshot keeps resets");
     assert_eq!(copy.all(), offsets.all());
     apply(&offsets, OffsetChange::TakeReset { group: "G".into(), topic: "T".into(), queue: 0 });
-    assert_eq!(offsets.waiting_reset("G", "T", 0), None);
+    assert_eq!(offsets.pending_reset("G", "T", 0), None);
     commit(&offsets, "G", "T", 0, 8);
     assert_eq!(offsets.get("G", "T", 0), Some(8));
 }
@@ -205,7 +209,7 @@ fn a_full_table_takes_commits_only_for_queues_that_it_has() {
     }
     assert_eq!((offsets.len(), offsets.get("G", "T", 2)), (2, None));
     assert_eq!(
-        (offsets.check_room("G", "T", 1).is_ok(), offsets.check_room("G", "T", 2).is_ok()),
+        (offsets.check_capacity("G", "T", 1).is_ok(), offsets.check_capacity("G", "T", 2).is_ok()),
         (true, false)
     );
     commit(&offsets, "G", "T", 1, 2);
@@ -217,13 +221,13 @@ fn a_full_table_takes_commits_only_for_queues_that_it_has() {
 }
 
 #[test]
-fn light_groups_and_light_queues_leave_room_for_ordinary_ones() {
+fn light_groups_and_light_queues_leave_capacity_for_ordinary_ones() {
     let offsets = OffsetTable::new(8);
     (0..20).for_each(|client| commit(&offsets, &format!("%LMQ%{client}"), "T", 0, 1));
     commit(&offsets, "G", "%LMQ%a", 0, 1);
     assert_eq!(offsets.len(), 8);
     (0..3).for_each(|queue| commit(&offsets, "G", "T", queue, 1));
-    assert_eq!(offsets.of("G", "T").len(), 2);
+    assert_eq!(offsets.queue_offsets("G", "T").len(), 2);
     let copy = OffsetTable::new(8);
     copy.restore(&offsets.snapshot()).unwrap();
     assert_eq!(copy.all(), offsets.all());

@@ -8,9 +8,9 @@ use protocol::topic;
 use runtime::Activity;
 use store::{MessageStore, QueuePositions, StoreError};
 
-use super::progress::{DelayProgress, Delivered};
+use super::progress::{DelayProgress, DelayProgressChange};
 use crate::config::DelayLevels;
-use crate::feature::{Feature, OnArrival, note_arrivals};
+use crate::feature::{Feature, OnArrival, notify_on_arrival};
 use crate::request::unsigned;
 use crate::state::{Change, Table};
 
@@ -38,26 +38,26 @@ impl DelayFeature {
     /// Has the service move the waiting messages before this position of the log.
     pub(crate) fn move_before(&self, position: u64) {
         self.moves_before.store(position, Relaxed);
-        self.activity.note();
+        self.activity.signal();
     }
 
     /// Calls `found` with the position and the size of each waiting message before a position.
-    pub(crate) fn each_before(
+    pub(crate) fn for_each_before(
         &self,
         store: &MessageStore,
         before: u64,
-        found: &mut dyn FnMut(u64, u32),
+        visit: &mut dyn FnMut(u64, u32),
     ) -> Result<(), StoreError> {
-        for (id, first) in self.first_waiting() {
+        for (id, first) in self.first_pending_offsets() {
             let Some(queue) = store.find_queue(topic::SCHEDULE, id) else { continue };
             let (mut next, mut units) = (first.max(queue.min_offset()), Vec::new());
             loop {
                 queue.units(next, UNITS_MAX, &mut units)?;
                 next += units.len() as u64;
                 let is_last = units.last().is_none_or(|last| last.physical_offset >= before);
-                let waiting =
+                let pending =
                     units.drain(..).filter(|unit| unit.is_message() && unit.physical_offset < before);
-                waiting.for_each(|unit| found(unit.physical_offset, unit.bytes));
+                pending.for_each(|unit| visit(unit.physical_offset, unit.bytes));
                 if is_last {
                     break;
                 }
@@ -67,7 +67,7 @@ impl DelayFeature {
     }
 
     /// The queue of each level, and its first offset that is not delivered.
-    fn first_waiting(&self) -> impl Iterator<Item = (u32, u64)> {
+    fn first_pending_offsets(&self) -> impl Iterator<Item = (u32, u64)> {
         (1..=self.level_max)
             .map(|level| (DelayLevels::queue(level), self.progress.get(level).map_or(0, unsigned)))
     }
@@ -79,24 +79,24 @@ impl Feature for DelayFeature {
     }
 
     fn on_arrival(&self) -> Option<OnArrival> {
-        Some(note_arrivals(topic::SCHEDULE, &self.activity))
+        Some(notify_on_arrival(topic::SCHEDULE, &self.activity))
     }
 
-    fn waiting_from(&self, queues: &dyn QueuePositions) -> u64 {
+    fn first_pending_position(&self, queues: &dyn QueuePositions) -> u64 {
         let positions =
-            self.first_waiting().map(|(id, first)| queues.needed_from(topic::SCHEDULE, id, first));
+            self.first_pending_offsets().map(|(id, first)| queues.needed_from(topic::SCHEDULE, id, first));
         positions.min().unwrap_or(u64::MAX)
     }
 
     /// The service does the same when it begins, but a message that arrives before would count as delivered.
     fn corrections(&self, _store: &MessageStore, end: &dyn Fn(&str, u32) -> i64) -> Vec<Change> {
-        let beyond = |(level, offset): (i32, i64)| {
+        let clamp_to_end = |(level, offset): (i32, i64)| {
             let level = u32::try_from(level).ok().filter(|level| *level > 0)?;
             let end = end(topic::SCHEDULE, DelayLevels::queue(level));
             (offset > end).then_some((level, end))
         };
         let levels: BTreeMap<_, _> =
-            self.progress.body().offset_table.into_iter().filter_map(beyond).collect();
-        if levels.is_empty() { Vec::new() } else { vec![Delivered { levels }.into()] }
+            self.progress.body().offset_table.into_iter().filter_map(clamp_to_end).collect();
+        if levels.is_empty() { Vec::new() } else { vec![DelayProgressChange { levels }.into()] }
     }
 }

@@ -1,11 +1,11 @@
 //! Delayed messages: the progress of each level, and the service that delivers them.
 
-mod deliver;
+mod delivery_batch;
 mod feature;
 mod progress;
 mod service;
 
 pub(crate) use feature::DelayFeature;
 pub use progress::DelayProgress;
-pub(crate) use progress::Delivered;
-pub(crate) use service::{DelayParts, start};
+pub(crate) use progress::DelayProgressChange;
+pub(crate) use service::{DelayServiceParts, start};

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
 use crate::state::{
-    Change, Effect, Keep, StateError, Table, TableFile, TableId, decode, encode, pretty, read_file,
+    Change, Effect, Persistence, StateError, Table, TableFile, TableId, decode, encode, pretty, read_file,
 };
 
 /// The table's number in the log.
@@ -23,12 +23,12 @@ const TABLE: TableId = TableId::DelayProgress;
 
 /// Everything before these queue offsets has been delivered, by level.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Delivered {
+pub(crate) struct DelayProgressChange {
     pub(crate) levels: BTreeMap<u32, i64>,
 }
 
-impl From<Delivered> for Change {
-    fn from(change: Delivered) -> Self {
+impl From<DelayProgressChange> for Change {
+    fn from(change: DelayProgressChange) -> Self {
         Self::new(TABLE, &change)
     }
 }
@@ -37,7 +37,7 @@ impl From<Delivered> for Change {
 #[derive(Debug, Default)]
 pub struct DelayProgress {
     levels: RwLock<BTreeMap<u32, i64>>,
-    changes: AtomicU64,
+    revision: AtomicU64,
 }
 
 impl DelayProgress {
@@ -57,10 +57,10 @@ impl DelayProgress {
     }
 
     fn put(&self, levels: impl IntoIterator<Item = (u32, i64)>) {
-        let mut known = self.levels.write();
+        let mut current = self.levels.write();
         for (level, offset) in levels {
-            if known.insert(level, offset) != Some(offset) {
-                self.changes.fetch_add(1, Relaxed);
+            if current.insert(level, offset) != Some(offset) {
+                self.revision.fetch_add(1, Relaxed);
             }
         }
     }
@@ -72,17 +72,17 @@ impl Table for DelayProgress {
     }
 
     fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
-        let Delivered { levels } = decode(TABLE, change)?;
+        let DelayProgressChange { levels } = decode(TABLE, change)?;
         self.put(levels);
         Ok(Vec::new())
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        encode(&Delivered { levels: self.levels.read().clone() })
+        encode(&DelayProgressChange { levels: self.levels.read().clone() })
     }
 
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
-        let Delivered { levels } = decode(TABLE, snapshot)?;
+        let DelayProgressChange { levels } = decode(TABLE, snapshot)?;
         self.levels.write().clear();
         self.put(levels);
         Ok(())
@@ -102,11 +102,11 @@ impl TableFile for DelayProgress {
         Some(RequestCode::GetAllDelayOffset)
     }
 
-    fn keep(&self) -> Keep {
-        Keep::FromTimeToTime
+    fn persistence(&self) -> Persistence {
+        Persistence::Periodic
     }
 
-    fn period(&self, config: &Config) -> Duration {
+    fn flush_interval(&self, config: &Config) -> Duration {
         config.store.flush_delay_offset.duration()
     }
 
@@ -114,16 +114,16 @@ impl TableFile for DelayProgress {
         pretty(&self.body().to_json())
     }
 
-    fn changes(&self) -> u64 {
-        self.changes.load(Relaxed)
+    fn revision(&self) -> u64 {
+        self.revision.load(Relaxed)
     }
 
     fn load(&self, text: &[u8]) -> Result<bool, StateError> {
         let body: DelayOffsetSerializeWrapper = read_file(TABLE, text)?;
-        let before = self.changes();
+        let before = self.revision();
         let levels = body.offset_table.into_iter();
         self.put(levels.filter_map(|(level, offset)| Some((u32::try_from(level).ok()?, offset))));
-        Ok(self.changes() != before)
+        Ok(self.revision() != before)
     }
 }
 
@@ -132,11 +132,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_change_counts_and_the_file_is_rocketmqs() {
+    fn the_last_change_wins_and_the_file_has_rocketmqs_format() {
         let progress = DelayProgress::default();
         assert_eq!(progress.get(3), None);
         for levels in [[(3, 10)], [(3, 4)], [(1, 0)]] {
-            let change = Change::from(Delivered { levels: levels.into() });
+            let change = Change::from(DelayProgressChange { levels: levels.into() });
             progress.apply(&change.bytes).unwrap();
         }
         assert_eq!((progress.get(1), progress.get(3)), (Some(0), Some(4)));

@@ -1,19 +1,19 @@
 //! What delay levels and timers share: they append messages that are due, and end when these are stored.
 
-mod flight;
+mod in_flight;
 mod service;
 
 use protocol::message::{MessageFields, MessageView};
 use protocol::properties::PROPERTIES_BYTES_MAX;
-use store::Admission;
+use store::AdmissionClass;
 
 use crate::error::BrokerError;
 use crate::log::OnAppended;
 use crate::message::{MessageWriter, destination_of};
 use crate::topic::TopicTable;
 
-pub(crate) use flight::{AfterFailure, Flight};
-pub(crate) use service::{DeliveryService, Ending, UNUSED_PERIOD, WAITING_PERIOD, is_paused};
+pub(crate) use in_flight::{FailurePolicy, InFlightAppends};
+pub(crate) use service::{DeliveryService, IDLE_POLL_INTERVAL, PENDING_POLL_INTERVAL, StopSignal, is_paused};
 
 /// Appends a message that waited to the topic that it was sent to. Consumers get its properties as sent, with those that
 /// the wait added: applications read them. `more_properties` are left out of a message that has no room for them.
@@ -24,16 +24,16 @@ pub(crate) fn deliver(
     topics: &TopicTable,
     message: &MessageView<'_>,
     more_properties: &str,
-    admission: Admission,
+    admission: AdmissionClass,
     done: OnAppended,
 ) -> Result<(), BrokerError> {
     let (topic, queue) = destination_of(message)?;
-    let queue = writer.queue_after_wait(topics, topic, queue);
+    let queue = writer.delivery_queue(topics, topic, queue);
     let properties = message.all_properties();
-    let has_room = properties.len() + more_properties.len() < PROPERTIES_BYTES_MAX;
+    let has_space = properties.len() + more_properties.len() < PROPERTIES_BYTES_MAX;
     let copy = MessageFields {
-        more_properties: if has_room { more_properties } else { "" },
-        ..writer.copy_of(message, &properties, topic, queue)
+        more_properties: if has_space { more_properties } else { "" },
+        ..writer.copy_fields(message, &properties, topic, queue)
     };
     writer.append_delivered(admission, &copy, false, done)
 }

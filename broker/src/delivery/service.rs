@@ -5,43 +5,43 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use runtime::{Next, Runtime, Wake, Worker};
+use runtime::{NextStep, Runtime, Wake, Worker};
 use tokio::sync::oneshot;
 
-use crate::catch_up::{CatchUp, DueWork};
+use crate::catch_up::{CatchUpWaiters, DueWork};
 use crate::error::BrokerError;
-use crate::feature::Service;
+use crate::feature::BackgroundService;
 use crate::log::{BrokerLog, Leadership};
 
 /// How long a stop waits for the messages that are being appended.
-const STOP_WITHIN: Duration = Duration::from_secs(3);
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The longest rest of a service for which messages wait: the wall clock or the configuration may change.
-pub(crate) const WAITING_PERIOD: Duration = Duration::from_secs(1);
+pub(crate) const PENDING_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The rest of a service for which no message waits. A new message in its queue wakes it, and so does a change of the leadership.
-pub(crate) const UNUSED_PERIOD: Duration = Duration::from_secs(10);
+pub(crate) const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether a broker that does not serve as the leader is only paused. The end of a pause wakes no service.
 pub(crate) fn is_paused(log: &dyn BrokerLog) -> bool {
-    matches!(*log.leadership().borrow(), Leadership::Leads { .. })
+    matches!(*log.leadership().borrow(), Leadership::Leader { .. })
 }
 
 /// Passes the request to end to the work, and its end to the caller that waits.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Ending(Arc<Mutex<Option<oneshot::Sender<()>>>>);
+pub(crate) struct StopSignal(Arc<Mutex<Option<oneshot::Sender<()>>>>);
 
-impl Ending {
+impl StopSignal {
     /// Whether the work shall begin nothing new.
-    pub(crate) fn is_near(&self) -> bool {
+    pub(crate) fn is_requested(&self) -> bool {
         self.0.lock().is_some()
     }
 
     /// The last step of the work.
-    pub(crate) fn end(&self) -> Next {
+    pub(crate) fn acknowledge(&self) -> NextStep {
         if let Some(sender) = self.0.lock().take() {
             let _ = sender.send(());
         }
-        Next::Done
+        NextStep::Done
     }
 }
 
@@ -50,8 +50,8 @@ impl Ending {
 pub(crate) struct DeliveryService {
     name: &'static str,
     worker: Worker,
-    ending: Ending,
-    catch_up: CatchUp,
+    stop_signal: StopSignal,
+    catch_up: CatchUpWaiters,
 }
 
 impl DeliveryService {
@@ -60,17 +60,17 @@ impl DeliveryService {
         runtime: &Runtime,
         name: &'static str,
         wake: &Wake,
-        ending: Ending,
+        stop_signal: StopSignal,
         work: impl DueWork,
     ) -> Result<Self, BrokerError> {
         let failed = |source| BrokerError::Threads { what: name, source: Arc::new(source) };
-        let catch_up = CatchUp::default();
+        let catch_up = CatchUpWaiters::default();
         let worker = runtime.spawn(name, wake, catch_up.watch(work)).map_err(failed)?;
-        Ok(Self { name, worker, ending, catch_up })
+        Ok(Self { name, worker, stop_signal, catch_up })
     }
 }
 
-impl Service for DeliveryService {
+impl BackgroundService for DeliveryService {
     fn catch_up(&self) -> BoxFuture<'static, ()> {
         self.catch_up.wait(&self.worker)
     }
@@ -79,9 +79,9 @@ impl Service for DeliveryService {
     fn stop(self: Box<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (sender, receiver) = oneshot::channel();
-            *self.ending.0.lock() = Some(sender);
+            *self.stop_signal.0.lock() = Some(sender);
             self.worker.wake();
-            if tokio::time::timeout(STOP_WITHIN, receiver).await.is_err() {
+            if tokio::time::timeout(STOP_TIMEOUT, receiver).await.is_err() {
                 tracing::warn!(service = self.name, "delayed messages that are due may be redelivered");
             }
             self.worker.stop();

@@ -2,13 +2,13 @@
 
 /// Why a delivery time is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TimerReason {
+pub enum TimerRejection {
     /// It is no number.
     #[error("the delivery time {0:?} is not a number")]
     NotANumber(String),
     /// It is too far away.
     #[error("it is due in {seconds} s, at most {seconds_max} are allowed (timerMaxDelaySec)")]
-    TooLate {
+    DelayTooLong {
         /// The requested delay.
         seconds: i64,
         /// The longest delay.
@@ -19,12 +19,12 @@ pub enum TimerReason {
     InTransaction,
     /// A message that recalls another one must be in time.
     #[error("the message to delete is already due")]
-    DeletesThePast,
+    TargetAlreadyDue,
 }
 
 /// Why a message cannot be recalled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum RecallReason {
+pub enum RecallRejection {
     /// No broker has given out such a handle.
     #[error("the recall handle is invalid")]
     HandleInvalid,
@@ -44,7 +44,7 @@ pub enum RecallReason {
 
 /// Why a message is not redelivered to a group that pops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum RedeliveryReason {
+pub enum RedeliveryRejection {
     /// The message is no longer in its queue.
     #[error("retention has deleted the message")]
     Deleted,
@@ -59,7 +59,7 @@ pub enum RedeliveryReason {
     Resetting,
     /// The message is open, or was never delivered.
     #[error("the group has not acknowledged the message yet, and will get it without a redelivery")]
-    NotDone,
+    Unacknowledged,
     /// An ordered group would get every later message again.
     #[error("it consumes in FIFO order; reset its offsets, or send the message again as a new one")]
     Ordered,

@@ -7,14 +7,16 @@ use grpc::messages::{
     AckMessageEntry, AckMessageRequest, AckMessageResponse, AckMessageResultEntry,
     ChangeInvisibleDurationRequest, Code, ForwardMessageToDeadLetterQueueRequest, Status,
 };
-use progress::Receipt;
+use progress::ReceiptHandle;
 use protocol::header::{AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader};
-use protocol::{RemotingCommand, RequestCode, ResponseCode, light, own_fields};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, light_queue, trireme_fields};
 
 use super::client::GrpcClient;
-use super::names::check_consumed;
-use super::renewals::Renewals;
-use super::status::{Outcome, common_status, refused, status_of, status_of_answer, unknown_broker_as};
+use super::lease_confirmations::LeaseConfirmations;
+use super::name_checks::check_topic_and_group;
+use super::status::{
+    CallResult, common_status, map_unknown_broker, refused, status_from_response, to_status,
+};
 use crate::pop::{LEFT_OUT, SUSPEND, UNWRITTEN};
 use crate::request::{signed, signed_id};
 
@@ -22,14 +24,14 @@ use crate::request::{signed, signed_id};
 const INVISIBLE_MS_MAX: i64 = 12 * 3_600_000;
 
 /// A receipt handle that an endpoint has made. Brokers take the same text.
-struct Handle<'a> {
+struct ParsedHandle<'a> {
     text: &'a str,
-    receipt: Receipt<'a>,
+    receipt: ReceiptHandle<'a>,
 }
 
-impl<'a> Handle<'a> {
-    fn parse(text: &'a str) -> Outcome<Self> {
-        match Receipt::parse(text).filter(|receipt| receipt.position.is_some()) {
+impl<'a> ParsedHandle<'a> {
+    fn parse(text: &'a str) -> CallResult<Self> {
+        match ReceiptHandle::parse(text).filter(|receipt| receipt.position.is_some()) {
             Some(receipt) => Ok(Self { text, receipt }),
             None => refused(
                 Code::InvalidReceiptHandle,
@@ -40,102 +42,111 @@ impl<'a> Handle<'a> {
 }
 
 /// Refuses a time for which no message may be hidden. Programs look for these words. Source: RocketMQ 5.5.0 `GrpcValidator`.
-pub(super) fn check_invisible(ms: i64, min: i64) -> Outcome<()> {
-    let words = match ms {
+pub(super) fn check_invisible(ms: i64, min: i64) -> CallResult<()> {
+    let reason = match ms {
         _ if ms < min => format!("the invisibleTime is too small. min is {min}"),
         _ if ms > INVISIBLE_MS_MAX => format!("the invisibleTime is too large. max is {INVISIBLE_MS_MAX}"),
         _ => return Ok(()),
     };
-    refused(Code::IllegalInvisibleTime, words)
+    refused(Code::IllegalInvisibleTime, reason)
 }
 
 /// AckMessage. Each message has an entry of its own in the answer.
 pub(super) async fn acknowledge(
-    renewals: &Renewals,
+    confirmations: &LeaseConfirmations,
     client: &Arc<GrpcClient>,
     request: AckMessageRequest,
-) -> Outcome<AckMessageResponse> {
-    check_consumed(request.topic.as_ref(), request.group.as_ref())?;
+) -> CallResult<AckMessageResponse> {
+    check_topic_and_group(request.topic.as_ref(), request.group.as_ref())?;
     let group = request.group.unwrap_or_default().name;
     let topic = request.topic.unwrap_or_default().name;
     let names = (group.as_str(), topic.as_str());
-    let answered = request.entries.into_iter().map(|entry| acknowledge_one(renewals, client, names, entry));
-    let entries = join_all(answered).await;
+    let acks = request.entries.into_iter().map(|entry| acknowledge_one(confirmations, client, names, entry));
+    let entries = join_all(acks).await;
     let status = common_status(entries.iter().map(|entry| &entry.status));
     Ok(AckMessageResponse { status: Some(status.unwrap_or_else(Status::ok)), entries })
 }
 
 async fn acknowledge_one(
-    renewals: &Renewals,
+    confirmations: &LeaseConfirmations,
     client: &Arc<GrpcClient>,
     names: (&str, &str),
     entry: AckMessageEntry,
 ) -> AckMessageResultEntry {
     let AckMessageEntry { message_id, receipt_handle, .. } = entry;
-    let outcome = async {
-        let handle = Handle::parse(&receipt_handle)?;
-        answer(client, &handle, done_command(RequestCode::AckMessage, names, &handle)).await?;
+    let result = async {
+        let handle = ParsedHandle::parse(&receipt_handle)?;
+        send_ack(client, &handle, ack_command(RequestCode::AckMessage, names, &handle)).await?;
         // Only now: a message whose acknowledgement failed stays hidden until the client repeats it.
-        renewals.end(client, handle.text);
+        confirmations.remove(client, handle.text);
         Ok(())
     };
-    let status = status_of(outcome.await);
+    let status = to_status(result.await);
     AckMessageResultEntry { message_id, receipt_handle, status }
 }
 
 /// ChangeInvisibleDuration. The handle stays the same. With `suspend`, the delivery does not count as an attempt.
 pub(super) async fn change_invisible_duration(
-    renewals: &Renewals,
+    confirmations: &LeaseConfirmations,
     client: &Arc<GrpcClient>,
     request: ChangeInvisibleDurationRequest,
-) -> Outcome<()> {
-    check_consumed(request.topic.as_ref(), request.group.as_ref())?;
+) -> CallResult<()> {
+    check_topic_and_group(request.topic.as_ref(), request.group.as_ref())?;
     let (group, topic) = (request.group.unwrap_or_default().name, request.topic.unwrap_or_default().name);
     let invisible_ms = request.invisible_duration.map_or(0, |duration| duration.ms());
     check_invisible(invisible_ms, 0)?;
-    let handle = Handle::parse(&request.receipt_handle)?;
-    let mut command = hide_command((&group, &topic), &handle, invisible_ms);
+    let handle = ParsedHandle::parse(&request.receipt_handle)?;
+    let mut command = change_invisible_command((&group, &topic), &handle, invisible_ms);
     if request.suspend == Some(true) {
         command.ext_fields.insert(SUSPEND, "true");
     }
-    answer(client, &handle, command).await?;
+    send_ack(client, &handle, command).await?;
     // The client decides now how long the message is hidden.
-    renewals.end(client, handle.text);
+    confirmations.remove(client, handle.text);
     Ok(())
 }
 
 /// ForwardMessageToDeadLetterQueue. The copy is stored before the original counts as consumed; a repeated call changes nothing.
 pub(super) async fn forward_to_dead_letters(
-    renewals: &Renewals,
+    confirmations: &LeaseConfirmations,
     client: &Arc<GrpcClient>,
     request: ForwardMessageToDeadLetterQueueRequest,
-) -> Outcome<()> {
-    check_consumed(request.topic.as_ref(), request.group.as_ref())?;
+) -> CallResult<()> {
+    check_topic_and_group(request.topic.as_ref(), request.group.as_ref())?;
     let (group, topic) = (request.group.unwrap_or_default().name, request.topic.unwrap_or_default().name);
-    let handle = Handle::parse(&request.receipt_handle)?;
-    answer(client, &handle, done_command(RequestCode::ForwardToDeadLetters, (&group, &topic), &handle))
+    let handle = ParsedHandle::parse(&request.receipt_handle)?;
+    send_ack(client, &handle, ack_command(RequestCode::ForwardToDeadLetters, (&group, &topic), &handle))
         .await?;
-    renewals.end(client, handle.text);
+    confirmations.remove(client, handle.text);
     Ok(())
 }
 
 /// Sends a consumer's answer. It has no effect when the message's invisible time is over.
-async fn answer(client: &Arc<GrpcClient>, handle: &Handle<'_>, command: RemotingCommand) -> Outcome<()> {
-    let answer = client.ask(handle.receipt.broker, command.with_ext(own_fields::EXPIRES, "true")).await;
-    let answer = answer.map_err(|status| unknown_broker_as(Code::InvalidReceiptHandle, status))?;
-    let is_without_effect =
-        ResponseCode::NoMessage == answer.code || answer.ext_fields.contains(own_fields::WITHOUT_EFFECT);
-    if is_without_effect {
+async fn send_ack(
+    client: &Arc<GrpcClient>,
+    handle: &ParsedHandle<'_>,
+    command: RemotingCommand,
+) -> CallResult<()> {
+    let response =
+        client.call(handle.receipt.broker, command.with_ext(trireme_fields::EXPIRES, "true")).await;
+    let response = response.map_err(|status| map_unknown_broker(Code::InvalidReceiptHandle, status))?;
+    let had_no_effect = ResponseCode::NoMessage == response.code
+        || response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT);
+    if had_no_effect {
         // Java's client puts only the words into its exception, and RocketMQ's are the name of the code.
         return refused(
             Code::InvalidReceiptHandle,
             "INVALID_RECEIPT_HANDLE: the invisible time of this delivery is over",
         );
     }
-    if ResponseCode::Success == answer.code { Ok(()) } else { Err(status_of_answer(&answer)) }
+    if ResponseCode::Success == response.code { Ok(()) } else { Err(status_from_response(&response)) }
 }
 
-fn done_command(code: RequestCode, (group, topic): (&str, &str), handle: &Handle<'_>) -> RemotingCommand {
+fn ack_command(
+    code: RequestCode,
+    (group, topic): (&str, &str),
+    handle: &ParsedHandle<'_>,
+) -> RemotingCommand {
     let header = AckMessageRequestHeader {
         consumer_group: group.into(),
         topic: topic.into(),
@@ -146,7 +157,11 @@ fn done_command(code: RequestCode, (group, topic): (&str, &str), handle: &Handle
     with_lite_topic(RemotingCommand::request_with(code, &header), handle)
 }
 
-fn hide_command((group, topic): (&str, &str), handle: &Handle<'_>, ms: i64) -> RemotingCommand {
+fn change_invisible_command(
+    (group, topic): (&str, &str),
+    handle: &ParsedHandle<'_>,
+    ms: i64,
+) -> RemotingCommand {
     let header = ChangeInvisibleTimeRequestHeader {
         consumer_group: group.into(),
         topic: topic.into(),
@@ -158,30 +173,35 @@ fn hide_command((group, topic): (&str, &str), handle: &Handle<'_>, ms: i64) -> R
     with_lite_topic(RemotingCommand::request_with(RequestCode::ChangeMessageInvisibleTime, &header), handle)
 }
 
-fn with_lite_topic(command: RemotingCommand, handle: &Handle<'_>) -> RemotingCommand {
+fn with_lite_topic(command: RemotingCommand, handle: &ParsedHandle<'_>) -> RemotingCommand {
     match handle.receipt.lite_topic {
-        Some(name) => command.with_ext(light::LITE_TOPIC_FIELD, name),
+        Some(name) => command.with_ext(light_queue::LITE_TOPIC_FIELD, name),
         None => command,
     }
 }
 
 /// What the endpoint says of a message in place of its consumer.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Unseen {
+pub(super) enum UndeliveredAction {
     /// It comes again after this time, as another attempt.
-    Hide { ms: i64 },
+    ChangeInvisible { ms: i64 },
     /// This one message of a lite topic's delivery comes again, and counts no attempt.
-    LeaveOut,
+    Exclude,
 }
 
 /// Answers for a message that its client does not get, without waiting for the outcome.
-pub(super) fn answer_soon(client: &Arc<GrpcClient>, names: (&str, &str), handle: &str, answer: Unseen) {
-    let Ok(handle) = Handle::parse(handle) else { return };
-    let command = match answer {
-        Unseen::Hide { ms } => hide_command(names, &handle, ms),
-        Unseen::LeaveOut => {
-            hide_command(names, &handle, 0).with_ext(SUSPEND, "true").with_ext(UNWRITTEN, LEFT_OUT)
-        }
+pub(super) fn spawn_return(
+    client: &Arc<GrpcClient>,
+    names: (&str, &str),
+    handle: &str,
+    action: UndeliveredAction,
+) {
+    let Ok(handle) = ParsedHandle::parse(handle) else { return };
+    let command = match action {
+        UndeliveredAction::ChangeInvisible { ms } => change_invisible_command(names, &handle, ms),
+        UndeliveredAction::Exclude => change_invisible_command(names, &handle, 0)
+            .with_ext(SUSPEND, "true")
+            .with_ext(UNWRITTEN, LEFT_OUT),
     };
-    client.tell(handle.receipt.broker, command);
+    client.spawn_call(handle.receipt.broker, command);
 }

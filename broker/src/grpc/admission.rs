@@ -14,134 +14,145 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use grpc::messages::{Code, Status};
-use grpc::{Admission, Call, Need, Share};
+use grpc::{Admission, CallContext, MemoryClass, MemoryReservation};
 use parking_lot::Mutex;
 
 use super::authenticator::Authenticator;
-use super::authorization::Claim;
-use super::status::{Outcome, over_budget, refused};
+use super::credentials::CallCredentials;
+use super::status::{CallResult, over_budget, refused};
 use crate::client::CLIENT_ID_BYTES_MAX;
 
 /// How long a broker's acceptance counts for calls with the same headers. Most clients sign a new time each second.
-const PROVEN_FOR: Duration = Duration::from_secs(1);
+const AUTH_CACHE_TTL: Duration = Duration::from_secs(1);
 /// The pause after a guess, once a host has failed too often under a user's name.
-const GUESS_EVERY: Duration = Duration::from_millis(100);
+const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(100);
 /// How long a call waits for its turn. Clients give up after 3 s.
-const TURN_WITHIN: Duration = Duration::from_secs(2);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The memory of a turn beside its texts.
-const TURN_BYTES: usize = 256;
+const QUEUE_OVERHEAD_BYTES: usize = 256;
 
 /// Admits the calls of one connection.
 #[derive(Debug)]
-pub(super) struct Admissions {
+pub(super) struct AdmissionControl {
     /// `None` where clients need no user.
     authenticator: Option<Arc<Authenticator>>,
     peer: SocketAddr,
-    turns: Mutex<Turns>,
+    queues: Mutex<AuthQueues>,
 }
 
 #[derive(Debug, Default)]
-struct Turns {
+struct AuthQueues {
     /// For the calls that name the user who owns their client id, by client id.
-    of_clients: HashMap<Box<str>, Arc<Turn>>,
+    by_client: HashMap<Box<str>, Arc<AuthQueue>>,
     /// For all other calls, by user.
-    of_users: HashMap<Box<str>, Arc<Turn>>,
+    by_user: HashMap<Box<str>, Arc<AuthQueue>>,
     /// When those that are idle are dropped.
     prune_at: Option<Instant>,
 }
 
 /// Lets signatures be checked one after the other.
 #[derive(Debug)]
-struct Turn {
-    queue: tokio::sync::Mutex<()>,
-    state: Mutex<TurnState>,
-    _share: Share,
+struct AuthQueue {
+    check_lock: tokio::sync::Mutex<()>,
+    state: Mutex<AuthQueueState>,
+    _reservation: MemoryReservation,
 }
 
 #[derive(Debug, Default)]
-struct TurnState {
+struct AuthQueueState {
     /// Set from the start of a check until one succeeds. A client that cancels its call does not get its next turn earlier.
     next_check_at: Option<Instant>,
     /// The call that was accepted last, and until when that counts.
-    proven: Option<(Call, Instant, Share)>,
+    verified: Option<(CallContext, Instant, MemoryReservation)>,
 }
 
-impl TurnState {
-    fn proves(&self, call: &Call, now: Instant) -> bool {
-        self.proven.as_ref().is_some_and(|(proven, until, _)| now < *until && proven.has_credentials_of(call))
+impl AuthQueueState {
+    fn is_verified(&self, call: &CallContext, now: Instant) -> bool {
+        self.verified
+            .as_ref()
+            .is_some_and(|(verified, until, _)| now < *until && verified.has_same_credentials(call))
     }
 }
 
-impl Admissions {
+impl AdmissionControl {
     pub(super) fn new(authenticator: Option<Arc<Authenticator>>, peer: SocketAddr) -> Self {
-        Self { authenticator, peer, turns: Mutex::default() }
+        Self { authenticator, peer, queues: Mutex::default() }
     }
 
-    pub(super) fn admit(&self, call: &Call) -> Admission {
+    pub(super) fn admit(&self, call: &CallContext) -> Admission {
         let id = call.client_id().unwrap_or_default();
         if id.len() > CLIENT_ID_BYTES_MAX {
             let text = format!("x-mq-client-id has {} bytes; the limit is {CLIENT_ID_BYTES_MAX}", id.len());
             return Admission::Now(refused(Code::BadRequest, text));
         }
         let Some(authenticator) = &self.authenticator else { return Admission::Now(Ok(())) };
-        let (mut turns, now) = (self.turns.lock(), authenticator.runtime.now());
-        turns.prune(now);
-        if turns.of_clients.get(id).is_some_and(|turn| turn.lets_pass(call, now)) {
+        let (mut queues, now) = (self.queues.lock(), authenticator.runtime.now());
+        queues.prune(now);
+        if queues.by_client.get(id).is_some_and(|queue| queue.can_skip(call, now)) {
             return Admission::Now(Ok(()));
         }
-        let claim = Claim::of(call);
-        if claim.access_key.is_empty() && authenticator.is_exempt(call) {
+        let credentials = CallCredentials::from_call(call);
+        if credentials.access_key.is_empty() && authenticator.is_exempt(call) {
             return Admission::Now(authenticator.clients.insert(id, "", now));
         }
-        let turn = if authenticator.clients.contains(&claim.access_key, id) {
-            Turn::find_or_add(&mut turns.of_clients, id, call)
+        let queue = if authenticator.clients.contains(&credentials.access_key, id) {
+            AuthQueue::find_or_add(&mut queues.by_client, id, call)
         } else {
-            Turn::find_or_add(&mut turns.of_users, &claim.access_key, call)
+            AuthQueue::find_or_add(&mut queues.by_user, &credentials.access_key, call)
         };
-        drop(turns);
+        drop(queues);
         let (authenticator, peer, call) = (Arc::clone(authenticator), self.peer, call.clone());
-        let mut admission = async move { turn?.check(&authenticator, peer, call, claim).await }.boxed();
+        let mut admission =
+            async move { queue?.check(&authenticator, peer, call, credentials).await }.boxed();
         // A broker in this process decides at once.
         (&mut admission).now_or_never().map_or_else(|| Admission::Later(admission), Admission::Now)
     }
 }
 
-impl Turns {
+impl AuthQueues {
     fn prune(&mut self, now: Instant) {
         if self.prune_at.is_some_and(|at| now < at) {
             return;
         }
-        self.prune_at = Some(now + PROVEN_FOR);
-        for turns in [&mut self.of_clients, &mut self.of_users] {
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1 || turn.matters(now));
-            turns.shrink_to(2 * turns.len() + 1);
+        self.prune_at = Some(now + AUTH_CACHE_TTL);
+        for queues in [&mut self.by_client, &mut self.by_user] {
+            queues.retain(|_, queue| Arc::strong_count(queue) > 1 || queue.is_active(now));
+            queues.shrink_to(2 * queues.len() + 1);
         }
     }
 }
 
-impl Turn {
-    fn find_or_add(turns: &mut HashMap<Box<str>, Arc<Self>>, name: &str, call: &Call) -> Outcome<Arc<Self>> {
-        if let Some(turn) = turns.get(name) {
-            return Ok(Arc::clone(turn));
+impl AuthQueue {
+    fn find_or_add(
+        queues: &mut HashMap<Box<str>, Arc<Self>>,
+        name: &str,
+        call: &CallContext,
+    ) -> CallResult<Arc<Self>> {
+        if let Some(queue) = queues.get(name) {
+            return Ok(Arc::clone(queue));
         }
-        let mut share = call.share();
-        share.grow(TURN_BYTES + name.len(), Need::Urgent).map_err(over_budget)?;
-        let turn = Arc::new(Self { queue: Default::default(), state: Mutex::default(), _share: share });
-        turns.insert(name.into(), Arc::clone(&turn));
-        Ok(turn)
+        let mut reservation = call.new_reservation();
+        reservation.try_grow(QUEUE_OVERHEAD_BYTES + name.len(), MemoryClass::Urgent).map_err(over_budget)?;
+        let queue = Arc::new(Self {
+            check_lock: Default::default(),
+            state: Mutex::default(),
+            _reservation: reservation,
+        });
+        queues.insert(name.into(), Arc::clone(&queue));
+        Ok(queue)
     }
 
     /// Whether a call need not wait. While guesses wait it has to: they could be compared with the proven signature at any rate.
-    fn lets_pass(&self, call: &Call, now: Instant) -> bool {
+    fn can_skip(&self, call: &CallContext, now: Instant) -> bool {
         let state = self.state.lock();
-        state.next_check_at.is_none() && state.proves(call, now)
+        state.next_check_at.is_none() && state.is_verified(call, now)
     }
 
-    fn matters(&self, now: Instant) -> bool {
+    fn is_active(&self, now: Instant) -> bool {
         let state = self.state.lock();
         state
             .next_check_at
-            .or_else(|| state.proven.as_ref().map(|(_, until, _)| *until))
+            .or_else(|| state.verified.as_ref().map(|(_, until, _)| *until))
             .is_some_and(|at| now < at)
     }
 
@@ -149,41 +160,44 @@ impl Turn {
         &self,
         authenticator: &Authenticator,
         peer: SocketAddr,
-        call: Call,
-        claim: Claim,
-    ) -> Outcome<()> {
+        call: CallContext,
+        credentials: CallCredentials,
+    ) -> CallResult<()> {
         let now = || authenticator.runtime.now();
-        let Ok(_turn) = tokio::time::timeout(TURN_WITHIN, self.queue.lock()).await else {
+        let Ok(_guard) = tokio::time::timeout(QUEUE_TIMEOUT, self.check_lock.lock()).await else {
             return refused(Code::Unauthorized, auth::AuthError::TooManyAttempts.to_string());
         };
-        let pause = self.state.lock().next_check_at.map(|at| at.saturating_duration_since(now()));
-        if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
-            tokio::time::sleep(pause).await;
+        let delay = self.state.lock().next_check_at.map(|at| at.saturating_duration_since(now()));
+        if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+            tokio::time::sleep(delay).await;
         }
         {
             let mut state = self.state.lock();
-            if state.proves(&call, now()) {
+            if state.is_verified(&call, now()) {
                 state.next_check_at = None;
                 return Ok(());
             }
-            state.next_check_at = Some(now() + GUESS_EVERY);
+            state.next_check_at = Some(now() + FAILED_LOGIN_DELAY);
         }
-        let outcome = authenticator.authenticate(&claim, peer).await;
+        let result = authenticator.authenticate(&credentials, peer).await;
         let mut state = self.state.lock();
-        if let Err(status) = &outcome {
-            let is_slowed = is_guess(&claim, status) && authenticator.note_guess(&claim, peer);
-            state.next_check_at = Some(if is_slowed { now() + GUESS_EVERY } else { now() });
-            return outcome;
+        if let Err(status) = &result {
+            let is_throttled =
+                is_failed_login(&credentials, status) && authenticator.record_failure(&credentials, peer);
+            state.next_check_at = Some(if is_throttled { now() + FAILED_LOGIN_DELAY } else { now() });
+            return result;
         }
         state.next_check_at = None;
-        authenticator.clients.insert(call.client_id().unwrap_or_default(), &claim.access_key, now())?;
-        let mut share = call.share();
-        state.proven =
-            share.grow(call.bytes(), Need::Urgent).is_ok().then(|| (call, now() + PROVEN_FOR, share));
+        authenticator.clients.insert(call.client_id().unwrap_or_default(), &credentials.access_key, now())?;
+        let mut reservation = call.new_reservation();
+        state.verified = reservation
+            .try_grow(call.bytes(), MemoryClass::Urgent)
+            .is_ok()
+            .then(|| (call, now() + AUTH_CACHE_TTL, reservation));
         Ok(())
     }
 }
 
-fn is_guess(claim: &Claim, status: &Status) -> bool {
-    !claim.access_key.is_empty() && status.code == Code::Unauthorized as i32
+fn is_failed_login(credentials: &CallCredentials, status: &Status) -> bool {
+    !credentials.access_key.is_empty() && status.code == Code::Unauthorized as i32
 }

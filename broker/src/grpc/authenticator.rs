@@ -8,25 +8,25 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::Attempts;
+use auth::LoginThrottle;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use grpc::Call;
+use grpc::CallContext;
 use grpc::messages::Code;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
-use remoting::{RemotingError, connection_number};
+use remoting::{RemotingError, next_connection_id};
 use runtime::Runtime;
 
-use super::authorization::Claim;
-use super::cluster::Cluster;
+use super::cluster::ClusterView;
+use super::credentials::CallCredentials;
 use super::known_clients::KnownClients;
-use super::status::{Outcome, refused, status_of_answer};
+use super::status::{CallResult, refused, status_from_response};
 use crate::client::AUTHENTICATE;
 use crate::config::Config;
-use crate::request::{ClientChannel, OnAnswered};
+use crate::request::{ClientChannel, OnResponse};
 
 /// How long a broker in another process may take.
-const RESPONSE_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The request code under which `authenticationWhitelist` exempts each method.
 const METHODS: [(&str, RequestCode); 17] = [
@@ -52,24 +52,24 @@ const METHODS: [(&str, RequestCode); 17] = [
 /// What the connections of an endpoint share to authenticate their calls.
 #[derive(Debug)]
 pub(super) struct Authenticator {
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterView>,
     /// The broker names of this process.
     local: Vec<Arc<str>>,
     /// Whether the endpoint's own configuration asks for users. A broker that accepts everyone does not count then.
     requires_user: bool,
     exempt_methods: Vec<&'static str>,
-    attempts: Attempts,
+    throttle: LoginThrottle,
     pub(super) clients: KnownClients,
     pub(super) runtime: Runtime,
 }
 
 impl Authenticator {
     /// `None` if clients need no user: a broker of this process has no authentication, or a proxy has no setting for it.
-    pub(super) fn new(cluster: &Arc<Cluster>, config: &Config, runtime: &Runtime) -> Option<Arc<Self>> {
+    pub(super) fn new(cluster: &Arc<ClusterView>, config: &Config, runtime: &Runtime) -> Option<Arc<Self>> {
         let local: Vec<_> =
             cluster.local_brokers().map(|broker| Arc::clone(&broker.parts.identity.broker)).collect();
-        let requires_user = config.auth.is_closed()
-            && cluster.local_brokers().all(|broker| broker.parts.config.get().auth.is_closed());
+        let requires_user = config.auth.requires_authentication()
+            && cluster.local_brokers().all(|broker| broker.parts.config.get().auth.requires_authentication());
         // With the brokers' credentials a proxy can reach brokers that ask for users, whatever else its configuration says.
         let follows_brokers = local.is_empty() && config.auth.credentials().is_some();
         let is_listed = |code: RequestCode| {
@@ -89,7 +89,7 @@ impl Authenticator {
                     .filter(|(_, code)| is_listed(*code))
                     .map(|(name, _)| *name)
                     .collect(),
-                attempts: Attempts::default(),
+                throttle: LoginThrottle::default(),
                 clients: KnownClients::default(),
                 runtime: runtime.clone(),
             })
@@ -97,17 +97,23 @@ impl Authenticator {
     }
 
     /// Whether the method of a call needs no user.
-    pub(super) fn is_exempt(&self, call: &Call) -> bool {
+    pub(super) fn is_exempt(&self, call: &CallContext) -> bool {
         call.method().is_some_and(|method| self.exempt_methods.contains(&method))
     }
 
     /// Counts a wrong user or signature. Returns whether the host has failed too often under this name.
-    pub(super) fn note_guess(&self, claim: &Claim, peer: SocketAddr) -> bool {
-        self.attempts.note(peer.ip().to_canonical(), &claim.access_key, self.runtime.now()).is_some()
+    pub(super) fn record_failure(&self, credentials: &CallCredentials, peer: SocketAddr) -> bool {
+        self.throttle
+            .record_failure(peer.ip().to_canonical(), &credentials.access_key, self.runtime.now())
+            .is_some()
     }
 
     /// Succeeds if a broker accepts the claim. Usually the first one does, and only then are the others not asked.
-    pub(super) async fn authenticate(&self, claim: &Claim, peer: SocketAddr) -> Outcome<()> {
+    pub(super) async fn authenticate(
+        &self,
+        credentials: &CallCredentials,
+        peer: SocketAddr,
+    ) -> CallResult<()> {
         let has_users = |name: &str| self.cluster.find(name).is_some_and(|local| local.replica().is_some());
         let first = match self.local.iter().find(|name| has_users(name)) {
             Some(local) => Some(Arc::clone(local)),
@@ -116,16 +122,16 @@ impl Authenticator {
         let Some(first) = first else {
             return refused(Code::InternalServerError, "no broker can be reached to check the user");
         };
-        let Err(mut refusal) = self.ask(&first, claim, peer).await else { return Ok(()) };
+        let Err(mut refusal) = self.check_at_broker(&first, credentials, peer).await else { return Ok(()) };
         let others = self.brokers().await;
-        let mut outcomes = FuturesUnordered::new();
+        let mut results = FuturesUnordered::new();
         for name in &others {
             if *name != first {
-                outcomes.push(self.ask(name, claim, peer));
+                results.push(self.check_at_broker(name, credentials, peer));
             }
         }
-        while let Some(outcome) = outcomes.next().await {
-            let Err(status) = outcome else { return Ok(()) };
+        while let Some(result) = results.next().await {
+            let Err(status) = result else { return Ok(()) };
             // A broker's verdict says more than the failure to reach another.
             if refusal.code != Code::Unauthorized as i32 {
                 refusal = status;
@@ -136,22 +142,27 @@ impl Authenticator {
 
     /// The broker names that are not down, those that are ready first.
     async fn brokers(&self) -> Vec<Arc<str>> {
-        let mut brokers = self.cluster.reachable().await;
+        let mut brokers = self.cluster.reachable_brokers().await;
         brokers.sort_by_cached_key(|broker| !broker.is_ready());
         brokers.iter().map(|broker| Arc::clone(broker.name())).collect()
     }
 
-    async fn ask(&self, broker: &str, claim: &Claim, peer: SocketAddr) -> Outcome<()> {
-        let visit = Visit { cluster: &self.cluster, number: connection_number() };
-        let caller = claim.caller(Arc::new(Applicant { number: visit.number, peer }));
+    async fn check_at_broker(
+        &self,
+        broker: &str,
+        credentials: &CallCredentials,
+        peer: SocketAddr,
+    ) -> CallResult<()> {
+        let guard = CheckGuard { cluster: &self.cluster, connection_id: next_connection_id() };
+        let caller = credentials.caller(Arc::new(CheckChannel { connection_id: guard.connection_id, peer }));
         let request = RemotingCommand::request(RequestCode::CheckClientConfig).with_ext(AUTHENTICATE, "true");
         let response = self.cluster.call(broker, request, caller);
-        let Ok(response) = tokio::time::timeout(RESPONSE_WITHIN, response).await else {
+        let Ok(response) = tokio::time::timeout(RESPONSE_TIMEOUT, response).await else {
             return refused(Code::ProxyTimeout, format!("broker {broker} did not check the user in time"));
         };
         let response = response?;
         if ResponseCode::Success != response.code {
-            return Err(status_of_answer(&response));
+            return Err(status_from_response(&response));
         }
         if self.requires_user && !response.ext_fields.contains(AUTHENTICATE) {
             let text = format!("broker {broker} cannot check users; set authenticationEnabled=true there");
@@ -161,28 +172,28 @@ impl Authenticator {
     }
 }
 
-/// Has the brokers forget an [`Applicant`] when its check has ended.
-struct Visit<'a> {
-    cluster: &'a Cluster,
-    number: u64,
+/// Has the brokers forget an [`CheckChannel`] when its check has ended.
+struct CheckGuard<'a> {
+    cluster: &'a ClusterView,
+    connection_id: u64,
 }
 
-impl Drop for Visit<'_> {
+impl Drop for CheckGuard<'_> {
     fn drop(&mut self) {
-        self.cluster.client_closed(self.number);
+        self.cluster.client_closed(self.connection_id);
     }
 }
 
 /// A client for the time of one check. A broker that slows it down after a failure slows down no other call.
 #[derive(Debug)]
-struct Applicant {
-    number: u64,
+struct CheckChannel {
+    connection_id: u64,
     peer: SocketAddr,
 }
 
-impl ClientChannel for Applicant {
+impl ClientChannel for CheckChannel {
     fn id(&self) -> u64 {
-        self.number
+        self.connection_id
     }
 
     fn peer(&self) -> SocketAddr {
@@ -199,7 +210,7 @@ impl ClientChannel for Applicant {
         Err(RemotingError::Stopped)
     }
 
-    fn ask(&self, _: RemotingCommand, _: Duration, done: OnAnswered) {
+    fn call(&self, _: RemotingCommand, _: Duration, done: OnResponse) {
         done(Err(RemotingError::Stopped));
     }
 }

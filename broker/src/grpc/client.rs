@@ -10,41 +10,41 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, TryFutureExt};
 use grpc::messages::{ClientType, Code, FilterExpression, Resource, SubscriptionEntry, settings};
-use grpc::{Ends, GrpcError, Need, Share};
+use grpc::{ConnectionAddrs, GrpcError, MemoryClass, MemoryReservation};
 use parking_lot::Mutex;
 use protocol::body::{ConsumeType, ConsumerData, ConsumerRunningInfo, HeartbeatData, ProducerData};
 use protocol::{LanguageCode, RemotingCommand, RequestCode, ResponseCode};
 use remoting::RemotingError;
-use runtime::of_process;
+use runtime::in_current_process;
 
-use super::authorization::Claim;
 use super::client_commands::ClientCommands;
-use super::demand::{Demand, moves_messages};
-use super::filter::{is_for, subscriptions};
-use super::names::check_group;
-use super::received_filters::ReceivedFilters;
-use super::recent_changes::RecentChanges;
-use super::shared::Shared;
-use super::status::{Outcome, over_budget, refused, status_of_answer};
+use super::connection_activity::{ConnectionActivity, moves_messages};
+use super::credentials::CallCredentials;
+use super::endpoint_state::EndpointState;
+use super::filter::{is_for_topic, subscriptions};
+use super::name_checks::check_group;
+use super::receive_filters::ReceiveFilters;
+use super::recent_lite_changes::RecentLiteChanges;
+use super::status::{CallResult, over_budget, refused, status_from_response};
 use crate::client::relay::{ClientEvent, ClientReport, RECONNECTED, StreamLocation};
-use crate::client::{NAMESPACE, kept_namespace};
-use crate::request::{ClientChannel, OnAnswered};
+use crate::client::{NAMESPACE, truncate_namespace};
+use crate::request::{ClientChannel, OnResponse};
 
 /// The most topics for which a producer is asked about its transactions, and the most groups of a consumer.
 const NAMES_MAX: usize = 1_000;
 /// How long a request to all broker names waits for one of them. Clients give up after 3 s.
-const BROADCAST_WITHIN: Duration = Duration::from_millis(2_500);
+const BROADCAST_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long a first transactional send, or a receive with a new filter, waits for its registration at all broker names.
 pub(super) const REGISTRATION_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The memory of a name in a list, beside its bytes.
-const NAME_BYTES: usize = 64;
+const NAME_OVERHEAD_BYTES: usize = 64;
 
 /// A client with the signature of one call. Each request carries the signature of the call that causes it.
 #[derive(Debug)]
 pub(super) struct GrpcClient {
-    pub(super) claim: Claim,
-    /// A hash of [`grpc::Call::client_connection`].
-    pub(super) via: Option<i32>,
+    pub(super) credentials: CallCredentials,
+    /// A hash of [`grpc::EndpointCall::client_connection`].
+    pub(super) proxy_connection: Option<i32>,
     pub(super) state: Arc<ClientState>,
 }
 
@@ -65,26 +65,26 @@ pub(super) struct ClientState {
     pub(super) version: String,
     /// The namespace of its consumer group, once a call has named one.
     pub(super) namespace: OnceLock<Box<str>>,
-    pub(super) ends: Ends,
+    pub(super) addrs: ConnectionAddrs,
     pub(super) is_behind_nginx: bool,
     /// Its number among the connections of all protocols.
-    pub(super) number: u64,
-    pub(super) shared: Arc<Shared>,
+    pub(super) connection_id: u64,
+    pub(super) shared: Arc<EndpointState>,
     /// That of its connection.
-    pub(super) demand: Arc<Demand>,
+    pub(super) activity: Arc<ConnectionActivity>,
     /// Takes what the broker asks of the client.
     pub(super) commands: ClientCommands,
-    pub(super) roles: Mutex<Roles>,
-    pub(super) lite_changes: OnceLock<Box<RecentChanges>>,
+    pub(super) roles: Mutex<ClientRoles>,
+    pub(super) lite_changes: OnceLock<Box<RecentLiteChanges>>,
     /// The memory of all this but the roles.
-    pub(super) share: Share,
+    pub(super) reservation: MemoryReservation,
     /// Until when it has to wait, because it guesses passwords.
-    pub(super) rests_until: Mutex<Option<Instant>>,
+    pub(super) throttled_until: Mutex<Option<Instant>>,
 }
 
 /// What a client produces and consumes.
 #[derive(Debug)]
-pub(super) struct Roles {
+pub(super) struct ClientRoles {
     /// What its last settings say that it is.
     pub(super) kind: Option<ClientType>,
     /// What these say that it produces or consumes, with the filters of its later receives.
@@ -100,15 +100,15 @@ pub(super) struct Roles {
     /// The groups that it consumes for.
     groups: BTreeSet<String>,
     /// The filters of its receives, while this connection lacks its settings.
-    pub(super) received: ReceivedFilters,
+    pub(super) receive_filters: ReceiveFilters,
     /// The memory of `pub_sub`, and of the names.
-    settings_share: Share,
-    names_share: Share,
+    settings_reservation: MemoryReservation,
+    names_reservation: MemoryReservation,
 }
 
-impl Roles {
+impl ClientRoles {
     /// No roles yet. Their memory is charged to the connection of `share`.
-    pub(super) fn new(share: &Share) -> Self {
+    pub(super) fn new(reservation: &MemoryReservation) -> Self {
         Self {
             kind: None,
             pub_sub: None,
@@ -117,9 +117,9 @@ impl Roles {
             terminated_at: None,
             topics: BTreeSet::new(),
             groups: BTreeSet::new(),
-            received: ReceivedFilters::new(share),
-            settings_share: share.beside(),
-            names_share: share.beside(),
+            receive_filters: ReceiveFilters::new(reservation),
+            settings_reservation: reservation.new_empty(),
+            names_reservation: reservation.new_empty(),
         }
     }
 
@@ -133,10 +133,11 @@ impl Roles {
             None => 0,
         };
         let bytes = entries + pub_sub.map_or(0, settings::PubSub::encoded_len);
-        if bytes > self.settings_share.bytes() {
-            self.settings_share.grow(bytes - self.settings_share.bytes(), Need::Lasting)?;
+        if bytes > self.settings_reservation.bytes() {
+            self.settings_reservation
+                .try_grow(bytes - self.settings_reservation.bytes(), MemoryClass::LongLived)?;
         }
-        self.settings_share.set(bytes);
+        self.settings_reservation.resize(bytes);
         self.pub_sub = pub_sub.cloned();
         Ok(())
     }
@@ -156,7 +157,7 @@ impl Roles {
         let mut pub_sub = self.pub_sub.clone();
         if let Some(settings::PubSub::Subscription(subscription)) = &mut pub_sub {
             let entries = &mut subscription.subscriptions;
-            entries.retain(|entry| !is_for(entry, topic));
+            entries.retain(|entry| !is_for_topic(entry, topic));
             if filter.is_some() {
                 entries.push(SubscriptionEntry { topic: Some(Resource::named(topic)), expression: filter });
             }
@@ -165,84 +166,90 @@ impl Roles {
     }
 
     /// Takes back a name that the brokers have refused.
-    fn forget(&mut self, names: impl FnOnce(&mut Self) -> &mut BTreeSet<String>, name: &str) {
+    fn remove_name(&mut self, names: impl FnOnce(&mut Self) -> &mut BTreeSet<String>, name: &str) {
         if names(self).remove(name) {
-            self.names_share.set(self.names_share.bytes() - NAME_BYTES - name.len());
+            self.names_reservation.resize(self.names_reservation.bytes() - NAME_OVERHEAD_BYTES - name.len());
         }
     }
 
     fn bytes(&self) -> usize {
-        self.settings_share.bytes() + self.names_share.bytes() + self.received.bytes()
+        self.settings_reservation.bytes() + self.names_reservation.bytes() + self.receive_filters.bytes()
     }
 }
 
 impl GrpcClient {
     /// Sends a request to the broker of this name, and returns its answer, whatever that says. A caller that drops this future gives
     /// the request up.
-    pub(super) fn ask<'a>(
+    pub(super) fn call<'a>(
         self: &'a Arc<Self>,
         broker: &str,
         mut command: RemotingCommand,
-    ) -> impl Future<Output = Outcome<RemotingCommand>> + use<'a> {
+    ) -> impl Future<Output = CallResult<RemotingCommand>> + use<'a> {
         command.language = self.language;
         if let Some(namespace) = self.namespace.get() {
             command.ext_fields.insert(NAMESPACE, namespace);
         }
-        let caller = self.claim.caller(Arc::clone(&self.state) as _);
+        let caller = self.credentials.caller(Arc::clone(&self.state) as _);
         let moves_messages = moves_messages(&command);
-        self.shared.cluster.call(broker, command, caller).map_ok(move |mut answer| {
-            if moves_messages && ResponseCode::Success == answer.code {
-                self.demand.note_served();
+        self.shared.cluster.call(broker, command, caller).map_ok(move |mut response| {
+            if moves_messages && ResponseCode::Success == response.code {
+                self.activity.record_served();
             }
-            if !answer.body.is_empty() {
-                answer.body = self.share.beside().charge_for(answer.body);
+            if !response.body.is_empty() {
+                response.body = self.reservation.new_empty().attach_to(response.body);
             }
-            answer
+            response
         })
     }
 
     /// Sends a request that has no result but its success.
-    pub(super) fn order<'a>(
+    pub(super) fn call_checked<'a>(
         self: &'a Arc<Self>,
         broker: &str,
         command: RemotingCommand,
-    ) -> impl Future<Output = Outcome<RemotingCommand>> + use<'a> {
-        self.ask(broker, command).map(|answer| {
-            let answer = answer?;
-            if ResponseCode::Success == answer.code { Ok(answer) } else { Err(status_of_answer(&answer)) }
+    ) -> impl Future<Output = CallResult<RemotingCommand>> + use<'a> {
+        self.call(broker, command).map(|response| {
+            let response = response?;
+            if ResponseCode::Success == response.code {
+                Ok(response)
+            } else {
+                Err(status_from_response(&response))
+            }
         })
     }
 
     /// Sends a request without waiting for its answer.
-    pub(super) fn tell(self: &Arc<Self>, broker: &str, command: RemotingCommand) {
+    pub(super) fn spawn_call(self: &Arc<Self>, broker: &str, command: RemotingCommand) {
         let (client, broker) = (Arc::clone(self), broker.to_owned());
-        tokio::spawn(of_process(async move { client.ask(&broker, command).await.map(drop) }));
+        tokio::spawn(in_current_process(async move { client.call(&broker, command).await.map(drop) }));
     }
 
     /// Does something at every broker name that is not down, and succeeds if it does at one. One that hangs delays this by
-    /// [`BROADCAST_WITHIN`].
-    pub(super) async fn at_every_broker<F: Future<Output = Outcome<()>>>(
+    /// [`BROADCAST_TIMEOUT`].
+    pub(super) async fn broadcast<F: Future<Output = CallResult<()>>>(
         &self,
-        at: impl Fn(Arc<str>) -> F,
-    ) -> Outcome<()> {
-        let brokers = self.shared.cluster.reachable().await;
+        operation: impl Fn(Arc<str>) -> F,
+    ) -> CallResult<()> {
+        let brokers = self.shared.cluster.reachable_brokers().await;
         let attempts: Vec<_> = brokers
             .iter()
-            .map(|broker| in_time(Arc::clone(broker.name()), at(Arc::clone(broker.name()))))
+            .map(|broker| {
+                with_broadcast_timeout(Arc::clone(broker.name()), operation(Arc::clone(broker.name())))
+            })
             .collect();
-        let outcomes = join_all(attempts).await.into_iter();
-        let outcome = outcomes.reduce(|first, next| first.or_else(|status| next.or(Err(status))));
-        outcome.unwrap_or_else(|| refused(Code::InternalServerError, "no broker can be reached"))
+        let results = join_all(attempts).await.into_iter();
+        let result = results.reduce(|first, next| first.or_else(|status| next.or(Err(status))));
+        result.unwrap_or_else(|| refused(Code::InternalServerError, "no broker can be reached"))
     }
 
     /// The user that it names; empty if there is none.
     pub(super) fn user(&self) -> String {
-        self.claim.access_key.clone()
+        self.credentials.access_key.clone()
     }
 
     /// Its name in leases. With the user in it, another user cannot renew or end them through another endpoint.
-    pub(super) fn holder(&self) -> String {
-        match self.claim.access_key.as_str() {
+    pub(super) fn lease_owner(&self) -> String {
+        match self.credentials.access_key.as_str() {
             "" => self.id.to_string(),
             user => format!("{user}/{}", self.id),
         }
@@ -250,14 +257,14 @@ impl GrpcClient {
 
     /// Registers the client as a producer of a topic, so that it is asked about its open transactions. Clients name a topic in their
     /// settings only minutes after they first sent to it.
-    pub(super) async fn produces(self: &Arc<Self>, topic: &str) -> Outcome<()> {
+    pub(super) async fn register_producer(self: &Arc<Self>, topic: &str) -> CallResult<()> {
         if !self.add_topic(topic) {
             return Ok(());
         }
         let (client, topic) = (Arc::clone(self), topic.to_owned());
-        let reporting = tokio::spawn(of_process(async move {
+        let reporting = tokio::spawn(in_current_process(async move {
             let reported = client.report(ClientEvent::Called, None).await;
-            reported.inspect_err(|_| client.roles.lock().forget(|roles| &mut roles.topics, &topic))
+            reported.inspect_err(|_| client.roles.lock().remove_name(|roles| &mut roles.topics, &topic))
         }));
         // A broker name that is slower learns of the producer from this report or a heartbeat, and keeps its checks until then.
         tokio::time::timeout(REGISTRATION_WAIT_MAX, reporting)
@@ -273,32 +280,35 @@ impl GrpcClient {
         let is_new = roles.topics.len() < NAMES_MAX && roles.topics.insert(topic.to_owned());
         if is_new {
             // Never refused: without the topic the client would get no transaction checks.
-            let bytes = roles.names_share.bytes() + NAME_BYTES + topic.len();
-            roles.names_share.set(bytes);
+            let bytes = roles.names_reservation.bytes() + NAME_OVERHEAD_BYTES + topic.len();
+            roles.names_reservation.resize(bytes);
         }
         is_new
     }
 
     /// Records the group that a call names. The client's settings may have gone to another endpoint, or another connection.
-    pub(super) fn consumes(&self, group: &str) -> Outcome<()> {
+    pub(super) fn add_group(&self, group: &str) -> CallResult<()> {
         check_group(group)?;
         let mut roles = self.roles.lock();
         if roles.groups.len() < NAMES_MAX && !roles.groups.contains(group) {
-            roles.names_share.grow(NAME_BYTES + group.len(), Need::Urgent).map_err(over_budget)?;
+            roles
+                .names_reservation
+                .try_grow(NAME_OVERHEAD_BYTES + group.len(), MemoryClass::Urgent)
+                .map_err(over_budget)?;
             roles.groups.insert(group.to_owned());
         }
         Ok(())
     }
 
     /// Takes back a group that the brokers have refused: every later report would name it, and be refused as well.
-    pub(super) fn forget_group(&self, group: &str) {
-        self.roles.lock().forget(|roles| &mut roles.groups, group);
+    pub(super) fn remove_group(&self, group: &str) {
+        self.roles.lock().remove_name(|roles| &mut roles.groups, group);
     }
 
     /// Reports an event of a telemetry stream to all broker names, without waiting.
-    pub(super) fn report_soon(self: &Arc<Self>, event: ClientEvent, stream: StreamLocation) {
+    pub(super) fn spawn_report(self: &Arc<Self>, event: ClientEvent, stream: StreamLocation) {
         let client = Arc::clone(self);
-        tokio::spawn(of_process(async move { client.report(event, Some(stream)).await }));
+        tokio::spawn(in_current_process(async move { client.report(event, Some(stream)).await }));
     }
 
     /// Reports an event to all broker names.
@@ -306,9 +316,8 @@ impl GrpcClient {
         self: &Arc<Self>,
         event: ClientEvent,
         stream: Option<StreamLocation>,
-    ) -> Outcome<()> {
-        self.at_every_broker(|broker| async move { self.report_to(&broker, event, stream).await.map(drop) })
-            .await
+    ) -> CallResult<()> {
+        self.broadcast(|broker| async move { self.report_to(&broker, event, stream).await.map(drop) }).await
     }
 
     /// Reports an event to the leader of one broker name, with what the client produces and consumes. Returns whether the stream
@@ -318,27 +327,27 @@ impl GrpcClient {
         broker: &str,
         event: ClientEvent,
         stream: Option<StreamLocation>,
-    ) -> Outcome<bool> {
+    ) -> CallResult<bool> {
         // A short heartbeat causes a copy of all roles, and its JSON.
-        let (mut share, bytes) = (self.share.beside(), 3 * self.roles.lock().bytes());
-        share.grow(bytes, Need::Urgent).map_err(over_budget)?;
-        let received = self.roles.lock().received.recent(self.shared.parts.runtime.now());
-        let report = ClientReport { event, stream, data: self.heartbeat(), received };
-        Ok(self.order(broker, report.encode()).await?.ext_fields.contains(RECONNECTED))
+        let (mut reservation, bytes) = (self.reservation.new_empty(), 3 * self.roles.lock().bytes());
+        reservation.try_grow(bytes, MemoryClass::Urgent).map_err(over_budget)?;
+        let receive_filters = self.roles.lock().receive_filters.recent(self.shared.parts.runtime.now());
+        let report = ClientReport { event, stream, data: self.heartbeat_data(), received: receive_filters };
+        Ok(self.call_checked(broker, report.encode()).await?.ext_fields.contains(RECONNECTED))
     }
 }
 
 impl ClientState {
     /// Records the namespace of the group that a call names.
-    pub(super) fn note_namespace(&self, group: Option<&Resource>) {
+    pub(super) fn record_namespace(&self, group: Option<&Resource>) {
         if let Some(group) = group.filter(|group| !group.resource_namespace.is_empty()) {
-            self.namespace.get_or_init(|| kept_namespace(&group.resource_namespace).into());
+            self.namespace.get_or_init(|| truncate_namespace(&group.resource_namespace).into());
         }
     }
 
     /// What tools show of a consumer. Source of the names: RocketMQ `ConsumerRunningInfo`.
     fn running_info(&self) -> ConsumerRunningInfo {
-        let consumer = self.heartbeat().consumer_data_set.into_iter().next().unwrap_or_default();
+        let consumer = self.heartbeat_data().consumer_data_set.into_iter().next().unwrap_or_default();
         let consume_type = match consumer.consume_type {
             ConsumeType::ConsumeActively => "CONSUME_ACTIVELY",
             _ => "CONSUME_PASSIVELY",
@@ -358,12 +367,12 @@ impl ClientState {
 
     /// What the client produces and consumes. A producer is registered under the names of its topics, because it has no group in this
     /// protocol.
-    pub(super) fn heartbeat(&self) -> HeartbeatData {
+    pub(super) fn heartbeat_data(&self) -> HeartbeatData {
         let roles = self.roles.lock();
         let mut topics = roles.topics.clone();
         let mut consumers: Vec<ConsumerData> = Vec::new();
         let consume_type = match roles.kind {
-            Some(kind) if is_active(kind) => ConsumeType::ConsumeActively,
+            Some(kind) if is_pull_style(kind) => ConsumeType::ConsumeActively,
             _ => ConsumeType::ConsumePassively,
         };
         match &roles.pub_sub {
@@ -404,26 +413,26 @@ impl ClientState {
 }
 
 /// Waits for one of several broker names that a call goes to.
-pub(super) fn in_time(
+pub(super) fn with_broadcast_timeout(
     broker: Arc<str>,
-    attempt: impl Future<Output = Outcome<()>>,
-) -> impl Future<Output = Outcome<()>> {
-    let late = move |_| refused(Code::ProxyTimeout, format!("broker {broker} did not answer in time"));
-    tokio::time::timeout(BROADCAST_WITHIN, attempt).map(|outcome| outcome.unwrap_or_else(late))
+    attempt: impl Future<Output = CallResult<()>>,
+) -> impl Future<Output = CallResult<()>> {
+    let timed_out = move |_| refused(Code::ProxyTimeout, format!("broker {broker} did not answer in time"));
+    tokio::time::timeout(BROADCAST_TIMEOUT, attempt).map(|result| result.unwrap_or_else(timed_out))
 }
 
 /// Whether a consumer of this type asks for its messages itself, and has no leases.
-pub(super) fn is_active(kind: ClientType) -> bool {
+pub(super) fn is_pull_style(kind: ClientType) -> bool {
     matches!(kind, ClientType::SimpleConsumer | ClientType::PullConsumer | ClientType::LiteSimpleConsumer)
 }
 
 impl ClientChannel for ClientState {
     fn id(&self) -> u64 {
-        self.number
+        self.connection_id
     }
 
     fn peer(&self) -> SocketAddr {
-        self.ends.peer
+        self.addrs.peer
     }
 
     /// A client outlives its connection: requests on its behalf may follow, and each call is cancelled by itself.
@@ -441,17 +450,17 @@ impl ClientChannel for ClientState {
     fn send_oneway(&self, command: RemotingCommand) -> Result<(), RemotingError> {
         let is_check = command.request_code() == Some(RequestCode::CheckTransactionState);
         if is_check && !self.commands.check_transaction(&command, self.language) {
-            return Err(RemotingError::Closed { peer: self.ends.peer });
+            return Err(RemotingError::Closed { peer: self.addrs.peer });
         }
         Ok(())
     }
 
-    fn ask(&self, command: RemotingCommand, within: Duration, done: OnAnswered) {
-        self.commands.ask(&command, within, || self.running_info(), done);
+    fn call(&self, command: RemotingCommand, timeout: Duration, done: OnResponse) {
+        self.commands.call(&command, timeout, || self.running_info(), done);
     }
 
     fn is_local(&self) -> bool {
-        self.ends.is_local()
+        self.addrs.is_local()
     }
 
     /// The broker gives each message to any consumer that waits.
@@ -460,13 +469,13 @@ impl ClientChannel for ClientState {
     }
 
     /// An admitted client has guessed no password. Broker names that lack its user refuse its heartbeats, which go to all of them.
-    fn rest(&self, duration: Duration) {
+    fn throttle(&self, duration: Duration) {
         if self.shared.authenticator.is_none() {
-            *self.rests_until.lock() = Some(Instant::now() + duration);
+            *self.throttled_until.lock() = Some(Instant::now() + duration);
         }
     }
 
-    fn rests(&self) -> bool {
-        self.rests_until.lock().is_some_and(|until| until > Instant::now())
+    fn is_throttled(&self) -> bool {
+        self.throttled_until.lock().is_some_and(|until| until > Instant::now())
     }
 }

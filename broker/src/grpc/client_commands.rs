@@ -16,17 +16,17 @@ use grpc::messages::{
 use parking_lot::Mutex;
 use protocol::body::{Body, CMResult, ConsumeMessageDirectlyResult, ConsumerRunningInfo};
 use protocol::header::GetConsumerRunningInfoRequestHeader;
-use protocol::{LanguageCode, RemotingCommand, RequestCode, ResponseCode, broker_name, light};
-use runtime::of_process;
+use protocol::{LanguageCode, RemotingCommand, RequestCode, ResponseCode, broker_name, light_queue};
+use runtime::in_current_process;
 
 use super::command_queue::CommandQueue;
-use super::delivered::Delivered;
+use super::stored_message::StoredMessage;
 use super::transaction_id::TransactionId;
-use crate::request::{OnAnswered, success};
+use crate::request::{OnResponse, success};
 
 /// The clients that do not say in all their releases that they answer a check. Their checkers never see the transaction id. Rust's
 /// does, so it must get the id that the send has returned.
-const SILENT_CLIENTS: [LanguageCode; 5] =
+const CLIENTS_WITHOUT_CHECK_SOURCE: [LanguageCode; 5] =
     [LanguageCode::Go, LanguageCode::Dotnet, LanguageCode::Cpp, LanguageCode::Java, LanguageCode::Http];
 
 /// The way of the broker's requests to one client.
@@ -40,28 +40,30 @@ pub(super) struct ClientCommands {
 /// Requests that the client answers on its stream.
 #[derive(Default)]
 struct PendingRequests {
-    waiting: Mutex<BTreeMap<u64, OnAnswered>>,
-    next: AtomicU64,
+    callbacks: Mutex<BTreeMap<u64, OnResponse>>,
+    next_nonce: AtomicU64,
 }
 
 impl std::fmt::Debug for PendingRequests {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PendingRequests").field("waiting", &self.waiting.lock().len()).finish_non_exhaustive()
+        f.debug_struct("PendingRequests")
+            .field("waiting", &self.callbacks.lock().len())
+            .finish_non_exhaustive()
     }
 }
 
 impl PendingRequests {
-    fn answer(&self, number: u64, answer: RemotingCommand) {
-        let done = self.waiting.lock().remove(&number);
+    fn complete(&self, number: u64, response: RemotingCommand) {
+        let done = self.callbacks.lock().remove(&number);
         if let Some(done) = done {
-            done(Ok(answer));
+            done(Ok(response));
         }
     }
 }
 
 impl ClientCommands {
     /// Commands go to this stream from now on.
-    pub(super) fn listens(&self, stream: &Arc<CommandQueue>) {
+    pub(super) fn attach_stream(&self, stream: &Arc<CommandQueue>) {
         *self.stream.lock() = Arc::downgrade(stream);
     }
 
@@ -85,7 +87,7 @@ impl ClientCommands {
 
     /// Takes CHECK_TRANSACTION_STATE; false if the client will not get it.
     pub(super) fn check_transaction(&self, request: &RemotingCommand, language: LanguageCode) -> bool {
-        let half = match Delivered::parse(&request.body) {
+        let half = match StoredMessage::parse(&request.body) {
             Ok(half) => half,
             Err(error) => {
                 tracing::warn!(%error, "a half message cannot be read");
@@ -98,7 +100,7 @@ impl ClientCommands {
             queue_offset: half.view().queue_offset as i64,
             broker: request.ext_fields.get(broker_name::FIELD).unwrap_or_default(),
             message_id: message.system_properties.as_ref().map_or("", |system| &system.message_id),
-            is_of_check: SILENT_CLIENTS.contains(&language),
+            is_from_check: CLIENTS_WITHOUT_CHECK_SOURCE.contains(&language),
         };
         let transaction_id = transaction_id.to_string();
         let command = RecoverOrphanedTransactionCommand { message: Some(message), transaction_id };
@@ -107,17 +109,17 @@ impl ClientCommands {
 
     /// Takes NOTIFY_UNSUBSCRIBE_LITE; false if the client will not get it.
     pub(super) fn unsubscribe_lite(&self, request: &RemotingCommand) -> bool {
-        let lite_topic = request.ext_fields.get(light::LITE_TOPIC_FIELD).unwrap_or_default().to_owned();
+        let lite_topic = request.ext_fields.get(light_queue::LITE_TOPIC_FIELD).unwrap_or_default().to_owned();
         self.push(Command::NotifyUnsubscribeLiteCommand(NotifyUnsubscribeLiteCommand { lite_topic }))
     }
 
     /// Takes a request that needs an answer. `info` is what the broker knows of the client.
-    pub(super) fn ask(
+    pub(super) fn call(
         &self,
         request: &RemotingCommand,
-        within: Duration,
+        timeout: Duration,
         info: impl FnOnce() -> ConsumerRunningInfo,
-        done: OnAnswered,
+        done: OnResponse,
     ) {
         match request.request_code() {
             Some(RequestCode::GetConsumerRunningInfo) => {
@@ -125,45 +127,45 @@ impl ClientCommands {
                 if !header.is_ok_and(|header| header.jstack_enable) {
                     return done(Ok(success().with_body(info().encode())));
                 }
-                self.question(within, done, |nonce| {
+                self.send_command(timeout, done, |nonce| {
                     Command::PrintThreadStackTraceCommand(PrintThreadStackTraceCommand { nonce })
                 });
             }
-            Some(RequestCode::ConsumeMessageDirectly) => match Delivered::parse(&request.body) {
-                Ok(message) => self.question(within, done, |nonce| {
+            Some(RequestCode::ConsumeMessageDirectly) => match StoredMessage::parse(&request.body) {
+                Ok(message) => self.send_command(timeout, done, |nonce| {
                     let message = Some(message.to_message(LanguageCode::Unknown));
                     Command::VerifyMessageCommand(VerifyMessageCommand { nonce, message })
                 }),
-                Err(error) => done(Ok(failure(&error.to_string()))),
+                Err(error) => done(Ok(failure_response(&error.to_string()))),
             },
             _ => {
-                let answer = RemotingCommand::response(ResponseCode::RequestCodeNotSupported);
-                done(Ok(answer.with_remark("a client that speaks gRPC does not know this request")));
+                let response = RemotingCommand::response(ResponseCode::RequestCodeNotSupported);
+                done(Ok(response.with_remark("a client that speaks gRPC does not know this request")));
             }
         }
     }
 
-    fn question(&self, within: Duration, done: OnAnswered, command: impl FnOnce(String) -> Command) {
-        let number = self.pending.next.fetch_add(1, Relaxed);
-        self.pending.waiting.lock().insert(number, done);
+    fn send_command(&self, timeout: Duration, done: OnResponse, command: impl FnOnce(String) -> Command) {
+        let number = self.pending.next_nonce.fetch_add(1, Relaxed);
+        self.pending.callbacks.lock().insert(number, done);
         if !self.push(command(number.to_string())) {
-            return self.pending.answer(number, failure("the client has no telemetry stream"));
+            return self.pending.complete(number, failure_response("the client has no telemetry stream"));
         }
         let pending = Arc::clone(&self.pending);
-        tokio::spawn(of_process(async move {
-            tokio::time::sleep(within).await;
-            pending.answer(number, failure("the client did not answer in time"));
+        tokio::spawn(in_current_process(async move {
+            tokio::time::sleep(timeout).await;
+            pending.complete(number, failure_response("the client did not answer in time"));
         }));
     }
 
     /// Takes the client's answer to `print_thread_stack_trace`.
-    pub(super) fn stack_trace(&self, nonce: &str, text: Option<String>) {
+    pub(super) fn on_stack_trace(&self, nonce: &str, text: Option<String>) {
         let info = ConsumerRunningInfo { jstack: text, ..ConsumerRunningInfo::default() };
-        self.answer(nonce, success().with_body(info.encode()));
+        self.complete(nonce, success().with_body(info.encode()));
     }
 
     /// Takes the client's answer to `verify_message`. Source: RocketMQ 5.5.0 `ProxyClientRemotingProcessor`.
-    pub(super) fn verified(&self, nonce: &str, status: Option<&Status>) {
+    pub(super) fn on_verify_result(&self, nonce: &str, status: Option<&Status>) {
         let result = match status.and_then(|status| Code::try_from(status.code).ok()) {
             Some(Code::Ok) => CMResult::CrSuccess,
             Some(Code::MessageCorrupted) => CMResult::CrReturnNull,
@@ -173,17 +175,17 @@ impl ClientCommands {
             consume_result: Some(result),
             ..ConsumeMessageDirectlyResult::default()
         };
-        self.answer(nonce, success().with_body(result.encode()));
+        self.complete(nonce, success().with_body(result.encode()));
     }
 
-    fn answer(&self, nonce: &str, answer: RemotingCommand) {
+    fn complete(&self, nonce: &str, response: RemotingCommand) {
         if let Ok(number) = nonce.parse() {
-            self.pending.answer(number, answer);
+            self.pending.complete(number, response);
         }
     }
 }
 
 /// The response in place of a client that a request did not reach.
-pub(super) fn failure(reason: &str) -> RemotingCommand {
+pub(super) fn failure_response(reason: &str) -> RemotingCommand {
     RemotingCommand::response(ResponseCode::SystemError).with_remark(reason)
 }

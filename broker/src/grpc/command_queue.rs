@@ -13,38 +13,38 @@ const COMMANDS_MAX: usize = 256;
 
 /// The commands of one stream.
 #[derive(Debug, Default)]
-pub(super) struct CommandQueue(Mutex<Waiting>);
+pub(super) struct CommandQueue(Mutex<Inner>);
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct Inner {
     commands: VecDeque<TelemetryCommand>,
     /// The stream's task, while it waits for a command.
-    reader: Option<Waker>,
+    waker: Option<Waker>,
 }
 
 impl CommandQueue {
     /// Adds a command; false if the client does not read them.
     pub(super) fn push(&self, command: TelemetryCommand) -> bool {
-        let mut waiting = self.0.lock();
-        if waiting.commands.len() >= COMMANDS_MAX {
+        let mut inner = self.0.lock();
+        if inner.commands.len() >= COMMANDS_MAX {
             return false;
         }
-        waiting.commands.push_back(command);
-        let reader = waiting.reader.take();
-        drop(waiting);
-        reader.into_iter().for_each(Waker::wake);
+        inner.commands.push_back(command);
+        let waker = inner.waker.take();
+        drop(inner);
+        waker.into_iter().for_each(Waker::wake);
         true
     }
 
     /// Takes the oldest command.
     pub(super) fn poll_next(&self, cx: &Context<'_>) -> Poll<TelemetryCommand> {
-        let mut waiting = self.0.lock();
-        let Some(command) = waiting.commands.pop_front() else {
-            waiting.reader = Some(cx.waker().clone());
+        let mut inner = self.0.lock();
+        let Some(command) = inner.commands.pop_front() else {
+            inner.waker = Some(cx.waker().clone());
             return Poll::Pending;
         };
-        if waiting.commands.is_empty() {
-            waiting.commands = VecDeque::new();
+        if inner.commands.is_empty() {
+            inner.commands = VecDeque::new();
         }
         Poll::Ready(command)
     }

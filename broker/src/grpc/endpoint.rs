@@ -7,48 +7,51 @@ use std::time::Duration;
 
 use daemon::{Tasks, health_check};
 use futures_util::future::{BoxFuture, join_all};
-use grpc::{Connections, Endpoint, Ends, GrpcError, Limits, MessagingService, Server, ServerConfig};
-use net::{Begun, Network};
+use grpc::{
+    ConnectionAddrs, ConnectionHandler, Endpoint, GrpcError, MessagingService, RequestLimits, Server,
+    ServerConfig,
+};
+use net::{Network, PeekedStream};
 use tokio::sync::watch;
 
+use super::client_shedding;
 use super::cluster::LocalBroker;
-use super::dismissal;
+use super::endpoint_state::{EndpointState, GrpcParts};
 use super::refusals::report_refusals;
-use super::session::{Services, Session};
-use super::shared::{GrpcParts, Shared};
+use super::session::{EndpointServices, GrpcSession};
 use crate::config::Config;
 
 /// How long a stop waits for the endpoint's own tasks.
-const TASKS_STOP: Duration = Duration::from_secs(5);
+const TASKS_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Beyond the longest body: names, properties, and the other fields of a message.
-const AROUND_BODY_BYTES: usize = 1 << 20;
+const MESSAGE_OVERHEAD_BYTES: usize = 1 << 20;
 /// The shortest limit for a message. Source: gRPC's clients, which send up to 4 MiB whatever the server's limit is.
 const MESSAGE_BYTES_MIN: usize = 8 << 20;
 /// The memory budget holds at least so many of the longest messages.
 const MESSAGES_IN_BUDGET_MIN: usize = 16;
 
-impl Endpoint for Services {
-    fn connected(&self, ends: Ends) -> Arc<dyn MessagingService> {
-        Arc::new(Session::new(self.clone(), ends))
+impl Endpoint for EndpointServices {
+    fn connected(&self, addrs: ConnectionAddrs) -> Arc<dyn MessagingService> {
+        Arc::new(GrpcSession::new(self.clone(), addrs))
     }
 
-    fn http1(&self, begun: Begun) -> BoxFuture<'static, ()> {
+    fn http1(&self, stream: PeekedStream) -> BoxFuture<'static, ()> {
         let health = Arc::clone(&self.shared.parts.health);
-        health_check::serve(begun, health)
+        health_check::serve(stream, health)
     }
 
     fn refused(&self, peer: SocketAddr, reason: &dyn Display) {
-        self.shared.refusals().note_connection(peer, reason);
+        self.shared.refusals().record_connection(peer, reason);
     }
 }
 
 /// Serves the clients of one process that speak gRPC.
 #[derive(Debug)]
 pub(crate) struct GrpcEndpoint {
-    connections: Connections,
+    connections: ConnectionHandler,
     /// Those that could be opened.
     ports: Vec<Server>,
-    shared: Arc<Shared>,
+    shared: Arc<EndpointState>,
     tasks: Tasks,
     stopping: watch::Sender<bool>,
 }
@@ -59,28 +62,31 @@ impl GrpcEndpoint {
         let configs = brokers.iter().map(|broker| broker.parts.config.get()).chain([parts.config.get()]);
         let body_bytes_max = configs.map(|config| config.store.max_message_size.0).max().unwrap_or(0);
         let body_bytes_max = usize::try_from(body_bytes_max).unwrap_or(usize::MAX);
-        let message_bytes_max = body_bytes_max.saturating_add(AROUND_BODY_BYTES).max(MESSAGE_BYTES_MIN);
-        let budget = runtime::memory::budget(Limits::default().memory_bytes_max);
+        let message_bytes_max = body_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES).max(MESSAGE_BYTES_MIN);
+        let budget = runtime::memory::budget(RequestLimits::default().memory_bytes_max);
         let memory_bytes_max = message_bytes_max.saturating_mul(MESSAGES_IN_BUDGET_MIN).max(budget);
-        let limits = Limits { message_bytes_max, memory_bytes_max };
-        let (stopping, stops) = watch::channel(false);
-        let (shared, tasks) = (Arc::new(Shared::new(parts, brokers, stops)), Tasks::new());
-        let services = Services::new(Arc::clone(&shared));
-        services.renewals.start(&tasks, &shared.parts.runtime);
-        tasks.until_stopped(
+        let limits = RequestLimits { message_bytes_max, memory_bytes_max };
+        let (stopping, stop_receiver) = watch::channel(false);
+        let (shared, tasks) = (Arc::new(EndpointState::new(parts, brokers, stop_receiver)), Tasks::new());
+        let services = EndpointServices::new(Arc::clone(&shared));
+        services.confirmations.start(&tasks, &shared.parts.runtime);
+        tasks.spawn_until_stopped(
             "commands for gRPC clients",
             Arc::clone(&services.streams).serve_all(Arc::clone(&shared)),
         );
         if shared.cluster.local_brokers().next().is_none() {
-            tasks.until_stopped("reports of refusals", report_refusals(Arc::clone(&shared)));
+            tasks.spawn_until_stopped("reports of refusals", report_refusals(Arc::clone(&shared)));
         }
-        let connections = Connections::new(Arc::new(services), limits);
-        tasks.until_stopped("gRPC clients without a leader", dismissal::watch(Arc::clone(&shared)));
+        let connections = ConnectionHandler::new(Arc::new(services), limits);
+        tasks.spawn_until_stopped(
+            "gRPC clients without a leader",
+            client_shedding::watch_isolation(Arc::clone(&shared)),
+        );
         Self { connections, ports: Vec::new(), shared, tasks, stopping }
     }
 
     /// Serves connections that another port has accepted.
-    pub(crate) fn connections(&self) -> Connections {
+    pub(crate) fn connections(&self) -> ConnectionHandler {
         self.connections.clone()
     }
 
@@ -104,10 +110,12 @@ impl GrpcEndpoint {
         network: &Network,
     ) -> Result<Option<SocketAddr>, GrpcError> {
         let Some(server) = server_config(config) else { return Ok(None) };
-        let wanted = server.listen;
+        let requested = server.listen;
         let covers = |open: &SocketAddr| {
-            open.port() == wanted.port()
-                && (open.ip() == wanted.ip() || open.ip().is_unspecified() || wanted.ip().is_unspecified())
+            open.port() == requested.port()
+                && (open.ip() == requested.ip()
+                    || open.ip().is_unspecified()
+                    || requested.ip().is_unspecified())
         };
         if let Some(open) = self.ports.iter().map(Server::local_addr).find(covers) {
             return Ok(Some(open));
@@ -125,7 +133,7 @@ impl GrpcEndpoint {
         self.shared.refuses_receives.send_modify(|_| {});
         self.connections.stop();
         join_all(self.ports.into_iter().map(Server::stop)).await;
-        self.tasks.stop(TASKS_STOP).await;
+        self.tasks.stop(TASKS_STOP_TIMEOUT).await;
         self.shared.cluster.stop().await;
     }
 }

@@ -4,23 +4,23 @@ use grpc::messages::{Code, FilterExpression, FilterType, Subscription, Subscript
 use protocol::body::{EXPRESSION_SQL92, EXPRESSION_TAG, SubscriptionData};
 use protocol::tags::TagExpression;
 
-use super::status::{Outcome, refused};
-use crate::pop::Tags;
+use super::status::{CallResult, refused};
+use crate::pop::TagSet;
 
 /// Which messages a consumer wants.
-pub(super) struct Filter {
+pub(super) struct SubscriptionFilter {
     /// The language of the expression, in the remoting protocol's words.
     pub(super) kind: &'static str,
     pub(super) expression: String,
-    pub(super) tags: Tags,
+    pub(super) tags: TagSet,
 }
 
-impl Filter {
+impl SubscriptionFilter {
     /// Reads the expression of a request; without one the consumer wants all.
-    pub(super) fn of(filter: Option<FilterExpression>) -> Outcome<Self> {
+    pub(super) fn from_expression(filter: Option<FilterExpression>) -> CallResult<Self> {
         let FilterExpression { r#type, expression } = filter.unwrap_or_default();
         if r#type == FilterType::Sql as i32 {
-            return Ok(Self { kind: EXPRESSION_SQL92, expression, tags: Tags::default() });
+            return Ok(Self { kind: EXPRESSION_SQL92, expression, tags: TagSet::default() });
         }
         match TagExpression::parse(&expression) {
             Ok(parsed) => Ok(Self { kind: EXPRESSION_TAG, expression, tags: parsed.into() }),
@@ -42,7 +42,7 @@ impl Filter {
 }
 
 /// Whether this is the subscription to a topic.
-pub(super) fn is_for(entry: &SubscriptionEntry, topic: &str) -> bool {
+pub(super) fn is_for_topic(entry: &SubscriptionEntry, topic: &str) -> bool {
     entry.topic.as_ref().is_some_and(|own| own.name == topic)
 }
 

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use grpc::messages::Code;
 use parking_lot::Mutex;
 
-use super::status::{Outcome, refused};
+use super::status::{CallResult, refused};
 
 /// An id is forgotten after two of these without a call. Clients send a heartbeat every 10 to 30 s.
-const GENERATION: Duration = Duration::from_secs(120);
+const GENERATION_INTERVAL: Duration = Duration::from_secs(120);
 /// The most ids that one user may use in a generation.
 const IDS_MAX: usize = 100_000;
 
@@ -33,15 +33,15 @@ struct Generations {
 }
 
 impl Generations {
-    fn has(&self, client: u64) -> bool {
+    fn contains(&self, client: u64) -> bool {
         self.current.contains(&client) || self.previous.contains(&client)
     }
 
     fn advance_to(&mut self, now: Instant) {
         if self.ends_at.is_none_or(|at| at <= now) {
-            let is_recent = self.ends_at.is_some_and(|at| now < at + GENERATION);
+            let is_recent = self.ends_at.is_some_and(|at| now < at + GENERATION_INTERVAL);
             let previous = if is_recent { std::mem::take(&mut self.current) } else { HashSet::new() };
-            *self = Self { previous, ends_at: Some(now + GENERATION), ..Self::default() };
+            *self = Self { previous, ends_at: Some(now + GENERATION_INTERVAL), ..Self::default() };
         }
     }
 }
@@ -49,18 +49,18 @@ impl Generations {
 impl KnownClients {
     /// Whether the id is known as one of this user.
     pub(super) fn contains(&self, user: &str, id: &str) -> bool {
-        self.generations.lock().has(self.hasher.hash_one((user, id)))
+        self.generations.lock().contains(self.hasher.hash_one((user, id)))
     }
 
     /// Notes that an authenticated user uses an id. A call without an id is ignored.
-    pub(super) fn insert(&self, id: &str, user: &str, now: Instant) -> Outcome<()> {
+    pub(super) fn insert(&self, id: &str, user: &str, now: Instant) -> CallResult<()> {
         if id.is_empty() {
             return Ok(());
         }
         let (client, user_hash) = (self.hasher.hash_one((user, id)), self.hasher.hash_one(user));
         let mut generations = self.generations.lock();
         generations.advance_to(now);
-        let is_new = !generations.has(client);
+        let is_new = !generations.contains(client);
         let Generations { current, counts, .. } = &mut *generations;
         let count = counts.entry(user_hash).or_default();
         if is_new && *count >= IDS_MAX {
@@ -78,12 +78,12 @@ mod tests {
     #[test]
     fn a_client_is_known_by_user_and_id_while_it_is_in_use() {
         let (clients, start) = (KnownClients::default(), Instant::now());
-        let claim = |user, seconds| clients.insert("c", user, start + Duration::from_secs(seconds)).unwrap();
-        claim("alice", 0);
+        let insert = |user, seconds| clients.insert("c", user, start + Duration::from_secs(seconds)).unwrap();
+        insert("alice", 0);
         assert!(clients.contains("alice", "c") && !clients.contains("bob", "c"));
-        claim("bob", 130);
+        insert("bob", 130);
         assert!(clients.contains("alice", "c") && clients.contains("bob", "c"));
-        claim("bob", 260);
+        insert("bob", 260);
         assert!(!clients.contains("alice", "c"));
     }
 

@@ -3,82 +3,97 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use progress::Receipt;
+use progress::ReceiptHandle;
 use protocol::header::{HeldMessagesRequestHeader, LiteLeasesRequestHeader};
 use protocol::{LanguageCode, RemotingCommand, RequestCode};
-use runtime::of_process;
+use runtime::in_current_process;
 
-use super::client::{GrpcClient, is_active};
-use super::lite::Source;
-use super::status::Outcome;
+use super::client::{GrpcClient, is_pull_style};
+use super::lite::ConsumeSource;
+use super::status::CallResult;
 use crate::pop::{DeliveredMessage, LeaseAction, VIA};
 
 /// The clients that repeat their attempt id after any failure, and so get a lost response again. Node.js names itself HTTP.
-const REPEATING_CLIENTS: [LanguageCode; 3] = [LanguageCode::Python, LanguageCode::Http, LanguageCode::Cpp];
+const ATTEMPT_REUSING_CLIENTS: [LanguageCode; 3] =
+    [LanguageCode::Python, LanguageCode::Http, LanguageCode::Cpp];
 /// By then every endpoint has confirmed what it wrote before the break.
-const REVOKE_AFTER: Duration = Duration::from_secs(3);
+const REVOKE_DELAY: Duration = Duration::from_secs(3);
 
 /// The client as the holder of what a receive gets, which names so many addresses of the endpoint. Its leases are tied to its
 /// connection to a proxy only if it needs that, and if its heartbeats are sure to use that connection. Those of Node.js do not, nor
 /// those of Go and Rust with several addresses.
-pub(super) fn receiver(client: Arc<GrpcClient>, addresses: usize) -> Arc<GrpcClient> {
-    if client.via.is_none() || (addresses <= 1 && !REPEATING_CLIENTS.contains(&client.language)) {
+pub(super) fn client_for_receive(client: Arc<GrpcClient>, addresses: usize) -> Arc<GrpcClient> {
+    if client.proxy_connection.is_none()
+        || (addresses <= 1 && !ATTEMPT_REUSING_CLIENTS.contains(&client.language))
+    {
         return client;
     }
-    Arc::new(GrpcClient { claim: client.claim.clone(), via: None, state: Arc::clone(&client.state) })
+    Arc::new(GrpcClient {
+        credentials: client.credentials.clone(),
+        proxy_connection: None,
+        state: Arc::clone(&client.state),
+    })
 }
 
 /// Takes the end of a telemetry stream, or its replacement. Behind nginx these are signs that the client's own connection
 /// has broken, and with it perhaps a response that nginx had read.
 pub(super) fn revoke_latest(client: &Arc<GrpcClient>) {
-    let Some(kind) = client.roles.lock().kind.filter(|kind| !is_active(*kind)) else { return };
+    let Some(kind) = client.roles.lock().kind.filter(|kind| !is_pull_style(*kind)) else { return };
     if !client.is_behind_nginx
-        || REPEATING_CLIENTS.contains(&client.language)
+        || ATTEMPT_REUSING_CLIENTS.contains(&client.language)
         || *client.shared.stopping.borrow()
     {
         return;
     }
     let client = Arc::clone(client);
-    tokio::spawn(of_process(async move {
-        tokio::time::sleep(REVOKE_AFTER).await;
-        for consumer in client.heartbeat().consumer_data_set {
-            report_everywhere(&client, &consumer.group_name, Source::of_client(kind), LeaseAction::Revoke)
-                .await;
+    tokio::spawn(in_current_process(async move {
+        tokio::time::sleep(REVOKE_DELAY).await;
+        for consumer in client.heartbeat_data().consumer_data_set {
+            report_to_all(
+                &client,
+                &consumer.group_name,
+                ConsumeSource::for_client_type(kind),
+                LeaseAction::Revoke,
+            )
+            .await;
         }
     }));
 }
 
 /// Reports a consumer to every broker name. Where that fails, its messages keep their invisible time.
-pub(super) async fn report_everywhere(
+pub(super) async fn report_to_all(
     client: &Arc<GrpcClient>,
     group: &str,
-    source: Source,
+    source: ConsumeSource,
     action: LeaseAction,
 ) {
-    let at =
+    let report_one =
         |broker: Arc<str>| async move { report(client, (&broker, group), source, action, ("", &[])).await };
-    let _ = client.at_every_broker(at).await;
+    let _ = client.broadcast(report_one).await;
 }
 
 /// Reports to one broker name. Some actions concern the messages of a topic that have these handles.
 pub(super) async fn report(
     client: &Arc<GrpcClient>,
     (broker, group): (&str, &str),
-    source: Source,
+    source: ConsumeSource,
     action: LeaseAction,
     (topic, handles): (&str, &[String]),
-) -> Outcome<()> {
+) -> CallResult<()> {
     let send = |mut request: RemotingCommand| {
-        client.via.into_iter().for_each(|via| request.ext_fields.insert_i64(VIA, via.into()));
-        client.order(broker, request)
+        client
+            .proxy_connection
+            .into_iter()
+            .for_each(|proxy_connection| request.ext_fields.insert_i64(VIA, proxy_connection.into()));
+        client.call_checked(broker, request)
     };
-    if source == Source::LiteTopics {
+    if source == ConsumeSource::LiteTopics {
         return send(lite_request((&client.id, group), action, handles)).await.map(drop);
     }
     let messages: Vec<_> =
-        handles.iter().filter_map(|handle| DeliveredMessage::of_handle(topic, handle)).collect();
-    let holder = client.holder();
-    let header = HeldMessagesRequestHeader { consumer_group: group.into(), held_by: holder.as_str().into() };
+        handles.iter().filter_map(|handle| DeliveredMessage::from_handle(topic, handle)).collect();
+    let owner = client.lease_owner();
+    let header = HeldMessagesRequestHeader { consumer_group: group.into(), held_by: owner.as_str().into() };
     let request = RemotingCommand::request_with(RequestCode::HeldMessages, &header);
     let request = request
         .with_ext(LeaseAction::FIELD, action.name())
@@ -97,8 +112,10 @@ fn lite_request(
         consumer_group: group.into(),
         lease_action: action.name().into(),
     };
-    let line = |receipt: Receipt<'_>| Some(format!("{} {}\n", receipt.id.popped_ms, receipt.lite_topic?));
-    let mut lines: Vec<String> = handles.iter().filter_map(|handle| line(Receipt::parse(handle)?)).collect();
+    let line =
+        |receipt: ReceiptHandle<'_>| Some(format!("{} {}\n", receipt.id.popped_ms, receipt.lite_topic?));
+    let mut lines: Vec<String> =
+        handles.iter().filter_map(|handle| line(ReceiptHandle::parse(handle)?)).collect();
     lines.dedup();
     RemotingCommand::request_with(RequestCode::LiteLeases, &header).with_body(lines.concat().into_bytes())
 }

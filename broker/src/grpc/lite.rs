@@ -7,21 +7,21 @@ use grpc::messages::{ClientType, Code, Subscription};
 
 use super::client::GrpcClient;
 use super::cluster::TopicRoute;
-use super::status::{Outcome, refused};
+use super::status::{CallResult, refused};
 use crate::consumer_group::Group;
 
 /// What a consumer gets its messages from. Brokers have other requests for each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum ConsumeSource {
     /// The queues of a topic.
     Queues,
     /// The lite topics that it subscribes to.
     LiteTopics,
 }
 
-impl Source {
+impl ConsumeSource {
     /// That of a client of this type.
-    pub(super) fn of_client(kind: ClientType) -> Self {
+    pub(super) fn for_client_type(kind: ClientType) -> Self {
         match kind {
             ClientType::LitePushConsumer | ClientType::LiteSimpleConsumer => Self::LiteTopics,
             _ => Self::Queues,
@@ -30,23 +30,23 @@ impl Source {
 
     /// That of a receive, given its group if that is at hand. An ordinary group reads all messages of a parent, and a parent that
     /// has got another type keeps its lite topics.
-    pub(super) async fn of_receive(
+    pub(super) async fn for_receive(
         client: &GrpcClient,
-        (name, known): (&str, Option<&Group>),
+        (name, cached): (&str, Option<&Group>),
         route: &TopicRoute,
-    ) -> Outcome<Self> {
-        let expected = client.roles.lock().kind.map_or(Self::Queues, Self::of_client);
-        if expected == Self::Queues && !route.topic.is_lite() && known.and_then(Group::lite).is_none() {
+    ) -> CallResult<Self> {
+        let expected = client.roles.lock().kind.map_or(Self::Queues, Self::for_client_type);
+        if expected == Self::Queues && !route.topic.is_lite() && cached.and_then(Group::lite).is_none() {
             return Ok(Self::Queues);
         }
         // Without the box, the future of every receive would be larger.
-        let group = Box::pin(client.shared.cluster.group_of(name, route)).await?;
+        let group = Box::pin(client.shared.cluster.group_for_route(name, route)).await?;
         match (group.as_deref().and_then(Group::lite), expected) {
             (Some(lite), _) if lite.parent == route.topic.name() => Ok(Self::LiteTopics),
             (Some(lite), _) => {
-                refused(Code::IllegalTopic, another_parent(name, &lite.parent, route.topic.name()))
+                refused(Code::IllegalTopic, wrong_parent_error(name, &lite.parent, route.topic.name()))
             }
-            (None, Self::LiteTopics) => refused(Code::IllegalConsumerGroup, no_lite_group(name)),
+            (None, Self::LiteTopics) => refused(Code::IllegalConsumerGroup, not_lite_group_error(name)),
             (None, Self::Queues) => Ok(Self::Queues),
         }
     }
@@ -59,24 +59,24 @@ pub(super) fn check_settings(
     group: Option<&Group>,
 ) -> Result<(), String> {
     let name = subscription.group.as_ref().map_or("", |group| &group.name);
-    let is_lite = Source::of_client(kind) == Source::LiteTopics;
+    let is_lite = ConsumeSource::for_client_type(kind) == ConsumeSource::LiteTopics;
     let Some(lite) = group.and_then(Group::lite) else {
-        return if is_lite { Err(no_lite_group(name)) } else { Ok(()) };
+        return if is_lite { Err(not_lite_group_error(name)) } else { Ok(()) };
     };
     if !is_lite {
         return Err(format!("{name} is a lite group; use a lite consumer, or another group"));
     }
     let mut topics = subscription.subscriptions.iter().filter_map(|entry| entry.topic.as_ref());
     let other = topics.find(|topic| topic.name != lite.parent);
-    other.map_or(Ok(()), |topic| Err(another_parent(name, &lite.parent, &topic.name)))
+    other.map_or(Ok(()), |topic| Err(wrong_parent_error(name, &lite.parent, &topic.name)))
 }
 
 /// The words for a lite consumer in an ordinary group.
-pub(super) fn no_lite_group(group: &str) -> String {
+pub(super) fn not_lite_group_error(group: &str) -> String {
     format!("{group} is no lite group; create it on every broker with the attribute lite.bind.topic")
 }
 
 /// The words for a topic that is not the parent of a lite group.
-pub(super) fn another_parent(group: &str, parent: &str, topic: &str) -> String {
+pub(super) fn wrong_parent_error(group: &str, parent: &str, topic: &str) -> String {
     format!("the lite group {group} is bound to the topic {parent}, not to {topic}")
 }

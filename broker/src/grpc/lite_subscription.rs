@@ -17,78 +17,85 @@ use protocol::body::{
     Body, LiteSubscription, LiteSubscriptionAction as Action, LiteSubscriptionCtlRequestBody, OffsetOption,
     OffsetOptionType,
 };
-use protocol::{LanguageCode, RemotingCommand, RequestCode, ResponseCode, light};
+use protocol::{LanguageCode, RemotingCommand, RequestCode, ResponseCode, light_queue};
 
-use super::client::{GrpcClient, in_time};
+use super::client::{GrpcClient, with_broadcast_timeout};
 use super::cluster::TopicRoute;
 use super::leases;
-use super::lite::{Source, another_parent, no_lite_group};
-use super::names::check_consumed;
-use super::status::{Outcome, is_transient, refused, status_of_lite_answer};
+use super::lite::{ConsumeSource, not_lite_group_error, wrong_parent_error};
+use super::name_checks::check_topic_and_group;
+use super::status::{CallResult, is_transient, refused, status_from_lite_response};
 use crate::consumer_group::Group;
 use crate::pop::LeaseAction;
 
 /// SyncLiteSubscription.
-pub(super) async fn sync(client: &Arc<GrpcClient>, request: SyncLiteSubscriptionRequest) -> Outcome<()> {
-    let change = check(client, request)?;
+pub(super) async fn sync(client: &Arc<GrpcClient>, request: SyncLiteSubscriptionRequest) -> CallResult<()> {
+    let change = parse_request(client, request)?;
     let recent = client.lite_changes.get_or_init(Box::default);
     recent.apply_in_order(change, |change| async move { apply(client, &change).await.map(|()| change) }).await
 }
 
-async fn apply(client: &Arc<GrpcClient>, change: &LiteSubscription) -> Outcome<()> {
+async fn apply(client: &Arc<GrpcClient>, change: &LiteSubscription) -> CallResult<()> {
     let route = client.shared.cluster.route(&change.topic).await?;
     let brokers = route.brokers();
     let group = client.shared.cluster.group(&change.group, &brokers).await?;
     let Some(lite) = group.as_deref().and_then(Group::lite) else {
-        return refused(Code::IllegalConsumerGroup, no_lite_group(&change.group));
+        return refused(Code::IllegalConsumerGroup, not_lite_group_error(&change.group));
     };
     if lite.parent != change.topic {
-        return refused(Code::IllegalTopic, another_parent(&change.group, &lite.parent, &change.topic));
+        return refused(Code::IllegalTopic, wrong_parent_error(&change.group, &lite.parent, &change.topic));
     }
-    let is_mended_later = match change.action {
+    let is_repaired_later = match change.action {
         Action::PartialAdd => change.offset_option.is_none() && !lite.is_exclusive,
         Action::PartialRemove => !lite.resets_at_unsubscribe,
         Action::CompleteAdd | Action::CompleteRemove => false,
     };
     let gets_messages =
         |broker: &str| change.lite_topic_set.iter().any(|name| is_sent_to(&route, name, broker));
-    let request = request_of(change.clone());
-    let calls =
-        brokers.iter().map(|broker| in_time(Arc::clone(broker.name()), ask(client, broker.name(), &request)));
-    let outcomes = join_all(calls).await;
-    brokers.iter().zip(outcomes).try_for_each(|(broker, outcome)| match outcome {
-        Err(status) if is_mended_later && is_transient(&status) && !gets_messages(broker.name()) => Ok(()),
-        outcome => outcome,
+    let request = subscription_request(change.clone());
+    let calls = brokers.iter().map(|broker| {
+        with_broadcast_timeout(Arc::clone(broker.name()), call_broker(client, broker.name(), &request))
+    });
+    let results = join_all(calls).await;
+    brokers.iter().zip(results).try_for_each(|(broker, result)| match result {
+        Err(status) if is_repaired_later && is_transient(&status) && !gets_messages(broker.name()) => Ok(()),
+        result => result,
     })
 }
 
 /// Whether a broker name may get the new messages of a lite topic.
 fn is_sent_to(route: &TopicRoute, lite_topic: &str, broker: &str) -> bool {
-    route.place(Some(lite_topic), "").is_none_or(|(at, _)| **at == *broker)
+    route.select_queue(Some(lite_topic), "").is_none_or(|(target, _)| **target == *broker)
 }
 
 /// Whether a client is to get this NOTIFY_UNSUBSCRIBE_LITE of a broker name. In doubt it is not: its next COMPLETE_ADD causes another.
-pub(super) async fn decides_eviction(client: &GrpcClient, broker: &str, notice: &RemotingCommand) -> bool {
+pub(super) async fn decides_eviction(
+    client: &GrpcClient,
+    broker: &str,
+    notification: &RemotingCommand,
+) -> bool {
     let cluster = &client.shared.cluster;
-    let field = |name| notice.ext_fields.get(name).unwrap_or_default();
+    let field = |name| notification.ext_fields.get(name).unwrap_or_default();
     let sender: Vec<_> = cluster.find(broker).into_iter().collect();
     let Ok(Some(group)) = cluster.group(field("consumerGroup"), &sender).await else { return false };
     let Some(lite) = group.lite() else { return false };
     let route = cluster.route(&lite.parent).await;
-    route.is_ok_and(|route| is_sent_to(&route, field(light::LITE_TOPIC_FIELD), broker))
+    route.is_ok_and(|route| is_sent_to(&route, field(light_queue::LITE_TOPIC_FIELD), broker))
 }
 
 /// Ends the set of a client that terminates, and releases its messages, if the group is a lite one. A broker name that misses this
 /// ends the set when the client has been silent for long enough.
 pub(super) async fn terminate(client: &Arc<GrpcClient>, name: &str) {
     let kind = client.roles.lock().kind;
-    if kind.is_some_and(|kind| kind != ClientType::Unspecified && Source::of_client(kind) == Source::Queues) {
+    if kind.is_some_and(|kind| {
+        kind != ClientType::Unspecified && ConsumeSource::for_client_type(kind) == ConsumeSource::Queues
+    }) {
         return;
     }
     let cluster = &client.shared.cluster;
-    let Ok(Some(group)) = cluster.group(name, &cluster.reachable().await).await else { return };
+    let Ok(Some(group)) = cluster.group(name, &cluster.reachable_brokers().await).await else { return };
     let Some(lite) = group.lite() else { return };
-    let remove = &request_of(LiteSubscription {
+    let remove = &subscription_request(LiteSubscription {
         action: Action::CompleteRemove,
         client_id: client.id.to_string(),
         group: name.to_owned(),
@@ -97,14 +104,15 @@ pub(super) async fn terminate(client: &Arc<GrpcClient>, name: &str) {
     });
     let end = |broker: Arc<str>| async move {
         // In this order, or a receive of the client that still waits would take the messages again.
-        ask(client, &broker, remove).await?;
-        leases::report(client, (&broker, name), Source::LiteTopics, LeaseAction::Release, ("", &[])).await
+        call_broker(client, &broker, remove).await?;
+        leases::report(client, (&broker, name), ConsumeSource::LiteTopics, LeaseAction::Release, ("", &[]))
+            .await
     };
-    let _ = client.at_every_broker(end).await;
+    let _ = client.broadcast(end).await;
 }
 
-fn check(client: &GrpcClient, request: SyncLiteSubscriptionRequest) -> Outcome<LiteSubscription> {
-    check_consumed(request.topic.as_ref(), request.group.as_ref())?;
+fn parse_request(client: &GrpcClient, request: SyncLiteSubscriptionRequest) -> CallResult<LiteSubscription> {
+    check_topic_and_group(request.topic.as_ref(), request.group.as_ref())?;
     let action = match messages::LiteSubscriptionAction::try_from(request.action) {
         Ok(messages::LiteSubscriptionAction::PartialAdd) => Action::PartialAdd,
         Ok(messages::LiteSubscriptionAction::PartialRemove) => Action::PartialRemove,
@@ -123,11 +131,11 @@ fn check(client: &GrpcClient, request: SyncLiteSubscriptionRequest) -> Outcome<L
     {
         names = vec![names.concat()];
     }
-    if let Err(error) = names.iter().try_for_each(|name| light::validate_lite_topic(name)) {
+    if let Err(error) = names.iter().try_for_each(|name| light_queue::validate_lite_topic(name)) {
         return refused(Code::IllegalLiteTopic, error.to_string());
     }
     let offset_option =
-        request.offset_option.and_then(|option| option.offset_type).map(option_of).transpose()?;
+        request.offset_option.and_then(|option| option.offset_type).map(parse_offset_option).transpose()?;
     if offset_option.is_some() && action != Action::PartialAdd {
         return refused(
             Code::BadRequest,
@@ -145,7 +153,7 @@ fn check(client: &GrpcClient, request: SyncLiteSubscriptionRequest) -> Outcome<L
     })
 }
 
-fn option_of(option: OffsetType) -> Outcome<OffsetOption> {
+fn parse_offset_option(option: OffsetType) -> CallResult<OffsetOption> {
     let (kind, value) = match option {
         OffsetType::Policy(policy) if Policy::try_from(policy).is_err() => {
             return refused(Code::BadRequest, format!("the offset policy must be 0 to 2, got {policy}"));
@@ -161,12 +169,16 @@ fn option_of(option: OffsetType) -> Outcome<OffsetOption> {
     Ok(OffsetOption { kind, value })
 }
 
-fn request_of(change: LiteSubscription) -> RemotingCommand {
+fn subscription_request(change: LiteSubscription) -> RemotingCommand {
     let body = LiteSubscriptionCtlRequestBody { subscription_set: vec![change] };
     RemotingCommand::request(RequestCode::LiteSubscriptionCtl).with_body(body.encode())
 }
 
-async fn ask(client: &Arc<GrpcClient>, broker: &str, request: &RemotingCommand) -> Outcome<()> {
-    let answer = client.ask(broker, request.clone()).await?;
-    if ResponseCode::Success == answer.code { Ok(()) } else { Err(status_of_lite_answer(&answer, broker)) }
+async fn call_broker(client: &Arc<GrpcClient>, broker: &str, request: &RemotingCommand) -> CallResult<()> {
+    let response = client.call(broker, request.clone()).await?;
+    if ResponseCode::Success == response.code {
+        Ok(())
+    } else {
+        Err(status_from_lite_response(&response, broker))
+    }
 }

@@ -5,23 +5,23 @@ use std::time::Duration;
 use super::settings::POLLING_MAX;
 
 /// The answer leaves so long before the client gives up. Rust's client gives up when its polling time is over.
-const BEFORE_TIMEOUT: Duration = Duration::from_millis(300);
+const DEADLINE_MARGIN: Duration = Duration::from_millis(300);
 
 /// How long a call may wait for messages: as long as its client asks, and not until the client gives up.
-pub(super) fn polling(asked: Duration, timeout: Option<Duration>) -> Duration {
-    let polling = asked.min(duration_of(POLLING_MAX));
-    timeout.map_or(polling, |timeout| polling.min(timeout.saturating_sub(BEFORE_TIMEOUT)))
+pub(super) fn polling_time(requested: Duration, timeout: Option<Duration>) -> Duration {
+    let polling = requested.min(to_std_duration(POLLING_MAX));
+    timeout.map_or(polling, |timeout| polling.min(timeout.saturating_sub(DEADLINE_MARGIN)))
 }
 
 /// The polling time of a client that names none. Its deadline is its polling time and its time for a request together, and half of the
 /// latter is left for the answer. Source: RocketMQ 5.5.0 `ReceiveMessageActivity`.
-pub(super) fn unnamed_polling(timeout: Option<Duration>, request_timeout: Option<Duration>) -> Duration {
-    let for_answer = request_timeout.unwrap_or_default() / 2;
-    timeout.map_or(Duration::MAX, |timeout| timeout.saturating_sub(for_answer).max(timeout / 2))
+pub(super) fn default_polling_time(timeout: Option<Duration>, request_timeout: Option<Duration>) -> Duration {
+    let response_margin = request_timeout.unwrap_or_default() / 2;
+    timeout.map_or(Duration::MAX, |timeout| timeout.saturating_sub(response_margin).max(timeout / 2))
 }
 
 /// A negative time is none.
-pub(super) fn duration_of(time: grpc::messages::Duration) -> Duration {
+pub(super) fn to_std_duration(time: grpc::messages::Duration) -> Duration {
     Duration::from_millis(u64::try_from(time.ms()).unwrap_or(0))
 }
 
@@ -30,9 +30,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_that_names_no_polling_time_gets_its_answer_well_before_its_deadline() {
+    fn a_client_without_a_polling_time_gets_its_response_well_before_its_deadline() {
         let seconds = |count| Some(Duration::from_secs(count));
-        let waits_ms = |timeout, request| polling(unnamed_polling(timeout, request), timeout).as_millis();
+        let waits_ms =
+            |timeout, request| polling_time(default_polling_time(timeout, request), timeout).as_millis();
         assert_eq!(waits_ms(seconds(20), seconds(10)), 15_000);
         assert_eq!(waits_ms(seconds(2), seconds(10)), 1_000);
         assert_eq!(waits_ms(seconds(10), None), 9_700);

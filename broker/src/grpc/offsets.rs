@@ -10,7 +10,7 @@ use grpc::messages::{
     Code, GetOffsetRequest, MessageQueue, PullMessageRequest, PullMessageResponse, QueryOffsetPolicy,
     QueryOffsetRequest, Status, UpdateOffsetRequest,
 };
-use grpc::{Call, Pieces};
+use grpc::{CallContext, MessageStream};
 use protocol::header::{
     GetMaxOffsetRequestHeader, GetMaxOffsetResponseHeader, GetMinOffsetRequestHeader,
     PullMessageRequestHeader, PullMessageResponseHeader, QueryConsumerOffsetRequestHeader,
@@ -20,15 +20,18 @@ use protocol::message::MessageView;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, sys_flag};
 
 use super::client::GrpcClient;
-use super::delivered::message_of;
-use super::filter::Filter;
-use super::long_polling::{duration_of, polling};
-use super::names::check_topic;
+use super::filter::SubscriptionFilter;
+use super::long_polling::{polling_time, to_std_duration};
+use super::name_checks::check_topic;
 use super::settings::BATCH_MAX;
-use super::status::{Outcome, header_of, refused, status_of_answer};
+use super::status::{CallResult, refused, response_header, status_from_response};
+use super::stored_message::convert_record;
 
 /// The broker name, the topic and the number of a queue. A topic on one broker name needs no name.
-async fn named(client: &GrpcClient, queue: Option<MessageQueue>) -> Outcome<(Arc<str>, String, i32)> {
+async fn resolve_queue(
+    client: &GrpcClient,
+    queue: Option<MessageQueue>,
+) -> CallResult<(Arc<str>, String, i32)> {
     let MessageQueue { topic, id, broker, .. } = queue.unwrap_or_default();
     let (topic, broker) = (topic.unwrap_or_default().name, broker.unwrap_or_default().name);
     check_topic(&topic)?;
@@ -45,8 +48,8 @@ async fn named(client: &GrpcClient, queue: Option<MessageQueue>) -> Outcome<(Arc
 }
 
 /// UpdateOffset.
-pub(super) async fn update(client: &Arc<GrpcClient>, request: UpdateOffsetRequest) -> Outcome<()> {
-    let (broker, topic, queue_id) = named(client, request.message_queue).await?;
+pub(super) async fn update(client: &Arc<GrpcClient>, request: UpdateOffsetRequest) -> CallResult<()> {
+    let (broker, topic, queue_id) = resolve_queue(client, request.message_queue).await?;
     if request.offset < 0 {
         return refused(Code::IllegalOffset, format!("offset must not be negative, got {}", request.offset));
     }
@@ -57,34 +60,34 @@ pub(super) async fn update(client: &Arc<GrpcClient>, request: UpdateOffsetReques
         commit_offset: request.offset,
     };
     client
-        .order(&broker, RemotingCommand::request_with(RequestCode::UpdateConsumerOffset, &header))
+        .call_checked(&broker, RemotingCommand::request_with(RequestCode::UpdateConsumerOffset, &header))
         .await
         .map(drop)
 }
 
 /// GetOffset.
-pub(super) async fn get(client: &Arc<GrpcClient>, request: GetOffsetRequest) -> Outcome<i64> {
-    let (broker, topic, queue_id) = named(client, request.message_queue).await?;
-    let asked = QueryConsumerOffsetRequestHeader {
+pub(super) async fn get(client: &Arc<GrpcClient>, request: GetOffsetRequest) -> CallResult<i64> {
+    let (broker, topic, queue_id) = resolve_queue(client, request.message_queue).await?;
+    let header = QueryConsumerOffsetRequestHeader {
         consumer_group: request.group.unwrap_or_default().name.into(),
         topic: topic.into(),
         queue_id,
         set_zero_if_not_found: Some(false),
     };
-    let command = RemotingCommand::request_with(RequestCode::QueryConsumerOffset, &asked);
-    let answer = client.ask(&broker, command).await?;
-    if ResponseCode::QueryNotFound == answer.code {
+    let command = RemotingCommand::request_with(RequestCode::QueryConsumerOffset, &header);
+    let response = client.call(&broker, command).await?;
+    if ResponseCode::QueryNotFound == response.code {
         return refused(Code::OffsetNotFound, "the group has no offset in this queue");
     }
-    if ResponseCode::Success != answer.code {
-        return Err(status_of_answer(&answer));
+    if ResponseCode::Success != response.code {
+        return Err(status_from_response(&response));
     }
-    Ok(header_of::<QueryConsumerOffsetResponseHeader>(&answer)?.offset)
+    Ok(response_header::<QueryConsumerOffsetResponseHeader>(&response)?.offset)
 }
 
 /// QueryOffset.
-pub(super) async fn query(client: &Arc<GrpcClient>, request: QueryOffsetRequest) -> Outcome<i64> {
-    let (broker, topic, queue_id) = named(client, request.message_queue).await?;
+pub(super) async fn query(client: &Arc<GrpcClient>, request: QueryOffsetRequest) -> CallResult<i64> {
+    let (broker, topic, queue_id) = resolve_queue(client, request.message_queue).await?;
     let topic = topic.as_str().into();
     let command = match QueryOffsetPolicy::try_from(request.query_offset_policy) {
         Ok(QueryOffsetPolicy::Beginning) => RemotingCommand::request_with(
@@ -107,17 +110,17 @@ pub(super) async fn query(client: &Arc<GrpcClient>, request: QueryOffsetRequest)
             );
         }
     };
-    let answer = client.order(&broker, command).await?;
+    let response = client.call_checked(&broker, command).await?;
     // All three answers have the offset under the same name.
-    Ok(header_of::<GetMaxOffsetResponseHeader>(&answer)?.offset)
+    Ok(response_header::<GetMaxOffsetResponseHeader>(&response)?.offset)
 }
 
 /// PullMessage.
 pub(super) fn pull(
     client: Arc<GrpcClient>,
-    call: &Call,
+    call: &CallContext,
     request: PullMessageRequest,
-) -> Pieces<PullMessageResponse> {
+) -> MessageStream<PullMessageResponse> {
     let timeout = call.timeout();
     let pulled = async move {
         let (status, records, next) = match try_pull(&client, request, timeout).await {
@@ -129,13 +132,13 @@ pub(super) fn pull(
         };
         let messages = stream::iter(records).filter_map(move |record| {
             let (runtime, language) = (client.shared.parts.runtime.clone(), client.language);
-            async move { Some(Content::Message(Box::new(message_of(&runtime, record, language).await?))) }
+            async move { Some(Content::Message(Box::new(convert_record(&runtime, record, language).await?))) }
         });
         let next = next.into_iter().map(Content::NextOffset);
         stream::iter([Content::Status(status)]).chain(messages).chain(stream::iter(next))
     };
-    let pieces = stream::once(pulled).flatten();
-    pieces.map(|content| PullMessageResponse { content: Some(content) }).boxed()
+    let contents = stream::once(pulled).flatten();
+    contents.map(|content| PullMessageResponse { content: Some(content) }).boxed()
 }
 
 /// The messages, and where the next pull begins.
@@ -143,11 +146,12 @@ async fn try_pull(
     client: &Arc<GrpcClient>,
     request: PullMessageRequest,
     timeout: Option<Duration>,
-) -> Outcome<(Vec<Bytes>, i64)> {
-    let (broker, topic, queue_id) = named(client, request.message_queue).await?;
-    let filter = Filter::of(request.filter_expression)?;
-    let polling = polling(request.long_polling_timeout.map(duration_of).unwrap_or_default(), timeout);
-    let asked = PullMessageRequestHeader {
+) -> CallResult<(Vec<Bytes>, i64)> {
+    let (broker, topic, queue_id) = resolve_queue(client, request.message_queue).await?;
+    let filter = SubscriptionFilter::from_expression(request.filter_expression)?;
+    let polling =
+        polling_time(request.long_polling_timeout.map(to_std_duration).unwrap_or_default(), timeout);
+    let header = PullMessageRequestHeader {
         consumer_group: request.group.unwrap_or_default().name.into(),
         topic: topic.into(),
         queue_id,
@@ -159,17 +163,17 @@ async fn try_pull(
         expression_type: Some(filter.kind.into()),
         ..PullMessageRequestHeader::default()
     };
-    let command = RemotingCommand::request_with(RequestCode::PullMessage, &asked);
-    let answer = client.ask(&broker, command).await?;
+    let command = RemotingCommand::request_with(RequestCode::PullMessage, &header);
+    let response = client.call(&broker, command).await?;
     let empty =
         [ResponseCode::PullNotFound, ResponseCode::PullRetryImmediately, ResponseCode::PullOffsetMoved];
-    if ResponseCode::Success != answer.code && !empty.iter().any(|code| *code == answer.code) {
-        return Err(status_of_answer(&answer));
+    if ResponseCode::Success != response.code && !empty.iter().any(|code| *code == response.code) {
+        return Err(status_from_response(&response));
     }
-    let next = header_of::<PullMessageResponseHeader>(&answer)?.next_begin_offset;
-    let messages = MessageView::iter(&answer.body).filter_map(Result::ok);
-    let wanted = messages
+    let next = response_header::<PullMessageResponseHeader>(&response)?.next_begin_offset;
+    let messages = MessageView::iter(&response.body).filter_map(Result::ok);
+    let matching = messages
         .filter(|message| filter.tags.matches(message.bytes))
-        .map(|message| answer.body.slice_ref(message.bytes));
-    Ok((wanted.collect(), next))
+        .map(|message| response.body.slice_ref(message.bytes));
+    Ok((matching.collect(), next))
 }

@@ -8,82 +8,87 @@ use std::time::{Duration, Instant};
 use futures_util::{FutureExt, StreamExt, stream};
 use grpc::messages::receive_message_response::Content;
 use grpc::messages::{Code, ReceiveMessageRequest, ReceiveMessageResponse, Status, Timestamp};
-use grpc::{Arrival, Call, Pieces};
+use grpc::{CallContext, MessageStream, ReadReceipt};
 use protocol::body::EXPRESSION_TAG;
 use protocol::header::PopMessageRequestHeader;
 use protocol::tags::java_hash;
-use runtime::of_process;
+use runtime::in_current_process;
 use tokio::task::JoinHandle;
 
 use super::acknowledge::check_invisible;
 use super::client::{GrpcClient, REGISTRATION_WAIT_MAX};
 use super::cluster::TopicRoute;
 use super::delivery::Delivery;
-use super::filter::{Filter, is_for};
-use super::lite::Source;
-use super::long_polling::{duration_of, polling, unnamed_polling};
-use super::names::{check_group, check_topic};
-use super::pop::Pop;
-use super::refusals::Asked;
-use super::renewals::{FIRST_LEASE, Renewals, Response};
+use super::filter::{SubscriptionFilter, is_for_topic};
+use super::lease_confirmations::{DeliveryContext, FIRST_LEASE, LeaseConfirmations};
+use super::lite::ConsumeSource;
+use super::long_polling::{default_polling_time, polling_time, to_std_duration};
+use super::name_checks::{check_group, check_topic};
+use super::pop_request::PopRequest;
+use super::refusals::CallInfo;
 use super::settings::BATCH_MAX;
-use super::status::{Outcome, refused};
-use super::{leases, sources};
+use super::status::{CallResult, refused};
+use super::{leases, pop_fan_out};
 use crate::client::relay::ClientEvent;
 use crate::pop::{ProxiedCall, SUPERSEDED};
 
 /// The shortest time for which a receive hides its messages. Source: RocketMQ 5.5.0 `ProxyConfig`.
 const INVISIBLE_MS_MIN: i64 = 10_000;
 /// How long an empty response waits that another receive with its attempt id would get at once.
-const SAME_ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
+const SAME_ATTEMPT_DELAY: Duration = Duration::from_secs(1);
 
 /// How long the empty response to a simple consumer waits while receives are refused. The consumer asks again at once.
-const REFUSED_PAUSE: Duration = Duration::from_millis(500);
+const REFUSED_DELAY: Duration = Duration::from_millis(500);
 /// How long a push consumer may still begin receives after it has said that it shuts down.
-const TERMINATES_WITHIN: Duration = Duration::from_secs(1);
+const TERMINATION_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// A request, checked.
-struct Receive {
-    pop: Pop,
-    filter: Filter,
+struct ReceiveCall {
+    pop: PopRequest,
+    filter: SubscriptionFilter,
     /// `None` unless the client is a push consumer.
-    renewals: Option<Arc<Renewals>>,
-    arrival: Option<Arrival>,
-    began: Instant,
+    confirmations: Option<Arc<LeaseConfirmations>>,
+    read_receipt: Option<ReadReceipt>,
+    started_at: Instant,
     polling: Duration,
     /// Whether it was made from a route or an assignment.
     names_broker: bool,
-    _demand: Arc<()>,
+    _activity_guard: Arc<()>,
 }
 
 /// ReceiveMessage. Most calls wait for a long time: their future has only what they need meanwhile.
 pub(super) fn receive(
-    renewals: &Arc<Renewals>,
+    confirmations: &Arc<LeaseConfirmations>,
     client: Arc<GrpcClient>,
-    call: &Call,
+    call: &CallContext,
     request: ReceiveMessageRequest,
-) -> Pieces<ReceiveMessageResponse> {
+) -> MessageStream<ReceiveMessageResponse> {
     let queue = request.message_queue.as_ref();
     let endpoints = queue.and_then(|queue| queue.broker.as_ref()?.endpoints.as_ref());
-    let client = leases::receiver(client, endpoints.map_or(0, |endpoints| endpoints.addresses.len()));
+    let client =
+        leases::client_for_receive(client, endpoints.map_or(0, |endpoints| endpoints.addresses.len()));
     let topic = queue.and_then(|queue| queue.topic.as_ref());
-    let asked = Asked::new("RECEIVE_MESSAGE", topic, request.group.as_ref());
-    let asked = asked.noted(&client, check(renewals, &client, call, request)).map(Box::new);
-    let answered = async move {
-        let delivery = match asked {
-            Ok(asked) => pop(&client, asked).await,
+    let call_info = CallInfo::new("RECEIVE_MESSAGE", topic, request.group.as_ref());
+    let call_info = call_info
+        .record_if_refused(&client, parse_request(confirmations, &client, call, request))
+        .map(Box::new);
+    let responding = async move {
+        let delivery = match call_info {
+            Ok(call_info) => pop(&client, call_info).await,
             Err(status) => Err(status),
         };
-        answer(delivery, client.shared.parts.runtime.unix_ms())
+        response_stream(delivery, client.shared.parts.runtime.unix_ms())
     };
-    let pieces = answered.flatten_stream();
-    pieces.map(|content| ReceiveMessageResponse { content: Some(content) }).boxed()
+    let contents = responding.flatten_stream();
+    contents.map(|content| ReceiveMessageResponse { content: Some(content) }).boxed()
 }
 
 /// The status, the messages, and the time of their delivery.
-fn answer(delivery: Outcome<Delivery>, now_ms: i64) -> Pieces<Content> {
+fn response_stream(delivery: CallResult<Delivery>, now_ms: i64) -> MessageStream<Content> {
     match delivery {
-        Ok(delivery) => stream::iter([Content::Status(Status::ok())]).chain(delivery.pieces(now_ms)).boxed(),
+        Ok(delivery) => {
+            stream::iter([Content::Status(Status::ok())]).chain(delivery.into_stream(now_ms)).boxed()
+        }
         Err(status) => {
             stream::iter([Content::Status(status), Content::DeliveryTimestamp(Timestamp::from_ms(now_ms))])
                 .boxed()
@@ -91,13 +96,13 @@ fn answer(delivery: Outcome<Delivery>, now_ms: i64) -> Pieces<Content> {
     }
 }
 
-fn check(
-    renewals: &Arc<Renewals>,
+fn parse_request(
+    confirmations: &Arc<LeaseConfirmations>,
     client: &GrpcClient,
-    call: &Call,
+    call: &CallContext,
     request: ReceiveMessageRequest,
-) -> Outcome<Receive> {
-    client.note_namespace(request.group.as_ref());
+) -> CallResult<ReceiveCall> {
+    client.record_namespace(request.group.as_ref());
     let group = request.group.unwrap_or_default().name;
     check_group(&group)?;
     let queue = request.message_queue.unwrap_or_default();
@@ -106,7 +111,7 @@ fn check(
     let proxied = (request.auto_renew && call.is_from_nginx()).then(|| ProxiedCall {
         assignment: u64::from(java_hash(&broker) as u32) << u32::BITS | u64::from(queue.id as u32),
         number: runtime.random(),
-        began: runtime.now(),
+        started_at: runtime.now(),
     });
     let topic = queue.topic.unwrap_or_default().name;
     check_topic(&topic)?;
@@ -116,10 +121,11 @@ fn check(
         request.invisible_duration.map_or(0, |duration| duration.ms())
     };
     check_invisible(invisible_ms, INVISIBLE_MS_MIN)?;
-    let filter = Filter::of(request.filter_expression)?;
+    let filter = SubscriptionFilter::from_expression(request.filter_expression)?;
     let timeout = call.timeout();
-    let unnamed = || unnamed_polling(timeout, client.roles.lock().request_timeout);
-    let polling = polling(request.long_polling_timeout.map_or_else(unnamed, duration_of), timeout);
+    let default_polling = || default_polling_time(timeout, client.roles.lock().request_timeout);
+    let polling =
+        polling_time(request.long_polling_timeout.map_or_else(default_polling, to_std_duration), timeout);
     let header = PopMessageRequestHeader {
         consumer_group: group.into(),
         topic: topic.into(),
@@ -137,59 +143,60 @@ fn check(
         order_of_group: Some(true),
         order: false,
         attempt_id: request.attempt_id.map(Into::into),
-        held_by: request.auto_renew.then(|| client.holder().into()),
+        held_by: request.auto_renew.then(|| client.lease_owner().into()),
     };
-    Ok(Receive {
-        pop: Pop { header, source: Source::Queues, proxied },
+    Ok(ReceiveCall {
+        pop: PopRequest { header, source: ConsumeSource::Queues, proxied },
         filter,
-        renewals: request.auto_renew.then(|| Arc::clone(renewals)),
-        arrival: call.arrival().filter(|_| request.auto_renew),
-        began: runtime.now(),
+        confirmations: request.auto_renew.then(|| Arc::clone(confirmations)),
+        read_receipt: call.read_receipt().filter(|_| request.auto_renew),
+        started_at: runtime.now(),
         polling,
         names_broker: !broker.is_empty(),
-        _demand: client.demand.begin_receive(),
+        _activity_guard: client.activity.track_receive(),
     })
 }
 
 /// Pops until there are messages for the client, or its polling time is over.
-async fn pop(client: &Arc<GrpcClient>, mut asked: Box<Receive>) -> Outcome<Delivery> {
+async fn pop(client: &Arc<GrpcClient>, mut receive: Box<ReceiveCall>) -> CallResult<Delivery> {
     let shared = &client.shared;
     let polling_max =
-        shared.parts.push_polling_max.filter(|_| asked.renewals.is_some()).unwrap_or(Duration::MAX);
-    let until = shared.parts.runtime.now() + asked.polling.min(polling_max);
-    let route = shared.cluster.route(&asked.pop.header.topic).await?;
-    choose_source(client, &route, &mut asked).await?;
-    if let Some(reporting) = report_new_filter(client, &asked) {
+        shared.parts.push_polling_max.filter(|_| receive.confirmations.is_some()).unwrap_or(Duration::MAX);
+    let deadline = shared.parts.runtime.now() + receive.polling.min(polling_max);
+    let route = shared.cluster.route(&receive.pop.header.topic).await?;
+    choose_source(client, &route, &mut receive).await?;
+    if let Some(reporting) = report_new_filter(client, &receive) {
         // A broker name that is slower learns of the filter from this report or a heartbeat.
         drop(Box::pin(tokio::time::timeout(REGISTRATION_WAIT_MAX, reporting)).await);
     }
     loop {
         if *shared.refuses_receives.borrow() {
-            if asked.renewals.is_some() {
+            if receive.confirmations.is_some() {
                 // After an error, a push consumer asks again in a second, and so notices that the address has moved.
                 return refused(Code::InternalServerError, "the endpoint is shutting down; receive again");
             }
-            let pause = REFUSED_PAUSE.min(asked.polling);
-            Box::pin(tokio::time::sleep(pause)).await;
+            let delay = REFUSED_DELAY.min(receive.polling);
+            Box::pin(tokio::time::sleep(delay)).await;
             break;
         }
-        let popped = sources::pop(client, &route, &mut asked.pop, (until, asked.names_broker)).await?;
-        let Some((broker, answer)) = popped else { break };
-        let messages = asked.pop.messages(&answer, &broker);
-        let (group, topic) = (asked.pop.header.consumer_group.as_str(), asked.pop.header.topic.as_str());
+        let popped =
+            pop_fan_out::pop(client, &route, &mut receive.pop, (deadline, receive.names_broker)).await?;
+        let Some((broker, response)) = popped else { break };
+        let messages = receive.pop.messages(&response, &broker);
+        let (group, topic) = (receive.pop.header.consumer_group.as_str(), receive.pop.header.topic.as_str());
         if !messages.is_empty() {
-            let is_abandoned = is_abandoned(client, &asked);
-            let response = Response {
+            let is_abandoned = is_abandoned(client, &receive);
+            let context = DeliveryContext {
                 client: Arc::clone(client),
                 broker,
                 group: group.to_owned(),
                 topic: topic.to_owned(),
-                source: asked.pop.source,
-                at: shared.parts.runtime.now(),
-                arrival: asked.arrival,
+                source: receive.pop.source,
+                popped_at: shared.parts.runtime.now(),
+                read_receipt: receive.read_receipt,
             };
-            let renewals = asked.renewals.filter(|_| !answer.ext_fields.contains(SUPERSEDED));
-            let delivery = Delivery::new(response, messages, asked.pop.header.invisible_time, renewals);
+            let confirmations = receive.confirmations.filter(|_| !response.ext_fields.contains(SUPERSEDED));
+            let delivery = Delivery::new(context, messages, receive.pop.header.invisible_time, confirmations);
             // A delivery that is dropped goes back to the broker, and is no attempt.
             return if is_abandoned {
                 refused(Code::MessageNotFound, "the client has shut down")
@@ -197,10 +204,11 @@ async fn pop(client: &Arc<GrpcClient>, mut asked: Box<Receive>) -> Outcome<Deliv
                 Ok(delivery)
             };
         }
-        if asked.pop.header.attempt_id.is_some() {
+        if receive.pop.header.attempt_id.is_some() {
             // The same attempt id would get the same response, and Java's client sends it again at once.
-            let pause = SAME_ATTEMPT_PAUSE.min(until.saturating_duration_since(shared.parts.runtime.now()));
-            Box::pin(tokio::time::sleep(pause)).await;
+            let delay =
+                SAME_ATTEMPT_DELAY.min(deadline.saturating_duration_since(shared.parts.runtime.now()));
+            Box::pin(tokio::time::sleep(delay)).await;
             break;
         }
     }
@@ -209,59 +217,63 @@ async fn pop(client: &Arc<GrpcClient>, mut asked: Box<Receive>) -> Outcome<Deliv
 
 /// Whether a push consumer has shut down and left this receive open, as Python's does. The receive would take the messages that the
 /// consumer has just handed back.
-fn is_abandoned(client: &GrpcClient, asked: &Receive) -> bool {
-    asked.renewals.is_some()
-        && client.roles.lock().terminated_at.is_some_and(|at| asked.began < at + TERMINATES_WITHIN)
+fn is_abandoned(client: &GrpcClient, receive: &ReceiveCall) -> bool {
+    receive.confirmations.is_some()
+        && client
+            .roles
+            .lock()
+            .terminated_at
+            .is_some_and(|at| receive.started_at < at + TERMINATION_GRACE_PERIOD)
 }
 
 /// Makes a receive's filter that of its client, and reports it to all broker names; `None` if nothing changes. A client that
 /// subscribes after its start names the filter in its settings only minutes later. Without the settings, the heartbeats report it.
-fn report_new_filter(client: &Arc<GrpcClient>, asked: &Receive) -> Option<JoinHandle<()>> {
-    let topic = asked.pop.header.topic.as_str();
+fn report_new_filter(client: &Arc<GrpcClient>, receive: &ReceiveCall) -> Option<JoinHandle<()>> {
+    let topic = receive.pop.header.topic.as_str();
     let mut roles = client.roles.lock();
-    let group = asked.pop.header.consumer_group.as_str();
-    if asked.pop.source == Source::LiteTopics {
+    let group = receive.pop.header.consumer_group.as_str();
+    if receive.pop.source == ConsumeSource::LiteTopics {
         return None;
     }
     let Some(subscriptions) = roles.subscriptions(group) else {
-        roles.received.note((group, topic), &asked.filter, client.shared.parts.runtime.now());
+        roles.receive_filters.record((group, topic), &receive.filter, client.shared.parts.runtime.now());
         return None;
     };
-    let entry = subscriptions.iter().find(|entry| is_for(entry, topic));
+    let entry = subscriptions.iter().find(|entry| is_for_topic(entry, topic));
     let known = entry.and_then(|entry| entry.expression.as_ref());
-    if known.is_some_and(|known| asked.filter.equals(known)) {
+    if known.is_some_and(|known| receive.filter.equals(known)) {
         return None;
     }
-    let before = entry.map(|entry| entry.expression.clone().unwrap_or_default());
-    roles.set_filter(topic, Some(asked.filter.to_expression())).ok()?;
+    let previous = entry.map(|entry| entry.expression.clone().unwrap_or_default());
+    roles.set_filter(topic, Some(receive.filter.to_expression())).ok()?;
     drop(roles);
     let client = Arc::clone(client);
     let topic = topic.to_owned();
-    Some(tokio::spawn(of_process(async move {
+    Some(tokio::spawn(in_current_process(async move {
         if client.report(ClientEvent::Called, None).await.is_err() {
             // Every heartbeat would name a filter or topic that the brokers refuse. The next receive tries again.
-            let _ = client.roles.lock().set_filter(&topic, before);
+            let _ = client.roles.lock().set_filter(&topic, previous);
         }
     })))
 }
 
 /// Fits a receive to its group.
-async fn choose_source(client: &GrpcClient, route: &TopicRoute, asked: &mut Receive) -> Outcome<()> {
-    let name = asked.pop.header.consumer_group.as_str();
-    let group = client.shared.cluster.group_at_hand(name, route);
-    asked.pop.source = Source::of_receive(client, (name, group.as_deref()), route).await?;
-    match asked.pop.source {
-        Source::Queues => {
-            asked.pop.header.order = group.is_some_and(|group| group.config.consume_message_orderly)
+async fn choose_source(client: &GrpcClient, route: &TopicRoute, receive: &mut ReceiveCall) -> CallResult<()> {
+    let name = receive.pop.header.consumer_group.as_str();
+    let group = client.shared.cluster.cached_group_for_route(name, route);
+    receive.pop.source = ConsumeSource::for_receive(client, (name, group.as_deref()), route).await?;
+    match receive.pop.source {
+        ConsumeSource::Queues => {
+            receive.pop.header.order = group.is_some_and(|group| group.config.consume_message_orderly)
         }
-        Source::LiteTopics if asked.filter.kind != EXPRESSION_TAG => {
+        ConsumeSource::LiteTopics if receive.filter.kind != EXPRESSION_TAG => {
             return refused(
                 Code::IllegalFilterExpression,
                 "a lite consumer cannot filter by SQL92; use tags",
             );
         }
         // Each lite topic is an ordered queue, and any broker name may have one of the client's.
-        Source::LiteTopics => (asked.pop.header.order, asked.names_broker) = (true, true),
+        ConsumeSource::LiteTopics => (receive.pop.header.order, receive.names_broker) = (true, true),
     }
     Ok(())
 }

@@ -5,55 +5,61 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use diagnostics::{RefusalKind, Refused};
+use diagnostics::{RefusalKey, RefusalKind};
 use grpc::GrpcError;
 use grpc::messages::{Code, Resource, Status};
 
 use super::client::GrpcClient;
-use super::shared::Shared;
-use super::status::Outcome;
+use super::endpoint_state::EndpointState;
+use super::status::CallResult;
 use crate::request::endpoint_link;
 use crate::stats::RequestNames;
 
 /// How often `mqproxy` reports its refusals, while it has any.
-const REPORT_EVERY: Duration = Duration::from_secs(3);
+const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// What a call asks for.
-pub(super) struct Asked {
+pub(super) struct CallInfo {
     method: &'static str,
     names: RequestNames,
 }
 
-impl Asked {
+impl CallInfo {
     pub(super) fn new(method: &'static str, topic: Option<&Resource>, group: Option<&Resource>) -> Self {
-        let [topic, group] = [topic, group].map(|named| named.map_or("", |named| &named.name).as_bytes());
+        let [topic, group] =
+            [topic, group].map(|resource| resource.map_or("", |resource| &resource.name).as_bytes());
         Self { method, names: RequestNames::new(topic, group, b"") }
     }
 
     /// Passes an outcome on, and records it if it is a refusal.
-    pub(super) fn noted<T>(&self, client: &GrpcClient, outcome: Outcome<T>) -> Outcome<T> {
-        outcome.inspect_err(|status| self.note_status(client, status))
+    pub(super) fn record_if_refused<T>(&self, client: &GrpcClient, result: CallResult<T>) -> CallResult<T> {
+        result.inspect_err(|status| self.record_status(client, status))
     }
 
     /// Records a status, if it is a refusal of the endpoint.
-    pub(super) fn note_status(&self, client: &GrpcClient, status: &Status) {
+    pub(super) fn record_status(&self, client: &GrpcClient, status: &Status) {
         if let Ok(code) = Code::try_from(status.code)
-            && let Some(kind) = kind_of(code)
+            && let Some(kind) = refusal_kind(code)
         {
-            self.note(client, (kind, code), &status.message);
+            self.record_refusal(client, (kind, code), &status.message);
         }
     }
 
     /// Records a refusal.
-    pub(super) fn note(&self, client: &GrpcClient, (kind, code): (RefusalKind, Code), reason: &dyn Display) {
-        let refused = self.names.refused(kind, self.method, code.as_str_name());
-        client.shared.refusals().note(refused, client.ends.peer, reason);
+    pub(super) fn record_refusal(
+        &self,
+        client: &GrpcClient,
+        (kind, code): (RefusalKind, Code),
+        reason: &dyn Display,
+    ) {
+        let key = self.names.refused(kind, self.method, code.as_str_name());
+        client.shared.refusals().record(key, client.addrs.peer, reason);
     }
 }
 
-impl Shared {
+impl EndpointState {
     /// Records a call whose request could not be read, unless it only ran out of time.
-    pub(super) fn note_unreadable(&self, client: SocketAddr, error: &GrpcError) {
+    pub(super) fn record_unreadable(&self, client: SocketAddr, error: &GrpcError) {
         let (kind, code) = match error {
             GrpcError::TooLong { .. } | GrpcError::DecodesTooLarge { .. } => {
                 (RefusalKind::Invalid, Code::PayloadTooLarge)
@@ -62,18 +68,18 @@ impl Shared {
             GrpcError::OverBudget => (RefusalKind::Transient, Code::TooManyRequests),
             _ => return,
         };
-        let refused = Refused { kind, request: "UNKNOWN", code: code.as_str_name(), ..Refused::default() };
-        self.refusals().note(refused, client, error);
+        let key = RefusalKey { kind, request: "UNKNOWN", code: code.as_str_name(), ..RefusalKey::default() };
+        self.refusals().record(key, client, error);
     }
 }
 
 /// Passes the refusals of `mqproxy` on to one broker: the doctor knows no proxies.
-pub(super) async fn report_refusals(shared: Arc<Shared>) {
+pub(super) async fn report_refusals(shared: Arc<EndpointState>) {
     loop {
-        tokio::time::sleep(REPORT_EVERY).await;
+        tokio::time::sleep(REPORT_INTERVAL).await;
         let Some(report) = shared.own_refusals.report() else { continue };
-        for broker in shared.cluster.reachable().await {
-            if broker.query(endpoint_link::report(report.clone())).await.is_ok() {
+        for broker in shared.cluster.reachable_brokers().await {
+            if broker.query(endpoint_link::refusal_report(report.clone())).await.is_ok() {
                 break;
             }
         }
@@ -81,7 +87,7 @@ pub(super) async fn report_refusals(shared: Arc<Shared>) {
 }
 
 /// The kind of a status that the endpoint's own checks return.
-fn kind_of(code: Code) -> Option<RefusalKind> {
+fn refusal_kind(code: Code) -> Option<RefusalKind> {
     match code {
         Code::TopicNotFound => Some(RefusalKind::UnknownTopic),
         Code::BadRequest | Code::InvalidTransactionId => Some(RefusalKind::Disallowed),

@@ -13,8 +13,8 @@ use protocol::topic;
 
 use super::client::GrpcClient;
 use super::cluster::RouteEntry;
-use super::names::check_topic;
-use super::status::{Outcome, refused};
+use super::name_checks::check_topic;
+use super::status::{CallResult, refused};
 use crate::config::{Config, DefaultMessageType};
 
 /// Stands for all queues of a broker.
@@ -52,7 +52,7 @@ pub(super) fn accepted_types(attribute: Option<&str>, config: &Config) -> &'stat
 pub(super) async fn route(
     client: &Arc<GrpcClient>,
     request: QueryRouteRequest,
-) -> Outcome<Vec<MessageQueue>> {
+) -> CallResult<Vec<MessageQueue>> {
     let topic = request.topic.unwrap_or_default();
     check_topic(&topic.name)?;
     let route = client.shared.cluster.current_route(&topic.name).await?;
@@ -82,7 +82,7 @@ pub(super) async fn route(
 pub(super) async fn assignment(
     client: &Arc<GrpcClient>,
     request: QueryAssignmentRequest,
-) -> Outcome<Vec<Assignment>> {
+) -> CallResult<Vec<Assignment>> {
     let topic = request.topic.unwrap_or_default();
     check_topic(&topic.name)?;
     let (cluster, group) = (&client.shared.cluster, request.group.unwrap_or_default().name);
@@ -90,14 +90,14 @@ pub(super) async fn assignment(
     // A client drops the messages of an assignment that changes, and keeps its assignments when this call fails.
     let is_ordered = topic::validate_group(&group).is_ok()
         && cluster
-            .group_of(&group, &route)
+            .group_for_route(&group, &route)
             .await?
             .is_some_and(|group| group.config.consume_message_orderly && group.lite().is_none());
     let endpoints = endpoints(client, request.endpoints);
     let mut all = Vec::new();
     for entry in &route.entries {
-        let readable =
-            queues(entry.read_queues, entry.write_queues).filter(|(_, may)| *may != Permission::Write);
+        let readable = queues(entry.read_queues, entry.write_queues)
+            .filter(|(_, permission)| *permission != Permission::Write);
         let assigned = readable.take(if is_ordered { usize::MAX } else { 1 });
         all.extend(assigned.map(|(id, permission)| Assignment {
             message_queue: Some(MessageQueue {
@@ -123,11 +123,11 @@ fn broker(entry: &RouteEntry, endpoints: &Endpoints) -> Broker {
 }
 
 /// The client's own addresses. For one that names none: this process's, with the port that the client has connected to.
-fn endpoints(client: &GrpcClient, given: Option<Endpoints>) -> Endpoints {
-    given.filter(|endpoints| !endpoints.addresses.is_empty()).unwrap_or_else(|| {
+fn endpoints(client: &GrpcClient, requested: Option<Endpoints>) -> Endpoints {
+    requested.filter(|endpoints| !endpoints.addresses.is_empty()).unwrap_or_else(|| {
         let broker = client.shared.cluster.local_brokers().next();
         let ip = broker.map_or_else(
-            || client.ends.local.ip().to_canonical(),
+            || client.addrs.local.ip().to_canonical(),
             |broker| {
                 broker
                     .parts
@@ -138,7 +138,7 @@ fn endpoints(client: &GrpcClient, given: Option<Endpoints>) -> Endpoints {
             },
         );
         let scheme = if ip.is_ipv4() { AddressScheme::Ipv4 } else { AddressScheme::Ipv6 };
-        let port = i32::from(client.ends.local.port());
+        let port = i32::from(client.addrs.local.port());
         Endpoints { scheme: scheme as i32, addresses: vec![Address { host: ip.to_string(), port }] }
     })
 }
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn queue_zero_can_be_written_whenever_the_topic_can() {
         use Permission::{Read, ReadWrite, Write};
-        let queues = |read, write| queues(read, write).map(|(_, may)| may).collect::<Vec<_>>();
+        let queues = |read, write| queues(read, write).map(|(_, permission)| permission).collect::<Vec<_>>();
         assert_eq!(queues(3, 1), [ReadWrite, Read, Read]);
         assert_eq!(queues(1, 2), [ReadWrite, Write]);
         assert_eq!(queues(2, 0), [Read, Read]);

@@ -13,14 +13,14 @@ use grpc::messages::{
 use protocol::RecallHandle;
 use protocol::header::{RecallMessageRequestHeader, RecallMessageResponseHeader, SendMessageView};
 use protocol::message_id::OffsetMessageId;
-use protocol::{LanguageCode, RemotingCommand, RequestCode, own_fields};
+use protocol::{LanguageCode, RemotingCommand, RequestCode, trireme_fields};
 
 use super::client::GrpcClient;
 use super::cluster::{RouteEntry, TopicRoute};
-use super::names::check_topic;
+use super::name_checks::check_topic;
 use super::route::accepted_types;
-use super::send_properties::{Checked, Limits, check};
-use super::status::{Outcome, common_status, header_of, refused};
+use super::send_properties::{CheckedMessage, SendLimits, check};
+use super::status::{CallResult, common_status, refused, response_header};
 use super::transaction_id::TransactionId;
 use crate::message::ClientHash;
 use crate::request::RECORD_BYTES_MAX;
@@ -29,7 +29,7 @@ use crate::request::RECORD_BYTES_MAX;
 pub(super) async fn send(
     client: &Arc<GrpcClient>,
     mut request: SendMessageRequest,
-) -> Outcome<SendMessageResponse> {
+) -> CallResult<SendMessageResponse> {
     fn topic_of(message: &Message) -> Option<&str> {
         message.topic.as_ref().map(|topic| topic.name.as_str())
     }
@@ -50,14 +50,14 @@ pub(super) async fn send(
     };
     // Few sends are transactions. Without the box, the future of every send would be larger.
     let registered = if request.messages.iter().any(is_half) {
-        Box::pin(client.produces(route.topic.name())).await
+        Box::pin(client.register_producer(route.topic.name())).await
     } else {
         Ok(())
     };
     if request.messages.len() > 1 {
         Box::pin(join_all(route.entries.iter().map(|entry| entry.broker.await_link()))).await;
     }
-    let call = (request.messages.len() > 1).then(remoting::connection_number);
+    let call = (request.messages.len() > 1).then(remoting::next_connection_id);
     // Those for one broker name reach its log in this order.
     let mut sends =
         request.messages.iter_mut().map(|message| send_one(client, &route, message, &registered, call));
@@ -77,28 +77,28 @@ fn send_one<'c>(
     client: &'c Arc<GrpcClient>,
     route: &'c TopicRoute,
     message: &mut Message,
-    registered: &Outcome<()>,
+    registered: &CallResult<()>,
     call: Option<u64>,
 ) -> impl Future<Output = SendResultEntry> + use<'c> {
-    let sent = command_of(client, route, message).and_then(|(mut command, broker, kind)| {
+    let sent = build_send_command(client, route, message).and_then(|(mut command, broker, kind)| {
         if has_id_per_send(client.language) {
-            command.ext_fields.insert(own_fields::ID_PER_SEND, "1");
+            command.ext_fields.insert(trireme_fields::ID_PER_SEND, "1");
         }
         if let Some(call) = call {
-            command.ext_fields.insert_i64(own_fields::SEND_CALL, call as i64);
+            command.ext_fields.insert_i64(trireme_fields::SEND_CALL, call as i64);
         }
         if kind == MessageType::Transaction {
             registered.clone()?;
-            ClientHash::of(&client.id).name_in(&mut command);
+            ClientHash::new(&client.id).set_in(&mut command);
         }
-        Ok((client.order(broker, command), broker, kind))
+        Ok((client.call_checked(broker, command), broker, kind))
     });
     let system = message.system_properties.as_mut();
     let message_id = system.map(|system| std::mem::take(&mut system.message_id)).unwrap_or_default();
     async move {
         let entry = match sent {
-            Ok((answer, broker, kind)) => {
-                answer.await.and_then(|answer| entry_of(&answer, broker, kind, &message_id))
+            Ok((response, broker, kind)) => {
+                response.await.and_then(|response| result_entry(&response, broker, kind, &message_id))
             }
             Err(status) => Err(status),
         };
@@ -116,24 +116,24 @@ fn has_id_per_send(language: LanguageCode) -> bool {
 }
 
 /// Checks a message, and moves its body into the request that stores it. Returns that with the broker name that it is for.
-fn command_of<'r>(
+fn build_send_command<'r>(
     client: &GrpcClient,
     route: &'r TopicRoute,
     message: &mut Message,
-) -> Outcome<(RemotingCommand, &'r str, MessageType)> {
+) -> CallResult<(RemotingCommand, &'r str, MessageType)> {
     let (topic, config) = (&route.topic, route.config.get());
-    let limits = Limits {
+    let limits = SendLimits {
         now_ms: client.shared.parts.runtime.unix_ms(),
         body_bytes_max: config.store.max_message_size.0.min(RECORD_BYTES_MAX as u64),
         delay_max_ms: i64::try_from(config.broker.grpc_delay_max.0).ok().filter(|ms| *ms > 0),
     };
-    let Checked { properties, sys_flag, kind } = check(topic.name(), message, limits)?;
+    let CheckedMessage { properties, sys_flag, kind } = check(topic.name(), message, limits)?;
     let accepted = accepted_types(topic.message_type(), &config);
     if config.broker.check_message_type && !accepted.contains(&kind) {
-        let words = format!(
+        let reason = format!(
             "the topic accepts {accepted:?}, but the message type is {kind:?}; check the topic's attribute message.type"
         );
-        return refused(Code::MessagePropertyConflictWithType, words);
+        return refused(Code::MessagePropertyConflictWithType, reason);
     }
     let system = message.system_properties.as_ref();
     let group = system.and_then(|system| {
@@ -142,17 +142,18 @@ fn command_of<'r>(
             .as_deref()
             .or_else(|| system.lite_topic.as_deref().filter(|name| !name.is_empty()))
     });
-    let Some((broker, queue_id)) = route.place(group, system.map_or("", |system| &system.message_id)) else {
+    let Some((broker, queue_id)) = route.select_queue(group, system.map_or("", |system| &system.message_id))
+    else {
         return refused(
             Code::Forbidden,
             format!("{} has no writable queue; check its permission", topic.name()),
         );
     };
     if route.is_down(broker) {
-        let words = format!(
+        let reason = format!(
             "broker {broker} has the queue of this message, and is down. If it is gone for good, run mqadmin forgetBroker -b {broker}"
         );
-        return refused(Code::InternalServerError, words);
+        return refused(Code::InternalServerError, reason);
     }
     let header = SendMessageView {
         producer_group: topic.name(),
@@ -177,13 +178,13 @@ fn command_of<'r>(
 }
 
 /// The entry for the successful answer to a send. Most answers have no field but the offset.
-fn entry_of(
-    answer: &RemotingCommand,
+fn result_entry(
+    response: &RemotingCommand,
     broker: &str,
     kind: MessageType,
     message_id: &str,
-) -> Outcome<SendResultEntry> {
-    let field = |name| answer.ext_fields.get(name);
+) -> CallResult<SendResultEntry> {
+    let field = |name| response.ext_fields.get(name);
     let Some(offset) = field("queueOffset").and_then(|offset| offset.parse().ok()) else {
         return refused(Code::InternalServerError, "the broker's response has no queue offset");
     };
@@ -202,7 +203,7 @@ fn entry_of(
                     queue_offset: offset,
                     broker,
                     message_id,
-                    is_of_check: false,
+                    is_from_check: false,
                 }
                 .to_string()
             },
@@ -213,7 +214,7 @@ fn entry_of(
 }
 
 /// RecallMessage.
-pub(super) async fn recall(client: &Arc<GrpcClient>, request: RecallMessageRequest) -> Outcome<String> {
+pub(super) async fn recall(client: &Arc<GrpcClient>, request: RecallMessageRequest) -> CallResult<String> {
     let topic = request.topic.unwrap_or_default().name;
     check_topic(&topic)?;
     let route = client.shared.cluster.route(&topic).await?;
@@ -228,8 +229,9 @@ pub(super) async fn recall(client: &Arc<GrpcClient>, request: RecallMessageReque
         topic: topic.as_str().into(),
         recall_handle: request.recall_handle.into(),
     };
-    let answer =
-        client.order(broker, RemotingCommand::request_with(RequestCode::RecallMessage, &header)).await?;
-    let header: RecallMessageResponseHeader = header_of(&answer)?;
+    let response = client
+        .call_checked(broker, RemotingCommand::request_with(RequestCode::RecallMessage, &header))
+        .await?;
+    let header: RecallMessageResponseHeader = response_header(&response)?;
     Ok(header.msg_id.as_str().to_owned())
 }

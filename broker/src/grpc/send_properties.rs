@@ -6,10 +6,10 @@ use std::sync::LazyLock;
 
 use grpc::messages::{Code, Encoding, Message, MessageType, SystemProperties};
 use protocol::properties as names;
-use protocol::{light, sys_flag};
+use protocol::{light_queue, sys_flag};
 
-use super::delivered::{PASSED_ON, is_system};
-use super::status::{Outcome, refused};
+use super::status::{CallResult, refused};
+use super::stored_message::{EXPOSED_PROPERTIES, is_system};
 
 /// The most user properties, and the most bytes of these with tag and keys.
 const PROPERTIES_MAX: usize = 128;
@@ -21,7 +21,7 @@ const RECOVERY_MAX_MS: i64 = 3_600_000;
 
 /// The limits of this broker.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Limits {
+pub(super) struct SendLimits {
     pub(super) now_ms: i64,
     pub(super) body_bytes_max: u64,
     /// `maxDelayTimeMills`, if it is set. The broker checks `timerMaxDelaySec`, which an endpoint in another process does not know.
@@ -30,21 +30,22 @@ pub(super) struct Limits {
 
 /// What the store needs of a checked message.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Checked {
+pub(super) struct CheckedMessage {
     pub(super) properties: String,
     pub(super) sys_flag: i32,
     pub(super) kind: MessageType,
 }
 
 /// Checks a message for this topic.
-pub(super) fn check(topic: &str, message: &Message, limits: Limits) -> Outcome<Checked> {
+pub(super) fn check(topic: &str, message: &Message, limits: SendLimits) -> CallResult<CheckedMessage> {
     static MISSING: LazyLock<SystemProperties> = LazyLock::new(SystemProperties::default);
     let system = message.system_properties.as_ref().unwrap_or_else(|| &MISSING);
     check_body(message, limits)?;
     check_user_properties(message, system)?;
     let mut properties = String::with_capacity(256);
     let mut add = |name: &str, value: &str| names::append(&mut properties, name, value);
-    let pairs = message.user_properties.iter().filter(|(name, _)| !PASSED_ON.contains(&name.as_str()));
+    let pairs =
+        message.user_properties.iter().filter(|(name, _)| !EXPOSED_PROPERTIES.contains(&name.as_str()));
     pairs.filter(|(_, value)| !value.is_empty()).for_each(|(name, value)| add(name, value));
     check_text("a message id", &system.message_id, Code::IllegalMessageId)?;
     add(names::UNIQ_KEY, &system.message_id);
@@ -70,11 +71,11 @@ pub(super) fn check(topic: &str, message: &Message, limits: Limits) -> Outcome<C
     }
     let mut kind = MessageType::Normal;
     if let Some(lite) = system.lite_topic.as_ref().filter(|lite| !lite.is_empty()) {
-        light::validate_lite_topic(lite)
+        light_queue::validate_lite_topic(lite)
             .or_else(|error| refused(Code::IllegalLiteTopic, error.to_string()))?;
         if system.message_group.is_some() {
-            let words = "a message has a lite topic or a message group; remove one of them";
-            return refused(Code::MessagePropertyConflictWithType, words);
+            let reason = "a message has a lite topic or a message group; remove one of them";
+            return refused(Code::MessagePropertyConflictWithType, reason);
         }
         add(names::LITE_TOPIC, lite);
         kind = MessageType::Lite;
@@ -126,10 +127,10 @@ pub(super) fn check(topic: &str, message: &Message, limits: Limits) -> Outcome<C
     }
     // Producers of this protocol have no group. The broker asks those that send to the topic about open transactions.
     add(names::PRODUCER_GROUP, topic);
-    Ok(Checked { properties, sys_flag, kind })
+    Ok(CheckedMessage { properties, sys_flag, kind })
 }
 
-fn check_body(message: &Message, limits: Limits) -> Outcome<()> {
+fn check_body(message: &Message, limits: SendLimits) -> CallResult<()> {
     match message.body.len() as u64 {
         0 => refused(Code::MessageBodyEmpty, "the body is empty"),
         bytes if bytes > limits.body_bytes_max => {
@@ -140,19 +141,20 @@ fn check_body(message: &Message, limits: Limits) -> Outcome<()> {
     }
 }
 
-fn check_user_properties(message: &Message, system: &SystemProperties) -> Outcome<()> {
+fn check_user_properties(message: &Message, system: &SystemProperties) -> CallResult<()> {
     let user = &message.user_properties;
     let bytes = user.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
         + system.tag.as_ref().map_or(0, String::len)
         + system.keys.iter().map(String::len).sum::<usize>();
     if user.len() > PROPERTIES_MAX || bytes > PROPERTIES_BYTES_MAX {
-        let words = format!("more than {PROPERTIES_MAX} properties, or {PROPERTIES_BYTES_MAX} bytes of them");
-        return refused(Code::MessagePropertiesTooLarge, words);
+        let reason =
+            format!("more than {PROPERTIES_MAX} properties, or {PROPERTIES_BYTES_MAX} bytes of them");
+        return refused(Code::MessagePropertiesTooLarge, reason);
     }
-    let is_wrong = |name: &str, value: &str| {
+    let is_invalid = |name: &str, value: &str| {
         name.trim().is_empty() || is_system(name) || has_control(name) || has_control(value)
     };
-    match user.iter().find(|(name, value)| is_wrong(name, value)) {
+    match user.iter().find(|(name, value)| is_invalid(name, value)) {
         Some((name, _)) => refused(
             Code::IllegalMessagePropertyKey,
             format!("the property {name:?} is reserved, blank, or has control characters"),
@@ -162,7 +164,7 @@ fn check_user_properties(message: &Message, system: &SystemProperties) -> Outcom
 }
 
 /// Refuses a text that is blank or has control characters, which separate the stored properties.
-fn check_text(what: &str, text: &str, code: Code) -> Outcome<()> {
+fn check_text(what: &str, text: &str, code: Code) -> CallResult<()> {
     if text.trim().is_empty() || has_control(text) {
         return refused(code, format!("{what} must not be blank or contain control characters"));
     }
@@ -181,7 +183,8 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: Limits = Limits { now_ms: 1_000_000, body_bytes_max: 10, delay_max_ms: Some(60_000) };
+    const LIMITS: SendLimits =
+        SendLimits { now_ms: 1_000_000, body_bytes_max: 10, delay_max_ms: Some(60_000) };
 
     fn message(change: impl FnOnce(&mut Message, &mut SystemProperties)) -> Message {
         let mut message = Message { body: "abc".into(), ..Message::default() };
@@ -239,7 +242,7 @@ mod tests {
             LIMITS,
         );
         let text = "color\u{1}red\u{2}UNIQ_KEY\u{1}01\u{2}TAGS\u{1}t\u{2}KEYS\u{1}k1 k2\u{2}__SHARDINGKEY\u{1}g\u{2}PGROUP\u{1}orders\u{2}";
-        let expected = Checked { properties: text.to_owned(), sys_flag: 0, kind: MessageType::Fifo };
+        let expected = CheckedMessage { properties: text.to_owned(), sys_flag: 0, kind: MessageType::Fifo };
         assert_eq!(checked, Ok(expected));
     }
 }

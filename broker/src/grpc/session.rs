@@ -6,26 +6,29 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use diagnostics::Refused;
+use diagnostics::RefusalKey;
 use futures_util::FutureExt;
 use grpc::messages::*;
-use grpc::{Admission, Answer, Call, Commands, Ends, GrpcError, MessagingService, Need, Pieces};
-use net::OtherMachine;
+use grpc::{
+    Admission, CallContext, CommandStream, ConnectionAddrs, GrpcError, MemoryClass, MessageStream,
+    MessagingService, ResponseFuture,
+};
+use net::RemoteHostRefused;
 use parking_lot::Mutex;
 use protocol::LanguageCode;
 use protocol::tags::java_hash;
-use remoting::{connection_number, event_loop_tick};
+use remoting::{event_loop_tick, next_connection_id};
 
-use super::admission::Admissions;
-use super::authorization::Claim;
-use super::client::{ClientState, GrpcClient, Roles};
-use super::demand::Demand;
-use super::dismissal;
-use super::refusals::Asked;
-use super::renewals::Renewals;
-use super::shared::Shared;
-use super::status::{Outcome, refused, status_of};
-use super::streams::Streams;
+use super::admission::AdmissionControl;
+use super::client::{ClientRoles, ClientState, GrpcClient};
+use super::client_shedding;
+use super::connection_activity::ConnectionActivity;
+use super::credentials::CallCredentials;
+use super::endpoint_state::EndpointState;
+use super::lease_confirmations::LeaseConfirmations;
+use super::refusals::CallInfo;
+use super::status::{CallResult, refused, to_status};
+use super::telemetry_streams::TelemetryStreams;
 use super::{
     acknowledge, heartbeat, lite_subscription, offsets, receive, route, send, telemetry, transaction,
 };
@@ -33,63 +36,69 @@ use super::{
 /// The most clients of one connection; a load balancer may send many over one.
 const CLIENTS_MAX: usize = 10_000;
 /// The memory of a client, beside the texts of its headers.
-const CLIENT_BYTES: usize = 1024;
+const CLIENT_OVERHEAD_BYTES: usize = 1024;
 
 /// What the sessions of an endpoint share.
 #[derive(Debug, Clone)]
-pub(super) struct Services {
-    pub(super) shared: Arc<Shared>,
-    pub(super) streams: Arc<Streams>,
-    pub(super) renewals: Arc<Renewals>,
+pub(super) struct EndpointServices {
+    pub(super) shared: Arc<EndpointState>,
+    pub(super) streams: Arc<TelemetryStreams>,
+    pub(super) confirmations: Arc<LeaseConfirmations>,
 }
 
-impl Services {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { streams: Arc::new(Streams::new(&shared.parts.runtime)), renewals: Arc::default(), shared }
+impl EndpointServices {
+    pub(super) fn new(shared: Arc<EndpointState>) -> Self {
+        Self {
+            streams: Arc::new(TelemetryStreams::new(&shared.parts.runtime)),
+            confirmations: Arc::default(),
+            shared,
+        }
     }
 }
 
 /// One connection.
 #[derive(Debug)]
-pub(super) struct Session {
-    services: Services,
-    ends: Ends,
+pub(super) struct GrpcSession {
+    services: EndpointServices,
+    addrs: ConnectionAddrs,
     /// Set if the endpoint does not serve the machine of this connection.
-    refusal: Option<OtherMachine>,
-    admissions: Admissions,
-    clients: Mutex<Known>,
-    demand: Arc<Demand>,
+    refusal: Option<RemoteHostRefused>,
+    admission: AdmissionControl,
+    clients: Mutex<SessionClients>,
+    activity: Arc<ConnectionActivity>,
 }
 
 /// The clients of a connection.
 #[derive(Debug, Default)]
-struct Known {
+struct SessionClients {
     /// The client of the last call: most connections have no other.
-    last: Option<(Key, Arc<GrpcClient>)>,
-    others: HashMap<Key, Arc<GrpcClient>>,
+    last: Option<(ClientKey, Arc<GrpcClient>)>,
+    others: HashMap<ClientKey, Arc<GrpcClient>>,
 }
 
 /// Who a client is.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Key {
+struct ClientKey {
     client_id: Arc<str>,
     access_key: String,
 }
 
-impl Known {
+impl SessionClients {
     fn all(&self) -> impl Iterator<Item = &Arc<GrpcClient>> {
         self.others.values().chain(self.last.iter().map(|(_, client)| client))
     }
 
-    fn take(&mut self, key: &Key) -> Option<Arc<GrpcClient>> {
+    fn remove(&mut self, key: &ClientKey) -> Option<Arc<GrpcClient>> {
         let last = self.last.take_if(|(last, _)| last == key);
         last.map(|(_, client)| client).or_else(|| self.others.remove(key))
     }
 
     /// Adds the client of a new call. The others are forgotten when they are too many for the limit or the budget: the leaders know them.
-    fn put(&mut self, key: Key, client: Arc<GrpcClient>) {
+    fn insert(&mut self, key: ClientKey, client: Arc<GrpcClient>) {
         if let Some((key, client)) = self.last.replace((key, client)) {
-            if self.others.len() >= CLIENTS_MAX || client.share.beside().grow(0, Need::Lasting).is_err() {
+            if self.others.len() >= CLIENTS_MAX
+                || client.reservation.new_empty().try_grow(0, MemoryClass::LongLived).is_err()
+            {
                 self.others = HashMap::new();
             }
             self.others.insert(key, client);
@@ -97,37 +106,48 @@ impl Known {
     }
 }
 
-impl Session {
-    pub(super) fn new(services: Services, ends: Ends) -> Self {
-        let admissions = Admissions::new(services.shared.authenticator.clone(), ends.peer);
-        let refusal = services.shared.audience.admit(ends).err();
-        Self { services, ends, refusal, admissions, clients: Mutex::default(), demand: Arc::default() }
+impl GrpcSession {
+    pub(super) fn new(services: EndpointServices, addrs: ConnectionAddrs) -> Self {
+        let admission = AdmissionControl::new(services.shared.authenticator.clone(), addrs.peer);
+        let refusal = services.shared.allowed_hosts.admit(addrs).err();
+        Self { services, addrs, refusal, admission, clients: Mutex::default(), activity: Arc::default() }
     }
 
     /// The client that makes a call.
-    fn client(&self, call: &Call) -> Arc<GrpcClient> {
-        let (claim, via) = (Claim::of(call), call.client_connection().map(java_hash));
-        let mut known = self.clients.lock();
-        if let Some((key, client)) = &known.last
+    fn client(&self, call: &CallContext) -> Arc<GrpcClient> {
+        let (credentials, proxy_connection) =
+            (CallCredentials::from_call(call), call.client_connection().map(java_hash));
+        let mut clients = self.clients.lock();
+        if let Some((key, client)) = &clients.last
             && call.client_id() == Some(&*key.client_id)
-            && (&client.claim, client.via) == (&claim, via)
+            && (&client.credentials, client.proxy_connection) == (&credentials, proxy_connection)
         {
             return Arc::clone(client);
         }
-        let client_id = call.client_id().map_or_else(|| self.ends.peer.to_string().into(), Arc::from);
-        let key = Key { client_id, access_key: claim.access_key.clone() };
-        let client = match known.take(&key) {
-            Some(client) if (&client.claim, client.via) == (&claim, via) => client,
-            Some(client) => Arc::new(GrpcClient { claim, via, state: Arc::clone(&client.state) }),
-            None => Arc::new(GrpcClient { claim, via, state: self.connect(&key, call) }),
+        let client_id = call.client_id().map_or_else(|| self.addrs.peer.to_string().into(), Arc::from);
+        let key = ClientKey { client_id, access_key: credentials.access_key.clone() };
+        let client = match clients.remove(&key) {
+            Some(client)
+                if (&client.credentials, client.proxy_connection) == (&credentials, proxy_connection) =>
+            {
+                client
+            }
+            Some(client) => {
+                Arc::new(GrpcClient { credentials, proxy_connection, state: Arc::clone(&client.state) })
+            }
+            None => Arc::new(GrpcClient {
+                credentials,
+                proxy_connection,
+                state: self.new_client_state(&key, call),
+            }),
         };
-        known.put(key, Arc::clone(&client));
+        clients.insert(key, Arc::clone(&client));
         client
     }
 
-    fn connect(&self, key: &Key, call: &Call) -> Arc<ClientState> {
-        let mut share = call.share();
-        share.set(CLIENT_BYTES + call.bytes());
+    fn new_client_state(&self, key: &ClientKey, call: &CallContext) -> Arc<ClientState> {
+        let mut reservation = call.new_reservation();
+        reservation.resize(CLIENT_OVERHEAD_BYTES + call.bytes());
         Arc::new(ClientState {
             id: Arc::clone(&key.client_id),
             language: call
@@ -135,32 +155,32 @@ impl Session {
                 .map_or(LanguageCode::Unknown, |name| LanguageCode::from_name(name.as_bytes())),
             version: call.client_version().unwrap_or_default().to_owned(),
             namespace: Default::default(),
-            ends: self.ends,
+            addrs: self.addrs,
             is_behind_nginx: call.is_from_nginx(),
-            number: connection_number(),
+            connection_id: next_connection_id(),
             shared: Arc::clone(&self.services.shared),
-            demand: Arc::clone(&self.demand),
+            activity: Arc::clone(&self.activity),
             commands: Default::default(),
-            roles: Mutex::new(Roles::new(&share)),
-            share,
+            roles: Mutex::new(ClientRoles::new(&reservation)),
+            reservation,
             lite_changes: Default::default(),
-            rests_until: Mutex::default(),
+            throttled_until: Mutex::default(),
         })
     }
 }
 
-impl Drop for Session {
+impl Drop for GrpcSession {
     fn drop(&mut self) {
         for client in self.clients.get_mut().all() {
-            self.services.shared.cluster.client_closed(client.number);
+            self.services.shared.cluster.client_closed(client.connection_id);
         }
     }
 }
 
 /// An answer that has a status and one result.
-macro_rules! answered {
+macro_rules! response_with {
     ($response:ident, $outcome:expr, $field:ident) => {{
-        let outcome: Outcome<_> = $outcome;
+        let outcome: CallResult<_> = $outcome;
         match outcome {
             Ok($field) => $response { status: Some(Status::ok()), $field },
             Err(status) => $response { status: Some(status), ..$response::default() },
@@ -168,67 +188,77 @@ macro_rules! answered {
     }};
 }
 
-impl MessagingService for Session {
-    fn admit(&self, call: &Call) -> Admission {
+impl MessagingService for GrpcSession {
+    fn admit(&self, call: &CallContext) -> Admission {
         if let Some(reason) = self.refusal {
-            self.services.shared.refusals().note(Refused::OTHER_MACHINE, self.ends.peer, &reason);
+            self.services.shared.refusals().record(RefusalKey::OTHER_MACHINE, self.addrs.peer, &reason);
             return Admission::Now(refused(Code::Forbidden, reason.to_string()));
         }
-        self.demand.note_call(call);
-        self.admissions.admit(call)
+        self.activity.record_call(call);
+        self.admission.admit(call)
     }
 
-    fn dismissed(self: Arc<Self>) -> Answer<()> {
-        async move { self.demand.until_unserved(&self.services.shared).await }.boxed()
+    fn reconnect_requested(self: Arc<Self>) -> ResponseFuture<()> {
+        async move { self.activity.wait_until_unserved(&self.services.shared).await }.boxed()
     }
 
-    fn end_calls(self: Arc<Self>) -> Answer<()> {
+    fn end_calls(self: Arc<Self>) -> ResponseFuture<()> {
         async move {
             let clients = || self.clients.lock().all().cloned().collect();
-            dismissal::end_calls(&self.services.shared, clients).await;
+            client_shedding::end_calls(&self.services.shared, clients).await;
         }
         .boxed()
     }
 
-    fn calls_begun(&self) {
+    fn on_calls_started(&self) {
         event_loop_tick::after_connection();
     }
 
-    fn unreadable(&self, error: &GrpcError) {
-        self.services.shared.note_unreadable(self.ends.peer, error);
+    fn on_unreadable(&self, error: &GrpcError) {
+        self.services.shared.record_unreadable(self.addrs.peer, error);
     }
 
-    fn query_route(self: Arc<Self>, call: Call, request: QueryRouteRequest) -> Answer<QueryRouteResponse> {
+    fn query_route(
+        self: Arc<Self>,
+        call: CallContext,
+        request: QueryRouteRequest,
+    ) -> ResponseFuture<QueryRouteResponse> {
         let client = self.client(&call);
-        let asked = Asked::new("QUERY_ROUTE", request.topic.as_ref(), None);
+        let call_info = CallInfo::new("QUERY_ROUTE", request.topic.as_ref(), None);
         async move {
-            let outcome = asked.noted(&client, route::route(&client, request).await);
-            answered!(QueryRouteResponse, outcome, message_queues)
+            let result = call_info.record_if_refused(&client, route::route(&client, request).await);
+            response_with!(QueryRouteResponse, result, message_queues)
         }
         .boxed()
     }
 
     fn query_assignment(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: QueryAssignmentRequest,
-    ) -> Answer<QueryAssignmentResponse> {
+    ) -> ResponseFuture<QueryAssignmentResponse> {
         let client = self.client(&call);
-        let asked = Asked::new("QUERY_ASSIGNMENT", request.topic.as_ref(), request.group.as_ref());
+        let call_info = CallInfo::new("QUERY_ASSIGNMENT", request.topic.as_ref(), request.group.as_ref());
         async move {
-            let outcome = asked.noted(&client, route::assignment(&client, request).await);
-            answered!(QueryAssignmentResponse, outcome, assignments)
+            let result = call_info.record_if_refused(&client, route::assignment(&client, request).await);
+            response_with!(QueryAssignmentResponse, result, assignments)
         }
         .boxed()
     }
 
     /// Always succeeds: a client that the broker does not know yet is registered by it.
-    fn heartbeat(self: Arc<Self>, call: Call, request: HeartbeatRequest) -> Answer<HeartbeatResponse> {
+    fn heartbeat(
+        self: Arc<Self>,
+        call: CallContext,
+        request: HeartbeatRequest,
+    ) -> ResponseFuture<HeartbeatResponse> {
         let client = self.client(&call);
-        let asked = Asked::new("HEARTBEAT", None, request.group.as_ref());
+        let call_info = CallInfo::new("HEARTBEAT", None, request.group.as_ref());
         async move {
             HeartbeatResponse {
-                status: status_of(asked.noted(&client, heartbeat::beat(&client, request).await)),
+                status: to_status(
+                    call_info.record_if_refused(&client, heartbeat::handle_heartbeat(&client, request).await),
+                ),
             }
         }
         .boxed()
@@ -236,13 +266,13 @@ impl MessagingService for Session {
 
     fn notify_client_termination(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: NotifyClientTerminationRequest,
-    ) -> Answer<NotifyClientTerminationResponse> {
+    ) -> ResponseFuture<NotifyClientTerminationResponse> {
         let client = self.client(&call);
         async move {
             NotifyClientTerminationResponse {
-                status: status_of(heartbeat::terminate(&client, request.group).await),
+                status: to_status(heartbeat::terminate(&client, request.group).await),
             }
         }
         .boxed()
@@ -250,20 +280,26 @@ impl MessagingService for Session {
 
     fn telemetry(
         self: Arc<Self>,
-        call: Call,
-        commands: Commands,
-    ) -> Pieces<Result<TelemetryCommand, String>> {
-        telemetry::converse(Arc::clone(&self.services.streams), self.client(&call), commands)
+        call: CallContext,
+        commands: CommandStream,
+    ) -> MessageStream<Result<TelemetryCommand, String>> {
+        telemetry::serve(Arc::clone(&self.services.streams), self.client(&call), commands)
     }
 
-    fn send_message(self: Arc<Self>, call: Call, request: SendMessageRequest) -> Answer<SendMessageResponse> {
+    fn send_message(
+        self: Arc<Self>,
+        call: CallContext,
+        request: SendMessageRequest,
+    ) -> ResponseFuture<SendMessageResponse> {
         let client = self.client(&call);
         let topic = request.messages.first().and_then(|message| message.topic.as_ref());
-        let asked = Asked::new("SEND_MESSAGE", topic, None);
+        let call_info = CallInfo::new("SEND_MESSAGE", topic, None);
         async move {
-            let sent = asked.noted(&client, send::send(&client, request).await);
+            let sent = call_info.record_if_refused(&client, send::send(&client, request).await);
             let entries = sent.iter().flat_map(|sent| &sent.entries);
-            entries.flat_map(|entry| &entry.status).for_each(|status| asked.note_status(&client, status));
+            entries
+                .flat_map(|entry| &entry.status)
+                .for_each(|status| call_info.record_status(&client, status));
             sent.unwrap_or_else(|status| SendMessageResponse { status: Some(status), entries: Vec::new() })
         }
         .boxed()
@@ -271,47 +307,53 @@ impl MessagingService for Session {
 
     fn recall_message(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: RecallMessageRequest,
-    ) -> Answer<RecallMessageResponse> {
+    ) -> ResponseFuture<RecallMessageResponse> {
         let client = self.client(&call);
-        let asked = Asked::new("RECALL_MESSAGE", request.topic.as_ref(), None);
+        let call_info = CallInfo::new("RECALL_MESSAGE", request.topic.as_ref(), None);
         async move {
-            let outcome = asked.noted(&client, send::recall(&client, request).await);
-            answered!(RecallMessageResponse, outcome, message_id)
+            let result = call_info.record_if_refused(&client, send::recall(&client, request).await);
+            response_with!(RecallMessageResponse, result, message_id)
         }
         .boxed()
     }
 
     fn end_transaction(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: EndTransactionRequest,
-    ) -> Answer<EndTransactionResponse> {
+    ) -> ResponseFuture<EndTransactionResponse> {
         let client = self.client(&call);
-        let asked = Asked::new("END_TRANSACTION", request.topic.as_ref(), None);
+        let call_info = CallInfo::new("END_TRANSACTION", request.topic.as_ref(), None);
         async move {
-            let outcome = asked.noted(&client, transaction::end(&client, request).await);
-            EndTransactionResponse { status: status_of(outcome) }
+            let result = call_info.record_if_refused(&client, transaction::end(&client, request).await);
+            EndTransactionResponse { status: to_status(result) }
         }
         .boxed()
     }
 
     fn receive_message(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: ReceiveMessageRequest,
-    ) -> Pieces<ReceiveMessageResponse> {
-        receive::receive(&self.services.renewals, self.client(&call), &call, request)
+    ) -> MessageStream<ReceiveMessageResponse> {
+        receive::receive(&self.services.confirmations, self.client(&call), &call, request)
     }
 
-    fn ack_message(self: Arc<Self>, call: Call, request: AckMessageRequest) -> Answer<AckMessageResponse> {
+    fn ack_message(
+        self: Arc<Self>,
+        call: CallContext,
+        request: AckMessageRequest,
+    ) -> ResponseFuture<AckMessageResponse> {
         let client = self.client(&call);
-        let asked = Asked::new("ACK_MESSAGE", request.topic.as_ref(), request.group.as_ref());
+        let call_info = CallInfo::new("ACK_MESSAGE", request.topic.as_ref(), request.group.as_ref());
         async move {
-            let answered = asked
-                .noted(&client, acknowledge::acknowledge(&self.services.renewals, &client, request).await);
-            answered.unwrap_or_else(|status| AckMessageResponse { status: Some(status), entries: Vec::new() })
+            let result = call_info.record_if_refused(
+                &client,
+                acknowledge::acknowledge(&self.services.confirmations, &client, request).await,
+            );
+            result.unwrap_or_else(|status| AckMessageResponse { status: Some(status), entries: Vec::new() })
         }
         .boxed()
     }
@@ -319,17 +361,18 @@ impl MessagingService for Session {
     /// The answer always has the handle: clients take it over before they look at the status.
     fn change_invisible_duration(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: ChangeInvisibleDurationRequest,
-    ) -> Answer<ChangeInvisibleDurationResponse> {
+    ) -> ResponseFuture<ChangeInvisibleDurationResponse> {
         let client = self.client(&call);
-        let asked = Asked::new("CHANGE_INVISIBLE_DURATION", request.topic.as_ref(), request.group.as_ref());
+        let call_info =
+            CallInfo::new("CHANGE_INVISIBLE_DURATION", request.topic.as_ref(), request.group.as_ref());
         async move {
             let receipt_handle = request.receipt_handle.clone();
-            let outcome =
-                acknowledge::change_invisible_duration(&self.services.renewals, &client, request).await;
+            let result =
+                acknowledge::change_invisible_duration(&self.services.confirmations, &client, request).await;
             ChangeInvisibleDurationResponse {
-                status: status_of(asked.noted(&client, outcome)),
+                status: to_status(call_info.record_if_refused(&client, result)),
                 receipt_handle,
             }
         }
@@ -338,61 +381,75 @@ impl MessagingService for Session {
 
     fn forward_message_to_dead_letter_queue(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: ForwardMessageToDeadLetterQueueRequest,
-    ) -> Answer<ForwardMessageToDeadLetterQueueResponse> {
+    ) -> ResponseFuture<ForwardMessageToDeadLetterQueueResponse> {
         let client = self.client(&call);
         async move {
-            let outcome =
-                acknowledge::forward_to_dead_letters(&self.services.renewals, &client, request).await;
-            ForwardMessageToDeadLetterQueueResponse { status: status_of(outcome) }
+            let result =
+                acknowledge::forward_to_dead_letters(&self.services.confirmations, &client, request).await;
+            ForwardMessageToDeadLetterQueueResponse { status: to_status(result) }
         }
         .boxed()
     }
 
-    fn pull_message(self: Arc<Self>, call: Call, request: PullMessageRequest) -> Pieces<PullMessageResponse> {
+    fn pull_message(
+        self: Arc<Self>,
+        call: CallContext,
+        request: PullMessageRequest,
+    ) -> MessageStream<PullMessageResponse> {
         offsets::pull(self.client(&call), &call, request)
     }
 
     fn update_offset(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: UpdateOffsetRequest,
-    ) -> Answer<UpdateOffsetResponse> {
+    ) -> ResponseFuture<UpdateOffsetResponse> {
         let client = self.client(&call);
         let topic = request.message_queue.as_ref().and_then(|queue| queue.topic.as_ref());
-        let asked = Asked::new("UPDATE_OFFSET", topic, request.group.as_ref());
+        let call_info = CallInfo::new("UPDATE_OFFSET", topic, request.group.as_ref());
         async move {
-            let outcome = asked.noted(&client, offsets::update(&client, request).await);
-            UpdateOffsetResponse { status: status_of(outcome) }
+            let result = call_info.record_if_refused(&client, offsets::update(&client, request).await);
+            UpdateOffsetResponse { status: to_status(result) }
         }
         .boxed()
     }
 
-    fn get_offset(self: Arc<Self>, call: Call, request: GetOffsetRequest) -> Answer<GetOffsetResponse> {
+    fn get_offset(
+        self: Arc<Self>,
+        call: CallContext,
+        request: GetOffsetRequest,
+    ) -> ResponseFuture<GetOffsetResponse> {
         let client = self.client(&call);
-        async move { answered!(GetOffsetResponse, offsets::get(&client, request).await, offset) }.boxed()
+        async move { response_with!(GetOffsetResponse, offsets::get(&client, request).await, offset) }.boxed()
     }
 
-    fn query_offset(self: Arc<Self>, call: Call, request: QueryOffsetRequest) -> Answer<QueryOffsetResponse> {
+    fn query_offset(
+        self: Arc<Self>,
+        call: CallContext,
+        request: QueryOffsetRequest,
+    ) -> ResponseFuture<QueryOffsetResponse> {
         let client = self.client(&call);
-        async move { answered!(QueryOffsetResponse, offsets::query(&client, request).await, offset) }.boxed()
+        async move { response_with!(QueryOffsetResponse, offsets::query(&client, request).await, offset) }
+            .boxed()
     }
 
     fn sync_lite_subscription(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: SyncLiteSubscriptionRequest,
-    ) -> Answer<SyncLiteSubscriptionResponse> {
+    ) -> ResponseFuture<SyncLiteSubscriptionResponse> {
         let (client, has_id) = (self.client(&call), call.client_id().is_some());
-        let asked = Asked::new("SYNC_LITE_SUBSCRIPTION", request.topic.as_ref(), request.group.as_ref());
+        let call_info =
+            CallInfo::new("SYNC_LITE_SUBSCRIPTION", request.topic.as_ref(), request.group.as_ref());
         async move {
-            let outcome = if has_id {
+            let result = if has_id {
                 lite_subscription::sync(&client, request).await
             } else {
                 refused(Code::ClientIdRequired, "lite topics are subscribed by client id; set x-mq-client-id")
             };
-            SyncLiteSubscriptionResponse { status: status_of(asked.noted(&client, outcome)) }
+            SyncLiteSubscriptionResponse { status: to_status(call_info.record_if_refused(&client, result)) }
         }
         .boxed()
     }
@@ -407,7 +464,7 @@ mod tests {
 
     use super::super::GrpcParts;
     use super::*;
-    use crate::test_brokers::start;
+    use crate::test_support::start;
 
     /// An idle push consumer has a telemetry stream, and a receive for each of its queues.
     #[tokio::test(start_paused = true)]
@@ -417,18 +474,19 @@ mod tests {
         let local = vec![broker.local().clone()];
         let (config, runtime, network) =
             (Arc::clone(&parts.config), parts.runtime.clone(), parts.network.clone());
-        let shared = Shared::new(
+        let shared = EndpointState::new(
             GrpcParts { config, runtime, network, health: Arc::default(), push_polling_max: None },
             local,
             watch::channel(false).1,
         );
-        let end = SocketAddr::from(([10, 0, 0, 7], 7));
-        let session = Arc::new(Session::new(
-            Services::new(Arc::new(shared)),
-            Ends { peer: end, via: end, named: end, local: end },
+        let address = SocketAddr::from(([10, 0, 0, 7], 7));
+        let session = Arc::new(GrpcSession::new(
+            EndpointServices::new(Arc::new(shared)),
+            ConnectionAddrs { peer: address, socket_peer: address, claimed_peer: address, local: address },
         ));
-        let receive = Arc::clone(&session).receive_message(Call::default(), ReceiveMessageRequest::default());
-        let telemetry = session.telemetry(Call::default(), stream::pending().boxed());
+        let receive =
+            Arc::clone(&session).receive_message(CallContext::default(), ReceiveMessageRequest::default());
+        let telemetry = session.telemetry(CallContext::default(), stream::pending().boxed());
         let bytes = [size_of_val(&*receive), size_of_val(&*telemetry)];
         assert!(bytes.iter().all(|bytes| *bytes <= 1024), "{bytes:?}");
     }

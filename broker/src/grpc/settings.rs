@@ -9,14 +9,14 @@ use grpc::messages::{
 };
 use protocol::body::{GroupRetryPolicy, GroupRetryPolicyType, SubscriptionGroupConfig};
 use protocol::json::Value;
-use protocol::light::LITE_TOPIC_BYTES_MAX;
+use protocol::light_queue::LITE_TOPIC_BYTES_MAX;
 
 use crate::config::Config;
 use crate::consumer_group::Group;
 
 /// How often a producer tries, and its pauses.
-const SENDS_MAX: i32 = 3;
-const SEND_PAUSE: ExponentialBackoff = ExponentialBackoff {
+const SEND_ATTEMPTS_MAX: i32 = 3;
+const SEND_BACKOFF: ExponentialBackoff = ExponentialBackoff {
     initial: Some(Duration { seconds: 0, nanos: 10_000_000 }),
     max: Some(Duration { seconds: 1, nanos: 0 }),
     multiplier: 2.0,
@@ -30,10 +30,10 @@ const LITE_SUBSCRIPTIONS_MAX: i32 = 2_000;
 const RETRY_SECONDS: [i64; 18] =
     [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1_200, 1_800, 3_600, 7_200];
 /// The same by a factor, when the group says no more. Source: RocketMQ `ExponentialRetryPolicy`.
-const RETRY_PAUSE: (i64, i64, f32) = (5_000, 7_200_000, 2.0);
+const RETRY_BACKOFF: (i64, i64, f32) = (5_000, 7_200_000, 2.0);
 
 /// Fills in what the server decides. `group` is the configuration of a consumer's group.
-pub(super) fn complete(settings: Settings, config: &Config, group: Option<&Group>) -> Settings {
+pub(super) fn complete_settings(settings: Settings, config: &Config, group: Option<&Group>) -> Settings {
     let body_bytes_max = i32::try_from(config.store.max_message_size.0).unwrap_or(i32::MAX);
     let defaults = SubscriptionGroupConfig::default();
     let quota = group.and_then(Group::lite).map(|lite| i32::try_from(lite.client_quota).unwrap_or(i32::MAX));
@@ -41,13 +41,13 @@ pub(super) fn complete(settings: Settings, config: &Config, group: Option<&Group
     let group = group.map_or(&defaults, |group| &group.config);
     let (backoff_policy, pub_sub) = match settings.pub_sub {
         Some(settings::PubSub::Publishing(publishing)) => {
-            let strategy = retry_policy::Strategy::ExponentialBackoff(SEND_PAUSE);
+            let strategy = retry_policy::Strategy::ExponentialBackoff(SEND_BACKOFF);
             let publishing = Publishing {
                 max_body_size: body_bytes_max,
                 validate_message_type: config.broker.check_message_type,
                 ..publishing
             };
-            let policy = RetryPolicy { max_attempts: SENDS_MAX, strategy: Some(strategy) };
+            let policy = RetryPolicy { max_attempts: SEND_ATTEMPTS_MAX, strategy: Some(strategy) };
             (Some(policy), Some(settings::PubSub::Publishing(publishing)))
         }
         Some(settings::PubSub::Subscription(subscription)) => {
@@ -70,9 +70,9 @@ pub(super) fn complete(settings: Settings, config: &Config, group: Option<&Group
 fn retry_policy_of(group: &SubscriptionGroupConfig) -> RetryPolicy {
     let policy = &group.group_retry_policy;
     let strategy = if policy.kind == GroupRetryPolicyType::Exponential {
-        retry_policy::Strategy::ExponentialBackoff(exponential(policy))
+        retry_policy::Strategy::ExponentialBackoff(exponential_backoff(policy))
     } else {
-        retry_policy::Strategy::CustomizedBackoff(CustomizedBackoff { next: listed(policy) })
+        retry_policy::Strategy::CustomizedBackoff(CustomizedBackoff { next: customized_backoff(policy) })
     };
     // The protocol has no value for endless retries.
     let max_attempts =
@@ -80,15 +80,15 @@ fn retry_policy_of(group: &SubscriptionGroupConfig) -> RetryPolicy {
     RetryPolicy { max_attempts, strategy: Some(strategy) }
 }
 
-fn exponential(policy: &GroupRetryPolicy) -> ExponentialBackoff {
-    let (initial, max, multiplier) = RETRY_PAUSE;
+fn exponential_backoff(policy: &GroupRetryPolicy) -> ExponentialBackoff {
+    let (initial, max, multiplier) = RETRY_BACKOFF;
     let member = |name: &str| policy.exponential_retry_policy.as_ref()?.field(name);
     let ms = |name, default| Duration::from_ms(member(name).and_then(Value::as_i64).unwrap_or(default));
     let multiplier = member("multiplier").and_then(Value::as_i64).map_or(multiplier, |factor| factor as f32);
     ExponentialBackoff { initial: Some(ms("initial", initial)), max: Some(ms("max", max)), multiplier }
 }
 
-fn listed(policy: &GroupRetryPolicy) -> Vec<Duration> {
+fn customized_backoff(policy: &GroupRetryPolicy) -> Vec<Duration> {
     let next = policy.customized_retry_policy.as_ref().and_then(|policy| policy.field("next"));
     let own: Vec<i64> = match next {
         Some(Value::Array(next)) => next.iter().filter_map(Value::as_i64).collect(),
@@ -109,9 +109,10 @@ mod tests {
 
     fn consumer(group: &str) -> RetryPolicy {
         let group = SubscriptionGroupConfig::from_json(group.as_bytes()).unwrap();
-        let asked = Subscription { group: Some(Resource::named("g")), ..Subscription::default() };
-        let asked = Settings { pub_sub: Some(settings::PubSub::Subscription(asked)), ..Settings::default() };
-        let completed = complete(asked, &Config::default(), Some(&Group::new(group.clone())));
+        let requested = Subscription { group: Some(Resource::named("g")), ..Subscription::default() };
+        let requested =
+            Settings { pub_sub: Some(settings::PubSub::Subscription(requested)), ..Settings::default() };
+        let completed = complete_settings(requested, &Config::default(), Some(&Group::new(group.clone())));
         let Some(settings::PubSub::Subscription(subscription)) = completed.pub_sub else {
             panic!("a consumer stays one")
         };
@@ -121,14 +122,14 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_gets_the_pauses_of_its_group() {
+    fn a_consumer_gets_the_backoff_of_its_group() {
         let plain = consumer(r#"{"groupName":"g"}"#);
         assert_eq!(plain.max_attempts, 17);
         assert_eq!(consumer(r#"{"groupName":"g","retryMaxTimes":-1}"#).max_attempts, i32::MAX);
-        let Some(retry_policy::Strategy::CustomizedBackoff(pauses)) = plain.strategy else {
+        let Some(retry_policy::Strategy::CustomizedBackoff(backoff)) = plain.strategy else {
             panic!("a list is the default")
         };
-        assert_eq!((pauses.next.len(), pauses.next[1].ms()), (18, 5_000));
+        assert_eq!((backoff.next.len(), backoff.next[1].ms()), (18, 5_000));
         let own = r#"{"groupRetryPolicy":{"type":"EXPONENTIAL","exponentialRetryPolicy":{"initial":1000,"multiplier":3}},"retryMaxTimes":2}"#;
         let own = consumer(own);
         let expected = ExponentialBackoff {
@@ -147,12 +148,12 @@ mod tests {
     }
 
     #[test]
-    fn a_producer_gets_limits_and_pauses_that_grow() {
-        let asked = Settings {
+    fn a_producer_gets_limits_and_an_exponential_backoff() {
+        let requested = Settings {
             pub_sub: Some(settings::PubSub::Publishing(Publishing::default())),
             ..Settings::default()
         };
-        let completed = complete(asked, &Config::default(), None);
+        let completed = complete_settings(requested, &Config::default(), None);
         assert!(matches!(
             completed.pub_sub,
             Some(settings::PubSub::Publishing(Publishing { max_body_size: 4_194_304, .. }))

@@ -4,13 +4,13 @@ use grpc::GrpcError;
 use grpc::messages::{Code, Status};
 use protocol::{Header, RemotingCommand, ResponseCode};
 
-use crate::request::Cause;
+use crate::request::RefusalCause;
 
 /// The result of a call, or the status that says why there is none.
-pub(super) type Outcome<T> = Result<T, Status>;
+pub(super) type CallResult<T> = Result<T, Status>;
 
 /// A status with a text.
-pub(super) fn refused<T>(code: Code, message: impl Into<String>) -> Outcome<T> {
+pub(super) fn refused<T>(code: Code, message: impl Into<String>) -> CallResult<T> {
     Err(Status::new(code, message))
 }
 
@@ -18,7 +18,7 @@ pub(super) fn refused<T>(code: Code, message: impl Into<String>) -> Outcome<T> {
 pub(super) const UNKNOWN_BROKER: Code = Code::NotFound;
 
 /// Blames the part of a call that has named an unknown broker.
-pub(super) fn unknown_broker_as(code: Code, status: Status) -> Status {
+pub(super) fn map_unknown_broker(code: Code, status: Status) -> Status {
     if status.code == UNKNOWN_BROKER as i32 { Status { code: code as i32, ..status } } else { status }
 }
 
@@ -29,13 +29,13 @@ pub(super) fn over_budget(error: GrpcError) -> Status {
 }
 
 /// The header of a successful answer.
-pub(super) fn header_of<H: Header>(answer: &RemotingCommand) -> Outcome<H> {
-    answer.header().map_err(|error| Status::new(Code::InternalServerError, error.to_string()))
+pub(super) fn response_header<H: Header>(response: &RemotingCommand) -> CallResult<H> {
+    response.header().map_err(|error| Status::new(Code::InternalServerError, error.to_string()))
 }
 
 /// The status of a call that has no result.
-pub(super) fn status_of(outcome: Outcome<()>) -> Option<Status> {
-    Some(outcome.err().unwrap_or_else(Status::ok))
+pub(super) fn to_status(result: CallResult<()>) -> Option<Status> {
+    Some(result.err().unwrap_or_else(Status::ok))
 }
 
 /// The common status of several entries. Source: RocketMQ 5.5.0 `ResponseBuilder`, `SendMessageActivity`.
@@ -49,23 +49,23 @@ pub(super) fn common_status<'a>(mut entries: impl Iterator<Item = &'a Option<Sta
 }
 
 /// The status for an answer of the remoting protocol that is no success.
-pub(super) fn status_of_answer(answer: &RemotingCommand) -> Status {
-    let code = match Cause::of_response(answer) {
-        Some(Cause::Unauthenticated) => Code::Unauthorized,
-        Some(Cause::Forbidden) => Code::Forbidden,
-        Some(Cause::DelayTooLong) => Code::IllegalDeliveryTime,
-        Some(Cause::NoSuchMessage | Cause::InvalidName) | None => {
-            answer.response_code().map_or(Code::InternalServerError, code_of)
+pub(super) fn status_from_response(response: &RemotingCommand) -> Status {
+    let code = match RefusalCause::from_response(response) {
+        Some(RefusalCause::Unauthenticated) => Code::Unauthorized,
+        Some(RefusalCause::Forbidden) => Code::Forbidden,
+        Some(RefusalCause::DelayTooLong) => Code::IllegalDeliveryTime,
+        Some(RefusalCause::NoSuchMessage | RefusalCause::InvalidName) | None => {
+            response.response_code().map_or(Code::InternalServerError, to_grpc_code)
         }
     };
-    Status::new(code, answer.remark.clone().unwrap_or_default())
+    Status::new(code, response.remark.clone().unwrap_or_default())
 }
 
 /// The same for a lite request, which a broker name refuses if it has the topic or the group without the lite attributes.
-pub(super) fn status_of_lite_answer(answer: &RemotingCommand, broker: &str) -> Status {
-    let status = status_of_answer(answer);
+pub(super) fn status_from_lite_response(response: &RemotingCommand, broker: &str) -> Status {
+    let status = status_from_response(response);
     let is_refused =
-        ResponseCode::InvalidParameter == answer.code || ResponseCode::IllegalOperation == answer.code;
+        ResponseCode::InvalidParameter == response.code || ResponseCode::IllegalOperation == response.code;
     let code = if is_refused { Code::BadRequest as i32 } else { status.code };
     Status { code, message: format!("broker {broker}: {}", status.message) }
 }
@@ -78,7 +78,7 @@ pub(super) fn is_transient(status: &Status) -> bool {
 }
 
 /// Source: RocketMQ 5.5.0 `ResponseBuilder`, but for codes that the requests of this endpoint do not get.
-fn code_of(code: ResponseCode) -> Code {
+fn to_grpc_code(code: ResponseCode) -> Code {
     match code {
         ResponseCode::Success => Code::Ok,
         ResponseCode::SystemBusy | ResponseCode::PollingFull => Code::TooManyRequests,

@@ -19,67 +19,75 @@ use grpc::messages::{
     Code, Language, ReconnectEndpointsCommand, Resource, Settings, Status, Subscription, TelemetryCommand,
     settings,
 };
-use grpc::{Commands, Pieces};
+use grpc::{CommandStream, MessageStream};
 use tokio::time::Sleep;
 
 use super::client::GrpcClient;
 use super::command_queue::CommandQueue;
+use super::endpoint_state::EndpointState;
 use super::lite::check_settings;
-use super::long_polling::duration_of;
-use super::names::check_topic;
-use super::refusals::Asked;
-use super::settings::complete;
-use super::shared::Shared;
-use super::streams::{OpenStream, Streams};
+use super::long_polling::to_std_duration;
+use super::name_checks::check_topic;
+use super::refusals::CallInfo;
+use super::settings::complete_settings;
+use super::telemetry_streams::{StreamRegistration, TelemetryStreams};
 use crate::consumer_group::Group;
 
 /// When the settings are sent again, and when a stream without settings is announced.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RESEND_DELAY: Duration = Duration::from_secs(1);
 /// The client for Node.js ignores settings until it has fetched all its routes, one after the other. It gets them after pauses
 /// that double, up to this one.
-const NODE_JS_PAUSE_MAX: Duration = Duration::from_secs(16);
+const NODE_JS_RESEND_DELAY_MAX: Duration = Duration::from_secs(16);
 /// The most topics of a consumer that are looked up to find its group.
 const TOPICS_TRIED_MAX: usize = 4;
 
 /// One client's stream.
-struct Telemetry {
-    streams: Arc<Streams>,
+struct TelemetrySession {
+    streams: Arc<TelemetryStreams>,
     client: Arc<GrpcClient>,
-    said: Commands,
+    incoming: CommandStream,
     /// What the broker asks of the client.
     commands: Arc<CommandQueue>,
     /// Makes the stream known to the leaders.
-    entry: Option<Box<OpenStream>>,
+    registration: Option<Box<StreamRegistration>>,
     /// What is due if the client says nothing.
-    again: Option<Box<Again>>,
+    resend: Option<Box<SettingsResend>>,
     /// Whether the client was asked to connect again, because the broker stops.
-    is_sent_away: bool,
+    is_reconnect_sent: bool,
 }
 
 /// Settings, and when they are due. The stream is open for as long as its client, and has them for seconds only.
-struct Again {
+struct SettingsResend {
     due: Pin<Box<Sleep>>,
-    pause: Duration,
+    delay: Duration,
     /// `None` until the client has sent its own.
     settings: Option<Settings>,
 }
 
-impl Again {
-    fn after(pause: Duration, settings: Option<Settings>) -> Box<Self> {
-        Box::new(Self { due: Box::pin(tokio::time::sleep(pause)), pause, settings })
+impl SettingsResend {
+    fn after(delay: Duration, settings: Option<Settings>) -> Box<Self> {
+        Box::new(Self { due: Box::pin(tokio::time::sleep(delay)), delay, settings })
     }
 }
 
 /// Telemetry.
-pub(super) fn converse(
-    streams: Arc<Streams>,
+pub(super) fn serve(
+    streams: Arc<TelemetryStreams>,
     client: Arc<GrpcClient>,
-    said: Commands,
-) -> Pieces<Result<TelemetryCommand, String>> {
+    incoming: CommandStream,
+) -> MessageStream<Result<TelemetryCommand, String>> {
     let commands = Arc::<CommandQueue>::default();
-    client.commands.listens(&commands);
-    let again = Some(Again::after(AGAIN_AFTER, None));
-    let telemetry = Telemetry { streams, client, said, commands, entry: None, again, is_sent_away: false };
+    client.commands.attach_stream(&commands);
+    let resend = Some(SettingsResend::after(RESEND_DELAY, None));
+    let telemetry = TelemetrySession {
+        streams,
+        client,
+        incoming,
+        commands,
+        registration: None,
+        resend,
+        is_reconnect_sent: false,
+    };
     stream::unfold(Some(telemetry), |telemetry| async {
         let mut telemetry = telemetry?;
         match telemetry.next().await? {
@@ -90,30 +98,30 @@ pub(super) fn converse(
     .boxed()
 }
 
-impl Telemetry {
+impl TelemetrySession {
     /// What the client gets next; `None` when it has ended its half, or its signature no longer counts.
     async fn next(&mut self) -> Option<Result<TelemetryCommand, String>> {
-        if self.is_sent_away {
+        if self.is_reconnect_sent {
             return None;
         }
         let settings = loop {
-            let again = async {
-                match &mut self.again {
-                    Some(again) => again.due.as_mut().await,
+            let resend = async {
+                match &mut self.resend {
+                    Some(resend) => resend.due.as_mut().await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
                 biased;
-                said = self.said.next() => {
-                    let said = said?.ok()?;
-                    match said.command {
+                incoming = self.incoming.next() => {
+                    let incoming = incoming?.ok()?;
+                    match incoming.command {
                         Some(Command::Settings(settings)) => break Box::new(settings),
                         Some(Command::ThreadStackTrace(trace)) => {
-                            self.client.commands.stack_trace(&trace.nonce, trace.thread_stack_trace);
+                            self.client.commands.on_stack_trace(&trace.nonce, trace.thread_stack_trace);
                         }
                         Some(Command::VerifyMessageResult(result)) => {
-                            self.client.commands.verified(&result.nonce, said.status.as_ref());
+                            self.client.commands.on_verify_result(&result.nonce, incoming.status.as_ref());
                         }
                         _ => {}
                     }
@@ -121,31 +129,35 @@ impl Telemetry {
                 command = poll_fn(|cx| self.commands.poll_next(cx)) => {
                     return command.command.is_some().then_some(Ok(command));
                 }
-                () = self.client.shared.stops() => {
-                    self.is_sent_away = true;
+                () = self.client.shared.wait_for_stop() => {
+                    self.is_reconnect_sent = true;
                     let nonce = self.client.shared.parts.runtime.unix_ms().to_string();
                     let command = Command::ReconnectEndpointsCommand(ReconnectEndpointsCommand { nonce });
                     return Some(Ok(TelemetryCommand { status: Some(Status::ok()), command: Some(command) }));
                 }
-                () = again => match self.settings_again() {
-                    Some(settings) => return Some(Ok(answer(settings))),
+                () = resend => match self.take_due_settings() {
+                    Some(settings) => return Some(Ok(settings_command(settings))),
                     None => self.announce(),
                 },
             }
         };
         // Without the boxes the future of every waiting stream would be larger.
-        Some(Box::pin(self.settle(*settings)).await)
+        Some(Box::pin(self.apply_settings(*settings)).await)
     }
 
-    async fn settle(&mut self, settings: Settings) -> Result<TelemetryCommand, String> {
+    async fn apply_settings(&mut self, settings: Settings) -> Result<TelemetryCommand, String> {
         let group = match &settings.pub_sub {
             Some(settings::PubSub::Subscription(subscription)) => {
-                self.client.note_namespace(subscription.group.as_ref());
+                self.client.record_namespace(subscription.group.as_ref());
                 let group = find_group(&self.client.shared, subscription).await?;
                 check_settings(settings.client_type(), subscription, group.as_deref()).inspect_err(
                     |reason| {
-                        let asked = Asked::new("TELEMETRY", None, subscription.group.as_ref());
-                        asked.note(&self.client, (RefusalKind::Invalid, Code::BadRequest), reason);
+                        let call_info = CallInfo::new("TELEMETRY", None, subscription.group.as_ref());
+                        call_info.record_refusal(
+                            &self.client,
+                            (RefusalKind::Invalid, Code::BadRequest),
+                            reason,
+                        );
                     },
                 )?;
                 group
@@ -158,23 +170,23 @@ impl Telemetry {
         {
             let mut roles = self.client.roles.lock();
             roles.set_pub_sub(settings.pub_sub.as_ref()).map_err(|error| error.to_string())?;
-            roles.received.clear();
+            roles.receive_filters.clear();
             roles.kind = Some(settings.client_type());
-            roles.request_timeout = settings.request_timeout.map(duration_of);
+            roles.request_timeout = settings.request_timeout.map(to_std_duration);
             roles.is_ordered = group.is_some_and(|group| group.config.consume_message_orderly);
         }
-        let completed = complete(settings, &config, group);
+        let completed = complete_settings(settings, &config, group);
         self.announce();
-        self.again = Some(Again::after(AGAIN_AFTER, Some(completed.clone())));
-        Ok(answer(completed))
+        self.resend = Some(SettingsResend::after(RESEND_DELAY, Some(completed.clone())));
+        Ok(settings_command(completed))
     }
 
     /// The settings that are due; `None` if the client has sent none.
-    fn settings_again(&mut self) -> Option<Settings> {
-        let Again { pause, settings, .. } = *self.again.take()?;
+    fn take_due_settings(&mut self) -> Option<Settings> {
+        let SettingsResend { delay, settings, .. } = *self.resend.take()?;
         let language = settings.as_ref()?.user_agent.as_ref().map(|agent| agent.language);
-        if language == Some(Language::NodeJs as i32) && pause < NODE_JS_PAUSE_MAX {
-            self.again = Some(Again::after(pause * 2, settings.clone()));
+        if language == Some(Language::NodeJs as i32) && delay < NODE_JS_RESEND_DELAY_MAX {
+            self.resend = Some(SettingsResend::after(delay * 2, settings.clone()));
         }
         settings
     }
@@ -182,13 +194,16 @@ impl Telemetry {
     /// Reports the stream, and what is known of its client, to all leaders.
     fn announce(&mut self) {
         let open = || Box::new(self.streams.open(&self.client, &self.commands));
-        self.entry.get_or_insert_with(open).announce();
+        self.registration.get_or_insert_with(open).announce();
     }
 }
 
 /// A consumer's group on the broker names of its topics, or on any while it has no topic that exists. With the defaults instead, a
 /// client would consume an ordered group's messages in parallel for as long as it runs.
-async fn find_group(shared: &Shared, subscription: &Subscription) -> Result<Option<Arc<Group>>, String> {
+async fn find_group(
+    shared: &EndpointState,
+    subscription: &Subscription,
+) -> Result<Option<Arc<Group>>, String> {
     let Some(Resource { name, .. }) = &subscription.group else { return Ok(None) };
     let topics = subscription.subscriptions.iter().filter_map(|entry| entry.topic.as_ref());
     let topics: Vec<_> =
@@ -201,12 +216,12 @@ async fn find_group(shared: &Shared, subscription: &Subscription) -> Result<Opti
         }
     }
     let group = match route {
-        Some(route) => shared.cluster.group_of(name, &route).await,
-        None => shared.cluster.group(name, &shared.cluster.reachable().await).await,
+        Some(route) => shared.cluster.group_for_route(name, &route).await,
+        None => shared.cluster.group(name, &shared.cluster.reachable_brokers().await).await,
     };
     group.map_err(|status| format!("cannot look up group {name}: {}", status.message))
 }
 
-fn answer(settings: Settings) -> TelemetryCommand {
+fn settings_command(settings: Settings) -> TelemetryCommand {
     TelemetryCommand { status: Some(Status::ok()), command: Some(Command::Settings(settings)) }
 }

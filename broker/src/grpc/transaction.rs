@@ -7,18 +7,18 @@ use std::sync::Arc;
 
 use grpc::messages::{Code, EndTransactionRequest, TransactionResolution, TransactionSource};
 use protocol::header::EndTransactionRequestHeader;
-use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields, sys_flag};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, sys_flag, trireme_fields};
 
 use super::client::GrpcClient;
-use super::names::check_topic;
-use super::status::{Outcome, refused, status_of_answer, unknown_broker_as};
+use super::name_checks::check_topic;
+use super::status::{CallResult, map_unknown_broker, refused, status_from_response};
 use super::transaction_id::TransactionId;
 use crate::message::ClientHash;
-use crate::request::Cause;
+use crate::request::RefusalCause;
 use crate::transaction::EXACT_ID;
 
 /// EndTransaction. A second call with the same resolution succeeds as well.
-pub(super) async fn end(client: &Arc<GrpcClient>, request: EndTransactionRequest) -> Outcome<()> {
+pub(super) async fn end(client: &Arc<GrpcClient>, request: EndTransactionRequest) -> CallResult<()> {
     let topic = request.topic.as_ref().map_or("", |topic| &topic.name);
     check_topic(topic)?;
     let Some(id) = TransactionId::parse(&request.transaction_id) else {
@@ -45,24 +45,24 @@ pub(super) async fn end(client: &Arc<GrpcClient>, request: EndTransactionRequest
         tran_state_table_offset: id.queue_offset,
         commit_log_offset: id.physical_offset,
         commit_or_rollback: resolution,
-        from_transaction_check: id.is_of_check || request.source == TransactionSource::ServerCheck as i32,
+        from_transaction_check: id.is_from_check || request.source == TransactionSource::ServerCheck as i32,
         msg_id: id.message_id.into(),
         transaction_id: Some(id.message_id.into()),
     };
     let mut command =
         RemotingCommand::request_with(RequestCode::EndTransaction, &header).with_ext(EXACT_ID, "true");
     if header.from_transaction_check {
-        ClientHash::of(&client.id).name_in(&mut command);
+        ClientHash::new(&client.id).set_in(&mut command);
     }
-    let answer = client.ask(id.broker, command).await;
-    let answer = answer.map_err(|status| unknown_broker_as(Code::InvalidTransactionId, status))?;
-    if Cause::of_response(&answer) == Some(Cause::NoSuchMessage) {
-        return refused(Code::InvalidTransactionId, answer.remark.unwrap_or_default());
+    let response = client.call(id.broker, command).await;
+    let response = response.map_err(|status| map_unknown_broker(Code::InvalidTransactionId, status))?;
+    if RefusalCause::from_response(&response) == Some(RefusalCause::NoSuchMessage) {
+        return refused(Code::InvalidTransactionId, response.remark.unwrap_or_default());
     }
-    if ResponseCode::Success != answer.code {
-        return Err(status_of_answer(&answer));
+    if ResponseCode::Success != response.code {
+        return Err(status_from_response(&response));
     }
-    if answer.ext_fields.contains(own_fields::WITHOUT_EFFECT) {
+    if response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT) {
         return refused(
             Code::InvalidTransactionId,
             "the transaction has already ended with the opposite resolution",

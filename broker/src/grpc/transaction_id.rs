@@ -12,13 +12,13 @@ pub(super) struct TransactionId<'a> {
     pub(super) message_id: &'a str,
     /// Whether a check has carried it to a client that does not say itself that it answers one. The length then has a plus
     /// sign.
-    pub(super) is_of_check: bool,
+    pub(super) is_from_check: bool,
 }
 
 impl fmt::Display for TransactionId<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016X}{:016X}", self.physical_offset, self.queue_offset)?;
-        let sign = if self.is_of_check { "+" } else { "" };
+        let sign = if self.is_from_check { "+" } else { "" };
         write!(f, ":{sign}{}:{}:{}", self.broker.len(), self.broker, self.message_id)
     }
 }
@@ -39,7 +39,7 @@ impl<'a> TransactionId<'a> {
             queue_offset,
             broker,
             message_id: rest.strip_prefix(':')?,
-            is_of_check: length.starts_with('+'),
+            is_from_check: length.starts_with('+'),
         })
     }
 }
@@ -51,8 +51,9 @@ mod tests {
     #[test]
     fn an_id_reads_back_and_another_text_is_none() {
         for (physical_offset, queue_offset) in [(0, 0), (1_850, 7), (i64::MAX, i64::MAX)] {
-            for (broker, message_id, is_of_check) in [("broker-a", "01AB", false), ("a:1:é", ":x:", true)] {
-                let id = TransactionId { physical_offset, queue_offset, broker, message_id, is_of_check };
+            for (broker, message_id, is_from_check) in [("broker-a", "01AB", false), ("a:1:é", ":x:", true)]
+            {
+                let id = TransactionId { physical_offset, queue_offset, broker, message_id, is_from_check };
                 assert_eq!(TransactionId::parse(&id.to_string()), Some(id));
             }
         }

@@ -13,7 +13,7 @@ use runtime::Activity;
 use store::Arrival;
 
 use super::table::{HeldId, HeldTable};
-use crate::client::Wanted;
+use crate::client::SubscriptionFilter;
 
 /// The requests that wait.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl<K: Clone + Eq + Hash, T> HeldRequests<K, T> {
 
     /// The time until the earliest deadline; `None` while no request waits.
     pub(crate) fn due_in(&self, now: Instant) -> Option<Duration> {
-        self.table.lock().next_deadline().map(|until| until.saturating_duration_since(now))
+        self.table.lock().next_deadline().map(|deadline| deadline.saturating_duration_since(now))
     }
 
     /// The number of waiting requests.
@@ -58,20 +58,20 @@ impl<K: Clone + Eq + Hash, T> HeldRequests<K, T> {
         &self,
         topic: &str,
         key: K,
-        filter: Arc<Wanted>,
-        until: Instant,
+        filter: Arc<SubscriptionFilter>,
+        deadline: Instant,
         request: T,
     ) -> Result<HeldId, T> {
         let mut table = self.table.lock();
         if self.is_closed.load(SeqCst) {
             return Err(request);
         }
-        let id = table.hold(topic, key, filter, until, request)?;
+        let id = table.hold(topic, key, filter, deadline, request)?;
         self.count.store(table.len(), SeqCst);
-        let is_earliest = table.next_deadline() == Some(until);
+        let is_earliest = table.next_deadline() == Some(deadline);
         drop(table);
         if is_earliest {
-            self.activity.note();
+            self.activity.signal();
         }
         // Pairs with the fence in `LongPolling::arrived`: either that sees this request, or this request's owner, who looks for
         // messages once more, sees the new one.
@@ -120,9 +120,9 @@ impl<'a, R: Fn() -> Option<Bytes>> NewMessage<'a, R> {
     }
 
     /// Whether a filter selects it. A message that cannot be read counts as selected: the request that is woken then sees why.
-    pub(crate) fn is_wanted(&self, wanted: &Wanted) -> bool {
+    pub(crate) fn matches(&self, filter: &SubscriptionFilter) -> bool {
         let record = || self.record.get_or_init(&self.read).as_ref();
-        wanted.matches_tags(self.arrival.tags_code)
-            && (!wanted.reads_messages() || record().is_none_or(|record| wanted.matches_message(record)))
+        filter.matches_tags(self.arrival.tags_code)
+            && (!filter.reads_messages() || record().is_none_or(|record| filter.matches_message(record)))
     }
 }

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use smallvec::SmallVec;
 
-use crate::client::Wanted;
+use crate::client::SubscriptionFilter;
 
 /// Identifies one request while it waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -19,32 +19,32 @@ pub(crate) struct HeldId(u64);
 
 /// What a request does with a new message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum WakeInterest {
     /// Nothing: it waits for other messages, or its client is gone.
-    Nothing,
+    Ignore,
     /// It reads the message, which stays available to others.
-    Look,
+    Read,
     /// It takes the message, so no request behind it has to be woken.
     Take,
 }
 
 #[derive(Debug)]
-struct Entry<T> {
+struct HeldEntry<T> {
     id: HeldId,
-    until: Instant,
+    deadline: Instant,
     request: T,
 }
 
 /// The requests with one key by their filters, so that a message skips all requests whose filter refuses it. Each filter has at least
 /// one request, and the longest waiting comes first.
-type List<T> = BTreeMap<Arc<Wanted>, Vec<Entry<T>>>;
-type Lists<K, T> = HashMap<K, List<T>>;
+type RequestList<T> = BTreeMap<Arc<SubscriptionFilter>, Vec<HeldEntry<T>>>;
+type RequestLists<K, T> = HashMap<K, RequestList<T>>;
 type Deadlines<K> = BTreeMap<(Instant, HeldId), (Box<str>, K)>;
 
 /// Requests by topic and by a key within it.
 #[derive(Debug)]
 pub(crate) struct HeldTable<K, T> {
-    topics: HashMap<Box<str>, Lists<K, T>>,
+    topics: HashMap<Box<str>, RequestLists<K, T>>,
     deadlines: Deadlines<K>,
     next_id: u64,
     limit: usize,
@@ -63,7 +63,7 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
 
     /// The earliest deadline.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.deadlines.first_key_value().map(|((until, _), _)| *until)
+        self.deadlines.first_key_value().map(|((deadline, _), _)| *deadline)
     }
 
     /// The number of requests with this key for which `matches` is true.
@@ -81,8 +81,8 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
         &mut self,
         topic: &str,
         key: K,
-        filter: Arc<Wanted>,
-        until: Instant,
+        filter: Arc<SubscriptionFilter>,
+        deadline: Instant,
         request: T,
     ) -> Result<HeldId, T> {
         if self.len() >= self.limit {
@@ -90,14 +90,14 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
         }
         let id = HeldId(self.next_id);
         self.next_id += 1;
-        self.deadlines.insert((until, id), (topic.into(), key.clone()));
+        self.deadlines.insert((deadline, id), (topic.into(), key.clone()));
         let lists = match self.topics.get_mut(topic) {
             Some(lists) => lists,
             None => self.topics.entry(topic.into()).or_default(),
         };
         // Requests are large, and many have a filter of their own.
         let entries = lists.entry(key).or_default().entry(filter).or_insert_with(|| Vec::with_capacity(1));
-        entries.push(Entry { id, until, request });
+        entries.push(HeldEntry { id, deadline, request });
         Ok(id)
     }
 
@@ -113,8 +113,8 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
             Some(entries.remove(at))
         })?;
         list.retain(|_, entries| !entries.is_empty());
-        self.deadlines.remove(&(entry.until, entry.id));
-        self.forget_empty(topic, key);
+        self.deadlines.remove(&(entry.deadline, entry.id));
+        self.remove_if_empty(topic, key);
         Some(entry.request)
     }
 
@@ -124,17 +124,17 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
         &mut self,
         topic: &str,
         key: &Q,
-        selects: impl Fn(&Wanted) -> bool,
-        wish: impl Fn(&T) -> Wish,
+        selects: impl Fn(&SubscriptionFilter) -> bool,
+        interest: impl Fn(&T) -> WakeInterest,
         woken: &mut Vec<T>,
     ) where
         K: Borrow<Q>,
         Q: Eq + Hash + ?Sized,
     {
         let Some(list) = self.topics.get_mut(topic).and_then(|lists| lists.get_mut(key)) else { return };
-        choose(list, |filter| selects(filter), &wish, &mut self.deadlines, woken);
+        wake_list(list, |filter| selects(filter), &interest, &mut self.deadlines, woken);
         if list.is_empty() {
-            self.forget_empty(topic, key);
+            self.remove_if_empty(topic, key);
         }
     }
 
@@ -142,14 +142,14 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
     pub(crate) fn wake_each(
         &mut self,
         topic: &str,
-        selects: impl Fn(&Wanted) -> bool,
-        wish: impl Fn(&T) -> Wish,
+        selects: impl Fn(&SubscriptionFilter) -> bool,
+        interest: impl Fn(&T) -> WakeInterest,
         woken: &mut Vec<T>,
     ) {
         let Some(lists) = self.topics.get_mut(topic) else { return };
         let has_many_keys = lists.len() > 1;
         let mut results = BTreeMap::new();
-        let mut selects_once = |filter: &Arc<Wanted>| {
+        let mut selects_once = |filter: &Arc<SubscriptionFilter>| {
             // Comparing tags costs less than looking up the result.
             if has_many_keys && filter.reads_messages() {
                 *results.entry(Arc::clone(filter)).or_insert_with(|| selects(filter))
@@ -158,7 +158,7 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
             }
         };
         lists.retain(|_, list| {
-            choose(list, &mut selects_once, &wish, &mut self.deadlines, woken);
+            wake_list(list, &mut selects_once, &interest, &mut self.deadlines, woken);
             !list.is_empty()
         });
         if lists.is_empty() {
@@ -169,7 +169,7 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
     /// Takes all requests of a topic.
     pub(crate) fn wake_topic(&mut self, topic: &str, woken: &mut Vec<T>) {
         for entry in self.topics.remove(topic).into_iter().flat_map(HashMap::into_values).flat_map(in_order) {
-            self.deadlines.remove(&(entry.until, entry.id));
+            self.deadlines.remove(&(entry.deadline, entry.id));
             woken.push(entry.request);
         }
     }
@@ -186,10 +186,10 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
             let Some(list) = self.topics.get_mut(&topic).and_then(|lists| lists.get_mut(&key)) else {
                 continue;
             };
-            due.extend(extract(list, |entry| looked_at(entry).until <= now));
-            self.forget_empty(&topic, &key);
+            due.extend(extract(list, |entry| count_visit(entry).deadline <= now));
+            self.remove_if_empty(&topic, &key);
         }
-        due.sort_unstable_by_key(|entry| (entry.until, entry.id));
+        due.sort_unstable_by_key(|entry| (entry.deadline, entry.id));
         due.into_iter().map(|entry| entry.request).collect()
     }
 
@@ -201,12 +201,12 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
     }
 
     /// Drops the requests for which `is_gone` is true, such as those of closed connections.
-    pub(crate) fn discard(&mut self, is_gone: impl Fn(&T) -> bool) {
+    pub(crate) fn discard(&mut self, should_discard: impl Fn(&T) -> bool) {
         let deadlines = &mut self.deadlines;
         self.topics.retain(|_, lists| {
             lists.retain(|_, list| {
-                for entry in extract(list, |entry| is_gone(&entry.request)) {
-                    deadlines.remove(&(entry.until, entry.id));
+                for entry in extract(list, |entry| should_discard(&entry.request)) {
+                    deadlines.remove(&(entry.deadline, entry.id));
                 }
                 !list.is_empty()
             });
@@ -215,13 +215,13 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
     }
 
     /// Removes a list, and its topic, when it is empty.
-    fn forget_empty<Q>(&mut self, topic: &str, key: &Q)
+    fn remove_if_empty<Q>(&mut self, topic: &str, key: &Q)
     where
         K: Borrow<Q>,
         Q: Eq + Hash + ?Sized,
     {
         let Some(lists) = self.topics.get_mut(topic) else { return };
-        if lists.get(key).is_some_and(List::is_empty) {
+        if lists.get(key).is_some_and(RequestList::is_empty) {
             lists.remove(key);
         }
         if lists.is_empty() {
@@ -230,28 +230,30 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
     }
 }
 
-fn choose<K, T>(
-    list: &mut List<T>,
-    mut selects: impl FnMut(&Arc<Wanted>) -> bool,
-    wish: &impl Fn(&T) -> Wish,
+fn wake_list<K, T>(
+    list: &mut RequestList<T>,
+    mut selects: impl FnMut(&Arc<SubscriptionFilter>) -> bool,
+    interest: &impl Fn(&T) -> WakeInterest,
     deadlines: &mut Deadlines<K>,
     woken: &mut Vec<T>,
 ) {
-    let selected: SmallVec<&mut Vec<Entry<T>>, 4> =
+    let selected: SmallVec<&mut Vec<HeldEntry<T>>, 4> =
         list.iter_mut().filter_map(|(filter, entries)| selects(filter).then_some(entries)).collect();
     if selected.is_empty() {
         return;
     }
-    let takers =
-        selected.iter().filter_map(|entries| entries.iter().find(|entry| wish(&entry.request) == Wish::Take));
+    let takers = selected
+        .iter()
+        .filter_map(|entries| entries.iter().find(|entry| interest(&entry.request) == WakeInterest::Take));
     let taker = takers.map(|entry| entry.id).min();
     for entries in selected {
         let end = entries.partition_point(|entry| taker.is_none_or(|taker| entry.id <= taker));
         // The taker is woken even if its client has just left, because no later request is.
-        let is_woken =
-            |entry: &mut Entry<T>| Some(entry.id) == taker || wish(&entry.request) != Wish::Nothing;
+        let is_woken = |entry: &mut HeldEntry<T>| {
+            Some(entry.id) == taker || interest(&entry.request) != WakeInterest::Ignore
+        };
         for entry in entries.extract_if(..end, is_woken) {
-            deadlines.remove(&(entry.until, entry.id));
+            deadlines.remove(&(entry.deadline, entry.id));
             woken.push(entry.request);
         }
     }
@@ -259,26 +261,26 @@ fn choose<K, T>(
 }
 
 /// Takes the requests for which `leaves` is true.
-fn extract<T>(list: &mut List<T>, leaves: impl Fn(&Entry<T>) -> bool) -> Vec<Entry<T>> {
+fn extract<T>(list: &mut RequestList<T>, should_take: impl Fn(&HeldEntry<T>) -> bool) -> Vec<HeldEntry<T>> {
     let mut taken = Vec::new();
     list.retain(|_, entries| {
-        taken.extend(entries.extract_if(.., |entry| leaves(entry)));
+        taken.extend(entries.extract_if(.., |entry| should_take(entry)));
         !entries.is_empty()
     });
     taken
 }
 
 /// All requests of a list, the longest waiting first.
-fn in_order<T>(list: List<T>) -> Vec<Entry<T>> {
+fn in_order<T>(list: RequestList<T>) -> Vec<HeldEntry<T>> {
     let mut entries: Vec<_> = list.into_values().flatten().collect();
     entries.sort_unstable_by_key(|entry| entry.id);
     entries
 }
 
 /// Counts the visited entries for the tests.
-fn looked_at<T>(entry: &Entry<T>) -> &Entry<T> {
+fn count_visit<T>(entry: &HeldEntry<T>) -> &HeldEntry<T> {
     #[cfg(test)]
-    tests::LOOKED.set(tests::LOOKED.get() + 1);
+    tests::VISITED.set(tests::VISITED.get() + 1);
     entry
 }
 
@@ -291,36 +293,36 @@ mod tests {
 
     thread_local! {
         /// The number of requests that were visited to find the ones to take.
-        pub(super) static LOOKED: Cell<usize> = const { Cell::new(0) };
+        pub(super) static VISITED: Cell<usize> = const { Cell::new(0) };
     }
 
     #[test]
     fn a_message_wakes_those_who_read_it_and_the_first_of_each_list_that_takes_it() {
         let now = Instant::now();
         let mut held = HeldTable::new(9);
-        for (group, wish) in [
-            ("G", (Wish::Nothing, 1)),
-            ("G", (Wish::Look, 2)),
-            ("G", (Wish::Take, 3)),
-            ("G", (Wish::Take, 4)),
-            ("H", (Wish::Take, 5)),
+        for (group, interest) in [
+            ("G", (WakeInterest::Ignore, 1)),
+            ("G", (WakeInterest::Read, 2)),
+            ("G", (WakeInterest::Take, 3)),
+            ("G", (WakeInterest::Take, 4)),
+            ("H", (WakeInterest::Take, 5)),
         ] {
-            held.hold("T", group.to_owned(), Arc::new(Wanted::All), now, wish).unwrap();
+            held.hold("T", group.to_owned(), Arc::new(SubscriptionFilter::All), now, interest).unwrap();
         }
         let mut woken = Vec::new();
-        held.wake_each("T", |_| true, |(wish, _)| *wish, &mut woken);
+        held.wake_each("T", |_| true, |(interest, _)| *interest, &mut woken);
         woken.sort_unstable_by_key(|(_, number)| *number);
-        assert_eq!(woken, [(Wish::Look, 2), (Wish::Take, 3), (Wish::Take, 5)]);
+        assert_eq!(woken, [(WakeInterest::Read, 2), (WakeInterest::Take, 3), (WakeInterest::Take, 5)]);
         assert_eq!(held.count("T", "G", |_| true), 2);
         woken.clear();
-        held.wake("T", "G", |_| true, |(wish, _)| *wish, &mut woken);
-        held.wake("T", "G", |_| true, |(wish, _)| *wish, &mut woken);
-        assert_eq!(woken, [(Wish::Take, 4)]);
-        assert_eq!(held.take_all(), [(Wish::Nothing, 1)]);
+        held.wake("T", "G", |_| true, |(interest, _)| *interest, &mut woken);
+        held.wake("T", "G", |_| true, |(interest, _)| *interest, &mut woken);
+        assert_eq!(woken, [(WakeInterest::Take, 4)]);
+        assert_eq!(held.take_all(), [(WakeInterest::Ignore, 1)]);
     }
 
-    fn sql(amount: usize) -> Arc<Wanted> {
-        Arc::new(Wanted::parse("SQL92", &format!("amount > {amount}")).unwrap())
+    fn sql(amount: usize) -> Arc<SubscriptionFilter> {
+        Arc::new(SubscriptionFilter::parse("SQL92", &format!("amount > {amount}")).unwrap())
     }
 
     #[test]
@@ -330,7 +332,7 @@ mod tests {
             held.hold("T", number % 5, sql(number % 2), Instant::now(), number).unwrap();
         }
         let evaluations = Cell::new(0);
-        let refuses = |_: &Wanted| {
+        let refuses = |_: &SubscriptionFilter| {
             evaluations.set(evaluations.get() + 1);
             false
         };
@@ -348,7 +350,7 @@ mod tests {
         }
         for taker in 1..5 {
             let mut woken = Vec::new();
-            held.wake_each("T", |filter| *filter != *sql(9), |_| Wish::Take, &mut woken);
+            held.wake_each("T", |filter| *filter != *sql(9), |_| WakeInterest::Take, &mut woken);
             assert_eq!(woken, [taker]);
         }
         assert_eq!(held.topics["T"][&0].len(), 1, "a filter leaves with its last request");
@@ -359,35 +361,36 @@ mod tests {
         let now = Instant::now();
         let at = |seconds| now + Duration::from_secs(seconds);
         let mut held = HeldTable::new(4);
-        let first = held.hold("T", 0, Arc::new(Wanted::All), at(9), 1).unwrap();
-        held.hold("T", 0, Arc::new(Wanted::All), at(2), 2).unwrap();
-        held.hold("T", 1, Arc::new(Wanted::All), at(1), 3).unwrap();
-        held.hold("U", 0, Arc::new(Wanted::All), at(9), 4).unwrap();
-        assert_eq!(held.hold("T", 0, Arc::new(Wanted::All), now, 5), Err(5));
+        let first = held.hold("T", 0, Arc::new(SubscriptionFilter::All), at(9), 1).unwrap();
+        held.hold("T", 0, Arc::new(SubscriptionFilter::All), at(2), 2).unwrap();
+        held.hold("T", 1, Arc::new(SubscriptionFilter::All), at(1), 3).unwrap();
+        held.hold("U", 0, Arc::new(SubscriptionFilter::All), at(9), 4).unwrap();
+        assert_eq!(held.hold("T", 0, Arc::new(SubscriptionFilter::All), now, 5), Err(5));
         assert_eq!(
             (held.take_due(now), held.take_due(at(3)), held.take_due(at(3))),
             (vec![], vec![3, 2], vec![])
         );
         assert_eq!((held.take("T", &0, first), held.take("T", &0, first)), (Some(1), None));
-        held.hold("T", 0, Arc::new(Wanted::All), now, 6).unwrap();
-        held.hold("T", 1, Arc::new(Wanted::All), now, 7).unwrap();
+        held.hold("T", 0, Arc::new(SubscriptionFilter::All), now, 6).unwrap();
+        held.hold("T", 1, Arc::new(SubscriptionFilter::All), now, 7).unwrap();
         held.discard(|request| *request == 6);
         let mut woken = Vec::new();
         held.wake_topic("T", &mut woken);
-        held.wake("U", &0, |_| true, |_| Wish::Look, &mut woken);
+        held.wake("U", &0, |_| true, |_| WakeInterest::Read, &mut woken);
         assert_eq!((woken, held.len()), (vec![7, 4], 0));
         assert!(held.topics.is_empty() && held.deadlines.is_empty());
     }
 
     #[test]
-    fn requests_of_one_list_that_expire_together_are_each_looked_at_once() {
+    fn requests_of_one_list_that_expire_together_are_each_visited_once() {
         let now = Instant::now();
         let mut held = HeldTable::new(1000);
         for back in 0..1000 {
-            held.hold("T", 0, Arc::new(Wanted::All), now - Duration::from_millis(back), back).unwrap();
+            held.hold("T", 0, Arc::new(SubscriptionFilter::All), now - Duration::from_millis(back), back)
+                .unwrap();
         }
-        let before = LOOKED.get();
-        assert_eq!((held.take_due(now).len(), LOOKED.get() - before), (1000, 1000));
+        let before = VISITED.get();
+        assert_eq!((held.take_due(now).len(), VISITED.get() - before), (1000, 1000));
         assert!(held.len() == 0 && held.topics.is_empty());
     }
 }

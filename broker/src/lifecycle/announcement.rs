@@ -14,7 +14,7 @@ use crate::parts::BrokerParts;
 use crate::request::Forwarder;
 
 /// How often a replica checks whether the group knows its address.
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the check, on a replica.
 pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>, forwarder: &Arc<Forwarder>) {
@@ -22,12 +22,12 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>, forwarder: &Arc<For
         return;
     }
     let (parts, forwarder) = (Arc::clone(parts), Arc::clone(forwarder));
-    tasks.until_stopped("raft announcement", async move { keep_announced(&parts, &forwarder).await });
+    tasks.spawn_until_stopped("raft announcement", async move { run(&parts, &forwarder).await });
 }
 
-async fn keep_announced(parts: &BrokerParts, forwarder: &Forwarder) {
+async fn run(parts: &BrokerParts, forwarder: &Forwarder) {
     loop {
-        let zone = group_zone::to_announce(parts);
+        let zone = group_zone::zone_to_announce(parts);
         if let Some(replica) = parts.log.replica().filter(|replica| !replica.is_announced() || zone.is_some())
         {
             let address = replica.address().to_string().into();
@@ -37,10 +37,13 @@ async fn keep_announced(parts: &BrokerParts, forwarder: &Forwarder) {
             if let Some(zone) = &zone {
                 request.ext_fields.insert(ZONE_NAME, zone);
             }
-            if let Some(answer) = forwarder.ask_leader(request).await {
-                tracing::debug!(code = answer.code, "announced this replica's client address to the leader");
+            if let Some(response) = forwarder.call_leader(request).await {
+                tracing::debug!(
+                    code = response.code,
+                    "announced this replica's client address to the leader"
+                );
             }
         }
-        parts.runtime.grid().sleep(PERIOD).await;
+        parts.runtime.grid().sleep(CHECK_INTERVAL).await;
     }
 }

@@ -14,54 +14,54 @@ use crate::log::raft::RaftReplica;
 use crate::parts::BrokerParts;
 
 /// How often the address is checked.
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// For so long after the start each check looks the name up, since caches may still have the address of a predecessor.
-const UNSETTLED_FOR: Duration = Duration::from_secs(120);
+const WARM_UP_DURATION: Duration = Duration::from_secs(120);
 /// How often the name is looked up afterwards.
-const SETTLED_PERIOD: Duration = Duration::from_secs(10);
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Starts the lookups, on a replica whose configuration has host names.
 pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
     let Some(replica) = parts.log.replica() else { return };
-    if is_name(&parts.identity.advertised)
-        || replica.other_raft_addresses().iter().any(|member| is_name(member))
+    if is_host_name(&parts.identity.advertised)
+        || replica.other_raft_addresses().iter().any(|member| is_host_name(member))
     {
         let parts = Arc::clone(parts);
-        tasks.until_stopped("host names", async move { run(&parts).await });
+        tasks.spawn_until_stopped("host names", async move { run(&parts).await });
     }
 }
 
-fn is_name(address: &str) -> bool {
+fn is_host_name(address: &str) -> bool {
     address.parse::<SocketAddr>().is_err()
 }
 
 async fn run(parts: &BrokerParts) {
     let replica = parts.log.replica().expect("only a replica starts this");
-    let settled_at = parts.runtime.now() + UNSETTLED_FOR;
+    let warm_up_end = parts.runtime.now() + WARM_UP_DURATION;
     loop {
         replica.other_raft_addresses().iter().for_each(|member| parts.network.resolver().prefetch(member));
-        if is_name(&parts.identity.advertised) {
-            let age_max = if parts.runtime.now() < settled_at { Duration::ZERO } else { SETTLED_PERIOD };
-            follow_own_name(parts, replica, age_max).await;
+        if is_host_name(&parts.identity.advertised) {
+            let age_max = if parts.runtime.now() < warm_up_end { Duration::ZERO } else { LOOKUP_INTERVAL };
+            refresh_own_address(parts, replica, age_max).await;
         }
-        parts.runtime.grid().sleep(PERIOD).await;
+        parts.runtime.grid().sleep(CHECK_INTERVAL).await;
     }
 }
 
-async fn follow_own_name(parts: &BrokerParts, replica: &RaftReplica, age_max: Duration) {
+async fn refresh_own_address(parts: &BrokerParts, replica: &RaftReplica, age_max: Duration) {
     let name = &*parts.identity.advertised;
     let bound = parse_ip(&parts.config.get().broker.bind_address).filter(|ip| !ip.is_unspecified());
-    let found = parts.network.resolver().addresses(name, age_max).await;
-    let mut found: Vec<IpAddr> = found.iter().map(SocketAddr::ip).collect();
+    let resolved = parts.network.resolver().addresses(name, age_max).await;
+    let mut resolved: Vec<IpAddr> = resolved.iter().map(SocketAddr::ip).collect();
     // Debian's /etc/hosts gives a machine's own name the address 127.0.1.1, which leads each other member to itself.
-    if found.iter().any(IpAddr::is_loopback)
-        && let Some(outward) = outward_ip(parts, replica, bound).await
+    if resolved.iter().any(IpAddr::is_loopback)
+        && let Some(external) = external_ip(parts, replica, bound).await
     {
-        found.iter_mut().filter(|ip| ip.is_loopback()).for_each(|ip| *ip = outward);
+        resolved.iter_mut().filter(|ip| ip.is_loopback()).for_each(|ip| *ip = external);
     }
     let is_own = |ip| bound.map_or_else(|| parts.network.has_ip(ip), |bound| bound == ip);
     let former = replica.address();
-    let address = SocketAddr::new(choose(former.ip(), &found, is_own), former.port());
+    let address = SocketAddr::new(choose_ip(former.ip(), &resolved, is_own), former.port());
     if address != former {
         tracing::info!(name, %former, %address, "this replica's address has changed; announcing it to the group");
         replica.set_address(address);
@@ -76,13 +76,13 @@ async fn follow_own_name(parts: &BrokerParts, replica: &RaftReplica, age_max: Du
 }
 
 /// The address at which members on other machines reach this one.
-async fn outward_ip(parts: &BrokerParts, replica: &RaftReplica, bound: Option<IpAddr>) -> Option<IpAddr> {
+async fn external_ip(parts: &BrokerParts, replica: &RaftReplica, bound: Option<IpAddr>) -> Option<IpAddr> {
     if bound.is_some() {
         return bound;
     }
     let mut members = Vec::new();
     for member in replica.other_raft_addresses() {
-        members.extend(parts.network.resolver().addresses(&member, SETTLED_PERIOD).await);
+        members.extend(parts.network.resolver().addresses(&member, LOOKUP_INTERVAL).await);
     }
     members.retain(|member| !member.ip().is_loopback());
     members.sort_by_key(SocketAddr::is_ipv6);
@@ -91,9 +91,9 @@ async fn outward_ip(parts: &BrokerParts, replica: &RaftReplica, bound: Option<Ip
 
 /// Chooses among the current address and those of the name. An address of this machine comes first, so that a stale answer cannot
 /// displace it; behind NAT there is none. The family stays, because the size of a message id depends on it.
-fn choose(current: IpAddr, found: &[IpAddr], is_own: impl Fn(IpAddr) -> bool) -> IpAddr {
-    let same_family = found.iter().copied().filter(|ip| ip.is_ipv4() == current.is_ipv4());
-    let rank = |ip: &IpAddr| (is_own(*ip), found.contains(ip), *ip == current);
+fn choose_ip(current: IpAddr, resolved: &[IpAddr], is_own: impl Fn(IpAddr) -> bool) -> IpAddr {
+    let same_family = resolved.iter().copied().filter(|ip| ip.is_ipv4() == current.is_ipv4());
+    let rank = |ip: &IpAddr| (is_own(*ip), resolved.contains(ip), *ip == current);
     same_family.chain([current]).max_by_key(rank).unwrap_or(current)
 }
 
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn an_own_address_comes_first_and_then_one_of_the_name() {
         let ip = |number: u8| IpAddr::from([10, 0, 0, number]);
-        for (case, current, found, chosen) in [
+        for (case, current, resolved, chosen) in [
             ("the cache has expired", 7, &[1][..], 1),
             ("another cache is still stale", 1, &[7], 1),
             ("behind NAT", 7, &[7, 8], 7),
@@ -112,8 +112,12 @@ mod tests {
             ("the name has another interface than the default route", 1, &[2], 2),
             ("the name is unknown", 1, &[], 1),
         ] {
-            let found: Vec<_> = found.iter().copied().map(ip).collect();
-            assert_eq!(choose(ip(current), &found, |one| one <= ip(2)), ip(chosen), "{case}");
+            let resolved: Vec<_> = resolved.iter().copied().map(ip).collect();
+            assert_eq!(
+                choose_ip(ip(current), &resolved, |candidate| candidate <= ip(2)),
+                ip(chosen),
+                "{case}"
+            );
         }
     }
 }

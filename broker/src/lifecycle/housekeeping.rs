@@ -9,22 +9,22 @@ use crate::admin::{sample_machine, sample_queues};
 use crate::client::{FILTER_FILE, FilterRecorder};
 use crate::message::light_queues_max;
 use crate::parts::BrokerParts;
-use crate::stats::{Counts, Span, Totals, disk_watch};
+use crate::stats::{MessageTotals, StatSpan, ThroughputCounts, disk_watch};
 
 /// How often noted consumer offsets are proposed. While there are none, the log asks for them once a second.
-const NOTED_PERIOD: Duration = Duration::from_millis(200);
+const OFFSET_PROPOSAL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to look for silent clients. Source: RocketMQ `ClientHousekeepingService`.
-const SILENT_CLIENTS_PERIOD: Duration = Duration::from_secs(10);
+const CLIENT_EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Starts all periodic work.
 pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
     let every = |name: &str, period: Duration, work: fn(&BrokerParts)| {
         let parts = Arc::clone(parts);
-        tasks.every(name, period, move || work(&parts));
+        tasks.spawn_periodic(name, period, move || work(&parts));
     };
-    tasks.until_stopped("noted offsets", keep_gathering(Arc::clone(parts)));
-    tasks.until_stopped("light queues", keep_room_for_light_queues(Arc::clone(parts)));
+    tasks.spawn_until_stopped("noted offsets", run_offset_proposals(Arc::clone(parts)));
+    tasks.spawn_until_stopped("light queues", run_light_queue_cleanup(Arc::clone(parts)));
     let recorder = FilterRecorder {
         clients: Arc::clone(&parts.clients),
         shared_config: Arc::clone(&parts.shared_config),
@@ -33,44 +33,44 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
         path: parts.config.get().root_dir().join("config").join(FILTER_FILE),
         runtime: parts.runtime.clone(),
     };
-    tasks.until_stopped("differing filters", recorder.start());
-    every("silent clients", SILENT_CLIENTS_PERIOD, |parts| parts.clients.expire());
-    every("relayed clients", SILENT_CLIENTS_PERIOD, |parts| {
+    tasks.spawn_until_stopped("differing filters", recorder.start());
+    every("silent clients", CLIENT_EXPIRY_INTERVAL, |parts| parts.clients.expire());
+    every("relayed clients", CLIENT_EXPIRY_INTERVAL, |parts| {
         parts.relayed_clients.expire(parts.log.is_leader())
     });
-    let (there, mut level) = (Arc::clone(parts), store::DiskLevel::default());
-    tasks.every("disk", parts.config.get().store.clean_interval.duration(), move || {
-        let (config, now_ms) = (there.config.get(), there.runtime.unix_ms());
-        disk_watch::look(&mut level, &there.store, &there.stats.disk, &config, now_ms);
+    let (task_parts, mut level) = (Arc::clone(parts), store::DiskLevel::default());
+    tasks.spawn_periodic("disk", parts.config.get().store.clean_interval.duration(), move || {
+        let (config, now_ms) = (task_parts.config.get(), task_parts.runtime.unix_ms());
+        disk_watch::check(&mut level, &task_parts.store, &task_parts.stats.disk, &config, now_ms);
     });
     // Messages before the end of the first second belong to the first rate.
     sample_rates(parts);
     every("rates", SECOND, sample_rates);
-    every("put times", Span::Minute.period(), |parts| {
-        if let Ok(figures) = parts.store.figures() {
-            parts.stats.put_latency.sample(figures.put_times_fine);
+    every("put times", StatSpan::Minute.period(), |parts| {
+        if let Ok(stats) = parts.store.stats() {
+            parts.stats.put_latency.sample(stats.put_times_fine);
         }
     });
-    for span in [Span::Minute, Span::Hour, Span::Day] {
-        tasks.until_stopped(format!("statistics: {span:?}"), keep_sampling(Arc::clone(parts), span));
+    for span in [StatSpan::Minute, StatSpan::Hour, StatSpan::Day] {
+        tasks.spawn_until_stopped(format!("statistics: {span:?}"), run_sampling(Arc::clone(parts), span));
     }
 }
 
-async fn keep_gathering(parts: Arc<BrokerParts>) {
+async fn run_offset_proposals(parts: Arc<BrokerParts>) {
     loop {
-        let rest_until = parts.runtime.grid().after(parts.runtime.now(), SECOND);
-        parts.offsets.activity.pause(NOTED_PERIOD, rest_until).await;
-        parts.log.gather();
+        let idle_until = parts.runtime.grid().deadline_after(parts.runtime.now(), SECOND);
+        parts.offsets.activity.pause(OFFSET_PROPOSAL_INTERVAL, idle_until).await;
+        parts.log.flush_buffered();
     }
 }
 
 /// Deletes the light queues without messages while more than half of the allowed ones exist.
-async fn keep_room_for_light_queues(parts: Arc<BrokerParts>) {
+async fn run_light_queue_cleanup(parts: Arc<BrokerParts>) {
     loop {
         parts.runtime.grid().sleep(parts.config.get().broker.lite_ttl_check.duration()).await;
         let queues = parts.store.light();
-        let is_short = queues.len() > light_queues_max(&parts.config.get()) / 2 || queues.is_full();
-        if is_short
+        let is_near_limit = queues.len() > light_queues_max(&parts.config.get()) / 2 || queues.is_full();
+        if is_near_limit
             && parts.log.is_leader()
             && let Err(error) = parts.writer.delete_empty_light_queues().await
         {
@@ -80,34 +80,34 @@ async fn keep_room_for_light_queues(parts: Arc<BrokerParts>) {
 }
 
 /// Takes the snapshots of the statistics. With many topics that takes too long for a network thread.
-async fn keep_sampling(parts: Arc<BrokerParts>, span: Span) {
+async fn run_sampling(parts: Arc<BrokerParts>, span: StatSpan) {
     loop {
         parts.runtime.grid().sleep(span.period()).await;
-        let sampled = Arc::clone(&parts);
+        let task_parts = Arc::clone(&parts);
         let sample = move || {
-            sampled.stats.sample(span, sampled.runtime.unix_ms());
-            if span == Span::Minute {
-                sample_queues(&sampled);
+            task_parts.stats.sample(span, task_parts.runtime.unix_ms());
+            if span == StatSpan::Minute {
+                sample_queues(&task_parts);
             }
         };
-        parts.runtime.blocking(sample).await;
+        parts.runtime.run_blocking(sample).await;
     }
 }
 
 fn sample_rates(parts: &BrokerParts) {
-    let figures = match parts.store.figures() {
-        Ok(figures) => figures,
+    let stats = match parts.store.stats() {
+        Ok(stats) => stats,
         Err(error) => return tracing::debug!(%error, "failed to sample statistics"),
     };
-    let counts = Counts {
-        put: figures.put_messages,
-        found: figures.get_found,
-        missed: figures.get_missed,
-        transferred: figures.get_messages,
+    let counts = ThroughputCounts {
+        put: stats.put_messages,
+        found: stats.get_found,
+        missed: stats.get_missed,
+        transferred: stats.get_messages,
     };
     let now_ms = parts.runtime.unix_ms();
     parts.stats.throughput.sample(now_ms, counts);
-    let totals = Totals { put: figures.put_messages, got: figures.get_messages };
+    let totals = MessageTotals { put: stats.put_messages, read: stats.get_messages };
     parts.stats.day_totals.lock().tick_now(&parts.runtime, totals);
-    sample_machine(parts, &figures);
+    sample_machine(parts, &stats);
 }

@@ -9,9 +9,9 @@ use std::time::Duration;
 use crate::parts::BrokerParts;
 
 /// An append that has been running for this long may hang.
-const APPEND_MAX: Duration = Duration::from_secs(1);
+const APPEND_STALL_MAX: Duration = Duration::from_secs(1);
 /// How often such an append is looked at.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Probes the broker for each liveness check. Never returns.
 pub(crate) async fn serve_checks(parts: Arc<BrokerParts>) {
@@ -23,14 +23,14 @@ pub(crate) async fn probe(parts: &Arc<BrokerParts>) {
     if let Some(log) = parts.raft_log() {
         log.ping().await;
     }
-    let there = Arc::clone(parts);
+    let task_parts = Arc::clone(parts);
     let take_locks = move || {
-        drop(there.topics.read());
-        drop(there.groups.read());
-        drop(there.clients.read());
+        drop(task_parts.topics.read());
+        drop(task_parts.groups.read());
+        drop(task_parts.clients.read());
     };
-    parts.runtime.blocking(take_locks).await;
-    while parts.store.append_stalled() > APPEND_MAX {
-        tokio::time::sleep(LOOK).await;
+    parts.runtime.run_blocking(take_locks).await;
+    while parts.store.append_stalled() > APPEND_STALL_MAX {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

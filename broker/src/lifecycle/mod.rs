@@ -7,6 +7,6 @@ pub(crate) mod housekeeping;
 pub(crate) mod liveness;
 pub(crate) mod planned_stop;
 pub(crate) mod readiness;
-pub(crate) mod request_rows;
+pub(crate) mod request_handlers;
 pub(crate) mod services;
 pub(crate) mod store_watch;

@@ -14,37 +14,37 @@ use crate::parts::BrokerParts;
 use crate::request::{Forwarder, Listeners};
 
 /// How often a stop checks whether it may continue.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A stop continues when no producer is connected, and no request was forwarded for this long.
-const QUIET: Duration = Duration::from_millis(1_000);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// How long a stop waits for another leader if there is none.
-const SUCCESSOR_WITHIN: Duration = Duration::from_secs(1);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most leadership transfers of one stop: a group that is stopped as a whole would otherwise pass the leadership in a circle.
 const TRANSFERS_MAX: u32 = 2;
 /// How long a stop waits for a virtual IP to leave. keepalived needs up to three failed checks, which are a second apart or more.
-const ADDRESS_LEAVES_WITHIN: Duration = Duration::from_secs(10);
+const VIRTUAL_IP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The brokers of one process that still redirect their remoting clients. Each of them holds a receiver.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Redirects(tokio::sync::watch::Sender<()>);
+pub(crate) struct RedirectBarrier(tokio::sync::watch::Sender<()>);
 
 /// Returns when the broker may stop.
-pub(crate) async fn hand_over(
+pub(crate) async fn transfer_and_drain(
     parts: &BrokerParts,
     forwarder: &Forwarder,
     listeners: &Listeners,
     grpc: Option<&GrpcEndpoint>,
-    redirects: &Redirects,
+    redirects: &RedirectBarrier,
 ) {
-    let own = redirects.0.subscribe();
+    let redirect_guard = redirects.0.subscribe();
     redirect_remoting_clients(parts, forwarder).await;
-    drop(own);
+    drop(redirect_guard);
     // One ready broker keeps a virtual IP on this machine. If another one stopped before it, its routes would lead to a closed port.
     redirects.0.closed().await;
     // A failed check moves a virtual IP, and makes some balancers reset connections. So the remoting clients leave first.
-    let noticed_at = parts.health.close();
+    let drained_at = parts.health.close();
     release_virtual_ip(parts, listeners, grpc).await;
-    let left = noticed_at.saturating_duration_since(tokio::time::Instant::now());
+    let left = drained_at.saturating_duration_since(tokio::time::Instant::now());
     if !left.is_zero() {
         tracing::info!(
             ?left,
@@ -68,16 +68,16 @@ async fn release_virtual_ip(parts: &BrokerParts, listeners: &Listeners, grpc: Op
     if parts.network.has_ip(ip) {
         listeners.reset_connections_to(ip);
     }
-    let give_up = parts.runtime.now() + ADDRESS_LEAVES_WITHIN.min(config.raft.hand_over_wait.duration());
-    while parts.runtime.now() < give_up && parts.network.has_ip(ip) {
+    let deadline = parts.runtime.now() + VIRTUAL_IP_TIMEOUT.min(config.raft.hand_over_wait.duration());
+    while parts.runtime.now() < deadline && parts.network.has_ip(ip) {
         grpc.into_iter().for_each(GrpcEndpoint::refuse_receives_unless_ready);
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn redirect_remoting_clients(parts: &BrokerParts, forwarder: &Forwarder) {
     let wait = parts.config.get().raft.hand_over_wait.duration();
-    let give_up = parts.runtime.now() + wait;
+    let deadline = parts.runtime.now() + wait;
     let withdrawn_at = parts.config.get().has_group_address().then(|| {
         parts.registration.withdraw_group_address();
         parts.runtime.now()
@@ -85,11 +85,11 @@ async fn redirect_remoting_clients(parts: &BrokerParts, forwarder: &Forwarder) {
     // A replica that becomes the leader again while it waits transfers the leadership again.
     for _ in 0..TRANSFERS_MAX {
         let Some(replica) = parts.log.replica() else { return };
-        if !replica.hand_over().await {
+        if !replica.transfer_before_stop().await {
             return;
         }
-        wait_for_clients(parts, forwarder, (wait, give_up), withdrawn_at).await;
-        if !parts.log.is_leader() || parts.runtime.now() >= give_up {
+        wait_for_clients(parts, forwarder, (wait, deadline), withdrawn_at).await;
+        if !parts.log.is_leader() || parts.runtime.now() >= deadline {
             return;
         }
     }
@@ -110,12 +110,12 @@ fn log_wait(parts: &BrokerParts, wait: Duration) {
 async fn wait_for_clients(
     parts: &BrokerParts,
     forwarder: &Forwarder,
-    (wait, give_up): (Duration, Instant),
+    (wait, deadline): (Duration, Instant),
     withdrawn_at: Option<Instant>,
 ) {
-    let began = parts.runtime.now();
-    let mut last_forwarded = (forwarder.forwarded(), began);
-    let mut last_followed = began;
+    let started = parts.runtime.now();
+    let mut last_forwarded = (forwarder.forwarded(), started);
+    let mut last_followed = started;
     let mut is_logged = false;
     loop {
         let now = parts.runtime.now();
@@ -124,8 +124,8 @@ async fn wait_for_clients(
             last_followed = now;
         }
         let routed_since = followed_since.map(|since| since.max(withdrawn_at.unwrap_or(since)));
-        let until = routed_since.map_or(last_followed + SUCCESSOR_WITHIN, |since| since + wait);
-        if now >= until.min(give_up) || parts.log.is_leader() {
+        let until = routed_since.map_or(last_followed + SUCCESSOR_TIMEOUT, |since| since + wait);
+        if now >= until.min(deadline) || parts.log.is_leader() {
             return;
         }
         let forwarded = forwarder.forwarded();
@@ -134,13 +134,13 @@ async fn wait_for_clients(
         }
         // A producer keeps its connection when it moves to the new leader, so its move cannot be detected.
         let has_producers = parts.clients.read().has_producers();
-        if !is_logged && followed_since.is_some() && (has_producers || last_forwarded.1 > began) {
+        if !is_logged && followed_since.is_some() && (has_producers || last_forwarded.1 > started) {
             log_wait(parts, wait);
             is_logged = true;
         }
-        if followed_since.is_some() && !has_producers && now >= last_forwarded.1 + QUIET {
+        if followed_since.is_some() && !has_producers && now >= last_forwarded.1 + IDLE_TIMEOUT {
             return;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -13,9 +13,9 @@ use crate::parts::BrokerParts;
 use crate::request::Forwarder;
 
 /// The time between two samples: while something is wrong, while a balancer watches, and otherwise.
-const FAILING_PERIOD: Duration = Duration::from_millis(50);
-const WATCHED_PERIOD: Duration = Duration::from_millis(250);
-const IDLE_PERIOD: Duration = Duration::from_secs(1);
+const FAILING_INTERVAL: Duration = Duration::from_millis(50);
+const WATCHED_INTERVAL: Duration = Duration::from_millis(250);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a sample waits for the entries that a follower lacks.
 const COUNTED_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How much longer than its timeout an election may take.
@@ -27,31 +27,34 @@ pub(crate) async fn watch(parts: Arc<BrokerParts>, forwarder: Arc<Forwarder>) {
     let grace = parts.config.get().raft.election_max.duration() + ELECTION_MARGIN;
     let mut leadership = parts.log.leadership();
     // These add up periods, and not the clock's time: a process that was paused has learned nothing of its group meanwhile.
-    let mut failing_for = grace;
-    let mut leaderless_for = Duration::ZERO;
+    let mut failing_time = grace;
+    let mut leaderless_time = Duration::ZERO;
     loop {
-        let began = tokio::time::Instant::now();
-        let passes = check_ready(&parts).await.is_ok();
-        let waited = began.elapsed().min(COUNTED_WAIT_MAX);
-        failing_for = if passes { Duration::ZERO } else { failing_for + waited + FAILING_PERIOD };
-        leaderless_for =
-            if hears_leader(&parts, replica) { Duration::ZERO } else { leaderless_for + FAILING_PERIOD };
-        parts.health.set(if passes && parts.log.is_leader() {
+        let started = tokio::time::Instant::now();
+        let is_ready = check_ready(&parts).await.is_ok();
+        let waited = started.elapsed().min(COUNTED_WAIT_MAX);
+        failing_time = if is_ready { Duration::ZERO } else { failing_time + waited + FAILING_INTERVAL };
+        leaderless_time = if has_leader_contact(&parts, replica) {
+            Duration::ZERO
+        } else {
+            leaderless_time + FAILING_INTERVAL
+        };
+        parts.health.set(if is_ready && parts.log.is_leader() {
             Readiness::Leading
-        } else if failing_for < grace {
+        } else if failing_time < grace {
             Readiness::Ready
-        } else if leaderless_for < grace {
+        } else if leaderless_time < grace {
             Readiness::Unready
         } else {
-            Readiness::CutOff
+            Readiness::Disconnected
         });
-        if leaderless_for.is_zero() {
-            forwarder.forget_unserved();
+        if leaderless_time.is_zero() {
+            forwarder.clear_unserved();
         } else if parts.health.sheds_clients() && parts.config.get().has_group_address() {
             forwarder.reset_unserved();
         }
-        if passes {
-            let period = if parts.health.is_watched() { WATCHED_PERIOD } else { IDLE_PERIOD };
+        if is_ready {
+            let period = if parts.health.has_balancer() { WATCHED_INTERVAL } else { IDLE_INTERVAL };
             let grid = parts.runtime.grid();
             tokio::select! {
                 biased;
@@ -59,17 +62,17 @@ pub(crate) async fn watch(parts: Arc<BrokerParts>, forwarder: Arc<Forwarder>) {
                 () = grid.sleep(period) => {}
             }
         } else {
-            tokio::time::sleep(FAILING_PERIOD).await;
+            tokio::time::sleep(FAILING_INTERVAL).await;
         }
     }
 }
 
 /// Whether this replica leads, or can forward to a leader.
-fn hears_leader(parts: &BrokerParts, replica: &RaftReplica) -> bool {
+fn has_leader_contact(parts: &BrokerParts, replica: &RaftReplica) -> bool {
     let leadership = parts.log.leadership().borrow().clone();
     match leadership {
-        Leadership::Follows { term, leader } => {
-            leader.is_some() && !replica.leader_went_silent(term) && !has_lost_leader(parts)
+        Leadership::Follower { term, leader } => {
+            leader.is_some() && !replica.leader_was_unresponsive(term) && !has_lost_leader(parts)
         }
         _ => parts.log.has_lease(),
     }

@@ -7,12 +7,12 @@ use runtime::Activity;
 
 use super::group_zone;
 use crate::admin;
-use crate::auth::keep_dropping_expired_passwords;
-use crate::delay::{self, DelayParts};
+use crate::auth::run_password_expiry;
+use crate::delay::{self, DelayServiceParts};
 use crate::error::BrokerError;
-use crate::feature::Service;
-use crate::floor::{self, MoverParts};
+use crate::feature::BackgroundService;
 use crate::parts::BrokerParts;
+use crate::pin::{self, MoverParts};
 use crate::request::Forwarder;
 use crate::timer::{self, TimerParts};
 use crate::transaction::{self, CheckService};
@@ -22,13 +22,13 @@ pub(crate) fn start(
     parts: &Arc<BrokerParts>,
     tasks: &Tasks,
     forwarder: &Arc<Forwarder>,
-) -> Result<Vec<Box<dyn Service>>, BrokerError> {
+) -> Result<Vec<Box<dyn BackgroundService>>, BrokerError> {
     // Before the services begin, so that they miss no change.
     let mut leadership = parts.log.leadership();
     parts.long_polling.start(tasks, &parts.runtime);
     parts.repeated_sends.start(tasks, Arc::clone(&parts.topics), Arc::clone(&parts.store));
     parts.pop.start(tasks);
-    let delays = delay::start(DelayParts {
+    let delays = delay::start(DelayServiceParts {
         writer: Arc::clone(&parts.writer),
         topics: Arc::clone(&parts.topics),
         feature: Arc::clone(&parts.delay),
@@ -43,12 +43,12 @@ pub(crate) fn start(
         progress: Arc::clone(&parts.timers),
         rocketmq: Arc::clone(&parts.timer.rocketmq),
     })?;
-    transaction::follow(tasks, &parts.questions, forwarder);
-    let transaction_checks = CheckService::start(&parts.questions, &parts.offsets, &parts.config)?;
-    floor::start(
+    transaction::start_check_relay(tasks, &parts.transaction_checker, forwarder);
+    let transaction_checks = CheckService::start(&parts.transaction_checker, &parts.offsets, &parts.config)?;
+    pin::start(
         tasks,
         MoverParts {
-            floor: Arc::clone(&parts.floor),
+            retention_pin: Arc::clone(&parts.retention_pin),
             writer: Arc::clone(&parts.writer),
             delays: Arc::clone(&parts.delay),
             timers: Arc::clone(&parts.timers),
@@ -59,20 +59,16 @@ pub(crate) fn start(
     );
     let activities = [&parts.delay.activity, &parts.timers.activity, &parts.transaction_table.activity]
         .map(Activity::clone);
-    tasks.until_stopped("leadership of services", async move {
+    tasks.spawn_until_stopped("leadership of services", async move {
         while leadership.changed().await.is_ok() {
-            activities.iter().for_each(Activity::note);
+            activities.iter().for_each(Activity::signal);
         }
     });
     admin::follow_shared_config(parts, tasks);
     group_zone::start(tasks, parts);
-    tasks.until_stopped(
+    tasks.spawn_until_stopped(
         "expired passwords",
-        keep_dropping_expired_passwords(
-            Arc::clone(&parts.users),
-            Arc::clone(&parts.log),
-            parts.runtime.clone(),
-        ),
+        run_password_expiry(Arc::clone(&parts.users), Arc::clone(&parts.log), parts.runtime.clone()),
     );
     parts.accounts.iter().for_each(|accounts| accounts.watch(tasks));
     Ok(vec![Box::new(delays), Box::new(timers), Box::new(transaction_checks)])

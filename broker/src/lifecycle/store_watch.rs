@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use disk::Disk;
-use runtime::{Next, Wake, Work, Worker};
+use runtime::{NextStep, Wake, Work, Worker};
 
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
 
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The disk that is pinned to the directories of a store.
 pub(crate) struct StoreWatch(Arc<dyn Disk>);
@@ -25,14 +25,14 @@ impl StoreWatch {
 }
 
 impl Work for StoreWatch {
-    fn step(&mut self, now: Instant) -> Next {
-        if let Some(path) = self.0.displaced() {
+    fn step(&mut self, now: Instant) -> NextStep {
+        if let Some(path) = self.0.displaced_path() {
             daemon::fatal(format_args!(
                 "{} was moved or deleted while its broker ran, or a volume was mounted over it. Put a moved store back before the next \
                  start. After a mount, start the broker again: what it has stored so far stays below the mount point",
                 path.display()
             ));
         }
-        Next::At(now + PERIOD)
+        NextStep::At(now + CHECK_INTERVAL)
     }
 }

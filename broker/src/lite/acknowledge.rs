@@ -5,45 +5,45 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use progress::{Answer, Answered, DeliveryId, Holder, Receipt};
+use progress::{AckAction, AckResult, DeliveryId, LeaseOwner, ReceiptHandle};
 use protocol::header::{AckMessageRequestHeader, LiteLeasesRequestHeader};
-use protocol::{RequestCode, Text, light};
+use protocol::{RequestCode, Text, light_queue};
 use store::StoreError;
 
-use super::change::{Bound, Operation};
+use super::change::{BoundGroup, LiteOperation};
 use super::receive;
 use super::service::LiteService;
-use super::session::Verdict;
-use super::table::Entry;
+use super::session::LoggedAck;
+use super::table::GroupEntry;
 use crate::client::check_name;
 use crate::consumer_group::Group;
 use crate::error::BrokerError;
 use crate::log::LogError;
-use crate::message::SendBack;
+use crate::message::SendBackService;
 use crate::pop::{
-    self, DeliveredMessage, DeliveryOwner, InFlight, LeaseAction, LeaseRequest, OpenRecord, Target,
-    lite_topic_of, malformed_handle,
+    self, AckTarget, DeliveredMessage, DeliveryOwner, InFlightState, LeaseAction, LeaseRequest,
+    UnackedRecord, lite_topic_of, malformed_handle,
 };
-use crate::request::{self, Reply, Request, Row, Run, signed, unsigned};
+use crate::request::{self, HandlerSpec, Reply, Request, Runner, signed, unsigned};
 
 /// Lets a row of POP serve lite consumers too, who use some of its codes.
-pub(crate) fn share_row(service: &Arc<LiteService>, row: Row) -> Row {
+pub(crate) fn share_handler(service: &Arc<LiteService>, spec: HandlerSpec) -> HandlerSpec {
     let service = Arc::clone(service);
     let is_lite = |request: &Request| {
         !lite_topic_of(request).is_empty() || request.command.ext_fields.get("isLiteConsumer") == Some("true")
     };
-    let handler: Option<fn(&Arc<LiteService>, Request, Reply)> = match row.code {
+    let handler: Option<fn(&Arc<LiteService>, Request, Reply)> = match spec.code {
         RequestCode::AckMessage => Some(pop::acknowledge),
-        RequestCode::ChangeMessageInvisibleTime => Some(pop::hide),
+        RequestCode::ChangeMessageInvisibleTime => Some(pop::change_invisible),
         RequestCode::Notification => Some(receive::notify),
         _ => None,
     };
-    let run = match (handler, row.run) {
-        (Some(handler), Run::Replies(other)) => Run::Replies(Box::new(move |request, reply| {
+    let runner = match (handler, spec.runner) {
+        (Some(handler), Runner::Deferred(other)) => Runner::Deferred(Box::new(move |request, reply| {
             if is_lite(&request) { handler(&service, request, reply) } else { other(request, reply) }
         })),
-        (None, Run::Waits(other)) if row.code == RequestCode::ForwardToDeadLetters => {
-            Run::Waits(Box::new(move |request| {
+        (None, Runner::Task(other)) if spec.code == RequestCode::ForwardToDeadLetters => {
+            Runner::Task(Box::new(move |request| {
                 if is_lite(&request) {
                     Box::pin(pop::forward_to_dead_letters(Arc::clone(&service), request))
                 } else {
@@ -51,22 +51,22 @@ pub(crate) fn share_row(service: &Arc<LiteService>, row: Row) -> Row {
                 }
             }))
         }
-        (_, run) => run,
+        (_, runner) => runner,
     };
-    Row { run, ..row }
+    HandlerSpec { runner, ..spec }
 }
 
 /// LITE_LEASES: the lease request of a lite consumer. Its body has a line `popTime liteTopic` for each delivery.
-pub(super) fn leases(service: &Arc<LiteService>, request: &Request) -> request::Answer {
+pub(super) fn leases(service: &Arc<LiteService>, request: &Request) -> request::HandlerResult {
     let LiteLeasesRequestHeader { client_id, consumer_group: group, lease_action } = request.header()?;
     check_name("clientId", &client_id)?;
     service.check_lease()?;
     let parent = Text::from(service.group(&group)?.1.parent.as_str());
-    let action = LeaseAction::named(&lease_action)?;
-    if let Some(entry) = service.table().lock().get_mut(Bound { parent: &parent, group: &group })
+    let action = LeaseAction::from_name(&lease_action)?;
+    if let Some(entry) = service.table().lock().get_mut(BoundGroup { parent: &parent, group: &group })
         && let Some(consumer) = entry.dispatch.consumers.get_mut(client_id.as_str())
     {
-        consumer.heard_at = service.table().now().at;
+        consumer.last_seen_at = service.table().now().at;
     }
     let listed = std::str::from_utf8(request.body()).unwrap_or_default().lines().filter_map(|line| {
         let (popped_ms, name) = line.split_once(' ')?;
@@ -81,16 +81,16 @@ pub(super) fn delivered_message(parent: &Text, name: &str, popped_ms: i64, offse
     DeliveredMessage { topic: parent.clone(), lite_topic: name.into(), id }
 }
 
-fn bound(target: Target<'_>) -> Bound<'_> {
-    Bound { parent: target.topic, group: target.group }
+fn bound_group(target: AckTarget<'_>) -> BoundGroup<'_> {
+    BoundGroup { parent: target.topic, group: target.group }
 }
 
 impl DeliveryOwner for LiteService {
-    fn in_flight(&self) -> &InFlight {
+    fn in_flight(&self) -> &InFlightState {
         &self.parts.in_flight
     }
 
-    fn dead_letters(&self) -> &SendBack {
+    fn dead_letters(&self) -> &SendBackService {
         &self.parts.dead_letters
     }
 
@@ -99,9 +99,9 @@ impl DeliveryOwner for LiteService {
     }
 
     fn check(&self, request: &Request, header: &AckMessageRequestHeader) -> Result<DeliveryId, BrokerError> {
-        light::validate_lite_topic(lite_topic_of(request))?;
-        let popped_ms =
-            Receipt::popped_ms_of(&header.extra_info).ok_or_else(|| malformed_handle(&header.extra_info))?;
+        light_queue::validate_lite_topic(lite_topic_of(request))?;
+        let popped_ms = ReceiptHandle::parse_popped_ms(&header.extra_info)
+            .ok_or_else(|| malformed_handle(&header.extra_info))?;
         self.check_lease()?;
         if header.offset < 0 {
             self.check_exists(&header.topic, lite_topic_of(request), header.offset)?;
@@ -110,71 +110,72 @@ impl DeliveryOwner for LiteService {
     }
 
     /// A suspension and a release apply to the whole delivery.
-    fn answer(
+    fn apply_ack(
         self: &Arc<Self>,
-        target: Target<'_>,
-        answer: Answer,
-        respond: impl FnOnce(Result<Answered, BrokerError>) + Send + 'static,
+        target: AckTarget<'_>,
+        action: AckAction,
+        respond: impl FnOnce(Result<AckResult, BrokerError>) + Send + 'static,
     ) {
         let (bound, name, DeliveryId { popped_ms, offset, .. }) =
-            (bound(target), target.lite_topic, target.id);
+            (bound_group(target), target.lite_topic, target.id);
         let now_ms = self.table().now().ms;
         let after = |ms: i64| now_ms.saturating_add(ms.max(0));
-        let verdict = match pop::mark_retry(answer, popped_ms, now_ms) {
-            Answer::Done => Verdict::Done(offset),
-            Answer::After(ms) => Verdict::Hide(offset, after(ms)),
-            Answer::Suspend(ms) => Verdict::Suspend(after(ms)),
-            Answer::Return => Verdict::Return(offset),
-            Answer::Release => Verdict::Release,
-            Answer::Renew(ms, by) => {
-                return respond(Ok(if self.renew(target, ms, by) {
-                    Answered::Done
+        let logged_ack = match pop::mark_retry(action, popped_ms, now_ms) {
+            AckAction::Done => LoggedAck::Done(offset),
+            AckAction::RetryAfter(ms) => LoggedAck::Hide(offset, after(ms)),
+            AckAction::Suspend(ms) => LoggedAck::Suspend(after(ms)),
+            AckAction::Return => LoggedAck::Return(offset),
+            AckAction::Release => LoggedAck::Release,
+            AckAction::Renew(ms, owner) => {
+                return respond(Ok(if self.renew(target, ms, owner) {
+                    AckResult::Accepted
                 } else {
-                    Answered::TooLate
+                    AckResult::Expired
                 }));
             }
         };
         // A receive that has claimed the session may get into the log first. No later one claims it before the verdict is there.
-        let begun = self.table().lock().get_mut(bound).and_then(|Entry { state, dispatch }| {
+        let started = self.table().lock().get_mut(bound).and_then(|GroupEntry { state, dispatch }| {
             let (name, session) = state.sessions.get_key_value(name)?;
-            let is_open =
+            let is_unacked =
                 session.delivery_at(popped_ms)?.find(offset).is_some_and(|message| !message.is_done);
-            (is_open || matches!(verdict, Verdict::Suspend(_) | Verdict::Release)).then(|| {
-                *dispatch.hiding.entry(Arc::clone(name)).or_default() += 1;
+            (is_unacked || matches!(logged_ack, LoggedAck::Suspend(_) | LoggedAck::Release)).then(|| {
+                *dispatch.pending_acks.entry(Arc::clone(name)).or_default() += 1;
                 (
                     Arc::clone(name),
-                    if dispatch.claimed.contains(name) { Answered::TooLate } else { Answered::Done },
+                    if dispatch.claimed.contains(name) { AckResult::Expired } else { AckResult::Accepted },
                 )
             })
         });
-        let Some((name, answered)) = begun else {
+        let Some((name, ack_result)) = started else {
             return respond(
-                self.check_exists(bound.parent, name, signed(offset)).map(|()| Answered::TooLate),
+                self.check_exists(bound.parent, name, signed(offset)).map(|()| AckResult::Expired),
             );
         };
-        let change = bound.change(&Operation::Answer(name.to_string(), popped_ms, verdict));
+        let change = bound.change(&LiteOperation::Ack(name.to_string(), popped_ms, logged_ack));
         let (table, parent, group) =
             (Arc::clone(&self.parts.feature.table), target.topic.clone(), target.group.clone());
-        let done = move |outcome: Result<(), LogError>| {
-            let (mut groups, bound) = (table.lock(), Bound { parent: &parent, group: &group });
-            groups.get_mut(bound).into_iter().for_each(|entry| entry.end_hiding(&name));
-            table.watch_timers(&mut groups, bound);
+        let done = move |result: Result<(), LogError>| {
+            let (mut groups, bound) = (table.lock(), BoundGroup { parent: &parent, group: &group });
+            groups.get_mut(bound).into_iter().for_each(|entry| entry.finish_ack(&name));
+            table.schedule_wakeup(&mut groups, bound);
             drop(groups);
-            respond(outcome.map(|()| answered).map_err(Into::into));
+            respond(result.map(|()| ack_result).map_err(Into::into));
         };
         self.propose(change, Box::new(done));
     }
 
     /// The lease is in the leader's memory, and covers the whole delivery.
-    fn renew(&self, target: Target<'_>, ms: i64, by: Holder) -> bool {
+    fn renew(&self, target: AckTarget<'_>, ms: i64, owner: LeaseOwner) -> bool {
         let (mut groups, popped_ms) = (self.table().lock(), target.id.popped_ms);
-        let Some(Entry { state, dispatch }) = groups.get_mut(bound(target)) else { return false };
+        let Some(GroupEntry { state, dispatch }) = groups.get_mut(bound_group(target)) else { return false };
         let Some((name, session)) = state.sessions.get_key_value(target.lite_topic) else { return false };
-        let is_leased =
-            session.delivery_at(popped_ms).is_some_and(|last| last.open().any(|one| one.held_by == by));
+        let is_leased = session
+            .delivery_at(popped_ms)
+            .is_some_and(|last| last.unacked().any(|message| message.held_by == owner));
         if is_leased {
-            let lasts = Duration::from_millis(unsigned(ms.min(progress::RENEWED_MS_MAX)));
-            dispatch.renew(name, popped_ms, self.table().now().at + lasts);
+            let duration = Duration::from_millis(unsigned(ms.min(progress::RENEW_MS_MAX)));
+            dispatch.renew(name, popped_ms, self.table().now().at + duration);
         }
         is_leased
     }
@@ -182,13 +183,13 @@ impl DeliveryOwner for LiteService {
     fn leased_to(&self, group: &str, client: &str) -> Result<Vec<DeliveredMessage>, BrokerError> {
         let parent = Text::from(self.group(group)?.1.parent.as_str());
         let groups = self.table().lock();
-        let Some(Entry { state, .. }) = groups.get(Bound { parent: &parent, group }) else {
+        let Some(GroupEntry { state, .. }) = groups.get(BoundGroup { parent: &parent, group }) else {
             return Ok(Vec::new());
         };
         let mut messages = Vec::new();
         for name in state.delivered_to(client, None) {
             let Some(last) = &state.session(name).delivery else { continue };
-            let leased = last.open().filter(|message| message.held_by.is_client());
+            let leased = last.unacked().filter(|message| message.held_by.is_client());
             messages.extend(
                 leased.map(|message| delivered_message(&parent, name, last.popped_ms, message.offset)),
             );
@@ -196,15 +197,15 @@ impl DeliveryOwner for LiteService {
         Ok(messages)
     }
 
-    fn read_open(&self, target: Target<'_>) -> Result<Option<OpenRecord>, BrokerError> {
-        let message = self.table().lock().get(bound(target)).and_then(|entry| {
+    fn read_unacked(&self, target: AckTarget<'_>) -> Result<Option<UnackedRecord>, BrokerError> {
+        let message = self.table().lock().get(bound_group(target)).and_then(|entry| {
             let last = entry.state.session(target.lite_topic).delivery_at(target.id.popped_ms)?;
             last.find(target.id.offset).filter(|message| !message.is_done).copied()
         });
         let (Some(message), store) = (message, &self.parts.writer.store) else { return Ok(None) };
         match store.any_message_at(message.position)? {
             None if message.position >= store.commit_log_min() => {
-                Err(StoreError::RecordDamaged { position: message.position }.into())
+                Err(StoreError::RecordCorrupt { position: message.position }.into())
             }
             record => Ok(Some((record, message.count.saturating_add(1)))),
         }
@@ -217,8 +218,13 @@ impl LiteService {
         if self.parts.topics.get(parent).is_none() {
             return Err(BrokerError::TopicUnknown { topic: parent.chars().take(255).collect() });
         }
-        let end =
-            self.parts.writer.store.light().get(&light::queue_of(parent, name)).map_or(0, |queue| queue.end);
+        let end = self
+            .parts
+            .writer
+            .store
+            .light()
+            .get(&light_queue::queue_of(parent, name))
+            .map_or(0, |queue| queue.end);
         if offset < 0 || unsigned(offset) > end {
             Err(BrokerError::LiteOffsetUnknown { offset, end })
         } else {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::session::{Attempt, Expected, Progress, Verdict};
+use super::session::{ExpectedState, LiteProgress, LoggedAck, ReceiveAttempt};
 use crate::state::{Change, TableId, decode};
 
 /// The table's number in the log.
@@ -10,21 +10,21 @@ pub(super) const TABLE: TableId = TableId::Lite;
 
 /// A group, with the parent that it is bound to. One that is bound to another parent is another one here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Bound<'a> {
+pub(super) struct BoundGroup<'a> {
     pub(super) parent: &'a str,
     pub(super) group: &'a str,
 }
 
-impl Bound<'_> {
+impl BoundGroup<'_> {
     /// The change that does this to the group.
-    pub(super) fn change(self, operation: &Operation) -> Change {
+    pub(super) fn change(self, operation: &LiteOperation) -> Change {
         Change::new(TABLE, &(operation, self.parent, self.group))
     }
 }
 
 /// What a new subscriber of a lite topic means for the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Joining {
+pub(super) enum JoinPolicy {
     /// Nothing.
     Shares,
     /// They lose their subscriptions. With `true`, the group then begins at the first message again.
@@ -34,31 +34,32 @@ pub(super) enum Joining {
 }
 
 /// The messages of one lite topic in a delivery: offset, position, and the number of earlier deliveries.
-pub(super) type Handed = (String, Expected, Vec<(u64, u64, u32)>);
+pub(super) type SessionDelivery = (String, ExpectedState, Vec<(u64, u64, u32)>);
 
 /// Sessions, each with its new progress.
-pub(super) type Moves = Vec<(String, Option<Expected>, Progress)>;
+pub(super) type SessionMoves = Vec<(String, Option<ExpectedState>, LiteProgress)>;
 
 /// What a change does. Names are those of lite topics, without prefix and parent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Operation {
+pub(super) enum LiteOperation {
     /// Adds names to a client's set.
-    Subscribe { client: String, names: Vec<String>, joining: Joining },
+    Subscribe { client: String, names: Vec<String>, joining: JoinPolicy },
     /// Takes names from it. With `resets`, the group then begins at their first messages again.
     Unsubscribe { client: String, names: Vec<String>, resets: bool },
     /// Gives a client messages of each session that is still as expected. Outside a wildcard group it must still subscribe to it.
     Deliver {
-        to: Attempt,
+        to: ReceiveAttempt,
         at_ms: i64,
         visible_ms: i64,
         is_leased: bool,
         is_wildcard: bool,
-        sessions: Vec<Handed>,
+        sessions: Vec<SessionDelivery>,
     },
     /// A verdict on the delivery of this time.
-    Answer(String, i64, Verdict),
+    #[serde(rename = "Answer")]
+    Ack(String, i64, LoggedAck),
     /// Sets the progress of sessions and ends their deliveries; of those with an expectation only if it holds.
-    Move(Moves),
+    Move(SessionMoves),
     /// Removes the group.
     Remove,
 }
@@ -72,7 +73,7 @@ pub(super) fn is_subscription(change: &[u8]) -> bool {
 pub(super) fn is_reset(change: &[u8]) -> bool {
     change.starts_with(br#"[{"Move""#)
         && matches!(
-            decode::<(Operation, String, String)>(TABLE, change),
-            Ok((Operation::Move(moves), ..)) if moves.iter().any(|(_, expected, _)| expected.is_none())
+            decode::<(LiteOperation, String, String)>(TABLE, change),
+            Ok((LiteOperation::Move(moves), ..)) if moves.iter().any(|(_, expected, _)| expected.is_none())
         )
 }

@@ -3,60 +3,60 @@
 use std::sync::Arc;
 
 use disk::{Bug, planted};
-use protocol::light;
-use store::{LightQueues, Shards};
+use protocol::light_queue;
+use store::{LightQueues, ShardedMap};
 
-use super::dispatch::{ALL, Dispatch, Now, ReadyQueue};
-use super::group_state::GroupState;
-use super::session::Session;
+use super::dispatch::{ClockReading, GroupDispatch, ReadyQueue, WILDCARD_CLIENT};
+use super::group_state::LiteGroupState;
+use super::session::LiteSession;
 
 /// The most sessions that one look checks, and that it takes from a scan.
 const CHECKED_MAX: usize = 256;
 const SCANNED_MAX: usize = 128;
 
 /// A session that a receive reads, as it was then.
-pub(super) struct Claimed {
+pub(super) struct ClaimedSession {
     pub(super) name: Arc<str>,
-    pub(super) session: Session,
+    pub(super) session: LiteSession,
     pub(super) from: u64,
     pub(super) count_max: usize,
 }
 
 /// What one look at a client's ready queue finds.
-pub(super) enum Looked {
-    Claimed(Vec<Claimed>),
+pub(super) enum ClaimResult {
+    ClaimedSession(Vec<ClaimedSession>),
     /// There are messages, and the receive takes none.
     Available,
     /// There are messages, but the table has no room for their session.
-    NoRoom,
+    TableFull,
     /// Nothing yet, and there is more to look at.
     More,
     Nothing,
 }
 
 /// One look of a receive at its group.
-pub(super) struct Look<'a> {
-    pub(super) state: &'a GroupState,
+pub(super) struct SessionClaimer<'a> {
+    pub(super) state: &'a LiteGroupState,
     pub(super) queues: &'a LightQueues,
     pub(super) parent: &'a str,
     pub(super) client: &'a str,
     pub(super) is_wildcard: bool,
     /// Whether a response has messages of only one lite topic.
-    pub(super) takes_one: bool,
-    pub(super) has_room: bool,
+    pub(super) single_lite_topic: bool,
+    pub(super) has_capacity: bool,
     /// When this broker began to lead.
-    pub(super) began: Now,
-    pub(super) now: Now,
+    pub(super) leader_since: ClockReading,
+    pub(super) now: ClockReading,
 }
 
-impl Look<'_> {
+impl SessionClaimer<'_> {
     /// Takes the client's ready queue out of `dispatch`, with its name there. A new one has all sessions to scan.
-    pub(super) fn take_ready_queue(&self, dispatch: &mut Dispatch) -> (Box<str>, ReadyQueue) {
-        let name = if self.is_wildcard { ALL } else { self.client };
+    pub(super) fn take_ready_queue(&self, dispatch: &mut GroupDispatch) -> (Box<str>, ReadyQueue) {
+        let name = if self.is_wildcard { WILDCARD_CLIENT } else { self.client };
         dispatch.ready_queues.remove_entry(name).unwrap_or_else(|| {
             let mut ready = ReadyQueue::default();
             if self.is_wildcard {
-                ready.unscanned_shards = Shards::<()>::NUMBERS;
+                ready.unscanned_shards = ShardedMap::<()>::SHARD_RANGE;
             } else if let Some(set) = self.state.clients.get(self.client) {
                 ready.unscanned.extend(set.names.iter().cloned());
             }
@@ -65,55 +65,63 @@ impl Look<'_> {
     }
 
     /// Claims the next sessions of the ready queue, for so many messages. Each is emptied before the next.
-    pub(super) fn claim(&self, dispatch: &mut Dispatch, ready: &mut ReadyQueue, mut wanted: u64) -> Looked {
+    pub(super) fn claim(
+        &self,
+        dispatch: &mut GroupDispatch,
+        ready: &mut ReadyQueue,
+        mut remaining: u64,
+    ) -> ClaimResult {
         self.scan(ready);
-        let (mut claimed, mut otherwise) = (Vec::new(), None);
+        let (mut claimed, mut fallback) = (Vec::new(), None);
         for _ in 0..CHECKED_MAX {
             let Some(name) = ready.first().cloned() else { break };
             let session = self.state.session(&name);
             let unread =
                 self.is_free(dispatch, &name, session).then(|| self.unread(&name, session)).flatten();
-            if unread.is_some() && wanted == 0 {
+            if unread.is_some() && remaining == 0 {
                 // Another receive of this ready queue need not wait for this one's disk and log.
                 ready.wakeup.notify_one();
-                otherwise = Some(Looked::Available);
+                fallback = Some(ClaimResult::Available);
                 break;
             }
             ready.remove_first();
             let Some(unread) = unread else { continue };
-            if !self.has_room && *session == Session::default() {
+            if !self.has_capacity && *session == LiteSession::default() {
                 ready.push(&name);
-                otherwise = Some(Looked::NoRoom);
+                fallback = Some(ClaimResult::TableFull);
                 continue;
             }
-            let count = wanted.min(unread.end - unread.start);
-            wanted = if self.takes_one { 0 } else { wanted - count };
+            let count = remaining.min(unread.end - unread.start);
+            remaining = if self.single_lite_topic { 0 } else { remaining - count };
             dispatch.claimed.insert(Arc::clone(&name));
             let (session, from, count_max) = (session.clone(), unread.start, count as usize);
-            claimed.push(Claimed { name, session, from, count_max });
+            claimed.push(ClaimedSession { name, session, from, count_max });
         }
-        match otherwise {
-            _ if !claimed.is_empty() => Looked::Claimed(claimed),
-            Some(looked) => looked,
-            None if ready.has_work() => Looked::More,
-            None => Looked::Nothing,
+        match fallback {
+            _ if !claimed.is_empty() => ClaimResult::ClaimedSession(claimed),
+            Some(claim_result) => claim_result,
+            None if ready.has_work() => ClaimResult::More,
+            None => ClaimResult::Nothing,
         }
     }
 
-    fn may_get(&self, session: &Session) -> bool {
+    fn may_receive(&self, session: &LiteSession) -> bool {
         self.is_wildcard || session.has_subscriber(self.client)
     }
 
     /// Whether the client may get the session's messages now. One that a consumer holds gets a timer.
-    fn is_free(&self, dispatch: &mut Dispatch, name: &Arc<str>, session: &Session) -> bool {
-        if !self.may_get(session) || dispatch.claimed.contains(name) || dispatch.hiding.contains_key(name) {
+    fn is_free(&self, dispatch: &mut GroupDispatch, name: &Arc<str>, session: &LiteSession) -> bool {
+        if !self.may_receive(session)
+            || dispatch.claimed.contains(name)
+            || dispatch.pending_acks.contains_key(name)
+        {
             return false;
         }
         let until_ms = session
             .delivery
             .as_deref()
-            .map(|last| dispatch.hidden_until_ms(name, last, self.began, self.now))
-            .max(dispatch.dead_in_use_until_ms.get(name).copied());
+            .map(|last| dispatch.invisible_until_ms(name, last, self.leader_since, self.now))
+            .max(dispatch.blocked_until_ms.get(name).copied());
         let until_ms = until_ms.filter(|until_ms| *until_ms > self.now.ms && !planted(Bug::LiteTwoHolders));
         if until_ms.is_some() {
             dispatch.set_timer(name, until_ms);
@@ -122,9 +130,9 @@ impl Look<'_> {
     }
 
     /// The offsets that the group has not finished, if there are any.
-    fn unread(&self, name: &str, session: &Session) -> Option<std::ops::Range<u64>> {
-        let queue = self.queues.get(&light::queue_of(self.parent, name))?;
-        Some(session.progress.offset_in(queue.begins_at).unwrap_or(queue.first)..queue.end)
+    fn unread(&self, name: &str, session: &LiteSession) -> Option<std::ops::Range<u64>> {
+        let queue = self.queues.get(&light_queue::queue_of(self.parent, name))?;
+        Some(session.progress.offset_in(queue.first_position).unwrap_or(queue.first)..queue.end)
             .filter(|unread| !unread.is_empty())
     }
 
@@ -138,7 +146,7 @@ impl Look<'_> {
                 let names = ends
                     .shard(shard)
                     .inspect(|_| seen += 1)
-                    .filter_map(|(queue, _)| light::lite_topic_of(queue));
+                    .filter_map(|(queue, _)| light_queue::lite_topic_of(queue));
                 ready.unscanned.extend(
                     names.filter(|(parent, _)| *parent == self.parent).map(|(_, name)| Arc::from(name)),
                 );

@@ -8,15 +8,15 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use progress::RENEWED_MS_MAX;
+use progress::RENEW_MS_MAX;
 use tokio::sync::Notify;
 
-use super::session::{Delivery, Session};
+use super::session::{LiteDelivery, LiteSession};
 
 /// The ready queue that all clients of a wildcard group share. No client has this id.
-pub(super) const ALL: &str = "";
+pub(super) const WILDCARD_CLIENT: &str = "";
 /// How long a new leader leaves push consumers the messages that its predecessor may have renewed.
-const INHERITED_LEASE: Duration = Duration::from_secs(60);
+const INHERITED_LEASE_TTL: Duration = Duration::from_secs(60);
 
 /// The sessions that may have messages for one client.
 #[derive(Debug, Default)]
@@ -63,64 +63,64 @@ impl ReadyQueue {
 
 /// A client that this leader has heard from.
 #[derive(Debug)]
-pub(super) struct Consumer {
-    pub(super) heard_at: Instant,
+pub(super) struct ConsumerActivity {
+    pub(super) last_seen_at: Instant,
     pub(super) last_access_ms: i64,
     pub(super) last_consume_ms: i64,
 }
 
 /// The two clocks.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Now {
+pub(super) struct ClockReading {
     pub(super) at: Instant,
     pub(super) ms: i64,
 }
 
 /// Retention is about to delete the log before a position. The group gets no message from there meanwhile.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Pause {
+pub(super) struct RetentionPause {
     pub(super) before: u64,
     pub(super) until: Instant,
 }
 
 /// The leader's view of one group.
 #[derive(Debug, Default)]
-pub(super) struct Dispatch {
+pub(super) struct GroupDispatch {
     /// By client id, from its first receive on.
     pub(super) ready_queues: BTreeMap<Box<str>, ReadyQueue>,
-    pub(super) consumers: BTreeMap<Box<str>, Consumer>,
+    pub(super) consumers: BTreeMap<Box<str>, ConsumerActivity>,
     /// Sessions whose messages a receive reads, or whose delivery is on its way to the log.
     pub(super) claimed: HashSet<Arc<str>>,
     /// Sessions for which acknowledgements or changes of an invisible time are on their way to the log, with the number of these.
-    pub(super) hiding: HashMap<Arc<str>, u32>,
-    pub(super) pause: Option<Pause>,
+    pub(super) pending_acks: HashMap<Arc<str>, u32>,
+    pub(super) pause: Option<RetentionPause>,
     /// Sessions whose consumer may still process messages that retention has dead-lettered. The next ones must not overtake them.
-    pub(super) dead_in_use_until_ms: BTreeMap<Arc<str>, i64>,
+    pub(super) blocked_until_ms: BTreeMap<Arc<str>, i64>,
     /// The deliveries that were renewed: the time of each, and the end of its lease.
     leases: HashMap<Arc<str>, (i64, Instant)>,
     /// When sessions with a delivery are looked at again.
     timers: BTreeSet<(i64, Arc<str>)>,
-    timer_of: BTreeMap<Arc<str>, i64>,
+    timer_by_session: BTreeMap<Arc<str>, i64>,
 }
 
-impl Dispatch {
+impl GroupDispatch {
     /// Notes that a session has changed, or is no longer claimed.
-    pub(super) fn offer(&mut self, name: &Arc<str>, session: &Session) {
+    pub(super) fn offer(&mut self, name: &Arc<str>, session: &LiteSession) {
         if session.delivery.is_none() && !self.leases.is_empty() {
             self.leases.remove(name);
         }
         if self.ready_queues.is_empty() {
             return self.set_timer(name, None);
         }
-        self.set_timer(name, session.delivery.as_deref().map(Delivery::visible_ms));
+        self.set_timer(name, session.delivery.as_deref().map(LiteDelivery::visible_ms));
         if session.delivery.is_none() {
             self.push(name, session);
         }
     }
 
     /// Puts a session into the ready queues of its clients.
-    pub(super) fn push(&mut self, name: &Arc<str>, session: &Session) {
-        for client in session.subscribers().iter().map(|client| &**client).chain([ALL]) {
+    pub(super) fn push(&mut self, name: &Arc<str>, session: &LiteSession) {
+        for client in session.subscribers().iter().map(|client| &**client).chain([WILDCARD_CLIENT]) {
             if let Some(ready) = self.ready_queues.get_mut(client)
                 && ready.push(name)
             {
@@ -130,20 +130,20 @@ impl Dispatch {
     }
 
     pub(super) fn set_timer(&mut self, name: &Arc<str>, at_ms: Option<i64>) {
-        if self.timer_of.get(name).copied() == at_ms {
+        if self.timer_by_session.get(name).copied() == at_ms {
             return;
         }
-        if let Some(before) = self.timer_of.remove(name) {
+        if let Some(before) = self.timer_by_session.remove(name) {
             self.timers.remove(&(before, Arc::clone(name)));
         }
         if let Some(at_ms) = at_ms {
-            self.timer_of.insert(Arc::clone(name), at_ms);
+            self.timer_by_session.insert(Arc::clone(name), at_ms);
             self.timers.insert((at_ms, Arc::clone(name)));
         }
     }
 
     pub(super) fn has_timer(&self, name: &str) -> bool {
-        self.timer_of.contains_key(name)
+        self.timer_by_session.contains_key(name)
     }
 
     pub(super) fn next_timer_ms(&self) -> Option<i64> {
@@ -164,16 +164,26 @@ impl Dispatch {
     }
 
     fn lease(&self, name: &str, popped_ms: i64) -> Option<Instant> {
-        self.leases.get(name).filter(|(of, _)| *of == popped_ms).map(|(_, until)| *until)
+        self.leases
+            .get(name)
+            .filter(|(lease_popped_ms, _)| *lease_popped_ms == popped_ms)
+            .map(|(_, until)| *until)
     }
 
     /// Until when a delivery keeps others from its session, at a leader that began at `began`.
-    pub(super) fn hidden_until_ms(&self, name: &str, delivery: &Delivery, began: Now, now: Now) -> i64 {
+    pub(super) fn invisible_until_ms(
+        &self,
+        name: &str,
+        delivery: &LiteDelivery,
+        leader_since: ClockReading,
+        now: ClockReading,
+    ) -> i64 {
         let lease = self.lease(name, delivery.popped_ms);
-        let inherited = (delivery.popped_ms <= began.ms).then(|| began.at + INHERITED_LEASE);
-        let left = lease.max(inherited).filter(|until| delivery.is_leased() && *until > now.at);
-        let leased_ms = left.map_or(0, |until| now.ms + (until - now.at).as_millis() as i64 + 1);
-        delivery.visible_ms().max(leased_ms.min(delivery.popped_ms.saturating_add(RENEWED_MS_MAX)))
+        let inherited =
+            (delivery.popped_ms <= leader_since.ms).then(|| leader_since.at + INHERITED_LEASE_TTL);
+        let active_until = lease.max(inherited).filter(|until| delivery.is_leased() && *until > now.at);
+        let leased_ms = active_until.map_or(0, |until| now.ms + (until - now.at).as_millis() as i64 + 1);
+        delivery.visible_ms().max(leased_ms.min(delivery.popped_ms.saturating_add(RENEW_MS_MAX)))
     }
 
     /// Forgets the ready queues, which are scanned again, and wakes their receives.
@@ -182,7 +192,7 @@ impl Dispatch {
     }
 }
 
-impl Drop for Dispatch {
+impl Drop for GroupDispatch {
     fn drop(&mut self) {
         self.rescan();
     }

@@ -5,18 +5,19 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use store::Shards;
+use store::ShardedMap;
 
 use super::change::TABLE;
-use super::group_state::GroupState;
-use super::session::{Attempt, Delivery, Progress, Session, StoredMessage};
+use super::group_state::LiteGroupState;
+use super::session::{LiteDelivery, LiteProgress, LiteSession, ReceiveAttempt, StoredLiteMessage};
 use crate::state::{StateError, decode, encode};
 
 /// Name, progress, the numbers of its subscribers among the group's clients, and the delivery.
-type StoredSession = (String, Progress, Vec<usize>, Option<(Attempt, i64, Vec<StoredMessage>)>);
+type StoredSession =
+    (String, LiteProgress, Vec<usize>, Option<(ReceiveAttempt, i64, Vec<StoredLiteMessage>)>);
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Row {
+enum SnapshotLine {
     /// The first line, with the version of this format.
     Format(u32),
     Group {
@@ -38,11 +39,11 @@ pub(super) struct FrozenGroup {
     parent: String,
     group: String,
     clients: Vec<Arc<str>>,
-    sessions: Shards<Session>,
+    sessions: ShardedMap<LiteSession>,
 }
 
 impl FrozenGroup {
-    pub(super) fn of(parent: &str, group: &str, state: &GroupState) -> Self {
+    pub(super) fn new(parent: &str, group: &str, state: &LiteGroupState) -> Self {
         let (parent, group) = (parent.to_owned(), group.to_owned());
         Self {
             parent,
@@ -55,73 +56,77 @@ impl FrozenGroup {
 
 /// Encodes groups. Equal groups have equal bytes.
 pub(super) fn encode_groups(groups: Vec<FrozenGroup>) -> Vec<u8> {
-    encode_page(groups, Shards::<()>::NUMBERS)
+    encode_page(groups, ShardedMap::<()>::SHARD_RANGE)
 }
 
 /// Encodes the sessions in some shards. The pages of all shards, one after the other, are read as one table.
 pub(super) fn encode_page(groups: Vec<FrozenGroup>, numbers: Range<usize>) -> Vec<u8> {
     let mut out = Vec::new();
-    let mut put = |row: Row| {
-        out.append(&mut encode(&row));
+    let mut put = |line: SnapshotLine| {
+        out.append(&mut encode(&line));
         out.push(b'\n');
     };
-    put(Row::Format(FORMAT));
+    put(SnapshotLine::Format(FORMAT));
     for FrozenGroup { parent, group, clients, sessions } in groups {
-        put(Row::Group { parent, group, clients: clients.iter().map(|client| client.to_string()).collect() });
-        let stored = |(name, session): (&Arc<str>, &Session)| {
+        put(SnapshotLine::Group {
+            parent,
+            group,
+            clients: clients.iter().map(|client| client.to_string()).collect(),
+        });
+        let stored = |(name, session): (&Arc<str>, &LiteSession)| {
             let numbers =
                 session.subscribers().iter().filter_map(|client| clients.binary_search(client).ok());
             let delivery = session.delivery.as_deref();
             let delivery = delivery.map(|last| {
                 (
-                    Attempt::clone(&last.attempt),
+                    ReceiveAttempt::clone(&last.attempt),
                     last.popped_ms,
-                    last.messages.iter().map(StoredMessage::of).collect(),
+                    last.messages.iter().map(StoredLiteMessage::from_message).collect(),
                 )
             });
             (name.to_string(), session.progress, numbers.collect(), delivery)
         };
         let shards = numbers.clone().map(|number| sessions.sorted_shard(number));
         for shard in shards.filter(|shard| !shard.is_empty()) {
-            put(Row::Sessions(shard.into_iter().map(stored).collect()));
+            put(SnapshotLine::Sessions(shard.into_iter().map(stored).collect()));
         }
     }
-    if numbers.end == Shards::<()>::NUMBERS.end {
-        put(Row::End);
+    if numbers.end == ShardedMap::<()>::SHARD_RANGE.end {
+        put(SnapshotLine::End);
     }
     out
 }
 
 /// Reads the groups, by parent and name.
-pub(super) fn decode_groups(bytes: &[u8]) -> Result<BTreeMap<(String, String), GroupState>, StateError> {
+pub(super) fn decode_groups(bytes: &[u8]) -> Result<BTreeMap<(String, String), LiteGroupState>, StateError> {
     let malformed = |reason: &str| StateError::Malformed { table: TABLE.number(), reason: reason.to_owned() };
-    let (mut groups, mut last, mut known) = (BTreeMap::new(), None, Vec::<Arc<str>>::new());
+    let (mut groups, mut last, mut group_clients) = (BTreeMap::new(), None, Vec::<Arc<str>>::new());
     for line in bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
         match decode(TABLE, line)? {
-            Row::Format(FORMAT) => {}
-            Row::Format(_) => return Err(malformed("a later release has written it")),
-            Row::Group { parent, group, clients } => {
-                known = clients.into_iter().map(Arc::from).collect();
+            SnapshotLine::Format(FORMAT) => {}
+            SnapshotLine::Format(_) => return Err(malformed("a later release has written it")),
+            SnapshotLine::Group { parent, group, clients } => {
+                group_clients = clients.into_iter().map(Arc::from).collect();
                 last = Some((parent, group));
             }
-            Row::Sessions(sessions) => {
+            SnapshotLine::Sessions(sessions) => {
                 let names = last.clone().ok_or_else(|| malformed("sessions have no group"))?;
-                let state: &mut GroupState = groups.entry(names).or_default();
-                for (name, progress, numbers, mut delivery) in sessions {
+                let state: &mut LiteGroupState = groups.entry(names).or_default();
+                for (name, progress, indexes, mut delivery) in sessions {
                     let clients: Option<_> =
-                        numbers.iter().map(|number| known.get(*number).cloned()).collect();
+                        indexes.iter().map(|number| group_clients.get(*number).cloned()).collect();
                     state.set_subscribers(&name, clients.ok_or_else(|| malformed("a client is missing"))?);
                     state.update(&name, &mut |session| {
                         session.progress = progress;
                         session.delivery = delivery.take().map(|(attempt, popped_ms, stored)| {
                             let messages =
                                 stored.into_iter().map(|message| message.to_message(&attempt)).collect();
-                            Box::new(Delivery { attempt: Arc::new(attempt), popped_ms, messages })
+                            Box::new(LiteDelivery { attempt: Arc::new(attempt), popped_ms, messages })
                         });
                     });
                 }
             }
-            Row::End => return Ok(groups),
+            SnapshotLine::End => return Ok(groups),
         }
     }
     Err(malformed("its end is missing"))

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use disk::{Bug, planted};
-use progress::{Holder, OrderedMessage};
-use store::Shards;
+use progress::{LeaseOwner, OrderedMessage};
+use store::ShardedMap;
 
-use super::change::{Handed, Joining, Operation};
-use super::session::{Attempt, Delivery, Progress, Session, digest};
+use super::change::{JoinPolicy, LiteOperation, SessionDelivery};
+use super::session::{LiteDelivery, LiteProgress, LiteSession, ReceiveAttempt, digest};
 use crate::state::Digest;
 
 /// About what a session, a subscriber and a delivered message take in a snapshot, beside the names.
@@ -20,7 +20,7 @@ const MESSAGE_BYTES: usize = 100;
 
 /// Sums over sessions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Sums {
+pub(super) struct SessionTotals {
     pub(super) subscriptions: usize,
     pub(super) deliveries: usize,
     pub(super) offsets: usize,
@@ -29,19 +29,20 @@ pub(super) struct Sums {
     pub(super) digest: Digest,
 }
 
-impl Sums {
-    fn of(name: &str, session: &Session) -> Self {
+impl SessionTotals {
+    fn for_session(name: &str, session: &LiteSession) -> Self {
         let (digest, subscriptions) = (digest(session, name), session.subscribers().len());
-        let of_delivery = session.delivery.as_deref().map_or(0, |Delivery { attempt, messages, .. }| {
-            attempt.client.len() + attempt.id.len() + messages.len() * MESSAGE_BYTES
-        });
+        let delivery_bytes =
+            session.delivery.as_deref().map_or(0, |LiteDelivery { attempt, messages, .. }| {
+                attempt.client.len() + attempt.id.len() + messages.len() * MESSAGE_BYTES
+            });
         Self {
             subscriptions,
             deliveries: session.delivery.is_some().into(),
-            offsets: (session.progress != Progress::default()).into(),
+            offsets: (session.progress != LiteProgress::default()).into(),
             bytes: (SESSION_BYTES + name.len()) * digest.size as usize
                 + subscriptions * SUBSCRIBER_BYTES
-                + of_delivery,
+                + delivery_bytes,
             digest,
         }
     }
@@ -60,37 +61,41 @@ impl Sums {
 #[derive(Debug)]
 pub(super) struct Subscriber {
     /// The list of subscribers of the sessions that it has to itself.
-    alone: Arc<[Arc<str>]>,
+    sole_list: Arc<[Arc<str>]>,
     pub(super) names: BTreeSet<Arc<str>>,
 }
 
 /// One lite group.
 #[derive(Debug, Default)]
-pub(super) struct GroupState {
-    pub(super) sessions: Shards<Session>,
+pub(super) struct LiteGroupState {
+    pub(super) sessions: ShardedMap<LiteSession>,
     pub(super) clients: BTreeMap<Arc<str>, Subscriber>,
     /// The sessions with a delivery, by its receiver.
-    by_receiver: BTreeSet<(Arc<Attempt>, Arc<str>)>,
-    pub(super) sums: Sums,
+    by_receiver: BTreeSet<(Arc<ReceiveAttempt>, Arc<str>)>,
+    pub(super) totals: SessionTotals,
 }
 
-impl GroupState {
+impl LiteGroupState {
     /// Applies an operation, and calls `changed` with each session that may have messages to deliver now, or another delivery.
-    pub(super) fn apply(&mut self, operation: Operation, changed: &mut dyn FnMut(&Arc<str>, &Session)) {
-        let mut update = |state: &mut Self, name: &str, change: &mut dyn FnMut(&mut Session)| {
+    pub(super) fn apply(
+        &mut self,
+        operation: LiteOperation,
+        changed: &mut dyn FnMut(&Arc<str>, &LiteSession),
+    ) {
+        let mut update = |state: &mut Self, name: &str, change: &mut dyn FnMut(&mut LiteSession)| {
             let name = state.update(name, change);
             changed(&name, state.session(&name));
         };
         match operation {
-            Operation::Subscribe { client, names, joining } => {
+            LiteOperation::Subscribe { client, names, joining } => {
                 for name in &names {
                     let known = self.session(name).subscribers();
                     let mut clients: Vec<Arc<str>> =
                         known.iter().filter(|id| ***id != *client).cloned().collect();
-                    let resets = joining == Joining::Evicts(true) && !clients.is_empty();
+                    let resets = joining == JoinPolicy::Evicts(true) && !clients.is_empty();
                     match joining {
-                        Joining::Yields if !clients.is_empty() => continue,
-                        Joining::Evicts(_) if !planted(Bug::LiteEvictionIgnored) => clients.clear(),
+                        JoinPolicy::Yields if !clients.is_empty() => continue,
+                        JoinPolicy::Evicts(_) if !planted(Bug::LiteEvictionIgnored) => clients.clear(),
                         _ => {}
                     }
                     clients.push(client.as_str().into());
@@ -98,7 +103,7 @@ impl GroupState {
                     update(self, name, &mut |session| reset_if(resets, session));
                 }
             }
-            Operation::Unsubscribe { client, names, resets } => {
+            LiteOperation::Unsubscribe { client, names, resets } => {
                 for name in &names {
                     let Some(session) =
                         self.sessions.get(name).filter(|session| session.has_subscriber(&client))
@@ -111,8 +116,9 @@ impl GroupState {
                     update(self, name, &mut |session| reset_if(resets, session));
                 }
             }
-            Operation::Deliver { to, at_ms, visible_ms, is_leased, is_wildcard, sessions } => {
-                let (held_by, attempt) = (Holder::of(is_leased.then_some(to.client.as_str())), Arc::new(to));
+            LiteOperation::Deliver { to, at_ms, visible_ms, is_leased, is_wildcard, sessions } => {
+                let (held_by, attempt) =
+                    (LeaseOwner::from_client_id(is_leased.then_some(to.client.as_str())), Arc::new(to));
                 let message = |&(offset, position, count): &_| OrderedMessage {
                     offset,
                     position,
@@ -122,7 +128,7 @@ impl GroupState {
                     held_by,
                 };
                 for (name, expected, messages) in
-                    sessions.iter().filter(|handed: &&Handed| !handed.2.is_empty())
+                    sessions.iter().filter(|delivery: &&SessionDelivery| !delivery.2.is_empty())
                 {
                     update(self, name, &mut |session| {
                         if session.expected() == *expected
@@ -131,15 +137,15 @@ impl GroupState {
                             let (attempt, messages) =
                                 (Arc::clone(&attempt), messages.iter().map(message).collect());
                             session.delivery =
-                                Some(Box::new(Delivery { attempt, popped_ms: at_ms, messages }));
+                                Some(Box::new(LiteDelivery { attempt, popped_ms: at_ms, messages }));
                         }
                     });
                 }
             }
-            Operation::Answer(name, at_ms, verdict) => {
-                update(self, &name, &mut |session| session.answer(at_ms, verdict))
+            LiteOperation::Ack(name, at_ms, logged_ack) => {
+                update(self, &name, &mut |session| session.apply_ack(at_ms, logged_ack))
             }
-            Operation::Move(moves) => {
+            LiteOperation::Move(moves) => {
                 for (name, expected, to) in moves {
                     update(self, &name, &mut |session| {
                         if expected.is_none_or(|expected| expected == session.expected()) {
@@ -148,33 +154,36 @@ impl GroupState {
                     });
                 }
             }
-            Operation::Remove => *self = Self::default(),
+            LiteOperation::Remove => *self = Self::default(),
         }
     }
 
     /// A session; an empty one if the group has none of this name.
-    pub(super) fn session(&self, name: &str) -> &Session {
-        static EMPTY: Session =
-            Session { progress: Progress { offset: 0, position: 0 }, subscribers: None, delivery: None };
+    pub(super) fn session(&self, name: &str) -> &LiteSession {
+        static EMPTY: LiteSession = LiteSession {
+            progress: LiteProgress { offset: 0, position: 0 },
+            subscribers: None,
+            delivery: None,
+        };
         self.sessions.get(name).unwrap_or(&EMPTY)
     }
 
     /// Changes a session, except for its subscribers. Returns its name.
-    pub(super) fn update(&mut self, name: &str, change: &mut dyn FnMut(&mut Session)) -> Arc<str> {
-        let (name, session) = self.sessions.get_or_insert_with(name, Session::default);
+    pub(super) fn update(&mut self, name: &str, change: &mut dyn FnMut(&mut LiteSession)) -> Arc<str> {
+        let (name, session) = self.sessions.get_or_insert_with(name, LiteSession::default);
         let name = Arc::clone(name);
-        let holder =
-            |session: &Session| session.delivery.as_ref().map(|delivery| Arc::clone(&delivery.attempt));
-        let (before, held_by) = (Sums::of(&name, session), holder(session));
+        let attempt_of =
+            |session: &LiteSession| session.delivery.as_ref().map(|delivery| Arc::clone(&delivery.attempt));
+        let (before, held_by) = (SessionTotals::for_session(&name, session), attempt_of(session));
         change(session);
-        self.sums.replace(before, Sums::of(&name, session));
-        if holder(session) != held_by {
+        self.totals.replace(before, SessionTotals::for_session(&name, session));
+        if attempt_of(session) != held_by {
             if let Some(held_by) = held_by {
                 self.by_receiver.remove(&(held_by, Arc::clone(&name)));
             }
-            self.by_receiver.extend(holder(session).map(|attempt| (attempt, Arc::clone(&name))));
+            self.by_receiver.extend(attempt_of(session).map(|attempt| (attempt, Arc::clone(&name))));
         }
-        if *session == Session::default() {
+        if *session == LiteSession::default() {
             self.sessions.remove(&name);
         }
         name
@@ -183,14 +192,14 @@ impl GroupState {
     /// Replaces the subscribers of a session.
     pub(super) fn set_subscribers(&mut self, name: &str, mut clients: Vec<Arc<str>>) {
         clients.sort_unstable();
-        let mut alone = None;
+        let mut sole_list = None;
         for client in &mut clients {
-            let new = || Subscriber { alone: Arc::new([Arc::clone(client)]), names: BTreeSet::new() };
+            let new = || Subscriber { sole_list: Arc::new([Arc::clone(client)]), names: BTreeSet::new() };
             let subscriber = self.clients.entry(Arc::clone(client)).or_insert_with(new);
-            *client = Arc::clone(&subscriber.alone[0]);
-            alone = Some(Arc::clone(&subscriber.alone));
+            *client = Arc::clone(&subscriber.sole_list[0]);
+            sole_list = Some(Arc::clone(&subscriber.sole_list));
         }
-        let mut list = if clients.len() > 1 { Some(clients.as_slice().into()) } else { alone };
+        let mut list = if clients.len() > 1 { Some(clients.as_slice().into()) } else { sole_list };
         let name = self.update(name, &mut |session| std::mem::swap(&mut session.subscribers, &mut list));
         for client in &clients {
             self.clients
@@ -198,21 +207,21 @@ impl GroupState {
                 .into_iter()
                 .for_each(|client| _ = client.names.insert(Arc::clone(&name)));
         }
-        for gone in
+        for removed in
             list.iter().flat_map(|before| before.iter()).filter(|id| clients.binary_search(id).is_err())
         {
             if self
                 .clients
-                .get_mut(gone)
+                .get_mut(removed)
                 .is_some_and(|client| client.names.remove(&name) && client.names.is_empty())
             {
-                self.clients.remove(gone);
+                self.clients.remove(removed);
             }
         }
     }
 
     /// The open deliveries, with the names of their sessions.
-    pub(super) fn deliveries(&self) -> impl Iterator<Item = (&Arc<str>, &Delivery)> {
+    pub(super) fn deliveries(&self) -> impl Iterator<Item = (&Arc<str>, &LiteDelivery)> {
         self.by_receiver.iter().filter_map(|(_, name)| Some((name, self.session(name).delivery.as_deref()?)))
     }
 
@@ -222,7 +231,7 @@ impl GroupState {
         client: &'a str,
         id: Option<&'a str>,
     ) -> impl Iterator<Item = &'a Arc<str>> {
-        let first = Attempt { client: client.to_owned(), id: id.unwrap_or_default().to_owned() };
+        let first = ReceiveAttempt { client: client.to_owned(), id: id.unwrap_or_default().to_owned() };
         let from_first = self.by_receiver.range((Arc::new(first), Arc::<str>::default())..);
         from_first
             .take_while(move |(attempt, _)| attempt.client == client && id.is_none_or(|id| attempt.id == id))
@@ -230,8 +239,8 @@ impl GroupState {
     }
 }
 
-fn reset_if(resets: bool, session: &mut Session) {
+fn reset_if(resets: bool, session: &mut LiteSession) {
     if resets {
-        session.move_to(Progress::default());
+        session.move_to(LiteProgress::default());
     }
 }

@@ -2,12 +2,12 @@
 
 use store::LightQueue;
 
-use super::change::Bound;
-use super::table::{Entry, LiteTable};
+use super::change::BoundGroup;
+use super::table::{GroupEntry, LiteTable};
 
 /// Sums over all lite groups.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Totals {
+pub(crate) struct LiteTotals {
     /// Pairs of client and lite topic.
     pub(crate) subscriptions: usize,
     pub(crate) deliveries: usize,
@@ -32,44 +32,44 @@ pub(crate) struct SessionView {
     /// `None` if the group begins at the first message.
     pub(crate) offset: Option<u64>,
     pub(crate) subscribers: Vec<String>,
-    pub(crate) holder: Option<Holder>,
+    pub(crate) owner: Option<DeliveryOwnerView>,
 }
 
 /// The client that got the last delivery, of which so many messages are open.
 #[derive(Debug, Clone)]
-pub(crate) struct Holder {
+pub(crate) struct DeliveryOwnerView {
     pub(crate) client_id: String,
-    pub(crate) open: usize,
+    pub(crate) unacked: usize,
     pub(crate) until_ms: i64,
 }
 
 impl SessionView {
     /// Whether the group reads this lite topic, although it may have no wildcard.
     pub(crate) fn is_read(&self) -> bool {
-        self.offset.is_some() || self.holder.is_some() || !self.subscribers.is_empty()
+        self.offset.is_some() || self.owner.is_some() || !self.subscribers.is_empty()
     }
 }
 
 impl LiteTable {
-    pub(crate) fn totals(&self) -> Totals {
+    pub(crate) fn totals(&self) -> LiteTotals {
         let groups = self.lock();
         let ready = groups
             .all()
             .flat_map(|(_, entry)| entry.dispatch.ready_queues.values())
             .map(|ready| ready.len())
             .sum();
-        let sums = groups.sums;
-        Totals {
-            subscriptions: sums.subscriptions,
-            deliveries: sums.deliveries,
-            offsets: sums.offsets,
+        let totals = groups.totals;
+        LiteTotals {
+            subscriptions: totals.subscriptions,
+            deliveries: totals.deliveries,
+            offsets: totals.offsets,
             ready,
         }
     }
 
     /// The number of clients that have subscriptions, or that this leader has heard from.
     pub(crate) fn clients_of(&self, group: &str) -> usize {
-        let count = |Entry { state, dispatch }: &mut Entry| {
+        let count = |GroupEntry { state, dispatch }: &mut GroupEntry| {
             state.clients.len()
                 + dispatch.consumers.keys().filter(|id| !state.clients.contains_key(&***id)).count()
         };
@@ -77,28 +77,28 @@ impl LiteTable {
     }
 
     pub(crate) fn client(&self, group: &str, client_id: &str, names_max: usize) -> Option<ClientView> {
-        self.with_group(group, |Entry { state, dispatch }| {
-            let (set, heard) = (state.clients.get(client_id), dispatch.consumers.get(client_id));
+        self.with_group(group, |GroupEntry { state, dispatch }| {
+            let (set, activity) = (state.clients.get(client_id), dispatch.consumers.get(client_id));
             let names = set.into_iter().flat_map(|set| &set.names).take(names_max);
-            (set.is_some() || heard.is_some()).then(|| ClientView {
+            (set.is_some() || activity.is_some()).then(|| ClientView {
                 count: set.map_or(0, |set| set.names.len()),
                 names: names.map(|name| name.to_string()).collect(),
-                last_access_ms: heard.map_or(0, |heard| heard.last_access_ms),
-                last_consume_ms: heard.map_or(0, |heard| heard.last_consume_ms),
+                last_access_ms: activity.map_or(0, |activity| activity.last_access_ms),
+                last_consume_ms: activity.map_or(0, |activity| activity.last_consume_ms),
             })
         })?
     }
 
     pub(crate) fn session(&self, group: &str, lite_topic: &str, queue: Option<&LightQueue>) -> SessionView {
-        let (began, now) = (self.lock().began, self.now());
-        let view = self.with_group(group, |Entry { state, dispatch }| {
+        let (leader_since, now) = (self.lock().leader_since, self.now());
+        let view = self.with_group(group, |GroupEntry { state, dispatch }| {
             state.sessions.get(lite_topic).map(|session| SessionView {
-                offset: queue.and_then(|queue| session.progress.offset_in(queue.begins_at)),
+                offset: queue.and_then(|queue| session.progress.offset_in(queue.first_position)),
                 subscribers: session.subscribers().iter().map(|client| client.to_string()).collect(),
-                holder: session.delivery.as_deref().map(|delivery| Holder {
+                owner: session.delivery.as_deref().map(|delivery| DeliveryOwnerView {
                     client_id: delivery.attempt.client.clone(),
-                    open: delivery.open().count(),
-                    until_ms: dispatch.hidden_until_ms(lite_topic, delivery, began, now),
+                    unacked: delivery.unacked().count(),
+                    until_ms: dispatch.invisible_until_ms(lite_topic, delivery, leader_since, now),
                 }),
             })
         });
@@ -108,7 +108,7 @@ impl LiteTable {
     /// The group's offset; `None` if it begins at the first message.
     pub(crate) fn offset(&self, group: &str, lite_topic: &str, queue: &LightQueue) -> Option<u64> {
         self.with_group(group, |entry| {
-            entry.state.sessions.get(lite_topic)?.progress.offset_in(queue.begins_at)
+            entry.state.sessions.get(lite_topic)?.progress.offset_in(queue.first_position)
         })?
     }
 
@@ -117,8 +117,8 @@ impl LiteTable {
         self.with_group(group, |entry| entry.dispatch.rescan());
     }
 
-    fn with_group<T>(&self, group: &str, look: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+    fn with_group<T>(&self, group: &str, f: impl FnOnce(&mut GroupEntry) -> T) -> Option<T> {
         let config = self.configs.get(group)?;
-        self.lock().get_mut(Bound { parent: &config.lite()?.parent, group }).map(look)
+        self.lock().get_mut(BoundGroup { parent: &config.lite()?.parent, group }).map(f)
     }
 }

@@ -9,49 +9,49 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use progress::{COUNT_MAX, ORDERED};
+use progress::{ORDER_REVIVE_QUEUE, POP_COUNT_MAX};
 use protocol::header::{
     NotificationRequestHeader, NotificationResponseHeader, PopLiteMessageRequestHeader,
     PopLiteMessageResponseHeader,
 };
 use protocol::message::MessageView;
 use protocol::{RemotingCommand, ResponseCode, properties};
-use remoting::Reservation;
-use runtime::of_process;
+use remoting::ResponseReservation;
+use runtime::in_current_process;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
 use super::acknowledge::delivered_message;
-use super::change::{Bound, Handed, Operation};
-use super::claim::{Claimed, Look, Looked};
-use super::service::{LiteService, TABLE_FULL, has_room};
-use super::session::{Attempt, Verdict};
-use super::table::Entry;
+use super::change::{BoundGroup, LiteOperation, SessionDelivery};
+use super::claim::{ClaimResult, ClaimedSession, SessionClaimer};
+use super::service::{LiteService, TABLE_FULL, has_capacity};
+use super::session::{LoggedAck, ReceiveAttempt};
+use super::table::GroupEntry;
 use crate::client::check_attempt_id;
 use crate::consumer_group::Group;
 use crate::error::BrokerError;
-use crate::pop::{HOLD_MAX, ProxiedReceive, SUPERSEDED, Tags, attempt_over};
+use crate::pop::{HOLD_MAX, ProxiedReceive, SUPERSEDED, TagSet, attempt_finished};
 use crate::request::{Caller, Reply, Request, success, unsigned};
 
 /// In POP_LITE_MESSAGE from an endpoint: the consumer's expression of tags.
 pub(crate) const TAGS: &str = "exp";
 /// The pause before a session is read again whose messages could not be read or stored as a dead letter, or are being deleted.
-const RETRY_MS: i64 = 1_000;
+const RETRY_DELAY_MS: i64 = 1_000;
 /// How long a receive waits for room on a congested connection, even if it does not wait for messages.
-const ROOM_WITHIN: Duration = Duration::from_secs(1);
+const RESERVATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A receive that passed its checks.
-pub(super) struct Receive {
+pub(super) struct LiteReceive {
     pub(super) header: PopLiteMessageRequestHeader,
     pub(super) caller: Caller,
     /// Messages with others count as consumed.
-    pub(super) tags: Tags,
+    pub(super) tags: TagSet,
     deadline: Instant,
     proxied: Option<ProxiedReceive>,
 }
 
 /// A message on its way to a consumer.
-pub(super) struct Outgoing {
+pub(super) struct OutgoingMessage {
     pub(super) record: Bytes,
     pub(super) offset: u64,
     pub(super) position: u64,
@@ -60,25 +60,25 @@ pub(super) struct Outgoing {
 }
 
 /// What a receive gets.
-pub(super) enum Received {
+pub(super) enum ReceiveResult {
     Messages {
         at_ms: i64,
-        messages: Vec<Outgoing>,
-        room: Option<Reservation>,
+        messages: Vec<OutgoingMessage>,
+        reservation: Option<ResponseReservation>,
     },
     /// There are messages, and the receive takes none.
     Available,
     Nothing,
     /// Its attempt id has had its delivery.
-    AttemptOver,
+    AttemptFinished,
     /// Too many receives wait.
     Full,
 }
 
 pub(super) fn pop(service: &Arc<LiteService>, request: Request, reply: Reply) {
     match request.header() {
-        Ok(header) => service.start_receive(header, request, reply, answer_pop),
-        Err(error) => reply.answer(Err(error.into())),
+        Ok(header) => service.start_receive(header, request, reply, respond_pop),
+        Err(error) => reply.respond(Err(error.into())),
     }
 }
 
@@ -97,35 +97,37 @@ pub(super) fn notify(service: &Arc<LiteService>, request: Request, reply: Reply)
             ..Default::default()
         })
     };
-    let answer = |_: &Receive, reply: Reply, received| {
+    let respond = |_: &LiteReceive, reply: Reply, received| {
         let (has_msg, polling_full) =
-            (matches!(received, Received::Available), matches!(received, Received::Full));
-        reply.answer(Ok(success().with_header(&NotificationResponseHeader { has_msg, polling_full })));
+            (matches!(received, ReceiveResult::Available), matches!(received, ReceiveResult::Full));
+        reply.respond(Ok(success().with_header(&NotificationResponseHeader { has_msg, polling_full })));
     };
     match read() {
-        Ok(header) => service.start_receive(header, request, reply, answer),
-        Err(error) => reply.answer(Err(error)),
+        Ok(header) => service.start_receive(header, request, reply, respond),
+        Err(error) => reply.respond(Err(error)),
     }
 }
 
-fn answer_pop(receive: &Receive, reply: Reply, received: Received) {
-    let (pop_time, messages, _room) = match received {
-        Received::Messages { at_ms, messages, room } => (at_ms, messages, room),
-        Received::Available => (0, Vec::new(), None),
-        Received::Nothing => {
-            return reply.answer(Ok(RemotingCommand::response(ResponseCode::PollingTimeout)));
+fn respond_pop(receive: &LiteReceive, reply: Reply, received: ReceiveResult) {
+    let (pop_time, messages, _reservation) = match received {
+        ReceiveResult::Messages { at_ms, messages, reservation } => (at_ms, messages, reservation),
+        ReceiveResult::Available => (0, Vec::new(), None),
+        ReceiveResult::Nothing => {
+            return reply.respond(Ok(RemotingCommand::response(ResponseCode::PollingTimeout)));
         }
-        Received::AttemptOver => return reply.answer(Ok(attempt_over())),
-        Received::Full => return reply.answer(Ok(RemotingCommand::response(ResponseCode::PollingFull))),
+        ReceiveResult::AttemptFinished => return reply.respond(Ok(attempt_finished())),
+        ReceiveResult::Full => {
+            return reply.respond(Ok(RemotingCommand::response(ResponseCode::PollingFull)));
+        }
     };
     let mut counts = String::new();
-    for Outgoing { offset, count, .. } in &messages {
+    for OutgoingMessage { offset, count, .. } in &messages {
         let _ = write!(counts, "0 qo0%{offset} {count};");
     }
     let header = PopLiteMessageResponseHeader {
         pop_time,
         invisible_time: receive.header.invisible_time,
-        revive_qid: ORDERED,
+        revive_qid: ORDER_REVIVE_QUEUE,
         order_count_info: counts.strip_suffix(';').map(Into::into),
     };
     let mut head = success().with_header(&header).with_remark("FOUND");
@@ -133,30 +135,34 @@ fn answer_pop(receive: &Receive, reply: Reply, received: Received) {
         head = head.with_ext(SUPERSEDED, "true");
     }
     let bytes = messages.iter().map(|message| message.record.len()).sum();
-    reply.answer_slices(head, messages.into_iter().map(|message| message.record).collect(), bytes);
+    reply.respond_slices(head, messages.into_iter().map(|message| message.record).collect(), bytes);
 }
 
 /// Makes the messages of an answer that reached no client visible at once, without counting an attempt. A pop for no
 /// messages only shows those of another pop with its attempt id, which may have reached the client.
-pub(crate) fn take_back(request: &Request, answer: &RemotingCommand) -> Vec<RemotingCommand> {
-    let asked = request.header::<PopLiteMessageRequestHeader>().ok().filter(|asked| asked.max_msg_num > 0);
-    let (Some(asked), Ok(popped)) = (asked, answer.header::<PopLiteMessageResponseHeader>()) else {
+pub(crate) fn undo(request: &Request, response: &RemotingCommand) -> Vec<RemotingCommand> {
+    let header = request.header::<PopLiteMessageRequestHeader>().ok().filter(|header| header.max_msg_num > 0);
+    let (Some(header), Ok(popped)) = (header, response.header::<PopLiteMessageResponseHeader>()) else {
         return Vec::new();
     };
     let counts = popped.order_count_info.as_deref().unwrap_or_default().split(';');
-    let again = |(message, counted): (MessageView<'_>, &str)| {
+    let to_return_request = |(message, counted): (MessageView<'_>, &str)| {
         let (name, offset) = (message.property(properties::LITE_TOPIC)?, counted.split(['%', ' ']).nth(2)?);
         Some(
-            delivered_message(&asked.topic, name, popped.pop_time, offset.parse().ok()?)
-                .return_request(&asked.consumer_group),
+            delivered_message(&header.topic, name, popped.pop_time, offset.parse().ok()?)
+                .return_request(&header.consumer_group),
         )
     };
-    MessageView::iter(&answer.body).filter_map(Result::ok).zip(counts).filter_map(again).collect()
+    MessageView::iter(&response.body)
+        .filter_map(Result::ok)
+        .zip(counts)
+        .filter_map(to_return_request)
+        .collect()
 }
 
-impl Receive {
-    pub(super) fn bound(&self) -> Bound<'_> {
-        Bound { parent: &self.header.topic, group: &self.header.consumer_group }
+impl LiteReceive {
+    pub(super) fn bound_group(&self) -> BoundGroup<'_> {
+        BoundGroup { parent: &self.header.topic, group: &self.header.consumer_group }
     }
 
     pub(super) fn attempt_id(&self) -> Option<&str> {
@@ -167,9 +173,9 @@ impl Receive {
         self.header.leased == Some(true)
     }
 
-    fn attempt(&self) -> Attempt {
+    fn attempt(&self) -> ReceiveAttempt {
         let id = self.attempt_id().unwrap_or_default().to_owned();
-        Attempt { client: self.header.client_id.as_str().to_owned(), id }
+        ReceiveAttempt { client: self.header.client_id.as_str().to_owned(), id }
     }
 }
 
@@ -179,41 +185,41 @@ impl LiteService {
         header: PopLiteMessageRequestHeader,
         request: Request,
         mut reply: Reply,
-        answer: fn(&Receive, Reply, Received),
+        respond: fn(&LiteReceive, Reply, ReceiveResult),
     ) {
-        if !(0..=COUNT_MAX).contains(&header.max_msg_num) {
-            let what = format!("invalid maxMsgNum {}: expected at most {COUNT_MAX}", header.max_msg_num);
-            return reply.answer(Err(BrokerError::NotLite { what }));
+        if !(0..=POP_COUNT_MAX).contains(&header.max_msg_num) {
+            let what = format!("invalid maxMsgNum {}: expected at most {POP_COUNT_MAX}", header.max_msg_num);
+            return reply.respond(Err(BrokerError::NotLite { what }));
         }
         if let Err(error) = check_attempt_id(header.attempt_id.as_deref().unwrap_or_default()) {
-            return reply.answer(Err(error));
+            return reply.respond(Err(error));
         }
         let deadline =
             self.table().now().at + Duration::from_millis(unsigned(header.poll_time)).min(HOLD_MAX);
-        let tags = Tags::of(request.command.ext_fields.get(TAGS));
+        let tags = TagSet::parse(request.command.ext_fields.get(TAGS));
         let names = (header.consumer_group.as_str(), header.topic.as_str(), header.client_id.as_str());
         let proxied =
-            ProxiedReceive::note(&self.parts.in_flight, &request.command, names, self.table().now().at);
+            ProxiedReceive::register(&self.parts.in_flight, &request.command, names, self.table().now().at);
         let (service, receive) =
-            (Arc::clone(self), Receive { header, caller: request.caller, tags, deadline, proxied });
-        self.parts.tasks.spawn(of_process(async move {
+            (Arc::clone(self), LiteReceive { header, caller: request.caller, tags, deadline, proxied });
+        self.parts.tasks.spawn(in_current_process(async move {
             match service.receive(&receive, &mut reply).await {
-                Ok(received) => answer(&receive, reply, received),
-                Err(error) => reply.answer(Err(error)),
+                Ok(received) => respond(&receive, reply, received),
+                Err(error) => reply.respond(Err(error)),
             }
         }));
     }
 
     async fn receive(
         self: &Arc<Self>,
-        receive: &Receive,
+        receive: &LiteReceive,
         reply: &mut Reply,
-    ) -> Result<Received, BrokerError> {
+    ) -> Result<ReceiveResult, BrokerError> {
         let mut wakeup: Option<Arc<Notify>> = None;
         let received = self.receive_or_wait(receive, reply, &mut wakeup).await;
         // It may have been woken for more than it took.
-        if let Some(wakeup) =
-            wakeup.filter(|_| !matches!(received, Ok(Received::Nothing)) || receive.caller.is_gone())
+        if let Some(wakeup) = wakeup
+            .filter(|_| !matches!(received, Ok(ReceiveResult::Nothing)) || receive.caller.is_cancelled())
         {
             wakeup.notify_one();
         }
@@ -222,96 +228,97 @@ impl LiteService {
 
     async fn receive_or_wait(
         self: &Arc<Self>,
-        receive: &Receive,
+        receive: &LiteReceive,
         reply: &mut Reply,
         waits_on: &mut Option<Arc<Notify>>,
-    ) -> Result<Received, BrokerError> {
-        while !receive.caller.is_gone() {
-            let (group, lite) = self.consuming(receive.bound(), &receive.header.client_id)?;
+    ) -> Result<ReceiveResult, BrokerError> {
+        while !receive.caller.is_cancelled() {
+            let (group, lite) = self.check_consumer(receive.bound_group(), &receive.header.client_id)?;
             self.check_lease()?;
-            if let Some(repeated) = self.repeat(receive, lite.is_wildcard).await? {
-                return Ok(repeated);
+            if let Some(replayed) = self.replay(receive, lite.is_wildcard).await? {
+                return Ok(replayed);
             }
-            let (looked, wakeup, woken) = self.look(receive, (&group, lite.is_wildcard))?;
+            let (claim_result, wakeup, woken) = self.claim_sessions(receive, (&group, lite.is_wildcard))?;
             *waits_on = Some(wakeup);
-            match looked {
-                Looked::Claimed(claimed) => {
+            match claim_result {
+                ClaimResult::ClaimedSession(claimed) => {
                     drop(woken);
                     if let Some(received) = self.deliver(receive, (&group, lite.is_wildcard), claimed).await?
                     {
                         return Ok(received);
                     }
                 }
-                Looked::Available => return Ok(Received::Available),
-                Looked::NoRoom => return Err(TABLE_FULL),
-                Looked::More => remoting::event_loop_tick::yield_now().await,
-                Looked::Nothing => {
-                    let left = receive.deadline.saturating_duration_since(self.table().now().at);
-                    if left.is_zero() || self.parts.feature.is_closed.load(Ordering::Acquire) {
+                ClaimResult::Available => return Ok(ReceiveResult::Available),
+                ClaimResult::TableFull => return Err(TABLE_FULL),
+                ClaimResult::More => remoting::event_loop_tick::yield_now().await,
+                ClaimResult::Nothing => {
+                    let remaining = receive.deadline.saturating_duration_since(self.table().now().at);
+                    if remaining.is_zero() || self.parts.feature.is_closed.load(Ordering::Acquire) {
                         break;
                     }
-                    let is_full = self.waiting.fetch_add(1, Ordering::Relaxed)
+                    let is_full = self.held_count.fetch_add(1, Ordering::Relaxed)
                         >= self.parts.config.get().broker.held_pulls_max;
                     if !is_full {
-                        reply.note_held();
-                        let _ = tokio::time::timeout(left, woken).await;
+                        reply.mark_held();
+                        let _ = tokio::time::timeout(remaining, woken).await;
                     }
-                    self.waiting.fetch_sub(1, Ordering::Relaxed);
+                    self.held_count.fetch_sub(1, Ordering::Relaxed);
                     if is_full {
-                        return Ok(Received::Full);
+                        return Ok(ReceiveResult::Full);
                     }
                 }
             }
         }
-        Ok(Received::Nothing)
+        Ok(ReceiveResult::Nothing)
     }
 
     /// Claims the next lite topics that have messages for the client. Also returns the signal that announces further ones, and a
     /// future that completes at its next notification, so that the caller misses none.
-    fn look(
+    fn claim_sessions(
         &self,
-        receive: &Receive,
+        receive: &LiteReceive,
         (group, is_wildcard): (&Group, bool),
-    ) -> Result<(Looked, Arc<Notify>, OwnedNotified), BrokerError> {
-        let (bound, client, now) = (receive.bound(), &*receive.header.client_id, self.table().now());
+    ) -> Result<(ClaimResult, Arc<Notify>, OwnedNotified), BrokerError> {
+        let (bound, client, now) = (receive.bound_group(), &*receive.header.client_id, self.table().now());
         let mut groups = self.table().lock();
-        self.hear(&mut groups, bound, client)?.last_consume_ms = now.ms;
-        let (began, has_room, queues) = (groups.began, has_room(&groups), self.parts.writer.store.light());
-        let Entry { state, dispatch } = groups.get_or_add(bound);
+        self.touch_consumer(&mut groups, bound, client)?.last_consume_ms = now.ms;
+        let (leader_since, has_capacity, queues) =
+            (groups.leader_since, has_capacity(&groups), self.parts.writer.store.light());
+        let GroupEntry { state, dispatch } = groups.get_or_add(bound);
         // An ordered push consumer processes the messages of a response one after the other, and its responses concurrently.
-        let takes_one = receive.is_leased() && group.config.consume_message_orderly;
-        let look = Look {
+        let single_lite_topic = receive.is_leased() && group.config.consume_message_orderly;
+        let claimer = SessionClaimer {
             state,
             queues,
             parent: bound.parent,
             client,
             is_wildcard,
-            takes_one,
-            has_room,
-            began,
+            single_lite_topic,
+            has_capacity,
+            leader_since,
             now,
         };
-        let (name, mut ready) = look.take_ready_queue(dispatch);
-        let looked = look.claim(dispatch, &mut ready, unsigned(receive.header.max_msg_num.into()));
+        let (name, mut ready) = claimer.take_ready_queue(dispatch);
+        let claim_result = claimer.claim(dispatch, &mut ready, unsigned(receive.header.max_msg_num.into()));
         let wakeup = Arc::clone(&ready.wakeup);
         dispatch.ready_queues.insert(name, ready);
-        self.table().watch_timers(&mut groups, bound);
-        Ok((looked, Arc::clone(&wakeup), wakeup.notified_owned()))
+        self.table().schedule_wakeup(&mut groups, bound);
+        Ok((claim_result, Arc::clone(&wakeup), wakeup.notified_owned()))
     }
 
     /// Reads the claimed sessions, and delivers their messages. `None` if none came of it. The claims end in any case.
     async fn deliver(
         &self,
-        receive: &Receive,
+        receive: &LiteReceive,
         group: (&Group, bool),
-        claimed: Vec<Claimed>,
-    ) -> Result<Option<Received>, BrokerError> {
+        claimed: Vec<ClaimedSession>,
+    ) -> Result<Option<ReceiveResult>, BrokerError> {
         let mut failed = Vec::new();
         let delivered = self.read_and_log(receive, group, &claimed, &mut failed).await;
-        let (bound, retry_ms) = (receive.bound(), self.table().now().ms + RETRY_MS);
+        let (bound, retry_ms) = (receive.bound_group(), self.table().now().ms + RETRY_DELAY_MS);
         let mut groups = self.table().lock();
         let entry = groups.get_or_add(bound);
-        for Claimed { name, .. } in &claimed {
+        for ClaimedSession { name, .. } in &claimed {
             if failed.contains(name) {
                 entry.dispatch.claimed.remove(name);
                 entry.dispatch.set_timer(name, Some(retry_ms));
@@ -319,19 +326,19 @@ impl LiteService {
                 entry.release(name);
             }
         }
-        self.table().watch_timers(&mut groups, bound);
+        self.table().schedule_wakeup(&mut groups, bound);
         delivered
     }
 
     async fn read_and_log(
         &self,
-        receive: &Receive,
+        receive: &LiteReceive,
         (group, is_wildcard): (&Group, bool),
-        claimed: &[Claimed],
+        claimed: &[ClaimedSession],
         failed: &mut Vec<Arc<str>>,
-    ) -> Result<Option<Received>, BrokerError> {
-        let bound = receive.bound();
-        let (mut sessions, mut outgoing, mut fault) = (Vec::<Handed>::new(), Vec::new(), None);
+    ) -> Result<Option<ReceiveResult>, BrokerError> {
+        let bound = receive.bound_group();
+        let (mut sessions, mut outgoing, mut last_error) = (Vec::<SessionDelivery>::new(), Vec::new(), None);
         for (one, read) in claimed.iter().zip(self.read(receive, claimed).await?) {
             let first = read.iter().flatten().find_map(|(_, messages)| messages.first());
             if first.is_some_and(|first| self.table().is_paused(bound, first.position)) {
@@ -341,26 +348,26 @@ impl LiteService {
             match self.deliverable(receive, group, one, read).await {
                 Ok(messages) if messages.is_empty() => {}
                 Ok(messages) => {
-                    let handed = messages.iter().map(|one| (one.offset, one.position, one.count)).collect();
-                    sessions.push((one.name.to_string(), one.session.expected(), handed));
+                    let entries = messages.iter().map(|one| (one.offset, one.position, one.count)).collect();
+                    sessions.push((one.name.to_string(), one.session.expected(), entries));
                     outgoing.push(messages);
                 }
                 Err(error) => {
                     failed.push(Arc::clone(&one.name));
-                    fault = Some(error);
+                    last_error = Some(error);
                 }
             }
         }
         let bytes = outgoing.iter().flatten().map(|message| message.record.len()).sum();
-        let mut room = receive.caller.channel().reserve(bytes);
-        let deadline = receive.deadline.max(self.table().now().at + ROOM_WITHIN);
-        if let Some(room) = room.as_mut().filter(|room| room.must_wait())
-            && tokio::time::timeout_at(deadline.into(), room.until_due()).await.is_err()
+        let mut reservation = receive.caller.channel().reserve(bytes);
+        let deadline = receive.deadline.max(self.table().now().at + RESERVATION_TIMEOUT);
+        if let Some(reservation) = reservation.as_mut().filter(|reservation| reservation.must_wait())
+            && tokio::time::timeout_at(deadline.into(), reservation.wait_until_granted()).await.is_err()
         {
-            return Ok(Some(Received::Nothing));
+            return Ok(Some(ReceiveResult::Nothing));
         }
-        if sessions.is_empty() || receive.caller.is_gone() {
-            return fault.map_or(Ok(None), Err);
+        if sessions.is_empty() || receive.caller.is_cancelled() {
+            return last_error.map_or(Ok(None), Err);
         }
         // A consumer names a delivery by its time, so it differs from the session's last one.
         let (now_ms, last_ms) =
@@ -369,27 +376,31 @@ impl LiteService {
         let visible_ms = now_ms.saturating_add(receive.header.invisible_time.max(0));
         let (to, is_leased) = (receive.attempt(), receive.is_leased());
         let operation =
-            Operation::Deliver { to: to.clone(), at_ms, visible_ms, is_leased, is_wildcard, sessions };
+            LiteOperation::Deliver { to: to.clone(), at_ms, visible_ms, is_leased, is_wildcard, sessions };
         self.change(bound.change(&operation)).await?;
-        let Operation::Deliver { sessions, .. } = operation else { return Ok(None) };
-        let (mut messages, mut given) = (Vec::new(), Vec::new());
+        let LiteOperation::Deliver { sessions, .. } = operation else { return Ok(None) };
+        let (mut messages, mut delivered_names) = (Vec::new(), Vec::new());
         {
             let groups = self.table().lock();
-            for ((name, ..), own) in sessions.into_iter().zip(outgoing) {
+            for ((name, ..), session_messages) in sessions.into_iter().zip(outgoing) {
                 let delivery =
                     groups.get(bound).and_then(|entry| entry.state.sessions.get(&name)?.delivery_at(at_ms));
                 if delivery.is_some_and(|delivery| *delivery.attempt == to) {
                     // An open message with another tag is left to the member that wanted it, and holds up those behind it.
-                    messages.extend(own.into_iter().take_while(|one| receive.tags.matches(&one.record)));
-                    given.push(name);
+                    messages.extend(
+                        session_messages.into_iter().take_while(|one| receive.tags.matches(&one.record)),
+                    );
+                    delivered_names.push(name);
                 }
             }
         }
         // Another copy of the receive may have got the same delivery meanwhile.
-        if receive.caller.is_gone() && !self.parts.in_flight.attempts.lock().is_repeated(bound.group, at_ms) {
-            for name in given {
+        if receive.caller.is_cancelled()
+            && !self.parts.in_flight.attempts.lock().is_repeated(bound.group, at_ms)
+        {
+            for name in delivered_names {
                 self.propose(
-                    bound.change(&Operation::Answer(name, at_ms, Verdict::Suspend(0))),
+                    bound.change(&LiteOperation::Ack(name, at_ms, LoggedAck::Suspend(0))),
                     Box::new(drop),
                 );
             }
@@ -398,14 +409,14 @@ impl LiteService {
         if messages.is_empty() {
             return Ok(None);
         }
-        self.note_attempt(receive, at_ms);
+        self.record_attempt(receive, at_ms);
         let bytes: usize = messages.iter().map(|message| message.record.len()).sum();
-        self.parts.stats.count_got(
+        self.parts.stats.count_read(
             None,
             (bound.parent, bound.group),
             (messages.len() as u64, bytes as u64),
             false,
         );
-        Ok(Some(Received::Messages { at_ms, messages, room }))
+        Ok(Some(ReceiveResult::Messages { at_ms, messages, reservation }))
     }
 }

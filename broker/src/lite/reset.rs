@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use protocol::light;
+use protocol::light_queue;
 use store::LightQueue;
 
-use super::change::{Bound, Operation};
-use super::service::{TABLE_FULL, has_room};
-use super::session::{Progress, progress_at};
+use super::change::{BoundGroup, LiteOperation};
+use super::service::{TABLE_FULL, has_capacity};
+use super::session::{LiteProgress, progress_at};
 use super::table::LiteTable;
 use crate::error::BrokerError;
 use crate::pop::PopPosition;
@@ -24,15 +24,16 @@ impl LiteTable {
         queue: &LightQueue,
     ) -> Option<PopPosition> {
         let groups = self.lock();
-        let session = groups.get(Bound { parent, group })?.state.session(light::lite_topic_of(name)?.1);
+        let session =
+            groups.get(BoundGroup { parent, group })?.state.session(light_queue::lite_topic_of(name)?.1);
         let messages = &session.delivery.as_ref()?.messages;
         // The delivery may be one of an expired queue of the same name.
-        let first = messages.first().filter(|first| first.position >= queue.begins_at)?;
+        let first = messages.first().filter(|first| first.position >= queue.first_position)?;
         Some(PopPosition {
             is_ordered: true,
-            first_open: signed(first.offset),
+            first_unacked: signed(first.offset),
             next: signed(messages.last()?.offset + 1),
-            open: signed(messages.iter().filter(|message| !message.is_done).count() as u64),
+            unacked: signed(messages.iter().filter(|message| !message.is_done).count() as u64),
         })
     }
 
@@ -43,15 +44,16 @@ impl LiteTable {
         group: &str,
         offsets: &[(Arc<str>, LightQueue, i64)],
     ) -> Result<Change, BrokerError> {
-        if !has_room(&self.lock()) {
+        if !has_capacity(&self.lock()) {
             return Err(TABLE_FULL);
         }
         let moved = |(name, queue, offset): &(Arc<str>, LightQueue, i64)| {
             let offset = unsigned(*offset);
             // A group begins at the first message, so that takes no room.
-            let to = if offset <= queue.first { Progress::default() } else { progress_at(offset, queue) };
-            Some((light::lite_topic_of(name)?.1.to_owned(), None, to))
+            let to = if offset <= queue.first { LiteProgress::default() } else { progress_at(offset, queue) };
+            Some((light_queue::lite_topic_of(name)?.1.to_owned(), None, to))
         };
-        Ok(Bound { parent, group }.change(&Operation::Move(offsets.iter().filter_map(moved).collect())))
+        Ok(BoundGroup { parent, group }
+            .change(&LiteOperation::Move(offsets.iter().filter_map(moved).collect())))
     }
 }

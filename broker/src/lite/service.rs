@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use daemon::Tasks;
 use protocol::{RequestCode, perm};
-use runtime::Pool;
+use runtime::BlockingPool;
 
-use super::change::Bound;
-use super::dispatch::Consumer;
+use super::change::BoundGroup;
+use super::dispatch::ConsumerActivity;
 use super::feature::LiteFeature;
-use super::table::{Groups, LiteTable};
+use super::table::{LiteGroups, LiteTable};
 use super::{acknowledge, expiry, receive, subscribe};
 use crate::client::{Clients, check_name};
 use crate::config::LiveConfig;
@@ -20,9 +20,9 @@ use crate::consumer_offset::OffsetTable;
 use crate::error::BrokerError;
 use crate::feature::Features;
 use crate::log::{self, LogError, OnApplied};
-use crate::message::{MessageWriter, SendBack};
-use crate::pop::InFlight;
-use crate::request::{Access, Reply, Request, Row, Run};
+use crate::message::{MessageWriter, SendBackService};
+use crate::pop::InFlightState;
+use crate::request::{Access, HandlerSpec, Reply, Request, Runner};
 use crate::state::Change;
 use crate::stats::Stats;
 use crate::topic::TopicTable;
@@ -34,13 +34,13 @@ const TABLE_BYTES_MAX: usize = 384 << 20;
 /// The longest sleep while there are timers: the wall clock may jump.
 const TIMER_SLEEP_MAX_MS: i64 = 1_000;
 /// The most timers of a group that are handled while the table is locked.
-const TIMERS_TOGETHER: usize = 1_000;
+const TIMER_BATCH_MAX: usize = 1_000;
 
 /// What lite groups need.
 #[derive(Debug)]
 pub(crate) struct LiteParts {
     pub(crate) feature: Arc<LiteFeature>,
-    pub(crate) in_flight: Arc<InFlight>,
+    pub(crate) in_flight: Arc<InFlightState>,
     /// Has the store, the log and the clock.
     pub(crate) writer: Arc<MessageWriter>,
     pub(crate) topics: Arc<TopicTable>,
@@ -50,9 +50,9 @@ pub(crate) struct LiteParts {
     pub(crate) clients: Arc<Clients>,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) stats: Arc<Stats>,
-    pub(crate) dead_letters: Arc<SendBack>,
+    pub(crate) dead_letters: Arc<SendBackService>,
     /// Threads that read messages.
-    pub(crate) readers: Arc<Pool>,
+    pub(crate) readers: Arc<BlockingPool>,
     pub(crate) tasks: tokio::runtime::Handle,
 }
 
@@ -61,36 +61,43 @@ pub(crate) struct LiteParts {
 pub(crate) struct LiteService {
     pub(super) parts: LiteParts,
     /// The number of receives that wait.
-    pub(super) waiting: AtomicUsize,
+    pub(super) held_count: AtomicUsize,
 }
 
 impl LiteService {
     /// Starts the background tasks, which end with `tasks`.
     pub(crate) fn start(parts: LiteParts, tasks: &Tasks) -> Arc<Self> {
-        let service = Arc::new(Self { parts, waiting: AtomicUsize::new(0) });
+        let service = Arc::new(Self { parts, held_count: AtomicUsize::new(0) });
         service.parts.feature.service.get_or_init(|| Arc::downgrade(&service));
-        tasks.until_stopped(
+        tasks.spawn_until_stopped(
             "invisible times of lite groups",
             fire_timers(Arc::clone(&service.parts.feature.table)),
         );
-        tasks.until_stopped("expiry of lite topics", expiry::expire_lite_topics(Arc::clone(&service)));
-        tasks.until_stopped("expiry of lite subscriptions", expiry::expire_clients(Arc::clone(&service)));
+        tasks.spawn_until_stopped("expiry of lite topics", expiry::expire_lite_topics(Arc::clone(&service)));
+        tasks.spawn_until_stopped(
+            "expiry of lite subscriptions",
+            expiry::expire_clients(Arc::clone(&service)),
+        );
         service
     }
 
     /// The requests that only lite consumers send.
-    pub(crate) fn rows(self: &Arc<Self>) -> Vec<Row> {
+    pub(crate) fn handlers(self: &Arc<Self>) -> Vec<HandlerSpec> {
         let (change, hold) = (Access::Change, "pollTime");
         vec![
-            Row::new(RequestCode::PopLiteMessage, change, Run::replies(self, Self::pop))
+            HandlerSpec::new(RequestCode::PopLiteMessage, change, Runner::deferred(self, Self::pop))
                 .held(hold)
-                .taken_back(receive::take_back),
-            Row::new(RequestCode::LiteSubscriptionCtl, change, Run::waits(self, subscribe::control)),
-            Row::new(RequestCode::LiteLeases, change, Run::worker(self, acknowledge::leases)),
-            Row::new(
+                .with_undo(receive::undo),
+            HandlerSpec::new(
+                RequestCode::LiteSubscriptionCtl,
+                change,
+                Runner::task(self, subscribe::control),
+            ),
+            HandlerSpec::new(RequestCode::LiteLeases, change, Runner::worker(self, acknowledge::leases)),
+            HandlerSpec::new(
                 RequestCode::GetAllLiteGroups,
                 Access::Read,
-                Run::worker(&self.parts.feature.table, LiteTable::page),
+                Runner::worker(&self.parts.feature.table, LiteTable::page),
             ),
         ]
     }
@@ -100,7 +107,7 @@ impl LiteService {
         let group = request.command.ext_fields.get("consumerGroup").unwrap_or_default();
         match self.parts.clients.check_namespace(group, &request.command) {
             Ok(()) => receive::pop(self, request, reply),
-            Err(error) => reply.answer(Err(error)),
+            Err(error) => reply.respond(Err(error)),
         }
     }
 
@@ -119,12 +126,12 @@ impl LiteService {
     }
 
     /// A lite group that may consume this parent now.
-    pub(super) fn consuming(
+    pub(super) fn check_consumer(
         &self,
-        bound: Bound<'_>,
+        bound: BoundGroup<'_>,
         client: &str,
     ) -> Result<(Arc<Group>, LiteGroup), BrokerError> {
-        let Bound { parent, group: name } = bound;
+        let BoundGroup { parent, group: name } = bound;
         let (config, writer) = (self.parts.config.get(), &self.parts.writer);
         check_name("clientId", client)?;
         if client.is_empty() {
@@ -138,9 +145,9 @@ impl LiteService {
         if !topic.is_readable() {
             return Err(BrokerError::TopicNotReadable { topic: parent.to_owned() });
         }
-        writer.store.light().check_searched()?;
+        writer.store.light().check_indexed()?;
         // Messages that were accepted stay readable when the keys are switched off, or the topic gets another type.
-        if writer.store.light().count_of(parent) == 0 {
+        if writer.store.light().lite_topic_count(parent) == 0 {
             if !topic.is_lite() {
                 let what = format!("topic {parent} is no parent of lite topics: set message.type=LITE");
                 return Err(BrokerError::NotLite { what });
@@ -171,22 +178,22 @@ impl LiteService {
     }
 
     /// Notes that a client is alive.
-    pub(super) fn hear<'a>(
+    pub(super) fn touch_consumer<'a>(
         &self,
-        groups: &'a mut Groups,
-        bound: Bound<'_>,
+        groups: &'a mut LiteGroups,
+        bound: BoundGroup<'_>,
         client: &str,
-    ) -> Result<&'a mut Consumer, BrokerError> {
+    ) -> Result<&'a mut ConsumerActivity, BrokerError> {
         let (consumers, now) = (&mut groups.get_or_add(bound).dispatch.consumers, self.table().now());
         if consumers.len() >= CONSUMERS_MAX && !consumers.contains_key(client) {
-            return Err(BrokerError::TableFull { what: "clients of one lite group", max: CONSUMERS_MAX });
+            return Err(BrokerError::LimitReached { what: "clients of one lite group", max: CONSUMERS_MAX });
         }
-        let consumer = consumers.entry(client.into()).or_insert_with(|| Consumer {
-            heard_at: now.at,
+        let consumer = consumers.entry(client.into()).or_insert_with(|| ConsumerActivity {
+            last_seen_at: now.at,
             last_access_ms: 0,
             last_consume_ms: 0,
         });
-        (consumer.heard_at, consumer.last_access_ms) = (now.at, now.ms);
+        (consumer.last_seen_at, consumer.last_access_ms) = (now.at, now.ms);
         Ok(consumer)
     }
 
@@ -197,17 +204,17 @@ impl LiteService {
 
     /// Makes a change, and waits until it is in force here.
     pub(super) async fn change(&self, change: Change) -> Result<(), LogError> {
-        log::change(&*self.parts.writer.log, &[change]).await
+        log::commit_changes(&*self.parts.writer.log, &[change]).await
     }
 }
 
 /// Whether the table has room for another session.
-pub(super) fn has_room(groups: &Groups) -> bool {
-    groups.sums.bytes < TABLE_BYTES_MAX
+pub(super) fn has_capacity(groups: &LiteGroups) -> bool {
+    groups.totals.bytes < TABLE_BYTES_MAX
 }
 
 /// The refusal if it has none.
-pub(super) const TABLE_FULL: BrokerError = BrokerError::TableFull {
+pub(super) const TABLE_FULL: BrokerError = BrokerError::LimitReached {
     what: "bytes of subscriptions and offsets of lite groups; delete unused groups, or let lite topics expire",
     max: TABLE_BYTES_MAX,
 };
@@ -219,7 +226,7 @@ async fn fire_timers(table: Arc<LiteTable>) {
         let next_ms = {
             let mut groups = table.lock();
             for entry in groups.all_mut() {
-                for _ in 0..TIMERS_TOGETHER {
+                for _ in 0..TIMER_BATCH_MAX {
                     let Some(name) = entry.dispatch.take_due(now_ms) else { break };
                     entry.dispatch.push(&name, entry.state.session(&name));
                 }

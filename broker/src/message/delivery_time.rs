@@ -7,7 +7,7 @@
 
 use super::send_properties::SendProperties;
 use crate::config::StoreKeys;
-use crate::error::{BrokerError, TimerReason};
+use crate::error::{BrokerError, TimerRejection};
 
 /// RocketMQ's `timerPrecisionMs`.
 const SECOND_MS: i64 = 1_000;
@@ -31,26 +31,26 @@ pub(super) fn due_ms(
     keys: &StoreKeys,
     clock: impl FnOnce() -> (i64, i64),
 ) -> Result<Option<i64>, BrokerError> {
-    let Some(asked) = sent.delivery_time else { return Ok(None) };
+    let Some(requested) = sent.delivery_time else { return Ok(None) };
     let (now_ms, advance_ms) = clock();
     if !keys.timers {
         return Err(BrokerError::TimersDisabled);
     }
     let illegal = |reason| BrokerError::TimerIllegal { reason };
     let number =
-        |text: &str| text.parse::<i64>().map_err(|_| illegal(TimerReason::NotANumber(text.to_owned())));
-    let due_ms = match asked {
+        |text: &str| text.parse::<i64>().map_err(|_| illegal(TimerRejection::NotANumber(text.to_owned())));
+    let due_ms = match requested {
         DeliveryTime::AfterSeconds(text) => now_ms.saturating_add(number(text)?.saturating_mul(SECOND_MS)),
         DeliveryTime::AfterMillis(text) => now_ms.saturating_add(number(text)?),
         DeliveryTime::At(text) => number(text)?.saturating_add(advance_ms),
     };
     let seconds_max = keys.timer_delay_max_secs;
     if due_ms <= now_ms {
-        return if sent.deletes_timer { Err(illegal(TimerReason::DeletesThePast)) } else { Ok(None) };
+        return if sent.deletes_timer { Err(illegal(TimerRejection::TargetAlreadyDue)) } else { Ok(None) };
     }
     let wait_ms = due_ms.saturating_sub(now_ms);
     if wait_ms > i64::from(seconds_max) * SECOND_MS {
-        return Err(illegal(TimerReason::TooLate { seconds: wait_ms / SECOND_MS, seconds_max }));
+        return Err(illegal(TimerRejection::DelayTooLong { seconds: wait_ms / SECOND_MS, seconds_max }));
     }
     Ok(Some(due_ms))
 }
@@ -61,12 +61,12 @@ pub(crate) fn timer_out_ms(due_ms: i64) -> i64 {
 }
 
 /// The first whole second that is not before this time: when RocketMQ delivers a message with this due time.
-pub(crate) fn end_of_second(due_ms: i64) -> i64 {
+pub(crate) fn ceil_to_second(due_ms: i64) -> i64 {
     due_ms.div_euclid(SECOND_MS).saturating_add(i64::from(due_ms % SECOND_MS != 0)).saturating_mul(SECOND_MS)
 }
 
 /// When a message with this TIMER_OUT_MS is due.
-pub(crate) fn due_of_timer_out(out_ms: i64) -> i64 {
+pub(crate) fn timer_out_to_due_ms(out_ms: i64) -> i64 {
     if out_ms % SECOND_MS == 0 { out_ms.saturating_add(SECOND_MS) } else { out_ms }
 }
 
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delivery_time_is_a_delay_or_a_moment_and_the_delay_counts_first() {
+    fn a_delivery_time_is_a_delay_or_a_timestamp_and_the_delay_takes_precedence() {
         for (properties, expected) in [
             ("TAGS\u{1}a\u{2}", None),
             ("TIMER_DELAY_SEC\u{1}5\u{2}", Some(15_000)),
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_cannot_be_kept_is_refused() {
+    fn an_invalid_delivery_time_is_refused() {
         for properties in [
             "TIMER_DELAY_SEC\u{1}soon\u{2}",
             "TIMER_DELAY_SEC\u{1}259201\u{2}",
@@ -112,10 +112,10 @@ mod tests {
     #[test]
     fn rocketmqs_seconds_and_our_milliseconds_are_distinguished() {
         for due_ms in [1, 999, 1_000, 1_001, 259_210_000, 259_210_001] {
-            assert_eq!(due_of_timer_out(timer_out_ms(due_ms)), due_ms);
+            assert_eq!(timer_out_to_due_ms(timer_out_ms(due_ms)), due_ms);
         }
         // RocketMQ writes 12,000 for everything that is due from 12,001 to 13,000.
-        assert_eq!((timer_out_ms(13_000), due_of_timer_out(12_000)), (12_000, 13_000));
-        assert_eq!([12_000, 12_001, 13_000].map(end_of_second), [12_000, 13_000, 13_000]);
+        assert_eq!((timer_out_ms(13_000), timer_out_to_due_ms(12_000)), (12_000, 13_000));
+        assert_eq!([12_000, 12_001, 13_000].map(ceil_to_second), [12_000, 13_000, 13_000]);
     }
 }

@@ -7,9 +7,9 @@ use crate::error::BrokerError;
 use crate::log::LogError;
 
 /// Shorter expressions are not counted: every pull may have one.
-const EXPRESSION_BYTES_FREE: usize = 1 << 10;
+const UNCOUNTED_BYTES_MAX: usize = 1 << 10;
 /// A parsed expression takes at most this many times the bytes of its text.
-const FACTOR: usize = 4;
+const PARSED_SIZE_FACTOR: usize = 4;
 /// The most memory for all of them together.
 const BYTES_MAX: usize = 64 << 20;
 
@@ -19,30 +19,30 @@ pub(super) struct FilterMemory(Arc<AtomicUsize>);
 
 /// One expression, counted until it is dropped.
 #[derive(Debug)]
-pub(super) struct LongFilter {
-    all: Arc<AtomicUsize>,
+pub(super) struct FilterMemoryPermit {
+    total: Arc<AtomicUsize>,
     bytes: usize,
 }
 
 impl FilterMemory {
     /// Reserves memory for an expression with this text, if it needs any.
-    pub(super) fn take(&self, expression: &str) -> Result<Option<LongFilter>, BrokerError> {
-        if expression.len() <= EXPRESSION_BYTES_FREE {
+    pub(super) fn reserve(&self, expression: &str) -> Result<Option<FilterMemoryPermit>, BrokerError> {
+        if expression.len() <= UNCOUNTED_BYTES_MAX {
             return Ok(None);
         }
-        let bytes = expression.len() * FACTOR;
-        let filter = LongFilter { all: Arc::clone(&self.0), bytes };
+        let bytes = expression.len() * PARSED_SIZE_FACTOR;
+        let permit = FilterMemoryPermit { total: Arc::clone(&self.0), bytes };
         if self.0.fetch_add(bytes, Relaxed) + bytes > BYTES_MAX {
             Err(LogError::Busy.into())
         } else {
-            Ok(Some(filter))
+            Ok(Some(permit))
         }
     }
 }
 
-impl Drop for LongFilter {
+impl Drop for FilterMemoryPermit {
     fn drop(&mut self) {
-        self.all.fetch_sub(self.bytes, Relaxed);
+        self.total.fetch_sub(self.bytes, Relaxed);
     }
 }
 
@@ -51,12 +51,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_conditions_have_room_for_so_many_and_short_ones_always() {
+    fn long_expressions_are_limited_and_short_ones_always_fit() {
         let memory = FilterMemory::default();
         let long = "x".repeat(64 << 10);
-        let held: Vec<_> = (0..10_000).map_while(|_| memory.take(&long).ok()).collect();
-        assert_eq!(held.len(), BYTES_MAX / FACTOR / long.len());
-        assert!(memory.take(&long).is_err() && memory.take("a || b").is_ok());
+        let held: Vec<_> = (0..10_000).map_while(|_| memory.reserve(&long).ok()).collect();
+        assert_eq!(held.len(), BYTES_MAX / PARSED_SIZE_FACTOR / long.len());
+        assert!(memory.reserve(&long).is_err() && memory.reserve("a || b").is_ok());
         drop(held);
         assert_eq!(memory.0.load(Relaxed), 0);
     }

@@ -7,33 +7,33 @@ use std::sync::Arc;
 use bytes::Bytes;
 use disk::{Bug, planted};
 use protocol::message::{MessageView, body_crc};
-use protocol::{light, properties as names, topic};
+use protocol::{light_queue, properties as names, topic};
 use store::{KeyQuery, MessageStore, PutResult, PutStatus};
 
-use super::delivery_time::due_of_timer_out;
+use super::delivery_time::timer_out_to_due_ms;
 use super::light_queues::light_queues_of;
-use super::purges::Purges;
+use super::purges::PurgeIndex;
 use super::send::SentMessage;
-use super::stored_message::destination_of;
+use super::writer::destination_of;
 use crate::error::BrokerError;
 use crate::topic::Topic;
 
 /// How many records with one key are looked at, as a rule.
 const COPIES_MAX: usize = 64;
 /// The same if none of those has it as its unique key: the index does not tell that from the keys in `KEYS`.
-const NAMESAKES_MAX: usize = 4_096;
+const KEY_MATCHES_MAX: usize = 4_096;
 
 /// The topics in which a message waits for its time.
-pub(super) const WAITING_TOPICS: [&str; 2] = [topic::SCHEDULE, topic::TIMER];
+pub(super) const DELAY_TOPICS: [&str; 2] = [topic::SCHEDULE, topic::TIMER];
 
 /// Whether the record waits in an internal topic, for its time or for its commit.
-pub(super) fn waits(message: &MessageView<'_>) -> bool {
-    WAITING_TOPICS.contains(&message.topic) || message.topic == topic::TRANSACTION_HALF
+pub(super) fn is_in_pending_topic(message: &MessageView<'_>) -> bool {
+    DELAY_TOPICS.contains(&message.topic) || message.topic == topic::TRANSACTION_HALF
 }
 
-/// The records of a topic with this key that were stored at or after `since`, newest first. With `sent_to` it may omit those
+/// The records of a topic with this key that were stored at or after `since`, newest first. With `destination_topic` it may omit those
 /// that cannot be delivered in that topic. May read from the disk.
-pub(super) fn with_key(
+pub(super) fn records_with_key(
     store: &MessageStore,
     topic: &str,
     key: &str,
@@ -51,60 +51,62 @@ pub(super) fn with_key(
     if records.len() < COPIES_MAX || records.iter().any(is_copy) {
         return Ok(records);
     }
-    Ok(query(NAMESAKES_MAX)?.messages)
+    Ok(query(KEY_MATCHES_MAX)?.messages)
 }
 
 /// The response to the send of this record, if the message can still be delivered in this topic. The caller decides about the
 /// transaction of a half message. May read from the disk.
-pub(super) fn deliverable(
+pub(super) fn result_if_deliverable(
     store: &MessageStore,
-    purges: &Purges,
+    purges: &PurgeIndex,
     topic: &Arc<Topic>,
     message: &MessageView<'_>,
 ) -> Result<Option<SentMessage>, BrokerError> {
-    let (name, queue) = if waits(message) {
+    let (name, queue) = if is_in_pending_topic(message) {
         destination_of(message)?
     } else {
         (message.topic, message.queue_id.unsigned_abs())
     };
     let due_ms = (message.topic == topic::TIMER).then(|| due_ms_of(message)).flatten();
-    let place = place_of(store, message)?;
-    let is_deliverable = place.is_some()
+    let logical_offset = logical_offset_of(store, message)?;
+    let is_deliverable = logical_offset.is_some()
         && queue < topic.read_queues()
         && purges.find(message.bytes)?.is_none()
-        && (!WAITING_TOPICS.contains(&message.topic) || outlived_its_wait(store, name, message, due_ms)?);
+        && (!DELAY_TOPICS.contains(&message.topic) || is_pending_or_delivered(store, name, message, due_ms)?);
     if name != topic.name() || !(is_deliverable || planted(Bug::RetryOutlivesFirstCopy)) {
         return Ok(None);
     }
     let put = PutResult {
         status: PutStatus::Ok,
         physical_offsets: [message.physical_offset].into(),
-        queue_offset: place.unwrap_or(message.queue_offset),
+        queue_offset: logical_offset.unwrap_or(message.queue_offset),
         store_timestamp: message.store_timestamp,
     };
-    Ok(Some(SentMessage { queue, put, waits: due_ms.map(|due_ms| (Arc::clone(topic), due_ms)) }))
+    Ok(Some(SentMessage { queue, put, timer: due_ms.map(|due_ms| (Arc::clone(topic), due_ms)) }))
 }
 
 /// The queue offset of an undamaged record, while its queue has it. The log keeps the records of a deleted topic, its queues do not.
 /// The same holds for an expired lite topic.
-fn place_of(store: &MessageStore, message: &MessageView<'_>) -> Result<Option<u64>, BrokerError> {
+fn logical_offset_of(store: &MessageStore, message: &MessageView<'_>) -> Result<Option<u64>, BrokerError> {
     let position = message.physical_offset;
-    let has_lost_it =
-        |(name, _): (&str, u64)| store.light().get(name).is_none_or(|queue| queue.begins_at > position);
-    if light::places(message.properties.as_bytes(), position).is_some_and(|mut all| all.any(has_lost_it)) {
+    let is_expired_from =
+        |(name, _): (&str, u64)| store.light().get(name).is_none_or(|queue| queue.first_position > position);
+    if light_queue::queue_offsets(message.properties.as_bytes(), position)
+        .is_some_and(|mut all| all.any(is_expired_from))
+    {
         return Ok(None);
     }
     let queue = store.find_queue(message.topic, message.queue_id.unsigned_abs());
     let Some(queue) = queue.filter(|_| body_crc(message.body) == message.body_crc) else { return Ok(None) };
-    Ok(store.place_of(&queue, position)?)
+    Ok(store.logical_offset_of(&queue, position)?)
 }
 
 fn due_ms_of(message: &MessageView<'_>) -> Option<i64> {
-    message.property(names::TIMER_OUT_MS)?.parse().ok().map(due_of_timer_out)
+    message.property(names::TIMER_OUT_MS)?.parse().ok().map(timer_out_to_due_ms)
 }
 
 /// Whether a delayed message still waits and was not recalled, or was delivered to a queue that still has it.
-fn outlived_its_wait(
+fn is_pending_or_delivered(
     store: &MessageStore,
     topic: &str,
     message: &MessageView<'_>,
@@ -114,11 +116,11 @@ fn outlived_its_wait(
     let position = message.physical_offset;
     // Store times are no guide to what came later: a clock may have been set back.
     let mut is_indexed = false;
-    for record in with_key(store, message.topic, key, i64::MIN, None)? {
+    for record in records_with_key(store, message.topic, key, i64::MIN, None)? {
         let other = MessageView::parse(&record)?;
         is_indexed |= other.physical_offset == position;
-        let recalls = other.property(names::TIMER_DEL_UNIQKEY).is_some() && due_ms_of(&other) == due_ms;
-        if recalls && other.physical_offset >= position {
+        let is_recall = other.property(names::TIMER_DEL_UNIQKEY).is_some() && due_ms_of(&other) == due_ms;
+        if is_recall && other.physical_offset >= position {
             return Ok(false);
         }
     }
@@ -126,19 +128,19 @@ fn outlived_its_wait(
     if !is_indexed {
         return Ok(false);
     }
-    let records = with_key(store, topic, key, i64::MIN, None)?;
-    let mut still_waits = records.len() < COPIES_MAX;
+    let records = records_with_key(store, topic, key, i64::MIN, None)?;
+    let mut is_still_pending = records.len() < COPIES_MAX;
     for record in records {
         let delivered = MessageView::parse(&record)?;
         if delivered.physical_offset > position
             && delivered.born_timestamp == message.born_timestamp
             && light_queues_of(&delivered) == light_queues_of(message)
         {
-            if place_of(store, &delivered)?.is_some() {
+            if logical_offset_of(store, &delivered)?.is_some() {
                 return Ok(true);
             }
-            still_waits = false;
+            is_still_pending = false;
         }
     }
-    Ok(still_waits)
+    Ok(is_still_pending)
 }

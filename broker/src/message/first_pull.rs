@@ -6,18 +6,18 @@
 
 use protocol::body::MessageModel;
 
-use super::pull::{Pull, Puller, PullerParts};
-use crate::beginning::{Place, is_young};
+use super::pull::{PullRequest, PullService, PullServiceParts};
 use crate::client::ConsumerSettings;
 use crate::consumer_group::is_system_group;
-use crate::consumer_offset::Consumer;
+use crate::consumer_offset::QueueConsumer;
+use crate::initial_offset::{StartFrom, is_fresh_queue};
 use crate::request::signed;
 
-impl Puller {
+impl PullService {
     /// Called at a leader for each pull, before its commit is noted.
-    pub(super) fn record_first_offset(&self, pull: &Pull) {
-        let Consumer { group, topic, queue, .. } = pull.consumer();
-        let PullerParts { offsets, store, clients, beginnings, .. } = &self.parts;
+    pub(super) fn record_first_offset(&self, pull: &PullRequest) {
+        let QueueConsumer { group, topic, queue, .. } = pull.consumer();
+        let PullServiceParts { offsets, store, clients, initial_offsets, .. } = &self.parts;
         // A group begins a light queue at its first message anyway.
         if offsets.newest(group, topic, queue).is_some() || pull.topic.is_light() || is_system_group(group) {
             return;
@@ -32,32 +32,34 @@ impl Puller {
         let push = registered.and_then(|(settings, subscription)| {
             (subscription.is_some() && settings.relies_on_offsets()).then_some(settings)
         });
-        let asked = offsets.first_pulls.take(pull.consumer(), pull.offset);
-        let Some(begin) = asked.or_else(|| self.begin_without_question(pull, push?)) else { return };
+        let requested = offsets.first_pulls.take(pull.consumer(), pull.offset);
+        let Some(start) = requested.or_else(|| self.infer_initial_offset(pull, push?)) else { return };
         // The group may have lost its offset with the log.
-        let since_loss = offsets.first_since_restore(store, topic, queue).map_or(begin, signed);
-        let offset = begin.min(since_loss).max(signed(store.min_offset(topic, queue)));
+        let since_loss = offsets.first_since_restore(store, topic, queue).map_or(start, signed);
+        let offset = start.min(since_loss).max(signed(store.min_offset(topic, queue)));
         // Any other consumer may want older messages of the other queues, so it chooses in each of them.
-        let starts_at_end = push.is_some_and(|settings| Place::of(settings.consume_from_where) == Place::End)
-            && beginnings.marked_end(group, topic, queue).is_some_and(|end| end <= offset);
+        let starts_at_end =
+            push.is_some_and(|settings| {
+                StartFrom::from_consume_from_where(settings.consume_from_where) == StartFrom::End
+            }) && initial_offsets.marked_end(group, topic, queue).is_some_and(|end| end <= offset);
         if starts_at_end {
-            beginnings.begin(group, &pull.topic, Place::End);
+            initial_offsets.start_group(group, &pull.topic, StartFrom::End);
         } else {
-            beginnings.begin(group, &pull.topic, Place::Chosen);
-            offsets.note_first(group, topic, queue, offset);
+            initial_offsets.start_group(group, &pull.topic, StartFrom::ConsumerChoice);
+            offsets.buffer_if_absent(group, topic, queue, offset);
         }
     }
 
     /// Where a push consumer has begun that has asked a slave, an earlier leader or an earlier process. It may have prefetched messages
     /// since, so the pull's offset counts only if the group would otherwise begin at the end.
-    fn begin_without_question(&self, pull: &Pull, settings: ConsumerSettings) -> Option<i64> {
-        if is_young(&self.parts.store, &self.parts.config.get(), pull.topic.name(), pull.queue) {
+    fn infer_initial_offset(&self, pull: &PullRequest, settings: ConsumerSettings) -> Option<i64> {
+        if is_fresh_queue(&self.parts.store, &self.parts.config.get(), pull.topic.name(), pull.queue) {
             return Some(0);
         }
-        match Place::of(settings.consume_from_where) {
-            Place::First => Some(0),
-            Place::Last | Place::End => Some(pull.offset),
-            Place::Chosen => None,
+        match StartFrom::from_consume_from_where(settings.consume_from_where) {
+            StartFrom::First => Some(0),
+            StartFrom::Last | StartFrom::End => Some(pull.offset),
+            StartFrom::ConsumerChoice => None,
         }
     }
 }

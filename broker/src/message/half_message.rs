@@ -9,24 +9,24 @@ use protocol::message::MessageFields;
 use protocol::properties::{self as names};
 use protocol::{sys_flag, topic};
 
-use super::half_origin::ClientHash;
-use super::repeated_sends::KeyHash;
-use super::send::{Encoded, IncomingMessage, Sender};
+use super::producer_origin::ClientHash;
+use super::send::{EncodedSend, IncomingMessage, SendService};
 use super::send_properties::SendProperties;
-use super::stored_message::{DelayedDestination, added_properties};
+use super::send_retries::KeyHash;
+use super::writer::{DelayedDestination, added_properties};
 use crate::config::Config;
-use crate::error::{BrokerError, TimerReason};
+use crate::error::{BrokerError, TimerRejection};
 use crate::topic::Topic;
 
 /// The properties that a half message keeps at its commit. With TRAN_MSG, a consumer that passes the message on would begin a
 /// transaction that no producer ends.
-pub(crate) fn committed_properties(of_half: &str) -> String {
-    let (sent, _) = ClientHash::split_mark(of_half);
-    let is_kept = |property: &&str| {
+pub(crate) fn committed_properties(half_properties: &str) -> String {
+    let (sent, _) = ClientHash::split_marker(half_properties);
+    let is_retained = |property: &&str| {
         property.split(names::NAME_VALUE_SEPARATOR).next() != Some(names::TRANSACTION_PREPARED)
     };
     // `names::without` would also drop the properties without a value, which Go's client shows.
-    sent.split_inclusive(names::PROPERTY_SEPARATOR).filter(is_kept).collect()
+    sent.split_inclusive(names::PROPERTY_SEPARATOR).filter(is_retained).collect()
 }
 
 /// Whether this message begins a transaction. A message that RocketMQ or 0.9.0 has committed keeps the properties of its half message,
@@ -34,27 +34,27 @@ pub(crate) fn committed_properties(of_half: &str) -> String {
 /// delay. Source of this rule: RocketMQ `SendMessageProcessor`.
 pub(super) fn begins_transaction(message: &IncomingMessage<'_>) -> bool {
     let (header, properties) = (message.header, &message.properties);
-    let is_marked =
+    let is_flagged =
         properties.is_transaction || sys_flag::transaction(header.sys_flag) == sys_flag::TRANSACTION_PREPARED;
-    is_marked
-        && !is_passed_on(properties, header.producer_group)
+    is_flagged
+        && !is_from_other_group(properties, header.producer_group)
         && !(header.reconsume_times.unwrap_or(0) > 0 && properties.delay_level > 0)
 }
 
 /// Whether a producer of `group` sends the message of another group's transaction. Every client writes its own group into a half
 /// message, and can end no other.
-pub(super) fn is_passed_on(properties: &SendProperties<'_>, group: &str) -> bool {
+pub(super) fn is_from_other_group(properties: &SendProperties<'_>, group: &str) -> bool {
     !group.is_empty() && properties.producer_group.is_some_and(|named| named != group)
 }
 
-impl Sender {
+impl SendService {
     pub(super) fn encode_half(
         &self,
         config: &Config,
         message: &IncomingMessage<'_>,
         topic: Arc<Topic>,
         queue: u32,
-    ) -> Result<Encoded, BrokerError> {
+    ) -> Result<EncodedSend, BrokerError> {
         if config.broker.reject_transaction {
             return Err(BrokerError::TransactionRejected);
         }
@@ -63,13 +63,13 @@ impl Sender {
         let text = names::without(message.properties.text(), &old);
         let mut sent = SendProperties::scan(&text);
         if sent.is_timer {
-            return Err(BrokerError::TimerIllegal { reason: TimerReason::InTransaction });
+            return Err(BrokerError::TimerIllegal { reason: TimerRejection::InTransaction });
         }
         let destination = DelayedDestination { topic: topic.name(), queue, due_ms: None };
         let mut more = added_properties(&self.writer, config, &sent, Some(destination));
         if let Some(light) = self.light_queues(config, &topic, message.request, &mut sent)? {
             self.check_light_quota(config, light.iter())?;
-            light.put_first(&mut more);
+            light.prepend_to(&mut more);
         }
         let unique_key = sent.unique_key.or_else(|| names::get(&more, names::UNIQ_KEY)).map(str::to_owned);
         names::append(&mut more, names::TRANSACTION_ID, unique_key.as_deref().unwrap_or_default());
@@ -84,7 +84,7 @@ impl Sender {
             names::append(&mut more, names::PRODUCER_GROUP, group);
         }
         if let Some(client) = message.client {
-            client.mark(&mut more, names::PROPERTIES_BYTES_MAX.saturating_sub(text.len() + 1));
+            client.append_marker(&mut more, names::PROPERTIES_BYTES_MAX.saturating_sub(text.len() + 1));
         }
         let rewritten = sent.rewritten(None);
         let fields = MessageFields {
@@ -92,10 +92,10 @@ impl Sender {
             more_properties: &more,
             ..self.fields(message, &topic, topic::TRANSACTION_HALF, 0, message.body)
         };
-        let records = self.writer.build(&[fields])?;
+        let records = self.writer.build_records(&[fields])?;
         let stored_in = (Some(topic::TRANSACTION_HALF), 0);
-        let key = sent.unique_key.map(KeyHash::of);
-        Ok(Encoded {
+        let key = sent.unique_key.map(KeyHash::new);
+        Ok(EncodedSend {
             topic,
             queue,
             stored_in,

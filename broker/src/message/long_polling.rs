@@ -13,21 +13,21 @@ use remoting::write_batching;
 use runtime::{Activity, Runtime};
 use store::{Arrival, ArrivalListener, LightArrival};
 
-use super::pull::{Pull, Puller};
+use super::pull::{PullRequest, PullService};
 use crate::feature::Feature;
-use crate::held::{self, HeldId, HeldRequests, NewMessage, Wish};
+use crate::held::{self, HeldId, HeldRequests, NewMessage, WakeInterest};
 use crate::request::unsigned;
 
 /// The most woken pulls that run on the store's thread itself; the others run on reader threads.
-const RUN_HERE_MAX: usize = 16;
+const RUN_INLINE_MAX: usize = 16;
 
 /// The held pulls, and what wakes them.
 #[derive(Debug)]
 pub(crate) struct LongPolling {
     /// By topic and queue.
-    held: HeldRequests<u32, Pull>,
-    woken: Mutex<Vec<Pull>>,
-    puller: OnceLock<Weak<Puller>>,
+    held: HeldRequests<u32, PullRequest>,
+    woken: Mutex<Vec<PullRequest>>,
+    puller: OnceLock<Weak<PullService>>,
 }
 
 impl LongPolling {
@@ -40,15 +40,15 @@ impl LongPolling {
         }
     }
 
-    /// Sets the `Puller` that runs woken pulls. The store is opened before the `Puller` exists, so this comes later.
-    pub(crate) fn attach(&self, puller: &Arc<Puller>) {
+    /// Sets the `PullService` that runs woken pulls. The store is opened before the `PullService` exists, so this comes later.
+    pub(crate) fn attach(&self, puller: &Arc<PullService>) {
         let is_first = self.puller.set(Arc::downgrade(puller)).is_ok();
         assert!(is_first, "one broker has one table of held pulls");
     }
 
     /// Starts the tasks that expire waiting pulls.
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks, runtime: &Runtime) {
-        held::look_after(
+        held::spawn_expiry_tasks(
             self,
             "pulls",
             (tasks, runtime),
@@ -64,13 +64,13 @@ impl LongPolling {
     }
 
     /// Holds a pull until this time. At the limit, and while the broker stops, the pull is returned.
-    pub(crate) fn hold(&self, until: Instant, pull: Pull) -> Result<HeldId, Box<Pull>> {
+    pub(crate) fn hold(&self, until: Instant, pull: PullRequest) -> Result<HeldId, Box<PullRequest>> {
         let (topic, queue) = (Arc::clone(&pull.topic), pull.queue);
-        self.held.hold(topic.name(), queue, Arc::clone(&pull.wanted), until, pull).map_err(Box::new)
+        self.held.hold(topic.name(), queue, Arc::clone(&pull.filter), until, pull).map_err(Box::new)
     }
 
     /// Takes a pull back, if it still waits.
-    pub(crate) fn take(&self, topic: &str, queue: u32, id: HeldId) -> Option<Pull> {
+    pub(crate) fn take(&self, topic: &str, queue: u32, id: HeldId) -> Option<PullRequest> {
         self.held.take(topic, &queue, id)
     }
 
@@ -82,24 +82,24 @@ impl LongPolling {
 
     /// Drops the pulls of closed connections.
     fn discard_closed(&self) {
-        self.held.change(|held| held.discard(Pull::is_gone));
+        self.held.change(|held| held.discard(PullRequest::is_cancelled));
     }
 
-    fn run(&self, pulls: Vec<Pull>) {
+    fn run(&self, pulls: Vec<PullRequest>) {
         let Some(puller) = self.puller.get().and_then(Weak::upgrade) else { return };
-        for (number, pull) in pulls.into_iter().enumerate() {
+        for (index, pull) in pulls.into_iter().enumerate() {
             // A read of a light queue may wait for the disk.
-            if number < RUN_HERE_MAX && !pull.topic.is_light() {
-                puller.run_again(pull);
+            if index < RUN_INLINE_MAX && !pull.topic.is_light() {
+                puller.run_woken(pull);
             } else {
-                puller.run_elsewhere(pull, Puller::run_again);
+                puller.run_on_reader(pull, PullService::run_woken);
             }
         }
     }
 }
 
 impl Feature for LongPolling {
-    fn leadership_changes(&self) {
+    fn leadership_changed(&self) {
         self.run(self.held.change(|held| held.take_all()));
     }
 
@@ -116,7 +116,7 @@ impl Feature for LongPolling {
 
 /// Called by `Arrivals` before all features that follow the log.
 impl ArrivalListener for LongPolling {
-    fn arrived(&self, arrival: &Arrival<'_>) {
+    fn on_arrival(&self, arrival: &Arrival<'_>) {
         // Answers to everything that arrived together are sent by this thread, without waking each connection's task.
         write_batching::begin();
         // The queue's new end is visible before this, and a pull checks that end once more after it is held.
@@ -127,33 +127,33 @@ impl ArrivalListener for LongPolling {
         }
         let store = || Some(Arc::clone(&self.puller.get()?.upgrade()?.parts.store));
         let message = NewMessage::new(arrival, || store()?.message_at(arrival.physical_offset).ok()?);
-        let wish = |pull: &Pull| {
+        let interest = |pull: &PullRequest| {
             let is_reached = unsigned(pull.offset) <= arrival.queue_offset;
-            if is_reached && !pull.is_stopped { Wish::Look } else { Wish::Nothing }
+            if is_reached && !pull.is_blocked { WakeInterest::Read } else { WakeInterest::Ignore }
         };
         let (topic, queue) = (arrival.queue.topic(), arrival.queue.queue_id());
         let mut woken = self.woken.lock();
         self.held
-            .change(|held| held.wake(topic, &queue, |filter| message.is_wanted(filter), wish, &mut woken));
+            .change(|held| held.wake(topic, &queue, |filter| message.matches(filter), interest, &mut woken));
     }
 
-    fn light_arrived(&self, arrival: &LightArrival<'_>) {
+    fn on_light_arrival(&self, arrival: &LightArrival<'_>) {
         write_batching::begin();
         fence(SeqCst);
         if self.held.len() == 0 {
             return;
         }
-        let wish = |pull: &Pull| {
+        let interest = |pull: &PullRequest| {
             let is_reached = unsigned(pull.offset) <= arrival.queue_offset;
-            let has_begun_again = !is_reached && arrival.queue_offset == 0;
-            let is_wanted = is_reached && pull.wanted.matches_tags(arrival.tags_code);
-            if is_wanted || has_begun_again { Wish::Look } else { Wish::Nothing }
+            let was_recreated = !is_reached && arrival.queue_offset == 0;
+            let is_match = is_reached && pull.filter.matches_tags(arrival.tags_code);
+            if is_match || was_recreated { WakeInterest::Read } else { WakeInterest::Ignore }
         };
         let mut woken = self.woken.lock();
-        self.held.change(|held| held.wake(arrival.queue, &0, |_| true, wish, &mut woken));
+        self.held.change(|held| held.wake(arrival.queue, &0, |_| true, interest, &mut woken));
     }
 
-    fn settled(&self) {
+    fn on_batch_end(&self) {
         let woken = std::mem::take(&mut *self.woken.lock());
         if !woken.is_empty() {
             self.run(woken);

@@ -10,57 +10,57 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use progress::{Membership, Provenance, ResetStep};
+use progress::{GroupMessageModel, OffsetProvenance, ResetAction};
 use protocol::header::PullMessageRequestHeader;
 use protocol::{ResponseCode, sys_flag};
-use runtime::{Pool, Runtime, of_process};
+use runtime::{BlockingPool, Runtime, in_current_process};
 use store::{GetStatus, MessageStore, PropertiesFilter, ReadRequest, ReadResult, StoreError, TagsFilter};
 use tokio::runtime::Handle;
 
-use super::backlog_reads::BacklogReads;
-use super::filter_memory::{FilterMemory, LongFilter};
+use super::backlog_throttle::BacklogReadThrottle;
+use super::filter_memory::{FilterMemory, FilterMemoryPermit};
 use super::long_polling::LongPolling;
-use super::pull_check::ALL;
-use super::pull_codes::{code_of, code_on_slave};
-use super::pull_reply::Pulled;
-use crate::beginning::Beginnings;
-use crate::client::{Clients, FilterOf, Subscription, Wanted};
+use super::pull_check::MATCH_ALL;
+use super::pull_codes::{code_on_slave, response_code};
+use super::pull_response::PullResult;
+use crate::client::{Clients, FilterSource, Subscription, SubscriptionFilter};
 use crate::config::LiveConfig;
 use crate::consumer_group::{Group, GroupWriter};
-use crate::consumer_offset::{Consumer, OffsetChange, OffsetTable};
+use crate::consumer_offset::{OffsetChange, OffsetTable, QueueConsumer};
 use crate::error::BrokerError;
+use crate::initial_offset::InitialOffsets;
 use crate::log::{BrokerLog, LogError, MissingOffset, fence};
-use crate::request::{Caller, DOWNLOADS_MAX, OtherReplicas, Responder, unsigned};
+use crate::request::{Caller, DOWNLOADS_MAX, ReplicaClient, Responder, unsigned};
 use crate::state::Change;
 use crate::stats::Stats;
 use crate::topic::{Topic, TopicTable};
 
 /// A pull this many messages before its queue's end may need pages that are no longer in memory.
-const FAR_MESSAGES: u64 = 8_192;
+const COLD_LAG_MESSAGES: u64 = 8_192;
 /// So may a pull this many bytes before the log's end.
-const FAR_BYTES: u64 = 128 << 20;
+const COLD_LAG_BYTES: u64 = 128 << 20;
 /// The longest wait of a pull at a slave whose queue ends before the requested offset.
 const HOLD_BEYOND_END_MAX: Duration = Duration::from_secs(1);
 /// The longest wait of a pull before a message for another member. Nothing wakes it when that member leaves.
-const HOLD_STOPPED_MAX: Duration = Duration::from_secs(1);
+const HOLD_BLOCKED_MAX: Duration = Duration::from_secs(1);
 
 /// What pulling needs.
 #[derive(Debug)]
-pub(crate) struct PullerParts {
+pub(crate) struct PullServiceParts {
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) groups: Arc<GroupWriter>,
     pub(crate) offsets: Arc<OffsetTable>,
-    pub(crate) beginnings: Arc<Beginnings>,
+    pub(crate) initial_offsets: Arc<InitialOffsets>,
     pub(crate) clients: Arc<Clients>,
-    pub(crate) replicas: OtherReplicas,
+    pub(crate) replicas: ReplicaClient,
     pub(crate) store: Arc<MessageStore>,
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) stats: Arc<Stats>,
-    pub(crate) backlog_reads: Arc<BacklogReads>,
+    pub(crate) backlog_reads: Arc<BacklogReadThrottle>,
     pub(crate) long_polling: Arc<LongPolling>,
     /// Threads that read what may no longer be in memory.
-    pub(crate) cold_reads: Arc<Pool>,
+    pub(crate) cold_reads: Arc<BlockingPool>,
     pub(crate) runtime: Runtime,
     /// Runs pulls that wait for the log, or for the creation of their group.
     pub(crate) tasks: Handle,
@@ -68,18 +68,18 @@ pub(crate) struct PullerParts {
 
 /// Serves pulls.
 #[derive(Debug)]
-pub(crate) struct Puller {
-    pub(super) parts: PullerParts,
+pub(crate) struct PullService {
+    pub(super) parts: PullServiceParts,
     /// Clients that are being asked for their subscriptions, by address: the clients of a follower share its connection.
-    asking: Mutex<HashMap<SocketAddr, Arc<tokio::sync::Mutex<()>>>>,
+    subscription_fetches: Mutex<HashMap<SocketAddr, Arc<tokio::sync::Mutex<()>>>>,
     pub(super) filter_memory: FilterMemory,
 }
 
 /// A pull that passed its checks, with everything that is needed to run it now or later.
 #[derive(Debug)]
-pub(crate) struct Pull {
+pub(crate) struct PullRequest {
     /// The way back to the client.
-    pub(super) reply: Responder<Pulled>,
+    pub(super) reply: Responder<PullResult>,
     pub(super) topic: Arc<Topic>,
     pub(super) queue: u32,
     pub(super) group: Arc<Group>,
@@ -90,9 +90,9 @@ pub(crate) struct Pull {
     /// The most bytes.
     pub(super) bytes_max: Option<usize>,
     /// The filter.
-    pub(super) wanted: Arc<Wanted>,
+    pub(super) filter: Arc<SubscriptionFilter>,
     /// The memory of a long filter expression that the pull carries.
-    pub(super) _long_filter: Option<LongFilter>,
+    pub(super) _filter_permit: Option<FilterMemoryPermit>,
     /// The subscription whose counters include this pull.
     pub(super) subscription: Option<Arc<Subscription>>,
     /// The offset to note for the group, if the request carries one.
@@ -102,46 +102,49 @@ pub(crate) struct Pull {
     /// Whether everything is applied here that another replica may have shown before this pull arrived.
     pub(super) is_fenced: bool,
     /// Whether its next message is for a member with another filter, so that new messages are of no use to it.
-    pub(super) is_stopped: bool,
+    pub(super) is_blocked: bool,
     /// Where its light queue began in the log when it arrived. A lite topic may expire and begin again while the pull waits.
-    pub(super) light_begin: Option<u64>,
+    pub(super) light_first_position: Option<u64>,
     /// How often it has waited for the object store.
     pub(super) downloads: u8,
 }
 
-impl Pull {
+impl PullRequest {
     /// Whether the client's connection is closed.
-    pub(super) fn is_gone(&self) -> bool {
-        self.reply.caller().is_gone()
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.reply.caller().is_cancelled()
     }
 
-    pub(super) fn consumer(&self) -> Consumer<'_> {
+    pub(super) fn consumer(&self) -> QueueConsumer<'_> {
         let (group, caller) = (&self.group.config.group_name, self.reply.caller());
-        Consumer { group, topic: self.topic.name(), queue: self.queue, caller }
+        QueueConsumer { group, topic: self.topic.name(), queue: self.queue, caller }
     }
 }
 
 /// Runs a pull.
-type Run = fn(&Arc<Puller>, Pull);
+type PullFn = fn(&Arc<PullService>, PullRequest);
 
-impl Puller {
-    pub(crate) fn new(parts: PullerParts) -> Arc<Self> {
-        let puller =
-            Arc::new(Self { parts, asking: Mutex::default(), filter_memory: FilterMemory::default() });
+impl PullService {
+    pub(crate) fn new(parts: PullServiceParts) -> Arc<Self> {
+        let puller = Arc::new(Self {
+            parts,
+            subscription_fetches: Mutex::default(),
+            filter_memory: FilterMemory::default(),
+        });
         puller.parts.long_polling.attach(&puller);
         puller
     }
 
     /// Serves one pull. Creates its group first where that is allowed.
-    pub(crate) fn pull(self: &Arc<Self>, header: PullMessageRequestHeader, reply: Responder<Pulled>) {
+    pub(crate) fn pull(self: &Arc<Self>, header: PullMessageRequestHeader, reply: Responder<PullResult>) {
         if let Some(group) = self.parts.groups.find(&header.consumer_group) {
             return self.check_and_start(header, group, reply);
         }
-        let there = Arc::clone(self);
-        self.parts.tasks.spawn(of_process(async move {
-            match there.parts.groups.get_or_create(&header.consumer_group).await {
-                Ok(group) => there.check_and_start(header, group, reply),
-                Err(error) => reply.answer(Err(error)),
+        let this = Arc::clone(self);
+        self.parts.tasks.spawn(in_current_process(async move {
+            match this.parts.groups.get_or_create(&header.consumer_group).await {
+                Ok(group) => this.check_and_start(header, group, reply),
+                Err(error) => reply.respond(Err(error)),
             }
         }));
     }
@@ -150,185 +153,194 @@ impl Puller {
         self: &Arc<Self>,
         header: PullMessageRequestHeader,
         group: Arc<Group>,
-        reply: Responder<Pulled>,
+        reply: Responder<PullResult>,
     ) {
         match self.check(&header, Arc::clone(&group), reply) {
             Ok(pull) => self.start(pull),
-            Err((BrokerError::SubscriptionOld { .. } | BrokerError::SubscriptionUnknown { .. }, reply)) => {
-                let there = Arc::clone(self);
-                self.parts
-                    .tasks
-                    .spawn(of_process(async move { there.ask_and_start(header, group, reply).await }));
+            Err((
+                BrokerError::SubscriptionOutdated { .. } | BrokerError::SubscriptionUnknown { .. },
+                reply,
+            )) => {
+                let this = Arc::clone(self);
+                self.parts.tasks.spawn(in_current_process(async move {
+                    this.fetch_subscriptions_and_start(header, group, reply).await
+                }));
             }
-            Err((error, reply)) => reply.answer(Err(error)),
+            Err((error, reply)) => reply.respond(Err(error)),
         }
     }
 
     /// The client knows of a newer subscription than its heartbeats have reported. It would be refused until the next heartbeat,
     /// which may take 30 s, so the broker asks it, once for all of its waiting pulls. A replica that starts first waits for its peers'
     /// subscriptions.
-    async fn ask_and_start(
+    async fn fetch_subscriptions_and_start(
         self: Arc<Self>,
         header: PullMessageRequestHeader,
         group: Arc<Group>,
-        reply: Responder<Pulled>,
+        reply: Responder<PullResult>,
     ) {
-        if let Err(error) = self.parts.clients.until_copied().await {
-            return reply.answer(Err(error));
+        if let Err(error) = self.parts.clients.wait_until_copied().await {
+            return reply.respond(Err(error));
         }
         let name = &group.config.group_name;
         let client = reply.caller().clone();
-        let turn = Arc::clone(self.asking.lock().entry(client.address()).or_default());
-        let alone = turn.lock().await;
+        let fetch_lock = Arc::clone(self.subscription_fetches.lock().entry(client.address()).or_default());
+        let fetch_guard = fetch_lock.lock().await;
         let known = self.parts.clients.read().subscription(name, &header.topic);
         let known = known.and_then(|(_, subscription)| subscription);
         if known.is_some_and(|known| known.data.sub_version < header.sub_version) {
-            self.parts.clients.ask_subscriptions(name, &client, &self.parts.replicas).await;
+            self.parts.clients.fetch_subscriptions(name, &client, &self.parts.replicas).await;
         }
-        drop(alone);
-        self.asking.lock().remove(&client.address());
+        drop(fetch_guard);
+        self.subscription_fetches.lock().remove(&client.address());
         match self.check(&header, Arc::clone(&group), reply) {
             Ok(pull) => self.start(pull),
-            Err((error, reply)) => reply.answer(Err(error)),
+            Err((error, reply)) => reply.respond(Err(error)),
         }
     }
 
     /// Whether a pull finds a committed message here, and needs nothing of the leader: a new group, its first offset, a subscription,
     /// a reset, its record of what differing filters skip, or after a loss that of how far each connection has read.
-    pub(super) fn has(&self, header: &PullMessageRequestHeader, caller: &Caller) -> bool {
+    pub(super) fn can_serve_locally(&self, header: &PullMessageRequestHeader, caller: &Caller) -> bool {
         let (Ok(queue), Ok(offset)) = (u32::try_from(header.queue_id), u64::try_from(header.queue_offset))
         else {
             return false;
         };
-        let consumer = Consumer { group: &header.consumer_group, topic: &header.topic, queue, caller };
+        let consumer = QueueConsumer { group: &header.consumer_group, topic: &header.topic, queue, caller };
         let (store, topic) = (&self.parts.store, header.topic.as_str());
-        let is_kept = match store.find_queue(topic, queue) {
+        let is_in_range = match store.find_queue(topic, queue) {
             Some(queue) => (queue.min_offset()..queue.max_offset()).contains(&offset),
             None => offset < store.max_offset(topic, queue) && offset >= store.min_offset(topic, queue),
         };
         let commits = header.sys_flag & sys_flag::pull::COMMIT_OFFSET != 0;
-        let (clients, number) = (&self.parts.clients, caller.number());
+        let (clients, connection_id) = (&self.parts.clients, caller.connection_id());
         let mixed = clients
-            .mixed_read(consumer.group, topic, FilterOf::Connection(number))
-            .or_else(|| clients.retry_read(consumer.group, topic, number, &ALL));
-        is_kept
-            && mixed.is_none_or(|mixed| !mixed.is_for_leader())
+            .mixed_read(consumer.group, topic, FilterSource::Connection(connection_id))
+            .or_else(|| clients.retry_read(consumer.group, topic, connection_id, &MATCH_ALL));
+        is_in_range
+            && mixed.is_none_or(|mixed| !mixed.needs_leader())
             && (header.sys_flag & sys_flag::pull::SUBSCRIPTION != 0
                 || self.parts.clients.read().subscription(&header.consumer_group, topic).is_some())
             && self.parts.groups.find(&header.consumer_group).is_some()
-            && self.parts.offsets.waiting_reset(&header.consumer_group, topic, queue).is_none()
+            && self.parts.offsets.pending_reset(&header.consumer_group, topic, queue).is_none()
             && (self.parts.offsets.get(&header.consumer_group, topic, queue).is_some()
                 || !self.parts.offsets.first_pulls.is_expected(consumer))
             && (self.parts.offsets.restored_at(store).is_none() || self.parts.log.is_leader())
-            && matches!(self.provenance(consumer, header.queue_offset, commits), Ok(Provenance::Trusted))
+            && matches!(
+                self.provenance(consumer, header.queue_offset, commits),
+                Ok(OffsetProvenance::Trusted)
+            )
     }
 
     /// The first run of a pull: notes its offset, answers with a reset if one waits, otherwise reads.
-    fn start(self: &Arc<Self>, pull: Pull) {
+    fn start(self: &Arc<Self>, pull: PullRequest) {
         let parts = &self.parts;
         if parts.log.has_lease() {
             let (group, topic, queue) = (&pull.group.config.group_name, pull.topic.name(), pull.queue);
             match self.provenance(pull.consumer(), pull.offset, pull.commit.is_some()) {
-                Ok(Provenance::Trusted) => {}
-                Ok(Provenance::Unrecorded(owner)) => {
+                Ok(OffsetProvenance::Trusted) => {}
+                Ok(OffsetProvenance::Unrecorded(owner)) => {
                     if pull.commit.is_some_and(|commit| commit <= pull.offset) {
-                        parts.offsets.record_begin(&parts.store, pull.consumer());
+                        parts.offsets.record_start(&parts.store, pull.consumer());
                     }
                     if let Some(change) = parts.offsets.record_owner(pull.consumer(), owner, pull.offset) {
-                        return self.start_after(change, pull);
+                        return self.propose_and_restart(change, pull);
                     }
                 }
-                Ok(Provenance::Lost(to)) => {
+                Ok(OffsetProvenance::Lost(to)) => {
                     let (client, from) = (pull.reply.caller().address(), pull.offset);
                     tracing::warn!(group, %client, topic, queue, from, to, "resetting a consumer's offset: it may refer to lost messages");
-                    return self.answer_reset(pull, to);
+                    return self.respond_with_reset(pull, to);
                 }
-                Err(error) => return pull.reply.answer(Err(error.into())),
+                Err(error) => return pull.reply.respond(Err(error.into())),
             }
-            match parts.offsets.reset_step(group, topic, queue, pull.offset) {
-                Some(ResetStep::Move(to)) => return self.answer_reset(pull, to),
-                Some(ResetStep::End) => {
+            match parts.offsets.reset_action(group, topic, queue, pull.offset) {
+                Some(ResetAction::Move(to)) => return self.respond_with_reset(pull, to),
+                Some(ResetAction::End) => {
                     let ended =
                         OffsetChange::TakeReset { group: group.clone(), topic: topic.to_owned(), queue };
                     // The offset that it carries may be from before the reset.
-                    return self.start_after(ended.into(), Pull { commit: None, ..pull });
+                    return self.propose_and_restart(ended.into(), PullRequest { commit: None, ..pull });
                 }
                 None => {}
             }
             self.record_first_offset(&pull);
-            let membership = || parts.clients.membership(group, pull.reply.caller());
+            let membership = || parts.clients.message_model(group, pull.reply.caller());
             if let Some(offset) = pull.commit
                 && parts
                     .offsets
-                    .takes_commit(&parts.store, pull.consumer(), membership, offset)
+                    .accepts_commit(&parts.store, pull.consumer(), membership, offset)
                     .unwrap_or(false)
             {
-                parts.offsets.note(group, topic, queue, offset);
+                parts.offsets.buffer(group, topic, queue, offset);
             }
         }
-        if self.is_far(&pull) { self.run_elsewhere(pull, Self::run) } else { self.run(pull) }
+        if self.is_cold_read(&pull) { self.run_on_reader(pull, Self::run) } else { self.run(pull) }
     }
 
     /// Only the pull of a push consumer `commits`. It may arrive before the heartbeat.
     fn provenance(
         &self,
-        consumer: Consumer<'_>,
+        consumer: QueueConsumer<'_>,
         offset: i64,
         commits: bool,
-    ) -> Result<Provenance, StoreError> {
-        let PullerParts { offsets, store, clients, .. } = &self.parts;
-        let membership = || match clients.membership(consumer.group, consumer.caller) {
-            Membership::Unknown if commits => Membership::Clustering,
+    ) -> Result<OffsetProvenance, StoreError> {
+        let PullServiceParts { offsets, store, clients, .. } = &self.parts;
+        let membership = || match clients.message_model(consumer.group, consumer.caller) {
+            GroupMessageModel::Unknown if commits => GroupMessageModel::Clustering,
             known => known,
         };
         offsets.provenance(store, consumer, membership, offset)
     }
 
     /// Starts a consumer's first pull of a queue since a loss or a reset again, once the log has recorded it.
-    fn start_after(self: &Arc<Self>, change: Change, pull: Pull) {
-        let there = Arc::clone(self);
+    fn propose_and_restart(self: &Arc<Self>, change: Change, pull: PullRequest) {
+        let this = Arc::clone(self);
         let done = Box::new(move |outcome: Result<(), LogError>| match outcome {
-            Ok(()) => there.run_elsewhere(pull, Self::start),
-            Err(error) => pull.reply.answer(Err(error.into())),
+            Ok(()) => this.run_on_reader(pull, Self::start),
+            Err(error) => pull.reply.respond(Err(error.into())),
         });
         self.parts.log.propose(&[change], done);
     }
 
     /// Runs a pull that was woken or has expired. It is answered now, whatever the read finds.
-    pub(super) fn run_again(self: &Arc<Self>, mut pull: Pull) {
+    pub(super) fn run_woken(self: &Arc<Self>, mut pull: PullRequest) {
         pull.hold_until = None;
         self.run(pull);
     }
 
     /// Runs a pull on a reader thread. When too many wait, the client has to repeat it.
-    pub(super) fn run_elsewhere(self: &Arc<Self>, pull: Pull, run: Run) {
-        let there = Arc::clone(self);
-        let refused = self
-            .parts
-            .cold_reads
-            .try_do(pull.reply.caller().number(), 0, pull, move |pull| run(&there, pull));
+    pub(super) fn run_on_reader(self: &Arc<Self>, pull: PullRequest, run: PullFn) {
+        let this = Arc::clone(self);
+        let refused =
+            self.parts
+                .cold_reads
+                .try_submit(pull.reply.caller().connection_id(), 0, pull, move |pull| run(&this, pull));
         if let Err(pull) = refused {
-            pull.reply.answer(Err(LogError::Busy.into()));
+            pull.reply.respond(Err(LogError::Busy.into()));
         }
     }
 
-    fn run(self: &Arc<Self>, mut pull: Pull) {
-        if pull.is_gone() {
+    fn run(self: &Arc<Self>, mut pull: PullRequest) {
+        if pull.is_cancelled() {
             return;
         }
         loop {
             let mixed = self.update_filter(&mut pull);
-            let mut read = match self.read(&pull, mixed.as_ref().map_or(&pull.wanted, |mixed| &mixed.wanted))
-            {
-                Ok(read) => read,
-                Err(error) => return self.fail_or_download(pull, error),
-            };
-            let Consumer { group, topic, .. } = pull.consumer();
+            let mut read =
+                match self.read(&pull, mixed.as_ref().map_or(&pull.filter, |mixed| &mixed.read_filter)) {
+                    Ok(read) => read,
+                    Err(error) => return self.fail_or_download(pull, error),
+                };
+            let QueueConsumer { group, topic, .. } = pull.consumer();
             let stop =
                 mixed.and_then(|mixed| self.parts.clients.apply_mixed(group, topic, &mixed, &mut read));
-            pull.is_stopped = stop.is_some() && read.next_begin_offset == unsigned(pull.offset);
-            let mut code =
-                if pull.is_stopped { ResponseCode::PullNotFound } else { code_of(read.status, pull.offset) };
+            pull.is_blocked = stop.is_some() && read.next_begin_offset == unsigned(pull.offset);
+            let mut code = if pull.is_blocked {
+                ResponseCode::PullNotFound
+            } else {
+                response_code(read.status, pull.offset)
+            };
             if code == ResponseCode::PullOffsetMoved {
                 match self.parts.log.missing_offset() {
                     MissingOffset::MayBeAhead
@@ -344,17 +356,17 @@ impl Puller {
                     _ if (read.min_offset + 1..read.next_begin_offset).contains(&unsigned(pull.offset)) => {
                         code = ResponseCode::PullRetryImmediately;
                     }
-                    MissingOffset::Wrong | MissingOffset::MayBeAhead => {}
+                    MissingOffset::Invalid | MissingOffset::MayBeAhead => {}
                 }
             }
             let Some(mut deadline) = pull.hold_until.filter(|_| code == ResponseCode::PullNotFound) else {
-                return self.answer_found(pull, read, code);
+                return self.respond_with_read(pull, read, code);
             };
             if read.status == GetStatus::OffsetOverflowBadly {
                 // Only a slave gets here. Its master may be available again soon, so the consumer should ask there before long.
                 deadline = deadline.min(self.parts.runtime.now() + HOLD_BEYOND_END_MAX);
-            } else if pull.is_stopped {
-                deadline = deadline.min(self.parts.runtime.now() + HOLD_STOPPED_MAX);
+            } else if pull.is_blocked {
+                deadline = deadline.min(self.parts.runtime.now() + HOLD_BLOCKED_MAX);
             }
             match self.hold(pull, deadline, read) {
                 Some(again) => pull = again,
@@ -364,52 +376,52 @@ impl Puller {
     }
 
     /// Answers with the error of a read, or runs the pull again when the messages have come from the object store.
-    fn fail_or_download(self: &Arc<Self>, mut pull: Pull, error: BrokerError) {
+    fn fail_or_download(self: &Arc<Self>, mut pull: PullRequest, error: BrokerError) {
         let Some(download) = error.download().filter(|_| pull.downloads < DOWNLOADS_MAX) else {
-            return pull.reply.answer(Err(error));
+            return pull.reply.respond(Err(error));
         };
         pull.downloads += 1;
-        let (ended, there) = (download.ended(), Arc::clone(self));
-        self.parts.tasks.spawn(of_process(async move {
-            ended.await;
-            there.run_elsewhere(pull, Self::run);
+        let (downloaded, this) = (download.wait(), Arc::clone(self));
+        self.parts.tasks.spawn(in_current_process(async move {
+            downloaded.await;
+            this.run_on_reader(pull, Self::run);
         }));
     }
 
     /// Runs a pull again once everything is applied here that any replica may have shown. A follower may apply an entry, and
     /// show it, before its leader does: a consumer that continues at the leader must not get the answer that its offset is wrong.
-    fn run_fenced(self: &Arc<Self>, mut pull: Pull) {
-        let there = Arc::clone(self);
-        self.parts.tasks.spawn(of_process(async move {
-            match fence(&*there.parts.log).await {
+    fn run_fenced(self: &Arc<Self>, mut pull: PullRequest) {
+        let this = Arc::clone(self);
+        self.parts.tasks.spawn(in_current_process(async move {
+            match fence(&*this.parts.log).await {
                 Ok(()) => {
                     pull.is_fenced = true;
-                    there.run(pull);
+                    this.run(pull);
                 }
-                Err(error) => pull.reply.answer(Err(error.into())),
+                Err(error) => pull.reply.respond(Err(error.into())),
             }
         }));
     }
 
     /// Holds a pull. Returns it if its queue has grown meanwhile.
-    fn hold(&self, mut pull: Pull, deadline: Instant, read: ReadResult) -> Option<Pull> {
-        pull.reply.note_held();
+    fn hold(&self, mut pull: PullRequest, deadline: Instant, read: ReadResult) -> Option<PullRequest> {
+        pull.reply.mark_held();
         let (topic, queue, offset) = (Arc::clone(&pull.topic), pull.queue, unsigned(pull.offset));
-        let is_stopped = pull.is_stopped;
+        let is_blocked = pull.is_blocked;
         let id = match self.parts.long_polling.hold(deadline, pull) {
             Ok(id) => id,
             Err(pull) => {
-                self.answer_found(*pull, read, ResponseCode::PullNotFound);
+                self.respond_with_read(*pull, read, ResponseCode::PullNotFound);
                 return None;
             }
         };
-        let has_grown = !is_stopped && self.parts.store.max_offset(topic.name(), queue) > offset;
+        let has_grown = !is_blocked && self.parts.store.max_offset(topic.name(), queue) > offset;
         if has_grown { self.parts.long_polling.take(topic.name(), queue, id) } else { None }
     }
 
-    fn read(&self, pull: &Pull, wanted: &Arc<Wanted>) -> Result<ReadResult, BrokerError> {
-        let tags = |tags_code: i64| wanted.matches_tags(tags_code);
-        let by_properties = wanted.reads_messages().then(|| Arc::clone(wanted) as Arc<dyn PropertiesFilter>);
+    fn read(&self, pull: &PullRequest, filter: &Arc<SubscriptionFilter>) -> Result<ReadResult, BrokerError> {
+        let tags = |tags_code: i64| filter.matches_tags(tags_code);
+        let by_properties = filter.reads_messages().then(|| Arc::clone(filter) as Arc<dyn PropertiesFilter>);
         // A light queue may begin above the offset at which its consumer has waited. A slave may lack its beginning.
         let light = (pull.topic.is_light() && self.parts.log.is_leader()).then(|| self.parts.store.light());
         let first = light.and_then(|light| light.get(pull.topic.name())).map_or(0, |queue| queue.first);
@@ -419,15 +431,15 @@ impl Puller {
             queue_offset: unsigned(pull.offset).max(first),
             count_max: pull.count_max,
             bytes_max: pull.bytes_max,
-            tags: matches!(**wanted, Wanted::Tags(_)).then_some(&tags as &TagsFilter<'_>),
+            tags: matches!(**filter, SubscriptionFilter::Tags(_)).then_some(&tags as &TagsFilter<'_>),
             properties: by_properties.as_ref(),
         };
         let read = self.parts.store.read(&request)?;
         // An offset below zero is too small, however small the queue's first offset is.
         let is_negative = pull.offset < 0 && read.max_offset > 0;
         let has_expired = pull.offset > 0
-            && pull.light_begin.is_some()
-            && pull.light_begin != self.light_begin(&pull.topic);
+            && pull.light_first_position.is_some()
+            && pull.light_first_position != self.light_first_position(&pull.topic);
         if is_negative || has_expired {
             // Java 4's orderly consumer pulls at -1 after a timeout of its offset query, and commits where it is moved to.
             let stored = self.parts.offsets.get(&pull.group.config.group_name, pull.topic.name(), pull.queue);
@@ -445,12 +457,12 @@ impl Puller {
     }
 
     /// Where a light queue begins in the log; `None` for an empty one, and for any other topic.
-    pub(super) fn light_begin(&self, topic: &Topic) -> Option<u64> {
-        if topic.is_light() { Some(self.parts.store.light().get(topic.name())?.begins_at) } else { None }
+    pub(super) fn light_first_position(&self, topic: &Topic) -> Option<u64> {
+        if topic.is_light() { Some(self.parts.store.light().get(topic.name())?.first_position) } else { None }
     }
 
     /// Whether a read may wait for the disk: far before the end of the queue, or of the log. That of a light queue always may.
-    fn is_far(&self, pull: &Pull) -> bool {
+    fn is_cold_read(&self, pull: &PullRequest) -> bool {
         let store = &self.parts.store;
         if pull.topic.is_light() {
             return true;
@@ -460,11 +472,11 @@ impl Puller {
         if offset >= end {
             return false;
         }
-        if end - offset > FAR_MESSAGES || offset < queue.min_offset() {
+        if end - offset > COLD_LAG_MESSAGES || offset < queue.min_offset() {
             return true;
         }
         match queue.unit(offset) {
-            Ok(Some(unit)) => unit.physical_offset.saturating_add(FAR_BYTES) < store.commit_log_max(),
+            Ok(Some(unit)) => unit.physical_offset.saturating_add(COLD_LAG_BYTES) < store.commit_log_max(),
             Ok(None) => false,
             Err(_) => true,
         }

@@ -4,7 +4,7 @@ use protocol::ResponseCode;
 use store::GetStatus;
 
 /// Source: RocketMQ `PullMessageProcessor`.
-pub(super) fn code_of(status: GetStatus, offset: i64) -> ResponseCode {
+pub(super) fn response_code(status: GetStatus, offset: i64) -> ResponseCode {
     match status {
         GetStatus::Found => ResponseCode::Success,
         GetStatus::NoMatchedMessage | GetStatus::MessageWasRemoving => ResponseCode::PullRetryImmediately,
@@ -37,14 +37,14 @@ mod tests {
     #[test]
     fn a_slave_sends_consumers_to_its_master_while_it_follows_one() {
         use GetStatus::*;
-        for (status, follows, away) in [
+        for (status, when_connected, when_disconnected) in [
             (OffsetTooSmall, 20, 20),
             (OffsetOverflowBadly, 20, 19),
             (NoMatchedLogicQueue, 20, 19),
             (NoMessageInQueue, 20, 19),
         ] {
-            assert_eq!(code_on_slave(status, true).number(), follows, "{status:?}");
-            assert_eq!(code_on_slave(status, false).number(), away, "{status:?}");
+            assert_eq!(code_on_slave(status, true).number(), when_connected, "{status:?}");
+            assert_eq!(code_on_slave(status, false).number(), when_disconnected, "{status:?}");
         }
     }
 
@@ -62,8 +62,8 @@ mod tests {
             (OffsetOverflowBadly, 21, 21),
             (OffsetTooSmall, 21, 21),
         ] {
-            assert_eq!(code_of(status, 0).number(), at_zero, "{status:?} at 0");
-            assert_eq!(code_of(status, 5).number(), elsewhere, "{status:?} at 5");
+            assert_eq!(response_code(status, 0).number(), at_zero, "{status:?} at 0");
+            assert_eq!(response_code(status, 5).number(), elsewhere, "{status:?} at 5");
         }
     }
 }

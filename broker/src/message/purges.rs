@@ -8,16 +8,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use protocol::light::EXPIRY_TOPIC;
+use protocol::light_queue::EXPIRY_TOPIC;
 use protocol::message::MessageView;
 use protocol::{properties as names, topic};
 use serde::{Deserialize, Serialize};
-use store::{Admission, ConsumeQueue, MessageStore, PutStatus, ReadRequest, StoreError};
+use store::{AdmissionClass, ConsumeQueue, MessageStore, PutStatus, ReadRequest, StoreError};
 
-use super::first_copy::waits;
-use super::stored_message::MessageWriter;
+use super::first_copy::is_in_pending_topic;
+use super::writer::MessageWriter;
 use crate::error::BrokerError;
-use crate::log::{OnAppended, outcome_of};
+use crate::log::{OnAppended, await_append};
 use crate::state::encode;
 use crate::topic::TopicTable;
 
@@ -34,61 +34,61 @@ pub(crate) struct Purge {
 }
 
 impl Purge {
-    fn of(record: &MessageView<'_>) -> Option<Self> {
-        let is_sound = record.topic == EXPIRY_TOPIC && record.verify_crc().is_ok();
-        let purge: Self = serde_json::from_slice(record.body).ok().filter(|_| is_sound)?;
+    fn from_record(record: &MessageView<'_>) -> Option<Self> {
+        let is_intact = record.topic == EXPIRY_TOPIC && record.verify_crc().is_ok();
+        let purge: Self = serde_json::from_slice(record.body).ok().filter(|_| is_intact)?;
         (purge.before <= record.physical_offset).then_some(purge)
     }
 }
 
 /// The purges in the log of one broker. They are read when they are first needed.
 #[derive(Debug)]
-pub(crate) struct Purges {
+pub(crate) struct PurgeIndex {
     store: Arc<MessageStore>,
-    known: Mutex<Known>,
+    cache: Mutex<PurgeCache>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct PurgeCache {
     /// The queue offsets that were read.
     read: Range<u64>,
     /// The latest purge of each topic.
-    latest: HashMap<String, Latest>,
+    latest: HashMap<String, LatestPurge>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Latest {
+struct LatestPurge {
     before: u64,
     /// The position of its record.
     position: u64,
 }
 
-impl Purges {
+impl PurgeIndex {
     pub(crate) fn new(store: Arc<MessageStore>) -> Self {
-        Self { store, known: Mutex::default() }
+        Self { store, cache: Mutex::default() }
     }
 
     /// The purge that has discarded the message of this record, if one has. May read from the disk.
     pub(crate) fn find(&self, record: &[u8]) -> Result<Option<Purge>, StoreError> {
         let Some(queue) = self.queue() else { return Ok(None) };
         let Ok(message) = MessageView::parse(record) else { return Ok(None) };
-        let topic = sent_to(&message);
+        let topic = destination_topic(&message);
         let latest = self.latest(&queue, topic)?;
         let Some(latest) = latest.filter(|latest| message.physical_offset < latest.before) else {
             return Ok(None);
         };
         // A replica that rebuilds itself gets its group's log, which may lack what this process has read.
         let stored = self.store.message_at(latest.position)?;
-        let purge = stored.and_then(|stored| Purge::of(&MessageView::parse(&stored).ok()?));
+        let purge = stored.and_then(|stored| Purge::from_record(&MessageView::parse(&stored).ok()?));
         let purge = purge.filter(|purge| purge.topic == topic && purge.before == latest.before);
         if purge.is_none() {
-            *self.known.lock() = Known::default();
+            *self.cache.lock() = PurgeCache::default();
         }
         Ok(purge)
     }
 
     /// Whether the message of this record is known to be purged. While the purges cannot be read, no message is.
-    pub(crate) fn covers(&self, record: &[u8]) -> bool {
+    pub(crate) fn is_purged(&self, record: &[u8]) -> bool {
         matches!(self.find(record), Ok(Some(_)))
     }
 
@@ -117,7 +117,8 @@ impl Purges {
         queues.retain(|queue| queue.max_offset() > 0);
         let ends_purged = |queue: &Arc<ConsumeQueue>| {
             let last = || self.store.message_in_queue(topic, queue.queue_id(), queue.max_offset() - 1);
-            queue.min_offset() < queue.max_offset() && matches!(last(), Ok(Some(last)) if self.covers(&last))
+            queue.min_offset() < queue.max_offset()
+                && matches!(last(), Ok(Some(last)) if self.is_purged(&last))
         };
         !queues.is_empty() && queues.iter().all(ends_purged)
     }
@@ -128,37 +129,37 @@ impl Purges {
     }
 
     /// Reads the records that are new, and returns the latest purge of a topic.
-    fn latest(&self, queue: &ConsumeQueue, topic: &str) -> Result<Option<Latest>, StoreError> {
-        let mut known = self.known.lock();
+    fn latest(&self, queue: &ConsumeQueue, topic: &str) -> Result<Option<LatestPurge>, StoreError> {
+        let mut cache = self.cache.lock();
         let (min, max) = (queue.min_offset(), queue.max_offset());
-        if known.read.start != min || known.read.end > max {
-            *known = Known { read: min..min, latest: HashMap::new() };
+        if cache.read.start != min || cache.read.end > max {
+            *cache = PurgeCache { read: min..min, latest: HashMap::new() };
         }
-        while known.read.end < max {
+        while cache.read.end < max {
             let read = self.store.read(&ReadRequest {
                 topic: EXPIRY_TOPIC,
                 queue_id: QUEUE,
-                queue_offset: known.read.end,
+                queue_offset: cache.read.end,
                 count_max: READ_MAX,
                 bytes_max: None,
                 tags: None,
                 properties: None,
             })?;
             for record in read.slices.iter().flat_map(|slice| MessageView::iter(slice)).flatten() {
-                known.add(&record);
+                cache.add(&record);
             }
-            known.read.end = read.next_begin_offset.max(known.read.end + 1);
+            cache.read.end = read.next_begin_offset.max(cache.read.end + 1);
         }
-        Ok(known.latest.get(topic).copied())
+        Ok(cache.latest.get(topic).copied())
     }
 }
 
-impl Known {
+impl PurgeCache {
     /// The renewal of an older purge may follow a newer one.
     fn add(&mut self, record: &MessageView<'_>) {
-        let Some(Purge { topic, before }) = Purge::of(record) else { return };
+        let Some(Purge { topic, before }) = Purge::from_record(record) else { return };
         if self.latest.get(&topic).is_none_or(|latest| latest.before <= before) {
-            self.latest.insert(topic, Latest { before, position: record.physical_offset });
+            self.latest.insert(topic, LatestPurge { before, position: record.physical_offset });
         }
     }
 }
@@ -169,13 +170,13 @@ impl MessageWriter {
         &self,
         topics: &TopicTable,
         topic: &str,
-        began: u64,
+        end_before_deletion: u64,
     ) -> Result<(), BrokerError> {
         // The order matters: a topic that is missing after the end was read gets its next message after that end.
         let end = self.store.applied();
-        let before = if topics.get(topic).is_none() { end } else { began };
+        let before = if topics.get(topic).is_none() { end } else { end_before_deletion };
         let purge = Purge { topic: topic.to_owned(), before };
-        match outcome_of(|done| self.append_purge(&purge, done)).await?.status {
+        match await_append(|done| self.append_purge(&purge, done)).await?.status {
             PutStatus::FlushDiskTimeout => Err(StoreError::Unconfirmed.into()),
             _ => Ok(()),
         }
@@ -185,7 +186,7 @@ impl MessageWriter {
     pub(crate) fn append_purge(&self, purge: &Purge, done: OnAppended) -> Result<(), BrokerError> {
         let body = encode(purge);
         self.append_as(
-            Admission::Move,
+            AdmissionClass::Move,
             &self.fields(EXPIRY_TOPIC, QUEUE, &body, self.store_host()),
             true,
             done,
@@ -194,7 +195,7 @@ impl MessageWriter {
 }
 
 /// The topic in which consumers get a message.
-fn sent_to<'a>(message: &MessageView<'a>) -> &'a str {
-    let is_hidden = waits(message) || message.topic == topic::TRANSACTION_CHECK_MAX_TIME;
-    if is_hidden { message.property(names::REAL_TOPIC).unwrap_or_default() } else { message.topic }
+fn destination_topic<'a>(message: &MessageView<'a>) -> &'a str {
+    let is_internal = is_in_pending_topic(message) || message.topic == topic::TRANSACTION_CHECK_MAX_TIME;
+    if is_internal { message.property(names::REAL_TOPIC).unwrap_or_default() } else { message.topic }
 }

@@ -9,20 +9,22 @@ use protocol::header::{
     QueryConsumeQueueRequestHeader, QueryMessageRequestHeader, QueryMessageResponseHeader,
     ViewMessageRequestHeader,
 };
-use runtime::Pool;
+use runtime::BlockingPool;
 use store::{KeyQuery, KeyScope, MessageStore, StoreError};
 
-use super::purges::Purges;
-use crate::beginning::Beginnings;
+use super::purges::PurgeIndex;
 use crate::client::Clients;
 use crate::config::LiveConfig;
 use crate::consumer_offset::OffsetTable;
 use crate::error::BrokerError;
-use crate::request::{Access, Answer, Request, Row, Run, queue_id, read_in, signed, success, unsigned};
+use crate::initial_offset::InitialOffsets;
+use crate::request::{
+    Access, HandlerResult, HandlerSpec, Request, Runner, queue_id, read_in_pool, signed, success, unsigned,
+};
 use crate::topic::TopicTable;
 
 /// The most bytes of one answer. The first message is always included.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Marks the key as a unique key. Source: RocketMQ `MixAll.UNIQUE_MSG_QUERY_FLAG`.
 const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
 /// The most entries of a consume queue in one answer.
@@ -30,33 +32,35 @@ const UNITS_MAX: usize = 1_000;
 
 /// What message queries need.
 pub(crate) struct MessageQueries {
-    pub(crate) beginnings: Arc<Beginnings>,
+    pub(crate) initial_offsets: Arc<InitialOffsets>,
     pub(crate) store: Arc<MessageStore>,
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) offsets: Arc<OffsetTable>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) config: Arc<LiveConfig>,
-    pub(crate) tiered: Arc<tiered::Reader>,
-    pub(crate) purges: Arc<Purges>,
-    pub(crate) workers: Arc<Pool>,
+    pub(crate) tiered: Arc<tiered::TieredReader>,
+    pub(crate) purges: Arc<PurgeIndex>,
+    pub(crate) workers: Arc<BlockingPool>,
 }
 
-pub(super) fn rows(queries: &Arc<MessageQueries>) -> Vec<Row> {
+pub(super) fn handlers(queries: &Arc<MessageQueries>) -> Vec<HandlerSpec> {
     use Access::Read;
     vec![
-        Row::new(RequestCode::QueryMessage, Read, Run::waits(queries, by_key)).unfenced(),
+        HandlerSpec::new(RequestCode::QueryMessage, Read, Runner::task(queries, query_by_key)).unfenced(),
         // A message id names the broker that stored the message; the bytes are the same everywhere, at the same offset.
-        Row::new(RequestCode::ViewMessageById, Read, Run::worker(queries, by_id)).served_by_followers(),
-        Row::new(RequestCode::QueryConsumeQueue, Read, Run::worker(queries, queue_entries)).unfenced(),
+        HandlerSpec::new(RequestCode::ViewMessageById, Read, Runner::worker(queries, view_by_id))
+            .served_by_followers(),
+        HandlerSpec::new(RequestCode::QueryConsumeQueue, Read, Runner::worker(queries, query_consume_queue))
+            .unfenced(),
     ]
 }
 
 /// QUERY_MESSAGE.
-async fn by_key(queries: Arc<MessageQueries>, request: Request) -> Answer {
+async fn query_by_key(queries: Arc<MessageQueries>, request: Request) -> HandlerResult {
     let header: QueryMessageRequestHeader = request.header()?;
     let flag = request.command.ext_fields.get(UNIQUE_KEY_QUERY);
     let is_unique = flag.is_some_and(|flag| flag.eq_ignore_ascii_case("true"));
-    let (count_max, shown_max) = if is_unique {
+    let (count_max, returned_max) = if is_unique {
         let limit = queries.config.get().store.query_max as usize;
         (limit, limit)
     } else {
@@ -65,28 +69,32 @@ async fn by_key(queries: Arc<MessageQueries>, request: Request) -> Answer {
         (usize::try_from(header.max_num).unwrap_or(0).clamp(1, limit + 1), limit)
     };
     let header = Arc::new(header);
-    let scope = scope_of(&request)?;
+    let scope = parse_scope(&request)?;
     let searches_from = scope.positions.start;
     // A search in pages gets tiered storage as a last page of its own, which ends at position 0.
     let is_local_page = scope.files_max < u64::MAX && scope.positions.end > 0;
-    let (store, purges, asked) =
+    let (store, purges, task_header) =
         (Arc::clone(&queries.store), Arc::clone(&queries.purges), Arc::clone(&header));
-    let locally = move || {
-        let mut found = store.query_in(&query_of(&asked, count_max), &scope)?;
-        found.messages.retain(|record| !purges.covers(record));
-        found.messages =
-            found.messages.into_iter().map(|found| store.with_place(found)).collect::<Result<_, _>>()?;
+    let search_locally = move || {
+        let mut found = store.query_in(&key_query(&task_header, count_max), &scope)?;
+        found.messages.retain(|record| !purges.is_purged(record));
+        found.messages = found
+            .messages
+            .into_iter()
+            .map(|found| store.with_logical_offset(found))
+            .collect::<Result<_, _>>()?;
         Ok::<_, StoreError>(found)
     };
-    let mut found = read_in(&queries.workers, request.caller.number(), locally).await?;
-    let room = if is_unique && !found.messages.is_empty() { 0 } else { count_max - found.messages.len() };
+    let mut found = read_in_pool(&queries.workers, request.caller.connection_id(), search_locally).await?;
+    let remaining =
+        if is_unique && !found.messages.is_empty() { 0 } else { count_max - found.messages.len() };
     let mut failure = None;
     let has_older = searches_from < queries.store.commit_log_min();
     if has_older && is_local_page {
         found.next_before.get_or_insert(0);
-    } else if has_older && room > 0 {
+    } else if has_older && remaining > 0 {
         let (tiered, before) = (Arc::clone(&queries.tiered), queries.store.commit_log_min());
-        let older = async move { tiered.query(&query_of(&header, room), before).await };
+        let older = async move { tiered.query(&key_query(&header, remaining), before).await };
         let (older, error) = match queries.tiered.bucket() {
             Some((_, threads)) => threads.run(older).await,
             None => older.await,
@@ -97,7 +105,7 @@ async fn by_key(queries: Arc<MessageQueries>, request: Request) -> Answer {
     if found.messages.is_empty() && found.next_before.is_none() {
         return Err(failure.map_or(BrokerError::QueryEmpty, BrokerError::from));
     }
-    let (body, cut) = body_of(&found.messages, shown_max);
+    let (body, truncation) = encode_body(&found.messages, returned_max);
     let header = QueryMessageResponseHeader {
         index_last_update_timestamp: found.index_timestamp,
         index_last_update_phyoffset: signed(found.index_offset),
@@ -108,18 +116,18 @@ async fn by_key(queries: Arc<MessageQueries>, request: Request) -> Answer {
         response = response.with_ext("nextSearchBefore", &position.to_string());
     }
     // Tools read the copies of a unique key in pages.
-    let reason = failure.map(|error| error.to_string()).or_else(|| cut.filter(|_| !is_unique));
+    let reason = failure.map(|error| error.to_string()).or_else(|| truncation.filter(|_| !is_unique));
     response.remark = reason.map(|reason| format!("the result is partial: {reason}"));
     Ok(response.with_header(&header).with_body(body))
 }
 
 /// The first messages that fit into an answer, and the reason if that leaves some out.
-fn body_of(messages: &[Bytes], count_max: usize) -> (Bytes, Option<String>) {
+fn encode_body(messages: &[Bytes], count_max: usize) -> (Bytes, Option<String>) {
     let mut body = BytesMut::new();
     for (count, message) in messages.iter().enumerate() {
         let advice = if count == count_max {
             "raise the broker's maxMsgsNumBatch, or query an earlier time range"
-        } else if count > 0 && body.len() + message.len() > ANSWER_BYTES_MAX {
+        } else if count > 0 && body.len() + message.len() > RESPONSE_BYTES_MAX {
             "they fill a response, so query an earlier time range"
         } else {
             body.extend_from_slice(message);
@@ -134,7 +142,7 @@ fn body_of(messages: &[Bytes], count_max: usize) -> (Bytes, Option<String>) {
 }
 
 /// The fields with which Trireme's tools limit a query (docs/adr/0093). RocketMQ's clients send none of them.
-fn scope_of(request: &Request) -> Result<KeyScope, BrokerError> {
+fn parse_scope(request: &Request) -> Result<KeyScope, BrokerError> {
     let fields = &request.command.ext_fields;
     let number = |name: &'static str, default: u64| {
         let Some(text) = fields.get(name) else { return Ok(default) };
@@ -151,13 +159,13 @@ fn scope_of(request: &Request) -> Result<KeyScope, BrokerError> {
     })
 }
 
-fn query_of(header: &QueryMessageRequestHeader, count_max: usize) -> KeyQuery<'_> {
+fn key_query(header: &QueryMessageRequestHeader, count_max: usize) -> KeyQuery<'_> {
     let (begin, end) = (header.begin_timestamp, header.end_timestamp);
     KeyQuery { topic: &header.topic, key: &header.key, count_max, begin, end }
 }
 
 /// VIEW_MESSAGE_BY_ID.
-fn by_id(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
+fn view_by_id(queries: &Arc<MessageQueries>, request: &Request) -> HandlerResult {
     let header: ViewMessageRequestHeader = request.header()?;
     let missing = || BrokerError::MessageMissing { offset: header.offset };
     let offset = u64::try_from(header.offset).map_err(|_| missing())?;
@@ -165,15 +173,15 @@ fn by_id(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
     request.check_stored(&message)?;
     // A slave, which compares the bytes with its own, names no topic.
     let is_for_client = header.topic.as_deref().is_some_and(|topic| !topic.is_empty());
-    if is_for_client && queries.purges.covers(&message) {
+    if is_for_client && queries.purges.is_purged(&message) {
         return Err(missing());
     }
-    let message = if is_for_client { queries.store.with_place(message)? } else { message };
+    let message = if is_for_client { queries.store.with_logical_offset(message)? } else { message };
     Ok(success().with_body(message))
 }
 
 /// QUERY_CONSUME_QUEUE: the raw entries of a consume queue, for operators who look for a message that does not arrive.
-fn queue_entries(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
+fn query_consume_queue(queries: &Arc<MessageQueries>, request: &Request) -> HandlerResult {
     let header: QueryConsumeQueueRequestHeader = request.header()?;
     let topic = header.topic.as_deref().unwrap_or_default();
     let id = queue_id(header.queue_id)?;
@@ -183,16 +191,16 @@ fn queue_entries(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
     let group = header.consumer_group.as_deref().unwrap_or_default();
     let subscription =
         queries.clients.read().subscription(group, topic).and_then(|(_, subscription)| subscription);
-    let wanted = subscription.as_ref().and_then(|subscription| subscription.wanted.as_ref().ok());
+    let filter = subscription.as_ref().and_then(|subscription| subscription.filter.as_ref().ok());
     let from = unsigned(header.index).max(queue.min_offset());
     let count = usize::try_from(header.count).unwrap_or(0).clamp(1, UNITS_MAX);
     let mut found = Vec::new();
     queue.units(from, count, &mut found)?;
-    let shown = found.iter().map(|unit| ConsumeQueueData {
+    let entries = found.iter().map(|unit| ConsumeQueueData {
         physic_offset: signed(unit.physical_offset),
         physic_size: i32::try_from(unit.bytes).unwrap_or(i32::MAX),
         tags_code: unit.tags_code,
-        eval: wanted.is_some_and(|wanted| wanted.matches_tags(unit.tags_code)),
+        eval: filter.is_some_and(|filter| filter.matches_tags(unit.tags_code)),
         ..ConsumeQueueData::default()
     });
     // RocketMQ prints its filter as JSON, and has none for tags.
@@ -201,7 +209,7 @@ fn queue_entries(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
     let body = QueryConsumeQueueResponseBody {
         max_queue_index: signed(queue.max_offset()),
         min_queue_index: signed(queue.min_offset()),
-        queue_data: Some(shown.collect()),
+        queue_data: Some(entries.collect()),
         subscription_data: subscription.map(|subscription| subscription.data.clone()),
         filter_data: (!group.is_empty()).then_some(filter),
     };

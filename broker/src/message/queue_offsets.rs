@@ -8,78 +8,96 @@ use protocol::header::{
     GetMaxOffsetRequestHeader, GetMaxOffsetResponseHeader, GetMinOffsetRequestHeader,
     GetMinOffsetResponseHeader, SearchOffsetRequestHeader, SearchOffsetResponseHeader,
 };
-use store::Boundary;
+use store::TimeBoundary;
 
 use super::queries::MessageQueries;
 use crate::error::BrokerError;
-use crate::request::{Access, Answer, Request, Row, Run, queue_id, signed, success};
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, queue_id, signed, success};
 use crate::topic::lite_queue_of;
 
-pub(super) fn rows(queries: &Arc<MessageQueries>) -> Vec<Row> {
+pub(super) fn handlers(queries: &Arc<MessageQueries>) -> Vec<HandlerSpec> {
     use Access::Read;
     vec![
-        Row::new(RequestCode::GetMaxOffset, Read, Run::here(queries, max)).addressed(),
-        Row::new(RequestCode::GetMinOffset, Read, Run::here(queries, min)).addressed().unfenced(),
-        Row::new(RequestCode::SearchOffsetByTimestamp, Read, Run::worker(queries, by_time))
-            .addressed()
+        HandlerSpec::new(RequestCode::GetMaxOffset, Read, Runner::inline(queries, get_max_offset))
+            .check_broker_name(),
+        HandlerSpec::new(RequestCode::GetMinOffset, Read, Runner::inline(queries, get_min_offset))
+            .check_broker_name()
             .unfenced(),
-        Row::new(RequestCode::GetEarliestMsgStoreTime, Read, Run::worker(queries, earliest_time))
-            .addressed()
-            .unfenced(),
+        HandlerSpec::new(
+            RequestCode::SearchOffsetByTimestamp,
+            Read,
+            Runner::worker(queries, search_offset_by_time),
+        )
+        .check_broker_name()
+        .unfenced(),
+        HandlerSpec::new(
+            RequestCode::GetEarliestMsgStoreTime,
+            Read,
+            Runner::worker(queries, get_earliest_time),
+        )
+        .check_broker_name()
+        .unfenced(),
     ]
 }
 
-fn queue(queries: &MessageQueries, request: &Request, topic: &str, id: i32) -> Result<u32, BrokerError> {
-    queue_id(queries.topics.queue_of(&request.command, topic, id)?)
+fn resolve_queue(
+    queries: &MessageQueries,
+    request: &Request,
+    topic: &str,
+    id: i32,
+) -> Result<u32, BrokerError> {
+    queue_id(queries.topics.resolve_queue(&request.command, topic, id)?)
 }
 
 /// A consumer asks for the end, or for a time, in order to begin there. It must not pass a message that it is owed.
-fn for_client(queries: &MessageQueries, request: &Request, queue: (&str, u32), offset: i64) -> i64 {
-    let offset = queries.beginnings.limit_asked(&request.caller, queue, offset);
-    queries.offsets.answer_asked(&queries.store, &request.caller, queue, offset)
+fn adjust_for_client(queries: &MessageQueries, request: &Request, queue: (&str, u32), offset: i64) -> i64 {
+    let offset = queries.initial_offsets.clamp_queried_offset(&request.caller, queue, offset);
+    queries.offsets.record_offset_query(&queries.store, &request.caller, queue, offset)
 }
 
 /// GET_MAX_OFFSET.
-fn max(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
+fn get_max_offset(queries: &Arc<MessageQueries>, request: &Request) -> HandlerResult {
     let header: GetMaxOffsetRequestHeader = request.header()?;
-    let queue = queue(queries, request, &header.topic, header.queue_id)?;
-    let offset = signed(queries.store.show_max_offset(&header.topic, queue)?);
-    let offset = for_client(queries, request, (header.topic.as_str(), queue), offset);
+    let queue = resolve_queue(queries, request, &header.topic, header.queue_id)?;
+    let offset = signed(queries.store.expose_max_offset(&header.topic, queue)?);
+    let offset = adjust_for_client(queries, request, (header.topic.as_str(), queue), offset);
     Ok(success().with_header(&GetMaxOffsetResponseHeader { offset }))
 }
 
 /// GET_MIN_OFFSET.
-fn min(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
+fn get_min_offset(queries: &Arc<MessageQueries>, request: &Request) -> HandlerResult {
     let header: GetMinOffsetRequestHeader = request.header()?;
     let offset = signed(
-        queries.store.min_offset(&header.topic, queue(queries, request, &header.topic, header.queue_id)?),
+        queries
+            .store
+            .min_offset(&header.topic, resolve_queue(queries, request, &header.topic, header.queue_id)?),
     );
     Ok(success().with_header(&GetMinOffsetResponseHeader { offset }))
 }
 
 /// SEARCH_OFFSET_BY_TIMESTAMP.
-fn by_time(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
+fn search_offset_by_time(queries: &Arc<MessageQueries>, request: &Request) -> HandlerResult {
     let mut header: SearchOffsetRequestHeader = request.header()?;
     if let Some(queue) = lite_queue_of(&request.command, &header.topic)? {
         (header.topic, header.queue_id) = (queue.into(), 0);
     }
     let boundary = match header.boundary_type {
-        BoundaryType::Lower => Boundary::Lower,
-        BoundaryType::Upper => Boundary::Upper,
+        BoundaryType::Lower => TimeBoundary::Lower,
+        BoundaryType::Upper => TimeBoundary::Upper,
     };
-    let queue = queue(queries, request, &header.topic, header.queue_id)?;
+    let queue = resolve_queue(queries, request, &header.topic, header.queue_id)?;
     let offset = queries.store.offset_by_time(&header.topic, queue, header.timestamp, boundary)?;
-    let offset = signed(offset.min(queries.store.show_max_offset(&header.topic, queue)?));
-    let offset = for_client(queries, request, (header.topic.as_str(), queue), offset);
+    let offset = signed(offset.min(queries.store.expose_max_offset(&header.topic, queue)?));
+    let offset = adjust_for_client(queries, request, (header.topic.as_str(), queue), offset);
     Ok(success().with_header(&SearchOffsetResponseHeader { offset }))
 }
 
 /// GET_EARLIEST_MSG_STORETIME; -1 when the queue is empty.
-fn earliest_time(queries: &Arc<MessageQueries>, request: &Request) -> Answer {
+fn get_earliest_time(queries: &Arc<MessageQueries>, request: &Request) -> HandlerResult {
     let header: GetEarliestMsgStoretimeRequestHeader = request.header()?;
     let timestamp = queries
         .store
-        .earliest_time(&header.topic, queue(queries, request, &header.topic, header.queue_id)?)?
+        .earliest_time(&header.topic, resolve_queue(queries, request, &header.topic, header.queue_id)?)?
         .unwrap_or(-1);
     Ok(success().with_header(&GetEarliestMsgStoretimeResponseHeader { timestamp }))
 }

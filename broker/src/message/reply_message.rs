@@ -11,59 +11,61 @@ use protocol::header::{ReplyMessageRequestHeader, SendMessageRequestHeader};
 use protocol::properties::{self, PUSH_REPLY_TIME, REPLY_TO_CLIENT};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use remoting::RemotingError;
-use runtime::of_process;
+use runtime::in_current_process;
 use tokio::sync::oneshot;
 
 use super::send_requests::{SendRequests, send};
 use crate::error::BrokerError;
-use crate::request::{Answer, Reply, Request, success};
+use crate::request::{HandlerResult, Reply, Request, success};
 
 /// How long the client may take. Source: RocketMQ `Broker2Client.callClient`.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pushes the reply, then stores it.
-pub(super) fn pass_on(sends: &Arc<SendRequests>, request: Request, reply: Reply) {
+pub(super) fn push_and_store(sends: &Arc<SendRequests>, request: Request, reply: Reply) {
     let (client_id, push) = match prepare(sends, &request) {
         Ok(prepared) => prepared,
-        Err(error) => return end(sends, request, reply, Err(error)),
+        Err(error) => return store_and_respond(sends, request, reply, Err(error)),
     };
-    let (there, client) = (Arc::clone(sends), sends.clients.read().producer(&client_id).cloned());
+    let (task_sends, client) = (Arc::clone(sends), sends.clients.read().producer(&client_id).cloned());
     if let Some(client) = client {
-        let done = Box::new(move |outcome| end(&there, request, reply, arrived(client_id, outcome)));
-        return client.channel.ask(push, ANSWER_WITHIN, done);
+        let done = Box::new(move |outcome| {
+            store_and_respond(&task_sends, request, reply, to_push_result(client_id, outcome))
+        });
+        return client.channel.call(push, RESPONSE_TIMEOUT, done);
     }
-    sends.tasks.spawn(of_process(async move {
-        let has_arrived = there.replicas.ask_any(push, ANSWER_WITHIN).await.is_some();
+    sends.tasks.spawn(in_current_process(async move {
+        let is_delivered = task_sends.replicas.call_any(push, RESPONSE_TIMEOUT).await.is_some();
         let offline = BrokerError::ReplyClientOffline { client: client_id };
-        end(&there, request, reply, if has_arrived { Ok(()) } else { Err(offline) });
+        store_and_respond(&task_sends, request, reply, if is_delivered { Ok(()) } else { Err(offline) });
     }));
 }
 
 /// PUSH_REPLY_MESSAGE_TO_CLIENT, from a leader to which the client is not connected.
-pub(super) async fn push(sends: Arc<SendRequests>, request: Request) -> Answer {
+pub(super) async fn push(sends: Arc<SendRequests>, request: Request) -> HandlerResult {
     let header: ReplyMessageRequestHeader = request.header()?;
-    let client_id = receiver(header.properties.as_deref())?;
+    let client_id = target_client_id(header.properties.as_deref())?;
     let client = sends.clients.read().producer(&client_id).cloned();
     let client = client.ok_or_else(|| BrokerError::ReplyClientOffline { client: client_id.clone() })?;
     // A new request, without the leader's signature.
     let push = RemotingCommand::request_with(RequestCode::PushReplyMessageToClient, &header);
-    let (sender, answer) = oneshot::channel();
-    let done = Box::new(move |outcome| drop(sender.send(outcome)));
-    client.channel.ask(push.with_body(request.body().clone()), ANSWER_WITHIN, done);
-    arrived(client_id, answer.await.unwrap_or(Err(RemotingError::Stopped))).map(|()| success())
+    let (response_tx, response) = oneshot::channel();
+    let done = Box::new(move |outcome| drop(response_tx.send(outcome)));
+    client.channel.call(push.with_body(request.body().clone()), RESPONSE_TIMEOUT, done);
+    to_push_result(client_id, response.await.unwrap_or(Err(RemotingError::Stopped))).map(|()| success())
 }
 
 /// The id of the client that gets a reply with these properties.
-fn receiver(text: Option<&str>) -> Result<String, BrokerError> {
+fn target_client_id(text: Option<&str>) -> Result<String, BrokerError> {
     let client_id = properties::get(text.unwrap_or_default(), REPLY_TO_CLIENT);
-    client_id.map(str::to_owned).ok_or(BrokerError::ReplyToNobody)
+    client_id.map(str::to_owned).ok_or(BrokerError::ReplyTargetMissing)
 }
 
 /// The id of the client that gets the reply, and the request that pushes it.
 fn prepare(sends: &SendRequests, request: &Request) -> Result<(String, RemotingCommand), BrokerError> {
     let header: SendMessageRequestHeader = request.header()?;
     let text = header.properties.as_deref().unwrap_or_default();
-    let client_id = receiver(Some(text))?;
+    let client_id = target_client_id(Some(text))?;
     let writer = &sends.sender.writer;
     let now_ms = writer.runtime.unix_ms();
     let config = sends.sender.config.get();
@@ -93,41 +95,49 @@ fn prepare(sends: &SendRequests, request: &Request) -> Result<(String, RemotingC
     Ok((client_id, push.with_body(request.body().clone())))
 }
 
-fn arrived(client: String, outcome: Result<RemotingCommand, RemotingError>) -> Result<(), BrokerError> {
+fn to_push_result(
+    client: String,
+    outcome: Result<RemotingCommand, RemotingError>,
+) -> Result<(), BrokerError> {
     match outcome {
-        Ok(answer) if ResponseCode::Success == answer.code => Ok(()),
-        Ok(answer) => Err(BrokerError::ReplyRefused { client, code: answer.code }),
-        Err(_) => Err(BrokerError::ReplySilent { client }),
+        Ok(response) if ResponseCode::Success == response.code => Ok(()),
+        Ok(response) => Err(BrokerError::ReplyRefused { client, code: response.code }),
+        Err(_) => Err(BrokerError::ReplyNoResponse { client }),
     }
 }
 
 /// Stores the reply, and answers its sender.
-fn end(sends: &Arc<SendRequests>, mut request: Request, reply: Reply, arrived: Result<(), BrokerError>) {
+fn store_and_respond(
+    sends: &Arc<SendRequests>,
+    mut request: Request,
+    reply: Reply,
+    push_result: Result<(), BrokerError>,
+) {
     let is_stored = sends.sender.config.get().broker.store_replies;
-    match arrived {
+    match push_result {
         Ok(()) if is_stored => send(sends, request, reply),
-        Ok(()) => reply.answer(unstored(sends, &request)),
+        Ok(()) => reply.respond(unstored_response(sends, &request)),
         Err(error) => {
-            reply.answer(Err(error));
+            reply.respond(Err(error));
             if is_stored {
                 // The sender is answered already, so the outcome of the copy is not reported.
                 request.command.mark_oneway();
-                let unanswered = Reply::nowhere(&request);
-                send(sends, request, unanswered);
+                let discarded_reply = Reply::discard(&request);
+                send(sends, request, discarded_reply);
             }
         }
     }
 }
 
 /// The answer for a reply that is not stored. Source: RocketMQ `ReplyMessageProcessor.handlePushReplyResult`.
-fn unstored(sends: &SendRequests, request: &Request) -> Answer {
+fn unstored_response(sends: &SendRequests, request: &Request) -> HandlerResult {
     let header: SendMessageRequestHeader = request.header()?;
     let config = sends.sender.config.get();
-    let mut answer = success();
-    answer.ext_fields.insert("msgId", "0");
-    answer.ext_fields.insert_i64("queueId", i64::from(header.queue_id));
-    answer.ext_fields.insert_i64("queueOffset", 0);
-    answer.ext_fields.insert(properties::MSG_REGION, &config.broker.region_id);
-    answer.ext_fields.insert_bool(properties::TRACE_ON, config.broker.trace_on);
-    Ok(answer)
+    let mut response = success();
+    response.ext_fields.insert("msgId", "0");
+    response.ext_fields.insert_i64("queueId", i64::from(header.queue_id));
+    response.ext_fields.insert_i64("queueOffset", 0);
+    response.ext_fields.insert(properties::MSG_REGION, &config.broker.region_id);
+    response.ext_fields.insert_bool(properties::TRACE_ON, config.broker.trace_on);
+    Ok(response)
 }

@@ -11,28 +11,28 @@ use std::time::Instant;
 use bytes::BytesMut;
 use protocol::body::{TopicConfig, TopicFilterType};
 use protocol::header::SendMessageView;
-use protocol::message::{MessageFields, MessageView, batch_messages, batch_with_text};
+use protocol::message::{MessageFields, MessageView, batch_messages, batch_with_utf8_properties};
 use protocol::{perm, properties, sys_flag, topic};
 use runtime::Runtime;
 use smallvec::SmallVec;
-use store::{Admission, ConsumeQueue, PutResult};
+use store::{AdmissionClass, ConsumeQueue, PutResult};
 
 use super::dedup_window::DedupWindow;
 use super::delivery_time;
-use super::first_send::OpenTransactions;
-use super::half_message::{begins_transaction, is_passed_on};
-use super::half_origin::ClientHash;
-use super::light_queues::LightNames;
-use super::repeated_sends::{KeyHash, RepeatedSends};
-use super::send_check::Destination;
+use super::half_message::{begins_transaction, is_from_other_group};
+use super::light_queues::LightQueueNames;
+use super::producer_origin::ClientHash;
+use super::retry_merge::OpenTransactions;
+use super::send_check::SendDestination;
 use super::send_properties::SendProperties;
-use super::stored_message::{DelayedDestination, MessageWriter, added_properties};
+use super::send_retries::{KeyHash, SendRetryTracker};
+use super::writer::{DelayedDestination, MessageWriter, added_properties};
 use crate::client::OrderLocks;
 use crate::config::queue_mapping::{QueueMapping, sends_to_logical_queue};
 use crate::config::{Config, LiveConfig};
 use crate::consumer_group::GroupTable;
 use crate::error::BrokerError;
-use crate::log::{Append, LogError, OnAppended, on_appended_or_late};
+use crate::log::{LogError, MessageAppend, OnAppended, on_appended_or_late};
 use crate::request::{RECORD_BYTES_MAX, Request};
 use crate::stats::{MessageType, Stats};
 use crate::topic::{RegistrationBarrier, Topic, TopicTable};
@@ -42,18 +42,18 @@ const BATCH_MESSAGES_MAX: usize = 16_384;
 
 /// Accepts messages.
 #[derive(Debug)]
-pub(crate) struct Sender {
+pub(crate) struct SendService {
     pub(crate) writer: Arc<MessageWriter>,
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) registration: Arc<RegistrationBarrier>,
     pub(crate) groups: Arc<GroupTable>,
     pub(crate) locks: Arc<OrderLocks>,
     /// The clock by which `locks` expire.
-    pub(crate) of_locks: Runtime,
+    pub(crate) lock_runtime: Runtime,
     pub(crate) stats: Arc<Stats>,
     pub(crate) config: Arc<LiveConfig>,
-    pub(crate) repeated: Arc<RepeatedSends>,
-    pub(crate) window: Arc<DedupWindow>,
+    pub(crate) retries: Arc<SendRetryTracker>,
+    pub(crate) dedup_window: Arc<DedupWindow>,
     pub(crate) transactions: Arc<dyn OpenTransactions>,
     /// Distributes messages without a queue over the queues.
     pub(crate) next_queue: AtomicU32,
@@ -73,48 +73,48 @@ pub(crate) struct IncomingMessage<'a> {
     /// The most attempts of a retried message; `None` for the limit of its consumer group.
     pub(crate) retries_max: Option<i32>,
     /// The time of its arrival.
-    pub(crate) began: Instant,
+    pub(crate) received_at: Instant,
     /// The request that carried it, if one did.
     pub(crate) request: Option<&'a Request>,
 }
 
 /// Why nothing was stored.
 #[derive(Debug)]
-pub(crate) enum NotSent {
+pub(crate) enum PrepareError {
     /// The message is refused.
     Refused(BrokerError),
     /// This topic has to be created first.
-    Needs(TopicConfig),
+    NeedsTopic(TopicConfig),
 }
 
-impl NotSent {
+impl PrepareError {
     /// The error when no topic is created.
-    pub(super) fn without_topic(self, topic: &str) -> BrokerError {
+    pub(super) fn into_error(self, topic: &str) -> BrokerError {
         match self {
             Self::Refused(error) => error,
-            Self::Needs(_) => BrokerError::TopicUnknown { topic: topic.to_owned() },
+            Self::NeedsTopic(_) => BrokerError::TopicUnknown { topic: topic.to_owned() },
         }
     }
 }
 
-impl From<BrokerError> for NotSent {
+impl From<BrokerError> for PrepareError {
     fn from(error: BrokerError) -> Self {
         Self::Refused(error)
     }
 }
 
 /// Messages that passed all checks, as records for the log.
-pub(crate) struct Prepared {
-    encoded: Encoded,
+pub(crate) struct PreparedSend {
+    encoded: EncodedSend,
     stored_in: Arc<ConsumeQueue>,
     message_type: MessageType,
-    began: Instant,
+    received_at: Instant,
     is_oneway: bool,
     /// Whether a repeated send gets the place of the first one. All network threads contend for each read of the configuration.
     pub(super) is_mergeable: bool,
 }
 
-impl Prepared {
+impl PreparedSend {
     /// The hash of the unique key; `None` if the producer gave the message none.
     pub(super) fn key(&self) -> Option<KeyHash> {
         self.encoded.key
@@ -137,20 +137,22 @@ impl Prepared {
 
     /// For each message the unique key by which a dedup window knows it, if it does.
     pub(super) fn unique_keys(&self) -> SmallVec<Option<&str>, 1> {
-        let has_key = |number: usize| self.encoded.keyless.binary_search(&number).is_err();
+        let has_key = |index: usize| self.encoded.keyless.binary_search(&index).is_err();
         let messages = MessageView::iter(self.records()).flatten().enumerate();
-        messages.map(|(number, one)| one.property(properties::UNIQ_KEY).filter(|_| has_key(number))).collect()
+        messages
+            .map(|(index, entry)| entry.property(properties::UNIQ_KEY).filter(|_| has_key(index)))
+            .collect()
     }
 
     /// Keeps the messages with these numbers.
-    pub(super) fn retain(&mut self, mut is_kept: impl FnMut(usize) -> bool) {
-        let mut kept = BytesMut::with_capacity(self.records().len());
-        for (number, message) in MessageView::iter(self.records()).flatten().enumerate() {
-            if is_kept(number) {
-                kept.extend_from_slice(message.bytes);
+    pub(super) fn retain(&mut self, mut should_retain: impl FnMut(usize) -> bool) {
+        let mut retained = BytesMut::with_capacity(self.records().len());
+        for (index, message) in MessageView::iter(self.records()).flatten().enumerate() {
+            if should_retain(index) {
+                retained.extend_from_slice(message.bytes);
             }
         }
-        self.encoded.records = kept;
+        self.encoded.records = retained;
     }
 }
 
@@ -162,7 +164,7 @@ pub(crate) struct SentMessage {
     /// The outcome from the log.
     pub(crate) put: PutResult,
     /// The topic and due time of a message that waits for its delivery time, and can be recalled.
-    pub(crate) waits: Option<(Arc<Topic>, i64)>,
+    pub(crate) timer: Option<(Arc<Topic>, i64)>,
 }
 
 impl<'a> IncomingMessage<'a> {
@@ -172,7 +174,7 @@ impl<'a> IncomingMessage<'a> {
         header: &'a SendMessageView<'a>,
         body: &'a [u8],
         client: SocketAddr,
-        began: Instant,
+        received_at: Instant,
     ) -> Self {
         Self {
             header,
@@ -182,7 +184,7 @@ impl<'a> IncomingMessage<'a> {
             born_host: client,
             client: None,
             retries_max: header.max_reconsume_times,
-            began,
+            received_at,
             request: None,
         }
     }
@@ -195,13 +197,13 @@ impl<'a> IncomingMessage<'a> {
     }
 }
 
-impl Sender {
+impl SendService {
     /// Checks a message, and builds its records.
     pub(crate) fn prepare(
         &self,
         config: &Config,
         message: &IncomingMessage<'_>,
-    ) -> Result<Prepared, NotSent> {
+    ) -> Result<PreparedSend, PrepareError> {
         let encoded = self.encode(config, message)?;
         let bytes = encoded.records.len();
         if !message.is_batch && bytes > RECORD_BYTES_MAX {
@@ -213,41 +215,55 @@ impl Sender {
         let message_type = message.properties.message_type();
         let is_mergeable = config.broker.merge_repeated_sends;
         let is_oneway = message.request.is_none_or(|request| request.command.is_oneway());
-        Ok(Prepared { encoded, stored_in, message_type, began: message.began, is_oneway, is_mergeable })
+        Ok(PreparedSend {
+            encoded,
+            stored_in,
+            message_type,
+            received_at: message.received_at,
+            is_oneway,
+            is_mergeable,
+        })
     }
 
     /// Passes messages to the log. `done` gets their outcome on a thread of the log, so it must not block. If that is
     /// [`LogError::Unknown`], `done` may return a receiver for the late outcome.
     pub(crate) fn put(
         self: &Arc<Self>,
-        prepared: Prepared,
+        prepared: PreparedSend,
         done: impl FnOnce(&Arc<Self>, Result<SentMessage, LogError>) -> Option<OnAppended> + Send + 'static,
     ) {
-        let Prepared { encoded, stored_in, message_type, began, is_oneway, .. } = prepared;
-        let Encoded { topic, queue, due_ms, records, dead_letter_of, .. } = encoded;
+        let PreparedSend { encoded, stored_in, message_type, received_at, is_oneway, .. } = prepared;
+        let EncodedSend { topic, queue, due_ms, records, dead_letter_of, .. } = encoded;
         // Orderly consumers return a failed message with a send, and so do the others when their send-back has failed.
-        let is_returned = dead_letter_of.is_some() || topic::is_retry(topic.name());
-        let admission = if is_returned { Admission::Delivery } else { Admission::Send };
-        let is_awaited = !is_oneway && !is_returned;
+        let is_sent_back = dead_letter_of.is_some() || topic::is_retry(topic.name());
+        let admission = if is_sent_back { AdmissionClass::Delivery } else { AdmissionClass::Send };
+        let is_awaited = !is_oneway && !is_sent_back;
         let (sender, bytes) = (Arc::clone(self), records.len() as u64);
         let done = on_appended_or_late(move |outcome| {
             let outcome = outcome.map(|put| {
                 let counted = (message_type, put.physical_offsets.len() as u64, bytes);
-                let took = sender.writer.runtime.now().saturating_duration_since(began);
+                let took = sender.writer.runtime.now().saturating_duration_since(received_at);
                 sender.stats.count_put(&topic.counters, (topic.name(), topic.queues()), queue, counted, took);
                 if let Some(retry_topic) = &dead_letter_of {
                     let (topic, prefix) = (retry_topic.name(), topic::RETRY_PREFIX);
                     sender.stats.count_dead_letter(topic, topic.strip_prefix(prefix).unwrap_or(topic));
                 }
-                SentMessage { queue, put, waits: due_ms.map(|due_ms| (topic, due_ms)) }
+                SentMessage { queue, put, timer: due_ms.map(|due_ms| (topic, due_ms)) }
             });
             done(&sender, outcome)
         });
         // The property WAIT=false is no choice of the application: Spring's older starters set it on every message by mistake.
-        self.writer.append(Append { queue: stored_in, records, wait: true, is_awaited, admission, done });
+        self.writer.append(MessageAppend {
+            queue: stored_in,
+            records,
+            wait: true,
+            is_awaited,
+            admission,
+            done,
+        });
     }
 
-    fn encode(&self, config: &Config, message: &IncomingMessage<'_>) -> Result<Encoded, NotSent> {
+    fn encode(&self, config: &Config, message: &IncomingMessage<'_>) -> Result<EncodedSend, PrepareError> {
         let (topic, queue) = self.check(config, message)?;
         if message.is_batch {
             return Ok(self.encode_batch(config, message, topic, queue)?);
@@ -256,17 +272,25 @@ impl Sender {
             return Ok(self.encode_half(config, message, topic, queue)?);
         }
         match self.destination(message, &topic)? {
-            Destination::AsSent => Ok(self.encode_one(config, message, topic, queue, message.properties)?),
-            Destination::DeadLetters(name) => {
-                let Some(dead) = self.topics.get(&name) else {
-                    return Err(NotSent::Needs(TopicConfig::new(name, 1, 1, perm::READ | perm::WRITE)));
+            SendDestination::AsSent => {
+                Ok(self.encode_one(config, message, topic, queue, message.properties)?)
+            }
+            SendDestination::DeadLetters(name) => {
+                let Some(dead_letter_topic) = self.topics.get(&name) else {
+                    return Err(PrepareError::NeedsTopic(TopicConfig::new(
+                        name,
+                        1,
+                        1,
+                        perm::READ | perm::WRITE,
+                    )));
                 };
                 let text = message.header.properties.unwrap_or_default();
                 let mut text = properties::without(text, &[properties::DELAY]);
                 // Source: RocketMQ `SendMessageProcessor.handleRetryAndDLQ`.
                 properties::append(&mut text, properties::DELAY, "-1");
-                let encoded = self.encode_one(config, message, dead, 0, SendProperties::scan(&text))?;
-                Ok(Encoded { dead_letter_of: Some(topic), ..encoded })
+                let encoded =
+                    self.encode_one(config, message, dead_letter_topic, 0, SendProperties::scan(&text))?;
+                Ok(EncodedSend { dead_letter_of: Some(topic), ..encoded })
             }
         }
     }
@@ -278,35 +302,35 @@ impl Sender {
         topic: Arc<Topic>,
         queue: u32,
         mut scanned: SendProperties<'_>,
-    ) -> Result<Encoded, BrokerError> {
+    ) -> Result<EncodedSend, BrokerError> {
         let light = self.light_queues(config, &topic, message.request, &mut scanned)?;
         let scanned = &scanned;
         let level = self.writer.delay_levels.clamp(scanned.delay_level);
-        let clock = || (self.writer.runtime.unix_ms(), self.writer.advance.ms());
+        let clock = || (self.writer.runtime.unix_ms(), self.writer.clock_advance.ms());
         let due_ms = delivery_time::due_ms(scanned, &config.store, clock)?;
         let is_delayed = level.is_some() || due_ms.is_some();
         let delayed = is_delayed.then(|| DelayedDestination { topic: topic.name(), queue, due_ms });
         let mut more = added_properties(&self.writer, config, scanned, delayed);
         if let Some(light) = light {
             self.check_light_quota(config, light.iter())?;
-            if is_delayed { light.put_first(&mut more) } else { light.put_last(&mut more) }
+            if is_delayed { light.prepend_to(&mut more) } else { light.append_to(&mut more) }
         }
         let rewritten = scanned.rewritten(level);
         let (stored_topic, stored_queue) = match due_ms {
             Some(_) => (topic::TIMER, 0),
-            None => self.writer.queue_now(level, topic.name(), queue),
+            None => self.writer.storage_queue(level, topic.name(), queue),
         };
         let fields = MessageFields {
             properties: rewritten.as_deref().unwrap_or_else(|| scanned.text()),
             more_properties: &more,
             ..self.fields(message, &topic, stored_topic, stored_queue, message.body)
         };
-        let records = self.writer.build(&[fields])?;
-        let waits_in = due_ms.map(|_| topic::TIMER).or_else(|| level.map(|_| topic::SCHEDULE));
-        let stored_in = (waits_in, stored_queue);
-        let key = scanned.unique_key.map(KeyHash::of);
+        let records = self.writer.build_records(&[fields])?;
+        let delay_topic = due_ms.map(|_| topic::TIMER).or_else(|| level.map(|_| topic::SCHEDULE));
+        let stored_in = (delay_topic, stored_queue);
+        let key = scanned.unique_key.map(KeyHash::new);
         let keyless = if is_keyless(&topic, scanned) { vec![0] } else { Vec::new() };
-        Ok(Encoded { topic, queue, stored_in, due_ms, records, dead_letter_of: None, key, keyless })
+        Ok(EncodedSend { topic, queue, stored_in, due_ms, records, dead_letter_of: None, key, keyless })
     }
 
     /// Each message of a batch is stored as a message of its own, all at once.
@@ -316,16 +340,16 @@ impl Sender {
         message: &IncomingMessage<'_>,
         topic: Arc<Topic>,
         queue: u32,
-    ) -> Result<Encoded, BrokerError> {
+    ) -> Result<EncodedSend, BrokerError> {
         if topic::is_retry(topic.name()) {
             return Err(BrokerError::BatchIllegal { what: "messages for a retry topic" });
         }
-        let with_text;
+        let utf8_batch;
         let messages: Vec<_> = match batch_messages(message.body).collect() {
             // RocketMQ stores such bytes as they are. A replica of an earlier release could not read that record.
             Err(protocol::MessageError::Text { .. }) => {
-                with_text = batch_with_text(message.body)?;
-                batch_messages(&with_text).collect::<Result<_, _>>()?
+                utf8_batch = batch_with_utf8_properties(message.body)?;
+                batch_messages(&utf8_batch).collect::<Result<_, _>>()?
             }
             read => read?,
         };
@@ -334,38 +358,38 @@ impl Sender {
         }
         let (mut key, mut keyless, mut light) = (None, Vec::new(), Vec::new());
         let mut added = Vec::with_capacity(messages.len());
-        for one in &messages {
-            let mut scanned = SendProperties::scan(one.properties);
-            if scanned.is_transaction && !is_passed_on(&scanned, message.header.producer_group) {
+        for entry in &messages {
+            let mut scanned = SendProperties::scan(entry.properties);
+            if scanned.is_transaction && !is_from_other_group(&scanned, message.header.producer_group) {
                 return Err(BrokerError::BatchIllegal { what: "transactional messages" });
             }
             if scanned.delay_level > 0 || scanned.delivery_time.is_some() {
                 return Err(BrokerError::BatchIllegal { what: "delayed messages" });
             }
             if added.is_empty() {
-                key = scanned.unique_key.map(KeyHash::of);
+                key = scanned.unique_key.map(KeyHash::new);
             }
             if is_keyless(&topic, &scanned) {
                 keyless.push(added.len());
             }
             let mut more = added_properties(&self.writer, config, &scanned, None);
             if let Some(queues) = self.light_queues(config, &topic, message.request, &mut scanned)? {
-                queues.put_last(&mut more);
+                queues.append_to(&mut more);
                 light.push(queues);
             }
             added.push((scanned.rewritten(None), more));
         }
         if !light.is_empty() {
-            self.check_light_quota(config, light.iter().flat_map(LightNames::iter))?;
+            self.check_light_quota(config, light.iter().flat_map(LightQueueNames::iter))?;
         }
-        let fields = messages.iter().zip(&added).map(|(one, (rewritten, more))| MessageFields {
-            flag: one.flag,
-            properties: rewritten.as_deref().unwrap_or(one.properties),
+        let fields = messages.iter().zip(&added).map(|(entry, (rewritten, more))| MessageFields {
+            flag: entry.flag,
+            properties: rewritten.as_deref().unwrap_or(entry.properties),
             more_properties: more,
-            ..self.fields(message, &topic, topic.name(), queue, one.body)
+            ..self.fields(message, &topic, topic.name(), queue, entry.body)
         });
-        let records = self.writer.build(&fields.collect::<Vec<_>>())?;
-        Ok(Encoded {
+        let records = self.writer.build_records(&fields.collect::<Vec<_>>())?;
+        Ok(EncodedSend {
             topic,
             queue,
             stored_in: (None, queue),
@@ -407,7 +431,7 @@ fn is_keyless(topic: &Topic, sent: &SendProperties<'_>) -> bool {
 }
 
 /// Records that are ready for the log.
-pub(super) struct Encoded {
+pub(super) struct EncodedSend {
     /// The topic whose counters include the messages.
     pub(super) topic: Arc<Topic>,
     /// The queue of this topic, which the producer sees.

@@ -11,15 +11,17 @@ use protocol::header::ConsumerSendMsgBackRequestHeader;
 use protocol::message::{MessageFields, MessageView};
 use protocol::properties::{self as names, Properties};
 use protocol::{RequestCode, perm, sys_flag, topic};
-use runtime::Pool;
-use store::{Admission, PutStatus, StoreError};
+use runtime::BlockingPool;
+use store::{AdmissionClass, PutStatus, StoreError};
 
-use super::light_queues::RESERVED;
-use super::stored_message::MessageWriter;
+use super::light_queues::RESERVED_PROPERTIES;
+use super::writer::MessageWriter;
 use crate::consumer_group::{Group, GroupTable};
 use crate::error::BrokerError;
-use crate::log::{fence, outcome_of};
-use crate::request::{Access, Answer, Caller, Request, Row, Run, read_in, signed, success};
+use crate::log::{await_append, fence};
+use crate::request::{
+    Access, Caller, HandlerResult, HandlerSpec, Request, Runner, read_in_pool, signed, success,
+};
 use crate::stats::{StatName, Stats};
 use crate::topic::{Topic, TopicWriter};
 
@@ -28,28 +30,28 @@ const FIRST_RETRY_LEVEL: i32 = 3;
 /// Clients of this version or later may set the most attempts of a message.
 const MAX_RECONSUME_VERSION: i32 = 121;
 /// The dead letter queue of the groups that pop, and whose names allow none of their own.
-const SHARED_DEAD_LETTERS: &str = "%DLQ%CID_RMQ_SYS_SHARED";
+const SHARED_DLQ_TOPIC: &str = "%DLQ%CID_RMQ_SYS_SHARED";
 /// The property that names the group of a dead letter there.
 const ORIGIN_GROUP: &str = "ORIGIN_GROUP";
 
 /// What sending back needs.
 #[derive(Debug)]
-pub(crate) struct SendBack {
+pub(crate) struct SendBackService {
     pub(crate) writer: Arc<MessageWriter>,
     pub(crate) topics: Arc<TopicWriter>,
     pub(crate) groups: Arc<GroupTable>,
     pub(crate) stats: Arc<Stats>,
-    pub(crate) workers: Arc<Pool>,
+    pub(crate) workers: Arc<BlockingPool>,
 }
 
-pub(super) fn rows(service: &Arc<SendBack>) -> Vec<Row> {
+pub(super) fn handlers(service: &Arc<SendBackService>) -> Vec<HandlerSpec> {
     vec![
-        Row::new(RequestCode::ConsumerSendMsgBack, Access::Change, Run::waits(service, send_back))
-            .addressed(),
+        HandlerSpec::new(RequestCode::ConsumerSendMsgBack, Access::Change, Runner::task(service, send_back))
+            .check_broker_name(),
     ]
 }
 
-async fn send_back(service: Arc<SendBack>, request: Request) -> Answer {
+async fn send_back(service: Arc<SendBackService>, request: Request) -> HandlerResult {
     let mut header: ConsumerSendMsgBackRequestHeader = request.header()?;
     header.max_reconsume_times =
         header.max_reconsume_times.filter(|_| request.command.version >= MAX_RECONSUME_VERSION);
@@ -57,14 +59,14 @@ async fn send_back(service: Arc<SendBack>, request: Request) -> Answer {
     Ok(success())
 }
 
-impl SendBack {
+impl SendBackService {
     /// Sends a message back that a consumer failed to process. The header names it by its position in the log; `may` checks the
     /// message before anything is stored.
     pub(crate) async fn send_back(
         &self,
         header: &ConsumerSendMsgBackRequestHeader,
         caller: &Caller,
-        may: impl FnOnce(&[u8]) -> Result<(), BrokerError>,
+        authorize: impl FnOnce(&[u8]) -> Result<(), BrokerError>,
     ) -> Result<(), BrokerError> {
         let group = self.groups.get(&header.group);
         let group =
@@ -78,7 +80,7 @@ impl SendBack {
         // The original may have to be read from the disk.
         let read = || {
             let store = Arc::clone(&self.writer.store);
-            read_in(&self.workers, caller.number(), move || store.any_message_at(offset))
+            read_in_pool(&self.workers, caller.connection_id(), move || store.any_message_at(offset))
         };
         let mut record = read().await?;
         if record.is_none() {
@@ -87,14 +89,14 @@ impl SendBack {
             record = read().await?;
         }
         let record = record.ok_or_else(missing)?;
-        may(&record)?;
+        authorize(&record)?;
         let original = MessageView::parse(&record)?;
         let retries_max = group.retry_limit(header.max_reconsume_times);
         let is_dead = original.reconsume_times >= retries_max || header.delay_level < 0;
         let target = self.topics.get_or_create(target_topic(header, &group, is_dead)?).await?;
         // The consumer keeps its own offset. It would commit past the original again after a power cut had taken the copy.
-        let back = Back { service: self, header, original: &original, is_dead, wait: true };
-        back.store(&target, Admission::Delivery).await
+        let returned = ReturnedMessage { service: self, header, original: &original, is_dead, wait: true };
+        returned.store(&target, AdmissionClass::Delivery).await
     }
 
     /// Copies a message that used up its attempts to the dead letter queue of its group.
@@ -102,7 +104,7 @@ impl SendBack {
         &self,
         group: &Group,
         record: &[u8],
-        admission: Admission,
+        admission: AdmissionClass,
     ) -> Result<(), BrokerError> {
         let original = MessageView::parse(record)?;
         let header = ConsumerSendMsgBackRequestHeader {
@@ -113,15 +115,21 @@ impl SendBack {
         let config = TopicConfig::new(dead_letter_topic(&header.group), 1, 1, perm::READ | perm::WRITE);
         let target = self.topics.get_or_create(config).await?;
         // The broker keeps the original open, and its tables reach the disk only after the log.
-        let back = Back { service: self, header: &header, original: &original, is_dead: true, wait: false };
-        back.store(&target, admission).await
+        let returned = ReturnedMessage {
+            service: self,
+            header: &header,
+            original: &original,
+            is_dead: true,
+            wait: false,
+        };
+        returned.store(&target, admission).await
     }
 }
 
 /// The topic that takes the dead letters of a group that pops.
 pub(crate) fn dead_letter_topic(group: &str) -> String {
     let own = topic::dlq_topic(group);
-    if topic::validate(&own).is_ok() { own } else { SHARED_DEAD_LETTERS.to_owned() }
+    if topic::validate(&own).is_ok() { own } else { SHARED_DLQ_TOPIC.to_owned() }
 }
 
 /// An error for a group whose name leaves no room for the topic's prefix: the consumer then keeps the message.
@@ -142,8 +150,8 @@ fn target_topic(
 }
 
 /// One message that is sent back.
-struct Back<'a> {
-    service: &'a SendBack,
+struct ReturnedMessage<'a> {
+    service: &'a SendBackService,
     header: &'a ConsumerSendMsgBackRequestHeader,
     original: &'a MessageView<'a>,
     is_dead: bool,
@@ -151,27 +159,27 @@ struct Back<'a> {
     wait: bool,
 }
 
-impl Back<'_> {
-    async fn store(&self, target: &Topic, admission: Admission) -> Result<(), BrokerError> {
+impl ReturnedMessage<'_> {
+    async fn store(&self, target: &Topic, admission: AdmissionClass) -> Result<(), BrokerError> {
         let (writer, original) = (&self.service.writer, self.original);
         let queue = original.queue_offset.checked_rem(u64::from(target.write_queues())).unwrap_or(0) as u32;
-        let level = if self.is_dead { None } else { writer.delay_levels.clamp(self.asked_level()) };
+        let level = if self.is_dead { None } else { writer.delay_levels.clamp(self.requested_level()) };
         let properties = self.properties(target, queue, level).to_text();
-        let (stored_topic, stored_queue) = writer.queue_now(level, target.name(), queue);
+        let (stored_topic, stored_queue) = writer.storage_queue(level, target.name(), queue);
         let message = MessageFields {
             reconsume_times: original.reconsume_times.saturating_add(1),
-            ..writer.copy_of(original, &properties, stored_topic, stored_queue)
+            ..writer.copy_fields(original, &properties, stored_topic, stored_queue)
         };
-        let put = outcome_of(|done| writer.append_as(admission, &message, self.wait, done)).await?;
+        let put = await_append(|done| writer.append_as(admission, &message, self.wait, done)).await?;
         // After an error the consumer sends the message itself. A missing slave is none: each attempt would store another copy.
         if put.status == PutStatus::FlushDiskTimeout {
             return Err(StoreError::Unconfirmed.into());
         }
-        self.count();
+        self.record_stats();
         Ok(())
     }
 
-    fn asked_level(&self) -> i32 {
+    fn requested_level(&self) -> i32 {
         match self.header.delay_level {
             0 => FIRST_RETRY_LEVEL.saturating_add(self.original.reconsume_times),
             level => level,
@@ -183,7 +191,7 @@ impl Back<'_> {
     fn properties(&self, target: &Topic, queue: u32, level: Option<u32>) -> Properties {
         let original = self.original;
         let mut properties = Properties::parse(&original.all_properties());
-        for name in RESERVED {
+        for name in RESERVED_PROPERTIES {
             properties.remove(name);
         }
         if !properties.contains(names::RETRY_TOPIC) {
@@ -194,7 +202,7 @@ impl Back<'_> {
             None => original.offset_message_id().text(),
         };
         properties.set(names::ORIGIN_MESSAGE_ID, origin);
-        if target.name() == SHARED_DEAD_LETTERS {
+        if target.name() == SHARED_DLQ_TOPIC {
             properties.set(ORIGIN_GROUP, self.header.group.as_str());
         }
         properties.set(names::WAIT, "false");
@@ -210,7 +218,7 @@ impl Back<'_> {
         properties
     }
 
-    fn count(&self) {
+    fn record_stats(&self) {
         let stats = &self.service.stats;
         let group = self.header.group.as_str();
         let origin = self.header.origin_topic.as_deref().unwrap_or(self.original.topic);

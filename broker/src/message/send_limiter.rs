@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::config::{Limited, SendLimit, SendLimits};
+use crate::config::{LimitScope, SendLimit, SendLimits};
 
 /// The time for which unused credit is saved up.
 const BURST: Duration = Duration::from_secs(1);
@@ -18,7 +18,7 @@ const CALLS_MAX: usize = 256;
 
 /// One send, as the limits see it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Usage {
+pub(super) struct SendUsage {
     /// The positions of the limits that apply to it: its topic's and its user's.
     pub(super) limits: [Option<usize>; 2],
     pub(super) messages: u64,
@@ -29,10 +29,10 @@ pub(super) struct Usage {
     pub(super) call: Option<(SocketAddr, u64)>,
 }
 
-impl Usage {
+impl SendUsage {
     /// One message without bytes; `None` if no limit applies.
-    pub(super) fn of(limits: &SendLimits, topic: &str, user: &str) -> Option<Self> {
-        let limits = [limits.position(Limited::Topic, topic), limits.position(Limited::User, user)];
+    pub(super) fn new(limits: &SendLimits, topic: &str, user: &str) -> Option<Self> {
+        let limits = [limits.position(LimitScope::Topic, topic), limits.position(LimitScope::User, user)];
         let usage = Self { limits, messages: 1, bytes: 0, is_oneway: false, call: None };
         limits.iter().any(Option::is_some).then_some(usage)
     }
@@ -40,7 +40,7 @@ impl Usage {
 
 /// The messages that were sent over one limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Excess {
+pub(crate) struct LimitExcess {
     pub(crate) refused: u64,
     /// One-way sends, which were stored.
     pub(crate) stored: u64,
@@ -48,26 +48,26 @@ pub(crate) struct Excess {
 
 /// The credit of all limits of one broker.
 #[derive(Debug, Default)]
-pub(crate) struct SendLimiter(Mutex<State>);
+pub(crate) struct SendLimiter(Mutex<Inner>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Inner {
     limits: SendLimits,
     /// One for each limit.
-    buckets: Vec<Bucket>,
+    buckets: Vec<TokenBucket>,
     /// The latest calls, the newest first.
-    calls: VecDeque<Verdict>,
+    calls: VecDeque<CallDecision>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Bucket {
+struct TokenBucket {
     /// When the messages and the bytes that were sent so far are paid for.
     paid_at: [Option<Instant>; 2],
-    excess: Excess,
+    excess: LimitExcess,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Verdict {
+struct CallDecision {
     call: (SocketAddr, u64),
     at: Instant,
     /// Whether the call's first message has exceeded a limit.
@@ -76,27 +76,27 @@ struct Verdict {
 
 impl SendLimiter {
     /// The limit that a send exceeds, if there is one. `usage` must come from the same `limits`.
-    pub(super) fn exceeded<'l>(
+    pub(super) fn find_exceeded<'l>(
         &self,
         limits: &'l SendLimits,
-        usage: &Usage,
+        usage: &SendUsage,
         now: Instant,
     ) -> Option<&'l SendLimit> {
         let mut state = self.state(limits);
         let mut applying = usage.limits.into_iter().flatten();
-        let spent = applying.clone().find(|at| state.buckets[*at].is_spent(now));
+        let exhausted = applying.clone().find(|at| state.buckets[*at].is_exhausted(now));
         let is_exceeded = match usage.call {
-            Some(call) => state.verdict(Verdict { call, at: now, is_exceeded: spent.is_some() }),
-            None => spent.is_some(),
+            Some(call) => state.decide_call(CallDecision { call, at: now, is_exceeded: exhausted.is_some() }),
+            None => exhausted.is_some(),
         };
-        let at = spent.or_else(|| applying.next()).filter(|_| is_exceeded)?;
+        let at = exhausted.or_else(|| applying.next()).filter(|_| is_exceeded)?;
         let excess = &mut state.buckets[at].excess;
         *(if usage.is_oneway { &mut excess.stored } else { &mut excess.refused }) += usage.messages;
         Some(&limits.all()[at])
     }
 
     /// Charges a send that was admitted.
-    pub(super) fn charge(&self, limits: &SendLimits, usage: &Usage, now: Instant) {
+    pub(super) fn charge(&self, limits: &SendLimits, usage: &SendUsage, now: Instant) {
         let mut state = self.state(limits);
         for at in usage.limits.into_iter().flatten() {
             let limit = &limits.all()[at];
@@ -110,31 +110,35 @@ impl SendLimiter {
     }
 
     /// The excess of each of these limits.
-    pub(crate) fn excess(&self, limits: &SendLimits) -> Vec<Excess> {
+    pub(crate) fn excess(&self, limits: &SendLimits) -> Vec<LimitExcess> {
         self.state(limits).buckets.iter().map(|bucket| bucket.excess).collect()
     }
 
     /// The state for these limits. One that has changed begins with full credit.
-    fn state(&self, limits: &SendLimits) -> MutexGuard<'_, State> {
+    fn state(&self, limits: &SendLimits) -> MutexGuard<'_, Inner> {
         let mut state = self.0.lock();
         if !state.limits.is_clone_of(limits) {
-            let carried = |limit: &SendLimit| {
-                let at = state.limits.position(limit.of, &limit.name)?;
+            let carry_over = |limit: &SendLimit| {
+                let at = state.limits.position(limit.scope, &limit.name)?;
                 let (known, is_same) = (state.buckets[at], state.limits.all()[at] == *limit);
-                Some(if is_same { known } else { Bucket { excess: known.excess, ..Bucket::default() } })
+                Some(if is_same {
+                    known
+                } else {
+                    TokenBucket { excess: known.excess, ..TokenBucket::default() }
+                })
             };
-            let buckets = limits.all().iter().map(|limit| carried(limit).unwrap_or_default()).collect();
+            let buckets = limits.all().iter().map(|limit| carry_over(limit).unwrap_or_default()).collect();
             (state.buckets, state.limits) = (buckets, limits.clone());
         }
         state
     }
 }
 
-impl State {
+impl Inner {
     /// Whether a call exceeds a limit, which its first message decides. A client would repeat all messages of a call of which some
     /// were refused. The verdict expires, so that a client cannot live on it.
-    fn verdict(&mut self, new: Verdict) -> bool {
-        let is_known = |known: &&Verdict| known.call == new.call && new.at < known.at + BURST;
+    fn decide_call(&mut self, new: CallDecision) -> bool {
+        let is_known = |known: &&CallDecision| known.call == new.call && new.at < known.at + BURST;
         if let Some(known) = self.calls.iter().find(is_known) {
             return known.is_exceeded;
         }
@@ -144,32 +148,32 @@ impl State {
     }
 }
 
-impl Bucket {
-    fn is_spent(&self, now: Instant) -> bool {
+impl TokenBucket {
+    fn is_exhausted(&self, now: Instant) -> bool {
         self.paid_at.iter().flatten().any(|paid_at| *paid_at >= now + BURST)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use daemon::Value;
+    use daemon::ConfigValue;
 
     use super::*;
 
-    struct Limiter(SendLimiter, SendLimits, Instant);
+    struct Fixture(SendLimiter, SendLimits, Instant);
 
-    impl Limiter {
+    impl Fixture {
         fn new(limits: &str) -> Self {
             Self(SendLimiter::default(), SendLimits::parse(limits).unwrap(), Instant::now())
         }
 
-        fn usage(&self, topic: &str, user: &str) -> Usage {
-            Usage::of(&self.1, topic, user).unwrap()
+        fn usage(&self, topic: &str, user: &str) -> SendUsage {
+            SendUsage::new(&self.1, topic, user).unwrap()
         }
 
-        fn admits(&self, usage: Usage, ms: u64) -> bool {
+        fn admits(&self, usage: SendUsage, ms: u64) -> bool {
             let now = self.2 + Duration::from_millis(ms);
-            let is_admitted = self.0.exceeded(&self.1, &usage, now).is_none();
+            let is_admitted = self.0.find_exceeded(&self.1, &usage, now).is_none();
             if is_admitted {
                 self.0.charge(&self.1, &usage, now);
             }
@@ -179,44 +183,44 @@ mod tests {
 
     #[test]
     fn a_flood_gets_the_rate_of_its_limit_and_one_second_more() {
-        let limiter = Limiter::new("topic:orders,messages=100");
+        let limiter = Fixture::new("topic:orders,messages=100");
         let admitted = (0..10_000).filter(|ms| limiter.admits(limiter.usage("orders", ""), *ms)).count();
         assert_eq!(admitted, 1_100);
-        assert_eq!(limiter.0.excess(&limiter.1), [Excess { refused: 8_900, stored: 0 }]);
-        assert!(Usage::of(&limiter.1, "payments", "").is_none());
+        assert_eq!(limiter.0.excess(&limiter.1), [LimitExcess { refused: 8_900, stored: 0 }]);
+        assert!(SendUsage::new(&limiter.1, "payments", "").is_none());
     }
 
     #[test]
-    fn a_message_larger_than_a_second_is_admitted_and_paid_for_afterwards() {
-        let limiter = Limiter::new("topic:orders,bytes=1000");
-        let large = Usage { bytes: 5_000, ..limiter.usage("orders", "") };
+    fn a_message_larger_than_the_burst_is_admitted_and_charged_afterwards() {
+        let limiter = Fixture::new("topic:orders,bytes=1000");
+        let large = SendUsage { bytes: 5_000, ..limiter.usage("orders", "") };
         assert_eq!([0, 4_000, 4_001].map(|ms| limiter.admits(large, ms)), [true, false, true]);
     }
 
     #[test]
     fn a_send_that_one_limit_refuses_costs_the_other_nothing() {
-        let limiter = Limiter::new("topic:orders,messages=2;user:noisy,messages=1");
+        let limiter = Fixture::new("topic:orders,messages=2;user:noisy,messages=1");
         let users = ["noisy", "noisy", "noisy", "quiet", "quiet"];
         let admitted = users.map(|user| limiter.admits(limiter.usage("orders", user), 0));
         assert_eq!(admitted, [true, false, false, true, false]);
     }
 
     #[test]
-    fn the_messages_of_one_call_share_a_verdict_for_a_second() {
-        let limiter = Limiter::new("topic:orders,messages=2");
-        let of_call = |number| Usage {
+    fn the_messages_of_one_call_share_a_decision_for_a_second() {
+        let limiter = Fixture::new("topic:orders,messages=2");
+        let call_usage = |number| SendUsage {
             call: Some((SocketAddr::from(([10, 0, 0, 1], 7)), number)),
             ..limiter.usage("orders", "")
         };
-        assert!((0..5).all(|_| limiter.admits(of_call(1), 0)));
-        assert!(!limiter.admits(of_call(1), 1_000));
-        assert_eq!([1_500, 1_501].map(|ms| limiter.admits(of_call(2), ms)), [false, false]);
-        assert!(limiter.admits(of_call(3), 1_501));
+        assert!((0..5).all(|_| limiter.admits(call_usage(1), 0)));
+        assert!(!limiter.admits(call_usage(1), 1_000));
+        assert_eq!([1_500, 1_501].map(|ms| limiter.admits(call_usage(2), ms)), [false, false]);
+        assert!(limiter.admits(call_usage(3), 1_501));
     }
 
     #[test]
-    fn only_a_changed_limit_forgets_its_debt() {
-        let mut limiter = Limiter::new("topic:a,messages=1;topic:b,messages=1");
+    fn only_a_changed_limit_resets_its_debt() {
+        let mut limiter = Fixture::new("topic:a,messages=1;topic:b,messages=1");
         assert!(["a", "b"].iter().all(|topic| limiter.admits(limiter.usage(topic, ""), 0)));
         limiter.1 = SendLimits::parse("topic:a,messages=2;topic:b,messages=1").unwrap();
         assert_eq!(["a", "b"].map(|topic| limiter.admits(limiter.usage(topic, ""), 0)), [true, false]);

@@ -1,6 +1,6 @@
 //! The properties that the send path needs, found in one pass over their text.
 
-use protocol::{light, properties as names};
+use protocol::{light_queue, properties as names};
 
 use super::delivery_time::DeliveryTime;
 use crate::stats::MessageType;
@@ -9,7 +9,7 @@ use crate::stats::MessageType;
 /// where a pop consumer got the original, and would be wrong for the new message.
 const REPLACED: &[&str] = &[names::MSG_REGION, names::TRACE_ON, names::CLUSTER, names::POP_CK];
 /// Properties of a delayed message. A consumer that sends one to its retry topic sends those of its last delay along.
-const OF_A_DELAY: &[&str] = &[
+const DELAY_PROPERTIES: &[&str] = &[
     names::DELAY,
     names::REAL_TOPIC,
     names::REAL_QUEUE_ID,
@@ -53,7 +53,7 @@ pub struct SendProperties<'a> {
 impl<'a> SendProperties<'a> {
     /// Scans a properties text.
     pub fn scan(text: &'a str) -> Self {
-        let mut found = Self {
+        let mut scanned = Self {
             text,
             unique_key: None,
             delay_level: 0,
@@ -69,38 +69,38 @@ impl<'a> SendProperties<'a> {
             needs_rewrite: false,
             was_delayed: false,
         };
-        let mut has_waited = false;
+        let mut was_timer_delivered = false;
         for (name, value) in names::iter(text) {
             match name {
-                names::UNIQ_KEY => found.unique_key = Some(value),
-                names::DELAY => found.delay_level = value.parse().unwrap_or(0),
-                names::TRANSACTION_PREPARED => found.is_transaction = value.eq_ignore_ascii_case("true"),
-                names::PRODUCER_GROUP => found.producer_group = Some(value),
-                names::SHARDING_KEY => found.has_sharding_key = true,
-                names::REAL_TOPIC | names::REAL_QUEUE_ID => found.was_delayed = true,
-                names::TIMER_DELAY_SEC => found.deliver(DeliveryTime::AfterSeconds(value)),
-                names::TIMER_DELAY_MS => found.deliver(DeliveryTime::AfterMillis(value)),
-                names::TIMER_DELIVER_MS => found.deliver(DeliveryTime::At(value)),
-                names::TIMER_OUT_MS => has_waited = true,
-                names::TIMER_DEL_UNIQKEY => found.deletes_timer = true,
-                names::LITE_TOPIC => found.lite_topic = Some(value),
-                names::INNER_MULTI_DISPATCH => found.light_queues = Some(value),
-                _ => found.needs_rewrite |= is_left_out(name),
+                names::UNIQ_KEY => scanned.unique_key = Some(value),
+                names::DELAY => scanned.delay_level = value.parse().unwrap_or(0),
+                names::TRANSACTION_PREPARED => scanned.is_transaction = value.eq_ignore_ascii_case("true"),
+                names::PRODUCER_GROUP => scanned.producer_group = Some(value),
+                names::SHARDING_KEY => scanned.has_sharding_key = true,
+                names::REAL_TOPIC | names::REAL_QUEUE_ID => scanned.was_delayed = true,
+                names::TIMER_DELAY_SEC => scanned.add_delivery_time(DeliveryTime::AfterSeconds(value)),
+                names::TIMER_DELAY_MS => scanned.add_delivery_time(DeliveryTime::AfterMillis(value)),
+                names::TIMER_DELIVER_MS => scanned.add_delivery_time(DeliveryTime::At(value)),
+                names::TIMER_OUT_MS => was_timer_delivered = true,
+                names::TIMER_DEL_UNIQKEY => scanned.deletes_timer = true,
+                names::LITE_TOPIC => scanned.lite_topic = Some(value),
+                names::INNER_MULTI_DISPATCH => scanned.light_queues = Some(value),
+                _ => scanned.needs_rewrite |= is_stripped(name),
             }
         }
-        if has_waited || found.delay_level > 0 {
-            found.delivery_time = None;
+        if was_timer_delivered || scanned.delay_level > 0 {
+            scanned.delivery_time = None;
         }
-        found
+        scanned
     }
 
-    fn deliver(&mut self, time: DeliveryTime<'a>) {
+    fn add_delivery_time(&mut self, time: DeliveryTime<'a>) {
         self.is_timer = true;
         self.delivery_time = Some(self.delivery_time.map_or(time, |other| other.min(time)));
     }
 
     /// Leaves the producer's list of light queues out of the stored text.
-    pub(super) fn leave_out_light_queues(&mut self) {
+    pub(super) fn drop_light_queues(&mut self) {
         self.drops_light_queues = true;
         self.needs_rewrite |= self.light_queues.is_some();
     }
@@ -126,30 +126,30 @@ impl<'a> SendProperties<'a> {
         let is_other_delay = level.is_some_and(|level| {
             self.was_delayed || self.is_timer || i64::from(level) != i64::from(self.delay_level)
         });
-        let waits_again = self.was_delayed && self.delivery_time.is_some();
-        if !self.needs_rewrite && !is_other_delay && !waits_again {
+        let is_delayed_again = self.was_delayed && self.delivery_time.is_some();
+        if !self.needs_rewrite && !is_other_delay && !is_delayed_again {
             return None;
         }
         let is_dropped = |name: &str| {
-            is_left_out(name)
+            is_stripped(name)
                 || (self.drops_light_queues && name == names::INNER_MULTI_DISPATCH)
-                || (is_other_delay && OF_A_DELAY.contains(&name))
-                || (waits_again && matches!(name, names::REAL_TOPIC | names::REAL_QUEUE_ID))
+                || (is_other_delay && DELAY_PROPERTIES.contains(&name))
+                || (is_delayed_again && matches!(name, names::REAL_TOPIC | names::REAL_QUEUE_ID))
         };
-        let mut kept = String::with_capacity(self.text.len());
+        let mut retained = String::with_capacity(self.text.len());
         for (name, value) in names::iter(self.text).filter(|(name, _)| !is_dropped(name)) {
-            names::append(&mut kept, name, value);
+            names::append(&mut retained, name, value);
         }
         if let Some(level) = level.filter(|_| is_other_delay) {
-            names::append(&mut kept, names::DELAY, &level.to_string());
+            names::append(&mut retained, names::DELAY, &level.to_string());
         }
-        Some(kept)
+        Some(retained)
     }
 }
 
-fn is_left_out(name: &str) -> bool {
+fn is_stripped(name: &str) -> bool {
     REPLACED.contains(&name)
-        || light::BROKER_PROPERTIES.contains(&name)
+        || light_queue::BROKER_PROPERTIES.contains(&name)
         || name.starts_with(names::TRANSIENT_PREFIX)
 }
 
@@ -158,12 +158,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_pass_finds_all_that_matters() {
+    fn one_pass_finds_all_properties_of_the_send_path() {
         let text = "UNIQ_KEY\u{1}ABC\u{2}DELAY\u{1}3\u{2}WAIT\u{1}false\u{2}TAGS\u{1}TagA";
-        let found = SendProperties::scan(text);
-        assert_eq!((found.unique_key, found.delay_level), (Some("ABC"), 3));
-        assert!(!found.is_transaction && !found.is_timer);
-        assert_eq!((found.rewritten(None), found.rewritten(Some(3))), (None, None));
+        let scanned = SendProperties::scan(text);
+        assert_eq!((scanned.unique_key, scanned.delay_level), (Some("ABC"), 3));
+        assert!(!scanned.is_transaction && !scanned.is_timer);
+        assert_eq!((scanned.rewritten(None), scanned.rewritten(Some(3))), (None, None));
         assert!(SendProperties::scan("TRAN_MSG\u{1}true\u{2}").is_transaction);
         assert!(SendProperties::scan("TIMER_DELAY_SEC\u{1}5\u{2}").is_timer);
         assert_eq!(SendProperties::scan("DELAY\u{1}soon\u{2}").delay_level, 0);
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delayed_message_says_its_true_level_and_nothing_of_an_earlier_delay() {
+    fn a_delayed_message_stores_its_effective_level_and_drops_an_earlier_delay() {
         let beyond = SendProperties::scan("DELAY\u{1}99\u{2}KEYS\u{1}k\u{2}");
         assert_eq!(beyond.rewritten(Some(18)).as_deref(), Some("KEYS\u{1}k\u{2}DELAY\u{1}18\u{2}"));
         let again = SendProperties::scan("REAL_TOPIC\u{1}T\u{2}REAL_QID\u{1}0\u{2}DELAY\u{1}4\u{2}");

@@ -6,37 +6,37 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use progress::{Lag, QueuePosition};
+use progress::{ConsumerLag, QueuePosition};
 use protocol::body::ConsumeType;
 use protocol::{topic, version};
 use store::StoreError;
 
-use super::lines::{Line, Page, is_system, labels, truth};
+use super::page::{MetricsPage, Series, bool_label, is_system, labels};
 use super::tag_samples::TagSamples;
 use crate::admin::subscriber::{Subscriber, open_offsets, topics_of};
-use crate::client::{Client, Wanted};
+use crate::client::{Client, SubscriptionFilter};
 use crate::parts::BrokerParts;
 use crate::request::{signed, unsigned};
 use crate::stats::lite_lag::{LiteLag, LiteLags};
 
 /// The lag of all groups. Every replica has their offsets, and only the leader shows them, so that they are counted once.
-pub(super) fn write_lag(parts: &BrokerParts, lite: &LiteLags, page: &mut Page<'_>) -> fmt::Result {
-    let mut behind = Behind::default();
+pub(super) fn write_lag(parts: &BrokerParts, lite: &LiteLags, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let mut series = LagSeries::default();
     let groups = parts.groups.read().names();
     for group in groups {
-        if parts.groups.get(&group).is_some_and(|known| known.lite().is_some()) {
-            lite.get(&group).into_iter().for_each(|lag| behind.add_lite(parts, &group, lag));
+        if parts.groups.get(&group).is_some_and(|config| config.lite().is_some()) {
+            lite.get(&group).into_iter().for_each(|lag| series.add_lite(parts, &group, lag));
             continue;
         }
         for topic in topics_of(parts, &group) {
-            behind.add(parts, &group, &topic);
+            series.add(parts, &group, &topic);
         }
     }
-    behind.write(page)
+    series.write(page)
 }
 
 /// The open dead letters of each group that has a dead-letter topic.
-pub(super) fn write_dead_letters(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
+pub(super) fn write_dead_letters(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {
     let lines = parts.store.topics().into_iter().filter_map(|name| {
         let group = name.strip_prefix(topic::DLQ_PREFIX)?;
         let queues = (0..parts.topics.get(&name)?.queues()).map(|queue| open_offsets(parts, &name, queue));
@@ -51,7 +51,7 @@ pub(super) fn write_dead_letters(parts: &BrokerParts, page: &mut Page<'_>) -> fm
 }
 
 /// The clients that are connected to this broker.
-pub(super) fn write_connections(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
+pub(super) fn write_connections(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {
     let clients = parts.clients.read();
     let mut producers: BTreeMap<_, f64> = BTreeMap::new();
     for client in clients.all_producers().into_values().flatten() {
@@ -78,7 +78,7 @@ pub(super) fn write_connections(parts: &BrokerParts, page: &mut Page<'_>) -> fmt
     page.gauge("rocketmq_producer_connections", "producer connections", producers.collect())?;
     let consumers = consumers.into_iter().map(|((group, mode, language, number, protocol), count)| {
         let version = version::name(number).to_lowercase();
-        let own = [
+        let line_labels = [
             ("consumer_group", group),
             ("consume_mode", mode),
             ("language", &language),
@@ -86,7 +86,7 @@ pub(super) fn write_connections(parts: &BrokerParts, page: &mut Page<'_>) -> fmt
             ("protocol_type", protocol),
             ("is_system", is_system("", group)),
         ];
-        (labels(&own), count)
+        (labels(&line_labels), count)
     });
     page.gauge("rocketmq_consumer_connections", "consumer connections", consumers.collect())
 }
@@ -98,18 +98,18 @@ fn protocol_of(client: &Client) -> &'static str {
 
 /// The lag of all groups, by metric.
 #[derive(Default)]
-struct Behind {
-    lag: Vec<Line<f64>>,
-    lag_latency: Vec<Line<f64>>,
-    in_flight: Vec<Line<f64>>,
-    queueing_latency: Vec<Line<f64>>,
-    ready: Vec<Line<f64>>,
-    queue_lag: Vec<Line<f64>>,
-    queue_lag_latency: Vec<Line<f64>>,
+struct LagSeries {
+    lag: Vec<Series<f64>>,
+    lag_latency: Vec<Series<f64>>,
+    in_flight: Vec<Series<f64>>,
+    queueing_latency: Vec<Series<f64>>,
+    ready: Vec<Series<f64>>,
+    queue_lag: Vec<Series<f64>>,
+    queue_lag_latency: Vec<Series<f64>>,
     samples: TagSamples,
 }
 
-impl Behind {
+impl LagSeries {
     fn add(&mut self, parts: &BrokerParts, group: &str, name: &str) {
         let Some(topic) = parts.topics.get(name) else { return };
         let subscriber = Subscriber::new(parts, group, name);
@@ -129,34 +129,34 @@ impl Behind {
         };
         let (mut lag, mut oldest, mut in_flight, mut oldest_ready) = (0, 0.0_f64, 0, 0.0_f64);
         for queue in 0..topic.queues() {
-            let (QueuePosition { max, .. }, mut behind) = subscriber.in_queue(queue);
-            if let Some(Wanted::Tags(tags)) = filter.as_deref() {
-                behind = self.with_tags(parts, (group, name, queue), behind, tags).unwrap_or(behind);
+            let (QueuePosition { max, .. }, mut estimate) = subscriber.in_queue(queue);
+            if let Some(SubscriptionFilter::Tags(tags)) = filter.as_deref() {
+                estimate = self.with_tags(parts, (group, name, queue), estimate, tags).unwrap_or(estimate);
             }
-            let Lag { first, next, messages: queue_lag, in_flight: delivered } = behind;
-            let waited = age(queue, first, max);
+            let ConsumerLag { first, next, messages: queue_lag, in_flight: delivered } = estimate;
+            let age_ms = age(queue, first, max);
             lag += queue_lag;
             in_flight += delivered;
-            oldest = oldest.max(waited);
-            oldest_ready = oldest_ready.max(if next == first { waited } else { age(queue, next, max) });
+            oldest = oldest.max(age_ms);
+            oldest_ready = oldest_ready.max(if next == first { age_ms } else { age(queue, next, max) });
             if queue_lag > 0 {
                 let queue = queue.to_string();
-                let own = labels(&[("consumer_group", group), ("topic", name), ("queue_id", &queue)]);
-                self.queue_lag.push((own.clone(), queue_lag as f64));
-                self.queue_lag_latency.push((own, waited));
+                let line_labels = labels(&[("consumer_group", group), ("topic", name), ("queue_id", &queue)]);
+                self.queue_lag.push((line_labels.clone(), queue_lag as f64));
+                self.queue_lag_latency.push((line_labels, age_ms));
             }
         }
-        let own = labels(&[
+        let line_labels = labels(&[
             ("consumer_group", group),
             ("topic", name),
-            ("is_retry", truth(topic::is_retry(name))),
+            ("is_retry", bool_label(topic::is_retry(name))),
             ("is_system", is_system(name, group)),
         ]);
-        self.lag.push((own.clone(), lag as f64));
-        self.lag_latency.push((own.clone(), oldest));
-        self.in_flight.push((own.clone(), in_flight as f64));
-        self.queueing_latency.push((own.clone(), oldest_ready));
-        self.ready.push((own, (lag - in_flight) as f64));
+        self.lag.push((line_labels.clone(), lag as f64));
+        self.lag_latency.push((line_labels.clone(), oldest));
+        self.in_flight.push((line_labels.clone(), in_flight as f64));
+        self.queueing_latency.push((line_labels.clone(), oldest_ready));
+        self.ready.push((line_labels, (lag - in_flight) as f64));
     }
 
     /// The part of a lag that has one of these tag hashes; `None` if there is nothing to sample.
@@ -164,9 +164,9 @@ impl Behind {
         &mut self,
         parts: &BrokerParts,
         (group, topic, queue): (&str, &str, u32),
-        lag: Lag,
+        lag: ConsumerLag,
         tags: &[i64],
-    ) -> Option<Lag> {
+    ) -> Option<ConsumerLag> {
         if lag.messages == 0 {
             return None;
         }
@@ -179,25 +179,25 @@ impl Behind {
         } else {
             (count(lag.first)? - ready).clamp(0, lag.in_flight)
         };
-        Some(Lag { messages: ready + in_flight, in_flight, ..lag })
+        Some(ConsumerLag { messages: ready + in_flight, in_flight, ..lag })
     }
 
     /// A lite group has no offsets in the queues of its parent.
     fn add_lite(&mut self, parts: &BrokerParts, group: &str, lag: &LiteLag) {
-        let own = labels(&[
+        let line_labels = labels(&[
             ("consumer_group", group),
             ("topic", &lag.parent),
-            ("is_retry", truth(false)),
+            ("is_retry", bool_label(false)),
             ("is_system", is_system(&lag.parent, group)),
         ]);
         let oldest = lag.oldest_ms.map_or(0, |stored| (parts.runtime.unix_ms() - stored).max(0));
-        self.lag.push((own.clone(), lag.messages as f64));
-        self.lag_latency.push((own.clone(), oldest as f64));
-        self.in_flight.push((own.clone(), lag.in_flight as f64));
-        self.ready.push((own, (lag.messages - lag.in_flight) as f64));
+        self.lag.push((line_labels.clone(), lag.messages as f64));
+        self.lag_latency.push((line_labels.clone(), oldest as f64));
+        self.in_flight.push((line_labels.clone(), lag.in_flight as f64));
+        self.ready.push((line_labels, (lag.messages - lag.in_flight) as f64));
     }
 
-    fn write(self, page: &mut Page<'_>) -> fmt::Result {
+    fn write(self, page: &mut MetricsPage<'_>) -> fmt::Result {
         page.gauge("rocketmq_consumer_lag_messages", "consumer lag, in messages", self.lag)?;
         let help = "age of the oldest unconsumed message";
         page.gauge("rocketmq_consumer_lag_latency_milliseconds", help, self.lag_latency)?;

@@ -7,9 +7,9 @@
 
 mod broker;
 mod consumers;
-mod lines;
 mod lite;
 mod messages;
+mod page;
 mod raft;
 mod requests;
 mod send_limits;
@@ -26,9 +26,9 @@ use std::sync::{Arc, Weak};
 use daemon::metrics::{Collector, DescriptorEncoder, Registry};
 use daemon::{MetricsServer, Tasks};
 
-use self::lines::Page;
+use self::page::MetricsPage;
 use crate::admin::lite_lag;
-use crate::config::{Config, MetricsExporter, ip_of};
+use crate::config::{Config, MetricsExporter, resolve_ip};
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
 use crate::request::RpcLatency;
@@ -41,57 +41,59 @@ pub(crate) fn start(
 ) -> Result<(), BrokerError> {
     let Some(address) = address(&parts.config.get()) else { return Ok(()) };
     let mut registry = Registry::default();
-    registry
-        .register_collector(Box::new(Figures { parts: Arc::downgrade(parts), latency: latency.cloned() }));
-    let server = MetricsServer::start_beside(&parts.runtime, address, &parts.network, registry, tasks)?;
+    registry.register_collector(Box::new(BrokerCollector {
+        parts: Arc::downgrade(parts),
+        latency: latency.cloned(),
+    }));
+    let server = MetricsServer::start_blocking(&parts.runtime, address, &parts.network, registry, tasks)?;
     tracing::info!(address = %server.local_addr(), "serving metrics");
     let _ = parts.metrics_address.set(server.local_addr());
     Ok(())
 }
 
 /// Whether the metrics page is configured.
-pub(crate) fn are_wanted(config: &Config) -> bool {
+pub(crate) fn is_enabled(config: &Config) -> bool {
     config.broker.metrics_exporter == MetricsExporter::Prom
 }
 
 /// Where the metrics page is served, if it is configured.
 pub(crate) fn address(config: &Config) -> Option<SocketAddr> {
-    let keys = &config.broker;
-    match keys.metrics_exporter {
+    let settings = &config.broker;
+    match settings.metrics_exporter {
         MetricsExporter::Disable => None,
         MetricsExporter::Prom => {
-            let host = match keys.metrics_host.trim() {
-                "" => keys.bind_address.trim(),
+            let host = match settings.metrics_host.trim() {
+                "" => settings.bind_address.trim(),
                 host => host,
             };
             // A name that has no address any more must not open the page to other machines.
-            let ip = ip_of(host).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-            Some(SocketAddr::new(ip, keys.metrics_port))
+            let ip = resolve_ip(host).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+            Some(SocketAddr::new(ip, settings.metrics_port))
         }
     }
 }
 
 /// Collects the values for each request of the page.
 #[derive(Debug)]
-struct Figures {
+struct BrokerCollector {
     parts: Weak<BrokerParts>,
     latency: Option<Arc<RpcLatency>>,
 }
 
-impl Collector for Figures {
+impl Collector for BrokerCollector {
     fn encode(&self, page: DescriptorEncoder<'_>) -> fmt::Result {
         let Some(parts) = self.parts.upgrade() else { return Ok(()) };
         let (cluster, broker) = (&*parts.identity.cluster, &*parts.identity.broker);
         let common = [("cluster", cluster), ("node_type", "broker"), ("node_id", broker)];
-        let lines_max = parts.config.get().broker.metrics_lines_max;
-        let mut page = Page::new(page, &common, lines_max);
+        let series_max = parts.config.get().broker.metrics_lines_max;
+        let mut page = MetricsPage::new(page, &common, series_max);
         broker::write(&parts, &mut page)?;
         storage::write(&parts, &mut page)?;
         tiered::write(&parts, &mut page)?;
         messages::write(&parts, &mut page)?;
         consumers::write_connections(&parts, &mut page)?;
         if parts.log.is_leader() {
-            let lite_lags = lite_lag::of_all(&parts);
+            let lite_lags = lite_lag::cached_lags(&parts);
             consumers::write_lag(&parts, &lite_lags, &mut page)?;
             consumers::write_dead_letters(&parts, &mut page)?;
             lite::write(&parts, &lite_lags, &mut page)?;

@@ -6,58 +6,62 @@ use std::time::Duration;
 use protocol::body::{HAConnectionRuntimeInfo, RaftPeerStatus, RaftStatusBody};
 use raft_rules::Quorum;
 
-use super::lines::{Line, Page, classes_in, labels};
+use super::page::{MetricsPage, Series, buckets_in, labels};
 use crate::parts::BrokerParts;
 
 /// The roles of a replica.
 const ROLES: [&str; 6] = ["leader", "follower", "candidate", "learner", "standby", "stopped"];
 
-pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
+pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {
     write_ha(parts, page)?;
     let Some(replica) = parts.log.replica() else { return Ok(()) };
     let (status, failover) = (replica.status(), replica.failover());
-    let of_node = || labels(&[("node", &status.node)]);
+    let node_labels = || labels(&[("node", &status.node)]);
     let role = status.role.to_lowercase();
     let roles = ROLES.map(|name| {
-        let own = labels(&[("node", &status.node), ("role", name)]);
-        (own, f64::from(u8::from(name == role)))
+        let line_labels = labels(&[("node", &status.node), ("role", name)]);
+        (line_labels, f64::from(u8::from(name == role)))
     });
     page.gauge("rocketmq_raft_role", "1 for the replica's current role, 0 for the others", roles.into())?;
-    let mut one = |name: &str, help: &str, value: f64| page.gauge(name, help, vec![(of_node(), value)]);
-    one("rocketmq_raft_term", "the current term", status.term as f64)?;
-    one("rocketmq_raft_group_version", "the version of the group", status.group_version as f64)?;
+    let mut gauge = |name: &str, help: &str, value: f64| page.gauge(name, help, vec![(node_labels(), value)]);
+    gauge("rocketmq_raft_term", "the current term", status.term as f64)?;
+    gauge("rocketmq_raft_group_version", "the version of the group", status.group_version as f64)?;
     let help = "the latest group version that this replica supports";
-    one("rocketmq_raft_group_version_max", help, status.group_version_max as f64)?;
+    gauge("rocketmq_raft_group_version_max", help, status.group_version_max as f64)?;
     let has_leader = f64::from(u8::from(has_leader(&status)));
-    one("rocketmq_raft_has_leader", "1 while this replica knows of a leader", has_leader)?;
-    let needs = f64::from(u8::from(!status.needs.is_empty()));
-    one("rocketmq_raft_needs_operator", "1 if operator action is required; see mqadmin raftStatus", needs)?;
+    gauge("rocketmq_raft_has_leader", "1 while this replica knows of a leader", has_leader)?;
+    let needs_operator = f64::from(u8::from(!status.needs.is_empty()));
+    gauge(
+        "rocketmq_raft_needs_operator",
+        "1 if operator action is required; see mqadmin raftStatus",
+        needs_operator,
+    )?;
     let on_probation = f64::from(u8::from(status.on_probation));
-    one(
+    gauge(
         "rocketmq_raft_catching_up_before_voting",
         "1 while this replica cannot vote because it lost acknowledged entries",
         on_probation,
     )?;
     let integrity = replica.integrity();
-    one(
+    gauge(
         "rocketmq_raft_diverged",
         "1 while this replica's queues or tables have diverged and are not served",
-        f64::from(u8::from(integrity.standing.differs())),
+        f64::from(u8::from(integrity.state.differs())),
     )?;
-    one(
+    gauge(
         "rocketmq_raft_last_digest_timestamp_seconds",
         "time of the last confirmation of this replica's digest, in Unix seconds; 0 if none",
         integrity.compared_ms as f64 / 1_000.0,
     )?;
     let (at, took) = (failover.at_ms as f64 / 1_000.0, failover.took.as_secs_f64());
-    one(
+    gauge(
         "rocketmq_raft_last_failover_timestamp_seconds",
         "time of the last leader change, in Unix seconds; 0 if none",
         at,
     )?;
-    one("rocketmq_raft_last_failover_seconds", "time without a leader at the last failover", took)?;
+    gauge("rocketmq_raft_last_failover_seconds", "time without a leader at the last failover", took)?;
     let help = "the rate that the process allows bulk reads now; -1 without a limit";
-    one(
+    gauge(
         "rocketmq_raft_bulk_read_limit_bytes_per_second",
         help,
         parts.backlog_reads.budget().bytes_per_second().unwrap_or(-1.0),
@@ -66,34 +70,35 @@ pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
     page.counter(
         "rocketmq_raft_bulk_read_delay_milliseconds",
         help,
-        vec![(of_node(), parts.backlog_reads.delayed_ms())],
+        vec![(node_labels(), parts.backlog_reads.delayed_ms())],
     )?;
     let help = "leader changes since startup";
-    page.counter("rocketmq_raft_failovers", help, vec![(of_node(), failover.count)])?;
+    page.counter("rocketmq_raft_failovers", help, vec![(node_labels(), failover.count)])?;
     let help = "leader changes since startup in which the former leader did not hand over";
-    page.counter("rocketmq_raft_unplanned_failovers", help, vec![(of_node(), failover.unplanned)])?;
+    page.counter("rocketmq_raft_unplanned_failovers", help, vec![(node_labels(), failover.unplanned)])?;
     let help = "divergences of this replica from its group";
-    page.counter("rocketmq_raft_divergences", help, vec![(of_node(), integrity.divergences)])?;
+    page.counter("rocketmq_raft_divergences", help, vec![(node_labels(), integrity.divergences)])?;
     let help = "rebuilds of queues and tables after a divergence";
-    page.counter("rocketmq_raft_rebuilds", help, vec![(of_node(), integrity.rebuilds)])?;
+    page.counter("rocketmq_raft_rebuilds", help, vec![(node_labels(), integrity.rebuilds)])?;
     let help = "times this replica transferred or lost leadership while its host was unhealthy";
-    let given = replica.gave_away_for();
-    let given = given.map(|(reason, count)| (labels(&[("node", &status.node), ("reason", reason)]), count));
-    page.counter("rocketmq_raft_lead_given_away", help, given.into())?;
+    let transfers = replica.transfers_by_reason();
+    let transfers =
+        transfers.map(|(reason, count)| (labels(&[("node", &status.node), ("reason", reason)]), count));
+    page.counter("rocketmq_raft_lead_given_away", help, transfers.into())?;
     let stages = replica.raft_log().stages().map(|(stage, durations)| {
-        (labels(&[("node", &status.node), ("stage", stage)]), classes_in(Duration::from_secs(1), &durations))
+        (labels(&[("node", &status.node), ("stage", stage)]), buckets_in(Duration::from_secs(1), &durations))
     });
     page.histogram("rocketmq_raft_stage_seconds", "time in each stage of the replicated log", stages.into())?;
-    let of_standby = |millis: i64| {
+    let standby_series = |millis: i64| {
         let seconds = if millis < 0 { -1.0 } else { millis as f64 / 1_000.0 };
-        Vec::from_iter(status.is_standby().then(|| (of_node(), seconds)))
+        Vec::from_iter(status.is_standby().then(|| (node_labels(), seconds)))
     };
     let help = "time since this standby last had everything that its leader had committed; -1 if unknown";
-    page.gauge("rocketmq_raft_standby_lag_seconds", help, of_standby(status.lag_millis))?;
+    page.gauge("rocketmq_raft_standby_lag_seconds", help, standby_series(status.lag_millis))?;
     let help = "time since this standby last heard from a leader";
-    page.gauge("rocketmq_raft_standby_silence_seconds", help, of_standby(status.leader_silence_millis))?;
+    page.gauge("rocketmq_raft_standby_silence_seconds", help, standby_series(status.leader_silence_millis))?;
     let voters = status.peers.iter().filter(|peer| peer.is_voter).count();
-    page.gauge("rocketmq_raft_members", "voting members of the group", vec![(of_node(), voters as f64)])?;
+    page.gauge("rocketmq_raft_members", "voting members of the group", vec![(node_labels(), voters as f64)])?;
     if status.role != "LEADER" {
         return Ok(());
     }
@@ -102,48 +107,53 @@ pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
     page.gauge(
         "rocketmq_raft_members_alive",
         "voting members that respond",
-        vec![(of_node(), alive as f64)],
+        vec![(node_labels(), alive as f64)],
     )?;
-    let of_each = |value: fn(&RaftPeerStatus) -> f64| -> Vec<Line<f64>> {
+    let per_peer = |value: fn(&RaftPeerStatus) -> f64| -> Vec<Series<f64>> {
         status.peers.iter().map(|peer| (labels(&[("member", &peer.node)]), value(peer))).collect()
     };
     let help = "1 while the member responds to the leader";
-    page.gauge("rocketmq_raft_member_alive", help, of_each(|peer| f64::from(u8::from(peer.alive == "yes"))))?;
+    page.gauge(
+        "rocketmq_raft_member_alive",
+        help,
+        per_peer(|peer| f64::from(u8::from(peer.alive == "yes"))),
+    )?;
     let help = "replication lag of the member in bytes; -1 if unknown";
-    page.gauge("rocketmq_raft_member_behind_bytes", help, of_each(|peer| peer.behind_bytes as f64))
+    page.gauge("rocketmq_raft_member_behind_bytes", help, per_peer(|peer| peer.behind_bytes as f64))
 }
 
 /// Whether there is a leader with contact to a majority: a leader that lost its followers still sees itself as one.
 fn has_leader(status: &RaftStatusBody) -> bool {
     let voters = || status.peers.iter().filter(|peer| peer.is_voter);
     let alive = voters().filter(|peer| peer.alive == "yes").count();
-    !status.leader.is_empty() && (status.role != "LEADER" || Quorum::of(voters().count()).is_met_by(alive))
+    !status.leader.is_empty()
+        && (status.role != "LEADER" || Quorum::for_voters(voters().count()).is_met_by(alive))
 }
 
 /// RocketMQ's page has no such metrics; its tools show the same with `haStatus`.
-fn write_ha(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
+fn write_ha(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {
     let status = parts.log.ha_status();
     let slaves = &status.ha_connection_info;
-    page.one_gauge("rocketmq_ha_slaves", "connected slaves or followers", slaves.len() as f64)?;
+    page.single_gauge("rocketmq_ha_slaves", "connected slaves or followers", slaves.len() as f64)?;
     if !status.master {
         let is_connected = f64::from(u8::from(status.ha_client_runtime_info.activated == Some(true)));
-        page.one_gauge(
+        page.single_gauge(
             "rocketmq_ha_master_connected",
             "1 while the master or leader is connected",
             is_connected,
         )?;
     }
     let refused = parts.masters_refused() as f64;
-    page.one_gauge(
+    page.single_gauge(
         "rocketmq_ha_masters_refused",
         "times this slave refused a master whose log differs",
         refused,
     )?;
-    let of_each = |value: fn(&HAConnectionRuntimeInfo) -> i64| -> Vec<Line<f64>> {
+    let per_peer = |value: fn(&HAConnectionRuntimeInfo) -> i64| -> Vec<Series<f64>> {
         slaves.iter().map(|slave| (labels(&[("slave", &slave.addr)]), value(slave) as f64)).collect()
     };
     let help = "commit log offset acknowledged by the slave";
-    page.gauge("rocketmq_ha_slave_offset", help, of_each(|slave| slave.slave_ack_offset))?;
+    page.gauge("rocketmq_ha_slave_offset", help, per_peer(|slave| slave.slave_ack_offset))?;
     let help = "replication lag of the slave in bytes";
-    page.gauge("rocketmq_ha_slave_lag_bytes", help, of_each(|slave| slave.diff))
+    page.gauge("rocketmq_ha_slave_lag_bytes", help, per_peer(|slave| slave.diff))
 }

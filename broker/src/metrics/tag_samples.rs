@@ -33,10 +33,10 @@ struct QueueSamples {
     /// The queue's end when it was first sampled.
     end: u64,
     /// From the end backwards, as far as a group has needed them.
-    spans: Vec<Span>,
+    spans: Vec<SampledSpan>,
 }
 
-struct Span {
+struct SampledSpan {
     offsets: Range<u64>,
     /// The sample reaches from here to the span's end.
     sampled_from: u64,
@@ -62,7 +62,8 @@ impl TagSamples {
             let length = ((*end - covered_from) / DISTANCE_DIVISOR).max(FIRST_SPAN);
             let offsets = covered_from.saturating_sub(length)..covered_from;
             covered_from = offsets.start;
-            let span = Span::read(&queue, offsets, SAMPLE_UNITS_MAX.min(PAGE_UNITS_MAX - self.units_read));
+            let span =
+                SampledSpan::read(&queue, offsets, SAMPLE_UNITS_MAX.min(PAGE_UNITS_MAX - self.units_read));
             self.units_read += span.offsets.end - span.sampled_from;
             spans.push(span);
         }
@@ -72,13 +73,13 @@ impl TagSamples {
 }
 
 /// The matching messages of these spans from an offset on.
-fn estimate(spans: &[Span], from: u64, tags: &[i64]) -> u64 {
+fn estimate(spans: &[SampledSpan], from: u64, tags: &[i64]) -> u64 {
     let spans = &spans[..spans.partition_point(|span| span.offsets.end > from)];
-    let has_unseen = spans.iter().any(|span| span.sampled_from > from.max(span.offsets.start));
-    spans.iter().map(|span| span.count(from, tags)).sum::<u64>().max(u64::from(has_unseen))
+    let has_unsampled = spans.iter().any(|span| span.sampled_from > from.max(span.offsets.start));
+    spans.iter().map(|span| span.count(from, tags)).sum::<u64>().max(u64::from(has_unsampled))
 }
 
-impl Span {
+impl SampledSpan {
     fn read(queue: &ConsumeQueue, offsets: Range<u64>, units_max: u64) -> Self {
         let first = offsets.end.saturating_sub(units_max).max(queue.min_offset());
         let first = first.clamp(offsets.start, offsets.end);
@@ -103,12 +104,12 @@ impl Span {
 
 /// `None` if a unit cannot be read.
 fn read_sample(queue: &ConsumeQueue, offsets: Range<u64>) -> Option<Vec<(i64, u64)>> {
-    let wanted = usize::try_from(offsets.end - offsets.start).ok()?;
-    let mut units = Vec::with_capacity(wanted);
-    while units.len() < wanted {
-        let known = units.len();
-        queue.units(offsets.start + known as u64, wanted - known, &mut units).ok()?;
-        if units.len() == known || units[known..].iter().any(store::ConsumeQueueUnit::is_blank) {
+    let count = usize::try_from(offsets.end - offsets.start).ok()?;
+    let mut units = Vec::with_capacity(count);
+    while units.len() < count {
+        let read_count = units.len();
+        queue.units(offsets.start + read_count as u64, count - read_count, &mut units).ok()?;
+        if units.len() == read_count || units[read_count..].iter().any(store::ConsumeQueueUnit::is_blank) {
             return None;
         }
     }
@@ -125,12 +126,12 @@ mod tests {
     #[test]
     fn an_estimate_is_zero_only_if_every_message_was_seen() {
         let spans = [
-            Span { offsets: 100..200, sampled_from: 190, sample: vec![(7, 191), (7, 195)] },
-            Span { offsets: 0..100, sampled_from: 90, sample: Vec::new() },
+            SampledSpan { offsets: 100..200, sampled_from: 190, sample: vec![(7, 191), (7, 195)] },
+            SampledSpan { offsets: 0..100, sampled_from: 90, sample: Vec::new() },
         ];
         assert_eq!([0, 190, 192, 200].map(|from| estimate(&spans, from, &[7])), [20, 2, 1, 0]);
         assert_eq!([0, 100, 190].map(|from| estimate(&spans, from, &[8])), [1, 1, 0]);
-        let unread = Span { offsets: 0..100, sampled_from: 100, sample: Vec::new() };
+        let unread = SampledSpan { offsets: 0..100, sampled_from: 100, sample: Vec::new() };
         assert_eq!(unread.count(40, &[7]), 60);
     }
 }

@@ -3,22 +3,22 @@
 use std::fmt;
 
 use daemon::metrics::Labels;
-use diagnostics::Tiered;
+use diagnostics::TieredFacts;
 
-use super::lines::Page;
+use super::page::MetricsPage;
 use crate::parts::BrokerParts;
 
-pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
+pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {
     let Some(tiered) = parts.tiered_status() else { return Ok(()) };
     if parts.log.is_leader() {
-        write_of_leader(&tiered, page)?;
+        write_leader_metrics(&tiered, page)?;
     }
     let help = "1 while tieredStorageLevel is DISABLE";
-    page.one_gauge("rocketmq_tiered_store_disabled", help, f64::from(tiered.is_disabled))?;
+    page.single_gauge("rocketmq_tiered_store_disabled", help, f64::from(tiered.is_disabled))?;
     let help = "1 if a read of an object failed in the last minute";
-    page.one_gauge("rocketmq_tiered_store_read_failing", help, f64::from(tiered.read_error.is_some()))?;
+    page.single_gauge("rocketmq_tiered_store_read_failing", help, f64::from(tiered.read_error.is_some()))?;
     let help = "memory of cached and prefetched blocks";
-    page.one_gauge("rocketmq_tiered_store_cache_bytes", help, tiered.cache_bytes as f64)?;
+    page.single_gauge("rocketmq_tiered_store_cache_bytes", help, tiered.cache_bytes as f64)?;
     let mut counter = |name: &str, help: &str, value| page.counter(name, help, vec![(Labels::new(), value)]);
     counter("rocketmq_tiered_store_provider_upload_bytes", "bytes uploaded", tiered.upload_bytes)?;
     counter("rocketmq_tiered_store_provider_download_bytes", "bytes downloaded", tiered.download_bytes)?;
@@ -33,16 +33,24 @@ pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
     )
 }
 
-fn write_of_leader(tiered: &Tiered, page: &mut Page<'_>) -> fmt::Result {
+fn write_leader_metrics(tiered: &TieredFacts, page: &mut MetricsPage<'_>) -> fmt::Result {
     let help = "bytes of finished segments that are not uploaded";
-    page.one_gauge("rocketmq_tiered_store_dispatch_behind", help, tiered.behind_bytes as f64)?;
+    page.single_gauge("rocketmq_tiered_store_dispatch_behind", help, tiered.behind_bytes as f64)?;
     let help = "time for which no segment was uploaded although one was waiting";
-    page.one_gauge("rocketmq_tiered_store_upload_wait_seconds", help, tiered.behind_ms as f64 / 1_000.0)?;
+    page.single_gauge("rocketmq_tiered_store_upload_wait_seconds", help, tiered.behind_ms as f64 / 1_000.0)?;
     let help = "1 while uploads or deletions fail; see mqadmin tieredStatus";
-    page.one_gauge("rocketmq_tiered_store_upload_failing", help, f64::from(tiered.upload_error.is_some()))?;
-    page.one_gauge("rocketmq_tiered_store_objects", "uploaded segments", tiered.objects as f64)?;
-    page.one_gauge("rocketmq_tiered_store_object_bytes", "size of the objects", tiered.object_bytes as f64)?;
-    page.one_gauge(
+    page.single_gauge(
+        "rocketmq_tiered_store_upload_failing",
+        help,
+        f64::from(tiered.upload_error.is_some()),
+    )?;
+    page.single_gauge("rocketmq_tiered_store_objects", "uploaded segments", tiered.objects as f64)?;
+    page.single_gauge(
+        "rocketmq_tiered_store_object_bytes",
+        "size of the objects",
+        tiered.object_bytes as f64,
+    )?;
+    page.single_gauge(
         "rocketmq_tiered_store_message_reserve_time_milliseconds",
         "age of the oldest message in the object store",
         tiered.oldest_ms.unwrap_or(0) as f64,

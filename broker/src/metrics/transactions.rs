@@ -5,22 +5,26 @@ use std::sync::atomic::Ordering;
 
 use daemon::metrics::Labels;
 
-use super::lines::Page;
+use super::page::MetricsPage;
 use crate::parts::BrokerParts;
 
 /// The open transactions. Every replica knows them, and only the leader shows them, so that they are counted once.
-pub(super) fn write_open(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
-    let open = parts.transaction_table.open() as f64;
-    page.one_gauge("rocketmq_half_messages", "transactions not yet committed or rolled back", open)
+pub(super) fn write_open(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let open = parts.transaction_table.open_count() as f64;
+    page.single_gauge("rocketmq_half_messages", "transactions not yet committed or rolled back", open)
 }
 
 /// The outcomes on this broker.
-pub(super) fn write(parts: &BrokerParts, page: &mut Page<'_>) -> fmt::Result {
+pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {
     let counters = &parts.transactions.counters;
     for (name, help, count) in [
         ("rocketmq_commit_messages", "transactions committed", &counters.committed),
         ("rocketmq_rollback_messages", "transactions rolled back", &counters.rolled_back),
-        ("rocketmq_transaction_checks", "transaction checks sent to producers", &parts.questions.count),
+        (
+            "rocketmq_transaction_checks",
+            "transaction checks sent to producers",
+            &parts.transaction_checker.count,
+        ),
         (
             "rocketmq_transactions_expired",
             "transactions still unresolved after the last check",

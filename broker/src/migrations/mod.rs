@@ -5,7 +5,7 @@ mod tables;
 use std::collections::BTreeMap;
 
 use protocol::json::Value;
-use store_dir::{OwnedStore, Usage};
+use store_dir::{OwnedStore, StoreUsage};
 pub(crate) use tables::LegacyFormat;
 
 use crate::config::queue_mapping::QueueMapping;
@@ -16,7 +16,7 @@ pub(crate) fn drop_outdated_mappings(
     mappings: &mut BTreeMap<String, QueueMapping>,
     topics: &Value,
 ) {
-    if store.facts().usage != Usage::Served || store.facts().is_import {
+    if store.facts().usage != StoreUsage::Served || store.facts().is_import {
         return;
     }
     mappings.retain(|topic, mapping| {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use disk::{Disk, read_whole};
+use disk::{Disk, read_file};
 use doubles::MemDisk;
 use net::Network;
 use runtime::Runtime;
@@ -13,7 +13,7 @@ use super::LegacyFormat;
 use super::unpack::unpack;
 use crate::config::Config;
 use crate::log::OperationError;
-use crate::log::raft::{Asking, NewGroupParts, plan_take_over};
+use crate::log::raft::{NewGroupParams, TakeOverMode, plan_take_over};
 use crate::store_config::store_config;
 
 const ROOT: &str = "/store";
@@ -32,14 +32,14 @@ fn config() -> Config {
     config
 }
 
-fn packed() -> MemDisk {
+fn legacy_disk() -> MemDisk {
     let disk = MemDisk::new();
     unpack(STORE, &disk, Path::new(ROOT));
     disk
 }
 
 /// A store after the command.
-struct Begun {
+struct BootstrappedStore {
     /// The number of entries that the group begins with.
     entries: u64,
     /// The file of the tables.
@@ -48,25 +48,25 @@ struct Begun {
     log: Vec<Vec<u8>>,
 }
 
-fn begin(disk: &MemDisk) -> Result<Begun, OperationError> {
-    let (config, of_group) = (config(), Arc::new(disk.clone()) as Arc<dyn Disk>);
+fn bootstrap(disk: &MemDisk) -> Result<BootstrappedStore, OperationError> {
+    let (config, shared_disk) = (config(), Arc::new(disk.clone()) as Arc<dyn Disk>);
     let (runtime, network) = (Runtime::system(), Network::default());
     let legacy_format = &LegacyFormat::new(&config);
-    let parts = NewGroupParts {
+    let parts = NewGroupParams {
         config: &config,
         runtime: &runtime,
         network: &network,
         legacy_format,
         known_generation: 0,
-        salvages: false,
+        allows_salvage: false,
     };
-    let threads = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let directory = StoreDir::lock(&of_group, store_config(&config))?;
-    let planned = threads.block_on(plan_take_over(directory, parts, Asking::First))?.unwrap();
-    let entries = planned.check_log(None, false)?.unwrap().begin()?.entries;
-    let tables = read_whole(disk, &Path::new(ROOT).join("raftState")).unwrap().unwrap();
+    let io_runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let directory = StoreDir::lock(&shared_disk, store_config(&config))?;
+    let planned = io_runtime.block_on(plan_take_over(directory, parts, TakeOverMode::Normal))?.unwrap();
+    let entries = planned.check_log(None, false)?.unwrap().start_group()?.entries;
+    let tables = read_file(disk, &Path::new(ROOT).join("raftState")).unwrap().unwrap();
     let log = log_until(disk, old_end(&tables));
-    Ok(Begun { entries, tables, log })
+    Ok(BootstrappedStore { entries, tables, log })
 }
 
 /// Where the old entries end: the tables contain all of them. The position follows the file's magic and an index.
@@ -78,7 +78,7 @@ fn log_until(disk: &MemDisk, end: u64) -> Vec<Vec<u8>> {
     let directory = PathBuf::from(ROOT).join("commitlog");
     let files = disk.list(&directory).unwrap().into_iter();
     let read = |name: String| {
-        let mut bytes = read_whole(disk, &directory.join(&name)).unwrap().unwrap();
+        let mut bytes = read_file(disk, &directory.join(&name)).unwrap().unwrap();
         bytes.truncate(end.saturating_sub(name.parse().unwrap()) as usize);
         bytes
     };
@@ -86,28 +86,31 @@ fn log_until(disk: &MemDisk, end: u64) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn a_command_that_a_power_cut_ended_can_be_given_again_and_the_log_keeps_its_bytes() {
-    let disk = packed();
+fn a_command_interrupted_by_a_power_cut_can_be_repeated_and_leaves_the_log_unchanged() {
+    let disk = legacy_disk();
     let before = disk.changes();
-    let whole = begin(&disk).unwrap();
+    let uninterrupted = bootstrap(&disk).unwrap();
     let changes = disk.changes() - before;
-    assert_eq!(whole.log, log_until(&packed(), old_end(&whole.tables)));
+    assert_eq!(uninterrupted.log, log_until(&legacy_disk(), old_end(&uninterrupted.tables)));
     assert_eq!(
-        begin(&disk).unwrap().entries,
-        whole.entries + 1,
+        bootstrap(&disk).unwrap().entries,
+        uninterrupted.entries + 1,
         "a second time it begins with one entry more"
     );
     // The files are replaced at the end.
     let cuts = (0..changes).step_by(changes as usize / 2).chain((changes - 24..changes).step_by(3));
     for cut in cuts {
-        let disk = packed();
+        let disk = legacy_disk();
         disk.power_off_after(cut);
-        let ended = begin(&disk);
+        let interrupted = bootstrap(&disk);
         disk.crash_with(cut);
-        let begun = begin(&disk).unwrap();
-        let is_second = ended.is_ok() || begun.entries == whole.entries + 1;
-        let entries = whole.entries + u64::from(is_second);
-        assert_eq!(begun.entries, entries, "after {cut} of {changes} changes");
-        assert!(begun.tables == whole.tables && begun.log == whole.log, "after {cut} of {changes} changes");
+        let bootstrapped = bootstrap(&disk).unwrap();
+        let is_second = interrupted.is_ok() || bootstrapped.entries == uninterrupted.entries + 1;
+        let entries = uninterrupted.entries + u64::from(is_second);
+        assert_eq!(bootstrapped.entries, entries, "after {cut} of {changes} changes");
+        assert!(
+            bootstrapped.tables == uninterrupted.tables && bootstrapped.log == uninterrupted.log,
+            "after {cut} of {changes} changes"
+        );
     }
 }

@@ -9,13 +9,13 @@ use protocol::json::{Json, Value, parse};
 use crate::config::Config;
 use crate::consumer_group::{GroupChange, GroupTable};
 use crate::consumer_offset::{OFFSETS_MAX, OffsetChange, OffsetCommit, OffsetTable, QueueOffsets};
-use crate::delay::{DelayProgress, Delivered};
+use crate::delay::{DelayProgress, DelayProgressChange};
 use crate::log::raft::{LegacyCommand, LegacyState, QueueEnds, ReplicaAddresses};
-use crate::state::{Change, Stamp, StateError, Tables};
+use crate::state::{Change, ChangeStamp, StateError, Tables};
 use crate::topic::{TopicChange, TopicTable};
 
 /// The newest version of these objects.
-const FORM: i64 = 1;
+const FORMAT_VERSION: i64 = 1;
 
 /// Creates the tables of such a log.
 #[derive(Debug, Clone, Copy)]
@@ -47,47 +47,48 @@ impl LegacyState for LegacyFormat {
 }
 
 fn read(command: &[u8]) -> Result<LegacyCommand, BodyError> {
-    let value = Members(parse(command)?);
-    if value.take::<i64>("form")? > FORM {
+    let value = JsonObject(parse(command)?);
+    if value.field::<i64>("form")? > FORMAT_VERSION {
         return Err(BodyError::Member { member: "form", expected: "1" });
     }
-    let kind: String = value.take("kind")?;
+    let kind: String = value.field("kind")?;
     let changes: Vec<Change> = match kind.as_str() {
         "putTopics" => {
             vec![
-                TopicChange::Put { configs: value.take("configs")?, stamp: value.stamp()?, limit: None }
+                TopicChange::Put { configs: value.field("configs")?, stamp: value.stamp()?, limit: None }
                     .into(),
             ]
         }
         "deleteTopic" => {
-            let topic: String = value.take("topic")?;
+            let topic: String = value.field("topic")?;
             let offsets = OffsetChange::RemoveTopic { topic: topic.clone() };
             vec![TopicChange::Delete { topic, stamp: value.stamp()? }.into(), offsets.into()]
         }
         "putGroups" => {
             vec![
-                GroupChange::Put { configs: value.take("configs")?, stamp: value.stamp()?, limit: None }
+                GroupChange::Put { configs: value.field("configs")?, stamp: value.stamp()?, limit: None }
                     .into(),
             ]
         }
         "deleteGroup" => {
-            let group: String = value.take("group")?;
+            let group: String = value.field("group")?;
             let offsets = OffsetChange::RemoveGroup { group: group.clone() };
             let mut changes = vec![GroupChange::Delete { group, stamp: value.stamp()? }.into()];
-            if value.take("cleanOffsets")? {
+            if value.field("cleanOffsets")? {
                 changes.push(offsets.into());
             }
             changes
         }
         "forbid" => {
-            let (group, topic) = (value.take("group")?, value.take("topic")?);
+            let (group, topic) = (value.field("group")?, value.field("topic")?);
             vec![
-                GroupChange::Forbid { group, topic, bits: value.take("bits")?, stamp: value.stamp()? }.into(),
+                GroupChange::Forbid { group, topic, bits: value.field("bits")?, stamp: value.stamp()? }
+                    .into(),
             ]
         }
         "commitOffsets" => {
-            let commits: Vec<Value> = value.take("commits")?;
-            let commits = commits.into_iter().map(|commit| commit_of(&Members(commit)));
+            let commits: Vec<Value> = value.field("commits")?;
+            let commits = commits.into_iter().map(|commit| parse_commit(&JsonObject(commit)));
             vec![
                 OffsetChange::Commit {
                     commits: commits.collect::<Result<_, _>>()?,
@@ -98,22 +99,22 @@ fn read(command: &[u8]) -> Result<LegacyCommand, BodyError> {
             ]
         }
         "resetOffsets" => {
-            let (group, topic) = (value.take("group")?, value.take("topic")?);
+            let (group, topic) = (value.field("group")?, value.field("topic")?);
             vec![OffsetChange::Reset { group, topic, offsets: value.by_number("offsets")? }.into()]
         }
         "takeReset" => {
-            let (group, topic) = (value.take("group")?, value.take("topic")?);
+            let (group, topic) = (value.field("group")?, value.field("topic")?);
             vec![OffsetChange::TakeReset { group, topic, queue: value.number("queue")? }.into()]
         }
         "cloneOffsets" => {
-            let (source, target) = (value.take("source")?, value.take("target")?);
-            vec![OffsetChange::Clone { source, target, topic: value.take("topic")? }.into()]
+            let (source, target) = (value.field("source")?, value.field("target")?);
+            vec![OffsetChange::Clone { source, target, topic: value.field("topic")? }.into()]
         }
-        "delayProgress" => vec![Delivered { levels: value.by_number("levels")? }.into()],
+        "delayProgress" => vec![DelayProgressChange { levels: value.by_number("levels")? }.into()],
         // The replicas of the new group announce themselves again.
         "announce" => Vec::new(),
         "queueEnds" => {
-            let ends = QueueEnds::from([(value.take("topic")?, value.by_number("ends")?)]);
+            let ends = QueueEnds::from([(value.field("topic")?, value.by_number("ends")?)]);
             return Ok(LegacyCommand::QueueEnds(ends));
         }
         _ => return Err(BodyError::Member { member: "kind", expected: "the name of a change" }),
@@ -121,35 +122,35 @@ fn read(command: &[u8]) -> Result<LegacyCommand, BodyError> {
     Ok(LegacyCommand::Changes(changes))
 }
 
-fn commit_of(value: &Members) -> Result<OffsetCommit, BodyError> {
+fn parse_commit(value: &JsonObject) -> Result<OffsetCommit, BodyError> {
     Ok(OffsetCommit {
-        group: value.take("group")?,
-        topic: value.take("topic")?,
+        group: value.field("group")?,
+        topic: value.field("topic")?,
         queue: value.number("queue")?,
-        offset: value.take("offset")?,
+        offset: value.field("offset")?,
     })
 }
 
 /// An object. A missing member reads as `null`.
-struct Members(Value);
+struct JsonObject(Value);
 
-impl Members {
-    fn take<T: Json>(&self, name: &'static str) -> Result<T, BodyError> {
+impl JsonObject {
+    fn field<T: Json>(&self, name: &'static str) -> Result<T, BodyError> {
         T::read(self.0.get(name).cloned().unwrap_or(Value::Null))
     }
 
     fn number(&self, name: &'static str) -> Result<u32, BodyError> {
-        narrow(name, self.take(name)?)
+        narrow(name, self.field(name)?)
     }
 
     fn by_number(&self, name: &'static str) -> Result<QueueOffsets, BodyError> {
-        let wide: BTreeMap<i64, i64> = self.take(name)?;
+        let wide: BTreeMap<i64, i64> = self.field(name)?;
         wide.into_iter().map(|(key, value)| Ok((narrow(name, key)?, value))).collect()
     }
 
-    fn stamp(&self) -> Result<Stamp, BodyError> {
-        let stamp = Self(self.take("stamp")?);
-        Ok(Stamp { at_ms: stamp.take("at")?, term: stamp.take("stateVersion")? })
+    fn stamp(&self) -> Result<ChangeStamp, BodyError> {
+        let stamp = Self(self.field("stamp")?);
+        Ok(ChangeStamp { at_ms: stamp.field("at")?, term: stamp.field("stateVersion")? })
     }
 }
 
@@ -178,32 +179,33 @@ mod tests {
 
     #[test]
     fn each_change_of_the_legacy_format_is_one_of_todays() {
-        let stamp = Stamp { at_ms: 5, term: 2 };
-        let of = |rest: &str| changes(&format!(r#"{{"form":1,{rest},"stamp":{{"at":5,"stateVersion":2}}}}"#));
+        let stamp = ChangeStamp { at_ms: 5, term: 2 };
+        let parse_change =
+            |rest: &str| changes(&format!(r#"{{"form":1,{rest},"stamp":{{"at":5,"stateVersion":2}}}}"#));
         let (group, topic) = ("G".to_owned(), "T".to_owned());
         assert_eq!(
-            of(r#""kind":"deleteTopic","topic":"T""#),
+            parse_change(r#""kind":"deleteTopic","topic":"T""#),
             [
                 TopicChange::Delete { topic: topic.clone(), stamp }.into(),
                 OffsetChange::RemoveTopic { topic: topic.clone() }.into()
             ]
         );
         let deleted = Change::from(GroupChange::Delete { group: group.clone(), stamp });
-        let kept = of(r#""kind":"deleteGroup","group":"G","cleanOffsets":false"#);
+        let kept = parse_change(r#""kind":"deleteGroup","group":"G","cleanOffsets":false"#);
         assert_eq!(kept, std::slice::from_ref(&deleted));
         assert_eq!(
-            of(r#""kind":"deleteGroup","group":"G","cleanOffsets":true"#),
+            parse_change(r#""kind":"deleteGroup","group":"G","cleanOffsets":true"#),
             [deleted, OffsetChange::RemoveGroup { group: group.clone() }.into()]
         );
         assert_eq!(
-            of(r#""kind":"forbid","group":"G","topic":"T","bits":1"#),
+            parse_change(r#""kind":"forbid","group":"G","topic":"T","bits":1"#),
             [GroupChange::Forbid { group: group.clone(), topic: topic.clone(), bits: 1, stamp }.into()]
         );
         let commit = OffsetChange::commit("G", "T", 3, 9);
         let commits = r#""kind":"commitOffsets","commits":[{"group":"G","topic":"T","queue":3,"offset":9}]"#;
-        assert_eq!(of(commits), [commit.into()]);
+        assert_eq!(parse_change(commits), [commit.into()]);
         assert_eq!(
-            of(r#""kind":"resetOffsets","group":"G","topic":"T","offsets":{0:1,"2":3}"#),
+            parse_change(r#""kind":"resetOffsets","group":"G","topic":"T","offsets":{0:1,"2":3}"#),
             [OffsetChange::Reset {
                 group: group.clone(),
                 topic: topic.clone(),
@@ -212,18 +214,18 @@ mod tests {
             .into()]
         );
         assert_eq!(
-            of(r#""kind":"takeReset","group":"G","topic":"T","queue":1"#),
+            parse_change(r#""kind":"takeReset","group":"G","topic":"T","queue":1"#),
             [OffsetChange::TakeReset { group: group.clone(), topic, queue: 1 }.into()]
         );
         assert_eq!(
-            of(r#""kind":"cloneOffsets","source":"G","target":"H""#),
+            parse_change(r#""kind":"cloneOffsets","source":"G","target":"H""#),
             [OffsetChange::Clone { source: group, target: "H".to_owned(), topic: None }.into()]
         );
         assert_eq!(
-            of(r#""kind":"delayProgress","levels":{3:7}"#),
-            [Delivered { levels: [(3, 7)].into() }.into()]
+            parse_change(r#""kind":"delayProgress","levels":{3:7}"#),
+            [DelayProgressChange { levels: [(3, 7)].into() }.into()]
         );
-        assert_eq!(of(r#""kind":"announce","node":1,"address":"a:1""#), []);
+        assert_eq!(parse_change(r#""kind":"announce","node":1,"address":"a:1""#), []);
     }
 
     #[test]

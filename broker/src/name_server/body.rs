@@ -25,12 +25,12 @@ pub(super) struct RegistrationBody {
     /// The broker's name.
     broker: Arc<str>,
     /// The last body with all topics, and its version.
-    last: Mutex<Option<(DataVersion, Arc<OnceCell<Encoded>>)>>,
+    last: Mutex<Option<(DataVersion, Arc<OnceCell<EncodedBody>>)>>,
 }
 
 /// What a registration says besides the topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct RegistrationState {
     pub(super) role: Registration,
     /// A topic permits nothing that the broker as a whole does not permit.
     pub(super) permission: i32,
@@ -38,7 +38,7 @@ pub(super) struct Standing {
 
 /// An encoded body.
 #[derive(Debug, Clone)]
-pub(super) struct Encoded {
+pub(super) struct EncodedBody {
     pub(super) bytes: Bytes,
     pub(super) is_compressed: bool,
     /// The revision of the topics.
@@ -51,32 +51,32 @@ impl RegistrationBody {
     }
 
     /// The body with all topics.
-    pub(super) async fn whole(&self, standing: Standing, runtime: &Runtime) -> Encoded {
+    pub(super) async fn full(&self, state: RegistrationState, runtime: &Runtime) -> EncodedBody {
         let (version, revision, all, body) = {
             let topics = self.topics.read();
-            let version = registered_version(topics.version(), standing);
+            let version = registered_version(topics.version(), state);
             let revision = topics.revision();
             let mut last = self.last.lock();
-            last.take_if(|(known, _)| *known != version);
+            last.take_if(|(cached_version, _)| *cached_version != version);
             let (_, body) = last.get_or_insert_with(|| (version, Arc::default()));
             if let Some(encoded) = body.get() {
-                return Encoded { revision, ..encoded.clone() };
+                return EncodedBody { revision, ..encoded.clone() };
             }
             (version, revision, topics.iter().cloned().collect::<Vec<_>>(), Arc::clone(body))
         };
         let broker = Arc::clone(&self.broker);
-        let encoding = move || encode(&broker, &all, version, standing.permission, revision);
+        let encoding = move || encode(&broker, &all, version, state.permission, revision);
         // 100,000 topics take a second, which a network thread does not have.
-        Encoded { revision, ..body.get_or_init(|| runtime.blocking(encoding)).await.clone() }
+        EncodedBody { revision, ..body.get_or_init(|| runtime.run_blocking(encoding)).await.clone() }
     }
 
     /// The body with the topics that changed since this revision; `None` when they are not known any more.
-    pub(super) fn changes(&self, standing: Standing, since: u64) -> Option<Encoded> {
+    pub(super) fn incremental(&self, state: RegistrationState, since: u64) -> Option<EncodedBody> {
         let topics = self.topics.read();
         let changed: Vec<_> = topics.changed_since(since)?.cloned().collect();
-        let (version, revision) = (registered_version(topics.version(), standing), topics.revision());
+        let (version, revision) = (registered_version(topics.version(), state), topics.revision());
         drop(topics);
-        Some(encode(&self.broker, &changed, version, standing.permission, revision))
+        Some(encode(&self.broker, &changed, version, state.permission, revision))
     }
 }
 
@@ -86,12 +86,12 @@ fn encode(
     version: DataVersion,
     permission: i32,
     revision: u64,
-) -> Encoded {
-    let lowered = |config: &TopicConfig| TopicConfig {
+) -> EncodedBody {
+    let restrict = |config: &TopicConfig| TopicConfig {
         perm: config.perm & (permission | perm::INHERIT),
         ..config.clone()
     };
-    let configs = topics.iter().map(|topic| (topic.name().to_owned(), lowered(&topic.config)));
+    let configs = topics.iter().map(|topic| (topic.name().to_owned(), restrict(&topic.config)));
     let mapping = |topic: &Arc<Topic>| {
         topic.mapping().map(|mapping| (topic.name().to_owned(), mapping.info(topic.name(), broker)))
     };
@@ -105,17 +105,21 @@ fn encode(
         RegisterBrokerBody { topic_config_serialize_wrapper: wrapper, ..RegisterBrokerBody::default() };
     let bytes = body.encode();
     let is_compressed = bytes.len() > PLAIN_BYTES_MAX;
-    Encoded { bytes: if is_compressed { body.encode_compressed() } else { bytes }, is_compressed, revision }
+    EncodedBody {
+        bytes: if is_compressed { body.encode_compressed() } else { bytes },
+        is_compressed,
+        revision,
+    }
 }
 
 /// The version with which topics are registered. A name server reads the topics only if it does not know this version yet,
 /// and the table's own version does not depend on the broker's permission. So each permission changes the time stamp,
 /// and the same permission leads to the same time stamp after a restart. The term is a fence: a name server refuses id 0 from an
 /// older one.
-fn registered_version(topics: &DataVersion, standing: Standing) -> DataVersion {
+fn registered_version(topics: &DataVersion, state: RegistrationState) -> DataVersion {
     DataVersion {
-        state_version: standing.role.term.unwrap_or(topics.state_version),
-        timestamp: topics.timestamp + i64::from(standing.permission),
+        state_version: state.role.term.unwrap_or(topics.state_version),
+        timestamp: topics.timestamp + i64::from(state.permission),
         ..*topics
     }
 }

@@ -5,10 +5,10 @@ pub(crate) mod group_report;
 mod name_claim;
 mod outage;
 mod registrar;
-mod routes;
+mod topic_route_cache;
 mod wait_report;
 
 pub(crate) use name_claim::NameClaim;
 pub(crate) use registrar::{Registrar, RegistrarParts};
-pub(crate) use routes::Routes;
-pub(crate) use wait_report::keep_reporting_waits;
+pub(crate) use topic_route_cache::TopicRouteCache;
+pub(crate) use wait_report::run_wait_reports;

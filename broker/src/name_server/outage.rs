@@ -7,7 +7,7 @@ const STARTUP_GRACE: Duration = Duration::from_secs(10);
 
 /// The current run of failed registrations, if there is one.
 #[derive(Debug)]
-pub(super) struct Outage {
+pub(super) struct RegistrationOutage {
     grace_end: Instant,
     since: Option<Instant>,
     has_warned: bool,
@@ -15,25 +15,25 @@ pub(super) struct Outage {
 
 /// What a failed registration means.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Failure {
+pub(super) struct OutageFailure {
     /// Whether it starts an outage.
     pub(super) is_first: bool,
     /// Whether it is the outage's first failure after the startup grace period.
     pub(super) needs_warning: bool,
 }
 
-impl Outage {
+impl RegistrationOutage {
     pub(super) fn new(started: Instant) -> Self {
         Self { grace_end: started + STARTUP_GRACE, since: None, has_warned: false }
     }
 
     /// Records a failed registration.
-    pub(super) fn fail(&mut self, now: Instant) -> Failure {
+    pub(super) fn record_failure(&mut self, now: Instant) -> OutageFailure {
         let is_first = self.since.is_none();
         self.since.get_or_insert(now);
         let needs_warning = !self.has_warned && now >= self.grace_end;
         self.has_warned |= needs_warning;
-        Failure { is_first, needs_warning }
+        OutageFailure { is_first, needs_warning }
     }
 
     /// Records a successful registration, and returns the duration of the outage that it ends.
@@ -53,12 +53,12 @@ mod tests {
     fn each_outage_has_one_warning_unless_it_ends_during_startup() {
         let started = SystemClock.now();
         let at = |seconds| started + Duration::from_secs(seconds);
-        let mut outage = Outage::new(started);
-        assert_eq!(outage.fail(at(0)), Failure { is_first: true, needs_warning: false });
-        let warnings = [8, 10, 12].map(|seconds| outage.fail(at(seconds)).needs_warning);
+        let mut outage = RegistrationOutage::new(started);
+        assert_eq!(outage.record_failure(at(0)), OutageFailure { is_first: true, needs_warning: false });
+        let warnings = [8, 10, 12].map(|seconds| outage.record_failure(at(seconds)).needs_warning);
         assert_eq!(warnings, [false, true, false]);
         assert_eq!(outage.end(at(14)), Some(Duration::from_secs(14)));
         assert_eq!(outage.end(at(44)), None);
-        assert_eq!(outage.fail(at(74)), Failure { is_first: true, needs_warning: true });
+        assert_eq!(outage.record_failure(at(74)), OutageFailure { is_first: true, needs_warning: true });
     }
 }

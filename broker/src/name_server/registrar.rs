@@ -15,14 +15,14 @@ use net::Network;
 use protocol::header::{
     RegisterBrokerRequestHeader, RegisterBrokerResponseHeader, UnRegisterBrokerRequestHeader, ZONE_NAME,
 };
-use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, trireme_fields};
 use remoting::{Connection, Handler, RemotingClient, RemotingError};
 use runtime::Runtime;
 
-use super::body::{Encoded, RegistrationBody, Standing};
-use super::group_report::{claim_text, keep_reporting, standbys_text};
+use super::body::{EncodedBody, RegistrationBody, RegistrationState};
+use super::group_report::{claim_text, run_group_reports, standbys_text};
 use super::name_claim::NameClaim;
-use super::outage::Outage;
+use super::outage::RegistrationOutage;
 use crate::config::{Identity, LiveConfig};
 use crate::log::{BrokerLog, Registration};
 use crate::shared_config::SharedConfig;
@@ -32,22 +32,22 @@ use crate::topic::{RegistrationBarrier, TopicTable};
 /// Topic changes within this time share one registration.
 const DEBOUNCE: Duration = Duration::from_millis(2);
 /// The delay before a name server that did not answer is tried again.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The limits of the configured period. Source: RocketMQ `BrokerController.start`.
-const PERIOD_MIN: Duration = Duration::from_secs(10);
-const PERIOD_MAX: Duration = Duration::from_secs(60);
+const INTERVAL_MIN: Duration = Duration::from_secs(10);
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// How often the addresses of the name servers are compared with the last lookup.
-const DNS_CHECK_PERIOD: Duration = Duration::from_secs(1);
+const DNS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long unregistering may take, and a last registration before it.
-const UNREGISTERED_WITHIN: Duration = Duration::from_secs(1);
+const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why the registration at a name server failed.
 #[derive(Debug, thiserror::Error)]
-enum NotRegistered {
+enum RegistrationError {
     #[error("refused with code {code}: {remark}")]
     Refused { code: i32, remark: String },
     #[error(transparent)]
-    Unanswered(#[from] RemotingError),
+    NoResponse(#[from] RemotingError),
 }
 
 /// What registering needs.
@@ -70,34 +70,34 @@ pub(crate) struct Registrar {
     parts: RegistrarParts,
     client: RemotingClient,
     body: RegistrationBody,
-    lost: Arc<Lost>,
+    disconnect_handler: Arc<DisconnectHandler>,
 }
 
 /// What the broker last registered at a name server that accepts incremental registrations.
 #[derive(Debug, Clone, Copy)]
-struct Known {
-    standing: Standing,
+struct LastRegistration {
+    state: RegistrationState,
     revision: u64,
     /// The connections that were lost before. Behind a new one there may be another name server.
-    lost: u64,
+    disconnects: u64,
     /// When it gets all topics again: an operator may have changed or deleted some there.
-    whole_at: Instant,
+    full_due_at: Instant,
 }
 
 /// Requests a new registration when a connection to a name server is lost: a restarted name server knows nothing about
 /// this broker. A request from a name server is a probe, or a change of the smallest broker id, which concerns only slaves.
 #[derive(Debug)]
-struct Lost {
+struct DisconnectHandler {
     barrier: Arc<RegistrationBarrier>,
     count: AtomicU64,
 }
 
-impl Handler for Lost {
+impl Handler for DisconnectHandler {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         for request in requests.drain(..).filter(|request| !request.is_oneway()) {
             let mut refusal = RemotingCommand::response(ResponseCode::RequestCodeNotSupported);
             if self.barrier.is_name_taken() {
-                refusal.ext_fields.insert(own_fields::NAME_TAKEN, "true");
+                refusal.ext_fields.insert(trireme_fields::NAME_TAKEN, "true");
             }
             connection.send(refusal.answers(&request));
         }
@@ -105,63 +105,64 @@ impl Handler for Lost {
 
     fn closed(&self, _connection: &Arc<Connection>) {
         self.count.fetch_add(1, Relaxed);
-        self.barrier.ask();
+        self.barrier.request();
     }
 }
 
 impl Registrar {
     /// Starts to register, with one task for each name server. The barrier reports completed registrations.
     pub(crate) fn start(tasks: &Tasks, parts: RegistrarParts) {
-        let lost = Arc::new(Lost { barrier: Arc::clone(&parts.barrier), count: AtomicU64::new(0) });
+        let disconnect_handler =
+            Arc::new(DisconnectHandler { barrier: Arc::clone(&parts.barrier), count: AtomicU64::new(0) });
         let client = RemotingClient::new(
             parts.config.get().client_config(),
             parts.network.clone(),
-            Arc::clone(&lost) as _,
+            Arc::clone(&disconnect_handler) as _,
         );
         let body = RegistrationBody::new(Arc::clone(&parts.topics), Arc::clone(&parts.identity.broker));
-        let registrar = Arc::new(Self { parts, client, body, lost });
+        let registrar = Arc::new(Self { parts, client, body, disconnect_handler });
         tasks.spawn("registration", |shutdown| registrar.follow_name_servers(shutdown));
     }
 
     /// Keeps one task for each name server of the configuration. A change of the configuration asks for a registration.
     async fn follow_name_servers(self: Arc<Self>, shutdown: Shutdown) {
-        let mut wishes = self.parts.barrier.wishes();
+        let mut registration_requests = self.parts.barrier.subscribe();
         let mut running = BTreeMap::<String, Tasks>::new();
         loop {
-            drop(wishes.borrow_and_update());
+            drop(registration_requests.borrow_and_update());
             let config = self.parts.config.get();
             let is_by_dns = config.broker.name_servers_by_dns;
-            let wanted = tokio::select! {
+            let desired = tokio::select! {
                 biased;
-                wanted = config.name_servers_on(&self.parts.network) => wanted,
+                desired = config.name_servers_on(&self.parts.network) => desired,
                 () = shutdown.requested() => Vec::new(),
             };
             let is_stopping = shutdown.is_requested();
-            let wanted = if is_stopping { Vec::new() } else { wanted };
+            let desired = if is_stopping { Vec::new() } else { desired };
             if is_by_dns {
-                self.parts.barrier.set_servers(&wanted);
+                self.parts.barrier.set_servers(&desired);
             }
-            let left: Vec<_> = running.extract_if(.., |server, _| !wanted.contains(server)).collect();
-            join_all(left.iter().map(|(_, tasks)| tasks.stop(UNREGISTERED_WITHIN * 3))).await;
+            let removed: Vec<_> = running.extract_if(.., |server, _| !desired.contains(server)).collect();
+            join_all(removed.iter().map(|(_, tasks)| tasks.stop(UNREGISTER_TIMEOUT * 3))).await;
             if is_stopping {
                 return;
             }
-            if !left.is_empty() {
+            if !removed.is_empty() {
                 // The list may still have the same name server under another address.
-                self.parts.barrier.ask();
+                self.parts.barrier.request();
             }
             if let Some(replica) = self.parts.log.replica() {
                 if is_by_dns && running.is_empty() {
-                    replica.await_name_servers(&wanted);
+                    replica.await_name_servers(&desired);
                 }
-                replica.keep_name_servers(&wanted);
+                replica.retain_name_servers(&desired);
             }
-            for server in wanted {
+            for server in desired {
                 running.entry(server).or_insert_with_key(|server| {
                     let (tasks, registrar, server) = (Tasks::new(), Arc::clone(&self), server.clone());
                     let (reporter, listener) = (Arc::clone(&self), server.clone());
-                    tasks.until_stopped(format!("report to {server}"), async move {
-                        keep_reporting(&reporter.parts, &reporter.client, &listener).await;
+                    tasks.spawn_until_stopped(format!("report to {server}"), async move {
+                        run_group_reports(&reporter.parts, &reporter.client, &listener).await;
                     });
                     let name = format!("register at {server}");
                     tasks.spawn(name, |shutdown| async move { registrar.run(&server, shutdown).await });
@@ -171,63 +172,68 @@ impl Registrar {
             tokio::select! {
                 biased;
                 () = shutdown.requested() => {}
-                _ = wishes.changed() => {}
-                () = async { self.parts.runtime.grid().sleep(DNS_CHECK_PERIOD).await }, if is_by_dns => {}
+                _ = registration_requests.changed() => {}
+                () = async { self.parts.runtime.grid().sleep(DNS_CHECK_INTERVAL).await }, if is_by_dns => {}
             }
         }
     }
 
     async fn run(&self, server: &str, shutdown: Shutdown) {
-        let mut wishes = self.parts.barrier.wishes();
-        let (mut outage, mut known) = (Outage::new(self.parts.runtime.now()), None);
+        let mut registration_requests = self.parts.barrier.subscribe();
+        let (mut outage, mut last) = (RegistrationOutage::new(self.parts.runtime.now()), None);
         let mut is_listed = false;
-        let mut is_known_as_unused = self.parts.barrier.awaits_first_message();
+        let mut is_registered_as_unused = self.parts.barrier.awaits_first_message();
         let mut address = self.parts.config.get().advertised(&self.parts.identity);
         loop {
-            drop(wishes.borrow_and_update());
-            let begun = self.parts.barrier.begin();
+            drop(registration_requests.borrow_and_update());
+            let ticket = self.parts.barrier.start_registration();
             let current = self.parts.config.get().advertised(&self.parts.identity);
             if current != address {
                 // First, because RocketMQ 4's name server unregisters the id, whichever address has it.
                 self.unregister(server, &address).await;
-                (address, known) = (current, None);
+                (address, last) = (current, None);
             }
             let is_unused = self.parts.barrier.awaits_first_message();
             let registered = tokio::select! {
                 biased;
                 () = shutdown.requested() => break,
-                registered = self.register_unless_unlisted(server, &address, known, &mut is_listed) => registered,
+                registered = self.register_unless_unlisted(server, &address, last, &mut is_listed) => registered,
             };
-            known = registered.as_ref().ok().copied().flatten();
-            let is_answering = registered.is_ok();
-            is_known_as_unused &= is_unused || !is_answering;
+            last = registered.as_ref().ok().copied().flatten();
+            let is_responding = registered.is_ok();
+            is_registered_as_unused &= is_unused || !is_responding;
             self.log_reachability(server, registered.map(drop), &mut outage);
-            self.parts.barrier.end(server, begun, is_answering);
-            let wait = match known {
-                Some(known) => {
-                    known.whole_at.saturating_duration_since(self.parts.runtime.now()).min(self.period())
+            self.parts.barrier.finish_registration(server, ticket, is_responding);
+            let wait = match last {
+                Some(last) => {
+                    last.full_due_at.saturating_duration_since(self.parts.runtime.now()).min(self.interval())
                 }
-                None if is_answering => self.period(),
-                None => RETRY,
+                None if is_responding => self.interval(),
+                None => RETRY_DELAY,
             };
             tokio::select! {
                 biased;
                 () = shutdown.requested() => break,
-                _ = wishes.changed(), if is_answering => tokio::time::sleep(DEBOUNCE).await,
+                _ = registration_requests.changed(), if is_responding => tokio::time::sleep(DEBOUNCE).await,
                 () = tokio::time::sleep(wait) => {}
             }
         }
-        if is_known_as_unused && !self.parts.barrier.awaits_first_message() {
+        if is_registered_as_unused && !self.parts.barrier.awaits_first_message() {
             // The stop has overtaken the report of the first message. Without that, another store could hide the message.
-            _ = tokio::time::timeout(UNREGISTERED_WITHIN, self.register(server, &address, known)).await;
+            _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.register(server, &address, last)).await;
         }
         self.parts.stats.history.failing_name_servers.lock().remove(server);
-        self.parts.claim.iter().for_each(|claim| claim.note(server, None));
+        self.parts.claim.iter().for_each(|claim| claim.record_response(server, None));
         self.unregister(server, &address).await;
     }
 
     /// Logs and records when a name server becomes unreachable, and when that ends.
-    fn log_reachability(&self, server: &str, registered: Result<(), NotRegistered>, outage: &mut Outage) {
+    fn log_reachability(
+        &self,
+        server: &str,
+        registered: Result<(), RegistrationError>,
+        outage: &mut RegistrationOutage,
+    ) {
         let now = self.parts.runtime.now();
         let failing = &self.parts.stats.history.failing_name_servers;
         let Err(error) = registered else {
@@ -237,23 +243,23 @@ impl Registrar {
             }
             return;
         };
-        let failure = outage.fail(now);
+        let failure = outage.record_failure(now);
         if failure.is_first {
             failing.lock().insert(server.to_owned(), (self.parts.runtime.unix_ms(), error.to_string()));
         }
         if failure.needs_warning {
-            tracing::warn!(server, %error, "registration at name server failed; retrying every {RETRY:?}");
+            tracing::warn!(server, %error, "registration at name server failed; retrying every {RETRY_DELAY:?}");
         } else if failure.is_first {
-            tracing::info!(server, %error, "waiting for the name server; retrying every {RETRY:?}");
+            tracing::info!(server, %error, "waiting for the name server; retrying every {RETRY_DELAY:?}");
         }
     }
 
     /// The time until the next registration. A slave without a master asks often where the master is.
-    fn period(&self) -> Duration {
+    fn interval(&self) -> Duration {
         let period = self.parts.config.get().broker.register_period.duration();
-        let period = period.clamp(PERIOD_MIN, PERIOD_MAX);
-        if self.parts.log.slave().is_some_and(crate::log::SlaveRole::seeks_master) {
-            RETRY.min(period)
+        let period = period.clamp(INTERVAL_MIN, INTERVAL_MAX);
+        if self.parts.log.slave().is_some_and(crate::log::SlaveRole::needs_master) {
+            RETRY_DELAY.min(period)
         } else {
             period
         }
@@ -265,15 +271,15 @@ impl Registrar {
         &self,
         server: &str,
         address: &str,
-        known: Option<Known>,
+        last: Option<LastRegistration>,
         is_listed: &mut bool,
-    ) -> Result<Option<Known>, NotRegistered> {
+    ) -> Result<Option<LastRegistration>, RegistrationError> {
         let is_unlisted = self.parts.log.replica().is_some_and(|replica| {
-            replica.is_standby() || replica.is_retired() || replica.is_beside_running_group()
+            replica.is_standby() || replica.is_retired() || replica.would_duplicate_running_group()
         });
         if !is_unlisted {
             *is_listed = true;
-            return self.register(server, address, known).await;
+            return self.register(server, address, last).await;
         }
         if std::mem::take(is_listed) {
             self.unregister(server, address).await;
@@ -286,53 +292,53 @@ impl Registrar {
         &self,
         server: &str,
         address: &str,
-        known: Option<Known>,
-    ) -> Result<Option<Known>, NotRegistered> {
+        last: Option<LastRegistration>,
+    ) -> Result<Option<LastRegistration>, RegistrationError> {
         let runtime = &self.parts.runtime;
-        let (standing, lost) = (self.standing(), self.lost.count.load(Relaxed));
-        let mut known = known.filter(|known| (known.standing, known.lost) == (standing, lost));
+        let (state, disconnects) = (self.current_state(), self.disconnect_handler.count.load(Relaxed));
+        let mut last = last.filter(|last| (last.state, last.disconnects) == (state, disconnects));
         // The changes go first also when all topics are due. A name server that gets all topics under a new version replaces its
         // entries, which undoes `wipeWritePerm`.
-        let changes = known.and_then(|known| self.body.changes(standing, known.revision));
-        let due = match known.take_if(|known| runtime.now() >= known.whole_at) {
-            Some(_) => Some(self.body.whole(standing, runtime).await),
+        let changes = last.and_then(|last| self.body.incremental(state, last.revision));
+        let due = match last.take_if(|last| runtime.now() >= last.full_due_at) {
+            Some(_) => Some(self.body.full(state, runtime).await),
             None => None,
         };
         if let Some(body) = changes
-            && let Some(revision) = self.send((server, address), standing, body, true).await?
-            && let Some(known) = known
+            && let Some(revision) = self.send((server, address), state, body, true).await?
+            && let Some(last) = last
         {
-            return Ok(Some(Known { revision, ..known }));
+            return Ok(Some(LastRegistration { revision, ..last }));
         }
-        let (before, standing) = (standing, self.standing());
-        let whole = match due.filter(|_| standing == before) {
-            Some(whole) => whole,
-            None => self.body.whole(standing, runtime).await,
+        let (before, state) = (state, self.current_state());
+        let full = match due.filter(|_| state == before) {
+            Some(full) => full,
+            None => self.body.full(state, runtime).await,
         };
-        let revision = self.send((server, address), standing, whole, false).await?;
-        Ok(revision.map(|revision| Known {
-            standing,
+        let revision = self.send((server, address), state, full, false).await?;
+        Ok(revision.map(|revision| LastRegistration {
+            state,
             revision,
-            lost,
-            whole_at: runtime.now() + self.period(),
+            disconnects,
+            full_due_at: runtime.now() + self.interval(),
         }))
     }
 
-    fn standing(&self) -> Standing {
+    fn current_state(&self) -> RegistrationState {
         let permission = self.parts.config.get().broker.broker_permission;
-        Standing { role: self.parts.log.registration(), permission }
+        RegistrationState { role: self.parts.log.registration(), permission }
     }
 
     /// Sends one registration. Returns the body's revision if the name server has taken it, and takes changes of it.
     async fn send(
         &self,
         (server, address): (&str, &str),
-        standing: Standing,
-        body: Encoded,
-        is_changes: bool,
-    ) -> Result<Option<u64>, NotRegistered> {
+        state: RegistrationState,
+        body: EncodedBody,
+        is_incremental: bool,
+    ) -> Result<Option<u64>, RegistrationError> {
         let (config, identity) = (self.parts.config.get(), &self.parts.identity);
-        let Registration { broker_id, own_id, term } = standing.role;
+        let Registration { broker_id, own_id, term } = state.role;
         let header = RegisterBrokerRequestHeader {
             broker_name: (&*identity.broker).into(),
             broker_addr: address.into(),
@@ -348,43 +354,47 @@ impl Registrar {
             RemotingCommand::request_with(RequestCode::RegisterBroker, &header).with_body(body.bytes);
         if term.is_some() {
             // Our own name servers let another replica stand in for id 0; others ignore this (docs/adr/0002).
-            request.ext_fields.insert(own_fields::RAFT_GROUP, "true");
-            request.ext_fields.insert_i64(own_fields::REPLICA_ID, own_id);
+            request.ext_fields.insert(trireme_fields::RAFT_GROUP, "true");
+            request.ext_fields.insert_i64(trireme_fields::REPLICA_ID, own_id);
         }
         if let Some(replica) = self.parts.log.replica()
             && let Some(claim) = replica.claim()
         {
-            request.ext_fields.insert(own_fields::GROUP_CLAIM, &claim_text(Some(claim)));
+            request.ext_fields.insert(trireme_fields::GROUP_CLAIM, &claim_text(Some(claim)));
             request.ext_fields.insert(GROUP_STANDBYS, &standbys_text(&replica.standbys()));
         }
         let group_zone = self.parts.shared_config.group_zone();
         let mut fields = vec![
-            (own_fields::EXTERNAL_ADDRESS, &config.broker.external_address),
+            (trireme_fields::EXTERNAL_ADDRESS, &config.broker.external_address),
             (ZONE_NAME, group_zone.as_ref().map_or(&config.broker.zone, |zone| &zone.name)),
         ];
         if !self.parts.barrier.is_group_address_withdrawn() {
-            fields.push((own_fields::GROUP_ADDRESS, &config.raft.group_address));
-            fields.push((own_fields::GROUP_EXTERNAL_ADDRESS, &config.raft.group_external_address));
+            fields.push((trireme_fields::GROUP_ADDRESS, &config.raft.group_address));
+            fields.push((trireme_fields::GROUP_EXTERNAL_ADDRESS, &config.raft.group_external_address));
         }
         for (field, value) in fields {
             if !value.trim().is_empty() {
                 request.ext_fields.insert(field, value.trim());
             }
         }
-        let field = if is_changes { own_fields::ONLY_CHANGES } else { own_fields::TAKES_CHANGES };
+        let field = if is_incremental {
+            trireme_fields::IS_INCREMENTAL
+        } else {
+            trireme_fields::SUPPORTS_INCREMENTAL
+        };
         request.ext_fields.insert(field, "true");
         let timeout = config.broker.register_timeout.duration();
-        let answer = match &self.parts.claim {
-            Some(claim) => accepted(self.claim_name(claim, server, request, timeout).await?)?,
+        let response = match &self.parts.claim {
+            Some(claim) => check_accepted(self.claim_name(claim, server, request, timeout).await?)?,
             None => self.call(server, request, timeout).await?,
         };
         if let Some(slave) = self.parts.log.slave()
-            && let Ok(known) = answer.header::<RegisterBrokerResponseHeader>()
+            && let Ok(master_info) = response.header::<RegisterBrokerResponseHeader>()
         {
-            let (master, ha) = (known.master_addr.as_deref(), known.ha_server_addr.as_deref());
-            slave.learn(master.unwrap_or_default(), ha.unwrap_or_default());
+            let (master, ha) = (master_info.master_addr.as_deref(), master_info.ha_server_addr.as_deref());
+            slave.set_master_addresses(master.unwrap_or_default(), ha.unwrap_or_default());
         }
-        Ok(answer.ext_fields.contains(own_fields::TAKES_CHANGES).then_some(body.revision))
+        Ok(response.ext_fields.contains(trireme_fields::SUPPORTS_INCREMENTAL).then_some(body.revision))
     }
 
     /// Sends the registration of a master. A name server that knows the name from another store takes it only the second time.
@@ -395,18 +405,18 @@ impl Registrar {
         mut request: RemotingCommand,
         timeout: Duration,
     ) -> Result<RemotingCommand, RemotingError> {
-        claim.describe(&mut request);
+        claim.add_to_request(&mut request);
         loop {
             let response = self.client.call(server, request.clone(), timeout).await;
             let field =
-                response.as_ref().ok().and_then(|found| found.ext_fields.get(own_fields::PREVIOUS_STORE));
-            let is_new = field != request.ext_fields.get(own_fields::PREVIOUS_STORE);
+                response.as_ref().ok().and_then(|reply| reply.ext_fields.get(trireme_fields::PREVIOUS_STORE));
+            let is_new = field != request.ext_fields.get(trireme_fields::PREVIOUS_STORE);
             let Some(previous) = field.filter(|_| is_new) else {
-                claim.note(server, response.as_ref().ok());
+                claim.record_response(server, response.as_ref().ok());
                 return response;
             };
-            claim.succeed(server, previous.parse().unwrap_or(0), &self.parts.log).await;
-            request.ext_fields.insert(own_fields::PREVIOUS_STORE, previous);
+            claim.replace_store(server, previous.parse().unwrap_or(0), &self.parts.log).await;
+            request.ext_fields.insert(trireme_fields::PREVIOUS_STORE, previous);
         }
     }
 
@@ -419,7 +429,7 @@ impl Registrar {
             broker_id: self.parts.log.registration().broker_id,
         };
         let request = RemotingCommand::request_with(RequestCode::UnregisterBroker, &header);
-        if let Err(error) = self.call(server, request, UNREGISTERED_WITHIN).await {
+        if let Err(error) = self.call(server, request, UNREGISTER_TIMEOUT).await {
             tracing::info!(server, %error, "failed to unregister at name server; the registration will expire");
         }
     }
@@ -429,14 +439,14 @@ impl Registrar {
         server: &str,
         request: RemotingCommand,
         timeout: Duration,
-    ) -> Result<RemotingCommand, NotRegistered> {
-        accepted(self.client.call(server, request, timeout).await?)
+    ) -> Result<RemotingCommand, RegistrationError> {
+        check_accepted(self.client.call(server, request, timeout).await?)
     }
 }
 
-fn accepted(answer: RemotingCommand) -> Result<RemotingCommand, NotRegistered> {
-    if ResponseCode::Success == answer.code {
-        return Ok(answer);
+fn check_accepted(response: RemotingCommand) -> Result<RemotingCommand, RegistrationError> {
+    if ResponseCode::Success == response.code {
+        return Ok(response);
     }
-    Err(NotRegistered::Refused { code: answer.code, remark: answer.remark.unwrap_or_default() })
+    Err(RegistrationError::Refused { code: response.code, remark: response.remark.unwrap_or_default() })
 }

@@ -9,30 +9,31 @@ use futures_util::future::join_all;
 use net::Network;
 use remoting::{NoRequests, RemotingClient};
 
-use super::group_report::query;
+use super::group_report::group_query;
 use crate::config::{Identity, LiveConfig};
-use crate::log::raft::Waiting;
+use crate::log::raft::WaitDiagnostics;
 
 /// How often the report is repeated, and how long a name server may take for it.
-const PERIOD: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped. A name server forgets the report when its connection closes.
-pub(crate) async fn keep_reporting_waits(
-    waiting: &Waiting,
+pub(crate) async fn run_wait_reports(
+    wait_diagnostics: &WaitDiagnostics,
     config: &LiveConfig,
     identity: &Identity,
     network: &Network,
 ) -> Infallible {
-    let mut views = waiting.subscribe();
+    let mut views = wait_diagnostics.subscribe();
     loop {
         drop(views.wait_for(Option::is_some).await);
         let client = RemotingClient::new(config.get().client_config(), network.clone(), Arc::new(NoRequests));
-        while let Some(view) = waiting.view() {
+        while let Some(view) = wait_diagnostics.view() {
             let view = serde_json::to_string(&view).expect("it has no maps");
-            let request = query(&config.get(), identity, None).with_ext(GROUP_VIEW, &view);
+            let request = group_query(&config.get(), identity, None).with_ext(GROUP_VIEW, &view);
             let servers = config.get().name_servers_on(network).await;
-            join_all(servers.iter().map(|server| client.call(server, request.clone(), PERIOD))).await;
-            drop(tokio::time::timeout(PERIOD, views.wait_for(Option::is_none)).await);
+            join_all(servers.iter().map(|server| client.call(server, request.clone(), REPORT_INTERVAL)))
+                .await;
+            drop(tokio::time::timeout(REPORT_INTERVAL, views.wait_for(Option::is_none)).await);
         }
         client.stop().await;
     }

@@ -12,18 +12,18 @@ use super::queue::PopQueue;
 
 /// Queues in which a message becomes visible, by that time.
 #[derive(Debug, Default)]
-pub(super) struct Alarms {
+pub(super) struct VisibilityAlarms {
     queues: Mutex<BTreeMap<(i64, u64), Weak<PopQueue>>>,
     next_number: AtomicU64,
     /// Gets a note for each new alarm.
     pub(super) activity: Activity,
 }
 
-impl Alarms {
+impl VisibilityAlarms {
     pub(super) fn set(&self, queue: &Arc<PopQueue>, due_ms: i64) {
         let number = self.next_number.fetch_add(1, Relaxed);
         self.queues.lock().insert((due_ms, number), Arc::downgrade(queue));
-        self.activity.note();
+        self.activity.signal();
     }
 
     /// Takes the queues whose time has come.

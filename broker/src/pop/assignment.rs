@@ -16,9 +16,9 @@ use super::modes::{POP, RequestModes, SetMode};
 use crate::client::{Clients, check_name};
 use crate::config::LiveConfig;
 use crate::error::BrokerError;
-use crate::log::{BrokerLog, change};
-use crate::name_server::Routes;
-use crate::request::{Access, Answer, Request, Row, Run, header_and_body, success};
+use crate::log::{BrokerLog, commit_changes};
+use crate::name_server::TopicRouteCache;
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, header_and_body, success};
 
 /// An administrator sets how so many groups consume a topic at most.
 const MODES_MAX: usize = 100_000;
@@ -28,24 +28,33 @@ const ANY_QUEUE: i32 = -1;
 
 /// What these requests need.
 #[derive(Debug)]
-pub(crate) struct Assignments {
+pub(crate) struct AssignmentRequests {
     pub(crate) modes: Arc<RequestModes>,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) clients: Arc<Clients>,
-    pub(crate) routes: Routes,
+    pub(crate) routes: TopicRouteCache,
     pub(crate) log: Arc<dyn BrokerLog>,
 }
 
-pub(super) fn rows(assignments: &Arc<Assignments>) -> Vec<Row> {
+pub(super) fn handlers(assignments: &Arc<AssignmentRequests>) -> Vec<HandlerSpec> {
     vec![
-        Row::new(RequestCode::QueryAssignment, Access::Read, Run::waits(assignments, query)).unfenced(),
-        Row::new(RequestCode::SetMessageRequestMode, Access::Change, Run::waits(assignments, set_mode))
-            .audited(header_and_body),
-        Row::new(RequestCode::GetAllMessageRequestMode, Access::Read, Run::here(assignments, all_modes)),
+        HandlerSpec::new(RequestCode::QueryAssignment, Access::Read, Runner::task(assignments, query))
+            .unfenced(),
+        HandlerSpec::new(
+            RequestCode::SetMessageRequestMode,
+            Access::Change,
+            Runner::task(assignments, set_mode),
+        )
+        .audited(header_and_body),
+        HandlerSpec::new(
+            RequestCode::GetAllMessageRequestMode,
+            Access::Read,
+            Runner::inline(assignments, all_modes),
+        ),
     ]
 }
 
-async fn set_mode(service: Arc<Assignments>, request: Request) -> Answer {
+async fn set_mode(service: Arc<AssignmentRequests>, request: Request) -> HandlerResult {
     let mode = SetMessageRequestModeRequestBody::decode(request.body())?;
     if mode.topic.starts_with(topic::RETRY_PREFIX) {
         return Err(BrokerError::RetryTopicMode);
@@ -57,18 +66,18 @@ async fn set_mode(service: Arc<Assignments>, request: Request) -> Answer {
         let value = group.clone();
         return Err(BrokerError::Parameter { name: "consumerGroup", value, allowed: MODES_ALLOWED });
     }
-    change(&*service.log, &[SetMode(mode).into()]).await?;
+    commit_changes(&*service.log, &[SetMode(mode).into()]).await?;
     Ok(success())
 }
 
-fn all_modes(service: &Arc<Assignments>, _request: &Request) -> Answer {
+fn all_modes(service: &Arc<AssignmentRequests>, _request: &Request) -> HandlerResult {
     Ok(success().with_body(service.modes.body().encode()))
 }
 
-async fn query(service: Arc<Assignments>, request: Request) -> Answer {
-    let asked = QueryAssignmentRequestBody::decode(request.body())?;
-    let mode = service.modes.of(&service.config.get(), &asked.topic, &asked.consumer_group);
-    let queues = service.assign(&asked, &mode).await?;
+async fn query(service: Arc<AssignmentRequests>, request: Request) -> HandlerResult {
+    let body = QueryAssignmentRequestBody::decode(request.body())?;
+    let mode = service.modes.effective(&service.config.get(), &body.topic, &body.consumer_group);
+    let queues = service.assign(&body, &mode).await?;
     let assignment = |queue| MessageQueueAssignment {
         message_queue: Some(queue),
         mode: mode.mode.clone(),
@@ -78,35 +87,35 @@ async fn query(service: Arc<Assignments>, request: Request) -> Answer {
     Ok(success().with_body(QueryAssignmentResponseBody { message_queue_assignments }.encode()))
 }
 
-impl Assignments {
+impl AssignmentRequests {
     /// The queues of one consumer. `None` when this broker cannot know them: no name server has a route of the topic, or no member
     /// of the group has sent a heartbeat here.
     async fn assign(
         &self,
-        asked: &QueryAssignmentRequestBody,
+        body: &QueryAssignmentRequestBody,
         mode: &SetMessageRequestModeRequestBody,
     ) -> Result<Option<Vec<MessageQueue>>, BrokerError> {
-        let strategy = Strategy::named(asked.strategy_name.as_deref().unwrap_or_default())?;
-        let Some(queues) = self.queues_of(&asked.topic).await else { return Ok(None) };
-        if asked.message_model == MessageModel::Broadcasting || !self.config.get().broker.server_load_balancer
+        let strategy = AllocateStrategy::from_name(body.strategy_name.as_deref().unwrap_or_default())?;
+        let Some(queues) = self.queues_of(&body.topic).await else { return Ok(None) };
+        if body.message_model == MessageModel::Broadcasting || !self.config.get().broker.server_load_balancer
         {
             return Ok(Some(queues));
         }
-        self.clients.until_copied().await?;
-        let members = self.clients.read().member_ids(&asked.consumer_group);
+        self.clients.wait_until_copied().await?;
+        let members = self.clients.read().member_ids(&body.consumer_group);
         if members.is_empty() {
             return Ok(None);
         }
         Ok(Some(if mode.mode == POP {
-            share(&queues, &members, &asked.client_id, strategy, mode.pop_share_queue_num)
+            allocate_shared(&queues, &members, &body.client_id, strategy, mode.pop_share_queue_num)
         } else {
-            strategy.allocate(&queues, &members, &asked.client_id)
+            strategy.allocate(&queues, &members, &body.client_id)
         }))
     }
 
     /// Every readable queue of a topic, of all brokers, in RocketMQ's order; `None` when no name server knows the topic.
     async fn queues_of(&self, topic: &str) -> Option<Vec<MessageQueue>> {
-        let route = self.routes.of(topic).await?;
+        let route = self.routes.get(topic).await?;
         let readable = route.queue_datas.iter().filter(|data| perm::is_readable(data.perm));
         let queues = readable.flat_map(|data| {
             (0..data.read_queue_nums).map(|queue_id| MessageQueue {
@@ -125,15 +134,15 @@ impl Assignments {
 
 /// How queues are shared among the members of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Strategy {
+enum AllocateStrategy {
     /// Each member gets adjacent queues.
     Averagely,
     /// The members take turns.
     ByCircle,
 }
 
-impl Strategy {
-    fn named(name: &str) -> Result<Self, BrokerError> {
+impl AllocateStrategy {
+    fn from_name(name: &str) -> Result<Self, BrokerError> {
         match name {
             "" | "AVG" => Ok(Self::Averagely),
             "AVG_BY_CIRCLE" => Ok(Self::ByCircle),
@@ -146,21 +155,21 @@ impl Strategy {
     }
 
     fn allocate(self, queues: &[MessageQueue], members: &[String], client: &str) -> Vec<MessageQueue> {
-        let Some(place) = members.iter().position(|member| member == client) else { return Vec::new() };
+        let Some(index) = members.iter().position(|member| member == client) else { return Vec::new() };
         match self {
-            Self::ByCircle => queues.iter().skip(place).step_by(members.len()).cloned().collect(),
-            Self::Averagely => queues[average_share(queues.len(), members.len(), place)].to_vec(),
+            Self::ByCircle => queues.iter().skip(index).step_by(members.len()).cloned().collect(),
+            Self::Averagely => queues[average_share(queues.len(), members.len(), index)].to_vec(),
         }
     }
 }
 
 /// The queues that a member pops: any queue of every broker. Where only a few members share a queue, its own and those of the
 /// members after it.
-fn share(
+fn allocate_shared(
     queues: &[MessageQueue],
     members: &[String],
     client: &str,
-    strategy: Strategy,
+    strategy: AllocateStrategy,
     shared_by: i32,
 ) -> Vec<MessageQueue> {
     let shared_by = usize::try_from(shared_by).unwrap_or(0);
@@ -174,12 +183,12 @@ fn share(
         };
         return brokers.into_iter().map(any).collect();
     }
-    let Some(place) = members.iter().position(|member| member == client) else { return Vec::new() };
+    let Some(index) = members.iter().position(|member| member == client) else { return Vec::new() };
     if members.len() > queues.len() {
         // There are fewer queues than members.
-        return queues.get(place % queues.len().max(1)).cloned().into_iter().collect();
+        return queues.get(index % queues.len().max(1)).cloned().into_iter().collect();
     }
-    let shared = (0..=shared_by).map(|behind| &members[(place + behind) % members.len()]);
+    let shared = (0..=shared_by).map(|step| &members[(index + step) % members.len()]);
     shared.flat_map(|member| strategy.allocate(queues, members, member)).collect()
 }
 
@@ -201,21 +210,25 @@ mod tests {
     fn the_members_of_a_group_share_all_queues() {
         let members = ["a", "b", "c"].map(str::to_owned);
         let all = queues(8);
-        let of = |strategy: Strategy| {
+        let allocated = |strategy: AllocateStrategy| {
             members.each_ref().map(|member| ids(strategy.allocate(&all, &members, member)))
         };
-        assert_eq!(of(Strategy::Averagely), [vec![0, 1, 2], vec![3, 4, 5], vec![6, 7]]);
-        assert_eq!(of(Strategy::ByCircle), [vec![0, 3, 6], vec![1, 4, 7], vec![2, 5]]);
-        assert_eq!(Strategy::Averagely.allocate(&all, &members, "stranger"), []);
+        assert_eq!(allocated(AllocateStrategy::Averagely), [vec![0, 1, 2], vec![3, 4, 5], vec![6, 7]]);
+        assert_eq!(allocated(AllocateStrategy::ByCircle), [vec![0, 3, 6], vec![1, 4, 7], vec![2, 5]]);
+        assert_eq!(AllocateStrategy::Averagely.allocate(&all, &members, "stranger"), []);
     }
 
     #[test]
     fn pop_consumers_take_from_every_queue_unless_few_are_to_share_one() {
         let members = ["a", "b", "c", "d"].map(str::to_owned);
         let all = queues(4);
-        let of = |shared_by| ids(share(&all, &members, "d", Strategy::Averagely, shared_by));
-        assert_eq!((of(0), of(-1), of(8)), (vec![ANY_QUEUE], vec![ANY_QUEUE], vec![ANY_QUEUE]));
-        assert_eq!(of(1), [3, 0]);
-        assert_eq!(ids(share(&queues(1), &members, "d", Strategy::Averagely, 1)), [0]);
+        let allocated =
+            |shared_by| ids(allocate_shared(&all, &members, "d", AllocateStrategy::Averagely, shared_by));
+        assert_eq!(
+            (allocated(0), allocated(-1), allocated(8)),
+            (vec![ANY_QUEUE], vec![ANY_QUEUE], vec![ANY_QUEUE])
+        );
+        assert_eq!(allocated(1), [3, 0]);
+        assert_eq!(ids(allocate_shared(&queues(1), &members, "d", AllocateStrategy::Averagely, 1)), [0]);
     }
 }

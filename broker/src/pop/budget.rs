@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use progress::{Consumption, Persisted, QueueName};
+use progress::{GroupQueue, PersistedQueue, PopQueueState};
 
-use super::queue::{PopQueue, QueueState};
+use super::queue::{LiveQueueState, PopQueue};
 use super::table::PopTable;
 
 /// The leader's memory for one open message, with its copy in the log's state.
@@ -24,11 +24,11 @@ const FREE_FACTOR: usize = 3;
 /// The reserve is the budget divided by this.
 const RESERVE_DIVISOR: usize = 16;
 /// How often the queues that no consumer pops are counted.
-const DORMANT_EVERY_MS: u64 = 1_000;
+const DORMANT_COUNT_INTERVAL_MS: u64 = 1_000;
 
 /// Counts the open messages of all groups.
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(super) struct UnackedBudget {
     messages_max: usize,
     /// The open messages of the leader's queues.
     live: Arc<AtomicUsize>,
@@ -42,30 +42,30 @@ pub(super) struct Budget {
 
 /// One queue's open messages in the budget. They count until the queue is dropped.
 #[derive(Debug)]
-pub(super) struct Charge {
+pub(super) struct BudgetCharge {
     messages: usize,
-    of_group: Arc<AtomicUsize>,
-    of_all: Arc<AtomicUsize>,
+    group_total: Arc<AtomicUsize>,
+    broker_total: Arc<AtomicUsize>,
 }
 
-impl Charge {
+impl BudgetCharge {
     fn set(&mut self, messages: usize) {
         let before = std::mem::replace(&mut self.messages, messages);
         if messages != before {
             // The addition wraps, so a smaller number subtracts.
-            self.of_group.fetch_add(messages.wrapping_sub(before), Relaxed);
-            self.of_all.fetch_add(messages.wrapping_sub(before), Relaxed);
+            self.group_total.fetch_add(messages.wrapping_sub(before), Relaxed);
+            self.broker_total.fetch_add(messages.wrapping_sub(before), Relaxed);
         }
     }
 }
 
-impl Drop for Charge {
+impl Drop for BudgetCharge {
     fn drop(&mut self) {
         self.set(0);
     }
 }
 
-impl Budget {
+impl UnackedBudget {
     /// The budget of a broker that has this much memory.
     pub(super) fn new(memory_bytes: u64) -> Self {
         Self {
@@ -80,34 +80,34 @@ impl Budget {
     }
 
     /// Updates the count of a queue, and returns the open messages of its group.
-    pub(super) fn count(&self, queue: &PopQueue, state: &mut QueueState) -> usize {
+    pub(super) fn count(&self, queue: &PopQueue, state: &mut LiveQueueState) -> usize {
         let charge = state.charge.get_or_insert_with(|| self.new_charge(&queue.name.group));
-        charge.set(match &state.consumption {
-            Consumption::Ordinary(deliveries) => deliveries.open_count(),
-            Consumption::Ordered(fifo) => fifo.last.messages.len(),
+        charge.set(match &state.pop_state {
+            PopQueueState::Ordinary(deliveries) => deliveries.unacked_count(),
+            PopQueueState::Ordered(fifo) => fifo.last.messages.len(),
         });
-        charge.of_group.load(Relaxed)
+        charge.group_total.load(Relaxed)
     }
 
     /// Whether the group of this queue has used up its share.
-    pub(super) fn holds_back(&self, queue: &PopQueue, state: &mut QueueState) -> bool {
-        matches!(state.consumption, Consumption::Ordinary(_)) && self.count(queue, state) >= self.share()
+    pub(super) fn is_throttled(&self, queue: &PopQueue, state: &mut LiveQueueState) -> bool {
+        matches!(state.pop_state, PopQueueState::Ordinary(_)) && self.count(queue, state) >= self.share()
     }
 
     /// The end of a queue as pops see it: without new messages while the group has used up its share.
-    pub(super) fn visible_end(&self, queue: &PopQueue, state: &mut QueueState, end: u64) -> u64 {
-        if self.holds_back(queue, state) { end.min(state.consumption.handed_out()) } else { end }
+    pub(super) fn visible_end(&self, queue: &PopQueue, state: &mut LiveQueueState, end: u64) -> u64 {
+        if self.is_throttled(queue, state) { end.min(state.pop_state.delivered_end()) } else { end }
     }
 
     /// The open messages of a group, if it has used up its share.
-    pub(super) fn used_up_by(&self, group: &str) -> Option<usize> {
+    pub(super) fn unacked_if_exhausted(&self, group: &str) -> Option<usize> {
         let share = self.share();
         // Usually all groups together have less, and no lock is needed.
         if self.live.load(Relaxed) < share {
             return None;
         }
-        let open = self.groups.lock().get(group)?.upgrade()?.load(Relaxed);
-        (open >= share).then_some(open)
+        let unacked = self.groups.lock().get(group)?.upgrade()?.load(Relaxed);
+        (unacked >= share).then_some(unacked)
     }
 
     /// A group gets no new message while it has this many open ones.
@@ -117,17 +117,17 @@ impl Budget {
         free.saturating_mul(FREE_FACTOR).max(reserved).max(1)
     }
 
-    fn new_charge(&self, group: &str) -> Charge {
+    fn new_charge(&self, group: &str) -> BudgetCharge {
         let mut groups = self.groups.lock();
-        let of_group = groups.get(group).and_then(Weak::upgrade).unwrap_or_default();
-        groups.insert(group.into(), Arc::downgrade(&of_group));
+        let group_total = groups.get(group).and_then(Weak::upgrade).unwrap_or_default();
+        groups.insert(group.into(), Arc::downgrade(&group_total));
         self.group_count.store(groups.len(), Relaxed);
-        Charge { messages: 0, of_group, of_all: Arc::clone(&self.live) }
+        BudgetCharge { messages: 0, group_total, broker_total: Arc::clone(&self.live) }
     }
 
-    fn forget_groups_without_queues(&self) {
+    fn prune_groups(&self) {
         let mut groups = self.groups.lock();
-        groups.retain(|_, open| open.strong_count() > 0);
+        groups.retain(|_, unacked| unacked.strong_count() > 0);
         self.group_count.store(groups.len(), Relaxed);
     }
 }
@@ -137,17 +137,20 @@ impl PopTable {
     /// leader's full memory as soon as one does.
     pub(super) fn count_dormant(&self, now_ms: i64) {
         let budget = &self.budget;
-        if now_ms.abs_diff(budget.dormant_ms.load(Relaxed)) < DORMANT_EVERY_MS {
+        if now_ms.abs_diff(budget.dormant_ms.load(Relaxed)) < DORMANT_COUNT_INTERVAL_MS {
             return;
         }
         budget.dormant_ms.store(now_ms, Relaxed);
-        budget.forget_groups_without_queues();
-        let open = |(name, kept): (&QueueName, &Persisted)| match kept {
-            Persisted::Ordinary(kept) if !kept.open.is_empty() => Some((name.clone(), kept.open.len())),
-            Persisted::Ordinary(_) | Persisted::Ordered(_) => None,
+        budget.prune_groups();
+        let unacked_count = |(name, persisted): (&GroupQueue, &PersistedQueue)| match persisted {
+            PersistedQueue::Ordinary(persisted) if !persisted.open.is_empty() => {
+                Some((name.clone(), persisted.open.len()))
+            }
+            PersistedQueue::Ordinary(_) | PersistedQueue::Ordered(_) => None,
         };
         // The lock of the log's state comes last in the order of locks, so it is released before the queues are looked up.
-        let mut logged: Vec<(QueueName, usize)> = self.kept.lock().0.iter().filter_map(open).collect();
+        let mut logged: Vec<(GroupQueue, usize)> =
+            self.persisted.lock().0.iter().filter_map(unacked_count).collect();
         logged.retain(|(name, _)| self.find(&name.group, &name.topic, name.queue).is_none());
         budget.dormant.store(logged.iter().map(|(_, count)| count).sum(), Relaxed);
     }

@@ -1,6 +1,6 @@
 //! Keeps the messages of push consumers with them when a test advances the clock.
 
-use progress::Answer;
+use progress::AckAction;
 
 use super::table::PopTable;
 
@@ -10,15 +10,15 @@ impl PopTable {
         for (topic, id) in self.queues_of(group) {
             let Some(queue) = self.find(group, &topic, id) else { continue };
             let mut state = queue.lock();
-            let leased = state.consumption.all_open().filter(|(_, last)| last.held_by.is_client());
+            let leased = state.pop_state.all_unacked().filter(|(_, last)| last.held_by.is_client());
             for (offset, last) in leased.collect::<Vec<_>>() {
-                state.consumption.answer(
+                state.pop_state.apply_ack(
                     offset,
                     last.popped_ms,
-                    Answer::Renew(ms, last.held_by),
+                    AckAction::Renew(ms, last.held_by),
                     last.visible_ms,
                 );
-                self.note(&queue, &mut state);
+                self.mark_dirty(&queue, &mut state);
             }
         }
     }

@@ -19,10 +19,10 @@ pub(super) type CopyOffsets = BTreeMap<u64, u64>;
 
 /// The index of the copies. All groups share a message's copy.
 #[derive(Debug, Default)]
-pub(super) struct Copies(Mutex<Index>);
+pub(super) struct CopyIndex(Mutex<Inner>);
 
 #[derive(Debug, Default)]
-struct Index {
+struct Inner {
     /// The offsets of the copies that it covers.
     covered: Range<u64>,
     /// Those among them that could not be read.
@@ -30,16 +30,16 @@ struct Index {
     queues: HashMap<(Box<str>, u32), CopyOffsets>,
 }
 
-impl Copies {
+impl CopyIndex {
     /// Looks at the copies of one queue's messages; `None` without any. May read the disk.
-    pub(super) fn look<T>(
+    pub(super) fn with_copies<T>(
         &self,
         queues: &dyn QueuePositions,
         topic: &str,
         queue: u32,
-        look: impl FnOnce(&CopyOffsets) -> Option<T>,
+        f: impl FnOnce(&CopyOffsets) -> Option<T>,
     ) -> Option<T> {
-        self.current(queues)?.queues.get(&(topic.into(), queue)).and_then(look)
+        self.current(queues)?.queues.get(&(topic.into(), queue)).and_then(f)
     }
 
     /// The offset of a queue's first message that may have a copy; `u64::MAX` without any.
@@ -68,7 +68,7 @@ impl Copies {
         queue: u32,
         offset: u64,
     ) -> Result<Option<Bytes>, StoreError> {
-        let find = || self.look(queues, topic, queue, |copies| copies.get(&offset).copied());
+        let find = || self.with_copies(queues, topic, queue, |copies| copies.get(&offset).copied());
         if let Some(copy) = find() {
             return original_in(queues, copy);
         }
@@ -80,7 +80,7 @@ impl Copies {
     }
 
     /// The index when it has caught up; `None` if the log has no copy.
-    fn current(&self, queues: &dyn QueuePositions) -> Option<MutexGuard<'_, Index>> {
+    fn current(&self, queues: &dyn QueuePositions) -> Option<MutexGuard<'_, Inner>> {
         if queues.offsets(POP_COPIES, 0).is_empty() {
             return None;
         }
@@ -90,7 +90,7 @@ impl Copies {
     }
 }
 
-impl Index {
+impl Inner {
     fn catch_up(&mut self, queues: &dyn QueuePositions) {
         let Range { start, end } = queues.offsets(POP_COPIES, 0);
         if start < self.covered.start || end < self.covered.end {
@@ -133,25 +133,25 @@ mod tests {
     use std::cell::Cell;
 
     use bytes::BytesMut;
-    use protocol::message::{MessageFields, encode_record, patch_place};
+    use protocol::message::{MessageFields, encode_record, patch_queue_position};
 
     use super::*;
 
     /// The copies of the messages 10 to 12 of `TopicA`.
     #[derive(Default)]
-    struct Log {
-        damaged: Option<u64>,
+    struct FakeLog {
+        corrupt: Option<u64>,
         reads: Cell<u32>,
     }
 
     fn record(topic: &str, offset: u64, body: &[u8]) -> Bytes {
         let (mut record, host) = (BytesMut::new(), ([10, 0, 0, 1], 1).into());
         encode_record(&MessageFields::new(topic, 0, body, host, host), &mut record).unwrap();
-        patch_place(&mut record, 0, offset);
+        patch_queue_position(&mut record, 0, offset);
         record.freeze()
     }
 
-    impl QueuePositions for Log {
+    impl QueuePositions for FakeLog {
         fn needed_from(&self, _: &str, _: u32, offset: u64) -> u64 {
             offset
         }
@@ -162,7 +162,7 @@ mod tests {
 
         fn message(&self, _: &str, _: u32, offset: u64) -> Result<Option<Bytes>, StoreError> {
             self.reads.set(self.reads.get() + 1);
-            if self.damaged == Some(offset) {
+            if self.corrupt == Some(offset) {
                 return Err(StoreError::RepairPending { position: offset });
             }
             Ok(Some(record(POP_COPIES, offset, &record("TopicA", 10 + offset, b"x"))))
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_known_copy_takes_one_read_although_another_is_unreadable() {
-        let (copies, log) = (Copies::default(), Log { damaged: Some(0), ..Log::default() });
+        let (copies, log) = (CopyIndex::default(), FakeLog { corrupt: Some(0), ..FakeLog::default() });
         assert!(copies.first_unreadable(&log).is_some());
         log.reads.set(0);
         assert_eq!(copies.read(&log, "TopicA", 0, 12).unwrap(), Some(record("TopicA", 12, b"x")));
@@ -188,12 +188,12 @@ mod tests {
 
     #[test]
     fn an_unreadable_copy_holds_up_no_other_and_its_message_is_kept_until_the_repair() {
-        let (copies, damaged, repaired) =
-            (Copies::default(), Log { damaged: Some(0), ..Log::default() }, Log::default());
-        let read = |log: &Log, offset| copies.read(log, "TopicA", 0, offset);
-        assert_eq!(read(&damaged, 12).unwrap(), Some(record("TopicA", 12, b"x")));
-        assert!(read(&damaged, 10).is_err());
-        assert!(copies.first_copied(&damaged, "TopicA", 0) <= 10);
+        let (copies, corrupt, repaired) =
+            (CopyIndex::default(), FakeLog { corrupt: Some(0), ..FakeLog::default() }, FakeLog::default());
+        let read = |log: &FakeLog, offset| copies.read(log, "TopicA", 0, offset);
+        assert_eq!(read(&corrupt, 12).unwrap(), Some(record("TopicA", 12, b"x")));
+        assert!(read(&corrupt, 10).is_err());
+        assert!(copies.first_copied(&corrupt, "TopicA", 0) <= 10);
         assert_eq!(read(&repaired, 10).unwrap(), Some(record("TopicA", 10, b"x")));
         assert_eq!((read(&repaired, 9).unwrap(), copies.first_copied(&repaired, "TopicA", 0)), (None, 10));
     }

@@ -2,46 +2,50 @@
 
 use std::sync::Arc;
 
-use runtime::of_process;
+use runtime::in_current_process;
 
-use super::answer_requests::store_dead_letter;
-use super::claimed::{Again, Claimed, Read};
-use super::popper::{Pop, Popper};
+use super::ack_requests::store_dead_letter;
+use super::claimed::{ClaimedRedelivery, QueueClaim, ReadState};
+use super::service::{PopRequest, PopService};
 use crate::error::BrokerError;
 
 /// The delay before a failed attempt to store a dead letter is repeated.
-const RETRY_MS: i64 = 10_000;
+const RETRY_DELAY_MS: i64 = 10_000;
 
-impl Popper {
+impl PopService {
     /// Copies messages to the dead letter queue, and only then counts them as done.
     pub(super) fn move_to_dead_letters(
         self: &Arc<Self>,
-        pop: &Pop,
-        mut taken: Claimed,
+        pop: &PopRequest,
+        mut claim: QueueClaim,
     ) -> Result<(), BrokerError> {
         // The object store may not have given all of them yet. The next pop finds the others.
-        let is_read = |again: &Again| !matches!(again.read, Read::NotYet);
-        let read = self.read_again(&mut taken, None);
-        if !taken.again.iter().any(is_read) {
+        let is_read = |redelivery: &ClaimedRedelivery| !matches!(redelivery.read, ReadState::Pending);
+        let read = self.read_redeliveries(&mut claim, None);
+        if !claim.redeliveries.iter().any(is_read) {
             return read.map(drop);
         }
-        taken.is_quiet = false;
-        let (there, group) = (Arc::clone(self), Arc::clone(&pop.group));
-        self.parts.tasks.spawn(of_process(async move {
+        claim.skips_wakeup = false;
+        let (this, group) = (Arc::clone(self), Arc::clone(&pop.group));
+        self.parts.tasks.spawn(in_current_process(async move {
             let mut done = 0;
-            for again in taken.again.iter().take_while(|again| is_read(again)) {
-                if let Read::Found(record) = &again.read
-                    && let Err(error) =
-                        store_dead_letter(&there.parts.dead_letters, &group, record, again.last.attempts())
-                            .await
+            for redelivery in claim.redeliveries.iter().take_while(|redelivery| is_read(redelivery)) {
+                if let ReadState::FetchResult(record) = &redelivery.read
+                    && let Err(error) = store_dead_letter(
+                        &this.parts.dead_letters,
+                        &group,
+                        record,
+                        redelivery.last.attempts(),
+                    )
+                    .await
                 {
-                    let (group, offset) = (&group.config.group_name, again.offset);
+                    let (group, offset) = (&group.config.group_name, redelivery.offset);
                     tracing::warn!(group, offset, %error, "failed to store a dead letter; will retry");
-                    return taken.end_dead_letters(done, RETRY_MS);
+                    return claim.finish_dead_letters(done, RETRY_DELAY_MS);
                 }
                 done += 1;
             }
-            taken.end_dead_letters(done, 0);
+            claim.finish_dead_letters(done, 0);
         }));
         Ok(())
     }

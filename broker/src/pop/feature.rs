@@ -5,22 +5,22 @@ use std::time::Duration;
 
 use daemon::Tasks;
 use disk::{Bug, planted};
-use protocol::light;
+use protocol::light_queue;
 use runtime::Runtime;
 use store::{LightArrival, QueuePositions};
 
+use super::delivery_owner::InFlightState;
 use super::modes::RequestModes;
-use super::owner::InFlight;
-use super::redelivery::Redeliveries;
+use super::pending_pops::PendingPops;
+use super::redelivery::RedeliveryHistory;
 use super::table::PopTable;
-use super::waiting::Waiting;
 use crate::consumer_offset::{OffsetTable, QueueOffsets};
 use crate::feature::{Feature, OnArrival};
 use crate::held;
 use crate::state::{Change, Table};
 
 /// How often the leases of silent consumers, and old attempts, are forgotten.
-const LEASES_PERIOD: Duration = Duration::from_secs(30);
+const LEASE_EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The state of POP.
 #[derive(Debug)]
@@ -28,13 +28,13 @@ pub(crate) struct PopFeature {
     /// The messages that consumers hold.
     pub(crate) table: Arc<PopTable>,
     /// Pops that wait for a message.
-    pub(crate) waiting: Arc<Waiting>,
+    pub(crate) pending_pops: Arc<PendingPops>,
     /// Leases and attempts, also those of lite groups.
-    pub(crate) in_flight: Arc<InFlight>,
+    pub(crate) in_flight: Arc<InFlightState>,
     /// Whether a group pops or pulls a topic.
     pub(crate) modes: Arc<RequestModes>,
     /// The messages that operators had delivered again.
-    pub(crate) redeliveries: Arc<Redeliveries>,
+    pub(crate) redeliveries: Arc<RedeliveryHistory>,
     pub(super) runtime: Runtime,
 }
 
@@ -42,13 +42,13 @@ impl PopFeature {
     /// An empty state, in which at most `waiting_max` pops wait. It notes the consumer offsets of its groups in `offsets`.
     pub(crate) fn new(
         offsets: &Arc<OffsetTable>,
-        waiting_max: usize,
+        pending_max: usize,
         memory_bytes: u64,
         runtime: &Runtime,
     ) -> Self {
         let table = Arc::new(PopTable::new(offsets, memory_bytes));
         Self {
-            waiting: Arc::new(Waiting::new(waiting_max, table.alarms.activity.clone())),
+            pending_pops: Arc::new(PendingPops::new(pending_max, table.alarms.activity.clone())),
             table,
             in_flight: Arc::default(),
             modes: Arc::default(),
@@ -59,10 +59,17 @@ impl PopFeature {
 
     /// Starts the tasks that expire waiting pops and leases.
     pub(crate) fn start(&self, tasks: &Tasks) {
-        let (on, activity) = ((tasks, &self.runtime), &self.table.alarms.activity);
-        held::look_after(&self.waiting, "pops", on, activity, Waiting::expire, Waiting::discard_closed);
+        let (context, activity) = ((tasks, &self.runtime), &self.table.alarms.activity);
+        held::spawn_expiry_tasks(
+            &self.pending_pops,
+            "pops",
+            context,
+            activity,
+            PendingPops::expire,
+            PendingPops::discard_closed,
+        );
         let (in_flight, runtime) = (Arc::clone(&self.in_flight), self.runtime.clone());
-        tasks.every("leases of push consumers", LEASES_PERIOD, move || {
+        tasks.spawn_periodic("leases of push consumers", LEASE_EXPIRY_INTERVAL, move || {
             in_flight.leases.lock().expire(runtime.now());
             in_flight.attempts.lock().expire(runtime.now());
             in_flight.receives.lock().expire(runtime.now());
@@ -77,20 +84,20 @@ impl Feature for PopFeature {
     }
 
     fn on_arrival(&self) -> Option<OnArrival> {
-        let waiting = Arc::clone(&self.waiting);
-        Some(Box::new(move |arrival| waiting.arrived(arrival)))
+        let pending_pops = Arc::clone(&self.pending_pops);
+        Some(Box::new(move |arrival| pending_pops.arrived(arrival)))
     }
 
     fn light_arrived(&self, arrival: &LightArrival<'_>) {
-        self.waiting.light_arrived(arrival);
+        self.pending_pops.light_arrived(arrival);
     }
 
-    fn waiting_from(&self, queues: &dyn QueuePositions) -> u64 {
-        self.table.waiting_from(queues, self.runtime.unix_ms())
+    fn first_pending_position(&self, queues: &dyn QueuePositions) -> u64 {
+        self.table.first_pending_position(queues, self.runtime.unix_ms())
     }
 
     fn corrections(&self, _store: &store::MessageStore, end: &dyn Fn(&str, u32) -> i64) -> Vec<Change> {
-        self.table.back_to(end)
+        self.table.truncation_changes(end)
     }
 
     /// The group's deliveries would count for more than its offsets after a restart.
@@ -103,32 +110,32 @@ impl Feature for PopFeature {
         })
     }
 
-    fn remains_of_groups(&self, is_missing: &dyn Fn(&str) -> bool) -> Vec<Change> {
-        self.table.removals(|name| is_missing(&name.group) && !light::is_light(&name.group))
+    fn deleted_group_cleanup(&self, is_missing: &dyn Fn(&str) -> bool) -> Vec<Change> {
+        self.table.removals(|name| is_missing(&name.group) && !light_queue::is_light(&name.group))
     }
 
-    fn noted_changes(&self) -> Vec<Change> {
-        self.table.take_noted(self.runtime.unix_ms())
+    fn take_buffered_changes(&self) -> Vec<Change> {
+        self.table.take_buffered(self.runtime.unix_ms())
     }
 
-    fn transfer_begins(&self) {
+    fn before_leader_transfer(&self) {
         self.table.log_all_next();
     }
 
-    fn leadership_changes(&self) {
-        self.table.leadership_changes();
-        self.waiting.wake_all();
+    fn leadership_changed(&self) {
+        self.table.leadership_changed();
+        self.pending_pops.wake_all();
     }
 
     fn wake_topic(&self, topic: &str) {
-        self.waiting.wake_topic(topic);
+        self.pending_pops.wake_topic(topic);
     }
 
-    fn stop_begins(&self) {
+    fn before_stop(&self) {
         self.table.stop();
     }
 
     fn close(&self) {
-        self.waiting.close();
+        self.pending_pops.close();
     }
 }

@@ -8,35 +8,35 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
-use progress::{Claim, Consumption, Deliveries, Delivery, Persisted, QueueName};
+use progress::{Deliveries, Delivery, GroupQueue, PersistedQueue, PopClaim, PopQueueState};
 use store::{GetStatus, PropertiesFilter, ReadRequest, ReadResult, TagsFilter};
 
-use super::claimed::{Again, Claimed, Found, Fresh, Read};
-use super::popper::{Pop, Popper, asked_queues};
-use super::queue::{PopQueue, QueueState};
-use crate::client::{MixedRead, Wanted, records};
+use super::claimed::{ClaimedMessage, ClaimedRedelivery, FetchResult, QueueClaim, ReadState};
+use super::queue::{LiveQueueState, PopQueue};
+use super::service::{PopRequest, PopService, requested_queues};
+use crate::client::{MixedRead, SubscriptionFilter, split_records};
 use crate::error::BrokerError;
 use crate::request::{fits_response, unsigned};
 use crate::store_config::read_limits;
 
 /// The most reads of one pop that find no wanted message. Then other pops get their turn on the reader threads.
-const LOOKS_MAX: usize = 16;
+const EMPTY_READS_MAX: usize = 16;
 
 /// A pop's request to one queue.
 pub(super) struct QueueFetch<'a> {
-    pop: &'a Pop,
+    pop: &'a PopRequest,
     /// `None` unless the group's filter changes.
     mixed: Option<&'a MixedRead>,
     queue: &'a Arc<PopQueue>,
     /// The offset of the first message that the log still has.
     min: u64,
     /// The same with the copies of messages that have moved forward.
-    kept_from: u64,
+    retained_from: u64,
     /// The offset of the next message.
     end: u64,
     now_ms: i64,
     /// The most messages.
-    room: usize,
+    count_max: usize,
     /// No further message is read once this many bytes were.
     bytes_max: usize,
     /// The bytes that the response has from other queues.
@@ -44,26 +44,26 @@ pub(super) struct QueueFetch<'a> {
 }
 
 /// Whether a turn is among so many percent of all, which are spread evenly. Source: Knuth, "The Art of Computer Programming" 3, 6.4.
-fn is_among(turn: u32, percent: u32) -> bool {
+fn is_sampled(turn: u32, percent: u32) -> bool {
     const GOLDEN_RATIO: u32 = 0x9e37_79b9;
     (u64::from(turn.wrapping_mul(GOLDEN_RATIO)) * 100) >> u32::BITS < u64::from(percent)
 }
 
-impl Popper {
+impl PopService {
     /// Takes messages for a pop, from one queue after the other.
-    pub(super) fn look(
+    pub(super) fn fetch(
         self: &Arc<Self>,
-        pop: &Pop,
+        pop: &PopRequest,
         mixed: Option<&MixedRead>,
         now_ms: i64,
-    ) -> Result<Found, BrokerError> {
+    ) -> Result<FetchResult, BrokerError> {
         self.parts.table.count_dormant(now_ms);
-        let mut found = Found::default();
+        let mut fetched = FetchResult::default();
         let queues = pop.topic.read_queues();
-        let first = self.turn.fetch_add(1, Relaxed) as u32;
+        let first = self.rotation.fetch_add(1, Relaxed) as u32;
         let config = self.parts.config.get();
         // The number of a queue is the priority of its messages.
-        let is_by_priority = pop.topic.has_priorities() && is_among(first, pop.group.priority_percent());
+        let is_by_priority = pop.topic.has_priorities() && is_sampled(first, pop.group.priority_percent());
         let order = (0..queues).map(|number| match (is_by_priority, config.broker.is_priority_ascending) {
             (true, true) => queues - 1 - number,
             (true, false) => number,
@@ -71,44 +71,46 @@ impl Popper {
         });
         let chosen: Vec<u32> = pop.queue.map_or_else(|| order.collect(), |queue| vec![queue]);
         // A push consumer processes the messages of an ordered response one after the other, and its responses concurrently.
-        let takes_one_queue = pop.is_ordered && pop.held_by.is_client();
+        let takes_one_queue = pop.is_ordered && pop.owner.is_client();
         let bytes_max = read_limits(&config).memory_bytes_max;
         for id in chosen {
             // The first message always fits.
-            let room = if found.bytes >= bytes_max { 0 } else { pop.count_max.saturating_sub(found.count) };
-            if room == 0 || takes_one_queue && found.count > 0 {
+            let count_max =
+                if fetched.bytes >= bytes_max { 0 } else { pop.count_max.saturating_sub(fetched.count) };
+            if count_max == 0 || takes_one_queue && fetched.count > 0 {
                 break;
             }
-            let begin = || self.begin(pop, id);
-            let Some(queue) = self.queue(pop.group_name(), pop.topic.name(), id, Some(&begin), now_ms)?
+            let initial_offset = || self.initial_offset(pop, id);
+            let Some(queue) =
+                self.load_queue(pop.group_name(), pop.topic.name(), id, Some(&initial_offset), now_ms)?
             else {
                 // Topic or group were deleted a moment ago.
-                found.has_more = true;
+                fetched.has_more = true;
                 continue;
             };
             let store = &self.parts.store;
             let (min, end) = (store.min_offset(pop.topic.name(), id), store.max_offset(pop.topic.name(), id));
-            let kept_from = min.min(self.first_copied(pop.topic.name(), id));
-            let asked = QueueFetch {
+            let retained_from = min.min(self.first_copied(pop.topic.name(), id));
+            let fetch = QueueFetch {
                 pop,
                 mixed,
                 queue: &queue,
                 min,
-                kept_from,
+                retained_from,
                 end,
                 now_ms,
-                room,
-                bytes_max: bytes_max - found.bytes,
-                bytes_used: found.bytes,
+                count_max,
+                bytes_max: bytes_max - fetched.bytes,
+                bytes_used: fetched.bytes,
             };
-            let taken = if pop.is_ordered {
-                self.take_in_order(&asked, &mut found)
+            let result = if pop.is_ordered {
+                self.claim_ordered(&fetch, &mut fetched)
             } else {
-                self.take(&asked, &mut found)
+                self.claim_ordinary(&fetch, &mut fetched)
             };
-            found.unless_remote(taken)?;
+            fetched.defer_remote_error(result)?;
         }
-        Ok(found)
+        Ok(fetched)
     }
 
     /// The offset of a queue's first message that may have a copy; `u64::MAX` without any.
@@ -117,106 +119,117 @@ impl Popper {
     }
 
     /// Takes messages for an ordinary group: redeliveries, and new ones.
-    fn take(self: &Arc<Self>, asked: &QueueFetch<'_>, found: &mut Found) -> Result<(), BrokerError> {
-        let QueueFetch { queue, now_ms, end, .. } = *asked;
+    fn claim_ordinary(
+        self: &Arc<Self>,
+        fetch: &QueueFetch<'_>,
+        fetched: &mut FetchResult,
+    ) -> Result<(), BrokerError> {
+        let QueueFetch { queue, now_ms, end, .. } = *fetch;
         let claim = {
-            let Some(mut state) = self.lock_to_take(asked, found) else { return Ok(()) };
-            let deliveries = state.consumption.ordinary();
-            deliveries.done_before(asked.kept_from);
-            deliveries.advance(asked.min);
+            let Some(mut state) = self.lock_for_claim(fetch, fetched) else { return Ok(()) };
+            let deliveries = state.pop_state.make_ordinary();
+            deliveries.ack_before(fetch.retained_from);
+            deliveries.advance(fetch.min);
             let end = self.parts.table.budget.visible_end(queue, &mut state, end);
-            let deliveries = state.consumption.ordinary();
-            found.rest += deliveries.available(now_ms, end);
-            deliveries.claim(now_ms, end, asked.room)
+            let deliveries = state.pop_state.make_ordinary();
+            fetched.rest_count += deliveries.available(now_ms, end);
+            deliveries.claim(now_ms, end, fetch.count_max)
         };
-        let Claim { again, from, is_busy } = claim;
-        found.is_busy |= is_busy;
-        if again.is_empty() && from.is_none() {
+        let PopClaim { redeliveries: due, new_from: from, is_busy } = claim;
+        fetched.is_busy |= is_busy;
+        if due.is_empty() && from.is_none() {
             return Ok(());
         }
-        let mut taken = Claimed::new(self, queue, false);
-        taken.read = from.map(|from| (from, from));
-        let retries_max = asked.pop.group.retries_max();
-        let (dead, again): (Vec<_>, Vec<_>) =
-            again.into_iter().partition(|(_, last)| last.attempts() > retries_max);
-        taken.again = again.into_iter().map(not_read).collect();
+        let mut claimed = QueueClaim::new(self, queue, false);
+        claimed.read_range = from.map(|from| (from, from));
+        let retries_max = fetch.pop.group.retries_max();
+        let (dead, due): (Vec<_>, Vec<_>) =
+            due.into_iter().partition(|(_, last)| last.attempts() > retries_max);
+        claimed.redeliveries = due.into_iter().map(unread_redelivery).collect();
         if !dead.is_empty() {
-            let mut tried_out = Claimed::new(self, queue, false);
-            tried_out.again = dead.into_iter().map(not_read).collect();
-            found.unless_remote(self.move_to_dead_letters(asked.pop, tried_out))?;
+            let mut exhausted = QueueClaim::new(self, queue, false);
+            exhausted.redeliveries = dead.into_iter().map(unread_redelivery).collect();
+            fetched.defer_remote_error(self.move_to_dead_letters(fetch.pop, exhausted))?;
         }
-        let bytes = found.unless_remote(self.read_again(&mut taken, Some(asked)))?;
-        let has_left = asked.mixed.is_some_and(|mixed| leave_redeliveries(mixed, &mut taken));
-        if bytes < asked.bytes_max {
-            let read = self.read_new(asked, &mut taken, found);
-            found.unless_remote(read)?;
+        let bytes = fetched.defer_remote_error(self.read_redeliveries(&mut claimed, Some(fetch)))?;
+        let has_left_for_others = fetch.mixed.is_some_and(|mixed| leave_redeliveries(mixed, &mut claimed));
+        if bytes < fetch.bytes_max {
+            let read = self.read_new(fetch, &mut claimed, fetched);
+            fetched.defer_remote_error(read)?;
         }
-        taken.is_quiet |= taken.count() == 0 && (has_left || found.waits_for_object_store());
-        found.add(taken);
+        claimed.skips_wakeup |=
+            claimed.count() == 0 && (has_left_for_others || fetched.waits_for_object_store());
+        fetched.add(claimed);
         Ok(())
     }
 
     /// Takes messages for an ordered group: everything from the first message on that is not done, unless a consumer still holds
     /// one.
-    fn take_in_order(self: &Arc<Self>, asked: &QueueFetch<'_>, found: &mut Found) -> Result<(), BrokerError> {
-        let QueueFetch { queue, now_ms, end, .. } = *asked;
-        let retries_max = asked.pop.group.retries_max();
-        let (from, tried_out, open) = {
-            let Some(mut state) = self.lock_to_take(asked, found) else { return Ok(()) };
-            let fifo = state.consumption.ordered();
+    fn claim_ordered(
+        self: &Arc<Self>,
+        fetch: &QueueFetch<'_>,
+        fetched: &mut FetchResult,
+    ) -> Result<(), BrokerError> {
+        let QueueFetch { queue, now_ms, end, .. } = *fetch;
+        let retries_max = fetch.pop.group.retries_max();
+        let (from, exhausted, unacked) = {
+            let Some(mut state) = self.lock_for_claim(fetch, fetched) else { return Ok(()) };
+            let fifo = state.pop_state.make_ordered();
             if fifo.last.visible_ms() > now_ms {
-                self.parts.table.note(queue, &mut state);
+                self.parts.table.mark_dirty(queue, &mut state);
                 return Ok(());
             }
-            let from = fifo.first_open().max(asked.min);
+            let from = fifo.first_unacked().max(fetch.min);
             // These have moved before the group began to consume in order.
-            let moved = asked.kept_from..asked.min;
-            let tried_out =
-                fifo.open().filter(|(offset, last)| last.attempts() > retries_max || moved.contains(offset));
-            let tried_out: Vec<(u64, Delivery)> = tried_out.collect();
+            let moved = fetch.retained_from..fetch.min;
+            let exhausted = fifo
+                .unacked()
+                .filter(|(offset, last)| last.attempts() > retries_max || moved.contains(offset));
+            let exhausted: Vec<(u64, Delivery)> = exhausted.collect();
             if from >= end {
                 return Ok(());
             }
-            let open = fifo.open().map(|(offset, _)| offset).filter(|offset| *offset >= from);
-            let open: Vec<u64> = open.take(asked.room).collect();
-            state.is_taken = true;
-            (from, tried_out, open)
+            let unacked = fifo.unacked().map(|(offset, _)| offset).filter(|offset| *offset >= from);
+            let unacked: Vec<u64> = unacked.take(fetch.count_max).collect();
+            state.is_claimed = true;
+            (from, exhausted, unacked)
         };
-        let mut taken = Claimed::new(self, queue, true);
-        if !tried_out.is_empty() {
-            taken.again = tried_out.into_iter().map(not_read).collect();
-            found.is_busy = true;
-            return self.move_to_dead_letters(asked.pop, taken);
+        let mut claimed = QueueClaim::new(self, queue, true);
+        if !exhausted.is_empty() {
+            claimed.redeliveries = exhausted.into_iter().map(unread_redelivery).collect();
+            fetched.is_busy = true;
+            return self.move_to_dead_letters(fetch.pop, claimed);
         }
-        taken.read = Some((from, from));
-        let read =
-            self.read_new(asked, &mut taken, found).and_then(|()| self.read_open(asked, &open, &mut taken));
+        claimed.read_range = Some((from, from));
+        let read = self
+            .read_new(fetch, &mut claimed, fetched)
+            .and_then(|()| self.read_unacked(fetch, &unacked, &mut claimed));
         if read.is_err() {
             // Otherwise the queue would skip the open messages as unwanted.
-            (taken.read, taken.is_quiet) = (None, true);
+            (claimed.read_range, claimed.skips_wakeup) = (None, true);
         }
         read?;
-        found.rest += end.saturating_sub(from);
-        found.add(taken);
+        fetched.rest_count += end.saturating_sub(from);
+        fetched.add(claimed);
         Ok(())
     }
 
     /// Ends the delivery at the first open message that the pop's filter has left out: an earlier pop wanted it. Such a message is
     /// delivered alone, because a consumer that withholds it also withholds those behind it, which would lose their attempts.
-    fn read_open(
+    fn read_unacked(
         &self,
-        asked: &QueueFetch<'_>,
-        open: &[u64],
-        taken: &mut Claimed,
+        fetch: &QueueFetch<'_>,
+        unacked: &[u64],
+        claim: &mut QueueClaim,
     ) -> Result<(), BrokerError> {
-        let QueueName { topic, queue, .. } = &asked.queue.name;
-        let to = taken.read.map_or(0, |(_, to)| to);
-        for &offset in open.iter().filter(|offset| **offset < to) {
-            if let Err(at) = taken.fresh.binary_search_by_key(&offset, |fresh| fresh.offset)
+        let GroupQueue { topic, queue, .. } = &fetch.queue.name;
+        let to = claim.read_range.map_or(0, |(_, to)| to);
+        for &offset in unacked.iter().filter(|offset| **offset < to) {
+            if let Err(at) = claim.fresh.binary_search_by_key(&offset, |fresh| fresh.offset)
                 && let Some(record) = self.message(topic, *queue, offset)?
             {
-                taken.fresh.insert(at, Fresh::new(record)?);
-                taken.fresh.truncate(at.max(1));
+                claim.fresh.insert(at, ClaimedMessage::new(record)?);
+                claim.fresh.truncate(at.max(1));
                 break;
             }
         }
@@ -224,52 +237,57 @@ impl Popper {
     }
 
     /// Locks a queue if a pop may take messages from it now. Otherwise `found` gets the reason.
-    fn lock_to_take<'a>(
+    fn lock_for_claim<'a>(
         &self,
-        asked: &QueueFetch<'a>,
-        found: &mut Found,
-    ) -> Option<MutexGuard<'a, QueueState>> {
-        let QueueFetch { queue, now_ms, .. } = *asked;
+        fetch: &QueueFetch<'a>,
+        fetched: &mut FetchResult,
+    ) -> Option<MutexGuard<'a, LiveQueueState>> {
+        let QueueFetch { queue, now_ms, .. } = *fetch;
         let mut state = queue.lock();
-        if state.is_gone || state.is_taken {
-            found.has_more |= state.is_gone;
-            found.is_busy |= state.is_taken;
+        if state.is_detached || state.is_claimed {
+            fetched.has_more |= state.is_detached;
+            fetched.is_busy |= state.is_claimed;
             return None;
         }
         (state.used_ms, state.has_consumer) = (now_ms, true);
-        let wanted = &asked.pop.wanted;
-        if state.filter.as_ref() != Some(wanted) {
-            state.filter = wanted.is_small().then(|| Arc::clone(wanted));
+        let filter = &fetch.pop.filter;
+        if state.filter.as_ref() != Some(filter) {
+            state.filter = filter.is_small().then(|| Arc::clone(filter));
         }
-        self.parts.table.agree(queue, &mut state);
-        let next = state.consumption.handed_out().max(asked.min);
+        self.parts.table.reconcile_offset(queue, &mut state);
+        let next = state.pop_state.delivered_end().max(fetch.min);
         state.pause =
             state.pause.filter(|pause| next < pause.before_offset && self.parts.runtime.now() < pause.until);
         state.pause.is_none().then_some(state)
     }
 
     /// Reads messages for redelivery and returns their bytes. For a pop, it stops when the response is full.
-    pub(super) fn read_again(
+    pub(super) fn read_redeliveries(
         &self,
-        taken: &mut Claimed,
-        asked: Option<&QueueFetch<'_>>,
+        claim: &mut QueueClaim,
+        fetch: Option<&QueueFetch<'_>>,
     ) -> Result<usize, BrokerError> {
-        let QueueName { topic, queue, .. } = &taken.queue.name;
-        if taken.again.len() > 1 {
-            self.parts.store.will_read(topic, *queue, taken.again.iter().map(|again| again.offset));
+        let GroupQueue { topic, queue, .. } = &claim.queue.name;
+        if claim.redeliveries.len() > 1 {
+            self.parts.store.prefetch(
+                topic,
+                *queue,
+                claim.redeliveries.iter().map(|redelivery| redelivery.offset),
+            );
         }
         let mut bytes = 0;
-        for again in &mut taken.again {
-            if asked.is_some_and(|asked| bytes >= asked.bytes_max) {
+        for redelivery in &mut claim.redeliveries {
+            if fetch.is_some_and(|fetch| bytes >= fetch.bytes_max) {
                 break;
             }
-            let record = self.message(topic, *queue, again.offset).inspect_err(|_| taken.is_quiet = true)?;
+            let record =
+                self.message(topic, *queue, redelivery.offset).inspect_err(|_| claim.skips_wakeup = true)?;
             let more = record.as_ref().map_or(0, Bytes::len);
-            if asked.is_some_and(|asked| !fits_response(asked.bytes_used + bytes, more)) {
+            if fetch.is_some_and(|fetch| !fits_response(fetch.bytes_used + bytes, more)) {
                 break;
             }
             bytes += more;
-            again.read = record.map_or(Read::Deleted, Read::Found);
+            redelivery.read = record.map_or(ReadState::Deleted, ReadState::FetchResult);
         }
         Ok(bytes)
     }
@@ -277,48 +295,48 @@ impl Popper {
     /// Reads new messages until one is wanted.
     fn read_new(
         &self,
-        asked: &QueueFetch<'_>,
-        taken: &mut Claimed,
-        found: &mut Found,
+        fetch: &QueueFetch<'_>,
+        claim: &mut QueueClaim,
+        fetched: &mut FetchResult,
     ) -> Result<(), BrokerError> {
-        let Some((from, mut at)) = taken.read else { return Ok(()) };
-        let room = asked.room.saturating_sub(taken.count()).max(1);
-        for _ in 0..LOOKS_MAX {
-            if at >= asked.end || !taken.fresh.is_empty() {
+        let Some((from, mut at)) = claim.read_range else { return Ok(()) };
+        let count_max = fetch.count_max.saturating_sub(claim.count()).max(1);
+        for _ in 0..EMPTY_READS_MAX {
+            if at >= fetch.end || !claim.fresh.is_empty() {
                 break;
             }
-            let QueueName { group, topic, queue } = &asked.queue.name;
-            let mut read = self.read(asked, at, room)?;
-            if !fits_response(asked.bytes_used + taken.bytes(), read.bytes) {
+            let GroupQueue { group, topic, queue } = &fetch.queue.name;
+            let mut read = self.read(fetch, at, count_max)?;
+            if !fits_response(fetch.bytes_used + claim.bytes(), read.bytes) {
                 break;
             }
             let stop =
-                asked.mixed.and_then(|mixed| self.parts.clients.apply_mixed(group, topic, mixed, &mut read));
-            for record in records(&read.slices).filter(|record| asked.pop.tags.matches(record)) {
-                taken.fresh.push(Fresh::new(record)?);
+                fetch.mixed.and_then(|mixed| self.parts.clients.apply_mixed(group, topic, mixed, &mut read));
+            for record in split_records(&read.slices).filter(|record| fetch.pop.tags.matches(record)) {
+                claim.fresh.push(ClaimedMessage::new(record)?);
             }
             if read.next_begin_offset <= at {
-                found.left.extend(stop.map(|record| (*queue, record)));
+                fetched.left_for_others.extend(stop.map(|record| (*queue, record)));
                 return Ok(());
             }
             at = read.next_begin_offset;
-            taken.read = Some((from, at));
+            claim.read_range = Some((from, at));
         }
-        found.has_more |= at < asked.end && taken.fresh.is_empty();
+        fetched.has_more |= at < fetch.end && claim.fresh.is_empty();
         Ok(())
     }
 
-    fn read(&self, asked: &QueueFetch<'_>, offset: u64, count_max: usize) -> Result<ReadResult, BrokerError> {
-        let wanted = asked.mixed.map_or(&asked.pop.wanted, |mixed| &mixed.wanted);
-        let tags = |tags_code: i64| wanted.matches_tags(tags_code);
-        let by_properties = wanted.reads_messages().then(|| Arc::clone(wanted) as Arc<dyn PropertiesFilter>);
+    fn read(&self, fetch: &QueueFetch<'_>, offset: u64, count_max: usize) -> Result<ReadResult, BrokerError> {
+        let filter = fetch.mixed.map_or(&fetch.pop.filter, |mixed| &mixed.read_filter);
+        let tags = |tags_code: i64| filter.matches_tags(tags_code);
+        let by_properties = filter.reads_messages().then(|| Arc::clone(filter) as Arc<dyn PropertiesFilter>);
         let mut read = self.read_queue(&ReadRequest {
-            topic: asked.pop.topic.name(),
-            queue_id: asked.queue.name.queue,
+            topic: fetch.pop.topic.name(),
+            queue_id: fetch.queue.name.queue,
             queue_offset: offset,
             count_max,
             bytes_max: None,
-            tags: matches!(**wanted, Wanted::Tags(_)).then_some(&tags as &TagsFilter<'_>),
+            tags: matches!(**filter, SubscriptionFilter::Tags(_)).then_some(&tags as &TagsFilter<'_>),
             properties: by_properties.as_ref(),
         })?;
         if matches!(read.status, GetStatus::OffsetOverflowOne | GetStatus::OffsetOverflowBadly) {
@@ -328,28 +346,28 @@ impl Popper {
     }
 
     /// Whether a pop would find something. This changes nothing: it neither creates the group, nor takes a queue from a consumer.
-    pub(super) fn is_there(&self, pop: &Pop, now_ms: i64) -> Result<bool, BrokerError> {
+    pub(super) fn has_messages(&self, pop: &PopRequest, now_ms: i64) -> Result<bool, BrokerError> {
         self.parts.table.count_dormant(now_ms);
         let (group, topic) = (pop.group_name(), pop.topic.name());
-        if self.has_outlived_its_queue(pop) {
+        if self.is_past_expired_queue(pop) {
             return Ok(self.parts.store.max_offset(topic, 0) > 0);
         }
-        for id in asked_queues(&pop.topic, pop.queue) {
+        for id in requested_queues(&pop.topic, pop.queue) {
             let end = self.parts.store.max_offset(topic, id);
             let committed = self.parts.offsets.get(group, topic, id).map(unsigned);
-            let is_there = if let Some(queue) = self.parts.table.find(group, topic, id) {
+            let has_messages = if let Some(queue) = self.parts.table.find(group, topic, id) {
                 let mut state = queue.lock();
-                self.parts.table.agree(&queue, &mut state);
+                self.parts.table.reconcile_offset(&queue, &mut state);
                 let end = self.parts.table.budget.visible_end(&queue, &mut state, end);
-                state.consumption.has_some(pop.attempt_id(), now_ms, end)
+                state.pop_state.has_available(pop.attempt_id(), now_ms, end)
             } else {
-                let name = QueueName { group: group.into(), topic: topic.into(), queue: id };
-                match self.known(&name, committed)? {
-                    Some(mut known) => known.has_some(pop.attempt_id(), now_ms, end),
+                let name = GroupQueue { group: group.into(), topic: topic.into(), queue: id };
+                match self.load_state(&name, committed)? {
+                    Some(mut loaded) => loaded.has_available(pop.attempt_id(), now_ms, end),
                     None => self.parts.store.min_offset(topic, id) < end,
                 }
             };
-            if is_there {
+            if has_messages {
                 return Ok(true);
             }
         }
@@ -358,12 +376,12 @@ impl Popper {
 
     /// The leader's state of a group's queue. A new group begins at `begin`; without `begin` the result is `None`,
     /// and also if the topic or the group does not exist.
-    pub(super) fn queue(
+    pub(super) fn load_queue(
         &self,
         group: &str,
         topic: &str,
         queue: u32,
-        begin: Option<&dyn Fn() -> u64>,
+        initial_offset: Option<&dyn Fn() -> u64>,
         now_ms: i64,
     ) -> Result<Option<Arc<PopQueue>>, BrokerError> {
         let table = &self.parts.table;
@@ -371,71 +389,81 @@ impl Popper {
             if let Some(queue) = table.find(group, topic, queue) {
                 return Ok(Some(queue));
             }
-            let era = table.era();
+            let generation = table.generation();
             if self.topic(topic).is_none() || self.parts.groups.find(group).is_none() {
                 return Ok(None);
             }
-            let name = QueueName { group: group.into(), topic: topic.into(), queue };
+            let name = GroupQueue { group: group.into(), topic: topic.into(), queue };
             let committed = self.parts.offsets.get(group, topic, queue).map(unsigned);
-            let consumption = match (self.known(&name, committed)?, begin) {
-                (Some(known), _) => known,
+            let pop_state = match (self.load_state(&name, committed)?, initial_offset) {
+                (Some(loaded), _) => loaded,
                 // Deliveries of a deleted group of the same name no longer count.
-                (None, Some(begin)) => Consumption::Ordinary(Deliveries::at(begin(), now_ms - 1)),
+                (None, Some(initial_offset)) => {
+                    PopQueueState::Ordinary(Deliveries::new(initial_offset(), now_ms - 1))
+                }
                 (None, None) => return Ok(None),
             };
-            if let Some(queue) = table.add(era, name, consumption, now_ms)? {
+            if let Some(queue) = table.add(generation, name, pop_state, now_ms)? {
                 // The log must know from now on where the group begins.
-                table.note(&queue, &mut queue.lock());
+                table.mark_dirty(&queue, &mut queue.lock());
                 return Ok(Some(queue));
             }
         }
     }
 
     /// A queue's state in the log's tables: of the popped and the committed offset, the larger counts.
-    pub(super) fn known(
+    pub(super) fn load_state(
         &self,
-        name: &QueueName,
+        name: &GroupQueue,
         committed: Option<u64>,
-    ) -> Result<Option<Consumption>, BrokerError> {
-        let kept = match self.parts.table.kept(name) {
-            Some(Persisted::Ordinary(kept)) => {
-                let last = kept.open.last_key_value().map(|(offset, last)| (*offset, last.popped_ms));
-                let is_right = self.is_of_queue(name, kept.next, last)?;
-                is_right.then(|| Consumption::Ordinary(Deliveries::kept(kept.next, kept.since_ms, kept.open)))
+    ) -> Result<Option<PopQueueState>, BrokerError> {
+        let persisted = match self.parts.table.persisted_queue(name) {
+            Some(PersistedQueue::Ordinary(persisted)) => {
+                let last = persisted.open.last_key_value().map(|(offset, last)| (*offset, last.popped_ms));
+                let is_valid = self.belongs_to_queue(name, persisted.next, last)?;
+                is_valid.then(|| {
+                    PopQueueState::Ordinary(Deliveries::from_persisted(
+                        persisted.next,
+                        persisted.since_ms,
+                        persisted.open,
+                    ))
+                })
             }
-            Some(Persisted::Ordered(fifo)) => {
+            Some(PersistedQueue::Ordered(fifo)) => {
                 let message = fifo.end().checked_sub(1).map(|offset| (offset, fifo.last.popped_ms));
                 let message = message.filter(|(_, popped_ms)| *popped_ms > 0);
-                let is_right = self.is_of_queue(name, fifo.end(), message)?;
-                is_right.then_some(Consumption::Ordered(fifo))
+                let is_valid = self.belongs_to_queue(name, fifo.end(), message)?;
+                is_valid.then_some(PopQueueState::Ordered(fifo))
             }
             None => None,
         };
-        Ok(match (kept, committed) {
-            (Some(mut kept), committed) => {
-                kept.done_before(committed.unwrap_or(0));
-                Some(kept)
+        Ok(match (persisted, committed) {
+            (Some(mut persisted), committed) => {
+                persisted.ack_before(committed.unwrap_or(0));
+                Some(persisted)
             }
-            (None, Some(committed)) => Some(Consumption::Ordinary(Deliveries::at(committed, 0))),
+            (None, Some(committed)) => Some(PopQueueState::Ordinary(Deliveries::new(committed, 0))),
             (None, None) => None,
         })
     }
 
     /// Whether deliveries belong to this queue, and not to one of a deleted topic of the same name.
-    fn is_of_queue(
+    fn belongs_to_queue(
         &self,
-        name: &QueueName,
+        name: &GroupQueue,
         next: u64,
         last: Option<(u64, i64)>,
     ) -> Result<bool, BrokerError> {
         if next > self.parts.store.max_offset(&name.topic, name.queue) {
             return Ok(false);
         }
-        last.map_or(Ok(true), |(offset, popped_ms)| self.is_older(&name.topic, name.queue, offset, popped_ms))
+        last.map_or(Ok(true), |(offset, popped_ms)| {
+            self.was_stored_before(&name.topic, name.queue, offset, popped_ms)
+        })
     }
 
     /// Whether the message at this offset was stored before a pop at this time. True for a message that the log has deleted.
-    pub(super) fn is_older(
+    pub(super) fn was_stored_before(
         &self,
         topic: &str,
         queue: u32,
@@ -449,19 +477,19 @@ impl Popper {
 
 /// Gives back the redeliveries that are for members with another filter; returns whether there were any. A remoting client would
 /// acknowledge them unseen.
-fn leave_redeliveries(mixed: &MixedRead, taken: &mut Claimed) -> bool {
-    let mut has_left = false;
-    for again in &mut taken.again {
-        if let Read::Found(record) = &again.read
+fn leave_redeliveries(mixed: &MixedRead, claim: &mut QueueClaim) -> bool {
+    let mut has_left_for_others = false;
+    for redelivery in &mut claim.redeliveries {
+        if let ReadState::FetchResult(record) = &redelivery.read
             && mixed.stops_at(record)
         {
-            has_left = true;
-            again.read = Read::NotYet;
+            has_left_for_others = true;
+            redelivery.read = ReadState::Pending;
         }
     }
-    has_left
+    has_left_for_others
 }
 
-fn not_read((offset, last): (u64, Delivery)) -> Again {
-    Again { offset, last, read: Read::NotYet }
+fn unread_redelivery((offset, last): (u64, Delivery)) -> ClaimedRedelivery {
+    ClaimedRedelivery { offset, last, read: ReadState::Pending }
 }

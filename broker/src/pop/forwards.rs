@@ -7,22 +7,22 @@ use std::collections::HashSet;
 
 use tokio::sync::watch;
 
-use super::owner::Target;
+use super::delivery_owner::AckTarget;
 
 /// The keys of the messages that have a forward in flight.
 #[derive(Debug, Default)]
-pub(super) struct Forwards(watch::Sender<HashSet<u64>>);
+pub(super) struct DeadLetterForwards(watch::Sender<HashSet<u64>>);
 
 /// Keeps other forwards of a message waiting until it is dropped.
 #[derive(Debug)]
 pub(super) struct ForwardGuard<'a> {
-    forwards: &'a Forwards,
+    forwards: &'a DeadLetterForwards,
     key: u64,
 }
 
-impl Forwards {
+impl DeadLetterForwards {
     /// Waits until no other forward of this message is in flight.
-    pub(super) async fn lock(&self, target: Target<'_>) -> ForwardGuard<'_> {
+    pub(super) async fn lock(&self, target: AckTarget<'_>) -> ForwardGuard<'_> {
         let key = target.message_key();
         while !self.0.send_if_modified(|keys| keys.insert(key)) {
             let mut in_flight = self.0.subscribe();
@@ -50,11 +50,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_repeated_forward_runs_when_the_first_one_has_ended_and_holds_up_no_other_message() {
-        let forwards = Forwards::default();
+        let forwards = DeadLetterForwards::default();
         let name = Text::from("name");
         let target = |offset| {
             let id = DeliveryId { popped_ms: 1, is_ordered: false, queue: 0, offset };
-            Target { group: &name, topic: &name, lite_topic: "", id, expires: false }
+            AckTarget { group: &name, topic: &name, lite_topic: "", id, expires: false }
         };
         let first = forwards.lock(target(0)).await;
         let mut repeated = pin!(forwards.lock(target(0)));

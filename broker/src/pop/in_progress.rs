@@ -3,35 +3,36 @@
 //! The stored state has no flag for that. Always true: an invisible time that a consumer has changed does not end a whole number of
 //! seconds after the delivery. A receive that asks for a fraction of a second looks the same, so retention keeps its messages.
 
-use progress::{Answer, Delivery, Holder};
+use progress::{AckAction, Delivery, LeaseOwner};
 
 const SECOND_MS: i64 = 1_000;
 /// A consumer that holds a delivery for longer probably retries it by itself. Source: RocketMQ's default `consumeTimeout`.
-const STUCK_AFTER_MS: i64 = 15 * 60 * SECOND_MS;
+const STUCK_TIMEOUT_MS: i64 = 15 * 60 * SECOND_MS;
 
 fn is_whole_seconds(popped_ms: i64, visible_ms: i64) -> bool {
     visible_ms.saturating_sub(popped_ms) % SECOND_MS == 0
 }
 
 /// Adds a millisecond to a changed invisible time that would look like that of the receive.
-pub(crate) fn mark_retry(answer: Answer, popped_ms: i64, now_ms: i64) -> Answer {
-    match answer {
-        Answer::After(ms @ 1..) if is_whole_seconds(popped_ms, now_ms.saturating_add(ms)) => {
-            Answer::After(ms.saturating_add(1))
+pub(crate) fn mark_retry(action: AckAction, popped_ms: i64, now_ms: i64) -> AckAction {
+    match action {
+        AckAction::RetryAfter(ms @ 1..) if is_whole_seconds(popped_ms, now_ms.saturating_add(ms)) => {
+            AckAction::RetryAfter(ms.saturating_add(1))
         }
-        answer => answer,
+        action => action,
     }
 }
 
 /// Whether the consumer still holds the message. The end of a lease does not count, because followers may not know it.
 pub(crate) fn is_with_consumer(last: &Delivery, now_ms: i64) -> bool {
-    let is_unchanged = last.held_by != Holder::SUSPENDED && is_whole_seconds(last.popped_ms, last.visible_ms);
+    let is_unchanged =
+        last.held_by != LeaseOwner::SUSPENDED && is_whole_seconds(last.popped_ms, last.visible_ms);
     last.held_by.is_client() || (is_unchanged && now_ms < last.visible_ms)
 }
 
 /// Whether none of the open messages of an ordered delivery has failed. Retention treats them like the group's backlog.
-pub(crate) fn is_in_progress(mut open: impl Iterator<Item = Delivery>, now_ms: i64) -> bool {
-    open.all(|last| {
-        last.count == 1 && is_with_consumer(&last, now_ms) && now_ms - last.popped_ms < STUCK_AFTER_MS
+pub(crate) fn is_in_progress(mut unacked: impl Iterator<Item = Delivery>, now_ms: i64) -> bool {
+    unacked.all(|last| {
+        last.count == 1 && is_with_consumer(&last, now_ms) && now_ms - last.popped_ms < STUCK_TIMEOUT_MS
     })
 }

@@ -10,19 +10,19 @@ use std::sync::Arc;
 
 use disk::{Bug, planted};
 use progress::{
-    Answer, DeliveryId, Holder, LEASE_MS, LEASES_MAX, ORDERED, RENEWED_MS_MAX, RETURNED_AFTER_MS, Receipt,
-    revive_queue,
+    AckAction, DeliveryId, LEASE_MS, LEASES_MAX, LeaseOwner, ORDER_REVIVE_QUEUE, RENEW_MS_MAX,
+    RETURN_DELAY_MS, ReceiptHandle, revive_queue,
 };
 use protocol::Text;
 use protocol::header::HeldMessagesRequestHeader;
 
-use super::owner::{DeliveredMessage, DeliveryOwner};
-use super::popper::Popper;
+use super::delivery_owner::{DeliveredMessage, DeliveryOwner};
+use super::service::PopService;
 use crate::error::BrokerError;
 use crate::request::{self, Request, success};
 
 /// Which deliveries [`LeaseAction::Revoke`] concerns. After a longer break the leases have run out.
-const REVOKED_MS: i64 = LEASE_MS + 5_000;
+const REVOKE_WINDOW_MS: i64 = LEASE_MS + 5_000;
 /// In a request: stands for the client's connection to a proxy that balances calls, if the proxy names it.
 pub(crate) const VIA: &str = "via";
 
@@ -57,7 +57,7 @@ impl LeaseAction {
     }
 
     /// The action with this name.
-    pub(crate) fn named(name: &str) -> Result<Self, BrokerError> {
+    pub(crate) fn from_name(name: &str) -> Result<Self, BrokerError> {
         [Self::Confirm, Self::Renew, Self::Revoke, Self::Release, Self::Return]
             .into_iter()
             .find(|action| action.name() == name)
@@ -80,20 +80,20 @@ pub(crate) struct LeaseRequest<'a, I> {
 
 impl<I: Iterator<Item = DeliveredMessage>> LeaseRequest<'_, I> {
     /// Does what it asks for. A message for which that fails keeps its invisible time.
-    pub(crate) fn serve<O: DeliveryOwner>(self, owner: &Arc<O>, request: &Request) -> request::Answer {
+    pub(crate) fn serve<O: DeliveryOwner>(self, owner: &Arc<O>, request: &Request) -> request::HandlerResult {
         let (Self { group, client, action, listed }, in_flight) = (self, owner.in_flight());
-        let (listed, holder) = (listed.take(LEASES_MAX), Holder::of(Some(client)));
+        let (listed, lease_owner) = (listed.take(LEASES_MAX), LeaseOwner::from_client_id(Some(client)));
         let runtime = &owner.dead_letters().writer.runtime;
         let via = request.command.ext_fields.get(VIA).and_then(|via| via.parse().ok());
         let lease = |mut messages: Vec<DeliveredMessage>, ms, via| {
-            messages.retain(|message| owner.renew(message.in_group(group), ms, holder));
-            in_flight.leases.lock().add((group, holder), via, messages, runtime.now());
+            messages.retain(|message| owner.renew(message.in_group(group), ms, lease_owner));
+            in_flight.leases.lock().add((group, lease_owner), via, messages, runtime.now());
         };
-        let answer = |message: DeliveredMessage, answer| owner.answer(message.in_group(group), answer, drop);
-        let started_at = in_flight.returns.lock().hear(group, holder, runtime.now());
+        let ack = |message: DeliveredMessage, ack| owner.apply_ack(message.in_group(group), ack, drop);
+        let started_at = in_flight.returns.lock().touch(group, lease_owner, runtime.now());
         match action {
             LeaseAction::Confirm if planted(Bug::LeaseWithoutHeartbeat) => {
-                lease(listed.collect(), RENEWED_MS_MAX, via)
+                lease(listed.collect(), RENEW_MS_MAX, via)
             }
             LeaseAction::Renew if planted(Bug::UnconfirmedRenewed) => {
                 lease(owner.leased_to(group, client)?, LEASE_MS, via)
@@ -102,22 +102,25 @@ impl<I: Iterator<Item = DeliveredMessage>> LeaseRequest<'_, I> {
             LeaseAction::Confirm => lease(listed.collect(), LEASE_MS, via),
             LeaseAction::Renew => {
                 for via in via.map(Some).into_iter().chain([None]) {
-                    let leased = in_flight.leases.lock().take((group, holder), via, runtime.now());
+                    let leased = in_flight.leases.lock().take((group, lease_owner), via, runtime.now());
                     lease(leased, LEASE_MS, via);
                 }
             }
             LeaseAction::Revoke => {
-                let since_ms = runtime.unix_ms() - REVOKED_MS;
-                in_flight.leases.lock().revoke((group, holder), |message| message.id.popped_ms >= since_ms);
+                let since_ms = runtime.unix_ms() - REVOKE_WINDOW_MS;
+                in_flight
+                    .leases
+                    .lock()
+                    .revoke((group, lease_owner), |message| message.id.popped_ms >= since_ms);
             }
             LeaseAction::Release => {
                 let leased = owner.leased_to(group, client)?;
-                let answers = in_flight.returns.lock().release(group, &leased, started_at, runtime.now());
-                leased.into_iter().zip(answers).for_each(|(message, returned)| answer(message, returned));
+                let actions = in_flight.returns.lock().release(group, &leased, started_at, runtime.now());
+                leased.into_iter().zip(actions).for_each(|(message, returned)| ack(message, returned));
             }
             LeaseAction::Return => listed
                 .filter(|message| !in_flight.attempts.lock().is_repeated(group, message.id.popped_ms))
-                .for_each(|message| answer(message, Answer::Suspend(RETURNED_AFTER_MS))),
+                .for_each(|message| ack(message, AckAction::Suspend(RETURN_DELAY_MS))),
         }
         Ok(success())
     }
@@ -127,8 +130,8 @@ impl<I: Iterator<Item = DeliveredMessage>> LeaseRequest<'_, I> {
 /// in the commit log is not used.
 impl DeliveredMessage {
     /// The delivery that a receipt handle names.
-    pub(crate) fn of_handle(topic: &str, handle: &str) -> Option<Self> {
-        let Receipt { id, lite_topic, .. } = Receipt::parse(handle)?;
+    pub(crate) fn from_handle(topic: &str, handle: &str) -> Option<Self> {
+        let ReceiptHandle { id, lite_topic, .. } = ReceiptHandle::parse(handle)?;
         Some(Self { topic: topic.into(), lite_topic: lite_topic.unwrap_or_default().into(), id })
     }
 
@@ -145,7 +148,7 @@ impl DeliveredMessage {
         std::str::from_utf8(body).unwrap_or_default().lines().filter_map(|line| {
             let mut words = line.split(' ');
             let popped_ms = words.next()?.parse().ok()?;
-            let is_ordered = words.next()?.parse::<i32>().ok()? == ORDERED;
+            let is_ordered = words.next()?.parse::<i32>().ok()? == ORDER_REVIVE_QUEUE;
             let (queue, offset) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
             let id = DeliveryId { popped_ms, is_ordered, queue, offset };
             Some(Self { topic: words.nth(1)?.into(), lite_topic: Box::default(), id })
@@ -154,15 +157,16 @@ impl DeliveredMessage {
 }
 
 /// HELD_MESSAGES.
-pub(super) fn held_messages(popper: &Arc<Popper>, request: &Request) -> request::Answer {
-    let HeldMessagesRequestHeader { consumer_group: group, held_by } = request.header()?;
-    popper.check_lease()?;
-    let action = LeaseAction::named(request.command.ext_fields.get(LeaseAction::FIELD).unwrap_or_default())?;
+pub(super) fn held_messages(pop_service: &Arc<PopService>, request: &Request) -> request::HandlerResult {
+    let HeldMessagesRequestHeader { consumer_group: group, held_by: client_id } = request.header()?;
+    pop_service.check_lease()?;
+    let action =
+        LeaseAction::from_name(request.command.ext_fields.get(LeaseAction::FIELD).unwrap_or_default())?;
     LeaseRequest {
         group: &group,
-        client: &held_by,
+        client: &client_id,
         action,
         listed: DeliveredMessage::parse_all(request.body()),
     }
-    .serve(popper, request)
+    .serve(pop_service, request)
 }

@@ -6,18 +6,18 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use protocol::light;
-use protocol::message::patch_place;
+use protocol::light_queue;
+use protocol::message::patch_queue_position;
 use store::{ReadRequest, ReadResult};
 
-use super::popper::{Pop, Popper};
+use super::service::{PopRequest, PopService};
 use crate::consumer_offset::OffsetChange;
 use crate::error::BrokerError;
 use crate::log::LogError;
 use crate::request::unsigned;
 use crate::topic::Topic;
 
-impl Popper {
+impl PopService {
     /// A topic of the table, or a light queue.
     pub(super) fn topic(&self, name: &str) -> Option<Arc<Topic>> {
         let parts = &self.parts;
@@ -25,7 +25,7 @@ impl Popper {
     }
 
     pub(super) fn is_light(&self, topic: &str, queue: u32) -> bool {
-        light::is_light(topic) && queue == 0 && self.parts.store.find_queue(topic, queue).is_none()
+        light_queue::is_light(topic) && queue == 0 && self.parts.store.find_queue(topic, queue).is_none()
     }
 
     /// Reads a queue of any kind.
@@ -35,7 +35,7 @@ impl Popper {
         }
         let (mut read, offsets) = self.parts.store.read_light(request)?;
         for (record, offset) in read.slices.iter_mut().zip(offsets) {
-            *record = placed_at(record, offset);
+            *record = with_queue_offset(record, offset);
         }
         Ok(read)
     }
@@ -51,37 +51,39 @@ impl Popper {
                 offset,
             )?);
         }
-        Ok(record.map(|record| if self.is_light(topic, queue) { placed_at(&record, offset) } else { record }))
+        Ok(record.map(
+            |record| if self.is_light(topic, queue) { with_queue_offset(&record, offset) } else { record },
+        ))
     }
 
     /// Whether the pop's group stands beyond the end of its light queue, which has therefore expired.
-    pub(super) fn has_outlived_its_queue(&self, pop: &Pop) -> bool {
+    pub(super) fn is_past_expired_queue(&self, pop: &PopRequest) -> bool {
         if !pop.topic.is_light() {
             return false;
         }
         let (parts, group, topic) = (&self.parts, pop.group_name(), pop.topic.name());
         let live = parts.table.find(group, topic, 0);
-        let live = live.filter(|_| parts.offsets.waiting_reset(group, topic, 0).is_none());
-        let handed_out = live.map(|queue| queue.lock().consumption.handed_out());
-        let reached = handed_out.max(parts.offsets.get(group, topic, 0).map(unsigned));
+        let live = live.filter(|_| parts.offsets.pending_reset(group, topic, 0).is_none());
+        let delivered_end = live.map(|queue| queue.lock().pop_state.delivered_end());
+        let reached = delivered_end.max(parts.offsets.get(group, topic, 0).map(unsigned));
         reached.is_some_and(|reached| reached > parts.store.max_offset(topic, 0))
     }
 
     /// Resets the pop's group to the first message of its light queue, and then runs the pop again.
-    pub(super) fn begin_light_queue_again(self: &Arc<Self>, pop: Pop) {
+    pub(super) fn restart_light_queue(self: &Arc<Self>, pop: PopRequest) {
         let (group, topic) = (pop.group_name().to_owned(), pop.topic.name().to_owned());
         let reset = OffsetChange::Reset { group, topic, offsets: [(0, 0)].into() };
-        let there = Arc::clone(self);
-        let done = Box::new(move |outcome: Result<(), LogError>| match outcome {
-            Ok(()) => there.start(pop),
-            Err(error) => pop.reply.answer(Err(error.into())),
+        let this = Arc::clone(self);
+        let done = Box::new(move |result: Result<(), LogError>| match result {
+            Ok(()) => this.submit(pop),
+            Err(error) => pop.reply.respond(Err(error.into())),
         });
         self.parts.log.propose(&[reset.into()], done);
     }
 }
 
-fn placed_at(record: &[u8], offset: u64) -> Bytes {
+fn with_queue_offset(record: &[u8], offset: u64) -> Bytes {
     let mut copy = BytesMut::from(record);
-    patch_place(&mut copy, 0, offset);
+    patch_queue_position(&mut copy, 0, offset);
     copy.freeze()
 }

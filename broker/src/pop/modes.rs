@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, RequestMode};
 use crate::state::{
-    Change, Deleted, Effect, Keep, StateError, Table, TableFile, TableId, as_text, decode, pretty, read_file,
+    Change, DeletedObject, Effect, Persistence, StateError, Table, TableFile, TableId, as_text, decode,
+    pretty, read_file,
 };
 
 /// The table's number in the log.
@@ -42,7 +43,7 @@ fn set(modes: &mut Modes, SetMode(mode): SetMode) {
 #[derive(Debug, Default)]
 pub(crate) struct RequestModes {
     modes: RwLock<Modes>,
-    changes: AtomicU64,
+    revision: AtomicU64,
 }
 
 impl RequestModes {
@@ -51,7 +52,12 @@ impl RequestModes {
     }
 
     /// How a group consumes a topic: as it was set, or else by default. Retry topics are always pulled.
-    pub(super) fn of(&self, config: &Config, topic: &str, group: &str) -> SetMessageRequestModeRequestBody {
+    pub(super) fn effective(
+        &self,
+        config: &Config,
+        topic: &str,
+        group: &str,
+    ) -> SetMessageRequestModeRequestBody {
         self.get(topic, group).unwrap_or_else(|| {
             let mut mode = SetMessageRequestModeRequestBody::default();
             let pops =
@@ -65,7 +71,7 @@ impl RequestModes {
 
     /// Whether the consumers of a group are told to pop a topic.
     pub(crate) fn pops(&self, config: &Config, topic: &str, group: &str) -> bool {
-        self.of(config, topic, group).mode == POP
+        self.effective(config, topic, group).mode == POP
     }
 
     /// How many groups and topics have a mode.
@@ -82,7 +88,7 @@ impl RequestModes {
         let mut modes = self.modes.write();
         let differs = *modes != body.message_request_mode_map;
         *modes = body.message_request_mode_map;
-        self.changes.fetch_add(u64::from(differs), Relaxed);
+        self.revision.fetch_add(u64::from(differs), Relaxed);
         Ok(differs)
     }
 }
@@ -94,23 +100,23 @@ impl Table for RequestModes {
 
     fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
         set(&mut self.modes.write(), decode(TABLE, change)?);
-        self.changes.fetch_add(1, Relaxed);
+        self.revision.fetch_add(1, Relaxed);
         Ok(Vec::new())
     }
 
-    fn forget(&self, deleted: Deleted<'_>) {
+    fn remove_deleted(&self, deleted: DeletedObject<'_>) {
         let mut modes = self.modes.write();
         let before = modes.values().map(BTreeMap::len).sum::<usize>();
         match deleted {
-            Deleted::Topic(topic) => drop(modes.remove(topic)),
-            Deleted::Group(group) => {
+            DeletedObject::Topic(topic) => drop(modes.remove(topic)),
+            DeletedObject::Group(group) => {
                 modes.values_mut().for_each(|groups| drop(groups.remove(group)));
                 modes.retain(|_, groups| !groups.is_empty());
             }
-            Deleted::Offsets(_) => {}
+            DeletedObject::Offsets(_) => {}
         }
         let is_changed = modes.values().map(BTreeMap::len).sum::<usize>() != before;
-        self.changes.fetch_add(u64::from(is_changed), Relaxed);
+        self.revision.fetch_add(u64::from(is_changed), Relaxed);
     }
 
     fn snapshot(&self) -> Vec<u8> {
@@ -144,8 +150,8 @@ impl TableFile for RequestModes {
         true
     }
 
-    fn keep(&self) -> Keep {
-        Keep::BeforeSeen
+    fn persistence(&self) -> Persistence {
+        Persistence::WriteAhead
     }
 
     fn text_after(&self, changes: &[&[u8]]) -> Result<Option<Vec<u8>>, StateError> {
@@ -162,8 +168,8 @@ impl TableFile for RequestModes {
         pretty(&self.snapshot())
     }
 
-    fn changes(&self) -> u64 {
-        self.changes.load(Relaxed)
+    fn revision(&self) -> u64 {
+        self.revision.load(Relaxed)
     }
 
     fn load(&self, text: &[u8]) -> Result<bool, StateError> {
@@ -186,26 +192,26 @@ mod tests {
             ..Default::default()
         };
         modes.apply(&Change::from(SetMode(pulls)).bytes).unwrap();
-        let asked = [("T", "G"), ("T", "H"), ("%RETRY%G", "G")];
-        assert_eq!(asked.map(|(topic, group)| modes.pops(&config, topic, group)), [true, false, false]);
+        let cases = [("T", "G"), ("T", "H"), ("%RETRY%G", "G")];
+        assert_eq!(cases.map(|(topic, group)| modes.pops(&config, topic, group)), [true, false, false]);
     }
 
     #[test]
     fn a_mode_goes_with_its_topic_and_with_its_group() {
         let modes = RequestModes::default();
-        for deleted in [Deleted::Topic("T"), Deleted::Group("G")] {
+        for deleted in [DeletedObject::Topic("T"), DeletedObject::Group("G")] {
             let mode = SetMessageRequestModeRequestBody {
                 topic: "T".into(),
                 consumer_group: "G".into(),
                 ..SetMessageRequestModeRequestBody::default()
             };
             modes.apply(&Change::from(SetMode(mode)).bytes).unwrap();
-            modes.forget(Deleted::Topic("U"));
+            modes.remove_deleted(DeletedObject::Topic("U"));
             assert!(modes.get("T", "G").is_some());
-            let before = modes.changes();
-            modes.forget(deleted);
+            let before = modes.revision();
+            modes.remove_deleted(deleted);
             assert!(modes.get("T", "G").is_none() && modes.body().message_request_mode_map.is_empty());
-            assert!(modes.changes() > before, "its file is written");
+            assert!(modes.revision() > before, "its file is written");
         }
     }
 }

@@ -6,9 +6,9 @@
 //! that offset, repeats messages and loses none. The log gets ordinary differences with a later `since_ms`, which replace a queue's
 //! state on replicas of every release.
 
-use progress::{ChangeBatch, Consumption, Deliveries, Delivery, Holder, Persisted, QueueName};
+use progress::{Deliveries, Delivery, GroupQueue, LeaseOwner, PersistedQueue, PopChangeBatch, PopQueueState};
 
-use super::floor::is_waiting;
+use super::retention_pin::is_pinned;
 use super::table::{PopTable, changes_of};
 use crate::consumer_offset::OffsetChange;
 use crate::log::LogError;
@@ -20,17 +20,19 @@ use crate::state::Change;
 pub(crate) struct PopPosition {
     pub(crate) is_ordered: bool,
     /// The oldest message that a consumer holds, or that waits for its retry.
-    pub(crate) first_open: i64,
+    #[serde(rename = "first_open")]
+    pub(crate) first_unacked: i64,
     /// The first message that was never delivered.
     pub(crate) next: i64,
     /// The number of open messages.
-    pub(crate) open: i64,
+    #[serde(rename = "open")]
+    pub(crate) unacked: i64,
 }
 
 impl PopPosition {
     /// Whether a message behind the first open one is done.
     pub(crate) fn has_acknowledged(&self) -> bool {
-        self.first_open + self.open < self.next
+        self.first_unacked + self.unacked < self.next
     }
 }
 
@@ -38,24 +40,24 @@ impl PopTable {
     /// `None` if the consumer offset is the group's position.
     pub(crate) fn position(&self, group: &str, topic: &str, queue: u32) -> Option<PopPosition> {
         let committed = self.committed_unless_reset((group, topic, queue))?;
-        self.look((group, topic, queue), |is_ordered, next, open| {
-            let mut open = open.filter(|(offset, _)| (committed..next).contains(offset));
-            let first_open = signed(open.next()?.0);
+        self.with_queue((group, topic, queue), |is_ordered, next, unacked| {
+            let mut unacked = unacked.filter(|(offset, _)| (committed..next).contains(offset));
+            let first_unacked = signed(unacked.next()?.0);
             Some(PopPosition {
                 is_ordered,
-                first_open,
+                first_unacked,
                 next: signed(next),
-                open: signed(1 + open.count() as u64),
+                unacked: signed(1 + unacked.count() as u64),
             })
         })?
     }
 
     /// The position of a group whose oldest open message retention still keeps, if need be as a copy.
-    pub(crate) fn position_behind_retry(&self, queue: (&str, &str, u32), now_ms: i64) -> Option<i64> {
+    pub(crate) fn position_past_retry(&self, queue: (&str, &str, u32), now_ms: i64) -> Option<i64> {
         let committed = self.committed_unless_reset(queue)?;
-        self.look(queue, |_, next, mut open| {
-            let (_, last) = open.find(|(offset, _)| *offset >= committed)?;
-            is_waiting(&last, now_ms).then_some(signed(next))
+        self.with_queue(queue, |_, next, mut unacked| {
+            let (_, last) = unacked.find(|(offset, _)| *offset >= committed)?;
+            is_pinned(&last, now_ms).then_some(signed(next))
         })?
     }
 
@@ -63,69 +65,71 @@ impl PopTable {
     /// attempts, times and receipts. Returns the changes that tell the next leader; `None` if no such message is open.
     pub(crate) fn rewind(
         &self,
-        name: &QueueName,
+        name: &GroupQueue,
         offset: u64,
         now_ms: i64,
     ) -> Result<Option<Vec<Change>>, LogError> {
         let before = self.find(&name.group, &name.topic, name.queue);
         let mut state = before.as_ref().map(|queue| queue.lock());
-        if state.as_ref().is_some_and(|state| state.is_gone || state.is_resetting) {
+        if state.as_ref().is_some_and(|state| state.is_detached || state.is_resetting) {
             return Err(LogError::Busy);
         }
-        let kept = self.kept(name);
-        let mut since_ms = match &kept {
-            Some(Persisted::Ordinary(kept)) => now_ms.max(kept.since_ms + 1),
-            Some(Persisted::Ordered(_)) | None => now_ms,
+        let persisted = self.persisted_queue(name);
+        let mut since_ms = match &persisted {
+            Some(PersistedQueue::Ordinary(persisted)) => now_ms.max(persisted.since_ms + 1),
+            Some(PersistedQueue::Ordered(_)) | None => now_ms,
         };
-        let mut open: Vec<(u64, Delivery)> = match state.as_ref().map(|state| &state.consumption) {
-            Some(Consumption::Ordinary(live)) => {
+        let mut unacked: Vec<(u64, Delivery)> = match state.as_ref().map(|state| &state.pop_state) {
+            Some(PopQueueState::Ordinary(live)) => {
                 since_ms = since_ms.max(live.since_ms() + 1);
-                live.open_from(0).collect()
+                live.unacked_from(0).collect()
             }
-            Some(Consumption::Ordered(_)) => return Err(LogError::Busy),
+            Some(PopQueueState::Ordered(_)) => return Err(LogError::Busy),
             None => {
                 let committed = self.offsets.get(&name.group, &name.topic, name.queue).map_or(0, unsigned);
-                kept.iter().flat_map(|kept| kept.open_from(committed)).collect()
+                persisted.iter().flat_map(|persisted| persisted.unacked_from(committed)).collect()
             }
         };
-        open.retain(|(at, _)| *at < offset);
-        if open.is_empty() {
+        unacked.retain(|(at, _)| *at < offset);
+        if unacked.is_empty() {
             return Ok(None);
         }
         // Pops that are reading the old state deliver nothing.
         let carried = state.as_mut().map(|state| {
-            state.is_gone = true;
+            state.is_detached = true;
             (state.rewound_from, state.has_consumer, state.pause)
         });
         drop(state);
-        let mut deliveries = Deliveries::kept(offset, since_ms, open);
-        let changes = whole(name, &mut deliveries, now_ms);
-        let queue = self.begin_again(name.clone(), Consumption::Ordinary(deliveries), now_ms);
+        let mut deliveries = Deliveries::from_persisted(offset, since_ms, unacked);
+        let changes = replacement_changes(name, &mut deliveries, now_ms);
+        let queue = self.restart_queue(name.clone(), PopQueueState::Ordinary(deliveries), now_ms);
         let queue = queue.ok_or(LogError::Busy)?;
         let mut state = queue.lock();
         (state.rewound_from, state.has_consumer, state.pause) = carried.unwrap_or_default();
-        (state.is_taken, state.is_resetting) = (false, false);
-        self.note(&queue, &mut state);
+        (state.is_claimed, state.is_resetting) = (false, false);
+        self.mark_dirty(&queue, &mut state);
         Ok(Some(changes))
     }
 
     /// The changes that end the target's reset to the source's consumer offset, and give it the source's position and open messages.
-    pub(crate) fn copy_position(&self, source: &str, target: &QueueName, now_ms: i64) -> Vec<Change> {
-        let QueueName { group, topic, queue } = target;
-        let Some(from) = self.offsets.waiting_reset(group, topic, *queue).map(unsigned) else {
+    pub(crate) fn copy_position(&self, source: &str, target: &GroupQueue, now_ms: i64) -> Vec<Change> {
+        let GroupQueue { group, topic, queue } = target;
+        let Some(from) = self.offsets.pending_reset(group, topic, *queue).map(unsigned) else {
             return Vec::new();
         };
-        let copied = self.look((source, &**topic, *queue), |_, next, open| {
-            let open = open.filter(|(offset, _)| (from..next).contains(offset));
+        let copied = self.with_queue((source, &**topic, *queue), |_, next, unacked| {
+            let unacked = unacked.filter(|(offset, _)| (from..next).contains(offset));
             // No consumer of the target holds a message.
             let without_lease = |(offset, last): (u64, Delivery)| {
-                let held_by = if last.held_by.is_client() { Holder::default() } else { last.held_by };
-                (offset, Delivery { held_by, ..last })
+                let owner = if last.held_by.is_client() { LeaseOwner::default() } else { last.held_by };
+                (offset, Delivery { held_by: owner, ..last })
             };
-            Deliveries::kept(next, now_ms, open.map(without_lease))
+            Deliveries::from_persisted(next, now_ms, unacked.map(without_lease))
         });
-        let Some(mut deliveries) = copied.filter(|copied| copied.open_count() > 0) else { return Vec::new() };
-        let mut changes = whole(target, &mut deliveries, now_ms);
+        let Some(mut deliveries) = copied.filter(|copied| copied.unacked_count() > 0) else {
+            return Vec::new();
+        };
+        let mut changes = replacement_changes(target, &mut deliveries, now_ms);
         let ended =
             OffsetChange::TakeReset { group: group.to_string(), topic: topic.to_string(), queue: *queue };
         changes.push(ended.into());
@@ -133,26 +137,26 @@ impl PopTable {
     }
 
     /// Drops the leader's state of these queues: the next pop builds it from the log.
-    pub(crate) fn reload(&self, names: &[QueueName]) {
+    pub(crate) fn reload(&self, names: &[GroupQueue]) {
         self.remove(|name| names.contains(name));
     }
 
     /// Drops the leader's state of a group in a topic. Returns the changes that remove the log's.
-    pub(crate) fn forgetting(&self, group: &str, topic: &str) -> Vec<Change> {
-        let is_gone = |name: &QueueName| &*name.group == group && &*name.topic == topic;
-        self.remove(is_gone);
-        self.removals(is_gone)
+    pub(crate) fn removal_changes(&self, group: &str, topic: &str) -> Vec<Change> {
+        let should_remove = |name: &GroupQueue| &*name.group == group && &*name.topic == topic;
+        self.remove(should_remove);
+        self.removals(should_remove)
     }
 
     fn committed_unless_reset(&self, (group, topic, queue): (&str, &str, u32)) -> Option<u64> {
-        let is_reset = self.offsets.waiting_reset(group, topic, queue).is_some();
+        let is_reset = self.offsets.pending_reset(group, topic, queue).is_some();
         (!is_reset).then(|| self.offsets.get(group, topic, queue).map_or(0, unsigned))
     }
 }
 
 /// The changes that replace the log's state of a queue.
-fn whole(name: &QueueName, deliveries: &mut Deliveries, now_ms: i64) -> Vec<Change> {
-    let mut batch = ChangeBatch::of(0);
-    batch.of_deliveries(name, deliveries, None, now_ms);
+fn replacement_changes(name: &GroupQueue, deliveries: &mut Deliveries, now_ms: i64) -> Vec<Change> {
+    let mut batch = PopChangeBatch::new(0);
+    batch.add_deliveries(name, deliveries, None, now_ms);
     changes_of(batch)
 }

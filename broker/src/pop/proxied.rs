@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use progress::{Holder, ReceiveId};
+use progress::{LeaseOwner, ReceiveId};
 use protocol::RemotingCommand;
 
-use super::owner::InFlight;
+use super::delivery_owner::InFlightState;
 
 /// In a pop: its receive's assignment, number, and age in milliseconds. Endpoints and leaders share no clock.
 const RECEIVE: &str = "receive";
@@ -20,41 +20,41 @@ pub(crate) struct ProxiedCall {
     pub(crate) assignment: u64,
     /// A random one.
     pub(crate) number: u64,
-    pub(crate) began: Instant,
+    pub(crate) started_at: Instant,
 }
 
 impl ProxiedCall {
     /// Names the receive in one of its pops.
-    pub(crate) fn mark(&self, pop: RemotingCommand, now: Instant) -> RemotingCommand {
-        let age_ms = now.saturating_duration_since(self.began).as_millis();
+    pub(crate) fn annotate(&self, pop: RemotingCommand, now: Instant) -> RemotingCommand {
+        let age_ms = now.saturating_duration_since(self.started_at).as_millis();
         pop.with_ext(RECEIVE, &format!("{} {} {age_ms}", self.assignment, self.number))
     }
 
-    fn of(pop: &RemotingCommand, now: Instant) -> Option<Self> {
+    fn from_request(pop: &RemotingCommand, now: Instant) -> Option<Self> {
         let mut words = pop.ext_fields.get(RECEIVE)?.split(' ').map(|word| word.parse::<u64>().ok());
         let (assignment, number, age_ms) = (words.next()??, words.next()??, words.next()??);
-        Some(Self { assignment, number, began: now.checked_sub(Duration::from_millis(age_ms))? })
+        Some(Self { assignment, number, started_at: now.checked_sub(Duration::from_millis(age_ms))? })
     }
 }
 
 /// The same at a leader.
 #[derive(Debug)]
 pub(crate) struct ProxiedReceive {
-    in_flight: Arc<InFlight>,
+    in_flight: Arc<InFlightState>,
     id: ReceiveId,
 }
 
 impl ProxiedReceive {
     /// Notes the receive of a pop of this group, topic and client; `None` if the pop names none.
-    pub(crate) fn note(
-        in_flight: &Arc<InFlight>,
+    pub(crate) fn register(
+        in_flight: &Arc<InFlightState>,
         pop: &RemotingCommand,
         (group, topic, client): (&str, &str, &str),
         now: Instant,
     ) -> Option<Self> {
-        let ProxiedCall { assignment, number, began } = ProxiedCall::of(pop, now)?;
-        let id = ReceiveId::of((group, topic), Holder::of(Some(client)), assignment, number);
-        in_flight.receives.lock().add(id, began);
+        let ProxiedCall { assignment, number, started_at } = ProxiedCall::from_request(pop, now)?;
+        let id = ReceiveId::new((group, topic), LeaseOwner::from_client_id(Some(client)), assignment, number);
+        in_flight.receives.lock().add(id, started_at);
         Some(Self { in_flight: Arc::clone(in_flight), id })
     }
 

@@ -2,11 +2,11 @@
 
 use std::fmt::Write;
 
-use super::popped::Delivered;
+use super::pop_result::PopDelivery;
 
 /// Each has an entry for each queue.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Receipts {
+pub(super) struct ReceiptFields {
     /// For each queue the first offset.
     pub(super) start_offsets: String,
     /// For each queue all offsets, in the order of the messages.
@@ -16,11 +16,11 @@ pub(super) struct Receipts {
 }
 
 /// Marks the topic itself, not the group's retry topic: the first word of each entry in RocketMQ.
-const OF_TOPIC: char = '0';
+const NORMAL_TOPIC: char = '0';
 
-impl Receipts {
+impl ReceiptFields {
     /// The fields for these messages.
-    pub(super) fn of(delivered: &Delivered) -> Self {
+    pub(super) fn from_delivery(delivered: &PopDelivery) -> Self {
         let mut receipts = Self::default();
         let mut counts = delivered.counts.iter().copied();
         for (queue, offsets) in &delivered.offsets {
@@ -40,8 +40,8 @@ impl Receipts {
         separate(&mut self.offsets);
         let list: Vec<String> = offsets.iter().map(u64::to_string).collect();
         // Writing to a string does not fail.
-        let _ = write!(self.start_offsets, "{OF_TOPIC} {queue} {first}");
-        let _ = write!(self.offsets, "{OF_TOPIC} {queue} {}", list.join(","));
+        let _ = write!(self.start_offsets, "{NORMAL_TOPIC} {queue} {first}");
+        let _ = write!(self.offsets, "{NORMAL_TOPIC} {queue} {}", list.join(","));
     }
 
     /// Adds the number of earlier deliveries of an ordered group's messages: one entry for each message that had any, and the
@@ -49,11 +49,11 @@ impl Receipts {
     pub(super) fn add_counts(&mut self, queue: u32, counts: &[(u64, u32)]) {
         for (offset, count) in counts.iter().filter(|(_, count)| *count > 0) {
             separate(&mut self.order_counts);
-            let _ = write!(self.order_counts, "{OF_TOPIC} qo{queue}%{offset} {count}");
+            let _ = write!(self.order_counts, "{NORMAL_TOPIC} qo{queue}%{offset} {count}");
         }
         let fewest = counts.iter().map(|(_, count)| *count).min().unwrap_or(0);
         separate(&mut self.order_counts);
-        let _ = write!(self.order_counts, "{OF_TOPIC} {queue} {fewest}");
+        let _ = write!(self.order_counts, "{NORMAL_TOPIC} {queue} {fewest}");
     }
 }
 
@@ -68,8 +68,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_answer_lists_offsets_as_rocketmq_does() {
-        let mut receipts = Receipts::default();
+    fn the_response_lists_offsets_as_rocketmq_does() {
+        let mut receipts = ReceiptFields::default();
         receipts.add(2, &[7, 5]);
         receipts.add(3, &[]);
         receipts.add(4, &[0]);

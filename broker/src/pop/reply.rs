@@ -2,11 +2,11 @@
 
 use progress::revive_queue;
 use protocol::header::{NotificationResponseHeader, PopMessageResponseHeader};
-use protocol::{RemotingCommand, ResponseCode, Text, own_fields};
+use protocol::{RemotingCommand, ResponseCode, Text, trireme_fields};
 
-use super::popped::{Delivered, Popped};
+use super::pop_result::{PopDelivery, PopResult};
 use super::proxied::{ProxiedReceive, SUPERSEDED};
-use super::receipt_fields::Receipts;
+use super::receipt_fields::ReceiptFields;
 use crate::error::BrokerError;
 use crate::log::LogError;
 use crate::request::{Caller, Reply, Request, Responder, signed, success};
@@ -15,27 +15,29 @@ use crate::request::{Caller, Reply, Request, Responder, signed, success};
 pub(super) fn responder(
     request: Request,
     mut reply: Reply,
-    encode: impl FnOnce(Reply, Result<Popped, BrokerError>) + Send + 'static,
-) -> Responder<Popped> {
+    encode: impl FnOnce(Reply, Result<PopResult, BrokerError>) + Send + 'static,
+) -> Responder<PopResult> {
     Responder::new(request.caller, move |caller: &Caller, popped| {
         if caller.is_held() {
-            reply.note_held();
+            reply.mark_held();
         }
         encode(reply, popped);
     })
 }
 
 /// Answers POP_MESSAGE.
-pub(super) fn answer_pop(
+pub(super) fn respond_pop(
     reply: Reply,
-    outcome: Result<Popped, BrokerError>,
+    result: Result<PopResult, BrokerError>,
     receive: Option<&ProxiedReceive>,
 ) {
     let nothing = |code| Ok(RemotingCommand::response(code));
-    match outcome {
-        Ok(Popped::Messages(delivered)) => {
-            let receipts = Receipts::of(&delivered);
-            let Delivered { popped_ms, invisible_ms, is_ordered, rest, messages, bytes, .. } = delivered;
+    match result {
+        Ok(PopResult::Messages(delivered)) => {
+            let receipts = ReceiptFields::from_delivery(&delivered);
+            let PopDelivery {
+                popped_ms, invisible_ms, is_ordered, rest_count: rest, messages, bytes, ..
+            } = delivered;
             let unless_empty = |text: String| (!text.is_empty()).then(|| Text::from(text));
             let header = PopMessageResponseHeader {
                 pop_time: popped_ms,
@@ -46,39 +48,39 @@ pub(super) fn answer_pop(
                 msg_offset_info: unless_empty(receipts.offsets),
                 order_count_info: unless_empty(receipts.order_counts),
             };
-            let mut found = success().with_header(&header).with_remark("FOUND");
+            let mut response = success().with_header(&header).with_remark("FOUND");
             if delivered.has_uncounted {
-                found.ext_fields.insert(own_fields::REDELIVERED, "true");
+                response.ext_fields.insert(trireme_fields::REDELIVERED, "true");
             }
             if receive.is_some_and(ProxiedReceive::is_superseded) {
-                found.ext_fields.insert(SUPERSEDED, "true");
+                response.ext_fields.insert(SUPERSEDED, "true");
             }
-            reply.answer_slices(found, messages, bytes);
+            reply.respond_slices(response, messages, bytes);
         }
-        Ok(Popped::AttemptOver) => reply.answer(Ok(attempt_over())),
-        Ok(Popped::Full) => reply.answer(nothing(ResponseCode::PollingFull)),
-        Ok(Popped::None | Popped::There) => reply.answer(nothing(ResponseCode::PollingTimeout)),
-        Err(error) => reply.answer(Err(error)),
+        Ok(PopResult::AttemptFinished) => reply.respond(Ok(attempt_finished())),
+        Ok(PopResult::Full) => reply.respond(nothing(ResponseCode::PollingFull)),
+        Ok(PopResult::Empty | PopResult::Available) => reply.respond(nothing(ResponseCode::PollingTimeout)),
+        Err(error) => reply.respond(Err(error)),
     }
 }
 
 /// The answer to a late copy of a receive.
-pub(crate) fn attempt_over() -> RemotingCommand {
-    RemotingCommand::response(ResponseCode::PollingTimeout).with_ext(own_fields::ATTEMPT_OVER, "true")
+pub(crate) fn attempt_finished() -> RemotingCommand {
+    RemotingCommand::response(ResponseCode::PollingTimeout).with_ext(trireme_fields::ATTEMPT_FINISHED, "true")
 }
 
 /// Answers NOTIFICATION, which only asks whether a pop would find something.
-pub(super) fn answer_notification(reply: Reply, outcome: Result<Popped, BrokerError>) {
-    let header = match outcome {
+pub(super) fn respond_notification(reply: Reply, result: Result<PopResult, BrokerError>) {
+    let header = match result {
         Ok(popped) => NotificationResponseHeader {
-            has_msg: matches!(popped, Popped::Messages(_) | Popped::There),
-            polling_full: matches!(popped, Popped::Full),
+            has_msg: matches!(popped, PopResult::Messages(_) | PopResult::Available),
+            polling_full: matches!(popped, PopResult::Full),
         },
         // The client asks again, and then reaches the current leader.
         Err(BrokerError::Log(LogError::NotLeader { .. } | LogError::FenceTimeout)) => {
             NotificationResponseHeader::default()
         }
-        Err(error) => return reply.answer(Err(error)),
+        Err(error) => return reply.respond(Err(error)),
     };
-    reply.answer(Ok(success().with_header(&header)));
+    reply.respond(Ok(success().with_header(&header)));
 }

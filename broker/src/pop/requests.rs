@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use progress::{Answer, DeliveryId, ORDERED};
+use progress::{AckAction, DeliveryId, ORDER_REVIVE_QUEUE};
 use protocol::body::{BatchAck, SubscriptionData};
 use protocol::header::{
     NotificationRequestHeader, PollingInfoRequestHeader, PollingInfoResponseHeader, PopMessageRequestHeader,
@@ -12,116 +12,135 @@ use protocol::header::{
 use protocol::message::MessageView;
 use protocol::{RemotingCommand, RequestCode, Text};
 
-use super::answer_requests::{acknowledge, forward_to_dead_letters, hide};
+use super::ack_requests::{acknowledge, change_invisible, forward_to_dead_letters};
 use super::batch_ack;
-use super::first_pop::Begin;
+use super::delivery_owner::{AckTarget, DeliveredMessage, DeliveryOwner};
+use super::first_pop::InitMode;
 use super::leases::held_messages;
-use super::owner::{DeliveredMessage, DeliveryOwner, Target};
-use super::popper::Popper;
 use super::proxied::ProxiedReceive;
-use super::reply::{answer_notification, answer_pop, responder};
-use crate::beginning::BEGIN;
+use super::reply::{respond_notification, respond_pop, responder};
+use super::service::PopService;
 use crate::client::relay;
+use crate::initial_offset::GROUP_START_STEP;
 use crate::log::LogError;
-use crate::request::{self, Access, Reply, Request, Row, Run, success};
+use crate::request::{self, Access, HandlerSpec, Reply, Request, Runner, success};
 
 /// A longer batch of acknowledgements runs on a worker thread.
-const BATCH_HERE_MAX: usize = 16 << 10;
+const INLINE_BATCH_BYTES_MAX: usize = 16 << 10;
 
-pub(super) fn rows(popper: &Arc<Popper>) -> Vec<Row> {
+pub(super) fn handlers(pop_service: &Arc<PopService>) -> Vec<HandlerSpec> {
     let (change, hold) = (Access::Change, "pollTime");
     vec![
-        Row::new(RequestCode::PopMessage, change, Run::replies(popper, pop))
-            .addressed()
+        HandlerSpec::new(RequestCode::PopMessage, change, Runner::deferred(pop_service, pop))
+            .check_broker_name()
             .held(hold)
-            .taken_back(take_back),
-        Row::new(RequestCode::AckMessage, change, Run::replies(popper, acknowledge)).addressed(),
-        Row::new(RequestCode::BatchAckMessage, change, Run::replies(popper, acknowledge_batch))
-            .addressed_by(batch_ack::other_broker),
-        Row::new(RequestCode::ChangeMessageInvisibleTime, change, Run::replies(popper, hide)).addressed(),
-        Row::new(RequestCode::ForwardToDeadLetters, change, Run::waits(popper, forward_to_dead_letters)),
-        Row::new(RequestCode::Notification, Access::Read, Run::replies(popper, notify)).held(hold).unfenced(),
-        Row::new(RequestCode::HeldMessages, Access::Read, Run::worker(popper, held_messages)).unfenced(),
-        Row::new(RequestCode::PollingInfo, Access::Read, Run::here(popper, polling_info)).unfenced(),
+            .with_undo(undo),
+        HandlerSpec::new(RequestCode::AckMessage, change, Runner::deferred(pop_service, acknowledge))
+            .check_broker_name(),
+        HandlerSpec::new(
+            RequestCode::BatchAckMessage,
+            change,
+            Runner::deferred(pop_service, acknowledge_batch),
+        )
+        .check_broker_name_with(batch_ack::foreign_broker_name),
+        HandlerSpec::new(
+            RequestCode::ChangeMessageInvisibleTime,
+            change,
+            Runner::deferred(pop_service, change_invisible),
+        )
+        .check_broker_name(),
+        HandlerSpec::new(
+            RequestCode::ForwardToDeadLetters,
+            change,
+            Runner::task(pop_service, forward_to_dead_letters),
+        ),
+        HandlerSpec::new(RequestCode::Notification, Access::Read, Runner::deferred(pop_service, notify))
+            .held(hold)
+            .unfenced(),
+        HandlerSpec::new(RequestCode::HeldMessages, Access::Read, Runner::worker(pop_service, held_messages))
+            .unfenced(),
+        HandlerSpec::new(RequestCode::PollingInfo, Access::Read, Runner::inline(pop_service, polling_info))
+            .unfenced(),
     ]
 }
 
-fn pop(popper: &Arc<Popper>, request: Request, reply: Reply) {
+fn pop(pop_service: &Arc<PopService>, request: Request, reply: Reply) {
     match request.header::<PopMessageRequestHeader>() {
         Ok(header) => {
-            if let Err(error) = popper.parts.clients.check_namespace(&header.consumer_group, &request.command)
+            if let Err(error) =
+                pop_service.parts.clients.check_namespace(&header.consumer_group, &request.command)
             {
-                return reply.answer(Err(error));
+                return reply.respond(Err(error));
             }
             if header.max_msg_nums > 0 {
-                note_filter(popper, &request, &header);
+                record_filter(pop_service, &request, &header);
             }
-            let begin = Begin::of(header.init_mode);
+            let init_mode = InitMode::from_header(header.init_mode);
             let receive = header.held_by.as_deref().and_then(|client| {
                 let names = (header.consumer_group.as_str(), header.topic.as_str(), client);
-                ProxiedReceive::note(
-                    &popper.parts.in_flight,
+                ProxiedReceive::register(
+                    &pop_service.parts.in_flight,
                     &request.command,
                     names,
-                    popper.parts.runtime.now(),
+                    pop_service.parts.runtime.now(),
                 )
             });
-            let encode = move |reply, outcome| answer_pop(reply, outcome, receive.as_ref());
-            popper.pop(header, begin, responder(request, reply, encode));
+            let encode = move |reply, result| respond_pop(reply, result, receive.as_ref());
+            pop_service.pop(header, init_mode, responder(request, reply, encode));
         }
-        Err(error) => reply.answer(Err(error.into())),
+        Err(error) => reply.respond(Err(error.into())),
     }
 }
 
 /// A pop or a notification shows that its filter is in use, whatever the broker knows of its connection.
-fn note_filter(popper: &Popper, request: &Request, header: &PopMessageRequestHeader) {
+fn record_filter(pop_service: &PopService, request: &Request, header: &PopMessageRequestHeader) {
     let data = || SubscriptionData {
         topic: header.topic.to_string(),
         sub_string: header.exp.as_deref().unwrap_or_default().to_owned(),
         expression_type: header.exp_type.as_deref().map(str::to_owned),
         ..SubscriptionData::default()
     };
-    if popper.parts.topics.get(&header.topic).is_some() {
+    if pop_service.parts.topics.get(&header.topic).is_some() {
         let client = request.command.ext_fields.get(relay::CLIENT);
-        popper.parts.clients.note_receive(&header.consumer_group, client, data);
+        pop_service.parts.clients.record_receive(&header.consumer_group, client, data);
     }
 }
 
 /// Makes the messages of an answer that reached no client visible at once, without counting an attempt. A pop for no
 /// messages only shows those of another pop with its attempt id, which may have reached the client.
-pub(crate) fn take_back(request: &Request, answer: &RemotingCommand) -> Vec<RemotingCommand> {
-    let asked = request.header::<PopMessageRequestHeader>().ok().filter(|asked| asked.max_msg_nums > 0);
-    let (Some(asked), Ok(popped)) = (asked, answer.header::<PopMessageResponseHeader>()) else {
+pub(crate) fn undo(request: &Request, response: &RemotingCommand) -> Vec<RemotingCommand> {
+    let header = request.header::<PopMessageRequestHeader>().ok().filter(|header| header.max_msg_nums > 0);
+    let (Some(header), Ok(popped)) = (header, response.header::<PopMessageResponseHeader>()) else {
         return Vec::new();
     };
-    let again = |message: MessageView<'_>| {
-        let (popped_ms, is_ordered) = (popped.pop_time, popped.revive_qid == ORDERED);
+    let to_return_request = |message: MessageView<'_>| {
+        let (popped_ms, is_ordered) = (popped.pop_time, popped.revive_qid == ORDER_REVIVE_QUEUE);
         let id = DeliveryId {
             popped_ms,
             is_ordered,
             queue: message.queue_id.unsigned_abs(),
             offset: message.queue_offset,
         };
-        DeliveredMessage { topic: asked.topic.clone(), lite_topic: Box::default(), id }
-            .return_request(&asked.consumer_group)
+        DeliveredMessage { topic: header.topic.clone(), lite_topic: Box::default(), id }
+            .return_request(&header.consumer_group)
     };
-    MessageView::iter(&answer.body).filter_map(Result::ok).map(again).collect()
+    MessageView::iter(&response.body).filter_map(Result::ok).map(to_return_request).collect()
 }
 
 /// NOTIFICATION: a pop that takes nothing.
-fn notify(popper: &Arc<Popper>, request: Request, reply: Reply) {
+fn notify(pop_service: &Arc<PopService>, request: Request, reply: Reply) {
     let header: NotificationRequestHeader = match request.header() {
         Ok(header) => header,
-        Err(error) => return reply.answer(Err(error.into())),
+        Err(error) => return reply.respond(Err(error.into())),
     };
-    if request.command.ext_fields.contains(BEGIN) {
-        return reply.answer(popper.parts.beginnings.respond(
+    if request.command.ext_fields.contains(GROUP_START_STEP) {
+        return reply.respond(pop_service.parts.initial_offsets.respond(
             &request.command,
             &header.consumer_group,
             &header.topic,
         ));
     }
-    let asked = PopMessageRequestHeader {
+    let pop_header = PopMessageRequestHeader {
         consumer_group: header.consumer_group,
         topic: header.topic,
         queue_id: header.queue_id,
@@ -136,60 +155,62 @@ fn notify(popper: &Arc<Popper>, request: Request, reply: Reply) {
     // `NotificationRequestHeader`.
     let field = |name| request.command.ext_fields.get(name).map(Into::into);
     if let Some(exp) = field("exp")
-        && popper.parts.clients.check_namespace(&asked.consumer_group, &request.command).is_ok()
+        && pop_service.parts.clients.check_namespace(&pop_header.consumer_group, &request.command).is_ok()
     {
         let filtered =
-            PopMessageRequestHeader { exp: Some(exp), exp_type: field("expType"), ..asked.clone() };
-        note_filter(popper, &request, &filtered);
+            PopMessageRequestHeader { exp: Some(exp), exp_type: field("expType"), ..pop_header.clone() };
+        record_filter(pop_service, &request, &filtered);
     }
-    popper.pop(asked, Begin::First, responder(request, reply, answer_notification));
+    pop_service.pop(pop_header, InitMode::First, responder(request, reply, respond_notification));
 }
 
 /// POLLING_INFO: the number of waiting pops of a group.
-fn polling_info(popper: &Arc<Popper>, request: &Request) -> request::Answer {
+fn polling_info(pop_service: &Arc<PopService>, request: &Request) -> request::HandlerResult {
     let header: PollingInfoRequestHeader = request.header()?;
     let queue = u32::try_from(header.queue_id).ok();
-    let waiting = popper.parts.waiting.waiting(&header.topic, &header.consumer_group, queue);
-    let polling_num = i32::try_from(waiting).unwrap_or(i32::MAX);
+    let held_count = pop_service.parts.pending_pops.count(&header.topic, &header.consumer_group, queue);
+    let polling_num = i32::try_from(held_count).unwrap_or(i32::MAX);
     Ok(success().with_header(&PollingInfoResponseHeader { polling_num }))
 }
 
 /// BATCH_ACK_MESSAGE: entries that cannot be read are ignored, as in RocketMQ.
-fn acknowledge_batch(popper: &Arc<Popper>, request: Request, reply: Reply) {
-    let acks = match popper.check_lease().and_then(|()| batch_ack::parse(request.body())) {
+fn acknowledge_batch(pop_service: &Arc<PopService>, request: Request, reply: Reply) {
+    let acks = match pop_service.check_lease().and_then(|()| batch_ack::parse(request.body())) {
         Ok(acks) => acks,
-        Err(error) => return reply.answer(Err(error)),
+        Err(error) => return reply.respond(Err(error)),
     };
-    if request.body().len() <= BATCH_HERE_MAX {
-        return answer_batch(popper, &acks, reply);
+    if request.body().len() <= INLINE_BATCH_BYTES_MAX {
+        return apply_batch(pop_service, &acks, reply);
     }
-    let (there, owner) = (Arc::clone(popper), request.caller.number());
-    let work = move |(acks, reply): (Vec<BatchAck>, Reply)| answer_batch(&there, &acks, reply);
-    if let Err((_, reply)) = popper.parts.workers.try_do(owner, request.body().len(), (acks, reply), work) {
-        reply.answer(Err(LogError::Busy.into()));
+    let (task_service, owner) = (Arc::clone(pop_service), request.caller.connection_id());
+    let work = move |(acks, reply): (Vec<BatchAck>, Reply)| apply_batch(&task_service, &acks, reply);
+    if let Err((_, reply)) =
+        pop_service.parts.workers.try_submit(owner, request.body().len(), (acks, reply), work)
+    {
+        reply.respond(Err(LogError::Busy.into()));
     }
 }
 
 /// A batch of acknowledgements. The client gets its answer after the last of them.
-struct Batch(Mutex<Option<Reply>>);
+struct BatchReplyGuard(Mutex<Option<Reply>>);
 
-impl Drop for Batch {
+impl Drop for BatchReplyGuard {
     fn drop(&mut self) {
         if let Some(reply) = self.0.get_mut().take() {
-            reply.answer(Ok(success()));
+            reply.respond(Ok(success()));
         }
     }
 }
 
-fn answer_batch(popper: &Arc<Popper>, acks: &[BatchAck], reply: Reply) {
-    let batch = Arc::new(Batch(Mutex::new(Some(reply))));
+fn apply_batch(pop_service: &Arc<PopService>, acks: &[BatchAck], reply: Reply) {
+    let batch = Arc::new(BatchReplyGuard(Mutex::new(Some(reply))));
     for ack in acks {
         let (group, topic) = (&Text::from(ack.consumer_group.as_str()), &Text::from(ack.topic.as_str()));
-        for id in batch_ack::receipts(ack) {
+        for id in batch_ack::delivery_ids(ack) {
             let (target, batch) =
-                (Target { group, topic, lite_topic: "", id, expires: false }, Arc::clone(&batch));
-            popper.answer(target, Answer::Done, move |answered| {
-                if let Err(error) = answered {
+                (AckTarget { group, topic, lite_topic: "", id, expires: false }, Arc::clone(&batch));
+            pop_service.apply_ack(target, AckAction::Done, move |ack_result| {
+                if let Err(error) = ack_result {
                     tracing::debug!(?id, %error, "a message of a batch stays open");
                 }
                 drop(batch);

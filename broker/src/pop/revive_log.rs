@@ -6,19 +6,19 @@
 
 use std::collections::HashSet;
 
-use progress::QueueName;
+use progress::GroupQueue;
 use protocol::message::MessageView;
 use protocol::properties as names;
 use serde::Deserialize;
 
 /// A checkpoint waits this long for its acknowledgements.
-const ACKS_WITHIN_MS: i64 = 3_000;
+const ACK_TIMEOUT_MS: i64 = 3_000;
 /// A checkpoint has one bit for each of its messages.
 const MESSAGES_MAX: u32 = 32;
 
 /// The body of a checkpoint or an acknowledgement. RocketMQ 5.0 writes the long names.
 #[derive(Debug, Deserialize)]
-struct Body {
+struct ReviveRecord {
     #[serde(rename = "c", alias = "consumerGroup")]
     group: Box<str>,
     #[serde(rename = "t", alias = "topic")]
@@ -46,7 +46,7 @@ struct Body {
 }
 
 /// Names one pop in one queue: the queue, the offset at which it began, and its time.
-type PopKey = (QueueName, u64, i64);
+type PopKey = (GroupQueue, u64, i64);
 
 #[derive(Debug)]
 struct Checkpoint {
@@ -70,10 +70,10 @@ pub(crate) struct ReviveWindow {
 impl ReviveWindow {
     /// Adds the next record.
     pub(crate) fn add(&mut self, record: &MessageView<'_>) -> Result<(), serde_json::Error> {
-        let body: Body = serde_json::from_slice(record.body)?;
+        let body: ReviveRecord = serde_json::from_slice(record.body)?;
         let due_ms = record.property(names::TIMER_DELIVER_MS).and_then(|due| due.parse().ok());
         self.latest_due_ms = self.latest_due_ms.max(due_ms.unwrap_or(0));
-        let name = QueueName { group: body.group, topic: body.topic, queue: body.queue };
+        let name = GroupQueue { group: body.group, topic: body.topic, queue: body.queue };
         let pop = (name, body.start, body.popped_ms);
         match record.property(names::TAGS) {
             Some("ack") => {
@@ -86,12 +86,12 @@ impl ReviveWindow {
             _ => {
                 let distances = body.distances.unwrap_or_default();
                 let distance = |nth: u32| distances.get(nth as usize).copied().unwrap_or_else(|| nth.into());
-                let open =
+                let unacked =
                     (0..body.count.min(MESSAGES_MAX)).filter(|nth| (body.acknowledged_bits >> nth) & 1 == 0);
                 self.checkpoints.push(Checkpoint {
                     at: record.queue_offset,
                     pop,
-                    offsets: open.filter_map(|nth| body.start.checked_add_signed(distance(nth))).collect(),
+                    offsets: unacked.filter_map(|nth| body.start.checked_add_signed(distance(nth))).collect(),
                     visible_ms: body.popped_ms.saturating_add(body.invisible_ms),
                     stored_ms: record.store_timestamp,
                 });
@@ -104,7 +104,7 @@ impl ReviveWindow {
     /// the end of the queue.
     pub(super) fn first_undecided(&self, ended_ms: Option<i64>) -> Option<u64> {
         let is_decided = |checkpoint: &Checkpoint| {
-            let is_after = |ms: i64, before: i64| ms.saturating_sub(before) >= ACKS_WITHIN_MS;
+            let is_after = |ms: i64, before: i64| ms.saturating_sub(before) >= ACK_TIMEOUT_MS;
             is_after(self.latest_due_ms, checkpoint.visible_ms)
                 || ended_ms.is_some_and(|now_ms| is_after(now_ms, checkpoint.stored_ms))
         };
@@ -112,7 +112,7 @@ impl ReviveWindow {
     }
 
     /// The messages of the checkpoints before this offset that no record acknowledges: queue, RocketMQ's offset, and time of the pop.
-    pub(crate) fn unacknowledged(&self, end: u64) -> impl Iterator<Item = (QueueName, u64, i64)> + '_ {
+    pub(crate) fn unacknowledged(&self, end: u64) -> impl Iterator<Item = (GroupQueue, u64, i64)> + '_ {
         let decided = self.checkpoints.iter().take_while(move |checkpoint| checkpoint.at < end);
         decided
             .flat_map(|checkpoint| checkpoint.offsets.iter().map(|offset| (checkpoint.pop.clone(), *offset)))

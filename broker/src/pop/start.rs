@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use progress::{COUNT_MAX, Holder};
+use progress::{LeaseOwner, POP_COUNT_MAX};
 use protocol::body::SubscriptionGroupConfig;
 use protocol::header::PopMessageRequestHeader;
 use protocol::perm;
-use runtime::of_process;
+use runtime::in_current_process;
 
-use super::first_pop::Begin;
-use super::popped::Popped;
-use super::popper::{Pop, Popper};
-use super::tags::Tags;
-use crate::client::{Wanted, check_attempt_id, check_queue};
+use super::first_pop::InitMode;
+use super::pop_result::PopResult;
+use super::service::{PopRequest, PopService};
+use super::tag_set::TagSet;
+use crate::client::{SubscriptionFilter, check_attempt_id, check_queue};
 use crate::consumer_group::Group;
 use crate::error::BrokerError;
-use crate::message::wanted_of_request;
+use crate::message::filter_from_request;
 use crate::request::{Responder, unsigned};
 use crate::topic::Topic;
 
@@ -26,38 +26,38 @@ pub(crate) const HOLD_MAX: Duration = Duration::from_secs(120);
 const LATE_MAX_MS: i64 = 500;
 
 /// The objects that the header names.
-struct Checked {
+struct CheckedPop {
     topic: Arc<Topic>,
     queue: Option<u32>,
-    wanted: Arc<Wanted>,
+    filter: Arc<SubscriptionFilter>,
 }
 
-impl Popper {
+impl PopService {
     /// Serves one pop. Creates its group first where that is allowed, unless the request takes no messages.
     pub(super) fn pop(
         self: &Arc<Self>,
         header: PopMessageRequestHeader,
-        begin: Begin,
-        reply: Responder<Popped>,
+        init_mode: InitMode,
+        reply: Responder<PopResult>,
     ) {
         let name = &header.consumer_group;
         if let Some(group) = self.parts.groups.find(name) {
-            return self.check_and_start(&header, begin, group, reply);
+            return self.check_and_start(&header, init_mode, group, reply);
         }
         if header.max_msg_nums == 0 {
             return match self.parts.groups.check_new(name) {
                 Ok(()) => {
                     let group = Group::new(SubscriptionGroupConfig::new(name.as_str()));
-                    self.check_and_start(&header, begin, Arc::new(group), reply)
+                    self.check_and_start(&header, init_mode, Arc::new(group), reply)
                 }
-                Err(error) => reply.answer(Err(error)),
+                Err(error) => reply.respond(Err(error)),
             };
         }
-        let there = Arc::clone(self);
-        self.parts.tasks.spawn(of_process(async move {
-            match there.parts.groups.get_or_create(&header.consumer_group).await {
-                Ok(group) => there.check_and_start(&header, begin, group, reply),
-                Err(error) => reply.answer(Err(error)),
+        let this = Arc::clone(self);
+        self.parts.tasks.spawn(in_current_process(async move {
+            match this.parts.groups.get_or_create(&header.consumer_group).await {
+                Ok(group) => this.check_and_start(&header, init_mode, group, reply),
+                Err(error) => reply.respond(Err(error)),
             }
         }));
     }
@@ -65,9 +65,9 @@ impl Popper {
     fn check_and_start(
         self: &Arc<Self>,
         header: &PopMessageRequestHeader,
-        begin: Begin,
+        init_mode: InitMode,
         group: Arc<Group>,
-        reply: Responder<Popped>,
+        reply: Responder<PopResult>,
     ) {
         let now_ms = self.parts.runtime.unix_ms();
         // RocketMQ's proxy does not set the time.
@@ -78,47 +78,48 @@ impl Popper {
         };
         let late_ms = now_ms.saturating_sub(born_ms.saturating_add(header.poll_time));
         if header.poll_time > 0 && late_ms > LATE_MAX_MS {
-            return reply.answer(Ok(Popped::None));
+            return reply.respond(Ok(PopResult::Empty));
         }
-        let Checked { topic, queue, wanted } = match self.check_pop(header, &group) {
+        let CheckedPop { topic, queue, filter } = match self.check_pop(header, &group) {
             Ok(checked) => checked,
-            Err(error) => return reply.answer(Err(error)),
+            Err(error) => return reply.respond(Err(error)),
         };
         let left_ms = header.poll_time.min(late_ms.saturating_neg());
         let hold = Duration::from_millis(unsigned(left_ms)).min(HOLD_MAX);
-        let began = self.parts.runtime.now();
+        let started_at = self.parts.runtime.now();
         let is_ordered =
             header.order || header.order_of_group == Some(true) && group.config.consume_message_orderly;
-        let tags = Tags::of(header.exp.as_deref().filter(|_| matches!(*wanted, Wanted::Tags(_))));
-        self.start(Pop {
+        let tags =
+            TagSet::parse(header.exp.as_deref().filter(|_| matches!(*filter, SubscriptionFilter::Tags(_))));
+        self.submit(PopRequest {
             reply,
             topic,
             queue,
             group,
             count_max: usize::try_from(header.max_msg_nums).unwrap_or(0),
             invisible_ms: header.invisible_time.max(0),
-            held_by: Holder::of(header.held_by.as_deref()),
-            begin,
-            wanted,
+            owner: LeaseOwner::from_client_id(header.held_by.as_deref()),
+            init_mode,
+            filter,
             tags,
             // Only endpoints set this field.
-            filters_all: header.order_of_group.is_some(),
+            filters_redeliveries: header.order_of_group.is_some(),
             is_ordered,
             attempt_id: header.attempt_id.as_deref().filter(|id| !id.is_empty()).map(Into::into),
-            deadline: began + hold,
-            began,
-            has_turn: false,
-            room: None,
+            deadline: started_at + hold,
+            started_at,
+            has_read_budget: false,
+            reservation: None,
         });
     }
 
     /// The checks, in RocketMQ's order. Source: `PopMessageProcessor`.
-    fn check_pop(&self, header: &PopMessageRequestHeader, group: &Group) -> Result<Checked, BrokerError> {
+    fn check_pop(&self, header: &PopMessageRequestHeader, group: &Group) -> Result<CheckedPop, BrokerError> {
         let parts = &self.parts;
         if !perm::is_readable(parts.config.get().broker.broker_permission) {
             return Err(BrokerError::BrokerNotReadable);
         }
-        if header.max_msg_nums > COUNT_MAX {
+        if header.max_msg_nums > POP_COUNT_MAX {
             let value = header.max_msg_nums.to_string();
             return Err(BrokerError::Parameter { name: "maxMsgNums", value, allowed: "at most 32" });
         }
@@ -138,6 +139,6 @@ impl Popper {
             return Err(BrokerError::GroupForbidden { group, topic });
         }
         let (kind, expression) = (header.exp_type.as_deref(), header.exp.as_deref());
-        Ok(Checked { topic, queue, wanted: wanted_of_request(&parts.config.get(), kind, expression)? })
+        Ok(CheckedPop { topic, queue, filter: filter_from_request(&parts.config.get(), kind, expression)? })
     }
 }

@@ -3,63 +3,65 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use import::{Comparison, Rehearsal};
+use import::{Rehearsal, RehearsalResult};
 use protocol::body::GetBrokerClusterAclConfigResponseBody as Accounts;
 
-use super::sides::Sides;
+use super::compared_brokers::ComparedBrokers;
 use crate::auth::{AccountFiles, OversizedAccount};
 use crate::error::BrokerError;
 
-const MIGRATE: &str =
+const MIGRATE_HINT: &str =
     "Set migrateAuthFromV1Enabled=true, and plainAclFile to a copy of RocketMQ's plain_acl.yml";
-const NO_WHITE_LIST: &str = "would be refused without a password, because users have no white list";
+const NO_WHITE_LIST_WARNING: &str = "would be refused without a password, because users have no white list";
 
 pub(super) fn compare(
-    sides: &Sides<'_>,
+    brokers: &ComparedBrokers<'_>,
     rehearsal: &Rehearsal<'_>,
-    result: &mut Comparison,
+    result: &mut RehearsalResult,
 ) -> Result<(), BrokerError> {
-    let Sides { ours, theirs } = sides;
-    let keys = ours.config.get().auth.clone();
+    let ComparedBrokers { trireme, rocketmq } = brokers;
+    let keys = trireme.config.get().auth.clone();
     let path = keys.plain_acl_path().display().to_string();
-    if let Some(files) = &ours.accounts {
-        let own = files.current().listed();
-        compare_files(theirs.accounts.as_ref(), &own, "accounts and the white list", &path, result);
+    if let Some(files) = &trireme.accounts {
+        let local = files.current().to_response_body();
+        compare_files(rocketmq.accounts.as_ref(), &local, "accounts and the white list", &path, result);
         return Ok(());
     }
-    if !keys.authentication_enabled || !theirs.checks_accounts {
+    if !keys.authentication_enabled || !rocketmq.checks_accounts {
         return Ok(());
     }
-    let mut listed = theirs.accounts.clone();
+    let mut listed = rocketmq.accounts.clone();
     let mut white_listed = listed.as_mut().map(take_white_lists).unwrap_or_default();
     if keys.migrate_accounts {
         let files =
-            AccountFiles::open(Arc::clone(&rehearsal.disk), keys.plain_acl_path(), ours.runtime.clone())?;
+            AccountFiles::open(Arc::clone(&rehearsal.disk), keys.plain_acl_path(), trireme.runtime.clone())?;
         report_oversized(&files.current(), result);
-        let mut own = files.current().listed();
+        let mut local = files.current().to_response_body();
         // RocketMQ's slaves need its white list until they stop. So the operator accepts the loss in the copy of the file.
-        for client in take_white_lists(&mut own) {
+        for client in take_white_lists(&mut local) {
             white_listed.remove(&client);
             result.lost.push(format!(
-                "{client} {NO_WHITE_LIST}. Give each application there an account and its password, and then remove the address \
+                "{client} {NO_WHITE_LIST_WARNING}. Give each application there an account and its password, and then remove the address \
                  from {path}"
             ));
         }
-        compare_files(listed.as_ref(), &own, "accounts that become users", &path, result);
+        compare_files(listed.as_ref(), &local, "accounts that become users", &path, result);
     } else if let Some(listed) = listed {
         let names = listed.plain_access_configs.iter().map(|account| account.access_key.as_str());
-        let missing: Vec<&str> = names.filter(|name| ours.users.get(name).is_none()).collect();
+        let missing: Vec<&str> = names.filter(|name| trireme.users.get(name).is_none()).collect();
         if !missing.is_empty() {
-            result.lost.push(format!("these accounts would be refused: {}. {MIGRATE}", missing.join(", ")));
+            result
+                .lost
+                .push(format!("these accounts would be refused: {}. {MIGRATE_HINT}", missing.join(", ")));
         }
-    } else if ours.users.compare(&theirs.users)?.0 == 0 {
-        result.lost.push(format!("every account of RocketMQ would be refused. {MIGRATE}"));
+    } else if trireme.users.compare(&rocketmq.users)?.0 == 0 {
+        result.lost.push(format!("every account of RocketMQ would be refused. {MIGRATE_HINT}"));
     }
-    result.warnings.extend(white_listed.iter().map(|client| format!("{client} {NO_WHITE_LIST}")));
+    result.warnings.extend(white_listed.iter().map(|client| format!("{client} {NO_WHITE_LIST_WARNING}")));
     Ok(())
 }
 
-fn report_oversized(accounts: &auth::PlainAcl, result: &mut Comparison) {
+fn report_oversized(accounts: &auth::PlainAcl, result: &mut RehearsalResult) {
     for (user, mut acl) in accounts.accounts().map(auth::Account::as_user) {
         let Some(oversized) = acl.as_mut().and_then(OversizedAccount::shorten) else { continue };
         let message = oversized.message(&user.username);
@@ -70,15 +72,23 @@ fn report_oversized(accounts: &auth::PlainAcl, result: &mut Comparison) {
     }
 }
 
-fn compare_files(theirs: Option<&Accounts>, own: &Accounts, what: &str, path: &str, result: &mut Comparison) {
-    let count = own.plain_access_configs.len();
-    let Some(theirs) = theirs else {
-        result.kept.push(format!("{count} accounts in {path} are readable; RocketMQ has not listed its own"));
+fn compare_files(
+    rocketmq: Option<&Accounts>,
+    local: &Accounts,
+    what: &str,
+    path: &str,
+    result: &mut RehearsalResult,
+) {
+    let count = local.plain_access_configs.len();
+    let Some(rocketmq) = rocketmq else {
+        result
+            .preserved
+            .push(format!("{count} accounts in {path} are readable; RocketMQ has not listed its own"));
         return;
     };
-    let changes = auth::account_changes(theirs, own);
+    let changes = auth::account_changes(rocketmq, local);
     if changes.is_empty() {
-        result.kept.push(format!("{count} {what} in {path}"));
+        result.preserved.push(format!("{count} {what} in {path}"));
     }
     result.lost.extend(changes.iter().map(|what| {
         format!(

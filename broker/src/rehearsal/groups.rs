@@ -2,24 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use import::Comparison;
+use import::RehearsalResult;
 use protocol::topic;
 
-use super::sides::{DRAIN, Lag, Sides};
+use super::compared_brokers::{ComparedBrokers, DRAIN_HINT, LagComparison};
 use crate::error::BrokerError;
 use crate::request::unsigned;
 
 /// So many groups are named with their lag.
-const NAMED_MAX: usize = 20;
+const LISTED_GROUPS_MAX: usize = 20;
 
-pub(super) fn compare(sides: &Sides<'_>, result: &mut Comparison) -> Result<(), BrokerError> {
-    let (Sides { ours, theirs }, mut lags) = (sides, BTreeMap::<&str, Lag>::new());
-    for (key, offsets) in &theirs.offsets {
+pub(super) fn compare(
+    brokers: &ComparedBrokers<'_>,
+    result: &mut RehearsalResult,
+) -> Result<(), BrokerError> {
+    let (ComparedBrokers { trireme, rocketmq }, mut lags) = (brokers, BTreeMap::<&str, LagComparison>::new());
+    for (key, offsets) in &rocketmq.offsets {
         let Some((name, group)) = key.split_once('@') else { continue };
         // RocketMQ keeps the offsets of deleted topics. Those of transactions have a comparison of their own.
-        let is_own = topic::is_system(name);
+        let is_system = topic::is_system(name);
         if name.starts_with("RMQ_SYS_TRANS_")
-            || (ours.topics.get(name).is_none() && !is_own && !topic::is_retry(name))
+            || (trireme.topics.get(name).is_none() && !is_system && !topic::is_retry(name))
         {
             continue;
         }
@@ -28,37 +31,44 @@ pub(super) fn compare(sides: &Sides<'_>, result: &mut Comparison) -> Result<(), 
         {
             let queue_id = queue_id.cast_unsigned();
             // A group without an offset may begin at the end.
-            let own = ours.offsets.get(group, name, queue_id).map_or(u64::MAX, unsigned);
-            let lag = sides.lag(name, queue_id, unsigned(offset), own)?;
+            let local_offset = trireme.offsets.get(group, name, queue_id).map_or(u64::MAX, unsigned);
+            let lag = brokers.compare_lag(name, queue_id, unsigned(offset), local_offset)?;
             if lag.skipped > 0 {
                 result.lost.push(format!(
-                    "group {group} would miss at least {} messages of queue {queue_id} of topic {name}. {DRAIN}",
+                    "group {group} would miss at least {} messages of queue {queue_id} of topic {name}. {DRAIN_HINT}",
                     lag.skipped
                 ));
             }
             if !group.starts_with(topic::SYSTEM_GROUP_PREFIX) {
                 let total = lags.entry(group).or_default();
-                (total.waiting, total.repeated) =
-                    (total.waiting + lag.waiting, total.repeated + lag.repeated);
+                (total.pending, total.repeated) =
+                    (total.pending + lag.pending, total.repeated + lag.repeated);
             }
         }
-        if !is_own && theirs.pops(name, group) && !ours.pop.modes.pops(&ours.config.get(), name, group) {
+        if !is_system
+            && rocketmq.uses_pop(name, group)
+            && !trireme.pop.modes.pops(&trireme.config.get(), name, group)
+        {
             result.lost.push(format!(
                 "group {group} pops topic {name} at RocketMQ and would be told to pull, so its retries would never come. Set \
                  defaultMessageRequestMode=POP in the configuration file, or run mqadmin setConsumeMode at RocketMQ"
             ));
         }
     }
-    let mut behind: Vec<_> = lags.iter().filter(|(_, lag)| lag.waiting > 0).collect();
-    behind.sort_by_key(|(_, lag)| std::cmp::Reverse(lag.waiting));
-    result.kept.push(format!("{} groups with offsets, {} of them with a lag", lags.len(), behind.len()));
-    result.kept.extend(behind.into_iter().take(NAMED_MAX).map(|(group, lag)| {
+    let mut lagging: Vec<_> = lags.iter().filter(|(_, lag)| lag.pending > 0).collect();
+    lagging.sort_by_key(|(_, lag)| std::cmp::Reverse(lag.pending));
+    result.preserved.push(format!(
+        "{} groups with offsets, {} of them with a lag",
+        lags.len(),
+        lagging.len()
+    ));
+    result.preserved.extend(lagging.into_iter().take(LISTED_GROUPS_MAX).map(|(group, lag)| {
         let more = if lag.repeated > 0 {
             format!(", {} more than at RocketMQ", lag.repeated)
         } else {
             String::new()
         };
-        format!("group {group} has a lag of {} messages and retries{more}", lag.waiting)
+        format!("group {group} has a lag of {} messages and retries{more}", lag.pending)
     }));
     Ok(())
 }

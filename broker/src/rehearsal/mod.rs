@@ -5,31 +5,34 @@
 //! an import keeps, and RocketMQ's side is read by RocketMQ's rules.
 
 mod accounts;
+mod compared_brokers;
 mod groups;
-mod sides;
 mod timers;
 mod transactions;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use import::{Comparison, Rehearsal};
+use import::{Rehearsal, RehearsalResult};
 
-use self::sides::Sides;
+use self::compared_brokers::ComparedBrokers;
 use crate::clock_advance::ClockAdvance;
 use crate::config::{BrokerRole, Config};
 use crate::error::BrokerError;
 use crate::log::LogPorts;
 use crate::parts::BrokerParts;
-use crate::start::Start;
+use crate::start::StartParams;
 
 /// Compares the two sides. `config` is that of the RocketMQ broker.
-pub(crate) async fn compare(config: &Config, rehearsal: &Rehearsal<'_>) -> Comparison {
-    let mut comparison = Comparison::default();
+pub(crate) async fn compare(config: &Config, rehearsal: &Rehearsal<'_>) -> RehearsalResult {
+    let mut comparison = RehearsalResult::default();
     match open(config, rehearsal).await {
         Ok(parts) => {
-            let compared =
-                compare_all(&Sides { ours: &parts, theirs: rehearsal.rocketmq }, rehearsal, &mut comparison);
+            let compared = compare_all(
+                &ComparedBrokers { trireme: &parts, rocketmq: rehearsal.rocketmq },
+                rehearsal,
+                &mut comparison,
+            );
             parts.workers.stop();
             parts.cold_reads.stop();
             parts.scans.stop();
@@ -47,13 +50,13 @@ pub(crate) async fn compare(config: &Config, rehearsal: &Rehearsal<'_>) -> Compa
 /// A replica that founds a group first opens its store as a master does.
 async fn open(config: &Config, rehearsal: &Rehearsal<'_>) -> Result<Arc<BrokerParts>, BrokerError> {
     if config.raft.enabled {
-        crate::log::raft::check_keys(config)?;
+        crate::log::raft::check_config(config)?;
     }
     let mut config = config.clone();
     config.store.root_dir = rehearsal.root.display().to_string();
     (config.raft.enabled, config.store.broker_role) = (false, BrokerRole::AsyncMaster);
     let identity = config.identity();
-    let start = Start { disk: Arc::clone(&rehearsal.disk), ..Start::new(config) };
+    let start = StartParams { disk: Arc::clone(&rehearsal.disk), ..StartParams::new(config) };
     // RocketMQ may still have the ports.
     let metrics = crate::metrics::address(&start.config).map(|address| address.ip());
     for ip in start.config.broker.bind_address.trim().parse().ok().into_iter().chain(metrics) {
@@ -68,22 +71,23 @@ async fn open(config: &Config, rehearsal: &Rehearsal<'_>) -> Result<Arc<BrokerPa
 }
 
 fn compare_all(
-    sides: &Sides<'_>,
+    brokers: &ComparedBrokers<'_>,
     rehearsal: &Rehearsal<'_>,
-    result: &mut Comparison,
+    result: &mut RehearsalResult,
 ) -> Result<(), BrokerError> {
-    groups::compare(sides, result)?;
-    transactions::compare(sides, result)?;
-    timers::compare_progress(sides, result)?;
+    groups::compare(brokers, result)?;
+    transactions::compare(brokers, result)?;
+    timers::compare_progress(brokers, result)?;
     if rehearsal.reads_timers {
-        timers::compare_pops(sides, result)?;
+        timers::compare_pops(brokers, result)?;
     }
-    accounts::compare(sides, rehearsal, result)?;
-    let Sides { ours, theirs } = sides;
-    for (what, (count, differing)) in
-        [("users", ours.users.compare(&theirs.users)?), ("ACLs", ours.policies.compare(&theirs.acls)?)]
-    {
-        result.kept.push(format!("{} {what}", count - differing.len()));
+    accounts::compare(brokers, rehearsal, result)?;
+    let ComparedBrokers { trireme, rocketmq } = brokers;
+    for (what, (count, differing)) in [
+        ("users", trireme.users.compare(&rocketmq.users)?),
+        ("ACLs", trireme.policies.compare(&rocketmq.acls)?),
+    ] {
+        result.preserved.push(format!("{} {what}", count - differing.len()));
         if let Some(first) = differing.first() {
             result.lost.push(format!(
                 "{} of {count} {what} would be missing or differ, such as {first}. Keep authenticationMetadataProvider and \

@@ -3,85 +3,101 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use import::Comparison;
+use import::RehearsalResult;
 use protocol::message::MessageView;
 use protocol::{properties as names, topic};
 
-use super::sides::{DRAIN, Found, Sides};
+use super::compared_brokers::{ComparedBrokers, DRAIN_HINT, MessageLocation};
 use crate::error::BrokerError;
-use crate::pop::{QueueName, ReviveWindow, places};
+use crate::pop::{GroupQueue, ReviveWindow, logical_offsets};
 use crate::request::unsigned;
 
-pub(super) fn compare_progress(sides: &Sides<'_>, result: &mut Comparison) -> Result<(), BrokerError> {
-    let (Sides { ours, theirs }, mut waiting) = (sides, 0);
-    for queue in ours.store.queues_of(topic::SCHEDULE) {
+pub(super) fn compare_progress(
+    brokers: &ComparedBrokers<'_>,
+    result: &mut RehearsalResult,
+) -> Result<(), BrokerError> {
+    let (ComparedBrokers { trireme, rocketmq }, mut pending) = (brokers, 0);
+    for queue in trireme.store.queues_of(topic::SCHEDULE) {
         let level = queue.queue_id() + 1;
-        let offset = theirs.delays.get(&level.cast_signed()).copied().map_or(0, unsigned);
-        let lag = sides.lag(
+        let offset = rocketmq.delays.get(&level.cast_signed()).copied().map_or(0, unsigned);
+        let lag = brokers.compare_lag(
             topic::SCHEDULE,
             queue.queue_id(),
             offset,
-            ours.delays.get(level).map_or(0, unsigned),
+            trireme.delays.get(level).map_or(0, unsigned),
         )?;
-        waiting += lag.waiting;
+        pending += lag.pending;
         if lag.skipped > 0 {
             result.lost.push(format!(
-                "at least {} messages of delay level {level} would never come. {DRAIN}",
+                "at least {} messages of delay level {level} would never come. {DRAIN_HINT}",
                 lag.skipped
             ));
         }
     }
-    result.kept.push(format!("{waiting} delayed messages and retries wait for their delay level"));
-    let skipped = sides.lag(topic::TIMER, 0, theirs.timer_offset, ours.timer.read_at_rocketmq())?.skipped;
+    result.preserved.push(format!("{pending} delayed messages and retries wait for their delay level"));
+    let skipped = brokers
+        .compare_lag(topic::TIMER, 0, rocketmq.timer_offset, trireme.timer.rocketmq_read_offset())?
+        .skipped;
     if skipped > 0 {
-        result.lost.push(format!("at least {skipped} timer messages could count as delivered. {DRAIN}"));
+        result.lost.push(format!("at least {skipped} timer messages could count as delivered. {DRAIN_HINT}"));
     }
     Ok(())
 }
 
-pub(super) fn compare_pops(sides: &Sides<'_>, result: &mut Comparison) -> Result<(), BrokerError> {
-    let (ours, mut window, mut waiting) = (sides.ours, ReviveWindow::default(), 0);
+pub(super) fn compare_pops(
+    brokers: &ComparedBrokers<'_>,
+    result: &mut RehearsalResult,
+) -> Result<(), BrokerError> {
+    let (trireme, mut window, mut pending) = (brokers.trireme, ReviveWindow::default(), 0);
     let mut unknown = 0;
     let mut add = |record: &MessageView<'_>| unknown += u64::from(window.add(record).is_err());
-    ours.timer.each_waiting(&ours.store, ours.runtime.unix_ms(), &mut |message| match message
-        .property(names::REAL_TOPIC)
-        .is_some_and(|name| name.starts_with(topic::REVIVE_PREFIX))
-    {
-        true => add(message),
-        false => waiting += 1,
-    })?;
-    for name in ours.store.topics().iter().filter(|name| name.starts_with(topic::REVIVE_PREFIX)) {
-        for queue in ours.store.queues_of(name) {
-            let done = ours.offsets.get(topic::REVIVE_GROUP, name, queue.queue_id());
-            for place in done.map_or(0, |done| unsigned(done + 1)).max(queue.min_offset())..queue.max_offset()
+    trireme.timer.for_each_pending(
+        &trireme.store,
+        trireme.runtime.unix_ms(),
+        &mut |message| match message
+            .property(names::REAL_TOPIC)
+            .is_some_and(|name| name.starts_with(topic::REVIVE_PREFIX))
+        {
+            true => add(message),
+            false => pending += 1,
+        },
+    )?;
+    for name in trireme.store.topics().iter().filter(|name| name.starts_with(topic::REVIVE_PREFIX)) {
+        for queue in trireme.store.queues_of(name) {
+            let done = trireme.offsets.get(topic::REVIVE_GROUP, name, queue.queue_id());
+            for queue_offset in
+                done.map_or(0, |done| unsigned(done + 1)).max(queue.min_offset())..queue.max_offset()
             {
-                if let Some(record) = sides.record(name, queue.queue_id(), place)? {
+                if let Some(record) = brokers.record(name, queue.queue_id(), queue_offset)? {
                     add(&MessageView::parse(&record)?);
                 }
             }
         }
     }
-    result.kept.push(format!("{waiting} timer messages wait for their time"));
+    result.preserved.push(format!("{pending} timer messages wait for their time"));
     if unknown > 0 {
         result.lost.push(format!(
             "{unknown} records of RocketMQ's revive log are unknown. Let POP consumers finish at RocketMQ"
         ));
     }
     let exists =
-        |name: &QueueName| ours.groups.get(&name.group).is_some() && ours.store.has_topic(&name.topic);
+        |name: &GroupQueue| trireme.groups.get(&name.group).is_some() && trireme.store.has_topic(&name.topic);
     let popped: Vec<_> = window.unacknowledged(u64::MAX).filter(|(name, ..)| exists(name)).collect();
-    let redelivered: BTreeSet<_> = places(&ours.store, popped.iter().cloned())?.into_iter().collect();
-    let (mut count, mut missed) = (0, BTreeMap::<QueueName, u64>::new());
+    let redelivered: BTreeSet<_> =
+        logical_offsets(&trireme.store, popped.iter().cloned())?.into_iter().collect();
+    let (mut count, mut missed) = (0, BTreeMap::<GroupQueue, u64>::new());
     for (name, offset) in popped.into_iter().map(|(name, offset, _)| (name, offset)).collect::<BTreeSet<_>>()
     {
-        match sides.find(&name.topic, name.queue, offset)? {
-            Found::At(place) if redelivered.contains(&(name.clone(), place)) => count += 1,
-            Found::At(_) | Found::Missing => *missed.entry(name).or_default() += 1,
-            Found::Before | Found::After => {}
+        match brokers.find(&name.topic, name.queue, offset)? {
+            MessageLocation::At(queue_offset) if redelivered.contains(&(name.clone(), queue_offset)) => {
+                count += 1
+            }
+            MessageLocation::At(_) | MessageLocation::Missing => *missed.entry(name).or_default() += 1,
+            MessageLocation::Expired | MessageLocation::BeyondEnd => {}
         }
     }
-    result.kept.push(format!("{count} popped messages wait for their acknowledgement"));
-    result.lost.extend(missed.into_iter().map(|(QueueName { group, topic, queue }, count)| {
+    result.preserved.push(format!("{count} popped messages wait for their acknowledgement"));
+    result.lost.extend(missed.into_iter().map(|(GroupQueue { group, topic, queue }, count)| {
         format!(
             "group {group} would not get {count} unacknowledged messages of queue {queue} of topic {topic} again, because \
              RocketMQ's consume queue lacks entries. Let the group acknowledge them at RocketMQ"

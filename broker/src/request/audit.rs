@@ -5,27 +5,27 @@
 
 use std::net::SocketAddr;
 
-use protocol::{RequestCode, own_fields};
+use protocol::{RequestCode, trireme_fields};
 
-use super::reply::Answer;
-use super::row::Request;
+use super::handler_spec::Request;
+use super::reply::HandlerResult;
 use crate::error::BrokerError;
 use crate::log::LogError;
 
 /// Describes a request in one line.
-pub(crate) type Describe = fn(&Request) -> String;
+pub(crate) type DescribeFn = fn(&Request) -> String;
 
 /// Header fields that do not describe the change: internal marks, and the client's name, which the line has already.
-const LEFT_OUT: [&str; 6] = [
-    own_fields::FORWARDED_BY,
-    own_fields::BORN_HOST,
-    own_fields::TRIED_UNTIL,
-    own_fields::MAY_BE_OLD,
-    own_fields::SENT_AT,
+const OMITTED_FIELDS: [&str; 6] = [
+    trireme_fields::FORWARDED_BY,
+    trireme_fields::BORN_HOST,
+    trireme_fields::RETRY_DEADLINE,
+    trireme_fields::MAY_BE_STALE,
+    trireme_fields::SENT_AT,
     "AccessKey",
 ];
 /// Parts of the names of fields with secrets, such as `Signature`, `SecurityToken` and `secretKey`.
-const SECRET: [&str; 4] = ["signature", "token", "secret", "password"];
+const SECRET_WORDS: [&str; 4] = ["signature", "token", "secret", "password"];
 
 /// A longer description is truncated.
 const TEXT_CHARS_MAX: usize = 1_024;
@@ -39,16 +39,16 @@ pub(super) struct AuditLine {
 }
 
 impl AuditLine {
-    pub(super) fn new(code: RequestCode, describe: Describe, request: &Request) -> Self {
+    pub(super) fn new(code: RequestCode, describe: DescribeFn, request: &Request) -> Self {
         let what = describe(request).chars().take(TEXT_CHARS_MAX).collect();
         Self { code, user: request.user().to_owned(), client: request.caller.address(), what }
     }
 
     /// Writes the line, once the outcome is known.
-    pub(super) fn write(&self, answer: &Answer) {
+    pub(super) fn write(&self, result: &HandlerResult) {
         let Self { code, user, client, what } = self;
         let request = code.name();
-        match answer {
+        match result {
             Ok(_) => tracing::info!(target: "audit", user, %client, request, what, "done"),
             // The current leader executes the request, and logs it.
             Err(BrokerError::Log(LogError::NotLeader { .. } | LogError::FenceTimeout)) => {}
@@ -61,10 +61,10 @@ impl AuditLine {
 pub(crate) fn header_fields(request: &Request) -> String {
     let is_secret = |name: &str| {
         let name = name.to_ascii_lowercase();
-        SECRET.iter().any(|word| name.contains(word))
+        SECRET_WORDS.iter().any(|word| name.contains(word))
     };
     let fields = request.command.ext_fields.iter();
-    let fields = fields.filter(|(name, _)| !LEFT_OUT.contains(name) && !is_secret(name));
+    let fields = fields.filter(|(name, _)| !OMITTED_FIELDS.contains(name) && !is_secret(name));
     fields.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
 }
 

@@ -22,27 +22,27 @@ pub(crate) struct Caller {
     address: SocketAddr,
     /// Names of up to 24 bytes need no allocation.
     user: SmallVec<u8, 24>,
-    signed: Option<Arc<ClientSignature>>,
+    signature: Option<Arc<ClientSignature>>,
     is_held: bool,
     /// Set when the client no longer waits for this request, although its connection is open.
-    mark: Option<Arc<GoneMark>>,
+    cancel_flag: Option<Arc<CancelFlag>>,
 }
 
 /// Set when a client no longer waits for one request.
 #[derive(Debug, Default)]
-pub(super) struct GoneMark {
+pub(super) struct CancelFlag {
     is_set: AtomicBool,
     /// The mark of the request of which this one is a part.
-    whole: Option<Arc<Self>>,
+    parent: Option<Arc<Self>>,
 }
 
-impl GoneMark {
+impl CancelFlag {
     pub(super) fn set(&self) {
         self.is_set.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn is_set(&self) -> bool {
-        self.is_set.load(Ordering::Relaxed) || self.whole.as_ref().is_some_and(|whole| whole.is_set())
+        self.is_set.load(Ordering::Relaxed) || self.parent.as_ref().is_some_and(|parent| parent.is_set())
     }
 }
 
@@ -50,36 +50,36 @@ impl Caller {
     /// The client at the other end of this channel. `user` is empty without authentication.
     pub(crate) fn new(channel: Arc<dyn ClientChannel>, user: &str) -> Self {
         let address = channel.peer();
-        Self::behind(channel, address, user)
+        Self::forwarded(channel, address, user)
     }
 
     /// A client whose request another broker of the group has forwarded through this channel.
-    pub(crate) fn behind(channel: Arc<dyn ClientChannel>, address: SocketAddr, user: &str) -> Self {
+    pub(crate) fn forwarded(channel: Arc<dyn ClientChannel>, address: SocketAddr, user: &str) -> Self {
         let user = SmallVec::from(user.as_bytes());
-        Self { channel, address, user, signed: None, is_held: false, mark: None }
+        Self { channel, address, user, signature: None, is_held: false, cancel_flag: None }
     }
 
     /// A client of another protocol, which has signed this text with HMAC-SHA1. The guard checks that with each request.
-    pub(crate) fn signed(self, text: &[u8], mac: &[u8]) -> Self {
+    pub(crate) fn with_signed_text(self, text: &[u8], mac: &[u8]) -> Self {
         self.with_signature(Some(ClientSignature::Text { text: text.into(), mac: mac.into() }))
     }
 
     pub(super) fn with_signature(self, signature: Option<ClientSignature>) -> Self {
-        Self { signed: signature.map(Arc::new), ..self }
+        Self { signature: signature.map(Arc::new), ..self }
     }
 
     /// A client that gives up its request when this is set.
-    pub(super) fn until(self, mark: Arc<GoneMark>) -> Self {
-        Self { mark: Some(mark), ..self }
+    pub(super) fn with_cancel_flag(self, cancel_flag: Arc<CancelFlag>) -> Self {
+        Self { cancel_flag: Some(cancel_flag), ..self }
     }
 
     /// What it has signed, unless that is its request as this broker has it.
     pub(super) fn proof(&self) -> Option<Proof<'_>> {
-        self.signed.as_deref().map(ClientSignature::proof)
+        self.signature.as_deref().map(ClientSignature::proof)
     }
 
     /// The number of its connection. Requests of one connection share their limits.
-    pub(crate) fn number(&self) -> u64 {
+    pub(crate) fn connection_id(&self) -> u64 {
         self.channel.id()
     }
 
@@ -94,8 +94,8 @@ impl Caller {
     }
 
     /// Whether the broker that forwarded the request has checked its signature.
-    pub(crate) fn is_vouched_for(&self) -> bool {
-        self.is_forwarded() && self.signed.is_none()
+    pub(crate) fn is_verified_by_peer(&self) -> bool {
+        self.is_forwarded() && self.signature.is_none()
     }
 
     /// The user who signed the request; empty without authentication.
@@ -104,8 +104,8 @@ impl Caller {
     }
 
     /// Whether it no longer waits for an answer.
-    pub(crate) fn is_gone(&self) -> bool {
-        self.mark.as_ref().is_some_and(|mark| mark.is_set()) || self.channel.is_closed()
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.cancel_flag.as_ref().is_some_and(|cancel_flag| cancel_flag.is_set()) || self.channel.is_closed()
     }
 
     /// Whether its request waits, or has waited, for a message.
@@ -137,7 +137,7 @@ impl<T: 'static> Responder<T> {
         caller: Caller,
         done: impl FnOnce(&Caller, Result<T, BrokerError>) + Send + 'static,
     ) -> Self {
-        Self(Box::new(Waiting { caller, done: Some(done), answer: PhantomData }))
+        Self(Box::new(PendingResponse { caller, done: Some(done), output: PhantomData }))
     }
 }
 
@@ -148,68 +148,69 @@ impl<T> Responder<T> {
     }
 
     /// Notes that the request waits for a message.
-    pub(crate) fn note_held(&mut self) {
-        self.0.note_held();
+    pub(crate) fn mark_held(&mut self) {
+        self.0.mark_held();
     }
 
     /// Answers.
-    pub(crate) fn answer(self, outcome: Result<T, BrokerError>) {
-        self.0.answer(outcome);
+    pub(crate) fn respond(self, result: Result<T, BrokerError>) {
+        self.0.respond(result);
     }
 }
 
 trait Respond<T>: Send {
     fn caller(&self) -> &Caller;
-    fn note_held(&mut self);
-    fn answer(self: Box<Self>, outcome: Result<T, BrokerError>);
+    fn mark_held(&mut self);
+    fn respond(self: Box<Self>, result: Result<T, BrokerError>);
 }
 
 /// A caller and the function that gets its answer, in one allocation.
-struct Waiting<T, F: FnOnce(&Caller, Result<T, BrokerError>)> {
+struct PendingResponse<T, F: FnOnce(&Caller, Result<T, BrokerError>)> {
     caller: Caller,
     /// `None` once it was called.
     done: Option<F>,
-    answer: PhantomData<fn(T)>,
+    output: PhantomData<fn(T)>,
 }
 
-impl<T, F: FnOnce(&Caller, Result<T, BrokerError>) + Send> Respond<T> for Waiting<T, F> {
+impl<T, F: FnOnce(&Caller, Result<T, BrokerError>) + Send> Respond<T> for PendingResponse<T, F> {
     fn caller(&self) -> &Caller {
         &self.caller
     }
 
-    fn note_held(&mut self) {
+    fn mark_held(&mut self) {
         self.caller.is_held = true;
     }
 
-    fn answer(mut self: Box<Self>, outcome: Result<T, BrokerError>) {
+    fn respond(mut self: Box<Self>, result: Result<T, BrokerError>) {
         if let Some(done) = self.done.take() {
-            done(&self.caller, outcome);
+            done(&self.caller, result);
         }
     }
 }
 
-impl<T, F: FnOnce(&Caller, Result<T, BrokerError>)> Drop for Waiting<T, F> {
+impl<T, F: FnOnce(&Caller, Result<T, BrokerError>)> Drop for PendingResponse<T, F> {
     fn drop(&mut self) {
-        if let Some(done) = self.done.take_if(|_| self.caller.is_gone()) {
-            done(&self.caller, Err(BrokerError::CallerGone));
+        if let Some(done) = self.done.take_if(|_| self.caller.is_cancelled()) {
+            done(&self.caller, Err(BrokerError::Cancelled));
         }
     }
 }
 
 /// The time in which a future waits for the answer to a request. When it ends, the client has gone for this request.
 #[derive(Debug)]
-pub(crate) struct Waits(Arc<GoneMark>);
+pub(crate) struct CancelOnDrop(Arc<CancelFlag>);
 
-impl Waits {
+impl CancelOnDrop {
     /// Begins to wait for the answer to a caller's request.
-    pub(crate) fn begin(caller: &mut Caller) -> Self {
-        let mark = Arc::new(GoneMark { is_set: AtomicBool::new(false), whole: caller.mark.take() });
-        caller.mark = Some(Arc::clone(&mark));
-        Self(mark)
+    pub(crate) fn new(caller: &mut Caller) -> Self {
+        let cancel_flag =
+            Arc::new(CancelFlag { is_set: AtomicBool::new(false), parent: caller.cancel_flag.take() });
+        caller.cancel_flag = Some(Arc::clone(&cancel_flag));
+        Self(cancel_flag)
     }
 }
 
-impl Drop for Waits {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.set();
     }

@@ -8,17 +8,17 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use protocol::RemotingCommand;
-use remoting::{Connection, RemotingError, Reservation};
+use remoting::{Connection, RemotingError, ResponseReservation};
 
 /// A client is congested while more bytes than this wait for it. Its connection refuses requests at twice as many.
 const CONGESTED_BYTES: usize = 16 << 20;
 
 /// Receives a client's answer, once. It must not block.
-pub type OnAnswered = Box<dyn FnOnce(Result<RemotingCommand, RemotingError>) + Send>;
+pub type OnResponse = Box<dyn FnOnce(Result<RemotingCommand, RemotingError>) + Send>;
 
 /// One client's connection.
 pub trait ClientChannel: Send + Sync + Debug {
-    /// The connection's number: [`remoting::connection_number`] returns a new one.
+    /// The connection's number: [`remoting::next_connection_id`] returns a new one.
     fn id(&self) -> u64;
 
     /// The client's address.
@@ -60,12 +60,12 @@ pub trait ClientChannel: Send + Sync + Debug {
     }
 
     /// Reserves room for a response of this size. An endpoint with a flow control of its own needs none.
-    fn reserve(&self, _bytes: usize) -> Option<Reservation> {
+    fn reserve(&self, _bytes: usize) -> Option<ResponseReservation> {
         None
     }
 
     /// Sends a request; `done` receives the answer.
-    fn ask(&self, command: RemotingCommand, within: Duration, done: OnAnswered);
+    fn call(&self, command: RemotingCommand, timeout: Duration, done: OnResponse);
 
     /// Whether the client is on this broker's machine.
     fn is_local(&self) -> bool {
@@ -78,10 +78,10 @@ pub trait ClientChannel: Send + Sync + Debug {
     }
 
     /// Reads nothing from the client for this long: it guesses passwords.
-    fn rest(&self, _duration: Duration) {}
+    fn throttle(&self, _duration: Duration) {}
 
     /// Whether nothing is read from the client now.
-    fn rests(&self) -> bool {
+    fn is_throttled(&self) -> bool {
         false
     }
 }
@@ -115,23 +115,23 @@ impl ClientChannel for Connection {
         self.queued_bytes() > CONGESTED_BYTES
     }
 
-    fn reserve(&self, bytes: usize) -> Option<Reservation> {
+    fn reserve(&self, bytes: usize) -> Option<ResponseReservation> {
         (bytes > 0).then(|| self.reserve(bytes))
     }
 
-    fn ask(&self, command: RemotingCommand, within: Duration, done: OnAnswered) {
-        self.call_with(command, within, done);
+    fn call(&self, command: RemotingCommand, timeout: Duration, done: OnResponse) {
+        self.call_with(command, timeout, done);
     }
 
     fn is_local(&self) -> bool {
-        self.ends().is_local()
+        self.addrs().is_local()
     }
 
-    fn rest(&self, duration: Duration) {
-        self.rest(duration);
+    fn throttle(&self, duration: Duration) {
+        self.throttle(duration);
     }
 
-    fn rests(&self) -> bool {
-        self.rest_left().is_some()
+    fn is_throttled(&self) -> bool {
+        self.throttle_remaining().is_some()
     }
 }

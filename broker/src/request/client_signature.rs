@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 
 use auth::Proof;
-use protocol::{RemotingCommand, own_fields};
+use protocol::{RemotingCommand, trireme_fields};
 use serde::{Deserialize, Serialize};
 
 use super::caller::Caller;
 
-/// In a forwarded request: [`Passed`] as JSON. The audit log omits fields with such a name.
+/// In a forwarded request: [`ForwardedSignature`] as JSON. The audit log omits fields with such a name.
 const FIELD: &str = "uncheckedSignature";
 /// A follower changes fewer fields of a request than this.
 const CHANGED_FIELDS_MAX: usize = 32;
@@ -26,7 +26,7 @@ pub(super) enum ClientSignature {
 
 /// A signature on its way to the leader.
 #[derive(Serialize, Deserialize)]
-enum Passed {
+enum ForwardedSignature {
     Unsigned,
     Text {
         text: Vec<u8>,
@@ -45,22 +45,26 @@ impl ClientSignature {
     }
 
     /// Tells the leader to check the signature of a request, which must not change any more.
-    pub(super) fn pass_on(caller: &Caller, forwarded: &mut RemotingCommand) {
+    pub(super) fn attach(caller: &Caller, forwarded: &mut RemotingCommand) {
         // Policies name addresses, and this broker has not authenticated a peer that speaks for another address.
-        forwarded.ext_fields.insert(own_fields::BORN_HOST, &caller.channel().socket_peer().to_string());
-        let passed = match caller.proof() {
-            None => Passed::Unsigned,
-            Some(Proof::Mac { text, mac }) => Passed::Text { text: text.to_vec(), mac: mac.to_vec() },
-            Some(Proof::Request(original)) => Passed::Request(changed_fields(original, forwarded)),
+        forwarded.ext_fields.insert(trireme_fields::BORN_HOST, &caller.channel().socket_peer().to_string());
+        let signature = match caller.proof() {
+            None => ForwardedSignature::Unsigned,
+            Some(Proof::Mac { text, mac }) => {
+                ForwardedSignature::Text { text: text.to_vec(), mac: mac.to_vec() }
+            }
+            Some(Proof::Request(original)) => {
+                ForwardedSignature::Request(changed_fields(original, forwarded))
+            }
         };
-        forwarded.ext_fields.insert(FIELD, &serde_json::to_string(&passed).unwrap_or_default());
+        forwarded.ext_fields.insert(FIELD, &serde_json::to_string(&signature).unwrap_or_default());
     }
 
     /// The signature that a follower has left to this broker; `None` if the follower has checked the request.
-    pub(super) fn passed_in(forwarded: &RemotingCommand) -> Option<Self> {
+    pub(super) fn from_forwarded(forwarded: &RemotingCommand) -> Option<Self> {
         Some(match serde_json::from_str(forwarded.ext_fields.get(FIELD)?) {
-            Ok(Passed::Text { text, mac }) => Self::Text { text, mac },
-            Ok(Passed::Request(changed)) if changed.len() <= CHANGED_FIELDS_MAX => {
+            Ok(ForwardedSignature::Text { text, mac }) => Self::Text { text, mac },
+            Ok(ForwardedSignature::Request(changed)) if changed.len() <= CHANGED_FIELDS_MAX => {
                 let mut original = forwarded.clone();
                 original.ext_fields.remove(FIELD);
                 for (name, value) in changed {

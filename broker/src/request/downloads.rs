@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use runtime::Pool;
-use store::{Download, StoreError};
+use runtime::BlockingPool;
+use store::{PendingDownload, StoreError};
 
 use crate::error::BrokerError;
 use crate::log::LogError;
@@ -14,14 +14,14 @@ use crate::log::LogError;
 pub(crate) const DOWNLOADS_MAX: u8 = 64;
 
 /// A read that has met damage is repeated after this time.
-const REPAIR_PAUSE: Duration = Duration::from_millis(100);
+const REPAIR_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// What a failed read has to wait for, if it can succeed later. The rebuild of a queue counts as a download from the log.
-pub(crate) fn download_for(error: &StoreError) -> Option<Download> {
+pub(crate) fn download_for(error: &StoreError) -> Option<PendingDownload> {
     match error {
         StoreError::Downloading(download) => Some(download.clone()),
-        StoreError::RepairPending { .. } | StoreError::QueueDamaged { .. } => {
-            Some(Download::new(async { tokio::time::sleep(REPAIR_PAUSE).await }.shared()))
+        StoreError::RepairPending { .. } | StoreError::QueueCorrupt { .. } => {
+            Some(PendingDownload::new(async { tokio::time::sleep(REPAIR_RETRY_DELAY).await }.shared()))
         }
         _ => None,
     }
@@ -29,23 +29,23 @@ pub(crate) fn download_for(error: &StoreError) -> Option<Download> {
 
 impl BrokerError {
     /// The download after which the failed read can succeed.
-    pub(crate) fn download(&self) -> Option<Download> {
+    pub(crate) fn download(&self) -> Option<PendingDownload> {
         if let Self::Store(error) = self { download_for(error) } else { None }
     }
 }
 
 /// Runs a read in a pool, and again after each download that it starts.
-pub(crate) async fn read_in<T: Send + 'static, E: Into<BrokerError> + Send + 'static>(
-    pool: &Pool,
+pub(crate) async fn read_in_pool<T: Send + 'static, E: Into<BrokerError> + Send + 'static>(
+    pool: &BlockingPool,
     owner: u64,
     read: impl FnOnce() -> Result<T, E> + Clone + Send + 'static,
 ) -> Result<T, BrokerError> {
     let mut downloads = 0..DOWNLOADS_MAX;
     loop {
-        let outcome = pool.run(owner, 0, read.clone()).await.map_err(|_| LogError::Busy)?.map_err(Into::into);
-        match outcome.as_ref().err().and_then(BrokerError::download).zip(downloads.next()) {
-            Some((download, _)) => download.ended().await,
-            None => return outcome,
+        let result = pool.run(owner, 0, read.clone()).await.map_err(|_| LogError::Busy)?.map_err(Into::into);
+        match result.as_ref().err().and_then(BrokerError::download).zip(downloads.next()) {
+            Some((download, _)) => download.wait().await,
+            None => return result,
         }
     }
 }

@@ -7,20 +7,20 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use super::guard::{Admission, Guard};
-use super::row::{Access, Follower, Request, Row};
+use super::guard::{GuardDecision, RequestGuard};
+use super::handler_spec::{Access, FollowerPolicy, HandlerSpec, Request};
 use crate::config::LiveConfig;
 use crate::error::BrokerError;
 use crate::log::raft::RaftReplica;
 use crate::log::{BrokerLog, Leadership, LogError, OnApplied};
 
 /// Decides about requests.
-pub(crate) struct Gate {
+pub(crate) struct RequestGate {
     /// The broker's name.
     pub(super) broker: Arc<str>,
     pub(super) config: Arc<LiveConfig>,
     pub(super) log: Arc<dyn BrokerLog>,
-    pub(super) guard: Option<Arc<dyn Guard>>,
+    pub(super) guard: Option<Arc<dyn RequestGuard>>,
 }
 
 /// Who serves a request.
@@ -29,34 +29,34 @@ pub(crate) enum ServedBy {
     /// This broker.
     Here,
     /// This broker, if the fence confirms that it still leads. Otherwise the leader: nothing was read yet.
-    HereAfter(oneshot::Receiver<Result<(), LogError>>),
+    HereAfterFence(oneshot::Receiver<Result<(), LogError>>),
     /// The leader.
-    AtLeader,
+    Leader,
 }
 
-impl Gate {
+impl RequestGate {
     /// Decides who serves a request, or returns the reason why no broker does. Returns `None` if the guard cannot decide yet.
     pub(crate) fn admit(
         &self,
-        row: &Row,
+        spec: &HandlerSpec,
         request: &Request,
         has_waited: bool,
     ) -> Result<Option<ServedBy>, BrokerError> {
         if let Some(guard) = &self.guard
-            && guard.check(row.code, request, &|| self.follower_serves(row, request), has_waited)?
-                == Admission::Undecided
+            && guard.check(spec.code, request, &|| self.follower_serves(spec, request), has_waited)?
+                == GuardDecision::Undecided
         {
             return Ok(None);
         }
-        self.check_addressee(row, request)?;
-        Ok(Some(self.place(row, request)))
+        self.check_broker_name(spec, request)?;
+        Ok(Some(self.served_by(spec, request)))
     }
 
     /// Refuses a request that a group's address has led to the wrong group. Its offsets and positions would stand for other messages
     /// here. A broker without such an address serves any name, as RocketMQ's does.
-    fn check_addressee(&self, row: &Row, request: &Request) -> Result<(), BrokerError> {
-        let addressee = row.addressee.filter(|_| self.config.get().has_group_address());
-        match addressee.and_then(|other_than| other_than(request, &self.broker)) {
+    fn check_broker_name(&self, spec: &HandlerSpec, request: &Request) -> Result<(), BrokerError> {
+        let name_check = spec.name_check.filter(|_| self.config.get().has_group_address());
+        match name_check.and_then(|find_other| find_other(request, &self.broker)) {
             Some(other) => Err(BrokerError::Parameter {
                 name: "broker name",
                 value: other.chars().take(64).collect(),
@@ -67,43 +67,44 @@ impl Gate {
     }
 
     /// Decides who serves a request that was admitted.
-    pub(super) fn place(&self, row: &Row, request: &Request) -> ServedBy {
+    pub(super) fn served_by(&self, spec: &HandlerSpec, request: &Request) -> ServedBy {
         if self.log.has_lease() {
             // A broker without a group knows at once.
             return match self.log.replica() {
-                _ if !row.is_fenced => ServedBy::Here,
-                Some(replica) if row.access == Access::Read => start_fence(|done| replica.fence_read(done)),
+                _ if !spec.is_fenced => ServedBy::Here,
+                Some(replica) if spec.access == Access::Read => start_fence(|done| replica.fence_read(done)),
                 _ => start_fence(|done| self.log.fence(done)),
             };
         }
-        if self.follower_serves(row, request) { ServedBy::Here } else { ServedBy::AtLeader }
+        if self.follower_serves(spec, request) { ServedBy::Here } else { ServedBy::Leader }
     }
 
-    fn follower_serves(&self, row: &Row, request: &Request) -> bool {
-        match &row.follower {
-            Follower::Serves => true,
-            Follower::ServesIf(has_it) => {
-                (self.log.replica().is_none_or(RaftReplica::is_readable) && has_it(request)) || self.copies()
+    fn follower_serves(&self, spec: &HandlerSpec, request: &Request) -> bool {
+        match &spec.follower {
+            FollowerPolicy::Serves => true,
+            FollowerPolicy::ServesIf(has_data) => {
+                (self.log.replica().is_none_or(RaftReplica::is_readable) && has_data(request))
+                    || self.is_slave()
             }
             // A slave answers what it can from its copy, and its log refuses the rest.
-            Follower::Forwards => self.copies(),
+            FollowerPolicy::Forwards => self.is_slave(),
         }
     }
 
-    fn copies(&self) -> bool {
-        *self.log.leadership().borrow() == Leadership::Copies
+    fn is_slave(&self) -> bool {
+        *self.log.leadership().borrow() == Leadership::Slave
     }
 }
 
 /// Starts a fence, and checks whether its outcome is known at once.
 fn start_fence(fence: impl FnOnce(OnApplied)) -> ServedBy {
-    let (sender, mut outcome) = oneshot::channel();
-    fence(Box::new(move |outcome| drop(sender.send(outcome))));
+    let (sender, mut result) = oneshot::channel();
+    fence(Box::new(move |result| drop(sender.send(result))));
     // A receiver that has returned its value, or lost its sender, must not be awaited again.
-    match outcome.try_recv() {
+    match result.try_recv() {
         Ok(Ok(())) => ServedBy::Here,
-        Ok(Err(_)) | Err(TryRecvError::Closed) => ServedBy::AtLeader,
-        Err(TryRecvError::Empty) => ServedBy::HereAfter(outcome),
+        Ok(Err(_)) | Err(TryRecvError::Closed) => ServedBy::Leader,
+        Err(TryRecvError::Empty) => ServedBy::HereAfterFence(result),
     }
 }
 
@@ -116,13 +117,13 @@ mod tests {
     async fn a_fence_that_is_refused_at_once_is_not_waited_for() {
         let refused = || Err(LogError::NotLeader { leader: None });
         assert!(matches!(start_fence(|done| done(Ok(()))), ServedBy::Here));
-        assert!(matches!(start_fence(|done| done(refused())), ServedBy::AtLeader));
-        assert!(matches!(start_fence(drop), ServedBy::AtLeader));
+        assert!(matches!(start_fence(|done| done(refused())), ServedBy::Leader));
+        assert!(matches!(start_fence(drop), ServedBy::Leader));
         let mut later = None;
-        let ServedBy::HereAfter(outcome) = start_fence(|done| later = Some(done)) else {
+        let ServedBy::HereAfterFence(result) = start_fence(|done| later = Some(done)) else {
             panic!("nothing is known yet")
         };
         later.expect("kept")(Ok(()));
-        assert!(outcome.await.expect("answered").is_ok());
+        assert!(result.await.expect("answered").is_ok());
     }
 }

@@ -8,10 +8,10 @@ use protocol::header::{
 };
 use protocol::message::MessageView;
 use protocol::message_id::OffsetMessageId;
-use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields, sys_flag, topic};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, sys_flag, topic, trireme_fields};
 
 use crate::broker::Broker;
-use crate::test_brokers::{caller, start, start_group, start_group_with};
+use crate::test_support::{caller, start, start_group, start_group_with};
 
 const LONG_MS: i64 = 10_000;
 
@@ -40,13 +40,15 @@ fn pop(poll_ms: i64) -> RemotingCommand {
 }
 
 async fn call(broker: &Broker, command: RemotingCommand) -> RemotingCommand {
-    broker.dispatch().call(command, caller()).await.expect("an answer")
+    broker.dispatcher().call(command, caller()).await.expect("an answer")
 }
 
 /// The bodies of an answer's messages, with the number of their earlier deliveries.
-fn bodies(answer: &RemotingCommand) -> Vec<(String, i32)> {
-    let messages = MessageView::iter(&answer.body).map(Result::unwrap);
-    messages.map(|one| (String::from_utf8(one.body.to_vec()).unwrap(), one.reconsume_times)).collect()
+fn bodies(response: &RemotingCommand) -> Vec<(String, i32)> {
+    let messages = MessageView::iter(&response.body).map(Result::unwrap);
+    messages
+        .map(|message| (String::from_utf8(message.body.to_vec()).unwrap(), message.reconsume_times))
+        .collect()
 }
 
 async fn stop(brokers: Vec<Broker>) {
@@ -84,14 +86,14 @@ async fn a_request_of_any_protocol_waits_for_the_next_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_whose_client_has_gone_does_not_wait_for_the_next_leader() {
+async fn a_cancelled_request_does_not_wait_for_the_next_leader() {
     let mut group = start_group().await;
     assert_eq!(call(&group[1], message("before")).await.code, 0);
     let leader = group.remove(0);
     let (stopped, ()) = tokio::join!(leader.stop(), async {
         tokio::time::sleep(Duration::from_millis(20)).await;
-        let given_up = call(&group[0], message("given up"));
-        tokio::time::timeout(Duration::from_millis(1), given_up).await.expect_err("there is no leader");
+        let cancelled = call(&group[0], message("given up"));
+        tokio::time::timeout(Duration::from_millis(1), cancelled).await.expect_err("there is no leader");
     });
     stopped.unwrap();
     assert_eq!(call(&group[0], message("after")).await.code, 0);
@@ -102,12 +104,12 @@ async fn a_request_whose_client_has_gone_does_not_wait_for_the_next_leader() {
 
 /// The leader has no connection to the client of a follower.
 #[tokio::test(start_paused = true)]
-async fn no_message_is_spent_on_a_client_that_a_follower_has_lost() {
+async fn no_message_is_delivered_to_a_client_that_has_left_its_follower() {
     let group = start_group().await;
     assert_eq!(call(&group[0], message("old")).await.code, 0);
     assert_eq!(bodies(&call(&group[0], pop(LONG_MS)).await).len(), 1);
-    let waits = call(&group[1], pop(LONG_MS));
-    tokio::time::timeout(Duration::from_secs(1), waits).await.expect_err("there is nothing");
+    let pending = call(&group[1], pop(LONG_MS));
+    tokio::time::timeout(Duration::from_secs(1), pending).await.expect_err("there is nothing");
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(call(&group[0], message("new")).await.code, 0);
     assert_eq!(bodies(&call(&group[0], pop(LONG_MS)).await), [("new".to_owned(), 0)]);
@@ -115,7 +117,7 @@ async fn no_message_is_spent_on_a_client_that_a_follower_has_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_of_an_answer_that_its_client_never_took_are_visible_at_once() {
+async fn messages_of_a_response_that_its_client_never_read_are_visible_at_once() {
     let group = start_group().await;
     assert_eq!(call(&group[0], message("first")).await.code, 0);
     for (count, replica) in [&group[0], &group[1]].into_iter().enumerate() {
@@ -127,7 +129,7 @@ async fn messages_of_an_answer_that_its_client_never_took_are_visible_at_once() 
         tokio::time::sleep(Duration::from_secs(1)).await;
         let popped = call(&group[0], pop(0)).await;
         assert_eq!(bodies(&popped), [("first".to_owned(), count as i32)], "only what arrived is an attempt");
-        give_back(&group[0], &popped).await;
+        make_visible(&group[0], &popped).await;
     }
     stop(group).await;
 }
@@ -145,16 +147,17 @@ async fn a_follower_returns_unread_messages_in_the_name_of_their_user() {
     let admin = || {
         let text = b"20261221T060000Z";
         let mac = auth::SigningKey::new("secret-1").mac(text);
-        crate::request::Caller::new(std::sync::Arc::clone(caller().channel()), "admin").signed(text, &mac)
+        crate::request::Caller::new(std::sync::Arc::clone(caller().channel()), "admin")
+            .with_signed_text(text, &mac)
     };
-    assert_eq!(group[0].dispatch().call(message("first"), admin()).await.unwrap().code, 0);
-    let unread = group[1].dispatch().call(pop(LONG_MS), admin());
+    assert_eq!(group[0].dispatcher().call(message("first"), admin()).await.unwrap().code, 0);
+    let unread = group[1].dispatcher().call(pop(LONG_MS), admin());
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let hidden = group[0].dispatch().call(pop(0), admin()).await.unwrap();
+    let hidden = group[0].dispatcher().call(pop(0), admin()).await.unwrap();
     assert!(bodies(&hidden).is_empty(), "the follower holds the message");
     drop(unread);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let popped = group[0].dispatch().call(pop(0), admin()).await.unwrap();
+    let popped = group[0].dispatcher().call(pop(0), admin()).await.unwrap();
     assert_eq!(bodies(&popped), [("first".to_owned(), 0)]);
     stop(group).await;
 }
@@ -164,7 +167,7 @@ async fn an_acknowledgement_counts_only_for_the_latest_delivery_of_a_stored_mess
     let broker = start(&[]).await;
     assert_eq!(call(&broker, message("first")).await.code, 0);
     let first = call(&broker, pop(0)).await;
-    give_back(&broker, &first).await;
+    make_visible(&broker, &first).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let second = call(&broker, pop(0)).await;
     assert_eq!(bodies(&second), [("first".to_owned(), 1)]);
@@ -181,15 +184,19 @@ async fn an_acknowledgement_counts_only_for_the_latest_delivery_of_a_stored_mess
             offset,
             ..AckMessageRequestHeader::default()
         };
-        let answer = call(&broker, RemotingCommand::request_with(RequestCode::AckMessage, &header)).await;
-        assert_eq!(answer.response_code(), Some(code), "{answer:?}");
-        assert_eq!(answer.ext_fields.contains(own_fields::WITHOUT_EFFECT), is_without_effect, "{answer:?}");
+        let response = call(&broker, RemotingCommand::request_with(RequestCode::AckMessage, &header)).await;
+        assert_eq!(response.response_code(), Some(code), "{response:?}");
+        assert_eq!(
+            response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT),
+            is_without_effect,
+            "{response:?}"
+        );
     }
     broker.stop().await.unwrap();
 }
 
 /// Makes the message of an answer visible.
-async fn give_back(broker: &Broker, popped: &RemotingCommand) {
+async fn make_visible(broker: &Broker, popped: &RemotingCommand) {
     let popped: PopMessageResponseHeader = popped.header().unwrap();
     let header = ChangeInvisibleTimeRequestHeader {
         consumer_group: "G".into(),
@@ -229,7 +236,7 @@ async fn a_commit_after_a_rollback_succeeds_and_has_no_effect() {
         };
         let ended = call(&broker, RemotingCommand::request_with(RequestCode::EndTransaction, &header)).await;
         assert_eq!(ended.code, 0, "{ended:?}");
-        assert_eq!(ended.ext_fields.contains(own_fields::WITHOUT_EFFECT), !has_effect);
+        assert_eq!(ended.ext_fields.contains(trireme_fields::WITHOUT_EFFECT), !has_effect);
     }
     broker.stop().await.unwrap();
 }
@@ -243,18 +250,19 @@ async fn a_client_of_another_protocol_signs_a_text_instead_of_its_requests() {
     let broker = start(&keys).await;
     let signed = |password, text: &[u8]| {
         let mac = auth::SigningKey::new(password).mac(b"20261221T060000Z");
-        crate::request::Caller::new(std::sync::Arc::clone(caller().channel()), "admin").signed(text, &mac)
+        crate::request::Caller::new(std::sync::Arc::clone(caller().channel()), "admin")
+            .with_signed_text(text, &mac)
     };
     let ack = AckMessageRequestHeader::default();
-    let ask = || RemotingCommand::request_with(RequestCode::AckMessage, &ack);
+    let ack_request = || RemotingCommand::request_with(RequestCode::AckMessage, &ack);
     for (caller, is_admitted) in [
         (signed("secret-1", b"20261221T060000Z"), true),
         (signed("secret-1", b"20261221T060001Z"), false),
         (signed("secret-2", b"20261221T060000Z"), false),
         (caller(), false),
     ] {
-        let answer = broker.dispatch().call(ask(), caller).await.expect("an answer");
-        assert_eq!(answer.response_code() != Some(ResponseCode::NoPermission), is_admitted, "{answer:?}");
+        let response = broker.dispatcher().call(ack_request(), caller).await.expect("an answer");
+        assert_eq!(response.response_code() != Some(ResponseCode::NoPermission), is_admitted, "{response:?}");
     }
     broker.stop().await.unwrap();
 }

@@ -7,13 +7,13 @@ use futures_util::future::BoxFuture;
 use protocol::message::MessageView;
 use protocol::{RequestCode, properties, topic};
 
-use super::forward::Forwarder;
-use super::row::Request;
+use super::forwarder::Forwarder;
+use super::handler_spec::Request;
 use crate::error::BrokerError;
 
 /// The outcome of a check that has not refused its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Admission {
+pub(crate) enum GuardDecision {
     /// The request may be served.
     Admitted,
     /// This replica's users may be outdated. The request has to wait, unchanged, and to be checked again.
@@ -22,7 +22,7 @@ pub(crate) enum Admission {
 
 /// Decides which requests a client may make. A broker without authentication has none. This is a trait because the folder `auth`,
 /// which implements it, uses this one.
-pub(crate) trait Guard: Send + Sync + Debug {
+pub(crate) trait RequestGuard: Send + Sync + Debug {
     /// Admits a request, or returns the reason against it. `is_served_here` returns whether the request needs no leader.
     /// `has_waited` says that it has been undecided for so long that the leader's users cannot be expected any more.
     fn check(
@@ -31,7 +31,7 @@ pub(crate) trait Guard: Send + Sync + Debug {
         request: &Request,
         is_served_here: &dyn Fn() -> bool,
         has_waited: bool,
-    ) -> Result<Admission, BrokerError>;
+    ) -> Result<GuardDecision, BrokerError>;
 
     /// Waits until a check needs the leader's users, and tries to fetch them.
     fn refresh<'a>(&'a self, forwarder: &'a Forwarder) -> BoxFuture<'a, ()>;
@@ -68,8 +68,8 @@ impl Request {
 /// The topic of a message. A message that waits for its time, or for the end of its transaction, is stored in an internal topic,
 /// and its properties name the real one.
 fn topic_of<'a>(message: &MessageView<'a>) -> &'a str {
-    const WAITING: [&str; 4] =
+    const INTERNAL_TOPICS: [&str; 4] =
         [topic::SCHEDULE, topic::TIMER, topic::TRANSACTION_HALF, topic::TRANSACTION_CHECK_MAX_TIME];
-    let real = message.property(properties::REAL_TOPIC).filter(|_| WAITING.contains(&message.topic));
+    let real = message.property(properties::REAL_TOPIC).filter(|_| INTERNAL_TOPICS.contains(&message.topic));
     real.unwrap_or(message.topic)
 }

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use protocol::ResponseCode;
-use runtime::{Durations, Histogram, Runtime};
+use runtime::{Histogram, HistogramSnapshot, Runtime};
 
 /// RocketMQ's bounds, and five more between 10 ms and 1 s, where latency targets lie.
 const BOUNDS_US: &[u64] = &[
@@ -20,7 +20,7 @@ const BOUNDS_US: &[u64] = &[
 
 /// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Outcome {
+pub(crate) struct RpcOutcome {
     /// The code of the answer.
     pub(crate) response: i32,
     /// Whether the request was held until something happened.
@@ -29,16 +29,16 @@ pub(crate) struct Outcome {
     pub(crate) is_oneway: bool,
 }
 
-const SUCCESS: Outcome =
-    Outcome { response: ResponseCode::Success.number(), is_long_polling: false, is_oneway: false };
+const SUCCESS: RpcOutcome =
+    RpcOutcome { response: ResponseCode::Success.number(), is_long_polling: false, is_oneway: false };
 
 #[derive(Debug)]
-struct OfCode {
+struct CodeLatency {
     success: Histogram,
-    others: Mutex<BTreeMap<Outcome, Histogram>>,
+    others: Mutex<BTreeMap<RpcOutcome, Histogram>>,
 }
 
-impl Default for OfCode {
+impl Default for CodeLatency {
     fn default() -> Self {
         Self { success: Histogram::new(BOUNDS_US), others: Mutex::default() }
     }
@@ -47,35 +47,35 @@ impl Default for OfCode {
 /// The durations of all requests of one broker.
 #[derive(Debug)]
 pub(crate) struct RpcLatency {
-    codes: HashMap<i32, OfCode>,
+    codes: HashMap<i32, CodeLatency>,
     runtime: Runtime,
 }
 
 /// The running measurement of a request.
 #[derive(Debug)]
-pub(super) struct Timer {
+pub(super) struct LatencyTimer {
     latency: Arc<RpcLatency>,
-    began: Instant,
+    started: Instant,
 }
 
 impl RpcLatency {
     /// For requests with these codes.
     pub(crate) fn new(codes: impl IntoIterator<Item = i32>, runtime: Runtime) -> Self {
-        Self { codes: codes.into_iter().map(|code| (code, OfCode::default())).collect(), runtime }
+        Self { codes: codes.into_iter().map(|code| (code, CodeLatency::default())).collect(), runtime }
     }
 
     /// Begins to measure a request.
-    pub(super) fn begin(self: &Arc<Self>) -> Timer {
-        Timer { latency: Arc::clone(self), began: self.runtime.now() }
+    pub(super) fn start_timer(self: &Arc<Self>) -> LatencyTimer {
+        LatencyTimer { latency: Arc::clone(self), started: self.runtime.now() }
     }
 
     /// The durations of each code and outcome that occurred.
-    pub(crate) fn read(&self) -> Vec<(i32, Outcome, Durations)> {
+    pub(crate) fn read(&self) -> Vec<(i32, RpcOutcome, HistogramSnapshot)> {
         let mut all = Vec::new();
-        for (code, of_code) in &self.codes {
-            all.push((*code, SUCCESS, of_code.success.read()));
-            let others = of_code.others.lock();
-            all.extend(others.iter().map(|(outcome, durations)| (*code, *outcome, durations.read())));
+        for (code, code_latency) in &self.codes {
+            all.push((*code, SUCCESS, code_latency.success.snapshot()));
+            let others = code_latency.others.lock();
+            all.extend(others.iter().map(|(outcome, durations)| (*code, *outcome, durations.snapshot())));
         }
         all.retain(|(_, _, durations)| durations.count() > 0);
         all.sort_unstable_by_key(|(code, outcome, _)| (*code, *outcome));
@@ -83,16 +83,21 @@ impl RpcLatency {
     }
 }
 
-impl Timer {
+impl LatencyTimer {
     /// Ends the measurement.
-    pub(super) fn end(&self, code: i32, outcome: Outcome) {
-        let Some(of_code) = self.latency.codes.get(&code) else { return };
-        let took = self.latency.runtime.now().saturating_duration_since(self.began);
+    pub(super) fn end(&self, code: i32, outcome: RpcOutcome) {
+        let Some(code_latency) = self.latency.codes.get(&code) else { return };
+        let took = self.latency.runtime.now().saturating_duration_since(self.started);
         if outcome == SUCCESS {
-            of_code.success.add(took);
+            code_latency.success.record(took);
         } else {
             // There are at most as many outcomes as response codes, which this broker defines.
-            of_code.others.lock().entry(outcome).or_insert_with(|| Histogram::new(BOUNDS_US)).add(took);
+            code_latency
+                .others
+                .lock()
+                .entry(outcome)
+                .or_insert_with(|| Histogram::new(BOUNDS_US))
+                .record(took);
         }
     }
 }
@@ -104,9 +109,9 @@ mod tests {
     #[test]
     fn each_request_is_counted_once_under_its_code_and_outcome() {
         let latency = Arc::new(RpcLatency::new([11], Runtime::system()));
-        let timer = latency.begin();
+        let timer = latency.start_timer();
         timer.end(11, SUCCESS);
-        timer.end(11, Outcome { response: 19, is_long_polling: true, is_oneway: false });
+        timer.end(11, RpcOutcome { response: 19, is_long_polling: true, is_oneway: false });
         timer.end(12, SUCCESS);
         let read = latency.read();
         let counts: Vec<_> = read.iter().map(|(code, outcome, _)| (*code, outcome.response)).collect();
@@ -114,12 +119,12 @@ mod tests {
     }
 
     #[test]
-    fn durations_fall_into_the_classes_of_rocketmq_and_those_between_them() {
-        let histogram = OfCode::default().success;
+    fn durations_fall_into_the_buckets_of_rocketmq_and_those_between_them() {
+        let histogram = CodeLatency::default().success;
         for micros in [0, 1_000, 1_001, 30_000, 3_000_000, 3_000_001] {
-            histogram.add(std::time::Duration::from_micros(micros));
+            histogram.record(std::time::Duration::from_micros(micros));
         }
-        let counts: Vec<_> = histogram.read().classes.iter().map(|(_, count)| *count).collect();
+        let counts: Vec<_> = histogram.snapshot().buckets.iter().map(|(_, count)| *count).collect();
         assert_eq!(counts, [2, 1, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, 1]);
     }
 }

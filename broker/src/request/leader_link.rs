@@ -7,28 +7,28 @@ use std::time::{Duration, Instant};
 
 use protocol::ResponseCode;
 
-use super::forward::Forwarder;
-use super::link;
-use crate::health::Health;
+use super::forwarder::Forwarder;
+use super::handshake;
+use crate::health::BrokerHealth;
 use crate::log::Leadership;
 
 /// How often a follower checks that it has the connection, and how soon it tries again to open one.
-const PERIOD: Duration = Duration::from_secs(1);
-const AGAIN_AFTER: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 /// How long the leader may take for the first response.
-const RESPONSE_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between two requests that keep the leader from closing an idle connection.
-const KEEP_ALIVE_PERIOD: Duration = Duration::from_secs(30);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A connection on which the leader has responded.
-struct Confirmed {
+struct ConfirmedLink {
     id: u64,
     used_at: Instant,
 }
 
 impl Forwarder {
     /// Runs as long as a replica does.
-    pub(crate) async fn keep_linked(self: Arc<Self>, health: Arc<Health>) {
+    pub(crate) async fn maintain_link(self: Arc<Self>, health: Arc<BrokerHealth>) {
         let Some(replica) = self.log.replica() else { return };
         let (mut leadership, mut confirmed) = (self.log.leadership(), None);
         loop {
@@ -36,17 +36,17 @@ impl Forwarder {
             let check = async {
                 match current {
                     // A standby is in no route.
-                    Leadership::Follows { leader: Some(address), .. } if !replica.is_standby() => {
-                        while !self.is_linked(&address, &mut confirmed).await {
+                    Leadership::Follower { leader: Some(address), .. } if !replica.is_standby() => {
+                        while !self.ensure_linked(&address, &mut confirmed).await {
                             health.set_linked(false);
-                            tokio::time::sleep(AGAIN_AFTER).await;
+                            tokio::time::sleep(RECONNECT_DELAY).await;
                         }
                         health.set_linked(true);
                     }
                     Leadership::Leaderless { .. } => health.set_linked(false),
                     _ => health.set_linked(true),
                 }
-                self.runtime.grid().sleep(PERIOD).await;
+                self.runtime.grid().sleep(CHECK_INTERVAL).await;
             };
             tokio::select! {
                 biased;
@@ -57,20 +57,20 @@ impl Forwarder {
     }
 
     /// Connects if necessary. The proof of the password waits for the first forwarded request: a new leader may lack the user yet.
-    async fn is_linked(&self, address: &str, confirmed: &mut Option<Confirmed>) -> bool {
+    async fn ensure_linked(&self, address: &str, confirmed: &mut Option<ConfirmedLink>) -> bool {
         let Ok(leader) = self.client.connect(address).await else { return false };
         let now = self.runtime.now();
-        if let Some(known) = confirmed.as_mut().filter(|known| known.id == leader.id()) {
-            if now >= known.used_at + KEEP_ALIVE_PERIOD {
-                known.used_at = now;
-                leader.call_with(link::offer(), RESPONSE_WITHIN, drop);
+        if let Some(current) = confirmed.as_mut().filter(|current| current.id == leader.id()) {
+            if now >= current.used_at + KEEP_ALIVE_INTERVAL {
+                current.used_at = now;
+                leader.call_with(handshake::offer(), RESPONSE_TIMEOUT, drop);
             }
             return true;
         }
-        let response = leader.call(link::offer(), RESPONSE_WITHIN).await;
+        let response = leader.call(handshake::offer(), RESPONSE_TIMEOUT).await;
         let responds = response.is_ok_and(|response| ResponseCode::Success == response.code);
-        *confirmed = responds.then(|| Confirmed { id: leader.id(), used_at: now });
-        if !responds && leader.calls_waiting() == 0 {
+        *confirmed = responds.then(|| ConfirmedLink { id: leader.id(), used_at: now });
+        if !responds && leader.pending_calls() == 0 {
             // A firewall may have forgotten this one connection.
             leader.close();
         }

@@ -9,50 +9,50 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
 use daemon::health_check;
-use diagnostics::Refused;
-use net::{Audience, Begun, Network, OtherMachine};
-use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields};
+use diagnostics::RefusalKey;
+use net::{AllowedHosts, Network, PeekedStream, RemoteHostRefused};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, trireme_fields};
 use raft_rules::diagnose;
 use remoting::{Connection, ConnectionLimits, Handler, RemotingError, Server, ServerConfig};
 
-use super::link;
+use super::handshake;
 use super::reply::refusal;
 use super::safe_failure::SafeFailure;
 use crate::config::Config;
 use crate::error::BrokerError;
-use crate::health::Health;
-use crate::log::raft::Waiting;
-use crate::stats::RecentRefusals;
+use crate::health::BrokerHealth;
+use crate::log::raft::WaitDiagnostics;
+use crate::stats::RefusalRecorder;
 
 /// Descriptors that are reserved for the store's files and the broker's own connections.
-const DESCRIPTORS_KEPT: u64 = 2_048;
+const RESERVED_DESCRIPTORS: u64 = 2_048;
 /// Where descriptors are scarce, the fast port gets this fraction of the clients' share: few clients use it.
-const FAST_PORT_PART: usize = 8;
+const FAST_PORT_SHARE_DIVISOR: usize = 8;
 
 /// The distance of the fast port below the listening port. Source: RocketMQ `BrokerController.initialize`.
-const FAST_PORT_BELOW: u16 = 2;
+const FAST_PORT_OFFSET: u16 = 2;
 
 /// Passes requests on to the dispatch once the broker is open, unless they come from a machine that it does not serve.
 #[derive(Default)]
-pub(crate) struct Router {
-    audience: Audience,
-    refusals: OnceLock<Arc<RecentRefusals>>,
+pub(crate) struct ConnectionRouter {
+    audience: AllowedHosts,
+    refusals: OnceLock<Arc<RefusalRecorder>>,
     serving: OnceLock<Arc<dyn Handler>>,
-    health: OnceLock<Arc<Health>>,
+    health: OnceLock<Arc<BrokerHealth>>,
     /// Serves clients that speak gRPC.
-    grpc: OnceLock<grpc::Connections>,
+    grpc: OnceLock<grpc::ConnectionHandler>,
     /// Tells an operator why the broker does not open.
-    waiting: OnceLock<Waiting>,
+    wait_diagnostics: OnceLock<WaitDiagnostics>,
 }
 
-impl std::fmt::Debug for Router {
+impl std::fmt::Debug for ConnectionRouter {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("Router").field("is_serving", &self.serving.get().is_some()).finish()
     }
 }
 
-impl Router {
-    pub(crate) fn new(audience: Audience) -> Self {
+impl ConnectionRouter {
+    pub(crate) fn new(audience: AllowedHosts) -> Self {
         Self { audience, ..Self::default() }
     }
 
@@ -60,8 +60,8 @@ impl Router {
     pub(crate) fn serve(
         &self,
         handler: Arc<dyn Handler>,
-        health: Arc<Health>,
-        refusals: Arc<RecentRefusals>,
+        health: Arc<BrokerHealth>,
+        refusals: Arc<RefusalRecorder>,
     ) {
         self.refusals.get_or_init(|| refusals);
         let first = self.health.set(health).is_ok() && self.serving.set(handler).is_ok();
@@ -69,58 +69,65 @@ impl Router {
     }
 
     /// Refuses RAFT_STATUS with the diagnosis until the broker is open, unless that request needs a user: the users are in the log.
-    pub(crate) fn show_waits(&self, waiting: &Waiting, config: &Config) {
+    pub(crate) fn expose_wait_diagnostics(&self, wait_diagnostics: &WaitDiagnostics, config: &Config) {
         if !config.auth.authentication_enabled && !config.auth.acl_enable {
-            self.waiting.get_or_init(|| waiting.clone());
+            self.wait_diagnostics.get_or_init(|| wait_diagnostics.clone());
         }
     }
 
-    fn not_open(&self, request: &RemotingCommand) -> RemotingCommand {
-        let waiting = self.waiting.get().filter(|_| RequestCode::RaftStatus.number() == request.code);
-        let response = refusal(&BrokerError::Opening);
-        match waiting.and_then(|waiting| diagnose(&waiting.view()?)) {
-            Some(diagnosis) => response.with_remark(format!("{}: {diagnosis}", BrokerError::Opening)),
+    fn starting_response(&self, request: &RemotingCommand) -> RemotingCommand {
+        let wait_diagnostics =
+            self.wait_diagnostics.get().filter(|_| RequestCode::RaftStatus.number() == request.code);
+        let response = refusal(&BrokerError::Starting);
+        match wait_diagnostics.and_then(|wait_diagnostics| diagnose(&wait_diagnostics.view()?)) {
+            Some(diagnosis) => response.with_remark(format!("{}: {diagnosis}", BrokerError::Starting)),
             None => response,
         }
     }
 
-    fn refuse(&self, connection: &Connection, request: &RemotingCommand, reason: OtherMachine) {
+    fn refuse(&self, connection: &Connection, request: &RemotingCommand, reason: RemoteHostRefused) {
         if let Some(refusals) = self.refusals.get() {
-            refusals.note(Refused::OTHER_MACHINE, connection.peer(), &reason);
+            refusals.record(RefusalKey::OTHER_MACHINE, connection.peer(), &reason);
         }
         if !request.is_oneway() {
             let response =
                 RemotingCommand::response(ResponseCode::NoPermission).with_remark(reason.to_string());
-            SafeFailure::of(request).respond(connection, response.answers(request));
+            SafeFailure::for_request(request).respond(connection, response.answers(request));
         }
     }
 
     /// Serves clients that speak gRPC from now on. Earlier ones find their connection closed, and come again.
-    pub(crate) fn serve_grpc(&self, connections: grpc::Connections) {
+    pub(crate) fn serve_grpc(&self, connections: grpc::ConnectionHandler) {
         let first = self.grpc.set(connections).is_ok();
         assert!(first, "a broker is opened once");
     }
 }
 
-impl Handler for Router {
-    fn takes_http(&self, first: &[u8]) -> bool {
+impl Handler for ConnectionRouter {
+    fn accepts_http(&self, first: &[u8]) -> bool {
         net::is_http1(first) || net::is_http2(first)
     }
 
-    fn is_of_member(&self, first: &RemotingCommand) -> bool {
-        let marks = [own_fields::FORWARDED_BY, own_fields::OWN_CLIENTS, own_fields::PROVES_ITSELF];
+    fn is_member_request(&self, first: &RemotingCommand) -> bool {
+        let peer_fields = [
+            trireme_fields::FORWARDED_BY,
+            trireme_fields::LOCAL_CLIENTS_ONLY,
+            trireme_fields::PROVES_PASSWORD,
+        ];
         // A slave of RocketMQ marks nothing, and begins with this request.
-        let is_of_slave = first.request_code() == Some(RequestCode::GetAllConsumerOffset);
-        link::is_handshake(first) || is_of_slave || marks.iter().any(|mark| first.ext_fields.contains(mark))
+        let is_from_slave = first.request_code() == Some(RequestCode::GetAllConsumerOffset);
+        handshake::is_handshake(first)
+            || is_from_slave
+            || peer_fields.iter().any(|field| first.ext_fields.contains(field))
     }
 
-    fn http(&self, begun: Begun) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
-        if begun.is_http1() {
+    fn serve_http(&self, stream: PeekedStream) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+        if stream.is_http1() {
             // Until the broker is open, it is alive and not ready.
-            let health: Arc<Health> = self.health.get().cloned().unwrap_or_default();
-            return Some(health_check::serve(begun, health));
+            let health: Arc<BrokerHealth> = self.health.get().cloned().unwrap_or_default();
+            return Some(health_check::serve(stream, health));
         }
-        Some(Box::pin(self.grpc.get()?.clone().serve(begun)))
+        Some(Box::pin(self.grpc.get()?.clone().serve(stream)))
     }
 
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
@@ -131,12 +138,12 @@ impl Handler for Router {
             Some(handler) => handler.handle(connection, requests),
             None => {
                 for request in requests.drain(..).filter(|request| !request.is_oneway()) {
-                    if link::is_handshake(&request) {
+                    if handshake::is_handshake(&request) {
                         // The caller would act on a refusal for as long as the connection lasts.
                         return connection.close();
                     }
-                    let response = self.not_open(&request).answers(&request);
-                    SafeFailure::of(&request).respond(connection, response);
+                    let response = self.starting_response(&request).answers(&request);
+                    SafeFailure::for_request(&request).respond(connection, response);
                 }
             }
         }
@@ -167,13 +174,13 @@ impl Listeners {
     pub(crate) fn bind(
         config: &Config,
         network: &Network,
-        router: &Arc<Router>,
+        router: &Arc<ConnectionRouter>,
     ) -> Result<Self, BrokerError> {
         let ip: IpAddr =
             config.broker.bind_address.trim().parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-        let (main_max, fast_max) = connections(config.broker.connections_max, config.open_files());
+        let (main_max, fast_max) = connection_limits(config.broker.connections_max, config.open_files());
         let main = bind(config, network, SocketAddr::new(ip, config.broker.listen_port), router, main_max)?;
-        let fast_port = main.local_addr().port().checked_sub(FAST_PORT_BELOW).filter(|port| *port > 0);
+        let fast_port = main.local_addr().port().checked_sub(FAST_PORT_OFFSET).filter(|port| *port > 0);
         let fast = fast_port.map(|port| bind(config, network, SocketAddr::new(ip, port), router, fast_max));
         let fast = match fast {
             None => None,
@@ -213,17 +220,17 @@ impl Listeners {
 }
 
 /// The number of connections for each of the two ports, so that the store can always open its files.
-fn connections(wanted: usize, open_files: u64) -> (usize, usize) {
-    let both = daemon::connections_within(open_files, wanted.saturating_mul(2), DESCRIPTORS_KEPT);
-    if both == wanted * 2 {
-        return (wanted, wanted);
+fn connection_limits(configured: usize, open_files: u64) -> (usize, usize) {
+    let both = daemon::connection_limit(open_files, configured.saturating_mul(2), RESERVED_DESCRIPTORS);
+    if both == configured * 2 {
+        return (configured, configured);
     }
-    let fast = wanted.min((both / FAST_PORT_PART).max(1));
-    let main = wanted.min(both - fast).max(1);
-    if main < wanted && wanted == Config::default().broker.connections_max {
+    let fast = configured.min((both / FAST_PORT_SHARE_DIVISOR).max(1));
+    let main = configured.min(both - fast).max(1);
+    if main < configured && configured == Config::default().broker.connections_max {
         // Many machines allow fewer files than the default needs, and few brokers have that many clients.
         tracing::info!(connections = main, open_files, "the limit of open files sets the connection limit");
-    } else if main < wanted {
+    } else if main < configured {
         tracing::warn!(
             connections = main,
             open_files,
@@ -240,19 +247,19 @@ fn bind(
     config: &Config,
     network: &Network,
     address: SocketAddr,
-    router: &Arc<Router>,
+    router: &Arc<ConnectionRouter>,
     connections_max: usize,
 ) -> Result<Server, BrokerError> {
-    let keys = &config.broker;
-    let limits = ConnectionLimits::within_memory();
+    let settings = &config.broker;
+    let limits = ConnectionLimits::for_available_memory();
     let queued_bytes_max =
         limits.queued_bytes_max.max(QUEUED_MESSAGES * config.store.max_message_size.0 as usize);
     let server = ServerConfig {
         connections_max,
-        has_member_places: true,
-        limits: ConnectionLimits { idle_max: keys.idle_max.duration(), queued_bytes_max, ..limits },
-        drain_max: keys.shutdown_wait.duration(),
-        trusted_proxies: keys.trusted_proxies.clone(),
+        has_member_permits: true,
+        limits: ConnectionLimits { idle_max: settings.idle_max.duration(), queued_bytes_max, ..limits },
+        drain_max: settings.shutdown_wait.duration(),
+        trusted_proxies: settings.trusted_proxies.clone(),
         tls_protocol: Some(grpc::HTTP2),
         ..ServerConfig::new(address)
     };
@@ -269,13 +276,13 @@ mod tests {
     #[test]
     fn clients_of_both_ports_together_leave_the_store_its_descriptors() {
         for open_files in [64, 256, 1_024, 4_096, 20_000, 65_536, 1 << 20] {
-            let (main, fast) = connections(20_000, open_files);
+            let (main, fast) = connection_limits(20_000, open_files);
             let left = open_files.saturating_sub((main + fast) as u64);
-            assert!(left >= DESCRIPTORS_KEPT.min(open_files / 2), "{open_files}: {main} and {fast}");
+            assert!(left >= RESERVED_DESCRIPTORS.min(open_files / 2), "{open_files}: {main} and {fast}");
             assert!(main >= 1 && fast >= 1);
         }
-        assert_eq!(connections(20_000, 1 << 20), (20_000, 20_000));
-        assert_eq!(connections(20, 1_024), (20, 20));
-        assert_eq!(connections(20_000, 20_000), (15_708, 2_244));
+        assert_eq!(connection_limits(20_000, 1 << 20), (20_000, 20_000));
+        assert_eq!(connection_limits(20, 1_024), (20, 20));
+        assert_eq!(connection_limits(20_000, 20_000), (15_708, 2_244));
     }
 }

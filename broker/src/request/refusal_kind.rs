@@ -2,12 +2,12 @@
 
 use auth::AuthError;
 use diagnostics::RefusalKind;
-use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, trireme_fields};
 
-use crate::error::{BrokerError, RecallReason};
+use crate::error::{BrokerError, RecallRejection};
 
 /// The kind of an error's response; `None` for an outcome that clients expect.
-pub(super) fn of_error(request: i32, error: &BrokerError) -> Option<RefusalKind> {
+pub(super) fn for_error(request: i32, error: &BrokerError) -> Option<RefusalKind> {
     use AuthError::{Illegal, SubjectMissing, TooManyAttempts, UserExists, UserMissing};
     use BrokerError as Error;
     use RefusalKind::{Disallowed, Invalid, Late, Login, SendLimit, Transient, UnknownGroup, Unsupported};
@@ -19,8 +19,9 @@ pub(super) fn of_error(request: i32, error: &BrokerError) -> Option<RefusalKind>
         Error::Auth(AuthError::OldPassword) => RefusalKind::OldPassword,
         Error::Auth(_) | Error::Account(_) => Login,
         Error::CodeUnsupported(_) => Unsupported,
-        _ if !is_of_application(request) => return None,
-        Error::CallerGone | Error::RecallRefused { reason: RecallReason::Due | RecallReason::Delivered } => {
+        _ if !is_application_request(request) => return None,
+        Error::Cancelled
+        | Error::RecallRefused { reason: RecallRejection::Due | RecallRejection::Delivered } => {
             return None;
         }
         Error::SendLimit { .. } => SendLimit,
@@ -32,11 +33,11 @@ pub(super) fn of_error(request: i32, error: &BrokerError) -> Option<RefusalKind>
         | Error::Name(_)
         | Error::TimersDisabled
         | Error::TransactionRejected
-        | Error::FilterUnserved(_)
-        | Error::TableFull { .. } => Invalid,
+        | Error::FilterUnsupported(_)
+        | Error::LimitReached { .. } => Invalid,
         Error::NotYetAccepting { .. }
-        | Error::TransactionWrong { .. }
-        | Error::ReplyToNobody
+        | Error::TransactionInvalid { .. }
+        | Error::ReplyTargetMissing
         | Error::ReplyClientOffline { .. } => Disallowed,
         _ => match ResponseCode::from(error) {
             ResponseCode::Success | ResponseCode::QueryNotFound => return None,
@@ -57,10 +58,10 @@ pub(super) fn of_error(request: i32, error: &BrokerError) -> Option<RefusalKind>
 
 /// The kind and the code of a response that is no error's. The leader has recorded a response that a follower passes on, and a
 /// follower repeats a request that a former leader has returned.
-pub(super) fn of_response(request: i32, response: &RemotingCommand) -> Option<(RefusalKind, &'static str)> {
+pub(super) fn for_response(request: i32, response: &RemotingCommand) -> Option<(RefusalKind, &'static str)> {
     let has = |field| response.ext_fields.contains(field);
     let refusal = match response.response_code()? {
-        ResponseCode::Success if has(own_fields::WITHOUT_EFFECT) => (RefusalKind::Late, "WITHOUT_EFFECT"),
+        ResponseCode::Success if has(trireme_fields::WITHOUT_EFFECT) => (RefusalKind::Late, "WITHOUT_EFFECT"),
         code @ (ResponseCode::FlushDiskTimeout
         | ResponseCode::FlushSlaveTimeout
         | ResponseCode::SlaveNotAvailable
@@ -68,12 +69,14 @@ pub(super) fn of_response(request: i32, response: &RemotingCommand) -> Option<(R
         | ResponseCode::PollingFull) => (RefusalKind::Transient, code.name()),
         _ => return None,
     };
-    (is_of_application(request) && !has(own_fields::FORWARDED_TO) && !has(own_fields::NOT_LEADER))
-        .then_some(refusal)
+    (is_application_request(request)
+        && !has(trireme_fields::FORWARDED_TO)
+        && !has(trireme_fields::NOT_LEADER))
+    .then_some(refusal)
 }
 
 /// Whether producers and consumers make this request. A tool shows its refusals to the operator itself.
-fn is_of_application(request: i32) -> bool {
+fn is_application_request(request: i32) -> bool {
     use RequestCode::*;
     RequestCode::try_from(request).is_ok_and(|code| {
         matches!(

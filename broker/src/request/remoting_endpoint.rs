@@ -4,32 +4,32 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use protocol::{RemotingCommand, own_fields};
+use protocol::{RemotingCommand, trireme_fields};
 use remoting::{Connection, Handler};
 
 use super::caller::Caller;
 use super::client_signature::ClientSignature;
-use super::dispatch::Dispatch;
+use super::dispatcher::Dispatcher;
 use super::endpoint_link::{self, LinkedClients};
-use super::link;
+use super::handler_spec::Request;
+use super::handshake;
 use super::reply::Reply;
-use super::row::Request;
-use super::travel_times::Arrival;
+use super::transit_times::Timeliness;
 use crate::log::LogError;
 
-impl Handler for Dispatch {
+impl Handler for Dispatcher {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
-        let _inside = self.parts.log.enter();
+        let _entered = self.parts.log.admit_request();
         let mut linked = connection.attached::<LinkedClients>();
         for mut command in requests.drain(..) {
-            if endpoint_link::is_greeting(&command) {
-                self.greeted(connection, &command);
+            if endpoint_link::is_hello(&command) {
+                self.handle_hello(connection, &command);
                 linked = connection.attached();
                 continue;
             }
-            if link::is_offer(&command) {
-                let checks_users = self.parts.config.get().auth.is_closed();
-                connection.send(link::response_to_offer(checks_users).answers(&command));
+            if handshake::is_offer(&command) {
+                let checks_users = self.parts.config.get().auth.requires_authentication();
+                connection.send(handshake::response_to_offer(checks_users).answers(&command));
                 continue;
             }
             if let Some(clients) = &linked
@@ -41,14 +41,14 @@ impl Handler for Dispatch {
             let forwarded_for = self.forwarded_for(connection, &command);
             let caller = self.caller(connection, &command, forwarded_for);
             let arrival = forwarded_for
-                .map_or(Arrival::InTime, |_| self.parts.forwarder.arrival(connection.id(), &command));
-            if arrival != Arrival::InTime {
-                command.ext_fields.insert(own_fields::MAY_BE_OLD, "true");
+                .map_or(Timeliness::OnTime, |_| self.parts.forwarder.arrival(connection.id(), &command));
+            if arrival != Timeliness::OnTime {
+                command.ext_fields.insert(trireme_fields::MAY_BE_STALE, "true");
             }
-            let request = Request { command, caller, guard: self.parts.guard.clone(), repeats: 0 };
-            let reply = Reply::over(connection, &request);
-            if arrival == Arrival::TooLate && !reply.is_oneway() {
-                reply.answer(Err(LogError::Busy.into()));
+            let request = Request { command, caller, guard: self.parts.guard.clone(), download_retries: 0 };
+            let reply = Reply::to_connection(connection, &request);
+            if arrival == Timeliness::TooLate && !reply.is_oneway() {
+                reply.respond(Err(LogError::Busy.into()));
             } else {
                 self.serve(request, reply);
             }
@@ -56,20 +56,20 @@ impl Handler for Dispatch {
     }
 
     fn refused(&self, peer: SocketAddr, reason: &dyn Display) {
-        self.parts.refusals.note_connection(peer, reason);
+        self.parts.refusals.record_connection(peer, reason);
     }
 
     fn closed(&self, connection: &Arc<Connection>) {
         if let Some(guard) = &self.parts.guard {
             guard.closed(connection.id());
         }
-        self.given_up.forget(connection.id());
+        self.cancellations.remove_connection(connection.id());
         self.link_closed(connection);
         self.client_closed(connection.id());
     }
 }
 
-impl Dispatch {
+impl Dispatcher {
     /// The client of a request. Without a guard its user is not looked up: no signature is checked.
     fn caller(
         &self,
@@ -81,16 +81,16 @@ impl Dispatch {
         let user = user.unwrap_or_default();
         match forwarded_for {
             None => {
-                let is_kept =
-                    self.parts.forwarder.passes_signatures() && command.ext_fields.contains(auth::SIGNATURE);
-                let signature = is_kept.then(|| ClientSignature::Request(Box::new(command.clone())));
+                let is_forwardable = self.parts.forwarder.forwards_signatures()
+                    && command.ext_fields.contains(auth::SIGNATURE);
+                let signature = is_forwardable.then(|| ClientSignature::Request(Box::new(command.clone())));
                 Caller::new(Arc::clone(connection) as _, user).with_signature(signature)
             }
             Some(address) => {
-                let caller = Caller::behind(Arc::clone(connection) as _, address, user)
-                    .with_signature(ClientSignature::passed_in(command));
-                match command.ext_fields.get(own_fields::HELD_CALL).and_then(|call| call.parse().ok()) {
-                    Some(call) => caller.until(self.given_up.mark(connection.id(), call)),
+                let caller = Caller::forwarded(Arc::clone(connection) as _, address, user)
+                    .with_signature(ClientSignature::from_forwarded(command));
+                match command.ext_fields.get(trireme_fields::HELD_CALL).and_then(|call| call.parse().ok()) {
+                    Some(call) => caller.with_cancel_flag(self.cancellations.register(connection.id(), call)),
                     None => caller,
                 }
             }
@@ -99,19 +99,19 @@ impl Dispatch {
 
     /// The client that a broker of our group names in a request which it forwards.
     fn forwarded_for(&self, connection: &Connection, command: &RemotingCommand) -> Option<SocketAddr> {
-        if !self.parts.forwarder.is_in_use() {
+        if !self.parts.forwarder.is_enabled() {
             return None;
         }
-        let client = command.ext_fields.get(own_fields::BORN_HOST).and_then(|host| host.parse().ok());
-        let is_of_group = || {
-            let has_shown = self.parts.guard.as_ref().and_then(|guard| guard.trusts(connection.id()));
-            has_shown.unwrap_or_else(|| {
+        let client = command.ext_fields.get(trireme_fields::BORN_HOST).and_then(|host| host.parse().ok());
+        let is_from_group = || {
+            let is_trusted = self.parts.guard.as_ref().and_then(|guard| guard.trusts(connection.id()));
+            is_trusted.unwrap_or_else(|| {
                 self.parts
                     .log
                     .replica()
                     .is_some_and(|replica| replica.is_member(connection.peer().ip().to_canonical()))
             })
         };
-        client.filter(|_| is_of_group())
+        client.filter(|_| is_from_group())
     }
 }

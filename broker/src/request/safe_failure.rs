@@ -5,10 +5,10 @@
 //! Always true: only the broker that has the client's connection applies it. A follower gets the leader's real response.
 
 use protocol::header::QueryConsumerOffsetResponseHeader;
-use protocol::{LanguageCode, RemotingCommand, RequestCode, ResponseCode, own_fields};
+use protocol::{LanguageCode, RemotingCommand, RequestCode, ResponseCode, trireme_fields};
 use remoting::Connection;
 
-use super::cause::Cause;
+use super::refusal_cause::RefusalCause;
 
 /// Source: RocketMQ `MQVersion.V5_0_0`.
 const JAVA_5: i32 = 413;
@@ -17,15 +17,15 @@ const OFFSET_UNREADABLE: i64 = -2;
 
 /// A remoting client that misreads some errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Library {
+pub(super) enum ClientLibrary {
     Java4,
     Go,
     Cpp,
 }
 
-impl Library {
+impl ClientLibrary {
     /// The library that has sent a request, if it is one of these.
-    fn of(request: &RemotingCommand) -> Option<Self> {
+    fn from_request(request: &RemotingCommand) -> Option<Self> {
         match request.language {
             // A gRPC endpoint sends its client's language with our version.
             _ if request.version == protocol::VERSION => None,
@@ -52,27 +52,27 @@ pub(super) enum SafeFailure {
 
 impl SafeFailure {
     /// The libraries that must not get an error for this request.
-    pub(super) fn column(code: RequestCode) -> &'static [(Library, Self)] {
+    pub(super) fn overrides_for(code: RequestCode) -> &'static [(ClientLibrary, Self)] {
         match code {
             // Go takes any response for a success, and commits past the message.
-            RequestCode::ConsumerSendMsgBack => &[(Library::Go, Self::Silence)],
+            RequestCode::ConsumerSendMsgBack => &[(ClientLibrary::Go, Self::Silence)],
             // Both take any error for "no offset", and skip to the end of the queue. C++ does so after a timeout too.
             RequestCode::QueryConsumerOffset => {
-                &[(Library::Java4, Self::Silence), (Library::Cpp, Self::NegativeOffset)]
+                &[(ClientLibrary::Java4, Self::Silence), (ClientLibrary::Cpp, Self::NegativeOffset)]
             }
             // Go takes any error for a group without members, and drops its queues.
-            RequestCode::GetConsumerListByGroup => &[(Library::Go, Self::SilenceIfUnavailable)],
+            RequestCode::GetConsumerListByGroup => &[(ClientLibrary::Go, Self::SilenceIfUnavailable)],
             _ => &[],
         }
     }
 
     /// How this request fails.
-    pub(super) fn of(request: &RemotingCommand) -> Self {
-        let listed = Library::of(request).and_then(|library| {
-            Self::column(request.request_code()?).iter().find(|(listed, _)| *listed == library)
+    pub(super) fn for_request(request: &RemotingCommand) -> Self {
+        let listed = ClientLibrary::from_request(request).and_then(|library| {
+            Self::overrides_for(request.request_code()?).iter().find(|(listed, _)| *listed == library)
         });
         match listed {
-            Some((_, failure)) if !request.ext_fields.contains(own_fields::FORWARDED_BY) => *failure,
+            Some((_, failure)) if !request.ext_fields.contains(trireme_fields::FORWARDED_BY) => *failure,
             _ => Self::Error,
         }
     }
@@ -99,5 +99,8 @@ impl SafeFailure {
 /// Whether no repetition of the request can succeed. An operator can still grant a permission, or create a group.
 fn is_permanent(response: &RemotingCommand) -> bool {
     ResponseCode::MessageIllegal == response.code
-        || matches!(Cause::of_response(response), Some(Cause::NoSuchMessage | Cause::InvalidName))
+        || matches!(
+            RefusalCause::from_response(response),
+            Some(RefusalCause::NoSuchMessage | RefusalCause::InvalidName)
+        )
 }

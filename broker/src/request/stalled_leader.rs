@@ -10,21 +10,21 @@ use std::time::Duration;
 use protocol::body::{Body, RaftStatusBody};
 use protocol::{RemotingCommand, RequestCode};
 
-use super::forward::Forwarder;
+use super::forwarder::Forwarder;
 use crate::log::Leadership;
 
 /// How often this replica asks while its log is stalled.
-const INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a replica may take to answer.
-const ANSWER_WITHIN: Duration = Duration::from_millis(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How long a leader that has handed over may take to answer what was forwarded to it. A healthy one needs a few milliseconds.
-const ANSWERS_WITHIN: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Forwarder {
     /// Closes the connection to each leader that another one has replaced, at once if it went silent. What it has not answered then
     /// is repeated, or ends with an unknown outcome. Runs as long as the broker does.
-    pub(super) async fn leave_replaced_leaders(self: Arc<Self>) {
+    pub(super) async fn disconnect_replaced_leaders(self: Arc<Self>) {
         let mut leadership = self.log.leadership();
         let mut last = None;
         loop {
@@ -33,8 +33,8 @@ impl Forwarder {
                 && let Some((term, replaced)) = last.replace(current.clone())
                 && replaced != current.1
             {
-                if !self.log.replica().is_some_and(|replica| replica.leader_went_silent(term)) {
-                    tokio::time::sleep(ANSWERS_WITHIN).await;
+                if !self.log.replica().is_some_and(|replica| replica.leader_was_unresponsive(term)) {
+                    tokio::time::sleep(DRAIN_TIMEOUT).await;
                 }
                 let leads_again =
                     self.leader(&leadership.borrow()).is_some_and(|(_, leader)| leader == replaced);
@@ -61,23 +61,23 @@ impl Forwarder {
     /// The term and the address of the leader, if one is known.
     fn leader(&self, leadership: &Leadership) -> Option<(u64, String)> {
         match leadership {
-            Leadership::Follows { term, leader } => Some((*term, leader.clone()?)),
-            Leadership::Leads { term } => Some((*term, self.own_address())),
-            Leadership::Leaderless { .. } | Leadership::Copies => None,
+            Leadership::Follower { term, leader } => Some((*term, leader.clone()?)),
+            Leadership::Leader { term } => Some((*term, self.own_address())),
+            Leadership::Leaderless { .. } | Leadership::Slave => None,
         }
     }
 
     /// While this replica's log is stalled, asks the others who leads. Runs as long as the broker does.
-    pub(super) async fn look_for_leader_while_stalled(self: Arc<Self>) {
+    pub(super) async fn find_leader_while_stalled(self: Arc<Self>) {
         let Some(replica) = self.log.replica() else { return std::future::pending().await };
         loop {
-            replica.until_stalled().await;
-            for address in replica.others_while_stalled() {
+            replica.wait_until_stalled().await;
+            for address in replica.peer_addresses_if_stalled() {
                 if let Some(term) = self.term_of_leader_at(&address).await {
-                    replica.learn_leader(term, &address);
+                    replica.record_newer_leader(term, &address);
                 }
             }
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -87,8 +87,8 @@ impl Forwarder {
         if let Some(credentials) = &self.credentials {
             credentials.sign(&mut command);
         }
-        let answer = self.client.call(address, command, ANSWER_WITHIN).await.ok()?;
-        let status = RaftStatusBody::decode(&answer.body).ok().filter(|status| status.ready)?;
+        let response = self.client.call(address, command, RESPONSE_TIMEOUT).await.ok()?;
+        let status = RaftStatusBody::decode(&response.body).ok().filter(|status| status.ready)?;
         u64::try_from(status.term).ok()
     }
 }

@@ -7,46 +7,46 @@ use net::{MemoryNetwork, Network};
 use runtime::Runtime;
 
 use crate::log::LogPorts;
-use crate::request::row::{Follower, Row, Run};
+use crate::request::handler_spec::{FollowerPolicy, HandlerSpec, Runner};
 use crate::request::safe_failure::SafeFailure;
-use crate::{BrokerParts, Config, Start};
+use crate::{BrokerParts, Config, StartParams};
 
-fn line(row: &Row) -> String {
-    let follower = match row.follower {
-        Follower::Serves => "every broker",
-        Follower::ServesIf(_) => "every broker that has it",
-        Follower::Forwards => "the leader",
+fn line(spec: &HandlerSpec) -> String {
+    let follower = match spec.follower {
+        FollowerPolicy::Serves => "every broker",
+        FollowerPolicy::ServesIf(_) => "every broker that has it",
+        FollowerPolicy::Forwards => "the leader",
     };
-    let run = match row.run {
-        Run::Here(_) => "at once",
-        Run::Worker(_) => "on a worker thread",
-        Run::Waits(_) => "as a task",
-        Run::Replies(_) => "by itself",
+    let run = match spec.runner {
+        Runner::Inline(_) => "at once",
+        Runner::Worker(_) => "on a worker thread",
+        Runner::Task(_) => "as a task",
+        Runner::Deferred(_) => "by itself",
     };
-    let fence = if row.is_fenced { ", fenced" } else { "" };
-    let audit = if row.audit.is_some() { ", audited" } else { "" };
-    let addressee = if row.addressee.is_some() { ", addressed" } else { "" };
-    let failures = SafeFailure::column(row.code).iter();
+    let fence = if spec.is_fenced { ", fenced" } else { "" };
+    let audit = if spec.audit.is_some() { ", audited" } else { "" };
+    let addressee = if spec.name_check.is_some() { ", addressed" } else { "" };
+    let failures = SafeFailure::overrides_for(spec.code).iter();
     let failures: String =
         failures.map(|(library, failure)| format!(", {failure:?} for {library:?}")).collect();
-    format!("{:?}: {:?}, {follower}{fence}, {run}{audit}{addressee}{failures}", row.code, row.access)
+    format!("{:?}: {:?}, {follower}{fence}, {run}{audit}{addressee}{failures}", spec.code, spec.access)
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_table_says_of_every_request_who_serves_it() {
+async fn the_table_defines_who_serves_each_request() {
     let network = Network::Memory { network: MemoryNetwork::new(1), host: [10, 0, 0, 1].into() };
-    let start = Start {
+    let start = StartParams {
         disk: Arc::new(MemDisk::new()),
         runtime: Runtime::simulated(1, 0),
         network,
-        ..Start::new(Config::default())
+        ..StartParams::new(Config::default())
     };
     let identity = start.config.identity();
     let parts = BrokerParts::open(start, identity, LogPorts::default(), Arc::default(), Default::default())
         .await
         .unwrap();
-    let table = crate::lifecycle::request_rows::table(&parts, &daemon::Tasks::new());
-    let mut lines: Vec<String> = table.rows().iter().map(line).collect();
+    let table = crate::lifecycle::request_handlers::table(&parts, &daemon::Tasks::new());
+    let mut lines: Vec<String> = table.specs().iter().map(line).collect();
     lines.sort();
     let expected: Vec<&str> = include_str!("table_tests.txt").lines().collect();
     assert_eq!(lines, expected, "\n{}\n", lines.join("\n"));

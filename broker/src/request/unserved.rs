@@ -12,34 +12,34 @@ use tokio::time::Instant;
 
 use super::caller::Caller;
 use super::channel::ClientChannel;
-use super::forward::Forwarder;
-use super::row::Request;
-use crate::health::UNSERVED_MAX;
+use super::forwarder::Forwarder;
+use super::handler_spec::Request;
+use crate::health::UNSERVED_TIMEOUT;
 
 /// When a connection first got "no leader", and the connection.
 type RefusedSince = (Instant, Arc<dyn ClientChannel>);
 
 /// The connections whose requests have found no leader since one was last served.
 #[derive(Debug, Default)]
-pub(super) struct Unserved {
+pub(super) struct UnservedConnections {
     /// Spares served requests the lock.
     has_any: AtomicBool,
     /// By their numbers, with the time of the first of these requests.
     connections: Mutex<BTreeMap<u64, RefusedSince>>,
 }
 
-impl Unserved {
+impl UnservedConnections {
     /// Records a request that has found no leader.
-    pub(super) fn note_refused(&self, request: &Request) {
+    pub(super) fn record_refused(&self, request: &Request) {
         if RequestCode::HeartBeat != request.command.code {
             self.add(&request.caller);
         }
     }
 
     /// Records a request that this broker serves itself.
-    pub(super) fn note_served(&self, request: &Request) {
+    pub(super) fn record_served(&self, request: &Request) {
         if self.has_any.load(Relaxed) && RequestCode::HeartBeat != request.command.code {
-            self.remove(request.caller.number());
+            self.remove(request.caller.connection_id());
         }
     }
 
@@ -48,10 +48,10 @@ impl Unserved {
     }
 
     fn add(&self, caller: &Caller) {
-        if !caller.is_gone() {
+        if !caller.is_cancelled() {
             let mut connections = self.connections.lock();
             connections
-                .entry(caller.number())
+                .entry(caller.connection_id())
                 .or_insert_with(|| (Instant::now(), Arc::clone(caller.channel())));
             self.has_any.store(true, Relaxed);
         }
@@ -60,7 +60,7 @@ impl Unserved {
 
 impl Forwarder {
     /// Called while this replica hears a leader.
-    pub(crate) fn forget_unserved(&self) {
+    pub(crate) fn clear_unserved(&self) {
         let mut connections = self.unserved.connections.lock();
         connections.clear();
         self.unserved.has_any.store(false, Relaxed);
@@ -69,8 +69,8 @@ impl Forwarder {
     /// Resets the connections that were not served for too long. Called again and again while this replica is cut off.
     pub(crate) fn reset_unserved(&self) {
         // The lost leader will not respond to what it holds, and those requests fail only after their polling time.
-        self.held.callers().iter().for_each(|caller| self.unserved.add(caller));
-        let is_overdue = |_: &u64, (since, _): &mut (Instant, _)| since.elapsed() >= UNSERVED_MAX;
+        self.held_calls.callers().iter().for_each(|caller| self.unserved.add(caller));
+        let is_overdue = |_: &u64, (since, _): &mut (Instant, _)| since.elapsed() >= UNSERVED_TIMEOUT;
         let overdue: Vec<_> = self.unserved.connections.lock().extract_if(.., is_overdue).collect();
         overdue.into_iter().for_each(|(_, (_, channel))| channel.reset());
     }

@@ -6,28 +6,28 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use daemon::command::say;
+use daemon::command::print_line;
 use data_encoding::HEXLOWER;
 use ring::digest::{Context, SHA256};
 use serde::Deserialize;
 
-use super::error::{BackupError, failed};
-use crate::config::{Config, number_of};
+use super::error::{BackupError, io_error};
+use crate::config::{Config, parse_node_id};
 
-pub(super) const DESCRIPTION: &str = "backup.json";
-const CHECKSUMS: &str = "SHA256SUMS";
+pub(super) const DESCRIPTION_FILE: &str = "backup.json";
+const CHECKSUM_FILE: &str = "SHA256SUMS";
 /// The directory of the segments.
-pub(super) const LOG: &str = "commitlog";
+pub(super) const LOG_DIR: &str = "commitlog";
 /// The extension of a backup whose log was damaged at its source.
-const DAMAGED: &str = "damaged";
+const CORRUPT_EXTENSION: &str = "damaged";
 const BUFFER_BYTES: usize = 1 << 20;
 /// The time between two lines of progress.
-pub(crate) const PROGRESS_PERIOD: Duration = Duration::from_secs(5);
+pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The content of `backup.json`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Description {
+struct BackupDescription {
     broker_name: String,
     /// Release 0.3.0 wrote none.
     cluster_name: Option<String>,
@@ -38,7 +38,7 @@ struct Description {
     commit_log_max_offset: u64,
 }
 
-struct Listed {
+struct BackupFile {
     /// Relative to the backup.
     name: PathBuf,
     checksum: String,
@@ -47,63 +47,70 @@ struct Listed {
 
 /// Some of a backup's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum BackupPart {
     Log,
     SmallFiles,
 }
 
 /// Creates the copy of a file that has this name in a backup; `None` if the file is only verified.
-type Create<'a> = &'a mut dyn FnMut(&Path) -> Result<Option<(PathBuf, File)>, BackupError>;
+type CreateFileFn<'a> = &'a mut dyn FnMut(&Path) -> Result<Option<(PathBuf, File)>, BackupError>;
 
 pub(super) struct Backup {
     pub(super) directory: PathBuf,
     /// When it was made.
-    pub(super) began: String,
+    pub(super) created_at: String,
     pub(super) bytes_on_disk: u64,
-    files: Vec<Listed>,
+    files: Vec<BackupFile>,
 }
 
 impl Backup {
     /// Finds the backup of this broker, which is the directory itself or in it, and checks that it fits the configuration.
-    pub(super) fn open(within: &Path, config: &Config, salvages: bool) -> Result<Self, BackupError> {
+    pub(super) fn open(parent: &Path, config: &Config, salvages: bool) -> Result<Self, BackupError> {
         let name = config.identity().broker.to_string();
         if config.is_slave() {
             return Err(BackupError::Slave { name });
         }
-        let places = [within.join(&name), within.join(format!("{name}.{DAMAGED}")), within.to_owned()];
+        let candidates =
+            [parent.join(&name), parent.join(format!("{name}.{CORRUPT_EXTENSION}")), parent.to_owned()];
         let mut directory = None;
-        for place in places.into_iter().rev() {
-            if place.join(DESCRIPTION).try_exists().map_err(failed("read", &place))? {
-                directory = Some(place);
+        for candidate in candidates.into_iter().rev() {
+            if candidate.join(DESCRIPTION_FILE).try_exists().map_err(io_error("read", &candidate))? {
+                directory = Some(candidate);
             }
         }
         let path =
-            directory.ok_or_else(|| BackupError::Missing { path: within.to_owned(), name: name.clone() })?;
-        if path.extension().is_some_and(|last| last == DAMAGED) && !(salvages && config.raft.enabled) {
-            return Err(BackupError::Damaged { path });
+            directory.ok_or_else(|| BackupError::Missing { path: parent.to_owned(), name: name.clone() })?;
+        if path.extension().is_some_and(|last| last == CORRUPT_EXTENSION)
+            && !(salvages && config.raft.enabled)
+        {
+            return Err(BackupError::SourceCorrupt { path });
         }
         // A link that leads here may lie in the store, and is deleted with it.
-        let path = fs::canonicalize(&path).map_err(failed("resolve", &path))?;
+        let path = fs::canonicalize(&path).map_err(io_error("resolve", &path))?;
         let corrupt = |what| BackupError::Corrupt { path: path.clone(), what };
-        let text = fs::read(path.join(DESCRIPTION)).map_err(failed("read", &path))?;
-        let described: Description =
-            serde_json::from_slice(&text).map_err(|error| corrupt(format!("{DESCRIPTION}: {error}")))?;
-        let files = listed(&path).map_err(corrupt)?;
+        let text = fs::read(path.join(DESCRIPTION_FILE)).map_err(io_error("read", &path))?;
+        let description: BackupDescription =
+            serde_json::from_slice(&text).map_err(|error| corrupt(format!("{DESCRIPTION_FILE}: {error}")))?;
+        let files = read_file_list(&path).map_err(corrupt)?;
         let segments =
-            || files.iter().filter(|file| file.name.starts_with(LOG)).map(|file| file.metadata.len());
+            || files.iter().filter(|file| file.name.starts_with(LOG_DIR)).map(|file| file.metadata.len());
         // The segments are the last lines of the list.
         if segments().sum::<u64>()
-            < described.commit_log_max_offset.saturating_sub(described.commit_log_min_offset)
+            < description.commit_log_max_offset.saturating_sub(description.commit_log_min_offset)
         {
-            return Err(corrupt(format!("it lacks a part of its log, or {CHECKSUMS} is cut short")));
+            return Err(corrupt(format!("it lacks a part of its log, or {CHECKSUM_FILE} is cut short")));
         }
-        let (node, segment_bytes) = (&described.d_leger_self_id, config.store.commit_log_segment.0);
+        let (node, segment_bytes) = (&description.d_leger_self_id, config.store.commit_log_segment.0);
         let number =
-            |id: &str| number_of(id).filter(|_| config.raft.enabled).map(|number| format!("n{number}"));
+            |id: &str| parse_node_id(id).filter(|_| config.raft.enabled).map(|number| format!("n{number}"));
         let cluster = config.identity().cluster.to_string();
         for (key, found, configured) in [
-            ("brokerClusterName", described.cluster_name.clone().unwrap_or_else(|| cluster.clone()), cluster),
-            ("brokerName", described.broker_name.clone(), name),
+            (
+                "brokerClusterName",
+                description.cluster_name.clone().unwrap_or_else(|| cluster.clone()),
+                cluster,
+            ),
+            ("brokerName", description.broker_name.clone(), name),
             ("enableDLegerCommitLog", (!node.is_empty()).to_string(), config.raft.enabled.to_string()),
             (
                 "dLegerSelfId",
@@ -121,7 +128,7 @@ impl Backup {
             }
         }
         let bytes_on_disk = files.iter().map(|file| file.metadata.blocks() * 512).sum();
-        Ok(Self { directory: path, began: described.began, bytes_on_disk, files })
+        Ok(Self { directory: path, created_at: description.began, bytes_on_disk, files })
     }
 
     /// The size of its files. A copy may need all of it, even if the backup's disk compresses them.
@@ -130,7 +137,7 @@ impl Backup {
     }
 
     /// Compares these files with their checksums.
-    pub(super) fn verify(&self, name: &str, part: Part) -> Result<(), BackupError> {
+    pub(super) fn verify(&self, name: &str, part: BackupPart) -> Result<(), BackupError> {
         self.read(&format!("{name}: checking the backup"), part, &mut |_| Ok(None), &mut |_| {})
     }
 
@@ -138,21 +145,23 @@ impl Backup {
     pub(super) fn read(
         &self,
         step: &str,
-        part: Part,
-        create: Create<'_>,
-        passed: &mut dyn FnMut(Range<u64>),
+        part: BackupPart,
+        create: CreateFileFn<'_>,
+        on_read: &mut dyn FnMut(Range<u64>),
     ) -> Result<(), BackupError> {
         let total = self.bytes();
-        if part == Part::Log {
-            say(&format!("{step}: {} files, {} MiB", self.files.len(), total >> 20));
+        if part == BackupPart::Log {
+            print_line(&format!("{step}: {} files, {} MiB", self.files.len(), total >> 20));
         }
-        let (mut done, mut said_at) = (0, Instant::now());
-        for file in self.files.iter().filter(|file| file.name.starts_with(LOG) == (part == Part::Log)) {
-            if said_at.elapsed() >= PROGRESS_PERIOD {
-                say(&format!("{step}: {} of {} MiB", done >> 20, total >> 20));
-                said_at = Instant::now();
+        let (mut done, mut reported_at) = (0, Instant::now());
+        for file in
+            self.files.iter().filter(|file| file.name.starts_with(LOG_DIR) == (part == BackupPart::Log))
+        {
+            if reported_at.elapsed() >= PROGRESS_INTERVAL {
+                print_line(&format!("{step}: {} of {} MiB", done >> 20, total >> 20));
+                reported_at = Instant::now();
             }
-            self.read_file(file, create(&file.name)?, passed)?;
+            self.read_file(file, create(&file.name)?, on_read)?;
             done += file.metadata.len();
         }
         Ok(())
@@ -160,24 +169,24 @@ impl Backup {
 
     fn read_file(
         &self,
-        file: &Listed,
+        file: &BackupFile,
         copy: Option<(PathBuf, File)>,
-        passed: &mut dyn FnMut(Range<u64>),
+        on_read: &mut dyn FnMut(Range<u64>),
     ) -> Result<(), BackupError> {
         let path = self.directory.join(&file.name);
-        let source = File::open(&path).map_err(failed("read", &path))?;
+        let source = File::open(&path).map_err(io_error("read", &path))?;
         let segment: Option<u64> =
-            file.name.strip_prefix(LOG).ok().and_then(|name| name.to_str()?.parse().ok());
+            file.name.strip_prefix(LOG_DIR).ok().and_then(|name| name.to_str()?.parse().ok());
         let (mut buffer, zeros) = (vec![0; BUFFER_BYTES], vec![0; BUFFER_BYTES]);
         let (mut digest, mut at) = (Context::new(&SHA256), 0);
-        while let count @ 1.. = source.read_at(&mut buffer, at).map_err(failed("read", &path))? {
+        while let count @ 1.. = source.read_at(&mut buffer, at).map_err(io_error("read", &path))? {
             digest.update(&buffer[..count]);
             // The unused end of the last segment stays a hole.
             if let Some((to, copy)) = copy.as_ref().filter(|_| buffer[..count] != zeros[..count]) {
-                copy.write_all_at(&buffer[..count], at).map_err(failed("write", to))?;
+                copy.write_all_at(&buffer[..count], at).map_err(io_error("write", to))?;
             }
             if let Some(start) = segment {
-                passed(start + at..start + at + count as u64);
+                on_read(start + at..start + at + count as u64);
             }
             at += count as u64;
         }
@@ -188,24 +197,24 @@ impl Backup {
         let Some((to, copy)) = copy else { return Ok(()) };
         // A classic broker's segments expire by this time.
         let closed = copy.set_len(at).and_then(|()| copy.set_modified(file.metadata.modified()?));
-        closed.and_then(|()| copy.sync_all()).map_err(failed("write", &to))
+        closed.and_then(|()| copy.sync_all()).map_err(io_error("write", &to))
     }
 }
 
 /// The files that `SHA256SUMS` lists, or what is wrong with them.
-fn listed(directory: &Path) -> Result<Vec<Listed>, String> {
-    let text =
-        fs::read_to_string(directory.join(CHECKSUMS)).map_err(|error| format!("{CHECKSUMS}: {error}"))?;
+fn read_file_list(directory: &Path) -> Result<Vec<BackupFile>, String> {
+    let text = fs::read_to_string(directory.join(CHECKSUM_FILE))
+        .map_err(|error| format!("{CHECKSUM_FILE}: {error}"))?;
     let file = |(index, line): (usize, &str)| {
         let is_inside =
             |name: &str| Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
         let parts = line.split_once("  ").filter(|(_, name)| is_inside(name));
         let (checksum, name) =
-            parts.ok_or_else(|| format!("line {} of {CHECKSUMS} is malformed", index + 1))?;
+            parts.ok_or_else(|| format!("line {} of {CHECKSUM_FILE} is malformed", index + 1))?;
         let metadata = fs::metadata(directory.join(name)).map_err(|error| format!("{name}: {error}"))?;
-        Ok(Listed { name: name.into(), checksum: checksum.to_owned(), metadata })
+        Ok(BackupFile { name: name.into(), checksum: checksum.to_owned(), metadata })
     };
     let files = text.lines().enumerate().map(file).collect::<Result<Vec<_>, String>>()?;
-    let is_whole = files.iter().any(|file| file.name == Path::new(DESCRIPTION));
-    if is_whole { Ok(files) } else { Err(format!("{CHECKSUMS} is cut short")) }
+    let is_complete = files.iter().any(|file| file.name == Path::new(DESCRIPTION_FILE));
+    if is_complete { Ok(files) } else { Err(format!("{CHECKSUM_FILE} is cut short")) }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use disk::DiskError;
 use store::StoreError;
-use store_dir::Refusal;
+use store_dir::StoreRefusal;
 
 use crate::error::BrokerError;
 
@@ -21,7 +21,7 @@ pub(crate) enum BackupError {
         "the log of {} was damaged when it was copied: use another backup. For a replica, --salvage gives up the damaged entries",
         path.display()
     )]
-    Damaged { path: PathBuf },
+    SourceCorrupt { path: PathBuf },
     #[error(
         "the backup {} has {key}={found}, and this broker has {key}={configured}: restore it as the broker that it was made from",
         path.display()
@@ -32,7 +32,7 @@ pub(crate) enum BackupError {
     #[error("{name} is a master here, and has no other broker to copy from: use --backup")]
     RejoinMaster { name: String },
     #[error("{} lies in {}, which a restore empties: move it out first", path.display(), store.display())]
-    Inside { path: PathBuf, store: PathBuf },
+    InsideStore { path: PathBuf, store: PathBuf },
     #[error(
         "{log} holds a commit log, and lies outside the store {root}. If it is another broker's, as in a rehearsal, correct \
          storePathCommitLog. If it is this store's and may go, add --deleteLog {log}",
@@ -48,19 +48,19 @@ pub(crate) enum BackupError {
         "the backup of {name} is in place, but begins no group while other replicas in dLegerPeers run: stop them, or correct \
          dLegerPeers in a rehearsal, and repeat the command"
     )]
-    OthersRun { name: String },
+    OthersRunning { name: String },
     #[error(
         "replica {member} of {name} still runs, and nothing was changed: stop all replicas and standbys, or correct dLegerPeers in a \
          rehearsal"
     )]
-    MemberRuns { name: String, member: String },
+    MemberRunning { name: String, member: String },
     #[error("{} has room for {available} bytes, and the backup needs {needed}: free some space", path.display())]
-    NoRoom { path: PathBuf, available: u64, needed: u64 },
+    NoSpace { path: PathBuf, available: u64, needed: u64 },
     #[error(
         "{name} is still registered at {addresses}: stop all its replicas and slaves first. A name server drops a machine that is \
          gone within two minutes"
     )]
-    StillRuns { name: String, addresses: String },
+    StillRegistered { name: String, addresses: String },
     #[error(
         "{name} has no leader or master that serves ({reason}), so this store may be the last copy: restore another replica and \
          start it first. To continue without a backup, start the replicas that are left, and run mqadmin doctor"
@@ -69,7 +69,7 @@ pub(crate) enum BackupError {
     #[error("no name server responds: {reason}")]
     NoNameServer { reason: String },
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] StoreRefusal),
     #[error(transparent)]
     Disk(#[from] DiskError),
     #[error(transparent)]
@@ -80,6 +80,9 @@ pub(crate) enum BackupError {
     Recovery(#[from] crate::forced_recovery::RecoveryError),
 }
 
-pub(super) fn failed<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> BackupError + 'a {
+pub(super) fn io_error<'a>(
+    action: &'static str,
+    path: &'a Path,
+) -> impl FnOnce(io::Error) -> BackupError + 'a {
     move |error| DiskError::io(action, path, error).into()
 }

@@ -6,41 +6,45 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use disk::{Disk, RealDisk, check_link};
-use store_dir::{Entry, OwnedStore, Plan, Purpose, StoreDir, mark};
+use store_dir::{OpenPurpose, OwnedStore, StoreDir, StoreEntry, StorePlan, marker};
 
-use super::backup::{DESCRIPTION, LOG};
-use super::error::{BackupError, failed};
+use super::backup::{DESCRIPTION_FILE, LOG_DIR};
+use super::error::{BackupError, io_error};
 use crate::config::Config;
 
-const QUEUES: &str = "consumequeue";
+const QUEUES_DIR: &str = "consumequeue";
 /// Deep enough for `backups/monday/broker-a`.
 const NESTED_DEPTH: usize = 3;
 
-pub(super) struct Target {
+pub(super) struct RestoreTarget {
     pub(super) root: PathBuf,
     pub(super) log: PathBuf,
     /// The user and group of the root directory, or of its nearest parent: those of the broker.
     owner: (u32, u32),
 }
 
-impl Target {
+impl RestoreTarget {
     /// Changes nothing. Fails if the plan would delete what belongs to another store, or a backup.
-    pub(super) fn open(config: &Config, plan: &Plan, deleted_logs: &[PathBuf]) -> Result<Self, BackupError> {
-        let absolute = |path: PathBuf| std::path::absolute(&path).map_err(failed("resolve", &path));
+    pub(super) fn open(
+        config: &Config,
+        plan: &StorePlan,
+        deleted_logs: &[PathBuf],
+    ) -> Result<Self, BackupError> {
+        let absolute = |path: PathBuf| std::path::absolute(&path).map_err(io_error("resolve", &path));
         let (root, log) = (absolute(config.root_dir())?, absolute(config.commit_log_dir())?);
-        let owner = fs::metadata(existing(&root)).map_err(failed("read", &root))?;
+        let owner = fs::metadata(nearest_existing(&root)).map_err(io_error("read", &root))?;
         let target = Self { root, log, owner: (owner.uid(), owner.gid()) };
         // Nothing shows whose log another directory holds while its broker is stopped: a rehearsal that changes
         // `storePathRootDir` alone names that of the real broker.
         check_link(&RealDisk, &target.log)?;
-        let (root, log) = (real(&target.root), real(&target.log));
-        let may_delete = log.starts_with(&root) || deleted_logs.iter().any(|named| real(named) == log);
-        if !may_delete && plan.replaces_store && plan.removes.iter().any(Entry::is_segment) {
+        let (root, log) = (canonical(&target.root), canonical(&target.log));
+        let may_delete = log.starts_with(&root) || deleted_logs.iter().any(|named| canonical(named) == log);
+        if !may_delete && plan.replaces_store && plan.to_remove.iter().any(StoreEntry::is_segment) {
             return Err(BackupError::SeparateLog { log, root });
         }
-        for entry in plan.removes.iter().filter(|entry| !entry.path.ends_with(QUEUES)) {
+        for entry in plan.to_remove.iter().filter(|entry| !entry.path.ends_with(QUEUES_DIR)) {
             if let Some(path) = nested_store(&entry.path, NESTED_DEPTH)? {
-                return Err(BackupError::Inside { path, store: target.root });
+                return Err(BackupError::InsideStore { path, store: target.root });
             }
         }
         Ok(target)
@@ -48,7 +52,7 @@ impl Target {
 
     /// Both directories, for the operator.
     pub(super) fn directories(&self) -> String {
-        let (root, log) = (real(&self.root), real(&self.log));
+        let (root, log) = (canonical(&self.root), canonical(&self.log));
         match log.starts_with(&root) {
             true => root.display().to_string(),
             false => format!("{} and {}", root.display(), log.display()),
@@ -57,45 +61,49 @@ impl Target {
 
     /// Fails if emptying the store would delete this path.
     pub(super) fn check_outside(&self, path: &Path) -> Result<(), BackupError> {
-        let (path, store) = (real(path), real(&self.root));
-        if path.starts_with(&store) { Err(BackupError::Inside { path, store }) } else { Ok(()) }
+        let (path, store) = (canonical(path), canonical(&self.root));
+        if path.starts_with(&store) { Err(BackupError::InsideStore { path, store }) } else { Ok(()) }
     }
 
     /// Fails unless so many bytes fit in place of the present log.
-    pub(super) fn check_room(&self, needed: u64) -> Result<(), BackupError> {
-        let space = RealDisk.space(existing(&self.log)).map_err(failed("measure", &self.log))?;
+    pub(super) fn check_space(&self, needed: u64) -> Result<(), BackupError> {
+        let space = RealDisk.space(nearest_existing(&self.log)).map_err(io_error("measure", &self.log))?;
         let present = entries(&self.log)?.into_iter().filter_map(|path| fs::metadata(path).ok());
         let available = space.available + present.map(|file| file.blocks() * 512).sum::<u64>();
         // Some file systems do not report their size.
         if space.total > 0 && needed > available {
-            return Err(BackupError::NoRoom { path: self.log.clone(), available, needed });
+            return Err(BackupError::NoSpace { path: self.log.clone(), available, needed });
         }
         Ok(())
     }
 
     /// Whether so many bytes fit beside the present log. Other brokers may run on this disk, and would delete or refuse messages if it
     /// got too full.
-    pub(super) fn has_room_beside(&self, config: &Config, bytes: u64) -> bool {
+    pub(super) fn has_space_for_copy(&self, config: &Config, bytes: u64) -> bool {
         let percent = config.store.disk_clean_forcibly.min(config.store.disk_warning);
-        RealDisk.space(existing(&self.log)).is_ok_and(|space| {
+        RealDisk.space(nearest_existing(&self.log)).is_ok_and(|space| {
             space.used + bytes <= (space.used + space.available) / 100 * u64::from(percent)
         })
     }
 
     /// Takes the store. A new directory belongs to the broker's user.
-    pub(super) fn own(&self, directory: StoreDir, purpose: Purpose<'_>) -> Result<OwnedStore, BackupError> {
+    pub(super) fn take_ownership(
+        &self,
+        directory: StoreDir,
+        purpose: OpenPurpose<'_>,
+    ) -> Result<OwnedStore, BackupError> {
         self.create_directory(&self.root)?;
         Ok(directory.own(purpose)?)
     }
 
     /// The path of the file that has this name in a backup.
     pub(super) fn path_of(&self, name: &Path) -> PathBuf {
-        name.strip_prefix(LOG).map_or_else(|_| self.root.join(name), |segment| self.log.join(segment))
+        name.strip_prefix(LOG_DIR).map_or_else(|_| self.root.join(name), |segment| self.log.join(segment))
     }
 
     /// Creates the file that has this name in a backup.
     pub(super) fn create(&self, owned: &OwnedStore, name: &Path) -> Result<(PathBuf, File), BackupError> {
-        check_in_place(owned)?;
+        check_not_moved(owned)?;
         let path = self.path_of(name);
         self.create_directory(path.parent().unwrap_or(&self.root))?;
         // The tables hold passwords.
@@ -104,56 +112,57 @@ impl Target {
             .create_new(true)
             .mode(0o600)
             .open(&path)
-            .map_err(failed("create", &path))?;
+            .map_err(io_error("create", &path))?;
         Ok((path, file))
     }
 
     fn create_directory(&self, path: &Path) -> Result<(), BackupError> {
         let missing: Vec<&Path> = path.ancestors().take_while(|directory| !directory.exists()).collect();
         for directory in missing.into_iter().rev() {
-            let created = DirBuilder::new().mode(0o750).create(directory).and_then(|()| self.give(directory));
+            let created =
+                DirBuilder::new().mode(0o750).create(directory).and_then(|()| self.set_owner(directory));
             created
                 .and_then(|()| directory.parent().map_or(Ok(()), |parent| RealDisk.sync_dir(parent)))
-                .map_err(failed("create", directory))?;
+                .map_err(io_error("create", directory))?;
         }
         Ok(())
     }
 
     /// Gives the store to its owner, makes its names durable, and removes the mark.
     pub(super) fn finish(&self, owned: &OwnedStore) -> Result<(), BackupError> {
-        check_in_place(owned)?;
+        check_not_moved(owned)?;
         for directory in [&self.log, &self.root].into_iter().filter(|directory| directory.exists()) {
-            self.settle(directory)?;
+            self.chown_and_sync(directory)?;
         }
-        Ok(owned.remove_mark(mark::RESTORING)?)
+        Ok(owned.remove_marker(marker::RESTORING)?)
     }
 
-    fn settle(&self, directory: &Path) -> Result<(), BackupError> {
+    fn chown_and_sync(&self, directory: &Path) -> Result<(), BackupError> {
         for path in entries(directory)?.into_iter().filter(|path| !path.ends_with("lost+found")) {
-            self.give(&path).map_err(failed("change the owner of", &path))?;
+            self.set_owner(&path).map_err(io_error("change the owner of", &path))?;
             if path.is_dir() && !path.is_symlink() {
-                self.settle(&path)?;
+                self.chown_and_sync(&path)?;
             }
         }
-        RealDisk.sync_dir(directory).map_err(failed("sync", directory))
+        RealDisk.sync_dir(directory).map_err(io_error("sync", directory))
     }
 
-    fn give(&self, path: &Path) -> io::Result<()> {
+    fn set_owner(&self, path: &Path) -> io::Result<()> {
         match lchown(path, Some(self.owner.0), Some(self.owner.1)) {
             // Only root may do that. Any other user is the one that runs the broker.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
-            given => given,
+            result => result,
         }
     }
 }
 
 /// This file sets owners and modes, so it writes by path, and not through the pinned disk.
-pub(super) fn check_in_place(owned: &OwnedStore) -> Result<(), BackupError> {
-    owned.disk().displaced().map_or(Ok(()), |path| Err(BackupError::Displaced { path: path.to_owned() }))
+pub(super) fn check_not_moved(owned: &OwnedStore) -> Result<(), BackupError> {
+    owned.disk().displaced_path().map_or(Ok(()), |path| Err(BackupError::Displaced { path: path.to_owned() }))
 }
 
 /// The absolute path, without symbolic links if it exists.
-fn real(path: &Path) -> PathBuf {
+fn canonical(path: &Path) -> PathBuf {
     fs::canonicalize(path).or_else(|_| std::path::absolute(path)).unwrap_or_else(|_| path.to_owned())
 }
 
@@ -162,7 +171,7 @@ fn nested_store(path: &Path, depth: usize) -> Result<Option<PathBuf>, BackupErro
     if path.is_symlink() || !path.is_dir() {
         return Ok(None);
     }
-    if [DESCRIPTION, QUEUES, LOG].iter().any(|name| path.join(name).exists()) {
+    if [DESCRIPTION_FILE, QUEUES_DIR, LOG_DIR].iter().any(|name| path.join(name).exists()) {
         return Ok(Some(path.to_owned()));
     }
     let Some(depth) = depth.checked_sub(1) else { return Ok(None) };
@@ -170,7 +179,7 @@ fn nested_store(path: &Path, depth: usize) -> Result<Option<PathBuf>, BackupErro
 }
 
 /// The path itself, or its nearest parent that exists.
-fn existing(path: &Path) -> &Path {
+fn nearest_existing(path: &Path) -> &Path {
     path.ancestors().find(|path| path.exists()).unwrap_or(path)
 }
 
@@ -181,5 +190,5 @@ fn entries(directory: &Path) -> Result<Vec<PathBuf>, BackupError> {
             listed.and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>())
         }
     };
-    listed.map_err(failed("list", directory))
+    listed.map_err(io_error("list", directory))
 }

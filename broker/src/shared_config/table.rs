@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use diagnostics::Overridden;
+use diagnostics::OverriddenSetting;
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 
@@ -32,27 +32,27 @@ pub(crate) struct GroupZone {
 
 impl GroupZone {
     /// The zone of the replica `home`, which has this configuration.
-    pub(crate) fn of(config: &Config, home: String) -> Self {
+    pub(crate) fn from_config(config: &Config, home: String) -> Self {
         Self { name: config.broker.zone.trim().to_owned(), home }
     }
 
     /// The change that records it.
-    pub(crate) fn change(&self) -> Change {
+    pub(crate) fn to_change(&self) -> Change {
         Change::new(TABLE, &BTreeMap::from([(ZONE, &self.name), (ZONE_HOME, &self.home)]))
     }
 }
 
 /// Key → the number of its last change, and its value. The number makes a replica take a value again that it has changed on its own.
-type Values = BTreeMap<String, (u64, String)>;
+type VersionedValues = BTreeMap<String, (u64, String)>;
 
 /// The table. A change maps keys to their new values.
 #[derive(Debug, Default)]
 pub(crate) struct SharedConfig {
-    values: RwLock<Values>,
+    values: RwLock<VersionedValues>,
     /// The values that this replica's configuration has taken over.
-    taken: RwLock<Values>,
+    applied: RwLock<VersionedValues>,
     /// The values that replaced those with which this replica was started, each with the number of its change.
-    overridden: RwLock<BTreeMap<String, (u64, Overridden)>>,
+    overridden: RwLock<BTreeMap<String, (u64, OverriddenSetting)>>,
     pub(crate) changed: Notify,
     /// Grows after each change of [`FILTERS`].
     filters_version: AtomicU64,
@@ -60,35 +60,35 @@ pub(crate) struct SharedConfig {
 
 impl SharedConfig {
     /// Calls `put_into_force` with each key and value that has changed since the last call; with `None` if the value was withdrawn.
-    pub(crate) fn take_over(&self, mut put_into_force: impl FnMut(&str, Option<&str>)) {
-        let (values, taken) = (self.values.read().clone(), self.taken.read().clone());
-        for (key, _) in values.iter().filter(|(key, known)| taken.get(*key) != Some(known)) {
+    pub(crate) fn apply_pending(&self, mut apply: impl FnMut(&str, Option<&str>)) {
+        let (values, applied) = (self.values.read().clone(), self.applied.read().clone());
+        for (key, _) in values.iter().filter(|(key, entry)| applied.get(*key) != Some(entry)) {
             let value = value_of(&values, key);
-            if value.is_some() || value_of(&taken, key).is_some() {
-                put_into_force(key, value);
+            if value.is_some() || value_of(&applied, key).is_some() {
+                apply(key, value);
             }
         }
-        *self.taken.write() = values;
+        *self.applied.write() = values;
     }
 
     /// Remembers the present values that replace others. `given` gets a key and its value, and returns the one that it replaces.
     pub(crate) fn find_overridden(&self, given: impl Fn(&str, &str) -> Option<String>) {
         let values = self.values.read().clone();
-        let overridden = values.iter().filter_map(|(key, (number, _))| {
+        let overridden = values.iter().filter_map(|(key, (version, _))| {
             let shared = value_of(&values, key)?;
             Some((
                 key.clone(),
-                (*number, Overridden { given: given(key, shared)?, shared: shared.to_owned() }),
+                (*version, OverriddenSetting { given: given(key, shared)?, shared: shared.to_owned() }),
             ))
         });
         *self.overridden.write() = overridden.collect();
     }
 
     /// Those of them that no administrator has changed since.
-    pub(crate) fn overridden(&self) -> BTreeMap<String, Overridden> {
+    pub(crate) fn overridden(&self) -> BTreeMap<String, OverriddenSetting> {
         let mut found = self.overridden.read().clone();
         let values = self.values.read();
-        found.retain(|key, (number, _)| values.get(key).is_some_and(|(last, _)| last == number));
+        found.retain(|key, (version, _)| values.get(key).is_some_and(|(last, _)| last == version));
         found.into_iter().map(|(key, (_, overridden))| (key, overridden)).collect()
     }
 
@@ -114,17 +114,18 @@ impl SharedConfig {
     }
 
     /// The change after a restore that gives the group the longer retentions of this configuration.
-    pub(crate) fn raise_retention(&self, own: &Config) -> Option<Change> {
+    pub(crate) fn raise_retention(&self, config: &Config) -> Option<Change> {
         let values = self.values.read();
-        let raised =
-            values.keys().filter_map(|key| Some((key, longer_retention(own, key, value_of(&values, key)?)?)));
+        let raised = values
+            .keys()
+            .filter_map(|key| Some((key, longer_retention(config, key, value_of(&values, key)?)?)));
         let raised: BTreeMap<&String, String> = raised.collect();
         (!raised.is_empty()).then(|| Change::new(TABLE, &raised))
     }
 
     /// Whether every change has been taken over.
-    pub(crate) fn is_in_force(&self) -> bool {
-        *self.values.read() == *self.taken.read()
+    pub(crate) fn is_applied(&self) -> bool {
+        *self.values.read() == *self.applied.read()
     }
 }
 
@@ -136,10 +137,10 @@ pub(crate) fn longer_retention(own: &Config, key: &str, shared: &str) -> Option<
 }
 
 /// The value of a setting, unless it was withdrawn.
-fn value_of<'v>(values: &'v Values, key: &str) -> Option<&'v str> {
-    let (number, value) = values.get(key).filter(|_| !key.starts_with(UNSET))?;
+fn value_of<'v>(values: &'v VersionedValues, key: &str) -> Option<&'v str> {
+    let (version, value) = values.get(key).filter(|_| !key.starts_with(UNSET))?;
     let withdrawn = values.get(&format!("{UNSET}{key}"));
-    withdrawn.is_none_or(|(withdrawn, _)| withdrawn < number).then_some(value)
+    withdrawn.is_none_or(|(withdrawn, _)| withdrawn < version).then_some(value)
 }
 
 impl Table for SharedConfig {
@@ -150,9 +151,9 @@ impl Table for SharedConfig {
     fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
         let changes: BTreeMap<String, String> = decode(TABLE, change)?;
         let mut values = self.values.write();
-        let number = values.values().map(|(number, _)| number + 1).max().unwrap_or_default();
+        let version = values.values().map(|(version, _)| version + 1).max().unwrap_or_default();
         self.filters_version.fetch_add(u64::from(changes.contains_key(FILTERS)), Ordering::Release);
-        values.extend(changes.into_iter().map(|(key, value)| (key, (number, value))));
+        values.extend(changes.into_iter().map(|(key, value)| (key, (version, value))));
         self.changed.notify_one();
         Ok(Vec::new())
     }
@@ -174,18 +175,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_in_force_only_after_it_was_taken_over() {
+    fn a_change_counts_as_applied_only_after_its_callback() {
         let table = SharedConfig::default();
         let change = |hours| table.apply(&encode(&BTreeMap::from([("fileReservedTime", hours)]))).unwrap();
-        assert!(table.is_in_force());
+        assert!(table.is_applied());
         change("96");
-        table.take_over(|_, value| {
-            assert_eq!((value, table.is_in_force()), (Some("96"), false));
+        table.apply_pending(|_, value| {
+            assert_eq!((value, table.is_applied()), (Some("96"), false));
             change("720");
         });
-        assert!(!table.is_in_force(), "the second change came while the first was written");
-        table.take_over(|_, value| assert_eq!(value, Some("720")));
-        assert!(table.is_in_force());
+        assert!(!table.is_applied(), "the second change came while the first was written");
+        table.apply_pending(|_, value| assert_eq!(value, Some("720")));
+        assert!(table.is_applied());
     }
 
     #[test]
@@ -193,9 +194,9 @@ mod tests {
         let table = SharedConfig::default();
         let change = |keys: &[&str]| {
             table.apply(&encode(&BTreeMap::from_iter(keys.iter().map(|key| (*key, "24"))))).unwrap();
-            let mut taken = Vec::new();
-            table.take_over(|_, value| taken.push(value.map(str::to_owned)));
-            taken
+            let mut applied = Vec::new();
+            table.apply_pending(|_, value| applied.push(value.map(str::to_owned)));
+            applied
         };
         let overridden = || {
             table.find_overridden(|_, _| Some("168".to_owned()));

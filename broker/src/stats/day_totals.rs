@@ -9,11 +9,11 @@ use runtime::Runtime;
 
 /// Totals of messages put and read since the broker started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Totals {
+pub struct MessageTotals {
     /// Messages put.
     pub put: u64,
     /// Messages read.
-    pub got: u64,
+    pub read: u64,
 }
 
 /// The totals of the last two mornings.
@@ -21,14 +21,14 @@ pub struct Totals {
 pub struct DayTotals {
     day: Option<i64>,
     /// The totals when yesterday began.
-    pub yesterday_morning: Totals,
+    pub yesterday_morning: MessageTotals,
     /// The totals when today began.
-    pub today_morning: Totals,
+    pub today_morning: MessageTotals,
 }
 
 impl DayTotals {
     /// Checks the time in the zone of this process, and returns when today began. A simulation is in UTC on every machine.
-    pub(crate) fn tick_now(&mut self, runtime: &Runtime, now: Totals) -> i64 {
+    pub(crate) fn tick_now(&mut self, runtime: &Runtime, now: MessageTotals) -> i64 {
         let zone = if runtime.is_simulated() { TimeZone::UTC } else { runtime::time_zone() };
         let today = midnight_before(runtime.unix_ms(), zone).unwrap_or(0);
         self.tick(today, now);
@@ -36,7 +36,7 @@ impl DayTotals {
     }
 
     /// `today` is the last midnight. When a new day has begun, today's morning becomes yesterday's.
-    fn tick(&mut self, today: i64, now: Totals) {
+    fn tick(&mut self, today: i64, now: MessageTotals) {
         match self.day.replace(today) {
             Some(day) if day < today => {
                 self.yesterday_morning = self.today_morning;
@@ -64,18 +64,18 @@ mod tests {
     #[test]
     fn a_new_day_moves_the_mornings_on() {
         let mut totals = DayTotals::default();
-        totals.tick(0, Totals { put: 5, got: 1 });
-        assert_eq!(totals.today_morning, Totals::default());
-        totals.tick(DAY_MS, Totals { put: 9, got: 2 });
-        assert_eq!(totals.today_morning, Totals { put: 9, got: 2 });
-        totals.tick(DAY_MS, Totals { put: 10, got: 3 });
-        totals.tick(2 * DAY_MS, Totals { put: 20, got: 4 });
-        assert_eq!(totals.yesterday_morning, Totals { put: 9, got: 2 });
-        assert_eq!(totals.today_morning, Totals { put: 20, got: 4 });
+        totals.tick(0, MessageTotals { put: 5, read: 1 });
+        assert_eq!(totals.today_morning, MessageTotals::default());
+        totals.tick(DAY_MS, MessageTotals { put: 9, read: 2 });
+        assert_eq!(totals.today_morning, MessageTotals { put: 9, read: 2 });
+        totals.tick(DAY_MS, MessageTotals { put: 10, read: 3 });
+        totals.tick(2 * DAY_MS, MessageTotals { put: 20, read: 4 });
+        assert_eq!(totals.yesterday_morning, MessageTotals { put: 9, read: 2 });
+        assert_eq!(totals.today_morning, MessageTotals { put: 20, read: 4 });
     }
 
     #[test]
-    fn a_day_begins_at_local_midnight_also_when_summer_time_begins() {
+    fn a_day_starts_at_local_midnight_also_when_summer_time_starts() {
         let ms = |text: &str| text.parse::<Timestamp>().unwrap().as_millisecond();
         for (zone, now, midnight) in [
             ("Asia/Shanghai", "2026-05-01T15:59Z", "2026-04-30T16:00Z"),

@@ -10,14 +10,14 @@ use parking_lot::Mutex;
 
 /// One sample a minute, for an hour.
 const SAMPLES_MAX: usize = 61;
-const SAMPLE_MS: i64 = 60_000;
+const SAMPLE_INTERVAL_MS: i64 = 60_000;
 /// A shorter span is too short for a forecast.
 const SPAN_MIN_MS: i64 = 120_000;
 /// So many of the largest steps are left out. A new broker makes one at its start, and one with its first messages.
 const STEPS_IGNORED: usize = 2;
 
 #[derive(Debug, Clone, Copy)]
-struct Sample {
+struct DiskSample {
     at_ms: i64,
     used: u64,
     log_end: u64,
@@ -26,7 +26,7 @@ struct Sample {
 /// The measurements of the disk's usage.
 #[derive(Debug, Default)]
 pub struct DiskForecast {
-    samples: Mutex<VecDeque<Sample>>,
+    samples: Mutex<VecDeque<DiskSample>>,
 }
 
 impl DiskForecast {
@@ -37,8 +37,8 @@ impl DiskForecast {
             // The clock was set back.
             samples.clear();
         }
-        if samples.back().is_none_or(|last| at_ms - last.at_ms >= SAMPLE_MS) {
-            samples.push_back(Sample { at_ms, used, log_end });
+        if samples.back().is_none_or(|last| at_ms - last.at_ms >= SAMPLE_INTERVAL_MS) {
+            samples.push_back(DiskSample { at_ms, used, log_end });
         }
         while samples.len() > SAMPLES_MAX {
             samples.pop_front();
@@ -51,8 +51,9 @@ impl DiskForecast {
         let (first, last) = (samples.front()?, samples.back()?);
         let grown = last.used.saturating_sub(first.used);
         let span_ms = last.at_ms - first.at_ms;
-        let step =
-            |(from, to): (&Sample, &Sample)| (to.used.saturating_sub(from.used), to.at_ms - from.at_ms);
+        let step = |(from, to): (&DiskSample, &DiskSample)| {
+            (to.used.saturating_sub(from.used), to.at_ms - from.at_ms)
+        };
         let mut steps = Vec::from_iter(samples.iter().zip(samples.iter().skip(1)).map(step));
         steps.sort_unstable();
         let largest = steps.iter().rev().take(STEPS_IGNORED);
@@ -60,8 +61,8 @@ impl DiskForecast {
             grown.saturating_sub(largest.clone().map(|(bytes, _)| bytes).sum()),
             span_ms - largest.map(|(_, ms)| ms).sum::<i64>(),
         );
-        let of_log = bytes_per_minute(grown.min(last.log_end.saturating_sub(first.log_end)), span_ms);
-        let rate = steady.max(of_log);
+        let log_rate = bytes_per_minute(grown.min(last.log_end.saturating_sub(first.log_end)), span_ms);
+        let rate = steady.max(log_rate);
         // A rate of 0 gives no finite time.
         Duration::try_from_secs_f64(limit.saturating_sub(last.used) as f64 * 60.0 / rate).ok()
     }

@@ -9,22 +9,22 @@ use daemon::tls::TlsFiles;
 use diagnostics::Throughput;
 use parking_lot::Mutex;
 
-use super::lite_lag::LastLiteLags;
+use super::lite_lag::LiteLagCache;
 
 /// The totals of a subscription that are kept: a minute at the usual pace.
 const TOTALS_MAX: usize = 7;
 /// The first few totals are kept at any pace, so that a new subscription soon has rates.
 const FIRST_TOTALS: usize = 3;
-const TOTALS_APART_MS: i64 = 9_000;
+const TOTALS_INTERVAL_MS: i64 = 9_000;
 /// The latest rate spans at least this time, in which clients commit their offsets once.
 const RECENT_MS: i64 = 6_000;
 
 /// The history of one broker process.
 #[derive(Debug, Default)]
-pub(crate) struct History {
+pub(crate) struct DiagnosticHistory {
     pub(crate) machine: Mutex<MachineHistory>,
     pub(crate) queues: Mutex<QueueHistory>,
-    pub(crate) lite_lags: LastLiteLags,
+    pub(crate) lite_lags: LiteLagCache,
     /// For each name server at which registration fails: since when, and the first error.
     pub(crate) failing_name_servers: Mutex<BTreeMap<String, (i64, String)>>,
     /// The certificates, from the moment when they are watched.
@@ -33,10 +33,10 @@ pub(crate) struct History {
 
 /// A problem of replication.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Condition {
+pub(crate) enum ReplicationProblem {
     Leaderless,
     Down(String),
-    Behind(String),
+    Lagging(String),
     WithoutSlave,
     WithoutMaster,
 }
@@ -45,7 +45,7 @@ pub(crate) enum Condition {
 #[derive(Debug, Default)]
 pub(crate) struct MachineHistory {
     /// Since when each current problem has lasted.
-    pub(crate) conditions: BTreeMap<Condition, i64>,
+    pub(crate) conditions: BTreeMap<ReplicationProblem, i64>,
     /// The last Raft index at the previous sample.
     pub(crate) last_index: i64,
     /// The last index of each follower at the previous sample.
@@ -92,11 +92,11 @@ impl SubscriptionHistory {
             self.totals.clear();
         }
         self.queues.resize(consumed.len(), (-1, now_ms));
-        for (known, now) in self.queues.iter_mut().zip(consumed).filter(|(known, now)| known.0 != **now) {
-            *known = (*now, now_ms);
+        for (entry, now) in self.queues.iter_mut().zip(consumed).filter(|(entry, now)| entry.0 != **now) {
+            *entry = (*now, now_ms);
         }
-        let apart_ms = if self.totals.len() < FIRST_TOTALS { 1_000 } else { TOTALS_APART_MS };
-        if self.totals.back().is_none_or(|(at_ms, ..)| now_ms - at_ms >= apart_ms) {
+        let interval_ms = if self.totals.len() < FIRST_TOTALS { 1_000 } else { TOTALS_INTERVAL_MS };
+        if self.totals.back().is_none_or(|(at_ms, ..)| now_ms - at_ms >= interval_ms) {
             if self.totals.len() == TOTALS_MAX {
                 self.totals.pop_front();
             }

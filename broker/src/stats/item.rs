@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// The time that a window covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Span {
+pub enum StatSpan {
     /// The last minute.
     Minute,
     /// The last hour.
@@ -19,7 +19,7 @@ pub enum Span {
     Day,
 }
 
-impl Span {
+impl StatSpan {
     /// The time between two snapshots.
     pub const fn period(self) -> Duration {
         Duration::from_secs(match self {
@@ -39,7 +39,7 @@ impl Span {
 
 /// The sum of all values that were added, and the number of their events.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Sum {
+pub(super) struct StatSum {
     pub(super) value: u64,
     pub(super) times: u64,
 }
@@ -72,7 +72,7 @@ pub(super) struct Windows<S>([VecDeque<(i64, S)>; 3]);
 
 impl<S: Default> Windows<S> {
     /// Adds a snapshot, and drops the one that has left the window.
-    pub(super) fn push(&mut self, span: Span, at_ms: i64, snapshot: S) {
+    pub(super) fn push(&mut self, span: StatSpan, at_ms: i64, snapshot: S) {
         let window = &mut self.0[span as usize];
         if window.is_empty() {
             window.reserve_exact(span.snapshots());
@@ -92,7 +92,7 @@ impl<S: Default> Windows<S> {
     }
 
     /// The statistics of one counter of the snapshots.
-    pub(super) fn summaries(&self, sum: impl Fn(&S) -> Sum) -> StatWindows {
+    pub(super) fn summaries(&self, sum: impl Fn(&S) -> StatSum) -> StatWindows {
         let [minute, hour, day] = self.0.each_ref().map(|window| match (window.front(), window.back()) {
             (Some((from_ms, first)), Some((to_ms, last))) => summary(sum(first), sum(last), to_ms - from_ms),
             _ => StatSummary::default(),
@@ -106,7 +106,7 @@ impl<S: Default> Windows<S> {
 pub struct StatItem {
     value: AtomicU64,
     times: AtomicU64,
-    windows: Mutex<Windows<Sum>>,
+    windows: Mutex<Windows<StatSum>>,
 }
 
 impl StatItem {
@@ -122,8 +122,8 @@ impl StatItem {
     }
 
     /// Takes a snapshot; due once in the span's period.
-    pub fn sample(&self, span: Span, now_ms: i64) {
-        let sum = Sum { value: self.value.load(Relaxed), times: self.times.load(Relaxed) };
+    pub fn sample(&self, span: StatSpan, now_ms: i64) {
+        let sum = StatSum { value: self.value.load(Relaxed), times: self.times.load(Relaxed) };
         self.windows.lock().push(span, now_ms, sum);
     }
 
@@ -134,7 +134,7 @@ impl StatItem {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-fn summary(first: Sum, last: Sum, span_ms: i64) -> StatSummary {
+fn summary(first: StatSum, last: StatSum, span_ms: i64) -> StatSummary {
     let sum = last.value.saturating_sub(first.value);
     let times = last.times.saturating_sub(first.times);
     StatSummary {
@@ -149,12 +149,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_minute_forgets_what_is_older_than_its_snapshots() {
+    fn the_minute_window_evicts_what_is_older_than_its_snapshots() {
         let item = StatItem::default();
-        item.sample(Span::Minute, 0);
+        item.sample(StatSpan::Minute, 0);
         for tick in 1..=20_i64 {
             item.add(10, 5);
-            item.sample(Span::Minute, tick * 10_000);
+            item.sample(StatSpan::Minute, tick * 10_000);
         }
         let minute = item.windows().minute;
         assert_eq!(minute, StatSummary { sum: 60, per_second: 1.0, average: 2.0 });
@@ -166,9 +166,9 @@ mod tests {
     fn the_first_snapshot_already_shows_what_came_before_it() {
         let item = StatItem::default();
         item.add(7, 1);
-        item.sample(Span::Hour, 10_000);
+        item.sample(StatSpan::Hour, 10_000);
         assert_eq!(item.windows().hour.sum, 7);
-        item.sample(Span::Minute, 10_000);
+        item.sample(StatSpan::Minute, 10_000);
         let minute = StatSummary { sum: 7, per_second: 0.7, average: 7.0 };
         assert_eq!(item.windows().minute, minute, "per second of the ten that passed at most");
     }

@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use disk::{Disk, DiskError, read_whole, replace_file};
-use store_dir::mark::LAST_BACKUP;
+use disk::{Disk, DiskError, read_file, replace_file};
+use store_dir::marker::LAST_BACKUP;
 
 /// Records that a backup was completed now.
 pub(crate) fn record(disk: &dyn Disk, root: &Path, now_ms: i64) -> Result<(), DiskError> {
@@ -14,7 +14,7 @@ pub(crate) fn record(disk: &dyn Disk, root: &Path, now_ms: i64) -> Result<(), Di
 
 /// The time since then; `None` if no backup is recorded.
 pub(crate) fn age(disk: &dyn Disk, root: &Path, now_ms: i64) -> Option<Duration> {
-    let content = read_whole(disk, &root.join(LAST_BACKUP)).ok()??;
+    let content = read_file(disk, &root.join(LAST_BACKUP)).ok()??;
     let at_ms: i64 = str::from_utf8(&content).ok()?.trim().parse().ok()?;
     Some(Duration::from_millis(now_ms.saturating_sub(at_ms).max(0).unsigned_abs()))
 }

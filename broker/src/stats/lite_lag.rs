@@ -15,11 +15,11 @@ pub(crate) type LiteLags = BTreeMap<String, LiteLag>;
 
 /// The result of the last walk.
 #[derive(Debug, Default)]
-pub(crate) struct LastLiteLags {
+pub(crate) struct LiteLagCache {
     /// The result, and the time until which it is reused.
     pub(crate) result: Mutex<Option<(Instant, Arc<LiteLags>)>>,
     /// Held during a walk.
-    pub(crate) walking: Mutex<()>,
+    pub(crate) scan_lock: Mutex<()>,
 }
 
 /// The lag of one lite group.
@@ -36,16 +36,16 @@ pub(crate) struct LiteLag {
     /// The lite topics with lag.
     pub(crate) lite_topics: u64,
     /// Those with the most messages, the longest first.
-    pub(crate) longest: Vec<Behind>,
+    pub(crate) longest: Vec<LaggingLiteTopic>,
     /// Those whose last message is oldest. Their first unconsumed message is at least as old, but only the disk has its time.
-    pub(crate) stalest: Vec<Behind>,
+    pub(crate) stalest: Vec<LaggingLiteTopic>,
     /// The store time of the oldest unconsumed message that was found.
     pub(crate) oldest_ms: Option<i64>,
 }
 
 /// A lite topic with lag.
 #[derive(Debug, Clone)]
-pub(crate) struct Behind {
+pub(crate) struct LaggingLiteTopic {
     pub(crate) lite_topic: String,
     /// The offset of the first unconsumed message.
     pub(crate) offset: u64,
@@ -62,13 +62,18 @@ impl LiteLag {
         self.messages += messages;
         self.in_flight += open.min(messages);
         self.lite_topics += 1;
-        let behind = || Behind { lite_topic: lite_topic.to_owned(), offset, messages, last_ms };
-        rank(&mut self.longest, Reverse(messages), |other| Reverse(other.messages), behind);
-        rank(&mut self.stalest, last_ms, |other| other.last_ms, behind);
+        let entry = || LaggingLiteTopic { lite_topic: lite_topic.to_owned(), offset, messages, last_ms };
+        rank(&mut self.longest, Reverse(messages), |other| Reverse(other.messages), entry);
+        rank(&mut self.stalest, last_ms, |other| other.last_ms, entry);
     }
 }
 
-fn rank<K: Ord>(ranking: &mut Vec<Behind>, key: K, key_of: impl Fn(&Behind) -> K, new: impl Fn() -> Behind) {
+fn rank<K: Ord>(
+    ranking: &mut Vec<LaggingLiteTopic>,
+    key: K,
+    key_of: impl Fn(&LaggingLiteTopic) -> K,
+    new: impl Fn() -> LaggingLiteTopic,
+) {
     let at = ranking.partition_point(|other| key_of(other) <= key);
     if at < RANKED_MAX {
         ranking.insert(at, new());

@@ -1,5 +1,6 @@
 //! The broker's statistics: by name and key (code 315), totals by day, and rates of the last minutes.
 
+mod by_name;
 mod counters;
 mod day_totals;
 mod disk_forecast;
@@ -12,19 +13,18 @@ mod names;
 mod put_latency;
 mod queue_puts;
 mod refusals;
-mod table;
 mod throughput;
 mod traffic;
 
+pub use by_name::StatsByName;
 pub use counters::{PutCounters, ReadCounters};
-pub use day_totals::{DayTotals, Totals};
+pub use day_totals::{DayTotals, MessageTotals};
 pub use disk_forecast::DiskForecast;
-pub use item::{Span, StatItem, StatSummary, StatWindows};
+pub use item::{StatItem, StatSpan, StatSummary, StatWindows};
 pub use names::StatName;
 pub use put_latency::PutLatency;
-pub(crate) use refusals::{RecentRefusals, RequestNames};
-pub use table::BrokerStats;
-pub use throughput::{Counts, Rates, Throughput};
+pub(crate) use refusals::{RefusalRecorder, RequestNames};
+pub use throughput::{Rates, ThroughputCounts, ThroughputMeter};
 pub use traffic::{IncomingTraffic, MessageType, SIZE_BOUNDS, TopicTraffic, Traffic};
 
 use std::sync::{Arc, OnceLock};
@@ -32,12 +32,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use history::History;
-use queue_puts::{PutsByQueue, TOGETHER};
+use history::DiagnosticHistory;
+use queue_puts::{PutsByQueue, QUEUES_PER_BLOCK};
 
 /// The number of queues whose counters a topic holds directly. Counters of further queues are looked up by name, so that a topic
 /// with very many queues costs no memory for those that producers do not use.
-const QUEUES_AT_HAND: u32 = 1_024;
+const CACHED_QUEUES_MAX: u32 = 1_024;
 
 /// The most keys of each statistic.
 const KEYS_MAX: usize = 200_000;
@@ -46,41 +46,41 @@ const KEYS_MAX: usize = 200_000;
 #[derive(Debug)]
 pub struct Stats {
     /// Statistics by name and key.
-    pub by_name: BrokerStats,
+    pub by_name: StatsByName,
     /// Those of puts into each queue.
     by_queue: PutsByQueue,
     /// BROKER_PUT_NUMS and BROKER_GET_NUMS, held directly for the hot paths.
     put: Arc<StatItem>,
-    got: Arc<StatItem>,
+    read: Arc<StatItem>,
     /// The messages that producers send, by topic and type.
     pub incoming: IncomingTraffic,
     /// Forecasts when the disk is full.
     pub disk: DiskForecast,
     /// Rates of the last minutes.
-    pub throughput: Throughput,
+    pub throughput: ThroughputMeter,
     /// Times of puts in the last minute.
     pub put_latency: PutLatency,
     /// Totals by day.
     pub day_totals: Mutex<DayTotals>,
     /// What diagnostics remember.
-    pub(crate) history: History,
+    pub(crate) history: DiagnosticHistory,
 }
 
 impl Stats {
     /// Empty statistics.
     pub fn new(cluster: &str) -> Self {
-        let by_name = BrokerStats::new(KEYS_MAX);
+        let by_name = StatsByName::new(KEYS_MAX);
         Self {
             put: by_name.item(StatName::BrokerPutNums, cluster),
-            got: by_name.item(StatName::BrokerGetNums, cluster),
+            read: by_name.item(StatName::BrokerGetNums, cluster),
             by_name,
             by_queue: PutsByQueue::new(KEYS_MAX),
             incoming: IncomingTraffic::default(),
             disk: DiskForecast::default(),
-            throughput: Throughput::default(),
+            throughput: ThroughputMeter::default(),
             put_latency: PutLatency::default(),
             day_totals: Mutex::default(),
-            history: History::default(),
+            history: DiagnosticHistory::default(),
         }
     }
 
@@ -99,19 +99,19 @@ impl Stats {
         counters.bytes.add(bytes, 1);
         self.put.add(messages, 1);
         let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        match counters.queues.get((queue / TOGETHER) as usize) {
+        match counters.queues.get((queue / QUEUES_PER_BLOCK) as usize) {
             Some(puts) => puts.add(queue, messages, bytes, took_ms),
-            None => self.by_queue.of(topic, queue).add(queue, messages, bytes, took_ms),
+            None => self.by_queue.get_or_create(topic, queue).add(queue, messages, bytes, took_ms),
         }
     }
 
     fn put_counters(&self, topic: &str, queues: u32) -> PutCounters {
-        let at_hand = (0..queues.min(QUEUES_AT_HAND)).step_by(TOGETHER as usize);
+        let cached = (0..queues.min(CACHED_QUEUES_MAX)).step_by(QUEUES_PER_BLOCK as usize);
         PutCounters {
             messages: self.by_name.item(StatName::TopicPutNums, topic),
             bytes: self.by_name.item(StatName::TopicPutSize, topic),
-            traffic: self.incoming.of(topic),
-            queues: at_hand.map(|queue| self.by_queue.of(topic, queue)).collect(),
+            traffic: self.incoming.get_or_create(topic),
+            queues: cached.map(|queue| self.by_queue.get_or_create(topic, queue)).collect(),
         }
     }
 
@@ -121,7 +121,7 @@ impl Stats {
     }
 
     /// Takes the snapshots of one span.
-    pub(crate) fn sample(&self, span: Span, now_ms: i64) {
+    pub(crate) fn sample(&self, span: StatSpan, now_ms: i64) {
         self.by_name.sample(span, now_ms);
         self.by_queue.sample(span, now_ms);
     }
@@ -133,22 +133,22 @@ impl Stats {
     }
 
     /// Removes the statistics of a deleted topic or group.
-    pub(crate) fn forget(&self, name: &str) {
-        self.by_name.forget(name);
-        self.by_queue.forget(name);
-        self.incoming.forget(name);
+    pub(crate) fn remove(&self, name: &str) {
+        self.by_name.remove(name);
+        self.by_queue.remove(name);
+        self.incoming.remove(name);
     }
 
     /// Counts messages that a group read. The counters of a subscription are looked up once. `from_disk` means that the messages
     /// were no longer in memory.
-    pub(crate) fn count_got(
+    pub(crate) fn count_read(
         &self,
         counters: Option<&OnceLock<ReadCounters>>,
         (topic, group): (&str, &str),
         (messages, bytes): (u64, u64),
         from_disk: bool,
     ) {
-        self.got.add(messages, 1);
+        self.read.add(messages, 1);
         let key = || format!("{topic}@{group}");
         let find = || ReadCounters {
             messages: self.by_name.item(StatName::GroupGetNums, &key()),

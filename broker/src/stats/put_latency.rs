@@ -28,21 +28,21 @@ impl PutLatency {
     /// The time within which this fraction of the last minute's puts finished, in ms; 0 without puts. `now` is the current state,
     /// as the next sample would have it.
     #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-    pub fn percentile(&self, part: f64, now: &PutTimes) -> f64 {
+    pub fn percentile(&self, fraction: f64, now: &PutTimes) -> f64 {
         let before = self.samples.lock().front().copied().unwrap_or_default();
         let times: Vec<u64> =
             now.iter().zip(before).map(|(now, before)| now.saturating_sub(before)).collect();
-        let all: u64 = times.iter().sum();
-        let mut left = (all as f64 * part).ceil();
-        for (class, count) in times.iter().enumerate().filter(|(_, count)| **count > 0) {
+        let total: u64 = times.iter().sum();
+        let mut remaining = (total as f64 * fraction).ceil();
+        for (bucket, count) in times.iter().enumerate().filter(|(_, count)| **count > 0) {
             let count = *count as f64;
-            if left <= count {
+            if remaining <= count {
                 // The exact times within a class are unknown: an even distribution is assumed.
-                let from = class.checked_sub(1).map_or(0, |lower| PUT_TIME_BOUNDS[lower]) as f64;
-                let to = PUT_TIME_BOUNDS.get(class).map_or(from, |bound| *bound as f64);
-                return (from + (to - from) * left / count) / 1_000.0;
+                let from = bucket.checked_sub(1).map_or(0, |lower| PUT_TIME_BOUNDS[lower]) as f64;
+                let to = PUT_TIME_BOUNDS.get(bucket).map_or(from, |bound| *bound as f64);
+                return (from + (to - from) * remaining / count) / 1_000.0;
             }
-            left -= count;
+            remaining -= count;
         }
         0.0
     }

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use diagnostics::{Refusal, RefusalKind, Refusals, Refused};
+use diagnostics::{Refusal, RefusalKey, RefusalKind, RefusalTable};
 use parking_lot::Mutex;
 use runtime::Runtime;
 use smallvec::SmallVec;
@@ -15,54 +15,58 @@ const PROXIES_MAX: usize = 64;
 const REPORT_BYTES_MAX: usize = 128 << 10;
 /// The most entries of a report, and the age of the oldest. The doctor ignores older ones.
 const REPORTED_MAX: usize = 32;
-const REPORTED_FOR_MS: i64 = 60_000;
+const REPORT_WINDOW_MS: i64 = 60_000;
 /// The least time between two log lines about refused peers. A replica tries again many times a second.
-const PEERS_LOGGED_APART: Duration = Duration::from_secs(10);
+const PEER_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What one broker or proxy has refused.
 #[derive(Debug)]
-pub(crate) struct RecentRefusals {
-    table: Mutex<Refusals>,
+pub(crate) struct RefusalRecorder {
+    table: Mutex<RefusalTable>,
     /// The last report of each proxy, by the number of its link.
-    of_proxies: Mutex<BTreeMap<u64, Report>>,
+    proxy_reports: Mutex<BTreeMap<u64, ProxyReport>>,
     peer_logged_at: Mutex<Option<Instant>>,
     runtime: Runtime,
 }
 
 /// The refusals of an `mqproxy`, which the doctor cannot ask.
 #[derive(Debug, Clone)]
-struct Report {
+struct ProxyReport {
     proxy: IpAddr,
     json: Box<[u8]>,
     at: Instant,
 }
 
-impl RecentRefusals {
+impl RefusalRecorder {
     pub(crate) fn new(runtime: Runtime) -> Self {
         Self {
             table: Mutex::default(),
-            of_proxies: Mutex::default(),
+            proxy_reports: Mutex::default(),
             peer_logged_at: Mutex::default(),
             runtime,
         }
     }
 
     /// Records a refused request.
-    pub(crate) fn note(&self, refused: Refused<'_>, client: SocketAddr, reason: &dyn Display) {
-        self.table.lock().note(refused, client.ip(), reason, self.runtime.now());
+    pub(crate) fn record(&self, refused: RefusalKey<'_>, client: SocketAddr, reason: &dyn Display) {
+        self.table.lock().record(refused, client.ip(), reason, self.runtime.now());
     }
 
     /// Records a connection that was closed.
-    pub(crate) fn note_connection(&self, client: SocketAddr, reason: &dyn Display) {
-        self.note(Refused::CONNECTION, client, reason);
+    pub(crate) fn record_connection(&self, client: SocketAddr, reason: &dyn Display) {
+        self.record(RefusalKey::CONNECTION, client, reason);
     }
 
     /// Records and logs a slave or a replica that did not prove the brokers' password.
-    pub(crate) fn note_peer(&self, peer: SocketAddr, reason: &dyn Display) {
-        self.note(Refused { kind: RefusalKind::Peer, code: "UNPROVEN", ..Refused::CONNECTION }, peer, reason);
+    pub(crate) fn record_peer(&self, peer: SocketAddr, reason: &dyn Display) {
+        self.record(
+            RefusalKey { kind: RefusalKind::Peer, code: "UNPROVEN", ..RefusalKey::CONNECTION },
+            peer,
+            reason,
+        );
         let now = self.runtime.now();
         let mut logged_at = self.peer_logged_at.lock();
-        if logged_at.is_none_or(|at| now >= at + PEERS_LOGGED_APART) {
+        if logged_at.is_none_or(|at| now >= at + PEER_LOG_INTERVAL) {
             *logged_at = Some(now);
             tracing::warn!(%peer, "replication refused: {reason}");
         }
@@ -72,8 +76,8 @@ impl RecentRefusals {
     pub(crate) fn recent(&self) -> Vec<Refusal> {
         let now = self.runtime.now();
         let mut all = self.table.lock().recent(now);
-        let reports: Vec<Report> = self.of_proxies.lock().values().cloned().collect();
-        for Report { proxy, json, at } in reports {
+        let reports: Vec<ProxyReport> = self.proxy_reports.lock().values().cloned().collect();
+        for ProxyReport { proxy, json, at } in reports {
             let reported: Vec<Refusal> = serde_json::from_slice(&json).unwrap_or_default();
             let age_ms = now.saturating_duration_since(at).as_millis() as i64;
             all.extend(reported.into_iter().take(REPORTED_MAX).map(|refusal| Refusal {
@@ -88,24 +92,24 @@ impl RecentRefusals {
     /// The most persistent ones of the last minute, as a proxy reports them; `None` if there are none.
     pub(crate) fn report(&self) -> Option<Vec<u8>> {
         let mut recent = self.table.lock().recent(self.runtime.now());
-        recent.retain(|refusal| refusal.ago_ms < REPORTED_FOR_MS);
+        recent.retain(|refusal| refusal.ago_ms < REPORT_WINDOW_MS);
         recent.sort_by_key(|refusal| std::cmp::Reverse(refusal.seconds));
         recent.truncate(REPORTED_MAX);
         (!recent.is_empty()).then(|| serde_json::to_vec(&recent).expect("it has no maps"))
     }
 
     /// Keeps the report that came over a link, in the place of the one before it.
-    pub(crate) fn keep_report(&self, link: u64, proxy: SocketAddr, json: &[u8]) {
-        let mut reports = self.of_proxies.lock();
+    pub(crate) fn store_report(&self, link: u64, proxy: SocketAddr, json: &[u8]) {
+        let mut reports = self.proxy_reports.lock();
         if json.len() <= REPORT_BYTES_MAX && (reports.len() < PROXIES_MAX || reports.contains_key(&link)) {
             let (proxy, at) = (proxy.ip().to_canonical(), self.runtime.now());
-            reports.insert(link, Report { proxy, json: json.into(), at });
+            reports.insert(link, ProxyReport { proxy, json: json.into(), at });
         }
     }
 
     /// Forgets the report of a link that was closed.
-    pub(crate) fn forget_report(&self, link: u64) {
-        self.of_proxies.lock().remove(&link);
+    pub(crate) fn remove_report(&self, link: u64) {
+        self.proxy_reports.lock().remove(&link);
     }
 
     /// The number of all since the start, by request and code.
@@ -138,15 +142,15 @@ impl RequestNames {
         kind: RefusalKind,
         request: &'static str,
         code: &'static str,
-    ) -> Refused<'_> {
-        let mut left = &self.bytes[..];
+    ) -> RefusalKey<'_> {
+        let mut remaining = &self.bytes[..];
         let [topic, group, user] = self.lengths.map(|length| {
-            let (name, rest) = left.split_at(length.into());
-            left = rest;
+            let (name, rest) = remaining.split_at(length.into());
+            remaining = rest;
             // The limit may have cut a character.
             name.utf8_chunks().next().map_or("", |chunk| chunk.valid())
         });
-        Refused { kind, request, code, topic, group, user, missing: &[] }
+        RefusalKey { kind, request, code, topic, group, user, missing: &[] }
     }
 }
 

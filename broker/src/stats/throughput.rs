@@ -20,14 +20,14 @@ impl std::fmt::Display for Rates {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Sample {
+struct CountSample {
     at_ms: i64,
-    counts: Counts,
+    counts: ThroughputCounts,
 }
 
 /// The store's counts since it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Counts {
+pub struct ThroughputCounts {
     /// Messages put.
     pub put: u64,
     /// Pulls that found messages.
@@ -40,15 +40,15 @@ pub struct Counts {
 
 /// The recent rates of puts and reads.
 #[derive(Debug, Default)]
-pub struct Throughput {
-    samples: Mutex<VecDeque<Sample>>,
+pub struct ThroughputMeter {
+    samples: Mutex<VecDeque<CountSample>>,
 }
 
-impl Throughput {
+impl ThroughputMeter {
     /// Takes a sample; due every second.
-    pub fn sample(&self, at_ms: i64, counts: Counts) {
+    pub fn sample(&self, at_ms: i64, counts: ThroughputCounts) {
         let mut samples = self.samples.lock();
-        samples.push_back(Sample { at_ms, counts });
+        samples.push_back(CountSample { at_ms, counts });
         while samples.len() > SAMPLES_MAX {
             samples.pop_front();
         }
@@ -80,7 +80,7 @@ impl Throughput {
     }
 
     #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-    fn rates(&self, of: impl Fn(&Counts) -> u64) -> Rates {
+    fn rates(&self, select: impl Fn(&ThroughputCounts) -> u64) -> Rates {
         let samples = self.samples.lock();
         let Some(last) = samples.back() else { return Rates::default() };
         Rates(SPANS.map(|span| {
@@ -89,7 +89,7 @@ impl Throughput {
             if span_ms <= 0 {
                 return 0.0;
             }
-            of(&last.counts).saturating_sub(of(&first.counts)) as f64 * 1000.0 / span_ms as f64
+            select(&last.counts).saturating_sub(select(&first.counts)) as f64 * 1000.0 / span_ms as f64
         }))
     }
 }
@@ -100,10 +100,10 @@ mod tests {
 
     #[test]
     fn a_rate_counts_only_its_own_span() {
-        let throughput = Throughput::default();
+        let throughput = ThroughputMeter::default();
         let mut put = 0;
         for second in 0..=700_i64 {
-            throughput.sample(second * 1000, Counts { put, ..Counts::default() });
+            throughput.sample(second * 1000, ThroughputCounts { put, ..ThroughputCounts::default() });
             put += if second < 650 { 10 } else { 20 };
         }
         let Rates([ten, sixty, six_hundred]) = throughput.put_rates();
@@ -114,9 +114,9 @@ mod tests {
 
     #[test]
     fn before_the_second_sample_every_rate_is_zero() {
-        let throughput = Throughput::default();
+        let throughput = ThroughputMeter::default();
         assert_eq!(throughput.put_rates(), Rates::default());
-        throughput.sample(5, Counts::default());
+        throughput.sample(5, ThroughputCounts::default());
         assert_eq!(throughput.total_rates().to_string(), "0.0 0.0 0.0");
     }
 }

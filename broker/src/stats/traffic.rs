@@ -66,7 +66,7 @@ impl Traffic {
 
     /// The number of messages up to each bound and above the one before; at the end those above all bounds.
     pub fn sizes(&self) -> [u64; SIZE_BOUNDS.len() + 1] {
-        std::array::from_fn(|class| self.sizes[class].load(Relaxed))
+        std::array::from_fn(|bucket| self.sizes[bucket].load(Relaxed))
     }
 }
 
@@ -95,15 +95,15 @@ pub struct IncomingTraffic {
 
 impl IncomingTraffic {
     /// The traffic of a topic, created on first use.
-    pub(super) fn of(&self, topic: &str) -> Arc<TopicTraffic> {
-        if let Some(known) = self.topics.read().get(topic) {
-            return Arc::clone(known);
+    pub(super) fn get_or_create(&self, topic: &str) -> Arc<TopicTraffic> {
+        if let Some(existing) = self.topics.read().get(topic) {
+            return Arc::clone(existing);
         }
         Arc::clone(self.topics.write().entry(topic.into()).or_default())
     }
 
     /// Removes a deleted topic.
-    pub(super) fn forget(&self, topic: &str) {
+    pub(super) fn remove(&self, topic: &str) {
         self.topics.write().remove(topic);
     }
 

@@ -10,35 +10,35 @@ use tiered::CatalogChange;
 use tokio::time::Instant;
 
 use super::error::UploadError;
-use super::leader::Leader;
+use super::leader::TieredLeader;
 use super::table;
-use crate::log::change;
+use crate::log::commit_changes;
 
 const HOUR_MS: i64 = 3_600_000;
 /// The longest step forwards that needs no confirmation.
 const STEP_MAX_MS: i64 = 24 * HOUR_MS;
 /// The catalog's time is off by less than this.
-const RECORDED_EVERY_MS: u64 = HOUR_MS as u64;
+const RECORD_INTERVAL_MS: u64 = HOUR_MS as u64;
 
-impl Leader {
+impl TieredLeader {
     /// The time, and by how many hours the clock is ahead of it.
-    pub(super) fn time(&self) -> (i64, i64) {
+    pub(super) fn retention_time(&self) -> (i64, i64) {
         let clock_ms = self.parts().feature.runtime.unix_ms();
-        let carried = self.last_time.map(|(ms, at)| ms.saturating_add(at.elapsed().as_millis() as i64));
-        let now_ms = carried
+        let extrapolated = self.last_time.map(|(ms, at)| ms.saturating_add(at.elapsed().as_millis() as i64));
+        let now_ms = extrapolated
             .or_else(|| self.service.reader().catalog().time_ms)
-            .filter(|ms| clock_ms.saturating_sub(*ms) > STEP_MAX_MS && self.has_one_clock())
+            .filter(|ms| clock_ms.saturating_sub(*ms) > STEP_MAX_MS && self.is_sole_replica())
             .unwrap_or(clock_ms);
         (now_ms, clock_ms.saturating_sub(now_ms) / HOUR_MS)
     }
 
-    fn has_one_clock(&self) -> bool {
-        self.parts().log.replica().is_none_or(|replica| replica.others().is_empty())
+    fn is_sole_replica(&self) -> bool {
+        self.parts().log.replica().is_none_or(|replica| replica.peer_client_addresses().is_empty())
     }
 
     /// Reads the clock, and records the time if that is due.
-    pub(super) async fn follow_clock(&mut self) {
-        let (now_ms, ahead_hours) = self.time();
+    pub(super) async fn sync_clock(&mut self) {
+        let (now_ms, ahead_hours) = self.retention_time();
         if self.parts().feature.clock_ahead_hours.swap(ahead_hours, Relaxed) == 0 && ahead_hours > 0 {
             tracing::warn!(
                 ahead_hours,
@@ -47,7 +47,7 @@ impl Leader {
             );
         }
         // Uploads must continue while a full disk refuses the entry.
-        let _repeated_by_the_next_step = self.set_time(now_ms).await;
+        let _retried_by_next_step = self.set_time(now_ms).await;
     }
 
     /// Continues from this time.
@@ -55,10 +55,11 @@ impl Leader {
         self.last_time = Some((ms, Instant::now()));
         let is_due = {
             let catalog = self.service.reader().catalog();
-            catalog.revision > 0 && catalog.time_ms.is_none_or(|was| was.abs_diff(ms) >= RECORDED_EVERY_MS)
+            catalog.revision > 0
+                && catalog.time_ms.is_none_or(|recorded| recorded.abs_diff(ms) >= RECORD_INTERVAL_MS)
         };
-        if is_due && self.has_one_clock() {
-            change(&*self.parts().log, &[table::change(&CatalogChange::Time { ms })]).await?;
+        if is_due && self.is_sole_replica() {
+            commit_changes(&*self.parts().log, &[table::change(&CatalogChange::Time { ms })]).await?;
             self.service.save().await?;
         }
         Ok(())
@@ -66,7 +67,7 @@ impl Leader {
 }
 
 /// Describes a clock that is ahead, for an operator.
-pub(super) fn describe_ahead(hours: i64) -> Option<String> {
+pub(super) fn describe_clock_ahead(hours: i64) -> Option<String> {
     (hours > 0)
         .then(|| format!("this machine's clock, which is {hours} h ahead of the time that retention goes by"))
 }

@@ -27,7 +27,7 @@ pub(super) enum UploadError {
         "this store was restored or copied, so it only reads {location}. Unless this is a rehearsal, make sure that the original \
          never runs again, and run mqadmin takeOverTiered"
     )]
-    ReadsOnly { location: String },
+    ReadOnly { location: String },
     #[error(
         "another broker writes to {location}, probably on a clone of this store: stop it, and run mqadmin takeOverTiered for the \
          one that continues"

@@ -10,21 +10,21 @@ use parking_lot::Mutex;
 use runtime::Runtime;
 use store::{MessageStore, StoreError};
 use store_dir::OwnedStore;
-use tiered::{CatalogChange, Mode, Objects, Reader, ReaderConfig, Threads};
+use tiered::{CatalogChange, ObjectStore, TieredExecutor, TieredMode, TieredReader, TieredReaderConfig};
 
-use super::clock::describe_ahead;
-use super::origin::{Origin, Provenance};
+use super::clock::describe_clock_ahead;
+use super::origin::{CopyProvenance, StoreOriginMarker};
 use super::table::{TieredTable, change};
 use crate::config::{BrokerRole, Identity, LiveConfig};
 use crate::error::BrokerError;
 use crate::feature::Feature;
-use crate::log::{OperationError, StoreOrigin};
+use crate::log::{OperationError, StoreKind};
 use crate::state::{Change, Table};
 
 /// The directory in the store that has the local copies of indexes.
-const INDEXES: &str = "tiered";
+const INDEX_DIRECTORY: &str = "tiered";
 /// Diagnostics have so many of the settings that ask for a shorter retention.
-const SHORTER_SHOWN: usize = 10;
+const SHORTER_SETTINGS_MAX: usize = 10;
 
 #[derive(Debug)]
 pub(crate) struct TieredFeature {
@@ -32,9 +32,9 @@ pub(crate) struct TieredFeature {
     pub(super) config: Arc<LiveConfig>,
     pub(super) runtime: Runtime,
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) origin: Origin,
+    pub(super) origin: StoreOriginMarker,
     /// Why this broker cannot read the object of a segment that it has.
-    pub(super) unread: Mutex<Option<String>>,
+    pub(super) read_error: Mutex<Option<String>>,
     /// What the leader's settings would shorten.
     pub(super) shorter_settings: Mutex<Vec<String>>,
     /// By how much the leader's clock is ahead of the time that retention goes by.
@@ -42,7 +42,7 @@ pub(crate) struct TieredFeature {
     /// Why the leader's last step failed.
     pub(super) failure: Mutex<Option<String>>,
     /// The segment that is uploaded next, if it is finished, and since when this broker knows that.
-    pub(super) waiting: Mutex<Option<(u64, Instant)>>,
+    pub(super) next_upload: Mutex<Option<(u64, Instant)>>,
     /// The leader uploads the local segments before this position again.
     pub(super) refill_end: AtomicU64,
 }
@@ -51,43 +51,46 @@ impl TieredFeature {
     /// `handed` replaces the configured bucket.
     pub(crate) fn open(
         (live, identity): (&Arc<LiveConfig>, &Identity),
-        handed: Option<Arc<dyn Bucket>>,
+        injected: Option<Arc<dyn Bucket>>,
         directory: &Arc<OwnedStore>,
         runtime: &Runtime,
     ) -> Result<Self, BrokerError> {
-        let (config, there, disk) = (live.get(), Arc::clone(live), directory.disk());
-        let with_threads = |settings| {
-            let bucket = handed.map_or_else(|| bucket::open(&settings, Arc::clone(disk)), Ok)?;
-            let objects = Objects::new(bucket, Some((Arc::clone(disk), config.root_dir().join(INDEXES))));
+        let (config, task_config, disk) = (live.get(), Arc::clone(live), directory.disk());
+        let open_bucket = |settings| {
+            let bucket = injected.map_or_else(|| bucket::open(&settings, Arc::clone(disk)), Ok)?;
+            let objects =
+                ObjectStore::new(bucket, Some((Arc::clone(disk), config.root_dir().join(INDEX_DIRECTORY))));
             let failed = |source| BrokerError::Threads { what: "tiered storage", source: Arc::new(source) };
-            Ok::<_, BrokerError>((Arc::new(objects), Threads::start(runtime).map_err(failed)?))
+            Ok::<_, BrokerError>((Arc::new(objects), TieredExecutor::start(runtime).map_err(failed)?))
         };
-        let bucket = config.bucket_settings().map(with_threads).transpose()?;
+        let bucket = config.bucket_settings().map(open_bucket).transpose()?;
         let keys = &config.tiered;
-        let limits = ReaderConfig {
+        let limits = TieredReaderConfig {
             cache_bytes: keys.cache_bytes,
             read_ahead_bytes: if keys.read_ahead { keys.read_ahead_bytes } else { 0 },
-            expiry: keys.read_ahead_expiry.duration(),
+            idle_timeout: keys.read_ahead_expiry.duration(),
         };
-        let mode = move || if there.get().tiered.is_disabled() { Mode::Disabled } else { Mode::Enabled };
-        let table = Arc::new(TieredTable::new(Reader::new(bucket, limits, mode, runtime.clone())));
-        let (unread, shorter_settings, failure, waiting) = Default::default();
+        let mode = move || {
+            if task_config.get().tiered.is_disabled() { TieredMode::Disabled } else { TieredMode::Enabled }
+        };
+        let table = Arc::new(TieredTable::new(TieredReader::new(bucket, limits, mode, runtime.clone())));
+        let (read_error, shorter_settings, failure, next_upload) = Default::default();
         Ok(Self {
             table,
             config: Arc::clone(live),
             runtime: runtime.clone(),
             disk: Arc::clone(disk),
-            origin: Origin::read(directory, &config, identity),
-            unread,
+            origin: StoreOriginMarker::read(directory, &config, identity),
+            read_error,
             shorter_settings,
             failure,
-            waiting,
+            next_upload,
             refill_end: AtomicU64::new(0),
             clock_ahead_hours: AtomicI64::new(0),
         })
     }
 
-    pub(crate) fn reader(&self) -> &Arc<Reader> {
+    pub(crate) fn reader(&self) -> &Arc<TieredReader> {
         &self.table.reader
     }
 
@@ -97,20 +100,20 @@ impl TieredFeature {
     }
 
     /// What operators see; `None` unless a bucket is configured, or was used.
-    pub(crate) fn status(&self, store: &MessageStore) -> Option<diagnostics::Tiered> {
+    pub(crate) fn status(&self, store: &MessageStore) -> Option<diagnostics::TieredFacts> {
         let (reader, next) = (self.reader(), self.next_segment(store));
-        let (revision, uploaded_to, objects, reads_only, hours) = {
+        let (revision, uploaded_to, objects, is_read_only, hours) = {
             let catalog = reader.catalog();
             let hours = catalog.retention.as_ref().map(|retention| (retention.hours, retention.grace_hours));
-            (catalog.revision, catalog.end, catalog.objects.clone(), catalog.reads_only(), hours)
+            (catalog.revision, catalog.end, catalog.objects.clone(), catalog.is_read_only(), hours)
         };
         let bucket = reader.bucket().map(|(objects, _)| objects);
-        let count = |counter: fn(&tiered::Traffic) -> &AtomicU64| {
-            bucket.map_or(0, |objects| counter(&objects.traffic).load(Relaxed))
+        let count = |counter: fn(&tiered::BucketMetrics) -> &AtomicU64| {
+            bucket.map_or(0, |objects| counter(&objects.metrics).load(Relaxed))
         };
         let waited =
-            self.waiting.lock().map(|(_, since)| self.runtime.now().saturating_duration_since(since));
-        (bucket.is_some() || revision > 0).then(|| diagnostics::Tiered {
+            self.next_upload.lock().map(|(_, since)| self.runtime.now().saturating_duration_since(since));
+        (bucket.is_some() || revision > 0).then(|| diagnostics::TieredFacts {
             location: bucket.map(|objects| objects.location().to_owned()).unwrap_or_default(),
             is_disabled: self.config.get().tiered.is_disabled(),
             objects: objects.count(),
@@ -124,19 +127,19 @@ impl TieredFeature {
                 + self.refill_end.load(Relaxed).saturating_sub(store.commit_log_min()),
             behind_ms: waited.map_or(0, |waited| i64::try_from(waited.as_millis()).unwrap_or(i64::MAX)),
             upload_error: self.failure.lock().clone(),
-            read_error: reader.last_failure().or_else(|| self.unread.lock().clone()),
-            upload_bytes: count(|traffic| &traffic.uploaded),
-            download_bytes: count(|traffic| &traffic.downloaded),
-            requests: count(|traffic| &traffic.requests),
-            failed_requests: count(|traffic| &traffic.failed),
-            request_us: count(|traffic| &traffic.micros),
+            read_error: reader.last_failure().or_else(|| self.read_error.lock().clone()),
+            upload_bytes: count(|metrics| &metrics.uploaded),
+            download_bytes: count(|metrics| &metrics.downloaded),
+            requests: count(|metrics| &metrics.requests),
+            failed_requests: count(|metrics| &metrics.failed),
+            request_us: count(|metrics| &metrics.micros),
             cache_bytes: reader.cache_bytes(),
-            reads_only,
+            reads_only: is_read_only,
             kept_hours: hours.map(|(hours, _)| hours),
             grace_hours: hours.map(|(_, grace_hours)| grace_hours),
-            shorter_settings: describe_ahead(self.clock_ahead_hours.load(Relaxed))
+            shorter_settings: describe_clock_ahead(self.clock_ahead_hours.load(Relaxed))
                 .into_iter()
-                .chain(self.shorter_settings.lock().iter().take(SHORTER_SHOWN).cloned())
+                .chain(self.shorter_settings.lock().iter().take(SHORTER_SETTINGS_MAX).cloned())
                 .collect(),
         })
     }
@@ -154,8 +157,8 @@ impl Feature for TieredFeature {
 
     /// A replica has the ends of its queues from its snapshot. A classic store may lack those whose messages are all uploaded: a slave
     /// that began later does, and a store whose queues were built again from the log.
-    fn store_opened(&self, store: &Arc<MessageStore>, origin: StoreOrigin) -> Result<(), OperationError> {
-        if origin != StoreOrigin::Classic {
+    fn store_opened(&self, store: &Arc<MessageStore>, origin: StoreKind) -> Result<(), OperationError> {
+        if origin != StoreKind::Classic {
             return Ok(());
         }
         let (catalog, config) = (self.reader().catalog().clone(), self.config.get());
@@ -163,24 +166,24 @@ impl Feature for TieredFeature {
         if store.commit_log_max() == 0 && catalog.end > 0 && is_master {
             return Err(StoreError::UploadedLogMissing { end: catalog.end }.into());
         }
-        let indexes = config.root_dir().join(INDEXES);
+        let indexes = config.root_dir().join(INDEX_DIRECTORY);
         if catalog.revision == 0 && is_master && self.disk.list(&indexes).is_ok_and(|files| !files.is_empty())
         {
             return Err(StoreError::CatalogMissing { indexes }.into());
         }
         for (topic, spans) in &catalog.queues {
-            spans.iter().try_for_each(|(queue_id, span)| store.continue_queue(topic, *queue_id, span.end))?;
+            spans.iter().try_for_each(|(queue_id, span)| store.resume_queue(topic, *queue_id, span.end))?;
         }
         Ok(())
     }
 
     /// A copy that runs at another site gives up the prefix, for all replicas and slaves that join it.
-    fn founding_changes(&self) -> Vec<Change> {
+    fn bootstrap_changes(&self) -> Vec<Change> {
         let catalog = self.reader().catalog();
-        if self.origin.provenance() != Provenance::Elsewhere || catalog.identity == 0 {
+        if self.origin.provenance() != CopyProvenance::RemoteCopy || catalog.identity == 0 {
             return Vec::new();
         }
-        catalog.identify(0, catalog.revision).iter().map(change).collect()
+        catalog.identity_changes(0, catalog.revision).iter().map(change).collect()
     }
 
     fn corrections(&self, store: &MessageStore, _end: &dyn Fn(&str, u32) -> i64) -> Vec<Change> {

@@ -9,70 +9,71 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use store::QueueRange;
-use tiered::grace::Garbage;
+use tiered::grace::GarbageCollector;
 use tiered::{
-    CatalogChange, Edit, ManifestName, Object, QueueSpan, QueueSpans, Retention, Review, Row, TieredError,
+    CatalogChange, ExpiryScan, ListEdit, ManifestName, QueueSpan, QueueSpans, QueueSummary, SegmentObject,
+    TieredError, TieredRetention,
 };
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::error::UploadError;
-use super::expiry::Collection;
+use super::expiry::GcTask;
 use super::feature::finished_end;
-use super::prefix::Published;
-use super::retention::Settings;
+use super::prefix::PublishedManifest;
+use super::retention::SettingsVersion;
 use super::service::{TICK, TieredParts, TieredService};
 use super::table;
-use super::uploads::Job;
+use super::uploads::UploadJob;
 use crate::config::FlushDiskType;
 use crate::log::raft::RaftReplica;
-use crate::log::{Leadership, LogError, change, fence};
+use crate::log::{Leadership, LogError, commit_changes, fence};
 
 /// The pause after a failure doubles up to this.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// The most queues or topics in one entry of the log.
 pub(super) const ENTRY_ROWS_MAX: usize = 2_000;
 
 /// What a leader remembers.
-pub(super) struct Leader {
+pub(super) struct TieredLeader {
     pub(super) service: Arc<TieredService>,
-    pub(super) published: Option<Published>,
+    pub(super) published: Option<PublishedManifest>,
     /// Whether it has found the prefix to be its own.
     pub(super) has_claimed: bool,
     /// The last manifest of an earlier owner that it has saved.
     pub(super) retired: Option<ManifestName>,
     /// The retention in force, and the settings that it has followed.
-    pub(super) retention: Option<Retention>,
-    pub(super) settings: Option<Settings>,
+    pub(super) retention: Option<TieredRetention>,
+    pub(super) settings: Option<SettingsVersion>,
     /// The time that the retention goes by, and when it had that value.
     pub(super) last_time: Option<(i64, Instant)>,
     /// The running or the latest search of the bucket for expired messages.
-    pub(super) review: Option<Review>,
+    pub(super) expiry_scan: Option<ExpiryScan>,
     /// Whether the review's next step is due at once.
-    pub(super) is_reviewing: bool,
+    pub(super) is_scanning: bool,
     /// When it last looked for expired messages, or began to lead.
-    pub(super) reviewed: Instant,
+    pub(super) last_scan_at: Instant,
     /// How that has ended; `None` before the first review.
-    pub(super) outcome: Option<Result<(), UploadError>>,
+    pub(super) scan_result: Option<Result<(), UploadError>>,
     /// What reviews have found worth rewriting.
-    pub(super) wasteful: Vec<Object>,
+    pub(super) to_rewrite: Vec<SegmentObject>,
     /// The local segments before this position may have to be uploaded again.
     pub(super) refill_before: u64,
     /// When it last saved the catalog for the grace period, and at which revision.
-    pub(super) saved: Option<(Instant, u64)>,
-    pub(super) collection: Option<Collection>,
+    pub(super) grace_saved: Option<(Instant, u64)>,
+    pub(super) gc_task: Option<GcTask>,
     /// What the last collection has found, and why a deletion has failed since it began.
-    pub(super) garbage: Arc<Garbage>,
+    pub(super) collector: Arc<GarbageCollector>,
     pub(super) deletion_failure: Option<UploadError>,
     /// The term in which it has learned all this.
     term: Option<u64>,
     /// Recent ends of the finished segments, each with the time when it was first seen.
-    ends: VecDeque<(Instant, u64)>,
+    recent_ends: VecDeque<(Instant, u64)>,
     /// Counts the failures of followers, so that the next one is asked first.
-    turn: usize,
+    next_follower: usize,
 }
 
-impl Leader {
+impl TieredLeader {
     pub(super) fn new(service: Arc<TieredService>) -> Self {
         Self {
             service,
@@ -82,19 +83,19 @@ impl Leader {
             retention: None,
             settings: None,
             last_time: None,
-            review: None,
-            is_reviewing: false,
-            reviewed: Instant::now(),
-            outcome: None,
-            wasteful: Vec::new(),
+            expiry_scan: None,
+            is_scanning: false,
+            last_scan_at: Instant::now(),
+            scan_result: None,
+            to_rewrite: Vec::new(),
             refill_before: u64::MAX,
-            saved: None,
-            collection: None,
-            garbage: Arc::default(),
+            grace_saved: None,
+            gc_task: None,
+            collector: Arc::default(),
             deletion_failure: None,
             term: None,
-            ends: VecDeque::new(),
-            turn: 0,
+            recent_ends: VecDeque::new(),
+            next_follower: 0,
         }
     }
 
@@ -103,110 +104,110 @@ impl Leader {
     }
 
     pub(super) async fn run(service: Arc<TieredService>, leader: Arc<Mutex<Self>>) {
-        let (mut pause, mut seen) = (TICK, None);
+        let (mut pause, mut last_state) = (TICK, None);
         loop {
-            let stepped = leader.lock().await.step_and_report(pause > TICK).await;
-            pause = if stepped.is_none() { PAUSE_MAX.min(2 * pause) } else { TICK };
+            let result = leader.lock().await.step_and_report(pause > TICK).await;
+            pause = if result.is_none() { BACKOFF_MAX.min(2 * pause) } else { TICK };
             if pause > TICK {
                 sleep(pause).await;
-            } else if stepped != Some(true) {
-                service.pause(&mut seen).await;
+            } else if result != Some(true) {
+                service.pause(&mut last_state).await;
             }
         }
     }
 
     /// Forgets what another leader may have changed since. Returns whether this broker leads, with uploads enabled.
-    fn is_in_charge(&mut self) -> bool {
+    fn refresh_leadership(&mut self) -> bool {
         let TieredParts { feature, log, .. } = &self.service.parts;
         let term = match *log.leadership().borrow() {
-            Leadership::Leads { term } if !feature.config.get().tiered.is_disabled() => Some(term),
+            Leadership::Leader { term } if !feature.config.get().tiered.is_disabled() => Some(term),
             _ => None,
         };
-        let leads = term.is_some() && log.is_leader();
+        let is_leader = term.is_some() && log.is_leader();
         if term != self.term {
             feature.shorter_settings.lock().clear();
             feature.refill_end.store(0, Relaxed);
             feature.clock_ahead_hours.store(0, Relaxed);
             *self = Self { term, ..Self::new(Arc::clone(&self.service)) };
         }
-        leads
+        is_leader
     }
 
     /// Returns whether more is due at once; `None` after a failure.
     async fn step_and_report(&mut self, is_failing: bool) -> Option<bool> {
-        let stepped = if self.is_in_charge() { self.step(is_failing).await } else { Ok(false) };
-        let stepped = if self.is_in_charge() { stepped } else { Ok(false) };
-        let of_review = self.outcome.as_ref().and_then(|outcome| outcome.as_ref().err());
-        self.service.note_failure(stepped.as_ref().err().or(of_review).or(self.deletion_failure.as_ref()));
-        stepped.ok()
+        let result = if self.refresh_leadership() { self.step(is_failing).await } else { Ok(false) };
+        let result = if self.refresh_leadership() { result } else { Ok(false) };
+        let scan_error = self.scan_result.as_ref().and_then(|scan_result| scan_result.as_ref().err());
+        self.service.record_failure(result.as_ref().err().or(scan_error).or(self.deletion_failure.as_ref()));
+        result.ok()
     }
 
     /// Makes sure that this broker leads, and may change the catalog.
-    pub(super) async fn confirm_lead(&mut self) -> Result<(), UploadError> {
+    pub(super) async fn confirm_leadership(&mut self) -> Result<(), UploadError> {
         if self.parts().feature.config.get().tiered.is_disabled() {
             return Err(UploadError::NotTiered);
         }
         fence(&*self.parts().log).await?;
-        if self.is_in_charge() { Ok(()) } else { Err(LogError::NotLeader { leader: None }.into()) }
+        if self.refresh_leadership() { Ok(()) } else { Err(LogError::NotLeader { leader: None }.into()) }
     }
 
     /// What comes before every change of the bucket.
     pub(super) async fn prepare(&mut self) -> Result<(), UploadError> {
-        self.confirm_lead().await?;
+        self.confirm_leadership().await?;
         self.claim_prefix().await
     }
 
     /// Does what is due. Returns whether more is.
     async fn step(&mut self, is_failing: bool) -> Result<bool, UploadError> {
-        self.end_collection();
-        self.follow_clock().await;
+        self.poll_gc();
+        self.sync_clock().await;
         let next = self.parts().feature.next_segment(&self.parts().store);
-        let (is_finished, lost) = (next < self.durable_end(), *self.service.lost.lock());
+        let (is_finished, lost) = (next < self.durable_end(), *self.service.lost_object.lock());
         let is_due =
-            self.is_review_due() || self.is_manifest_due() || self.is_retention_due() || self.is_refill_due();
-        if !(is_finished || is_failing || is_due || lost.is_some() || !self.wasteful.is_empty()) {
+            self.is_scan_due() || self.is_manifest_due() || self.is_retention_due() || self.is_refill_due();
+        if !(is_finished || is_failing || is_due || lost.is_some() || !self.to_rewrite.is_empty()) {
             return Ok(false);
         }
         self.prepare().await?;
         // A bucket that is full takes no manifest before something is deleted.
-        if self.is_review_due() {
-            self.outcome = Some(self.expire().await);
+        if self.is_scan_due() {
+            self.scan_result = Some(self.expire().await);
         }
-        let (at, is_long) = {
+        let (at, is_tail_too_long) = {
             let catalog = self.service.reader().catalog();
-            (catalog.revision, catalog.objects.is_long())
+            (catalog.revision, catalog.objects.is_tail_too_long())
         };
-        if is_long {
-            self.commit((at, at + 1), Edit::default()).await?;
+        if is_tail_too_long {
+            self.commit((at, at + 1), ListEdit::default()).await?;
         }
         match self.publish().await {
             Err(error @ UploadError::Tiered(TieredError::Bucket(_))) if is_finished => {
-                self.publish_anew(error).await?
+                self.publish_under_next_name(error).await?
             }
             published => published?,
         }
         // No upload counts before it was read back.
         if let Some(published) = self.published.filter(|_| is_failing) {
-            published.name.find(self.service.objects()?).await?;
+            published.name.check_readable(self.service.objects()?).await?;
         }
         if let Some(lost) = lost {
-            self.service.lost.lock().take();
-            if self.chosen_of(lost.segment).await? == Some(lost) {
+            self.service.lost_object.lock().take();
+            if self.object_for_segment(lost.segment).await? == Some(lost) {
                 tracing::warn!(
                     key = lost.key(),
                     "the bucket has lost an object; uploading its segment again"
                 );
-                self.upload_again(lost.segment).await?;
+                self.reupload(lost.segment).await?;
             }
         } else if is_finished && next == self.parts().feature.next_segment(&self.parts().store) {
             self.upload(next).await?;
         } else if self.is_refill_due() {
             self.refill().await?;
-        } else if let Some(old) = self.wasteful.pop() {
+        } else if let Some(old) = self.to_rewrite.pop() {
             let rewritten = self.rewrite(old).await;
-            rewritten.inspect_err(|_| self.review.iter_mut().for_each(|review| review.leave(&old)))?;
+            rewritten.inspect_err(|_| self.expiry_scan.iter_mut().for_each(|scan| scan.defer(&old)))?;
         } else {
-            return Ok(self.is_reviewing);
+            return Ok(self.is_scanning);
         }
         self.publish().await.map(|()| true)
     }
@@ -223,18 +224,18 @@ impl Leader {
         // Each replica syncs its log once in an interval.
         let is_synced =
             |(seen, _): &(Instant, u64)| *seen + 2 * config.store.flush_interval.duration() <= now;
-        if self.ends.back().is_none_or(|(_, last)| *last != end) {
-            self.ends.push_back((now, end));
+        if self.recent_ends.back().is_none_or(|(_, last)| *last != end) {
+            self.recent_ends.push_back((now, end));
         }
-        while self.ends.get(1).is_some_and(is_synced) {
-            self.ends.pop_front();
+        while self.recent_ends.get(1).is_some_and(is_synced) {
+            self.recent_ends.pop_front();
         }
-        self.ends.front().filter(|first| is_synced(first)).map_or(0, |(_, end)| *end)
+        self.recent_ends.front().filter(|first| is_synced(first)).map_or(0, |(_, end)| *end)
     }
 
     /// Has the object of the next segment made, and chooses it.
     async fn upload(&mut self, segment: u64) -> Result<(), UploadError> {
-        let (object, rows) = self.have_made(segment, true).await?;
+        let (object, summaries) = self.create_object(segment, true).await?;
         let (at, end) = (object.revision, self.service.reader().catalog().end);
         if (1..segment).contains(&end) {
             tracing::error!(
@@ -243,68 +244,83 @@ impl Leader {
                 "this part of the log was deleted here before it was uploaded"
             );
         }
-        let spans = self.spans_in(segment, rows)?;
+        let spans = self.spans_in(segment, summaries)?;
         self.change_spans(spans, |queues| CatalogChange::Extend { at, queues }).await?;
-        self.choose(object).await
+        self.commit_object(object).await
     }
 
     /// Has an object rewritten without what has expired.
-    async fn rewrite(&mut self, old: Object) -> Result<(), UploadError> {
-        if self.chosen_of(old.segment).await? != Some(old) {
+    async fn rewrite(&mut self, old: SegmentObject) -> Result<(), UploadError> {
+        if self.object_for_segment(old.segment).await? != Some(old) {
             return Ok(());
         }
-        let (object, _) = self.have_made(old.segment, false).await?;
-        self.begin_grace(&[old]).await?;
-        self.choose(object).await
+        let (object, _) = self.create_object(old.segment, false).await?;
+        self.start_grace_period(&[old]).await?;
+        self.commit_object(object).await
     }
 
     /// Makes the object of an uploaded segment again from the log, and chooses it.
-    pub(super) async fn upload_again(&mut self, segment: u64) -> Result<Object, UploadError> {
-        let mut object = self.service.make(self.job(segment), true).await?;
-        if let Some(old) = self.chosen_of(segment).await? {
+    pub(super) async fn reupload(&mut self, segment: u64) -> Result<SegmentObject, UploadError> {
+        let mut object = self.service.upload_locally(self.new_job(segment), true).await?;
+        if let Some(old) = self.object_for_segment(segment).await? {
             // It stays a version of the old one, although a topic may have been deleted since.
             (object.first_ms, object.last_ms) = (old.first_ms, old.last_ms);
-            self.begin_grace(&[old]).await?;
+            self.start_grace_period(&[old]).await?;
         }
-        self.choose(object).await.map(|()| object)
+        self.commit_object(object).await.map(|()| object)
     }
 
-    async fn chosen_of(&self, segment: u64) -> Result<Option<Object>, UploadError> {
+    async fn object_for_segment(&self, segment: u64) -> Result<Option<SegmentObject>, UploadError> {
         let list = self.service.reader().catalog().objects.clone();
-        Ok(self.service.objects()?.of_segment(&list, segment).await?)
+        Ok(self.service.objects()?.object_for_segment(&list, segment).await?)
     }
 
-    fn job(&self, segment: u64) -> Job {
+    fn new_job(&self, segment: u64) -> UploadJob {
         let revision = self.service.reader().catalog().revision;
-        Job { segment, revision, attempt: self.parts().feature.runtime.random() }
+        UploadJob { segment, revision, attempt: self.parts().feature.runtime.random() }
     }
 
     /// Has a follower make an object, or else makes it here. Returns it with its directory.
-    async fn have_made(&mut self, segment: u64, is_new: bool) -> Result<(Object, Rows), UploadError> {
-        let (job, followers) =
-            (self.job(segment), self.parts().log.replica().map(RaftReplica::others).unwrap_or_default());
+    async fn create_object(
+        &mut self,
+        segment: u64,
+        is_new: bool,
+    ) -> Result<(SegmentObject, QueueSummaries), UploadError> {
+        let (job, followers) = (
+            self.new_job(segment),
+            self.parts().log.replica().map(RaftReplica::peer_client_addresses).unwrap_or_default(),
+        );
         for _ in 0..followers.len() {
             let checked = async {
-                let object = self.service.make_at(&followers[self.turn % followers.len()], job).await?;
-                let rows = self.rows_of(&object).await?;
-                Ok::<_, UploadError>((object, if is_new { self.compare(&object, rows).await? } else { rows }))
+                let object = self
+                    .service
+                    .upload_on_follower(&followers[self.next_follower % followers.len()], job)
+                    .await?;
+                let summaries = self.queue_summaries(&object).await?;
+                Ok::<_, UploadError>((
+                    object,
+                    if is_new { self.verify_object(&object, summaries).await? } else { summaries },
+                ))
             };
             match checked.await {
                 Ok(checked) => return Ok(checked),
                 Err(error) => tracing::warn!(segment, %error, "a follower's upload failed"),
             }
-            self.turn += 1;
+            self.next_follower += 1;
         }
         if !self.parts().log.is_leader() || self.parts().feature.config.get().tiered.is_disabled() {
             return Err(LogError::NotLeader { leader: None }.into());
         }
-        let object = self.service.make(job, false).await?;
-        Ok((object, self.rows_of(&object).await?))
+        let object = self.service.upload_locally(job, false).await?;
+        Ok((object, self.queue_summaries(&object).await?))
     }
 
-    async fn choose(&self, object: Object) -> Result<(), UploadError> {
-        self.commit((object.revision, object.revision + 1), Edit { chosen: vec![object], ..Edit::default() })
-            .await?;
+    async fn commit_object(&self, object: SegmentObject) -> Result<(), UploadError> {
+        self.commit(
+            (object.revision, object.revision + 1),
+            ListEdit { chosen: vec![object], ..ListEdit::default() },
+        )
+        .await?;
         tracing::info!(
             segment = object.segment,
             bytes = object.bytes,
@@ -315,23 +331,34 @@ impl Leader {
     }
 
     /// The directory of an object.
-    pub(super) async fn rows_of(&self, object: &Object) -> Result<Rows, UploadError> {
-        let rows = self.service.objects()?.rows_of(object).await?;
-        Ok(rows.into_iter().map(|(topic, queue_id, row)| ((Arc::from(topic), queue_id), row)).collect())
+    pub(super) async fn queue_summaries(
+        &self,
+        object: &SegmentObject,
+    ) -> Result<QueueSummaries, UploadError> {
+        let summaries = self.service.objects()?.queue_summaries(object).await?;
+        Ok(summaries
+            .into_iter()
+            .map(|(topic, queue_id, summary)| ((Arc::from(topic), queue_id), summary))
+            .collect())
     }
 
     /// Checks that an object has all that this broker's queues have in its segment. Returns the rows of these queues: any other is of a
     /// topic that was deleted meanwhile.
-    async fn compare(&self, object: &Object, mut rows: Rows) -> Result<Rows, UploadError> {
+    async fn verify_object(
+        &self,
+        object: &SegmentObject,
+        mut summaries: QueueSummaries,
+    ) -> Result<QueueSummaries, UploadError> {
         let (store, object) = (Arc::clone(&self.parts().store), *object);
-        let compare = move || {
+        let verify = move || {
             let own = |range: QueueRange| {
                 let name = (Arc::clone(&range.topic), range.queue_id);
-                if let Some(row) = rows.remove(&name)
-                    && store.is_whole_range(&range, row.first..row.end)?
-                    && store.store_time(&range.topic, range.queue_id, row.first)? == Some(row.first_ms)
+                if let Some(summary) = summaries.remove(&name)
+                    && store.is_whole_range(&range, summary.first..summary.end)?
+                    && store.store_time(&range.topic, range.queue_id, summary.first)?
+                        == Some(summary.first_ms)
                 {
-                    return Ok((name, row));
+                    return Ok((name, summary));
                 }
                 Err(UploadError::Mismatch {
                     object: object.key(),
@@ -341,17 +368,19 @@ impl Leader {
             };
             store.queues_in(object.segment..object.end)?.into_iter().map(own).collect()
         };
-        self.parts().feature.runtime.blocking(compare).await
+        self.parts().feature.runtime.run_blocking(verify).await
     }
 
     /// What the queues have in a segment, without those whose topic was deleted during the upload.
-    fn spans_in(&self, segment: u64, rows: Rows) -> Result<QueueSpans, UploadError> {
+    fn spans_in(&self, segment: u64, summaries: QueueSummaries) -> Result<QueueSpans, UploadError> {
         let (store, mut spans) = (&self.parts().store, QueueSpans::new());
-        for ((topic, queue_id), row) in rows {
-            if store.max_offset(&topic, queue_id) >= row.end
-                && store.store_time(&topic, queue_id, row.first)?.is_none_or(|own| own == row.first_ms)
+        for ((topic, queue_id), summary) in summaries {
+            if store.max_offset(&topic, queue_id) >= summary.end
+                && store
+                    .store_time(&topic, queue_id, summary.first)?
+                    .is_none_or(|own| own == summary.first_ms)
             {
-                let span = QueueSpan { since: segment, min: row.first, end: row.end };
+                let span = QueueSpan { since: segment, min: summary.first, end: summary.end };
                 spans.entry(topic.to_string()).or_default().insert(queue_id, span);
             }
         }
@@ -366,27 +395,27 @@ impl Leader {
     ) -> Result<(), UploadError> {
         let all: Vec<_> =
             spans.iter().flat_map(|(topic, queues)| queues.iter().map(move |queue| (topic, queue))).collect();
-        for some in all.chunks(ENTRY_ROWS_MAX) {
+        for chunk in all.chunks(ENTRY_ROWS_MAX) {
             let mut queues = QueueSpans::new();
-            for (topic, (queue_id, start)) in some {
+            for (topic, (queue_id, start)) in chunk {
                 queues.entry((*topic).clone()).or_default().insert(**queue_id, **start);
             }
-            change(&*self.parts().log, &[table::change(&as_change(queues))]).await?;
+            commit_changes(&*self.parts().log, &[table::change(&as_change(queues))]).await?;
         }
         Ok(())
     }
 
     /// Takes the catalog from one revision to a later one.
-    pub(super) async fn commit(&self, (at, revision): (u64, u64), edit: Edit) -> Result<(), UploadError> {
+    pub(super) async fn commit(&self, (at, revision): (u64, u64), edit: ListEdit) -> Result<(), UploadError> {
         let (runtime, list) =
             (&self.parts().feature.runtime, self.service.reader().catalog().objects.clone());
         let edit = self.service.objects()?.write_pages((&list, at), edit, &|| runtime.random()).await?;
-        let (Edit { chosen, removed, pages }, token) = (edit, runtime.random());
+        let (ListEdit { chosen, removed, pages }, token) = (edit, runtime.random());
         let entry = CatalogChange::Commit { at, revision, token, chosen, removed, pages };
-        change(&*self.parts().log, &[table::change(&entry)]).await?;
+        commit_changes(&*self.parts().log, &[table::change(&entry)]).await?;
         if self.service.reader().catalog().token == token { Ok(()) } else { Err(UploadError::Superseded) }
     }
 }
 
 /// The rows of an object, by topic and queue id.
-pub(super) type Rows = BTreeMap<(Arc<str>, u32), Row>;
+pub(super) type QueueSummaries = BTreeMap<(Arc<str>, u32), QueueSummary>;

@@ -5,42 +5,43 @@
 
 use std::sync::Arc;
 
-use disk::{DiskError, OpenHow};
-use protocol::light;
-use store::{LightQueue, MessageStore, Record};
-use tiered::restore::{Restored, RestoredLight};
+use disk::{DiskError, OpenMode};
+use protocol::light_queue;
+use store::{LightQueue, MessageStore, StoredRecord};
+use tiered::restore::{RestoredLightQueue, RestoredState};
 
 use super::feature::TieredFeature;
 use crate::error::BrokerError;
 
-const MARK: &str = "light-incomplete";
+const MARKER_FILE: &str = "light-incomplete";
 
 impl TieredFeature {
     /// Called at a start, before the store takes messages.
     pub(crate) async fn complete_light_queues(&self, store: &MessageStore) -> Result<(), BrokerError> {
         let (config, disk) = (self.config.get(), &self.disk);
-        let (root, mark) = (config.root_dir(), config.root_dir().join(MARK));
-        let failed = |action, error| BrokerError::Disk(Arc::new(DiskError::io(action, &mark, error)));
-        if config.is_slave() && config.broker.lmq && !disk.exists(&mark) {
-            let made = disk.open(&mark, OpenHow::Create).and_then(|_| disk.sync_dir(&root));
-            return made.map_err(|error| failed("create", error));
+        let (root, marker) = (config.root_dir(), config.root_dir().join(MARKER_FILE));
+        let failed = |action, error| BrokerError::Disk(Arc::new(DiskError::io(action, &marker, error)));
+        if config.is_slave() && config.broker.lmq && !disk.exists(&marker) {
+            let created = disk.open(&marker, OpenMode::Create).and_then(|_| disk.sync_dir(&root));
+            return created.map_err(|error| failed("create", error));
         }
-        let Some((objects, threads)) = self.reader().bucket() else { return Ok(()) };
-        if config.is_slave() || config.raft.enabled || config.tiered.is_disabled() || !disk.exists(&mark) {
+        let Some((objects, executor)) = self.reader().bucket() else { return Ok(()) };
+        if config.is_slave() || config.raft.enabled || config.tiered.is_disabled() || !disk.exists(&marker) {
             return Ok(());
         }
         let (objects, chosen) = (Arc::clone(objects), self.reader().catalog().objects.clone());
         let read = async move {
-            let mut restored = Restored::default();
+            let mut restored = RestoredState::default();
             restored.add_objects(&objects, &chosen).await.map(|()| restored.light)
         };
-        let (mut uploaded, local) = (threads.run(read).await?, store.light().frozen());
+        let (mut uploaded, local) = (executor.run(read).await?, store.light().snapshot());
         // A queue that has later messages in the log and no end has expired. It must not go on at offsets that these have.
         let end = self.reader().catalog().end;
         store.messages_since(end, &mut |record| {
-            let places = Record::parse(record)
-                .and_then(|record| light::places(record.properties, record.physical_offset));
-            for (name, _) in places.into_iter().flatten().filter(|(name, _)| local.get(name).is_none()) {
+            let queue_offsets = StoredRecord::parse(record)
+                .and_then(|record| light_queue::queue_offsets(record.properties, record.physical_offset));
+            for (name, _) in queue_offsets.into_iter().flatten().filter(|(name, _)| local.get(name).is_none())
+            {
                 uploaded.remove(name);
             }
         })?;
@@ -48,16 +49,16 @@ impl TieredFeature {
         let unknown = uploaded.iter().filter(|(name, _)| local.get(name).is_none());
         store.set_light_ends(known.chain(unknown.map(|(name, queue)| (&**name, queue.queue()))).collect())?;
         store.checkpoint()?;
-        disk.remove(&mark).map_err(|error| failed("remove", error))
+        disk.remove(&marker).map_err(|error| failed("remove", error))
     }
 }
 
 /// A queue whose first offset is not 0 has begun earlier.
-fn extended(mut queue: LightQueue, uploaded: Option<&RestoredLight>) -> LightQueue {
-    if let Some(uploaded) =
-        uploaded.filter(|uploaded| uploaded.first < queue.first && uploaded.begins_at < queue.begins_at)
+fn extended(mut queue: LightQueue, uploaded: Option<&RestoredLightQueue>) -> LightQueue {
+    if let Some(uploaded) = uploaded
+        .filter(|uploaded| uploaded.first < queue.first && uploaded.start_position < queue.first_position)
     {
-        (queue.first, queue.begins_at) = (uploaded.first, uploaded.begins_at);
+        (queue.first, queue.first_position) = (uploaded.first, uploaded.start_position);
     }
     queue
 }

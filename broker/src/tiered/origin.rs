@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use disk::read_whole;
+use disk::read_file;
 use parking_lot::Mutex;
 use store_dir::OwnedStore;
 
@@ -16,56 +16,56 @@ const MACHINE_FILES: [&str; 2] = ["/etc/machine-id", "/etc/hostname"];
 
 /// What a store is to the one that has used the prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Provenance {
+pub(super) enum CopyProvenance {
     /// The same, or a copy whose consequences are drawn.
     Original,
     /// A copy at the same site, so the original no longer runs.
     Replacement,
     /// A copy at another site. The original may still run.
-    Elsewhere,
+    RemoteCopy,
 }
 
 #[derive(Debug)]
-pub(super) struct Origin {
+pub(super) struct StoreOriginMarker {
     directory: Arc<OwnedStore>,
     /// The machine, the address, the directory and the name servers.
     site: String,
-    provenance: Mutex<Provenance>,
+    provenance: Mutex<CopyProvenance>,
     is_written: AtomicBool,
 }
 
-impl Origin {
+impl StoreOriginMarker {
     pub(super) fn read(directory: &Arc<OwnedStore>, config: &Config, identity: &Identity) -> Self {
         let disk = directory.disk();
         let text_of =
-            |path: &Path| Some(String::from_utf8_lossy(&read_whole(&**disk, path).ok()??).into_owned());
+            |path: &Path| Some(String::from_utf8_lossy(&read_file(&**disk, path).ok()??).into_owned());
         let machine = MACHINE_FILES.map(|path| text_of(Path::new(path)).unwrap_or_default());
         let (root, address, name_servers) = (config.root_dir(), identity.address, config.name_servers());
         let site = format!("{machine:?} {address} {root:?} {name_servers:?}\n");
-        let found = &directory.facts().tiered_origin;
-        let provenance = if !found.is_copy {
-            Provenance::Original
-        } else if found.site == site {
-            Provenance::Replacement
+        let recorded = &directory.facts().tiered_origin;
+        let provenance = if !recorded.is_copy {
+            CopyProvenance::Original
+        } else if recorded.site == site {
+            CopyProvenance::Replacement
         } else {
-            Provenance::Elsewhere
+            CopyProvenance::RemoteCopy
         };
-        let is_written = AtomicBool::new(provenance == Provenance::Original && found.site == site);
+        let is_written = AtomicBool::new(provenance == CopyProvenance::Original && recorded.site == site);
         Self { directory: Arc::clone(directory), site, provenance: Mutex::new(provenance), is_written }
     }
 
-    pub(super) fn provenance(&self) -> Provenance {
+    pub(super) fn provenance(&self) -> CopyProvenance {
         *self.provenance.lock()
     }
 
     /// Makes the store the original.
-    pub(super) fn settle(&self) {
-        *self.provenance.lock() = Provenance::Original;
+    pub(super) fn mark_original(&self) {
+        *self.provenance.lock() = CopyProvenance::Original;
     }
 
     /// Writes the file of an original, unless that is done.
     pub(super) fn write(&self) -> io::Result<()> {
-        if self.provenance() != Provenance::Original || self.is_written.load(Relaxed) {
+        if self.provenance() != CopyProvenance::Original || self.is_written.load(Relaxed) {
             return Ok(());
         }
         self.directory.mark_tiered_original(&self.site)?;

@@ -10,16 +10,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use tiered::{CatalogChange, QueueSpan, QueueSpans};
 
 use super::error::UploadError;
-use super::leader::Leader;
+use super::leader::TieredLeader;
 
-impl Leader {
+impl TieredLeader {
     pub(super) fn is_refill_due(&self) -> bool {
         self.refill_before > 0
     }
 
     /// Deals with one segment.
     pub(super) async fn refill(&mut self) -> Result<(), UploadError> {
-        let (store, spans) = (Arc::clone(&self.parts().store), self.short_spans()?);
+        let (store, spans) = (Arc::clone(&self.parts().store), self.spans_to_refill()?);
         let end = spans.values().map(|span| span.since).max().unwrap_or(0).min(self.refill_before);
         self.parts().feature.refill_end.store(end, Relaxed);
         if end <= store.commit_log_min() {
@@ -27,16 +27,16 @@ impl Leader {
             return Ok(());
         }
         let segment = end - store.segment_bytes();
-        let ranges = self.parts().feature.runtime.blocking(move || store.queues_in(segment..end)).await?;
+        let ranges = self.parts().feature.runtime.run_blocking(move || store.queues_in(segment..end)).await?;
         if ranges
             .into_iter()
             .any(|range| spans.get(&(range.topic, range.queue_id)).is_some_and(|span| span.since > segment))
         {
-            let object = self.upload_again(segment).await?;
+            let object = self.reupload(segment).await?;
             let mut queues = QueueSpans::new();
-            for (name, row) in self.rows_of(&object).await? {
-                if let Some(span) = spans.get(&name).filter(|span| span.min == row.end) {
-                    let span = QueueSpan { since: segment, min: row.first, ..*span };
+            for (name, summary) in self.queue_summaries(&object).await? {
+                if let Some(span) = spans.get(&name).filter(|span| span.min == summary.end) {
+                    let span = QueueSpan { since: segment, min: summary.first, ..*span };
                     queues.entry(name.0.to_string()).or_default().insert(name.1, span);
                 }
             }
@@ -49,10 +49,10 @@ impl Leader {
     }
 
     /// The spans that begin behind a local message which is within the retention.
-    fn short_spans(&self) -> Result<HashMap<(Arc<str>, u32), QueueSpan>, UploadError> {
-        let (store, now_ms) = (&self.parts().store, self.time().0);
+    fn spans_to_refill(&self) -> Result<HashMap<(Arc<str>, u32), QueueSpan>, UploadError> {
+        let (store, now_ms) = (&self.parts().store, self.retention_time().0);
         let (start, all) = (store.commit_log_min(), self.service.reader().catalog().queues.clone());
-        let mut short = HashMap::new();
+        let mut to_refill = HashMap::new();
         for (topic, spans) in all {
             let oldest_ms = now_ms.saturating_sub(self.retention().ms_of(&topic));
             for (queue_id, span) in spans {
@@ -60,10 +60,10 @@ impl Leader {
                     && store.min_offset(&topic, queue_id) < span.min
                     && store.store_time(&topic, queue_id, span.min - 1)?.is_some_and(|ms| ms > oldest_ms)
                 {
-                    short.insert((Arc::from(topic.as_str()), queue_id), span);
+                    to_refill.insert((Arc::from(topic.as_str()), queue_id), span);
                 }
             }
         }
-        Ok(short)
+        Ok(to_refill)
     }
 }

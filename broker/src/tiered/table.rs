@@ -5,23 +5,25 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use protocol::RequestCode;
 use runtime::Runtime;
-use tiered::{Catalog, CatalogChange, Mode, Reader, ReaderConfig};
+use tiered::{Catalog, CatalogChange, TieredMode, TieredReader, TieredReaderConfig};
 
-use crate::state::{Change, Deleted, Effect, Keep, StateError, Table, TableFile, TableId, decode, encode};
+use crate::state::{
+    Change, DeletedObject, Effect, Persistence, StateError, Table, TableFile, TableId, decode, encode,
+};
 
 pub(super) const TABLE: TableId = TableId::Tiered;
 
 /// The reader has the catalog: the store reads through it.
 #[derive(Debug)]
 pub(super) struct TieredTable {
-    pub(super) reader: Arc<Reader>,
-    changes: AtomicU64,
+    pub(super) reader: Arc<TieredReader>,
+    revision: AtomicU64,
     deletions: AtomicU64,
 }
 
 impl TieredTable {
-    pub(super) fn new(reader: Reader) -> Self {
-        Self { reader: Arc::new(reader), changes: AtomicU64::new(0), deletions: AtomicU64::new(0) }
+    pub(super) fn new(reader: TieredReader) -> Self {
+        Self { reader: Arc::new(reader), revision: AtomicU64::new(0), deletions: AtomicU64::new(0) }
     }
 
     /// How many topics with uploaded messages were deleted since the start.
@@ -42,16 +44,16 @@ impl Table for TieredTable {
     fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
         let change = decode(TABLE, change)?;
         self.reader.change(|catalog| catalog.apply(change));
-        self.changes.fetch_add(1, Relaxed);
+        self.revision.fetch_add(1, Relaxed);
         Ok(Vec::new())
     }
 
-    fn forget(&self, deleted: Deleted<'_>) {
-        if let Deleted::Topic(topic) = deleted
-            && self.reader.change(|catalog| catalog.forget(topic))
+    fn remove_deleted(&self, deleted: DeletedObject<'_>) {
+        if let DeletedObject::Topic(topic) = deleted
+            && self.reader.change(|catalog| catalog.remove_topic(topic))
         {
             self.deletions.fetch_add(1, Relaxed);
-            self.changes.fetch_add(1, Relaxed);
+            self.revision.fetch_add(1, Relaxed);
         }
     }
 
@@ -65,10 +67,10 @@ impl Table for TieredTable {
     }
 
     fn new_copy(&self) -> Option<Arc<dyn Table>> {
-        Some(Arc::new(Self::new(Reader::new(
+        Some(Arc::new(Self::new(TieredReader::new(
             None,
-            ReaderConfig::default(),
-            || Mode::Disabled,
+            TieredReaderConfig::default(),
+            || TieredMode::Disabled,
             Runtime::system(),
         ))))
     }
@@ -92,26 +94,26 @@ impl TableFile for TieredTable {
     }
 
     fn is_used(&self) -> bool {
-        self.changes() > 0
+        self.revision() > 0
     }
 
     /// It refers to messages. Retention and manifests wait until the file is written.
-    fn keep(&self) -> Keep {
-        Keep::FromTimeToTime
+    fn persistence(&self) -> Persistence {
+        Persistence::Periodic
     }
 
     fn text(&self) -> Vec<u8> {
         self.snapshot()
     }
 
-    fn changes(&self) -> u64 {
-        self.changes.load(Relaxed)
+    fn revision(&self) -> u64 {
+        self.revision.load(Relaxed)
     }
 
     fn load(&self, text: &[u8]) -> Result<bool, StateError> {
         let new: Catalog = decode(TABLE, text)?;
         let differs = self.reader.change(|catalog| std::mem::replace(catalog, new) != *catalog);
-        self.changes.fetch_add(u64::from(differs), Relaxed);
+        self.revision.fetch_add(u64::from(differs), Relaxed);
         Ok(differs)
     }
 }

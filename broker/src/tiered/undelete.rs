@@ -9,36 +9,44 @@ use bytes::Bytes;
 use diagnostics::TieredChange;
 use futures_util::StreamExt;
 use protocol::message::MessageView;
-use tiered::undelete::{self, Deleted, Expired};
-use tiered::{CatalogChange, Edit};
+use tiered::undelete::{self, DeletedMessages, ExpiredMessages};
+use tiered::{CatalogChange, ListEdit};
 
-use super::commands::{Commands, by_topic};
+use super::commands::{TieredCommands, describe_by_topic};
 use super::error::UploadError;
 use super::service::{TICK, TieredParts};
 use crate::error::BrokerError;
 use crate::log::{LogError, UnknownCause, on_appended};
 
 /// The most objects in one entry of the log.
-const OBJECTS_TOGETHER: usize = 1_024;
+const OBJECT_BATCH_MAX: usize = 1_024;
 /// The most copies that wait for the log.
-const COPIES_TOGETHER: usize = 256;
+const COPY_BATCH_MAX: usize = 256;
 /// Copies wait while so many segments are not uploaded.
-const SEGMENTS_AHEAD: u64 = 3;
+const UPLOAD_LAG_SEGMENTS_MAX: u64 = 3;
 
-impl Commands {
+impl TieredCommands {
     /// Lets the queues of one topic, or of all, begin as early as the bucket and the retention allow.
-    pub(super) async fn undelete(&self, topic: &str, applies: bool) -> Result<TieredChange, UploadError> {
-        let (service, mut leader) = (&self.service, self.owner().await?);
-        let (catalog, terms) =
-            (service.reader().catalog().clone(), service.terms(leader.retention(), 0, leader.time().0));
+    pub(super) async fn undelete(
+        &self,
+        topic: &str,
+        should_apply: bool,
+    ) -> Result<TieredChange, UploadError> {
+        let (service, mut leader) = (&self.service, self.lock_prepared_leader().await?);
+        let (catalog, params) = (
+            service.reader().catalog().clone(),
+            service.expiry_params(leader.retention(), 0, leader.retention_time().0),
+        );
         let oldest_ms = |name: &str| {
-            let kept_ms = terms.kept_ms.get(name).filter(|_| topic.is_empty() || name == topic)?;
-            Some(terms.now_ms.saturating_sub(*kept_ms))
+            let retention_ms = params.retention_ms.get(name).filter(|_| topic.is_empty() || name == topic)?;
+            Some(params.now_ms.saturating_sub(*retention_ms))
         };
-        let Expired { chosen, queues, too_old } =
-            undelete::expired(service.objects()?, &catalog, &oldest_ms).await?;
-        let mut change =
-            TieredChange { steps: by_topic("bring back", &catalog.queues, &queues), ..Default::default() };
+        let ExpiredMessages { chosen, queues, too_old } =
+            undelete::find_expired(service.objects()?, &catalog, &oldest_ms).await?;
+        let mut change = TieredChange {
+            steps: describe_by_topic("bring back", &catalog.queues, &queues),
+            ..Default::default()
+        };
         if let Some(first) = too_old.first() {
             change.notes.push(format!(
                 "{first} and {} other topics have messages that would expire again at once: raise tieredStoreFileReservedTime or \
@@ -51,12 +59,14 @@ impl Commands {
                     .to_owned(),
             );
         }
-        if applies {
+        if should_apply {
             // A review must not go on with what it has settled, nor rely on a catalog that was saved without these objects.
-            (leader.review, leader.saved, leader.wasteful) = (None, None, Vec::new());
-            for some in chosen.chunks(OBJECTS_TOGETHER) {
+            (leader.expiry_scan, leader.grace_saved, leader.to_rewrite) = (None, None, Vec::new());
+            for chunk in chosen.chunks(OBJECT_BATCH_MAX) {
                 let at = service.reader().catalog().revision;
-                leader.commit((at, at + 1), Edit { chosen: some.to_vec(), ..Edit::default() }).await?;
+                leader
+                    .commit((at, at + 1), ListEdit { chosen: chunk.to_vec(), ..ListEdit::default() })
+                    .await?;
             }
             let at = service.reader().catalog().revision;
             leader.change_spans(queues, |queues| CatalogChange::Revive { at, queues }).await?;
@@ -66,14 +76,18 @@ impl Commands {
     }
 
     /// Appends the uploaded messages of a deleted topic to the one that has its name now.
-    pub(super) async fn copy_deleted(&self, topic: &str, applies: bool) -> Result<TieredChange, UploadError> {
-        let (service, (retention, (now_ms, _))) = (&self.service, self.in_force().await?);
+    pub(super) async fn copy_deleted(
+        &self,
+        topic: &str,
+        should_apply: bool,
+    ) -> Result<TieredChange, UploadError> {
+        let (service, (retention, (now_ms, _))) = (&self.service, self.effective_retention().await?);
         let (objects, catalog) = (service.objects()?, service.reader().catalog().clone());
         let known = service.parts.topics.get(topic);
-        let kept_ms = known.as_ref().map_or(i64::MAX, |_| retention.ms_of(topic));
-        let oldest_ms = now_ms.saturating_sub(kept_ms);
-        let Deleted { objects: found, count, bytes, queues, topics, has_older } =
-            undelete::deleted(objects, &catalog, (topic, oldest_ms)).await?;
+        let retention_ms = known.as_ref().map_or(i64::MAX, |_| retention.ms_of(topic));
+        let oldest_ms = now_ms.saturating_sub(retention_ms);
+        let DeletedMessages { objects: found, count, bytes, queues, topics, has_older } =
+            undelete::find_deleted(objects, &catalog, (topic, oldest_ms)).await?;
         let mut change = TieredChange::default();
         if has_older {
             let hours = retention.hours_of(topic);
@@ -100,17 +114,17 @@ impl Commands {
                 .to_owned(),
         );
         let mut copied = 0;
-        for object in found.iter().take(if applies { usize::MAX } else { 0 }) {
+        for object in found.iter().take(if should_apply { usize::MAX } else { 0 }) {
             let stopped = |copied, reason| UploadError::CopyStopped { copied, reason };
             let records = undelete::records(objects, object).await;
             let mut records = records.map_err(|error| stopped(copied, error.to_string()))?;
             while let Some(records) = records.next().await {
-                for some in
-                    records.map_err(|error| stopped(copied, error.to_string()))?.chunks(COPIES_TOGETHER)
+                for chunk in
+                    records.map_err(|error| stopped(copied, error.to_string()))?.chunks(COPY_BATCH_MAX)
                 {
-                    self.wait_for_room(topic).await.map_err(|error| stopped(copied, error.to_string()))?;
-                    self.append(some).await.map_err(|error| stopped(copied, error.to_string()))?;
-                    copied += some.len();
+                    self.wait_for_space(topic).await.map_err(|error| stopped(copied, error.to_string()))?;
+                    self.append(chunk).await.map_err(|error| stopped(copied, error.to_string()))?;
+                    copied += chunk.len();
                 }
             }
         }
@@ -118,15 +132,20 @@ impl Commands {
     }
 
     /// A topic may be larger than the disk, and copying is faster than uploading. Producers must not be refused for that.
-    async fn wait_for_room(&self, topic: &str) -> Result<(), UploadError> {
+    async fn wait_for_space(&self, topic: &str) -> Result<(), UploadError> {
         let TieredParts { feature, store, log, topics, .. } = &self.service.parts;
         while log.is_leader() {
-            let there = Arc::clone(store);
-            let is_short = feature.runtime.blocking(move || there.disk_pressure()).await?.usage.is_short();
-            let waiting = store.applied().saturating_sub(store.not_uploaded_from());
+            let task_store = Arc::clone(store);
+            let is_low_on_space = feature
+                .runtime
+                .run_blocking(move || task_store.disk_pressure())
+                .await?
+                .usage
+                .is_low_on_space();
+            let upload_lag = store.applied().saturating_sub(store.not_uploaded_from());
             if topics.get(topic).is_none() {
                 return Err(UploadError::TopicDeleted { topic: topic.to_owned() });
-            } else if !is_short && waiting < SEGMENTS_AHEAD * store.segment_bytes() {
+            } else if !is_low_on_space && upload_lag < UPLOAD_LAG_SEGMENTS_MAX * store.segment_bytes() {
                 break;
             }
             tokio::time::sleep(TICK).await;
@@ -141,7 +160,7 @@ impl Commands {
             let (sender, appended) = tokio::sync::oneshot::channel();
             let original = MessageView::parse(record)?;
             let queue = u32::try_from(original.queue_id).unwrap_or(0);
-            let copy = writer.copy_of(&original, original.properties, original.topic, queue);
+            let copy = writer.copy_fields(&original, original.properties, original.topic, queue);
             writer.append_message(&copy, false, on_appended(move |outcome| drop(sender.send(outcome))))?;
             appends.push(appended);
         }

@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use protocol::{RemotingCommand, RequestCode};
 use serde::{Deserialize, Serialize};
-use tiered::Object;
+use tiered::SegmentObject;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::UploadError;
@@ -20,18 +20,18 @@ use super::table::TABLE;
 use crate::error::BrokerError;
 use crate::log::LogError;
 use crate::log::raft::RaftReplica;
-use crate::request::{Answer, Request, success};
+use crate::request::{HandlerResult, Request, success};
 use crate::state::{decode, encode};
 
 /// A follower responds after this time at the latest, and waits as long for entries that the leader has applied.
-const HELD_FOR: Duration = Duration::from_secs(1);
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A follower that transfers no byte for so long is given up.
-const STALLED_FOR: Duration = Duration::from_secs(120);
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// An object to make: that of a segment, or a smaller one in place of the one that it has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Job {
+pub(super) struct UploadJob {
     pub(super) segment: u64,
     /// The revision of the leader's catalog.
     pub(super) revision: u64,
@@ -40,89 +40,106 @@ pub(super) struct Job {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Progress {
+enum UploadProgress {
     /// The follower has transferred so many bytes since its start.
     Running(u64),
-    Done(Object),
+    Done(SegmentObject),
     Failed(String),
 }
 
 /// A follower's last job. Dropping it abandons the job.
-pub(super) type Running = (Job, Shared<BoxFuture<'static, Result<Object, UploadError>>>);
+pub(super) type RunningUpload = (UploadJob, Shared<BoxFuture<'static, Result<SegmentObject, UploadError>>>);
 
 /// UPLOAD_SEGMENT.
-pub(super) async fn serve(service: Arc<TieredService>, request: Request) -> Answer {
-    let job: Job = decode(TABLE, request.body()).map_err(|error| BrokerError::from(LogError::from(error)))?;
+pub(super) async fn serve(service: Arc<TieredService>, request: Request) -> HandlerResult {
+    let job: UploadJob =
+        decode(TABLE, request.body()).map_err(|error| BrokerError::from(LogError::from(error)))?;
     let respond = |progress| Ok(success().with_body(encode(&progress)));
-    let Some((objects, threads)) = service.reader().bucket() else {
-        return respond(Progress::Failed("it has no object store configured".to_owned()));
+    let Some((objects, executor)) = service.reader().bucket() else {
+        return respond(UploadProgress::Failed("it has no object store configured".to_owned()));
     };
     let done = {
-        let mut running = service.running.lock();
+        let mut running = service.running_upload.lock();
         running.take_if(|(known, _)| *known != job);
-        let there = Arc::clone(&service);
-        let start = || (job, threads.run(async move { there.make(job, false).await }).boxed().shared());
+        let task_service = Arc::clone(&service);
+        let start = || {
+            (job, executor.run(async move { task_service.upload_locally(job, false).await }).boxed().shared())
+        };
         running.get_or_insert_with(start).1.clone()
     };
-    respond(match timeout(HELD_FOR, done).await {
-        Ok(Ok(object)) => Progress::Done(object),
-        Ok(Err(error)) => Progress::Failed(error.to_string()),
-        Err(_) => Progress::Running(
-            objects.traffic.uploaded.load(Relaxed) + objects.traffic.downloaded.load(Relaxed),
+    respond(match timeout(HOLD_TIMEOUT, done).await {
+        Ok(Ok(object)) => UploadProgress::Done(object),
+        Ok(Err(error)) => UploadProgress::Failed(error.to_string()),
+        Err(_) => UploadProgress::Running(
+            objects.metrics.uploaded.load(Relaxed) + objects.metrics.downloaded.load(Relaxed),
         ),
     })
 }
 
 impl TieredService {
     /// Makes an object on this broker. That of an uploaded segment is made of its predecessor, unless it `is_of_log`.
-    pub(super) async fn make(&self, job: Job, is_of_log: bool) -> Result<Object, UploadError> {
+    pub(super) async fn upload_locally(
+        &self,
+        job: UploadJob,
+        from_log: bool,
+    ) -> Result<SegmentObject, UploadError> {
         let (parts, reader, objects) = (&self.parts, self.reader(), self.objects()?);
         let (store, runtime) = (&parts.store, &parts.feature.runtime);
-        let (Job { segment, revision, .. }, id) = (job, runtime.random());
+        let (UploadJob { segment, revision, .. }, id) = (job, runtime.random());
         let end = segment.saturating_add(store.segment_bytes());
         let is_ready = || {
             reader.catalog().revision == revision
                 && store.applied() >= end
                 && parts.log.replica().is_none_or(RaftReplica::is_readable)
         };
-        let until = Instant::now() + HELD_FOR;
-        while !is_ready() && Instant::now() < until {
+        let deadline = Instant::now() + HOLD_TIMEOUT;
+        while !is_ready() && Instant::now() < deadline {
             sleep(TICK / 10).await;
         }
         if !is_ready() || segment % store.segment_bytes() != 0 {
             return Err(UploadError::NotReady);
         }
         let is_uploaded = segment < reader.catalog().end;
-        let object = if is_uploaded && !is_of_log {
+        let object = if is_uploaded && !from_log {
             let catalog = reader.catalog().clone();
-            let old = objects.of_segment(&catalog.objects, segment).await?.ok_or(UploadError::NotReady)?;
+            let old =
+                objects.object_for_segment(&catalog.objects, segment).await?.ok_or(UploadError::NotReady)?;
             tiered::rewrite(objects, &catalog, &old, id).await?
         } else {
             let has_keys = parts.feature.config.get().store.index;
-            tiered::upload(objects, (store, runtime), Object::new(segment..end, revision, id), has_keys)
-                .await?
+            tiered::upload(
+                objects,
+                (store, runtime),
+                SegmentObject::new(segment..end, revision, id),
+                has_keys,
+            )
+            .await?
         };
         // A replica that was rebuilt meanwhile may have shown half of a queue.
         if is_ready() { Ok(object) } else { Err(UploadError::NotReady) }
     }
 
     /// Has the follower at this address make an object.
-    pub(super) async fn make_at(&self, address: &str, job: Job) -> Result<Object, UploadError> {
+    pub(super) async fn upload_on_follower(
+        &self,
+        address: &str,
+        job: UploadJob,
+    ) -> Result<SegmentObject, UploadError> {
         let failed = |reason: String| UploadError::Follower { address: address.to_owned(), reason };
         let mut last = (0, Instant::now());
         while self.parts.log.is_leader() {
             let command = RemotingCommand::request(RequestCode::UploadSegment).with_body(encode(&job));
-            let answer =
-                self.parts.replicas.pass_on(address, &self.parts.own_address, command, ANSWER_WITHIN);
-            match decode(TABLE, &answer.await.map_err(failed)?.body)
+            let response =
+                self.parts.replicas.forward(address, &self.parts.own_address, command, RESPONSE_TIMEOUT);
+            match decode(TABLE, &response.await.map_err(failed)?.body)
                 .map_err(|error| failed(error.to_string()))?
             {
-                Progress::Done(object) => return Ok(object),
-                Progress::Failed(reason) => return Err(failed(reason)),
-                Progress::Running(bytes) if bytes != last.0 => last = (bytes, Instant::now()),
-                Progress::Running(_) if last.1.elapsed() < STALLED_FOR => {}
-                Progress::Running(_) => {
-                    return Err(failed(format!("no progress for {} s", STALLED_FOR.as_secs())));
+                UploadProgress::Done(object) => return Ok(object),
+                UploadProgress::Failed(reason) => return Err(failed(reason)),
+                UploadProgress::Running(bytes) if bytes != last.0 => last = (bytes, Instant::now()),
+                UploadProgress::Running(_) if last.1.elapsed() < STALL_TIMEOUT => {}
+                UploadProgress::Running(_) => {
+                    return Err(failed(format!("no progress for {} s", STALL_TIMEOUT.as_secs())));
                 }
             }
         }

@@ -4,11 +4,11 @@ use protocol::message::{MessageFields, MessageView, physical_offset};
 use protocol::properties as names;
 use protocol::topic::TIMER;
 use runtime::Wake;
-use store::Admission;
-use timer::{Delivered, Timer};
+use store::AdmissionClass;
+use timer::{DeliveredRange, Timer};
 
-use super::entry::Note;
-use crate::delivery::{AfterFailure, Flight, deliver as deliver_message};
+use super::entry::ProgressRecord;
+use crate::delivery::{FailurePolicy, InFlightAppends, deliver as deliver_message};
 use crate::error::BrokerError;
 use crate::log::{OnAppended, TransferGuard};
 use crate::message::{MessageWriter, Purge};
@@ -16,12 +16,12 @@ use crate::topic::TopicTable;
 
 /// A batch of due messages.
 #[derive(Debug)]
-pub(super) struct Delivery {
+pub(super) struct TimerDelivery {
     pub(super) timers: Vec<Timer>,
-    pub(super) delivered: Delivered,
+    pub(super) delivered: DeliveredRange,
     /// The messages; once all of them are stored, the note about them.
-    pub(super) flight: Flight,
-    pub(super) is_noted: bool,
+    pub(super) appends: InFlightAppends,
+    pub(super) is_recording: bool,
     /// Makes a leadership transfer wait until the note is written too, so that nothing is delivered twice.
     pub(super) _guard: Option<TransferGuard>,
 }
@@ -31,15 +31,19 @@ pub(super) fn deliver(
     writer: &MessageWriter,
     topics: &TopicTable,
     timers: &[Timer],
-    numbers: impl Iterator<Item = usize>,
+    indexes: impl Iterator<Item = usize>,
     wake: &Wake,
-) -> Flight {
+) -> InFlightAppends {
     let now_ms = writer.runtime.unix_ms();
-    let numbers: Vec<usize> =
-        numbers.filter(|number| !writer.purges.covers(&timers[*number].message)).collect();
-    Flight::begin(numbers.into_iter(), AfterFailure::Continue, wake, place_in(timers), |number, done| {
-        deliver_one(writer, topics, &timers[number], now_ms, done)
-    })
+    let indexes: Vec<usize> =
+        indexes.filter(|index| !writer.purges.is_purged(&timers[*index].message)).collect();
+    InFlightAppends::start(
+        indexes.into_iter(),
+        FailurePolicy::Continue,
+        wake,
+        position_lookup(timers),
+        |index, done| deliver_one(writer, topics, &timers[index], now_ms, done),
+    )
 }
 
 /// An error means that the message can never be stored, and that `done` is not called.
@@ -54,53 +58,63 @@ fn deliver_one(
     let mut more = String::with_capacity(64);
     names::append(&mut more, names::TIMER_ENQUEUE_MS, &message.store_timestamp.to_string());
     names::append(&mut more, names::TIMER_DEQUEUE_MS, &now_ms.to_string());
-    deliver_message(writer, topics, &message, &more, Admission::Delivery, done)
+    deliver_message(writer, topics, &message, &more, AdmissionClass::Delivery, done)
 }
 
 /// Appends copies of messages that still wait.
-pub(super) fn copy(writer: &MessageWriter, timers: &[Timer], wake: &Wake) -> Flight {
-    Flight::begin(0..timers.len(), AfterFailure::Continue, wake, place_in(timers), |number, done| {
-        let timer = &timers[number];
-        let message = MessageView::parse(&timer.message)?;
-        let properties = message.all_properties();
-        let fields = MessageFields {
-            prepared_transaction_offset: i64::try_from(timer.position).unwrap_or(i64::MAX),
-            ..writer.copy_of(&message, &properties, TIMER, 0)
-        };
-        writer.append_as(Admission::Move, &fields, false, done)
-    })
+pub(super) fn append_copies(writer: &MessageWriter, timers: &[Timer], wake: &Wake) -> InFlightAppends {
+    InFlightAppends::start(
+        0..timers.len(),
+        FailurePolicy::Continue,
+        wake,
+        position_lookup(timers),
+        |index, done| {
+            let timer = &timers[index];
+            let message = MessageView::parse(&timer.message)?;
+            let properties = message.all_properties();
+            let fields = MessageFields {
+                prepared_transaction_offset: i64::try_from(timer.position).unwrap_or(i64::MAX),
+                ..writer.copy_fields(&message, &properties, TIMER, 0)
+            };
+            writer.append_as(AdmissionClass::Move, &fields, false, done)
+        },
+    )
 }
 
 /// Appends the records of these purges again.
-pub(super) fn renew(writer: &MessageWriter, purges: &[&Purge], wake: &Wake) -> Flight {
-    Flight::begin(
+pub(super) fn reappend_purges(writer: &MessageWriter, purges: &[&Purge], wake: &Wake) -> InFlightAppends {
+    InFlightAppends::start(
         0..purges.len(),
-        AfterFailure::Continue,
+        FailurePolicy::Continue,
         wake,
         |_| 0,
-        |number, done| writer.append_purge(purges[number], done),
+        |index, done| writer.append_purge(purges[index], done),
     )
 }
 
 /// Appends a note.
-pub(super) fn write(writer: &MessageWriter, note: Note, wake: &Wake) -> Flight {
-    let (body, properties) = (note.body(), note.properties());
-    Flight::begin(
+pub(super) fn append_progress(
+    writer: &MessageWriter,
+    progress_record: ProgressRecord,
+    wake: &Wake,
+) -> InFlightAppends {
+    let (body, properties) = (progress_record.body(), progress_record.properties());
+    InFlightAppends::start(
         0..1,
-        AfterFailure::Continue,
+        FailurePolicy::Continue,
         wake,
         |_| 0,
         |_, done| {
             let fields = MessageFields {
                 properties: &properties,
-                prepared_transaction_offset: Note::MARK,
+                prepared_transaction_offset: ProgressRecord::MARKER,
                 ..writer.fields(TIMER, 0, &body, writer.store_host())
             };
-            writer.append_as(Admission::Move, &fields, false, done)
+            writer.append_as(AdmissionClass::Move, &fields, false, done)
         },
     )
 }
 
-fn place_in(timers: &[Timer]) -> impl Fn(usize) -> u64 {
-    |number| physical_offset(&timers[number].message).unwrap_or(0)
+fn position_lookup(timers: &[Timer]) -> impl Fn(usize) -> u64 {
+    |index| physical_offset(&timers[index].message).unwrap_or(0)
 }

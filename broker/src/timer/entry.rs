@@ -9,14 +9,14 @@ use md5::{Digest, Md5};
 use protocol::message::MessageView;
 use protocol::properties as names;
 use serde::{Deserialize, Serialize};
-use timer::Delivered;
+use timer::DeliveredRange;
 
-use crate::message::due_of_timer_out;
+use crate::message::timer_out_to_due_ms;
 use crate::state::encode;
 
 /// The value of `preparedTransactionOffset` in a note. Ordinary messages have 0, and committed ones the position of their half
 /// message.
-const NOTE: i64 = -1;
+const PROGRESS_MARKER: i64 = -1;
 
 /// Separates the topic and the unique key of a message to recall.
 const KEY_SEPARATOR: char = '+';
@@ -41,11 +41,11 @@ pub(super) fn fingerprint(record: &[u8]) -> Vec<u8> {
 pub(super) fn fingerprint_before(record: &[u8], rolls: i64) -> Vec<u8> {
     let Ok(message) = MessageView::parse(record) else { return Md5::digest(record).to_vec() };
     let properties = message.all_properties();
-    let mut kept: Vec<_> =
+    let mut stable: Vec<_> =
         names::iter(&properties).filter(|(name, _)| !CHANGED_BY_COPY.contains(name)).collect();
-    kept.sort_unstable();
+    stable.sort_unstable();
     let mut digest = Md5::new();
-    digest.update(encode(&(message.born_timestamp, message.born_host.to_string(), message.flag, kept)));
+    digest.update(encode(&(message.born_timestamp, message.born_host.to_string(), message.flag, stable)));
     let rolled = message.property(names::TIMER_ROLL_TIMES).and_then(|times| times.parse().ok());
     // Our own copies are made of messages that no roll has replaced, so none may replace them.
     let is_copy = message.prepared_transaction_offset > 0;
@@ -56,7 +56,7 @@ pub(super) fn fingerprint_before(record: &[u8], rolls: i64) -> Vec<u8> {
 
 /// One message of the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Entry {
+pub(super) enum TimerEntry {
     /// A message that waits.
     Waits { due_ms: i64, key: String },
     /// A newer copy of a waiting message, written by RocketMQ: it replaces one equal message that was rolled once less.
@@ -66,26 +66,26 @@ pub(super) enum Entry {
     /// Deletes the messages with this key that wait for this time.
     Recall { due_ms: i64, key: String },
     /// A note about other messages.
-    Note(Note),
+    Progress(ProgressRecord),
 }
 
 /// The leader's actions, as a record for later leaders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Note {
+pub(super) enum ProgressRecord {
     /// These messages were delivered.
     Delivered { due_ms: i64, position: u64, seen: u64 },
     /// From this queue offset on, the queue holds every message that waits.
     Copied { from: u64 },
 }
 
-impl From<Delivered> for Note {
-    fn from(delivered: Delivered) -> Self {
-        let Delivered { due_ms, position, seen } = delivered;
-        Self::Delivered { due_ms, position, seen }
+impl From<DeliveredRange> for ProgressRecord {
+    fn from(delivered: DeliveredRange) -> Self {
+        let DeliveredRange { due_ms, position, added_through } = delivered;
+        Self::Delivered { due_ms, position, seen: added_through }
     }
 }
 
-impl Note {
+impl ProgressRecord {
     /// The body of its message.
     pub(super) fn body(&self) -> Vec<u8> {
         encode(self)
@@ -107,16 +107,16 @@ impl Note {
     }
 
     /// The field that distinguishes a note from producers' messages.
-    pub(super) const MARK: i64 = NOTE;
+    pub(super) const MARKER: i64 = PROGRESS_MARKER;
 }
 
-impl Entry {
+impl TimerEntry {
     /// Parses a message of the queue; `None` when it is of no known kind.
-    pub(super) fn of(message: &MessageView<'_>) -> Option<Self> {
-        if message.prepared_transaction_offset == NOTE {
-            return serde_json::from_slice(message.body).ok().map(Self::Note);
+    pub(super) fn parse(message: &MessageView<'_>) -> Option<Self> {
+        if message.prepared_transaction_offset == PROGRESS_MARKER {
+            return serde_json::from_slice(message.body).ok().map(Self::Progress);
         }
-        let due_ms = due_of_timer_out(message.property(names::TIMER_OUT_MS)?.parse().ok()?);
+        let due_ms = timer_out_to_due_ms(message.property(names::TIMER_OUT_MS)?.parse().ok()?);
         let topic = message.property(names::REAL_TOPIC).unwrap_or_default();
         if let Some(key) = message.property(names::TIMER_DEL_UNIQKEY) {
             // Up to RocketMQ 5.3.1 producers give the unique key alone.
@@ -149,27 +149,37 @@ mod tests {
         };
         let mut record = BytesMut::new();
         encode_record(&fields, &mut record).unwrap();
-        format!("{:?}", Entry::of(&MessageView::parse(&record).unwrap()))
+        format!("{:?}", TimerEntry::parse(&MessageView::parse(&record).unwrap()))
     }
 
     #[test]
     fn every_kind_of_entry_is_distinguished() {
-        let waits = "REAL_TOPIC\u{1}T\u{2}UNIQ_KEY\u{1}K\u{2}TIMER_OUT_MS\u{1}12000\u{2}";
-        assert_eq!(read(0, waits, b""), r#"Some(Waits { due_ms: 13000, key: "T+K" })"#);
-        assert_eq!(read(7, waits, b""), r#"Some(Copy { origin: 7, due_ms: 13000, key: "T+K" })"#);
-        let rolled = format!("{waits}TIMER_ROLL_TIMES\u{1}1\u{2}");
+        let pending = "REAL_TOPIC\u{1}T\u{2}UNIQ_KEY\u{1}K\u{2}TIMER_OUT_MS\u{1}12000\u{2}";
+        assert_eq!(read(0, pending, b""), r#"Some(Waits { due_ms: 13000, key: "T+K" })"#);
+        assert_eq!(read(7, pending, b""), r#"Some(Copy { origin: 7, due_ms: 13000, key: "T+K" })"#);
+        let rolled = format!("{pending}TIMER_ROLL_TIMES\u{1}1\u{2}");
         assert_eq!(read(0, &rolled, b""), r#"Some(Again { due_ms: 13000, key: "T+K" })"#);
         for deleted in ["L", "T+L"] {
-            let deletes = format!("{waits}TIMER_DEL_UNIQKEY\u{1}{deleted}\u{2}");
+            let deletes = format!("{pending}TIMER_DEL_UNIQKEY\u{1}{deleted}\u{2}");
             assert_eq!(read(0, &deletes, b""), r#"Some(Recall { due_ms: 13000, key: "T+L" })"#);
         }
-        for note in [Note::Delivered { due_ms: 5, position: 6, seen: u64::MAX }, Note::Copied { from: 3 }] {
-            let text = format!("{:?}", Some(Entry::Note(note)));
-            assert_eq!(read(Note::MARK, &note.properties(), &note.body()), text);
+        for progress_record in [
+            ProgressRecord::Delivered { due_ms: 5, position: 6, seen: u64::MAX },
+            ProgressRecord::Copied { from: 3 },
+        ] {
+            let text = format!("{:?}", Some(TimerEntry::Progress(progress_record)));
+            assert_eq!(
+                read(ProgressRecord::MARKER, &progress_record.properties(), &progress_record.body()),
+                text
+            );
             // A producer's message is never taken for a note, and RocketMQ takes a note for a deletion.
-            assert!(read(0, &note.properties(), &note.body()).starts_with("Some(Recall"));
+            assert!(
+                read(0, &progress_record.properties(), &progress_record.body()).starts_with("Some(Recall")
+            );
         }
-        for (origin, properties) in [(0, ""), (0, "TIMER_OUT_MS\u{1}x\u{2}"), (Note::MARK, waits)] {
+        for (origin, properties) in
+            [(0, ""), (0, "TIMER_OUT_MS\u{1}x\u{2}"), (ProgressRecord::MARKER, pending)]
+        {
             assert_eq!(read(origin, properties, b"{}"), "None");
         }
     }

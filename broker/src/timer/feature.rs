@@ -7,7 +7,7 @@ use store::{MessageStore, QueuePositions};
 
 use super::progress::TimerProgress;
 use super::rocketmq_checkpoint::RocketMqCheckpoint;
-use crate::feature::{Feature, OnArrival, note_arrivals};
+use crate::feature::{Feature, OnArrival, notify_on_arrival};
 use crate::state::{Change, Table};
 
 /// The state of the timers besides the queue of their messages.
@@ -24,14 +24,14 @@ impl Feature for TimerFeature {
     }
 
     fn on_arrival(&self) -> Option<OnArrival> {
-        Some(note_arrivals(TIMER, &self.progress.activity))
+        Some(notify_on_arrival(TIMER, &self.progress.activity))
     }
 
-    fn waiting_from(&self, queues: &dyn QueuePositions) -> u64 {
+    fn first_pending_position(&self, queues: &dyn QueuePositions) -> u64 {
         queues.needed_from(TIMER, 0, self.progress.needed_from())
     }
 
     fn corrections(&self, store: &MessageStore, _end: &dyn Fn(&str, u32) -> i64) -> Vec<Change> {
-        self.rocketmq.back_to(store.max_offset(TIMER, 0)).into_iter().collect()
+        self.rocketmq.truncate_to(store.max_offset(TIMER, 0)).into_iter().collect()
     }
 }

@@ -8,16 +8,16 @@
 mod delivery;
 mod entry;
 mod feature;
+mod pending;
 mod progress;
 mod queue_reader;
 mod recall;
-mod refresh;
 mod rocketmq_checkpoint;
 mod service;
-mod waiting;
+mod timer_move;
 
 pub(crate) use feature::TimerFeature;
-pub use progress::{TimerFigures, TimerProgress};
-pub(crate) use recall::{Recalls, rows};
+pub(crate) use pending::PendingTimers;
+pub use progress::{TimerProgress, TimerStats};
+pub(crate) use recall::{RecallService, handlers};
 pub(crate) use service::{TimerParts, start};
-pub(crate) use waiting::WaitingTimers;

@@ -6,39 +6,39 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use runtime::{Activity, watch};
-use timer::{Snapshot, TimerStore};
+use timer::{TimerSnapshot, TimerStore};
 use tokio::sync::oneshot;
 
 use crate::log::LogError;
 
 /// A recall is late if its message is already being delivered. The broker remembers at most so many until it responds to them.
-const LATE_MAX: usize = 10_000;
+const LATE_RECALLS_MAX: usize = 10_000;
 /// How often the rates are computed.
-const RATES_PERIOD: Duration = Duration::from_secs(10);
+const RATES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The most requests that wait for a snapshot.
-const SNAPSHOTS_MAX: usize = 8;
+const SNAPSHOT_WAITERS_MAX: usize = 8;
 /// How long the timers' thread may take to make one.
-const SNAPSHOT_WITHIN: Duration = Duration::from_secs(3);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The number of waiting timers, and the timers; `None` if there has never been one.
-type Waiting = Option<(u64, Snapshot)>;
+type PendingSnapshot = Option<(u64, TimerSnapshot)>;
 
 /// The state that the timers' thread shares with others.
 #[derive(Debug)]
 pub struct TimerProgress {
     /// The queue offset up to which the queue was read.
-    read: watch::Sender<u64>,
+    read_offset: watch::Sender<u64>,
     /// Recalls, by queue offset, of messages that were already being delivered.
-    late: Mutex<VecDeque<u64>>,
-    waiting: AtomicU64,
-    behind_ms: AtomicU64,
+    late_recalls: Mutex<VecDeque<u64>>,
+    pending: AtomicU64,
+    lag_ms: AtomicU64,
     delivered_before_ms: AtomicI64,
-    came: AtomicU64,
+    enqueued: AtomicU64,
     delivered: AtomicU64,
-    rates: Mutex<Rates>,
+    rates: Mutex<RateWindow>,
     /// Requests that wait for a snapshot.
-    snapshots: Mutex<Vec<oneshot::Sender<Waiting>>>,
+    snapshot_waiters: Mutex<Vec<oneshot::Sender<PendingSnapshot>>>,
     /// The queue offset from which on the log has to keep the queue.
     needed_from: AtomicU64,
     /// The position of the log before which waiting messages shall move; 0 when the timers' thread has taken the request.
@@ -50,24 +50,24 @@ pub struct TimerProgress {
 }
 
 #[derive(Debug, Default)]
-struct Rates {
+struct RateWindow {
     since: Option<(Instant, u64, u64)>,
     rates: (f64, f64),
 }
 
 /// The figures for administration.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct TimerFigures {
+pub struct TimerStats {
     /// The queue offset up to which the queue was read.
-    pub read: u64,
+    pub read_offset: u64,
     /// The number of waiting messages.
-    pub waiting: u64,
+    pub pending: u64,
     /// How late the first of them is, in ms.
-    pub behind_ms: u64,
+    pub lag_ms: u64,
     /// Every message that was due before this time is delivered.
     pub delivered_before_ms: i64,
     /// New messages per second.
-    pub came_rate: f64,
+    pub enqueue_rate: f64,
     /// Delivered messages per second.
     pub delivered_rate: f64,
 }
@@ -75,15 +75,15 @@ pub struct TimerFigures {
 impl Default for TimerProgress {
     fn default() -> Self {
         Self {
-            read: watch::Sender::new(0),
-            late: Mutex::default(),
-            waiting: AtomicU64::new(0),
-            behind_ms: AtomicU64::new(0),
+            read_offset: watch::Sender::new(0),
+            late_recalls: Mutex::default(),
+            pending: AtomicU64::new(0),
+            lag_ms: AtomicU64::new(0),
             delivered_before_ms: AtomicI64::new(0),
-            came: AtomicU64::new(0),
+            enqueued: AtomicU64::new(0),
             delivered: AtomicU64::new(0),
             rates: Mutex::default(),
-            snapshots: Mutex::default(),
+            snapshot_waiters: Mutex::default(),
             needed_from: AtomicU64::new(0),
             moves_before: AtomicU64::new(0),
             first_due: Mutex::default(),
@@ -94,57 +94,57 @@ impl Default for TimerProgress {
 
 impl TimerProgress {
     /// The current figures.
-    pub fn figures(&self) -> TimerFigures {
-        let (came_rate, delivered_rate) = self.rates.lock().rates;
-        TimerFigures {
-            read: *self.read.borrow(),
-            waiting: self.waiting.load(Relaxed),
-            behind_ms: self.behind_ms.load(Relaxed),
+    pub fn stats(&self) -> TimerStats {
+        let (enqueue_rate, delivered_rate) = self.rates.lock().rates;
+        TimerStats {
+            read_offset: *self.read_offset.borrow(),
+            pending: self.pending.load(Relaxed),
+            lag_ms: self.lag_ms.load(Relaxed),
             delivered_before_ms: self.delivered_before_ms.load(Relaxed),
-            came_rate,
+            enqueue_rate,
             delivered_rate,
         }
     }
 
     /// The timers as they are now, from the thread that owns them.
-    pub(crate) async fn snapshot(&self) -> Result<Waiting, LogError> {
+    pub(crate) async fn snapshot(&self) -> Result<PendingSnapshot, LogError> {
         let (sender, receiver) = oneshot::channel();
         {
-            let mut snapshots = self.snapshots.lock();
-            snapshots.retain(|sender| !sender.is_closed());
-            if snapshots.len() >= SNAPSHOTS_MAX {
+            let mut snapshot_waiters = self.snapshot_waiters.lock();
+            snapshot_waiters.retain(|sender| !sender.is_closed());
+            if snapshot_waiters.len() >= SNAPSHOT_WAITERS_MAX {
                 return Err(LogError::Busy);
             }
-            snapshots.push(sender);
+            snapshot_waiters.push(sender);
         }
-        self.activity.note();
-        tokio::time::timeout(SNAPSHOT_WITHIN, receiver).await.ok().and_then(Result::ok).ok_or(LogError::Busy)
+        self.activity.signal();
+        tokio::time::timeout(SNAPSHOT_TIMEOUT, receiver).await.ok().and_then(Result::ok).ok_or(LogError::Busy)
     }
 
     /// Has the timers' thread move the waiting messages before this position of the log.
     pub(crate) fn move_before(&self, position: u64) {
         self.moves_before.store(position, Relaxed);
-        self.activity.note();
+        self.activity.signal();
     }
 
     /// The messages before this queue offset are delivered if they are due up to the returned time.
     pub(crate) fn delivered_until_ms(&self, queue_offset: u64) -> i64 {
         match *self.first_due.lock() {
-            (read, _) if read < queue_offset => i64::MIN,
+            (read_offset, _) if read_offset < queue_offset => i64::MIN,
             (_, first_due_ms) => first_due_ms.map_or(i64::MAX, |due_ms| due_ms.saturating_sub(1)),
         }
     }
 
     /// The queue offset before which every later snapshot has the messages that wait.
-    pub(crate) fn known_until(&self) -> u64 {
+    pub(crate) fn scanned_until(&self) -> u64 {
         self.first_due.lock().0
     }
 
-    pub(super) fn note_first_due(&self, read: u64, due_ms: Option<i64>) {
-        *self.first_due.lock() = (read, due_ms);
+    pub(super) fn set_first_due(&self, read_offset: u64, due_ms: Option<i64>) {
+        *self.first_due.lock() = (read_offset, due_ms);
     }
 
-    pub(super) fn take_move(&self) -> u64 {
+    pub(super) fn take_move_request(&self) -> u64 {
         self.moves_before.swap(0, Relaxed)
     }
 
@@ -152,62 +152,63 @@ impl TimerProgress {
         self.needed_from.load(Relaxed)
     }
 
-    pub(super) fn note_needed(&self, queue_offset: u64) {
+    pub(super) fn set_needed_from(&self, queue_offset: u64) {
         self.needed_from.store(queue_offset, Relaxed);
     }
 
     /// Serves the requests that wait for a snapshot.
     pub(super) fn send_snapshots(&self, timers: Option<&TimerStore>) {
-        let senders = std::mem::take(&mut *self.snapshots.lock());
+        let senders = std::mem::take(&mut *self.snapshot_waiters.lock());
         for sender in senders {
-            drop(sender.send(timers.map(|timers| (timers.waiting(), timers.snapshot()))));
+            drop(sender.send(timers.map(|timers| (timers.pending_count(), timers.snapshot()))));
         }
     }
 
     /// Waits until the queue was read beyond this offset.
     pub(super) async fn wait_for(&self, queue_offset: u64) {
         // The sender lives as long as `self`.
-        drop(self.read.subscribe().wait_for(|read| *read > queue_offset).await);
+        drop(self.read_offset.subscribe().wait_for(|read_offset| *read_offset > queue_offset).await);
     }
 
     /// Whether the recall at this queue offset came too late. Returns true only once.
-    pub(super) fn was_late(&self, queue_offset: u64) -> bool {
-        let mut late = self.late.lock();
-        let at = late.iter().position(|known| *known == queue_offset);
-        at.is_some_and(|at| late.remove(at).is_some())
+    pub(super) fn take_late_recall(&self, queue_offset: u64) -> bool {
+        let mut late_recalls = self.late_recalls.lock();
+        let at = late_recalls.iter().position(|known| *known == queue_offset);
+        at.is_some_and(|at| late_recalls.remove(at).is_some())
     }
 
-    pub(super) fn note_late(&self, queue_offset: u64) {
-        let mut late = self.late.lock();
-        if late.len() >= LATE_MAX {
-            late.pop_front();
+    pub(super) fn record_late_recall(&self, queue_offset: u64) {
+        let mut late_recalls = self.late_recalls.lock();
+        if late_recalls.len() >= LATE_RECALLS_MAX {
+            late_recalls.pop_front();
         }
-        late.push_back(queue_offset);
+        late_recalls.push_back(queue_offset);
     }
 
-    pub(super) fn note_read(&self, queue_offset: u64) {
-        self.read.send_if_modified(|read| std::mem::replace(read, queue_offset) != queue_offset);
+    pub(super) fn set_read_offset(&self, queue_offset: u64) {
+        self.read_offset
+            .send_if_modified(|read_offset| std::mem::replace(read_offset, queue_offset) != queue_offset);
     }
 
-    pub(super) fn count_came(&self) {
-        self.came.fetch_add(1, Relaxed);
+    pub(super) fn count_enqueued(&self) {
+        self.enqueued.fetch_add(1, Relaxed);
     }
 
     pub(super) fn count_delivered(&self, count: usize) {
         self.delivered.fetch_add(count as u64, Relaxed);
     }
 
-    pub(super) fn note_waiting(&self, waiting: u64, next_due_ms: Option<i64>, now_ms: i64, now: Instant) {
+    pub(super) fn update_stats(&self, pending: u64, next_due_ms: Option<i64>, now_ms: i64, now: Instant) {
         let before_ms = next_due_ms.unwrap_or(now_ms).min(now_ms);
-        self.waiting.store(waiting, Relaxed);
-        self.behind_ms.store(u64::try_from(now_ms.saturating_sub(before_ms)).unwrap_or(0), Relaxed);
+        self.pending.store(pending, Relaxed);
+        self.lag_ms.store(u64::try_from(now_ms.saturating_sub(before_ms)).unwrap_or(0), Relaxed);
         self.delivered_before_ms.store(before_ms, Relaxed);
-        let counts = (self.came.load(Relaxed), self.delivered.load(Relaxed));
+        let counts = (self.enqueued.load(Relaxed), self.delivered.load(Relaxed));
         let mut rates = self.rates.lock();
-        let (since, came, delivered) = *rates.since.get_or_insert((now, counts.0, counts.1));
+        let (since, enqueued, delivered) = *rates.since.get_or_insert((now, counts.0, counts.1));
         let seconds = now.saturating_duration_since(since).as_secs_f64();
-        if seconds >= RATES_PERIOD.as_secs_f64() {
-            rates.rates = ((counts.0 - came) as f64 / seconds, (counts.1 - delivered) as f64 / seconds);
+        if seconds >= RATES_INTERVAL.as_secs_f64() {
+            rates.rates = ((counts.0 - enqueued) as f64 / seconds, (counts.1 - delivered) as f64 / seconds);
             rates.since = Some((now, counts.0, counts.1));
         }
     }

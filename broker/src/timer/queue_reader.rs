@@ -13,30 +13,30 @@ use protocol::MessageError;
 use protocol::message::MessageView;
 use protocol::topic::TIMER;
 use store::{MessageStore, ReadRequest, ReadResult, StoreError};
-use timer::{Delivered, LogRange, TimerError, TimerStore};
+use timer::{DeliveredRange, LogRange, TimerError, TimerStore};
 
-use super::entry::{Entry, Note, fingerprint, fingerprint_before};
+use super::entry::{ProgressRecord, TimerEntry, fingerprint, fingerprint_before};
 use super::progress::TimerProgress;
 use crate::error::BrokerError;
-use crate::message::end_of_second;
+use crate::message::ceil_to_second;
 
 /// The most messages of one read; the store's own limits may be lower.
 pub(super) const READ_MAX: usize = 512;
 
 /// The timers, and the offset up to which the queue was read.
 #[derive(Debug)]
-pub(super) struct QueueReader {
+pub(super) struct TimerQueueReader {
     pub(super) timers: TimerStore,
     messages: Arc<MessageStore>,
     progress: Arc<TimerProgress>,
     /// Messages that are due up to this time may be in delivery: a recall of them comes too late.
-    pub(super) handed_over_ms: i64,
+    pub(super) in_delivery_until_ms: i64,
     /// What a RocketMQ broker has delivered. That can be days of POP's records, so it is not stored first and forgotten later.
-    pub(super) delivered_at_rocketmq: Option<Delivered>,
+    pub(super) delivered_by_rocketmq: Option<DeliveredRange>,
 }
 
 /// The position in the timer store after the message at this queue offset. Each message has two positions.
-pub(super) fn position_behind(queue_offset: u64) -> u64 {
+pub(super) fn position_after(queue_offset: u64) -> u64 {
     2 * (queue_offset + 1)
 }
 
@@ -57,7 +57,7 @@ pub(super) fn read_queue(
     })
 }
 
-impl QueueReader {
+impl TimerQueueReader {
     /// Opens the files, or starts with empty ones when they are unusable.
     pub(super) fn open(
         disk: &Arc<dyn Disk>,
@@ -75,18 +75,18 @@ impl QueueReader {
             }
             other => other,
         }?;
-        timers.compare_by(fingerprint);
+        timers.set_fingerprint(fingerprint);
         if !planted(Bug::TimersOutliveLog) {
             let log = Arc::clone(&messages);
-            timers.write_after(move || {
+            timers.set_before_write(move || {
                 log.sync_visible().map_err(|error| {
                     let kind = if error.is_full() { ErrorKind::StorageFull } else { ErrorKind::Other };
                     disk::DiskError::io("sync the log before", &directory, std::io::Error::new(kind, error))
                 })
             });
         }
-        tracing::info!(waiting = timers.waiting(), "pending timers loaded");
-        Ok(Self { timers, messages, progress, handed_over_ms: i64::MIN, delivered_at_rocketmq: None })
+        tracing::info!(waiting = timers.pending_count(), "pending timers loaded");
+        Ok(Self { timers, messages, progress, in_delivery_until_ms: i64::MIN, delivered_by_rocketmq: None })
     }
 
     /// The next queue offset to read.
@@ -103,80 +103,83 @@ impl QueueReader {
     /// Notes that the part of the queue that was read is no longer needed, if none of its messages waits.
     pub(super) fn release_if_empty(&mut self) -> Result<(), TimerError> {
         let (range, complete_from) = (self.timers.range(), self.next_offset());
-        let is_rebuilt = self.timers.damaged_bytes() > 0 && self.is_log_complete();
-        if self.timers.waiting() > 0 || is_rebuilt || range.complete_from >= complete_from {
+        let is_rebuilt = self.timers.corrupt_bytes() > 0 && self.is_log_complete();
+        if self.timers.pending_count() > 0 || is_rebuilt || range.complete_from >= complete_from {
             return Ok(());
         }
-        self.timers.pass(self.timers.position(), LogRange { complete_from, ..range })
+        self.timers.advance(self.timers.position(), LogRange { complete_from, ..range })
     }
 
     /// Reads the queue again when some waiting messages were damaged on the disk; returns whether it does.
-    pub(super) fn make_whole(&mut self, damaged_bytes: u64) -> Result<bool, TimerError> {
-        if damaged_bytes == 0 || !self.is_log_complete() {
+    pub(super) fn rebuild_if_corrupt(&mut self, corrupt_bytes: u64) -> Result<bool, TimerError> {
+        if corrupt_bytes == 0 || !self.is_log_complete() {
             return Ok(false);
         }
-        tracing::error!(damaged_bytes, "rebuilding corrupt timers from the log");
-        self.begin_anew()?;
+        tracing::error!(corrupt_bytes, "rebuilding corrupt timers from the log");
+        self.rebuild()?;
         Ok(true)
     }
 
     /// Clears the timers and reads the queue from its beginning.
-    pub(super) fn begin_anew(&mut self) -> Result<(), TimerError> {
+    pub(super) fn rebuild(&mut self) -> Result<(), TimerError> {
         let from = self.messages.min_offset(TIMER, 0);
         tracing::info!(from, next = self.next_offset(), "rebuilding the timers from the log");
-        self.timers.clear(2 * from, LogRange { began: 2 * from, complete_from: from })
+        self.timers.clear(2 * from, LogRange { filled_from: 2 * from, complete_from: from })
     }
 
     /// Reads some new messages; returns whether there are more. `has_floor` says that the log has deleted no message while it waited.
-    pub(super) fn read(&mut self, leads: bool, has_floor: bool) -> Result<bool, BrokerError> {
+    pub(super) fn read(&mut self, is_leader: bool, has_retention_pin: bool) -> Result<bool, BrokerError> {
         let (min, max) = (self.messages.min_offset(TIMER, 0), self.messages.max_offset(TIMER, 0));
         if self.next_offset() < min {
-            self.pass_deleted(min, has_floor)?;
-        } else if 2 * min < self.timers.range().began
+            self.skip_deleted(min, has_retention_pin)?;
+        } else if 2 * min < self.timers.range().filled_from
             && self.next_offset() <= max
             && self.messages.message_in_queue(TIMER, 0, min)?.is_some()
         {
             // An incomplete replica has fetched earlier messages.
-            self.begin_anew()?;
+            self.rebuild()?;
         }
         let next = self.next_offset();
         if next >= max {
             return Ok(false);
         }
         let mut read = read_queue(&self.messages, next, READ_MAX)?;
-        if self.take_all(&read.slices, leads)?.is_some() {
+        if self.apply_all(&read.slices, is_leader)?.is_some() {
             // A damaged message is skipped alone.
             read = read_queue(&self.messages, self.next_offset(), 1)?;
-            if let Some(error) = self.take_all(&read.slices, leads)? {
+            if let Some(error) = self.apply_all(&read.slices, is_leader)? {
                 let offset = self.next_offset();
-                self.messages.report_damage(self.messages.queue_positions().needed_from(TIMER, 0, offset))?;
+                self.messages
+                    .report_corruption(self.messages.queue_positions().needed_from(TIMER, 0, offset))?;
                 tracing::error!(offset, %error, "skipping a corrupt message in {TIMER}");
             }
         }
-        self.pass(read.next_begin_offset)?;
-        self.progress.note_read(self.next_offset());
+        self.advance_to(read.next_begin_offset)?;
+        self.progress.set_read_offset(self.next_offset());
         Ok(read.next_begin_offset > next && read.next_begin_offset < max)
     }
 
     /// Handles messages that the log deleted before they were read here. Usually the log has copies of all waiting messages, and
     /// is read from its beginning: the deleted part may have recalled or delivered any timer. Otherwise the timers keep what they have.
-    fn pass_deleted(&mut self, min: u64, has_floor: bool) -> Result<(), BrokerError> {
-        if has_floor || self.has_copies_behind(min)? {
-            return Ok(self.begin_anew()?);
+    fn skip_deleted(&mut self, min: u64, has_retention_pin: bool) -> Result<(), BrokerError> {
+        if has_retention_pin || self.has_copies_from(min)? {
+            return Ok(self.rebuild()?);
         }
         let next = self.next_offset();
         tracing::error!(next, min, "retention deleted delayed messages before they were scheduled");
-        Ok(self.timers.pass(2 * min, LogRange { began: 2 * min, complete_from: 0 })?)
+        Ok(self.timers.advance(2 * min, LogRange { filled_from: 2 * min, complete_from: 0 })?)
     }
 
     /// Whether the queue from this offset on holds every waiting message.
-    fn has_copies_behind(&self, min: u64) -> Result<bool, BrokerError> {
+    fn has_copies_from(&self, min: u64) -> Result<bool, BrokerError> {
         let (mut next, max) = (min, self.messages.max_offset(TIMER, 0));
         while next < max {
             let read = read_queue(&self.messages, next, READ_MAX)?;
             let messages = read.slices.iter().flat_map(|slice| MessageView::iter(slice)).flatten();
-            let mut notes = messages.filter_map(|message| Entry::of(&message));
-            if notes.any(|entry| matches!(entry, Entry::Note(Note::Copied { from }) if from >= min)) {
+            let mut entries = messages.filter_map(|message| TimerEntry::parse(&message));
+            if entries.any(
+                |entry| matches!(entry, TimerEntry::Progress(ProgressRecord::Copied { from }) if from >= min),
+            ) {
                 return Ok(true);
             }
             next = read.next_begin_offset.max(next + 1);
@@ -185,16 +188,16 @@ impl QueueReader {
     }
 
     /// Takes messages of the queue up to the first damaged one, and returns the error of that one.
-    fn take_all(&mut self, slices: &[Bytes], leads: bool) -> Result<Option<MessageError>, TimerError> {
+    fn apply_all(&mut self, slices: &[Bytes], is_leader: bool) -> Result<Option<MessageError>, TimerError> {
         let mut next = self.next_offset();
         for message in slices.iter().flat_map(|slice| MessageView::iter(slice)) {
-            let sound = message.and_then(|message| message.verify_crc().map(|()| message));
-            let message = match sound {
+            let verified = message.and_then(|message| message.verify_crc().map(|()| message));
+            let message = match verified {
                 Ok(message) => message,
-                Err(error) => return self.pass(next).map(|()| Some(error)),
+                Err(error) => return self.advance_to(next).map(|()| Some(error)),
             };
-            if leads || !planted(Bug::TimersUnread) {
-                self.take(&message)?;
+            if is_leader || !planted(Bug::TimersUnread) {
+                self.apply(&message)?;
             }
             next = message.queue_offset + 1;
         }
@@ -202,22 +205,23 @@ impl QueueReader {
     }
 
     /// Moves on to this offset, whatever the queue held before it.
-    fn pass(&mut self, next: u64) -> Result<(), TimerError> {
-        if self.next_offset() < next { self.timers.pass(2 * next, self.timers.range()) } else { Ok(()) }
+    fn advance_to(&mut self, next: u64) -> Result<(), TimerError> {
+        if self.next_offset() < next { self.timers.advance(2 * next, self.timers.range()) } else { Ok(()) }
     }
 
-    fn take(&mut self, message: &MessageView<'_>) -> Result<(), TimerError> {
-        let (timers, position) = (&mut self.timers, position_behind(message.queue_offset));
+    fn apply(&mut self, message: &MessageView<'_>) -> Result<(), TimerError> {
+        let (timers, position) = (&mut self.timers, position_after(message.queue_offset));
         let is_delivered = |due_ms| {
-            self.delivered_at_rocketmq.is_some_and(|known| due_ms <= known.due_ms && position <= known.seen)
+            self.delivered_by_rocketmq
+                .is_some_and(|known| due_ms <= known.due_ms && position <= known.added_through)
         };
-        match Entry::of(message) {
-            Some(Entry::Waits { due_ms, .. }) if is_delivered(due_ms) => Ok(()),
-            Some(Entry::Waits { due_ms, key }) => {
-                self.progress.count_came();
+        match TimerEntry::parse(message) {
+            Some(TimerEntry::Waits { due_ms, .. }) if is_delivered(due_ms) => Ok(()),
+            Some(TimerEntry::Waits { due_ms, key }) => {
+                self.progress.count_enqueued();
                 timers.add(position, due_ms, key.as_bytes(), message.bytes)
             }
-            Some(Entry::Again { due_ms, key }) => {
+            Some(TimerEntry::Again { due_ms, key }) => {
                 timers.cancel_one(
                     position - 1,
                     due_ms,
@@ -227,25 +231,27 @@ impl QueueReader {
                 timers.add(position, due_ms, key.as_bytes(), message.bytes)
             }
             // A broker that has read the queue since the first one already has it.
-            Some(Entry::Copy { origin, due_ms, key }) if origin <= timers.range().began => {
+            Some(TimerEntry::Copy { origin, due_ms, key }) if origin <= timers.range().filled_from => {
                 timers.add_copy(origin, due_ms, key.as_bytes(), message.bytes)
             }
-            Some(Entry::Copy { .. }) => Ok(()),
-            Some(Entry::Recall { due_ms, key }) => {
-                if due_ms <= self.handed_over_ms {
-                    self.progress.note_late(message.queue_offset);
+            Some(TimerEntry::Copy { .. }) => Ok(()),
+            Some(TimerEntry::Recall { due_ms, key }) => {
+                if due_ms <= self.in_delivery_until_ms {
+                    self.progress.record_late_recall(message.queue_offset);
                 }
                 // A handle from a RocketMQ broker names any time within the second.
-                timers.cancel(position - 1, end_of_second(due_ms), key.as_bytes())?;
+                timers.cancel(position - 1, ceil_to_second(due_ms), key.as_bytes())?;
                 timers.cancel(position, due_ms, key.as_bytes())
             }
-            Some(Entry::Note(Note::Delivered { due_ms, position, seen })) => {
-                timers.forget(Delivered { due_ms, position, seen })
-            }
-            Some(Entry::Note(Note::Copied { from })) => {
-                let LogRange { began, complete_from } = timers.range();
-                let began = if began <= 2 * from { 0 } else { began };
-                timers.pass(position, LogRange { began, complete_from: from.max(complete_from) })
+            Some(TimerEntry::Progress(ProgressRecord::Delivered {
+                due_ms,
+                position,
+                seen: added_through,
+            })) => timers.remove_delivered(DeliveredRange { due_ms, position, added_through }),
+            Some(TimerEntry::Progress(ProgressRecord::Copied { from })) => {
+                let LogRange { filled_from, complete_from } = timers.range();
+                let filled_from = if filled_from <= 2 * from { 0 } else { filled_from };
+                timers.advance(position, LogRange { filled_from, complete_from: from.max(complete_from) })
             }
             None => {
                 let queue_offset = message.queue_offset;

@@ -13,23 +13,23 @@ use protocol::{RecallHandle, RequestCode, perm, properties as names, topic};
 
 use super::entry::timer_key;
 use super::progress::TimerProgress;
-use super::rocketmq_checkpoint::Checkpoint;
+use super::rocketmq_checkpoint::TimerCheckpoint;
 use crate::config::{Config, LiveConfig};
-use crate::error::{BrokerError, RecallReason};
-use crate::log::{LogError, UnknownCause, outcome_of};
+use crate::error::{BrokerError, RecallRejection};
+use crate::log::{LogError, UnknownCause, await_append};
 use crate::message::{MessageWriter, timer_out_ms};
-use crate::request::{Access, Answer, Request, Row, Run, refusal, success};
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, refusal, success};
 use crate::topic::TopicTable;
 
 /// How long the timers may take to read the recall.
-const READ_WITHIN: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The tag of a recall. Source: RocketMQ 5.3.3 `RecallMessageProcessor.RECALL_MESSAGE_TAG`.
 const TAG: &str = "_RECALL_TAG_";
 
 /// What a recall needs.
 #[derive(Debug)]
-pub(crate) struct Recalls {
+pub(crate) struct RecallService {
     pub(crate) writer: Arc<MessageWriter>,
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) config: Arc<LiveConfig>,
@@ -37,39 +37,43 @@ pub(crate) struct Recalls {
 }
 
 /// The requests about timers.
-pub(crate) fn rows(recalls: &Arc<Recalls>) -> Vec<Row> {
+pub(crate) fn handlers(recalls: &Arc<RecallService>) -> Vec<HandlerSpec> {
     vec![
-        Row::new(RequestCode::RecallMessage, Access::Change, Run::waits(recalls, recall)),
-        Row::new(RequestCode::GetTimerCheckPoint, Access::Read, Run::here(recalls, checkpoint)),
+        HandlerSpec::new(RequestCode::RecallMessage, Access::Change, Runner::task(recalls, recall)),
+        HandlerSpec::new(
+            RequestCode::GetTimerCheckPoint,
+            Access::Read,
+            Runner::inline(recalls, get_checkpoint),
+        ),
     ]
 }
 
 /// GET_TIMER_CHECK_POINT: a slave asks from where it would have to deliver.
-fn checkpoint(recalls: &Arc<Recalls>, _request: &Request) -> Answer {
-    let figures = recalls.progress.figures();
-    Ok(success().with_body(Checkpoint::answer(figures.delivered_before_ms, figures.read)))
+fn get_checkpoint(recalls: &Arc<RecallService>, _request: &Request) -> HandlerResult {
+    let stats = recalls.progress.stats();
+    Ok(success().with_body(TimerCheckpoint::response_body(stats.delivered_before_ms, stats.read_offset)))
 }
 
 /// RECALL_MESSAGE. The answer, even an error, tells the client whether to trace it.
-async fn recall(recalls: Arc<Recalls>, request: Request) -> Answer {
-    let mut answer = match recalled(&recalls, &request).await {
+async fn recall(recalls: Arc<RecallService>, request: Request) -> HandlerResult {
+    let mut response = match try_recall(&recalls, &request).await {
         // Another leader may be able to do it.
         Err(error @ BrokerError::Log(_)) => return Err(error),
-        answer => answer.unwrap_or_else(|error| refusal(&error)),
+        response => response.unwrap_or_else(|error| refusal(&error)),
     };
     let config = recalls.config.get();
-    answer.ext_fields.insert(names::MSG_REGION, &config.broker.region_id);
-    answer.ext_fields.insert_bool(names::TRACE_ON, config.broker.trace_on);
-    Ok(answer)
+    response.ext_fields.insert(names::MSG_REGION, &config.broker.region_id);
+    response.ext_fields.insert_bool(names::TRACE_ON, config.broker.trace_on);
+    Ok(response)
 }
 
-async fn recalled(recalls: &Recalls, request: &Request) -> Answer {
+async fn try_recall(recalls: &RecallService, request: &Request) -> HandlerResult {
     let header: RecallMessageRequestHeader = request.header()?;
     let unique_key = recalls.recall(&header, request.caller.address()).await?;
     Ok(success().with_header(&RecallMessageResponseHeader { msg_id: unique_key.into() }))
 }
 
-impl Recalls {
+impl RecallService {
     /// Recalls a message that waits for its delivery time, and returns its unique key. No consumer gets the message then.
     pub(crate) async fn recall(
         &self,
@@ -88,18 +92,18 @@ impl Recalls {
             properties: &properties,
             ..writer.fields(topic::TIMER, 0, b"0", client)
         };
-        let put = outcome_of(|done| writer.append_message(&message, true, done)).await?;
+        let put = await_append(|done| writer.append_message(&message, true, done)).await?;
         // Only the timers' thread knows whether the delivery began before the recall.
         let read = self.progress.wait_for(put.queue_offset);
-        let read = tokio::time::timeout(READ_WITHIN, read).await;
+        let read = tokio::time::timeout(READ_TIMEOUT, read).await;
         if !writer.log.is_leader() {
             return Err(LogError::Unknown(UnknownCause::LeadershipLost).into());
         }
         if read.is_err() {
             return Err(LogError::Unknown(UnknownCause::TimerTimeout).into());
         }
-        if self.progress.was_late(put.queue_offset) {
-            return Err(refused(RecallReason::Delivered));
+        if self.progress.take_late_recall(put.queue_offset) {
+            return Err(refused(RecallRejection::Delivered));
         }
         Ok(handle.unique_key)
     }
@@ -139,20 +143,20 @@ fn check(
         return Err(BrokerError::BrokerNotWritable { topic: header.topic.to_string() });
     }
     let handle = RecallHandle::decode(&header.recall_handle);
-    let handle = handle.ok_or_else(|| refused(RecallReason::HandleInvalid))?;
+    let handle = handle.ok_or_else(|| refused(RecallRejection::HandleInvalid))?;
     if handle.topic != *header.topic {
-        return Err(refused(RecallReason::OtherTopic));
+        return Err(refused(RecallRejection::OtherTopic));
     }
     if handle.broker_name != broker_name {
-        return Err(refused(RecallReason::OtherBroker));
+        return Err(refused(RecallRejection::OtherBroker));
     }
     if handle.deliver_ms <= now_ms {
-        return Err(refused(RecallReason::Due));
+        return Err(refused(RecallRejection::Due));
     }
     Ok(handle)
 }
 
-fn refused(reason: RecallReason) -> BrokerError {
+fn refused(reason: RecallRejection) -> BrokerError {
     BrokerError::RecallRefused { reason }
 }
 
@@ -161,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_recall_needs_the_handle_of_a_message_that_waits_here() {
+    fn a_recall_needs_the_handle_of_a_message_that_is_pending_on_this_broker() {
         let handle = |topic: &str, broker: &str, deliver_ms| RecallHandle {
             topic: topic.to_owned(),
             broker_name: broker.to_owned(),
@@ -178,9 +182,10 @@ mod tests {
         };
         let valid = handle("T", "broker-a", 1_001);
         assert_eq!(check(valid.encode()).unwrap(), valid);
-        for wrong in [handle("U", "broker-a", 1_001), handle("T", "b", 1_001), handle("T", "broker-a", 1_000)]
+        for invalid in
+            [handle("U", "broker-a", 1_001), handle("T", "b", 1_001), handle("T", "broker-a", 1_000)]
         {
-            assert!(matches!(check(wrong.encode()), Err(BrokerError::RecallRefused { .. })), "{wrong:?}");
+            assert!(matches!(check(invalid.encode()), Err(BrokerError::RecallRefused { .. })), "{invalid:?}");
         }
         assert!(matches!(check("?".to_owned()), Err(BrokerError::RecallRefused { .. })));
     }

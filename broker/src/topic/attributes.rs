@@ -31,8 +31,8 @@ pub(crate) fn parse(text: &str) -> Result<Attributes, BrokerError> {
 }
 
 /// The attributes after these changes, whose keys begin with `+` or `-`. `known` are those of the topic, if there is one.
-pub(crate) fn alter(known: Option<&Attributes>, changes: &Attributes) -> Result<Attributes, BrokerError> {
-    let mut altered = known.cloned().unwrap_or_default();
+pub(crate) fn alter(current: Option<&Attributes>, changes: &Attributes) -> Result<Attributes, BrokerError> {
+    let mut altered = current.cloned().unwrap_or_default();
     for (change, value) in changes {
         let key = change.trim_start_matches(['+', '-']);
         if key == queue_mapping::ATTRIBUTE {
@@ -47,7 +47,8 @@ pub(crate) fn alter(known: Option<&Attributes>, changes: &Attributes) -> Result<
         // them in other files.
         let value =
             if (key, value.as_str()) == ("queue.type", "BatchCQ") { "SimpleCQ" } else { value.as_str() };
-        let is_new_value = known.is_some_and(|known| known.get(key).is_some_and(|known| known != value));
+        let is_new_value =
+            current.is_some_and(|current| current.get(key).is_some_and(|current| current != value));
         if is_new_value && !attribute.may_change {
             return Err(invalid(change, "it cannot be changed after the topic was created"));
         }
@@ -104,10 +105,10 @@ mod tests {
 
     #[test]
     fn attributes_are_added_changed_and_removed() {
-        let known = attributes([("message.type", "NORMAL"), ("reserve.time", "5")]);
+        let current = attributes([("message.type", "NORMAL"), ("reserve.time", "5")]);
         let changes = parse("+message.type=FIFO, -reserve.time").unwrap();
-        assert_eq!(alter(Some(&known), &changes).unwrap(), attributes([("message.type", "FIFO")]));
-        assert_eq!(alter(Some(&known), &parse("").unwrap()).unwrap(), known);
+        assert_eq!(alter(Some(&current), &changes).unwrap(), attributes([("message.type", "FIFO")]));
+        assert_eq!(alter(Some(&current), &parse("").unwrap()).unwrap(), current);
         assert_eq!(alter(None, &parse("+queue.type=SimpleCQ").unwrap()).unwrap().len(), 1);
     }
 
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_broker_would_not_do_is_refused() {
+    fn malformed_and_unsupported_attributes_are_refused() {
         for text in ["+novalue", "message.type=FIFO", "+=FIFO", "-", "+message.type=FIFO,+message.type=FIFO"]
         {
             assert!(parse(text).is_err(), "{text}");

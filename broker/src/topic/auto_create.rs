@@ -6,11 +6,16 @@ use protocol::perm;
 /// The topic that a send creates. It inherits from `default`, with as many queues as the sender requests, but at most as many as
 /// the default topic has. `None` when the default topic does not allow inheritance. Source: RocketMQ
 /// `TopicConfigManager.createTopicInSendMessageMethod`.
-pub fn inherit(name: &str, default: &TopicConfig, queues_asked: i32, sys_flag: i32) -> Option<TopicConfig> {
+pub fn inherit(
+    name: &str,
+    default: &TopicConfig,
+    requested_queues: i32,
+    sys_flag: i32,
+) -> Option<TopicConfig> {
     if !perm::is_inherited(default.perm) {
         return None;
     }
-    let queues = queues_asked.min(default.write_queue_nums).max(0);
+    let queues = requested_queues.min(default.write_queue_nums).max(0);
     Some(TopicConfig {
         topic_name: name.into(),
         read_queue_nums: queues,
@@ -35,12 +40,12 @@ mod tests {
             perm,
             ..TopicConfig::default()
         };
-        for (asked, queues) in [(4, 4), (16, 8), (0, 0), (-5, 0)] {
-            let created = inherit("T", &default(7), asked, 1).expect("TBW102 inherits");
+        for (requested, queues) in [(4, 4), (16, 8), (0, 0), (-5, 0)] {
+            let created = inherit("T", &default(7), requested, 1).expect("TBW102 inherits");
             assert_eq!(
                 (created.read_queue_nums, created.write_queue_nums),
                 (queues, queues),
-                "asked for {asked}"
+                "asked for {requested}"
             );
             assert_eq!((created.perm, created.topic_sys_flag), (6, 1));
         }

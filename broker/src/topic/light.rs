@@ -4,14 +4,14 @@
 
 use std::sync::Arc;
 
-use protocol::{RemotingCommand, light, perm, topic};
+use protocol::{RemotingCommand, light_queue, perm, topic};
 use store::MessageStore;
 
 use super::table::{Topic, TopicTable};
 use super::writer::TopicWriter;
 use crate::config::LiveConfig;
 use crate::consumer_group::require_light_queues;
-use crate::consumer_offset::BEFORE_LIGHT_GROUP;
+use crate::consumer_offset::LIGHT_GROUP_SEPARATOR;
 use crate::error::BrokerError;
 
 impl TopicTable {
@@ -24,13 +24,13 @@ impl TopicTable {
         config: &LiveConfig,
     ) -> Option<Arc<Topic>> {
         let known = self.get(name);
-        if known.is_some() || !light::is_light(name) || self.check_light_name(name, store).is_err() {
+        if known.is_some() || !light_queue::is_light(name) || self.check_light_name(name, store).is_err() {
             return known;
         }
         if require_light_queues(&config.get()).is_err() && store.light().get(name).is_none() {
             return None;
         }
-        let perm = match light::lite_topic_of(name) {
+        let perm = match light_queue::lite_topic_of(name) {
             Some((parent, _)) => self.get(parent)?.config.perm,
             None => perm::READ,
         };
@@ -39,8 +39,8 @@ impl TopicTable {
 
     /// Checks that consumers could read a light queue of this name, and keep offsets in it.
     pub(crate) fn check_light_name(&self, name: &str, store: &MessageStore) -> Result<(), BrokerError> {
-        light::validate(name)?;
-        let allowed = if name.contains(BEFORE_LIGHT_GROUP) {
+        light_queue::validate(name)?;
+        let allowed = if name.contains(LIGHT_GROUP_SEPARATOR) {
             "a name without @%LMQ%"
         } else if self.get(name).is_some() || store.find_queue(name, 0).is_some() {
             "a name that no ordinary topic has; delete that topic first"
@@ -59,7 +59,7 @@ impl TopicWriter {
 
     /// Refuses to create a topic that would hide a light queue, or to delete a lite topic.
     pub(super) fn check_not_light(&self, name: &str) -> Result<(), BrokerError> {
-        if light::is_light(name) && self.find(name).is_some_and(|topic| topic.is_light()) {
+        if light_queue::is_light(name) && self.find(name).is_some_and(|topic| topic.is_light()) {
             let allowed = "a name without %LMQ%: a light queue needs no creation, and a lite topic expires";
             return Err(BrokerError::Parameter { name: "topic", value: name.to_owned(), allowed });
         }
@@ -69,10 +69,10 @@ impl TopicWriter {
 
 /// The light queue that a request means, if it has the field `liteTopic` beside its topic.
 pub(crate) fn lite_queue_of(request: &RemotingCommand, parent: &str) -> Result<Option<String>, BrokerError> {
-    let name = request.ext_fields.get(light::LITE_TOPIC_FIELD).filter(|name| !name.is_empty());
+    let name = request.ext_fields.get(light_queue::LITE_TOPIC_FIELD).filter(|name| !name.is_empty());
     let Some(name) = name else { return Ok(None) };
     // The guard has checked the parent, so it must not be able to name another one.
     topic::validate(parent)?;
-    light::validate_lite_topic(name)?;
-    Ok(Some(light::queue_of(parent, name)))
+    light_queue::validate_lite_topic(name)?;
+    Ok(Some(light_queue::queue_of(parent, name)))
 }

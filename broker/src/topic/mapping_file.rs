@@ -17,11 +17,11 @@ use crate::error::BrokerError;
 use crate::state::pretty;
 
 /// The member with the mappings, by topic.
-const MAPPINGS: &str = "topicQueueMappingInfoMap";
+const MAPPINGS_KEY: &str = "topicQueueMappingInfoMap";
 /// The member of `topics.json` with the topics.
-const TOPICS: &str = "topicConfigTable";
+const TOPICS_KEY: &str = "topicConfigTable";
 /// A member that only this broker writes. Its value says nothing.
-const OWN: &str = "writtenByTrireme";
+const TRIREME_MARKER_KEY: &str = "writtenByTrireme";
 
 /// The file of one broker.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct MappingFile {
     path: PathBuf,
     broker: Arc<str>,
     /// RocketMQ cannot open the store of a replica.
-    is_written: bool,
+    should_write: bool,
     writing: Mutex<()>,
 }
 
@@ -41,7 +41,7 @@ impl MappingFile {
             disk: Arc::clone(directory.disk()),
             path,
             broker,
-            is_written: !config.raft.enabled,
+            should_write: !config.raft.enabled,
             writing: Mutex::default(),
         }
     }
@@ -69,24 +69,24 @@ impl MappingFile {
                 Err(source) => Err(BrokerError::MappingFile { path: self.path.clone(), topic, source }),
             }
         };
-        let mappings = members(file.as_ref().and_then(|file| file.get(MAPPINGS)));
+        let mappings = members(file.as_ref().and_then(|file| file.get(MAPPINGS_KEY)));
         if mappings.is_empty() {
             return Ok(BTreeMap::new());
         }
         let topics = read_or_bak(&*self.disk, &self.path.with_file_name("topics.json"), parse).ok().flatten();
-        let Some(topics) = topics.filter(|file| file.get(TOPICS).is_some()) else {
+        let Some(topics) = topics.filter(|file| file.get(TOPICS_KEY).is_some()) else {
             return mappings.iter().map(read).collect();
         };
         // Topics that were written after our own file have their mappings in them. A slave does not keep the file up to date.
-        let is_own = file.as_ref().is_some_and(|file| file.get(OWN).is_some());
+        let is_own = file.as_ref().is_some_and(|file| file.get(TRIREME_MARKER_KEY).is_some());
         if is_own && file.as_ref().map(version_of) < Some(version_of(&topics)) {
             return Ok(BTreeMap::new());
         }
         // A mapping means nothing without its topic.
-        let config = |topic: &str| topics.get(TOPICS)?.get(topic);
+        let config = |topic: &str| topics.get(TOPICS_KEY)?.get(topic);
         let known = mappings.iter().filter(|(topic, _)| topic.as_str().and_then(config).is_some());
         let mut mappings: BTreeMap<_, _> = known.map(read).collect::<Result<_, _>>()?;
-        if let Some(topics) = topics.get(TOPICS).filter(|_| !is_own) {
+        if let Some(topics) = topics.get(TOPICS_KEY).filter(|_| !is_own) {
             convert(&mut mappings, topics);
         }
         Ok(mappings)
@@ -95,7 +95,7 @@ impl MappingFile {
     /// Writes the mappings of these topics, if there are or were any. This broker does not depend on the file, so a failure is
     /// only logged.
     pub(crate) fn write(&self, topics: &TopicTable) {
-        if !self.is_written {
+        if !self.should_write {
             return;
         }
         let text = |text: &str| Value::String(text.to_owned());
@@ -114,8 +114,8 @@ impl MappingFile {
         let version = json::parse(&version).expect("this broker wrote it");
         let file = Value::Object(vec![
             (text("dataVersion"), version),
-            (text(OWN), Value::Bool(true)),
-            (text(MAPPINGS), Value::Object(details)),
+            (text(TRIREME_MARKER_KEY), Value::Bool(true)),
+            (text(MAPPINGS_KEY), Value::Object(details)),
         ]);
         if let Err(error) = replace_file(&*self.disk, &self.path, &pretty(&file.to_json())) {
             tracing::warn!(%error, "the static topics were not written for RocketMQ; the next start tries again");

@@ -10,23 +10,23 @@ use std::time::Duration;
 use runtime::watch;
 
 /// How long an answer waits until the name servers know a new topic; they know it 30 s later at the latest.
-const REGISTERED_WITHIN: Duration = Duration::from_millis(1_500);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A request for a registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Ticket(u64);
+pub(crate) struct RegistrationTicket(u64);
 
 #[derive(Debug, Clone, Copy)]
-struct Server {
-    done: u64,
-    is_answering: bool,
+struct NameServerState {
+    completed_ticket: u64,
+    is_responsive: bool,
 }
 
 /// The registrations of one broker at all its name servers.
 #[derive(Debug)]
 pub(crate) struct RegistrationBarrier {
-    drawn: watch::Sender<u64>,
-    servers: watch::Sender<BTreeMap<String, Server>>,
+    last_ticket: watch::Sender<u64>,
+    servers: watch::Sender<BTreeMap<String, NameServerState>>,
     is_withdrawn: AtomicBool,
     is_name_taken: AtomicBool,
     awaits_first_message: AtomicBool,
@@ -37,7 +37,7 @@ impl RegistrationBarrier {
     /// A barrier for these name servers.
     pub(crate) fn new(servers: &[String]) -> Self {
         let barrier = Self {
-            drawn: watch::Sender::new(0),
+            last_ticket: watch::Sender::new(0),
             servers: watch::Sender::new(BTreeMap::new()),
             is_withdrawn: AtomicBool::new(false),
             is_name_taken: AtomicBool::new(false),
@@ -53,24 +53,26 @@ impl RegistrationBarrier {
         self.servers.send_if_modified(|servers| {
             servers.retain(|name, _| names.contains(name));
             for name in names {
-                servers.entry(name.clone()).or_insert(Server { done: 0, is_answering: true });
+                servers
+                    .entry(name.clone())
+                    .or_insert(NameServerState { completed_ticket: 0, is_responsive: true });
             }
             true
         });
     }
 
     /// The name servers that have answered their last registration; `None` if there are some, and none has.
-    pub(crate) fn answering(&self) -> Option<Vec<String>> {
+    pub(crate) fn responsive_servers(&self) -> Option<Vec<String>> {
         let servers = self.servers.borrow();
-        let answering: Vec<String> =
-            servers.iter().filter(|(_, server)| server.is_answering).map(|(name, _)| name.clone()).collect();
-        (servers.is_empty() || !answering.is_empty()).then_some(answering)
+        let responsive: Vec<String> =
+            servers.iter().filter(|(_, server)| server.is_responsive).map(|(name, _)| name.clone()).collect();
+        (servers.is_empty() || !responsive.is_empty()).then_some(responsive)
     }
 
     /// Registers without the group's address from now on. Name servers show that only while every replica registers it.
     pub(crate) fn withdraw_group_address(&self) {
         self.is_withdrawn.store(true, SeqCst);
-        self.ask();
+        self.request();
     }
 
     /// Whether registrations leave out the group's address.
@@ -104,63 +106,63 @@ impl RegistrationBarrier {
     }
 
     /// Called for every message, in the order of the commit log, with the position after it.
-    pub(crate) fn note_message(&self, end: u64) {
+    pub(crate) fn on_message(&self, end: u64) {
         if self.awaits_first_message() {
             // Store the position first: a registration that sees the flag cleared must report the message.
             self.first_message_end.store(end, SeqCst);
             self.awaits_first_message.store(false, SeqCst);
-            self.ask();
+            self.request();
         }
     }
 
     /// Requests a registration soon.
-    pub(crate) fn ask(&self) {
-        self.draw();
+    pub(crate) fn request(&self) {
+        self.issue_ticket();
     }
 
     /// Registers, and returns when all answering name servers have answered.
     pub(crate) async fn register(&self) {
-        if !self.register_within(REGISTERED_WITHIN).await {
+        if !self.register_with_timeout(REGISTRATION_TIMEOUT).await {
             tracing::debug!("registration at a name server is slow; continuing without it");
         }
     }
 
     /// The same with another timeout; false when that takes too long.
-    pub(crate) async fn register_within(&self, within: Duration) -> bool {
-        let ticket = self.draw();
+    pub(crate) async fn register_with_timeout(&self, timeout: Duration) -> bool {
+        let ticket = self.issue_ticket();
         let mut servers = self.servers.subscribe();
-        let is_done = |servers: &BTreeMap<String, Server>| {
-            servers.values().all(|server| !server.is_answering || server.done >= ticket.0)
+        let is_done = |servers: &BTreeMap<String, NameServerState>| {
+            servers.values().all(|server| !server.is_responsive || server.completed_ticket >= ticket.0)
         };
-        tokio::time::timeout(within, servers.wait_for(is_done)).await.is_ok()
+        tokio::time::timeout(timeout, servers.wait_for(is_done)).await.is_ok()
     }
 
-    fn draw(&self) -> Ticket {
-        let mut ticket = Ticket(0);
-        self.drawn.send_if_modified(|drawn| {
-            *drawn += 1;
-            ticket = Ticket(*drawn);
+    fn issue_ticket(&self) -> RegistrationTicket {
+        let mut ticket = RegistrationTicket(0);
+        self.last_ticket.send_if_modified(|last_ticket| {
+            *last_ticket += 1;
+            ticket = RegistrationTicket(*last_ticket);
             true
         });
         ticket
     }
 
     /// Notifies of requested registrations.
-    pub(crate) fn wishes(&self) -> watch::Receiver<u64> {
-        self.drawn.subscribe()
+    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
+        self.last_ticket.subscribe()
     }
 
     /// Begins a registration, which serves all tickets drawn so far.
-    pub(crate) fn begin(&self) -> Ticket {
-        Ticket(*self.drawn.borrow())
+    pub(crate) fn start_registration(&self) -> RegistrationTicket {
+        RegistrationTicket(*self.last_ticket.borrow())
     }
 
     /// Ends the registration at one server that began with this ticket.
-    pub(crate) fn end(&self, server: &str, begun: Ticket, is_answering: bool) {
+    pub(crate) fn finish_registration(&self, server: &str, ticket: RegistrationTicket, is_responsive: bool) {
         self.servers.send_if_modified(|servers| {
             let Some(state) = servers.get_mut(server) else { return false };
-            state.done = state.done.max(begun.0);
-            state.is_answering = is_answering;
+            state.completed_ticket = state.completed_ticket.max(ticket.0);
+            state.is_responsive = is_responsive;
             true
         });
     }
@@ -177,38 +179,38 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
 
     #[tokio::test(start_paused = true)]
-    async fn a_registration_serves_the_tickets_drawn_before_it_began_and_no_others() {
+    async fn a_registration_serves_only_the_tickets_issued_before_it_started() {
         let barrier = RegistrationBarrier::new(&["a".to_owned()]);
-        let mut early = pin!(barrier.register_within(LONG));
+        let mut early = pin!(barrier.register_with_timeout(LONG));
         assert_eq!(early.as_mut().now_or_never(), None);
-        let begun = barrier.begin();
-        let mut late = pin!(barrier.register_within(LONG));
+        let ticket = barrier.start_registration();
+        let mut late = pin!(barrier.register_with_timeout(LONG));
         assert_eq!(late.as_mut().now_or_never(), None);
-        barrier.end("a", begun, true);
+        barrier.finish_registration("a", ticket, true);
         assert_eq!(early.now_or_never(), Some(true));
         assert_eq!(late.as_mut().now_or_never(), None);
-        barrier.end("a", barrier.begin(), true);
+        barrier.finish_registration("a", barrier.start_registration(), true);
         assert_eq!(late.now_or_never(), Some(true));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn every_answering_server_is_waited_for_and_no_other() {
+    async fn only_responsive_servers_are_waited_for() {
         let barrier = RegistrationBarrier::new(&["a".to_owned(), "b".to_owned()]);
-        let mut first = pin!(barrier.register_within(LONG));
+        let mut first = pin!(barrier.register_with_timeout(LONG));
         assert_eq!(first.as_mut().now_or_never(), None);
-        barrier.end("a", barrier.begin(), true);
+        barrier.finish_registration("a", barrier.start_registration(), true);
         assert_eq!(first.as_mut().now_or_never(), None);
-        barrier.end("b", barrier.begin(), false);
+        barrier.finish_registration("b", barrier.start_registration(), false);
         assert_eq!(first.now_or_never(), Some(true));
-        let mut next = pin!(barrier.register_within(LONG));
+        let mut next = pin!(barrier.register_with_timeout(LONG));
         assert_eq!(next.as_mut().now_or_never(), None);
-        barrier.end("a", barrier.begin(), true);
+        barrier.finish_registration("a", barrier.start_registration(), true);
         assert_eq!(next.now_or_never(), Some(true));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_wait_ends_without_name_servers_and_after_its_timeout() {
-        assert!(RegistrationBarrier::new(&[]).register_within(LONG).await);
-        assert!(!RegistrationBarrier::new(&["a".to_owned()]).register_within(LONG).await);
+        assert!(RegistrationBarrier::new(&[]).register_with_timeout(LONG).await);
+        assert!(!RegistrationBarrier::new(&["a".to_owned()]).register_with_timeout(LONG).await);
     }
 }

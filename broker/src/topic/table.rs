@@ -13,7 +13,7 @@ use protocol::body::{
 };
 use protocol::json::Json;
 use protocol::topic::MESSAGE_TYPE;
-use protocol::{RemotingCommand, RequestCode, light, perm, topic};
+use protocol::{RemotingCommand, RequestCode, light_queue, perm, topic};
 use serde::{Deserialize, Serialize};
 
 use super::attributes::dedup_window_ms;
@@ -22,8 +22,8 @@ use crate::config::queue_mapping::{QueueMapping, reads_logical_queue};
 use crate::config::topic_attributes::expiration_minutes;
 use crate::error::BrokerError;
 use crate::state::{
-    Change, Effect, Keep, Stamp, StateError, Table, TableFile, TableId, as_text, decode, next_version,
-    pretty, read_file,
+    Change, ChangeStamp, Effect, Persistence, StateError, Table, TableFile, TableId, as_text, decode,
+    next_version, pretty, read_file,
 };
 use crate::stats::PutCounters;
 
@@ -43,7 +43,7 @@ pub(crate) enum TopicChange {
     Put {
         #[serde(with = "as_text")]
         configs: Vec<TopicConfig>,
-        stamp: Stamp,
+        stamp: ChangeStamp,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         limit: Option<usize>,
     },
@@ -51,12 +51,12 @@ pub(crate) enum TopicChange {
     Create {
         #[serde(with = "as_text")]
         configs: Vec<TopicConfig>,
-        stamp: Stamp,
+        stamp: ChangeStamp,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         limit: Option<usize>,
     },
     /// Deletes a topic and its queues.
-    Delete { topic: String, stamp: Stamp },
+    Delete { topic: String, stamp: ChangeStamp },
 }
 
 impl From<TopicChange> for Change {
@@ -103,9 +103,9 @@ impl Topic {
     }
 
     /// Its name in statistics. Lite topics count for their parent, and all other light queues share one name.
-    pub(crate) fn counted_as(&self) -> &str {
+    pub(crate) fn stats_name(&self) -> &str {
         match self.is_light {
-            true => light::lite_topic_of(self.name()).map_or(topic::LMQ_PREFIX, |(parent, _)| parent),
+            true => light_queue::lite_topic_of(self.name()).map_or(topic::LMQ_PREFIX, |(parent, _)| parent),
             false => self.name(),
         }
     }
@@ -117,7 +117,7 @@ impl Topic {
 
     /// The attribute `lite.topic.expiration`; -1 if it has none. With 0 or less its lite topics never expire.
     pub(crate) fn lite_expiration_minutes(&self) -> i64 {
-        let value = self.config.attributes.get(light::EXPIRATION);
+        let value = self.config.attributes.get(light_queue::EXPIRATION);
         value.and_then(|value| expiration_minutes(value)).unwrap_or(-1)
     }
 
@@ -148,7 +148,7 @@ impl Topic {
 
     /// This queue, or the one that replaces it after the topic has shrunk. A queue that only readers still have is about to be
     /// removed. Consumers of a static topic read its queues whatever these numbers are.
-    pub(crate) fn remaining_queue(&self, queue: u32) -> u32 {
+    pub(crate) fn surviving_queue(&self, queue: u32) -> u32 {
         let counts = [self.read_queues(), self.write_queues()].into_iter();
         match counts.filter(|count| *count > 0 && self.mapping.is_none()).min() {
             Some(count) if self.has_priorities() => queue.min(count - 1),
@@ -203,7 +203,7 @@ fn queues(configured: i32) -> u32 {
 
 /// The topics at one moment. A copy shares them.
 #[derive(Debug, Clone, Default)]
-pub struct Topics {
+pub struct TopicMap {
     topics: HashMap<Box<str>, Arc<Topic>>,
     version: DataVersion,
     /// Counts the topics that this process has added or replaced.
@@ -212,7 +212,7 @@ pub struct Topics {
     recent: VecDeque<Box<str>>,
 }
 
-impl Topics {
+impl TopicMap {
     /// A topic.
     pub fn get(&self, name: &str) -> Option<&Arc<Topic>> {
         self.topics.get(name)
@@ -256,14 +256,16 @@ impl Topics {
     }
 
     fn apply(&mut self, change: &TopicChange, own_limit: usize) {
-        let decided =
+        let effective_limit =
             |limit: &Option<usize>| limit.filter(|_| !planted(Bug::LocalLimitDecides)).unwrap_or(own_limit);
         match change {
-            TopicChange::Put { configs, stamp, limit } => self.put(configs.iter(), decided(limit), *stamp),
+            TopicChange::Put { configs, stamp, limit } => {
+                self.put(configs.iter(), effective_limit(limit), *stamp)
+            }
             TopicChange::Create { configs, stamp, limit } => {
                 let missing: Vec<_> =
                     configs.iter().filter(|config| self.get(&config.topic_name).is_none()).collect();
-                self.put(missing.into_iter(), decided(limit), *stamp);
+                self.put(missing.into_iter(), effective_limit(limit), *stamp);
             }
             TopicChange::Delete { topic, stamp } => {
                 if self.topics.remove(topic.as_str()).is_some() {
@@ -274,7 +276,7 @@ impl Topics {
     }
 
     /// Adds or replaces topics; beyond `limit`, new ones are ignored.
-    fn put<'a>(&mut self, configs: impl Iterator<Item = &'a TopicConfig>, limit: usize, stamp: Stamp) {
+    fn put<'a>(&mut self, configs: impl Iterator<Item = &'a TopicConfig>, limit: usize, stamp: ChangeStamp) {
         let mut is_changed = false;
         for config in configs {
             let known = self.topics.get(config.topic_name.as_str());
@@ -296,7 +298,7 @@ impl Topics {
     }
 }
 
-impl From<TopicConfigSerializeWrapper> for Topics {
+impl From<TopicConfigSerializeWrapper> for TopicMap {
     fn from(body: TopicConfigSerializeWrapper) -> Self {
         let entry = |config: TopicConfig| (config.topic_name.as_str().into(), Arc::new(Topic::new(config)));
         Self {
@@ -310,10 +312,10 @@ impl From<TopicConfigSerializeWrapper> for Topics {
 /// The topics of one broker.
 #[derive(Debug)]
 pub struct TopicTable {
-    topics: RwLock<Topics>,
+    topics: RwLock<TopicMap>,
     limit: usize,
     /// The static topics of RocketMQ's file, until `topics.json` is loaded.
-    mappings_of_store: Mutex<BTreeMap<String, QueueMapping>>,
+    imported_mappings: Mutex<BTreeMap<String, QueueMapping>>,
 }
 
 impl TopicTable {
@@ -324,11 +326,11 @@ impl TopicTable {
 
     /// The same for a store with these static topics.
     pub(crate) fn with_mappings(limit: usize, mappings: BTreeMap<String, QueueMapping>) -> Self {
-        Self { topics: RwLock::default(), limit, mappings_of_store: Mutex::new(mappings) }
+        Self { topics: RwLock::default(), limit, imported_mappings: Mutex::new(mappings) }
     }
 
     /// The queue that a request to read, or about offsets, means by this id.
-    pub(crate) fn queue_of(
+    pub(crate) fn resolve_queue(
         &self,
         request: &RemotingCommand,
         topic: &str,
@@ -344,7 +346,7 @@ impl TopicTable {
     }
 
     /// All topics, as long as the guard is held.
-    pub fn read(&self) -> RwLockReadGuard<'_, Topics> {
+    pub fn read(&self) -> RwLockReadGuard<'_, TopicMap> {
         self.topics.read()
     }
 
@@ -357,7 +359,7 @@ impl TopicTable {
     fn replace(&self, body: TopicConfigSerializeWrapper) -> bool {
         let mut topics = self.topics.write();
         let differs = topics.version != body.data_version;
-        *topics = Topics { revision: topics.revision + 1, ..body.into() };
+        *topics = TopicMap { revision: topics.revision + 1, ..body.into() };
         differs
     }
 }
@@ -419,8 +421,8 @@ impl TableFile for TopicTable {
         Some(RequestCode::GetAllTopicConfig)
     }
 
-    fn keep(&self) -> Keep {
-        Keep::BeforeSeen
+    fn persistence(&self) -> Persistence {
+        Persistence::WriteAhead
     }
 
     fn text_after(&self, changes: &[&[u8]]) -> Result<Option<Vec<u8>>, StateError> {
@@ -436,14 +438,14 @@ impl TableFile for TopicTable {
         pretty(&self.snapshot())
     }
 
-    fn changes(&self) -> u64 {
+    fn revision(&self) -> u64 {
         self.topics.read().version.counter.unsigned_abs()
     }
 
     fn load(&self, text: &[u8]) -> Result<bool, StateError> {
         let body: TopicConfigAndMappingSerializeWrapper = read_file(TABLE, text)?;
         let (mut topic_config_table, data_version) = (body.topic_config_table, body.data_version);
-        let mut mappings = std::mem::take(&mut *self.mappings_of_store.lock());
+        let mut mappings = std::mem::take(&mut *self.imported_mappings.lock());
         // A master of RocketMQ sends its static topics beside the others.
         for (topic, detail) in body.topic_queue_mapping_detail_map {
             match QueueMapping::from_detail(&detail) {
@@ -466,7 +468,7 @@ impl TableFile for TopicTable {
             [json_file::invalid_message_types(text), json_file::null_numbers::<TopicConfig>(text)]
                 .iter()
                 .flatten()
-                .for_each(|mistake| tracing::warn!("topics.json: {mistake}"));
+                .for_each(|problem| tracing::warn!("topics.json: {problem}"));
         }
         Ok(differs)
     }
@@ -476,7 +478,7 @@ impl TableFile for TopicTable {
 mod tests {
     use super::*;
 
-    const STAMP: Stamp = Stamp { at_ms: 5, term: 2 };
+    const STAMP: ChangeStamp = ChangeStamp { at_ms: 5, term: 2 };
 
     fn apply(table: &TopicTable, change: TopicChange) -> Vec<Effect> {
         table.apply(&Change::from(change).bytes).unwrap()
@@ -504,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_of_queues_that_no_topic_can_have_is_not_believed() {
+    fn an_impossible_queue_count_is_clamped() {
         let table = TopicTable::new(10);
         apply(&table, put(&["T"], i32::MAX));
         assert_eq!(table.get("T").map(|topic| topic.queues()), Some(65_536));
@@ -513,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_is_made_by_the_way_does_not_take_the_place_of_an_administrators() {
+    fn an_auto_created_topic_does_not_replace_an_administrators() {
         let table = TopicTable::new(10);
         apply(&table, put(&["T"], 8));
         let configs = vec![TopicConfig::new("T", 1, 1, 6), TopicConfig::new("U", 1, 1, 6)];
@@ -533,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_stops_at_its_limit_but_known_topics_still_change() {
+    fn the_table_stops_at_its_limit_but_existing_topics_still_change() {
         let table = TopicTable::new(2);
         apply(&table, put(&["A", "B", "C"], 1));
         assert_eq!(table.read().len(), 2);
@@ -543,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_written_as_it_will_be_and_only_when_something_changes() {
+    fn the_file_is_written_ahead_and_only_when_something_changes() {
         let table = TopicTable::new(10);
         let change = Change::from(put(&["T"], 4));
         let text = table.text_after(&[&change.bytes]).unwrap().expect("something changes");

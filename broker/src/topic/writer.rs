@@ -17,14 +17,14 @@ use crate::config::LiveConfig;
 use crate::config::queue_mapping::{self, MappingError, QueueMapping};
 use crate::consumer_offset::{OffsetChange, OffsetTable};
 use crate::error::BrokerError;
-use crate::log::{BrokerLog, Creations, change, fence, stamp_now};
+use crate::log::{BrokerLog, PendingCreations, commit_changes, fence, stamp_now};
 use crate::request::signed;
-use crate::state::{Change, Stamp, TableId};
+use crate::state::{Change, ChangeStamp, TableId};
 
 /// Every permission bit.
 const PERM_MAX: i32 = 15;
 /// The most start offsets that are applied at a time. Sends wait meanwhile.
-const OFFSETS_AT_ONCE_MAX: usize = 16_384;
+const OFFSET_BATCH_MAX: usize = 16_384;
 /// More new queues are probably a typing error, which must not fill the table of offsets.
 const NEW_QUEUES_MAX: usize = 1_024;
 
@@ -34,7 +34,7 @@ pub(crate) struct TopicWriter {
     pub(crate) table: Arc<TopicTable>,
     pub(crate) offsets: Arc<OffsetTable>,
     pub(crate) log: Arc<dyn BrokerLog>,
-    pub(crate) creations: Creations,
+    pub(crate) creations: PendingCreations,
     pub(crate) store: Arc<MessageStore>,
     pub(crate) registration: Arc<RegistrationBarrier>,
     pub(crate) mapping_file: Arc<MappingFile>,
@@ -43,7 +43,7 @@ pub(crate) struct TopicWriter {
 }
 
 impl TopicWriter {
-    fn stamp(&self) -> Stamp {
+    fn stamp(&self) -> ChangeStamp {
         stamp_now(&*self.log, &self.runtime)
     }
 
@@ -52,40 +52,40 @@ impl TopicWriter {
         configs.iter().try_for_each(|config| self.check(config))?;
         let names: Vec<String> = configs.iter().map(|config| config.topic_name.clone()).collect();
         if names.iter().any(|name| self.table.get(name).is_some()) {
-            // The log may hold a deletion that is not in force yet, and old offsets behind it: `remains_of` has to see that.
+            // The log may hold a deletion that is not in force yet, and old offsets behind it: `stale_offset_removals` has to see that.
             fence(&*self.log).await?;
-            if self.log.is_leader() && self.note_added_queues(&configs).await? {
+            if self.log.is_leader() && self.init_added_queues(&configs).await? {
                 // The offsets are durable before the queues exist.
-                self.keep_noted_offsets().await?;
+                self.persist_offsets().await?;
             }
         }
         if !configs.is_empty() {
-            let mut changes = self.remains_of(&configs);
+            let mut changes = self.stale_offset_removals(&configs);
             changes.push(
                 TopicChange::Put { configs, stamp: self.stamp(), limit: Some(self.table.limit()) }.into(),
             );
-            change(&*self.log, &changes).await?;
+            commit_changes(&*self.log, &changes).await?;
             self.registration.register().await;
         }
         // A full table ignores new topics.
         names
             .iter()
             .find(|name| self.table.get(name).is_none())
-            .map_or(Ok(()), |name| Err(self.missing(name)))
+            .map_or(Ok(()), |name| Err(self.missing_topic_error(name)))
     }
 
     /// Lets the groups that consume these topics begin each added queue at its first message. A client would begin at its end, and
     /// skip what was sent before it learned of the queue. Returns whether an offset was noted.
-    async fn note_added_queues(&self, configs: &[TopicConfig]) -> Result<bool, BrokerError> {
-        let mut noted = 0;
+    async fn init_added_queues(&self, configs: &[TopicConfig]) -> Result<bool, BrokerError> {
+        let mut buffered = 0;
         for TopicConfig { topic_name: name, read_queue_nums, .. } in configs {
-            let Some(known) = self.table.get(name) else { continue };
-            let added = known.read_queues()..u32::try_from(*read_queue_nums).unwrap_or(0);
+            let Some(existing) = self.table.get(name) else { continue };
+            let added = existing.read_queues()..u32::try_from(*read_queue_nums).unwrap_or(0);
             if added.is_empty() {
                 continue;
             }
             let groups = self.offsets.groups_of(name);
-            if !self.has_room(noted + groups.len() * added.len(), added.len()) {
+            if !self.can_init_offsets(buffered + groups.len() * added.len(), added.len()) {
                 tracing::warn!(
                     topic = %name, groups = groups.len(), added = added.len(),
                     "too many groups and added queues to store their offsets; a group that is down now may begin an added queue at \
@@ -95,46 +95,46 @@ impl TopicWriter {
             }
             for group in &groups {
                 for queue in added.clone() {
-                    self.note_start_offset(group, name, queue, &mut noted).await?;
+                    self.buffer_start_offset(group, name, queue, &mut buffered).await?;
                 }
             }
         }
-        Ok(noted > 0)
+        Ok(buffered > 0)
     }
 
     /// Whether groups may get so many offsets without asking for them, in so many new queues of one topic.
-    pub(crate) fn has_room(&self, offsets: usize, queues: usize) -> bool {
-        offsets <= OFFSETS_AT_ONCE_MAX || (queues <= NEW_QUEUES_MAX && offsets <= self.offsets.spare_room())
+    pub(crate) fn can_init_offsets(&self, offsets: usize, queues: usize) -> bool {
+        offsets <= OFFSET_BATCH_MAX || (queues <= NEW_QUEUES_MAX && offsets <= self.offsets.spare_capacity())
     }
 
     /// Gives groups the first offset of each queue of these topics in which they have none. Returns when the offsets are durable.
     pub(crate) async fn init_offsets(&self, groups: &GroupsByTopic) -> Result<(), BrokerError> {
-        let mut noted = 0;
+        let mut buffered = 0;
         for (name, groups) in groups {
             let topic =
                 self.table.get(name).ok_or_else(|| BrokerError::AdminTopicUnknown { topic: name.clone() })?;
             for group in groups {
                 topic::validate_group(group)?;
                 for queue in 0..topic.queues() {
-                    self.offsets.check_room(group, name, queue)?;
-                    self.note_start_offset(group, name, queue, &mut noted).await?;
+                    self.offsets.check_capacity(group, name, queue)?;
+                    self.buffer_start_offset(group, name, queue, &mut buffered).await?;
                 }
             }
         }
-        self.keep_noted_offsets().await
+        self.persist_offsets().await
     }
 
     /// Notes the first offset of a queue for a group that has none there. `noted` counts the offsets of one request.
-    async fn note_start_offset(
+    async fn buffer_start_offset(
         &self,
         group: &str,
         topic: &str,
         queue: u32,
-        noted: &mut usize,
+        buffered: &mut usize,
     ) -> Result<(), BrokerError> {
-        self.offsets.note_first(group, topic, queue, signed(self.store.min_offset(topic, queue)));
-        *noted += 1;
-        if noted.is_multiple_of(OFFSETS_AT_ONCE_MAX) {
+        self.offsets.buffer_if_absent(group, topic, queue, signed(self.store.min_offset(topic, queue)));
+        *buffered += 1;
+        if buffered.is_multiple_of(OFFSET_BATCH_MAX) {
             fence(&*self.log).await?;
             // A master's fence does not wait, and other requests need this thread too.
             remoting::event_loop_tick::yield_now().await;
@@ -142,10 +142,10 @@ impl TopicWriter {
         Ok(())
     }
 
-    async fn keep_noted_offsets(&self) -> Result<(), BrokerError> {
+    async fn persist_offsets(&self) -> Result<(), BrokerError> {
         fence(&*self.log).await?;
         let log = Arc::clone(&self.log);
-        self.runtime.blocking(move || log.write_tables(&[TableId::ConsumerOffsets])).await?;
+        self.runtime.run_blocking(move || log.write_tables(&[TableId::ConsumerOffsets])).await?;
         Ok(())
     }
 
@@ -157,19 +157,19 @@ impl TopicWriter {
         is_forced: bool,
     ) -> Result<(), BrokerError> {
         fence(&*self.log).await?;
-        let known = self.table.get(&config.topic_name);
+        let existing = self.table.get(&config.topic_name);
         let count = || self.table.read().iter().filter(|topic| topic.mapping().is_some()).count();
         let queues = config.read_queue_nums.max(config.write_queue_nums);
-        let mapping = match known.as_ref().and_then(|topic| topic.mapping()) {
+        let mapping = match existing.as_ref().and_then(|topic| topic.mapping()) {
             _ if mapping.queues.values().any(|physical| *physical >= queues) => {
                 Err(MappingError::Malformed("queueId"))
             }
-            Some(known) => mapping.after(known, is_forced),
+            Some(existing) => mapping.after(existing, is_forced),
             None if count() >= queue_mapping::TOPICS_MAX => Err(MappingError::Topics),
             None => Ok(mapping),
         };
         let mapping = mapping.map_err(|source| BrokerError::static_topic(&config.topic_name, source))?;
-        config.attributes = known.map(|topic| topic.config.attributes.clone()).unwrap_or_default();
+        config.attributes = existing.map(|topic| topic.config.attributes.clone()).unwrap_or_default();
         mapping.put_into(&mut config);
         self.put(vec![config]).await?;
         self.write_mapping_file().await;
@@ -179,7 +179,7 @@ impl TopicWriter {
     /// Brings RocketMQ's file of static topics up to date.
     async fn write_mapping_file(&self) {
         let (file, topics) = (Arc::clone(&self.mapping_file), Arc::clone(&self.table));
-        self.runtime.blocking(move || file.write(&topics)).await;
+        self.runtime.run_blocking(move || file.write(&topics)).await;
     }
 
     /// Creates the topics that are missing; returns when the name servers know them.
@@ -191,7 +191,7 @@ impl TopicWriter {
         configs.iter().try_for_each(|config| self.check_not_light(&config.topic_name))?;
         let names = configs.iter().map(|config| config.topic_name.clone()).collect();
         let changes = || {
-            let mut changes = self.remains_of(&configs);
+            let mut changes = self.stale_offset_removals(&configs);
             let limit = Some(self.table.limit());
             changes.push(TopicChange::Create { configs, stamp: self.stamp(), limit }.into());
             changes
@@ -208,7 +208,7 @@ impl TopicWriter {
             return Ok(topic);
         }
         self.create(vec![config]).await?;
-        self.table.get(&name).ok_or_else(|| self.missing(&name))
+        self.table.get(&name).ok_or_else(|| self.missing_topic_error(&name))
     }
 
     /// Checks that an administrator may delete a topic of this name.
@@ -232,11 +232,11 @@ impl TopicWriter {
     ) -> Result<(), BrokerError> {
         self.check_deletion(name)?;
         let was_static = self.table.get(name).is_some_and(|topic| topic.mapping().is_some());
-        let deletion = self.deletion(name);
-        change(&*self.log, &deletion).await?;
+        let deletion = self.deletion_changes(name);
+        commit_changes(&*self.log, &deletion).await?;
         fence(&*self.log).await?;
         let purged = purge.await;
-        change(&*self.log, &deletion).await?;
+        commit_changes(&*self.log, &deletion).await?;
         if was_static {
             self.write_mapping_file().await;
         }
@@ -248,10 +248,10 @@ impl TopicWriter {
     pub(crate) async fn delete_unused(&self) -> Result<Vec<String>, BrokerError> {
         let mut unused: Vec<String> = self.store.topics().iter().map(|name| name.to_string()).collect();
         // The records of expiries decide where new light queues begin and what is purged, and the copies wait for their redelivery.
-        let kept = [protocol::light::EXPIRY_TOPIC, protocol::topic::POP_COPIES];
-        unused.retain(|name| self.table.get(name).is_none() && !kept.contains(&name.as_str()));
+        let retained = [protocol::light_queue::EXPIRY_TOPIC, protocol::topic::POP_COPIES];
+        unused.retain(|name| self.table.get(name).is_none() && !retained.contains(&name.as_str()));
         for name in &unused {
-            change(&*self.log, &self.deletion(name)).await?;
+            commit_changes(&*self.log, &self.deletion_changes(name)).await?;
         }
         Ok(unused)
     }
@@ -260,7 +260,7 @@ impl TopicWriter {
     /// that the log got after the first deletion, and new messages below them would reach no consumer. Messages that were in
     /// flight then may have recreated the queues. Only a classic broker can have the queues and offsets of a live topic without its
     /// configuration: a slave that has taken over.
-    fn remains_of(&self, configs: &[TopicConfig]) -> Vec<Change> {
+    fn stale_offset_removals(&self, configs: &[TopicConfig]) -> Vec<Change> {
         let is_replica = self.log.has_peers() && !planted(Bug::OffsetOutlivesTopic);
         let is_new =
             |name: &String| self.table.get(name).is_none() && (is_replica || !self.store.has_topic(name));
@@ -268,7 +268,7 @@ impl TopicWriter {
         names.map(|topic| OffsetChange::RemoveTopic { topic }.into()).collect()
     }
 
-    fn deletion(&self, name: &str) -> [Change; 2] {
+    fn deletion_changes(&self, name: &str) -> [Change; 2] {
         let topic = name.to_owned();
         [
             TopicChange::Delete { topic: topic.clone(), stamp: self.stamp() }.into(),
@@ -317,10 +317,10 @@ impl TopicWriter {
         Ok(())
     }
 
-    fn missing(&self, topic: &str) -> BrokerError {
+    fn missing_topic_error(&self, topic: &str) -> BrokerError {
         let max = self.table.limit();
         match self.table.read().len() >= max {
-            true => BrokerError::TableFull { what: "topics", max },
+            true => BrokerError::LimitReached { what: "topics", max },
             false => BrokerError::TopicUnknown { topic: topic.to_owned() },
         }
     }

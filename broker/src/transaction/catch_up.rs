@@ -10,63 +10,63 @@ use std::sync::Arc;
 use protocol::message::MessageView;
 use protocol::topic;
 use roaring::RoaringTreemap;
-use store::{Boundary, ConsumeQueue, MessageStore, StoreError};
+use store::{ConsumeQueue, MessageStore, StoreError, TimeBoundary};
 
-use super::java::{GIVEN_UP_WITHIN_MS, GROUP, identity, is_copy};
+use super::java::{GROUP, JAVA_CHECK_WINDOW_MS, identity, is_copy};
 use super::op_message;
 use super::table::TransactionTable;
 use crate::consumer_offset::OffsetTable;
-use crate::log::{OperationError, StoreOrigin};
+use crate::log::{OperationError, StoreKind};
 use crate::request::unsigned;
 
 /// A table that is this much older than the log is outdated: a Java broker has used the store since, and its records say more.
-const OWN_BYTES_MAX: u64 = 4 << 30;
+const TABLE_LAG_BYTES_MAX: u64 = 4 << 30;
 /// Java lists ended transactions within 3 s (`transactionOpBatchInterval`); this much is read again.
-const LISTED_WITHIN_MS: i64 = 10_000;
+const OP_LIST_DELAY_MAX_MS: i64 = 10_000;
 
 /// Brings the table up to the log of a store that was just opened.
 pub(crate) fn catch_up(
     table: &TransactionTable,
     store: &Arc<MessageStore>,
     offsets: &OffsetTable,
-    origin: StoreOrigin,
+    origin: StoreKind,
 ) -> Result<(), OperationError> {
     table.attach(store);
     let end = store.applied();
-    if origin != StoreOrigin::Classic && table.is_in_step() {
-        table.caught_up(end);
+    if origin != StoreKind::Classic && table.is_snapshot_up_to_date() {
+        table.mark_caught_up(end);
         return Ok(());
     }
     let half_queue = store.find_queue(topic::TRANSACTION_HALF, 0).filter(|queue| queue.max_offset() > 0);
     let Some(half_queue) = half_queue else {
-        table.with_halves(|halves| halves.cut(0));
-        table.caught_up(end);
+        table.with_half_messages(|half_messages| half_messages.truncate(0));
+        table.mark_caught_up(end);
         return Ok(());
     };
-    let mut reading = Reading { table, store, half_queue, ended: RoaringTreemap::new() };
+    let mut reader = CatchUpReader { table, store, half_queue, ended: RoaringTreemap::new() };
     match origin {
-        StoreOrigin::Classic => {
+        StoreKind::Classic => {
             finish_rebuild(store)?;
-            let saved = table.with_halves(|halves| halves.clone());
-            let mut read = reading.read_classic(offsets, end);
+            let saved = table.with_half_messages(|half_messages| half_messages.clone());
+            let mut read = reader.read_classic(offsets, end);
             // Damage in the middle of a queue shows only when it is read, and there are two queues.
             for _ in 0..2 {
-                if let Err(OperationError::Store(StoreError::QueueDamaged { .. })) = read {
+                if let Err(OperationError::Store(StoreError::QueueCorrupt { .. })) = read {
                     rebuild(store)?;
-                    table.with_halves(|halves| halves.clone_from(&saved));
-                    reading.ended.clear();
-                    read = reading.read_classic(offsets, end);
+                    table.with_half_messages(|half_messages| half_messages.clone_from(&saved));
+                    reader.ended.clear();
+                    read = reader.read_classic(offsets, end);
                 }
             }
             read?;
         }
-        StoreOrigin::Group { classic_until } => {
-            reading.know_half_messages(0, false);
-            reading.read_log(table.followed().max(classic_until))?;
+        StoreKind::Group { classic_until } => {
+            reader.load_half_messages(0, false);
+            reader.read_log(table.applied_position().max(classic_until))?;
         }
     }
-    table.caught_up(end);
-    let open = table.open();
+    table.mark_caught_up(end);
+    let open = table.open_count();
     if open > 0 {
         tracing::info!(open, "open transactions loaded; checking back with their producers");
     }
@@ -89,7 +89,7 @@ fn rebuild(store: &MessageStore) -> Result<(), StoreError> {
     store.rebuild_queues()
 }
 
-struct Reading<'a> {
+struct CatchUpReader<'a> {
     table: &'a TransactionTable,
     store: &'a Arc<MessageStore>,
     half_queue: Arc<ConsumeQueue>,
@@ -97,27 +97,28 @@ struct Reading<'a> {
     ended: RoaringTreemap,
 }
 
-impl Reading<'_> {
+impl CatchUpReader<'_> {
     /// A Java broker may have used the store since we wrote our table.
     fn read_classic(&mut self, offsets: &OffsetTable, end: u64) -> Result<(), OperationError> {
         // Java has ended every half message before this one, or has written it again after it.
         let java_first = offsets.get(GROUP, topic::TRANSACTION_HALF, 0).map_or(0, unsigned);
-        let (max, followed) = (self.half_queue.max_offset(), self.table.followed());
+        let (max, followed) = (self.half_queue.max_offset(), self.table.applied_position());
         let shifts = self.store.shifts_around(&self.half_queue, max).unwrap_or_default();
         if shifts.is_shifted() {
             // Java has taken some of its own lists for those of other half messages. So the log decides about the recent ones.
-            let first = if followed == 0 { shifts.continued(java_first) } else { java_first };
-            let since = self.last_store_time()?.unwrap_or(0) - GIVEN_UP_WITHIN_MS;
-            let recent = self.store.offset_by_time(topic::TRANSACTION_HALF, 0, since, Boundary::Lower)?;
-            self.know_half_messages(first.min(recent).min(max), true);
+            let first = if followed == 0 { shifts.resume_offset(java_first) } else { java_first };
+            let since = self.last_store_time()?.unwrap_or(0) - JAVA_CHECK_WINDOW_MS;
+            let recent = self.store.offset_by_time(topic::TRANSACTION_HALF, 0, since, TimeBoundary::Lower)?;
+            self.load_half_messages(first.min(recent).min(max), true);
             self.read_log(0)?;
             return self.end_copies(0);
         }
-        let seen = self.know_half_messages(java_first.min(max), true);
-        let is_java_s = followed == 0 || end.saturating_sub(followed) > OWN_BYTES_MAX;
-        let from = if is_java_s { followed.max(self.read_new_lists(offsets)?) } else { followed };
+        let known_until = self.load_half_messages(java_first.min(max), true);
+        let is_written_by_java = followed == 0 || end.saturating_sub(followed) > TABLE_LAG_BYTES_MAX;
+        let from =
+            if is_written_by_java { followed.max(self.read_new_op_messages(offsets)?) } else { followed };
         self.read_log(from)?;
-        self.end_copies(seen)
+        self.end_copies(known_until)
     }
 
     fn last_store_time(&self) -> Result<Option<i64>, OperationError> {
@@ -127,24 +128,24 @@ impl Reading<'_> {
 
     /// Marks every half message in the queue from `first` on as open, until the log shows its outcome. Returns the offset before
     /// which the table knew them. A replica does not forget those that have expired on its own disk: its leader decides that.
-    fn know_half_messages(&self, first: u64, is_classic: bool) -> u64 {
+    fn load_half_messages(&self, first: u64, is_classic: bool) -> u64 {
         let (min, max) = (self.half_queue.min_offset(), self.half_queue.max_offset());
-        let seen = self.table.with_halves(|halves| {
+        let known_until = self.table.with_half_messages(|half_messages| {
             // A power cut took the half messages after this.
-            halves.cut(max);
-            let seen = halves.next();
+            half_messages.truncate(max);
+            let known_until = half_messages.next_offset();
             // Half messages that an operator can still resume stay known.
-            if seen == 0 || is_classic {
-                halves.forget_before(if seen == 0 { min.max(first) } else { min });
+            if known_until == 0 || is_classic {
+                half_messages.remove_before(if known_until == 0 { min.max(first) } else { min });
             }
-            halves.arrived(max - 1);
-            seen
+            half_messages.record_arrival(max - 1);
+            known_until
         });
         if is_classic {
             self.park_copied(first);
-            self.table.with_halves(|halves| halves.superseded_before(first));
+            self.table.with_half_messages(|half_messages| half_messages.remove_open_before(first));
         }
-        seen
+        known_until
     }
 
     /// Parks the open half messages whose copies in TRANS_CHECK_MAX_TIME_TOPIC are newer than the saved table.
@@ -156,11 +157,11 @@ impl Reading<'_> {
             return;
         };
         let Some(copies) = self.store.find_queue(topic::TRANSACTION_CHECK_MAX_TIME, 0) else { return };
-        let known_until = if first < java_first { 0 } else { self.table.followed() };
-        let begin = self.position_of(first).max(known_until);
+        let known_until = if first < java_first { 0 } else { self.table.applied_position() };
+        let start = self.position_of(first).max(known_until);
         let units = (copies.min_offset()..copies.max_offset()).rev().filter_map(|at| copies.unit(at).ok()?);
-        for unit in units.filter(|unit| unit.is_message()).take_while(|unit| unit.physical_offset >= begin) {
-            self.table.follow_copy(unit.physical_offset);
+        for unit in units.filter(|unit| unit.is_message()).take_while(|unit| unit.physical_offset >= start) {
+            self.table.park_by_copy(unit.physical_offset);
         }
     }
 
@@ -170,11 +171,12 @@ impl Reading<'_> {
 
     /// Reads the log from `from` on, as far as it can concern open half messages. Parked ones need the part that the table lacks.
     fn read_log(&mut self, from: u64) -> Result<(), OperationError> {
-        let after = |halves: Vec<u64>, from: u64| Some(self.position_of(*halves.first()?).max(from));
-        let of_open = after(self.table.open_from(0, 1), from);
-        let of_parked = after(self.table.parked_from(0, 1), self.table.followed());
+        let after = |offsets: Vec<u64>, from: u64| Some(self.position_of(*offsets.first()?).max(from));
+        let first_open = after(self.table.open_from(0, 1), from);
+        let first_parked = after(self.table.parked_from(0, 1), self.table.applied_position());
         let store = Arc::clone(self.store);
-        if let Some(position) = of_open.into_iter().chain(of_parked).min().filter(|at| *at < store.applied())
+        if let Some(position) =
+            first_open.into_iter().chain(first_parked).min().filter(|at| *at < store.applied())
         {
             store.messages_since(position, &mut |record| self.read(record))?;
         }
@@ -183,12 +185,12 @@ impl Reading<'_> {
 
     fn read(&mut self, record: &[u8]) {
         let Ok(message) = MessageView::parse(record) else { return };
-        if let Some(position) = message.committed_half() {
-            self.ended.extend(self.table.committed(position));
+        if let Some(position) = message.committed_half_offset() {
+            self.ended.extend(self.table.record_commit(position));
         }
         if message.topic == topic::TRANSACTION_OP_HALF {
-            for offset in op_message::ended(self.store, &message) {
-                self.table.ended(offset);
+            for offset in op_message::ended_offsets(self.store, &message) {
+                self.table.record_end(offset);
                 self.ended.insert(offset);
             }
         }
@@ -196,19 +198,19 @@ impl Reading<'_> {
 
     /// Reads the lists of ended transactions that Java has not processed yet. They contain everything that ended before the
     /// returned position.
-    fn read_new_lists(&mut self, offsets: &OffsetTable) -> Result<u64, OperationError> {
+    fn read_new_op_messages(&mut self, offsets: &OffsetTable) -> Result<u64, OperationError> {
         let (store, name) = (self.store, topic::TRANSACTION_OP_HALF);
         let Some(queue) = store.find_queue(name, 0) else { return Ok(0) };
         let (min, max) = (queue.min_offset(), queue.max_offset());
         let known = offsets.get(GROUP, name, 0).map_or(0, unsigned);
-        self.read_lists(known.clamp(min, max)..max)?;
+        self.read_op_messages(known.clamp(min, max)..max)?;
         let Some(last) = self.last_store_time()? else { return Ok(0) };
-        let recent = store.offset_by_time(name, 0, last - LISTED_WITHIN_MS, Boundary::Lower)?;
+        let recent = store.offset_by_time(name, 0, last - OP_LIST_DELAY_MAX_MS, TimeBoundary::Lower)?;
         let Some(before) = recent.checked_sub(1).filter(|before| *before >= min) else { return Ok(0) };
         Ok(queue.unit(before)?.map_or(0, |unit| unit.physical_offset))
     }
 
-    fn read_lists(&mut self, offsets: Range<u64>) -> Result<(), OperationError> {
+    fn read_op_messages(&mut self, offsets: Range<u64>) -> Result<(), OperationError> {
         for offset in offsets {
             if let Some(record) = self.store.message_in_queue(topic::TRANSACTION_OP_HALF, 0, offset)? {
                 self.read(&record);
@@ -219,9 +221,9 @@ impl Reading<'_> {
 
     /// A Java broker writes a half message again whenever it checks back, or may not do so yet, and lists its end up to 3 s late.
     /// The newest copy represents the transaction, and the outcome of any copy has ended it.
-    fn end_copies(&mut self, seen: u64) -> Result<(), OperationError> {
+    fn end_copies(&mut self, known_until: u64) -> Result<(), OperationError> {
         let open = self.table.open_from(0, usize::MAX);
-        if open.last().is_none_or(|last| *last < seen) {
+        if open.last().is_none_or(|last| *last < known_until) {
             return Ok(());
         }
         // The open half messages of each transaction, the oldest first, and whether each is a copy.
@@ -235,23 +237,23 @@ impl Reading<'_> {
                 }
             })?;
         }
-        for halves in by_key.values() {
-            let newest = halves.iter().rposition(|(_, is_copy)| *is_copy).unwrap_or(0);
-            halves[..newest].iter().for_each(|(offset, _)| self.table.ended(*offset));
+        for copies in by_key.values() {
+            let newest = copies.iter().rposition(|(_, is_copy)| *is_copy).unwrap_or(0);
+            copies[..newest].iter().for_each(|(offset, _)| self.table.record_end(*offset));
         }
         // Java may have processed the list that ended the original, and still has the copy before it.
-        if let Some(lists) =
+        if let Some(op_queue) =
             self.store.find_queue(topic::TRANSACTION_OP_HALF, 0).filter(|_| oldest_ms < i64::MAX)
         {
-            let since = oldest_ms.saturating_sub(LISTED_WITHIN_MS);
-            let first = self.store.offset_by_time(lists.topic(), 0, since, Boundary::Lower)?;
-            self.read_lists(first..lists.max_offset())?;
+            let since = oldest_ms.saturating_sub(OP_LIST_DELAY_MAX_MS);
+            let first = self.store.offset_by_time(op_queue.topic(), 0, since, TimeBoundary::Lower)?;
+            self.read_op_messages(first..op_queue.max_offset())?;
         }
         for ended in &self.ended {
             self.with_half(ended, |half, key| {
                 let same = by_key.get(&key).into_iter().flatten();
                 same.filter(|(offset, is_open_copy)| *is_open_copy || (is_copy(half) && *offset < ended))
-                    .for_each(|(offset, _)| self.table.ended(*offset));
+                    .for_each(|(offset, _)| self.table.record_end(*offset));
             })?;
         }
         Ok(())

@@ -10,7 +10,7 @@ use super::java::GROUP;
 use super::table::TransactionTable;
 use crate::consumer_offset::OffsetTable;
 use crate::feature::{Feature, OnArrival};
-use crate::log::{OperationError, StoreOrigin};
+use crate::log::{OperationError, StoreKind};
 use crate::request::unsigned;
 use crate::state::Table;
 
@@ -32,27 +32,27 @@ impl Feature for TransactionFeature {
         let (table, is_slave) = (Arc::clone(&self.table), self.is_slave);
         Some(Box::new(move |arrival| {
             if is_slave && &**arrival.queue.topic() == topic::TRANSACTION_CHECK_MAX_TIME {
-                table.follow_copy(arrival.physical_offset);
+                table.park_by_copy(arrival.physical_offset);
             }
-            table.arrived(arrival);
+            table.on_arrival(arrival);
         }))
     }
 
     /// A slave does not see which half messages RocketMQ has given up or written again, but it copies the offset of its
     /// master's first open one.
-    fn waiting_from(&self, queues: &dyn QueuePositions) -> u64 {
-        let of_master = self.offsets.get(GROUP, topic::TRANSACTION_HALF, 0).filter(|_| self.is_slave);
+    fn first_pending_position(&self, queues: &dyn QueuePositions) -> u64 {
+        let master_offset = self.offsets.get(GROUP, topic::TRANSACTION_HALF, 0).filter(|_| self.is_slave);
         // A slave does not learn that a master of release 0.11.0 has deleted a parked half message, which then never moves.
         let drops_parked = self.is_slave && self.table.store().is_some_and(|store| store.is_disk_full());
         let parked_from =
             if drops_parked { u64::MAX } else { queues.offsets(topic::TRANSACTION_HALF, 0).start };
-        let first = self.table.first_needed(of_master.map_or(0, unsigned), parked_from);
+        let first = self.table.first_needed(master_offset.map_or(0, unsigned), parked_from);
         queues.needed_from(topic::TRANSACTION_HALF, 0, first)
     }
 
-    fn store_opened(&self, store: &Arc<MessageStore>, origin: StoreOrigin) -> Result<(), OperationError> {
+    fn store_opened(&self, store: &Arc<MessageStore>, origin: StoreKind) -> Result<(), OperationError> {
         catch_up::catch_up(&self.table, store, &self.offsets, origin)?;
-        if let Err(error) = self.table.load_grace(store) {
+        if let Err(error) = self.table.load_grace_periods(store) {
             tracing::warn!(%error, "failed to read the last minute's rollbacks of checkers; they are final");
         }
         Ok(())

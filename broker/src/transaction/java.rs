@@ -6,7 +6,7 @@ use std::sync::Arc;
 use protocol::message::MessageView;
 use protocol::{properties as names, topic};
 
-use super::end::Transactions;
+use super::end::TransactionService;
 use super::op_message;
 use crate::consumer_offset::OffsetTable;
 use crate::log::on_appended;
@@ -15,16 +15,16 @@ use crate::request::{signed, unsigned};
 /// Source: RocketMQ `TransactionalMessageUtil.buildConsumerGroup`.
 pub(crate) const GROUP: &str = "CID_RMQ_SYS_TRANS";
 /// Twice the time after which Java gives a transaction up by default: 15 checks, 30 s apart.
-pub(crate) const GIVEN_UP_WITHIN_MS: i64 = 900_000;
+pub(crate) const JAVA_CHECK_WINDOW_MS: i64 = 900_000;
 /// The most records that are passed at a time.
-const PASSED_MAX: usize = 1_000;
+const OP_RECORDS_MAX: usize = 1_000;
 
 /// Whether a Java broker wrote this half message as a copy of the producer's. A producer that sent its half message
 /// twice has two transactions, and neither has these marks.
 pub(crate) fn is_copy(half: &MessageView<'_>) -> bool {
-    let marks = [names::TRANSACTION_CHECK_TIMES, names::TRANSACTION_PREPARED_QUEUE_OFFSET];
+    let markers = [names::TRANSACTION_CHECK_TIMES, names::TRANSACTION_PREPARED_QUEUE_OFFSET];
     // A copy that `moves` wrote may have inherited them.
-    half.prepared_transaction_offset == 0 && marks.iter().any(|mark| half.property(mark).is_some())
+    half.prepared_transaction_offset == 0 && markers.iter().any(|marker| half.property(marker).is_some())
 }
 
 /// What a half message has in common with its copies. A producer may send a message again, with its key, for another transaction.
@@ -34,44 +34,44 @@ pub(crate) fn identity(half: &MessageView<'_>) -> Option<(String, i64)> {
 
 /// Notes the offsets before which everything is decided, as far as the disk has the log: a power cut must not take a commit
 /// from the log that an offset already covers.
-pub(super) fn note_offsets(transactions: &Transactions, offsets: &OffsetTable) {
+pub(super) fn update_offsets(transactions: &TransactionService, offsets: &OffsetTable) {
     let store = &transactions.writer.store;
     let half = transactions.table.first_open_on_disk();
     if half == 0 {
         return;
     }
-    offsets.note(GROUP, topic::TRANSACTION_HALF, 0, signed(half));
+    offsets.buffer(GROUP, topic::TRANSACTION_HALF, 0, signed(half));
     let known = offsets.get(GROUP, topic::TRANSACTION_OP_HALF, 0).map_or(0, unsigned);
     let mut next = known.max(store.min_offset(topic::TRANSACTION_OP_HALF, 0));
-    for _ in 0..PASSED_MAX {
+    for _ in 0..OP_RECORDS_MAX {
         let Ok(Some(record)) = store.message_in_queue(topic::TRANSACTION_OP_HALF, 0, next) else { break };
         let is_needed = MessageView::parse(&record)
-            .is_ok_and(|message| op_message::halves(message.body).any(|listed| listed >= half));
+            .is_ok_and(|message| op_message::listed_offsets(message.body).any(|listed| listed >= half));
         if is_needed {
             break;
         }
         next += 1;
     }
     if next != known {
-        offsets.note(GROUP, topic::TRANSACTION_OP_HALF, 0, signed(next));
+        offsets.buffer(GROUP, topic::TRANSACTION_OP_HALF, 0, signed(next));
     }
 }
 
 /// Lists the half messages that were committed since the last list.
-pub(super) fn list_committed(transactions: &Arc<Transactions>, bytes_max: usize) {
-    let mut committed = std::mem::take(&mut transactions.table.current().unlisted).into_iter().peekable();
+pub(super) fn append_committed_lists(transactions: &Arc<TransactionService>, bytes_max: usize) {
+    let mut committed = std::mem::take(&mut transactions.table.lock_states().unlisted).into_iter().peekable();
     while committed.peek().is_some() {
         let (mut body, mut listed) = (String::new(), Vec::new());
         while body.len() + 21 <= bytes_max.max(21)
             && let Some(offset) = committed.next()
         {
-            op_message::add(&mut body, offset);
+            op_message::append_offset(&mut body, offset);
             listed.push(offset);
         }
-        let there = Arc::clone(transactions);
+        let task_transactions = Arc::clone(transactions);
         let done = on_appended(move |outcome| {
             if outcome.is_err() {
-                there.table.current().unlisted.append(&mut listed);
+                task_transactions.table.lock_states().unlisted.append(&mut listed);
             }
         });
         let fields = op_message::fields(&transactions.writer, &body);

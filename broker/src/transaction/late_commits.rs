@@ -11,9 +11,9 @@ use protocol::message::MessageView;
 use protocol::properties as names;
 
 /// The most that are kept for the doctor. The log names all.
-const KEPT_MAX: usize = 100;
+const RETAINED_MAX: usize = 100;
 /// How long one is kept.
-const KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+const RETAINED_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 /// The most characters of a message id that are kept.
 const ID_MAX: usize = 255;
 
@@ -41,7 +41,7 @@ impl LateCommits {
              mqadmin queryMsgById -t {topic} -i {offset_id} -s true"
         );
         self.count.fetch_add(1, Relaxed);
-        if latest.len() >= KEPT_MAX {
+        if latest.len() >= RETAINED_MAX {
             latest.pop_front();
         }
         latest.push_back((now, LateCommit { id, topic: topic.to_owned(), offset_id, ago_ms: 0 }));
@@ -51,7 +51,7 @@ impl LateCommits {
     pub(crate) fn recent(&self, now: Instant) -> Vec<LateCommit> {
         let latest = self.latest.lock();
         let aged = latest.iter().map(|(at, commit)| (now.saturating_duration_since(*at), commit));
-        aged.filter(|(age, _)| *age < KEPT_FOR)
+        aged.filter(|(age, _)| *age < RETAINED_TTL)
             .map(|(age, commit)| LateCommit { ago_ms: age.as_millis() as i64, ..commit.clone() })
             .collect()
     }

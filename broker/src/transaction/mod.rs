@@ -5,37 +5,37 @@
 //! RMQ_SYS_TRANS_HALF_TOPIC, and `end` ends its transaction for any protocol. `service` checks back with producers, `parking` keeps
 //! the transactions that stay undecided, and `moves` takes them and the open ones out of retention's way.
 
-mod backlog;
 mod catch_up;
+mod check_backlog;
+mod check_history;
+mod check_relay;
+mod check_schedule;
+mod checker;
 mod end;
 mod feature;
-mod followers;
-mod grace;
-mod halves;
+mod grace_period;
+mod half_identity;
+mod half_message_set;
 mod java;
-mod kept_checks;
 mod late_commits;
-mod life;
 mod moves;
-mod named_half;
 mod op_message;
 mod parking;
-mod questions;
+mod pending_checks;
 mod requests;
-mod rounds;
 mod service;
-mod stand_ins;
+mod state;
 mod table;
 mod table_file;
 
-pub(crate) use end::Transactions;
+pub(crate) use check_relay::start_check_relay;
+pub(crate) use checker::TransactionChecker;
+pub(crate) use end::TransactionService;
 pub(crate) use feature::TransactionFeature;
-pub(crate) use followers::follow;
-pub(crate) use java::{GIVEN_UP_WITHIN_MS, GROUP as JAVA_GROUP, identity, is_copy};
-pub(crate) use moves::began_ms;
-pub(crate) use named_half::EXACT_ID;
-pub(crate) use op_message::halves as listed_halves;
-pub(crate) use questions::Questions;
-pub(crate) use requests::rows;
+pub(crate) use half_identity::EXACT_ID;
+pub(crate) use java::{GROUP as JAVA_GROUP, JAVA_CHECK_WINDOW_MS, identity, is_copy};
+pub(crate) use moves::start_time_ms;
+pub(crate) use op_message::listed_offsets as listed_halves;
+pub(crate) use requests::handlers;
 pub(crate) use service::CheckService;
 pub use table::TransactionTable;

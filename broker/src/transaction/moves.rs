@@ -17,33 +17,33 @@ use futures_util::future::join_all;
 use protocol::message::{MessageFields, MessageView};
 use protocol::properties as names;
 use protocol::topic::TRANSACTION_HALF;
-use store::{Admission, KeyQuery, PutResult, StoreError};
+use store::{AdmissionClass, KeyQuery, PutResult, StoreError};
 
-use super::end::{EndTransaction, Transactions, outcome_of_put};
-use super::table::Outcome;
-use super::{java, named_half};
+use super::end::{EndTransactionRequest, TransactionService, classify_put};
+use super::table::AppendOutcome;
+use super::{half_identity, java};
 use crate::error::BrokerError;
-use crate::log::{on_appended, outcome_of};
+use crate::log::{await_append, on_appended};
 use crate::request::{signed, unsigned};
 
 /// The most half messages that move at once, and their bytes.
-const BATCH: usize = 256;
-const BATCH_BYTES: usize = 1 << 20;
+const BATCH_MAX: usize = 256;
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// The copies in the half queue. They are read only when a request or a check needs them.
 #[derive(Debug, Default)]
-pub(super) struct Copies {
+pub(super) struct HalfCopyIndex {
     /// Every undecided half message before this offset was read.
     read_until: u64,
     /// The offset of the newest copy, by the identity of its transaction.
     newest: HashMap<i64, u64>,
     /// No entry is before this offset.
-    kept_from: u64,
+    min_offset: u64,
 }
 
 /// Some undecided half messages, in the order of their queue.
 #[derive(Debug, Default)]
-struct Batch {
+struct MoveBatch {
     records: Vec<Bytes>,
     /// Those that are missing, or damaged on the only disk that has them.
     lost: Vec<u64>,
@@ -64,22 +64,26 @@ fn identity_of(half: &MessageView<'_>) -> i64 {
 }
 
 /// When a transaction began. Otherwise each move would put off its checks.
-pub(crate) fn began_ms(half: &MessageView<'_>) -> i64 {
+pub(crate) fn start_time_ms(half: &MessageView<'_>) -> i64 {
     let is_copy = half.prepared_transaction_offset != 0;
     if is_copy { half.born_timestamp.min(half.store_timestamp) } else { half.store_timestamp }
 }
 
-impl Transactions {
+impl TransactionService {
     /// Calls `found` with the position of each undecided half message before a position, and the bytes that its move writes.
-    pub(crate) fn each_before(&self, before: u64, found: &mut dyn FnMut(u64, u32)) -> Result<(), StoreError> {
+    pub(crate) fn for_each_before(
+        &self,
+        before: u64,
+        visit: &mut dyn FnMut(u64, u32),
+    ) -> Result<(), StoreError> {
         let Some(queue) = self.writer.store.find_queue(TRANSACTION_HALF, 0) else { return Ok(()) };
         let mut next = queue.min_offset();
         while let Some(&offset) = self.table.undecided_from(next, 1).first() {
             match queue.unit(offset)?.filter(|unit| unit.is_message()) {
                 Some(unit) if unit.physical_offset >= before => break,
                 // A parked one is also copied to TRANS_CHECK_MAX_TIME_TOPIC.
-                Some(unit) if self.table.is_parked(offset) => found(unit.physical_offset, 2 * unit.bytes),
-                Some(unit) => found(unit.physical_offset, unit.bytes),
+                Some(unit) if self.table.is_parked(offset) => visit(unit.physical_offset, 2 * unit.bytes),
+                Some(unit) => visit(unit.physical_offset, unit.bytes),
                 None => {}
             }
             next = offset + 1;
@@ -91,9 +95,9 @@ impl Transactions {
     pub(crate) async fn move_before(self: &Arc<Self>, before: u64) -> Result<(), BrokerError> {
         let mut from = self.writer.store.min_offset(TRANSACTION_HALF, 0);
         loop {
-            let there = Arc::clone(self);
-            let Batch { records, lost, next } =
-                self.writer.runtime.blocking(move || there.read_batch(from, before)).await?;
+            let this = Arc::clone(self);
+            let MoveBatch { records, lost, next } =
+                self.writer.runtime.run_blocking(move || this.read_batch(from, before)).await?;
             let Some(next) = next else { return Ok(()) };
             let moved = join_all(records.iter().map(|record| self.move_one(record))).await;
             moved.into_iter().collect::<Result<(), _>>()?;
@@ -105,24 +109,24 @@ impl Transactions {
         }
     }
 
-    fn read_batch(&self, from: u64, before: u64) -> Result<Batch, BrokerError> {
+    fn read_batch(&self, from: u64, before: u64) -> Result<MoveBatch, BrokerError> {
         let store = &self.writer.store;
-        let (mut batch, mut bytes) = (Batch::default(), 0);
-        for offset in self.table.undecided_from(from, BATCH) {
+        let (mut batch, mut bytes) = (MoveBatch::default(), 0);
+        for offset in self.table.undecided_from(from, BATCH_MAX) {
             let position = store.queue_positions().needed_from(TRANSACTION_HALF, 0, offset);
-            if position >= before || bytes >= BATCH_BYTES {
+            if position >= before || bytes >= BATCH_BYTES_MAX {
                 break;
             }
-            let is_sound =
+            let is_intact =
                 |record: &Bytes| MessageView::parse(record).is_ok_and(|half| half.verify_crc().is_ok());
-            if let Some(record) = self.half(offset)?.filter(is_sound) {
+            if let Some(record) = self.read_half(offset)?.filter(is_intact) {
                 bytes += record.len();
                 self.end_if_copied(&MessageView::parse(&record)?)?;
                 batch.records.push(record);
             } else {
                 // The queue of a store that RocketMQ wrote may have offsets without a message.
                 if store.queue(TRANSACTION_HALF, 0)?.unit(offset)?.is_some_and(|unit| unit.is_message()) {
-                    store.report_damage(position)?;
+                    store.report_corruption(position)?;
                 }
                 batch.lost.push(offset);
             }
@@ -134,7 +138,7 @@ impl Transactions {
     async fn move_one(&self, record: &[u8]) -> Result<(), BrokerError> {
         let half = MessageView::parse(record)?;
         let offset = half.queue_offset;
-        if self.writer.purges.covers(record) {
+        if self.writer.purges.is_purged(record) {
             return self.discard(offset);
         }
         let is_parked = self.table.is_parked(offset);
@@ -142,34 +146,35 @@ impl Transactions {
             // A leader of release 0.11.0 completes an interrupted move only if the original is open.
             self.resume(offset).await?;
         }
-        if !self.table.begin_move(offset) {
+        if !self.table.start_move(offset) {
             return Ok(());
         }
         let properties = half.all_properties();
         let copy = MessageFields {
             prepared_transaction_offset: identity_of(&half),
-            ..self.writer.copy_of(&half, &properties, TRANSACTION_HALF, 0)
+            ..self.writer.copy_fields(&half, &properties, TRANSACTION_HALF, 0)
         };
-        let stored = outcome_of(|done| self.writer.append_as(Admission::Move, &copy, false, done)).await;
-        let (outcome, answer) = match stored {
+        let stored =
+            await_append(|done| self.writer.append_as(AdmissionClass::Move, &copy, false, done)).await;
+        let (outcome, result) = match stored {
             Ok(put) if is_parked => return self.finish_parked_move(&half, &put).await,
             Ok(_) => return self.end_original(offset),
-            Err(BrokerError::Log(error)) => outcome_of_put(Err(error)),
-            Err(error) => (Outcome::Refused, Err(error)),
+            Err(BrokerError::Log(error)) => classify_put(Err(error)),
+            Err(error) => (AppendOutcome::Refused, Err(error)),
         };
-        self.table.end(offset, outcome, &answer);
-        answer
+        self.table.finish_end(offset, outcome, &result);
+        result
     }
 
     /// Parks the copy of a half message, and then ends the original, which keeps its segment until then.
     async fn finish_parked_move(&self, half: &MessageView<'_>, copy: &PutResult) -> Result<(), BrokerError> {
         // No check or request may end the copy before the original has ended: after a crash, the original could be committed too.
-        if !self.table.begin_move(copy.queue_offset) {
+        if !self.table.start_move(copy.queue_offset) {
             return self.end_original(half.queue_offset);
         }
         let parked = self.park_copy(half, copy).await;
         let ended = self.end_original(half.queue_offset);
-        self.table.end(copy.queue_offset, Outcome::Refused, &Ok(()));
+        self.table.finish_end(copy.queue_offset, AppendOutcome::Refused, &Ok(()));
         parked.and(ended)
     }
 
@@ -177,12 +182,12 @@ impl Transactions {
     fn end_original(&self, offset: u64) -> Result<(), BrokerError> {
         let table = Arc::clone(&self.table);
         let done = on_appended(move |put| {
-            let (outcome, answer) = outcome_of_put(put);
-            table.end(offset, outcome, &answer);
+            let (outcome, result) = classify_put(put);
+            table.finish_end(offset, outcome, &result);
         });
-        let appended = self.append_ended(offset, 0, done);
+        let appended = self.append_op_message(offset, 0, done);
         if appended.is_err() {
-            self.table.end(offset, Outcome::Refused, &appended);
+            self.table.finish_end(offset, AppendOutcome::Refused, &appended);
         }
         appended
     }
@@ -197,7 +202,7 @@ impl Transactions {
 
     /// Ends a half message without delivering it, unless its outcome is on its way.
     pub(super) fn discard(&self, offset: u64) -> Result<(), BrokerError> {
-        if self.table.begin_move(offset) { self.end_original(offset) } else { Ok(()) }
+        if self.table.start_move(offset) { self.end_original(offset) } else { Ok(()) }
     }
 
     /// Whether a half message at this position can have a copy: only finished segments are cleared.
@@ -207,7 +212,10 @@ impl Transactions {
     }
 
     /// The newest copy of the half message that a request names, and its offset in the half queue. May read from the disk.
-    pub(super) fn moved_half(&self, request: &EndTransaction) -> Result<Option<(Bytes, u64)>, BrokerError> {
+    pub(super) fn find_moved_half(
+        &self,
+        request: &EndTransactionRequest,
+    ) -> Result<Option<(Bytes, u64)>, BrokerError> {
         let header = &request.header;
         let (position, offset) =
             (unsigned(header.commit_log_offset), unsigned(header.tran_state_table_offset));
@@ -215,17 +223,17 @@ impl Transactions {
             return Ok(None);
         }
         // The answer to a check names the half message that was asked about, which may be a copy itself.
-        let named = self.half(offset)?;
+        let named = self.read_half(offset)?;
         let named = named.as_deref().and_then(|record| MessageView::parse(record).ok());
         let named = named.filter(|half| half.physical_offset == position);
         let identity = named.map_or_else(|| identity(position, offset), |half| identity_of(&half));
         let Some(offset) = self.offset_of_copy(identity)? else { return Ok(None) };
-        let Some(record) = self.half(offset)? else { return Ok(None) };
+        let Some(record) = self.read_half(offset)? else { return Ok(None) };
         let copy = MessageView::parse(&record)?;
-        let is_meant = copy.prepared_transaction_offset == identity
+        let is_match = copy.prepared_transaction_offset == identity
             && copy.property(names::PRODUCER_GROUP) == Some(header.producer_group.as_str())
-            && named_half::matches(&request.received.command, header, &copy);
-        Ok(is_meant.then_some((record, offset)))
+            && half_identity::matches(&request.received.command, header, &copy);
+        Ok(is_match.then_some((record, offset)))
     }
 
     /// The offset of the newest moved half message of a transaction, given any earlier record of it. Needs the index of keys.
@@ -234,7 +242,7 @@ impl Transactions {
         let query = KeyQuery { topic: TRANSACTION_HALF, key, count_max: 64, begin: 0, end: i64::MAX };
         let mut newest = None;
         for found in self.writer.store.query(&query)?.messages {
-            let found = self.writer.store.with_place(found)?;
+            let found = self.writer.store.with_logical_offset(found)?;
             let half = MessageView::parse(&found)?;
             let is_later_copy =
                 half.prepared_transaction_offset != 0 && half.physical_offset > record.physical_offset;
@@ -248,11 +256,11 @@ impl Transactions {
     fn offset_of_copy(&self, identity: i64) -> Result<Option<u64>, StoreError> {
         let mut copies = self.copies.lock();
         let min = self.writer.store.min_offset(TRANSACTION_HALF, 0);
-        if std::mem::replace(&mut copies.kept_from, min) != min {
+        if std::mem::replace(&mut copies.min_offset, min) != min {
             copies.newest.retain(|_, offset| *offset >= min);
         }
         while let Some(offset) = self.table.first_undecided(copies.read_until) {
-            let record = self.half(offset)?;
+            let record = self.read_half(offset)?;
             let half = record.as_deref().and_then(|record| MessageView::parse(record).ok());
             if let Some(identity @ 1..) = half.map(|half| half.prepared_transaction_offset) {
                 copies.newest.insert(identity, offset);
@@ -263,7 +271,7 @@ impl Transactions {
     }
 
     /// The half message at an offset; `None` if it is deleted, or damaged beyond repair.
-    fn half(&self, offset: u64) -> Result<Option<Bytes>, StoreError> {
+    fn read_half(&self, offset: u64) -> Result<Option<Bytes>, StoreError> {
         self.writer.store.message_in_queue(TRANSACTION_HALF, 0, offset)
     }
 }

@@ -14,31 +14,31 @@ const PROPERTIES: &str = "TAGS\u{1}d\u{2}";
 const SEPARATOR: char = ',';
 
 /// The `flag` of a record that a checker's rollback has caused. RocketMQ ignores it, and takes the rollback for final.
-pub(super) const OF_CHECKER: i32 = 1;
+pub(super) const CHECKER_ROLLBACK_FLAG: i32 = 1;
 
 /// The places of the half messages that a record ends.
 ///
 /// Our records list places. RocketMQ's, which have more properties, list the offsets that the half messages bear. One that two
 /// half messages bear ends neither: a commit is found by its own message, and the producer is asked about the rest.
-pub(super) fn ended(store: &MessageStore, record: &MessageView<'_>) -> Vec<u64> {
+pub(super) fn ended_offsets(store: &MessageStore, record: &MessageView<'_>) -> Vec<u64> {
     if record.properties == PROPERTIES {
-        return halves(record.body).collect();
+        return listed_offsets(record.body).collect();
     }
     let Some(queue) = store.find_queue(topic::TRANSACTION_HALF, 0) else { return Vec::new() };
-    store.sole_bearers(&queue, record.physical_offset, halves(record.body)).unwrap_or_else(|error| {
+    store.unique_logical_offsets(&queue, record.physical_offset, listed_offsets(record.body)).unwrap_or_else(|error| {
         tracing::warn!(%error, "failed to find the transactions that RocketMQ has ended; checking back with their producers");
         Vec::new()
     })
 }
 
 /// The offsets that a record lists.
-pub(crate) fn halves(body: &[u8]) -> impl Iterator<Item = u64> {
+pub(crate) fn listed_offsets(body: &[u8]) -> impl Iterator<Item = u64> {
     let text = std::str::from_utf8(body).unwrap_or_default();
     text.split(SEPARATOR).filter_map(|offset| offset.trim().parse().ok())
 }
 
 /// Adds an offset to the list. A single offset has no separator after it: RocketMQ 4.9 reads nothing else.
-pub(super) fn add(body: &mut String, offset: u64) {
+pub(super) fn append_offset(body: &mut String, offset: u64) {
     if !body.is_empty() {
         body.push(SEPARATOR);
     }
@@ -58,13 +58,13 @@ mod tests {
 
     #[test]
     fn offsets_are_read_as_both_releases_of_rocketmq_write_them() {
-        let read = |body: &str| halves(body.as_bytes()).collect::<Vec<_>>();
+        let read = |body: &str| listed_offsets(body.as_bytes()).collect::<Vec<_>>();
         assert_eq!(read("17"), [17]);
         assert_eq!(read("17,18,20,"), [17, 18, 20]);
         assert_eq!(read("x,,3"), [3]);
         let mut body = String::new();
-        [4, 5].into_iter().for_each(|offset| add(&mut body, offset));
+        [4, 5].into_iter().for_each(|offset| append_offset(&mut body, offset));
         assert_eq!((body.as_str(), read(&body)), ("4,5", vec![4, 5]));
-        assert_eq!(halves(&[0xFF]).count(), 0);
+        assert_eq!(listed_offsets(&[0xFF]).count(), 0);
     }
 }

@@ -12,13 +12,13 @@ use protocol::body::TopicConfig;
 use protocol::message::{MessageFields, MessageView};
 use protocol::perm;
 use protocol::topic::{TRANSACTION_CHECK_MAX_TIME, TRANSACTION_HALF};
-use store::{Admission, PutResult};
+use store::{AdmissionClass, PutResult};
 
-use super::end::Transactions;
+use super::end::TransactionService;
 use super::java::is_copy;
 use super::table::{TransactionChange, TransactionTable};
 use crate::error::BrokerError;
-use crate::log::{LogError, OnAppended, change, on_appended, outcome_of, stamp_now};
+use crate::log::{LogError, OnAppended, await_append, commit_changes, on_appended, stamp_now};
 use crate::request::{signed, unsigned};
 use crate::topic::TopicChange;
 
@@ -26,9 +26,9 @@ use crate::topic::TopicChange;
 const COMPARED_MAX: usize = 1_000;
 
 /// The work of a leader on parked transactions.
-pub(super) struct Parking {
-    transactions: Arc<Transactions>,
-    copied: Arc<Mutex<Copied>>,
+pub(super) struct TransactionParker {
+    transactions: Arc<TransactionService>,
+    copied: Arc<Mutex<CopyResults>>,
     /// The number of purges that the log has had.
     purges: u64,
     /// The parked half messages before this offset were compared with these purges.
@@ -37,20 +37,20 @@ pub(super) struct Parking {
 
 /// Half messages by the log's response to their copies.
 #[derive(Debug, Default)]
-struct Copied {
+struct CopyResults {
     stored: Vec<u64>,
     refused: Vec<u64>,
 }
 
-impl Parking {
-    pub(super) fn new(transactions: &Arc<Transactions>) -> Self {
+impl TransactionParker {
+    pub(super) fn new(transactions: &Arc<TransactionService>) -> Self {
         Self { transactions: Arc::clone(transactions), copied: Arc::default(), purges: 0, compared_until: 0 }
     }
 
     /// Copies a half message to the topic where RocketMQ's tools look for it.
-    pub(super) fn begin(&self, record: &[u8], offset: u64) -> Result<(), BrokerError> {
+    pub(super) fn start(&self, record: &[u8], offset: u64) -> Result<(), BrokerError> {
         let transactions = &self.transactions;
-        transactions.table.activity.note();
+        transactions.table.activity.signal();
         if transactions.topics.get(TRANSACTION_CHECK_MAX_TIME).is_none() {
             self.copied.lock().refused.push(offset);
             self.create_topic();
@@ -62,7 +62,7 @@ impl Parking {
             if outcome.is_ok() { copied.stored.push(offset) } else { copied.refused.push(offset) }
         });
         let half = MessageView::parse(record)?;
-        transactions.append_parked(Admission::Send, &half, half.physical_offset, done)
+        transactions.append_parked(AdmissionClass::Send, &half, half.physical_offset, done)
     }
 
     fn create_topic(&self) {
@@ -75,7 +75,7 @@ impl Parking {
 
     /// Ends the checks of the half messages whose copies are in the log. Returns those that the log has refused to park.
     pub(super) fn finish(&self) -> Vec<u64> {
-        let Copied { stored, refused } = std::mem::take(&mut *self.copied.lock());
+        let CopyResults { stored, refused } = std::mem::take(&mut *self.copied.lock());
         if stored.is_empty() {
             return refused;
         }
@@ -100,7 +100,7 @@ impl Parking {
 
     /// Ends some parked transactions of deleted topics. No check finds them, so they would stay listed.
     pub(super) fn discard_purged(&mut self) -> Result<(), BrokerError> {
-        let Transactions { table, writer, .. } = &*self.transactions;
+        let TransactionService { table, writer, .. } = &*self.transactions;
         let purges = writer.purges.count();
         if purges == 0 {
             return Ok(());
@@ -110,7 +110,7 @@ impl Parking {
         }
         for half in table.parked_from(self.compared_until, COMPARED_MAX) {
             let record = writer.store.message_in_queue(TRANSACTION_HALF, 0, half)?;
-            if record.is_some_and(|record| writer.purges.covers(&record)) {
+            if record.is_some_and(|record| writer.purges.is_purged(&record)) {
                 self.transactions.discard(half)?;
             }
             self.compared_until = half + 1;
@@ -119,12 +119,12 @@ impl Parking {
     }
 }
 
-impl Transactions {
+impl TransactionService {
     /// Resumes the checks of a parked transaction.
     pub(super) async fn resume(&self, half: u64) -> Result<(), BrokerError> {
-        change(&*self.writer.log, &[TransactionChange::Resume { half }.into()]).await?;
-        self.table.current().resumed.push(half);
-        self.table.activity.note();
+        commit_changes(&*self.writer.log, &[TransactionChange::Resume { half }.into()]).await?;
+        self.table.lock_states().resumed.push(half);
+        self.table.activity.signal();
         Ok(())
     }
 
@@ -135,15 +135,15 @@ impl Transactions {
         copy: &PutResult,
     ) -> Result<(), BrokerError> {
         let position = copy.physical_offsets[0];
-        outcome_of(|done| self.append_parked(Admission::Move, half, position, done)).await?;
+        await_append(|done| self.append_parked(AdmissionClass::Move, half, position, done)).await?;
         let give_up = TransactionChange::GiveUp { halves: vec![copy.queue_offset] };
-        Ok(change(&*self.writer.log, &[give_up.into()]).await?)
+        Ok(commit_changes(&*self.writer.log, &[give_up.into()]).await?)
     }
 
     /// Appends the record in TRANS_CHECK_MAX_TIME_TOPIC for the half message at `position`.
     fn append_parked(
         &self,
-        admission: Admission,
+        admission: AdmissionClass,
         half: &MessageView<'_>,
         position: u64,
         done: OnAppended,
@@ -151,7 +151,7 @@ impl Transactions {
         let properties = half.all_properties();
         let record = MessageFields {
             prepared_transaction_offset: signed(position),
-            ..self.writer.copy_of(half, &properties, TRANSACTION_CHECK_MAX_TIME, 0)
+            ..self.writer.copy_fields(half, &properties, TRANSACTION_CHECK_MAX_TIME, 0)
         };
         self.writer.append_as(admission, &record, false, done)
     }
@@ -160,27 +160,27 @@ impl Transactions {
 impl TransactionTable {
     /// Whether the checks of this half message have ended without an outcome.
     pub(super) fn is_parked(&self, offset: u64) -> bool {
-        self.current().halves.is_parked(offset)
+        self.lock_states().half_messages.is_parked(offset)
     }
 
     /// The number of parked transactions, and the half message of the last one.
     pub(crate) fn parked(&self) -> Option<(u64, u64)> {
-        let halves = &self.current().halves;
-        Some((halves.counts().1, halves.last_parked()?))
+        let half_messages = &self.lock_states().half_messages;
+        Some((half_messages.counts().1, half_messages.last_parked()?))
     }
 
     /// The first parked half messages from `offset` on.
     pub(crate) fn parked_from(&self, offset: u64, count_max: usize) -> Vec<u64> {
-        self.current().halves.parked_from(offset, count_max)
+        self.lock_states().half_messages.parked_from(offset, count_max)
     }
 
     /// The first open or parked half messages from `offset` on.
     pub(crate) fn undecided_from(&self, offset: u64, count_max: usize) -> Vec<u64> {
-        let all = &self.current().halves;
-        let mut halves = [all.open_from(offset, count_max), all.parked_from(offset, count_max)].concat();
-        halves.sort_unstable();
-        halves.truncate(count_max);
-        halves
+        let all = &self.lock_states().half_messages;
+        let mut offsets = [all.open_from(offset, count_max), all.parked_from(offset, count_max)].concat();
+        offsets.sort_unstable();
+        offsets.truncate(count_max);
+        offsets
     }
 
     /// The half message of a copy in TRANS_CHECK_MAX_TIME_TOPIC, unless it is deleted or RocketMQ has ended it.
@@ -189,7 +189,7 @@ impl TransactionTable {
     }
 
     /// Parks the half message whose copy is at this position. A slave gets no changes of this table, so it goes by the copies.
-    pub(super) fn follow_copy(&self, position: u64) {
+    pub(super) fn park_by_copy(&self, position: u64) {
         let record = self.message_at(position);
         let copy = record.as_deref().and_then(|record| MessageView::parse(record).ok());
         if let Some(half) = copy.and_then(|copy| self.half_of_copy(&copy)) {

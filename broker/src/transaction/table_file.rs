@@ -5,9 +5,9 @@
 
 use protocol::RequestCode;
 
-use super::halves::Halves;
+use super::half_message_set::HalfMessageSet;
 use super::table::TransactionTable;
-use crate::state::{Keep, StateError, TableFile};
+use crate::state::{Persistence, StateError, TableFile};
 
 /// The file is also written when the log has grown by this much without a change of transactions, because a start reads the log
 /// from the file's position.
@@ -15,15 +15,15 @@ const POSITION_STEP: u64 = 64 << 20;
 
 /// The current content of the file, and the next one.
 #[derive(Debug, Default)]
-pub(super) struct Saved {
-    current: Version,
+pub(super) struct PersistedVersions {
+    current: EncodedTable,
     /// A newer one, whose part of the log may not be on the disk yet.
-    next: Option<Version>,
+    next: Option<EncodedTable>,
 }
 
 /// The table as bytes.
 #[derive(Debug, Default)]
-pub(super) struct Version {
+pub(super) struct EncodedTable {
     pub(super) text: Vec<u8>,
     /// The first open half message in that text.
     pub(super) first_open: u64,
@@ -34,7 +34,7 @@ pub(super) struct Version {
 impl TransactionTable {
     /// The first half message that was open as far as the disk has the log. A Java broker may rely on this offset.
     pub(super) fn first_open_on_disk(&self) -> u64 {
-        self.saved.lock().current.first_open
+        self.persisted.lock().current.first_open
     }
 }
 
@@ -47,33 +47,33 @@ impl TableFile for TransactionTable {
         None
     }
 
-    fn keep(&self) -> Keep {
-        Keep::FromTimeToTime
+    fn persistence(&self) -> Persistence {
+        Persistence::Periodic
     }
 
     fn text(&self) -> Vec<u8> {
-        let mut saved = self.saved.lock();
+        let mut persisted = self.persisted.lock();
         let newest = self.encode();
         // While messages keep arriving, the newest state is never on the disk, but the state of the last call is by now.
         if self.is_flushed(newest.until) {
-            *saved = Saved { current: newest, next: None };
+            *persisted = PersistedVersions { current: newest, next: None };
         } else {
-            if let Some(older) = saved.next.take_if(|older| self.is_flushed(older.until)) {
-                saved.current = older;
+            if let Some(older) = persisted.next.take_if(|older| self.is_flushed(older.until)) {
+                persisted.current = older;
             }
-            saved.next.get_or_insert(newest);
+            persisted.next.get_or_insert(newest);
         }
-        let text = &saved.current.text;
-        if text.is_empty() { Halves::default().encode(0) } else { text.clone() }
+        let text = &persisted.current.text;
+        if text.is_empty() { HalfMessageSet::default().encode(0) } else { text.clone() }
     }
 
-    fn changes(&self) -> u64 {
-        self.change_count() + self.followed() / POSITION_STEP
+    fn revision(&self) -> u64 {
+        self.change_count() + self.applied_position() / POSITION_STEP
     }
 
     fn load(&self, text: &[u8]) -> Result<bool, StateError> {
         self.decode(text)?;
-        *self.saved.lock() = Saved { current: self.encode(), next: None };
+        *self.persisted.lock() = PersistedVersions { current: self.encode(), next: None };
         Ok(true)
     }
 }

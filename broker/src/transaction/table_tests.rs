@@ -5,17 +5,17 @@ use std::sync::mpsc;
 use super::*;
 use crate::log::{LogError, UnknownCause};
 
-fn table(halves: u64) -> TransactionTable {
+fn table(count: u64) -> TransactionTable {
     let table = TransactionTable::default();
-    table.with_halves(|known| known.arrived(halves - 1));
+    table.with_half_messages(|set| set.record_arrival(count - 1));
     table
 }
 
 /// Begins to end a half message; the receiver gets whether that succeeded.
-fn begin(table: &TransactionTable, offset: u64) -> (&'static str, mpsc::Receiver<bool>) {
+fn start_end(table: &TransactionTable, offset: u64) -> (&'static str, mpsc::Receiver<bool>) {
     let (sender, receiver) = mpsc::channel();
-    let is_first = table.begin(offset, false, Box::new(move |outcome| _ = sender.send(outcome.is_ok())));
-    let what = match table.lives.lock().requests(offset) {
+    let is_first = table.start_end(offset, false, Box::new(move |outcome| _ = sender.send(outcome.is_ok())));
+    let what = match table.states.lock().waiters(offset) {
         Some(_) if is_first => "first",
         Some(_) => "waits",
         None => "ended",
@@ -27,61 +27,61 @@ const UNKNOWN: Result<(), BrokerError> =
     Err(BrokerError::Log(LogError::Unknown(UnknownCause::CommitTimeout)));
 
 #[test]
-fn of_two_requests_one_gets_into_the_log_and_both_are_answered() {
+fn of_two_requests_one_gets_into_the_log_and_both_get_a_response() {
     let table = table(3);
-    let (first, second) = (begin(&table, 1), begin(&table, 1));
+    let (first, second) = (start_end(&table, 1), start_end(&table, 1));
     assert_eq!((first.0, second.0), ("first", "waits"));
-    assert!(!table.is_asked_about(1) && table.is_asked_about(0));
-    table.ended(1);
-    table.end(1, Outcome::Kept, &Ok(()));
+    assert!(!table.needs_check(1) && table.needs_check(0));
+    table.record_end(1);
+    table.finish_end(1, AppendOutcome::Stored, &Ok(()));
     assert_eq!((first.1.recv(), second.1.recv()), (Ok(true), Ok(true)));
-    assert_eq!(begin(&table, 1).0, "ended");
+    assert_eq!(start_end(&table, 1).0, "ended");
 }
 
 #[test]
-fn what_the_log_refuses_can_be_tried_again() {
+fn an_outcome_that_the_log_refuses_can_be_retried() {
     let table = table(1);
-    let first = begin(&table, 0);
-    table.end(0, Outcome::Refused, &Err(LogError::Busy.into()));
+    let first = start_end(&table, 0);
+    table.finish_end(0, AppendOutcome::Refused, &Err(LogError::Busy.into()));
     assert_eq!(first.1.recv(), Ok(false));
-    assert_eq!(begin(&table, 0).0, "first");
+    assert_eq!(start_end(&table, 0).0, "first");
 }
 
 #[test]
-fn an_unknown_outcome_keeps_everybody_else_out_until_the_log_has_shown_what_it_has() {
+fn an_unknown_outcome_blocks_other_requests_until_the_log_resolves_it() {
     let table = table(2);
-    let (shown, lost) = (begin(&table, 0), begin(&table, 1));
+    let (logged, lost) = (start_end(&table, 0), start_end(&table, 1));
     for offset in [0, 1] {
-        table.end(offset, Outcome::Unknown, &UNKNOWN);
+        table.finish_end(offset, AppendOutcome::Unknown, &UNKNOWN);
     }
-    assert_eq!((shown.1.recv(), lost.1.recv()), (Ok(false), Ok(false)));
-    let again = [begin(&table, 0), begin(&table, 1)];
+    assert_eq!((logged.1.recv(), lost.1.recv()), (Ok(false), Ok(false)));
+    let again = [start_end(&table, 0), start_end(&table, 1)];
     assert_eq!((again[0].0, again[1].0), ("waits", "waits"));
-    let mut unknown = table.unknown();
+    let mut unknown = table.unknown_outcomes();
     unknown.sort_unstable();
     assert_eq!(unknown, [0, 1]);
-    table.ended(0);
+    table.record_end(0);
     assert_eq!(again[0].1.recv(), Ok(true));
-    table.settle(&unknown);
+    table.resolve_unknown(&unknown);
     assert_eq!(again[1].1.recv(), Ok(false), "it was not in the log, and may be tried again");
-    assert_eq!((begin(&table, 0).0, begin(&table, 1).0), ("ended", "first"));
+    assert_eq!((start_end(&table, 0).0, start_end(&table, 1).0), ("ended", "first"));
 }
 
 #[test]
-fn an_outcome_that_the_log_shows_before_it_says_so_leaves_nothing_behind() {
+fn an_outcome_that_is_applied_before_its_append_returns_leaves_no_state() {
     let table = table(1);
-    let first = begin(&table, 0);
-    table.ended(0);
-    table.end(0, Outcome::Unknown, &UNKNOWN);
+    let first = start_end(&table, 0);
+    table.record_end(0);
+    table.finish_end(0, AppendOutcome::Unknown, &UNKNOWN);
     assert_eq!(first.1.recv(), Ok(false));
-    assert!(table.unknown().is_empty());
-    assert_eq!(begin(&table, 0).0, "ended");
+    assert!(table.unknown_outcomes().is_empty());
+    assert_eq!(start_end(&table, 0).0, "ended");
 }
 
 #[test]
-fn a_replica_that_takes_over_a_snapshot_knows_the_same() {
+fn a_replica_that_restores_a_snapshot_has_the_same_state() {
     let before = table(5);
-    before.ended(3);
+    before.record_end(3);
     before.apply(&Change::from(TransactionChange::GiveUp { halves: vec![0, 3] }).bytes).unwrap();
     before.apply(&Change::from(TransactionChange::Forget { before: 2 }).bytes).unwrap();
     let after = TransactionTable::default();
@@ -100,7 +100,7 @@ fn a_replica_that_takes_over_a_snapshot_knows_the_same() {
 fn a_snapshot_does_not_depend_on_where_the_replica_started() {
     let [early, late] = [100, 9_000].map(|position| {
         let table = table(5);
-        table.caught_up(position);
+        table.mark_caught_up(position);
         table.snapshot()
     });
     assert_eq!(early, late);
@@ -109,13 +109,13 @@ fn a_snapshot_does_not_depend_on_where_the_replica_started() {
 #[test]
 fn a_request_that_waits_for_an_outcome_goes_to_the_next_leader() {
     let table = table(1);
-    let first = begin(&table, 0);
-    table.end(0, Outcome::Unknown, &UNKNOWN);
+    let first = start_end(&table, 0);
+    table.finish_end(0, AppendOutcome::Unknown, &UNKNOWN);
     let (sender, receiver) = mpsc::channel();
-    let is_first = table.begin(0, false, Box::new(move |outcome| sender.send(outcome).unwrap()));
+    let is_first = table.start_end(0, false, Box::new(move |outcome| sender.send(outcome).unwrap()));
     assert!(!is_first && receiver.try_recv().is_err());
     table.leadership_lost();
     assert_eq!(first.1.recv(), Ok(false));
     assert!(matches!(receiver.recv(), Ok(Err(BrokerError::Log(LogError::NotLeader { .. })))));
-    assert!(table.unknown().is_empty());
+    assert!(table.unknown_outcomes().is_empty());
 }

@@ -1,7 +1,9 @@
 //! Requests of administration tools.
 
-use crate::support::{Client, consumer, messages_of, producer, properties, start, stop};
-use broker::{Broker, Config, Start};
+use crate::support::{
+    Client, consumer_heartbeat, parse_messages, producer_heartbeat, properties, start, stop,
+};
+use broker::{Broker, Config, StartParams};
 use protocol::body::{
     Body, BrokerStatsData, ConsumeStats, ConsumeStatsList, GroupForbidden, GroupList, HARuntimeInfo, KVTable,
     ProducerConnection, ProducerTableInfo, QueryConsumeQueueResponseBody, QueryConsumeTimeSpanBody,
@@ -19,13 +21,13 @@ use protocol::header::{
 use protocol::{RemotingCommand, RequestCode};
 use tempfile::TempDir;
 
-async fn body<B: Body>(client: &Client, request: RemotingCommand) -> B {
-    let answer = client.call(request).await;
-    assert_eq!(answer.code, 0, "{:?}", answer.remark);
-    B::decode(&answer.body).expect("a body")
+async fn call_for_body<B: Body>(client: &Client, request: RemotingCommand) -> B {
+    let response = client.call(request).await;
+    assert_eq!(response.code, 0, "{:?}", response.remark);
+    B::decode(&response.body).expect("a body")
 }
 
-pub fn create(topic: &str, queues: i32) -> CreateTopicRequestHeader {
+pub fn create_topic_header(topic: &str, queues: i32) -> CreateTopicRequestHeader {
     CreateTopicRequestHeader {
         topic: topic.into(),
         default_topic: "TBW102".into(),
@@ -39,53 +41,54 @@ pub fn create(topic: &str, queues: i32) -> CreateTopicRequestHeader {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_are_made_changed_shown_and_deleted() {
-    let served = start(&[]).await;
-    let client = served.client();
+    let node = start(&[]).await;
+    let client = node.client();
     let update = |header: CreateTopicRequestHeader| {
         let client = &client;
-        async move { client.ask(RequestCode::UpdateAndCreateTopic, &header).await.code }
+        async move { client.call_with(RequestCode::UpdateAndCreateTopic, &header).await.code }
     };
-    assert_eq!(update(create("Made", 2)).await, 0);
-    assert_eq!(update(CreateTopicRequestHeader { perm: 4, ..create("Made", 3) }).await, 0);
-    assert_eq!(update(create("TBW102", 2)).await, 29, "system topics stay as they are");
-    assert_eq!(update(create("a b", 2)).await, 29);
-    assert_eq!(update(create("Made", -1)).await, 29);
+    assert_eq!(update(create_topic_header("Made", 2)).await, 0);
+    assert_eq!(update(CreateTopicRequestHeader { perm: 4, ..create_topic_header("Made", 3) }).await, 0);
+    assert_eq!(update(create_topic_header("TBW102", 2)).await, 29, "system topics stay as they are");
+    assert_eq!(update(create_topic_header("a b", 2)).await, 29);
+    assert_eq!(update(create_topic_header("Made", -1)).await, 29);
     assert_eq!(
-        update(CreateTopicRequestHeader { topic_filter_type: "X".into(), ..create("Made", 1) }).await,
+        update(CreateTopicRequestHeader { topic_filter_type: "X".into(), ..create_topic_header("Made", 1) })
+            .await,
         29
     );
     let get = GetTopicConfigRequestHeader { topic: "Made".into() };
     let request = RemotingCommand::request_with(RequestCode::GetTopicConfig, &get);
-    let shown: TopicConfigAndQueueMapping = body(&client, request).await;
+    let shown: TopicConfigAndQueueMapping = call_for_body(&client, request).await;
     assert_eq!((shown.read_queue_nums, shown.perm), (3, 4));
     let all: TopicConfigAndMappingSerializeWrapper =
-        body(&client, RemotingCommand::request(RequestCode::GetAllTopicConfig)).await;
+        call_for_body(&client, RemotingCommand::request(RequestCode::GetAllTopicConfig)).await;
     assert!(all.topic_config_table.contains_key("Made") && all.data_version.counter > 0);
     let system: TopicList =
-        body(&client, RemotingCommand::request(RequestCode::GetSystemTopicListFromBroker)).await;
+        call_for_body(&client, RemotingCommand::request(RequestCode::GetSystemTopicListFromBroker)).await;
     assert!(system.topic_list.contains("TBW102") && system.topic_list.contains("broker-a"));
 
     client.send("Gone", 0, "x", "").await;
-    client.consume("c1", "G", "Gone", "*").await;
+    client.register_consumer("c1", "G", "Gone", "*").await;
     let delete = DeleteTopicRequestHeader { topic: "Gone".into() };
-    assert_eq!(client.ask(RequestCode::DeleteTopicInBroker, &delete).await.code, 0);
+    assert_eq!(client.call_with(RequestCode::DeleteTopicInBroker, &delete).await.code, 0);
     assert_eq!(client.pull("G", "Gone", 0, 0).await.code, 17);
     assert_eq!(
         client
-            .ask(RequestCode::GetTopicConfig, &GetTopicConfigRequestHeader { topic: "Gone".into() })
+            .call_with(RequestCode::GetTopicConfig, &GetTopicConfigRequestHeader { topic: "Gone".into() })
             .await
             .code,
         17
     );
     client.send("Gone", 0, "again", "").await;
     assert_eq!(client.pull("G", "Gone", 0, 0).await.bodies(), ["again"]);
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_are_made_shown_forbidden_and_deleted() {
-    let served = start(&[]).await;
-    let client = served.client();
+    let node = start(&[]).await;
+    let client = node.client();
     let group = SubscriptionGroupConfig {
         retry_max_times: 2,
         consume_enable: false,
@@ -96,7 +99,8 @@ async fn groups_are_made_shown_forbidden_and_deleted() {
     assert_eq!(client.call(update).await.code, 0);
     let get = GetSubscriptionGroupConfigRequestHeader { group: "Made".into() };
     let shown: SubscriptionGroupConfig =
-        body(&client, RemotingCommand::request_with(RequestCode::GetSubscriptionGroupConfig, &get)).await;
+        call_for_body(&client, RemotingCommand::request_with(RequestCode::GetSubscriptionGroupConfig, &get))
+            .await;
     assert_eq!(shown, group);
     client.send("TopicA", 0, "x", "").await;
     assert_eq!(client.pull("Made", "TopicA", 0, 0).await.code, 16, "it may not consume");
@@ -107,12 +111,15 @@ async fn groups_are_made_shown_forbidden_and_deleted() {
         topic: "TopicA".into(),
         readable: Some(false),
     };
-    let shown: GroupForbidden =
-        body(&client, RemotingCommand::request_with(RequestCode::UpdateAndGetGroupForbidden, &forbid)).await;
+    let shown: GroupForbidden = call_for_body(
+        &client,
+        RemotingCommand::request_with(RequestCode::UpdateAndGetGroupForbidden, &forbid),
+    )
+    .await;
     assert_eq!(shown.readable, Some(false));
     assert_eq!(client.pull("G", "TopicA", 0, 0).await.code, 16);
     let all: SubscriptionGroupWrapper =
-        body(&client, RemotingCommand::request(RequestCode::GetAllSubscriptionGroupConfig)).await;
+        call_for_body(&client, RemotingCommand::request(RequestCode::GetAllSubscriptionGroupConfig)).await;
     assert_eq!(all.forbidden_table.expect("bans")["G"]["TopicA"], 4 | 1, "for RocketMQ and for release 0.4");
     assert!(
         all.subscription_group_table.contains_key("Made")
@@ -120,70 +127,77 @@ async fn groups_are_made_shown_forbidden_and_deleted() {
     );
 
     let delete = DeleteSubscriptionGroupRequestHeader { group_name: "Made".into(), clean_offset: true };
-    assert_eq!(client.ask(RequestCode::DeleteSubscriptionGroup, &delete).await.code, 0);
-    assert!(served.broker.parts().groups.get("Made").is_none());
-    served.stop().await;
+    assert_eq!(client.call_with(RequestCode::DeleteSubscriptionGroup, &delete).await.code, 0);
+    assert!(node.broker.parts().groups.get("Made").is_none());
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tools_see_how_far_groups_are() {
-    let served = start(&[]).await;
-    let client = served.client();
-    client.heartbeat(&consumer("c1", "G", "TopicA", "*", 1)).await;
-    client.heartbeat(&producer("p1", "PG")).await;
+    let node = start(&[]).await;
+    let client = node.client();
+    client.heartbeat(&consumer_heartbeat("c1", "G", "TopicA", "*", 1)).await;
+    client.heartbeat(&producer_heartbeat("p1", "PG")).await;
     for text in ["0", "1", "2"] {
         client.send("TopicA", 0, text, "").await;
     }
-    served.broker.parts().offsets.note("G", "TopicA", 0, 1);
+    node.broker.parts().offsets.buffer("G", "TopicA", 0, 1);
 
     let stats = GetTopicStatsInfoRequestHeader { topic: "TopicA".into() };
     let stats: TopicStatsTable =
-        body(&client, RemotingCommand::request_with(RequestCode::GetTopicStatsInfo, &stats)).await;
+        call_for_body(&client, RemotingCommand::request_with(RequestCode::GetTopicStatsInfo, &stats)).await;
     assert_eq!(stats.offset_table.len(), 4);
     assert_eq!(stats.offset_table.values().map(|offset| offset.max_offset).sum::<i64>(), 3);
     assert!(stats.offset_table.values().next().is_some_and(|offset| offset.last_update_timestamp > 0));
 
     let header = GetConsumeStatsRequestHeader { consumer_group: "G".into(), topic: None, topic_list: None };
     let stats: ConsumeStats =
-        body(&client, RemotingCommand::request_with(RequestCode::GetConsumeStats, &header)).await;
+        call_for_body(&client, RemotingCommand::request_with(RequestCode::GetConsumeStats, &header)).await;
     let (_, offset) = stats.offset_table.first_key_value().expect("a queue");
     assert_eq!((offset.broker_offset, offset.consumer_offset, offset.pull_offset), (3, 1, 1));
     assert!(offset.last_timestamp > 0);
 
     let header = GetConsumeStatsInBrokerHeader { is_order: false };
     let list: ConsumeStatsList =
-        body(&client, RemotingCommand::request_with(RequestCode::GetBrokerConsumeStats, &header)).await;
+        call_for_body(&client, RemotingCommand::request_with(RequestCode::GetBrokerConsumeStats, &header))
+            .await;
     assert_eq!(list.total_diff, 2);
 
     let header = QueryConsumeTimeSpanRequestHeader { topic: "TopicA".into(), group: "G".into() };
     let spans: QueryConsumeTimeSpanBody =
-        body(&client, RemotingCommand::request_with(RequestCode::QueryConsumeTimeSpan, &header)).await;
+        call_for_body(&client, RemotingCommand::request_with(RequestCode::QueryConsumeTimeSpan, &header))
+            .await;
     assert_eq!(spans.consume_time_span_set.len(), 4);
 
     let header = QueryTopicConsumeByWhoRequestHeader { topic: "TopicA".into() };
     let groups: GroupList =
-        body(&client, RemotingCommand::request_with(RequestCode::QueryTopicConsumeByWho, &header)).await;
+        call_for_body(&client, RemotingCommand::request_with(RequestCode::QueryTopicConsumeByWho, &header))
+            .await;
     assert!(groups.group_list.contains("G"));
     let header = QueryTopicsByConsumerRequestHeader { group: "G".into() };
     let topics: TopicList =
-        body(&client, RemotingCommand::request_with(RequestCode::QueryTopicsByConsumer, &header)).await;
+        call_for_body(&client, RemotingCommand::request_with(RequestCode::QueryTopicsByConsumer, &header))
+            .await;
     assert!(topics.topic_list.contains("TopicA"));
 
     let header = GetProducerConnectionListRequestHeader { producer_group: "PG".into() };
-    let shown: ProducerConnection =
-        body(&client, RemotingCommand::request_with(RequestCode::GetProducerConnectionList, &header)).await;
+    let shown: ProducerConnection = call_for_body(
+        &client,
+        RemotingCommand::request_with(RequestCode::GetProducerConnectionList, &header),
+    )
+    .await;
     assert_eq!(shown.connection_set[0].client_id, "p1");
     let all: ProducerTableInfo =
-        body(&client, RemotingCommand::request(RequestCode::GetAllProducerInfo)).await;
+        call_for_body(&client, RemotingCommand::request(RequestCode::GetAllProducerInfo)).await;
     assert_eq!(all.data["PG"].len(), 1);
     assert!(all.data["PG"][0].remote_ip.starts_with("/127.0.0.1:"), "{}", all.data["PG"][0].remote_ip);
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_are_found_by_key_and_units_shown() {
-    let served = start(&[]).await;
-    let client = served.client();
+    let node = start(&[]).await;
+    let client = node.client();
     client.send("TopicA", 0, "one", "KEYS\u{1}red blue\u{2}UNIQ_KEY\u{1}U1\u{2}").await;
     client.send("TopicA", 0, "two", "KEYS\u{1}blue\u{2}TAGS\u{1}TagA\u{2}").await;
     let query = |key: &str| QueryMessageRequestHeader {
@@ -194,15 +208,18 @@ async fn messages_are_found_by_key_and_units_shown() {
         end_timestamp: i64::MAX,
     };
     let found = async |key: &str| {
-        let answer = client.ask(RequestCode::QueryMessage, &query(key)).await;
-        (answer.code, messages_of(&answer.body).into_iter().map(|message| message.body).collect::<Vec<_>>())
+        let response = client.call_with(RequestCode::QueryMessage, &query(key)).await;
+        (
+            response.code,
+            parse_messages(&response.body).into_iter().map(|message| message.body).collect::<Vec<_>>(),
+        )
     };
     assert_eq!(found("blue").await.1.len(), 2);
     assert_eq!(found("red").await, (0, vec!["one".to_owned()]));
     assert_eq!(found("green").await, (22, vec![]));
     let unique = RemotingCommand::request_with(RequestCode::QueryMessage, &query("U1"))
         .with_ext("_UNIQUE_KEY_QUERY", "true");
-    assert_eq!(messages_of(&client.call(unique).await.body)[0].body, "one");
+    assert_eq!(parse_messages(&client.call(unique).await.body)[0].body, "one");
 
     let header = QueryConsumeQueueRequestHeader {
         topic: Some("TopicA".into()),
@@ -210,22 +227,23 @@ async fn messages_are_found_by_key_and_units_shown() {
         ..QueryConsumeQueueRequestHeader::default()
     };
     let units: QueryConsumeQueueResponseBody =
-        body(&client, RemotingCommand::request_with(RequestCode::QueryConsumeQueue, &header)).await;
+        call_for_body(&client, RemotingCommand::request_with(RequestCode::QueryConsumeQueue, &header)).await;
     assert_eq!((units.min_queue_index, units.max_queue_index), (0, 2));
     let units = units.queue_data.expect("units");
     assert_eq!(units.iter().map(|unit| unit.tags_code).collect::<Vec<_>>(), [0, 2_598_919]);
     let absent = QueryConsumeQueueRequestHeader { queue_id: 9, ..header };
-    let answer = client.ask(RequestCode::QueryConsumeQueue, &absent).await;
-    assert_eq!((answer.code, answer.remark.as_deref()), (1, Some("9@TopicA is not exist!")));
-    served.stop().await;
+    let response = client.call_with(RequestCode::QueryConsumeQueue, &absent).await;
+    assert_eq!((response.code, response.remark.as_deref()), (1, Some("9@TopicA is not exist!")));
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_see_the_broker() {
-    let served = start(&[]).await;
-    let client = served.client();
+    let node = start(&[]).await;
+    let client = node.client();
     client.send("TopicA", 0, "x", "").await;
-    let info: KVTable = body(&client, RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo)).await;
+    let info: KVTable =
+        call_for_body(&client, RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo)).await;
     for key in [
         "brokerActive",
         "brokerVersionDesc",
@@ -250,21 +268,23 @@ async fn operators_see_the_broker() {
     assert_eq!(info.table["msgPutTotalTodayNow"], "1");
     let version = &info.table["brokerVersionDesc"];
     assert!(version.starts_with("Trireme_"), "our tools look for the name: {version}");
-    let numbers = version.trim_start_matches(|one: char| !one.is_ascii_digit());
+    let numbers = version.trim_start_matches(|item: char| !item.is_ascii_digit());
     assert!(numbers.starts_with("5.3.3"), "RocketMQ's dashboard reads the first numbers: {version}");
     let first_rate = info.table["putTps"].split(' ').next().expect("three numbers");
     assert!(first_rate.parse::<f64>().is_ok());
-    let status: HARuntimeInfo = body(&client, RemotingCommand::request(RequestCode::GetBrokerHaStatus)).await;
+    let status: HARuntimeInfo =
+        call_for_body(&client, RemotingCommand::request(RequestCode::GetBrokerHaStatus)).await;
     assert!(status.master && status.master_commit_log_max_offset > 0);
 
     let header =
         ViewBrokerStatsDataRequestHeader { stats_name: "TOPIC_PUT_NUMS".into(), stats_key: "TopicA".into() };
     let _: BrokerStatsData =
-        body(&client, RemotingCommand::request_with(RequestCode::ViewBrokerStatsData, &header)).await;
+        call_for_body(&client, RemotingCommand::request_with(RequestCode::ViewBrokerStatsData, &header))
+            .await;
     let header =
         ViewBrokerStatsDataRequestHeader { stats_name: "TOPIC_PUT_NUMS".into(), stats_key: "None".into() };
-    assert_eq!(client.ask(RequestCode::ViewBrokerStatsData, &header).await.code, 1);
-    served.stop().await;
+    assert_eq!(client.call_with(RequestCode::ViewBrokerStatsData, &header).await.code, 1);
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -274,13 +294,13 @@ async fn the_configuration_is_shown_changed_and_kept() {
     let text = format!("# mine\n{}", properties(&directory, &[]).to_text());
     std::fs::write(&file, &text).expect("written");
     let (config, _) = Config::parse(&daemon::config::read_file(&file).expect("readable")).expect("valid");
-    let broker = Broker::start(Start { config_file: Some(file.clone()), ..Start::new(config) })
+    let broker = Broker::start(StartParams { config_file: Some(file.clone()), ..StartParams::new(config) })
         .await
         .expect("started");
     let client = Client::new(&broker.local_addr().to_string());
-    let answer = client.call(RemotingCommand::request(RequestCode::GetBrokerConfig)).await;
-    let shown = String::from_utf8(answer.body.to_vec()).expect("text");
-    assert!(shown.contains("brokerName=broker-a\n") && answer.ext_fields.contains("version"));
+    let response = client.call(RemotingCommand::request(RequestCode::GetBrokerConfig)).await;
+    let shown = String::from_utf8(response.body.to_vec()).expect("text");
+    assert!(shown.contains("brokerName=broker-a\n") && response.ext_fields.contains("version"));
     // The values in effect, also for keys that the file does not set, and the keys that `exportConfigs` of RocketMQ 4 requires.
     let own_port = format!("listenPort={}", broker.local_addr().port());
     for line in [own_port.as_str(), "brokerIP2=127.0.0.1", "filterServerNums=0", "useTLS=false"] {
@@ -298,31 +318,32 @@ async fn the_configuration_is_shown_changed_and_kept() {
     assert_eq!(update("configBlackList=x").await, 16);
     let config = broker.parts().config.get();
     assert_eq!((config.store.max_message_size.0, config.broker.connections_max), (3, 20_000));
-    let answer = client.call(crate::support::send_request("TopicA", 0, "four", "")).await;
-    assert_eq!(answer.code, 13, "the new limit counts at once");
-    let kept = std::fs::read_to_string(&file).expect("readable");
+    let response = client.call(crate::support::send_request("TopicA", 0, "four", "")).await;
+    assert_eq!(response.code, 13, "the new limit counts at once");
+    let persisted = std::fs::read_to_string(&file).expect("readable");
     assert!(
-        kept.starts_with("# mine\n")
-            && kept.contains("maxMessageSize=3\n")
-            && kept.contains("connectionsMax=5000\n")
+        persisted.starts_with("# mine\n")
+            && persisted.contains("maxMessageSize=3\n")
+            && persisted.contains("connectionsMax=5000\n")
     );
     // As in a container whose file is mounted read-only.
     std::fs::remove_file(&file).expect("removed");
     let change = |text: &str| {
         client.call(RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(text.to_owned()))
     };
-    let answer = change("maxMessageSize=4000").await;
-    let remark = answer.remark.unwrap_or_default();
-    assert!(answer.code == 0 && remark.contains("until the next start"), "{remark}");
+    let response = change("maxMessageSize=4000").await;
+    let remark = response.remark.unwrap_or_default();
+    assert!(response.code == 0 && remark.contains("until the next start"), "{remark}");
     assert_eq!(broker.parts().config.get().store.max_message_size.0, 4_000);
     assert_ne!(change("connectionsMax=5001").await.code, 0, "only a file could keep it until the next start");
     stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_query_by_key_returns_what_was_asked_for_or_says_that_there_is_more() {
-    let (_world, broker, client) = crate::simulated::World::serving(&[("maxMsgsNumBatch", "70")]).await;
-    let ask = async |max_num| {
+async fn a_query_by_key_returns_the_requested_count_or_says_that_there_is_more() {
+    let (_world, broker, client) =
+        crate::simulated::SimWorld::start_serving(&[("maxMsgsNumBatch", "70")]).await;
+    let query = async |max_num| {
         let header = QueryMessageRequestHeader {
             topic: "TopicA".into(),
             key: "order".into(),
@@ -330,14 +351,17 @@ async fn a_query_by_key_returns_what_was_asked_for_or_says_that_there_is_more() 
             begin_timestamp: 0,
             end_timestamp: i64::MAX,
         };
-        let answer = client.ask(RequestCode::QueryMessage, &header).await;
-        (messages_of(&answer.body).len(), answer.remark.is_some_and(|text| text.contains("maxMsgsNumBatch")))
+        let response = client.call_with(RequestCode::QueryMessage, &header).await;
+        (
+            parse_messages(&response.body).len(),
+            response.remark.is_some_and(|text| text.contains("maxMsgsNumBatch")),
+        )
     };
     for _ in 0..70 {
         client.send("TopicA", 0, "event", "KEYS\u{1}order\u{2}").await;
     }
-    assert_eq!(ask(200).await, (70, false));
+    assert_eq!(query(200).await, (70, false));
     client.send("TopicA", 0, "event", "KEYS\u{1}order\u{2}").await;
-    assert_eq!([ask(3).await, ask(70).await, ask(200).await], [(3, false), (70, false), (70, true)]);
+    assert_eq!([query(3).await, query(70).await, query(200).await], [(3, false), (70, false), (70, true)]);
     stop(broker).await;
 }

@@ -1,6 +1,6 @@
 //! The broker answers any bytes from a client or closes the connection, and continues to serve.
 
-use crate::support::{WAIT_MAX, pull_header, send_request, start, until};
+use crate::support::{WAIT_MAX, pull_header, send_request, start, wait_until};
 use bytes::BytesMut;
 use protocol::{RemotingCommand, RequestCode, frame};
 use std::sync::Arc;
@@ -8,33 +8,33 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unknown_code_is_answered_with_rocketmqs_words() {
-    let served = start(&[]).await;
+async fn an_unknown_code_gets_rocketmqs_error_text() {
+    let node = start(&[]).await;
     let mut request = RemotingCommand::request(RequestCode::HeartBeat);
     request.code = 4242;
-    let answer = served.client().call(request).await;
-    assert_eq!((answer.code, answer.remark.as_deref()), (3, Some(" request type 4242 not supported")));
-    served.stop().await;
+    let response = node.client().call(request).await;
+    assert_eq!((response.code, response.remark.as_deref()), (3, Some(" request type 4242 not supported")));
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_request_without_header_and_body_is_answered() {
-    let served = start(&[]).await;
-    let client = served.client();
+async fn every_request_without_header_and_body_gets_a_response() {
+    let node = start(&[]).await;
+    let client = node.client();
     for &code in RequestCode::ALL {
-        let answer = client.call(RemotingCommand::request(code)).await;
-        assert!(answer.is_response(), "{code}");
+        let response = client.call(RemotingCommand::request(code)).await;
+        assert!(response.is_response(), "{code}");
         let with_body = RemotingCommand::request(code).with_body("{\"a\":[1,{\"b\":");
         assert!(client.call(with_body).await.is_response(), "{code}");
     }
     client.send("TopicA", 0, "still serving", "").await;
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_one_way_request_is_never_answered() {
-    let served = start(&[]).await;
-    let mut stream = TcpStream::connect(&served.address).await.expect("connected");
+async fn a_one_way_request_never_gets_a_response() {
+    let node = start(&[]).await;
+    let mut stream = TcpStream::connect(&node.address).await.expect("connected");
     let mut bytes = BytesMut::new();
     for code in [
         RequestCode::SendMessageV2,
@@ -50,21 +50,21 @@ async fn a_one_way_request_is_never_answered() {
     last.opaque = 77;
     frame::encode(&last, &mut bytes);
     stream.write_all(&bytes).await.expect("written");
-    let mut answers = BytesMut::new();
-    let answer = loop {
-        stream.read_buf(&mut answers).await.expect("read");
-        if let Some(answer) = frame::decode(&mut answers).expect("a frame") {
-            break answer;
+    let mut responses = BytesMut::new();
+    let response = loop {
+        stream.read_buf(&mut responses).await.expect("read");
+        if let Some(response) = frame::decode(&mut responses).expect("a frame") {
+            break response;
         }
     };
-    assert_eq!(answer.opaque, 77, "nothing came before the one that is answered");
-    served.stop().await;
+    assert_eq!(response.opaque, 77, "nothing came before the one that is answered");
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_that_fills_a_frame_is_refused_although_the_refusal_that_repeats_it_would_not_fit() {
-    let served = start(&[]).await;
-    let client = served.client();
+    let node = start(&[]).await;
+    let client = node.client();
     let longest = frame::FRAME_BYTES_MAX - 200;
     for code in [RequestCode::GetConsumerListByGroup, RequestCode::GetTopicConfig] {
         let name = "X".repeat(longest);
@@ -74,13 +74,13 @@ async fn a_name_that_fills_a_frame_is_refused_although_the_refusal_that_repeats_
         assert!(client.call(request).await.is_response(), "{code}");
     }
     client.send("TopicA", 0, "still serving", "").await;
-    served.stop().await;
+    node.stop().await;
 }
 
 /// A small generator with a seed, so that a failure can be reproduced.
-struct Random(u64);
+struct Rng(u64);
 
-impl Random {
+impl Rng {
     fn next(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -131,78 +131,78 @@ fn samples() -> Vec<Vec<u8>> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hundred_thousand_mutated_frames_later_the_broker_serves() {
     let seed = 0x5EED_0003_u64;
-    let served = start(&[]).await;
-    let address: Arc<str> = served.address.as_str().into();
+    let node = start(&[]).await;
+    let address: Arc<str> = node.address.as_str().into();
     let workers = (0..4_u64).map(|worker| {
         let address = Arc::clone(&address);
-        tokio::spawn(async move { throw(&address, 25_000, seed + worker).await })
+        tokio::spawn(async move { send_mutated_frames(&address, 25_000, seed + worker).await })
     });
-    let mut thrown = 0;
+    let mut sent_count = 0;
     for worker in workers.collect::<Vec<_>>() {
-        thrown += worker.await.expect("no panic");
+        sent_count += worker.await.expect("no panic");
     }
-    assert_eq!(thrown, 100_000, "seed {seed:#x}");
-    let client = served.client();
+    assert_eq!(sent_count, 100_000, "seed {seed:#x}");
+    let client = node.client();
     client.send("After", 0, "still serving", "").await;
     assert_eq!(client.pull("G", "After", 0, 0).await.bodies(), ["still serving"]);
-    served.stop().await;
+    node.stop().await;
 }
 
 /// Sends mutated frames, on a new connection whenever the broker closed the old one.
-async fn throw(address: &str, count: usize, seed: u64) -> usize {
+async fn send_mutated_frames(address: &str, count: usize, seed: u64) -> usize {
     let samples = samples();
-    let mut random = Random(seed);
-    let mut thrown = 0;
-    while thrown < count {
+    let mut rng = Rng(seed);
+    let mut sent_count = 0;
+    while sent_count < count {
         let mut stream = TcpStream::connect(address).await.expect("the broker still listens");
         let mut sink = vec![0; 64 << 10];
         let (mut reader, mut writer) = stream.split();
         loop {
             let mut batch = Vec::new();
-            for _ in 0..50.min(count - thrown) {
-                let mut frame = samples[random.below(samples.len())].clone();
-                mutate(&mut frame, &mut random);
+            for _ in 0..50.min(count - sent_count) {
+                let mut frame = samples[rng.below(samples.len())].clone();
+                mutate(&mut frame, &mut rng);
                 batch.extend_from_slice(&frame);
-                thrown += 1;
+                sent_count += 1;
             }
             // Does not wait for answers: after a broken length the broker may wait for more bytes.
             let wrote = tokio::time::timeout(WAIT_MAX, writer.write_all(&batch)).await;
             let open = matches!(wrote, Ok(Ok(())));
             let read =
                 tokio::time::timeout(std::time::Duration::from_millis(1), reader.read(&mut sink)).await;
-            if !open || matches!(read, Ok(Ok(0) | Err(_))) || random.below(8) == 0 || thrown >= count {
+            if !open || matches!(read, Ok(Ok(0) | Err(_))) || rng.below(8) == 0 || sent_count >= count {
                 break;
             }
         }
     }
-    thrown
+    sent_count
 }
 
-fn mutate(frame: &mut Vec<u8>, random: &mut Random) {
-    match random.below(6) {
+fn mutate(frame: &mut Vec<u8>, rng: &mut Rng) {
+    match rng.below(6) {
         // The length stays right; the content is broken.
         0..=3 => {
-            for _ in 0..=random.below(3) {
-                let at = 8 + random.below(frame.len() - 8);
-                frame[at] = random.next() as u8;
+            for _ in 0..=rng.below(3) {
+                let at = 8 + rng.below(frame.len() - 8);
+                frame[at] = rng.next() as u8;
             }
         }
         4 => {
-            let at = random.below(frame.len());
-            frame[at] ^= 1 << random.below(8);
+            let at = rng.below(frame.len());
+            frame[at] ^= 1 << rng.below(8);
         }
-        _ => frame.truncate(1 + random.below(frame.len())),
+        _ => frame.truncate(1 + rng.below(frame.len())),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn half_open_connections_are_bounded_and_others_go_on() {
-    let served = start(&[("connectionsMax", "20")]).await;
-    let client = served.client();
+async fn half_open_connections_are_bounded_and_others_are_served() {
+    let node = start(&[("connectionsMax", "20")]).await;
+    let client = node.client();
     client.send("TopicA", 0, "x", "").await;
     let mut idle = Vec::new();
     for _ in 0..30 {
-        idle.push(TcpStream::connect(&served.address).await.expect("accepted by the system"));
+        idle.push(TcpStream::connect(&node.address).await.expect("accepted by the system"));
     }
     let mut refused = 0;
     for stream in &mut idle[20..] {
@@ -214,7 +214,7 @@ async fn half_open_connections_are_bounded_and_others_go_on() {
     assert_eq!(refused, 10);
     client.send("TopicA", 0, "x", "").await;
     drop(idle);
-    let parts = served.broker.parts();
-    until("others may connect again", || parts.held_pulls() == 0).await;
-    served.stop().await;
+    let parts = node.broker.parts();
+    wait_until("others may connect again", || parts.held_pulls() == 0).await;
+    node.stop().await;
 }

@@ -6,12 +6,12 @@ use diagnostics::Diagnostics;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
 use tokio::time::{Instant, sleep};
 
-use crate::popping::{ANY, Ask, acknowledge, popped, request};
-use crate::simulated::World;
+use crate::pop_support::{POP_ALL, PopParams, acknowledge, parse_popped, pop_header};
+use crate::simulated::SimWorld;
 use crate::support::{Client, pull_header, stop};
-use crate::trio::Trio;
+use crate::test_cluster::TestCluster;
 
-const FIXED: [(&str, &str); 1] = [("raftBulkReadBytesPerSecond", "1000000")];
+const FIXED_RATE: [(&str, &str); 1] = [("raftBulkReadBytesPerSecond", "1000000")];
 /// Of 100 kB each. All but the last mebibyte is a backlog, which takes a good four seconds at the fixed rate.
 const MESSAGES: i64 = 58;
 
@@ -22,22 +22,22 @@ async fn fill(client: &Client) {
     sleep(Duration::from_secs(2)).await;
 }
 
-async fn filled(settings: &[(&'static str, &'static str)]) -> (Trio, Client) {
-    let trio = Trio::start(settings).await;
-    trio.hand_over_to(0).await;
-    let client = trio.client(0);
+async fn start_filled(settings: &[(&'static str, &'static str)]) -> (TestCluster, Client) {
+    let cluster = TestCluster::start(settings).await;
+    cluster.transfer_leader_to(0).await;
+    let client = cluster.client(0);
     fill(&client).await;
-    (trio, client)
+    (cluster, client)
 }
 
 async fn pull_from(client: &Client, group: &str, mut offset: i64) -> Duration {
-    let began = Instant::now();
+    let started = Instant::now();
     while offset < MESSAGES {
         let pulled = client.pull(group, "TopicA", 0, offset).await;
         assert!(!pulled.bodies().is_empty());
         offset = pulled.next;
     }
-    began.elapsed()
+    started.elapsed()
 }
 
 async fn slowed_groups(client: &Client) -> Vec<String> {
@@ -47,7 +47,7 @@ async fn slowed_groups(client: &Client) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn a_backlog_is_read_at_the_fixed_rate_while_a_consumer_near_the_end_does_not_wait() {
-    let (trio, client) = filled(&FIXED).await;
+    let (cluster, client) = start_filled(&FIXED_RATE).await;
     let near_the_end = async {
         sleep(Duration::from_secs(1)).await;
         pull_from(&client, "near", MESSAGES - 10).await
@@ -61,51 +61,55 @@ async fn a_backlog_is_read_at_the_fixed_rate_while_a_consumer_near_the_end_does_
     assert_eq!(pull_from(&client, "far", 0).await.as_secs(), 0);
     sleep(Duration::from_secs(31)).await;
     assert!(slowed_groups(&client).await.is_empty());
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_delayed_pop_gets_each_message_once_with_its_whole_invisible_time() {
     for order in [None, Some("")] {
-        let (trio, client) = filled(&FIXED).await;
-        let ask = Ask { order, ..ANY };
-        let began = Instant::now();
+        let (cluster, client) = start_filled(&FIXED_RATE).await;
+        let params = PopParams { attempt_id: order, ..POP_ALL };
+        let started = Instant::now();
         let mut next = 0;
         while next < MESSAGES {
-            let response = client.ask(RequestCode::PopMessage, &request(trio.now_ms(), ask)).await;
+            let response =
+                client.call_with(RequestCode::PopMessage, &pop_header(cluster.now_ms(), params)).await;
             let popped_ms: i64 = response.ext_fields.get("popTime").expect("messages").parse().unwrap();
-            assert!(trio.runtime(0).unix_ms() - popped_ms < 50);
-            for message in popped(&response, ask) {
-                assert_eq!((message.offset, message.times), (next, 0));
+            assert!(cluster.runtime(0).unix_ms() - popped_ms < 50);
+            for message in parse_popped(&response, params) {
+                assert_eq!((message.offset, message.reconsume_times), (next, 0));
                 assert_eq!(acknowledge(&client, &message).await, 0);
                 next += 1;
             }
         }
-        assert_eq!(began.elapsed().as_secs(), 4);
-        trio.stop().await;
+        assert_eq!(started.elapsed().as_secs(), 4);
+        cluster.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_backup_takes_its_share_of_the_same_budget() {
-    let (trio, client) = filled(&FIXED).await;
+    let (cluster, client) = start_filled(&FIXED_RATE).await;
     let backup = async {
         for _ in 0..2 {
             assert_eq!(client.call(RemotingCommand::request(RequestCode::ReserveBulkRead)).await.code, 0);
         }
     };
     assert_eq!(tokio::join!(pull_from(&client, "G", 0), backup).0.as_secs(), 6);
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_replay_without_sends_and_one_at_a_classic_broker_are_not_delayed() {
-    let (trio, client) = filled(&[]).await;
+    let (cluster, client) = start_filled(&[]).await;
     assert!(pull_from(&client, "G", 0).await.as_millis() < 200);
-    trio.stop().await;
-    let (_world, broker, client) =
-        World::serving(&[FIXED[0], ("maxMessageSize", "131072"), ("mappedFileSizeCommitLog", "1048576")])
-            .await;
+    cluster.stop().await;
+    let (_world, broker, client) = SimWorld::start_serving(&[
+        FIXED_RATE[0],
+        ("maxMessageSize", "131072"),
+        ("mappedFileSizeCommitLog", "1048576"),
+    ])
+    .await;
     fill(&client).await;
     assert!(pull_from(&client, "G", 0).await.as_millis() < 200);
     stop(broker).await;
@@ -113,15 +117,15 @@ async fn a_replay_without_sends_and_one_at_a_classic_broker_are_not_delayed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_limits_its_bulk_reads_only_while_it_forwards_sends() {
-    let (trio, _) = filled(&[]).await;
-    let follower = trio.client(1);
+    let (cluster, _) = start_filled(&[]).await;
+    let follower = cluster.client(1);
     let read = async || {
         sleep(Duration::from_secs(2)).await;
-        let began = Instant::now();
+        let started = Instant::now();
         for _ in 0..16 {
             assert_eq!(follower.call(RemotingCommand::request(RequestCode::ReserveBulkRead)).await.code, 0);
         }
-        began.elapsed()
+        started.elapsed()
     };
     let send = async {
         for _ in 0..300 {
@@ -130,26 +134,26 @@ async fn a_follower_limits_its_bulk_reads_only_while_it_forwards_sends() {
         }
     };
     // The rate begins low, and rises because the sends stay fast.
-    let beside = tokio::join!(read(), send).0;
-    assert!((300..600).contains(&beside.as_millis()), "{beside:?}");
-    let alone = read().await;
-    assert!(alone.as_millis() < 150, "{alone:?}");
-    trio.stop().await;
+    let with_sends = tokio::join!(read(), send).0;
+    assert!((300..600).contains(&with_sends.as_millis()), "{with_sends:?}");
+    let without_sends = read().await;
+    assert!(without_sends.as_millis() < 150, "{without_sends:?}");
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_delayed_response_does_not_outlast_the_leadership() {
-    let (trio, client) = filled(&[("raftBulkReadBytesPerSecond", "1000")]).await;
+    let (cluster, client) = start_filled(&[("raftBulkReadBytesPerSecond", "1000")]).await;
     client.pull("G", "TopicA", 0, 0).await;
     let mut header = pull_header("G", "TopicA", 0, 2);
     header.sys_flag |= sys_flag::pull::SUSPEND;
     header.suspend_timeout_millis = 15_000;
-    let began = Instant::now();
-    let hand_over = async {
+    let started = Instant::now();
+    let transfer = async {
         sleep(Duration::from_secs(2)).await;
-        trio.hand_over_to(1).await;
+        cluster.transfer_leader_to(1).await;
     };
-    assert_eq!(tokio::join!(client.pull_with(&header), hand_over).0.next, 4);
-    assert_eq!(began.elapsed().as_secs(), 2);
-    trio.stop().await;
+    assert_eq!(tokio::join!(client.pull_with(&header), transfer).0.next, 4);
+    assert_eq!(started.elapsed().as_secs(), 2);
+    cluster.stop().await;
 }

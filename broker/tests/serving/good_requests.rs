@@ -11,7 +11,7 @@ use protocol::body::{
 use protocol::{RemotingCommand, RequestCode};
 
 /// The codes that a broker serves.
-pub fn served() -> Vec<RequestCode> {
+pub fn served_codes() -> Vec<RequestCode> {
     let rows = include_str!("../../src/request/table_tests.txt");
     let named: BTreeSet<&str> = rows.lines().filter_map(|line| Some(line.split_once(':')?.0)).collect();
     RequestCode::ALL.iter().copied().filter(|code| named.contains(format!("{code:?}").as_str())).collect()
@@ -90,7 +90,7 @@ const SEND_FIELDS: &[(&str, &str)] = &[
 ];
 
 /// A valid request of this code.
-pub fn good(code: RequestCode) -> RemotingCommand {
+pub fn valid_request(code: RequestCode) -> RemotingCommand {
     let fields = match code {
         RequestCode::SendMessage
         | RequestCode::SendMessageV2

@@ -10,28 +10,28 @@ use protocol::body::{
     OffsetOptionType, SubscriptionGroupConfig,
 };
 use protocol::header::{PopLiteMessageRequestHeader, PopLiteMessageResponseHeader, ResetOffsetRequestHeader};
-use protocol::{RemotingCommand, RequestCode, own_fields};
+use protocol::{RemotingCommand, RequestCode, trireme_fields};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use crate::popping::delete_topic;
-use crate::repeated_sends::update_topic;
-use crate::simulated::World;
-use crate::support::{Client, messages_of, reset_header, start_in, until_asked};
-use crate::trio::Trio;
+use crate::pop_support::delete_topic;
+use crate::send_retries::update_topic;
+use crate::simulated::SimWorld;
+use crate::support::{Client, parse_messages, reset_header, start_in, wait_until_async};
+use crate::test_cluster::TestCluster;
 
-pub const ON: [(&str, &str); 4] = [
+pub const LMQ_ENABLED: [(&str, &str); 4] = [
     ("enableLmq", "true"),
     ("enableMultiDispatch", "true"),
     ("minLiteTTl", "0"),
     ("liteTtlCheckInterval", "5000"),
 ];
 const SECOND: Duration = Duration::from_secs(1);
-const INVISIBLE: Duration = Duration::from_secs(20);
+const INVISIBLE_TIME: Duration = Duration::from_secs(20);
 
 /// A delivered message.
 #[derive(Debug, Clone)]
-pub struct Got {
+pub struct LiteDelivery {
     body: String,
     name: String,
     offset: String,
@@ -48,8 +48,8 @@ pub async fn create(client: &Client, attributes: &[(&str, &str)]) {
     assert_eq!(client.call(request.with_body(group.encode())).await.code, 0);
 }
 
-async fn serving(attributes: &[(&str, &str)]) -> (World, Broker, Client) {
-    let (world, broker, client) = World::serving(&ON).await;
+async fn start_serving(attributes: &[(&str, &str)]) -> (SimWorld, Broker, Client) {
+    let (world, broker, client) = SimWorld::start_serving(&LMQ_ENABLED).await;
     create(&client, attributes).await;
     (world, broker, client)
 }
@@ -88,78 +88,87 @@ pub async fn subscribe(client: &Client, id: &str, names: &[&str]) {
     assert_eq!(control(client, id, Action::PartialAdd, names, None).await, 0);
 }
 
-async fn receive_within(client: &Client, id: &str, count: i32, wait: Duration) -> Vec<Got> {
+async fn receive_with_timeout(client: &Client, id: &str, count: i32, wait: Duration) -> Vec<LiteDelivery> {
     let header = PopLiteMessageRequestHeader {
         client_id: id.into(),
         consumer_group: "L".into(),
         topic: "P".into(),
         max_msg_num: count,
-        invisible_time: INVISIBLE.as_millis() as i64,
+        invisible_time: INVISIBLE_TIME.as_millis() as i64,
         poll_time: wait.as_millis() as i64,
         ..Default::default()
     };
-    let answer = client.ask(RequestCode::PopLiteMessage, &header).await;
-    if answer.code == 210 {
+    let response = client.call_with(RequestCode::PopLiteMessage, &header).await;
+    if response.code == 210 {
         return Vec::new();
     }
-    assert_eq!(answer.code, 0, "{:?}", answer.remark);
-    let header: PopLiteMessageResponseHeader = answer.header().unwrap();
+    assert_eq!(response.code, 0, "{:?}", response.remark);
+    let header: PopLiteMessageResponseHeader = response.header().unwrap();
     let counts = header.order_count_info.as_deref().unwrap().split(';');
-    let got = messages_of(&answer.body).into_iter().zip(counts).map(|(message, counted)| Got {
-        name: message.property("__LITE_TOPIC").unwrap().to_owned(),
-        offset: message.property("INNER_MULTI_QUEUE_OFFSET").unwrap().to_owned(),
-        count: counted.rsplit(' ').next().unwrap().parse().unwrap(),
-        at_ms: header.pop_time,
-        body: message.body,
-    });
-    got.collect()
+    let received =
+        parse_messages(&response.body).into_iter().zip(counts).map(|(message, counted)| LiteDelivery {
+            name: message.property("__LITE_TOPIC").unwrap().to_owned(),
+            offset: message.property("INNER_MULTI_QUEUE_OFFSET").unwrap().to_owned(),
+            count: counted.rsplit(' ').next().unwrap().parse().unwrap(),
+            at_ms: header.pop_time,
+            body: message.body,
+        });
+    received.collect()
 }
 
-pub async fn receive(client: &Client, id: &str, count: i32) -> Vec<Got> {
-    receive_within(client, id, count, Duration::ZERO).await
+pub async fn receive(client: &Client, id: &str, count: i32) -> Vec<LiteDelivery> {
+    receive_with_timeout(client, id, count, Duration::ZERO).await
 }
 
-pub fn bodies(got: &[Got]) -> Vec<&str> {
-    got.iter().map(|one| one.body.as_str()).collect()
+pub fn bodies(received: &[LiteDelivery]) -> Vec<&str> {
+    received.iter().map(|item| item.body.as_str()).collect()
 }
 
 /// Returns whether the acknowledgement had an effect.
-pub async fn acknowledge(client: &Client, got: &Got) -> bool {
-    answer_for(client, got, RemotingCommand::request(RequestCode::AckMessage)).await
+pub async fn acknowledge(client: &Client, delivery: &LiteDelivery) -> bool {
+    call_for_delivery(client, delivery, RemotingCommand::request(RequestCode::AckMessage)).await
 }
 
-pub async fn retry_after(client: &Client, got: &Got, delay: Duration) {
+pub async fn retry_after(client: &Client, delivery: &LiteDelivery, delay: Duration) {
     let request = RemotingCommand::request(RequestCode::ChangeMessageInvisibleTime);
-    assert!(answer_for(client, got, request.with_ext("invisibleTime", &delay.as_millis().to_string())).await);
+    assert!(
+        call_for_delivery(
+            client,
+            delivery,
+            request.with_ext("invisibleTime", &delay.as_millis().to_string())
+        )
+        .await
+    );
 }
 
-async fn answer_for(client: &Client, got: &Got, request: RemotingCommand) -> bool {
-    let handle = format!("0 {} 1 999 0 broker-a 0 {}", got.at_ms, got.offset);
+async fn call_for_delivery(client: &Client, delivery: &LiteDelivery, request: RemotingCommand) -> bool {
+    let handle = format!("0 {} 1 999 0 broker-a 0 {}", delivery.at_ms, delivery.offset);
     let fields = [("consumerGroup", "L"), ("topic", "P"), ("queueId", "0"), ("extraInfo", &handle)];
     let request = fields.iter().fold(request, |request, (name, value)| request.with_ext(name, value));
-    let answer = client.call(request.with_ext("offset", &got.offset).with_ext("liteTopic", &got.name)).await;
-    assert_eq!(answer.code, 0, "{:?}", answer.remark);
-    !answer.ext_fields.contains(own_fields::WITHOUT_EFFECT)
+    let response =
+        client.call(request.with_ext("offset", &delivery.offset).with_ext("liteTopic", &delivery.name)).await;
+    assert_eq!(response.code, 0, "{:?}", response.remark);
+    !response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT)
 }
 
 /// Receives and acknowledges all that there is.
 pub async fn consume(client: &Client, id: &str) -> Vec<String> {
     let mut all = Vec::new();
     loop {
-        let got = receive(client, id, 32).await;
-        if got.is_empty() {
+        let received = receive(client, id, 32).await;
+        if received.is_empty() {
             return all;
         }
-        for one in got {
-            assert!(acknowledge(client, &one).await);
-            all.push(one.body);
+        for item in received {
+            assert!(acknowledge(client, &item).await);
+            all.push(item.body);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lite_topic_has_one_delivery_at_a_time_and_comes_again_from_its_first_open_message() {
-    let (_world, _broker, client) = serving(&[]).await;
+async fn a_lite_topic_has_one_delivery_at_a_time_and_comes_again_from_its_first_unacked_message() {
+    let (_world, _broker, client) = start_serving(&[]).await;
     send(&client, &["a0", "a1", "a2", "b0", "b1", "b2", "c0"]).await;
     subscribe(&client, "x", &["a", "b"]).await;
     subscribe(&client, "y", &["a", "b"]).await;
@@ -170,19 +179,19 @@ async fn a_lite_topic_has_one_delivery_at_a_time_and_comes_again_from_its_first_
         assert!(acknowledge(&client, &first[done]).await);
     }
     assert_eq!(consume(&client, "y").await, ["b1", "b2"]);
-    sleep(INVISIBLE - SECOND).await;
-    let began = Instant::now();
-    let again = receive_within(&client, "y", 32, 2 * SECOND).await;
-    assert!(began.elapsed() > SECOND / 2);
+    sleep(INVISIBLE_TIME - SECOND).await;
+    let started = Instant::now();
+    let again = receive_with_timeout(&client, "y", 32, 2 * SECOND).await;
+    assert!(started.elapsed() > SECOND / 2);
     assert_eq!((bodies(&again), again[0].count), (vec!["a1", "a2"], 1));
     assert!(!acknowledge(&client, &first[1]).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_message_an_acknowledgement_and_a_subscription_each_wake_a_receive() {
-    let (_world, _broker, client) = serving(&[]).await;
+    let (_world, _broker, client) = start_serving(&[]).await;
     subscribe(&client, "x", &["a"]).await;
-    let wait = || receive_within(&client, "x", 1, 2 * SECOND);
+    let wait = || receive_with_timeout(&client, "x", 1, 2 * SECOND);
     let (first, ()) = tokio::join!(wait(), async {
         sleep(SECOND).await;
         send(&client, &["a0", "a1", "b0"]).await;
@@ -200,12 +209,12 @@ async fn a_message_an_acknowledgement_and_a_subscription_each_wake_a_receive() {
 
 #[tokio::test(start_paused = true)]
 async fn only_the_message_that_used_up_its_attempts_becomes_a_dead_letter() {
-    let (_world, _broker, client) = serving(&[]).await;
+    let (_world, _broker, client) = start_serving(&[]).await;
     send(&client, &["a0", "a1"]).await;
     subscribe(&client, "x", &["a"]).await;
     for count in 0..3 {
         assert_eq!(receive(&client, "x", 32).await[0].count, count);
-        sleep(INVISIBLE + SECOND).await;
+        sleep(INVISIBLE_TIME + SECOND).await;
     }
     assert_eq!(consume(&client, "x").await, ["a1"]);
     assert_eq!(client.pull("G", "%DLQ%L", 0, 0).await.bodies(), ["a0"]);
@@ -215,9 +224,9 @@ async fn only_the_message_that_used_up_its_attempts_becomes_a_dead_letter() {
 
 #[tokio::test(start_paused = true)]
 async fn a_reset_moves_a_group_in_one_lite_topic_or_in_all_and_ends_its_deliveries() {
-    let (_world, broker, client) = serving(&[]).await;
+    let (_world, broker, client) = start_serving(&[]).await;
     let reset = async |header: ResetOffsetRequestHeader| {
-        client.ask(RequestCode::InvokeBrokerToResetOffset, &header).await.code
+        client.call_with(RequestCode::InvokeBrokerToResetOffset, &header).await.code
     };
     send(&client, &["a0", "a1", "a2", "b0"]).await;
     subscribe(&client, "x", &["a", "b"]).await;
@@ -249,7 +258,7 @@ async fn a_reset_moves_a_group_in_one_lite_topic_or_in_all_and_ends_its_deliveri
 
 #[tokio::test(start_paused = true)]
 async fn an_evicted_client_does_not_come_back_with_its_whole_set() {
-    let (_world, _broker, client) = serving(&[("+lite.sub.model", "Exclusive")]).await;
+    let (_world, _broker, client) = start_serving(&[("+lite.sub.model", "Exclusive")]).await;
     subscribe(&client, "x", &["a", "b"]).await;
     send(&client, &["a0", "a1"]).await;
     let held = receive(&client, "x", 1).await;
@@ -262,8 +271,8 @@ async fn an_evicted_client_does_not_come_back_with_its_whole_set() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_has_a_quota_and_ends_when_its_client_is_silent() {
-    let (_world, _broker, client) = serving(&[("+lite.sub.client.quota", "2")]).await;
+async fn a_set_has_a_quota_and_ends_when_its_client_is_unresponsive() {
+    let (_world, _broker, client) = start_serving(&[("+lite.sub.client.quota", "2")]).await;
     subscribe(&client, "x", &["a", "b"]).await;
     assert_eq!(control(&client, "x", Action::PartialAdd, &["c"], None).await, 2018);
     assert_eq!(control(&client, "x", Action::CompleteAdd, &["b", "c"], None).await, 0);
@@ -278,7 +287,7 @@ async fn a_set_has_a_quota_and_ends_when_its_client_is_silent() {
 
 #[tokio::test(start_paused = true)]
 async fn an_offset_beyond_the_end_skips_no_later_message() {
-    let (_world, _broker, client) = serving(&[]).await;
+    let (_world, _broker, client) = start_serving(&[]).await;
     send(&client, &["a0"]).await;
     let option = OffsetOption { kind: OffsetOptionType::Offset, value: 99 };
     assert_eq!(control(&client, "x", Action::PartialAdd, &["a", "b"], Some(option)).await, 0);
@@ -288,18 +297,18 @@ async fn an_offset_beyond_the_end_skips_no_later_message() {
 
 #[tokio::test(start_paused = true)]
 async fn the_first_message_after_an_expiry_has_offset_0_and_is_delivered() {
-    let (_world, broker, client) = serving(&[("+lite.sub.wildcard", "true")]).await;
+    let (_world, broker, client) = start_serving(&[("+lite.sub.wildcard", "true")]).await;
     send(&client, &["a0", "a1", "b0"]).await;
     assert_eq!(consume(&client, "x").await.len(), 3);
     assert_eq!(client.commit("%LMQ%g", "%LMQ%$P$a", 0, 2).await, 0);
     sleep(400 * SECOND).await;
     send(&client, &["b1"]).await;
     sleep(210 * SECOND).await;
-    assert_eq!(broker.parts().store.light().count_of("P"), 1);
+    assert_eq!(broker.parts().store.light().lite_topic_count("P"), 1);
     send(&client, &["a2"]).await;
-    let mut got = receive(&client, "x", 32).await;
-    got.sort_by_key(|one| one.offset.clone());
-    assert_eq!((bodies(&got), &*got[0].offset), (vec!["a2", "b1"], "0"));
+    let mut received = receive(&client, "x", 32).await;
+    received.sort_by_key(|item| item.offset.clone());
+    assert_eq!((bodies(&received), &*received[0].offset), (vec!["a2", "b1"], "0"));
     // A consumer that pulls still has its old offset, which the lite topic has passed by now.
     send(&client, &["a3", "a4"]).await;
     let moved = client.pull("%LMQ%g", "%LMQ%$P$a", 0, 2).await;
@@ -308,13 +317,13 @@ async fn the_first_message_after_an_expiry_has_offset_0_and_is_delivered() {
 
 #[tokio::test(start_paused = true)]
 async fn a_delivery_that_outlives_its_lite_topic_holds_up_no_later_message() {
-    let (_world, broker, client) = serving(&[]).await;
+    let (_world, broker, client) = start_serving(&[]).await;
     send(&client, &["a0"]).await;
     sleep(595 * SECOND).await;
     subscribe(&client, "x", &["a"]).await;
     assert_eq!(bodies(&receive(&client, "x", 1).await), ["a0"]);
-    sleep(2 * INVISIBLE).await;
-    assert_eq!(broker.parts().store.light().count_of("P"), 0);
+    sleep(2 * INVISIBLE_TIME).await;
+    assert_eq!(broker.parts().store.light().lite_topic_count("P"), 0);
     assert!(receive(&client, "x", 1).await.is_empty());
     send(&client, &["a1"]).await;
     assert_eq!(consume(&client, "x").await, ["a1"]);
@@ -322,7 +331,7 @@ async fn a_delivery_that_outlives_its_lite_topic_holds_up_no_later_message() {
 
 #[tokio::test(start_paused = true)]
 async fn a_delivery_that_ends_after_its_only_client_has_left_holds_up_no_later_message() {
-    let (_world, _broker, client) = serving(&[]).await;
+    let (_world, _broker, client) = start_serving(&[]).await;
     subscribe(&client, "x", &["a"]).await;
     send(&client, &["a0"]).await;
     let held = receive(&client, "x", 1).await;
@@ -335,13 +344,13 @@ async fn a_delivery_that_ends_after_its_only_client_has_left_holds_up_no_later_m
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_former_master_that_starts_as_a_slave_forgets_the_progress_that_its_log_lacks() {
-    let [whole, emptied] = [(); 2].map(|()| Arc::new(TempDir::new().unwrap()));
+async fn a_former_master_that_starts_as_a_slave_drops_the_progress_that_is_beyond_its_log() {
+    let [intact, emptied] = [(); 2].map(|()| Arc::new(TempDir::new().unwrap()));
     let move_tables = |from: &TempDir, to: &TempDir| {
         std::fs::create_dir_all(to.path().join("store")).unwrap();
         std::fs::rename(from.path().join("store/config"), to.path().join("store/config")).unwrap();
     };
-    let master = start_in(&whole, &ON).await;
+    let master = start_in(&intact, &LMQ_ENABLED).await;
     let client = master.client();
     create(&client, &[]).await;
     subscribe(&client, "x", &["a"]).await;
@@ -349,18 +358,21 @@ async fn a_former_master_that_starts_as_a_slave_forgets_the_progress_that_its_lo
     assert_eq!(consume(&client, "x").await, ["a0"]);
     master.stop().await;
 
-    move_tables(&whole, &emptied);
-    start_in(&emptied, &[ON[0], ON[1], ("brokerRole", "SLAVE"), ("brokerId", "1")]).await.stop().await;
+    move_tables(&intact, &emptied);
+    start_in(&emptied, &[LMQ_ENABLED[0], LMQ_ENABLED[1], ("brokerRole", "SLAVE"), ("brokerId", "1")])
+        .await
+        .stop()
+        .await;
     // As if the slave had then copied other messages to the same positions.
-    move_tables(&emptied, &whole);
-    let master = start_in(&whole, &ON).await;
+    move_tables(&emptied, &intact);
+    let master = start_in(&intact, &LMQ_ENABLED).await;
     assert_eq!(consume(&master.client(), "x").await, ["a0"]);
     master.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_recreated_parent_has_none_of_the_old_lite_topics() {
-    let (_world, _broker, client) = serving(&[]).await;
+    let (_world, _broker, client) = start_serving(&[]).await;
     subscribe(&client, "x", &["a"]).await;
     send(&client, &["a0", "a1"]).await;
     assert!(acknowledge(&client, &receive(&client, "x", 1).await[0]).await);
@@ -372,34 +384,37 @@ async fn a_recreated_parent_has_none_of_the_old_lite_topics() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_keeps_the_older_open_delivery_of_a_lite_topic() {
-    let (world, _broker, client) = serving(&[]).await;
+async fn a_replay_keeps_the_older_unacked_delivery_of_a_lite_topic() {
+    let (world, _broker, client) = start_serving(&[]).await;
     subscribe(&client, "x", &["a"]).await;
     send(&client, &["a0"]).await;
     let held = receive(&client, "x", 1).await;
     sleep(2 * SECOND).await;
-    let replay = ResetOffsetRequestHeader { timestamp: world.in_ms(-1_000), ..reset_header("L", "P") };
-    assert_eq!(client.ask(RequestCode::InvokeBrokerToResetOffset, &replay).await.code, 0);
+    let replay = ResetOffsetRequestHeader { timestamp: world.now_plus_ms(-1_000), ..reset_header("L", "P") };
+    assert_eq!(client.call_with(RequestCode::InvokeBrokerToResetOffset, &replay).await.code, 0);
     assert!(acknowledge(&client, &held[0]).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_killed_master_keeps_a_reset_that_it_has_acknowledged() {
-    let (mut world, broker, client) = serving(&[]).await;
+    let (mut world, broker, client) = start_serving(&[]).await;
     subscribe(&client, "x", &["a"]).await;
     send(&client, &["a0"]).await;
     assert_eq!(consume(&client, "x").await, ["a0"]);
     sleep(2 * SECOND).await;
-    assert_eq!(client.ask(RequestCode::InvokeBrokerToResetOffset, &reset_header("L", "P")).await.code, 0);
+    assert_eq!(
+        client.call_with(RequestCode::InvokeBrokerToResetOffset, &reset_header("L", "P")).await.code,
+        0
+    );
     world.kill(broker).await;
-    let _broker = world.start(&ON).await;
+    let _broker = world.start(&LMQ_ENABLED).await;
     assert_eq!(consume(&world.client(), "x").await, ["a0"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_killed_master_keeps_lite_subscriptions_offsets_and_deliveries() {
-    let keys = [&ON[..], &[("tableJournalMinBytes", "0")]].concat();
-    let (mut world, broker, client) = World::serving(&keys).await;
+    let keys = [&LMQ_ENABLED[..], &[("tableJournalMinBytes", "0")]].concat();
+    let (mut world, broker, client) = SimWorld::start_serving(&keys).await;
     create(&client, &[]).await;
     subscribe(&client, "x", &["a", "b"]).await;
     send(&client, &["a0", "a1", "b0", "b1"]).await;
@@ -412,50 +427,51 @@ async fn a_killed_master_keeps_lite_subscriptions_offsets_and_deliveries() {
     let client = world.client();
     assert_eq!(consume(&client, "y").await, ["b1"]);
     assert!(acknowledge(&client, &held[0]).await);
-    sleep(INVISIBLE).await;
+    sleep(INVISIBLE_TIME).await;
     assert_eq!(consume(&client, "y").await, ["a1"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_raft_group_keeps_lite_progress_through_a_power_cut_and_the_loss_of_its_light_files() {
-    let mut trio = Trio::start(&[&ON[..], &[("flushDiskType", "SYNC_FLUSH")]].concat()).await;
-    let client = trio.client((trio.leader().await + 1) % 3);
+    let mut cluster =
+        TestCluster::start(&[&LMQ_ENABLED[..], &[("flushDiskType", "SYNC_FLUSH")]].concat()).await;
+    let client = cluster.client((cluster.leader().await + 1) % 3);
     create(&client, &[]).await;
-    until_asked("the version is 3", async || {
+    wait_until_async("the version is 3", async || {
         control(&client, "x", Action::PartialAdd, &["a", "b"], None).await == 0
     })
     .await;
     send(&client, &["a0", "a1", "b0", "b1"]).await;
     let held = receive(&client, "x", 3).await;
     assert!(acknowledge(&client, &held[2]).await);
-    trio.cut_power().await;
+    cluster.cut_power().await;
     for number in 0..3 {
-        trio.start_again(number).await;
+        cluster.start_replica(number).await;
     }
-    assert_eq!(consume(&trio.client(trio.leader().await), "x").await, ["b1"]);
-    trio.stop_one(0).await;
-    trio.disk(0).remove_dir_all(&trio.root(0).join("light")).unwrap();
-    trio.start_again(0).await;
-    trio.hand_over_to(0).await;
-    let client = trio.client(0);
+    assert_eq!(consume(&cluster.client(cluster.leader().await), "x").await, ["b1"]);
+    cluster.stop_replica(0).await;
+    cluster.disk(0).remove_dir_all(&cluster.root(0).join("light")).unwrap();
+    cluster.start_replica(0).await;
+    cluster.transfer_leader_to(0).await;
+    let client = cluster.client(0);
     assert!(acknowledge(&client, &held[0]).await);
-    sleep(INVISIBLE).await;
+    sleep(INVISIBLE_TIME).await;
     assert_eq!(consume(&client, "x").await, ["a1"]);
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_change_of_leaders_does_not_extend_the_polling_time() {
-    let trio = Trio::start(&ON).await;
-    let client = trio.client(0);
+    let cluster = TestCluster::start(&LMQ_ENABLED).await;
+    let client = cluster.client(0);
     create(&client, &[]).await;
-    until_asked("it is subscribed", async || {
+    wait_until_async("it is subscribed", async || {
         control(&client, "c", Action::PartialAdd, &["a"], None).await == 0
     })
     .await;
     // The client asks the leader, the next leader, and the third replica.
-    for (place, has_birth) in (0..3).flat_map(|place| [(place, false), (place, true)]) {
-        let leader = trio.leader().await;
+    for (distance, has_born_time) in (0..3).flat_map(|distance| [(distance, false), (distance, true)]) {
+        let leader = cluster.leader().await;
         let header = PopLiteMessageRequestHeader {
             client_id: "c".into(),
             consumer_group: "L".into(),
@@ -463,16 +479,20 @@ async fn a_change_of_leaders_does_not_extend_the_polling_time() {
             max_msg_num: 1,
             invisible_time: 20_000,
             poll_time: 5_000,
-            born_time: if has_birth { trio.now_ms() } else { 0 },
+            born_time: if has_born_time { cluster.now_ms() } else { 0 },
             ..Default::default()
         };
-        let (client, began) = (trio.client((leader + place) % 3), Instant::now());
-        let (answer, ()) = tokio::join!(client.ask(RequestCode::PopLiteMessage, &header), async {
+        let (client, started) = (cluster.client((leader + distance) % 3), Instant::now());
+        let (response, ()) = tokio::join!(client.call_with(RequestCode::PopLiteMessage, &header), async {
             sleep(3 * SECOND).await;
-            trio.hand_over_to((leader + 1) % 3).await;
+            cluster.transfer_leader_to((leader + 1) % 3).await;
         });
-        assert_eq!(answer.code, 210, "{:?}", answer.remark);
-        assert!(began.elapsed().abs_diff(5 * SECOND) < SECOND, "{place}, {has_birth}: {:?}", began.elapsed());
+        assert_eq!(response.code, 210, "{:?}", response.remark);
+        assert!(
+            started.elapsed().abs_diff(5 * SECOND) < SECOND,
+            "{distance}, {has_born_time}: {:?}",
+            started.elapsed()
+        );
     }
-    trio.stop().await;
+    cluster.stop().await;
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{Broker, Config, Start};
+use broker::{Broker, Config, StartParams};
 use daemon::Properties;
 use disk::Disk;
 use doubles::MemDisk;
@@ -16,15 +16,15 @@ use protocol::{RemotingCommand, RequestCode};
 use runtime::Runtime;
 use tokio::time::{Instant, sleep};
 
-use crate::losses::{new_from, send};
-use crate::simulated::{BEGIN_MS, copy};
-use crate::support::{Client, open_name_server, send_request, stop, until};
+use crate::loss_epochs::{count_new_from, send};
+use crate::simulated::{START_MS, copy_dir};
+use crate::support::{Client, open_name_server_config, send_request, stop, wait_until};
 
 /// The machines of the name server and of the clients.
-const NAMES: u8 = 100;
-const CLIENTS: u8 = 101;
-const OTHER_NAMES: u8 = 102;
-const BOTH: (&str, &str) = ("namesrvAddr", "10.0.0.100:9876;10.0.0.102:9876");
+const NAME_SERVER_HOST: u8 = 100;
+const CLIENT_HOST: u8 = 101;
+const OTHER_NAME_SERVER_HOST: u8 = 102;
+const BOTH_NAME_SERVERS: (&str, &str) = ("namesrvAddr", "10.0.0.100:9876;10.0.0.102:9876");
 const SLAVE: [(&str, &str); 2] = [("brokerRole", "SLAVE"), ("brokerId", "1")];
 const GROUP: [(&str, &str); 4] = [
     ("enableDLegerCommitLog", "true"),
@@ -33,12 +33,12 @@ const GROUP: [(&str, &str); 4] = [
     ("dLegerSelfId", "n0"),
 ];
 /// Longer than the 2 s after which a broker repeats a registration.
-const RETRIED: Duration = Duration::from_secs(3);
+const REGISTRATION_RETRY_WAIT: Duration = Duration::from_secs(3);
 
-struct Site {
+struct Fixture {
     runtime: Runtime,
-    memory: MemoryNetwork,
-    names_disk: MemDisk,
+    memory_network: MemoryNetwork,
+    name_server_disk: MemDisk,
     name_server: Option<NameServer>,
 }
 
@@ -50,49 +50,60 @@ fn address(machine: u8) -> String {
     format!("{}:10911", host(machine))
 }
 
-fn copy_of(disk: &MemDisk) -> MemDisk {
+fn copy_disk(disk: &MemDisk) -> MemDisk {
     let other = MemDisk::new();
-    copy(disk, &other, Path::new("/store"));
+    copy_dir(disk, &other, Path::new("/store"));
     other
 }
 
-impl Site {
+impl Fixture {
     /// A name server, and a master with three messages on machine 1.
-    async fn serving() -> (Self, Broker, MemDisk) {
-        let mut site = Self {
-            runtime: Runtime::simulated(7, BEGIN_MS),
-            memory: MemoryNetwork::new(7),
-            names_disk: MemDisk::new(),
+    async fn start_serving() -> (Self, Broker, MemDisk) {
+        let mut fixture = Self {
+            runtime: Runtime::simulated(7, START_MS),
+            memory_network: MemoryNetwork::new(7),
+            name_server_disk: MemDisk::new(),
             name_server: None,
         };
-        site.start_name_server();
+        fixture.start_name_server();
         let disk = MemDisk::new();
-        let master = site.start(1, &disk, &[]).await;
-        send(&site.client(1), 3, "old").await;
+        let master = fixture.start(1, &disk, &[]).await;
+        send(&fixture.client(1), 3, "old").await;
         sleep(Duration::from_secs(10)).await;
-        (site, master, disk)
+        (fixture, master, disk)
     }
 
     fn network(&self, machine: u8) -> Network {
-        Network::Memory { network: self.memory.clone(), host: host(machine) }
+        Network::Memory { network: self.memory_network.clone(), host: host(machine) }
     }
 
     fn start_name_server(&mut self) {
-        let disk = Arc::new(self.names_disk.clone());
-        let started = NameServer::start(open_name_server(), &self.runtime, &self.network(NAMES), disk);
+        let disk = Arc::new(self.name_server_disk.clone());
+        let started = NameServer::start(
+            open_name_server_config(),
+            &self.runtime,
+            &self.network(NAME_SERVER_HOST),
+            disk,
+        );
         self.name_server = Some(started.unwrap());
     }
 
     fn other_name_server(&self, disk: &MemDisk) -> NameServer {
         let disk = Arc::new(disk.clone());
-        NameServer::start(open_name_server(), &self.runtime, &self.network(OTHER_NAMES), disk).unwrap()
+        NameServer::start(
+            open_name_server_config(),
+            &self.runtime,
+            &self.network(OTHER_NAME_SERVER_HOST),
+            disk,
+        )
+        .unwrap()
     }
 
     async fn stop_name_server(&mut self) {
         self.name_server.take().unwrap().stop().await;
     }
 
-    async fn start(&self, machine: u8, disk: &MemDisk, more: &[(&str, &str)]) -> Broker {
+    async fn start(&self, machine: u8, disk: &MemDisk, extra: &[(&str, &str)]) -> Broker {
         let mut keys = Properties::from_iter([
             ("storePathRootDir", "/store"),
             ("brokerName", "broker-a"),
@@ -102,12 +113,12 @@ impl Site {
             ("handOverWaitTimeSeconds", "0"),
         ]);
         keys.insert("brokerIP1", host(machine).to_string());
-        more.iter().for_each(|(key, value)| keys.insert(*key, *value));
-        let start = Start {
+        extra.iter().for_each(|(key, value)| keys.insert(*key, *value));
+        let start = StartParams {
             disk: Arc::new(disk.clone()),
             runtime: self.runtime.clone(),
             network: self.network(machine),
-            ..Start::new(Config::parse(&keys).unwrap().0)
+            ..StartParams::new(Config::parse(&keys).unwrap().0)
         };
         Broker::start(start).await.unwrap()
     }
@@ -116,44 +127,45 @@ impl Site {
     async fn stopped_slave(&self, master: &Broker) -> MemDisk {
         let disk = MemDisk::new();
         let slave = self.start(2, &disk, &SLAVE).await;
-        until("it has the log", || slave.parts().store.applied() == master.parts().store.applied()).await;
+        wait_until("it has the log", || slave.parts().store.applied() == master.parts().store.applied())
+            .await;
         sleep(Duration::from_secs(20)).await;
         stop(slave).await;
         disk
     }
 
     fn client(&self, machine: u8) -> Client {
-        Client::on(self.network(CLIENTS), &address(machine))
+        Client::with_network(self.network(CLIENT_HOST), &address(machine))
     }
 
     fn name_server_client(&self) -> Client {
-        Client::on(self.network(CLIENTS), "10.0.0.100:9876")
+        Client::with_network(self.network(CLIENT_HOST), "10.0.0.100:9876")
     }
 
     /// The address that has id 0.
-    async fn routed(&self) -> Option<String> {
-        self.routed_at(NAMES).await
+    async fn routed_master(&self) -> Option<String> {
+        self.routed_master_at(NAME_SERVER_HOST).await
     }
 
-    async fn routed_at(&self, name_server: u8) -> Option<String> {
-        let client = Client::on(self.network(CLIENTS), &format!("{}:9876", host(name_server)));
+    async fn routed_master_at(&self, name_server: u8) -> Option<String> {
+        let client = Client::with_network(self.network(CLIENT_HOST), &format!("{}:9876", host(name_server)));
         let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo);
         let info = ClusterInfo::decode(&client.call(request).await.body).unwrap();
         info.broker_addr_table.get("broker-a")?.broker_addrs.get(&0).cloned()
     }
 
     /// Asserts that the route stays as it is for so long.
-    async fn keeps(&self, routed: Option<String>, seconds: u64) {
+    async fn assert_route_stays(&self, expected: Option<String>, seconds: u64) {
         for _ in 0..seconds {
-            assert_eq!(self.routed().await, routed);
+            assert_eq!(self.routed_master().await, expected);
             sleep(Duration::from_secs(1)).await;
         }
     }
 
-    async fn forget(&self) {
-        let forget = RemotingCommand::request(RequestCode::ForgetBroker).with_ext("brokerName", "broker-a");
-        assert_eq!(self.name_server_client().call(forget).await.code, 0);
-        sleep(RETRIED).await;
+    async fn forget_broker(&self) {
+        let request = RemotingCommand::request(RequestCode::ForgetBroker).with_ext("brokerName", "broker-a");
+        assert_eq!(self.name_server_client().call(request).await.code, 0);
+        sleep(REGISTRATION_RETRY_WAIT).await;
     }
 
     async fn restart_name_server(&mut self) {
@@ -186,254 +198,254 @@ fn plain_registration(machine: u8) -> RemotingCommand {
 #[tokio::test(start_paused = true)]
 async fn a_second_store_gets_no_route_and_no_message_also_while_a_server_restarts() {
     for is_clone in [false, true] {
-        let (mut site, master, disk) = Site::serving().await;
-        let other = if is_clone { copy_of(&disk) } else { MemDisk::new() };
-        let second = site.start(2, &other, &[]).await;
-        site.keeps(Some(address(1)), 40).await;
-        assert_eq!(site.send_code(2).await, 14);
+        let (mut fixture, master, disk) = Fixture::start_serving().await;
+        let other = if is_clone { copy_disk(&disk) } else { MemDisk::new() };
+        let second = fixture.start(2, &other, &[]).await;
+        fixture.assert_route_stays(Some(address(1)), 40).await;
+        assert_eq!(fixture.send_code(2).await, 14);
 
         stop(master).await;
-        site.keeps(None, 100).await;
-        let master = site.start(1, &disk, &[]).await;
-        site.keeps(Some(address(1)), 5).await;
+        fixture.assert_route_stays(None, 100).await;
+        let master = fixture.start(1, &disk, &[]).await;
+        fixture.assert_route_stays(Some(address(1)), 5).await;
 
         for has_file in [true, false] {
-            site.stop_name_server().await;
-            sleep(RETRIED).await;
-            assert_eq!((site.send_code(1).await, site.send_code(2).await), (0, 14));
+            fixture.stop_name_server().await;
+            sleep(REGISTRATION_RETRY_WAIT).await;
+            assert_eq!((fixture.send_code(1).await, fixture.send_code(2).await), (0, 14));
             if !has_file {
-                site.names_disk = MemDisk::new();
+                fixture.name_server_disk = MemDisk::new();
             }
             // The second broker comes first.
-            site.memory.refuse(host(1), host(NAMES));
-            site.start_name_server();
+            fixture.memory_network.refuse(host(1), host(NAME_SERVER_HOST));
+            fixture.start_name_server();
             sleep(Duration::from_millis(1_900)).await;
-            site.memory.mend(host(1), host(NAMES));
-            sleep(RETRIED).await;
-            site.keeps(Some(address(1)), 10).await;
+            fixture.memory_network.repair(host(1), host(NAME_SERVER_HOST));
+            sleep(REGISTRATION_RETRY_WAIT).await;
+            fixture.assert_route_stays(Some(address(1)), 10).await;
         }
-        assert!(!site.has_foreign_epoch(1).await);
+        assert!(!fixture.has_foreign_epoch(1).await);
         stop(second).await;
-        assert_eq!(site.routed().await, Some(address(1)));
+        assert_eq!(fixture.routed_master().await, Some(address(1)));
         stop(master).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lasting_rival_gets_the_name_only_from_an_operator() {
-    let (mut site, master, _) = Site::serving().await;
+async fn a_lasting_contender_gets_the_name_only_from_an_operator() {
+    let (mut fixture, master, _) = Fixture::start_serving().await;
     let other = MemDisk::new();
-    let second = site.start(2, &other, &[]).await;
+    let second = fixture.start(2, &other, &[]).await;
     sleep(Duration::from_secs(310)).await;
     stop(second).await;
     stop(master).await;
-    site.stop_name_server().await;
-    site.start_name_server();
-    let _second = site.start(2, &other, &[]).await;
-    site.keeps(None, 200).await;
-    site.forget().await;
-    send(&site.client(2), 5, "new").await;
-    assert_eq!(new_from(&site.client(2), "G", 3).await, 5);
+    fixture.stop_name_server().await;
+    fixture.start_name_server();
+    let _second = fixture.start(2, &other, &[]).await;
+    fixture.assert_route_stays(None, 200).await;
+    fixture.forget_broker().await;
+    send(&fixture.client(2), 5, "new").await;
+    assert_eq!(count_new_from(&fixture.client(2), "G", 3).await, 5);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_replacement_that_starts_a_little_early_gets_the_name_by_itself() {
-    let (site, master, _) = Site::serving().await;
-    let _second = site.start(2, &MemDisk::new(), &[]).await;
+    let (fixture, master, _) = Fixture::start_serving().await;
+    let _second = fixture.start(2, &MemDisk::new(), &[]).await;
     sleep(Duration::from_secs(30)).await;
     stop(master).await;
-    sleep(Duration::from_secs(120) + RETRIED).await;
-    assert_eq!(site.routed().await, Some(address(2)));
-    assert_eq!(site.send_code(2).await, 0);
+    sleep(Duration::from_secs(120) + REGISTRATION_RETRY_WAIT).await;
+    assert_eq!(fixture.routed_master().await, Some(address(2)));
+    assert_eq!(fixture.send_code(2).await, 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_empty_disk_begins_an_epoch_and_so_does_the_return_of_the_first_one() {
-    let (mut site, master, disk) = Site::serving().await;
-    assert!(!site.has_foreign_epoch(1).await, "a first start begins none");
+async fn an_empty_disk_starts_an_epoch_and_so_does_the_return_of_the_first_one() {
+    let (mut fixture, master, disk) = Fixture::start_serving().await;
+    assert!(!fixture.has_foreign_epoch(1).await, "a first start begins none");
     stop(master).await;
-    site.stop_name_server().await;
-    site.start_name_server();
+    fixture.stop_name_server().await;
+    fixture.start_name_server();
     let empty = MemDisk::new();
-    let master = site.start(1, &empty, &[]).await;
-    assert_eq!(site.routed().await, Some(address(1)));
-    send(&site.client(1), 5, "new").await;
+    let master = fixture.start(1, &empty, &[]).await;
+    assert_eq!(fixture.routed_master().await, Some(address(1)));
+    send(&fixture.client(1), 5, "new").await;
     stop(master).await;
-    let master = site.start(1, &empty, &[]).await;
-    assert_eq!(new_from(&site.client(1), "G", 3).await, 5);
+    let master = fixture.start(1, &empty, &[]).await;
+    assert_eq!(count_new_from(&fixture.client(1), "G", 3).await, 5);
     stop(master).await;
-    let _master = site.start(1, &disk, &[]).await;
-    site.forget().await;
-    assert!(site.has_foreign_epoch(1).await);
+    let _master = fixture.start(1, &disk, &[]).await;
+    fixture.forget_broker().await;
+    assert!(fixture.has_foreign_epoch(1).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_superseded_store_waits_until_the_messages_of_its_successor_are_given_up() {
-    let (mut site, master, real) = Site::serving().await;
+    let (mut fixture, master, real) = Fixture::start_serving().await;
     stop(master).await;
     let unmounted = MemDisk::new();
-    let master = site.start(1, &unmounted, &[]).await;
-    send(&site.client(1), 1, "new").await;
+    let master = fixture.start(1, &unmounted, &[]).await;
+    send(&fixture.client(1), 1, "new").await;
     sleep(Duration::from_millis(50)).await;
     // The name server hears nothing more of this store.
-    site.memory.refuse(host(1), host(NAMES));
+    fixture.memory_network.refuse(host(1), host(NAME_SERVER_HOST));
     stop(master).await;
-    site.memory.mend(host(1), host(NAMES));
+    fixture.memory_network.repair(host(1), host(NAME_SERVER_HOST));
     // A store without messages in between changes nothing.
-    stop(site.start(1, &MemDisk::new(), &[]).await).await;
-    site.restart_name_server().await;
+    stop(fixture.start(1, &MemDisk::new(), &[]).await).await;
+    fixture.restart_name_server().await;
 
-    let master = site.start(1, &real, &[]).await;
-    site.keeps(None, 200).await;
-    assert_eq!(site.send_code(1).await, 14);
+    let master = fixture.start(1, &real, &[]).await;
+    fixture.assert_route_stays(None, 200).await;
+    assert_eq!(fixture.send_code(1).await, 14);
     stop(master).await;
-    let master = site.start(1, &unmounted, &[]).await;
-    assert_eq!(site.routed().await, Some(address(1)));
-    assert_eq!(new_from(&site.client(1), "G", 0).await, 1);
+    let master = fixture.start(1, &unmounted, &[]).await;
+    assert_eq!(fixture.routed_master().await, Some(address(1)));
+    assert_eq!(count_new_from(&fixture.client(1), "G", 0).await, 1);
     stop(master).await;
 
-    let master = site.start(1, &real, &[]).await;
-    site.forget().await;
-    assert_eq!((site.routed().await, site.send_code(1).await), (Some(address(1)), 0));
+    let master = fixture.start(1, &real, &[]).await;
+    fixture.forget_broker().await;
+    assert_eq!((fixture.routed_master().await, fixture.send_code(1).await), (Some(address(1)), 0));
     stop(master).await;
-    let _master = site.start(1, &unmounted, &[]).await;
-    site.keeps(None, 10).await;
+    let _master = fixture.start(1, &unmounted, &[]).await;
+    fixture.assert_route_stays(None, 10).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_master_that_stops_right_after_its_first_message_still_reports_it() {
-    let (site, master, real) = Site::serving().await;
+    let (fixture, master, real) = Fixture::start_serving().await;
     stop(master).await;
-    let master = site.start(1, &MemDisk::new(), &[]).await;
+    let master = fixture.start(1, &MemDisk::new(), &[]).await;
     // The master's next attempt is due 2 s after this one has failed.
-    site.memory.refuse(host(1), host(NAMES));
+    fixture.memory_network.refuse(host(1), host(NAME_SERVER_HOST));
     sleep(Duration::from_millis(100)).await;
-    send(&site.client(1), 1, "new").await;
-    site.memory.mend(host(1), host(NAMES));
+    send(&fixture.client(1), 1, "new").await;
+    fixture.memory_network.repair(host(1), host(NAME_SERVER_HOST));
     stop(master).await;
-    let _master = site.start(1, &real, &[]).await;
-    site.keeps(None, 10).await;
+    let _master = fixture.start(1, &real, &[]).await;
+    fixture.assert_route_stays(None, 10).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restored_backup_does_not_wait_for_the_successor_of_its_original() {
-    let (site, master, disk) = Site::serving().await;
+    let (fixture, master, disk) = Fixture::start_serving().await;
     stop(master).await;
-    let master = site.start(1, &MemDisk::new(), &[]).await;
-    send(&site.client(1), 5, "new").await;
-    sleep(RETRIED).await;
+    let master = fixture.start(1, &MemDisk::new(), &[]).await;
+    send(&fixture.client(1), 5, "new").await;
+    sleep(REGISTRATION_RETRY_WAIT).await;
     stop(master).await;
-    disk::replace_file(&disk, &Path::new("/store").join(store_dir::mark::RESTORED), b"").unwrap();
-    let _restored = site.start(1, &disk, &[]).await;
-    assert_eq!((site.routed().await, site.send_code(1).await), (Some(address(1)), 0));
+    disk::replace_file(&disk, &Path::new("/store").join(store_dir::marker::RESTORED), b"").unwrap();
+    let _restored = fixture.start(1, &disk, &[]).await;
+    assert_eq!((fixture.routed_master().await, fixture.send_code(1).await), (Some(address(1)), 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_store_without_messages_supersedes_no_store_and_hides_no_predecessor() {
     for returns in [true, false] {
-        let (mut site, master, disk) = Site::serving().await;
+        let (mut fixture, master, disk) = Fixture::start_serving().await;
         stop(master).await;
-        stop(site.start(1, &MemDisk::new(), &[]).await).await;
-        site.restart_name_server().await;
-        let _master = site.start(1, &if returns { disk } else { MemDisk::new() }, &[]).await;
-        assert_eq!(site.routed().await, Some(address(1)));
-        send(&site.client(1), 5, "new").await;
-        assert_eq!(site.has_foreign_epoch(1).await, !returns);
+        stop(fixture.start(1, &MemDisk::new(), &[]).await).await;
+        fixture.restart_name_server().await;
+        let _master = fixture.start(1, &if returns { disk } else { MemDisk::new() }, &[]).await;
+        assert_eq!(fixture.routed_master().await, Some(address(1)));
+        send(&fixture.client(1), 5, "new").await;
+        assert_eq!(fixture.has_foreign_epoch(1).await, !returns);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_pod_has_the_name_within_seconds_after_the_old_one_has_stopped() {
     for overlap in [1, 30] {
-        let (site, master, disk) = Site::serving().await;
+        let (fixture, master, disk) = Fixture::start_serving().await;
         stop(master).await;
-        let _other = site.other_name_server(&MemDisk::new());
-        let master = site.start(1, &disk, &[BOTH]).await;
+        let _other = fixture.other_name_server(&MemDisk::new());
+        let master = fixture.start(1, &disk, &[BOTH_NAME_SERVERS]).await;
         sleep(Duration::from_secs(10)).await;
-        let _new = site.start(2, &MemDisk::new(), &[BOTH]).await;
-        site.keeps(Some(address(1)), overlap).await;
+        let _new = fixture.start(2, &MemDisk::new(), &[BOTH_NAME_SERVERS]).await;
+        fixture.assert_route_stays(Some(address(1)), overlap).await;
         stop(master).await;
         sleep(Duration::from_secs(8)).await;
         assert_eq!(
-            [site.routed().await, site.routed_at(OTHER_NAMES).await],
+            [fixture.routed_master().await, fixture.routed_master_at(OTHER_NAME_SERVER_HOST).await],
             [2, 2].map(|to| Some(address(to)))
         );
-        send(&site.client(2), 5, "new").await;
-        assert_eq!(new_from(&site.client(2), "G", 3).await, 5);
+        send(&fixture.client(2), 5, "new").await;
+        assert_eq!(count_new_from(&fixture.client(2), "G", 3).await, 5);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_of_the_name_server_makes_no_newcomer_of_a_rival() {
+async fn a_restart_of_the_name_server_makes_no_newcomer_of_a_contender() {
     for has_file in [true, false] {
-        let (mut site, master, _) = Site::serving().await;
-        let _second = site.start(2, &MemDisk::new(), &[]).await;
+        let (mut fixture, master, _) = Fixture::start_serving().await;
+        let _second = fixture.start(2, &MemDisk::new(), &[]).await;
         sleep(Duration::from_secs(60)).await;
         if !has_file {
-            site.names_disk = MemDisk::new();
+            fixture.name_server_disk = MemDisk::new();
         }
-        site.restart_name_server().await;
+        fixture.restart_name_server().await;
         sleep(Duration::from_secs(10)).await;
         stop(master).await;
-        site.keeps(None, 100).await;
+        fixture.assert_route_stays(None, 100).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_empty_master_serves_without_its_name_server_and_begins_its_epoch_later() {
-    let (mut site, master, _) = Site::serving().await;
+async fn an_empty_master_serves_without_its_name_server_and_starts_its_epoch_later() {
+    let (mut fixture, master, _) = Fixture::start_serving().await;
     stop(master).await;
-    site.stop_name_server().await;
-    let began = Instant::now();
-    let _master = site.start(1, &MemDisk::new(), &[]).await;
-    assert!(began.elapsed() < Duration::from_millis(400), "{:?}", began.elapsed());
-    send(&site.client(1), 5, "new").await;
-    site.start_name_server();
-    sleep(RETRIED).await;
-    assert_eq!(new_from(&site.client(1), "G", 3).await, 5);
+    fixture.stop_name_server().await;
+    let started = Instant::now();
+    let _master = fixture.start(1, &MemDisk::new(), &[]).await;
+    assert!(started.elapsed() < Duration::from_millis(400), "{:?}", started.elapsed());
+    send(&fixture.client(1), 5, "new").await;
+    fixture.start_name_server();
+    sleep(REGISTRATION_RETRY_WAIT).await;
+    assert_eq!(count_new_from(&fixture.client(1), "G", 3).await, 5);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_same_store_has_its_name_at_a_new_address_when_its_start_ends() {
-    for is_silent in [false, true] {
-        let (site, master, disk) = Site::serving().await;
-        let moved = copy_of(&disk);
-        if is_silent {
-            site.memory.cut(host(1), host(NAMES));
+    for is_unreachable in [false, true] {
+        let (fixture, master, disk) = Fixture::start_serving().await;
+        let moved = copy_disk(&disk);
+        if is_unreachable {
+            fixture.memory_network.cut(host(1), host(NAME_SERVER_HOST));
         } else {
             stop(master).await;
         }
-        let began = Instant::now();
-        let _moved = site.start(2, &moved, &[]).await;
-        assert!(began.elapsed() < Duration::from_millis(500), "{:?}", began.elapsed());
-        assert_eq!(site.routed().await, Some(address(2)));
-        assert!(!site.has_foreign_epoch(2).await);
+        let started = Instant::now();
+        let _moved = fixture.start(2, &moved, &[]).await;
+        assert!(started.elapsed() < Duration::from_millis(500), "{:?}", started.elapsed());
+        assert_eq!(fixture.routed_master().await, Some(address(2)));
+        assert!(!fixture.has_foreign_epoch(2).await);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_promoted_slave_has_the_name_of_a_silent_master_when_its_start_ends() {
-    let (site, master, _) = Site::serving().await;
-    let disk = site.stopped_slave(&master).await;
-    site.memory.cut(host(1), host(NAMES));
-    let _promoted = site.start(2, &disk, &[]).await;
-    assert_eq!(site.routed().await, Some(address(2)));
-    assert!(!site.has_foreign_epoch(2).await);
-    site.memory.mend(host(1), host(NAMES));
-    site.keeps(Some(address(2)), 70).await;
-    assert_eq!((site.send_code(1).await, site.send_code(2).await), (14, 0));
+async fn a_promoted_slave_has_the_name_of_an_unresponsive_master_when_its_start_ends() {
+    let (fixture, master, _) = Fixture::start_serving().await;
+    let disk = fixture.stopped_slave(&master).await;
+    fixture.memory_network.cut(host(1), host(NAME_SERVER_HOST));
+    let _promoted = fixture.start(2, &disk, &[]).await;
+    assert_eq!(fixture.routed_master().await, Some(address(2)));
+    assert!(!fixture.has_foreign_epoch(2).await);
+    fixture.memory_network.repair(host(1), host(NAME_SERVER_HOST));
+    fixture.assert_route_stays(Some(address(2)), 70).await;
+    assert_eq!((fixture.send_code(1).await, fixture.send_code(2).await), (14, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slave_that_is_promoted_too_early_has_the_name_as_soon_as_its_master_stops() {
-    let (site, master, _) = Site::serving().await;
-    let disk = site.stopped_slave(&master).await;
-    let _promoted = site.start(2, &disk, &[]).await;
-    site.keeps(Some(address(1)), 10).await;
+    let (fixture, master, _) = Fixture::start_serving().await;
+    let disk = fixture.stopped_slave(&master).await;
+    let _promoted = fixture.start(2, &disk, &[]).await;
+    fixture.assert_route_stays(Some(address(1)), 10).await;
     stop(master).await;
-    sleep(RETRIED).await;
-    assert_eq!(site.routed().await, Some(address(2)));
-    assert_eq!(site.send_code(2).await, 0);
+    sleep(REGISTRATION_RETRY_WAIT).await;
+    assert_eq!(fixture.routed_master().await, Some(address(2)));
+    assert_eq!(fixture.send_code(2).await, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -441,187 +453,191 @@ async fn a_master_returns_after_a_promotion_unless_the_promoted_slave_has_stored
     // The messages that the promoted slave gets in each of its runs. A name server that restarts may have missed one.
     let cases = [&[0][..], &[0, 0], &[1], &[1, 0], &[0, 1]].map(|runs| (runs, false));
     for (runs, name_server_restarts) in cases.into_iter().chain([(&[0][..], true)]) {
-        let (mut site, master, old_disk) = Site::serving().await;
-        let disk = site.stopped_slave(&master).await;
+        let (mut fixture, master, old_disk) = Fixture::start_serving().await;
+        let disk = fixture.stopped_slave(&master).await;
         stop(master).await;
         for messages in runs {
-            let promoted = site.start(2, &disk, &[]).await;
-            assert_eq!(site.routed().await, Some(address(2)));
+            let promoted = fixture.start(2, &disk, &[]).await;
+            assert_eq!(fixture.routed_master().await, Some(address(2)));
             for _ in 0..*messages {
-                assert_eq!(site.send_code(2).await, 0);
+                assert_eq!(fixture.send_code(2).await, 0);
             }
             sleep(Duration::from_millis(50)).await;
             // The name server hears nothing more of this run.
-            site.memory.refuse(host(2), host(NAMES));
+            fixture.memory_network.refuse(host(2), host(NAME_SERVER_HOST));
             stop(promoted).await;
-            site.memory.mend(host(2), host(NAMES));
+            fixture.memory_network.repair(host(2), host(NAME_SERVER_HOST));
         }
         if name_server_restarts {
-            site.restart_name_server().await;
+            fixture.restart_name_server().await;
         }
-        sleep(2 * RETRIED).await;
-        let _master = site.start(1, &old_disk, &[]).await;
+        sleep(2 * REGISTRATION_RETRY_WAIT).await;
+        let _master = fixture.start(1, &old_disk, &[]).await;
         if runs.contains(&1) || name_server_restarts {
-            site.keeps(None, 10).await;
+            fixture.assert_route_stays(None, 10).await;
         } else {
-            assert_eq!((site.routed().await, site.send_code(1).await), (Some(address(1)), 0), "{runs:?}");
-            assert!(!site.has_foreign_epoch(1).await);
+            assert_eq!(
+                (fixture.routed_master().await, fixture.send_code(1).await),
+                (Some(address(1)), 0),
+                "{runs:?}"
+            );
+            assert!(!fixture.has_foreign_epoch(1).await);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_master_that_has_lost_the_end_of_its_log_does_not_return_after_a_promotion() {
-    let (site, master, disk) = Site::serving().await;
+    let (fixture, master, disk) = Fixture::start_serving().await;
     stop(master).await;
-    let earlier = copy_of(&disk);
-    let master = site.start(1, &disk, &[]).await;
-    send(&site.client(1), 1, "last").await;
-    let promoted = site.stopped_slave(&master).await;
+    let earlier = copy_disk(&disk);
+    let master = fixture.start(1, &disk, &[]).await;
+    send(&fixture.client(1), 1, "last").await;
+    let promoted = fixture.stopped_slave(&master).await;
     stop(master).await;
-    stop(site.start(2, &promoted, &[]).await).await;
-    let _master = site.start(1, &earlier, &[]).await;
-    site.keeps(None, 10).await;
+    stop(fixture.start(2, &promoted, &[]).await).await;
+    let _master = fixture.start(1, &earlier, &[]).await;
+    fixture.assert_route_stays(None, 10).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_old_master_that_boots_with_its_name_server_yields_to_the_promoted_slave() {
-    let (mut site, master, old_disk) = Site::serving().await;
-    let disk = site.stopped_slave(&master).await;
+    let (mut fixture, master, old_disk) = Fixture::start_serving().await;
+    let disk = fixture.stopped_slave(&master).await;
     stop(master).await;
-    site.stop_name_server().await;
-    let _other = site.other_name_server(&MemDisk::new());
-    let _promoted = site.start(2, &disk, &[BOTH]).await;
+    fixture.stop_name_server().await;
+    let _other = fixture.other_name_server(&MemDisk::new());
+    let _promoted = fixture.start(2, &disk, &[BOTH_NAME_SERVERS]).await;
     sleep(Duration::from_secs(60)).await;
-    site.start_name_server();
-    let _old = site.start(1, &old_disk, &[BOTH]).await;
-    assert_eq!(site.routed().await, Some(address(1)));
+    fixture.start_name_server();
+    let _old = fixture.start(1, &old_disk, &[BOTH_NAME_SERVERS]).await;
+    assert_eq!(fixture.routed_master().await, Some(address(1)));
     for _ in 0..10 {
-        assert_eq!((site.send_code(1).await, site.send_code(2).await), (14, 0));
+        assert_eq!((fixture.send_code(1).await, fixture.send_code(2).await), (14, 0));
         sleep(Duration::from_secs(1)).await;
     }
-    site.keeps(Some(address(2)), 70).await;
-    assert_eq!(site.routed_at(OTHER_NAMES).await, Some(address(2)));
+    fixture.assert_route_stays(Some(address(2)), 70).await;
+    assert_eq!(fixture.routed_master_at(OTHER_NAME_SERVER_HOST).await, Some(address(2)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_name_server_changes_from_a_second_store_to_the_master_that_serves() {
-    let (site, master, disk) = Site::serving().await;
+    let (fixture, master, disk) = Fixture::start_serving().await;
     stop(master).await;
-    let _master = site.start(1, &disk, &[BOTH]).await;
-    assert_eq!(site.send_code(1).await, 0, "a name server that is down refuses nothing");
+    let _master = fixture.start(1, &disk, &[BOTH_NAME_SERVERS]).await;
+    assert_eq!(fixture.send_code(1).await, 0, "a name server that is down refuses nothing");
     sleep(Duration::from_secs(60)).await;
-    site.memory.refuse(host(1), host(OTHER_NAMES));
-    let _other = site.other_name_server(&MemDisk::new());
-    let _second = site.start(2, &MemDisk::new(), &[BOTH]).await;
-    assert_eq!(site.routed_at(OTHER_NAMES).await, Some(address(2)));
-    site.memory.mend(host(1), host(OTHER_NAMES));
-    sleep(RETRIED * 2).await;
+    fixture.memory_network.refuse(host(1), host(OTHER_NAME_SERVER_HOST));
+    let _other = fixture.other_name_server(&MemDisk::new());
+    let _second = fixture.start(2, &MemDisk::new(), &[BOTH_NAME_SERVERS]).await;
+    assert_eq!(fixture.routed_master_at(OTHER_NAME_SERVER_HOST).await, Some(address(2)));
+    fixture.memory_network.repair(host(1), host(OTHER_NAME_SERVER_HOST));
+    sleep(REGISTRATION_RETRY_WAIT * 2).await;
     for _ in 0..70 {
-        assert_eq!(site.routed_at(OTHER_NAMES).await, Some(address(1)));
-        assert_eq!((site.send_code(1).await, site.send_code(2).await), (0, 14));
+        assert_eq!(fixture.routed_master_at(OTHER_NAME_SERVER_HOST).await, Some(address(1)));
+        assert_eq!((fixture.send_code(1).await, fixture.send_code(2).await), (0, 14));
         sleep(Duration::from_secs(1)).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn of_two_masters_that_start_together_the_one_that_is_left_needs_no_command() {
-    let (site, master, disk) = Site::serving().await;
+    let (fixture, master, disk) = Fixture::start_serving().await;
     stop(master).await;
-    let _other = site.other_name_server(&MemDisk::new());
-    site.memory.refuse(host(1), host(OTHER_NAMES));
-    let master = site.start(1, &disk, &[BOTH]).await;
-    let second = site.start(2, &MemDisk::new(), &[BOTH]).await;
+    let _other = fixture.other_name_server(&MemDisk::new());
+    fixture.memory_network.refuse(host(1), host(OTHER_NAME_SERVER_HOST));
+    let master = fixture.start(1, &disk, &[BOTH_NAME_SERVERS]).await;
+    let second = fixture.start(2, &MemDisk::new(), &[BOTH_NAME_SERVERS]).await;
     // Each has the name at one name server, and meets the other before it has served.
     stop(master).await;
-    site.memory.mend(host(1), host(OTHER_NAMES));
-    let _master = site.start(1, &disk, &[BOTH]).await;
+    fixture.memory_network.repair(host(1), host(OTHER_NAME_SERVER_HOST));
+    let _master = fixture.start(1, &disk, &[BOTH_NAME_SERVERS]).await;
     sleep(Duration::from_secs(400)).await;
-    assert_eq!((site.send_code(1).await, site.send_code(2).await), (14, 14));
+    assert_eq!((fixture.send_code(1).await, fixture.send_code(2).await), (14, 14));
     stop(second).await;
-    sleep(Duration::from_secs(120) + RETRIED).await;
-    assert_eq!(site.routed_at(OTHER_NAMES).await, Some(address(1)));
-    assert_eq!(site.send_code(1).await, 0);
+    sleep(Duration::from_secs(120) + REGISTRATION_RETRY_WAIT).await;
+    assert_eq!(fixture.routed_master_at(OTHER_NAME_SERVER_HOST).await, Some(address(1)));
+    assert_eq!(fixture.send_code(1).await, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_store_without_an_id_continues_the_log_of_its_name() {
-    let (site, master, disk) = Site::serving().await;
+    let (fixture, master, disk) = Fixture::start_serving().await;
     stop(master).await;
     disk.remove(Path::new("/store/store-id")).unwrap();
-    let _imported = site.start(2, &disk, &[]).await;
-    assert_eq!(site.routed().await, Some(address(2)));
-    assert!(!site.has_foreign_epoch(2).await);
+    let _imported = fixture.start(2, &disk, &[]).await;
+    assert_eq!(fixture.routed_master().await, Some(address(2)));
+    assert!(!fixture.has_foreign_epoch(2).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn masters_that_name_no_store_wait_for_ours_and_not_for_each_other() {
-    let (site, master, _) = Site::serving().await;
-    let first = site.name_server_client();
+    let (fixture, master, _) = Fixture::start_serving().await;
+    let first = fixture.name_server_client();
     let refusal = first.call(plain_registration(5)).await.remark.unwrap_or_default();
     assert!(refusal.contains("the master at 10.0.0.1:10911 runs under this name"), "{refusal}");
     stop(master).await;
-    for (client, machine) in [(&site.name_server_client(), 6), (&first, 7)] {
+    for (client, machine) in [(&fixture.name_server_client(), 6), (&first, 7)] {
         assert_eq!(client.call(plain_registration(machine)).await.code, 0);
-        assert_eq!(site.routed().await, Some(address(machine)));
+        assert_eq!(fixture.routed_master().await, Some(address(machine)));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_group_does_not_take_the_name_of_a_live_master_and_its_conversion_does() {
-    let (site, master, disk) = Site::serving().await;
-    let stranger = site
+    let (fixture, master, disk) = Fixture::start_serving().await;
+    let outsider = fixture
         .start(3, &MemDisk::new(), &[GROUP[0], GROUP[1], ("dLegerPeers", "n0-10.0.0.3:40911"), GROUP[3]])
         .await;
-    site.keeps(Some(address(1)), 20).await;
-    stop(stranger).await;
+    fixture.assert_route_stays(Some(address(1)), 20).await;
+    stop(outsider).await;
     stop(master).await;
-    let _replica = site.start(2, &disk, &GROUP).await;
-    assert_eq!(site.routed().await, Some(address(2)));
+    let _replica = fixture.start(2, &disk, &GROUP).await;
+    assert_eq!(fixture.routed_master().await, Some(address(2)));
     sleep(Duration::from_secs(10)).await;
-    let _second = site.start(1, &MemDisk::new(), &[]).await;
-    assert_eq!(site.send_code(1).await, 14);
+    let _second = fixture.start(1, &MemDisk::new(), &[]).await;
+    assert_eq!(fixture.send_code(1).await, 14);
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_an_imported_master_takes_the_name_of_a_stopped_group_by_itself() {
     for store in ["empty", "superseded", "imported"] {
-        let (site, master, disk) = Site::serving().await;
+        let (fixture, master, disk) = Fixture::start_serving().await;
         stop(master).await;
-        let replica = site.start(2, &copy_of(&disk), &GROUP).await;
+        let replica = fixture.start(2, &copy_disk(&disk), &GROUP).await;
         sleep(Duration::from_secs(10)).await;
         stop(replica).await;
         if store == "imported" {
             disk.remove(Path::new("/store/store-id")).unwrap();
         }
         let disk = if store == "empty" { MemDisk::new() } else { disk };
-        let _master = site.start(1, &disk, &[]).await;
+        let _master = fixture.start(1, &disk, &[]).await;
         if store != "imported" {
-            site.keeps(None, 200).await;
-            assert_eq!(site.send_code(1).await, 14);
-            site.forget().await;
+            fixture.assert_route_stays(None, 200).await;
+            assert_eq!(fixture.send_code(1).await, 14);
+            fixture.forget_broker().await;
         }
-        assert_eq!(site.routed().await, Some(address(1)));
-        send(&site.client(1), 5, "new").await;
-        assert_eq!(site.has_foreign_epoch(1).await, store != "imported", "{store}");
+        assert_eq!(fixture.routed_master().await, Some(address(1)));
+        send(&fixture.client(1), 5, "new").await;
+        assert_eq!(fixture.has_foreign_epoch(1).await, store != "imported", "{store}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_store_remembers_its_name_unless_another_one_is_set() {
-    let (site, master, disk) = Site::serving().await;
+    let (fixture, master, disk) = Fixture::start_serving().await;
     stop(master).await;
-    for (configured, served) in [("", "broker-a"), ("broker-b", "broker-b"), ("", "broker-b")] {
-        let master = site.start(1, &disk, &[("brokerName", configured)]).await;
-        assert_eq!(&*master.identity().broker, served);
+    for (configured, expected) in [("", "broker-a"), ("broker-b", "broker-b"), ("", "broker-b")] {
+        let master = fixture.start(1, &disk, &[("brokerName", configured)]).await;
+        assert_eq!(&*master.identity().broker, expected);
         stop(master).await;
     }
     let disk = MemDisk::new();
     for configured in ["broker-c", ""] {
-        let replica = site.start(2, &disk, &[&GROUP[..], &[("brokerName", configured)]].concat()).await;
+        let replica = fixture.start(2, &disk, &[&GROUP[..], &[("brokerName", configured)]].concat()).await;
         sleep(Duration::from_secs(10)).await;
         assert_eq!(&*replica.identity().broker, "broker-c");
         stop(replica).await;
-        site.memory.leave(host(2));
+        fixture.memory_network.shut_down_host(host(2));
     }
 }

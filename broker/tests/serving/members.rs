@@ -5,38 +5,38 @@ use std::sync::Arc;
 use protocol::{RemotingCommand, RequestCode};
 use tempfile::TempDir;
 
-use crate::support::{start_in, try_start_in, until, until_asked};
-use crate::trio::{SMALL_FILES, Trio, free_port, host};
+use crate::support::{start_in, try_start_in, wait_until, wait_until_async};
+use crate::test_cluster::{SMALL_FILES, TestCluster, free_port, host};
 
 /// The number of voters that this replica knows.
-pub fn voters(trio: &Trio, number: usize) -> usize {
-    let log = trio.running(number).broker.parts().raft_log().expect("a replica");
+pub fn voter_count(cluster: &TestCluster, number: usize) -> usize {
+    let log = cluster.replica(number).broker.parts().raft_log().expect("a replica");
     let status = log.status().borrow().clone();
     status.peers.iter().filter(|peer| peer.is_voter).count()
 }
 
 #[tokio::test(start_paused = true)]
-async fn peers_that_stand_in_the_file_later_join_and_say_that_they_are_no_members_until_then() {
-    let mut trio = Trio::unstarted(&[]);
-    let all = trio.peers.clone();
-    trio.peers = all.split(';').next().expect("the first").to_owned();
-    trio.start_again(0).await;
-    trio.leader().await;
-    trio.running(0).client().send("TopicA", 0, "kept", "").await;
-    trio.peers = all;
-    trio.start_again(1).await;
-    let needs = trio.running(1).broker.needs_operator().expect("it is no member");
-    assert!(needs.contains("not a member") && needs.contains("-i n1"), "{needs}");
-    trio.stop_one(0).await;
-    trio.start_again(0).await;
-    trio.start_again(2).await;
-    until("all three are members", || (0..3).all(|number| voters(&trio, number) == 3)).await;
-    assert_eq!(trio.running(1).broker.needs_operator(), None);
-    trio.stop_one(0).await;
-    let leader = trio.leader().await;
-    let found = trio.running(leader).client().pull_found("G", "TopicA", 0, 0).await;
+async fn peers_that_are_added_to_the_file_later_join_and_say_that_they_are_no_members_until_then() {
+    let mut cluster = TestCluster::unstarted(&[]);
+    let all = cluster.peers.clone();
+    cluster.peers = all.split(';').next().expect("the first").to_owned();
+    cluster.start_replica(0).await;
+    cluster.leader().await;
+    cluster.replica(0).client().send("TopicA", 0, "kept", "").await;
+    cluster.peers = all;
+    cluster.start_replica(1).await;
+    let advice = cluster.replica(1).broker.needs_operator().expect("it is no member");
+    assert!(advice.contains("not a member") && advice.contains("-i n1"), "{advice}");
+    cluster.stop_replica(0).await;
+    cluster.start_replica(0).await;
+    cluster.start_replica(2).await;
+    wait_until("all three are members", || (0..3).all(|number| voter_count(&cluster, number) == 3)).await;
+    assert_eq!(cluster.replica(1).broker.needs_operator(), None);
+    cluster.stop_replica(0).await;
+    let leader = cluster.leader().await;
+    let found = cluster.replica(leader).client().pull_until_found("G", "TopicA", 0, 0).await;
     assert_eq!(found.bodies(), ["kept"]);
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,22 +69,22 @@ async fn of_two_replicas_with_one_id_the_wrong_one_is_refused_and_its_key_is_nam
 /// A container runtime sends this request without a signature before it restarts the next container.
 #[tokio::test(start_paused = true)]
 async fn a_replica_is_ready_when_it_votes_and_has_caught_up() {
-    let mut trio = Trio::unstarted(&[]);
-    let ready = async |trio: &Trio, number: usize| {
+    let mut cluster = TestCluster::unstarted(&[]);
+    let ready = async |cluster: &TestCluster, number: usize| {
         let request = RemotingCommand::request(RequestCode::Ready);
-        trio.client(number).call(request).await.code
+        cluster.client(number).call(request).await.code
     };
-    trio.start_again(0).await;
-    assert_eq!(ready(&trio, 0).await, 14, "it has no majority");
-    trio.start_again(1).await;
-    trio.start_again(2).await;
+    cluster.start_replica(0).await;
+    assert_eq!(ready(&cluster, 0).await, 14, "it has no majority");
+    cluster.start_replica(1).await;
+    cluster.start_replica(2).await;
     for number in 0..3 {
-        until_asked("it is ready", async || ready(&trio, number).await == 0).await;
+        wait_until_async("it is ready", async || ready(&cluster, number).await == 0).await;
     }
-    trio.hand_over_to(0).await;
-    [0, 1].into_iter().for_each(|other| trio.memory().cut(host(2), host(other)));
-    until_asked("it is cut off", async || ready(&trio, 2).await == 14).await;
-    [0, 1].into_iter().for_each(|other| trio.memory().mend(host(2), host(other)));
-    until_asked("it is back", async || ready(&trio, 2).await == 0).await;
-    trio.stop().await;
+    cluster.transfer_leader_to(0).await;
+    [0, 1].into_iter().for_each(|other| cluster.memory_network().cut(host(2), host(other)));
+    wait_until_async("it is cut off", async || ready(&cluster, 2).await == 14).await;
+    [0, 1].into_iter().for_each(|other| cluster.memory_network().repair(host(2), host(other)));
+    wait_until_async("it is back", async || ready(&cluster, 2).await == 0).await;
+    cluster.stop().await;
 }

@@ -17,43 +17,43 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode, sys_flag};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Metadata, Subscriber, span};
 
-use crate::auth::{KEYS, allow, create_user, sent_by};
-use crate::good_requests::{good, served};
-use crate::simulated::World;
-use crate::support::{Client, Sent, producer, send_header, send_request, stop};
+use crate::auth::{AUTH_KEYS, allow, create_user, try_send};
+use crate::good_requests::{served_codes, valid_request};
+use crate::simulated::SimWorld;
+use crate::support::{Client, SendResult, producer_heartbeat, send_header, send_request, stop};
 use crate::transactions::send_half;
 
 /// The code for a missing permission.
 const REFUSED: i32 = ResponseCode::NoPermission as i32;
 
 /// The world, its broker, an administrator, and the user `shop`, who may use only the topic and the group `mine`.
-async fn shop(more: &[(&str, &str)]) -> (World, broker::Broker, Client, Client) {
-    let world = World::new();
-    let broker = world.start(&[&KEYS[..], more].concat()).await;
-    let admin = world.signed("admin", "admin-secret");
+async fn start_with_shop(extra: &[(&str, &str)]) -> (SimWorld, broker::Broker, Client, Client) {
+    let world = SimWorld::new();
+    let broker = world.start(&[&AUTH_KEYS[..], extra].concat()).await;
+    let admin = world.signed_client("admin", "admin-secret");
     create_user(&admin, "shop", "shop-secret").await;
     allow(&admin, "shop", "Topic:mine", "Pub,Sub").await;
     allow(&admin, "shop", "Group:mine", "Sub").await;
-    let shop = world.signed("shop", "shop-secret");
-    shop.consume("c", "mine", "mine", "*").await;
+    let shop = world.signed_client("shop", "shop-secret");
+    shop.register_consumer("c", "mine", "mine", "*").await;
     (world, broker, admin, shop)
 }
 
-fn offset(sent: &Sent) -> i64 {
+fn offset(sent: &SendResult) -> i64 {
     OffsetMessageId::parse(&sent.id).expect("an offset message id").physical_offset as i64
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_is_named_by_its_place_is_judged_by_its_own_topic() {
-    let (_world, broker, admin, shop) = shop(&[]).await;
+async fn a_message_that_is_named_by_its_offset_is_authorized_by_its_own_topic() {
+    let (_world, broker, admin, shop) = start_with_shop(&[]).await;
     let (secret, own) =
         (admin.send("secret", 0, "SALARIES", "").await, shop.send("mine", 0, "own", "").await);
     let late = admin.send("secret", 0, "LATE", "DELAY\u{1}10\u{2}").await;
-    let view = async |sent: &Sent, topic: Option<&str>| {
+    let view = async |sent: &SendResult, topic: Option<&str>| {
         let header = ViewMessageRequestHeader { topic: topic.map(Into::into), offset: offset(sent) };
-        let answer = shop.ask(RequestCode::ViewMessageById, &header).await;
-        assert_eq!(answer.code == 0, !answer.body.is_empty());
-        answer.code
+        let response = shop.call_with(RequestCode::ViewMessageById, &header).await;
+        assert_eq!(response.code == 0, !response.body.is_empty());
+        response.code
     };
     for topic in [None, Some("mine"), Some("secret")] {
         assert_eq!((view(&secret, topic).await, view(&late, topic).await), (REFUSED, REFUSED), "{topic:?}");
@@ -67,13 +67,13 @@ async fn a_message_that_is_named_by_its_place_is_judged_by_its_own_topic() {
             origin_topic: Some("mine".into()),
             ..ConsumerSendMsgBackRequestHeader::default()
         };
-        shop.ask(RequestCode::ConsumerSendMsgBack, &header).await.code
+        shop.call_with(RequestCode::ConsumerSendMsgBack, &header).await.code
     };
     assert_eq!((send_back(offset(&secret)).await, send_back(offset(&own)).await), (REFUSED, 0));
     // The retried message belongs to the group, and can be sent back again.
-    let again = shop.pull_found("mine", "%RETRY%mine", 0, 0).await;
+    let again = shop.pull_until_found("mine", "%RETRY%mine", 0, 0).await;
     assert_eq!(again.bodies(), ["own"]);
-    assert_eq!(send_back(again.messages[0].physical as i64).await, 0);
+    assert_eq!(send_back(again.messages[0].physical_offset as i64).await, 0);
     stop(broker).await;
 }
 
@@ -81,7 +81,7 @@ async fn a_message_that_is_named_by_its_place_is_judged_by_its_own_topic() {
 async fn a_transaction_is_seen_and_ended_by_those_who_may_send_to_its_topic() {
     let keys =
         [("transactionTimeOut", "0"), ("transactionCheckInterval", "300"), ("transactionCheckMax", "1000")];
-    let (world, broker, admin, shop) = shop(&keys).await;
+    let (world, broker, admin, shop) = start_with_shop(&keys).await;
     admin.send("secret", 0, "first", "").await;
     let half = send_half(&admin, "secret", 0, "half", "").await;
     let end = async |client: &Client| {
@@ -94,23 +94,24 @@ async fn a_transaction_is_seen_and_ended_by_those_who_may_send_to_its_topic() {
             msg_id: "half".into(),
             ..EndTransactionRequestHeader::default()
         };
-        client.ask(RequestCode::EndTransaction, &header).await.code
+        client.call_with(RequestCode::EndTransaction, &header).await.code
     };
     // Any client may claim to belong to a producer group.
-    shop.heartbeat(&producer("c", "PG")).await;
+    shop.heartbeat(&producer_heartbeat("c", "PG")).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
-    assert_eq!((shop.pushes(RequestCode::CheckTransactionState), end(&shop).await), (0, REFUSED));
-    let other = world.signed("admin", "admin-secret");
-    other.heartbeat(&producer("d", "PG")).await;
+    assert_eq!((shop.push_count(RequestCode::CheckTransactionState), end(&shop).await), (0, REFUSED));
+    let other = world.signed_client("admin", "admin-secret");
+    other.heartbeat(&producer_heartbeat("d", "PG")).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
-    assert!(other.pushes(RequestCode::CheckTransactionState) > 0);
+    assert!(other.push_count(RequestCode::CheckTransactionState) > 0);
     assert_eq!(end(&other).await, 0);
     stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_send_needs_the_permission_for_each_of_its_light_queues() {
-    let (_world, broker, admin, shop) = shop(&[("enableLmq", "true"), ("enableMultiDispatch", "true")]).await;
+    let (_world, broker, admin, shop) =
+        start_with_shop(&[("enableLmq", "true"), ("enableMultiDispatch", "true")]).await;
     allow(&admin, "shop", "Topic:%LMQ%shop*", "Pub").await;
     for (queues, code) in [("%LMQ%shop1", 0), ("%LMQ%shop1,%LMQ%door", REFUSED)] {
         let properties = &format!("INNER_MULTI_DISPATCH\u{1}{queues}\u{2}");
@@ -126,11 +127,11 @@ async fn a_send_needs_the_permission_for_each_of_its_light_queues() {
 
 #[tokio::test(start_paused = true)]
 async fn whatever_else_a_send_or_an_acknowledgement_names_counts_too() {
-    let (_world, broker, admin, shop) = shop(&[]).await;
+    let (_world, broker, admin, shop) = start_with_shop(&[]).await;
     admin.send("secret", 0, "first", "").await;
-    admin.consume("d", "victim", "secret", "*").await;
-    assert_eq!(sent_by(&shop, "%RETRY%mine").await.0, 0);
-    assert_eq!(sent_by(&shop, "%RETRY%victim").await.0, REFUSED);
+    admin.register_consumer("d", "victim", "secret", "*").await;
+    assert_eq!(try_send(&shop, "%RETRY%mine").await.0, 0);
+    assert_eq!(try_send(&shop, "%RETRY%victim").await.0, REFUSED);
     // The producer group in a send does not decide who owns a retry topic.
     let mut forged = send_request("%RETRY%victim", 0, "forged", "");
     forged.ext_fields.insert("a", "mine");
@@ -138,9 +139,9 @@ async fn whatever_else_a_send_or_an_acknowledgement_names_counts_too() {
     // The broker reads two spellings of one header field.
     let twice = send_request("mine", 0, "smuggled", "").with_ext("topic", "secret");
     assert_eq!(shop.call(twice).await.code, REFUSED);
-    let mut answer = send_request("secret", 0, "an answer", "REPLY_TO_CLIENT\u{1}c\u{2}");
-    answer.code = RequestCode::SendReplyMessageV2.number();
-    assert_eq!(shop.call(answer).await.code, REFUSED);
+    let mut reply = send_request("secret", 0, "an answer", "REPLY_TO_CLIENT\u{1}c\u{2}");
+    reply.code = RequestCode::SendReplyMessageV2.number();
+    assert_eq!(shop.call(reply).await.code, REFUSED);
     let deletes =
         send_request("mine", 0, "", "TIMER_DELAY_SEC\u{1}100\u{2}TIMER_DEL_UNIQKEY\u{1}secret+K\u{2}");
     assert_eq!(shop.call(deletes).await.code, REFUSED);
@@ -167,7 +168,7 @@ async fn whatever_else_a_send_or_an_acknowledgement_names_counts_too() {
 }
 
 /// The requests that a user without policies may send: they show only what is open to all users, or concern only himself.
-const OPEN: &[RequestCode] = &[
+const UNRESTRICTED_CODES: &[RequestCode] = &[
     RequestCode::GetAllTopicConfig,
     RequestCode::GetBrokerConfig,
     RequestCode::GetBrokerRuntimeInfo,
@@ -190,35 +191,35 @@ const OPEN: &[RequestCode] = &[
 
 #[tokio::test(start_paused = true)]
 async fn a_user_without_policies_touches_no_topic_and_no_group_with_any_request() {
-    let (world, broker, admin, _shop) = shop(&[]).await;
+    let (world, broker, admin, _shop) = start_with_shop(&[]).await;
     admin.send("T", 0, "first", "").await;
     create_user(&admin, "other", "other-secret").await;
-    let other = world.signed("other", "other-secret");
-    let mut passed = Vec::new();
-    for code in served() {
-        if other.call(good(code)).await.code != REFUSED {
-            passed.push(format!("{code:?}"));
+    let other = world.signed_client("other", "other-secret");
+    let mut allowed = Vec::new();
+    for code in served_codes() {
+        if other.call(valid_request(code)).await.code != REFUSED {
+            allowed.push(format!("{code:?}"));
         }
     }
-    let mut expected: Vec<String> = OPEN.iter().map(|code| format!("{code:?}")).collect();
-    passed.sort();
+    let mut expected: Vec<String> = UNRESTRICTED_CODES.iter().map(|code| format!("{code:?}")).collect();
+    allowed.sort();
     expected.sort();
-    assert_eq!(passed, expected);
+    assert_eq!(allowed, expected);
     stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_client_with_an_old_password_is_slowed_down_and_no_other_one_of_its_host() {
-    let (world, broker, _admin, shop) = shop(&[]).await;
-    let old = world.signed("shop", "old-secret");
-    let began = tokio::time::Instant::now();
+    let (world, broker, _admin, shop) = start_with_shop(&[]).await;
+    let old = world.signed_client("shop", "old-secret");
+    let started = tokio::time::Instant::now();
     for _ in 0..40 {
-        assert_eq!(sent_by(&old, "mine").await.0, REFUSED);
+        assert_eq!(try_send(&old, "mine").await.0, REFUSED);
         let right = tokio::time::Instant::now();
-        assert_eq!(sent_by(&shop, "mine").await.0, 0);
+        assert_eq!(try_send(&shop, "mine").await.0, 0);
         assert!(right.elapsed() < Duration::from_millis(500), "{:?}", right.elapsed());
     }
-    assert!(began.elapsed() > Duration::from_secs(15), "{:?}", began.elapsed());
+    assert!(started.elapsed() > Duration::from_secs(15), "{:?}", started.elapsed());
     stop(broker).await;
 }
 
@@ -226,20 +227,20 @@ async fn a_client_with_an_old_password_is_slowed_down_and_no_other_one_of_its_ho
 async fn only_a_signature_proves_a_super_user_where_requests_need_none() {
     let codes = [RequestCode::AuthGetUser, RequestCode::AuthListUser, RequestCode::AuthCreateUser];
     let codes = codes.map(|code| (code as i32).to_string()).join(",");
-    let (world, broker, admin, _shop) = shop(&[("authenticationWhitelist", &codes)]).await;
+    let (world, broker, admin, _shop) = start_with_shop(&[("authenticationWhitelist", &codes)]).await;
     let named = UserRequestHeader { username: Some("shop".into()) };
-    let questions = [
+    let requests = [
         RemotingCommand::request_with(RequestCode::AuthGetUser, &named),
         RemotingCommand::request(RequestCode::AuthListUser),
     ];
     let claiming = |request: &RemotingCommand| request.clone().with_ext("AccessKey", "admin");
-    for question in &questions {
-        for (client, question, is_shown) in
-            [(&world.client(), claiming(question), false), (&admin, question.clone(), true)]
+    for query in &requests {
+        for (client, query, is_shown) in
+            [(&world.client(), claiming(query), false), (&admin, query.clone(), true)]
         {
-            let answer = client.call(question).await;
-            let text = String::from_utf8_lossy(&answer.body);
-            assert!(answer.code == 0 && text.contains("shop"), "{answer:?}");
+            let response = client.call(query).await;
+            let text = String::from_utf8_lossy(&response.body);
+            assert!(response.code == 0 && text.contains("shop"), "{response:?}");
             assert_eq!(text.contains("shop-secret"), is_shown, "{text}");
         }
     }
@@ -287,9 +288,9 @@ async fn the_log_names_user_and_address_of_every_change_and_no_secret() {
     // With only one subscriber, `tracing` lets the first thread that reaches a log statement decide whether it is ever written;
     // often that thread has no subscriber.
     let _another = tracing::Dispatch::new(AuditLog::default());
-    let _listens = tracing::subscriber::set_default(log.clone());
-    let (_world, broker, admin, shop) = shop(&[]).await;
-    let mut delete = good(RequestCode::DeleteTopicInBroker);
+    let _subscriber_guard = tracing::subscriber::set_default(log.clone());
+    let (_world, broker, admin, shop) = start_with_shop(&[]).await;
+    let mut delete = valid_request(RequestCode::DeleteTopicInBroker);
     delete.ext_fields.insert("topic", "mine");
     assert_eq!(shop.call(delete.clone()).await.code, REFUSED);
     assert_eq!(admin.call(delete).await.code, 0);
@@ -312,12 +313,16 @@ async fn the_log_names_user_and_address_of_every_change_and_no_secret() {
         ("UPDATE_BROKER_CONFIG", "admin"),
         ("request refused", "shop"),
     ] {
-        let is_it = |line: &&String| {
+        let is_match = |line: &&String| {
             line.contains(request)
                 && line.contains(&format!("user=\"{user}\""))
                 && line.contains("client=10.0.0.2:")
         };
-        assert!(lines.iter().any(|line| is_it(&line)), "{request} of {user} is not in\n{}", lines.join("\n"));
+        assert!(
+            lines.iter().any(|line| is_match(&line)),
+            "{request} of {user} is not in\n{}",
+            lines.join("\n")
+        );
     }
     assert!(!lines.iter().any(|line| line.contains("-secret")), "{}", lines.join("\n"));
     stop(broker).await;

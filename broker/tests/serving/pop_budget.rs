@@ -3,42 +3,45 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{Broker, Config, Start};
+use broker::{Broker, Config, StartParams};
 use diagnostics::Diagnostics;
 use protocol::{RemotingCommand, RequestCode};
 
-use crate::popping::{ANY, Ask, INVISIBLE, Popped, acknowledge, hide, is_there, make_topic, pass, pop};
-use crate::simulated::{MASTER, World};
+use crate::pop_support::{
+    INVISIBLE_TIME, POP_ALL, PopParams, PoppedMessage, acknowledge, change_invisible, create_topic,
+    has_message, pop, sleep_for,
+};
+use crate::simulated::{MASTER, SimWorld};
 use crate::support::{Client, stop};
 
 /// The memory that gives a budget of 160 messages, with a reserve of 10.
 const MEMORY_BYTES: u64 = 160 * 800;
 const BACKLOG: usize = 200;
-const ONE: Ask<'static> = Ask { count: 1, ..ANY };
+const POP_ONE: PopParams<'static> = PopParams { count: 1, ..POP_ALL };
 const HOUR: Duration = Duration::from_secs(3_600);
 
-async fn start(world: &World, memory_bytes: u64) -> Broker {
+async fn start(world: &SimWorld, memory_bytes: u64) -> Broker {
     let mut keys = daemon::Properties::new();
     keys.insert("storePathRootDir", "/store");
     keys.insert("brokerName", "broker-a");
     keys.insert("brokerIP1", MASTER.to_string().as_str());
     keys.insert("mappedFileSizeCommitLog", "8388608");
     keys.insert("openToAll", "true");
-    let start = Start {
+    let start = StartParams {
         disk: Arc::clone(&world.disk),
         runtime: world.runtime.clone(),
         network: world.host(MASTER),
         memory_bytes,
-        ..Start::new(Config::parse(&keys).unwrap().0)
+        ..StartParams::new(Config::parse(&keys).unwrap().0)
     };
     Broker::start(start).await.unwrap()
 }
 
-async fn with_backlog(memory_bytes: u64) -> (World, Broker, Client) {
-    let world = World::new();
+async fn with_backlog(memory_bytes: u64) -> (SimWorld, Broker, Client) {
+    let world = SimWorld::new();
     let broker = start(&world, memory_bytes).await;
     let client = world.client();
-    make_topic(&client, "TopicA", 2).await;
+    create_topic(&client, "TopicA", 2).await;
     for number in 0..BACKLOG {
         client.send("TopicA", i32::from(number % 2 == 0), "m", "").await;
     }
@@ -46,9 +49,9 @@ async fn with_backlog(memory_bytes: u64) -> (World, Broker, Client) {
 }
 
 /// Pops until nothing comes, and acknowledges nothing.
-async fn hoard(world: &World, client: &Client, group: &'static str) -> Vec<Popped> {
+async fn pop_without_ack(world: &SimWorld, client: &Client, group: &'static str) -> Vec<PoppedMessage> {
     let mut all = Vec::new();
-    while let Some(message) = pop(world, client, Ask { group, ..ONE }).await.pop() {
+    while let Some(message) = pop(world, client, PopParams { group, ..POP_ONE }).await.pop() {
         all.push(message);
     }
     all
@@ -58,12 +61,12 @@ async fn hoard(world: &World, client: &Client, group: &'static str) -> Vec<Poppe
 async fn groups_that_never_acknowledge_leave_a_share_for_the_others() {
     let (world, _broker, client) = with_backlog(MEMORY_BYTES).await;
     for (group, share) in [("first", 120), ("second", 30), ("third", 8)] {
-        assert_eq!(hoard(&world, &client, group).await.len(), share, "{group}");
+        assert_eq!(pop_without_ack(&world, &client, group).await.len(), share, "{group}");
     }
     for _ in 0..BACKLOG {
-        acknowledge(&client, &pop(&world, &client, ONE).await[0]).await;
+        acknowledge(&client, &pop(&world, &client, POP_ONE).await[0]).await;
     }
-    assert!(!is_there(&world, &client, "first").await);
+    assert!(!has_message(&world, &client, "first").await);
     let response = client.call(RemotingCommand::request(RequestCode::GetDiagnostics)).await;
     let messages = serde_json::from_slice::<Diagnostics>(&response.body).unwrap().messages.unwrap();
     let first = messages.progress.iter().find(|progress| progress.group == "first").unwrap();
@@ -73,50 +76,54 @@ async fn groups_that_never_acknowledge_leave_a_share_for_the_others() {
 #[tokio::test(start_paused = true)]
 async fn a_group_at_its_share_gets_its_redeliveries_and_a_new_message_for_an_acknowledgement() {
     let (world, _broker, client) = with_backlog(MEMORY_BYTES).await;
-    hoard(&world, &client, "G").await;
-    pass(INVISIBLE + Duration::from_secs(1)).await;
-    let again = hoard(&world, &client, "G").await;
-    assert_eq!(Vec::from_iter(again.iter().map(|message| message.times)), [1; 120]);
-    let began_ms = world.runtime.unix_ms();
-    let other_queue = Ask { queue: 1 - again[0].queue, wait: Duration::from_secs(5), ..ONE };
+    pop_without_ack(&world, &client, "G").await;
+    sleep_for(INVISIBLE_TIME + Duration::from_secs(1)).await;
+    let again = pop_without_ack(&world, &client, "G").await;
+    assert_eq!(Vec::from_iter(again.iter().map(|message| message.reconsume_times)), [1; 120]);
+    let started_ms = world.runtime.unix_ms();
+    let other_queue = PopParams { queue: 1 - again[0].queue, wait: Duration::from_secs(5), ..POP_ONE };
     let (new, code) = tokio::join!(pop(&world, &client, other_queue), async {
-        pass(Duration::from_millis(100)).await;
+        sleep_for(Duration::from_millis(100)).await;
         acknowledge(&client, &again[0]).await
     });
-    assert_eq!((code, new[0].times), (0, 0));
-    assert!(world.runtime.unix_ms() - began_ms < 500);
+    assert_eq!((code, new[0].reconsume_times), (0, 0));
+    assert!(world.runtime.unix_ms() - started_ms < 500);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_waiting_pop_gets_the_share_that_another_group_frees() {
     let (world, _broker, client) = with_backlog(MEMORY_BYTES).await;
-    let first = hoard(&world, &client, "first").await;
-    hoard(&world, &client, "G").await;
-    let began_ms = world.runtime.unix_ms();
-    let waits = Ask { wait: Duration::from_secs(8), ..ONE };
-    let (new, _) = tokio::join!(pop(&world, &client, waits), async {
-        pass(Duration::from_millis(100)).await;
+    let first = pop_without_ack(&world, &client, "first").await;
+    pop_without_ack(&world, &client, "G").await;
+    let started_ms = world.runtime.unix_ms();
+    let long_poll = PopParams { wait: Duration::from_secs(8), ..POP_ONE };
+    let (new, _) = tokio::join!(pop(&world, &client, long_poll), async {
+        sleep_for(Duration::from_millis(100)).await;
         acknowledge(&client, &first[0]).await
     });
-    assert_eq!(new[0].times, 0);
-    assert!(world.runtime.unix_ms() - began_ms < 3_000);
+    assert_eq!(new[0].reconsume_times, 0);
+    assert!(world.runtime.unix_ms() - started_ms < 3_000);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_above_the_budget_opens_whole_and_other_groups_keep_the_reserve() {
+async fn a_store_above_the_budget_opens_intact_and_other_groups_keep_the_reserve() {
     let (world, broker, client) = with_backlog(8 << 30).await;
-    let open = hoard(&world, &client, "first").await;
-    assert_eq!(open.len(), BACKLOG);
-    for message in &open {
-        hide(&client, message, HOUR).await;
+    let unacked = pop_without_ack(&world, &client, "first").await;
+    assert_eq!(unacked.len(), BACKLOG);
+    for message in &unacked {
+        change_invisible(&client, message, HOUR).await;
     }
-    pass(Duration::from_secs(5)).await;
+    sleep_for(Duration::from_secs(5)).await;
     stop(broker).await;
     let _broker = start(&world, MEMORY_BYTES).await;
     let client = world.client();
-    assert_eq!(hoard(&world, &client, "G").await.len(), 10, "the messages of the absent group count");
-    assert_eq!(hoard(&world, &client, "first").await.len(), 0);
-    pass(HOUR).await;
-    let again = hoard(&world, &client, "first").await;
-    assert_eq!(Vec::from_iter(again.iter().map(|message| message.times)), [1; BACKLOG]);
+    assert_eq!(
+        pop_without_ack(&world, &client, "G").await.len(),
+        10,
+        "the messages of the absent group count"
+    );
+    assert_eq!(pop_without_ack(&world, &client, "first").await.len(), 0);
+    sleep_for(HOUR).await;
+    let again = pop_without_ack(&world, &client, "first").await;
+    assert_eq!(Vec::from_iter(again.iter().map(|message| message.reconsume_times)), [1; BACKLOG]);
 }

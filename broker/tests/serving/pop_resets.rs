@@ -6,31 +6,34 @@ use broker::Broker;
 use protocol::RequestCode;
 use protocol::header::{CloneGroupOffsetRequestHeader, ResetOffsetRequestHeader};
 
-use crate::popping::{ANY, Ask, Popped, acknowledge, bodies, hide, pass, pop, popped, request};
-use crate::simulated::World;
+use crate::pop_support::{
+    POP_ALL, PopParams, PoppedMessage, acknowledge, bodies, change_invisible, parse_popped, pop, pop_header,
+    sleep_for,
+};
+use crate::simulated::SimWorld;
 use crate::support::{Client, reset_header, stop};
-use crate::trio::Trio;
+use crate::test_cluster::TestCluster;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The delay of a retry.
-const RETRY: Duration = Duration::from_secs(100);
+const RETRY_DELAY: Duration = Duration::from_secs(100);
 
 /// "hard" waits for its retry, and "early" and "late" are done. The time lies between those two.
-async fn with_retry() -> (World, Broker, Client, i64) {
-    let (world, broker, client) = World::serving(&[]).await;
+async fn with_retry() -> (SimWorld, Broker, Client, i64) {
+    let (world, broker, client) = SimWorld::start_serving(&[]).await;
     client.send("TopicA", 0, "hard", "").await;
     client.send("TopicA", 0, "early", "").await;
-    pass(2 * SECOND).await;
-    let between = world.in_ms(-1_000);
+    sleep_for(2 * SECOND).await;
+    let between = world.now_plus_ms(-1_000);
     client.send("TopicA", 0, "late", "").await;
-    let got = pop(&world, &client, ANY).await;
-    hide(&client, &got[0], RETRY).await;
-    finish(&client, &got[1..]).await;
-    pass(3 * SECOND).await;
+    let received = pop(&world, &client, POP_ALL).await;
+    change_invisible(&client, &received[0], RETRY_DELAY).await;
+    ack_all(&client, &received[1..]).await;
+    sleep_for(3 * SECOND).await;
     (world, broker, client, between)
 }
 
-async fn finish(client: &Client, messages: &[Popped]) {
+async fn ack_all(client: &Client, messages: &[PoppedMessage]) {
     for message in messages {
         assert_eq!(acknowledge(client, message).await, 0);
     }
@@ -39,8 +42,8 @@ async fn finish(client: &Client, messages: &[Popped]) {
 async fn reset(client: &Client, timestamp: i64, offset: Option<i64>) {
     let queue_id = if offset.is_some() { 0 } else { -1 };
     let header = ResetOffsetRequestHeader { timestamp, queue_id, offset, ..reset_header("G", "TopicA") };
-    assert_eq!(client.ask(RequestCode::InvokeBrokerToResetOffset, &header).await.code, 0);
-    pass(Duration::from_millis(5)).await;
+    assert_eq!(client.call_with(RequestCode::InvokeBrokerToResetOffset, &header).await.code, 0);
+    sleep_for(Duration::from_millis(5)).await;
 }
 
 async fn clone_to(client: &Client, target: &str) {
@@ -50,7 +53,7 @@ async fn clone_to(client: &Client, target: &str) {
         topic: Some("TopicA".into()),
         offline: true,
     };
-    assert_eq!(client.ask(RequestCode::CloneGroupOffset, &header).await.code, 0);
+    assert_eq!(client.call_with(RequestCode::CloneGroupOffset, &header).await.code, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -58,7 +61,7 @@ async fn a_replay_keeps_an_older_retry_with_its_attempts_and_its_time_also_throu
     for (is_killed_before, is_killed_after) in [(false, false), (true, false), (false, true)] {
         let (mut world, mut broker, mut client, between) = with_retry().await;
         if is_killed_before {
-            pass(10 * SECOND).await;
+            sleep_for(10 * SECOND).await;
             world.kill(broker).await;
             broker = world.start(&[]).await;
             client = world.client();
@@ -69,11 +72,11 @@ async fn a_replay_keeps_an_older_retry_with_its_attempts_and_its_time_also_throu
             broker = world.start(&[]).await;
             client = world.client();
         }
-        let replayed = pop(&world, &client, ANY).await;
+        let replayed = pop(&world, &client, POP_ALL).await;
         assert_eq!(bodies(&replayed), [("late", 0)]);
-        finish(&client, &replayed).await;
-        pass(RETRY).await;
-        assert_eq!(bodies(&pop(&world, &client, ANY).await), [("hard", 1)]);
+        ack_all(&client, &replayed).await;
+        sleep_for(RETRY_DELAY).await;
+        assert_eq!(bodies(&pop(&world, &client, POP_ALL).await), [("hard", 1)]);
         stop(broker).await;
     }
 }
@@ -86,10 +89,10 @@ async fn only_a_reset_to_the_end_or_past_the_position_skips_a_retry() {
         if has_backlog {
             client.send("TopicA", 0, "backlog", "").await;
         }
-        pass(2 * SECOND).await;
-        reset(&client, if is_to_end { -1 } else { world.in_ms(-1_000) }, None).await;
-        pass(RETRY).await;
-        assert_eq!(pop(&world, &client, ANY).await.len(), retries);
+        sleep_for(2 * SECOND).await;
+        reset(&client, if is_to_end { -1 } else { world.now_plus_ms(-1_000) }, None).await;
+        sleep_for(RETRY_DELAY).await;
+        assert_eq!(pop(&world, &client, POP_ALL).await.len(), retries);
         stop(broker).await;
     }
 }
@@ -97,24 +100,24 @@ async fn only_a_reset_to_the_end_or_past_the_position_skips_a_retry() {
 #[tokio::test(start_paused = true)]
 async fn a_group_that_pulls_again_is_reset_like_any_other() {
     let (_world, broker, client, _) = with_retry().await;
-    client.consume("c1", "G", "TopicA", "*").await;
-    client.ask(RequestCode::PullMessage, &crate::support::pull_header("G", "TopicA", 0, 0)).await;
+    client.register_consumer("c1", "G", "TopicA", "*").await;
+    client.call_with(RequestCode::PullMessage, &crate::support::pull_header("G", "TopicA", 0, 0)).await;
     reset(&client, 0, Some(2)).await;
-    assert_eq!(broker.parts().offsets.waiting_reset("G", "TopicA", 0), Some(2));
+    assert_eq!(broker.parts().offsets.pending_reset("G", "TopicA", 0), Some(2));
     stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_replay_keeps_the_message_that_blocks_an_ordered_group_and_an_offset_skips_it() {
-    let (world, broker, client) = World::serving(&[]).await;
-    let ordered = Ask { order: Some(""), ..ANY };
+    let (world, broker, client) = SimWorld::start_serving(&[]).await;
+    let ordered = PopParams { attempt_id: Some(""), ..POP_ALL };
     client.send("TopicA", 0, "hard", "").await;
-    hide(&client, &pop(&world, &client, ordered).await[0], RETRY).await;
-    pass(2 * SECOND).await;
+    change_invisible(&client, &pop(&world, &client, ordered).await[0], RETRY_DELAY).await;
+    sleep_for(2 * SECOND).await;
     client.send("TopicA", 0, "late", "").await;
-    reset(&client, world.in_ms(-1_000), None).await;
+    reset(&client, world.now_plus_ms(-1_000), None).await;
     assert_eq!(pop(&world, &client, ordered).await, []);
-    pass(RETRY).await;
+    sleep_for(RETRY_DELAY).await;
     assert_eq!(bodies(&pop(&world, &client, ordered).await), [("hard", 1), ("late", 0)]);
     reset(&client, 0, Some(1)).await;
     assert_eq!(bodies(&pop(&world, &client, ordered).await), [("late", 0)]);
@@ -125,39 +128,48 @@ async fn a_replay_keeps_the_message_that_blocks_an_ordered_group_and_an_offset_s
 async fn a_clone_gets_the_position_and_the_retries_whether_it_has_popped_or_not() {
     let (world, broker, client, _) = with_retry().await;
     client.send("TopicA", 0, "new", "").await;
-    finish(&client, &pop(&world, &client, Ask { group: "Used", ..ANY }).await).await;
-    pass(3 * SECOND).await;
+    ack_all(&client, &pop(&world, &client, PopParams { group: "Used", ..POP_ALL }).await).await;
+    sleep_for(3 * SECOND).await;
     for group in ["Fresh", "Used"] {
         clone_to(&client, group).await;
-        let got = pop(&world, &client, Ask { group, ..ANY }).await;
-        assert_eq!(bodies(&got), [("new", 0)], "{group}");
-        finish(&client, &got).await;
+        let received = pop(&world, &client, PopParams { group, ..POP_ALL }).await;
+        assert_eq!(bodies(&received), [("new", 0)], "{group}");
+        ack_all(&client, &received).await;
     }
-    pass(RETRY).await;
+    sleep_for(RETRY_DELAY).await;
     for group in ["Fresh", "Used"] {
-        assert_eq!(bodies(&pop(&world, &client, Ask { group, ..ANY }).await), [("hard", 1)], "{group}");
+        assert_eq!(
+            bodies(&pop(&world, &client, PopParams { group, ..POP_ALL }).await),
+            [("hard", 1)],
+            "{group}"
+        );
     }
     stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_next_leader_knows_the_replay_and_the_receipt_of_an_older_message() {
-    let trio = Trio::start(&[]).await;
-    let leader = trio.leader().await;
-    let client = trio.running(leader).client();
+    let cluster = TestCluster::start(&[]).await;
+    let leader = cluster.leader().await;
+    let client = cluster.replica(leader).client();
     for body in ["held", "early", "late"] {
         client.send("TopicA", 0, body, "").await;
     }
-    let take = async || popped(&client.ask(RequestCode::PopMessage, &request(trio.now_ms(), ANY)).await, ANY);
-    let first = take().await;
-    finish(&client, &first[1..]).await;
+    let pop_all = async || {
+        parse_popped(
+            &client.call_with(RequestCode::PopMessage, &pop_header(cluster.now_ms(), POP_ALL)).await,
+            POP_ALL,
+        )
+    };
+    let first = pop_all().await;
+    ack_all(&client, &first[1..]).await;
     reset(&client, 0, Some(2)).await;
-    trio.hand_over_to((leader + 1) % 3).await;
-    let replayed = take().await;
+    cluster.transfer_leader_to((leader + 1) % 3).await;
+    let replayed = pop_all().await;
     assert_eq!(bodies(&replayed), [("late", 0)]);
-    finish(&client, &replayed).await;
-    finish(&client, &first[..1]).await;
-    pass(RETRY).await;
-    assert_eq!(take().await, []);
-    trio.stop().await;
+    ack_all(&client, &replayed).await;
+    ack_all(&client, &first[..1]).await;
+    sleep_for(RETRY_DELAY).await;
+    assert_eq!(pop_all().await, []);
+    cluster.stop().await;
 }

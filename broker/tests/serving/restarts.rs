@@ -1,9 +1,9 @@
 //! What a broker keeps over a restart, and what prevents its start.
 
-use crate::support::{properties, start, start_in, try_start_in, until};
-use crate::trio::Trio;
+use crate::support::{properties, start, start_in, try_start_in, wait_until};
+use crate::test_cluster::TestCluster;
 use broker::config::BrokerRole;
-use broker::{Broker, BrokerError, Config, Start};
+use broker::{Broker, BrokerError, Config, StartParams};
 use disk::Disk;
 use protocol::RequestCode;
 use protocol::header::DeleteTopicRequestHeader;
@@ -14,33 +14,33 @@ use tempfile::TempDir;
 /// next messages.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_never_starts_past_the_end_of_its_queue() {
-    let served = start(&[]).await;
-    let client = served.client();
-    client.consume("c1", "G", "TopicA", "*").await;
+    let node = start(&[]).await;
+    let client = node.client();
+    client.register_consumer("c1", "G", "TopicA", "*").await;
     client.send("TopicA", 0, "copied", "").await;
     for queue_id in [0, 1] {
         client.commit("G", "TopicA", queue_id, 7).await;
     }
-    let directory = served.stop().await;
-    let served = start_in(&directory, &[]).await;
-    let offsets = &served.broker.parts().offsets;
+    let directory = node.stop().await;
+    let node = start_in(&directory, &[]).await;
+    let offsets = &node.broker.parts().offsets;
     assert_eq!((offsets.get("G", "TopicA", 0), offsets.get("G", "TopicA", 1)), (Some(1), Some(0)));
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_taken_port_and_a_store_in_use_are_one_clear_line() {
-    let served = start(&[]).await;
-    let port = served.broker.local_addr().port().to_string();
+    let node = start(&[]).await;
+    let port = node.broker.local_addr().port().to_string();
     let other = Arc::new(TempDir::new().expect("a directory"));
     let error = try_start_in(&other, &[("listenPort", &port)]).await.err().expect("the port is taken");
     assert!(matches!(error, BrokerError::Bind { .. }), "{error}");
     assert!(error.to_string().contains(&port) && !error.to_string().contains('\n'));
 
-    let error = try_start_in(&served.directory, &[]).await.err().expect("the store is locked");
-    let store = served.directory.path().display().to_string();
+    let error = try_start_in(&node.directory, &[]).await.err().expect("the store is locked");
+    let store = node.directory.path().display().to_string();
     assert!(error.to_string().contains(&store) && !error.to_string().contains('\n'), "{error}");
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -49,7 +49,7 @@ async fn a_store_that_is_not_one_is_refused() {
     let file = directory.path().join("store");
     std::fs::write(&file, "not a directory").expect("written");
     let (config, _) = Config::parse(&properties(&directory, &[])).expect("valid");
-    let error = Broker::start(Start::new(config)).await.expect_err("no directory");
+    let error = Broker::start(StartParams::new(config)).await.expect_err("no directory");
     assert!(error.to_string().contains("store"), "{error}");
 
     let directory = Arc::new(TempDir::new().expect("a directory"));
@@ -61,9 +61,9 @@ async fn a_store_that_is_not_one_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_torn_table_without_a_copy_keeps_the_broker_from_forgetting() {
-    let served = start(&[]).await;
-    let directory = served.stop().await;
+async fn a_torn_table_without_a_copy_prevents_the_start() {
+    let node = start(&[]).await;
+    let directory = node.stop().await;
     let config = directory.path().join("store/config");
     for name in ["topics.json", "topics.json.bak"] {
         std::fs::write(config.join(name), "{\"topicConfigTable\":{").expect("written");
@@ -100,31 +100,31 @@ fn the_shipped_configurations_can_be_started() {
 
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_lost_its_queues_follows_a_topic_that_was_made_again() {
-    let mut trio = Trio::start(&[]).await;
-    let client = || trio.client(0);
+    let mut cluster = TestCluster::start(&[]).await;
+    let client = || cluster.client(0);
     for body in ["0", "1", "2"] {
         client().send("TopicA", 0, body, "").await;
     }
     let delete = DeleteTopicRequestHeader { topic: "TopicA".into() };
-    assert_eq!(client().ask(RequestCode::DeleteTopicInBroker, &delete).await.code, 0);
-    let leader = trio.leader().await;
+    assert_eq!(client().call_with(RequestCode::DeleteTopicInBroker, &delete).await.code, 0);
+    let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
-    until("the follower has no queue", || {
-        trio.running(follower).broker.parts().store.max_offset("TopicA", 0) == 0
+    wait_until("the follower has no queue", || {
+        cluster.replica(follower).broker.parts().store.max_offset("TopicA", 0) == 0
     })
     .await;
-    trio.stop_one(follower).await;
-    let (disk, root) = (trio.disk(follower), trio.root(follower));
+    cluster.stop_replica(follower).await;
+    let (disk, root) = (cluster.disk(follower), cluster.root(follower));
     disk.remove_dir_all(&root.join("consumequeue")).expect("removed");
     for file in ["checkpoint", "checkpoint.bak"] {
         let _ = disk.remove(&root.join(file));
     }
-    trio.start_again(follower).await;
+    cluster.start_replica(follower).await;
     // The first message of the new topic follows the deletion, not the messages of the old one.
-    trio.client(leader).send("TopicA", 0, "new", "").await;
-    until("the follower has the message", || {
-        trio.running(follower).broker.parts().store.max_offset("TopicA", 0) == 1
+    cluster.client(leader).send("TopicA", 0, "new", "").await;
+    wait_until("the follower has the message", || {
+        cluster.replica(follower).broker.parts().store.max_offset("TopicA", 0) == 1
     })
     .await;
-    trio.stop().await;
+    cluster.stop().await;
 }

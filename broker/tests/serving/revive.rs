@@ -6,21 +6,24 @@ use protocol::message::{MessageFields, MessageView, encode_record};
 use protocol::{BytesMut, RequestCode};
 use store::{MessageStore, Put};
 
-use crate::members::voters;
-use crate::popping::{ANY, Ask, Popped, acknowledge, bodies, make_topic, pass, popped, request};
-use crate::simulated::World;
-use crate::support::{Client, stop, until};
-use crate::trio::Trio;
+use crate::members::voter_count;
+use crate::pop_support::{
+    POP_ALL, PopParams, PoppedMessage, acknowledge, bodies, create_topic, parse_popped, pop_header, sleep_for,
+};
+use crate::simulated::SimWorld;
+use crate::support::{Client, stop, wait_until};
+use crate::test_cluster::TestCluster;
 
 const REVIVE: &str = "rmq_sys_REVIVE_LOG_DefaultCluster";
 const INVISIBLE_MS: i64 = 60_000;
 /// Longer than the broker takes to notice a record and to wait for its acknowledgements.
-const SETTLED: Duration = Duration::from_secs(15);
+const SETTLE_TIME: Duration = Duration::from_secs(15);
 
 /// Pops what is there, and acknowledges it.
-async fn take(client: &Client, now_ms: i64, group: &'static str) -> Vec<Popped> {
-    let ask = Ask { group, ..ANY };
-    let messages = popped(&client.ask(RequestCode::PopMessage, &request(now_ms, ask)).await, ask);
+async fn pop_and_ack(client: &Client, now_ms: i64, group: &'static str) -> Vec<PoppedMessage> {
+    let params = PopParams { group, ..POP_ALL };
+    let messages =
+        parse_popped(&client.call_with(RequestCode::PopMessage, &pop_header(now_ms, params)).await, params);
     for message in &messages {
         assert_eq!(acknowledge(client, message).await, 0);
     }
@@ -29,12 +32,12 @@ async fn take(client: &Client, now_ms: i64, group: &'static str) -> Vec<Popped> 
 
 /// The groups `G` and `H` have their offsets after m0 to m5, as RocketMQ has them after the delivery.
 async fn fill(client: &Client, now_ms: i64) {
-    make_topic(client, "TopicA", 1).await;
+    create_topic(client, "TopicA", 1).await;
     for number in 0..6 {
         client.send("TopicA", 0, &format!("m{number}"), &format!("UNIQ_KEY\u{1}K{number}\u{2}")).await;
     }
     for group in ["G", "H"] {
-        assert_eq!(take(client, now_ms, group).await.len(), 6);
+        assert_eq!(pop_and_ack(client, now_ms, group).await.len(), 6);
     }
 }
 
@@ -48,9 +51,14 @@ pub async fn put(store: &MessageStore, fields: &MessageFields<'_>) {
 }
 
 /// Stores a checkpoint (`ck`) or an acknowledgement of a pop of the group `G` as a timer message, as RocketMQ does.
-async fn note(store: &MessageStore, popped_ms: i64, (tag, topic): (&str, &str), members: &str) {
+async fn put_revive_record(
+    store: &MessageStore,
+    popped_ms: i64,
+    (tag, topic): (&str, &str),
+    json_fields: &str,
+) {
     let body =
-        format!(r#"{{"bn":"broker-a","c":"G","pt":{popped_ms},"q":0,"so":0,"t":"{topic}",{members}}}"#);
+        format!(r#"{{"bn":"broker-a","c":"G","pt":{popped_ms},"q":0,"so":0,"t":"{topic}",{json_fields}}}"#);
     let due_ms = popped_ms + INVISIBLE_MS - if tag == "ck" { 1_000 } else { 0 };
     let out_ms = (due_ms - 1) / 1_000 * 1_000;
     let properties = format!(
@@ -64,37 +72,37 @@ async fn note(store: &MessageStore, popped_ms: i64, (tag, topic): (&str, &str), 
 /// `G` has popped all but m1. It has acknowledged m0 in RocketMQ's buffer, m2 alone, and m4 in a batch.
 async fn pop_at_rocketmq(store: &MessageStore, now_ms: i64) {
     let checkpoint = format!(r#""bm":1,"d":[0,2,3,4,5],"it":{INVISIBLE_MS},"n":5,"ro":0"#);
-    note(store, now_ms, ("ck", "TopicA"), &checkpoint).await;
-    note(store, now_ms, ("ack", "TopicA"), r#""ao":2"#).await;
-    note(store, now_ms, ("bAck", "TopicA"), r#""ao":-1,"aol":[4]"#).await;
+    put_revive_record(store, now_ms, ("ck", "TopicA"), &checkpoint).await;
+    put_revive_record(store, now_ms, ("ack", "TopicA"), r#""ao":2"#).await;
+    put_revive_record(store, now_ms, ("bAck", "TopicA"), r#""ao":-1,"aol":[4]"#).await;
     // This one belongs to another pop.
-    note(store, now_ms - 1, ("ack", "TopicA"), r#""ao":5"#).await;
+    put_revive_record(store, now_ms - 1, ("ack", "TopicA"), r#""ao":5"#).await;
 }
 
 /// Copies a message of `TopicA` to a retry topic. With another body, it is one whose original has expired.
-async fn retry(store: &MessageStore, topic: &str, offset: u64, body: Option<&str>) {
+async fn put_retry(store: &MessageStore, topic: &str, offset: u64, body: Option<&str>) {
     let bytes = store.message_in_queue("TopicA", 0, offset).expect("read").expect("a message");
     let original = MessageView::parse(&bytes).expect("a record");
-    let copy = MessageFields::copy_of(&original, topic, 0, original.born_host);
+    let copy = MessageFields::from_stored(&original, topic, 0, original.born_host);
     let body = body.map_or(original.body, str::as_bytes);
     put(store, &MessageFields { body, more_properties: "1ST_POP_TIME\u{1}1\u{2}", ..copy }).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_was_in_flight_at_rocketmq_is_redelivered_after_its_invisible_time_and_only_once() {
-    let (world, broker, client) = World::serving(&[]).await;
-    fill(&client, world.in_ms(0)).await;
-    pop_at_rocketmq(&broker.parts().store, world.in_ms(0)).await;
-    pass(Duration::from_secs(50)).await;
-    assert_eq!(take(&client, world.in_ms(0), "G").await, []);
-    pass(Duration::from_secs(10) + SETTLED).await;
-    assert_eq!(bodies(&take(&client, world.in_ms(0), "G").await), [("m3", 0), ("m5", 0)]);
-    assert_eq!(take(&client, world.in_ms(0), "H").await, []);
+    let (world, broker, client) = SimWorld::start_serving(&[]).await;
+    fill(&client, world.now_plus_ms(0)).await;
+    pop_at_rocketmq(&broker.parts().store, world.now_plus_ms(0)).await;
+    sleep_for(Duration::from_secs(50)).await;
+    assert_eq!(pop_and_ack(&client, world.now_plus_ms(0), "G").await, []);
+    sleep_for(Duration::from_secs(10) + SETTLE_TIME).await;
+    assert_eq!(bodies(&pop_and_ack(&client, world.now_plus_ms(0), "G").await), [("m3", 0), ("m5", 0)]);
+    assert_eq!(pop_and_ack(&client, world.now_plus_ms(0), "H").await, []);
     stop(broker).await;
 
     let broker = world.start(&[]).await;
-    pass(SETTLED).await;
-    assert_eq!(take(&world.client(), world.in_ms(0), "G").await, []);
+    sleep_for(SETTLE_TIME).await;
+    assert_eq!(pop_and_ack(&world.client(), world.now_plus_ms(0), "G").await, []);
     stop(broker).await;
 }
 
@@ -103,14 +111,14 @@ async fn a_kill_at_any_time_loses_nothing_that_was_in_flight_at_rocketmq() {
     for killed_ms in (57_000..75_000).step_by(700) {
         // The consumer offsets reach the disk before the deliveries do.
         let keys = [("flushConsumerOffsetInterval", "1000")];
-        let (mut world, broker, client) = World::serving(&keys).await;
-        fill(&client, world.in_ms(0)).await;
-        pop_at_rocketmq(&broker.parts().store, world.in_ms(0)).await;
-        pass(Duration::from_millis(killed_ms)).await;
+        let (mut world, broker, client) = SimWorld::start_serving(&keys).await;
+        fill(&client, world.now_plus_ms(0)).await;
+        pop_at_rocketmq(&broker.parts().store, world.now_plus_ms(0)).await;
+        sleep_for(Duration::from_millis(killed_ms)).await;
         world.kill(broker).await;
         let broker = world.start(&keys).await;
-        pass(SETTLED).await;
-        let again = take(&world.client(), world.in_ms(0), "G").await;
+        sleep_for(SETTLE_TIME).await;
+        let again = pop_and_ack(&world.client(), world.now_plus_ms(0), "G").await;
         assert_eq!(bodies(&again), [("m3", 0), ("m5", 0)], "killed after {killed_ms} ms");
         stop(broker).await;
     }
@@ -119,27 +127,27 @@ async fn a_kill_at_any_time_loses_nothing_that_was_in_flight_at_rocketmq() {
 #[tokio::test(start_paused = true)]
 async fn what_waits_in_a_retry_topic_or_was_popped_from_it_is_redelivered_to_its_group() {
     for topic in ["%RETRY%G_TopicA", "%RETRY%G+TopicA"] {
-        let (world, broker, client) = World::serving(&[]).await;
-        fill(&client, world.in_ms(0)).await;
+        let (world, broker, client) = SimWorld::start_serving(&[]).await;
+        fill(&client, world.now_plus_ms(0)).await;
         let parts = broker.parts();
         // RocketMQ has delivered the first two, and the second is acknowledged.
         for offset in [1, 2, 4] {
-            retry(&parts.store, topic, offset, None).await;
+            put_retry(&parts.store, topic, offset, None).await;
         }
         let checkpoint = format!(r#""bm":2,"it":{INVISIBLE_MS},"n":2"#);
-        note(&parts.store, world.in_ms(0), ("ck", topic), &checkpoint).await;
-        parts.offsets.note("G", topic, 0, 2);
+        put_revive_record(&parts.store, world.now_plus_ms(0), ("ck", topic), &checkpoint).await;
+        parts.offsets.buffer("G", topic, 0, 2);
         stop(broker).await;
 
         let (broker, client) = (world.start(&[]).await, world.client());
-        pass(SETTLED).await;
+        sleep_for(SETTLE_TIME).await;
         assert_eq!(broker.parts().offsets.get("G", "TopicA", 0), Some(6), "the group may pull now");
-        assert_eq!(take(&client, world.in_ms(0), "G").await, []);
-        pass(SETTLED).await;
-        assert_eq!(bodies(&take(&client, world.in_ms(0), "G").await), [("m4", 0)], "{topic}");
-        pass(Duration::from_secs(60)).await;
-        assert_eq!(bodies(&take(&client, world.in_ms(0), "G").await), [("m1", 0)], "{topic}");
-        assert_eq!(take(&client, world.in_ms(0), "H").await, []);
+        assert_eq!(pop_and_ack(&client, world.now_plus_ms(0), "G").await, []);
+        sleep_for(SETTLE_TIME).await;
+        assert_eq!(bodies(&pop_and_ack(&client, world.now_plus_ms(0), "G").await), [("m4", 0)], "{topic}");
+        sleep_for(Duration::from_secs(60)).await;
+        assert_eq!(bodies(&pop_and_ack(&client, world.now_plus_ms(0), "G").await), [("m1", 0)], "{topic}");
+        assert_eq!(pop_and_ack(&client, world.now_plus_ms(0), "H").await, []);
         assert_eq!(broker.parts().offsets.get("G", topic, 0), Some(3));
         stop(broker).await;
     }
@@ -147,117 +155,123 @@ async fn what_waits_in_a_retry_topic_or_was_popped_from_it_is_redelivered_to_its
 
 #[tokio::test(start_paused = true)]
 async fn a_retry_message_whose_original_has_expired_is_stored_in_its_topic_again() {
-    let (world, broker, client) = World::serving(&[]).await;
-    fill(&client, world.in_ms(0)).await;
-    retry(&broker.parts().store, "%RETRY%G_TopicA", 0, Some("expired")).await;
-    pass(SETTLED).await;
-    assert_eq!(bodies(&take(&client, world.in_ms(0), "G").await), [("expired", 0)]);
-    pass(SETTLED).await;
+    let (world, broker, client) = SimWorld::start_serving(&[]).await;
+    fill(&client, world.now_plus_ms(0)).await;
+    put_retry(&broker.parts().store, "%RETRY%G_TopicA", 0, Some("expired")).await;
+    sleep_for(SETTLE_TIME).await;
+    assert_eq!(bodies(&pop_and_ack(&client, world.now_plus_ms(0), "G").await), [("expired", 0)]);
+    sleep_for(SETTLE_TIME).await;
     assert_eq!(broker.parts().store.max_offset("TopicA", 0), 7);
     stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_retry_message_of_a_removed_queue_is_stored_in_its_topic_again() {
-    let (world, broker, client) = World::serving(&[]).await;
-    fill(&client, world.in_ms(0)).await;
-    make_topic(&client, "TopicA", 2).await;
+    let (world, broker, client) = SimWorld::start_serving(&[]).await;
+    fill(&client, world.now_plus_ms(0)).await;
+    create_topic(&client, "TopicA", 2).await;
     client.send("TopicA", 1, "removed", "UNIQ_KEY\u{1}R\u{2}").await;
-    make_topic(&client, "TopicA", 1).await;
+    create_topic(&client, "TopicA", 1).await;
     let store = &broker.parts().store;
     let bytes = store.message_in_queue("TopicA", 1, 0).expect("read").expect("a message");
     let original = MessageView::parse(&bytes).expect("a record");
-    let copy = MessageFields::copy_of(&original, "%RETRY%G_TopicA", 0, original.born_host);
+    let copy = MessageFields::from_stored(&original, "%RETRY%G_TopicA", 0, original.born_host);
     put(store, &MessageFields { more_properties: "1ST_POP_TIME\u{1}1\u{2}", ..copy }).await;
-    pass(SETTLED).await;
-    assert_eq!(bodies(&take(&client, world.in_ms(0), "G").await), [("removed", 0)]);
+    sleep_for(SETTLE_TIME).await;
+    assert_eq!(bodies(&pop_and_ack(&client, world.now_plus_ms(0), "G").await), [("removed", 0)]);
     stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn acknowledgements_that_wait_in_the_timers_during_a_long_stop_still_count() {
-    let (world, broker, client) = World::serving(&[]).await;
-    fill(&client, world.in_ms(0)).await;
-    pop_at_rocketmq(&broker.parts().store, world.in_ms(0)).await;
+    let (world, broker, client) = SimWorld::start_serving(&[]).await;
+    fill(&client, world.now_plus_ms(0)).await;
+    pop_at_rocketmq(&broker.parts().store, world.now_plus_ms(0)).await;
     while broker.parts().store.max_offset(REVIVE, 3) == 0 {
-        pass(Duration::from_millis(100)).await;
+        sleep_for(Duration::from_millis(100)).await;
     }
     stop(broker).await;
-    pass(Duration::from_secs(30)).await;
+    sleep_for(Duration::from_secs(30)).await;
     let broker = world.start(&[]).await;
-    pass(SETTLED).await;
-    assert_eq!(bodies(&take(&world.client(), world.in_ms(0), "G").await), [("m3", 0), ("m5", 0)]);
+    sleep_for(SETTLE_TIME).await;
+    assert_eq!(
+        bodies(&pop_and_ack(&world.client(), world.now_plus_ms(0), "G").await),
+        [("m3", 0), ("m5", 0)]
+    );
     stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_retry_topic_of_a_group_that_pulls_is_not_taken_for_one_of_pop() {
-    let (world, broker, client) = World::serving(&[]).await;
-    fill(&client, world.in_ms(0)).await;
-    take(&client, world.in_ms(0), "G_TopicA").await;
-    retry(&broker.parts().store, "%RETRY%G_TopicA", 0, None).await;
-    pass(SETTLED).await;
-    assert_eq!(take(&client, world.in_ms(0), "G").await, []);
+    let (world, broker, client) = SimWorld::start_serving(&[]).await;
+    fill(&client, world.now_plus_ms(0)).await;
+    pop_and_ack(&client, world.now_plus_ms(0), "G_TopicA").await;
+    put_retry(&broker.parts().store, "%RETRY%G_TopicA", 0, None).await;
+    sleep_for(SETTLE_TIME).await;
+    assert_eq!(pop_and_ack(&client, world.now_plus_ms(0), "G").await, []);
     stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_retry_topic_belongs_to_the_group_that_has_an_offset_in_it() {
-    let (world, broker, client) = World::serving(&[]).await;
-    fill(&client, world.in_ms(0)).await;
-    take(&client, world.in_ms(0), "G_test").await;
-    make_topic(&client, "test_TopicA", 1).await;
-    let other = Ask { topic: "test_TopicA", ..ANY };
-    client.ask(RequestCode::PopMessage, &request(world.in_ms(0), other)).await;
-    broker.parts().offsets.note("G_test", "%RETRY%G_test_TopicA", 0, 0);
-    pass(SETTLED).await;
-    retry(&broker.parts().store, "%RETRY%G_test_TopicA", 2, None).await;
-    pass(SETTLED).await;
-    assert_eq!(bodies(&take(&client, world.in_ms(0), "G_test").await), [("m2", 0)]);
+    let (world, broker, client) = SimWorld::start_serving(&[]).await;
+    fill(&client, world.now_plus_ms(0)).await;
+    pop_and_ack(&client, world.now_plus_ms(0), "G_test").await;
+    create_topic(&client, "test_TopicA", 1).await;
+    let other = PopParams { topic: "test_TopicA", ..POP_ALL };
+    client.call_with(RequestCode::PopMessage, &pop_header(world.now_plus_ms(0), other)).await;
+    broker.parts().offsets.buffer("G_test", "%RETRY%G_test_TopicA", 0, 0);
+    sleep_for(SETTLE_TIME).await;
+    put_retry(&broker.parts().store, "%RETRY%G_test_TopicA", 2, None).await;
+    sleep_for(SETTLE_TIME).await;
+    assert_eq!(bodies(&pop_and_ack(&client, world.now_plus_ms(0), "G_test").await), [("m2", 0)]);
     assert_eq!(broker.parts().store.max_offset("test_TopicA", 0), 0);
     stop(broker).await;
 }
 
 /// Founds the group on a store with m1 in a retry topic and m3 and m5 in flight, and lets their invisible time pass.
-async fn found(trio: &mut Trio) {
-    let served = trio.start_classic(0).await;
-    fill(&served.client(), trio.now_ms()).await;
-    pop_at_rocketmq(&served.broker.parts().store, trio.now_ms()).await;
-    retry(&served.broker.parts().store, "%RETRY%G_TopicA", 1, None).await;
-    served.stop().await;
+async fn bootstrap_group(cluster: &mut TestCluster) {
+    let node = cluster.start_classic(0).await;
+    fill(&node.client(), cluster.now_ms()).await;
+    pop_at_rocketmq(&node.broker.parts().store, cluster.now_ms()).await;
+    put_retry(&node.broker.parts().store, "%RETRY%G_TopicA", 1, None).await;
+    node.stop().await;
     for number in 0..3 {
-        trio.start_again(number).await;
+        cluster.start_replica(number).await;
     }
-    until("all vote", || voters(trio, 0) == 3).await;
-    pass(Duration::from_secs(60) + SETTLED).await;
+    wait_until("all vote", || voter_count(cluster, 0) == 3).await;
+    sleep_for(Duration::from_secs(60) + SETTLE_TIME).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_that_is_founded_on_the_store_redelivers_also_after_a_failover() {
-    let mut trio = Trio::unstarted(&[]);
-    found(&mut trio).await;
-    let first = trio.leader().await;
-    trio.stop_one(first).await;
-    let client = trio.client(trio.leader().await);
-    assert_eq!(bodies(&take(&client, trio.now_ms(), "G").await), [("m3", 0), ("m5", 0)]);
-    pass(SETTLED).await;
-    assert_eq!(bodies(&take(&client, trio.now_ms(), "G").await), [("m1", 0)]);
-    trio.start_again(first).await;
-    trio.stop().await;
+async fn a_group_that_is_bootstrapped_on_the_store_redelivers_also_after_a_failover() {
+    let mut cluster = TestCluster::unstarted(&[]);
+    bootstrap_group(&mut cluster).await;
+    let first = cluster.leader().await;
+    cluster.stop_replica(first).await;
+    let client = cluster.client(cluster.leader().await);
+    assert_eq!(bodies(&pop_and_ack(&client, cluster.now_ms(), "G").await), [("m3", 0), ("m5", 0)]);
+    sleep_for(SETTLE_TIME).await;
+    assert_eq!(bodies(&pop_and_ack(&client, cluster.now_ms(), "G").await), [("m1", 0)]);
+    cluster.start_replica(first).await;
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_revive_offset_at_or_beyond_the_end_of_its_queue_skips_no_later_checkpoint() {
     for offset in [0, 5] {
-        let (world, broker, client) = World::serving(&[]).await;
-        fill(&client, world.in_ms(0)).await;
-        pop_at_rocketmq(&broker.parts().store, world.in_ms(0)).await;
-        broker.parts().offsets.note(protocol::topic::REVIVE_GROUP, REVIVE, 3, offset);
+        let (world, broker, client) = SimWorld::start_serving(&[]).await;
+        fill(&client, world.now_plus_ms(0)).await;
+        pop_at_rocketmq(&broker.parts().store, world.now_plus_ms(0)).await;
+        broker.parts().offsets.buffer(protocol::topic::REVIVE_GROUP, REVIVE, 3, offset);
         stop(broker).await;
         let broker = world.start(&[]).await;
         assert_eq!(broker.parts().offsets.get(protocol::topic::REVIVE_GROUP, REVIVE, 3), Some(-1));
-        pass(Duration::from_secs(60) + SETTLED).await;
-        assert_eq!(bodies(&take(&world.client(), world.in_ms(0), "G").await), [("m3", 0), ("m5", 0)]);
+        sleep_for(Duration::from_secs(60) + SETTLE_TIME).await;
+        assert_eq!(
+            bodies(&pop_and_ack(&world.client(), world.now_plus_ms(0), "G").await),
+            [("m3", 0), ("m5", 0)]
+        );
         stop(broker).await;
     }
 }

@@ -8,26 +8,26 @@ use protocol::header::{
 use protocol::{LanguageCode, RemotingCommand, RequestCode};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::admin::create;
-use crate::simulated::World;
+use crate::admin::create_topic_header;
+use crate::simulated::SimWorld;
 use crate::support::{Client, send_request, stop};
-use crate::trio::{Trio, host};
+use crate::test_cluster::{TestCluster, host};
 
 /// A client's language and version.
-type Library = (LanguageCode, i32);
+type ClientVersion = (LanguageCode, i32);
 
-const GO: Library = (LanguageCode::Go, 317);
-const CPP: Library = (LanguageCode::Cpp, 335);
-const JAVA_4: Library = (LanguageCode::Java, 407);
-const JAVA_5: Library = (LanguageCode::Java, 413);
+const GO: ClientVersion = (LanguageCode::Go, 317);
+const CPP: ClientVersion = (LanguageCode::Cpp, 335);
+const JAVA_4: ClientVersion = (LanguageCode::Java, 407);
+const JAVA_5: ClientVersion = (LanguageCode::Java, 413);
 
-fn sent_by((language, version): Library, request: RemotingCommand) -> RemotingCommand {
+fn with_client_version((language, version): ClientVersion, request: RemotingCommand) -> RemotingCommand {
     RemotingCommand { language, version, ..request }
 }
 
 /// The code of the response; `None` without one.
-async fn code(client: &Client, library: Library, request: RemotingCommand) -> Option<i32> {
-    let response = timeout(Duration::from_secs(20), client.call(sent_by(library, request))).await;
+async fn code(client: &Client, library: ClientVersion, request: RemotingCommand) -> Option<i32> {
+    let response = timeout(Duration::from_secs(20), client.call(with_client_version(library, request))).await;
     response.ok().map(|response| response.code)
 }
 
@@ -51,38 +51,38 @@ fn members() -> RemotingCommand {
 }
 
 /// A group that n0 leads, and the position of its one message.
-async fn start() -> (Trio, i64) {
-    let trio = Trio::start(&[]).await;
-    trio.hand_over_to(0).await;
-    let client = trio.client(0);
+async fn start() -> (TestCluster, i64) {
+    let cluster = TestCluster::start(&[]).await;
+    cluster.transfer_leader_to(0).await;
+    let client = cluster.client(0);
     client.send("T", 0, "fails once", "").await;
-    let position = client.pull_found("G", "T", 0, 0).await.messages[0].physical;
-    (trio, position as i64)
+    let position = client.pull_until_found("G", "T", 0, 0).await.messages[0].physical_offset;
+    (cluster, position as i64)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_group_without_a_majority_sends_no_error_that_a_client_misreads() {
-    let (trio, position) = start().await;
+    let (cluster, position) = start().await;
     for (one, other) in [(0, 1), (0, 2), (1, 2)] {
-        trio.memory().cut(host(one), host(other));
+        cluster.memory_network().cut(host(one), host(other));
     }
-    for client in trio.clients() {
+    for client in cluster.clients() {
         for (library, request) in [(GO, send_back(position)), (JAVA_4, query("T")), (GO, members())] {
             assert_eq!(code(&client, library, request.clone()).await, None);
             assert_eq!(code(&client, JAVA_5, request).await, Some(14));
         }
-        let began = Instant::now();
-        let response = client.call(sent_by(CPP, query("T"))).await;
+        let started = Instant::now();
+        let response = client.call(with_client_version(CPP, query("T"))).await;
         assert_eq!((response.code, response.ext_fields.get("offset")), (0, Some("-2")));
-        assert!(began.elapsed() < Duration::from_secs(5), "C++ skips the queue after a timeout");
+        assert!(started.elapsed() < Duration::from_secs(5), "C++ skips the queue after a timeout");
     }
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn leader_and_follower_withhold_only_failures_that_can_pass() {
-    let (trio, position) = start().await;
-    for client in trio.clients() {
+    let (cluster, position) = start().await;
+    for client in cluster.clients() {
         assert_eq!(code(&client, GO, send_back(position).with_ext("group", "Unknown")).await, None);
         assert_eq!(code(&client, GO, send_back(1 << 40)).await, Some(1), "the message does not exist");
         assert_eq!(code(&client, GO, send_back(position)).await, Some(0));
@@ -92,46 +92,46 @@ async fn leader_and_follower_withhold_only_failures_that_can_pass() {
             assert_eq!(code(&client, library, query("Other")).await, Some(22));
         }
     }
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_send_back_of_go_follows_a_frozen_leader_to_its_successor() {
-    let (trio, position) = start().await;
-    let client = trio.client(1);
+    let (cluster, position) = start().await;
+    let client = cluster.client(1);
     client.send("T", 0, "connects the follower to its leader", "").await;
-    [1, 2].into_iter().for_each(|other| trio.memory().cut(host(0), host(other)));
+    [1, 2].into_iter().for_each(|other| cluster.memory_network().cut(host(0), host(other)));
     assert_eq!(code(&client, GO, send_back(position)).await, Some(0));
-    assert_eq!(client.pull_found("G", "%RETRY%G", 0, 0).await.bodies(), ["fails once"]);
-    trio.stop().await;
+    assert_eq!(client.pull_until_found("G", "%RETRY%G", 0, 0).await.bodies(), ["fails once"]);
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_offset_query_of_java_4_outlasts_three_seconds_without_a_leader() {
-    let (trio, _) = start().await;
-    let client = trio.client(0);
-    [1, 2].into_iter().for_each(|other| trio.memory().cut(host(0), host(other)));
+    let (cluster, _) = start().await;
+    let client = cluster.client(0);
+    [1, 2].into_iter().for_each(|other| cluster.memory_network().cut(host(0), host(other)));
     sleep(Duration::from_secs(2)).await;
-    let mend = async {
+    let heal = async {
         sleep(Duration::from_secs(3)).await;
-        [1, 2].into_iter().for_each(|other| trio.memory().mend(host(0), host(other)));
+        [1, 2].into_iter().for_each(|other| cluster.memory_network().repair(host(0), host(other)));
     };
-    assert_eq!(tokio::join!(code(&client, JAVA_4, query("T")), mend).0, Some(0));
-    trio.stop().await;
+    assert_eq!(tokio::join!(code(&client, JAVA_4, query("T")), heal).0, Some(0));
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_withheld_response_does_not_delay_a_shutdown() {
-    let (_world, broker, client) = World::serving(&[]).await;
+    let (_world, broker, client) = SimWorld::start_serving(&[]).await;
     assert_eq!(code(&client, GO, send_back(0)).await, None);
-    let began = Instant::now();
+    let started = Instant::now();
     stop(broker).await;
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_consumer_that_pulls_without_an_offset_is_moved_to_that_of_its_group() {
-    let (_world, broker, client) = World::serving(&[]).await;
+    let (_world, broker, client) = SimWorld::start_serving(&[]).await;
     for body in ["consumed", "waiting"] {
         client.send("T", 0, body, "").await;
     }
@@ -144,35 +144,35 @@ async fn a_consumer_that_pulls_without_an_offset_is_moved_to_that_of_its_group()
 
 #[tokio::test(start_paused = true)]
 async fn a_limit_refuses_the_sends_of_go_before_they_time_out() {
-    let (_world, broker, client) = World::serving(&[("sendLimits", "topic:T,messages=10")]).await;
+    let (_world, broker, client) = SimWorld::start_serving(&[("sendLimits", "topic:T,messages=10")]).await;
     client.send("T", 0, "creates the topic", "").await;
-    let began = Instant::now();
+    let started = Instant::now();
     let sends = (0..100).map(|_| code(&client, GO, send_request("T", 0, "x", "")));
     let codes = futures_util::future::join_all(sends).await;
     let stored = codes.iter().filter(|code| **code == Some(0)).count() as u64;
-    assert!((1..30).contains(&stored) && began.elapsed() < Duration::from_secs(1), "{codes:?}");
+    assert!((1..30).contains(&stored) && started.elapsed() < Duration::from_secs(1), "{codes:?}");
     assert_eq!(broker.parts().store.max_offset("T", 0), stored + 1);
     stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_read_only_topic_takes_a_message_that_is_sent_back() {
-    let (trio, position) = start().await;
-    let client = trio.client(0);
+    let (cluster, position) = start().await;
+    let client = cluster.client(0);
     for (topic, level) in [("%DLQ%G", "-1"), ("%RETRY%G", "1")] {
-        let header = CreateTopicRequestHeader { perm: protocol::perm::READ, ..create(topic, 1) };
-        assert_eq!(client.ask(RequestCode::UpdateAndCreateTopic, &header).await.code, 0);
+        let header = CreateTopicRequestHeader { perm: protocol::perm::READ, ..create_topic_header(topic, 1) };
+        assert_eq!(client.call_with(RequestCode::UpdateAndCreateTopic, &header).await.code, 0);
         assert_eq!(code(&client, GO, send_back(position).with_ext("delayLevel", level)).await, Some(0));
-        assert_eq!(client.pull_found("G", topic, 0, 0).await.bodies(), ["fails once"]);
+        assert_eq!(client.pull_until_found("G", topic, 0, 0).await.bodies(), ["fails once"]);
     }
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn go_gets_a_response_if_its_group_can_have_no_retry_topic() {
-    let (trio, position) = start().await;
-    let (client, group) = (trio.client(0), "g".repeat(255));
-    client.pull_found(&group, "T", 0, 0).await;
+    let (cluster, position) = start().await;
+    let (client, group) = (cluster.client(0), "g".repeat(255));
+    client.pull_until_found(&group, "T", 0, 0).await;
     assert_eq!(code(&client, GO, send_back(position).with_ext("group", &group)).await, Some(29));
-    trio.stop().await;
+    cluster.stop().await;
 }

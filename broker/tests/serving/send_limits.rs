@@ -5,9 +5,9 @@ use protocol::header::SendMessageRequestHeader;
 use protocol::message::{BatchMessage, encode_batch_message};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
-use crate::auth::{KEYS, allow, create_user};
-use crate::figures::{PAGE, page, sum};
-use crate::support::{Client, send_header, send_request, start, until};
+use crate::auth::{AUTH_KEYS, allow, create_user};
+use crate::metrics_page::{METRICS_KEYS, metric_sum, scrape};
+use crate::support::{Client, send_header, send_request, start, wait_until};
 
 fn large(topic: &str) -> RemotingCommand {
     send_request(topic, 0, &"x".repeat(10_000), "")
@@ -19,8 +19,8 @@ fn limits(text: &str) -> RemotingCommand {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_limit_refuses_the_sends_to_its_topic_until_it_is_lifted_and_keeps_one_way_messages() {
-    let served = start(&PAGE).await;
-    let client = served.client();
+    let node = start(&METRICS_KEYS).await;
+    let client = node.client();
     assert_eq!(client.call(limits("topic:Logs,bytes=1")).await.code, 0);
     assert_eq!(client.call(large("Logs")).await.code, 0, "larger than a second's bytes");
     let refused = client.call(large("Logs")).await;
@@ -29,28 +29,28 @@ async fn a_limit_refuses_the_sends_to_its_topic_until_it_is_lifted_and_keeps_one
     assert_eq!(client.call(large("Payments")).await.code, 0);
 
     client.oneway(large("Logs")).await;
-    let parts = served.broker.parts();
-    until("the one-way message is stored", || parts.store.max_offset("Logs", 0) == 2).await;
-    let page = page(&served).await;
+    let parts = node.broker.parts();
+    wait_until("the one-way message is stored", || parts.store.max_offset("Logs", 0) == 2).await;
+    let page = scrape(&node).await;
     for (name, label) in [
         ("rocketmq_send_limit", r#"unit="bytes""#),
         ("rocketmq_send_limit_exceeded_messages_total", r#"outcome="refused""#),
         ("rocketmq_send_limit_exceeded_messages_total", r#"outcome="stored""#),
         ("rocketmq_refused_requests_total", r#"response_code="system_busy""#),
     ] {
-        assert_eq!(sum(&page, name, &[label]), 1.0, "{name} {label}");
+        assert_eq!(metric_sum(&page, name, &[label]), 1.0, "{name} {label}");
     }
 
     assert_ne!(client.call(limits("topic:Logs")).await.code, 0);
     assert_eq!(client.call(limits("")).await.code, 0);
     assert_eq!(client.call(large("Logs")).await.code, 0);
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_batch_counts_as_its_messages() {
-    let served = start(&[("sendLimits", "topic:Logs,messages=1")]).await;
-    let (client, mut body) = (served.client(), BytesMut::new());
+    let node = start(&[("sendLimits", "topic:Logs,messages=1")]).await;
+    let (client, mut body) = (node.client(), BytesMut::new());
     for _ in 0..1_000 {
         encode_batch_message(&BatchMessage { flag: 0, body: b"x", properties: "" }, &mut body).expect("fits");
     }
@@ -59,22 +59,22 @@ async fn a_batch_counts_as_its_messages() {
         RemotingCommand::request_with(RequestCode::SendBatchMessage, &header).with_body(body.freeze());
     assert_eq!(client.call(batch).await.code, 0);
     assert_eq!(client.call(send_request("Logs", 0, "x", "")).await.code, ResponseCode::SystemBusy);
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_limit_of_a_user_spares_other_users_and_the_messages_that_it_returns() {
-    let served = start(&[&KEYS[..], &[("sendLimits", "user:shop,bytes=1")]].concat()).await;
-    let admin = Client::signed(&served.address, "admin", "admin-secret");
+    let node = start(&[&AUTH_KEYS[..], &[("sendLimits", "user:shop,bytes=1")]].concat()).await;
+    let admin = Client::signed(&node.address, "admin", "admin-secret");
     create_user(&admin, "shop", "shop-secret").await;
     allow(&admin, "shop", "Topic:*", "Pub").await;
     allow(&admin, "shop", "Group:G", "Sub").await;
-    let shop = Client::signed(&served.address, "shop", "shop-secret");
+    let shop = Client::signed(&node.address, "shop", "shop-secret");
     assert_eq!(shop.call(large("Orders")).await.code, 0);
     assert_eq!(shop.call(large("Payments")).await.code, ResponseCode::SystemBusy);
     assert_eq!(admin.call(large("Orders")).await.code, 0);
-    admin.consume("c", "G", "Orders", "*").await;
+    admin.register_consumer("c", "G", "Orders", "*").await;
     let returned = shop.call(large("%RETRY%G")).await;
     assert_eq!(returned.code, 0, "{:?}", returned.remark);
-    served.stop().await;
+    node.stop().await;
 }

@@ -7,11 +7,12 @@ use protocol::body::{Body, RegisterBrokerBody, TopicConfigAndQueueMapping};
 use protocol::json::{self, Json};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
-use crate::members::voters;
+use crate::members::voter_count;
 use crate::support::{
-    Client, NameServer, commit_request, pull_header, pulled, send_request, sent, start, until,
+    Client, RecordingNameServer, commit_request, parse_pull_result, parse_send_result, pull_header,
+    send_request, start, wait_until,
 };
-use crate::trio::Trio;
+use crate::test_cluster::TestCluster;
 
 /// The broker name that clients give logical queues.
 const LOGICAL: &str = "__syslo__global__";
@@ -20,7 +21,7 @@ const QUEUES: [i32; 2] = [1, 4];
 const FILE: &str = "config/topicQueueMapping.json";
 
 /// The mapping of the topic `S`, as RocketMQ writes it. The physical queues are numbered in the order of `logical`.
-fn detail(epoch: i64, logical: &[i32]) -> String {
+fn mapping_detail(epoch: i64, logical: &[i32]) -> String {
     let item = |(physical, logical)| {
         format!(
             r#"{logical}:[{{"bname":"broker-a","gen":0,"logicOffset":0,"queueId":{physical},"startOffset":0}}]"#
@@ -49,25 +50,25 @@ fn topic_request(code: RequestCode, topic: &str) -> RemotingCommand {
 
 /// The remark of a refusal.
 async fn put(client: &Client, topic: &str, detail: String) -> Result<(), String> {
-    let answer =
+    let response =
         client.call(topic_request(RequestCode::UpdateAndCreateStaticTopic, topic).with_body(detail)).await;
-    if answer.code == 0 { Ok(()) } else { Err(answer.remark.unwrap_or_default()) }
+    if response.code == 0 { Ok(()) } else { Err(response.remark.unwrap_or_default()) }
 }
 
 async fn call(client: &Client, code: RequestCode) -> RemotingCommand {
-    let answer = client.call(topic_request(code, "S")).await;
-    assert_eq!(answer.code, 0, "{:?}", answer.remark);
-    answer
+    let response = client.call(topic_request(code, "S")).await;
+    assert_eq!(response.code, 0, "{:?}", response.remark);
+    response
 }
 
 async fn is_static(client: &Client) -> bool {
-    let answer = call(client, RequestCode::GetTopicConfig).await;
-    TopicConfigAndQueueMapping::decode(&answer.body).expect("a topic").mapping_detail.is_some()
+    let response = call(client, RequestCode::GetTopicConfig).await;
+    TopicConfigAndQueueMapping::decode(&response.body).expect("a topic").mapping_detail.is_some()
 }
 
 async fn logical_bodies(client: &Client, queue: i32) -> Vec<String> {
     let pull = RemotingCommand::request_with(RequestCode::PullMessage, &pull_header("G", "S", queue, 0));
-    let pulled = pulled(&client.call(pull.with_ext("bname", LOGICAL)).await);
+    let pulled = parse_pull_result(&client.call(pull.with_ext("bname", LOGICAL)).await);
     pulled.messages.into_iter().map(|message| message.body).collect()
 }
 
@@ -101,13 +102,13 @@ async fn assert_filled(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logical_queues_are_registered_and_served_and_older_clients_see_the_physical_ones() {
-    let (names, _server, address) = NameServer::listen("127.0.0.1:0");
-    let served = start(&[("namesrvAddr", &address)]).await;
-    let client = served.client();
-    put(&client, "S", detail(7, &QUEUES)).await.expect("created");
+    let (names, _server, address) = RecordingNameServer::listen("127.0.0.1:0");
+    let node = start(&[("namesrvAddr", &address)]).await;
+    let client = node.client();
+    put(&client, "S", mapping_detail(7, &QUEUES)).await.expect("created");
     // rocketmq-streams updates its state topics like ordinary ones.
     call(&client, RequestCode::UpdateAndCreateTopic).await;
-    let last = names.requests.lock().iter().rfind(|one| RequestCode::RegisterBroker == one.code).cloned();
+    let last = names.requests.lock().iter().rfind(|item| RequestCode::RegisterBroker == item.code).cloned();
     let body = RegisterBrokerBody::decode(&last.expect("a registration").body).expect("a body");
     assert_eq!(
         body.topic_config_serialize_wrapper.topic_queue_mapping_info_map["S"].to_json(),
@@ -118,22 +119,22 @@ async fn logical_queues_are_registered_and_served_and_older_clients_see_the_phys
 
     assert!(ResponseCode::NotLeaderForQueue == client.call(send_request("S", 0, "x", "")).await.code);
     assert_eq!(logical_offset(&client, RequestCode::GetMaxOffset, 0).await, None);
-    let of_4_9 = RemotingCommand { version: 407, ..send_request("S", 1, "d", "") };
-    for physical in [of_4_9, send_request("S", 1, "e", "").with_ext("lo", "false")] {
-        assert_eq!(sent(&client.call(physical).await).queue, 1);
+    let from_4_9 = RemotingCommand { version: 407, ..send_request("S", 1, "d", "") };
+    for physical in [from_4_9, send_request("S", 1, "e", "").with_ext("lo", "false")] {
+        assert_eq!(parse_send_result(&client.call(physical).await).queue, 1);
     }
     assert_eq!(client.pull("G", "S", 1, 0).await.bodies(), ["b", "c", "d", "e"]);
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_static_topic_gets_no_queues_that_are_not_logical_ones() {
-    let served = start(&[]).await;
-    let client = served.client();
-    put(&client, "S", detail(1, &QUEUES)).await.expect("created");
+    let node = start(&[]).await;
+    let client = node.client();
+    put(&client, "S", mapping_detail(1, &QUEUES)).await.expect("created");
     let topic = async || {
-        let answer = call(&client, RequestCode::GetTopicConfig).await;
-        let topic = TopicConfigAndQueueMapping::decode(&answer.body).expect("a topic");
+        let response = call(&client, RequestCode::GetTopicConfig).await;
+        let topic = TopicConfigAndQueueMapping::decode(&response.body).expect("a topic");
         (topic.read_queue_nums, topic.write_queue_nums, topic.perm, topic.mapping_detail.is_some())
     };
     let (read, write, ..) = topic().await;
@@ -148,21 +149,21 @@ async fn a_static_topic_gets_no_queues_that_are_not_logical_ones() {
     let resize = RemotingCommand::request(RequestCode::UpdateAndCreateTopicList).with_body(list);
     assert_eq!(client.call(resize).await.code, 0);
     assert_eq!(topic().await, (read, write, 6, true));
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_send_without_a_queue_goes_to_a_logical_one() {
-    let served = start(&[]).await;
-    let client = served.client();
-    put(&client, "S", detail(1, &QUEUES)).await.expect("created");
+    let node = start(&[]).await;
+    let client = node.client();
+    put(&client, "S", mapping_detail(1, &QUEUES)).await.expect("created");
     for _ in 0..6 {
         client.send("S", -1, "any", "").await;
     }
     for queue in QUEUES {
         assert_eq!(logical_bodies(&client, queue).await.len(), 3);
     }
-    served.stop().await;
+    node.stop().await;
 }
 
 /// Creates the ordinary topic `S` with as many queues as `QUEUES` maps.
@@ -174,100 +175,110 @@ async fn create_with_two_queues(client: &Client) {
 
 #[tokio::test(start_paused = true)]
 async fn a_stale_file_does_not_make_a_recreated_topic_static() {
-    let trio = Trio::unstarted(&[]);
-    let (disk, path) = (trio.disk(0), trio.root(0).join(FILE));
-    let served = trio.start_classic(0).await;
-    put(&served.client(), "S", detail(1, &QUEUES)).await.expect("created");
-    let of_slave = disk::read_whole(disk, &path).expect("read").expect("a file");
-    call(&served.client(), RequestCode::DeleteTopicInBroker).await;
-    create_with_two_queues(&served.client()).await;
-    served.stop().await;
+    let cluster = TestCluster::unstarted(&[]);
+    let (disk, path) = (cluster.disk(0), cluster.root(0).join(FILE));
+    let node = cluster.start_classic(0).await;
+    put(&node.client(), "S", mapping_detail(1, &QUEUES)).await.expect("created");
+    let slave_file = disk::read_file(disk, &path).expect("read").expect("a file");
+    call(&node.client(), RequestCode::DeleteTopicInBroker).await;
+    create_with_two_queues(&node.client()).await;
+    node.stop().await;
 
     // A slave adopts its master's topics without writing the file.
-    disk::replace_file(disk, &path, &of_slave).expect("written");
-    let served = trio.start_classic(0).await;
-    assert!(!is_static(&served.client()).await);
-    call(&served.client(), RequestCode::UpdateAndCreateTopic).await;
-    served.stop().await;
+    disk::replace_file(disk, &path, &slave_file).expect("written");
+    let node = cluster.start_classic(0).await;
+    assert!(!is_static(&node.client()).await);
+    call(&node.client(), RequestCode::UpdateAndCreateTopic).await;
+    node.stop().await;
 
     // An earlier release leaves RocketMQ's file as it is. The topic now has a third queue.
-    write_file(disk, &path, &detail(1, &QUEUES));
-    let served = trio.start_classic(0).await;
-    assert!(!is_static(&served.client()).await);
-    served.stop().await;
+    write_file(disk, &path, &mapping_detail(1, &QUEUES));
+    let node = cluster.start_classic(0).await;
+    assert!(!is_static(&node.client()).await);
+    node.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_static_topic_grows_and_a_remapping_is_refused_in_words() {
-    let trio = Trio::unstarted(&[]);
-    let served = trio.start_classic(0).await;
-    let client = served.client();
-    put(&client, "S", detail(7, &QUEUES)).await.expect("created");
+async fn a_static_topic_grows_and_a_remapping_is_refused_with_a_reason() {
+    let cluster = TestCluster::unstarted(&[]);
+    let node = cluster.start_classic(0).await;
+    let client = node.client();
+    put(&client, "S", mapping_detail(7, &QUEUES)).await.expect("created");
     fill(&client).await;
     for (detail, reason) in [
-        (detail(8, &QUEUES).replace("4:[", r#"4:[{"bname":"broker-b"},"#), "remapping is not supported"),
-        (detail(8, &[4, 1]), "remapping is not supported"),
-        (detail(6, &QUEUES), "epoch 6 is older than 7"),
-        (detail(8, &[1, 4, 5, 0]), "no valid queueId"),
-        (detail(8, &QUEUES).replace("broker-a", "broker-b"), "is for broker broker-b"),
+        (
+            mapping_detail(8, &QUEUES).replace("4:[", r#"4:[{"bname":"broker-b"},"#),
+            "remapping is not supported",
+        ),
+        (mapping_detail(8, &[4, 1]), "remapping is not supported"),
+        (mapping_detail(6, &QUEUES), "epoch 6 is older than 7"),
+        (mapping_detail(8, &[1, 4, 5, 0]), "no valid queueId"),
+        (mapping_detail(8, &QUEUES).replace("broker-a", "broker-b"), "is for broker broker-b"),
     ] {
-        let said = put(&client, "S", detail).await.expect_err(reason);
-        assert!(said.contains(reason), "{said}");
+        let error = put(&client, "S", detail).await.expect_err(reason);
+        assert!(error.contains(reason), "{error}");
     }
-    put(&client, "S", detail(8, &[1, 4, 5])).await.expect("extended");
+    put(&client, "S", mapping_detail(8, &[1, 4, 5])).await.expect("extended");
     assert_eq!(client.send("S", 5, "f", "").await.queue, 5);
     assert_filled(&client).await;
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_broker_has_no_more_static_topics_than_name_servers_take() {
-    let trio = Trio::unstarted(&[]);
-    let served = trio.start_classic(0).await;
-    let client = served.client();
+    let cluster = TestCluster::unstarted(&[]);
+    let node = cluster.start_classic(0).await;
+    let client = node.client();
     for number in 0..256 {
-        put(&client, &format!("S{number}"), detail(7, &[])).await.expect("created");
+        put(&client, &format!("S{number}"), mapping_detail(7, &[])).await.expect("created");
     }
-    assert!(put(&client, "S", detail(7, &[])).await.expect_err("too many").contains("256 static topics"));
-    put(&client, "S0", detail(8, &QUEUES)).await.expect("extended");
-    served.stop().await;
+    assert!(
+        put(&client, "S", mapping_detail(7, &[])).await.expect_err("too many").contains("256 static topics")
+    );
+    put(&client, "S0", mapping_detail(8, &QUEUES)).await.expect("extended");
+    node.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn static_topics_come_from_rocketmqs_file_and_go_back_into_it() {
-    let trio = Trio::unstarted(&[]);
-    let (disk, path) = (trio.disk(0), trio.root(0).join(FILE));
-    let served = trio.start_classic(0).await;
-    create_with_two_queues(&served.client()).await;
-    served.stop().await;
+    let cluster = TestCluster::unstarted(&[]);
+    let (disk, path) = (cluster.disk(0), cluster.root(0).join(FILE));
+    let node = cluster.start_classic(0).await;
+    create_with_two_queues(&node.client()).await;
+    node.stop().await;
     assert!(!disk.exists(&path), "a store without static topics has no such file");
 
-    write_file(disk, &path, &detail(7, &QUEUES).replace(r#""logicOffset":0"#, r#""logicOffset":10000"#));
-    let refusal = trio.try_start_from(0, &classic_keys(&trio)).await.err().expect("remapped").to_string();
+    write_file(
+        disk,
+        &path,
+        &mapping_detail(7, &QUEUES).replace(r#""logicOffset":0"#, r#""logicOffset":10000"#),
+    );
+    let refusal =
+        cluster.try_start_from(0, &classic_keys(&cluster)).await.err().expect("remapped").to_string();
     assert!(
         refusal.contains("topicQueueMapping.json: static topic S") && refusal.contains("remapping"),
         "{refusal}"
     );
 
-    write_file(disk, &path, &detail(7, &QUEUES));
-    let served = trio.start_classic(0).await;
-    fill(&served.client()).await;
-    put(&served.client(), "S", detail(8, &[1, 4, 5])).await.expect("extended");
-    let file = json::parse(&disk::read_whole(disk, &path).expect("read").expect("a file")).expect("JSON");
+    write_file(disk, &path, &mapping_detail(7, &QUEUES));
+    let node = cluster.start_classic(0).await;
+    fill(&node.client()).await;
+    put(&node.client(), "S", mapping_detail(8, &[1, 4, 5])).await.expect("extended");
+    let file = json::parse(&disk::read_file(disk, &path).expect("read").expect("a file")).expect("JSON");
     let item = ["topicQueueMappingInfoMap", "S", "hostedQueues", "5"]
         .iter()
-        .try_fold(&file, |of, name| of.get(name));
+        .try_fold(&file, |value, name| value.get(name));
     assert!(String::from_utf8_lossy(&item.expect("queue 5").to_json()).contains(r#""queueId":2"#));
-    served.stop().await;
+    node.stop().await;
 
-    let served = trio.start_classic(0).await;
-    assert_filled(&served.client()).await;
-    call(&served.client(), RequestCode::DeleteTopicInBroker).await;
-    call(&served.client(), RequestCode::UpdateAndCreateTopic).await;
-    served.stop().await;
-    let served = trio.start_classic(0).await;
-    assert!(!is_static(&served.client()).await, "the mapping went with its topic");
-    served.stop().await;
+    let node = cluster.start_classic(0).await;
+    assert_filled(&node.client()).await;
+    call(&node.client(), RequestCode::DeleteTopicInBroker).await;
+    call(&node.client(), RequestCode::UpdateAndCreateTopic).await;
+    node.stop().await;
+    let node = cluster.start_classic(0).await;
+    assert!(!is_static(&node.client()).await, "the mapping went with its topic");
+    node.stop().await;
 }
 
 fn write_file(disk: &dyn Disk, path: &Path, detail: &str) {
@@ -275,50 +286,50 @@ fn write_file(disk: &dyn Disk, path: &Path, detail: &str) {
     disk::replace_file(disk, path, text.as_bytes()).expect("written");
 }
 
-fn classic_keys(trio: &Trio) -> daemon::Properties {
-    let mut keys = trio.properties(0);
+fn classic_keys(cluster: &TestCluster) -> daemon::Properties {
+    let mut keys = cluster.properties(0);
     keys.insert("enableDLegerCommitLog", "false");
     keys
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_replica_serves_logical_queues_also_after_a_failover_and_a_power_cut() {
-    let mut trio = Trio::start(&[]).await;
-    let first = trio.leader().await;
-    let follower = trio.client((first + 1) % 3);
-    put(&follower, "S", detail(7, &QUEUES)).await.expect("created");
+    let mut cluster = TestCluster::start(&[]).await;
+    let first = cluster.leader().await;
+    let follower = cluster.client((first + 1) % 3);
+    put(&follower, "S", mapping_detail(7, &QUEUES)).await.expect("created");
     fill(&follower).await;
-    for client in trio.clients() {
+    for client in cluster.clients() {
         assert_filled(&client).await;
     }
-    trio.stop_one(first).await;
-    assert_filled(&trio.client(trio.leader().await)).await;
-    trio.start_again(first).await;
-    trio.cut_power().await;
+    cluster.stop_replica(first).await;
+    assert_filled(&cluster.client(cluster.leader().await)).await;
+    cluster.start_replica(first).await;
+    cluster.cut_power().await;
     for number in 0..3 {
-        trio.start_again(number).await;
+        cluster.start_replica(number).await;
     }
-    assert_filled(&trio.client(trio.leader().await)).await;
-    trio.stop().await;
+    assert_filled(&cluster.client(cluster.leader().await)).await;
+    cluster.stop().await;
 }
 
 /// The tables of the founder reach the others as a snapshot.
 #[tokio::test(start_paused = true)]
-async fn a_group_that_is_founded_on_rocketmqs_store_has_its_static_topics_on_every_replica() {
-    let mut trio = Trio::unstarted(&[]);
-    let served = trio.start_classic(0).await;
-    create_with_two_queues(&served.client()).await;
-    served.client().send("Other", 0, "x", "").await;
-    served.stop().await;
-    write_file(trio.disk(0), &trio.root(0).join(FILE), &detail(7, &QUEUES));
+async fn a_group_that_is_bootstrapped_on_rocketmqs_store_has_its_static_topics_on_every_replica() {
+    let mut cluster = TestCluster::unstarted(&[]);
+    let node = cluster.start_classic(0).await;
+    create_with_two_queues(&node.client()).await;
+    node.client().send("Other", 0, "x", "").await;
+    node.stop().await;
+    write_file(cluster.disk(0), &cluster.root(0).join(FILE), &mapping_detail(7, &QUEUES));
     for number in 0..3 {
-        trio.start_again(number).await;
+        cluster.start_replica(number).await;
     }
-    fill(&trio.client(trio.leader().await)).await;
-    until("all vote", || voters(&trio, 0) == 3).await;
-    trio.hand_over_to(1).await;
-    trio.stop_one(0).await;
-    assert_filled(&trio.client(trio.leader().await)).await;
-    trio.start_again(0).await;
-    trio.stop().await;
+    fill(&cluster.client(cluster.leader().await)).await;
+    wait_until("all vote", || voter_count(&cluster, 0) == 3).await;
+    cluster.transfer_leader_to(1).await;
+    cluster.stop_replica(0).await;
+    assert_filled(&cluster.client(cluster.leader().await)).await;
+    cluster.start_replica(0).await;
+    cluster.stop().await;
 }

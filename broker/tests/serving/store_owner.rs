@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use broker::{Broker, Config, RecoveryOptions, Start, force_recovery, restore_store, run_command};
+use broker::{Broker, Config, RecoveryOptions, StartParams, force_recovery, restore_store, run_command};
 use broker_log::store_config::store_config;
 use daemon::Properties;
 use data_encoding::HEXLOWER;
@@ -17,13 +17,13 @@ use doubles::MemDisk;
 use doubles::MemoryBucket;
 use ring::digest::{SHA256, digest};
 use store::StoreConfig;
-use store_dir::{Mode, Purpose, Refusal, Source, StoreDir, decide};
+use store_dir::{OpenPurpose, RestoreSource, ServeMode, StoreDir, StoreRefusal, decide};
 use tempfile::TempDir;
 
-use crate::half_stores::content;
-use crate::moving::store_of_rocketmq;
-use crate::support::{properties, start_in, until};
-use crate::trio::{Trio, free_port};
+use crate::migration::rocketmq_store;
+use crate::mismatched_stores::disk_contents;
+use crate::support::{properties, start_in, wait_until};
+use crate::test_cluster::{TestCluster, free_port};
 
 /// A store, what is done to it, and the refusals of: a classic start, a replica's start, `--beginNewGroup`, `import`, and `restore` from a
 /// bucket, from a backup, and with `--replace`. `+` adds a file, `-` removes one, and `!` overwrites one.
@@ -57,33 +57,33 @@ const REWRITES_MANIFEST: (&str, &str) = ("flushDiskType", "ASYNC_FLUSH");
 #[derive(Debug, Clone, Copy)]
 enum Command {
     Serve,
-    BeginGroup,
+    NewGroup,
     Import,
     FromBucket,
     FromBackup { replace: bool },
 }
 
 /// The stores, and what the commands read.
-struct Site {
+struct Fixture {
     home: Arc<TempDir>,
     rocketmq: Arc<TempDir>,
     peers: String,
 }
 
-impl Site {
+impl Fixture {
     async fn new() -> Self {
         let peers = format!("n0-127.0.0.1:{}", free_port());
-        let site = Self { home: Arc::new(TempDir::new().unwrap()), rocketmq: store_of_rocketmq(), peers };
-        let [master, _, replica] = site.modes();
+        let fixture = Self { home: Arc::new(TempDir::new().unwrap()), rocketmq: rocketmq_store(), peers };
+        let [master, _, replica] = fixture.modes();
         for (name, keys) in [("classic", master), ("replica", replica)] {
-            let served = start_in(&site.home, &keys).await;
-            until("it leads", || served.broker.parts().has_lease()).await;
-            served.client().send("TopicA", 0, "kept", "").await;
-            served.stop().await;
-            fs::rename(site.path("store"), site.path(name)).unwrap();
+            let node = start_in(&fixture.home, &keys).await;
+            wait_until("it leads", || node.broker.parts().has_lease()).await;
+            node.client().send("TopicA", 0, "kept", "").await;
+            node.stop().await;
+            fs::rename(fixture.path("store"), fixture.path(name)).unwrap();
         }
-        assert!(site.import(&site.path("import")).await);
-        site
+        assert!(fixture.import(&fixture.path("import")).await);
+        fixture
     }
 
     fn modes(&self) -> [Vec<(&str, &str)>; 3] {
@@ -123,19 +123,23 @@ impl Site {
 
     /// Compares the decision with the table, and runs the command unless it would write.
     async fn check(&self, file: &Properties, command: Command, row: &[&str], case: &str) {
-        let start = Start::new(Config::parse(file).unwrap().0);
+        let start = StartParams::new(Config::parse(file).unwrap().0);
         let mode = broker_log::mode(&start.config, &start.config.identity()).unwrap();
         let (root, source) = (start.config.root_dir(), self.rocketmq.path().join("store"));
         let cell = match (command, &mode) {
-            (Command::Serve, Mode::Master | Mode::Slave) => Some((Purpose::Serve(&mode), row[0])),
-            (Command::Serve, Mode::Replica(_)) => Some((Purpose::Serve(&mode), row[1])),
-            (Command::BeginGroup, Mode::Replica(replica)) => Some((Purpose::BeginGroup(replica), row[2])),
-            (Command::Import, _) => Some((Purpose::Import(&source), row[3])),
+            (Command::Serve, ServeMode::Master | ServeMode::Slave) => {
+                Some((OpenPurpose::Serve(&mode), row[0]))
+            }
+            (Command::Serve, ServeMode::Replica(_)) => Some((OpenPurpose::Serve(&mode), row[1])),
+            (Command::NewGroup, ServeMode::Replica(replica)) => {
+                Some((OpenPurpose::NewGroup(replica), row[2]))
+            }
+            (Command::Import, _) => Some((OpenPurpose::Import(&source), row[3])),
             // These are refused on any store.
-            (Command::BeginGroup, _) | (_, Mode::Slave) => None,
-            (Command::FromBucket, _) => Some((Purpose::Restore(Source::Bucket), row[4])),
+            (Command::NewGroup, _) | (_, ServeMode::Slave) => None,
+            (Command::FromBucket, _) => Some((OpenPurpose::Restore(RestoreSource::Bucket), row[4])),
             (Command::FromBackup { replace }, _) => {
-                Some((Purpose::Restore(Source::Backup { replace }), row[5 + usize::from(replace)]))
+                Some((OpenPurpose::Restore(RestoreSource::Backup { replace }), row[5 + usize::from(replace)]))
             }
         };
         let refusal = cell.map_or(Some(String::new()), |(purpose, expected)| {
@@ -144,9 +148,9 @@ impl Site {
             let is_expected =
                 if expected == "." { refusal.is_none() } else { format!("{refusal:?}").contains(expected) };
             assert!(is_expected, "{case}: {refusal:?}");
-            refusal.as_ref().map(Refusal::to_string)
+            refusal.as_ref().map(StoreRefusal::to_string)
         });
-        let said = match command {
+        let message = match command {
             Command::FromBackup { replace } => {
                 let options =
                     [if replace { "--replace" } else { "" }, if refusal.is_none() { "--dryRun" } else { "" }];
@@ -155,7 +159,7 @@ impl Site {
             _ if refusal.is_none() => return,
             Command::Import => return assert!(!self.import(&root).await, "{case}"),
             Command::Serve => Broker::start(start).await.expect_err(case).to_string(),
-            Command::BeginGroup => {
+            Command::NewGroup => {
                 force_recovery(&start, RecoveryOptions::default()).await.expect_err(case).to_string()
             }
             Command::FromBucket => restore_store(&start, &(Arc::new(MemoryBucket::default()) as _))
@@ -163,7 +167,7 @@ impl Site {
                 .expect_err(case)
                 .to_string(),
         };
-        assert!(said.contains(&refusal.unwrap()), "{case}: {said}");
+        assert!(message.contains(&refusal.unwrap()), "{case}: {message}");
     }
 }
 
@@ -182,13 +186,13 @@ fn files(path: &Path) -> Vec<(PathBuf, u64, SystemTime, Vec<u8>)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refusal_changes_no_byte_in_any_mode_state_and_command() {
-    use Command::{BeginGroup, FromBackup, FromBucket, Import, Serve};
-    let site = Site::new().await;
+    use Command::{FromBackup, FromBucket, Import, NewGroup, Serve};
+    let fixture = Fixture::new().await;
     for (state, row) in TABLE.trim().lines().map(|line| line.split_once('|').unwrap()) {
         let [state, row] = [state, row].map(|words| Vec::from_iter(words.split_whitespace()));
-        let root = site.path(state[0]);
+        let root = fixture.path(state[0]);
         let named = |signs: [char; 2]| state.iter().filter_map(move |word| word.strip_prefix(signs));
-        let aside = |name: &str| site.path(&format!("aside-{}", name.replace('/', "-")));
+        let aside = |name: &str| fixture.path(&format!("aside-{}", name.replace('/', "-")));
         named(['-', '!']).for_each(|name| fs::rename(root.join(name), aside(name)).unwrap());
         for path in named(['+', '!']).map(|name| root.join(name)) {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -197,19 +201,19 @@ async fn a_refusal_changes_no_byte_in_any_mode_state_and_command() {
         }
         let _lock = state.contains(&"locked").then(|| RealDisk.lock(&root.join("lock")).unwrap());
         let before = files(&root);
-        for mut keys in site.modes() {
+        for mut keys in fixture.modes() {
             keys.extend([("storePathRootDir", root.to_str().unwrap()), ("brokerIP1", "127.0.0.1")]);
             keys.extend(state.iter().filter_map(|word| word.split_once('=')));
             for command in [
                 Serve,
-                BeginGroup,
+                NewGroup,
                 Import,
                 FromBucket,
                 FromBackup { replace: false },
                 FromBackup { replace: true },
             ] {
                 let case = format!("{state:?}, {command:?}, {keys:?}");
-                site.check(&properties(&site.home, &keys), command, &row, &case).await;
+                fixture.check(&properties(&fixture.home, &keys), command, &row, &case).await;
                 assert!(files(&root) == before, "{case}: the store has changed");
             }
         }
@@ -220,35 +224,35 @@ async fn a_refusal_changes_no_byte_in_any_mode_state_and_command() {
 
 #[tokio::test(start_paused = true)]
 async fn a_second_process_writes_nothing_to_the_store_of_a_running_replica() {
-    let trio = Trio::start(&[]).await;
-    let leader = trio.leader().await;
-    trio.client(leader).send("TopicA", 0, "kept", "").await;
+    let cluster = TestCluster::start(&[]).await;
+    let leader = cluster.leader().await;
+    cluster.client(leader).send("TopicA", 0, "kept", "").await;
     tokio::time::sleep(Duration::from_millis(30_500)).await;
-    let mut file = trio.properties(leader);
+    let mut file = cluster.properties(leader);
     file.insert("listenPort", "21040");
-    let start = trio.start_of(leader, &file).await;
-    let before = trio.disk(leader).changes();
-    let said = Broker::start(start).await.expect_err("refused").to_string();
-    assert!(said.contains("is locked by another process"), "{said}");
-    assert_eq!(trio.disk(leader).changes(), before);
-    assert_eq!(trio.client(leader).pull_found("G", "TopicA", 0, 0).await.bodies(), ["kept"]);
-    trio.stop().await;
+    let start = cluster.start_params(leader, &file).await;
+    let before = cluster.disk(leader).changes();
+    let message = Broker::start(start).await.expect_err("refused").to_string();
+    assert!(message.contains("is locked by another process"), "{message}");
+    assert_eq!(cluster.disk(leader).changes(), before);
+    assert_eq!(cluster.client(leader).pull_until_found("G", "TopicA", 0, 0).await.bodies(), ["kept"]);
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_take_over_that_the_members_refuse_changes_no_byte() {
-    let mut trio = Trio::start(&[REWRITES_MANIFEST]).await;
-    trio.client(trio.leader().await).send("TopicA", 0, "kept", "").await;
-    trio.stop_one(2).await;
+    let mut cluster = TestCluster::start(&[REWRITES_MANIFEST]).await;
+    cluster.client(cluster.leader().await).send("TopicA", 0, "kept", "").await;
+    cluster.stop_replica(2).await;
     // Opening the log would set the first aside, and create the second.
-    trio.disk(2).damage(&trio.root(2).join("raft/manifest"), 20);
-    trio.disk(2).remove(&trio.root(2).join("lock")).unwrap();
-    let start = trio.start_of(2, &trio.properties(2)).await;
-    let before = content(trio.disk(2), Path::new("/"));
-    let said = force_recovery(&start, RecoveryOptions::default()).await.expect_err("refused").to_string();
-    assert!(said.contains("live majority"), "{said}");
-    assert!(content(trio.disk(2), Path::new("/")) == before);
-    trio.stop().await;
+    cluster.disk(2).corrupt(&cluster.root(2).join("raft/manifest"), 20);
+    cluster.disk(2).remove(&cluster.root(2).join("lock")).unwrap();
+    let start = cluster.start_params(2, &cluster.properties(2)).await;
+    let before = disk_contents(cluster.disk(2), Path::new("/"));
+    let message = force_recovery(&start, RecoveryOptions::default()).await.expect_err("refused").to_string();
+    assert!(message.contains("live majority"), "{message}");
+    assert!(disk_contents(cluster.disk(2), Path::new("/")) == before);
+    cluster.stop().await;
 }
 
 #[test]
@@ -256,41 +260,48 @@ fn of_two_processes_that_find_no_lock_file_the_second_sees_what_the_first_has_do
     let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
     let lock = || StoreDir::lock(&disk, StoreConfig::new("/store"));
     let [first, during, after] = [(); 3].map(|()| lock().unwrap());
-    let owned = first.own(Purpose::Restore(Source::Bucket)).unwrap();
-    owned.begin_restore().unwrap();
-    let next_step = owned.look_again();
+    let owned = first.own(OpenPurpose::Restore(RestoreSource::Bucket)).unwrap();
+    owned.start_restore().unwrap();
+    let next_step = owned.reload();
     drop(owned);
-    assert!(matches!(during.own(Purpose::Serve(&Mode::Master)), Err(Refusal::Locked { .. })));
+    assert!(matches!(during.own(OpenPurpose::Serve(&ServeMode::Master)), Err(StoreRefusal::Locked { .. })));
     drop(next_step);
-    assert!(after.own(Purpose::Serve(&Mode::Master)).unwrap_err().to_string().contains("has not finished"));
+    assert!(
+        after
+            .own(OpenPurpose::Serve(&ServeMode::Master))
+            .unwrap_err()
+            .to_string()
+            .contains("has not finished")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_store_of_a_take_over_changes_if_a_later_one_is_refused() {
-    let site = Site::new().await;
+    let fixture = Fixture::new().await;
     let file = |store: &str| {
-        let mut file = properties(&site.home, &site.modes()[2]);
-        file.insert("storePathRootDir", site.path(store).to_str().unwrap());
+        let mut file = properties(&fixture.home, &fixture.modes()[2]);
+        file.insert("storePathRootDir", fixture.path(store).to_str().unwrap());
         file
     };
-    let first = site.path("first.conf");
+    let first = fixture.path("first.conf");
     fs::write(&first, file("replica").to_text()).unwrap();
     let mut second = file("nothing");
     second.insert("brokerName", "broker-b");
-    let before = files(&site.path("replica"));
-    assert!(!site.mqbroker("--beginNewGroup -c", &first, &second).await);
-    assert!(!site.mqbroker("--beginNewGroup flase --brokerName broker-a -c", &first, &second).await);
-    assert!(files(&site.path("replica")) == before);
-    assert!(site.mqbroker("--beginNewGroup --brokerName broker-a -c", &first, &second).await);
-    assert!(files(&site.path("replica")) != before);
+    let before = files(&fixture.path("replica"));
+    assert!(!fixture.mqbroker("--beginNewGroup -c", &first, &second).await);
+    assert!(!fixture.mqbroker("--beginNewGroup flase --brokerName broker-a -c", &first, &second).await);
+    assert!(files(&fixture.path("replica")) == before);
+    assert!(fixture.mqbroker("--beginNewGroup --brokerName broker-a -c", &first, &second).await);
+    assert!(files(&fixture.path("replica")) != before);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_replaces_nothing_beside_a_member_that_no_name_server_lists() {
-    let mut trio = Trio::unstarted_here(&[("mappedFileSizeCommitLog", "5246976")]).started().await;
-    trio.hand_over_to(2).await;
-    trio.stop_one(2).await;
-    let (root, backup) = (trio.root(2), TempDir::new().unwrap());
+async fn a_restore_replaces_nothing_despite_a_member_that_no_name_server_lists() {
+    let mut cluster =
+        TestCluster::unstarted_local(&[("mappedFileSizeCommitLog", "5246976")]).start_all().await;
+    cluster.transfer_leader_to(2).await;
+    cluster.stop_replica(2).await;
+    let (root, backup) = (cluster.root(2), TempDir::new().unwrap());
     let text = r#"{"brokerName":"broker-a","dLegerSelfId":"n2","began":"","commitLogMinOffset":0,"commitLogMaxOffset":0}"#;
     fs::write(backup.path().join("backup.json"), text).unwrap();
     let copy = r#"cp -a "$0"/raft* "$0"/commitlog . && touch raft/backup && sha256sum $(find * -type f) > SHA256SUMS"#;
@@ -298,25 +309,27 @@ async fn a_restore_replaces_nothing_beside_a_member_that_no_name_server_lists() 
     assert!(copied.unwrap().success());
     let mut words = Vec::from(["mqbroker", "restore", "--replace", "--backup"].map(OsString::from));
     words.push(backup.path().into());
-    words
-        .extend(trio.properties(2).iter().map(|(key, value)| OsString::from(format!("--set={key}={value}"))));
+    words.extend(
+        cluster.properties(2).iter().map(|(key, value)| OsString::from(format!("--set={key}={value}"))),
+    );
     let restore = |words: Vec<OsString>| tokio::task::spawn_blocking(|| run_command(words));
     let before = (files(&root), files(backup.path()));
     assert_ne!(restore(words.clone()).await.unwrap(), ExitCode::SUCCESS);
     assert!((files(&root), files(backup.path())) == before);
-    trio.stop_one(1).await;
-    trio.stop_one(0).await;
+    cluster.stop_replica(1).await;
+    cluster.stop_replica(0).await;
     assert_eq!(restore(words).await.unwrap(), ExitCode::SUCCESS);
 }
 
 #[test]
 fn only_an_unwritable_store_gets_advice_on_its_owner_and_mount() {
     let path = Path::new("/store/lock");
-    let said = |kind: ErrorKind| Refusal::from(DiskError::io("lock", path, kind.into())).to_string();
-    for text in [ErrorKind::PermissionDenied, ErrorKind::ReadOnlyFilesystem].map(said) {
+    let refusal_text =
+        |kind: ErrorKind| StoreRefusal::from(DiskError::io("lock", path, kind.into())).to_string();
+    for text in [ErrorKind::PermissionDenied, ErrorKind::ReadOnlyFilesystem].map(refusal_text) {
         assert!(text.starts_with("cannot lock /store/lock: ") && text.contains("chown -R"), "{text}");
     }
-    assert!(!said(ErrorKind::StorageFull).contains("chown"));
+    assert!(!refusal_text(ErrorKind::StorageFull).contains("chown"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -328,9 +341,9 @@ async fn a_broker_ends_when_its_store_is_moved_and_the_store_opens_again() {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_mqbroker"));
     command.arg("-c").arg(file).env_clear().env("HOME", home.path());
     let mut broker = command.stdout(File::create(&output).unwrap()).spawn().unwrap();
-    until("it has started", || fs::read_to_string(&output).unwrap().contains("boot success")).await;
+    wait_until("it has started", || fs::read_to_string(&output).unwrap().contains("boot success")).await;
     fs::rename(&root, &moved).unwrap();
-    until("it ends", || broker.try_wait().unwrap().is_some()).await;
+    wait_until("it ends", || broker.try_wait().unwrap().is_some()).await;
     assert_eq!(broker.wait().unwrap().code(), Some(70));
     start_in(&home, &[("storePathRootDir", moved.to_str().unwrap())]).await.stop().await;
 }
@@ -340,13 +353,13 @@ async fn a_broker_ends_when_its_store_is_moved_and_the_store_opens_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_that_appears_at_the_path_of_a_running_broker_is_not_changed() {
     let peers = format!("n0-127.0.0.1:{}", free_port());
-    let replica = crate::stores::alone(&peers);
+    let replica = crate::stores::single_replica_keys(&peers);
     for (keys, mount_point) in
         [(&replica[..], "store"), (&replica[..], "store/commitlog"), (&[][..], "store")]
     {
         let [volume, home] = [(); 2].map(|()| Arc::new(TempDir::new().unwrap()));
         let real = start_in(&volume, keys).await;
-        until("it serves", || real.broker.parts().has_lease()).await;
+        wait_until("it serves", || real.broker.parts().has_lease()).await;
         real.client().send("TopicA", 0, "real", "").await;
         real.stop().await;
         let content =
@@ -357,7 +370,7 @@ async fn a_store_that_appears_at_the_path_of_a_running_broker_is_not_changed() {
         let path = home.path().join(mount_point);
         fs::rename(&path, home.path().join("hidden")).unwrap();
         fs::rename(volume.path().join(mount_point), &path).unwrap();
-        until("it serves", || empty.broker.parts().has_lease()).await;
+        wait_until("it serves", || empty.broker.parts().has_lease()).await;
         empty.client().send("TopicB", 0, "hidden", "").await;
         empty.stop().await;
         assert!(content(&path) == before, "{mount_point} has changed");

@@ -11,11 +11,11 @@ use protocol::RequestCode;
 use protocol::header::{EndTransactionRequestHeader, QueryMessageRequestHeader};
 use protocol::sys_flag::TRANSACTION_COMMIT;
 
-use crate::auth::{KEYS, sent_by};
-use crate::popping::pass;
-use crate::simulated::BEGIN_MS;
-use crate::support::{Client, Message, messages_of, until, until_asked};
-use crate::trio::Trio;
+use crate::auth::{AUTH_KEYS, try_send};
+use crate::pop_support::sleep_for;
+use crate::simulated::START_MS;
+use crate::support::{Client, Message, parse_messages, wait_until, wait_until_async};
+use crate::test_cluster::TestCluster;
 use crate::unpack::unpack;
 
 const SEGMENT_BYTES: u64 = 5_246_976;
@@ -82,38 +82,38 @@ pub const VERSION_7: StoredGroup = StoredGroup {
 
 impl StoredGroup {
     /// Simulated machines with these stores, a minute after the group stopped. No replica runs yet.
-    pub async fn unpacked(&self) -> Trio {
-        let mut trio = Trio::unstarted(&[
+    pub async fn unpacked(&self) -> TestCluster {
+        let mut cluster = TestCluster::unstarted(&[
             ("mappedFileSizeCommitLog", "5246976"),
             ("mappedFileSizeConsumeQueue", "2000"),
         ]);
         for (number, store) in self.replicas.iter().enumerate() {
-            trio.set_clock_forward(number, self.stopped_ms + MINUTE_MS - BEGIN_MS);
-            unpack(store, trio.disk(number), &trio.root(number));
+            cluster.set_clock_forward(number, self.stopped_ms + MINUTE_MS - START_MS);
+            unpack(store, cluster.disk(number), &cluster.root(number));
             let random = Path::new("/proc/sys/kernel/random");
-            trio.disk(number).create_dir_all(random).expect("made");
-            disk::replace_file(trio.disk(number), &random.join("boot_id"), self.boot_id).expect("written");
+            cluster.disk(number).create_dir_all(random).expect("made");
+            disk::replace_file(cluster.disk(number), &random.join("boot_id"), self.boot_id).expect("written");
         }
         if self.has_users {
-            KEYS.into_iter().for_each(|(key, value)| trio.set(key, value));
+            AUTH_KEYS.into_iter().for_each(|(key, value)| cluster.set_config(key, value));
             // The helpers do not sign their requests for the status and for a leadership transfer.
-            trio.set("authenticationWhitelist", "10101,10104");
-            trio.set("authorizationWhitelist", "10101,10104");
+            cluster.set_config("authenticationWhitelist", "10101,10104");
+            cluster.set_config("authorizationWhitelist", "10101,10104");
         }
         if let Some(packed) = self.bucket {
-            trio.set("messageStorePlugIn", "org.apache.rocketmq.tieredstore.TieredMessageStore");
-            trio.set("objectStoreEndpoint", "memory");
-            trio.set("tieredStoreFileReservedTime", "8760");
-            trio.bucket = Some(bucket_with(packed).await);
+            cluster.set_config("messageStorePlugIn", "org.apache.rocketmq.tieredstore.TieredMessageStore");
+            cluster.set_config("objectStoreEndpoint", "memory");
+            cluster.set_config("tieredStoreFileReservedTime", "8760");
+            cluster.bucket = Some(bucket_with(packed).await);
         }
-        trio
+        cluster
     }
 
     /// Waits for a leader that serves, and compares everything in it. This changes nothing that it compares, so it can be repeated.
-    pub async fn assert_whole(&self, trio: &Trio) {
-        let leader = serving_leader(trio).await;
-        let client = admin(trio, leader);
-        let parts = trio.running(leader).broker.parts();
+    pub async fn assert_intact(&self, cluster: &TestCluster) {
+        let leader = serving_leader(cluster).await;
+        let client = admin(cluster, leader);
+        let parts = cluster.replica(leader).broker.parts();
         for (topic, queues) in [("Orders", 3), ("Notes", 1), ("Large", 1), ("Timers", 1)] {
             assert_eq!(parts.topics.get(topic).map(|topic| topic.queues()), Some(queues), "{topic}");
         }
@@ -130,7 +130,7 @@ impl StoredGroup {
         }
         assert_eq!(parts.offsets.get("Audit", "Orders", 0), Some(1));
         for segment in self.first_segment..SEGMENTS {
-            let large = client.pull_found("Reader", "Large", 0, segment).await;
+            let large = client.pull_until_found("Reader", "Large", 0, segment).await;
             assert!(
                 large.messages[0].body == segment.to_string().repeat(3_000_000),
                 "large message {segment}"
@@ -140,52 +140,53 @@ impl StoredGroup {
         }
         assert_eq!(bodies(&client, "Notes", 0, 0).await, ["committed", "last"]);
         assert_eq!(bodies(&client, "Timers", 0, 0).await, ["delivered"]);
-        assert_eq!(parts.transaction_table.open(), 3);
+        assert_eq!(parts.transaction_table.open_count(), 3);
         if self.has_users {
-            let shop = trio.signed(leader, "shop", "shop-secret");
-            assert_eq!([sent_by(&shop, "Shop").await.0, sent_by(&shop, "Notes").await.0], [0, 16]);
+            let shop = cluster.signed_client(leader, "shop", "shop-secret");
+            assert_eq!([try_send(&shop, "Shop").await.0, try_send(&shop, "Notes").await.0], [0, 16]);
         }
     }
 
     /// Compares everything with each of the three replicas as the leader, and then ends what waits.
-    pub async fn assert_whole_on_each_replica(&self, trio: &Trio) {
+    pub async fn assert_intact_on_each_replica(&self, cluster: &TestCluster) {
         for number in 0..3 {
-            let store = &trio.running(number).broker.parts().store;
-            until("the replica has the second segment", || store.commit_log_min() <= SEGMENT_BYTES).await;
-            trio.hand_over_to(number).await;
-            self.assert_whole(trio).await;
+            let store = &cluster.replica(number).broker.parts().store;
+            wait_until("the replica has the second segment", || store.commit_log_min() <= SEGMENT_BYTES)
+                .await;
+            cluster.transfer_leader_to(number).await;
+            self.assert_intact(cluster).await;
         }
-        assert_waiting_messages_arrive(trio).await;
+        assert_pending_messages_arrive(cluster).await;
     }
 }
 
 /// A client of the administrator. A group without users ignores its signatures.
-pub fn admin(trio: &Trio, number: usize) -> Client {
-    trio.signed(number, "admin", "admin-secret")
+pub fn admin(cluster: &TestCluster, number: usize) -> Client {
+    cluster.signed_client(number, "admin", "admin-secret")
 }
 
 /// Commits the open transactions, and lets the timers and the delayed messages become due. Each message arrives once.
-pub async fn assert_waiting_messages_arrive(trio: &Trio) {
-    let client = admin(trio, serving_leader(trio).await);
-    let halves = messages(&client, "RMQ_SYS_TRANS_HALF_TOPIC", 0, 0).await;
-    for (offset, half) in (0..).zip(&halves).filter(|(_, half)| half.body.starts_with("open")) {
+pub async fn assert_pending_messages_arrive(cluster: &TestCluster) {
+    let client = admin(cluster, serving_leader(cluster).await);
+    let half_messages = messages(&client, "RMQ_SYS_TRANS_HALF_TOPIC", 0, 0).await;
+    for (offset, half) in (0..).zip(&half_messages).filter(|(_, half)| half.body.starts_with("open")) {
         let header = EndTransactionRequestHeader {
             producer_group: "PG".into(),
             tran_state_table_offset: offset,
-            commit_log_offset: half.physical as i64,
+            commit_log_offset: half.physical_offset as i64,
             commit_or_rollback: TRANSACTION_COMMIT,
             msg_id: "ignored".into(),
             ..EndTransactionRequestHeader::default()
         };
-        let response = client.ask(RequestCode::EndTransaction, &header).await;
+        let response = client.call_with(RequestCode::EndTransaction, &header).await;
         assert_eq!(response.code, 0, "{}: {:?}", half.body, response.remark);
     }
     for number in 0..3 {
-        trio.set_clock_forward(number, 180 * MINUTE_MS);
+        cluster.set_clock_forward(number, 180 * MINUTE_MS);
     }
-    until_asked("the messages are due", async || bodies(&client, "Timers", 0, 0).await.len() >= 7).await;
+    wait_until_async("the messages are due", async || bodies(&client, "Timers", 0, 0).await.len() >= 7).await;
     // A second delivery would arrive in this time.
-    pass(Duration::from_secs(10)).await;
+    sleep_for(Duration::from_secs(10)).await;
     let mut delivered = bodies(&client, "Timers", 0, 1).await;
     delivered.sort();
     assert_eq!(delivered, ["delayed 1", "delayed 2", "delayed 3", "timer 1", "timer 2", "timer 3"]);
@@ -200,7 +201,7 @@ async fn bucket_with(packed: &[u8]) -> MemoryBucket {
     for directory in files.list(root).expect("readable") {
         for file in files.list(&root.join(&directory.name)).expect("readable") {
             let key = format!("{}/{}", directory.name, file.name);
-            let bytes = disk::read_whole(&files, &root.join(&key)).expect("readable").expect("it is there");
+            let bytes = disk::read_file(&files, &root.join(&key)).expect("readable").expect("it is there");
             bucket.put(&key, bytes.into()).await.expect("stored");
         }
     }
@@ -208,11 +209,11 @@ async fn bucket_with(packed: &[u8]) -> MemoryBucket {
 }
 
 /// A replica that is elected with an incomplete log first fetches the rest, or hands over.
-async fn serving_leader(trio: &Trio) -> usize {
+async fn serving_leader(cluster: &TestCluster) -> usize {
     let mut leader = 0;
-    until_asked("a leader serves", async || {
-        leader = trio.leader().await;
-        admin(trio, leader).pull("Reader", "Notes", 0, 0).await.code == 0
+    wait_until_async("a leader serves", async || {
+        leader = cluster.leader().await;
+        admin(cluster, leader).pull("Reader", "Notes", 0, 0).await.code == 0
     })
     .await;
     leader
@@ -244,75 +245,75 @@ async fn order_by_key(client: &Client, key: &str) -> Vec<String> {
         begin_timestamp: 0,
         end_timestamp: i64::MAX,
     };
-    let response = client.ask(RequestCode::QueryMessage, &header).await;
-    messages_of(&response.body).into_iter().map(|message| message.body).collect()
+    let response = client.call_with(RequestCode::QueryMessage, &header).await;
+    parse_messages(&response.body).into_iter().map(|message| message.body).collect()
 }
 
-async fn opens_whole(stored: &StoredGroup) {
-    let trio = stored.unpacked().await.started().await;
-    stored.assert_whole(&trio).await;
-    stored.assert_whole_on_each_replica(&trio).await;
-    trio.stop().await;
+async fn assert_opens_intact(stored: &StoredGroup) {
+    let cluster = stored.unpacked().await.start_all().await;
+    stored.assert_intact(&cluster).await;
+    stored.assert_intact_on_each_replica(&cluster).await;
+    cluster.stop().await;
 }
 
-async fn opens_whole_without(stored: &StoredGroup, absent: usize) {
-    let mut trio = stored.unpacked().await;
+async fn assert_opens_intact_without(stored: &StoredGroup, absent: usize) {
+    let mut cluster = stored.unpacked().await;
     for number in (0..3).filter(|number| *number != absent) {
-        trio.start_again(number).await;
+        cluster.start_replica(number).await;
     }
-    stored.assert_whole(&trio).await;
-    admin(&trio, trio.leader().await).send("Meanwhile", 0, "without one replica", "").await;
+    stored.assert_intact(&cluster).await;
+    admin(&cluster, cluster.leader().await).send("Meanwhile", 0, "without one replica", "").await;
     // The group's retention runs several times before the replica returns.
-    pass(Duration::from_secs(30)).await;
-    stored.assert_whole(&trio).await;
+    sleep_for(Duration::from_secs(30)).await;
+    stored.assert_intact(&cluster).await;
 
-    trio.start_again(absent).await;
-    stored.assert_whole_on_each_replica(&trio).await;
-    trio.hand_over_to(absent).await;
-    assert_eq!(bodies(&admin(&trio, absent), "Meanwhile", 0, 0).await, ["without one replica"]);
-    trio.stop().await;
+    cluster.start_replica(absent).await;
+    stored.assert_intact_on_each_replica(&cluster).await;
+    cluster.transfer_leader_to(absent).await;
+    assert_eq!(bodies(&admin(&cluster, absent), "Meanwhile", 0, 0).await, ["without one replica"]);
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_of_version_1_whose_logs_begin_at_different_segments_opens_whole() {
-    opens_whole(&VERSION_1).await;
+async fn a_group_of_version_1_whose_logs_start_at_different_segments_opens_intact() {
+    assert_opens_intact(&VERSION_1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_of_version_1_opens_whole_without_the_replica_that_has_deleted_nothing() {
-    opens_whole_without(&VERSION_1, 0).await;
+async fn a_group_of_version_1_opens_intact_without_the_replica_that_has_deleted_nothing() {
+    assert_opens_intact_without(&VERSION_1, 0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_of_version_1_opens_whole_without_its_last_leader() {
-    opens_whole_without(&VERSION_1, 1).await;
+async fn a_group_of_version_1_opens_intact_without_its_last_leader() {
+    assert_opens_intact_without(&VERSION_1, 1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_of_version_1_opens_whole_without_the_replica_that_has_deleted_most() {
-    opens_whole_without(&VERSION_1, 2).await;
+async fn a_group_of_version_1_opens_intact_without_the_replica_that_has_deleted_most() {
+    assert_opens_intact_without(&VERSION_1, 2).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_of_version_4_with_objects_in_a_bucket_opens_whole() {
-    opens_whole(&VERSION_4).await;
+async fn a_group_of_version_4_with_objects_in_a_bucket_opens_intact() {
+    assert_opens_intact(&VERSION_4).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_of_version_4_opens_whole_without_any_one_of_its_replicas() {
+async fn a_group_of_version_4_opens_intact_without_any_one_of_its_replicas() {
     for absent in 0..3 {
-        opens_whole_without(&VERSION_4, absent).await;
+        assert_opens_intact_without(&VERSION_4, absent).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_of_version_7_with_users_opens_whole() {
-    opens_whole(&VERSION_7).await;
+async fn a_group_of_version_7_with_users_opens_intact() {
+    assert_opens_intact(&VERSION_7).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_of_version_7_with_users_opens_whole_without_any_one_of_its_replicas() {
+async fn a_group_of_version_7_with_users_opens_intact_without_any_one_of_its_replicas() {
     for absent in 0..3 {
-        opens_whole_without(&VERSION_7, absent).await;
+        assert_opens_intact_without(&VERSION_7, absent).await;
     }
 }

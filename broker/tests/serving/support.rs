@@ -1,6 +1,6 @@
 //! A broker on a free port, and its client.
 
-use broker::{Broker, BrokerError, Config, Start};
+use broker::{Broker, BrokerError, Config, StartParams};
 use bytes::Bytes;
 use daemon::Properties;
 use net::Network;
@@ -27,19 +27,19 @@ use tokio::time::Instant;
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A test's broker.
-pub struct Served {
+pub struct TestBroker {
     pub broker: Broker,
     pub directory: Arc<TempDir>,
     pub address: String,
     /// The network of its clients.
     network: Network,
-    _kept: KeptOnPanic,
+    _keep_on_panic: KeepDirOnPanic,
 }
 
 /// Keeps a directory when a test fails: a broker that loses its files ends the process before the test can say why.
-struct KeptOnPanic(Arc<TempDir>);
+struct KeepDirOnPanic(Arc<TempDir>);
 
-impl Drop for KeptOnPanic {
+impl Drop for KeepDirOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
             std::mem::forget(Arc::clone(&self.0));
@@ -48,7 +48,7 @@ impl Drop for KeptOnPanic {
 }
 
 /// The configuration of a test's broker, with these keys added.
-pub fn properties(directory: &TempDir, more: &[(&str, &str)]) -> Properties {
+pub fn properties(directory: &TempDir, extra: &[(&str, &str)]) -> Properties {
     let mut properties = Properties::new();
     properties.insert("storePathRootDir", directory.path().join("store").display().to_string());
     properties.insert("bindAddress", "127.0.0.1");
@@ -58,47 +58,50 @@ pub fn properties(directory: &TempDir, more: &[(&str, &str)]) -> Properties {
     // The result of a test does not depend on the free space of the machine's disk.
     properties.insert("diskSpaceCleanForciblyRatio", "99");
     properties.insert("diskSpaceWarningLevelRatio", "99");
-    for (key, value) in more {
+    for (key, value) in extra {
         properties.insert(*key, *value);
     }
     properties
 }
 
 /// The configuration of a name server that serves the other hosts of a simulated network.
-pub fn open_name_server() -> namesrv::Config {
+pub fn open_name_server_config() -> namesrv::Config {
     let mut config = namesrv::Config::default();
     config.guard.open_to_all = true;
     config
 }
 
 /// Starts a broker in this directory, which others may use as well.
-pub async fn try_start_in(directory: &Arc<TempDir>, more: &[(&str, &str)]) -> Result<Served, BrokerError> {
-    let (config, bound) = Config::parse(&properties(directory, more))?;
+pub async fn try_start_in(
+    directory: &Arc<TempDir>,
+    extra: &[(&str, &str)],
+) -> Result<TestBroker, BrokerError> {
+    let (config, bound) = Config::parse(&properties(directory, extra))?;
     assert!(bound.unknown.is_empty(), "{:?}", bound.unknown);
-    let broker = Broker::start(Start::new(config)).await?;
+    let broker = Broker::start(StartParams::new(config)).await?;
     let address = broker.local_addr().to_string();
-    Ok(Served::new(broker, directory, address, Network::Tcp))
+    Ok(TestBroker::new(broker, directory, address, Network::Tcp))
 }
 
-pub async fn start_in(directory: &Arc<TempDir>, more: &[(&str, &str)]) -> Served {
-    try_start_in(directory, more).await.expect("the broker starts")
+pub async fn start_in(directory: &Arc<TempDir>, extra: &[(&str, &str)]) -> TestBroker {
+    try_start_in(directory, extra).await.expect("the broker starts")
 }
 
 /// Starts a broker in a directory of its own.
-pub async fn start(more: &[(&str, &str)]) -> Served {
-    start_in(&Arc::new(TempDir::new().expect("a directory")), more).await
+pub async fn start(extra: &[(&str, &str)]) -> TestBroker {
+    start_in(&Arc::new(TempDir::new().expect("a directory")), extra).await
 }
 
-impl Served {
+impl TestBroker {
     /// A running broker, and where its clients find it.
     pub fn new(broker: Broker, directory: &Arc<TempDir>, address: String, network: Network) -> Self {
         let directory = Arc::clone(directory);
-        let kept = KeptOnPanic(Arc::clone(&directory));
-        Self { broker, directory, address, network, _kept: kept }
+        let keep_on_panic = KeepDirOnPanic(Arc::clone(&directory));
+        Self { broker, directory, address, network, _keep_on_panic: keep_on_panic }
     }
 
     pub fn client(&self) -> Client {
-        Client::on(self.network.clone(), &self.address)
+        Client::with_network(self.network.clone(), &self.address)
     }
 
     pub async fn stop(self) -> Arc<TempDir> {
@@ -113,22 +116,22 @@ pub async fn stop(broker: Broker) {
     broker.stop().await.expect("the broker stops cleanly");
     // The last tasks of the broker end at their next step.
     tokio::task::yield_now().await;
-    until("the store of the stopped broker is freed", || store.strong_count() == 0).await;
+    wait_until("the store of the stopped broker is freed", || store.strong_count() == 0).await;
 }
 
 /// Keeps the requests that the broker sends, and answers them.
 #[derive(Debug, Default)]
-pub struct Pushed {
+pub struct PushRecorder {
     requests: Mutex<Vec<RemotingCommand>>,
-    answer_body: Mutex<Bytes>,
+    response_body: Mutex<Bytes>,
 }
 
-impl Handler for Pushed {
+impl Handler for PushRecorder {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         for request in requests.drain(..) {
             if !request.is_oneway() {
-                let answer = RemotingCommand::response(ResponseCode::Success);
-                connection.send(answer.with_body(self.answer_body.lock().clone()).answers(&request));
+                let response = RemotingCommand::response(ResponseCode::Success);
+                connection.send(response.with_body(self.response_body.lock().clone()).answers(&request));
             }
             self.requests.lock().push(request);
         }
@@ -149,18 +152,18 @@ pub fn commit_request(group: &str, topic: &str, queue_id: i32, commit_offset: i6
 /// One client process.
 pub struct Client {
     remoting: RemotingClient,
-    pub pushed: Arc<Pushed>,
+    pub recorder: Arc<PushRecorder>,
     address: String,
 }
 
 impl Client {
     pub fn new(address: &str) -> Self {
-        Self::on(Network::Tcp, address)
+        Self::with_network(Network::Tcp, address)
     }
 
     /// A client on this network.
-    pub fn on(network: Network, address: &str) -> Self {
-        Self::with(network, address, ClientConfig::default())
+    pub fn with_network(network: Network, address: &str) -> Self {
+        Self::with_config(network, address, ClientConfig::default())
     }
 
     /// A client that signs its requests.
@@ -171,20 +174,20 @@ impl Client {
     /// A client on this network that signs its requests.
     pub fn signed_on(network: Network, address: &str, user: &str, password: &str) -> Self {
         let credentials = Some(auth::Credentials::new(user, password));
-        Self::with(network, address, ClientConfig { credentials, ..ClientConfig::default() })
+        Self::with_config(network, address, ClientConfig { credentials, ..ClientConfig::default() })
     }
 
-    fn with(network: Network, address: &str, config: ClientConfig) -> Self {
-        let pushed = Arc::new(Pushed::default());
-        let remoting = RemotingClient::new(config, network, Arc::clone(&pushed) as Arc<dyn Handler>);
-        Self { remoting, pushed, address: address.to_owned() }
+    fn with_config(network: Network, address: &str, config: ClientConfig) -> Self {
+        let recorder = Arc::new(PushRecorder::default());
+        let remoting = RemotingClient::new(config, network, Arc::clone(&recorder) as Arc<dyn Handler>);
+        Self { remoting, recorder, address: address.to_owned() }
     }
 
     pub async fn call(&self, command: RemotingCommand) -> RemotingCommand {
         self.remoting.call(&self.address, command, WAIT_MAX).await.expect("an answer")
     }
 
-    pub async fn ask<H: Header>(&self, code: RequestCode, header: &H) -> RemotingCommand {
+    pub async fn call_with<H: Header>(&self, code: RequestCode, header: &H) -> RemotingCommand {
         self.call(RemotingCommand::request_with(code, header)).await
     }
 
@@ -194,7 +197,7 @@ impl Client {
     }
 
     /// The code of the answer, and the group's offset in queue 0 of a topic.
-    pub async fn offset(
+    pub async fn query_offset(
         &self,
         group: &str,
         topic: &str,
@@ -206,8 +209,11 @@ impl Client {
             queue_id: 0,
             set_zero_if_not_found,
         };
-        let answer = self.ask(RequestCode::QueryConsumerOffset, &header).await;
-        (answer.code, answer.header::<QueryConsumerOffsetResponseHeader>().ok().map(|header| header.offset))
+        let response = self.call_with(RequestCode::QueryConsumerOffset, &header).await;
+        (
+            response.code,
+            response.header::<QueryConsumerOffsetResponseHeader>().ok().map(|header| header.offset),
+        )
     }
 
     pub async fn oneway(&self, command: RemotingCommand) {
@@ -218,43 +224,43 @@ impl Client {
         self.remoting.connect(&self.address).await.expect("connected")
     }
 
-    pub fn answers_with(&self, body: Bytes) {
-        *self.pushed.answer_body.lock() = body;
+    pub fn set_response_body(&self, body: Bytes) {
+        *self.recorder.response_body.lock() = body;
     }
 
     /// All requests with this code that the broker sent.
-    pub fn pushed_all(&self, code: RequestCode) -> Vec<RemotingCommand> {
-        self.pushed.requests.lock().iter().filter(|request| code == request.code).cloned().collect()
+    pub fn pushed_requests(&self, code: RequestCode) -> Vec<RemotingCommand> {
+        self.recorder.requests.lock().iter().filter(|request| code == request.code).cloned().collect()
     }
 
     /// The first request with this code that the broker sent.
-    pub fn pushed(&self, code: RequestCode) -> RemotingCommand {
-        let requests = self.pushed.requests.lock();
+    pub fn first_push(&self, code: RequestCode) -> RemotingCommand {
+        let requests = self.recorder.requests.lock();
         requests.iter().find(|request| code == request.code).expect("it was pushed").clone()
     }
 
-    pub fn pushes(&self, code: RequestCode) -> usize {
-        self.pushed.requests.lock().iter().filter(|request| code == request.code).count()
+    pub fn push_count(&self, code: RequestCode) -> usize {
+        self.recorder.requests.lock().iter().filter(|request| code == request.code).count()
     }
 
     /// Sends a message; returns its position.
-    pub async fn send(&self, topic: &str, queue: i32, body: &str, properties: &str) -> Sent {
-        let answer = self.call(send_request(topic, queue, body, properties)).await;
-        assert_eq!(answer.code, 0, "{:?}", answer.remark);
-        sent(&answer)
+    pub async fn send(&self, topic: &str, queue: i32, body: &str, properties: &str) -> SendResult {
+        let response = self.call(send_request(topic, queue, body, properties)).await;
+        assert_eq!(response.code, 0, "{:?}", response.remark);
+        parse_send_result(&response)
     }
 
     /// Pulls without waiting.
-    pub async fn pull(&self, group: &str, topic: &str, queue: i32, offset: i64) -> Pulled {
+    pub async fn pull(&self, group: &str, topic: &str, queue: i32, offset: i64) -> PullResult {
         self.pull_with(&pull_header(group, topic, queue, offset)).await
     }
 
-    pub async fn pull_with(&self, header: &PullMessageRequestHeader) -> Pulled {
-        pulled(&self.ask(RequestCode::PullMessage, header).await)
+    pub async fn pull_with(&self, header: &PullMessageRequestHeader) -> PullResult {
+        parse_pull_result(&self.call_with(RequestCode::PullMessage, header).await)
     }
 
     /// Pulls until there is a message.
-    pub async fn pull_found(&self, group: &str, topic: &str, queue: i32, offset: i64) -> Pulled {
+    pub async fn pull_until_found(&self, group: &str, topic: &str, queue: i32, offset: i64) -> PullResult {
         let header = PullMessageRequestHeader {
             sys_flag: sys_flag::pull::SUBSCRIPTION | sys_flag::pull::SUSPEND,
             suspend_timeout_millis: 5_000,
@@ -271,13 +277,13 @@ impl Client {
     }
 
     pub async fn heartbeat(&self, data: &HeartbeatData) {
-        let answer =
+        let response =
             self.call(RemotingCommand::request(RequestCode::HeartBeat).with_body(data.encode())).await;
-        assert_eq!(answer.code, 0, "{:?}", answer.remark);
+        assert_eq!(response.code, 0, "{:?}", response.remark);
     }
 
-    pub async fn consume(&self, client_id: &str, group: &str, topic: &str, expression: &str) {
-        self.heartbeat(&consumer(client_id, group, topic, expression, 1)).await;
+    pub async fn register_consumer(&self, client_id: &str, group: &str, topic: &str, expression: &str) {
+        self.heartbeat(&consumer_heartbeat(client_id, group, topic, expression, 1)).await;
     }
 }
 
@@ -301,18 +307,18 @@ pub fn send_request(topic: &str, queue: i32, body: &str, properties: &str) -> Re
 
 /// The answer to a send.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sent {
+pub struct SendResult {
     pub id: String,
     pub queue: i32,
     pub offset: i64,
     pub transaction_id: Option<String>,
 }
 
-pub fn sent(answer: &RemotingCommand) -> Sent {
-    let header: SendMessageResponseHeader = answer.header().expect("the header of a send's answer");
-    assert_eq!(answer.ext_fields.get("MSG_REGION"), Some("DefaultRegion"));
-    assert_eq!(answer.ext_fields.get("TRACE_ON"), Some("true"));
-    Sent {
+pub fn parse_send_result(response: &RemotingCommand) -> SendResult {
+    let header: SendMessageResponseHeader = response.header().expect("the header of a send's answer");
+    assert_eq!(response.ext_fields.get("MSG_REGION"), Some("DefaultRegion"));
+    assert_eq!(response.ext_fields.get("TRACE_ON"), Some("true"));
+    SendResult {
         id: header.msg_id.into(),
         queue: header.queue_id,
         offset: header.queue_offset,
@@ -347,13 +353,13 @@ pub fn pull_header(group: &str, topic: &str, queue: i32, offset: i64) -> PullMes
 
 /// The answer to a pull.
 #[derive(Debug, Clone)]
-pub struct Pulled {
+pub struct PullResult {
     pub code: i32,
     pub remark: String,
     pub next: i64,
     pub min: i64,
     pub max: i64,
-    pub suggested: i64,
+    pub suggested_broker_id: i64,
     pub messages: Vec<Message>,
 }
 
@@ -362,7 +368,7 @@ pub struct Pulled {
 pub struct Message {
     pub topic: String,
     pub body: String,
-    pub physical: u64,
+    pub physical_offset: u64,
     pub reconsume_times: i32,
     pub properties: String,
 }
@@ -373,38 +379,38 @@ impl Message {
     }
 }
 
-impl Pulled {
+impl PullResult {
     pub fn bodies(&self) -> Vec<&str> {
         self.messages.iter().map(|message| message.body.as_str()).collect()
     }
 }
 
-pub fn pulled(answer: &RemotingCommand) -> Pulled {
-    let remark = answer.remark.clone().unwrap_or_default();
-    let offsets: Option<PullMessageResponseHeader> = answer.header().ok();
-    if [0, 19, 20, 21].contains(&answer.code) {
-        assert!(offsets.is_some(), "all four offsets travel with code {}", answer.code);
+pub fn parse_pull_result(response: &RemotingCommand) -> PullResult {
+    let remark = response.remark.clone().unwrap_or_default();
+    let offsets: Option<PullMessageResponseHeader> = response.header().ok();
+    if [0, 19, 20, 21].contains(&response.code) {
+        assert!(offsets.is_some(), "all four offsets travel with code {}", response.code);
     }
     let offsets = offsets.unwrap_or_default();
-    let messages = messages_of(&answer.body);
-    Pulled {
-        code: answer.code,
+    let messages = parse_messages(&response.body);
+    PullResult {
+        code: response.code,
         remark,
         next: offsets.next_begin_offset,
         min: offsets.min_offset,
         max: offsets.max_offset,
-        suggested: offsets.suggest_which_broker_id,
+        suggested_broker_id: offsets.suggest_which_broker_id,
         messages,
     }
 }
 
-pub fn messages_of(body: &[u8]) -> Vec<Message> {
+pub fn parse_messages(body: &[u8]) -> Vec<Message> {
     let read = |view: MessageView<'_>| {
         view.verify_crc().expect("the body is what its checksum says");
         Message {
             topic: view.topic.to_owned(),
             body: String::from_utf8_lossy(view.body).into_owned(),
-            physical: view.physical_offset,
+            physical_offset: view.physical_offset,
             reconsume_times: view.reconsume_times,
             properties: view.properties.to_owned(),
         }
@@ -412,7 +418,13 @@ pub fn messages_of(body: &[u8]) -> Vec<Message> {
     MessageView::iter(body).map(|view| read(view.expect("whole records"))).collect()
 }
 
-pub fn consumer(client_id: &str, group: &str, topic: &str, expression: &str, version: i64) -> HeartbeatData {
+pub fn consumer_heartbeat(
+    client_id: &str,
+    group: &str,
+    topic: &str,
+    expression: &str,
+    version: i64,
+) -> HeartbeatData {
     let subscription = SubscriptionData::of_tags(topic, expression, version).expect("a tag expression");
     let retry = SubscriptionData::of_tags(format!("%RETRY%{group}"), "*", version).expect("all");
     HeartbeatData {
@@ -426,7 +438,7 @@ pub fn consumer(client_id: &str, group: &str, topic: &str, expression: &str, ver
     }
 }
 
-pub fn producer(client_id: &str, group: &str) -> HeartbeatData {
+pub fn producer_heartbeat(client_id: &str, group: &str) -> HeartbeatData {
     HeartbeatData {
         client_id: client_id.to_owned(),
         producer_data_set: vec![ProducerData { group_name: group.to_owned() }],
@@ -435,18 +447,18 @@ pub fn producer(client_id: &str, group: &str) -> HeartbeatData {
 }
 
 /// Waits until an asynchronous condition holds.
-pub async fn until_asked(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+pub async fn wait_until_async(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + WAIT_MAX;
-    while !holds().await {
+    while !condition().await {
         assert!(Instant::now() < deadline, "waited in vain until {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// Waits until a condition holds.
-pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + WAIT_MAX;
-    while !holds() {
+    while !condition() {
         assert!(Instant::now() < deadline, "waited in vain until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -454,19 +466,19 @@ pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 
 /// A name server that only records the requests, except lookups.
 #[derive(Debug, Default)]
-pub struct NameServer {
+pub struct RecordingNameServer {
     pub requests: Mutex<Vec<RemotingCommand>>,
     /// Whether it answers that it takes registrations with only the changed topics.
-    pub takes_changes: AtomicBool,
+    pub supports_incremental: AtomicBool,
 }
 
 /// A name server that gives slaves the address of their master.
 #[derive(Debug, Default)]
-pub struct Matchmaker {
+pub struct PairingNameServer {
     master: Mutex<RegisterBrokerResponseHeader>,
 }
 
-impl Matchmaker {
+impl PairingNameServer {
     /// Listens; returns its address.
     pub fn listen() -> (Server, String) {
         let config = ServerConfig {
@@ -480,10 +492,10 @@ impl Matchmaker {
     }
 }
 
-impl Handler for Matchmaker {
+impl Handler for PairingNameServer {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         for request in requests.drain(..) {
-            let mut answer = RemotingCommand::response(ResponseCode::Success);
+            let mut response = RemotingCommand::response(ResponseCode::Success);
             if RequestCode::RegisterBroker == request.code {
                 let broker: RegisterBrokerRequestHeader = request.header().expect("a header");
                 let mut master = self.master.lock();
@@ -491,30 +503,30 @@ impl Handler for Matchmaker {
                     master.master_addr = Some(broker.broker_addr);
                     master.ha_server_addr = Some(broker.ha_server_addr);
                 } else {
-                    answer = answer.with_header(&*master);
+                    response = response.with_header(&*master);
                 }
             }
-            connection.send(answer.answers(&request));
+            connection.send(response.answers(&request));
         }
     }
 }
 
-impl NameServer {
+impl RecordingNameServer {
     /// Listens; returns its address.
-    pub fn listen(at: &str) -> (Arc<Self>, Server, String) {
-        Self::listen_on(&Network::Tcp, at)
+    pub fn listen(address: &str) -> (Arc<Self>, Server, String) {
+        Self::listen_on(&Network::Tcp, address)
     }
 
     /// Listens on this network; returns its address.
-    pub fn listen_on(network: &Network, at: &str) -> (Arc<Self>, Server, String) {
+    pub fn listen_on(network: &Network, address: &str) -> (Arc<Self>, Server, String) {
         let this = Arc::new(Self::default());
         let config = ServerConfig {
             drain_max: Duration::from_millis(200),
-            ..ServerConfig::new(at.parse().expect("an address"))
+            ..ServerConfig::new(address.parse().expect("an address"))
         };
         let server = Server::bind(config, network, Arc::clone(&this) as Arc<dyn Handler>).expect("a port");
-        let address = server.local_addr().to_string();
-        (this, server, address)
+        let local_address = server.local_addr().to_string();
+        (this, server, local_address)
     }
 
     pub fn count(&self, code: RequestCode) -> usize {
@@ -522,7 +534,7 @@ impl NameServer {
     }
 
     /// Whether the last registration names this topic.
-    pub fn knows(&self, topic: &str) -> bool {
+    pub fn has_topic(&self, topic: &str) -> bool {
         let requests = self.requests.lock();
         let last = requests.iter().rev().find(|request| RequestCode::RegisterBroker == request.code);
         last.is_some_and(|request| {
@@ -532,30 +544,31 @@ impl NameServer {
     }
 }
 
-impl Handler for NameServer {
+impl Handler for RecordingNameServer {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         for request in requests.drain(..) {
-            let mut answer = RemotingCommand::response(ResponseCode::Success).answers(&request);
-            if self.takes_changes.load(Ordering::Relaxed) {
-                answer.ext_fields.insert(protocol::own_fields::TAKES_CHANGES, "true");
+            let mut response = RemotingCommand::response(ResponseCode::Success).answers(&request);
+            if self.supports_incremental.load(Ordering::Relaxed) {
+                response.ext_fields.insert(protocol::trireme_fields::SUPPORTS_INCREMENTAL, "true");
             }
             let lookups = [RequestCode::GetRouteInfoByTopic, RequestCode::GetBrokerClusterInfo];
             if lookups.iter().all(|code| *code != request.code) {
                 self.requests.lock().push(request);
             }
-            connection.send(answer);
+            connection.send(response);
         }
     }
 }
 
 /// Creates certificates for brokers, signed by a new authority, below this directory; returns the keys that name them.
-pub fn member_keys(directory: &TempDir) -> Vec<(&'static str, &'static str)> {
+pub fn member_tls_keys(directory: &TempDir) -> Vec<(&'static str, &'static str)> {
     let mut params = CertificateParams::new([]).expect("parameters");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let (key, own) = (KeyPair::generate().expect("a key"), KeyPair::generate().expect("a key"));
+    let (key, member_key) = (KeyPair::generate().expect("a key"), KeyPair::generate().expect("a key"));
     let authority = params.self_signed(&key).expect("signed").pem();
     let issuer = Issuer::new(params, key);
-    let signed = CertificateParams::new(["broker".to_owned()]).expect("parameters").signed_by(&own, &issuer);
+    let signed =
+        CertificateParams::new(["broker".to_owned()]).expect("parameters").signed_by(&member_key, &issuer);
     // The keys of the brokers may live as long as the test's process.
     let put = |name: &str, text: String| -> &'static str {
         let path = directory.path().join(name);
@@ -565,18 +578,18 @@ pub fn member_keys(directory: &TempDir) -> Vec<(&'static str, &'static str)> {
     vec![
         ("tls.test.mode.enable", "false"),
         ("tls.server.certPath", put("server.pem", signed.expect("signed").pem())),
-        ("tls.server.keyPath", put("server.key", own.serialize_pem())),
+        ("tls.server.keyPath", put("server.key", member_key.serialize_pem())),
         ("tls.replication.trustCertPath", put("ca.pem", authority)),
     ]
 }
 
 /// Sends these bytes without TLS; returns the answer of the port up to the end of the connection.
-pub async fn plain_answer(network: &Network, address: &str, bytes: &[u8]) -> Vec<u8> {
+pub async fn plaintext_response(network: &Network, address: &str, bytes: &[u8]) -> Vec<u8> {
     let (mut reader, mut writer) = network.connect(address).await.expect("connected").into_split();
     writer.write_all(bytes).await.expect("sent");
-    let mut answer = Vec::new();
-    let read = tokio::time::timeout(WAIT_MAX, reader.read_to_end(&mut answer));
+    let mut response = Vec::new();
+    let read = tokio::time::timeout(WAIT_MAX, reader.read_to_end(&mut response));
     // The port may also reset the connection.
     let _ = read.await.expect("the port closes the connection");
-    answer
+    response
 }

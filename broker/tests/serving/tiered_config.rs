@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use broker::{Broker, Config, Start};
+use broker::{Broker, Config, StartParams};
 use protocol::{RemotingCommand, RequestCode};
 use tempfile::TempDir;
 
@@ -21,7 +21,8 @@ async fn no_request_shows_changes_or_destroys_the_credentials_of_the_object_stor
     ];
     let (all, file) = (properties(&directory, &keys), directory.path().join("broker.conf"));
     std::fs::write(&file, all.to_text()).unwrap();
-    let start = Start { config_file: Some(file.clone()), ..Start::new(Config::parse(&all).unwrap().0) };
+    let start =
+        StartParams { config_file: Some(file.clone()), ..StartParams::new(Config::parse(&all).unwrap().0) };
     let broker = Broker::start(start).await.unwrap();
     let client = Client::new(&broker.local_addr().to_string());
     let update =

@@ -10,27 +10,28 @@ use protocol::message_id::OffsetMessageId;
 use protocol::{RemotingCommand, RequestCode, sys_flag, topic};
 
 use crate::support::{
-    Client, Sent, Served, messages_of, producer, send_request, sent, start, start_in, until, until_asked,
+    Client, SendResult, TestBroker, parse_messages, parse_send_result, producer_heartbeat, send_request,
+    start, start_in, wait_until, wait_until_async,
 };
-use crate::trio::Trio;
+use crate::test_cluster::TestCluster;
 
 pub const COMMIT: i32 = sys_flag::TRANSACTION_COMMIT;
 pub const ROLLBACK: i32 = sys_flag::TRANSACTION_ROLLBACK;
 
 /// The broker checks back soon and often.
-const IMPATIENT: [(&str, &str); 2] = [("transactionTimeOut", "0"), ("transactionCheckInterval", "300")];
+const FAST_CHECKS: [(&str, &str); 2] = [("transactionTimeOut", "0"), ("transactionCheckInterval", "300")];
 
 /// Sends a half message as RocketMQ's producers do.
-pub async fn send_half(client: &Client, topic: &str, queue: i32, body: &str, more: &str) -> Sent {
-    let properties = format!("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}PG\u{2}UNIQ_KEY\u{1}{body}\u{2}{more}");
+pub async fn send_half(client: &Client, topic: &str, queue: i32, body: &str, extra: &str) -> SendResult {
+    let properties = format!("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}PG\u{2}UNIQ_KEY\u{1}{body}\u{2}{extra}");
     let mut request = send_request(topic, queue, body, &properties);
     request.ext_fields.insert("f", "4");
-    let answer = client.call(request).await;
-    assert_eq!(answer.code, 0, "{:?}", answer.remark);
-    sent(&answer)
+    let response = client.call(request).await;
+    assert_eq!(response.code, 0, "{:?}", response.remark);
+    parse_send_result(&response)
 }
 
-pub fn end_request(half: &Sent, decision: i32) -> RemotingCommand {
+pub fn end_request(half: &SendResult, decision: i32) -> RemotingCommand {
     let offset = OffsetMessageId::parse(&half.id).expect("an offset message id").physical_offset;
     let header = EndTransactionRequestHeader {
         topic: None,
@@ -45,12 +46,12 @@ pub fn end_request(half: &Sent, decision: i32) -> RemotingCommand {
     RemotingCommand::request_with(RequestCode::EndTransaction, &header)
 }
 
-pub async fn end(client: &Client, half: &Sent, decision: i32) -> i32 {
+pub async fn end_transaction(client: &Client, half: &SendResult, decision: i32) -> i32 {
     client.call(end_request(half, decision)).await.code
 }
 
-pub fn open(broker: &Broker) -> u64 {
-    broker.parts().transaction_table.open()
+pub fn open_transactions(broker: &Broker) -> u64 {
+    broker.parts().transaction_table.open_count()
 }
 
 /// The messages that consumers of queue 0 can get.
@@ -61,37 +62,37 @@ pub async fn bodies(client: &Client, topic: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_committed_message_arrives_once_and_a_rolled_back_one_never() {
-    let served = start(&[]).await;
-    let client = served.client();
+    let node = start(&[]).await;
+    let client = node.client();
     client.send("TopicA", 0, "plain", "").await;
-    let (kept, dropped) = (
+    let (committed, dropped) = (
         send_half(&client, "TopicA", 0, "kept", "TAGS\u{1}TagA\u{2}KEYS\u{1}k\u{2}").await,
         send_half(&client, "TopicA", 0, "dropped", "").await,
     );
-    assert_eq!((kept.queue, kept.offset, dropped.offset), (0, 0, 1));
-    assert_eq!(kept.transaction_id.as_deref(), Some("kept"));
+    assert_eq!((committed.queue, committed.offset, dropped.offset), (0, 0, 1));
+    assert_eq!(committed.transaction_id.as_deref(), Some("kept"));
     assert_eq!(bodies(&client, "TopicA").await, ["plain"]);
-    assert_eq!(open(&served.broker), 2);
+    assert_eq!(open_transactions(&node.broker), 2);
     for _ in 0..3 {
-        assert_eq!(end(&client, &kept, COMMIT).await, 0);
-        assert_eq!(end(&client, &dropped, ROLLBACK).await, 0);
+        assert_eq!(end_transaction(&client, &committed, COMMIT).await, 0);
+        assert_eq!(end_transaction(&client, &dropped, ROLLBACK).await, 0);
     }
-    assert_eq!(end(&client, &dropped, COMMIT).await, 0, "it has ended, and stays so");
-    assert_eq!(end(&client, &kept, ROLLBACK).await, 0);
+    assert_eq!(end_transaction(&client, &dropped, COMMIT).await, 0, "it has ended, and stays so");
+    assert_eq!(end_transaction(&client, &committed, ROLLBACK).await, 0);
     assert_eq!(bodies(&client, "TopicA").await, ["plain", "kept"]);
-    assert_eq!(open(&served.broker), 0);
+    assert_eq!(open_transactions(&node.broker), 0);
     let found = client.pull("G", "TopicA", 0, 0).await;
     let message = &found.messages[1];
     for (name, value) in [("TAGS", "TagA"), ("KEYS", "k"), ("PGROUP", "PG"), ("__transactionId__", "kept")] {
         assert_eq!(message.property(name), Some(value));
     }
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_commits_of_a_transaction_deliver_its_message_once() {
-    let served = start(&[("flushDiskType", "SYNC_FLUSH")]).await;
-    let client = served.client();
+    let node = start(&[("flushDiskType", "SYNC_FLUSH")]).await;
+    let client = node.client();
     client.send("TopicA", 0, "plain", "").await;
     let half = send_half(&client, "TopicA", 0, "kept", "").await;
     let connection = client.connection().await;
@@ -101,13 +102,13 @@ async fn concurrent_commits_of_a_transaction_deliver_its_message_once() {
         assert_eq!(call.await.expect("an answer").code, 0);
     }
     assert_eq!(bodies(&client, "TopicA").await, ["plain", "kept"]);
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_names_another_transaction_ends_none() {
-    let served = start(&[]).await;
-    let client = served.client();
+    let node = start(&[]).await;
+    let client = node.client();
     client.send("TopicA", 0, "plain", "").await;
     let half = send_half(&client, "TopicA", 0, "kept", "").await;
     let wrong = |change: &dyn Fn(&mut RemotingCommand)| {
@@ -115,101 +116,103 @@ async fn a_request_that_names_another_transaction_ends_none() {
         change(&mut request);
         client.call(request)
     };
-    for answer in [
+    for response in [
         wrong(&|request| request.ext_fields.insert("producerGroup", "Other")).await,
         wrong(&|request| request.ext_fields.insert("tranStateTableOffset", "1")).await,
         wrong(&|request| request.ext_fields.insert("commitLogOffset", "0")).await,
         wrong(&|request| request.ext_fields.insert("commitLogOffset", "-1")).await,
         wrong(&|request| request.ext_fields.insert("commitLogOffset", "99999999")).await,
     ] {
-        assert_eq!(answer.code, 1, "{:?}", answer.remark);
+        assert_eq!(response.code, 1, "{:?}", response.remark);
     }
-    assert_eq!(open(&served.broker), 1);
-    assert_eq!(end(&client, &half, COMMIT).await, 0);
-    served.stop().await;
+    assert_eq!(open_transactions(&node.broker), 1);
+    assert_eq!(end_transaction(&client, &half, COMMIT).await, 0);
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_producer_is_asked_until_it_ends_its_transaction() {
-    let served = start(&IMPATIENT).await;
-    let client = served.client();
-    client.heartbeat(&producer("p", "PG")).await;
+async fn an_unresponsive_producer_gets_checks_until_it_ends_its_transaction() {
+    let node = start(&FAST_CHECKS).await;
+    let client = node.client();
+    client.heartbeat(&producer_heartbeat("p", "PG")).await;
     client.send("TopicA", 0, "plain", "").await;
     let half = send_half(&client, "TopicA", 0, "kept", "").await;
-    until("it is asked twice", || client.pushes(RequestCode::CheckTransactionState) >= 2).await;
-    let asked = client.pushed(RequestCode::CheckTransactionState);
-    let header: CheckTransactionStateRequestHeader = asked.header().expect("a header");
+    wait_until("it is asked twice", || client.push_count(RequestCode::CheckTransactionState) >= 2).await;
+    let checked = client.first_push(RequestCode::CheckTransactionState);
+    let header: CheckTransactionStateRequestHeader = checked.header().expect("a header");
     assert_eq!((header.tran_state_table_offset, header.msg_id.as_deref()), (half.offset, Some("kept")));
     assert_eq!(header.offset_msg_id.as_deref(), Some(half.id.as_str()));
-    let message = &messages_of(&asked.body)[0];
+    let message = &parse_messages(&checked.body)[0];
     assert_eq!((message.topic.as_str(), message.body.as_str()), ("TopicA", "kept"));
     assert_eq!(message.property("TRANSACTION_CHECK_TIMES"), Some("1"), "it says which question this is");
-    assert_eq!(end(&client, &half, COMMIT).await, 0);
-    let before = client.pushes(RequestCode::CheckTransactionState);
+    assert_eq!(end_transaction(&client, &half, COMMIT).await, 0);
+    let before = client.push_count(RequestCode::CheckTransactionState);
     let other = send_half(&client, "TopicA", 0, "other", "").await;
-    until("the other is asked about", || client.pushes(RequestCode::CheckTransactionState) > before + 1)
-        .await;
-    assert_eq!(end(&client, &other, ROLLBACK).await, 0);
+    wait_until("the other is asked about", || {
+        client.push_count(RequestCode::CheckTransactionState) > before + 1
+    })
+    .await;
+    assert_eq!(end_transaction(&client, &other, ROLLBACK).await, 0);
     assert_eq!(bodies(&client, "TopicA").await, ["plain", "kept"]);
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_half_message_may_say_how_long_its_producer_is_left_alone() {
-    let served = start(&IMPATIENT).await;
-    let client = served.client();
-    client.heartbeat(&producer("p", "PG")).await;
+    let node = start(&FAST_CHECKS).await;
+    let client = node.client();
+    client.heartbeat(&producer_heartbeat("p", "PG")).await;
     client.send("TopicA", 0, "plain", "").await;
     send_half(&client, "TopicA", 0, "slow", "CHECK_IMMUNITY_TIME_IN_SECONDS\u{1}3600\u{2}").await;
     send_half(&client, "TopicA", 0, "quick", "").await;
-    until("it is asked twice", || client.pushes(RequestCode::CheckTransactionState) >= 2).await;
-    assert_eq!(messages_of(&client.pushed(RequestCode::CheckTransactionState).body)[0].body, "quick");
-    served.stop().await;
+    wait_until("it is asked twice", || client.push_count(RequestCode::CheckTransactionState) >= 2).await;
+    assert_eq!(parse_messages(&client.first_push(RequestCode::CheckTransactionState).body)[0].body, "quick");
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_that_stays_open_is_put_aside_and_can_be_ended_later() {
-    let served =
-        start(&[IMPATIENT[0], ("transactionCheckInterval", "100"), ("transactionCheckMax", "2")]).await;
-    let client = served.client();
-    client.heartbeat(&producer("p", "PG")).await;
+async fn a_transaction_that_stays_open_is_parked_and_can_be_ended_later() {
+    let node =
+        start(&[FAST_CHECKS[0], ("transactionCheckInterval", "100"), ("transactionCheckMax", "2")]).await;
+    let client = node.client();
+    client.heartbeat(&producer_heartbeat("p", "PG")).await;
     client.send("TopicA", 0, "plain", "").await;
     // One after the other: the first waits for the creation of the topic, and the second could overtake it.
-    let mut halves = Vec::new();
+    let mut half_messages = Vec::new();
     for body in ["late", "resumed"] {
-        halves.push(send_half(&client, "TopicA", 0, body, "").await);
-        until("it is put aside", || open(&served.broker) == 0).await;
+        half_messages.push(send_half(&client, "TopicA", 0, body, "").await);
+        wait_until("it is put aside", || open_transactions(&node.broker) == 0).await;
     }
-    let aside = client.pull("G", topic::TRANSACTION_CHECK_MAX_TIME, 0, 0).await;
-    assert_eq!(aside.bodies(), ["late", "resumed"]);
-    assert_eq!(client.pushes(RequestCode::CheckTransactionState), 4);
-    assert_eq!(end(&client, &halves[0], COMMIT).await, 0);
-    assert_eq!(end(&client, &halves[0], COMMIT).await, 0);
+    let parked = client.pull("G", topic::TRANSACTION_CHECK_MAX_TIME, 0, 0).await;
+    assert_eq!(parked.bodies(), ["late", "resumed"]);
+    assert_eq!(client.push_count(RequestCode::CheckTransactionState), 4);
+    assert_eq!(end_transaction(&client, &half_messages[0], COMMIT).await, 0);
+    assert_eq!(end_transaction(&client, &half_messages[0], COMMIT).await, 0);
     assert_eq!(bodies(&client, "TopicA").await, ["plain", "late"]);
-    let host = served.broker.identity().address;
+    let host = node.broker.identity().address;
     for (number, code) in [(0, 1), (1, 0)] {
-        let physical_offset = aside.messages[number].physical;
+        let physical_offset = parked.messages[number].physical_offset;
         let id = OffsetMessageId { store_host: host, physical_offset }.text();
         let header = ResumeCheckHalfMessageRequestHeader { topic: None, msg_id: Some(id.into()) };
-        assert_eq!(client.ask(RequestCode::ResumeCheckHalfMessage, &header).await.code, code);
+        assert_eq!(client.call_with(RequestCode::ResumeCheckHalfMessage, &header).await.code, code);
     }
-    until("it is asked about again", || client.pushes(RequestCode::CheckTransactionState) > 4).await;
-    assert_eq!(end(&client, &halves[1], COMMIT).await, 0);
+    wait_until("it is asked about again", || client.push_count(RequestCode::CheckTransactionState) > 4).await;
+    assert_eq!(end_transaction(&client, &half_messages[1], COMMIT).await, 0);
     assert_eq!(bodies(&client, "TopicA").await, ["plain", "late", "resumed"]);
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_forgets_nothing_and_asks_again() {
-    let served = start(&[]).await;
-    let client = served.client();
+async fn a_restart_loses_nothing_and_checks_again() {
+    let node = start(&[]).await;
+    let client = node.client();
     client.send("TopicA", 0, "plain", "").await;
-    let kept = send_half(&client, "TopicA", 0, "kept", "").await;
-    let open_still = send_half(&client, "TopicA", 0, "open", "").await;
+    let committed = send_half(&client, "TopicA", 0, "kept", "").await;
+    let still_open = send_half(&client, "TopicA", 0, "open", "").await;
     let dropped = send_half(&client, "TopicA", 0, "dropped", "").await;
-    assert_eq!(end(&client, &kept, COMMIT).await, 0);
-    assert_eq!(end(&client, &dropped, ROLLBACK).await, 0);
-    let directory = served.stop().await;
+    assert_eq!(end_transaction(&client, &committed, COMMIT).await, 0);
+    assert_eq!(end_transaction(&client, &dropped, ROLLBACK).await, 0);
+    let directory = node.stop().await;
     // Once with the broker's own file, and once as a Java broker would leave the store.
     for has_file in [true, false] {
         if !has_file {
@@ -217,38 +220,38 @@ async fn a_restart_forgets_nothing_and_asks_again() {
                 let _ = std::fs::remove_file(directory.path().join("store/config").join(name));
             }
         }
-        let served = start_in(&directory, &IMPATIENT).await;
-        let client = served.client();
-        assert_eq!(open(&served.broker), 1, "with its file: {has_file}");
-        assert_eq!(end(&client, &kept, COMMIT).await, 0);
-        assert_eq!(end(&client, &dropped, COMMIT).await, 0);
+        let node = start_in(&directory, &FAST_CHECKS).await;
+        let client = node.client();
+        assert_eq!(open_transactions(&node.broker), 1, "with its file: {has_file}");
+        assert_eq!(end_transaction(&client, &committed, COMMIT).await, 0);
+        assert_eq!(end_transaction(&client, &dropped, COMMIT).await, 0);
         assert_eq!(bodies(&client, "TopicA").await, ["plain", "kept"]);
-        client.heartbeat(&producer("p", "PG")).await;
-        until("it is asked about", || client.pushes(RequestCode::CheckTransactionState) > 0).await;
-        served.stop().await;
+        client.heartbeat(&producer_heartbeat("p", "PG")).await;
+        wait_until("it is asked about", || client.push_count(RequestCode::CheckTransactionState) > 0).await;
+        node.stop().await;
     }
-    let served = start_in(&directory, &[]).await;
-    assert_eq!(end(&served.client(), &open_still, COMMIT).await, 0);
-    assert_eq!(bodies(&served.client(), "TopicA").await, ["plain", "kept", "open"]);
-    served.stop().await;
+    let node = start_in(&directory, &[]).await;
+    assert_eq!(end_transaction(&node.client(), &still_open, COMMIT).await, 0);
+    assert_eq!(bodies(&node.client(), "TopicA").await, ["plain", "kept", "open"]);
+    node.stop().await;
 }
 
 /// A Java broker lists an ended half message up to 3 s later. Before that it may check back with the producer, and then writes a
 /// copy of the half message for the next check.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_that_a_java_broker_asked_about_is_one_and_stays_ended() {
-    let served = start(&[("transactionOpBatchInterval", "100")]).await;
-    let client = served.client();
+async fn a_transaction_that_a_java_broker_checked_is_one_and_stays_ended() {
+    let node = start(&[("transactionOpBatchInterval", "100")]).await;
+    let client = node.client();
     client.send("TopicA", 0, "plain", "").await;
     let ended = send_half(&client, "TopicA", 0, "ended", "").await;
     send_half(&client, "TopicA", 0, "open", "").await;
-    assert_eq!(end(&client, &ended, COMMIT).await, 0);
+    assert_eq!(end_transaction(&client, &ended, COMMIT).await, 0);
     let lists = async || client.pull("G", topic::TRANSACTION_OP_HALF, 0, 0).await.messages;
-    until_asked("it is listed", async || !lists().await.is_empty()).await;
+    wait_until_async("it is listed", async || !lists().await.is_empty()).await;
     for body in ["ended", "open"] {
         send_half(&client, "TopicA", 0, body, "TRANSACTION_CHECK_TIMES\u{1}1\u{2}").await;
     }
-    let directory = served.stop().await;
+    let directory = node.stop().await;
     let config = directory.path().join("store/config");
     // The Java broker's offsets in the half messages and in the lists.
     for (half, lists) in [(0, 0), (2, 1)] {
@@ -263,46 +266,46 @@ async fn a_transaction_that_a_java_broker_asked_about_is_one_and_stays_ended() {
             format!(r#"{{"offsetTable":{{{half},{lists}}}}}"#),
         )
         .expect("the offsets are written");
-        let served = start_in(&directory, &[]).await;
-        assert_eq!(open(&served.broker), 1, "the copy of the open one");
-        served.stop().await;
+        let node = start_in(&directory, &[]).await;
+        assert_eq!(open_transactions(&node.broker), 1, "the copy of the open one");
+        node.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_that_a_consumer_sends_back_begins_no_transaction() {
-    let served = start(&[]).await;
-    let client = served.client();
-    client.consume("c", "G", "TopicA", "*").await;
+    let node = start(&[]).await;
+    let client = node.client();
+    client.register_consumer("c", "G", "TopicA", "*").await;
     let mut request = send_request("%RETRY%G", 0, "again", "TRAN_MSG\u{1}true\u{2}DELAY\u{1}1\u{2}");
     request.ext_fields.insert("j", "1");
     assert_eq!(client.call(request).await.code, 0);
-    assert_eq!(client.pull_found("G", "%RETRY%G", 0, 0).await.bodies(), ["again"]);
-    served.stop().await;
+    assert_eq!(client.pull_until_found("G", "%RETRY%G", 0, 0).await.bodies(), ["again"]);
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_may_refuse_transactions_and_no_batch_begins_one() {
-    let served = start(&[("rejectTransactionMessage", "true")]).await;
-    let client = served.client();
+    let node = start(&[("rejectTransactionMessage", "true")]).await;
+    let client = node.client();
     client.send("TopicA", 0, "plain", "").await;
-    let answer = client.call(send_request("TopicA", 0, "x", "TRAN_MSG\u{1}true\u{2}")).await;
-    assert_eq!(answer.code, 16);
-    served.stop().await;
+    let response = client.call(send_request("TopicA", 0, "x", "TRAN_MSG\u{1}true\u{2}")).await;
+    assert_eq!(response.code, 16);
+    node.stop().await;
 }
 
 /// A Java broker can continue with our store: it reads the lists of ended half messages and the offsets of its system group.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_java_broker_finds_how_transactions_ended() {
-    let served: Served = start(&[("transactionOpBatchInterval", "100")]).await;
-    let client = served.client();
+    let node: TestBroker = start(&[("transactionOpBatchInterval", "100")]).await;
+    let client = node.client();
     client.send("TopicA", 0, "plain", "").await;
-    let mut halves = Vec::new();
+    let mut half_messages = Vec::new();
     for body in ["a", "b", "c", "d"] {
-        halves.push(send_half(&client, "TopicA", 0, body, "").await);
+        half_messages.push(send_half(&client, "TopicA", 0, body, "").await);
     }
     for (half, decision) in [(0, COMMIT), (1, ROLLBACK), (3, COMMIT)] {
-        assert_eq!(end(&client, &halves[half], decision).await, 0);
+        assert_eq!(end_transaction(&client, &half_messages[half], decision).await, 0);
     }
     let listed = async || {
         let lists = client.pull("G", topic::TRANSACTION_OP_HALF, 0, 0).await.messages;
@@ -310,97 +313,103 @@ async fn a_java_broker_finds_how_transactions_ended() {
         let mut listed: Vec<u64> = lists
             .iter()
             .flat_map(|list| list.body.split(','))
-            .map(|one| one.parse().expect("a number"))
+            .map(|item| item.parse().expect("a number"))
             .collect();
         listed.sort_unstable();
         listed
     };
-    until_asked("all are listed", async || listed().await == [0, 1, 3]).await;
+    wait_until_async("all are listed", async || listed().await == [0, 1, 3]).await;
     let group = "CID_RMQ_SYS_TRANS";
-    let offset = async || client.offset(group, topic::TRANSACTION_HALF, None).await.1;
-    until_asked("the offset is known", async || offset().await == Some(2)).await;
-    served.stop().await;
+    let offset = async || client.query_offset(group, topic::TRANSACTION_HALF, None).await.1;
+    wait_until_async("the offset is known", async || offset().await == Some(2)).await;
+    node.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_leader_ends_a_transaction_once_and_asks_producers_of_any_replica() {
-    let trio = Trio::start(&IMPATIENT).await;
-    let first = trio.leader().await;
-    let client = trio.client(first);
+async fn every_leader_ends_a_transaction_once_and_checks_with_producers_of_any_replica() {
+    let cluster = TestCluster::start(&FAST_CHECKS).await;
+    let first = cluster.leader().await;
+    let client = cluster.client(first);
     client.send("TopicA", 0, "plain", "").await;
-    let kept = send_half(&client, "TopicA", 0, "kept", "").await;
+    let committed = send_half(&client, "TopicA", 0, "kept", "").await;
     let late = send_half(&client, "TopicA", 0, "late", "").await;
-    let asked = send_half(&client, "TopicA", 0, "asked", "").await;
-    assert_eq!(end(&client, &kept, COMMIT).await, 0);
+    let checked = send_half(&client, "TopicA", 0, "asked", "").await;
+    assert_eq!(end_transaction(&client, &committed, COMMIT).await, 0);
     let next = (first + 1) % 3;
-    trio.hand_over_to(next).await;
+    cluster.transfer_leader_to(next).await;
     // The old leader forwards the requests of producers that still use it.
-    let new_client = trio.client(next);
+    let new_client = cluster.client(next);
     for client in [&client, &new_client] {
-        assert_eq!(end(client, &kept, COMMIT).await, 0);
-        assert_eq!(end(client, &late, COMMIT).await, 0);
+        assert_eq!(end_transaction(client, &committed, COMMIT).await, 0);
+        assert_eq!(end_transaction(client, &late, COMMIT).await, 0);
     }
     assert_eq!(bodies(&new_client, "TopicA").await, ["plain", "kept", "late"]);
-    client.heartbeat(&producer("p", "PG")).await;
-    until("the leader asks through a follower", || client.pushes(RequestCode::CheckTransactionState) > 0)
-        .await;
-    let question = client.pushed(RequestCode::CheckTransactionState);
-    assert_eq!(messages_of(&question.body)[0].body, "asked");
-    assert_eq!(end(&client, &asked, ROLLBACK).await, 0);
-    trio.hand_over_to(first).await;
-    assert_eq!(end(&client, &asked, COMMIT).await, 0);
+    client.heartbeat(&producer_heartbeat("p", "PG")).await;
+    wait_until("the leader asks through a follower", || {
+        client.push_count(RequestCode::CheckTransactionState) > 0
+    })
+    .await;
+    let check = client.first_push(RequestCode::CheckTransactionState);
+    assert_eq!(parse_messages(&check.body)[0].body, "asked");
+    assert_eq!(end_transaction(&client, &checked, ROLLBACK).await, 0);
+    cluster.transfer_leader_to(first).await;
+    assert_eq!(end_transaction(&client, &checked, COMMIT).await, 0);
     assert_eq!(bodies(&client, "TopicA").await, ["plain", "kept", "late"]);
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_producer_at_a_follower_is_asked_about_megabytes_of_transactions_in_one_round() {
-    let trio = Trio::start(&[("transactionTimeOut", "0"), ("transactionCheckInterval", "3600000")]).await;
-    let leader = trio.leader().await;
-    let sender = trio.client(leader);
+async fn a_producer_at_a_follower_gets_checks_of_megabytes_of_transactions_in_one_round() {
+    let cluster =
+        TestCluster::start(&[("transactionTimeOut", "0"), ("transactionCheckInterval", "3600000")]).await;
+    let leader = cluster.leader().await;
+    let sender = cluster.client(leader);
     let padding = format!("padding\u{1}{}\u{2}", "x".repeat(30_000));
     let bodies: Vec<String> = (0..150).map(|number| number.to_string()).collect();
     for body in &bodies {
         send_half(&sender, "TopicA", 0, body, &padding).await;
     }
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let client = trio.client((leader + 1) % 3);
-    client.heartbeat(&producer("p", "PG")).await;
+    let client = cluster.client((leader + 1) % 3);
+    client.heartbeat(&producer_heartbeat("p", "PG")).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let checks = client.pushed_all(RequestCode::CheckTransactionState);
-    let asked: Vec<String> = checks.iter().map(|check| messages_of(&check.body).remove(0).body).collect();
-    assert_eq!(asked, bodies);
-    trio.stop().await;
+    let checks = client.pushed_requests(RequestCode::CheckTransactionState);
+    let checked: Vec<String> =
+        checks.iter().map(|check| parse_messages(&check.body).remove(0).body).collect();
+    assert_eq!(checked, bodies);
+    cluster.stop().await;
 }
 
 /// The leadership changes again and again while several requests at once commit each transaction.
 #[tokio::test(start_paused = true)]
 async fn a_commit_that_meets_a_change_of_leaders_is_delivered_once() {
-    let trio = Trio::start(&[]).await;
-    let client = trio.client(trio.leader().await);
+    let cluster = TestCluster::start(&[]).await;
+    let client = cluster.client(cluster.leader().await);
     client.send("TopicA", 0, "plain", "").await;
     let mut expected = vec!["plain".to_owned()];
     for round in 0..6 {
-        let mut halves = Vec::new();
+        let mut half_messages = Vec::new();
         for number in 0..10 {
             let body = format!("{round}-{number}");
-            halves.push(send_half(&client, "TopicA", 0, &body, "").await);
+            half_messages.push(send_half(&client, "TopicA", 0, &body, "").await);
             expected.push(body);
         }
         let connection = client.connection().await;
-        let requests = halves.iter().flat_map(|half| [end_request(half, COMMIT), end_request(half, COMMIT)]);
+        let requests =
+            half_messages.iter().flat_map(|half| [end_request(half, COMMIT), end_request(half, COMMIT)]);
         let calls: Vec<_> =
             requests.map(|request| connection.call(request, crate::support::WAIT_MAX)).collect();
-        trio.force_leader_change().await;
+        cluster.force_leader_change().await;
         for call in calls {
             let _ = call.await;
         }
-        for half in &halves {
-            until_asked("it is committed", async || end(&client, half, COMMIT).await == 0).await;
+        for half in &half_messages {
+            wait_until_async("it is committed", async || end_transaction(&client, half, COMMIT).await == 0)
+                .await;
         }
     }
     let mut found = Vec::new();
-    until_asked("all are there", async || {
+    wait_until_async("all are there", async || {
         let pulled = client.pull("G", "TopicA", 0, found.len() as i64).await;
         found.extend(pulled.messages.into_iter().map(|message| message.body));
         found.len() >= expected.len() && pulled.code != 0
@@ -409,15 +418,15 @@ async fn a_commit_that_meets_a_change_of_leaders_is_delivered_once() {
     found.sort();
     expected.sort();
     assert_eq!(found, expected);
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 /// Services of the broker read these numbers. A panic of one would end the process, at this start and at every later one.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_number_in_a_property_stops_the_broker() {
-    let served = start(&IMPATIENT).await;
-    let client = served.client();
-    client.heartbeat(&producer("p", "PG")).await;
+    let node = start(&FAST_CHECKS).await;
+    let client = node.client();
+    client.heartbeat(&producer_heartbeat("p", "PG")).await;
     let names = [
         "CHECK_IMMUNITY_TIME_IN_SECONDS",
         "TRANSACTION_CHECK_TIMES",
@@ -441,24 +450,24 @@ async fn no_number_in_a_property_stops_the_broker() {
     }
     // The checks go on behind them.
     send_half(&client, "TopicA", 0, "after all", "").await;
-    until("the last one is asked about", || {
-        let asked = client.pushed_all(RequestCode::CheckTransactionState);
-        asked.iter().any(|asked| messages_of(&asked.body)[0].body == "after all")
+    wait_until("the last one is asked about", || {
+        let checked = client.pushed_requests(RequestCode::CheckTransactionState);
+        checked.iter().any(|checked| parse_messages(&checked.body)[0].body == "after all")
     })
     .await;
-    served.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_commit_waits_for_the_repair_of_its_half_message() {
-    let trio = Trio::start(&[]).await;
-    let leader = trio.leader().await;
-    let client = trio.client(leader);
+    let cluster = TestCluster::start(&[]).await;
+    let leader = cluster.leader().await;
+    let client = cluster.client(leader);
     let half = send_half(&client, "TopicA", 0, "paid", "").await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let position = OffsetMessageId::parse(&half.id).expect("an offset message id").physical_offset;
-    trio.disk(leader).damage(&trio.root(leader).join(format!("commitlog/{:020}", 0)), position + 89);
-    assert_eq!(end(&client, &half, COMMIT).await, 0);
+    cluster.disk(leader).corrupt(&cluster.root(leader).join(format!("commitlog/{:020}", 0)), position + 89);
+    assert_eq!(end_transaction(&client, &half, COMMIT).await, 0);
     assert_eq!(bodies(&client, "TopicA").await, ["paid"]);
-    trio.stop().await;
+    cluster.stop().await;
 }

@@ -10,18 +10,18 @@ use protocol::message::MessageExt;
 use protocol::{properties, topic};
 
 use super::Consumer;
-use super::assigned::Assigned;
+use super::assigned_queue::AssignedQueue;
 use super::listener::{ConsumeOutcome, Delivery, Listener};
 use super::send_back::DEAD_LETTER_LEVEL;
 
 /// Messages that could not even be sent back are consumed again here after this time. Source: RocketMQ 5.3.3
 /// `ConsumeMessageConcurrentlyService.submitConsumeRequestLater`.
-const CONSUME_AGAIN: Duration = Duration::from_secs(5);
+const LOCAL_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs one of the workers.
-pub(crate) async fn consume_on(consumer: Arc<Consumer>) {
+pub(crate) async fn consume_loop(consumer: Arc<Consumer>) {
     while let Some(assigned) = consumer.ready.next().await {
-        let messages = assigned.state.lock().process.take(consumer.config.consume_batch_max.max(1));
+        let messages = assigned.state.lock().process_queue.take(consumer.config.consume_batch_max.max(1));
         if messages.is_empty() || assigned.is_dropped() {
             continue;
         }
@@ -29,34 +29,38 @@ pub(crate) async fn consume_on(consumer: Arc<Consumer>) {
     }
 }
 
-async fn consume(consumer: &Arc<Consumer>, assigned: &Arc<Assigned>, messages: Vec<MessageExt>) {
+async fn consume(consumer: &Arc<Consumer>, assigned: &Arc<AssignedQueue>, messages: Vec<MessageExt>) {
     let listener = consumer.listener.as_ref().expect("a push consumer has a listener");
     let delivery = Delivery::new(restore_topics(messages), assigned.queue.clone());
-    let outcome = listen(consumer, listener, delivery.clone()).await;
+    let outcome = call_listener(consumer, listener, delivery.clone()).await;
     if assigned.is_dropped() {
         // The consumer that has the queue now consumes them again.
         return;
     }
     let offsets: Vec<u64> = delivery.iter().map(|message| message.queue_offset).collect();
     match outcome {
-        ConsumeOutcome::Success => consumer.finish(assigned, offsets),
+        ConsumeOutcome::Success => consumer.mark_consumed(assigned, offsets),
         ConsumeOutcome::DEAD_LETTER => {
-            give_back(consumer, assigned, delivery.into_messages(), DEAD_LETTER_LEVEL).await;
+            send_back_all(consumer, assigned, delivery.into_messages(), DEAD_LETTER_LEVEL).await;
         }
         ConsumeOutcome::Later { .. } if consumer.config.model == MessageModel::Broadcasting => {
             tracing::warn!(queue = ?assigned.queue, ?offsets, "failed to consume broadcast messages; they are not retried");
-            consumer.finish(assigned, offsets);
+            consumer.mark_consumed(assigned, offsets);
         }
         ConsumeOutcome::Later { delay_level } => {
-            give_back(consumer, assigned, delivery.into_messages(), delay_level).await;
+            send_back_all(consumer, assigned, delivery.into_messages(), delay_level).await;
         }
     }
 }
 
 /// Calls the application; a call that takes too long counts as a failure.
-pub(crate) async fn listen(consumer: &Consumer, listener: &Listener, delivery: Delivery) -> ConsumeOutcome {
+pub(crate) async fn call_listener(
+    consumer: &Consumer,
+    listener: &Listener,
+    delivery: Delivery,
+) -> ConsumeOutcome {
     let count = delivery.len() as u64;
-    let outcome = tokio::time::timeout(consumer.config.consume_timeout, listener.listen(delivery))
+    let outcome = tokio::time::timeout(consumer.config.consume_timeout, listener.call(delivery))
         .await
         .unwrap_or(ConsumeOutcome::LATER);
     let counter = if outcome == ConsumeOutcome::Success { &consumer.consumed } else { &consumer.failed };
@@ -64,29 +68,29 @@ pub(crate) async fn listen(consumer: &Consumer, listener: &Listener, delivery: D
     outcome
 }
 
-async fn give_back(
+async fn send_back_all(
     consumer: &Arc<Consumer>,
-    assigned: &Arc<Assigned>,
+    assigned: &Arc<AssignedQueue>,
     messages: Vec<MessageExt>,
     delay_level: i32,
 ) {
-    let (mut done, mut stuck) = (Vec::new(), Vec::new());
+    let (mut done, mut unsent) = (Vec::new(), Vec::new());
     for message in messages {
         match consumer.send_back(&message, &assigned.queue, delay_level).await {
             Ok(()) => done.push(message.queue_offset),
             Err(error) => {
                 tracing::warn!(queue = ?assigned.queue, offset = message.queue_offset, %error, "failed to send a message back for a retry");
-                stuck.push(message);
+                unsent.push(message);
             }
         }
     }
-    consumer.finish(assigned, done);
-    if !stuck.is_empty() {
-        let (again, assigned) = (consumer.clone(), assigned.clone());
-        consumer.run(async move {
-            tokio::time::sleep(CONSUME_AGAIN).await;
-            assigned.state.lock().process.give_back(stuck);
-            again.ready.push(&assigned, 1);
+    consumer.mark_consumed(assigned, done);
+    if !unsent.is_empty() {
+        let (this, assigned) = (consumer.clone(), assigned.clone());
+        consumer.spawn_loop(async move {
+            tokio::time::sleep(LOCAL_RETRY_DELAY).await;
+            assigned.state.lock().process_queue.requeue(unsent);
+            this.ready.push(&assigned, 1);
         });
     }
 }

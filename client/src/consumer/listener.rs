@@ -85,7 +85,7 @@ impl From<()> for ConsumeOutcome {
 /// # Ok(()) }
 /// ```
 // If the consumers accepted both kinds of listeners, the compiler could no longer infer a listener's return type from them.
-pub fn fallible<L, F, T, E>(listen: L) -> impl Fn(Delivery) -> Listening + Send + Sync + 'static
+pub fn fallible<L, F, T, E>(listen: L) -> impl Fn(Delivery) -> ListenerFuture + Send + Sync + 'static
 where
     L: Fn(Delivery) -> F + Send + Sync + 'static,
     F: Future<Output = Result<T, E>> + Send + 'static,
@@ -94,9 +94,9 @@ where
 {
     move |delivery| {
         let queue = delivery.queue.clone();
-        let listening = listen(delivery);
+        let future = listen(delivery);
         Box::pin(async move {
-            listening.await.map(Into::into).unwrap_or_else(|error| {
+            future.await.map(Into::into).unwrap_or_else(|error| {
                 tracing::warn!(?queue, error = format!("{error:#}"), "the listener failed");
                 ConsumeOutcome::LATER
             })
@@ -104,10 +104,10 @@ where
     }
 }
 
-type Listening = Pin<Box<dyn Future<Output = ConsumeOutcome> + Send>>;
+type ListenerFuture = Pin<Box<dyn Future<Output = ConsumeOutcome> + Send>>;
 
 /// The application's function.
-pub(crate) struct Listener(Box<dyn Fn(Delivery) -> Listening + Send + Sync>);
+pub(crate) struct Listener(Box<dyn Fn(Delivery) -> ListenerFuture + Send + Sync>);
 
 impl std::fmt::Debug for Listener {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -124,7 +124,7 @@ impl Listener {
         Self(Box::new(move |delivery| Box::pin(listen(delivery))))
     }
 
-    pub(crate) async fn listen(&self, delivery: Delivery) -> ConsumeOutcome {
+    pub(crate) async fn call(&self, delivery: Delivery) -> ConsumeOutcome {
         (self.0)(delivery).await
     }
 }

@@ -8,10 +8,10 @@ use protocol::message::MessageExt;
 use protocol::{RemotingCommand, RequestCode, properties, topic};
 
 use super::Consumer;
-use super::assigned::signed;
+use super::assigned_queue::signed_offset;
 use crate::error::ClientError;
 use crate::message::Message;
-use crate::queue_offsets::names;
+use crate::queue_offsets::broker_and_topic;
 
 /// Time for the request. Source: RocketMQ 5.3.3 `DefaultMQPushConsumerImpl.sendMessageBack`.
 const SEND_BACK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ impl Consumer {
         queue: &MessageQueue,
         delay_level: i32,
     ) -> Result<(), ClientError> {
-        match self.ask_to_take_back(message, queue, delay_level).await {
+        match self.request_send_back(message, queue, delay_level).await {
             Ok(()) => Ok(()),
             Err(error) => {
                 tracing::debug!(?queue, %error, "broker does not take a message back; sending a copy");
@@ -43,15 +43,15 @@ impl Consumer {
         }
     }
 
-    async fn ask_to_take_back(
+    async fn request_send_back(
         &self,
         message: &MessageExt,
         queue: &MessageQueue,
         delay_level: i32,
     ) -> Result<(), ClientError> {
-        let address = self.core.master(&queue.broker_name, &queue.topic).await?;
-        let request = request(self.group(), message, delay_level, Some(self.reconsume_times_max()));
-        self.core.ask_or_successor(names(queue), &address, request, SEND_BACK_TIMEOUT).await?;
+        let address = self.client.master_address(&queue.broker_name, &queue.topic).await?;
+        let request = build_request(self.group(), message, delay_level, Some(self.reconsume_times_max()));
+        self.client.call_with_failover(broker_and_topic(queue), &address, request, SEND_BACK_TIMEOUT).await?;
         Ok(())
     }
 
@@ -86,14 +86,14 @@ impl Consumer {
 }
 
 /// The request that has a broker copy a message to the group's retry topic or, with a negative level, to its dead letter queue.
-pub(crate) fn request(
+pub(crate) fn build_request(
     group: &str,
     message: &MessageExt,
     delay_level: i32,
     max_reconsume_times: Option<i32>,
 ) -> RemotingCommand {
     let header = ConsumerSendMsgBackRequestHeader {
-        offset: signed(message.physical_offset),
+        offset: signed_offset(message.physical_offset),
         group: group.into(),
         delay_level,
         origin_msg_id: Some(message.message_id().into()),

@@ -16,27 +16,27 @@ use tokio::sync::Notify;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
+use super::buffer::PopBuffer;
 use super::config::PopConfig;
-use super::ready::Ready;
 use super::received::Received;
-use super::source::{COUNT_MAX, Popped, Source};
+use super::source::{POP_BATCH_MAX, PopSource, PoppedMessages};
 use crate::client::Client;
-use crate::consumer::STREAM_WAIT;
+use crate::consumer::STREAM_POLL_TIMEOUT;
 use crate::error::{ClientError, Error};
 use crate::retry::may_be_failover;
 use crate::subscription;
-use crate::unique_key::UniqueKeys;
+use crate::unique_key::UniqueKeyGenerator;
 
 /// How long a broker holds a notification. A pop follows in any case, for messages that the broker does not announce.
-const HOLD: Duration = Duration::from_secs(5);
+const NOTIFICATION_HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after each further pop that found nothing, and its limit: a broker may announce messages that others take.
-const MISS_PAUSE: Duration = Duration::from_millis(10);
-const MISS_PAUSE_MAX: Duration = Duration::from_millis(100);
+const EMPTY_POP_BACKOFF: Duration = Duration::from_millis(10);
+const EMPTY_POP_BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// The same after failures.
-const FAILURE_PAUSE: Duration = Duration::from_millis(100);
-const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(1);
+const FAILURE_BACKOFF: Duration = Duration::from_millis(100);
+const FAILURE_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// How often a waiting `receive` looks for new broker names in the cached route.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const ROUTE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A consumer that receives messages and acknowledges each of them: the `SimpleConsumer` of RocketMQ's 5.x clients.
 ///
@@ -57,24 +57,24 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// ```
 #[derive(Debug)]
 pub struct PopConsumer {
-    source: Arc<Source>,
-    attempts: UniqueKeys,
-    brokers: BTreeMap<String, BrokerState>,
+    source: Arc<PopSource>,
+    attempt_ids: UniqueKeyGenerator,
+    brokers: BTreeMap<String, BrokerPopState>,
     /// Broker names that may have messages, in the order of their turns.
     due: VecDeque<String>,
-    tasks: JoinSet<(String, Event)>,
+    tasks: JoinSet<(String, PopTaskResult)>,
     is_popping: bool,
-    ready: Ready,
-    /// Runs [`Source::renew_filter`] until the consumer is dropped.
+    ready: PopBuffer,
+    /// Runs [`PopSource::renew_filter`] until the consumer is dropped.
     _filter_renewal: JoinSet<()>,
 }
 
 #[derive(Debug, Default)]
-struct BrokerState {
+struct BrokerPopState {
     /// The id of the next pop. It stays until a pop is answered.
-    attempt: String,
+    attempt_id: String,
     /// Pops in a row that found nothing, and requests in a row that failed.
-    misses: u32,
+    empty_pops: u32,
     failures: u32,
     failure: Option<ClientError>,
     /// It is not in the route any more, and is forgotten when its task ends.
@@ -82,8 +82,8 @@ struct BrokerState {
 }
 
 #[derive(Debug)]
-enum Event {
-    Popped(Result<Popped, ClientError>),
+enum PopTaskResult {
+    Popped(Result<PoppedMessages, ClientError>),
     Watched(Result<(), ClientError>),
 }
 
@@ -94,22 +94,22 @@ impl PopConsumer {
     ///
     /// A name or the tag expression is invalid, or a broker refuses the SQL92 condition.
     pub async fn start(client: &Client, config: PopConfig) -> Result<Self, Error> {
-        let core = client.core().clone();
+        let client = client.inner().clone();
         topic::validate_group(&config.group).map_err(ClientError::from)?;
-        let subscription = subscription::parse(&config.topic, &config.expression, core.runtime.unix_ms())?;
-        subscription::check(&core, &config.group, &subscription).await?;
-        let attempts = UniqueKeys::new(core.ip, &core.runtime);
-        let source = Arc::new(Source { core, config, subscription, acknowledged: Notify::new() });
+        let subscription = subscription::parse(&config.topic, &config.expression, client.runtime.unix_ms())?;
+        subscription::check(&client, &config.group, &subscription).await?;
+        let attempt_ids = UniqueKeyGenerator::new(client.ip, &client.runtime);
+        let source = Arc::new(PopSource { client, config, subscription, acknowledged: Notify::new() });
         let mut filter_renewal = JoinSet::new();
         filter_renewal.spawn(Arc::clone(&source).renew_filter());
         Ok(Self {
-            attempts,
+            attempt_ids,
             source,
             brokers: BTreeMap::new(),
             due: VecDeque::new(),
             tasks: JoinSet::new(),
             is_popping: false,
-            ready: Ready::default(),
+            ready: PopBuffer::default(),
             _filter_renewal: filter_renewal,
         })
     }
@@ -125,43 +125,44 @@ impl PopConsumer {
     /// At once: a broker refuses the consumer, or a message is [`Error::Undecodable`]. After `wait`, if no message came: the topic
     /// has no route, or a broker name cannot be reached. The consumer stays usable after every error.
     pub async fn receive(&mut self, count: usize, wait: Duration) -> Result<Vec<Received>, Error> {
-        let (count, started) = (count.clamp(1, COUNT_MAX), Instant::now());
+        let (count, started) = (count.clamp(1, POP_BATCH_MAX), Instant::now());
         if wait.is_zero() {
             // A loop of such calls might never wait, and starve the tasks.
             tokio::task::yield_now().await;
         }
-        while let Some(ended) = self.tasks.try_join_next() {
-            self.note(ended);
+        while let Some(joined) = self.tasks.try_join_next() {
+            self.handle_task_result(joined);
         }
         self.ready.drop_expired();
         self.ready.release();
         let mut late_pops = 0;
         while self.ready.is_empty() {
-            let routed = self.follow_route().await;
-            let left = wait.saturating_sub(started.elapsed());
+            let routed = self.sync_with_route().await;
+            let remaining = wait.saturating_sub(started.elapsed());
             match routed {
                 Ok(()) => {}
                 // The topic may be created meanwhile.
-                Err(error) if may_be_failover(&error) && !left.is_zero() => {
-                    tokio::time::sleep(left.min(LOOK_AGAIN)).await;
+                Err(error) if may_be_failover(&error) && !remaining.is_zero() => {
+                    tokio::time::sleep(remaining.min(ROUTE_CHECK_INTERVAL)).await;
                     continue;
                 }
                 Err(error) => return Err(error.into()),
             }
             // Even without time to wait, every broker name gets its turn.
             if !self.is_popping && late_pops < self.brokers.len() && self.pop_next(count) {
-                late_pops += usize::from(left.is_zero());
+                late_pops += usize::from(remaining.is_zero());
             }
-            if left.is_zero() && !self.is_popping {
+            if remaining.is_zero() && !self.is_popping {
                 let failure = self.brokers.values().find_map(|state| state.failure.clone());
                 return failure.map_or(Ok(Vec::new()), |error| Err(error.into()));
             }
-            let patience = if self.is_popping { LOOK_AGAIN } else { left.min(LOOK_AGAIN) };
+            let timeout =
+                if self.is_popping { ROUTE_CHECK_INTERVAL } else { remaining.min(ROUTE_CHECK_INTERVAL) };
             tokio::select! {
                 biased;
-                Some(ended) = self.tasks.join_next() => self.note(ended),
+                Some(joined) = self.tasks.join_next() => self.handle_task_result(joined),
                 () = self.source.acknowledged.notified() => self.ready.release(),
-                () = tokio::time::sleep(patience) => {}
+                () = tokio::time::sleep(timeout) => {}
             }
         }
         self.ready.take(count, self.source.config.is_ordered)
@@ -187,7 +188,12 @@ impl PopConsumer {
         Box::pin(
             stream::unfold(self, |consumer| async move {
                 loop {
-                    match consumer.receive(1, STREAM_WAIT).await.map(|mut one| one.pop()).transpose() {
+                    match consumer
+                        .receive(1, STREAM_POLL_TIMEOUT)
+                        .await
+                        .map(|mut messages| messages.pop())
+                        .transpose()
+                    {
                         Some(Err(Error::Client(error))) if error.is_stopped() => return None,
                         Some(item) => return Some((item, consumer)),
                         None => {}
@@ -199,9 +205,9 @@ impl PopConsumer {
     }
 
     /// Adds the broker names that are new in the route, and forgets those that have left it when they are due.
-    async fn follow_route(&mut self) -> Result<(), ClientError> {
-        let (routes, topic) = (&self.source.core.routes, &self.source.config.topic);
-        let route = routes.existing(topic).await?;
+    async fn sync_with_route(&mut self) -> Result<(), ClientError> {
+        let (routes, topic) = (&self.source.client.routes, &self.source.config.topic);
+        let route = routes.existing_route(topic).await?;
         let names: BTreeSet<&String> = route.readable.iter().map(|queue| &queue.broker_name).collect();
         if names.is_empty() {
             return Err(ClientError::NoQueue { topic: topic.clone(), what: "readable" });
@@ -214,7 +220,7 @@ impl PopConsumer {
             if !self.brokers.contains_key(name) {
                 self.brokers.insert(
                     name.clone(),
-                    BrokerState { attempt: self.attempts.make(), ..BrokerState::default() },
+                    BrokerPopState { attempt_id: self.attempt_ids.generate(), ..BrokerPopState::default() },
                 );
                 self.due.push_back(name.clone());
             }
@@ -225,51 +231,55 @@ impl PopConsumer {
     /// Starts a pop at the broker name whose turn it is; `false` if none is due.
     fn pop_next(&mut self, count: usize) -> bool {
         let Some(name) = self.due.pop_front() else { return false };
-        let (source, attempt) = (self.source.clone(), self.brokers[&name].attempt.clone());
+        let (source, attempt_id) = (self.source.clone(), self.brokers[&name].attempt_id.clone());
         self.tasks.spawn(async move {
-            let popped = source.pop(&name, count, &attempt).await;
-            (name, Event::Popped(popped))
+            let popped = source.pop(&name, count, &attempt_id).await;
+            (name, PopTaskResult::Popped(popped))
         });
         self.is_popping = true;
         true
     }
 
     /// Takes the result of a broker name's task, and makes the name due or starts its next task.
-    fn note(&mut self, ended: Result<(String, Event), JoinError>) {
-        let (name, event) = match ended.map_err(JoinError::try_into_panic) {
-            Ok(ended) => ended,
+    fn handle_task_result(&mut self, joined: Result<(String, PopTaskResult), JoinError>) {
+        let (name, event) = match joined.map_err(JoinError::try_into_panic) {
+            Ok(joined) => joined,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            Err(Err(_cancelled)) => return self.note_shutdown(),
+            Err(Err(_cancelled)) => return self.handle_shutdown(),
         };
-        self.is_popping &= !matches!(event, Event::Popped(_));
+        self.is_popping &= !matches!(event, PopTaskResult::Popped(_));
         let state = self.brokers.get_mut(&name).expect("a broker name stays while it has a task");
         match event {
-            Event::Popped(Ok(popped)) => {
-                let misses = if popped.is_empty() { state.misses.saturating_add(1) } else { 0 };
-                *state = BrokerState { attempt: self.attempts.make(), misses, ..BrokerState::default() };
+            PopTaskResult::Popped(Ok(popped)) => {
+                let empty_pops = if popped.is_empty() { state.empty_pops.saturating_add(1) } else { 0 };
+                *state = BrokerPopState {
+                    attempt_id: self.attempt_ids.generate(),
+                    empty_pops,
+                    ..BrokerPopState::default()
+                };
                 popped.into_iter().for_each(|item| self.ready.push(item));
-                if misses == 0 { self.due.push_back(name) } else { self.watch(name) }
+                if empty_pops == 0 { self.due.push_back(name) } else { self.spawn_watch(name) }
             }
-            Event::Watched(Ok(())) => {
+            PopTaskResult::Watched(Ok(())) => {
                 state.failure = None;
                 self.due.push_back(name);
             }
-            Event::Popped(Err(_)) | Event::Watched(Err(_)) if state.has_left => {
+            PopTaskResult::Popped(Err(_)) | PopTaskResult::Watched(Err(_)) if state.has_left => {
                 drop(self.brokers.remove(&name))
             }
-            Event::Popped(Err(error)) | Event::Watched(Err(error)) => {
+            PopTaskResult::Popped(Err(error)) | PopTaskResult::Watched(Err(error)) => {
                 if !may_be_failover(&error) {
                     self.ready.push(Err(error.clone().into()));
                 }
                 state.failures = state.failures.saturating_add(1);
                 state.failure = Some(error);
-                self.watch(name);
+                self.spawn_watch(name);
             }
         }
     }
 
     /// Forgets all tasks and broker names, because the runtime of the tasks has shut down.
-    fn note_shutdown(&mut self) {
+    fn handle_shutdown(&mut self) {
         (self.tasks, self.is_popping) = (JoinSet::new(), false);
         self.brokers.clear();
         self.due.clear();
@@ -277,25 +287,26 @@ impl PopConsumer {
     }
 
     /// Waits for messages at a broker name. After a failure it waits for any response: a pop would hold up the other names.
-    fn watch(&mut self, name: String) {
+    fn spawn_watch(&mut self, name: String) {
         let (source, state) = (self.source.clone(), &self.brokers[&name]);
-        let (attempt, has_failed) = (state.attempt.clone(), state.failure.is_some());
-        let leader = source.core.routes.master(&name).unwrap_or_default();
-        let miss_pause = MISS_PAUSE.saturating_mul(state.misses.saturating_sub(1)).min(MISS_PAUSE_MAX);
-        let failure_pause = FAILURE_PAUSE.saturating_mul(state.failures).min(FAILURE_PAUSE_MAX);
+        let (attempt_id, has_failed) = (state.attempt_id.clone(), state.failure.is_some());
+        let leader = source.client.routes.master(&name).unwrap_or_default();
+        let empty_pop_backoff =
+            EMPTY_POP_BACKOFF.saturating_mul(state.empty_pops.saturating_sub(1)).min(EMPTY_POP_BACKOFF_MAX);
+        let failure_backoff = FAILURE_BACKOFF.saturating_mul(state.failures).min(FAILURE_BACKOFF_MAX);
         self.tasks.spawn(async move {
             let hold = if has_failed {
                 source
-                    .core
-                    .pause_until_successor((&name, &source.config.topic), &leader, failure_pause)
+                    .client
+                    .wait_for_successor((&name, &source.config.topic), &leader, failure_backoff)
                     .await;
                 Duration::ZERO
             } else {
-                tokio::time::sleep(miss_pause).await;
-                HOLD
+                tokio::time::sleep(empty_pop_backoff).await;
+                NOTIFICATION_HOLD_TIMEOUT
             };
-            let watched = source.watch(&name, hold, &attempt).await;
-            (name, Event::Watched(watched))
+            let watched = source.watch(&name, hold, &attempt_id).await;
+            (name, PopTaskResult::Watched(watched))
         });
     }
 }

@@ -1,8 +1,8 @@
 //! POP: the broker hides each message that it hands out until the consumer acknowledges it or its invisible time is over.
 
+mod buffer;
 mod config;
 mod consumer;
-mod ready;
 mod received;
 mod source;
 

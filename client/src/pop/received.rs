@@ -11,11 +11,11 @@ use protocol::header::{
     PopMessageResponseHeader,
 };
 use protocol::message::MessageExt;
-use protocol::{RemotingCommand, RequestCode, own_fields, properties, topic};
+use protocol::{RemotingCommand, RequestCode, properties, topic, trireme_fields};
 use tokio::time::Instant;
 
-use super::source::{Source, millis};
-use crate::consumer::assigned::signed;
+use super::source::{PopSource, millis};
+use crate::consumer::assigned_queue::signed_offset;
 use crate::consumer::send_back::{self, DEAD_LETTER_LEVEL};
 use crate::error::{ClientError, Error};
 
@@ -29,42 +29,42 @@ pub struct Received {
     message: MessageExt,
     receipt: Receipt,
     broker: String,
-    source: Arc<Source>,
+    source: Arc<PopSource>,
     /// When the pop or the last change was sent, and the invisible time that it asked for.
-    asked: Instant,
+    requested_at: Instant,
     invisible_time: Duration,
     pub(super) is_acknowledged: Arc<AtomicBool>,
     /// The later messages of its ordered delivery, which the consumer postpones.
-    pub(super) behind: Weak<Postponed>,
+    pub(super) successors: Weak<MessageBacklog>,
 }
 
 /// Messages of an ordered queue that wait for the acknowledgement of earlier ones.
-pub(super) type Postponed = Mutex<Vec<Received>>;
+pub(super) type MessageBacklog = Mutex<Vec<Received>>;
 
 impl Received {
     pub(super) fn new(
-        source: &Arc<Source>,
+        source: &Arc<PopSource>,
         broker: &str,
         popped: &PopMessageResponseHeader,
-        asked: Instant,
+        requested_at: Instant,
         mut message: MessageExt,
     ) -> Self {
-        let receipt = Receipt::of(&message, &source.config.topic, popped);
+        let receipt = Receipt::from_message(&message, &source.config.topic, popped);
         message.properties.remove(properties::POP_CK);
         message.topic.clone_from(&source.config.topic);
         // An ordered queue delivers the stored message again, and counts in the response.
-        let of_message = format!("qo{}%{}", receipt.queue_id, receipt.offset);
-        let count = entry(popped.order_count_info.as_deref(), receipt.topic_kind, &of_message);
+        let message_key = format!("qo{}%{}", receipt.queue_id, receipt.offset);
+        let count = lookup_entry(popped.order_count_info.as_deref(), receipt.topic_kind, &message_key);
         message.reconsume_times = message.reconsume_times.max(count.unwrap_or(0));
         Self {
             message,
             receipt,
             broker: broker.to_owned(),
             source: source.clone(),
-            asked,
+            requested_at,
             invisible_time: source.config.invisible_time,
             is_acknowledged: Arc::default(),
-            behind: Weak::new(),
+            successors: Weak::new(),
         }
     }
 
@@ -85,10 +85,10 @@ impl Received {
             consumer_group: self.source.config.group.as_str().into(),
             topic: self.stored_topic().into(),
             queue_id: self.receipt.queue_id,
-            extra_info: self.receipt.text(&self.broker).into(),
+            extra_info: self.receipt.encode(&self.broker).into(),
             offset: self.receipt.offset,
         };
-        self.answer(RemotingCommand::request_with(RequestCode::AckMessage, &header)).await?;
+        self.call_with_receipt(RemotingCommand::request_with(RequestCode::AckMessage, &header)).await?;
         self.is_acknowledged.store(true, Ordering::Release);
         self.source.acknowledged.notify_one();
         Ok(())
@@ -101,7 +101,8 @@ impl Received {
     /// As for [`Received::ack`]. After an error the message may be a dead letter and be delivered again as well.
     pub async fn dead_letter(&self) -> Result<(), Error> {
         let group = &self.source.config.group;
-        self.answer(send_back::request(group, &self.message, DEAD_LETTER_LEVEL, None)).await?;
+        self.call_with_receipt(send_back::build_request(group, &self.message, DEAD_LETTER_LEVEL, None))
+            .await?;
         self.ack().await
     }
 
@@ -113,35 +114,35 @@ impl Received {
     /// As for [`Received::ack`]. If the call fails or is cancelled, RocketMQ's brokers may deliver the message again in spite of a
     /// later acknowledgement.
     pub async fn change_invisible_time(&mut self, invisible_time: Duration) -> Result<(), Error> {
-        self.hide(invisible_time).await?;
-        let Some(behind) = self.behind.upgrade() else { return Ok(()) };
+        self.request_invisible_time(invisible_time).await?;
+        let Some(successors) = self.successors.upgrade() else { return Ok(()) };
         // A broker blocks an ordered queue until its whole delivery is visible.
-        let mut rest = std::mem::take(&mut *behind.lock());
-        for later in rest.iter_mut().filter(|later| invisible_time < later.time_left()) {
-            if let Err(error) = later.hide(invisible_time).await {
+        let mut remainder = std::mem::take(&mut *successors.lock());
+        for later in remainder.iter_mut().filter(|later| invisible_time < later.time_left()) {
+            if let Err(error) = later.request_invisible_time(invisible_time).await {
                 tracing::debug!(%error, "an ordered queue stays blocked for the invisible time of its pop");
                 return Ok(());
             }
         }
-        behind.lock().append(&mut rest);
+        successors.lock().append(&mut remainder);
         Ok(())
     }
 
-    async fn hide(&mut self, invisible_time: Duration) -> Result<(), Error> {
+    async fn request_invisible_time(&mut self, invisible_time: Duration) -> Result<(), Error> {
         let header = ChangeInvisibleTimeRequestHeader {
             consumer_group: self.source.config.group.as_str().into(),
             topic: self.stored_topic().into(),
             queue_id: self.receipt.queue_id,
-            extra_info: self.receipt.text(&self.broker).into(),
+            extra_info: self.receipt.encode(&self.broker).into(),
             offset: self.receipt.offset,
             invisible_time: millis(invisible_time),
         };
         let request = RemotingCommand::request_with(RequestCode::ChangeMessageInvisibleTime, &header);
-        let asked = Instant::now();
-        let answer = self.answer(request).await?;
-        (self.asked, self.invisible_time) = (asked, invisible_time);
+        let requested_at = Instant::now();
+        let response = self.call_with_receipt(request).await?;
+        (self.requested_at, self.invisible_time) = (requested_at, invisible_time);
         let ChangeInvisibleTimeResponseHeader { pop_time, invisible_time, revive_qid } =
-            answer.header().map_err(|source| ClientError::Header { peer: self.broker.clone(), source })?;
+            response.header().map_err(|source| ClientError::Header { peer: self.broker.clone(), source })?;
         // RocketMQ has made a new delivery of this one message.
         self.receipt = Receipt {
             start_offset: self.receipt.offset,
@@ -153,7 +154,7 @@ impl Received {
         Ok(())
     }
 
-    pub(super) fn is_in_queue_of(&self, other: &Self) -> bool {
+    pub(super) fn is_in_same_queue(&self, other: &Self) -> bool {
         self.broker == other.broker && self.receipt.queue_id == other.receipt.queue_id
     }
 
@@ -163,16 +164,17 @@ impl Received {
     }
 
     fn time_left(&self) -> Duration {
-        self.invisible_time.saturating_sub(self.asked.elapsed())
+        self.invisible_time.saturating_sub(self.requested_at.elapsed())
     }
 
-    async fn answer(&self, request: RemotingCommand) -> Result<RemotingCommand, Error> {
-        let Source { core, config, .. } = &*self.source;
-        let answer = core.ask_leader((&self.broker, &config.topic), request, core.call_timeout).await?;
-        if answer.ext_fields.contains(own_fields::WITHOUT_EFFECT) {
+    async fn call_with_receipt(&self, request: RemotingCommand) -> Result<RemotingCommand, Error> {
+        let PopSource { client, config, .. } = &*self.source;
+        let response =
+            client.call_leader((&self.broker, &config.topic), request, client.call_timeout).await?;
+        if response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT) {
             return Err(Error::ReceiptExpired { message_id: self.message_id() });
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// RocketMQ delivers a message again from a retry topic. Source: RocketMQ 5.3.3 `ExtraInfoUtil.getRealTopic`.
@@ -195,7 +197,7 @@ impl Deref for Received {
 }
 
 /// The kinds of topics in a receipt.
-const ORIGINAL: u8 = 0;
+const ORIGINAL_TOPIC: u8 = 0;
 const RETRY_V1: u8 = 1;
 const RETRY_V2: u8 = 2;
 
@@ -212,28 +214,29 @@ struct Receipt {
 }
 
 impl Receipt {
-    fn of(message: &MessageExt, topic: &str, popped: &PopMessageResponseHeader) -> Self {
+    fn from_message(message: &MessageExt, topic: &str, popped: &PopMessageResponseHeader) -> Self {
         // RocketMQ adds the receipt to a message from a retry topic. One of another pop was copied by an application.
-        let added = message.properties.get(properties::POP_CK).and_then(Self::parse);
-        if let Some(added) = added.filter(|added| added.pop_time == popped.pop_time) {
-            return added;
+        let embedded = message.properties.get(properties::POP_CK).and_then(Self::parse);
+        if let Some(embedded) = embedded.filter(|embedded| embedded.pop_time == popped.pop_time) {
+            return embedded;
         }
         let topic_kind = match &message.topic {
-            stored if stored == topic || !topic::is_retry(stored) => ORIGINAL,
+            stored if stored == topic || !topic::is_retry(stored) => ORIGINAL_TOPIC,
             stored if stored.contains('+') => RETRY_V2,
             _ => RETRY_V1,
         };
-        let (queue_id, offset) = (message.queue_id, signed(message.queue_offset));
-        let start_offset = entry(popped.start_offset_info.as_deref(), topic_kind, &queue_id.to_string());
+        let (queue_id, offset) = (message.queue_id, signed_offset(message.queue_offset));
+        let start_offset =
+            lookup_entry(popped.start_offset_info.as_deref(), topic_kind, &queue_id.to_string());
         let PopMessageResponseHeader { pop_time, invisible_time, revive_qid, .. } = *popped;
         let start_offset = start_offset.unwrap_or(offset);
         Self { start_offset, pop_time, invisible_time, revive_qid, topic_kind, queue_id, offset }
     }
 
-    fn parse(text: &str) -> Option<Self> {
-        let words: Vec<&str> = text.split(' ').collect();
+    fn parse(encode: &str) -> Option<Self> {
+        let parts: Vec<&str> = encode.split(' ').collect();
         let [start_offset, pop_time, invisible_time, revive_qid, topic_kind, .., queue_id, offset] =
-            words[..]
+            parts[..]
         else {
             return None;
         };
@@ -248,7 +251,7 @@ impl Receipt {
         })
     }
 
-    fn text(&self, broker: &str) -> String {
+    fn encode(&self, broker: &str) -> String {
         let Self { start_offset, pop_time, invisible_time, revive_qid, topic_kind, queue_id, offset } = self;
         format!(
             "{start_offset} {pop_time} {invisible_time} {revive_qid} {topic_kind} {broker} {queue_id} {offset}"
@@ -257,7 +260,7 @@ impl Receipt {
 }
 
 /// A value from a list of the form `kind key value;kind key value`.
-fn entry<T: std::str::FromStr>(list: Option<&str>, topic_kind: u8, key: &str) -> Option<T> {
+fn lookup_entry<T: std::str::FromStr>(list: Option<&str>, topic_kind: u8, key: &str) -> Option<T> {
     let prefix = format!("{topic_kind} {key} ");
     list?.split(';').find_map(|entry| entry.strip_prefix(&prefix))?.parse().ok()
 }

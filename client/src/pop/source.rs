@@ -10,7 +10,7 @@ use protocol::header::{
     NotificationRequestHeader, NotificationResponseHeader, PopMessageRequestHeader, PopMessageResponseHeader,
 };
 use protocol::message::{MessageExt, MessageView};
-use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, trireme_fields};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -21,20 +21,20 @@ use crate::error::{ClientError, Error};
 use crate::subscription;
 
 /// The most messages of one pop. Source: RocketMQ 5.3.3 `PopMessageProcessor`.
-pub(super) const COUNT_MAX: usize = 32;
+pub(super) const POP_BATCH_MAX: usize = 32;
 /// The queue id that stands for all queues.
 const ALL_QUEUES: i32 = -1;
 /// The broker then takes its own time as that of the request. It would drop the requests of a client whose clock is late.
-const BORN_AT_ARRIVAL: i64 = 0;
+const BORN_TIME_UNSET: i64 = 0;
 /// The pause after a broker has said that it can hold no more requests.
-const FULL_PAUSE: Duration = Duration::from_millis(500);
+const POLLING_FULL_BACKOFF: Duration = Duration::from_millis(500);
 /// How often a consumer renews its filter. A broker counts a filter for a minute after the last request with it.
 const FILTER_RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// What a consumer, its tasks and its messages share.
 #[derive(Debug)]
-pub(super) struct Source {
-    pub(super) core: Arc<ClientInner>,
+pub(super) struct PopSource {
+    pub(super) client: Arc<ClientInner>,
     pub(super) config: PopConfig,
     pub(super) subscription: SubscriptionData,
     /// Notifies the consumer of an acknowledgement.
@@ -42,16 +42,16 @@ pub(super) struct Source {
 }
 
 /// The messages of one pop, and an error for each that cannot be decoded.
-pub(super) type Popped = Vec<Result<Received, Error>>;
+pub(super) type PoppedMessages = Vec<Result<Received, Error>>;
 
-impl Source {
+impl PopSource {
     /// Takes the messages that are there, without waiting. An ordered queue repeats its last delivery for the same `attempt`.
     pub(super) async fn pop(
         self: &Arc<Self>,
         broker: &str,
         count: usize,
-        attempt: &str,
-    ) -> Result<Popped, ClientError> {
+        attempt_id: &str,
+    ) -> Result<PoppedMessages, ClientError> {
         let config = &self.config;
         let header = PopMessageRequestHeader {
             consumer_group: config.group.as_str().into(),
@@ -59,31 +59,32 @@ impl Source {
             queue_id: ALL_QUEUES,
             max_msg_nums: i32::try_from(count).unwrap_or(i32::MAX),
             invisible_time: millis(config.invisible_time),
-            born_time: BORN_AT_ARRIVAL,
+            born_time: BORN_TIME_UNSET,
             init_mode: i32::from(config.starts_at_end),
             exp_type: self.subscription.expression_type.as_deref().map(Into::into),
             exp: Some(self.subscription.sub_string.as_str().into()),
             order: config.is_ordered,
-            attempt_id: config.is_ordered.then(|| attempt.into()),
+            attempt_id: config.is_ordered.then(|| attempt_id.into()),
             ..PopMessageRequestHeader::default()
         };
-        let (request, asked) =
+        let (request, requested_at) =
             (RemotingCommand::request_with(RequestCode::PopMessage, &header), Instant::now());
-        let nothing = [ResponseCode::PollingTimeout, ResponseCode::PollingFull, ResponseCode::PullNotFound];
-        let answer = match self.ask(broker, request, Duration::ZERO).await {
-            Err(error) if error.response_code().is_some_and(|code| nothing.contains(&code)) => {
+        let empty_codes =
+            [ResponseCode::PollingTimeout, ResponseCode::PollingFull, ResponseCode::PullNotFound];
+        let response = match self.call(broker, request, Duration::ZERO).await {
+            Err(error) if error.response_code().is_some_and(|code| empty_codes.contains(&code)) => {
                 return Ok(Vec::new());
             }
             outcome => outcome?,
         };
         let (mut popped, mut blocked) = (Vec::new(), BTreeSet::new());
-        let has_uncounted = answer.ext_fields.contains(own_fields::REDELIVERED);
-        for decoded in self.decode(broker, &answer, asked)? {
+        let has_redelivered = response.ext_fields.contains(trireme_fields::REDELIVERED);
+        for decoded in self.decode(broker, &response, requested_at)? {
             match decoded {
                 Ok(later) if blocked.contains(&later.queue_id) => {}
-                Ok(other) if !subscription::wants(&self.subscription, &other) => {
-                    let is_first_delivery = other.reconsume_times == 0 && !has_uncounted;
-                    if is_first_delivery && subscription::has_wanted_hash(&self.subscription, &other) {
+                Ok(other) if !subscription::matches(&self.subscription, &other) => {
+                    let is_first_delivery = other.reconsume_times == 0 && !has_redelivered;
+                    if is_first_delivery && subscription::matches_tag_hash(&self.subscription, &other) {
                         // If the acknowledgement fails, the message ends as a dead letter.
                         drop(other.ack().await);
                         continue;
@@ -106,10 +107,15 @@ impl Source {
     }
 
     /// Waits until the broker may have messages, at most for `hold`. Takes none.
-    pub(super) async fn watch(&self, broker: &str, hold: Duration, attempt: &str) -> Result<(), ClientError> {
-        let answer = self.ask(broker, self.notification(hold, Some(attempt)), hold).await?;
-        if answer.header::<NotificationResponseHeader>().is_ok_and(|header| header.polling_full) {
-            tokio::time::sleep(FULL_PAUSE).await;
+    pub(super) async fn watch(
+        &self,
+        broker: &str,
+        hold: Duration,
+        attempt_id: &str,
+    ) -> Result<(), ClientError> {
+        let response = self.call(broker, self.notification(hold, Some(attempt_id)), hold).await?;
+        if response.header::<NotificationResponseHeader>().is_ok_and(|header| header.polling_full) {
+            tokio::time::sleep(POLLING_FULL_BACKOFF).await;
         }
         Ok(())
     }
@@ -128,47 +134,47 @@ impl Source {
         loop {
             tokio::time::sleep(FILTER_RENEWAL_INTERVAL).await;
             // `receive` reports a missing route, and a broker that refuses the consumer.
-            let Ok(route) = self.core.routes.existing(&self.config.topic).await else { continue };
+            let Ok(route) = self.client.routes.existing_route(&self.config.topic).await else { continue };
             let brokers = BTreeSet::from_iter(route.readable.iter().map(|queue| &queue.broker_name));
-            join_all(brokers.into_iter().map(|broker| self.ask(broker, request.clone(), Duration::ZERO)))
+            join_all(brokers.into_iter().map(|broker| self.call(broker, request.clone(), Duration::ZERO)))
                 .await;
         }
     }
 
-    fn notification(&self, hold: Duration, attempt: Option<&str>) -> RemotingCommand {
+    fn notification(&self, hold: Duration, attempt_id: Option<&str>) -> RemotingCommand {
         let config = &self.config;
         let header = NotificationRequestHeader {
             consumer_group: config.group.as_str().into(),
             topic: config.topic.as_str().into(),
             queue_id: ALL_QUEUES,
             poll_time: millis(hold),
-            born_time: BORN_AT_ARRIVAL,
+            born_time: BORN_TIME_UNSET,
             order: config.is_ordered,
-            attempt_id: attempt.filter(|_| config.is_ordered).map(Into::into),
+            attempt_id: attempt_id.filter(|_| config.is_ordered).map(Into::into),
         };
         RemotingCommand::request_with(RequestCode::Notification, &header)
     }
 
-    async fn ask(
+    async fn call(
         &self,
         broker: &str,
         request: RemotingCommand,
         hold: Duration,
     ) -> Result<RemotingCommand, ClientError> {
-        let address = self.core.master(broker, &self.config.topic).await?;
-        self.core.ask(&address, request, hold + self.core.call_timeout).await
+        let address = self.client.master_address(broker, &self.config.topic).await?;
+        self.client.call(&address, request, hold + self.client.call_timeout).await
     }
 
     fn decode(
         self: &Arc<Self>,
         broker: &str,
-        answer: &RemotingCommand,
-        asked: Instant,
-    ) -> Result<Popped, ClientError> {
+        response: &RemotingCommand,
+        requested_at: Instant,
+    ) -> Result<PoppedMessages, ClientError> {
         let header: PopMessageResponseHeader =
-            answer.header().map_err(|source| ClientError::Header { peer: broker.to_owned(), source })?;
+            response.header().map_err(|source| ClientError::Header { peer: broker.to_owned(), source })?;
         let (mut popped, mut blocked) = (Vec::new(), BTreeSet::new());
-        for view in MessageView::iter(&answer.body) {
+        for view in MessageView::iter(&response.body) {
             let view = match view {
                 Ok(view) if blocked.contains(&view.queue_id) => continue,
                 Ok(view) => view,
@@ -177,8 +183,8 @@ impl Source {
                     break;
                 }
             };
-            match MessageExt::decode(&answer.body.slice_ref(view.bytes)) {
-                Ok(message) => popped.push(Ok(Received::new(self, broker, &header, asked, message))),
+            match MessageExt::decode(&response.body.slice_ref(view.bytes)) {
+                Ok(message) => popped.push(Ok(Received::new(self, broker, &header, requested_at, message))),
                 Err(source) => {
                     if self.config.is_ordered {
                         // Later messages of its queue must not overtake it.

@@ -17,11 +17,11 @@ use net::{ClientCertificates, Identity, Network, ServerTls, Tls, TlsMode};
 use protocol::RequestCode;
 use protocol::header::AckMessageRequestHeader;
 
-use crate::support::{Cluster, TIMEOUT};
+use crate::support::{MockCluster, TIMEOUT};
 
 #[tokio::test]
 async fn the_examples_do_what_they_say() {
-    let cluster = Cluster::start(1, &[("TBW102", 4), ("DefaultCluster_REPLY_TOPIC", 1)]);
+    let cluster = MockCluster::start(1, &[("TBW102", 4), ("DefaultCluster_REPLY_TOPIC", 1)]);
     let (broker, name_server) = (&cluster.brokers[0], cluster.name_server());
     let all = async {
         roundtrip::run(&name_server, 10).await.unwrap();
@@ -40,9 +40,9 @@ async fn the_secure_example_signs_its_requests_and_trusts_only_its_authority() {
     let [own, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["broker".to_owned()]).unwrap());
     let (certificate, key) = (own.cert.pem(), own.signing_key.serialize_pem());
     let identity = Identity::from_pem(certificate.as_bytes(), key.as_bytes(), None).unwrap();
-    let server = ServerTls::new(TlsMode::Enforcing, &identity, &ClientCertificates::NotAsked).unwrap();
+    let server = ServerTls::new(TlsMode::Enforcing, &identity, &ClientCertificates::NotRequested).unwrap();
     let network = Network::Tcp.with_tls(Tls { server: Some(server), client: None }, Tls::default());
-    let cluster = Cluster::start_on(network, 1, &[("Orders", 1)]);
+    let cluster = MockCluster::start_on(network, 1, &[("Orders", 1)]);
     let run = async |authority: String| {
         secure::run(&cluster.name_server(), authority.as_bytes(), Credentials::new("shop", "secret")).await
     };
@@ -51,5 +51,5 @@ async fn the_secure_example_signs_its_requests_and_trusts_only_its_authority() {
     run(certificate).await.unwrap();
     assert_eq!(cluster.bodies(), ["confidential"]);
     let key = auth::SigningKey::new("secret");
-    assert!(cluster.brokers[0].seen.lock().iter().all(|request| key.has_signed(request)));
+    assert!(cluster.brokers[0].received.lock().iter().all(|request| key.verify_request(request)));
 }

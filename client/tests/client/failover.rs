@@ -9,49 +9,55 @@ use client::{
     ProducerConfig, PullConsumer, PushConsumer,
 };
 use protocol::header::{PullMessageRequestHeader, RecallMessageRequestHeader};
-use protocol::{RecallHandle, RequestCode, own_fields};
+use protocol::{RecallHandle, RequestCode, trireme_fields};
 
-use crate::support::{Cluster, NEVER, Seen, TIMEOUT, patient, quick, text, until};
+use crate::support::{
+    BodyRecorder, MockCluster, NEVER, TIMEOUT, body_text, consumer_config, producer_config, wait_until,
+};
 
-fn stubborn(group: &str) -> ConsumerConfig {
-    ConsumerConfig { pull_timeout: NEVER, rebalance: NEVER, ..quick(group).subscribe("T", "*") }
+fn config_without_timeouts(group: &str) -> ConsumerConfig {
+    ConsumerConfig { pull_timeout: NEVER, rebalance: NEVER, ..consumer_config(group).subscribe("T", "*") }
 }
 
 /// Has every kind of consumer wait at the leader, applies `fault`, and expects them all to get the next message.
-async fn all_go_on_after(fault: impl AsyncFnOnce(&mut Cluster)) {
-    let mut cluster = Cluster::start(1, &[("T", 1)]);
-    let config = ProducerConfig { send_timeout: NEVER, ..patient("PG") };
+async fn assert_all_continue_after(fault: impl AsyncFnOnce(&mut MockCluster)) {
+    let mut cluster = MockCluster::start(1, &[("T", 1)]);
+    let config = ProducerConfig { send_timeout: NEVER, ..producer_config("PG") };
     let producer = Producer::start(&cluster.client(), config).unwrap();
-    let seen = Seen::default();
-    let noted = seen.clone();
+    let seen = BodyRecorder::default();
+    let recorder = seen.clone();
     let listen = move |delivery: client::Delivery| {
-        noted.note(&delivery);
+        recorder.record(&delivery);
         async { ConsumeOutcome::Success }
     };
     let _concurrent =
-        PushConsumer::start_concurrent(&cluster.client(), stubborn("C"), listen.clone()).await.unwrap();
-    let _orderly = PushConsumer::start_orderly(&cluster.client(), stubborn("O"), listen).await.unwrap();
-    let pulling = PullConsumer::start(&cluster.client(), stubborn("L")).await.unwrap();
+        PushConsumer::start_concurrent(&cluster.client(), config_without_timeouts("C"), listen.clone())
+            .await
+            .unwrap();
+    let _orderly =
+        PushConsumer::start_orderly(&cluster.client(), config_without_timeouts("O"), listen).await.unwrap();
+    let pulling = PullConsumer::start(&cluster.client(), config_without_timeouts("L")).await.unwrap();
     let mut popping = PopConsumer::start(&cluster.client(), PopConfig::new("P", "T")).await.unwrap();
-    let mut all_get = async |body: &'static str| {
+    let mut assert_all_receive = async |body: &'static str| {
         tokio::time::timeout(TIMEOUT, producer.send(Message::new("T", body))).await.unwrap().unwrap();
-        assert_eq!(text(&pulling.try_poll(TIMEOUT).await.unwrap()[0]), body);
-        assert_eq!(text(&popping.receive(1, TIMEOUT).await.unwrap()[0]), body);
-        until("both listeners have it", || seen.all().iter().filter(|one| *one == body).count() == 2).await;
+        assert_eq!(body_text(&pulling.try_poll(TIMEOUT).await.unwrap()[0]), body);
+        assert_eq!(body_text(&popping.receive(1, TIMEOUT).await.unwrap()[0]), body);
+        wait_until("both listeners have it", || seen.all().iter().filter(|one| *one == body).count() == 2)
+            .await;
     };
-    all_get("before").await;
+    assert_all_receive("before").await;
     fault(&mut cluster).await;
-    all_get("after").await;
+    assert_all_receive("after").await;
 }
 
 #[tokio::test]
 async fn producers_and_consumers_leave_a_killed_leader() {
-    all_go_on_after(async |cluster| drop(cluster.fail_over().await)).await;
+    assert_all_continue_after(async |cluster| drop(cluster.fail_over().await)).await;
 }
 
 #[tokio::test]
 async fn producers_and_consumers_leave_a_frozen_leader() {
-    all_go_on_after(async |cluster| {
+    assert_all_continue_after(async |cluster| {
         cluster.brokers[0].frozen.store(true, Ordering::SeqCst);
         cluster.add("broker-a", cluster.brokers[0].store.clone());
     })
@@ -60,40 +66,44 @@ async fn producers_and_consumers_leave_a_frozen_leader() {
 
 #[tokio::test]
 async fn a_consumer_leaves_a_former_leader_that_forwards_its_pulls() {
-    let mut cluster = Cluster::start(1, &[("T", 1)]);
-    let consumer = PullConsumer::start(&cluster.client(), stubborn("G")).await.unwrap();
-    until("it has its queue", || !consumer.assignment().is_empty()).await;
+    let mut cluster = MockCluster::start(1, &[("T", 1)]);
+    let consumer = PullConsumer::start(&cluster.client(), config_without_timeouts("G")).await.unwrap();
+    wait_until("it has its queue", || !consumer.assignment().is_empty()).await;
     let new = cluster.add("broker-a", cluster.brokers[0].store.clone());
-    *cluster.brokers[0].mark.lock() = Some(own_fields::FORWARDED_TO);
-    Producer::start(&cluster.client(), patient("PG")).unwrap().send(Message::new("T", "m")).await.unwrap();
+    *cluster.brokers[0].response_flag.lock() = Some(trireme_fields::FORWARDED_TO);
+    Producer::start(&cluster.client(), producer_config("PG"))
+        .unwrap()
+        .send(Message::new("T", "m"))
+        .await
+        .unwrap();
     let pulls = || new.requests::<PullMessageRequestHeader>(RequestCode::LitePullMessage);
-    until("it pulls at the new leader", || !pulls().is_empty()).await;
+    wait_until("it pulls at the new leader", || !pulls().is_empty()).await;
 }
 
 #[tokio::test]
-async fn a_silent_leader_without_a_successor_keeps_its_requests() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
-    let consumer = PullConsumer::start(&cluster.client(), stubborn("G")).await.unwrap();
-    until("it has its queue", || !consumer.assignment().is_empty()).await;
+async fn an_unresponsive_leader_without_a_successor_keeps_its_requests() {
+    let cluster = MockCluster::start(1, &[("T", 1)]);
+    let consumer = PullConsumer::start(&cluster.client(), config_without_timeouts("G")).await.unwrap();
+    wait_until("it has its queue", || !consumer.assignment().is_empty()).await;
     cluster.brokers[0].frozen.store(true, Ordering::SeqCst);
-    let asked = || cluster.names.asked.load(Ordering::SeqCst);
-    let before = asked();
-    until("it has looked for a successor twice", || asked() >= before + 2).await;
+    let route_requests = || cluster.namesrv.route_requests.load(Ordering::SeqCst);
+    let before = route_requests();
+    wait_until("it has looked for a successor twice", || route_requests() >= before + 2).await;
     assert_eq!(cluster.brokers[0].members.lock()["G"].len(), 1, "the connection was closed");
 }
 
 #[tokio::test]
 async fn one_way_sends_and_recalls_find_the_new_leader() {
-    let mut cluster = Cluster::start(1, &[("T", 1)]);
+    let mut cluster = MockCluster::start(1, &[("T", 1)]);
     // They have the old route and no connection, into which a one-way send could vanish.
     let clients = [cluster.client(), cluster.client()];
     for client in &clients {
         client.routes().route("T").await.unwrap();
     }
     let new = cluster.fail_over().await;
-    let producers = clients.map(|client| Producer::start(&client, patient("PG")).unwrap());
+    let producers = clients.map(|client| Producer::start(&client, producer_config("PG")).unwrap());
     producers[0].send_oneway(Message::new("T", "m")).await.unwrap();
-    until("it is stored", || new.sends.load(Ordering::SeqCst) == 1).await;
+    wait_until("it is stored", || new.sends.load(Ordering::SeqCst) == 1).await;
     let handle = RecallHandle {
         topic: "T".into(),
         broker_name: "broker-a".into(),
@@ -105,14 +115,15 @@ async fn one_way_sends_and_recalls_find_the_new_leader() {
 }
 
 #[tokio::test]
-async fn many_failing_requests_share_their_questions_to_the_name_server() {
-    let mut cluster = Cluster::start(1, &[("T", 64)]);
+async fn many_failing_requests_share_their_route_requests() {
+    let mut cluster = MockCluster::start(1, &[("T", 64)]);
     let client = cluster.client();
-    let consumer = PullConsumer::start(&client, stubborn("G")).await.unwrap();
-    until("it has its queues", || consumer.assignment().len() == 64).await;
-    let config = ProducerConfig { send_timeout: Duration::from_millis(500), ..patient("PG") };
+    let consumer = PullConsumer::start(&client, config_without_timeouts("G")).await.unwrap();
+    wait_until("it has its queues", || consumer.assignment().len() == 64).await;
+    let config = ProducerConfig { send_timeout: Duration::from_millis(500), ..producer_config("PG") };
     let producer = Arc::new(Producer::start(&client, config).unwrap());
-    let (before, began) = (cluster.names.asked.load(Ordering::SeqCst), std::time::Instant::now());
+    let (before, started) =
+        (cluster.namesrv.route_requests.load(Ordering::SeqCst), std::time::Instant::now());
     cluster.kill(0).await;
     let mut sends = tokio::task::JoinSet::new();
     for _ in 0..100 {
@@ -122,13 +133,17 @@ async fn many_failing_requests_share_their_questions_to_the_name_server() {
     }
     sends.join_all().await;
     // A slow machine only raises the limit.
-    let asked = (cluster.names.asked.load(Ordering::SeqCst) - before) as u128;
-    assert!(asked <= began.elapsed().as_millis() / 100 + 1, "{asked} questions in {:?}", began.elapsed());
+    let route_requests = (cluster.namesrv.route_requests.load(Ordering::SeqCst) - before) as u128;
+    assert!(
+        route_requests <= started.elapsed().as_millis() / 100 + 1,
+        "{route_requests} questions in {:?}",
+        started.elapsed()
+    );
 }
 
 #[tokio::test]
-async fn a_frozen_name_server_holds_up_no_route() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+async fn a_frozen_name_server_delays_no_route() {
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let name_servers = format!("{};{}", frozen.local_addr().unwrap(), cluster.name_server());
     let client =

@@ -10,16 +10,19 @@ use protocol::header::PullMessageRequestHeader;
 use protocol::message::MessageFields;
 use protocol::{RequestCode, ResponseCode, sys_flag};
 
-use crate::support::{Broker, Cluster, NEVER, TIMEOUT, patient, quick, text, until};
+use crate::support::{
+    MockBroker, MockCluster, NEVER, TIMEOUT, body_text, consumer_config, producer_config, wait_until,
+};
 
 #[tokio::test]
 async fn a_condition_reaches_the_broker_as_sql92_also_a_new_leader() {
-    let mut cluster = Cluster::start(1, &[("T", 1)]);
-    let _consumer =
-        PullConsumer::start(&cluster.client(), quick("G").subscribe_sql("T", "a > 1")).await.unwrap();
+    let mut cluster = MockCluster::start(1, &[("T", 1)]);
+    let _consumer = PullConsumer::start(&cluster.client(), consumer_config("G").subscribe_sql("T", "a > 1"))
+        .await
+        .unwrap();
     let broker = cluster.fail_over().await;
     let pulls = || broker.requests::<PullMessageRequestHeader>(RequestCode::LitePullMessage);
-    until("it pulls", || !pulls().is_empty()).await;
+    wait_until("it pulls", || !pulls().is_empty()).await;
     let pull = pulls().remove(0);
     assert_eq!(
         (pull.expression_type.as_deref(), pull.subscription.as_deref()),
@@ -29,83 +32,86 @@ async fn a_condition_reaches_the_broker_as_sql92_also_a_new_leader() {
 
 #[tokio::test]
 async fn a_consumer_does_not_start_with_a_condition_that_any_broker_refuses() {
-    let cluster = Cluster::start(2, &[("T", 1)]);
+    let cluster = MockCluster::start(2, &[("T", 1)]);
     let refusal = ResponseCode::SubscriptionParseFailed;
-    cluster.brokers[1].refuse_all.lock().insert(RequestCode::CheckClientConfig as i32, refusal);
+    cluster.brokers[1].refusals.lock().insert(RequestCode::CheckClientConfig as i32, refusal);
     let client = cluster.client();
-    let error = PullConsumer::start(&client, quick("G").subscribe_sql("T", "a >")).await.unwrap_err();
+    let error =
+        PullConsumer::start(&client, consumer_config("G").subscribe_sql("T", "a >")).await.unwrap_err();
     assert_eq!(error.response_code(), Some(refusal));
     PopConsumer::start(&client, PopConfig::new("G", "T").with_sql("a >")).await.unwrap_err();
 }
 
 #[tokio::test]
 async fn a_refusal_ends_a_poll_and_the_consumer_recovers() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let (broker, client) = (&cluster.brokers[0], cluster.client());
-    broker.refuse_all.lock().insert(RequestCode::LitePullMessage as i32, ResponseCode::NoPermission);
-    let consumer = PullConsumer::start(&client, quick("G").subscribe("T", "*")).await.unwrap();
+    broker.refusals.lock().insert(RequestCode::LitePullMessage as i32, ResponseCode::NoPermission);
+    let consumer = PullConsumer::start(&client, consumer_config("G").subscribe("T", "*")).await.unwrap();
     let error = consumer.try_poll(Duration::MAX).await.unwrap_err();
     assert_eq!(error.response_code(), Some(ResponseCode::NoPermission));
-    broker.refuse_all.lock().clear();
-    Producer::start(&client, patient("PG")).unwrap().send(Message::new("T", "m")).await.unwrap();
-    assert_eq!(text(&consumer.poll(TIMEOUT).await[0]), "m");
+    broker.refusals.lock().clear();
+    Producer::start(&client, producer_config("PG")).unwrap().send(Message::new("T", "m")).await.unwrap();
+    assert_eq!(body_text(&consumer.poll(TIMEOUT).await[0]), "m");
     assert!(consumer.try_poll(Duration::ZERO).await.unwrap().is_empty());
 }
 
 #[tokio::test]
 async fn a_refused_commit_is_reported_and_the_next_one_stores_the_offset() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let (broker, client) = (&cluster.brokers[0], cluster.client());
-    Producer::start(&client, patient("PG")).unwrap().send(Message::new("T", "m")).await.unwrap();
-    let config = ConsumerConfig { auto_commit: false, ..quick("G").subscribe("T", "*") };
+    Producer::start(&client, producer_config("PG")).unwrap().send(Message::new("T", "m")).await.unwrap();
+    let config = ConsumerConfig { auto_commit: false, ..consumer_config("G").subscribe("T", "*") };
     let consumer = PullConsumer::start(&client, config).await.unwrap();
     assert_eq!(consumer.poll(TIMEOUT).await.len(), 1);
-    broker.refuse_all.lock().insert(RequestCode::UpdateConsumerOffset as i32, ResponseCode::NoPermission);
+    broker.refusals.lock().insert(RequestCode::UpdateConsumerOffset as i32, ResponseCode::NoPermission);
     let error = consumer.try_commit().await.unwrap_err();
     assert_eq!(error.response_code(), Some(client::ResponseCode::NoPermission));
-    broker.refuse_all.lock().clear();
+    broker.refusals.lock().clear();
     consumer.try_commit().await.unwrap();
     assert_eq!(broker.offset("G", "T", 0), Some(1));
 }
 
 /// A consumer of T that waits for each response without end, and commits only when it is called to.
-async fn waiting_consumer(cluster: &Cluster) -> PullConsumer {
+async fn waiting_consumer(cluster: &MockCluster) -> PullConsumer {
     let client = ClientConfig { call_timeout: NEVER, ..ClientConfig::new(&cluster.name_server()) };
-    let config = ConsumerConfig { persist: NEVER, ..quick("G").subscribe("T", "*") };
+    let config = ConsumerConfig { persist: NEVER, ..consumer_config("G").subscribe("T", "*") };
     PullConsumer::start(&Client::start(client).unwrap(), config).await.unwrap()
 }
 
-fn count(broker: &Broker, code: RequestCode) -> usize {
-    broker.seen.lock().iter().filter(|request| request.request_code() == Some(code)).count()
+fn count(broker: &MockBroker, code: RequestCode) -> usize {
+    broker.received.lock().iter().filter(|request| request.request_code() == Some(code)).count()
 }
 
 #[tokio::test]
-async fn a_consumer_asks_for_the_offsets_of_its_new_queues_at_once() {
-    let cluster = Cluster::start(1, &[("T", 8)]);
+async fn a_consumer_fetches_the_offsets_of_its_new_queues_concurrently() {
+    let cluster = MockCluster::start(1, &[("T", 8)]);
     let (broker, code) = (&cluster.brokers[0], RequestCode::QueryConsumerOffset);
-    *broker.ignored.lock() = Some(code);
+    *broker.ignored_code.lock() = Some(code);
     let _consumer = waiting_consumer(&cluster).await;
-    until("it has asked for all offsets", || count(broker, code) == 8).await;
+    wait_until("it has asked for all offsets", || count(broker, code) == 8).await;
 }
 
 #[tokio::test]
 async fn an_orderly_consumer_that_stops_while_it_takes_queues_leaves_at_most_one_locked() {
-    let cluster = Cluster::start(1, &[("T", 8)]);
+    let cluster = MockCluster::start(1, &[("T", 8)]);
     let (broker, code) = (&cluster.brokers[0], RequestCode::QueryConsumerOffset);
-    *broker.ignored.lock() = Some(code);
+    *broker.ignored_code.lock() = Some(code);
     let client =
         Client::start(ClientConfig { call_timeout: NEVER, ..ClientConfig::new(&cluster.name_server()) });
     let listen = |_| async { ConsumeOutcome::Success };
     let consumer =
-        PushConsumer::start_orderly(&client.unwrap(), quick("G").subscribe("T", "*"), listen).await.unwrap();
-    until("it has locked a queue", || count(broker, code) > 0).await;
+        PushConsumer::start_orderly(&client.unwrap(), consumer_config("G").subscribe("T", "*"), listen)
+            .await
+            .unwrap();
+    wait_until("it has locked a queue", || count(broker, code) > 0).await;
     consumer.stop().await;
     assert_eq!(count(broker, RequestCode::LockBatchMq), 1);
 }
 
 #[tokio::test]
 async fn a_commit_sends_the_offsets_of_all_queues_at_once_and_waits_for_the_responses() {
-    let cluster = Cluster::start(1, &[("T", 8)]);
+    let cluster = MockCluster::start(1, &[("T", 8)]);
     let (broker, code) = (&cluster.brokers[0], RequestCode::UpdateConsumerOffset);
     for queue_id in 0..8 {
         broker.append(&MessageFields::new("T", queue_id, b"m", broker.address(), broker.address()));
@@ -114,21 +120,22 @@ async fn a_commit_sends_the_offsets_of_all_queues_at_once_and_waits_for_the_resp
     for _ in 0..8 {
         assert_eq!(consumer.poll(TIMEOUT).await.len(), 1);
     }
-    *broker.ignored.lock() = Some(code);
+    *broker.ignored_code.lock() = Some(code);
     tokio::select! {
         biased;
         outcome = consumer.try_commit() => panic!("the commit ended without a response: {outcome:?}"),
-        () = until("it has sent all offsets", || count(broker, code) == 8) => {}
+        () = wait_until("it has sent all offsets", || count(broker, code) == 8) => {}
     }
 }
 
 #[tokio::test]
 async fn a_message_that_cannot_be_decoded_is_reported_and_not_committed() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let broker = &cluster.brokers[0];
     let fields = MessageFields::new("T", 0, b"not zlib", broker.address(), broker.address());
     broker.append(&MessageFields { sys_flag: sys_flag::COMPRESSED, ..fields });
-    let consumer = PullConsumer::start(&cluster.client(), quick("G").subscribe("T", "*")).await.unwrap();
+    let consumer =
+        PullConsumer::start(&cluster.client(), consumer_config("G").subscribe("T", "*")).await.unwrap();
     assert!(matches!(consumer.try_poll(TIMEOUT).await, Err(ClientError::Message(_))));
     consumer.stop().await;
     assert_eq!(broker.offset("G", "T", 0).unwrap_or_default(), 0);
@@ -136,10 +143,12 @@ async fn a_message_that_cannot_be_decoded_is_reported_and_not_committed() {
 
 #[tokio::test]
 async fn a_missing_topic_and_a_dead_broker_are_errors_when_no_message_came() {
-    let mut cluster = Cluster::start(1, &[("T", 1)]);
-    let missing =
-        PullConsumer::start(&cluster.client(), quick("G1").subscribe("Missing", "*")).await.unwrap();
-    let cut_off = PullConsumer::start(&cluster.client(), quick("G2").subscribe("T", "*")).await.unwrap();
+    let mut cluster = MockCluster::start(1, &[("T", 1)]);
+    let missing = PullConsumer::start(&cluster.client(), consumer_config("G1").subscribe("Missing", "*"))
+        .await
+        .unwrap();
+    let cut_off =
+        PullConsumer::start(&cluster.client(), consumer_config("G2").subscribe("T", "*")).await.unwrap();
     cluster.kill(0).await;
     let failure = async |consumer: &PullConsumer| loop {
         if let Err(error) = consumer.try_poll(Duration::from_millis(10)).await {
@@ -153,15 +162,15 @@ async fn a_missing_topic_and_a_dead_broker_are_errors_when_no_message_came() {
 
 #[tokio::test]
 async fn a_consumer_without_permission_does_not_hide_the_other_groups_of_its_client() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let (broker, client) = (&cluster.brokers[0], cluster.client());
     *broker.forbidden_group.lock() = Some("Bad");
-    let _bad = PullConsumer::start(&client, quick("Bad").subscribe("T", "*")).await.unwrap();
-    let producer = Producer::start(&client, patient("PG")).unwrap();
-    let good = PullConsumer::start(&client, quick("Good").subscribe("T", "*")).await.unwrap();
+    let _bad = PullConsumer::start(&client, consumer_config("Bad").subscribe("T", "*")).await.unwrap();
+    let producer = Producer::start(&client, producer_config("PG")).unwrap();
+    let good = PullConsumer::start(&client, consumer_config("Good").subscribe("T", "*")).await.unwrap();
     assert!(broker.producer(|group, _| group == "PG").is_some());
     producer.send(Message::new("T", "m")).await.unwrap();
-    assert_eq!(text(&good.try_poll(TIMEOUT).await.unwrap()[0]), "m");
+    assert_eq!(body_text(&good.try_poll(TIMEOUT).await.unwrap()[0]), "m");
     producer.stop().await;
     assert!(broker.producer(|group, _| group == "PG").is_none());
 }
@@ -169,10 +178,11 @@ async fn a_consumer_without_permission_does_not_hide_the_other_groups_of_its_cli
 #[tokio::test]
 async fn a_poll_reports_a_refused_heartbeat_until_the_broker_accepts_it() {
     for has_other_member in [false, true] {
-        let cluster = Cluster::start(1, &[("T", 2)]);
+        let cluster = MockCluster::start(1, &[("T", 2)]);
         let broker = &cluster.brokers[0];
-        let join =
-            async || PullConsumer::start(&cluster.client(), quick("G").subscribe("T", "*")).await.unwrap();
+        let join = async || {
+            PullConsumer::start(&cluster.client(), consumer_config("G").subscribe("T", "*")).await.unwrap()
+        };
         let _other = if has_other_member { Some(join().await) } else { None };
         *broker.forbidden_group.lock() = Some("G");
         let consumer = join().await;

@@ -4,35 +4,35 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crate::support::{Cluster, TIMEOUT, until};
+use crate::support::{MockCluster, TIMEOUT, wait_until};
 use client::{Admin, ClientError, Message, Producer, ProducerConfig, SendStatus};
 use parking_lot::Mutex;
 use protocol::ResponseCode;
 use protocol::body::TopicConfig;
 use protocol::sys_flag;
 
-fn producer(cluster: &Cluster) -> Producer {
+fn producer(cluster: &MockCluster) -> Producer {
     Producer::start(&cluster.client(), ProducerConfig::new("PG")).unwrap()
 }
 
 #[tokio::test]
 async fn messages_go_to_all_queues_of_all_brokers_in_turn() {
-    let cluster = Cluster::start(2, &[("T", 4)]);
+    let cluster = MockCluster::start(2, &[("T", 4)]);
     let producer = producer(&cluster);
-    let mut places = std::collections::BTreeMap::new();
+    let mut counts_by_queue = std::collections::BTreeMap::new();
     for n in 0..16 {
         let result = producer.send(Message::new("T", format!("{n:02}"))).await.unwrap();
         assert_eq!((result.status, result.offset_message_ids.len()), (SendStatus::Ok, 1));
-        *places.entry(result.queue).or_insert(0) += 1;
+        *counts_by_queue.entry(result.queue).or_insert(0) += 1;
     }
-    assert_eq!(places.len(), 8);
-    assert!(places.values().all(|count| *count == 2));
+    assert_eq!(counts_by_queue.len(), 8);
+    assert!(counts_by_queue.values().all(|count| *count == 2));
     assert_eq!(cluster.bodies(), (0..16).map(|n| format!("{n:02}")).collect::<Vec<_>>());
 }
 
 #[tokio::test]
 async fn a_message_arrives_with_all_that_was_put_into_it() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let client = cluster.client();
     let producer = Producer::start(&client, ProducerConfig::new("PG")).unwrap();
     let message =
@@ -47,7 +47,7 @@ async fn a_message_arrives_with_all_that_was_put_into_it() {
 
 #[tokio::test]
 async fn large_bodies_travel_compressed_and_small_ones_as_they_are() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let producer = producer(&cluster);
     let large = "compressible ".repeat(1000);
     producer.send(Message::new("T", "small")).await.unwrap();
@@ -60,8 +60,8 @@ async fn large_bodies_travel_compressed_and_small_ones_as_they_are() {
 }
 
 #[tokio::test]
-async fn a_dead_broker_is_passed_over_within_the_same_send() {
-    let mut cluster = Cluster::start(2, &[("T", 2)]);
+async fn a_dead_broker_is_skipped_within_the_same_send() {
+    let mut cluster = MockCluster::start(2, &[("T", 2)]);
     let producer = producer(&cluster);
     for n in 0..4 {
         producer.send(Message::new("T", format!("before {n}"))).await.unwrap();
@@ -75,17 +75,18 @@ async fn a_dead_broker_is_passed_over_within_the_same_send() {
 
 #[tokio::test]
 async fn a_failover_of_the_only_broker_is_not_seen_by_the_application() {
-    let mut cluster = Cluster::start(1, &[("T", 2)]);
+    let mut cluster = MockCluster::start(1, &[("T", 2)]);
     let producer = producer(&cluster);
     producer.send(Message::new("T", "before")).await.unwrap();
     let store = cluster.brokers[0].store.clone();
     cluster.kill(0).await;
-    cluster.names.set_no_master("broker-a");
-    let names = cluster.names.clone();
+    cluster.namesrv.set_no_master("broker-a");
+    let names = cluster.namesrv.clone();
     let message = Message::new("T", "during");
     let (outcome, ()) = tokio::join!(producer.send(message), async {
         // During the election no broker accepts messages.
-        until("the producer has asked in vain", || names.asked.load(Ordering::SeqCst) >= 4).await;
+        wait_until("the producer has asked in vain", || names.route_requests.load(Ordering::SeqCst) >= 4)
+            .await;
         cluster.add("broker-a", store);
     });
     assert_eq!(outcome.unwrap().queue.broker_name, "broker-a");
@@ -95,10 +96,11 @@ async fn a_failover_of_the_only_broker_is_not_seen_by_the_application() {
 }
 
 #[tokio::test]
-async fn refusals_that_pass_are_retried_and_others_are_returned_at_once() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+async fn transient_refusals_are_retried_and_others_are_returned_at_once() {
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let producer = producer(&cluster);
-    let refuse = |codes: &[ResponseCode]| cluster.brokers[0].refuse.lock().extend(codes.iter().copied());
+    let refuse =
+        |codes: &[ResponseCode]| cluster.brokers[0].send_refusals.lock().extend(codes.iter().copied());
     refuse(&[ResponseCode::ServiceNotAvailable; 6]);
     producer.send(Message::new("T", "patient")).await.unwrap();
     refuse(&[ResponseCode::MessageIllegal]);
@@ -112,10 +114,10 @@ async fn refusals_that_pass_are_retried_and_others_are_returned_at_once() {
 }
 
 #[tokio::test]
-async fn a_send_whose_answer_is_lost_is_sent_again() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+async fn a_send_whose_response_is_lost_is_sent_again() {
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let producer = producer(&cluster);
-    cluster.brokers[0].cut.store(1, Ordering::SeqCst);
+    cluster.brokers[0].acks_to_drop.store(1, Ordering::SeqCst);
     let result = producer.send(Message::new("T", "twice")).await.unwrap();
     let records = cluster.brokers[0].records("T");
     assert_eq!(records.len(), 2);
@@ -124,20 +126,20 @@ async fn a_send_whose_answer_is_lost_is_sent_again() {
 }
 
 #[tokio::test]
-async fn a_retry_says_so_unless_the_application_set_the_key() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+async fn a_retry_is_flagged_unless_the_application_set_the_key() {
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let (producer, broker) = (producer(&cluster), &cluster.brokers[0]);
     for message in [Message::new("T", "made"), Message::new("T", "set").with_unique_key("order-1")] {
-        broker.cut.store(1, Ordering::SeqCst);
+        broker.acks_to_drop.store(1, Ordering::SeqCst);
         producer.send(message).await.unwrap();
-        assert_eq!(broker.marked_sends.load(Ordering::SeqCst), 1);
+        assert_eq!(broker.flagged_retries.load(Ordering::SeqCst), 1);
     }
     assert_eq!(broker.records("T")[3].message_id(), "order-1");
 }
 
 #[tokio::test]
 async fn a_send_never_takes_longer_than_its_budget() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let budget = Duration::from_millis(300);
     let config = ProducerConfig { send_timeout: budget, ..ProducerConfig::new("PG") };
     let producer = Producer::start(&cluster.client(), config).unwrap();
@@ -146,15 +148,15 @@ async fn a_send_never_takes_longer_than_its_budget() {
     while let Err(error) = producer.send(Message::new("T", "warm")).await {
         assert!(Instant::now() < deadline, "{error}");
     }
-    cluster.brokers[0].silent.store(true, Ordering::SeqCst);
+    cluster.brokers[0].ignores_sends.store(true, Ordering::SeqCst);
     let started = Instant::now();
     assert!(producer.send(Message::new("T", "lost")).await.is_err());
     assert!(started.elapsed() >= budget && started.elapsed() < budget + TIMEOUT / 4);
 }
 
 #[tokio::test]
-async fn a_batch_gets_neighbouring_places_and_an_id_for_each() {
-    let cluster = Cluster::start(1, &[("T", 4)]);
+async fn a_batch_gets_consecutive_offsets_and_an_id_for_each_message() {
+    let cluster = MockCluster::start(1, &[("T", 4)]);
     let producer = producer(&cluster);
     let messages = (0..5).map(|n| Message::new("T", format!("batch {n}")).with_tag("B")).collect();
     let result = producer.send_batch(messages).await.unwrap();
@@ -169,7 +171,7 @@ async fn a_batch_gets_neighbouring_places_and_an_id_for_each() {
 
 #[tokio::test]
 async fn batches_that_break_the_rules_are_refused_here() {
-    let cluster = Cluster::start(1, &[("T", 1), ("U", 1)]);
+    let cluster = MockCluster::start(1, &[("T", 1), ("U", 1)]);
     let producer = producer(&cluster);
     let message = |topic: &str| Message::new(topic, "x");
     for batch in [
@@ -188,7 +190,7 @@ async fn batches_that_break_the_rules_are_refused_here() {
 
 #[tokio::test]
 async fn ordered_messages_stay_in_the_selected_queue() {
-    let cluster = Cluster::start(2, &[("T", 4)]);
+    let cluster = MockCluster::start(2, &[("T", 4)]);
     let producer = producer(&cluster);
     for n in 0..10 {
         let result =
@@ -201,7 +203,7 @@ async fn ordered_messages_stay_in_the_selected_queue() {
 
 #[tokio::test]
 async fn sends_by_callback_all_end_and_are_bounded() {
-    let cluster = Cluster::start(1, &[("T", 2)]);
+    let cluster = MockCluster::start(1, &[("T", 2)]);
     let config = ProducerConfig { sends_max: 5, ..ProducerConfig::new("PG") };
     let producer = Producer::start(&cluster.client(), config).unwrap();
     let outcomes = Arc::new(Mutex::new(Vec::new()));
@@ -216,7 +218,7 @@ async fn sends_by_callback_all_end_and_are_bounded() {
         send(n).unwrap();
     }
     assert!(matches!(send(5), Err(ClientError::TooManySends { limit: 5 })));
-    until("all callbacks ran", || outcomes.lock().len() == 5).await;
+    wait_until("all callbacks ran", || outcomes.lock().len() == 5).await;
     send(6).unwrap();
     producer.stop().await;
     assert_eq!(*outcomes.lock(), [true; 6]);
@@ -224,17 +226,17 @@ async fn sends_by_callback_all_end_and_are_bounded() {
 
 #[tokio::test]
 async fn one_way_messages_are_stored() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let producer = producer(&cluster);
     for n in 0..10 {
         producer.send_oneway(Message::new("T", format!("{n}"))).await.unwrap();
     }
-    until("all are stored", || cluster.bodies().len() == 10).await;
+    wait_until("all are stored", || cluster.bodies().len() == 10).await;
 }
 
 #[tokio::test]
-async fn a_topic_that_does_not_exist_is_made_after_the_default_one() {
-    let cluster = Cluster::start(1, &[("TBW102", 8)]);
+async fn a_missing_topic_is_created_from_the_default_one() {
+    let cluster = MockCluster::start(1, &[("TBW102", 8)]);
     let producer = producer(&cluster);
     for n in 0..8 {
         let result = producer.send(Message::new("New", format!("{n}"))).await.unwrap();
@@ -244,8 +246,8 @@ async fn a_topic_that_does_not_exist_is_made_after_the_default_one() {
 }
 
 #[tokio::test]
-async fn without_any_route_a_send_fails_by_saying_so() {
-    let cluster = Cluster::start(1, &[]);
+async fn without_any_route_a_send_fails_with_no_route() {
+    let cluster = MockCluster::start(1, &[]);
     let config = ProducerConfig { send_timeout: Duration::from_millis(200), ..ProducerConfig::new("PG") };
     let producer = Producer::start(&cluster.client(), config).unwrap();
     let error = producer.send(Message::new("Nowhere", "x")).await.unwrap_err();
@@ -255,7 +257,7 @@ async fn without_any_route_a_send_fails_by_saying_so() {
 
 #[tokio::test]
 async fn topics_can_be_created_in_a_whole_cluster() {
-    let cluster = Cluster::start(2, &[]);
+    let cluster = MockCluster::start(2, &[]);
     let client = cluster.client();
     let config = TopicConfig::new("Made", 3, 3, 6);
     Admin::new(&client).create_topic("DefaultCluster", &config).await.unwrap();
@@ -265,15 +267,16 @@ async fn topics_can_be_created_in_a_whole_cluster() {
 
 #[tokio::test]
 async fn brokers_learn_of_a_producer_by_heartbeat() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let producer = producer(&cluster);
     producer.send(Message::new("T", "x")).await.unwrap();
-    until("the broker has heard of us", || cluster.brokers[0].beats.load(Ordering::SeqCst) > 0).await;
+    wait_until("the broker has heard of us", || cluster.brokers[0].heartbeats.load(Ordering::SeqCst) > 0)
+        .await;
 }
 
 #[tokio::test]
 async fn a_text_that_would_become_another_property_is_refused() {
-    let cluster = Cluster::start(1, &[("T", 1)]);
+    let cluster = MockCluster::start(1, &[("T", 1)]);
     let (producer, plain, text) = (producer(&cluster), Message::new("T", "m"), "a\u{2}DELAY\u{1}3");
     let is_refused = |sent| matches!(sent, Err(ClientError::Name(protocol::NameError::Property(_))));
     assert!(is_refused(producer.send_fifo(plain.clone(), text).await));
@@ -291,7 +294,7 @@ async fn a_text_that_would_become_another_property_is_refused() {
 
 #[tokio::test]
 async fn a_query_by_key_names_the_broker_whose_result_is_partial_and_keeps_its_messages() {
-    let cluster = Cluster::start(2, &[("T", 1)]);
+    let cluster = MockCluster::start(2, &[("T", 1)]);
     let (producer, admin) = (producer(&cluster), Admin::new(&cluster.client()));
     for body in ["1", "2"] {
         producer.send(Message::new("T", body).with_keys(&["k"])).await.unwrap();
@@ -305,20 +308,20 @@ async fn a_query_by_key_names_the_broker_whose_result_is_partial_and_keeps_its_m
 
 #[tokio::test]
 async fn a_denied_send_is_not_repeated_at_the_broker_name_that_denied_it() {
-    let cluster = Cluster::start(2, &[("T", 1)]);
+    let cluster = MockCluster::start(2, &[("T", 1)]);
     let producer = producer(&cluster);
     let [first, second] = [&cluster.brokers[0], &cluster.brokers[1]];
     // Each broker denies one send, and would accept a repeat.
     for broker in [first, second] {
-        broker.refuse.lock().push_back(ResponseCode::NoPermission);
+        broker.send_refusals.lock().push_back(ResponseCode::NoPermission);
     }
     assert!(producer.send(Message::new("T", "nowhere")).await.unwrap_err().is_denial());
-    first.refuse.lock().push_back(ResponseCode::NoPermission);
+    first.send_refusals.lock().push_back(ResponseCode::NoPermission);
     let queue = &producer.queues("T").await.unwrap()[0];
     assert!(producer.send_to(Message::new("T", "pinned"), queue).await.unwrap_err().is_denial());
     assert!(cluster.bodies().is_empty());
 
-    first.refuse.lock().extend([ResponseCode::NoPermission; 2]);
+    first.send_refusals.lock().extend([ResponseCode::NoPermission; 2]);
     for body in ["one", "two"] {
         producer.send(Message::new("T", body)).await.unwrap();
     }

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use protocol::body::{GetBrokerClusterAclConfigResponseBody as Accounts, PlainAccessConfig};
 
-use crate::plain::{PlainAcl, Right};
+use crate::plain_acl::{AccountPermission, PlainAcl};
 
 impl PlainAcl {
     /// The accounts and the white list, as a broker reports them.
-    pub fn listed(&self) -> Accounts {
+    pub fn to_response_body(&self) -> Accounts {
         Accounts {
             global_white_addrs: self.white_list(),
             plain_access_configs: self.accounts().map(|account| account.config().clone()).collect(),
@@ -23,7 +23,7 @@ pub fn account_changes(one: &Accounts, other: &Accounts) -> BTreeSet<String> {
         let hosts = one.global_white_addrs.iter().filter(|host| !other.global_white_addrs.contains(host));
         names.extend(hosts.map(|host| format!("white list entry {host}")));
         for PlainAccessConfig { access_key, .. } in &one.plain_access_configs {
-            if meaning(one, access_key) != meaning(other, access_key) {
+            if normalized_account(one, access_key) != normalized_account(other, access_key) {
                 names.insert(format!("account {access_key}"));
             }
         }
@@ -32,12 +32,12 @@ pub fn account_changes(one: &Accounts, other: &Accounts) -> BTreeSet<String> {
 }
 
 /// What the first account of this name allows. An absent value and an empty one mean the same.
-fn meaning<'a>(accounts: &'a Accounts, name: &str) -> Option<impl PartialEq + use<'a>> {
+fn normalized_account<'a>(accounts: &'a Accounts, name: &str) -> Option<impl PartialEq + use<'a>> {
     let account = accounts.plain_access_configs.iter().find(|account| account.access_key == name)?;
     let defaults = [&account.default_topic_perm, &account.default_group_perm]
-        .map(|right| right.as_deref().and_then(Right::parse).unwrap_or_default());
-    let rights = [&account.topic_perms, &account.group_perms]
+        .map(|perm| perm.as_deref().and_then(AccountPermission::parse).unwrap_or_default());
+    let perms = [&account.topic_perms, &account.group_perms]
         .map(|lines| lines.iter().flatten().collect::<BTreeSet<_>>());
     let hosts = account.white_remote_address.as_deref().unwrap_or_default().trim();
-    Some((account.secret_key.reveal(), account.admin, hosts, defaults, rights))
+    Some((account.secret_key.reveal(), account.admin, hosts, defaults, perms))
 }

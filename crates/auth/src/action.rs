@@ -64,7 +64,7 @@ pub struct Actions(u16);
 
 impl Actions {
     /// These actions.
-    pub const fn of(actions: &[Action]) -> Self {
+    pub const fn from_slice(actions: &[Action]) -> Self {
         let (mut bits, mut at) = (0, 0);
         while at < actions.len() {
             bits |= 1 << actions[at] as u16;
@@ -74,13 +74,13 @@ impl Actions {
     }
 
     /// Whether this action is among them.
-    pub fn has(self, action: Action) -> bool {
+    pub fn contains(self, action: Action) -> bool {
         self.0 & (1 << action as u16) != 0
     }
 
     /// The first of these actions, in the order of their declaration.
     pub(crate) fn first(self) -> Option<Action> {
-        Action::ALL.into_iter().find(|action| self.has(*action))
+        Action::ALL.into_iter().find(|action| self.contains(*action))
     }
 
     /// Whether the set is empty.
@@ -89,8 +89,9 @@ impl Actions {
     }
 
     /// Whether an entry with these actions applies to a request that needs one of `asked`.
-    pub fn match_any_of(self, asked: Self) -> bool {
-        !self.is_empty() && (asked.has(Action::Any) || self.has(Action::All) || self.0 & asked.0 != 0)
+    pub fn matches_any(self, required: Self) -> bool {
+        !self.is_empty()
+            && (required.contains(Action::Any) || self.contains(Action::All) || self.0 & required.0 != 0)
     }
 }
 

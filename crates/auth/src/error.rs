@@ -6,7 +6,7 @@ use protocol::{RemotingCommand, ResponseCode};
 
 /// Whether a broker has refused the sender of a request. One with the accounts of RocketMQ 4 has no response code for that, and names
 /// its exception in the remark.
-pub fn is_refusal(response: &RemotingCommand) -> bool {
+pub fn is_denied_response(response: &RemotingCommand) -> bool {
     is_denial(response.code, response.remark.as_deref().unwrap_or_default())
 }
 

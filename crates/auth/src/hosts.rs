@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use crate::error::AuthError;
 
-const NOT_A_HOST: AuthError = AuthError::Illegal("The source ip is invalid.");
+const INVALID_HOST: AuthError = AuthError::Illegal("The source ip is invalid.");
 
 /// One address, or a network such as `10.1.0.0/16`. Source: RocketMQ 5.3.3 `IPAddressUtils`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,11 +21,11 @@ impl HostRange {
             Some((address, prefix)) => (address, Some(prefix)),
             None => (text, None),
         };
-        let address: IpAddr = address.parse().map_err(|_| NOT_A_HOST)?;
+        let address: IpAddr = address.parse().map_err(|_| INVALID_HOST)?;
         let bits = if address.is_ipv4() { 32 } else { 128 };
-        let prefix_bits = prefix.map_or(Ok(bits), str::parse).map_err(|_| NOT_A_HOST)?;
+        let prefix_bits = prefix.map_or(Ok(bits), str::parse).map_err(|_| INVALID_HOST)?;
         if prefix_bits > bits {
-            return Err(NOT_A_HOST);
+            return Err(INVALID_HOST);
         }
         Ok(Self { text: text.to_owned(), address, prefix_bits })
     }
@@ -36,15 +36,15 @@ impl HostRange {
     }
 
     /// Whether the host belongs to it.
-    pub fn has(&self, host: IpAddr) -> bool {
+    pub fn contains(&self, host: IpAddr) -> bool {
         match (self.address, host) {
-            (IpAddr::V4(ours), IpAddr::V4(theirs)) => {
-                let differs = u32::from(ours) ^ u32::from(theirs);
-                differs.checked_shr(32 - self.prefix_bits).unwrap_or(0) == 0
+            (IpAddr::V4(network), IpAddr::V4(candidate)) => {
+                let differing_bits = u32::from(network) ^ u32::from(candidate);
+                differing_bits.checked_shr(32 - self.prefix_bits).unwrap_or(0) == 0
             }
-            (IpAddr::V6(ours), IpAddr::V6(theirs)) => {
-                let differs = u128::from(ours) ^ u128::from(theirs);
-                differs.checked_shr(128 - self.prefix_bits).unwrap_or(0) == 0
+            (IpAddr::V6(network), IpAddr::V6(candidate)) => {
+                let differing_bits = u128::from(network) ^ u128::from(candidate);
+                differing_bits.checked_shr(128 - self.prefix_bits).unwrap_or(0) == 0
             }
             _ => false,
         }
@@ -55,15 +55,15 @@ impl HostRange {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HostPattern {
     /// An empty line.
-    Nobody,
+    Empty,
     /// `*`
-    Everybody,
+    Any,
     /// `10.1.2.3`, `10.1.2.3,10.1.2.4` or `10.1.2.{3,4}`
     Hosts(Vec<IpAddr>),
     /// `10.1.*`, `10.1.2.3-7`: the first numbers are fixed, and the next one lies in a range.
-    Numbers {
+    Range {
         /// The numbers before it.
-        head: Vec<u16>,
+        prefix: Vec<u16>,
         /// The smallest.
         from: u16,
         /// The largest.
@@ -78,73 +78,75 @@ impl HostPattern {
     pub fn parse(text: &str) -> Result<Self, AuthError> {
         let text = text.trim();
         if text.is_empty() {
-            return Ok(Self::Nobody);
+            return Ok(Self::Empty);
         }
         if ["*", "*.*.*.*", "*:*:*:*:*:*:*:*"].contains(&text) {
-            return Ok(Self::Everybody);
+            return Ok(Self::Any);
         }
         let hosts = match text.strip_suffix('}').map(|text| text.split_once('{')) {
-            Some(Some((head, ends))) => ends.split(',').map(|end| format!("{head}{}", end.trim())).collect(),
-            Some(None) => return Err(NOT_A_HOST),
+            Some(Some((prefix, suffixes))) => {
+                suffixes.split(',').map(|suffix| format!("{prefix}{}", suffix.trim())).collect()
+            }
+            Some(None) => return Err(INVALID_HOST),
             None if text.contains(',') => text.split(',').map(|host| host.trim().to_owned()).collect(),
-            None if text.contains(['*', '-']) => return numbers(text).ok_or(NOT_A_HOST),
+            None if text.contains(['*', '-']) => return parse_range_pattern(text).ok_or(INVALID_HOST),
             None => vec![text.to_owned()],
         };
         let hosts: Result<Vec<IpAddr>, _> = hosts.iter().map(|host| host.parse()).collect();
-        hosts.map(Self::Hosts).map_err(|_| NOT_A_HOST)
+        hosts.map(Self::Hosts).map_err(|_| INVALID_HOST)
     }
 
     /// Whether the host matches.
-    pub fn has(&self, host: IpAddr) -> bool {
+    pub fn matches(&self, host: IpAddr) -> bool {
         match self {
-            Self::Nobody => false,
-            Self::Everybody => true,
+            Self::Empty => false,
+            Self::Any => true,
             Self::Hosts(hosts) => hosts.contains(&host),
-            Self::Numbers { head, from, to, is_v6 } => {
+            Self::Range { prefix, from, to, is_v6 } => {
                 let numbers: Vec<u16> = match host {
                     IpAddr::V4(host) => host.octets().map(u16::from).to_vec(),
                     IpAddr::V6(host) => host.segments().to_vec(),
                 };
                 host.is_ipv6() == *is_v6
-                    && numbers.starts_with(head)
-                    && numbers.get(head.len()).is_some_and(|number| (from..=to).contains(&number))
+                    && numbers.starts_with(prefix)
+                    && numbers.get(prefix.len()).is_some_and(|number| (from..=to).contains(&number))
             }
         }
     }
 }
 
-fn numbers(text: &str) -> Option<HostPattern> {
-    if text.contains(':') { numbers_v6(text) } else { numbers_v4(text) }
+fn parse_range_pattern(text: &str) -> Option<HostPattern> {
+    if text.contains(':') { parse_range_pattern_v6(text) } else { parse_range_pattern_v4(text) }
 }
 
 /// The first range counts; the rest is ignored.
-fn numbers_v4(text: &str) -> Option<HostPattern> {
+fn parse_range_pattern_v4(text: &str) -> Option<HostPattern> {
     let parts: Vec<&str> = text.split('.').map(str::trim).collect();
     let at = parts.iter().position(|part| part.contains(['*', '-']))?;
     if at == 0 || parts.len() > 4 {
         return None;
     }
-    let head: Option<Vec<u16>> =
+    let prefix: Option<Vec<u16>> =
         parts[..at].iter().map(|part| part.parse::<u8>().ok().map(u16::from)).collect();
-    let (from, to) = range(parts[at], 10, u16::from(u8::MAX))?;
-    Some(HostPattern::Numbers { head: head?, from, to, is_v6: false })
+    let (from, to) = parse_range(parts[at], 10, u16::from(u8::MAX))?;
+    Some(HostPattern::Range { prefix: prefix?, from, to, is_v6: false })
 }
 
 /// The range is at the end, or one before a last `*`.
-fn numbers_v6(text: &str) -> Option<HostPattern> {
-    let (mut head, mut last) = text.rsplit_once(':')?;
-    let mut known = 7;
-    if last == "*" && head.rsplit(':').next()?.contains('-') {
-        (head, last) = head.rsplit_once(':')?;
-        known = 6;
+fn parse_range_pattern_v6(text: &str) -> Option<HostPattern> {
+    let (mut prefix, mut last) = text.rsplit_once(':')?;
+    let mut prefix_len = 7;
+    if last == "*" && prefix.rsplit(':').next()?.contains('-') {
+        (prefix, last) = prefix.rsplit_once(':')?;
+        prefix_len = 6;
     }
-    let (from, to) = range(last, 16, u16::MAX)?;
+    let (from, to) = parse_range(last, 16, u16::MAX)?;
     // Missing numbers at the end are filled with zeros, so that the usual short forms can be parsed.
-    let whole: Ipv6Addr = format!("{head}{}", ":0".repeat(8 - known)).parse().ok()?;
-    Some(HostPattern::Numbers { head: whole.segments()[..known].to_vec(), from, to, is_v6: true })
+    let padded: Ipv6Addr = format!("{prefix}{}", ":0".repeat(8 - prefix_len)).parse().ok()?;
+    Some(HostPattern::Range { prefix: padded.segments()[..prefix_len].to_vec(), from, to, is_v6: true })
 }
 
-fn range(text: &str, radix: u32, max: u16) -> Option<(u16, u16)> {
+fn parse_range(text: &str, radix: u32, max: u16) -> Option<(u16, u16)> {
     if text == "*" {
         return Some((0, max));
     }
@@ -163,8 +165,8 @@ mod tests {
     }
 
     #[test]
-    fn networks_hold_the_hosts_that_share_their_first_bits() {
-        for (range, host, is_in) in [
+    fn networks_contain_the_hosts_that_share_their_prefix() {
+        for (range, host, is_match) in [
             ("10.1.2.3", "10.1.2.3", true),
             ("10.1.2.3", "10.1.2.4", false),
             ("10.1.0.0/16", "10.1.200.4", true),
@@ -174,16 +176,16 @@ mod tests {
             ("fd00::/8", "fd12::7", true),
             ("::/0", "fd12::7", true),
         ] {
-            assert_eq!(HostRange::parse(range).unwrap().has(ip(host)), is_in, "{range} {host}");
+            assert_eq!(HostRange::parse(range).unwrap().contains(ip(host)), is_match, "{range} {host}");
         }
-        for wrong in ["", "host", "10.1.2", "10.1.2.3/33", "10.1.2.3/x", "::/129"] {
-            assert!(HostRange::parse(wrong).is_err(), "{wrong}");
+        for invalid in ["", "host", "10.1.2", "10.1.2.3/33", "10.1.2.3/x", "::/129"] {
+            assert!(HostRange::parse(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn white_lists_take_every_form_that_rocketmq_takes() {
-        for (pattern, host, is_in) in [
+    fn white_lists_accept_every_form_that_rocketmq_accepts() {
+        for (pattern, host, is_match) in [
             ("", "10.1.2.3", false),
             ("*", "10.1.2.3", true),
             ("10.10.103.*", "10.10.103.7", true),
@@ -200,10 +202,10 @@ mod tests {
             ("1050::5:600:300c:1-20", "1050::5:600:300c:21", false),
             ("1050::5:600:1-20:*", "1050::5:600:1f:7", true),
         ] {
-            assert_eq!(HostPattern::parse(pattern).unwrap().has(ip(host)), is_in, "{pattern} {host}");
+            assert_eq!(HostPattern::parse(pattern).unwrap().matches(ip(host)), is_match, "{pattern} {host}");
         }
-        for wrong in ["host", "10.1.1.7-3", "10.1.1.300-400", "*.1.1.1", "10.1.1.1}", "10.1.{1", "1::*:2"] {
-            assert!(HostPattern::parse(wrong).is_err(), "{wrong}");
+        for invalid in ["host", "10.1.1.7-3", "10.1.1.300-400", "*.1.1.1", "10.1.1.1}", "10.1.{1", "1::*:2"] {
+            assert!(HostPattern::parse(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -6,7 +6,7 @@
 use protocol::body::{AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo};
 use protocol::topic;
 
-use crate::plain::{Account, Right};
+use crate::plain_acl::{Account, AccountPermission};
 
 impl Account {
     /// The user, and its policies if it has any.
@@ -25,28 +25,30 @@ impl Account {
 
     fn policies(&self) -> Vec<PolicyInfo> {
         let config = self.config();
-        let topic_default = default_right(config.default_topic_perm.as_deref());
-        let group_default = default_right(config.default_group_perm.as_deref());
+        let topic_default = parse_default_perm(config.default_topic_perm.as_deref());
+        let group_default = parse_default_perm(config.default_group_perm.as_deref());
         let mut topics = self.topics.clone();
         if !config.admin {
             // Every account may send its traces.
             topics
                 .entry(topic::TRACE.to_owned())
                 .or_insert_with(|| topic_default.unwrap_or_default())
-                .publishes = true;
+                .can_publish = true;
         }
         let mut custom = Vec::new();
         let mut defaults = Vec::new();
         for (kind, named, default) in
             [("Topic", &topics, topic_default), ("Group", &self.groups, group_default)]
         {
-            defaults.extend(default.map(|right| entry(kind, "*", right)));
+            defaults.extend(default.map(|perm| policy_entry(kind, "*", perm)));
             // In an account, a name with `*` matches nothing. In a policy it would be a prefix.
-            for (name, &right) in named.iter().filter(|(name, _)| !name.contains('*')) {
-                custom.push(entry(kind, name, right));
+            for (name, &perm) in named.iter().filter(|(name, _)| !name.contains('*')) {
+                custom.push(policy_entry(kind, name, perm));
                 // An account's right replaces its default. An `Allow` leaves the other actions to the defaults.
-                if right != Right::default() && default.is_some_and(|default| allows_more(default, right)) {
-                    defaults.push(entry(kind, name, Right::default()));
+                if perm != AccountPermission::default()
+                    && default.is_some_and(|default| allows_more(default, perm))
+                {
+                    defaults.push(policy_entry(kind, name, AccountPermission::default()));
                 }
             }
         }
@@ -58,17 +60,17 @@ impl Account {
     }
 }
 
-fn default_right(text: Option<&str>) -> Option<Right> {
-    text.and_then(Right::parse)
+fn parse_default_perm(text: Option<&str>) -> Option<AccountPermission> {
+    text.and_then(AccountPermission::parse)
 }
 
-fn allows_more(right: Right, than: Right) -> bool {
-    (right.publishes && !than.publishes) || (right.subscribes && !than.subscribes)
+fn allows_more(perm: AccountPermission, other: AccountPermission) -> bool {
+    (perm.can_publish && !other.can_publish) || (perm.can_subscribe && !other.can_subscribe)
 }
 
 /// A consumer needs `Get` to ask where a queue begins and ends. `Get` also shows messages, so `PUB` does not include it.
-fn entry(kind: &str, name: &str, right: Right) -> PolicyEntryInfo {
-    let (actions, decision): (&[&str], _) = match (right.publishes, right.subscribes) {
+fn policy_entry(kind: &str, name: &str, perm: AccountPermission) -> PolicyEntryInfo {
+    let (actions, decision): (&[&str], _) = match (perm.can_publish, perm.can_subscribe) {
         (true, true) => (&["Pub", "Sub", "Get"], "Allow"),
         (true, false) => (&["Pub"], "Allow"),
         (false, true) => (&["Sub", "Get"], "Allow"),
@@ -85,15 +87,15 @@ fn entry(kind: &str, name: &str, right: Right) -> PolicyEntryInfo {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Acl, Action, Actions, Decision, PlainAcl, User, topic_requested};
+    use crate::{Acl, Action, Actions, PlainAcl, PolicyDecision, User, topic_access};
 
     const ACCOUNT: &str = "accounts:\n- accessKey: RocketMQ\n  secretKey: 12345678\n";
 
     #[test]
     fn a_user_sends_and_consumes_exactly_where_its_account_could() {
         let host = [10, 0, 0, 1].into();
-        let rights = ["DENY", "PUB", "SUB", "PUB|SUB"];
-        for (default, named) in rights.iter().flat_map(|default| rights.map(|named| (default, named))) {
+        let perms = ["DENY", "PUB", "SUB", "PUB|SUB"];
+        for (default, named) in perms.iter().flat_map(|default| perms.map(|named| (default, named))) {
             let text = format!(
                 "{ACCOUNT}  defaultTopicPerm: {default}\n  defaultGroupPerm: {default}\n  groupPerms: [g={named}]\n  \
                  topicPerms: [a=DENY, a={named}, 'b*={named}', '%RETRY%h={named}']\n"
@@ -101,15 +103,16 @@ mod tests {
             let accounts = PlainAcl::parse(&text).unwrap();
             let (user, acl) = accounts.accounts().next().unwrap().as_user();
             assert!(!User::create(user).unwrap().is_super());
-            let acl = Acl::read(&acl.unwrap()).unwrap();
+            let acl = Acl::from_info(&acl.unwrap()).unwrap();
             // A retry topic stands for its consumer group.
             for name in ["a", "b", topic::TRACE, "%RETRY%g", "%RETRY%h", "%RETRY%other"] {
-                let wanted = |action| topic_requested(name, Actions::of(&[action]));
-                let could = |action| accounts.check_resource("RocketMQ", &wanted(action), host).is_ok();
-                let can = |action| acl.decide(&wanted(action), host) == Some(Decision::Allow);
+                let access = |action| topic_access(name, Actions::from_slice(&[action]));
+                let account_allows =
+                    |action| accounts.check_resource("RocketMQ", &access(action), host).is_ok();
+                let user_allows = |action| acl.decide(&access(action), host) == Some(PolicyDecision::Allow);
                 assert_eq!(
-                    [Action::Pub, Action::Sub, Action::Get].map(can),
-                    [Action::Pub, Action::Sub, Action::Sub].map(could),
+                    [Action::Pub, Action::Sub, Action::Get].map(user_allows),
+                    [Action::Pub, Action::Sub, Action::Sub].map(account_allows),
                     "{name} in {text}"
                 );
             }

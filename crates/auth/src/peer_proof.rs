@@ -1,7 +1,7 @@
 //! How a broker proves the brokers' password to a peer, on any port (docs/adr/0110-peers-prove-the-password.md). Each port adds only
 //! its frames.
 //!
-//! Always true: a signature covers a random number of the side that checks it, and is valid for one kind of [`Statement`] only.
+//! Always true: a signature covers a random number of the side that checks it, and is valid for one kind of [`ProofPayload`] only.
 
 use data_encoding::HEXLOWER;
 
@@ -26,7 +26,7 @@ pub struct Challenge<const BYTES: usize>(pub [u8; BYTES]);
 
 impl<const BYTES: usize> Challenge<BYTES> {
     /// Draws a challenge from a source of random numbers.
-    pub fn draw(mut random: impl FnMut() -> u64) -> Self {
+    pub fn generate(mut random: impl FnMut() -> u64) -> Self {
         const { assert!(BYTES.is_multiple_of(size_of::<u64>())) };
         let mut bytes = [0; BYTES];
         bytes.as_chunks_mut().0.fill_with(|| random().to_be_bytes());
@@ -34,66 +34,66 @@ impl<const BYTES: usize> Challenge<BYTES> {
     }
 
     /// Its hexadecimal digits.
-    pub fn text(&self) -> String {
+    pub fn to_hex(&self) -> String {
         HEXLOWER.encode(&self.0)
     }
 }
 
 /// The end of a Raft connection that signs.
 #[derive(Debug, Clone, Copy)]
-pub enum Side {
+pub enum HandshakeSide {
     /// The replica that has connected.
-    Caller = 1,
+    Initiator = 1,
     /// The replica that has accepted the connection.
-    Called = 2,
+    Responder = 2,
 }
 
 /// What both ends of a Raft connection sign.
 #[derive(Debug, Clone, Copy)]
-pub struct Transcript<'a> {
+pub struct HandshakeTranscript<'a> {
     /// The first frame, which names the group and both replicas.
     pub hello: &'a [u8],
     /// The challenge of the called replica.
-    pub of_called: Challenge<16>,
+    pub responder_challenge: Challenge<16>,
     /// The challenge of the caller.
-    pub of_caller: Challenge<16>,
+    pub initiator_challenge: Challenge<16>,
 }
 
 /// What a peer signs.
 #[derive(Debug, Clone, Copy)]
-pub enum Statement<'a> {
+pub enum ProofPayload<'a> {
     /// On the Raft port.
-    Replica(Side, Transcript<'a>),
+    Replica(HandshakeSide, HandshakeTranscript<'a>),
     /// On a master's port for slaves. It is signed with the password itself, so that the master can check it for any user.
     Slave(Challenge<8>),
     /// On a connection that forwards requests. A broker signs any text there, so the key signs nothing else.
     Link(&'a str),
 }
 
-impl Statement<'_> {
+impl ProofPayload<'_> {
     /// The signed bytes.
-    pub fn text(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         match *self {
-            Self::Replica(side, Transcript { hello, of_called, of_caller }) => {
-                [&[side as u8][..], &of_called.0, &of_caller.0, hello].concat()
+            Self::Replica(side, HandshakeTranscript { hello, responder_challenge, initiator_challenge }) => {
+                [&[side as u8][..], &responder_challenge.0, &initiator_challenge.0, hello].concat()
             }
-            Self::Slave(challenge) => format!("a slave, to its master: {}", challenge.text()).into_bytes(),
+            Self::Slave(challenge) => format!("a slave, to its master: {}", challenge.to_hex()).into_bytes(),
             Self::Link(challenge) => challenge.as_bytes().to_vec(),
         }
     }
 
     /// Its signature with this password.
     pub fn sign(&self, password: &Credentials) -> [u8; 20] {
-        self.key(password).mac(&self.text())
+        self.key(password).mac(&self.to_bytes())
     }
 
-    fn is_signed(&self, key: &SigningKey, mac: &[u8]) -> bool {
-        key.has_made(Proof::Mac { text: &self.text(), mac })
+    fn verify(&self, key: &SigningKey, mac: &[u8]) -> bool {
+        key.verify(Proof::Mac { text: &self.to_bytes(), mac })
     }
 
     fn key(&self, password: &Credentials) -> SigningKey {
         match self {
-            Self::Replica(..) => SigningKey::of_bytes(&password.key.mac(RAFT_LABEL)),
+            Self::Replica(..) => SigningKey::from_bytes(&password.key.mac(RAFT_LABEL)),
             Self::Slave(_) => password.key.clone(),
             Self::Link(_) => password.link_key(),
         }
@@ -106,20 +106,20 @@ pub struct PeerPasswords(pub Vec<Credentials>);
 
 impl PeerPasswords {
     /// This broker's signature. A broker without a password signs with the empty key.
-    pub fn sign(&self, statement: Statement<'_>) -> [u8; 20] {
-        self.0.first().map_or_else(|| SigningKey::new("").mac(&statement.text()), |own| statement.sign(own))
+    pub fn sign(&self, payload: ProofPayload<'_>) -> [u8; 20] {
+        self.0.first().map_or_else(|| SigningKey::new("").mac(&payload.to_bytes()), |own| payload.sign(own))
     }
 
     /// The password that has made this signature, if it is one of these.
-    pub fn signer(&self, statement: Statement<'_>, mac: &[u8]) -> Option<KeyId> {
-        let signer = self.0.iter().find(|password| statement.is_signed(&statement.key(password), mac));
+    pub fn signer(&self, payload: ProofPayload<'_>, mac: &[u8]) -> Option<KeyId> {
+        let signer = self.0.iter().find(|password| payload.verify(&payload.key(password), mac));
         signer.map(Credentials::key_id)
     }
 
     /// Whether a peer has signed with one of these passwords, or has none either.
-    pub fn agree_with(&self, statement: Statement<'_>, mac: &[u8]) -> bool {
-        let have_none = self.0.is_empty() && statement.is_signed(&SigningKey::new(""), mac);
-        have_none || self.signer(statement, mac).is_some()
+    pub fn accepts(&self, payload: ProofPayload<'_>, mac: &[u8]) -> bool {
+        let both_without_password = self.0.is_empty() && payload.verify(&SigningKey::new(""), mac);
+        both_without_password || self.signer(payload, mac).is_some()
     }
 }
 
@@ -127,11 +127,17 @@ impl PeerPasswords {
 mod tests {
     use super::*;
 
-    const TRANSCRIPT: Transcript<'_> =
-        Transcript { hello: b"n0 calls n1", of_called: Challenge([1; 16]), of_caller: Challenge([2; 16]) };
-    const OF_CALLER: Statement<'_> = Statement::Replica(Side::Caller, TRANSCRIPT);
-    const KINDS: [Statement<'_>; 3] =
-        [OF_CALLER, Statement::Slave(Challenge(0xabc_u64.to_be_bytes())), Statement::Link("challenge")];
+    const TRANSCRIPT: HandshakeTranscript<'_> = HandshakeTranscript {
+        hello: b"n0 calls n1",
+        responder_challenge: Challenge([1; 16]),
+        initiator_challenge: Challenge([2; 16]),
+    };
+    const INITIATOR_PAYLOAD: ProofPayload<'_> = ProofPayload::Replica(HandshakeSide::Initiator, TRANSCRIPT);
+    const KINDS: [ProofPayload<'_>; 3] = [
+        INITIATOR_PAYLOAD,
+        ProofPayload::Slave(Challenge(0xabc_u64.to_be_bytes())),
+        ProofPayload::Link("challenge"),
+    ];
 
     fn passwords(all: &[&str]) -> PeerPasswords {
         PeerPasswords(all.iter().map(|password| Credentials::new("broker", password)).collect())
@@ -140,7 +146,7 @@ mod tests {
     /// Computed by Python's `hmac`, from the formulas of that release.
     #[test]
     fn the_signatures_are_those_of_release_0_10_0() {
-        let signatures = KINDS.map(|statement| HEXLOWER.encode(&passwords(&["secret"]).sign(statement)));
+        let signatures = KINDS.map(|payload| HEXLOWER.encode(&passwords(&["secret"]).sign(payload)));
         assert_eq!(
             signatures,
             [
@@ -150,47 +156,56 @@ mod tests {
             ]
         );
         assert_eq!(
-            HEXLOWER.encode(&passwords(&[]).sign(OF_CALLER)),
+            HEXLOWER.encode(&passwords(&[]).sign(INITIATOR_PAYLOAD)),
             "5caceaae1ad6ebec0e268d785dc8a40b98da02c6"
         );
     }
 
     #[test]
     fn a_signature_is_accepted_only_with_its_password() {
-        for statement in KINDS {
-            let mac = passwords(&["first", "other"]).sign(statement);
+        for payload in KINDS {
+            let mac = passwords(&["first", "other"]).sign(payload);
             let first = Some(Credentials::new("broker", "first").key_id());
-            assert_eq!(passwords(&["second", "first"]).signer(statement, &mac), first);
-            assert!(!passwords(&["other"]).agree_with(statement, &mac));
-            assert!(!passwords(&[]).agree_with(statement, &mac));
-            assert!(!passwords(&["first"]).agree_with(statement, &[]));
+            assert_eq!(passwords(&["second", "first"]).signer(payload, &mac), first);
+            assert!(!passwords(&["other"]).accepts(payload, &mac));
+            assert!(!passwords(&[]).accepts(payload, &mac));
+            assert!(!passwords(&["first"]).accepts(payload, &[]));
 
-            let mac = passwords(&[]).sign(statement);
-            assert!(passwords(&[]).agree_with(statement, &mac));
-            assert!(!passwords(&["first"]).agree_with(statement, &mac));
-            assert_eq!(passwords(&[]).signer(statement, &mac), None);
+            let mac = passwords(&[]).sign(payload);
+            assert!(passwords(&[]).accepts(payload, &mac));
+            assert!(!passwords(&["first"]).accepts(payload, &mac));
+            assert_eq!(passwords(&[]).signer(payload, &mac), None);
         }
     }
 
     #[test]
-    fn a_replicas_signature_holds_only_for_its_side_and_its_connection() {
-        let (own, new) = (passwords(&["secret"]), Challenge::draw(|| 7));
+    fn a_replicas_signature_is_valid_only_for_its_side_and_its_connection() {
+        let (own, new) = (passwords(&["secret"]), Challenge::generate(|| 7));
         for other in [
-            Statement::Replica(Side::Called, TRANSCRIPT),
-            Statement::Replica(Side::Caller, Transcript { hello: b"n0 calls n2", ..TRANSCRIPT }),
-            Statement::Replica(Side::Caller, Transcript { of_called: new, ..TRANSCRIPT }),
-            Statement::Replica(Side::Caller, Transcript { of_caller: new, ..TRANSCRIPT }),
+            ProofPayload::Replica(HandshakeSide::Responder, TRANSCRIPT),
+            ProofPayload::Replica(
+                HandshakeSide::Initiator,
+                HandshakeTranscript { hello: b"n0 calls n2", ..TRANSCRIPT },
+            ),
+            ProofPayload::Replica(
+                HandshakeSide::Initiator,
+                HandshakeTranscript { responder_challenge: new, ..TRANSCRIPT },
+            ),
+            ProofPayload::Replica(
+                HandshakeSide::Initiator,
+                HandshakeTranscript { initiator_challenge: new, ..TRANSCRIPT },
+            ),
         ] {
-            assert!(!own.agree_with(other, &own.sign(OF_CALLER)));
+            assert!(!own.accepts(other, &own.sign(INITIATOR_PAYLOAD)));
         }
     }
 
     #[test]
     fn a_chosen_challenge_of_a_link_yields_no_other_signature() {
         let own = passwords(&["secret"]);
-        for statement in &KINDS[..2] {
-            let text = String::from_utf8(statement.text()).unwrap();
-            assert!(!own.agree_with(*statement, &own.sign(Statement::Link(&text))));
+        for payload in &KINDS[..2] {
+            let text = String::from_utf8(payload.to_bytes()).unwrap();
+            assert!(!own.accepts(*payload, &own.sign(ProofPayload::Link(&text))));
         }
     }
 }

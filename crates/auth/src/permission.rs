@@ -6,7 +6,7 @@
 //! every authenticated user do that.
 //!
 //! Always true: every resource of a request is checked, whether it is named in the header, in the body, or by a stored message
-//! whose position the request names ([`stored_message`]). `permission_tests.txt` shows the whole table.
+//! whose position the request names ([`stored_message_ref`]). `permission_tests.txt` shows the whole table.
 
 use protocol::RequestCode;
 
@@ -19,11 +19,11 @@ pub enum Permission {
     /// Nothing, not even a signature.
     Nothing,
     /// A signature of any user.
-    SignedIn,
+    Authenticated,
     /// These actions on the cluster.
     Cluster(Actions),
     /// These actions on every resource in these fields.
-    Fields(&'static [Field], Actions),
+    Fields(&'static [ResourceField], Actions),
     /// Permission to send to the topic in the header; for a retry topic, to consume in its group. A message that deletes a waiting
     /// one needs the same for the topic of that one.
     Send,
@@ -54,7 +54,7 @@ pub enum Permission {
 
 /// A field that names a resource; a missing one needs no permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Field {
+pub struct ResourceField {
     /// The type of the resource.
     pub kind: ResourceType,
     /// The name of the field.
@@ -62,32 +62,32 @@ pub struct Field {
     /// The separator between several names.
     pub separator: Option<char>,
     /// Whether the request only reads this resource, whatever it does with the other fields.
-    pub is_only_read: bool,
+    pub is_read_only: bool,
 }
 
 /// A stored message that a request names by its position in the log, and not by its topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StoredMessage {
+pub struct StoredMessageRef {
     /// The field with the position: a physical offset, or a message id that holds one.
     pub field: &'static str,
     /// The actions that must be allowed on the message's own topic.
     pub actions: Actions,
 }
 
-const fn topic(name: &'static str) -> Field {
-    Field { kind: ResourceType::Topic, name, separator: None, is_only_read: false }
+const fn topic(name: &'static str) -> ResourceField {
+    ResourceField { kind: ResourceType::Topic, name, separator: None, is_read_only: false }
 }
 
-const fn group(name: &'static str) -> Field {
-    Field { kind: ResourceType::Group, name, separator: None, is_only_read: false }
+const fn group(name: &'static str) -> ResourceField {
+    ResourceField { kind: ResourceType::Group, name, separator: None, is_read_only: false }
 }
 
-const fn several(field: Field, separator: char) -> Field {
-    Field { separator: Some(separator), ..field }
+const fn separated_by(field: ResourceField, separator: char) -> ResourceField {
+    ResourceField { separator: Some(separator), ..field }
 }
 
-const fn only_read(field: Field) -> Field {
-    Field { is_only_read: true, ..field }
+const fn read_only(field: ResourceField) -> ResourceField {
+    ResourceField { is_read_only: true, ..field }
 }
 
 /// The permissions that this request needs.
@@ -95,26 +95,26 @@ const fn only_read(field: Field) -> Field {
 pub fn permission(code: RequestCode) -> Permission {
     use Action::{Create, Delete, Get, Pub, Sub, Update};
     use Permission::{
-        Acknowledgements, Assignment, Cluster, Fields, Group, GroupList, Heartbeat, Nothing, QueueLock, Send, SendReply, SignedIn, TopicList,
+        Acknowledgements, Assignment, Cluster, Fields, Group, GroupList, Heartbeat, Nothing, QueueLock, Send, SendReply, Authenticated, TopicList,
     };
     use RequestCode as Code;
-    const READ: Actions = Actions::of(&[Get]);
-    const CHANGE: Actions = Actions::of(&[Update]);
-    const CONSUME: Actions = Actions::of(&[Sub]);
-    const TOPIC: Field = topic("topic");
-    const GROUP: Field = group("group");
-    const CONSUMER_GROUP: Field = group("consumerGroup");
-    const GROUP_NAME: Field = group("groupName");
-    const SOURCE_GROUP: Field = only_read(group("srcGroup"));
-    const DEST_GROUP: Field = group("destGroup");
-    const COMPARED_GROUP: Field = group("compareGroup");
-    const GROUPS: Field = several(group("filterGroups"), ',');
-    const TOPICS: Field = several(topic("topicList"), ';');
-    const PARENT: Field = topic("parentTopic");
+    const READ: Actions = Actions::from_slice(&[Get]);
+    const CHANGE: Actions = Actions::from_slice(&[Update]);
+    const CONSUME: Actions = Actions::from_slice(&[Sub]);
+    const TOPIC: ResourceField = topic("topic");
+    const GROUP: ResourceField = group("group");
+    const CONSUMER_GROUP: ResourceField = group("consumerGroup");
+    const GROUP_NAME: ResourceField = group("groupName");
+    const SOURCE_GROUP: ResourceField = read_only(group("srcGroup"));
+    const DEST_GROUP: ResourceField = group("destGroup");
+    const COMPARED_GROUP: ResourceField = group("compareGroup");
+    const GROUPS: ResourceField = separated_by(group("filterGroups"), ',');
+    const TOPICS: ResourceField = separated_by(topic("topicList"), ';');
+    const PARENT: ResourceField = topic("parentTopic");
     match code {
         // messages
         Code::SendMessage | Code::SendMessageV2 | Code::SendBatchMessage => Send,
-        Code::EndTransaction | Code::RecallMessage | Code::CheckTransactionState => Fields(&[TOPIC], Actions::of(&[Pub])),
+        Code::EndTransaction | Code::RecallMessage | Code::CheckTransactionState => Fields(&[TOPIC], Actions::from_slice(&[Pub])),
         // RocketMQ 5.3.3 needs no permission, and stores the answer in whatever topic it names.
         Code::SendReplyMessage | Code::SendReplyMessageV2 | Code::PushReplyMessageToClient => SendReply,
         Code::ConsumerSendMsgBack => Fields(&[GROUP], CONSUME),
@@ -123,10 +123,10 @@ pub fn permission(code: RequestCode) -> Permission {
         | Code::PopMessage | Code::AckMessage | Code::ChangeMessageInvisibleTime | Code::PeekMessage | Code::Notification
         | Code::ForwardToDeadLetters
         | Code::ConsumeMessageDirectly => Fields(&[CONSUMER_GROUP, TOPIC], CONSUME),
-        Code::QueryMessage => Fields(&[TOPIC], Actions::of(&[Sub, Get])),
-        Code::ViewMessageById => Fields(&[TOPIC], Actions::of(&[Sub, Get])),
+        Code::QueryMessage => Fields(&[TOPIC], Actions::from_slice(&[Sub, Get])),
+        Code::ViewMessageById => Fields(&[TOPIC], Actions::from_slice(&[Sub, Get])),
         // A consumer needs these for its initial offset. RocketMQ 5.5.1 allows Sub for the first two, and a pull reveals the third.
-        Code::SearchOffsetByTimestamp | Code::GetMaxOffset | Code::GetMinOffset => Fields(&[TOPIC], Actions::of(&[Sub, Get])),
+        Code::SearchOffsetByTimestamp | Code::GetMaxOffset | Code::GetMinOffset => Fields(&[TOPIC], Actions::from_slice(&[Sub, Get])),
         Code::GetEarliestMsgStoreTime | Code::CheckRocksdbCqWriteProgress => Fields(&[TOPIC], READ),
 
         // clients
@@ -135,14 +135,14 @@ pub fn permission(code: RequestCode) -> Permission {
         Code::RelayCommands => Nothing,
         Code::LockBatchMq | Code::UnlockBatchMq => QueueLock,
         Code::UnregisterClient | Code::NotifyConsumerIdsChanged | Code::HeldMessages => Fields(&[CONSUMER_GROUP], CONSUME),
-        Code::GetConsumerListByGroup => Fields(&[CONSUMER_GROUP], Actions::of(&[Sub, Get])),
-        Code::QueryConsumerOffset => Fields(&[TOPIC, CONSUMER_GROUP], Actions::of(&[Sub, Get])),
-        Code::UpdateConsumerOffset => Fields(&[TOPIC, CONSUMER_GROUP], Actions::of(&[Sub, Update])),
+        Code::GetConsumerListByGroup => Fields(&[CONSUMER_GROUP], Actions::from_slice(&[Sub, Get])),
+        Code::QueryConsumerOffset => Fields(&[TOPIC, CONSUMER_GROUP], Actions::from_slice(&[Sub, Get])),
+        Code::UpdateConsumerOffset => Fields(&[TOPIC, CONSUMER_GROUP], Actions::from_slice(&[Sub, Update])),
         // RocketMQ 5.3.3 needs no permission for these two.
         Code::BatchAckMessage => Acknowledgements,
         Code::QueryAssignment => Assignment,
         // It only reads an expression; the consumer that subscribes with it sends a heartbeat.
-        Code::CheckClientConfig | Code::PopRollback => SignedIn,
+        Code::CheckClientConfig | Code::PopRollback => Authenticated,
 
         // lite topics
         Code::PopLiteMessage => Fields(&[CONSUMER_GROUP, TOPIC], CONSUME),
@@ -156,13 +156,13 @@ pub fn permission(code: RequestCode) -> Permission {
         Code::TriggerLiteDispatch => Fields(&[GROUP], CHANGE),
 
         // topics and groups; RocketMQ 5.3.3 needs no permission for lists, nor for a new or changed group
-        Code::UpdateAndCreateTopic => Fields(&[TOPIC], Actions::of(&[Create])),
+        Code::UpdateAndCreateTopic => Fields(&[TOPIC], Actions::from_slice(&[Create])),
         Code::UpdateAndCreateTopicList => TopicList,
-        Code::UpdateAndCreateStaticTopic => Fields(&[TOPIC], Actions::of(&[Create])),
-        Code::DeleteTopicInBroker => Fields(&[TOPIC], Actions::of(&[Delete])),
+        Code::UpdateAndCreateStaticTopic => Fields(&[TOPIC], Actions::from_slice(&[Create])),
+        Code::DeleteTopicInBroker => Fields(&[TOPIC], Actions::from_slice(&[Delete])),
         Code::UpdateAndCreateSubscriptionGroup => Group,
         Code::UpdateAndCreateSubscriptionGroupList => GroupList,
-        Code::DeleteSubscriptionGroup => Fields(&[GROUP_NAME], Actions::of(&[Delete])),
+        Code::DeleteSubscriptionGroup => Fields(&[GROUP_NAME], Actions::from_slice(&[Delete])),
         Code::DeleteTopicInBrokerList => Permission::TopicDeletions,
         Code::DeleteSubscriptionGroupList => Permission::GroupDeletions,
         Code::UpdateAndGetGroupForbidden => Fields(&[GROUP, TOPIC], CHANGE),
@@ -189,7 +189,7 @@ pub fn permission(code: RequestCode) -> Permission {
         | Code::GetBrokerRuntimeInfo | Code::GetSystemTopicListFromBroker | Code::GetAllSubscriptionGroupConfig
         | Code::GetAllConsumerOffset | Code::GetAllDelayOffset | Code::GetAllMessageRequestMode
         | Code::GetTimerCheckPoint | Code::GetTimerMetrics | Code::GetBrokerHaStatus | Code::GetBrokerEpochCache
-        | Code::GetColdDataFlowCtrInfo | Code::QueryBrokerOffset | Code::RaftStatus | Code::ReserveBulkRead => SignedIn,
+        | Code::GetColdDataFlowCtrInfo | Code::QueryBrokerOffset | Code::RaftStatus | Code::ReserveBulkRead => Authenticated,
 
         // the broker as a whole; RocketMQ 5.3.3 needs no permission for most of these
         Code::UpdateBrokerConfig | Code::TriggerDeleteFiles | Code::CleanExpiredConsumeQueue | Code::CleanUnusedTopic
@@ -217,10 +217,10 @@ pub fn permission(code: RequestCode) -> Permission {
         | Code::GetBrokerClusterAclInfo | Code::GetBrokerClusterAclConfig => Cluster(READ),
 
         // name servers
-        Code::GetRouteInfoByTopic => Fields(&[TOPIC], Actions::of(&[Pub, Sub, Get])),
+        Code::GetRouteInfoByTopic => Fields(&[TOPIC], Actions::from_slice(&[Pub, Sub, Get])),
         Code::GetBrokerClusterInfo | Code::GetAllTopicListFromNameServer | Code::GetTopicsByCluster
         | Code::GetSystemTopicListFromNs | Code::GetUnitTopicList | Code::GetHasUnitSubTopicList
-        | Code::GetHasUnitSubUnunitTopicList => SignedIn,
+        | Code::GetHasUnitSubUnunitTopicList => Authenticated,
         Code::GetKvConfig | Code::GetKvListByNamespace | Code::GetBrokerMemberGroup | Code::GetNamesrvConfig => Cluster(READ),
         // A request for the data version also counts as a heartbeat.
         Code::QueryDataVersion
@@ -241,7 +241,7 @@ pub fn permission(code: RequestCode) -> Permission {
 
 /// The stored message that this request names by its position. RocketMQ 5.3.3 trusts the topic in the request, or needs no
 /// permission.
-pub fn stored_message(code: RequestCode) -> Option<StoredMessage> {
+pub fn stored_message_ref(code: RequestCode) -> Option<StoredMessageRef> {
     use Action::{Get, Pub, Sub, Update};
     let (field, actions): (_, &[Action]) = match code {
         RequestCode::ViewMessageById => ("offset", &[Sub, Get]),
@@ -251,11 +251,11 @@ pub fn stored_message(code: RequestCode) -> Option<StoredMessage> {
         RequestCode::ResumeCheckHalfMessage => ("msgId", &[Update]),
         _ => return None,
     };
-    Some(StoredMessage { field, actions: Actions::of(actions) })
+    Some(StoredMessageRef { field, actions: Actions::from_slice(actions) })
 }
 
 /// Whether operators send this request, and neither clients nor brokers do: such requests can be closed to other machines.
-pub fn is_administration(code: RequestCode) -> bool {
+pub fn is_admin_request(code: RequestCode) -> bool {
     use RequestCode as Code;
     let is_between_servers = matches!(
         code,
@@ -278,9 +278,9 @@ pub fn is_administration(code: RequestCode) -> bool {
         Permission::TopicList | Permission::Group | Permission::GroupList => true,
         Permission::TopicDeletions | Permission::GroupDeletions => true,
         Permission::Fields(_, actions) => {
-            let is_clients = matches!(code, Code::UpdateConsumerOffset);
-            [Action::Create, Action::Update, Action::Delete].iter().any(|action| actions.has(*action))
-                && !is_clients
+            let is_client_request = matches!(code, Code::UpdateConsumerOffset);
+            [Action::Create, Action::Update, Action::Delete].iter().any(|action| actions.contains(*action))
+                && !is_client_request
         }
         _ => false,
     }

@@ -4,23 +4,23 @@ use super::*;
 
 fn actions(actions: Actions) -> String {
     let all = ["All", "Any", "Pub", "Sub", "Create", "Update", "Delete", "Get", "List"];
-    let has = |name: &&&str| Action::from_name(name).is_some_and(|action| actions.has(action));
+    let has = |name: &&&str| Action::from_name(name).is_some_and(|action| actions.contains(action));
     all.iter().filter(has).copied().collect::<Vec<_>>().join(" or ")
 }
 
-fn field(field: &Field) -> String {
-    let only_read = if field.is_only_read { " (Get)" } else { "" };
+fn field(field: &ResourceField) -> String {
+    let read_only = if field.is_read_only { " (Get)" } else { "" };
     let each = if field.separator.is_some() { "each " } else { "" };
-    format!("{each}{} {}{only_read}", field.kind.name().to_lowercase(), field.name)
+    format!("{each}{} {}{read_only}", field.kind.name().to_lowercase(), field.name)
 }
 
 fn line(code: RequestCode) -> String {
-    let asked = match permission(code) {
+    let required = match permission(code) {
         Permission::Nothing => "nothing".to_owned(),
-        Permission::SignedIn => "a signature".to_owned(),
-        Permission::Cluster(asked) => format!("{} of the cluster", actions(asked)),
-        Permission::Fields(fields, asked) => {
-            format!("{} of {}", actions(asked), fields.iter().map(field).collect::<Vec<_>>().join(", "))
+        Permission::Authenticated => "a signature".to_owned(),
+        Permission::Cluster(required) => format!("{} of the cluster", actions(required)),
+        Permission::Fields(fields, required) => {
+            format!("{} of {}", actions(required), fields.iter().map(field).collect::<Vec<_>>().join(", "))
         }
         Permission::Send => "Pub of the topic, Sub of a retry topic's group".to_owned(),
         Permission::SendReply => "nothing for the topic of answers, else Pub of the topic".to_owned(),
@@ -35,14 +35,14 @@ fn line(code: RequestCode) -> String {
         Permission::Group => "Create of the group in the body".to_owned(),
         Permission::GroupList => "Create of each group in the body".to_owned(),
     };
-    let stored = stored_message(code).map(|stored| {
+    let stored = stored_message_ref(code).map(|stored| {
         format!("; {} of the topic of the message at {}", actions(stored.actions), stored.field)
     });
-    format!("{code:?}: {asked}{}", stored.unwrap_or_default())
+    format!("{code:?}: {required}{}", stored.unwrap_or_default())
 }
 
 #[test]
-fn the_table_says_of_every_request_what_it_touches_and_what_that_needs() {
+fn the_table_lists_the_resources_and_actions_of_every_request() {
     let mut lines: Vec<String> = RequestCode::ALL.iter().copied().map(line).collect();
     lines.sort();
     let expected: Vec<&str> = include_str!("permission_tests.txt").lines().collect();
@@ -50,10 +50,10 @@ fn the_table_says_of_every_request_what_it_touches_and_what_that_needs() {
 }
 
 #[test]
-fn administration_is_what_clients_and_brokers_never_ask_for() {
+fn admin_requests_are_those_that_clients_and_brokers_never_send() {
     use RequestCode as Code;
     for code in [Code::UpdateBrokerConfig, Code::DeleteTopicInBroker, Code::AuthListUser, Code::PutKvConfig] {
-        assert!(is_administration(code), "{code}");
+        assert!(is_admin_request(code), "{code}");
     }
     for code in [
         Code::SendMessageV2,
@@ -66,6 +66,6 @@ fn administration_is_what_clients_and_brokers_never_ask_for() {
         Code::GetMaxOffset,
         Code::GetRouteInfoByTopic,
     ] {
-        assert!(!is_administration(code), "{code}");
+        assert!(!is_admin_request(code), "{code}");
     }
 }

@@ -11,22 +11,22 @@ use protocol::topic;
 use crate::action::{Action, Actions};
 use crate::error::AuthError;
 use crate::hosts::HostRange;
-use crate::requested::Requested;
 use crate::resource::{Resource, ResourceType};
+use crate::resource_access::ResourceAccess;
 
 /// How many resources of a request a refusal examines, from the first refused one.
 const EXAMINED_MAX: usize = 8;
 
 /// The decision of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Decision {
+pub enum PolicyDecision {
     /// Yes.
     Allow,
     /// No.
     Deny,
 }
 
-impl Decision {
+impl PolicyDecision {
     fn name(self) -> &'static str {
         if self == Self::Allow { "Allow" } else { "Deny" }
     }
@@ -67,21 +67,21 @@ pub struct PolicyEntry {
     /// The hosts of the clients; empty for all.
     pub hosts: Vec<HostRange>,
     /// The decision.
-    pub decision: Decision,
+    pub decision: PolicyDecision,
 }
 
 impl PolicyEntry {
-    fn matches(&self, requested: &Requested<'_>, host: IpAddr) -> bool {
-        self.resource.has(requested.kind, &requested.name)
-            && self.actions.iter().copied().collect::<Actions>().match_any_of(requested.actions)
-            && (self.hosts.is_empty() || self.hosts.iter().any(|range| range.has(host)))
+    fn matches(&self, access: &ResourceAccess<'_>, host: IpAddr) -> bool {
+        self.resource.matches(access.kind, &access.name)
+            && self.actions.iter().copied().collect::<Actions>().matches_any(access.actions)
+            && (self.hosts.is_empty() || self.hosts.iter().any(|range| range.contains(host)))
     }
 
-    fn read(info: &PolicyEntryInfo) -> Result<Self, AuthError> {
+    fn from_info(info: &PolicyEntryInfo) -> Result<Self, AuthError> {
         let resource = info.resource.as_deref().and_then(Resource::parse);
         let actions: Vec<Action> = info.actions.iter().filter_map(|name| Action::from_name(name)).collect();
         let decision = info.decision.as_deref().unwrap_or_default();
-        let decision = [Decision::Allow, Decision::Deny]
+        let decision = [PolicyDecision::Allow, PolicyDecision::Deny]
             .into_iter()
             .find(|one| one.name().eq_ignore_ascii_case(decision));
         let resource = resource.ok_or(AuthError::Illegal("The resource is null."))?;
@@ -126,11 +126,11 @@ pub struct Acl {
 
 impl Acl {
     /// Parses an administrator's input.
-    pub fn read(info: &AclInfo) -> Result<Self, AuthError> {
+    pub fn from_info(info: &AclInfo) -> Result<Self, AuthError> {
         let mut acl = Self::default();
         // RocketMQ drops a policy without entries before it checks whether anything is left.
         for policy in info.policies.iter().filter(|policy| !policy.entries.is_empty()) {
-            let entries = policy.entries.iter().map(PolicyEntry::read).collect::<Result<_, _>>()?;
+            let entries = policy.entries.iter().map(PolicyEntry::from_info).collect::<Result<_, _>>()?;
             let kind = PolicyType::from_name(policy.policy_type.as_deref());
             acl.policies.push(Policy { kind, entries });
         }
@@ -150,8 +150,8 @@ impl Acl {
     }
 
     /// Adds the entries of another one; they replace those of the same resource.
-    pub fn update(&mut self, news: Self) {
-        for policy in news.policies {
+    pub fn update(&mut self, changes: Self) {
+        for policy in changes.policies {
             let Some(old) = self.policies.iter_mut().find(|old| old.kind == policy.kind) else {
                 self.policies.push(policy);
                 continue;
@@ -184,56 +184,65 @@ impl Acl {
     }
 
     /// Lets a user pass if all these resources are allowed, or returns why not.
-    pub fn check(&self, user: &str, wanted: &[Requested<'_>], ip: IpAddr) -> Result<(), AuthError> {
-        self.check_with(|_| Decision::Deny, user, wanted, ip)
+    pub fn check(&self, user: &str, accesses: &[ResourceAccess<'_>], ip: IpAddr) -> Result<(), AuthError> {
+        self.check_with(|_| PolicyDecision::Deny, user, accesses, ip)
     }
 
     /// Lets a user pass unless an entry denies one of these resources. The brokers' own topics need an entry that allows them, because
     /// they hold the waiting messages of all topics.
-    pub fn check_denials(&self, user: &str, wanted: &[Requested<'_>], ip: IpAddr) -> Result<(), AuthError> {
-        let unmatched = |one: &Requested<'_>| {
-            let is_internal = one.kind == ResourceType::Topic && topic::is_internal(&one.name);
-            if is_internal { Decision::Deny } else { Decision::Allow }
+    pub fn check_denials(
+        &self,
+        user: &str,
+        accesses: &[ResourceAccess<'_>],
+        ip: IpAddr,
+    ) -> Result<(), AuthError> {
+        let unmatched = |access: &ResourceAccess<'_>| {
+            let is_internal = access.kind == ResourceType::Topic && topic::is_internal(&access.name);
+            if is_internal { PolicyDecision::Deny } else { PolicyDecision::Allow }
         };
-        self.check_with(unmatched, user, wanted, ip)
+        self.check_with(unmatched, user, accesses, ip)
     }
 
     /// Whether any entry denies something.
     pub fn has_denials(&self) -> bool {
-        self.policies.iter().flat_map(|policy| &policy.entries).any(|entry| entry.decision == Decision::Deny)
+        self.policies
+            .iter()
+            .flat_map(|policy| &policy.entries)
+            .any(|entry| entry.decision == PolicyDecision::Deny)
     }
 
     /// `unmatched` is the decision about a resource that no entry matches.
     fn check_with(
         &self,
-        unmatched: fn(&Requested<'_>) -> Decision,
+        unmatched: fn(&ResourceAccess<'_>) -> PolicyDecision,
         user: &str,
-        wanted: &[Requested<'_>],
+        accesses: &[ResourceAccess<'_>],
         ip: IpAddr,
     ) -> Result<(), AuthError> {
-        let is_refused =
-            |one: &Requested<'_>| self.decide(one, ip).unwrap_or_else(|| unmatched(one)) == Decision::Deny;
-        let Some(first) = wanted.iter().position(is_refused) else { return Ok(()) };
-        let resource_of = |one: &Requested<'_>| format!("{}:{}", one.kind.name(), one.name);
-        let refused = wanted[first..].iter().take(EXAMINED_MAX).filter(|one| is_refused(one));
+        let is_refused = |access: &ResourceAccess<'_>| {
+            self.decide(access, ip).unwrap_or_else(|| unmatched(access)) == PolicyDecision::Deny
+        };
+        let Some(first) = accesses.iter().position(is_refused) else { return Ok(()) };
+        let resource_of = |access: &ResourceAccess<'_>| format!("{}:{}", access.kind.name(), access.name);
+        let refused = accesses[first..].iter().take(EXAMINED_MAX).filter(|access| is_refused(access));
         let missing = refused
-            .filter_map(|one| Some((resource_of(one), one.actions.first()?.name().to_owned())))
+            .filter_map(|access| Some((resource_of(access), access.actions.first()?.name().to_owned())))
             .collect();
         let subject = format!("User:{user}");
-        let resource = resource_of(&wanted[first]);
-        Err(match self.decide(&wanted[first], ip) {
+        let resource = resource_of(&accesses[first]);
+        Err(match self.decide(&accesses[first], ip) {
             Some(_) => AuthError::Denied { subject, resource, ip, missing },
             None => AuthError::NoPolicy { subject, resource, ip, missing },
         })
     }
 
     /// The decision of the policies; `None` when no entry matches.
-    pub fn decide(&self, requested: &Requested<'_>, host: IpAddr) -> Option<Decision> {
+    pub fn decide(&self, access: &ResourceAccess<'_>, host: IpAddr) -> Option<PolicyDecision> {
         [PolicyType::Custom, PolicyType::Default].into_iter().find_map(|kind| {
-            let matching = self.entries(kind).filter(|entry| entry.matches(requested, host));
+            let matching = self.entries(kind).filter(|entry| entry.matches(access, host));
             // Of two entries for the same resource, the one that denies decides.
-            let deciding =
-                matching.max_by_key(|entry| (entry.resource.specificity(), entry.decision == Decision::Deny));
+            let deciding = matching
+                .max_by_key(|entry| (entry.resource.specificity(), entry.decision == PolicyDecision::Deny));
             deciding.map(|entry| entry.decision)
         })
     }
@@ -261,24 +270,24 @@ mod tests {
             policy_type: Some((*kind).to_owned()),
             entries: entries.iter().map(entry).collect(),
         };
-        Acl::read(&AclInfo { policies: policies.iter().map(policy).collect(), subject: None }).unwrap()
+        Acl::from_info(&AclInfo { policies: policies.iter().map(policy).collect(), subject: None }).unwrap()
     }
 
-    fn decide(acl: &Acl, topic: &str, action: Action) -> Option<Decision> {
-        let requested = Requested {
+    fn decide(acl: &Acl, topic: &str, action: Action) -> Option<PolicyDecision> {
+        let access = ResourceAccess {
             kind: ResourceType::Topic,
             name: Cow::Borrowed(topic),
-            actions: Actions::of(&[action]),
+            actions: Actions::from_slice(&[action]),
         };
-        acl.decide(&requested, "10.0.0.1".parse().unwrap())
+        acl.decide(&access, "10.0.0.1".parse().unwrap())
     }
 
     /// `interop` compares random policies with a broker of RocketMQ 5.5.0 (row "acl").
     #[test]
     fn policies_decide_as_rocketmqs_do() {
         use Action::{Pub, Sub};
-        use Decision::{Allow, Deny};
-        let custom: &[(&[&str], &str, Action, Option<Decision>)] = &[
+        use PolicyDecision::{Allow, Deny};
+        let custom: &[(&[&str], &str, Action, Option<PolicyDecision>)] = &[
             (&["Topic:a Pub Allow"], "a", Pub, Some(Allow)),
             (&["Topic:a Pub Allow"], "a", Sub, None),
             (&["Topic:a Pub Allow"], "ab", Pub, None),
@@ -303,7 +312,8 @@ mod tests {
         let narrowest_first = ["Topic:abc", "Topic:abc*", "Topic:a*", "Topic:*", "*"];
         for (at, narrow) in narrowest_first.iter().enumerate() {
             for wide in &narrowest_first[at + 1..] {
-                for (decision, opposite) in [(Decision::Allow, "Deny"), (Decision::Deny, "Allow")] {
+                for (decision, opposite) in [(PolicyDecision::Allow, "Deny"), (PolicyDecision::Deny, "Allow")]
+                {
                     let narrow = format!("{narrow} Pub {}", decision.name());
                     let wide = format!("{wide} Pub {opposite}");
                     for entries in [[&*narrow, &*wide], [&*wide, &*narrow]] {
@@ -318,13 +328,13 @@ mod tests {
     #[test]
     fn defaults_count_when_nothing_else_matches() {
         let acl = acl(&[("Default", &["Topic:* Sub Allow"]), ("Custom", &["Topic:a Sub Deny"])]);
-        assert_eq!(decide(&acl, "a", Action::Sub), Some(Decision::Deny));
-        assert_eq!(decide(&acl, "b", Action::Sub), Some(Decision::Allow));
+        assert_eq!(decide(&acl, "a", Action::Sub), Some(PolicyDecision::Deny));
+        assert_eq!(decide(&acl, "b", Action::Sub), Some(PolicyDecision::Allow));
         assert_eq!(decide(&acl, "b", Action::Pub), None);
     }
 
     #[test]
-    fn an_update_replaces_what_was_said_of_the_same_resource() {
+    fn an_update_replaces_the_entry_of_the_same_resource() {
         let mut one = acl(&[("Custom", &["Topic:a Pub Allow", "Topic:b Pub Allow"])]);
         one.update(acl(&[
             ("Custom", &["Topic:a Sub Deny", "Topic:c Sub Allow"]),
@@ -340,27 +350,27 @@ mod tests {
         one.remove(PolicyType::Default, &Resource::parse("*").unwrap());
         one.remove(PolicyType::Custom, &Resource::parse("Topic:b").unwrap());
         assert_eq!(one, acl(&[("Custom", &["Topic:a Sub Deny", "Topic:c Sub Allow"])]));
-        assert_eq!(Acl::read(&one.info("u")), Ok(one));
+        assert_eq!(Acl::from_info(&one.info("u")), Ok(one));
     }
 
     #[test]
-    fn what_says_nothing_or_nonsense_is_refused() {
+    fn empty_or_invalid_policies_are_refused() {
         let entry = |resource: &str, action: &str, host: Option<&str>, decision: &str| PolicyEntryInfo {
             resource: Some(resource.to_owned()),
             actions: vec![action.to_owned()],
             source_ips: host.map(|host| vec![host.to_owned()]),
             decision: Some(decision.to_owned()),
         };
-        for wrong in [
+        for invalid in [
             entry("Queue:a", "Pub", None, "Allow"),
             entry("Topic:a", "Fly", None, "Allow"),
             entry("Topic:a", "Any", None, "Allow"),
             entry("Topic:a", "Pub", Some("here"), "Allow"),
             entry("Topic:a", "Pub", None, "Maybe"),
         ] {
-            let policies = vec![PolicyInfo { policy_type: None, entries: vec![wrong] }];
-            assert!(Acl::read(&AclInfo { policies, subject: None }).is_err());
+            let policies = vec![PolicyInfo { policy_type: None, entries: vec![invalid] }];
+            assert!(Acl::from_info(&AclInfo { policies, subject: None }).is_err());
         }
-        assert!(Acl::read(&AclInfo::default()).is_err());
+        assert!(Acl::from_info(&AclInfo::default()).is_err());
     }
 }

@@ -103,7 +103,7 @@ impl Resource {
     }
 
     /// Whether this resource covers the one with this name.
-    pub fn has(&self, kind: ResourceType, name: &str) -> bool {
+    pub fn matches(&self, kind: ResourceType, name: &str) -> bool {
         if self.kind == ResourceType::Any {
             return true;
         }
@@ -146,11 +146,15 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_stands_for_all_that_begin_with_it() {
+    fn a_prefix_matches_all_names_that_start_with_it() {
         let resource = Resource::parse("Topic:order-*").unwrap();
-        assert!(resource.has(ResourceType::Topic, "order-1") && resource.has(ResourceType::Topic, "order-"));
         assert!(
-            !resource.has(ResourceType::Topic, "orders") && !resource.has(ResourceType::Group, "order-1")
+            resource.matches(ResourceType::Topic, "order-1")
+                && resource.matches(ResourceType::Topic, "order-")
+        );
+        assert!(
+            !resource.matches(ResourceType::Topic, "orders")
+                && !resource.matches(ResourceType::Group, "order-1")
         );
     }
 }

@@ -61,23 +61,23 @@ pub enum Proof<'a> {
 impl SigningKey {
     /// The key for this secret.
     pub fn new(secret: &str) -> Self {
-        Self::of_bytes(secret.as_bytes())
+        Self::from_bytes(secret.as_bytes())
     }
 
-    pub(crate) fn of_bytes(secret: &[u8]) -> Self {
+    pub(crate) fn from_bytes(secret: &[u8]) -> Self {
         Self(Hmac::new_from_slice(secret).expect("HMAC takes keys of any length"))
     }
 
     /// Whether the request has the signature that this key gives it.
-    pub fn has_signed(&self, request: &RemotingCommand) -> bool {
+    pub fn verify_request(&self, request: &RemotingCommand) -> bool {
         let Some(signature) = request.ext_fields.get_bytes(SIGNATURE) else { return false };
-        self.is_mac(signature, self.mac_of(request))
+        self.verify_base64(signature, self.request_mac(request))
     }
 
     /// Whether this key has made the signature in this proof.
-    pub fn has_made(&self, proof: Proof<'_>) -> bool {
+    pub fn verify(&self, proof: Proof<'_>) -> bool {
         match proof {
-            Proof::Request(request) => self.has_signed(request),
+            Proof::Request(request) => self.verify_request(request),
             Proof::Mac { text, mac } => self.0.clone().chain_update(text).verify_slice(mac).is_ok(),
         }
     }
@@ -98,12 +98,12 @@ impl SigningKey {
     }
 
     /// The comparison takes as long for a wrong signature as for the right one.
-    fn is_mac(&self, signature: &[u8], mac: Hmac<Sha1>) -> bool {
+    fn verify_base64(&self, signature: &[u8], mac: Hmac<Sha1>) -> bool {
         signature.len() == SIGNATURE_LEN
             && BASE64.decode(signature).is_ok_and(|claimed| mac.verify_slice(&claimed).is_ok())
     }
 
-    fn mac_of(&self, request: &RemotingCommand) -> Hmac<Sha1> {
+    fn request_mac(&self, request: &RemotingCommand) -> Hmac<Sha1> {
         let is_signed = |name: &[u8]| {
             name != SIGNATURE.as_bytes() && !(name == UNIQUE_KEY_QUERY && request.version <= VERSION_4_9_3)
         };
@@ -152,7 +152,7 @@ impl Credentials {
         if let Some(token) = &self.security_token {
             request.ext_fields.insert(SECURITY_TOKEN, token);
         }
-        let signature = BASE64.encode(&self.key.mac_of(request).finalize().into_bytes());
+        let signature = BASE64.encode(&self.key.request_mac(request).finalize().into_bytes());
         request.ext_fields.insert(SIGNATURE, &signature);
     }
 }
@@ -186,18 +186,18 @@ mod tests {
     }
 
     #[test]
-    fn whatever_changes_breaks_the_signature() {
+    fn any_change_invalidates_the_signature() {
         let (credentials, other) = (Credentials::new("u", "secret"), SigningKey::new("secreT"));
         let mut signed = request();
         credentials.sign(&mut signed);
-        assert!(credentials.key.has_signed(&signed) && !other.has_signed(&signed));
+        assert!(credentials.key.verify_request(&signed) && !other.verify_request(&signed));
         for (name, value) in
             [("b", "Other"), ("AccessKey", "v"), ("new", "x"), (SIGNATURE, ""), (SIGNATURE, "é")]
         {
-            assert!(!credentials.key.has_signed(&signed.clone().with_ext(name, value)), "{name}={value}");
+            assert!(!credentials.key.verify_request(&signed.clone().with_ext(name, value)), "{name}={value}");
         }
-        assert!(!credentials.key.has_signed(&signed.clone().with_body("hellO")));
-        assert!(!credentials.key.has_signed(&request()));
+        assert!(!credentials.key.verify_request(&signed.clone().with_body("hellO")));
+        assert!(!credentials.key.verify_request(&request()));
     }
 
     #[test]
@@ -206,9 +206,9 @@ mod tests {
         let mut old = request();
         old.version = VERSION_4_9_3;
         credentials.sign(&mut old);
-        assert!(credentials.key.has_signed(&old.clone().with_ext("_UNIQUE_KEY_QUERY", "true")));
+        assert!(credentials.key.verify_request(&old.clone().with_ext("_UNIQUE_KEY_QUERY", "true")));
         old.version = VERSION_4_9_3 + 1;
-        assert!(!credentials.key.has_signed(&old.with_ext("_UNIQUE_KEY_QUERY", "true")));
+        assert!(!credentials.key.verify_request(&old.with_ext("_UNIQUE_KEY_QUERY", "true")));
     }
 
     #[test]

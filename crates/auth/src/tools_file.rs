@@ -2,14 +2,14 @@
 
 use crate::error::AuthError;
 use crate::signature::Credentials;
-use crate::yaml::Node;
+use crate::yaml::YamlNode;
 
 impl Credentials {
     /// Parses `accessKey` and `secretKey`; `None` when one of them is missing.
     pub fn from_tools_file(file: impl AsRef<[u8]>) -> Result<Option<Self>, AuthError> {
-        let node = Node::parse(file.as_ref())?;
-        let value = |wanted: &str| {
-            let member = node.members()?.iter().find(|(name, _)| name == wanted);
+        let node = YamlNode::parse(file.as_ref())?;
+        let value = |key: &str| {
+            let member = node.members()?.iter().find(|(name, _)| name == key);
             member.map_or(Ok(None), |(_, node)| node.text())
         };
         let (name, secret) = (value("accessKey")?, value("secretKey")?);

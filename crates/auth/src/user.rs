@@ -71,7 +71,7 @@ impl User {
     }
 
     /// The super user that a value of `innerClientAuthenticationCredentials` names. Its former password is the `otherSecretKey`.
-    pub fn of_brokers(credentials: &str) -> Option<Self> {
+    pub fn from_inner_credentials(credentials: &str) -> Option<Self> {
         let signing = SessionCredentials::from_json(credentials.as_bytes()).ok()?;
         let info = UserInfo {
             username: signing.access_key,
@@ -116,7 +116,7 @@ impl User {
     }
 
     /// This user with a record of whether an operator has replaced its expiring password, and not a resource file.
-    pub fn replaced_by_hand(self, is_by_hand: bool) -> Result<Self, AuthError> {
+    pub fn with_replaced_by_hand(self, is_by_hand: bool) -> Result<Self, AuthError> {
         Self::create(UserInfo { is_replaced_by_hand: is_by_hand.then_some(true), ..self.info })
     }
 
@@ -174,7 +174,7 @@ impl User {
         self.check_enabled()?;
         self.keys
             .iter()
-            .find(|(_, key)| key.has_made(proof))
+            .find(|(_, key)| key.verify(proof))
             .map(|(id, _)| *id)
             .ok_or(AuthError::SignatureWrong)
     }
@@ -239,18 +239,18 @@ mod tests {
         assert_eq!(expiry(expiring.updated(&info("", Some("Super"), None))), Some(100));
         assert_eq!(expiry(expiring.updated(&info("third", None, None))), None);
         assert_eq!(expiry(expiring.with_added_password(&old, Some(200))), Some(200));
-        let kept = expiring.with_added_password(&new, None).unwrap();
-        assert_eq!(accepted(&kept), ["old", "new"]);
-        assert_eq!(expiry(kept.with_added_password(&new, Some(200))), None);
+        let retained = expiring.with_added_password(&new, None).unwrap();
+        assert_eq!(accepted(&retained), ["old", "new"]);
+        assert_eq!(expiry(retained.with_added_password(&new, Some(200))), None);
     }
 
     #[test]
     fn the_brokers_user_accepts_the_other_secret_key_unless_that_is_blank() {
-        let of = |more: &str| {
-            User::of_brokers(&format!(r#"{{"accessKey":"b","secretKey":"new"{more}}}"#)).unwrap()
+        let user_with = |more: &str| {
+            User::from_inner_credentials(&format!(r#"{{"accessKey":"b","secretKey":"new"{more}}}"#)).unwrap()
         };
-        assert_eq!(accepted(&of(r#","otherSecretKey":"old""#)), ["old", "new"]);
-        assert_eq!(of(r#","otherSecretKey":"""#).info(), of("").info());
+        assert_eq!(accepted(&user_with(r#","otherSecretKey":"old""#)), ["old", "new"]);
+        assert_eq!(user_with(r#","otherSecretKey":"""#).info(), user_with("").info());
     }
 
     #[test]

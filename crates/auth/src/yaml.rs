@@ -15,39 +15,39 @@ const TEXT_BYTES_MAX: usize = 4 << 20;
 const DEPTH_MAX: usize = 8;
 /// The parser refuses control characters, which passwords and comments in other code pages have. While it reads, they are moved by
 /// this distance, into a plane for private use.
-const MASK: u32 = 0xF_0000;
+const MASK_OFFSET: u32 = 0xF_0000;
 
 /// A value and the line where it begins, or where its name is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Node {
+pub(crate) struct YamlNode {
     pub(crate) line: usize,
-    pub(crate) value: Value,
+    pub(crate) value: YamlValue,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Value {
-    Nothing,
+pub(crate) enum YamlValue {
+    Null,
     Text(String),
     /// A text with bytes that are not UTF-8. It is an error only where it is read.
     Undecodable,
-    List(Vec<Node>),
-    Map(Vec<(String, Node)>),
+    List(Vec<YamlNode>),
+    Map(Vec<(String, YamlNode)>),
 }
 
-impl Node {
-    /// Parses a whole file; an empty one is `Nothing`. Its comments may be in any code page.
+impl YamlNode {
+    /// Parses a whole file; an empty one is `Null`. Its comments may be in any code page.
     pub(crate) fn parse(file: &[u8]) -> Result<Self, AuthError> {
         let (text, _, has_undecodable) = UTF_8.decode(file);
         if text.len() > TEXT_BYTES_MAX {
-            return Err(fault(1, format!("{} bytes, at most {TEXT_BYTES_MAX} are read", text.len())));
+            return Err(error_at(1, format!("{} bytes, at most {TEXT_BYTES_MAX} are read", text.len())));
         }
         // The parser would take this character for the end of the file.
         if let Some(at) = text.lines().position(|line| line.contains('\0')) {
-            return Err(fault(at + 1, "this line has a NUL character: save the file as UTF-8"));
+            return Err(error_at(at + 1, "this line has a NUL character: save the file as UTF-8"));
         }
         let text = String::from_iter(text.chars().map(masked));
-        let mut reader = Reader { parser: Parser::new_from_str(&text), line: 1, has_undecodable };
-        let mut document = Self { line: 1, value: Value::Nothing };
+        let mut reader = YamlReader { parser: Parser::new_from_str(&text), line: 1, has_undecodable };
+        let mut document = Self { line: 1, value: YamlValue::Null };
         loop {
             let node = match reader.next()? {
                 Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. } => {
@@ -56,107 +56,109 @@ impl Node {
                 Event::StreamEnd { .. } => return Ok(document),
                 event => reader.node(event, 0)?,
             };
-            if document.value == Value::Nothing {
+            if document.value == YamlValue::Null {
                 document = node;
-            } else if node.value != Value::Nothing {
+            } else if node.value != YamlValue::Null {
                 return Err(
-                    node.fault("a second YAML document begins here: join it with the first, or remove it")
+                    node.error("a second YAML document begins here: join it with the first, or remove it")
                 );
             }
         }
     }
 
     /// An error at this line.
-    pub(crate) fn fault(&self, reason: impl Into<String>) -> AuthError {
-        fault(self.line, reason)
+    pub(crate) fn error(&self, reason: impl Into<String>) -> AuthError {
+        error_at(self.line, reason)
     }
 
     /// The members; none where the value is missing.
     pub(crate) fn members(&self) -> Result<&[(String, Self)], AuthError> {
         match &self.value {
-            Value::Nothing => Ok(&[]),
-            Value::Map(members) => Ok(members),
-            _ => Err(self.fault("names with values are expected here")),
+            YamlValue::Null => Ok(&[]),
+            YamlValue::Map(members) => Ok(members),
+            _ => Err(self.error("names with values are expected here")),
         }
     }
 
     /// The elements; none where the value is missing.
     pub(crate) fn elements(&self) -> Result<&[Self], AuthError> {
         match &self.value {
-            Value::Nothing => Ok(&[]),
-            Value::List(elements) => Ok(elements),
-            _ => Err(self.fault("a list is expected here")),
+            YamlValue::Null => Ok(&[]),
+            YamlValue::List(elements) => Ok(elements),
+            _ => Err(self.error("a list is expected here")),
         }
     }
 
     /// The text, if there is one.
     pub(crate) fn text(&self) -> Result<Option<&str>, AuthError> {
         match &self.value {
-            Value::Nothing => Ok(None),
-            Value::Text(text) => Ok(Some(text)),
-            Value::Undecodable => Err(self.fault("this value is not UTF-8: save the file as UTF-8")),
-            _ => Err(self.fault("a text is expected here")),
+            YamlValue::Null => Ok(None),
+            YamlValue::Text(text) => Ok(Some(text)),
+            YamlValue::Undecodable => Err(self.error("this value is not UTF-8: save the file as UTF-8")),
+            _ => Err(self.error("a text is expected here")),
         }
     }
 }
 
-fn fault(line: usize, reason: impl Into<String>) -> AuthError {
+fn error_at(line: usize, reason: impl Into<String>) -> AuthError {
     AuthError::File { line, reason: reason.into() }
 }
 
-fn is_unprintable(sign: char) -> bool {
-    (sign.is_control() && !"\t\n\r".contains(sign)) || matches!(sign, '\u{fffe}' | '\u{ffff}')
+fn is_unprintable(character: char) -> bool {
+    (character.is_control() && !"\t\n\r".contains(character)) || matches!(character, '\u{fffe}' | '\u{ffff}')
 }
 
-fn masked(sign: char) -> char {
-    char::from_u32(u32::from(sign) + MASK).filter(|_| is_unprintable(sign)).unwrap_or(sign)
+fn masked(character: char) -> char {
+    char::from_u32(u32::from(character) + MASK_OFFSET)
+        .filter(|_| is_unprintable(character))
+        .unwrap_or(character)
 }
 
-fn unmasked(sign: char) -> char {
-    let original = u32::from(sign).checked_sub(MASK).and_then(char::from_u32);
-    original.filter(|original| is_unprintable(*original)).unwrap_or(sign)
+fn unmasked(character: char) -> char {
+    let original = u32::from(character).checked_sub(MASK_OFFSET).and_then(char::from_u32);
+    original.filter(|original| is_unprintable(*original)).unwrap_or(character)
 }
 
-struct Reader<'a> {
+struct YamlReader<'a> {
     parser: Parser<'a, StrInput<'a>>,
     line: usize,
     has_undecodable: bool,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> YamlReader<'a> {
     fn next(&mut self) -> Result<Event<'a>, AuthError> {
         match self.parser.next_event() {
             Some(Ok((event, Span { start, .. }))) => {
                 self.line = start.line();
                 Ok(event)
             }
-            Some(Err(error)) => Err(fault(error.marker().line(), error.info())),
-            None => Err(fault(self.line, "the file ends too early")),
+            Some(Err(error)) => Err(error_at(error.marker().line(), error.info())),
+            None => Err(error_at(self.line, "the file ends too early")),
         }
     }
 
-    fn node(&mut self, event: Event<'a>, depth: usize) -> Result<Node, AuthError> {
+    fn node(&mut self, event: Event<'a>, depth: usize) -> Result<YamlNode, AuthError> {
         let line = self.line;
         if depth > DEPTH_MAX {
-            return Err(fault(line, format!("this is nested more than {DEPTH_MAX} levels deep")));
+            return Err(error_at(line, format!("this is nested more than {DEPTH_MAX} levels deep")));
         }
         let value = match event {
             Event::Scalar { value: text, style: ScalarStyle::Plain { .. }, .. }
                 if ["", "~", "null"].contains(&&*text) =>
             {
-                Value::Nothing
+                YamlValue::Null
             }
             Event::Scalar { value: text, .. }
                 if self.has_undecodable && text.contains(char::REPLACEMENT_CHARACTER) =>
             {
-                Value::Undecodable
+                YamlValue::Undecodable
             }
-            Event::Scalar { value: text, .. } => Value::Text(text.chars().map(unmasked).collect()),
+            Event::Scalar { value: text, .. } => YamlValue::Text(text.chars().map(unmasked).collect()),
             Event::SequenceStart { .. } => {
                 let mut elements = Vec::new();
                 loop {
                     match self.next()? {
-                        Event::SequenceEnd { .. } => break Value::List(elements),
+                        Event::SequenceEnd { .. } => break YamlValue::List(elements),
                         event => elements.push(self.node(event, depth + 1)?),
                     }
                 }
@@ -165,21 +167,21 @@ impl<'a> Reader<'a> {
                 let (mut members, mut names) = (Vec::new(), BTreeSet::new());
                 loop {
                     let name = match self.next()? {
-                        Event::MappingEnd { .. } => break Value::Map(members),
+                        Event::MappingEnd { .. } => break YamlValue::Map(members),
                         Event::Scalar { value: name, .. } => String::from_iter(name.chars().map(unmasked)),
-                        _ => return Err(fault(self.line, "a name is expected here")),
+                        _ => return Err(error_at(self.line, "a name is expected here")),
                     };
                     if !names.insert(name.clone()) {
-                        return Err(fault(self.line, format!("{name} is written twice")));
+                        return Err(error_at(self.line, format!("{name} is written twice")));
                     }
                     let line = self.line;
                     let event = self.next()?;
-                    members.push((name, Node { line, ..self.node(event, depth + 1)? }));
+                    members.push((name, YamlNode { line, ..self.node(event, depth + 1)? }));
                 }
             }
-            _ => return Err(fault(line, "YAML anchors and aliases are not supported")),
+            _ => return Err(error_at(line, "YAML anchors and aliases are not supported")),
         };
-        Ok(Node { line, value })
+        Ok(YamlNode { line, value })
     }
 }
 
@@ -198,33 +200,33 @@ mod tests {
             ("[[[[[[[[[[[1]]]]]]]]]]]", 1),
             ("a: 1\n---\nb: 2\n", 3),
         ] {
-            let Err(AuthError::File { line: found, .. }) = Node::parse(text.as_bytes()) else {
+            let Err(AuthError::File { line: actual, .. }) = YamlNode::parse(text.as_bytes()) else {
                 panic!("{text}")
             };
-            assert_eq!(found, line, "{text}");
+            assert_eq!(actual, line, "{text}");
         }
     }
 
     #[test]
     fn a_value_is_the_text_that_was_written_or_an_error() {
-        let node = Node::parse(b"# \xc3\xfb\r\na: 012345678 # \xe4\r\nb: p\xe4ss\r\n").unwrap();
+        let node = YamlNode::parse(b"# \xc3\xfb\r\na: 012345678 # \xe4\r\nb: p\xe4ss\r\n").unwrap();
         let members = node.members().unwrap();
         assert_eq!(members[0].1.text().unwrap(), Some("012345678"));
         let error = members[1].1.text().unwrap_err().to_string();
         assert!(error.contains("line 3: this value is not UTF-8"), "{error}");
-        assert_eq!(Node::parse("\u{fffd}".as_bytes()).unwrap().text().unwrap(), Some("\u{fffd}"));
+        assert_eq!(YamlNode::parse("\u{fffd}".as_bytes()).unwrap().text().unwrap(), Some("\u{fffd}"));
     }
 
     #[test]
     fn comments_and_values_may_have_control_characters() {
-        let node = Node::parse(b"# \x1b \xc2\x90\na: p\x01\x7f\n").unwrap();
+        let node = YamlNode::parse(b"# \x1b \xc2\x90\na: p\x01\x7f\n").unwrap();
         assert_eq!(node.members().unwrap()[0].1.text().unwrap(), Some("p\x01\x7f"));
     }
 
     #[test]
-    fn what_is_left_open_is_nothing() {
-        assert_eq!(Node::parse(b"# only a comment\n").unwrap().members().unwrap(), []);
-        let node = Node::parse(b"---\n---\na:\nb: ''\nc: ~\n---\n# the end\n").unwrap();
+    fn missing_values_are_null() {
+        assert_eq!(YamlNode::parse(b"# only a comment\n").unwrap().members().unwrap(), []);
+        let node = YamlNode::parse(b"---\n---\na:\nb: ''\nc: ~\n---\n# the end\n").unwrap();
         let texts: Vec<_> = node.members().unwrap().iter().map(|(_, node)| node.text().unwrap()).collect();
         assert_eq!(texts, [None, Some(""), None]);
     }

@@ -10,53 +10,57 @@ use futures_util::future::BoxFuture;
 use protocol::body::HARuntimeInfo;
 use runtime::Runtime;
 use runtime::watch;
-use store::{Admission, ConsumeQueue, PutResult};
+use store::{AdmissionClass, ConsumeQueue, PutResult};
 use tokio::sync::oneshot;
 
 use super::error::{LogError, OperationError, UnknownCause};
 use super::group_version::GroupVersion;
 use super::leadership::Leadership;
 use super::local::SlaveRole;
-use super::raft::{Inside, RaftReplica, TransferGuard};
-use crate::state::{Change, Stamp};
+use super::raft::{RaftReplica, RequestGuard, TransferGuard};
+use crate::state::{Change, ChangeStamp};
 
 /// How long a change may take: clients give up after 3 s, tools after 5 s.
-const CHANGED_WITHIN: Duration = Duration::from_millis(4_500);
+const CHANGE_TIMEOUT: Duration = Duration::from_millis(4_500);
 
 /// How long a fence may take: clients give up after 3 s.
-pub const FENCED_WITHIN: Duration = Duration::from_millis(2_500);
+pub const FENCE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Receives the outcome of an append, once. Called on a thread of the log, so it must not block.
-pub trait Appended: store::OnPut {
+pub trait AppendCallback: store::OnPut {
     /// Takes the outcome.
-    fn appended(self: Box<Self>, outcome: Result<PutResult, LogError>);
+    fn complete(self: Box<Self>, outcome: Result<PutResult, LogError>);
 
     /// Called instead when the outcome takes too long. Returns the receiver of the late outcome, if there is one.
-    fn overdue(self: Box<Self>, cause: UnknownCause) -> Option<OnAppended>;
+    fn on_timeout(self: Box<Self>, cause: UnknownCause) -> Option<OnAppended>;
 }
 
 /// The receiver of an append's outcome.
-pub type OnAppended = Box<dyn Appended>;
+pub type OnAppended = Box<dyn AppendCallback>;
 
 /// A closure that receives the outcome; the store can call it directly. When that is [`LogError::Unknown`], it may return the receiver
 /// of the late outcome.
-struct OutcomeClosure<F>(F);
+struct FnAppendCallback<F>(F);
 
-impl<F: FnOnce(Result<PutResult, LogError>) -> Option<OnAppended> + Send> Appended for OutcomeClosure<F> {
-    fn appended(self: Box<Self>, outcome: Result<PutResult, LogError>) {
+impl<F: FnOnce(Result<PutResult, LogError>) -> Option<OnAppended> + Send> AppendCallback
+    for FnAppendCallback<F>
+{
+    fn complete(self: Box<Self>, outcome: Result<PutResult, LogError>) {
         if let Some(late) = (self.0)(outcome) {
-            late.appended(Err(LogError::Unknown(UnknownCause::Interrupted)));
+            late.complete(Err(LogError::Unknown(UnknownCause::Interrupted)));
         }
     }
 
-    fn overdue(self: Box<Self>, cause: UnknownCause) -> Option<OnAppended> {
+    fn on_timeout(self: Box<Self>, cause: UnknownCause) -> Option<OnAppended> {
         (self.0)(Err(LogError::Unknown(cause)))
     }
 }
 
-impl<F: FnOnce(Result<PutResult, LogError>) -> Option<OnAppended> + Send> store::OnPut for OutcomeClosure<F> {
-    fn done(self: Box<Self>, outcome: Result<PutResult, store::StoreError>) {
-        self.appended(outcome.map_err(LogError::from));
+impl<F: FnOnce(Result<PutResult, LogError>) -> Option<OnAppended> + Send> store::OnPut
+    for FnAppendCallback<F>
+{
+    fn on_complete(self: Box<Self>, outcome: Result<PutResult, store::StoreError>) {
+        self.complete(outcome.map_err(LogError::from));
     }
 }
 
@@ -64,7 +68,7 @@ impl<F: FnOnce(Result<PutResult, LogError>) -> Option<OnAppended> + Send> store:
 pub fn on_appended_or_late(
     receiver: impl FnOnce(Result<PutResult, LogError>) -> Option<OnAppended> + Send + 'static,
 ) -> OnAppended {
-    Box::new(OutcomeClosure(receiver))
+    Box::new(FnAppendCallback(receiver))
 }
 
 /// Makes a receiver of an append's outcome from a closure.
@@ -79,7 +83,7 @@ pub fn on_appended(receiver: impl FnOnce(Result<PutResult, LogError>) + Send + '
 pub type OnApplied = Box<dyn FnOnce(Result<(), LogError>) + Send>;
 
 /// Messages for one queue.
-pub struct Append {
+pub struct MessageAppend {
     /// The queue.
     pub queue: Arc<ConsumeQueue>,
     /// Encoded records, back to back.
@@ -89,7 +93,7 @@ pub struct Append {
     /// Whether a producer waits for the outcome. The log then refuses messages that it cannot acknowledge in time.
     pub is_awaited: bool,
     /// How full the disk may be.
-    pub admission: Admission,
+    pub admission: AdmissionClass,
     /// Receives the outcome.
     pub done: OnAppended,
 }
@@ -98,7 +102,7 @@ pub struct Append {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MissingOffset {
     /// The offset is wrong.
-    Wrong,
+    Invalid,
     /// An offset beyond the end, which another replica may have shown already: after a fence it is either wrong or present.
     MayBeAhead,
     /// The master may have it. The consumer should ask there, as long as the master is connected.
@@ -122,7 +126,7 @@ pub struct Registration {
 /// The log of one broker. What only a replica or only a slave has is behind [`Self::replica`] and [`Self::slave`].
 pub trait BrokerLog: Send + Sync + Debug + 'static {
     /// Appends messages.
-    fn append(&self, append: Append);
+    fn append(&self, append: MessageAppend);
 
     /// Changes tables: all of these changes are made, or none.
     fn propose(&self, changes: &[Change], done: OnApplied);
@@ -132,7 +136,7 @@ pub trait BrokerLog: Send + Sync + Debug + 'static {
     fn fence(&self, done: OnApplied);
 
     /// Proposes the noted changes. Called a few times a second.
-    fn gather(&self);
+    fn flush_buffered(&self);
 
     /// Makes the changes of these tables durable that were applied so far, and blocks until then. A group's are durable already.
     fn write_tables(&self, _tables: &[crate::state::TableId]) -> Result<(), LogError> {
@@ -163,11 +167,11 @@ pub trait BrokerLog: Send + Sync + Debug + 'static {
 
     /// What an offset means that is not in its queue.
     fn missing_offset(&self) -> MissingOffset {
-        MissingOffset::Wrong
+        MissingOffset::Invalid
     }
 
     /// Whether another broker of the group may accept what this one refused with this error.
-    fn may_go_elsewhere(&self, refusal: &LogError) -> bool {
+    fn can_retry_elsewhere(&self, refusal: &LogError) -> bool {
         matches!(refusal, LogError::NotLeader { .. })
     }
 
@@ -192,7 +196,7 @@ pub trait BrokerLog: Send + Sync + Debug + 'static {
     }
 
     /// A slave has signed a request from this host, so a master serves the host on its replication port.
-    fn note_slave_host(&self, _host: std::net::IpAddr) {}
+    fn record_slave_host(&self, _host: std::net::IpAddr) {}
 
     /// What this broker knows of its master, if it is a slave.
     fn slave(&self) -> Option<&SlaveRole> {
@@ -207,8 +211,8 @@ impl dyn BrokerLog {
     }
 
     /// Held while a request is on its way to the log. A planned leadership transfer waits for it.
-    pub fn enter(&self) -> Option<Inside<'_>> {
-        self.replica().map(RaftReplica::enter)
+    pub fn admit_request(&self) -> Option<RequestGuard<'_>> {
+        self.replica().map(RaftReplica::admit_request)
     }
 
     /// The same for work of several steps that no other broker must repeat. It ends within milliseconds, or is abandoned.
@@ -218,7 +222,7 @@ impl dyn BrokerLog {
 }
 
 /// Changes tables, and waits until the change is in force here.
-pub async fn change(log: &dyn BrokerLog, changes: &[Change]) -> Result<(), LogError> {
+pub async fn commit_changes(log: &dyn BrokerLog, changes: &[Change]) -> Result<(), LogError> {
     let (sender, receiver) = oneshot::channel();
     log.propose(changes, Box::new(move |outcome| drop(sender.send(outcome))));
     wait_for_change(receiver).await
@@ -227,7 +231,7 @@ pub async fn change(log: &dyn BrokerLog, changes: &[Change]) -> Result<(), LogEr
 pub(crate) async fn wait_for_change(
     outcome: oneshot::Receiver<Result<(), LogError>>,
 ) -> Result<(), LogError> {
-    match tokio::time::timeout(CHANGED_WITHIN, outcome).await {
+    match tokio::time::timeout(CHANGE_TIMEOUT, outcome).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) => Err(LogError::Unknown(UnknownCause::Interrupted)),
         Err(_) => Err(LogError::Unknown(UnknownCause::CommitTimeout)),
@@ -236,19 +240,19 @@ pub(crate) async fn wait_for_change(
 
 /// Deletes a topic or a group. Offsets that consumers reported before may still be on their way to the log, and must not count for
 /// the next topic or group of this name. Behind the fence the log has them, and the second deletion removes them.
-pub async fn delete_with_notes(log: &dyn BrokerLog, deletions: &[Change]) -> Result<(), LogError> {
-    change(log, deletions).await?;
+pub async fn delete_with_buffered(log: &dyn BrokerLog, deletions: &[Change]) -> Result<(), LogError> {
+    commit_changes(log, deletions).await?;
     fence(log).await?;
-    change(log, deletions).await
+    commit_changes(log, deletions).await
 }
 
 /// The time and term of a change that is made now.
-pub fn stamp_now(log: &dyn BrokerLog, runtime: &Runtime) -> Stamp {
-    Stamp { at_ms: runtime.unix_ms(), term: log.registration().term.unwrap_or(0) }
+pub fn stamp_now(log: &dyn BrokerLog, runtime: &Runtime) -> ChangeStamp {
+    ChangeStamp { at_ms: runtime.unix_ms(), term: log.registration().term.unwrap_or(0) }
 }
 
 /// Appends messages through `put`, and waits for the outcome.
-pub async fn outcome_of<E: From<LogError>>(
+pub async fn await_append<E: From<LogError>>(
     put: impl FnOnce(OnAppended) -> Result<(), E>,
 ) -> Result<PutResult, E> {
     let (sender, receiver) = oneshot::channel();
@@ -261,14 +265,14 @@ pub async fn outcome_of<E: From<LogError>>(
 pub async fn fence(log: &dyn BrokerLog) -> Result<(), LogError> {
     let (sender, receiver) = oneshot::channel();
     log.fence(Box::new(move |outcome| drop(sender.send(outcome))));
-    wait_for_fence(receiver, FENCED_WITHIN).await
+    wait_for_fence(receiver, FENCE_TIMEOUT).await
 }
 
 async fn wait_for_fence(
     outcome: oneshot::Receiver<Result<(), LogError>>,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<(), LogError> {
-    match tokio::time::timeout(within, outcome).await {
+    match tokio::time::timeout(timeout, outcome).await {
         Ok(Ok(Ok(()))) => Ok(()),
         Ok(_) => Err(LogError::NotLeader { leader: None }),
         Err(_) => Err(LogError::FenceTimeout),

@@ -12,7 +12,7 @@ use disk::DiskError;
 use protocol::MessageError;
 use raft_log::{GroupError, SinkError};
 use store::StoreError;
-use store_dir::Refusal;
+use store_dir::StoreRefusal;
 
 use crate::GroupVersion;
 use crate::state::StateError;
@@ -134,9 +134,9 @@ impl LogError {
             Self::TooLarge { .. } | Self::TooLargeForSegment { .. } => true,
             Self::Store(error) => matches!(
                 error,
-                StoreError::NotRecords { .. }
+                StoreError::InvalidRecords { .. }
                     | StoreError::PropertiesHole { .. }
-                    | StoreError::TopicName { .. }
+                    | StoreError::InvalidTopicName { .. }
                     | StoreError::QueueDeleted { .. }
             ),
             _ => false,
@@ -181,7 +181,7 @@ pub enum OperationError {
     #[error("cannot start the threads of {what}: {source}")]
     Threads { what: &'static str, source: Arc<std::io::Error> },
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] StoreRefusal),
     #[error("raft: {0}")]
     Raft(#[from] ReplicaError),
 }
@@ -226,38 +226,38 @@ pub enum ReplicaError {
     IdTaken { own: String },
     #[error(
         "the largest entry does not fit into a segment: mappedFileSizeCommitLog is {bytes}, and a Raft group needs at least \
-         {least}. A store with such files can run as a classic master"
+         {bytes_min}. A store with such files can run as a classic master"
     )]
-    SegmentTooSmall { bytes: u64, least: u64 },
+    SegmentTooSmall { bytes: u64, bytes_min: u64 },
 
     // versions and members
     #[error(
-        "the group stays at version {stays}: every member must answer. Start or remove the one that does not: {source}"
+        "the group stays at version {current}: every member must answer. Start or remove the one that does not: {source}"
     )]
-    UpgradeUnanswered { stays: GroupVersion, source: Arc<GroupError> },
-    #[error("the group stays at version {stays}: {source}")]
-    UpgradeUnproven { stays: GroupVersion, source: Arc<GroupError> },
-    #[error("the group stays at version {stays}: {}", too_old(*node, *version, GroupVersion::LATEST))]
-    UpgradeUnreadable { stays: GroupVersion, node: u64, version: GroupVersion },
-    #[error("{}", too_old(*node, *version, GroupVersion::V8))]
+    UpgradeMemberUnreachable { current: GroupVersion, source: Arc<GroupError> },
+    #[error("the group stays at version {current}: {source}")]
+    UpgradeAuthFailed { current: GroupVersion, source: Arc<GroupError> },
+    #[error("the group stays at version {current}: {}", too_old_message(*node, *version, GroupVersion::LATEST))]
+    UpgradeMemberTooOld { current: GroupVersion, node: u64, version: GroupVersion },
+    #[error("{}", too_old_message(*node, *version, GroupVersion::V8))]
     MemberTooOld { node: u64, version: GroupVersion },
-    #[error("only {answering} of {voters} voters answer: start the others with this release")]
-    NoMajorityToRaise { answering: usize, voters: usize },
+    #[error("only {responding} of {voters} voters answer: start the others with this release")]
+    NoMajorityToUpgrade { responding: usize, voters: usize },
     #[error(
         "n{node} is a standby and has not caught up yet: it copies the log, {}. mqadmin raftStatus shows its progress",
-        progress(*left_bytes, *log_bytes)
+        progress_text(*left_bytes, *log_bytes)
     )]
-    StandbyCopies { node: u64, left_bytes: Option<u64>, log_bytes: u64 },
+    StandbyCatchingUp { node: u64, remaining_bytes: Option<u64>, log_bytes: u64 },
     #[error(
         "n{node} is a member and has no vote yet: it copies the log, {}. It votes when it has caught up; mqadmin raftStatus shows \
          its progress",
-        progress(*left_bytes, *log_bytes)
+        progress_text(*left_bytes, *log_bytes)
     )]
-    LearnerCopies { node: u64, left_bytes: Option<u64>, log_bytes: u64 },
+    LearnerCatchingUp { node: u64, remaining_bytes: Option<u64>, log_bytes: u64 },
 
     // retention
-    #[error("only a majority deletes, and {answering} of {voters} voters answer: start the others")]
-    NoMajorityToDelete { answering: usize, voters: usize },
+    #[error("only a majority deletes, and {responding} of {voters} voters answer: start the others")]
+    NoMajorityToDelete { responding: usize, voters: usize },
     #[error(
         "this replica lacks {bytes} bytes of its group's log, and its disk has no room for them below its limits: free space, or \
          grow the disk"
@@ -271,20 +271,21 @@ pub enum ReplicaError {
 }
 
 impl ReplicaError {
-    pub(crate) fn of_state(error: impl Into<SinkError>) -> Self {
+    pub(crate) fn from_state_error(error: impl Into<SinkError>) -> Self {
         Self::State(Arc::from(error.into()))
     }
 }
 
-pub(crate) fn too_old(node: u64, version: GroupVersion, needed: GroupVersion) -> String {
+pub(crate) fn too_old_message(node: u64, version: GroupVersion, needed: GroupVersion) -> String {
     format!(
         "n{node} reads group versions up to {version}, not {needed}: upgrade it, or remove raftGroupVersionMax from its \
          configuration and restart it"
     )
 }
 
-fn progress(left_bytes: Option<u64>, log_bytes: u64) -> String {
-    left_bytes.map_or_else(|| format!("{log_bytes} bytes in all"), |left| format!("{left} bytes are left"))
+fn progress_text(remaining_bytes: Option<u64>, log_bytes: u64) -> String {
+    remaining_bytes
+        .map_or_else(|| format!("{log_bytes} bytes in all"), |left| format!("{left} bytes are left"))
 }
 
 impl From<raft_log::LogError> for OperationError {

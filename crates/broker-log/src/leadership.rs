@@ -4,12 +4,12 @@
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Leadership {
     /// It makes changes itself.
-    Leads {
+    Leader {
         /// The term in which it leads; 0 in modes without terms.
         term: u64,
     },
     /// Another broker leads.
-    Follows {
+    Follower {
         /// The term.
         term: u64,
         /// `host:port` where the leader serves clients, once it is known here.
@@ -21,5 +21,5 @@ pub enum Leadership {
         term: u64,
     },
     /// It copies a master's messages and tables, and changes nothing.
-    Copies,
+    Slave,
 }

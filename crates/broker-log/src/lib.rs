@@ -5,29 +5,30 @@
 //! asks the log for what it needs to know: who leads, what an offset that is not here means, whether something was kept.
 
 mod broker_log;
-mod creations;
 mod error;
 mod group_version;
 mod leadership;
 mod local;
-mod opening;
+mod open;
 mod owner;
+mod pending_creations;
 pub mod raft;
 mod recovery;
 pub mod state;
 pub mod store_config;
 
 pub use broker_log::{
-    Append, Appended, BrokerLog, FENCED_WITHIN, MissingOffset, OnAppended, OnApplied, Registration, change,
-    delete_with_notes, fence, on_appended, on_appended_or_late, outcome_of, stamp_now,
+    AppendCallback, BrokerLog, FENCE_TIMEOUT, MessageAppend, MissingOffset, OnAppended, OnApplied,
+    Registration, await_append, commit_changes, delete_with_buffered, fence, on_appended,
+    on_appended_or_late, stamp_now,
 };
-pub use creations::Creations;
 pub use error::{LogError, OperationError, ReplicaError, UnknownCause};
 pub use group_version::GroupVersion;
 pub use leadership::Leadership;
 pub use local::SlaveRole;
-pub use opening::{LogPorts, Opened, Opening, mode, open};
-pub(crate) use owner::NOTED_MAX;
-pub use owner::{LogOwner, StoreOrigin};
+pub use open::{LogPorts, OpenParams, OpenedLog, mode, open};
+pub(crate) use owner::BUFFERED_BATCHES_MAX;
+pub use owner::{LogOwner, StoreKind};
+pub use pending_creations::PendingCreations;
 pub use raft::TransferGuard;
-pub use recovery::Recovery;
+pub use recovery::RecoveryKind;

@@ -1,10 +1,10 @@
 //! How a log has come to its present end (docs/adr/0069-loss-epochs.md).
 
-use store_dir::Origin;
+use store_dir::StoreProvenance;
 
 /// What is known of a log that begins to serve. Its owner decides from this what happens to the progress of consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Recovery {
+pub enum RecoveryKind {
     /// A master starts on the store that it last ran on.
     Restart,
     /// A slave starts. Its master's log may well be ahead.
@@ -21,13 +21,13 @@ pub enum Recovery {
     PowerCut,
 }
 
-impl From<Origin> for Recovery {
-    fn from(origin: Origin) -> Self {
+impl From<StoreProvenance> for RecoveryKind {
+    fn from(origin: StoreProvenance) -> Self {
         match origin {
-            Origin::Original => Self::Restart,
-            Origin::Unmarked => Self::Import,
-            Origin::Copy => Self::Copy,
-            Origin::Restored | Origin::Backup => Self::Restore,
+            StoreProvenance::Original => Self::Restart,
+            StoreProvenance::Unmarked => Self::Import,
+            StoreProvenance::Copy => Self::Copy,
+            StoreProvenance::Restored | StoreProvenance::Backup => Self::Restore,
         }
     }
 }

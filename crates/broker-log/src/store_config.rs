@@ -35,8 +35,8 @@ pub fn store_config(config: &Config) -> StoreConfig {
 
 /// The most files of consume queues that may stay open. Most descriptors are left to the clients.
 fn queue_files(open_files: u64) -> usize {
-    const WANTED: u64 = 4_096;
-    WANTED.min(open_files / 8) as usize
+    const OPEN_MAX: u64 = 4_096;
+    OPEN_MAX.min(open_files / 8) as usize
 }
 
 /// The limits of one read.
@@ -63,9 +63,9 @@ pub fn retention(config: &Config) -> RetentionConfig {
     let keys = &config.store;
     let percent = |value: u32| u8::try_from(value).unwrap_or(100);
     RetentionConfig {
-        delete_when: config::hours(&keys.delete_when).unwrap_or_else(|| vec![4]),
+        delete_when: config::parse_hours(&keys.delete_when).unwrap_or_else(|| vec![4]),
         reserved_hours: keys.file_reserved.0,
-        keeps_unread: config.keeps_unread(),
+        retains_unread: config.keeps_unread(),
         used_percent_max: percent(config.disk_used_max()),
         used_percent_forced: percent(keys.disk_clean_forcibly),
         used_percent_refused: percent(keys.disk_warning),
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_configuration_is_one_that_the_store_takes() {
+    fn the_store_accepts_the_default_configuration() {
         assert_eq!(store_config(&Config::default()).validate(), []);
         assert_eq!(read_limits(&Config::default()).count_max, 160);
     }

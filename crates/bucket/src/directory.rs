@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::{Disk, DiskError, DiskFile, OpenHow, close_to_others};
+use disk::{Disk, DiskError, DiskFile, OpenMode, revoke_world_access};
 
 use crate::settings::check_key;
-use crate::{Bucket, BucketError, Outcome, Upload};
+use crate::{Bucket, BucketError, BucketFuture, Upload};
 
 const UPLOADS: &str = "uploads";
 /// An upload that was not written to for so long was left behind by a crash.
-const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
+const UPLOAD_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Debug, Clone)]
 pub(crate) struct DirectoryBucket {
@@ -45,11 +45,11 @@ impl DirectoryBucket {
     ) -> Result<Self, String> {
         disk.create_dir_all(base).map_err(|error| {
             let error = DiskError::io("create", base, error);
-            format!("tieredStoreFilePath: {error}{}", error.advice_to_write("tieredStoreFilePath"))
+            format!("tieredStoreFilePath: {error}{}", error.write_permission_hint("tieredStoreFilePath"))
         })?;
         let root = base.join(prefix);
         // Earlier releases left their objects open. The prefix belongs to one broker name, while `base` may be shared.
-        close_to_others(&*disk, &root);
+        revoke_world_access(&*disk, &root);
         Ok(Self { disk, base: base.to_owned(), root, location })
     }
 
@@ -62,22 +62,22 @@ impl DirectoryBucket {
         Ok(self.root.join(key))
     }
 
-    fn failed(&self, action: &'static str, key: &str, error: &io::Error) -> BucketError {
+    fn to_error(&self, action: &'static str, key: &str, error: &io::Error) -> BucketError {
         BucketError::Failed { action, object: format!("{}/{key}", self.location), reason: error.to_string() }
     }
 
-    fn begin(&self, key: &str) -> io::Result<FileUpload> {
+    fn start_upload(&self, key: &str) -> io::Result<FileUpload> {
         let (target, uploads) = (self.path(key)?, self.root.join(UPLOADS));
         self.disk.create_dir_all(&uploads)?;
         let temporary = uploads.join(format!("{:032x}", fastrand::u128(..)));
-        let file = self.disk.open(&temporary, OpenHow::CreateNew)?;
+        let file = self.disk.open(&temporary, OpenMode::CreateNew)?;
         let upload =
             FileUpload { bucket: self.clone(), key: key.to_owned(), target, temporary, file, len: 0 };
         // The file server's clock, which also stamped the others.
         let now = self.disk.metadata(&upload.temporary)?.modified;
         // Listing fails when another replica renames its upload meanwhile. The next upload then cleans up.
         for other in self.disk.list(&uploads).unwrap_or_default() {
-            if now.duration_since(other.modified).is_ok_and(|age| age > ABANDONED_AFTER) {
+            if now.duration_since(other.modified).is_ok_and(|age| age > UPLOAD_TTL) {
                 _ = self.disk.remove(&uploads.join(other.name));
             }
         }
@@ -85,7 +85,7 @@ impl DirectoryBucket {
     }
 
     fn read(&self, key: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
-        let file = self.disk.open(&self.path(key)?, OpenHow::Read)?;
+        let file = self.disk.open(&self.path(key)?, OpenMode::Read)?;
         let len = file.len()?;
         let Range { start, end } = match range {
             None => 0..len,
@@ -98,7 +98,7 @@ impl DirectoryBucket {
         Ok(bytes.into())
     }
 
-    fn keys(&self, directory: &str) -> io::Result<Vec<String>> {
+    fn list_keys(&self, directory: &str) -> io::Result<Vec<String>> {
         let path = self.path(directory)?;
         let entries = match self.disk.metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -122,38 +122,40 @@ impl Bucket for DirectoryBucket {
         &self.location
     }
 
-    fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> Outcome<'a, ()> {
+    fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> BucketFuture<'a, ()> {
         Box::pin(async move {
             let mut upload = self.upload(key).await?;
-            upload.part(bytes).await?;
+            upload.put_part(bytes).await?;
             upload.complete().await
         })
     }
 
-    fn upload<'a>(&'a self, key: &'a str) -> Outcome<'a, Box<dyn Upload>> {
+    fn upload<'a>(&'a self, key: &'a str) -> BucketFuture<'a, Box<dyn Upload>> {
         Box::pin(async move {
-            let upload = self.begin(key).map_err(|error| self.failed("write", key, &error))?;
+            let upload = self.start_upload(key).map_err(|error| self.to_error("write", key, &error))?;
             Ok(Box::new(upload) as Box<dyn Upload>)
         })
     }
 
-    fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> Outcome<'a, Bytes> {
+    fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
         Box::pin(async move {
             self.read(key, range).map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => {
                     BucketError::Missing { object: format!("{}/{key}", self.location) }
                 }
-                _ => self.failed("read", key, &error),
+                _ => self.to_error("read", key, &error),
             })
         })
     }
 
-    fn list<'a>(&'a self, directory: &'a str) -> Outcome<'a, Vec<String>> {
-        Box::pin(async move { self.keys(directory).map_err(|error| self.failed("list", directory, &error)) })
+    fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            self.list_keys(directory).map_err(|error| self.to_error("list", directory, &error))
+        })
     }
 
-    fn delete<'a>(&'a self, key: &'a str) -> Outcome<'a, ()> {
-        Box::pin(async move { self.remove(key).map_err(|error| self.failed("delete", key, &error)) })
+    fn delete<'a>(&'a self, key: &'a str) -> BucketFuture<'a, ()> {
+        Box::pin(async move { self.remove(key).map_err(|error| self.to_error("delete", key, &error)) })
     }
 }
 
@@ -168,25 +170,25 @@ impl FileUpload {
 }
 
 impl Upload for FileUpload {
-    fn part(&mut self, bytes: Bytes) -> Outcome<'_, ()> {
+    fn put_part(&mut self, bytes: Bytes) -> BucketFuture<'_, ()> {
         Box::pin(async move {
             let written = self.file.write_at(self.len, &bytes);
             self.len += bytes.len() as u64;
             written.map_err(|error| {
                 // Without its file, an upload that lacks a part cannot be completed.
                 _ = self.bucket.disk.remove(&self.temporary);
-                self.bucket.failed("write", &self.key, &error)
+                self.bucket.to_error("write", &self.key, &error)
             })
         })
     }
 
-    fn complete(self: Box<Self>) -> Outcome<'static, ()> {
+    fn complete(self: Box<Self>) -> BucketFuture<'static, ()> {
         Box::pin(
-            async move { self.publish().map_err(|error| self.bucket.failed("write", &self.key, &error)) },
+            async move { self.publish().map_err(|error| self.bucket.to_error("write", &self.key, &error)) },
         )
     }
 
-    fn abort(self: Box<Self>) -> Outcome<'static, ()> {
+    fn abort(self: Box<Self>) -> BucketFuture<'static, ()> {
         drop(self);
         Box::pin(async { Ok(()) })
     }

@@ -19,13 +19,15 @@ use futures_util::future::BoxFuture;
 
 #[cfg(feature = "open")]
 pub use open::open;
-pub use settings::{Credentials, Place, S3Settings, Settings, is_endpoint, is_name, takes_path_style};
+pub use settings::{
+    Backend, BucketSettings, Credentials, S3Settings, is_endpoint, is_key_component, supports_path_style,
+};
 
 /// The size of each part of an upload but the last. S3 allows 10,000 parts, and some servers want them equal.
 pub const PART_BYTES: usize = 16 << 20;
 
 /// The end of an operation. Dropping it abandons the operation, which may still take effect.
-pub type Outcome<'a, T> = BoxFuture<'a, Result<T, BucketError>>;
+pub type BucketFuture<'a, T> = BoxFuture<'a, Result<T, BucketError>>;
 
 /// The objects below one prefix. Every operation ends within a limited time.
 pub trait Bucket: Debug + Send + Sync + 'static {
@@ -33,31 +35,31 @@ pub trait Bucket: Debug + Send + Sync + 'static {
     fn location(&self) -> &str;
 
     /// Stores an object with one request. Readers see all of it or nothing.
-    fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> Outcome<'a, ()>;
+    fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> BucketFuture<'a, ()>;
 
     /// Begins an object that is stored in parts.
-    fn upload<'a>(&'a self, key: &'a str) -> Outcome<'a, Box<dyn Upload>>;
+    fn upload<'a>(&'a self, key: &'a str) -> BucketFuture<'a, Box<dyn Upload>>;
 
     /// Reads a range of an object, or all of it.
-    fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> Outcome<'a, Bytes>;
+    fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes>;
 
     /// The keys of the objects in a directory such as `segments`, sorted, each with the directory: `segments/name`.
-    fn list<'a>(&'a self, directory: &'a str) -> Outcome<'a, Vec<String>>;
+    fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Vec<String>>;
 
     /// Deletes an object. A missing one is no error.
-    fn delete<'a>(&'a self, key: &'a str) -> Outcome<'a, ()>;
+    fn delete<'a>(&'a self, key: &'a str) -> BucketFuture<'a, ()>;
 }
 
 /// An object that is being stored. It is not visible before it is complete.
 pub trait Upload: Send {
     /// Adds the next part. It may return while a few parts are still in flight.
-    fn part(&mut self, bytes: Bytes) -> Outcome<'_, ()>;
+    fn put_part(&mut self, bytes: Bytes) -> BucketFuture<'_, ()>;
 
     /// Makes the object visible.
-    fn complete(self: Box<Self>) -> Outcome<'static, ()>;
+    fn complete(self: Box<Self>) -> BucketFuture<'static, ()>;
 
     /// Frees the parts.
-    fn abort(self: Box<Self>) -> Outcome<'static, ()>;
+    fn abort(self: Box<Self>) -> BucketFuture<'static, ()>;
 }
 
 /// Why an operation failed. No text has a credential. A write that failed may have taken effect.

@@ -7,22 +7,22 @@ use url::Url;
 
 /// Everything that `open` needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct BucketSettings {
     /// The object store.
-    pub place: Place,
-    /// [Names](is_name) separated by `/`, which precede every key.
+    pub backend: Backend,
+    /// [Names](is_key_component) separated by `/`, which precede every key.
     pub prefix: String,
 }
 
 /// A kind of object store, with its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum Backend {
     /// A bucket of an S3 server.
     S3(S3Settings),
     /// A directory, usually on a network file system.
     Directory(PathBuf),
     /// None that can be opened: the program hands the broker its bucket.
-    Handed,
+    Injected,
 }
 
 /// A bucket of an S3 server.
@@ -81,31 +81,33 @@ impl fmt::Debug for Credentials {
 }
 
 /// Whether a text can stand between two `/` of a key.
-pub fn is_name(text: &str) -> bool {
+pub fn is_key_component(text: &str) -> bool {
     !matches!(text, "" | "." | "..") && !text.contains(|c: char| c == '/' || c.is_control())
 }
 
 /// Whether a text is `http://host[:port]` or `https://host[:port]`.
 pub fn is_endpoint(text: &str) -> bool {
     Url::parse(text).is_ok_and(|url| {
-        let has_no_more = url.as_str() == format!("{}/", url.origin().ascii_serialization());
-        matches!(url.scheme(), "http" | "https") && has_no_more && url.as_str().parse::<hyper::Uri>().is_ok()
+        let is_origin_only = url.as_str() == format!("{}/", url.origin().ascii_serialization());
+        matches!(url.scheme(), "http" | "https")
+            && is_origin_only
+            && url.as_str().parse::<hyper::Uri>().is_ok()
     })
 }
 
 /// Whether the server at an [endpoint](is_endpoint) takes requests that name the bucket in their path, as far as is known.
-pub fn takes_path_style(endpoint: &str) -> bool {
+pub fn supports_path_style(endpoint: &str) -> bool {
     // Alibaba OSS, Tencent COS, Huawei OBS and Volcengine TOS.
-    const REFUSING: [&str; 5] =
+    const VIRTUAL_HOST_ONLY_DOMAINS: [&str; 5] =
         [".aliyuncs.com", ".myqcloud.com", ".myhuaweicloud.com", ".volces.com", ".ivolces.com"];
-    let refuses = |host: &str| REFUSING.iter().any(|domain| host.ends_with(domain));
+    let refuses = |host: &str| VIRTUAL_HOST_ONLY_DOMAINS.iter().any(|domain| host.ends_with(domain));
     Url::parse(endpoint).is_ok_and(|url| !url.host_str().is_some_and(refuses))
 }
 
 /// Refuses a key that could leave the prefix.
 #[cfg(feature = "open")]
 pub(crate) fn check_key(key: &str) -> Result<(), String> {
-    if key.split('/').all(is_name) {
+    if key.split('/').all(is_key_component) {
         return Ok(());
     }
     Err(format!("{key:?} must be names separated by /, other than . and .."))

@@ -29,17 +29,17 @@ impl Config {
 /// Checks the keys of the further addresses, and the zone.
 pub(crate) fn check<'a>(mut binding: Binding<'a>, config: &Config) -> Binding<'a> {
     let (external, zone) = (&config.broker.external_address, &config.broker.zone);
-    let of_group = ("raftGroupAddress", &config.raft.group_address);
-    let of_group_outside = ("raftGroupExternalAddress", &config.raft.group_external_address);
-    for (key, address) in [("externalAddress", external), of_group, of_group_outside] {
+    let group_address = ("raftGroupAddress", &config.raft.group_address);
+    let group_external_address = ("raftGroupExternalAddress", &config.raft.group_external_address);
+    for (key, address) in [("externalAddress", external), group_address, group_external_address] {
         let allowed = "one host:port that clients can connect to, or nothing";
         binding = binding.check(!is_set(address) || is_address(address.trim()), key, address, allowed);
     }
-    for (key, address) in [of_group, of_group_outside] {
+    for (key, address) in [group_address, group_external_address] {
         let allowed = "nothing, unless enableDLegerCommitLog=true";
         binding = binding.check(!is_set(address) || config.raft.enabled, key, address, allowed);
     }
-    let (key, address) = of_group_outside;
+    let (key, address) = group_external_address;
     let allowed = "nothing, unless externalAddress is set: consumers connect to each replica too";
     binding.check(!is_set(address) || is_set(external), key, address, allowed).check(
         zone.len() <= NAME_BYTES_MAX,

@@ -43,7 +43,7 @@ daemon::settings! {
 }
 
 /// What an operator has to know whose RocketMQ brokers only store the users that the proxy checks.
-pub const USERS_OF_PROXY: &str = "this broker stores users without checking them, and Trireme's brokers do the checking for their \
+pub const PROXY_USERS_WARNING: &str = "this broker stores users without checking them, and Trireme's brokers do the checking for their \
     proxies: before the start, set authenticationEnabled, authorizationEnabled and innerClientAuthenticationCredentials in its file. \
     Otherwise it serves every client that reaches it, and a proxy that checks users refuses all clients";
 
@@ -52,18 +52,18 @@ const HOME_VARIABLE: &str = "ROCKETMQ_HOME";
 
 impl AuthKeys {
     /// Whether clients have to authenticate.
-    pub fn is_closed(&self) -> bool {
+    pub fn requires_authentication(&self) -> bool {
         self.authentication_enabled || self.acl_enable
     }
 
     /// The credentials with which this broker signs its requests.
     pub fn credentials(&self) -> Option<Credentials> {
-        self.inner().map(|inner| Credentials::from(&inner))
+        self.inner_session().map(|inner| Credentials::from(&inner))
     }
 
     /// The same, if other brokers check signatures.
-    pub fn needed_credentials(&self) -> Option<Credentials> {
-        self.credentials().filter(|_| self.is_closed())
+    pub fn required_credentials(&self) -> Option<Credentials> {
+        self.credentials().filter(|_| self.requires_authentication())
     }
 
     /// The passwords that this broker accepts from other brokers: its own, then the `otherSecretKey`.
@@ -75,7 +75,7 @@ impl AuthKeys {
 
     /// The user of all brokers. Its former password is the `otherSecretKey`.
     pub fn inner_user(&self) -> Option<UserInfo> {
-        User::of_brokers(self.inner_credentials.text()).map(|user| user.info().clone())
+        User::from_inner_credentials(self.inner_credentials.text()).map(|user| user.info().clone())
     }
 
     /// The first user.
@@ -93,13 +93,13 @@ impl AuthKeys {
         home.join("conf").join("plain_acl.yml")
     }
 
-    fn inner(&self) -> Option<SessionCredentials> {
+    fn inner_session(&self) -> Option<SessionCredentials> {
         let inner = SessionCredentials::from_json(self.inner_credentials.text().as_bytes()).ok()?;
         (!inner.access_key.is_empty() && !inner.secret_key.is_blank()).then_some(inner)
     }
 
     /// The wrong keys, each with its allowed values. Values are not repeated: two of them are secrets.
-    pub fn wrong(&self, has_peers: bool) -> Vec<(&'static str, &'static str)> {
+    pub fn validate(&self, has_peers: bool) -> Vec<(&'static str, &'static str)> {
         let is_user = |user: Option<UserInfo>| user.is_some_and(|user| User::create(user).is_ok());
         let (init, inner) = (self.init_user.text(), self.inner_credentials.text());
         let rules = [
@@ -114,7 +114,7 @@ impl AuthKeys {
                 r#"{"accessKey":"…","secretKey":"…"}"#,
             ),
             (
-                !self.is_closed() || !has_peers || !inner.trim().is_empty(),
+                !self.requires_authentication() || !has_peers || !inner.trim().is_empty(),
                 "innerClientAuthenticationCredentials",
                 r#"credentials as {"accessKey":"…","secretKey":"…"}, the same on every broker, because they must authenticate to each other"#,
             ),
@@ -129,6 +129,6 @@ impl AuthKeys {
                 "false with authenticationEnabled=true; migrateAuthFromV1Enabled=true takes the accounts over",
             ),
         ];
-        rules.into_iter().filter(|(fits, ..)| !fits).map(|(_, key, allowed)| (key, allowed)).collect()
+        rules.into_iter().filter(|(is_valid, ..)| !is_valid).map(|(_, key, allowed)| (key, allowed)).collect()
     }
 }

@@ -46,9 +46,9 @@ impl DelayLevels {
     }
 
     /// The effective level of a message: `None` for zero and below, and the last one for any higher level.
-    pub fn clamp(&self, asked: i32) -> Option<u32> {
-        let asked = u32::try_from(asked).ok().filter(|&level| level > 0)?;
-        Some(asked.min(self.max()))
+    pub fn clamp(&self, requested: i32) -> Option<u32> {
+        let requested = u32::try_from(requested).ok().filter(|&level| level > 0)?;
+        Some(requested.min(self.max()))
     }
 
     /// The delay of a level.
@@ -113,13 +113,13 @@ mod tests {
         let levels = DelayLevels::default();
         let cases =
             [(-1, None), (0, None), (1, Some(1)), (18, Some(18)), (19, Some(18)), (i32::MAX, Some(18))];
-        for (asked, level) in cases {
-            assert_eq!(levels.clamp(asked), level, "asked for {asked}");
+        for (requested, level) in cases {
+            assert_eq!(levels.clamp(requested), level, "asked for {requested}");
         }
     }
 
     #[test]
-    fn a_word_that_is_no_duration_is_named() {
+    fn an_invalid_duration_is_reported() {
         for (text, level, word) in [("1s 5x", 2, "5x"), ("s", 1, "s"), ("", 1, ""), ("1s 1µ", 2, "1µ")] {
             let error = DelayLevels::parse(text).expect_err(text);
             assert_eq!(error, DelayLevelError { level, word: word.to_owned() });

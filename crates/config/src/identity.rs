@@ -35,11 +35,11 @@ impl Config {
 impl Identity {
     /// Fills in what the configuration leaves open. `port` is the bound port.
     pub fn new(config: &Config, port: u16, ha_port: u16) -> Self {
-        Self::resolved_by(Resolver::System, config, port, ha_port)
+        Self::with_resolver(Resolver::System, config, port, ha_port)
     }
 
     /// The same with the host names of another network than this machine's.
-    pub fn resolved_by(resolver: Resolver<'_>, config: &Config, port: u16, ha_port: u16) -> Self {
+    pub fn with_resolver(resolver: Resolver<'_>, config: &Config, port: u16, ha_port: u16) -> Self {
         let keys = &config.broker;
         let ip = resolve(resolver, &keys.broker_ip1).unwrap_or_else(|| default_ip(resolver, config));
         let ha_ip = resolve(resolver, &keys.broker_ip2).unwrap_or(ip);
@@ -70,7 +70,7 @@ pub(crate) fn advertised_name(configured: &str, address: SocketAddr) -> Arc<str>
 }
 
 /// The address of an IP address or a host name. Messages have four bytes for it, so IPv4 is preferred.
-pub fn ip_of(host: &str) -> Option<IpAddr> {
+pub fn resolve_ip(host: &str) -> Option<IpAddr> {
     look_up(Resolver::System, host)
 }
 
@@ -100,9 +100,9 @@ fn resolve(resolver: Resolver<'_>, host: &str) -> Option<IpAddr> {
 pub fn is_host(text: &str) -> bool {
     let host = text.trim();
     let is_name = |host: &str| {
-        let fits = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_');
+        let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
         // A text of only digits and dots is a mistyped address.
-        host.chars().all(fits) && host.chars().any(|letter| letter.is_ascii_alphabetic())
+        host.chars().all(is_valid) && host.chars().any(|c| c.is_ascii_alphabetic())
     };
     parse_ip(host).is_some() || is_name(host)
 }
@@ -112,13 +112,13 @@ pub fn broker_name(keys: &BrokerKeys) -> String {
     if !keys.broker_name.is_empty() {
         return keys.broker_name.clone();
     }
-    let host = machine_name();
+    let host = host_name();
     // RocketMQ's default when the host has no name.
     if host.is_empty() { "DEFAULT_BROKER".to_owned() } else { host }
 }
 
 /// The host name of this machine; empty if it is unknown.
-pub fn machine_name() -> String {
+pub fn host_name() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
@@ -134,14 +134,14 @@ fn default_ip(resolver: Resolver<'_>, config: &Config) -> IpAddr {
     if let Some(bound) = parse_ip(&config.broker.bind_address).filter(|ip| !ip.is_unspecified()) {
         return bound;
     }
-    let of_route = Network::Tcp.local_ip();
-    if !of_route.is_loopback() {
-        return of_route;
+    let route_ip = Network::Tcp.local_ip();
+    if !route_ip.is_loopback() {
+        return route_ip;
     }
     let name_servers = config.name_servers().into_iter();
     let hosts = name_servers.filter_map(|server| resolve(resolver, server.rsplit_once(':')?.0));
-    let mut seen = hosts.filter_map(|far| Network::Tcp.ip_towards(far));
-    seen.find(|ip| !ip.is_loopback()).unwrap_or(of_route)
+    let mut local_ips = hosts.filter_map(|remote| Network::Tcp.ip_towards(remote));
+    local_ips.find(|ip| !ip.is_loopback()).unwrap_or(route_ip)
 }
 
 #[cfg(test)]
@@ -171,16 +171,16 @@ mod tests {
         assert_eq!(identity.address, "127.0.0.1:4000".parse().expect("an address"));
         config.broker.broker_ip2 = "127.0.0.1".to_owned();
         assert_eq!(&*Identity::new(&config, 4000, 5000).ha_advertised, "127.0.0.1:5000");
-        for (text, fits) in
+        for (text, is_valid) in
             [("broker-a.mq.svc", true), ("rmq_broker", true), ("::1", true), ("10.1.2", false)]
         {
-            assert_eq!(is_host(text), fits, "{text}");
+            assert_eq!(is_host(text), is_valid, "{text}");
         }
         assert!(!is_host("a:1") && !is_host("") && !is_host("two words"));
     }
 
     #[test]
-    fn a_broker_without_a_name_bears_its_hosts() {
+    fn a_broker_without_a_name_uses_the_host_name() {
         assert!(!broker_name(&BrokerKeys::default()).is_empty());
         let named = BrokerKeys { broker_name: "broker-a".to_owned(), ..BrokerKeys::default() };
         assert_eq!(broker_name(&named), "broker-a");

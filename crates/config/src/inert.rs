@@ -3,11 +3,11 @@
 
 use daemon::Properties;
 
-use self::Matters::{FalseWith, Limited, True};
+use self::BlockCondition::{BelowMax, FalseWith, True};
 
 /// Keys for features that this release lacks, such as other authentication providers, with the values that need no such feature.
 /// Any other value ends the start, because the operator relies on it.
-pub const PROMISES: &[(&str, &[&str])] = &[
+pub const UNSUPPORTED_KEYS: &[(&str, &[&str])] = &[
     // RocketMQ loads these classes. The behaviour of its own ones is built in here.
     (
         "authenticationProvider",
@@ -60,17 +60,17 @@ pub const PROMISES: &[(&str, &[&str])] = &[
 
 /// When the value of a key changes what RocketMQ's clients get.
 #[derive(Clone, Copy)]
-enum Matters {
+enum BlockCondition {
     True,
     /// If it is false while this other key has this value.
     FalseWith(&'static str, &'static str),
     /// If it is a number below Java's `Integer.MAX_VALUE`.
-    Limited,
+    BelowMax,
 }
 
 /// Keys that change what RocketMQ's clients get, each with what this broker does instead. They block a move, but not a start: earlier
 /// releases have started with them.
-const BLOCKERS: [(&str, Matters, &str); 10] = [
+const BLOCKERS: [(&str, BlockCondition, &str); 10] = [
     ("coldDataFlowControlEnable", True, "does not slow down groups that read old messages"),
     ("disableConsumeIfConsumerReadSlowly", True, "never disables a group that lags"),
     ("enableAutoInSyncReplicas", True, "does not lower the number of copies that a send waits for"),
@@ -92,27 +92,27 @@ const BLOCKERS: [(&str, Matters, &str); 10] = [
         "does not ask a master's slaves before it locks a queue for an orderly consumer",
     ),
     ("popResponseReturnActualRetryTopic", True, "redelivers popped messages under their own topic"),
-    ("timerCongestNumEachSlot", Limited, "does not limit the timer messages that are due in one second"),
+    ("timerCongestNumEachSlot", BelowMax, "does not limit the timer messages that are due in one second"),
 ];
 
 /// The first release of RocketMQ that ignores `aclEnable`.
-const WITHOUT_ACCOUNTS: [u32; 3] = [5, 3, 3];
+const ACL_IGNORED_SINCE: [u32; 3] = [5, 3, 3];
 
 /// The keys of a RocketMQ broker with which clients would get something else after a move, each with what to do. `version` is its
 /// `brokerVersionDesc`, such as `V5_3_3`.
-pub fn blockers(keys: &Properties, version: Option<&str>) -> Vec<String> {
-    let is = |key: &str, wanted: &str| {
-        keys.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case(wanted))
+pub fn migration_blockers(keys: &Properties, version: Option<&str>) -> Vec<String> {
+    let is = |key: &str, expected: &str| {
+        keys.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case(expected))
     };
-    let blocker = |(key, matters, instead): (&str, Matters, &str)| {
+    let blocker = |(key, matters, instead): (&str, BlockCondition, &str)| {
         let value = keys.get(key)?.trim();
-        let (matters, harmless) = match matters {
+        let (matters, safe_value) = match matters {
             True => (is(key, "true"), "false"),
             FalseWith(other, its_value) => (is(key, "false") && is(other, its_value), "true"),
-            Limited => (value.parse::<i32>().is_ok_and(|limit| limit < i32::MAX), "2147483647"),
+            BelowMax => (value.parse::<i32>().is_ok_and(|limit| limit < i32::MAX), "2147483647"),
         };
         matters.then(|| {
-            format!("{key}={value} has no effect: Trireme {instead}. To accept that, set it to {harmless}")
+            format!("{key}={value} has no effect: Trireme {instead}. To accept that, set it to {safe_value}")
         })
     };
     let mut found: Vec<String> = BLOCKERS.into_iter().filter_map(blocker).collect();
@@ -129,10 +129,10 @@ pub fn blockers(keys: &Properties, version: Option<&str>) -> Vec<String> {
 /// Whether the RocketMQ broker with this `brokerVersionDesc` is known to ignore `aclEnable`.
 pub(crate) fn ignores_accounts(version: Option<&str>) -> bool {
     let numbers = version.unwrap_or_default().trim_start_matches('V').split('_');
-    numbers.map_while(|number| number.parse::<u32>().ok()).ge(WITHOUT_ACCOUNTS)
+    numbers.map_while(|number| number.parse::<u32>().ok()).ge(ACL_IGNORED_SINCE)
 }
 
-/// What an operator does about a key of `PROMISES` whose value ends the start.
+/// What an operator does about a key of `UNSUPPORTED_KEYS` whose value ends the start.
 pub(crate) fn remedy(key: &str) -> &'static str {
     match key {
         "enableControllerMode" => {
@@ -164,10 +164,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_line_has_one_key_and_no_key_stands_twice() {
+    fn each_line_has_one_key_and_no_key_is_repeated() {
         let keys = inert_keys();
         for key in &keys {
-            assert!(key.chars().all(|letter| letter.is_ascii_alphanumeric()), "{key:?}");
+            assert!(key.chars().all(|c| c.is_ascii_alphanumeric()), "{key:?}");
         }
         assert_eq!(keys.iter().collect::<BTreeSet<_>>().len(), keys.len());
         assert!(keys.contains(&"rocketmqHome") && keys.contains(&"wakeFlushWhenPutMessage"));
@@ -176,23 +176,25 @@ mod tests {
     #[test]
     fn no_key_of_rocketmq_is_unknown() {
         let (config, inert) = (crate::Config::default(), inert_keys());
-        let defaults = Properties::parse(crate::moving::ROCKETMQ_DEFAULTS).unwrap();
+        let defaults = Properties::parse(crate::migration::ROCKETMQ_DEFAULTS).unwrap();
         let keys = defaults.iter().map(|(key, _)| key);
         let unknown = Vec::from_iter(keys.filter(|key| config.value(key).is_none() && !inert.contains(key)));
         assert_eq!(unknown, [""; 0]);
     }
 
     #[test]
-    fn a_key_blocks_a_move_only_where_clients_would_notice() {
-        let found = |key, value, version| blockers(&Properties::from_iter([(key, value)]), version).len();
+    fn a_key_blocks_a_migration_only_where_clients_would_notice() {
+        let found =
+            |key, value, version| migration_blockers(&Properties::from_iter([(key, value)]), version).len();
         for (key, matters, _) in BLOCKERS {
             assert!(inert_keys().contains(&key), "{key}");
             let (values, other) = match matters {
                 True => (["TRUE", "false"], None),
                 FalseWith(other, value) => (["false", "true"], Some((other, value))),
-                Limited => (["1000", "2147483647"], None),
+                BelowMax => (["1000", "2147483647"], None),
             };
-            let count = |value| blockers(&[(key, value)].into_iter().chain(other).collect(), None).len();
+            let count =
+                |value| migration_blockers(&[(key, value)].into_iter().chain(other).collect(), None).len();
             assert_eq!(values.map(count), [1, 0], "{key}");
         }
         assert_eq!(found("enableRegisterProducer", "false", None), 0);

@@ -3,7 +3,7 @@
 
 use encoding_rs::UTF_8;
 use protocol::BodyError;
-use protocol::json::{self, Json, Member, Value};
+use protocol::json::{self, Json, ObjectMember, Value};
 use protocol::topic::MESSAGE_TYPE;
 
 /// The values of a topic's `message.type`.
@@ -14,18 +14,21 @@ pub const MESSAGE_TYPES: &[&str] =
 pub fn read<T: Json>(file: &[u8]) -> Result<T, String> {
     let (text, _, has_undecodable) = UTF_8.decode(file);
     let text = text.as_bytes();
-    let place = |at: Option<usize>| {
-        at.map_or_else(String::new, |at| format!(" at {}", Position::START.advanced(text, at)))
+    let location = |at: Option<usize>| {
+        at.map_or_else(String::new, |at| format!(" at {}", TextPosition::START.advanced(text, at)))
     };
     match json::parse_file(text, |_| true).and_then(T::read) {
         // Comments, and members that a `T` does not have, may be in any code page.
-        Ok(read) if has_undecodable && is_damaged(&read) => {
-            let damaged = members(text, |member| is_damaged(member.value).then_some(member.at));
-            Err(format!("the value{} is not UTF-8: save the file as UTF-8", place(damaged.first().copied())))
+        Ok(read) if has_undecodable && has_replacement_char(&read) => {
+            let corrupt = members(text, |member| has_replacement_char(member.value).then_some(member.at));
+            Err(format!(
+                "the value{} is not UTF-8: save the file as UTF-8",
+                location(corrupt.first().copied())
+            ))
         }
         Ok(read) => Ok(read),
-        Err(BodyError::Syntax { at }) => Err(format!("malformed JSON{}", place(Some(at)))),
-        Err(error) => Err(format!("{error}{}", place(wrong_member::<T>(text, &error)))),
+        Err(BodyError::Syntax { at }) => Err(format!("malformed JSON{}", location(Some(at)))),
+        Err(error) => Err(format!("{error}{}", location(find_invalid_member::<T>(text, &error)))),
     }
 }
 
@@ -37,7 +40,7 @@ pub fn is_list(file: &[u8]) -> bool {
 /// A sentence for each number of a `T` that is `null` in a file. A reader takes the default for it, which its author hardly meant.
 pub fn null_numbers<T: Json + Default>(file: &[u8]) -> Vec<String> {
     let defaults = json::parse(&T::default().to_json()).unwrap_or(Value::Null);
-    mistakes(file, |Member { name, value, .. }| {
+    find_errors(file, |ObjectMember { name, value, .. }| {
         let Value::Integer(default) = defaults.get(name).filter(|_| value.is_null())? else { return None };
         Some(format!("{name} is null: write a number, or leave it out for {default}"))
     })
@@ -45,7 +48,7 @@ pub fn null_numbers<T: Json + Default>(file: &[u8]) -> Vec<String> {
 
 /// A sentence for each `message.type` in a file of topics that has no valid value.
 pub fn invalid_message_types(file: &[u8]) -> Vec<String> {
-    mistakes(file, |Member { name, value, .. }| {
+    find_errors(file, |ObjectMember { name, value, .. }| {
         // Requests write a `+` before the name, or a `-` to remove it.
         let is_type = name.trim_start_matches('+') == MESSAGE_TYPE;
         (is_type && !value.as_str().is_some_and(|value| MESSAGE_TYPES.contains(&value))).then(|| {
@@ -55,20 +58,20 @@ pub fn invalid_message_types(file: &[u8]) -> Vec<String> {
 }
 
 /// The mistakes that `find` names in the members of a file, each after its position.
-fn mistakes(file: &[u8], find: impl Fn(Member<'_>) -> Option<String>) -> Vec<String> {
+fn find_errors(file: &[u8], find: impl Fn(ObjectMember<'_>) -> Option<String>) -> Vec<String> {
     let text = UTF_8.decode(file).0;
     let mut found = members(text.as_bytes(), |member| Some((member.at, find(member)?)));
     found.sort();
-    let mut position = Position::START;
-    let placed = found.into_iter().map(|(at, mistake)| {
+    let mut position = TextPosition::START;
+    let located = found.into_iter().map(|(at, message)| {
         position = position.advanced(text.as_bytes(), at);
-        format!("{position}: {mistake}")
+        format!("{position}: {message}")
     });
-    placed.collect()
+    located.collect()
 }
 
 /// What `find` returns for the members before the first syntax error. A member follows those inside it.
-fn members<F>(text: &[u8], find: impl Fn(Member<'_>) -> Option<F>) -> Vec<F> {
+fn members<F>(text: &[u8], find: impl Fn(ObjectMember<'_>) -> Option<F>) -> Vec<F> {
     let mut found = Vec::new();
     let _ = json::parse_file(text, |member| {
         found.extend(find(member));
@@ -78,7 +81,7 @@ fn members<F>(text: &[u8], find: impl Fn(Member<'_>) -> Option<F>) -> Vec<F> {
 }
 
 /// Where the member is that an error names: the first that causes the error without the later ones of its name.
-fn wrong_member<T: Json>(text: &[u8], error: &BodyError) -> Option<usize> {
+fn find_invalid_member<T: Json>(text: &[u8], error: &BodyError) -> Option<usize> {
     let BodyError::Member { member: name, .. } = error else { return None };
     let named = members(text, |member| (member.name == *name).then_some(member.at));
     let first = named.partition_point(|last| {
@@ -93,19 +96,19 @@ fn text_of(value: &impl Json) -> String {
     String::from_utf8_lossy(&value.to_json()).into_owned()
 }
 
-fn is_damaged(value: &impl Json) -> bool {
+fn has_replacement_char(value: &impl Json) -> bool {
     text_of(value).contains(char::REPLACEMENT_CHARACTER)
 }
 
 /// A byte of a text, with its line and column as editors count them.
 #[derive(Clone, Copy)]
-struct Position {
+struct TextPosition {
     at: usize,
     line: usize,
     column: usize,
 }
 
-impl Position {
+impl TextPosition {
     const START: Self = Self { at: 0, line: 1, column: 1 };
 
     /// The position of a later byte.
@@ -119,7 +122,7 @@ impl Position {
     }
 }
 
-impl std::fmt::Display for Position {
+impl std::fmt::Display for TextPosition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "line {}, column {}", self.line, self.column)
     }
@@ -132,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mistake_is_named_with_its_line_and_column() {
+    fn an_error_is_reported_with_its_line_and_column() {
         for (text, position) in [
             ("[\n{\"topicName\":\"ä\" ?}]", "line 2, column 18"),
             ("[{\"perm\":6},\n {\"perm\":\"x\"},\n {\"perm\":6}]", "line 2, column 3"),
@@ -144,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn only_invalid_message_types_are_named() {
+    fn only_invalid_message_types_are_reported() {
         let text = "[{\"message.type\":\"FIFO\"},{\"-message.type\":\"\"},\n{\"+message.type\": \"fifo\"}]";
         let invalid = invalid_message_types(text.as_bytes());
         assert_eq!(invalid.len(), 1);
@@ -176,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_is_null_is_named() {
+    fn a_null_number_is_reported() {
         let count = |text: &str| null_numbers::<TopicConfig>(text.as_bytes()).len();
         assert_eq!(["{perm:null}", "{a:1, 'perm' :null}", "{myperm:null}"].map(count), [1, 1, 0]);
         let found = null_numbers::<TopicConfig>(b"[{\"attributes\":null,\n\"readQueueNums\" : null}]");

@@ -1,12 +1,14 @@
 //! Parses properties into a configuration that can be started, or into one error that lists all mistakes.
 
 use crate::delay_levels::DelayLevels;
-use crate::identity::{broker_name, ip_of, is_host, parse_ip};
-use crate::inert::{PROMISES, inert_keys, remedy};
-use crate::peers::mistyped;
+use crate::identity::{broker_name, is_host, parse_ip, resolve_ip};
+use crate::inert::{UNSUPPORTED_KEYS, inert_keys, remedy};
+use crate::peers::find_typos;
 use crate::{AuthKeys, BrokerKeys, BrokerRole, Identity, MetricsExporter, RaftKeys, StoreKeys, TieredKeys};
 use daemon::tls::TlsKeys;
-use daemon::{Binding, Bound, ByteCount, DaemonError, Hours, Properties, Protection, Section};
+use daemon::{
+    AccessProtection, BindReport, Binding, ByteCount, ConfigSection, DaemonError, Hours, Properties,
+};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -85,7 +87,7 @@ impl Default for Config {
 
 impl Config {
     /// Parses a configuration. The second value lists the keys that were not bound.
-    pub fn parse(properties: &Properties) -> Result<(Self, Bound), DaemonError> {
+    pub fn parse(properties: &Properties) -> Result<(Self, BindReport), DaemonError> {
         let (config, binding) = Self::default().bind(properties);
         // Only a start checks this: `updateBrokerConfig` changes the role and the id one after the other.
         let id = config.broker.broker_id;
@@ -96,7 +98,7 @@ impl Config {
     }
 
     /// This configuration with some keys changed.
-    pub fn with(&self, changes: &Properties) -> Result<(Self, Bound), DaemonError> {
+    pub fn with(&self, changes: &Properties) -> Result<(Self, BindReport), DaemonError> {
         let (config, binding) = self.bind(changes);
         Ok((config, binding.finish()?))
     }
@@ -115,9 +117,9 @@ impl Config {
             .bind(&mut config.auth)
             .bind(&mut config.tiered)
             .inert(&inert_keys());
-        let binding = check_promises(check(binding, &config, changes), &config, changes);
-        changes.iter().for_each(|(key, value)| config.note_sign(key, value));
-        (config, crate::switches::check(binding, changes))
+        let binding = check_unsupported_keys(check(binding, &config, changes), &config, changes);
+        changes.iter().for_each(|(key, value)| config.record_retention_sign(key, value));
+        (config, crate::feature_switches::check(binding, changes))
     }
 
     /// Whether expired segments stay for their unread messages, because the user has set no fixed `fileReservedTime`.
@@ -129,7 +131,7 @@ impl Config {
     }
 
     /// Records the sign of a value that was just set, if that is the retention time.
-    pub(crate) fn note_sign(&mut self, key: &str, value: &str) {
+    pub(crate) fn record_retention_sign(&mut self, key: &str, value: &str) {
         if key == RESERVED_TIME {
             self.reserved_at_least = value.trim().starts_with('+').then_some(self.store.file_reserved);
         }
@@ -142,13 +144,13 @@ impl Config {
 
     /// All values in effect (`-p`), or the important ones (`-m`). As in RocketMQ, defaults are filled in.
     pub fn effective(&self, identity: &Identity, important_only: bool) -> Properties {
-        let mut values = daemon::config::effective(&self.filled(identity).sections(), important_only);
+        let mut values = daemon::config::effective(&self.with_identity(identity).sections(), important_only);
         values.insert(RESERVED_TIME, self.reserved_time());
         values
     }
 
     /// This configuration with the values of the identity filled in.
-    fn filled(&self, identity: &Identity) -> Self {
+    fn with_identity(&self, identity: &Identity) -> Self {
         let mut filled = self.clone();
         filled.broker.broker_name = identity.broker.to_string();
         filled.broker.broker_id = identity.broker_id;
@@ -200,13 +202,13 @@ impl Config {
 
     /// Whether a change of this key at run time is for all replicas of a Raft group.
     pub fn is_shared(&self, key: &str) -> bool {
-        let sections: [&dyn Section; 3] = [&self.broker, &self.store, &self.tiered];
+        let sections: [&dyn ConfigSection; 3] = [&self.broker, &self.store, &self.tiered];
         let is_known = key == SHARED_RAFT_KEY || sections.iter().any(|section| section.get(key).is_some());
-        let begins_with = |words: &&str| {
+        let has_prefix = |words: &&str| {
             key.strip_prefix(*words)
                 .is_some_and(|rest| !rest.starts_with(|next: char| next.is_ascii_lowercase()))
         };
-        is_known && !self.is_local(key) && !PER_REPLICA.iter().any(begins_with)
+        is_known && !self.is_local(key) && !PER_REPLICA.iter().any(has_prefix)
     }
 
     /// The root directory of the store.
@@ -242,7 +244,7 @@ impl Config {
         network.resolver().await_first_lookups(&configured).await;
         let mut servers = Vec::new();
         for address in &configured {
-            servers.extend(network.resolver().servers(address).await);
+            servers.extend(network.resolver().server_addresses(address).await);
         }
         servers
     }
@@ -258,8 +260,8 @@ impl Config {
     }
 
     /// What keeps strangers out of this broker or proxy.
-    pub fn protection(&self) -> Protection {
-        Protection::of(self.auth.is_closed(), &self.tls, self.auth.open_to_all)
+    pub fn protection(&self) -> AccessProtection {
+        AccessProtection::from_settings(self.auth.requires_authentication(), &self.tls, self.auth.open_to_all)
     }
 
     /// The delay levels.
@@ -274,16 +276,16 @@ impl Config {
 
     /// Whether slaves and replicas have to prove a password. A certificate of the cluster is proof enough.
     pub fn peers_need_password(&self) -> bool {
-        self.auth.is_closed() && self.tls.members_trust.is_empty()
+        self.auth.requires_authentication() && self.tls.members_trust.is_empty()
     }
 
     /// Where tiered storage keeps this broker's objects; `None` if it is off.
-    pub fn bucket_settings(&self) -> Option<bucket::Settings> {
+    pub fn bucket_settings(&self) -> Option<bucket::BucketSettings> {
         let (tiered, broker) = (&self.tiered, &self.broker);
         tiered.is_on().then(|| tiered.settings(broker.cluster_name.trim(), &broker_name(broker)))
     }
 
-    fn sections(&self) -> [&dyn Section; 6] {
+    fn sections(&self) -> [&dyn ConfigSection; 6] {
         [&self.broker, &self.store, &self.raft, &self.tls, &self.auth, &self.tiered]
     }
 }
@@ -295,20 +297,24 @@ fn host_of(advertised: &str) -> String {
 }
 
 /// Refuses keys whose feature this release lacks, and mistyped ones.
-fn check_promises<'a>(mut binding: Binding<'a>, config: &Config, changes: &Properties) -> Binding<'a> {
-    for (key, value, allowed) in mistyped(changes, config.raft.enabled) {
+fn check_unsupported_keys<'a>(
+    mut binding: Binding<'a>,
+    config: &Config,
+    changes: &Properties,
+) -> Binding<'a> {
+    for (key, value, allowed) in find_typos(changes, config.raft.enabled) {
         binding = binding.check(false, &key, value, &allowed);
     }
-    const FETCHES: &str = "fetchNamesrvAddrByAddressServer";
+    const ADDRESS_SERVER_KEY: &str = "fetchNamesrvAddrByAddressServer";
     // RocketMQ's broker asks the address server only without namesrvAddr. Ours would register nowhere.
     let would_fetch = config.name_servers().is_empty()
-        && changes.get(FETCHES).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
-    binding = binding.check(!would_fetch, FETCHES, true, "false, unless namesrvAddr is set");
-    for (key, harmless) in PROMISES {
+        && changes.get(ADDRESS_SERVER_KEY).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+    binding = binding.check(!would_fetch, ADDRESS_SERVER_KEY, true, "false, unless namesrvAddr is set");
+    for (key, supported) in UNSUPPORTED_KEYS {
         if let Some(value) = changes.get(key) {
             let value = value.trim();
-            let is_harmless = harmless.iter().any(|harmless| value.eq_ignore_ascii_case(harmless));
-            binding = binding.check(is_harmless, key, value, remedy(key));
+            let is_supported = supported.iter().any(|supported| value.eq_ignore_ascii_case(supported));
+            binding = binding.check(is_supported, key, value, remedy(key));
         }
     }
     binding
@@ -317,28 +323,28 @@ fn check_promises<'a>(mut binding: Binding<'a>, config: &Config, changes: &Prope
 /// Checks the values against each other, and the form of texts.
 fn check<'a>(binding: Binding<'a>, config: &Config, changes: &Properties) -> Binding<'a> {
     // A change of another key must not fail while a name does not resolve.
-    let keeps_metrics = changes.iter().all(|(key, _)| !key.starts_with("metrics"));
+    let is_metrics_unchanged = changes.iter().all(|(key, _)| !key.starts_with("metrics"));
     let (broker, store) = (&config.broker, &config.store);
-    let is_open_or_host = |text: &str| text.trim().is_empty() || is_host(text);
+    let is_empty_or_host = |text: &str| text.trim().is_empty() || is_host(text);
     let mut binding = binding
         .check(parse_ip(&broker.bind_address).is_some(), "bindAddress", &broker.bind_address, "an IP address")
         .check(
-            is_open_or_host(&broker.broker_ip1),
+            is_empty_or_host(&broker.broker_ip1),
             "brokerIP1",
             &broker.broker_ip1,
             "an IP address or a host name",
         )
         .check(
-            is_open_or_host(&broker.broker_ip2),
+            is_empty_or_host(&broker.broker_ip2),
             "brokerIP2",
             &broker.broker_ip2,
             "an IP address or a host name",
         )
         .check(
-            keeps_metrics
+            is_metrics_unchanged
                 || broker.metrics_exporter == MetricsExporter::Disable
                 || broker.metrics_host.trim().is_empty()
-                || ip_of(&broker.metrics_host).is_some(),
+                || resolve_ip(&broker.metrics_host).is_some(),
             "metricsPromExporterHost",
             &broker.metrics_host,
             "an IP address or a host name of this machine",
@@ -357,7 +363,7 @@ fn check<'a>(binding: Binding<'a>, config: &Config, changes: &Properties) -> Bin
             "durations such as 1s 5m 2h, shortest first",
         )
         .check(
-            hours(&store.delete_when).is_some(),
+            parse_hours(&store.delete_when).is_some(),
             "deleteWhen",
             &store.delete_when,
             "hours from 00 to 23, separated by ;",
@@ -387,15 +393,15 @@ fn check<'a>(binding: Binding<'a>, config: &Config, changes: &Properties) -> Bin
             store.ha_housekeeping.duration().as_millis(),
             "more than haSendHeartbeatInterval",
         );
-    for wrong in config.raft.wrong() {
-        binding = binding.check(false, wrong.key, wrong.value, &wrong.allowed);
+    for invalid in config.raft.validate() {
+        binding = binding.check(false, invalid.key, invalid.value, &invalid.allowed);
     }
-    for wrong in config.tls.wrong().into_iter().chain(config.tiered.wrong()) {
-        binding = binding.check(false, &wrong.key, wrong.value, &wrong.allowed);
+    for invalid in config.tls.validate().into_iter().chain(config.tiered.validate()) {
+        binding = binding.check(false, &invalid.key, invalid.value, &invalid.allowed);
     }
     // A master with the accounts of RocketMQ 4 may have its slave in the white list.
     let must_sign = config.raft.enabled || (config.is_slave() && config.auth.authentication_enabled);
-    for (key, allowed) in config.auth.wrong(must_sign) {
+    for (key, allowed) in config.auth.validate(must_sign) {
         let shown = config.auth.get(key).unwrap_or_default();
         binding = binding.check(false, key, shown, allowed);
     }
@@ -403,7 +409,7 @@ fn check<'a>(binding: Binding<'a>, config: &Config, changes: &Properties) -> Bin
 }
 
 /// The hours of `deleteWhen`.
-pub fn hours(text: &str) -> Option<Vec<u8>> {
+pub fn parse_hours(text: &str) -> Option<Vec<u8>> {
     let words = text.split(';').map(str::trim).filter(|word| !word.is_empty());
     let hours: Option<Vec<u8>> = words.map(|word| word.parse().ok().filter(|hour| *hour < 24)).collect();
     hours.filter(|hours| !hours.is_empty())
@@ -424,7 +430,7 @@ fn is_host_and_port(address: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn parse(text: &str) -> Result<(Config, Bound), DaemonError> {
+    fn parse(text: &str) -> Result<(Config, BindReport), DaemonError> {
         Config::parse(&Properties::parse(text).expect("properties"))
     }
 
@@ -493,7 +499,7 @@ logDirectory=my logs",
     }
 
     #[test]
-    fn all_wrong_values_end_in_one_error_and_unknown_keys_are_named() {
+    fn all_invalid_values_are_reported_in_one_error_and_unknown_keys_are_listed() {
         let error = parse("listenPort=x\nbindAddress=here\ndeleteWhen=25\nbrokerRole=BOSS\nnamesrvAddr=a:b")
             .expect_err("wrong");
         let text = error.to_string();
@@ -510,16 +516,16 @@ logDirectory=my logs",
         // Many production files set only the first, above the second's default.
         let (config, _) = parse("diskMaxUsedSpaceRatio=88\nfileReservedTime=0").expect("valid");
         assert_eq!((config.store.disk_used_max, config.store.disk_clean_forcibly), (88, 85));
-        for (written, taken) in [("99", 95), ("100", 95), ("0", 10)] {
+        for (written, effective) in [("99", 95), ("100", 95), ("0", 10)] {
             let (config, _) = parse(&format!("diskMaxUsedSpaceRatio={written}")).expect("valid");
-            assert_eq!(config.disk_used_max(), taken, "{written}");
+            assert_eq!(config.disk_used_max(), effective, "{written}");
         }
         let error = parse("storePathCommitLog=/a/commitlog,/b/commitlog").expect_err("several");
         assert!(error.to_string().contains("mqbroker import"), "{error}");
     }
 
     #[test]
-    fn a_page_with_metrics_needs_an_address_that_is_known() {
+    fn the_metrics_endpoint_needs_a_resolvable_address() {
         let host = |host| format!("metricsExporterType=PROM\nmetricsPromExporterHost={host}");
         assert!(
             parse(&host("127.0.0.1")).is_ok()
@@ -557,13 +563,13 @@ logDirectory=my logs",
         let (config, _) = parse("brokerName=b\nlistenPort=1000\ndeleteWhen=04;16").expect("valid");
         let identity = config.identity();
         let (again, bound) = Config::parse(&config.effective(&identity, false)).expect("valid");
-        assert_eq!(again, config.filled(&identity));
+        assert_eq!(again, config.with_identity(&identity));
         assert_eq!(again.identity(), identity);
         assert!(bound.unknown.is_empty());
     }
 
     #[test]
-    fn what_the_file_leaves_open_is_printed_as_it_will_be() {
+    fn unset_values_are_printed_with_their_effective_defaults() {
         let (config, _) =
             parse("bindAddress=127.0.0.1\nlistenPort=1000\nbrokerId=-1\nstorePathRootDir=/data")
                 .expect("valid");
@@ -587,7 +593,7 @@ logDirectory=my logs",
     }
 
     #[test]
-    fn a_promise_that_is_not_kept_ends_the_start() {
+    fn an_unsupported_feature_fails_startup() {
         let parse = |text: &str| Config::parse(&Properties::parse(text).unwrap());
         for text in ["authenticationProvider=com.example.OurProvider", "enableControllerMode=true"] {
             let error = parse(text).unwrap_err().to_string();
@@ -628,7 +634,7 @@ logDirectory=my logs",
     }
 
     #[test]
-    fn keys_that_keep_messages_elsewhere_end_the_start() {
+    fn keys_that_store_messages_elsewhere_fail_startup() {
         for (key, value) in [
             ("messageStorePlugIn", "com.example.OurMessageStore"),
             ("readOnlyCommitLogStorePaths", "/old/commitlog"),
@@ -644,7 +650,7 @@ logDirectory=my logs",
     #[test]
     fn replicas_share_no_port_path_or_address() {
         let config = Config::default();
-        let keys = config.sections().into_iter().flat_map(Section::keys).map(|key| key.name);
+        let keys = config.sections().into_iter().flat_map(ConfigSection::keys).map(|key| key.name);
         let shared: Vec<&str> = keys.filter(|key| config.is_shared(key)).collect();
         for key in ["fileReservedTime", "flushDiskType", "handOverWaitTimeSeconds"] {
             assert!(shared.contains(&key), "{key}: {shared:?}");

@@ -13,7 +13,7 @@ pub(super) const PEERS: &str = "dLegerPeers";
 /// The keys that make a broker a replica, as DLedger spells them.
 const KEYS: [&str; 4] = ["enableDLegerCommitLog", "dLegerGroup", PEERS, "dLegerSelfId"];
 /// The form of the list.
-const FORM: &str = "n0-host:port;n1-host:port;n2-host:port";
+const EXPECTED_FORMAT: &str = "n0-host:port;n1-host:port;n2-host:port";
 
 /// One replica of the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,8 +25,8 @@ pub struct RaftPeer {
 }
 
 /// The number of a replica: the digits in its name, as in `n0`.
-pub fn number_of(id: &str) -> Option<u64> {
-    let digits: String = id.chars().skip_while(|letter| !letter.is_ascii_digit()).collect();
+pub fn parse_node_id(id: &str) -> Option<u64> {
+    let digits: String = id.chars().skip_while(|c| !c.is_ascii_digit()).collect();
     digits.parse().ok()
 }
 
@@ -34,7 +34,7 @@ pub fn number_of(id: &str) -> Option<u64> {
 pub(super) fn parse(text: &str) -> Result<Vec<RaftPeer>, String> {
     let words: Vec<&str> = text.split(';').map(str::trim).filter(|word| !word.is_empty()).collect();
     if words.is_empty() {
-        return Err(FORM.to_owned());
+        return Err(EXPECTED_FORMAT.to_owned());
     }
     let mut peers = Vec::new();
     for word in words {
@@ -42,16 +42,16 @@ pub(super) fn parse(text: &str) -> Result<Vec<RaftPeer>, String> {
     }
     let (mut numbers, mut addresses) = (BTreeMap::new(), BTreeMap::new());
     for peer in &peers {
-        let Some(number) = number_of(&peer.id) else {
-            return Err(format!("a number in each id, as in {FORM}; {} has none", peer.id));
+        let Some(number) = parse_node_id(&peer.id) else {
+            return Err(format!("a number in each id, as in {EXPECTED_FORMAT}; {} has none", peer.id));
         };
         if let Some(other) = numbers.insert(number, &peer.id) {
             return Err(format!(
-                "a number of its own for each replica, as in {FORM}; {other} and {} have the same",
+                "a number of its own for each replica, as in {EXPECTED_FORMAT}; {other} and {} have the same",
                 peer.id
             ));
         }
-        if let Some(other) = addresses.insert(place(&peer.address), &peer.id) {
+        if let Some(other) = addresses.insert(normalize_address(&peer.address), &peer.id) {
             return Err(format!("an address of its own for each replica; {other} and {} share one", peer.id));
         }
     }
@@ -65,8 +65,8 @@ fn parse_one(word: &str) -> Option<RaftPeer> {
     let (host, port) = address.rsplit_once(':')?;
     let port: u16 = port.parse().ok()?;
     let is_id = !id.is_empty() && id.chars().all(is_part_of_name);
-    let fits = is_id && is_host(host, address) && port > 0;
-    fits.then(|| RaftPeer { id: id.to_owned(), address: address.to_owned() })
+    let is_valid = is_id && is_host(host, address) && port > 0;
+    is_valid.then(|| RaftPeer { id: id.to_owned(), address: address.to_owned() })
 }
 
 /// Whether this is one host, and not several replicas in a row. Whether the name has an address shows when
@@ -76,12 +76,12 @@ fn is_host(host: &str, address: &str) -> bool {
     is_name || super::identity::parse_ip(host).is_some() || address.parse::<SocketAddr>().is_ok()
 }
 
-fn is_part_of_name(letter: char) -> bool {
-    letter.is_alphanumeric() || matches!(letter, '.' | '-' | '_')
+fn is_part_of_name(c: char) -> bool {
+    c.is_alphanumeric() || matches!(c, '.' | '-' | '_')
 }
 
 /// The normal form of an address, in which equal addresses are the same.
-fn place(address: &str) -> (String, u16) {
+fn normalize_address(address: &str) -> (String, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let host = super::identity::parse_ip(host).map_or_else(|| host.to_lowercase(), |ip| ip.to_string());
     (host, port.parse().unwrap_or_default())
@@ -89,8 +89,7 @@ fn place(address: &str) -> (String, u16) {
 
 /// The correction for `word`, which is no replica.
 fn advice(text: &str, word: &str) -> String {
-    let separated: String =
-        text.chars().map(|letter| if is_part_of_list(letter) { letter } else { ';' }).collect();
+    let separated: String = text.chars().map(|c| if is_part_of_list(c) { c } else { ';' }).collect();
     let parts = separated.split(';').filter(|part| !part.is_empty());
     let corrected = parts.collect::<Vec<_>>().join(";");
     if corrected != text && parse_all(&corrected) {
@@ -98,35 +97,40 @@ fn advice(text: &str, word: &str) -> String {
     }
     let has_port = word.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     if !has_port && parse_one(&format!("{word}:1")).is_some() {
-        return format!("{word}:port, as in {FORM}");
+        return format!("{word}:port, as in {EXPECTED_FORMAT}");
     }
-    format!("{FORM}; {word} is none of these")
+    format!("{EXPECTED_FORMAT}; {word} is none of these")
 }
 
 fn parse_all(text: &str) -> bool {
     text.split(';').all(|word| parse_one(word).is_some())
 }
 
-fn is_part_of_list(letter: char) -> bool {
-    is_part_of_name(letter) || matches!(letter, ':' | '[' | ']' | '%')
+fn is_part_of_list(c: char) -> bool {
+    is_part_of_name(c) || matches!(c, ':' | '[' | ']' | '%')
 }
 
 /// The mistakes in the keys of a replica: the key as written, its value, and the correction.
-pub(super) fn mistyped(file: &Properties, is_replica: bool) -> Vec<(String, String, String)> {
+pub(super) fn find_typos(file: &Properties, is_replica: bool) -> Vec<(String, String, String)> {
     let mut found = Vec::new();
     for (key, value) in file.iter() {
-        let meant = KEYS.into_iter().find(|known| folded(known) == folded(key) && *known != key);
+        let intended =
+            KEYS.into_iter().find(|known| normalize_key(known) == normalize_key(key) && *known != key);
         let is_off = value.trim().eq_ignore_ascii_case("false");
-        if let Some(meant) = meant.filter(|meant| file.get(meant).is_none() && !is_off) {
-            found.push((key.to_owned(), value.to_owned(), format!("the key {meant}, as RocketMQ spells it")));
+        if let Some(intended) = intended.filter(|intended| file.get(intended).is_none() && !is_off) {
+            found.push((
+                key.to_owned(),
+                value.to_owned(),
+                format!("the key {intended}, as RocketMQ spells it"),
+            ));
         }
         // A list over several lines without a backslash at their ends: the next replica is parsed as a key.
         if is_replica && key.contains('-') && parse(&format!("{key}:{value}")).is_ok() {
-            let allowed = format!("replicas only in {PEERS}, all in one line: {FORM}");
+            let allowed = format!("replicas only in {PEERS}, all in one line: {EXPECTED_FORMAT}");
             found.push((key.to_owned(), value.to_owned(), allowed));
         }
     }
-    if is_replica && let Some(lost) = overwritten(file) {
+    if is_replica && let Some(lost) = overwritten_peer(file) {
         let allowed = format!("one line for all replicas; the last of several counts, and it lacks {lost}");
         found.push((PEERS.to_owned(), file.get(PEERS).unwrap_or_default().to_owned(), allowed));
     }
@@ -134,15 +138,15 @@ pub(super) fn mistyped(file: &Properties, is_replica: bool) -> Vec<(String, Stri
 }
 
 /// A replica that only an earlier line with the same key contains, and not the last one, which counts.
-fn overwritten(file: &Properties) -> Option<String> {
-    let counts = parse(file.get(PEERS)?).ok()?;
+fn overwritten_peer(file: &Properties) -> Option<String> {
+    let effective = parse(file.get(PEERS)?).ok()?;
     let earlier = file.overwritten(PEERS).iter().filter_map(|text| parse(text).ok()).flatten();
-    earlier.map(|peer| peer.id).find(|id| counts.iter().all(|peer| peer.id != *id))
+    earlier.map(|peer| peer.id).find(|id| effective.iter().all(|peer| peer.id != *id))
 }
 
 /// The normal form of a key for comparison: DLedger's own name has a d that RocketMQ's keys lack.
-fn folded(key: &str) -> String {
-    let letters = key.chars().filter(|letter| letter.is_alphanumeric());
+fn normalize_key(key: &str) -> String {
+    let letters = key.chars().filter(|c| c.is_alphanumeric());
     letters.collect::<String>().to_lowercase().replace("dledger", "dleger")
 }
 
@@ -187,8 +191,8 @@ mod tests {
     #[test]
     fn a_list_that_would_make_a_smaller_group_is_refused_with_what_is_wrong() {
         for (list, part) in [
-            ("", FORM),
-            (" ; ", FORM),
+            ("", EXPECTED_FORMAT),
+            (" ; ", EXPECTED_FORMAT),
             ("n0-a:1;n1-b;n2-c:1", "n1-b:port"),
             ("n0-a:1;n1-b:;n2-c:1", "n1-b:"),
             ("n0-a:1;n1-b:0", "n1-b:0"),
@@ -213,7 +217,7 @@ mod tests {
     fn a_list_over_several_lines_and_mistyped_keys_are_found() {
         let keys = |text: &str| {
             let file = Properties::parse(text).unwrap();
-            mistyped(&file, true).into_iter().map(|(key, ..)| key).collect::<Vec<_>>()
+            find_typos(&file, true).into_iter().map(|(key, ..)| key).collect::<Vec<_>>()
         };
         assert_eq!(keys("dLegerPeers=n0-a:1;\nn1-b:2;\nn2-c:3\n"), ["n1-b", "n2-c"]);
         assert_eq!(keys("dLegerPeers=n0-a:1;\\\n  n1-b:2;\\\n  n2-c:3\n"), [""; 0]);

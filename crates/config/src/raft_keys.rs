@@ -49,7 +49,7 @@ daemon::settings! {
 
 /// A mistake in the keys of Raft mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WrongKey {
+pub struct InvalidKey {
     /// The key.
     pub key: &'static str,
     /// Its value.
@@ -63,9 +63,9 @@ impl RaftKeys {
     pub const GROUP_VERSION_MIN: u32 = 8;
 
     /// The replicas of the group, in the order of the file.
-    pub fn peer_list(&self) -> Result<Vec<RaftPeer>, WrongKey> {
-        let wrong = |allowed| WrongKey { key: PEERS, value: self.peers.clone(), allowed };
-        peers::parse(&self.peers).map_err(wrong)
+    pub fn peer_list(&self) -> Result<Vec<RaftPeer>, InvalidKey> {
+        let invalid = |allowed| InvalidKey { key: PEERS, value: self.peers.clone(), allowed };
+        peers::parse(&self.peers).map_err(invalid)
     }
 
     /// The ids of the preferred leaders, most preferred first.
@@ -76,27 +76,27 @@ impl RaftKeys {
     }
 
     /// All mistakes; none when Raft mode is off.
-    pub fn wrong(&self) -> Vec<WrongKey> {
+    pub fn validate(&self) -> Vec<InvalidKey> {
         if !self.enabled {
             return Vec::new();
         }
-        let mut wrong = Vec::new();
+        let mut invalid = Vec::new();
         if self.group.trim().is_empty() {
             let allowed = "the name of the group".to_owned();
-            wrong.push(WrongKey { key: "dLegerGroup", value: self.group.clone(), allowed });
+            invalid.push(InvalidKey { key: "dLegerGroup", value: self.group.clone(), allowed });
         }
         let peers = match self.peer_list() {
             Ok(peers) => peers,
             Err(error) => {
-                wrong.push(error);
-                return wrong;
+                invalid.push(error);
+                return invalid;
             }
         };
         let known = |id: &str| peers.iter().any(|peer| peer.id == id);
         if !known(&self.self_id) {
             let ids: Vec<&str> = peers.iter().map(|peer| peer.id.as_str()).collect();
             let allowed = format!("the id that {PEERS} gives to this machine: {}", ids.join(" or "));
-            wrong.push(WrongKey { key: "dLegerSelfId", value: self.self_id.clone(), allowed });
+            invalid.push(InvalidKey { key: "dLegerSelfId", value: self.self_id.clone(), allowed });
         }
         let times = [
             ("raftElectionTimeoutMin", self.heartbeat, self.election_min),
@@ -104,19 +104,19 @@ impl RaftKeys {
         ];
         for (key, _, time) in times.into_iter().filter(|(_, shorter, time)| shorter >= time) {
             let allowed = "raftHeartbeatInterval < raftElectionTimeoutMin < raftElectionTimeoutMax";
-            wrong.push(WrongKey { key, value: time.0.to_string(), allowed: allowed.to_owned() });
+            invalid.push(InvalidKey { key, value: time.0.to_string(), allowed: allowed.to_owned() });
         }
         for id in self.preferred().into_iter().filter(|id| !known(id)) {
             let allowed = "ids of dLegerPeers".to_owned();
-            wrong.push(WrongKey { key: "preferredLeaderIds", value: id.to_owned(), allowed });
+            invalid.push(InvalidKey { key: "preferredLeaderIds", value: id.to_owned(), allowed });
         }
         if (1..Self::GROUP_VERSION_MIN).contains(&self.group_version_max) {
             let allowed = "0, or 8 or more. This release raises an older group to version 8, which no release before 0.10.0 reads: \
                            remove the key on all replicas, or stay with the earlier release";
             let value = self.group_version_max.to_string();
-            wrong.push(WrongKey { key: "raftGroupVersionMax", value, allowed: allowed.to_owned() });
+            invalid.push(InvalidKey { key: "raftGroupVersionMax", value, allowed: allowed.to_owned() });
         }
-        wrong
+        invalid
     }
 }
 
@@ -140,12 +140,13 @@ mod tests {
     fn a_dledger_file_names_its_replicas() {
         let peers = keys(PEERS, "n1").peer_list().expect("well formed");
         assert_eq!(peers[1], RaftPeer { id: "n1".to_owned(), address: "my-host:40912".to_owned() });
-        assert!(keys(PEERS, "n1").wrong().is_empty());
+        assert!(keys(PEERS, "n1").validate().is_empty());
     }
 
     #[test]
-    fn everything_wrong_is_named() {
-        let named = |keys: &RaftKeys| keys.wrong().into_iter().map(|wrong| wrong.key).collect::<Vec<_>>();
+    fn every_invalid_key_is_reported() {
+        let named =
+            |keys: &RaftKeys| keys.validate().into_iter().map(|invalid| invalid.key).collect::<Vec<_>>();
         assert_eq!(named(&keys(PEERS, "n7")), ["dLegerSelfId"]);
         for peers in ["", "n0", "n0-host", "n0-:1", "n0-h:0", "-h:1", "n0-h:1;n0-h:2", "n0-h:1;n1-h:1"] {
             assert_eq!(named(&keys(peers, "n0")), ["dLegerPeers"], "{peers}");
@@ -161,6 +162,6 @@ mod tests {
         all.election_max = all.heartbeat;
         assert_eq!(named(&all)[2..4], ["raftElectionTimeoutMin", "raftElectionTimeoutMax"]);
         all.enabled = false;
-        assert!(all.wrong().is_empty());
+        assert!(all.validate().is_empty());
     }
 }

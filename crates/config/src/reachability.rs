@@ -5,24 +5,24 @@
 
 use std::net::IpAddr;
 
-use net::Environment;
+use net::HostEnvironment;
 
 use crate::{Config, parse_ip};
 
 /// The advice for the operator of a broker that its clients will not reach.
-pub fn advice(config: &Config, environment: Environment) -> Option<String> {
+pub fn advice(config: &Config, environment: HostEnvironment) -> Option<String> {
     let identity = config.identity();
     let address = &identity.advertised;
     let name_servers = config.broker.namesrv_addr.as_str();
-    let is_alone = name_servers.is_empty()
+    let is_single_host = name_servers.is_empty()
         || ["127.", "localhost", "[::1]"].iter().any(|own| name_servers.contains(own));
-    if is_local_only(config, identity.address.ip()) && !is_alone {
+    if is_local_only(config, identity.address.ip()) && !is_single_host {
         return Some(format!(
             "the advertised address {address} only works on this machine: set brokerIP1 to an address or a name that clients reach"
         ));
     }
     let is_guessed = config.broker.broker_ip1.trim().is_empty();
-    (environment == Environment::Container && is_guessed).then(|| {
+    (environment == HostEnvironment::Container && is_guessed).then(|| {
         format!(
             "the advertised address {address} is this container's, and only works in its own network: for clients elsewhere \
              set brokerIP1 to the address of the host, for instance with --set brokerIP1=10.0.0.7, and publish port {port} as {port}",
@@ -43,7 +43,7 @@ fn is_local_only(config: &Config, ip: IpAddr) -> bool {
 mod tests {
     use super::*;
 
-    fn advice_for(ip: &str, name_servers: &str, environment: Environment) -> Option<String> {
+    fn advice_for(ip: &str, name_servers: &str, environment: HostEnvironment) -> Option<String> {
         let mut config = Config::default();
         // The guess is the bound address, so it does not depend on the routes of this machine.
         config.broker.bind_address = "172.17.0.2".to_owned();
@@ -54,10 +54,10 @@ mod tests {
 
     #[test]
     fn a_container_with_a_guessed_address_logs_how_to_set_it() {
-        let advice = advice_for("", "namesrv:9876", Environment::Container).unwrap();
+        let advice = advice_for("", "namesrv:9876", HostEnvironment::Container).unwrap();
         assert!(advice.contains("brokerIP1") && advice.contains("10911 as 10911"), "{advice}");
-        assert_eq!(advice_for("", "namesrv:9876", Environment::Kubernetes), None);
-        assert_eq!(advice_for("10.0.0.7", "namesrv:9876", Environment::Container), None);
+        assert_eq!(advice_for("", "namesrv:9876", HostEnvironment::Kubernetes), None);
+        assert_eq!(advice_for("10.0.0.7", "namesrv:9876", HostEnvironment::Container), None);
     }
 
     #[test]
@@ -78,8 +78,8 @@ mod tests {
 
     #[test]
     fn an_address_of_this_machine_only_is_logged_unless_everything_is_on_it() {
-        assert!(advice_for("127.0.0.1", "10.0.0.1:9876", Environment::Machine).is_some());
-        assert_eq!(advice_for("127.0.0.1", "127.0.0.1:9876", Environment::Machine), None);
-        assert_eq!(advice_for("127.0.0.1", "", Environment::Machine), None);
+        assert!(advice_for("127.0.0.1", "10.0.0.1:9876", HostEnvironment::Machine).is_some());
+        assert_eq!(advice_for("127.0.0.1", "127.0.0.1:9876", HostEnvironment::Machine), None);
+        assert_eq!(advice_for("127.0.0.1", "", HostEnvironment::Machine), None);
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use daemon::Value;
+use daemon::ConfigValue;
 use protocol::topic;
 
 /// The name of the setting.
@@ -11,14 +11,14 @@ pub const SEND_LIMITS: &str = "sendLimits";
 
 /// What a limit applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Limited {
+pub enum LimitScope {
     /// The sends of all producers to one topic.
     Topic,
     /// The sends of one user to all topics.
     User,
 }
 
-impl Limited {
+impl LimitScope {
     /// `topic` or `user`.
     pub fn name(self) -> &'static str {
         match self {
@@ -32,7 +32,7 @@ impl Limited {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SendLimit {
     /// Whether it is a topic's or a user's.
-    pub of: Limited,
+    pub scope: LimitScope,
     /// The name of the topic or user.
     pub name: String,
     /// Messages a second.
@@ -45,9 +45,11 @@ impl SendLimit {
     /// Whether the setting can name its topic or user. Retries and dead letters are never limited.
     pub fn is_valid(&self) -> bool {
         let name = self.name.as_str();
-        match self.of {
-            Limited::Topic => topic::validate(name).is_ok() && !topic::is_retry(name) && !topic::is_dlq(name),
-            Limited::User => !name.is_empty() && name.trim() == name && !name.contains([',', ';']),
+        match self.scope {
+            LimitScope::Topic => {
+                topic::validate(name).is_ok() && !topic::is_retry(name) && !topic::is_dlq(name)
+            }
+            LimitScope::User => !name.is_empty() && name.trim() == name && !name.contains([',', ';']),
         }
     }
 
@@ -61,15 +63,15 @@ impl SendLimit {
         [("messages", self.messages), ("bytes", self.bytes)].into_iter().filter(|(_, rate)| *rate > 0)
     }
 
-    fn key(&self) -> (Limited, &str) {
-        (self.of, &self.name)
+    fn key(&self) -> (LimitScope, &str) {
+        (self.scope, &self.name)
     }
 
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.split(',').map(str::trim);
-        let (of, name) = words.next()?.split_once(':')?;
-        let of = [Limited::Topic, Limited::User].into_iter().find(|known| known.name() == of)?;
-        let mut limit = Self { of, name: name.to_owned(), messages: 0, bytes: 0 };
+        let (scope, name) = words.next()?.split_once(':')?;
+        let scope = [LimitScope::Topic, LimitScope::User].into_iter().find(|known| known.name() == scope)?;
+        let mut limit = Self { scope, name: name.to_owned(), messages: 0, bytes: 0 };
         for word in words {
             match word.split_once('=')? {
                 ("messages", rate) => limit.messages = rate.parse().ok()?,
@@ -83,7 +85,7 @@ impl SendLimit {
 
 impl fmt::Display for SendLimit {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}:{}", self.of.name(), self.name)?;
+        write!(out, "{}:{}", self.scope.name(), self.name)?;
         self.limited_rates().try_for_each(|(unit, rate)| write!(out, ",{unit}={rate}"))
     }
 }
@@ -99,13 +101,13 @@ impl SendLimits {
     }
 
     /// The position in [`Self::all`] of the limit of a topic or user.
-    pub fn position(&self, of: Limited, name: &str) -> Option<usize> {
-        self.0.binary_search_by(|limit| limit.key().cmp(&(of, name))).ok()
+    pub fn position(&self, scope: LimitScope, name: &str) -> Option<usize> {
+        self.0.binary_search_by(|limit| limit.key().cmp(&(scope, name))).ok()
     }
 
     /// The limit of a topic or user.
-    pub fn get(&self, of: Limited, name: &str) -> Option<&SendLimit> {
-        self.0.get(self.position(of, name)?)
+    pub fn get(&self, scope: LimitScope, name: &str) -> Option<&SendLimit> {
+        self.0.get(self.position(scope, name)?)
     }
 
     /// Whether one is a clone of the other.
@@ -123,7 +125,7 @@ impl SendLimits {
     }
 }
 
-impl Value for SendLimits {
+impl ConfigValue for SendLimits {
     type Number = u8;
 
     fn allowed() -> String {
@@ -155,8 +157,9 @@ mod tests {
         let limits = SendLimits::parse("user:a:b,messages=5; topic:orders, bytes=7, messages=1;").unwrap();
         assert_eq!(limits.print(), "topic:orders,messages=1,bytes=7;user:a:b,messages=5");
         assert_eq!(limits.all()[0].rates(), "1 messages and 7 bytes a second");
-        let of = |name: &str, bytes| SendLimit { of: Limited::Topic, name: name.into(), messages: 0, bytes };
-        let changed = limits.with(of("orders", 0)).with(of("logs", 9));
+        let scope =
+            |name: &str, bytes| SendLimit { scope: LimitScope::Topic, name: name.into(), messages: 0, bytes };
+        let changed = limits.with(scope("orders", 0)).with(scope("logs", 9));
         assert_eq!(changed.print(), "topic:logs,bytes=9;user:a:b,messages=5");
     }
 

@@ -30,7 +30,7 @@ daemon::settings! {
     /// Storage, flushing, retention, delays, classic replication.
     pub struct StoreKeys {
         /// Root directory of the store.
-        root_dir: String = format!("{}/store", daemon::home::OF_STORE.path), "storePathRootDir", important, path;
+        root_dir: String = format!("{}/store", daemon::home::STORE_HOME.path), "storePathRootDir", important, path;
         /// Directory of the commit log. If empty, `commitlog` under storePathRootDir.
         commit_log_dir: String = String::new(), "storePathCommitLog", important, path;
         /// Size of one commit-log file, in bytes.

@@ -4,15 +4,15 @@
 
 use std::path::PathBuf;
 
-use bucket::{Credentials, Place, S3Settings, Settings};
-use daemon::{Hours, Millis, Secret, WrongValue};
+use bucket::{Backend, BucketSettings, Credentials, S3Settings};
+use daemon::{Hours, InvalidValue, Millis, Secret};
 
 pub(crate) const PLUG_IN: &str = "org.apache.rocketmq.tieredstore.TieredMessageStore";
 const MEMORY_PROVIDER: &str = "org.apache.rocketmq.tieredstore.provider.MemoryFileSegment";
 /// The class has had several packages.
 const DIRECTORY_PROVIDER: &str = "PosixFileSegment";
 /// The endpoint of a broker that is handed its bucket, as in a simulation.
-const HANDED: &str = "memory";
+const INJECTED_ENDPOINT: &str = "memory";
 
 daemon::setting_words! {
     /// Which reads RocketMQ serves from tiered storage.
@@ -98,7 +98,7 @@ daemon::settings! {
 
 impl TieredKeys {
     /// For how long the object store keeps the messages of a topic without `reserve.time`; `u64::MAX` while nothing is deleted.
-    pub fn kept_hours(&self) -> u64 {
+    pub fn retention_hours(&self) -> u64 {
         if self.delete_enabled { self.reserved.0 } else { u64::MAX }
     }
 
@@ -126,35 +126,35 @@ impl TieredKeys {
     }
 
     /// Where the objects of this broker are.
-    pub(crate) fn settings(&self, cluster: &str, broker: &str) -> Settings {
+    pub(crate) fn settings(&self, cluster: &str, broker: &str) -> BucketSettings {
         let parts = self.prefix.split('/').filter(|part| !part.is_empty()).chain([cluster, broker]);
-        Settings { place: self.place(), prefix: parts.collect::<Vec<_>>().join("/") }
+        BucketSettings { backend: self.backend(), prefix: parts.collect::<Vec<_>>().join("/") }
     }
 
-    fn place(&self) -> Place {
+    fn backend(&self) -> Backend {
         if self.has_directory() {
-            return Place::Directory(PathBuf::from(&self.directory));
+            return Backend::Directory(PathBuf::from(&self.directory));
         }
-        if self.endpoint == HANDED {
-            return Place::Handed;
+        if self.endpoint == INJECTED_ENDPOINT {
+            return Backend::Injected;
         }
-        let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+        let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         let (id, secret) = (self.access_key.text(), self.secret_key.text());
-        let credentials = match given(&self.credentials_file) {
+        let credentials = match non_empty(&self.credentials_file) {
             _ if !id.is_empty() => Credentials::keys(id, secret),
             Some(file) => Credentials::File(file.into()),
             None => Credentials::Environment { or_instance_role: self.instance_role },
         };
         // Amazon's wildcard certificate covers only one label before its own host name.
-        let lacks_certificate = self.endpoint.is_empty() && self.bucket.contains('.');
-        Place::S3(S3Settings {
-            endpoint: given(&self.endpoint),
+        let has_no_certificate = self.endpoint.is_empty() && self.bucket.contains('.');
+        Backend::S3(S3Settings {
+            endpoint: non_empty(&self.endpoint),
             bucket: self.bucket.clone(),
             region: self.region.clone(),
-            path_style: daemon::Value::parse(&self.path_style)
-                .unwrap_or_else(|| lacks_certificate || bucket::takes_path_style(&self.endpoint)),
+            path_style: daemon::ConfigValue::parse(&self.path_style)
+                .unwrap_or_else(|| has_no_certificate || bucket::supports_path_style(&self.endpoint)),
             checksum_header: self.checksum_header,
-            ca_file: given(&self.ca_file).map(PathBuf::from),
+            ca_file: non_empty(&self.ca_file).map(PathBuf::from),
             credentials,
         })
     }
@@ -164,29 +164,29 @@ impl TieredKeys {
     }
 
     /// The wrong keys. Without the plug-in the others have no effect, and are not checked.
-    pub(crate) fn wrong(&self) -> Vec<WrongValue> {
-        let mut wrong = Vec::new();
-        let mut check = |fits: bool, key: &str, allowed: &str| {
-            if !fits {
-                let value = daemon::Section::get(self, key).unwrap_or_default();
+    pub(crate) fn validate(&self) -> Vec<InvalidValue> {
+        let mut invalid = Vec::new();
+        let mut check = |is_valid: bool, key: &str, allowed: &str| {
+            if !is_valid {
+                let value = daemon::ConfigSection::get(self, key).unwrap_or_default();
                 // A URL may have a password.
                 let value = if value.contains('@') { "******".to_owned() } else { value };
-                wrong.push(WrongValue { key: key.to_owned(), value, allowed: allowed.to_owned() });
+                invalid.push(InvalidValue { key: key.to_owned(), value, allowed: allowed.to_owned() });
             }
         };
         let only = format!("empty, or {PLUG_IN}; other plug-ins are not supported");
         check(self.plug_in.is_empty() || self.is_on(), "messageStorePlugIn", &only);
         if !self.is_on() {
-            return wrong;
+            return invalid;
         }
         check(
-            self.prefix.split('/').all(|part| part.is_empty() || bucket::is_name(part)),
+            self.prefix.split('/').all(|part| part.is_empty() || bucket::is_key_component(part)),
             "objectStorePrefix",
             "names separated by /, other than . and ..",
         );
         if self.has_directory() {
             check(!self.directory.is_empty(), "tieredStoreFilePath", "a directory, with PosixFileSegment");
-        } else if self.endpoint != HANDED {
+        } else if self.endpoint != INJECTED_ENDPOINT {
             let is_word = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
             check(
                 !self.bucket.is_empty(),
@@ -203,7 +203,8 @@ impl TieredKeys {
                 "https://host[:port] or http://host[:port], without credentials or a path",
             );
             check(
-                self.path_style.is_empty() || <bool as daemon::Value>::parse(&self.path_style).is_some(),
+                self.path_style.is_empty()
+                    || <bool as daemon::ConfigValue>::parse(&self.path_style).is_some(),
                 "objectStorePathStyle",
                 "true, false or empty",
             );
@@ -213,7 +214,7 @@ impl TieredKeys {
                 "both objectStoreAccessKey and objectStoreSecretKey, or neither",
             );
         }
-        wrong
+        invalid
     }
 }
 
@@ -233,8 +234,8 @@ mod tests {
     }
 
     fn s3(text: &str) -> S3Settings {
-        match parse(&format!("objectStoreBucket=cold\n{text}")).unwrap().bucket_settings().unwrap().place {
-            Place::S3(s3) => s3,
+        match parse(&format!("objectStoreBucket=cold\n{text}")).unwrap().bucket_settings().unwrap().backend {
+            Backend::S3(s3) => s3,
             other => panic!("{other:?}"),
         }
     }
@@ -244,13 +245,13 @@ mod tests {
         let text = "tieredBackendServiceProvider=org.apache.rocketmq.tieredstore.provider.PosixFileSegment\n\
                     tieredStoreFilePath=/cold\ntieredStorageLevel=FORCE\ntieredStoreGroupCommit=false\nobjectStorePrefix=/x/y/";
         let settings = parse(text).unwrap().bucket_settings().unwrap();
-        assert_eq!(settings.place, Place::Directory("/cold".into()));
+        assert_eq!(settings.backend, Backend::Directory("/cold".into()));
         assert_eq!(settings.prefix, "x/y/DefaultCluster/a");
         assert_eq!(Config::default().bucket_settings(), None);
     }
 
     #[test]
-    fn keys_come_before_a_file_and_a_role_must_be_asked_for() {
+    fn keys_take_precedence_over_a_file_and_a_role_must_be_enabled() {
         let file = "objectStoreCredentialsFile=/aws";
         let keys = format!("{file}\nobjectStoreAccessKey=a\nobjectStoreSecretKey=b");
         assert_eq!(s3(&keys).credentials, Credentials::keys("a", "b"));
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_value_is_named_without_a_secret() {
+    fn an_invalid_value_is_reported_without_a_secret() {
         assert!(parse("").unwrap_err().contains("objectStoreBucket"));
         for line in [
             "objectStoreEndpoint=https://user:hidden@minio",
@@ -304,8 +305,9 @@ mod tests {
                 .unwrap();
         let printed = config.effective(&config.identity(), false).to_text();
         assert!(!format!("{printed}{config:?}{:?}", config.bucket_settings()).contains("hidden"));
-        for key in
-            daemon::Section::keys(&config.tiered).iter().filter(|key| key.name.starts_with("objectStore"))
+        for key in daemon::ConfigSection::keys(&config.tiered)
+            .iter()
+            .filter(|key| key.name.starts_with("objectStore"))
         {
             assert!(config.is_local(key.name) && !config.is_shared(key.name), "{}", key.name);
         }

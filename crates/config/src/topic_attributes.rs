@@ -1,13 +1,13 @@
 //! The attributes that a topic can have, and their values. Source: RocketMQ `TopicAttributes`. Pure.
 
-use protocol::light;
+use protocol::light_queue;
 use protocol::topic::{DEDUP_WINDOW, MESSAGE_TYPE};
 
 use crate::json_file::MESSAGE_TYPES;
 
 /// The allowed values of an attribute.
 #[derive(Debug)]
-enum Allowed {
+enum AllowedValues {
     /// One of these words.
     Words(&'static [&'static str]),
     /// Hours, or -1 for the broker's own `fileReservedTime`.
@@ -27,19 +27,19 @@ const WINDOW_SECONDS_MAX: i64 = 604_800;
 #[derive(Debug)]
 pub struct Attribute {
     name: &'static str,
-    allowed: Allowed,
+    allowed: AllowedValues,
     /// Whether its value may change after the topic was created.
     pub may_change: bool,
 }
 
 static ATTRIBUTES: [Attribute; 6] = [
-    Attribute { name: MESSAGE_TYPE, allowed: Allowed::Words(MESSAGE_TYPES), may_change: true },
-    Attribute { name: "reserve.time", allowed: Allowed::Hours, may_change: true },
-    Attribute { name: DEDUP_WINDOW, allowed: Allowed::Window, may_change: true },
-    Attribute { name: light::EXPIRATION, allowed: Allowed::Expiration, may_change: true },
+    Attribute { name: MESSAGE_TYPE, allowed: AllowedValues::Words(MESSAGE_TYPES), may_change: true },
+    Attribute { name: "reserve.time", allowed: AllowedValues::Hours, may_change: true },
+    Attribute { name: DEDUP_WINDOW, allowed: AllowedValues::Window, may_change: true },
+    Attribute { name: light_queue::EXPIRATION, allowed: AllowedValues::Expiration, may_change: true },
     // RocketMQ also has BatchCQ and COMPACTION, whose files this broker does not read. A new topic gets SimpleCQ for BatchCQ.
-    Attribute { name: "queue.type", allowed: Allowed::Words(&["SimpleCQ"]), may_change: false },
-    Attribute { name: "cleanup.policy", allowed: Allowed::Words(&["DELETE"]), may_change: false },
+    Attribute { name: "queue.type", allowed: AllowedValues::Words(&["SimpleCQ"]), may_change: false },
+    Attribute { name: "cleanup.policy", allowed: AllowedValues::Words(&["DELETE"]), may_change: false },
 ];
 
 impl Attribute {
@@ -51,14 +51,14 @@ impl Attribute {
     /// Why it cannot have this value; `None` if it can.
     pub fn refusal(&self, value: &str) -> Option<String> {
         let (is_allowed, allowed) = match self.allowed {
-            Allowed::Words(words) => (words.contains(&value), format!("one of {}", words.join(", "))),
-            Allowed::Hours => {
+            AllowedValues::Words(words) => (words.contains(&value), format!("one of {}", words.join(", "))),
+            AllowedValues::Hours => {
                 (value.parse::<i64>().is_ok_and(|hours| hours >= -1), "-1 or a number of hours".to_owned())
             }
-            Allowed::Window => {
+            AllowedValues::Window => {
                 (window_seconds(value).is_some(), format!("1 to {WINDOW_SECONDS_MAX} seconds, or 0 for none"))
             }
-            Allowed::Expiration => (
+            AllowedValues::Expiration => (
                 expiration_minutes(value).is_some(),
                 format!("1 to {EXPIRATION_MINUTES_MAX} minutes, or -1 or 0 for never"),
             ),

@@ -5,14 +5,14 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-use crate::output::say;
+use crate::output::print_line;
 use crate::version;
 
 /// The directories of RocketMQ's log files, separated by colons. The image for RocketMQ's compose files sets it.
 const DIRECTORIES_VARIABLE: &str = "TRIREME_BOOT_LOG_DIRECTORIES";
 
 /// Prints `line`, and appends it to `<name>.log` for each of `names`, in the directories that the environment lists.
-pub fn announce(names: &[&str], line: &str) {
+pub fn announce_startup(names: &[&str], line: &str) {
     let directories = std::env::var_os(DIRECTORIES_VARIABLE).unwrap_or_default();
     let text = format!("{} logs to the container's output, not to this file.\n{line}\n", version::describe());
     for directory in std::env::split_paths(&directories).filter(|path| !path.as_os_str().is_empty()) {
@@ -25,7 +25,7 @@ pub fn announce(names: &[&str], line: &str) {
             }
         }
     }
-    say(line);
+    print_line(line);
 }
 
 /// Appends, because a volume may still hold RocketMQ's own log under this name.

@@ -11,15 +11,15 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser};
 
-pub use crate::boot_log::announce;
-use crate::config::{Bound, read_file};
+pub use crate::boot_log::announce_startup;
+use crate::config::{BindReport, read_file};
 use crate::error::DaemonError;
 use crate::logging::{self, LogTarget};
-pub use crate::output::say;
-use crate::output::{flush, say_error};
+pub use crate::output::print_line;
+use crate::output::{flush, print_error};
 use crate::positional::is_harmless;
 use crate::properties::Properties;
-use crate::protection::{Protection, add_open_to_all};
+use crate::protection::{AccessProtection, add_open_to_all};
 use crate::suggestion::hint;
 
 /// Exit status of a wrong option. Source: RocketMQ 5.3.3 `BrokerStartup` and `NamesrvStartup`, −1.
@@ -32,7 +32,7 @@ pub const EXIT_START: u8 = 253;
 #[derive(Debug, Args)]
 pub struct ServerOptions {
     /// Override a setting of the configuration file, such as brokerIP1=10.0.0.7; can be repeated.
-    #[arg(long = "set", value_name = "key=value", value_parser = setting)]
+    #[arg(long = "set", value_name = "key=value", value_parser = parse_setting)]
     pub settings: Vec<(String, String)>,
     /// Print all settings and exit.
     #[arg(short = 'p', long = "printConfigItem")]
@@ -46,21 +46,21 @@ pub struct ServerOptions {
 }
 
 /// Parses one value of `--set`.
-pub fn setting(text: &str) -> Result<(String, String), &'static str> {
+pub fn parse_setting(text: &str) -> Result<(String, String), &'static str> {
     let (key, value) = text.split_once('=').ok_or("expected key=value")?;
     Ok((key.trim().to_owned(), value.trim().to_owned()))
 }
 
 impl ServerOptions {
-    /// The settings of a server: [`Self::written_properties`], and `openToAll` from the environment.
+    /// The settings of a server: [`Self::explicit_properties`], and `openToAll` from the environment.
     pub fn properties(&self, file: Option<&Path>) -> Result<Properties, DaemonError> {
-        let mut properties = self.written_properties(file)?;
+        let mut properties = self.explicit_properties(file)?;
         add_open_to_all(&mut properties)?;
         Ok(properties)
     }
 
     /// The properties of a configuration file, overridden by the values of `--set`.
-    pub fn written_properties(&self, file: Option<&Path>) -> Result<Properties, DaemonError> {
+    pub fn explicit_properties(&self, file: Option<&Path>) -> Result<Properties, DaemonError> {
         let mut properties = file.map(read_file).transpose()?.unwrap_or_default();
         for (key, value) in &self.settings {
             properties.insert(key, value);
@@ -69,7 +69,7 @@ impl ServerOptions {
     }
 
     /// Whether the configuration is to be printed instead of serving, and then whether only the important keys.
-    pub fn print(&self) -> Option<bool> {
+    pub fn print_mode(&self) -> Option<bool> {
         (self.print_all || self.print_important).then_some(!self.print_all)
     }
 
@@ -81,12 +81,12 @@ impl ServerOptions {
 
     /// Begins the start of the program `mq<name>`, whose servers have these protections. It logs to stderr, or to
     /// `<directory>/<name>.log` when a directory is named. The first lines name the version, who is served, and what has no effect.
-    pub fn begin_start(
+    pub fn prepare_start(
         &self,
         name: &str,
         directory: &str,
-        protections: &[Protection],
-        bound: &Bound,
+        protections: &[AccessProtection],
+        report: &BindReport,
     ) -> Result<(), DaemonError> {
         protections.iter().try_for_each(|protection| protection.check_start())?;
         logging::start(match directory.trim() {
@@ -97,18 +97,18 @@ impl ServerOptions {
         for notice in protections.iter().filter_map(|protection| protection.notice()) {
             tracing::info!("{notice}");
         }
-        for (key, warning) in warnings(bound) {
+        for (key, warning) in warnings(report) {
             tracing::warn!(key, "{warning}");
         }
-        if !bound.inert.is_empty() {
-            tracing::info!(keys = bound.inert.join(" "), "these settings have no effect in Trireme");
+        if !report.inert.is_empty() {
+            tracing::info!(keys = report.inert.join(" "), "these settings have no effect in Trireme");
         }
-        self.tell_ignored(&format!("mq{name}"));
+        self.warn_ignored(&format!("mq{name}"));
         Ok(())
     }
 
     /// Warns of words that had no effect, and may have been meant to have one.
-    fn tell_ignored(&self, program: &str) {
+    fn warn_ignored(&self, program: &str) {
         for word in self.ignored.iter().filter(|word| !is_harmless(program, word)) {
             // A value may be a password, unless it is a truth value.
             let is_shown = |value: &str| matches!(value, "true" | "false");
@@ -132,7 +132,7 @@ pub fn run<A: Parser, E: Display>(
     serve: impl FnOnce(&A) -> Result<(), E>,
 ) -> ExitCode {
     let fail = |error: &dyn Display| {
-        say_error(&format!("{program}: {error}"));
+        print_error(&format!("{program}: {error}"));
         ExitCode::from(EXIT_START)
     };
     let arguments = Vec::from_iter(arguments);
@@ -147,26 +147,26 @@ pub fn run<A: Parser, E: Display>(
             return ExitCode::from(if message.use_stderr() { EXIT_OPTIONS } else { 0 });
         }
     };
-    let outcome = serve(&arguments);
+    let result = serve(&arguments);
     flush();
-    outcome.map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS)
+    result.map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS)
 }
 
 /// Prints the warnings about a configuration on stderr, for `-p` and `-m`, which log nothing.
-pub fn print_warnings(bound: &Bound) {
-    for (key, warning) in warnings(bound) {
-        say_error(&format!("warning: {}: {warning}", key.escape_debug()));
+pub fn print_warnings(report: &BindReport) {
+    for (key, warning) in warnings(report) {
+        print_error(&format!("warning: {}: {warning}", key.escape_debug()));
     }
 }
 
 /// The keys that are probably mistakes, each with the reason.
-fn warnings(bound: &Bound) -> impl Iterator<Item = (&String, String)> {
-    let unknown = bound.unknown.iter();
+fn warnings(report: &BindReport) -> impl Iterator<Item = (&String, String)> {
+    let unknown = report.unknown.iter();
     let unknown = unknown
-        .map(|key| (key, format!("unknown configuration key{}", hint(key, bound.known.iter().copied()))));
+        .map(|key| (key, format!("unknown configuration key{}", hint(key, report.known.iter().copied()))));
     let comment = "the value includes the # and what follows: put comments on a line of their own";
-    let replaced = bound.replaced.iter().map(|(key, advice)| (key, (*advice).to_owned()));
-    unknown.chain(bound.commented.iter().map(move |key| (key, comment.to_owned()))).chain(replaced)
+    let replaced = report.replaced.iter().map(|(key, advice)| (key, (*advice).to_owned()));
+    unknown.chain(report.commented.iter().map(move |key| (key, comment.to_owned()))).chain(replaced)
 }
 
 #[cfg(test)]
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn values_of_the_command_line_go_before_those_of_the_file() {
+    fn command_line_values_override_those_of_the_file() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("broker.conf");
         std::fs::write(&file, "brokerIP1=10.0.0.1\nlistenPort=1\n").unwrap();
@@ -192,12 +192,12 @@ mod tests {
 
     #[test]
     fn a_setting_that_is_not_utf_8_is_refused_with_its_line() {
-        let bound = |file: &[u8]| {
+        let bind = |file: &[u8]| {
             let properties = Properties::parse_bytes(file).unwrap();
             crate::Binding::new(&properties).bind(&mut crate::tls::TlsKeys::default()).finish()
         };
-        assert_eq!(bound(b"# \xe4\nother=\xe4\ntls.server.keyPassword=a").unwrap().unknown, ["other"]);
-        let error = bound(b"# \xe4\ntls.server.keyPassword=\xe4").unwrap_err().to_string();
+        assert_eq!(bind(b"# \xe4\nother=\xe4\ntls.server.keyPassword=a").unwrap().unknown, ["other"]);
+        let error = bind(b"# \xe4\ntls.server.keyPassword=\xe4").unwrap_err().to_string();
         assert!(error.ends_with("line 2 is not UTF-8: save the file as UTF-8"), "{error}");
     }
 }

@@ -12,13 +12,13 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::error::{DaemonError, WrongValue};
+use crate::error::{DaemonError, InvalidValue};
 use crate::notation::{PLAIN_PATH, is_one_item, is_plain_path};
 use crate::properties::Properties;
 
 /// A special property of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flag {
+pub enum KeyFlag {
     /// Printed by `-m`.
     Important,
     /// A change at run time takes effect without a restart.
@@ -33,7 +33,7 @@ pub enum Flag {
 
 /// One key of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Key {
+pub struct ConfigKey {
     /// RocketMQ's name.
     pub name: &'static str,
     /// Its meaning, with the unit.
@@ -41,30 +41,30 @@ pub struct Key {
     /// The allowed values, in words.
     pub allowed: String,
     /// Its flags.
-    pub flags: &'static [Flag],
+    pub flags: &'static [KeyFlag],
 }
 
-impl Key {
+impl ConfigKey {
     /// Whether `-m` prints it.
     pub fn is_important(&self) -> bool {
-        self.flags.contains(&Flag::Important)
+        self.flags.contains(&KeyFlag::Important)
     }
 
     /// Whether a change at run time takes effect at once.
     pub fn is_live(&self) -> bool {
-        self.flags.contains(&Flag::Live)
+        self.flags.contains(&KeyFlag::Live)
     }
 
     /// Whether only the configuration file may set it.
     pub fn is_local(&self) -> bool {
-        self.flags.contains(&Flag::Local)
+        self.flags.contains(&KeyFlag::Local)
     }
 
     /// What is allowed, if this value of a path or a list would do something else than its writer means.
-    fn notation_allowed(&self, value: &str) -> Option<String> {
+    fn notation_violation(&self, value: &str) -> Option<String> {
         self.flags.iter().find_map(|flag| match flag {
-            Flag::Path if !is_plain_path(value) => Some(PLAIN_PATH.to_owned()),
-            Flag::List(separator) if !value.split(*separator).all(is_one_item) => {
+            KeyFlag::Path if !is_plain_path(value) => Some(PLAIN_PATH.to_owned()),
+            KeyFlag::List(separator) if !value.split(*separator).all(is_one_item) => {
                 Some(format!("a list without quotes, with {separator} between its items"))
             }
             _ => None,
@@ -73,17 +73,17 @@ impl Key {
 }
 
 /// A struct whose fields are configuration keys. [`crate::settings!`] implements it.
-pub trait Section {
+pub trait ConfigSection {
     /// Every key in the order of declaration.
-    fn keys(&self) -> Vec<Key>;
+    fn keys(&self) -> Vec<ConfigKey>;
     /// Sets a key from text: `None` when the key is not one of these, else the result.
-    fn set(&mut self, key: &str, value: &str) -> Option<Result<(), WrongValue>>;
+    fn set(&mut self, key: &str, value: &str) -> Option<Result<(), InvalidValue>>;
     /// The text of a key's present value; `None` when the key is not one of these.
     fn get(&self, key: &str) -> Option<String>;
 }
 
 /// A type that a configuration value can have.
-pub trait Value: Sized {
+pub trait ConfigValue: Sized {
     /// The type of its bounds; types without a range use `u8`.
     type Number: PartialOrd + fmt::Display;
     /// The allowed values, in words.
@@ -98,7 +98,7 @@ pub trait Value: Sized {
 
 macro_rules! numbers {
     ($($number:ty)*) => {$(
-        impl Value for $number {
+        impl ConfigValue for $number {
             type Number = $number;
             fn allowed() -> String {
                 "a whole number".to_owned()
@@ -117,7 +117,7 @@ macro_rules! numbers {
 }
 numbers!(u16 u32 u64 usize i32 i64);
 
-impl Value for f64 {
+impl ConfigValue for f64 {
     type Number = f64;
     fn allowed() -> String {
         "a number".to_owned()
@@ -133,7 +133,7 @@ impl Value for f64 {
     }
 }
 
-impl Value for bool {
+impl ConfigValue for bool {
     type Number = u8;
     fn allowed() -> String {
         "true or false".to_owned()
@@ -153,7 +153,7 @@ impl Value for bool {
     }
 }
 
-impl Value for String {
+impl ConfigValue for String {
     type Number = u8;
     fn allowed() -> String {
         "text".to_owned()
@@ -180,7 +180,7 @@ macro_rules! units {
             pub const UNLIMITED: Self = Self(u64::MAX);
         }
 
-        impl Value for $name {
+        impl ConfigValue for $name {
             type Number = u64;
             fn allowed() -> String {
                 concat!("a whole number of ", $words).to_owned()
@@ -230,7 +230,7 @@ impl Hours {
 }
 
 /// The allowed values of a key with this type and range, in words.
-pub fn allowed<V: Value>(range: Option<&RangeInclusive<V::Number>>) -> String {
+pub fn allowed<V: ConfigValue>(range: Option<&RangeInclusive<V::Number>>) -> String {
     match range {
         Some(range) => format!("{} from {} to {}", V::allowed(), range.start(), range.end()),
         None => V::allowed(),
@@ -238,16 +238,16 @@ pub fn allowed<V: Value>(range: Option<&RangeInclusive<V::Number>>) -> String {
 }
 
 /// Parses one value and checks its range. Blanks around it do not count.
-pub fn read<V: Value>(
+pub fn read<V: ConfigValue>(
     key: &str,
     text: &str,
     range: Option<&RangeInclusive<V::Number>>,
-) -> Result<V, WrongValue> {
-    let fits = |value: &V| match (range, value.number()) {
+) -> Result<V, InvalidValue> {
+    let is_valid = |value: &V| match (range, value.number()) {
         (Some(range), Some(number)) => range.contains(&number),
         _ => true,
     };
-    V::parse(text.trim()).filter(fits).ok_or_else(|| WrongValue {
+    V::parse(text.trim()).filter(is_valid).ok_or_else(|| InvalidValue {
         key: key.to_owned(),
         value: text.to_owned(),
         allowed: allowed::<V>(range),
@@ -256,13 +256,13 @@ pub fn read<V: Value>(
 
 /// Accepts an empty value for a key whose default is written so, although its type or its range has no such value.
 #[doc(hidden)]
-pub fn empty_default<V: Value>(wrong: WrongValue, default: V) -> Result<V, WrongValue> {
-    if wrong.value.trim().is_empty() && default.print().is_empty() { Ok(default) } else { Err(wrong) }
+pub fn empty_default<V: ConfigValue>(invalid: InvalidValue, default: V) -> Result<V, InvalidValue> {
+    if invalid.value.trim().is_empty() && default.print().is_empty() { Ok(default) } else { Err(invalid) }
 }
 
 /// The result of a pass, with the keys that were not bound.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Bound {
+pub struct BindReport {
     /// Unknown keys, to be named in a warning.
     pub unknown: Vec<String>,
     /// Keys of RocketMQ without a meaning here: worth one line at most.
@@ -285,23 +285,23 @@ pub struct Binding<'a> {
     inert: BTreeSet<String>,
     commented: Vec<String>,
     known: Vec<&'static str>,
-    wrong: Vec<WrongValue>,
+    invalid: Vec<InvalidValue>,
 }
 
 impl<'a> Binding<'a> {
     /// Starts a pass.
     pub fn new(properties: &'a Properties) -> Self {
-        let (set, inert, commented, known, wrong) = Default::default();
-        Self { properties, set, inert, commented, known, wrong }
+        let (set, inert, commented, known, invalid) = Default::default();
+        Self { properties, set, inert, commented, known, invalid }
     }
 
     /// Sets the keys of this struct; wrong values are kept for [`Binding::finish`].
-    pub fn bind(mut self, section: &mut dyn Section) -> Self {
+    pub fn bind(mut self, section: &mut dyn ConfigSection) -> Self {
         for (key, value) in self.properties.iter() {
             match section.set(key, value) {
                 None => continue,
                 Some(Ok(())) => {}
-                Some(Err(wrong)) => self.wrong.push(wrong),
+                Some(Err(invalid)) => self.invalid.push(invalid),
             }
             // Java takes comments only in lines of their own. A password, which is not shown, may well contain a `#`.
             let is_shown = || section.get(key).is_some_and(|shown| shown.contains('#'));
@@ -312,7 +312,7 @@ impl<'a> Binding<'a> {
         }
         for key in section.keys() {
             let value = self.properties.get(key.name).unwrap_or_default();
-            if let Some(allowed) = key.notation_allowed(value) {
+            if let Some(allowed) = key.notation_violation(value) {
                 self = self.check(false, key.name, value, &allowed);
             }
             self.known.push(key.name);
@@ -328,10 +328,10 @@ impl<'a> Binding<'a> {
     }
 
     /// Checks a condition across several values: unless `fits`, the key is wrong as well.
-    pub fn check(mut self, fits: bool, key: &str, value: impl fmt::Display, allowed: &str) -> Self {
-        let named_already = self.wrong.iter().any(|wrong| wrong.key == key);
-        if !fits && !named_already {
-            self.wrong.push(WrongValue {
+    pub fn check(mut self, is_valid: bool, key: &str, value: impl fmt::Display, allowed: &str) -> Self {
+        let is_reported = self.invalid.iter().any(|invalid| invalid.key == key);
+        if !is_valid && !is_reported {
+            self.invalid.push(InvalidValue {
                 key: key.to_owned(),
                 value: value.to_string(),
                 allowed: allowed.to_owned(),
@@ -341,17 +341,24 @@ impl<'a> Binding<'a> {
     }
 
     /// Ends the pass: one error with all wrong values, or the keys that were not bound.
-    pub fn finish(self) -> Result<Bound, DaemonError> {
+    pub fn finish(self) -> Result<BindReport, DaemonError> {
         self.properties.check_decoded(|key| self.set.contains(key))?;
-        if !self.wrong.is_empty() {
-            return Err(DaemonError::ConfigWrong(self.wrong));
+        if !self.invalid.is_empty() {
+            return Err(DaemonError::ConfigInvalid(self.invalid));
         }
-        let taken = |key: &str| self.set.contains(key) || self.inert.contains(key);
-        let unknown = self.properties.iter().map(|(key, _)| key).filter(|key| !taken(key));
+        let is_consumed = |key: &str| self.set.contains(key) || self.inert.contains(key);
+        let unknown = self.properties.iter().map(|(key, _)| key).filter(|key| !is_consumed(key));
         let unknown = unknown.map(str::to_owned).collect();
         let inert = self.inert.difference(&self.set).cloned().collect();
         let Self { commented, known, set, .. } = self;
-        Ok(Bound { unknown, inert, commented, known, set: set.into_iter().collect(), replaced: Vec::new() })
+        Ok(BindReport {
+            unknown,
+            inert,
+            commented,
+            known,
+            set: set.into_iter().collect(),
+            replaced: Vec::new(),
+        })
     }
 }
 
@@ -372,7 +379,7 @@ pub fn host_ip(host: &str) -> Option<IpAddr> {
 }
 
 /// The present values of these structs, all (`-p`) or the important ones (`-m`).
-pub fn effective(sections: &[&dyn Section], important_only: bool) -> Properties {
+pub fn effective(sections: &[&dyn ConfigSection], important_only: bool) -> Properties {
     let mut values = BTreeMap::new();
     for section in sections {
         for key in section.keys() {
@@ -438,10 +445,10 @@ macro_rules! settings {
             }
         }
 
-        impl $crate::Section for $name {
-            fn keys(&self) -> ::std::vec::Vec<$crate::Key> {
+        impl $crate::ConfigSection for $name {
+            fn keys(&self) -> ::std::vec::Vec<$crate::ConfigKey> {
                 ::std::vec![$(
-                    $crate::Key {
+                    $crate::ConfigKey {
                         name: $key,
                         doc: concat!($($doc),+).trim_ascii(),
                         allowed: $crate::config::allowed::<$type>($crate::settings!(@range $($range)?)),
@@ -454,7 +461,7 @@ macro_rules! settings {
                 &mut self,
                 key: &str,
                 value: &str,
-            ) -> ::std::option::Option<::std::result::Result<(), $crate::WrongValue>> {
+            ) -> ::std::option::Option<::std::result::Result<(), $crate::InvalidValue>> {
                 match key {
                     $($key => {
                         let value = $crate::config::read(key, value, $crate::settings!(@range $($range)?))
@@ -467,7 +474,7 @@ macro_rules! settings {
 
             fn get(&self, key: &str) -> ::std::option::Option<::std::string::String> {
                 match key {
-                    $($key => Some($crate::Value::print(&self.$field)),)*
+                    $($key => Some($crate::ConfigValue::print(&self.$field)),)*
                     _ => None,
                 }
             }
@@ -475,12 +482,12 @@ macro_rules! settings {
     };
     (@range $range:expr) => { Some(&$range) };
     (@range) => { None };
-    (@flag important) => { $crate::Flag::Important };
-    (@flag live) => { $crate::Flag::Live };
-    (@flag local) => { $crate::Flag::Local };
-    (@flag path) => { $crate::Flag::Path };
-    (@flag semicolons) => { $crate::Flag::List(';') };
-    (@flag commas) => { $crate::Flag::List(',') };
+    (@flag important) => { $crate::KeyFlag::Important };
+    (@flag live) => { $crate::KeyFlag::Live };
+    (@flag local) => { $crate::KeyFlag::Local };
+    (@flag path) => { $crate::KeyFlag::Path };
+    (@flag semicolons) => { $crate::KeyFlag::List(';') };
+    (@flag commas) => { $crate::KeyFlag::List(',') };
 }
 
 #[cfg(test)]

@@ -37,47 +37,47 @@ crate::settings! {
     }
 }
 
-fn bind(text: &str) -> Result<(Ferry, Harbour, Bound), DaemonError> {
+fn bind(text: &str) -> Result<(Ferry, Harbour, BindReport), DaemonError> {
     let properties = Properties::parse(text)?;
     let (mut ferry, mut harbour) = (Ferry::default(), Harbour::default());
-    let bound = Binding::new(&properties).bind(&mut ferry).bind(&mut harbour).inert(&["useEpoll", "absent"]);
-    Ok((ferry, harbour, bound.finish()?))
+    let report = Binding::new(&properties).bind(&mut ferry).bind(&mut harbour).inert(&["useEpoll", "absent"]);
+    Ok((ferry, harbour, report.finish()?))
 }
 
 #[test]
 fn one_file_feeds_several_structs() {
     let text = "listenPort = 1 \nbank=RIGHT_BANK\nharbourName=Ostia\nfullRatio=0.5\nswims=FALSE\nwaitMax=10";
-    let (ferry, harbour, bound) = bind(text).unwrap();
+    let (ferry, harbour, report) = bind(text).unwrap();
     assert_eq!(ferry, Ferry { listen_port: 1, wait_max: Millis(10), swims: false, bank: Bank::Right });
     assert_eq!(harbour, Harbour { name: "Ostia".to_owned(), full_ratio: 0.5 });
-    assert_eq!(bound.unknown, [""; 0]);
-    assert_eq!(bound.set.len(), 6);
+    assert_eq!(report.unknown, [""; 0]);
+    assert_eq!(report.set.len(), 6);
 }
 
 #[test]
-fn unknown_keys_are_named_and_inert_ones_are_apart() {
-    let (_, _, bound) = bind("listenport=1\nuseEpoll=true\nzzz=\nswims=true").unwrap();
-    assert_eq!(bound.unknown, ["listenport", "zzz"]);
-    assert_eq!(bound.inert, ["useEpoll"]);
-    assert_eq!(bound.set, ["swims"]);
+fn unknown_and_inert_keys_are_reported_separately() {
+    let (_, _, report) = bind("listenport=1\nuseEpoll=true\nzzz=\nswims=true").unwrap();
+    assert_eq!(report.unknown, ["listenport", "zzz"]);
+    assert_eq!(report.inert, ["useEpoll"]);
+    assert_eq!(report.set, ["swims"]);
 }
 
 #[test]
 fn a_value_that_swallowed_a_comment_is_named() {
-    let (_, harbour, bound) =
+    let (_, harbour, report) =
         bind("harbourName=Ostia # by the sea\nswims=true\nzzz=1 # unknown anyway").unwrap();
     assert_eq!(harbour.name, "Ostia # by the sea", "as in Java");
-    assert_eq!(bound.commented, ["harbourName"]);
+    assert_eq!(report.commented, ["harbourName"]);
     assert_eq!(bind("harbourName=Quay#7").unwrap().2.commented, ["harbourName"]);
     let error = bind("listenPort=7 # ours").unwrap_err().to_string();
     assert!(error.contains("put comments on a line of their own"), "{error}");
 }
 
 #[test]
-fn all_wrong_values_stand_in_one_error() {
+fn all_invalid_values_are_reported_in_one_error() {
     let text = "listenPort=70000\nwaitMax=9\nswims=yes\nbank=MIDDLE\nfullRatio=NaN\nharbourName=x";
-    let DaemonError::ConfigWrong(wrong) = bind(text).unwrap_err() else { panic!() };
-    let named: Vec<_> = wrong.iter().map(ToString::to_string).collect();
+    let DaemonError::ConfigInvalid(invalid) = bind(text).unwrap_err() else { panic!() };
+    let named: Vec<_> = invalid.iter().map(ToString::to_string).collect();
     assert_eq!(
         named,
         [

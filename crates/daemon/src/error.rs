@@ -5,8 +5,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use net::{TlsError, advice_to_open};
-use runtime::account::{advice_to_read, advice_to_write};
+use net::{TlsError, open_to_all_advice};
+use runtime::account::{read_permission_hint, write_permission_hint};
 
 /// A text that is not `java.util.Properties`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,7 +35,7 @@ pub enum PropertiesError {
 
 /// One value that its key does not allow.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WrongValue {
+pub struct InvalidValue {
     /// The key as it stands in the file.
     pub key: String,
     /// The value that was given.
@@ -44,7 +44,7 @@ pub struct WrongValue {
     pub allowed: String,
 }
 
-impl fmt::Display for WrongValue {
+impl fmt::Display for InvalidValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let advice = if self.value.contains('#') { "; put comments on a line of their own" } else { "" };
         write!(f, "{}={} (allowed: {}{advice})", self.key, self.value, self.allowed)
@@ -58,9 +58,9 @@ pub enum DaemonError {
     #[error(
         "{key} names {address}, which is another machine, but a broker without users serves only its own. {}. Name servers need \
          the same",
-        advice_to_open()
+        open_to_all_advice()
     )]
-    NeedsOtherMachine {
+    NeedsRemoteHost {
         /// The setting that names the other machine.
         key: &'static str,
         /// The address there.
@@ -69,11 +69,11 @@ pub enum DaemonError {
     /// A server would serve only its own container, in an image whose servers must not.
     #[error(
         "this server has no users, so it would refuse every client outside its container. {}",
-        advice_to_open()
+        open_to_all_advice()
     )]
-    Closed,
+    LocalOnlyRefused,
     /// The configuration file cannot be read.
-    #[error("cannot read the configuration file {}: {source}{}", path.display(), advice_to_read(source))]
+    #[error("cannot read the configuration file {}: {source}{}", path.display(), read_permission_hint(source))]
     ConfigUnreadable {
         /// The file.
         path: PathBuf,
@@ -85,9 +85,9 @@ pub enum DaemonError {
     ConfigMalformed(#[from] PropertiesError),
     /// Wrong values, all of them at once.
     #[error("{} wrong configuration value{}: {}", .0.len(), if .0.len() == 1 { "" } else { "s" }, list(.0))]
-    ConfigWrong(Vec<WrongValue>),
+    ConfigInvalid(Vec<InvalidValue>),
     /// The log file cannot be opened.
-    #[error("cannot write the log file {}: {source}{}", path.display(), advice_to_write(source, "logDirectory"))]
+    #[error("cannot write the log file {}: {source}{}", path.display(), write_permission_hint(source, "logDirectory"))]
     LogUnwritable {
         /// The file.
         path: PathBuf,
@@ -129,7 +129,7 @@ pub enum DaemonError {
         source: io::Error,
     },
     /// A file for TLS that cannot be read.
-    #[error("{key}={}: {source}{}", path.display(), advice_to_read(source))]
+    #[error("{key}={}: {source}{}", path.display(), read_permission_hint(source))]
     TlsFileUnreadable {
         /// The key that names it.
         key: &'static str,
@@ -140,7 +140,7 @@ pub enum DaemonError {
     },
     /// A file for TLS whose certificates or key cannot be used.
     #[error("{key}={}: {source}", path.display())]
-    TlsFileWrong {
+    TlsFileInvalid {
         /// The key that names it.
         key: &'static str,
         /// The file.
@@ -153,6 +153,6 @@ pub enum DaemonError {
     Signals(io::Error),
 }
 
-fn list(wrong: &[WrongValue]) -> String {
-    wrong.iter().map(WrongValue::to_string).collect::<Vec<_>>().join("; ")
+fn list(invalid: &[InvalidValue]) -> String {
+    invalid.iter().map(InvalidValue::to_string).collect::<Vec<_>>().join("; ")
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use runtime::Process;
+use runtime::SimulatedProcess;
 
 /// Exit status of [`fatal`]: `EX_SOFTWARE` of `sysexits.h`, which differs from that of a refused start (1).
 pub const EXIT_FATAL: i32 = 70;
@@ -11,7 +11,7 @@ pub const EXIT_FATAL: i32 = 70;
 /// panic none can be trusted. In a simulation only the simulated process ends.
 pub fn fatal(reason: impl fmt::Display) -> ! {
     tracing::error!("fatal: {reason}");
-    Process::exit_simulated(&reason.to_string());
-    crate::output::say_error(&format!("fatal: {reason}"));
+    SimulatedProcess::exit_simulated(&reason.to_string());
+    crate::output::print_error(&format!("fatal: {reason}"));
     std::process::exit(EXIT_FATAL)
 }

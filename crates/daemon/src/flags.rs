@@ -8,7 +8,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, Parser};
 
 /// Reads the value of a flag.
-pub fn boolean(text: &str) -> Option<bool> {
+pub fn parse_bool(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "t" | "yes" | "y" | "on" | "1" => Some(true),
         "false" | "f" | "no" | "n" | "off" | "0" => Some(false),
@@ -32,27 +32,27 @@ fn without_values(
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<Vec<OsString>, clap::Error> {
     let mut words = arguments.into_iter().peekable();
-    let mut kept = Vec::from_iter(words.next());
+    let mut retained = Vec::from_iter(words.next());
     while let Some(word) = words.next_if(|word| word != "--") {
         let text = word.to_str().unwrap_or_default();
         let (name, attached) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
         let Some(flag) = command.get_arguments().find(|option| is_flag_named(option, name)) else {
             command = command.find_subcommand(text).unwrap_or(command);
-            kept.push(word);
+            retained.push(word);
             continue;
         };
         // A server ignores stray words, so `--force false` would otherwise force.
         let may_follow = attached.is_none() && command.get_positionals().all(Arg::is_hide_set);
-        let next = words.next_if(|next| may_follow && next.to_str().and_then(boolean).is_some());
+        let next = words.next_if(|next| may_follow && next.to_str().and_then(parse_bool).is_some());
         let value = attached.or_else(|| next.as_ref()?.to_str()).unwrap_or("true");
-        let is_set = boolean(value).ok_or_else(|| {
+        let is_set = parse_bool(value).ok_or_else(|| {
             clap::Error::raw(ErrorKind::InvalidValue, format!("{name} takes true or false, got {value:?}\n"))
         })?;
-        kept.retain(|earlier| !earlier.to_str().is_some_and(|earlier| is_flag_named(flag, earlier)));
-        kept.extend(is_set.then(|| name.into()));
+        retained.retain(|earlier| !earlier.to_str().is_some_and(|earlier| is_flag_named(flag, earlier)));
+        retained.extend(is_set.then(|| name.into()));
     }
-    kept.extend(words);
-    Ok(kept)
+    retained.extend(words);
+    Ok(retained)
 }
 
 fn is_flag_named(option: &Arg, name: &str) -> bool {

@@ -14,57 +14,61 @@ use crate::properties::Properties;
 const IMAGE_HOMES: [&str; 2] = ["/home/rocketmq", "/root"];
 
 /// The home of a broker's `store`. If RocketMQ's cannot be written, the start fails.
-pub static OF_STORE: LazyLock<Home> = LazyLock::new(|| {
+pub static STORE_HOME: LazyLock<HomeDirectory> = LazyLock::new(|| {
     // `mqbroker import` puts its store beside RocketMQ's, which may be gone since.
-    Home::choose(crate::config::home(), Environment::read().home_for("store"), &["store", "store.trireme"])
+    HomeDirectory::choose(
+        crate::config::home(),
+        HomeEnvironment::read().home_for("store"),
+        &["store", "store.trireme"],
+    )
 });
 
 /// The home of `namesrv`. It holds no message, and so a home that cannot be written is no reason to stop.
-pub static OF_NAMESRV: LazyLock<Home> = LazyLock::new(|| {
+pub static NAMESRV_HOME: LazyLock<HomeDirectory> = LazyLock::new(|| {
     let is_usable = |home: &String| is_writable(home) || is_writable(&format!("{home}/namesrv"));
-    Home::choose(
+    HomeDirectory::choose(
         crate::config::home(),
-        Environment::read().home_for("namesrv").filter(is_usable),
+        HomeEnvironment::read().home_for("namesrv").filter(is_usable),
         &["namesrv"],
     )
 });
 
 /// The directory in which a default path lies.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Home {
+pub struct HomeDirectory {
     /// The one in use.
     pub path: String,
     /// The one that RocketMQ would use, if that is another.
-    pub passed_over: Option<String>,
+    pub unused_rocketmq_home: Option<String>,
 }
 
-impl Home {
-    fn choose(own: String, of_rocketmq: Option<String>, directories: &[&str]) -> Self {
+impl HomeDirectory {
+    fn choose(own: String, rocketmq_home: Option<String>, directories: &[&str]) -> Self {
         let has_files = |name: &&str| match std::fs::read_dir(Path::new(&own).join(name)) {
             Ok(mut entries) => entries.next().is_some(),
             // It may be unreadable, or a link to a disk that is not mounted.
             Err(_) => Path::new(&own).join(name).symlink_metadata().is_ok(),
         };
-        match of_rocketmq.filter(|other| Path::new(other) != Path::new(&own)) {
-            Some(path) if !directories.iter().any(has_files) => Self { path, passed_over: None },
-            passed_over => Self { path: own, passed_over },
+        match rocketmq_home.filter(|other| Path::new(other) != Path::new(&own)) {
+            Some(path) if !directories.iter().any(has_files) => Self { path, unused_rocketmq_home: None },
+            unused_rocketmq_home => Self { path: own, unused_rocketmq_home },
         }
     }
 }
 
 /// What tells where RocketMQ's home would be.
 #[derive(Default)]
-struct Environment {
+struct HomeEnvironment {
     java_options: Properties,
     /// These count only together with a volume.
     image_options: Properties,
     mount_points: Vec<PathBuf>,
-    homes_of_accounts: Vec<String>,
+    account_homes: Vec<String>,
     /// The home of this process's account, if `HOME` is not set.
     fallback: Option<String>,
 }
 
-impl Environment {
+impl HomeEnvironment {
     fn read() -> Self {
         let variable = |name: &str| std::env::var(name).unwrap_or_default();
         let read = |path| String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned();
@@ -73,14 +77,14 @@ impl Environment {
         let uid = rustix::process::geteuid().as_raw().to_string();
         let own = accounts.clone().find(|(id, _)| *id == uid).map(|(_, home)| home.to_owned());
         Self {
-            java_options: java_options::of_environment(),
-            image_options: java_options::of_some_images(),
+            java_options: java_options::from_environment(),
+            image_options: java_options::from_image_variable(),
             mount_points: mounts
                 .lines()
                 .filter_map(|line| line.split(' ').nth(1))
                 .map(PathBuf::from)
                 .collect(),
-            homes_of_accounts: accounts.map(|(_, home)| home.to_owned()).collect(),
+            account_homes: accounts.map(|(_, home)| home.to_owned()).collect(),
             fallback: own.filter(|home| variable("HOME").is_empty() && is_writable(home)),
         }
     }
@@ -90,7 +94,7 @@ impl Environment {
         let is_volume = |home: &&str| {
             let path = Path::new(home);
             // On a host these are the files of another user.
-            !self.homes_of_accounts.iter().any(|taken| Path::new(taken) == path)
+            !self.account_homes.iter().any(|taken| Path::new(taken) == path)
                 && self
                     .mount_points
                     .iter()
@@ -127,16 +131,17 @@ mod tests {
             ("", "-Duser.home=/opt", "/opt/store", "", Some("/opt")),
             ("", "-Duser.home=/opt", "/data", "", None),
         ] {
-            let environment = Environment {
+            let environment = HomeEnvironment {
                 java_options: java_options::parse(java),
                 image_options: java_options::parse(image),
                 mount_points: vec!["/".into(), mount.into()],
-                homes_of_accounts: vec![account.to_owned()],
+                account_homes: vec![account.to_owned()],
                 fallback: None,
             };
             assert_eq!(environment.home_for("store").as_deref(), expected, "{java} {image} {mount}");
         }
-        let without_home = Environment { fallback: Some("/home/mq".to_owned()), ..Environment::default() };
+        let without_home =
+            HomeEnvironment { fallback: Some("/home/mq".to_owned()), ..HomeEnvironment::default() };
         assert_eq!(without_home.home_for("store").unwrap(), "/home/mq");
     }
 
@@ -144,10 +149,19 @@ mod tests {
     fn a_new_store_goes_to_the_home_of_rocketmq_and_an_existing_one_stays() {
         let directory = tempfile::tempdir().unwrap();
         let own = directory.path().display().to_string();
-        let choose = |other: &str| Home::choose(own.clone(), Some(other.to_owned()), &["store"]);
-        assert_eq!(choose("/volume"), Home { path: "/volume".to_owned(), passed_over: None });
+        let choose = |other: &str| HomeDirectory::choose(own.clone(), Some(other.to_owned()), &["store"]);
+        assert_eq!(
+            choose("/volume"),
+            HomeDirectory { path: "/volume".to_owned(), unused_rocketmq_home: None }
+        );
         std::fs::create_dir_all(directory.path().join("store/commitlog")).unwrap();
-        assert_eq!(choose("/volume"), Home { path: own.clone(), passed_over: Some("/volume".to_owned()) });
-        assert_eq!(choose(&format!("{own}/")), Home { path: own.clone(), passed_over: None });
+        assert_eq!(
+            choose("/volume"),
+            HomeDirectory { path: own.clone(), unused_rocketmq_home: Some("/volume".to_owned()) }
+        );
+        assert_eq!(
+            choose(&format!("{own}/")),
+            HomeDirectory { path: own.clone(), unused_rocketmq_home: None }
+        );
     }
 }

@@ -9,26 +9,26 @@ const VARIABLES: [&str; 5] =
 const IMAGE_VARIABLE: &str = "JAVA_OPTS";
 
 /// The options that every installation of RocketMQ would get.
-pub(crate) fn of_environment() -> Properties {
+pub(crate) fn from_environment() -> Properties {
     parse(&VARIABLES.map(variable).join(" "))
 }
 
 /// The options that only some images of RocketMQ would get.
-pub(crate) fn of_some_images() -> Properties {
+pub(crate) fn from_image_variable() -> Properties {
     parse(&variable(IMAGE_VARIABLE))
 }
 
 /// The `-Dkey=value` among the options.
 pub(crate) fn parse(options: &str) -> Properties {
     const QUOTES: [char; 2] = ['"', '\''];
-    let mut found = Properties::new();
+    let mut properties = Properties::new();
     for option in options.split_ascii_whitespace() {
         let property = option.trim_matches(QUOTES).strip_prefix("-D");
         if let Some((key, value)) = property.and_then(|property| property.split_once('=')) {
-            found.insert(key, value.trim_matches(QUOTES));
+            properties.insert(key, value.trim_matches(QUOTES));
         }
     }
-    found
+    properties
 }
 
 /// One option in another encoding must not hide the others.

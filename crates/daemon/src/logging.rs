@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use tracing_subscriber::EnvFilter;
 
 use crate::error::DaemonError;
-use crate::log_guard::Guarded;
+use crate::log_limiter::RateLimitedWriter;
 use crate::output::{self, LOG_FILE, STDERR};
 
 /// The environment variables that set the level, first one first.
@@ -37,7 +37,7 @@ pub enum LogTarget {
         /// Size at which a new file is begun.
         file_bytes_max: u64,
         /// How many older files are kept.
-        files_kept: u32,
+        backups_max: u32,
     },
 }
 
@@ -48,7 +48,7 @@ impl LogTarget {
             directory: directory.into(),
             name: name.into(),
             file_bytes_max: 128 * 1024 * 1024,
-            files_kept: 10,
+            backups_max: 10,
         }
     }
 }
@@ -59,10 +59,10 @@ pub fn start(target: LogTarget) -> Result<(), DaemonError> {
     let is_file = target != LogTarget::Stderr;
     let log = match target {
         LogTarget::Stderr => &STDERR,
-        LogTarget::File { directory, name, file_bytes_max, files_kept } => {
+        LogTarget::File { directory, name, file_bytes_max, backups_max } => {
             let path = directory.join(format!("{name}.log"));
-            let file = RotatingFile::open(&path, file_bytes_max, files_kept)
-                .or_else(|error| RotatingFile::without_space(error, &path, file_bytes_max, files_kept))
+            let file = RotatingFile::open(&path, file_bytes_max, backups_max)
+                .or_else(|error| RotatingFile::without_space(error, &path, file_bytes_max, backups_max))
                 .map_err(|source| DaemonError::LogUnwritable { path, source })?;
             LOG_FILE.start("log-file", file).map_err(DaemonError::LogThread)?;
             &LOG_FILE
@@ -70,7 +70,7 @@ pub fn start(target: LogTarget) -> Result<(), DaemonError> {
     };
     output::detach().map_err(DaemonError::LogThread)?;
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false);
-    lines.with_writer(Guarded::new(move || log)).try_init().map_err(|_| DaemonError::LogStarted)?;
+    lines.with_writer(RateLimitedWriter::new(move || log)).try_init().map_err(|_| DaemonError::LogStarted)?;
     std::panic::set_hook(Box::new(move |panic| report_panic(panic, is_file)));
     tracing::info!("starting {}", crate::version::describe());
     Ok(())
@@ -86,19 +86,19 @@ fn report_panic(panic: &PanicHookInfo<'_>, has_log_file: bool) {
     if backtrace.status() == BacktraceStatus::Captured {
         text = format!("{text}\n{backtrace}");
     }
-    output::say_error(&text);
+    output::print_error(&text);
 }
 
 fn filter() -> Result<EnvFilter, DaemonError> {
     let set =
         LEVEL_VARIABLES.into_iter().find_map(|variable| Some((variable, std::env::var(variable).ok()?)));
     let Some((variable, value)) = set else { return Ok(EnvFilter::new(DEFAULT_FILTER)) };
-    let wrong = |reason: tracing_subscriber::filter::ParseError| DaemonError::LogFilter {
+    let to_error = |reason: tracing_subscriber::filter::ParseError| DaemonError::LogFilter {
         variable,
         value: value.clone(),
         reason: reason.to_string(),
     };
-    EnvFilter::builder().parse(&value).map_err(wrong)
+    EnvFilter::builder().parse(&value).map_err(to_error)
 }
 
 /// A file that is renamed when it is full.
@@ -107,30 +107,30 @@ struct RotatingFile {
     file: File,
     bytes: u64,
     bytes_max: u64,
-    kept: u32,
+    backups_max: u32,
 }
 
 impl RotatingFile {
-    fn open(path: &Path, bytes_max: u64, kept: u32) -> io::Result<Self> {
+    fn open(path: &Path, bytes_max: u64, backups_max: u32) -> io::Result<Self> {
         if let Some(directory) = path.parent() {
             std::fs::create_dir_all(directory)?;
         }
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let bytes = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, bytes, bytes_max, kept })
+        Ok(Self { path: path.to_owned(), file, bytes, bytes_max, backups_max })
     }
 
     /// Stands in for a file that a full disk has no room for: each write fails until the file can be created. Other errors are returned.
-    fn without_space(error: io::Error, path: &Path, bytes_max: u64, kept: u32) -> io::Result<Self> {
+    fn without_space(error: io::Error, path: &Path, bytes_max: u64, backups_max: u32) -> io::Result<Self> {
         if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
             return Err(error);
         }
         let name = path.display();
-        output::say_error(&format!(
+        output::print_error(&format!(
             "warning: cannot create {name}: {error}; dropping log lines until there is space"
         ));
         let file = OpenOptions::new().write(true).open("/dev/full").map_err(|_| error)?;
-        Ok(Self { path: path.to_owned(), file, bytes: 0, bytes_max, kept })
+        Ok(Self { path: path.to_owned(), file, bytes: 0, bytes_max, backups_max })
     }
 
     /// Follows a tool such as logrotate that has moved, deleted or truncated the file.
@@ -139,7 +139,7 @@ impl RotatingFile {
         self.bytes = open.len();
         let is_open = |named: Metadata| (named.dev(), named.ino()) == (open.dev(), open.ino());
         if !self.path.metadata().is_ok_and(is_open) {
-            *self = Self::open(&self.path, self.bytes_max, self.kept)?;
+            *self = Self::open(&self.path, self.bytes_max, self.backups_max)?;
         }
         Ok(())
     }
@@ -147,24 +147,25 @@ impl RotatingFile {
     /// Creates a new file, and then renames every older one to the next number, which removes the oldest. Whichever step fails,
     /// the next attempt continues there and removes no second file.
     fn rotate(&mut self) -> io::Result<()> {
-        let begun = self.beside("new");
-        let file = OpenOptions::new().create(true).append(true).open(&begun)?;
+        let new_path = self.sibling_path("new");
+        let file = OpenOptions::new().create(true).append(true).open(&new_path)?;
         file.set_len(0)?;
-        if self.kept > 0 && self.path.try_exists()? {
-            let numbered = |number: u32| self.beside(&number.to_string());
+        if self.backups_max > 0 && self.path.try_exists()? {
+            let numbered = |number: u32| self.sibling_path(&number.to_string());
             // Only the files before a free number have to move.
-            let free = (1..self.kept).find(|number| !numbered(*number).exists()).unwrap_or(self.kept);
+            let free =
+                (1..self.backups_max).find(|number| !numbered(*number).exists()).unwrap_or(self.backups_max);
             for number in (1..free).rev() {
                 std::fs::rename(numbered(number), numbered(number + 1))?;
             }
             std::fs::rename(&self.path, numbered(1))?;
         }
-        std::fs::rename(&begun, &self.path)?;
+        std::fs::rename(&new_path, &self.path)?;
         (self.file, self.bytes) = (file, 0);
         Ok(())
     }
 
-    fn beside(&self, extension: &str) -> PathBuf {
+    fn sibling_path(&self, extension: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(".");
         name.push(extension);
@@ -192,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_file_moves_aside_and_the_oldest_falls_off() {
+    fn a_full_file_is_rotated_and_the_oldest_is_deleted() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("deep/er/broker.log");
         let mut file = RotatingFile::open(&path, 10, 2).unwrap();
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_cannot_rotate_goes_on_and_the_older_files_stay() {
+    fn a_log_that_cannot_rotate_continues_and_the_older_files_stay() {
         for in_the_way in ["broker.log.new", "broker.log.3"] {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("broker.log");
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_stands_there_is_continued() {
+    fn an_existing_file_is_appended_to() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("namesrv.log");
         for _ in 0..2 {
@@ -264,12 +265,12 @@ mod tests {
             rotate(&path).unwrap();
             file.write_all(b"after\n").unwrap();
             assert_eq!(std::fs::read_to_string(&path).unwrap(), "after\n");
-            assert!(!file.beside("1").exists());
+            assert!(!file.sibling_path("1").exists());
         }
     }
 
     #[test]
-    fn a_log_that_a_full_disk_had_no_room_for_begins_once_it_can_be_created() {
+    fn a_log_that_a_full_disk_prevented_starts_once_it_can_be_created() {
         let directory = tempfile::tempdir().unwrap();
         let obstacle = directory.path().join("logs");
         std::fs::write(&obstacle, "").unwrap();

@@ -11,7 +11,7 @@ use std::time::Duration;
 use prometheus_client::encoding::{EncodeGaugeValue, EncodeLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
-use runtime::Durations;
+use runtime::HistogramSnapshot;
 
 pub use prometheus_client::collector::Collector;
 pub use prometheus_client::encoding::DescriptorEncoder;
@@ -24,14 +24,14 @@ pub use prometheus_client::registry::Registry;
 pub type Labels = Vec<(&'static str, String)>;
 
 /// The number of values in each class, which is named by its upper bound, and the sum of all values.
-pub type Classes = (Vec<(f64, u64)>, f64);
+pub type HistogramBuckets = (Vec<(f64, u64)>, f64);
 
 /// Durations as multiples of a unit.
-pub fn classes_in(unit: Duration, durations: &Durations) -> Classes {
+pub fn buckets_in(unit: Duration, durations: &HistogramSnapshot) -> HistogramBuckets {
     let in_unit = |duration: Duration| duration.div_duration_f64(unit);
-    let classes =
-        durations.classes.iter().map(|(bound, count)| (bound.map_or(f64::INFINITY, in_unit), *count));
-    (classes.collect(), in_unit(durations.sum))
+    let buckets =
+        durations.buckets.iter().map(|(bound, count)| (bound.map_or(f64::INFINITY, in_unit), *count));
+    (buckets.collect(), in_unit(durations.sum))
 }
 
 /// Writes a gauge: one line for each set of labels.
@@ -68,19 +68,19 @@ pub fn write_histogram<L: EncodeLabelSet>(
     page: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
-    lines: impl IntoIterator<Item = (L, Classes)>,
+    lines: impl IntoIterator<Item = (L, HistogramBuckets)>,
 ) -> fmt::Result {
     let mut histogram = page.encode_descriptor(name, help, None, MetricType::Histogram)?;
     let no_exemplars: Option<&HashMap<usize, Exemplar<Labels, f64>>> = None;
-    for (labels, (classes, sum)) in lines {
-        let count = classes.iter().map(|(_, count)| count).sum();
-        histogram.encode_family(&labels)?.encode_histogram(sum, count, &classes, no_exemplars)?;
+    for (labels, (buckets, sum)) in lines {
+        let count = buckets.iter().map(|(_, count)| count).sum();
+        histogram.encode_family(&labels)?.encode_histogram(sum, count, &buckets, no_exemplars)?;
     }
     Ok(())
 }
 
 /// The whole page.
-pub fn page(registry: &Registry) -> Result<String, fmt::Error> {
+pub fn encode_page(registry: &Registry) -> Result<String, fmt::Error> {
     let mut page = String::new();
     prometheus_text::encode(&mut page, registry)?;
     Ok(page)
@@ -103,14 +103,14 @@ mod tests {
     }
 
     #[test]
-    fn figures_that_are_read_look_like_those_that_are_counted() {
+    fn collected_metrics_look_like_registered_ones() {
         let mut registry = Registry::default();
         let requests = Counter::<u64>::default();
         registry.register("requests", "requests", requests.clone());
         registry.register_collector(Box::new(Slaves));
         requests.inc_by(5);
         assert_eq!(
-            page(&registry).unwrap(),
+            encode_page(&registry).unwrap(),
             "# HELP requests_total requests.\n# TYPE requests_total counter\nrequests_total 5\n\
              # HELP lag_bytes bytes behind\n# TYPE lag_bytes gauge\n\
              lag_bytes{slave=\"10.0.0.2\"} 7\nlag_bytes{slave=\"a\\\"b\\\\\\n\"} -1\n\

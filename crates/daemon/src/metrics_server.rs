@@ -9,7 +9,7 @@ use runtime::Runtime;
 
 use crate::error::DaemonError;
 use crate::metrics;
-use crate::page_server::{Asked, PLAIN, Page, PageServer};
+use crate::page_server::{PLAIN_TEXT, Page, PageRequest, PageServer};
 use crate::tasks::Tasks;
 
 const HINT: &str = "metrics are at /metrics\n";
@@ -31,14 +31,14 @@ impl MetricsServer {
 
     /// The same for metrics that may have to be read from a disk: they are read on another thread than those that serve
     /// the network.
-    pub fn start_beside(
+    pub fn start_blocking(
         runtime: &Runtime,
         address: SocketAddr,
         network: &Network,
         registry: Registry,
         tasks: &Tasks,
     ) -> Result<Self, DaemonError> {
-        PageServer::start_beside(runtime, "metrics", address, network, tasks, pages(registry)).map(Self)
+        PageServer::start_blocking(runtime, "metrics", address, network, tasks, pages(registry)).map(Self)
     }
 
     /// Where it listens.
@@ -47,16 +47,16 @@ impl MetricsServer {
     }
 }
 
-fn pages(registry: Registry) -> impl Fn(Asked<'_>) -> Page + Send + Sync + 'static {
-    move |asked| match asked.path {
+fn pages(registry: Registry) -> impl Fn(PageRequest<'_>) -> Page + Send + Sync + 'static {
+    move |request| match request.path {
         "/metrics" => page(&registry),
-        "/" => Page::Text(PLAIN, HINT.to_owned()),
+        "/" => Page::Text(PLAIN_TEXT, HINT.to_owned()),
         _ => Page::Missing(HINT),
     }
 }
 
 fn page(registry: &Registry) -> Page {
-    match metrics::page(registry) {
+    match metrics::encode_page(registry) {
         Ok(text) => Page::Text(prometheus_text::CONTENT_TYPE, text),
         Err(_) => Page::Failed("failed to encode the metrics\n"),
     }

@@ -23,7 +23,7 @@ pub(crate) fn is_plain_path(text: &str) -> bool {
             // The separator of a list of absolute paths ends a name, and so does the scheme of a URL.
             || name.ends_with([',', ':'])
             || (name.starts_with('%') && name.ends_with('%'))
-            || ["$", "{{", "<", ";", " #", "\t#"].iter().any(|mark| name.contains(mark))
+            || ["$", "{{", "<", ";", " #", "\t#"].iter().any(|pattern| name.contains(pattern))
     };
     !Path::new(text.trim()).ancestors().any(|path| is_notation(path) && !path.exists())
 }

@@ -15,7 +15,7 @@ const FEEDS_PER_TIMEOUT: u32 = 4;
 /// Reports that the server is ready; does nothing without `NOTIFY_SOCKET`.
 pub fn ready() {
     let Ok(socket) = std::env::var(SOCKET_VARIABLE) else { return };
-    if let Err(error) = UnixDatagram::unbound().and_then(|own| send(&own, &socket, "READY=1")) {
+    if let Err(error) = UnixDatagram::unbound().and_then(|sender| send(&sender, &socket, "READY=1")) {
         tracing::warn!(socket, %error, "failed to notify the service manager of readiness");
     }
 }
@@ -27,51 +27,53 @@ pub struct Watchdog {
     /// `None` if this process is not watched.
     timeout: Option<Duration>,
     /// Opened in advance: a process that has no free file descriptor is still alive.
-    own: Option<UnixDatagram>,
+    sender: Option<UnixDatagram>,
 }
 
 impl Watchdog {
     /// The watchdog that the environment names, if any. Source: `sd_watchdog_enabled(3)`.
-    pub fn of_environment() -> Self {
+    pub fn from_environment() -> Self {
         let variable = |name| std::env::var(name).ok();
         let socket = variable(SOCKET_VARIABLE);
-        let is_ours = variable("WATCHDOG_PID").is_none_or(|pid| pid.parse() == Ok(std::process::id()));
+        let is_this_process =
+            variable("WATCHDOG_PID").is_none_or(|pid| pid.parse() == Ok(std::process::id()));
         let micros = variable("WATCHDOG_USEC").and_then(|micros| micros.parse::<u64>().ok());
-        let micros = micros.filter(|micros| *micros > 0 && is_ours && socket.is_some());
+        let micros = micros.filter(|micros| *micros > 0 && is_this_process && socket.is_some());
         Self::new(socket.unwrap_or_default(), micros.map(Duration::from_micros))
     }
 
     fn new(socket: String, timeout: Option<Duration>) -> Self {
         // A feed does not wait for a service manager that reads nothing.
-        let open = || UnixDatagram::unbound().and_then(|own| own.set_nonblocking(true).map(|()| own));
+        let open =
+            || UnixDatagram::unbound().and_then(|sender| sender.set_nonblocking(true).map(|()| sender));
         let warn = |error: &io::Error| tracing::warn!(%error, "failed to open a socket for the watchdog");
-        Self { socket, timeout, own: timeout.and_then(|_| open().inspect_err(warn).ok()) }
+        Self { socket, timeout, sender: timeout.and_then(|_| open().inspect_err(warn).ok()) }
     }
 
     /// Reports that the server stops, so that the service manager's limit for a stop applies. A task feeds the watchdog until the
     /// runtime ends, because closing a store blocks the caller's thread.
     pub fn stopping(self) {
-        let Some(own) = &self.own else { return };
-        if let Err(error) = send(own, &self.socket, "STOPPING=1") {
+        let Some(sender) = &self.sender else { return };
+        if let Err(error) = send(sender, &self.socket, "STOPPING=1") {
             tracing::warn!(socket = self.socket, %error, "failed to notify the service manager of the shutdown");
         }
-        tokio::spawn(
-            async move { self.during(std::future::pending::<()>(), || std::future::ready(())).await },
-        );
+        tokio::spawn(async move {
+            self.feed_during(std::future::pending::<()>(), || std::future::ready(())).await
+        });
     }
 
     /// Runs `work`. Meanwhile the watchdog is fed each time that the runtime has run a new task and `probe` has returned.
     ///
     /// Do not call this before [`ready`]: the first feed arms systemd's timer even while the service is starting.
-    pub async fn during<T, P: Future>(&self, work: impl Future<Output = T>, probe: impl Fn() -> P) -> T {
-        let (Some(timeout), Some(own)) = (self.timeout, &self.own) else { return work.await };
+    pub async fn feed_during<T, P: Future>(&self, work: impl Future<Output = T>, probe: impl Fn() -> P) -> T {
+        let (Some(timeout), Some(sender)) = (self.timeout, &self.sender) else { return work.await };
         let feeding = async {
             let mut is_failing = false;
             loop {
                 // A task ends without a result only when the runtime stops.
                 let _ = tokio::spawn(async {}).await;
                 probe().await;
-                let fed = send(own, &self.socket, "WATCHDOG=1");
+                let fed = send(sender, &self.socket, "WATCHDOG=1");
                 if let (Err(error), false) = (&fed, is_failing) {
                     tracing::warn!(socket = self.socket, %error, "failed to feed the service manager's watchdog");
                 }
@@ -81,18 +83,18 @@ impl Watchdog {
         };
         tokio::select! {
             biased;
-            outcome = work => outcome,
+            result = work => result,
             never = feeding => never,
         }
     }
 }
 
-fn send(own: &UnixDatagram, socket: &str, state: &str) -> io::Result<()> {
+fn send(sender: &UnixDatagram, socket: &str, state: &str) -> io::Result<()> {
     let address = match socket.strip_prefix('@') {
         Some(name) => platform::abstract_address(name)?,
         None => SocketAddr::from_pathname(socket)?,
     };
-    own.send_to_addr(state.as_bytes(), &address).map(drop)
+    sender.send_to_addr(state.as_bytes(), &address).map(drop)
 }
 
 #[cfg(test)]
@@ -110,14 +112,14 @@ mod tests {
             (path.to_str().unwrap().to_owned(), UnixDatagram::bind(&path).unwrap()),
             (format!("@{name}"), UnixDatagram::bind_addr(&abstract_name).unwrap()),
         ];
-        let own = UnixDatagram::unbound().unwrap();
+        let sender = UnixDatagram::unbound().unwrap();
         for (address, socket) in sockets {
-            send(&own, &address, "READY=1").unwrap();
+            send(&sender, &address, "READY=1").unwrap();
             let mut received = [0; 16];
             let length = socket.recv(&mut received).unwrap();
             assert_eq!(&received[..length], b"READY=1");
         }
-        assert!(send(&own, "/no/such/socket", "READY=1").is_err());
+        assert!(send(&sender, "/no/such/socket", "READY=1").is_err());
     }
 
     #[tokio::test(start_paused = true)]
@@ -130,9 +132,9 @@ mod tests {
         let timeout = Some(Duration::from_secs(4));
         let watchdog = Watchdog::new(path.to_str().unwrap().to_owned(), timeout);
         let work = || tokio::time::sleep(Duration::from_millis(5_500));
-        watchdog.during(work(), || async {}).await;
+        watchdog.feed_during(work(), || async {}).await;
         assert_eq!(feeds(), 6);
-        watchdog.during(work(), std::future::pending::<()>).await;
+        watchdog.feed_during(work(), std::future::pending::<()>).await;
         assert_eq!(feeds(), 0);
     }
 

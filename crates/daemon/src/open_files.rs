@@ -11,10 +11,10 @@ const OPEN_MAX: u64 = 10_240;
 /// Raises the soft limit of open files to the hard one, and returns the limit in force.
 pub fn raise_open_files() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.unwrap_or(OPEN_MAX);
-    if current.is_some_and(|current| current < wanted) {
-        match setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }) {
-            Ok(()) => return wanted,
+    let desired = maximum.unwrap_or(OPEN_MAX);
+    if current.is_some_and(|current| current < desired) {
+        match setrlimit(Resource::Nofile, Rlimit { current: Some(desired), maximum }) {
+            Ok(()) => return desired,
             Err(error) => tracing::warn!(%error, "failed to raise the limit of open files"),
         }
     }
@@ -23,9 +23,9 @@ pub fn raise_open_files() -> u64 {
 
 /// How many connections may be served when `limit` files may be open and the server itself needs `own` of them: `wanted`,
 /// or as many as are left. A server with too small a limit keeps half of it for itself.
-pub fn connections_within(limit: u64, wanted: usize, own: u64) -> usize {
-    let left = limit - own.min(limit / 2);
-    wanted.min(usize::try_from(left).unwrap_or(usize::MAX)).max(1)
+pub fn connection_limit(limit: u64, desired: usize, reserved: u64) -> usize {
+    let left = limit - reserved.min(limit / 2);
+    desired.min(usize::try_from(left).unwrap_or(usize::MAX)).max(1)
 }
 
 #[cfg(test)]
@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn clients_never_get_the_last_descriptors() {
-        for (limit, wanted, own, allowed) in [
+        for (limit, desired, reserved, allowed) in [
             (1_000_000, 20_000, 2_000, 20_000),
             (20_000, 20_000, 2_000, 18_000),
             (1_024, 20_000, 2_000, 512),
@@ -49,7 +49,7 @@ mod tests {
             (u64::MAX, 20_000, 2_000, 20_000),
             (1, 20, 2_000, 1),
         ] {
-            assert_eq!(connections_within(limit, wanted, own), allowed, "{limit} {wanted} {own}");
+            assert_eq!(connection_limit(limit, desired, reserved), allowed, "{limit} {desired} {reserved}");
         }
     }
 }

@@ -14,7 +14,7 @@ use runtime::{Clock, SystemClock, critical};
 /// Some 20,000 lines.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
 /// A destination that has been behind for this long is not waited for.
-const STALLED_AFTER: Duration = Duration::from_secs(2);
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 static STDOUT: Output = Output::new();
 pub(crate) static STDERR: Output = Output::new();
@@ -44,12 +44,12 @@ pub fn detach() -> io::Result<()> {
 }
 
 /// Prints a line on stdout, after all that was logged.
-pub fn say(line: &str) {
+pub fn print_line(line: &str) {
     STDOUT.print(line, io::stdout());
 }
 
 /// The same on stderr.
-pub fn say_error(line: &str) {
+pub fn print_error(line: &str) {
     STDERR.print(line, io::stderr());
 }
 
@@ -60,7 +60,7 @@ pub fn dropped_lines() -> u64 {
 
 /// Waits until every destination has taken its lines, or has stalled.
 pub fn flush() {
-    ALL.iter().for_each(|output| output.wait(STALLED_AFTER));
+    ALL.iter().for_each(|output| output.wait(STALL_TIMEOUT));
 }
 
 impl Output {
@@ -91,7 +91,7 @@ impl Output {
         }
         flush();
         self.push(line.into_bytes());
-        self.wait(STALLED_AFTER);
+        self.wait(STALL_TIMEOUT);
     }
 
     fn push(&self, line: Vec<u8>) {
@@ -106,11 +106,11 @@ impl Output {
         self.changed.notify_all();
     }
 
-    fn wait(&self, stalled_after: Duration) {
+    fn wait(&self, stall_timeout: Duration) {
         let mut queue = self.queue.lock();
         if let Some(since) = queue.busy_since {
             let is_busy = |queue: &mut Queue| queue.busy_since == Some(since);
-            self.changed.wait_while_until(&mut queue, is_busy, since + stalled_after);
+            self.changed.wait_while_until(&mut queue, is_busy, since + stall_timeout);
         }
     }
 
@@ -136,12 +136,12 @@ impl Output {
                 line.insert(0, b'\n');
             }
             has_failed = to.write_all(&line).is_err();
-            let (total, has_room) = {
+            let (total, has_space) = {
                 let mut queue = self.queue.lock();
                 queue.dropped += u64::from(has_failed);
                 (queue.dropped, queue.bytes < QUEUED_BYTES_MAX / 2)
             };
-            if !has_failed && has_room && total > reported {
+            if !has_failed && has_space && total > reported {
                 let lines = total - std::mem::replace(&mut reported, total);
                 tracing::warn!(
                     output,

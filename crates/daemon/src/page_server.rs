@@ -15,7 +15,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use net::{Accepted, Acceptor, Network, Stream};
+use net::{AcceptedConnection, Acceptor, Network, Stream};
 use runtime::Runtime;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -31,7 +31,7 @@ const CONNECTIONS_MAX: usize = 32;
 
 /// A reader's request.
 #[derive(Debug, Clone, Copy)]
-pub struct Asked<'a> {
+pub struct PageRequest<'a> {
     /// The path, without what follows a question mark.
     pub path: &'a str,
     /// The name or address, and maybe the port, by which the reader knows this machine.
@@ -50,21 +50,21 @@ pub enum Page {
 }
 
 /// Plain text.
-pub const PLAIN: &str = "text/plain; charset=utf-8";
+pub const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
 /// The function that writes the pages, and the thread on which it runs.
 #[derive(Clone)]
-struct Pages {
-    write: Arc<dyn Fn(Asked<'_>) -> Page + Send + Sync>,
+struct PageHandler {
+    render: Arc<dyn Fn(PageRequest<'_>) -> Page + Send + Sync>,
     /// Absent where writing takes no time: then it happens on the thread that serves the connection.
-    beside: Option<Runtime>,
+    blocking_runtime: Option<Runtime>,
 }
 
-impl Pages {
-    async fn answer(&self, path: &str, host: &str) -> Page {
-        let Some(runtime) = &self.beside else { return (self.write)(Asked { path, host }) };
-        let (write, path, host) = (Arc::clone(&self.write), path.to_owned(), host.to_owned());
-        runtime.blocking(move || write(Asked { path: &path, host: &host })).await
+impl PageHandler {
+    async fn render_page(&self, path: &str, host: &str) -> Page {
+        let Some(runtime) = &self.blocking_runtime else { return (self.render)(PageRequest { path, host }) };
+        let (render, path, host) = (Arc::clone(&self.render), path.to_owned(), host.to_owned());
+        runtime.run_blocking(move || render(PageRequest { path: &path, host: &host })).await
     }
 }
 
@@ -81,21 +81,27 @@ impl PageServer {
         address: SocketAddr,
         network: &Network,
         tasks: &Tasks,
-        pages: impl Fn(Asked<'_>) -> Page + Send + Sync + 'static,
+        pages: impl Fn(PageRequest<'_>) -> Page + Send + Sync + 'static,
     ) -> Result<Self, DaemonError> {
-        Self::listen(name, address, network, tasks, Pages { write: Arc::new(pages), beside: None })
+        Self::listen(
+            name,
+            address,
+            network,
+            tasks,
+            PageHandler { render: Arc::new(pages), blocking_runtime: None },
+        )
     }
 
     /// The same for pages that may have to wait for a disk.
-    pub fn start_beside(
+    pub fn start_blocking(
         runtime: &Runtime,
         name: &'static str,
         address: SocketAddr,
         network: &Network,
         tasks: &Tasks,
-        pages: impl Fn(Asked<'_>) -> Page + Send + Sync + 'static,
+        pages: impl Fn(PageRequest<'_>) -> Page + Send + Sync + 'static,
     ) -> Result<Self, DaemonError> {
-        let pages = Pages { write: Arc::new(pages), beside: Some(runtime.clone()) };
+        let pages = PageHandler { render: Arc::new(pages), blocking_runtime: Some(runtime.clone()) };
         Self::listen(name, address, network, tasks, pages)
     }
 
@@ -104,13 +110,13 @@ impl PageServer {
         address: SocketAddr,
         network: &Network,
         tasks: &Tasks,
-        pages: Pages,
+        pages: PageHandler,
     ) -> Result<Self, DaemonError> {
         let failed = |source| DaemonError::PageBind { name, address, source };
         let acceptor = Acceptor::new(network.bind(address).map_err(failed)?, CONNECTIONS_MAX);
         let local = acceptor.local_addr().map_err(failed)?;
         let owner = tasks.clone();
-        tasks.until_stopped(name, accept(acceptor, pages, owner));
+        tasks.spawn_until_stopped(name, accept(acceptor, pages, owner));
         Ok(Self { local })
     }
 
@@ -120,22 +126,22 @@ impl PageServer {
     }
 }
 
-async fn accept(mut acceptor: Acceptor, pages: Pages, tasks: Tasks) {
+async fn accept(mut acceptor: Acceptor, pages: PageHandler, tasks: Tasks) {
     loop {
-        let Accepted { stream, place } = acceptor.next().await;
+        let AcceptedConnection { stream, permit } = acceptor.accept().await;
         let pages = pages.clone();
-        tasks.until_stopped("page reader", async move {
-            let _place = place;
+        tasks.spawn_until_stopped("page reader", async move {
+            let _permit = permit;
             serve(stream, &pages).await;
         });
     }
 }
 
-async fn serve(stream: Stream, pages: &Pages) {
+async fn serve(stream: Stream, pages: &PageHandler) {
     let peer = stream.peer();
     let (reader, writer) = stream.into_split();
-    let answer = |request: Request<Incoming>| async move { answer_to(&request, pages).await };
-    serve_request(tokio::io::join(reader, writer), peer, answer).await;
+    let handler = |request: Request<Incoming>| async move { respond_to(&request, pages).await };
+    serve_request(tokio::io::join(reader, writer), peer, handler).await;
 }
 
 /// Responds to one request within the limits, and closes the connection.
@@ -144,7 +150,7 @@ pub(crate) async fn serve_request<F: Future<Output = Response<Full<Bytes>>>>(
     peer: SocketAddr,
     respond: impl Fn(Request<Incoming>) -> F,
 ) {
-    let answer = move |request: Request<Incoming>| {
+    let handler = move |request: Request<Incoming>| {
         let response = respond(request);
         async move { Ok::<_, Infallible>(response.await) }
     };
@@ -155,7 +161,7 @@ pub(crate) async fn serve_request<F: Future<Output = Response<Full<Bytes>>>>(
         .keep_alive(false)
         .half_close(true)
         .auto_date_header(false)
-        .serve_connection(TokioIo::new(stream), service_fn(answer));
+        .serve_connection(TokioIo::new(stream), service_fn(handler));
     match tokio::time::timeout(CONNECTION_TIMEOUT, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%peer, %error, "failed to serve an HTTP request"),
@@ -163,19 +169,19 @@ pub(crate) async fn serve_request<F: Future<Output = Response<Full<Bytes>>>>(
     }
 }
 
-async fn answer_to(request: &Request<Incoming>, pages: &Pages) -> Response<Full<Bytes>> {
+async fn respond_to(request: &Request<Incoming>, pages: &PageHandler) -> Response<Full<Bytes>> {
     if request.method() != Method::GET {
-        return response(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "only GET is allowed\n");
+        return build_response(StatusCode::METHOD_NOT_ALLOWED, PLAIN_TEXT, "only GET is allowed\n");
     }
     let host = request.headers().get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    match pages.answer(request.uri().path(), host).await {
-        Page::Text(content_type, text) => response(StatusCode::OK, content_type, text),
-        Page::Missing(text) => response(StatusCode::NOT_FOUND, PLAIN, text),
-        Page::Failed(text) => response(StatusCode::INTERNAL_SERVER_ERROR, PLAIN, text),
+    match pages.render_page(request.uri().path(), host).await {
+        Page::Text(content_type, text) => build_response(StatusCode::OK, content_type, text),
+        Page::Missing(text) => build_response(StatusCode::NOT_FOUND, PLAIN_TEXT, text),
+        Page::Failed(text) => build_response(StatusCode::INTERNAL_SERVER_ERROR, PLAIN_TEXT, text),
     }
 }
 
-pub(crate) fn response(
+pub(crate) fn build_response(
     status: StatusCode,
     content_type: &'static str,
     body: impl Into<Bytes>,
@@ -195,49 +201,49 @@ mod tests {
 
     fn started() -> (PageServer, Tasks) {
         let tasks = Tasks::new();
-        let pages = |asked: Asked<'_>| match asked.path {
-            "/" => Page::Text(PLAIN, format!("asked at {}\n", asked.host)),
+        let pages = |request: PageRequest<'_>| match request.path {
+            "/" => Page::Text(PLAIN_TEXT, format!("asked at {}\n", request.host)),
             _ => Page::Missing("there is one page\n"),
         };
         let server = PageServer::start("pages", ([127, 0, 0, 1], 0).into(), &Network::Tcp, &tasks, pages);
         (server.unwrap(), tasks)
     }
 
-    async fn ask(server: &PageServer, request: &[u8]) -> String {
+    async fn fetch(server: &PageServer, request: &[u8]) -> String {
         let mut stream = TcpStream::connect(server.local_addr()).await.unwrap();
         stream.write_all(request).await.unwrap();
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // A refused request may end in a reset after the answer.
-        let _ = stream.read_to_end(&mut answer).await;
-        String::from_utf8(answer).unwrap()
+        let _ = stream.read_to_end(&mut response).await;
+        String::from_utf8(response).unwrap()
     }
 
     #[tokio::test]
     async fn a_reader_gets_the_page() {
         let (server, tasks) = started();
-        let answer = ask(&server, b"GET /?x=1 HTTP/1.1\r\nHost: a:1\r\n\r\n").await;
-        assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
-        assert!(answer.contains("text/plain; charset=utf-8\r\n"), "{answer}");
-        assert!(answer.ends_with("asked at a:1\n"), "{answer}");
+        let response = fetch(&server, b"GET /?x=1 HTTP/1.1\r\nHost: a:1\r\n\r\n").await;
+        assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
+        assert!(response.contains("text/plain; charset=utf-8\r\n"), "{response}");
+        assert!(response.ends_with("asked at a:1\n"), "{response}");
         assert!(tasks.stop(Duration::from_secs(10)).await.is_empty());
     }
 
     #[tokio::test]
     async fn other_paths_methods_and_noise_are_refused() {
         let (server, _tasks) = started();
-        assert!(ask(&server, b"GET /other HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 404"));
-        assert!(ask(&server, b"POST /metrics HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 405"));
-        assert!(!ask(&server, b"noise\r\n\r\n").await.contains("200"));
-        let _ = ask(&server, &vec![b'x'; HEAD_BYTES_MAX + 1]).await;
-        assert!(ask(&server, b"GET / HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 200"));
+        assert!(fetch(&server, b"GET /other HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 404"));
+        assert!(fetch(&server, b"POST /metrics HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 405"));
+        assert!(!fetch(&server, b"noise\r\n\r\n").await.contains("200"));
+        let _ = fetch(&server, &vec![b'x'; HEAD_BYTES_MAX + 1]).await;
+        assert!(fetch(&server, b"GET / HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 200"));
     }
 
     #[tokio::test]
-    async fn silent_readers_do_not_hold_up_a_stop_and_too_many_are_closed() {
+    async fn idle_readers_do_not_delay_a_stop_and_too_many_are_closed() {
         let (server, tasks) = started();
-        let mut silent = Vec::new();
+        let mut idle = Vec::new();
         for _ in 0..CONNECTIONS_MAX {
-            silent.push(TcpStream::connect(server.local_addr()).await.unwrap());
+            idle.push(TcpStream::connect(server.local_addr()).await.unwrap());
         }
         let mut refused = TcpStream::connect(server.local_addr()).await.unwrap();
         assert_eq!(refused.read(&mut [0; 1]).await.unwrap_or(0), 0, "closed without an answer");
@@ -248,7 +254,7 @@ mod tests {
     async fn a_taken_port_is_named() {
         let (server, _tasks) = started();
         let address = server.local_addr();
-        let pages = |_: Asked<'_>| Page::Missing("");
+        let pages = |_: PageRequest<'_>| Page::Missing("");
         let again = PageServer::start("pages", address, &Network::Tcp, &Tasks::new(), pages);
         assert!(again.unwrap_err().to_string().contains(&address.to_string()));
     }

@@ -68,8 +68,8 @@ mod portable {
     /// Covers SIGHUP and SIGINT. A child inherits which signals are ignored, and survives exactly those.
     pub(crate) fn ignored_signals() -> u64 {
         let survives = |signal: &i32| {
-            let ended = Command::new("/bin/sh").arg("-c").arg(format!("kill -{signal} $$")).output();
-            ended.is_ok_and(|ended| ended.status.success())
+            let output = Command::new("/bin/sh").arg("-c").arg(format!("kill -{signal} $$")).output();
+            output.is_ok_and(|output| output.status.success())
         };
         [Signal::HUP, Signal::INT]
             .map(Signal::as_raw)

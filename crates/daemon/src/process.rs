@@ -13,14 +13,14 @@ use crate::platform;
 
 /// The servers that can be asked to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum ServerRole {
     /// `mqbroker`.
     Broker,
     /// `mqnamesrv`.
     Namesrv,
 }
 
-impl Role {
+impl ServerRole {
     /// From the argument of `mqshutdown`.
     pub fn from_word(word: &str) -> Option<Self> {
         match word {
@@ -46,7 +46,7 @@ impl Role {
     }
 
     /// Whether a process with these arguments has this role.
-    pub fn is_played_by(self, arguments: &[&str]) -> bool {
+    pub fn matches_command_line(self, arguments: &[&str]) -> bool {
         let Some(program) = arguments.first() else { return false };
         let program = program.rsplit('/').next().unwrap_or(program);
         let first = arguments.get(1).copied().unwrap_or_default();
@@ -56,14 +56,14 @@ impl Role {
 }
 
 /// The processes with this role, except this one, in ascending order.
-pub fn find(role: Role) -> Vec<u32> {
+pub fn find(role: ServerRole) -> Vec<u32> {
     find_in(&platform::command_lines(), role, std::process::id())
 }
 
-fn find_in(lines: &[(u32, String)], role: Role, myself: u32) -> Vec<u32> {
-    let plays = |line: &str| role.is_played_by(&line.split('\0').collect::<Vec<_>>());
+fn find_in(lines: &[(u32, String)], role: ServerRole, own_pid: u32) -> Vec<u32> {
+    let has_role = |line: &str| role.matches_command_line(&line.split('\0').collect::<Vec<_>>());
     let mut pids: Vec<u32> =
-        lines.iter().filter(|(pid, line)| *pid != myself && plays(line)).map(|(pid, _)| *pid).collect();
+        lines.iter().filter(|(pid, line)| *pid != own_pid && has_role(line)).map(|(pid, _)| *pid).collect();
     pids.sort_unstable();
     pids
 }
@@ -87,10 +87,10 @@ pub fn run_command() -> ExitCode {
 /// What `mqshutdown` does: its output, line by line, and its exit status, as in RocketMQ's script.
 pub fn shut_down(
     word: &str,
-    find: impl Fn(Role) -> Vec<u32>,
+    find: impl Fn(ServerRole) -> Vec<u32>,
     stop: impl Fn(u32) -> std::io::Result<()>,
 ) -> (Vec<String>, u8) {
-    let Some(role) = Role::from_word(word) else {
+    let Some(role) = ServerRole::from_word(word) else {
         return (vec!["Usage: mqshutdown broker | namesrv".to_owned()], 1);
     };
     let program = role.program();
@@ -98,15 +98,15 @@ pub fn shut_down(
     if pids.is_empty() {
         return (vec![format!("No {program} running.")], 1);
     }
-    let named = pids.iter().map(u32::to_string).collect::<Vec<_>>().join(" ");
-    let mut lines = vec![format!("The {program}({named}) is running...")];
+    let pid_list = pids.iter().map(u32::to_string).collect::<Vec<_>>().join(" ");
+    let mut lines = vec![format!("The {program}({pid_list}) is running...")];
     for pid in pids {
         if let Err(error) = stop(pid) {
             lines.push(format!("Send shutdown request to {program}({pid}) failed: {error}"));
             return (lines, 1);
         }
     }
-    lines.push(format!("Send shutdown request to {program}({named}) OK"));
+    lines.push(format!("Send shutdown request to {program}({pid_list}) OK"));
     (lines, 0)
 }
 
@@ -115,17 +115,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_known_by_its_program_or_by_the_part_it_plays() {
+    fn a_server_is_recognized_by_its_program_or_its_subcommand() {
         for arguments in [&["mqbroker"][..], &["/opt/mq/bin/mqbroker", "-c", "x"], &["./mqlocal", "broker"]] {
-            assert!(Role::Broker.is_played_by(arguments), "{arguments:?}");
-            assert!(!Role::Namesrv.is_played_by(arguments), "{arguments:?}");
+            assert!(ServerRole::Broker.matches_command_line(arguments), "{arguments:?}");
+            assert!(!ServerRole::Namesrv.matches_command_line(arguments), "{arguments:?}");
         }
         for arguments in
             [&[][..], &["vim", "mqbroker"], &["mqbroker-old"], &["mqlocal", "--demo"], &["mqlocal"]]
         {
-            assert!(!Role::Broker.is_played_by(arguments), "{arguments:?}");
+            assert!(!ServerRole::Broker.matches_command_line(arguments), "{arguments:?}");
         }
-        assert!(Role::Namesrv.is_played_by(&["target/release/mqnamesrv", ""]));
+        assert!(ServerRole::Namesrv.matches_command_line(&["target/release/mqnamesrv", ""]));
     }
 
     #[test]
@@ -140,13 +140,13 @@ mod tests {
         }
         std::fs::create_dir(proc.path().join("6")).unwrap();
         let lines = platform::linux::command_lines_in(proc.path());
-        assert_eq!(find_in(&lines, Role::Broker, 1), [4, 30]);
-        assert_eq!(find_in(&lines, Role::Broker, 30), [4], "never itself");
-        assert_eq!(find_in(&lines, Role::Namesrv, 1), [0; 0]);
+        assert_eq!(find_in(&lines, ServerRole::Broker, 1), [4, 30]);
+        assert_eq!(find_in(&lines, ServerRole::Broker, 30), [4], "never itself");
+        assert_eq!(find_in(&lines, ServerRole::Namesrv, 1), [0; 0]);
     }
 
     #[test]
-    fn mqshutdown_says_what_rocketmq_says() {
+    fn mqshutdown_prints_what_rocketmq_prints() {
         let (lines, status) = shut_down("broker", |_| vec![7, 8], |_| Ok(()));
         assert_eq!(lines, ["The mqbroker(7 8) is running...", "Send shutdown request to mqbroker(7 8) OK"]);
         assert_eq!(status, 0);

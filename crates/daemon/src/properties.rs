@@ -78,13 +78,13 @@ impl Properties {
     }
 
     /// The entries of such a file in their order: the number of the line, the key and the value. All must be UTF-8.
-    pub fn lines_of(bytes: &[u8]) -> Result<Vec<(usize, String, String)>, PropertiesError> {
+    pub fn parse_lines(bytes: &[u8]) -> Result<Vec<(usize, String, String)>, PropertiesError> {
         Self::parse_bytes(bytes)?.check_decoded(|_| true)?;
         let entry = |line: LogicalLine| {
             let (key, value) = split(&line.text);
             Ok((line.number, unescape(key, line.number)?, unescape(value, line.number)?))
         };
-        LogicalLines::new(text_of_file(bytes).as_bytes()).map(entry).collect()
+        LogicalLines::new(decode_file(bytes).as_bytes()).map(entry).collect()
     }
 
     /// Refuses a file in which the line of a key that `is_used` has bytes that are not UTF-8.
@@ -105,14 +105,14 @@ impl Properties {
         changes: &Self,
         removed: &[&str],
     ) -> Result<Vec<u8>, PropertiesError> {
-        let (encoding, mark_bytes) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
-        let (mark, text) = bytes.split_at(mark_bytes);
+        let (encoding, bom_bytes) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+        let (bom, text) = bytes.split_at(bom_bytes);
         if encoding == UTF_8 {
-            return Ok([mark, &edit(text, changes, removed)?].concat());
+            return Ok([bom, &edit(text, changes, removed)?].concat());
         }
-        let edited = edit(text_of_file(bytes).as_bytes(), changes, removed)?;
+        let edited = edit(decode_file(bytes).as_bytes(), changes, removed)?;
         let unit = if encoding == UTF_16LE { u16::to_le_bytes } else { u16::to_be_bytes };
-        Ok(mark
+        Ok(bom
             .iter()
             .copied()
             .chain(String::from_utf8_lossy(&edited).encode_utf16().flat_map(unit))
@@ -154,7 +154,7 @@ impl Properties {
 
     /// One `key=value` a line in key order, with as few escapes as possible.
     pub fn to_text(&self) -> String {
-        self.iter().map(|(key, value)| line_of(key, value, "\n")).collect()
+        self.iter().map(|(key, value)| format_line(key, value, "\n")).collect()
     }
 }
 
@@ -166,7 +166,7 @@ impl<K: Into<String>, V: Into<String>> FromIterator<(K, V)> for Properties {
 }
 
 /// The text of a file in UTF-8, or in UTF-16 with a byte order mark. Other bytes become replacement characters.
-pub fn text_of_file(bytes: &[u8]) -> Cow<'_, str> {
+pub fn decode_file(bytes: &[u8]) -> Cow<'_, str> {
     UTF_8.decode(bytes).0
 }
 
@@ -183,7 +183,7 @@ fn edit(text: &[u8], changes: &Properties, removed: &[&str]) -> Result<Vec<u8>, 
         }
         edited.extend(&text[copied..line.start]);
         if let Some(value) = missing.remove(&key) {
-            edited.extend(line_of(&key, &value, line_break).bytes());
+            edited.extend(format_line(&key, &value, line_break).bytes());
         }
         copied = line.end;
     }
@@ -191,7 +191,7 @@ fn edit(text: &[u8], changes: &Properties, removed: &[&str]) -> Result<Vec<u8>, 
     if !edited.is_empty() && !edited.ends_with(b"\n") {
         edited.extend(line_break.bytes());
     }
-    edited.extend(missing.iter().flat_map(|(key, value)| line_of(key, value, line_break).into_bytes()));
+    edited.extend(missing.iter().flat_map(|(key, value)| format_line(key, value, line_break).into_bytes()));
     Ok(edited)
 }
 
@@ -206,26 +206,26 @@ struct LogicalLine {
 }
 
 struct LogicalLines<'a> {
-    whole: &'a [u8],
-    at: usize,
+    input: &'a [u8],
+    position: usize,
     number: usize,
 }
 
 impl<'a> LogicalLines<'a> {
-    fn new(whole: &'a [u8]) -> Self {
-        Self { whole, at: 0, number: 0 }
+    fn new(input: &'a [u8]) -> Self {
+        Self { input, position: 0, number: 0 }
     }
 
     /// The next natural line without its break; `\n`, `\r` and `\r\n` all end one.
-    fn natural(&mut self) -> Option<Cow<'a, str>> {
-        let rest = &self.whole[self.at..];
+    fn next_natural_line(&mut self) -> Option<Cow<'a, str>> {
+        let rest = &self.input[self.position..];
         if rest.is_empty() {
             return None;
         }
         self.number += 1;
         let end = rest.iter().position(|byte| b"\n\r".contains(byte)).unwrap_or(rest.len());
         let gap = if rest[end..].starts_with(b"\r\n") { 2 } else { usize::from(end < rest.len()) };
-        self.at += end + gap;
+        self.position += end + gap;
         Some(String::from_utf8_lossy(&rest[..end]))
     }
 }
@@ -235,8 +235,8 @@ impl Iterator for LogicalLines<'_> {
 
     fn next(&mut self) -> Option<LogicalLine> {
         loop {
-            let start = self.at;
-            let first = self.natural()?;
+            let start = self.position;
+            let first = self.next_natural_line()?;
             let first = first.trim_start_matches(is_space);
             if first.is_empty() || first.starts_with(['#', '!']) {
                 continue;
@@ -245,10 +245,10 @@ impl Iterator for LogicalLines<'_> {
             let mut text = first.to_owned();
             while is_continued(&text) {
                 text.pop();
-                let Some(more) = self.natural() else { break };
+                let Some(more) = self.next_natural_line() else { break };
                 text.push_str(more.trim_start_matches(is_space));
             }
-            return Some(LogicalLine { number, start, end: self.at, text });
+            return Some(LogicalLine { number, start, end: self.position, text });
         }
     }
 }
@@ -266,9 +266,9 @@ fn is_space(c: char) -> bool {
 fn split(line: &str) -> (&str, &str) {
     let mut escaped = false;
     let end = line.char_indices().find(|(_, c)| {
-        let found = !escaped && (matches!(c, '=' | ':') || is_space(*c));
+        let is_separator = !escaped && (matches!(c, '=' | ':') || is_space(*c));
         escaped = *c == '\\' && !escaped;
-        found
+        is_separator
     });
     let Some((end, _)) = end else { return (line, "") };
     let rest = line[end..].trim_start_matches(is_space);
@@ -311,7 +311,7 @@ fn code_unit(chars: &mut std::str::Chars<'_>) -> Option<u16> {
     })
 }
 
-fn line_of(key: &str, value: &str, line_break: &str) -> String {
+fn format_line(key: &str, value: &str, line_break: &str) -> String {
     let mut text = String::new();
     for c in key.chars() {
         if matches!(c, '=' | ':' | '#' | '!' | ' ') {
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn every_separator_that_java_knows_parts_key_and_value() {
+    fn every_separator_that_java_knows_splits_key_and_value() {
         for text in
             ["a=b", "a:b", "a b", "a\tb", " a = b", "a  :  b", "\t a\x0c=\x0cb", "a=b\r\nc=d", "a=b\rc=d"]
         {
@@ -395,8 +395,8 @@ mod tests {
         let edited = Properties::edit_bytes(file, &changes).unwrap();
         assert!(edited.starts_with(b"# \xc3\xfb\xd7\xd6\n"));
         assert_eq!(Properties::parse_bytes(&edited).unwrap(), changes);
-        let marked = Properties::parse_bytes("\u{feff}a=\u{540d}".as_bytes()).unwrap();
-        assert_eq!(marked.get("a"), Some("\u{540d}"));
+        let with_bom = Properties::parse_bytes("\u{feff}a=\u{540d}".as_bytes()).unwrap();
+        assert_eq!(with_bom.get("a"), Some("\u{540d}"));
     }
 
     #[test]
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn utf_16_without_its_mark_is_refused() {
+    fn utf_16_without_a_bom_is_refused() {
         for file in [b"#\0\n\0a\0=\0b\0", b"\0#\0\n\0a\0=\0b", b"\n\0\n\0a\0=\0b\0"] {
             assert_eq!(Properties::parse_bytes(file), Err(PropertiesError::Undecodable { line: 1 }));
         }

@@ -2,7 +2,7 @@
 //!
 //! Always true: a server that does not know its clients serves only its own machine, unless its operator has set `openToAll`.
 
-use net::{Audience, Network, OPEN_VARIABLE, advice_to_open};
+use net::{AllowedHosts, Network, OPEN_TO_ALL_VARIABLE, open_to_all_advice};
 
 use crate::config::read;
 use crate::error::DaemonError;
@@ -15,33 +15,33 @@ const REFUSE_CLOSED_VARIABLE: &str = "TRIREME_REFUSE_CLOSED_START";
 
 /// What keeps strangers out of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Protection {
+pub enum AccessProtection {
     /// Clients need a user or a certificate.
     Credentials,
     /// It refuses other machines.
-    OwnMachine,
+    LocalOnly,
     /// Nothing does, as its operator has chosen.
     OpenToAll,
 }
 
-impl Protection {
+impl AccessProtection {
     /// That of a server with these settings. Required certificates also close the replication ports, which have the same TLS
     /// or a stricter one.
-    pub fn of(has_users: bool, tls: &TlsKeys, open_to_all: bool) -> Self {
+    pub fn from_settings(has_users: bool, tls: &TlsKeys, open_to_all: bool) -> Self {
         if has_users || tls.verifies_every_client() {
             Self::Credentials
         } else if open_to_all {
             Self::OpenToAll
         } else {
-            Self::OwnMachine
+            Self::LocalOnly
         }
     }
 
     /// The machines that the server's client and replication ports serve.
-    pub fn audience(self, network: &Network) -> Audience {
+    pub fn allowed_hosts(self, network: &Network) -> AllowedHosts {
         match self {
-            Self::OwnMachine => Audience::OwnMachine(network.clone()),
-            Self::Credentials | Self::OpenToAll => Audience::Everybody,
+            Self::LocalOnly => AllowedHosts::LocalOnly(network.clone()),
+            Self::Credentials | Self::OpenToAll => AllowedHosts::Any,
         }
     }
 
@@ -49,8 +49,8 @@ impl Protection {
     pub fn notice(self) -> Option<String> {
         match self {
             Self::Credentials => None,
-            Self::OwnMachine => {
-                Some(format!("authentication is off, so this server serves only its own machine. {}", advice_to_open()))
+            Self::LocalOnly => {
+                Some(format!("authentication is off, so this server serves only its own machine. {}", open_to_all_advice()))
             }
             Self::OpenToAll => Some(
                 "authentication is off, and openToAll=true: any client that reaches this server may do everything. \
@@ -62,8 +62,8 @@ impl Protection {
 
     /// Refuses a closed server where the environment asks for that. It would pass its health check, and serve no client.
     pub(crate) fn check_start(self) -> Result<(), DaemonError> {
-        if self == Self::OwnMachine && switch(REFUSE_CLOSED_VARIABLE)? {
-            return Err(DaemonError::Closed);
+        if self == Self::LocalOnly && env_flag(REFUSE_CLOSED_VARIABLE)? {
+            return Err(DaemonError::LocalOnlyRefused);
         }
         Ok(())
     }
@@ -71,17 +71,17 @@ impl Protection {
 
 /// Takes `openToAll` from the environment, unless the settings have that key.
 pub fn add_open_to_all(properties: &mut Properties) -> Result<(), DaemonError> {
-    if switch(OPEN_VARIABLE)? && properties.get(OPEN_KEY).is_none() {
+    if env_flag(OPEN_TO_ALL_VARIABLE)? && properties.get(OPEN_KEY).is_none() {
         properties.insert(OPEN_KEY, "true");
     }
     Ok(())
 }
 
 /// Whether a variable is true. An empty one is not: Compose passes that for a `${NAME}` without a value.
-fn switch(variable: &str) -> Result<bool, DaemonError> {
+fn env_flag(variable: &str) -> Result<bool, DaemonError> {
     match std::env::var_os(variable).unwrap_or_default().to_string_lossy().trim() {
         "" => Ok(false),
-        value => read(variable, value, None).map_err(|wrong| DaemonError::ConfigWrong(vec![wrong])),
+        value => read(variable, value, None).map_err(|invalid| DaemonError::ConfigInvalid(vec![invalid])),
     }
 }
 
@@ -97,31 +97,31 @@ mod tests {
         ("tls.server.authClient", "true"),
     ];
 
-    fn with_tls(changed: &[(&str, &str)]) -> Protection {
+    fn with_tls(changed: &[(&str, &str)]) -> AccessProtection {
         let mut properties = Properties::from_iter(CERTIFICATES);
         changed.iter().for_each(|(key, value)| properties.insert(*key, *value));
         let mut tls = TlsKeys::default();
         Binding::new(&properties).bind(&mut tls).finish().unwrap();
-        Protection::of(false, &tls, false)
+        AccessProtection::from_settings(false, &tls, false)
     }
 
     #[test]
     fn the_key_opens_only_a_server_without_users() {
         let tls = TlsKeys::default();
-        assert_eq!(Protection::of(false, &tls, false), Protection::OwnMachine);
-        assert_eq!(Protection::of(false, &tls, true), Protection::OpenToAll);
-        assert_eq!(Protection::of(true, &tls, true), Protection::Credentials);
+        assert_eq!(AccessProtection::from_settings(false, &tls, false), AccessProtection::LocalOnly);
+        assert_eq!(AccessProtection::from_settings(false, &tls, true), AccessProtection::OpenToAll);
+        assert_eq!(AccessProtection::from_settings(true, &tls, true), AccessProtection::Credentials);
     }
 
     #[test]
     fn certificates_count_only_if_no_client_gets_in_without_a_trusted_one() {
-        assert_eq!(with_tls(&[]), Protection::Credentials);
+        assert_eq!(with_tls(&[]), AccessProtection::Credentials);
         for gap in [
             ("tls.server.mode", "permissive"),
             ("tls.test.mode.enable", "true"),
             ("tls.server.need.client.auth", "optional"),
         ] {
-            assert_eq!(with_tls(&[gap]), Protection::OwnMachine, "{gap:?}");
+            assert_eq!(with_tls(&[gap]), AccessProtection::LocalOnly, "{gap:?}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::config::{Section, Value};
+use crate::config::{ConfigSection, ConfigValue};
 use crate::properties::Properties;
 
 /// A password in a configuration: parsed like text, and never printed.
@@ -22,7 +22,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-impl Value for Secret {
+impl ConfigValue for Secret {
     type Number = u8;
     fn allowed() -> String {
         "text".to_owned()
@@ -40,7 +40,7 @@ impl Value for Secret {
 
 /// The changes that a request asks for, as one line for a log. The value of a key that these structs lack, or that only the file
 /// sets, is left out: both can be a password, the first under a mistyped key.
-pub fn without_secrets(changes: &Properties, sections: &[&dyn Section]) -> String {
+pub fn without_secrets(changes: &Properties, sections: &[&dyn ConfigSection]) -> String {
     let keys: Vec<_> = sections.iter().flat_map(|section| section.keys()).collect();
     let is_shown = |key: &str| keys.iter().any(|known| known.name == key && !known.is_local());
     let shown = |(key, value): (&str, &str)| format!("{key}={}", if is_shown(key) { value } else { "***" });

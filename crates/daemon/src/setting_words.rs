@@ -12,8 +12,8 @@
 ///         AsyncFlush = "ASYNC_FLUSH",
 ///     }
 /// }
-/// assert_eq!(<FlushDiskType as daemon::Value>::parse("SYNC_FLUSH"), Some(FlushDiskType::SyncFlush));
-/// assert_eq!(<FlushDiskType as daemon::Value>::allowed(), "SYNC_FLUSH or ASYNC_FLUSH");
+/// assert_eq!(<FlushDiskType as daemon::ConfigValue>::parse("SYNC_FLUSH"), Some(FlushDiskType::SyncFlush));
+/// assert_eq!(<FlushDiskType as daemon::ConfigValue>::allowed(), "SYNC_FLUSH or ASYNC_FLUSH");
 /// ```
 #[macro_export]
 macro_rules! setting_words {
@@ -29,7 +29,7 @@ macro_rules! setting_words {
             $($(#[$inner])* $variant,)+
         }
 
-        impl $crate::Value for $name {
+        impl $crate::ConfigValue for $name {
             type Number = u8;
             fn allowed() -> ::std::string::String {
                 [$($word),+].join(" or ")

@@ -20,7 +20,7 @@ pub const EXIT_SECOND_SIGNAL: i32 = 130;
 
 /// A signal that follows the first one within this time is part of the same request: systemd sends its own SIGTERM as soon as
 /// `ExecStop=mqshutdown broker` has returned. SIGINT always counts, because a person presses Ctrl-C twice in less time.
-const SAME_REQUEST_WITHIN: Duration = Duration::from_secs(1);
+const SIGNAL_DEBOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request to stop for which many tasks can wait. Clones are the same one.
 #[derive(Clone, Debug, Default)]
@@ -111,7 +111,7 @@ fn on_signal(shutdown: &Shutdown, name: &str, since_first: Duration) {
     if !shutdown.is_requested() {
         tracing::info!("{name} received; shutting down");
         shutdown.request();
-    } else if since_first < SAME_REQUEST_WITHIN && name != "SIGINT" {
+    } else if since_first < SIGNAL_DEBOUNCE_INTERVAL && name != "SIGINT" {
         tracing::info!(
             "{name} received within a second of the first signal; the graceful shutdown continues"
         );
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_waits_before_and_who_waits_after_both_learn_it() {
+    async fn early_and_late_waiters_both_see_the_request() {
         let shutdown = Shutdown::new();
         let early = tokio::spawn({
             let shutdown = shutdown.clone();

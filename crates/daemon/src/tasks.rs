@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use runtime::{Grid, of_process};
+use runtime::{TickGrid, in_current_process};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -32,14 +32,14 @@ pub struct Tasks {
     /// Ends the tasks that did not stop in time.
     cancelled: CancellationToken,
     tracker: TaskTracker,
-    running: Arc<Mutex<Running>>,
+    running: Arc<Mutex<RunningTasks>>,
     on_panic: OnPanic,
-    grid: Grid,
+    grid: TickGrid,
 }
 
 /// The names of running tasks, in the order in which they began.
 #[derive(Default)]
-struct Running {
+struct RunningTasks {
     names: BTreeMap<u64, String>,
     next: u64,
 }
@@ -59,23 +59,23 @@ impl fmt::Debug for Tasks {
 impl Tasks {
     /// No tasks yet.
     pub fn new() -> Self {
-        Self::with_panic(|name, reason| fatal(format_args!("task {name} panicked: {reason}")))
+        Self::with_panic_handler(|name, reason| fatal(format_args!("task {name} panicked: {reason}")))
     }
 
     /// The same with another reaction to a panic: `on_panic` gets the task's name and the reason.
-    pub fn with_panic(on_panic: impl Fn(&str, &str) + Send + Sync + 'static) -> Self {
+    pub fn with_panic_handler(on_panic: impl Fn(&str, &str) + Send + Sync + 'static) -> Self {
         Self {
             shutdown: Shutdown::new(),
             cancelled: CancellationToken::new(),
             tracker: TaskTracker::new(),
             running: Arc::default(),
             on_panic: Arc::new(on_panic),
-            grid: Grid::new(Instant::now().into_std()),
+            grid: TickGrid::new(Instant::now().into_std()),
         }
     }
 
     /// The same as [`Self::new`], for periodic tasks that share their wake-ups with other work on this grid.
-    pub fn on(grid: Grid) -> Self {
+    pub fn with_grid(grid: TickGrid) -> Self {
         Self { grid, ..Self::new() }
     }
 
@@ -94,18 +94,22 @@ impl Tasks {
 
     /// Boxed, so that tokio's part of a task is compiled once, and not for each type of future.
     fn spawn_boxed(&self, name: String, task: BoxFuture<'static, ()>) {
-        let entry = Entry::new(&self.running, name);
+        let entry = TaskRegistration::new(&self.running, name);
         let task = AssertUnwindSafe(task).catch_unwind();
         let (cancelled, on_panic) = (self.cancelled.clone(), Arc::clone(&self.on_panic));
-        self.tracker.spawn(of_process(async move {
+        self.tracker.spawn(in_current_process(async move {
             if let Some(Err(panic)) = cancelled.run_until_cancelled(task).await {
-                on_panic(&entry.name(), reason_of(panic.as_ref()));
+                on_panic(&entry.name(), panic_message(panic.as_ref()));
             }
         }));
     }
 
     /// Starts a task that may be dropped wherever it waits: it ends at once when the stop is requested.
-    pub fn until_stopped(&self, name: impl Into<String>, work: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn_until_stopped(
+        &self,
+        name: impl Into<String>,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
         self.spawn(name, |shutdown| async move {
             tokio::select! {
                 biased;
@@ -115,10 +119,15 @@ impl Tasks {
         });
     }
 
-    /// Runs `work` every `period`, first after one period, until stopped. A period of whole seconds falls on the [`Grid`].
-    pub fn every(&self, name: impl Into<String>, period: Duration, mut work: impl FnMut() + Send + 'static) {
+    /// Runs `work` every `period`, first after one period, until stopped. A period of whole seconds falls on the [`TickGrid`].
+    pub fn spawn_periodic(
+        &self,
+        name: impl Into<String>,
+        period: Duration,
+        mut work: impl FnMut() + Send + 'static,
+    ) {
         let grid = self.grid;
-        self.until_stopped(name, async move {
+        self.spawn_until_stopped(name, async move {
             loop {
                 grid.sleep(period).await;
                 work();
@@ -150,13 +159,13 @@ impl Tasks {
 }
 
 /// A running task's name, removed when the task ends, however it ends.
-struct Entry {
-    running: Arc<Mutex<Running>>,
+struct TaskRegistration {
+    running: Arc<Mutex<RunningTasks>>,
     number: u64,
 }
 
-impl Entry {
-    fn new(running: &Arc<Mutex<Running>>, name: String) -> Self {
+impl TaskRegistration {
+    fn new(running: &Arc<Mutex<RunningTasks>>, name: String) -> Self {
         let mut inner = running.lock();
         let number = inner.next;
         inner.next += 1;
@@ -169,13 +178,13 @@ impl Entry {
     }
 }
 
-impl Drop for Entry {
+impl Drop for TaskRegistration {
     fn drop(&mut self) {
         self.running.lock().names.remove(&self.number);
     }
 }
 
-fn reason_of(panic: &(dyn Any + Send)) -> &str {
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no text")
 }
@@ -201,7 +210,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_task_that_does_not_listen_is_cancelled_when_its_time_is_up() {
+    async fn a_task_that_ignores_the_stop_is_cancelled_after_the_timeout() {
         let tasks = Tasks::new();
         let (held, mut dropped) = mpsc::channel::<()>(1);
         tasks.spawn("deaf", |_| async move {
@@ -214,19 +223,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_reaches_the_owner_with_name_and_reason() {
-        let (said, mut heard) = mpsc::unbounded_channel();
-        let tasks = Tasks::with_panic(move |name, reason| {
-            said.send(format!("{name}: {reason}")).unwrap();
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        let tasks = Tasks::with_panic_handler(move |name, reason| {
+            sender.send(format!("{name}: {reason}")).unwrap();
         });
         tasks.spawn("clumsy", |_| async { panic!("slipped on {}", 1) });
-        assert_eq!(heard.recv().await.unwrap(), "clumsy: slipped on 1");
+        assert_eq!(receiver.recv().await.unwrap(), "clumsy: slipped on 1");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_periodic_task_runs_until_it_is_stopped() {
         let tasks = Tasks::new();
         let (tick, mut ticked) = mpsc::unbounded_channel();
-        tasks.every("clock", Duration::from_secs(5), move || tick.send(()).unwrap());
+        tasks.spawn_periodic("clock", Duration::from_secs(5), move || tick.send(()).unwrap());
         ticked.recv().await.unwrap();
         ticked.recv().await.unwrap();
         assert!(tasks.stop(Duration::from_secs(1)).await.is_empty());

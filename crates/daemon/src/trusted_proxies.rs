@@ -2,9 +2,9 @@
 
 use net::TrustedProxies;
 
-use crate::config::Value;
+use crate::config::ConfigValue;
 
-impl Value for TrustedProxies {
+impl ConfigValue for TrustedProxies {
     type Number = u8;
     fn allowed() -> String {
         "IP addresses and networks such as 10.1.0.0/16, separated by commas".to_owned()

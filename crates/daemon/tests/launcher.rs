@@ -15,8 +15,8 @@ fn install(root: &Path) -> PathBuf {
     write(built.path().join("mqadmin"), PROGRAM).unwrap();
     // What this process writes itself cannot be started while another test's child still holds the open file.
     let install_tree = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/install-tree");
-    let done = Command::new(install_tree).arg(built.path()).arg(root).status().unwrap();
-    assert!(done.success());
+    let output = Command::new(install_tree).arg(built.path()).arg(root).status().unwrap();
+    assert!(output.success());
     root.join("bin")
 }
 
@@ -48,10 +48,10 @@ fn a_program_gets_its_words_and_signals_however_it_is_called() {
         command.current_dir(from).env("PATH", &path).env_remove("ROCKETMQ_HOME").stdout(Stdio::piped());
         let child = command.spawn().unwrap();
         let pid = child.id();
-        let done = child.wait_with_output().unwrap();
-        let said = String::from_utf8(done.stdout).unwrap();
-        assert_eq!(said, format!("{pid}\nhome\n[updateTopic]\n[a  b]\n[]\n[*]\n"), "{call:?}");
-        assert_eq!(done.status.code(), Some(7), "{call:?}");
+        let output = child.wait_with_output().unwrap();
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(stdout, format!("{pid}\nhome\n[updateTopic]\n[a  b]\n[]\n[*]\n"), "{call:?}");
+        assert_eq!(output.status.code(), Some(7), "{call:?}");
     }
 }
 
@@ -64,8 +64,8 @@ fn files_beside_bin_are_found_from_every_directory_as_in_rocketmq() {
     let home = |given: Option<&str>| {
         let mut command = Command::new("sh");
         command.arg(bin.join("mqadmin")).current_dir("/").env_remove("ROCKETMQ_HOME");
-        let done = command.envs(given.map(|home| ("ROCKETMQ_HOME", home))).output().unwrap();
-        String::from_utf8(done.stdout).unwrap().lines().nth(1).unwrap().to_owned()
+        let output = command.envs(given.map(|home| ("ROCKETMQ_HOME", home))).output().unwrap();
+        String::from_utf8(output.stdout).unwrap().lines().nth(1).unwrap().to_owned()
     };
     assert_eq!(home(None), format!("home {}", root.display()));
     assert_eq!(home(Some("/elsewhere")), "home /elsewhere");

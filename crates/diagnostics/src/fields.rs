@@ -4,7 +4,7 @@
 /// In GET_ROUTEINFO_BY_TOPIC it asks for those that had the topic, also if the topic has no route.
 pub const LOST_BROKERS: &str = "lostBrokers";
 
-/// A field of the same response: each [`Departed`](crate::Departed) by its address, as JSON.
+/// A field of the same response: each [`DepartedBroker`](crate::DepartedBroker) by its address, as JSON.
 pub const DEPARTED_BROKERS: &str = "departedBrokers";
 
 /// A field of the same response: the Raft groups that the name server knows, by broker name, as JSON.

@@ -34,12 +34,12 @@ mod usage;
 
 pub use former_password::{FormerPassword, PasswordUse};
 pub use late_commit::LateCommit;
-pub use parked::{Parked, ParkedTransaction, ParkedTransactions};
-pub use refusals::{Refusal, RefusalKind, Refusals, Refused};
-pub use server::{Certificate, FailingTask, NameServerFacts, UnknownSettings};
+pub use parked::{ParkedMessages, ParkedTransaction, ParkedTransactions};
+pub use refusals::{Refusal, RefusalKey, RefusalKind, RefusalTable};
+pub use server::{CertificateFacts, FailingTask, NameServerFacts, UnknownSettings};
 pub use tiered::TieredChange;
-pub use undelivered::{GroupLag, GroupsByTopic, Undelivered};
-pub use usage::{USAGE, USAGE_SCAN_ID, Usage, UsageQuery};
+pub use undelivered::{GroupLag, GroupsByTopic, UndeliveredMessages};
+pub use usage::{ResourceUsage, USAGE, USAGE_SCAN_ID, UsageQuery};
 
 facts! {
     /// The facts of one broker process.
@@ -47,19 +47,19 @@ facts! {
         /// Its clock, in milliseconds since 1970.
         now_ms: i64,
         /// Replication.
-        replication: Replication,
+        replication: ReplicationFacts,
         /// Its disk.
-        disk: Disk,
+        disk: DiskFacts,
         /// The name servers at which its registration fails, by address.
         failing_name_servers: BTreeMap<String, FailingRegistration>,
         /// Its TLS certificates.
-        certificates: Vec<Certificate>,
+        certificates: Vec<CertificateFacts>,
         /// Recent requests that failed authentication or authorization.
         refusals: Vec<Refusal>,
         /// The other recent refusals.
         other_refusals: Vec<Refusal>,
         /// The settings that it was started with, and that its group's log has replaced, by key.
-        overridden_settings: BTreeMap<String, Overridden>,
+        overridden_settings: BTreeMap<String, OverriddenSetting>,
         /// The settings that were changed at run time, and take effect at its next startup.
         pending_settings: BTreeSet<String>,
         /// The keys of its configuration that it does not know.
@@ -75,11 +75,11 @@ facts! {
         /// The latest commits that came to it after a rollback.
         late_commits: Vec<LateCommit>,
         /// The connected consumers, by group.
-        consumers: BTreeMap<String, Vec<Consumer>>,
+        consumers: BTreeMap<String, Vec<ConsumerFacts>>,
         /// The state of the messages; only a leader or master reports it.
-        messages: Option<Messages>,
+        messages: Option<MessageFacts>,
         /// Tiered storage, if it is configured or has objects.
-        tiered: Option<Tiered>,
+        tiered: Option<TieredFacts>,
         /// The consumer groups that the budget for bulk reads has slowed in the last half minute.
         slowed_groups: BTreeSet<String>,
         /// Its background work that keeps failing.
@@ -87,7 +87,7 @@ facts! {
     }
 
     /// What a broker keeps in its object store. Counters begin at the start of the process.
-    Tiered {
+    TieredFacts {
         /// Where the objects are; empty if this broker has no object store configured.
         location: String,
         /// Whether `tieredStorageLevel` is `DISABLE`.
@@ -137,7 +137,7 @@ facts! {
     }
 
     /// How long each problem of replication has lasted.
-    Replication {
+    ReplicationFacts {
         /// This replica has no leader with a majority.
         leaderless_ms: Option<i64>,
         /// The members that do not respond to this leader.
@@ -173,7 +173,7 @@ facts! {
     }
 
     /// The disk of a store.
-    Disk {
+    DiskFacts {
         /// Whether sends are rejected because it is full.
         is_full: bool,
         /// The forecast time until then.
@@ -191,17 +191,17 @@ facts! {
         /// The last position at which a read has skipped a corrupt message, until retention deletes it.
         corrupt_at: Option<u64>,
         /// What a shorter retention could delete. It is computed only while a disk is filling.
-        consumed: Option<Consumed>,
+        consumed: Option<ConsumedPrefix>,
         /// Whether unread messages outlive their expiry now: no fixed retention is set, and the disk has space for them.
         keeps_unread: bool,
         /// The readers that keep expired segments, the oldest first. Only a leader or master reports them.
-        held_by: Vec<Unread>,
+        held_by: Vec<UnreadMessages>,
         /// The readers whose unread messages were deleted for a crowded disk in the last day.
-        lost_by: Vec<Unread>,
+        lost_by: Vec<UnreadMessages>,
     }
 
     /// The unread messages of a consumer group in a topic, or the open dead letters of a dead-letter topic.
-    Unread {
+    UnreadMessages {
         /// The consumer group; for open dead letters, the reserved group.
         group: String,
         /// The topic.
@@ -213,7 +213,7 @@ facts! {
     }
 
     /// The beginning of the commit log, up to the first segment that a stored consumer offset needs.
-    Consumed {
+    ConsumedPrefix {
         /// The age of the oldest segment; `None` if the log has no finished one.
         oldest_age_ms: Option<i64>,
         /// The consumer group and the topic of the first unconsumed message, if there is one.
@@ -231,7 +231,7 @@ facts! {
     }
 
     /// A setting that a replica does not use as it was given.
-    Overridden {
+    OverriddenSetting {
         /// The value in its configuration file or on its command line.
         given: String,
         /// The value in its group's log.
@@ -239,7 +239,7 @@ facts! {
     }
 
     /// One connection of a consumer.
-    Consumer {
+    ConsumerFacts {
         /// Its client id.
         id: String,
         /// Its address.
@@ -259,25 +259,25 @@ facts! {
     }
 
     /// The state of the messages of one broker name.
-    Messages {
+    MessageFacts {
         /// Each group's progress in each of its topics.
-        progress: Vec<Progress>,
+        progress: Vec<GroupProgress>,
         /// The topics that have messages.
-        topics: BTreeMap<String, TopicUse>,
+        topics: BTreeMap<String, TopicActivity>,
         /// The messages that have failed most often and are still being retried, a few of each group.
-        retries: Vec<Retry>,
+        retries: Vec<RetriedMessage>,
         /// The open dead letters, by group.
-        dead_letters: BTreeMap<String, Parked>,
+        dead_letters: BTreeMap<String, ParkedMessages>,
         /// The oldest open transactions, by producer group and topic.
         transactions: Vec<OpenTransactions>,
         /// The messages that wait for a delay level or a delivery time, retries among them.
         delayed: u64,
         /// The transactions that were still open after the last check.
-        expired_transactions: Option<Parked>,
+        expired_transactions: Option<ParkedMessages>,
         /// Whether a limit cut the lists short.
         is_truncated: bool,
         /// Light queues and lite groups. These groups are not in `progress`.
-        lite: Lite,
+        lite: LiteFacts,
         /// The groups that wait for their members to agree on a filter.
         filter_changes: Vec<FilterChange>,
         /// The groups that have skipped messages despite that wait.
@@ -292,7 +292,7 @@ facts! {
         topic: String,
         /// What is left of `filterChangeWaitSeconds`; `None` if the wait has no limit.
         left_ms: Option<i64>,
-        /// The filters that no other one includes, in the form of [`Consumer::subscriptions`].
+        /// The filters that no other one includes, in the form of [`ConsumerFacts::subscriptions`].
         awaited: BTreeSet<String>,
         /// All filters, each with the first clients that have named it in their receives.
         receivers: BTreeMap<String, BTreeSet<String>>,
@@ -313,7 +313,7 @@ facts! {
     }
 
     /// The light queues and lite groups of one broker name.
-    Lite {
+    LiteFacts {
         /// The number of light queues, lite topics among them.
         queues: u64,
         /// Its limit.
@@ -341,7 +341,7 @@ facts! {
     }
 
     /// One group's progress in one topic.
-    Progress {
+    GroupProgress {
         /// The group.
         group: String,
         /// The topic.
@@ -359,7 +359,7 @@ facts! {
         /// The queues with lag or with an offset out of range, the longest stalled first.
         queues: Vec<QueueLag>,
         /// Set if its filter has let no message through and matches none of the latest ones.
-        unmatched: Option<Unmatched>,
+        unmatched: Option<UnmatchedFilter>,
     }
 
     /// Messages within a time.
@@ -395,7 +395,7 @@ facts! {
         /// How long a push consumer that pops has held that message.
         held_ms: i64,
         /// That message, if the queue is stalled or the message is held.
-        message: Option<Message>,
+        message: Option<MessageSummary>,
         /// Whether the later messages wait for it.
         is_ordered: bool,
         /// The limit of unacknowledged messages, if the queue has reached it.
@@ -409,7 +409,7 @@ facts! {
     }
 
     /// A stored message.
-    Message {
+    MessageSummary {
         /// The id that its producer gave it.
         id: String,
         /// The topic that it was sent to.
@@ -419,7 +419,7 @@ facts! {
     }
 
     /// A filter, and the messages that it does not match.
-    Unmatched {
+    UnmatchedFilter {
         /// The filter.
         filter: String,
         /// The number of messages that were tried.
@@ -429,7 +429,7 @@ facts! {
     }
 
     /// The messages of one topic.
-    TopicUse {
+    TopicActivity {
         /// Messages in its queues.
         stored: i64,
         /// Those in queues beyond `readQueueNums`.
@@ -439,11 +439,11 @@ facts! {
     }
 
     /// A message that a group keeps failing to consume.
-    Retry {
+    RetriedMessage {
         /// The group.
         group: String,
         /// The message.
-        message: Message,
+        message: MessageSummary,
         /// Its failed deliveries.
         failures: u32,
         /// The client that holds it now.
@@ -465,7 +465,7 @@ facts! {
     }
 
     /// How one broker process has left a name server in the last hour.
-    Departed {
+    DepartedBroker {
         /// Its broker name.
         broker: String,
         /// The time since it unregistered, as it does at a planned stop; `None` if it last left in another way.
@@ -481,7 +481,7 @@ facts! {
         /// Their number.
         count: u64,
         /// The oldest one.
-        oldest: Message,
+        oldest: MessageSummary,
         /// Its age.
         age_ms: i64,
     }
@@ -490,7 +490,7 @@ facts! {
 /// The prefix of a filter that is an SQL92 expression.
 pub const SQL_PREFIX: &str = "SQL92: ";
 
-/// A filter in the form of [`Consumer::subscriptions`], in which equivalent lists of tags are equal.
+/// A filter in the form of [`ConsumerFacts::subscriptions`], in which equivalent lists of tags are equal.
 pub fn filter_text(is_tag: bool, expression: &str) -> String {
     if !is_tag {
         return format!("{SQL_PREFIX}{}", expression.trim());

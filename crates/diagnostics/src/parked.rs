@@ -2,15 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Message;
+use crate::MessageSummary;
 
 facts! {
     /// A topic in which messages wait for an operator.
-    Parked {
+    ParkedMessages {
         /// Their number.
         count: i64,
         /// The latest one; without an id if it is only in the object store.
-        latest: Message,
+        latest: MessageSummary,
         /// Its id by its position in the commit log.
         latest_offset_id: String,
         /// Its age.

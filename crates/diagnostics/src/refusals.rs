@@ -18,11 +18,11 @@ const HOSTS_MAX: usize = 5;
 /// The longest name or reason that is kept, in characters.
 const TEXT_MAX: usize = 255;
 /// How long an entry is reported.
-const KEPT_FOR: Duration = Duration::from_secs(600);
+const ENTRY_TTL: Duration = Duration::from_secs(600);
 /// A longer pause ends a series of refusals. RocketMQ's clients repeat their rarest requests every 30 s.
-const PAUSE_MAX: Duration = Duration::from_secs(45);
+const SERIES_GAP_MAX: Duration = Duration::from_secs(45);
 /// One bit for each second of a minute.
-const MINUTE: u64 = (1 << 60) - 1;
+const MINUTE_MASK: u64 = (1 << 60) - 1;
 
 facts! {
     /// A series of equal refusals.
@@ -96,7 +96,7 @@ pub enum RefusalKind {
 
 /// What was refused. Refusals that are equal in this share an entry.
 #[derive(Debug, Clone, Copy, Default, Hash)]
-pub struct Refused<'a> {
+pub struct RefusalKey<'a> {
     /// Its class.
     pub kind: RefusalKind,
     /// The name of the request's code, or of the gRPC method; empty for a connection.
@@ -113,7 +113,7 @@ pub struct Refused<'a> {
     pub missing: &'a [(String, String)],
 }
 
-impl Refused<'_> {
+impl RefusalKey<'_> {
     /// A connection that was closed.
     pub const CONNECTION: Self = Self {
         kind: RefusalKind::Connection,
@@ -132,45 +132,45 @@ impl Refused<'_> {
 
 /// The refusals of one server.
 #[derive(Debug, Default)]
-pub struct Refusals {
+pub struct RefusalTable {
     /// By the hash of what was refused.
-    entries: BTreeMap<u64, Entry>,
+    entries: BTreeMap<u64, RefusalSeries>,
     totals: BTreeMap<(&'static str, &'static str), u64>,
 }
 
 /// One series of equal refusals.
 #[derive(Debug)]
-struct Entry {
+struct RefusalSeries {
     /// Its texts and its count.
     refusal: Refusal,
     /// The latest first.
     hosts: VecDeque<IpAddr>,
-    first: Instant,
-    last: Instant,
+    first_at: Instant,
+    last_at: Instant,
     /// The seconds that had a refusal; the lowest bit is that of `last`.
-    seconds: u64,
+    second_bits: u64,
 }
 
-impl Refusals {
+impl RefusalTable {
     /// Records that a request of this host was refused.
-    pub fn note(&mut self, refused: Refused<'_>, host: IpAddr, reason: &dyn Display, now: Instant) {
+    pub fn record(&mut self, refused: RefusalKey<'_>, host: IpAddr, reason: &dyn Display, now: Instant) {
         *self.totals.entry((refused.request, refused.code)).or_default() += 1;
         let mut hasher = DefaultHasher::new();
         refused.hash(&mut hasher);
         let key = hasher.finish();
         // The doctor warns of a replaced password once its use has lasted, also if only a periodic job has it.
-        let pause_max = if refused.kind == RefusalKind::OldPassword { KEPT_FOR } else { PAUSE_MAX };
-        if self.entries.get(&key).is_none_or(|known| now.saturating_duration_since(known.last) > pause_max) {
+        let gap_max = if refused.kind == RefusalKind::OldPassword { ENTRY_TTL } else { SERIES_GAP_MAX };
+        if self.entries.get(&key).is_none_or(|known| now.saturating_duration_since(known.last_at) > gap_max) {
             self.entries.remove(&key);
-            self.make_room(now);
+            self.evict_if_full(now);
         }
-        self.entries.entry(key).or_insert_with(|| Entry::new(refused, now)).add(host, reason, now);
+        self.entries.entry(key).or_insert_with(|| RefusalSeries::new(refused, now)).add(host, reason, now);
     }
 
     /// The refusals of the last minutes.
     pub fn recent(&self, now: Instant) -> Vec<Refusal> {
         let entries = self.entries.values();
-        let recent = entries.filter(|entry| now.saturating_duration_since(entry.last) < KEPT_FOR);
+        let recent = entries.filter(|entry| now.saturating_duration_since(entry.last_at) < ENTRY_TTL);
         recent.map(|entry| entry.report(now)).collect()
     }
 
@@ -180,26 +180,29 @@ impl Refusals {
     }
 
     /// Removes the least persistent entry from a full table, so that a client that invents names displaces no lasting trouble.
-    fn make_room(&mut self, now: Instant) {
+    fn evict_if_full(&mut self, now: Instant) {
         if self.entries.len() < ENTRIES_MAX {
             return;
         }
-        let least = self.entries.iter().min_by_key(|(_, entry)| (entry.minute(now).count_ones(), entry.last));
-        if let Some(key) = least.map(|(key, _)| *key) {
+        let victim = self
+            .entries
+            .iter()
+            .min_by_key(|(_, entry)| (entry.last_minute_bits(now).count_ones(), entry.last_at));
+        if let Some(key) = victim.map(|(key, _)| *key) {
             self.entries.remove(&key);
         }
     }
 }
 
-impl Entry {
-    fn new(refused: Refused<'_>, now: Instant) -> Self {
+impl RefusalSeries {
+    fn new(refused: RefusalKey<'_>, now: Instant) -> Self {
         let refusal = Refusal {
             kind: refused.kind,
             request: refused.request.to_owned(),
             code: refused.code.to_owned(),
-            topic: clipped(refused.topic),
-            group: clipped(refused.group),
-            user: clipped(refused.user),
+            topic: truncated(refused.topic),
+            group: truncated(refused.group),
+            user: truncated(refused.user),
             // A clipped name would be that of another resource.
             missing: refused
                 .missing
@@ -209,15 +212,15 @@ impl Entry {
                 .collect(),
             ..Refusal::default()
         };
-        Self { refusal, hosts: VecDeque::new(), first: now, last: now, seconds: 0 }
+        Self { refusal, hosts: VecDeque::new(), first_at: now, last_at: now, second_bits: 0 }
     }
 
     fn add(&mut self, host: IpAddr, reason: &dyn Display, now: Instant) {
-        let (minute, host) = (self.minute(now), host.to_canonical());
-        if minute & 1 == 0 {
-            self.refusal.reason = clipped(&reason.to_string());
+        let (bits, host) = (self.last_minute_bits(now), host.to_canonical());
+        if bits & 1 == 0 {
+            self.refusal.reason = truncated(&reason.to_string());
         }
-        (self.seconds, self.last) = (minute | 1, self.last.max(now));
+        (self.second_bits, self.last_at) = (bits | 1, self.last_at.max(now));
         self.refusal.count += 1;
         self.hosts.retain(|known| *known != host);
         self.hosts.truncate(HOSTS_MAX - 1);
@@ -225,9 +228,9 @@ impl Entry {
     }
 
     /// The seconds of the minute before `now` that had a refusal.
-    fn minute(&self, now: Instant) -> u64 {
-        let second = |at: Instant| at.saturating_duration_since(self.first).as_secs();
-        (self.seconds << second(now).saturating_sub(second(self.last)).min(60)) & MINUTE
+    fn last_minute_bits(&self, now: Instant) -> u64 {
+        let second = |at: Instant| at.saturating_duration_since(self.first_at).as_secs();
+        (self.second_bits << second(now).saturating_sub(second(self.last_at)).min(60)) & MINUTE_MASK
     }
 
     fn report(&self, now: Instant) -> Refusal {
@@ -235,15 +238,15 @@ impl Entry {
         Refusal {
             host: self.hosts.front().map(IpAddr::to_string).unwrap_or_default(),
             other_hosts: self.hosts.iter().skip(1).map(IpAddr::to_string).collect(),
-            ago_ms: ms(self.last, now),
-            lasted_ms: ms(self.first, self.last),
-            seconds: self.minute(now).count_ones(),
+            ago_ms: ms(self.last_at, now),
+            lasted_ms: ms(self.first_at, self.last_at),
+            seconds: self.last_minute_bits(now).count_ones(),
             ..self.refusal.clone()
         }
     }
 }
 
-fn clipped(text: &str) -> String {
+fn truncated(text: &str) -> String {
     text.chars().take(TEXT_MAX).collect()
 }
 
@@ -251,51 +254,58 @@ fn clipped(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn of_topic(topic: &str) -> Refused<'_> {
-        Refused { request: "SEND_MESSAGE", code: "MESSAGE_ILLEGAL", topic, ..Refused::default() }
+    fn for_topic(topic: &str) -> RefusalKey<'_> {
+        RefusalKey { request: "SEND_MESSAGE", code: "MESSAGE_ILLEGAL", topic, ..RefusalKey::default() }
     }
 
     #[test]
     fn a_series_counts_its_seconds_and_its_latest_hosts_and_ends_after_a_pause() {
-        let (mut table, begin) = (Refusals::default(), Instant::now());
-        let at = |ms: u64| begin + Duration::from_millis(ms);
+        let (mut table, start) = (RefusalTable::default(), Instant::now());
+        let at = |ms: u64| start + Duration::from_millis(ms);
         for step in 0..20 {
-            table.note(of_topic("orders"), [10, 0, 0, step].into(), &"too large", at(u64::from(step) * 500));
+            table.record(
+                for_topic("orders"),
+                [10, 0, 0, step].into(),
+                &"too large",
+                at(u64::from(step) * 500),
+            );
         }
         let [series] = &table.recent(at(10_000))[..] else { panic!("one entry") };
         assert_eq!((series.count, series.seconds, series.lasted_ms, series.ago_ms), (20, 10, 9_500, 500));
         assert_eq!((&*series.host, series.other_hosts.len()), ("10.0.0.19", HOSTS_MAX - 1));
         assert_eq!(table.recent(at(65_000))[0].seconds, 4);
-        table.note(of_topic("orders"), [10, 0, 0, 1].into(), &"too large", at(65_000));
+        table.record(for_topic("orders"), [10, 0, 0, 1].into(), &"too large", at(65_000));
         assert_eq!((table.recent(at(65_000))[0].count, table.recent(at(65_000))[0].lasted_ms), (1, 0));
-        assert_eq!(table.recent(at(65_000) + KEPT_FOR), []);
+        assert_eq!(table.recent(at(65_000) + ENTRY_TTL), []);
         assert_eq!(Vec::from_iter(table.totals()), [("SEND_MESSAGE", "MESSAGE_ILLEGAL", 21)]);
     }
 
     #[test]
     fn the_series_of_a_replaced_password_lasts_across_the_pauses_of_a_periodic_job() {
-        let (mut table, begin) = (Refusals::default(), Instant::now());
-        let refused = Refused { kind: RefusalKind::OldPassword, ..of_topic("orders") };
+        let (mut table, start) = (RefusalTable::default(), Instant::now());
+        let refused = RefusalKey { kind: RefusalKind::OldPassword, ..for_topic("orders") };
         let mut lasted_ms = |minute: u64| {
-            let now = begin + Duration::from_secs(60 * minute);
-            table.note(refused, [10, 0, 0, 1].into(), &"wrong signature", now);
+            let now = start + Duration::from_secs(60 * minute);
+            table.record(refused, [10, 0, 0, 1].into(), &"wrong signature", now);
             table.recent(now)[0].lasted_ms
         };
         assert_eq!([0, 5, 60].map(&mut lasted_ms), [0, 300_000, 0]);
     }
 
     #[test]
-    fn invented_names_are_limited_in_number_and_size_and_displace_no_lasting_trouble() {
-        let (mut table, begin, host) = (Refusals::default(), Instant::now(), IpAddr::from([10, 0, 0, 1]));
-        let (later, long) = (begin + Duration::from_secs(1), "x".repeat(1_000));
-        table.note(of_topic("orders"), host, &"too large", begin);
-        table.note(of_topic("orders"), host, &"too large", later);
+    fn arbitrary_names_are_limited_in_number_and_size_and_evict_no_persistent_refusal() {
+        let (mut table, start, host) = (RefusalTable::default(), Instant::now(), IpAddr::from([10, 0, 0, 1]));
+        let (later, long) = (start + Duration::from_secs(1), "x".repeat(1_000));
+        table.record(for_topic("orders"), host, &"too large", start);
+        table.record(for_topic("orders"), host, &"too large", later);
         for number in 0..1_000 {
-            table.note(of_topic(&format!("{number}{long}")), host, &long, later);
+            table.record(for_topic(&format!("{number}{long}")), host, &long, later);
         }
         let recent = table.recent(later);
         assert_eq!(recent.len(), ENTRIES_MAX);
-        assert!(recent.iter().all(|one| one.topic.len() <= TEXT_MAX && one.reason.len() <= TEXT_MAX));
-        assert!(recent.iter().any(|one| one.topic == "orders"));
+        assert!(
+            recent.iter().all(|refusal| refusal.topic.len() <= TEXT_MAX && refusal.reason.len() <= TEXT_MAX)
+        );
+        assert!(recent.iter().any(|refusal| refusal.topic == "orders"));
     }
 }

@@ -17,7 +17,7 @@ facts! {
         /// Whether it refuses plain connections.
         requires_tls: bool,
         /// Its TLS certificates.
-        certificates: Vec<Certificate>,
+        certificates: Vec<CertificateFacts>,
         /// Its background work that keeps failing.
         failing_tasks: Vec<FailingTask>,
         /// The keys of its configuration that it does not know.
@@ -35,7 +35,7 @@ facts! {
     }
 
     /// A certificate file.
-    Certificate {
+    CertificateFacts {
         /// Its path.
         path: String,
         /// Negative once it has expired.
@@ -47,7 +47,7 @@ facts! {
     }
 }
 
-impl Certificate {
+impl CertificateFacts {
     /// A certificate whose chain ends at this second since 1970.
     pub fn expiring(path: String, at: u64, is_expiry_of_authority: bool, now_ms: i64) -> Self {
         let at_ms = i64::try_from(at).unwrap_or(i64::MAX).saturating_mul(1_000);

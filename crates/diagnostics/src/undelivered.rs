@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::Consumer;
+use crate::ConsumerFacts;
 
 /// The groups that consume each topic: the body of GET_UNDELIVERED and of INIT_CONSUMER_OFFSETS.
 pub type GroupsByTopic = BTreeMap<String, BTreeSet<String>>;
 
 facts! {
     /// The messages of one broker name that have not reached their consumers.
-    Undelivered {
+    UndeliveredMessages {
         /// Its `brokerPermission`.
         permission: i32,
         /// The sum of the ends of all its queues, after everything else was counted. A message that goes from one kind of waiting to
@@ -22,7 +22,7 @@ facts! {
         /// The messages that groups have not consumed or not acknowledged.
         lags: Vec<GroupLag>,
         /// The connected consumers that keep their offsets themselves, by group. Their groups are not in `lags`.
-        broadcasting: BTreeMap<String, Vec<Consumer>>,
+        broadcasting: BTreeMap<String, Vec<ConsumerFacts>>,
         /// The messages that wait for a delay level, retries among them.
         delayed: u64,
         /// The messages that wait for a delivery time.

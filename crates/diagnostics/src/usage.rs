@@ -8,7 +8,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 /// A field with a [`UsageQuery`] as JSON: of QUERY_TOPIC_CONSUME_BY_WHO for its topic, and of QUERY_TOPICS_BY_CONSUMER for its
-/// group. A broker that knows the field repeats it in the response, whose body is then the [`Usage`].
+/// group. A broker that knows the field repeats it in the response, whose body is then the [`ResourceUsage`].
 pub const USAGE: &str = "usage";
 
 /// A field beside [`USAGE`], with a random number. Requests with the same number share one scan of the waiting messages.
@@ -33,7 +33,7 @@ pub enum UsageQuery {
 
 facts! {
     /// The messages and clients that a change affects.
-    Usage {
+    ResourceUsage {
         /// The unread messages, by consumer group.
         unread: BTreeMap<String, u64>,
         /// The messages of a topic that no consumer group reads.

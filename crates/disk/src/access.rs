@@ -10,20 +10,20 @@ use std::path::Path;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use crate::disk::Disk;
-use crate::real::parent_of;
+use crate::real_disk::parent_of;
 
 /// The mode of a file that only its owner reads and writes.
-pub(crate) const OWNER_ALONE: u32 = 0o600;
+pub(crate) const OWNER_ONLY: u32 = 0o600;
 /// The mode of every other new file, before the umask. Backup jobs and Kubernetes' `fsGroup` read through the group.
 const OWNER_AND_GROUP: u32 = 0o660;
 /// The bits of a mode that are those of other accounts.
-const OTHERS: u32 = 0o007;
+const OTHERS_MASK: u32 = 0o007;
 /// Marks a directory that all accounts share, such as `/tmp`.
 const STICKY: u32 = 0o1000;
 
 /// Takes the rights of other accounts from a file or directory, if it exists. Returns false, with a warning, if they remain: a volume
 /// may belong to another user, or have no modes.
-pub fn close_to_others(disk: &dyn Disk, path: &Path) -> bool {
+pub fn revoke_world_access(disk: &dyn Disk, path: &Path) -> bool {
     match disk.deny_others(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             tracing::warn!(path = %path.display(), %error, "other accounts may read this path; run chmod o= as its owner");
@@ -37,18 +37,18 @@ pub fn close_to_others(disk: &dyn Disk, path: &Path) -> bool {
 pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     // An existing file would keep its mode, and in `/tmp` it may be another account's. If it stays, the creation fails.
     _ = fs::remove_file(path);
-    OpenOptions::new().write(true).create_new(true).mode(OWNER_ALONE).open(path)?.write_all(content)
+    OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY).open(path)?.write_all(content)
 }
 
 pub(crate) fn deny_others(path: &Path) -> io::Result<()> {
     let mode = fs::metadata(path)?.mode();
-    if mode & OTHERS == 0 {
+    if mode & OTHERS_MASK == 0 {
         return Ok(());
     }
     if mode & STICKY != 0 {
         return Err(io::Error::other("all accounts share this directory"));
     }
-    fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS))
+    fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS_MASK))
 }
 
 pub(crate) fn check_writable(path: &Path) -> io::Result<()> {
@@ -62,8 +62,8 @@ pub(crate) fn check_writable(path: &Path) -> io::Result<()> {
 /// Opens a file with options that may create it. A file that root creates goes to the owner of its directory. Otherwise a command of root
 /// would leave files in a store that the broker's user cannot read.
 pub(crate) fn create(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
-    let is_new_of_root = rustix::process::geteuid().is_root() && path.symlink_metadata().is_err();
-    if !is_new_of_root {
+    let is_created_by_root = rustix::process::geteuid().is_root() && path.symlink_metadata().is_err();
+    if !is_created_by_root {
         return options.mode(OWNER_AND_GROUP).open(path);
     }
     let directory = fs::metadata(parent_of(path))?;
@@ -78,7 +78,7 @@ pub(crate) fn create(options: &mut OpenOptions, path: &Path) -> io::Result<File>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{OpenHow, RealDisk};
+    use crate::{OpenMode, RealDisk};
 
     fn mode(path: &Path) -> u32 {
         fs::metadata(path).unwrap().mode() & 0o7777
@@ -89,41 +89,41 @@ mod tests {
     }
 
     #[test]
-    fn a_new_file_is_closed_to_others_and_belongs_to_the_owner_of_its_directory() {
-        let home = tempfile::tempdir().unwrap();
+    fn a_new_file_has_no_world_access_and_belongs_to_the_owner_of_its_directory() {
+        let temp_dir = tempfile::tempdir().unwrap();
         // Only root may do this; otherwise the directory stays as it is.
-        _ = std::os::unix::fs::chown(home.path(), Some(12_345), Some(12_345));
-        let usual = home.path().join("usual");
+        _ = std::os::unix::fs::chown(temp_dir.path(), Some(12_345), Some(12_345));
+        let usual = temp_dir.path().join("usual");
         fs::write(&usual, "").unwrap();
-        for how in [OpenHow::Create, OpenHow::CreateNew] {
-            let path = home.path().join(format!("{how:?}"));
-            RealDisk.open(&path, how).unwrap();
-            assert_eq!(mode(&path), mode(&usual) & !OTHERS);
-            assert_eq!(path.metadata().unwrap().uid(), home.path().metadata().unwrap().uid());
+        for open_mode in [OpenMode::Create, OpenMode::CreateNew] {
+            let path = temp_dir.path().join(format!("{open_mode:?}"));
+            RealDisk.open(&path, open_mode).unwrap();
+            assert_eq!(mode(&path), mode(&usual) & !OTHERS_MASK);
+            assert_eq!(path.metadata().unwrap().uid(), temp_dir.path().metadata().unwrap().uid());
         }
-        RealDisk.open(&usual, OpenHow::Create).unwrap();
+        RealDisk.open(&usual, OpenMode::Create).unwrap();
         assert_eq!(usual.metadata().unwrap().uid(), rustix::process::geteuid().as_raw(), "it existed");
     }
 
     #[test]
-    fn closing_keeps_the_rights_of_the_group_and_spares_a_shared_directory() {
-        let home = tempfile::tempdir().unwrap();
+    fn revoking_world_access_keeps_group_permissions_and_skips_a_shared_directory() {
+        let temp_dir = tempfile::tempdir().unwrap();
         for (before, after) in [(0o755, 0o750), (0o2775, 0o2770), (0o700, 0o700), (0o1777, 0o1777)] {
-            set_mode(home.path(), before);
-            assert_eq!(close_to_others(&RealDisk, home.path()), after & OTHERS == 0);
-            assert_eq!(mode(home.path()), after);
+            set_mode(temp_dir.path(), before);
+            assert_eq!(revoke_world_access(&RealDisk, temp_dir.path()), after & OTHERS_MASK == 0);
+            assert_eq!(mode(temp_dir.path()), after);
         }
-        assert!(close_to_others(&RealDisk, &home.path().join("absent")));
+        assert!(revoke_world_access(&RealDisk, &temp_dir.path().join("absent")));
     }
 
     #[test]
     fn an_output_replaces_a_file_that_others_could_read() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("export");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("export");
         fs::write(&path, "an earlier export").unwrap();
         set_mode(&path, 0o644);
         write_private(&path, b"secret").unwrap();
-        assert_eq!(mode(&path), OWNER_ALONE);
+        assert_eq!(mode(&path), OWNER_ONLY);
         assert_eq!(fs::read(&path).unwrap(), b"secret");
     }
 }

@@ -19,7 +19,7 @@ const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 /// How a file is opened. Accounts outside its group can open no file that is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OpenHow {
+pub enum OpenMode {
     /// To read a file that exists.
     Read,
     /// To read and write a file that exists.
@@ -47,7 +47,7 @@ pub struct DirectoryEntry {
 
 /// How much room a file system has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Space {
+pub struct DiskSpace {
     /// The size of the file system.
     pub total: u64,
     /// Bytes that an ordinary process may still write.
@@ -56,16 +56,16 @@ pub struct Space {
     pub used: u64,
 }
 
-impl Space {
+impl DiskSpace {
     /// The used part of the space that this process could ever use, from 0.0 to 1.0, as `df` counts it. Blocks beyond a quota or
     /// reserved for other users count neither as used nor as available. A file system without a size counts as full.
     pub fn used_ratio(&self) -> f64 {
-        let reachable = self.used + self.available;
-        if reachable == 0 { 1.0 } else { self.used as f64 / reachable as f64 }
+        let usable = self.used + self.available;
+        if usable == 0 { 1.0 } else { self.used as f64 / usable as f64 }
     }
 
     /// How many bytes must be deleted until no more than this percentage is used.
-    pub fn above(&self, percent: u8) -> u64 {
+    pub fn bytes_above_percent(&self, percent: u8) -> u64 {
         self.used.saturating_sub((self.used + self.available) / 100 * u64::from(percent))
     }
 }
@@ -76,7 +76,7 @@ pub struct DiskLock(#[allow(dead_code, reason = "held for its Drop")] Arc<dyn An
 
 impl DiskLock {
     /// Wraps a value that releases the lock when it is dropped.
-    pub fn holding(guard: impl Any + Send + Sync) -> Self {
+    pub fn from_guard(guard: impl Any + Send + Sync) -> Self {
         Self(Arc::new(guard))
     }
 }
@@ -93,13 +93,13 @@ pub trait Disk: Send + Sync + Debug {
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// The same without a sync: after a crash the directories may be gone, unless `sync_dir` of each parent or `sync_all` came
     /// before.
-    fn make_dirs(&self, path: &Path) -> io::Result<()>;
+    fn create_dir_all_unsynced(&self, path: &Path) -> io::Result<()>;
     /// Lists a directory in the order of names. It follows symbolic links.
     fn list(&self, path: &Path) -> io::Result<Vec<DirectoryEntry>>;
     /// Describes the file or directory of this name.
     fn metadata(&self, path: &Path) -> io::Result<DirectoryEntry>;
     /// Opens a file. The name of a new file is durable only after `sync_dir` of its directory.
-    fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn DiskFile>>;
+    fn open(&self, path: &Path, open_mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
     /// Removes a file. Open handles and mapped bytes of it stay usable.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory and everything in it.
@@ -136,15 +136,15 @@ pub trait Disk: Send + Sync + Debug {
         false
     }
     /// The room on the file system that holds `path`.
-    fn space(&self, path: &Path) -> io::Result<Space>;
+    fn space(&self, path: &Path) -> io::Result<DiskSpace>;
     /// Identifies the present life of the file system that holds `path`. It changes when the machine starts and when the file system
     /// is mounted; unsynced data may be gone then. `None` when it is not known.
-    fn life(&self, _path: &Path) -> Option<u128> {
+    fn mount_epoch(&self, _path: &Path) -> Option<u128> {
         None
     }
     /// A number that a file keeps from its creation on, also when it is renamed, and that a copy of it does not have. `None` when it
     /// is not known.
-    fn identity(&self, _path: &Path) -> Option<u128> {
+    fn file_identity(&self, _path: &Path) -> Option<u128> {
         None
     }
     /// Locks the file at `path` (created when missing) against every other process and against this one; `WouldBlock` when it is
@@ -154,12 +154,12 @@ pub trait Disk: Send + Sync + Debug {
     fn lock_directory(&self, _path: &Path) -> io::Result<Option<DiskLock>> {
         Ok(None)
     }
-    /// Opens a directory for [`pin`](crate::pin). `None` if it cannot be opened, and on a disk that is not the machine's own.
+    /// Opens a directory for [`pin_directory`](crate::pin_directory). `None` if it cannot be opened, and on a disk that is not the machine's own.
     fn open_directory(&self, _path: &Path) -> Option<File> {
         None
     }
     /// The path of a pinned directory that has been moved, deleted, or hidden by a mount.
-    fn displaced(&self) -> Option<&Path> {
+    fn displaced_path(&self) -> Option<&Path> {
         None
     }
 }
@@ -181,7 +181,7 @@ pub trait DiskFile: Send + Sync + Debug {
         self.read_bytes(position, len).map(Some)
     }
     /// Starts to read the pages of these bytes into the page cache, and does not wait. `read_at` of these bytes then reads no others.
-    fn will_read(&self, _position: u64, _len: usize) {}
+    fn advise_will_need(&self, _position: u64, _len: usize) {}
     /// Drops these bytes from the page cache, unless a reader has mapped them.
     fn evict(&self, _position: u64, _len: usize) {}
     /// Makes bytes and size durable. After an error it is unknown what was kept: the caller must not try again.
@@ -200,8 +200,8 @@ pub trait DiskFile: Send + Sync + Debug {
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Gives the room of the last `bytes` back to the disk, if the file has no name any more. The caller reads no more of it. A disk
     /// on which closing a large file costs nothing has nothing to do.
-    fn release(&self, _bytes: u64) -> io::Result<Released> {
-        Ok(Released::All)
+    fn release(&self, _bytes: u64) -> io::Result<ReleaseResult> {
+        Ok(ReleaseResult::All)
     }
     /// The file descriptor, if the operating system has opened the file.
     fn descriptor(&self) -> Option<u64> {
@@ -211,19 +211,19 @@ pub trait DiskFile: Send + Sync + Debug {
 
 /// What [`DiskFile::release`] has given back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Released {
+pub enum ReleaseResult {
     /// All that it can: the file may be closed.
     All,
     /// A part, and more is left.
-    Part,
+    Partial,
     /// Nothing, because a reader holds bytes of the file.
-    Nothing,
+    InUse,
 }
 
 /// The boot id, which changes each time the disk's machine starts; empty when the system has none.
 pub fn boot_id(disk: &dyn Disk) -> String {
     let mut bytes = [0; 64];
-    match disk.open(Path::new(BOOT_ID_PATH), OpenHow::Read).and_then(|file| file.read_at(0, &mut bytes)) {
+    match disk.open(Path::new(BOOT_ID_PATH), OpenMode::Read).and_then(|file| file.read_at(0, &mut bytes)) {
         Ok(count) => String::from_utf8_lossy(&bytes[..count]).trim().to_owned(),
         Err(_) => platform::boot_id_without_proc(),
     }
@@ -236,8 +236,8 @@ mod tests {
     #[test]
     fn blocks_reserved_for_other_users_are_no_sign_of_fullness() {
         // 252 GiB in all, 12 used, 80 available: what `df` calls 13 %.
-        let space = Space { total: 252, available: 80, used: 12 };
+        let space = DiskSpace { total: 252, available: 80, used: 12 };
         assert!((0.13..0.14).contains(&space.used_ratio()));
-        assert_eq!(Space { total: 0, available: 0, used: 0 }.used_ratio(), 1.0);
+        assert_eq!(DiskSpace { total: 0, available: 0, used: 0 }.used_ratio(), 1.0);
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use runtime::account;
 use thiserror::Error;
 
-use crate::segments::is_lost;
+use crate::segments::is_data_loss;
 
 /// Why a file operation failed.
 #[derive(Debug, Error)]
@@ -43,7 +43,7 @@ pub enum DiskError {
     },
     /// A symbolic link names a file that does not exist.
     #[error("{} is a symbolic link to something that does not exist: mount its disk, or restore it from a copy", path.display())]
-    LinkTarget {
+    DanglingLink {
         /// The link.
         path: PathBuf,
     },
@@ -71,7 +71,7 @@ pub enum DiskError {
     },
     /// Neither a file nor its backup from before the last replacement could be parsed.
     #[error("both {} and its .bak are corrupt", path.display())]
-    Unreadable {
+    BothCopiesCorrupt {
         /// The file.
         path: PathBuf,
     },
@@ -95,7 +95,7 @@ impl DiskError {
 
     /// Whether the disk cannot read a part of what it stores. Other bytes, even of the same file, may be readable.
     pub fn is_unreadable(&self) -> bool {
-        matches!(self, Self::Io { action: "read", source, .. } if is_lost(source))
+        matches!(self, Self::Io { action: "read", source, .. } if is_data_loss(source))
     }
 
     /// Whether the file or directory does not exist.
@@ -109,9 +109,9 @@ impl DiskError {
     }
 
     /// The sentence that follows this error, if the process may not use the path in `setting`. Empty for other causes.
-    pub fn advice_to_write(&self, setting: &str) -> String {
+    pub fn write_permission_hint(&self, setting: &str) -> String {
         match self {
-            Self::Io { source, .. } => account::advice_to_write(source, setting),
+            Self::Io { source, .. } => account::write_permission_hint(source, setting),
             _ => String::new(),
         }
     }

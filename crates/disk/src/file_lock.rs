@@ -16,13 +16,13 @@ pub(crate) struct FileLock(File);
 
 impl FileLock {
     /// `WouldBlock` when the file is locked already.
-    pub(crate) fn take(file: File) -> io::Result<Self> {
+    pub(crate) fn acquire(file: File) -> io::Result<Self> {
         let held = Self(file);
         lock(&held.0).map(|()| held)
     }
 
     /// The same for a directory, which can have no exclusive record lock.
-    pub(crate) fn take_directory(directory: File) -> io::Result<Self> {
+    pub(crate) fn acquire_directory(directory: File) -> io::Result<Self> {
         directory.flock(NonBlockingLockExclusive).map(|()| Self(directory))
     }
 }
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[derive(Debug, Default)]
-    struct Model {
+    struct FakeFile {
         is_nfs: bool,
         other_has_flock: bool,
         other_has_record: bool,
@@ -92,7 +92,7 @@ mod tests {
         has_record: Cell<bool>,
     }
 
-    impl Lockable for Model {
+    impl Lockable for FakeFile {
         fn flock(&self, operation: FlockOperation) -> io::Result<()> {
             if self.other_has_flock || (self.is_nfs && self.other_has_record) {
                 return Err(io::ErrorKind::WouldBlock.into());
@@ -114,11 +114,11 @@ mod tests {
     #[test]
     fn only_another_process_keeps_a_file_from_being_locked_on_nfs_and_elsewhere() {
         for is_nfs in [false, true] {
-            let free = Model { is_nfs, ..Model::default() };
+            let free = FakeFile { is_nfs, ..FakeFile::default() };
             lock(&free).unwrap();
             assert_eq!((free.has_flock.get(), free.has_record.get()), (true, !is_nfs));
             for (other_has_flock, other_has_record) in [(true, false), (false, true), (true, true)] {
-                let taken = Model { is_nfs, other_has_flock, other_has_record, ..Model::default() };
+                let taken = FakeFile { is_nfs, other_has_flock, other_has_record, ..FakeFile::default() };
                 assert_eq!(lock(&taken).unwrap_err().kind(), io::ErrorKind::WouldBlock, "{taken:?}");
             }
         }

@@ -15,21 +15,21 @@ use std::time::Instant;
 use bytes::Bytes;
 use memmap2::Mmap;
 use parking_lot::{Mutex, RwLock};
-use runtime::{Next, Runtime, Wake, Work, Worker};
+use runtime::{NextStep, Runtime, Wake, Work, Worker};
 
-use crate::mapped;
-use crate::populated::Populated;
+use crate::mmap;
+use crate::populated_pages::PopulatedPages;
 
 /// What one page table covers. Reading a single byte can make the kernel map all of it.
-const STRETCH_BYTES: usize = 2 << 20;
+const REGION_BYTES: usize = 2 << 20;
 /// The worker unmaps so many stretches in one step.
-const STEP_STRETCHES: usize = 8;
+const REGIONS_PER_STEP: usize = 8;
 
 /// Page tables belong to the process, so all its files share one budget.
 pub(crate) static PROCESS_BUDGET: MapBudget = MapBudget::new(256 << 20);
 
 /// Where a file keeps its open map.
-type Slot = RwLock<Option<View>>;
+type Slot = RwLock<Option<MapView>>;
 
 /// The map of one file, which is opened whenever a read needs it.
 #[derive(Debug)]
@@ -42,16 +42,16 @@ pub(crate) struct FileMap {
 
 /// A handle that keeps a map open.
 #[derive(Debug, Clone)]
-pub(crate) struct View {
-    map: Arc<Map>,
+pub(crate) struct MapView {
+    map: Arc<Mapping>,
     /// The whole file as it was when it was mapped. These bytes and all their slices share one reference to the map.
     pub(crate) bytes: Bytes,
 }
 
 #[derive(Debug)]
-struct Map {
+struct Mapping {
     memory: Mmap,
-    populated: Populated,
+    populated: PopulatedPages,
     /// For each stretch, whether the budget lists it.
     charged: Box<[AtomicBool]>,
     budget: &'static MapBudget,
@@ -62,11 +62,11 @@ struct Map {
 /// Limits the stretches whose pages stay mapped.
 #[derive(Debug)]
 pub(crate) struct MapBudget {
-    stretches_max: usize,
+    regions_max: usize,
     /// Maps and the numbers of their stretches, oldest first.
-    charged: Mutex<VecDeque<(Weak<Map>, usize)>>,
+    charged: Mutex<VecDeque<(Weak<Mapping>, usize)>>,
     /// Maps without a charged stretch that readers still hold. Locked during a step of the worker.
-    held: Mutex<Vec<Weak<Map>>>,
+    in_use: Mutex<Vec<Weak<Mapping>>>,
     /// Starts when the budget is first exceeded.
     worker: Mutex<Option<Worker>>,
 }
@@ -77,18 +77,18 @@ impl FileMap {
     }
 
     /// These bytes, if they were populated a moment ago.
-    pub(crate) fn populated(&self, range: Range<usize>) -> Option<Bytes> {
+    pub(crate) fn get_populated(&self, range: Range<usize>) -> Option<Bytes> {
         let slot = self.slot.read();
-        let View { map, bytes } = slot.as_ref()?;
-        (range.end <= bytes.len() && map.populated.holds(&range)).then(|| bytes.slice(range))
+        let MapView { map, bytes } = slot.as_ref()?;
+        (range.end <= bytes.len() && map.populated.is_populated(&range)).then(|| bytes.slice(range))
     }
 
     /// A map that covers `range`. A file that has grown is mapped again, and old slices keep the old map.
-    pub(crate) fn view(&self, file: &File, range: &Range<usize>) -> io::Result<View> {
+    pub(crate) fn view(&self, file: &File, range: &Range<usize>) -> io::Result<MapView> {
         let open = self.slot.read().clone().filter(|view| range.end <= view.bytes.len());
         let view = open.map_or_else(|| self.open(file, range.end), Ok)?;
         // The worker finds a map only through its stretches, and the caller may populate none.
-        view.charge(range.start / STRETCH_BYTES);
+        view.charge(range.start / REGION_BYTES);
         Ok(view)
     }
 
@@ -107,7 +107,7 @@ impl FileMap {
         Arc::strong_count(&self.users) == 1
     }
 
-    fn open(&self, file: &File, end: usize) -> io::Result<View> {
+    fn open(&self, file: &File, end: usize) -> io::Result<MapView> {
         let mut slot = self.slot.write();
         if let Some(view) = slot.as_ref().filter(|view| end <= view.bytes.len()) {
             return Ok(view.clone());
@@ -116,21 +116,21 @@ impl FileMap {
         if len < end {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let map = Map {
-            memory: mapped::map(file, len)?,
-            populated: Populated::default(),
-            charged: (0..len.div_ceil(STRETCH_BYTES)).map(|_| AtomicBool::new(false)).collect(),
+        let map = Mapping {
+            memory: mmap::map(file, len)?,
+            populated: PopulatedPages::default(),
+            charged: (0..len.div_ceil(REGION_BYTES)).map(|_| AtomicBool::new(false)).collect(),
             budget: self.budget,
             slot: Arc::downgrade(&self.slot),
             _user: Arc::clone(&self.users),
         };
-        Ok(slot.insert(View::of(&Arc::new(map))).clone())
+        Ok(slot.insert(MapView::new(&Arc::new(map))).clone())
     }
 }
 
-impl View {
-    fn of(map: &Arc<Map>) -> Self {
-        struct Owner(Arc<Map>);
+impl MapView {
+    fn new(map: &Arc<Mapping>) -> Self {
+        struct Owner(Arc<Mapping>);
 
         impl AsRef<[u8]> for Owner {
             fn as_ref(&self) -> &[u8] {
@@ -141,34 +141,34 @@ impl View {
         Self { map: Arc::clone(map), bytes: Bytes::from_owner(Owner(Arc::clone(map))) }
     }
 
-    /// As [`Populated::hold`], one stretch at a time, so that the budget also bounds a read that is larger than itself.
+    /// As [`PopulatedPages::populate`], one stretch at a time, so that the budget also bounds a read that is larger than itself.
     pub(crate) fn populate(&self, range: &Range<usize>, data_end: usize) -> bool {
-        (range.start / STRETCH_BYTES..range.end.div_ceil(STRETCH_BYTES)).all(|stretch| {
-            self.charge(stretch);
-            let start = stretch * STRETCH_BYTES;
-            let piece = range.start.max(start)..range.end.min(start + STRETCH_BYTES);
-            self.map.populated.hold(&self.bytes, &piece, data_end)
+        (range.start / REGION_BYTES..range.end.div_ceil(REGION_BYTES)).all(|region| {
+            self.charge(region);
+            let start = region * REGION_BYTES;
+            let chunk = range.start.max(start)..range.end.min(start + REGION_BYTES);
+            self.map.populated.populate(&self.bytes, &chunk, data_end)
         })
     }
 
-    fn charge(&self, stretch: usize) {
-        let is_charged = &self.map.charged[stretch];
+    fn charge(&self, region: usize) {
+        let is_charged = &self.map.charged[region];
         if !is_charged.load(Relaxed) && !is_charged.swap(true, Relaxed) {
-            self.map.budget.add(&self.map, stretch);
+            self.map.budget.add(&self.map, region);
         }
     }
 }
 
-impl Map {
+impl Mapping {
     /// Unmaps the pages of all stretches that are not charged, and returns whether that was the whole map. That includes those
     /// of earlier steps, because a reader that holds bytes maps their pages again when it touches them.
     fn unmap_uncharged(&self) -> bool {
         let charged: Vec<bool> = self.charged.iter().map(|is_charged| is_charged.load(Relaxed)).collect();
         let mut start = 0;
         for run in charged.chunk_by(|one, next| one == next) {
-            let end = self.memory.len().min(start + run.len() * STRETCH_BYTES);
+            let end = self.memory.len().min(start + run.len() * REGION_BYTES);
             if !run[0] {
-                mapped::unmap_pages(&self.memory, start..end);
+                mmap::unmap_pages(&self.memory, start..end);
             }
             start = end;
         }
@@ -181,7 +181,7 @@ impl Map {
         let mut slot = slot.write();
         let was_open = slot.take_if(|view| Arc::ptr_eq(&view.map, &self)).is_some();
         if was_open && Arc::strong_count(&self) > 1 {
-            *slot = Some(View::of(&self));
+            *slot = Some(MapView::new(&self));
         }
     }
 }
@@ -189,17 +189,17 @@ impl Map {
 impl MapBudget {
     const fn new(bytes_max: usize) -> Self {
         Self {
-            stretches_max: bytes_max / STRETCH_BYTES,
+            regions_max: bytes_max / REGION_BYTES,
             charged: Mutex::new(VecDeque::new()),
-            held: Mutex::new(Vec::new()),
+            in_use: Mutex::new(Vec::new()),
             worker: Mutex::new(None),
         }
     }
 
-    fn add(&'static self, map: &Arc<Map>, stretch: usize) {
+    fn add(&'static self, map: &Arc<Mapping>, region: usize) {
         let mut charged = self.charged.lock();
-        charged.push_back((Arc::downgrade(map), stretch));
-        if charged.len() <= self.stretches_max {
+        charged.push_back((Arc::downgrade(map), region));
+        if charged.len() <= self.regions_max {
             return;
         }
         drop(charged);
@@ -213,25 +213,25 @@ impl MapBudget {
 
     /// Unmaps the oldest stretches. Returns false if the budget was not exceeded.
     fn unmap_oldest(&self) -> bool {
-        let mut held = self.held.lock();
+        let mut in_use = self.in_use.lock();
         let oldest: Vec<_> = {
             let mut charged = self.charged.lock();
-            if charged.len() <= self.stretches_max {
+            if charged.len() <= self.regions_max {
                 return false;
             }
-            charged.drain(..STEP_STRETCHES).collect()
+            charged.drain(..REGIONS_PER_STEP).collect()
         };
-        let mut maps: Vec<Arc<Map>> = held.drain(..).filter_map(|map| map.upgrade()).collect();
-        for (map, stretch) in oldest {
+        let mut maps: Vec<Arc<Mapping>> = in_use.drain(..).filter_map(|map| map.upgrade()).collect();
+        for (map, region) in oldest {
             let Some(map) = map.upgrade() else { continue };
-            map.charged[stretch].store(false, Relaxed);
+            map.charged[region].store(false, Relaxed);
             if !maps.iter().any(|listed| Arc::ptr_eq(listed, &map)) {
                 maps.push(map);
             }
         }
         for map in maps {
             if map.unmap_uncharged() {
-                held.push(Arc::downgrade(&map));
+                in_use.push(Arc::downgrade(&map));
                 map.close_if_unused();
             }
         }
@@ -240,8 +240,8 @@ impl MapBudget {
 }
 
 impl Work for &'static MapBudget {
-    fn step(&mut self, _now: Instant) -> Next {
-        if self.unmap_oldest() { Next::Now } else { Next::Woken }
+    fn step(&mut self, _now: Instant) -> NextStep {
+        if self.unmap_oldest() { NextStep::Now } else { NextStep::OnWake }
     }
 }
 
@@ -253,7 +253,7 @@ mod tests {
 
     use super::*;
 
-    const BUDGET_BYTES: usize = STEP_STRETCHES * STRETCH_BYTES;
+    const BUDGET_BYTES: usize = REGIONS_PER_STEP * REGION_BYTES;
     const FILE_BYTES: usize = 3 * BUDGET_BYTES + 100;
 
     struct MappedFile {
@@ -276,10 +276,10 @@ mod tests {
         /// Reads the file's beginning, and lets the worker finish after each stretch.
         fn read(&self, len: usize) -> Bytes {
             let view = self.map.view(self.file.as_file(), &(0..len)).unwrap();
-            for start in (0..len).step_by(STRETCH_BYTES) {
-                let piece = start..len.min(start + STRETCH_BYTES);
-                view.populate(&piece, usize::MAX);
-                touch(&view.bytes[piece]);
+            for start in (0..len).step_by(REGION_BYTES) {
+                let chunk = start..len.min(start + REGION_BYTES);
+                view.populate(&chunk, usize::MAX);
+                touch(&view.bytes[chunk]);
                 while self.map.budget.unmap_oldest() {}
             }
             view.bytes.slice(..len)
@@ -295,7 +295,7 @@ mod tests {
     }
 
     fn touch(bytes: &[u8]) {
-        std::hint::black_box(bytes.iter().step_by(mapped::page_bytes()).max());
+        std::hint::black_box(bytes.iter().step_by(mmap::page_bytes()).max());
     }
 
     #[test]

@@ -9,39 +9,39 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use runtime::{Next, Runtime, Wake, Work, Worker};
+use runtime::{NextStep, Runtime, Wake, Work, Worker};
 
 use crate::error::DiskError;
-use crate::sync_times::{SyncPace, SyncTimes};
+use crate::sync_latency::{SyncLatency, SyncLatencyTracker};
 
 /// A sync of more bytes is worth a thread of its own: the writer goes on meanwhile.
-const QUICK_BYTES_MAX: u64 = 64 * 1024;
+const INLINE_SYNC_BYTES_MAX: u64 = 64 * 1024;
 
 /// Syncs `from..to` of a log.
 type SyncRange = Box<dyn FnMut(u64, u64) -> Result<(), DiskError> + Send>;
 /// Called with the position up to which the log is durable, or with the error that ended it.
-type Synced = Box<dyn FnMut(Result<u64, DiskError>) + Send>;
+type SyncCallback = Box<dyn FnMut(Result<u64, DiskError>) + Send>;
 
 /// The flush of one log. When it is dropped, everything marked is synced a last time.
 #[derive(Debug)]
 pub struct GroupFlush {
-    shared: Arc<Shared>,
+    shared: Arc<FlushState>,
     wake: Wake,
     worker: Worker,
 }
 
 #[derive(Debug)]
-struct Shared {
-    progress: Mutex<Progress>,
+struct FlushState {
+    progress: Mutex<FlushProgress>,
     /// Held by the thread that syncs.
     syncer: Mutex<Syncer>,
     runtime: Runtime,
 }
 
 #[derive(Debug, Default)]
-struct Progress {
+struct FlushProgress {
     /// Written up to here.
-    marked: u64,
+    written: u64,
     /// A caller waits for this position.
     requested: u64,
     /// Durable up to here.
@@ -49,12 +49,12 @@ struct Progress {
     /// The thread that syncs looks for new requests before it stops, so none has to wake the worker.
     is_syncing: bool,
     is_failed: bool,
-    times: SyncTimes,
+    latencies: SyncLatencyTracker,
 }
 
 struct Syncer {
     sync: SyncRange,
-    synced: Synced,
+    on_synced: SyncCallback,
 }
 
 impl fmt::Debug for Syncer {
@@ -74,12 +74,13 @@ impl GroupFlush {
         from: u64,
         interval: Option<Duration>,
         sync: impl FnMut(u64, u64) -> Result<(), DiskError> + Send + 'static,
-        synced: impl FnMut(Result<u64, DiskError>) + Send + 'static,
+        on_synced: impl FnMut(Result<u64, DiskError>) + Send + 'static,
     ) -> Result<Self, DiskError> {
-        let progress = Progress { marked: from, requested: from, synced: from, ..Progress::default() };
-        let syncer = Syncer { sync: Box::new(sync), synced: Box::new(synced) };
+        let progress =
+            FlushProgress { written: from, requested: from, synced: from, ..FlushProgress::default() };
+        let syncer = Syncer { sync: Box::new(sync), on_synced: Box::new(on_synced) };
         let (progress, syncer) = (Mutex::new(progress), Mutex::new(syncer));
-        let shared = Arc::new(Shared { progress, syncer, runtime: runtime.clone() });
+        let shared = Arc::new(FlushState { progress, syncer, runtime: runtime.clone() });
         let wake = Wake::default();
         let due = interval.map(|interval| runtime.now() + interval);
         let work = FlushWork { shared: shared.clone(), interval, due };
@@ -91,45 +92,45 @@ impl GroupFlush {
 
     /// Requests a sync up to `position`; the callback reports it.
     pub fn request(&self, position: u64) {
-        let is_asleep = {
+        let needs_wake = {
             let mut progress = self.shared.progress.lock();
-            progress.marked = progress.marked.max(position);
+            progress.written = progress.written.max(position);
             let is_new = position > progress.requested;
             progress.requested = progress.requested.max(position);
             if position > progress.synced {
-                progress.times.wanted(|| self.shared.runtime.now());
+                progress.latencies.record_request(|| self.shared.runtime.now());
             }
             is_new && !progress.is_syncing
         };
-        if is_asleep {
+        if needs_wake {
             self.wake.wake();
         }
     }
 
     /// Notes that the log was written up to `position`; it is synced with the next request or after the interval.
-    pub fn mark(&self, position: u64) {
+    pub fn record_written(&self, position: u64) {
         let mut progress = self.shared.progress.lock();
-        progress.marked = progress.marked.max(position);
+        progress.written = progress.written.max(position);
     }
 
     /// Whether a `flush` up to `position` would be short: the worker is idle, few bytes are new, and the disk has been quick.
-    pub fn is_quick(&self, position: u64) -> bool {
+    pub fn is_fast(&self, position: u64) -> bool {
         let progress = self.shared.progress.lock();
         !progress.is_syncing
             && progress.requested <= progress.synced
-            && position.saturating_sub(progress.synced) <= QUICK_BYTES_MAX
-            && progress.times.is_quick()
+            && position.saturating_sub(progress.synced) <= INLINE_SYNC_BYTES_MAX
+            && progress.latencies.is_fast()
             && !self.shared.runtime.are_steps_delayed()
     }
 
-    /// Syncs everything marked: on the calling thread if that [is quick](Self::is_quick), otherwise on the worker.
+    /// Syncs everything marked: on the calling thread if that [is quick](Self::is_fast), otherwise on the worker.
     pub fn flush_or_request(&self) {
-        let marked = self.shared.progress.lock().marked;
-        if self.is_quick(marked) {
+        let written = self.shared.progress.lock().written;
+        if self.is_fast(written) {
             // The callback gets the error.
             let _ = self.flush();
         } else {
-            self.request(marked);
+            self.request(written);
         }
     }
 
@@ -139,14 +140,14 @@ impl GroupFlush {
     }
 
     /// How its syncs go now.
-    pub fn pace(&self) -> SyncPace {
-        self.shared.progress.lock().times.pace(self.shared.runtime.now())
+    pub fn latency(&self) -> SyncLatency {
+        self.shared.progress.lock().latencies.latency(self.shared.runtime.now())
     }
 
     /// Syncs everything marked on the calling thread, the callback included. It waits for a sync that runs already.
     pub fn flush(&self) -> Result<u64, DiskError> {
-        let synced = self.shared.sync_marked(&mut self.shared.syncer.lock())?;
-        if self.shared.is_wanted() {
+        let synced = self.shared.sync_written(&mut self.shared.syncer.lock())?;
+        if self.shared.has_request() {
             // A request that came while this thread synced has not woken the worker.
             self.wake.wake();
         }
@@ -158,20 +159,20 @@ impl GroupFlush {
     pub fn rewind(&self, position: u64) {
         let _syncer = self.shared.syncer.lock();
         let mut progress = self.shared.progress.lock();
-        progress.marked = progress.marked.min(position);
+        progress.written = progress.written.min(position);
         progress.requested = progress.requested.min(position);
         progress.synced = progress.synced.min(position);
-        progress.times.unwanted();
+        progress.latencies.cancel_request();
     }
 
     /// Notes that the log goes on at `position`, after it was replaced as a whole (by its only writer).
     pub fn restart_at(&self, position: u64) {
         let _syncer = self.shared.syncer.lock();
         let mut progress = self.shared.progress.lock();
-        progress.marked = position;
+        progress.written = position;
         progress.requested = position;
         progress.synced = position;
-        progress.times.unwanted();
+        progress.latencies.cancel_request();
     }
 }
 
@@ -181,32 +182,32 @@ impl Drop for GroupFlush {
         // The lock is held only when the callback itself drops the flush: then this thread is in the middle of a sync.
         if let Some(mut syncer) = self.shared.syncer.try_lock() {
             // The callback gets the error.
-            let _ = self.shared.sync_marked(&mut syncer);
+            let _ = self.shared.sync_written(&mut syncer);
         }
     }
 }
 
-impl Shared {
+impl FlushState {
     /// Whether a caller waits for a sync.
-    fn is_wanted(&self) -> bool {
+    fn has_request(&self) -> bool {
         let progress = self.progress.lock();
         progress.requested > progress.synced && !progress.is_failed
     }
 
     /// Syncs everything marked and calls the callback. Returns the position up to which the log is durable.
-    fn sync_marked(&self, syncer: &mut Syncer) -> Result<u64, DiskError> {
+    fn sync_written(&self, syncer: &mut Syncer) -> Result<u64, DiskError> {
         let (from, to) = {
             let mut progress = self.progress.lock();
             if progress.is_failed {
                 return Err(DiskError::FlushFailed);
             }
-            if progress.marked <= progress.synced {
+            if progress.written <= progress.synced {
                 return Ok(progress.synced);
             }
             progress.is_syncing = true;
-            let bytes = progress.marked - progress.synced;
-            progress.times.began(bytes, || self.runtime.now());
-            (progress.synced, progress.marked)
+            let bytes = progress.written - progress.synced;
+            progress.latencies.record_start(bytes, || self.runtime.now());
+            (progress.synced, progress.written)
         };
         let result = (syncer.sync)(from, to);
         let is_failed = result.is_err();
@@ -214,9 +215,9 @@ impl Shared {
             let mut progress = self.progress.lock();
             progress.is_failed = is_failed;
             progress.synced = if is_failed { from } else { to };
-            progress.times.ended(self.runtime.now());
+            progress.latencies.record_end(self.runtime.now());
         }
-        (syncer.synced)(result.map(|()| to));
+        (syncer.on_synced)(result.map(|()| to));
         self.progress.lock().is_syncing = false;
         if is_failed { Err(DiskError::FlushFailed) } else { Ok(to) }
     }
@@ -224,22 +225,22 @@ impl Shared {
 
 /// Syncs requested positions at once, and positions that are only marked once in an interval.
 struct FlushWork {
-    shared: Arc<Shared>,
+    shared: Arc<FlushState>,
     interval: Option<Duration>,
     /// When the interval is over.
     due: Option<Instant>,
 }
 
 impl Work for FlushWork {
-    fn step(&mut self, now: Instant) -> Next {
-        if !self.shared.is_wanted() && self.due.is_none_or(|due| now < due) {
-            return self.due.map_or(Next::Woken, Next::At);
+    fn step(&mut self, now: Instant) -> NextStep {
+        if !self.shared.has_request() && self.due.is_none_or(|due| now < due) {
+            return self.due.map_or(NextStep::OnWake, NextStep::At);
         }
-        if self.shared.sync_marked(&mut self.shared.syncer.lock()).is_err() {
-            return Next::Done;
+        if self.shared.sync_written(&mut self.shared.syncer.lock()).is_err() {
+            return NextStep::Done;
         }
         self.due = self.interval.map(|interval| self.shared.runtime.now() + interval);
-        Next::Now
+        NextStep::Now
     }
 }
 

@@ -4,14 +4,14 @@ use std::sync::mpsc;
 
 use super::*;
 
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+const RECV_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn broken() -> DiskError {
+fn sync_error() -> DiskError {
     DiskError::io("sync", "/log".as_ref(), std::io::ErrorKind::Other.into())
 }
 
 #[test]
-fn who_comes_while_a_sync_runs_shares_the_next_one() {
+fn requests_during_a_sync_share_the_next_one() {
     let (started, starts) = mpsc::channel();
     let (go, gate) = mpsc::channel::<()>();
     let (sender, received) = mpsc::channel();
@@ -25,15 +25,15 @@ fn who_comes_while_a_sync_runs_shares_the_next_one() {
     })
     .unwrap();
     flush.request(10);
-    assert_eq!(starts.recv_timeout(ANSWERED_WITHIN).unwrap(), (5, 10));
+    assert_eq!(starts.recv_timeout(RECV_TIMEOUT).unwrap(), (5, 10));
     for position in 11..=500 {
         flush.request(position);
     }
     go.send(()).unwrap();
-    assert_eq!(starts.recv_timeout(ANSWERED_WITHIN).unwrap(), (10, 500));
+    assert_eq!(starts.recv_timeout(RECV_TIMEOUT).unwrap(), (10, 500));
     go.send(()).unwrap();
     assert_eq!(
-        [received.recv_timeout(ANSWERED_WITHIN).unwrap(), received.recv_timeout(ANSWERED_WITHIN).unwrap()],
+        [received.recv_timeout(RECV_TIMEOUT).unwrap(), received.recv_timeout(RECV_TIMEOUT).unwrap()],
         [10, 500]
     );
     drop(flush);
@@ -43,14 +43,14 @@ fn who_comes_while_a_sync_runs_shares_the_next_one() {
 #[test]
 fn the_first_error_is_the_last_callback() {
     let (sender, received) = mpsc::channel();
-    let sync = move |_, to| if to == 2 { Err(broken()) } else { Ok(()) };
+    let sync = move |_, to| if to == 2 { Err(sync_error()) } else { Ok(()) };
     let flush =
         GroupFlush::start(&Runtime::system(), "flush", 0, None, sync, move |end| sender.send(end).unwrap())
             .unwrap();
     flush.request(1);
-    assert_eq!(received.recv_timeout(ANSWERED_WITHIN).unwrap().unwrap(), 1);
+    assert_eq!(received.recv_timeout(RECV_TIMEOUT).unwrap().unwrap(), 1);
     flush.request(2);
-    assert!(received.recv_timeout(ANSWERED_WITHIN).unwrap().is_err());
+    assert!(received.recv_timeout(RECV_TIMEOUT).unwrap().is_err());
     flush.request(3);
     assert!(matches!(flush.flush(), Err(DiskError::FlushFailed)));
     assert_eq!(flush.synced(), 1);
@@ -59,21 +59,21 @@ fn the_first_error_is_the_last_callback() {
 }
 
 #[test]
-fn what_is_only_marked_is_synced_after_the_interval_on_flush_and_at_the_end() {
+fn unrequested_writes_are_synced_after_the_interval_on_flush_and_on_drop() {
     let (sender, received) = mpsc::channel();
     let other_sender = sender.clone();
-    let quick = Some(Duration::from_millis(1));
+    let interval = Some(Duration::from_millis(1));
     let flush = GroupFlush::start(
         &Runtime::system(),
         "flush",
         0,
-        quick,
+        interval,
         |_, _| Ok(()),
         move |end| other_sender.send(end.unwrap()).unwrap(),
     )
     .unwrap();
-    flush.mark(7);
-    assert_eq!(received.recv_timeout(ANSWERED_WITHIN).unwrap(), 7);
+    flush.record_written(7);
+    assert_eq!(received.recv_timeout(RECV_TIMEOUT).unwrap(), 7);
     drop(flush);
     let flush = GroupFlush::start(
         &Runtime::system(),
@@ -84,12 +84,12 @@ fn what_is_only_marked_is_synced_after_the_interval_on_flush_and_at_the_end() {
         move |end| sender.send(end.unwrap()).unwrap(),
     )
     .unwrap();
-    flush.mark(8);
+    flush.record_written(8);
     assert_eq!(flush.flush().unwrap(), 8);
-    flush.mark(9);
+    flush.record_written(9);
     drop(flush);
     assert_eq!(
-        [received.recv_timeout(ANSWERED_WITHIN).unwrap(), received.recv_timeout(ANSWERED_WITHIN).unwrap()],
+        [received.recv_timeout(RECV_TIMEOUT).unwrap(), received.recv_timeout(RECV_TIMEOUT).unwrap()],
         [8, 9]
     );
 }
@@ -108,20 +108,20 @@ async fn in_a_simulation_syncs_need_no_thread() {
         move |end| sender.send(end).unwrap(),
     )
     .unwrap();
-    let heard = || received.try_iter().map(Result::unwrap).collect::<Vec<_>>();
-    flush.mark(3);
-    assert_eq!((flush.flush().unwrap(), heard()), (3, vec![3]));
-    flush.mark(4);
+    let callbacks = || received.try_iter().map(Result::unwrap).collect::<Vec<_>>();
+    flush.record_written(3);
+    assert_eq!((flush.flush().unwrap(), callbacks()), (3, vec![3]));
+    flush.record_written(4);
     tokio::time::sleep(Duration::from_millis(498)).await;
-    assert_eq!(heard(), [0; 0]);
+    assert_eq!(callbacks(), [0; 0]);
     tokio::time::sleep(Duration::from_millis(4)).await;
-    assert_eq!(heard(), [4]);
+    assert_eq!(callbacks(), [4]);
     flush.request(5);
     tokio::task::yield_now().await;
-    assert_eq!(heard(), [5]);
-    flush.mark(6);
+    assert_eq!(callbacks(), [5]);
+    flush.record_written(6);
     drop(flush);
-    assert_eq!(heard(), [6]);
+    assert_eq!(callbacks(), [6]);
 }
 
 #[test]
@@ -132,23 +132,23 @@ fn after_a_rewind_the_same_positions_are_synced_again() {
         Ok(())
     };
     let flush = GroupFlush::start(&Runtime::system(), "flush", 0, None, sync, |_| {}).unwrap();
-    flush.mark(10);
+    flush.record_written(10);
     flush.flush().unwrap();
     flush.rewind(4);
-    flush.mark(6);
+    flush.record_written(6);
     flush.flush().unwrap();
     flush.restart_at(100);
-    flush.mark(101);
+    flush.record_written(101);
     flush.flush().unwrap();
     assert_eq!(received.try_iter().collect::<Vec<_>>(), [(0, 10), (4, 6), (100, 101)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_syncs_itself_only_few_bytes_on_a_disk_that_has_been_quick() {
+async fn a_writer_syncs_inline_only_few_bytes_on_a_fast_disk() {
     let runtime = Runtime::simulated(1, 0);
     let flush = GroupFlush::start(&runtime, "flush", 0, None, |_, _| Ok(()), |_| {}).unwrap();
     let is_synced_at_once = async |position| {
-        flush.mark(position);
+        flush.record_written(position);
         flush.flush_or_request();
         let at_once = flush.synced() == position;
         tokio::time::sleep(Duration::from_secs(10)).await;
@@ -157,10 +157,10 @@ async fn a_writer_syncs_itself_only_few_bytes_on_a_disk_that_has_been_quick() {
     };
     assert!(!is_synced_at_once(10).await, "nothing is known about the disk");
     assert!(is_synced_at_once(20).await);
-    assert!(!is_synced_at_once(21 + QUICK_BYTES_MAX).await);
+    assert!(!is_synced_at_once(21 + INLINE_SYNC_BYTES_MAX).await);
     runtime.delay_steps(Duration::from_secs(1));
-    assert!(!is_synced_at_once(30 + QUICK_BYTES_MAX).await);
+    assert!(!is_synced_at_once(30 + INLINE_SYNC_BYTES_MAX).await);
     runtime.delay_steps(Duration::ZERO);
-    assert!(!is_synced_at_once(40 + QUICK_BYTES_MAX).await, "the last sync was slow");
-    assert!(is_synced_at_once(50 + QUICK_BYTES_MAX).await);
+    assert!(!is_synced_at_once(40 + INLINE_SYNC_BYTES_MAX).await, "the last sync was slow");
+    assert!(is_synced_at_once(50 + INLINE_SYNC_BYTES_MAX).await);
 }

@@ -27,11 +27,11 @@ mod linux {
     /// The advice that reads the pages of a map, and fails if the disk does (since Linux 5.14).
     pub(crate) const POPULATE: Option<mm::Advice> = Some(mm::Advice::LinuxPopulateRead);
     /// The errors with which devices and file systems report bytes that they have lost.
-    pub(crate) const LOST_BYTES: [Errno; 6] =
+    pub(crate) const DATA_LOSS_ERRNOS: [Errno; 6] =
         [Errno::IO, Errno::NODATA, Errno::BADMSG, Errno::UCLEAN, Errno::REMOTEIO, Errno::ILSEQ];
 
     /// Linux cuts an advice to read at the device's read-ahead or its largest request. This is the default of the first.
-    const ADVISED_BYTES: u64 = 128 << 10;
+    const ADVICE_CHUNK_BYTES: u64 = 128 << 10;
     /// `STATX_MNT_ID_UNIQUE`, since Linux 6.8.
     const MOUNT_ID_UNIQUE: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 
@@ -40,7 +40,7 @@ mod linux {
     }
 
     /// A path that leads to an open directory wherever that is, provided that `/proc` is mounted.
-    pub(crate) fn alias(directory: &File) -> Option<PathBuf> {
+    pub(crate) fn directory_alias(directory: &File) -> Option<PathBuf> {
         let descriptors = Path::new("/proc/self/fd");
         descriptors.exists().then(|| descriptors.join(directory.as_raw_fd().to_string()))
     }
@@ -56,9 +56,11 @@ mod linux {
         Ok(rustix::fs::syncfs(File::open(path)?)?)
     }
 
-    pub(crate) fn will_read(file: &File, Range { start, end }: Range<u64>) {
-        for from in (start / ADVISED_BYTES..end.div_ceil(ADVISED_BYTES)).map(|nth| nth * ADVISED_BYTES) {
-            advise(file, from.max(start)..end.min(from + ADVISED_BYTES), Advice::WillNeed);
+    pub(crate) fn advise_will_need(file: &File, Range { start, end }: Range<u64>) {
+        for from in
+            (start / ADVICE_CHUNK_BYTES..end.div_ceil(ADVICE_CHUNK_BYTES)).map(|nth| nth * ADVICE_CHUNK_BYTES)
+        {
+            advise(file, from.max(start)..end.min(from + ADVICE_CHUNK_BYTES), Advice::WillNeed);
         }
     }
 
@@ -82,9 +84,9 @@ mod linux {
     }
 
     /// `fallocate`, which a signal can interrupt when there is much to reserve.
-    fn fallocate(file: &File, how: FallocateFlags, position: u64, len: u64) -> Result<(), Errno> {
+    fn fallocate(file: &File, flags: FallocateFlags, position: u64, len: u64) -> Result<(), Errno> {
         loop {
-            match rustix::fs::fallocate(file, how, position, len) {
+            match rustix::fs::fallocate(file, flags, position, len) {
                 Err(Errno::INTR) => {}
                 done => return done,
             }
@@ -108,17 +110,17 @@ mod portable {
     pub(crate) const COARSE_CLOCK: ClockId = ClockId::Monotonic;
     /// Readers get copies.
     pub(crate) const POPULATE: Option<mm::Advice> = None;
-    pub(crate) const LOST_BYTES: [Errno; 4] = [Errno::IO, Errno::NODATA, Errno::BADMSG, Errno::ILSEQ];
+    pub(crate) const DATA_LOSS_ERRNOS: [Errno; 4] = [Errno::IO, Errno::NODATA, Errno::BADMSG, Errno::ILSEQ];
 
     pub(crate) fn boot_id_without_proc() -> String {
         static ID: LazyLock<Vec<u8>> = LazyLock::new(|| {
-            let asked = Command::new("/usr/sbin/sysctl").args(["-n", "kern.bootsessionuuid"]).output();
-            asked.map(|output| output.stdout).unwrap_or_default()
+            let output = Command::new("/usr/sbin/sysctl").args(["-n", "kern.bootsessionuuid"]).output();
+            output.map(|output| output.stdout).unwrap_or_default()
         });
         String::from_utf8_lossy(&ID).trim().to_owned()
     }
 
-    pub(crate) fn alias(_: &File) -> Option<PathBuf> {
+    pub(crate) fn directory_alias(_: &File) -> Option<PathBuf> {
         None
     }
 
@@ -132,7 +134,7 @@ mod portable {
         File::open(path)?.sync_all()
     }
 
-    pub(crate) fn will_read(_: &File, _: Range<u64>) {}
+    pub(crate) fn advise_will_need(_: &File, _: Range<u64>) {}
 
     pub(crate) fn evict(_: &File, _: Range<u64>) {}
 
@@ -144,12 +146,12 @@ mod portable {
     /// Writes only over other bytes than zeros: the range is often the empty rest of a segment.
     pub(crate) fn zero(file: &File, mut position: u64, len: u64) -> Result<(), Errno> {
         const STEP_BYTES: usize = 64 << 10;
-        let (zeros, mut found, end) = (vec![0; STEP_BYTES], vec![0; STEP_BYTES], position + len);
+        let (zeros, mut buffer, end) = (vec![0; STEP_BYTES], vec![0; STEP_BYTES], position + len);
         while position < end {
-            let wanted = (end - position).min(STEP_BYTES as u64) as usize;
-            let done = match retry_on_intr(|| pread(file, &mut found[..wanted], position))? {
+            let chunk_len = (end - position).min(STEP_BYTES as u64) as usize;
+            let done = match retry_on_intr(|| pread(file, &mut buffer[..chunk_len], position))? {
                 0 => break,
-                read if found[..read] == zeros[..read] => read,
+                read if buffer[..read] == zeros[..read] => read,
                 read => retry_on_intr(|| pwrite(file, &zeros[..read], position))?,
             };
             position += done as u64;

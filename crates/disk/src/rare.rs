@@ -55,7 +55,7 @@ static COUNTS: [AtomicU64; Rare::ALL.len()] = [const { AtomicU64::new(0) }; Rare
 
 /// Counts that this process takes the branch.
 #[cold]
-pub fn reached(branch: Rare) {
+pub fn record_branch(branch: Rare) {
     COUNTS[branch as usize].fetch_add(1, Relaxed);
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::disk::{Disk, OpenHow};
+use crate::disk::{Disk, OpenMode};
 use crate::planted::{Bug, planted};
 
 /// The name of the file. It has no content, and may be deleted at any time.
@@ -14,7 +14,7 @@ const FILE: &str = "reserve";
 
 /// The reserve in one directory. Its functions only log failures: the work that follows reports a disk that is still full.
 #[derive(Debug)]
-pub struct Reserve {
+pub struct DiskReserve {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
     bytes_min: u64,
@@ -22,14 +22,14 @@ pub struct Reserve {
     allocated: Mutex<u64>,
 }
 
-impl Reserve {
+impl DiskReserve {
     /// A reserve of at least this size. Changes nothing on the disk yet.
     pub fn new(disk: Arc<dyn Disk>, directory: &Path, bytes_min: u64) -> Self {
         Self { disk, directory: directory.to_path_buf(), bytes_min, allocated: Mutex::new(0) }
     }
 
     /// Frees the reserve if the disk has less space than that. Returns whether it did.
-    pub fn release_if_short(&self) -> bool {
+    pub fn release_if_disk_full(&self) -> bool {
         let (mut allocated, path) = (self.allocated.lock(), self.directory.join(FILE));
         let (Ok(file), Ok(space)) = (self.disk.metadata(&path), self.disk.space(&self.directory)) else {
             return false;
@@ -59,9 +59,9 @@ impl Reserve {
         }
     }
 
-    fn allocate(&self, wanted: u64) -> io::Result<u64> {
-        let file = self.disk.open(&self.directory.join(FILE), OpenHow::Create)?;
-        let bytes = wanted.min(file.len()? + self.disk.space(&self.directory)?.available);
+    fn allocate(&self, target_bytes: u64) -> io::Result<u64> {
+        let file = self.disk.open(&self.directory.join(FILE), OpenMode::Create)?;
+        let bytes = target_bytes.min(file.len()? + self.disk.space(&self.directory)?.available);
         if bytes > 0 {
             file.allocate(bytes)?;
             file.sync_data()?;

@@ -21,13 +21,13 @@ use std::time::SystemTime;
 
 use parking_lot::{Mutex, RwLock};
 
-use crate::disk::{DirectoryEntry, Disk, DiskFile, OpenHow, Space};
+use crate::disk::{DirectoryEntry, Disk, DiskFile, DiskSpace, OpenMode};
 use crate::error::DiskError;
 pub use prepend::StagedSegment;
-use release::Dropped;
-use rewrite::{WrittenMeanwhile, remove_unfinished};
-use salvage::Repairs;
-pub(crate) use salvage::is_lost;
+use release::DroppedSegments;
+use rewrite::{DirtyRange, remove_unfinished};
+use salvage::RepairRequests;
+pub(crate) use salvage::is_data_loss;
 pub use salvage::salvage;
 
 /// Digits of a segment's name. Source: RocketMQ 5.3.3 `UtilAll.offset2FileName`.
@@ -55,26 +55,26 @@ pub struct Segments {
     segment_bytes: u64,
     /// No replica has the bytes of these segments.
     is_only_copy: bool,
-    kept: RwLock<Kept>,
+    segment_list: RwLock<SegmentList>,
     /// Held while segments are created or removed, so that `prepare_next` on another thread cannot cross `write_at` or `truncate`.
     /// It has the file of a segment that could be neither completed nor removed.
-    naming: Mutex<Option<PathBuf>>,
+    directory_lock: Mutex<Option<PathBuf>>,
     /// Held by the thread that repairs a segment.
-    repairing: Mutex<()>,
+    repair_lock: Mutex<()>,
     /// The positions written while a segment is copied. Locked while the copy replaces the segment: bytes written to the old file
     /// then would be lost.
-    copying: RwLock<Option<WrittenMeanwhile>>,
+    writes_during_copy: RwLock<Option<DirtyRange>>,
     /// A sync failed. The kernel reports that once, to the next sync, and what the disk kept is unknown.
     is_sync_failed: AtomicBool,
     /// A position that the disk could not read; `u64::MAX` when there is none.
     unreadable: AtomicU64,
-    repairs: Mutex<Repairs>,
+    repairs: Mutex<RepairRequests>,
     /// Absent unless the room of dropped segments is released in steps.
-    dropped: Mutex<Option<Dropped>>,
+    dropped: Mutex<Option<DroppedSegments>>,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct SegmentList {
     /// Where the first segment begins; where the next one will begin when there is none.
     start: u64,
     files: VecDeque<Arc<Segment>>,
@@ -91,20 +91,20 @@ impl Segments {
     /// Opens a directory of segments whose bytes must survive: commit logs. Creates the directory when it is missing. A last
     /// segment that was cut short gets its size back: a log that is opened this way repairs its losses from elsewhere.
     pub fn open(disk: Arc<dyn Disk>, directory: PathBuf, segment_bytes: u64) -> Result<Self, DiskError> {
-        Self::open_as(disk, directory, segment_bytes, false)
+        Self::open_inner(disk, directory, segment_bytes, false)
     }
 
     /// The same, for a log without another copy. A last segment that is short and not empty was cut by damage, or belongs to a log
     /// with smaller segments; neither may be touched.
-    pub fn open_whole(
+    pub fn open_only_copy(
         disk: Arc<dyn Disk>,
         directory: PathBuf,
         segment_bytes: u64,
     ) -> Result<Self, DiskError> {
-        Self::open_as(disk, directory, segment_bytes, true)
+        Self::open_inner(disk, directory, segment_bytes, true)
     }
 
-    fn open_as(
+    fn open_inner(
         disk: Arc<dyn Disk>,
         directory: PathBuf,
         segment_bytes: u64,
@@ -117,11 +117,11 @@ impl Segments {
         for entry in entries.iter().filter(|entry| entry.bytes != segment_bytes) {
             crate::check_link(&*disk, &directory.join(&entry.name))?;
         }
-        let found = check_entries(&directory, entries, segment_bytes)?;
-        let start = found.first().map_or(0, |(start, _)| *start);
+        let listed = check_entries(&directory, entries, segment_bytes)?;
+        let start = listed.first().map_or(0, |(start, _)| *start);
         let mut files: VecDeque<_> =
-            found.iter().map(|(start, _)| Arc::new(Segment::named(&directory, *start))).collect();
-        if let (Some(last), Some((_, bytes))) = (files.back(), found.last())
+            listed.iter().map(|(start, _)| Arc::new(Segment::new(&directory, *start))).collect();
+        if let (Some(last), Some((_, bytes))) = (files.back(), listed.last())
             && *bytes < segment_bytes
         {
             if is_only_copy && !last.is_blank(&*disk)? {
@@ -129,7 +129,7 @@ impl Segments {
                 return Err(DiskError::SegmentSize { path, bytes: *bytes, segment_bytes });
             }
             // A crash came between creating the file and giving it its size.
-            match last.fill(&*disk, segment_bytes) {
+            match last.preallocate(&*disk, segment_bytes) {
                 // The disk is full. A file without its full size was never written to: it is removed, and created again when it is
                 // needed.
                 Err(error) if error.is_full() && last.is_blank(&*disk)? => {
@@ -137,21 +137,21 @@ impl Segments {
                     disk.remove(&last.path).map_err(|error| DiskError::io("remove", &last.path, error))?;
                     files.pop_back();
                 }
-                filled => filled?,
+                allocated => allocated?,
             }
         }
         // After a sync that failed, the directory may show names here that the disk does not have.
         disk.sync_dir(&directory).map_err(|error| DiskError::io("sync", &directory, error))?;
-        let kept = RwLock::new(Kept { start, files });
+        let list = RwLock::new(SegmentList { start, files });
         Ok(Self {
             disk,
             directory,
             segment_bytes,
             is_only_copy,
-            kept,
-            naming: Mutex::default(),
-            repairing: Mutex::default(),
-            copying: RwLock::default(),
+            segment_list: list,
+            directory_lock: Mutex::default(),
+            repair_lock: Mutex::default(),
+            writes_during_copy: RwLock::default(),
             is_sync_failed: AtomicBool::new(false),
             unreadable: AtomicU64::new(u64::MAX),
             repairs: Mutex::default(),
@@ -176,13 +176,13 @@ impl Segments {
 
     /// The position of the first kept byte.
     pub fn start(&self) -> u64 {
-        self.kept.read().start
+        self.segment_list.read().start
     }
 
     /// The end of the last segment file, written or not; equal to `start` when there is none.
     pub fn end(&self) -> u64 {
-        let kept = self.kept.read();
-        kept.start + kept.files.len() as u64 * self.segment_bytes
+        let list = self.segment_list.read();
+        list.start + list.files.len() as u64 * self.segment_bytes
     }
 
     /// The start of the segment that holds, or will hold, `position`.
@@ -193,8 +193,8 @@ impl Segments {
     /// The segments, oldest first, with the times of their last writes.
     pub fn list(&self) -> Result<Vec<SegmentInfo>, DiskError> {
         let (first, paths): (u64, Vec<PathBuf>) = {
-            let kept = self.kept.read();
-            (kept.start, kept.files.iter().map(|segment| segment.path.clone()).collect())
+            let list = self.segment_list.read();
+            (list.start, list.files.iter().map(|segment| segment.path.clone()).collect())
         };
         let mut infos = Vec::with_capacity(paths.len());
         for (index, path) in paths.iter().enumerate() {
@@ -222,19 +222,19 @@ impl Segments {
         if position % self.segment_bytes + len > self.segment_bytes {
             return Err(self.out_of_range(position, len));
         }
-        let mut copying = self.copying.read();
+        let mut writes_during_copy = self.writes_during_copy.read();
         let segment = match self.segment_at(position) {
             Some(segment) => segment,
             None => {
                 // A repair blocks threads that create segments, and waits for threads that write.
-                drop(copying);
-                self.make_segment(self.segment_start(position))?;
-                copying = self.copying.read();
+                drop(writes_during_copy);
+                self.create_segment(self.segment_start(position))?;
+                writes_during_copy = self.writes_during_copy.read();
                 self.segment_at(position).ok_or_else(|| self.out_of_range(position, len))?
             }
         };
-        if let Some(meanwhile) = &*copying {
-            meanwhile.note(position, len);
+        if let Some(dirty) = &*writes_during_copy {
+            dirty.record(position, len);
         }
         let written = segment.file(&*self.disk)?.write_vectored_at(position % self.segment_bytes, slices);
         written.map_err(|error| DiskError::io("write", &segment.path, error))
@@ -260,7 +260,7 @@ impl Segments {
     /// Cuts everything from `position` on, durably: later segments are unlinked, newest first, and the rest of this one is zeroed.
     /// Between the two a crash can leave stale bytes behind `position`, never a later segment.
     pub fn truncate(&self, position: u64) -> Result<(), DiskError> {
-        let _naming = self.naming.lock();
+        let _directory_lock = self.directory_lock.lock();
         self.truncate_locked(position)
     }
 
@@ -271,7 +271,7 @@ impl Segments {
         }
         let mut removed = false;
         while self.end() > position && self.end() - self.segment_bytes >= position {
-            let Some(last) = self.kept.write().files.pop_back() else { break };
+            let Some(last) = self.segment_list.write().files.pop_back() else { break };
             self.disk.remove(&last.path).map_err(|error| DiskError::io("remove", &last.path, error))?;
             removed = true;
         }
@@ -283,8 +283,8 @@ impl Segments {
             && let Some(segment) = self.segment_at(position)
         {
             let file = segment.file(&*self.disk)?;
-            if let Some(meanwhile) = &*self.copying.read() {
-                meanwhile.note(position, self.segment_bytes - at);
+            if let Some(dirty) = &*self.writes_during_copy.read() {
+                dirty.record(position, self.segment_bytes - at);
             }
             file.zero(at, self.segment_bytes - at)
                 .map_err(|error| DiskError::io("zero", &segment.path, error))?;
@@ -296,15 +296,15 @@ impl Segments {
     /// Unlinks every segment, newest first, durably; the next write may begin anywhere.
     pub fn clear(&self) -> Result<(), DiskError> {
         // Another thread may create the first segment of an empty log meanwhile, and the log then begins there.
-        let _naming = self.naming.lock();
+        let _directory_lock = self.directory_lock.lock();
         self.truncate_locked(self.start())
     }
 
     /// Creates the segment after the one that holds `position`, so that the writer does not wait for it; callable from any thread.
     pub fn prepare_next(&self, position: u64) -> Result<(), DiskError> {
         let next = self.segment_start(position) + self.segment_bytes;
-        if self.end() == next && !self.kept.read().files.is_empty() {
-            self.make_segment(next)
+        if self.end() == next && !self.segment_list.read().files.is_empty() {
+            self.create_segment(next)
         } else {
             Ok(())
         }
@@ -315,7 +315,7 @@ impl Segments {
     pub fn reserve(&self, from: u64, to: u64) -> Result<(), DiskError> {
         let mut start = self.segment_start(from);
         while start < to {
-            self.make_segment(start)?;
+            self.create_segment(start)?;
             start += self.segment_bytes;
         }
         Ok(())
@@ -323,9 +323,9 @@ impl Segments {
 
     /// Creates the segment that begins at `start`, unless the log has it. Any other file of that name belongs to another log, and
     /// is an error.
-    fn make_segment(&self, start: u64) -> Result<(), DiskError> {
-        let mut unfinished = self.naming.lock();
-        let (is_empty, end) = (self.kept.read().files.is_empty(), self.end());
+    fn create_segment(&self, start: u64) -> Result<(), DiskError> {
+        let mut unfinished = self.directory_lock.lock();
+        let (is_empty, end) = (self.segment_list.read().files.is_empty(), self.end());
         if !is_empty && self.start() <= start && start < end {
             return Ok(());
         }
@@ -333,32 +333,32 @@ impl Segments {
             return Err(self.out_of_range(start, 0));
         }
         unfinished.take_if(|path| self.disk.remove(path).is_ok() || !self.disk.exists(path));
-        self.check_room()?;
-        let mut segment = Segment::named(&self.directory, start);
-        let created = self.disk.open(&segment.path, OpenHow::CreateNew);
+        self.check_free_space()?;
+        let mut segment = Segment::new(&self.directory, start);
+        let created = self.disk.open(&segment.path, OpenMode::CreateNew);
         segment.file = created.map_err(|error| DiskError::io("create", &segment.path, error))?.into();
-        let filled = segment.fill(&*self.disk, self.segment_bytes);
+        let allocated = segment.preallocate(&*self.disk, self.segment_bytes);
         // A new segment's name lives in its directory: without this sync a crash can lose the whole file, although its bytes
         // were synced and acknowledged.
-        if let Err(error) = filled.and_then(|()| self.sync_directory()) {
+        if let Err(error) = allocated.and_then(|()| self.sync_directory()) {
             // This gives the room back, and a name that was not synced is created again later.
             *unfinished = self.disk.remove(&segment.path).is_err().then_some(segment.path);
             return Err(error);
         }
-        let mut kept = self.kept.write();
+        let mut list = self.segment_list.write();
         if is_empty {
-            kept.start = start;
+            list.start = start;
         }
-        kept.files.push_back(Arc::new(segment));
+        list.files.push_back(Arc::new(segment));
         Ok(())
     }
 
     /// Whether the disk has room for another segment. Without this check a file that does not fit would take all free space, for a
     /// moment, from all other files of this disk.
-    fn check_room(&self) -> Result<(), DiskError> {
+    fn check_free_space(&self) -> Result<(), DiskError> {
         // Some file systems do not report their size.
-        let is_short = |space: Space| space.total > 0 && space.available < self.segment_bytes;
-        let is_full = || self.disk.space(&self.directory).is_ok_and(is_short);
+        let is_too_small = |space: DiskSpace| space.total > 0 && space.available < self.segment_bytes;
+        let is_full = || self.disk.space(&self.directory).is_ok_and(is_too_small);
         if is_full() {
             self.release_now();
             if is_full() {
@@ -380,12 +380,12 @@ impl Segments {
     }
 
     fn segment_at(&self, position: u64) -> Option<Arc<Segment>> {
-        self.find(&self.kept.read(), position).cloned()
+        self.find(&self.segment_list.read(), position).cloned()
     }
 
-    fn find<'a>(&self, kept: &'a Kept, position: u64) -> Option<&'a Arc<Segment>> {
-        let index = position.checked_sub(kept.start)? / self.segment_bytes;
-        kept.files.get(usize::try_from(index).ok()?)
+    fn find<'a>(&self, list: &'a SegmentList, position: u64) -> Option<&'a Arc<Segment>> {
+        let index = position.checked_sub(list.start)? / self.segment_bytes;
+        list.files.get(usize::try_from(index).ok()?)
     }
 
     fn out_of_range(&self, position: u64, len: u64) -> DiskError {
@@ -394,7 +394,7 @@ impl Segments {
 }
 
 impl Segment {
-    fn named(directory: &Path, start: u64) -> Self {
+    fn new(directory: &Path, start: u64) -> Self {
         Self { path: directory.join(format!("{start:0NAME_DIGITS$}")), file: OnceLock::new() }
     }
 
@@ -403,7 +403,7 @@ impl Segment {
             return Ok(file);
         }
         let file = disk
-            .open(&self.path, OpenHow::Write)
+            .open(&self.path, OpenMode::Write)
             .map_err(|error| DiskError::io("open", &self.path, error))?;
         Ok(self.file.get_or_init(|| file))
     }
@@ -417,7 +417,7 @@ impl Segment {
     }
 
     /// Gives the file its full size.
-    fn fill(&self, disk: &dyn Disk, segment_bytes: u64) -> Result<(), DiskError> {
+    fn preallocate(&self, disk: &dyn Disk, segment_bytes: u64) -> Result<(), DiskError> {
         let file = self.file(disk)?;
         file.allocate(segment_bytes).map_err(|error| DiskError::io("allocate", &self.path, error))?;
         file.sync_data().map_err(|error| DiskError::io("sync", &self.path, error))
@@ -430,7 +430,7 @@ fn check_entries(
     entries: Vec<DirectoryEntry>,
     segment_bytes: u64,
 ) -> Result<Vec<(u64, u64)>, DiskError> {
-    let mut found: Vec<(u64, u64)> = Vec::with_capacity(entries.len());
+    let mut listed: Vec<(u64, u64)> = Vec::with_capacity(entries.len());
     for entry in entries {
         if entry.is_directory && entry.name == VOLUME_DIRECTORY {
             continue;
@@ -440,23 +440,23 @@ fn check_entries(
             let directory = directory.to_path_buf();
             return Err(DiskError::ForeignFile { directory, name: entry.name, segment_bytes });
         };
-        found.push((start, entry.bytes));
+        listed.push((start, entry.bytes));
     }
-    found.sort_unstable();
-    for pair in found.windows(2) {
+    listed.sort_unstable();
+    for pair in listed.windows(2) {
         let (missing, next) = (pair[0].0 + segment_bytes, pair[1].0);
         if missing != next {
             return Err(DiskError::SegmentGap { directory: directory.to_path_buf(), missing, next });
         }
     }
-    let last = found.len().saturating_sub(1);
-    for (index, (start, bytes)) in found.iter().enumerate() {
+    let last = listed.len().saturating_sub(1);
+    for (index, (start, bytes)) in listed.iter().enumerate() {
         if *bytes > segment_bytes || (*bytes < segment_bytes && index != last) {
             let path = directory.join(format!("{start:0NAME_DIGITS$}"));
             return Err(DiskError::SegmentSize { path, bytes: *bytes, segment_bytes });
         }
     }
-    Ok(found)
+    Ok(listed)
 }
 
 fn parse_name(name: &str) -> Option<u64> {

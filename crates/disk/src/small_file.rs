@@ -5,10 +5,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::disk::{Disk, OpenHow};
+use crate::disk::{Disk, OpenMode};
 use crate::error::DiskError;
 use crate::planted::{Bug, planted};
-use crate::real::parent_of;
+use crate::real_disk::parent_of;
 
 /// Text and numbers have a byte other than zero among this many first bytes.
 const HEAD_BYTES: usize = 4096;
@@ -23,14 +23,14 @@ pub fn bak_path(path: &Path) -> PathBuf {
 /// Fails for a symbolic link whose target is missing.
 pub fn check_link(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     if disk.is_link(path) && !disk.exists(path) {
-        return Err(DiskError::LinkTarget { path: path.to_owned() });
+        return Err(DiskError::DanglingLink { path: path.to_owned() });
     }
     Ok(())
 }
 
 /// Creates a directory, or takes over one that another process has left. That process may have been killed after it gave a file its
 /// name, and before it synced the name: what is read from now on must still be there after a power cut.
-pub fn take_directory(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
+pub fn create_and_sync_dir(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     disk.create_dir_all(path).map_err(|error| DiskError::io("create", path, error))?;
     disk.sync_dir(path).map_err(|error| DiskError::io("sync", path, error))
 }
@@ -42,23 +42,22 @@ pub fn take_directory(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
 /// without room for the new content the `.bak` is removed first.
 pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), DiskError> {
     let (temporary, bak) = (with_suffix(path, ".tmp"), bak_path(path));
-    let is_kept = is_worth_keeping(disk, path);
-    let like = [path, &bak].into_iter().find(|path| disk.exists(path));
-    match write_new(disk, &temporary, like, content) {
-        Err(error) if error.is_full() && is_kept && disk.exists(&bak) => {
-            remove_if_there(disk, &temporary)?;
-            remove_if_there(disk, &bak)?;
-            write_new(disk, &temporary, like, content)?;
+    let needs_backup = has_content(disk, path);
+    let template = [path, &bak].into_iter().find(|path| disk.exists(path));
+    match write_new(disk, &temporary, template, content) {
+        Err(error) if error.is_full() && needs_backup && disk.exists(&bak) => {
+            remove_if_exists(disk, &temporary)?;
+            remove_if_exists(disk, &bak)?;
+            write_new(disk, &temporary, template, content)?;
         }
         written => written?,
     }
-    if is_kept {
-        remove_if_there(disk, &bak)?;
+    if needs_backup {
+        remove_if_exists(disk, &bak)?;
         // Where a file cannot have two names it has none for a moment.
-        let two_names =
-            if planted(Bug::StateFileGap) { disk.rename(path, &bak) } else { disk.link(path, &bak) };
-        let named = two_names.or_else(|_| disk.rename(path, &bak));
-        named.map_err(|error| DiskError::io("rename", path, error))?;
+        let linked = if planted(Bug::StateFileGap) { disk.rename(path, &bak) } else { disk.link(path, &bak) };
+        let backed_up = linked.or_else(|_| disk.rename(path, &bak));
+        backed_up.map_err(|error| DiskError::io("rename", path, error))?;
     }
     disk.rename(&temporary, path).map_err(|error| DiskError::io("rename", &temporary, error))?;
     // Without this sync a crash can bring the old name back, although the new content was reported as kept.
@@ -67,12 +66,12 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), 
 }
 
 /// Writes a file that did not exist, with the mode and owner of another one; everything but its name is durable when it returns.
-fn write_new(disk: &dyn Disk, path: &Path, like: Option<&Path>, content: &[u8]) -> Result<(), DiskError> {
-    remove_if_there(disk, path)?;
-    let how = if like.is_some() { OpenHow::CreatePrivate } else { OpenHow::CreateNew };
-    let file = disk.open(path, how).map_err(|error| DiskError::io("create", path, error))?;
-    if let Some(like) = like {
-        disk.copy_access(like, path).map_err(|error| DiskError::io("set the mode of", path, error))?;
+fn write_new(disk: &dyn Disk, path: &Path, template: Option<&Path>, content: &[u8]) -> Result<(), DiskError> {
+    remove_if_exists(disk, path)?;
+    let open_mode = if template.is_some() { OpenMode::CreatePrivate } else { OpenMode::CreateNew };
+    let file = disk.open(path, open_mode).map_err(|error| DiskError::io("create", path, error))?;
+    if let Some(template) = template {
+        disk.copy_access(template, path).map_err(|error| DiskError::io("set the mode of", path, error))?;
     }
     let sync = || file.sync_data().map_err(|error| DiskError::io("sync", path, error));
     for (number, part) in content.chunks(PART_BYTES).enumerate() {
@@ -85,7 +84,7 @@ fn write_new(disk: &dyn Disk, path: &Path, like: Option<&Path>, content: &[u8]) 
     sync()
 }
 
-fn remove_if_there(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
+fn remove_if_exists(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     if disk.exists(path) {
         disk.remove(path).map_err(|error| DiskError::io("remove", path, error))?;
     }
@@ -94,19 +93,19 @@ fn remove_if_there(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
 
 /// Whether a file has any content that should replace the `.bak`. A file of another program may be empty, or all zeros, after a
 /// power cut, and then the `.bak` is the only good copy.
-fn is_worth_keeping(disk: &dyn Disk, path: &Path) -> bool {
+fn has_content(disk: &dyn Disk, path: &Path) -> bool {
     let mut head = [0; HEAD_BYTES];
-    let read = disk.open(path, OpenHow::Read).and_then(|file| file.read_at(0, &mut head));
+    let read = disk.open(path, OpenMode::Read).and_then(|file| file.read_at(0, &mut head));
     read.is_ok() && head.iter().any(|byte| *byte != 0)
 }
 
 /// Reads a whole file; `None` when it does not exist.
-pub fn read_whole(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, DiskError> {
+pub fn read_file(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, DiskError> {
     if !disk.exists(path) {
         return Ok(None);
     }
     let read = || {
-        let file = disk.open(path, OpenHow::Read)?;
+        let file = disk.open(path, OpenMode::Read)?;
         let mut content = vec![0; usize::try_from(file.len()?).unwrap_or(usize::MAX)];
         let count = file.read_at(0, &mut content)?;
         content.truncate(count);
@@ -125,30 +124,30 @@ pub fn read_or_bak<T>(
     path: &Path,
     parse: impl Fn(&[u8]) -> Option<T>,
 ) -> Result<Option<T>, DiskError> {
-    let current = read_whole(disk, path)?;
+    let current = read_file(disk, path)?;
     if planted(Bug::StateFileGap) && current.is_none() {
         return Ok(None);
     }
     if let Some(value) = current.as_deref().and_then(&parse) {
         return Ok(Some(value));
     }
-    let bak = read_whole(disk, &bak_path(path))?;
+    let bak = read_file(disk, &bak_path(path))?;
     if let Some(value) = bak.as_deref().and_then(&parse) {
         if current.is_some() {
-            set_aside(disk, path)?;
+            quarantine(disk, path)?;
         }
         return Ok(Some(value));
     }
     match (current, bak) {
         (None, None) => Ok(None),
-        _ => Err(DiskError::Unreadable { path: path.to_path_buf() }),
+        _ => Err(DiskError::BothCopiesCorrupt { path: path.to_path_buf() }),
     }
 }
 
-fn set_aside(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
-    let damaged = with_suffix(path, ".damaged");
-    disk.rename(path, &damaged).map_err(|error| DiskError::io("rename", path, error))?;
-    tracing::warn!(file = %path.display(), kept_as = %damaged.display(), "this file is corrupt; using its backup");
+fn quarantine(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
+    let corrupt = with_suffix(path, ".damaged");
+    disk.rename(path, &corrupt).map_err(|error| DiskError::io("rename", path, error))?;
+    tracing::warn!(file = %path.display(), kept_as = %corrupt.display(), "this file is corrupt; using its backup");
     Ok(())
 }
 

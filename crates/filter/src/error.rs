@@ -63,7 +63,7 @@ pub enum SyntaxError {
     },
     /// `BETWEEN 5 AND 1`.
     #[error("the lower limit of BETWEEN is above the upper one, before byte {at}")]
-    LimitsReversed {
+    BoundsReversed {
         /// Where the comparison ends.
         at: usize,
     },

@@ -8,7 +8,7 @@ use crate::value::{Number, Value};
 use crate::{EvaluationError, SyntaxError, parser};
 
 /// An expression that names more properties needs an allocation for each message.
-const VALUES_USUAL: usize = 8;
+const INLINE_VALUES: usize = 8;
 
 /// A parsed SQL92 filter. Parse it once a subscription; matching allocates nothing as long as it names at most eight
 /// properties.
@@ -42,7 +42,7 @@ pub(crate) enum Node {
     IsTrue(NodeId),
     /// `=`, and `IS NULL` as a comparison with NULL.
     Equal(NodeId, NodeId),
-    Ordered(NodeId, Order, NodeId),
+    Ordered(NodeId, CompareOp, NodeId),
     Between {
         value: NodeId,
         low: NodeId,
@@ -61,34 +61,34 @@ pub(crate) enum Node {
     },
     Search {
         value: NodeId,
-        place: SearchPlace,
+        mode: SearchMode,
         text: Box<str>,
         is_negated: bool,
     },
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Order {
+pub(crate) enum CompareOp {
     Greater,
     GreaterOrEqual,
     Less,
     LessOrEqual,
 }
 
-impl Order {
-    fn holds(self, found: Ordering) -> bool {
+impl CompareOp {
+    fn accepts(self, ordering: Ordering) -> bool {
         match self {
-            Self::Greater => found.is_gt(),
-            Self::GreaterOrEqual => found.is_ge(),
-            Self::Less => found.is_lt(),
-            Self::LessOrEqual => found.is_le(),
+            Self::Greater => ordering.is_gt(),
+            Self::GreaterOrEqual => ordering.is_ge(),
+            Self::Less => ordering.is_lt(),
+            Self::LessOrEqual => ordering.is_le(),
         }
     }
 }
 
 /// Where a text is searched in another.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum SearchPlace {
+pub(crate) enum SearchMode {
     Anywhere,
     Start,
     End,
@@ -119,7 +119,7 @@ impl Expression {
         &self,
         properties: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<bool, EvaluationError> {
-        self.evaluate(properties).map(|answer| answer == Some(true))
+        self.evaluate(properties).map(|result| result == Some(true))
     }
 
     /// The same with the difference between FALSE and NULL, which is `None`.
@@ -130,7 +130,7 @@ impl Expression {
         &self,
         properties: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Option<bool>, EvaluationError> {
-        let mut values: SmallVec<Option<&str>, VALUES_USUAL> =
+        let mut values: SmallVec<Option<&str>, INLINE_VALUES> =
             std::iter::repeat_n(None, self.names.len()).collect();
         for (name, value) in properties {
             if let Ok(found) = self.names.binary_search_by(|(known, _)| search_order(known, name)) {
@@ -142,7 +142,7 @@ impl Expression {
 
     /// The properties that it names, each once. [`Expression::matches_values`] takes their values in this order.
     pub fn names(&self) -> Vec<&str> {
-        let mut names: Vec<_> = self.names.iter().map(|(name, place)| (*place, &**name)).collect();
+        let mut names: Vec<_> = self.names.iter().map(|(name, slot)| (*slot, &**name)).collect();
         names.sort_unstable();
         names.into_iter().map(|(_, name)| name).collect()
     }
@@ -163,8 +163,8 @@ impl Expression {
         let truth = match &self.nodes[id] {
             Node::Constant(truth) => *truth,
             Node::Not(inner) => self.condition(*inner, properties)?.map(|truth| !truth),
-            Node::And(parts) => self.first_decisive(parts, false, properties)?,
-            Node::Or(parts) => self.first_decisive(parts, true, properties)?,
+            Node::And(parts) => self.short_circuit(parts, false, properties)?,
+            Node::Or(parts) => self.short_circuit(parts, true, properties)?,
             // A property is a text, and no text is true.
             Node::IsTrue(inner) => self.value(*inner, properties)?.map(|_| false),
             Node::Equal(left, right) => {
@@ -181,9 +181,9 @@ impl Expression {
             }
             Node::Between { value, low, high } => {
                 let value = self.value(*value, properties)?;
-                match self.ordered(value, Order::GreaterOrEqual, *low, properties)? {
+                match self.ordered(value, CompareOp::GreaterOrEqual, *low, properties)? {
                     Some(false) => Some(false),
-                    above => match self.ordered(value, Order::LessOrEqual, *high, properties)? {
+                    above => match self.ordered(value, CompareOp::LessOrEqual, *high, properties)? {
                         Some(true) => above,
                         below => below,
                     },
@@ -191,9 +191,9 @@ impl Expression {
             }
             Node::NotBetween { value, low, high } => {
                 let value = self.value(*value, properties)?;
-                match self.ordered(value, Order::Less, *low, properties)? {
+                match self.ordered(value, CompareOp::Less, *low, properties)? {
                     Some(true) => Some(true),
-                    below => match self.ordered(value, Order::Greater, *high, properties)? {
+                    below => match self.ordered(value, CompareOp::Greater, *high, properties)? {
                         Some(false) => below,
                         above => above,
                     },
@@ -208,12 +208,12 @@ impl Expression {
             },
             // CONTAINS and NOT CONTAINS are both false for an empty text.
             Node::Search { text, .. } if text.is_empty() => Some(false),
-            Node::Search { value, place, text, is_negated } => match self.value(*value, properties)? {
+            Node::Search { value, mode, text, is_negated } => match self.value(*value, properties)? {
                 Some(Value::Text(value)) => {
-                    let is_found = match place {
-                        SearchPlace::Anywhere => value.contains(&**text),
-                        SearchPlace::Start => value.starts_with(&**text),
-                        SearchPlace::End => value.ends_with(&**text),
+                    let is_found = match mode {
+                        SearchMode::Anywhere => value.contains(&**text),
+                        SearchMode::Start => value.starts_with(&**text),
+                        SearchMode::End => value.ends_with(&**text),
                     };
                     Some(is_found != *is_negated)
                 }
@@ -227,33 +227,33 @@ impl Expression {
     }
 
     /// `AND` ends at the first FALSE, `OR` at the first TRUE. Without one, a NULL among the parts makes the whole NULL.
-    fn first_decisive(
+    fn short_circuit(
         &self,
         parts: &[NodeId],
         decisive: bool,
         properties: &Properties<'_>,
     ) -> Result<Option<bool>, EvaluationError> {
-        let mut answer = Some(!decisive);
+        let mut result = Some(!decisive);
         for part in parts {
             match self.condition(*part, properties)? {
                 Some(truth) if truth == decisive => return Ok(Some(decisive)),
                 Some(_) => {}
-                None => answer = None,
+                None => result = None,
             }
         }
-        Ok(answer)
+        Ok(result)
     }
 
     fn ordered(
         &self,
         left: Option<Value<'_>>,
-        order: Order,
+        order: CompareOp,
         right: NodeId,
         properties: &Properties<'_>,
     ) -> Result<Option<bool>, EvaluationError> {
         let Some(left) = left else { return Ok(None) };
         let Some(right) = self.value(right, properties)? else { return Ok(None) };
-        Ok(Some(order.holds(left.order(right)?)))
+        Ok(Some(order.accepts(left.order(right)?)))
     }
 
     /// The value of any part; NULL is `None`.
@@ -263,7 +263,7 @@ impl Expression {
         properties: &Properties<'a>,
     ) -> Result<Option<Value<'a>>, EvaluationError> {
         Ok(match &self.nodes[id] {
-            Node::Property(place) => properties[*place].map(Value::Text),
+            Node::Property(slot) => properties[*slot].map(Value::Text),
             Node::Text(text) => Some(Value::Text(text)),
             Node::Number(number) => Some(Value::Number(*number)),
             Node::Negated(inner) => match self.value(*inner, properties)? {

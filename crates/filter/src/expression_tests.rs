@@ -6,18 +6,18 @@ use super::*;
 use crate::{DEPTH_MAX, TEXT_BYTES_MAX};
 
 /// The answer for one message, as a word: TRUE, FALSE, NULL, error, syntax.
-fn decide(text: &str, properties: &[(&str, &str)]) -> &'static str {
+fn evaluate(text: &str, properties: &[(&str, &str)]) -> &'static str {
     let Ok(expression) = Expression::parse(text) else { return "syntax" };
     let last =
         |name: &str| properties.iter().rev().find(|(known, _)| *known == name).map(|(_, value)| *value);
     let values: Vec<_> = expression.names().into_iter().map(last).collect();
-    let answer = expression.evaluate(properties.iter().copied());
+    let result = expression.evaluate(properties.iter().copied());
     assert_eq!(
         expression.matches_values(&values).ok(),
-        answer.ok().map(|answer| answer == Some(true)),
+        result.ok().map(|result| result == Some(true)),
         "{text}"
     );
-    match answer {
+    match result {
         Ok(Some(true)) => "TRUE",
         Ok(Some(false)) => "FALSE",
         Ok(None) => "NULL",
@@ -26,8 +26,8 @@ fn decide(text: &str, properties: &[(&str, &str)]) -> &'static str {
 }
 
 fn check(properties: &[(&str, &str)], table: &[(&str, &str)]) {
-    for (text, answer) in table {
-        assert_eq!(decide(text, properties), *answer, "{text}");
+    for (text, result) in table {
+        assert_eq!(evaluate(text, properties), *result, "{text}");
     }
 }
 
@@ -76,7 +76,7 @@ fn a_missing_property_is_null_and_only_true_matches() {
 }
 
 #[test]
-fn a_property_is_read_as_the_kind_of_number_beside_it() {
+fn a_property_is_parsed_as_the_number_type_of_the_other_operand() {
     check(
         &[("half", "1.5"), ("big", "3000000000"), ("word", "one"), ("flag", "True")],
         &[
@@ -99,7 +99,7 @@ fn a_property_is_read_as_the_kind_of_number_beside_it() {
 }
 
 #[test]
-fn the_surprises_of_rocketmqs_grammar_are_kept() {
+fn the_quirks_of_rocketmqs_grammar_are_preserved() {
     check(
         &[("a", "1"), ("b", "2")],
         &[
@@ -149,17 +149,17 @@ fn what_rocketmq_refuses_is_refused() {
         "a + 1 = 2",
     ] {
         let expected = if matches!(text, "a" | "a LIKE 'x'" | "a + 1 = 2") { "FALSE" } else { "syntax" };
-        assert_eq!(decide(text, &[("a", "1")]), expected, "{text}");
+        assert_eq!(evaluate(text, &[("a", "1")]), expected, "{text}");
     }
 }
 
 #[test]
 fn of_a_repeated_property_the_last_value_counts() {
-    assert_eq!(decide("a = 2", &[("a", "1"), ("b", "x"), ("a", "2")]), "TRUE");
+    assert_eq!(evaluate("a = 2", &[("a", "1"), ("b", "x"), ("a", "2")]), "TRUE");
 }
 
 #[test]
-fn an_error_says_where() {
+fn an_error_has_its_position() {
     let error = Expression::parse("a = 1 AND b BETWEEN 3").unwrap_err();
     assert_eq!(error, SyntaxError::Expected { at: 21, expected: "AND" });
     assert_eq!(error.to_string(), "expected AND at byte 21");
@@ -190,12 +190,12 @@ fn a_hostile_text_costs_no_more_than_its_length() {
         ),
     ];
     // A small stack, because the broker's threads have no large one.
-    let judge = move || {
+    let evaluate_all = move || {
         for text in &texts {
-            let _ = decide(text, &[("a", "1")]);
+            let _ = evaluate(text, &[("a", "1")]);
         }
     };
-    std::thread::Builder::new().stack_size(1 << 20).spawn(judge).unwrap().join().unwrap();
+    std::thread::Builder::new().stack_size(1 << 20).spawn(evaluate_all).unwrap().join().unwrap();
     let too_long = " ".repeat(TEXT_BYTES_MAX + 1);
     assert_eq!(Expression::parse(&too_long).unwrap_err(), SyntaxError::TooLong { bytes: too_long.len() });
 }
@@ -206,16 +206,16 @@ proptest! {
         text in "(a|b|1|2.5|'x'|''|NULL|TRUE|=|<>|<|>=|\\(|\\)|,|-|\\+|AND|OR|NOT|IN|IS|BETWEEN|CONTAINS|/\\*|\n|é| ){0,24}",
         value in ".{0,8}",
     ) {
-        decide(&text, &[("a", &value)]);
+        evaluate(&text, &[("a", &value)]);
     }
 
     #[test]
     fn a_comparison_of_integers_is_that_of_mathematics(value: i32, limit: i32) {
         let value_text = value.to_string();
-        let answer = |text: String| decide(&text, &[("a", &value_text)]) == "TRUE";
-        prop_assert_eq!(answer(format!("a > {limit}")), value > limit);
-        prop_assert_eq!(answer(format!("{limit} >= a")), limit >= value);
-        prop_assert_eq!(answer(format!("a = {limit}")), value == limit);
-        prop_assert_eq!(answer(format!("a NOT BETWEEN {limit} AND {limit}")), value != limit);
+        let result = |text: String| evaluate(&text, &[("a", &value_text)]) == "TRUE";
+        prop_assert_eq!(result(format!("a > {limit}")), value > limit);
+        prop_assert_eq!(result(format!("{limit} >= a")), limit >= value);
+        prop_assert_eq!(result(format!("a = {limit}")), value == limit);
+        prop_assert_eq!(result(format!("a NOT BETWEEN {limit} AND {limit}")), value != limit);
     }
 }

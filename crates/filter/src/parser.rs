@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::expression::{Expression, Node, NodeId, Order, SearchPlace, search_order};
+use crate::expression::{CompareOp, Expression, Node, NodeId, SearchMode, search_order};
 use crate::token::{Lexer, Token};
 use crate::value::Number;
 use crate::{SyntaxError, java_number};
@@ -31,13 +31,13 @@ pub(crate) fn parse(text: &str) -> Result<Expression, SyntaxError> {
         nesting: 0,
         nodes: Vec::new(),
         heights: Vec::new(),
-        places: BTreeMap::new(),
+        slots: BTreeMap::new(),
     };
     let whole = parser.or()?;
     // What follows is ignored, as RocketMQ's parser does; only its first word was looked at.
     let root = parser.condition(whole)?;
     let mut names: Vec<(Box<str>, usize)> =
-        parser.places.into_iter().map(|(name, place)| (name.into(), place)).collect();
+        parser.slots.into_iter().map(|(name, slot)| (name.into(), slot)).collect();
     names.sort_unstable_by(|(left, _), (right, _)| search_order(left, right));
     Ok(Expression { nodes: parser.nodes, root, names })
 }
@@ -54,7 +54,7 @@ struct Parser<'a> {
     /// How many levels each node has below it, itself included; evaluation recurses as deep.
     heights: Vec<usize>,
     /// Each named property's place among the values of a message.
-    places: BTreeMap<&'a str, usize>,
+    slots: BTreeMap<&'a str, usize>,
 }
 
 impl<'a> Parser<'a> {
@@ -98,21 +98,21 @@ impl<'a> Parser<'a> {
                     self.advance()?;
                     let right = self.comparison()?;
                     self.check_equality(left, right)?;
-                    left = self.add_pair(Node::Equal(left, right), left, right)?;
+                    left = self.add_binary(Node::Equal(left, right), left, right)?;
                     is_negated
                 }
                 Token::Is => {
                     self.advance()?;
-                    let is_negated = self.take(Token::Not)?;
+                    let is_negated = self.eat(Token::Not)?;
                     self.expect(Token::Null, "NULL")?;
                     let null = self.add(Node::Constant(None), 0)?;
-                    left = self.add_pair(Node::Equal(left, null), left, null)?;
+                    left = self.add_binary(Node::Equal(left, null), left, null)?;
                     is_negated
                 }
                 _ => return Ok(left),
             };
             if is_negated {
-                left = self.add_above(Node::Not(left), left)?;
+                left = self.add_unary(Node::Not(left), left)?;
             }
         }
     }
@@ -121,10 +121,10 @@ impl<'a> Parser<'a> {
         let mut left = self.unary()?;
         loop {
             left = match self.token {
-                Token::Greater => self.ordered(left, Order::Greater)?,
-                Token::GreaterOrEqual => self.ordered(left, Order::GreaterOrEqual)?,
-                Token::Less => self.ordered(left, Order::Less)?,
-                Token::LessOrEqual => self.ordered(left, Order::LessOrEqual)?,
+                Token::Greater => self.ordered(left, CompareOp::Greater)?,
+                Token::GreaterOrEqual => self.ordered(left, CompareOp::GreaterOrEqual)?,
+                Token::Less => self.ordered(left, CompareOp::Less)?,
+                Token::LessOrEqual => self.ordered(left, CompareOp::LessOrEqual)?,
                 Token::Not => {
                     self.advance()?;
                     self.named_comparison(left, true)?
@@ -139,25 +139,25 @@ impl<'a> Parser<'a> {
 
     /// The comparisons that have a name, and with it a negated form.
     fn named_comparison(&mut self, left: NodeId, is_negated: bool) -> Result<NodeId, SyntaxError> {
-        let place = match self.token {
+        let mode = match self.token {
             Token::Between => return self.between(left, is_negated),
             Token::In => return self.in_list(left, is_negated),
-            Token::Contains => SearchPlace::Anywhere,
-            Token::StartsWith => SearchPlace::Start,
-            Token::EndsWith => SearchPlace::End,
+            Token::Contains => SearchMode::Anywhere,
+            Token::StartsWith => SearchMode::Start,
+            Token::EndsWith => SearchMode::End,
             _ => return Err(self.expected("BETWEEN, IN, CONTAINS, STARTSWITH or ENDSWITH")),
         };
         self.advance()?;
         let text = self.text()?;
-        self.add_above(Node::Search { value: left, place, text, is_negated }, left)
+        self.add_unary(Node::Search { value: left, mode, text, is_negated }, left)
     }
 
-    fn ordered(&mut self, left: NodeId, order: Order) -> Result<NodeId, SyntaxError> {
+    fn ordered(&mut self, left: NodeId, order: CompareOp) -> Result<NodeId, SyntaxError> {
         self.advance()?;
         let right = self.unary()?;
         self.check_ordered(left)?;
         self.check_ordered(right)?;
-        self.add_pair(Node::Ordered(left, order, right), left, right)
+        self.add_binary(Node::Ordered(left, order, right), left, right)
     }
 
     fn between(&mut self, value: NodeId, is_negated: bool) -> Result<NodeId, SyntaxError> {
@@ -172,7 +172,7 @@ impl<'a> Parser<'a> {
             && !is_negated
             && low.compare(*high).is_gt()
         {
-            return Err(SyntaxError::LimitsReversed { at: self.at });
+            return Err(SyntaxError::BoundsReversed { at: self.at });
         }
         let height = self.heights[value].max(self.heights[low]).max(self.heights[high]);
         let node = if is_negated {
@@ -185,17 +185,17 @@ impl<'a> Parser<'a> {
 
     fn in_list(&mut self, property: NodeId, is_negated: bool) -> Result<NodeId, SyntaxError> {
         self.advance()?;
-        self.expect(Token::Open, "(")?;
+        self.expect(Token::LeftParen, "(")?;
         let mut texts = vec![self.text()?];
-        while self.take(Token::Comma)? {
+        while self.eat(Token::Comma)? {
             texts.push(self.text()?);
         }
-        self.expect(Token::Close, ")")?;
+        self.expect(Token::RightParen, ")")?;
         if !matches!(self.nodes[property], Node::Property(_)) {
             return Err(SyntaxError::NotAProperty { at: self.at });
         }
         texts.sort_unstable_by(|left, right| search_order(left, right));
-        self.add_above(Node::In { property, texts, is_negated }, property)
+        self.add_unary(Node::In { property, texts, is_negated }, property)
     }
 
     fn unary(&mut self) -> Result<NodeId, SyntaxError> {
@@ -211,18 +211,18 @@ impl<'a> Parser<'a> {
             Token::Minus => {
                 self.advance()?;
                 let inner = self.unary()?;
-                self.add_above(Node::Negated(inner), inner)?
+                self.add_unary(Node::Negated(inner), inner)?
             }
             Token::Not => {
                 self.advance()?;
                 let inner = self.unary()?;
                 let inner = self.condition(inner)?;
-                self.add_above(Node::Not(inner), inner)?
+                self.add_unary(Node::Not(inner), inner)?
             }
-            Token::Open => {
+            Token::LeftParen => {
                 self.advance()?;
                 let inner = self.or()?;
-                self.expect(Token::Close, ")")?;
+                self.expect(Token::RightParen, ")")?;
                 inner
             }
             _ => self.operand()?,
@@ -235,9 +235,9 @@ impl<'a> Parser<'a> {
     fn operand(&mut self) -> Result<NodeId, SyntaxError> {
         let out_of_range = || SyntaxError::NumberOutOfRange { at: self.at };
         let node = match self.token {
-            Token::Name(name) => {
-                let next = self.places.len();
-                Node::Property(*self.places.entry(name).or_insert(next))
+            Token::Identifier(name) => {
+                let next = self.slots.len();
+                Node::Property(*self.slots.entry(name).or_insert(next))
             }
             Token::Text(_) => {
                 let text = self.text()?;
@@ -273,7 +273,7 @@ impl<'a> Parser<'a> {
     /// The node as a condition. A property becomes one, other values do not.
     fn condition(&mut self, id: NodeId) -> Result<NodeId, SyntaxError> {
         match self.nodes[id] {
-            Node::Property(_) => self.add_above(Node::IsTrue(id), id),
+            Node::Property(_) => self.add_unary(Node::IsTrue(id), id),
             Node::Text(_) | Node::Number(_) | Node::Negated(_) => {
                 Err(SyntaxError::NotACondition { at: self.at })
             }
@@ -301,21 +301,21 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn add_above(&mut self, node: Node, child: NodeId) -> Result<NodeId, SyntaxError> {
+    fn add_unary(&mut self, node: Node, child: NodeId) -> Result<NodeId, SyntaxError> {
         self.add(node, self.heights[child])
     }
 
-    fn add_pair(&mut self, node: Node, left: NodeId, right: NodeId) -> Result<NodeId, SyntaxError> {
+    fn add_binary(&mut self, node: Node, left: NodeId, right: NodeId) -> Result<NodeId, SyntaxError> {
         self.add(node, self.heights[left].max(self.heights[right]))
     }
 
     /// Keeps a node whose tallest child has this height.
-    fn add(&mut self, node: Node, below: usize) -> Result<NodeId, SyntaxError> {
-        if below >= HEIGHT_MAX {
+    fn add(&mut self, node: Node, child_height: usize) -> Result<NodeId, SyntaxError> {
+        if child_height >= HEIGHT_MAX {
             return Err(SyntaxError::TooDeep { at: self.at });
         }
         self.nodes.push(node);
-        self.heights.push(below + 1);
+        self.heights.push(child_height + 1);
         Ok(self.nodes.len() - 1)
     }
 
@@ -325,7 +325,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Takes the token if it is the next one.
-    fn take(&mut self, token: Token<'static>) -> Result<bool, SyntaxError> {
+    fn eat(&mut self, token: Token<'static>) -> Result<bool, SyntaxError> {
         let is_next = self.token == token;
         if is_next {
             self.advance()?;
@@ -334,7 +334,7 @@ impl<'a> Parser<'a> {
     }
 
     fn expect(&mut self, token: Token<'static>, expected: &'static str) -> Result<(), SyntaxError> {
-        if self.take(token)? { Ok(()) } else { Err(self.expected(expected)) }
+        if self.eat(token)? { Ok(()) } else { Err(self.expected(expected)) }
     }
 
     fn expected(&self, expected: &'static str) -> SyntaxError {

@@ -18,7 +18,7 @@ pub(crate) enum Token<'a> {
     Contains,
     StartsWith,
     EndsWith,
-    Name(&'a str),
+    Identifier(&'a str),
     /// What stands between the outer quotes; a quote inside is still doubled.
     Text(&'a str),
     Integer(&'a str),
@@ -29,8 +29,8 @@ pub(crate) enum Token<'a> {
     GreaterOrEqual,
     Less,
     LessOrEqual,
-    Open,
-    Close,
+    LeftParen,
+    RightParen,
     Comma,
     Plus,
     Minus,
@@ -78,8 +78,8 @@ impl<'a> Lexer<'a> {
             [b'<', ..] => (1, Token::Less),
             [b'>', b'=', ..] => (2, Token::GreaterOrEqual),
             [b'>', ..] => (1, Token::Greater),
-            [b'(', ..] => (1, Token::Open),
-            [b')', ..] => (1, Token::Close),
+            [b'(', ..] => (1, Token::LeftParen),
+            [b')', ..] => (1, Token::RightParen),
             [b',', ..] => (1, Token::Comma),
             [b'+', ..] => (1, Token::Plus),
             [b'-', ..] => (1, Token::Minus),
@@ -164,7 +164,7 @@ impl<'a> Lexer<'a> {
         let end = rest.bytes().position(|byte| !is_name_byte(byte) && !byte.is_ascii_digit());
         let word = &rest[..end.unwrap_or(rest.len())];
         let keyword = KEYWORDS.iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(word));
-        (word.len(), keyword.map_or(Token::Name(word), |(_, token)| *token))
+        (word.len(), keyword.map_or(Token::Identifier(word), |(_, token)| *token))
     }
 }
 
@@ -190,24 +190,33 @@ mod tests {
 
     #[test]
     fn numbers_are_as_long_as_they_can_be() {
-        use Token::{Decimal, End, Integer, Name};
+        use Token::{Decimal, End, Identifier, Integer};
         assert_eq!(tokens("12L 5. .5e-3"), [Integer("12"), Decimal("5."), Decimal(".5e-3"), End]);
         assert_eq!(
             tokens("007 1e 0l"),
-            [Integer("0"), Integer("0"), Integer("7"), Integer("1"), Name("e"), Integer("0"), Name("l"), End]
+            [
+                Integer("0"),
+                Integer("0"),
+                Integer("7"),
+                Integer("1"),
+                Identifier("e"),
+                Integer("0"),
+                Identifier("l"),
+                End
+            ]
         );
         assert_eq!(
             tokens("1.5.2e+x"),
-            [Decimal("1.5"), Decimal(".2"), Name("e"), Token::Plus, Name("x"), End]
+            [Decimal("1.5"), Decimal(".2"), Identifier("e"), Token::Plus, Identifier("x"), End]
         );
     }
 
     #[test]
     fn a_comment_needs_its_end() {
-        use Token::{End, Minus, Name};
-        assert_eq!(tokens("a -- b\r\n/* * ** c */ d"), [Name("a"), Name("d"), End]);
-        assert_eq!(tokens("a -- b"), [Name("a"), Minus, Minus, Name("b"), End]);
-        assert_eq!(tokens("a /* b"), [Name("a")]);
+        use Token::{End, Identifier, Minus};
+        assert_eq!(tokens("a -- b\r\n/* * ** c */ d"), [Identifier("a"), Identifier("d"), End]);
+        assert_eq!(tokens("a -- b"), [Identifier("a"), Minus, Minus, Identifier("b"), End]);
+        assert_eq!(tokens("a /* b"), [Identifier("a")]);
     }
 
     #[test]

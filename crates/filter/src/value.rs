@@ -49,7 +49,7 @@ impl Number {
     }
 
     /// Reads a text as a number of this one's kind.
-    fn parse_alike(self, text: &str) -> Result<Self, EvaluationError> {
+    fn parse_same_kind(self, text: &str) -> Result<Self, EvaluationError> {
         match self {
             Self::Int(_) => parse_i32(text).map(Self::Int),
             Self::Long(_) => parse_i64(text).map(Self::Long),
@@ -73,8 +73,8 @@ impl<'a> Value<'a> {
         Ok(match (self, other) {
             (Self::Text(left), Self::Text(right)) => left.cmp(right),
             (Self::Number(left), Self::Number(right)) => left.compare(right),
-            (Self::Text(left), Self::Number(right)) => right.parse_alike(left)?.compare(right),
-            (Self::Number(left), Self::Text(right)) => left.compare(left.parse_alike(right)?),
+            (Self::Text(left), Self::Number(right)) => right.parse_same_kind(left)?.compare(right),
+            (Self::Number(left), Self::Text(right)) => left.compare(left.parse_same_kind(right)?),
             (Self::Bool(left), Self::Bool(right)) => left.cmp(&right),
             (Self::Text(left), Self::Bool(right)) => left.eq_ignore_ascii_case("true").cmp(&right),
             (Self::Bool(_), Self::Text(_)) => return Err(EvaluationError::ConditionAgainstText),

@@ -18,48 +18,48 @@ const STEPS: usize = 16_384;
 
 /// What memory is needed for. It decides how much the connection may hold afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Need {
+pub enum MemoryClass {
     /// A small request, or a response that exists already: up to eight times what is free.
     Urgent,
     /// A large request, or messages for a consumer: up to what is free.
     Bulk,
     /// What has no deadline, such as a stream: up to what is free beyond a quarter of the budget.
-    Lasting,
+    LongLived,
     /// A stream that needs no user: up to what is free beyond three quarters of the budget.
     Anonymous,
 }
 
 /// The part of the budget that one connection uses.
 #[derive(Debug)]
-pub(crate) struct Account {
+pub(crate) struct MemoryAccount {
     used: AtomicUsize,
     step: usize,
     max: usize,
     /// The whole steps of all connections. Two threads may report their changes in the wrong order, so it may be negative for a moment.
-    steps_of_all: Arc<AtomicIsize>,
+    total_steps: Arc<AtomicIsize>,
 }
 
-impl Default for Account {
+impl Default for MemoryAccount {
     /// An account without a limit.
     fn default() -> Self {
         Self::new(usize::MAX)
     }
 }
 
-impl Account {
+impl MemoryAccount {
     /// The first account of a new budget.
     pub(crate) fn new(max: usize) -> Self {
-        Self { used: AtomicUsize::new(0), step: (max / STEPS).max(1), max, steps_of_all: Arc::default() }
+        Self { used: AtomicUsize::new(0), step: (max / STEPS).max(1), max, total_steps: Arc::default() }
     }
 
     /// The account of one more connection.
-    pub(crate) fn beside(&self) -> Arc<Self> {
-        Arc::new(Self { used: AtomicUsize::new(0), steps_of_all: Arc::clone(&self.steps_of_all), ..*self })
+    pub(crate) fn new_sibling(&self) -> Arc<Self> {
+        Arc::new(Self { used: AtomicUsize::new(0), total_steps: Arc::clone(&self.total_steps), ..*self })
     }
 
     /// The bytes that all connections have reported.
-    pub(crate) fn used_by_all(&self) -> usize {
-        usize::try_from(self.steps_of_all.load(Ordering::Relaxed)).unwrap_or(0) * self.step
+    pub(crate) fn total_used(&self) -> usize {
+        usize::try_from(self.total_steps.load(Ordering::Relaxed)).unwrap_or(0) * self.step
     }
 
     /// Whether the connection has to give up the calls that wait for their client: it holds more than is free, or little is free.
@@ -69,27 +69,27 @@ impl Account {
     }
 
     fn free(&self) -> usize {
-        self.max.saturating_sub(self.used_by_all())
+        self.max.saturating_sub(self.total_used())
     }
 
-    fn allows(&self, used: usize, need: Need) -> bool {
+    fn allows(&self, used: usize, class: MemoryClass) -> bool {
         used < self.step
-            || match need {
-                Need::Urgent => used / 8 < self.free(),
-                Need::Bulk => used <= self.free(),
-                Need::Lasting => used + self.max / 4 <= self.free(),
-                Need::Anonymous => used + self.max / 4 * 3 <= self.free(),
+            || match class {
+                MemoryClass::Urgent => used / 8 < self.free(),
+                MemoryClass::Bulk => used <= self.free(),
+                MemoryClass::LongLived => used + self.max / 4 <= self.free(),
+                MemoryClass::Anonymous => used + self.max / 4 * 3 <= self.free(),
             }
     }
 
     /// Returns what the connection holds afterwards.
-    fn take(&self, bytes: usize) -> usize {
+    fn charge(&self, bytes: usize) -> usize {
         let before = self.used.fetch_add(bytes, Ordering::Relaxed);
         self.report(before, before + bytes);
         before + bytes
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         let before = self.used.fetch_sub(bytes, Ordering::Relaxed);
         self.report(before, before - bytes);
     }
@@ -98,7 +98,7 @@ impl Account {
         if before.max(after) >= self.step {
             let steps = (after / self.step) as isize - (before / self.step) as isize;
             if steps != 0 {
-                self.steps_of_all.fetch_add(steps, Ordering::Relaxed);
+                self.total_steps.fetch_add(steps, Ordering::Relaxed);
             }
         }
     }
@@ -106,18 +106,18 @@ impl Account {
 
 /// Bytes that are charged to a connection, until this is dropped.
 #[derive(Debug, Default)]
-pub struct Share {
-    account: Arc<Account>,
+pub struct MemoryReservation {
+    account: Arc<MemoryAccount>,
     bytes: usize,
 }
 
-impl Share {
-    pub(crate) fn new(account: &Arc<Account>) -> Self {
+impl MemoryReservation {
+    pub(crate) fn new(account: &Arc<MemoryAccount>) -> Self {
         Self { account: Arc::clone(account), bytes: 0 }
     }
 
     /// An empty share of the same connection.
-    pub fn beside(&self) -> Self {
+    pub fn new_empty(&self) -> Self {
         Self::new(&self.account)
     }
 
@@ -127,9 +127,9 @@ impl Share {
     }
 
     /// Charges more bytes, if the connection may hold them.
-    pub fn grow(&mut self, bytes: usize, need: Need) -> Result<(), GrpcError> {
-        if !self.account.allows(self.account.take(bytes), need) {
-            self.account.give_back(bytes);
+    pub fn try_grow(&mut self, bytes: usize, class: MemoryClass) -> Result<(), GrpcError> {
+        if !self.account.allows(self.account.charge(bytes), class) {
+            self.account.release(bytes);
             return Err(GrpcError::OverBudget);
         }
         self.bytes += bytes;
@@ -137,36 +137,36 @@ impl Share {
     }
 
     /// Charges exactly so many bytes, whatever is free: for memory that is in use already.
-    pub fn set(&mut self, bytes: usize) {
+    pub fn resize(&mut self, bytes: usize) {
         if bytes > self.bytes {
-            self.account.take(bytes - self.bytes);
+            self.account.charge(bytes - self.bytes);
         } else if bytes < self.bytes {
-            self.account.give_back(self.bytes - bytes);
+            self.account.release(self.bytes - bytes);
         }
         self.bytes = bytes;
     }
 
     /// The same bytes, charged until the last slice of them is dropped.
-    pub fn charge_for(mut self, bytes: Bytes) -> Bytes {
-        self.set(bytes.len());
-        Bytes::from_owner(Charged { bytes, _share: self })
+    pub fn attach_to(mut self, bytes: Bytes) -> Bytes {
+        self.resize(bytes.len());
+        Bytes::from_owner(ReservedBytes { bytes, _reservation: self })
     }
 }
 
-struct Charged {
+struct ReservedBytes {
     bytes: Bytes,
-    _share: Share,
+    _reservation: MemoryReservation,
 }
 
-impl AsRef<[u8]> for Charged {
+impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Share {
+impl Drop for MemoryReservation {
     fn drop(&mut self) {
-        self.set(0);
+        self.resize(0);
     }
 }
 
@@ -178,41 +178,46 @@ mod tests {
     const MAX: usize = STEP * STEPS;
 
     /// A new connection that takes all that it gets.
-    fn greedy(budget: &Account, need: Need) -> Share {
-        let mut share = Share::new(&budget.beside());
-        while share.grow(STEP, need).is_ok() {}
-        share
+    fn greedy(budget: &MemoryAccount, class: MemoryClass) -> MemoryReservation {
+        let mut reservation = MemoryReservation::new(&budget.new_sibling());
+        while reservation.try_grow(STEP, class).is_ok() {}
+        reservation
     }
 
     #[test]
     fn one_connection_never_gets_the_whole_budget() {
-        let budget = Account::new(MAX);
-        for (need, percent) in
-            [(Need::Urgent, 88), (Need::Bulk, 50), (Need::Lasting, 37), (Need::Anonymous, 12)]
-        {
-            assert_eq!(greedy(&budget, need).bytes() * 100 / MAX, percent, "{need:?}");
-            assert_eq!(budget.used_by_all(), 0);
+        let budget = MemoryAccount::new(MAX);
+        for (class, percent) in [
+            (MemoryClass::Urgent, 88),
+            (MemoryClass::Bulk, 50),
+            (MemoryClass::LongLived, 37),
+            (MemoryClass::Anonymous, 12),
+        ] {
+            assert_eq!(greedy(&budget, class).bytes() * 100 / MAX, percent, "{class:?}");
+            assert_eq!(budget.total_used(), 0);
         }
     }
 
     #[test]
     fn what_has_no_deadline_leaves_a_quarter_free() {
-        let budget = Account::new(MAX);
-        let held: Vec<Share> = (0..100).map(|_| greedy(&budget, Need::Lasting)).collect();
-        assert!(budget.used_by_all() <= MAX / 4 * 3 && held[99].bytes() == 0);
-        assert!(greedy(&budget, Need::Bulk).bytes() >= MAX / 8);
+        let budget = MemoryAccount::new(MAX);
+        let held: Vec<MemoryReservation> =
+            (0..100).map(|_| greedy(&budget, MemoryClass::LongLived)).collect();
+        assert!(budget.total_used() <= MAX / 4 * 3 && held[99].bytes() == 0);
+        assert!(greedy(&budget, MemoryClass::Bulk).bytes() >= MAX / 8);
     }
 
     #[test]
     fn a_full_budget_serves_connections_that_hold_little_and_has_the_others_shed() {
-        let budget = Account::new(MAX);
-        let first = greedy(&budget, Need::Bulk);
+        let budget = MemoryAccount::new(MAX);
+        let first = greedy(&budget, MemoryClass::Bulk);
         assert!(!first.account.must_shed());
-        let _others: Vec<Share> = (0..100).map(|_| greedy(&budget, Need::Urgent)).collect();
-        assert!(budget.used_by_all() <= MAX && first.account.must_shed());
-        let mut small = Share::new(&budget.beside());
-        assert!(small.grow(STEP - 1, Need::Lasting).is_ok() && !small.account.must_shed());
-        assert!(matches!(small.grow(8 * STEP, Need::Urgent), Err(GrpcError::OverBudget)));
+        let _others: Vec<MemoryReservation> =
+            (0..100).map(|_| greedy(&budget, MemoryClass::Urgent)).collect();
+        assert!(budget.total_used() <= MAX && first.account.must_shed());
+        let mut small = MemoryReservation::new(&budget.new_sibling());
+        assert!(small.try_grow(STEP - 1, MemoryClass::LongLived).is_ok() && !small.account.must_shed());
+        assert!(matches!(small.try_grow(8 * STEP, MemoryClass::Urgent), Err(GrpcError::OverBudget)));
         assert_eq!(small.bytes(), STEP - 1);
     }
 }

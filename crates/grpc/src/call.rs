@@ -4,20 +4,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::budget::{Account, Share};
+use crate::budget::{MemoryAccount, MemoryReservation};
 use crate::compression::Encoding;
 
 /// Whether the other end of the connection has read a whole response.
 #[derive(Debug, Clone, Default)]
-pub struct Arrival(Arc<AtomicBool>);
+pub struct ReadReceipt(Arc<AtomicBool>);
 
-impl Arrival {
+impl ReadReceipt {
     /// True from about one round trip after the response's end. It stays false if the connection breaks before that.
-    pub fn has_happened(&self) -> bool {
+    pub fn is_read(&self) -> bool {
         self.0.load(Relaxed)
     }
 
-    pub(crate) fn set(&self) {
+    pub(crate) fn mark_read(&self) {
         self.0.store(true, Relaxed);
     }
 
@@ -28,7 +28,7 @@ impl Arrival {
 }
 
 /// The headers that a call keeps. Source of all but the last: RocketMQ 5.5.0 `GrpcConstants`.
-const KEPT: [&str; 7] = [
+const RETAINED_HEADERS: [&str; 7] = [
     "x-mq-client-id",
     "x-mq-language",
     "x-mq-client-version",
@@ -38,37 +38,37 @@ const KEPT: [&str; 7] = [
     "x-client-connection",
 ];
 
-/// One of [`KEPT`], with a value that is text.
+/// One of [`RETAINED_HEADERS`], with a value that is text.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Kept(u8);
+pub(crate) struct RetainedHeader(u8);
 
-impl Kept {
+impl RetainedHeader {
     /// The name of the method, which is kept like a header.
-    pub(crate) const METHOD: Self = Self(KEPT.len() as u8);
+    pub(crate) const METHOD: Self = Self(RETAINED_HEADERS.len() as u8);
 
-    pub(crate) fn of(name: &[u8], value: &[u8]) -> Option<Self> {
-        let nth = KEPT.iter().position(|kept| kept.as_bytes() == name)?;
-        (!has_any(value, |byte| !matches!(byte, b' '..=b'~' | b'\t'))).then_some(Self(nth as u8))
+    pub(crate) fn from_field(name: &[u8], value: &[u8]) -> Option<Self> {
+        let index = RETAINED_HEADERS.iter().position(|retained| retained.as_bytes() == name)?;
+        (!has_any(value, |byte| !matches!(byte, b' '..=b'~' | b'\t'))).then_some(Self(index as u8))
     }
 }
 
 /// The headers of a call that the server uses.
 #[derive(Debug, Clone, Default)]
-pub struct Call {
+pub struct CallContext {
     /// Their values, one after the other.
     values: Vec<u8>,
-    /// Where each of [`KEPT`] is in them, and the method.
-    places: [(u16, u16); KEPT.len() + 1],
+    /// Where each of [`RETAINED_HEADERS`] is in them, and the method.
+    ranges: [(u16, u16); RETAINED_HEADERS.len() + 1],
     pub(crate) encoding: Encoding,
     /// The account of its connection.
-    pub(crate) account: Option<Arc<Account>>,
-    pub(crate) arrival: Option<Arrival>,
+    pub(crate) account: Option<Arc<MemoryAccount>>,
+    pub(crate) read_receipt: Option<ReadReceipt>,
     pub(crate) is_from_nginx: bool,
 }
 
-impl Call {
+impl CallContext {
     /// Keeps a header.
-    pub(crate) fn add(&mut self, Kept(nth): Kept, value: &[u8]) {
+    pub(crate) fn add(&mut self, RetainedHeader(index): RetainedHeader, value: &[u8]) {
         let start = self.values.len();
         // Values are shorter than 64 KiB, because all headers together are.
         let (Ok(from), Ok(to)) = (u16::try_from(start), u16::try_from(start + value.len())) else { return };
@@ -76,12 +76,12 @@ impl Call {
             self.values = Vec::with_capacity(128);
         }
         self.values.extend_from_slice(value);
-        self.places[usize::from(nth)] = (from, to);
+        self.ranges[usize::from(index)] = (from, to);
     }
 
     /// The value of a header; `None` if it is missing, empty, or not text.
-    fn header(&self, nth: usize) -> Option<&str> {
-        let (from, to) = self.places[nth];
+    fn header(&self, index: usize) -> Option<&str> {
+        let (from, to) = self.ranges[index];
         let value = self.values.get(usize::from(from)..usize::from(to)).filter(|value| !value.is_empty())?;
         std::str::from_utf8(value).ok()
     }
@@ -92,14 +92,14 @@ impl Call {
     }
 
     /// An empty share of the connection's budget, for what the service keeps because of this call.
-    pub fn share(&self) -> Share {
-        self.account.as_ref().map(Share::new).unwrap_or_default()
+    pub fn new_reservation(&self) -> MemoryReservation {
+        self.account.as_ref().map(MemoryReservation::new).unwrap_or_default()
     }
 
     /// For ReceiveMessage: whether its response has arrived. The connection finds that out only if this is kept beyond the response's
     /// end. `None` [behind nginx](Self::is_from_nginx).
-    pub fn arrival(&self) -> Option<Arrival> {
-        self.arrival.clone()
+    pub fn read_receipt(&self) -> Option<ReadReceipt> {
+        self.read_receipt.clone()
     }
 
     /// Whether nginx has passed the call on. It answers a PING in place of the client during a call, and closes the connection for one
@@ -110,7 +110,7 @@ impl Call {
 
     /// The name of the method, if it is one of `MessagingService`.
     pub fn method(&self) -> Option<&str> {
-        self.header(KEPT.len())
+        self.header(RETAINED_HEADERS.len())
     }
 
     /// The client's id. Go's client leaves it out of some heartbeats.
@@ -139,7 +139,7 @@ impl Call {
     }
 
     /// Whether another call has the same client id, user, signature and signed time.
-    pub fn has_credentials_of(&self, other: &Self) -> bool {
+    pub fn has_same_credentials(&self, other: &Self) -> bool {
         self.authorization() == other.authorization()
             && self.date_time() == other.date_time()
             && self.client_id() == other.client_id()
@@ -157,8 +157,8 @@ impl Call {
 }
 
 /// Whether one of the bytes is such a one. A search that does not stop at the first looks at many bytes with one instruction.
-pub(crate) fn has_any(bytes: &[u8], is_such: impl Fn(u8) -> bool) -> bool {
-    bytes.iter().fold(false, |found, byte| found | is_such(*byte))
+pub(crate) fn has_any(bytes: &[u8], predicate: impl Fn(u8) -> bool) -> bool {
+    bytes.iter().fold(false, |found, byte| found | predicate(*byte))
 }
 
 /// Reads `grpc-timeout`: at most eight digits and a unit. Source: gRPC, "gRPC over HTTP2".
@@ -189,8 +189,8 @@ mod tests {
         assert_eq!((read("23S"), read("2999m")), (Some(23_000_000_000), Some(2_999_000_000)));
         assert_eq!((read("1H"), read("5u")), (Some(3_600_000_000_000), Some(5_000)));
         assert_eq!((read("99999999H").is_some(), read("123456789S")), (true, None));
-        for wrong in ["", "S", "1", "-1S", "1x", "1 S", "é", "1é"] {
-            assert_eq!(read(wrong), None, "{wrong}");
+        for invalid in ["", "S", "1", "-1S", "1x", "1 S", "é", "1é"] {
+            assert_eq!(read(invalid), None, "{invalid}");
         }
     }
 }

@@ -14,13 +14,13 @@ use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use net::Network;
 use prost::Message;
-use runtime::of_process;
+use runtime::in_current_process;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::budget::Share;
+use crate::budget::MemoryReservation;
 use crate::compression::Encoding;
 use crate::error::GrpcError;
-use crate::framing::{Messages, decode, encode};
+use crate::framing::{MessageDecoder, decode, encode};
 
 const MESSAGE_BYTES_MAX: usize = 128 << 20;
 
@@ -35,28 +35,28 @@ pub struct Client {
 }
 
 /// The pieces of an answer.
-pub struct Answers<A> {
+pub struct ResponseStream<A> {
     body: Incoming,
-    messages: Messages,
+    messages: MessageDecoder,
     trailers: HeaderMap,
-    answer: PhantomData<A>,
+    message_type: PhantomData<A>,
 }
 
-impl<A: Message + Default> Answers<A> {
+impl<A: Message + Default> ResponseStream<A> {
     /// The next piece; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<A>, GrpcError> {
         loop {
-            if let Some(piece) = self.messages.next()? {
-                self.messages.forget_taken();
-                return decode(piece).map(Some);
+            if let Some(message) = self.messages.next()? {
+                self.messages.release_taken();
+                return decode(message).map(Some);
             }
             let Some(frame) = self.body.frame().await else { break };
-            match frame.map_err(broken)?.into_data() {
-                Ok(piece) => self.messages.push(piece)?,
+            match frame.map_err(connection_error)?.into_data() {
+                Ok(message) => self.messages.push(message)?,
                 Err(frame) => self.trailers = frame.into_trailers().unwrap_or_default(),
             }
         }
-        self.messages.end()?;
+        self.messages.check_end()?;
         self.check_status()?;
         Ok(None)
     }
@@ -73,10 +73,10 @@ impl<A: Message + Default> Answers<A> {
     }
 
     /// All pieces that are left.
-    pub async fn all(mut self) -> Result<Vec<A>, GrpcError> {
+    pub async fn collect_all(mut self) -> Result<Vec<A>, GrpcError> {
         let mut all = Vec::new();
-        while let Some(piece) = self.next().await? {
-            all.push(piece);
+        while let Some(message) = self.next().await? {
+            all.push(message);
         }
         Ok(all)
     }
@@ -85,23 +85,23 @@ impl<A: Message + Default> Answers<A> {
 impl Client {
     /// Connects to `host:port`. Every call has this client id. Must be called on a tokio runtime.
     pub async fn connect(network: &Network, address: &str, client_id: &str) -> Result<Self, GrpcError> {
-        let broken = |error: std::io::Error| GrpcError::Broken(error.to_string().into());
-        let (reader, writer) = network.connect(address).await.map_err(broken)?.into_split();
-        Self::over(tokio::io::join(reader, writer), address, client_id).await
+        let io_error = |error: std::io::Error| GrpcError::Broken(error.to_string().into());
+        let (reader, writer) = network.connect(address).await.map_err(io_error)?.into_split();
+        Self::with_connection(tokio::io::join(reader, writer), address, client_id).await
     }
 
     /// The same over a connection that is open, such as one that a test breaks.
-    pub async fn over(
+    pub async fn with_connection(
         connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         address: &str,
         client_id: &str,
     ) -> Result<Self, GrpcError> {
-        let shaken = http2::Builder::new(TokioExecutor::new())
+        let handshake = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(16 << 20)
             .handshake(TokioIo::new(connection));
-        let (sender, connection) = shaken.await.map_err(broken)?;
-        tokio::spawn(of_process(async move {
+        let (sender, connection) = handshake.await.map_err(connection_error)?;
+        tokio::spawn(in_current_process(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "the connection broke");
             }
@@ -125,26 +125,26 @@ impl Client {
         method: &str,
         request: &impl Message,
     ) -> Result<A, GrpcError> {
-        let mut answers = self.ask(method, request).await?;
-        answers.next().await?.ok_or(GrpcError::Torn { bytes: 0 })
+        let mut responses = self.server_streaming(method, request).await?;
+        responses.next().await?.ok_or(GrpcError::Truncated { bytes: 0 })
     }
 
     /// Makes a call whose answer has several pieces.
-    pub async fn ask<A: Message + Default>(
+    pub async fn server_streaming<A: Message + Default>(
         &self,
         method: &str,
         request: &impl Message,
-    ) -> Result<Answers<A>, GrpcError> {
+    ) -> Result<ResponseStream<A>, GrpcError> {
         let request = encode(request);
         self.open(method, stream::iter([request])).await
     }
 
     /// Makes a call in which the client says several things as well.
-    pub async fn converse<Q: Message, A: Message + Default>(
+    pub async fn bidi_streaming<Q: Message, A: Message + Default>(
         &self,
         method: &str,
         requests: impl Stream<Item = Q> + Send + 'static,
-    ) -> Result<Answers<A>, GrpcError> {
+    ) -> Result<ResponseStream<A>, GrpcError> {
         self.open(method, requests.map(|request| encode(&request))).await
     }
 
@@ -152,7 +152,7 @@ impl Client {
         &self,
         method: &str,
         requests: impl Stream<Item = Bytes> + Send + 'static,
-    ) -> Result<Answers<A>, GrpcError> {
+    ) -> Result<ResponseStream<A>, GrpcError> {
         let body: Body = StreamBody::new(requests.map(|request| Ok(Frame::data(request))).boxed());
         let service = if method.starts_with('/') { "" } else { "/apache.rocketmq.v2.MessagingService/" };
         let path = format!("http://{}{service}{method}", self.authority);
@@ -163,15 +163,16 @@ impl Client {
             .map_err(|error| GrpcError::Malformed(error.to_string().into()))?;
         request.headers_mut().extend(self.headers.clone());
         let mut sender = self.sender.clone();
-        sender.ready().await.map_err(broken)?;
-        let response: Response<Incoming> = sender.send_request(request).await.map_err(broken)?;
-        let messages = Messages::new(MESSAGE_BYTES_MAX, Encoding::Identity, Share::default());
+        sender.ready().await.map_err(connection_error)?;
+        let response: Response<Incoming> = sender.send_request(request).await.map_err(connection_error)?;
+        let messages =
+            MessageDecoder::new(MESSAGE_BYTES_MAX, Encoding::Identity, MemoryReservation::default());
         let (body, trailers) = (response.into_body(), HeaderMap::new());
-        Ok(Answers { body, messages, trailers, answer: PhantomData })
+        Ok(ResponseStream { body, messages, trailers, message_type: PhantomData })
     }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn broken(error: hyper::Error) -> GrpcError {
+fn connection_error(error: hyper::Error) -> GrpcError {
     GrpcError::Broken(error.to_string().into())
 }

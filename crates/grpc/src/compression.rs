@@ -8,13 +8,13 @@ use std::io::Read;
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 
-use crate::budget::{Need, Share};
+use crate::budget::{MemoryClass, MemoryReservation};
 use crate::error::GrpcError;
 
 /// The value of `grpc-accept-encoding`.
-pub(crate) const ACCEPTED: &str = "identity,gzip";
+pub(crate) const ACCEPTED_ENCODINGS: &str = "identity,gzip";
 /// The capacity that a message begins with.
-const FIRST_BYTES: usize = 4 << 10;
+const INITIAL_CAPACITY: usize = 4 << 10;
 
 /// What `grpc-encoding` says of the messages that are marked as compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -27,7 +27,7 @@ pub(crate) enum Encoding {
 }
 
 impl Encoding {
-    pub(crate) fn of(name: &[u8]) -> Self {
+    pub(crate) fn from_name(name: &[u8]) -> Self {
         match name {
             b"identity" => Self::Identity,
             b"gzip" => Self::Gzip,
@@ -37,12 +37,16 @@ impl Encoding {
 }
 
 /// Expands a message of gzip to at most `max` bytes.
-pub(crate) fn gunzip(message: &[u8], max: usize, share: &mut Share) -> Result<Bytes, GrpcError> {
+pub(crate) fn gunzip(
+    message: &[u8],
+    max: usize,
+    reservation: &mut MemoryReservation,
+) -> Result<Bytes, GrpcError> {
     let (mut decoder, mut plain) = (MultiGzDecoder::new(message), Vec::new());
     loop {
         // One byte beyond the limit shows that the message is too long.
-        let more = plain.len().max(FIRST_BYTES).min(max - plain.len() + 1);
-        share.grow(more, Need::Bulk)?;
+        let more = plain.len().max(INITIAL_CAPACITY).min(max - plain.len() + 1);
+        reservation.try_grow(more, MemoryClass::Bulk)?;
         plain.reserve_exact(more);
         let read = decoder.by_ref().take(more as u64).read_to_end(&mut plain);
         if read.map_err(|error| GrpcError::Malformed(format!("gzip: {error}").into()))? < more {

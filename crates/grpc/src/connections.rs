@@ -1,30 +1,30 @@
 //! Connections of HTTP/2, whichever port accepted them.
 //!
 //! Always true: the calls of each connection have a limit, and all connections share one memory budget. A client that vanished is
-//! noticed, because it does not answer pings. After [`Connections::stop`] clients are asked to go, and the calls that were begun
+//! noticed, because it does not answer pings. After [`ConnectionHandler::stop`] clients are asked to go, and the calls that were begun
 //! are answered.
 
 use std::future::poll_fn;
 use std::sync::Arc;
 
-use net::Begun;
+use net::PeekedStream;
 use tokio::sync::watch;
 
-use crate::budget::Account;
-use crate::http2::{Connection, End};
+use crate::budget::MemoryAccount;
+use crate::http2::{CloseReason, Connection};
 use crate::service::{Endpoint, MessagingService};
-use crate::standard::Health;
+use crate::standard::HealthService;
 
 /// The limits of requests.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct RequestLimits {
     /// The longest message of a client.
     pub message_bytes_max: usize,
     /// The memory budget of all connections. One connection gets half of it for large requests.
     pub memory_bytes_max: usize,
 }
 
-impl Default for Limits {
+impl Default for RequestLimits {
     fn default() -> Self {
         Self { message_bytes_max: 8 << 20, memory_bytes_max: 512 << 20 }
     }
@@ -32,56 +32,56 @@ impl Default for Limits {
 
 /// Serves connections. Clones share their limits and their end.
 #[derive(Debug, Clone)]
-pub struct Connections {
+pub struct ConnectionHandler {
     pub(crate) endpoint: Arc<dyn Endpoint>,
     message_bytes_max: usize,
-    budget: Arc<Account>,
-    health: Health,
+    budget: Arc<MemoryAccount>,
+    health: HealthService,
     /// True once all clients are asked to go.
     stopping: watch::Sender<bool>,
 }
 
-impl Connections {
+impl ConnectionHandler {
     /// Connections whose calls go to the services of `endpoint`.
-    pub fn new(endpoint: Arc<dyn Endpoint>, limits: Limits) -> Self {
+    pub fn new(endpoint: Arc<dyn Endpoint>, limits: RequestLimits) -> Self {
         Self {
             endpoint,
             message_bytes_max: limits.message_bytes_max,
-            budget: Arc::new(Account::new(limits.memory_bytes_max)),
-            health: Health::default(),
+            budget: Arc::new(MemoryAccount::new(limits.memory_bytes_max)),
+            health: HealthService::default(),
             stopping: watch::Sender::new(false),
         }
     }
 
     /// Serves a connection until it ends.
-    pub async fn serve(self, begun: Begun) {
-        if begun.is_http1() {
-            return self.endpoint.http1(begun).await;
+    pub async fn serve(self, stream: PeekedStream) {
+        if stream.is_http1() {
+            return self.endpoint.http1(stream).await;
         }
-        let (peer, stop) = (begun.peer(), self.stopping.subscribe());
-        if !begun.is_http2() {
+        let (peer, stop) = (stream.peer(), self.stopping.subscribe());
+        if !stream.is_http2() {
             self.endpoint.refused(peer, &"this is the gRPC port, and the client speaks another protocol");
             return tracing::info!(%peer, "closing connection: it does not speak gRPC");
         }
-        let service = self.endpoint.connected(begun.ends());
-        let calls = Calls {
+        let service = self.endpoint.connected(stream.addrs());
+        let env = CallEnvironment {
             service: Arc::clone(&service),
             health: self.health.clone(),
             message_bytes_max: self.message_bytes_max,
-            account: self.budget.beside(),
+            account: self.budget.new_sibling(),
         };
         // In the future itself it would need room twice: as an argument, and where it is polled.
-        let end = serve(Box::new(Connection::new(begun, calls)), service, stop).await;
+        let end = serve(Box::new(Connection::new(stream, env)), service, stop).await;
         tracing::debug!(%peer, %end, "connection ended");
     }
 
     /// The bytes of the budget that are in use, without the first 32 KiB or so of each connection.
     pub fn memory_bytes(&self) -> usize {
-        self.budget.used_by_all()
+        self.budget.total_used()
     }
 
     /// Comes when the clients are asked to go.
-    pub(crate) async fn stops(&self) {
+    pub(crate) async fn wait_for_stop(&self) {
         // This holds a sender.
         let _ = self.stopping.subscribe().wait_for(|stop| *stop).await;
     }
@@ -102,15 +102,15 @@ async fn serve(
     mut connection: Box<Connection>,
     service: Arc<dyn MessagingService>,
     mut stop: watch::Receiver<bool>,
-) -> End {
-    let is_dismissed = tokio::select! {
+) -> CloseReason {
+    let is_shed = tokio::select! {
         biased;
         end = poll_fn(|cx| connection.poll(cx)) => return end,
         _ = stop.wait_for(|stop| *stop) => false,
-        () = Arc::clone(&service).dismissed() => true,
+        () = Arc::clone(&service).reconnect_requested() => true,
     };
     connection.stop();
-    if is_dismissed {
+    if is_shed {
         tokio::select! {
             biased;
             end = poll_fn(|cx| connection.poll(cx)) => return end,
@@ -121,9 +121,9 @@ async fn serve(
 }
 
 /// What the calls of one connection need.
-pub(crate) struct Calls {
+pub(crate) struct CallEnvironment {
     pub(crate) service: Arc<dyn MessagingService>,
-    pub(crate) health: Health,
+    pub(crate) health: HealthService,
     pub(crate) message_bytes_max: usize,
-    pub(crate) account: Arc<Account>,
+    pub(crate) account: Arc<MemoryAccount>,
 }

@@ -18,37 +18,37 @@ const ROUTE_BYTES_MAX: usize = 16 << 10;
 /// The same for any other request.
 const OTHER_BYTES_MAX: usize = 8 << 20;
 /// What the broker needs to serve one entry of a batch: a request of its own, and an entry in the response.
-const SERVED_BYTES: usize = 1024;
+const ENTRY_OVERHEAD_BYTES: usize = 1024;
 
 /// The fields of a message that matter here, by their numbers.
-type Fields = &'static [(u32, Field)];
+type FieldLayout = &'static [(u32, FieldKind)];
 
 #[derive(Debug, Clone, Copy)]
-enum Field {
+enum FieldKind {
     /// A message or a text that takes so many bytes each time that it occurs.
-    Nested(usize, Fields),
+    Nested(usize, FieldLayout),
     /// A repeated enum: each byte may be one entry.
-    Numbers,
+    RepeatedEnum,
     /// Bytes that are not copied.
     Body,
 }
 
-const fn single(fields: Fields) -> Field {
-    Field::Nested(0, fields)
+const fn single(fields: FieldLayout) -> FieldKind {
+    FieldKind::Nested(0, fields)
 }
 
 /// While a list doubles its capacity, it has three times the size of its entries.
-const fn repeated<T>(more: usize, fields: Fields) -> Field {
-    Field::Nested(3 * size_of::<T>() + more, fields)
+const fn repeated<T>(more: usize, fields: FieldLayout) -> FieldKind {
+    FieldKind::Nested(3 * size_of::<T>() + more, fields)
 }
 
-const TEXTS: Field = repeated::<String>(0, &[]);
+const STRINGS: FieldKind = repeated::<String>(0, &[]);
 /// A hash table is never full.
-const MAP: Field = repeated::<(String, String)>(size_of::<(String, String)>(), &[]);
-const ENDPOINTS: Field = single(&[(2, repeated::<Address>(0, &[]))]);
-const QUEUE: Field = single(&[(4, single(&[(3, ENDPOINTS)])), (5, Field::Numbers)]);
-const MESSAGE: Fields = &[(2, MAP), (3, single(&[(2, TEXTS)])), (4, Field::Body)];
-const SETTINGS: Field = single(&[
+const MAP: FieldKind = repeated::<(String, String)>(size_of::<(String, String)>(), &[]);
+const ENDPOINTS: FieldKind = single(&[(2, repeated::<Address>(0, &[]))]);
+const QUEUE: FieldKind = single(&[(4, single(&[(3, ENDPOINTS)])), (5, FieldKind::RepeatedEnum)]);
+const MESSAGE: FieldLayout = &[(2, MAP), (3, single(&[(2, STRINGS)])), (4, FieldKind::Body)];
+const SETTINGS: FieldKind = single(&[
     (2, ENDPOINTS),
     (3, single(&[(3, single(&[(1, repeated::<Duration>(0, &[]))]))])),
     (5, single(&[(1, repeated::<Resource>(0, &[]))])),
@@ -56,57 +56,57 @@ const SETTINGS: Field = single(&[
     (8, single(&[(2, ENDPOINTS)])),
     (9, MAP),
 ]);
-const SEND: Fields = &[(1, repeated::<Message>(SERVED_BYTES, MESSAGE))];
-const ACKNOWLEDGE: Fields = &[(3, repeated::<AckMessageEntry>(SERVED_BYTES, &[]))];
-const COMMAND: Fields =
+const SEND: FieldLayout = &[(1, repeated::<Message>(ENTRY_OVERHEAD_BYTES, MESSAGE))];
+const ACKNOWLEDGE: FieldLayout = &[(3, repeated::<AckMessageEntry>(ENTRY_OVERHEAD_BYTES, &[]))];
+const COMMAND: FieldLayout =
     &[(2, SETTINGS), (5, single(&[(1, single(MESSAGE))])), (7, single(&[(2, single(MESSAGE))]))];
 
 /// The bytes that a request of this method takes beside its own.
-pub(crate) fn of(method: &str, request: &[u8]) -> Result<usize, GrpcError> {
-    let (fields, max): (Fields, _) = match method {
+pub(crate) fn estimate(method: &str, request: &[u8]) -> Result<usize, GrpcError> {
+    let (fields, max): (FieldLayout, _) = match method {
         "SendMessage" => (SEND, BATCH_BYTES_MAX),
         "AckMessage" => (ACKNOWLEDGE, BATCH_BYTES_MAX),
         "QueryRoute" => (&[(2, ENDPOINTS)], ROUTE_BYTES_MAX),
         "QueryAssignment" => (&[(3, ENDPOINTS)], ROUTE_BYTES_MAX),
         "ReceiveMessage" | "PullMessage" | "UpdateOffset" | "GetOffset" => (&[(2, QUEUE)], OTHER_BYTES_MAX),
         "QueryOffset" => (&[(1, QUEUE)], OTHER_BYTES_MAX),
-        "SyncLiteSubscription" => (&[(4, TEXTS)], OTHER_BYTES_MAX),
+        "SyncLiteSubscription" => (&[(4, STRINGS)], OTHER_BYTES_MAX),
         "Telemetry" => (COMMAND, OTHER_BYTES_MAX),
         _ => (&[], OTHER_BYTES_MAX),
     };
-    let mut count = Count { entries: 0, bodies: 0, max };
-    count.message(fields, request)?;
-    let bytes = count.entries + request.len() - count.bodies;
+    let mut estimator = SizeEstimator { entries: 0, bodies: 0, max };
+    estimator.add_message(fields, request)?;
+    let bytes = estimator.entries + request.len() - estimator.bodies;
     if bytes > max { Err(GrpcError::DecodesTooLarge { max }) } else { Ok(bytes) }
 }
 
 /// The bytes of the fields that were seen.
-struct Count {
+struct SizeEstimator {
     entries: usize,
     bodies: usize,
     max: usize,
 }
 
-impl Count {
-    fn message(&mut self, fields: Fields, mut rest: &[u8]) -> Result<(), GrpcError> {
+impl SizeEstimator {
+    fn add_message(&mut self, fields: FieldLayout, mut rest: &[u8]) -> Result<(), GrpcError> {
         while !rest.is_empty() && !fields.is_empty() {
             let (number, wire_type) = decode_key(&mut rest)?;
             let field = fields.iter().find(|(known, _)| *known == number).map(|(_, field)| *field);
             let value = if wire_type == WireType::LengthDelimited {
                 let length = usize::try_from(decode_varint(&mut rest)?).unwrap_or(usize::MAX);
-                let torn = || GrpcError::Malformed("a field is longer than its message".into());
-                rest.split_off(..length).ok_or_else(torn)?
+                let truncated = || GrpcError::Malformed("a field is longer than its message".into());
+                rest.split_off(..length).ok_or_else(truncated)?
             } else {
                 skip_field(wire_type, number, &mut rest, DecodeContext::default())?;
                 &[]
             };
             match field {
-                Some(Field::Nested(bytes, fields)) => {
+                Some(FieldKind::Nested(bytes, fields)) => {
                     self.entries += bytes;
-                    self.message(fields, value)?;
+                    self.add_message(fields, value)?;
                 }
-                Some(Field::Numbers) => self.entries += 3 * size_of::<i32>() * value.len().max(1),
-                Some(Field::Body) => self.bodies += value.len(),
+                Some(FieldKind::RepeatedEnum) => self.entries += 3 * size_of::<i32>() * value.len().max(1),
+                Some(FieldKind::Body) => self.bodies += value.len(),
                 None => {}
             }
             if self.entries > self.max {
@@ -125,17 +125,20 @@ mod tests {
     use crate::messages::SendMessageRequest;
 
     #[test]
-    fn a_body_costs_nothing_beside_its_bytes_whatever_is_in_it() {
+    fn a_body_costs_only_its_bytes_whatever_is_in_it() {
         let size = |body: Vec<u8>| {
             let messages = vec![Message { body: body.into(), ..Message::default() }];
-            of("SendMessage", &SendMessageRequest { messages }.encode_to_vec()).unwrap()
+            estimate("SendMessage", &SendMessageRequest { messages }.encode_to_vec()).unwrap()
         };
         assert!(size(b"\x0a\0".repeat(1 << 20)) < size(vec![1]) + 8);
     }
 
     #[test]
-    fn entries_cannot_hide_behind_the_end_of_their_parent() {
+    fn entries_cannot_extend_past_the_end_of_their_parent() {
         // Endpoints of two bytes, whose first address claims the four that follow.
-        assert!(matches!(of("QueryRoute", b"\x12\x02\x12\x04\x0a\x02ab"), Err(GrpcError::Malformed(_))));
+        assert!(matches!(
+            estimate("QueryRoute", b"\x12\x02\x12\x04\x0a\x02ab"),
+            Err(GrpcError::Malformed(_))
+        ));
     }
 }

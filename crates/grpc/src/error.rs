@@ -34,7 +34,7 @@ pub enum GrpcError {
     EncodingUnknown,
     /// A message ends before its length, or there is none.
     #[error("a message ends after {bytes} bytes")]
-    Torn {
+    Truncated {
         /// The bytes that came.
         bytes: usize,
     },
@@ -112,7 +112,7 @@ impl GrpcError {
             Self::EncodingUnknown => GrpcStatus::Unimplemented,
             Self::DeadlineExceeded | Self::Stalled { .. } => GrpcStatus::DeadlineExceeded,
             Self::Broken(_) | Self::Bind { .. } | Self::Stopping => GrpcStatus::Unavailable,
-            Self::Torn { .. } | Self::Malformed(_) | Self::Refused { .. } => GrpcStatus::Internal,
+            Self::Truncated { .. } | Self::Malformed(_) | Self::Refused { .. } => GrpcStatus::Internal,
         }
     }
 }

@@ -6,7 +6,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use crate::budget::{Need, Share};
+use crate::budget::{MemoryClass, MemoryReservation};
 use crate::compression::{Encoding, gunzip};
 use crate::decoded_size;
 use crate::error::GrpcError;
@@ -29,61 +29,63 @@ pub(crate) fn put(message: &impl Message, length: usize, out: &mut BytesMut) {
     let start = out.len();
     out.resize(start + PREFIX_BYTES + length, 0);
     // A slice takes a byte with one instruction, and a buffer that can grow with a call.
-    let mut room = &mut out[start + 1..];
+    let mut target = &mut out[start + 1..];
     // A message of 4 GiB would not be in memory.
-    room.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
+    target.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     // It has room for the message.
-    message.encode(&mut room).unwrap_or_default();
+    message.encode(&mut target).unwrap_or_default();
 }
 
 /// What came of a body and was not taken yet.
 #[derive(Debug)]
-enum Pieces {
+enum BodyBuffer {
     /// As it was read.
-    One(Bytes),
+    Single(Bytes),
     /// Put together from several reads.
     Joined(BytesMut),
 }
 
 /// The messages of one body.
 #[derive(Debug)]
-pub(crate) struct Messages {
-    pieces: Pieces,
+pub(crate) struct MessageDecoder {
+    buffer: BodyBuffer,
     message_bytes_max: usize,
     encoding: Encoding,
     /// The call itself, the buffer, and the messages that were taken.
-    share: Share,
+    reservation: MemoryReservation,
     call_bytes: usize,
     buffer_bytes: usize,
 }
 
-impl Messages {
+impl MessageDecoder {
     /// `share` has what the call takes without a message.
-    pub(crate) fn new(message_bytes_max: usize, encoding: Encoding, share: Share) -> Self {
-        let (pieces, call_bytes) = (Pieces::One(Bytes::new()), share.bytes());
-        Self { pieces, message_bytes_max, encoding, share, call_bytes, buffer_bytes: 0 }
+    pub(crate) fn new(message_bytes_max: usize, encoding: Encoding, reservation: MemoryReservation) -> Self {
+        let (buffer, call_bytes) = (BodyBuffer::Single(Bytes::new()), reservation.bytes());
+        Self { buffer, message_bytes_max, encoding, reservation, call_bytes, buffer_bytes: 0 }
     }
 
     /// Adds the next bytes of the body.
-    pub(crate) fn push(&mut self, piece: Bytes) -> Result<(), GrpcError> {
-        let bytes = self.bytes().len() + piece.len();
-        match &mut self.pieces {
-            _ if piece.is_empty() => {}
-            Pieces::Joined(joined) if bytes <= joined.capacity() => joined.extend_from_slice(&piece),
-            _ if bytes == piece.len() => {
+    pub(crate) fn push(&mut self, chunk: Bytes) -> Result<(), GrpcError> {
+        let bytes = self.bytes().len() + chunk.len();
+        match &mut self.buffer {
+            _ if chunk.is_empty() => {}
+            BodyBuffer::Joined(joined) if bytes <= joined.capacity() => joined.extend_from_slice(&chunk),
+            _ if bytes == chunk.len() => {
                 self.charge_buffer(bytes)?;
-                self.pieces = Pieces::One(piece);
+                self.buffer = BodyBuffer::Single(chunk);
             }
             _ => {
                 // The length that the client claims only limits the growth: bytes that it has not sent take no memory.
-                let whole =
-                    self.length()?.map(|length| PREFIX_BYTES + length).filter(|whole| bytes <= *whole);
-                let capacity = whole.unwrap_or(usize::MAX).min(2 * bytes);
+                let frame_bytes = self
+                    .length()?
+                    .map(|length| PREFIX_BYTES + length)
+                    .filter(|frame_bytes| bytes <= *frame_bytes);
+                let capacity = frame_bytes.unwrap_or(usize::MAX).min(2 * bytes);
                 self.charge_buffer(capacity)?;
                 let mut joined = BytesMut::with_capacity(capacity);
                 joined.extend_from_slice(self.bytes());
-                joined.extend_from_slice(&piece);
-                self.pieces = Pieces::Joined(joined);
+                joined.extend_from_slice(&chunk);
+                self.buffer = BodyBuffer::Joined(joined);
             }
         }
         Ok(())
@@ -98,13 +100,17 @@ impl Messages {
     }
 
     fn charge(&mut self, bytes: usize) -> Result<(), GrpcError> {
-        let need = if self.share.bytes() + bytes > SMALL_BYTES_MAX { Need::Bulk } else { Need::Urgent };
-        self.share.grow(bytes, need)
+        let class = if self.reservation.bytes() + bytes > SMALL_BYTES_MAX {
+            MemoryClass::Bulk
+        } else {
+            MemoryClass::Urgent
+        };
+        self.reservation.try_grow(bytes, class)
     }
 
     /// Charges what a message that was taken needs when it is decoded as a request of this method.
     pub(crate) fn charge_decoded(&mut self, method: &str, message: &[u8]) -> Result<(), GrpcError> {
-        self.charge(decoded_size::of(method, message)?)
+        self.charge(decoded_size::estimate(method, message)?)
     }
 
     /// The length of the next message, if that is there. A message that is too long is refused before its bytes come.
@@ -129,7 +135,7 @@ impl Messages {
     }
 
     /// The message of a body that has only one. It is there when the body has ended.
-    pub(crate) fn only(&mut self, has_ended: bool) -> Result<Option<Bytes>, GrpcError> {
+    pub(crate) fn single_message(&mut self, has_ended: bool) -> Result<Option<Bytes>, GrpcError> {
         if self.length()?.is_some_and(|length| self.bytes().len() > PREFIX_BYTES + length) {
             return Err(GrpcError::Malformed(
                 "this method takes one message, and the request has more".into(),
@@ -138,7 +144,7 @@ impl Messages {
         if !has_ended {
             return Ok(None);
         }
-        self.next()?.map(Some).ok_or_else(|| GrpcError::Torn { bytes: self.bytes().len() })
+        self.next()?.map(Some).ok_or_else(|| GrpcError::Truncated { bytes: self.bytes().len() })
     }
 
     /// The next message, if all of it is there.
@@ -148,58 +154,58 @@ impl Messages {
             return Ok(None);
         }
         let is_compressed = self.bytes()[0] != 0;
-        let mut message = match &mut self.pieces {
-            Pieces::One(first) => first.split_to(PREFIX_BYTES + length),
-            Pieces::Joined(joined) => joined.split_to(PREFIX_BYTES + length).freeze(),
+        let mut message = match &mut self.buffer {
+            BodyBuffer::Single(first) => first.split_to(PREFIX_BYTES + length),
+            BodyBuffer::Joined(joined) => joined.split_to(PREFIX_BYTES + length).freeze(),
         };
         message.advance(PREFIX_BYTES);
         if is_compressed {
-            message = gunzip(&message, self.message_bytes_max, &mut self.share)?;
+            message = gunzip(&message, self.message_bytes_max, &mut self.reservation)?;
         }
         Ok(Some(message))
     }
 
     /// The bytes that came and were not taken, and whether they are less than a message.
-    pub(crate) fn waiting(&self) -> (usize, bool) {
+    pub(crate) fn buffered(&self) -> (usize, bool) {
         let bytes = self.bytes().len();
         (bytes, self.length().is_ok_and(|length| length.is_none_or(|length| bytes < PREFIX_BYTES + length)))
     }
 
     /// Copies what came of a message that goes on later. It would keep the whole buffer that it was read into.
-    pub(crate) fn leave_buffer(&mut self) {
-        if let Pieces::One(first) = &self.pieces
+    pub(crate) fn detach_buffer(&mut self) {
+        if let BodyBuffer::Single(first) = &self.buffer
             && !first.is_empty()
         {
-            self.pieces = Pieces::Joined(BytesMut::from(&first[..]));
+            self.buffer = BodyBuffer::Joined(BytesMut::from(&first[..]));
         }
     }
 
     /// Refuses a body that ends within a message.
-    pub(crate) fn end(&self) -> Result<(), GrpcError> {
+    pub(crate) fn check_end(&self) -> Result<(), GrpcError> {
         match self.bytes().len() {
             0 => Ok(()),
-            bytes => Err(GrpcError::Torn { bytes }),
+            bytes => Err(GrpcError::Truncated { bytes }),
         }
     }
 
     /// Ends the count of the messages that were taken: the caller is done with them. After the last whole one it frees their buffer.
-    pub(crate) fn forget_taken(&mut self) {
-        if let (bytes, true) = self.waiting() {
-            self.pieces = Pieces::Joined(BytesMut::from(self.bytes()));
+    pub(crate) fn release_taken(&mut self) {
+        if let (bytes, true) = self.buffered() {
+            self.buffer = BodyBuffer::Joined(BytesMut::from(self.bytes()));
             self.buffer_bytes = bytes;
         }
-        self.share.set(self.call_bytes + self.buffer_bytes);
+        self.reservation.resize(self.call_bytes + self.buffer_bytes);
     }
 
     /// The memory of the messages that were taken.
-    pub(crate) fn into_share(self) -> Share {
-        self.share
+    pub(crate) fn into_reservation(self) -> MemoryReservation {
+        self.reservation
     }
 
     fn bytes(&self) -> &[u8] {
-        match &self.pieces {
-            Pieces::One(first) => first,
-            Pieces::Joined(joined) => joined,
+        match &self.buffer {
+            BodyBuffer::Single(first) => first,
+            BodyBuffer::Joined(joined) => joined,
         }
     }
 }
@@ -221,8 +227,8 @@ mod tests {
 
     use super::*;
 
-    fn plain(message_bytes_max: usize) -> Messages {
-        Messages::new(message_bytes_max, Encoding::Identity, Share::default())
+    fn plain(message_bytes_max: usize) -> MessageDecoder {
+        MessageDecoder::new(message_bytes_max, Encoding::Identity, MemoryReservation::default())
     }
 
     proptest! {
@@ -247,45 +253,45 @@ mod tests {
                 }
             }
             prop_assert_eq!(taken, bodies);
-            prop_assert!(messages.end().is_ok());
+            prop_assert!(messages.check_end().is_ok());
         }
     }
 
     #[test]
-    fn a_torn_compressed_or_long_message_is_refused() {
+    fn a_truncated_compressed_or_long_message_is_refused() {
         let first = |bytes: &'static [u8]| {
             let mut messages = plain(3);
             messages.push(Bytes::from_static(bytes)).unwrap();
-            messages.next().and_then(|message| if message.is_some() { Ok(()) } else { messages.end() })
+            messages.next().and_then(|message| if message.is_some() { Ok(()) } else { messages.check_end() })
         };
         assert!(first(&[0, 0, 0, 0, 1, 7]).is_ok());
-        assert!(matches!(first(&[0, 0, 0, 0, 1]), Err(GrpcError::Torn { bytes: 5 })));
+        assert!(matches!(first(&[0, 0, 0, 0, 1]), Err(GrpcError::Truncated { bytes: 5 })));
         assert!(matches!(first(&[1, 0, 0, 0, 1, 7]), Err(GrpcError::Malformed(_))));
         assert!(matches!(first(&[0, 0, 0, 0, 4]), Err(GrpcError::TooLong { bytes: 4, max: 3 })));
     }
 
     #[test]
-    fn a_message_that_goes_on_later_keeps_no_buffer() {
+    fn a_partial_message_pins_no_read_buffer() {
         let read = Bytes::from(vec![0, 0, 0, 0, 2, 7, 7, 0, 0, 0, 0]);
         let mut messages = plain(3);
-        for (piece, message) in [(0..6, None), (6..11, Some(&[7, 7][..])), (0..0, None)] {
-            messages.push(read.slice(piece)).unwrap();
+        for (chunk, message) in [(0..6, None), (6..11, Some(&[7, 7][..])), (0..0, None)] {
+            messages.push(read.slice(chunk)).unwrap();
             assert_eq!(messages.next().unwrap().as_deref(), message);
-            messages.leave_buffer();
+            messages.detach_buffer();
             assert!(read.is_unique());
         }
         assert_eq!(messages.bytes(), [0; 4]);
     }
 
     #[test]
-    fn the_only_message_is_there_when_the_body_ends_and_a_second_is_refused() {
+    fn a_single_message_is_returned_when_the_body_ends_and_a_second_is_refused() {
         let mut messages = plain(3);
         messages.push(Bytes::from_static(&[0, 0, 0, 0, 1, 7])).unwrap();
-        assert_eq!(messages.only(false).unwrap(), None);
+        assert_eq!(messages.single_message(false).unwrap(), None);
         messages.push(Bytes::from_static(&[9])).unwrap();
-        assert!(matches!(messages.only(false), Err(GrpcError::Malformed(_))));
+        assert!(matches!(messages.single_message(false), Err(GrpcError::Malformed(_))));
         let mut messages = plain(3);
         messages.push(Bytes::from_static(&[0, 0, 0, 0, 4])).unwrap();
-        assert!(matches!(messages.only(false), Err(GrpcError::TooLong { .. })));
+        assert!(matches!(messages.single_message(false), Err(GrpcError::TooLong { .. })));
     }
 }

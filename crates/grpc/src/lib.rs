@@ -1,13 +1,12 @@
 //! RocketMQ's protocol for gRPC: its messages, a server, and a small client.
 //!
-//! [`messages`] holds what is on the wire, [`MessagingService`] the calls. [`Server`] listens; [`Connections`]
+//! [`messages`] holds what is on the wire, [`MessagingService`] the calls. [`Server`] listens; [`ConnectionHandler`]
 //! serves what this or another port accepted, and hands the calls of each connection to the service that an [`Endpoint`] made for
 //! it. This crate knows nothing of topics and groups.
 
 mod budget;
 mod call;
 mod client;
-mod commands;
 mod compression;
 mod connections;
 mod decoded_size;
@@ -18,15 +17,16 @@ pub mod messages;
 mod methods;
 mod reply;
 mod request_head;
+mod request_stream;
 mod server;
 mod service;
 mod standard;
 
-pub use budget::{Need, Share};
-pub use call::{Arrival, Call};
-pub use client::{Answers, Client};
-pub use connections::{Connections, Limits};
+pub use budget::{MemoryClass, MemoryReservation};
+pub use call::{CallContext, ReadReceipt};
+pub use client::{Client, ResponseStream};
+pub use connections::{ConnectionHandler, RequestLimits};
 pub use error::{GrpcError, GrpcStatus};
-pub use net::Ends;
+pub use net::ConnectionAddrs;
 pub use server::{HTTP2, Server, ServerConfig};
-pub use service::{Admission, Answer, Commands, Endpoint, MessagingService, Pieces};
+pub use service::{Admission, CommandStream, Endpoint, MessageStream, MessagingService, ResponseFuture};

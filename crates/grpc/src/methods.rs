@@ -6,15 +6,15 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use prost::Message;
 
-use crate::budget::Share;
-use crate::call::Call;
-use crate::commands::CommandReceiver;
+use crate::budget::MemoryReservation;
+use crate::call::CallContext;
 use crate::error::GrpcError;
 use crate::framing::{decode, decode_into};
 use crate::messages::SendMessageRequest;
-use crate::reply::{BoxReply, ConverseReply, PiecesReply, UnaryReply};
-use crate::service::{Answer, MessagingService, Pieces};
-use crate::standard::Standard;
+use crate::reply::{BoxReply, StreamingReply, TelemetryReply, UnaryReply};
+use crate::request_stream::RequestReceiver;
+use crate::service::{MessageStream, MessagingService, ResponseFuture};
+use crate::standard::StandardMethod;
 
 pub(crate) const SERVICE: &[u8] = b"/apache.rocketmq.v2.MessagingService/";
 
@@ -22,23 +22,23 @@ pub(crate) const SERVICE: &[u8] = b"/apache.rocketmq.v2.MessagingService/";
 const UNKNOWN_BYTES_MAX: usize = 128;
 
 /// Serves a call whose request is one message.
-type Ask = fn(Arc<dyn MessagingService>, Call, Asked) -> Result<BoxReply, GrpcError>;
+type RequestHandler = fn(Arc<dyn MessagingService>, CallContext, RawRequest) -> Result<BoxReply, GrpcError>;
 
 /// The only message of a request, and the memory that it uses.
-pub(crate) struct Asked {
+pub(crate) struct RawRequest {
     pub(crate) message: Bytes,
-    pub(crate) share: Share,
+    pub(crate) reservation: MemoryReservation,
 }
 
 /// How a call is served.
 #[derive(Debug, Clone)]
 pub(crate) enum Method {
     /// The client sends one message.
-    Asks(Ask),
+    SingleRequest(RequestHandler),
     /// Both sides send messages.
     Telemetry,
     /// A health check, or reflection.
-    Standard(Standard),
+    Standard(StandardMethod),
     /// There is no such method.
     Unknown(Box<str>),
 }
@@ -51,41 +51,51 @@ impl Default for Method {
 
 impl Method {
     /// The method of a path.
-    pub(crate) fn of(path: &[u8]) -> Self {
+    pub(crate) fn from_path(path: &[u8]) -> Self {
         let Some(name) = path.strip_prefix(SERVICE) else {
-            return Standard::of(path).map_or_else(|| Self::unknown(path), Self::Standard);
+            return StandardMethod::from_path(path).map_or_else(|| Self::unknown(path), Self::Standard);
         };
-        Self::Asks(match name {
-            b"QueryRoute" => |to, call, asked| unary(asked, |request| to.query_route(call, request)),
-            b"Heartbeat" => |to, call, asked| unary(asked, |request| to.heartbeat(call, request)),
-            b"SendMessage" => |to, call, asked| {
+        Self::SingleRequest(match name {
+            b"QueryRoute" => |service, call, raw| unary(raw, |request| service.query_route(call, request)),
+            b"Heartbeat" => |service, call, raw| unary(raw, |request| service.heartbeat(call, request)),
+            b"SendMessage" => |service, call, raw| {
                 // A list begins with room for four, and almost every send has one message.
                 let empty = SendMessageRequest { messages: Vec::with_capacity(1) };
-                unary_into(empty, asked, |request| to.send_message(call, request))
+                unary_into(empty, raw, |request| service.send_message(call, request))
             },
             b"QueryAssignment" => {
-                |to, call, asked| unary(asked, |request| to.query_assignment(call, request))
+                |service, call, raw| unary(raw, |request| service.query_assignment(call, request))
             }
-            b"ReceiveMessage" => |to, call, asked| pieces(asked, |request| to.receive_message(call, request)),
-            b"AckMessage" => |to, call, asked| unary(asked, |request| to.ack_message(call, request)),
-            b"ForwardMessageToDeadLetterQueue" => |to, call, asked| {
-                unary(asked, |request| to.forward_message_to_dead_letter_queue(call, request))
+            b"ReceiveMessage" => {
+                |service, call, raw| server_streaming(raw, |request| service.receive_message(call, request))
+            }
+            b"AckMessage" => |service, call, raw| unary(raw, |request| service.ack_message(call, request)),
+            b"ForwardMessageToDeadLetterQueue" => |service, call, raw| {
+                unary(raw, |request| service.forward_message_to_dead_letter_queue(call, request))
             },
-            b"PullMessage" => |to, call, asked| pieces(asked, |request| to.pull_message(call, request)),
-            b"UpdateOffset" => |to, call, asked| unary(asked, |request| to.update_offset(call, request)),
-            b"GetOffset" => |to, call, asked| unary(asked, |request| to.get_offset(call, request)),
-            b"QueryOffset" => |to, call, asked| unary(asked, |request| to.query_offset(call, request)),
-            b"EndTransaction" => |to, call, asked| unary(asked, |request| to.end_transaction(call, request)),
+            b"PullMessage" => {
+                |service, call, raw| server_streaming(raw, |request| service.pull_message(call, request))
+            }
+            b"UpdateOffset" => {
+                |service, call, raw| unary(raw, |request| service.update_offset(call, request))
+            }
+            b"GetOffset" => |service, call, raw| unary(raw, |request| service.get_offset(call, request)),
+            b"QueryOffset" => |service, call, raw| unary(raw, |request| service.query_offset(call, request)),
+            b"EndTransaction" => {
+                |service, call, raw| unary(raw, |request| service.end_transaction(call, request))
+            }
             b"Telemetry" => return Self::Telemetry,
             b"NotifyClientTermination" => {
-                |to, call, asked| unary(asked, |request| to.notify_client_termination(call, request))
+                |service, call, raw| unary(raw, |request| service.notify_client_termination(call, request))
             }
             b"ChangeInvisibleDuration" => {
-                |to, call, asked| unary(asked, |request| to.change_invisible_duration(call, request))
+                |service, call, raw| unary(raw, |request| service.change_invisible_duration(call, request))
             }
-            b"RecallMessage" => |to, call, asked| unary(asked, |request| to.recall_message(call, request)),
+            b"RecallMessage" => {
+                |service, call, raw| unary(raw, |request| service.recall_message(call, request))
+            }
             b"SyncLiteSubscription" => {
-                |to, call, asked| unary(asked, |request| to.sync_lite_subscription(call, request))
+                |service, call, raw| unary(raw, |request| service.sync_lite_subscription(call, request))
             }
             _ => return Self::unknown(name),
         })
@@ -96,33 +106,47 @@ impl Method {
     }
 }
 
-fn unary<Q, A>(asked: Asked, serve: impl FnOnce(Q) -> Answer<A>) -> Result<BoxReply, GrpcError>
+fn unary<Q, A>(raw: RawRequest, serve: impl FnOnce(Q) -> ResponseFuture<A>) -> Result<BoxReply, GrpcError>
 where
     Q: Message + Default,
     A: Message + 'static,
 {
-    unary_into(Q::default(), asked, serve)
+    unary_into(Q::default(), raw, serve)
 }
 
-fn unary_into<Q, A>(empty: Q, asked: Asked, serve: impl FnOnce(Q) -> Answer<A>) -> Result<BoxReply, GrpcError>
+fn unary_into<Q, A>(
+    empty: Q,
+    raw: RawRequest,
+    serve: impl FnOnce(Q) -> ResponseFuture<A>,
+) -> Result<BoxReply, GrpcError>
 where
     Q: Message,
     A: Message + 'static,
 {
-    let answer = serve(decode_into(empty, asked.message)?);
-    Ok(Box::new(UnaryReply { answer, _share: asked.share }))
+    let future = serve(decode_into(empty, raw.message)?);
+    Ok(Box::new(UnaryReply { future, _reservation: raw.reservation }))
 }
 
-fn pieces<Q, A>(asked: Asked, serve: impl FnOnce(Q) -> Pieces<A>) -> Result<BoxReply, GrpcError>
+fn server_streaming<Q, A>(
+    raw: RawRequest,
+    serve: impl FnOnce(Q) -> MessageStream<A>,
+) -> Result<BoxReply, GrpcError>
 where
     Q: Message + Default,
     A: Message + 'static,
 {
-    let pieces = serve(decode(asked.message)?);
-    Ok(Box::new(PiecesReply { pieces, share: asked.share, has_begun: false }))
+    let messages = serve(decode(raw.message)?);
+    Ok(Box::new(StreamingReply { messages, reservation: raw.reservation, has_started: false }))
 }
 
 /// Serves the stream of a client's commands.
-pub(crate) fn telemetry(to: Arc<dyn MessagingService>, call: Call, commands: CommandReceiver) -> BoxReply {
-    Box::new(ConverseReply { failure: commands.failure(), pieces: to.telemetry(call, commands.boxed()) })
+pub(crate) fn telemetry(
+    service: Arc<dyn MessagingService>,
+    call: CallContext,
+    commands: RequestReceiver,
+) -> BoxReply {
+    Box::new(TelemetryReply {
+        failure: commands.failure(),
+        messages: service.telemetry(call, commands.boxed()),
+    })
 }

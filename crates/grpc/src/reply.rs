@@ -5,57 +5,57 @@ use std::task::{Context, Poll, ready};
 use futures_util::StreamExt;
 use prost::Message;
 
-use crate::budget::{Need, Share};
-use crate::commands::Failure;
+use crate::budget::{MemoryClass, MemoryReservation};
 use crate::error::{GrpcError, GrpcStatus};
-use crate::http2::AnswerWriter;
+use crate::http2::ResponseWriter;
 use crate::messages::{Code, Status, TelemetryCommand};
-use crate::service::{Answer, Pieces};
+use crate::request_stream::StreamFailure;
+use crate::service::{MessageStream, ResponseFuture};
 
 /// The answer to a call, as it is made. Dropped before its end, it belongs to a call that the client gave up.
 pub(crate) trait Reply: Send {
     /// Writes the next message, or the end, or both. Ready when something was written.
-    fn poll_write(&mut self, cx: &mut Context<'_>, answer: &mut AnswerWriter<'_>) -> Poll<()>;
+    fn poll_write(&mut self, cx: &mut Context<'_>, writer: &mut ResponseWriter<'_>) -> Poll<()>;
 }
 
 pub(crate) type BoxReply = Box<dyn Reply>;
 
 /// One message.
 pub(crate) struct UnaryReply<A> {
-    pub(crate) answer: Answer<A>,
+    pub(crate) future: ResponseFuture<A>,
     /// The memory of the request until it is answered.
-    pub(crate) _share: Share,
+    pub(crate) _reservation: MemoryReservation,
 }
 
 impl<A: Message> Reply for UnaryReply<A> {
-    fn poll_write(&mut self, cx: &mut Context<'_>, answer: &mut AnswerWriter<'_>) -> Poll<()> {
-        let message = ready!(self.answer.as_mut().poll(cx));
-        answer.message(&message);
-        answer.end(GrpcStatus::Ok, "");
+    fn poll_write(&mut self, cx: &mut Context<'_>, writer: &mut ResponseWriter<'_>) -> Poll<()> {
+        let message = ready!(self.future.as_mut().poll(cx));
+        writer.write_message(&message);
+        writer.finish(GrpcStatus::Ok, "");
         Poll::Ready(())
     }
 }
 
 /// Several messages.
-pub(crate) struct PiecesReply<A> {
-    pub(crate) pieces: Pieces<A>,
+pub(crate) struct StreamingReply<A> {
+    pub(crate) messages: MessageStream<A>,
     /// The memory of the request until the last one.
-    pub(crate) share: Share,
+    pub(crate) reservation: MemoryReservation,
     /// Whether the first piece was asked for.
-    pub(crate) has_begun: bool,
+    pub(crate) has_started: bool,
 }
 
-impl<A: Message> Reply for PiecesReply<A> {
-    fn poll_write(&mut self, cx: &mut Context<'_>, answer: &mut AnswerWriter<'_>) -> Poll<()> {
+impl<A: Message> Reply for StreamingReply<A> {
+    fn poll_write(&mut self, cx: &mut Context<'_>, writer: &mut ResponseWriter<'_>) -> Poll<()> {
         // Checked now and not when the request came: the calls that came with it may have filled the budget with their responses.
-        if !std::mem::replace(&mut self.has_begun, true)
-            && let Err(error) = self.share.grow(0, Need::Lasting)
+        if !std::mem::replace(&mut self.has_started, true)
+            && let Err(error) = self.reservation.try_grow(0, MemoryClass::LongLived)
         {
-            return Refusal(error).poll_write(cx, answer);
+            return ErrorReply(error).poll_write(cx, writer);
         }
-        match next(&mut self.pieces, cx, answer) {
-            Poll::Ready(Some(piece)) => answer.message(&piece),
-            Poll::Ready(None) => answer.end(GrpcStatus::Ok, ""),
+        match poll_next_message(&mut self.messages, cx, writer) {
+            Poll::Ready(Some(message)) => writer.write_message(&message),
+            Poll::Ready(None) => writer.finish(GrpcStatus::Ok, ""),
             Poll::Pending => return Poll::Pending,
         }
         Poll::Ready(())
@@ -63,23 +63,23 @@ impl<A: Message> Reply for PiecesReply<A> {
 }
 
 /// What the server says on a telemetry stream.
-pub(crate) struct ConverseReply {
-    pub(crate) pieces: Pieces<Result<TelemetryCommand, String>>,
+pub(crate) struct TelemetryReply {
+    pub(crate) messages: MessageStream<Result<TelemetryCommand, String>>,
     /// Why a command of the client could not be read.
-    pub(crate) failure: Failure,
+    pub(crate) failure: StreamFailure,
 }
 
-impl Reply for ConverseReply {
-    fn poll_write(&mut self, cx: &mut Context<'_>, answer: &mut AnswerWriter<'_>) -> Poll<()> {
-        match next(&mut self.pieces, cx, answer) {
-            Poll::Ready(Some(Ok(command))) => answer.message(&command),
+impl Reply for TelemetryReply {
+    fn poll_write(&mut self, cx: &mut Context<'_>, writer: &mut ResponseWriter<'_>) -> Poll<()> {
+        match poll_next_message(&mut self.messages, cx, writer) {
+            Poll::Ready(Some(Ok(command))) => writer.write_message(&command),
             Poll::Ready(end) => match (self.failure.get(), end) {
-                (Some(error), _) => answer.end(error.status(), &error.to_string()),
+                (Some(error), _) => writer.finish(error.status(), &error.to_string()),
                 (None, Some(Err(reason))) => {
                     tracing::debug!(reason, "a telemetry stream is refused");
-                    answer.end(GrpcStatus::InvalidArgument, &reason);
+                    writer.finish(GrpcStatus::InvalidArgument, &reason);
                 }
-                (None, _) => answer.end(GrpcStatus::Ok, ""),
+                (None, _) => writer.finish(GrpcStatus::Ok, ""),
             },
             Poll::Pending => return Poll::Pending,
         }
@@ -88,16 +88,16 @@ impl Reply for ConverseReply {
 }
 
 /// The next piece. A client that has to wait for it gets the headers before.
-pub(crate) fn next<A>(
-    pieces: &mut Pieces<A>,
+pub(crate) fn poll_next_message<A>(
+    messages: &mut MessageStream<A>,
     cx: &mut Context<'_>,
-    answer: &mut AnswerWriter<'_>,
+    writer: &mut ResponseWriter<'_>,
 ) -> Poll<Option<A>> {
-    let piece = pieces.poll_next_unpin(cx);
-    if piece.is_pending() {
-        answer.head();
+    let message = messages.poll_next_unpin(cx);
+    if message.is_pending() {
+        writer.write_headers();
     }
-    piece
+    message
 }
 
 /// An answer that has only a status: all answers of this protocol have it as their first field.
@@ -108,40 +108,40 @@ struct StatusOnly {
 }
 
 /// What a client gets whose call was not admitted.
-pub(crate) struct Denial(pub(crate) Status);
+pub(crate) struct StatusReply(pub(crate) Status);
 
-impl Reply for Denial {
-    fn poll_write(&mut self, _: &mut Context<'_>, answer: &mut AnswerWriter<'_>) -> Poll<()> {
-        answer.message(&StatusOnly { status: Some(std::mem::take(&mut self.0)) });
-        answer.end(GrpcStatus::Ok, "");
+impl Reply for StatusReply {
+    fn poll_write(&mut self, _: &mut Context<'_>, writer: &mut ResponseWriter<'_>) -> Poll<()> {
+        writer.write_message(&StatusOnly { status: Some(std::mem::take(&mut self.0)) });
+        writer.finish(GrpcStatus::Ok, "");
         Poll::Ready(())
     }
 }
 
 /// What a client gets whose request could not be read.
-pub(crate) struct Refusal(pub(crate) GrpcError);
+pub(crate) struct ErrorReply(pub(crate) GrpcError);
 
-impl Reply for Refusal {
-    fn poll_write(&mut self, cx: &mut Context<'_>, answer: &mut AnswerWriter<'_>) -> Poll<()> {
+impl Reply for ErrorReply {
+    fn poll_write(&mut self, cx: &mut Context<'_>, writer: &mut ResponseWriter<'_>) -> Poll<()> {
         let text = self.0.to_string();
         let code = match self.0 {
             GrpcError::TooLong { .. } | GrpcError::DecodesTooLarge { .. } => Code::PayloadTooLarge,
             GrpcError::OverBudget => Code::TooManyRequests,
             _ => {
-                answer.end(self.0.status(), &text);
+                writer.finish(self.0.status(), &text);
                 return Poll::Ready(());
             }
         };
-        Denial(Status::new(code, text)).poll_write(cx, answer)
+        StatusReply(Status::new(code, text)).poll_write(cx, writer)
     }
 }
 
 /// What a client gets that calls a method which does not exist.
-pub(crate) struct UnknownMethod(pub(crate) Box<str>);
+pub(crate) struct UnknownMethodReply(pub(crate) Box<str>);
 
-impl Reply for UnknownMethod {
-    fn poll_write(&mut self, _: &mut Context<'_>, answer: &mut AnswerWriter<'_>) -> Poll<()> {
-        answer.end(GrpcStatus::Unimplemented, &format!("there is no method {}", self.0));
+impl Reply for UnknownMethodReply {
+    fn poll_write(&mut self, _: &mut Context<'_>, writer: &mut ResponseWriter<'_>) -> Poll<()> {
+        writer.finish(GrpcStatus::Unimplemented, &format!("there is no method {}", self.0));
         Poll::Ready(())
     }
 }

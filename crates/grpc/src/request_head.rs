@@ -3,13 +3,13 @@
 //! Always true: the name of the host may be anything, because the server does not use it. Clients that use gRPC's C core make one
 //! name of all addresses that they know: `10.0.0.1:8081,10.0.0.2:8081`.
 
-use crate::call::{Call, Kept, has_any};
+use crate::call::{CallContext, RetainedHeader, has_any};
 use crate::compression::Encoding;
 use crate::http2::HEADER_BYTES_MAX;
 use crate::methods::{Method, SERVICE};
 
 /// What a field counts in the size of the headers, beside its bytes. Source: RFC 9113, 6.5.2.
-const FIELD_BYTES: usize = 32;
+const FIELD_OVERHEAD_BYTES: usize = 32;
 
 /// Pseudo-headers. Source: RFC 9113, 8.3.1.
 const METHOD: u8 = 1;
@@ -20,7 +20,7 @@ const AUTHORITY: u8 = 8;
 /// What the headers of a request say.
 #[derive(Debug, Default)]
 pub(crate) struct RequestHead {
-    pub(crate) call: Call,
+    pub(crate) call: CallContext,
     pub(crate) method: Method,
     /// The size of all headers.
     bytes: usize,
@@ -29,13 +29,13 @@ pub(crate) struct RequestHead {
     is_post: bool,
     is_grpc: bool,
     is_malformed: bool,
-    has_other: bool,
+    has_regular_header: bool,
     pseudo: u8,
 }
 
 /// What one field is.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Field {
+pub(crate) enum HeaderField {
     Method {
         is_post: bool,
     },
@@ -47,18 +47,18 @@ pub(crate) enum Field {
     },
     ContentLength,
     Encoding(Encoding),
-    /// One of those that a [`Call`] keeps.
-    Kept(Kept),
+    /// One of those that a [`CallContext`] keeps.
+    Retained(RetainedHeader),
     Unused,
     Malformed,
 }
 
-impl Field {
-    fn of(name: &[u8], value: &[u8]) -> Self {
+impl HeaderField {
+    fn classify(name: &[u8], value: &[u8]) -> Self {
         if has_any(value, |byte| matches!(byte, 0 | b'\r' | b'\n')) {
             return Self::Malformed;
         }
-        let is_foreign = |byte: u8| !matches!(byte, b'!'..=b'~') | byte.is_ascii_uppercase() | (byte == b':');
+        let is_invalid = |byte: u8| !matches!(byte, b'!'..=b'~') | byte.is_ascii_uppercase() | (byte == b':');
         match name {
             b":method" => Self::Method { is_post: value == b"POST" },
             b":scheme" => Self::Scheme,
@@ -66,13 +66,13 @@ impl Field {
             b":authority" => Self::Authority,
             b"content-type" => Self::ContentType { is_grpc: value.starts_with(b"application/grpc") },
             b"content-length" => Self::ContentLength,
-            b"grpc-encoding" => Self::Encoding(Encoding::of(value)),
+            b"grpc-encoding" => Self::Encoding(Encoding::from_name(value)),
             b"te" if value == b"trailers" => Self::Unused,
             // Source: RFC 9113, 8.2.2.
             b"" | b"te" | b"connection" | b"keep-alive" | b"proxy-connection" | b"transfer-encoding"
             | b"upgrade" => Self::Malformed,
-            _ if has_any(name, is_foreign) => Self::Malformed,
-            _ => Kept::of(name, value).map_or(Self::Unused, Self::Kept),
+            _ if has_any(name, is_invalid) => Self::Malformed,
+            _ => RetainedHeader::from_field(name, value).map_or(Self::Unused, Self::Retained),
         }
     }
 }
@@ -80,40 +80,40 @@ impl Field {
 impl RequestHead {
     /// Adds a field, and notes in `known` what it is, unless that is known. Fields beyond the limit are not looked at: one byte of a client
     /// can stand for a long field of its table.
-    pub(crate) fn add(&mut self, name: &[u8], value: &[u8], known: &mut Option<Field>) {
-        self.bytes += name.len() + value.len() + FIELD_BYTES;
+    pub(crate) fn add(&mut self, name: &[u8], value: &[u8], cached: &mut Option<HeaderField>) {
+        self.bytes += name.len() + value.len() + FIELD_OVERHEAD_BYTES;
         if self.is_too_large() {
             return;
         }
-        match *known.get_or_insert_with(|| Field::of(name, value)) {
-            Field::Method { is_post } => {
+        match *cached.get_or_insert_with(|| HeaderField::classify(name, value)) {
+            HeaderField::Method { is_post } => {
                 self.is_post = is_post;
                 return self.add_pseudo(METHOD);
             }
-            Field::Scheme => return self.add_pseudo(SCHEME),
-            Field::Path => {
-                self.method = Method::of(value);
+            HeaderField::Scheme => return self.add_pseudo(SCHEME),
+            HeaderField::Path => {
+                self.method = Method::from_path(value);
                 if let Some(name) = value.strip_prefix(SERVICE) {
-                    self.call.add(Kept::METHOD, name);
+                    self.call.add(RetainedHeader::METHOD, name);
                 }
                 return self.add_pseudo(PATH);
             }
-            Field::Authority => return self.add_pseudo(AUTHORITY),
-            Field::ContentType { is_grpc } => self.is_grpc = is_grpc,
-            Field::ContentLength => {
+            HeaderField::Authority => return self.add_pseudo(AUTHORITY),
+            HeaderField::ContentType { is_grpc } => self.is_grpc = is_grpc,
+            HeaderField::ContentLength => {
                 self.content_length = std::str::from_utf8(value).ok().and_then(|length| length.parse().ok());
                 self.is_malformed |= self.content_length.is_none();
             }
-            Field::Encoding(encoding) => self.call.encoding = encoding,
-            Field::Kept(kept) => self.call.add(kept, value),
-            Field::Unused => {}
-            Field::Malformed => self.is_malformed = true,
+            HeaderField::Encoding(encoding) => self.call.encoding = encoding,
+            HeaderField::Retained(retained) => self.call.add(retained, value),
+            HeaderField::Unused => {}
+            HeaderField::Malformed => self.is_malformed = true,
         }
-        self.has_other = true;
+        self.has_regular_header = true;
     }
 
     fn add_pseudo(&mut self, field: u8) {
-        self.is_malformed |= self.pseudo & field != 0 || self.has_other;
+        self.is_malformed |= self.pseudo & field != 0 || self.has_regular_header;
         self.pseudo |= field;
     }
 
@@ -156,7 +156,7 @@ mod tests {
             with(&[(":authority", "a:1,b:2"), ("te", "trailers"), ("x-mq-client-id", "me")]).is_request()
         );
         assert!(!head(&first[1..]).is_request());
-        for wrong in [
+        for invalid in [
             (":path", "/"),
             (":status", "200"),
             ("X-Upper", "1"),
@@ -167,7 +167,7 @@ mod tests {
             ("a", "1\r\nb: 2"),
             ("content-length", "-1"),
         ] {
-            assert!(!with(&[wrong]).is_request(), "{wrong:?}");
+            assert!(!with(&[invalid]).is_request(), "{invalid:?}");
         }
         assert!(!with(&[("a", "1"), (":authority", "b")]).is_request());
         assert!(head(&[("a", "1")]).is_trailers() && !with(&[]).is_trailers());

@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use net::{Accepted, Acceptor, Begun, Network, TrustedProxies};
-use runtime::{of_process, supervised};
+use net::{AcceptedConnection, Acceptor, Network, PeekedStream, TrustedProxies};
+use runtime::{in_current_process, supervised};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::connections::Connections;
+use crate::connections::ConnectionHandler;
 use crate::error::GrpcError;
 
 /// The name of HTTP/2 in a TLS handshake. Source: RFC 9113, 3.2.
 pub const HTTP2: &str = "h2";
 /// How long a client may take for its first bytes.
-const FIRST_BYTES_WITHIN: Duration = Duration::from_secs(30);
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a server listens.
 #[derive(Debug, Clone)]
@@ -58,16 +58,20 @@ pub struct Server {
 
 impl Server {
     /// Binds an address of `network` and starts to accept. Must be called on a tokio runtime, which serves the connections.
-    pub fn bind(config: ServerConfig, network: &Network, served: Connections) -> Result<Self, GrpcError> {
+    pub fn bind(
+        config: ServerConfig,
+        network: &Network,
+        handler: ConnectionHandler,
+    ) -> Result<Self, GrpcError> {
         let failed = |source| GrpcError::Bind { address: config.listen, source: Arc::new(source) };
-        let listener = network.bind(config.listen).map_err(failed)?.speaking(HTTP2);
+        let listener = network.bind(config.listen).map_err(failed)?.with_alpn(HTTP2);
         let acceptor = Acceptor::new(listener.behind_proxies(config.trusted_proxies), config.connections_max);
         let local_addr = acceptor.local_addr().map_err(failed)?;
         let (connections, drain_max) = (Arc::new(AtomicUsize::new(0)), config.drain_max);
         let (stopping, stop) = watch::channel(false);
-        let open = OpenConnections { served, count: Arc::clone(&connections), tasks: JoinSet::new() };
+        let open = OpenConnections { handler, count: Arc::clone(&connections), tasks: JoinSet::new() };
         let accepting =
-            tokio::spawn(of_process(supervised("gRPC port", open.serve(acceptor, stop, drain_max))));
+            tokio::spawn(in_current_process(supervised("gRPC port", open.serve(acceptor, stop, drain_max))));
         Ok(Self { local_addr, connections, drain_max, stopping, accepting })
     }
 
@@ -101,25 +105,25 @@ impl Drop for Server {
 
 /// The connections of a server and their tasks.
 struct OpenConnections {
-    served: Connections,
+    handler: ConnectionHandler,
     count: Arc<AtomicUsize>,
     tasks: JoinSet<()>,
 }
 
 impl OpenConnections {
     async fn serve(mut self, mut acceptor: Acceptor, mut stop: watch::Receiver<bool>, drain_max: Duration) {
-        let endpoint = Arc::clone(&self.served.endpoint);
+        let endpoint = Arc::clone(&self.handler.endpoint);
         loop {
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => break,
                 Some(_) = self.tasks.join_next() => {}
-                accepted = acceptor.next_noting(|peer, reason| endpoint.refused(peer, &reason)) => self.admit(accepted),
+                accepted = acceptor.accept_with(|peer, reason| endpoint.refused(peer, &reason)) => self.admit(accepted),
             }
             self.count.store(self.tasks.len(), Ordering::Relaxed);
         }
         drop(acceptor);
-        self.served.stop();
+        self.handler.stop();
         let drained = async { while self.tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(drain_max, drained).await.is_err() {
             tracing::info!(left = self.tasks.len(), "closing connections whose calls are not answered");
@@ -128,23 +132,23 @@ impl OpenConnections {
         self.count.store(0, Ordering::Relaxed);
     }
 
-    fn admit(&mut self, Accepted { stream, place }: Accepted) {
-        let served = self.served.clone();
-        self.tasks.spawn(of_process(async move {
-            let _place = place;
+    fn admit(&mut self, AcceptedConnection { stream, permit }: AcceptedConnection) {
+        let handler = self.handler.clone();
+        self.tasks.spawn(in_current_process(async move {
+            let _permit = permit;
             let peer = stream.peer();
             stream.reset_if_killed();
-            let begun = tokio::select! {
+            let peeked = tokio::select! {
                 biased;
-                begun = tokio::time::timeout(FIRST_BYTES_WITHIN, Begun::read(stream)) => begun,
+                peeked = tokio::time::timeout(FIRST_BYTES_TIMEOUT, PeekedStream::peek(stream)) => peeked,
                 // A connection that has sent nothing has no call to wait for.
-                () = served.stops() => return,
+                () = handler.wait_for_stop() => return,
             };
-            match begun {
-                Ok(Ok(begun)) => served.serve(begun).await,
+            match peeked {
+                Ok(Ok(peeked)) => handler.serve(peeked).await,
                 // The errors of TLS and of the PROXY protocol.
                 Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
-                    served.endpoint.refused(peer, &error);
+                    handler.endpoint.refused(peer, &error);
                 }
                 Ok(Err(error)) => tracing::debug!(%peer, %error, "connection broke"),
                 Err(_) => tracing::info!(%peer, "closing connection: silent"),

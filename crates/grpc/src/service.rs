@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use net::{Begun, Ends};
+use net::{ConnectionAddrs, PeekedStream};
 
-use crate::call::Call;
+use crate::call::CallContext;
 use crate::error::GrpcError;
 use crate::messages::{
     AckMessageRequest, AckMessageResponse, ChangeInvisibleDurationRequest, ChangeInvisibleDurationResponse,
@@ -25,29 +25,29 @@ use crate::messages::{
 };
 
 /// The answer to a call that has one.
-pub type Answer<T> = BoxFuture<'static, T>;
+pub type ResponseFuture<T> = BoxFuture<'static, T>;
 
 /// The pieces of an answer. The next one is taken when the client has room for it.
-pub type Pieces<T> = BoxStream<'static, T>;
+pub type MessageStream<T> = BoxStream<'static, T>;
 
 /// What a client says on its telemetry stream. It ends when the client ends its half.
-pub type Commands = BoxStream<'static, Result<TelemetryCommand, GrpcError>>;
+pub type CommandStream = BoxStream<'static, Result<TelemetryCommand, GrpcError>>;
 
 /// Whether a call is served. Its request is not decoded before that is known.
 pub enum Admission {
     /// The outcome.
     Now(Result<(), Status>),
     /// The outcome follows. Meanwhile the client can send no more of the request than its first window.
-    Later(Answer<Result<(), Status>>),
+    Later(ResponseFuture<Result<(), Status>>),
 }
 
 /// Makes the service of each connection.
 pub trait Endpoint: Send + Sync + Debug + 'static {
     /// A client has connected. Its service is dropped when the connection has ended and its calls too.
-    fn connected(&self, ends: Ends) -> Arc<dyn MessagingService>;
+    fn connected(&self, addrs: ConnectionAddrs) -> Arc<dyn MessagingService>;
 
     /// Serves a client that begins with a GET or HEAD request of HTTP/1. By default its connection is closed.
-    fn http1(&self, _begun: Begun) -> BoxFuture<'static, ()> {
+    fn http1(&self, _stream: PeekedStream) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
 
@@ -59,72 +59,103 @@ pub trait Endpoint: Send + Sync + Debug + 'static {
 #[expect(missing_docs, reason = "the names are the protocol's")]
 pub trait MessagingService: Send + Sync + 'static {
     /// Decides about a call from its headers. No other method is called for one that is refused.
-    fn admit(&self, call: &Call) -> Admission;
+    fn admit(&self, call: &CallContext) -> Admission;
     /// Called when the calls that came with one read have begun.
-    fn calls_begun(&self) {}
+    fn on_calls_started(&self) {}
     /// Called when a call is refused because its request cannot be read.
-    fn unreadable(&self, _error: &GrpcError) {}
+    fn on_unreadable(&self, _error: &GrpcError) {}
     /// Returns when the client is to reconnect. It then gets GOAWAY, and its open calls continue.
-    fn dismissed(self: Arc<Self>) -> Answer<()> {
+    fn reconnect_requested(self: Arc<Self>) -> ResponseFuture<()> {
         Box::pin(std::future::pending())
     }
     /// Runs after that GOAWAY, while calls are open.
-    fn end_calls(self: Arc<Self>) -> Answer<()> {
+    fn end_calls(self: Arc<Self>) -> ResponseFuture<()> {
         Box::pin(std::future::ready(()))
     }
-    fn query_route(self: Arc<Self>, call: Call, request: QueryRouteRequest) -> Answer<QueryRouteResponse>;
-    fn heartbeat(self: Arc<Self>, call: Call, request: HeartbeatRequest) -> Answer<HeartbeatResponse>;
-    fn send_message(self: Arc<Self>, call: Call, request: SendMessageRequest) -> Answer<SendMessageResponse>;
+    fn query_route(
+        self: Arc<Self>,
+        call: CallContext,
+        request: QueryRouteRequest,
+    ) -> ResponseFuture<QueryRouteResponse>;
+    fn heartbeat(
+        self: Arc<Self>,
+        call: CallContext,
+        request: HeartbeatRequest,
+    ) -> ResponseFuture<HeartbeatResponse>;
+    fn send_message(
+        self: Arc<Self>,
+        call: CallContext,
+        request: SendMessageRequest,
+    ) -> ResponseFuture<SendMessageResponse>;
     fn query_assignment(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: QueryAssignmentRequest,
-    ) -> Answer<QueryAssignmentResponse>;
+    ) -> ResponseFuture<QueryAssignmentResponse>;
     fn receive_message(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: ReceiveMessageRequest,
-    ) -> Pieces<ReceiveMessageResponse>;
-    fn ack_message(self: Arc<Self>, call: Call, request: AckMessageRequest) -> Answer<AckMessageResponse>;
+    ) -> MessageStream<ReceiveMessageResponse>;
+    fn ack_message(
+        self: Arc<Self>,
+        call: CallContext,
+        request: AckMessageRequest,
+    ) -> ResponseFuture<AckMessageResponse>;
     fn forward_message_to_dead_letter_queue(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: ForwardMessageToDeadLetterQueueRequest,
-    ) -> Answer<ForwardMessageToDeadLetterQueueResponse>;
-    fn pull_message(self: Arc<Self>, call: Call, request: PullMessageRequest) -> Pieces<PullMessageResponse>;
+    ) -> ResponseFuture<ForwardMessageToDeadLetterQueueResponse>;
+    fn pull_message(
+        self: Arc<Self>,
+        call: CallContext,
+        request: PullMessageRequest,
+    ) -> MessageStream<PullMessageResponse>;
     fn update_offset(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: UpdateOffsetRequest,
-    ) -> Answer<UpdateOffsetResponse>;
-    fn get_offset(self: Arc<Self>, call: Call, request: GetOffsetRequest) -> Answer<GetOffsetResponse>;
-    fn query_offset(self: Arc<Self>, call: Call, request: QueryOffsetRequest) -> Answer<QueryOffsetResponse>;
+    ) -> ResponseFuture<UpdateOffsetResponse>;
+    fn get_offset(
+        self: Arc<Self>,
+        call: CallContext,
+        request: GetOffsetRequest,
+    ) -> ResponseFuture<GetOffsetResponse>;
+    fn query_offset(
+        self: Arc<Self>,
+        call: CallContext,
+        request: QueryOffsetRequest,
+    ) -> ResponseFuture<QueryOffsetResponse>;
     fn end_transaction(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: EndTransactionRequest,
-    ) -> Answer<EndTransactionResponse>;
+    ) -> ResponseFuture<EndTransactionResponse>;
     /// The stream stays open as long as the answer yields pieces. An `Err` ends it with "invalid argument".
-    fn telemetry(self: Arc<Self>, call: Call, commands: Commands)
-    -> Pieces<Result<TelemetryCommand, String>>;
+    fn telemetry(
+        self: Arc<Self>,
+        call: CallContext,
+        commands: CommandStream,
+    ) -> MessageStream<Result<TelemetryCommand, String>>;
     fn notify_client_termination(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: NotifyClientTerminationRequest,
-    ) -> Answer<NotifyClientTerminationResponse>;
+    ) -> ResponseFuture<NotifyClientTerminationResponse>;
     fn change_invisible_duration(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: ChangeInvisibleDurationRequest,
-    ) -> Answer<ChangeInvisibleDurationResponse>;
+    ) -> ResponseFuture<ChangeInvisibleDurationResponse>;
     fn recall_message(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: RecallMessageRequest,
-    ) -> Answer<RecallMessageResponse>;
+    ) -> ResponseFuture<RecallMessageResponse>;
     fn sync_lite_subscription(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: SyncLiteSubscriptionRequest,
-    ) -> Answer<SyncLiteSubscriptionResponse>;
+    ) -> ResponseFuture<SyncLiteSubscriptionResponse>;
 }

@@ -3,14 +3,14 @@
 
 use std::path::Path;
 
-use disk::{Disk, read_whole};
+use disk::{Disk, read_file};
 use protocol::json::{self, Value};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
 use crate::error::ImportError;
-use crate::host::Host;
+use crate::host::ImportHost;
 use crate::log_position::LogPosition;
-use crate::settings::Settings;
+use crate::settings::ImportSettings;
 
 /// The master epoch in which a log ends. The file has a count, a checksum, and a line `epoch-startOffset` for each epoch.
 pub(crate) fn epoch_at(disk: &dyn Disk, path: &Path, end: u64) -> Result<u64, ImportError> {
@@ -30,10 +30,10 @@ pub(crate) fn epoch_at(disk: &dyn Disk, path: &Path, end: u64) -> Result<u64, Im
 }
 
 /// Fails if a controller says that another replica is the master, or that this one is out of sync.
-pub(crate) fn ask(
+pub(crate) fn check_is_master(
     disk: &dyn Disk,
-    host: &dyn Host,
-    settings: &Settings,
+    host: &dyn ImportHost,
+    settings: &ImportSettings,
     position: LogPosition,
 ) -> Result<(), ImportError> {
     let (name, own) = identity(disk, &settings.identity_file)?;
@@ -60,7 +60,7 @@ pub(crate) fn ask(
         };
         return Err(ImportError::NotMaster { controller: controller.clone(), reason, position });
     }
-    host.say(
+    host.print(
         "No controller responds, so only --join on the other replicas shows whether this log is the newest.",
     );
     Ok(())
@@ -78,5 +78,5 @@ fn identity(disk: &dyn Disk, path: &Path) -> Result<(String, i64), ImportError> 
 }
 
 fn text_of(disk: &dyn Disk, path: &Path) -> Result<String, ImportError> {
-    Ok(String::from_utf8_lossy(&read_whole(disk, path)?.unwrap_or_default()).into_owned())
+    Ok(String::from_utf8_lossy(&read_file(disk, path)?.unwrap_or_default()).into_owned())
 }

@@ -11,12 +11,12 @@ use std::path::Path;
 
 use config::RaftKeys;
 use daemon::Properties;
-use disk::{Disk, bak_path, read_whole};
+use disk::{Disk, bak_path, read_file};
 use protocol::json::{self, Value};
 use protocol::{RemotingCommand, RequestCode};
 
 use crate::error::ImportError;
-use crate::host::Host;
+use crate::host::ImportHost;
 use crate::log_position::LogPosition;
 use crate::source::{numbered_files, read_at};
 
@@ -32,7 +32,7 @@ const VOTE: i32 = 51001;
 
 /// An entry header.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Header {
+pub(crate) struct DLedgerHeader {
     pub(crate) size: u32,
     pub(crate) index: u64,
     pub(crate) term: u64,
@@ -40,23 +40,23 @@ pub(crate) struct Header {
     pub(crate) body_size: u32,
 }
 
-impl Header {
+impl DLedgerHeader {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         Some(Self {
-            size: word(bytes, 4)?,
-            index: long(bytes, 8)?,
-            term: long(bytes, 16)?,
-            position: long(bytes, 24)?,
-            body_size: word(bytes, 44)?,
+            size: u32_at(bytes, 4)?,
+            index: u64_at(bytes, 8)?,
+            term: u64_at(bytes, 16)?,
+            position: u64_at(bytes, 24)?,
+            body_size: u32_at(bytes, 44)?,
         })
     }
 }
 
-pub(crate) fn word(bytes: &[u8], at: usize) -> Option<u32> {
+pub(crate) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-pub(crate) fn long(bytes: &[u8], at: usize) -> Option<u64> {
+pub(crate) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_be_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn long(bytes: &[u8], at: usize) -> Option<u64> {
 pub(crate) fn committed_index(disk: &dyn Disk, directory: &Path) -> Option<u64> {
     let read = |path: &Path| {
         // A running replica replaces the file by renaming, so that it may be missing for a moment.
-        let properties = Properties::parse_bytes(&read_whole(disk, path).ok()??).ok()?;
+        let properties = Properties::parse_bytes(&read_file(disk, path).ok()??).ok()?;
         properties.get("committedIndex")?.trim().parse().ok()
     };
     let path = directory.join("checkpoint");
@@ -83,17 +83,17 @@ pub(crate) fn is_indexed(
     let files = numbered_files(disk, &directory.join("index"))?;
     let Some(file) = files.iter().rfind(|file| file.start <= at) else { return Ok(false) };
     let unit = read_at(disk, &file.path, at - file.start, INDEX_UNIT_BYTES as usize)?;
-    Ok(word(&unit, 0) == Some(MAGIC)
-        && long(&unit, 4).is_some_and(|found| found >= position)
-        && long(&unit, 16) == Some(index)
-        && long(&unit, 24).is_some_and(|term| term >= term_min))
+    Ok(u32_at(&unit, 0) == Some(MAGIC)
+        && u64_at(&unit, 4).is_some_and(|found| found >= position)
+        && u64_at(&unit, 16) == Some(index)
+        && u64_at(&unit, 24).is_some_and(|term| term >= term_min))
 }
 
 /// Fails if a replica that still runs has a newer log, or if a majority still runs.
 ///
 /// DLedger compares the logs of a vote request first, and rejects its term afterwards. So a request in term -1 changes nothing.
-pub(crate) fn ask_peers(
-    host: &dyn Host,
+pub(crate) fn check_peers(
+    host: &dyn ImportHost,
     keys: &RaftKeys,
     position: LogPosition,
     last_index: Option<u64>,
@@ -120,7 +120,7 @@ pub(crate) fn ask_peers(
         }
     }
     if running.len() > peers.len() / 2 {
-        Err(ImportError::GroupRuns { peers: running.join(" and ") })
+        Err(ImportError::GroupRunning { peers: running.join(" and ") })
     } else {
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use daemon::{DaemonError, byte_size};
 use disk::DiskError;
 use store::StoreError;
-use store_dir::Refusal;
+use store_dir::StoreRefusal;
 
 use crate::log_position::LogPosition;
 
@@ -52,7 +52,7 @@ pub enum ImportError {
          RocketMQ once, so that it recovers its log",
         path.display()
     )]
-    Damaged { path: PathBuf, at: u64, position: u64, reason: String },
+    Corrupt { path: PathBuf, at: u64, position: u64, reason: String },
     #[error("cannot read {}: expected {expected}", path.display())]
     Malformed { path: PathBuf, expected: &'static str },
     #[error("a broker would not start on {}: {reason}. Correct that in RocketMQ's store, and import again", path.display())]
@@ -66,7 +66,7 @@ pub enum ImportError {
     #[error(
         "the replicas {peers} still run, and can accept messages without this one: stop them, and repeat the import"
     )]
-    GroupRuns { peers: String },
+    GroupRunning { peers: String },
     #[error(
         "this replica's log ({own}) is newer than the imported one ({imported}), which may lack committed messages: run the import \
          here. On the other replica, delete the new store and use --join"
@@ -102,7 +102,7 @@ pub enum ImportError {
 
     // the new store
     #[error(transparent)]
-    Target(#[from] Refusal),
+    Target(#[from] StoreRefusal),
     #[error(
         "{} holds the finished import, and --join is for the other replicas. If another replica is newer, delete this directory first",
         path.display()
@@ -153,6 +153,6 @@ pub enum ImportError {
 }
 
 /// Names the operation and the file of an error of the disk.
-pub(crate) fn failed(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> ImportError {
+pub(crate) fn io_error(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> ImportError {
     move |error| DiskError::io(action, path, error).into()
 }

@@ -2,18 +2,18 @@
 
 use protocol::RemotingCommand;
 
-use crate::rehearsal::{Comparison, Rehearsal};
+use crate::rehearsal::{Rehearsal, RehearsalResult};
 
 /// The terminal, the network, the passing of time, and the broker.
-pub trait Host {
+pub trait ImportHost {
     /// Prints a line for the operator.
-    fn say(&self, line: &str);
+    fn print(&self, line: &str);
     /// Sends a request to a server of RocketMQ. The error says why there is no response.
     fn call(&self, address: &str, request: RemotingCommand) -> Result<RemotingCommand, String>;
     /// Whether the address refuses connections. Silence is no refusal.
-    fn is_closed(&self, address: &str) -> bool;
+    fn refuses_connections(&self, address: &str) -> bool;
     /// Waits between two passes over the log of a running broker.
     fn pause(&self);
     /// Opens the new store as a start does, and compares what that broker would deliver with what RocketMQ would.
-    fn compare(&self, rehearsal: &Rehearsal<'_>) -> Comparison;
+    fn compare(&self, rehearsal: &Rehearsal<'_>) -> RehearsalResult;
 }

@@ -11,35 +11,35 @@ use disk::Disk;
 use protocol::topic;
 use runtime::Runtime;
 use store::{MessageStore, StoreConfig};
-use store_dir::Overlay;
+use store_dir::OverlayDisk;
 
+use crate::broker_facts::{BrokerFacts, POPS_IN_ROCKSDB};
 use crate::error::ImportError;
-use crate::host::Host;
+use crate::host::ImportHost;
 use crate::log_position::LogPosition;
 use crate::queue_ends::SourceQueues;
-use crate::rehearsal::{Comparison, Rehearsal, RocketMq};
-use crate::running::{POPS_IN_ROCKSDB, Running};
-use crate::settings::Settings;
-use crate::source::{Mode, Source};
-use crate::source_reader::{Cursor, SourceReader};
-use crate::state::{SourceEnd, Stage};
-use crate::tables::{Fetched, check_tables, has_users_of_proxy, read_tables, write_tables};
-use crate::tally::{ByQueue, Tally};
-use crate::target::{Target, fill_empty_log};
+use crate::rehearsal::{Rehearsal, RehearsalResult, RocketMqState};
+use crate::settings::ImportSettings;
+use crate::source::{SourceMode, SourceStore};
+use crate::source_reader::{SourceCursor, SourceReader};
+use crate::state::{ImportStage, SourceEnd};
+use crate::tables::{FetchedTables, check_tables, has_proxy_users, read_tables, write_tables};
+use crate::tally::{ByQueue, QueueTally};
+use crate::target::{TargetStore, fill_empty_log};
 use crate::{controller, dledger, progress, startup};
 
 const LOSSES_SHOWN_MAX: usize = 50;
 /// The tables are the broker's last ones if it is known to have stopped serving within this time after they were fetched. An import
 /// that was suspended, or whose connection died, has missed more.
-const STOPPED_WITHIN: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-const OF_SLAVE: &str = "this is the store of a slave, which may lack its master's oldest and newest messages and its last offsets. \
+const SLAVE_STORE_WARNING: &str = "this is the store of a slave, which may lack its master's oldest and newest messages and its last offsets. \
     Import the master; if that is lost, start this broker as the master first";
 
 /// The import of one broker's store.
 pub struct Import<'a> {
     /// The broker's configuration, which names the source.
-    pub settings: &'a Settings,
+    pub settings: &'a ImportSettings,
     /// The directory of the new store.
     pub target: PathBuf,
     /// How the broker will open the new store; its paths are ignored.
@@ -49,12 +49,12 @@ pub struct Import<'a> {
     /// The source of time and threads.
     pub runtime: Runtime,
     /// The terminal and the network.
-    pub host: &'a dyn Host,
+    pub host: &'a dyn ImportHost,
 }
 
 /// How a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ImportOutcome {
     /// RocketMQ was running. Another run copies the rest after it has stopped.
     Partial,
     /// The new store has the whole log, which ends here.
@@ -62,8 +62,8 @@ pub enum Outcome {
 }
 
 /// What `complete` has found.
-struct Completed<'a> {
-    rocketmq: RocketMq<'a>,
+struct CompletedStore<'a> {
+    rocketmq: RocketMqState<'a>,
     /// What blocks the move whatever the comparison finds.
     blockers: Vec<String>,
     queues: SourceQueues,
@@ -76,125 +76,127 @@ struct Completed<'a> {
 
 impl Import<'_> {
     /// Copies what is new. Then it finishes the import if RocketMQ has stopped, and otherwise rehearses that.
-    pub fn run(&self) -> Result<Outcome, ImportError> {
-        let source = Source::open(&*self.disk, self.settings)?;
+    pub fn run(&self) -> Result<ImportOutcome, ImportError> {
+        let source = SourceStore::open(&*self.disk, self.settings)?;
         if source.is_running { self.copy_running(source, false) } else { self.finish(&source) }
     }
 
     /// Keeps copying until RocketMQ stops. It does not finish the import: RocketMQ writes its last tables after it has released the
     /// store.
-    pub fn follow(&self) -> Result<Outcome, ImportError> {
-        let source = Source::open(&*self.disk, self.settings)?;
+    pub fn follow(&self) -> Result<ImportOutcome, ImportError> {
+        let source = SourceStore::open(&*self.disk, self.settings)?;
         if source.is_running {
             return self.copy_running(source, true);
         }
-        self.host.say("RocketMQ does not run on this store. Run the command without --follow.");
-        Ok(Outcome::Partial)
+        self.host.print("RocketMQ does not run on this store. Run the command without --follow.");
+        Ok(ImportOutcome::Partial)
     }
 
     /// Gives this replica an empty store, unless its log is newer than the one that was imported on another replica.
     pub fn join(&self, imported: LogPosition) -> Result<(), ImportError> {
         let disk = &*self.disk;
-        let source = Source::open(disk, self.settings)?;
+        let source = SourceStore::open(disk, self.settings)?;
         if source.is_running {
             return Err(ImportError::JoinOfRunning { path: source.root });
         }
         let last_file = source.segments.last().map_or(0, |last| last.start);
-        let mut reader = SourceReader::new(disk, &source, Cursor::at(last_file));
+        let mut reader = SourceReader::new(disk, &source, SourceCursor::at(last_file));
         while reader.next(&mut |_| {})?.is_some() {}
         let own = reader.cursor.log_position(disk, &source, self.settings)?;
         if own > imported {
             return Err(ImportError::NewerThanImported { own, imported });
         }
-        let mut target = Target::take(&self.disk, &self.target, &self.store, &source.root)?;
-        if matches!(target.state.stage, Stage::Finished(_)) {
+        let mut target = TargetStore::acquire(&self.disk, &self.target, &self.store, &source.root)?;
+        if matches!(target.state.stage, ImportStage::Finished(_)) {
             return Err(ImportError::JoinOfImported { path: target.path });
         }
         target.clear()?;
-        target.state.has_users_of_proxy = has_users_of_proxy(disk, self.settings, None);
-        target.enter(Stage::Joined(SourceEnd::of(disk, &source, reader.cursor.position)?))?;
+        target.state.has_users_of_proxy = has_proxy_users(disk, self.settings, None);
+        target.set_stage(ImportStage::Joined(SourceEnd::capture(disk, &source, reader.cursor.position)?))?;
         self.host
-            .say(&format!("This replica's log ({own}) is not newer than the imported one ({imported})."));
+            .print(&format!("This replica's log ({own}) is not newer than the imported one ({imported})."));
         if own.term < imported.term {
-            self.host.say("It ends in an earlier term. What it has beyond the imported log was never committed, and is left out.");
+            self.host.print("It ends in an earlier term. What it has beyond the imported log was never committed, and is left out.");
         }
-        self.host.say(&format!(
+        self.host.print(&format!(
             "{} is an empty store, which will copy the imported one. Its replica waits until that one runs.",
             target.path.display()
         ));
-        self.say_how_to_start(&source, &target, "Start this replica");
+        self.print_start_command(&source, &target, "Start this replica");
         Ok(())
     }
 
     /// Locks the new store and opens it for writing.
-    fn begin(&self, source: &Source) -> Result<(Target, Arc<MessageStore>), ImportError> {
+    fn open_target(&self, source: &SourceStore) -> Result<(TargetStore, Arc<MessageStore>), ImportError> {
         if self.settings.has_pops_in_rocksdb {
             return Err(ImportError::Unsupported { path: source.root.clone(), what: POPS_IN_ROCKSDB });
         }
         check_tables(&*self.disk, self.settings, source)?;
-        let mut target = Target::take(&self.disk, &self.target, &self.store, &source.root)?;
-        target.enter(Stage::Copying)?;
+        let mut target = TargetStore::acquire(&self.disk, &self.target, &self.store, &source.root)?;
+        target.set_stage(ImportStage::Copying)?;
         let store = target.open_store(&self.runtime)?;
         let mode = match source.mode {
-            Mode::Classic => "broker",
-            Mode::Controller => "broker in controller mode",
-            Mode::DLedger { .. } => "DLedger replica",
+            SourceMode::Classic => "broker",
+            SourceMode::Controller => "broker in controller mode",
+            SourceMode::DLedger { .. } => "DLedger replica",
         };
         let state = if source.is_running { "running" } else { "stopped" };
         let from = target.state.cursor.map_or_else(|| source.start(), |cursor| cursor.position);
         let (old, new) = (source.root.display(), target.path.display());
-        self.host
-            .say(&format!("Importing {old}, the store of a {state} {mode}, into {new}, from offset {from}."));
+        self.host.print(&format!(
+            "Importing {old}, the store of a {state} {mode}, into {new}, from offset {from}."
+        ));
         Ok((target, store))
     }
 
-    fn copy_running(&self, mut source: Source, follows: bool) -> Result<Outcome, ImportError> {
-        let (mut target, store) = self.begin(&source)?;
-        let (mut fetched, path) = (Fetched::default(), target.path.clone());
+    fn copy_running(&self, mut source: SourceStore, follows: bool) -> Result<ImportOutcome, ImportError> {
+        let (mut target, store) = self.open_target(&source)?;
+        let (mut fetched, path) = (FetchedTables::default(), target.path.clone());
         let disk = target.shared_disk();
-        let renew = |fetched: &mut Fetched, copied| {
-            fetched.renew((&*disk, &path), (self.host, self.settings), self.runtime.unix_ms(), copied)
+        let refresh = |fetched: &mut FetchedTables, copied| {
+            fetched.refresh((&*disk, &path), (self.host, self.settings), self.runtime.unix_ms(), copied)
         };
         // The first copy may take hours, and must not end in a refusal that can be known now.
-        if let Err(error @ ImportError::OtherBroker { .. }) = Running::ask(self.host, self.settings, 0) {
+        if let Err(error @ ImportError::OtherBroker { .. }) = BrokerFacts::fetch(self.host, self.settings, 0)
+        {
             return Err(error);
         }
-        renew(&mut fetched, 0)?;
+        refresh(&mut fetched, 0)?;
         let has_tables = !fetched.is_empty();
-        let (fetched_at, stopped_at, is_silent) =
+        let (fetched_at, stopped_at, is_unreachable) =
             (Cell::new(self.runtime.now()), Cell::new(None), Cell::new(false));
-        let mut renew_or_keep = |copied| match renew(&mut fetched, copied) {
+        let mut try_refresh = |copied| match refresh(&mut fetched, copied) {
             Err(error @ ImportError::Fetch { .. }) => {
                 // A broker that shuts down closes its port first.
                 if stopped_at.get().is_none()
-                    && self.host.is_closed(&self.settings.config.identity().advertised)
+                    && self.host.refuses_connections(&self.settings.config.identity().advertised)
                 {
                     stopped_at.set(Some(self.runtime.now()));
                 }
-                if !is_silent.replace(true) {
-                    self.host.say(&format!("Keeping the tables of the last pass: {error}."));
+                if !is_unreachable.replace(true) {
+                    self.host.print(&format!("Keeping the tables of the last pass: {error}."));
                 }
                 Ok(())
             }
-            renewed => renewed.map(|()| {
+            refreshed => refreshed.map(|()| {
                 fetched_at.set(self.runtime.now());
                 stopped_at.set(None);
-                is_silent.set(false);
+                is_unreachable.set(false);
             }),
         };
-        let mut pass = |target: &mut Target, store: &MessageStore, source: &Source| {
+        let mut pass = |target: &mut TargetStore, store: &MessageStore, source: &SourceStore| {
             let (cursor, _) =
-                target.copy(store, source, self.host, self.used_percent_max(), &mut renew_or_keep)?;
-            renew_or_keep(cursor.position).map(|()| cursor.position)
+                target.copy(store, source, self.host, self.used_percent_max(), &mut try_refresh)?;
+            try_refresh(cursor.position).map(|()| cursor.position)
         };
         let position = pass(&mut target, &store, &source)?;
         store.close()?;
         if !follows {
-            self.host.say(&format!("Caught up at offset {position}."));
+            self.host.print(&format!("Caught up at offset {position}."));
         }
         self.rehearse(&source, &mut target, position)?;
         let ready = if target.state.has_users_of_proxy {
-            self.warn(config::USERS_OF_PROXY);
+            self.warn(config::PROXY_USERS_WARNING);
             "The move is ready once the file has the keys of this warning."
         } else {
             "The move is ready."
@@ -205,19 +207,19 @@ impl Import<'_> {
             } else {
                 "stop RocketMQ and run the command again"
             };
-            self.host.say(&format!("To finish the import, {last_steps}. {ready}"));
-            return Ok(Outcome::Partial);
+            self.host.print(&format!("To finish the import, {last_steps}. {ready}"));
+            return Ok(ImportOutcome::Partial);
         }
         let store = target.open_store(&self.runtime)?;
         let mut is_following = false;
         loop {
-            source = Source::open(&*self.disk, self.settings)?;
+            source = SourceStore::open(&*self.disk, self.settings)?;
             if !source.is_running {
                 break;
             }
             let position = pass(&mut target, &store, &source)?;
-            if !is_silent.get() && !std::mem::replace(&mut is_following, true) {
-                self.host.say(&format!(
+            if !is_unreachable.get() && !std::mem::replace(&mut is_following, true) {
+                self.host.print(&format!(
                     "Caught up at offset {position}. Following the broker until you stop it. {ready}"
                 ));
             }
@@ -225,17 +227,17 @@ impl Import<'_> {
         }
         let stopped_at = stopped_at.get().unwrap_or_else(|| self.runtime.now());
         store.close()?;
-        if is_following && stopped_at <= fetched_at.get() + STOPPED_WITHIN {
+        if is_following && stopped_at <= fetched_at.get() + STOP_TIMEOUT {
             fetched.close(&*disk, &path, self.settings)?;
         }
-        self.host.say("The import is not finished. When RocketMQ's process has ended, run the command again, without --follow.");
-        Ok(Outcome::Partial)
+        self.host.print("The import is not finished. When RocketMQ's process has ended, run the command again, without --follow.");
+        Ok(ImportOutcome::Partial)
     }
 
-    fn finish(&self, source: &Source) -> Result<Outcome, ImportError> {
+    fn finish(&self, source: &SourceStore) -> Result<ImportOutcome, ImportError> {
         let disk = &*self.disk;
-        let fetched = Fetched::load(disk, &self.target, self.settings)?;
-        let (mut target, store) = self.begin(source)?;
+        let fetched = FetchedTables::load(disk, &self.target, self.settings)?;
+        let (mut target, store) = self.open_target(source)?;
         let (cursor, leftover) =
             target.copy(&store, source, self.host, self.used_percent_max(), &mut |_| Ok(()))?;
         let position = cursor.log_position(disk, source, self.settings)?;
@@ -256,44 +258,55 @@ impl Import<'_> {
             &mut totals,
         )?;
         target.state.queues = totals;
-        self.compare(&target, &store, &completed.queues, &completed.topics)?;
+        self.compare_queues(&target, &store, &completed.queues, &completed.topics)?;
         store.close()?;
-        self.compare_meaning(self.overlay(), &target.path, &completed)?;
-        target.state.has_users_of_proxy = has_users_of_proxy(disk, self.settings, fetched.as_ref());
-        target.enter(Stage::Finished(SourceEnd::of(disk, source, cursor.position)?))?;
+        self.compare_deliveries(self.overlay(), &target.path, &completed)?;
+        target.state.has_users_of_proxy = has_proxy_users(disk, self.settings, fetched.as_ref());
+        target.set_stage(ImportStage::Finished(SourceEnd::capture(disk, source, cursor.position)?))?;
 
         if !completed.deleted.is_empty() {
-            self.host
-                .say(&format!("Left out the messages of deleted topics: {}.", completed.deleted.join(", ")));
+            self.host.print(&format!(
+                "Left out the messages of deleted topics: {}.",
+                completed.deleted.join(", ")
+            ));
         }
         if let Some(at) = leftover {
-            self.host.say(&format!("The bytes from offset {at} on are no part of the log: a truncation or a torn write left them."));
+            self.host.print(&format!("The bytes from offset {at} on are no part of the log: a truncation or a torn write left them."));
         }
-        if source.mode == Mode::Controller && (1..position.offset).contains(&source.confirmed) {
+        if source.mode == SourceMode::Controller && (1..position.offset).contains(&source.confirmed) {
             let (bytes, from) = (byte_size(position.offset - source.confirmed), source.confirmed);
-            self.host.say(&format!("The log has an uncommitted tail of {bytes} from offset {from} on, which no slave had confirmed. It is kept."));
+            self.host.print(&format!("The log has an uncommitted tail of {bytes} from offset {from} on, which no slave had confirmed. It is kept."));
         }
-        self.host.say(&format!("The import is finished. The log ends at {position}."));
-        let others =
-            if source.mode == Mode::Classic { "slave that is to join a Raft group" } else { "other replica" };
-        self.host.say(&format!("On each {others}, run: mqbroker import -c <its file> --join {position}"));
-        if source.is_of_slave(self.settings) {
-            self.warn(OF_SLAVE);
+        self.host.print(&format!("The import is finished. The log ends at {position}."));
+        let others = if source.mode == SourceMode::Classic {
+            "slave that is to join a Raft group"
+        } else {
+            "other replica"
+        };
+        self.host.print(&format!("On each {others}, run: mqbroker import -c <its file> --join {position}"));
+        if source.is_slave(self.settings) {
+            self.warn(SLAVE_STORE_WARNING);
         }
-        self.say_how_to_start(source, &target, "Start this broker");
-        Ok(Outcome::Finished(position))
+        self.print_start_command(source, &target, "Start this broker");
+        Ok(ImportOutcome::Finished(position))
     }
 
     /// Does in memory what the last step will do, with the log up to `log_end`, and compares the result with the running broker.
-    fn rehearse(&self, source: &Source, target: &mut Target, log_end: u64) -> Result<(), ImportError> {
-        self.host.say("Rehearsing the move.");
-        let (overlay, fetched) = (self.overlay(), Fetched::load(&*self.disk, &target.path, self.settings)?);
+    fn rehearse(
+        &self,
+        source: &SourceStore,
+        target: &mut TargetStore,
+        log_end: u64,
+    ) -> Result<(), ImportError> {
+        self.host.print("Rehearsing the move.");
+        let (overlay, fetched) =
+            (self.overlay(), FetchedTables::load(&*self.disk, &target.path, self.settings)?);
         // DLedger reports the end of what it knows to be committed, which begins anew after a restart.
-        let log_end_min = if source.mode == Mode::Classic { log_end } else { 0 };
-        let asked =
-            Running::ask(self.host, self.settings, log_end_min).map(|running| target.state.running = running);
-        target.state.has_users_of_proxy = has_users_of_proxy(&*self.disk, self.settings, fetched.as_ref());
-        target.enter(Stage::Copying)?;
+        let log_end_min = if source.mode == SourceMode::Classic { log_end } else { 0 };
+        let queried = BrokerFacts::fetch(self.host, self.settings, log_end_min)
+            .map(|running| target.state.running = running);
+        target.state.has_users_of_proxy = has_proxy_users(&*self.disk, self.settings, fetched.as_ref());
+        target.set_stage(ImportStage::Copying)?;
         let store = target.open_on_overlay(&overlay, &self.runtime)?;
         let mut totals = target.state.queues.clone();
         let mut completed = self.complete(
@@ -304,14 +317,14 @@ impl Import<'_> {
             &mut totals,
         )?;
         store.close()?;
-        completed.blockers.extend(asked.err().map(|error| match error {
+        completed.blockers.extend(queried.err().map(|error| match error {
             ImportError::Denied { .. } | ImportError::OtherBroker { .. } => error.to_string(),
             _ => format!("{error}. Check brokerIP1 and listenPort in the file, and repeat the command"),
         }));
-        completed.blockers.extend(source.is_of_slave(self.settings).then(|| OF_SLAVE.to_owned()));
-        self.host.say(&format!("Compared: the log from offset {} to {log_end}.", source.start()));
-        target.state.running.say_changes(self.host, self.settings);
-        self.compare_meaning(overlay, &target.path, &Completed { reads_timers: true, ..completed })
+        completed.blockers.extend(source.is_slave(self.settings).then(|| SLAVE_STORE_WARNING.to_owned()));
+        self.host.print(&format!("Compared: the log from offset {} to {log_end}.", source.start()));
+        target.state.running.print_changes(self.host, self.settings);
+        self.compare_deliveries(overlay, &target.path, &CompletedStore { reads_timers: true, ..completed })
     }
 
     /// RocketMQ deletes unread messages at the lower of its two limits.
@@ -321,7 +334,7 @@ impl Import<'_> {
 
     fn overlay(&self) -> Arc<dyn Disk> {
         let now = UNIX_EPOCH + Duration::from_millis(self.runtime.unix_ms().unsigned_abs());
-        Arc::new(Overlay::new(&self.disk, now))
+        Arc::new(OverlayDisk::new(&self.disk, now))
     }
 
     /// Gives the store at `path` what its log does not say: the ends of expired queues, and the tables.
@@ -329,48 +342,49 @@ impl Import<'_> {
         &'s self,
         (disk, path): (&dyn Disk, &Path),
         store: &MessageStore,
-        (source, fetched, running): (&'s Source, Option<&Fetched>, &Running),
+        (source, fetched, running): (&'s SourceStore, Option<&FetchedTables>, &BrokerFacts),
         log_end: u64,
-        totals: &mut ByQueue<Tally>,
-    ) -> Result<Completed<'s>, ImportError> {
+        totals: &mut ByQueue<QueueTally>,
+    ) -> Result<CompletedStore<'s>, ImportError> {
         let old = &*self.disk;
         let (mut files, topics) = read_tables(old, &source.root, fetched)?;
         let is_in_rocksdb =
             self.settings.has_queues_in_rocksdb || old.exists(&source.root.join("consumequeue/CURRENT"));
-        let in_files = SourceQueues::read(old, source, log_end)?;
-        let of_broker = fetched.and_then(|fetched| fetched.queues.clone());
-        let queues = of_broker.filter(|_| in_files.ends.is_empty() || is_in_rocksdb).unwrap_or(in_files);
+        let file_queues = SourceQueues::read(old, source, log_end)?;
+        let broker_queues = fetched.and_then(|fetched| fetched.queues.clone());
+        let queues =
+            broker_queues.filter(|_| file_queues.ends.is_empty() || is_in_rocksdb).unwrap_or(file_queues);
         fill_empty_log(store)?;
         let deleted = queues.apply(store, &topics, totals, |text| self.warn(text))?;
         let reads_timers = totals.iter().any(|(topic, tallies)| {
             let is_shorter =
-                |id: &u32, tally: &Tally| queues.end(topic, *id).is_some_and(|end| end < tally.end);
+                |id: &u32, tally: &QueueTally| queues.end(topic, *id).is_some_and(|end| end < tally.end);
             tallies.iter().any(|(id, tally)| tally.moved > 0 || (!is_in_rocksdb && is_shorter(id, tally)))
         });
         let rocketmq =
-            RocketMq::of((old, source), (self.host, self.settings, running), &files, !is_in_rocksdb);
+            RocketMqState::load((old, source), (self.host, self.settings, running), &files, !is_in_rocksdb);
         let blockers = running.blockers((old, self.settings), store.commit_log_min(), &topics);
         progress::shift(&mut files, store, totals)?;
         write_tables(disk, path, &files)?;
-        Ok(Completed { rocketmq, blockers, queues, topics, deleted, reads_timers })
+        Ok(CompletedStore { rocketmq, blockers, queues, topics, deleted, reads_timers })
     }
 
     /// Fails unless a broker on this store would start, and would deliver everything that RocketMQ would.
-    fn compare_meaning(
+    fn compare_deliveries(
         &self,
         disk: Arc<dyn Disk>,
         root: &Path,
-        completed: &Completed<'_>,
+        completed: &CompletedStore<'_>,
     ) -> Result<(), ImportError> {
-        let Completed { rocketmq, blockers, reads_timers, .. } = completed;
-        let Comparison { kept, mut lost, warnings } =
+        let CompletedStore { rocketmq, blockers, reads_timers, .. } = completed;
+        let RehearsalResult { preserved, mut lost, warnings } =
             self.host.compare(&Rehearsal { disk, root, rocketmq, reads_timers: *reads_timers });
         lost.splice(..0, blockers.iter().cloned());
-        kept.iter().for_each(|kept| self.host.say(&format!("Compared: {kept}.")));
+        preserved.iter().for_each(|preserved| self.host.print(&format!("Compared: {preserved}.")));
         warnings.iter().for_each(|warning| self.warn(warning));
-        lost.iter().take(LOSSES_SHOWN_MAX).for_each(|lost| self.host.say(&format!("Not ready: {lost}.")));
+        lost.iter().take(LOSSES_SHOWN_MAX).for_each(|lost| self.host.print(&format!("Not ready: {lost}.")));
         if lost.len() > LOSSES_SHOWN_MAX {
-            self.host.say(&format!("Not ready: {} more differences.", lost.len() - LOSSES_SHOWN_MAX));
+            self.host.print(&format!("Not ready: {} more differences.", lost.len() - LOSSES_SHOWN_MAX));
         }
         if lost.is_empty() { Ok(()) } else { Err(ImportError::NotReady) }
     }
@@ -378,14 +392,16 @@ impl Import<'_> {
     /// Asks those who still run. `join` compares the stopped replicas.
     fn check_newest(
         &self,
-        source: &Source,
-        cursor: &Cursor,
+        source: &SourceStore,
+        cursor: &SourceCursor,
         position: LogPosition,
     ) -> Result<(), ImportError> {
         match source.mode {
-            Mode::Classic => Ok(()),
-            Mode::Controller => controller::ask(&*self.disk, self.host, self.settings, position),
-            Mode::DLedger { .. } => dledger::ask_peers(
+            SourceMode::Classic => Ok(()),
+            SourceMode::Controller => {
+                controller::check_is_master(&*self.disk, self.host, self.settings, position)
+            }
+            SourceMode::DLedger { .. } => dledger::check_peers(
                 self.host,
                 &self.settings.config.raft,
                 position,
@@ -395,11 +411,11 @@ impl Import<'_> {
     }
 
     /// Checks that the queues still end where the rounds left them, and prints what the rounds have compared.
-    fn compare(
+    fn compare_queues(
         &self,
-        target: &Target,
+        target: &TargetStore,
         store: &MessageStore,
-        theirs: &SourceQueues,
+        in_source: &SourceQueues,
         topics: &BTreeSet<String>,
     ) -> Result<(), ImportError> {
         let (mut messages, mut count) = (0, 0);
@@ -417,13 +433,13 @@ impl Import<'_> {
                         difference,
                     });
                 }
-                if let Some(theirs) = theirs.end(topic, queue_id).filter(|theirs| *theirs > end) {
+                if let Some(in_source) = in_source.end(topic, queue_id).filter(|in_source| *in_source > end) {
                     self.warn(&format!(
-                        "{name} ends at offset {theirs} in RocketMQ, and the log has its messages up to {end}"
+                        "{name} ends at offset {in_source} in RocketMQ, and the log has its messages up to {end}"
                     ));
                 }
                 if tally.moved > 0 {
-                    self.host.say(&format!(
+                    self.host.print(&format!(
                         "RocketMQ assigned offsets of {name} twice. {} messages are at later offsets, and their consumers \
                          continue there. If the topic was deleted and recreated, import the replica that led at that time: the \
                          others keep its old queues.",
@@ -445,27 +461,27 @@ impl Import<'_> {
                 ));
             }
         }
-        self.host.say(&format!("Counts and checksums are equal: {messages} messages in {count} queues."));
+        self.host.print(&format!("Counts and checksums are equal: {messages} messages in {count} queues."));
         Ok(())
     }
 
-    fn say_how_to_start(&self, source: &Source, target: &Target, what: &str) {
-        if source.mode == Mode::Controller && !self.settings.config.raft.enabled {
-            self.host.say("In the file, replace the controller's keys by enableDLegerCommitLog, dLegerGroup, dLegerPeers and dLegerSelfId.");
+    fn print_start_command(&self, source: &SourceStore, target: &TargetStore, what: &str) {
+        if source.mode == SourceMode::Controller && !self.settings.config.raft.enabled {
+            self.host.print("In the file, replace the controller's keys by enableDLegerCommitLog, dLegerGroup, dLegerPeers and dLegerSelfId.");
         }
         if target.state.has_users_of_proxy {
-            self.warn(config::USERS_OF_PROXY);
+            self.warn(config::PROXY_USERS_WARNING);
         }
-        let is_found = startup::places(&source.root).contains(&target.path);
+        let is_found = startup::candidate_paths(&source.root).contains(&target.path);
         let path = if is_found {
             String::new()
         } else {
             format!(" --set storePathRootDir={}", target.path.display())
         };
-        self.host.say(&format!("{what}: mqbroker -c <the same file>{path}"));
+        self.host.print(&format!("{what}: mqbroker -c <the same file>{path}"));
     }
 
     fn warn(&self, text: &str) {
-        self.host.say(&format!("Warning: {text}."));
+        self.host.print(&format!("Warning: {text}."));
     }
 }

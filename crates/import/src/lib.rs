@@ -3,6 +3,7 @@
 //! The result is a classic store, which founds a Raft group or serves as a master. Always true: the source is only read, every
 //! message keeps its physical offset, and an import that is killed continues where it was (docs/adr/0046-import.md).
 
+mod broker_facts;
 mod controller;
 mod dledger;
 mod error;
@@ -13,7 +14,6 @@ mod log_position;
 mod progress;
 mod queue_ends;
 mod rehearsal;
-mod running;
 mod settings;
 mod source;
 mod source_reader;
@@ -25,11 +25,11 @@ mod target;
 mod tiered_data;
 
 pub use error::ImportError;
-pub use host::Host;
-pub use import::{Import, Outcome};
+pub use host::ImportHost;
+pub use import::{Import, ImportOutcome};
 pub use light_queues::refuse_light_queues;
 pub use log_position::LogPosition;
-pub use rehearsal::{Comparison, Rehearsal, RocketMq};
-pub use settings::Settings;
+pub use rehearsal::{Rehearsal, RehearsalResult, RocketMqState};
+pub use settings::ImportSettings;
 pub use startup::{close_grpc_port, use_imported_store};
 pub use tiered_data::refuse_tiered_data;

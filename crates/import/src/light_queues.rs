@@ -1,8 +1,8 @@
 //! RocketMQ's light message queues, which are not taken over: a broker would serve them as empty ones.
 
 use config::Config;
-use disk::{Disk, read_whole};
-use protocol::light;
+use disk::{Disk, read_file};
+use protocol::light_queue;
 
 use crate::error::ImportError;
 
@@ -12,9 +12,9 @@ pub fn refuse_light_queues(disk: &dyn Disk, config: &Config) -> Result<(), Impor
     let (queues, tables) = (root.join("consumequeue"), root.join("config"));
     let mut entries = disk.list(&queues).unwrap_or_default();
     // The directory of an ordinary topic may have such a name, too.
-    entries.retain(|entry| entry.is_directory && light::is_light(&entry.name));
+    entries.retain(|entry| entry.is_directory && light_queue::is_light(&entry.name));
     if !entries.is_empty() {
-        let topics = read_whole(disk, &tables.join("topics.json"))?.unwrap_or_default();
+        let topics = read_file(disk, &tables.join("topics.json"))?.unwrap_or_default();
         let topics = String::from_utf8_lossy(&topics);
         if let Some(entry) = entries.iter().find(|entry| !topics.contains(&format!("\"{}\"", entry.name))) {
             return Err(ImportError::LightQueues { path: queues.join(&entry.name) });
@@ -26,7 +26,7 @@ pub fn refuse_light_queues(disk: &dyn Disk, config: &Config) -> Result<(), Impor
     }
     let path = tables.join("lmqConsumerOffset.json");
     // Each key is `topic@group`.
-    if read_whole(disk, &path)?.is_some_and(|text| text.contains(&b'@')) {
+    if read_file(disk, &path)?.is_some_and(|text| text.contains(&b'@')) {
         return Err(ImportError::LightOffsets { path });
     }
     Ok(())

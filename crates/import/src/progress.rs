@@ -5,10 +5,10 @@ use protocol::body::{Body, ConsumerOffsetSerializeWrapper, DelayOffsetSerializeW
 use protocol::topic;
 use store::MessageStore;
 
-use crate::dledger::long;
+use crate::dledger::u64_at;
 use crate::error::ImportError;
-use crate::tables::{DELAYS_FILE, Files, OFFSETS, table};
-use crate::tally::{ByQueue, Tally};
+use crate::tables::{ConfigFiles, DELAYS_FILE, OFFSETS, table};
+use crate::tally::{ByQueue, QueueTally};
 
 /// The file of the timers' progress, and where it has its queue offset. Source: RocketMQ 5.3.3 `TimerCheckpoint`.
 pub(crate) const TIMERS_FILE: &str = "timercheck";
@@ -16,9 +16,9 @@ pub(crate) const TIMER_OFFSET_AT: usize = 16;
 
 /// Changes the files that name such a queue.
 pub(crate) fn shift(
-    files: &mut Files,
+    files: &mut ConfigFiles,
     store: &MessageStore,
-    totals: &ByQueue<Tally>,
+    totals: &ByQueue<QueueTally>,
 ) -> Result<(), ImportError> {
     // Returns whether the offset has changed.
     let shift = |topic: &str, queue_id: i32, offset: &mut i64| -> Result<bool, ImportError> {
@@ -30,8 +30,10 @@ pub(crate) fn shift(
         else {
             return Ok(false);
         };
-        let new =
-            store.shifts_around(&queue, queue.max_offset())?.continued(old).min(queue.max_offset().max(old));
+        let new = store
+            .shifts_around(&queue, queue.max_offset())?
+            .resume_offset(old)
+            .min(queue.max_offset().max(old));
         *offset = new.cast_signed();
         Ok(new != old)
     };
@@ -55,7 +57,7 @@ pub(crate) fn shift(
         files.extend(is_changed.then(|| (DELAYS_FILE.to_owned(), delays.encode().to_vec())));
     }
     if let Some(timers) = files.get_mut(TIMERS_FILE)
-        && let Some(mut offset) = long(timers, TIMER_OFFSET_AT).map(u64::cast_signed)
+        && let Some(mut offset) = u64_at(timers, TIMER_OFFSET_AT).map(u64::cast_signed)
         && shift(topic::TIMER, 0, &mut offset)?
     {
         timers[TIMER_OFFSET_AT..][..8].copy_from_slice(&offset.to_be_bytes());

@@ -5,15 +5,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use disk::{Disk, OpenHow, check_link};
+use disk::{Disk, OpenMode, check_link};
 use protocol::message::MessageView;
 use protocol::topic;
 use serde::{Deserialize, Serialize};
 use store::{ConsumeQueueUnit, MessageStore, UNIT_BYTES};
 
-use crate::error::{ImportError, failed};
-use crate::source::{Source, numbered_files, read_at};
-use crate::tally::{ByQueue, Tally, is_queued};
+use crate::error::{ImportError, io_error};
+use crate::source::{SourceStore, numbered_files, read_at};
+use crate::tally::{ByQueue, QueueTally, is_queued};
 
 /// The queues of the RocketMQ broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub(crate) struct SourceQueues {
 
 impl SourceQueues {
     /// Reads the directory `consumequeue` of a stopped broker, whose log ends at `log_end`.
-    pub(crate) fn read(disk: &dyn Disk, source: &Source, log_end: u64) -> Result<Self, ImportError> {
+    pub(crate) fn read(disk: &dyn Disk, source: &SourceStore, log_end: u64) -> Result<Self, ImportError> {
         let mut queues = Self { is_complete: source.is_clean, ..Self::default() };
         let root = source.root.join("consumequeue");
         for topic in directories(disk, &root)? {
@@ -55,15 +55,15 @@ impl SourceQueues {
         &self,
         store: &MessageStore,
         topics: &BTreeSet<String>,
-        totals: &mut ByQueue<Tally>,
+        totals: &mut ByQueue<QueueTally>,
         warn: impl Fn(&str),
     ) -> Result<Vec<String>, ImportError> {
         for (topic, queues) in totals.iter_mut().filter(|(topic, _)| !topic::is_system(topic)) {
             queues.retain(|queue_id, tally| {
-                let is_gone = self
+                let is_deleted = self
                     .end(topic, *queue_id)
                     .map_or_else(|| self.is_complete || !topics.contains(topic), |end| end == 0);
-                let is_left_out = is_gone && tally.log_end <= self.dispatched;
+                let is_left_out = is_deleted && tally.log_end <= self.dispatched;
                 if is_left_out && topics.contains(topic) {
                     warn(&format!(
                         "{} messages of queue {queue_id} of topic {topic} are left out, because RocketMQ no longer has that queue. If \
@@ -100,7 +100,7 @@ impl SourceQueues {
 /// recreated does not.
 pub(crate) fn repeats_offset_zero(
     disk: &dyn Disk,
-    source: &Source,
+    source: &SourceStore,
     message: &MessageView<'_>,
 ) -> Result<bool, ImportError> {
     if message.queue_offset != 0 || !is_queued(message) {
@@ -115,7 +115,8 @@ pub(crate) fn repeats_offset_zero(
 }
 
 fn directories(disk: &dyn Disk, path: &Path) -> Result<Vec<String>, ImportError> {
-    let entries = if disk.exists(path) { disk.list(path).map_err(failed("list", path))? } else { Vec::new() };
+    let entries =
+        if disk.exists(path) { disk.list(path).map_err(io_error("list", path))? } else { Vec::new() };
     // A queue on a disk that is not mounted would pass for a deleted one.
     for entry in entries.iter().filter(|entry| !entry.is_directory) {
         check_link(disk, &path.join(&entry.name))?;
@@ -130,11 +131,11 @@ fn last_unit(
     log_end: u64,
 ) -> Result<Option<(u64, ConsumeQueueUnit)>, ImportError> {
     for numbered in numbered_files(disk, directory)?.iter().rev() {
-        let file = disk.open(&numbered.path, OpenHow::Read).map_err(failed("open", &numbered.path))?;
+        let file = disk.open(&numbered.path, OpenMode::Read).map_err(io_error("open", &numbered.path))?;
         let (mut low, mut high, mut last) = (0, numbered.bytes / UNIT_BYTES, None);
         while low < high {
             let (middle, mut bytes) = (low.midpoint(high), [0; UNIT_BYTES as usize]);
-            file.read_at(middle * UNIT_BYTES, &mut bytes).map_err(failed("read", &numbered.path))?;
+            file.read_at(middle * UNIT_BYTES, &mut bytes).map_err(io_error("read", &numbered.path))?;
             let unit = ConsumeQueueUnit::decode(&bytes);
             if unit.is_hole() || (unit.is_message() && unit.end() <= log_end) {
                 (low, last) = (middle + 1, Some(unit));

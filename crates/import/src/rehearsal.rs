@@ -14,14 +14,16 @@ use protocol::body::{
 use protocol::{RemotingCommand, RequestCode};
 use store::{ConsumeQueueUnit, UNIT_BYTES};
 
-use crate::dledger::long;
+use crate::broker_facts::{BrokerFacts, DEFAULT_MODE};
+use crate::dledger::u64_at;
 use crate::error::ImportError;
-use crate::host::Host;
+use crate::host::ImportHost;
 use crate::progress::{TIMER_OFFSET_AT, TIMERS_FILE};
-use crate::running::{DEFAULT_MODE, Running};
-use crate::settings::Settings;
-use crate::source::{NumberedFile, Source, numbered_files, read_at};
-use crate::tables::{ACLS, DELAYS_FILE, Files, MODES_FILE, OFFSETS, RunningBroker, Table, USERS, table};
+use crate::settings::ImportSettings;
+use crate::source::{NumberedFile, SourceStore, numbered_files, read_at};
+use crate::tables::{
+    ACLS, ConfigFiles, DELAYS_FILE, MODES_FILE, OFFSETS, RunningBroker, TableSpec, USERS, table,
+};
 
 /// The two sides of a comparison.
 #[derive(Debug)]
@@ -31,7 +33,7 @@ pub struct Rehearsal<'a> {
     /// The root of the new store.
     pub root: &'a Path,
     /// The other side.
-    pub rocketmq: &'a RocketMq<'a>,
+    pub rocketmq: &'a RocketMqState<'a>,
     /// Whether to read all timer messages, which can take minutes. It is needless while no broker serves, unless a queue has other
     /// offsets than at RocketMQ.
     pub reads_timers: bool,
@@ -39,9 +41,9 @@ pub struct Rehearsal<'a> {
 
 /// The result of a comparison, as sentences for the operator.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Comparison {
+pub struct RehearsalResult {
     /// What continues after the move.
-    pub kept: Vec<String>,
+    pub preserved: Vec<String>,
     /// What would be lost, each with what to do.
     pub lost: Vec<String>,
     /// What changes, and does not block the move.
@@ -50,7 +52,7 @@ pub struct Comparison {
 
 /// The state of the RocketMQ broker.
 #[derive(Debug)]
-pub struct RocketMq<'a> {
+pub struct RocketMqState<'a> {
     /// The consumer offsets, by `topic@group` and queue.
     pub offsets: BTreeMap<String, BTreeMap<i32, i64>>,
     /// The next offset of each delay level.
@@ -75,20 +77,20 @@ pub struct RocketMq<'a> {
     listed: Mutex<HashMap<PathBuf, Vec<NumberedFile>>>,
 }
 
-impl<'a> RocketMq<'a> {
+impl<'a> RocketMqState<'a> {
     /// `files` are its tables. What a running broker says itself counts more than they and its configuration file do.
-    pub(crate) fn of(
-        (disk, source): (&'a dyn Disk, &'a Source),
-        (host, settings, running): (&dyn Host, &Settings, &Running),
-        files: &Files,
+    pub(crate) fn load(
+        (disk, source): (&'a dyn Disk, &'a SourceStore),
+        (host, settings, running): (&dyn ImportHost, &ImportSettings, &BrokerFacts),
+        files: &ConfigFiles,
         has_queue_files: bool,
     ) -> Self {
         let broker = RunningBroker { host, address: &settings.config.identity().advertised };
-        let stored = |(name, file, code): Table| {
+        let stored = |(name, file, code): TableSpec| {
             let has_any = disk.exists(&source.root.join("config").join(Path::new(file).with_extension("")));
-            let ask = || broker.body(name, RemotingCommand::request(code)).ok();
-            let asked = (has_any && source.is_running).then(ask).flatten().map(|body| body.to_vec());
-            asked.or_else(|| files.get(file).cloned()).unwrap_or_default()
+            let fetch = || broker.body(name, RemotingCommand::request(code)).ok();
+            let fetched = (has_any && source.is_running).then(fetch).flatten().map(|body| body.to_vec());
+            fetched.or_else(|| files.get(file).cloned()).unwrap_or_default()
         };
         let checks_accounts = running.checks_accounts();
         let accounts =
@@ -101,7 +103,7 @@ impl<'a> RocketMq<'a> {
                 .unwrap_or_default()
                 .offset_table,
             delays: table::<DelayOffsetSerializeWrapper>(files, DELAYS_FILE).unwrap_or_default().offset_table,
-            timer_offset: files.get(TIMERS_FILE).and_then(|file| long(file, TIMER_OFFSET_AT)).unwrap_or(0),
+            timer_offset: files.get(TIMERS_FILE).and_then(|file| u64_at(file, TIMER_OFFSET_AT)).unwrap_or(0),
             users: stored(USERS),
             acls: stored(ACLS),
             checks_accounts,
@@ -116,7 +118,7 @@ impl<'a> RocketMq<'a> {
     }
 
     /// Whether it tells the consumers of a group to pop a topic. Source: RocketMQ 5.3.3 `QueryAssignmentProcessor`.
-    pub fn pops(&self, topic: &str, group: &str) -> bool {
+    pub fn uses_pop(&self, topic: &str, group: &str) -> bool {
         let set = self.modes.message_request_mode_map.get(topic).and_then(|groups| groups.get(group));
         set.map_or_else(|| self.pops_by_default && !protocol::topic::is_retry(topic), |set| set.mode == "POP")
     }

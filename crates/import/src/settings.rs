@@ -10,7 +10,7 @@ use crate::error::ImportError;
 
 /// What an import reads from `broker.conf`.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct ImportSettings {
     /// The keys that Trireme has too. Its root is that of the source.
     pub config: Config,
     /// The same as the file has them, with those that Trireme ignores.
@@ -30,7 +30,7 @@ pub struct Settings {
     pub(crate) has_pops_in_rocksdb: bool,
 }
 
-impl Settings {
+impl ImportSettings {
     /// Parses a file. Keys of features that cannot be imported are refused as at startup.
     pub fn parse(mut properties: Properties) -> Result<Self, ImportError> {
         let mut take = |key| {
@@ -80,10 +80,10 @@ impl Settings {
     /// it is a volume of its own: beside that, a container has no durable disk.
     pub fn default_target(&self) -> PathBuf {
         let root = self.config.root_dir();
-        let [beside, inside] = crate::startup::places(&root);
+        let [sibling, inside] = crate::startup::candidate_paths(&root);
         let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).ok();
-        let is_volume = device(&root).is_some_and(|own| beside.parent().and_then(device) != Some(own));
-        if is_volume { inside } else { beside }
+        let is_volume = device(&root).is_some_and(|own| sibling.parent().and_then(device) != Some(own));
+        if is_volume { inside } else { sibling }
     }
 }
 

@@ -6,13 +6,13 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use config::BrokerRole;
-use disk::{Disk, DiskLock, OpenHow, check_link, read_whole};
-use store_dir::mark;
+use disk::{Disk, DiskLock, OpenMode, check_link, read_file};
+use store_dir::marker;
 
-use crate::dledger::{self, long};
-use crate::error::{ImportError, failed};
+use crate::dledger::{self, u64_at};
+use crate::error::{ImportError, io_error};
 use crate::light_queues::refuse_light_queues;
-use crate::settings::Settings;
+use crate::settings::ImportSettings;
 
 /// Source: RocketMQ 5.3.3 `UtilAll.offset2FileName`.
 const NAME_DIGITS: usize = 20;
@@ -27,12 +27,12 @@ const UNSUPPORTED: [(&str, &str); 3] = [
         "compaction/compactionLog",
         "Trireme has no topics with cleanup.policy=COMPACTION. Delete these topics first, and then this directory, which RocketMQ leaves",
     ),
-    (mark::RAFT, "this is the store of a Trireme replica"),
+    (marker::RAFT, "this is the store of a Trireme replica"),
 ];
 
 /// How the broker replicated its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub(crate) enum SourceMode {
     /// A master, with slaves or without.
     Classic,
     Controller,
@@ -53,9 +53,9 @@ pub(crate) struct NumberedFile {
 
 /// The source of an import.
 #[derive(Debug)]
-pub(crate) struct Source {
+pub(crate) struct SourceStore {
     pub(crate) root: PathBuf,
-    pub(crate) mode: Mode,
+    pub(crate) mode: SourceMode,
     pub(crate) segment_bytes: u64,
     /// The files of the log without gaps, up to the last one that was written to.
     pub(crate) segments: Vec<NumberedFile>,
@@ -74,11 +74,11 @@ pub(crate) struct Source {
     _lock: Option<DiskLock>,
 }
 
-impl Source {
-    pub(crate) fn open(disk: &dyn Disk, settings: &Settings) -> Result<Self, ImportError> {
+impl SourceStore {
+    pub(crate) fn open(disk: &dyn Disk, settings: &ImportSettings) -> Result<Self, ImportError> {
         let config = &settings.config;
         let root = config.root_dir();
-        if !disk.exists(&root.join(mark::CHECKPOINT)) {
+        if !disk.exists(&root.join(marker::CHECKPOINT)) {
             return Err(ImportError::NoStore { path: root });
         }
         for (name, what) in UNSUPPORTED {
@@ -90,7 +90,7 @@ impl Source {
         refuse_light_queues(disk, config)?;
         crate::refuse_tiered_data(disk, config)?;
         let (is_running, lock) = lock(disk, &root)?;
-        let checkpoint = read_whole(disk, &root.join(mark::CHECKPOINT))?.unwrap_or_default();
+        let checkpoint = read_file(disk, &root.join(marker::CHECKPOINT))?.unwrap_or_default();
         let (mode, dledger_data) = mode(disk, settings)?;
         check_directories(
             disk,
@@ -98,20 +98,20 @@ impl Source {
             settings,
         )?;
         let mut segments = log_files(disk, &settings.classic_data)?;
-        let mut of_dledger = log_files(disk, &dledger_data)?;
-        let in_use = if dledger_data.is_empty() { &mut segments } else { &mut of_dledger };
+        let mut dledger_files = log_files(disk, &dledger_data)?;
+        let in_use = if dledger_data.is_empty() { &mut segments } else { &mut dledger_files };
         in_use.extend(log_files(disk, &settings.read_only_data)?);
         // A directory may be named as read-only too.
         in_use.sort_by(|one, other| (one.start, &one.path).cmp(&(other.start, &other.path)));
         in_use.dedup_by(|one, other| one.path == other.path);
-        let dledger_from = of_dledger.first().map_or(u64::MAX, |file| file.start);
+        let dledger_from = dledger_files.first().map_or(u64::MAX, |file| file.start);
         for unused in segments.extract_if(.., |file| file.start >= dledger_from) {
             if is_written(disk, &unused)? {
                 let what = "it and DLedger's log both have messages at these offsets. Remove the one that the broker does not use";
                 return Err(ImportError::Unsupported { path: unused.path, what });
             }
         }
-        segments.extend(of_dledger);
+        segments.extend(dledger_files);
         let segment_bytes = config.store.commit_log_segment.0;
         for file in segments.iter().filter(|file| file.bytes != segment_bytes) {
             check_link(disk, &file.path)?;
@@ -132,17 +132,17 @@ impl Source {
                 dledger_data
             },
             is_running,
-            is_clean: !disk.exists(&root.join(mark::ABORT)),
-            flushed_ms: long(&checkpoint, 0).unwrap_or(0).cast_signed(),
-            confirmed: u64::try_from(long(&checkpoint, 32).unwrap_or(0).cast_signed()).unwrap_or(0),
+            is_clean: !disk.exists(&root.join(marker::ABORT)),
+            flushed_ms: u64_at(&checkpoint, 0).unwrap_or(0).cast_signed(),
+            confirmed: u64::try_from(u64_at(&checkpoint, 32).unwrap_or(0).cast_signed()).unwrap_or(0),
             root,
             _lock: lock,
         })
     }
 
     /// Whether the broker follows a classic master.
-    pub(crate) fn is_of_slave(&self, settings: &Settings) -> bool {
-        self.mode == Mode::Classic && settings.config.store.broker_role == BrokerRole::Slave
+    pub(crate) fn is_slave(&self, settings: &ImportSettings) -> bool {
+        self.mode == SourceMode::Classic && settings.config.store.broker_role == BrokerRole::Slave
     }
 
     /// The offset of the first byte that has not expired.
@@ -162,17 +162,17 @@ impl Source {
     }
 
     /// The error for what lies at an offset of the log.
-    pub(crate) fn damaged(&self, position: u64, reason: String) -> ImportError {
+    pub(crate) fn corruption_error(&self, position: u64, reason: String) -> ImportError {
         let at = position % self.segment_bytes;
         let named = || self.log_directories[0].join(file_name(position - at));
         let path = self.segment(position).map_or_else(named, |file| file.path.clone());
-        ImportError::Damaged { path, at, position, reason }
+        ImportError::Corrupt { path, at, position, reason }
     }
 }
 
 /// Whether RocketMQ runs on the store, and otherwise its lock.
 fn lock(disk: &dyn Disk, root: &Path) -> Result<(bool, Option<DiskLock>), ImportError> {
-    let path = root.join(mark::LOCK);
+    let path = root.join(marker::LOCK);
     if !disk.exists(&path) {
         return Ok((false, None));
     }
@@ -182,17 +182,17 @@ fn lock(disk: &dyn Disk, root: &Path) -> Result<(bool, Option<DiskLock>), Import
         // A read-only store cannot be locked. Without `abort` it was closed.
         Err(error)
             if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
-                && !disk.exists(&root.join(mark::ABORT)) =>
+                && !disk.exists(&root.join(marker::ABORT)) =>
         {
             Ok((false, None))
         }
-        Err(error) => Err(failed("lock", &path)(error)),
+        Err(error) => Err(io_error("lock", &path)(error)),
     }
 }
 
 /// The mode, and the directories of DLedger's entries. The files decide, because the operator may have added the keys of a Raft
 /// group to the configuration already.
-fn mode(disk: &dyn Disk, settings: &Settings) -> Result<(Mode, Vec<PathBuf>), ImportError> {
+fn mode(disk: &dyn Disk, settings: &ImportSettings) -> Result<(SourceMode, Vec<PathBuf>), ImportError> {
     let (root, keys) = (settings.config.root_dir(), &settings.config.raft);
     let directory = root.join(format!("dledger-{}", keys.self_id));
     if keys.enabled && disk.exists(&directory) {
@@ -203,22 +203,26 @@ fn mode(disk: &dyn Disk, settings: &Settings) -> Result<(Mode, Vec<PathBuf>), Im
             return Err(ImportError::NoStore { path: data.remove(0) });
         }
         let committed = dledger::committed_index(disk, &directory);
-        return Ok((Mode::DLedger { directory, committed }, data));
+        return Ok((SourceMode::DLedger { directory, committed }, data));
     }
     if disk.exists(&settings.epoch_file) && disk.exists(&settings.identity_file) {
-        return Ok((Mode::Controller, Vec::new()));
+        return Ok((SourceMode::Controller, Vec::new()));
     }
-    let entries = disk.list(&root).map_err(failed("list", &root))?;
+    let entries = disk.list(&root).map_err(io_error("list", &root))?;
     if let Some(other) = entries.iter().find(|entry| entry.is_directory && entry.name.starts_with("dledger-"))
     {
         let what = "enableDLegerCommitLog and dLegerSelfId do not name it. Use the configuration file of this replica";
         return Err(ImportError::Unsupported { path: root.join(&other.name), what });
     }
-    Ok((Mode::Classic, Vec::new()))
+    Ok((SourceMode::Classic, Vec::new()))
 }
 
 /// Refuses a log of which one directory may not be mounted: its files would pass for expired ones.
-fn check_directories(disk: &dyn Disk, written: &[PathBuf], settings: &Settings) -> Result<(), ImportError> {
+fn check_directories(
+    disk: &dyn Disk,
+    written: &[PathBuf],
+    settings: &ImportSettings,
+) -> Result<(), ImportError> {
     let missing = written.iter().find(|path| written.len() > 1 && !disk.exists(path));
     let is_empty = |path: &&PathBuf| numbered_files(disk, path).is_ok_and(|files| files.is_empty());
     missing.or_else(|| settings.read_only_data.iter().find(is_empty)).map_or(Ok(()), |path| {
@@ -256,8 +260,8 @@ fn file_name(start: u64) -> String {
 
 /// Whether anything was written to a file of a log. A damaged first sector must not make it pass for an unused one.
 pub(crate) fn is_written(disk: &dyn Disk, file: &NumberedFile) -> Result<bool, ImportError> {
-    const LOOKED_AT: usize = 64 << 10;
-    Ok(read_at(disk, &file.path, 0, LOOKED_AT)?.iter().any(|byte| *byte != 0))
+    const PROBE_BYTES: usize = 64 << 10;
+    Ok(read_at(disk, &file.path, 0, PROBE_BYTES)?.iter().any(|byte| *byte != 0))
 }
 
 /// The files of a log that is spread over these directories, in the order of their offsets.
@@ -275,7 +279,7 @@ pub(crate) fn numbered_files(disk: &dyn Disk, directory: &Path) -> Result<Vec<Nu
     if !disk.exists(directory) {
         return Ok(Vec::new());
     }
-    let entries = disk.list(directory).map_err(failed("list", directory))?;
+    let entries = disk.list(directory).map_err(io_error("list", directory))?;
     let files = entries.into_iter().filter(|entry| !entry.is_directory && entry.name.len() == NAME_DIGITS);
     let numbered = files.filter_map(|entry| {
         Some(NumberedFile {
@@ -290,7 +294,7 @@ pub(crate) fn numbered_files(disk: &dyn Disk, directory: &Path) -> Result<Vec<Nu
 /// Up to `len` bytes of a file.
 pub(crate) fn read_at(disk: &dyn Disk, path: &Path, at: u64, len: usize) -> Result<Vec<u8>, ImportError> {
     let mut bytes = vec![0; len];
-    let read = disk.open(path, OpenHow::Read).and_then(|file| file.read_at(at, &mut bytes));
-    bytes.truncate(read.map_err(failed("read", path))?);
+    let read = disk.open(path, OpenMode::Read).and_then(|file| file.read_at(at, &mut bytes));
+    bytes.truncate(read.map_err(io_error("read", path))?);
     Ok(bytes)
 }

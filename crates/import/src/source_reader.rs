@@ -8,11 +8,11 @@ use protocol::message::{FILLER_BYTES_MIN, MAGIC_FILLER, MAGIC_V1, MAGIC_V2, Mess
 use serde::{Deserialize, Serialize};
 
 use crate::controller;
-use crate::dledger::{self, HEADER_BYTES, Header, word};
+use crate::dledger::{self, DLedgerHeader, HEADER_BYTES, u32_at};
 use crate::error::ImportError;
 use crate::log_position::LogPosition;
-use crate::settings::Settings;
-use crate::source::{Mode, Source, read_at};
+use crate::settings::ImportSettings;
+use crate::source::{SourceMode, SourceStore, read_at};
 
 /// How much is read at once; a longer entry is read whole.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -23,16 +23,16 @@ const HEAD_BYTES: usize = 128;
 
 /// How far the log has been read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Cursor {
+pub(crate) struct SourceCursor {
     /// Where the next entry begins.
     pub(crate) position: u64,
     /// The entry before, unless there is none.
-    pub(crate) last: Option<Entry>,
+    pub(crate) last: Option<SourceEntry>,
 }
 
 /// An entry of DLedger, or a message of a classic log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Entry {
+pub(crate) struct SourceEntry {
     position: u64,
     bytes: usize,
     head: u32,
@@ -42,7 +42,7 @@ pub(crate) struct Entry {
     pub(crate) stored_ms: i64,
 }
 
-impl Cursor {
+impl SourceCursor {
     pub(crate) fn at(position: u64) -> Self {
         Self { position, last: None }
     }
@@ -53,7 +53,7 @@ impl Cursor {
     }
 
     /// Whether the source still has the last entry, or has deleted nothing after it.
-    pub(crate) fn is_in(&self, disk: &dyn Disk, source: &Source) -> Result<bool, ImportError> {
+    pub(crate) fn is_in(&self, disk: &dyn Disk, source: &SourceStore) -> Result<bool, ImportError> {
         let Some(last) = self.last.filter(|last| last.position >= source.start()) else {
             return Ok(self.position >= source.start());
         };
@@ -66,12 +66,12 @@ impl Cursor {
     pub(crate) fn log_position(
         &self,
         disk: &dyn Disk,
-        source: &Source,
-        settings: &Settings,
+        source: &SourceStore,
+        settings: &ImportSettings,
     ) -> Result<LogPosition, ImportError> {
         let term = match source.mode {
-            Mode::Controller => controller::epoch_at(disk, &settings.epoch_file, self.position)?,
-            Mode::Classic | Mode::DLedger { .. } => self.last.map_or(0, |last| last.term),
+            SourceMode::Controller => controller::epoch_at(disk, &settings.epoch_file, self.position)?,
+            SourceMode::Classic | SourceMode::DLedger { .. } => self.last.map_or(0, |last| last.term),
         };
         Ok(LogPosition { term, offset: self.end() })
     }
@@ -79,24 +79,24 @@ impl Cursor {
 
 /// What lies at a position.
 #[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each message")]
-enum Step<'a> {
+enum ReadStep<'a> {
     /// An entry; one of DLedger may be without a message.
-    Entry(Entry, Option<MessageView<'a>>),
+    SourceEntry(SourceEntry, Option<MessageView<'a>>),
     /// The unused rest of the file.
     Filler,
     /// Something of this size, which was not read whole.
-    Longer(usize),
+    NeedsMore(usize),
     /// An entry of a running broker that may still change.
     Unsettled,
     /// No entry that continues the log.
-    Fault(String),
+    Invalid(String),
 }
 
 /// A walk through the source's log.
 pub(crate) struct SourceReader<'a> {
     disk: &'a dyn Disk,
-    source: &'a Source,
-    pub(crate) cursor: Cursor,
+    source: &'a SourceStore,
+    pub(crate) cursor: SourceCursor,
     /// A filler covers the log up to here. The cursor is inside it until then.
     filled_to: u64,
     /// Where a stopped broker left bytes after the end of its log.
@@ -104,7 +104,7 @@ pub(crate) struct SourceReader<'a> {
 }
 
 impl<'a> SourceReader<'a> {
-    pub(crate) fn new(disk: &'a dyn Disk, source: &'a Source, cursor: Cursor) -> Self {
+    pub(crate) fn new(disk: &'a dyn Disk, source: &'a SourceStore, cursor: SourceCursor) -> Self {
         Self { disk, source, cursor, filled_to: 0, leftover: None }
     }
 
@@ -116,46 +116,48 @@ impl<'a> SourceReader<'a> {
     /// The bytes from the cursor on, inside one file; `None` at the end. Calls `found` with each message in them.
     pub(crate) fn next(
         &mut self,
-        found: &mut impl FnMut(&MessageView<'_>),
+        on_message: &mut impl FnMut(&MessageView<'_>),
     ) -> Result<Option<Vec<u8>>, ImportError> {
-        let begin = self.cursor.position;
+        let start = self.cursor.position;
         if !self.is_between_entries() {
-            let len = (self.filled_to - begin).min(CHUNK_BYTES as u64);
+            let len = (self.filled_to - start).min(CHUNK_BYTES as u64);
             self.cursor.position += len;
             return Ok(Some(vec![0; len as usize]));
         }
-        let Some(file) = self.source.segment(begin) else { return self.end(None).map(|()| None) };
-        let left = (file.start + self.source.segment_bytes - begin) as usize;
-        let mut bytes = read_at(self.disk, &file.path, begin - file.start, left.min(CHUNK_BYTES))?;
+        let Some(file) = self.source.segment(start) else { return self.end(None).map(|()| None) };
+        let remaining = (file.start + self.source.segment_bytes - start) as usize;
+        let mut bytes = read_at(self.disk, &file.path, start - file.start, remaining.min(CHUNK_BYTES))?;
         let mut at = 0;
-        while at < left {
-            match self.step(&bytes[at..], left - at) {
-                Step::Entry(entry, message) => {
-                    message.iter().for_each(&mut *found);
+        while at < remaining {
+            match self.step(&bytes[at..], remaining - at) {
+                ReadStep::SourceEntry(entry, message) => {
+                    message.iter().for_each(&mut *on_message);
                     if entry.index.is_some() {
                         bytes[at..at + HEADER_BYTES].copy_from_slice(&store::SPACER);
                     }
                     at += entry.bytes;
-                    self.cursor = Cursor { position: begin + at as u64, last: Some(entry) };
+                    self.cursor = SourceCursor { position: start + at as u64, last: Some(entry) };
                 }
-                Step::Filler => {
+                ReadStep::Filler => {
                     bytes.truncate(at);
                     bytes.extend(
-                        ((left - at) as u32).to_be_bytes().into_iter().chain(MAGIC_FILLER.to_be_bytes()),
+                        ((remaining - at) as u32).to_be_bytes().into_iter().chain(MAGIC_FILLER.to_be_bytes()),
                     );
                     (self.cursor.position, self.filled_to) =
-                        (begin + bytes.len() as u64, begin + left as u64);
+                        (start + bytes.len() as u64, start + remaining as u64);
                     return Ok(Some(bytes));
                 }
                 _ if at > 0 => break,
-                Step::Longer(len) => {
-                    bytes = read_at(self.disk, &file.path, begin - file.start, len)?;
+                ReadStep::NeedsMore(len) => {
+                    bytes = read_at(self.disk, &file.path, start - file.start, len)?;
                     if bytes.len() < len {
-                        return Err(self.source.damaged(begin, "the file ends inside this entry".to_owned()));
+                        return Err(self
+                            .source
+                            .corruption_error(start, "the file ends inside this entry".to_owned()));
                     }
                 }
-                Step::Unsettled => return Ok(None),
-                Step::Fault(reason) => {
+                ReadStep::Unsettled => return Ok(None),
+                ReadStep::Invalid(reason) => {
                     let is_blank = bytes.iter().all(|byte| *byte == 0);
                     return self.end((!is_blank).then_some(reason)).map(|()| None);
                 }
@@ -166,74 +168,78 @@ impl<'a> SourceReader<'a> {
     }
 
     /// Reads what begins at the cursor; its file has `left` bytes more.
-    fn step<'b>(&self, bytes: &'b [u8], left: usize) -> Step<'b> {
-        let (Some(first), Some(second)) = (word(bytes, 0), word(bytes, 4)) else {
-            return need(FILLER_BYTES_MIN, left);
+    fn step<'b>(&self, bytes: &'b [u8], remaining: usize) -> ReadStep<'b> {
+        let (Some(first), Some(second)) = (u32_at(bytes, 0), u32_at(bytes, 4)) else {
+            return need_more(FILLER_BYTES_MIN, remaining);
         };
         match (self.cursor.position >= self.source.dledger_from, first, second) {
-            (true, dledger::MAGIC_BLANK, len) | (false, len, MAGIC_FILLER) if len as usize == left => {
+            (true, dledger::MAGIC_BLANK, len) | (false, len, MAGIC_FILLER) if len as usize == remaining => {
                 // Only the next file shows that a running broker has settled on ending this one here.
-                let is_last = self.cursor.position + left as u64 == self.source.files_end();
-                if self.source.is_running && is_last { Step::Unsettled } else { Step::Filler }
+                let is_last = self.cursor.position + remaining as u64 == self.source.files_end();
+                if self.source.is_running && is_last { ReadStep::Unsettled } else { ReadStep::Filler }
             }
             (true, dledger::MAGIC, len) | (false, len, MAGIC_V1 | MAGIC_V2) if len as usize > bytes.len() => {
-                need(len as usize, left)
+                need_more(len as usize, remaining)
             }
             (true, dledger::MAGIC, len) => self.dledger_entry(&bytes[..len as usize]),
             (false, len, MAGIC_V1 | MAGIC_V2) => self.classic_entry(&bytes[..len as usize]),
-            _ => Step::Fault(format!("unknown entry, which begins with {first:08x} {second:08x}")),
+            _ => ReadStep::Invalid(format!("unknown entry, which begins with {first:08x} {second:08x}")),
         }
     }
 
-    fn dledger_entry<'b>(&self, bytes: &'b [u8]) -> Step<'b> {
-        let Some(Header { size, index, term, position, body_size }) = Header::decode(bytes) else {
-            return Step::Fault(format!("an entry of {} bytes is shorter than its header", bytes.len()));
+    fn dledger_entry<'b>(&self, bytes: &'b [u8]) -> ReadStep<'b> {
+        let Some(DLedgerHeader { size, index, term, position, body_size }) = DLedgerHeader::decode(bytes)
+        else {
+            return ReadStep::Invalid(format!(
+                "an entry of {} bytes is shorter than its header",
+                bytes.len()
+            ));
         };
         let last = self.cursor.last;
         if position != self.cursor.position || size - HEADER_BYTES as u32 != body_size {
-            return Step::Fault(format!(
+            return ReadStep::Invalid(format!(
                 "entry {index} claims offset {position}, {size} bytes and a body of {body_size}"
             ));
         }
-        if let Some(Entry { index: Some(before), term: term_before, .. }) = last
+        if let Some(SourceEntry { index: Some(before), term: term_before, .. }) = last
             && (index.checked_sub(1) != Some(before) || term < term_before)
         {
-            return Step::Fault(format!(
+            return ReadStep::Invalid(format!(
                 "entry {index} of term {term} follows entry {before} of term {term_before}"
             ));
         }
         if self.source.is_running
-            && matches!(self.source.mode, Mode::DLedger { committed, .. } if committed < Some(index))
+            && matches!(self.source.mode, SourceMode::DLedger { committed, .. } if committed < Some(index))
         {
-            return Step::Unsettled;
+            return ReadStep::Unsettled;
         }
         // A new leader may append an empty entry.
         let body = Some(&bytes[HEADER_BYTES..]).filter(|body| !body.is_empty());
         match body.map(|body| message_at(body, position + HEADER_BYTES as u64)).transpose() {
-            Ok(message) => Step::Entry(
-                Entry { term, index: Some(index), ..self.entry(bytes, message.as_ref()) },
+            Ok(message) => ReadStep::SourceEntry(
+                SourceEntry { term, index: Some(index), ..self.entry(bytes, message.as_ref()) },
                 message,
             ),
-            Err(reason) => Step::Fault(format!("entry {index}: {reason}")),
+            Err(reason) => ReadStep::Invalid(format!("entry {index}: {reason}")),
         }
     }
 
-    fn classic_entry<'b>(&self, bytes: &'b [u8]) -> Step<'b> {
+    fn classic_entry<'b>(&self, bytes: &'b [u8]) -> ReadStep<'b> {
         let is_growing = self.source.is_running
             && self.cursor.position + self.source.segment_bytes >= self.source.files_end();
         match message_at(bytes, self.cursor.position) {
             // No checksum covers the properties of a message that is being written.
             Ok(message) if is_growing && !(1..self.source.flushed_ms).contains(&message.store_timestamp) => {
-                Step::Unsettled
+                ReadStep::Unsettled
             }
-            Ok(message) => Step::Entry(self.entry(bytes, Some(&message)), Some(message)),
-            Err(reason) => Step::Fault(reason),
+            Ok(message) => ReadStep::SourceEntry(self.entry(bytes, Some(&message)), Some(message)),
+            Err(reason) => ReadStep::Invalid(reason),
         }
     }
 
-    fn entry(&self, bytes: &[u8], message: Option<&MessageView<'_>>) -> Entry {
+    fn entry(&self, bytes: &[u8], message: Option<&MessageView<'_>>) -> SourceEntry {
         let before = self.cursor.last.map_or(0, |last| last.stored_ms);
-        Entry {
+        SourceEntry {
             position: self.cursor.position,
             bytes: bytes.len(),
             head: crc32fast::hash(&bytes[..bytes.len().min(HEAD_BYTES)]),
@@ -247,10 +253,10 @@ impl<'a> SourceReader<'a> {
     /// zero.
     fn end(&mut self, fault: Option<String>) -> Result<(), ImportError> {
         let position = self.cursor.position;
-        match self.proof_of_more(fault.is_some())? {
+        match self.evidence_of_more(fault.is_some())? {
             Some(proof) => {
                 let fault = fault.unwrap_or_else(|| "no entry is here".to_owned());
-                Err(self.source.damaged(position, format!("{fault}, and {proof}")))
+                Err(self.source.corruption_error(position, format!("{fault}, and {proof}")))
             }
             None => {
                 self.leftover = fault.map(|_| position).filter(|_| !self.source.is_running);
@@ -260,8 +266,8 @@ impl<'a> SourceReader<'a> {
     }
 
     /// What shows that the log continues after the cursor.
-    fn proof_of_more(&self, has_bytes: bool) -> Result<Option<String>, ImportError> {
-        let (source, Cursor { position, last }) = (self.source, self.cursor);
+    fn evidence_of_more(&self, has_bytes: bool) -> Result<Option<String>, ImportError> {
+        let (source, SourceCursor { position, last }) = (self.source, self.cursor);
         if position + source.segment_bytes < source.files_end() {
             return Ok(Some("the log continues in the next file".to_owned()));
         }
@@ -269,7 +275,7 @@ impl<'a> SourceReader<'a> {
             return Ok(None);
         }
         Ok(match &source.mode {
-            Mode::DLedger { directory, committed } => {
+            SourceMode::DLedger { directory, committed } => {
                 let next = last.and_then(|last| last.index).map_or(0, |index| index + 1);
                 let term = last.map_or(0, |last| last.term);
                 match committed.filter(|committed| *committed >= next) {
@@ -278,29 +284,29 @@ impl<'a> SourceReader<'a> {
                         .then(|| format!("DLedger's index has entry {next}")),
                 }
             }
-            Mode::Controller if source.confirmed > position => {
+            SourceMode::Controller if source.confirmed > position => {
                 Some(format!("the log is confirmed up to offset {}", source.confirmed))
             }
             // A former master truncates its log, also after it was flushed.
-            Mode::Controller if !has_bytes => None,
+            SourceMode::Controller if !has_bytes => None,
             _ if last.map_or(0, |last| last.stored_ms) < source.flushed_ms => {
                 Some("the checkpoint says that later messages were flushed".to_owned())
             }
-            Mode::Classic if has_bytes && source.is_clean => {
+            SourceMode::Classic if has_bytes && source.is_clean => {
                 Some("the broker was shut down gracefully".to_owned())
             }
-            Mode::Classic | Mode::Controller => None,
+            SourceMode::Classic | SourceMode::Controller => None,
         })
     }
 }
 
 /// The step for something of `len` bytes that was not read whole.
-fn need(len: usize, left: usize) -> Step<'static> {
-    let len_max = left.min(ENTRY_BYTES_MAX);
+fn need_more(len: usize, remaining: usize) -> ReadStep<'static> {
+    let len_max = remaining.min(ENTRY_BYTES_MAX);
     if len <= len_max {
-        Step::Longer(len)
+        ReadStep::NeedsMore(len)
     } else {
-        Step::Fault(format!("an entry claims {len} bytes, and at most {len_max} fit"))
+        ReadStep::Invalid(format!("an entry claims {len} bytes, and at most {len_max} fit"))
     }
 }
 

@@ -10,22 +10,22 @@ use daemon::Properties;
 use disk::Disk;
 
 use crate::error::ImportError;
-use crate::state::{Stage, State, absolute};
+use crate::state::{ImportStage, ImportState, absolute};
 use crate::tables::refuse_tables_in_rocksdb;
 
 /// The new store's name inside the old one, and its suffix beside it.
 const NAME: &str = "trireme";
 
 /// The directory beside a store.
-fn beside(root: &Path) -> PathBuf {
+fn sibling_path(root: &Path) -> PathBuf {
     let mut path = absolute(root).into_os_string();
     path.push(format!(".{NAME}"));
     path.into()
 }
 
 /// The directories in which a start looks for the import of a store.
-pub(crate) fn places(root: &Path) -> [PathBuf; 2] {
-    [beside(root), absolute(root).join(NAME)]
+pub(crate) fn candidate_paths(root: &Path) -> [PathBuf; 2] {
+    [sibling_path(root), absolute(root).join(NAME)]
 }
 
 /// If `storePathRootDir` is an imported store, or was imported into one of its `places`: changes the settings to those of the new
@@ -43,12 +43,12 @@ pub fn use_imported_store(
             properties.get("storeType").is_some_and(|kind| kind.to_ascii_lowercase().contains("rocksdb"));
         return refuse_tables_in_rocksdb(disk, &root, names_rocksdb).map(|()| None);
     };
-    let (Stage::Finished(end) | Stage::Joined(end)) = state.stage else {
+    let (ImportStage::Finished(end) | ImportStage::Joined(end)) = state.stage else {
         return Err(ImportError::Unfinished { path });
     };
     // An operator may move the new store, or its log, to where the old one was.
     if disk.exists(&path.join("commitlog")) {
-        if path != state.source && end.has_moved(disk, &state.source)? {
+        if path != state.source && end.has_changed(disk, &state.source)? {
             return Err(ImportError::Outdated { old: end.directory, path });
         }
         properties.remove("storePathCommitLog");
@@ -70,24 +70,24 @@ pub fn close_grpc_port(
     let is_on =
         |key: &str| properties.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
     let is_decided = is_on("authenticationEnabled") || is_on("aclEnable") || properties.get(PORT).is_some();
-    let closes = !is_decided && State::load(disk, store)?.is_some_and(|state| state.has_users_of_proxy);
+    let closes = !is_decided && ImportState::load(disk, store)?.is_some_and(|state| state.has_users_of_proxy);
     if closes {
         properties.insert(PORT, "0");
     }
     Ok(closes)
 }
 
-fn find(disk: &dyn Disk, root: &Path) -> Result<Option<(PathBuf, State)>, ImportError> {
-    if let Some(state) = State::load(disk, root)? {
+fn find(disk: &dyn Disk, root: &Path) -> Result<Option<(PathBuf, ImportState)>, ImportError> {
+    if let Some(state) = ImportState::load(disk, root)? {
         return Ok(Some((root.to_owned(), state)));
     }
-    let mut doubtful = None;
-    for path in places(root) {
-        match State::load(disk, &path)?.filter(|state| state.source == root) {
+    let mut unmounted = None;
+    for path in candidate_paths(root) {
+        match ImportState::load(disk, &path)?.filter(|state| state.source == root) {
             Some(state) => return Ok(Some((path, state))),
-            None if disk.exists(&path) || disk.is_link(&path) => doubtful = Some(path),
+            None if disk.exists(&path) || disk.is_link(&path) => unmounted = Some(path),
             None => {}
         }
     }
-    doubtful.map_or(Ok(None), |path| Err(ImportError::ImportMissing { root: root.to_owned(), path }))
+    unmounted.map_or(Ok(None), |path| Err(ImportError::ImportMissing { root: root.to_owned(), path }))
 }

@@ -4,33 +4,33 @@
 
 use std::path::{Path, PathBuf};
 
-use disk::{Disk, bak_path, read_whole, replace_file};
+use disk::{Disk, bak_path, read_file, replace_file};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use store_dir::mark;
+use store_dir::marker;
 
+use crate::broker_facts::BrokerFacts;
 use crate::error::ImportError;
-use crate::running::Running;
-use crate::source::{Source, is_written, log_files, read_at};
-use crate::source_reader::Cursor;
-use crate::tables::run_of;
-use crate::tally::{ByQueue, Tally};
+use crate::source::{SourceStore, is_written, log_files, read_at};
+use crate::source_reader::SourceCursor;
+use crate::tables::run_id;
+use crate::tally::{ByQueue, QueueTally};
 
 /// So many bytes after the end of a log change when an entry is appended.
 const AFTER_END_BYTES: usize = 128;
 
 /// The content of the file.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct State {
+pub(crate) struct ImportState {
     /// The root of the old store.
     pub(crate) source: PathBuf,
-    pub(crate) stage: Stage,
+    pub(crate) stage: ImportStage,
     /// The log is copied and compared up to here.
-    pub(crate) cursor: Option<Cursor>,
-    pub(crate) queues: ByQueue<Tally>,
+    pub(crate) cursor: Option<SourceCursor>,
+    pub(crate) queues: ByQueue<QueueTally>,
     /// What the broker said in the last rehearsal.
     #[serde(default)]
-    pub(crate) running: Running,
+    pub(crate) running: BrokerFacts,
     /// Whether only RocketMQ's proxy checked the users.
     #[serde(default)]
     pub(crate) has_users_of_proxy: bool,
@@ -38,7 +38,7 @@ pub(crate) struct State {
 
 /// How far an import is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Stage {
+pub(crate) enum ImportStage {
     /// No broker may start on the store.
     Copying,
     /// The store has everything.
@@ -63,7 +63,7 @@ pub(crate) struct SourceEnd {
 }
 
 impl SourceEnd {
-    pub(crate) fn of(disk: &dyn Disk, source: &Source, position: u64) -> Result<Self, ImportError> {
+    pub(crate) fn capture(disk: &dyn Disk, source: &SourceStore, position: u64) -> Result<Self, ImportError> {
         let mut others: Vec<PathBuf> = source.log_directories.iter().map(|path| absolute(path)).collect();
         let last_file = last_file(disk, &others, position)?;
         Ok(Self {
@@ -71,15 +71,15 @@ impl SourceEnd {
             others,
             position,
             last_file,
-            run: run_of(disk, &source.root)?,
+            run: run_id(disk, &source.root)?,
         })
     }
 
     /// Whether the log has grown since, or RocksDB was opened again in the store `root`. A log that was deleted, as a whole or in part,
     /// has not grown.
-    pub(crate) fn has_moved(&self, disk: &dyn Disk, root: &Path) -> Result<bool, ImportError> {
+    pub(crate) fn has_changed(&self, disk: &dyn Disk, root: &Path) -> Result<bool, ImportError> {
         let has_run =
-            || run_of(disk, root).map(|run| !self.run.is_empty() && !run.is_empty() && run != self.run);
+            || run_id(disk, root).map(|run| !self.run.is_empty() && !run.is_empty() && run != self.run);
         let directories = [std::slice::from_ref(&self.directory), &self.others].concat();
         Ok(match (last_file(disk, &directories, self.position)?, self.last_file) {
             (Some(now), Some(then)) => now.0 >= then.0 && (now != then || has_run()?),
@@ -102,24 +102,24 @@ fn last_file(
     Ok(None)
 }
 
-impl State {
+impl ImportState {
     pub(crate) fn new(source: &Path) -> Self {
         Self {
             source: absolute(source),
-            stage: Stage::Copying,
+            stage: ImportStage::Copying,
             cursor: None,
             queues: ByQueue::new(),
-            running: Running::default(),
+            running: BrokerFacts::default(),
             has_users_of_proxy: false,
         }
     }
 
     pub(crate) fn load(disk: &dyn Disk, store: &Path) -> Result<Option<Self>, ImportError> {
-        load_json(disk, &store.join(mark::IMPORT))
+        load_json(disk, &store.join(marker::IMPORT))
     }
 
     pub(crate) fn save(&self, disk: &dyn Disk, store: &Path) -> Result<(), ImportError> {
-        save_json(disk, &store.join(mark::IMPORT), self)
+        save_json(disk, &store.join(marker::IMPORT), self)
     }
 }
 
@@ -127,7 +127,7 @@ impl State {
 /// backup for a moment.
 pub(crate) fn load_json<T: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> Result<Option<T>, ImportError> {
     let name = if disk.exists(path) { path.to_owned() } else { bak_path(path) };
-    let Some(text) = read_whole(disk, &name)?.filter(|text| !text.is_empty()) else { return Ok(None) };
+    let Some(text) = read_file(disk, &name)?.filter(|text| !text.is_empty()) else { return Ok(None) };
     let malformed =
         |_| ImportError::Malformed { path: name, expected: "the JSON that mqbroker import writes" };
     serde_json::from_slice(&text).map_err(malformed)

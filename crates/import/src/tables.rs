@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use config::json_file;
 use config::queue_mapping::{QueueMapping, members};
-use disk::{Bug, Disk, OpenHow, bak_path, check_link, planted, read_whole};
+use disk::{Bug, Disk, OpenMode, bak_path, check_link, planted, read_file};
 use protocol::body::{
     Body, ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper, SubscriptionGroupWrapper,
     TopicConfigSerializeWrapper, TopicStatsTable,
@@ -18,17 +18,17 @@ use protocol::json::{self, Json};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use serde::{Deserialize, Serialize};
 
-use crate::error::{ImportError, failed};
-use crate::host::Host;
+use crate::error::{ImportError, io_error};
+use crate::host::ImportHost;
 use crate::queue_ends::SourceQueues;
-use crate::settings::Settings;
-use crate::source::Source;
+use crate::settings::ImportSettings;
+use crate::source::SourceStore;
 use crate::state::{load_json, save_json};
 
 const FETCHED_FILE: &str = "import-tables.json";
 /// Tables that were fetched longer than this before the last message are outdated. A broker that shuts down still delivers delayed
 /// messages for some ten seconds after it has closed its port.
-const FETCHED_WITHIN_MS: i64 = 60_000;
+const FETCH_AGE_MAX_MS: i64 = 60_000;
 /// What stands for a list that the broker returns without a body.
 const EMPTY_LIST: &str = "[]";
 pub(crate) const DELAYS_FILE: &str = "delayOffset.json";
@@ -36,29 +36,29 @@ pub(crate) const MODES_FILE: &str = "messageRequestMode.json";
 const MAPPINGS_FILE: &str = "topicQueueMapping.json";
 
 /// A table that may be in RocksDB: its name for operators, the file that Trireme reads, and the request that returns that text.
-pub(crate) type Table = (&'static str, &'static str, RequestCode);
+pub(crate) type TableSpec = (&'static str, &'static str, RequestCode);
 
-const TOPICS: Table = ("topics", "topics.json", RequestCode::GetAllTopicConfig);
-const GROUPS: Table =
+const TOPICS: TableSpec = ("topics", "topics.json", RequestCode::GetAllTopicConfig);
+const GROUPS: TableSpec =
     ("consumer groups", "subscriptionGroup.json", RequestCode::GetAllSubscriptionGroupConfig);
-pub(crate) const OFFSETS: Table =
+pub(crate) const OFFSETS: TableSpec =
     ("consumer offsets", "consumerOffset.json", RequestCode::GetAllConsumerOffset);
-pub(crate) const USERS: Table = ("users", "users.json", RequestCode::AuthListUser);
-pub(crate) const ACLS: Table = ("ACLs", "acls.json", RequestCode::AuthListAcl);
+pub(crate) const USERS: TableSpec = ("users", "users.json", RequestCode::AuthListUser);
+pub(crate) const ACLS: TableSpec = ("ACLs", "acls.json", RequestCode::AuthListAcl);
 
 /// The tables that this broker has in RocksDB, and uses according to its file.
-fn in_rocksdb(disk: &dyn Disk, settings: &Settings) -> Vec<Table> {
+fn in_rocksdb(disk: &dyn Disk, settings: &ImportSettings) -> Vec<TableSpec> {
     // The operator may have removed the key from the file already. JSON files beside a RocksDB may be years old.
     let has_tables =
         settings.has_tables_in_rocksdb || has_topics_in_rocksdb(disk, &settings.config.root_dir());
     let mut tables = if has_tables { vec![TOPICS, GROUPS, OFFSETS] } else { Vec::new() };
-    let is_named = |table: &Table| if *table == USERS { settings.has_users } else { settings.has_acls };
-    tables.extend(of_users(disk, settings).into_iter().filter(is_named));
+    let is_named = |table: &TableSpec| if *table == USERS { settings.has_users } else { settings.has_acls };
+    tables.extend(auth_tables(disk, settings).into_iter().filter(is_named));
     tables
 }
 
 fn has_topics_in_rocksdb(disk: &dyn Disk, root: &Path) -> bool {
-    ["topics", "metadata", "rdb"].into_iter().any(|name| disk.exists(&current(root, name)))
+    ["topics", "metadata", "rdb"].into_iter().any(|name| disk.exists(&current_file(root, name)))
 }
 
 /// Refuses a start in place on a store that has its topics nowhere but in RocksDB. If the settings name RocksDB, files beside it may
@@ -83,44 +83,48 @@ pub(crate) fn refuse_tables_in_rocksdb(
 }
 
 /// The tables of users and ACLs that the store has. If its file does not name them, only the broker knows whether it uses them.
-fn of_users(disk: &dyn Disk, settings: &Settings) -> Vec<Table> {
-    let is_wanted = !planted(Bug::ProxyUsersDropped) || settings.config.auth.authentication_enabled;
+fn auth_tables(disk: &dyn Disk, settings: &ImportSettings) -> Vec<TableSpec> {
+    let is_enabled = !planted(Bug::ProxyUsersDropped) || settings.config.auth.authentication_enabled;
     let stored = [(USERS, "users"), (ACLS, "acls")].into_iter();
     stored
-        .filter(|(_, name)| is_wanted && disk.exists(&current(&settings.config.root_dir(), name)))
+        .filter(|(_, name)| is_enabled && disk.exists(&current_file(&settings.config.root_dir(), name)))
         .map(|(table, _)| table)
         .collect()
 }
 
 /// Whether the broker has users that it does not check itself.
-pub(crate) fn has_users_of_proxy(disk: &dyn Disk, settings: &Settings, fetched: Option<&Fetched>) -> bool {
+pub(crate) fn has_proxy_users(
+    disk: &dyn Disk,
+    settings: &ImportSettings,
+    fetched: Option<&FetchedTables>,
+) -> bool {
     let has_users = in_rocksdb(disk, settings).contains(&USERS)
         || fetched.is_some_and(|fetched| fetched.files.contains_key(USERS.1));
-    has_users && !settings.config.auth.is_closed()
+    has_users && !settings.config.auth.requires_authentication()
 }
 
 /// The file that marks a RocksDB. It names another manifest after each start of RocketMQ.
-fn current(root: &Path, name: &str) -> PathBuf {
+fn current_file(root: &Path, name: &str) -> PathBuf {
     root.join("config").join(name).join("CURRENT")
 }
 
 /// The content of those files, which tells one run of RocketMQ from the next.
-pub(crate) fn run_of(disk: &dyn Disk, root: &Path) -> Result<String, ImportError> {
+pub(crate) fn run_id(disk: &dyn Disk, root: &Path) -> Result<String, ImportError> {
     let (directory, mut run) = (root.join("config"), Vec::new());
     let entries = if disk.exists(&directory) {
-        disk.list(&directory).map_err(failed("list", &directory))?
+        disk.list(&directory).map_err(io_error("list", &directory))?
     } else {
         Vec::new()
     };
     for entry in entries {
-        run.extend(read_whole(disk, &current(root, &entry.name))?.unwrap_or_default());
+        run.extend(read_file(disk, &current_file(root, &entry.name))?.unwrap_or_default());
     }
     Ok(String::from_utf8_lossy(&run).into_owned())
 }
 
 /// What the running broker has returned.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Fetched {
+pub(crate) struct FetchedTables {
     at_ms: i64,
     /// The run of RocketMQ that ended with these tables; `None` unless they were fetched until it stopped.
     #[serde(default)]
@@ -131,17 +135,17 @@ pub(crate) struct Fetched {
     pub(crate) queues: Option<SourceQueues>,
 }
 
-impl Fetched {
+impl FetchedTables {
     /// Fetches the tables and saves them in `target`. The log is copied up to `copied`, so a topic with messages before that which
     /// the broker does not list is deleted. The queues take a request for each topic, and are fetched again only when the topics have changed.
-    pub(crate) fn renew(
+    pub(crate) fn refresh(
         &mut self,
         (disk, target): (&dyn Disk, &Path),
-        (host, settings): (&dyn Host, &Settings),
+        (host, settings): (&dyn ImportHost, &ImportSettings),
         now_ms: i64,
         copied: u64,
     ) -> Result<(), ImportError> {
-        let (tables, mut unnamed) = (in_rocksdb(disk, settings), of_users(disk, settings));
+        let (tables, mut unnamed) = (in_rocksdb(disk, settings), auth_tables(disk, settings));
         unnamed.retain(|table| !tables.contains(table));
         if tables.is_empty() && unnamed.is_empty() {
             return Ok(());
@@ -166,7 +170,7 @@ impl Fetched {
         let path = target.join(FETCHED_FILE);
         if !disk.exists(&path) && !disk.exists(&bak_path(&path)) {
             // Its replacements keep this mode. It may hold passwords.
-            disk.open(&path, OpenHow::CreatePrivate).map_err(failed("create", &path))?;
+            disk.open(&path, OpenMode::CreatePrivate).map_err(io_error("create", &path))?;
         }
         save_json(disk, &path, self)
     }
@@ -180,12 +184,12 @@ impl Fetched {
         mut self,
         disk: &dyn Disk,
         target: &Path,
-        settings: &Settings,
+        settings: &ImportSettings,
     ) -> Result<(), ImportError> {
         if self.is_empty() {
             return Ok(());
         }
-        self.last_of = Some(run_of(disk, &settings.config.root_dir())?);
+        self.last_of = Some(run_id(disk, &settings.config.root_dir())?);
         save_json(disk, &target.join(FETCHED_FILE), &self)
     }
 
@@ -193,11 +197,11 @@ impl Fetched {
     pub(crate) fn check_last(
         &self,
         disk: &dyn Disk,
-        settings: &Settings,
+        settings: &ImportSettings,
         last_ms: i64,
     ) -> Result<(), ImportError> {
-        let is_last = self.last_of == Some(run_of(disk, &settings.config.root_dir())?)
-            && last_ms - self.at_ms <= FETCHED_WITHIN_MS;
+        let is_last = self.last_of == Some(run_id(disk, &settings.config.root_dir())?)
+            && last_ms - self.at_ms <= FETCH_AGE_MAX_MS;
         if is_last { Ok(()) } else { Err(ImportError::TablesOutdated) }
     }
 
@@ -205,14 +209,14 @@ impl Fetched {
     pub(crate) fn load(
         disk: &dyn Disk,
         target: &Path,
-        settings: &Settings,
+        settings: &ImportSettings,
     ) -> Result<Option<Self>, ImportError> {
         let tables = in_rocksdb(disk, settings);
         let fetched: Self = load_json(disk, &target.join(FETCHED_FILE))?.unwrap_or_default();
         match tables.iter().find(|(_, file, _)| !fetched.files.contains_key(*file)) {
             Some((table, ..)) => Err(ImportError::NotFetched { table }),
             None => {
-                let mut stored = tables.into_iter().chain(of_users(disk, settings));
+                let mut stored = tables.into_iter().chain(auth_tables(disk, settings));
                 Ok(stored.any(|(_, file, _)| fetched.files.contains_key(file)).then_some(fetched))
             }
         }
@@ -221,7 +225,7 @@ impl Fetched {
 
 /// The RocketMQ broker, as a server.
 pub(crate) struct RunningBroker<'a> {
-    pub(crate) host: &'a dyn Host,
+    pub(crate) host: &'a dyn ImportHost,
     pub(crate) address: &'a str,
 }
 
@@ -229,7 +233,7 @@ impl RunningBroker<'_> {
     pub(crate) fn body(&self, table: &'static str, request: RemotingCommand) -> Result<Bytes, ImportError> {
         let response = self.host.call(self.address, request).map_err(|reason| self.error(table, reason))?;
         let remark = response.remark.clone().unwrap_or_default();
-        if config::is_refusal(&response) {
+        if config::is_denied_response(&response) {
             return Err(ImportError::Denied { table, address: self.address.to_owned(), remark });
         }
         if ResponseCode::Success != response.code {
@@ -269,11 +273,15 @@ impl RunningBroker<'_> {
 }
 
 /// Refuses the files under `config` if some cannot be found, or if a broker would not start on them.
-pub(crate) fn check_tables(disk: &dyn Disk, settings: &Settings, source: &Source) -> Result<(), ImportError> {
+pub(crate) fn check_tables(
+    disk: &dyn Disk,
+    settings: &ImportSettings,
+    source: &SourceStore,
+) -> Result<(), ImportError> {
     let (directory, fetched) = (settings.config.root_dir().join("config"), in_rocksdb(disk, settings));
     check_link(disk, &directory)?;
     let entries = if disk.exists(&directory) {
-        disk.list(&directory).map_err(failed("list", &directory))?
+        disk.list(&directory).map_err(io_error("list", &directory))?
     } else {
         Vec::new()
     };
@@ -310,34 +318,34 @@ fn read_table<T>(
     parse: impl Fn(&[u8]) -> Result<T, String>,
 ) -> Result<Option<T>, ImportError> {
     let Some(path) = path else { return Ok(None) };
-    let mut mistake = None;
+    let mut parse_error = None;
     for name in [path.clone(), bak_path(&path)] {
-        let whole = read_whole(disk, &name)?.unwrap_or_default();
+        let whole = read_file(disk, &name)?.unwrap_or_default();
         let text = whole.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&whole);
         if !text.trim_ascii().is_empty() {
             match parse(text) {
                 Ok(table) => return Ok(Some(table)),
-                Err(reason) => mistake = mistake.or(Some(reason)),
+                Err(reason) => parse_error = parse_error.or(Some(reason)),
             }
         }
     }
-    mistake.map_or(Ok(None), |reason| Err(ImportError::Table { path, reason }))
+    parse_error.map_or(Ok(None), |reason| Err(ImportError::Table { path, reason }))
 }
 
 /// The content of files, by name.
-pub(crate) type Files = BTreeMap<String, Vec<u8>>;
+pub(crate) type ConfigFiles = BTreeMap<String, Vec<u8>>;
 
 /// The files for the directory `config` of the new store, and the names of the topics.
 pub(crate) fn read_tables(
     disk: &dyn Disk,
     source: &Path,
-    fetched: Option<&Fetched>,
-) -> Result<(Files, BTreeSet<String>), ImportError> {
-    let (from, mut files) = (source.join("config"), Files::new());
+    fetched: Option<&FetchedTables>,
+) -> Result<(ConfigFiles, BTreeSet<String>), ImportError> {
+    let (from, mut files) = (source.join("config"), ConfigFiles::new());
     let entries =
-        if disk.exists(&from) { disk.list(&from).map_err(failed("list", &from))? } else { Vec::new() };
+        if disk.exists(&from) { disk.list(&from).map_err(io_error("list", &from))? } else { Vec::new() };
     for entry in entries.into_iter().filter(|entry| !entry.is_directory) {
-        files.extend(read_whole(disk, &from.join(&entry.name))?.map(|content| (entry.name, content)));
+        files.extend(read_file(disk, &from.join(&entry.name))?.map(|content| (entry.name, content)));
     }
     for (name, text) in fetched.iter().flat_map(|fetched| &fetched.files) {
         files.remove(&format!("{name}.bak"));
@@ -351,29 +359,29 @@ pub(crate) fn read_tables(
 }
 
 /// Replaces the directory `config` of the new store, durably.
-pub(crate) fn write_tables(disk: &dyn Disk, target: &Path, files: &Files) -> Result<(), ImportError> {
+pub(crate) fn write_tables(disk: &dyn Disk, target: &Path, files: &ConfigFiles) -> Result<(), ImportError> {
     let to = target.join("config");
     if disk.exists(&to) {
-        disk.remove_dir_all(&to).map_err(failed("remove", &to))?;
+        disk.remove_dir_all(&to).map_err(io_error("remove", &to))?;
     }
-    disk.create_dir_all(&to).map_err(failed("create", &to))?;
+    disk.create_dir_all(&to).map_err(io_error("create", &to))?;
     for (name, content) in files {
         let (path, how) =
-            (to.join(name), if name == USERS.1 { OpenHow::CreatePrivate } else { OpenHow::CreateNew });
+            (to.join(name), if name == USERS.1 { OpenMode::CreatePrivate } else { OpenMode::CreateNew });
         let written =
             disk.open(&path, how).and_then(|file| file.write_at(0, content).and_then(|()| file.sync_data()));
-        written.map_err(failed("write", &path))?;
+        written.map_err(io_error("write", &path))?;
     }
-    disk.sync_dir(&to).map_err(failed("sync", &to))
+    disk.sync_dir(&to).map_err(io_error("sync", &to))
 }
 
 /// A table as a broker reads it: from the file, or else from its backup.
-pub(crate) fn table<T: Json>(files: &Files, name: &str) -> Option<T> {
+pub(crate) fn table<T: Json>(files: &ConfigFiles, name: &str) -> Option<T> {
     [name, &format!("{name}.bak")].into_iter().find_map(|name| json_file::read(files.get(name)?).ok())
 }
 
 /// A broker that never had a topic has neither their file nor its backup.
-fn topic_names(files: &Files) -> Option<BTreeSet<String>> {
+fn topic_names(files: &ConfigFiles) -> Option<BTreeSet<String>> {
     let topics: Option<TopicConfigSerializeWrapper> = table(files, TOPICS.1);
     let names = topics.map(|topics| topics.topic_config_table.into_keys().collect());
     names.or_else(|| {

@@ -11,7 +11,7 @@ use protocol::sys_flag;
 use serde::{Deserialize, Serialize};
 use store::{ConsumeQueue, MessageStore};
 
-use crate::dledger::long;
+use crate::dledger::u64_at;
 use crate::error::ImportError;
 
 /// The most units that are read at once.
@@ -24,7 +24,7 @@ pub(crate) type ByQueue<T> = BTreeMap<String, BTreeMap<u32, T>>;
 
 /// The messages of one queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Tally {
+pub(crate) struct QueueTally {
     pub(crate) count: u64,
     /// The sum of the CRC-32s of the whole messages.
     pub(crate) checksum: u64,
@@ -41,7 +41,7 @@ pub(crate) struct Tally {
     pub(crate) replaced: u64,
 }
 
-impl Tally {
+impl QueueTally {
     /// The tally of the queue that replaces this one.
     fn restarted(&self) -> Self {
         Self { is_from_zero: true, replaced: self.replaced + self.count, ..Self::default() }
@@ -55,9 +55,9 @@ impl Tally {
 
 /// The messages that one round has read from the source.
 #[derive(Debug, Default)]
-pub(crate) struct Round(ByQueue<Tally>);
+pub(crate) struct CopyRound(ByQueue<QueueTally>);
 
-impl Round {
+impl CopyRound {
     pub(crate) fn has_queue_of(&self, message: &MessageView<'_>) -> bool {
         has_queue_of(&self.0, message)
     }
@@ -83,7 +83,7 @@ impl Round {
         self,
         (store, path): (&MessageStore, &Path),
         range: Range<u64>,
-        totals: &mut ByQueue<Tally>,
+        totals: &mut ByQueue<QueueTally>,
     ) -> Result<(), ImportError> {
         let ends = self.0.values().flat_map(BTreeMap::values).map(|tally| tally.log_end);
         let Some(end) = ends.max() else { return Ok(()) };
@@ -101,7 +101,7 @@ impl Round {
                 }
                 let total = totals.entry(topic.clone()).or_default().entry(queue_id).or_default();
                 let before = if read.is_from_zero { total.restarted() } else { *total };
-                *total = Tally {
+                *total = QueueTally {
                     count: before.count + read.count,
                     checksum: before.checksum.wrapping_add(read.checksum),
                     moved: before.moved + found.moved,
@@ -117,7 +117,7 @@ impl Round {
 }
 
 /// Whether these tallies count a message of the same queue.
-pub(crate) fn has_queue_of(tallies: &ByQueue<Tally>, message: &MessageView<'_>) -> bool {
+pub(crate) fn has_queue_of(tallies: &ByQueue<QueueTally>, message: &MessageView<'_>) -> bool {
     tallies.get(message.topic).is_some_and(|queues| queues.contains_key(&message.queue_id.cast_unsigned()))
 }
 
@@ -128,8 +128,12 @@ pub(crate) fn is_queued(message: &MessageView<'_>) -> bool {
 }
 
 /// Up to `count` of the last messages of a queue, as far as they lie in `log`, which begins at `start`.
-fn last_messages(queue: &ConsumeQueue, count: u64, (log, start): (&[u8], u64)) -> Result<Tally, ImportError> {
-    let (mut found, mut units, mut to) = (Tally::default(), Vec::new(), queue.max_offset());
+fn last_messages(
+    queue: &ConsumeQueue,
+    count: u64,
+    (log, start): (&[u8], u64),
+) -> Result<QueueTally, ImportError> {
+    let (mut found, mut units, mut to) = (QueueTally::default(), Vec::new(), queue.max_offset());
     while found.count < count && to > queue.min_offset() {
         let from = to.saturating_sub((count - found.count).min(UNITS_MAX)).max(queue.min_offset());
         units.clear();
@@ -146,7 +150,7 @@ fn last_messages(queue: &ConsumeQueue, count: u64, (log, start): (&[u8], u64)) -
                 return Ok(found);
             };
             found.add(message);
-            found.moved += u64::from(long(message, QUEUE_OFFSET_AT) != Some(offset));
+            found.moved += u64::from(u64_at(message, QUEUE_OFFSET_AT) != Some(offset));
         }
         to = from;
     }

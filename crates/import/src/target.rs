@@ -8,19 +8,19 @@ use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use daemon::byte_size;
-use disk::{Disk, DiskError, take_directory};
+use disk::{Disk, DiskError, create_and_sync_dir};
 use protocol::message::MessageView;
 use runtime::Runtime;
-use store::{FlushDiskType, Hooks, MessageStore, NoListener, SPACER, StoreConfig, StoreError};
-use store_dir::{OwnedStore, Purpose, Refusal, StoreDir};
+use store::{FlushDiskType, MessageStore, NoopListener, SPACER, StoreConfig, StoreError, StoreHooks};
+use store_dir::{OpenPurpose, OwnedStore, StoreDir, StoreRefusal};
 
 use crate::error::ImportError;
-use crate::host::Host;
+use crate::host::ImportHost;
 use crate::queue_ends::repeats_offset_zero;
-use crate::source::Source;
-use crate::source_reader::{Cursor, SourceReader};
-use crate::state::{Stage, State, absolute};
-use crate::tally::{QUEUE_OFFSET_AT, Round, has_queue_of};
+use crate::source::SourceStore;
+use crate::source_reader::{SourceCursor, SourceReader};
+use crate::state::{ImportStage, ImportState, absolute};
+use crate::tally::{CopyRound, QUEUE_OFFSET_AT, has_queue_of};
 
 /// A round ends after this many bytes, and at the end of a segment.
 const ROUND_BYTES: u64 = 256 << 20;
@@ -33,16 +33,16 @@ const MARGIN_PERCENT: u8 = 2;
 const IN_FLIGHT_MAX: usize = 8;
 
 /// The directory of the new store, locked.
-pub(crate) struct Target {
+pub(crate) struct TargetStore {
     pub(crate) path: PathBuf,
-    pub(crate) state: State,
+    pub(crate) state: ImportState,
     config: StoreConfig,
     directory: OwnedStore,
 }
 
-impl Target {
+impl TargetStore {
     /// Takes a directory that is missing, empty, or holds an import of this source which no broker has used.
-    pub(crate) fn take(
+    pub(crate) fn acquire(
         disk: &Arc<dyn Disk>,
         path: &Path,
         config: &StoreConfig,
@@ -51,7 +51,7 @@ impl Target {
         let (path, source) = (absolute(path), absolute(source));
         // This process may hold the lock of the source.
         if path == source {
-            return Err(Refusal::NoImport { path }.into());
+            return Err(StoreRefusal::NoImport { path }.into());
         }
         let mut config = StoreConfig {
             root: path.clone(),
@@ -61,8 +61,8 @@ impl Target {
         };
         // The comparison needs every message, and retention is the broker's.
         (config.retention.forced_enabled, config.retention.reserved_hours) = (false, u64::MAX);
-        let directory = StoreDir::lock(disk, config.clone())?.own(Purpose::Import(&source))?;
-        let state = State::load(&**disk, &path)?.unwrap_or_else(|| State::new(&source));
+        let directory = StoreDir::lock(disk, config.clone())?.own(OpenPurpose::Import(&source))?;
+        let state = ImportState::load(&**disk, &path)?.unwrap_or_else(|| ImportState::new(&source));
         Ok(Self { path, state, config, directory })
     }
 
@@ -75,17 +75,17 @@ impl Target {
         &**self.directory.disk()
     }
 
-    pub(crate) fn enter(&mut self, stage: Stage) -> Result<(), ImportError> {
+    pub(crate) fn set_stage(&mut self, stage: ImportStage) -> Result<(), ImportError> {
         self.state.stage = stage;
         self.state.save(self.disk(), &self.path)
     }
 
     /// Removes what earlier runs have copied, and leaves an empty log.
     pub(crate) fn clear(&mut self) -> Result<(), ImportError> {
-        self.state = State::new(&self.state.source);
-        self.enter(Stage::Copying)?;
+        self.state = ImportState::new(&self.state.source);
+        self.set_stage(ImportStage::Copying)?;
         self.directory.clear()?;
-        Ok(take_directory(self.disk(), &self.directory.facts().log)?)
+        Ok(create_and_sync_dir(self.disk(), &self.directory.facts().log)?)
     }
 
     pub(crate) fn open_store(&self, runtime: &Runtime) -> Result<Arc<MessageStore>, ImportError> {
@@ -102,9 +102,14 @@ impl Target {
     }
 
     /// Refuses a copy that would make a broker on this disk delete messages early, RocketMQ included.
-    fn check_space(&self, store: &MessageStore, source: &Source, percent: u8) -> Result<(), ImportError> {
-        let has = store.commit_log_max().next_multiple_of(source.segment_bytes).max(source.start());
-        let (mut bytes, mut percent) = (source.files_end().saturating_sub(has), percent);
+    fn check_space(
+        &self,
+        store: &MessageStore,
+        source: &SourceStore,
+        percent: u8,
+    ) -> Result<(), ImportError> {
+        let copied_end = store.commit_log_max().next_multiple_of(source.segment_bytes).max(source.start());
+        let (mut bytes, mut percent) = (source.files_end().saturating_sub(copied_end), percent);
         if source.is_running {
             // The queues and the index of small messages take a quarter more. Each round corrects this estimate.
             bytes += bytes / 4;
@@ -123,27 +128,27 @@ impl Target {
     pub(crate) fn copy(
         &mut self,
         store: &MessageStore,
-        source: &Source,
-        host: &dyn Host,
+        source: &SourceStore,
+        host: &dyn ImportHost,
         percent: u8,
         after_round: &mut dyn FnMut(u64) -> Result<(), ImportError>,
-    ) -> Result<(Cursor, Option<u64>), ImportError> {
+    ) -> Result<(SourceCursor, Option<u64>), ImportError> {
         let disk = Arc::clone(self.directory.disk());
-        let begin = || if store.commit_log_max() > 0 { store.commit_log_min() } else { source.start() };
-        let cursor = self.state.cursor.unwrap_or_else(|| Cursor::at(begin()));
+        let start = || if store.commit_log_max() > 0 { store.commit_log_min() } else { source.start() };
+        let cursor = self.state.cursor.unwrap_or_else(|| SourceCursor::at(start()));
         let has_lost = self.state.cursor.is_some() && store.commit_log_max() < cursor.position;
         // A directory of the log was missing when the copy began.
-        let has_older = !source.segments.is_empty() && source.start() < begin();
+        let has_older = !source.segments.is_empty() && source.start() < start();
         if has_lost || has_older || !cursor.is_in(&*disk, source)? {
             return Err(self.diverged(cursor.position));
         }
         let mut reader = SourceReader::new(&*disk, source, cursor);
         self.check_space(store, source, percent)?;
-        while self.round(store, source, &mut reader)? {
+        while self.copy_round(store, source, &mut reader)? {
             self.check_space(store, source, percent)?;
             after_round(reader.cursor.position)?;
             let (done, all) = (reader.cursor.position - source.start(), source.files_end() - source.start());
-            host.say(&format!("Copied and compared {} of at most {}.", byte_size(done), byte_size(all)));
+            host.print(&format!("Copied and compared {} of at most {}.", byte_size(done), byte_size(all)));
         }
         // An empty log has a spacer, see `fill_empty_log`.
         if !source.is_running && store.commit_log_max() > reader.cursor.position.max(SPACER.len() as u64) {
@@ -153,21 +158,21 @@ impl Target {
     }
 
     /// Copies one round; returns whether more may follow.
-    fn round(
+    fn copy_round(
         &mut self,
         store: &MessageStore,
-        source: &Source,
+        source: &SourceStore,
         reader: &mut SourceReader<'_>,
     ) -> Result<bool, ImportError> {
         let (start, recovered) = (reader.cursor.position, store.commit_log_max());
         let segment_end = (start + 1).next_multiple_of(store.segment_bytes());
         let end = (start + ROUND_BYTES).max(recovered).min(segment_end);
-        let (mut round, mut appends, mut has_more) = (Round::default(), Appends::new(store), true);
+        let (mut round, mut appends, mut has_more) = (CopyRound::default(), AppendPipeline::new(store), true);
         while reader.cursor.position < end || !reader.is_between_entries() {
             let position = reader.cursor.position;
             let (mut renumbered, mut outcome) = (Vec::new(), Ok(()));
             let totals = &self.state.queues;
-            let repeats_zero = |message: &MessageView<'_>, round: &Round| {
+            let repeats_zero = |message: &MessageView<'_>, round: &CopyRound| {
                 let follows_others = || round.has_queue_of(message) || has_queue_of(totals, message);
                 if message.queue_offset == 0 && follows_others() {
                     repeats_offset_zero(self.disk(), source, message)
@@ -211,8 +216,8 @@ impl Target {
 }
 
 /// After a failure of the disk the store refuses the next call.
-fn hooks(runtime: &Runtime) -> Hooks {
-    Hooks::new(Arc::new(NoListener), Arc::new(|_| {}), runtime.clone())
+fn hooks(runtime: &Runtime) -> StoreHooks {
+    StoreHooks::new(Arc::new(NoopListener), Arc::new(|_| {}), runtime.clone())
 }
 
 /// Gives a message the queue offset 1. The store takes 0 for the start of a recreated topic, and drops the queue's earlier
@@ -223,7 +228,7 @@ fn renumber(message: &mut [u8]) {
 
 /// Gives a log without entries a spacer: a replica takes a store with an empty log for a new one, and ignores its tables.
 pub(crate) fn fill_empty_log(store: &MessageStore) -> Result<(), ImportError> {
-    let mut appends = Appends::new(store);
+    let mut appends = AppendPipeline::new(store);
     if store.commit_log_max() == 0 {
         appends.push(0, Bytes::from_static(&SPACER))?;
     }
@@ -231,14 +236,14 @@ pub(crate) fn fill_empty_log(store: &MessageStore) -> Result<(), ImportError> {
 }
 
 /// Chunks that the store writes and dispatches on its own thread, while the next ones are read.
-struct Appends<'a> {
+struct AppendPipeline<'a> {
     store: &'a MessageStore,
-    waiting: std::collections::VecDeque<mpsc::Receiver<Result<u64, StoreError>>>,
+    in_flight: std::collections::VecDeque<mpsc::Receiver<Result<u64, StoreError>>>,
 }
 
-impl<'a> Appends<'a> {
+impl<'a> AppendPipeline<'a> {
     fn new(store: &'a MessageStore) -> Self {
-        Self { store, waiting: std::collections::VecDeque::new() }
+        Self { store, in_flight: std::collections::VecDeque::new() }
     }
 
     fn push(&mut self, position: u64, bytes: Bytes) -> Result<(), StoreError> {
@@ -248,14 +253,14 @@ impl<'a> Appends<'a> {
         let (sender, receiver) = mpsc::sync_channel(1);
         // The receiver is gone after an earlier error, which has been reported.
         self.store.append_raw(position, vec![bytes], Box::new(move |outcome| drop(sender.send(outcome))))?;
-        self.waiting.push_back(receiver);
+        self.in_flight.push_back(receiver);
         self.wait(IN_FLIGHT_MAX)
     }
 
     /// Waits until at most `left` chunks are in flight.
     fn wait(&mut self, left: usize) -> Result<(), StoreError> {
-        let count = self.waiting.len().saturating_sub(left);
-        self.waiting
+        let count = self.in_flight.len().saturating_sub(left);
+        self.in_flight
             .drain(..count)
             .try_for_each(|done| done.recv().unwrap_or(Err(StoreError::Failed)).map(drop))
     }

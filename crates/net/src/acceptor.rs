@@ -17,61 +17,66 @@ use crate::network::Listener;
 use crate::stream::Stream;
 
 /// The pause after an error of `accept`: trying again at once would only burn processor time.
-const PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_ERROR_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The last descriptors, up to a quarter of all, are reserved: a store that cannot open a file has failed.
-const RESERVE_MAX: u64 = 1_024;
+const FD_RESERVE_MAX: u64 = 1_024;
 /// Each port may use this fraction of the reserve, so that the clients of one lock no replica or operator out of another.
-const RESERVE_PART: u64 = 8;
+const FD_RESERVE_DIVISOR: u64 = 8;
 
 /// A port, and a limited number of places for its connections.
 #[derive(Debug)]
 pub struct Acceptor {
     listener: Listener,
-    places: Places,
-    spare: Places,
+    permits: PermitPool,
+    spare_permits: PermitPool,
     /// Connections since the last one that found an ordinary place.
-    refused: u64,
+    refused_in_a_row: u64,
 }
 
 #[derive(Debug)]
-struct Places {
-    free: Arc<Semaphore>,
-    count: usize,
+struct PermitPool {
+    semaphore: Arc<Semaphore>,
+    capacity: usize,
 }
 
 /// A connection and its place.
 #[derive(Debug)]
-pub struct Accepted {
+pub struct AcceptedConnection {
     /// The connection.
     pub stream: Stream,
     /// Free again when this is dropped: keep it as long as the connection is open.
-    pub place: Place,
+    pub permit: ConnectionPermit,
 }
 
 /// One of the connections that an acceptor allows.
 #[derive(Debug)]
-pub struct Place {
+pub struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
-    shortage: Option<&'static str>,
+    overflow_reason: Option<&'static str>,
 }
 
-impl Place {
+impl ConnectionPermit {
     /// Why the connection has no ordinary place, if this is a spare one.
-    pub fn shortage(&self) -> Option<&'static str> {
-        self.shortage
+    pub fn overflow_reason(&self) -> Option<&'static str> {
+        self.overflow_reason
     }
 }
 
 impl Acceptor {
     /// Accepts at most `connections_max` at a time.
     pub fn new(listener: Listener, connections_max: usize) -> Self {
-        Self { listener, places: Places::new(connections_max), spare: Places::new(0), refused: 0 }
+        Self {
+            listener,
+            permits: PermitPool::new(connections_max),
+            spare_permits: PermitPool::new(0),
+            refused_in_a_row: 0,
+        }
     }
 
     /// Accepts so many connections beyond the limit. The caller decides which of them may stay.
-    pub fn with_spare_places(self, count: usize) -> Self {
-        Self { spare: Places::new(count), ..self }
+    pub fn with_spare_permits(self, count: usize) -> Self {
+        Self { spare_permits: PermitPool::new(count), ..self }
     }
 
     /// Where it listens.
@@ -80,59 +85,67 @@ impl Acceptor {
     }
 
     /// The next connection that has a place. Can be dropped while it waits, and called again.
-    pub async fn next(&mut self) -> Accepted {
-        self.next_noting(|_, _| {}).await
+    pub async fn accept(&mut self) -> AcceptedConnection {
+        self.accept_with(|_, _| {}).await
     }
 
     /// The same, and tells `refused` the peer and the reason of each connection that has no place.
-    pub async fn next_noting(&mut self, refused: impl Fn(SocketAddr, &str)) -> Accepted {
+    pub async fn accept_with(&mut self, on_refused: impl Fn(SocketAddr, &str)) -> AcceptedConnection {
         loop {
             let stream = match self.listener.accept().await {
                 Ok(stream) => stream,
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ACCEPT_ERROR_BACKOFF).await;
                     continue;
                 }
             };
-            let reason = match self.places.take(&stream) {
+            let reason = match self.permits.try_acquire(&stream) {
                 Ok(permit) => {
-                    self.refused = 0;
-                    return Accepted { stream, place: Place { _permit: permit, shortage: None } };
+                    self.refused_in_a_row = 0;
+                    return AcceptedConnection {
+                        stream,
+                        permit: ConnectionPermit { _permit: permit, overflow_reason: None },
+                    };
                 }
                 Err(reason) => reason,
             };
-            self.refused += 1;
-            if self.refused.is_power_of_two() {
-                let (peer, limit) = (stream.peer(), self.places.count);
-                tracing::warn!(%peer, limit, refused = self.refused, reason, "connection limit reached; refusing connections");
+            self.refused_in_a_row += 1;
+            if self.refused_in_a_row.is_power_of_two() {
+                let (peer, limit) = (stream.peer(), self.permits.capacity);
+                tracing::warn!(%peer, limit, refused = self.refused_in_a_row, reason, "connection limit reached; refusing connections");
             }
-            if let Ok(permit) = self.spare.take(&stream) {
-                return Accepted { stream, place: Place { _permit: permit, shortage: Some(reason) } };
+            if let Ok(permit) = self.spare_permits.try_acquire(&stream) {
+                return AcceptedConnection {
+                    stream,
+                    permit: ConnectionPermit { _permit: permit, overflow_reason: Some(reason) },
+                };
             }
-            refused(stream.peer(), reason);
+            on_refused(stream.peer(), reason);
         }
     }
 }
 
-impl Places {
-    fn new(count: usize) -> Self {
-        let count = count.min(Semaphore::MAX_PERMITS);
-        Self { free: Arc::new(Semaphore::new(count)), count }
+impl PermitPool {
+    fn new(capacity: usize) -> Self {
+        let capacity = capacity.min(Semaphore::MAX_PERMITS);
+        Self { semaphore: Arc::new(Semaphore::new(capacity)), capacity }
     }
 
     /// The error says why there is none for this connection.
-    fn take(&self, stream: &Stream) -> Result<OwnedSemaphorePermit, &'static str> {
-        if self.takes_reserve(stream) {
+    fn try_acquire(&self, stream: &Stream) -> Result<OwnedSemaphorePermit, &'static str> {
+        if self.uses_fd_reserve(stream) {
             return Err("the process is near its limit of open files (ulimit -n)");
         }
-        let free = Arc::clone(&self.free);
-        free.try_acquire_owned().or(Err("the port has reached its limit of connections (connectionsMax)"))
+        let semaphore = Arc::clone(&self.semaphore);
+        semaphore
+            .try_acquire_owned()
+            .or(Err("the port has reached its limit of connections (connectionsMax)"))
     }
 
-    fn takes_reserve(&self, stream: &Stream) -> bool {
+    fn uses_fd_reserve(&self, stream: &Stream) -> bool {
         let Some(socket) = stream.socket() else { return false };
-        let connections = self.count - self.free.available_permits();
+        let connections = self.capacity - self.semaphore.available_permits();
         is_reserved(socket.as_raw_fd().unsigned_abs().into(), open_files_limit(), connections as u64)
     }
 }
@@ -140,22 +153,22 @@ impl Places {
 /// The number of descriptors that all connections and cached files of the process share. Higher descriptors are the reserve.
 pub fn descriptor_budget() -> u64 {
     let limit = open_files_limit();
-    limit - reserve_of(limit)
+    limit - fd_reserve(limit)
 }
 
 fn open_files_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-fn reserve_of(limit: u64) -> u64 {
-    RESERVE_MAX.min(limit / 4)
+fn fd_reserve(limit: u64) -> u64 {
+    FD_RESERVE_MAX.min(limit / 4)
 }
 
 /// Whether a port with so many connections must give this descriptor back. The kernel hands out the lowest free number, so all
 /// below it are in use.
 fn is_reserved(descriptor: u64, limit: u64, connections: u64) -> bool {
-    let reserve = reserve_of(limit);
-    descriptor >= limit - reserve && connections >= reserve / RESERVE_PART
+    let reserve = fd_reserve(limit);
+    descriptor >= limit - reserve && connections >= reserve / FD_RESERVE_DIVISOR
 }
 
 #[cfg(test)]
@@ -172,7 +185,7 @@ mod tests {
     use crate::{MemoryNetwork, Network};
 
     #[tokio::test]
-    async fn a_connection_beyond_the_limit_is_closed_and_its_place_comes_back() {
+    async fn a_connection_beyond_the_limit_is_closed_and_permits_are_reused() {
         let network =
             Network::Memory { network: MemoryNetwork::new(1), host: IpAddr::V4(Ipv4Addr::LOCALHOST) };
         let listener = network.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -180,8 +193,8 @@ mod tests {
         let mut acceptor = Acceptor::new(listener, 1);
         let (_first_peer, second) =
             (network.connect(&address).await.unwrap(), network.connect(&address).await.unwrap());
-        let first = acceptor.next().await;
-        let mut third = Box::pin(acceptor.next());
+        let first = acceptor.accept().await;
+        let mut third = Box::pin(acceptor.accept());
         let (mut reader, _writer) = second.into_split();
         let refused = async { reader.read_u8().await.unwrap_err().kind() };
         tokio::select! {
@@ -196,7 +209,7 @@ mod tests {
 
     /// The clock stands still unless a task waits for it.
     #[tokio::test(start_paused = true)]
-    async fn connections_that_are_reset_at_once_hold_up_no_other() {
+    async fn connections_that_are_reset_at_once_delay_no_other() {
         let listener = Network::Tcp.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = listener.local_addr().unwrap();
         let mut acceptor = Acceptor::new(listener, 10);
@@ -204,10 +217,10 @@ mod tests {
             let socket = TcpStream::connect(address).await.unwrap();
             SockRef::from(&socket).set_linger(Some(Duration::ZERO)).unwrap();
         }
-        let honest = TcpStream::connect(address).await.unwrap();
-        let began = tokio::time::Instant::now();
-        while acceptor.next().await.stream.peer() != honest.local_addr().unwrap() {}
-        assert_eq!(began.elapsed(), Duration::ZERO);
+        let healthy = TcpStream::connect(address).await.unwrap();
+        let started = tokio::time::Instant::now();
+        while acceptor.accept().await.stream.peer() != healthy.local_addr().unwrap() {}
+        assert_eq!(started.elapsed(), Duration::ZERO);
     }
 
     #[test]

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 /// The variable that stands for `openToAll`, where neither the configuration file nor `--set` has that key.
-pub const OPEN_VARIABLE: &str = "TRIREME_OPEN_TO_ALL";
+pub const OPEN_TO_ALL_VARIABLE: &str = "TRIREME_OPEN_TO_ALL";
 
 /// The environment of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Environment {
+pub enum HostEnvironment {
     /// A machine of its own.
     Machine,
     /// A container, whose address cannot be reached from outside.
@@ -16,9 +16,9 @@ pub enum Environment {
     Kubernetes,
 }
 
-impl Environment {
+impl HostEnvironment {
     /// The environment of this process. Docker and Podman leave a file in their containers.
-    pub fn here() -> Self {
+    pub fn detect() -> Self {
         if std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
             return Self::Kubernetes;
         }
@@ -27,32 +27,32 @@ impl Environment {
     }
 
     /// A server in a container seldom has a configuration file.
-    fn ways_to_open(self) -> String {
+    fn open_to_all_instructions(self) -> String {
         match self {
             Self::Machine => {
                 "set openToAll=true in each server's file, or with --set openToAll=true".to_owned()
             }
             Self::Container => format!(
-                "add `environment: [{OPEN_VARIABLE}=true]` to each service, or --set openToAll=true to each server's options"
+                "add `environment: [{OPEN_TO_ALL_VARIABLE}=true]` to each service, or --set openToAll=true to each server's options"
             ),
             Self::Kubernetes => format!(
-                "set openToAll=true in the chart's values, or {OPEN_VARIABLE}=true in each container's env"
+                "set openToAll=true in the chart's values, or {OPEN_TO_ALL_VARIABLE}=true in each container's env"
             ),
         }
     }
 }
 
 /// How the operator of this process, which is closed, lets other machines in. Every message about a closed server ends with it.
-pub fn advice_to_open() -> String {
+pub fn open_to_all_advice() -> String {
     let is_overridden =
-        std::env::var(OPEN_VARIABLE).is_ok_and(|value| value.trim().eq_ignore_ascii_case("true"));
-    let ways = if is_overridden {
-        format!("remove openToAll=false, which overrides {OPEN_VARIABLE}=true")
+        std::env::var(OPEN_TO_ALL_VARIABLE).is_ok_and(|value| value.trim().eq_ignore_ascii_case("true"));
+    let instructions = if is_overridden {
+        format!("remove openToAll=false, which overrides {OPEN_TO_ALL_VARIABLE}=true")
     } else {
-        Environment::here().ways_to_open()
+        HostEnvironment::detect().open_to_all_instructions()
     };
     format!(
-        "To serve every machine without a password, {ways}. For users instead, see authenticationEnabled=true in \
+        "To serve every machine without a password, {instructions}. For users instead, see authenticationEnabled=true in \
          docs/reference/security.md"
     )
 }
@@ -62,11 +62,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_machine_is_sent_to_a_file() {
-        assert!(Environment::Machine.ways_to_open().contains("file"));
-        for environment in [Environment::Container, Environment::Kubernetes] {
-            let ways = environment.ways_to_open();
-            assert!(ways.contains("TRIREME_OPEN_TO_ALL=true") && !ways.contains("file"), "{ways}");
+    fn only_the_advice_for_a_machine_mentions_a_file() {
+        assert!(HostEnvironment::Machine.open_to_all_instructions().contains("file"));
+        for environment in [HostEnvironment::Container, HostEnvironment::Kubernetes] {
+            let instructions = environment.open_to_all_instructions();
+            assert!(
+                instructions.contains("TRIREME_OPEN_TO_ALL=true") && !instructions.contains("file"),
+                "{instructions}"
+            );
         }
     }
 }

@@ -5,24 +5,24 @@
 //! at once.
 
 mod acceptor;
-mod audience;
-mod begun;
+mod allowed_hosts;
+mod dns;
 mod environment;
 mod memory;
-mod names;
 mod network;
+mod peeked_stream;
 mod proxy;
 mod stream;
 mod tls;
 
-pub use acceptor::{Accepted, Acceptor, Place, descriptor_budget};
-pub use audience::{Audience, Ends, OtherMachine};
-pub use begun::{Begun, is_http1, is_http2};
-pub use environment::{Environment, OPEN_VARIABLE, advice_to_open};
-pub use memory::{Link, MemoryNetwork};
-pub use names::{DnsFault, Resolver, connect_tcp};
+pub use acceptor::{AcceptedConnection, Acceptor, ConnectionPermit, descriptor_budget};
+pub use allowed_hosts::{AllowedHosts, ConnectionAddrs, RemoteHostRefused};
+pub use dns::{DnsFault, Resolver, connect_tcp};
+pub use environment::{HostEnvironment, OPEN_TO_ALL_VARIABLE, open_to_all_advice};
+pub use memory::{LinkDelay, MemoryNetwork};
 pub use network::{Listener, Network};
-pub use proxy::{Peer, ProxiedReader, ProxiedStream, ProxyRules, TrustedProxies};
+pub use peeked_stream::{PeekedStream, is_http1, is_http2};
+pub use proxy::{PeerAddress, ProxiedReader, ProxiedStream, ProxyRules, TrustedProxies};
 pub use stream::{ReadHalf, Stream, WriteHalf};
 pub use tls::{
     ClientCertificates, ClientTls, Expiry, Identity, ServerTls, Tls, TlsError, TlsMode, TlsReader, TlsStream,

@@ -15,7 +15,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::names::MemoryDns;
+use crate::dns::MemoryDns;
 
 mod pipe;
 
@@ -25,7 +25,7 @@ pub use pipe::{MemoryReader, MemoryWriter};
 /// Connections that wait to be accepted.
 const BACKLOG: usize = 1024;
 /// The first port that is assigned when port 0 is requested.
-const FREE_PORTS: u16 = 32_768;
+const EPHEMERAL_PORT_MIN: u16 = 32_768;
 
 /// The network. Clones are the same one.
 #[derive(Clone)]
@@ -35,32 +35,32 @@ pub struct MemoryNetwork {
 
 /// How long bytes travel between two hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Link {
+pub struct LinkDelay {
     /// At least.
     pub delay_min: Duration,
     /// At most.
     pub delay_max: Duration,
 }
 
-impl Default for Link {
+impl Default for LinkDelay {
     fn default() -> Self {
         Self { delay_min: Duration::from_micros(50), delay_max: Duration::from_micros(250) }
     }
 }
 
 struct Inner {
-    random: u64,
+    rng_state: u64,
     next_port: u16,
-    link: Link,
+    default_delay: LinkDelay,
     /// Links with a delay of their own, by sender and receiver.
-    links: BTreeMap<(IpAddr, IpAddr), Link>,
+    link_delays: BTreeMap<(IpAddr, IpAddr), LinkDelay>,
     listeners: BTreeMap<SocketAddr, mpsc::Sender<MemoryStream>>,
     /// What is cut, by sender and receiver.
     cuts: BTreeSet<(IpAddr, IpAddr)>,
     /// Where a firewall refuses connections, by caller and called host.
     refused: BTreeSet<(IpAddr, IpAddr)>,
     /// Hosts without power: they say nothing, not even that a connection is gone.
-    dark: BTreeSet<IpAddr>,
+    powered_off: BTreeSet<IpAddr>,
     /// Ports whose connections carry nothing.
     hanging: BTreeSet<SocketAddr>,
     pipes: Vec<Weak<Pipe>>,
@@ -77,14 +77,14 @@ impl MemoryNetwork {
     /// An empty network whose delays follow from `seed`.
     pub fn new(seed: u64) -> Self {
         let inner = Inner {
-            random: seed | 1,
-            next_port: FREE_PORTS,
-            link: Link::default(),
-            links: BTreeMap::new(),
+            rng_state: seed | 1,
+            next_port: EPHEMERAL_PORT_MIN,
+            default_delay: LinkDelay::default(),
+            link_delays: BTreeMap::new(),
             listeners: BTreeMap::new(),
             cuts: BTreeSet::new(),
             refused: BTreeSet::new(),
-            dark: BTreeSet::new(),
+            powered_off: BTreeSet::new(),
             hanging: BTreeSet::new(),
             pipes: Vec::new(),
             dns: MemoryDns::default(),
@@ -93,13 +93,13 @@ impl MemoryNetwork {
     }
 
     /// Gives all links another delay, but those that have one of their own.
-    pub fn set_link(&self, link: Link) {
-        self.inner.lock().link = link;
+    pub fn set_link_delay(&self, link: LinkDelay) {
+        self.inner.lock().default_delay = link;
     }
 
     /// Gives what travels from one host to another a delay of its own, or none.
-    pub fn set_link_between(&self, from: IpAddr, to: IpAddr, link: Option<Link>) {
-        let links = &mut self.inner.lock().links;
+    pub fn set_link_delay_between(&self, from: IpAddr, to: IpAddr, link: Option<LinkDelay>) {
+        let links = &mut self.inner.lock().link_delays;
         match link {
             Some(link) => _ = links.insert((from, to), link),
             None => _ = links.remove(&(from, to)),
@@ -125,19 +125,19 @@ impl MemoryNetwork {
             inner.refused.extend(links);
             inner.pipes()
         };
-        pipes.iter().filter(|pipe| links.contains(&pipe.link())).for_each(|pipe| pipe.break_off());
+        pipes.iter().filter(|pipe| links.contains(&pipe.link())).for_each(|pipe| pipe.reset());
     }
 
     /// Restores the link between two hosts: bytes sent meanwhile arrive.
-    pub fn mend(&self, one: IpAddr, other: IpAddr) {
-        let waiting = {
+    pub fn repair(&self, one: IpAddr, other: IpAddr) {
+        let pipes = {
             let mut inner = self.inner.lock();
             inner.cuts.retain(|link| *link != (one, other) && *link != (other, one));
             inner.refused.retain(|link| *link != (one, other) && *link != (other, one));
             inner.pipes()
         };
-        let is_mended = |pipe: &&Arc<Pipe>| pipe.link() == (one, other) || pipe.link() == (other, one);
-        waiting.iter().filter(is_mended).for_each(|pipe| pipe.wake_reader());
+        let is_repaired = |pipe: &&Arc<Pipe>| pipe.link() == (one, other) || pipe.link() == (other, one);
+        pipes.iter().filter(is_repaired).for_each(|pipe| pipe.wake_reader());
     }
 
     /// Has nothing arrive over the connections to this port, or lets it arrive. New connections are still made.
@@ -155,22 +155,22 @@ impl MemoryNetwork {
     /// Cuts a host's power: its ports close, and its connections break.
     pub fn crash(&self, host: IpAddr) {
         let pipes = self.close_ports(host);
-        pipes.iter().filter(|pipe| pipe.from == host || pipe.to == host).for_each(|pipe| pipe.break_off());
+        pipes.iter().filter(|pipe| pipe.from == host || pipe.to == host).for_each(|pipe| pipe.reset());
     }
 
     /// Closes a host's ports; returns all connections.
     fn close_ports(&self, host: IpAddr) -> Vec<Arc<Pipe>> {
         let mut inner = self.inner.lock();
         inner.listeners.retain(|address, _| address.ip() != host);
-        inner.dns.forget_answers(host);
+        inner.dns.clear_cache(host);
         inner.pipes()
     }
 
     /// The programs of a host have ended by themselves: its ports close, and what it has sent arrives before the end of each connection.
-    pub fn leave(&self, host: IpAddr) {
+    pub fn shut_down_host(&self, host: IpAddr) {
         for pipe in self.close_ports(host) {
             if pipe.to == host {
-                pipe.break_off();
+                pipe.reset();
             } else if pipe.from == host {
                 pipe.finish();
             }
@@ -181,12 +181,12 @@ impl MemoryNetwork {
     pub fn power_off(&self, host: IpAddr) {
         let mut inner = self.inner.lock();
         inner.listeners.retain(|address, _| address.ip() != host);
-        inner.dark.insert(host);
+        inner.powered_off.insert(host);
     }
 
     /// The host has power again: peers that still have a connection to it learn that it broke.
     pub fn power_on(&self, host: IpAddr) {
-        if self.inner.lock().dark.remove(&host) {
+        if self.inner.lock().powered_off.remove(&host) {
             self.crash(host);
         }
     }
@@ -195,20 +195,20 @@ impl MemoryNetwork {
         MutexGuard::map(self.inner.lock(), |inner| &mut inner.dns)
     }
 
-    pub(crate) fn bind(&self, host: IpAddr, asked: SocketAddr) -> io::Result<MemoryListener> {
+    pub(crate) fn bind(&self, host: IpAddr, requested: SocketAddr) -> io::Result<MemoryListener> {
         let mut inner = self.inner.lock();
-        let ip = if asked.ip().is_unspecified() { host } else { asked.ip() };
+        let ip = if requested.ip().is_unspecified() { host } else { requested.ip() };
         if ip != host {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
-        let port = if asked.port() == 0 { inner.free_port(host) } else { asked.port() };
+        let port = if requested.port() == 0 { inner.free_port(host) } else { requested.port() };
         let address = SocketAddr::new(host, port);
         if inner.listeners.get(&address).is_some_and(|listener| !listener.is_closed()) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        let (arriving, arrived) = mpsc::channel(BACKLOG);
-        inner.listeners.insert(address, arriving);
-        Ok(MemoryListener { address, arrived: tokio::sync::Mutex::new(arrived) })
+        let (sender, incoming) = mpsc::channel(BACKLOG);
+        inner.listeners.insert(address, sender);
+        Ok(MemoryListener { address, incoming: tokio::sync::Mutex::new(incoming) })
     }
 
     pub(crate) async fn connect(&self, host: IpAddr, to: SocketAddr) -> io::Result<MemoryStream> {
@@ -216,8 +216,8 @@ impl MemoryNetwork {
         let delay = loop {
             let (is_cut, delay) = {
                 let mut inner = self.inner.lock();
-                let (there, back) = ((host, to.ip()), (to.ip(), host));
-                (inner.is_cut(there) || inner.is_cut(back), inner.delay(there) + inner.delay(back))
+                let (forward, back) = ((host, to.ip()), (to.ip(), host));
+                (inner.is_cut(forward) || inner.is_cut(back), inner.delay(forward) + inner.delay(back))
             };
             if !is_cut {
                 break delay;
@@ -231,18 +231,18 @@ impl MemoryNetwork {
         let from = SocketAddr::new(host, inner.free_port(host));
         let (out, back) = (inner.pipe(self, host, to.ip(), to), inner.pipe(self, to.ip(), host, to));
         drop(inner);
-        let theirs = MemoryStream::new(from, to, out.clone(), back.clone());
-        let ours = MemoryStream::new(to, from, back, out);
-        listener.try_send(theirs).map_err(|_| io::ErrorKind::ConnectionRefused)?;
-        Ok(ours)
+        let server_end = MemoryStream::new(from, to, out.clone(), back.clone());
+        let client_end = MemoryStream::new(to, from, back, out);
+        listener.try_send(server_end).map_err(|_| io::ErrorKind::ConnectionRefused)?;
+        Ok(client_end)
     }
 
     /// When bytes that are sent now arrive.
-    fn arrival(&self, link: (IpAddr, IpAddr)) -> Instant {
+    fn arrival_time(&self, link: (IpAddr, IpAddr)) -> Instant {
         Instant::now() + self.inner.lock().delay(link)
     }
 
-    fn holds_up(&self, pipe: &Pipe) -> bool {
+    fn is_blocked(&self, pipe: &Pipe) -> bool {
         let inner = self.inner.lock();
         inner.is_cut(pipe.link()) || inner.hanging.contains(&pipe.port)
     }
@@ -255,7 +255,7 @@ impl Inner {
     }
 
     fn is_cut(&self, (from, to): (IpAddr, IpAddr)) -> bool {
-        self.cuts.contains(&(from, to)) || self.dark.contains(&from) || self.dark.contains(&to)
+        self.cuts.contains(&(from, to)) || self.powered_off.contains(&from) || self.powered_off.contains(&to)
     }
 
     fn pipe(&mut self, network: &MemoryNetwork, from: IpAddr, to: IpAddr, port: SocketAddr) -> Arc<Pipe> {
@@ -267,7 +267,7 @@ impl Inner {
     fn free_port(&mut self, host: IpAddr) -> u16 {
         loop {
             let port = self.next_port;
-            self.next_port = port.checked_add(1).unwrap_or(FREE_PORTS);
+            self.next_port = port.checked_add(1).unwrap_or(EPHEMERAL_PORT_MIN);
             if !self.listeners.contains_key(&SocketAddr::new(host, port)) {
                 return port;
             }
@@ -276,19 +276,19 @@ impl Inner {
 
     /// Source: Marsaglia, "Xorshift RNGs", 2003.
     fn delay(&mut self, link: (IpAddr, IpAddr)) -> Duration {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        let link = self.links.get(&link).copied().unwrap_or(self.link);
+        self.rng_state ^= self.rng_state << 13;
+        self.rng_state ^= self.rng_state >> 7;
+        self.rng_state ^= self.rng_state << 17;
+        let link = self.link_delays.get(&link).copied().unwrap_or(self.default_delay);
         let span = (link.delay_max - link.delay_min).as_nanos() as u64;
-        link.delay_min + Duration::from_nanos(self.random % (span + 1))
+        link.delay_min + Duration::from_nanos(self.rng_state % (span + 1))
     }
 }
 
 /// A port of a host.
 pub struct MemoryListener {
     address: SocketAddr,
-    arrived: tokio::sync::Mutex<mpsc::Receiver<MemoryStream>>,
+    incoming: tokio::sync::Mutex<mpsc::Receiver<MemoryStream>>,
 }
 
 impl fmt::Debug for MemoryListener {
@@ -303,7 +303,7 @@ impl MemoryListener {
     }
 
     pub(crate) async fn accept(&self) -> MemoryStream {
-        match self.arrived.lock().await.recv().await {
+        match self.incoming.lock().await.recv().await {
             Some(stream) => stream,
             // The host crashed: no more connections come.
             None => std::future::pending().await,
@@ -356,56 +356,57 @@ mod tests {
         let [one, other] =
             [1, 2].map(|number| Network::Memory { network: network.clone(), host: host(number) });
         let listener = one.bind("0.0.0.0:9876".parse().unwrap()).unwrap();
-        let made = other.connect("10.0.0.1:9876").await.unwrap();
+        let dialed = other.connect("10.0.0.1:9876").await.unwrap();
         let accepted = listener.accept().await.unwrap();
-        assert_eq!((accepted.peer(), accepted.local()), (made.local(), made.peer()));
-        (made, accepted)
+        assert_eq!((accepted.peer(), accepted.local()), (dialed.local(), dialed.peer()));
+        (dialed, accepted)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn bytes_arrive_in_order_and_the_end_behind_them() {
-        let (made, accepted) = connected(&MemoryNetwork::new(3)).await;
-        let ((_, mut writer), (mut reader, _back)) = (made.into_split(), accepted.into_split());
+    async fn bytes_arrive_in_order_and_eof_after_them() {
+        let (dialed, accepted) = connected(&MemoryNetwork::new(3)).await;
+        let ((_, mut writer), (mut reader, _other_half)) = (dialed.into_split(), accepted.into_split());
         let sent: Vec<u8> = (0..1_000_000_u32).flat_map(u32::to_be_bytes).collect();
         let expected = sent.clone();
         let sending = tokio::spawn(async move { writer.write_all(&sent).await.unwrap() });
-        let mut got = Vec::new();
-        reader.read_to_end(&mut got).await.unwrap();
-        assert!(got == expected);
+        let mut received = Vec::new();
+        reader.read_to_end(&mut received).await.unwrap();
+        assert!(received == expected);
         sending.await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_sent_into_a_cut_link_arrives_when_it_is_mended() {
+    async fn bytes_sent_into_a_cut_link_arrive_when_it_is_repaired() {
         let network = MemoryNetwork::new(3);
-        let (made, accepted) = connected(&network).await;
-        let ((_back, mut writer), (mut reader, _)) = (made.into_split(), accepted.into_split());
+        let (dialed, accepted) = connected(&network).await;
+        let ((_other_half, mut writer), (mut reader, _)) = (dialed.into_split(), accepted.into_split());
         network.cut(host(1), host(2));
         writer.write_u8(7).await.unwrap();
         assert!(tokio::time::timeout(Duration::from_secs(60), reader.read_u8()).await.is_err());
-        network.mend(host(2), host(1));
+        network.repair(host(2), host(1));
         assert_eq!(reader.read_u8().await.unwrap(), 7);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_link_can_be_cut_one_way() {
         let network = MemoryNetwork::new(3);
-        let (made, accepted) = connected(&network).await;
-        let ((mut ours, mut writer), (mut theirs, mut back)) = (made.into_split(), accepted.into_split());
+        let (dialed, accepted) = connected(&network).await;
+        let ((mut client_end, mut writer), (mut server_end, mut back)) =
+            (dialed.into_split(), accepted.into_split());
         network.cut_one_way(host(1), host(2));
         writer.write_u8(7).await.unwrap();
         back.write_u8(8).await.unwrap();
-        assert_eq!(theirs.read_u8().await.unwrap(), 7);
-        assert!(tokio::time::timeout(Duration::from_secs(60), ours.read_u8()).await.is_err());
-        network.mend(host(2), host(1));
-        assert_eq!(ours.read_u8().await.unwrap(), 8);
+        assert_eq!(server_end.read_u8().await.unwrap(), 7);
+        assert!(tokio::time::timeout(Duration::from_secs(60), client_end.read_u8()).await.is_err());
+        network.repair(host(2), host(1));
+        assert_eq!(client_end.read_u8().await.unwrap(), 8);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_host_without_power_is_silent_until_it_is_back() {
+    async fn a_host_without_power_is_unresponsive_until_it_is_back() {
         let network = MemoryNetwork::new(3);
-        let (made, accepted) = connected(&network).await;
-        let (mut reader, mut writer) = made.into_split();
+        let (dialed, accepted) = connected(&network).await;
+        let (mut reader, mut writer) = dialed.into_split();
         network.power_off(host(1));
         drop(accepted);
         writer.write_u8(7).await.unwrap();
@@ -418,11 +419,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_a_program_sent_before_it_ended_arrives() {
         let network = MemoryNetwork::new(3);
-        let (made, accepted) = connected(&network).await;
-        let (mut reader, _writer) = made.into_split();
-        let (_, mut last_words) = accepted.into_split();
-        last_words.write_u8(7).await.unwrap();
-        network.leave(host(1));
+        let (dialed, accepted) = connected(&network).await;
+        let (mut reader, _writer) = dialed.into_split();
+        let (_, mut final_writer) = accepted.into_split();
+        final_writer.write_u8(7).await.unwrap();
+        network.shut_down_host(host(1));
         assert_eq!(reader.read_u8().await.unwrap(), 7);
         assert_eq!(reader.read_u8().await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
         connected(&network).await;
@@ -431,8 +432,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_crash_breaks_connections_and_frees_ports() {
         let network = MemoryNetwork::new(3);
-        let (made, _accepted) = connected(&network).await;
-        let (mut reader, _writer) = made.into_split();
+        let (dialed, _accepted) = connected(&network).await;
+        let (mut reader, _writer) = dialed.into_split();
         network.crash(host(1));
         assert_eq!(reader.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
         connected(&network).await;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 
-use crate::audience::Audience;
+use crate::allowed_hosts::AllowedHosts;
+use crate::dns::{Resolver, connect_tcp};
 use crate::memory::{MemoryListener, MemoryNetwork};
-use crate::names::{Resolver, connect_tcp};
 use crate::proxy::{ProxyRules, TrustedProxies};
 use crate::stream::Stream;
 use crate::tls::{ServerTls, Tls};
@@ -72,7 +72,7 @@ pub enum Listener {
         /// The listener below.
         under: Box<Listener>,
         /// The machines that it serves.
-        audience: Audience,
+        allowed_hosts: AllowedHosts,
     },
 }
 
@@ -172,8 +172,8 @@ impl Network {
     /// The address by which others on the network see this host; the loopback if there is none.
     pub fn local_ip(&self) -> IpAddr {
         match self {
-            Self::Tcp => outward_ip(Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::new(192, 0, 2, 1).into())
-                .or_else(|| outward_ip(Ipv6Addr::UNSPECIFIED.into(), DOCUMENTATION_V6.into()))
+            Self::Tcp => source_ip(Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::new(192, 0, 2, 1).into())
+                .or_else(|| source_ip(Ipv6Addr::UNSPECIFIED.into(), DOCUMENTATION_V6.into()))
                 .unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             Self::Memory { host, .. } => *host,
             Self::Tls { under, .. } => under.local_ip(),
@@ -181,15 +181,18 @@ impl Network {
     }
 
     /// The address by which `far` sees this host; `None` if there is no route to it.
-    pub fn ip_towards(&self, far: IpAddr) -> Option<IpAddr> {
+    pub fn ip_towards(&self, remote: IpAddr) -> Option<IpAddr> {
         match self {
             Self::Tcp => {
-                let any =
-                    if far.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-                outward_ip(any, far)
+                let any = if remote.is_ipv4() {
+                    Ipv4Addr::UNSPECIFIED.into()
+                } else {
+                    Ipv6Addr::UNSPECIFIED.into()
+                };
+                source_ip(any, remote)
             }
             Self::Memory { host, .. } => Some(*host),
-            Self::Tls { under, .. } => under.ip_towards(far),
+            Self::Tls { under, .. } => under.ip_towards(remote),
         }
     }
 }
@@ -203,15 +206,15 @@ fn is_local(ip: IpAddr) -> bool {
         // The kernel finds no route from a foreign source address.
         ip @ IpAddr::V4(_) => UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect((ip, 9))).is_ok(),
         // A local destination is its own source. Source: RFC 6724, 5, rule 1.
-        IpAddr::V6(_) => outward_ip(Ipv6Addr::UNSPECIFIED.into(), ip) == Some(ip),
+        IpAddr::V6(_) => source_ip(Ipv6Addr::UNSPECIFIED.into(), ip) == Some(ip),
     }
 }
 
 /// The address from which this machine would reach `far`.
-fn outward_ip(any: IpAddr, far: IpAddr) -> Option<IpAddr> {
+fn source_ip(any: IpAddr, remote: IpAddr) -> Option<IpAddr> {
     // Connecting a datagram socket sends nothing, but chooses the interface.
     let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((far, 9)).ok()?;
+    socket.connect((remote, 9)).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 
@@ -231,9 +234,9 @@ impl Listener {
     ///
     /// Such a port tells protocols apart by their first bytes. So it gets plain [health checks](crate::is_http1) even if it enforces
     /// TLS, and must serve nothing else on those connections.
-    pub fn speaking(self, protocol: &'static str) -> Self {
+    pub fn with_alpn(self, protocol: &'static str) -> Self {
         match self {
-            Self::Tls { under, tls } => Self::Tls { under, tls: tls.speaking(protocol) },
+            Self::Tls { under, tls } => Self::Tls { under, tls: tls.with_alpn(protocol) },
             plain => plain,
         }
     }
@@ -241,39 +244,41 @@ impl Listener {
     /// The same port, whose connections may begin with a header of the PROXY protocol. The client that it names becomes the
     /// connection's peer if the header comes from one of `trusted`.
     pub fn behind_proxies(self, trusted: TrustedProxies) -> Self {
-        self.reading_headers(ProxyRules::new(trusted, Audience::Everybody))
+        self.with_proxy_rules(ProxyRules::new(trusted, AllowedHosts::Any))
     }
 
     /// The same port, which closes the connections from outside `audience`, also those whose PROXY header names such a client. For a
     /// port without trusted proxies, whose protocol has no way to say why.
-    pub fn restricted_to(self, audience: Audience) -> Self {
-        if matches!(audience, Audience::Everybody) {
+    pub fn restricted_to(self, allowed_hosts: AllowedHosts) -> Self {
+        if matches!(allowed_hosts, AllowedHosts::Any) {
             return self;
         }
-        let under = self.reading_headers(ProxyRules::new(TrustedProxies::default(), audience.clone()));
-        Self::Restricted { under: Box::new(under), audience }
+        let under = self.with_proxy_rules(ProxyRules::new(TrustedProxies::default(), allowed_hosts.clone()));
+        Self::Restricted { under: Box::new(under), allowed_hosts }
     }
 
-    fn reading_headers(self, rules: Arc<ProxyRules>) -> Self {
+    fn with_proxy_rules(self, rules: Arc<ProxyRules>) -> Self {
         match self {
-            Self::Tls { under, tls } => Self::Tls { under: Box::new(under.reading_headers(rules)), tls },
+            Self::Tls { under, tls } => Self::Tls { under: Box::new(under.with_proxy_rules(rules)), tls },
             plain => Self::Proxied { under: Box::new(plain), rules },
         }
     }
 
     /// Moves the port to the caller's tokio runtime, away from the one on which it was bound.
-    pub fn watched_here(self) -> io::Result<Self> {
+    pub fn move_to_current_runtime(self) -> io::Result<Self> {
         match self {
             Self::Tcp { socket, address } => {
                 Ok(Self::Tcp { socket: TcpListener::from_std(socket.into_std()?)?, address })
             }
             Self::Memory(_) => Ok(self),
             Self::Proxied { under, rules } => {
-                Ok(Self::Proxied { under: Box::new(under.watched_here()?), rules })
+                Ok(Self::Proxied { under: Box::new(under.move_to_current_runtime()?), rules })
             }
-            Self::Tls { under, tls } => Ok(Self::Tls { under: Box::new(under.watched_here()?), tls }),
-            Self::Restricted { under, audience } => {
-                Ok(Self::Restricted { under: Box::new(under.watched_here()?), audience })
+            Self::Tls { under, tls } => {
+                Ok(Self::Tls { under: Box::new(under.move_to_current_runtime()?), tls })
+            }
+            Self::Restricted { under, allowed_hosts } => {
+                Ok(Self::Restricted { under: Box::new(under.move_to_current_runtime()?), allowed_hosts })
             }
         }
     }
@@ -285,7 +290,7 @@ impl Listener {
             Self::Tcp { socket, .. } => loop {
                 let accepted = match socket.accept().await {
                     Ok((socket, peer)) => Stream::tcp(socket, peer),
-                    Err(error) if !is_of_connection(&error) => return Err(error),
+                    Err(error) if !is_connection_error(&error) => return Err(error),
                     Err(error) => Err(error),
                 };
                 match accepted {
@@ -296,9 +301,9 @@ impl Listener {
             Self::Memory(listener) => Ok(Stream::Memory(listener.accept().await)),
             Self::Proxied { under, rules } => Ok(rules.accept(Box::pin(under.accept()).await?)),
             Self::Tls { under, tls } => Ok(tls.accept(Box::pin(under.accept()).await?)),
-            Self::Restricted { under, audience } => loop {
+            Self::Restricted { under, allowed_hosts } => loop {
                 let stream = Box::pin(under.accept()).await?;
-                if audience.admit(stream.shared_peer().ends(stream.local())).is_ok() {
+                if allowed_hosts.admit(stream.shared_peer().addrs(stream.local())).is_ok() {
                     return Ok(stream);
                 }
             },
@@ -307,7 +312,7 @@ impl Listener {
 }
 
 /// Whether an error of `accept` concerns the next connection. Source: `accept(2)`, which lists them.
-fn is_of_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{
         ConnectionAborted, ConnectionReset, HostUnreachable, NetworkDown, NetworkUnreachable, TimedOut,
     };
@@ -316,16 +321,16 @@ fn is_of_connection(error: &io::Error) -> bool {
 }
 
 fn listen(address: SocketAddr) -> io::Result<Listener> {
-    let is_everywhere = address.ip().is_unspecified();
-    let everywhere = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), address.port());
+    let is_wildcard = address.ip().is_unspecified();
+    let wildcard_v6 = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), address.port());
     // A machine without IPv6 refuses the first.
-    let taken = if is_everywhere { take_port(everywhere) } else { take_port(address) };
-    let socket = taken.or_else(|error| if is_everywhere { take_port(address) } else { Err(error) })?;
+    let bound = if is_wildcard { bind_socket(wildcard_v6) } else { bind_socket(address) };
+    let socket = bound.or_else(|error| if is_wildcard { bind_socket(address) } else { Err(error) })?;
     let address = SocketAddr::new(address.ip(), socket.local_addr()?.port());
     Ok(Listener::Tcp { socket, address })
 }
 
-fn take_port(address: SocketAddr) -> io::Result<TcpListener> {
+fn bind_socket(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() && address.ip().is_unspecified() {
         socket.set_only_v6(false)?;
@@ -354,13 +359,13 @@ mod tests {
         let address = listener.local_addr().unwrap();
         assert_eq!(address.ip(), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
         for host in [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)] {
-            if host.is_ipv6() && take_port(SocketAddr::new(host, 0)).is_err() {
+            if host.is_ipv6() && bind_socket(SocketAddr::new(host, 0)).is_err() {
                 // This machine has no IPv6.
                 continue;
             }
             let text = SocketAddr::new(host, address.port()).to_string();
-            let (made, accepted) = tokio::join!(Network::Tcp.connect(&text), listener.accept());
-            assert_eq!((accepted.unwrap().peer().ip(), made.unwrap().peer().ip()), (host, host));
+            let (dialed, accepted) = tokio::join!(Network::Tcp.connect(&text), listener.accept());
+            assert_eq!((accepted.unwrap().peer().ip(), dialed.unwrap().peer().ip()), (host, host));
         }
         assert!(Network::Tcp.bind(address).is_err(), "the port is taken");
     }

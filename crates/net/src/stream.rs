@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use crate::memory::{MemoryReader, MemoryStream, MemoryWriter};
-use crate::proxy::{Peer, ProxiedReader, ProxiedStream};
+use crate::proxy::{PeerAddress, ProxiedReader, ProxiedStream};
 use crate::tls::{TlsReader, TlsStream, TlsWriter};
 
 /// An open connection.
@@ -52,10 +52,10 @@ impl Stream {
     }
 
     /// The other end, which follows a PROXY header when the reading half has read it.
-    pub fn shared_peer(&self) -> Peer {
+    pub fn shared_peer(&self) -> PeerAddress {
         match self {
-            Self::Tcp { peer, .. } => Peer::direct(*peer),
-            Self::Memory(stream) => Peer::direct(stream.peer()),
+            Self::Tcp { peer, .. } => PeerAddress::direct(*peer),
+            Self::Memory(stream) => PeerAddress::direct(stream.peer()),
             Self::Proxied(stream) => stream.peer.clone(),
             Self::Tls(stream) => stream.peer().clone(),
         }
@@ -66,7 +66,7 @@ impl Stream {
         match self {
             Self::Tcp { local, .. } => *local,
             Self::Memory(stream) => stream.local(),
-            Self::Proxied(stream) => stream.under.local(),
+            Self::Proxied(stream) => stream.inner.local(),
             Self::Tls(stream) => stream.local(),
         }
     }
@@ -76,13 +76,13 @@ impl Stream {
         match self {
             Self::Tcp { socket, .. } => Some(SockRef::from(socket)),
             Self::Memory(_) => None,
-            Self::Proxied(stream) => stream.under.socket(),
+            Self::Proxied(stream) => stream.inner.socket(),
             Self::Tls(stream) => stream.socket().tcp().map(SockRef::from),
         }
     }
 
     /// Ends the connection when the peer's machine acknowledges no bytes for this long: the peer has vanished.
-    pub fn end_when_unacknowledged_for(&self, stall_max: Duration) -> io::Result<()> {
+    pub fn set_user_timeout(&self, stall_max: Duration) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         if let Some(socket) = self.socket() {
             return socket.set_tcp_user_timeout(Some(stall_max));
@@ -93,15 +93,10 @@ impl Stream {
 
     /// When the peer sends nothing for `silence_max`, the kernel probes it, and again after each `interval`. After this many probes
     /// without an answer the connection ends. For a side that only reads, and so never sees a write fail.
-    pub fn probe_when_silent_for(
-        &self,
-        silence_max: Duration,
-        interval: Duration,
-        questions: u32,
-    ) -> io::Result<()> {
+    pub fn set_keepalive(&self, idle_time: Duration, interval: Duration, probes: u32) -> io::Result<()> {
         let Some(socket) = self.socket() else { return Ok(()) };
-        let keepalive = TcpKeepalive::new().with_time(silence_max).with_interval(interval);
-        socket.set_tcp_keepalive(&keepalive.with_retries(questions))
+        let keepalive = TcpKeepalive::new().with_time(idle_time).with_interval(interval);
+        socket.set_tcp_keepalive(&keepalive.with_retries(probes))
     }
 
     /// If this process is killed, the peer gets a reset instead of an orderly close. RocketMQ's Java client 4.9 fails its open requests
@@ -149,7 +144,7 @@ impl ReadHalf {
     fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Tcp(reader) => Some(reader.as_ref()),
-            Self::Proxied(reader) => reader.under.tcp(),
+            Self::Proxied(reader) => reader.inner.tcp(),
             Self::Memory(_) | Self::Tls(_) => None,
         }
     }
@@ -299,7 +294,7 @@ mod tests {
     use crate::Network;
 
     #[tokio::test]
-    async fn a_connection_that_a_kill_would_reset_is_closed_behind_its_last_byte() {
+    async fn a_connection_that_a_kill_would_reset_is_closed_after_its_last_byte() {
         let listener = Network::Tcp.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let mut peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let stream = listener.accept().await.unwrap();
@@ -313,15 +308,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_says_nothing_is_asked_whether_it_is_there() {
+    async fn an_idle_peer_gets_keepalive_probes() {
         let listener = Network::Tcp.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let stream = Network::Tcp.connect(&listener.local_addr().unwrap().to_string()).await.unwrap();
-        let [silence, interval] = [10, 5].map(Duration::from_secs);
-        stream.probe_when_silent_for(silence, interval, 3).unwrap();
+        let [idle_time, interval] = [10, 5].map(Duration::from_secs);
+        stream.set_keepalive(idle_time, interval, 3).unwrap();
         let Stream::Tcp { socket, .. } = &stream else { panic!("this is TCP") };
         let socket = SockRef::from(socket);
         assert!(socket.keepalive().unwrap());
         let times = (socket.tcp_keepalive_time().unwrap(), socket.tcp_keepalive_interval().unwrap());
-        assert_eq!((times, socket.tcp_keepalive_retries().unwrap()), ((silence, interval), 3));
+        assert_eq!((times, socket.tcp_keepalive_retries().unwrap()), ((idle_time, interval), 3));
     }
 }

@@ -11,9 +11,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 static MEMORY: PeakAlloc = PeakAlloc;
 
 /// docs/compatibility.md promises this.
-const HANDSHAKE_MAX: usize = 128 << 10;
+const HANDSHAKE_BYTES_MAX: usize = 128 << 10;
 /// By how much it may exceed a plain connection to a port without TLS.
-const PLAIN_MAX: usize = 1 << 10;
+const PLAIN_OVERHEAD_BYTES_MAX: usize = 1 << 10;
 
 fn listen(tls: Option<ServerTls>) -> Listener {
     let network = Network::Tcp.with_tls(Tls { server: tls, client: None }, Tls::default());
@@ -22,12 +22,12 @@ fn listen(tls: Option<ServerTls>) -> Listener {
 
 async fn pair(listener: &Listener) -> (Stream, Stream) {
     let address = listener.local_addr().unwrap().to_string();
-    let (made, accepted) = tokio::join!(Network::Tcp.connect(&address), listener.accept());
-    (made.unwrap(), accepted.unwrap())
+    let (dialed, accepted) = tokio::join!(Network::Tcp.connect(&address), listener.accept());
+    (dialed.unwrap(), accepted.unwrap())
 }
 
 /// The longest greeting that TLS allows, without its end: records of 16 KiB that carry one message.
-fn greeting_without_end() -> Vec<u8> {
+fn truncated_client_hello() -> Vec<u8> {
     let message: Vec<u8> = [1, 0, 0xff, 0xff].into_iter().chain(std::iter::repeat_n(7, 0xff00)).collect();
     message
         .chunks(1 << 14)
@@ -36,10 +36,11 @@ fn greeting_without_end() -> Vec<u8> {
 }
 
 /// The memory that a plain connection holds which has sent one byte.
-async fn held_by_plain(listener: &Listener) -> usize {
+async fn plain_connection_memory(listener: &Listener) -> usize {
     let before = MEMORY.current_usage();
-    let (made, accepted) = pair(listener).await;
-    let ((_back, mut writer), (mut reader, _answer)) = (made.into_split(), accepted.into_split());
+    let (dialed, accepted) = pair(listener).await;
+    let ((_other_half, mut writer), (mut reader, _server_writer)) =
+        (dialed.into_split(), accepted.into_split());
     writer.write_u8(0).await.unwrap();
     assert_eq!(reader.read_u8().await.unwrap(), 0);
     MEMORY.current_usage() - before
@@ -48,30 +49,30 @@ async fn held_by_plain(listener: &Listener) -> usize {
 #[tokio::test]
 async fn half_a_handshake_holds_little_and_a_plain_connection_pays_nothing_for_tls() {
     let identity = Identity::made_up().unwrap();
-    let tls = ServerTls::new(TlsMode::Permissive, &identity, &ClientCertificates::NotAsked).unwrap();
+    let tls = ServerTls::new(TlsMode::Permissive, &identity, &ClientCertificates::NotRequested).unwrap();
     let (both, plain) = (listen(Some(tls)), listen(None));
 
-    let greeting = greeting_without_end();
+    let client_hello = truncated_client_hello();
     for _ in 0..3 {
-        let (made, accepted) = pair(&both).await;
-        let (_back, mut writer) = made.into_split();
+        let (dialed, accepted) = pair(&both).await;
+        let (_other_half, mut writer) = dialed.into_split();
         MEMORY.reset_peak_usage();
         let before = MEMORY.current_usage();
-        let (mut reader, _answer) = accepted.into_split();
+        let (mut reader, _server_writer) = accepted.into_split();
         let sending = async {
-            writer.write_all(&greeting).await.unwrap();
+            writer.write_all(&client_hello).await.unwrap();
             writer.shutdown().await.unwrap();
         };
         let (read, ()) = tokio::join!(reader.read_u8(), sending);
         assert!(read.is_err());
         let held = MEMORY.peak_usage() - before;
-        assert!((greeting.len() / 2..HANDSHAKE_MAX).contains(&held), "{held} bytes");
+        assert!((client_hello.len() / 2..HANDSHAKE_BYTES_MAX).contains(&held), "{held} bytes");
     }
 
     // The first connections of a process create things that later ones share.
     for listener in [&both, &plain] {
-        held_by_plain(listener).await;
+        plain_connection_memory(listener).await;
     }
-    let (with, without) = (held_by_plain(&both).await, held_by_plain(&plain).await);
-    assert!(with < without + PLAIN_MAX, "{with} bytes instead of {without}");
+    let (with, without) = (plain_connection_memory(&both).await, plain_connection_memory(&plain).await);
+    assert!(with < without + PLAIN_OVERHEAD_BYTES_MAX, "{with} bytes instead of {without}");
 }

@@ -8,15 +8,15 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
-use crate::{Delivery, Holder};
+use crate::{Delivery, LeaseOwner};
 
 /// Returned messages become visible after this time, so that the next pop gets all of them and not only the first.
-pub const RETURNED_AFTER_MS: i64 = 20;
+pub const RETURN_DELAY_MS: i64 = 20;
 /// How long the delivery of an attempt is remembered. Java's client keeps an id until it gets messages, and gets none for so long if
 /// those of a lost response have gone to another consumer.
-const REMEMBERED_FOR: Duration = Duration::from_secs(55);
+const ATTEMPT_TTL: Duration = Duration::from_secs(55);
 /// The most that are remembered.
-const REMEMBERED_MAX: usize = 1 << 16;
+const ATTEMPTS_MAX: usize = 1 << 16;
 
 /// A hash of an attempt id, and of what it belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -24,47 +24,47 @@ pub struct AttemptKey(u64);
 
 impl AttemptKey {
     /// The key of a consumer's receive from a topic.
-    pub fn of(group: &str, topic: &str, holder: Holder, id: &str) -> Self {
-        Self(hash((group, topic, holder, id)))
+    pub fn new(group: &str, topic: &str, owner: LeaseOwner, id: &str) -> Self {
+        Self(hash((group, topic, owner, id)))
     }
 }
 
 /// What an attempt got.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Sent {
+pub struct AttemptResult {
     /// The time of the delivery.
     pub popped_ms: i64,
     /// Queue and offset of each message. An ordered delivery names its attempt itself, and has none here.
-    pub places: Vec<(u32, u64)>,
+    pub offsets: Vec<(u32, u64)>,
 }
 
 /// The latest attempts that got messages from this leader.
 #[derive(Debug, Default)]
-pub struct Attempts {
-    sent: HashMap<AttemptKey, Sent>,
+pub struct AttemptCache {
+    results: HashMap<AttemptKey, AttemptResult>,
     /// The same, the oldest first.
     order: VecDeque<(Instant, AttemptKey)>,
     /// The deliveries that went into more than one response: their time, and a hash of their group.
     repeated: BTreeSet<(i64, u64)>,
 }
 
-impl Attempts {
+impl AttemptCache {
     /// Notes what an attempt got.
-    pub fn add(&mut self, key: AttemptKey, sent: Sent, now: Instant) {
-        if self.sent.insert(key, sent).is_none() {
+    pub fn add(&mut self, key: AttemptKey, result: AttemptResult, now: Instant) {
+        if self.results.insert(key, result).is_none() {
             self.order.push_back((now, key));
         }
         self.expire(now);
     }
 
     /// What an attempt got, unless that is forgotten.
-    pub fn get(&self, key: AttemptKey) -> Option<&Sent> {
-        self.sent.get(&key)
+    pub fn get(&self, key: AttemptKey) -> Option<&AttemptResult> {
+        self.results.get(&key)
     }
 
     /// Notes that a group's delivery of this time goes into another response.
     pub fn add_repeated(&mut self, group: &str, popped_ms: i64) {
-        if self.repeated.len() >= REMEMBERED_MAX {
+        if self.repeated.len() >= ATTEMPTS_MAX {
             self.repeated.pop_first();
         }
         self.repeated.insert((popped_ms, hash(group)));
@@ -78,10 +78,10 @@ impl Attempts {
     /// Forgets old attempts.
     pub fn expire(&mut self, now: Instant) {
         while let Some(&(at, key)) = self.order.front()
-            && (self.order.len() > REMEMBERED_MAX || now.saturating_duration_since(at) > REMEMBERED_FOR)
+            && (self.order.len() > ATTEMPTS_MAX || now.saturating_duration_since(at) > ATTEMPT_TTL)
         {
             self.order.pop_front();
-            self.sent.remove(&key);
+            self.results.remove(&key);
         }
     }
 }
@@ -94,52 +94,53 @@ pub(crate) fn hash(value: impl Hash) -> u64 {
 
 /// Decides what a receive with an attempt id gets. `T` names a message.
 #[derive(Debug)]
-pub struct Repeat<T> {
-    holder: Holder,
+pub struct ReplayCheck<T> {
+    owner: LeaseOwner,
     now_ms: i64,
-    again: Vec<(T, Delivery)>,
+    to_replay: Vec<(T, Delivery)>,
     /// Whether some messages of the attempt were returned, or their invisible time is over.
     is_due: bool,
 }
 
 /// The decision.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Repeated<T> {
+pub enum ReplayDecision<T> {
     /// These messages once more. They have one delivery time, and there is at least one.
-    Again(Vec<(T, Delivery)>),
+    Replay(Vec<(T, Delivery)>),
     /// Nothing: the consumer has had its response, or the messages have gone to another one.
-    Over,
+    Finished,
     /// What any other receive would get.
-    No,
+    NewReceive,
 }
 
-impl<T> Repeat<T> {
+impl<T> ReplayCheck<T> {
     /// For a receive of this consumer.
-    pub fn new(holder: Holder, now_ms: i64) -> Self {
-        Self { holder, now_ms, again: Vec::new(), is_due: false }
+    pub fn new(owner: LeaseOwner, now_ms: i64) -> Self {
+        Self { owner, now_ms, to_replay: Vec::new(), is_due: false }
     }
 
     /// Adds open messages that the attempt got. None is repeated without those before it.
     pub fn add(&mut self, open: impl IntoIterator<Item = (T, Delivery)>) {
         for (message, last) in open {
-            let is_due = last.visible_ms <= self.now_ms.saturating_add(RETURNED_AFTER_MS);
-            let is_other = self.again.first().is_some_and(|(_, first)| first.popped_ms != last.popped_ms);
+            let is_due = last.visible_ms <= self.now_ms.saturating_add(RETURN_DELAY_MS);
+            let is_other_delivery =
+                self.to_replay.first().is_some_and(|(_, first)| first.popped_ms != last.popped_ms);
             self.is_due |= is_due;
-            if is_due || is_other || last.is_back || last.held_by != self.holder {
+            if is_due || is_other_delivery || last.is_back || last.held_by != self.owner {
                 return;
             }
-            self.again.push((message, last));
+            self.to_replay.push((message, last));
         }
     }
 
-    /// `is_known` says whether [`Attempts`] has the attempt. Only push consumers are known to take a new id after each response.
-    pub fn decide(self, is_known: bool) -> Repeated<T> {
-        if !self.again.is_empty() {
-            Repeated::Again(self.again)
-        } else if is_known && !self.is_due && self.holder.is_client() {
-            Repeated::Over
+    /// `is_known` says whether [`AttemptCache`] has the attempt. Only push consumers are known to take a new id after each response.
+    pub fn decide(self, is_known: bool) -> ReplayDecision<T> {
+        if !self.to_replay.is_empty() {
+            ReplayDecision::Replay(self.to_replay)
+        } else if is_known && !self.is_due && self.owner.is_client() {
+            ReplayDecision::Finished
         } else {
-            Repeated::No
+            ReplayDecision::NewReceive
         }
     }
 }
@@ -149,29 +150,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attempts_are_forgotten_by_age_and_by_number() {
-        let (mut attempts, begin) = (Attempts::default(), Instant::now());
-        let key = |number: usize| AttemptKey::of("G", "T", Holder::default(), &number.to_string());
-        (0..=REMEMBERED_MAX).for_each(|number| attempts.add(key(number), Sent::default(), begin));
+    fn attempts_are_evicted_by_age_and_by_count() {
+        let (mut attempts, start) = (AttemptCache::default(), Instant::now());
+        let key = |number: usize| AttemptKey::new("G", "T", LeaseOwner::default(), &number.to_string());
+        (0..=ATTEMPTS_MAX).for_each(|number| attempts.add(key(number), AttemptResult::default(), start));
         assert_eq!([0, 1].map(|number| attempts.get(key(number)).is_some()), [false, true]);
-        attempts.expire(begin + 2 * REMEMBERED_FOR);
-        assert!(attempts.sent.is_empty());
+        attempts.expire(start + 2 * ATTEMPT_TTL);
+        assert!(attempts.results.is_empty());
     }
 
     #[test]
-    fn a_copy_gets_what_its_consumer_still_holds_and_nothing_once_that_has_answered() {
-        let held_by = Holder::of(Some("c"));
+    fn a_repeated_receive_gets_what_its_consumer_still_holds_and_nothing_after_the_ack() {
+        let held_by = LeaseOwner::from_client_id(Some("c"));
         let held = Delivery { popped_ms: 5, visible_ms: 900, count: 1, is_back: false, held_by };
-        let returned = Delivery { visible_ms: 110, held_by: Holder::SUSPENDED, ..held };
-        let hidden = Delivery { held_by: Holder::default(), ..held };
+        let returned = Delivery { visible_ms: 110, held_by: LeaseOwner::SUSPENDED, ..held };
+        let hidden = Delivery { held_by: LeaseOwner::default(), ..held };
         let decide = |open: &[Delivery], is_known| {
-            let mut repeat = Repeat::new(held_by, 100);
-            repeat.add(open.iter().copied().enumerate());
-            repeat.decide(is_known)
+            let mut check = ReplayCheck::new(held_by, 100);
+            check.add(open.iter().copied().enumerate());
+            check.decide(is_known)
         };
-        assert_eq!(decide(&[held, returned, held], false), Repeated::Again(vec![(0, held)]));
-        assert_eq!(decide(&[returned, held], true), Repeated::No);
-        assert_eq!(decide(&[hidden, held], true), Repeated::Over);
-        assert_eq!([decide(&[], true), decide(&[], false)], [Repeated::Over, Repeated::No]);
+        assert_eq!(decide(&[held, returned, held], false), ReplayDecision::Replay(vec![(0, held)]));
+        assert_eq!(decide(&[returned, held], true), ReplayDecision::NewReceive);
+        assert_eq!(decide(&[hidden, held], true), ReplayDecision::Finished);
+        assert_eq!(
+            [decide(&[], true), decide(&[], false)],
+            [ReplayDecision::Finished, ReplayDecision::NewReceive]
+        );
     }
 }

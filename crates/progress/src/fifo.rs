@@ -3,7 +3,7 @@
 use disk::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, COUNT_MAX, Deliveries, Delivery, Holder, OrderedDelivery, OrderedMessage};
+use crate::{AckAction, Deliveries, Delivery, LeaseOwner, OrderedDelivery, OrderedMessage, POP_COUNT_MAX};
 
 /// The state of one queue for a FIFO group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,12 +32,12 @@ struct StoredQueue {
 impl From<FifoQueue> for StoredQueue {
     fn from(FifoQueue { start, last }: FifoQueue) -> Self {
         let OrderedDelivery { attempt, popped_ms, mut messages } = last;
-        let mut others = messages.split_off(messages.len().min(COUNT_MAX as usize));
+        let mut others = messages.split_off(messages.len().min(POP_COUNT_MAX as usize));
         others.sort_by_key(|message| (message.is_done, message.visible_ms, message.count));
-        let alike = others.chunk_by(|one, next| OrderedMessage { offset: next.offset, ..*one } == *next);
+        let runs = others.chunk_by(|one, next| OrderedMessage { offset: next.offset, ..*one } == *next);
         let steps =
             |run: &[OrderedMessage]| run.windows(2).map(|two| two[1].offset - two[0].offset).collect();
-        let more = alike.map(|run| (run[0], steps(run))).collect();
+        let more = runs.map(|run| (run[0], steps(run))).collect();
         Self { start, attempt, popped_ms, messages, more }
     }
 }
@@ -57,13 +57,13 @@ impl From<StoredQueue> for FifoQueue {
 
 impl FifoQueue {
     /// The state before any delivery, for a queue that begins at this offset.
-    pub fn at(start: u64) -> Self {
+    pub fn new(start: u64) -> Self {
         Self { start, ..Self::default() }
     }
 
     /// The state of a former ordinary group: the queue continues when the messages that consumers hold are done, or visible again.
-    pub(crate) fn after(deliveries: &Deliveries) -> Self {
-        let (start, next) = (deliveries.first_open(), deliveries.next());
+    pub(crate) fn from_deliveries(deliveries: &Deliveries) -> Self {
+        let (start, next) = (deliveries.first_unacked(), deliveries.next());
         let message =
             |(offset, Delivery { visible_ms, count, held_by, .. }): (u64, Delivery)| OrderedMessage {
                 offset,
@@ -72,8 +72,8 @@ impl FifoQueue {
                 held_by,
                 ..Default::default()
             };
-        let mut messages: Vec<OrderedMessage> = deliveries.open_from(start).map(message).collect();
-        let popped_ms = deliveries.open_from(start).map(|(_, last)| last.popped_ms).max().unwrap_or(0);
+        let mut messages: Vec<OrderedMessage> = deliveries.unacked_from(start).map(message).collect();
+        let popped_ms = deliveries.unacked_from(start).map(|(_, last)| last.popped_ms).max().unwrap_or(0);
         if messages.last().is_some_and(|last| last.offset + 1 < next) {
             messages.push(OrderedMessage { offset: next - 1, is_done: true, ..Default::default() });
         }
@@ -81,12 +81,12 @@ impl FifoQueue {
     }
 
     /// The messages that are not done, with their delivery.
-    pub fn open(&self) -> impl Iterator<Item = (u64, Delivery)> + '_ {
+    pub fn unacked(&self) -> impl Iterator<Item = (u64, Delivery)> + '_ {
         self.last.deliveries().map(|(message, delivery)| (message.offset, delivery))
     }
 
     /// Truncates the state to the end of the queue: the log has lost its end.
-    pub(crate) fn cut(&mut self, end: u64) {
+    pub(crate) fn truncate(&mut self, end: u64) {
         self.last.messages.retain(|message| message.offset < end);
         self.start = self.start.min(end);
     }
@@ -97,35 +97,35 @@ impl FifoQueue {
     }
 
     /// The first message that is not done.
-    pub fn first_open(&self) -> u64 {
-        let is_passed = |message: &OrderedMessage| planted(Bug::OrderGoesOn) && message.count > 0;
+    pub fn first_unacked(&self) -> u64 {
+        let is_skipped = |message: &OrderedMessage| planted(Bug::OrderGoesOn) && message.count > 0;
         self.last
-            .open()
-            .find(|message| !is_passed(message))
+            .unacked()
+            .find(|message| !is_skipped(message))
             .map_or_else(|| self.end(), |message| message.offset)
     }
 
     /// Whether the last delivery went to a pop with this attempt id.
-    pub fn is_of(&self, attempt: Option<&str>) -> bool {
+    pub fn is_same_attempt(&self, attempt: Option<&str>) -> bool {
         attempt.is_some() && attempt == self.last.attempt.as_deref()
     }
 
     /// Begins the next delivery. Open messages behind it stay open, so that no pop's filter skips them.
     pub fn deliver(
         &mut self,
-        (attempt, held_by): (Option<&str>, Holder),
+        (attempt, held_by): (Option<&str>, LeaseOwner),
         offsets: &[u64],
         popped_ms: i64,
         visible_ms: i64,
     ) {
         let message = |&offset: &u64| {
-            let count = self.last.next_count((offset, 0), self.is_of(attempt));
+            let count = self.last.next_count((offset, 0), self.is_same_attempt(attempt));
             OrderedMessage { offset, visible_ms, count, held_by, ..Default::default() }
         };
-        let behind = self.last.open().filter(|old| offsets.last().is_some_and(|last| old.offset > *last));
-        let rest = behind.map(|old| OrderedMessage {
+        let later = self.last.unacked().filter(|old| offsets.last().is_some_and(|last| old.offset > *last));
+        let rest = later.map(|old| OrderedMessage {
             visible_ms: 0,
-            held_by: if old.held_by.is_client() { Holder::default() } else { old.held_by },
+            held_by: if old.held_by.is_client() { LeaseOwner::default() } else { old.held_by },
             ..*old
         });
         let messages = offsets.iter().map(message).chain(rest).collect();
@@ -134,12 +134,12 @@ impl FifoQueue {
     }
 
     /// Marks everything before this offset as done: the group has committed it.
-    pub(crate) fn done_before(&mut self, offset: u64) {
+    pub(crate) fn ack_before(&mut self, offset: u64) {
         if self.end() < offset {
-            *self = Self::at(offset);
+            *self = Self::new(offset);
         }
         for message in self.last.messages.iter_mut().take_while(|message| message.offset < offset) {
-            message.answer(Answer::Done, 0);
+            message.apply_ack(AckAction::Done, 0);
         }
     }
 }
@@ -149,14 +149,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_open_messages_stay_open_and_take_two_bytes_each_in_the_log() {
+    fn all_unacknowledged_messages_are_retained_and_take_two_bytes_each_in_the_log() {
         let offsets: Vec<u64> = (0..10_000).map(|number| number * 3).collect();
-        let mut queue = FifoQueue::at(0);
+        let mut queue = FifoQueue::new(0);
         queue.deliver(Default::default(), &offsets, 100, 200);
         queue.last.messages.iter_mut().step_by(2).for_each(|message| message.count = 1);
         queue.deliver(Default::default(), &[0], 200, 300);
-        queue.last.answer(3_000, 200, Answer::Done, 0);
-        assert_eq!(queue.open().count(), 9_999);
+        queue.last.apply_ack(3_000, 200, AckAction::Done, 0);
+        assert_eq!(queue.unacked().count(), 9_999);
         let logged = serde_json::to_vec(&queue).unwrap();
         assert!(logged.len() < 24_500, "{}", logged.len());
         assert_eq!(serde_json::from_slice::<FifoQueue>(&logged).unwrap(), queue);

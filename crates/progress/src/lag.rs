@@ -19,7 +19,7 @@ pub struct QueuePosition {
 
 /// The lag of a group in one queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Lag {
+pub struct ConsumerLag {
     /// The offset at which the unfinished messages begin.
     pub first: i64,
     /// The offset of the next message to deliver.
@@ -32,13 +32,13 @@ pub struct Lag {
 
 impl QueuePosition {
     /// The lag. `begins_at_min` says whether a group that has not begun would start at the first message, or else at the end.
-    pub fn lag(&self, begins_at_min: impl FnOnce() -> bool) -> Lag {
+    pub fn lag(&self, starts_at_min: impl FnOnce() -> bool) -> ConsumerLag {
         let (min, max) = (self.min.min(self.max), self.max);
-        let begin = || if min == max || begins_at_min() { min } else { max };
-        let first = self.committed.or(self.fetched).unwrap_or_else(begin).clamp(min, max);
+        let initial_offset = || if min == max || starts_at_min() { min } else { max };
+        let first = self.committed.or(self.fetched).unwrap_or_else(initial_offset).clamp(min, max);
         let next = self.fetched.unwrap_or(first).clamp(first, max);
         let in_flight = (next - first - self.acknowledged).max(0);
-        Lag { first, next, messages: in_flight + max - next, in_flight }
+        ConsumerLag { first, next, messages: in_flight + max - next, in_flight }
     }
 }
 
@@ -75,17 +75,17 @@ mod tests {
         #[test]
         fn whatever_clients_have_committed_the_lag_lies_within_the_queue(
             (min, stored, acknowledged) in (0..50_i64, 0..50_i64, 0..100_i64),
-            (committed, fetched, begins_at_min) in any::<(Option<i64>, Option<i64>, bool)>(),
+            (committed, fetched, starts_at_min) in any::<(Option<i64>, Option<i64>, bool)>(),
         ) {
-            let lag = QueuePosition { min, max: min + stored, committed, fetched, acknowledged }.lag(|| begins_at_min);
+            let lag = QueuePosition { min, max: min + stored, committed, fetched, acknowledged }.lag(|| starts_at_min);
             prop_assert!(0 <= lag.in_flight && lag.in_flight <= lag.messages && lag.messages <= stored);
             prop_assert!(min <= lag.first && lag.first <= lag.next && lag.next <= min + stored);
         }
     }
 
     #[test]
-    fn a_group_that_has_not_begun_is_behind_from_where_it_would_begin() {
+    fn a_group_that_has_not_started_lags_from_its_initial_offset() {
         let position = QueuePosition { min: 3, max: 10, ..QueuePosition::default() };
-        assert_eq!([true, false].map(|begins_at_min| position.lag(|| begins_at_min).messages), [7, 0]);
+        assert_eq!([true, false].map(|starts_at_min| position.lag(|| starts_at_min).messages), [7, 0]);
     }
 }

@@ -9,25 +9,25 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::Holder;
+use crate::LeaseOwner;
 
 /// How long a message stays invisible after a heartbeat. Clients send one every 10 s, Rust's every 30 s.
 pub const LEASE_MS: i64 = 50_000;
 /// No delivery is renewed for longer. Source: RocketMQ 5.5.0 `ProxyConfig.renewMaxTimeMillis`.
-pub const RENEWED_MS_MAX: i64 = 3 * 3_600_000;
+pub const RENEW_MS_MAX: i64 = 3 * 3_600_000;
 /// The most leases of one consumer. Further deliveries end with their invisible time.
 pub const LEASES_MAX: usize = 100_000;
 
 #[derive(Debug)]
 struct Lease<T> {
-    until: Instant,
-    via: Option<i32>,
+    expires_at: Instant,
+    connection: Option<i32>,
     delivery: T,
 }
 
 /// The confirmed deliveries, by group and consumer.
 #[derive(Debug)]
-pub struct Leases<T>(BTreeMap<(Box<str>, Holder), Vec<Lease<T>>>);
+pub struct Leases<T>(BTreeMap<(Box<str>, LeaseOwner), Vec<Lease<T>>>);
 
 impl<T> Default for Leases<T> {
     fn default() -> Self {
@@ -39,42 +39,51 @@ impl<T> Leases<T> {
     /// Adds deliveries that a consumer holds.
     pub fn add(
         &mut self,
-        (group, holder): (&str, Holder),
-        via: Option<i32>,
+        (group, owner): (&str, LeaseOwner),
+        connection: Option<i32>,
         deliveries: Vec<T>,
         now: Instant,
     ) {
         if deliveries.is_empty() {
             return;
         }
-        let until = now + Duration::from_millis(LEASE_MS.unsigned_abs());
-        let leased = self.0.entry((group.into(), holder)).or_default();
-        let room = LEASES_MAX - leased.len();
-        leased.extend(deliveries.into_iter().take(room).map(|delivery| Lease { until, via, delivery }));
+        let expires_at = now + Duration::from_millis(LEASE_MS.unsigned_abs());
+        let leased = self.0.entry((group.into(), owner)).or_default();
+        let free_slots = LEASES_MAX - leased.len();
+        leased.extend(deliveries.into_iter().take(free_slots).map(|delivery| Lease {
+            expires_at,
+            connection,
+            delivery,
+        }));
     }
 
     /// Takes a consumer's deliveries that have this `via`, for their renewal. The caller adds those again that it still holds.
-    pub fn take(&mut self, (group, holder): (&str, Holder), via: Option<i32>, now: Instant) -> Vec<T> {
-        let Some(leased) = self.0.get_mut(&(group.into(), holder)) else { return Vec::new() };
-        leased.retain(|lease| now < lease.until);
-        leased.extract_if(.., |lease| lease.via == via).map(|lease| lease.delivery).collect()
+    pub fn take(
+        &mut self,
+        (group, owner): (&str, LeaseOwner),
+        connection: Option<i32>,
+        now: Instant,
+    ) -> Vec<T> {
+        let Some(leased) = self.0.get_mut(&(group.into(), owner)) else { return Vec::new() };
+        leased.retain(|lease| now < lease.expires_at);
+        leased.extract_if(.., |lease| lease.connection == connection).map(|lease| lease.delivery).collect()
     }
 
     /// Lets these deliveries of a consumer end with their current lease.
-    pub fn revoke(&mut self, (group, holder): (&str, Holder), is_revoked: impl Fn(&T) -> bool) {
-        if let Some(leased) = self.0.get_mut(&(group.into(), holder)) {
+    pub fn revoke(&mut self, (group, owner): (&str, LeaseOwner), is_revoked: impl Fn(&T) -> bool) {
+        if let Some(leased) = self.0.get_mut(&(group.into(), owner)) {
             leased.retain(|lease| !is_revoked(&lease.delivery));
         }
     }
 
     /// Whether a consumer has such a delivery.
-    pub fn has(&self, (group, holder): (&str, Holder), is_wanted: impl Fn(&T) -> bool) -> bool {
-        let leased = self.0.get(&(group.into(), holder));
-        leased.is_some_and(|leased| leased.iter().any(|lease| is_wanted(&lease.delivery)))
+    pub fn has(&self, (group, owner): (&str, LeaseOwner), predicate: impl Fn(&T) -> bool) -> bool {
+        let leased = self.0.get(&(group.into(), owner));
+        leased.is_some_and(|leased| leased.iter().any(|lease| predicate(&lease.delivery)))
     }
 
     /// Forgets the consumers whose leases have all run out.
     pub fn expire(&mut self, now: Instant) {
-        self.0.retain(|_, leased| leased.last().is_some_and(|lease| now < lease.until));
+        self.0.retain(|_, leased| leased.last().is_some_and(|lease| now < lease.expires_at));
     }
 }

@@ -2,36 +2,38 @@
 //!
 //! Nothing here does I/O, takes a lock or reads a clock. Time is an argument, and every result is a value.
 
-mod answer;
+mod ack;
 mod attempts;
-mod consumption;
 mod deliveries;
-mod epochs;
 mod fifo;
-mod holder;
 mod lag;
+mod lease_owner;
 mod leases;
+mod loss_epochs;
 mod ordered;
 mod persisted;
+mod pop_queue_state;
 mod receipt;
 mod receives;
 mod resets;
 pub mod session;
 
-pub use answer::{Answer, Answered};
-pub use attempts::{AttemptKey, Attempts, RETURNED_AFTER_MS, Repeat, Repeated, Sent};
-pub use consumption::Consumption;
-pub use deliveries::{Claim, Deliveries, Delivery, Known, OPEN_MAX};
-pub use epochs::{Epochs, LossChange, Membership, NamedOffset, Provenance, Seen};
+pub use ack::{AckAction, AckResult};
+pub use attempts::{AttemptCache, AttemptKey, AttemptResult, RETURN_DELAY_MS, ReplayCheck, ReplayDecision};
+pub use deliveries::{AckLookup, Deliveries, Delivery, PopClaim, UNACKED_MAX};
 pub use fifo::FifoQueue;
-pub use holder::Holder;
-pub use lag::{Lag, QueuePosition};
-pub use leases::{LEASE_MS, LEASES_MAX, Leases, RENEWED_MS_MAX};
-pub use ordered::{COUNT_MAX, OrderedDelivery, OrderedMessage};
-pub use persisted::{
-    ChangeBatch, Difference, PIECES_PER_CHANGE, Persisted, PersistedDeliveries, PersistedQueues, PopChange,
-    QueueName,
+pub use lag::{ConsumerLag, QueuePosition};
+pub use lease_owner::LeaseOwner;
+pub use leases::{LEASE_MS, LEASES_MAX, Leases, RENEW_MS_MAX};
+pub use loss_epochs::{
+    ConnectionHistory, ConsumerOffsetClaim, GroupMessageModel, LossChange, LossEpochs, OffsetProvenance,
 };
-pub use receipt::{DeliveryId, ORDERED, Receipt, revive_queue};
-pub use receives::{ReceiveId, Receives};
-pub use resets::{ResetStep, Resets};
+pub use ordered::{OrderedDelivery, OrderedMessage, POP_COUNT_MAX};
+pub use persisted::{
+    GroupQueue, ITEMS_PER_CHANGE, PersistedDeliveries, PersistedQueue, PersistedQueues, PopChange,
+    PopChangeBatch, QueueDelta,
+};
+pub use pop_queue_state::PopQueueState;
+pub use receipt::{DeliveryId, ORDER_REVIVE_QUEUE, ReceiptHandle, revive_queue};
+pub use receives::{LatestReceives, ReceiveId};
+pub use resets::{PendingResets, ResetAction};

@@ -5,10 +5,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, Answered, Delivery, Holder};
+use crate::{AckAction, AckResult, Delivery, LeaseOwner};
 
 /// The most messages of one pop. Source: RocketMQ `PopMessageProcessor`.
-pub const COUNT_MAX: i32 = 32;
+pub const POP_COUNT_MAX: i32 = 32;
 
 /// The messages of one queue that one receive got.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -37,35 +37,39 @@ pub struct OrderedMessage {
     pub count: u32,
     /// The push consumer that holds it.
     #[serde(default)]
-    pub held_by: Holder,
+    pub held_by: LeaseOwner,
 }
 
 impl OrderedMessage {
     /// Takes an answer to its delivery. A message that is done stays so.
-    pub(crate) fn answer(&mut self, answer: Answer, now_ms: i64) -> Answered {
-        match (answer, answer.hiding(now_ms)) {
-            (Answer::Renew(_, by), _) if self.is_done || self.held_by != by => return Answered::NotYours,
-            (Answer::Release, _) if !self.held_by.is_client() => return Answered::NotYours,
+    pub(crate) fn apply_ack(&mut self, action: AckAction, now_ms: i64) -> AckResult {
+        match (action, action.next_visibility(now_ms)) {
+            (AckAction::Renew(_, by), _) if self.is_done || self.held_by != by => {
+                return AckResult::UnknownDelivery;
+            }
+            (AckAction::Release, _) if !self.held_by.is_client() => return AckResult::UnknownDelivery,
             _ if self.is_done => {}
-            (Answer::Renew(..), Some((visible_ms, _))) => self.visible_ms = self.visible_ms.max(visible_ms),
-            (_, hiding) => {
-                self.is_done = hiding.is_none();
-                (self.visible_ms, self.held_by) = hiding.unwrap_or_default();
+            (AckAction::Renew(..), Some((visible_ms, _))) => {
+                self.visible_ms = self.visible_ms.max(visible_ms)
+            }
+            (_, visibility) => {
+                self.is_done = visibility.is_none();
+                (self.visible_ms, self.held_by) = visibility.unwrap_or_default();
             }
         }
-        Answered::Done
+        AckResult::Accepted
     }
 }
 
 impl<A> OrderedDelivery<A> {
     /// The messages that are not done.
-    pub fn open(&self) -> impl Iterator<Item = &OrderedMessage> {
+    pub fn unacked(&self) -> impl Iterator<Item = &OrderedMessage> {
         self.messages.iter().filter(|message| !message.is_done)
     }
 
     /// The same, each with its delivery as every kind of group describes it.
     pub fn deliveries(&self) -> impl Iterator<Item = (&OrderedMessage, Delivery)> {
-        self.open().map(|message| {
+        self.unacked().map(|message| {
             let OrderedMessage { visible_ms, count, held_by, .. } = *message;
             let count = count.saturating_add(1);
             (message, Delivery { popped_ms: self.popped_ms, visible_ms, count, is_back: false, held_by })
@@ -74,12 +78,12 @@ impl<A> OrderedDelivery<A> {
 
     /// When the queue continues, unless a lease is renewed; 0 if all messages are done.
     pub fn visible_ms(&self) -> i64 {
-        self.open().map(|message| message.visible_ms).max().unwrap_or(0)
+        self.unacked().map(|message| message.visible_ms).max().unwrap_or(0)
     }
 
     /// Whether a push consumer holds a message.
     pub fn is_leased(&self) -> bool {
-        self.open().any(|message| message.held_by.is_client())
+        self.unacked().any(|message| message.held_by.is_client())
     }
 
     /// The message with this offset.
@@ -90,17 +94,18 @@ impl<A> OrderedDelivery<A> {
     /// The number of earlier deliveries that a message has in the next one. This one is not among them if it was suspended, or if
     /// the next one has the same attempt id: its consumer did not get it then.
     pub fn next_count(&self, (offset, position): (u64, u64), is_same_attempt: bool) -> u32 {
-        let counts = |message: &OrderedMessage| !is_same_attempt && message.held_by != Holder::SUSPENDED;
-        let known = self.find(offset).filter(|message| message.position == position);
-        known.map_or(0, |message| message.count.saturating_add(counts(message).into()))
+        let counts = |message: &OrderedMessage| !is_same_attempt && message.held_by != LeaseOwner::SUSPENDED;
+        let previous = self.find(offset).filter(|message| message.position == position);
+        previous.map_or(0, |message| message.count.saturating_add(counts(message).into()))
     }
 
     /// Takes an answer to the delivery of this message at this time.
-    pub fn answer(&mut self, offset: u64, popped_ms: i64, answer: Answer, now_ms: i64) -> Answered {
+    pub fn apply_ack(&mut self, offset: u64, popped_ms: i64, action: AckAction, now_ms: i64) -> AckResult {
         if popped_ms != self.popped_ms {
-            return Answered::TooLate;
+            return AckResult::Expired;
         }
-        self.index_of(offset).map_or(Answered::NotYours, |index| self.messages[index].answer(answer, now_ms))
+        self.index_of(offset)
+            .map_or(AckResult::UnknownDelivery, |index| self.messages[index].apply_ack(action, now_ms))
     }
 
     fn index_of(&self, offset: u64) -> Option<usize> {

@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Consumption, Deliveries, Delivery, FifoQueue, Holder};
+use crate::{Deliveries, Delivery, FifoQueue, LeaseOwner, PopQueueState};
 
 /// The most runs and parts in one change: some 64 KiB.
-pub const PIECES_PER_CHANGE: usize = 1_000;
+pub const ITEMS_PER_CHANGE: usize = 1_000;
 /// No receipt is used after this time.
-const RECEIPT_LIVE_MS: i64 = 24 * 60 * 60 * 1_000;
+const RECEIPT_TTL_MS: i64 = 24 * 60 * 60 * 1_000;
 
 /// A queue of a group.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct QueueName {
+pub struct GroupQueue {
     /// The group.
     pub group: Box<str>,
     /// The topic.
@@ -28,17 +28,17 @@ pub struct QueueName {
 
 /// Adjacent messages of a queue that were delivered together: the first offset, their number, and their delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Run(
+struct DeliveryRun(
     u64,
     u64,
     i64,
     i64,
     u32,
     bool,
-    #[serde(default, skip_serializing_if = "Holder::is_unnamed")] Holder,
+    #[serde(default, skip_serializing_if = "LeaseOwner::is_unnamed")] LeaseOwner,
 );
 
-impl Run {
+impl DeliveryRun {
     fn end(&self) -> u64 {
         self.0.saturating_add(self.1)
     }
@@ -49,40 +49,40 @@ impl Run {
 }
 
 /// Joins adjacent messages.
-fn runs(open: impl Iterator<Item = (u64, Delivery)>) -> Vec<Run> {
-    let mut runs: Vec<Run> = Vec::new();
+fn runs(open: impl Iterator<Item = (u64, Delivery)>) -> Vec<DeliveryRun> {
+    let mut runs: Vec<DeliveryRun> = Vec::new();
     for (offset, delivery) in open {
         match runs.last_mut().filter(|last| last.end() == offset && last.delivery() == delivery) {
             Some(last) => last.1 += 1,
             None => {
                 let Delivery { popped_ms, visible_ms, count, is_back, held_by } = delivery;
-                runs.push(Run(offset, 1, popped_ms, visible_ms, count, is_back, held_by));
+                runs.push(DeliveryRun(offset, 1, popped_ms, visible_ms, count, is_back, held_by));
             }
         }
     }
     runs
 }
 
-fn messages(runs: &[Run]) -> impl Iterator<Item = (u64, Delivery)> + '_ {
+fn messages(runs: &[DeliveryRun]) -> impl Iterator<Item = (u64, Delivery)> + '_ {
     runs.iter().flat_map(|run| (run.0..run.end()).map(|offset| (offset, run.delivery())))
 }
 
 /// The messages between two offsets: the listed ones are open, the others are done.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Part {
+struct OffsetRange {
     from: u64,
     to: u64,
-    open: Vec<Run>,
+    open: Vec<DeliveryRun>,
 }
 
 /// The changes in one queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Difference {
-    queue: QueueName,
+pub struct QueueDelta {
+    queue: GroupQueue,
     since_ms: i64,
     /// Everything before this offset is done.
     begin: u64,
-    parts: Vec<Part>,
+    parts: Vec<OffsetRange>,
 }
 
 /// The log's state of the deliveries to an ordinary group.
@@ -106,7 +106,7 @@ struct SerializedDeliveries {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     out: Vec<(u64, Delivery)>,
     #[serde(default)]
-    runs: Vec<Run>,
+    runs: Vec<DeliveryRun>,
 }
 
 impl From<SerializedDeliveries> for PersistedDeliveries {
@@ -122,8 +122,8 @@ impl From<PersistedDeliveries> for SerializedDeliveries {
 }
 
 impl PersistedDeliveries {
-    fn apply(&mut self, difference: Difference) {
-        let Difference { since_ms, begin, parts, .. } = difference;
+    fn apply(&mut self, delta: QueueDelta) {
+        let QueueDelta { since_ms, begin: start, parts, .. } = delta;
         if since_ms < self.since_ms {
             // The change was in flight when the group's offset was reset.
             return;
@@ -131,19 +131,19 @@ impl PersistedDeliveries {
         if since_ms > self.since_ms {
             *self = Self { since_ms, ..Self::default() };
         }
-        self.next = self.next.max(begin);
-        self.forget(0, begin);
-        for Part { from, to, open } in parts {
+        self.next = self.next.max(start);
+        self.remove_range(0, start);
+        for OffsetRange { from, to, open } in parts {
             // The messages in between are unknown: everything from there on is delivered again, unless the leader sends that part.
             if from <= self.next {
-                self.forget(from, to);
+                self.remove_range(from, to);
                 self.open.extend(messages(&open).filter(|(offset, _)| (from..to).contains(offset)));
                 self.next = self.next.max(to);
             }
         }
     }
 
-    fn forget(&mut self, from: u64, to: u64) {
+    fn remove_range(&mut self, from: u64, to: u64) {
         while let Some((offset, _)) = self.open.range(from..to.max(from)).next() {
             let offset = *offset;
             self.open.remove(&offset);
@@ -153,32 +153,34 @@ impl PersistedDeliveries {
 
 /// The log's state of a queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Persisted {
+pub enum PersistedQueue {
     /// The open messages of an ordinary group.
     Ordinary(PersistedDeliveries),
     /// The last delivery to an ordered group.
     Ordered(FifoQueue),
 }
 
-impl Persisted {
+impl PersistedQueue {
     /// The offset after the last delivered message.
-    pub fn delivered_to(&self) -> u64 {
+    pub fn delivered_end(&self) -> u64 {
         match self {
-            Self::Ordinary(kept) => kept.next,
+            Self::Ordinary(persisted) => persisted.next,
             Self::Ordered(queue) => queue.end(),
         }
     }
 
     /// The messages that are not done, with their last delivery.
-    pub fn open(&self) -> Box<dyn Iterator<Item = (u64, Delivery)> + '_> {
-        self.open_from(0)
+    pub fn unacked(&self) -> Box<dyn Iterator<Item = (u64, Delivery)> + '_> {
+        self.unacked_from(0)
     }
 
     /// The same from this offset on.
-    pub fn open_from(&self, from: u64) -> Box<dyn Iterator<Item = (u64, Delivery)> + '_> {
+    pub fn unacked_from(&self, from: u64) -> Box<dyn Iterator<Item = (u64, Delivery)> + '_> {
         match self {
-            Self::Ordinary(kept) => Box::new(kept.open.range(from..).map(|(offset, last)| (*offset, *last))),
-            Self::Ordered(queue) => Box::new(queue.open().filter(move |(offset, _)| *offset >= from)),
+            Self::Ordinary(persisted) => {
+                Box::new(persisted.open.range(from..).map(|(offset, last)| (*offset, *last)))
+            }
+            Self::Ordered(queue) => Box::new(queue.unacked().filter(move |(offset, _)| *offset >= from)),
         }
     }
 }
@@ -189,56 +191,57 @@ pub enum PopChange {
     /// Replaces the state of these queues; `None` removes it.
     Keep {
         /// Each queue with its new state.
-        queues: Vec<(QueueName, Option<Persisted>)>,
+        queues: Vec<(GroupQueue, Option<PersistedQueue>)>,
     },
     /// Applies differences to these queues.
     Differ {
         /// The difference of each queue.
-        queues: Vec<Difference>,
+        queues: Vec<QueueDelta>,
     },
     /// Truncates these queues: the log has lost its end.
     Cut {
         /// Each queue with its end.
-        queues: Vec<(QueueName, u64)>,
+        queues: Vec<(GroupQueue, u64)>,
     },
 }
 
 /// The log's state of all queues.
 #[derive(Debug, Default)]
-pub struct PersistedQueues(pub BTreeMap<QueueName, Persisted>);
+pub struct PersistedQueues(pub BTreeMap<GroupQueue, PersistedQueue>);
 
 impl PersistedQueues {
     /// Applies a change of the log.
     pub fn apply(&mut self, change: PopChange) {
         match change {
             PopChange::Keep { queues } => {
-                for (name, kept) in queues {
-                    match kept {
-                        Some(kept) => drop(self.0.insert(name, kept)),
+                for (name, persisted) in queues {
+                    match persisted {
+                        Some(persisted) => drop(self.0.insert(name, persisted)),
                         None => drop(self.0.remove(&name)),
                     }
                 }
             }
             PopChange::Differ { queues } => {
-                for difference in queues {
-                    let kept = self.0.entry(difference.queue.clone());
-                    let kept = kept.or_insert_with(|| Persisted::Ordinary(PersistedDeliveries::default()));
-                    if let Persisted::Ordered(_) = kept {
-                        *kept = Persisted::Ordinary(PersistedDeliveries::default());
+                for delta in queues {
+                    let persisted = self.0.entry(delta.queue.clone());
+                    let persisted =
+                        persisted.or_insert_with(|| PersistedQueue::Ordinary(PersistedDeliveries::default()));
+                    if let PersistedQueue::Ordered(_) = persisted {
+                        *persisted = PersistedQueue::Ordinary(PersistedDeliveries::default());
                     }
-                    if let Persisted::Ordinary(deliveries) = kept {
-                        deliveries.apply(difference);
+                    if let PersistedQueue::Ordinary(deliveries) = persisted {
+                        deliveries.apply(delta);
                     }
                 }
             }
             PopChange::Cut { queues } => {
                 for (name, end) in queues {
                     match self.0.get_mut(&name) {
-                        Some(Persisted::Ordinary(kept)) => {
-                            kept.next = kept.next.min(end);
-                            drop(kept.open.split_off(&end));
+                        Some(PersistedQueue::Ordinary(persisted)) => {
+                            persisted.next = persisted.next.min(end);
+                            drop(persisted.open.split_off(&end));
                         }
-                        Some(Persisted::Ordered(delivery)) => delivery.cut(end),
+                        Some(PersistedQueue::Ordered(delivery)) => delivery.truncate(end),
                         None => {}
                     }
                 }
@@ -249,155 +252,156 @@ impl PersistedQueues {
 
 /// Collects changes for the log, of limited size. Each is correct without the ones after it.
 #[derive(Debug, Default)]
-pub struct ChangeBatch {
+pub struct PopChangeBatch {
     changes: Vec<PopChange>,
-    kept: Vec<(QueueName, Option<Persisted>)>,
-    differences: Vec<Difference>,
-    pieces: usize,
-    logged_after_ms: i64,
+    replacements: Vec<(GroupQueue, Option<PersistedQueue>)>,
+    deltas: Vec<QueueDelta>,
+    items: usize,
+    log_delay_ms: i64,
 }
 
-impl ChangeBatch {
+impl PopChangeBatch {
     /// First deliveries are sent to the log only when they are this old.
-    pub fn of(logged_after_ms: i64) -> Self {
-        Self { logged_after_ms, ..Self::default() }
+    pub fn new(log_delay_ms: i64) -> Self {
+        Self { log_delay_ms, ..Self::default() }
     }
 
     /// Adds what the log lacks of a queue. Returns true when nothing more has to follow until the queue changes.
     pub fn add(
         &mut self,
-        name: &QueueName,
-        consumption: &mut Consumption,
-        kept: &PersistedQueues,
+        name: &GroupQueue,
+        consumption: &mut PopQueueState,
+        persisted: &PersistedQueues,
         is_unused: bool,
         now_ms: i64,
     ) -> bool {
-        let (known, is_idle) = (kept.0.get(name), consumption.is_idle());
+        let (logged, is_idle) = (persisted.0.get(name), consumption.is_idle());
         match consumption {
-            Consumption::Ordinary(deliveries) => {
-                self.of_deliveries(name, deliveries, known, now_ms);
+            PopQueueState::Ordinary(deliveries) => {
+                self.add_deliveries(name, deliveries, logged, now_ms);
                 is_idle
             }
-            Consumption::Ordered(queue) => {
-                let wanted = (!is_unused || !is_idle).then(|| Persisted::Ordered(queue.clone()));
-                let is_known = known == wanted.as_ref();
-                if !is_known {
-                    self.keep(name, wanted);
+            PopQueueState::Ordered(queue) => {
+                let desired = (!is_unused || !is_idle).then(|| PersistedQueue::Ordered(queue.clone()));
+                let is_logged = logged == desired.as_ref();
+                if !is_logged {
+                    self.add_replacement(name, desired);
                 }
-                is_known
+                is_logged
             }
         }
     }
 
     /// Adds the whole state of a queue.
-    pub fn keep(&mut self, name: &QueueName, kept: Option<Persisted>) {
-        self.kept.push((name.clone(), kept));
-        if self.kept.len() * 32 >= PIECES_PER_CHANGE {
-            self.close();
+    pub fn add_replacement(&mut self, name: &GroupQueue, persisted: Option<PersistedQueue>) {
+        self.replacements.push((name.clone(), persisted));
+        if self.replacements.len() * 32 >= ITEMS_PER_CHANGE {
+            self.finish_change();
         }
     }
 
     /// Adds the differences of a queue.
-    fn differ(&mut self, name: &QueueName, since_ms: i64, begin: u64, parts: Vec<Part>) {
-        let empty = Difference { queue: name.clone(), since_ms, begin, parts: Vec::new() };
+    fn add_delta(&mut self, name: &GroupQueue, since_ms: i64, start: u64, parts: Vec<OffsetRange>) {
+        let empty = QueueDelta { queue: name.clone(), since_ms, begin: start, parts: Vec::new() };
         let mut next = empty.clone();
         for mut part in parts {
             loop {
-                let room = PIECES_PER_CHANGE.saturating_sub(self.pieces + 1);
-                if room > 0 && part.open.len() <= room {
+                let free_items = ITEMS_PER_CHANGE.saturating_sub(self.items + 1);
+                if free_items > 0 && part.open.len() <= free_items {
                     break;
                 }
-                let behind = part.open.split_off(room.min(part.open.len()));
-                if let Some(border) = behind.first().map(|run| run.0) {
-                    let rest = Part { from: border, to: part.to, open: behind };
-                    next.parts.push(Part { to: border, ..std::mem::replace(&mut part, rest) });
+                let overflow = part.open.split_off(free_items.min(part.open.len()));
+                if let Some(boundary) = overflow.first().map(|run| run.0) {
+                    let rest = OffsetRange { from: boundary, to: part.to, open: overflow };
+                    next.parts.push(OffsetRange { to: boundary, ..std::mem::replace(&mut part, rest) });
                 }
-                self.differences.push(std::mem::replace(&mut next, empty.clone()));
-                self.close();
+                self.deltas.push(std::mem::replace(&mut next, empty.clone()));
+                self.finish_change();
             }
-            self.pieces += 1 + part.open.len();
+            self.items += 1 + part.open.len();
             next.parts.push(part);
         }
-        self.pieces += 1;
-        self.differences.push(next);
-        if self.pieces >= PIECES_PER_CHANGE {
-            self.close();
+        self.items += 1;
+        self.deltas.push(next);
+        if self.items >= ITEMS_PER_CHANGE {
+            self.finish_change();
         }
     }
 
-    fn close(&mut self) {
-        let (kept, differences) = (std::mem::take(&mut self.kept), std::mem::take(&mut self.differences));
-        if !kept.is_empty() {
-            self.changes.push(PopChange::Keep { queues: kept });
+    fn finish_change(&mut self) {
+        let (replacements, deltas) =
+            (std::mem::take(&mut self.replacements), std::mem::take(&mut self.deltas));
+        if !replacements.is_empty() {
+            self.changes.push(PopChange::Keep { queues: replacements });
         }
-        if !differences.is_empty() {
-            self.changes.push(PopChange::Differ { queues: differences });
+        if !deltas.is_empty() {
+            self.changes.push(PopChange::Differ { queues: deltas });
         }
-        self.pieces = 0;
+        self.items = 0;
     }
 
     /// The changes, in their order.
     pub fn into_changes(mut self) -> Vec<PopChange> {
-        self.close();
+        self.finish_change();
         self.changes
     }
 
     /// Adds the deliveries to an ordinary group that the log does not have yet.
-    pub fn of_deliveries(
+    pub fn add_deliveries(
         &mut self,
-        name: &QueueName,
+        name: &GroupQueue,
         deliveries: &mut Deliveries,
-        kept: Option<&Persisted>,
+        persisted: Option<&PersistedQueue>,
         now_ms: i64,
     ) {
         let since_ms = deliveries.since_ms();
-        let known = match kept {
-            Some(Persisted::Ordinary(known)) if known.since_ms == since_ms => Some(known),
+        let logged = match persisted {
+            Some(PersistedQueue::Ordinary(logged)) if logged.since_ms == since_ms => Some(logged),
             Some(_) | None => None,
         };
-        let begin = deliveries.first_open();
-        let from = known.map_or(begin, |known| known.next.max(begin));
+        let start = deliveries.first_unacked();
+        let from = logged.map_or(start, |logged| logged.next.max(start));
         // Fast consumers acknowledge these before another replica could lead. The messages after them are younger still, unless an
         // earlier leader had delivered them.
-        let has_old = deliveries.has_old_from(from);
-        let is_young = |delivery: &Delivery| {
-            !has_old
+        let has_acked_ahead = deliveries.has_acked_ahead_from(from);
+        let is_recent = |delivery: &Delivery| {
+            !has_acked_ahead
                 && delivery.count == 1
                 && !delivery.is_back
                 // A delivery of the future was made before the clock was set back.
-                && (now_ms - self.logged_after_ms + 1..=now_ms).contains(&delivery.popped_ms)
+                && (now_ms - self.log_delay_ms + 1..=now_ms).contains(&delivery.popped_ms)
         };
-        let young = deliveries.open_from(from).find(|(_, delivery)| is_young(delivery));
-        let to = young.map_or_else(|| deliveries.next(), |(offset, _)| offset).max(from);
-        if deliveries.open_from(begin).next().is_none_or(|(offset, _)| offset >= to) {
+        let first_recent = deliveries.unacked_from(from).find(|(_, delivery)| is_recent(delivery));
+        let to = first_recent.map_or_else(|| deliveries.next(), |(offset, _)| offset).max(from);
+        if deliveries.unacked_from(start).next().is_none_or(|(offset, _)| offset >= to) {
             // The consumer offset is sufficient, apart from receipts that no longer count.
-            deliveries.note_logged(from);
-            let is_needed = since_ms > now_ms - RECEIPT_LIVE_MS;
-            if is_needed && known.is_none_or(|known| !known.open.is_empty()) {
-                self.differ(name, since_ms, begin, Vec::new());
-            } else if !is_needed && kept.is_some() {
-                self.keep(name, None);
+            deliveries.record_logged(from);
+            let is_needed = since_ms > now_ms - RECEIPT_TTL_MS;
+            if is_needed && logged.is_none_or(|logged| !logged.open.is_empty()) {
+                self.add_delta(name, since_ms, start, Vec::new());
+            } else if !is_needed && persisted.is_some() {
+                self.add_replacement(name, None);
             }
             return;
         }
         let is_logged =
-            |offset, delivery| known.and_then(|known| known.open.get(&offset)).copied() == delivery;
-        let mut parts: Vec<Part> = Vec::new();
+            |offset, delivery| logged.and_then(|logged| logged.open.get(&offset)).copied() == delivery;
+        let mut parts: Vec<OffsetRange> = Vec::new();
         for offset in deliveries.unlogged(from, is_logged) {
             match parts.last_mut().filter(|last| last.to == offset) {
                 Some(last) => last.to += 1,
-                None => parts.push(Part { from: offset, to: offset + 1, open: Vec::new() }),
+                None => parts.push(OffsetRange { from: offset, to: offset + 1, open: Vec::new() }),
             }
         }
         if from < to {
-            parts.push(Part { from, to, open: Vec::new() });
+            parts.push(OffsetRange { from, to, open: Vec::new() });
         }
         for part in &mut parts {
-            part.open = runs(deliveries.open_from(part.from).take_while(|(offset, _)| *offset < part.to));
+            part.open = runs(deliveries.unacked_from(part.from).take_while(|(offset, _)| *offset < part.to));
         }
-        deliveries.note_logged(to);
-        if !parts.is_empty() || known.is_none() {
-            self.differ(name, since_ms, begin, parts);
+        deliveries.record_logged(to);
+        if !parts.is_empty() || logged.is_none() {
+            self.add_delta(name, since_ms, start, parts);
         }
     }
 }

@@ -13,14 +13,14 @@ use std::fmt;
 
 /// The revive queue of ordered deliveries. Consumers send it back, so it marks the kind of a delivery.
 /// Source: RocketMQ `KeyBuilder.POP_ORDER_REVIVE_QUEUE`.
-pub const ORDERED: i32 = 999;
+pub const ORDER_REVIVE_QUEUE: i32 = 999;
 
 /// Between the words. The search for a `char` calls `memchr`, which takes longer for words as short as these.
-const BLANK: [char; 1] = [' '];
+const SEPARATOR: [char; 1] = [' '];
 
 /// The revive queue that a response names. RocketMQ distributes unordered deliveries over eight; here all have the first.
 pub fn revive_queue(is_ordered: bool) -> i32 {
-    if is_ordered { ORDERED } else { 0 }
+    if is_ordered { ORDER_REVIVE_QUEUE } else { 0 }
 }
 
 /// One delivery of one message to a group.
@@ -38,7 +38,7 @@ pub struct DeliveryId {
 
 /// A receipt handle. `to_string` gives its text.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Receipt<'a> {
+pub struct ReceiptHandle<'a> {
     /// The delivery.
     pub id: DeliveryId,
     /// The invisible time that the delivery began with.
@@ -51,34 +51,34 @@ pub struct Receipt<'a> {
     pub position: Option<u64>,
 }
 
-impl<'a> Receipt<'a> {
+impl<'a> ReceiptHandle<'a> {
     /// Reads a handle. Like RocketMQ, it accepts anything in the words that decide nothing.
     pub fn parse(text: &'a str) -> Option<Self> {
-        let mut front = text.splitn(6, BLANK);
+        let mut front = text.splitn(6, SEPARATOR);
         let lite_topic = front.next()?.strip_prefix('$');
         let popped_ms = front.next()?.parse().ok()?;
         let invisible_ms = front.next()?.parse().unwrap_or(0);
-        let is_ordered = front.next()?.parse::<i32>().ok()? == ORDERED;
-        let (rest, last) = front.nth(1)?.rsplit_once(BLANK)?;
-        let (rest, middle) = rest.rsplit_once(BLANK)?;
-        let (broker, queue, offset, position) = match rest.rsplit_once(BLANK) {
+        let is_ordered = front.next()?.parse::<i32>().ok()? == ORDER_REVIVE_QUEUE;
+        let (rest, last) = front.nth(1)?.rsplit_once(SEPARATOR)?;
+        let (rest, middle) = rest.rsplit_once(SEPARATOR)?;
+        let (broker, queue, offset, position) = match rest.rsplit_once(SEPARATOR) {
             // RocketMQ's proxy writes -1 for a position that it does not know.
             Some((broker, queue)) => (broker, queue, middle, last.parse::<i64>().ok()?.try_into().ok()),
             None => (rest, middle, last, None),
         };
-        let queue = u32::try_from(natural::<i32>(queue)?).ok()?;
-        let id = DeliveryId { popped_ms, is_ordered, queue, offset: natural::<i64>(offset)? };
+        let queue = u32::try_from(parse_non_negative::<i32>(queue)?).ok()?;
+        let id = DeliveryId { popped_ms, is_ordered, queue, offset: parse_non_negative::<i64>(offset)? };
         Some(Self { id, invisible_ms, broker, lite_topic, position })
     }
 
     /// Reads only the time of the delivery.
-    pub fn popped_ms_of(text: &str) -> Option<i64> {
-        text.split(BLANK).nth(1)?.parse().ok()
+    pub fn parse_popped_ms(text: &str) -> Option<i64> {
+        text.split(SEPARATOR).nth(1)?.parse().ok()
     }
 
     /// Whether `text`, which this was parsed from, begins with the checksum of its queue, offset and position.
     pub fn has_checksum(&self, text: &str) -> bool {
-        let first = text.split_once(BLANK).and_then(|(first, _)| first.parse().ok());
+        let first = text.split_once(SEPARATOR).and_then(|(first, _)| first.parse().ok());
         self.position.is_some_and(|position| first == Some(self.checksum(position)))
     }
 
@@ -90,7 +90,7 @@ impl<'a> Receipt<'a> {
     }
 }
 
-impl fmt::Display for Receipt<'_> {
+impl fmt::Display for ReceiptHandle<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { id: DeliveryId { popped_ms, is_ordered, queue, offset }, invisible_ms, broker, .. } =
             *self;
@@ -105,7 +105,7 @@ impl fmt::Display for Receipt<'_> {
 }
 
 /// A number that is not negative, and fits the signed type that the protocol has for it.
-fn natural<T: std::str::FromStr + TryInto<u64>>(word: &str) -> Option<u64> {
+fn parse_non_negative<T: std::str::FromStr + TryInto<u64>>(word: &str) -> Option<u64> {
     word.parse::<T>().ok()?.try_into().ok()
 }
 
@@ -118,11 +118,12 @@ mod tests {
     #[test]
     fn the_handles_of_rocketmqs_client_and_proxy_are_read() {
         let id = DeliveryId { popped_ms: 1_797_522_089_563, is_ordered: true, queue: 3, offset: 1850 };
-        let expected = Receipt { id, invisible_ms: 10_000, broker: "broker-a", ..Receipt::default() };
-        assert_eq!(Receipt::parse("1 1797522089563 10000 999 0 broker-a 3 1850"), Some(expected));
-        let of_proxy = Receipt::parse("1 1797522089563 10000 999 0 broker-a 3 1850 77012");
-        assert_eq!(of_proxy, Some(Receipt { position: Some(77_012), ..expected }));
-        assert_eq!(Receipt::parse("1 1797522089563 10000 999 0 broker-a 3 1850 -1"), Some(expected));
+        let expected =
+            ReceiptHandle { id, invisible_ms: 10_000, broker: "broker-a", ..ReceiptHandle::default() };
+        assert_eq!(ReceiptHandle::parse("1 1797522089563 10000 999 0 broker-a 3 1850"), Some(expected));
+        let from_proxy = ReceiptHandle::parse("1 1797522089563 10000 999 0 broker-a 3 1850 77012");
+        assert_eq!(from_proxy, Some(ReceiptHandle { position: Some(77_012), ..expected }));
+        assert_eq!(ReceiptHandle::parse("1 1797522089563 10000 999 0 broker-a 3 1850 -1"), Some(expected));
     }
 
     #[test]
@@ -130,7 +131,7 @@ mod tests {
         let short = ["", "garbage", "1 2 3", "1 2 3 4 0 b 0"];
         let no_numbers = ["1 2 3 4 0 b 0 -1", "1 2 3 4 0 b 0 1 x", "1 2 3 4 0 b x 1 5", "a b c d e f g h"];
         for wrong in short.into_iter().chain(no_numbers) {
-            assert_eq!(Receipt::parse(wrong), None, "{wrong}");
+            assert_eq!(ReceiptHandle::parse(wrong), None, "{wrong}");
         }
     }
 
@@ -144,9 +145,9 @@ mod tests {
         ) {
             let id = DeliveryId { popped_ms, is_ordered, queue, offset };
             let (lite_topic, position) = (lite_topic.as_deref(), Some(position));
-            let receipt = Receipt { id, invisible_ms, broker: &broker, lite_topic, position };
+            let receipt = ReceiptHandle { id, invisible_ms, broker: &broker, lite_topic, position };
             let text = receipt.to_string();
-            prop_assert_eq!(Receipt::parse(&text), Some(receipt));
+            prop_assert_eq!(ReceiptHandle::parse(&text), Some(receipt));
             prop_assert_eq!(receipt.has_checksum(&text), lite_topic.is_none());
         }
     }

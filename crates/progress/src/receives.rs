@@ -6,11 +6,11 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use crate::Holder;
+use crate::LeaseOwner;
 use crate::attempts::hash;
 
 /// No receive waits for longer.
-const KEPT_FOR: Duration = Duration::from_secs(120);
+const RECEIVE_TTL: Duration = Duration::from_secs(120);
 /// The most assignments. The receives of further ones count as current.
 const ASSIGNMENTS_MAX: usize = 1 << 19;
 
@@ -23,24 +23,24 @@ pub struct ReceiveId {
 
 impl ReceiveId {
     /// `assignment` stands for the queue that the call names, and `call` is unique among its calls.
-    pub fn of((group, topic): (&str, &str), holder: Holder, assignment: u64, call: u64) -> Self {
-        Self { assignment: hash((group, topic, holder, assignment)), call }
+    pub fn new((group, topic): (&str, &str), owner: LeaseOwner, assignment: u64, call: u64) -> Self {
+        Self { assignment: hash((group, topic, owner, assignment)), call }
     }
 }
 
 /// The latest call for each assignment, and when it began.
 #[derive(Debug, Default)]
-pub struct Receives(HashMap<u64, (u64, Instant)>);
+pub struct LatestReceives(HashMap<u64, (u64, Instant)>);
 
-impl Receives {
+impl LatestReceives {
     /// Notes a request of a receive. A receive may make several, also after the next one has begun.
-    pub fn add(&mut self, ReceiveId { assignment, call }: ReceiveId, began: Instant) {
+    pub fn add(&mut self, ReceiveId { assignment, call }: ReceiveId, started: Instant) {
         let is_latest = match self.0.get(&assignment) {
-            Some(&(known, at)) => known != call && at <= began,
+            Some(&(latest, at)) => latest != call && at <= started,
             None => self.0.len() < ASSIGNMENTS_MAX,
         };
         if is_latest {
-            self.0.insert(assignment, (call, began));
+            self.0.insert(assignment, (call, started));
         }
     }
 
@@ -51,7 +51,7 @@ impl Receives {
 
     /// Forgets the receives that have ended.
     pub fn expire(&mut self, now: Instant) {
-        self.0.retain(|_, (_, began)| now.saturating_duration_since(*began) < KEPT_FOR);
+        self.0.retain(|_, (_, started)| now.saturating_duration_since(*started) < RECEIVE_TTL);
     }
 }
 
@@ -61,14 +61,16 @@ mod tests {
 
     #[test]
     fn a_receive_is_superseded_by_a_later_one_for_the_same_assignment() {
-        let (mut receives, begin) = (Receives::default(), Instant::now());
-        let id = |assignment, call| ReceiveId::of(("G", "T"), Holder::of(Some("c")), assignment, call);
+        let (mut receives, start) = (LatestReceives::default(), Instant::now());
+        let id = |assignment, call| {
+            ReceiveId::new(("G", "T"), LeaseOwner::from_client_id(Some("c")), assignment, call)
+        };
         let (old, new, other) = (id(0, 1), id(0, 2), id(1, 3));
         for (id, seconds) in [(old, 0), (new, 1), (other, 2), (old, 0)] {
-            receives.add(id, begin + Duration::from_secs(seconds));
+            receives.add(id, start + Duration::from_secs(seconds));
         }
         assert_eq!([old, new, other].map(|id| receives.is_superseded(id)), [true, false, false]);
-        receives.expire(begin + 2 * KEPT_FOR);
+        receives.expire(start + 2 * RECEIVE_TTL);
         assert!(receives.0.is_empty());
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 /// What a pull does about a reset that waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ResetStep {
+pub enum ResetAction {
     /// Its response moves the consumer to this offset.
     Move(i64),
     /// The consumer has moved. The reset ends, and then the pull is served.
@@ -23,27 +23,27 @@ struct Reset {
 
 /// The resets of all groups, by group and topic, and by queue.
 #[derive(Debug, Default)]
-pub struct Resets(BTreeMap<(String, String), BTreeMap<u32, Reset>>);
+pub struct PendingResets(BTreeMap<(String, String), BTreeMap<u32, Reset>>);
 
-impl Resets {
+impl PendingResets {
     /// Whether no reset waits.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The offset of the reset that waits in a queue.
-    pub fn waiting(&self, group: &str, topic: &str, queue: u32) -> Option<i64> {
+    pub fn pending_offset(&self, group: &str, topic: &str, queue: u32) -> Option<i64> {
         Some(self.0.get(&key(group, topic))?.get(&queue)?.offset)
     }
 
     /// Decides about a pull at this offset; `None` if no reset waits.
-    pub fn on_pull(&mut self, group: &str, topic: &str, queue: u32, offset: i64) -> Option<ResetStep> {
+    pub fn on_pull(&mut self, group: &str, topic: &str, queue: u32, offset: i64) -> Option<ResetAction> {
         let reset = self.0.get_mut(&key(group, topic))?.get_mut(&queue)?;
         let was_announced = std::mem::replace(&mut reset.is_announced, true);
         Some(if was_announced && offset == reset.offset {
-            ResetStep::End
+            ResetAction::End
         } else {
-            ResetStep::Move(reset.offset)
+            ResetAction::Move(reset.offset)
         })
     }
 
@@ -64,8 +64,8 @@ impl Resets {
     }
 
     /// Removes the resets of these groups and topics.
-    pub fn remove(&mut self, is_gone: impl Fn(&str, &str) -> bool) {
-        self.0.retain(|(group, topic), _| !is_gone(group, topic));
+    pub fn remove(&mut self, is_deleted: impl Fn(&str, &str) -> bool) {
+        self.0.retain(|(group, topic), _| !is_deleted(group, topic));
     }
 
     /// Group, topic and the offsets by queue, sorted.
@@ -96,7 +96,7 @@ mod tests {
             (mut offset, target) in (0..5_i64, 0..5_i64),
             faults in prop::collection::vec((any::<bool>(), any::<bool>()), 0..8),
         ) {
-            let mut resets = Resets::default();
+            let mut resets = PendingResets::default();
             resets.assign("G", "T", &[(0, target)].into());
             for (is_response_lost, is_leader_lost) in faults.into_iter().chain([(false, false); 2]) {
                 if is_leader_lost {
@@ -105,9 +105,9 @@ mod tests {
                     }
                 }
                 match resets.on_pull("G", "T", 0, offset) {
-                    Some(ResetStep::Move(to)) if !is_response_lost => offset = to,
-                    Some(ResetStep::End) => resets.end("G", "T", 0),
-                    Some(ResetStep::Move(_)) | None => {}
+                    Some(ResetAction::Move(to)) if !is_response_lost => offset = to,
+                    Some(ResetAction::End) => resets.end("G", "T", 0),
+                    Some(ResetAction::Move(_)) | None => {}
                 }
             }
             prop_assert_eq!((offset, resets.is_empty()), (target, true));
@@ -115,10 +115,10 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_that_stands_at_the_offset_already_is_moved_once() {
-        let mut resets = Resets::default();
+    fn a_consumer_that_is_already_at_the_offset_is_moved_once() {
+        let mut resets = PendingResets::default();
         resets.assign("G", "T", &[(0, 7)].into());
         let steps = [(); 2].map(|()| resets.on_pull("G", "T", 0, 7));
-        assert_eq!(steps, [Some(ResetStep::Move(7)), Some(ResetStep::End)]);
+        assert_eq!(steps, [Some(ResetAction::Move(7)), Some(ResetAction::End)]);
     }
 }

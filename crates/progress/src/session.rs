@@ -1,4 +1,4 @@
-//! One lite topic of a lite group: its [`OrderedDelivery`], which the log changes by [`Verdict`]s.
+//! One lite topic of a lite group: its [`OrderedDelivery`], which the log changes by [`LoggedAck`]s.
 //!
 //! Always true: the progress passes a message only when it and all before it are done.
 
@@ -7,12 +7,12 @@ use std::sync::Arc;
 use disk::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
-use crate::{Answer, Holder, OrderedDelivery, OrderedMessage};
+use crate::{AckAction, LeaseOwner, OrderedDelivery, OrderedMessage};
 
 /// Where a group continues.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
-pub struct Progress {
+pub struct LiteProgress {
     /// The first message that is not done.
     pub offset: u64,
     /// A position of the log behind the message that this refers to. A queue that begins there or later is another one: the first has
@@ -20,33 +20,33 @@ pub struct Progress {
     pub position: u64,
 }
 
-impl From<(u64, u64)> for Progress {
+impl From<(u64, u64)> for LiteProgress {
     fn from((offset, position): (u64, u64)) -> Self {
         Self { offset, position }
     }
 }
 
-impl From<Progress> for (u64, u64) {
-    fn from(progress: Progress) -> Self {
+impl From<LiteProgress> for (u64, u64) {
+    fn from(progress: LiteProgress) -> Self {
         (progress.offset, progress.position)
     }
 }
 
-impl Progress {
+impl LiteProgress {
     /// Behind the message with this offset and position.
-    pub fn behind(offset: u64, position: u64) -> Self {
+    pub fn after(offset: u64, position: u64) -> Self {
         Self { offset: offset + 1, position: position + 1 }
     }
 
     /// The offset in a queue whose first message was at this position; `None` if the group begins at its first message.
-    pub fn offset_in(self, begins_at: u64) -> Option<u64> {
-        (self.position > begins_at).then_some(self.offset)
+    pub fn offset_in(self, start_position: u64) -> Option<u64> {
+        (self.position > start_position).then_some(self.offset)
     }
 }
 
 /// A client, and the id of its receive, which may be empty. It repeats a receive with the same id when it got no answer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Attempt {
+pub struct ReceiveAttempt {
     /// The id of the client.
     pub client: String,
     /// The attempt id.
@@ -54,50 +54,57 @@ pub struct Attempt {
 }
 
 /// The last delivery, from its first message that is not done.
-pub type Delivery = OrderedDelivery<Arc<Attempt>>;
+pub type LiteDelivery = OrderedDelivery<Arc<ReceiveAttempt>>;
 
 /// A delivered message in snapshots and files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredMessage {
+pub struct StoredLiteMessage {
     offset: u64,
     position: u64,
     count: u32,
     visible_ms: i64,
-    status: Status,
+    status: MessageStatus,
 }
 
 /// Its holder is the client of the delivery's attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum Status {
+enum MessageStatus {
     Hidden,
     Leased,
     Suspended,
     Done,
 }
 
-impl StoredMessage {
+impl StoredLiteMessage {
     /// The stored form of a message.
-    pub fn of(
+    pub fn from_message(
         &OrderedMessage { offset, position, is_done, visible_ms, count, held_by }: &OrderedMessage,
     ) -> Self {
         let status = match held_by {
-            _ if is_done => Status::Done,
-            Holder::SUSPENDED => Status::Suspended,
-            _ if held_by.is_client() => Status::Leased,
-            _ => Status::Hidden,
+            _ if is_done => MessageStatus::Done,
+            LeaseOwner::SUSPENDED => MessageStatus::Suspended,
+            _ if held_by.is_client() => MessageStatus::Leased,
+            _ => MessageStatus::Hidden,
         };
         Self { offset, position, count, visible_ms, status }
     }
 
     /// The message in a delivery to this attempt.
-    pub fn to_message(self, attempt: &Attempt) -> OrderedMessage {
+    pub fn to_message(self, attempt: &ReceiveAttempt) -> OrderedMessage {
         let Self { offset, position, count, visible_ms, status } = self;
         let held_by = match status {
-            Status::Leased => Holder::of(Some(&attempt.client)),
-            Status::Suspended => Holder::SUSPENDED,
-            Status::Hidden | Status::Done => Holder::default(),
+            MessageStatus::Leased => LeaseOwner::from_client_id(Some(&attempt.client)),
+            MessageStatus::Suspended => LeaseOwner::SUSPENDED,
+            MessageStatus::Hidden | MessageStatus::Done => LeaseOwner::default(),
         };
-        OrderedMessage { offset, position, is_done: status == Status::Done, visible_ms, count, held_by }
+        OrderedMessage {
+            offset,
+            position,
+            is_done: status == MessageStatus::Done,
+            visible_ms,
+            count,
+            held_by,
+        }
     }
 
     /// Its part of the digest that replicas compare. All releases must compute the same.
@@ -107,9 +114,9 @@ impl StoredMessage {
     }
 }
 
-/// An [`Answer`] in the log.
+/// An [`AckAction`] in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
+pub enum LoggedAck {
     /// The message with this offset is done.
     Done(u64),
     /// The message with this offset stays hidden until this time.
@@ -123,20 +130,20 @@ pub enum Verdict {
 }
 
 /// What a change expects of a session: its progress, and the time of its delivery.
-pub type Expected = (Progress, Option<i64>);
+pub type ExpectedState = (LiteProgress, Option<i64>);
 
 /// What one group does with one lite topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Session {
+pub struct LiteSession {
     /// Where the group continues.
-    pub progress: Progress,
+    pub progress: LiteProgress,
     /// The ids of its clients, sorted. The sessions of one client share the list.
     pub subscribers: Option<Arc<[Arc<str>]>>,
     /// The open delivery.
-    pub delivery: Option<Box<Delivery>>,
+    pub delivery: Option<Box<LiteDelivery>>,
 }
 
-impl Session {
+impl LiteSession {
     /// The ids of its clients.
     pub fn subscribers(&self) -> &[Arc<str>] {
         self.subscribers.as_deref().unwrap_or_default()
@@ -148,40 +155,40 @@ impl Session {
     }
 
     /// What a conditional change compares.
-    pub fn expected(&self) -> Expected {
+    pub fn expected(&self) -> ExpectedState {
         (self.progress, self.delivery.as_ref().map(|delivery| delivery.popped_ms))
     }
 
     /// Continues elsewhere, and ends the delivery.
-    pub fn move_to(&mut self, progress: Progress) {
+    pub fn move_to(&mut self, progress: LiteProgress) {
         (self.progress, self.delivery) = (progress, None);
     }
 
     /// The delivery of this time.
-    pub fn delivery_at(&self, popped_ms: i64) -> Option<&Delivery> {
+    pub fn delivery_at(&self, popped_ms: i64) -> Option<&LiteDelivery> {
         self.delivery.as_deref().filter(|delivery| delivery.popped_ms == popped_ms)
     }
 
     /// Takes a verdict on the delivery of this time. One on an earlier delivery has no effect.
-    pub fn answer(&mut self, popped_ms: i64, verdict: Verdict) {
+    pub fn apply_ack(&mut self, popped_ms: i64, ack: LoggedAck) {
         let Some(delivery) = self.delivery.as_mut().filter(|delivery| delivery.popped_ms == popped_ms) else {
             return;
         };
         // The log has points in time, so the answers count from 0.
-        let (answer, offsets) = match verdict {
-            Verdict::Done(offset) if planted(Bug::LiteAckSkips) => (Answer::Done, 0..=offset),
-            Verdict::Done(offset) => (Answer::Done, offset..=offset),
-            Verdict::Hide(offset, until_ms) => (Answer::After(until_ms), offset..=offset),
-            Verdict::Return(offset) => (Answer::Return, offset..=offset),
-            Verdict::Suspend(until_ms) => (Answer::Suspend(until_ms), 0..=u64::MAX),
-            Verdict::Release => (Answer::Release, 0..=u64::MAX),
+        let (action, offsets) = match ack {
+            LoggedAck::Done(offset) if planted(Bug::LiteAckSkips) => (AckAction::Done, 0..=offset),
+            LoggedAck::Done(offset) => (AckAction::Done, offset..=offset),
+            LoggedAck::Hide(offset, until_ms) => (AckAction::RetryAfter(until_ms), offset..=offset),
+            LoggedAck::Return(offset) => (AckAction::Return, offset..=offset),
+            LoggedAck::Suspend(until_ms) => (AckAction::Suspend(until_ms), 0..=u64::MAX),
+            LoggedAck::Release => (AckAction::Release, 0..=u64::MAX),
         };
         for message in delivery.messages.iter_mut().filter(|message| offsets.contains(&message.offset)) {
-            message.answer(answer, 0);
+            message.apply_ack(action, 0);
         }
         let done = delivery.messages.iter().take_while(|message| message.is_done).count();
         if let Some(last) = delivery.messages.drain(..done).next_back() {
-            self.progress = Progress::behind(last.offset, last.position);
+            self.progress = LiteProgress::after(last.offset, last.position);
         }
         if delivery.messages.is_empty() {
             self.delivery = None;
@@ -193,8 +200,8 @@ impl Session {
 mod tests {
     use super::*;
 
-    fn holding(offsets: std::ops::Range<u64>) -> Session {
-        let (visible_ms, held_by) = (60, Holder::of(Some("c")));
+    fn session_with(offsets: std::ops::Range<u64>) -> LiteSession {
+        let (visible_ms, held_by) = (60, LeaseOwner::from_client_id(Some("c")));
         let message = |offset| OrderedMessage {
             offset,
             position: offset * 100,
@@ -203,27 +210,27 @@ mod tests {
             ..Default::default()
         };
         let delivery =
-            Delivery { attempt: Arc::default(), popped_ms: 5, messages: offsets.map(message).collect() };
-        Session { delivery: Some(Box::new(delivery)), ..Session::default() }
+            LiteDelivery { attempt: Arc::default(), popped_ms: 5, messages: offsets.map(message).collect() };
+        LiteSession { delivery: Some(Box::new(delivery)), ..LiteSession::default() }
     }
 
     #[test]
-    fn the_progress_passes_no_open_message() {
-        let mut session = holding(0..3);
-        session.answer(5, Verdict::Done(1));
-        session.answer(4, Verdict::Done(0));
-        assert_eq!(session.progress, Progress::default());
-        session.answer(5, Verdict::Done(0));
-        assert_eq!(session.expected(), (Progress::behind(1, 100), Some(5)));
-        session.answer(5, Verdict::Done(2));
-        assert_eq!(session.expected(), (Progress::behind(2, 200), None));
+    fn the_progress_skips_no_unacknowledged_message() {
+        let mut session = session_with(0..3);
+        session.apply_ack(5, LoggedAck::Done(1));
+        session.apply_ack(4, LoggedAck::Done(0));
+        assert_eq!(session.progress, LiteProgress::default());
+        session.apply_ack(5, LoggedAck::Done(0));
+        assert_eq!(session.expected(), (LiteProgress::after(1, 100), Some(5)));
+        session.apply_ack(5, LoggedAck::Done(2));
+        assert_eq!(session.expected(), (LiteProgress::after(2, 200), None));
     }
 
     #[test]
     fn a_suspension_hides_the_whole_delivery_and_counts_no_attempt() {
-        let mut session = holding(0..2);
+        let mut session = session_with(0..2);
         assert_eq!(session.delivery_at(5).unwrap().next_count((1, 100), false), 1);
-        session.answer(5, Verdict::Suspend(9));
+        session.apply_ack(5, LoggedAck::Suspend(9));
         let delivery = session.delivery_at(5).unwrap();
         assert_eq!(
             (delivery.visible_ms(), delivery.next_count((1, 100), false), delivery.is_leased()),
@@ -233,8 +240,8 @@ mod tests {
 
     #[test]
     fn a_message_that_did_not_fit_into_the_response_counts_no_attempt() {
-        let mut session = holding(0..2);
-        session.answer(5, Verdict::Return(1));
+        let mut session = session_with(0..2);
+        session.apply_ack(5, LoggedAck::Return(1));
         let delivery = session.delivery_at(5).unwrap();
         assert_eq!(
             (delivery.visible_ms(), delivery.next_count((0, 0), false), delivery.next_count((1, 100), false)),
@@ -244,17 +251,17 @@ mod tests {
 
     #[test]
     fn the_messages_of_release_0_3_0_are_written_back_unchanged() {
-        let attempt = Attempt { client: "c".to_owned(), id: String::new() };
+        let attempt = ReceiveAttempt { client: "c".to_owned(), id: String::new() };
         for status in ["Hidden", "Leased", "Suspended", "Done"] {
             let text = format!(r#"{{"offset":1,"position":2,"count":3,"visible_ms":4,"status":"{status}"}}"#);
-            let message = serde_json::from_str::<StoredMessage>(&text).unwrap().to_message(&attempt);
-            assert_eq!(serde_json::to_string(&StoredMessage::of(&message)).unwrap(), text);
+            let message = serde_json::from_str::<StoredLiteMessage>(&text).unwrap().to_message(&attempt);
+            assert_eq!(serde_json::to_string(&StoredLiteMessage::from_message(&message)).unwrap(), text);
         }
     }
 
     #[test]
     fn the_offset_of_an_expired_queue_does_not_count_for_the_next() {
-        let progress = Progress::behind(7, 700);
-        assert_eq!([700, 800].map(|begins_at| progress.offset_in(begins_at)), [Some(8), None]);
+        let progress = LiteProgress::after(7, 700);
+        assert_eq!([700, 800].map(|start_position| progress.offset_in(start_position)), [Some(8), None]);
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 /// The queues of one member: neighbouring ones, as even as possible, the first members getting one more. There is at least one
 /// member. Source: RocketMQ 5.3.3 `AllocateMessageQueueAveragely`.
 pub fn average_share(queues: usize, members: usize, member: usize) -> Range<usize> {
-    let (each, left_over) = (queues / members, queues % members);
-    let start = member * each + member.min(left_over);
-    start..start + each + usize::from(member < left_over)
+    let (per_member, left_over) = (queues / members, queues % members);
+    let start = member * per_member + member.min(left_over);
+    start..start + per_member + usize::from(member < left_over)
 }

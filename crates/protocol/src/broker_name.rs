@@ -9,7 +9,7 @@ pub const SECOND_NAME_SUFFIX: &str = "@follower";
 pub const LOGICAL_PREFIX: &str = "__syslo__";
 
 /// Whether a request with this name cannot be meant for `broker`.
-pub fn is_other(name: &str, broker: &str) -> bool {
+pub fn is_for_other_broker(name: &str, broker: &str) -> bool {
     let is_own = matches!(name.strip_prefix(broker), Some("" | SECOND_NAME_SUFFIX));
     !(is_own || name.is_empty() || name.starts_with(LOGICAL_PREFIX))
 }

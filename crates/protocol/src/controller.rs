@@ -15,14 +15,19 @@ const FIRST_REQUEST: i32 = 1005;
 
 /// What to do instead of a controller command; `None` for any other name.
 pub fn advice_for_command(name: &str) -> Option<String> {
-    COMMANDS.iter().find(|(command, ..)| command.eq_ignore_ascii_case(name)).map(|(.., ours)| advice(ours))
+    COMMANDS
+        .iter()
+        .find(|(command, ..)| command.eq_ignore_ascii_case(name))
+        .map(|(.., replacement)| advice(replacement))
 }
 
 /// The end of the error for an unsupported request: what to do instead if it is meant for a controller, and otherwise empty.
 pub fn advice_for_request(code: i32) -> String {
-    let Some((.., ours)) = COMMANDS.iter().find(|(_, known, _)| *known == code) else { return String::new() };
+    let Some((.., replacement)) = COMMANDS.iter().find(|(_, known_code, _)| *known_code == code) else {
+        return String::new();
+    };
     let more = if code == FIRST_REQUEST { ", transferLeader or removeReplica" } else { "" };
-    format!(". {}{more}", advice(ours))
+    format!(". {}{more}", advice(replacement))
 }
 
 fn advice(command: &str) -> String {

@@ -34,7 +34,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_integer_is_none() {
+    fn a_non_integer_is_none() {
         for text in ["", "-", "+", "1.0", " 1", "9223372036854775808", "-9223372036854775809", "abc", "0x1"] {
             assert_eq!(parse_i64(text.as_bytes()), None, "{text:?}");
         }

@@ -13,44 +13,44 @@ use crate::text::Text;
 pub const EXT_FIELDS_MAX: usize = 1024;
 
 /// Bytes set aside for added fields at the first insertion: a send response with its region and trace fields fits.
-const ADDED_BYTES: usize = 256;
+const ADDED_CAPACITY: usize = 256;
 
 /// A piece of text: where it begins and ends, in the decoded or (high bit of `start`) in the added bytes.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Piece {
+pub(crate) struct Span {
     start: u32,
     len: u32,
 }
 
-const ADDED: u32 = 1 << 31;
+const ADDED_BIT: u32 = 1 << 31;
 
-impl Piece {
+impl Span {
     /// A piece of the decoded bytes.
     pub(crate) fn decoded(start: usize, len: usize) -> Self {
-        debug_assert!(start < ADDED as usize);
+        debug_assert!(start < ADDED_BIT as usize);
         Self { start: start as u32, len: len as u32 }
     }
 }
 
 /// One field: where its name and its value are.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Field {
-    pub(crate) key: Piece,
-    pub(crate) value: Piece,
+pub(crate) struct FieldSpans {
+    pub(crate) key: Span,
+    pub(crate) value: Span,
 }
 
 /// A list of fields. It is not kept inside the command, because a command is moved often.
-pub(crate) type Fields = Vec<Field>;
+pub(crate) type FieldList = Vec<FieldSpans>;
 
 /// Room for the fields of a send.
-pub(crate) const FIELDS_USUAL: usize = 16;
+pub(crate) const FIELDS_CAPACITY: usize = 16;
 
 /// Names and values in the order of the wire.
 #[derive(Clone, Default)]
 pub struct ExtFields {
     decoded: Bytes,
     added: String,
-    fields: Fields,
+    fields: FieldList,
 }
 
 impl ExtFields {
@@ -60,11 +60,11 @@ impl ExtFields {
     }
 
     /// No fields, and room for the usual number of them with so many bytes together.
-    pub(crate) fn with_room(bytes: usize) -> Self {
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
         Self {
             decoded: Bytes::new(),
             added: String::with_capacity(bytes),
-            fields: Fields::with_capacity(FIELDS_USUAL),
+            fields: FieldList::with_capacity(FIELDS_CAPACITY),
         }
     }
 
@@ -85,12 +85,12 @@ impl ExtFields {
 
     /// The value of a field; of a repeated one the last, as in Java.
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.get_bytes(key).map(checked)
+        self.get_bytes(key).map(as_utf8)
     }
 
     /// The value of a field as bytes, for numbers: without another look at its UTF-8.
     pub fn get_bytes(&self, key: &str) -> Option<&[u8]> {
-        self.piece(key).map(|piece| self.bytes(piece))
+        self.value_span(key).map(|span| self.bytes(span))
     }
 
     /// Whether the field is there.
@@ -105,7 +105,7 @@ impl ExtFields {
             Some(at) => self.fields[at].value = value,
             None => {
                 let key = self.add(key);
-                self.fields.push(Field { key, value });
+                self.fields.push(FieldSpans { key, value });
             }
         }
     }
@@ -124,13 +124,13 @@ impl ExtFields {
     pub fn remove(&mut self, key: &str) -> bool {
         let before = self.fields.len();
         let (decoded, added) = (&self.decoded, &self.added);
-        self.fields.retain(|field| piece_bytes(decoded, added, field.key) != key.as_bytes());
+        self.fields.retain(|field| span_bytes(decoded, added, field.key) != key.as_bytes());
         self.fields.len() != before
     }
 
     /// Names and values in the order of the wire; a name that was sent twice comes twice.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.fields.iter().map(|field| (checked(self.bytes(field.key)), checked(self.bytes(field.value))))
+        self.fields.iter().map(|field| (as_utf8(self.bytes(field.key)), as_utf8(self.bytes(field.value))))
     }
 
     /// Names and values as bytes.
@@ -139,17 +139,17 @@ impl ExtFields {
     }
 
     /// Names as bytes, values as pieces that `text` turns into shared texts: for headers that read all fields in one pass.
-    pub(crate) fn iter_pieces(&self) -> impl Iterator<Item = (&[u8], Piece)> {
+    pub(crate) fn iter_spans(&self) -> impl Iterator<Item = (&[u8], Span)> {
         self.fields.iter().map(|field| (self.bytes(field.key), field.value))
     }
 
     /// Where the value of a field is.
-    pub(crate) fn piece(&self, key: &str) -> Option<Piece> {
+    pub(crate) fn value_span(&self, key: &str) -> Option<Span> {
         self.fields.iter().rev().find(|field| self.is_named(field, key)).map(|field| field.value)
     }
 
     /// Most names differ in their length or their first letter, which costs less to see than a call of `memcmp`.
-    fn is_named(&self, field: &Field, key: &str) -> bool {
+    fn is_named(&self, field: &FieldSpans, key: &str) -> bool {
         field.key.len as usize == key.len() && {
             let name = self.bytes(field.key);
             name.first() == key.as_bytes().first() && name == key.as_bytes()
@@ -157,29 +157,29 @@ impl ExtFields {
     }
 
     /// The bytes of a piece.
-    pub(crate) fn bytes(&self, piece: Piece) -> &[u8] {
-        piece_bytes(&self.decoded, &self.added, piece)
+    pub(crate) fn bytes(&self, span: Span) -> &[u8] {
+        span_bytes(&self.decoded, &self.added, span)
     }
 
     /// The shared text of a piece.
-    pub(crate) fn text(&self, piece: Piece) -> Text {
-        if piece.start & ADDED == 0 {
-            let start = piece.start as usize;
-            Text::from_checked(self.decoded.slice(start..start + piece.len as usize))
+    pub(crate) fn text(&self, span: Span) -> Text {
+        if span.start & ADDED_BIT == 0 {
+            let start = span.start as usize;
+            Text::from_checked(self.decoded.slice(start..start + span.len as usize))
         } else {
-            Text::from(checked(self.bytes(piece)))
+            Text::from(as_utf8(self.bytes(span)))
         }
     }
 
     /// The text of a piece, borrowed.
-    pub(crate) fn str(&self, piece: Piece) -> &str {
-        checked(self.bytes(piece))
+    pub(crate) fn str(&self, span: Span) -> &str {
+        as_utf8(self.bytes(span))
     }
 
     /// Appends a field without looking for another one of its name: `get` finds the last.
     pub(crate) fn append(&mut self, key: &str, value: &str) {
         let (key, value) = (self.add(key), self.add(value));
-        self.fields.push(Field { key, value });
+        self.fields.push(FieldSpans { key, value });
     }
 
     /// Moves the decoded fields into other memory: `replace` has to return the same bytes.
@@ -190,34 +190,34 @@ impl ExtFields {
     }
 
     /// The fields that a decoder found in `decoded`, which is UTF-8.
-    pub(crate) fn over(decoded: Bytes, fields: Fields) -> Self {
+    pub(crate) fn from_decoded(decoded: Bytes, fields: FieldList) -> Self {
         Self { decoded, added: String::new(), fields }
     }
 
     #[inline]
-    fn add(&mut self, text: &str) -> Piece {
+    fn add(&mut self, text: &str) -> Span {
         if self.added.capacity() == 0 {
-            self.added.reserve(ADDED_BYTES.max(text.len()));
-            self.fields.reserve(FIELDS_USUAL.saturating_sub(self.fields.len()));
+            self.added.reserve(ADDED_CAPACITY.max(text.len()));
+            self.fields.reserve(FIELDS_CAPACITY.saturating_sub(self.fields.len()));
         }
         let start = self.added.len();
-        assert!(start + text.len() < ADDED as usize, "ext fields never reach the size of many frames");
+        assert!(start + text.len() < ADDED_BIT as usize, "ext fields never reach the size of many frames");
         match text.as_bytes() {
             // The names of a send, and most of its numbers, cost less than a call of `memcpy`.
             &[letter @ ..=0x7f] => self.added.push(char::from(letter)),
             _ => self.added.push_str(text),
         }
-        Piece { start: start as u32 | ADDED, len: text.len() as u32 }
+        Span { start: start as u32 | ADDED_BIT, len: text.len() as u32 }
     }
 }
 
-fn piece_bytes<'a>(decoded: &'a Bytes, added: &'a str, piece: Piece) -> &'a [u8] {
-    let start = (piece.start & !ADDED) as usize;
-    let bytes = if piece.start & ADDED == 0 { decoded } else { added.as_bytes() };
-    &bytes[start..start + piece.len as usize]
+fn span_bytes<'a>(decoded: &'a Bytes, added: &'a str, span: Span) -> &'a [u8] {
+    let start = (span.start & !ADDED_BIT) as usize;
+    let bytes = if span.start & ADDED_BIT == 0 { decoded } else { added.as_bytes() };
+    &bytes[start..start + span.len as usize]
 }
 
-fn checked(bytes: &[u8]) -> &str {
+fn as_utf8(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).expect("the decoder checked its bytes, and pieces end between characters")
 }
 
@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_set_twice_keeps_the_last_value_and_its_place() {
+    fn a_field_set_twice_keeps_the_last_value_and_its_position() {
         let mut fields: ExtFields = [("a", "1"), ("b", "2")].into_iter().collect();
         fields.insert("a", "3");
         assert_eq!(fields.iter().collect::<Vec<_>>(), [("a", "3"), ("b", "2")]);

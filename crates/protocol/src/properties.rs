@@ -11,7 +11,7 @@ use memchr::memmem::Finder;
 use crate::byte_search::find_any;
 
 /// So many properties are compared one by one when a list is made.
-const FEW: usize = 64;
+const LINEAR_SEARCH_MAX: usize = 64;
 
 /// Between a name and its value.
 pub const NAME_VALUE_SEPARATOR: char = '\u{1}';
@@ -103,28 +103,28 @@ pub const LITE_TOPIC: &str = "__LITE_TOPIC";
 
 /// Names and values of a properties text, in its order.
 pub fn iter(text: &str) -> impl Iterator<Item = (&str, &str)> {
-    Pairs { left: text }.filter(|(name, value)| !name.is_empty() && !value.is_empty())
+    Pairs { remaining: text }.filter(|(name, value)| !name.is_empty() && !value.is_empty())
 }
 
 /// The parts of stored properties that are text, each a series of whole properties. RocketMQ stores the properties of a batch as the
 /// producer sent them, so one of them may be in another encoding.
 pub fn text_parts(bytes: &[u8]) -> impl Iterator<Item = &str> {
     let is_separator = |byte: &u8| *byte == PROPERTY_SEPARATOR as u8;
-    let mut left = Some(bytes);
+    let mut remaining = Some(bytes);
     std::iter::from_fn(move || {
-        let bytes = left.take()?;
+        let bytes = remaining.take()?;
         let (valid, rest) = match std::str::from_utf8(bytes) {
             Ok(text) => return Some(text),
             Err(error) => bytes.split_at(error.valid_up_to()),
         };
-        left = rest.iter().position(is_separator).map(|at| &rest[at + 1..]);
+        remaining = rest.iter().position(is_separator).map(|at| &rest[at + 1..]);
         std::str::from_utf8(&valid[..valid.iter().rposition(is_separator).map_or(0, |at| at + 1)]).ok()
     })
 }
 
 /// Properties as text. Bytes that are not UTF-8 become replacement characters, as in Java. Those take three bytes each, so a long text
 /// gets question marks instead: a copy of the message must have room for it.
-pub fn text_of(bytes: &[u8]) -> Cow<'_, str> {
+pub fn to_text_lossy(bytes: &[u8]) -> Cow<'_, str> {
     match String::from_utf8_lossy(bytes) {
         Cow::Owned(text) if text.len() > PROPERTIES_BYTES_MAX / 2 => {
             let chunks = bytes.utf8_chunks();
@@ -138,7 +138,7 @@ pub fn text_of(bytes: &[u8]) -> Cow<'_, str> {
 
 /// Names and values, empty ones too. Every message is searched when it is accepted and when it is dispatched, hence no `str::split`.
 struct Pairs<'a> {
-    left: &'a str,
+    remaining: &'a str,
 }
 
 impl<'a> Iterator for Pairs<'a> {
@@ -146,15 +146,16 @@ impl<'a> Iterator for Pairs<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            let at = find_any(self.left.as_bytes(), [NAME_VALUE_SEPARATOR as u8, PROPERTY_SEPARATOR as u8])?;
-            let (name, rest) = (&self.left[..at], &self.left[at + 1..]);
-            if self.left.as_bytes()[at] == PROPERTY_SEPARATOR as u8 {
+            let at =
+                find_any(self.remaining.as_bytes(), [NAME_VALUE_SEPARATOR as u8, PROPERTY_SEPARATOR as u8])?;
+            let (name, rest) = (&self.remaining[..at], &self.remaining[at + 1..]);
+            if self.remaining.as_bytes()[at] == PROPERTY_SEPARATOR as u8 {
                 // A name without a value.
-                self.left = rest;
+                self.remaining = rest;
                 continue;
             }
             let end = find_any(rest.as_bytes(), [PROPERTY_SEPARATOR as u8]).unwrap_or(rest.len());
-            self.left = rest.get(end + 1..).unwrap_or_default();
+            self.remaining = rest.get(end + 1..).unwrap_or_default();
             return Some((name, &rest[..end]));
         }
     }
@@ -178,8 +179,8 @@ impl PropertyFinder {
     /// As [`get`].
     pub fn find<'a>(&self, text: &'a str) -> Option<&'a str> {
         let bytes = text.as_bytes();
-        let begins = |at: &usize| *at == 0 || bytes[at - 1] == PROPERTY_SEPARATOR as u8;
-        let values = self.0.find_iter(bytes).filter(begins).filter_map(|at| {
+        let is_property_start = |at: &usize| *at == 0 || bytes[at - 1] == PROPERTY_SEPARATOR as u8;
+        let values = self.0.find_iter(bytes).filter(is_property_start).filter_map(|at| {
             let value = &text[at + self.0.needle().len()..];
             let end = find_any(value.as_bytes(), [PROPERTY_SEPARATOR as u8]).unwrap_or(value.len());
             (end > 0).then(|| &value[..end])
@@ -206,11 +207,11 @@ pub fn append(text: &mut String, name: &str, value: &str) {
 
 /// The text without the named properties.
 pub fn without(text: &str, names: &[&str]) -> String {
-    let mut kept = String::with_capacity(text.len());
+    let mut retained = String::with_capacity(text.len());
     for (name, value) in iter(text).filter(|(name, _)| !names.contains(name)) {
-        append(&mut kept, name, value);
+        append(&mut retained, name, value);
     }
-    kept
+    retained
 }
 
 /// The keys of a `KEYS` value.
@@ -288,20 +289,20 @@ impl<N: Into<String>, V: Into<String>> FromIterator<(N, V)> for Properties {
     fn from_iter<I: IntoIterator<Item = (N, V)>>(pairs: I) -> Self {
         let mut pairs = pairs.into_iter();
         let mut properties = Self::new();
-        for (name, value) in pairs.by_ref().take(FEW) {
+        for (name, value) in pairs.by_ref().take(LINEAR_SEARCH_MAX) {
             properties.set(name, value);
         }
         // No real message has so many. Comparing each with all others would take hours for a malicious text.
-        let mut places: HashMap<String, usize> = HashMap::new();
+        let mut indexes: HashMap<String, usize> = HashMap::new();
         for (name, value) in pairs {
-            if places.is_empty() {
-                places.extend(properties.0.iter().enumerate().map(|(at, (name, _))| (name.clone(), at)));
+            if indexes.is_empty() {
+                indexes.extend(properties.0.iter().enumerate().map(|(at, (name, _))| (name.clone(), at)));
             }
             let (name, value) = (name.into(), value.into());
-            match places.get(&name) {
+            match indexes.get(&name) {
                 Some(at) => properties.0[*at].1 = value,
                 None => {
-                    places.insert(name.clone(), properties.0.len());
+                    indexes.insert(name.clone(), properties.0.len());
                     properties.0.push((name, value));
                 }
             }
@@ -338,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn among_many_properties_a_repeated_one_has_its_first_place_and_last_value() {
+    fn among_many_properties_a_repeated_one_has_its_first_position_and_last_value() {
         let names = || (0..200).map(|number| number.to_string());
         let repeated: Properties =
             names().chain(names()).zip((0..400).map(|value| value.to_string())).collect();
@@ -347,8 +348,8 @@ mod tests {
     }
 
     #[test]
-    fn a_finder_finds_what_a_walk_over_all_properties_finds() {
-        let pieces = [
+    fn a_finder_agrees_with_a_scan_of_all_properties() {
+        let fragments = [
             "",
             "\u{1}",
             "\u{2}",
@@ -360,8 +361,10 @@ mod tests {
             "\u{2}a\u{1}2\u{2}",
             "ba\u{1}3",
         ];
-        for first in pieces {
-            for (second, third) in pieces.into_iter().flat_map(|second| pieces.map(|third| (second, third))) {
+        for first in fragments {
+            for (second, third) in
+                fragments.into_iter().flat_map(|second| fragments.map(|third| (second, third)))
+            {
                 let text = format!("{first}{second}{third}");
                 for name in ["a", "aa", "b", "ba"] {
                     assert_eq!(PropertyFinder::new(name).find(&text), get(&text, name), "{name} in {text:?}");

@@ -68,14 +68,14 @@ mod tests {
     }
 
     #[test]
-    fn padding_may_be_missing_and_what_is_no_handle_is_refused() {
+    fn padding_may_be_missing_and_a_malformed_handle_is_refused() {
         // "v1 a b 1 c"
         for text in ["djEgYSBiIDEgYw==", "djEgYSBiIDEgYw"] {
             let handle = RecallHandle::decode(text).unwrap();
             assert_eq!((handle.deliver_ms, handle.unique_key.as_str()), (1, "c"));
         }
-        for wrong in ["", "djE", "dj", "d", "Ä", "djEgYSBiIGMgZA==", "djIgYSBiIDEgZA=="] {
-            assert_eq!(RecallHandle::decode(wrong), None, "{wrong}");
+        for invalid in ["", "djE", "dj", "d", "Ä", "djEgYSBiIGMgZA==", "djIgYSBiIDEgZA=="] {
+            assert_eq!(RecallHandle::decode(invalid), None, "{invalid}");
         }
     }
 }

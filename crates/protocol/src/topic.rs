@@ -86,7 +86,7 @@ pub const NOT_ALLOWED_TO_SEND: &[&str] = &[
     OFFSET_MOVED_EVENT,
     // RocketMQ takes messages for it; here it also holds what was delivered.
     TIMER,
-    crate::light::EXPIRY_TOPIC,
+    crate::light_queue::EXPIRY_TOPIC,
     POP_COPIES,
 ];
 
@@ -123,7 +123,7 @@ pub fn is_not_allowed_to_send(topic: &str) -> bool {
 /// Whether only brokers write and read the topic: it has waiting messages, or their own records.
 pub fn is_internal(topic: &str) -> bool {
     is_not_allowed_to_send(topic)
-        || [TIMER, crate::light::EXPIRY_TOPIC].contains(&topic)
+        || [TIMER, crate::light_queue::EXPIRY_TOPIC].contains(&topic)
         || topic.starts_with(REVIVE_PREFIX)
 }
 

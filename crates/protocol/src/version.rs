@@ -1,7 +1,7 @@
 //! Names of the version numbers that clients and brokers send. Source: RocketMQ 5.3.3 `MQVersion.Version`, whose ordinals these are.
 
 /// The 3.0.0 family, which follows no rule.
-const FIRST: [&str; 16] = [
+const V3_0_0_NAMES: [&str; 16] = [
     "V3_0_0_SNAPSHOT",
     "V3_0_0_ALPHA1",
     "V3_0_0_BETA1",
@@ -21,7 +21,7 @@ const FIRST: [&str; 16] = [
 ];
 
 /// Numbers from here on are all one.
-const HIGHER: i32 = 612;
+const HIGHER_VERSION: i32 = 612;
 
 /// A run of versions: the ordinal of its first snapshot, its major and first minor number, the first patch of each minor, patches per minor.
 /// Each release is preceded by its snapshot, so a release takes two ordinals.
@@ -30,13 +30,13 @@ const RUNS: [(i32, i32, i32, i32, i32); 5] =
 
 /// The name of a version number.
 pub fn name(number: i32) -> String {
-    if number >= HIGHER {
+    if number >= HIGHER_VERSION {
         return "HIGHER_VERSION".to_owned();
     }
     let Some((start, major, minor, patch, per_minor)) = RUNS.into_iter().rev().find(|run| run.0 <= number)
     else {
         let index = usize::try_from(number).unwrap_or_default();
-        return FIRST[index.min(FIRST.len() - 1)].to_owned();
+        return V3_0_0_NAMES[index.min(V3_0_0_NAMES.len() - 1)].to_owned();
     };
     let release = (number - start) / 2;
     let snapshot = if (number - start) % 2 == 0 { "_SNAPSHOT" } else { "" };

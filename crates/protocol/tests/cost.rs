@@ -27,10 +27,10 @@ const TIME_MAX: Duration = Duration::from_secs(100);
 /// A list of one-digit numbers becomes a list of values, and that one a set.
 const FACTOR_MAX: usize = 100;
 
-type Reader = Box<dyn FnOnce(Bytes) + Send>;
+type DecodeFn = Box<dyn FnOnce(Bytes) + Send>;
 
 /// Reads an input; fails when that takes longer or more memory than it may.
-fn read(what: &str, input: impl Into<Bytes>, factor_max: usize, reader: Reader) {
+fn assert_bounded_cost(what: &str, input: impl Into<Bytes>, factor_max: usize, reader: DecodeFn) {
     let input = input.into();
     let bytes = input.len();
     MEMORY.reset_peak_usage();
@@ -47,7 +47,7 @@ fn read(what: &str, input: impl Into<Bytes>, factor_max: usize, reader: Reader) 
     assert!(taken <= allowed, "{what}: {bytes} bytes take {taken} bytes of memory, {allowed} are allowed");
 }
 
-fn body<B: Body + 'static>() -> Reader {
+fn body<B: Body + 'static>() -> DecodeFn {
     Box::new(|text| drop(B::decode(&text)))
 }
 
@@ -55,11 +55,11 @@ fn body<B: Body + 'static>() -> Reader {
 fn repeated(part: &str, count: usize) -> String {
     let mut text = String::new();
     for number in 0..count {
-        for (at, piece) in part.split('#').enumerate() {
+        for (at, fragment) in part.split('#').enumerate() {
             if at > 0 {
                 write!(text, "{number}").unwrap();
             }
-            text.push_str(piece);
+            text.push_str(fragment);
         }
     }
     text
@@ -73,10 +73,10 @@ fn framed(command: &RemotingCommand) -> Bytes {
 
 #[test]
 fn every_input_costs_a_small_multiple_of_its_bytes() {
-    let decode = || -> Reader { Box::new(|text| drop(frame::decode(&mut BytesMut::from(&text[..])))) };
+    let decode = || -> DecodeFn { Box::new(|text| drop(frame::decode(&mut BytesMut::from(&text[..])))) };
     let str_of = |text: &Bytes| String::from_utf8_lossy(text).into_owned();
 
-    read(
+    assert_bounded_cost(
         "a hundred thousand tags",
         repeated("#||", 100_000),
         FACTOR_MAX,
@@ -85,7 +85,7 @@ fn every_input_costs_a_small_multiple_of_its_bytes() {
             assert!((0..100_000).all(|code| !parsed.matches_code(code << 33)));
         }),
     );
-    read(
+    assert_bounded_cost(
         "a hundred thousand properties",
         repeated("#\u{1}v\u{2}", 100_000),
         FACTOR_MAX,
@@ -94,7 +94,7 @@ fn every_input_costs_a_small_multiple_of_its_bytes() {
             assert_eq!(parsed.len(), 100_000);
         }),
     );
-    read(
+    assert_bounded_cost(
         "keys",
         "a ".repeat(100_000),
         FACTOR_MAX,
@@ -102,7 +102,7 @@ fn every_input_costs_a_small_multiple_of_its_bytes() {
             assert_eq!(properties::keys(&str_of(&text)).count(), 100_000);
         }),
     );
-    read(
+    assert_bounded_cost(
         "a long name",
         "a".repeat(1_000_000),
         FACTOR_MAX,
@@ -119,13 +119,13 @@ fn every_input_costs_a_small_multiple_of_its_bytes() {
             command.ext_fields.insert(&format!("{name}{number}"), "é");
         }
         let good = framed(&command);
-        read("long names of fields", good.clone(), FACTOR_MAX, decode());
+        assert_bounded_cost("long names of fields", good.clone(), FACTOR_MAX, decode());
         // The same with texts that are not UTF-8: they are replaced.
         let broken: Vec<u8> = good.iter().map(|byte| if *byte == 0xC3 { 0xFF } else { *byte }).collect();
-        read("long names of fields, not UTF-8", broken, FACTOR_MAX, decode());
+        assert_bounded_cost("long names of fields, not UTF-8", broken, FACTOR_MAX, decode());
         let mut escaped = RemotingCommand::request(RequestCode::HeartBeat);
         escaped.ext_fields.insert("a", &"\"\n".repeat(300_000));
-        read("escapes", framed(&escaped), FACTOR_MAX, decode());
+        assert_bounded_cost("escapes", framed(&escaped), FACTOR_MAX, decode());
     }
 
     let lists = [
@@ -139,8 +139,8 @@ fn every_input_costs_a_small_multiple_of_its_bytes() {
     ];
     for (what, list) in lists {
         // As it is, and in each place where a body has a list or a map.
-        read(what, list.clone(), FACTOR_MAX, Box::new(|text| drop(json::parse(&text))));
-        let within = |path: &[&str]| {
+        assert_bounded_cost(what, list.clone(), FACTOR_MAX, Box::new(|text| drop(json::parse(&text))));
+        let nested_in = |path: &[&str]| {
             let (mut text, mut end) = (String::new(), String::new());
             for name in path {
                 let (open, close) = if name.is_empty() { ("[", "]") } else { ("{", "}") };
@@ -155,7 +155,7 @@ fn every_input_costs_a_small_multiple_of_its_bytes() {
         let subscription = ["consumerDataSet", "", "subscriptionDataSet", "", "tagsSet"];
         let codes = ["consumerDataSet", "", "subscriptionDataSet", "", "codeSet"];
         let topics = ["topicConfigSerializeWrapper", "topicConfigTable"];
-        for (place, reader) in [
+        for (json_path, reader) in [
             (&subscription[..], body::<HeartbeatData>()),
             (&codes, body::<HeartbeatData>()),
             (&subscription[..1], body::<HeartbeatData>()),
@@ -173,7 +173,12 @@ fn every_input_costs_a_small_multiple_of_its_bytes() {
             (&["topic"], body::<QueryAssignmentRequestBody>()),
             (&["topic"], body::<SetMessageRequestModeRequestBody>()),
         ] {
-            read(&format!("{what} in {place:?}"), within(place), FACTOR_MAX, reader);
+            assert_bounded_cost(
+                &format!("{what} in {json_path:?}"),
+                nested_in(json_path),
+                FACTOR_MAX,
+                reader,
+            );
         }
     }
 
@@ -182,7 +187,7 @@ fn every_input_costs_a_small_multiple_of_its_bytes() {
     std::io::Read::read_to_end(&mut ZlibEncoder::new(&zeros[..], Compression::best()), &mut bomb).unwrap();
     drop(zeros);
     // Expanded to a hundred times its length and not further; a growing buffer takes three times what it holds.
-    read(
+    assert_bounded_cost(
         "a bomb",
         bomb,
         300,
@@ -193,7 +198,7 @@ fn every_input_costs_a_small_multiple_of_its_bytes() {
     for (what, bytes) in
         [("zeros", vec![0; 1 << 20]), ("ones", vec![1; 1 << 20]), ("high", vec![0xFF; 1 << 20])]
     {
-        read(
+        assert_bounded_cost(
             what,
             bytes,
             FACTOR_MAX,

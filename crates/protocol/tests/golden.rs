@@ -192,7 +192,7 @@ fn the_java_stores_records_read_and_write_back() {
 }
 
 #[test]
-fn a_body_that_java_compressed_is_expanded() {
+fn a_body_that_java_compressed_is_decompressed() {
     let message = MessageExt::decode(&hex("message_compressed")).unwrap();
     assert_eq!(message.body, "hello hello hello hello ".repeat(50));
 }

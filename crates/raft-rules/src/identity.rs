@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 const GENERATIONS_PER_SECOND: u64 = 1_000_000;
 
 /// When a generation began, in seconds since 1970.
-pub fn second_of(generation: u64) -> u64 {
+pub fn generation_start_secs(generation: u64) -> u64 {
     generation / GENERATIONS_PER_SECOND
 }
 
@@ -29,7 +29,7 @@ pub struct GroupIdentity {
 impl GroupIdentity {
     /// The identity of a new group. It has the generation that the name servers know under its name, so that it neither supersedes
     /// the group before it, nor is superseded by it.
-    pub fn founded(known_generation: u64, random: u64) -> Self {
+    pub fn bootstrapped(known_generation: u64, random: u64) -> Self {
         Self { generation: known_generation, ..Self::default() }.with_id(random)
     }
 
@@ -40,7 +40,7 @@ impl GroupIdentity {
 
     /// The identity after a take-over, which supersedes this one and the generation `known`.
     pub fn taken_over(self, known: u64, unix_seconds: u64, random: u64) -> Self {
-        let second = unix_seconds.max(second_of(self.generation.max(known)) + 1);
+        let second = unix_seconds.max(generation_start_secs(self.generation.max(known)) + 1);
         let generation =
             second.saturating_mul(GENERATIONS_PER_SECOND).saturating_add(random % GENERATIONS_PER_SECOND);
         let restored_in = if self.id == 0 { generation } else { self.restored_in };
@@ -63,9 +63,9 @@ impl GroupIdentity {
     }
 
     /// The later one of two identities of one group, with the id of the other if it has none.
-    pub fn or_later(self, other: Self) -> Self {
-        let age = |identity: Self| (identity.generation, identity.losses);
-        let (earlier, later) = if age(other) > age(self) { (self, other) } else { (other, self) };
+    pub fn merge(self, other: Self) -> Self {
+        let recency = |identity: Self| (identity.generation, identity.losses);
+        let (earlier, later) = if recency(other) > recency(self) { (self, other) } else { (other, self) };
         if later.id == 0 { Self { id: earlier.id, restored_in: earlier.restored_in, ..later } } else { later }
     }
 
@@ -99,21 +99,21 @@ pub struct LogEnd {
 
 /// An entry that a leader has committed in its own term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Mark {
+pub struct CommitPoint {
     /// The term.
     pub term: u64,
     /// The index.
     pub index: u64,
 }
 
-impl Mark {
+impl CommitPoint {
     /// Whether a log with this end can have the entry.
-    pub fn fits(self, end: Option<LogEnd>) -> bool {
+    pub fn may_be_in(self, end: Option<LogEnd>) -> bool {
         end.is_some_and(|end| end.term >= self.term && end.index >= self.index)
     }
 }
 
-impl fmt::Display for Mark {
+impl fmt::Display for CommitPoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "entry {} of term {}", self.index, self.term)
     }
@@ -125,12 +125,12 @@ mod tests {
 
     #[test]
     fn a_take_over_keeps_the_id_and_supersedes_what_it_knows_whatever_the_clock_says() {
-        let founded = GroupIdentity::default().with_id(7);
-        let first = founded.taken_over(0, 1_000, 999_999);
+        let bootstrapped = GroupIdentity::default().with_id(7);
+        let first = bootstrapped.taken_over(0, 1_000, 999_999);
         assert_eq!((first.id, first.restored_in, first.generation), (7, 0, 1_000_999_999));
-        assert_ne!(founded.taken_over(0, 1_000, 5).generation, first.generation);
+        assert_ne!(bootstrapped.taken_over(0, 1_000, 5).generation, first.generation);
         assert!(first.is_retired_by(first.taken_over(0, 3, 0).generation));
-        assert!(first.is_retired_by(founded.taken_over(first.generation, 3, 0).generation));
+        assert!(first.is_retired_by(bootstrapped.taken_over(first.generation, 3, 0).generation));
         assert!(!first.is_retired_by(first.generation));
     }
 
@@ -139,7 +139,7 @@ mod tests {
         let old = GroupIdentity::default().taken_over(0, 1_000, 7);
         let rescued = old.rescued(8);
         assert!(rescued.differs_from(old) && !old.taken_over(0, 0, 0).is_retired_by(rescued.generation));
-        assert_eq!(old.or_later(rescued), rescued);
+        assert_eq!(old.merge(rescued), rescued);
         assert_eq!(rescued.restored_in, 0);
     }
 }

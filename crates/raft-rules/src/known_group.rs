@@ -6,18 +6,19 @@
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::identity::{GroupIdentity, LogEnd, Mark};
+use crate::identity::{CommitPoint, GroupIdentity, LogEnd};
 
 /// What a replica says of its group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Claim {
+pub struct GroupClaim {
     /// The group.
     pub identity: GroupIdentity,
     /// Of a leader: the last committed entry.
-    pub committed: Option<Mark>,
+    pub committed: Option<CommitPoint>,
     /// Of a leader: the committed index when it began to lead. New entries do not make up for missing ones.
-    pub began: u64,
+    #[serde(rename = "began")]
+    pub start_index: u64,
     /// Whether it would take the offsets of another group's consumers for its own. Then it does not get that group's name yet.
     pub lacks_epoch: bool,
     /// Whether it has never stored a message.
@@ -31,7 +32,7 @@ pub struct KnownGroup {
     /// The group.
     pub identity: GroupIdentity,
     /// The last committed entry that a leader has reported.
-    pub committed: Mark,
+    pub committed: CommitPoint,
     /// Whether a replica of the group is registered.
     pub is_running: bool,
     /// Whether its leader is.
@@ -50,19 +51,19 @@ pub struct KnownGroup {
 
 /// What a name server makes of a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ClaimDecision {
     /// The replica belongs to the group that has the name.
     Belongs,
     /// It replaces that group or its generation.
     Replaces,
     /// It may not have the name.
-    Refused(Objection),
+    Refused(ClaimObjection),
 }
 
 /// Why a name server refuses a replica. The texts continue "the name server …".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the texts say it")]
-pub enum Objection {
+pub enum ClaimObjection {
     #[error("knows the broker name as that of {known}, and this replica belongs to {claimed}")]
     AnotherGroup { known: GroupIdentity, claimed: GroupIdentity },
     #[error(
@@ -70,7 +71,7 @@ pub enum Objection {
     )]
     Superseded { known: u64, claimed: u64 },
     #[error("saw the group commit {committed}, which this replica lacks")]
-    Behind { committed: Mark },
+    Behind { committed: CommitPoint },
     #[error(
         "knows of messages in {known} under this broker name, and this replica's store belongs to no group"
     )]
@@ -79,63 +80,63 @@ pub enum Objection {
 
 /// What the name servers say about the past of a replica's group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Witness {
+pub enum NameServerReport {
     /// They have not been asked yet.
-    Awaited,
+    Pending,
     /// They know nothing of it, or cannot be reached.
-    Nothing,
+    Unknown,
     /// They know of messages under this name, and the replica has applied nothing of any group.
-    Taken,
+    NameTaken,
     /// The group has committed this entry.
-    Saw(Mark),
+    Committed(CommitPoint),
 }
 
 impl KnownGroup {
     /// Judges a claim to the name.
-    pub fn judge(&self, claim: &Claim) -> Verdict {
+    pub fn evaluate(&self, claim: &GroupClaim) -> ClaimDecision {
         let (known, claimed) = (self.identity, claim.identity);
-        if self.is_another(claimed) {
+        if self.is_other_group(claimed) {
             // A store without a majority does not ask for the name, unless an operator has restored it.
             let is_ready =
                 self.is_restored_as(claimed) || (claim.committed.is_some() && !self.awaits_epoch(claim));
             return if is_ready && self.yields_to(claimed) {
-                Verdict::Replaces
+                ClaimDecision::Replaces
             } else {
-                Verdict::Refused(Objection::AnotherGroup { known, claimed })
+                ClaimDecision::Refused(ClaimObjection::AnotherGroup { known, claimed })
             };
         }
         if claimed.is_retired_by(known.generation) {
-            return Verdict::Refused(Objection::Superseded {
+            return ClaimDecision::Refused(ClaimObjection::Superseded {
                 known: known.generation,
                 claimed: claimed.generation,
             });
         }
-        match self.mark_for(claimed).zip(claim.committed) {
+        match self.required_commit(claimed).zip(claim.committed) {
             Some((committed, own))
-                if own < committed || (own.term > committed.term && claim.began <= committed.index) =>
+                if own < committed || (own.term > committed.term && claim.start_index <= committed.index) =>
             {
-                Verdict::Refused(Objection::Behind { committed })
+                ClaimDecision::Refused(ClaimObjection::Behind { committed })
             }
-            _ if known.is_retired_by(claimed.generation) => Verdict::Replaces,
-            _ => Verdict::Belongs,
+            _ if known.is_retired_by(claimed.generation) => ClaimDecision::Replaces,
+            _ => ClaimDecision::Belongs,
         }
     }
 
     /// Whether the consumers of this name would carry their offsets into the claimant's log.
-    pub fn awaits_epoch(&self, claim: &Claim) -> bool {
+    pub fn awaits_epoch(&self, claim: &GroupClaim) -> bool {
         claim.lacks_epoch && !self.name_is_unused
     }
 
     /// Why a replica with this claim may not have the name.
-    pub fn objection(&self, claim: &Claim) -> Option<Objection> {
-        match self.judge(claim) {
-            Verdict::Refused(objection) => Some(objection),
-            Verdict::Belongs | Verdict::Replaces => None,
+    pub fn objection(&self, claim: &GroupClaim) -> Option<ClaimObjection> {
+        match self.evaluate(claim) {
+            ClaimDecision::Refused(objection) => Some(objection),
+            ClaimDecision::Belongs | ClaimDecision::Replaces => None,
         }
     }
 
     /// Whether the identity is that of another group, or of a copy of this one.
-    pub fn is_another(&self, identity: GroupIdentity) -> bool {
+    pub fn is_other_group(&self, identity: GroupIdentity) -> bool {
         self.identity.differs_from(identity) || self.is_restored_as(identity)
     }
 
@@ -157,78 +158,82 @@ impl KnownGroup {
     }
 
     /// What is known after a claim without an objection.
-    pub fn after(&self, claim: &Claim) -> Self {
+    pub fn after_claim(&self, claim: &GroupClaim) -> Self {
         let claimed = claim.identity;
-        let committed = self.mark_for(claimed).max(claim.committed).unwrap_or_default();
-        let identity = if self.is_another(claimed) { claimed } else { self.identity.or_later(claimed) };
+        let committed = self.required_commit(claimed).max(claim.committed).unwrap_or_default();
+        let identity = if self.is_other_group(claimed) { claimed } else { self.identity.merge(claimed) };
         Self { identity, committed, ..*self }
     }
 
     /// Whether this record still counts for a member with that identity when its name server has fallen silent. A later generation
     /// that was last seen without a leader may have been a drill, and no command reaches that name server.
-    pub fn outlasts_silence(&self, identity: GroupIdentity) -> bool {
-        !self.is_another(identity) && (self.has_leader || !identity.is_retired_by(self.identity.generation))
+    pub fn is_valid_when_unreachable(&self, identity: GroupIdentity) -> bool {
+        !self.is_other_group(identity)
+            && (self.has_leader || !identity.is_retired_by(self.identity.generation))
     }
 
     /// Whether a log of this group with that identity and end lacks entries that consumers may have read.
     pub fn is_ahead_of(&self, identity: GroupIdentity, end: LogEnd) -> bool {
         let is_superseded =
             !self.identity.differs_from(identity) && identity.is_retired_by(self.identity.generation);
-        is_superseded || self.mark_for(identity).is_some_and(|mark| !mark.fits(Some(end)))
+        is_superseded || self.required_commit(identity).is_some_and(|commit| !commit.may_be_in(Some(end)))
     }
 
     /// The entry that every leader with this identity must have.
-    fn mark_for(&self, identity: GroupIdentity) -> Option<Mark> {
+    fn required_commit(&self, identity: GroupIdentity) -> Option<CommitPoint> {
         let known = self.identity;
         let is_same_history = known.generation == identity.generation && known.losses >= identity.losses;
         (is_same_history && !known.differs_from(identity)).then_some(self.committed)
     }
 
     /// What follows from the answers of several name servers for the votes of a replica. It has no identity before it belongs to a group.
-    pub fn witness(all: &[Self], identity: Option<GroupIdentity>) -> Witness {
-        let counts = |known: &&Self| identity.is_none_or(|identity| known.mark_for(identity).is_some());
-        let age = |known: &&Self| (known.identity.generation, known.identity.losses, known.committed);
+    pub fn report(all: &[Self], identity: Option<GroupIdentity>) -> NameServerReport {
+        let applies =
+            |known: &&Self| identity.is_none_or(|identity| known.required_commit(identity).is_some());
+        let recency = |known: &&Self| (known.identity.generation, known.identity.losses, known.committed);
         all.iter()
-            .filter(counts)
-            .max_by_key(age)
-            .map_or(Witness::Nothing, |known| Witness::Saw(known.committed))
+            .filter(applies)
+            .max_by_key(recency)
+            .map_or(NameServerReport::Unknown, |known| NameServerReport::Committed(known.committed))
     }
 
     /// The objection for which a leader stops serving, and the position of the name server that has it.
     ///
     /// One name server's word on the leader's own group counts, because the others may have missed something. The record of another
     /// group says nothing about this one's messages.
-    pub fn suspension(all: &[Self], claim: &Claim) -> Option<(usize, Objection)> {
-        let is_own = |(_, known): &(usize, &Self)| !known.is_another(claim.identity);
+    pub fn suspension(all: &[Self], claim: &GroupClaim) -> Option<(usize, ClaimObjection)> {
+        let is_own = |(_, known): &(usize, &Self)| !known.is_other_group(claim.identity);
         all.iter().enumerate().filter(is_own).find_map(|(at, known)| Some((at, known.objection(claim)?)))
     }
 
     /// The other group that has the name, and the position of its name server, unless some name server knows the claimant's.
-    pub fn rival(all: &[Self], claim: &Claim) -> Option<(usize, Objection)> {
+    pub fn other_owner(all: &[Self], claim: &GroupClaim) -> Option<(usize, ClaimObjection)> {
         let (known, claimed) = (all.first()?.identity, claim.identity);
         all.iter()
-            .all(|known| known.is_another(claimed))
-            .then_some((0, Objection::AnotherGroup { known, claimed }))
+            .all(|known| known.is_other_group(claimed))
+            .then_some((0, ClaimObjection::AnotherGroup { known, claimed }))
     }
 
     /// Whether every name server keeps the name for another group, so that no route would lead to a leader with this identity.
-    fn keep_out(all: &[Self], identity: GroupIdentity) -> bool {
-        !all.is_empty() && all.iter().all(|known| known.is_another(identity) && !known.yields_to(identity))
+    fn all_reject(all: &[Self], identity: GroupIdentity) -> bool {
+        !all.is_empty()
+            && all.iter().all(|known| known.is_other_group(identity) && !known.yields_to(identity))
     }
 
     /// Whether a leader without the name refuses requests, because no consumer would find its messages. A group without messages
     /// stops only a group that has never served.
-    pub fn stop(all: &[Self], identity: GroupIdentity, is_new: bool) -> bool {
-        Self::keep_out(all, identity) && (is_new || all.iter().any(|known| !known.is_empty))
+    pub fn must_stop_serving(all: &[Self], identity: GroupIdentity, is_new: bool) -> bool {
+        Self::all_reject(all, identity) && (is_new || all.iter().any(|known| !known.is_empty))
     }
 
     /// Whether a leader with this identity is refused, and another member may not be: it can have other name servers, or know the
     /// identity that this one missed under an earlier release.
     ///
     /// A later generation supersedes all members. One that has not heard of it yet would acknowledge messages.
-    pub fn refuses_only(all: &[Self], identity: GroupIdentity) -> bool {
-        Self::keep_out(all, identity)
-            || (identity.id == 0 && Self::suspension(all, &Claim { identity, ..Claim::default() }).is_some())
+    pub fn rejects_only_this_replica(all: &[Self], identity: GroupIdentity) -> bool {
+        Self::all_reject(all, identity)
+            || (identity.id == 0
+                && Self::suspension(all, &GroupClaim { identity, ..GroupClaim::default() }).is_some())
     }
 }
 
@@ -240,12 +245,17 @@ mod tests {
         GroupIdentity { id, ..GroupIdentity::default() }
     }
 
-    fn leader(identity: GroupIdentity, term: u64, index: u64) -> Claim {
-        Claim { identity, committed: Some(Mark { term, index }), began: index, ..Claim::default() }
+    fn leader(identity: GroupIdentity, term: u64, index: u64) -> GroupClaim {
+        GroupClaim {
+            identity,
+            committed: Some(CommitPoint { term, index }),
+            start_index: index,
+            ..GroupClaim::default()
+        }
     }
 
-    fn known(claim: Claim) -> KnownGroup {
-        KnownGroup::default().after(&claim)
+    fn known(claim: GroupClaim) -> KnownGroup {
+        KnownGroup::default().after_claim(&claim)
     }
 
     #[test]
@@ -254,29 +264,29 @@ mod tests {
         let known = KnownGroup { has_leader: true, ..known(leader(current, 3, 20)) };
         let refuses = |claim| known.objection(&claim);
         assert_eq!(refuses(leader(current, 4, 21)), None);
-        assert_eq!(refuses(Claim { identity: current, ..Claim::default() }), None);
+        assert_eq!(refuses(GroupClaim { identity: current, ..GroupClaim::default() }), None);
         assert!(matches!(
-            refuses(Claim { began: 20, ..leader(current, 9, 99) }),
-            Some(Objection::Behind { .. })
+            refuses(GroupClaim { start_index: 20, ..leader(current, 9, 99) }),
+            Some(ClaimObjection::Behind { .. })
         ));
-        assert!(matches!(refuses(leader(current, 2, 99)), Some(Objection::Behind { .. })));
-        assert!(matches!(refuses(leader(group(1), 9, 99)), Some(Objection::Superseded { .. })));
-        assert!(matches!(refuses(leader(group(0), 9, 99)), Some(Objection::Superseded { .. })));
-        let stranger = group(2).taken_over(0, 99, 0);
-        assert!(matches!(refuses(leader(stranger, 9, 99)), Some(Objection::AnotherGroup { .. })));
+        assert!(matches!(refuses(leader(current, 2, 99)), Some(ClaimObjection::Behind { .. })));
+        assert!(matches!(refuses(leader(group(1), 9, 99)), Some(ClaimObjection::Superseded { .. })));
+        assert!(matches!(refuses(leader(group(0), 9, 99)), Some(ClaimObjection::Superseded { .. })));
+        let foreign = group(2).taken_over(0, 99, 0);
+        assert!(matches!(refuses(leader(foreign, 9, 99)), Some(ClaimObjection::AnotherGroup { .. })));
     }
 
     #[test]
     fn a_group_that_is_down_yields_to_the_leader_of_another_one_only_if_it_has_no_messages() {
         let old = leader(group(1).taken_over(0, 10, 0).restored().after_loss(), 3, 20);
-        let new = leader(GroupIdentity::founded(old.identity.generation, 2), 1, 1);
+        let new = leader(GroupIdentity::bootstrapped(old.identity.generation, 2), 1, 1);
         for (with_messages, claim) in [(known(old), new), (known(new), old)] {
             assert!(with_messages.objection(&claim).is_some());
             let empty = KnownGroup { is_empty: true, ..with_messages };
-            assert_eq!(empty.judge(&claim), Verdict::Replaces);
-            assert_eq!(empty.after(&claim).identity, claim.identity);
-            assert!(empty.objection(&Claim { committed: None, ..claim }).is_some());
-            assert!(empty.objection(&Claim { lacks_epoch: true, ..claim }).is_some());
+            assert_eq!(empty.evaluate(&claim), ClaimDecision::Replaces);
+            assert_eq!(empty.after_claim(&claim).identity, claim.identity);
+            assert!(empty.objection(&GroupClaim { committed: None, ..claim }).is_some());
+            assert!(empty.objection(&GroupClaim { lacks_epoch: true, ..claim }).is_some());
             assert!(KnownGroup { is_defended: true, ..empty }.objection(&claim).is_some());
         }
     }
@@ -287,20 +297,24 @@ mod tests {
         let empty = KnownGroup { is_empty: true, ..with_messages };
         let running = KnownGroup { has_leader: true, ..empty };
         for is_new in [false, true] {
-            assert!(KnownGroup::stop(&[with_messages], group(2), is_new));
-            assert!(!KnownGroup::stop(&[with_messages, known(leader(group(2), 1, 1))], group(2), is_new));
-            assert!(!KnownGroup::stop(&[empty], group(2), is_new));
-            assert_eq!(KnownGroup::stop(&[running], group(2), is_new), is_new);
+            assert!(KnownGroup::must_stop_serving(&[with_messages], group(2), is_new));
+            assert!(!KnownGroup::must_stop_serving(
+                &[with_messages, known(leader(group(2), 1, 1))],
+                group(2),
+                is_new
+            ));
+            assert!(!KnownGroup::must_stop_serving(&[empty], group(2), is_new));
+            assert_eq!(KnownGroup::must_stop_serving(&[running], group(2), is_new), is_new);
         }
     }
 
     #[test]
-    fn a_silent_name_server_still_vouches_for_entries_and_for_a_take_over_that_served() {
+    fn an_unreachable_name_servers_record_still_counts_for_entries_and_for_a_take_over_that_served() {
         let later = known(leader(group(1).taken_over(0, 10, 0), 4, 2));
-        assert!(known(leader(group(1), 3, 20)).outlasts_silence(group(1)));
-        assert!(KnownGroup { has_leader: true, ..later }.outlasts_silence(group(1)));
-        assert!(!later.outlasts_silence(group(1)));
-        assert!(!KnownGroup { has_leader: true, ..later }.outlasts_silence(group(2)));
+        assert!(known(leader(group(1), 3, 20)).is_valid_when_unreachable(group(1)));
+        assert!(KnownGroup { has_leader: true, ..later }.is_valid_when_unreachable(group(1)));
+        assert!(!later.is_valid_when_unreachable(group(1)));
+        assert!(!KnownGroup { has_leader: true, ..later }.is_valid_when_unreachable(group(2)));
     }
 
     #[test]
@@ -310,7 +324,7 @@ mod tests {
             let claim = leader(identity, 2, 5);
             assert_eq!(known.objection(&claim), None);
             assert_eq!(
-                (known.after(&claim).identity, Some(known.after(&claim).committed)),
+                (known.after_claim(&claim).identity, Some(known.after_claim(&claim).committed)),
                 (identity, claim.committed)
             );
         }
@@ -321,7 +335,7 @@ mod tests {
         let imported = leader(GroupIdentity::default().taken_over(0, 10, 2), 1, 1);
         let down = known(leader(group(1), 3, 20));
         assert_eq!(down.objection(&imported), None);
-        assert_eq!(down.after(&imported).identity, imported.identity);
+        assert_eq!(down.after_claim(&imported).identity, imported.identity);
         assert!(KnownGroup { is_running: true, ..down }.objection(&imported).is_some());
     }
 
@@ -333,13 +347,13 @@ mod tests {
         assert_eq!(down.objection(&restored), None);
         assert!(running.objection(&restored).is_some());
         assert!(KnownGroup { is_defended: true, ..down }.objection(&restored).is_some());
-        let replaced = KnownGroup { is_running: true, ..down.after(&restored) };
+        let replaced = KnownGroup { is_running: true, ..down.after_claim(&restored) };
         assert_eq!(KnownGroup::suspension(&[running, replaced], &restored), None);
         assert!(KnownGroup::suspension(&[running, replaced], &leader(group(1), 3, 20)).is_some());
     }
 
     #[test]
-    fn a_shorter_log_and_an_earlier_generation_lack_what_was_committed() {
+    fn a_shorter_log_and_an_earlier_generation_are_missing_committed_entries() {
         let (current, end) = (group(1).taken_over(0, 10, 0), |index| LogEnd { term: 3, node: 0, index });
         let known = known(leader(current, 3, 20));
         assert!(known.is_ahead_of(current, end(19)) && known.is_ahead_of(group(1), end(99)));
@@ -349,30 +363,36 @@ mod tests {
 
     #[test]
     fn a_replica_that_does_not_know_the_id_of_its_group_is_accepted_and_erases_nothing() {
-        let (known, forgetful) = (known(leader(group(1), 3, 20)), leader(group(0), 4, 30));
-        assert_eq!(known.objection(&forgetful), None);
-        assert_eq!(known.after(&forgetful).identity, group(1));
+        let (known, without_id) = (known(leader(group(1), 3, 20)), leader(group(0), 4, 30));
+        assert_eq!(known.objection(&without_id), None);
+        assert_eq!(known.after_claim(&without_id).identity, group(1));
     }
 
     #[test]
-    fn a_superseded_leader_hands_over_only_if_it_does_not_know_its_group() {
+    fn a_superseded_leader_transfers_leadership_only_if_it_does_not_know_its_group() {
         let later = [known(leader(group(1).taken_over(0, 10, 0), 4, 2))];
-        assert!(!KnownGroup::refuses_only(&later, group(1)));
-        assert!(KnownGroup::refuses_only(&later, group(0)) && KnownGroup::refuses_only(&later, group(2)));
-        assert!(!KnownGroup::refuses_only(&later, later[0].identity));
+        assert!(!KnownGroup::rejects_only_this_replica(&later, group(1)));
+        assert!(
+            KnownGroup::rejects_only_this_replica(&later, group(0))
+                && KnownGroup::rejects_only_this_replica(&later, group(2))
+        );
+        assert!(!KnownGroup::rejects_only_this_replica(&later, later[0].identity));
     }
 
     #[test]
-    fn of_name_servers_that_disagree_one_with_news_of_the_own_group_counts() {
+    fn if_name_servers_disagree_the_one_that_knows_the_leaders_group_counts() {
         let claim = leader(group(1), 3, 20);
         let (same, other) = (known(claim), known(leader(group(2), 1, 1)));
         let later = known(leader(group(1).taken_over(0, 10, 0), 4, 2));
         assert_eq!(KnownGroup::suspension(&[other, same], &claim), None);
         assert_eq!(KnownGroup::suspension(&[KnownGroup { has_leader: true, ..other }], &claim), None);
-        assert!(KnownGroup::rival(&[other], &claim).is_some());
-        assert_eq!(KnownGroup::rival(&[other, same], &claim), None);
+        assert!(KnownGroup::other_owner(&[other], &claim).is_some());
+        assert_eq!(KnownGroup::other_owner(&[other, same], &claim), None);
         assert!(matches!(KnownGroup::suspension(&[same, later], &claim), Some((1, _))));
-        assert_eq!(KnownGroup::witness(&[other, same], Some(group(1))), Witness::Saw(same.committed));
-        assert_eq!(KnownGroup::witness(&[same, later], None), Witness::Saw(later.committed));
+        assert_eq!(
+            KnownGroup::report(&[other, same], Some(group(1))),
+            NameServerReport::Committed(same.committed)
+        );
+        assert_eq!(KnownGroup::report(&[same, later], None), NameServerReport::Committed(later.committed));
     }
 }

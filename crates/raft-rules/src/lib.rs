@@ -3,33 +3,35 @@
 //!
 //! Raft's proof does not cover them. `testing/model` calls these functions in every state of a small group.
 
+mod bootstrap;
+mod concurrent_bootstrap;
 mod diagnosis;
-mod founding;
 mod identity;
 mod known_group;
+mod leader_preference;
 mod machine_health;
-mod preference;
 mod quorum;
 mod rank;
 mod rejoining;
-mod rival_founders;
 mod successors;
 mod take_over;
 mod voting_right;
 
-pub use diagnosis::{
-    Activity, Cause, Command, Contact, Damage, Diagnosis, GroupView, LastResort, Peer, Place, ReplicaFacts,
-    Step, Unfit, diagnose, quoted,
+pub use bootstrap::{
+    BootstrapPeer, BootstrapQuorum, BootstrapRefused, Standbys, accepts_bootstrapper, may_bootstrap,
 };
-pub use founding::{Bootstrap, Founder, NotFounded, Standbys, may_found, welcomes_founder};
-pub use identity::{GroupIdentity, LogEnd, Mark, second_of};
-pub use known_group::{Claim, KnownGroup, Objection, Verdict, Witness};
-pub use machine_health::{EXAMINATION_PERIOD, Finding, MachineHealth, Symptoms};
-pub use preference::Preference;
+pub use concurrent_bootstrap::LogContent;
+pub use diagnosis::{
+    Diagnosis, DiagnosisCause, GroupView, LastResort, LogCorruption, MembershipStatus, PeerContact,
+    PeerFacts, RecoveryStep, ReplicaActivity, ReplicaFacts, ShellCommand, UnfitReason, diagnose, shell_quote,
+};
+pub use identity::{CommitPoint, GroupIdentity, LogEnd, generation_start_secs};
+pub use known_group::{ClaimDecision, ClaimObjection, GroupClaim, KnownGroup, NameServerReport};
+pub use leader_preference::LeaderPreference;
+pub use machine_health::{HEALTH_CHECK_INTERVAL, HealthAssessment, HealthSample, MachineHealth};
 pub use quorum::Quorum;
-pub use rank::{Obstacle, Rank, rank};
-pub use rejoining::{RejoinStep, Seat};
-pub use rival_founders::LogContent;
-pub use successors::{Candidate, Fitness, Reason, successors};
-pub use take_over::{Survey, Survivor, TakeOverRefused};
-pub use voting_right::{Past, VotingRight};
+pub use rank::{LeaderObstacle, LeaderRank, rank};
+pub use rejoining::{RecordedMember, RejoinStep};
+pub use successors::{LeaderFitness, TransferCandidate, TransferReason, successors};
+pub use take_over::{SurvivingMember, TakeOverFacts, TakeOverRefused};
+pub use voting_right::{PreviousRun, VotingRight};

@@ -6,51 +6,51 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use crate::Obstacle;
+use crate::LeaderObstacle;
 
 /// How often the machine is examined while it is in use, or shows a symptom.
-pub const EXAMINATION_PERIOD: Duration = Duration::from_millis(100);
+pub const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a part of the log may be unreadable: the repair from another replica usually takes less.
-const REPAIRED_WITHIN: Duration = Duration::from_secs(1);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An examination that is late by less is due to other work on the machine.
 const STALL_MIN: Duration = Duration::from_millis(60);
 /// The time over which stalls are added up.
-const STALLS_WITHIN: Duration = Duration::from_secs(10);
+const STALL_WINDOW: Duration = Duration::from_secs(10);
 /// A leader that was stalled for so long in that time gives the lead away.
-const STALLED_MAX: Duration = Duration::from_secs(4);
+const STALLED_STEP_DOWN_THRESHOLD: Duration = Duration::from_secs(4);
 /// A machine that was stalled for so long does not receive it.
-const STALLED_WELL: Duration = Duration::from_secs(1);
+const STALLED_SUSPECT_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// A leader whose disk has hung or been slow for so long gives the lead away.
-const DISK_SLOW_MAX: Duration = Duration::from_millis(600);
+const SLOW_DISK_STEP_DOWN_THRESHOLD: Duration = Duration::from_millis(600);
 /// A machine does not receive the lead when its disk was slow for so long, or any of its syncs has taken so long. So followers that share
 /// the leader's disk refuse before the leader asks, whatever is usual for them.
-const DISK_SLOW_WELL: Duration = Duration::from_millis(300);
+const SLOW_DISK_SUSPECT_THRESHOLD: Duration = Duration::from_millis(300);
 /// How long it does not receive the lead after that.
-const DISK_DOUBTED_FOR: Duration = Duration::from_secs(5);
+const SLOW_DISK_COOLDOWN: Duration = Duration::from_secs(5);
 /// The log reports a slow sync for so long after its end.
-const SYNC_REPORTED_FOR: Duration = Duration::from_secs(1);
+const SLOW_SYNC_REPORT_TTL: Duration = Duration::from_secs(1);
 
 /// What one examination sees.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Symptoms {
+pub struct HealthSample {
     /// Whether a part of the log cannot be read.
     pub is_unreadable: bool,
     /// How long the present sync has taken so far.
-    pub sync_runs_for: Duration,
+    pub current_sync_time: Duration,
     /// How long the latest slow syncs took together. A write that hangs counts as one.
-    pub slow_for: Duration,
+    pub slow_sync_time: Duration,
 }
 
 /// The result of an examination.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Finding {
+pub struct HealthAssessment {
     /// Why this replica should not go on leading.
-    pub obstacle: Option<Obstacle>,
+    pub obstacle: Option<LeaderObstacle>,
     /// Why it should not receive the leadership.
-    pub doubt: Option<Obstacle>,
+    pub successor_obstacle: Option<LeaderObstacle>,
     /// Whether its followers may elect another leader because of its disk, before that is an obstacle.
     pub is_disk_suspect: bool,
 }
@@ -59,49 +59,54 @@ pub struct Finding {
 #[derive(Debug)]
 pub struct MachineHealth {
     unreadable_since: Option<Instant>,
-    examined: Instant,
+    last_check: Instant,
     /// The end of each stall, and its length.
     stalls: VecDeque<(Instant, Duration)>,
     /// How much later than the leader a follower may begin to sync the same entries.
-    syncs_apart: Duration,
-    disk_doubted_until: Instant,
+    sync_skew: Duration,
+    disk_cooldown_until: Instant,
 }
 
 impl MachineHealth {
-    /// `syncs_apart` is the flush interval with ASYNC_FLUSH, and otherwise zero.
-    pub fn new(now: Instant, syncs_apart: Duration) -> Self {
+    /// `sync_skew` is the flush interval with ASYNC_FLUSH, and otherwise zero.
+    pub fn new(now: Instant, sync_skew: Duration) -> Self {
         let stalls = VecDeque::new();
-        Self { unreadable_since: None, examined: now, stalls, syncs_apart, disk_doubted_until: now }
+        Self { unreadable_since: None, last_check: now, stalls, sync_skew, disk_cooldown_until: now }
     }
 
     /// Judges the machine.
-    pub fn examine(&mut self, symptoms: Symptoms, now: Instant) -> Finding {
-        let Symptoms { is_unreadable, sync_runs_for, slow_for } = symptoms;
+    pub fn check(&mut self, sample: HealthSample, now: Instant) -> HealthAssessment {
+        let HealthSample { is_unreadable, current_sync_time, slow_sync_time } = sample;
         let unreadable_since = is_unreadable.then(|| self.unreadable_since.unwrap_or(now));
         self.unreadable_since = unreadable_since;
-        let stalled = self.stalled(now);
+        let stalled = self.update_stalls(now);
         // A sync seems slow when the whole process stood still meanwhile.
-        let meanwhile = self.stalls.iter().filter(|(ended, _)| now < *ended + slow_for + SYNC_REPORTED_FOR);
-        let disk_slow_for = slow_for.saturating_sub(meanwhile.map(|(_, late)| *late).sum());
-        if slow_for.max(sync_runs_for) >= DISK_SLOW_WELL {
-            self.disk_doubted_until = now + DISK_DOUBTED_FOR;
+        let overlapping =
+            self.stalls.iter().filter(|(ended, _)| now < *ended + slow_sync_time + SLOW_SYNC_REPORT_TTL);
+        let slow_disk_time = slow_sync_time.saturating_sub(overlapping.map(|(_, late)| *late).sum());
+        if slow_sync_time.max(current_sync_time) >= SLOW_DISK_SUSPECT_THRESHOLD {
+            self.disk_cooldown_until = now + SLOW_DISK_COOLDOWN;
         }
-        let obstacle = if unreadable_since.is_some_and(|since| now >= since + REPAIRED_WITHIN) {
-            Some(Obstacle::UnreadableLog)
-        } else if disk_slow_for >= DISK_SLOW_MAX + self.syncs_apart {
-            Some(Obstacle::SlowDisk)
+        let obstacle = if unreadable_since.is_some_and(|since| now >= since + REPAIR_TIMEOUT) {
+            Some(LeaderObstacle::UnreadableLog)
+        } else if slow_disk_time >= SLOW_DISK_STEP_DOWN_THRESHOLD + self.sync_skew {
+            Some(LeaderObstacle::SlowDisk)
         } else {
-            (stalled >= STALLED_MAX).then_some(Obstacle::Stalls)
+            (stalled >= STALLED_STEP_DOWN_THRESHOLD).then_some(LeaderObstacle::Stalls)
         };
-        let doubt = obstacle
-            .or_else(|| (stalled >= STALLED_WELL).then_some(Obstacle::Stalls))
-            .or_else(|| (now < self.disk_doubted_until).then_some(Obstacle::SlowDisk));
-        Finding { obstacle, doubt, is_disk_suspect: disk_slow_for >= DISK_SLOW_WELL }
+        let successor_obstacle = obstacle
+            .or_else(|| (stalled >= STALLED_SUSPECT_THRESHOLD).then_some(LeaderObstacle::Stalls))
+            .or_else(|| (now < self.disk_cooldown_until).then_some(LeaderObstacle::SlowDisk));
+        HealthAssessment {
+            obstacle,
+            successor_obstacle,
+            is_disk_suspect: slow_disk_time >= SLOW_DISK_SUSPECT_THRESHOLD,
+        }
     }
 
     /// The next examination was due at this time, so a longer pause before it was no stall.
-    pub fn was_due(&mut self, due: Instant) {
-        self.examined = self.examined.max(due.checked_sub(EXAMINATION_PERIOD).unwrap_or(due));
+    pub fn set_next_check(&mut self, due: Instant) {
+        self.last_check = self.last_check.max(due.checked_sub(HEALTH_CHECK_INTERVAL).unwrap_or(due));
     }
 
     /// Whether the process was stalled lately. Only frequent examinations show for how long it is.
@@ -110,13 +115,13 @@ impl MachineHealth {
     }
 
     /// How long the process was stalled lately.
-    fn stalled(&mut self, now: Instant) -> Duration {
-        let late = now.saturating_duration_since(self.examined).saturating_sub(EXAMINATION_PERIOD);
-        self.examined = now;
+    fn update_stalls(&mut self, now: Instant) -> Duration {
+        let late = now.saturating_duration_since(self.last_check).saturating_sub(HEALTH_CHECK_INTERVAL);
+        self.last_check = now;
         if late >= STALL_MIN {
             self.stalls.push_back((now, late));
         }
-        while self.stalls.front().is_some_and(|(ended, _)| *ended + STALLS_WITHIN <= now) {
+        while self.stalls.front().is_some_and(|(ended, _)| *ended + STALL_WINDOW <= now) {
             self.stalls.pop_front();
         }
         self.stalls.iter().map(|(_, late)| *late).sum()
@@ -127,91 +132,100 @@ impl MachineHealth {
 mod tests {
     use super::*;
 
-    struct Machine {
+    struct Fixture {
         health: MachineHealth,
         now: Instant,
-        symptoms: Symptoms,
+        sample: HealthSample,
     }
 
-    impl Machine {
+    impl Fixture {
         fn new() -> Self {
             let now = Instant::now();
-            Self { health: MachineHealth::new(now, Duration::ZERO), now, symptoms: Symptoms::default() }
+            Self { health: MachineHealth::new(now, Duration::ZERO), now, sample: HealthSample::default() }
         }
 
         /// Examines the machine for so long, each time so late; returns the last finding.
-        fn goes_on(&mut self, seconds: u64, late: Duration) -> Finding {
+        fn run_for(&mut self, seconds: u64, late: Duration) -> HealthAssessment {
             let until = self.now + Duration::from_secs(seconds);
             loop {
-                self.now += EXAMINATION_PERIOD + late;
-                let finding = self.health.examine(self.symptoms, self.now);
+                self.now += HEALTH_CHECK_INTERVAL + late;
+                let assessment = self.health.check(self.sample, self.now);
                 if self.now >= until {
-                    return finding;
+                    return assessment;
                 }
             }
         }
     }
 
-    const WELL: Finding = Finding { obstacle: None, doubt: None, is_disk_suspect: false };
-    const STALLED: Finding = Finding { doubt: Some(Obstacle::Stalls), ..WELL };
-    const WAS_SLOW: Finding = Finding { doubt: Some(Obstacle::SlowDisk), ..WELL };
-    const IN_TIME: Duration = Duration::ZERO;
+    const HEALTHY: HealthAssessment =
+        HealthAssessment { obstacle: None, successor_obstacle: None, is_disk_suspect: false };
+    const STALLED: HealthAssessment =
+        HealthAssessment { successor_obstacle: Some(LeaderObstacle::Stalls), ..HEALTHY };
+    const WAS_SLOW: HealthAssessment =
+        HealthAssessment { successor_obstacle: Some(LeaderObstacle::SlowDisk), ..HEALTHY };
+    const ON_TIME: Duration = Duration::ZERO;
 
-    fn ill(obstacle: Obstacle) -> Finding {
-        Finding { obstacle: Some(obstacle), doubt: Some(obstacle), ..WELL }
+    fn unhealthy(obstacle: LeaderObstacle) -> HealthAssessment {
+        HealthAssessment { obstacle: Some(obstacle), successor_obstacle: Some(obstacle), ..HEALTHY }
     }
 
     #[test]
-    fn only_the_time_after_an_examination_was_due_is_a_stall() {
-        let mut machine = Machine::new();
-        let rest = Duration::from_secs(5);
-        machine.health.was_due(machine.now + EXAMINATION_PERIOD + rest);
-        assert_eq!((machine.goes_on(0, rest), machine.health.has_stalled()), (WELL, false));
-        machine.health.was_due(machine.now + EXAMINATION_PERIOD + rest);
-        assert_eq!((machine.goes_on(0, rest + STALLED_WELL), machine.health.has_stalled()), (STALLED, true));
+    fn only_the_time_after_a_check_was_due_is_a_stall() {
+        let mut fixture = Fixture::new();
+        let idle = Duration::from_secs(5);
+        fixture.health.set_next_check(fixture.now + HEALTH_CHECK_INTERVAL + idle);
+        assert_eq!((fixture.run_for(0, idle), fixture.health.has_stalled()), (HEALTHY, false));
+        fixture.health.set_next_check(fixture.now + HEALTH_CHECK_INTERVAL + idle);
+        assert_eq!(
+            (fixture.run_for(0, idle + STALLED_SUSPECT_THRESHOLD), fixture.health.has_stalled()),
+            (STALLED, true)
+        );
     }
 
     #[test]
     fn a_part_of_the_log_may_be_unreadable_for_as_long_as_its_repair_takes() {
-        let mut machine = Machine::new();
-        machine.symptoms.is_unreadable = true;
-        assert_eq!(machine.goes_on(1, IN_TIME), WELL);
-        assert_eq!(machine.goes_on(1, IN_TIME), ill(Obstacle::UnreadableLog));
-        machine.symptoms.is_unreadable = false;
-        assert_eq!(machine.goes_on(1, IN_TIME), WELL);
+        let mut fixture = Fixture::new();
+        fixture.sample.is_unreadable = true;
+        assert_eq!(fixture.run_for(1, ON_TIME), HEALTHY);
+        assert_eq!(fixture.run_for(1, ON_TIME), unhealthy(LeaderObstacle::UnreadableLog));
+        fixture.sample.is_unreadable = false;
+        assert_eq!(fixture.run_for(1, ON_TIME), HEALTHY);
     }
 
     #[test]
-    fn a_disk_that_is_slow_for_a_moment_gets_no_lead_and_one_that_stays_slow_gives_it_away() {
-        let mut machine = Machine::new();
-        machine.symptoms.sync_runs_for = Duration::from_millis(300);
-        assert_eq!(machine.goes_on(0, IN_TIME), WAS_SLOW);
-        machine.symptoms.slow_for = Duration::from_millis(300);
-        assert_eq!(machine.goes_on(0, IN_TIME), Finding { is_disk_suspect: true, ..WAS_SLOW });
-        machine.symptoms.slow_for = Duration::from_millis(600);
-        assert_eq!(machine.goes_on(0, IN_TIME), Finding { is_disk_suspect: true, ..ill(Obstacle::SlowDisk) });
-        machine.symptoms = Symptoms::default();
-        assert_eq!(machine.goes_on(4, IN_TIME), WAS_SLOW);
-        assert_eq!(machine.goes_on(1, IN_TIME), WELL);
+    fn a_briefly_slow_disk_refuses_leadership_and_one_that_stays_slow_transfers_it() {
+        let mut fixture = Fixture::new();
+        fixture.sample.current_sync_time = Duration::from_millis(300);
+        assert_eq!(fixture.run_for(0, ON_TIME), WAS_SLOW);
+        fixture.sample.slow_sync_time = Duration::from_millis(300);
+        assert_eq!(fixture.run_for(0, ON_TIME), HealthAssessment { is_disk_suspect: true, ..WAS_SLOW });
+        fixture.sample.slow_sync_time = Duration::from_millis(600);
+        assert_eq!(
+            fixture.run_for(0, ON_TIME),
+            HealthAssessment { is_disk_suspect: true, ..unhealthy(LeaderObstacle::SlowDisk) }
+        );
+        fixture.sample = HealthSample::default();
+        assert_eq!(fixture.run_for(4, ON_TIME), WAS_SLOW);
+        assert_eq!(fixture.run_for(1, ON_TIME), HEALTHY);
     }
 
     #[test]
     fn a_pause_of_the_process_is_no_fault_of_its_disk() {
-        let mut machine = Machine::new();
-        machine.symptoms.slow_for = Duration::from_millis(900);
-        assert_eq!(machine.goes_on(0, Duration::from_millis(800)), WAS_SLOW);
+        let mut fixture = Fixture::new();
+        fixture.sample.slow_sync_time = Duration::from_millis(900);
+        assert_eq!(fixture.run_for(0, Duration::from_millis(800)), WAS_SLOW);
         for _ in 0..10 {
-            assert_eq!(machine.goes_on(0, IN_TIME), WAS_SLOW);
+            assert_eq!(fixture.run_for(0, ON_TIME), WAS_SLOW);
         }
     }
 
     #[test]
-    fn a_busy_machine_keeps_the_lead_and_gets_none_and_one_that_swaps_gives_it_away() {
-        let mut machine = Machine::new();
-        assert_eq!(machine.goes_on(20, Duration::from_millis(50)), WELL);
-        assert_eq!(machine.goes_on(20, Duration::from_millis(65)), STALLED);
-        assert_eq!(machine.goes_on(20, Duration::from_millis(400)), ill(Obstacle::Stalls));
-        assert_eq!(machine.goes_on(7, IN_TIME), STALLED);
-        assert_eq!(machine.goes_on(4, IN_TIME), WELL);
+    fn a_busy_machine_keeps_but_does_not_accept_leadership_and_one_that_swaps_transfers_it() {
+        let mut fixture = Fixture::new();
+        assert_eq!(fixture.run_for(20, Duration::from_millis(50)), HEALTHY);
+        assert_eq!(fixture.run_for(20, Duration::from_millis(65)), STALLED);
+        assert_eq!(fixture.run_for(20, Duration::from_millis(400)), unhealthy(LeaderObstacle::Stalls));
+        assert_eq!(fixture.run_for(7, ON_TIME), STALLED);
+        assert_eq!(fixture.run_for(4, ON_TIME), HEALTHY);
     }
 }

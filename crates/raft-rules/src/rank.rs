@@ -5,7 +5,7 @@ use std::fmt;
 
 /// How well a replica would lead, from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rank {
+pub enum LeaderRank {
     /// It would serve nothing.
     Unfit,
     /// It would serve consumers, and refuse messages.
@@ -21,7 +21,7 @@ pub enum Rank {
 /// What speaks against a replica as the leader, from worst to least.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[expect(missing_docs, reason = "the texts say it")]
-pub enum Obstacle {
+pub enum LeaderObstacle {
     #[error("a sync of its log has hung for seconds")]
     HangingDisk,
     #[error("it is stopping")]
@@ -59,31 +59,33 @@ pub enum Obstacle {
 }
 
 /// The rank of a replica with this worst obstacle.
-pub fn rank(obstacle: Option<Obstacle>, is_preferred: bool) -> Rank {
-    use Obstacle::*;
+pub fn rank(obstacle: Option<LeaderObstacle>, is_preferred: bool) -> LeaderRank {
+    use LeaderObstacle::*;
     match obstacle {
-        Some(HangingDisk | Stopping | Standby | NoVote | Diverged | IncompleteLog | Refused) => Rank::Unfit,
-        Some(FullDisk) => Rank::ServesReads,
-        Some(UnreadableLog | WrongClock | ShortOfSpace | SlowDisk | Stalls) => Rank::Unhealthy,
+        Some(HangingDisk | Stopping | Standby | NoVote | Diverged | IncompleteLog | Refused) => {
+            LeaderRank::Unfit
+        }
+        Some(FullDisk) => LeaderRank::ServesReads,
+        Some(UnreadableLog | WrongClock | ShortOfSpace | SlowDisk | Stalls) => LeaderRank::Unhealthy,
         // Another leader would meet these too, or they end within a moment.
         Some(Suspended | OldVersion | UncheckedClock | UncheckedState) | None => {
             if is_preferred {
-                Rank::Preferred
+                LeaderRank::Preferred
             } else {
-                Rank::Healthy
+                LeaderRank::Healthy
             }
         }
     }
 }
 
-impl Obstacle {
+impl LeaderObstacle {
     /// The reasons by which handovers are counted.
     pub const REASONS: [&str; 7] =
         ["full_disk", "unreadable_log", "clock_jump", "stalls", "slow_disk", "incomplete_log", "refused"];
 
     /// Whether a leader with this obstacle serves no request. With any other one it serves until a successor takes over.
     pub fn stops_service(self) -> bool {
-        use Obstacle::*;
+        use LeaderObstacle::*;
         match self {
             Diverged | IncompleteLog | Suspended | OldVersion | UncheckedClock | UncheckedState => true,
             HangingDisk | Stopping | Standby | NoVote | Refused => false,
@@ -93,7 +95,7 @@ impl Obstacle {
 
     /// Whether another replica may lead better than one with this obstacle.
     pub fn lowers_rank(self) -> bool {
-        rank(Some(self), false) < Rank::Healthy
+        rank(Some(self), false) < LeaderRank::Healthy
     }
 
     /// Which of [`Self::REASONS`] this is.
@@ -112,7 +114,7 @@ impl Obstacle {
     }
 }
 
-impl fmt::Display for Rank {
+impl fmt::Display for LeaderRank {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unfit => "unfit",

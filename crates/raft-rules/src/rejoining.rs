@@ -5,7 +5,7 @@
 
 /// A member, as the newest members in a log name it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seat {
+pub struct RecordedMember {
     /// The identity of its store.
     pub store: u128,
     /// Whether it is in any set of voters. There are two while the voters change.
@@ -21,7 +21,7 @@ pub enum RejoinStep {
     RecordStore,
 }
 
-impl Seat {
+impl RecordedMember {
     /// What the leader does next for a member that answers with this store.
     pub fn next_step(self, store: u128) -> Option<RejoinStep> {
         let step = if self.has_vote { RejoinStep::RemoveVote } else { RejoinStep::RecordStore };

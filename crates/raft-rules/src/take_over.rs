@@ -7,7 +7,7 @@ use crate::identity::LogEnd;
 
 /// Another member that answers with the store by which the group knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Survivor {
+pub struct SurvivingMember {
     /// Its node.
     pub node: u64,
     /// Whether it has a vote.
@@ -18,7 +18,7 @@ pub struct Survivor {
 
 /// What a stopped store has found out about its group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Survey {
+pub struct TakeOverFacts {
     /// How many voters the group has.
     pub voters: usize,
     /// Whether this store is one of them.
@@ -28,13 +28,13 @@ pub struct Survey {
     /// Its last entry; `None` in a damaged log.
     pub last: Option<LogEnd>,
     /// The members that answer.
-    pub survivors: Vec<Survivor>,
+    pub survivors: Vec<SurvivingMember>,
     /// The generation that has superseded this store's.
     pub superseded_by: Option<u64>,
     /// A generation that the name servers know, if it is later than this store's.
     pub outdated_by: Option<u64>,
     /// A survivor that has the segment before this store's first one.
-    pub longer_at: Option<u64>,
+    pub older_segments_on: Option<u64>,
 }
 
 /// Why a take-over would do harm.
@@ -46,10 +46,10 @@ pub enum TakeOverRefused {
     )]
     LiveMajority { alive: usize, voters: usize },
     #[error(
-        "n{node} answers, and its log is more recent (at least up to entry {theirs}, this one up to entry {own}): --force would give its \
+        "n{node} answers, and its log is more recent (at least up to entry {remote_index}, this one up to entry {local_index}): --force would give its \
          entries up"
     )]
-    BetterSurvivor { node: u64, theirs: u64, own: u64 },
+    BetterSurvivor { node: u64, remote_index: u64, local_index: u64 },
     #[error(
         "n{node} answers, and has older segments that this store lacks: run this replica until mqadmin raftStatus shows the same first \
          position for both, and repeat the command. --force gives those segments up"
@@ -59,7 +59,7 @@ pub enum TakeOverRefused {
         "the log is corrupt at {position}, and n{node} answers: start this replica so that it repairs its log, and repeat the \
          command. --force --salvage gives the damaged entries up"
     )]
-    Damaged { node: u64, position: u64 },
+    Corrupt { node: u64, position: u64 },
     #[error(
         "generation {generation} has taken the group over: move this store away, and start the replica, so that it joins. \
          --rescue makes the store a separate group, so that its messages can be read"
@@ -79,10 +79,10 @@ pub enum TakeOverRefused {
         "this store is a backup, and n{node} of its dLegerPeers runs: stop all replicas, or correct dLegerPeers in a rehearsal. --force \
          retires them for good"
     )]
-    BackupBesideMember { node: u64 },
+    BackupWithLiveMember { node: u64 },
 }
 
-impl Survey {
+impl TakeOverFacts {
     /// Decides whether the store may take over without `--force`.
     pub fn may_take_over(&self) -> Result<(), TakeOverRefused> {
         if let Some(generation) = self.superseded_by {
@@ -90,10 +90,9 @@ impl Survey {
         }
         if self.is_backup {
             // One member may be half of a majority: the other half can be the store that was copied.
-            return self
-                .survivors
-                .first()
-                .map_or(Ok(()), |&Survivor { node, .. }| Err(TakeOverRefused::BackupBesideMember { node }));
+            return self.survivors.first().map_or(Ok(()), |&SurvivingMember { node, .. }| {
+                Err(TakeOverRefused::BackupWithLiveMember { node })
+            });
         }
         if let Some(generation) = self.outdated_by {
             return Err(TakeOverRefused::Outdated { generation });
@@ -101,15 +100,17 @@ impl Survey {
         let others = self.survivors.iter().filter(|survivor| survivor.is_voter).count();
         // This replica only has to start to count.
         let alive = others + usize::from(self.is_voter);
-        if others > 0 && Quorum::of(self.voters).is_met_by(alive) {
+        if others > 0 && Quorum::for_voters(self.voters).is_met_by(alive) {
             return Err(TakeOverRefused::LiveMajority { alive, voters: self.voters });
         }
         let best = self.survivors.iter().filter_map(|survivor| Some((survivor.last?, survivor.node))).max();
         match (best, self.last) {
-            (Some((theirs, node)), Some(own)) if theirs > own => {
-                Err(TakeOverRefused::BetterSurvivor { node, theirs: theirs.index, own: own.index })
-            }
-            _ => self.longer_at.map_or(Ok(()), |node| Err(TakeOverRefused::Incomplete { node })),
+            (Some((remote, node)), Some(own)) if remote > own => Err(TakeOverRefused::BetterSurvivor {
+                node,
+                remote_index: remote.index,
+                local_index: own.index,
+            }),
+            _ => self.older_segments_on.map_or(Ok(()), |node| Err(TakeOverRefused::Incomplete { node })),
         }
     }
 }
@@ -123,46 +124,46 @@ mod tests {
     }
 
     /// A voter of three with ten entries, and the survivors: whether each votes, and its last index.
-    fn survey(survivors: &[(bool, u64)]) -> Survey {
-        let survivors = survivors.iter().zip(1..).map(|(&(is_voter, index), node)| Survivor {
+    fn facts(survivors: &[(bool, u64)]) -> TakeOverFacts {
+        let survivors = survivors.iter().zip(1..).map(|(&(is_voter, index), node)| SurvivingMember {
             node,
             is_voter,
             last: end(index),
         });
-        Survey {
+        TakeOverFacts {
             voters: 3,
             is_voter: true,
             last: end(10),
             survivors: survivors.collect(),
-            ..Survey::default()
+            ..TakeOverFacts::default()
         }
     }
 
     #[test]
-    fn a_take_over_is_refused_beside_a_live_majority_or_a_better_survivor() {
-        assert_eq!(survey(&[]).may_take_over(), Ok(()));
-        assert_eq!(Survey { voters: 1, ..survey(&[(false, 10)]) }.may_take_over(), Ok(()));
+    fn a_take_over_is_refused_if_a_majority_or_a_more_recent_survivor_runs() {
+        assert_eq!(facts(&[]).may_take_over(), Ok(()));
+        assert_eq!(TakeOverFacts { voters: 1, ..facts(&[(false, 10)]) }.may_take_over(), Ok(()));
         assert_eq!(
-            survey(&[(true, 5)]).may_take_over(),
+            facts(&[(true, 5)]).may_take_over(),
             Err(TakeOverRefused::LiveMajority { alive: 2, voters: 3 })
         );
-        assert_eq!(Survey { is_voter: false, ..survey(&[(true, 5)]) }.may_take_over(), Ok(()));
-        let better = TakeOverRefused::BetterSurvivor { node: 2, theirs: 11, own: 10 };
-        assert_eq!(survey(&[(false, 9), (false, 11)]).may_take_over(), Err(better));
+        assert_eq!(TakeOverFacts { is_voter: false, ..facts(&[(true, 5)]) }.may_take_over(), Ok(()));
+        let better = TakeOverRefused::BetterSurvivor { node: 2, remote_index: 11, local_index: 10 };
+        assert_eq!(facts(&[(false, 9), (false, 11)]).may_take_over(), Err(better));
     }
 
     #[test]
     fn only_a_backup_supersedes_a_later_generation_that_the_name_servers_know() {
-        let outdated = Survey { outdated_by: Some(7), ..survey(&[]) };
+        let outdated = TakeOverFacts { outdated_by: Some(7), ..facts(&[]) };
         assert_eq!(outdated.may_take_over(), Err(TakeOverRefused::Outdated { generation: 7 }));
-        assert_eq!(Survey { is_backup: true, ..outdated }.may_take_over(), Ok(()));
+        assert_eq!(TakeOverFacts { is_backup: true, ..outdated }.may_take_over(), Ok(()));
     }
 
     #[test]
-    fn a_backup_is_refused_beside_any_member() {
+    fn a_backup_is_refused_if_any_member_runs() {
         for is_voter in [true, false] {
-            let backup = Survey { is_backup: true, ..survey(&[(is_voter, 5)]) };
-            assert_eq!(backup.may_take_over(), Err(TakeOverRefused::BackupBesideMember { node: 1 }));
+            let backup = TakeOverFacts { is_backup: true, ..facts(&[(is_voter, 5)]) };
+            assert_eq!(backup.may_take_over(), Err(TakeOverRefused::BackupWithLiveMember { node: 1 }));
         }
     }
 }

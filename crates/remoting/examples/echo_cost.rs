@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Builder;
 
 const BODY_BYTES: usize = 1024;
-const ANYWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
+const LISTEN_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -31,7 +31,7 @@ fn main() {
 
 struct Echo {
     /// The thread that sends the replies, as the store's thread does in a broker.
-    elsewhere: Option<std::sync::mpsc::Sender<(Arc<Connection>, Vec<RemotingCommand>)>>,
+    worker: Option<std::sync::mpsc::Sender<(Arc<Connection>, Vec<RemotingCommand>)>>,
 }
 
 fn reply(connection: &Connection, request: &RemotingCommand) {
@@ -41,7 +41,7 @@ fn reply(connection: &Connection, request: &RemotingCommand) {
 
 impl Handler for Echo {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
-        match &self.elsewhere {
+        match &self.worker {
             None => requests.drain(..).for_each(|request| reply(connection, &request)),
             Some(worker) => {
                 worker.send((connection.clone(), std::mem::take(requests))).expect("the worker lives")
@@ -59,15 +59,15 @@ fn serve(kind: &str) {
                 None
             }
             kind => {
-                let elsewhere = match kind {
-                    "other-thread" => Some(answering_thread(false)),
-                    "other-thread-batched" => Some(answering_thread(true)),
+                let worker = match kind {
+                    "other-thread" => Some(spawn_responder(false)),
+                    "other-thread-batched" => Some(spawn_responder(true)),
                     _ => None,
                 };
                 let server = Server::bind(
-                    ServerConfig::new(ANYWHERE),
+                    ServerConfig::new(LISTEN_ADDRESS),
                     &net::Network::Tcp,
-                    Arc::new(Echo { elsewhere }),
+                    Arc::new(Echo { worker }),
                 );
                 let server = server.expect("a free port");
                 println!("{}", server.local_addr());
@@ -80,19 +80,19 @@ fn serve(kind: &str) {
     });
 }
 
-fn answering_thread(is_batched: bool) -> std::sync::mpsc::Sender<(Arc<Connection>, Vec<RemotingCommand>)> {
+fn spawn_responder(is_batched: bool) -> std::sync::mpsc::Sender<(Arc<Connection>, Vec<RemotingCommand>)> {
     let (sender, work) = std::sync::mpsc::channel::<(Arc<Connection>, Vec<RemotingCommand>)>();
     std::thread::spawn(move || {
-        let answer = |(connection, requests): (Arc<Connection>, Vec<RemotingCommand>)| {
+        let respond = |(connection, requests): (Arc<Connection>, Vec<RemotingCommand>)| {
             requests.iter().for_each(|request| reply(&connection, request));
         };
         while let Ok(first) = work.recv() {
             if is_batched {
-                remoting::write_batching::of(|| {
-                    std::iter::once(first).chain(work.try_iter()).for_each(answer)
+                remoting::write_batching::run(|| {
+                    std::iter::once(first).chain(work.try_iter()).for_each(respond)
                 });
             } else {
-                std::iter::once(first).chain(work.try_iter()).for_each(answer);
+                std::iter::once(first).chain(work.try_iter()).for_each(respond);
             }
         }
     });
@@ -100,7 +100,7 @@ fn answering_thread(is_batched: bool) -> std::sync::mpsc::Sender<(Arc<Connection
 }
 
 async fn raw_echo() -> SocketAddr {
-    let listener = TcpListener::bind(ANYWHERE).await.expect("a free port");
+    let listener = TcpListener::bind(LISTEN_ADDRESS).await.expect("a free port");
     let address = listener.local_addr().expect("bound");
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -163,53 +163,53 @@ async fn load(
     in_flight: usize,
     server: u32,
 ) -> (u64, Duration, Duration) {
-    let (count, over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let (count, is_done) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let tasks: Vec<_> = (0..connections)
-        .map(|_| tokio::spawn(ask(address, in_flight, count.clone(), over.clone())))
+        .map(|_| tokio::spawn(run_client(address, in_flight, count.clone(), is_done.clone())))
         .collect();
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let (messages, cpu, started) = (count.load(Ordering::Relaxed), cpu_of(server), Instant::now());
+    let (messages, cpu, started) = (count.load(Ordering::Relaxed), cpu_time(server), Instant::now());
     tokio::time::sleep(Duration::from_secs(4)).await;
-    let figures = (count.load(Ordering::Relaxed) - messages, started.elapsed(), cpu_of(server) - cpu);
-    over.store(true, Ordering::Relaxed);
+    let stats = (count.load(Ordering::Relaxed) - messages, started.elapsed(), cpu_time(server) - cpu);
+    is_done.store(true, Ordering::Relaxed);
     for task in tasks {
         task.await.expect("no panic");
     }
-    figures
+    stats
 }
 
 /// Keeps `in_flight` frames in flight on one connection. Any frame that comes back is a message, whatever its length.
-async fn ask(address: SocketAddr, in_flight: usize, count: Arc<AtomicU64>, over: Arc<AtomicBool>) {
+async fn run_client(address: SocketAddr, in_flight: usize, count: Arc<AtomicU64>, is_done: Arc<AtomicBool>) {
     let mut stream = TcpStream::connect(address).await.expect("a connection");
     stream.set_nodelay(true).expect("a socket option");
-    let mut question = BytesMut::new();
+    let mut request = BytesMut::new();
     let command = RemotingCommand::request(RequestCode::SendMessageV2).with_body(vec![b'x'; BODY_BYTES]);
     let fields = [("a", "PG"), ("b", "TopicA"), ("c", "TBW102"), ("d", "4"), ("e", "1"), ("f", "0")];
     let command = fields.into_iter().fold(command, |command, (key, value)| command.with_ext(key, value));
-    frame::encode(&command, &mut question);
-    let many = question.repeat(in_flight);
+    frame::encode(&command, &mut request);
+    let many = request.repeat(in_flight);
     stream.write_all(&many).await.expect("written");
     let mut buffer = BytesMut::with_capacity(256 * 1024);
-    while !over.load(Ordering::Relaxed) {
+    while !is_done.load(Ordering::Relaxed) {
         if stream.read_buf(&mut buffer).await.expect("read") == 0 {
             return;
         }
-        let mut back = 0;
+        let mut received = 0;
         while let Ok(Some(len)) = frame::frame_len(&buffer)
             && buffer.len() >= len
         {
             let _ = buffer.split_to(len);
-            back += 1;
+            received += 1;
         }
-        count.fetch_add(back, Ordering::Relaxed);
-        let back = usize::try_from(back).expect("few");
-        stream.write_all(&many[..question.len() * back]).await.expect("written");
+        count.fetch_add(received, Ordering::Relaxed);
+        let received = usize::try_from(received).expect("few");
+        stream.write_all(&many[..request.len() * received]).await.expect("written");
         buffer.reserve(64 * 1024);
     }
 }
 
 /// CPU time of a process so far, user and system.
-fn cpu_of(process: u32) -> Duration {
+fn cpu_time(process: u32) -> Duration {
     let stat =
         std::fs::read_to_string(format!("/proc/{process}/stat")).expect("Linux lists a process's times");
     let after_name = stat.rsplit(')').next().expect("a name in parentheses");

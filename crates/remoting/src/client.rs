@@ -13,17 +13,17 @@ use auth::Credentials;
 use net::Network;
 use parking_lot::Mutex;
 use protocol::RemotingCommand;
-use runtime::of_process;
+use runtime::in_current_process;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
-use crate::connection::{Connection, Side};
+use crate::connection::{Connection, ConnectionSide};
 use crate::driver;
 use crate::error::RemotingError;
 use crate::handler::Handler;
 use crate::limits::ConnectionLimits;
-use crate::memory::SharedMemory;
+use crate::memory::MemoryTotals;
 
 /// How a client connects.
 #[derive(Debug, Clone)]
@@ -47,12 +47,12 @@ impl Default for ClientConfig {
 }
 
 /// One attempt to connect, shared by all callers for the address.
-type Attempt = Arc<OnceCell<Result<Arc<Connection>, RemotingError>>>;
+type ConnectAttempt = Arc<OnceCell<Result<Arc<Connection>, RemotingError>>>;
 
 #[derive(Debug)]
-struct Connections {
+struct ConnectionPool {
     /// In the order of addresses, so that a stop closes them in the same order each time.
-    attempts: BTreeMap<String, Attempt>,
+    attempts: BTreeMap<String, ConnectAttempt>,
     tasks: JoinSet<()>,
     stopped: bool,
 }
@@ -62,9 +62,9 @@ pub struct RemotingClient {
     config: ClientConfig,
     handler: Arc<dyn Handler>,
     network: Network,
-    memory: Arc<SharedMemory>,
+    memory: Arc<MemoryTotals>,
     runtime: Handle,
-    connections: Mutex<Connections>,
+    connections: Mutex<ConnectionPool>,
 }
 
 impl std::fmt::Debug for RemotingClient {
@@ -77,7 +77,7 @@ impl RemotingClient {
     /// A client without connections; it opens them through `network`. Requests that peers send go to `handler`. Must be
     /// called on a tokio runtime, which serves the connections.
     pub fn new(config: ClientConfig, network: Network, handler: Arc<dyn Handler>) -> Self {
-        let connections = Connections { attempts: BTreeMap::new(), tasks: JoinSet::new(), stopped: false };
+        let connections = ConnectionPool { attempts: BTreeMap::new(), tasks: JoinSet::new(), stopped: false };
         Self {
             config,
             handler,
@@ -130,15 +130,15 @@ impl RemotingClient {
 
     /// The connection to `address`, opened if there is none.
     pub async fn connect(&self, address: &str) -> Result<Arc<Connection>, RemotingError> {
-        let attempt = self.attempt(address)?;
-        let outcome = attempt.get_or_init(|| self.open(address)).await.clone();
-        if outcome.is_err() {
+        let attempt = self.current_attempt(address)?;
+        let result = attempt.get_or_init(|| self.open(address)).await.clone();
+        if result.is_err() {
             let mut connections = self.connections.lock();
             if connections.attempts.get(address).is_some_and(|current| Arc::ptr_eq(current, &attempt)) {
                 connections.attempts.remove(address);
             }
         }
-        outcome
+        result
     }
 
     /// Closes every connection and refuses new ones. Calls that wait fail.
@@ -157,18 +157,18 @@ impl RemotingClient {
     }
 
     /// The attempt that counts for the address: the last one, unless its connection has closed.
-    fn attempt(&self, address: &str) -> Result<Attempt, RemotingError> {
+    fn current_attempt(&self, address: &str) -> Result<ConnectAttempt, RemotingError> {
         let mut connections = self.connections.lock();
         if connections.stopped {
             return Err(RemotingError::Stopped);
         }
         if let Some(attempt) = connections.attempts.get(address) {
-            let over = match attempt.get() {
+            let is_finished = match attempt.get() {
                 None => false,
                 Some(Ok(connection)) => connection.is_closed(),
                 Some(Err(_)) => true,
             };
-            if !over {
+            if !is_finished {
                 return Ok(attempt.clone());
             }
         }
@@ -179,7 +179,7 @@ impl RemotingClient {
             Some(Ok(connection)) => !connection.is_closed(),
             Some(Err(_)) => false,
         });
-        let attempt = Attempt::default();
+        let attempt = ConnectAttempt::default();
         connections.attempts.insert(address.to_owned(), attempt.clone());
         Ok(attempt)
     }
@@ -194,7 +194,7 @@ impl RemotingClient {
             .await
             .map_err(|_| RemotingError::ConnectTimeout { address: address.to_owned(), waited })?
             .map_err(failed)?;
-        let side = Side::Made { credentials: self.config.credentials.clone() };
+        let side = ConnectionSide::Dialed { credentials: self.config.credentials.clone() };
         let (reader, connection) =
             Connection::new(stream, side, self.config.limits.clone(), self.memory.clone());
         let mut connections = self.connections.lock();
@@ -202,7 +202,12 @@ impl RemotingClient {
             return Err(RemotingError::Stopped);
         }
         connections.tasks.spawn_on(
-            of_process(driver::serve(reader, connection.clone(), self.handler.clone(), self.memory.clone())),
+            in_current_process(driver::serve(
+                reader,
+                connection.clone(),
+                self.handler.clone(),
+                self.memory.clone(),
+            )),
             &self.runtime,
         );
         Ok(connection)

@@ -6,7 +6,7 @@
 
 mod addresses;
 mod call;
-mod number;
+mod id;
 mod reservation;
 mod writing;
 
@@ -19,33 +19,33 @@ use std::time::{Duration, Instant};
 
 use auth::Credentials;
 use bytes::{Bytes, BytesMut};
-use net::{OtherMachine, Peer, ReadHalf, Stream};
+use net::{PeerAddress, ReadHalf, RemoteHostRefused, Stream};
 use parking_lot::{Mutex, RwLock};
 use protocol::{RemotingCommand, SerializeType};
 use smallvec::SmallVec;
 
-use crate::calls::{Callback, Calls, Completion, Refused};
+use crate::call_table::{CallCompletion, CallRejection, CallTable, Callback};
 use crate::error::RemotingError;
 use crate::limits::ConnectionLimits;
-use crate::memory::SharedMemory;
-use crate::outbound::Batch;
+use crate::memory::MemoryTotals;
+use crate::outbound::OutboundBatch;
 use crate::write_batching;
 
 pub use call::Call;
 use call::CallState;
-pub use number::connection_number;
-pub use reservation::Reservation;
+pub use id::next_connection_id;
 use reservation::Reservations;
-pub(crate) use writing::Flush;
-use writing::Writing;
+pub use reservation::ResponseReservation;
+pub(crate) use writing::FlushResult;
+use writing::SocketWriter;
 
 /// The side that opened the connection.
 #[derive(Debug, Clone)]
-pub(crate) enum Side {
+pub(crate) enum ConnectionSide {
     /// The peer.
     Accepted,
     /// This side.
-    Made {
+    Dialed {
         /// The user as whom requests are signed.
         credentials: Option<Credentials>,
     },
@@ -53,7 +53,7 @@ pub(crate) enum Side {
 
 /// The phase of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Phase {
+pub(crate) enum ConnectionPhase {
     Open,
     /// Nothing is read any more; the connection ends when everything read has been answered.
     Draining,
@@ -65,26 +65,26 @@ pub(crate) enum Phase {
 /// The state that the task checks before it reads on or sleeps.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OutgoingState {
-    pub(crate) phase: Phase,
+    pub(crate) phase: ConnectionPhase,
     /// Bytes that wait to leave.
     pub(crate) queued: usize,
     /// Requests that wait for our reply.
-    pub(crate) unanswered: usize,
+    pub(crate) pending_requests: usize,
 }
 
 #[derive(Debug)]
-struct Outgoing {
-    batch: Batch,
+struct OutgoingQueue {
+    batch: OutboundBatch,
     /// Bytes that the task took and the socket has not accepted yet.
-    writing: usize,
+    writing_bytes: usize,
     /// The memory of those bytes.
     writing_memory: usize,
     /// How much of all this is counted in the total of all connections.
-    counted: usize,
-    unanswered: usize,
-    phase: Phase,
+    counted_memory: usize,
+    pending_requests: usize,
+    phase: ConnectionPhase,
     /// Whether the task sleeps and has to be woken for new bytes.
-    wake_wanted: bool,
+    needs_wake: bool,
     /// Whether the task sleeps although it might read: it then has to know when fewer requests are unanswered.
     paused: bool,
     /// Whether a thread that batches its writes will write the queued bytes, or wake the task.
@@ -95,24 +95,24 @@ struct Outgoing {
 /// A connection. Shared by `Arc`; its identity is [`Connection::id`].
 pub struct Connection {
     id: u64,
-    peer: Peer,
+    peer: PeerAddress,
     local: SocketAddr,
-    admission: OnceLock<Result<(), OtherMachine>>,
-    side: Side,
+    admission: OnceLock<Result<(), RemoteHostRefused>>,
+    side: ConnectionSide,
     limits: ConnectionLimits,
-    memory: Arc<SharedMemory>,
+    memory: Arc<MemoryTotals>,
     this: Weak<Self>,
-    outgoing: Mutex<Outgoing>,
-    writing: Mutex<Writing>,
+    outgoing: Mutex<OutgoingQueue>,
+    writing: Mutex<SocketWriter>,
     reservations: Reservations,
-    calls: Mutex<Calls>,
+    calls: Mutex<CallTable>,
     /// Whether a call was ever made, so that most connections never lock the table.
-    called: AtomicBool,
+    has_calls: AtomicBool,
     serialize_type: AtomicU8,
     attached: RwLock<Option<Arc<dyn Any + Send + Sync>>>,
-    made: Instant,
+    created_at: Instant,
     /// Until when nothing is read, in milliseconds since the connection was made. 0 for most connections, always.
-    rests_until: AtomicU64,
+    throttled_until_ms: AtomicU64,
 }
 
 impl std::fmt::Debug for Connection {
@@ -125,19 +125,19 @@ impl Connection {
     /// A connection over `stream`, and the half that its task reads.
     pub(crate) fn new(
         stream: Stream,
-        side: Side,
+        side: ConnectionSide,
         limits: ConnectionLimits,
-        memory: Arc<SharedMemory>,
+        memory: Arc<MemoryTotals>,
     ) -> (ReadHalf, Arc<Self>) {
         let (peer, local) = (stream.shared_peer(), stream.local());
         // A peer that vanished does not acknowledge bytes. Without this limit `driver` notices it later.
-        if let Err(error) = stream.end_when_unacknowledged_for(limits.stall_max) {
+        if let Err(error) = stream.set_user_timeout(limits.stall_max) {
             tracing::debug!(%peer, %error, "the connection has no limit for unacknowledged bytes");
         }
         let (reader, socket) = stream.into_split();
-        let calls = Calls::new(limits.calls_max);
+        let calls = CallTable::new(limits.calls_max);
         let connection = Arc::new_cyclic(|this| Self {
-            id: connection_number(),
+            id: next_connection_id(),
             peer,
             local,
             admission: OnceLock::new(),
@@ -145,26 +145,30 @@ impl Connection {
             limits,
             memory,
             this: this.clone(),
-            writing: Mutex::new(Writing { batch: Batch::default(), socket: Some(socket), wrote: false }),
-            outgoing: Mutex::new(Outgoing {
-                batch: Batch::default(),
-                writing: 0,
+            writing: Mutex::new(SocketWriter {
+                batch: OutboundBatch::default(),
+                socket: Some(socket),
+                wrote: false,
+            }),
+            outgoing: Mutex::new(OutgoingQueue {
+                batch: OutboundBatch::default(),
+                writing_bytes: 0,
                 writing_memory: 0,
-                counted: 0,
-                unanswered: 0,
-                phase: Phase::Open,
-                wake_wanted: false,
+                counted_memory: 0,
+                pending_requests: 0,
+                phase: ConnectionPhase::Open,
+                needs_wake: false,
                 paused: false,
                 in_write_batch: false,
                 waker: None,
             }),
             reservations: Reservations::default(),
             calls: Mutex::new(calls),
-            called: AtomicBool::new(false),
+            has_calls: AtomicBool::new(false),
             serialize_type: AtomicU8::new(0),
             attached: RwLock::new(None),
-            made: now(),
-            rests_until: AtomicU64::new(0),
+            created_at: now(),
+            throttled_until_ms: AtomicU64::new(0),
         });
         (reader, connection)
     }
@@ -186,8 +190,8 @@ impl Connection {
     /// Queues a command, usually the reply to a request. `false`: the connection is closed and the command is dropped. The
     /// connection closes when the peer leaves more than the limit unread.
     pub fn send(&self, command: RemotingCommand) -> bool {
-        let answers = usize::from(command.is_response());
-        self.queue(answers, false, |batch| batch.push(&command))
+        let responses = usize::from(command.is_response());
+        self.queue(responses, false, |batch| batch.push(&command))
     }
 
     /// Queues a reply whose head is encoded already and whose body is in slices, without copying them.
@@ -203,7 +207,7 @@ impl Connection {
     /// Sends a request and waits for its answer. The connection sets the opaque. On an accepted connection the header has the
     /// peer's own serialization.
     pub fn call(self: &Arc<Self>, command: RemotingCommand, timeout: Duration) -> Call {
-        let state = match self.enter(command, timeout, None) {
+        let state = match self.register_call(command, timeout, None) {
             Ok(opaque) => CallState::Waiting(opaque),
             Err((error, _)) => CallState::Failed(error),
         };
@@ -218,7 +222,7 @@ impl Connection {
         timeout: Duration,
         callback: impl FnOnce(Result<RemotingCommand, RemotingError>) + Send + 'static,
     ) {
-        if let Err((error, Some(callback))) = self.enter(command, timeout, Some(Box::new(callback))) {
+        if let Err((error, Some(callback))) = self.register_call(command, timeout, Some(Box::new(callback))) {
             callback(Err(error));
         }
     }
@@ -227,30 +231,30 @@ impl Connection {
     pub fn oneway(&self, mut command: RemotingCommand) -> Result<(), RemotingError> {
         command.mark_oneway();
         self.finish_request(&mut command);
-        self.room_for_request()?;
+        self.check_queue_space()?;
         if self.queue(0, false, |batch| batch.push(&command)) { Ok(()) } else { Err(self.closed_error()) }
     }
 
     /// Closes the connection: nothing more is read or queued, and calls fail. Queued bytes leave if the socket takes them at
     /// once.
     pub fn close(&self) {
-        self.enter_phase(Phase::Closing);
+        self.advance_phase(ConnectionPhase::Closing);
     }
 
     /// Whether nothing can be sent any more.
     pub fn is_closed(&self) -> bool {
-        self.outgoing.lock().phase >= Phase::Closing
+        self.outgoing.lock().phase >= ConnectionPhase::Closing
     }
 
     /// Bytes that wait for the peer to read.
     pub fn queued_bytes(&self) -> usize {
         let outgoing = self.outgoing.lock();
-        outgoing.batch.len() + outgoing.writing
+        outgoing.batch.len() + outgoing.writing_bytes
     }
 
     /// This side's calls that wait for the peer's answers.
-    pub fn calls_waiting(&self) -> usize {
-        self.calls.lock().waiting()
+    pub fn pending_calls(&self) -> usize {
+        self.calls.lock().pending()
     }
 
     /// Keeps a value with the connection, and replaces the one before.
@@ -264,45 +268,47 @@ impl Connection {
     }
 
     /// Reads nothing more from this peer for this time. The handler decides about requests that were read already:
-    /// [`Connection::rest_left`].
-    pub fn rest(&self, duration: Duration) {
-        let until = now().saturating_duration_since(self.made) + duration;
-        self.rests_until.fetch_max(u64::try_from(until.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    /// [`Connection::throttle_remaining`].
+    pub fn throttle(&self, duration: Duration) {
+        let until = now().saturating_duration_since(self.created_at) + duration;
+        self.throttled_until_ms
+            .fetch_max(u64::try_from(until.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// How long nothing will be read, if the connection rests.
-    pub fn rest_left(&self) -> Option<Duration> {
-        let until = self.rests_until.load(Ordering::Relaxed);
+    pub fn throttle_remaining(&self) -> Option<Duration> {
+        let until = self.throttled_until_ms.load(Ordering::Relaxed);
         if until == 0 {
             return None;
         }
-        let left = Duration::from_millis(until).checked_sub(now().saturating_duration_since(self.made));
-        left.filter(|left| !left.is_zero())
+        let remaining =
+            Duration::from_millis(until).checked_sub(now().saturating_duration_since(self.created_at));
+        remaining.filter(|remaining| !remaining.is_zero())
     }
 
-    fn queue(&self, answers: usize, wake_anyway: bool, fill: impl FnOnce(&mut Batch)) -> bool {
+    fn queue(&self, responses: usize, force_wake: bool, fill: impl FnOnce(&mut OutboundBatch)) -> bool {
         let mut outgoing = self.outgoing.lock();
-        if outgoing.phase >= Phase::Closing {
+        if outgoing.phase >= ConnectionPhase::Closing {
             return false;
         }
         fill(&mut outgoing.batch);
-        outgoing.unanswered = outgoing.unanswered.saturating_sub(answers);
-        let queued = outgoing.batch.len() + outgoing.writing;
-        let overflows = queued > self.limits.queued_bytes_max || !self.count(&mut outgoing);
+        outgoing.pending_requests = outgoing.pending_requests.saturating_sub(responses);
+        let queued = outgoing.batch.len() + outgoing.writing_bytes;
+        let overflows = queued > self.limits.queued_bytes_max || !self.account_memory(&mut outgoing);
         if overflows {
-            outgoing.phase = Phase::Closing;
+            outgoing.phase = ConnectionPhase::Closing;
             outgoing.batch.clear();
-            self.count(&mut outgoing);
+            self.account_memory(&mut outgoing);
         }
-        let is_urgent = overflows || wake_anyway;
-        if outgoing.wake_wanted && !is_urgent && !outgoing.in_write_batch && write_batching::is_open() {
+        let is_urgent = overflows || force_wake;
+        if outgoing.needs_wake && !is_urgent && !outgoing.in_write_batch && write_batching::is_open() {
             outgoing.in_write_batch = true;
             drop(outgoing);
             write_batching::add(self.this.upgrade().expect("a connection in use is alive"));
             return true;
         }
-        let waker = if (outgoing.wake_wanted && !outgoing.in_write_batch) || is_urgent {
-            outgoing.wake_wanted = false;
+        let waker = if (outgoing.needs_wake && !outgoing.in_write_batch) || is_urgent {
+            outgoing.needs_wake = false;
             outgoing.waker.clone()
         } else {
             None
@@ -319,41 +325,42 @@ impl Connection {
 
     /// Updates the total of unread bytes of all connections, once this one has many. False when the total is too high and this
     /// connection has more than before.
-    fn count(&self, outgoing: &mut Outgoing) -> bool {
+    fn account_memory(&self, outgoing: &mut OutgoingQueue) -> bool {
         let memory = outgoing.batch.memory() + outgoing.writing_memory;
-        let (before, now) = (outgoing.counted, if memory > self.limits.pause_bytes { memory } else { 0 });
+        let (before, now) =
+            (outgoing.counted_memory, if memory > self.limits.pause_bytes { memory } else { 0 });
         if before == now {
             return true;
         }
-        outgoing.counted = now;
-        self.memory.note_replies(before, now) <= self.limits.queued_bytes_of_all_max || now < before
+        outgoing.counted_memory = now;
+        self.memory.update_replies(before, now) <= self.limits.total_queued_bytes_max || now < before
     }
 
-    fn enter(
+    fn register_call(
         &self,
         mut command: RemotingCommand,
         timeout: Duration,
         callback: Option<Callback>,
     ) -> Result<i32, (RemotingError, Option<Callback>)> {
-        if let Err(error) = self.room_for_request() {
+        if let Err(error) = self.check_queue_space() {
             return Err((error, callback));
         }
-        self.called.store(true, Ordering::Release);
+        self.has_calls.store(true, Ordering::Release);
         let deadline = now() + timeout;
         let mut calls = self.calls.lock();
-        let (due_before, limit) = (calls.due(), calls.limit());
-        let opaque = calls.enter(deadline, callback).map_err(|(refused, callback)| {
+        let (previous_deadline, limit) = (calls.next_deadline(), calls.limit());
+        let opaque = calls.register(deadline, callback).map_err(|(refused, callback)| {
             let error = match refused {
-                Refused::Full => RemotingError::TooManyCalls { peer: self.peer(), limit },
-                Refused::Closed => self.closed_error(),
+                CallRejection::Full => RemotingError::TooManyCalls { peer: self.peer(), limit },
+                CallRejection::Closed => self.closed_error(),
             };
             (error, callback)
         })?;
-        let due_sooner = calls.due() != due_before;
+        let is_earliest = calls.next_deadline() != previous_deadline;
         drop(calls);
         command.opaque = opaque;
         self.finish_request(&mut command);
-        if self.queue(0, due_sooner, |batch| batch.push(&command)) {
+        if self.queue(0, is_earliest, |batch| batch.push(&command)) {
             return Ok(opaque);
         }
         // If the closing connection has called the callback already, `cancel` returns none.
@@ -362,7 +369,7 @@ impl Connection {
 
     /// Checks that the peer reads. Requests may use half of the room for unread bytes; the rest is for replies, which must go
     /// out.
-    fn room_for_request(&self) -> Result<(), RemotingError> {
+    fn check_queue_space(&self) -> Result<(), RemotingError> {
         let queued = self.queued_bytes();
         if queued > self.limits.queued_bytes_max / 2 {
             return Err(RemotingError::PeerSlow { peer: self.peer(), queued });
@@ -373,9 +380,9 @@ impl Connection {
     /// Completes a request: on an accepted connection it gets the peer's serialization, otherwise it is signed.
     fn finish_request(&self, command: &mut RemotingCommand) {
         match &self.side {
-            Side::Accepted => command.serialize_type = self.serialize_type(),
-            Side::Made { credentials: Some(credentials) } => credentials.sign(command),
-            Side::Made { credentials: None } => {}
+            ConnectionSide::Accepted => command.serialize_type = self.serialize_type(),
+            ConnectionSide::Dialed { credentials: Some(credentials) } => credentials.sign(command),
+            ConnectionSide::Dialed { credentials: None } => {}
         }
     }
 
@@ -384,11 +391,11 @@ impl Connection {
     }
 
     /// Moves on to a later phase and wakes the task.
-    fn enter_phase(&self, phase: Phase) {
+    fn advance_phase(&self, phase: ConnectionPhase) {
         let mut outgoing = self.outgoing.lock();
         if outgoing.phase < phase {
             outgoing.phase = phase;
-            outgoing.wake_wanted = false;
+            outgoing.needs_wake = false;
             let waker = outgoing.waker.clone();
             drop(outgoing);
             if let Some(waker) = waker {
@@ -402,7 +409,7 @@ impl Connection {
 impl Connection {
     /// Stops reading; the connection ends when all requests that were read have been answered.
     pub(crate) fn drain(&self) {
-        self.enter_phase(Phase::Draining);
+        self.advance_phase(ConnectionPhase::Draining);
     }
 
     pub(crate) fn limits(&self) -> &ConnectionLimits {
@@ -410,7 +417,7 @@ impl Connection {
     }
 
     /// Notes requests that were read, before the handler sees them.
-    pub(crate) fn note_requests(&self, answers_owed: usize, serialize_type: SerializeType) {
+    pub(crate) fn record_requests(&self, responses_owed: usize, serialize_type: SerializeType) {
         let word = match serialize_type {
             SerializeType::Json => 0,
             SerializeType::RocketMq => 1,
@@ -418,19 +425,19 @@ impl Connection {
         if self.serialize_type.load(Ordering::Relaxed) != word {
             self.serialize_type.store(word, Ordering::Relaxed);
         }
-        if answers_owed > 0 {
-            self.outgoing.lock().unanswered += answers_owed;
+        if responses_owed > 0 {
+            self.outgoing.lock().pending_requests += responses_owed;
         }
     }
 
     /// Whether the peer has opened the connection.
     pub(crate) fn is_accepted(&self) -> bool {
-        matches!(self.side, Side::Accepted)
+        matches!(self.side, ConnectionSide::Accepted)
     }
 
     /// Lets the task sleep, unless the state has changed since `seen`. While the socket is full, new bytes do not count as a
     /// change.
-    pub(crate) fn sleep(
+    pub(crate) fn try_park(
         &self,
         cx: &Context<'_>,
         seen: OutgoingState,
@@ -444,32 +451,36 @@ impl Connection {
         if !outgoing.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
             outgoing.waker = Some(cx.waker().clone());
         }
-        outgoing.wake_wanted = !socket_full;
+        outgoing.needs_wake = !socket_full;
         outgoing.paused = paused;
         true
     }
 
     /// Hands answers to the calls that wait for them.
-    pub(crate) fn complete(&self, answers: &mut Vec<RemotingCommand>, completions: &mut Vec<Completion>) {
-        if !answers.is_empty() {
+    pub(crate) fn complete(
+        &self,
+        responses: &mut Vec<RemotingCommand>,
+        completions: &mut Vec<CallCompletion>,
+    ) {
+        if !responses.is_empty() {
             let mut calls = self.calls.lock();
-            completions.extend(answers.drain(..).filter_map(|answer| calls.complete(answer)));
+            completions.extend(responses.drain(..).filter_map(|response| calls.complete(response)));
         }
     }
 
     /// The earliest deadline of a call.
-    pub(crate) fn due(&self) -> Option<Instant> {
-        if self.called.load(Ordering::Acquire) { self.calls.lock().due() } else { None }
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        if self.has_calls.load(Ordering::Acquire) { self.calls.lock().next_deadline() } else { None }
     }
 
     /// Ends the calls whose deadline has passed.
-    pub(crate) fn expire(&self, now: Instant, completions: &mut Vec<Completion>) {
+    pub(crate) fn expire(&self, now: Instant, completions: &mut Vec<CallCompletion>) {
         let peer = self.peer();
         self.calls.lock().expire(now, || RemotingError::Timeout { peer }, completions);
     }
 
     /// Frees the memory that a busy moment took.
-    pub(crate) fn release(&self) {
+    pub(crate) fn release_buffers(&self) {
         self.writing.lock().batch.release();
         self.outgoing.lock().batch.release();
     }
@@ -477,19 +488,19 @@ impl Connection {
     /// Ends the connection after its socket: drops the queued bytes and ends every call.
     pub(crate) fn end(&self) {
         let mut outgoing = self.outgoing.lock();
-        outgoing.phase = Phase::Closed;
-        outgoing.batch = Batch::default();
-        (outgoing.writing, outgoing.writing_memory) = (0, 0);
+        outgoing.phase = ConnectionPhase::Closed;
+        outgoing.batch = OutboundBatch::default();
+        (outgoing.writing_bytes, outgoing.writing_memory) = (0, 0);
         outgoing.waker = None;
-        self.count(&mut outgoing);
+        self.account_memory(&mut outgoing);
         drop(outgoing);
         let mut writing = self.writing.lock();
-        writing.batch = Batch::default();
+        writing.batch = OutboundBatch::default();
         writing.socket = None;
         drop(writing);
         let mut completions = Vec::new();
         self.calls.lock().close(|| self.closed_error(), &mut completions);
-        completions.into_iter().for_each(Completion::run);
+        completions.into_iter().for_each(CallCompletion::run);
     }
 }
 

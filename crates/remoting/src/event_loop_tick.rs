@@ -2,7 +2,7 @@
 //!
 //! Work that many connections of a tick have in common is cheaper done once, at the tick's end, than by another thread that
 //! has to be woken for it: their messages go into one write, and the answers leave from the same thread. A runtime whose
-//! builder went through [`keep`] has ticks; on other threads [`at_end`] returns false, and the caller does the work in
+//! builder went through [`install`] has ticks; on other threads [`at_end`] returns false, and the caller does the work in
 //! another way.
 //!
 //! Always true: requested work runs before the thread sleeps, and sooner when there is much of it. It runs when no
@@ -22,14 +22,14 @@ const CONNECTIONS_MAX: usize = 32;
 const REQUESTED_MAX: usize = 1024;
 
 /// Work at the end of a tick.
-pub type AtEnd = Arc<dyn Fn() + Send + Sync>;
+pub type DeferredWork = Arc<dyn Fn() + Send + Sync>;
 
 #[derive(Default)]
 struct Tick {
-    is_kept: bool,
+    is_enabled: bool,
     requested: usize,
     connections: usize,
-    at_end: SmallVec<AtEnd, 1>,
+    deferred: SmallVec<DeferredWork, 1>,
 }
 
 thread_local! {
@@ -37,22 +37,22 @@ thread_local! {
 }
 
 /// Gives the threads of a runtime their ticks.
-pub fn keep(runtime: &mut Builder) -> &mut Builder {
+pub fn install(runtime: &mut Builder) -> &mut Builder {
     // A simulation runs on the calling thread, and must find nothing left of the simulation before it.
     TICK.take();
-    runtime.on_thread_unpark(begin).on_thread_park(end)
+    runtime.on_thread_unpark(start_tick).on_thread_park(finish_tick)
 }
 
 /// Has `work` run once at the end of this thread's tick; false when the thread has no ticks.
-pub fn at_end(work: &AtEnd) -> bool {
+pub fn defer(work: &DeferredWork) -> bool {
     TICK.with_borrow_mut(|tick| {
-        if tick.is_kept {
+        if tick.is_enabled {
             tick.requested += 1;
-            if !tick.at_end.iter().any(|known| Arc::ptr_eq(known, work)) {
-                tick.at_end.push(Arc::clone(work));
+            if !tick.deferred.iter().any(|existing| Arc::ptr_eq(existing, work)) {
+                tick.deferred.push(Arc::clone(work));
             }
         }
-        tick.is_kept
+        tick.is_enabled
     })
 }
 
@@ -60,30 +60,30 @@ pub fn at_end(work: &AtEnd) -> bool {
 pub fn after_connection() {
     let is_long = TICK.with_borrow_mut(|tick| {
         // Once work is deferred, every connection counts, also one that adds no work. That bounds how long the work waits.
-        tick.connections += usize::from(!tick.at_end.is_empty());
+        tick.connections += usize::from(!tick.deferred.is_empty());
         tick.connections >= CONNECTIONS_MAX || tick.requested >= REQUESTED_MAX
     });
     if is_long {
-        end();
+        finish_tick();
     }
 }
 
 /// Lets the other tasks of a network thread run during a long loop. A thread with a task that has yielded never sleeps, so the
 /// work of its tick would otherwise wait for the end of that loop.
 pub async fn yield_now() {
-    end();
+    finish_tick();
     tokio::task::yield_now().await;
 }
 
-fn begin() {
-    TICK.with_borrow_mut(|tick| tick.is_kept = true);
+fn start_tick() {
+    TICK.with_borrow_mut(|tick| tick.is_enabled = true);
 }
 
-fn end() {
+fn finish_tick() {
     loop {
         let work = TICK.with_borrow_mut(|tick| {
             (tick.requested, tick.connections) = (0, 0);
-            std::mem::take(&mut tick.at_end)
+            std::mem::take(&mut tick.deferred)
         });
         if work.is_empty() {
             return;
@@ -99,47 +99,47 @@ mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
 
-    fn counting() -> (AtEnd, Arc<AtomicUsize>) {
+    fn counting() -> (DeferredWork, Arc<AtomicUsize>) {
         let count = Arc::new(AtomicUsize::new(0));
-        let there = Arc::clone(&count);
-        (Arc::new(move || _ = there.fetch_add(1, Ordering::Relaxed)), count)
+        let counter = Arc::clone(&count);
+        (Arc::new(move || _ = counter.fetch_add(1, Ordering::Relaxed)), count)
     }
 
     #[test]
-    fn a_thread_without_ticks_says_so() {
+    fn a_thread_without_ticks_defers_nothing() {
         let (work, count) = counting();
-        assert!(!at_end(&work));
-        end();
+        assert!(!defer(&work));
+        finish_tick();
         assert_eq!(count.load(Ordering::Relaxed), 0);
     }
 
     #[test]
-    fn what_many_connections_ask_for_is_done_once() {
+    fn work_that_many_connections_defer_runs_once() {
         let ((one, once), (other, other_once)) = (counting(), counting());
-        begin();
+        start_tick();
         for _ in 0..5 {
-            assert!(at_end(&one) && at_end(&other));
+            assert!(defer(&one) && defer(&other));
         }
-        end();
-        end();
+        finish_tick();
+        finish_tick();
         assert_eq!((once.load(Ordering::Relaxed), other_once.load(Ordering::Relaxed)), (1, 1));
     }
 
     #[test]
-    fn work_that_asks_for_more_work_has_it_done_as_well() {
+    fn work_deferred_by_deferred_work_runs_as_well() {
         let (late, count) = counting();
-        let early: AtEnd = Arc::new(move || _ = at_end(&late));
-        begin();
-        assert!(at_end(&early));
-        end();
+        let early: DeferredWork = Arc::new(move || _ = defer(&late));
+        start_tick();
+        assert!(defer(&early));
+        finish_tick();
         assert_eq!(count.load(Ordering::Relaxed), 1);
     }
 
     #[tokio::test]
     async fn work_does_not_wait_for_the_end_of_a_loop_that_yields() {
         let (work, count) = counting();
-        begin();
-        assert!(at_end(&work));
+        start_tick();
+        assert!(defer(&work));
         yield_now().await;
         assert_eq!(count.load(Ordering::Relaxed), 1);
     }
@@ -147,9 +147,9 @@ mod tests {
     #[test]
     fn a_long_tick_ends_early() {
         let (work, count) = counting();
-        begin();
+        start_tick();
         after_connection();
-        assert!(at_end(&work));
+        assert!(defer(&work));
         for connections in 0..CONNECTIONS_MAX {
             assert_eq!(count.load(Ordering::Relaxed), 0, "{connections}");
             after_connection();
@@ -158,21 +158,21 @@ mod tests {
         after_connection();
         assert_eq!(count.load(Ordering::Relaxed), 1, "nothing is left to do");
         for _ in 0..REQUESTED_MAX {
-            assert!(at_end(&work));
+            assert!(defer(&work));
         }
         after_connection();
         assert_eq!(count.load(Ordering::Relaxed), 2);
     }
 
     #[test]
-    fn a_runtime_on_this_thread_begins_as_if_it_were_the_first() {
+    fn a_new_runtime_on_this_thread_starts_without_tick_state() {
         let ticks = || {
-            let runtime = keep(&mut Builder::new_current_thread()).enable_time().build().unwrap();
+            let runtime = install(&mut Builder::new_current_thread()).enable_time().build().unwrap();
             let (work, _count) = counting();
             runtime.block_on(async {
-                let before = at_end(&work);
+                let before = defer(&work);
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                (before, at_end(&work))
+                (before, defer(&work))
             })
         };
         assert_eq!((ticks(), ticks()), ((false, true), (false, true)));
@@ -180,14 +180,14 @@ mod tests {
 
     #[test]
     fn a_runtime_with_ticks_does_the_work_before_it_sleeps() {
-        let runtime = keep(&mut Builder::new_multi_thread()).worker_threads(1).build().unwrap();
+        let runtime = install(&mut Builder::new_multi_thread()).worker_threads(1).build().unwrap();
         let (sender, receiver) = mpsc::channel();
-        let work: AtEnd = Arc::new(move || _ = sender.send(()));
+        let work: DeferredWork = Arc::new(move || _ = sender.send(()));
         // A thread's first task may come before its first tick.
         while !runtime
             .block_on(runtime.spawn({
                 let work = Arc::clone(&work);
-                async move { at_end(&work) }
+                async move { defer(&work) }
             }))
             .unwrap()
         {}

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use net::Begun;
+use net::PeekedStream;
 use protocol::RemotingCommand;
 
 use crate::connection::Connection;
@@ -24,20 +24,20 @@ pub trait Handler: Send + Sync + 'static {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>);
 
     /// Whether this first request of a connection is that of another server of the cluster. Only a port with
-    /// [`ServerConfig::has_member_places`](crate::ServerConfig::has_member_places) asks, and only at its limit of connections.
-    fn is_of_member(&self, first: &RemotingCommand) -> bool {
+    /// [`ServerConfig::has_member_permits`](crate::ServerConfig::has_member_permits) asks, and only at its limit of connections.
+    fn is_member_request(&self, first: &RemotingCommand) -> bool {
         let _ = first;
         false
     }
 
-    /// Whether [`Self::http`] gets a client that sends these bytes in place of a frame.
-    fn takes_http(&self, first: &[u8]) -> bool {
+    /// Whether [`Self::serve_http`] gets a client that sends these bytes in place of a frame.
+    fn accepts_http(&self, first: &[u8]) -> bool {
         net::is_http2(first)
     }
 
     /// Serves a client that speaks HTTP, on the task of its connection, which counts as ended. `None` closes it.
-    fn http(&self, begun: Begun) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
-        let _ = begun;
+    fn serve_http(&self, stream: PeekedStream) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+        let _ = stream;
         None
     }
 

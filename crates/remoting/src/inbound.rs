@@ -15,33 +15,33 @@ const CHUNK_MAX: usize = 128 * 1024;
 const LENGTH_BYTES: usize = 4;
 
 #[derive(Debug)]
-pub(crate) struct Inbound {
+pub(crate) struct InboundBuffer {
     buffer: BytesMut,
-    chunk: usize,
+    chunk_bytes: usize,
     /// Room that the last `room` offered.
     offered: usize,
     /// The largest read since the last `shrink`.
     read_max: usize,
 }
 
-impl Inbound {
+impl InboundBuffer {
     pub(crate) fn new() -> Self {
-        Self { buffer: BytesMut::new(), chunk: CHUNK_MIN, offered: 0, read_max: 0 }
+        Self { buffer: BytesMut::new(), chunk_bytes: CHUNK_MIN, offered: 0, read_max: 0 }
     }
 
     /// The buffer with room at its end.
-    pub(crate) fn room(&mut self) -> &mut BytesMut {
+    pub(crate) fn prepare_read(&mut self) -> &mut BytesMut {
         if self.buffer.is_empty() {
             // If no frame was kept, the chunk is used from its start again. Otherwise its rest is used as long as it is
             // worth a call.
-            if !self.buffer.try_reclaim(self.chunk) && self.buffer.capacity() < self.chunk / 2 {
-                self.buffer = BytesMut::with_capacity(self.chunk);
+            if !self.buffer.try_reclaim(self.chunk_bytes) && self.buffer.capacity() < self.chunk_bytes / 2 {
+                self.buffer = BytesMut::with_capacity(self.chunk_bytes);
             }
         } else {
-            let missing = self.missing();
+            let missing = self.missing_bytes();
             let spare = self.buffer.capacity() - self.buffer.len();
             if spare < missing {
-                self.buffer.reserve(missing.min(self.buffer.len().max(self.chunk)));
+                self.buffer.reserve(missing.min(self.buffer.len().max(self.chunk_bytes)));
             }
         }
         self.offered = self.buffer.capacity() - self.buffer.len();
@@ -49,17 +49,17 @@ impl Inbound {
     }
 
     /// Bytes that the frame at the front still lacks, at least one.
-    fn missing(&self) -> usize {
-        let Some(word) = self.buffer.first_chunk::<LENGTH_BYTES>() else { return self.chunk };
+    fn missing_bytes(&self) -> usize {
+        let Some(word) = self.buffer.first_chunk::<LENGTH_BYTES>() else { return self.chunk_bytes };
         let claimed = usize::try_from(u32::from_be_bytes(*word)).unwrap_or(usize::MAX);
         claimed.saturating_add(LENGTH_BYTES).saturating_sub(self.buffer.len()).max(1)
     }
 
     /// Notes that a read brought `count` bytes.
-    pub(crate) fn note_read(&mut self, count: usize) {
+    pub(crate) fn record_read(&mut self, count: usize) {
         self.read_max = self.read_max.max(count);
         if count >= self.offered {
-            self.chunk = (self.chunk * 2).min(CHUNK_MAX);
+            self.chunk_bytes = (self.chunk_bytes * 2).min(CHUNK_MAX);
         }
     }
 
@@ -79,14 +79,14 @@ impl Inbound {
     }
 
     /// The next whole frame.
-    pub(crate) fn next(&mut self) -> Result<Option<RemotingCommand>, FrameError> {
+    pub(crate) fn next_frame(&mut self) -> Result<Option<RemotingCommand>, FrameError> {
         if self.buffer.len() < LENGTH_BYTES { Ok(None) } else { frame::decode(&mut self.buffer) }
     }
 
     /// Called from time to time: frees the room that was not needed lately.
     pub(crate) fn shrink(&mut self) {
-        if self.read_max < self.chunk / 4 {
-            self.chunk = (self.chunk / 2).max(CHUNK_MIN);
+        if self.read_max < self.chunk_bytes / 4 {
+            self.chunk_bytes = (self.chunk_bytes / 2).max(CHUNK_MIN);
         }
         if self.buffer.is_empty() && (self.read_max == 0 || self.buffer.capacity() > CHUNK_MAX) {
             self.buffer = BytesMut::new();
@@ -113,16 +113,16 @@ mod tests {
     }
 
     /// Feeds bytes as a socket would, as many as there is room for.
-    fn feed(inbound: &mut Inbound, mut bytes: &[u8]) -> Vec<RemotingCommand> {
+    fn feed(inbound: &mut InboundBuffer, mut bytes: &[u8]) -> Vec<RemotingCommand> {
         let mut frames = Vec::new();
         while !bytes.is_empty() {
-            let room = inbound.room();
-            let count = (room.capacity() - room.len()).min(bytes.len());
+            let buffer = inbound.prepare_read();
+            let count = (buffer.capacity() - buffer.len()).min(bytes.len());
             assert!(count > 0, "there is always room for something");
-            room.extend_from_slice(&bytes[..count]);
-            inbound.note_read(count);
+            buffer.extend_from_slice(&bytes[..count]);
+            inbound.record_read(count);
             bytes = &bytes[count..];
-            while let Some(frame) = inbound.next().unwrap() {
+            while let Some(frame) = inbound.next_frame().unwrap() {
                 frames.push(frame);
             }
         }
@@ -136,7 +136,7 @@ mod tests {
             bytes.extend(encoded(size));
         }
         for cut in [1, 3, 7, 64, 4096, 1 << 20] {
-            let mut inbound = Inbound::new();
+            let mut inbound = InboundBuffer::new();
             let frames: Vec<_> = bytes.chunks(cut).flat_map(|part| feed(&mut inbound, part)).collect();
             let sizes: Vec<_> = frames.iter().map(|frame| frame.body.len()).collect();
             assert_eq!(sizes, [0, 1, 300, 5_000, 200_000, 3]);
@@ -144,46 +144,46 @@ mod tests {
     }
 
     #[test]
-    fn one_chunk_serves_all_frames_that_are_not_kept() {
-        let mut inbound = Inbound::new();
+    fn one_chunk_serves_all_frames_that_are_not_retained() {
+        let mut inbound = InboundBuffer::new();
         feed(&mut inbound, &encoded(100));
-        let start = inbound.room().as_ptr();
+        let start = inbound.prepare_read().as_ptr();
         for _ in 0..1000 {
             feed(&mut inbound, &encoded(1024));
-            assert_eq!(inbound.room().as_ptr(), start);
+            assert_eq!(inbound.prepare_read().as_ptr(), start);
         }
     }
 
     #[test]
-    fn a_kept_small_frame_pins_no_more_than_a_small_chunk() {
-        let mut inbound = Inbound::new();
+    fn a_retained_small_frame_pins_no_more_than_a_small_chunk() {
+        let mut inbound = InboundBuffer::new();
         for _ in 0..100 {
-            let kept = feed(&mut inbound, &encoded(10));
-            assert!(inbound.room().capacity() <= CHUNK_MIN);
-            drop(kept);
+            let retained = feed(&mut inbound, &encoded(10));
+            assert!(inbound.prepare_read().capacity() <= CHUNK_MIN);
+            drop(retained);
         }
     }
 
     #[test]
     fn a_claim_of_sixteen_mebibytes_takes_no_memory_before_its_bytes_come() {
-        let mut inbound = Inbound::new();
+        let mut inbound = InboundBuffer::new();
         feed(&mut inbound, &[0, 0xFF, 0xFF, 0xF0]);
-        assert!(inbound.room().capacity() <= 2 * CHUNK_MAX);
+        assert!(inbound.prepare_read().capacity() <= 2 * CHUNK_MAX);
     }
 
     #[test]
     fn a_quiet_connection_holds_no_buffer() {
-        let mut inbound = Inbound::new();
+        let mut inbound = InboundBuffer::new();
         feed(&mut inbound, &encoded(2_000_000));
         for _ in 0..8 {
             inbound.shrink();
         }
-        assert_eq!((inbound.buffer.capacity(), inbound.chunk), (0, CHUNK_MIN));
+        assert_eq!((inbound.buffer.capacity(), inbound.chunk_bytes), (0, CHUNK_MIN));
     }
 
     #[test]
     fn a_frame_that_stops_in_the_middle_holds_no_more_than_its_bytes() {
-        let mut inbound = Inbound::new();
+        let mut inbound = InboundBuffer::new();
         let mut bytes = encoded(1_000_000);
         bytes.extend([0, 0, 1]);
         assert_eq!(feed(&mut inbound, &bytes).len(), 1);

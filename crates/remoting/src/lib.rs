@@ -5,7 +5,7 @@
 //! can make grow has a limit ([`ConnectionLimits`]). The broker and the name server listen through [`Server`]; clients,
 //! and the broker towards name servers, call through [`RemotingClient`].
 
-mod calls;
+mod call_table;
 mod client;
 mod connection;
 mod driver;
@@ -21,7 +21,7 @@ mod server;
 pub mod write_batching;
 
 pub use client::{ClientConfig, RemotingClient};
-pub use connection::{Call, Connection, Reservation, connection_number};
+pub use connection::{Call, Connection, ResponseReservation, next_connection_id};
 pub use error::RemotingError;
 pub use handler::{Handler, NoRequests};
 pub use limits::{ConnectionLimits, FRAME_BYTES_PER_SECOND};

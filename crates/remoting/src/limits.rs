@@ -21,18 +21,18 @@ pub struct ConnectionLimits {
     pub queued_bytes_max: usize,
     /// When all connections of a server together have more unread bytes than this, the connection that gets more of them is
     /// closed. Those of connections with fewer than `pause_bytes` do not count, nor do mapped files.
-    pub queued_bytes_of_all_max: usize,
+    pub total_queued_bytes_max: usize,
     /// The time for a whole frame; a frame of which many bytes have arrived gets more, at [`FRAME_BYTES_PER_SECOND`].
-    pub frame_max: Duration,
+    pub frame_time_max: Duration,
     /// When the unfinished frames of all connections of a server together are larger than this, the connections that hold more
     /// than their share are closed.
-    pub unfinished_bytes_max: usize,
+    pub partial_frame_bytes_max: usize,
     /// With more bytes of requests in memory than this, nothing more is read from that peer.
     pub request_bytes_max: usize,
     /// The same for all connections of a server together: then those with requests in memory wait.
-    pub request_bytes_of_all_max: usize,
+    pub total_request_bytes_max: usize,
     /// How many requests may wait for a reply; with more, nothing is read until some are answered.
-    pub unanswered_max: usize,
+    pub pending_requests_max: usize,
     /// How many of this side's calls may wait for the peer's answers. Source: RocketMQ 5.3.3 `clientAsyncSemaphoreValue`,
     /// 65535.
     pub calls_max: usize,
@@ -40,13 +40,13 @@ pub struct ConnectionLimits {
 
 impl ConnectionLimits {
     /// The defaults, with smaller totals in a process that has little memory.
-    pub fn within_memory() -> Self {
-        let ample = Self::default();
+    pub fn for_available_memory() -> Self {
+        let defaults = Self::default();
         Self {
-            queued_bytes_of_all_max: budget(ample.queued_bytes_of_all_max),
-            unfinished_bytes_max: budget(ample.unfinished_bytes_max),
-            request_bytes_of_all_max: budget(ample.request_bytes_of_all_max),
-            ..ample
+            total_queued_bytes_max: budget(defaults.total_queued_bytes_max),
+            partial_frame_bytes_max: budget(defaults.partial_frame_bytes_max),
+            total_request_bytes_max: budget(defaults.total_request_bytes_max),
+            ..defaults
         }
     }
 }
@@ -58,12 +58,12 @@ impl Default for ConnectionLimits {
             stall_max: Duration::from_secs(30),
             pause_bytes: 1 << 20,
             queued_bytes_max: 64 << 20,
-            queued_bytes_of_all_max: 512 << 20,
-            frame_max: Duration::from_secs(30),
-            unfinished_bytes_max: 256 << 20,
+            total_queued_bytes_max: 512 << 20,
+            frame_time_max: Duration::from_secs(30),
+            partial_frame_bytes_max: 256 << 20,
             request_bytes_max: 64 << 20,
-            request_bytes_of_all_max: 512 << 20,
-            unanswered_max: 65_536,
+            total_request_bytes_max: 512 << 20,
+            pending_requests_max: 65_536,
             calls_max: 65_535,
         }
     }

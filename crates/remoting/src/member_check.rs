@@ -16,21 +16,21 @@ use protocol::RemotingCommand;
 use crate::connection::Connection;
 use crate::driver;
 use crate::handler::Handler;
-use crate::memory::SharedMemory;
+use crate::memory::MemoryTotals;
 
 /// The places of a port beyond its limit. Another server needs about five.
-pub(crate) const MEMBER_PLACES: usize = 128;
+pub(crate) const MEMBER_PERMITS: usize = 128;
 /// So many of these connections may be silent. One more closes the oldest, so that leaked connections cannot take all places.
-pub(crate) const SILENT_MAX: usize = 24;
+pub(crate) const UNIDENTIFIED_MAX: usize = 24;
 /// How long a connection may take for its TLS handshake and its first request.
-const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(2);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Stands between one such connection and the port's handler.
 pub(crate) struct MemberCheck {
     handler: Arc<dyn Handler>,
     connection: Arc<Connection>,
     /// Why the connection has no ordinary place.
-    shortage: &'static str,
+    overflow_reason: &'static str,
     is_member: OnceLock<bool>,
 }
 
@@ -38,26 +38,26 @@ impl MemberCheck {
     pub(crate) fn new(
         handler: Arc<dyn Handler>,
         connection: Arc<Connection>,
-        shortage: &'static str,
+        overflow_reason: &'static str,
     ) -> Self {
-        Self { handler, connection, shortage, is_member: OnceLock::new() }
+        Self { handler, connection, overflow_reason, is_member: OnceLock::new() }
     }
 
     /// Serves the connection until it ends.
-    pub(crate) async fn serve(self: Arc<Self>, reader: ReadHalf, memory: Arc<SharedMemory>) {
+    pub(crate) async fn serve(self: Arc<Self>, reader: ReadHalf, memory: Arc<MemoryTotals>) {
         let mut served = pin!(driver::serve(reader, Arc::clone(&self.connection), self.clone(), memory));
-        if tokio::time::timeout(FIRST_REQUEST_WITHIN, &mut served).await.is_err() {
-            self.refuse_if_silent();
+        if tokio::time::timeout(FIRST_REQUEST_TIMEOUT, &mut served).await.is_err() {
+            self.refuse_if_unidentified();
             served.await;
         }
     }
 
     /// Whether the connection is open, and has sent no request yet.
-    pub(crate) fn is_silent(&self) -> bool {
+    pub(crate) fn is_unidentified(&self) -> bool {
         self.is_member.get().is_none()
     }
 
-    pub(crate) fn refuse_if_silent(&self) {
+    pub(crate) fn refuse_if_unidentified(&self) {
         self.admits(|| false);
     }
 
@@ -66,7 +66,7 @@ impl MemberCheck {
         *self.is_member.get_or_init(|| {
             let is_member = is_member();
             if !is_member {
-                self.handler.refused(self.connection.peer(), &self.shortage);
+                self.handler.refused(self.connection.peer(), &self.overflow_reason);
                 self.connection.close();
             }
             is_member
@@ -76,13 +76,13 @@ impl MemberCheck {
 
 impl Handler for MemberCheck {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
-        if self.admits(|| requests.first().is_some_and(|first| self.handler.is_of_member(first))) {
+        if self.admits(|| requests.first().is_some_and(|first| self.handler.is_member_request(first))) {
             self.handler.handle(connection, requests);
         }
     }
 
-    fn takes_http(&self, first: &[u8]) -> bool {
-        self.handler.takes_http(first)
+    fn accepts_http(&self, first: &[u8]) -> bool {
+        self.handler.accepts_http(first)
     }
 
     fn refused(&self, peer: SocketAddr, reason: &dyn Display) {

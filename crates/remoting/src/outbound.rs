@@ -16,11 +16,11 @@ const COPY_BYTES_MAX: usize = 2048;
 pub(crate) const SLICES_MAX: usize = 64;
 
 /// Memory above this is freed once a batch has left.
-const KEEP_BYTES_MAX: usize = 256 * 1024;
+const RETAINED_BYTES_MAX: usize = 256 * 1024;
 
 /// One piece in sending order.
 #[derive(Debug)]
-enum Piece {
+enum Chunk {
     /// The next bytes of `encoded`, of this length.
     Encoded(usize),
     /// Bytes that live elsewhere.
@@ -29,12 +29,12 @@ enum Piece {
 
 /// Replies and requests in sending order.
 #[derive(Debug, Default)]
-pub(crate) struct Batch {
+pub(crate) struct OutboundBatch {
     encoded: BytesMut,
     /// Empty while everything is in `encoded`.
-    pieces: Vec<Piece>,
+    chunks: Vec<Chunk>,
     /// From here on, the bytes of `encoded` belong to no piece yet.
-    encoded_pieced: usize,
+    encoded_in_chunks: usize,
     /// Bytes of slices that were added.
     slice_bytes: usize,
     /// How many of them lie in mapped files and take no memory of this process.
@@ -42,17 +42,17 @@ pub(crate) struct Batch {
     /// Bytes that left already.
     written: usize,
     /// The first piece that has not left entirely, how much of it has left, and where its encoded bytes begin.
-    at: Position,
+    cursor: WriteCursor,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
-struct Position {
-    piece: usize,
-    within: usize,
+struct WriteCursor {
+    chunk: usize,
+    offset: usize,
     encoded: usize,
 }
 
-impl Batch {
+impl OutboundBatch {
     /// Bytes that are still to leave.
     pub(crate) fn len(&self) -> usize {
         self.encoded.len() + self.slice_bytes - self.written
@@ -98,39 +98,39 @@ impl Batch {
         }
         self.close_encoded();
         self.slice_bytes += slice.len();
-        self.pieces.push(Piece::Slice(slice));
+        self.chunks.push(Chunk::Slice(slice));
     }
 
     fn close_encoded(&mut self) {
-        let open = self.encoded.len() - self.encoded_pieced;
+        let open = self.encoded.len() - self.encoded_in_chunks;
         if open > 0 {
-            self.pieces.push(Piece::Encoded(open));
-            self.encoded_pieced = self.encoded.len();
+            self.chunks.push(Chunk::Encoded(open));
+            self.encoded_in_chunks = self.encoded.len();
         }
     }
 
     /// The whole rest as one buffer, if it is one.
     pub(crate) fn contiguous(&self) -> Option<&[u8]> {
-        self.pieces.is_empty().then(|| &self.encoded[self.written..])
+        self.chunks.is_empty().then(|| &self.encoded[self.written..])
     }
 
     /// Fills `slices` with the next bytes; returns how many were filled.
     pub(crate) fn slices<'a>(&'a mut self, slices: &mut [IoSlice<'a>]) -> usize {
         self.close_encoded();
-        let mut position = self.at;
+        let mut position = self.cursor;
         let mut filled = 0;
-        for piece in &self.pieces[self.at.piece..] {
+        for chunk in &self.chunks[self.cursor.chunk..] {
             let Some(slot) = slices.get_mut(filled) else { break };
-            *slot = match piece {
-                Piece::Encoded(len) => {
-                    let start = position.encoded + position.within;
+            *slot = match chunk {
+                Chunk::Encoded(len) => {
+                    let start = position.encoded + position.offset;
                     let end = position.encoded + len;
                     position.encoded = end;
                     IoSlice::new(&self.encoded[start..end])
                 }
-                Piece::Slice(bytes) => IoSlice::new(&bytes[position.within..]),
+                Chunk::Slice(bytes) => IoSlice::new(&bytes[position.offset..]),
             };
-            position.within = 0;
+            position.offset = 0;
             filled += 1;
         }
         filled
@@ -140,38 +140,38 @@ impl Batch {
     pub(crate) fn advance(&mut self, mut count: usize) {
         self.written += count;
         assert!(self.written <= self.encoded.len() + self.slice_bytes, "more bytes left than there were");
-        while let Some(piece) = self.pieces.get_mut(self.at.piece) {
-            let left = match piece {
-                Piece::Encoded(len) => *len,
-                Piece::Slice(bytes) => bytes.len(),
-            } - self.at.within;
-            if count < left {
-                self.at.within += count;
+        while let Some(chunk) = self.chunks.get_mut(self.cursor.chunk) {
+            let remaining = match chunk {
+                Chunk::Encoded(len) => *len,
+                Chunk::Slice(bytes) => bytes.len(),
+            } - self.cursor.offset;
+            if count < remaining {
+                self.cursor.offset += count;
                 return;
             }
-            count -= left;
-            match piece {
-                Piece::Encoded(len) => self.at.encoded += *len,
+            count -= remaining;
+            match chunk {
+                Chunk::Encoded(len) => self.cursor.encoded += *len,
                 // Its length is not needed any more, and it may pin a whole read buffer.
-                Piece::Slice(bytes) => *bytes = Bytes::new(),
+                Chunk::Slice(bytes) => *bytes = Bytes::new(),
             }
-            self.at.piece += 1;
-            self.at.within = 0;
+            self.cursor.chunk += 1;
+            self.cursor.offset = 0;
         }
     }
 
     /// Empties the batch and keeps its memory, unless that grew far beyond the usual.
     pub(crate) fn clear(&mut self) {
-        if self.encoded.capacity() > KEEP_BYTES_MAX {
+        if self.encoded.capacity() > RETAINED_BYTES_MAX {
             self.encoded = BytesMut::new();
         }
         self.encoded.clear();
-        self.pieces.clear();
-        self.encoded_pieced = 0;
+        self.chunks.clear();
+        self.encoded_in_chunks = 0;
         self.slice_bytes = 0;
         self.mapped_bytes = 0;
         self.written = 0;
-        self.at = Position::default();
+        self.cursor = WriteCursor::default();
     }
 
     /// Frees the memory, because the connection has been quiet.

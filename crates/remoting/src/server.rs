@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use net::{Accepted, Acceptor, Network, TrustedProxies};
-use runtime::{of_process, supervised};
+use net::{AcceptedConnection, Acceptor, Network, TrustedProxies};
+use runtime::{in_current_process, supervised};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::connection::{Connection, Side};
+use crate::connection::{Connection, ConnectionSide};
 use crate::driver;
 use crate::error::RemotingError;
 use crate::handler::Handler;
 use crate::limits::ConnectionLimits;
-use crate::member_check::{MEMBER_PLACES, MemberCheck, SILENT_MAX};
-use crate::memory::SharedMemory;
+use crate::member_check::{MEMBER_PERMITS, MemberCheck, UNIDENTIFIED_MAX};
+use crate::memory::MemoryTotals;
 
 /// How a server listens.
 #[derive(Debug, Clone)]
@@ -30,7 +30,7 @@ pub struct ServerConfig {
     /// Connections beyond this are refused.
     pub connections_max: usize,
     /// Whether the other servers of the cluster have places beyond that limit, so that clients cannot lock them out.
-    pub has_member_places: bool,
+    pub has_member_permits: bool,
     /// The peers whose PROXY header names the client.
     pub trusted_proxies: TrustedProxies,
     /// The protocol that clients of TLS may ask for, such as `h2`. Those that ask for another one are refused, unless this is
@@ -48,7 +48,7 @@ impl ServerConfig {
         Self {
             listen,
             connections_max: 10_000,
-            has_member_places: false,
+            has_member_permits: false,
             trusted_proxies: TrustedProxies::default(),
             tls_protocol: None,
             limits: ConnectionLimits::default(),
@@ -65,7 +65,7 @@ pub struct Server {
     drain_max: Duration,
     stopping: watch::Sender<bool>,
     leaving_ip: watch::Sender<Option<IpAddr>>,
-    accepting: JoinHandle<()>,
+    accept_task: JoinHandle<()>,
 }
 
 impl Server {
@@ -78,10 +78,10 @@ impl Server {
         let failed = |source| RemotingError::Bind { address: config.listen, source: Arc::new(source) };
         let mut listener = network.bind(config.listen).map_err(failed)?;
         if let Some(protocol) = config.tls_protocol {
-            listener = listener.speaking(protocol);
+            listener = listener.with_alpn(protocol);
         }
         let acceptor = Acceptor::new(listener.behind_proxies(config.trusted_proxies), config.connections_max)
-            .with_spare_places(if config.has_member_places { MEMBER_PLACES } else { 0 });
+            .with_spare_permits(if config.has_member_permits { MEMBER_PERMITS } else { 0 });
         let local_addr = acceptor.local_addr().map_err(failed)?;
         let connections = Arc::new(AtomicUsize::new(0));
         let drain_max = config.drain_max;
@@ -94,12 +94,14 @@ impl Server {
             count: connections.clone(),
             tasks: JoinSet::new(),
             by_id: BTreeMap::new(),
-            silent: VecDeque::new(),
+            unidentified: VecDeque::new(),
             leaving_ip: leaving_ip.subscribe(),
         };
-        let accepting =
-            tokio::spawn(of_process(supervised("remoting port", open.serve(acceptor, stop, drain_max))));
-        Ok(Self { local_addr, connections, drain_max, stopping, leaving_ip, accepting })
+        let accept_task = tokio::spawn(in_current_process(supervised(
+            "remoting port",
+            open.serve(acceptor, stop, drain_max),
+        )));
+        Ok(Self { local_addr, connections, drain_max, stopping, leaving_ip, accept_task })
     }
 
     /// Where it listens.
@@ -123,7 +125,7 @@ impl Server {
         self.stopping.send_replace(true);
         // The task closes the remaining connections by itself when the time is up. Twice that time allows for an overloaded
         // machine.
-        if tokio::time::timeout(self.drain_max * 2, &mut self.accepting).await.is_err() {
+        if tokio::time::timeout(self.drain_max * 2, &mut self.accept_task).await.is_err() {
             tracing::warn!(address = %self.local_addr, "server did not stop in time");
         }
     }
@@ -131,7 +133,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.accepting.abort();
+        self.accept_task.abort();
     }
 }
 
@@ -139,14 +141,14 @@ impl Drop for Server {
 struct OpenConnections {
     limits: ConnectionLimits,
     handler: Arc<dyn Handler>,
-    memory: Arc<SharedMemory>,
+    memory: Arc<MemoryTotals>,
     count: Arc<AtomicUsize>,
     /// Each ends with its connection's id.
     tasks: JoinSet<u64>,
     /// In the order in which they came, so that a stop closes them in the same order each time.
     by_id: BTreeMap<u64, Arc<Connection>>,
     /// The connections beyond the limit that had sent no request when the last one came, the oldest first.
-    silent: VecDeque<Arc<MemberCheck>>,
+    unidentified: VecDeque<Arc<MemberCheck>>,
     leaving_ip: watch::Receiver<Option<IpAddr>>,
 }
 
@@ -159,55 +161,60 @@ impl OpenConnections {
                 _ = stop.wait_for(|stop| *stop) => break,
                 Ok(()) = self.leaving_ip.changed() => self.reset_at_leaving_ip(),
                 // Ended connections go first: there are never more of them than were accepted.
-                Some(ended) = self.tasks.join_next() => self.forget(ended.ok()),
-                accepted = acceptor.next_noting(|peer, reason| handler.refused(peer, &reason)) => self.admit(accepted),
+                Some(ended) = self.tasks.join_next() => self.remove(ended.ok()),
+                accepted = acceptor.accept_with(|peer, reason| handler.refused(peer, &reason)) => self.admit(accepted),
             }
         }
         drop(acceptor);
         self.close(drain_max).await;
     }
 
-    fn admit(&mut self, Accepted { stream, place }: Accepted) {
+    fn admit(&mut self, AcceptedConnection { stream, permit }: AcceptedConnection) {
         stream.reset_if_killed();
         let (reader, connection) =
-            Connection::new(stream, Side::Accepted, self.limits.clone(), self.memory.clone());
+            Connection::new(stream, ConnectionSide::Accepted, self.limits.clone(), self.memory.clone());
         let id = connection.id();
         self.by_id.insert(id, connection.clone());
         let (handler, memory) = (self.handler.clone(), self.memory.clone());
-        let check = place.shortage().map(|shortage| self.check_member(&connection, shortage));
-        self.tasks.spawn(of_process(async move {
+        let check =
+            permit.overflow_reason().map(|overflow_reason| self.check_member(&connection, overflow_reason));
+        self.tasks.spawn(in_current_process(async move {
             match check {
                 None => driver::serve(reader, connection, handler, memory).await,
                 // Without the box, the task of every connection would be larger.
                 Some(check) => Box::pin(check.serve(reader, memory)).await,
             }
-            drop(place);
+            drop(permit);
             id
         }));
-        self.note_count();
+        self.update_count();
     }
 
-    fn check_member(&mut self, connection: &Arc<Connection>, shortage: &'static str) -> Arc<MemberCheck> {
-        self.silent.retain(|check| check.is_silent());
-        if self.silent.len() >= SILENT_MAX
-            && let Some(oldest) = self.silent.pop_front()
+    fn check_member(
+        &mut self,
+        connection: &Arc<Connection>,
+        overflow_reason: &'static str,
+    ) -> Arc<MemberCheck> {
+        self.unidentified.retain(|check| check.is_unidentified());
+        if self.unidentified.len() >= UNIDENTIFIED_MAX
+            && let Some(oldest) = self.unidentified.pop_front()
         {
-            oldest.refuse_if_silent();
+            oldest.refuse_if_unidentified();
         }
-        let check = Arc::new(MemberCheck::new(self.handler.clone(), connection.clone(), shortage));
-        self.silent.push_back(Arc::clone(&check));
+        let check = Arc::new(MemberCheck::new(self.handler.clone(), connection.clone(), overflow_reason));
+        self.unidentified.push_back(Arc::clone(&check));
         check
     }
 
     /// Removes an ended connection. A cancelled task does not return its id: then all closed connections are removed.
-    fn forget(&mut self, id: Option<u64>) {
+    fn remove(&mut self, id: Option<u64>) {
         match id {
             Some(id) => drop(self.by_id.remove(&id)),
             None => self.by_id.retain(|_, connection| !connection.is_closed()),
         }
         // A check keeps its connection, and with it the socket.
-        self.silent.retain(|check| check.is_silent());
-        self.note_count();
+        self.unidentified.retain(|check| check.is_unidentified());
+        self.update_count();
     }
 
     fn reset_at_leaving_ip(&self) {
@@ -219,7 +226,7 @@ impl OpenConnections {
         }
     }
 
-    fn note_count(&self) {
+    fn update_count(&self) {
         self.count.store(self.by_id.len(), Ordering::Relaxed);
     }
 

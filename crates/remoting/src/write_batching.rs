@@ -34,15 +34,15 @@ pub fn end() {
 }
 
 /// Runs `work` as one batch.
-pub fn of<T>(work: impl FnOnce() -> T) -> T {
-    struct End;
-    impl Drop for End {
+pub fn run<T>(work: impl FnOnce() -> T) -> T {
+    struct BatchGuard;
+    impl Drop for BatchGuard {
         fn drop(&mut self) {
             end();
         }
     }
     begin();
-    let _end = End;
+    let _guard = BatchGuard;
     work()
 }
 

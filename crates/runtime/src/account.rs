@@ -10,7 +10,7 @@ pub fn is_denied(error: &Error) -> bool {
 }
 
 /// The sentence that follows an error about the path in `setting`, which the process has to write. Empty for other causes.
-pub fn advice_to_write(error: &Error, setting: &str) -> String {
+pub fn write_permission_hint(error: &Error, setting: &str) -> String {
     if !is_denied(error) {
         return String::new();
     }
@@ -22,7 +22,7 @@ pub fn advice_to_write(error: &Error, setting: &str) -> String {
 }
 
 /// The sentence that follows an error about a file that the process has to read. Empty for other causes.
-pub fn advice_to_read(error: &Error) -> String {
+pub fn read_permission_hint(error: &Error) -> String {
     if is_denied(error) { format!(". User {} must be able to read it", user()) } else { String::new() }
 }
 

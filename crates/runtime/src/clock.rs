@@ -38,14 +38,14 @@ impl Clock for SystemClock {
 /// The clock of a simulation: it follows tokio's, which stands still until all tasks wait and then jumps to the next deadline.
 #[derive(Debug)]
 pub(crate) struct SimulatedClock {
-    began: Instant,
+    started: Instant,
     /// The wall clock at the beginning of the simulation, plus the time by which a test has set it forwards or back since.
     unix_ms: AtomicI64,
 }
 
 impl SimulatedClock {
     pub(crate) fn new(unix_ms: i64) -> Self {
-        Self { began: tokio_now(), unix_ms: AtomicI64::new(unix_ms) }
+        Self { started: tokio_now(), unix_ms: AtomicI64::new(unix_ms) }
     }
 
     pub(crate) fn set_forward(&self, ms: i64) {
@@ -59,7 +59,7 @@ impl Clock for SimulatedClock {
     }
 
     fn unix_ms(&self) -> i64 {
-        let since = tokio_now().saturating_duration_since(self.began);
+        let since = tokio_now().saturating_duration_since(self.started);
         self.unix_ms.load(Ordering::SeqCst) + i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
     }
 

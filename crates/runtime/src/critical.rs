@@ -2,17 +2,17 @@
 
 use std::future::poll_fn;
 
-use crate::process::Process;
+use crate::process::SimulatedProcess;
 
 /// Runs `work`; the process ends if it panics. A panic while one request is served costs that request's connection and no
 /// more. A panic while the log, the store or the replicated state is being changed leaves them in an undefined state:
 /// nothing may be acknowledged after it.
 pub fn critical<T>(what: &str, work: impl FnOnce() -> T) -> T {
-    struct EndsProcess<'a>(&'a str);
-    impl Drop for EndsProcess<'_> {
+    struct AbortGuard<'a>(&'a str);
+    impl Drop for AbortGuard<'_> {
         fn drop(&mut self) {
             // Reached only while a panic unwinds: otherwise the guard is forgotten.
-            if let Some(simulated) = Process::current() {
+            if let Some(simulated) = SimulatedProcess::current() {
                 simulated.end(&format!("a panic left this half done: {}", self.0));
                 return;
             }
@@ -20,7 +20,7 @@ pub fn critical<T>(what: &str, work: impl FnOnce() -> T) -> T {
             std::process::abort();
         }
     }
-    let guard = EndsProcess(what);
+    let guard = AbortGuard(what);
     let result = work();
     std::mem::forget(guard);
     result

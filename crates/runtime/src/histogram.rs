@@ -14,9 +14,9 @@ pub struct Histogram {
 
 /// A histogram at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Durations {
+pub struct HistogramSnapshot {
     /// The upper bound of each class, and the number of durations in it. The last class has no bound.
-    pub classes: Vec<(Option<Duration>, u64)>,
+    pub buckets: Vec<(Option<Duration>, u64)>,
     /// The sum of all durations.
     pub sum: Duration,
 }
@@ -29,29 +29,29 @@ impl Histogram {
     }
 
     /// Counts one duration.
-    pub fn add(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+    pub fn record(&self, duration: Duration) {
+        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         self.counts[self.bounds_us.partition_point(|bound| *bound < micros)].fetch_add(1, Relaxed);
         self.sum_us.fetch_add(micros, Relaxed);
     }
 
     /// What it has counted so far.
-    pub fn read(&self) -> Durations {
+    pub fn snapshot(&self) -> HistogramSnapshot {
         let bounds = self.bounds_us.iter().map(|bound| Some(Duration::from_micros(*bound))).chain([None]);
-        let classes = bounds.zip(self.counts.iter().map(|count| count.load(Relaxed))).collect();
-        Durations { classes, sum: Duration::from_micros(self.sum_us.load(Relaxed)) }
+        let buckets = bounds.zip(self.counts.iter().map(|count| count.load(Relaxed))).collect();
+        HistogramSnapshot { buckets, sum: Duration::from_micros(self.sum_us.load(Relaxed)) }
     }
 }
 
-impl Durations {
+impl HistogramSnapshot {
     /// The number of durations.
     pub fn count(&self) -> u64 {
-        self.classes.iter().map(|(_, count)| count).sum()
+        self.buckets.iter().map(|(_, count)| count).sum()
     }
 
     /// Adds the durations of a histogram with the same bounds.
     pub fn merge(&mut self, other: &Self) {
-        self.classes.iter_mut().zip(&other.classes).for_each(|((_, count), (_, more))| *count += more);
+        self.buckets.iter_mut().zip(&other.buckets).for_each(|((_, count), (_, more))| *count += more);
         self.sum += other.sum;
     }
 }
@@ -61,15 +61,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_class_includes_its_bound_and_the_last_one_has_none() {
+    fn a_bucket_includes_its_bound_and_the_last_one_has_none() {
         let histogram = Histogram::new(&[1_000, 3_000]);
         for micros in [0, 1_000, 1_001, 3_000, 3_001] {
-            histogram.add(Duration::from_micros(micros));
+            histogram.record(Duration::from_micros(micros));
         }
-        let mut durations = histogram.read();
+        let mut snapshot = histogram.snapshot();
         let up_to = |ms| Some(Duration::from_millis(ms));
-        assert_eq!(durations.classes, [(up_to(1), 2), (up_to(3), 2), (None, 1)]);
-        durations.merge(&histogram.read());
-        assert_eq!((durations.count(), durations.sum), (10, Duration::from_micros(16_004)));
+        assert_eq!(snapshot.buckets, [(up_to(1), 2), (up_to(3), 2), (None, 1)]);
+        snapshot.merge(&histogram.snapshot());
+        assert_eq!((snapshot.count(), snapshot.sum), (10, Duration::from_micros(16_004)));
     }
 }

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 /// Assumed where the kernel does not tell.
-const UNKNOWN_BYTES: u64 = 16 << 30;
+const FALLBACK_BYTES: u64 = 16 << 30;
 /// The memory for which the budgets of buffers are sized.
-const AMPLE_BYTES: u64 = 4 << 30;
+const FULL_BUDGET_BYTES: u64 = 4 << 30;
 /// Budgets shrink no further than for this much, so that the largest frame still fits.
-const SCARCE_BYTES: u64 = 512 << 20;
+const MIN_BUDGET_BYTES: u64 = 512 << 20;
 
 /// The limit in bytes, page cache included.
 pub fn limit() -> u64 {
@@ -18,17 +18,18 @@ pub fn limit() -> u64 {
 
 /// A budget of `bytes` for buffers, or less in proportion if the limit is below 4 GiB.
 pub fn budget(bytes: usize) -> usize {
-    budget_within(limit(), bytes)
+    scale_budget(limit(), bytes)
 }
 
-fn budget_within(limit: u64, bytes: usize) -> usize {
-    (bytes as u128 * u128::from(limit.clamp(SCARCE_BYTES, AMPLE_BYTES)) / u128::from(AMPLE_BYTES)) as usize
+fn scale_budget(limit: u64, bytes: usize) -> usize {
+    (bytes as u128 * u128::from(limit.clamp(MIN_BUDGET_BYTES, FULL_BUDGET_BYTES))
+        / u128::from(FULL_BUDGET_BYTES)) as usize
 }
 
 fn read_limit(read: impl Fn(&Path) -> Option<String>) -> u64 {
     let kib = |line: &str| line.strip_prefix("MemTotal:")?.strip_suffix("kB")?.trim().parse::<u64>().ok();
     let machine = read(Path::new("/proc/meminfo")).and_then(|text| text.lines().find_map(kib));
-    let mut limit = machine.map_or(UNKNOWN_BYTES, |kib| kib * 1024);
+    let mut limit = machine.map_or(FALLBACK_BYTES, |kib| kib * 1024);
     for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
         let (root, group, file) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
             [_, "", group] => ("/sys/fs/cgroup", group, "memory.max"),
@@ -37,8 +38,8 @@ fn read_limit(read: impl Fn(&Path) -> Option<String>) -> u64 {
         };
         // The limits of parent groups apply too, and a container sees its own group as the root.
         let groups = Path::new(group.trim_start_matches('/')).ancestors();
-        let of_group = |group| read(&Path::new(root).join(group).join(file))?.trim().parse::<u64>().ok();
-        limit = groups.filter_map(of_group).fold(limit, u64::min);
+        let cgroup_limit = |group| read(&Path::new(root).join(group).join(file))?.trim().parse::<u64>().ok();
+        limit = groups.filter_map(cgroup_limit).fold(limit, u64::min);
     }
     limit
 }
@@ -67,7 +68,7 @@ mod tests {
 
     #[test]
     fn budgets_shrink_only_where_memory_is_scarce() {
-        let budgets = [64 << 30, 4 << 30, 1 << 30, 1 << 20].map(|limit| budget_within(limit, 512));
+        let budgets = [64 << 30, 4 << 30, 1 << 30, 1 << 20].map(|limit| scale_budget(limit, 512));
         assert_eq!(budgets, [512, 512, 128, 64]);
     }
 }

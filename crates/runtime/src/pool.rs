@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::runtime::Runtime;
 use crate::wake::Wake;
-use crate::work::{Next, Work, Worker};
+use crate::work::{NextStep, Work, Worker};
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -31,47 +31,47 @@ pub struct PoolLimits {
     /// Jobs that wait, of all owners together.
     pub jobs_max: usize,
     /// Jobs that wait, of one owner.
-    pub jobs_of_owner_max: usize,
+    pub jobs_per_owner_max: usize,
     /// Bytes held by waiting jobs, of all owners together. The first waiting job is taken whatever its size.
     pub bytes_max: usize,
 }
 
 /// The pool.
 #[derive(Debug)]
-pub struct Pool {
-    shared: Arc<Shared>,
+pub struct BlockingPool {
+    shared: Arc<PoolState>,
     workers: Vec<Worker>,
 }
 
-struct Shared {
+struct PoolState {
     limits: PoolLimits,
-    queue: Mutex<Queue>,
+    queue: Mutex<JobQueue>,
     wakes: Vec<Wake>,
 }
 
 #[derive(Default)]
-struct Queue {
+struct JobQueue {
     /// The owner whose turn is next; an owner is here once while it has jobs.
     turns: VecDeque<u64>,
     jobs: HashMap<u64, VecDeque<(usize, Job)>>,
-    waiting: usize,
+    queued: usize,
     bytes: usize,
     /// Threads that sleep.
     idle: Vec<usize>,
     is_stopping: bool,
 }
 
-impl std::fmt::Debug for Shared {
+impl std::fmt::Debug for PoolState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").field("waiting", &self.queue.lock().waiting).finish_non_exhaustive()
+        f.debug_struct("Shared").field("waiting", &self.queue.lock().queued).finish_non_exhaustive()
     }
 }
 
-impl Pool {
+impl BlockingPool {
     /// Starts the threads, named after `name`.
     pub fn start(runtime: &Runtime, name: &str, limits: PoolLimits) -> io::Result<Self> {
         let wakes: Vec<Wake> = (0..limits.threads).map(|_| Wake::default()).collect();
-        let shared = Arc::new(Shared { limits, queue: Mutex::default(), wakes });
+        let shared = Arc::new(PoolState { limits, queue: Mutex::default(), wakes });
         let start = |number: usize| {
             let work = PoolThread { number, shared: shared.clone() };
             runtime.spawn(&format!("{name}-{number}"), &shared.wakes[number], work)
@@ -81,19 +81,19 @@ impl Pool {
     }
 
     /// Runs `work` with `what`, which holds this many bytes while it waits. Returns `what` when there is no room.
-    pub fn try_do<W: Send + 'static>(
+    pub fn try_submit<W: Send + 'static>(
         &self,
         owner: u64,
         bytes: usize,
-        what: W,
+        input: W,
         work: impl FnOnce(W) + Send + 'static,
     ) -> Result<(), W> {
         let idle = {
             let mut queue = self.shared.queue.lock();
-            if !queue.has_room(owner, bytes, &self.shared.limits) {
-                return Err(what);
+            if !queue.has_capacity(owner, bytes, &self.shared.limits) {
+                return Err(input);
             }
-            queue.push(owner, bytes, Box::new(move || work(what)));
+            queue.push(owner, bytes, Box::new(move || work(input)));
             queue.idle.pop()
         };
         if let Some(number) = idle {
@@ -111,17 +111,17 @@ impl Pool {
     ) -> Result<T, PoolFull> {
         let (sender, receiver) = oneshot::channel();
         // The caller may have gone away meanwhile.
-        self.try_do(owner, bytes, sender, |sender| drop(sender.send(work()))).map_err(|_| PoolFull)?;
+        self.try_submit(owner, bytes, sender, |sender| drop(sender.send(work()))).map_err(|_| PoolFull)?;
         receiver.await.map_err(|_| PoolFull)
     }
 
     /// The number of waiting jobs.
-    pub fn waiting(&self) -> usize {
-        self.shared.queue.lock().waiting
+    pub fn queued(&self) -> usize {
+        self.shared.queue.lock().queued
     }
 
     /// The limit of waiting jobs.
-    pub fn waiting_max(&self) -> usize {
+    pub fn queued_max(&self) -> usize {
         self.shared.limits.jobs_max
     }
 
@@ -136,41 +136,41 @@ impl Pool {
     }
 }
 
-impl Shared {
+impl PoolState {
     fn take(&self) -> Option<Job> {
         self.queue.lock().take()
     }
 }
 
-impl Queue {
-    fn has_room(&self, owner: u64, bytes: usize, limits: &PoolLimits) -> bool {
-        let own = self.jobs.get(&owner).map_or(0, VecDeque::len);
+impl JobQueue {
+    fn has_capacity(&self, owner: u64, bytes: usize, limits: &PoolLimits) -> bool {
+        let owner_jobs = self.jobs.get(&owner).map_or(0, VecDeque::len);
         !self.is_stopping
-            && self.waiting < limits.jobs_max
-            && own < limits.jobs_of_owner_max
-            && (self.waiting == 0 || self.bytes.saturating_add(bytes) <= limits.bytes_max)
+            && self.queued < limits.jobs_max
+            && owner_jobs < limits.jobs_per_owner_max
+            && (self.queued == 0 || self.bytes.saturating_add(bytes) <= limits.bytes_max)
     }
 
     fn push(&mut self, owner: u64, bytes: usize, job: Job) {
-        let own = self.jobs.entry(owner).or_default();
-        if own.is_empty() {
+        let owner_jobs = self.jobs.entry(owner).or_default();
+        if owner_jobs.is_empty() {
             self.turns.push_back(owner);
         }
-        own.push_back((bytes, job));
-        self.waiting += 1;
+        owner_jobs.push_back((bytes, job));
+        self.queued += 1;
         self.bytes += bytes;
     }
 
     fn take(&mut self) -> Option<Job> {
         let owner = self.turns.pop_front()?;
-        let own = self.jobs.get_mut(&owner)?;
-        let (bytes, job) = own.pop_front()?;
-        if own.is_empty() {
+        let owner_jobs = self.jobs.get_mut(&owner)?;
+        let (bytes, job) = owner_jobs.pop_front()?;
+        if owner_jobs.is_empty() {
             self.jobs.remove(&owner);
         } else {
             self.turns.push_back(owner);
         }
-        self.waiting -= 1;
+        self.queued -= 1;
         self.bytes -= bytes;
         Some(job)
     }
@@ -185,11 +185,11 @@ fn run(job: Job) {
 
 struct PoolThread {
     number: usize,
-    shared: Arc<Shared>,
+    shared: Arc<PoolState>,
 }
 
 impl Work for PoolThread {
-    fn step(&mut self, _now: Instant) -> Next {
+    fn step(&mut self, _now: Instant) -> NextStep {
         let job = {
             let mut queue = self.shared.queue.lock();
             let job = queue.take();
@@ -201,9 +201,9 @@ impl Work for PoolThread {
         match job {
             Some(job) => {
                 run(job);
-                Next::Now
+                NextStep::Now
             }
-            None => Next::Woken,
+            None => NextStep::OnWake,
         }
     }
 }
@@ -213,49 +213,49 @@ mod tests {
     use super::*;
 
     const LIMITS: PoolLimits =
-        PoolLimits { threads: 1, jobs_max: 100, jobs_of_owner_max: 3, bytes_max: 1_000 };
+        PoolLimits { threads: 1, jobs_max: 100, jobs_per_owner_max: 3, bytes_max: 1_000 };
 
     #[test]
-    fn owners_take_turns_and_a_full_share_holds_up_no_other() {
-        let mut queue = Queue::default();
+    fn owners_take_turns_and_a_full_share_blocks_no_other() {
+        let mut queue = JobQueue::default();
         let order = Arc::new(Mutex::new(Vec::new()));
         let job = |name: &'static str| -> Job {
             let order = order.clone();
             Box::new(move || order.lock().push(name))
         };
         for name in ["a1", "a2", "a3"] {
-            assert!(queue.has_room(1, 0, &LIMITS));
+            assert!(queue.has_capacity(1, 0, &LIMITS));
             queue.push(1, 0, job(name));
         }
-        assert!(!queue.has_room(1, 0, &LIMITS), "the first owner's share is full");
-        assert!(queue.has_room(2, 0, &LIMITS));
+        assert!(!queue.has_capacity(1, 0, &LIMITS), "the first owner's share is full");
+        assert!(queue.has_capacity(2, 0, &LIMITS));
         queue.push(2, 0, job("b1"));
         while let Some(job) = queue.take() {
             job();
         }
         assert_eq!(*order.lock(), ["a1", "b1", "a2", "a3"]);
-        assert_eq!((queue.waiting, queue.bytes, queue.jobs.len()), (0, 0, 0));
+        assert_eq!((queue.queued, queue.bytes, queue.jobs.len()), (0, 0, 0));
     }
 
     #[test]
-    fn bytes_that_wait_are_bounded_but_a_large_job_is_taken_alone() {
-        let mut queue = Queue::default();
-        assert!(queue.has_room(1, 5_000, &LIMITS));
+    fn queued_bytes_are_bounded_but_a_single_large_job_is_accepted() {
+        let mut queue = JobQueue::default();
+        assert!(queue.has_capacity(1, 5_000, &LIMITS));
         queue.push(1, 5_000, Box::new(|| {}));
-        assert!(!queue.has_room(2, 1, &LIMITS));
+        assert!(!queue.has_capacity(2, 1, &LIMITS));
     }
 
     #[test]
-    fn what_waits_when_the_pool_stops_is_done() {
-        let pool = Pool::start(&Runtime::system(), "pool", LIMITS).unwrap();
+    fn queued_jobs_run_when_the_pool_stops() {
+        let pool = BlockingPool::start(&Runtime::system(), "pool", LIMITS).unwrap();
         let (sender, receiver) = std::sync::mpsc::channel();
         for number in 0..3 {
             let sender = sender.clone();
-            assert!(pool.try_do(number, 0, sender, move |sender| sender.send(number).unwrap()).is_ok());
+            assert!(pool.try_submit(number, 0, sender, move |sender| sender.send(number).unwrap()).is_ok());
         }
         pool.stop();
         drop(sender);
         assert_eq!(receiver.iter().count(), 3);
-        assert!(pool.try_do(1, 0, (), |()| {}).is_err());
+        assert!(pool.try_submit(1, 0, (), |()| {}).is_err());
     }
 }

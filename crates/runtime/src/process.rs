@@ -1,8 +1,8 @@
 //! A process of a simulation. All machines of a simulation share one thread; this knows which tasks are whose, so that the end of
 //! one process ends its tasks and no others.
 //!
-//! Always true: what a task of a process starts through [`of_process`] belongs to the same process; once a process has ended none
-//! of its tasks takes another step. Outside a simulation there is no `Process`, and `of_process` changes nothing.
+//! Always true: what a task of a process starts through [`in_current_process`] belongs to the same process; once a process has ended none
+//! of its tasks takes another step. Outside a simulation there is no `SimulatedProcess`, and `in_current_process` changes nothing.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -18,47 +18,47 @@ use tokio::task::JoinHandle;
 
 thread_local! {
     /// Whose task this thread runs.
-    static CURRENT: RefCell<Option<Process>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<SimulatedProcess>> = const { RefCell::new(None) };
 }
 
 /// A simulated process. Clones are the same one.
 #[derive(Clone)]
-pub struct Process(Arc<Mutex<State>>);
+pub struct SimulatedProcess(Arc<Mutex<ProcessState>>);
 
 /// Called with the reason of the end.
 type OnEnd = Box<dyn FnOnce(&str) + Send>;
 
-struct State {
+struct ProcessState {
     name: String,
     /// Why it ended, once it has.
     end: Option<String>,
     is_paused: bool,
     /// What wakes its tasks, by their numbers.
     tasks: BTreeMap<u64, Waker>,
-    tasks_begun: u64,
+    next_task_number: u64,
     on_end: Option<OnEnd>,
 }
 
 /// What unwinds a task of an ended process.
-struct Ended;
+struct ProcessEnded;
 
-impl fmt::Debug for Process {
+impl fmt::Debug for SimulatedProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.0.lock();
         f.debug_struct("Process").field("tasks", &state.tasks.len()).field("end", &state.end).finish()
     }
 }
 
-impl Process {
+impl SimulatedProcess {
     /// A process without tasks, with a name for its logs. `on_end` is called with the reason at the moment of its end, by whatever ends it: it should cut
     /// the process off from its disk and its network.
     pub fn new(name: &str, on_end: impl FnOnce(&str) + Send + 'static) -> Self {
-        Self(Arc::new(Mutex::new(State {
+        Self(Arc::new(Mutex::new(ProcessState {
             name: name.to_owned(),
             end: None,
             is_paused: false,
             tasks: BTreeMap::new(),
-            tasks_begun: 0,
+            next_task_number: 0,
             on_end: Some(Box::new(on_end)),
         })))
     }
@@ -76,7 +76,7 @@ impl Process {
 
     /// Starts a task of this process. Its handle returns an error when the process ends first.
     pub fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-        tokio::spawn(self.enter(|| of_process(work)))
+        tokio::spawn(self.enter(|| in_current_process(work)))
     }
 
     /// Ends the process as a kill does: no task takes another step, and all are dropped soon. Only the first reason counts.
@@ -101,7 +101,7 @@ impl Process {
         if let Some(process) = Self::current() {
             process.end(reason);
             if !std::thread::panicking() {
-                resume_unwind(Box::new(Ended));
+                resume_unwind(Box::new(ProcessEnded));
             }
         }
     }
@@ -133,60 +133,60 @@ impl Process {
 
     /// Runs `action` as this process.
     fn enter<T>(&self, action: impl FnOnce() -> T) -> T {
-        struct Leaves(Option<Process>);
-        impl Drop for Leaves {
+        struct RestoreGuard(Option<SimulatedProcess>);
+        impl Drop for RestoreGuard {
             fn drop(&mut self) {
                 CURRENT.set(self.0.take());
             }
         }
-        let _leaves = Leaves(CURRENT.replace(Some(self.clone())));
+        let _guard = RestoreGuard(CURRENT.replace(Some(self.clone())));
         action()
     }
 
-    fn may_step(&self, number: &mut Option<u64>, waker: &Waker) -> Step {
+    fn decide_poll(&self, number: &mut Option<u64>, waker: &Waker) -> PollDecision {
         let mut state = self.0.lock();
         if state.end.is_some() {
-            return Step::Never;
+            return PollDecision::Never;
         }
         if number.is_none() {
             // A task has the same waker all its life.
-            let next = state.tasks_begun;
-            state.tasks_begun += 1;
+            let next = state.next_task_number;
+            state.next_task_number += 1;
             state.tasks.insert(next, waker.clone());
             *number = Some(next);
         }
-        if state.is_paused { Step::Later } else { Step::Now }
+        if state.is_paused { PollDecision::Later } else { PollDecision::Now }
     }
 }
 
-impl State {
+impl ProcessState {
     fn wakers(&self) -> Vec<Waker> {
         self.tasks.values().cloned().collect()
     }
 }
 
-enum Step {
+enum PollDecision {
     Now,
     Later,
     Never,
 }
 
 /// Makes a task part of the process that starts it: to be used wherever a server spawns.
-pub fn of_process<F: Future>(work: F) -> OfProcess<F> {
-    OfProcess { process: Process::current(), number: None, work: Some(work) }
+pub fn in_current_process<F: Future>(work: F) -> ProcessTask<F> {
+    ProcessTask { process: SimulatedProcess::current(), number: None, work: Some(work) }
 }
 
 pin_project! {
     /// A task that ends with its process.
-    pub struct OfProcess<F> {
-        process: Option<Process>,
+    pub struct ProcessTask<F> {
+        process: Option<SimulatedProcess>,
         // Under which the process knows it; not before its first step.
         number: Option<u64>,
         #[pin]
         work: Option<F>,
     }
 
-    impl<F> PinnedDrop for OfProcess<F> {
+    impl<F> PinnedDrop for ProcessTask<F> {
         fn drop(this: Pin<&mut Self>) {
             let mut this = this.project();
             if let Some(process) = this.process.take() {
@@ -199,7 +199,7 @@ pin_project! {
     }
 }
 
-impl<F: Future> Future for OfProcess<F> {
+impl<F: Future> Future for ProcessTask<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
@@ -207,13 +207,13 @@ impl<F: Future> Future for OfProcess<F> {
         let Some(process) = this.process else {
             return this.work.as_pin_mut().expect("polled after its end").poll(cx);
         };
-        match process.may_step(this.number, cx.waker()) {
-            Step::Now => {}
-            Step::Later => return Poll::Pending,
-            Step::Never => {
+        match process.decide_poll(this.number, cx.waker()) {
+            PollDecision::Now => {}
+            PollDecision::Later => return Poll::Pending,
+            PollDecision::Never => {
                 process.enter(|| this.work.set(None));
                 // Ends the task for good: there is no result that it could return.
-                resume_unwind(Box::new(Ended));
+                resume_unwind(Box::new(ProcessEnded));
             }
         }
         process.enter(|| this.work.as_mut().as_pin_mut().expect("polled after its end").poll(cx))
@@ -228,11 +228,11 @@ mod tests {
     use super::*;
 
     /// Counts seconds, in a task that a task of the process started.
-    fn counting(process: &Process) -> Arc<AtomicU64> {
+    fn spawn_counter(process: &SimulatedProcess) -> Arc<AtomicU64> {
         let seconds = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&seconds);
         process.spawn(async move {
-            tokio::spawn(of_process(async move {
+            tokio::spawn(in_current_process(async move {
                 loop {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     counted.fetch_add(1, Ordering::SeqCst);
@@ -244,8 +244,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_end_of_a_process_ends_all_its_tasks_and_no_others() {
-        let [one, other] = ["one", "other"].map(|name| Process::new(name, |_| {}));
-        let (ones, others) = (counting(&one), counting(&other));
+        let [one, other] = ["one", "other"].map(|name| SimulatedProcess::new(name, |_| {}));
+        let (ones, others) = (spawn_counter(&one), spawn_counter(&other));
         tokio::time::sleep(Duration::from_millis(5_500)).await;
         one.end("killed");
         tokio::time::sleep(Duration::from_secs(5)).await;
@@ -259,10 +259,10 @@ mod tests {
     async fn a_task_that_ends_its_process_does_nothing_more() {
         let ends = Arc::new(AtomicU64::new(0));
         let ended = Arc::clone(&ends);
-        let process = Process::new("one", move |_| _ = ended.fetch_add(1, Ordering::SeqCst));
-        let seconds = counting(&process);
+        let process = SimulatedProcess::new("one", move |_| _ = ended.fetch_add(1, Ordering::SeqCst));
+        let seconds = spawn_counter(&process);
         let outcome = process.spawn(async {
-            Process::exit_simulated("the disk failed");
+            SimulatedProcess::exit_simulated("the disk failed");
             unreachable!("the process has ended");
         });
         assert!(outcome.await.is_err());
@@ -276,7 +276,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_panic_in_critical_work_ends_the_process_alone() {
-        let process = Process::new("one", |_| {});
+        let process = SimulatedProcess::new("one", |_| {});
         let work =
             process.spawn(async { crate::critical("an append", || resume_unwind(Box::new("slipped"))) });
         assert!(work.await.is_err());
@@ -284,9 +284,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_paused_process_goes_on_where_it_stood() {
-        let process = Process::new("one", |_| {});
-        let seconds = counting(&process);
+    async fn a_paused_process_resumes_where_it_stopped() {
+        let process = SimulatedProcess::new("one", |_| {});
+        let seconds = spawn_counter(&process);
         tokio::time::sleep(Duration::from_millis(5_500)).await;
         process.pause(true);
         tokio::time::sleep(Duration::from_secs(5)).await;
@@ -299,17 +299,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_panic_of_a_supervised_task_ends_the_process() {
-        let process = Process::new("one", |_| {});
+        let process = SimulatedProcess::new("one", |_| {});
         assert_eq!(process.spawn(crate::supervised("done", async { 7 })).await.unwrap(), 7);
         let cancelled = process.spawn(crate::supervised("cancelled", std::future::pending::<()>()));
         tokio::task::yield_now().await;
         cancelled.abort();
         assert!(cancelled.await.is_err() && !process.is_ended());
-        let clumsy = process.spawn(crate::supervised("clumsy", async {
+        let panicking = process.spawn(crate::supervised("clumsy", async {
             tokio::task::yield_now().await;
             resume_unwind(Box::new("slipped"))
         }));
-        assert!(clumsy.await.is_err());
+        assert!(panicking.await.is_err());
         assert!(process.end_reason().is_some_and(|reason| reason.contains("clumsy")));
     }
 }

@@ -7,12 +7,12 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use crate::clock::{Clock, SimulatedClock, SystemClock};
-use crate::grid::Grid;
+use crate::tick_grid::TickGrid;
 use crate::wake::Wake;
 use crate::work::{Work, Worker, wait_for_delay};
 
 /// The grid of all servers in this process.
-static GRID: LazyLock<Grid> = LazyLock::new(|| Grid::new(SystemClock.now()));
+static GRID: LazyLock<TickGrid> = LazyLock::new(|| TickGrid::new(SystemClock.now()));
 
 /// Time, threads and random numbers of one server. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -24,7 +24,7 @@ pub struct Runtime {
 #[derive(Debug)]
 struct Simulation {
     clock: Arc<SimulatedClock>,
-    grid: Grid,
+    grid: TickGrid,
     random: AtomicU64,
     /// Milliseconds that each piece of work waits before a step.
     step_delay_ms: Arc<AtomicU64>,
@@ -53,12 +53,12 @@ impl Runtime {
         let clock = Arc::new(SimulatedClock::new(unix_ms));
         let (random, step_delay_ms) = (AtomicU64::new(seed), Arc::default());
         let simulation =
-            Simulation { clock: clock.clone(), grid: Grid::new(clock.now()), random, step_delay_ms };
+            Simulation { clock: clock.clone(), grid: TickGrid::new(clock.now()), random, step_delay_ms };
         Self { clock, simulation: Some(Arc::new(simulation)) }
     }
 
     /// The same threads and random numbers with a clock that is derived from this one's.
-    pub fn on_clock(&self, clock: Arc<dyn Clock>) -> Self {
+    pub fn with_derived_clock(&self, clock: Arc<dyn Clock>) -> Self {
         Self { clock, simulation: self.simulation.clone() }
     }
 
@@ -78,7 +78,7 @@ impl Runtime {
     }
 
     /// The seconds on which slow periodic work falls.
-    pub fn grid(&self) -> Grid {
+    pub fn grid(&self) -> TickGrid {
         self.simulation.as_ref().map_or_else(|| *GRID, |simulation| simulation.grid)
     }
 
@@ -118,10 +118,10 @@ impl Runtime {
     pub fn spawn(&self, name: &str, wake: &Wake, work: impl Work) -> io::Result<Worker> {
         let clock = self.clock.clone();
         match &self.simulation {
-            None => Worker::on_thread(name, wake.clone(), clock, work),
+            None => Worker::spawn_thread(name, wake.clone(), clock, work),
             Some(simulation) => {
                 let delay_ms = Arc::clone(&simulation.step_delay_ms);
-                Ok(Worker::as_task(name, wake.clone(), clock, delay_ms, work))
+                Ok(Worker::spawn_task(name, wake.clone(), clock, delay_ms, work))
             }
         }
     }
@@ -129,8 +129,8 @@ impl Runtime {
 
 impl Runtime {
     /// Runs work that waits for a disk on another thread than those that serve the network; a simulation runs it at once.
-    /// For rare work only: frequent work goes through a [`Pool`](crate::Pool), which has limits.
-    pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+    /// For rare work only: frequent work goes through a [`BlockingPool`](crate::BlockingPool), which has limits.
+    pub async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         if self.is_simulated() {
             return work();
         }
@@ -144,12 +144,12 @@ impl Runtime {
         }
     }
 
-    /// Runs [`blocking`](Self::blocking) work that syncs a file. In a simulation it takes as long as a [delayed step](Self::delay_steps).
-    pub async fn syncing<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+    /// Runs [`run_blocking`](Self::run_blocking) work that syncs a file. In a simulation it takes as long as a [delayed step](Self::delay_steps).
+    pub async fn run_blocking_sync<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         if let Some(simulation) = &self.simulation {
             wait_for_delay(&simulation.step_delay_ms).await;
         }
-        self.blocking(work).await
+        self.run_blocking(work).await
     }
 }
 

@@ -47,7 +47,7 @@ impl Wake {
     }
 
     /// Begins a step: a wake from now on causes another one.
-    pub(crate) fn begin_step(&self) {
+    pub(crate) fn start_step(&self) {
         self.signal.is_woken.swap(false, Ordering::SeqCst);
     }
 

@@ -18,16 +18,16 @@ pub type Ref<'a, T> = RecursiveRwLockReadGuard<'a, T>;
 pub struct Closed;
 
 /// Changes the value.
-pub struct Sender<T>(Arc<Shared<T>>);
+pub struct Sender<T>(Arc<Channel<T>>);
 
 /// Follows the value.
 pub struct Receiver<T> {
-    shared: Arc<Shared<T>>,
+    shared: Arc<Channel<T>>,
     /// The version that was seen last.
     seen: u64,
 }
 
-struct Shared<T> {
+struct Channel<T> {
     /// A thread that has borrowed the value may borrow it again. With an ordinary lock, it would wait for a sender that waits for it.
     value: RecursiveRwLock<T>,
     /// Counts the changes. Only written while the value is locked.
@@ -39,7 +39,7 @@ struct Shared<T> {
 
 /// Creates a value that can be followed.
 pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(Channel {
         value: RecursiveRwLock::new(value),
         version: AtomicU64::new(0),
         changed: Notify::new(),
@@ -128,8 +128,8 @@ impl<T> Receiver<T> {
     }
 
     /// Waits until the condition holds for the value.
-    pub async fn wait_for(&mut self, mut is_it: impl FnMut(&T) -> bool) -> Result<Ref<'_, T>, Closed> {
-        while !is_it(&self.borrow_and_update()) {
+    pub async fn wait_for(&mut self, mut predicate: impl FnMut(&T) -> bool) -> Result<Ref<'_, T>, Closed> {
+        while !predicate(&self.borrow_and_update()) {
             self.changed().await?;
         }
         Ok(self.borrow())

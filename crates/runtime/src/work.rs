@@ -14,25 +14,25 @@ use tokio::sync::Notify;
 
 use crate::clock::Clock;
 use crate::critical::critical;
-use crate::process::{Process, of_process};
+use crate::process::{SimulatedProcess, in_current_process};
 use crate::wake::{Sleeper, Wake};
 
 /// A piece of background work.
 pub trait Work: Send + 'static {
     /// Does what is due at `now`, and returns when to be called again. It may be called earlier than that: then nothing is
     /// due. It must not wait for another piece of work, because a simulation runs all of them on one thread.
-    fn step(&mut self, now: Instant) -> Next;
+    fn step(&mut self, now: Instant) -> NextStep;
 }
 
 /// When a piece of work takes its next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
+pub enum NextStep {
     /// At once: there is more to do.
     Now,
     /// At this time, or when it is woken.
     At(Instant),
     /// When it is woken.
-    Woken,
+    OnWake,
     /// Never: it is done.
     Done,
 }
@@ -74,7 +74,7 @@ impl Worker {
         }
     }
 
-    pub(crate) fn on_thread(
+    pub(crate) fn spawn_thread(
         name: &str,
         wake: Wake,
         clock: Arc<dyn Clock>,
@@ -90,7 +90,7 @@ impl Worker {
         Ok(Self { wake, driver: Driver::Thread { is_stopping, handle: Mutex::new(Some(handle)) } })
     }
 
-    pub(crate) fn as_task(
+    pub(crate) fn spawn_task(
         name: &str,
         wake: Wake,
         clock: Arc<dyn Clock>,
@@ -107,7 +107,7 @@ impl Worker {
             notify,
         });
         // The task ends with the work, which the Worker owns.
-        drop(tokio::spawn(of_process(work.clone().drive(wake.clone(), clock))));
+        drop(tokio::spawn(in_current_process(work.clone().drive(wake.clone(), clock))));
         Self { wake, driver: Driver::Task(work) }
     }
 }
@@ -120,20 +120,20 @@ impl Drop for Worker {
 
 fn drive(mut work: impl Work, wake: &Wake, is_stopping: &AtomicBool, clock: &dyn Clock) {
     while !is_stopping.load(Ordering::SeqCst) {
-        wake.begin_step();
+        wake.start_step();
         // Checked again after the line above, which may have cleared the wake of a stop.
         if is_stopping.load(Ordering::SeqCst) {
             return;
         }
         match work.step(clock.now()) {
-            Next::Now => {}
-            Next::Done => return,
-            Next::Woken => {
+            NextStep::Now => {}
+            NextStep::Done => return,
+            NextStep::OnWake => {
                 while !wake.is_woken() {
                     std::thread::park();
                 }
             }
-            Next::At(at) => {
+            NextStep::At(at) => {
                 while !wake.is_woken()
                     && let Some(left) = at.checked_duration_since(clock.now()).filter(|left| !left.is_zero())
                 {
@@ -145,7 +145,7 @@ fn drive(mut work: impl Work, wake: &Wake, is_stopping: &AtomicBool, clock: &dyn
 }
 
 /// How often a delayed step checks whether its delay is over.
-const DELAY_PART_MS: u64 = 100;
+const DELAY_POLL_MS: u64 = 100;
 
 /// Waits as long as a test puts steps off, and looks now and then whether it still does.
 pub(crate) async fn wait_for_delay(delay_ms: &AtomicU64) {
@@ -155,7 +155,7 @@ pub(crate) async fn wait_for_delay(delay_ms: &AtomicU64) {
         if waited_ms >= delay_ms {
             return;
         }
-        let part_ms = (delay_ms - waited_ms).min(DELAY_PART_MS);
+        let part_ms = (delay_ms - waited_ms).min(DELAY_POLL_MS);
         tokio::time::sleep(Duration::from_millis(part_ms)).await;
         waited_ms += part_ms;
     }
@@ -181,12 +181,12 @@ impl SimulatedWork {
     async fn drive(self: Arc<Self>, wake: Wake, clock: Arc<dyn Clock>) {
         loop {
             wait_for_delay(&self.delay_ms).await;
-            wake.begin_step();
+            wake.start_step();
             match self.step(clock.now()) {
-                Next::Now => tokio::task::yield_now().await,
-                Next::Done => return,
-                Next::Woken => self.notify.notified().await,
-                Next::At(at) => {
+                NextStep::Now => tokio::task::yield_now().await,
+                NextStep::Done => return,
+                NextStep::OnWake => self.notify.notified().await,
+                NextStep::At(at) => {
                     tokio::select! {
                         biased;
                         () = self.notify.notified() => {}
@@ -197,14 +197,14 @@ impl SimulatedWork {
         }
     }
 
-    fn step(&self, now: Instant) -> Next {
+    fn step(&self, now: Instant) -> NextStep {
         let mut work = self.work.lock();
-        let mut step = || work.as_mut().map_or(Next::Done, |work| work.step(now));
-        let next = if Process::current().is_some() { critical(&self.name, step) } else { step() };
-        let is_over = next == Next::Done || self.is_stopping.load(Ordering::SeqCst);
+        let mut step = || work.as_mut().map_or(NextStep::Done, |work| work.step(now));
+        let next = if SimulatedProcess::current().is_some() { critical(&self.name, step) } else { step() };
+        let is_over = next == NextStep::Done || self.is_stopping.load(Ordering::SeqCst);
         if is_over {
             *work = None;
-            return Next::Done;
+            return NextStep::Done;
         }
         next
     }
@@ -226,12 +226,12 @@ mod tests {
     use crate::Runtime;
 
     /// Counts its steps and asks to be called every second.
-    struct Ticks(Arc<AtomicUsize>);
+    struct TickWork(Arc<AtomicUsize>);
 
-    impl Work for Ticks {
-        fn step(&mut self, now: Instant) -> Next {
+    impl Work for TickWork {
+        fn step(&mut self, now: Instant) -> NextStep {
             self.0.fetch_add(1, Ordering::SeqCst);
-            Next::At(now + Duration::from_secs(1))
+            NextStep::At(now + Duration::from_secs(1))
         }
     }
 
@@ -239,7 +239,7 @@ mod tests {
     async fn simulated_work_runs_on_simulated_time_and_not_after_its_stop() {
         let runtime = Runtime::simulated(7, 0);
         let steps = Arc::new(AtomicUsize::new(0));
-        let worker = runtime.spawn("ticks", &Wake::default(), Ticks(steps.clone())).unwrap();
+        let worker = runtime.spawn("ticks", &Wake::default(), TickWork(steps.clone())).unwrap();
         tokio::time::sleep(Duration::from_millis(10_500)).await;
         assert_eq!(steps.load(Ordering::SeqCst), 11);
         worker.wake();
@@ -252,22 +252,23 @@ mod tests {
 
     #[test]
     fn a_thread_notices_every_wake() {
-        struct Adds {
+        struct DrainWork {
             left: Arc<AtomicUsize>,
             sender: std::sync::mpsc::Sender<()>,
         }
-        impl Work for Adds {
-            fn step(&mut self, _now: Instant) -> Next {
+        impl Work for DrainWork {
+            fn step(&mut self, _now: Instant) -> NextStep {
                 if self.left.swap(0, Ordering::SeqCst) > 0 {
                     self.sender.send(()).unwrap();
                 }
-                Next::Woken
+                NextStep::OnWake
             }
         }
         let (sender, receiver) = std::sync::mpsc::channel();
         let left = Arc::new(AtomicUsize::new(0));
         let wake = Wake::default();
-        let worker = Runtime::system().spawn("adds", &wake, Adds { left: left.clone(), sender }).unwrap();
+        let worker =
+            Runtime::system().spawn("adds", &wake, DrainWork { left: left.clone(), sender }).unwrap();
         for _ in 0..10_000 {
             left.fetch_add(1, Ordering::SeqCst);
             wake.wake();

@@ -11,14 +11,14 @@ use crate::half_store::HalfStore;
 /// Why a store is refused for a purpose.
 #[derive(Debug, Clone, thiserror::Error)]
 #[expect(missing_docs, reason = "the texts say it, and the fields are the names in them")]
-pub enum Refusal {
+pub enum StoreRefusal {
     #[error(
         "{} is locked by another process, so the store is in use: stop its broker first, wait for its import or restore, or choose \
          another directory",
         path.display()
     )]
     Locked { path: PathBuf },
-    #[error("{0}{advice}", advice = .0.advice_to_write("storePathRootDir and storePathCommitLog"))]
+    #[error("{0}{advice}", advice = .0.write_permission_hint("storePathRootDir and storePathCommitLog"))]
     Unwritable(Arc<DiskError>),
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -106,10 +106,10 @@ pub enum ForeignStore {
     )]
     Restoring { path: PathBuf },
     #[error(transparent)]
-    Half(HalfStore),
+    HalfStore(HalfStore),
 }
 
-impl From<DiskError> for Refusal {
+impl From<DiskError> for StoreRefusal {
     fn from(error: DiskError) -> Self {
         if error.is_denied() { Self::Unwritable(Arc::new(error)) } else { Self::Store(error.into()) }
     }

@@ -52,11 +52,11 @@ fn table_in_rocksdb(disk: &dyn Disk, root: &Path) -> Option<ForeignStore> {
 
 /// The directory in which DLedger keeps its log, if it has written anything.
 fn dledger(disk: &dyn Disk, root: &Path) -> Option<PathBuf> {
-    let is_full = |path: &PathBuf| {
+    let has_data = |path: &PathBuf| {
         let data = disk.list(&path.join("data")).or_else(|_| disk.list(path));
         data.is_ok_and(|entries| !entries.is_empty())
     };
     let entries = disk.list(root).unwrap_or_default().into_iter();
     let named = entries.filter(|entry| entry.is_directory && entry.name.starts_with("dledger-"));
-    named.map(|entry| root.join(entry.name)).find(is_full)
+    named.map(|entry| root.join(entry.name)).find(has_data)
 }

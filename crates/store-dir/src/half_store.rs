@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use disk::Disk;
-use raft_log::LogLabel;
+use raft_log::LogInfo;
 use store::{
-    LogMismatch, StoreConfig, StoreError, checkpoint_position, is_log_of_group, log_extent, log_mismatch,
+    LogMismatch, StoreConfig, StoreError, checkpoint_position, is_raft_log, log_extent, log_mismatch,
 };
 
-use crate::mark;
+use crate::marker;
 
 /// Which half of a store is wrong, and what to do about it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,83 +22,86 @@ pub enum HalfStore {
     #[error(
         "the commit log in {} {mismatch}, so it does not belong to the store in {}: mount its volume, or correct \
          storePathCommitLog and storePathRootDir. If the log is lost for good, {} (docs/operate/recovery.md, Half a store)",
-        log.display(), root.display(), after_loss(*role, *mismatch, root)
+        log.display(), root.display(), lost_log_advice(*role, *mismatch, root)
     )]
-    Log { log: PathBuf, root: PathBuf, mismatch: LogMismatch, role: Role },
+    Log { log: PathBuf, root: PathBuf, mismatch: LogMismatch, role: StoreRole },
     #[error(
         "{} holds a commit log, and {} has nothing that belongs to it: mount its volume, or correct storePathRootDir and \
          storePathCommitLog. If that directory is lost for good, {} (docs/operate/recovery.md, Half a store)",
-        log.display(), root.display(), after_loss_of_root(*role, root)
+        log.display(), root.display(), lost_root_advice(*role, root)
     )]
-    Root { log: PathBuf, root: PathBuf, role: Role },
+    Root { log: PathBuf, root: PathBuf, role: StoreRole },
 }
 
 /// Who else has the messages of a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum StoreRole {
     Master,
     Slave,
     Replica,
 }
 
-fn after_loss(role: Role, mismatch: LogMismatch, root: &Path) -> String {
-    let (mark, queues) = (root.join(mark::ACCEPT_LOG), root.join("consumequeue"));
+fn lost_log_advice(role: StoreRole, mismatch: LogMismatch, root: &Path) -> String {
+    let (marker_path, queues) = (root.join(marker::ACCEPT_LOG), root.join("consumequeue"));
     match (role, mismatch) {
-        (Role::Master, LogMismatch::Empty) => format!(
+        (StoreRole::Master, LogMismatch::Empty) => format!(
             "copy a slave's or restore a backup; or create the file {} to start without the messages, with all topics and offsets",
-            mark.display()
+            marker_path.display()
         ),
-        (Role::Master, _) => format!(
+        (StoreRole::Master, _) => format!(
             "copy a slave's or restore a backup; or remove {} and create the file {} to start with the messages of this log",
             queues.display(),
-            mark.display()
+            marker_path.display()
         ),
-        (Role::Slave, _) => "empty both directories, and the slave copies its master".to_owned(),
-        (Role::Replica, _) => REPLACE.to_owned(),
+        (StoreRole::Slave, _) => "empty both directories, and the slave copies its master".to_owned(),
+        (StoreRole::Replica, _) => REPLACE_REPLICA_ADVICE.to_owned(),
     }
 }
 
-fn after_loss_of_root(role: Role, root: &Path) -> String {
-    let mark = root.join(mark::ACCEPT_LOG);
+fn lost_root_advice(role: StoreRole, root: &Path) -> String {
+    let marker_path = root.join(marker::ACCEPT_LOG);
     match role {
-        Role::Master => format!(
+        StoreRole::Master => format!(
             "copy the directory config of a slave or a backup into it; or create the file {} to start without topics and offsets",
-            mark.display()
+            marker_path.display()
         ),
-        Role::Slave => format!("or the log was copied from the master, create the file {}", mark.display()),
-        Role::Replica => REPLACE.to_owned(),
+        StoreRole::Slave => {
+            format!("or the log was copied from the master, create the file {}", marker_path.display())
+        }
+        StoreRole::Replica => REPLACE_REPLICA_ADVICE.to_owned(),
     }
 }
 
-const REPLACE: &str = "empty both directories and start the replica: it copies the log of the others";
+const REPLACE_REPLICA_ADVICE: &str =
+    "empty both directories and start the replica: it copies the log of the others";
 
 /// The commit log, and what the checkpoint says of it.
 #[derive(Debug, Clone)]
-pub(crate) struct Halves {
+pub(crate) struct LogFacts {
     /// The positions that the log's files cover.
     pub(crate) extent: Option<Range<u64>>,
     /// The position of the checkpoint.
-    pub(crate) checked: u64,
+    pub(crate) checkpoint_position: u64,
     /// Whether a Raft group has written the log before that position.
-    pub(crate) is_of_group: bool,
+    pub(crate) is_raft_log: bool,
     mismatch: Option<LogMismatch>,
 }
 
-impl Halves {
+impl LogFacts {
     pub(crate) fn read(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Self, StoreError> {
         Ok(Self {
             extent: log_extent(&**disk, &config.commit_log_directory())?,
-            checked: checkpoint_position(disk, &config.root)?,
-            is_of_group: is_log_of_group(disk, &config.root)?,
+            checkpoint_position: checkpoint_position(disk, &config.root)?,
+            is_raft_log: is_raft_log(disk, &config.root)?,
             mismatch: log_mismatch(disk, config)?,
         })
     }
 
     /// How the log differs from the one that the checkpoint and Raft's files describe.
-    pub(crate) fn mismatch(&self, label: Option<&LogLabel>) -> Option<LogMismatch> {
+    pub(crate) fn mismatch(&self, label: Option<&LogInfo>) -> Option<LogMismatch> {
         let Some(label) = label.filter(|label| label.has_voted) else { return self.mismatch };
         // A power cut may take the durable mark, and leaves the checkpoint.
-        let durable = label.durable.start..label.durable.end.max(self.checked);
+        let durable = label.durable.start..label.durable.end.max(self.checkpoint_position);
         match &self.extent {
             // A snapshot has replaced the log, or is about to: the checkpoint may still describe the one before.
             _ if label.is_resetting || durable.is_empty() => None,

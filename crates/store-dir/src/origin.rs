@@ -6,16 +6,16 @@
 use std::io;
 use std::path::Path;
 
-use disk::{Disk, OpenHow, read_whole};
+use disk::{Disk, OpenMode, read_file};
 
-use crate::mark;
+use crate::marker;
 
 /// What `mqadmin backup` and operators write into `origin`.
 const RESTORED: &[u8] = b"restored";
 
 /// What a store is to the one on which its broker last ran.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
+pub enum StoreProvenance {
     /// The same.
     Original,
     /// No master has marked it: it is new, imported, RocketMQ's or a replica's.
@@ -37,19 +37,19 @@ pub struct TieredOrigin {
     pub site: String,
 }
 
-impl Origin {
+impl StoreProvenance {
     pub(crate) fn read(disk: &dyn Disk, root: &Path, is_import: bool) -> Self {
-        let path = root.join(mark::ORIGIN);
-        match read_whole(disk, &path) {
-            _ if disk.exists(&root.join(mark::BACKUP)) => Self::Backup,
-            _ if disk.exists(&root.join(mark::RESTORED)) => Self::Restored,
+        let path = root.join(marker::ORIGIN);
+        match read_file(disk, &path) {
+            _ if disk.exists(&root.join(marker::BACKUP)) => Self::Backup,
+            _ if disk.exists(&root.join(marker::RESTORED)) => Self::Restored,
             Ok(Some(content)) if content.starts_with(RESTORED) => Self::Restored,
             Ok(Some(content))
-                if Self::text(disk.identity(&path)).is_some_and(|own| content == own.as_bytes()) =>
+                if Self::text(disk.file_identity(&path)).is_some_and(|own| content == own.as_bytes()) =>
             {
                 Self::Original
             }
-            Ok(None) if disk.identity(root).is_some() || is_import => Self::Unmarked,
+            Ok(None) if disk.file_identity(root).is_some() || is_import => Self::Unmarked,
             // The file is only written on a disk that tells files from their copies.
             Ok(None) => Self::Original,
             Ok(Some(_)) | Err(_) => Self::Copy,
@@ -63,11 +63,11 @@ impl Origin {
 
 impl TieredOrigin {
     pub(crate) fn read(disk: &dyn Disk, root: &Path) -> Self {
-        let path = root.join(mark::TIERED_ORIGIN);
-        let Some(content) = read_whole(disk, &path).transpose() else { return Self::default() };
+        let path = root.join(marker::TIERED_ORIGIN);
+        let Some(content) = read_file(disk, &path).transpose() else { return Self::default() };
         let text = String::from_utf8_lossy(content.as_deref().unwrap_or_default());
         let (_, site) = text.split_once('\n').unwrap_or_default();
-        Self { is_copy: text != Self::text(disk.identity(&path), site), site: site.to_owned() }
+        Self { is_copy: text != Self::text(disk.file_identity(&path), site), site: site.to_owned() }
     }
 
     pub(crate) fn text(identity: Option<u128>, site: &str) -> String {
@@ -86,8 +86,8 @@ pub(crate) fn write(
     if disk.exists(&temporary) {
         disk.remove(&temporary)?;
     }
-    let file = disk.open(&temporary, OpenHow::CreateNew)?;
-    file.write_at(0, text(disk.identity(&temporary)).ok_or(io::ErrorKind::NotFound)?.as_bytes())?;
+    let file = disk.open(&temporary, OpenMode::CreateNew)?;
+    file.write_at(0, text(disk.file_identity(&temporary)).ok_or(io::ErrorKind::NotFound)?.as_bytes())?;
     file.sync_data()?;
     disk.rename(&temporary, &root.join(name))?;
     disk.sync_dir(root)

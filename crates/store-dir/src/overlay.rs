@@ -10,23 +10,23 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Space};
+use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, DiskSpace, OpenMode};
 
 const PAGE_BYTES: u64 = 4096;
 
 /// A view of a disk whose changes stay in memory.
 #[derive(Debug)]
-pub struct Overlay {
-    below: Arc<dyn Disk>,
+pub struct OverlayDisk {
+    lower: Arc<dyn Disk>,
     /// The names that were opened, created or removed.
-    nodes: Mutex<BTreeMap<PathBuf, Node>>,
+    nodes: Mutex<BTreeMap<PathBuf, OverlayNode>>,
     /// The time of every change.
     modified: SystemTime,
 }
 
 #[derive(Debug, Clone)]
-enum Node {
-    File(Arc<File>),
+enum OverlayNode {
+    File(Arc<OverlayFile>),
     /// It hides what the disk below has under its name.
     Directory,
     Removed,
@@ -34,19 +34,19 @@ enum Node {
 
 /// A file is its written pages, then the first `shown` bytes of the file below, then zeros.
 #[derive(Debug)]
-struct File {
+struct OverlayFile {
     /// The file below is opened for each read: a store has more files than a process may hold open.
-    below: (Arc<dyn Disk>, PathBuf),
+    lower: (Arc<dyn Disk>, PathBuf),
     /// It stays open once it is mapped, as the segments of the log are.
     mapped: OnceLock<Arc<dyn DiskFile>>,
     modified: SystemTime,
-    content: Mutex<Content>,
+    content: Mutex<FileContent>,
 }
 
 #[derive(Debug, Default)]
-struct Content {
+struct FileContent {
     len: u64,
-    shown: u64,
+    lower_len: u64,
     pages: BTreeMap<u64, Vec<u8>>,
 }
 
@@ -54,67 +54,67 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Overlay {
+impl OverlayDisk {
     /// Every change gets the time `modified`.
-    pub fn new(below: &Arc<dyn Disk>, modified: SystemTime) -> Self {
-        Self { below: Arc::clone(below), nodes: Mutex::default(), modified }
+    pub fn new(lower: &Arc<dyn Disk>, modified: SystemTime) -> Self {
+        Self { lower: Arc::clone(lower), nodes: Mutex::default(), modified }
     }
 
     /// What is under a name; `None` if the disk below decides.
-    fn node(&self, path: &Path) -> Option<Node> {
+    fn node(&self, path: &Path) -> Option<OverlayNode> {
         let nodes = locked(&self.nodes);
-        let is_hidden = || path.ancestors().any(|above| nodes.contains_key(above));
-        nodes.get(path).cloned().or_else(|| is_hidden().then_some(Node::Removed))
+        let is_hidden = || path.ancestors().any(|ancestor| nodes.contains_key(ancestor));
+        nodes.get(path).cloned().or_else(|| is_hidden().then_some(OverlayNode::Removed))
     }
 
-    fn set(&self, path: &Path, node: Node) {
+    fn set(&self, path: &Path, node: OverlayNode) {
         locked(&self.nodes).insert(path.to_owned(), node);
     }
 
-    fn file(&self, path: &Path, how: OpenHow) -> io::Result<Arc<File>> {
+    fn file(&self, path: &Path, how: OpenMode) -> io::Result<Arc<OverlayFile>> {
         let (len, modified) = match (self.metadata(path), how) {
-            (Ok(_), OpenHow::CreateNew | OpenHow::CreatePrivate) => {
+            (Ok(_), OpenMode::CreateNew | OpenMode::CreatePrivate) => {
                 return Err(ErrorKind::AlreadyExists.into());
             }
             (Ok(found), _) => (found.bytes, found.modified),
-            (Err(error), OpenHow::Read | OpenHow::Write) => return Err(error),
+            (Err(error), OpenMode::Read | OpenMode::Write) => return Err(error),
             (Err(_), _) => (0, self.modified),
         };
         let mut nodes = locked(&self.nodes);
-        if let Some(Node::File(file)) = nodes.get(path) {
+        if let Some(OverlayNode::File(file)) = nodes.get(path) {
             return Ok(Arc::clone(file));
         }
-        let content = Mutex::new(Content { len, shown: len, ..Content::default() });
-        let file = Arc::new(File {
-            below: (Arc::clone(&self.below), path.to_owned()),
+        let content = Mutex::new(FileContent { len, lower_len: len, ..FileContent::default() });
+        let file = Arc::new(OverlayFile {
+            lower: (Arc::clone(&self.lower), path.to_owned()),
             mapped: OnceLock::new(),
             modified,
             content,
         });
-        nodes.insert(path.to_owned(), Node::File(Arc::clone(&file)));
+        nodes.insert(path.to_owned(), OverlayNode::File(Arc::clone(&file)));
         Ok(file)
     }
 }
 
-impl Disk for Overlay {
+impl Disk for OverlayDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        let missing: Vec<&Path> = path.ancestors().take_while(|above| !self.exists(above)).collect();
-        missing.into_iter().for_each(|directory| self.set(directory, Node::Directory));
+        let missing: Vec<&Path> = path.ancestors().take_while(|ancestor| !self.exists(ancestor)).collect();
+        missing.into_iter().for_each(|directory| self.set(directory, OverlayNode::Directory));
         Ok(())
     }
 
-    fn make_dirs(&self, path: &Path) -> io::Result<()> {
+    fn create_dir_all_unsynced(&self, path: &Path) -> io::Result<()> {
         self.create_dir_all(path)
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<DirectoryEntry>> {
-        let below = if self.node(path).is_none() {
-            self.below.list(path)
+        let lower = if self.node(path).is_none() {
+            self.lower.list(path)
         } else {
             self.metadata(path).map(|_| Vec::new())
         };
         let mut entries: BTreeMap<String, _> =
-            below?.into_iter().map(|entry| (entry.name.clone(), entry)).collect();
+            lower?.into_iter().map(|entry| (entry.name.clone(), entry)).collect();
         let own: Vec<PathBuf> = {
             let nodes = locked(&self.nodes);
             let inside = nodes
@@ -132,25 +132,25 @@ impl Disk for Overlay {
 
     fn metadata(&self, path: &Path) -> io::Result<DirectoryEntry> {
         let (is_directory, bytes, modified) = match self.node(path) {
-            None => return self.below.metadata(path),
-            Some(Node::Removed) => return Err(ErrorKind::NotFound.into()),
-            Some(Node::Directory) => (true, 0, self.modified),
-            Some(Node::File(file)) => (false, file.len()?, file.modified),
+            None => return self.lower.metadata(path),
+            Some(OverlayNode::Removed) => return Err(ErrorKind::NotFound.into()),
+            Some(OverlayNode::Directory) => (true, 0, self.modified),
+            Some(OverlayNode::File(file)) => (false, file.len()?, file.modified),
         };
         Ok(DirectoryEntry { name: name_of(path), is_directory, bytes, modified })
     }
 
-    fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         // A file of /proc, such as the boot id, has content and no size.
-        let is_unsized = || self.below.metadata(path).is_ok_and(|file| file.bytes == 0);
-        if matches!(how, OpenHow::Read) && self.node(path).is_none() && is_unsized() {
-            return self.below.open(path, how);
+        let is_unsized = || self.lower.metadata(path).is_ok_and(|file| file.bytes == 0);
+        if matches!(how, OpenMode::Read) && self.node(path).is_none() && is_unsized() {
+            return self.lower.open(path, how);
         }
         Ok(self.file(path, how)?)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.metadata(path).map(|_| self.set(path, Node::Removed))
+        self.metadata(path).map(|_| self.set(path, OverlayNode::Removed))
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -163,9 +163,9 @@ impl Disk for Overlay {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let file = self.file(from, OpenHow::Read)?;
-        self.set(from, Node::Removed);
-        self.set(to, Node::File(file));
+        let file = self.file(from, OpenMode::Read)?;
+        self.set(from, OverlayNode::Removed);
+        self.set(to, OverlayNode::File(file));
         Ok(())
     }
 
@@ -178,20 +178,20 @@ impl Disk for Overlay {
     }
 
     fn exists(&self, path: &Path) -> bool {
-        self.node(path).map_or_else(|| self.below.exists(path), |node| !matches!(node, Node::Removed))
+        self.node(path).map_or_else(|| self.lower.exists(path), |node| !matches!(node, OverlayNode::Removed))
     }
 
-    fn space(&self, path: &Path) -> io::Result<Space> {
-        self.below.space(path.ancestors().find(|above| self.below.exists(above)).unwrap_or(path))
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
+        self.lower.space(path.ancestors().find(|ancestor| self.lower.exists(ancestor)).unwrap_or(path))
     }
 
-    fn life(&self, path: &Path) -> Option<u128> {
-        self.below.life(path)
+    fn mount_epoch(&self, path: &Path) -> Option<u128> {
+        self.lower.mount_epoch(path)
     }
 
     /// The caller holds the lock on the disk below.
     fn lock(&self, _: &Path) -> io::Result<DiskLock> {
-        Ok(DiskLock::holding(()))
+        Ok(DiskLock::from_guard(()))
     }
 }
 
@@ -199,14 +199,14 @@ fn name_of(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-impl File {
+impl OverlayFile {
     /// Fills the buffer, whatever the file's length.
-    fn fill(&self, content: &Content, position: u64, buffer: &mut [u8]) -> io::Result<()> {
+    fn fill(&self, content: &FileContent, position: u64, buffer: &mut [u8]) -> io::Result<()> {
         buffer.fill(0);
         let end = position + buffer.len() as u64;
-        if position < content.shown {
-            let shown = &mut buffer[..(end.min(content.shown) - position) as usize];
-            self.below.0.open(&self.below.1, OpenHow::Read)?.read_at(position, shown)?;
+        if position < content.lower_len {
+            let from_lower = &mut buffer[..(end.min(content.lower_len) - position) as usize];
+            self.lower.0.open(&self.lower.1, OpenMode::Read)?.read_at(position, from_lower)?;
         }
         for (start, page) in content.pages.range(position - position % PAGE_BYTES..end) {
             let (from, to) = (position.max(*start), end.min(start + PAGE_BYTES));
@@ -219,7 +219,7 @@ impl File {
     /// Makes everything from this position on zeros.
     fn clear_from(&self, position: u64) {
         let mut content = locked(&self.content);
-        content.shown = content.shown.min(position);
+        content.lower_len = content.lower_len.min(position);
         content.pages.retain(|start, _| *start < position);
         if let Some(page) = content.pages.get_mut(&(position - position % PAGE_BYTES)) {
             page[(position % PAGE_BYTES) as usize..].fill(0);
@@ -227,7 +227,7 @@ impl File {
     }
 }
 
-impl DiskFile for File {
+impl DiskFile for OverlayFile {
     fn write_at(&self, mut position: u64, mut bytes: &[u8]) -> io::Result<()> {
         let mut content = locked(&self.content);
         while !bytes.is_empty() {
@@ -256,7 +256,7 @@ impl DiskFile for File {
     fn read_bytes(&self, position: u64, len: usize) -> io::Result<Bytes> {
         let is_unchanged = {
             let (content, end) = (locked(&self.content), position + len as u64);
-            end <= content.shown
+            end <= content.lower_len
                 && content.pages.range(position - position % PAGE_BYTES..end).next().is_none()
         };
         if is_unchanged {
@@ -264,7 +264,7 @@ impl DiskFile for File {
                 .mapped
                 .get()
                 .cloned()
-                .map_or_else(|| self.below.0.open(&self.below.1, OpenHow::Read), Ok)?;
+                .map_or_else(|| self.lower.0.open(&self.lower.1, OpenMode::Read), Ok)?;
             return self.mapped.get_or_init(|| mapped).read_bytes(position, len);
         }
         let mut bytes = vec![0; len];

@@ -4,31 +4,31 @@ use std::path::Path;
 
 /// Why a store is opened.
 #[derive(Debug, Clone, Copy)]
-pub enum Purpose<'a> {
+pub enum OpenPurpose<'a> {
     /// A broker starts.
-    Serve(&'a Mode),
+    Serve(&'a ServeMode),
     /// `mqbroker import` writes it from RocketMQ's store at this absolute path.
     Import(&'a Path),
     /// `mqbroker restore` writes it.
-    Restore(Source),
+    Restore(RestoreSource),
     /// `mqbroker --beginNewGroup` makes it the beginning of a group.
-    BeginGroup(&'a Replica),
+    NewGroup(&'a ReplicaIdentity),
 }
 
 /// What a broker runs as.
 #[derive(Debug, Clone)]
-pub enum Mode {
+pub enum ServeMode {
     /// A classic master, with slaves or without.
     Master,
     /// A classic slave.
     Slave,
     /// A member of a Raft group.
-    Replica(Replica),
+    Replica(ReplicaIdentity),
 }
 
 /// Which replica the configuration describes.
 #[derive(Debug, Clone)]
-pub struct Replica {
+pub struct ReplicaIdentity {
     /// `dLegerGroup`.
     pub group: String,
     /// The name of the group in its log, which also has that of the broker.
@@ -43,7 +43,7 @@ pub struct Replica {
 
 /// Where a restore gets the store from.
 #[derive(Debug, Clone, Copy)]
-pub enum Source {
+pub enum RestoreSource {
     /// The object store.
     Bucket,
     /// A backup, or the leader or master that was restored from one.

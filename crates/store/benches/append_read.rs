@@ -14,8 +14,8 @@ use disk::RealDisk;
 use protocol::message::{MessageFields, encode_record};
 use runtime::Runtime;
 use store::{
-    ConsumeQueue, FlushDiskType, GetStatus, Hooks, MessageStore, NoListener, Put, ReadRequest, StoreConfig,
-    StoreError,
+    ConsumeQueue, FlushDiskType, GetStatus, MessageStore, NoopListener, Put, ReadRequest, StoreConfig,
+    StoreError, StoreHooks,
 };
 
 const BODY: [u8; 1024] = [b'x'; 1024];
@@ -25,8 +25,11 @@ const PROPERTIES: &str = "KEYS\u{1}order-12345\u{2}TAGS\u{1}TagA\u{2}UNIQ_KEY\u{
 fn open(root: &std::path::Path, flush: FlushDiskType) -> Arc<MessageStore> {
     let mut config = StoreConfig::new(root);
     config.flush = flush;
-    let hooks =
-        Hooks::new(Arc::new(NoListener), Arc::new(|error: &StoreError| panic!("{error}")), Runtime::system());
+    let hooks = StoreHooks::new(
+        Arc::new(NoopListener),
+        Arc::new(|error: &StoreError| panic!("{error}")),
+        Runtime::system(),
+    );
     MessageStore::open(config, Arc::new(RealDisk), hooks).expect("the store opens")
 }
 
@@ -48,19 +51,19 @@ fn append(
     in_flight: u64,
 ) -> Duration {
     let done = Arc::new(AtomicU64::new(0));
-    let waiting = std::thread::current();
-    let began = Instant::now();
+    let waiter = std::thread::current();
+    let started_at = Instant::now();
     for sent in 0..count {
         while sent - done.load(Ordering::Acquire) >= in_flight {
             std::thread::park();
         }
-        let (done, waiting) = (done.clone(), waiting.clone());
+        let (done, waiter) = (done.clone(), waiter.clone());
         let on_done = Box::new(move |result: Result<_, StoreError>| {
             result.expect("stored");
             // Wakes the waiting thread once for half of what is in flight, as a broker wakes a connection once per
             // batch.
             if (done.fetch_add(1, Ordering::AcqRel) + 1) % (in_flight / 2).max(1) == 0 {
-                waiting.unpark();
+                waiter.unpark();
             }
         });
         let put = Put { queue: queue.clone(), records: record.into(), wait: true, done: on_done };
@@ -69,10 +72,10 @@ fn append(
     while done.load(Ordering::Acquire) < count {
         std::thread::park_timeout(Duration::from_micros(50));
     }
-    began.elapsed()
+    started_at.elapsed()
 }
 
-fn appending(criterion: &mut Criterion) {
+fn bench_append(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("append_1KiB");
     group.throughput(Throughput::Elements(1)).sample_size(20);
     let record = record();
@@ -93,7 +96,7 @@ fn appending(criterion: &mut Criterion) {
     group.finish();
 }
 
-fn reading(criterion: &mut Criterion) {
+fn bench_read(criterion: &mut Criterion) {
     const STORED: u64 = 200_000;
     let root = tempfile::tempdir().expect("a directory");
     let store = open(root.path(), FlushDiskType::Async);
@@ -129,5 +132,5 @@ fn reading(criterion: &mut Criterion) {
     store.close().expect("closed");
 }
 
-criterion_group!(benches, appending, reading);
+criterion_group!(benches, bench_append, bench_read);
 criterion_main!(benches);

@@ -147,51 +147,56 @@ impl StoreConfig {
     }
 
     /// Everything that cannot be used; empty when all is well.
-    pub fn validate(&self) -> Vec<ConfigFault> {
-        let mut faults = Vec::new();
-        let mut need = |holds: bool, key: &'static str, value: u64, wanted: &'static str| {
-            if !holds {
-                faults.push(ConfigFault { key, value, wanted });
+    pub fn validate(&self) -> Vec<ConfigViolation> {
+        let mut violations = Vec::new();
+        let mut require = |is_valid: bool, key: &'static str, value: u64, expected: &'static str| {
+            if !is_valid {
+                violations.push(ConfigViolation { key, value, expected });
             }
         };
-        need(self.segment_bytes >= 1024, "mappedFileSizeCommitLog", self.segment_bytes, "at least 1024");
-        need(
+        require(self.segment_bytes >= 1024, "mappedFileSizeCommitLog", self.segment_bytes, "at least 1024");
+        require(
             self.queue_file_bytes >= UNIT_BYTES && self.queue_file_bytes.is_multiple_of(UNIT_BYTES),
             "mappedFileSizeConsumeQueue",
             self.queue_file_bytes,
             "a positive multiple of 20",
         );
-        need(self.puts_max > 0, "maxAsyncPutMessageRequests", self.puts_max as u64, "at least 1");
-        need(self.read.count_max > 0, "pullBatchMaxMessageCount", self.read.count_max as u64, "at least 1");
-        need(self.index_run_max > 0, "indexRunMax", self.index_run_max as u64, "at least 1");
-        faults.extend(self.retention.validate());
-        faults
+        require(self.puts_max > 0, "maxAsyncPutMessageRequests", self.puts_max as u64, "at least 1");
+        require(
+            self.read.count_max > 0,
+            "pullBatchMaxMessageCount",
+            self.read.count_max as u64,
+            "at least 1",
+        );
+        require(self.index_run_max > 0, "indexRunMax", self.index_run_max as u64, "at least 1");
+        violations.extend(self.retention.validate());
+        violations
     }
 }
 
 /// One configured value that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConfigFault {
+pub struct ConfigViolation {
     /// The RocketMQ key.
     pub key: &'static str,
     /// What it was set to.
     pub value: u64,
     /// What it must be.
-    pub wanted: &'static str,
+    pub expected: &'static str,
 }
 
-impl fmt::Display for ConfigFault {
+impl fmt::Display for ConfigViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is {}, must be {}", self.key, self.value, self.wanted)
+        write!(f, "{} is {}, must be {}", self.key, self.value, self.expected)
     }
 }
 
 /// Reads `messageDelayLevel`: numbers with a unit of `s`, `m`, `h` or `d`, separated by blanks.
 pub fn parse_delay_levels(text: &str) -> Option<Vec<Duration>> {
-    text.split_ascii_whitespace().map(delay).collect()
+    text.split_ascii_whitespace().map(parse_delay).collect()
 }
 
-fn delay(word: &str) -> Option<Duration> {
+fn parse_delay(word: &str) -> Option<Duration> {
     let unit = word.chars().last()?;
     let seconds = match unit {
         's' => 1,
@@ -222,7 +227,7 @@ mod tests {
         let mut config = StoreConfig::new("/store");
         config.segment_bytes = 7;
         config.queue_file_bytes = 30;
-        let keys: Vec<_> = config.validate().iter().map(|fault| fault.key).collect();
+        let keys: Vec<_> = config.validate().iter().map(|violation| violation.key).collect();
         assert_eq!(keys, ["mappedFileSizeCommitLog", "mappedFileSizeConsumeQueue"]);
     }
 

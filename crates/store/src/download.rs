@@ -4,25 +4,25 @@ use std::fmt::{self, Debug};
 use std::pin::Pin;
 use std::sync::Arc;
 
-type Ended = Pin<Box<dyn Future<Output = ()> + Send>>;
+type DownloadFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A download that a read has started.
 #[derive(Clone)]
-pub struct Download(Arc<dyn Fn() -> Ended + Send + Sync>);
+pub struct PendingDownload(Arc<dyn Fn() -> DownloadFuture + Send + Sync>);
 
-impl Download {
+impl PendingDownload {
     /// Takes a future that ends with the download.
-    pub fn new(ended: impl Future<Output = ()> + Clone + Send + Sync + 'static) -> Self {
-        Self(Arc::new(move || Box::pin(ended.clone())))
+    pub fn new(future: impl Future<Output = ()> + Clone + Send + Sync + 'static) -> Self {
+        Self(Arc::new(move || Box::pin(future.clone())))
     }
 
     /// Waits for its end, which comes within a limited time. The next read finds the bytes, or the reason why there are none.
-    pub fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn wait(&self) -> impl Future<Output = ()> + Send + use<> {
         (self.0)()
     }
 }
 
-impl Debug for Download {
+impl Debug for PendingDownload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Download")
     }

@@ -5,15 +5,15 @@ use std::path::PathBuf;
 use disk::DiskError;
 use thiserror::Error;
 
-use crate::config::ConfigFault;
-use crate::download::Download;
+use crate::config::ConfigViolation;
+use crate::download::PendingDownload;
 
 /// Why the store did not do what the caller asked for.
 #[derive(Debug, Clone, Error)]
 pub enum StoreError {
     /// Configured values that cannot be used, all of them.
-    #[error("{} invalid settings: {}", .0.len(), listed(.0))]
-    Config(Vec<ConfigFault>),
+    #[error("{} invalid settings: {}", .0.len(), join_violations(.0))]
+    Config(Vec<ConfigViolation>),
     /// An operation on files failed.
     #[error(transparent)]
     Disk(#[from] std::sync::Arc<DiskError>),
@@ -40,7 +40,7 @@ pub enum StoreError {
     #[error(
         "lite topics and light queues need one restart with enableLmq=true, because another release has written this store"
     )]
-    LightUnsearched,
+    LightUnindexed,
     /// The store is closing, or closed; nothing of this put was or will be stored.
     #[error("the store is closing")]
     ShuttingDown,
@@ -60,7 +60,7 @@ pub enum StoreError {
     },
     /// The bytes of a put are not whole records one after the other.
     #[error("byte {at} of {bytes} does not begin a whole record")]
-    NotRecords {
+    InvalidRecords {
         /// Where a record should begin.
         at: usize,
         /// The size of the whole.
@@ -96,7 +96,7 @@ pub enum StoreError {
          mappedFileSizeCommitLog to the size of the master's commit log files, which may differ from the master's setting, and start \
          this slave with an empty store"
     )]
-    OtherSegmentSize {
+    SegmentSizeMismatch {
         /// Where the difference shows.
         position: u64,
         /// The size of this log's segments.
@@ -104,7 +104,7 @@ pub enum StoreError {
     },
     /// A record that was already verified cannot be read.
     #[error("the record at {position} is corrupt")]
-    RecordDamaged {
+    RecordCorrupt {
         /// The record's physical offset.
         position: u64,
     },
@@ -118,7 +118,7 @@ pub enum StoreError {
     },
     /// The log holds something that is no part of a log.
     #[error("the log cannot be read at {position}: magic {magic:#010x}, size {len}")]
-    LogForeign {
+    UnrecognizedRecord {
         /// Where it begins.
         position: u64,
         /// Its second word.
@@ -127,28 +127,28 @@ pub enum StoreError {
         len: u32,
     },
     /// The log holds less than the caller wanted to read.
-    #[error("the log ends at {position}, before {wanted}")]
-    LogEnds {
+    #[error("the log ends at {position}, before {expected}")]
+    UnexpectedLogEnd {
         /// Its end.
         position: u64,
         /// Up to where it was to be read.
-        wanted: u64,
+        expected: u64,
     },
     /// The commit log was written by a replica of a Raft group, and the broker was started as a single one.
     #[error(
         "the commit log belongs to a replica of a Raft group (found at {position}): start this broker with \
          enableDLegerCommitLog=true, or give it another storePathRootDir"
     )]
-    GroupLog {
+    RaftOwnedLog {
         /// Up to where, or from where on, the group wrote it.
         position: u64,
     },
     /// The store was opened on a log that its caller writes.
     #[error("the commit log has another writer")]
-    ForeignLog,
+    ExternalWriter,
     /// A name that cannot be a directory of consume queues.
     #[error("invalid topic name {name:?}")]
-    TopicName {
+    InvalidTopicName {
         /// The name.
         name: String,
     },
@@ -160,13 +160,13 @@ pub enum StoreError {
     },
     /// Files of a consume queue are missing, or contradict the log. They are built again from the log.
     #[error("the consume queue at {} lacks files or contradicts the log; its old messages are served when it is rebuilt", path.display())]
-    QueueDamaged {
+    QueueCorrupt {
         /// The file, or the queue's directory.
         path: PathBuf,
     },
     /// The read needs bytes from tiered storage, and can be repeated when their download has ended.
     #[error("the messages are being read from the object store; try again")]
-    Downloading(Download),
+    Downloading(PendingDownload),
     /// The store has objects, but no log.
     #[error(
         "the commit log is empty, but {end} bytes of it were uploaded to the object store: mount its disk, or empty the store directory \
@@ -223,16 +223,16 @@ impl From<DiskError> for StoreError {
 
 /// Puts off an operation that failed because the disk is full: such a store still has to serve consumers and, above all,
 /// to delete old messages.
-pub(crate) fn unless_full(done: Result<(), StoreError>, what: &'static str) -> Result<(), StoreError> {
-    match done {
+pub(crate) fn ignore_disk_full(result: Result<(), StoreError>, what: &'static str) -> Result<(), StoreError> {
+    match result {
         Err(error) if error.is_full() => {
             tracing::debug!(%error, what, "the disk is full; operation postponed");
             Ok(())
         }
-        done => done,
+        result => result,
     }
 }
 
-fn listed(faults: &[ConfigFault]) -> String {
-    faults.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+fn join_violations(violations: &[ConfigViolation]) -> String {
+    violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }

@@ -7,9 +7,9 @@ use runtime::Runtime;
 
 use crate::consume_queue::ConsumeQueue;
 use crate::error::StoreError;
+use crate::pending::PendingMessages;
 use crate::remote::RemoteLog;
 use crate::unread::UnreadMessages;
-use crate::waiting::WaitingMessages;
 
 /// One message that consumers can see from now on.
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +27,7 @@ pub struct Arrival<'a> {
     /// The record's size.
     pub bytes: u32,
     /// Where the half message lies that this message commits, when it commits a transaction.
-    pub committed_half: Option<u64>,
+    pub committed_half_offset: Option<u64>,
 }
 
 /// One message that consumers of a light queue can see from now on.
@@ -45,49 +45,49 @@ pub struct LightArrival<'a> {
 /// takes note and returns. It may put and read, but not wait for the answer.
 pub trait ArrivalListener: Send + Sync + 'static {
     /// A message is visible. Not called for messages that a recovery finds.
-    fn arrived(&self, arrival: &Arrival<'_>);
+    fn on_arrival(&self, arrival: &Arrival<'_>);
     /// The same for each light queue of a message.
-    fn light_arrived(&self, _arrival: &LightArrival<'_>) {}
+    fn on_light_arrival(&self, _arrival: &LightArrival<'_>) {}
     /// Called after all messages that became visible together: the moment to wake the pulls that wait for them.
-    fn settled(&self) {}
+    fn on_batch_end(&self) {}
 }
 
 /// A listener that does nothing.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct NoListener;
+pub struct NoopListener;
 
-impl ArrivalListener for NoListener {
-    fn arrived(&self, _arrival: &Arrival<'_>) {}
+impl ArrivalListener for NoopListener {
+    fn on_arrival(&self, _arrival: &Arrival<'_>) {}
 }
 
 /// Called when the disk failed and what it kept is unknown. It ends the process.
-pub type Fatal = Arc<dyn Fn(&StoreError) + Send + Sync>;
+pub type FatalHandler = Arc<dyn Fn(&StoreError) + Send + Sync>;
 
 /// What the caller gives to the store.
 #[derive(Clone)]
-pub struct Hooks {
+pub struct StoreHooks {
     /// Receives visible messages.
     pub listener: Arc<dyn ArrivalListener>,
     /// Ends the process.
-    pub fatal: Fatal,
+    pub fatal: FatalHandler,
     /// Gives time and threads.
     pub runtime: Runtime,
     /// Tiered storage.
     pub remote: Option<Arc<dyn RemoteLog>>,
     /// The messages that retention must keep.
-    pub waiting: Option<Arc<dyn WaitingMessages>>,
+    pub pending: Option<Arc<dyn PendingMessages>>,
     /// The messages that retention keeps while the disk has space.
     pub unread: Option<Arc<dyn UnreadMessages>>,
 }
 
-impl Hooks {
+impl StoreHooks {
     /// Puts them together.
-    pub fn new(listener: Arc<dyn ArrivalListener>, fatal: Fatal, runtime: Runtime) -> Self {
-        Self { listener, fatal, runtime, remote: None, waiting: None, unread: None }
+    pub fn new(listener: Arc<dyn ArrivalListener>, fatal: FatalHandler, runtime: Runtime) -> Self {
+        Self { listener, fatal, runtime, remote: None, pending: None, unread: None }
     }
 }
 
-impl fmt::Debug for Hooks {
+impl fmt::Debug for StoreHooks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Hooks")
     }

@@ -14,44 +14,42 @@ mod hooks;
 mod index;
 mod light;
 mod maintenance;
+mod pending;
 mod read;
 mod recovery;
 mod remote;
 mod state;
 mod store;
 mod unread;
-mod waiting;
 
-pub use commit_log::dispatch::Fit;
+pub use commit_log::dispatch::DispatchResult;
 pub use commit_log::{
-    Done, LIGHT_DELETIONS_QUEUE, OnPut, Put, PutResult, PutStatus, Record, Replication, Requester, SPACER,
-    find_damage,
+    LIGHT_DELETIONS_QUEUE, OnPut, Put, PutCallback, PutResult, PutSource, PutStatus, ReplicationMode, SPACER,
+    StoredRecord, find_corruption,
 };
-pub use config::{ConfigFault, DELAY_LEVELS, FlushDiskType, ReadLimits, StoreConfig, parse_delay_levels};
+pub use config::{ConfigViolation, DELAY_LEVELS, FlushDiskType, ReadLimits, StoreConfig, parse_delay_levels};
 pub use consume_queue::{ConsumeQueue, ConsumeQueueUnit, QueueOffsetAssigner, UNIT_BYTES};
-pub use download::Download;
+pub use download::PendingDownload;
 pub use error::StoreError;
-pub use hooks::{Arrival, ArrivalListener, Fatal, Hooks, LightArrival, NoListener};
+pub use hooks::{Arrival, ArrivalListener, FatalHandler, LightArrival, NoopListener, StoreHooks};
 pub use index::KeyWindow;
-pub use light::{LightEnds, LightQueue, LightQueues, Shards, light_expiry_body};
+pub use light::{LightEnds, LightQueue, LightQueues, ShardedMap, light_expiry_body};
 pub use maintenance::disk_usage::{DiskLevel, DiskUsage};
-pub use maintenance::expiry::Expiry;
-pub use maintenance::moment::Moment;
+pub use maintenance::ends_snapshot::EndsSnapshot;
+pub use maintenance::expiry::ExpiryBounds;
 pub use maintenance::periodic::pressure::DiskPressure;
 pub use maintenance::retention::RetentionConfig;
-pub use read::cold_reads::AHEAD_REQUESTS;
+pub use pending::{AdmissionClass, PendingMessages, PinnedSegments, QueuePositions};
+pub use read::cold_reads::READ_AHEAD_REQUESTS;
 pub use read::key_scope::KeyScope;
 pub use read::light_reader::LightMessage;
-pub use read::lookup::{Boundary, KeyQuery, KeyResult};
+pub use read::lookup::{KeyQuery, KeyResult, TimeBoundary};
 pub use read::request::{GetStatus, PropertiesFilter, ReadRequest, ReadResult, TagsFilter};
-pub use recovery::log_mismatch::{
-    LogMismatch, checkpoint_position, is_log_of_group, log_extent, log_mismatch,
-};
+pub use recovery::log_mismatch::{LogMismatch, checkpoint_position, is_raft_log, log_extent, log_mismatch};
 pub use remote::{PositionHint, RemoteLog, RemoteMessage, RemoteQueue};
-pub use state::counters::{Figures, PUT_TIME_BOUNDS, PutTimes};
+pub use state::counters::{PUT_TIME_BOUNDS, PutTimes, StoreStats};
 pub use store::MessageStore;
-pub use store::replicated::KnownEnds;
+pub use store::offset_shifts::OffsetShifts;
+pub use store::replicated::QueueEndsPolicy;
 pub use store::segment_contents::QueueRange;
-pub use store::shifts::Shifts;
 pub use unread::{LocalQueues, UnreadMessages};
-pub use waiting::{Admission, PinnedSegments, QueuePositions, WaitingMessages};

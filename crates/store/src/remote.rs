@@ -13,7 +13,7 @@ use crate::light::LightQueue;
 /// The messages of finished segments, which stay readable after retention has deleted the segments here.
 pub trait RemoteLog: Debug + Send + Sync + 'static {
     /// Retention keeps the log from this position on, even on a full disk: it is not uploaded.
-    fn keep_from(&self) -> u64;
+    fn retain_from(&self) -> u64;
 
     /// The first uploaded position whose object this broker has not read itself; `u64::MAX` without any. A replica keeps its log from
     /// there on, also when its group has deleted that part.
@@ -33,7 +33,7 @@ pub trait RemoteLog: Debug + Send + Sync + 'static {
         queue: RemoteQueue<'_>,
         position_of: PositionHint<'_>,
         range: (u64, usize),
-        is_wanted: Option<&dyn Fn(i64) -> bool>,
+        tags_filter: Option<&dyn Fn(i64) -> bool>,
         take: &mut dyn FnMut(RemoteMessage) -> bool,
     ) -> Result<(), StoreError>;
 
@@ -64,7 +64,7 @@ pub type PositionHint<'a> = &'a dyn Fn(u64) -> Option<u64>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RemoteQueue<'a> {
     /// A consume queue.
-    Of {
+    Consume {
         /// Its topic.
         topic: &'a str,
         /// Its id.

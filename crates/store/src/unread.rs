@@ -3,7 +3,7 @@
 //! The store does not know which messages are unread. Its owner does.
 
 use crate::light::LightEnds;
-use crate::waiting::QueuePositions;
+use crate::pending::QueuePositions;
 
 /// The messages that a consumer group has yet to read, and the open dead letters. Each call may read the disk.
 pub trait UnreadMessages: Send + Sync + 'static {

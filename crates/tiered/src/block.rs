@@ -11,7 +11,7 @@ const ENTRY_HEAD_BYTES: usize = 2 + 4;
 
 /// Where a block lies in its object.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Handle {
+pub(crate) struct BlockHandle {
     pub(crate) at: u64,
     pub(crate) bytes: u32,
     /// Its size before compression.
@@ -20,7 +20,7 @@ pub(crate) struct Handle {
     pub(crate) crc: u32,
 }
 
-impl Handle {
+impl BlockHandle {
     pub(crate) fn end(&self) -> u64 {
         self.at + u64::from(self.bytes)
     }
@@ -45,7 +45,7 @@ impl BlockWriter {
     }
 
     /// Adds an entry that points to another block, whose first entry has this key and this store time.
-    pub(crate) fn add_pointer(&mut self, key: &[u8], handle: Handle, stored_ms: i64) {
+    pub(crate) fn add_pointer(&mut self, key: &[u8], handle: BlockHandle, stored_ms: i64) {
         let mut value = Vec::new();
         value.put_u64(handle.at);
         [handle.bytes, handle.raw_bytes, handle.crc].into_iter().for_each(|word| value.put_u32(word));
@@ -54,11 +54,11 @@ impl BlockWriter {
     }
 
     /// Returns the stored form of the block, which will begin at `at`, and begins the next one.
-    pub(crate) fn finish(&mut self, at: u64) -> (Handle, Vec<u8>) {
+    pub(crate) fn finish(&mut self, at: u64) -> (BlockHandle, Vec<u8>) {
         let stored = lz4_flex::block::compress(&self.raw);
         let (bytes, raw_bytes) = (stored.len() as u32, self.raw.len() as u32);
         self.raw.clear();
-        (Handle { at, bytes, raw_bytes, crc: crc32fast::hash(&stored) }, stored)
+        (BlockHandle { at, bytes, raw_bytes, crc: crc32fast::hash(&stored) }, stored)
     }
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Block {
 
 impl Block {
     /// `None` unless these are the bytes that were written.
-    pub(crate) fn decode(handle: Handle, stored: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(handle: BlockHandle, stored: &[u8]) -> Option<Self> {
         if stored.len() != handle.bytes as usize || crc32fast::hash(stored) != handle.crc {
             return None;
         }
@@ -104,7 +104,7 @@ impl Block {
     }
 
     /// The first entry whose key is not below this one.
-    pub(crate) fn first_from(&self, key: &[u8]) -> usize {
+    pub(crate) fn lower_bound(&self, key: &[u8]) -> usize {
         self.starts.partition_point(|start| self.entry(*start).0 < key)
     }
 
@@ -114,11 +114,11 @@ impl Block {
     }
 
     /// What `add_pointer` wrote.
-    pub(crate) fn pointer(&self, nth: usize) -> (Handle, i64) {
+    pub(crate) fn pointer(&self, nth: usize) -> (BlockHandle, i64) {
         let mut value = self.value(nth);
         let (at, bytes, raw_bytes, crc) =
             (value.get_u64(), value.get_u32(), value.get_u32(), value.get_u32());
-        (Handle { at, bytes, raw_bytes, crc }, value.get_i64())
+        (BlockHandle { at, bytes, raw_bytes, crc }, value.get_i64())
     }
 
     fn entry(&self, start: u32) -> (&[u8], &[u8]) {
@@ -133,14 +133,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_gives_back_its_entries_and_refuses_every_other_byte() {
+    fn a_block_returns_its_entries_and_rejects_any_corrupt_byte() {
         let mut writer = BlockWriter::default();
         writer.add(b"b", b"one");
         writer.add(b"d", b"");
         let (handle, stored) = writer.finish(7);
         let block = Block::decode(handle, &stored).unwrap();
         assert_eq!((block.key(0), block.value(0), block.value(1)), (&b"b"[..], &b"one"[..], &b""[..]));
-        assert_eq!([b"a", b"b", b"c", b"e"].map(|key| block.first_from(key)), [0, 0, 1, 2]);
+        assert_eq!([b"a", b"b", b"c", b"e"].map(|key| block.lower_bound(key)), [0, 0, 1, 2]);
         assert_eq!([b"a", b"c", b"d", b"e"].map(|key| block.pointer_for(key)), [0, 0, 1, 1]);
         for at in 0..stored.len() {
             let mut wrong = stored.clone();

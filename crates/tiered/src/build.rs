@@ -3,30 +3,35 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use protocol::light;
+use protocol::light_queue;
 use runtime::Runtime;
-use store::{MessageStore, QueueRange, Record};
+use store::{MessageStore, QueueRange, StoredRecord};
 
-use crate::catalog::{Catalog, Object};
+use crate::catalog::{Catalog, SegmentObject};
 use crate::error::TieredError;
-use crate::layout::{Place, Row, Section, light_time, name_of, place, row_key, row_of};
-use crate::objects::Objects;
+use crate::layout::{
+    MessageAddress, QueueSummary, Section, light_time, message_address, parse_summary_key, queue_number_of,
+    summary_key,
+};
+use crate::object_store::ObjectStore;
 use crate::writer::{ObjectWriter, SectionWriter};
 
 /// So many keys are sorted together, and make one section.
-const KEYS_TOGETHER: usize = 4 << 20;
+const KEYS_PER_SECTION: usize = 4 << 20;
 
 /// Uploads the messages of a finished segment, and checks the object. `object` has the segment, the revision and the id.
 pub async fn upload(
-    objects: &Objects,
+    objects: &ObjectStore,
     (store, runtime): (&Arc<MessageStore>, &Runtime),
-    object: Object,
+    object: SegmentObject,
     has_keys: bool,
-) -> Result<Object, TieredError> {
-    let (there, positions) = (Arc::clone(store), object.segment..object.end);
-    let ranges = move || there.check_segment(positions.clone()).and_then(|()| there.queues_in(positions));
-    let ranges = runtime.blocking(ranges).await?;
-    let mut sorting = Sorting {
+) -> Result<SegmentObject, TieredError> {
+    let (shared_store, positions) = (Arc::clone(store), object.segment..object.end);
+    let ranges = move || {
+        shared_store.check_segment(positions.clone()).and_then(|()| shared_store.queues_in(positions))
+    };
+    let ranges = runtime.run_blocking(ranges).await?;
+    let mut sorter = SegmentSorter {
         writer: ObjectWriter::new(objects, object),
         has_keys,
         messages: Vec::new(),
@@ -34,23 +39,23 @@ pub async fn upload(
         light_names: HashMap::new(),
         light: Vec::new(),
     };
-    let written = sorting.write(store, &ranges).await;
-    sorting.writer.finish(written).await
+    let written = sorter.write(store, &ranges).await;
+    sorter.writer.finish(written).await
 }
 
 /// A message that was written.
 #[derive(Clone, Copy)]
-struct Written {
+struct WrittenMessage {
     position: u64,
     stored_ms: i64,
-    place: Place,
+    address: MessageAddress,
 }
 
 /// Writes the messages of a segment queue by queue, and gathers their index.
-struct Sorting<'a> {
+struct SegmentSorter<'a> {
     writer: ObjectWriter<'a>,
     has_keys: bool,
-    messages: Vec<Written>,
+    messages: Vec<WrittenMessage>,
     /// The hash of a key, and the number of its message.
     keys: Vec<(u64, u32)>,
     light_names: HashMap<Box<str>, u32>,
@@ -58,13 +63,14 @@ struct Sorting<'a> {
     light: Vec<(u32, u32, u64)>,
 }
 
-impl Sorting<'_> {
+impl SegmentSorter<'_> {
     async fn write(&mut self, store: &MessageStore, ranges: &[QueueRange]) -> Result<(), TieredError> {
-        let (mut section, mut rows) = (SectionWriter::new(Section::Messages), Vec::new());
+        let (mut section, mut summaries) = (SectionWriter::new(Section::Messages), Vec::new());
         for (number, range) in (0..).zip(ranges) {
-            let mut row = Row::new(number);
-            self.write_queue(store, range, &mut section, &mut row).await?;
-            rows.extend((row.count > 0).then(|| (row_key(&range.topic, range.queue_id), row)));
+            let mut summary = QueueSummary::new(number);
+            self.write_queue(store, range, &mut section, &mut summary).await?;
+            summaries
+                .extend((summary.count > 0).then(|| (summary_key(&range.topic, range.queue_id), summary)));
         }
         // A read skips what is deleted.
         if store.commit_log_min() > self.writer.object.segment {
@@ -72,22 +78,24 @@ impl Sorting<'_> {
         }
         self.writer.end_section(section).await?;
         self.write_keys().await?;
-        let light_rows = self.write_light().await?;
+        let light_summaries = self.write_light().await?;
         self.messages.sort_unstable_by_key(|message| message.position);
         let mut section = SectionWriter::new(Section::Positions);
         for message in &self.messages {
-            self.writer.add(&mut section, (&message.position.to_be_bytes(), &message.place), 0).await?;
+            self.writer.add(&mut section, (&message.position.to_be_bytes(), &message.address), 0).await?;
         }
         self.writer.end_section(section).await?;
         let times = || self.messages.iter().map(|message| message.stored_ms);
         (self.writer.object.first_ms, self.writer.object.last_ms) =
             (times().min().unwrap_or(0), times().max().unwrap_or(0));
-        self.writer.begin_index();
-        for (section, mut rows) in [(Section::Queues, rows), (Section::LightQueues, light_rows)] {
-            rows.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+        self.writer.start_index();
+        for (section, mut summaries) in
+            [(Section::Queues, summaries), (Section::LightQueues, light_summaries)]
+        {
+            summaries.sort_unstable_by(|one, other| one.0.cmp(&other.0));
             let mut section = SectionWriter::new(section);
-            for (key, row) in rows {
-                self.writer.add(&mut section, (&key, &row.encode()), 0).await?;
+            for (key, summary) in summaries {
+                self.writer.add(&mut section, (&key, &summary.encode()), 0).await?;
             }
             self.writer.end_section(section).await?;
         }
@@ -99,9 +107,9 @@ impl Sorting<'_> {
         store: &MessageStore,
         range: &QueueRange,
         section: &mut SectionWriter,
-        row: &mut Row,
+        summary: &mut QueueSummary,
     ) -> Result<(), TieredError> {
-        let Object { segment, end, .. } = self.writer.object;
+        let SegmentObject { segment, end, .. } = self.writer.object;
         let mut from = range.offsets.start;
         while from < range.offsets.end {
             let read = store.read_range(range, from)?;
@@ -111,8 +119,8 @@ impl Sorting<'_> {
             for slice in &read.slices {
                 let mut rest = &slice[..];
                 while !rest.is_empty() {
-                    let record =
-                        Record::parse(rest).ok_or(store::StoreError::RecordDamaged { position: segment })?;
+                    let record = StoredRecord::parse(rest)
+                        .ok_or(store::StoreError::RecordCorrupt { position: segment })?;
                     rest = &rest[record.bytes.len()..];
                     if record.queue_offset >= range.offsets.end {
                         break;
@@ -120,7 +128,7 @@ impl Sorting<'_> {
                         // It is of the next topic of this name.
                         return Err(TieredError::Deleted { segment });
                     }
-                    self.write_message(&record, section, row).await?;
+                    self.write_message(&record, section, summary).await?;
                 }
             }
             from = read.next_begin_offset;
@@ -130,19 +138,20 @@ impl Sorting<'_> {
 
     async fn write_message(
         &mut self,
-        record: &Record<'_>,
+        record: &StoredRecord<'_>,
         section: &mut SectionWriter,
-        row: &mut Row,
+        summary: &mut QueueSummary,
     ) -> Result<(), TieredError> {
         let (position, stored_ms) = (record.physical_offset, record.store_timestamp);
-        let (number, place) = (self.messages.len() as u32, place(row.number, record.queue_offset));
-        row.add(record.queue_offset, position, stored_ms);
-        row.describe(record.bytes.len(), record.tags_code());
-        self.messages.push(Written { position, stored_ms, place });
+        let (number, address) =
+            (self.messages.len() as u32, message_address(summary.number, record.queue_offset));
+        summary.add(record.queue_offset, position, stored_ms);
+        summary.record_size_and_tag(record.bytes.len(), record.tags_code());
+        self.messages.push(WrittenMessage { position, stored_ms, address });
         if self.has_keys {
-            record.each_key(|hash| self.keys.push((hash, number)));
+            record.for_each_key(|hash| self.keys.push((hash, number)));
         }
-        for (name, offset) in light::places(record.properties, position).into_iter().flatten() {
+        for (name, offset) in light_queue::queue_offsets(record.properties, position).into_iter().flatten() {
             let next = self.light_names.len() as u32;
             let name = self.light_names.get(name).copied().unwrap_or_else(|| {
                 self.light_names.insert(name.into(), next);
@@ -150,8 +159,8 @@ impl Sorting<'_> {
             });
             self.light.push((name, number, offset));
         }
-        self.writer.add(section, (&place, record.bytes), row.last_ms).await?;
-        if self.keys.len() >= KEYS_TOGETHER { self.write_keys().await } else { Ok(()) }
+        self.writer.add(section, (&address, record.bytes), summary.last_ms).await?;
+        if self.keys.len() >= KEYS_PER_SECTION { self.write_keys().await } else { Ok(()) }
     }
 
     async fn write_keys(&mut self) -> Result<(), TieredError> {
@@ -160,79 +169,81 @@ impl Sorting<'_> {
         self.keys.dedup();
         let mut section = SectionWriter::new(Section::Keys);
         for (hash, number) in std::mem::take(&mut self.keys) {
-            let Written { position, place, .. } = messages[number as usize];
+            let WrittenMessage { position, address, .. } = messages[number as usize];
             let key = [hash.to_be_bytes(), position.to_be_bytes()];
-            self.writer.add(&mut section, (key.as_flattened(), &place), 0).await?;
+            self.writer.add(&mut section, (key.as_flattened(), &address), 0).await?;
         }
         self.writer.end_section(section).await
     }
 
     /// Writes the places of light queues, and returns their rows.
-    async fn write_light(&mut self) -> Result<Vec<(Vec<u8>, Row)>, TieredError> {
+    async fn write_light(&mut self) -> Result<Vec<(Vec<u8>, QueueSummary)>, TieredError> {
         let (messages, mut light) = (&self.messages, std::mem::take(&mut self.light));
         light.sort_unstable_by_key(|(name, number, _)| (*name, messages[*number as usize].position));
-        let (mut section, mut rows) = (SectionWriter::new(Section::Light), Vec::new());
+        let (mut section, mut summaries) = (SectionWriter::new(Section::Light), Vec::new());
         for queue in light.chunk_by(|one, next| one.0 == next.0) {
             // Where the offsets begin again the queue has expired, and with it the messages before.
             let live = queue.chunk_by(|one, next| one.2 < next.2).next_back().unwrap_or_default();
-            let mut row = Row::new(queue[0].0);
+            let mut summary = QueueSummary::new(queue[0].0);
             for (_, number, offset) in live {
                 let message = messages[*number as usize];
-                row.add(*offset, message.position, message.stored_ms);
-                let value = [&message.place[..], &message.stored_ms.to_be_bytes()].concat();
-                self.writer.add(&mut section, (&place(row.number, *offset), &value), row.last_ms).await?;
+                summary.add(*offset, message.position, message.stored_ms);
+                let value = [&message.address[..], &message.stored_ms.to_be_bytes()].concat();
+                self.writer
+                    .add(&mut section, (&message_address(summary.number, *offset), &value), summary.last_ms)
+                    .await?;
             }
-            rows.push((Vec::new(), row));
+            summaries.push((Vec::new(), summary));
         }
         self.writer.end_section(section).await?;
         for (name, number) in std::mem::take(&mut self.light_names) {
-            rows[number as usize].0 = row_key(&name, 0);
+            summaries[number as usize].0 = summary_key(&name, 0);
         }
-        Ok(rows)
+        Ok(summaries)
     }
 }
 
 /// Uploads a copy of an object with only the queues that still count, under a revision and an id.
 pub async fn rewrite(
-    objects: &Objects,
+    objects: &ObjectStore,
     catalog: &Catalog,
-    old: &Object,
+    old: &SegmentObject,
     id: u64,
-) -> Result<Object, TieredError> {
-    let mut rows = objects.rows_of(old).await?;
-    rows.retain(|(topic, queue_id, _)| catalog.is_live(topic, *queue_id, old));
-    let live: HashSet<u32> = rows.into_iter().map(|(.., row)| row.number).collect();
-    let mut writer = ObjectWriter::new(objects, Object { revision: catalog.revision, id, ..*old });
+) -> Result<SegmentObject, TieredError> {
+    let mut summaries = objects.queue_summaries(old).await?;
+    summaries.retain(|(topic, queue_id, _)| catalog.is_live(topic, *queue_id, old));
+    let live: HashSet<u32> = summaries.into_iter().map(|(.., summary)| summary.number).collect();
+    let mut writer = ObjectWriter::new(objects, SegmentObject { revision: catalog.revision, id, ..*old });
     let mut live_light = HashSet::new();
     // The store time of an entry that stays.
-    let mut keeps = |section, key: &[u8], value: &[u8]| match section {
-        Section::Messages if live.contains(&row_of(key)) => {
-            Some(Record::parse(value).map_or(0, |record| record.store_timestamp))
+    let mut retained_time = |section, key: &[u8], value: &[u8]| match section {
+        Section::Messages if live.contains(&queue_number_of(key)) => {
+            Some(StoredRecord::parse(value).map_or(0, |record| record.store_timestamp))
         }
-        Section::Light if live.contains(&row_of(value)) => {
-            live_light.insert(row_of(key));
+        Section::Light if live.contains(&queue_number_of(value)) => {
+            live_light.insert(queue_number_of(key));
             Some(light_time(value))
         }
         Section::Messages | Section::Light => None,
-        Section::Keys | Section::Positions => live.contains(&row_of(value)).then_some(0),
+        Section::Keys | Section::Positions => live.contains(&queue_number_of(value)).then_some(0),
         Section::Queues => {
-            let (topic, queue_id) = name_of(key);
+            let (topic, queue_id) = parse_summary_key(key);
             catalog.is_live(topic, queue_id, old).then_some(0)
         }
-        Section::LightQueues => live_light.contains(&Row::decode(value).number).then_some(0),
+        Section::LightQueues => live_light.contains(&QueueSummary::decode(value).number).then_some(0),
     };
     let copy = async {
         for kind in Section::ALL {
             if kind == Section::Queues {
-                writer.begin_index();
+                writer.start_index();
             }
-            for ranges in objects.ranges_of(old, kind).await? {
+            for ranges in objects.block_ranges(old, kind).await? {
                 let mut section = SectionWriter::new(kind);
                 for range in ranges {
                     for block in objects.load(old, &range).await? {
                         for nth in 0..block.len() {
                             let (key, value) = (block.key(nth), block.value(nth));
-                            if let Some(stored_ms) = keeps(kind, key, value) {
+                            if let Some(stored_ms) = retained_time(kind, key, value) {
                                 writer.add(&mut section, (key, value), stored_ms).await?;
                             }
                         }

@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::block::Handle;
-use crate::list::{ObjectList, Page, edit};
-use crate::retention::Retention;
+use crate::block::BlockHandle;
+use crate::object_list::{ListPage, ObjectList, apply_edit};
+use crate::retention::TieredRetention;
 
 /// The directory of the objects in a bucket.
 pub(crate) const SEGMENTS: &str = "segments";
@@ -23,7 +23,7 @@ pub(crate) const PAGES: &str = "pages";
 
 /// The object of one segment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Object {
+pub struct SegmentObject {
     /// Where the segment begins in the log.
     pub segment: u64,
     /// Where it ends.
@@ -36,17 +36,17 @@ pub struct Object {
     pub bytes: u64,
     /// Where its index begins.
     pub(crate) index_at: u64,
-    pub(crate) footer: Handle,
+    pub(crate) footer: BlockHandle,
     /// The earliest store time of its messages; 0 without any.
     pub first_ms: i64,
     /// The latest one.
     pub last_ms: i64,
-    /// Whether this stands for a [`Page`], whose only block is the footer.
+    /// Whether this stands for a [`ListPage`], whose only block is the footer.
     #[serde(skip)]
     pub(crate) is_page: bool,
 }
 
-impl Object {
+impl SegmentObject {
     /// The name of an object that is yet to be written.
     pub fn new(segment: std::ops::Range<u64>, revision: u64, id: u64) -> Self {
         Self { segment: segment.start, end: segment.end, revision, id, ..Self::default() }
@@ -109,7 +109,7 @@ pub struct Catalog {
     pub queues: QueueSpans,
     /// The retention in force. Below group version 5 only the manifest had it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub retention: Option<Retention>,
+    pub retention: Option<TieredRetention>,
     /// A recent value of the time that the retention goes by, if the broker has only one clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<i64>,
@@ -142,9 +142,9 @@ pub enum CatalogChange {
     },
     /// Sets the retention.
     Retain {
-        /// As in [`Retention`].
+        /// As in [`TieredRetention`].
         hours: u64,
-        /// As in [`Retention`].
+        /// As in [`TieredRetention`].
         grace_hours: u64,
         /// The topics whose hours change; `None` removes one.
         topics: BTreeMap<String, Option<u64>>,
@@ -163,12 +163,12 @@ pub enum CatalogChange {
         /// Its token.
         token: u64,
         /// Each replaces the object of its segment, if there is one.
-        chosen: Vec<Object>,
+        chosen: Vec<SegmentObject>,
         /// The segments whose objects are removed.
         removed: Vec<u64>,
         /// All pages, if they change. They take the place of the objects before their end.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        pages: Option<Vec<Page>>,
+        pages: Option<Vec<ListPage>>,
     },
     /// The segments from this position on are uploaded again: the log has lost its end, or the bucket their list.
     Truncate {
@@ -183,10 +183,10 @@ impl Catalog {
         match change {
             CatalogChange::Extend { at, queues } if at == self.revision => {
                 for (topic, queues) in queues {
-                    let known = self.queues.entry(topic).or_default();
+                    let spans = self.queues.entry(topic).or_default();
                     for (id, new) in queues {
-                        let earlier = known.get(&id).filter(|_| new.min > 0);
-                        known.insert(
+                        let earlier = spans.get(&id).filter(|_| new.min > 0);
+                        spans.insert(
                             id,
                             earlier.map_or(new, |earlier| QueueSpan { end: new.end, ..*earlier }),
                         );
@@ -214,7 +214,7 @@ impl Catalog {
                 let pages_end = self.objects.pages_end();
                 let tail = Arc::make_mut(&mut self.objects.tail);
                 tail.retain(|object| object.segment >= pages_end);
-                edit(tail, &chosen, &removed);
+                apply_edit(tail, &chosen, &removed);
             }
             CatalogChange::Truncate { end } if end < self.end => {
                 // No manifest has this catalog.
@@ -232,24 +232,24 @@ impl Catalog {
     }
 
     /// Whether an object's messages of this queue count.
-    pub(crate) fn is_live(&self, topic: &str, queue_id: u32, object: &Object) -> bool {
+    pub(crate) fn is_live(&self, topic: &str, queue_id: u32, object: &SegmentObject) -> bool {
         self.span_of(topic, queue_id).is_some_and(|start| start.since <= object.segment)
     }
 
     /// Removes what it knows of a deleted topic. Returns whether that had messages.
-    pub fn forget(&mut self, topic: &str) -> bool {
+    pub fn remove_topic(&mut self, topic: &str) -> bool {
         self.retention.iter_mut().for_each(|retention| _ = retention.topics.remove(topic));
         self.queues.remove(topic).is_some()
     }
 
     /// Whether its store was restored or copied, and has not taken the prefix over.
-    pub fn reads_only(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         self.identity == 0 && self.revision > 0
     }
 
     /// The changes that give it another identity and revision, in one entry. They pass through revision 0, where every release takes
     /// the token for the identity.
-    pub fn identify(&self, identity: u64, revision: u64) -> [CatalogChange; 2] {
+    pub fn identity_changes(&self, identity: u64, revision: u64) -> [CatalogChange; 2] {
         [(self.revision, 0), (0, revision)].map(|(at, revision)| {
             let (chosen, removed) = Default::default();
             CatalogChange::Commit { at, revision, token: identity, chosen, removed, pages: None }
@@ -274,11 +274,11 @@ impl Catalog {
 mod tests {
     use super::*;
 
-    fn object(segment: u64, revision: u64, id: u64) -> Object {
-        Object { segment, end: segment + 10, revision, id, ..Object::default() }
+    fn object(segment: u64, revision: u64, id: u64) -> SegmentObject {
+        SegmentObject { segment, end: segment + 10, revision, id, ..SegmentObject::default() }
     }
 
-    fn choose(object: Object) -> CatalogChange {
+    fn choose(object: SegmentObject) -> CatalogChange {
         let at = object.revision;
         CatalogChange::Commit {
             at,

@@ -5,20 +5,24 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use crate::catalog::{Catalog, Object, PAGES, SEGMENTS};
+use crate::catalog::{Catalog, PAGES, SEGMENTS, SegmentObject};
 use crate::error::TieredError;
-use crate::list::{ObjectList, Part};
-use crate::manifest::{Manifest, ManifestName};
-use crate::objects::Objects;
+use crate::manifest::{ManifestName, TieredManifest};
+use crate::object_list::{ListPart, ObjectList};
+use crate::object_store::ObjectStore;
 
 const REMOVED: &str = "removed";
 
 /// The segment, the revision and the id of an object or a page, and whether it is a page.
-type Name = (u64, u64, u64, bool);
+type ObjectId = (u64, u64, u64, bool);
 
 /// Saves a manifest, so that its objects stay for the grace period from this time on.
-pub async fn keep(objects: &Objects, manifest: Manifest, now_ms: i64) -> Result<(), TieredError> {
-    let key = format!("{REMOVED}/{now_ms:020}-{}", ManifestName::of(&manifest.catalog));
+pub async fn save_for_grace(
+    objects: &ObjectStore,
+    manifest: TieredManifest,
+    now_ms: i64,
+) -> Result<(), TieredError> {
+    let key = format!("{REMOVED}/{now_ms:020}-{}", ManifestName::for_catalog(&manifest.catalog));
     let written = manifest.write_as(objects, &key).await;
     if written.is_err() {
         // One that cannot be read would hold up all deletions.
@@ -28,7 +32,7 @@ pub async fn keep(objects: &Objects, manifest: Manifest, now_ms: i64) -> Result<
 }
 
 /// The times and the keys of the saved catalogs, oldest first.
-async fn saved(objects: &Objects) -> Result<Vec<(i64, String)>, TieredError> {
+async fn list_saved(objects: &ObjectStore) -> Result<Vec<(i64, String)>, TieredError> {
     let parse = |key: String| {
         let ms = key.strip_prefix(REMOVED)?.strip_prefix('/')?.split_once('-')?.0.parse().ok()?;
         Some((ms, key))
@@ -37,15 +41,18 @@ async fn saved(objects: &Objects) -> Result<Vec<(i64, String)>, TieredError> {
 }
 
 /// The objects before a position that the saved catalogs name, by segment. Those of the newest catalog come first.
-pub(crate) async fn kept(objects: &Objects, before: u64) -> Result<BTreeMap<u64, Vec<Object>>, TieredError> {
-    let (mut versions, mut read) = (BTreeMap::<u64, Vec<Object>>::new(), HashSet::new());
-    for (_, key) in saved(objects).await?.into_iter().rev() {
-        let list = Manifest::read_as(objects, &key).await?.catalog.objects;
+pub(crate) async fn retained_objects(
+    objects: &ObjectStore,
+    before: u64,
+) -> Result<BTreeMap<u64, Vec<SegmentObject>>, TieredError> {
+    let (mut versions, mut read) = (BTreeMap::<u64, Vec<SegmentObject>>::new(), HashSet::new());
+    for (_, key) in list_saved(objects).await?.into_iter().rev() {
+        let list = TieredManifest::read_as(objects, &key).await?.catalog.objects;
         for part in list.parts(0..before) {
-            if matches!(&part, Part::Page(page) if !read.insert((page.id, page.end))) {
+            if matches!(&part, ListPart::ListPage(page) if !read.insert((page.id, page.end))) {
                 continue;
             }
-            for object in objects.of_part(&part).await?.iter().filter(|object| object.segment < before) {
+            for object in objects.load_part(&part).await?.iter().filter(|object| object.segment < before) {
                 let known = versions.entry(object.segment).or_default();
                 if !known.contains(object) {
                     known.push(*object);
@@ -58,29 +65,32 @@ pub(crate) async fn kept(objects: &Objects, before: u64) -> Result<BTreeMap<u64,
 
 /// What the last collection has found.
 #[derive(Debug, Clone, Default)]
-pub struct Garbage {
-    names: BTreeSet<Name>,
+pub struct GarbageCollector {
+    names: BTreeSet<ObjectId>,
 }
 
-impl Garbage {
+impl GarbageCollector {
     /// Deletes the catalogs that were saved up to a time, and what this collection and the last one find to be garbage. An object or
     /// a page that was replaced stays until a manifest, of the revision `published`, names its successor.
     pub async fn collect(
         &self,
-        objects: &Objects,
+        objects: &ObjectStore,
         (catalog, published): (&Catalog, u64),
         saved_until_ms: i64,
     ) -> Result<Self, TieredError> {
-        let (ended, kept): (Vec<_>, Vec<_>) =
-            saved(objects).await?.into_iter().partition(|(ms, _)| *ms <= saved_until_ms);
+        let (expired, retained): (Vec<_>, Vec<_>) =
+            list_saved(objects).await?.into_iter().partition(|(ms, _)| *ms <= saved_until_ms);
         // Also if the catalog is unchanged: an upload that was given up may have ended since.
-        let mut names = unnamed(objects, (catalog, published), &kept).await?;
-        for (_, key) in &ended {
+        let mut names = unreferenced(objects, (catalog, published), &retained).await?;
+        for (_, key) in &expired {
             objects.delete(key).await?;
         }
         for name @ (segment, revision, id, is_page) in &self.names {
             if names.remove(name) {
-                let object = Object { is_page: *is_page, ..Object::new(*segment..*segment, *revision, *id) };
+                let object = SegmentObject {
+                    is_page: *is_page,
+                    ..SegmentObject::new(*segment..*segment, *revision, *id)
+                };
                 objects.delete(&object.key()).await?;
             }
         }
@@ -89,31 +99,36 @@ impl Garbage {
 }
 
 /// How many objects would be deleted, if the grace period of the catalogs that were saved up to a time ended.
-pub async fn ending(objects: &Objects, catalog: &Catalog, saved_until_ms: i64) -> Result<usize, TieredError> {
-    let mut kept = saved(objects).await?;
-    kept.retain(|(ms, _)| *ms > saved_until_ms);
-    let names = unnamed(objects, (catalog, catalog.revision), &kept).await?;
+pub async fn count_expiring(
+    objects: &ObjectStore,
+    catalog: &Catalog,
+    saved_until_ms: i64,
+) -> Result<usize, TieredError> {
+    let mut retained = list_saved(objects).await?;
+    retained.retain(|(ms, _)| *ms > saved_until_ms);
+    let names = unreferenced(objects, (catalog, catalog.revision), &retained).await?;
     Ok(names.iter().filter(|(.., is_page)| !is_page).count())
 }
 
 /// What the bucket has beside a catalog and some saved ones.
-async fn unnamed(
-    objects: &Objects,
+async fn unreferenced(
+    objects: &ObjectStore,
     (catalog, published): (&Catalog, u64),
-    kept: &[(i64, String)],
-) -> Result<BTreeSet<Name>, TieredError> {
-    let mut names: BTreeSet<Name> = BTreeSet::new();
+    retained: &[(i64, String)],
+) -> Result<BTreeSet<ObjectId>, TieredError> {
+    let mut names: BTreeSet<ObjectId> = BTreeSet::new();
     for directory in [SEGMENTS, PAGES].into_iter().take(1 + usize::from(published == catalog.revision)) {
-        let found = objects.list(directory).await?.into_iter().filter_map(|key| Object::parse_key(&key));
+        let found =
+            objects.list(directory).await?.into_iter().filter_map(|key| SegmentObject::parse_key(&key));
         // The entry that chooses a later one may still come.
-        names.extend(found.filter(|object| object.revision < catalog.revision).map(|one| name_of(&one)));
+        names.extend(found.filter(|object| object.revision < catalog.revision).map(|one| id_of(&one)));
     }
     let mut read = HashSet::new();
-    spare(objects, (&catalog.objects, published), &mut read, &mut names).await?;
-    for (_, key) in kept {
+    exclude_referenced(objects, (&catalog.objects, published), &mut read, &mut names).await?;
+    for (_, key) in retained {
         if !names.is_empty() {
-            let list = Manifest::read_as(objects, key).await?.catalog.objects;
-            spare(objects, (&list, u64::MAX), &mut read, &mut names).await?;
+            let list = TieredManifest::read_as(objects, key).await?.catalog.objects;
+            exclude_referenced(objects, (&list, u64::MAX), &mut read, &mut names).await?;
         }
     }
     Ok(names)
@@ -121,25 +136,26 @@ async fn unnamed(
 
 /// Takes what a list names out of `names`, and the predecessors of its objects from the revision `published` on. `read` has the pages
 /// that were dealt with.
-async fn spare(
-    objects: &Objects,
+async fn exclude_referenced(
+    objects: &ObjectStore,
     (list, published): (&ObjectList, u64),
     read: &mut HashSet<(u64, u64)>,
-    names: &mut BTreeSet<Name>,
+    names: &mut BTreeSet<ObjectId>,
 ) -> Result<(), TieredError> {
     let from = |segment: u64| (segment, 0, 0, false);
     for part in list.parts(0..u64::MAX) {
-        if let Part::Page(page) = &part {
-            names.remove(&name_of(&page.object()));
+        if let ListPart::ListPage(page) = &part {
+            names.remove(&id_of(&page.object()));
             let has_any = names.range(from(page.segment)..from(page.end)).next().is_some();
             if !has_any || !read.insert((page.id, page.end)) {
                 continue;
             }
         }
-        for object in objects.of_part(&part).await?.iter() {
-            names.remove(&name_of(object));
+        for object in objects.load_part(&part).await?.iter() {
+            names.remove(&id_of(object));
             if object.revision >= published {
-                let all: Vec<Name> = names.range(from(object.segment)..from(object.end)).copied().collect();
+                let all: Vec<ObjectId> =
+                    names.range(from(object.segment)..from(object.end)).copied().collect();
                 all.iter().for_each(|name| _ = names.remove(name));
             }
         }
@@ -147,6 +163,6 @@ async fn spare(
     Ok(())
 }
 
-fn name_of(object: &Object) -> Name {
+fn id_of(object: &SegmentObject) -> ObjectId {
     (object.segment, object.revision, object.id, object.is_page)
 }

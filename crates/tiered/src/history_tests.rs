@@ -11,9 +11,9 @@ use doubles::MemoryBucket;
 use runtime::Runtime;
 use store::{RemoteLog, RemoteQueue, StoreError};
 
-use crate::grace::{self, Garbage};
-use crate::layout::{Section, place, row_key};
-use crate::list::{PAGE_OBJECTS, TAIL_KEPT, TAIL_MAX};
+use crate::grace::{self, GarbageCollector};
+use crate::layout::{Section, message_address, summary_key};
+use crate::object_list::{PAGE_OBJECTS, TAIL_MAX, TAIL_RETAINED};
 use crate::writer::{ObjectWriter, SectionWriter};
 use crate::*;
 
@@ -22,101 +22,103 @@ const SEGMENT: u64 = 1 << 30;
 const COUNT: u64 = (PAGE_OBJECTS + TAIL_MAX) as u64;
 
 /// The objects that have a message of the quiet topic U.
-const QUIET: [u64; 4] = [0, 5, 60, 63];
+const SPARSE: [u64; 4] = [0, 5, 60, 63];
 
 /// A catalog and its bucket. The object of segment n has message n of topic T, stored at n + 1 ms.
-struct History {
+struct Fixture {
     bucket: MemoryBucket,
-    objects: Arc<Objects>,
+    objects: Arc<ObjectStore>,
     catalog: Catalog,
     ids: AtomicU64,
     /// The objects that have a message of the topic U, and of the light queue U.
-    quiet: &'static [u64],
+    sparse: &'static [u64],
 }
 
-impl History {
-    async fn of(count: u64) -> Self {
-        Self::with(count, &[]).await
+impl Fixture {
+    async fn new(count: u64) -> Self {
+        Self::with_sparse(count, &[]).await
     }
 
-    async fn with(count: u64, quiet: &'static [u64]) -> Self {
+    async fn with_sparse(count: u64, sparse: &'static [u64]) -> Self {
         let bucket = MemoryBucket::default();
-        let objects = Arc::new(Objects::new(Arc::new(bucket.clone()), None));
-        let mut history =
-            Self { bucket, objects, catalog: Catalog::default(), ids: AtomicU64::new(1 << 40), quiet };
+        let objects = Arc::new(ObjectStore::new(Arc::new(bucket.clone()), None));
+        let mut fixture =
+            Self { bucket, objects, catalog: Catalog::default(), ids: AtomicU64::new(1 << 40), sparse };
         let mut chosen = Vec::new();
         for number in 0..count {
-            chosen.push(history.upload(number).await);
+            chosen.push(fixture.upload(number).await);
         }
         let queues = [("T".to_owned(), [(0, QueueSpan { since: 0, min: 0, end: count })].into())].into();
-        history.catalog.apply(CatalogChange::Extend { at: 0, queues });
-        history.commit(Edit { chosen, ..Edit::default() }).await;
-        history
+        fixture.catalog.apply(CatalogChange::Extend { at: 0, queues });
+        fixture.commit(ListEdit { chosen, ..ListEdit::default() }).await;
+        fixture
     }
 
-    async fn upload(&self, number: u64) -> Object {
+    async fn upload(&self, number: u64) -> SegmentObject {
         let (segment, stored_ms) = (number * SEGMENT, number as i64 + 1);
-        let object = Object::new(segment..segment + SEGMENT, self.catalog.revision, number);
-        let mut writer =
-            ObjectWriter::new(&self.objects, Object { first_ms: stored_ms, last_ms: stored_ms, ..object });
-        let mut row = Row::new(0);
-        row.add(number, segment, stored_ms);
-        row.describe(8, 0);
-        let quiet = self.quiet.iter().position(|at| *at == number).map(|offset| {
-            let mut row = Row::new(1);
-            row.add(offset as u64, segment, stored_ms);
-            row.encode()
+        let object = SegmentObject::new(segment..segment + SEGMENT, self.catalog.revision, number);
+        let mut writer = ObjectWriter::new(
+            &self.objects,
+            SegmentObject { first_ms: stored_ms, last_ms: stored_ms, ..object },
+        );
+        let mut summary = QueueSummary::new(0);
+        summary.add(number, segment, stored_ms);
+        summary.record_size_and_tag(8, 0);
+        let sparse = self.sparse.iter().position(|at| *at == number).map(|offset| {
+            let mut summary = QueueSummary::new(1);
+            summary.add(offset as u64, segment, stored_ms);
+            summary.encode()
         });
         for (kind, key, value) in [
-            (Section::Messages, place(0, number).to_vec(), number.to_be_bytes().to_vec()),
-            (Section::Queues, row_key("T", 0), row.encode()),
-            (Section::LightQueues, row_key("T", 0), row.encode()),
+            (Section::Messages, message_address(0, number).to_vec(), number.to_be_bytes().to_vec()),
+            (Section::Queues, summary_key("T", 0), summary.encode()),
+            (Section::LightQueues, summary_key("T", 0), summary.encode()),
         ] {
             let mut section = SectionWriter::new(kind);
-            writer.begin_index();
+            writer.start_index();
             writer.add(&mut section, (&key, &value), stored_ms).await.unwrap();
-            if let Some(row) = quiet.as_ref().filter(|_| kind != Section::Messages) {
-                writer.add(&mut section, (&row_key("U", 0), row), stored_ms).await.unwrap();
+            if let Some(summary) = sparse.as_ref().filter(|_| kind != Section::Messages) {
+                writer.add(&mut section, (&summary_key("U", 0), summary), stored_ms).await.unwrap();
             }
             writer.end_section(section).await.unwrap();
         }
         writer.finish(Ok(())).await.unwrap()
     }
 
-    async fn commit(&mut self, edit: Edit) {
+    async fn commit(&mut self, edit: ListEdit) {
         let (at, ids) = (self.catalog.revision, || self.ids.fetch_add(1, Relaxed));
-        let Edit { chosen, removed, pages } =
+        let ListEdit { chosen, removed, pages } =
             self.objects.write_pages((&self.catalog.objects, at), edit, &ids).await.unwrap();
         assert!(chosen.len() <= TAIL_MAX);
         self.catalog.apply(CatalogChange::Commit { at, revision: at + 1, token: 9, chosen, removed, pages });
     }
 
-    fn manifest(&self) -> Manifest {
-        Manifest::new(SEGMENT, &Retention::default(), self.catalog.clone(), BTreeMap::new())
+    fn manifest(&self) -> TieredManifest {
+        TieredManifest::new(SEGMENT, &TieredRetention::default(), self.catalog.clone(), BTreeMap::new())
     }
 
     /// Removes the objects before this number, at that time.
-    async fn expire(&mut self, before: u64, previous: Option<&Review>) -> Review {
-        let terms = Terms {
-            kept_ms: [("T".to_owned(), 0)].into(),
+    async fn expire(&mut self, before: u64, previous: Option<&ExpiryScan>) -> ExpiryScan {
+        let params = ExpiryParams {
+            retention_ms: [("T".to_owned(), 0)].into(),
             deletions: 0,
             before: self.catalog.end,
             now_ms: before as i64,
         };
-        let mut review = Review::new(terms, previous);
-        grace::keep(&self.objects, self.manifest(), before as i64).await.unwrap();
-        while !review.has_ended() {
-            let expiry = review.step(&self.objects, &self.catalog).await.unwrap();
-            review.pass(&expiry);
+        let mut scan = ExpiryScan::new(params, previous);
+        grace::save_for_grace(&self.objects, self.manifest(), before as i64).await.unwrap();
+        while !scan.is_finished() {
+            let expiry = scan.step(&self.objects, &self.catalog).await.unwrap();
+            scan.advance(&expiry);
             self.catalog.apply(CatalogChange::Expire { at: self.catalog.revision, queues: expiry.queues });
             let removed = expiry.removed.iter().map(|object| object.segment).collect();
-            self.commit(Edit { removed, ..Edit::default() }).await;
+            self.commit(ListEdit { removed, ..ListEdit::default() }).await;
         }
-        review
+        scan
     }
 
     async fn collect(&self, saved_until_ms: i64) {
-        let (mut garbage, catalog) = (Garbage::default(), (&self.catalog, self.catalog.revision));
+        let (mut garbage, catalog) = (GarbageCollector::default(), (&self.catalog, self.catalog.revision));
         for _ in 0..2 {
             garbage = garbage.collect(&self.objects, catalog, saved_until_ms).await.unwrap();
         }
@@ -126,21 +128,21 @@ impl History {
         self.bucket.keys().iter().filter(|key| key.starts_with(directory)).count() as u64
     }
 
-    fn reader(&self) -> Reader {
+    fn reader(&self) -> TieredReader {
         let (runtime, config) =
-            (Runtime::simulated(1, 0), ReaderConfig { cache_bytes: 32 << 20, ..Default::default() });
-        let bucket = (Arc::clone(&self.objects), Threads::start(&runtime).unwrap());
-        let reader = Reader::new(Some(bucket), config, || Mode::Enabled, runtime);
+            (Runtime::simulated(1, 0), TieredReaderConfig { cache_bytes: 32 << 20, ..Default::default() });
+        let bucket = (Arc::clone(&self.objects), TieredExecutor::start(&runtime).unwrap());
+        let reader = TieredReader::new(Some(bucket), config, || TieredMode::Enabled, runtime);
         reader.change(|catalog| *catalog = self.catalog.clone());
         reader
     }
 
     /// The result of a lookup with an empty cache, and the number of its requests.
-    async fn look_up<T>(&self, lookup: impl Fn(&Reader) -> Result<T, StoreError>) -> (T, u64) {
+    async fn look_up<T>(&self, lookup: impl Fn(&TieredReader) -> Result<T, StoreError>) -> (T, u64) {
         let (reader, before) = (self.reader(), self.bucket.requests());
         loop {
             match lookup(&reader) {
-                Err(StoreError::Downloading(download)) => download.ended().await,
+                Err(StoreError::Downloading(download)) => download.wait().await,
                 found => return (found.unwrap(), self.bucket.requests() - before),
             }
         }
@@ -152,7 +154,7 @@ impl History {
         for offset in offsets {
             loop {
                 let read = reader.read(
-                    RemoteQueue::Of { topic: "T", queue_id: 0 },
+                    RemoteQueue::Consume { topic: "T", queue_id: 0 },
                     &|_| None,
                     (*offset, 1),
                     None,
@@ -163,7 +165,7 @@ impl History {
                     },
                 );
                 match read {
-                    Err(StoreError::Downloading(download)) => download.ended().await,
+                    Err(StoreError::Downloading(download)) => download.wait().await,
                     read => break read.unwrap(),
                 }
             }
@@ -174,58 +176,58 @@ impl History {
 
 #[tokio::test]
 async fn messages_are_found_in_every_page_and_across_their_borders() {
-    let mut history = History::of(COUNT).await;
-    history.manifest().write(&history.objects).await.unwrap();
-    let name = ManifestName::of(&history.catalog);
-    assert_eq!(Manifest::read(&history.objects, name).await.unwrap().catalog, history.catalog);
-    assert_eq!((history.count_in("pages/"), history.catalog.objects.count()), (2, COUNT));
-    let (page, tail) = (PAGE_OBJECTS as u64, COUNT - TAIL_KEPT as u64);
+    let mut fixture = Fixture::new(COUNT).await;
+    fixture.manifest().write(&fixture.objects).await.unwrap();
+    let name = ManifestName::for_catalog(&fixture.catalog);
+    assert_eq!(TieredManifest::read(&fixture.objects, name).await.unwrap().catalog, fixture.catalog);
+    assert_eq!((fixture.count_in("pages/"), fixture.catalog.objects.count()), (2, COUNT));
+    let (page, tail) = (PAGE_OBJECTS as u64, COUNT - TAIL_RETAINED as u64);
     let offsets = [0, 1, 777, page - 1, page, tail - 1, tail, COUNT - 1];
-    assert_eq!(history.read(&offsets).await, offsets);
-    history.catalog.apply(CatalogChange::Truncate { end: 100 * SEGMENT });
-    let chosen = vec![history.upload(100).await];
-    history.commit(Edit { chosen, ..Edit::default() }).await;
-    assert_eq!(history.read(&[99, 100, 101]).await, [99, 100]);
+    assert_eq!(fixture.read(&offsets).await, offsets);
+    fixture.catalog.apply(CatalogChange::Truncate { end: 100 * SEGMENT });
+    let chosen = vec![fixture.upload(100).await];
+    fixture.commit(ListEdit { chosen, ..ListEdit::default() }).await;
+    assert_eq!(fixture.read(&[99, 100, 101]).await, [99, 100]);
 }
 
 #[tokio::test]
-async fn expired_objects_of_pages_come_back_within_the_grace_period_and_go_after_it() {
-    let mut history = History::of(COUNT).await;
-    let review = history.expire(10, None).await;
-    let requests = history.bucket.requests();
-    history.expire(20, Some(&review)).await;
-    assert!(history.bucket.requests() - requests < 50, "a later review reads only what has expired since");
-    history.collect(9).await;
-    assert_eq!((history.catalog.objects.count(), history.count_in("segments/")), (COUNT - 20, COUNT));
-    history.collect(10).await;
-    assert_eq!((history.count_in("segments/"), history.count_in("pages/")), (COUNT - 10, 3));
+async fn expired_objects_of_pages_can_be_restored_during_the_grace_period_and_are_deleted_after_it() {
+    let mut fixture = Fixture::new(COUNT).await;
+    let scan = fixture.expire(10, None).await;
+    let requests = fixture.bucket.requests();
+    fixture.expire(20, Some(&scan)).await;
+    assert!(fixture.bucket.requests() - requests < 50, "a later review reads only what has expired since");
+    fixture.collect(9).await;
+    assert_eq!((fixture.catalog.objects.count(), fixture.count_in("segments/")), (COUNT - 20, COUNT));
+    fixture.collect(10).await;
+    assert_eq!((fixture.count_in("segments/"), fixture.count_in("pages/")), (COUNT - 10, 3));
 
-    let expired = undelete::expired(&history.objects, &history.catalog, &|_| Some(0)).await.unwrap();
-    history.commit(Edit { chosen: expired.chosen, ..Edit::default() }).await;
-    history.catalog.apply(CatalogChange::Revive { at: history.catalog.revision, queues: expired.queues });
-    history.collect(20).await;
-    assert_eq!(history.read(&[0, 19, 20]).await, [10, 19, 20]);
-    assert_eq!(history.count_in(""), COUNT - 10 + history.catalog.objects.pages.len() as u64);
+    let expired = undelete::find_expired(&fixture.objects, &fixture.catalog, &|_| Some(0)).await.unwrap();
+    fixture.commit(ListEdit { chosen: expired.chosen, ..ListEdit::default() }).await;
+    fixture.catalog.apply(CatalogChange::Revive { at: fixture.catalog.revision, queues: expired.queues });
+    fixture.collect(20).await;
+    assert_eq!(fixture.read(&[0, 19, 20]).await, [10, 19, 20]);
+    assert_eq!(fixture.count_in(""), COUNT - 10 + fixture.catalog.objects.pages.len() as u64);
 }
 
 #[tokio::test]
-async fn an_old_catalog_whose_page_is_gone_gets_its_objects_from_the_new_one_and_the_grace_period() {
-    let mut history = History::of(COUNT).await;
-    let old = history.catalog.clone();
-    history.expire(10, None).await;
-    history.collect(10).await;
-    history.expire(20, None).await;
-    let new = std::mem::replace(&mut history.catalog, old);
-    let difference = history.objects.difference(&history.catalog.objects, &new.objects).await.unwrap();
-    assert!(difference.is_of_one_log() && difference.lacking(history.catalog.end).is_empty());
+async fn an_old_catalog_with_a_deleted_page_gets_its_objects_from_the_new_one_and_the_grace_period() {
+    let mut fixture = Fixture::new(COUNT).await;
+    let old = fixture.catalog.clone();
+    fixture.expire(10, None).await;
+    fixture.collect(10).await;
+    fixture.expire(20, None).await;
+    let new = std::mem::replace(&mut fixture.catalog, old);
+    let difference = fixture.objects.diff(&fixture.catalog.objects, &new.objects).await.unwrap();
+    assert!(difference.is_same_log() && difference.missing(fixture.catalog.end).is_empty());
     for (local_from, first) in [(3 * SEGMENT, Some(3 * SEGMENT)), (10 * SEGMENT, None)] {
-        assert_eq!(history.objects.first_unlisted(&difference, (local_from, SEGMENT)).await.unwrap(), first);
+        assert_eq!(fixture.objects.first_unlisted(&difference, (local_from, SEGMENT)).await.unwrap(), first);
     }
-    let list = (&history.catalog.objects, u64::MAX);
-    let edit = history.objects.make_up(list, (&difference, new.end)).await.unwrap();
-    history.commit(edit).await;
+    let list = (&fixture.catalog.objects, u64::MAX);
+    let edit = fixture.objects.reconcile(list, (&difference, new.end)).await.unwrap();
+    fixture.commit(edit).await;
     assert_eq!(
-        (history.catalog.objects.count(), history.read(&[0, 4_000]).await),
+        (fixture.catalog.objects.count(), fixture.read(&[0, 4_000]).await),
         (COUNT - 10, vec![10, 4_000])
     );
 }
@@ -235,56 +237,62 @@ async fn an_old_catalog_whose_page_is_gone_gets_its_objects_from_the_new_one_and
 async fn the_catalog_of_a_million_objects_is_at_most_twice_that_of_a_thousand() {
     let mut bytes = Vec::new();
     for count in [1_000, 1_000_000] {
-        let mut history = History::of(1).await;
-        let first = history.catalog.objects.tail[0];
+        let mut fixture = Fixture::new(1).await;
+        let first = fixture.catalog.objects.tail[0];
         let named = |number: u64| {
             let segment = number * SEGMENT;
-            Object { segment, end: segment + SEGMENT, revision: number, id: runtime::mix(number), ..first }
+            SegmentObject {
+                segment,
+                end: segment + SEGMENT,
+                revision: number,
+                id: runtime::mix(number),
+                ..first
+            }
         };
         // The longest tail that a list has.
-        let paged = count.max(TAIL_MAX as u64) - (TAIL_MAX - TAIL_KEPT) as u64;
+        let paged = count.max(TAIL_MAX as u64) - (TAIL_MAX - TAIL_RETAINED) as u64;
         for numbers in [1..paged, paged..count] {
-            history.commit(Edit { chosen: numbers.map(named).collect(), ..Edit::default() }).await;
+            fixture.commit(ListEdit { chosen: numbers.map(named).collect(), ..ListEdit::default() }).await;
         }
-        assert_eq!(history.catalog.objects.count(), count);
-        bytes.push(serde_json::to_vec(&history.catalog).unwrap().len());
+        assert_eq!(fixture.catalog.objects.count(), count);
+        bytes.push(serde_json::to_vec(&fixture.catalog).unwrap().len());
     }
     assert!(bytes[1] <= 2 * bytes[0], "{bytes:?}");
 }
 
 #[tokio::test]
 async fn the_local_indexes_stay_within_a_twentieth_of_the_disk_and_an_upload_copies_only_its_own() {
-    let (mut history, disk, directory) = (History::of(200).await, MemDisk::new(), Path::new("/tiered"));
+    let (mut fixture, disk, directory) = (Fixture::new(200).await, MemDisk::new(), Path::new("/tiered"));
     disk.set_capacity(Some(20 * 100 * 4_096));
     let objects =
-        Objects::new(Arc::new(history.bucket.clone()), Some((Arc::new(disk.clone()), directory.into())));
+        ObjectStore::new(Arc::new(fixture.bucket.clone()), Some((Arc::new(disk.clone()), directory.into())));
     let mut copied = None;
     for number in 200..230 {
-        let chosen = vec![history.upload(number).await];
-        history.commit(Edit { chosen, ..Edit::default() }).await;
+        let chosen = vec![fixture.upload(number).await];
+        fixture.commit(ListEdit { chosen, ..ListEdit::default() }).await;
         let (list, requests) =
-            ((history.catalog.objects.clone(), history.catalog.revision), history.bucket.requests());
+            ((fixture.catalog.objects.clone(), fixture.catalog.revision), fixture.bucket.requests());
         copied = Some(objects.copy_indexes(list, copied, true).await.unwrap());
         assert!((90..=100).contains(&disk.list(directory).unwrap().len()));
-        assert!(number == 200 || history.bucket.requests() == requests + 1);
+        assert!(number == 200 || fixture.bucket.requests() == requests + 1);
     }
 }
 
 #[tokio::test]
-async fn the_cost_of_a_lookup_in_a_quiet_queue_does_not_grow_with_the_archive() {
-    let queue = RemoteQueue::Of { topic: "U", queue_id: 0 };
-    let right = |offset: u64| QUIET.get(offset as usize).map(|number| number * SEGMENT);
+async fn the_cost_of_a_lookup_in_a_sparse_queue_does_not_grow_with_the_archive() {
+    let queue = RemoteQueue::Consume { topic: "U", queue_id: 0 };
+    let exact_hint = |offset: u64| SPARSE.get(offset as usize).map(|number| number * SEGMENT);
     let hints: [(store::PositionHint<'_>, u64); 3] =
-        [(&right, 12), (&|_| None, 400), (&|_| Some(61 * SEGMENT), 400)];
+        [(&exact_hint, 12), (&|_| None, 400), (&|_| Some(61 * SEGMENT), 400)];
     for count in [64, 100, 1_000] {
-        let mut history = History::with(count, &QUIET).await;
-        history.catalog.queues.insert("U".to_owned(), [(0, QueueSpan { since: 0, min: 0, end: 4 })].into());
+        let mut fixture = Fixture::with_sparse(count, &SPARSE).await;
+        fixture.catalog.queues.insert("U".to_owned(), [(0, QueueSpan { since: 0, min: 0, end: 4 })].into());
         for (hint, requests_max) in hints {
-            for (offset, stored_ms) in (0_u64..).zip(QUIET.map(|number| number as i64 + 1)) {
+            for (offset, stored_ms) in (0_u64..).zip(SPARSE.map(|number| number as i64 + 1)) {
                 let (time, by_offset) =
-                    history.look_up(|reader| reader.store_time(queue, hint, offset)).await;
+                    fixture.look_up(|reader| reader.store_time(queue, hint, offset)).await;
                 let (next, by_time) =
-                    history.look_up(|reader| reader.offset_by_time(queue, hint, &|ms| ms <= stored_ms)).await;
+                    fixture.look_up(|reader| reader.offset_by_time(queue, hint, &|ms| ms <= stored_ms)).await;
                 assert_eq!((time, next), (Some(stored_ms), (offset < 3).then_some(offset + 1)));
                 assert!(
                     by_offset.max(by_time) <= requests_max,
@@ -295,64 +303,64 @@ async fn the_cost_of_a_lookup_in_a_quiet_queue_does_not_grow_with_the_archive() 
     }
 }
 
-const QUIET_QUEUE: RemoteQueue<'static> = RemoteQueue::Of { topic: "U", queue_id: 0 };
+const SPARSE_QUEUE: RemoteQueue<'static> = RemoteQueue::Consume { topic: "U", queue_id: 0 };
 
 /// The store time of message 1 of U, for a request that finds the cache empty and waits for so many downloads.
-async fn second_time(reader: &Reader, downloads: usize) -> Option<i64> {
+async fn second_time(reader: &TieredReader, downloads: usize) -> Option<i64> {
     reader.expire();
     assert_eq!(reader.cache_bytes(), 0);
     for _ in 0..downloads {
-        match reader.store_time(QUIET_QUEUE, &|_| None, 1) {
-            Err(StoreError::Downloading(download)) => download.ended().await,
+        match reader.store_time(SPARSE_QUEUE, &|_| None, 1) {
+            Err(StoreError::Downloading(download)) => download.wait().await,
             time => return time.unwrap(),
         }
     }
     None
 }
 
-async fn with_three_messages(count: u64, quiet: &'static [u64; 3]) -> History {
-    let mut history = History::with(count, quiet).await;
-    history.catalog.queues.insert("U".to_owned(), [(0, QueueSpan { since: 0, min: 0, end: 3 })].into());
-    history
+async fn with_three_messages(count: u64, sparse: &'static [u64; 3]) -> Fixture {
+    let mut fixture = Fixture::with_sparse(count, sparse).await;
+    fixture.catalog.queues.insert("U".to_owned(), [(0, QueueSpan { since: 0, min: 0, end: 3 })].into());
+    fixture
 }
 
 #[tokio::test]
 async fn a_walk_through_the_archive_continues_in_the_next_request_and_is_paid_once() {
-    let mut history = with_three_messages(1_000, &[0, 450, 999]).await;
-    assert_eq!(second_time(&history.reader(), 40).await, Some(451), "directories are read side by side");
-    let (reader, mut times) = (history.reader(), Vec::new());
+    let mut fixture = with_three_messages(1_000, &[0, 450, 999]).await;
+    assert_eq!(second_time(&fixture.reader(), 40).await, Some(451), "directories are read side by side");
+    let (reader, mut times) = (fixture.reader(), Vec::new());
     for _ in 0..6 {
         times.push(second_time(&reader, 10).await);
     }
     assert_eq!((times[0], times[5]), (None, Some(451)));
 
-    let chosen = vec![history.upload(1_000).await];
-    history.commit(Edit { chosen, ..Edit::default() }).await;
-    reader.change(|catalog| *catalog = history.catalog.clone());
-    let before = history.bucket.requests();
+    let chosen = vec![fixture.upload(1_000).await];
+    fixture.commit(ListEdit { chosen, ..ListEdit::default() }).await;
+    reader.change(|catalog| *catalog = fixture.catalog.clone());
+    let before = fixture.bucket.requests();
     assert_eq!(second_time(&reader, 10).await, Some(451));
-    assert!(history.bucket.requests() - before <= 12, "{}", history.bucket.requests() - before);
+    assert!(fixture.bucket.requests() - before <= 12, "{}", fixture.bucket.requests() - before);
 }
 
 #[tokio::test]
 async fn an_object_that_comes_back_into_a_gap_is_found() {
-    let mut history = with_three_messages(100, &[0, 30, 99]).await;
-    let (whole, reader) = (history.catalog.clone(), history.reader());
-    history.commit(Edit { removed: vec![30 * SEGMENT], ..Edit::default() }).await;
-    for (catalog, time) in [(history.catalog, None), (whole, Some(31))] {
+    let mut fixture = with_three_messages(100, &[0, 30, 99]).await;
+    let (whole, reader) = (fixture.catalog.clone(), fixture.reader());
+    fixture.commit(ListEdit { removed: vec![30 * SEGMENT], ..ListEdit::default() }).await;
+    for (catalog, time) in [(fixture.catalog, None), (whole, Some(31))] {
         reader.change(|known| *known = catalog);
         assert_eq!(second_time(&reader, 64).await, time);
     }
 }
 
 #[tokio::test]
-async fn a_search_in_a_light_queue_reads_no_object_behind_its_last_message() {
-    let (history, mut queue) = (History::with(1_000, &[0, 2, 5]).await, store::LightQueue::default());
+async fn a_search_in_a_light_queue_reads_no_object_after_its_last_message() {
+    let (fixture, mut queue) = (Fixture::with_sparse(1_000, &[0, 2, 5]).await, store::LightQueue::default());
     (queue.end, queue.last_position) = (3, 5 * SEGMENT);
     let queue = RemoteQueue::Light { name: "U", queue };
     for (time, offset) in [(1, Some(0)), (2, Some(1)), (6, Some(2)), (7, None)] {
         let (found, requests) =
-            history.look_up(|reader| reader.offset_by_time(queue, &|_| None, &|ms| ms < time)).await;
+            fixture.look_up(|reader| reader.offset_by_time(queue, &|_| None, &|ms| ms < time)).await;
         assert!(found == offset && requests <= 18, "{found:?} after {requests} requests for {time}");
     }
 }

@@ -7,12 +7,12 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
-use disk::{Disk, OpenHow};
+use disk::{Disk, OpenMode};
 
-use crate::catalog::Object;
+use crate::catalog::SegmentObject;
 use crate::error::TieredError;
-use crate::list::ObjectList;
-use crate::objects::{Objects, RANGE_BYTES};
+use crate::object_list::ObjectList;
+use crate::object_store::{ObjectStore, RANGE_BYTES};
 
 /// The copies take at most this share of their disk.
 const PERCENT_MAX: u64 = 5;
@@ -22,35 +22,35 @@ const FILE_BLOCK: u64 = 4 << 10;
 
 /// The list for which the copies were last made.
 #[derive(Debug)]
-pub struct Copied {
+pub struct IndexCopyState {
     list: ObjectList,
     /// The space that is left for further ones.
     spare_bytes: u64,
 }
 
-impl Objects {
+impl ObjectStore {
     /// Keeps the indexes of the newest objects on the local disk, and removes all others there. Copies those that it lacks if the disk
     /// `has_room`. An object that the bucket has lost does not stop that. A list that has only grown since `last` costs only its new
     /// objects.
     pub async fn copy_indexes(
         &self,
         (list, revision): (ObjectList, u64),
-        last: Option<Copied>,
-        has_room: bool,
-    ) -> Result<Copied, TieredError> {
-        let Some((disk, directory)) = &self.local else { return Ok(Copied { list, spare_bytes: 0 }) };
+        last: Option<IndexCopyState>,
+        has_space: bool,
+    ) -> Result<IndexCopyState, TieredError> {
+        let Some((disk, directory)) = &self.local else { return Ok(IndexCopyState { list, spare_bytes: 0 }) };
         let added = last.and_then(|last| {
-            let added = list.added_to(&last.list)?;
-            Some((added.to_vec(), last.spare_bytes.checked_sub(added.iter().map(bytes_of).sum())?))
+            let added = list.added_since(&last.list)?;
+            Some((added.to_vec(), last.spare_bytes.checked_sub(added.iter().map(index_bytes).sum())?))
         });
-        let (lacking, spare_bytes) = match added {
+        let (missing, spare_bytes) = match added {
             Some(added) => added,
-            None => self.make_room(&**disk, directory, &list).await?,
+            None => self.evict_old_indexes(&**disk, directory, &list).await?,
         };
         let unfinished = directory.join("unfinished");
-        for object in lacking.iter().take(if has_room { usize::MAX } else { 0 }) {
+        for object in missing.iter().take(if has_space { usize::MAX } else { 0 }) {
             let copy = async {
-                let file = disk.open(&unfinished, OpenHow::CreateNew)?;
+                let file = disk.open(&unfinished, OpenMode::CreateNew)?;
                 for from in (object.index_at..object.bytes).step_by(RANGE_BYTES as usize) {
                     let bytes = self.get(object, from..object.bytes.min(from + RANGE_BYTES)).await?;
                     file.write_at(from - object.index_at, &bytes)?;
@@ -63,43 +63,43 @@ impl Objects {
             }
         }
         self.local_before.store(revision, Relaxed);
-        Ok(Copied { list, spare_bytes })
+        Ok(IndexCopyState { list, spare_bytes })
     }
 
     /// Removes all files but those of the newest objects. Returns those of them that have none, and the space that is left with these.
-    async fn make_room(
+    async fn evict_old_indexes(
         &self,
         disk: &dyn Disk,
         directory: &Path,
         list: &ObjectList,
-    ) -> Result<(Vec<Object>, u64), TieredError> {
-        disk.make_dirs(directory)?;
+    ) -> Result<(Vec<SegmentObject>, u64), TieredError> {
+        disk.create_dir_all_unsynced(directory)?;
         let bytes_max = disk.space(directory)?.total / 100 * PERCENT_MAX;
         let (mut newest, mut bytes) = (Vec::new(), 0);
         'parts: for part in list.parts(0..u64::MAX).iter().rev() {
-            for object in self.of_part(part).await?.iter().rev() {
+            for object in self.load_part(part).await?.iter().rev() {
                 // A tenth is left for the next uploads.
                 if !newest.is_empty()
-                    && (bytes + bytes_of(object) > bytes_max / 10 * 9 || newest.len() == FILES_MAX)
+                    && (bytes + index_bytes(object) > bytes_max / 10 * 9 || newest.len() == FILES_MAX)
                 {
                     break 'parts;
                 }
-                bytes += bytes_of(object);
+                bytes += index_bytes(object);
                 newest.push(*object);
             }
         }
         self.local_from.store(newest.last().map_or(0, |object| object.segment), Relaxed);
-        let mut lacking: HashSet<String> = newest.iter().map(Object::name).collect();
+        let mut missing: HashSet<String> = newest.iter().map(SegmentObject::name).collect();
         for entry in disk.list(directory)? {
-            if !lacking.remove(&entry.name) {
+            if !missing.remove(&entry.name) {
                 disk.remove(&directory.join(entry.name))?;
             }
         }
-        newest.retain(|object| lacking.contains(&object.name()));
+        newest.retain(|object| missing.contains(&object.name()));
         Ok((newest, bytes_max.saturating_sub(bytes)))
     }
 }
 
-fn bytes_of(object: &Object) -> u64 {
+fn index_bytes(object: &SegmentObject) -> u64 {
     (object.bytes - object.index_at).next_multiple_of(FILE_BLOCK)
 }

@@ -10,15 +10,15 @@ use bytes::{Buf, BufMut};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub(crate) enum Section {
-    /// [`Place`] → the record, which bears its queue offset.
+    /// [`MessageAddress`] → the record, which bears its queue offset.
     Messages = 1,
-    /// Hash of topic and key 8, position 8 → the message's [`Place`]. An object may have several of these.
+    /// Hash of topic and key 8, position 8 → the message's [`MessageAddress`]. An object may have several of these.
     Keys = 2,
-    /// Position 8 → the message's [`Place`].
+    /// Position 8 → the message's [`MessageAddress`].
     Positions = 3,
-    /// [`Place`] in a light queue → the message's [`Place`], and its store time 8.
+    /// [`MessageAddress`] in a light queue → the message's [`MessageAddress`], and its store time 8.
     Light = 4,
-    /// The directory of consume queues: [`row_key`] → [`Row`].
+    /// The directory of consume queues: [`summary_key`] → [`QueueSummary`].
     Queues = 5,
     /// That of light queues.
     LightQueues = 6,
@@ -39,39 +39,39 @@ impl Section {
 }
 
 /// The number of a queue's row 4, and an offset in that queue 8.
-pub(crate) type Place = [u8; 12];
+pub(crate) type MessageAddress = [u8; 12];
 
 /// The places of one queue share so many bytes.
-pub(crate) const ROW_BYTES: usize = 4;
+pub(crate) const QUEUE_NUMBER_BYTES: usize = 4;
 
-pub(crate) fn place(row: u32, offset: u64) -> Place {
-    let mut place = Place::default();
-    place[..ROW_BYTES].copy_from_slice(&row.to_be_bytes());
-    place[ROW_BYTES..].copy_from_slice(&offset.to_be_bytes());
-    place
+pub(crate) fn message_address(summary: u32, offset: u64) -> MessageAddress {
+    let mut address = MessageAddress::default();
+    address[..QUEUE_NUMBER_BYTES].copy_from_slice(&summary.to_be_bytes());
+    address[QUEUE_NUMBER_BYTES..].copy_from_slice(&offset.to_be_bytes());
+    address
 }
 
 /// The row of the place with which these bytes begin.
-pub(crate) fn row_of(mut place: &[u8]) -> u32 {
-    place.get_u32()
+pub(crate) fn queue_number_of(mut address: &[u8]) -> u32 {
+    address.get_u32()
 }
 
-pub(crate) fn offset_of(place: &[u8]) -> u64 {
-    (&place[ROW_BYTES..]).get_u64()
+pub(crate) fn offset_of(address: &[u8]) -> u64 {
+    (&address[QUEUE_NUMBER_BYTES..]).get_u64()
 }
 
 /// The store time in a value of [`Section::Light`].
 pub(crate) fn light_time(value: &[u8]) -> i64 {
-    (&value[size_of::<Place>()..]).get_i64()
+    (&value[size_of::<MessageAddress>()..]).get_i64()
 }
 
 /// The name, a zero, and the queue id 4.
-pub(crate) fn row_key(name: &str, queue_id: u32) -> Vec<u8> {
+pub(crate) fn summary_key(name: &str, queue_id: u32) -> Vec<u8> {
     [name.as_bytes(), &[0], &queue_id.to_be_bytes()].concat()
 }
 
-pub(crate) fn name_of(row_key: &[u8]) -> (&str, u32) {
-    let (name, mut id) = row_key.split_at(row_key.len() - 4);
+pub(crate) fn parse_summary_key(summary_key: &[u8]) -> (&str, u32) {
+    let (name, mut id) = summary_key.split_at(summary_key.len() - 4);
     (std::str::from_utf8(&name[..name.len() - 1]).unwrap_or_default(), id.get_u32())
 }
 
@@ -80,7 +80,7 @@ const TAGS_MAX: usize = 8;
 
 /// What an object has of one queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Row {
+pub struct QueueSummary {
     /// Unique in the object.
     pub(crate) number: u32,
     /// The offset of the first message.
@@ -103,7 +103,7 @@ pub struct Row {
     tags: Vec<i64>,
 }
 
-impl Row {
+impl QueueSummary {
     pub(crate) fn new(number: u32) -> Self {
         Self { number, ..Self::default() }
     }
@@ -118,7 +118,7 @@ impl Row {
     }
 
     /// Notes the size and the tags of the message that was counted last.
-    pub(crate) fn describe(&mut self, bytes: usize, tags_code: i64) {
+    pub(crate) fn record_size_and_tag(&mut self, bytes: usize, tags_code: i64) {
         self.bytes += bytes as u64;
         if (self.count == 1 || !self.tags.is_empty()) && !self.tags.contains(&tags_code) {
             self.tags.push(tags_code);
@@ -128,8 +128,8 @@ impl Row {
         }
     }
 
-    pub(crate) fn may_have_tags(&self, is_wanted: &dyn Fn(i64) -> bool) -> bool {
-        self.tags.is_empty() || self.tags.iter().any(|code| is_wanted(*code))
+    pub(crate) fn may_have_tags(&self, tag_filter: &dyn Fn(i64) -> bool) -> bool {
+        self.tags.is_empty() || self.tags.iter().any(|code| tag_filter(*code))
     }
 
     /// The number 4, and 8 for each other field and each tag, in the order above.

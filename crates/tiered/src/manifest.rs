@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::Catalog;
 use crate::error::TieredError;
-use crate::objects::Objects;
-use crate::retention::Retention;
+use crate::object_store::ObjectStore;
+use crate::retention::TieredRetention;
 
 const MANIFESTS: &str = "manifests";
 /// The format of a manifest whose catalog has pages; any other has format 1.
@@ -33,7 +33,7 @@ pub struct ManifestName {
 
 impl ManifestName {
     /// The name for a catalog.
-    pub fn of(catalog: &Catalog) -> Self {
+    pub fn for_catalog(catalog: &Catalog) -> Self {
         Self { revision: catalog.revision, identity: catalog.identity, token: catalog.token }
     }
 
@@ -43,12 +43,12 @@ impl ManifestName {
     }
 
     /// Checks that the bucket serves reads of this manifest.
-    pub async fn find(&self, objects: &Objects) -> Result<(), TieredError> {
-        objects.counted(0, objects.bucket.get(&self.key(), Some(0..1))).await.map(drop)
+    pub async fn check_readable(&self, objects: &ObjectStore) -> Result<(), TieredError> {
+        objects.metered(0, objects.bucket.get(&self.key(), Some(0..1))).await.map(drop)
     }
 
     /// All manifests of a bucket, oldest first.
-    pub async fn list(objects: &Objects) -> Result<Vec<Self>, TieredError> {
+    pub async fn list(objects: &ObjectStore) -> Result<Vec<Self>, TieredError> {
         let parse = |key: &String| {
             let mut parts = key.strip_prefix(MANIFESTS)?.strip_prefix('/')?.splitn(3, '-');
             let mut number = |radix| u64::from_str_radix(parts.next()?, radix).ok();
@@ -66,7 +66,7 @@ impl fmt::Display for ManifestName {
 
 /// A manifest.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Manifest {
+pub struct TieredManifest {
     format: u32,
     /// The size of a segment.
     pub(crate) segment_bytes: u64,
@@ -75,18 +75,18 @@ pub struct Manifest {
     pub(crate) reserved_hours: u64,
     /// The retention in force, if the catalog cannot record it. Release 0.3.0 writes only `reserved_hours`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    retention: Option<Retention>,
+    retention: Option<TieredRetention>,
     /// The objects.
     pub catalog: Catalog,
     /// The other tables, by the names of their files.
     pub(crate) files: BTreeMap<String, String>,
 }
 
-impl Manifest {
+impl TieredManifest {
     /// Takes the texts of the tables by the names of their files.
     pub fn new(
         segment_bytes: u64,
-        retention: &Retention,
+        retention: &TieredRetention,
         catalog: Catalog,
         files: BTreeMap<String, String>,
     ) -> Self {
@@ -97,38 +97,38 @@ impl Manifest {
     }
 
     /// The retention that its writer had. `wanted` stands in for what release 0.3.0 does not record.
-    pub fn retention(&self, wanted: &Retention) -> Retention {
+    pub fn retention(&self, configured: &TieredRetention) -> TieredRetention {
         self.catalog.retention.clone().or_else(|| self.retention.clone()).unwrap_or_else(|| {
             let topics =
-                if self.reserved_hours == u64::MAX { BTreeMap::new() } else { wanted.topics.clone() };
-            Retention { hours: self.reserved_hours, grace_hours: wanted.grace_hours, topics }
+                if self.reserved_hours == u64::MAX { BTreeMap::new() } else { configured.topics.clone() };
+            TieredRetention { hours: self.reserved_hours, grace_hours: configured.grace_hours, topics }
         })
     }
 
     /// Writes it, and reads it back. Returns its size.
-    pub async fn write(self, objects: &Objects) -> Result<usize, TieredError> {
-        let key = ManifestName::of(&self.catalog).key();
+    pub async fn write(self, objects: &ObjectStore) -> Result<usize, TieredError> {
+        let key = ManifestName::for_catalog(&self.catalog).key();
         self.write_as(objects, &key).await
     }
 
     /// Reads one.
-    pub async fn read(objects: &Objects, name: ManifestName) -> Result<Self, TieredError> {
+    pub async fn read(objects: &ObjectStore, name: ManifestName) -> Result<Self, TieredError> {
         Self::read_as(objects, &name.key()).await
     }
 
-    pub(crate) async fn write_as(self, objects: &Objects, key: &str) -> Result<usize, TieredError> {
+    pub(crate) async fn write_as(self, objects: &ObjectStore, key: &str) -> Result<usize, TieredError> {
         let json = serde_json::to_vec(&self).expect("the keys of its maps are texts and numbers");
         let bytes = Bytes::from([format!("{:08x}\n", crc32fast::hash(&json)).into_bytes(), json].concat());
         drop(self);
         objects.put_checked(key, bytes.clone()).await.map(|()| bytes.len())
     }
 
-    pub(crate) async fn read_as(objects: &Objects, key: &str) -> Result<Self, TieredError> {
-        let bytes = objects.counted(0, objects.bucket.get(key, None)).await?;
-        let unreadable = |reason: String| TieredError::Manifest { object: objects.name_of(key), reason };
-        let is_whole =
+    pub(crate) async fn read_as(objects: &ObjectStore, key: &str) -> Result<Self, TieredError> {
+        let bytes = objects.metered(0, objects.bucket.get(key, None)).await?;
+        let unreadable = |reason: String| TieredError::Manifest { object: objects.display_name(key), reason };
+        let is_intact =
             |(crc, json): &(&[u8], &[u8])| *crc == format!("{:08x}\n", crc32fast::hash(json)).as_bytes();
-        let parts = bytes.split_at_checked(9).filter(is_whole);
+        let parts = bytes.split_at_checked(9).filter(is_intact);
         let (_, json) = parts.ok_or_else(|| unreadable("it does not match its checksum".to_owned()))?;
         let manifest: Self = serde_json::from_slice(json).map_err(|error| unreadable(error.to_string()))?;
         if manifest.format > FORMAT {

@@ -6,88 +6,97 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 
-use crate::catalog::Object;
+use crate::catalog::SegmentObject;
 use crate::error::TieredError;
 use crate::grace;
-use crate::list::{ObjectList, PAGE_OBJECTS, Page, Part, TAIL_KEPT, TAIL_MAX, edit};
-use crate::objects::{Objects, READS_TOGETHER};
+use crate::object_list::{ListPage, ListPart, ObjectList, PAGE_OBJECTS, TAIL_MAX, TAIL_RETAINED, apply_edit};
+use crate::object_store::{ObjectStore, READ_CONCURRENCY};
 
 /// A change of a list of objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Edit {
+pub struct ListEdit {
     /// Each replaces the object of its segment, if there is one.
-    pub chosen: Vec<Object>,
+    pub chosen: Vec<SegmentObject>,
     /// The segments whose objects are removed, in rising order.
     pub removed: Vec<u64>,
     /// The pages from now on, if they change.
-    pub pages: Option<Vec<Page>>,
+    pub pages: Option<Vec<ListPage>>,
 }
 
 /// What two lists do not share.
 #[derive(Debug, Default)]
-pub struct Difference {
+pub struct ListDiff {
     /// The objects of the first list, by segment.
-    pub own: BTreeMap<u64, Object>,
+    pub own: BTreeMap<u64, SegmentObject>,
     /// Those of the second one.
-    pub other: BTreeMap<u64, Object>,
+    pub other: BTreeMap<u64, SegmentObject>,
     /// The pages of the first list that the bucket no longer has.
-    lost: Vec<Page>,
+    lost: Vec<ListPage>,
 }
 
-impl Difference {
+impl ListDiff {
     /// Whether the objects of each segment that both lists have were made of the same messages.
-    pub fn is_of_one_log(&self) -> bool {
-        self.lacking(u64::MAX).is_empty()
+    pub fn is_same_log(&self) -> bool {
+        self.missing(u64::MAX).is_empty()
     }
 
     /// The objects of the second list whose messages the first one, which ends at a position, never had.
-    pub fn lacking(&self, end: u64) -> Vec<Object> {
-        let is_lacking = |object: &Object| {
+    pub fn missing(&self, end: u64) -> Vec<SegmentObject> {
+        let is_missing = |object: &SegmentObject| {
             self.own.get(&object.segment).map_or(object.segment >= end, |own| !own.is_version_of(object))
         };
-        self.other.values().copied().filter(is_lacking).collect()
+        self.other.values().copied().filter(is_missing).collect()
     }
 }
 
-impl Objects {
+impl ObjectStore {
     /// The objects of a list that have some of these positions.
-    pub async fn within(&self, list: &ObjectList, positions: Range<u64>) -> Result<Vec<Object>, TieredError> {
+    pub async fn objects_in_range(
+        &self,
+        list: &ObjectList,
+        positions: Range<u64>,
+    ) -> Result<Vec<SegmentObject>, TieredError> {
         let mut found = Vec::new();
         for part in list.parts(positions.clone()) {
-            let is_within = |object: &&Object| positions.start < object.end && object.segment < positions.end;
-            found.extend(self.of_part(&part).await?.iter().filter(is_within));
+            let overlaps =
+                |object: &&SegmentObject| positions.start < object.end && object.segment < positions.end;
+            found.extend(self.load_part(&part).await?.iter().filter(overlaps));
         }
         Ok(found)
     }
 
     /// The object of a segment.
-    pub async fn of_segment(&self, list: &ObjectList, segment: u64) -> Result<Option<Object>, TieredError> {
-        Ok(self.within(list, segment..segment.saturating_add(1)).await?.pop())
+    pub async fn object_for_segment(
+        &self,
+        list: &ObjectList,
+        segment: u64,
+    ) -> Result<Option<SegmentObject>, TieredError> {
+        Ok(self.objects_in_range(list, segment..segment.saturating_add(1)).await?.pop())
     }
 
     /// An object in the bucket that was made at one of these revisions, and that a list does not name.
-    pub async fn unnamed_by(
+    pub async fn find_unreferenced(
         &self,
         list: &ObjectList,
         revisions: Range<u64>,
-    ) -> Result<Option<Object>, TieredError> {
-        let found = self.keys().await?.into_iter().filter_map(|key| Object::parse_key(&key));
+    ) -> Result<Option<SegmentObject>, TieredError> {
+        let found = self.keys().await?.into_iter().filter_map(|key| SegmentObject::parse_key(&key));
         for object in found.filter(|object| revisions.contains(&object.revision)) {
-            if self.of_segment(list, object.segment).await?.is_none_or(|own| own.id != object.id) {
+            if self.object_for_segment(list, object.segment).await?.is_none_or(|own| own.id != object.id) {
                 return Ok(Some(object));
             }
         }
         Ok(None)
     }
 
-    pub(crate) async fn of_part(&self, part: &Part) -> Result<Arc<Vec<Object>>, TieredError> {
+    pub(crate) async fn load_part(&self, part: &ListPart) -> Result<Arc<Vec<SegmentObject>>, TieredError> {
         match part {
-            Part::Tail(tail) => Ok(Arc::clone(tail)),
-            Part::Page(page) => self.of_page(page).await.map(Arc::new),
+            ListPart::Tail(tail) => Ok(Arc::clone(tail)),
+            ListPart::ListPage(page) => self.load_page(page).await.map(Arc::new),
         }
     }
 
-    async fn of_page(&self, page: &Page) -> Result<Vec<Object>, TieredError> {
+    async fn load_page(&self, page: &ListPage) -> Result<Vec<SegmentObject>, TieredError> {
         let block = self.download(&page.object(), &[page.block]).await?.remove(0);
         Ok(page.objects(&block, 0).collect())
     }
@@ -97,17 +106,17 @@ impl Objects {
     pub async fn write_pages(
         &self,
         (list, revision): (&ObjectList, u64),
-        Edit { chosen, mut removed, pages }: Edit,
+        ListEdit { chosen, mut removed, pages }: ListEdit,
         ids: &(dyn Fn() -> u64 + Sync),
-    ) -> Result<Edit, TieredError> {
+    ) -> Result<ListEdit, TieredError> {
         let old = pages.unwrap_or_else(|| list.pages.to_vec());
         let old_end = old.last().map_or(0, |page| page.end);
-        let (mut paged, mut chosen): (Vec<Object>, Vec<Object>) =
+        let (mut paged, mut chosen): (Vec<SegmentObject>, Vec<SegmentObject>) =
             chosen.into_iter().partition(|object| object.segment < old_end);
         let mut tail = list.tail.to_vec();
-        edit(&mut tail, &chosen, &removed);
+        apply_edit(&mut tail, &chosen, &removed);
         if tail.len() > TAIL_MAX {
-            paged.extend(&tail[..tail.len() - TAIL_KEPT]);
+            paged.extend(&tail[..tail.len() - TAIL_RETAINED]);
         }
         paged.sort_unstable_by_key(|object| object.segment);
         let (mut pages, mut rest) = (Vec::new(), &paged[..]);
@@ -123,11 +132,11 @@ impl Objects {
                     pages.push(*page);
                     continue;
                 }
-                objects = self.of_page(page).await?;
+                objects = self.load_page(page).await?;
             }
-            edit(&mut objects, new, &removed);
-            for some in objects.chunks(PAGE_OBJECTS) {
-                let (page, stored) = Page::of(some, revision, ids());
+            apply_edit(&mut objects, new, &removed);
+            for chunk in objects.chunks(PAGE_OBJECTS) {
+                let (page, stored) = ListPage::encode(chunk, revision, ids());
                 self.put_checked(&page.object().key(), stored.into()).await?;
                 pages.push(page);
             }
@@ -135,42 +144,42 @@ impl Objects {
         let end = pages.last().map_or(0, |page| page.end).max(old_end);
         chosen.retain(|object| object.segment >= end);
         removed.retain(|segment| *segment >= end);
-        Ok(Edit { chosen, removed, pages: (pages != *list.pages).then_some(pages) })
+        Ok(ListEdit { chosen, removed, pages: (pages != *list.pages).then_some(pages) })
     }
 
     /// Compares two lists. Reads only the pages that they do not share.
-    pub async fn difference(&self, own: &ObjectList, other: &ObjectList) -> Result<Difference, TieredError> {
-        let by_segment = |object: &Object| (object.segment, *object);
-        let mut difference = Difference {
+    pub async fn diff(&self, own: &ObjectList, other: &ObjectList) -> Result<ListDiff, TieredError> {
+        let by_segment = |object: &SegmentObject| (object.segment, *object);
+        let mut diff = ListDiff {
             own: own.tail.iter().map(by_segment).collect(),
             other: other.tail.iter().map(by_segment).collect(),
             lost: Vec::new(),
         };
         for page in own.pages.iter().filter(|page| !other.pages.contains(page)) {
-            match self.of_page(page).await {
-                Err(error) if error.is_missing() => difference.lost.push(*page),
-                objects => difference.own.extend(objects?.iter().map(by_segment)),
+            match self.load_page(page).await {
+                Err(error) if error.is_missing() => diff.lost.push(*page),
+                objects => diff.own.extend(objects?.iter().map(by_segment)),
             }
         }
         for page in other.pages.iter().filter(|page| !own.pages.contains(page)) {
-            difference.other.extend(self.of_page(page).await?.iter().map(by_segment));
+            diff.other.extend(self.load_page(page).await?.iter().map(by_segment));
         }
-        let Difference { own, other, .. } = &mut difference;
+        let ListDiff { own, other, .. } = &mut diff;
         own.retain(|segment, object| other.get(segment) != Some(&*object) || other.remove(segment).is_none());
-        Ok(difference)
+        Ok(diff)
     }
 
     /// The first segment from `local_from` on that a lost page had, and whose object of that time no list names any more.
     pub async fn first_unlisted(
         &self,
-        Difference { other, lost, .. }: &Difference,
+        ListDiff { other, lost, .. }: &ListDiff,
         (local_from, segment_bytes): (u64, u64),
     ) -> Result<Option<u64>, TieredError> {
         let Some(last) = lost.last().filter(|page| page.end > local_from) else { return Ok(None) };
-        let kept = grace::kept(self, last.end).await?;
-        let first_in = |page: &Page| {
+        let retained = grace::retained_objects(self, last.end).await?;
+        let first_in = |page: &ListPage| {
             (page.segment.max(local_from)..page.end).step_by(segment_bytes as usize).find(|segment| {
-                let mut versions = kept.get(segment).into_iter().flatten().chain(other.get(segment));
+                let mut versions = retained.get(segment).into_iter().flatten().chain(other.get(segment));
                 versions.all(|version| version.revision > page.revision)
             })
         };
@@ -180,60 +189,62 @@ impl Objects {
     /// What a list needs after the other one's broker has deleted objects and pages from the bucket: their fullest successors, also
     /// those in their grace period, or else their removal. What the bucket still has stays in the list. So do the objects from
     /// `local_from` on, which can be rebuilt from the log.
-    pub async fn make_up(
+    pub async fn reconcile(
         &self,
         (list, local_from): (&ObjectList, u64),
-        (difference, other_end): (&Difference, u64),
-    ) -> Result<Edit, TieredError> {
-        let Difference { own, other, lost } = difference;
-        let own: Vec<Object> = own.range(..other_end.min(local_from)).map(|(_, object)| *object).collect();
-        let finds = stream::iter(own).map(|object| async move { (object, self.find(&object).await) });
-        let (mut finds, mut missing) = (finds.buffered(READS_TOGETHER), Vec::new());
-        while let Some((object, found)) = finds.next().await {
+        (diff, other_end): (&ListDiff, u64),
+    ) -> Result<ListEdit, TieredError> {
+        let ListDiff { own, other, lost } = diff;
+        let own: Vec<SegmentObject> =
+            own.range(..other_end.min(local_from)).map(|(_, object)| *object).collect();
+        let checks =
+            stream::iter(own).map(|object| async move { (object, self.check_exists(&object).await) });
+        let (mut checks, mut missing) = (checks.buffered(READ_CONCURRENCY), Vec::new());
+        while let Some((object, found)) = checks.next().await {
             match found {
                 Err(error) if error.is_missing() => missing.push(object),
                 found => found?,
             }
         }
         if missing.is_empty() && lost.is_empty() {
-            return Ok(Edit::default());
+            return Ok(ListEdit::default());
         }
-        let mut versions = grace::kept(self, u64::MAX).await?;
+        let mut versions = grace::retained_objects(self, u64::MAX).await?;
         for object in other.values() {
             versions.entry(object.segment).or_default().insert(0, *object);
         }
         let pages = list.pages.iter().copied().filter(|page| !lost.contains(page)).collect();
-        let mut edit = Edit { pages: (!lost.is_empty()).then_some(pages), ..Edit::default() };
+        let mut edit = ListEdit { pages: (!lost.is_empty()).then_some(pages), ..ListEdit::default() };
         for object in missing {
             let successors = versions.remove(&object.segment).unwrap_or_default();
-            match self.fullest(&object, &successors, other).await? {
+            match self.largest_version(&object, &successors, other).await? {
                 Some(successor) => edit.chosen.push(successor),
                 None => edit.removed.push(object.segment),
             }
         }
         for page in lost {
             for (_, versions) in versions.range(page.segment..page.end) {
-                edit.chosen.extend(self.fullest(&versions[0], versions, other).await?);
+                edit.chosen.extend(self.largest_version(&versions[0], versions, other).await?);
             }
         }
         Ok(edit)
     }
 
     /// The largest version of an object among some, of those that a list has as `chosen` or that the bucket still has.
-    async fn fullest(
+    async fn largest_version(
         &self,
-        object: &Object,
-        among: &[Object],
-        chosen: &BTreeMap<u64, Object>,
-    ) -> Result<Option<Object>, TieredError> {
-        let mut versions: Vec<Object> =
-            among.iter().copied().filter(|one| one.is_version_of(object)).collect();
+        object: &SegmentObject,
+        candidates: &[SegmentObject],
+        chosen: &BTreeMap<u64, SegmentObject>,
+    ) -> Result<Option<SegmentObject>, TieredError> {
+        let mut versions: Vec<SegmentObject> =
+            candidates.iter().copied().filter(|one| one.is_version_of(object)).collect();
         versions.sort_by_key(|version| std::cmp::Reverse(version.bytes));
         for version in versions {
             if chosen.get(&version.segment) == Some(&version) {
                 return Ok(Some(version));
             }
-            match self.find(&version).await {
+            match self.check_exists(&version).await {
                 Err(error) if error.is_missing() => {}
                 found => return found.map(|()| Some(version)),
             }

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-use crate::reader::RowName;
+use crate::reader::SummaryKey;
 
 /// The first window.
 const WINDOW_MIN: u64 = 512 << 10;
@@ -15,7 +15,7 @@ const CURSORS_MAX: usize = 1 << 16;
 
 /// Where a consumer will read next.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Cursor {
+pub(crate) struct ReadCursor {
     /// The segment of its last message.
     pub(crate) segment: u64,
     /// So many bytes ahead of it are downloaded.
@@ -26,22 +26,22 @@ pub(crate) struct Cursor {
 
 /// The cursors, by queue and offset.
 #[derive(Debug, Default)]
-pub(crate) struct Cursors {
-    cursors: HashMap<(u64, u64), (Cursor, Instant)>,
+pub(crate) struct ReadCursors {
+    cursors: HashMap<(u64, u64), (ReadCursor, Instant)>,
     hasher: RandomState,
     /// The number of those that have a window.
     with_window: u64,
 }
 
-impl Cursors {
+impl ReadCursors {
     /// Takes the cursor of a read that continues an earlier one.
-    pub(crate) fn take(&mut self, queue: &RowName, offset: u64) -> Option<Cursor> {
+    pub(crate) fn take(&mut self, queue: &SummaryKey, offset: u64) -> Option<ReadCursor> {
         let (cursor, _) = self.cursors.remove(&(self.hasher.hash_one(queue), offset))?;
         self.with_window -= u64::from(cursor.window > 0);
         Some(cursor)
     }
 
-    pub(crate) fn put(&mut self, queue: &RowName, offset: u64, cursor: Cursor, now: Instant) {
+    pub(crate) fn put(&mut self, queue: &SummaryKey, offset: u64, cursor: ReadCursor, now: Instant) {
         self.take(queue, offset);
         if self.cursors.len() < CURSORS_MAX {
             self.cursors.insert((self.hasher.hash_one(queue), offset), (cursor, now));
@@ -50,13 +50,13 @@ impl Cursors {
     }
 
     /// The next window of a consumer whose cursor is taken. All consumers share `budget`.
-    pub(crate) fn window(&self, cursor: Cursor, has_waited: bool, window_max: u64, budget: u64) -> u64 {
-        let wanted = if has_waited { 2 * cursor.window } else { cursor.window };
-        wanted.max(WINDOW_MIN).min(window_max).min(budget / (self.with_window + 1))
+    pub(crate) fn window(&self, cursor: ReadCursor, has_waited: bool, window_max: u64, budget: u64) -> u64 {
+        let desired = if has_waited { 2 * cursor.window } else { cursor.window };
+        desired.max(WINDOW_MIN).min(window_max).min(budget / (self.with_window + 1))
     }
 
-    pub(crate) fn expire(&mut self, unused: Duration, now: Instant) {
-        self.cursors.retain(|_, (_, used)| now < *used + unused);
+    pub(crate) fn expire(&mut self, idle_timeout: Duration, now: Instant) {
+        self.cursors.retain(|_, (_, used)| now < *used + idle_timeout);
         self.with_window = self.cursors.values().filter(|(cursor, _)| cursor.window > 0).count() as u64;
     }
 }

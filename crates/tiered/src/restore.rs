@@ -7,21 +7,21 @@ use bucket::Bucket;
 use futures_util::future::join_all;
 use store::LightQueue;
 
-use crate::catalog::Object;
+use crate::catalog::SegmentObject;
 use crate::error::TieredError;
-use crate::layout::{Row, Section, name_of};
-use crate::list::ObjectList;
-use crate::manifest::{Manifest, ManifestName};
-use crate::objects::Objects;
+use crate::layout::{QueueSummary, Section, parse_summary_key};
+use crate::manifest::{ManifestName, TieredManifest};
+use crate::object_list::ObjectList;
+use crate::object_store::ObjectStore;
 
 /// The file of the catalog, under `config/`.
 pub const CATALOG_FILE: &str = "tiered.json";
 /// How many objects are read at a time. Each takes a few small requests, so round trips decide how long a restore takes.
-const READ_TOGETHER: usize = 16;
+const READ_CONCURRENCY: usize = 16;
 
 /// The state of a broker at the end of its last uploaded segment.
 #[derive(Debug, Default)]
-pub struct Restored {
+pub struct RestoredState {
     /// The texts of the tables, the catalog included, by the names of their files. They may be newer than the messages.
     pub files: BTreeMap<String, Vec<u8>>,
     /// Where the log goes on.
@@ -35,62 +35,62 @@ pub struct Restored {
     /// Topic → queue → the offset of its next message.
     pub queue_ends: BTreeMap<String, BTreeMap<u32, i64>>,
     /// The light queues, by name.
-    pub light: BTreeMap<String, RestoredLight>,
+    pub light: BTreeMap<String, RestoredLightQueue>,
     /// The keys of objects that the bucket has lost. The restored catalog has only those that are in its pages.
     pub lost: Vec<String>,
 }
 
 /// A light queue, as [`LightQueue`] describes it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RestoredLight {
+pub struct RestoredLightQueue {
     /// The offset of its first message.
     pub first: u64,
     /// The offset of its next one.
     pub end: u64,
     /// The position of the first one.
-    pub begins_at: u64,
+    pub start_position: u64,
     /// The position of the last one.
     pub last_position: u64,
     /// Its store time.
     pub last_time_ms: i64,
 }
 
-impl RestoredLight {
+impl RestoredLightQueue {
     /// The queue for the store.
     pub fn queue(&self) -> LightQueue {
         let mut queue = LightQueue::default();
-        (queue.begins_at, queue.first, queue.end) = (self.begins_at, self.first, self.end);
+        (queue.first_position, queue.first, queue.end) = (self.start_position, self.first, self.end);
         (queue.last_position, queue.last_time_ms) = (self.last_position, self.last_time_ms);
         queue
     }
 }
 
-impl Restored {
+impl RestoredState {
     /// Adds the light queues of these objects, and notes those that are lost.
-    pub async fn add_objects(&mut self, objects: &Objects, list: &ObjectList) -> Result<(), TieredError> {
+    pub async fn add_objects(&mut self, objects: &ObjectStore, list: &ObjectList) -> Result<(), TieredError> {
         self.add_with_progress(objects, list, |_, _| {}).await
     }
 
     async fn add_with_progress(
         &mut self,
-        objects: &Objects,
+        objects: &ObjectStore,
         list: &ObjectList,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<(), TieredError> {
         let (mut done, total) = (0, list.count());
         for part in list.parts(0..u64::MAX) {
-            let listed = objects.of_part(&part).await?;
-            for together in listed.chunks(READ_TOGETHER) {
-                let reads = Vec::from_iter(together.iter().map(|object| light_queues(objects, object)));
+            let listed = objects.load_part(&part).await?;
+            for chunk in listed.chunks(READ_CONCURRENCY) {
+                let reads = Vec::from_iter(chunk.iter().map(|object| light_queues(objects, object)));
                 let read = join_all(reads).await;
-                for (object, queues) in together.iter().zip(read) {
+                for (object, queues) in chunk.iter().zip(read) {
                     match queues {
                         Ok(queues) => self.add(object, queues),
                         Err(error) if error.is_missing() => self.lost.push(object.key()),
                         Err(error) => return Err(error),
                     }
                 }
-                done += together.len() as u64;
+                done += chunk.len() as u64;
                 progress(done, total);
             }
         }
@@ -98,13 +98,13 @@ impl Restored {
     }
 
     /// Adds the next object of the log.
-    fn add(&mut self, object: &Object, queues: Vec<(String, RestoredLight)>) {
+    fn add(&mut self, object: &SegmentObject, queues: Vec<(String, RestoredLightQueue)>) {
         self.last_stored_ms = self.last_stored_ms.max(object.last_ms);
         for (name, new) in queues {
             let known = self.light.entry(name).or_insert(new);
             // Offsets that begin again are those of the next queue of that name.
             *known = if known.end <= new.first {
-                RestoredLight { first: known.first, begins_at: known.begins_at, ..new }
+                RestoredLightQueue { first: known.first, start_position: known.start_position, ..new }
             } else {
                 new
             };
@@ -113,21 +113,22 @@ impl Restored {
 }
 
 async fn light_queues(
-    objects: &Objects,
-    object: &Object,
-) -> Result<Vec<(String, RestoredLight)>, TieredError> {
+    objects: &ObjectStore,
+    object: &SegmentObject,
+) -> Result<Vec<(String, RestoredLightQueue)>, TieredError> {
     let mut queues = Vec::new();
-    let mut note = |key: &[u8], value: &[u8]| {
-        let Row { first, end, first_position: begins_at, last_position, last_ms, .. } = Row::decode(value);
-        let queue = RestoredLight { first, end, begins_at, last_position, last_time_ms: last_ms };
-        queues.push((name_of(key).0.to_owned(), queue));
+    let mut collect_queue = |key: &[u8], value: &[u8]| {
+        let QueueSummary { first, end, first_position: start_position, last_position, last_ms, .. } =
+            QueueSummary::decode(value);
+        let queue = RestoredLightQueue { first, end, start_position, last_position, last_time_ms: last_ms };
+        queues.push((parse_summary_key(key).0.to_owned(), queue));
     };
-    objects.each_entry(object, Section::LightQueues, &mut note).await?;
+    objects.for_each_entry(object, Section::LightQueues, &mut collect_queue).await?;
     Ok(queues)
 }
 
 /// Reads the newest manifest, and the light queues of all of its objects.
-pub async fn read(bucket: &Arc<dyn Bucket>) -> Result<Restored, TieredError> {
+pub async fn read(bucket: &Arc<dyn Bucket>) -> Result<RestoredState, TieredError> {
     read_with_progress(bucket, |_, _| {}).await
 }
 
@@ -135,14 +136,14 @@ pub async fn read(bucket: &Arc<dyn Bucket>) -> Result<Restored, TieredError> {
 pub async fn read_with_progress(
     bucket: &Arc<dyn Bucket>,
     progress: impl FnMut(u64, u64),
-) -> Result<Restored, TieredError> {
-    let objects = Objects::new(Arc::clone(bucket), None);
+) -> Result<RestoredState, TieredError> {
+    let objects = ObjectStore::new(Arc::clone(bucket), None);
     let newest = ManifestName::list(&objects).await?.pop();
     let newest = newest.ok_or_else(|| TieredError::NoManifest { location: objects.location().to_owned() })?;
-    let Manifest { segment_bytes, reserved_hours, mut catalog, files, .. } =
-        Manifest::read(&objects, newest).await?;
+    let TieredManifest { segment_bytes, reserved_hours, mut catalog, files, .. } =
+        TieredManifest::read(&objects, newest).await?;
     let mut restored =
-        Restored { log_end: catalog.end, segment_bytes, reserved_hours, ..Restored::default() };
+        RestoredState { log_end: catalog.end, segment_bytes, reserved_hours, ..RestoredState::default() };
     for (topic, starts) in &catalog.queues {
         let ends = starts.iter().map(|(queue_id, start)| (*queue_id, start.end.cast_signed()));
         restored.queue_ends.insert(topic.clone(), ends.collect());

@@ -8,7 +8,7 @@ const HOUR_MS: i64 = 3_600_000;
 
 /// The times that are in force, or those that the settings ask for. `u64::MAX` hours never end.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Retention {
+pub struct TieredRetention {
     /// For the messages of most topics.
     pub hours: u64,
     /// For removed objects.
@@ -17,7 +17,7 @@ pub struct Retention {
     pub topics: BTreeMap<String, u64>,
 }
 
-impl Retention {
+impl TieredRetention {
     /// For how long a topic's messages are kept.
     pub fn hours_of(&self, topic: &str) -> u64 {
         self.topics.get(topic).copied().unwrap_or(self.hours)
@@ -25,38 +25,38 @@ impl Retention {
 
     /// The same in milliseconds.
     pub fn ms_of(&self, topic: &str) -> i64 {
-        in_ms(self.hours_of(topic))
+        hours_to_ms(self.hours_of(topic))
     }
 
     /// For how long removed objects stay.
     pub fn grace_ms(&self) -> i64 {
-        in_ms(self.grace_hours)
+        hours_to_ms(self.grace_hours)
     }
 
     /// The longer of each time here and in `wanted`. A topic without uploaded messages has nothing to lose, and gets the wanted one.
-    pub fn raised_to(&self, wanted: &Self, has_messages: impl Fn(&str) -> bool) -> Self {
-        let hours = self.hours.max(wanted.hours);
+    pub fn raised_to(&self, configured: &Self, has_messages: impl Fn(&str) -> bool) -> Self {
+        let hours = self.hours.max(configured.hours);
         let raised = |topic: &String| {
             let least = if has_messages(topic) { self.hours_of(topic) } else { 0 };
-            (topic.clone(), wanted.topics.get(topic).copied().unwrap_or(hours).max(least))
+            (topic.clone(), configured.topics.get(topic).copied().unwrap_or(hours).max(least))
         };
-        let topics = self.topics.keys().chain(wanted.topics.keys()).map(raised);
+        let topics = self.topics.keys().chain(configured.topics.keys()).map(raised);
         let topics = topics.filter(|(_, own)| *own != hours).collect();
-        Self { hours, grace_hours: self.grace_hours.max(wanted.grace_hours), topics }
+        Self { hours, grace_hours: self.grace_hours.max(configured.grace_hours), topics }
     }
 
     /// The times that are shorter in `wanted`, for an operator.
-    pub fn shorter_in(&self, wanted: &Self) -> Vec<String> {
-        let mut topics: Vec<&String> = self.topics.keys().chain(wanted.topics.keys()).collect();
+    pub fn shorter_in(&self, configured: &Self) -> Vec<String> {
+        let mut topics: Vec<&String> = self.topics.keys().chain(configured.topics.keys()).collect();
         topics.sort_unstable();
         topics.dedup();
-        let of_topic =
-            |topic: &String| (format!("topic {topic}"), self.hours_of(topic), wanted.hours_of(topic));
+        let topic_change =
+            |topic: &String| (format!("topic {topic}"), self.hours_of(topic), configured.hours_of(topic));
         let general = [
-            ("the default retention".to_owned(), self.hours, wanted.hours),
-            ("the grace period".to_owned(), self.grace_hours, wanted.grace_hours),
+            ("the default retention".to_owned(), self.hours, configured.hours),
+            ("the grace period".to_owned(), self.grace_hours, configured.grace_hours),
         ];
-        let all = general.into_iter().chain(topics.into_iter().map(of_topic));
+        let all = general.into_iter().chain(topics.into_iter().map(topic_change));
         let describe = |(what, from, to): (String, u64, u64)| match from {
             u64::MAX => format!("{what}: from no limit to {to} h"),
             _ => format!("{what}: from {from} h to {to} h"),
@@ -65,7 +65,7 @@ impl Retention {
     }
 }
 
-fn in_ms(hours: u64) -> i64 {
+fn hours_to_ms(hours: u64) -> i64 {
     i64::try_from(hours).unwrap_or(i64::MAX).saturating_mul(HOUR_MS)
 }
 
@@ -73,22 +73,22 @@ fn in_ms(hours: u64) -> i64 {
 mod tests {
     use super::*;
 
-    fn retention(hours: u64, topics: &[(&str, u64)]) -> Retention {
+    fn retention(hours: u64, topics: &[(&str, u64)]) -> TieredRetention {
         let topics = topics.iter().map(|(topic, hours)| ((*topic).to_owned(), *hours)).collect();
-        Retention { hours, grace_hours: hours, topics }
+        TieredRetention { hours, grace_hours: hours, topics }
     }
 
     #[test]
     fn settings_lengthen_every_time_and_shorten_only_that_of_a_topic_without_messages() {
-        let kept = retention(100, &[("lowered", 500), ("dropped", 500), ("short", 5), ("raised", 5)]);
-        let wanted = retention(10, &[("lowered", 1), ("raised", 7), ("added", 1), ("empty", 1)]);
-        let raised = kept.raised_to(&wanted, |topic| topic != "empty");
+        let current = retention(100, &[("lowered", 500), ("dropped", 500), ("short", 5), ("raised", 5)]);
+        let configured = retention(10, &[("lowered", 1), ("raised", 7), ("added", 1), ("empty", 1)]);
+        let raised = current.raised_to(&configured, |topic| topic != "empty");
         assert_eq!(
             raised,
             retention(100, &[("lowered", 500), ("dropped", 500), ("raised", 7), ("empty", 1)])
         );
-        assert_eq!(raised.raised_to(&wanted, |_| true), raised);
-        assert_eq!(raised.shorter_in(&wanted)[2], "topic added: from 100 h to 1 h");
-        assert_eq!((raised.shorter_in(&wanted).len(), wanted.shorter_in(&raised).len()), (5, 0));
+        assert_eq!(raised.raised_to(&configured, |_| true), raised);
+        assert_eq!(raised.shorter_in(&configured)[2], "topic added: from 100 h to 1 h");
+        assert_eq!((raised.shorter_in(&configured).len(), configured.shorter_in(&raised).len()), (5, 0));
     }
 }

@@ -9,17 +9,17 @@ use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 
-use crate::catalog::{Catalog, Object, QueueSpan, QueueSpans};
+use crate::catalog::{Catalog, QueueSpan, QueueSpans, SegmentObject};
 use crate::error::TieredError;
 use crate::grace;
-use crate::layout::{Row, Section, row_of};
-use crate::objects::{Objects, READS_TOGETHER};
+use crate::layout::{QueueSummary, Section, queue_number_of};
+use crate::object_store::{ObjectStore, READ_CONCURRENCY};
 
 /// Expired messages that can come back.
 #[derive(Debug, Default)]
-pub struct Expired {
+pub struct ExpiredMessages {
     /// The objects that the catalog needs for them, in rising order.
-    pub chosen: Vec<Object>,
+    pub chosen: Vec<SegmentObject>,
     /// Where their queues begin then.
     pub queues: QueueSpans,
     /// The topics with further ones that would expire again at once.
@@ -28,9 +28,9 @@ pub struct Expired {
 
 /// The messages of the deleted topics of one name.
 #[derive(Debug, Default)]
-pub struct Deleted {
+pub struct DeletedMessages {
     /// Their objects, oldest first, each with the numbers of the topic's rows.
-    pub objects: Vec<(Object, Vec<u32>)>,
+    pub objects: Vec<(SegmentObject, Vec<u32>)>,
     /// Their number.
     pub count: u64,
     /// Their size.
@@ -44,44 +44,45 @@ pub struct Deleted {
 }
 
 /// The directory of the fullest object that the bucket has of a segment.
-struct Directory {
-    object: Object,
+struct ObjectDirectory {
+    object: SegmentObject,
     is_chosen: bool,
-    rows: Vec<(String, u32, Row)>,
+    summaries: Vec<(String, u32, QueueSummary)>,
 }
 
 /// Finds the messages before the beginning of each queue. `oldest_ms` says for a topic after which store time they are wanted, if at all.
-pub async fn expired(
-    objects: &Objects,
+pub async fn find_expired(
+    objects: &ObjectStore,
     catalog: &Catalog,
     oldest_ms: &(dyn Fn(&str) -> Option<i64> + Sync),
-) -> Result<Expired, TieredError> {
-    let mut open: HashMap<(String, u32), (QueueSpan, i64)> = HashMap::new();
+) -> Result<ExpiredMessages, TieredError> {
+    let mut pending: HashMap<(String, u32), (QueueSpan, i64)> = HashMap::new();
     for (topic, spans) in &catalog.queues {
         let Some(oldest_ms) = oldest_ms(topic) else { continue };
         let spans = spans.iter().filter(|(_, span)| span.min > 0);
-        open.extend(spans.map(|(queue_id, span)| ((topic.clone(), *queue_id), (*span, oldest_ms))));
+        pending.extend(spans.map(|(queue_id, span)| ((topic.clone(), *queue_id), (*span, oldest_ms))));
     }
-    let before = open.values().map(|(span, _)| span.since).max().unwrap_or(0);
-    let (mut directories, mut found) = (directories(objects, catalog, before).await?, Expired::default());
-    while !open.is_empty()
+    let before = pending.values().map(|(span, _)| span.since).max().unwrap_or(0);
+    let (mut directories, mut found) =
+        (directories(objects, catalog, before).await?, ExpiredMessages::default());
+    while !pending.is_empty()
         && let Some(directory) = directories.next().await
     {
-        let Some(Directory { object, is_chosen, rows }) = directory? else { continue };
+        let Some(ObjectDirectory { object, is_chosen, summaries }) = directory? else { continue };
         let mut is_needed = false;
-        for (topic, queue_id, row) in rows {
+        for (topic, queue_id, summary) in summaries {
             let name = (topic, queue_id);
-            let Some(&(span, oldest_ms)) = open.get(&name).filter(|(span, _)| object.segment < span.since)
+            let Some(&(span, oldest_ms)) = pending.get(&name).filter(|(span, _)| object.segment < span.since)
             else {
                 continue;
             };
-            open.remove(&name);
-            if row.end == span.min && object.last_ms <= oldest_ms {
+            pending.remove(&name);
+            if summary.end == span.min && object.last_ms <= oldest_ms {
                 found.too_old.insert(name.0);
-            } else if row.end == span.min {
-                let span = QueueSpan { since: object.segment, min: row.first, ..span };
+            } else if summary.end == span.min {
+                let span = QueueSpan { since: object.segment, min: summary.first, ..span };
                 found.queues.entry(name.0.clone()).or_default().insert(queue_id, span);
-                open.extend((span.min > 0).then_some((name, (span, oldest_ms))));
+                pending.extend((span.min > 0).then_some((name, (span, oldest_ms))));
                 is_needed = true;
             }
         }
@@ -93,43 +94,45 @@ pub async fn expired(
 
 /// Finds the messages that a topic had before each of its deletions, as far as they were stored after a time. The last topic of the
 /// name may be only an attempt to bring an earlier one back.
-pub async fn deleted(
-    objects: &Objects,
+pub async fn find_deleted(
+    objects: &ObjectStore,
     catalog: &Catalog,
     (topic, oldest_ms): (&str, i64),
-) -> Result<Deleted, TieredError> {
+) -> Result<DeletedMessages, TieredError> {
     // Where each queue begins, as far as the search has come. It passes the present topic first.
-    let mut begins = catalog.queues.get(topic).cloned().unwrap_or_default();
+    let mut starts = catalog.queues.get(topic).cloned().unwrap_or_default();
     let (mut directories, mut found) =
-        (directories(objects, catalog, catalog.end).await?, Deleted::default());
+        (directories(objects, catalog, catalog.end).await?, DeletedMessages::default());
     while let Some(directory) = directories.next().await {
-        let Some(Directory { object, mut rows, .. }) = directory? else { continue };
-        rows.retain(|(name, ..)| name == topic);
+        let Some(ObjectDirectory { object, mut summaries, .. }) = directory? else { continue };
+        summaries.retain(|(name, ..)| name == topic);
         let is_first = found.objects.is_empty();
-        let continues = |(_, queue_id, row): &(String, u32, Row)| {
-            begins.get(queue_id).map_or(!is_first, |span| span.since <= object.segment || row.end <= span.min)
+        let continues = |(_, queue_id, summary): &(String, u32, QueueSummary)| {
+            starts
+                .get(queue_id)
+                .map_or(!is_first, |span| span.since <= object.segment || summary.end <= span.min)
         };
-        let is_other_topic = !rows.iter().all(continues);
+        let is_other_topic = !summaries.iter().all(continues);
         if is_other_topic {
-            begins.clear();
+            starts.clear();
         }
-        for (_, queue_id, row) in &rows {
-            let span = QueueSpan { since: object.segment, min: row.first, end: row.end };
-            let known = begins.entry(*queue_id).or_insert(span);
+        for (_, queue_id, summary) in &summaries {
+            let span = QueueSpan { since: object.segment, min: summary.first, end: summary.end };
+            let known = starts.entry(*queue_id).or_insert(span);
             *known = if span.since < known.since { span } else { *known };
         }
-        if rows.is_empty() || (is_first && !is_other_topic) {
+        if summaries.is_empty() || (is_first && !is_other_topic) {
             continue;
         } else if object.last_ms <= oldest_ms {
             found.has_older = true;
             break;
         }
-        for (_, queue_id, row) in &rows {
-            (found.count, found.bytes) = (found.count + row.count, found.bytes + row.bytes);
+        for (_, queue_id, summary) in &summaries {
+            (found.count, found.bytes) = (found.count + summary.count, found.bytes + summary.bytes);
             found.queues = found.queues.max(queue_id + 1);
         }
         found.topics += u32::from(is_other_topic);
-        found.objects.push((object, rows.iter().map(|(.., row)| row.number).collect()));
+        found.objects.push((object, summaries.iter().map(|(.., summary)| summary.number).collect()));
     }
     found.objects.reverse();
     Ok(found)
@@ -137,15 +140,16 @@ pub async fn deleted(
 
 /// The records of some rows of an object, queue by queue and in their order, a few megabytes at a time.
 pub async fn records<'a>(
-    objects: &'a Objects,
-    (object, rows): &'a (Object, Vec<u32>),
+    objects: &'a ObjectStore,
+    (object, summaries): &'a (SegmentObject, Vec<u32>),
 ) -> Result<BoxStream<'a, Result<Vec<Bytes>, TieredError>>, TieredError> {
-    let ranges = objects.ranges_of(object, Section::Messages).await?.concat();
+    let ranges = objects.block_ranges(object, Section::Messages).await?.concat();
     let read = move |range: Vec<_>| async move {
         let mut records = Vec::new();
         for block in objects.load(object, &range).await? {
-            let wanted = (0..block.len()).filter(|nth| rows.contains(&row_of(block.key(*nth))));
-            records.extend(wanted.map(|nth| block.shared_value(nth)));
+            let selected =
+                (0..block.len()).filter(|nth| summaries.contains(&queue_number_of(block.key(*nth))));
+            records.extend(selected.map(|nth| block.shared_value(nth)));
         }
         Ok(records)
     };
@@ -154,29 +158,31 @@ pub async fn records<'a>(
 
 /// The directories of the segments before a position, newest first. `None` stands for a segment whose objects are all gone.
 async fn directories<'a>(
-    objects: &'a Objects,
+    objects: &'a ObjectStore,
     catalog: &Catalog,
     before: u64,
-) -> Result<BoxStream<'a, Result<Option<Directory>, TieredError>>, TieredError> {
-    let mut versions = BTreeMap::<u64, Vec<(Object, bool)>>::new();
-    let chosen = objects.within(&catalog.objects, 0..before).await?.into_iter().map(|object| (object, true));
-    let kept = grace::kept(objects, before).await?.into_values().flatten().map(|object| (object, false));
-    for (object, is_chosen) in chosen.chain(kept) {
+) -> Result<BoxStream<'a, Result<Option<ObjectDirectory>, TieredError>>, TieredError> {
+    let mut versions = BTreeMap::<u64, Vec<(SegmentObject, bool)>>::new();
+    let chosen =
+        objects.objects_in_range(&catalog.objects, 0..before).await?.into_iter().map(|object| (object, true));
+    let retained =
+        grace::retained_objects(objects, before).await?.into_values().flatten().map(|object| (object, false));
+    for (object, is_chosen) in chosen.chain(retained) {
         let known = versions.entry(object.segment).or_default();
         // An earlier catalog may be of a log that has gone another way.
         if known.iter().all(|(later, _)| *later != object && later.is_version_of(&object)) {
             known.push((object, is_chosen));
         }
     }
-    let fullest = move |mut versions: Vec<(Object, bool)>| async move {
+    let read_largest = move |mut versions: Vec<(SegmentObject, bool)>| async move {
         versions.sort_by_key(|(object, _)| std::cmp::Reverse(object.bytes));
         for (object, is_chosen) in versions {
-            match objects.rows_of(&object).await {
+            match objects.queue_summaries(&object).await {
                 Err(error) if error.is_missing() => {}
-                rows => return Ok(Some(Directory { object, is_chosen, rows: rows? })),
+                summaries => return Ok(Some(ObjectDirectory { object, is_chosen, summaries: summaries? })),
             }
         }
         Ok(None)
     };
-    Ok(stream::iter(versions.into_values().rev()).map(fullest).buffered(READS_TOGETHER).boxed())
+    Ok(stream::iter(versions.into_values().rev()).map(read_largest).buffered(READ_CONCURRENCY).boxed())
 }

@@ -5,14 +5,14 @@ use bytes::BytesMut;
 use disk::{Bug, planted};
 use futures_util::{StreamExt, stream};
 
-use crate::block::{BlockWriter, Handle};
-use crate::catalog::Object;
+use crate::block::{BlockHandle, BlockWriter};
+use crate::catalog::SegmentObject;
 use crate::error::TieredError;
 use crate::layout::Section;
-use crate::objects::{Objects, RANGE_BYTES};
+use crate::object_store::{ObjectStore, RANGE_BYTES};
 
 /// So many ranges are read back at a time: one connection to S3 is slower than a broker.
-const RANGES_TOGETHER: usize = 8;
+const READ_BACK_CONCURRENCY: usize = 8;
 
 /// A section that is being written.
 pub(crate) struct SectionWriter {
@@ -21,7 +21,7 @@ pub(crate) struct SectionWriter {
     /// The key and the store time of the block's first entry.
     first: (Vec<u8>, i64),
     pointers: BlockWriter,
-    last: Option<Handle>,
+    last: Option<BlockHandle>,
 }
 
 impl SectionWriter {
@@ -33,8 +33,8 @@ impl SectionWriter {
 
 /// An object that is being written. Its size is that of the blocks so far.
 pub(crate) struct ObjectWriter<'a> {
-    objects: &'a Objects,
-    pub(crate) object: Object,
+    objects: &'a ObjectStore,
+    pub(crate) object: SegmentObject,
     unsent: BytesMut,
     /// Begun when there is more than one part.
     upload: Option<Box<dyn Upload>>,
@@ -43,9 +43,9 @@ pub(crate) struct ObjectWriter<'a> {
 }
 
 impl<'a> ObjectWriter<'a> {
-    pub(crate) fn new(objects: &'a Objects, object: Object) -> Self {
+    pub(crate) fn new(objects: &'a ObjectStore, object: SegmentObject) -> Self {
         let (unsent, crc, finished) = Default::default();
-        Self { objects, object: Object { bytes: 0, ..object }, unsent, upload: None, crc, finished }
+        Self { objects, object: SegmentObject { bytes: 0, ..object }, unsent, upload: None, crc, finished }
     }
 
     /// Adds the next entry of a section.
@@ -75,18 +75,21 @@ impl<'a> ObjectWriter<'a> {
     }
 
     /// Everything from here on is the object's index.
-    pub(crate) fn begin_index(&mut self) {
+    pub(crate) fn start_index(&mut self) {
         self.object.index_at = self.object.bytes;
     }
 
     /// Completes the object if its sections were `written`, and frees its parts otherwise.
-    pub(crate) async fn finish(mut self, written: Result<(), TieredError>) -> Result<Object, TieredError> {
+    pub(crate) async fn finish(
+        mut self,
+        written: Result<(), TieredError>,
+    ) -> Result<SegmentObject, TieredError> {
         let stored = match written {
             Ok(()) => self.complete().await,
             failed => failed,
         };
         if let Some(upload) = self.upload.take() {
-            let _left_to_the_lifecycle_rule = self.objects.counted(0, upload.abort()).await;
+            let _left_to_the_lifecycle_rule = self.objects.metered(0, upload.abort()).await;
         }
         stored?;
         let (objects, key) = (self.objects, self.object.key());
@@ -98,16 +101,21 @@ impl<'a> ObjectWriter<'a> {
     }
 
     /// Not every server checks what it is given, and the local copy is deleted on the strength of this one.
-    async fn read_back(self) -> Result<Object, TieredError> {
+    async fn read_back(self) -> Result<SegmentObject, TieredError> {
         let (object, mut crc) = (self.object, crc32fast::Hasher::new());
         let objects = self.objects;
         let read = |from: u64| objects.get(&object, from..object.bytes.min(from + RANGE_BYTES));
-        let mut ranges =
-            stream::iter((0..object.bytes).step_by(RANGE_BYTES as usize)).map(read).buffered(RANGES_TOGETHER);
+        let mut ranges = stream::iter((0..object.bytes).step_by(RANGE_BYTES as usize))
+            .map(read)
+            .buffered(READ_BACK_CONCURRENCY);
         while let Some(bytes) = ranges.next().await {
             crc.update(&bytes?);
         }
-        if crc.finalize() == self.crc.finalize() { Ok(object) } else { Err(self.objects.corrupt(&object, 0)) }
+        if crc.finalize() == self.crc.finalize() {
+            Ok(object)
+        } else {
+            Err(self.objects.corruption_error(&object, 0))
+        }
     }
 
     async fn complete(&mut self) -> Result<(), TieredError> {
@@ -118,10 +126,10 @@ impl<'a> ObjectWriter<'a> {
         self.object.footer = self.write(&mut footer).await?;
         let (objects, rest) = (self.objects, self.unsent.split().freeze());
         let Some(upload) = &mut self.upload else {
-            return objects.counted(rest.len(), objects.bucket.put(&self.object.key(), rest)).await;
+            return objects.metered(rest.len(), objects.bucket.put(&self.object.key(), rest)).await;
         };
-        objects.counted(rest.len(), upload.part(rest)).await?;
-        objects.counted(0, self.upload.take().expect("it took a part").complete()).await
+        objects.metered(rest.len(), upload.put_part(rest)).await?;
+        objects.metered(0, self.upload.take().expect("it took a part").complete()).await
     }
 
     async fn end_block(&mut self, section: &mut SectionWriter) -> Result<(), TieredError> {
@@ -132,7 +140,7 @@ impl<'a> ObjectWriter<'a> {
         Ok(())
     }
 
-    async fn write(&mut self, block: &mut BlockWriter) -> Result<Handle, TieredError> {
+    async fn write(&mut self, block: &mut BlockWriter) -> Result<BlockHandle, TieredError> {
         let (handle, stored) = block.finish(self.object.bytes);
         self.object.bytes = handle.end();
         self.crc.update(&stored);
@@ -141,9 +149,9 @@ impl<'a> ObjectWriter<'a> {
         while self.unsent.len() > PART_BYTES {
             let upload = match &mut self.upload {
                 Some(upload) => upload,
-                none => none.insert(objects.counted(0, objects.bucket.upload(&self.object.key())).await?),
+                none => none.insert(objects.metered(0, objects.bucket.upload(&self.object.key())).await?),
             };
-            objects.counted(PART_BYTES, upload.part(self.unsent.split_to(PART_BYTES).freeze())).await?;
+            objects.metered(PART_BYTES, upload.put_part(self.unsent.split_to(PART_BYTES).freeze())).await?;
         }
         // Downloads share this thread.
         tokio::task::yield_now().await;

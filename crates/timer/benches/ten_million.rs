@@ -22,7 +22,7 @@ fn main() -> Result<(), timer::TimerError> {
     let mut random = fastrand::Rng::with_seed(1);
 
     let mut store = open(directory.path())?;
-    let began = Instant::now();
+    let started = Instant::now();
     let mut slowest_ms = 0;
     for position in 1..=count {
         let due_ms = if position % 10 == 0 {
@@ -38,27 +38,27 @@ fn main() -> Result<(), timer::TimerError> {
         }
     }
     store.sync()?;
-    let rate = |count: u64, began: Instant| count as f64 / began.elapsed().as_secs_f64();
-    println!("added {count} timers, {:.0} a second, the longest pause {slowest_ms} ms", rate(count, began));
+    let rate = |count: u64, started: Instant| count as f64 / started.elapsed().as_secs_f64();
+    println!("added {count} timers, {:.0} a second, the longest pause {slowest_ms} ms", rate(count, started));
     println!("memory of the process without mapped files: {}", anonymous_memory());
 
     drop(store);
-    let began = Instant::now();
+    let started = Instant::now();
     let mut store = open(directory.path())?;
-    println!("opened in {} ms", began.elapsed().as_millis());
+    println!("opened in {} ms", started.elapsed().as_millis());
 
-    let began = Instant::now();
+    let started = Instant::now();
     let (mut delivered, mut bytes) = (0, 0);
     while let Some(batch) = store.due(SECOND_MS + 999, BatchLimit { count: 4_096, bytes: 4 << 20 }) {
         delivered += batch.timers.len() as u64;
         bytes += batch.timers.iter().map(|timer| timer.message.len()).sum::<usize>();
-        store.forget(batch.delivered)?;
+        store.remove_delivered(batch.delivered)?;
         store.sync()?;
         store.maintain()?;
     }
     println!(
         "delivered {delivered} timers of one second ({bytes} bytes), {:.0} a second",
-        rate(delivered, began)
+        rate(delivered, started)
     );
     println!("memory of the process without mapped files: {}", anonymous_memory());
     Ok(())

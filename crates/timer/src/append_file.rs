@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use disk::{Disk, DiskError, DiskFile, OpenHow};
+use disk::{Disk, DiskError, DiskFile, OpenMode};
 
 /// So many bytes are collected before they are written.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -34,7 +34,7 @@ impl AppendFile {
     /// Makes a file. Its name is durable after the directory was synced.
     pub(crate) fn create(disk: &dyn Disk, path: PathBuf) -> Result<Self, DiskError> {
         let file =
-            disk.open(&path, OpenHow::CreateNew).map_err(|error| DiskError::io("create", &path, error))?;
+            disk.open(&path, OpenMode::CreateNew).map_err(|error| DiskError::io("create", &path, error))?;
         Ok(Self { path, file, written: 0, buffer: Vec::new(), is_synced: false, before_write: None })
     }
 
@@ -42,7 +42,7 @@ impl AppendFile {
     /// behind new ones.
     pub(crate) fn reopen(disk: &dyn Disk, path: PathBuf, len: u64) -> Result<Self, DiskError> {
         let cut = || {
-            let file = disk.open(&path, OpenHow::Write)?;
+            let file = disk.open(&path, OpenMode::Write)?;
             if file.len()? != len {
                 file.set_len(len)?;
                 file.sync_data()?;

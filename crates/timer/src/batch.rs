@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::recalls::{Fingerprint, Recalls};
-use crate::record::{Kind, Record, SortKey};
-use crate::run::{Merged, Run};
-use crate::table::Table;
+use crate::mem_table::MemTable;
+use crate::recalls::{Fingerprint, RecallFilter};
+use crate::record::{RecordKind, SortKey, TimerRecord};
+use crate::run::{MergeIter, SortedRun};
 
 /// A message whose time has come.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,25 +22,25 @@ pub struct Timer {
 
 /// Some timers that are due.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Batch {
+pub struct DueBatch {
     /// In the order of their due times. Empty when all that was due had been cancelled: forget that, and go on.
     pub timers: Vec<Timer>,
-    /// The argument for [`TimerStore::forget`](crate::TimerStore::forget) once they are delivered.
-    pub delivered: Delivered,
+    /// The argument for [`TimerStore::remove_delivered`](crate::TimerStore::remove_delivered) once they are delivered.
+    pub delivered: DeliveredRange,
     /// So many bytes of timers, in this batch or before it, were damaged on disk and are missing. The owner should
     /// [`clear`](crate::TimerStore::clear) the store and read its log again before it delivers.
-    pub damaged_bytes: u64,
+    pub corrupt_bytes: u64,
 }
 
 /// A set of timers: all that are due up to a time and were added up to a position of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Delivered {
+pub struct DeliveredRange {
     /// The due time of the last one.
     pub due_ms: i64,
     /// Its position; `u64::MAX` when all of that due time belong to the set.
     pub position: u64,
     /// Timers that were added behind this position do not belong to it.
-    pub seen: u64,
+    pub added_through: u64,
 }
 
 /// When a batch is full.
@@ -53,28 +53,34 @@ pub struct BatchLimit {
 }
 
 impl Timer {
-    pub(crate) fn of(place: SortKey, record: &Record) -> Self {
-        Self { due_ms: place.due_ms, position: place.position, key: record.key(), message: record.body() }
+    pub(crate) fn from_record(sort_key: SortKey, record: &TimerRecord) -> Self {
+        Self {
+            due_ms: sort_key.due_ms,
+            position: sort_key.position,
+            key: record.key(),
+            message: record.body(),
+        }
     }
 }
 
 /// The sorted positions of the recalls that a batch has used up. In the next batch of the same due time, each would cancel a second
 /// timer.
-pub(crate) fn spent_by(
-    runs: &[Run],
-    table: &Table,
-    delivered: Delivered,
+pub(crate) fn spent_recalls(
+    runs: &[SortedRun],
+    table: &MemTable,
+    delivered: DeliveredRange,
     fingerprint: Fingerprint,
 ) -> Vec<u64> {
-    let Delivered { due_ms, position, seen } = delivered;
-    let through = SortKey { due_ms, kind: Kind::Timer, position };
-    let mut records = Merged::new(runs.to_vec(), table.skipping_recalls());
-    let mut recalls = Recalls::new(fingerprint, seen);
+    let DeliveredRange { due_ms, position, added_through } = delivered;
+    let through = SortKey { due_ms, kind: RecordKind::Timer, position };
+    let mut records = MergeIter::new(runs.to_vec(), table.skipping_recalls());
+    let mut recalls = RecallFilter::new(fingerprint, added_through);
     while position != u64::MAX
-        && let Some((place, record)) = records.next_due(due_ms).filter(|(place, _)| *place <= through)
+        && let Some((sort_key, record)) =
+            records.next_due(due_ms).filter(|(sort_key, _)| *sort_key <= through)
     {
-        if place.due_ms == due_ms && place.position <= seen {
-            recalls.pass(place, &record, table.recalls());
+        if sort_key.due_ms == due_ms && sort_key.position <= added_through {
+            recalls.admit(sort_key, &record, table.recalls());
         }
     }
     recalls.into_spent()
@@ -82,31 +88,31 @@ pub(crate) fn spent_by(
 
 /// Collects the first timers that are due. `seen` is the position of the newest timer.
 pub(crate) fn first_due(
-    runs: &[Run],
-    table: &Table,
-    seen: u64,
+    runs: &[SortedRun],
+    table: &MemTable,
+    added_through: u64,
     now_ms: i64,
     limit: BatchLimit,
     fingerprint: Fingerprint,
-) -> Option<Batch> {
-    let mut records = Merged::new(runs.to_vec(), table.skipping_recalls());
-    let mut recalls = Recalls::new(fingerprint, seen);
+) -> Option<DueBatch> {
+    let mut records = MergeIter::new(runs.to_vec(), table.skipping_recalls());
+    let mut recalls = RecallFilter::new(fingerprint, added_through);
     let mut timers = Vec::new();
     let (mut count, mut bytes) = (0, 0);
     let mut last: Option<SortKey> = None;
     let mut is_full = false;
-    while !is_full && let Some((place, record)) = records.next_due(now_ms) {
-        last = Some(place);
-        if recalls.pass(place, &record, table.recalls()) {
-            let timer = Timer::of(place, &record);
+    while !is_full && let Some((sort_key, record)) = records.next_due(now_ms) {
+        last = Some(sort_key);
+        if recalls.admit(sort_key, &record, table.recalls()) {
+            let timer = Timer::from_record(sort_key, &record);
             bytes += timer.message.len();
             timers.push(timer);
         }
-        count += usize::from(place.kind == Kind::Timer);
+        count += usize::from(sort_key.kind == RecordKind::Timer);
         is_full = count >= limit.count || bytes >= limit.bytes;
     }
     let last = last?;
     let position = if is_full { last.position } else { u64::MAX };
-    let delivered = Delivered { due_ms: last.due_ms, position, seen };
-    Some(Batch { timers, delivered, damaged_bytes: records.damaged_bytes() })
+    let delivered = DeliveredRange { due_ms: last.due_ms, position, added_through };
+    Some(DueBatch { timers, delivered, corrupt_bytes: records.corrupt_bytes() })
 }

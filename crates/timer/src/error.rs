@@ -35,6 +35,6 @@ impl TimerError {
 
     /// Whether the file that says which timers count is lost or damaged: only the log can tell what was there.
     pub fn is_manifest_lost(&self) -> bool {
-        matches!(self, Self::ManifestMissing { .. } | Self::Disk(DiskError::Unreadable { .. }))
+        matches!(self, Self::ManifestMissing { .. } | Self::Disk(DiskError::BothCopiesCorrupt { .. }))
     }
 }

@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::record::{Kind, Record};
+use crate::record::{RecordKind, TimerRecord};
 
 /// The records of a journal up to the first that is not whole, and where that begins.
-pub(crate) fn whole_records(journal: &Bytes) -> (Vec<Record>, usize) {
+pub(crate) fn intact_records(journal: &Bytes) -> (Vec<TimerRecord>, usize) {
     let mut records = Vec::new();
     let mut at = 0;
-    while let Some(record) = Record::read(journal, at).filter(Record::is_whole) {
+    while let Some(record) = TimerRecord::read(journal, at).filter(TimerRecord::is_intact) {
         at += record.bytes().len();
         records.push(record);
     }
@@ -19,15 +19,16 @@ pub(crate) fn whole_records(journal: &Bytes) -> (Vec<Record>, usize) {
 
 /// How many bytes a journal lacks that were durable before its manifest, which covers the log up to `position`: the first record,
 /// and what that announces. Journals of the first release begin with the timers themselves.
-pub(crate) fn missing_in_journal(journal: &Bytes, records: &[Record], position: u64) -> u64 {
-    let whole: u64 = records.iter().map(|record| record.bytes().len() as u64).sum();
-    let torn = journal.len() as u64 - whole;
+pub(crate) fn missing_in_journal(journal: &Bytes, records: &[TimerRecord], position: u64) -> u64 {
+    let intact_bytes: u64 = records.iter().map(|record| record.bytes().len() as u64).sum();
+    let torn = journal.len() as u64 - intact_bytes;
     let Some(first) = records.first() else { return torn.max(1) };
-    let is_beginning = first.place().is_some_and(|place| place.kind == Kind::Passed);
-    if let Some(carried) = <[u8; 8]>::try_from(&first.key()[..]).ok().filter(|_| is_beginning) {
-        return (first.bytes().len() as u64 + u64::from_le_bytes(carried)).saturating_sub(whole);
+    let is_header = first.sort_key().is_some_and(|sort_key| sort_key.kind == RecordKind::Checkpoint);
+    if let Some(carried) = <[u8; 8]>::try_from(&first.key()[..]).ok().filter(|_| is_header) {
+        return (first.bytes().len() as u64 + u64::from_le_bytes(carried)).saturating_sub(intact_bytes);
     }
-    let is_covered = |record: &Record| record.place().is_some_and(|place| place.position <= position);
+    let is_covered =
+        |record: &TimerRecord| record.sort_key().is_some_and(|sort_key| sort_key.position <= position);
     if records.iter().all(is_covered) { torn } else { 0 }
 }
 

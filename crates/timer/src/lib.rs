@@ -7,7 +7,7 @@
 //!
 //! The owner reads its log and passes on each delayed message ([`TimerStore::add`]) and each recall
 //! ([`TimerStore::cancel`]), with the log's position behind it. It asks for what is due ([`TimerStore::due`]), writes
-//! those messages where consumers find them, and says so ([`TimerStore::forget`]). Between these calls it lets the store
+//! those messages where consumers find them, and says so ([`TimerStore::remove_delivered`]). Between these calls it lets the store
 //! tidy up ([`TimerStore::maintain`]). Once [`TimerStore::sync`] has returned, the log before
 //! [`TimerStore::position`] is needed no more.
 //!
@@ -16,7 +16,7 @@
 //! and nothing else does.
 //!
 //! **Replicas** that make the same calls in the same order hold the same timers. Files may differ: each replica tidies up
-//! when it likes. One of them asks for the due batch and puts its [`Delivered`] into the replicated log; all of them pass
+//! when it likes. One of them asks for the due batch and puts its [`DeliveredRange`] into the replicated log; all of them pass
 //! that to `forget`. It names a set of timers, not a place in a file.
 //!
 //! **The log may forget its beginning.** Before it does, its owner appends copies of the timers that still wait there
@@ -54,20 +54,20 @@
 
 mod append_file;
 mod batch;
-mod checksums;
 mod error;
 mod journal;
 mod manifest;
+mod mem_table;
 mod merge;
+mod range_checksums;
 mod recalls;
 mod record;
 mod run;
 mod snapshot;
 mod store;
-mod table;
 
-pub use batch::{Batch, BatchLimit, Delivered, Timer};
+pub use batch::{BatchLimit, DeliveredRange, DueBatch, Timer};
 pub use error::TimerError;
 pub use recalls::Fingerprint;
-pub use snapshot::Snapshot;
+pub use snapshot::TimerSnapshot;
 pub use store::{LogRange, TimerStore};

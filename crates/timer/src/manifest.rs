@@ -27,19 +27,23 @@ pub(crate) struct RunEntry {
     pub(crate) number: u64,
     pub(crate) len: u64,
     /// How many bytes were delivered.
-    pub(crate) read: u64,
+    pub(crate) read_bytes: u64,
     /// How many records are left behind them.
-    pub(crate) left: u64,
+    pub(crate) records_left: u64,
     /// How many bytes were damaged and passed over, here or in the runs that it was merged from.
-    pub(crate) damaged: u64,
+    pub(crate) corrupt_bytes: u64,
 }
 
 impl Manifest {
     /// Words of eight bytes: version, position, the log's range, journal, five a run, and a checksum.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let LogRange { began, complete_from } = self.range;
-        let mut words = vec![VERSION, self.position, began, complete_from, self.journal];
-        words.extend(self.runs.iter().flat_map(|run| [run.number, run.len, run.read, run.left, run.damaged]));
+        let LogRange { filled_from, complete_from } = self.range;
+        let mut words = vec![VERSION, self.position, filled_from, complete_from, self.journal];
+        words.extend(
+            self.runs
+                .iter()
+                .flat_map(|run| [run.number, run.len, run.read_bytes, run.records_left, run.corrupt_bytes]),
+        );
         let mut bytes: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).collect();
         let crc = u64::from(crc32fast::hash(&bytes));
         bytes.extend_from_slice(&crc.to_le_bytes());
@@ -53,12 +57,14 @@ impl Manifest {
         }
         let (words, []) = content.as_chunks::<8>() else { return None };
         let words: Vec<u64> = words.iter().map(|word| u64::from_le_bytes(*word)).collect();
-        let [VERSION, position, began, complete_from, journal, runs @ ..] = &words[..] else { return None };
-        let range = LogRange { began: *began, complete_from: *complete_from };
+        let [VERSION, position, filled_from, complete_from, journal, runs @ ..] = &words[..] else {
+            return None;
+        };
+        let range = LogRange { filled_from: *filled_from, complete_from: *complete_from };
         let (runs, []) = runs.as_chunks::<5>() else { return None };
         let entry = |run: &[u64; 5]| {
-            let [number, len, read, left, damaged] = *run;
-            RunEntry { number, len, read, left, damaged }
+            let [number, len, read, left, corrupt] = *run;
+            RunEntry { number, len, read_bytes: read, records_left: left, corrupt_bytes: corrupt }
         };
         Some(Self { position: *position, range, journal: *journal, runs: runs.iter().map(entry).collect() })
     }
@@ -86,8 +92,8 @@ mod tests {
 
     #[test]
     fn a_manifest_is_read_as_it_was_written_or_not_at_all() {
-        let run = |number| RunEntry { number, len: 500, read: 20, left: 3, damaged: 0 };
-        let range = LogRange { began: 4, complete_from: 2 };
+        let run = |number| RunEntry { number, len: 500, read_bytes: 20, records_left: 3, corrupt_bytes: 0 };
+        let range = LogRange { filled_from: 4, complete_from: 2 };
         let manifest = Manifest { position: 9, range, journal: 3, runs: vec![run(1), run(2)] };
         let bytes = manifest.encode();
         assert_eq!(bytes[..8], *b"timers\x01\0");

@@ -8,8 +8,8 @@ use disk::Disk;
 use crate::TimerError;
 use crate::append_file::AppendFile;
 use crate::manifest::RunEntry;
-use crate::record::{Record, SortKey};
-use crate::run::{self, Merged, Run};
+use crate::record::{SortKey, TimerRecord};
+use crate::run::{self, MergeIter, SortedRun};
 
 /// So many runs of about one size are merged.
 const FAN_IN: usize = 8;
@@ -18,16 +18,16 @@ const FAN_IN: usize = 8;
 const LEVELS: u32 = u64::BITS / FAN_IN.ilog2() + 1;
 
 /// So many bytes are copied and synced at a time.
-const PIECE_BYTES: u64 = 4 << 20;
+const CHUNK_BYTES: u64 = 4 << 20;
 
 /// So many delivered records are skipped at a time.
-const PIECE_RECORDS: usize = 50_000;
+const CHUNK_RECORDS: usize = 50_000;
 
 /// A merge under way.
 #[derive(Debug)]
 pub(crate) struct Merge {
     /// Readers of their own: the store delivers from its runs meanwhile.
-    inputs: Merged<Empty<(SortKey, Record)>>,
+    inputs: MergeIter<Empty<(SortKey, TimerRecord)>>,
     number: u64,
     output: AppendFile,
     /// How many records were copied.
@@ -35,24 +35,24 @@ pub(crate) struct Merge {
     /// The furthest place that was delivered since the merge began: the copies up to there are of no use.
     delivered: Option<SortKey>,
     /// The new run, once it is written.
-    merged: Option<Run>,
+    merged: Option<SortedRun>,
 }
 
 impl Merge {
     /// Begins to merge `inputs` into the run of this number.
-    pub(crate) fn begin(
+    pub(crate) fn start(
         disk: &dyn Disk,
         directory: &Path,
         number: u64,
-        inputs: Vec<Run>,
+        inputs: Vec<SortedRun>,
     ) -> Result<Self, TimerError> {
         let output = AppendFile::create(disk, run::path(directory, number))?;
-        let inputs = Merged::new(inputs, empty());
+        let inputs = MergeIter::new(inputs, empty());
         Ok(Self { inputs, number, output, copied: 0, delivered: None, merged: None })
     }
 
     /// Notes that everything up to this place has left the runs.
-    pub(crate) fn note_delivered(&mut self, through: SortKey) {
+    pub(crate) fn record_delivered(&mut self, through: SortKey) {
         self.delivered = self.delivered.max(Some(through));
     }
 
@@ -67,16 +67,16 @@ impl Merge {
                 let entry = RunEntry {
                     number: self.number,
                     len: self.output.len(),
-                    read: 0,
-                    left: self.copied,
-                    damaged: self.inputs.damaged_bytes(),
+                    read_bytes: 0,
+                    records_left: self.copied,
+                    corrupt_bytes: self.inputs.corrupt_bytes(),
                 };
-                self.merged = Some(Run::open(disk, directory, entry)?);
+                self.merged = Some(SortedRun::open(disk, directory, entry)?);
             }
             return Ok(true);
         };
-        for _ in 0..PIECE_RECORDS {
-            if merged.next_place().is_none_or(|place| Some(place) > self.delivered) {
+        for _ in 0..CHUNK_RECORDS {
+            if merged.next_sort_key().is_none_or(|sort_key| Some(sort_key) > self.delivered) {
                 return Ok(false);
             }
             merged.take();
@@ -85,10 +85,10 @@ impl Merge {
     }
 
     fn copy(&mut self) -> Result<bool, TimerError> {
-        let end = self.output.len() + PIECE_BYTES;
+        let end = self.output.len() + CHUNK_BYTES;
         while self.output.len() < end {
-            let Some((place, record)) = self.inputs.next_due(i64::MAX) else { return Ok(false) };
-            if Some(place) > self.delivered {
+            let Some((sort_key, record)) = self.inputs.next_due(i64::MAX) else { return Ok(false) };
+            if Some(sort_key) > self.delivered {
                 self.output.push(record.bytes())?;
                 self.copied += 1;
             }
@@ -102,29 +102,29 @@ impl Merge {
     }
 
     /// Whether the run was an input.
-    pub(crate) fn has_read(&self, run: &Run) -> bool {
+    pub(crate) fn has_input(&self, run: &SortedRun) -> bool {
         self.inputs.runs.iter().any(|input| input.number == run.number)
     }
 
     /// The new run, read as far as the old ones, when `step` has no more to do.
-    pub(crate) fn finish(self) -> Option<Run> {
+    pub(crate) fn finish(self) -> Option<SortedRun> {
         self.merged
     }
 }
 
 /// The runs to merge next: enough of one size, or one that is mostly delivered and holds its room for little.
 /// `unit` is the size of the smallest runs.
-pub(crate) fn choose(runs: &[Run], unit: u64) -> Option<Vec<Run>> {
-    let size = |run: &Run| (run.left_bytes() / unit).max(1).ilog(FAN_IN as u64);
+pub(crate) fn choose(runs: &[SortedRun], unit: u64) -> Option<Vec<SortedRun>> {
+    let size = |run: &SortedRun| (run.remaining_bytes() / unit).max(1).ilog(FAN_IN as u64);
     for level in 0..LEVELS {
-        let alike: Vec<&Run> = runs.iter().filter(|run| size(run) == level).collect();
-        if alike.len() >= FAN_IN {
-            return Some(alike.into_iter().take(FAN_IN).cloned().collect());
+        let same_level: Vec<&SortedRun> = runs.iter().filter(|run| size(run) == level).collect();
+        if same_level.len() >= FAN_IN {
+            return Some(same_level.into_iter().take(FAN_IN).cloned().collect());
         }
     }
-    let is_hollow = |run: &&Run| {
-        let (read, left) = (run.entry().read, run.left_bytes());
+    let is_mostly_delivered = |run: &&SortedRun| {
+        let (read, left) = (run.entry().read_bytes, run.remaining_bytes());
         left > 0 && read > unit && read / 3 > left
     };
-    runs.iter().find(is_hollow).map(|run| vec![run.clone()])
+    runs.iter().find(is_mostly_delivered).map(|run| vec![run.clone()])
 }

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::record::{Kind, Record, SortKey};
+use crate::record::{RecordKind, SortKey, TimerRecord};
 
 /// Computes a few bytes that tell a message from others. The result is never empty.
 pub type Fingerprint = fn(&[u8]) -> Vec<u8>;
 
 /// The timers that a recall names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Target {
+struct RecallTarget {
     due_ms: i64,
     key: Bytes,
     /// Empty if the recall cancels all timers with the key. Otherwise it cancels one timer.
@@ -20,86 +20,86 @@ struct Target {
 
 /// The positions of recalls, by their targets.
 #[derive(Debug, Default)]
-pub(crate) struct RecallIndex(BTreeSet<(Target, u64)>);
+pub(crate) struct RecallIndex(BTreeSet<(RecallTarget, u64)>);
 
 /// Applies recalls to records that are read in the order of delivery.
 #[derive(Debug)]
-pub(crate) struct Recalls {
+pub(crate) struct RecallFilter {
     /// The due time of the last record. The next two fields are about this time only.
     due_ms: i64,
     /// The recalls among the records.
     read: RecallIndex,
     /// The ascending positions of the recalls that have cancelled their one timer.
-    spent: BTreeMap<Target, Vec<u64>>,
+    spent: BTreeMap<RecallTarget, Vec<u64>>,
     /// Recalls after this position do not count.
-    seen: u64,
+    added_through: u64,
     fingerprint: Fingerprint,
 }
 
-impl Target {
-    fn of(place: SortKey, recall: &Record) -> Self {
-        Self { due_ms: place.due_ms, key: recall.key(), fingerprint: recall.body() }
+impl RecallTarget {
+    fn from_recall(sort_key: SortKey, recall: &TimerRecord) -> Self {
+        Self { due_ms: sort_key.due_ms, key: recall.key(), fingerprint: recall.body() }
     }
 }
 
 impl RecallIndex {
-    pub(crate) fn insert(&mut self, place: SortKey, recall: &Record) {
-        self.0.insert((Target::of(place, recall), place.position));
+    pub(crate) fn insert(&mut self, sort_key: SortKey, recall: &TimerRecord) {
+        self.0.insert((RecallTarget::from_recall(sort_key, recall), sort_key.position));
     }
 
-    pub(crate) fn remove(&mut self, place: SortKey, recall: &Record) {
-        self.0.remove(&(Target::of(place, recall), place.position));
+    pub(crate) fn remove(&mut self, sort_key: SortKey, recall: &TimerRecord) {
+        self.0.remove(&(RecallTarget::from_recall(sort_key, recall), sort_key.position));
     }
 
     /// The position of the target's first recall after `position`.
-    fn first_after(&self, target: &Target, position: u64) -> Option<u64> {
+    fn first_after(&self, target: &RecallTarget, position: u64) -> Option<u64> {
         let (found, position) = self.0.range((target.clone(), position.checked_add(1)?)..).next()?;
         (found == target).then_some(*position)
     }
 
     /// Whether a recall names the due time and key of `whole_key` with a fingerprint.
-    fn has_fingerprints(&self, whole_key: &Target) -> bool {
-        let next = self.0.range((whole_key.clone(), u64::MAX)..).next();
-        next.is_some_and(|(found, _)| found.due_ms == whole_key.due_ms && found.key == whole_key.key)
+    fn has_fingerprints(&self, key_only: &RecallTarget) -> bool {
+        let next = self.0.range((key_only.clone(), u64::MAX)..).next();
+        next.is_some_and(|(found, _)| found.due_ms == key_only.due_ms && found.key == key_only.key)
     }
 }
 
-impl Recalls {
-    pub(crate) fn new(fingerprint: Fingerprint, seen: u64) -> Self {
-        Self { due_ms: 0, read: RecallIndex::default(), spent: BTreeMap::new(), seen, fingerprint }
+impl RecallFilter {
+    pub(crate) fn new(fingerprint: Fingerprint, added_through: u64) -> Self {
+        Self { due_ms: 0, read: RecallIndex::default(), spent: BTreeMap::new(), added_through, fingerprint }
     }
 
     /// Looks at the next record, and returns whether it is a timer that no recall cancels. `skipped` has the recalls that are not
     /// among the records.
-    pub(crate) fn pass(&mut self, place: SortKey, record: &Record, skipped: &RecallIndex) -> bool {
+    pub(crate) fn admit(&mut self, sort_key: SortKey, record: &TimerRecord, skipped: &RecallIndex) -> bool {
         count_visit();
-        if self.due_ms != place.due_ms {
-            *self = Self { due_ms: place.due_ms, ..Self::new(self.fingerprint, self.seen) };
+        if self.due_ms != sort_key.due_ms {
+            *self = Self { due_ms: sort_key.due_ms, ..Self::new(self.fingerprint, self.added_through) };
         }
-        if place.kind == Kind::Cancel {
-            self.read.insert(place, record);
+        if sort_key.kind == RecordKind::Cancel {
+            self.read.insert(sort_key, record);
             return false;
         }
         let indexes = [&self.read, skipped];
         if indexes.iter().all(|index| index.0.is_empty()) {
             return true;
         }
-        let seen = self.seen;
-        let first_after = |target: &Target, position: u64| {
+        let added_through = self.added_through;
+        let first_after = |target: &RecallTarget, position: u64| {
             let first = indexes.iter().filter_map(|index| index.first_after(target, position)).min();
-            first.filter(|recall| *recall <= seen)
+            first.filter(|recall| *recall <= added_through)
         };
-        let whole_key = Target { due_ms: place.due_ms, key: record.key(), fingerprint: Bytes::new() };
-        if indexes.iter().any(|index| index.has_fingerprints(&whole_key)) {
+        let key_only = RecallTarget { due_ms: sort_key.due_ms, key: record.key(), fingerprint: Bytes::new() };
+        if indexes.iter().any(|index| index.has_fingerprints(&key_only)) {
             let target =
-                Target { fingerprint: (self.fingerprint)(&record.body()).into(), ..whole_key.clone() };
+                RecallTarget { fingerprint: (self.fingerprint)(&record.body()).into(), ..key_only.clone() };
             let last_spent = self.spent.get(&target).and_then(|spent| spent.last().copied()).unwrap_or(0);
-            if let Some(recall) = first_after(&target, place.position.max(last_spent)) {
+            if let Some(recall) = first_after(&target, sort_key.position.max(last_spent)) {
                 self.spent.entry(target).or_default().push(recall);
                 return false;
             }
         }
-        first_after(&whole_key, place.position).is_none()
+        first_after(&key_only, sort_key.position).is_none()
     }
 
     /// The sorted positions of the recalls of the last due time that have cancelled their one timer.

@@ -16,7 +16,7 @@ pub(crate) const CRC_BYTES: usize = 4;
 
 /// The kinds of records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub(crate) enum RecordKind {
     /// Timers of this due time with this key, added before, are cancelled. With a body, only one with that fingerprint.
     Cancel = 0,
     /// A message to be delivered.
@@ -24,23 +24,23 @@ pub(crate) enum Kind {
     /// Only in the journal: timers up to this place were delivered. The body has `seen`, and the positions of spent recalls.
     Delivered = 2,
     /// Only in the journal: the log was read up to this position, and what the owner knows of it.
-    Passed = 3,
+    Checkpoint = 3,
 }
 
 /// Where a record stands in the order of delivery: by due time, cancellations first, then as the log had them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SortKey {
     pub(crate) due_ms: i64,
-    pub(crate) kind: Kind,
+    pub(crate) kind: RecordKind,
     pub(crate) position: u64,
 }
 
 /// An encoded record.
 #[derive(Debug, Clone)]
-pub(crate) struct Record(Bytes);
+pub(crate) struct TimerRecord(Bytes);
 
-impl Record {
-    pub(crate) fn new(place: SortKey, key: &[u8], body: &[u8]) -> Result<Self, TimerError> {
+impl TimerRecord {
+    pub(crate) fn new(sort_key: SortKey, key: &[u8], body: &[u8]) -> Result<Self, TimerError> {
         let too_large = || TimerError::TooLarge { key: key.len(), message: body.len() };
         let key_bytes = u16::try_from(key.len()).map_err(|_| too_large())?;
         let bytes = i32::try_from(key.len() + body.len()).map_err(|_| too_large())?;
@@ -48,9 +48,9 @@ impl Record {
         out.extend_from_slice(&[0; 4]);
         out.extend_from_slice(&bytes.to_le_bytes());
         out.extend_from_slice(&key_bytes.to_le_bytes());
-        out.extend_from_slice(&[place.kind as u8, 0]);
-        out.extend_from_slice(&place.due_ms.to_le_bytes());
-        out.extend_from_slice(&place.position.to_le_bytes());
+        out.extend_from_slice(&[sort_key.kind as u8, 0]);
+        out.extend_from_slice(&sort_key.due_ms.to_le_bytes());
+        out.extend_from_slice(&sort_key.position.to_le_bytes());
         out.extend_from_slice(key);
         out.extend_from_slice(body);
         let crc = crc32fast::hash(&out[4..]);
@@ -58,14 +58,14 @@ impl Record {
         Ok(Self(out.into()))
     }
 
-    /// The record that begins at `at`, as far as its header can tell; see [`Record::is_whole`].
+    /// The record that begins at `at`, as far as its header can tell; see [`TimerRecord::is_intact`].
     pub(crate) fn read(bytes: &Bytes, at: usize) -> Option<Self> {
-        let (_, len) = head(bytes, at)?;
+        let (_, len) = parse_header(bytes, at)?;
         Some(Self(bytes.slice(at..at + len)))
     }
 
     /// Whether its checksum is right.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_intact(&self) -> bool {
         crc32fast::hash(&self.0[CRC_BYTES..]) == self.crc()
     }
 
@@ -74,8 +74,8 @@ impl Record {
         u32::from_le_bytes([self.0[0], self.0[1], self.0[2], self.0[3]])
     }
 
-    pub(crate) fn place(&self) -> Option<SortKey> {
-        head(&self.0, 0).map(|(place, _)| place)
+    pub(crate) fn sort_key(&self) -> Option<SortKey> {
+        parse_header(&self.0, 0).map(|(sort_key, _)| sort_key)
     }
 
     pub(crate) fn key(&self) -> Bytes {
@@ -96,23 +96,23 @@ impl Record {
 }
 
 /// The place and the whole length of the record that begins at `at`; `None` when no record can begin there.
-pub(crate) fn head(bytes: &[u8], at: usize) -> Option<(SortKey, usize)> {
+pub(crate) fn parse_header(bytes: &[u8], at: usize) -> Option<(SortKey, usize)> {
     let rest = bytes.get(at..)?;
     let (header, _) = rest.split_first_chunk::<HEADER_BYTES>()?;
     let word = |from: usize| <[u8; 8]>::try_from(&header[from..from + 8]).ok();
     let body = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
     let key = u16::from_le_bytes([header[8], header[9]]);
     let kind = match header[10..12] {
-        [0, 0] => Kind::Cancel,
-        [1, 0] => Kind::Timer,
-        [2, 0] => Kind::Delivered,
-        [3, 0] => Kind::Passed,
+        [0, 0] => RecordKind::Cancel,
+        [1, 0] => RecordKind::Timer,
+        [2, 0] => RecordKind::Delivered,
+        [3, 0] => RecordKind::Checkpoint,
         _ => return None,
     };
     let len = HEADER_BYTES + body as usize;
-    let place =
+    let sort_key =
         SortKey { due_ms: i64::from_le_bytes(word(12)?), kind, position: u64::from_le_bytes(word(20)?) };
-    (len <= rest.len() && u32::from(key) <= body).then_some((place, len))
+    (len <= rest.len() && u32::from(key) <= body).then_some((sort_key, len))
 }
 
 #[cfg(test)]
@@ -121,29 +121,29 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_record_are_those_of_version_1() {
-        let place = SortKey { due_ms: 0x0102, kind: Kind::Timer, position: 7 };
-        let record = Record::new(place, b"key", b"body").unwrap();
+        let sort_key = SortKey { due_ms: 0x0102, kind: RecordKind::Timer, position: 7 };
+        let record = TimerRecord::new(sort_key, b"key", b"body").unwrap();
         let rest = [7, 0, 0, 0, 3, 0, 1, 0, 2, 1, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0];
         assert_eq!(record.bytes()[4..28], rest);
         assert_eq!(&record.bytes()[28..], b"keybody");
-        assert!(record.is_whole());
+        assert!(record.is_intact());
         assert_eq!(
-            (record.place(), &record.key()[..], &record.body()[..]),
-            (Some(place), &b"key"[..], &b"body"[..])
+            (record.sort_key(), &record.key()[..], &record.body()[..]),
+            (Some(sort_key), &b"key"[..], &b"body"[..])
         );
     }
 
     #[test]
-    fn a_torn_record_is_none_or_not_whole() {
-        let place = SortKey { due_ms: 5, kind: Kind::Cancel, position: 7 };
-        let record = Record::new(place, b"key", b"").unwrap();
+    fn a_torn_record_is_absent_or_fails_its_checksum() {
+        let sort_key = SortKey { due_ms: 5, kind: RecordKind::Cancel, position: 7 };
+        let record = TimerRecord::new(sort_key, b"key", b"").unwrap();
         for len in 0..record.bytes().len() {
             let torn = Bytes::copy_from_slice(&record.bytes()[..len]);
-            assert!(Record::read(&torn, 0).is_none());
+            assert!(TimerRecord::read(&torn, 0).is_none());
             let mut zeroed = record.bytes().to_vec();
             zeroed[len..].fill(0);
             let zeroed = Bytes::from(zeroed);
-            assert!(Record::read(&zeroed, 0).is_none_or(|read| !read.is_whole()), "{len}");
+            assert!(TimerRecord::read(&zeroed, 0).is_none_or(|read| !read.is_intact()), "{len}");
         }
     }
 }

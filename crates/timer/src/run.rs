@@ -8,40 +8,40 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::{Disk, DiskError, OpenHow};
+use disk::{Disk, DiskError, OpenMode};
 
-use crate::checksums::Checksums;
 use crate::manifest::RunEntry;
-use crate::record::{CRC_BYTES, HEADER_BYTES, Record, SortKey};
+use crate::range_checksums::RangeChecksums;
+use crate::record::{CRC_BYTES, HEADER_BYTES, SortKey, TimerRecord};
 
-/// The checksum of a record up to this length is cheaper by itself than with [`Checksums`].
+/// The checksum of a record up to this length is cheaper by itself than with [`RangeChecksums`].
 const SHORT_BYTES: usize = 2048;
 
 /// A run, and how far it was read. Clones read on by themselves.
 #[derive(Debug, Clone)]
-pub(crate) struct Run {
+pub(crate) struct SortedRun {
     pub(crate) number: u64,
     /// The whole file; on a real disk a map of it.
     bytes: Bytes,
     at: usize,
     /// How many records are left.
-    left: u64,
+    records_left: u64,
     /// How many bytes were damaged and passed over.
-    damaged: u64,
+    corrupt_bytes: u64,
     /// The record at `at`; `None` at the end.
-    head: Option<(SortKey, Record)>,
+    head: Option<(SortKey, TimerRecord)>,
     /// Since damage was found.
-    checksums: Option<Arc<Checksums>>,
+    checksums: Option<Arc<RangeChecksums>>,
 }
 
-impl Run {
+impl SortedRun {
     /// Opens a run as a manifest describes it. What the file lacks counts as damaged.
     pub(crate) fn open(disk: &dyn Disk, directory: &Path, entry: RunEntry) -> Result<Self, DiskError> {
-        let RunEntry { number, len, read, left, damaged } = entry;
+        let RunEntry { number, len, read_bytes: read, records_left: left, corrupt_bytes: corrupt } = entry;
         let path = path(directory, number);
         // What the disk cannot read is damaged, and no more than that.
         let map = || {
-            let file = disk.open(&path, OpenHow::Read)?;
+            let file = disk.open(&path, OpenMode::Read)?;
             disk::salvage(&*file, 0, len.min(file.len()?) as usize)
         };
         let bytes = match map() {
@@ -53,78 +53,91 @@ impl Run {
             tracing::error!(run = number, missing, "a timer file is missing");
         }
         let at = bytes.len().min(read as usize);
-        let mut run =
-            Self { number, bytes, at, left, damaged: damaged + missing, head: None, checksums: None };
-        run.look();
+        let mut run = Self {
+            number,
+            bytes,
+            at,
+            records_left: left,
+            corrupt_bytes: corrupt + missing,
+            head: None,
+            checksums: None,
+        };
+        run.seek_intact();
         Ok(run)
     }
 
     /// Whether the store needs it still: for its records, or for its count of damaged bytes.
     pub(crate) fn is_needed(&self) -> bool {
-        self.head.is_some() || self.damaged > 0
+        self.head.is_some() || self.corrupt_bytes > 0
     }
 
     /// The place of the next record.
-    pub(crate) fn next_place(&self) -> Option<SortKey> {
-        self.head.as_ref().map(|(place, _)| *place)
+    pub(crate) fn next_sort_key(&self) -> Option<SortKey> {
+        self.head.as_ref().map(|(sort_key, _)| *sort_key)
     }
 
     /// Takes the next record.
-    pub(crate) fn take(&mut self) -> Option<(SortKey, Record)> {
+    pub(crate) fn take(&mut self) -> Option<(SortKey, TimerRecord)> {
         let taken = self.head.take()?;
         self.at += taken.1.bytes().len();
-        self.left = self.left.saturating_sub(1);
-        self.look();
+        self.records_left = self.records_left.saturating_sub(1);
+        self.seek_intact();
         Some(taken)
     }
 
     /// How many bytes are left.
-    pub(crate) fn left_bytes(&self) -> u64 {
+    pub(crate) fn remaining_bytes(&self) -> u64 {
         (self.bytes.len() - self.at) as u64
     }
 
     /// What a manifest says of it.
     pub(crate) fn entry(&self) -> RunEntry {
         let (len, read) = (self.bytes.len() as u64, self.at as u64);
-        RunEntry { number: self.number, len, read, left: self.left, damaged: self.damaged }
+        RunEntry {
+            number: self.number,
+            len,
+            read_bytes: read,
+            records_left: self.records_left,
+            corrupt_bytes: self.corrupt_bytes,
+        }
     }
 
     /// Finds the next whole record.
-    fn look(&mut self) {
+    fn seek_intact(&mut self) {
         let from = self.at;
         while self.at < self.bytes.len() {
-            if let Some(record) = self.whole_record() {
-                self.head = record.place().map(|place| (place, record));
+            if let Some(record) = self.intact_record() {
+                self.head = record.sort_key().map(|sort_key| (sort_key, record));
                 break;
             }
             self.at = possible_start(&self.bytes, self.at + 1);
         }
         if self.head.is_none() {
             // Damaged records were counted, too.
-            self.left = 0;
+            self.records_left = 0;
         }
         if self.at > from {
             let bytes = self.at - from;
-            self.damaged += bytes as u64;
+            self.corrupt_bytes += bytes as u64;
             tracing::error!(run = self.number, from, bytes, "skipping corrupt timers on disk");
         }
     }
 
     /// The record that begins at `at`, if its checksum is right.
-    fn whole_record(&mut self) -> Option<Record> {
-        let record = Record::read(&self.bytes, self.at)?;
+    fn intact_record(&mut self) -> Option<TimerRecord> {
+        let record = TimerRecord::read(&self.bytes, self.at)?;
         let end = self.at + record.bytes().len();
-        let is_whole = match &mut self.checksums {
+        let is_intact = match &mut self.checksums {
             Some(checksums) if record.bytes().len() > SHORT_BYTES => {
-                let found = Arc::make_mut(checksums).of(&self.bytes, self.at + CRC_BYTES, end);
+                let found = Arc::make_mut(checksums).crc_of(&self.bytes, self.at + CRC_BYTES, end);
                 record.crc() == found
             }
-            _ => record.is_whole(),
+            _ => record.is_intact(),
         };
-        if !is_whole && self.checksums.is_none() {
-            self.checksums = Some(Arc::new(Checksums::new(self.at)));
+        if !is_intact && self.checksums.is_none() {
+            self.checksums = Some(Arc::new(RangeChecksums::new(self.at)));
         }
-        is_whole.then_some(record)
+        is_intact.then_some(record)
     }
 }
 
@@ -136,20 +149,20 @@ fn possible_start(bytes: &[u8], at: usize) -> usize {
 
 /// Several runs and a table, read together in the order of delivery.
 #[derive(Debug)]
-pub(crate) struct Merged<T: Iterator<Item = (SortKey, Record)>> {
-    pub(crate) runs: Vec<Run>,
+pub(crate) struct MergeIter<T: Iterator<Item = (SortKey, TimerRecord)>> {
+    pub(crate) runs: Vec<SortedRun>,
     table: Peekable<T>,
     /// The place of the record that was taken last.
     last: Option<SortKey>,
 }
 
-impl<T: Iterator<Item = (SortKey, Record)>> Merged<T> {
-    pub(crate) fn new(runs: Vec<Run>, table: T) -> Self {
+impl<T: Iterator<Item = (SortKey, TimerRecord)>> MergeIter<T> {
+    pub(crate) fn new(runs: Vec<SortedRun>, table: T) -> Self {
         Self { runs, table: table.peekable(), last: None }
     }
 
     /// Takes the next record, if it is due at this time. One that was added twice comes once.
-    pub(crate) fn next_due(&mut self, now_ms: i64) -> Option<(SortKey, Record)> {
+    pub(crate) fn next_due(&mut self, now_ms: i64) -> Option<(SortKey, TimerRecord)> {
         loop {
             let taken = self.take_due(now_ms)?;
             if self.last.replace(taken.0) != Some(taken.0) {
@@ -158,25 +171,25 @@ impl<T: Iterator<Item = (SortKey, Record)>> Merged<T> {
         }
     }
 
-    fn take_due(&mut self, now_ms: i64) -> Option<(SortKey, Record)> {
-        let heads = self.runs.iter().enumerate().filter_map(|(nth, run)| Some((run.next_place()?, nth)));
+    fn take_due(&mut self, now_ms: i64) -> Option<(SortKey, TimerRecord)> {
+        let heads = self.runs.iter().enumerate().filter_map(|(nth, run)| Some((run.next_sort_key()?, nth)));
         match (heads.min(), self.table.peek()) {
-            (Some((place, nth)), other) if other.is_none_or(|(other, _)| place < *other) => {
-                if place.due_ms <= now_ms { self.runs[nth].take() } else { None }
+            (Some((sort_key, nth)), other) if other.is_none_or(|(other, _)| sort_key < *other) => {
+                if sort_key.due_ms <= now_ms { self.runs[nth].take() } else { None }
             }
-            _ => self.table.next_if(|(place, _)| place.due_ms <= now_ms),
+            _ => self.table.next_if(|(sort_key, _)| sort_key.due_ms <= now_ms),
         }
     }
 
     /// How many bytes of the runs could not be read so far.
-    pub(crate) fn damaged_bytes(&self) -> u64 {
-        damaged_bytes(&self.runs)
+    pub(crate) fn corrupt_bytes(&self) -> u64 {
+        corrupt_bytes(&self.runs)
     }
 }
 
 /// How many bytes of these runs could not be read so far.
-pub(crate) fn damaged_bytes(runs: &[Run]) -> u64 {
-    runs.iter().map(|run| run.damaged).sum()
+pub(crate) fn corrupt_bytes(runs: &[SortedRun]) -> u64 {
+    runs.iter().map(|run| run.corrupt_bytes).sum()
 }
 
 /// Where a run lies.

@@ -6,26 +6,26 @@
 use std::collections::{BTreeMap, btree_map};
 
 use crate::batch::Timer;
-use crate::recalls::{RecallIndex, Recalls};
-use crate::record::{Record, SortKey};
-use crate::run::{Merged, Run};
+use crate::recalls::{RecallFilter, RecallIndex};
+use crate::record::{SortKey, TimerRecord};
+use crate::run::{MergeIter, SortedRun};
 
 /// The timers of a store as they were when it was taken, whatever the store does since.
 #[derive(Debug)]
-pub struct Snapshot {
-    records: Merged<btree_map::IntoIter<SortKey, Record>>,
-    recalls: Recalls,
+pub struct TimerSnapshot {
+    records: MergeIter<btree_map::IntoIter<SortKey, TimerRecord>>,
+    recalls: RecallFilter,
     position: u64,
 }
 
-impl Snapshot {
+impl TimerSnapshot {
     pub(crate) fn new(
-        runs: Vec<Run>,
-        table: BTreeMap<SortKey, Record>,
+        runs: Vec<SortedRun>,
+        table: BTreeMap<SortKey, TimerRecord>,
         position: u64,
-        recalls: Recalls,
+        recalls: RecallFilter,
     ) -> Self {
-        Self { records: Merged::new(runs, table.into_iter()), recalls, position }
+        Self { records: MergeIter::new(runs, table.into_iter()), recalls, position }
     }
 
     /// The log's position at that moment.
@@ -34,20 +34,20 @@ impl Snapshot {
     }
 
     /// How many bytes of timers were found damaged so far, and are missing.
-    pub fn damaged_bytes(&self) -> u64 {
-        self.records.damaged_bytes()
+    pub fn corrupt_bytes(&self) -> u64 {
+        self.records.corrupt_bytes()
     }
 }
 
-impl Iterator for Snapshot {
+impl Iterator for TimerSnapshot {
     type Item = Timer;
 
     /// The next timer that was not recalled, in the order of due times.
     fn next(&mut self) -> Option<Timer> {
         loop {
-            let (place, record) = self.records.next_due(i64::MAX)?;
-            if self.recalls.pass(place, &record, &RecallIndex::default()) {
-                return Some(Timer::of(place, &record));
+            let (sort_key, record) = self.records.next_due(i64::MAX)?;
+            if self.recalls.admit(sort_key, &record, &RecallIndex::default()) {
+                return Some(Timer::from_record(sort_key, &record));
             }
         }
     }

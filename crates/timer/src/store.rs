@@ -7,19 +7,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::{Disk, DiskError, read_or_bak, read_whole, replace_file, take_directory};
+use disk::{Disk, DiskError, create_and_sync_dir, read_file, read_or_bak, replace_file};
 
 use crate::TimerError;
 use crate::append_file::{AppendFile, BeforeWrite};
-use crate::batch::{self, Batch, BatchLimit, Delivered};
-use crate::journal::{journal_path, missing_in_journal, whole_records};
+use crate::batch::{self, BatchLimit, DeliveredRange, DueBatch};
+use crate::journal::{intact_records, journal_path, missing_in_journal};
 use crate::manifest::{self, Manifest, RunEntry, numbered_files};
+use crate::mem_table::MemTable;
 use crate::merge::{self, Merge};
-use crate::recalls::{Fingerprint, Recalls};
-use crate::record::{Kind, Record, SortKey};
-use crate::run::{self, Run};
-use crate::snapshot::Snapshot;
-use crate::table::Table;
+use crate::recalls::{Fingerprint, RecallFilter};
+use crate::record::{RecordKind, SortKey, TimerRecord};
+use crate::run::{self, SortedRun};
+use crate::snapshot::TimerSnapshot;
 
 /// After so many delivered bytes the manifest says how far the runs were read, so that an open has little to skip.
 const DELIVERED_BYTES_MAX: u64 = 64 << 20;
@@ -31,7 +31,7 @@ const WASTED_BYTES_MIN: u64 = 256 << 10;
 pub struct LogRange {
     /// Where the log began when the store was filled from it; of what came before, the store has only copies. 0 when it lacks
     /// nothing.
-    pub began: u64,
+    pub filled_from: u64,
     /// From here on the log holds every timer that waits, itself or as a copy.
     pub complete_from: u64,
 }
@@ -45,8 +45,8 @@ pub struct TimerStore {
     position: u64,
     range: LogRange,
     /// What came since the newest run was written.
-    table: Table,
-    runs: Vec<Run>,
+    table: MemTable,
+    runs: Vec<SortedRun>,
     journal: AppendFile,
     merge: Option<Merge>,
     /// Bytes that were read from runs since the manifest was written.
@@ -54,11 +54,11 @@ pub struct TimerStore {
     /// The number of the next file.
     next_number: u64,
     /// Runs that the next manifest will not name.
-    obsolete: Vec<Run>,
+    obsolete: Vec<SortedRun>,
     /// Runs that no manifest names.
-    removable: Vec<Run>,
+    removable: Vec<SortedRun>,
     /// So many bytes were missing at the journal's beginning, where it holds timers that the log's position covers.
-    journal_damaged: u64,
+    journal_corrupt_bytes: u64,
     fingerprint: Fingerprint,
 }
 
@@ -71,7 +71,7 @@ impl TimerStore {
     /// # Errors
     /// When the disk fails, or what must be there is missing or damaged.
     pub fn open(disk: Arc<dyn Disk>, directory: PathBuf, journal_bytes: u64) -> Result<Self, TimerError> {
-        take_directory(&*disk, &directory)?;
+        create_and_sync_dir(&*disk, &directory)?;
         let numbers = numbered_files(&*disk, &directory)?;
         let next_number = numbers.iter().map(|(number, _)| number + 1).max().unwrap_or(1);
         let manifest = read_or_bak(&*disk, &manifest::path(&directory), Manifest::decode)?;
@@ -86,15 +86,15 @@ impl TimerStore {
             return Err(TimerError::ManifestMissing { directory });
         }
         let manifest = manifest.unwrap_or_else(|| Manifest { journal: next_number, ..Manifest::default() });
-        let open_run = |entry: &RunEntry| Run::open(&*disk, &directory, *entry);
+        let open_run = |entry: &RunEntry| SortedRun::open(&*disk, &directory, *entry);
         let runs = manifest.runs.iter().map(open_run).collect::<Result<_, _>>()?;
         let path = journal_path(&directory, manifest.journal);
-        let found = read_whole(&*disk, &path)?.map(Bytes::from);
+        let found = read_file(&*disk, &path)?.map(Bytes::from);
         if found.is_none() {
             drop(AppendFile::create(&*disk, path.clone())?);
         }
         let journal = found.unwrap_or_default();
-        let (records, whole) = whole_records(&journal);
+        let (records, whole) = intact_records(&journal);
         let journal_damaged =
             if is_new { 0 } else { missing_in_journal(&journal, &records, manifest.position) };
         if journal_damaged > 0 {
@@ -109,7 +109,7 @@ impl TimerStore {
             journal_bytes,
             position: manifest.position,
             range: manifest.range,
-            table: Table::default(),
+            table: MemTable::default(),
             runs,
             journal,
             merge: None,
@@ -117,19 +117,19 @@ impl TimerStore {
             next_number: next_number + 1,
             obsolete: Vec::new(),
             removable: Vec::new(),
-            journal_damaged,
+            journal_corrupt_bytes: journal_damaged,
             fingerprint: <[u8]>::to_vec,
         };
         records.into_iter().for_each(|record| store.apply(record));
         if is_new {
-            store.begin_journal()?;
+            store.rotate_journal()?;
         }
-        store.remove_others(numbers);
+        store.remove_orphans(numbers);
         Ok(store)
     }
 
     /// Calls `sync_log` before anything is written, so that the files are never ahead of a log that can lose its end.
-    pub fn write_after(&mut self, sync_log: impl Fn() -> Result<(), DiskError> + Send + Sync + 'static) {
+    pub fn set_before_write(&mut self, sync_log: impl Fn() -> Result<(), DiskError> + Send + Sync + 'static) {
         self.journal.before_write = Some(BeforeWrite(Arc::new(sync_log)));
     }
 
@@ -145,7 +145,7 @@ impl TimerStore {
     /// # Errors
     /// When key or message are too long, or the disk fails.
     pub fn add(&mut self, position: u64, due_ms: i64, key: &[u8], message: &[u8]) -> Result<(), TimerError> {
-        self.enter(SortKey { due_ms, kind: Kind::Timer, position }, key, message)
+        self.append(SortKey { due_ms, kind: RecordKind::Timer, position }, key, message)
     }
 
     /// Keeps a message that the log holds again, although this store may know it already. `origin` is the position that it was
@@ -160,7 +160,8 @@ impl TimerStore {
         key: &[u8],
         message: &[u8],
     ) -> Result<(), TimerError> {
-        let record = Record::new(SortKey { due_ms, kind: Kind::Timer, position: origin }, key, message)?;
+        let record =
+            TimerRecord::new(SortKey { due_ms, kind: RecordKind::Timer, position: origin }, key, message)?;
         self.journal.push(record.bytes())?;
         self.apply(record);
         Ok(())
@@ -170,24 +171,25 @@ impl TimerStore {
     ///
     /// # Errors
     /// When the disk fails.
-    pub fn pass(&mut self, position: u64, range: LogRange) -> Result<(), TimerError> {
-        let LogRange { began, complete_from } = range;
-        let body = [began.to_le_bytes(), complete_from.to_le_bytes()].concat();
-        let record = Record::new(SortKey { due_ms: 0, kind: Kind::Passed, position }, &[], &body)?;
+    pub fn advance(&mut self, position: u64, range: LogRange) -> Result<(), TimerError> {
+        let LogRange { filled_from, complete_from } = range;
+        let body = [filled_from.to_le_bytes(), complete_from.to_le_bytes()].concat();
+        let record =
+            TimerRecord::new(SortKey { due_ms: 0, kind: RecordKind::Checkpoint, position }, &[], &body)?;
         self.journal.push(record.bytes())?;
         self.apply(record);
         Ok(())
     }
 
-    /// What is known of the log, as of the last [`TimerStore::pass`] or [`TimerStore::clear`].
+    /// What is known of the log, as of the last [`TimerStore::advance`] or [`TimerStore::clear`].
     pub fn range(&self) -> LogRange {
         self.range
     }
 
     /// How many bytes of timers were found damaged or missing on the disk. While it is not 0, the owner should
     /// [`clear`](TimerStore::clear) the store and read its log again, if that still holds every timer that waits.
-    pub fn damaged_bytes(&self) -> u64 {
-        self.journal_damaged + run::damaged_bytes(&self.runs)
+    pub fn corrupt_bytes(&self) -> u64 {
+        self.journal_corrupt_bytes + run::corrupt_bytes(&self.runs)
     }
 
     /// Forgets everything, durably, and begins to be filled from a log that begins at this position.
@@ -199,15 +201,15 @@ impl TimerStore {
         if let Some(merge) = self.merge.take() {
             self.remove_file(merge.path());
         }
-        let held = (std::mem::take(&mut self.table), std::mem::take(&mut self.runs));
-        let known = (self.position, self.range);
+        let old_contents = (std::mem::take(&mut self.table), std::mem::take(&mut self.runs));
+        let old_state = (self.position, self.range);
         (self.position, self.range) = (position, range);
-        if let Err(error) = self.begin_journal() {
-            (self.table, self.runs) = held;
-            (self.position, self.range) = known;
+        if let Err(error) = self.rotate_journal() {
+            (self.table, self.runs) = old_contents;
+            (self.position, self.range) = old_state;
             return Err(error);
         }
-        self.removable.extend(held.1);
+        self.removable.extend(old_contents.1);
         Ok(())
     }
 
@@ -216,11 +218,11 @@ impl TimerStore {
     /// # Errors
     /// As [`TimerStore::add`].
     pub fn cancel(&mut self, position: u64, due_ms: i64, key: &[u8]) -> Result<(), TimerError> {
-        self.enter(SortKey { due_ms, kind: Kind::Cancel, position }, key, &[])
+        self.append(SortKey { due_ms, kind: RecordKind::Cancel, position }, key, &[])
     }
 
     /// Sets how [`TimerStore::cancel_one`] recognises a message. By default all bytes must be equal.
-    pub fn compare_by(&mut self, fingerprint: Fingerprint) {
+    pub fn set_fingerprint(&mut self, fingerprint: Fingerprint) {
         self.fingerprint = fingerprint;
     }
 
@@ -235,23 +237,28 @@ impl TimerStore {
         key: &[u8],
         fingerprint: &[u8],
     ) -> Result<(), TimerError> {
-        self.enter(SortKey { due_ms, kind: Kind::Cancel, position }, key, fingerprint)
+        self.append(SortKey { due_ms, kind: RecordKind::Cancel, position }, key, fingerprint)
     }
 
     /// When the next timer is due.
     pub fn next_due_ms(&self) -> Option<i64> {
         let table = self.table.records().keys().next().copied();
-        self.runs.iter().filter_map(Run::next_place).chain(table).min().map(|place| place.due_ms)
+        self.runs
+            .iter()
+            .filter_map(SortedRun::next_sort_key)
+            .chain(table)
+            .min()
+            .map(|sort_key| sort_key.due_ms)
     }
 
     /// How many timers wait. Recalls count too until their time has come.
-    pub fn waiting(&self) -> u64 {
-        self.table.records().len() as u64 + self.runs.iter().map(|run| run.entry().left).sum::<u64>()
+    pub fn pending_count(&self) -> u64 {
+        self.table.records().len() as u64 + self.runs.iter().map(|run| run.entry().records_left).sum::<u64>()
     }
 
     /// The first timers that are due at `now_ms`; `None` when there are none. The same ones come again until they are
     /// forgotten.
-    pub fn due(&self, now_ms: i64, limit: BatchLimit) -> Option<Batch> {
+    pub fn due(&self, now_ms: i64, limit: BatchLimit) -> Option<DueBatch> {
         batch::first_due(&self.runs, &self.table, self.position, now_ms, limit, self.fingerprint)
     }
 
@@ -259,20 +266,21 @@ impl TimerStore {
     ///
     /// # Errors
     /// When the disk fails.
-    pub fn forget(&mut self, delivered: Delivered) -> Result<(), TimerError> {
-        let Delivered { due_ms, position, seen } = delivered;
-        let spent = batch::spent_by(&self.runs, &self.table, delivered, self.fingerprint);
-        let body: Vec<u8> = [seen].iter().chain(&spent).flat_map(|word| word.to_le_bytes()).collect();
-        let record = Record::new(SortKey { due_ms, kind: Kind::Delivered, position }, &[], &body)?;
+    pub fn remove_delivered(&mut self, delivered: DeliveredRange) -> Result<(), TimerError> {
+        let DeliveredRange { due_ms, position, added_through } = delivered;
+        let spent = batch::spent_recalls(&self.runs, &self.table, delivered, self.fingerprint);
+        let body: Vec<u8> =
+            [added_through].iter().chain(&spent).flat_map(|word| word.to_le_bytes()).collect();
+        let record = TimerRecord::new(SortKey { due_ms, kind: RecordKind::Delivered, position }, &[], &body)?;
         self.journal.push(record.bytes())?;
         self.remove(delivered, &spent);
         Ok(())
     }
 
     /// All timers as they are now.
-    pub fn snapshot(&self) -> Snapshot {
-        let recalls = Recalls::new(self.fingerprint, self.position);
-        Snapshot::new(self.runs.clone(), self.table.records().clone(), self.position, recalls)
+    pub fn snapshot(&self) -> TimerSnapshot {
+        let recalls = RecallFilter::new(self.fingerprint, self.position);
+        TimerSnapshot::new(self.runs.clone(), self.table.records().clone(), self.position, recalls)
     }
 
     /// Makes all calls so far durable.
@@ -293,8 +301,8 @@ impl TimerStore {
         // A new journal writes out the recalls in the table, and the next batch reads them back. Deliveries must outweigh that.
         let delivered_max = DELIVERED_BYTES_MAX.max(4 * self.table.bytes());
         let is_due = self.journal.len() >= self.journal_bytes || self.delivered_bytes >= delivered_max;
-        if (is_due || self.wastes_scarce_space()) && self.has_room_for(self.table.bytes()) {
-            self.begin_journal()?;
+        if (is_due || self.wastes_scarce_space()) && self.has_space_for(self.table.bytes()) {
+            self.rotate_journal()?;
             return Ok(true);
         }
         // One at a time: to free a large file takes the kernel a while.
@@ -303,105 +311,112 @@ impl TimerStore {
             return Ok(true);
         }
         let Some(mut merge) = self.merge.take() else {
-            let fits = |inputs: &Vec<Run>| self.has_room_for(inputs.iter().map(Run::left_bytes).sum());
+            let fits = |inputs: &Vec<SortedRun>| {
+                self.has_space_for(inputs.iter().map(SortedRun::remaining_bytes).sum())
+            };
             let inputs = merge::choose(&self.runs, self.journal_bytes).filter(fits);
             let Some(inputs) = inputs else { return Ok(false) };
             let number = self.take_number();
-            self.merge = Some(Merge::begin(&*self.disk, &self.directory, number, inputs)?);
+            self.merge = Some(Merge::start(&*self.disk, &self.directory, number, inputs)?);
             return Ok(true);
         };
         if merge.step(&*self.disk, &self.directory).inspect_err(|_| self.remove_file(merge.path()))? {
             self.merge = Some(merge);
             return Ok(true);
         }
-        let (read, others): (Vec<Run>, _) = self.runs.drain(..).partition(|run| merge.has_read(run));
+        let (read, others): (Vec<SortedRun>, _) = self.runs.drain(..).partition(|run| merge.has_input(run));
         self.obsolete.extend(read);
         self.runs = others;
         self.runs.extend(merge.finish());
-        self.begin_journal()?;
+        self.rotate_journal()?;
         Ok(true)
     }
 
     /// Half of the free space stays for the log: if each attempt filled the disk, no timer could be delivered.
-    fn has_room_for(&self, bytes: u64) -> bool {
+    fn has_space_for(&self, bytes: u64) -> bool {
         self.disk.space(&self.directory).ok().is_none_or(|space| bytes <= space.available / 2)
     }
 
     /// Whether the journal is mostly delivered timers, on a disk that would notice their space.
     fn wastes_scarce_space(&self) -> bool {
         let wasted = self.journal.len().saturating_sub(self.table.bytes());
-        wasted > self.table.bytes() + WASTED_BYTES_MIN && !self.has_room_for(wasted * 4)
+        wasted > self.table.bytes() + WASTED_BYTES_MIN && !self.has_space_for(wasted * 4)
     }
 
-    fn enter(&mut self, place: SortKey, key: &[u8], message: &[u8]) -> Result<(), TimerError> {
-        if place.position <= self.position {
+    fn append(&mut self, sort_key: SortKey, key: &[u8], message: &[u8]) -> Result<(), TimerError> {
+        if sort_key.position <= self.position {
             return Ok(());
         }
-        let record = Record::new(place, key, message)?;
+        let record = TimerRecord::new(sort_key, key, message)?;
         self.journal.push(record.bytes())?;
         self.apply(record);
         Ok(())
     }
 
     /// What a record of the journal does, when it is written and when it is read again.
-    fn apply(&mut self, record: Record) {
-        let Some(place) = record.place() else { return };
-        if place.kind == Kind::Delivered {
+    fn apply(&mut self, record: TimerRecord) {
+        let Some(sort_key) = record.sort_key() else { return };
+        if sort_key.kind == RecordKind::Delivered {
             let body = record.body();
             let mut words = body.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
-            let (seen, spent) = (words.next().unwrap_or(0), words.collect::<Vec<_>>());
-            return self.remove(Delivered { due_ms: place.due_ms, position: place.position, seen }, &spent);
+            let (added_through, spent) = (words.next().unwrap_or(0), words.collect::<Vec<_>>());
+            return self.remove(
+                DeliveredRange { due_ms: sort_key.due_ms, position: sort_key.position, added_through },
+                &spent,
+            );
         }
-        self.position = self.position.max(place.position);
-        if place.kind == Kind::Passed {
+        self.position = self.position.max(sort_key.position);
+        if sort_key.kind == RecordKind::Checkpoint {
             let body = record.body();
             let (words, _) = body.as_chunks::<8>();
-            if let [began, complete_from] = words {
-                let (began, complete_from) = (u64::from_le_bytes(*began), u64::from_le_bytes(*complete_from));
-                self.range = LogRange { began, complete_from };
+            if let [filled_from, complete_from] = words {
+                let (filled_from, complete_from) =
+                    (u64::from_le_bytes(*filled_from), u64::from_le_bytes(*complete_from));
+                self.range = LogRange { filled_from, complete_from };
             }
             return;
         }
-        self.table.insert(place, record);
+        self.table.insert(sort_key, record);
     }
 
     /// Takes delivered timers out. Each run is read on behind the last of them. What lies before that and does not belong
     /// to them moves into the table: timers that were added while the batch was under way, and recalls that are still
     /// needed because other timers of their due time wait.
-    fn remove(&mut self, delivered: Delivered, spent: &[u64]) {
-        let through = SortKey { due_ms: delivered.due_ms, kind: Kind::Timer, position: delivered.position };
-        let belongs = |place: &SortKey| {
-            let is_needed = place.kind == Kind::Cancel
-                && place.due_ms == delivered.due_ms
+    fn remove(&mut self, delivered: DeliveredRange, spent: &[u64]) {
+        let through =
+            SortKey { due_ms: delivered.due_ms, kind: RecordKind::Timer, position: delivered.position };
+        let belongs = |sort_key: &SortKey| {
+            let is_needed = sort_key.kind == RecordKind::Cancel
+                && sort_key.due_ms == delivered.due_ms
                 && delivered.position != u64::MAX
-                && spent.binary_search(&place.position).is_err();
-            place.position <= delivered.seen && !is_needed
+                && spent.binary_search(&sort_key.position).is_err();
+            sort_key.position <= delivered.added_through && !is_needed
         };
         let mut others = Vec::new();
         for run in &mut self.runs {
-            let before = run.left_bytes();
-            while run.next_place().is_some_and(|place| place <= through) {
-                others.extend(run.take().filter(|(place, _)| !belongs(place)));
+            let before = run.remaining_bytes();
+            while run.next_sort_key().is_some_and(|sort_key| sort_key <= through) {
+                others.extend(run.take().filter(|(sort_key, _)| !belongs(sort_key)));
             }
-            self.delivered_bytes += before - run.left_bytes();
+            self.delivered_bytes += before - run.remaining_bytes();
         }
         if let Some(merge) = &mut self.merge {
-            merge.note_delivered(through);
+            merge.record_delivered(through);
         }
         if delivered.position == u64::MAX {
-            self.table.remove(..=through, delivered.seen);
+            self.table.remove(..=through, delivered.added_through);
         } else {
-            let recall = |position| SortKey { kind: Kind::Cancel, position, ..through };
-            self.table.remove(..recall(0), delivered.seen);
-            spent.iter().for_each(|at| self.table.remove(recall(*at)..=recall(*at), delivered.seen));
-            self.table.remove(SortKey { position: 0, ..through }..=through, delivered.seen);
+            let recall = |position| SortKey { kind: RecordKind::Cancel, position, ..through };
+            self.table.remove(..recall(0), delivered.added_through);
+            spent.iter().for_each(|at| self.table.remove(recall(*at)..=recall(*at), delivered.added_through));
+            self.table.remove(SortKey { position: 0, ..through }..=through, delivered.added_through);
         }
-        others.into_iter().for_each(|(place, record)| self.table.insert(place, record));
+        others.into_iter().for_each(|(sort_key, record)| self.table.insert(sort_key, record));
     }
 
     /// Begins a new journal and replaces the manifest. The table becomes a run, or, when it holds little, the beginning of
     /// the new journal.
-    fn begin_journal(&mut self) -> Result<(), TimerError> {
+    fn rotate_journal(&mut self) -> Result<(), TimerError> {
         let is_run = self.table.bytes() > self.journal_bytes / 4;
         let (run_number, number) = (self.take_number(), self.take_number());
         let run_path = run::path(&self.directory, run_number);
@@ -411,17 +426,24 @@ impl TimerStore {
             self.remove_file(&run_path);
             self.remove_file(&path);
         })?;
-        let (mut runs, read): (Vec<Run>, Vec<Run>) = self.runs.iter().cloned().partition(Run::is_needed);
+        let (mut runs, read): (Vec<SortedRun>, Vec<SortedRun>) =
+            self.runs.iter().cloned().partition(SortedRun::is_needed);
         if is_run {
             let left = self.table.records().len() as u64;
-            let entry = RunEntry { number: run_number, len: run_bytes, read: 0, left, damaged: 0 };
-            runs.push(Run::open(&*self.disk, &self.directory, entry)?);
+            let entry = RunEntry {
+                number: run_number,
+                len: run_bytes,
+                read_bytes: 0,
+                records_left: left,
+                corrupt_bytes: 0,
+            };
+            runs.push(SortedRun::open(&*self.disk, &self.directory, entry)?);
         }
         let manifest = Manifest {
             position: self.position,
             range: self.range,
             journal: number,
-            runs: runs.iter().map(Run::entry).collect(),
+            runs: runs.iter().map(SortedRun::entry).collect(),
         };
         replace_file(&*self.disk, &manifest::path(&self.directory), &manifest.encode())?;
         let old = std::mem::replace(&mut self.journal, journal);
@@ -429,9 +451,9 @@ impl TimerStore {
         self.removable.append(&mut self.obsolete);
         self.removable.extend(read);
         self.runs = runs;
-        (self.delivered_bytes, self.journal_damaged) = (0, 0);
+        (self.delivered_bytes, self.journal_corrupt_bytes) = (0, 0);
         if is_run {
-            self.table = Table::default();
+            self.table = MemTable::default();
         }
         Ok(())
     }
@@ -443,7 +465,7 @@ impl TimerStore {
         journal.before_write.clone_from(&self.journal.before_write);
         let mut run = run.map(|path| AppendFile::create(&*self.disk, path.clone())).transpose()?;
         let carried = if run.is_some() { 0 } else { self.table.bytes() };
-        journal.push(self.beginning(carried)?.bytes())?;
+        journal.push(self.journal_header(carried)?.bytes())?;
         let file = run.as_mut().unwrap_or(&mut journal);
         for record in self.table.records().values() {
             file.push(record.bytes())?;
@@ -458,11 +480,11 @@ impl TimerStore {
 
     /// A journal's first record: it says again what the manifest says, and besides how many bytes of timers follow that no later
     /// part of the log brings back.
-    fn beginning(&self, carried: u64) -> Result<Record, TimerError> {
-        let LogRange { began, complete_from } = self.range;
-        let body = [began.to_le_bytes(), complete_from.to_le_bytes()].concat();
-        Record::new(
-            SortKey { due_ms: 0, kind: Kind::Passed, position: self.position },
+    fn journal_header(&self, carried: u64) -> Result<TimerRecord, TimerError> {
+        let LogRange { filled_from, complete_from } = self.range;
+        let body = [filled_from.to_le_bytes(), complete_from.to_le_bytes()].concat();
+        TimerRecord::new(
+            SortKey { due_ms: 0, kind: RecordKind::Checkpoint, position: self.position },
             &carried.to_le_bytes(),
             &body,
         )
@@ -474,7 +496,7 @@ impl TimerStore {
     }
 
     /// Removes files that a crash left behind.
-    fn remove_others(&self, found: Vec<(u64, PathBuf)>) {
+    fn remove_orphans(&self, found: Vec<(u64, PathBuf)>) {
         let is_needed = |path: &PathBuf| {
             self.journal.path() == path
                 || self.runs.iter().any(|run| run::path(&self.directory, run.number) == *path)

@@ -21,7 +21,7 @@ fn content(store: &TimerStore) -> Vec<Timer> {
     store.due(i64::MAX, ALL).map_or_else(Vec::new, |batch| batch.timers)
 }
 
-fn messages(batch: Option<&Batch>) -> Vec<&[u8]> {
+fn messages(batch: Option<&DueBatch>) -> Vec<&[u8]> {
     batch.map_or_else(Vec::new, |batch| batch.timers.iter().map(|timer| &timer.message[..]).collect())
 }
 
@@ -35,15 +35,15 @@ fn timers_come_in_the_order_of_their_due_times_and_never_early() {
     assert_eq!(store.due(99, ALL), None);
     let first = store.due(299, ALL).unwrap();
     assert_eq!(messages(Some(&first)), [b"a", b"b"]);
-    store.forget(first.delivered).unwrap();
+    store.remove_delivered(first.delivered).unwrap();
     assert_eq!(messages(store.due(300, ALL).as_ref()), [b"c", b"d"]);
     let one = store.due(300, BatchLimit { count: 1, bytes: 1_000 }).unwrap();
-    store.forget(one.delivered).unwrap();
+    store.remove_delivered(one.delivered).unwrap();
     assert_eq!(messages(store.due(300, ALL).as_ref()), [b"d"]);
 }
 
 #[test]
-fn a_recall_meets_the_timers_before_it_and_no_others() {
+fn a_recall_cancels_only_the_timers_before_it() {
     let mut store = open(&MemDisk::new(), 1_000);
     store.add(1, 100, b"x", b"recalled").unwrap();
     store.add(2, 100, b"y", b"other key").unwrap();
@@ -52,7 +52,7 @@ fn a_recall_meets_the_timers_before_it_and_no_others() {
     store.add(5, 100, b"x", b"added again").unwrap();
     let batch = store.due(200, ALL);
     assert_eq!(messages(batch.as_ref()), [&b"other key"[..], b"added again", b"other time"]);
-    store.forget(batch.unwrap().delivered).unwrap();
+    store.remove_delivered(batch.unwrap().delivered).unwrap();
     assert_eq!(store.next_due_ms(), None, "the recall is forgotten too");
 }
 
@@ -63,7 +63,7 @@ fn a_timer_whose_time_has_passed_is_the_next_one_whatever_was_delivered() {
     store.add(1, 10_000_000, b"", b"ahead").unwrap();
     let batch = store.due(10_000_000, ALL).unwrap();
     store.add(2, 50, b"", b"right").unwrap();
-    store.forget(batch.delivered).unwrap();
+    store.remove_delivered(batch.delivered).unwrap();
     assert_eq!(store.due(49, ALL), None);
     assert_eq!(messages(store.due(50, ALL).as_ref()), [b"right"]);
 }
@@ -73,10 +73,10 @@ fn drain(store: &mut TimerStore, count: usize) -> Vec<u64> {
     let mut positions = Vec::new();
     while let Some(batch) = store.due(i64::MAX, BatchLimit { count, ..ALL }) {
         positions.extend(batch.timers.iter().map(|timer| timer.position));
-        store.forget(batch.delivered).unwrap();
+        store.remove_delivered(batch.delivered).unwrap();
         store.maintain().unwrap();
     }
-    assert_eq!(store.waiting(), 0);
+    assert_eq!(store.pending_count(), 0);
     positions
 }
 
@@ -106,23 +106,23 @@ fn a_recall_with_a_fingerprint_cancels_one_earlier_timer_whatever_the_batches_an
     for seed in 0..60 {
         let mut random = Rng::with_seed(seed);
         let mut store = open(&MemDisk::new(), random.u64(200..8_000));
-        let mut waiting = Vec::new();
+        let mut pending = Vec::new();
         for position in 1..200 {
             let timer = (random.i64(0..2), [random.u8(..2)], [random.u8(..2)]);
             let (due_ms, key, message) = timer;
             if random.u8(..5) < 3 {
                 store.add(position, due_ms, &key, &message).unwrap();
-                waiting.push((timer, position));
+                pending.push((timer, position));
             } else {
                 store.cancel_one(position, due_ms, &key, &message).unwrap();
-                if let Some(first) = waiting.iter().position(|(other, _)| *other == timer) {
-                    waiting.remove(first);
+                if let Some(first) = pending.iter().position(|(other, _)| *other == timer) {
+                    pending.remove(first);
                 }
             }
             store.maintain().unwrap();
         }
-        waiting.sort_by_key(|((due_ms, ..), _)| *due_ms);
-        let expected: Vec<u64> = waiting.iter().map(|(_, position)| *position).collect();
+        pending.sort_by_key(|((due_ms, ..), _)| *due_ms);
+        let expected: Vec<u64> = pending.iter().map(|(_, position)| *position).collect();
         assert_eq!(store.snapshot().map(|timer| timer.position).collect::<Vec<_>>(), expected, "seed {seed}");
         assert_eq!(drain(&mut store, random.usize(1..9)), expected, "seed {seed}");
     }
@@ -146,7 +146,7 @@ enum Call {
         count: usize,
     },
     /// Forgets the batch that was asked for.
-    Forget,
+    RemoveDelivered,
     Sync,
     Maintain,
 }
@@ -158,7 +158,7 @@ fn calls(random: &mut Rng, count: usize) -> Vec<Call> {
         }
         9 | 10 => Call::Cancel { due_ms: random.i64(0..40), key: random.u8(..4) },
         11 | 12 => Call::Due { now_ms: random.i64(0..45), count: random.usize(1..6) },
-        13 | 14 => Call::Forget,
+        13 | 14 => Call::RemoveDelivered,
         15 => Call::Sync,
         _ => Call::Maintain,
     };
@@ -174,12 +174,12 @@ struct Model {
 
 /// Plays calls on a store and on the model.
 #[derive(Default)]
-struct Play {
+struct ModelRunner {
     model: Model,
-    batch: Option<Batch>,
+    batch: Option<DueBatch>,
 }
 
-impl Play {
+impl ModelRunner {
     fn call(&mut self, call: &Call, stores: &mut [&mut TimerStore]) -> Result<(), TimerError> {
         let position = self.model.position + 1;
         match call {
@@ -203,12 +203,12 @@ impl Play {
                 self.batch = stores[0].due(*now_ms, BatchLimit { count: *count, bytes: 200 });
                 Ok(())
             }
-            Call::Forget => {
+            Call::RemoveDelivered => {
                 let Some(batch) = self.batch.take() else { return Ok(()) };
-                self.model
-                    .timers
-                    .retain(|timer| batch.timers.iter().all(|gone| gone.position != timer.position));
-                stores.iter_mut().try_for_each(|store| store.forget(batch.delivered))
+                self.model.timers.retain(|timer| {
+                    batch.timers.iter().all(|delivered| delivered.position != timer.position)
+                });
+                stores.iter_mut().try_for_each(|store| store.remove_delivered(batch.delivered))
             }
             Call::Sync => stores.iter_mut().try_for_each(|store| store.sync()),
             Call::Maintain => stores[0].maintain().map(drop),
@@ -223,9 +223,9 @@ fn replicas_with_the_same_calls_hold_the_same_timers_whatever_their_files_look_l
         let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
         let [mut small, mut large, mut lazy] =
             [(0, 300), (1, 5_000), (2, 300)].map(|(nth, bytes)| open(&disks[nth], bytes));
-        let mut play = Play::default();
+        let mut runner = ModelRunner::default();
         for (nth, call) in calls(&mut random, 1_500).iter().enumerate() {
-            play.call(call, &mut [&mut small, &mut large, &mut lazy]).unwrap();
+            runner.call(call, &mut [&mut small, &mut large, &mut lazy]).unwrap();
             large.maintain().unwrap();
             if nth % 200 == 0 {
                 while lazy.maintain().unwrap() {}
@@ -236,11 +236,11 @@ fn replicas_with_the_same_calls_hold_the_same_timers_whatever_their_files_look_l
                 small = open(&disks[0], 300);
             }
             if nth % 20 == 0 {
-                assert_eq!(content(&small), play.model.timers, "seed {seed}, call {nth}: {call:?}");
+                assert_eq!(content(&small), runner.model.timers, "seed {seed}, call {nth}: {call:?}");
             }
         }
-        assert_eq!(content(&large), play.model.timers, "seed {seed}");
-        assert_eq!(content(&lazy), play.model.timers, "seed {seed}");
+        assert_eq!(content(&large), runner.model.timers, "seed {seed}");
+        assert_eq!(content(&lazy), runner.model.timers, "seed {seed}");
     }
 }
 
@@ -253,15 +253,15 @@ fn a_power_cut_at_any_write_leaves_what_some_call_since_the_last_sync_had_made()
             let disk = MemDisk::new();
             let mut store = open(&disk, 300);
             disk.power_off_after(changes);
-            let mut play = Play::default();
+            let mut runner = ModelRunner::default();
             // What the store may be found to hold: everything since the last sync that returned.
-            let mut possible = vec![play.model.clone()];
+            let mut possible = vec![runner.model.clone()];
             let failed = calls.iter().any(|call| {
-                let result = play.call(call, &mut [&mut store]);
+                let result = runner.call(call, &mut [&mut store]);
                 if result.is_ok() && matches!(call, Call::Sync) {
                     possible.clear();
                 }
-                possible.push(play.model.clone());
+                possible.push(runner.model.clone());
                 result.is_err()
             });
             disk.crash_with(seed * 1_000 + changes);
@@ -288,33 +288,33 @@ fn a_power_cut_at_any_write_leaves_what_some_call_since_the_last_sync_had_made()
 fn a_store_that_is_filled_from_copies_holds_the_same_timers_without_the_recalled_ones() {
     let mut random = Rng::with_seed(3);
     let mut first = open(&MemDisk::new(), 300);
-    let mut play = Play::default();
-    calls(&mut random, 400).iter().for_each(|call| play.call(call, &mut [&mut first]).unwrap());
+    let mut runner = ModelRunner::default();
+    calls(&mut random, 400).iter().for_each(|call| runner.call(call, &mut [&mut first]).unwrap());
     let snapshot = first.snapshot();
-    let mut range = LogRange { began: snapshot.position(), complete_from: 0 };
+    let mut range = LogRange { filled_from: snapshot.position(), complete_from: 0 };
     let disk = MemDisk::new();
     let mut second = open(&disk, 300);
     second.add(1, 5, b"", b"of another log").unwrap();
     second.clear(snapshot.position(), range).unwrap();
     // Both go on while the copies are made, and some copies come twice. What is copied is not due for long.
-    let later = calls(&mut random, 400).into_iter().filter(|call| !matches!(call, Call::Forget));
-    later.for_each(|call| play.call(&call, &mut [&mut first, &mut second]).unwrap());
+    let later = calls(&mut random, 400).into_iter().filter(|call| !matches!(call, Call::RemoveDelivered));
+    later.for_each(|call| runner.call(&call, &mut [&mut first, &mut second]).unwrap());
     for copy in snapshot.collect::<Vec<_>>().iter().rev() {
         second.add_copy(copy.position, copy.due_ms, &copy.key, &copy.message).unwrap();
         if copy.position % 3 == 0 {
-            second.begin_journal().unwrap();
+            second.rotate_journal().unwrap();
             second.add_copy(copy.position, copy.due_ms, &copy.key, &copy.message).unwrap();
         }
     }
-    assert!(content(&second) == play.model.timers);
-    range.began = 0;
-    second.pass(10_000, range).unwrap();
+    assert!(content(&second) == runner.model.timers);
+    range.filled_from = 0;
+    second.advance(10_000, range).unwrap();
     second.sync().unwrap();
     drop(second);
     disk.crash();
     let second = open(&disk, 300);
     assert_eq!((second.position(), second.range()), (10_000, range));
-    assert!(content(&second) == play.model.timers);
+    assert!(content(&second) == runner.model.timers);
 }
 
 #[test]
@@ -358,7 +358,7 @@ fn a_run_that_would_fill_the_disk_is_postponed() {
 }
 
 #[test]
-fn many_timers_lie_in_few_files_and_delivered_ones_give_their_room_back() {
+fn many_timers_use_few_files_and_delivered_ones_free_their_space() {
     let disk = MemDisk::new();
     let mut store = open(&disk, 1_000);
     let files = || disk.list(Path::new("/timers")).unwrap();
@@ -372,19 +372,19 @@ fn many_timers_lie_in_few_files_and_delivered_ones_give_their_room_back() {
     store.sync().unwrap();
     drop(store);
     let mut store = open(&disk, 1_000);
-    assert_eq!(store.waiting(), 20_000);
+    assert_eq!(store.pending_count(), 20_000);
     let mut last = 0;
     let mut count = 0;
     while let Some(batch) = store.due(1_000_000, BatchLimit { count: 500, bytes: 100_000 }) {
         assert!(batch.timers.iter().all(|timer| std::mem::replace(&mut last, timer.due_ms) <= timer.due_ms));
         count += batch.timers.len();
-        store.forget(batch.delivered).unwrap();
+        store.remove_delivered(batch.delivered).unwrap();
         while store.maintain().unwrap() {}
     }
-    store.begin_journal().unwrap();
+    store.rotate_journal().unwrap();
     while store.maintain().unwrap() {}
     let left: u64 = files().iter().map(|file| file.bytes).sum();
-    assert_eq!((count, store.waiting()), (20_000, 0));
+    assert_eq!((count, store.pending_count()), (20_000, 0));
     assert!(left < 2_000, "{left} bytes for no timers");
 }
 
@@ -398,11 +398,11 @@ fn a_full_disk_keeps_a_store_from_being_cleared_and_changes_nothing() {
     }
     let before = (content(&store), store.position(), store.range());
     disk.set_capacity(Some(0));
-    let error = store.clear(3, LogRange { began: 3, complete_from: 0 }).unwrap_err();
+    let error = store.clear(3, LogRange { filled_from: 3, complete_from: 0 }).unwrap_err();
     assert!(error.is_full(), "{error}");
     assert_eq!((content(&store), store.position(), store.range()), before);
     disk.set_capacity(None);
-    store.clear(3, LogRange { began: 3, complete_from: 0 }).unwrap();
+    store.clear(3, LogRange { filled_from: 3, complete_from: 0 }).unwrap();
     assert_eq!((content(&store).len(), store.position()), (0, 3));
 }
 
@@ -417,13 +417,13 @@ fn a_power_cut_at_any_step_of_reading_the_log_again_loses_no_timer() {
         let disk = MemDisk::new();
         let mut store = open(&disk, 1_000);
         fill(&mut store).unwrap();
-        store.begin_journal().unwrap();
+        store.rotate_journal().unwrap();
         drop(store);
         let files = disk.list(Path::new("/timers")).unwrap();
         let run = files.iter().find(|file| file.name.ends_with("run")).unwrap();
-        disk.damage(&Path::new("/timers").join(&run.name), 50);
+        disk.corrupt(&Path::new("/timers").join(&run.name), 50);
         let mut store = open(&disk, 1_000);
-        assert!(store.damaged_bytes() > 0);
+        assert!(store.corrupt_bytes() > 0);
         disk.power_off_after(changes);
         let rebuilt = store
             .clear(0, LogRange::default())
@@ -433,12 +433,12 @@ fn a_power_cut_at_any_step_of_reading_the_log_again_loses_no_timer() {
         drop(store);
         disk.crash_with(changes);
         let mut store = open(&disk, 1_000);
-        if store.damaged_bytes() == 0 {
+        if store.corrupt_bytes() == 0 {
             fill(&mut store).unwrap();
             assert_eq!(content(&store).len() as u64, COUNT, "cut after {changes} changes");
         }
         if rebuilt.is_ok() {
-            return assert_eq!(store.damaged_bytes(), 0);
+            return assert_eq!(store.corrupt_bytes(), 0);
         }
         changes += 1;
     }

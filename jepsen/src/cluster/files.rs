@@ -3,20 +3,20 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use workloads::stored::{Found, LogWalk};
+use workloads::stored::{LogContents, LogScanner};
 
 use crate::error::{Error, Result};
 
 /// Reads a commit log directory.
-pub fn read_log(name: &str, directory: &Path) -> Result<Found> {
+pub fn read_log(name: &str, directory: &Path) -> Result<LogContents> {
     let files = segments(directory)?;
-    let mut walk = LogWalk::new(name, files.first().map_or(0, |(start, _)| *start));
+    let mut scanner = LogScanner::new(name, files.first().map_or(0, |(start, _)| *start));
     for (start, path) in files {
-        if !walk.file(start, &read(path)?) {
+        if !scanner.scan_file(start, &read(path)?) {
             break;
         }
     }
-    Ok(walk.finish())
+    Ok(scanner.finish())
 }
 
 /// The end of a log, from its newest file alone.
@@ -27,28 +27,28 @@ pub fn log_end(directory: &Path) -> Result<u64> {
         if bytes.iter().take(4).all(|byte| *byte == 0) {
             continue;
         }
-        let mut walk = LogWalk::new("", start);
-        walk.file(start, &bytes);
-        return Ok(walk.end());
+        let mut scanner = LogScanner::new("", start);
+        scanner.scan_file(start, &bytes);
+        return Ok(scanner.end());
     }
     Ok(0)
 }
 
 fn read(path: PathBuf) -> Result<Vec<u8>> {
-    std::fs::read(&path).map_err(|source| Error::File { doing: "reading", path, source })
+    std::fs::read(&path).map_err(|source| Error::File { action: "reading", path, source })
 }
 
 /// The segment files of a directory, in order.
 pub fn segments(directory: &Path) -> Result<Vec<(u64, PathBuf)>> {
-    let failed = |source| Error::File { doing: "listing", path: directory.to_owned(), source };
+    let to_error = |source| Error::File { action: "listing", path: directory.to_owned(), source };
     let mut files = Vec::new();
     let entries = match std::fs::read_dir(directory) {
         // A broker creates the directory for its first message.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(files),
-        entries => entries.map_err(failed)?,
+        entries => entries.map_err(to_error)?,
     };
     for entry in entries {
-        let path = entry.map_err(failed)?.path();
+        let path = entry.map_err(to_error)?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if name.len() == 20
             && let Ok(start) = name.parse()
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_files_of_a_log_are_found_in_their_order_and_others_left_out() {
+    fn segments_are_listed_in_order_and_other_files_are_ignored() {
         let directory = tempfile::tempdir().unwrap();
         let name = |start: u64| directory.path().join(format!("{start:020}"));
         for path in [name(2_000), name(0), name(1_000), directory.path().join("lock")] {

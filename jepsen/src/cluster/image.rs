@@ -5,53 +5,53 @@
 
 use std::path::{Path, PathBuf};
 
-use super::ledger::Ledger;
+use super::ledger::CleanupLedger;
 use super::tool;
 use crate::error::{Error, Result};
 
 /// The journal commits by itself only this often, so that unsynced bytes stay in memory, and the image does not change while it is copied.
-const JOURNAL_SECONDS: u32 = 300;
+const JOURNAL_COMMIT_SECONDS: u32 = 300;
 
 /// Blocks are managed in groups of so many bytes. A group's own tables are at its beginning.
-const GROUP_BYTES: u64 = 128 << 20;
+const BLOCK_GROUP_BYTES: u64 = 128 << 20;
 
 /// A mounted image.
 #[derive(Debug)]
-pub struct Image {
+pub struct DiskImage {
     file: PathBuf,
     mount: PathBuf,
-    cuts: u32,
+    replacements: u32,
     mounted: bool,
 }
 
-impl Image {
+impl DiskImage {
     /// Whether this process may mount images.
-    pub fn possible() -> bool {
+    pub fn is_supported() -> bool {
         rustix::process::geteuid().is_root()
             && tool::exists("mkfs.ext4")
             && Path::new("/dev/loop-control").exists()
     }
 
     /// Makes an image of `bytes` (sparse: it costs what is written) and mounts it at `mount`.
-    pub fn create(file: PathBuf, mount: PathBuf, bytes: u64, ledger: &Ledger) -> Result<Self> {
+    pub fn create(file: PathBuf, mount: PathBuf, bytes: u64, ledger: &CleanupLedger) -> Result<Self> {
         std::fs::create_dir_all(&mount).map_err(|source| Error::File {
-            doing: "making",
+            action: "making",
             path: mount.clone(),
             source,
         })?;
-        let made = std::fs::File::create(&file).and_then(|made| made.set_len(bytes));
-        made.map_err(|source| Error::File { doing: "making", path: file.clone(), source })?;
+        let created = std::fs::File::create(&file).and_then(|created| created.set_len(bytes));
+        created.map_err(|source| Error::File { action: "making", path: file.clone(), source })?;
         make_file_system(&file)?;
-        ledger.mount(&mount)?;
-        let mut image = Self { file, mount, cuts: 0, mounted: false };
+        ledger.record_mount(&mount)?;
+        let mut image = Self { file, mount, replacements: 0, mounted: false };
         image.mount()?;
         Ok(image)
     }
 
     /// Cuts the power: unsynced bytes are lost. No server may be running on the image.
     pub fn cut_power(&mut self) -> Result<()> {
-        self.cuts += 1;
-        let copy = self.file.with_extension(format!("cut{}", self.cuts));
+        self.replacements += 1;
+        let copy = self.file.with_extension(format!("cut{}", self.replacements));
         let (from, to) = (self.file.display().to_string(), copy.display().to_string());
         tool::run(&["cp", "--sparse=always", &from, &to])?;
         self.replace(copy)
@@ -60,12 +60,12 @@ impl Image {
     /// Replaces the file system by an empty one, in a new file. A server that was started in its own namespace may still hold the old
     /// mount, and with the same file the kernel would show the old contents again.
     pub fn wipe(&mut self) -> Result<()> {
-        self.cuts += 1;
-        let fresh = self.file.with_extension(format!("wipe{}", self.cuts));
+        self.replacements += 1;
+        let fresh = self.file.with_extension(format!("wipe{}", self.replacements));
         let bytes = self.file.metadata().map(|old| old.len());
         bytes
             .and_then(|bytes| std::fs::File::create(&fresh)?.set_len(bytes))
-            .map_err(|source| Error::File { doing: "making", path: fresh.clone(), source })?;
+            .map_err(|source| Error::File { action: "making", path: fresh.clone(), source })?;
         make_file_system(&fresh)?;
         self.replace(fresh)
     }
@@ -74,52 +74,53 @@ impl Image {
     /// the image. `scratch` holds the files meanwhile.
     ///
     /// The file is alone at the end of the disk, and the image is cut off there. What is written there later can be read again.
-    pub fn lose(&mut self, lost: &Path, scratch: &Path) -> Result<()> {
-        self.cuts += 1;
-        let (file, name) = (self.file.with_extension(format!("lost{}", self.cuts)), self.mount.join(lost));
-        let failed = |source| Error::File { doing: "losing", path: name.clone(), source };
-        let lost_bytes = name.metadata().map_err(failed)?.len();
-        let bytes =
-            self.file.metadata().map_err(failed)?.len().next_multiple_of(GROUP_BYTES) + GROUP_BYTES / 4;
+    pub fn make_unreadable(&mut self, unreadable: &Path, scratch: &Path) -> Result<()> {
+        self.replacements += 1;
+        let (file, name) =
+            (self.file.with_extension(format!("lost{}", self.replacements)), self.mount.join(unreadable));
+        let to_error = |source| Error::File { action: "losing", path: name.clone(), source };
+        let unreadable_bytes = name.metadata().map_err(to_error)?.len();
+        let bytes = self.file.metadata().map_err(to_error)?.len().next_multiple_of(BLOCK_GROUP_BYTES)
+            + BLOCK_GROUP_BYTES / 4;
         let set_len = |bytes| std::fs::OpenOptions::new().write(true).open(&file)?.set_len(bytes);
         copy_all(&self.mount, scratch)?;
-        std::fs::File::create(&file).map_err(failed)?;
-        set_len(bytes).map_err(failed)?;
+        std::fs::File::create(&file).map_err(to_error)?;
+        set_len(bytes).map_err(to_error)?;
         make_file_system(&file)?;
         self.replace(file.clone())?;
         copy_all(scratch, &self.mount)?;
-        std::fs::remove_file(&name).map_err(failed)?;
+        std::fs::remove_file(&name).map_err(to_error)?;
         // Its blocks are free only when the journal has committed the deletion.
         tool::run(&["sync", "-f", &self.mount.display().to_string()])?;
         let ballast = fill(&self.mount);
         self.unmount()?;
-        set_len(bytes + lost_bytes + GROUP_BYTES / 16).map_err(failed)?;
+        set_len(bytes + unreadable_bytes + BLOCK_GROUP_BYTES / 16).map_err(to_error)?;
         tool::run(&["e2fsck", "-fp", &file.display().to_string()])?;
         tool::run(&["resize2fs", &file.display().to_string()])?;
         self.mount()?;
         release_reserve(&self.mount);
-        let copied = scratch.join(lost).display().to_string();
+        let copied = scratch.join(unreadable).display().to_string();
         tool::run(&["cp", "-a", &copied, &name.display().to_string()])?;
         tool::run(&["sync", "-f", &name.display().to_string()])?;
         for file in ballast {
-            std::fs::remove_file(file).map_err(failed)?;
+            std::fs::remove_file(file).map_err(to_error)?;
         }
         // Drops the kernel's cache of the files.
         self.unmount()?;
         self.mount()?;
-        set_len(bytes).map_err(failed)?;
-        std::fs::remove_dir_all(scratch).map_err(failed)
+        set_len(bytes).map_err(to_error)?;
+        std::fs::remove_dir_all(scratch).map_err(to_error)
     }
 
     /// Mounts another image in place of this one, and deletes this one.
-    fn replace(&mut self, by: PathBuf) -> Result<()> {
+    fn replace(&mut self, new_image: PathBuf) -> Result<()> {
         self.unmount()?;
         std::fs::remove_file(&self.file).map_err(|source| Error::File {
-            doing: "removing",
+            action: "removing",
             path: self.file.clone(),
             source,
         })?;
-        self.file = by;
+        self.file = new_image;
         self.mount()
     }
 
@@ -129,7 +130,7 @@ impl Image {
     }
 
     fn mount(&mut self) -> Result<()> {
-        let options = format!("loop,noatime,commit={JOURNAL_SECONDS}");
+        let options = format!("loop,noatime,commit={JOURNAL_COMMIT_SECONDS}");
         let (file, mount) = (self.file.display().to_string(), self.mount.display().to_string());
         tool::run(&["mount", "-o", &options, &file, &mount])?;
         self.mounted = true;
@@ -182,11 +183,11 @@ fn release_reserve(mount: &Path) {
 }
 
 fn make_file_system(file: &Path) -> Result<()> {
-    let lazily = "lazy_itable_init=1,lazy_journal_init=1";
-    tool::run(&["mkfs.ext4", "-q", "-F", "-E", lazily, &file.display().to_string()]).map(|_| ())
+    let lazy_init = "lazy_itable_init=1,lazy_journal_init=1";
+    tool::run(&["mkfs.ext4", "-q", "-F", "-E", lazy_init, &file.display().to_string()]).map(|_| ())
 }
 
-impl Drop for Image {
+impl Drop for DiskImage {
     fn drop(&mut self) {
         if self.unmount().is_err() {
             let _ = tool::run(&["umount", "-l", &self.mount.display().to_string()]);
@@ -203,16 +204,17 @@ mod tests {
 
     #[test]
     #[ignore = "mounts a file system, which needs root: .ci/nightly jepsen-images"]
-    fn one_file_of_a_lost_area_cannot_be_read_and_all_others_can() {
-        let work = tempfile::tempdir().unwrap();
-        let (mount, ledger) = (work.path().join("disk"), Ledger::open(work.path()).unwrap());
-        let mut image = Image::create(work.path().join("image"), mount.clone(), 64 << 20, &ledger).unwrap();
+    fn only_the_unreadable_file_fails_to_read() {
+        let work_dir = tempfile::tempdir().unwrap();
+        let (mount, ledger) = (work_dir.path().join("disk"), CleanupLedger::open(work_dir.path()).unwrap());
+        let mut image =
+            DiskImage::create(work_dir.path().join("image"), mount.clone(), 64 << 20, &ledger).unwrap();
         std::fs::create_dir(mount.join("log")).unwrap();
         for name in ["log/1", "log/2", "log/3"] {
             std::fs::write(mount.join(name), vec![7; 1 << 20]).unwrap();
         }
         for round in 0..2 {
-            image.lose(Path::new("log/2"), &work.path().join("scratch")).unwrap();
+            image.make_unreadable(Path::new("log/2"), &work_dir.path().join("scratch")).unwrap();
             assert!(std::fs::read(mount.join("log/2")).is_err(), "round {round}");
             assert_eq!(std::fs::read(mount.join("log/3")).unwrap(), vec![7; 1 << 20]);
             // A repair: a good copy takes its name.
@@ -224,11 +226,12 @@ mod tests {
 
     #[test]
     #[ignore = "mounts a file system, which needs root: .ci/nightly jepsen-images"]
-    fn a_power_cut_keeps_what_was_synced_and_takes_the_rest() {
-        let work = tempfile::tempdir().unwrap();
-        let ledger = Ledger::open(work.path()).unwrap();
-        let mount = work.path().join("store");
-        let mut image = Image::create(work.path().join("image"), mount.clone(), 64 << 20, &ledger).unwrap();
+    fn a_power_cut_loses_only_unsynced_data() {
+        let work_dir = tempfile::tempdir().unwrap();
+        let ledger = CleanupLedger::open(work_dir.path()).unwrap();
+        let mount = work_dir.path().join("store");
+        let mut image =
+            DiskImage::create(work_dir.path().join("image"), mount.clone(), 64 << 20, &ledger).unwrap();
         let mut synced = std::fs::File::create(mount.join("synced")).unwrap();
         synced.write_all(b"kept").unwrap();
         synced.sync_all().unwrap();

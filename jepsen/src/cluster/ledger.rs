@@ -15,9 +15,9 @@ const FILE: &str = "ledger";
 
 /// The ledger of one run.
 #[derive(Debug)]
-pub struct Ledger {
+pub struct CleanupLedger {
     path: PathBuf,
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
 /// One thing that must be removed.
@@ -30,7 +30,7 @@ enum Entry {
 }
 
 impl Entry {
-    fn line(&self) -> String {
+    fn to_line(&self) -> String {
         match self {
             Self::Harness { pid } => format!("harness {pid}"),
             Self::Process { pid, program } => format!("process {pid} {program}"),
@@ -39,8 +39,8 @@ impl Entry {
         }
     }
 
-    fn parse(line: &str) -> Option<Self> {
-        let (kind, rest) = line.split_once(' ')?;
+    fn parse(to_line: &str) -> Option<Self> {
+        let (kind, rest) = to_line.split_once(' ')?;
         match kind {
             "harness" => Some(Self::Harness { pid: rest.parse().ok()? }),
             "process" => {
@@ -54,39 +54,39 @@ impl Entry {
     }
 }
 
-impl Ledger {
+impl CleanupLedger {
     /// Where runs keep their stores and ledgers.
     pub fn home() -> PathBuf {
         std::env::temp_dir().join("trireme-jepsen")
     }
 
     /// Opens a ledger in the working directory of a run.
-    pub fn open(work: &Path) -> Result<Self> {
-        let ledger = Self { path: work.join(FILE), writing: Mutex::new(()) };
+    pub fn open(work_dir: &Path) -> Result<Self> {
+        let ledger = Self { path: work_dir.join(FILE), write_lock: Mutex::new(()) };
         ledger.write(&Entry::Harness { pid: std::process::id() })?;
         Ok(ledger)
     }
 
     /// A process was started.
-    pub fn process(&self, pid: u32, program: &str) -> Result<()> {
+    pub fn record_process(&self, pid: u32, program: &str) -> Result<()> {
         self.write(&Entry::Process { pid, program: program.to_owned() })
     }
 
     /// Something will be mounted.
-    pub fn mount(&self, path: &Path) -> Result<()> {
+    pub fn record_mount(&self, path: &Path) -> Result<()> {
         self.write(&Entry::Mount { path: path.display().to_string() })
     }
 
     /// Namespaces and a bridge will be made.
-    pub fn namespaces(&self, run: u8) -> Result<()> {
+    pub fn record_namespaces(&self, run: u8) -> Result<()> {
         self.write(&Entry::Namespaces { run })
     }
 
     fn write(&self, entry: &Entry) -> Result<()> {
-        let _one_at_a_time = self.writing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let failed = |source| Error::File { doing: "writing", path: self.path.clone(), source };
-        let mut file = OpenOptions::new().create(true).append(true).open(&self.path).map_err(failed)?;
-        writeln!(file, "{}", entry.line()).map_err(failed)
+        let _guard = self.write_lock.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let to_error = |source| Error::File { action: "writing", path: self.path.clone(), source };
+        let mut file = OpenOptions::new().create(true).append(true).open(&self.path).map_err(to_error)?;
+        writeln!(file, "{}", entry.to_line()).map_err(to_error)
     }
 
     /// Removes what dead runs left; returns the working directories that were cleared.
@@ -94,26 +94,26 @@ impl Ledger {
         let home = Self::home();
         let mut cleared = Vec::new();
         let Ok(entries) = std::fs::read_dir(&home) else { return Ok(cleared) };
-        for work in entries.filter_map(|entry| entry.ok().map(|entry| entry.path())) {
-            let Ok(text) = std::fs::read_to_string(work.join(FILE)) else { continue };
+        for work_dir in entries.filter_map(|entry| entry.ok().map(|entry| entry.path())) {
+            let Ok(text) = std::fs::read_to_string(work_dir.join(FILE)) else { continue };
             let entries: Vec<Entry> = text.lines().filter_map(Entry::parse).collect();
             let harness = entries.iter().find_map(|entry| match entry {
                 Entry::Harness { pid } => Some(*pid),
                 _ => None,
             });
             // A ledger without its first line belongs to a run that is just starting.
-            if harness.is_none_or(|pid| runs(pid, "jepsen")) {
+            if harness.is_none_or(|pid| is_running(pid, "jepsen")) {
                 continue;
             }
             for entry in entries.iter().rev() {
                 clear(entry);
             }
-            std::fs::remove_dir_all(&work).map_err(|source| Error::File {
-                doing: "removing",
-                path: work.clone(),
+            std::fs::remove_dir_all(&work_dir).map_err(|source| Error::File {
+                action: "removing",
+                path: work_dir.clone(),
                 source,
             })?;
-            cleared.push(work);
+            cleared.push(work_dir);
         }
         Ok(cleared)
     }
@@ -122,7 +122,7 @@ impl Ledger {
 fn clear(entry: &Entry) {
     match entry {
         Entry::Harness { .. } => {}
-        Entry::Process { pid, program } if runs(*pid, program) => {
+        Entry::Process { pid, program } if is_running(*pid, program) => {
             let _ = tool::run(&["kill", "-KILL", &pid.to_string()]);
         }
         Entry::Process { .. } => {}
@@ -142,7 +142,7 @@ fn clear(entry: &Entry) {
 }
 
 /// Whether a process of that id runs that program: the system reuses ids.
-fn runs(pid: u32, program: &str) -> bool {
+fn is_running(pid: u32, program: &str) -> bool {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(&line).contains(program)
 }
@@ -152,21 +152,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_come_back_as_they_were() {
+    fn entries_round_trip() {
         for entry in [
             Entry::Harness { pid: 1 },
             Entry::Process { pid: 2, program: "mqbroker".to_owned() },
             Entry::Mount { path: "/a b/c".to_owned() },
             Entry::Namespaces { run: 7 },
         ] {
-            assert_eq!(Entry::parse(&entry.line()), Some(entry));
+            assert_eq!(Entry::parse(&entry.to_line()), Some(entry));
         }
         assert_eq!(Entry::parse("nonsense"), None);
     }
 
     #[test]
-    fn a_process_is_known_by_what_it_runs() {
-        assert!(!runs(std::process::id(), "some other program"));
-        assert!(!runs(u32::MAX, "anything"));
+    fn a_process_is_identified_by_its_program() {
+        assert!(!is_running(std::process::id(), "some other program"));
+        assert!(!is_running(u32::MAX, "anything"));
     }
 }

@@ -6,15 +6,15 @@
 
 #[allow(clippy::module_inception)]
 mod cluster;
-mod conf;
+mod config;
 pub mod files;
 mod image;
 mod ledger;
-mod plan;
 pub mod tool;
+mod topology;
 
-pub use cluster::{Cluster, Settings};
-pub use conf::Retention;
-pub use image::Image;
-pub use ledger::Ledger;
-pub use plan::{Addresses, Plan, Service};
+pub use cluster::{Cluster, ClusterSettings};
+pub use config::Retention;
+pub use image::DiskImage;
+pub use ledger::CleanupLedger;
+pub use topology::{AddressRange, Service, Topology};

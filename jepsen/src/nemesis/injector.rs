@@ -7,37 +7,37 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
-use workloads::Dice;
+use workloads::Rng;
 use workloads::check::Finding;
-use workloads::history::{Answer, Call, Ended, Event, FaultNote, FaultPhase, Recorder};
+use workloads::history::{Call, Completion, Event, FaultPhase, FaultRecord, Recorder, Response};
 use workloads::view::{Member, Probe, Role};
 
-use super::act::{Struck, Undo};
-use super::targets::{NO_LEADER, Scene, pick};
-use super::{damage, group, majority, power, process, refusal, split, take_over};
+use super::injection::{Injection, Undo};
+use super::targets::{ClusterRoles, NO_LEADER, pick_targets};
+use super::{disk_fault, group, io_fault, majority, network, power, process, take_over};
 use crate::cluster::{Cluster, files};
 use crate::error::Result;
-use crate::schedule::{FaultKind, FaultPlan, Step, Target};
+use crate::schedule::{FaultKind, FaultPlan, FaultTarget, PlannedFault};
 
 /// How often the injector checks the servers.
-const LOOKS: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a plan may wait for leaders in all. Without that, every fault of a leader can fall into an outage that another has caused.
-const POSTPONED_MAX: Duration = Duration::from_secs(8);
+const POSTPONEMENT_MAX: Duration = Duration::from_secs(8);
 
 /// In the classic modes.
 pub(super) const MASTER: Member = 0;
 pub(super) const SLAVE: Member = 1;
 
 /// When a slave's log has not grown for this long, the slave has received everything that was still in the network.
-const SLAVE_RESTS: Duration = Duration::from_millis(200);
-const SLAVE_LOOKS_MAX: u32 = 20;
+const SLAVE_IDLE_TIME: Duration = Duration::from_millis(200);
+const SLAVE_POLLS_MAX: u32 = 20;
 
 /// A signal to end the run now.
 #[derive(Clone, Debug, Default)]
-pub struct StopSign(Arc<AtomicBool>);
+pub struct StopSignal(Arc<AtomicBool>);
 
-impl StopSign {
+impl StopSignal {
     /// Ends the run as soon as its parts check the signal.
     pub fn raise(&self) {
         self.0.store(true, Ordering::Relaxed);
@@ -56,36 +56,36 @@ pub struct Injector {
     pub(super) probe: Probe,
     runtime: Handle,
     recorder: Recorder,
-    stop: StopSign,
-    report: Report,
+    stop: StopSignal,
+    active_names: ActiveFaultNames,
     /// The findings of faults that demand something while they last.
     findings: RefCell<Vec<Finding>>,
 }
 
 /// The current faults, for the progress line.
 #[derive(Clone, Debug, Default)]
-pub struct Report(Arc<std::sync::Mutex<BTreeMap<u32, &'static str>>>);
+pub struct ActiveFaultNames(Arc<std::sync::Mutex<BTreeMap<u32, &'static str>>>);
 
-impl Report {
+impl ActiveFaultNames {
     /// The faults of the moment.
-    pub fn now(&self) -> String {
-        let on = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        on.values().copied().collect::<Vec<_>>().join("+")
+    pub fn summary(&self) -> String {
+        let names = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        names.values().copied().collect::<Vec<_>>().join("+")
     }
 
     fn set(&self, id: u32, name: Option<&'static str>) {
-        let mut on = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut names = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         match name {
-            Some(name) => on.insert(id, name),
-            None => on.remove(&id),
+            Some(name) => names.insert(id, name),
+            None => names.remove(&id),
         };
     }
 }
 
 /// A fault that is not healed yet.
 #[derive(Debug)]
-struct Active {
-    step: Step,
+struct ActiveFault {
+    step: PlannedFault,
     heal_at: Duration,
     nodes: Vec<Member>,
     undo: Undo,
@@ -98,7 +98,7 @@ impl Injector {
         probe: Probe,
         runtime: Handle,
         recorder: Recorder,
-        stop: StopSign,
+        stop: StopSignal,
     ) -> Self {
         Self {
             cluster,
@@ -106,20 +106,20 @@ impl Injector {
             runtime,
             recorder,
             stop,
-            report: Report::default(),
+            active_names: ActiveFaultNames::default(),
             findings: RefCell::default(),
         }
     }
 
     /// What the progress line reads.
-    pub fn report(&self) -> Report {
-        self.report.clone()
+    pub fn active_names(&self) -> ActiveFaultNames {
+        self.active_names.clone()
     }
 
     /// Carries out the plan, then waits until `time` is over; heals everything, whatever happened. Blocking.
     pub fn run(&self, plan: &FaultPlan, time: Duration) -> Result<Vec<Finding>> {
         let mut active = Vec::new();
-        let outcome = self.walk(plan, time, &mut active);
+        let outcome = self.run_steps(plan, time, &mut active);
         for fault in active {
             self.heal(fault)?;
         }
@@ -131,137 +131,153 @@ impl Injector {
         self.findings.borrow_mut().push(finding);
     }
 
-    fn walk(&self, plan: &FaultPlan, time: Duration, active: &mut Vec<Active>) -> Result<()> {
-        let began = Instant::now();
+    fn run_steps(&self, plan: &FaultPlan, time: Duration, active: &mut Vec<ActiveFault>) -> Result<()> {
+        let started = Instant::now();
         let mut steps = plan.steps.iter().peekable();
         let mut postponed = Duration::ZERO;
-        while began.elapsed() < time && !self.stop.is_raised() {
+        while started.elapsed() < time && !self.stop.is_raised() {
             if let Some(&&step) = steps.peek()
-                && let Some(late) = began.elapsed().checked_sub(Duration::from_millis(step.at_ms))
+                && let Some(late) = started.elapsed().checked_sub(Duration::from_millis(step.at_ms))
                 && late >= postponed
             {
-                match self.begin(step, late < POSTPONED_MAX)? {
+                match self.start_fault(step, late < POSTPONEMENT_MAX)? {
                     Some(fault) => {
-                        let heal_at = began.elapsed() + Duration::from_millis(step.lasts_ms);
-                        active.push(Active { heal_at, ..fault });
+                        let heal_at = started.elapsed() + Duration::from_millis(step.duration_ms);
+                        active.push(ActiveFault { heal_at, ..fault });
                         steps.next();
                     }
                     None => postponed = late,
                 }
             }
-            for fault in active.extract_if(.., |fault| fault.heal_at <= began.elapsed()) {
+            for fault in active.extract_if(.., |fault| fault.heal_at <= started.elapsed()) {
                 self.heal(fault)?;
             }
-            let explained = active.iter().any(|fault| fault.step.kind.may_end_a_process());
-            self.cluster.survey(self.recorder.now(), explained);
-            std::thread::sleep(LOOKS);
+            let explained = active.iter().any(|fault| fault.step.kind.may_cause_exit());
+            self.cluster.poll_exits(self.recorder.now(), explained);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
     /// Returns `None` if the fault waits for a leader.
-    fn begin(&self, step: Step, may_wait: bool) -> Result<Option<Active>> {
-        let mut dice = Dice::new(step.dice);
+    fn start_fault(&self, step: PlannedFault, may_wait: bool) -> Result<Option<ActiveFault>> {
+        let mut rng = Rng::new(step.seed);
         let before = self.recorder.now();
-        let struck = self.strike(step, &mut dice)?;
-        if may_wait && struck.what == NO_LEADER {
+        let injection = self.inject(step, &mut rng)?;
+        if may_wait && injection.description == NO_LEADER {
             return Ok(None);
         }
         // The time of recovery begins when the fault took hold.
-        let at = if step.kind.strikes_at_once() { before } else { self.recorder.now() };
-        self.note(at, step, struck.phase, &struck.nodes, &struck.what);
-        if struck.phase != FaultPhase::Skipped {
-            self.report.set(step.id, Some(step.kind.name()));
+        let at = if step.kind.is_immediate() { before } else { self.recorder.now() };
+        self.record_phase(at, step, injection.phase, &injection.nodes, &injection.description);
+        if injection.phase != FaultPhase::Skipped {
+            self.active_names.set(step.id, Some(step.kind.name()));
         }
-        Ok(Some(Active { step, heal_at: Duration::ZERO, nodes: struck.nodes, undo: struck.undo }))
+        Ok(Some(ActiveFault { step, heal_at: Duration::ZERO, nodes: injection.nodes, undo: injection.undo }))
     }
 
-    fn heal(&self, fault: Active) -> Result<()> {
+    fn heal(&self, fault: ActiveFault) -> Result<()> {
         let step = fault.step;
         fault.undo.run(step.id, self)?;
-        self.report.set(step.id, None);
-        self.note(self.recorder.now(), step, FaultPhase::Healed, &fault.nodes, "");
+        self.active_names.set(step.id, None);
+        self.record_phase(self.recorder.now(), step, FaultPhase::Healed, &fault.nodes, "");
         Ok(())
     }
 
-    fn note(&self, at: u64, step: Step, phase: FaultPhase, nodes: &[Member], what: &str) {
+    fn record_phase(
+        &self,
+        at: u64,
+        step: PlannedFault,
+        phase: FaultPhase,
+        nodes: &[Member],
+        description: &str,
+    ) {
         let nemesis = step.kind.name().to_owned();
-        self.recorder.fault(
+        self.recorder.record_fault(
             at,
-            FaultNote { id: step.id, nemesis, phase, nodes: nodes.to_vec(), what: what.to_owned() },
+            FaultRecord { id: step.id, nemesis, phase, nodes: nodes.to_vec(), what: description.to_owned() },
         );
     }
 
-    fn strike(&self, step: Step, dice: &mut Dice) -> Result<Struck> {
-        let scene = self.scene();
-        let targets = |target: Target, dice: &mut Dice| pick(target, &scene, dice);
-        let on = |target, dice: &mut Dice, strike: &dyn Fn(&[Member]) -> Result<Struck>| match targets(
-            target, dice,
-        ) {
-            Ok(members) => strike(&members),
-            Err(why) => Ok(Struck::skipped(why)),
-        };
+    fn inject(&self, step: PlannedFault, rng: &mut Rng) -> Result<Injection> {
+        let roles = self.roles();
+        let targets = |target: FaultTarget, rng: &mut Rng| pick_targets(target, &roles, rng);
+        let on_targets =
+            |target, rng: &mut Rng, inject: &dyn Fn(&[Member]) -> Result<Injection>| match targets(
+                target, rng,
+            ) {
+                Ok(members) => inject(&members),
+                Err(reason) => Ok(Injection::skipped(reason)),
+            };
         match step.kind {
-            FaultKind::Kill(target) => on(target, dice, &|members| process::kill(self, members)),
-            FaultKind::Pause(target) => on(target, dice, &|members| process::pause(self, members)),
-            FaultKind::Stop(target) => on(target, dice, &|members| process::stop(self, members)),
-            FaultKind::PowerCut(target) => on(target, dice, &|members| power::cut(self, members)),
-            FaultKind::Refuse(refusal, target) => {
-                on(target, dice, &|members| refusal::refuse(self, refusal, members[0]))
+            FaultKind::Kill(target) => on_targets(target, rng, &|members| process::kill(self, members)),
+            FaultKind::Pause(target) => on_targets(target, rng, &|members| process::pause(self, members)),
+            FaultKind::Stop(target) => on_targets(target, rng, &|members| process::stop(self, members)),
+            FaultKind::PowerCut(target) => on_targets(target, rng, &|members| power::cut(self, members)),
+            FaultKind::Io(fault, target) => {
+                on_targets(target, rng, &|members| io_fault::inject(self, fault, members[0]))
             }
-            FaultKind::Partition(split) => self.lay(step.id, split::partition(split, &scene, dice)),
-            FaultKind::Links(weather) => self.lay(step.id, split::weather(weather, &scene, dice)),
+            FaultKind::Partition(kind) => {
+                self.apply_link_fault(step.id, network::partition(kind, &roles, rng))
+            }
+            FaultKind::Links(fault) => {
+                self.apply_link_fault(step.id, network::degrade_links(fault, &roles, rng))
+            }
             FaultKind::RollingRestart => process::rolling_restart(self, None),
             FaultKind::RollTo(release) => process::rolling_restart(self, Some(release)),
-            FaultKind::Disk(damage) => match targets(Target::Follower, dice) {
-                Ok(members) => damage::damage(self, damage, members[0], dice),
-                Err(why) => Ok(Struck::skipped(why)),
+            FaultKind::Disk(fault) => match targets(FaultTarget::Follower, rng) {
+                Ok(members) => disk_fault::inject(self, fault, members[0], rng),
+                Err(reason) => Ok(Injection::skipped(reason)),
             },
-            FaultKind::Replace => group::replace(self, &scene, dice),
-            FaultKind::Move => Ok(group::move_site(self, &scene, dice)),
-            FaultKind::RetentionLag => group::retention_lag(self, &scene, dice),
+            FaultKind::Replace => group::replace(self, &roles, rng),
+            FaultKind::MoveSite => Ok(group::move_site(self, &roles, rng)),
+            FaultKind::RetentionLag => group::retention_lag(self, &roles, rng),
             FaultKind::OnlyMajority { has_large_disk } => {
-                majority::leave_a_majority(self, &scene, has_large_disk, dice)
+                majority::restart_majority_only(self, &roles, has_large_disk, rng)
             }
-            FaultKind::Found => group::found(self, dice),
-            FaultKind::TakeOver { has_rival } => take_over::take_over(self, has_rival, dice),
+            FaultKind::Bootstrap => group::bootstrap(self, rng),
+            FaultKind::TakeOver { has_contender } => take_over::take_over(self, has_contender, rng),
         }
     }
 
-    fn lay(&self, fault: u32, laid: split::Laid) -> Result<Struck> {
-        let (effect, nodes, what) = match laid {
-            Ok(laid) => laid,
-            Err(why) => return Ok(Struck::skipped(why)),
+    fn apply_link_fault(&self, fault: u32, planned: network::LinkPlan) -> Result<Injection> {
+        let (effect, nodes, description) = match planned {
+            Ok(planned) => planned,
+            Err(reason) => return Ok(Injection::skipped(reason)),
         };
-        self.cluster.lay(fault, effect)?;
-        Ok(Struck::installed(nodes, what, Undo { links: true, ..Undo::default() }))
+        self.cluster.apply_link_fault(fault, effect)?;
+        Ok(Injection::installed(nodes, description, Undo { links: true, ..Undo::default() }))
     }
 
     /// Notes the end of the slave's log when its master is dead and the log no longer grows.
-    pub(super) fn look_at_slave(&self, dead: &[Member]) -> Result<()> {
-        if !self.cluster.plan.mode.has_slave() || dead != [MASTER] {
+    pub(super) fn record_slave_log_end(&self, dead: &[Member]) -> Result<()> {
+        if !self.cluster.topology.mode.has_slave() || dead != [MASTER] {
             return Ok(());
         }
         let end = || files::log_end(&self.cluster.commit_log(SLAVE));
         let op = self.recorder.invoke(Event::NEMESIS, Call::LogEnd { node: SLAVE });
         let mut before = end()?;
-        for _ in 0..SLAVE_LOOKS_MAX {
-            std::thread::sleep(SLAVE_RESTS);
+        for _ in 0..SLAVE_POLLS_MAX {
+            std::thread::sleep(SLAVE_IDLE_TIME);
             let now = end()?;
             if now == before {
                 break;
             }
             before = now;
         }
-        self.recorder.complete(Event::NEMESIS, op, &Ended::Ok(Answer::End(before)));
+        self.recorder.complete(Event::NEMESIS, op, &Completion::Ok(Response::End(before)));
         Ok(())
     }
 
     /// The current roles of the brokers.
-    pub(super) fn scene(&self) -> Scene {
-        let plan = &self.cluster.plan;
+    pub(super) fn roles(&self) -> ClusterRoles {
+        let plan = &self.cluster.topology;
         let leader = self.runtime.block_on(self.probe.leader());
-        Scene { brokers: plan.brokers().collect(), names: plan.names().collect(), leader }
+        ClusterRoles {
+            brokers: plan.brokers().collect(),
+            name_servers: plan.name_server_members().collect(),
+            leader,
+        }
     }
 
     /// Waits for a master.
@@ -272,7 +288,7 @@ impl Injector {
             if leader.is_some() || Instant::now() > deadline || self.stop.is_raised() {
                 return leader;
             }
-            std::thread::sleep(LOOKS);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -282,12 +298,12 @@ impl Injector {
     }
 
     /// Waits for a request to a server.
-    pub(super) fn block_on<T>(&self, question: impl Future<Output = T>) -> T {
-        self.runtime.block_on(question)
+    pub(super) fn block_on<T>(&self, request: impl Future<Output = T>) -> T {
+        self.runtime.block_on(request)
     }
 
     /// Whether the run must end.
-    pub(super) fn stopping(&self) -> bool {
+    pub(super) fn is_stopping(&self) -> bool {
         self.stop.is_raised()
     }
 
@@ -295,7 +311,7 @@ impl Injector {
     pub(super) fn wait(&self, time: Duration) {
         let deadline = Instant::now() + time;
         while Instant::now() < deadline && !self.stop.is_raised() {
-            std::thread::sleep(LOOKS);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }

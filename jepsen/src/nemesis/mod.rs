@@ -4,18 +4,18 @@
 //! It runs on its own thread, which may block. The choice of members and links is pure, in `targets` and `split`. Each kind of fault has
 //! one file that carries it out.
 
-mod act;
-mod damage;
+mod disk_fault;
 mod group;
+mod injection;
 mod injector;
+mod io_fault;
 mod majority;
+mod network;
 mod power;
 mod process;
-mod refusal;
-mod split;
 mod take_over;
 mod targets;
 mod unequal_disks;
 
-pub use act::{Struck, Undo};
-pub use injector::{Injector, Report, StopSign};
+pub use injection::{Injection, Undo};
+pub use injector::{ActiveFaultNames, Injector, StopSignal};

@@ -4,104 +4,104 @@ use std::time::{Duration, Instant};
 
 use workloads::view::Member;
 
-use super::act::{Struck, Undo};
+use super::injection::{Injection, Undo};
 use super::injector::Injector;
 use crate::error::Result;
 use crate::schedule::Release;
 
 /// A graceful stop that takes longer is not graceful.
-const GRACE: Duration = Duration::from_secs(20);
+const GRACE_PERIOD: Duration = Duration::from_secs(20);
 
 /// A restarted replica must be back within this time. Only then the next one restarts.
-const BACK: Duration = Duration::from_secs(30);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a group runs with each mixture of releases: first the restarted replica follows, then it leads.
-const MIXED_FOR: Duration = Duration::from_secs(2);
+const MIXED_RELEASE_TIME: Duration = Duration::from_secs(2);
 
 /// SIGKILL to all targets, in one loop.
-pub(super) fn kill(injector: &Injector, members: &[Member]) -> Result<Struck> {
+pub(super) fn kill(injector: &Injector, members: &[Member]) -> Result<Injection> {
     let alive = alive(injector, members);
     for member in &alive {
-        injector.cluster.server_of(*member).kill()?;
+        injector.cluster.server(*member).kill()?;
     }
-    injector.look_at_slave(&alive)?;
-    Ok(outcome(&alive, "SIGKILL", Undo::starting(&alive)))
+    injector.record_slave_log_end(&alive)?;
+    Ok(injection(&alive, "SIGKILL", Undo::restart(&alive)))
 }
 
 /// SIGSTOP.
-pub(super) fn pause(injector: &Injector, members: &[Member]) -> Result<Struck> {
+pub(super) fn pause(injector: &Injector, members: &[Member]) -> Result<Injection> {
     let alive = alive(injector, members);
     for member in &alive {
-        injector.cluster.server_of(*member).pause()?;
+        injector.cluster.server(*member).pause()?;
     }
     let undo = Undo { resume: alive.clone(), ..Undo::default() };
-    Ok(outcome(&alive, "SIGSTOP", undo))
+    Ok(injection(&alive, "SIGSTOP", undo))
 }
 
 /// SIGTERM.
-pub(super) fn stop(injector: &Injector, members: &[Member]) -> Result<Struck> {
+pub(super) fn stop(injector: &Injector, members: &[Member]) -> Result<Injection> {
     let alive = alive(injector, members);
-    let mut what = "SIGTERM".to_owned();
+    let mut description = "SIGTERM".to_owned();
     for member in &alive {
-        let began = Instant::now();
-        let graceful = injector.cluster.server_of(*member).stop(GRACE)?;
-        let ended = if graceful { "went" } else { "had to be killed" };
-        what.push_str(&format!(", n{member} {ended} after {} ms", began.elapsed().as_millis()));
+        let started = Instant::now();
+        let graceful = injector.cluster.server(*member).stop(GRACE_PERIOD)?;
+        let exit = if graceful { "went" } else { "had to be killed" };
+        description.push_str(&format!(", n{member} {exit} after {} ms", started.elapsed().as_millis()));
     }
-    Ok(outcome(&alive, &what, Undo::starting(&alive)))
+    Ok(injection(&alive, &description, Undo::restart(&alive)))
 }
 
 /// Restarts the followers, then the master, each only when the one before is back. With a release, each starts with its programs.
-pub(super) fn rolling_restart(injector: &Injector, release: Option<Release>) -> Result<Struck> {
-    let scene = injector.scene();
-    let mut order: Vec<Member> = scene.brokers.clone();
+pub(super) fn rolling_restart(injector: &Injector, release: Option<Release>) -> Result<Injection> {
+    let roles = injector.roles();
+    let mut order: Vec<Member> = roles.brokers.clone();
     // One that an earlier fault has ended comes first, or the next stop would take the majority away.
     let running = alive(injector, &order);
-    order.sort_by_key(|member| (running.contains(member), Some(*member) == scene.leader));
-    let mut what = format!("in the order {order:?}");
+    order.sort_by_key(|member| (running.contains(member), Some(*member) == roles.leader));
+    let mut description = format!("in the order {order:?}");
     for member in order.clone() {
-        let graceful = injector.cluster.server_of(member).stop(GRACE)?;
+        let graceful = injector.cluster.server(member).stop(GRACE_PERIOD)?;
         release.into_iter().for_each(|release| injector.cluster.install(member, release));
         injector.cluster.start_member(member)?;
-        let deadline = Instant::now() + BACK;
+        let deadline = Instant::now() + RESTART_TIMEOUT;
         while injector.role(member).is_none() {
-            if Instant::now() > deadline || injector.stopping() {
-                return Ok(Struck::indeterminate(
+            if Instant::now() > deadline || injector.is_stopping() {
+                return Ok(Injection::indeterminate(
                     order,
-                    format!("{what}; n{member} is not back"),
+                    format!("{description}; n{member} is not back"),
                     Undo::default(),
                 ));
             }
             std::thread::sleep(Duration::from_millis(50));
         }
         if !graceful {
-            what.push_str(&format!("; n{member} had to be killed"));
+            description.push_str(&format!("; n{member} had to be killed"));
         }
         if release.is_some() {
-            injector.wait(MIXED_FOR);
-            lead_at(injector, member);
-            injector.wait(MIXED_FOR);
+            injector.wait(MIXED_RELEASE_TIME);
+            transfer_leader_to(injector, member);
+            injector.wait(MIXED_RELEASE_TIME);
         }
     }
-    Ok(Struck::installed(order, what, Undo::default()))
+    Ok(Injection::installed(order, description, Undo::default()))
 }
 
 /// Asks a replica to take the leadership, so that replicas of the other release have to read what it writes.
-fn lead_at(injector: &Injector, member: Member) {
-    if injector.cluster.plan.mode.is_raft() {
-        injector.block_on(injector.probe.transfer_leader(member, &injector.cluster.plan.name(member)));
+fn transfer_leader_to(injector: &Injector, member: Member) {
+    if injector.cluster.topology.mode.is_raft() {
+        injector.block_on(injector.probe.transfer_leader(member, &injector.cluster.topology.name(member)));
     }
 }
 
 /// The members of a list whose processes run; a frozen one can be killed too.
 pub(super) fn alive(injector: &Injector, members: &[Member]) -> Vec<Member> {
-    let runs = |member: &Member| injector.cluster.server_of(*member).pid().is_some();
-    members.iter().copied().filter(runs).collect()
+    let is_running = |member: &Member| injector.cluster.server(*member).pid().is_some();
+    members.iter().copied().filter(is_running).collect()
 }
 
-fn outcome(struck: &[Member], what: &str, undo: Undo) -> Struck {
-    if struck.is_empty() {
-        return Struck::skipped("all targets were down already");
+fn injection(targets: &[Member], description: &str, undo: Undo) -> Injection {
+    if targets.is_empty() {
+        return Injection::skipped("all targets were down already");
     }
-    Struck::installed(struck.to_vec(), what, undo)
+    Injection::installed(targets.to_vec(), description, undo)
 }

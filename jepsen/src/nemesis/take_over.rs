@@ -4,53 +4,54 @@
 
 use std::time::{Duration, Instant};
 
-use workloads::Dice;
+use workloads::Rng;
 use workloads::view::Member;
 
-use super::act::{Struck, Undo};
-use super::damage::join_empty;
+use super::disk_fault::join_empty;
+use super::injection::{Injection, Undo};
 use super::injector::Injector;
 use crate::cluster::files;
 use crate::error::Result;
 
 /// Within this time a new generation serves, and a superseded replica that runs is retired.
-const WITHIN: Duration = Duration::from_secs(30);
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A take-over so much later has the later generation.
-const LATER: Duration = Duration::from_millis(1_100);
+const GENERATION_GAP: Duration = Duration::from_millis(1_100);
 /// A replica saves its group's generation once a second. Until then its store counts as outdated, and may not take over.
-const GENERATION_SAVED: Duration = Duration::from_secs(3);
+const GENERATION_SAVE_DELAY: Duration = Duration::from_secs(3);
 
-/// Kills all replicas, and lets one take over. With `has_rival`, another has taken over just before. The others then start with their
+/// Kills all replicas, and lets one take over. With `has_contender`, another has taken over just before. The others then start with their
 /// old stores, and are emptied and added again when they have retired.
-pub(super) fn take_over(injector: &Injector, has_rival: bool, dice: &mut Dice) -> Result<Struck> {
+pub(super) fn take_over(injector: &Injector, has_contender: bool, rng: &mut Rng) -> Result<Injection> {
     let cluster = &injector.cluster;
-    if !cluster.plan.mode.is_raft() || cluster.is_classic() {
-        return Ok(Struck::skipped("there is no Raft group"));
+    if !cluster.topology.mode.is_raft() || cluster.is_classic() {
+        return Ok(Injection::skipped("there is no Raft group"));
     }
-    let members: Vec<Member> = cluster.plan.brokers().collect();
-    members.iter().try_for_each(|member| cluster.server_of(*member).kill())?;
+    let members: Vec<Member> = cluster.topology.brokers().collect();
+    members.iter().try_for_each(|member| cluster.server(*member).kill())?;
     let mut others = members.clone();
-    dice.shuffle(&mut others);
+    rng.shuffle(&mut others);
     others.sort_by_cached_key(|member| files::log_end(&cluster.commit_log(*member)).unwrap_or(0));
-    let Some(survivor) = others.pop() else { return Ok(Struck::skipped("there is no broker")) };
-    let mut what = format!("n{survivor} takes over");
-    if let Some(rival) = others.first().filter(|_| has_rival) {
-        cluster.run_with(*rival, "--beginNewGroup")?;
-        what.push_str(&format!(" after n{rival}"));
-        injector.wait(LATER);
+    let Some(survivor) = others.pop() else { return Ok(Injection::skipped("there is no broker")) };
+    let mut description = format!("n{survivor} takes over");
+    if let Some(contender) = others.first().filter(|_| has_contender) {
+        cluster.run_with_option(*contender, "--beginNewGroup")?;
+        description.push_str(&format!(" after n{contender}"));
+        injector.wait(GENERATION_GAP);
     }
-    cluster.run_with(survivor, "--beginNewGroup")?;
+    cluster.run_with_option(survivor, "--beginNewGroup")?;
     cluster.start_member(survivor)?;
-    let failed = |why: String| Ok(Struck::indeterminate(members.clone(), why, Undo::starting(&members)));
-    if injector.wait_for_leader(WITHIN) != Some(survivor) {
-        return failed(format!("{what}, and does not serve"));
+    let indeterminate =
+        |reason: String| Ok(Injection::indeterminate(members.clone(), reason, Undo::restart(&members)));
+    if injector.wait_for_leader(TAKE_OVER_TIMEOUT) != Some(survivor) {
+        return indeterminate(format!("{description}, and does not serve"));
     }
     others.iter().try_for_each(|member| cluster.start_member(*member))?;
-    let deadline = Instant::now() + WITHIN;
+    let deadline = Instant::now() + TAKE_OVER_TIMEOUT;
     for member in &others {
         while !injector.block_on(injector.probe.is_retired(*member)) {
-            if Instant::now() > deadline || injector.stopping() {
-                return failed(format!("{what}, and n{member} does not retire"));
+            if Instant::now() > deadline || injector.is_stopping() {
+                return indeterminate(format!("{description}, and n{member} does not retire"));
             }
             injector.wait(Duration::from_millis(100));
         }
@@ -58,14 +59,14 @@ pub(super) fn take_over(injector: &Injector, has_rival: bool, dice: &mut Dice) -
     // Clients try the retired replicas meanwhile.
     injector.wait(Duration::from_secs(2));
     for member in others {
-        if let Some(why) = join_empty(injector, survivor, member)? {
-            return failed(why);
+        if let Some(reason) = join_empty(injector, survivor, member)? {
+            return indeterminate(reason);
         }
     }
-    injector.wait(GENERATION_SAVED);
-    Ok(Struck::installed(
+    injector.wait(GENERATION_SAVE_DELAY);
+    Ok(Injection::installed(
         members.clone(),
-        format!("{what}; the others retire, and join again"),
+        format!("{description}; the others retire, and join again"),
         Undo::default(),
     ))
 }

@@ -7,22 +7,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use workloads::history::Ended;
+use workloads::history::Completion;
 use workloads::view::{ClusterView, Member};
-use workloads::workload::{Canary, Extra, Wire, body};
+use workloads::workload::{BrokerClient, Canary, MessageDelay, body};
 
 use super::injector::Injector;
-use super::refusal::space;
+use super::io_fault::df_bytes;
 
 /// No refusal may come before `diskSpaceWarningLevelRatio`, less these segments: the leader keeps space for consumers.
 const FULL_PERCENT: u64 = 90;
 const EARLY_SEGMENTS: u64 = 2;
-const FILLS_WITHIN: Duration = Duration::from_secs(300);
+const FILL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Longer than three of retention's checks, at each of which the group could delete, or the small disk evict.
-const STAYS_FULL: Duration = Duration::from_secs(35);
-const SERVES_WITHIN: Duration = Duration::from_secs(30);
-const INVISIBLE: Duration = Duration::from_secs(3);
-const PERIOD: Duration = Duration::from_millis(500);
+const FULL_DURATION: Duration = Duration::from_secs(35);
+const SERVICE_TIMEOUT: Duration = Duration::from_secs(30);
+const INVISIBLE_TIME: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const TOPIC: &str = "Backlog";
 const GROUP: &str = "BacklogReaders";
 
@@ -33,27 +33,28 @@ pub(super) async fn fill_and_drain(
     small: Member,
     large: Member,
 ) -> Result<(), String> {
-    canary.demand("the majority serves", SERVES_WITHIN, |_| true).await?;
-    let mut backlog = Backlog::create(injector.cluster.plan.view(), large).await?;
+    canary.require_service_until("the majority serves", SERVICE_TIMEOUT, |_| true).await?;
+    let mut backlog = Backlog::create(injector.cluster.topology.view(), large).await?;
     // A follower copies the log until its disk has no space at all, which is far beyond the limit for deletion.
     canary.bulk_bytes *= 2;
     tokio::select! {
         biased;
         () = backlog.send_until_refused(small, Duration::ZERO) => {}
-        ended = canary.demand("the small disk is full", FILLS_WITHIN, |_| injector.stopping()) => return ended,
+        result = canary.require_service_until("the small disk is full", FILL_TIMEOUT, |_| injector.is_stopping()) => return result,
     }
     check_full(injector, small)?;
     // Sends resume for a while if the small disk can evict segments.
     tokio::select! {
         biased;
-        () = backlog.send_until_refused(small, STAYS_FULL) => {}
-        () = canary.endure(FILLS_WITHIN) => return Err(format!("the refusal for the disk of n{small} does not last")),
+        () = backlog.send_until_refused(small, FULL_DURATION) => {}
+        () = canary.run_for(FILL_TIMEOUT) => return Err(format!("the refusal for the disk of n{small} does not last")),
     }
     backlog.drain().await
 }
 
 fn check_full(injector: &Injector, member: Member) -> Result<(), String> {
-    let bytes = |column| space(&injector.cluster.store(member), column).map_err(|error| error.to_string());
+    let bytes =
+        |column| df_bytes(&injector.cluster.disk_dir(member), column).map_err(|error| error.to_string());
     let used = bytes("used")?;
     let limit = (used + bytes("avail")?) * FULL_PERCENT / 100;
     if used + EARLY_SEGMENTS * injector.cluster.settings.segment_bytes < limit {
@@ -66,7 +67,7 @@ fn check_full(injector: &Injector, member: Member) -> Result<(), String> {
 
 /// Messages that stay unread while the disk fills. A group that deleted for one disk would lose the first of them.
 struct Backlog {
-    wire: Wire,
+    client: BrokerClient,
     broker: Member,
     unread: BTreeSet<u64>,
     last_value: u64,
@@ -76,41 +77,45 @@ impl Backlog {
     async fn create(view: ClusterView, broker: Member) -> Result<Self, String> {
         // An earlier fault may have left messages.
         let last_value = view.runtime.unix_ms().unsigned_abs();
-        let wire = Wire::new(Arc::new(ClusterView { topic: TOPIC.to_owned(), ..view }));
-        let deadline = Instant::now() + SERVES_WITHIN;
+        let client = BrokerClient::new(Arc::new(ClusterView { topic: TOPIC.to_owned(), ..view }));
+        let deadline = Instant::now() + SERVICE_TIMEOUT;
         loop {
-            match [wire.set_topic(broker, TOPIC, 1).await, wire.make_group(broker, GROUP).await] {
-                [Ended::Ok(_), Ended::Ok(_)] => {
-                    return Ok(Self { wire, broker, unread: BTreeSet::new(), last_value });
+            match [client.set_topic(broker, TOPIC, 1).await, client.create_group(broker, GROUP).await] {
+                [Completion::Ok(_), Completion::Ok(_)] => {
+                    return Ok(Self { client, broker, unread: BTreeSet::new(), last_value });
                 }
                 failed if Instant::now() > deadline => {
                     return Err(format!("n{broker} creates no topic or consumer group: {failed:?}"));
                 }
-                _ => sleep(PERIOD).await,
+                _ => sleep(POLL_INTERVAL).await,
             }
         }
     }
 
     /// Returns at a refusal for this member's disk, once no send has succeeded for `lasting`.
-    async fn send_until_refused(&mut self, full: Member, lasting: Duration) {
-        let mut served = Instant::now();
+    async fn send_until_refused(&mut self, full: Member, min_duration: Duration) {
+        let mut last_success = Instant::now();
         // The response code is that of any broker that does not serve, so only the remark names the cause.
         let remark = format!("the disk is full on replica n{full}");
         loop {
             self.last_value += 1;
-            match self.wire.send(self.broker, 0, self.last_value, body::BYTES_MIN, Extra::default()).await {
-                Ended::Ok(_) => {
+            match self
+                .client
+                .send(self.broker, 0, self.last_value, body::BYTES_MIN, MessageDelay::default())
+                .await
+            {
+                Completion::Ok(_) => {
                     self.unread.insert(self.last_value);
-                    served = Instant::now();
+                    last_success = Instant::now();
                 }
-                Ended::Fail(why) | Ended::Unknown(why)
-                    if why.contains(&remark) && served.elapsed() >= lasting =>
+                Completion::Fail(reason) | Completion::Unknown(reason)
+                    if reason.contains(&remark) && last_success.elapsed() >= min_duration =>
                 {
                     return;
                 }
-                Ended::Fail(_) | Ended::Unknown(_) => {}
+                Completion::Fail(_) | Completion::Unknown(_) => {}
             }
-            sleep(PERIOD).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -119,7 +124,7 @@ impl Backlog {
         if sent == 0 {
             return Err("no send was acknowledged before the small disk was full".to_owned());
         }
-        let deadline = Instant::now() + SERVES_WITHIN;
+        let deadline = Instant::now() + SERVICE_TIMEOUT;
         while !self.unread.is_empty() {
             if Instant::now() > deadline {
                 return Err(format!(
@@ -127,11 +132,13 @@ impl Backlog {
                     self.unread.len()
                 ));
             }
-            for message in self.wire.pop(self.broker, TOPIC, GROUP, INVISIBLE).await.unwrap_or_default() {
+            for message in
+                self.client.pop(self.broker, TOPIC, GROUP, INVISIBLE_TIME).await.unwrap_or_default()
+            {
                 self.unread.remove(&message.value);
-                self.wire.acknowledge(self.broker, TOPIC, GROUP, &message).await;
+                self.client.acknowledge(self.broker, TOPIC, GROUP, &message).await;
             }
-            sleep(PERIOD).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

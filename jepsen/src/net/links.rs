@@ -1,6 +1,6 @@
 //! The directed links between servers, and the faults that affect them.
 //!
-//! Faults overlap. Each adds an [`Effect`] to the links under its own number, and removes it by that number. A link's flow combines all
+//! Faults overlap. Each adds an [`LinkEffect`] to the links under its own number, and removes it by that number. A link's flow combines all
 //! effects on it.
 
 use std::collections::BTreeMap;
@@ -9,63 +9,64 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use workloads::view::Member;
 
-use super::flow::Flow;
+use super::link_state::LinkState;
 
 /// What one fault does to links: a flow for each direction that it touches.
-pub type Effect = Vec<(Member, Member, Flow)>;
+pub type LinkEffect = Vec<(Member, Member, LinkState)>;
 
 /// All directed links of a run. Shared with the proxies, which watch them.
 #[derive(Clone, Debug)]
 pub struct Links {
-    flows: Arc<BTreeMap<(Member, Member), watch::Sender<Flow>>>,
-    effects: Arc<std::sync::Mutex<BTreeMap<u32, Effect>>>,
+    states: Arc<BTreeMap<(Member, Member), watch::Sender<LinkState>>>,
+    effects: Arc<std::sync::Mutex<BTreeMap<u32, LinkEffect>>>,
 }
 
 impl Links {
     /// Links between every two of `members`, all of them whole.
     pub fn between(members: u32) -> Self {
         let pairs = (0..members).flat_map(|from| (0..members).map(move |to| (from, to)));
-        let flows =
-            pairs.filter(|(from, to)| from != to).map(|pair| (pair, watch::Sender::new(Flow::default())));
-        Self { flows: Arc::new(flows.collect()), effects: Arc::default() }
+        let states = pairs
+            .filter(|(from, to)| from != to)
+            .map(|pair| (pair, watch::Sender::new(LinkState::default())));
+        Self { states: Arc::new(states.collect()), effects: Arc::default() }
     }
 
     /// Applies a fault's effect to the links. It replaces an earlier effect of the same fault.
-    pub fn lay(&self, fault: u32, effect: Effect) {
+    pub fn add_effect(&self, fault: u32, effect: LinkEffect) {
         let mut effects = self.effects.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         effects.insert(fault, effect);
         self.apply(&effects);
     }
 
     /// Removes a fault's effect.
-    pub fn lift(&self, fault: u32) {
+    pub fn remove_effect(&self, fault: u32) {
         let mut effects = self.effects.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         effects.remove(&fault);
         self.apply(&effects);
     }
 
     /// Removes all effects.
-    pub fn lift_all(&self) {
+    pub fn clear_effects(&self) {
         let mut effects = self.effects.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         effects.clear();
         self.apply(&effects);
     }
 
     /// Follows one direction.
-    pub fn watch(&self, from: Member, to: Member) -> Option<watch::Receiver<Flow>> {
-        self.flows.get(&(from, to)).map(watch::Sender::subscribe)
+    pub fn watch(&self, from: Member, to: Member) -> Option<watch::Receiver<LinkState>> {
+        self.states.get(&(from, to)).map(watch::Sender::subscribe)
     }
 
     /// The directions that carry nothing now.
     pub fn cuts(&self) -> Vec<(Member, Member)> {
-        self.flows.iter().filter(|(_, flow)| flow.borrow().cut).map(|(pair, _)| *pair).collect()
+        self.states.iter().filter(|(_, state)| state.borrow().cut).map(|(pair, _)| *pair).collect()
     }
 
-    fn apply(&self, effects: &BTreeMap<u32, Effect>) {
-        for (pair, sender) in self.flows.iter() {
-            let laid = effects.values().flatten().filter(|(from, to, _)| (*from, *to) == *pair);
-            let flow = laid.fold(Flow::default(), |sum, (_, _, flow)| sum.and(*flow));
-            sender.send_if_modified(|current| std::mem::replace(current, flow) != flow);
+    fn apply(&self, effects: &BTreeMap<u32, LinkEffect>) {
+        for (pair, sender) in self.states.iter() {
+            let applied = effects.values().flatten().filter(|(from, to, _)| (*from, *to) == *pair);
+            let state = applied.fold(LinkState::default(), |sum, (_, _, state)| sum.combine(*state));
+            sender.send_if_modified(|current| std::mem::replace(current, state) != state);
         }
     }
 }
@@ -77,17 +78,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overlapping_faults_are_lifted_one_by_one() {
+    fn overlapping_faults_are_removed_one_by_one() {
         let links = Links::between(3);
-        let slow = Flow { delay: Duration::from_millis(9), ..Flow::default() };
-        links.lay(1, vec![(0, 1, Flow::CUT)]);
-        links.lay(2, vec![(0, 1, slow), (1, 0, slow)]);
+        let slow = LinkState { delay: Duration::from_millis(9), ..LinkState::default() };
+        links.add_effect(1, vec![(0, 1, LinkState::CUT)]);
+        links.add_effect(2, vec![(0, 1, slow), (1, 0, slow)]);
         assert_eq!(links.cuts(), [(0, 1)]);
-        links.lift(1);
+        links.remove_effect(1);
         assert!(links.cuts().is_empty());
         assert_eq!(*links.watch(0, 1).unwrap().borrow(), slow);
-        links.lift_all();
-        assert_eq!(*links.watch(1, 0).unwrap().borrow(), Flow::default());
+        links.clear_effects();
+        assert_eq!(*links.watch(1, 0).unwrap().borrow(), LinkState::default());
         assert!(links.watch(1, 1).is_none());
     }
 }

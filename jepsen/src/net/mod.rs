@@ -4,12 +4,12 @@
 //! In a server's configuration, the address of every other server is a port of the proxy, so that delays, cuts and resets need nothing from
 //! the kernel. With namespaces, nftables has the same cuts, for connections that servers open directly.
 
-mod flow;
+mod link_state;
 mod links;
 mod namespaces;
 mod proxy;
 
-pub use flow::{Flow, Weathering};
-pub use links::{Effect, Links};
+pub use link_state::{LinkImpairment, LinkState};
+pub use links::{LinkEffect, Links};
 pub use namespaces::Namespaces;
 pub use proxy::Proxy;

@@ -14,7 +14,7 @@ use crate::error::Result;
 #[derive(Debug)]
 pub struct Namespaces {
     run: u8,
-    made: Vec<Member>,
+    members: Vec<Member>,
 }
 
 /// The file of firewall rules of one namespace, whole: it is replaced at every change.
@@ -31,7 +31,7 @@ fn rules(cut_from: &[Ipv4Addr]) -> String {
 
 impl Namespaces {
     /// Whether this process may create namespaces.
-    pub fn possible() -> bool {
+    pub fn is_supported() -> bool {
         rustix::process::geteuid().is_root() && tool::exists("ip") && tool::exists("nft")
     }
 
@@ -40,11 +40,11 @@ impl Namespaces {
         let bridge = format!("tjb{run}");
         // The bridge is the lock of the address range: a run that fails to create it has nothing to remove.
         tool::ip(&["link", "add", &bridge, "type", "bridge"])?;
-        let mut namespaces = Self { run, made: Vec::new() };
+        let mut namespaces = Self { run, members: Vec::new() };
         tool::ip(&["addr", "add", &format!("{harness}/24"), "dev", &bridge])?;
         tool::ip(&["link", "set", &bridge, "up"])?;
         for (member, address) in members {
-            namespaces.made.push(*member);
+            namespaces.members.push(*member);
             let (name, outside) = (namespaces.name(*member), format!("tjv{run}-{member}"));
             tool::ip(&["netns", "add", &name])?;
             tool::ip(&["link", "add", &outside, "type", "veth", "peer", "name", "eth0", "netns", &name])?;
@@ -63,13 +63,13 @@ impl Namespaces {
 
     /// Lets a member receive packets from all addresses but those in `cut_from`.
     pub fn cut(&self, member: Member, cut_from: &[Ipv4Addr]) -> Result<()> {
-        tool::fed(&["ip", "netns", "exec", &self.name(member), "nft", "-f", "-"], &rules(cut_from))
+        tool::run_with_input(&["ip", "netns", "exec", &self.name(member), "nft", "-f", "-"], &rules(cut_from))
     }
 }
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
-        for member in &self.made {
+        for member in &self.members {
             let _ = tool::ip(&["netns", "del", &self.name(*member)]);
             // The kernel removes the pair with the namespace, but only when the last process in it has ended.
             let _ = tool::ip(&["link", "del", &format!("tjv{}-{member}", self.run)]);

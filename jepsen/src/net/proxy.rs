@@ -14,16 +14,16 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
-use workloads::Dice;
+use workloads::Rng;
 
-use super::flow::Flow;
+use super::link_state::LinkState;
 use crate::error::{Error, Result};
 
 /// Bytes that one direction may hold while they are delayed.
 const DELAYED_BYTES_MAX: usize = 4 << 20;
 
 /// Bytes of one read.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// A running relay; dropping it closes everything.
 #[derive(Debug)]
@@ -34,9 +34,9 @@ pub struct Proxy {
 
 /// Both directions of a link.
 #[derive(Clone, Debug)]
-struct Pair {
-    there: watch::Receiver<Flow>,
-    back: watch::Receiver<Flow>,
+struct Directions {
+    forward: watch::Receiver<LinkState>,
+    reverse: watch::Receiver<LinkState>,
 }
 
 impl Proxy {
@@ -44,18 +44,18 @@ impl Proxy {
     pub fn start(
         listen: SocketAddr,
         target: SocketAddr,
-        there: watch::Receiver<Flow>,
-        back: watch::Receiver<Flow>,
+        forward: watch::Receiver<LinkState>,
+        reverse: watch::Receiver<LinkState>,
         seed: u64,
     ) -> Result<Self> {
-        let failed = |source| Error::Socket { address: listen.to_string(), source };
+        let to_error = |source| Error::Socket { address: listen.to_string(), source };
         let socket =
-            if listen.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }.map_err(failed)?;
-        socket.set_reuseaddr(true).map_err(failed)?;
-        socket.bind(listen).map_err(failed)?;
-        let listener = socket.listen(256).map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
-        let task = tokio::spawn(accept(listener, target, Pair { there, back }, Dice::new(seed)));
+            if listen.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }.map_err(to_error)?;
+        socket.set_reuseaddr(true).map_err(to_error)?;
+        socket.bind(listen).map_err(to_error)?;
+        let listener = socket.listen(256).map_err(to_error)?;
+        let address = listener.local_addr().map_err(to_error)?;
+        let task = tokio::spawn(accept(listener, target, Directions { forward, reverse }, Rng::new(seed)));
         Ok(Self { address, task })
     }
 
@@ -71,13 +71,13 @@ impl Drop for Proxy {
     }
 }
 
-async fn accept(listener: TcpListener, target: SocketAddr, pair: Pair, mut dice: Dice) {
+async fn accept(listener: TcpListener, target: SocketAddr, directions: Directions, mut rng: Rng) {
     let mut relays = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
-                    relays.spawn(relay(stream, target, pair.clone(), Dice::new(dice.roll())));
+                    relays.spawn(relay(stream, target, directions.clone(), Rng::new(rng.next_u64())));
                 }
                 // Neither a lack of descriptors nor a peer that has closed ends the link.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -88,37 +88,38 @@ async fn accept(listener: TcpListener, target: SocketAddr, pair: Pair, mut dice:
 }
 
 /// One connection, until an end or a reset.
-async fn relay(near: TcpStream, target: SocketAddr, mut pair: Pair, mut dice: Dice) {
-    let _ = near.set_nodelay(true);
+async fn relay(client: TcpStream, target: SocketAddr, mut directions: Directions, mut rng: Rng) {
+    let _ = client.set_nodelay(true);
     // A connection attempt needs both directions, as a SYN and its answer do.
     let wait_open = async {
-        let _ = pair.there.wait_for(|flow| !flow.cut).await;
-        let _ = pair.back.wait_for(|flow| !flow.cut).await;
+        let _ = directions.forward.wait_for(|state| !state.cut).await;
+        let _ = directions.reverse.wait_for(|state| !state.cut).await;
     };
     if tokio::time::timeout(Duration::from_secs(30), wait_open).await.is_err() {
-        reset(&near);
+        reset(&client);
         return;
     }
-    let Ok(Ok(far)) = tokio::time::timeout(Duration::from_secs(5), TcpStream::connect(target)).await else {
-        reset(&near);
+    let Ok(Ok(server)) = tokio::time::timeout(Duration::from_secs(5), TcpStream::connect(target)).await
+    else {
+        reset(&client);
         return;
     };
-    let _ = far.set_nodelay(true);
-    let doom = doomed(pair.there.clone(), pair.back.clone(), dice.roll());
-    let (there_dice, back_dice) = (Dice::new(dice.roll()), Dice::new(dice.roll()));
-    let (mut near_read, mut near_write) = near.into_split();
-    let (mut far_read, mut far_write) = far.into_split();
+    let _ = server.set_nodelay(true);
+    let reset_due = wait_for_reset(directions.forward.clone(), directions.reverse.clone(), rng.next_u64());
+    let (forward_rng, reverse_rng) = (Rng::new(rng.next_u64()), Rng::new(rng.next_u64()));
+    let (mut client_read, mut client_write) = client.into_split();
+    let (mut server_read, mut server_write) = server.into_split();
     let broken = {
-        let there = pump(&mut near_read, &mut far_write, pair.there, there_dice);
-        let back = pump(&mut far_read, &mut near_write, pair.back, back_dice);
+        let forward = pump(&mut client_read, &mut server_write, directions.forward, forward_rng);
+        let reverse = pump(&mut server_read, &mut client_write, directions.reverse, reverse_rng);
         tokio::select! {
-            _ = async { tokio::join!(there, back) } => false,
-            () = doom => true,
+            _ = async { tokio::join!(forward, reverse) } => false,
+            () = reset_due => true,
         }
     };
     if broken {
-        reset(near_write.as_ref());
-        reset(far_write.as_ref());
+        reset(client_write.as_ref());
+        reset(server_write.as_ref());
     }
 }
 
@@ -128,14 +129,18 @@ fn reset(stream: &TcpStream) {
 }
 
 /// Completes when the connection breaks, by chance and by the flows.
-async fn doomed(mut there: watch::Receiver<Flow>, mut back: watch::Receiver<Flow>, chance: u64) {
-    let mut dice = Dice::new(chance);
+async fn wait_for_reset(
+    mut forward: watch::Receiver<LinkState>,
+    mut reverse: watch::Receiver<LinkState>,
+    seed: u64,
+) {
+    let mut rng = Rng::new(seed);
     loop {
-        let after = there.borrow_and_update().and(*back.borrow_and_update()).reset_after;
+        let after = forward.borrow_and_update().combine(*reverse.borrow_and_update()).reset_after;
         let changed = async {
             tokio::select! {
-                Ok(()) = there.changed() => {}
-                Ok(()) = back.changed() => {}
+                Ok(()) = forward.changed() => {}
+                Ok(()) = reverse.changed() => {}
                 else => std::future::pending().await,
             }
         };
@@ -143,9 +148,9 @@ async fn doomed(mut there: watch::Receiver<Flow>, mut back: watch::Receiver<Flow
             None => changed.await,
             Some(after) => {
                 let micros = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-                let life = Duration::from_micros(micros / 2 + dice.below(micros + 1));
+                let lifetime = Duration::from_micros(micros / 2 + rng.below(micros + 1));
                 tokio::select! {
-                    () = tokio::time::sleep(life) => return,
+                    () = tokio::time::sleep(lifetime) => return,
                     () = changed => {}
                 }
             }
@@ -157,36 +162,36 @@ async fn doomed(mut there: watch::Receiver<Flow>, mut back: watch::Receiver<Flow
 async fn pump(
     from: &mut OwnedReadHalf,
     to: &mut OwnedWriteHalf,
-    mut flow: watch::Receiver<Flow>,
-    mut dice: Dice,
+    mut state: watch::Receiver<LinkState>,
+    mut rng: Rng,
 ) {
     let mut delayed: VecDeque<(Instant, Vec<u8>)> = VecDeque::new();
     let mut delayed_bytes = 0;
     let mut last_due = Instant::now();
     let mut open = true;
-    let mut buffer = vec![0; PIECE_BYTES];
+    let mut buffer = vec![0; CHUNK_BYTES];
     while open || !delayed.is_empty() {
-        let cut = flow.borrow().cut;
+        let cut = state.borrow().cut;
         let due = delayed.front().map(|(due, _)| *due);
         tokio::select! {
             read = from.read(&mut buffer), if open && delayed_bytes < DELAYED_BYTES_MAX => match read {
                 Ok(0) | Err(_) => open = false,
                 Ok(bytes) => {
-                    let holds = flow.borrow().holds(bytes, dice.roll());
-                    last_due = last_due.max(Instant::now() + holds);
+                    let delay = state.borrow().delay_for(bytes, rng.next_u64());
+                    last_due = last_due.max(Instant::now() + delay);
                     delayed.push_back((last_due, buffer[..bytes].to_vec()));
                     delayed_bytes += bytes;
                 }
             },
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() && !cut => {
-                if let Some((_, piece)) = delayed.pop_front() {
-                    delayed_bytes -= piece.len();
-                    if to.write_all(&piece).await.is_err() {
+                if let Some((_, chunk)) = delayed.pop_front() {
+                    delayed_bytes -= chunk.len();
+                    if to.write_all(&chunk).await.is_err() {
                         return;
                     }
                 }
             }
-            changed = flow.changed() => if changed.is_err() {
+            changed = state.changed() => if changed.is_err() {
                 return;
             },
         }

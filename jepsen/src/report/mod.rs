@@ -3,5 +3,5 @@
 mod progress;
 mod verdict;
 
-pub use progress::{Progress, say};
-pub use verdict::{Summary, write};
+pub use progress::{ProgressLine, print_line};
+pub use verdict::{RunSummary, write};

@@ -6,13 +6,13 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use workloads::check::availability::Availability;
 use workloads::check::{Finding, Verdict};
-use workloads::history::FaultNote;
+use workloads::history::FaultRecord;
 
 use crate::error::{Error, Result};
 
 /// The contents of a verdict file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Summary {
+pub struct RunSummary {
     /// The worst of all findings.
     pub verdict: Verdict,
     /// The command that repeats the run.
@@ -26,28 +26,28 @@ pub struct Summary {
     /// Outages by fault.
     pub availability: Availability,
     /// Every phase of every fault, with its time in microseconds.
-    pub faults: Vec<(u64, FaultNote)>,
+    pub faults: Vec<(u64, FaultRecord)>,
 }
 
 /// Writes `verdict.txt` and `verdict.json`.
-pub fn write(directory: &Path, summary: &Summary) -> Result<String> {
-    let text = text(summary);
+pub fn write(directory: &Path, summary: &RunSummary) -> Result<String> {
+    let text = format_text(summary);
     let put = |name: &str, bytes: &[u8]| {
         let path = directory.join(name);
-        std::fs::write(&path, bytes).map_err(|source| Error::File { doing: "writing", path, source })
+        std::fs::write(&path, bytes).map_err(|source| Error::File { action: "writing", path, source })
     };
     put("verdict.txt", text.as_bytes())?;
     put("verdict.json", &serde_json::to_vec_pretty(summary)?)?;
     Ok(text)
 }
 
-fn text(summary: &Summary) -> String {
+fn format_text(summary: &RunSummary) -> String {
     let mut text = String::new();
-    let _ = writeln!(text, "{}: {}", summary.name, word(summary.verdict));
+    let _ = writeln!(text, "{}: {}", summary.name, verdict_label(summary.verdict));
     let _ = writeln!(text, "repeat with: {}\n", summary.command);
     for finding in &summary.findings {
-        let _ = writeln!(text, "{:<16} {}", finding.checker, word(finding.verdict));
-        for (name, value) in &finding.figures {
+        let _ = writeln!(text, "{:<16} {}", finding.checker, verdict_label(finding.verdict));
+        for (name, value) in &finding.metrics {
             let _ = writeln!(text, "    {name}: {value}");
         }
         for (excuse, uses) in &finding.excused {
@@ -58,15 +58,15 @@ fn text(summary: &Summary) -> String {
         }
     }
     let _ = writeln!(text, "\nfaults");
-    for (at, note) in &summary.faults {
+    for (at, record) in &summary.faults {
         let _ = writeln!(
             text,
             "    {:>9.3} s  {:<22} {:<13} {:?} {}",
             *at as f64 / 1e6,
-            note.nemesis,
-            format!("{:?}", note.phase).to_lowercase(),
-            note.nodes,
-            note.what
+            record.nemesis,
+            format!("{:?}", record.phase).to_lowercase(),
+            record.nodes,
+            record.what
         );
     }
     let _ = writeln!(text, "\noutages: first success after the strike, and the longest dark time around it");
@@ -77,13 +77,13 @@ fn text(summary: &Summary) -> String {
             text,
             "    {:<22} {recovered:>10} {:>8} ms dark",
             outage.nemesis,
-            outage.dark_us / 1_000
+            outage.downtime_us / 1_000
         );
     }
     text
 }
 
-fn word(verdict: Verdict) -> &'static str {
+fn verdict_label(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Valid => "VALID",
         Verdict::Unknown => "UNKNOWN (not a pass)",
@@ -98,9 +98,9 @@ mod tests {
     #[test]
     fn the_text_names_verdict_seed_and_reasons() {
         let mut finding = Finding::new("log");
-        finding.anomaly("lost", || "value 7".to_owned());
-        finding.excuse(workloads::check::Excuse::PowerCut);
-        let summary = Summary {
+        finding.add_anomaly("lost", || "value 7".to_owned());
+        finding.record_excuse(workloads::check::Excuse::PowerCut);
+        let summary = RunSummary {
             verdict: Verdict::Invalid,
             command: "jepsen test --seed 9".to_owned(),
             name: "raft-log-kill-leader".to_owned(),
@@ -109,7 +109,7 @@ mod tests {
             availability: Availability::default(),
             faults: Vec::new(),
         };
-        let text = text(&summary);
+        let text = format_text(&summary);
         for part in
             ["raft-log-kill-leader: INVALID", "--seed 9", "lost: 1", "- lost: value 7", "may be lost\"): 1"]
         {
@@ -118,6 +118,6 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         write(directory.path(), &summary).unwrap();
         let json = std::fs::read(directory.path().join("verdict.json")).unwrap();
-        assert_eq!(serde_json::from_slice::<Summary>(&json).unwrap(), summary);
+        assert_eq!(serde_json::from_slice::<RunSummary>(&json).unwrap(), summary);
     }
 }

@@ -18,8 +18,8 @@ pub fn planted_directory() -> PathBuf {
 /// Cargo's target directory: two levels above this binary.
 fn target() -> PathBuf {
     let own = std::env::current_exe().ok();
-    let floor = own.as_deref().and_then(Path::parent).and_then(Path::parent);
-    floor.map_or_else(|| workspace().join("target"), Path::to_owned)
+    let target_dir = own.as_deref().and_then(Path::parent).and_then(Path::parent);
+    target_dir.map_or_else(|| workspace().join("target"), Path::to_owned)
 }
 
 /// The release binaries of the servers.
@@ -38,7 +38,7 @@ pub fn build(planted: bool) -> Result<PathBuf> {
     let mut command = Command::new(&cargo);
     command.current_dir(workspace());
     command.args(["build", "--quiet", "-p", "broker", "-p", "namesrv", "--bins"]);
-    let made = if planted {
+    let output_dir = if planted {
         command.args(["--profile", "test"]);
         command.args(["--features", "broker/planted-bugs", "--target-dir"]).arg(planted_directory());
         planted_directory().join("debug")
@@ -48,24 +48,24 @@ pub fn build(planted: bool) -> Result<PathBuf> {
     };
     let status = command.status().map_err(|source| Error::ToolMissing { tool: cargo, source })?;
     if status.success() {
-        return Ok(made);
+        return Ok(output_dir);
     }
-    Err(Error::ToolFailed { command: "building the servers".to_owned(), answer: status.to_string() })
+    Err(Error::ToolFailed { command: "building the servers".to_owned(), output: status.to_string() })
 }
 
 /// The variable that chooses a planted bug. Only binaries with planted bugs contain its name.
-const MARK: &[u8] = b"TRIREME_PLANT";
+const PLANT_MARKER: &[u8] = b"TRIREME_PLANT";
 
 /// Checks that a run with a planted bug uses servers with planted bugs, and that no other run does.
-pub fn check_kind(binaries: &Path, planted: bool) -> Result<()> {
+pub fn check_planted_bugs(binaries: &Path, planted: bool) -> Result<()> {
     let path = binaries.join("mqbroker");
     let Ok(bytes) = std::fs::read(&path) else { return Err(Error::BinaryMissing { path }) };
-    let holds = bytes.windows(MARK.len()).any(|window| window == MARK);
-    if holds == planted {
+    let has_planted_bugs = bytes.windows(PLANT_MARKER.len()).any(|window| window == PLANT_MARKER);
+    if has_planted_bugs == planted {
         return Ok(());
     }
-    let word = if holds { "holds planted bugs" } else { "holds no planted bugs" };
-    Err(Error::Usage(format!("{} {word}", path.display())))
+    let problem = if has_planted_bugs { "holds planted bugs" } else { "holds no planted bugs" };
+    Err(Error::Usage(format!("{} {problem}", path.display())))
 }
 
 #[cfg(test)]
@@ -73,14 +73,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_with_planted_bugs_are_told_from_real_ones() {
+    fn servers_with_planted_bugs_are_distinguished_from_real_ones() {
         let binaries = tempfile::tempdir().unwrap();
-        assert!(matches!(check_kind(binaries.path(), false), Err(Error::BinaryMissing { .. })));
+        assert!(matches!(check_planted_bugs(binaries.path(), false), Err(Error::BinaryMissing { .. })));
         std::fs::write(binaries.path().join("mqbroker"), b"a real server").unwrap();
-        assert!(check_kind(binaries.path(), false).is_ok());
-        assert!(check_kind(binaries.path(), true).is_err());
+        assert!(check_planted_bugs(binaries.path(), false).is_ok());
+        assert!(check_planted_bugs(binaries.path(), true).is_err());
         std::fs::write(binaries.path().join("mqbroker"), b"..TRIREME_PLANT..").unwrap();
-        assert!(check_kind(binaries.path(), true).is_ok());
-        assert!(check_kind(binaries.path(), false).is_err());
+        assert!(check_planted_bugs(binaries.path(), true).is_ok());
+        assert!(check_planted_bugs(binaries.path(), false).is_err());
     }
 }

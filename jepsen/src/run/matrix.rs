@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use workloads::check::Verdict;
 use workloads::view::Mode;
-use workloads::workload::Kind;
+use workloads::workload::WorkloadKind;
 
 use super::settings::{Nemesis, TestSettings};
 use super::test::test;
 use crate::error::{Error, Result};
-use crate::nemesis::StopSign;
-use crate::report::say;
+use crate::nemesis::StopSignal;
+use crate::report::print_line;
 
 /// How long a matrix is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Length {
+pub enum MatrixLength {
     /// Four minutes at most, for every change.
     Short,
     /// At least twenty configurations of five minutes, for every night.
@@ -22,87 +22,87 @@ pub enum Length {
 }
 
 /// Mode, workload, nemesis, seconds, rate.
-type Row = (Mode, Kind, &'static str, u64, u32);
+type Row = (Mode, WorkloadKind, &'static str, u64, u32);
 
 /// Tests that need real processes, disks and networks. The simulator (`mqsim`) runs all workloads under more faults.
 const SHORT: &[Row] = &[
-    (Mode::Raft, Kind::Log, "pause-leader,partition-leader", 30, 1_000),
-    (Mode::Raft, Kind::Log, "power-all,power-leader", 30, 1_000),
-    (Mode::Raft, Kind::Log, "mix", 40, 500),
-    (Mode::SingleSync, Kind::Log, "power-all,kill-all", 24, 500),
-    (Mode::SingleAsync, Kind::Log, "kill-all", 16, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "pause-leader,partition-leader", 30, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "power-all,power-leader", 30, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "mix", 40, 500),
+    (Mode::SingleSync, WorkloadKind::Log, "power-all,kill-all", 24, 500),
+    (Mode::SingleAsync, WorkloadKind::Log, "kill-all", 16, 1_000),
 ];
 
 /// The kills leave the files of a crash to the current release, shortly before the previous one reads the store.
 const UPGRADES: &str = "rolling-upgrade,kill-leader,rolling-rollback";
 
 const NIGHTLY: &[Row] = &[
-    (Mode::Raft, Kind::Log, "kill-leader", 300, 2_000),
-    (Mode::Raft, Kind::Log, "kill-leader,kill-follower,kill-majority,kill-all", 300, 2_000),
-    (Mode::Raft, Kind::Log, "pause-leader,pause-follower,pause-majority,pause-all", 300, 2_000),
-    (Mode::Raft, Kind::Log, "partition-halves,partition-leader,partition-single", 300, 2_000),
-    (Mode::Raft, Kind::Log, "partition-oneway,partition-leader", 300, 1_000),
-    (Mode::Raft, Kind::Log, "slow-links,slow-leader,lossy-links", 300, 1_000),
-    (Mode::Raft, Kind::Log, "reset-storm,half-open,thin-links", 300, 1_000),
-    (Mode::Raft, Kind::Log, "power-one,power-leader,power-two,power-all", 300, 1_000),
-    (Mode::Raft, Kind::Log, "power-all", 300, 10_000),
-    (Mode::Raft, Kind::Log, "wipe-follower,unmount-follower,stale-follower", 300, 1_000),
-    (Mode::Raft, Kind::Log, "bitflip-follower,truncate-follower", 300, 1_000),
-    (Mode::Raft, Kind::Log, "unreadable-follower", 300, 3_000),
-    (Mode::Raft, Kind::Log, "fsync-eio-leader,fsync-eio-follower", 300, 1_000),
-    (Mode::Raft, Kind::Log, "fsync-slow-leader,fsync-slow-follower", 300, 1_000),
-    (Mode::Raft, Kind::Log, "disk-full-leader,disk-full-follower", 300, 1_000),
-    (Mode::Raft, Kind::Log, "stop-leader,rolling-restart", 300, 1_000),
-    (Mode::Raft, Kind::Log, UPGRADES, 300, 1_000),
-    (Mode::Raft, Kind::Register, UPGRADES, 300, 400),
-    (Mode::Raft, Kind::Queue, UPGRADES, 300, 500),
-    (Mode::Raft, Kind::Delay, UPGRADES, 300, 300),
-    (Mode::Raft, Kind::Timer, UPGRADES, 300, 500),
-    (Mode::Raft, Kind::Order, UPGRADES, 300, 500),
-    (Mode::Raft, Kind::Pop, UPGRADES, 300, 500),
-    (Mode::Raft, Kind::Transaction, UPGRADES, 300, 500),
-    (Mode::Raft, Kind::Receive, UPGRADES, 300, 300),
-    (Mode::Raft, Kind::Fifo, UPGRADES, 300, 300),
-    (Mode::Raft, Kind::Log, "replace-replica", 300, 1_000),
-    (Mode::Raft, Kind::Log, "move-site", 300, 1_000),
-    (Mode::Raft, Kind::Pop, "move-site", 300, 500),
-    (Mode::Raft, Kind::Log, "retention-lag", 300, 2_000),
-    (Mode::Raft, Kind::Log, "take-over,kill-leader,two-take-overs", 300, 500),
-    (Mode::Founding, Kind::Log, "found-group,kill-leader,kill-all", 300, 2_000),
-    (Mode::Raft, Kind::Log, "mix", 300, 1_000),
-    (Mode::Raft, Kind::Register, "mix", 300, 400),
-    (Mode::Raft, Kind::Timer, "kill-leader,power-all,partition-leader", 300, 1_000),
-    (Mode::Raft, Kind::Pop, "mix", 300, 500),
-    (Mode::Raft, Kind::Transaction, "mix", 300, 500),
-    (Mode::RaftAsync, Kind::Log, "kill-all,power-one,power-all", 300, 5_000),
-    (Mode::SingleSync, Kind::Log, "power-all,kill-all", 300, 2_000),
-    (Mode::SingleAsync, Kind::Log, "power-all,kill-all", 300, 2_000),
-    (Mode::AsyncMaster, Kind::Log, "kill-leader,kill-follower", 300, 1_000),
-    (Mode::AsyncMaster, Kind::Log, "power-leader", 300, 1_000),
-    (Mode::SyncMaster, Kind::Log, "kill-leader,kill-follower", 300, 1_000),
-    (Mode::Raft, Kind::Log, "only-a-majority", 300, 200),
-    (Mode::Raft, Kind::Log, "only-a-majority-equal-disks", 300, 200),
+    (Mode::Raft, WorkloadKind::Log, "kill-leader", 300, 2_000),
+    (Mode::Raft, WorkloadKind::Log, "kill-leader,kill-follower,kill-majority,kill-all", 300, 2_000),
+    (Mode::Raft, WorkloadKind::Log, "pause-leader,pause-follower,pause-majority,pause-all", 300, 2_000),
+    (Mode::Raft, WorkloadKind::Log, "partition-halves,partition-leader,partition-single", 300, 2_000),
+    (Mode::Raft, WorkloadKind::Log, "partition-oneway,partition-leader", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "slow-links,slow-leader,lossy-links", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "reset-storm,half-open,thin-links", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "power-one,power-leader,power-two,power-all", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "power-all", 300, 10_000),
+    (Mode::Raft, WorkloadKind::Log, "wipe-follower,unmount-follower,stale-follower", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "bitflip-follower,truncate-follower", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "unreadable-follower", 300, 3_000),
+    (Mode::Raft, WorkloadKind::Log, "fsync-eio-leader,fsync-eio-follower", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "fsync-slow-leader,fsync-slow-follower", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "disk-full-leader,disk-full-follower", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "stop-leader,rolling-restart", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Log, UPGRADES, 300, 1_000),
+    (Mode::Raft, WorkloadKind::Register, UPGRADES, 300, 400),
+    (Mode::Raft, WorkloadKind::Queue, UPGRADES, 300, 500),
+    (Mode::Raft, WorkloadKind::Delay, UPGRADES, 300, 300),
+    (Mode::Raft, WorkloadKind::Timer, UPGRADES, 300, 500),
+    (Mode::Raft, WorkloadKind::Order, UPGRADES, 300, 500),
+    (Mode::Raft, WorkloadKind::Pop, UPGRADES, 300, 500),
+    (Mode::Raft, WorkloadKind::Transaction, UPGRADES, 300, 500),
+    (Mode::Raft, WorkloadKind::Receive, UPGRADES, 300, 300),
+    (Mode::Raft, WorkloadKind::Fifo, UPGRADES, 300, 300),
+    (Mode::Raft, WorkloadKind::Log, "replace-replica", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "move-site", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Pop, "move-site", 300, 500),
+    (Mode::Raft, WorkloadKind::Log, "retention-lag", 300, 2_000),
+    (Mode::Raft, WorkloadKind::Log, "take-over,kill-leader,two-take-overs", 300, 500),
+    (Mode::Bootstrapping, WorkloadKind::Log, "found-group,kill-leader,kill-all", 300, 2_000),
+    (Mode::Raft, WorkloadKind::Log, "mix", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Register, "mix", 300, 400),
+    (Mode::Raft, WorkloadKind::Timer, "kill-leader,power-all,partition-leader", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Pop, "mix", 300, 500),
+    (Mode::Raft, WorkloadKind::Transaction, "mix", 300, 500),
+    (Mode::RaftAsync, WorkloadKind::Log, "kill-all,power-one,power-all", 300, 5_000),
+    (Mode::SingleSync, WorkloadKind::Log, "power-all,kill-all", 300, 2_000),
+    (Mode::SingleAsync, WorkloadKind::Log, "power-all,kill-all", 300, 2_000),
+    (Mode::AsyncMaster, WorkloadKind::Log, "kill-leader,kill-follower", 300, 1_000),
+    (Mode::AsyncMaster, WorkloadKind::Log, "power-leader", 300, 1_000),
+    (Mode::SyncMaster, WorkloadKind::Log, "kill-leader,kill-follower", 300, 1_000),
+    (Mode::Raft, WorkloadKind::Log, "only-a-majority", 300, 200),
+    (Mode::Raft, WorkloadKind::Log, "only-a-majority-equal-disks", 300, 200),
 ];
 
 /// Nightly rows with the settings of `mqadmin initCluster`. Consumers of `queue` join and leave.
-const GENERATED: &[Row] = &[(Mode::Raft, Kind::Queue, "mix", 300, 500)];
+const GENERATED: &[Row] = &[(Mode::Raft, WorkloadKind::Queue, "mix", 300, 500)];
 
 /// Runs a matrix. `like` has the settings that the rows leave open. Rows can be chosen by a part of their name, and can get another length.
 pub async fn matrix(
-    length: Length,
-    like: &TestSettings,
+    length: MatrixLength,
+    base: &TestSettings,
     only: Option<&str>,
     time: Option<Duration>,
-    stop: &StopSign,
+    stop: &StopSignal,
 ) -> Result<Verdict> {
-    let (open, generated) = match length {
-        Length::Short => (SHORT, &[][..]),
-        Length::Nightly => (NIGHTLY, GENERATED),
+    let (plain, generated) = match length {
+        MatrixLength::Short => (SHORT, &[][..]),
+        MatrixLength::Nightly => (NIGHTLY, GENERATED),
     };
-    let rows = open.iter().map(|row| (row, false)).chain(generated.iter().map(|row| (row, true)));
+    let rows = plain.iter().map(|row| (row, false)).chain(generated.iter().map(|row| (row, true)));
     let mut table = Vec::new();
-    for (seed, (row, is_generated)) in (like.seed..).zip(rows) {
-        let mut settings = TestSettings { is_generated, ..settings(row, seed, like)? };
+    for (seed, (row, is_generated)) in (base.seed..).zip(rows) {
+        let mut settings = TestSettings { is_generated, ..settings(row, seed, base)? };
         settings.time = time.unwrap_or(settings.time);
         if only.is_some_and(|only| !settings.name().contains(only)) {
             continue;
@@ -116,12 +116,12 @@ pub async fn matrix(
         table.push((settings.name(), verdict, outcome));
     }
     for (name, verdict, outcome) in &table {
-        say(&format!("{:<8} {name}  {outcome}", format!("{verdict:?}").to_lowercase()));
+        print_line(&format!("{:<8} {name}  {outcome}", format!("{verdict:?}").to_lowercase()));
     }
     Ok(table.iter().map(|(_, verdict, _)| *verdict).max().unwrap_or(Verdict::Unknown))
 }
 
-fn settings(row: &Row, seed: u64, like: &TestSettings) -> Result<TestSettings> {
+fn settings(row: &Row, seed: u64, base: &TestSettings) -> Result<TestSettings> {
     let (mode, workload, nemesis, seconds, rate) = *row;
     let nemesis = Nemesis::parse(nemesis)?;
     Ok(TestSettings {
@@ -131,7 +131,7 @@ fn settings(row: &Row, seed: u64, like: &TestSettings) -> Result<TestSettings> {
         time: Duration::from_secs(seconds),
         rate,
         seed,
-        ..like.clone()
+        ..base.clone()
     })
 }
 
@@ -140,14 +140,14 @@ mod tests {
     use super::*;
 
     /// The time of a test beside its main phase: start, settling, drain, stop, verdict.
-    const AROUND_SECONDS: u64 = 16;
+    const OVERHEAD_SECONDS: u64 = 16;
 
     #[test]
     fn matrices_are_as_long_as_they_promise_and_name_real_faults() {
         for (_, _, nemesis, _, _) in SHORT.iter().chain(NIGHTLY).chain(GENERATED) {
             Nemesis::parse(nemesis).unwrap();
         }
-        assert!(SHORT.iter().map(|row| row.3 + AROUND_SECONDS).sum::<u64>() <= 240);
+        assert!(SHORT.iter().map(|row| row.3 + OVERHEAD_SECONDS).sum::<u64>() <= 240);
         assert!(NIGHTLY.len() >= 20 && NIGHTLY.iter().all(|row| row.3 >= 300));
         let all: String = SHORT.iter().map(|row| row.2).collect();
         for kind in ["kill", "pause", "partition", "power"] {
@@ -156,12 +156,12 @@ mod tests {
     }
 
     #[test]
-    fn every_demanded_fault_of_a_row_fits_into_its_time() {
+    fn every_required_fault_of_a_row_fits_into_its_time() {
         for (_, _, nemesis, seconds, _) in SHORT.iter().chain(NIGHTLY).chain(GENERATED) {
             let nemesis = Nemesis::parse(nemesis).unwrap();
             for seed in 0..100 {
                 let plan = nemesis.plan(Duration::from_secs(*seconds), seed);
-                for name in nemesis.demanded() {
+                for name in nemesis.required() {
                     assert!(
                         plan.steps.iter().any(|step| step.kind.name() == name),
                         "{name} in {seconds} s, seed {seed}"

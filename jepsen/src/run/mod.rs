@@ -8,7 +8,7 @@ mod settings;
 mod test;
 
 pub use build::{binaries, build, planted_directory, previous_binaries};
-pub use matrix::{Length, matrix};
-pub use planted::{PLANTS, Plant, planted};
+pub use matrix::{MatrixLength, matrix};
+pub use planted::{PLANTED_BUGS, PlantedBug, planted};
 pub use settings::{Nemesis, TestSettings, results_root};
 pub use test::{recheck, test};

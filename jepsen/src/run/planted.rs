@@ -9,26 +9,26 @@ use std::time::Duration;
 
 use workloads::check::Verdict;
 use workloads::view::Mode;
-use workloads::workload::Kind;
+use workloads::workload::WorkloadKind;
 
 use super::build::{build, planted_directory};
 use super::settings::{Nemesis, TestSettings};
 use super::test::test;
 use crate::error::{Error, Result};
-use crate::nemesis::StopSign;
-use crate::report::{Summary, say};
+use crate::nemesis::StopSignal;
+use crate::report::{RunSummary, print_line};
 
 /// One planted bug and the run that must catch it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Plant {
+pub struct PlantedBug {
     /// The value of `TRIREME_PLANT`.
     pub name: &'static str,
     /// What it does.
-    pub what: &'static str,
+    pub description: &'static str,
     /// The mode in which it shows.
     pub mode: Mode,
     /// The workload that shows it.
-    pub workload: Kind,
+    pub workload: WorkloadKind,
     /// The fault that shows it.
     pub nemesis: &'static str,
     /// Seconds of a try.
@@ -36,24 +36,24 @@ pub struct Plant {
     /// Operations a second.
     pub rate: u32,
     /// The checkers and anomalies that are typical of this bug. Other findings do not count.
-    pub shows: &'static [(&'static str, &'static str)],
+    pub symptoms: &'static [(&'static str, &'static str)],
 }
 
 const LOST: [(&str, &str); 3] =
     [("log", "lost at the end"), ("log", "lost in the middle"), ("log", "lost at the beginning")];
 
 /// All of them.
-pub const PLANTS: &[Plant] = &[
-    Plant {
+pub const PLANTED_BUGS: &[PlantedBug] = &[
+    PlantedBug {
         name: "entry-unsynced",
-        what: "an entry is reported as durable without a sync",
+        description: "an entry is reported as durable without a sync",
         mode: Mode::Raft,
-        workload: Kind::Log,
+        workload: WorkloadKind::Log,
         nemesis: "power-all",
         seconds: 30,
         rate: 1_000,
         // Messages that are sent after the power cut take the offsets of the lost ones.
-        shows: &[
+        symptoms: &[
             LOST[0],
             LOST[1],
             LOST[2],
@@ -61,26 +61,26 @@ pub const PLANTS: &[Plant] = &[
             ("log", "one position acknowledged twice"),
         ],
     },
-    Plant {
+    PlantedBug {
         name: "directory-unsynced",
-        what: "a directory is not synced after a name in it was changed",
+        description: "a directory is not synced after a name in it was changed",
         // With a log that syncs all the time, ext4's journal would keep the names as well.
         mode: Mode::SingleSync,
-        workload: Kind::Register,
+        workload: WorkloadKind::Register,
         nemesis: "power-all",
         seconds: 30,
         rate: 300,
-        shows: &[("register", "not linearizable")],
+        symptoms: &[("register", "not linearizable")],
     },
 ];
 
 /// Tries with other seeds before a plant counts as not caught.
-const TRIES: u64 = 3;
+const ATTEMPTS_MAX: u64 = 3;
 
 /// How one plant was caught.
-struct Catch {
+struct Detection {
     /// Checker and anomaly, with how often.
-    by: Vec<String>,
+    anomalies: Vec<String>,
     /// The try.
     attempt: u64,
     /// Its seed.
@@ -90,20 +90,24 @@ struct Catch {
 }
 
 /// Builds the servers with planted bugs and runs a test for each. Returns those that no checker caught.
-pub async fn planted(like: &TestSettings, only: Option<&str>, stop: &StopSign) -> Result<Vec<&'static str>> {
+pub async fn planted(
+    base: &TestSettings,
+    only: Option<&str>,
+    stop: &StopSignal,
+) -> Result<Vec<&'static str>> {
     let binaries = tokio::task::block_in_place(|| build(true))?;
-    let results = like.results.join("planted");
+    let results = base.results.join("planted");
     let mut table = String::from(
         "| planted bug | caught by | mode, workload, nemesis | try | seconds of load |\n|---|---|---|---|---|\n",
     );
     let mut missed = Vec::new();
-    for plant in PLANTS.iter().filter(|plant| only.is_none_or(|only| plant.name.contains(only))) {
+    for plant in PLANTED_BUGS.iter().filter(|plant| only.is_none_or(|only| plant.name.contains(only))) {
         let run = format!("{}, {}, `{}`", plant.mode.name(), plant.workload.name(), plant.nemesis);
-        match catch(plant, like, &binaries, &results, stop).await? {
-            Some(Catch { by, attempt, seed, seconds }) => table.push_str(&format!(
+        match detect(plant, base, &binaries, &results, stop).await? {
+            Some(Detection { anomalies, attempt, seed, seconds }) => table.push_str(&format!(
                 "| `{}` | {} | {run} | {attempt} (seed {seed}) | {seconds} |\n",
                 plant.name,
-                by.join(", "),
+                anomalies.join(", "),
             )),
             None => {
                 table.push_str(&format!("| `{}` | **not caught** | {run} | | |\n", plant.name));
@@ -112,62 +116,62 @@ pub async fn planted(like: &TestSettings, only: Option<&str>, stop: &StopSign) -
         }
     }
     let path = results.join("planted.md");
-    std::fs::write(&path, &table).map_err(|source| Error::File { doing: "writing", path, source })?;
-    say(&table);
-    say(&format!("built in {}", planted_directory().display()));
+    std::fs::write(&path, &table).map_err(|source| Error::File { action: "writing", path, source })?;
+    print_line(&table);
+    print_line(&format!("built in {}", planted_directory().display()));
     Ok(missed)
 }
 
-async fn catch(
-    plant: &Plant,
-    like: &TestSettings,
+async fn detect(
+    plant: &PlantedBug,
+    base: &TestSettings,
     binaries: &Path,
     results: &Path,
-    stop: &StopSign,
-) -> Result<Option<Catch>> {
-    for attempt in 1..=TRIES {
+    stop: &StopSignal,
+) -> Result<Option<Detection>> {
+    for attempt in 1..=ATTEMPTS_MAX {
         let settings = TestSettings {
             mode: plant.mode,
             workload: plant.workload,
             nemesis: Nemesis::parse(plant.nemesis)?,
             time: Duration::from_secs(plant.seconds),
             rate: plant.rate,
-            seed: like.seed + attempt - 1,
+            seed: base.seed + attempt - 1,
             binaries: binaries.to_owned(),
             results: results.to_owned(),
             plant: Some(plant.name.to_owned()),
-            ..like.clone()
+            ..base.clone()
         };
-        say(&format!("planted: {} ({}), try {attempt}", plant.name, plant.what));
+        print_line(&format!("planted: {} ({}), try {attempt}", plant.name, plant.description));
         let (_, directory) = test(&settings, stop).await?;
-        let by = evidence(plant, &read_summary(&directory)?);
-        if !by.is_empty() {
+        let anomalies = evidence(plant, &read_summary(&directory)?);
+        if !anomalies.is_empty() {
             let (seed, seconds) = (settings.seed, attempt * plant.seconds);
-            return Ok(Some(Catch { by, attempt, seed, seconds }));
+            return Ok(Some(Detection { anomalies, attempt, seed, seconds }));
         }
     }
     Ok(None)
 }
 
 /// The findings that are typical of this bug.
-fn evidence(plant: &Plant, summary: &Summary) -> Vec<String> {
-    let mut by = Vec::new();
-    for (checker, anomaly) in plant.shows {
+fn evidence(plant: &PlantedBug, summary: &RunSummary) -> Vec<String> {
+    let mut anomalies = Vec::new();
+    for (checker, anomaly) in plant.symptoms {
         let found = summary.findings.iter().filter(|finding| finding.checker == *checker);
         let times: u64 = found
             .filter(|finding| finding.verdict == Verdict::Invalid)
-            .map(|finding| finding.of(anomaly))
+            .map(|finding| finding.count_of(anomaly))
             .sum();
         if times > 0 {
-            by.push(format!("{checker}: {anomaly} ({times})"));
+            anomalies.push(format!("{checker}: {anomaly} ({times})"));
         }
     }
-    by
+    anomalies
 }
 
-fn read_summary(directory: &Path) -> Result<Summary> {
+fn read_summary(directory: &Path) -> Result<RunSummary> {
     let path = directory.join("verdict.json");
-    let bytes = std::fs::read(&path).map_err(|source| Error::File { doing: "reading", path, source })?;
+    let bytes = std::fs::read(&path).map_err(|source| Error::File { action: "reading", path, source })?;
     Ok(serde_json::from_slice(&bytes)?)
 }
 
@@ -179,13 +183,13 @@ mod tests {
 
     #[test]
     fn every_plant_names_real_faults_that_fit_into_its_time() {
-        let names: BTreeSet<_> = PLANTS.iter().map(|plant| plant.name).collect();
-        assert_eq!(names.len(), PLANTS.len());
-        for plant in PLANTS {
+        let names: BTreeSet<_> = PLANTED_BUGS.iter().map(|plant| plant.name).collect();
+        assert_eq!(names.len(), PLANTED_BUGS.len());
+        for plant in PLANTED_BUGS {
             let nemesis = Nemesis::parse(plant.nemesis).unwrap();
             for seed in 0..50 {
                 let plan = nemesis.plan(Duration::from_secs(plant.seconds), seed);
-                for name in nemesis.demanded() {
+                for name in nemesis.required() {
                     assert!(
                         plan.steps.iter().any(|step| step.kind.name() == name),
                         "{name} of {}",

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use workloads::Dice;
-use workloads::check::loss::Promise;
+use workloads::Rng;
+use workloads::check::loss::Durability;
 use workloads::view::Mode;
-use workloads::workload::Kind;
+use workloads::workload::WorkloadKind;
 
 use crate::cluster::Retention;
 use crate::error::{Error, Result};
-use crate::schedule::{FaultKind, FaultPlan, Rhythm, Target};
+use crate::schedule::{FaultKind, FaultPlan, FaultTarget, FaultTiming};
 
 /// Where results go: `jepsen/results` of the tree that this was built from.
 pub fn results_root() -> PathBuf {
@@ -23,7 +23,7 @@ pub enum Nemesis {
     /// None.
     None,
     /// These, one after the other, again and again.
-    InTurn(Vec<FaultKind>),
+    Sequential(Vec<FaultKind>),
     /// Random faults that overlap, with quiet times.
     Mix,
 }
@@ -36,11 +36,11 @@ impl Nemesis {
             "mix" => Ok(Self::Mix),
             names => {
                 let kind = |name: &str| {
-                    FaultKind::named(name.trim()).ok_or_else(|| {
+                    FaultKind::from_name(name.trim()).ok_or_else(|| {
                         Error::Usage(format!("there is no nemesis {name:?}; see `jepsen list`"))
                     })
                 };
-                names.split(',').map(kind).collect::<Result<Vec<_>>>().map(Self::InTurn)
+                names.split(',').map(kind).collect::<Result<Vec<_>>>().map(Self::Sequential)
             }
         }
     }
@@ -50,7 +50,7 @@ impl Nemesis {
         match self {
             Self::None => "none".to_owned(),
             Self::Mix => "mix".to_owned(),
-            Self::InTurn(kinds) => kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(","),
+            Self::Sequential(kinds) => kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(","),
         }
     }
 
@@ -58,25 +58,25 @@ impl Nemesis {
     pub fn kinds(&self) -> Vec<FaultKind> {
         match self {
             Self::None => Vec::new(),
-            Self::InTurn(kinds) => kinds.clone(),
+            Self::Sequential(kinds) => kinds.clone(),
             Self::Mix => FaultKind::mixable(),
         }
     }
 
     /// The schedule of a seed.
     pub fn plan(&self, time: Duration, seed: u64) -> FaultPlan {
-        let rhythm = Rhythm::fitting(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        let timing = FaultTiming::for_duration(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         match self {
-            Self::Mix => FaultPlan::mixed(&self.kinds(), rhythm, &Dice::new(seed)),
-            Self::None | Self::InTurn(_) => FaultPlan::in_turn(&self.kinds(), rhythm, &Dice::new(seed)),
+            Self::Mix => FaultPlan::mixed(&self.kinds(), timing, &Rng::new(seed)),
+            Self::None | Self::Sequential(_) => FaultPlan::sequential(&self.kinds(), timing, &Rng::new(seed)),
         }
     }
 
     /// The names that must have struck for a pass.
-    pub fn demanded(&self) -> Vec<String> {
+    pub fn required(&self) -> Vec<String> {
         match self {
             Self::None | Self::Mix => Vec::new(),
-            Self::InTurn(kinds) => kinds.iter().map(|kind| kind.name().to_owned()).collect(),
+            Self::Sequential(kinds) => kinds.iter().map(|kind| kind.name().to_owned()).collect(),
         }
     }
 }
@@ -85,7 +85,7 @@ impl Nemesis {
 #[derive(Clone, Debug)]
 pub struct TestSettings {
     /// The workload.
-    pub workload: Kind,
+    pub workload: WorkloadKind,
     /// The faults.
     pub nemesis: Nemesis,
     /// The mode.
@@ -120,7 +120,7 @@ const FLUSH_WINDOW_MS: u64 = 10_500;
 impl TestSettings {
     /// Refuses a mode or a fault that needs other settings than the generated ones.
     pub fn check(&self) -> Result<()> {
-        if self.is_generated && (self.mode != Mode::Raft || self.retention() != Retention::KeepsAll) {
+        if self.is_generated && (self.mode != Mode::Raft || self.retention() != Retention::Never) {
             let (mode, nemesis) = (self.mode.name(), self.nemesis.name());
             return Err(Error::Usage(format!(
                 "--generated needs the mode raft and faults that delete no segments, got {mode} and {nemesis}"
@@ -155,29 +155,31 @@ impl TestSettings {
     }
 
     /// What the mode promises under these faults, as the table in the README.
-    pub fn promise(&self) -> Promise {
-        let struck = |test: fn(Target) -> bool| {
+    pub fn durability(&self) -> Durability {
+        let cuts_power = |matches_target: fn(FaultTarget) -> bool| {
             self.nemesis.kinds().iter().any(|kind| match kind {
-                FaultKind::PowerCut(target) => test(*target),
+                FaultKind::PowerCut(target) => matches_target(*target),
                 _ => false,
             })
         };
-        let loses = match self.mode {
-            Mode::Raft | Mode::Founding | Mode::SingleSync => false,
-            Mode::RaftAsync => struck(|target| matches!(target, Target::Majority | Target::All)),
-            Mode::SingleAsync | Mode::AsyncMaster | Mode::SyncMaster => struck(|_| true),
+        let may_lose = match self.mode {
+            Mode::Raft | Mode::Bootstrapping | Mode::SingleSync => false,
+            Mode::RaftAsync => {
+                cuts_power(|target| matches!(target, FaultTarget::Majority | FaultTarget::All))
+            }
+            Mode::SingleAsync | Mode::AsyncMaster | Mode::SyncMaster => cuts_power(|_| true),
         };
-        if loses { Promise::MayLoseLast { window_ms: FLUSH_WINDOW_MS } } else { Promise::KeepsAll }
+        if may_lose { Durability::MayLoseTail { window_ms: FLUSH_WINDOW_MS } } else { Durability::NoLoss }
     }
 
     /// When old files are deleted in this run.
     pub fn retention(&self) -> Retention {
         match self.nemesis.kinds() {
             kinds if kinds.iter().any(|kind| matches!(kind, FaultKind::OnlyMajority { .. })) => {
-                Retention::ByDisk
+                Retention::OnDiskPressure
             }
-            kinds if kinds.contains(&FaultKind::RetentionLag) => Retention::AtOnce,
-            _ => Retention::KeepsAll,
+            kinds if kinds.contains(&FaultKind::RetentionLag) => Retention::Immediate,
+            _ => Retention::Never,
         }
     }
 
@@ -188,13 +190,13 @@ impl TestSettings {
 
     /// Size of each store's own file system, if the faults want one.
     pub fn image_bytes(&self) -> Option<u64> {
-        let wanted = self.nemesis.kinds().iter().any(|kind| kind.wants_image());
+        let needs_image = self.nemesis.kinds().iter().any(|kind| kind.needs_image());
         // Three times the size of the log, for indexes, queues and files that are created ahead.
-        wanted.then_some((self.written_max() * 3 + (1 << 30)).next_multiple_of(1 << 20))
+        needs_image.then_some((self.log_bytes_max() * 3 + (1 << 30)).next_multiple_of(1 << 20))
     }
 
     /// The largest size of the log.
-    fn written_max(&self) -> u64 {
+    fn log_bytes_max(&self) -> u64 {
         u64::from(self.rate) * self.time.as_secs() * (self.body_bytes as u64 + 300)
     }
 
@@ -202,8 +204,8 @@ impl TestSettings {
     /// holds the whole run: an empty slave copies only its master's newest file, as in RocketMQ.
     pub fn segment_bytes(&self) -> u64 {
         match self.mode {
-            Mode::AsyncMaster | Mode::SyncMaster => self.written_max().next_power_of_two().max(16 << 20),
-            _ if self.retention() != Retention::KeepsAll => 8 << 20,
+            Mode::AsyncMaster | Mode::SyncMaster => self.log_bytes_max().next_power_of_two().max(16 << 20),
+            _ if self.retention() != Retention::Never => 8 << 20,
             _ => 16 << 20,
         }
     }
@@ -215,7 +217,7 @@ mod tests {
 
     fn settings(mode: Mode, nemesis: &str) -> TestSettings {
         TestSettings {
-            workload: Kind::Log,
+            workload: WorkloadKind::Log,
             nemesis: Nemesis::parse(nemesis).unwrap(),
             mode,
             is_generated: false,
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nemesis_is_read_as_it_is_written() {
+    fn a_nemesis_round_trips_through_its_name() {
         for text in ["none", "mix", "kill-leader", "kill-leader,power-all"] {
             assert_eq!(Nemesis::parse(text).unwrap().name(), text);
         }
@@ -241,13 +243,13 @@ mod tests {
     }
 
     #[test]
-    fn promises_follow_the_table_of_modes() {
-        assert_eq!(settings(Mode::Raft, "power-all").promise(), Promise::KeepsAll);
-        assert_eq!(settings(Mode::RaftAsync, "power-one").promise(), Promise::KeepsAll);
-        assert_ne!(settings(Mode::RaftAsync, "power-all").promise(), Promise::KeepsAll);
-        assert_eq!(settings(Mode::SingleAsync, "kill-all").promise(), Promise::KeepsAll);
-        assert_ne!(settings(Mode::SingleAsync, "power-one").promise(), Promise::KeepsAll);
-        assert_eq!(settings(Mode::SingleSync, "power-one").promise(), Promise::KeepsAll);
+    fn durability_follows_the_table_of_modes() {
+        assert_eq!(settings(Mode::Raft, "power-all").durability(), Durability::NoLoss);
+        assert_eq!(settings(Mode::RaftAsync, "power-one").durability(), Durability::NoLoss);
+        assert_ne!(settings(Mode::RaftAsync, "power-all").durability(), Durability::NoLoss);
+        assert_eq!(settings(Mode::SingleAsync, "kill-all").durability(), Durability::NoLoss);
+        assert_ne!(settings(Mode::SingleAsync, "power-one").durability(), Durability::NoLoss);
+        assert_eq!(settings(Mode::SingleSync, "power-one").durability(), Durability::NoLoss);
     }
 
     #[test]
@@ -259,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn only_faults_of_disks_want_images() {
+    fn only_disk_faults_need_images() {
         assert!(settings(Mode::Raft, "kill-leader").image_bytes().is_none());
         assert!(settings(Mode::Raft, "kill-leader,power-one").image_bytes().is_some());
     }

@@ -8,127 +8,129 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use runtime::watch;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use workloads::Dice;
+use workloads::Rng;
 use workloads::check::log::Drain;
 use workloads::check::panics::ServerLog;
 use workloads::check::replicas::ReplicaDigest;
 use workloads::check::{self, Finding, Incidents, Verdict};
-use workloads::history::{self, FaultNote, FaultPhase, Faults, Operation, Writing};
+use workloads::history::{self, FaultPhase, FaultRecord, Faults, HistoryWriter, Operation};
 use workloads::stored;
 use workloads::view::{Member, Mode, Probe};
-use workloads::workload::{Field, Run, Workload, observe};
+use workloads::workload::{CompletedRun, Workload, WorkloadContext, observe};
 
-use super::build::check_kind;
+use super::build::check_planted_bugs;
 use super::outages::outages;
 use super::settings::TestSettings;
-use crate::cluster::{Cluster, Image, Retention, Settings, files};
+use crate::cluster::{Cluster, ClusterSettings, DiskImage, Retention, files};
 use crate::error::{Error, Result};
-use crate::nemesis::{Injector, Report, StopSign};
+use crate::nemesis::{ActiveFaultNames, Injector, StopSignal};
 use crate::net::Namespaces;
-use crate::report::{self, Progress, Summary, say};
+use crate::report::{self, ProgressLine, RunSummary, print_line};
 use crate::schedule::FaultKind;
 
 /// A cluster has to serve requests within this time.
-const SERVES_WITHIN: Duration = Duration::from_secs(90);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// After the last fault, lanes continue for this long, to prove that the cluster has recovered.
-const SETTLES: Duration = Duration::from_secs(4);
+const SETTLE_TIME: Duration = Duration::from_secs(4);
 
 /// If nothing succeeds after the last fault, lanes give up after this time.
-const SETTLES_MAX: Duration = Duration::from_secs(65);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(65);
 
 /// Replicas must have the same log within this time after the last write.
-const CONVERGES_WITHIN: Duration = Duration::from_secs(60);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A lane ends within the time of its last request.
-const LANES_END_WITHIN: Duration = Duration::from_secs(15);
+const WORKER_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What is known of the cluster when its processes have ended.
 #[derive(Debug, Default)]
-struct Remains {
+struct RunArtifacts {
     drains: Vec<Drain>,
     digests: Vec<ReplicaDigest>,
     logs: Vec<ServerLog>,
     /// What the faults have found while they lasted.
     findings: Vec<Finding>,
     /// Reasons why something could not be checked.
-    doubts: Vec<String>,
+    harness_errors: Vec<String>,
 }
 
 /// Runs one test. On a tokio runtime with several threads.
-pub async fn test(settings: &TestSettings, stop: &StopSign) -> Result<(Verdict, PathBuf)> {
+pub async fn test(settings: &TestSettings, stop: &StopSignal) -> Result<(Verdict, PathBuf)> {
     settings.check()?;
-    check_kind(&settings.binaries, settings.plant.is_some())?;
+    check_planted_bugs(&settings.binaries, settings.plant.is_some())?;
     let directory = results_directory(settings)?;
-    say(&format!("{}  seed {}  results {}", settings.name(), settings.seed, directory.display()));
-    let workload = settings.workload.make();
+    print_line(&format!("{}  seed {}  results {}", settings.name(), settings.seed, directory.display()));
+    let workload = settings.workload.build();
     let cluster =
         Arc::new(tokio::task::block_in_place(|| Cluster::start(cluster_settings(settings, &directory)))?);
-    let remains = lead(settings, &directory, cluster, workload.as_ref(), stop).await?;
-    let summary = tokio::task::block_in_place(|| judge(settings, &directory, workload.as_ref(), remains))?;
+    let artifacts = run_workload(settings, &directory, cluster, workload.as_ref(), stop).await?;
+    let summary =
+        tokio::task::block_in_place(|| run_checkers(settings, &directory, workload.as_ref(), artifacts))?;
     let text = report::write(&directory, &summary)?;
-    say(&text);
+    print_line(&text);
     Ok((summary.verdict, directory))
 }
 
 /// The part of a test that needs the cluster, which is removed when this returns.
-async fn lead(
+async fn run_workload(
     settings: &TestSettings,
     directory: &Path,
     cluster: Arc<Cluster>,
     workload: &dyn Workload,
-    stop: &StopSign,
-) -> Result<Remains> {
-    let view = Arc::new(cluster.plan.view());
-    let (recorder, writing) = Writing::begin(&directory.join("history.jsonl"))?;
-    let (lanes_stop, stopped) = watch::channel(false);
-    let dice = Dice::new(settings.seed).fork("workload");
-    let mut field = Field::new(view.clone(), recorder.clone(), dice, stopped);
-    field.rate = settings.rate;
-    field.body_bytes = settings.body_bytes;
-    wait_until_it_serves(workload, &field, &cluster, stop).await?;
+    stop: &StopSignal,
+) -> Result<RunArtifacts> {
+    let view = Arc::new(cluster.topology.view());
+    let (recorder, writer) = HistoryWriter::create(&directory.join("history.jsonl"))?;
+    let (stop_workers, stopped) = watch::channel(false);
+    let rng = Rng::new(settings.seed).fork("workload");
+    let mut ctx = WorkloadContext::new(view.clone(), recorder.clone(), rng, stopped);
+    ctx.rate = settings.rate;
+    ctx.body_bytes = settings.body_bytes;
+    wait_until_serving(workload, &ctx, &cluster, stop).await?;
 
-    let mut lanes: JoinSet<()> = JoinSet::new();
-    for lane in workload.lanes(&field) {
-        lanes.spawn(lane);
+    let mut workers: JoinSet<()> = JoinSet::new();
+    for worker in workload.workers(&ctx) {
+        workers.spawn(worker);
     }
     for member in view.members().filter(|_| settings.mode.is_raft()) {
-        lanes.spawn(observe(field.clone(), member));
+        workers.spawn(observe(ctx.clone(), member));
     }
     let probe = Probe::new(view);
     let injector = Injector::new(cluster.clone(), probe, Handle::current(), recorder.clone(), stop.clone());
-    let findings = inject(settings, &field, injector, stop).await?;
-    settle(&field, stop).await?;
-    let _ = lanes_stop.send(true);
-    let mut remains = Remains { findings, doubts: end(lanes).await, ..Remains::default() };
-    match workload.drain(&field).await {
-        Ok(drains) => remains.drains = drains,
-        Err(why) => remains.doubts.push(format!("the drain failed: {why}")),
+    let findings = inject(settings, &ctx, injector, stop).await?;
+    settle(&ctx, stop).await?;
+    let _ = stop_workers.send(true);
+    let mut artifacts =
+        RunArtifacts { findings, harness_errors: join_workers(workers).await, ..RunArtifacts::default() };
+    match workload.drain(&ctx).await {
+        Ok(drains) => artifacts.drains = drains,
+        Err(reason) => artifacts.harness_errors.push(format!("the drain failed: {reason}")),
     }
-    drop(field);
+    drop(ctx);
     drop(recorder);
-    tokio::task::block_in_place(|| collect(&cluster, workload, &mut remains))?;
-    writing.finish()?;
-    Ok(remains)
+    tokio::task::block_in_place(|| collect_artifacts(&cluster, workload, &mut artifacts))?;
+    writer.finish()?;
+    Ok(artifacts)
 }
 
 /// Waits for the lanes to end. Returns a doubt for each that panicked: the history lacks what it would have seen.
-async fn end(mut lanes: JoinSet<()>) -> Vec<String> {
-    let mut doubts = Vec::new();
+async fn join_workers(mut workers: JoinSet<()>) -> Vec<String> {
+    let mut harness_errors = Vec::new();
     let ended = async {
-        while let Some(ended) = lanes.join_next().await {
-            doubts.extend(ended.err().map(|error| format!("a lane failed: {error}")));
+        while let Some(ended) = workers.join_next().await {
+            harness_errors.extend(ended.err().map(|error| format!("a lane failed: {error}")));
         }
     };
-    if tokio::time::timeout(LANES_END_WITHIN, ended).await.is_err() {
-        doubts.push("lanes did not end in time".to_owned());
-        lanes.shutdown().await;
+    if tokio::time::timeout(WORKER_STOP_TIMEOUT, ended).await.is_err() {
+        harness_errors.push("lanes did not end in time".to_owned());
+        workers.shutdown().await;
     }
-    doubts
+    harness_errors
 }
 
-fn cluster_settings(settings: &TestSettings, directory: &Path) -> Settings {
-    Settings {
+fn cluster_settings(settings: &TestSettings, directory: &Path) -> ClusterSettings {
+    ClusterSettings {
         mode: settings.mode,
         is_generated: settings.is_generated,
         name_servers: 1,
@@ -136,8 +138,8 @@ fn cluster_settings(settings: &TestSettings, directory: &Path) -> Settings {
         binaries: settings.binaries.clone(),
         previous_binaries: settings.changes_release().then(|| settings.previous_binaries.clone()),
         results: directory.to_owned(),
-        namespaces: !settings.loopback && Namespaces::possible(),
-        image_bytes: settings.image_bytes().filter(|_| Image::possible()),
+        namespaces: !settings.loopback && Namespaces::is_supported(),
+        image_bytes: settings.image_bytes().filter(|_| DiskImage::is_supported()),
         segment_bytes: settings.segment_bytes(),
         retention: settings.retention(),
         plant: settings.plant.clone(),
@@ -145,23 +147,23 @@ fn cluster_settings(settings: &TestSettings, directory: &Path) -> Settings {
     }
 }
 
-async fn wait_until_it_serves(
+async fn wait_until_serving(
     workload: &dyn Workload,
-    field: &Field,
+    ctx: &WorkloadContext,
     cluster: &Cluster,
-    stop: &StopSign,
+    stop: &StopSignal,
 ) -> Result<()> {
-    let deadline = Instant::now() + SERVES_WITHIN;
-    while !workload.prepare(field).await {
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
+    while !workload.prepare(ctx).await {
         if stop.is_raised() {
             return Err(Error::Interrupted);
         }
-        if let Some(member) = cluster.survey(0, false).first() {
-            return Err(Error::EndedAtStart { log: cluster.server_of(*member).log.clone() });
+        if let Some(member) = cluster.poll_exits(0, false).first() {
+            return Err(Error::ExitedAtStartup { log: cluster.server(*member).log.clone() });
         }
         if Instant::now() > deadline {
-            let seconds = SERVES_WITHIN.as_secs();
-            return Err(Error::NotInTime { member: "the cluster".to_owned(), state: "serving", seconds });
+            let seconds = STARTUP_TIMEOUT.as_secs();
+            return Err(Error::TimedOut { member: "the cluster".to_owned(), state: "serving", seconds });
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -171,12 +173,12 @@ async fn wait_until_it_serves(
 /// The main phase: faults on their own thread, progress here.
 async fn inject(
     settings: &TestSettings,
-    field: &Field,
+    ctx: &WorkloadContext,
     injector: Injector,
-    stop: &StopSign,
+    stop: &StopSignal,
 ) -> Result<Vec<Finding>> {
     let plan = settings.nemesis.plan(settings.time, settings.seed);
-    let mut progress = Progress::new(field.tally.clone(), injector.report(), settings.time);
+    let mut progress = ProgressLine::new(ctx.counters.clone(), injector.active_names(), settings.time);
     let time = settings.time;
     let mut injecting = tokio::task::spawn_blocking(move || injector.run(&plan, time));
     let findings = loop {
@@ -191,56 +193,60 @@ async fn inject(
 }
 
 /// Lets lanes continue until an operation that began after the last fault has succeeded, and a little longer.
-async fn settle(field: &Field, stop: &StopSign) -> Result<()> {
-    let mut progress = Progress::new(field.tally.clone(), Report::default(), SETTLES);
-    let began = Instant::now();
-    let before = field.tally.ok.load(std::sync::atomic::Ordering::Relaxed);
-    let mut back_at: Option<Instant> = None;
-    while back_at.is_none_or(|at| at.elapsed() < SETTLES) && began.elapsed() < SETTLES_MAX {
+async fn settle(ctx: &WorkloadContext, stop: &StopSignal) -> Result<()> {
+    let mut progress = ProgressLine::new(ctx.counters.clone(), ActiveFaultNames::default(), SETTLE_TIME);
+    let started = Instant::now();
+    let before = ctx.counters.ok.load(std::sync::atomic::Ordering::Relaxed);
+    let mut recovered_at: Option<Instant> = None;
+    while recovered_at.is_none_or(|at| at.elapsed() < SETTLE_TIME) && started.elapsed() < SETTLE_TIMEOUT {
         if stop.is_raised() {
             return Err(Error::Interrupted);
         }
         tokio::time::sleep(Duration::from_millis(250)).await;
         progress.tick();
-        if back_at.is_none() && field.tally.ok.load(std::sync::atomic::Ordering::Relaxed) > before {
-            back_at = Some(Instant::now());
+        if recovered_at.is_none() && ctx.counters.ok.load(std::sync::atomic::Ordering::Relaxed) > before {
+            recovered_at = Some(Instant::now());
         }
     }
     Ok(())
 }
 
 /// Waits for the replicas to agree, ends them, reads their files. Blocking.
-fn collect(cluster: &Cluster, workload: &dyn Workload, remains: &mut Remains) -> Result<()> {
-    cluster.survey(u64::MAX, false);
-    if !freeze_in_agreement(cluster)? {
-        remains.doubts.push("replicas do not come to the same end of the log".to_owned());
+fn collect_artifacts(cluster: &Cluster, workload: &dyn Workload, artifacts: &mut RunArtifacts) -> Result<()> {
+    cluster.poll_exits(u64::MAX, false);
+    if !freeze_when_converged(cluster)? {
+        artifacts.harness_errors.push("replicas do not come to the same end of the log".to_owned());
     }
     cluster.kill_all()?;
-    for member in cluster.plan.brokers() {
-        let name = cluster.plan.name(member);
+    for member in cluster.topology.brokers() {
+        let name = cluster.topology.name(member);
         match files::read_log(&name, &cluster.commit_log(member)) {
-            Ok(found) => {
-                if workload.reads_files() {
+            Ok(contents) => {
+                if workload.drains_from_files() {
                     let source = format!("files of {name}");
-                    remains.drains.extend(stored::drains(&source, &found.messages, &cluster.plan.topic));
+                    artifacts.drains.extend(stored::drains(
+                        &source,
+                        &contents.messages,
+                        &cluster.topology.topic,
+                    ));
                 }
-                remains.digests.push(found.digest);
+                artifacts.digests.push(contents.digest);
             }
-            Err(error) => remains.doubts.push(format!("the files of {name}: {error}")),
+            Err(error) => artifacts.harness_errors.push(format!("the files of {name}: {error}")),
         }
     }
-    remains.logs = cluster.logs();
+    artifacts.logs = cluster.logs();
     Ok(())
 }
 
 /// Freezes all replicas at a moment when their logs end at the same place. A graceful stop would not work: each replica that stops may
 /// change the leader, and the others write that into their logs.
-fn freeze_in_agreement(cluster: &Cluster) -> Result<bool> {
-    let deadline = Instant::now() + CONVERGES_WITHIN;
+fn freeze_when_converged(cluster: &Cluster) -> Result<bool> {
+    let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
     while Instant::now() < deadline {
-        if agree(cluster) {
+        if is_converged(cluster) {
             cluster.pause_all()?;
-            if agree(cluster) {
+            if is_converged(cluster) {
                 return Ok(true);
             }
             cluster.heal_all()?;
@@ -250,32 +256,32 @@ fn freeze_in_agreement(cluster: &Cluster) -> Result<bool> {
     Ok(false)
 }
 
-fn agree(cluster: &Cluster) -> bool {
+fn is_converged(cluster: &Cluster) -> bool {
     let end = |member| files::log_end(&cluster.commit_log(member)).ok();
-    let ends: Vec<Option<u64>> = cluster.plan.brokers().map(end).collect();
+    let ends: Vec<Option<u64>> = cluster.topology.brokers().map(end).collect();
     ends.iter().all(|end| end.is_some() && *end == ends[0])
 }
 
 /// All verdicts, from the recorded history.
-fn judge(
+fn run_checkers(
     settings: &TestSettings,
     directory: &Path,
     workload: &dyn Workload,
-    remains: Remains,
-) -> Result<Summary> {
-    let (operations, faults) = history::pair(history::read(&directory.join("history.jsonl"))?)?;
-    write_lines(&directory.join("drains.jsonl"), &remains.drains)?;
-    let run = finished(settings, &operations, &faults, remains.drains);
+    artifacts: RunArtifacts,
+) -> Result<RunSummary> {
+    let (operations, faults) = history::pair_events(history::read(&directory.join("history.jsonl"))?)?;
+    write_lines(&directory.join("drains.jsonl"), &artifacts.drains)?;
+    let run = completed_run(settings, &operations, &faults, artifacts.drains);
     let mut findings = workload.check(run);
     let (availability, finding) = check::availability::check(&operations, &faults);
     findings.push(finding);
-    findings.extend(remains.findings);
-    findings.extend(of_the_mode(settings, &operations, &faults));
-    findings.push(check::coverage::check(&settings.nemesis.demanded(), &faults));
-    findings.push(check::replicas::check(&remains.digests));
-    findings.push(check::panics::check(&remains.logs));
-    findings.push(harness(&remains.doubts, &settings.nemesis.kinds(), &faults));
-    Ok(Summary {
+    findings.extend(artifacts.findings);
+    findings.extend(check_mode_guarantee(settings, &operations, &faults));
+    findings.push(check::coverage::check(&settings.nemesis.required(), &faults));
+    findings.push(check::replicas::check(&artifacts.digests));
+    findings.push(check::panics::check(&artifacts.logs));
+    findings.push(harness_finding(&artifacts.harness_errors, &settings.nemesis.kinds(), &faults));
+    Ok(RunSummary {
         verdict: check::overall(&findings),
         command: settings.command(),
         name: settings.name(),
@@ -287,29 +293,33 @@ fn judge(
 }
 
 /// What the workload's checkers get.
-fn finished<'a>(
+fn completed_run<'a>(
     settings: &TestSettings,
     operations: &'a [Operation],
     faults: &'a Faults,
     drains: Vec<Drain>,
-) -> Run<'a> {
-    Run {
+) -> CompletedRun<'a> {
+    CompletedRun {
         mode: settings.mode,
         operations,
         faults,
         incidents: Incidents::new(settings.mode, faults, outages(settings.mode, operations, faults)),
         drains,
-        promise: settings.promise(),
-        retention: settings.retention() != Retention::KeepsAll,
-        leaves_out: !settings.mode.syncs(),
+        durability: settings.durability(),
+        retention: settings.retention() != Retention::Never,
+        allows_gaps: !settings.mode.is_sync_flush(),
     }
 }
 
 /// The check for a promise that only some modes make.
-fn of_the_mode(settings: &TestSettings, operations: &[Operation], faults: &Faults) -> Option<Finding> {
+fn check_mode_guarantee(
+    settings: &TestSettings,
+    operations: &[Operation],
+    faults: &Faults,
+) -> Option<Finding> {
     match settings.mode {
-        Mode::Raft | Mode::RaftAsync | Mode::Founding => {
-            Some(check::terms::check(operations, &robbed(faults)))
+        Mode::Raft | Mode::RaftAsync | Mode::Bootstrapping => {
+            Some(check::terms::check(operations, &replicas_with_replaced_disks(faults)))
         }
         Mode::AsyncMaster => Some(check::copies::check(operations, faults, false)),
         Mode::SyncMaster => Some(check::copies::check(operations, faults, true)),
@@ -318,25 +328,29 @@ fn of_the_mode(settings: &TestSettings, operations: &[Operation], faults: &Fault
 }
 
 /// Replicas whose disks were replaced or changed: they may have lost their term.
-fn robbed(faults: &Faults) -> BTreeSet<Member> {
-    let robs = |note: &FaultNote| {
+fn replicas_with_replaced_disks(faults: &Faults) -> BTreeSet<Member> {
+    let replaces_disk = |record: &FaultRecord| {
         matches!(
-            FaultKind::named(&note.nemesis),
+            FaultKind::from_name(&record.nemesis),
             Some(FaultKind::Disk(_) | FaultKind::Replace | FaultKind::TakeOver { .. })
         )
     };
-    faults.iter().filter(|(_, note)| robs(note)).flat_map(|(_, note)| note.nodes.iter().copied()).collect()
+    faults
+        .iter()
+        .filter(|(_, record)| replaces_disk(record))
+        .flat_map(|(_, record)| record.nodes.iter().copied())
+        .collect()
 }
 
 /// The harness's own finding: faults and checks that did not happen.
-fn harness(doubts: &[String], kinds: &[FaultKind], faults: &[(u64, FaultNote)]) -> Finding {
+fn harness_finding(harness_errors: &[String], kinds: &[FaultKind], faults: &[(u64, FaultRecord)]) -> Finding {
     let mut finding = Finding::new("harness");
-    for doubt in doubts {
-        finding.doubt("could not", || doubt.clone());
+    for error in harness_errors {
+        finding.add_inconclusive("could not", || error.clone());
     }
-    let struck = faults.iter().any(|(_, note)| note.phase == FaultPhase::Installed);
-    if !kinds.is_empty() && !struck {
-        finding.doubt("no fault", || "faults were asked for and none struck".to_owned());
+    let has_injected = faults.iter().any(|(_, record)| record.phase == FaultPhase::Installed);
+    if !kinds.is_empty() && !has_injected {
+        finding.add_inconclusive("no fault", || "faults were asked for and none struck".to_owned());
     }
     finding
 }
@@ -348,7 +362,7 @@ fn write_lines<T: serde::Serialize>(path: &Path, items: &[T]) -> Result<()> {
         bytes.push(b'\n');
     }
     std::fs::write(path, bytes).map_err(|source| Error::File {
-        doing: "writing",
+        action: "writing",
         path: path.to_owned(),
         source,
     })
@@ -356,29 +370,30 @@ fn write_lines<T: serde::Serialize>(path: &Path, items: &[T]) -> Result<()> {
 
 /// Judges the history of an earlier run again: the workload's checkers and availability.
 pub fn recheck(settings: &TestSettings, directory: &Path) -> Result<(Verdict, Vec<Finding>)> {
-    let (operations, faults) = history::pair(history::read(&directory.join("history.jsonl"))?)?;
+    let (operations, faults) = history::pair_events(history::read(&directory.join("history.jsonl"))?)?;
     let path = directory.join("drains.jsonl");
     let text =
-        std::fs::read_to_string(&path).map_err(|source| Error::File { doing: "reading", path, source })?;
+        std::fs::read_to_string(&path).map_err(|source| Error::File { action: "reading", path, source })?;
     let drains = text.lines().map(serde_json::from_str).collect::<Result<Vec<Drain>, _>>()?;
-    let run = finished(settings, &operations, &faults, drains);
-    let mut findings = settings.workload.make().check(run);
+    let run = completed_run(settings, &operations, &faults, drains);
+    let mut findings = settings.workload.build().check(run);
     findings.push(check::availability::check(&operations, &faults).1);
-    findings.extend(of_the_mode(settings, &operations, &faults));
+    findings.extend(check_mode_guarantee(settings, &operations, &faults));
     Ok((check::overall(&findings), findings))
 }
 
 /// A directory named after the moment and the test.
 fn results_directory(settings: &TestSettings) -> Result<PathBuf> {
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-    let mut directory = settings.results.join(format!("{}-{}", stamp(seconds), settings.name()));
-    let mut again = 1;
+    let mut directory = settings.results.join(format!("{}-{}", format_timestamp(seconds), settings.name()));
+    let mut suffix = 1;
     while directory.exists() {
-        again += 1;
-        directory = settings.results.join(format!("{}-{}-{again}", stamp(seconds), settings.name()));
+        suffix += 1;
+        directory =
+            settings.results.join(format!("{}-{}-{suffix}", format_timestamp(seconds), settings.name()));
     }
     std::fs::create_dir_all(&directory).map_err(|source| Error::File {
-        doing: "making",
+        action: "making",
         path: directory.clone(),
         source,
     })?;
@@ -386,7 +401,7 @@ fn results_directory(settings: &TestSettings) -> Result<PathBuf> {
 }
 
 /// `yyyymmdd-hhmmss` of seconds since the epoch, in UTC. The calendar is Howard Hinnant's civil-from-days.
-fn stamp(seconds: u64) -> String {
+fn format_timestamp(seconds: u64) -> String {
     let (days, rest) = (seconds / 86_400 + 719_468, seconds % 86_400);
     let (era, day) = (days / 146_097, days % 146_097);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
@@ -403,17 +418,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_is_the_time_in_utc() {
-        assert_eq!(stamp(0), "19700101-000000");
-        assert_eq!(stamp(951_827_696), "20000229-123456");
-        assert_eq!(stamp(1_795_374_000), "20261122-190000");
+    fn a_timestamp_is_in_utc() {
+        assert_eq!(format_timestamp(0), "19700101-000000");
+        assert_eq!(format_timestamp(951_827_696), "20000229-123456");
+        assert_eq!(format_timestamp(1_795_374_000), "20261122-190000");
     }
 
     #[tokio::test]
-    async fn a_run_whose_lane_panicked_is_no_pass() {
+    async fn a_run_whose_worker_panicked_does_not_pass() {
         for (text, verdict) in [("1", Verdict::Valid), ("x", Verdict::Unknown)] {
-            let lanes = JoinSet::from_iter([async move { _ = text.parse::<u8>().unwrap() }]);
-            assert_eq!(harness(&end(lanes).await, &[], &[]).verdict, verdict);
+            let workers = JoinSet::from_iter([async move { _ = text.parse::<u8>().unwrap() }]);
+            assert_eq!(harness_finding(&join_workers(workers).await, &[], &[]).verdict, verdict);
         }
     }
 }

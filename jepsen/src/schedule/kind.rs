@@ -2,7 +2,7 @@
 
 /// The replicas that a fault strikes, by their role when it strikes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Target {
+pub enum FaultTarget {
     /// The current master.
     Leader,
     /// One that is not the master.
@@ -17,7 +17,7 @@ pub enum Target {
 
 /// A way to split the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Split {
+pub enum PartitionKind {
     /// Two halves, with the master in a random one.
     Halves,
     /// The master alone.
@@ -30,7 +30,7 @@ pub enum Split {
 
 /// A kind of bad links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Weather {
+pub enum LinkFault {
     /// 50 to 250 ms of delay with jitter, on every link.
     Slow,
     /// The links of the master are slow, the others are not.
@@ -42,12 +42,12 @@ pub enum Weather {
     /// Connections stay open and carry nothing.
     HalfOpen,
     /// 64 KiB a second.
-    Thin,
+    Throttled,
 }
 
 /// How files on disk are damaged while their replica is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Damage {
+pub enum DiskFault {
     /// One bit in the kept part of the log is flipped.
     BitFlip,
     /// The newest log file loses its end.
@@ -64,7 +64,7 @@ pub enum Damage {
 
 /// How a disk fails requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Refusal {
+pub enum IoFault {
     /// `fdatasync` and `fsync` answer EIO.
     SyncError,
     /// Writes answer ENOSPC: the file system is really full.
@@ -86,21 +86,21 @@ pub enum Release {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FaultKind {
     /// SIGKILL; started again at the end.
-    Kill(Target),
+    Kill(FaultTarget),
     /// SIGSTOP; SIGCONT at the end.
-    Pause(Target),
+    Pause(FaultTarget),
     /// A network split.
-    Partition(Split),
+    Partition(PartitionKind),
     /// Bad links.
-    Links(Weather),
+    Links(LinkFault),
     /// SIGKILL, and the loss of all unsynced bytes.
-    PowerCut(Target),
+    PowerCut(FaultTarget),
     /// SIGKILL, files damaged, started again.
-    Disk(Damage),
+    Disk(DiskFault),
     /// The disk of a replica fails requests.
-    Refuse(Refusal, Target),
+    Io(IoFault, FaultTarget),
     /// SIGTERM; started again at the end.
-    Stop(Target),
+    Stop(FaultTarget),
     /// SIGTERM and start, one replica after the other.
     RollingRestart,
     /// The same, and each replica comes back with this release. A run with this fault begins with the previous one.
@@ -108,7 +108,7 @@ pub enum FaultKind {
     /// A replica leaves the group with its disk and a new one takes its place.
     Replace,
     /// A replica becomes a standby, and the group moves there and back.
-    Move,
+    MoveSite,
     /// The oldest files are deleted while a replica is down and lags.
     RetentionLag,
     /// Only a majority returns after a power cut, with disks at their limit, and has to serve.
@@ -117,63 +117,63 @@ pub enum FaultKind {
         has_large_disk: bool,
     },
     /// A single master becomes the first replica of a group, and replicas are killed while the others copy its store.
-    Found,
+    Bootstrap,
     /// All replicas are killed, one takes the group over, and the others return with their old stores.
     TakeOver {
         /// Whether one of the others has taken it over too.
-        has_rival: bool,
+        has_contender: bool,
     },
 }
 
 /// The name, the kind and whether `mix` may pick it, in the order of the help text.
 const TABLE: &[(&str, FaultKind, bool)] = &[
-    ("kill-leader", FaultKind::Kill(Target::Leader), true),
-    ("kill-follower", FaultKind::Kill(Target::Follower), true),
-    ("kill-majority", FaultKind::Kill(Target::Majority), true),
-    ("kill-all", FaultKind::Kill(Target::All), true),
-    ("pause-leader", FaultKind::Pause(Target::Leader), true),
-    ("pause-follower", FaultKind::Pause(Target::Follower), true),
-    ("pause-majority", FaultKind::Pause(Target::Majority), true),
-    ("pause-all", FaultKind::Pause(Target::All), true),
-    ("partition-halves", FaultKind::Partition(Split::Halves), true),
-    ("partition-leader", FaultKind::Partition(Split::Leader), true),
-    ("partition-single", FaultKind::Partition(Split::Single), true),
-    ("partition-oneway", FaultKind::Partition(Split::OneWay), true),
-    ("slow-links", FaultKind::Links(Weather::Slow), true),
-    ("slow-leader", FaultKind::Links(Weather::SlowLeader), true),
-    ("lossy-links", FaultKind::Links(Weather::Lossy), true),
-    ("reset-storm", FaultKind::Links(Weather::ResetStorm), true),
-    ("half-open", FaultKind::Links(Weather::HalfOpen), true),
-    ("thin-links", FaultKind::Links(Weather::Thin), true),
-    ("power-one", FaultKind::PowerCut(Target::One), true),
-    ("power-leader", FaultKind::PowerCut(Target::Leader), true),
-    ("power-two", FaultKind::PowerCut(Target::Majority), true),
-    ("power-all", FaultKind::PowerCut(Target::All), true),
-    ("wipe-follower", FaultKind::Disk(Damage::Wipe), false),
-    ("unmount-follower", FaultKind::Disk(Damage::Unmount), false),
-    ("bitflip-follower", FaultKind::Disk(Damage::BitFlip), false),
-    ("truncate-follower", FaultKind::Disk(Damage::Truncate), false),
-    ("stale-follower", FaultKind::Disk(Damage::Stale), false),
-    ("unreadable-follower", FaultKind::Disk(Damage::Unreadable), false),
-    ("fsync-eio-leader", FaultKind::Refuse(Refusal::SyncError, Target::Leader), false),
-    ("fsync-eio-follower", FaultKind::Refuse(Refusal::SyncError, Target::Follower), false),
-    ("disk-full-leader", FaultKind::Refuse(Refusal::Full, Target::Leader), false),
-    ("disk-full-follower", FaultKind::Refuse(Refusal::Full, Target::Follower), false),
-    ("fsync-slow-leader", FaultKind::Refuse(Refusal::SlowSync, Target::Leader), false),
-    ("fsync-slow-follower", FaultKind::Refuse(Refusal::SlowSync, Target::Follower), false),
-    ("stop-leader", FaultKind::Stop(Target::Leader), true),
-    ("stop-follower", FaultKind::Stop(Target::Follower), true),
+    ("kill-leader", FaultKind::Kill(FaultTarget::Leader), true),
+    ("kill-follower", FaultKind::Kill(FaultTarget::Follower), true),
+    ("kill-majority", FaultKind::Kill(FaultTarget::Majority), true),
+    ("kill-all", FaultKind::Kill(FaultTarget::All), true),
+    ("pause-leader", FaultKind::Pause(FaultTarget::Leader), true),
+    ("pause-follower", FaultKind::Pause(FaultTarget::Follower), true),
+    ("pause-majority", FaultKind::Pause(FaultTarget::Majority), true),
+    ("pause-all", FaultKind::Pause(FaultTarget::All), true),
+    ("partition-halves", FaultKind::Partition(PartitionKind::Halves), true),
+    ("partition-leader", FaultKind::Partition(PartitionKind::Leader), true),
+    ("partition-single", FaultKind::Partition(PartitionKind::Single), true),
+    ("partition-oneway", FaultKind::Partition(PartitionKind::OneWay), true),
+    ("slow-links", FaultKind::Links(LinkFault::Slow), true),
+    ("slow-leader", FaultKind::Links(LinkFault::SlowLeader), true),
+    ("lossy-links", FaultKind::Links(LinkFault::Lossy), true),
+    ("reset-storm", FaultKind::Links(LinkFault::ResetStorm), true),
+    ("half-open", FaultKind::Links(LinkFault::HalfOpen), true),
+    ("thin-links", FaultKind::Links(LinkFault::Throttled), true),
+    ("power-one", FaultKind::PowerCut(FaultTarget::One), true),
+    ("power-leader", FaultKind::PowerCut(FaultTarget::Leader), true),
+    ("power-two", FaultKind::PowerCut(FaultTarget::Majority), true),
+    ("power-all", FaultKind::PowerCut(FaultTarget::All), true),
+    ("wipe-follower", FaultKind::Disk(DiskFault::Wipe), false),
+    ("unmount-follower", FaultKind::Disk(DiskFault::Unmount), false),
+    ("bitflip-follower", FaultKind::Disk(DiskFault::BitFlip), false),
+    ("truncate-follower", FaultKind::Disk(DiskFault::Truncate), false),
+    ("stale-follower", FaultKind::Disk(DiskFault::Stale), false),
+    ("unreadable-follower", FaultKind::Disk(DiskFault::Unreadable), false),
+    ("fsync-eio-leader", FaultKind::Io(IoFault::SyncError, FaultTarget::Leader), false),
+    ("fsync-eio-follower", FaultKind::Io(IoFault::SyncError, FaultTarget::Follower), false),
+    ("disk-full-leader", FaultKind::Io(IoFault::Full, FaultTarget::Leader), false),
+    ("disk-full-follower", FaultKind::Io(IoFault::Full, FaultTarget::Follower), false),
+    ("fsync-slow-leader", FaultKind::Io(IoFault::SlowSync, FaultTarget::Leader), false),
+    ("fsync-slow-follower", FaultKind::Io(IoFault::SlowSync, FaultTarget::Follower), false),
+    ("stop-leader", FaultKind::Stop(FaultTarget::Leader), true),
+    ("stop-follower", FaultKind::Stop(FaultTarget::Follower), true),
     ("rolling-restart", FaultKind::RollingRestart, false),
     ("rolling-upgrade", FaultKind::RollTo(Release::Current), false),
     ("rolling-rollback", FaultKind::RollTo(Release::Previous), false),
     ("replace-replica", FaultKind::Replace, false),
-    ("move-site", FaultKind::Move, false),
+    ("move-site", FaultKind::MoveSite, false),
     ("retention-lag", FaultKind::RetentionLag, false),
     ("only-a-majority", FaultKind::OnlyMajority { has_large_disk: true }, false),
     ("only-a-majority-equal-disks", FaultKind::OnlyMajority { has_large_disk: false }, false),
-    ("found-group", FaultKind::Found, false),
-    ("take-over", FaultKind::TakeOver { has_rival: false }, false),
-    ("two-take-overs", FaultKind::TakeOver { has_rival: true }, false),
+    ("found-group", FaultKind::Bootstrap, false),
+    ("take-over", FaultKind::TakeOver { has_contender: false }, false),
+    ("two-take-overs", FaultKind::TakeOver { has_contender: true }, false),
 ];
 
 impl FaultKind {
@@ -183,7 +183,7 @@ impl FaultKind {
     }
 
     /// The fault of that name.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         TABLE.iter().find(|(known, _, _)| *known == name).map(|(_, kind, _)| *kind)
     }
 
@@ -194,27 +194,27 @@ impl FaultKind {
 
     /// The faults for `mix`: they may overlap others, and can be undone completely.
     pub fn mixable() -> Vec<Self> {
-        TABLE.iter().filter(|(_, _, mixes)| *mixes).map(|(_, kind, _)| *kind).collect()
+        TABLE.iter().filter(|(_, _, is_mixable)| *is_mixable).map(|(_, kind, _)| *kind).collect()
     }
 
     /// Whether the store needs its own image.
-    pub fn wants_image(self) -> bool {
+    pub fn needs_image(self) -> bool {
         matches!(
             self,
             Self::PowerCut(_)
-                | Self::Refuse(Refusal::Full, _)
-                | Self::Disk(Damage::Unreadable)
+                | Self::Io(IoFault::Full, _)
+                | Self::Disk(DiskFault::Unreadable)
                 | Self::OnlyMajority { .. }
         )
     }
 
     /// Whether the design allows a process to end by itself during this fault.
-    pub fn may_end_a_process(self) -> bool {
-        matches!(self, Self::Refuse(..) | Self::Disk(_))
+    pub fn may_cause_exit(self) -> bool {
+        matches!(self, Self::Io(..) | Self::Disk(_))
     }
 
     /// Whether it takes hold when its injection begins. The others have taken hold when it ends.
-    pub fn strikes_at_once(self) -> bool {
+    pub fn is_immediate(self) -> bool {
         matches!(
             self,
             Self::Kill(_)
@@ -222,7 +222,7 @@ impl FaultKind {
                 | Self::PowerCut(_)
                 | Self::Partition(_)
                 | Self::Links(_)
-                | Self::Disk(Damage::Unreadable)
+                | Self::Disk(DiskFault::Unreadable)
                 | Self::RollingRestart
                 | Self::RollTo(_)
                 | Self::OnlyMajority { .. }
@@ -231,13 +231,13 @@ impl FaultKind {
     }
 
     /// How long it lasts by default, in milliseconds, around the interval that the run asks for.
-    pub fn lasting(self, interval_ms: u64) -> u64 {
+    pub fn default_duration_ms(self, interval_ms: u64) -> u64 {
         match self {
             Self::RollingRestart
             | Self::RollTo(_)
             | Self::Replace
-            | Self::Move
-            | Self::Found
+            | Self::MoveSite
+            | Self::Bootstrap
             | Self::OnlyMajority { .. }
             | Self::TakeOver { .. } => 0,
             Self::Kill(_) | Self::PowerCut(_) | Self::Stop(_) => interval_ms / 2,
@@ -259,8 +259,8 @@ mod tests {
         let kinds: BTreeSet<_> = TABLE.iter().map(|(_, kind, _)| kind).collect();
         assert_eq!(kinds.len(), TABLE.len());
         for name in names {
-            assert_eq!(FaultKind::named(name).unwrap().name(), name);
+            assert_eq!(FaultKind::from_name(name).unwrap().name(), name);
         }
-        assert!(FaultKind::named("meteor").is_none());
+        assert!(FaultKind::from_name("meteor").is_none());
     }
 }

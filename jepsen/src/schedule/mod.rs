@@ -3,5 +3,5 @@
 mod faults;
 mod kind;
 
-pub use faults::{FaultPlan, Rhythm, Step};
-pub use kind::{Damage, FaultKind, Refusal, Release, Split, Target, Weather};
+pub use faults::{FaultPlan, FaultTiming, PlannedFault};
+pub use kind::{DiskFault, FaultKind, FaultTarget, IoFault, LinkFault, PartitionKind, Release};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use diagnostics::LostBroker;
 use serde::{Deserialize, Serialize};
 
-use super::{KnownNames, Record};
+use super::{KnownNames, NameRecord};
 use crate::name_snapshot::{NameSnapshot, TopicHashes};
 use crate::route_table::{BrokerAddress, RouteTable};
 
@@ -34,7 +34,7 @@ pub(super) struct LastSeen {
 
 impl KnownNames {
     /// Records what a name has in the route table. `left_at_ms` is set if its last process is leaving.
-    pub(crate) fn note_snapshot(&mut self, name: &str, snapshot: NameSnapshot, left_at_ms: Option<i64>) {
+    pub(crate) fn record_snapshot(&mut self, name: &str, snapshot: NameSnapshot, left_at_ms: Option<i64>) {
         let record = self.records.entry(name.to_owned()).or_default();
         let previous = record.last_seen.as_ref();
         // A replica that waits for its group registers no topics, which says nothing about its store.
@@ -60,7 +60,7 @@ impl KnownNames {
     /// that is a copy.
     ///
     /// A name that returns replaces none: after a reboot, two containers may well swap their addresses.
-    pub(crate) fn note_arrival(
+    pub(crate) fn record_arrival(
         &mut self,
         table: &RouteTable,
         name: &str,
@@ -68,16 +68,16 @@ impl KnownNames {
         store: Option<u64>,
         now_ms: i64,
     ) {
-        self.make_room(table);
+        self.evict_if_full(table);
         let own = self.records.get(name).and_then(|record| record.last_seen.as_ref());
         if own.is_some_and(|own| own.replaced_at_ms.is_none()) {
             return;
         }
         let is_alone = table.clusters.get(&process.cluster).is_some_and(|names| names.len() == 1);
         let absent = self.records.iter_mut().filter(|(other, _)| !table.brokers.contains_key(*other));
-        for (other, Record { holder, last_seen, .. }) in absent {
+        for (other, NameRecord { owner, last_seen, .. }) in absent {
             let Some(seen) = last_seen else { continue };
-            let is_renamed = holder.as_ref().is_some_and(|holder| store == Some(holder.store));
+            let is_renamed = owner.as_ref().is_some_and(|owner| store == Some(owner.store));
             let is_replaced =
                 seen.address == process.address || (is_alone && seen.cluster == process.cluster);
             // A renamed store still serves its messages. A container with a volume keeps its name, so this one had none.
@@ -130,7 +130,7 @@ impl KnownNames {
     }
 
     fn evict_earliest_departure(&mut self) {
-        let left_at_ms = |record: &Record| record.last_seen.as_ref()?.left_at_ms;
+        let left_at_ms = |record: &NameRecord| record.last_seen.as_ref()?.left_at_ms;
         let departed =
             Vec::from_iter(self.records.values_mut().filter(|record| left_at_ms(record).is_some()));
         if departed.len() > DEPARTED_MAX

@@ -7,24 +7,24 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::history::History;
-use super::rivals::Rival;
-use super::{Group, Holder, KnownNames, Record};
+use super::contenders::Contender;
+use super::history::OwnerHistory;
+use super::{GroupRecord, KnownNames, NameOwner, NameRecord};
 use crate::error::NameTaken;
-use crate::route_table::{Live, MASTER_ID, RouteTable};
+use crate::route_table::{BrokerLiveInfo, MASTER_ID, RouteTable};
 
 /// How long a master may take to show that it is alive.
-const RESPONDS_WITHIN: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same when its own store registers from another address. That is a restart, unless the disk was cloned.
-const ORIGINAL_RESPONDS_WITHIN: Duration = Duration::from_millis(250);
+const SAME_STORE_PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 /// A master that runs registers within this time after the name server's start: it tries every 2 s.
-const REGISTERED_WITHIN: Duration = Duration::from_secs(4);
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(4);
 /// How long a rival waits for a master that has left, which covers a reboot.
-const RETURNS_WITHIN: Duration = Duration::from_secs(120);
+const REBOOT_GRACE_PERIOD: Duration = Duration::from_secs(120);
 /// A master that leaves within this time after a newcomer's start is being replaced. A deployment first waits until that is ready.
-const REPLACED_WITHIN: Duration = Duration::from_secs(35);
+const REPLACEMENT_WINDOW: Duration = Duration::from_secs(35);
 /// How long that newcomer waits, which covers the restart of a process.
-const RESTARTS_WITHIN: Duration = Duration::from_secs(5);
+const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// A process that registers as id 0, or as a replica.
 #[derive(Debug, Clone, Copy)]
@@ -52,9 +52,9 @@ pub(crate) struct Applicant<'a> {
     /// Whether it refuses sends, because a name server has said that the name is another broker's.
     pub(crate) was_refused: bool,
     /// The previous store that it has heard of.
-    pub(crate) succeeds: Option<u64>,
+    pub(crate) known_predecessor: Option<u64>,
     /// The connection of a master that has just responded to a probe.
-    pub(crate) responding: Option<u64>,
+    pub(crate) probed_master: Option<u64>,
 }
 
 impl Applicant<'_> {
@@ -66,16 +66,16 @@ impl Applicant<'_> {
 
 /// What becomes of a registration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Admission {
+pub(crate) enum NameAdmission {
     Granted,
     /// The applicant first has to hear that this store or group had messages under the name; 0 for one without an id.
-    After {
+    HasPredecessor {
         previous: u64,
     },
     /// The master on this connection keeps the name if it responds in time.
     Contested {
         connection: u64,
-        within: Duration,
+        timeout: Duration,
     },
     Refused(NameTaken),
 }
@@ -88,112 +88,124 @@ impl KnownNames {
         applicant: Applicant<'_>,
         started: Instant,
         now: Instant,
-    ) -> Admission {
-        let mut unknown = Record::default();
-        let Record { holder, group, history, .. } =
+    ) -> NameAdmission {
+        let mut unknown = NameRecord::default();
+        let NameRecord { owner, group, history, .. } =
             self.records.get_mut(applicant.broker_name).unwrap_or(&mut unknown);
-        let hides_group = applicant.is_empty && group.as_ref().is_some_and(Group::has_messages);
-        let is_starting = now < started + REGISTERED_WITHIN;
-        let admission = match holder {
+        let hides_group = applicant.is_empty && group.as_ref().is_some_and(GroupRecord::has_messages);
+        let is_starting = now < started + STARTUP_GRACE_PERIOD;
+        let admission = match owner {
             // This name server may have lost its file.
-            None if applicant.was_refused && is_starting => Admission::Refused(NameTaken::Starting),
-            None => Admission::Granted,
-            Some(holder) if applicant.is_replica && holder.has_had_group => Admission::Granted,
-            Some(holder) => match holder.defend(table, applicant, now) {
-                Some(refusal @ Admission::Refused(_)) => {
-                    let is_rival = !applicant.is_promoted && !applicant.is_serving();
+            None if applicant.was_refused && is_starting => NameAdmission::Refused(NameTaken::Starting),
+            None => NameAdmission::Granted,
+            Some(owner) if applicant.is_replica && owner.has_had_group => NameAdmission::Granted,
+            Some(owner) => match owner.check_live_owner(table, applicant, now) {
+                Some(refusal @ NameAdmission::Refused(_)) => {
+                    let is_contender = !applicant.is_promoted && !applicant.is_serving();
                     // A rival that has waited for long asks as soon as the name server has started.
                     let is_newcomer = applicant.is_empty && !(applicant.was_refused && is_starting);
-                    self.changed.masters |= is_rival && holder.note_rival(applicant, is_newcomer, now);
+                    self.changed.masters |=
+                        is_contender && owner.record_contender(applicant, is_newcomer, now);
                     refusal
                 }
                 Some(contested) => contested,
-                None => holder.admit_successor(history, applicant, started, now),
+                None => owner.admit_successor(history, applicant, started, now),
             },
         };
         if let (
-            Some(holder),
-            Admission::Refused(NameTaken::MasterRuns { .. } | NameTaken::Superseded { .. }),
-        ) = (holder, &admission)
+            Some(owner),
+            NameAdmission::Refused(NameTaken::MasterRunning { .. } | NameTaken::Superseded { .. }),
+        ) = (owner, &admission)
         {
-            holder.note_refusal(applicant.address, now);
+            owner.record_refusal(applicant.address, now);
         }
         match admission {
-            Admission::Granted | Admission::After { .. } if hides_group => {
-                Admission::Refused(NameTaken::OfGroup)
+            NameAdmission::Granted | NameAdmission::HasPredecessor { .. } if hides_group => {
+                NameAdmission::Refused(NameTaken::OwnedByGroup)
             }
             admission => admission,
         }
     }
 
     /// Records an applicant that is in the table, if it has id 0.
-    pub(crate) fn note_holder(&mut self, table: &RouteTable, applicant: Applicant<'_>, now: Instant) {
-        if table.holder(applicant.broker_name, MASTER_ID) == Some(applicant.address) {
-            self.make_room(table);
+    pub(crate) fn record_owner(&mut self, table: &RouteTable, applicant: Applicant<'_>, now: Instant) {
+        if table.owner(applicant.broker_name, MASTER_ID) == Some(applicant.address) {
+            self.evict_if_full(table);
             let record = self.records.entry(applicant.broker_name.to_owned()).or_default();
-            let holder = record.holder.get_or_insert_default();
-            self.changed.masters |= holder.pass_to(applicant, now);
+            let owner = record.owner.get_or_insert_default();
+            self.changed.masters |= owner.transfer_to(applicant, now);
             // A replica's claim says whether its group has messages.
             if !applicant.is_replica && !applicant.is_empty {
-                self.changed.masters |= record.history.note_master(holder.store, applicant);
+                self.changed.masters |= record.history.record_master(owner.store, applicant);
             }
         }
     }
 
     /// The brokers that are being refused: the broker name by address.
     pub(crate) fn refused(&self, now: Instant) -> BTreeMap<&str, &str> {
-        let holders =
-            self.records.iter().filter_map(|(name, record)| Some((name.as_str(), record.holder.as_ref()?)));
-        holders.flat_map(|(name, holder)| holder.refused(now).map(move |address| (address, name))).collect()
+        let owners =
+            self.records.iter().filter_map(|(name, record)| Some((name.as_str(), record.owner.as_ref()?)));
+        owners.flat_map(|(name, owner)| owner.refused(now).map(move |address| (address, name))).collect()
     }
 }
 
-impl Holder {
+impl NameOwner {
     /// The response while another process has id 0.
-    fn defend(&mut self, table: &RouteTable, applicant: Applicant<'_>, now: Instant) -> Option<Admission> {
+    fn check_live_owner(
+        &mut self,
+        table: &RouteTable,
+        applicant: Applicant<'_>,
+        now: Instant,
+    ) -> Option<NameAdmission> {
         let (address, live) = master_of(table, applicant.broker_name)?;
         self.seen_at = Some(now);
-        if !self.excludes(address, live, applicant) {
+        if !self.conflicts_with(address, live, applicant) {
             return None;
         }
         // A known rival asks every 2 s, and must not remove a master that pauses once. A Raft group replaces its own leader.
         let is_group = table.brokers.get(applicant.broker_name).is_some_and(|broker| broker.raft_group);
-        if applicant.responding == Some(live.connection) || self.as_rival(applicant).is_some() || is_group {
-            return Some(Admission::Refused(NameTaken::MasterRuns { address: address.to_owned() }));
+        if applicant.probed_master == Some(live.connection)
+            || self.as_contender(applicant).is_some()
+            || is_group
+        {
+            return Some(NameAdmission::Refused(NameTaken::MasterRunning { address: address.to_owned() }));
         }
         let is_same_store = applicant.store == Some(self.store) && !applicant.is_copy;
-        let within = if is_same_store { ORIGINAL_RESPONDS_WITHIN } else { RESPONDS_WITHIN };
-        Some(Admission::Contested { connection: live.connection, within })
+        let timeout = if is_same_store { SAME_STORE_PROBE_TIMEOUT } else { PROBE_TIMEOUT };
+        Some(NameAdmission::Contested { connection: live.connection, timeout })
     }
 
     /// The response while no other process has id 0.
     fn admit_successor(
         &self,
-        history: &History,
+        history: &OwnerHistory,
         applicant: Applicant<'_>,
         started: Instant,
         now: Instant,
-    ) -> Admission {
+    ) -> NameAdmission {
         if let Some(reason) = self.reason_to_wait(history, applicant, started, now) {
-            return Admission::Refused(reason);
+            return NameAdmission::Refused(reason);
         }
         // A Raft group leaves the id of the last master in place.
         let other_store =
             applicant.store.filter(|store| *store != self.store || history.has_superseded(*store));
-        let Some(store) = other_store else { return Admission::Granted };
-        if now < started + REGISTERED_WITHIN && self.seen_at.is_none() && self.address != applicant.address {
-            return Admission::Refused(NameTaken::Starting);
+        let Some(store) = other_store else { return NameAdmission::Granted };
+        if now < started + STARTUP_GRACE_PERIOD && self.seen_at.is_none() && self.address != applicant.address
+        {
+            return NameAdmission::Refused(NameTaken::Starting);
         }
         match history.predecessor_of(store).filter(|_| !history.is_continued_by(applicant)) {
-            Some(previous) if applicant.succeeds != Some(previous) => Admission::After { previous },
-            _ => Admission::Granted,
+            Some(previous) if applicant.known_predecessor != Some(previous) => {
+                NameAdmission::HasPredecessor { previous }
+            }
+            _ => NameAdmission::Granted,
         }
     }
 
     /// Why a store that is superseded or a rival does not get the name now.
     fn reason_to_wait(
         &self,
-        history: &History,
+        history: &OwnerHistory,
         applicant: Applicant<'_>,
         started: Instant,
         now: Instant,
@@ -204,25 +216,25 @@ impl Holder {
         if let Some(address) = returning.and_then(|store| history.successor_of(store)) {
             return Some(NameTaken::Superseded { address: address.to_owned() });
         }
-        let (rival, address) = (self.as_rival(applicant)?, self.address.clone());
-        if rival.is_barred && !applicant.has_name {
+        let (contender, address) = (self.as_contender(applicant)?, self.address.clone());
+        if contender.is_barred && !applicant.has_name {
             return Some(NameTaken::Barred { address });
         }
         let left_at = self.seen_at.unwrap_or(started);
-        let replaces =
-            rival.is_newcomer && rival.since.is_some_and(|since| left_at < since + REPLACED_WITHIN);
-        let wait = if replaces { RESTARTS_WITHIN } else { RETURNS_WITHIN };
-        (now < left_at + wait).then_some(NameTaken::Awaited { address, wait })
+        let replaces = contender.is_newcomer
+            && contender.since.is_some_and(|since| left_at < since + REPLACEMENT_WINDOW);
+        let wait = if replaces { RESTART_GRACE_PERIOD } else { REBOOT_GRACE_PERIOD };
+        (now < left_at + wait).then_some(NameTaken::AwaitingMaster { address, wait })
     }
 
-    fn as_rival(&self, applicant: Applicant<'_>) -> Option<Rival> {
-        self.rivals.get(&self.rival_key(applicant)).filter(|_| !applicant.is_serving())
+    fn as_contender(&self, applicant: Applicant<'_>) -> Option<Contender> {
+        self.contenders.get(&self.contender_key(applicant)).filter(|_| !applicant.is_serving())
     }
 }
 
 /// The process that has id 0 of a name.
-fn master_of<'a>(table: &'a RouteTable, name: &str) -> Option<(&'a str, &'a Live)> {
-    let address = table.holder(name, MASTER_ID)?;
+fn master_of<'a>(table: &'a RouteTable, name: &str) -> Option<(&'a str, &'a BrokerLiveInfo)> {
+    let address = table.owner(name, MASTER_ID)?;
     // Its cluster may differ from that of a slave that has kept the name in the table.
     let (_, live) = table.live.iter().find(|(broker, _)| broker.address == address)?;
     Some((address, live))

@@ -1,16 +1,18 @@
-//! The Raft group of each broker name, and how far it has committed (docs/adr/0071). `KnownGroup::judge` decides on a
+//! The Raft group of each broker name, and how far it has committed (docs/adr/0071). `KnownGroup::evaluate` decides on a
 //! claim, and this file keeps the facts for it.
 //!
 //! Always true: only the process that has id 0 of a name, or one that replaces the group, changes its identity or its last entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use daemon::machines::host_of;
-use raft_rules::{Claim, GroupIdentity, KnownGroup, Mark, Objection, Standbys, Verdict};
+use daemon::remote_hosts::host_of;
+use raft_rules::{
+    ClaimDecision, ClaimObjection, CommitPoint, GroupClaim, GroupIdentity, KnownGroup, Standbys,
+};
 use serde::{Deserialize, Serialize};
 
 use super::KnownNames;
-use super::rivals::Rivals;
+use super::contenders::Contenders;
 use crate::route_table::{ADDRESSES_MAX, MASTER_ID, RouteTable};
 
 /// The longest list of standbys that is kept for a broker name.
@@ -18,21 +20,21 @@ const STANDBYS_BYTES_MAX: usize = 4096;
 
 /// A Raft group. This is also an entry in the file of groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Group {
+pub(crate) struct GroupRecord {
     #[serde(flatten)]
     identity: GroupIdentity,
-    committed: Mark,
+    committed: CommitPoint,
     /// Such an entry stays until a leader takes the name: replicas that were stopped meanwhile learn from it what they lack.
     #[serde(default)]
     is_forgotten: bool,
     /// The replicas of this group by address.
     #[serde(default)]
-    replicas: BTreeMap<String, Replica>,
+    replicas: BTreeMap<String, ReplicaStatus>,
     /// The restored copies that were refused, which are drills, by the generation in which each began. The leader's next report bars
     /// them: until then that leader may be dead, and still registered.
     #[serde(default, rename = "outlived")]
-    #[serde(serialize_with = "Rivals::write_barred", deserialize_with = "Rivals::read_barred")]
-    rivals: Rivals<u64>,
+    #[serde(serialize_with = "Contenders::write_barred", deserialize_with = "Rivals::read_barred")]
+    contenders: Contenders<u64>,
     /// The groups with messages that release 0.9.0 or an earlier one has replaced. They are only read, to be logged.
     #[serde(default, skip_serializing)]
     replaced: Vec<serde_json::Value>,
@@ -46,7 +48,7 @@ pub(crate) struct Group {
 
 /// What a replica has said since the name server's start. The file has only its address.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Replica {
+struct ReplicaStatus {
     /// Until it has, or its time for that is over, it may be serving.
     #[serde(skip)]
     has_registered: bool,
@@ -60,28 +62,29 @@ struct Replica {
 pub(crate) struct Claimant<'a> {
     pub(crate) broker_name: &'a str,
     pub(crate) address: &'a str,
-    pub(crate) claim: Claim,
+    pub(crate) claim: GroupClaim,
     /// Its group's standbys as JSON, if it names them.
     pub(crate) standbys: Option<&'a str>,
 }
 
 impl KnownNames {
-    fn group(&self, name: &str) -> Option<&Group> {
+    fn group(&self, name: &str) -> Option<&GroupRecord> {
         self.records.get(name)?.group.as_ref()
     }
 
-    fn group_mut(&mut self, name: &str) -> Option<&mut Group> {
+    fn group_mut(&mut self, name: &str) -> Option<&mut GroupRecord> {
         self.records.get_mut(name)?.group.as_mut()
     }
 
     /// The group that has or last had a name, for the replica with this claim.
-    pub(crate) fn last_group(&self, table: &RouteTable, name: &str, claim: Claim) -> Option<KnownGroup> {
+    pub(crate) fn last_group(&self, table: &RouteTable, name: &str, claim: GroupClaim) -> Option<KnownGroup> {
         let record = self.records.get(name)?;
         let group = record.group.as_ref()?;
         let is_awaited = group.replicas.values().any(|replica| !replica.has_registered);
         let registered = group.replicas.keys().filter(|address| table.has_id(name, address)).count();
-        let master = table.holder(name, MASTER_ID).and_then(|address| group.replicas.get(address));
-        let is_barred = group.rivals.get(&claim.identity.restored_in).is_some_and(|rival| rival.is_barred);
+        let master = table.owner(name, MASTER_ID).and_then(|address| group.replicas.get(address));
+        let is_barred =
+            group.contenders.get(&claim.identity.restored_in).is_some_and(|contender| contender.is_barred);
         Some(KnownGroup {
             is_running: is_awaited || registered > 0,
             has_leader: master.is_some_and(|replica| replica.leads),
@@ -94,8 +97,9 @@ impl KnownNames {
 
     /// The groups that have a name.
     pub(crate) fn known_groups(&self, table: &RouteTable) -> BTreeMap<&str, KnownGroup> {
-        let known =
-            |name: &str| self.last_group(table, name, Claim::default()).filter(|group| !group.is_forgotten);
+        let known = |name: &str| {
+            self.last_group(table, name, GroupClaim::default()).filter(|group| !group.is_forgotten)
+        };
         self.records.keys().filter_map(|name| Some((name.as_str(), known(name)?))).collect()
     }
 
@@ -117,73 +121,79 @@ impl KnownNames {
     }
 
     /// Judges a claim, and remembers a rival. A request is judged once, before it changes the table.
-    pub(crate) fn judge_claim(&mut self, table: &RouteTable, claimant: Claimant<'_>) -> Verdict {
+    pub(crate) fn evaluate_claim(&mut self, table: &RouteTable, claimant: Claimant<'_>) -> ClaimDecision {
         let Claimant { broker_name: name, address, claim, .. } = claimant;
         if self.group(name).is_some_and(|group| !group.has_member(claim)) {
-            self.note_outsider(name, address);
+            self.record_non_member(name, address);
         }
         let (Some(known), Some(group)) = (self.last_group(table, name, claim), self.group_mut(name)) else {
-            return Verdict::Belongs;
+            return ClaimDecision::Belongs;
         };
         if known.is_forgotten {
             // Its consumers may still run, and only this record tells the next leader to begin a loss epoch for them.
             let is_early = claim.committed.is_some()
                 && known.awaits_epoch(&claim)
                 && known.is_unrelated_to(claim.identity);
-            let objection = Objection::AnotherGroup { known: known.identity, claimed: claim.identity };
-            return if is_early { Verdict::Refused(objection) } else { Verdict::Belongs };
+            let objection = ClaimObjection::AnotherGroup { known: known.identity, claimed: claim.identity };
+            return if is_early { ClaimDecision::Refused(objection) } else { ClaimDecision::Belongs };
         }
-        match known.judge(&claim) {
+        match known.evaluate(&claim) {
             // A leader's report can overtake its registration.
-            Verdict::Refused(Objection::Behind { committed })
+            ClaimDecision::Refused(ClaimObjection::Behind { committed })
                 if claim.committed.is_some_and(|own| own.term == committed.term)
                     && has_id_0(table, claimant) =>
             {
-                Verdict::Belongs
+                ClaimDecision::Belongs
             }
-            verdict @ Verdict::Refused(_) if known.is_restored_as(claim.identity) => {
-                group.rivals.note(claim.identity.restored_in);
-                verdict
+            decision @ ClaimDecision::Refused(_) if known.is_restored_as(claim.identity) => {
+                group.contenders.record(claim.identity.restored_in);
+                decision
             }
-            verdict => verdict,
+            decision => decision,
         }
     }
 
     /// Notes that the process at this address is no replica of the group. An empty store does not keep a lost group running.
-    pub(crate) fn note_outsider(&mut self, name: &str, address: &str) {
+    pub(crate) fn record_non_member(&mut self, name: &str, address: &str) {
         if let Some(group) = self.group_mut(name) {
             group.replicas.remove(address);
         }
     }
 
     /// Takes the claim of a replica that is in the table.
-    pub(crate) fn note_claim(&mut self, table: &RouteTable, claimant: Claimant<'_>, verdict: Verdict) {
+    pub(crate) fn record_claim(
+        &mut self,
+        table: &RouteTable,
+        claimant: Claimant<'_>,
+        decision: ClaimDecision,
+    ) {
         let Claimant { broker_name: name, address, claim, .. } = claimant;
-        if !table.has_id(name, address) || matches!(verdict, Verdict::Refused(_)) {
+        if !table.has_id(name, address) || matches!(decision, ClaimDecision::Refused(_)) {
             return;
         }
-        self.make_room(table);
+        self.evict_if_full(table);
         let before = self.group(name).filter(|group| group.has_name()).cloned();
-        let counts = has_id_0(table, claimant) || verdict == Verdict::Replaces;
+        let is_authoritative = has_id_0(table, claimant) || decision == ClaimDecision::Replaces;
         let is_full = || self.records.len() >= ADDRESSES_MAX && self.groups().len() >= ADDRESSES_MAX;
-        if before.is_none() && (!counts || is_full()) {
+        if before.is_none() && (!is_authoritative || is_full()) {
             return;
         }
-        let mut group = before.clone().unwrap_or_else(|| Group { is_empty: true, ..Group::default() });
-        if verdict == Verdict::Replaces {
-            group.pass_name_to(claim.identity);
+        let mut group =
+            before.clone().unwrap_or_else(|| GroupRecord { is_empty: true, ..GroupRecord::default() });
+        if decision == ClaimDecision::Replaces {
+            group.transfer_name_to(claim.identity);
         }
-        if counts {
+        if is_authoritative {
             KnownGroup { identity: group.identity, committed: group.committed, .. } =
-                group.known().after(&claim);
+                group.known().after_claim(&claim);
         }
         // The leader may not have id 0 yet.
-        if counts || group.has_member(claim) {
+        if is_authoritative || group.has_member(claim) {
             group.is_empty &= claim.is_empty;
         }
         let leads = claim.committed.is_some();
-        if counts && leads {
-            group.rivals.bar_all();
+        if is_authoritative && leads {
+            group.contenders.bar_all();
             let text = claimant.standbys.filter(|text| text.len() <= STANDBYS_BYTES_MAX);
             if let Some(standbys) = text.and_then(|text| serde_json::from_str(text).ok()) {
                 group.standbys = standbys;
@@ -191,25 +201,25 @@ impl KnownNames {
         }
         group.replicas.retain(|address, replica| !replica.has_registered || table.has_id(name, address));
         if group.has_member(claim) {
-            group.replicas.insert(address.to_owned(), Replica { has_registered: true, leads });
+            group.replicas.insert(address.to_owned(), ReplicaStatus { has_registered: true, leads });
         }
         self.changed.groups |= before.as_ref() != Some(&group);
         let record = self.records.entry(name.to_owned()).or_default();
         // A replica without id 0 can be the first to report a message. Its later reports say nothing of who has the name.
-        if !group.is_empty && (counts || before.is_some_and(|before| before.is_empty)) {
-            self.changed.masters |= record.history.note(group.id(), address);
+        if !group.is_empty && (is_authoritative || before.is_some_and(|before| before.is_empty)) {
+            self.changed.masters |= record.history.record(group.id(), address);
         }
         record.group = Some(group);
     }
 
     /// Takes the replicas that have not registered since the start for down.
-    pub(crate) fn stop_waiting(&mut self) {
+    pub(crate) fn end_grace_period(&mut self) {
         let groups = self.records.values_mut().filter_map(|record| record.group.as_mut());
         groups.for_each(|group| group.replicas.retain(|_, replica| replica.has_registered));
     }
 }
 
-impl Group {
+impl GroupRecord {
     pub(super) fn id(&self) -> u64 {
         self.identity.id
     }
@@ -236,9 +246,9 @@ impl Group {
     }
 
     /// Ends what was known only of the present group or generation.
-    fn pass_name_to(&mut self, successor: GroupIdentity) {
+    fn transfer_name_to(&mut self, successor: GroupIdentity) {
         self.replicas.clear();
-        self.rivals.keep_barred();
+        self.contenders.retain_barred();
         if self.known().is_unrelated_to(successor) {
             self.standbys.clear();
         }
@@ -250,12 +260,12 @@ impl Group {
     }
 
     /// Whether the claimant is a replica of this group. A follower that knows no id may be one of a group that was just founded.
-    fn has_member(&self, claim: Claim) -> bool {
-        !self.known().is_another(claim.identity)
+    fn has_member(&self, claim: GroupClaim) -> bool {
+        !self.known().is_other_group(claim.identity)
             && (claim.identity.id == self.identity.id || claim.committed.is_some())
     }
 }
 
 fn has_id_0(table: &RouteTable, claimant: Claimant<'_>) -> bool {
-    table.holder(claimant.broker_name, MASTER_ID) == Some(claimant.address)
+    table.owner(claimant.broker_name, MASTER_ID) == Some(claimant.address)
 }

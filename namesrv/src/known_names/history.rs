@@ -12,15 +12,15 @@ const SUPERSEDED_MAX: usize = 64;
 /// The holders with messages. Each is known by the id of its store or of its group; 0 if it has named none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct History {
+pub(super) struct OwnerHistory {
     /// `None` while the name has never had a message.
-    last: Option<Last>,
+    last: Option<LastOwner>,
     /// The earlier ones, the oldest first.
     superseded: Vec<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Last {
+struct LastOwner {
     id: u64,
     address: String,
     /// Whether an operator has given its messages up. Its consumers may still run.
@@ -31,18 +31,18 @@ struct Last {
     inherited_end: Option<u64>,
 }
 
-impl History {
+impl OwnerHistory {
     /// Records that the holder of the name has messages. Returns whether that is news.
-    pub(super) fn note(&mut self, id: u64, address: &str) -> bool {
-        self.set_last(Last { id, address: address.to_owned(), is_given_up: false, inherited_end: None })
+    pub(super) fn record(&mut self, id: u64, address: &str) -> bool {
+        self.set_last(LastOwner { id, address: address.to_owned(), is_given_up: false, inherited_end: None })
     }
 
-    /// Like [`Self::note`], and also tracks whether a promoted slave has stored a message of its own.
-    pub(super) fn note_master(&mut self, id: u64, master: Applicant<'_>) -> bool {
+    /// Like [`Self::record`], and also tracks whether a promoted slave has stored a message of its own.
+    pub(super) fn record_master(&mut self, id: u64, master: Applicant<'_>) -> bool {
         // Only the run that follows the promotion knows of it. After a restart, the unchanged end shows that no message was stored.
         let known_end = self.last.as_ref().filter(|last| last.id == id).and_then(|last| last.inherited_end);
         let inherited_end = master.log_end.filter(|end| master.has_inherited_log || known_end == Some(*end));
-        self.set_last(Last { id, address: master.address.to_owned(), is_given_up: false, inherited_end })
+        self.set_last(LastOwner { id, address: master.address.to_owned(), is_given_up: false, inherited_end })
     }
 
     /// Whether the last holder is a promoted slave, and the applicant is its former master and has all of its messages. A master
@@ -55,7 +55,7 @@ impl History {
         is_former_master && applicant.log_end.is_some_and(|end| end >= inherited_end)
     }
 
-    fn set_last(&mut self, last: Last) -> bool {
+    fn set_last(&mut self, last: LastOwner) -> bool {
         if self.last.as_ref() == Some(&last) {
             return false;
         }
@@ -90,7 +90,7 @@ impl History {
     }
 
     /// Gives up the messages of the last holder. Returns whether that is news.
-    pub(super) fn give_up(&mut self) -> bool {
+    pub(super) fn abandon_last(&mut self) -> bool {
         self.last.as_mut().is_some_and(|last| !std::mem::replace(&mut last.is_given_up, true))
     }
 }
@@ -101,21 +101,21 @@ mod tests {
 
     #[test]
     fn a_store_is_superseded_until_it_has_the_name_again() {
-        let mut history = History::default();
-        assert!(history.note(1, "a") && !history.note(1, "a") && history.note(1, "moved"));
+        let mut history = OwnerHistory::default();
+        assert!(history.record(1, "a") && !history.record(1, "a") && history.record(1, "moved"));
         assert_eq!((history.predecessor_of(1), history.successor_of(1)), (None, None));
-        history.note(2, "b");
+        history.record(2, "b");
         assert_eq!([1, 2, 3].map(|store| history.successor_of(store)), [Some("b"), None, None]);
-        assert!(history.give_up() && !history.give_up());
+        assert!(history.abandon_last() && !history.abandon_last());
         assert_eq!((history.predecessor_of(1), history.successor_of(1)), (Some(2), None));
-        history.note(1, "a");
+        history.record(1, "a");
         assert_eq!([1, 2].map(|store| history.successor_of(store)), [None, Some("a")]);
     }
 
     #[test]
     fn only_the_latest_stores_are_remembered() {
-        let mut history = History::default();
-        (1..=1_000).for_each(|store| _ = history.note(store, "a"));
+        let mut history = OwnerHistory::default();
+        (1..=1_000).for_each(|store| _ = history.record(store, "a"));
         assert_eq!(history.superseded, Vec::from_iter(936..1_000));
     }
 }

@@ -5,26 +5,26 @@
 
 mod absence;
 mod admission;
+mod contenders;
 mod groups;
 mod history;
-mod holder;
-mod rivals;
+mod owner;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use self::absence::LastSeen;
-pub(crate) use self::admission::{Admission, Applicant};
-pub(crate) use self::groups::{Claimant, Group};
-use self::history::History;
-use self::holder::Holder;
+pub(crate) use self::admission::{Applicant, NameAdmission};
+pub(crate) use self::groups::{Claimant, GroupRecord};
+use self::history::OwnerHistory;
+use self::owner::NameOwner;
 use crate::route_table::{ADDRESSES_MAX, RouteTable};
 
 /// The records by broker name.
 #[derive(Debug, Default)]
 pub(crate) struct KnownNames {
-    records: BTreeMap<String, Record>,
+    records: BTreeMap<String, NameRecord>,
     pub(crate) changed: ChangedFiles,
 }
 
@@ -37,12 +37,12 @@ pub(crate) struct ChangedFiles {
 
 /// What is known of one broker name.
 #[derive(Debug, Default)]
-struct Record {
+struct NameRecord {
     /// The process that had id 0 last.
-    holder: Option<Holder>,
+    owner: Option<NameOwner>,
     /// The Raft group that has or last had the name.
-    group: Option<Group>,
-    history: History,
+    group: Option<GroupRecord>,
+    history: OwnerHistory,
     /// `None` if the name is closed to producers, or is gone for good.
     last_seen: Option<LastSeen>,
 }
@@ -52,9 +52,9 @@ struct Record {
 pub(crate) struct MasterEntry {
     /// Its address is empty if only slaves or followers have registered under the name.
     #[serde(flatten)]
-    holder: Holder,
+    owner: NameOwner,
     /// The files of release 0.10.0 have none.
-    history: Option<History>,
+    history: Option<OwnerHistory>,
     /// Release 0.11.0 ignores it, and writes the file without it.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_seen: Option<LastSeen>,
@@ -62,29 +62,32 @@ pub(crate) struct MasterEntry {
 
 impl KnownNames {
     /// Joins the contents of the two files. Where they have no history, the last holder counts as one with messages.
-    pub(crate) fn read(groups: BTreeMap<String, Group>, masters: BTreeMap<String, MasterEntry>) -> Self {
-        let mut records = BTreeMap::<String, Record>::new();
+    pub(crate) fn read(
+        groups: BTreeMap<String, GroupRecord>,
+        masters: BTreeMap<String, MasterEntry>,
+    ) -> Self {
+        let mut records = BTreeMap::<String, NameRecord>::new();
         for (name, group) in groups {
             group.log_replaced(&name);
             let record = records.entry(name).or_default();
-            record.history.note(group.id(), "");
+            record.history.record(group.id(), "");
             record.group = Some(group);
         }
-        for (name, MasterEntry { holder, history, last_seen }) in masters {
+        for (name, MasterEntry { owner, history, last_seen }) in masters {
             let record = records.entry(name).or_default();
             match history {
                 Some(history) => record.history = history,
-                None if holder.store == 0 && record.group.is_some() => {}
-                None => _ = record.history.note(holder.store, &holder.address),
+                None if owner.store == 0 && record.group.is_some() => {}
+                None => _ = record.history.record(owner.store, &owner.address),
             }
-            record.holder = Some(holder).filter(|holder| !holder.address.is_empty());
+            record.owner = Some(owner).filter(|owner| !owner.address.is_empty());
             record.last_seen = last_seen;
         }
         Self { records, changed: ChangedFiles::default() }
     }
 
     /// The content of the file of groups.
-    pub(crate) fn groups(&self) -> BTreeMap<&str, &Group> {
+    pub(crate) fn groups(&self) -> BTreeMap<&str, &GroupRecord> {
         self.records
             .iter()
             .filter_map(|(name, record)| Some((name.as_str(), record.group.as_ref()?)))
@@ -93,13 +96,13 @@ impl KnownNames {
 
     /// The content of the file of masters.
     pub(crate) fn masters(&self) -> BTreeMap<String, MasterEntry> {
-        let entry = |record: &Record| MasterEntry {
-            holder: record.holder.clone().unwrap_or_default(),
+        let entry = |record: &NameRecord| MasterEntry {
+            owner: record.owner.clone().unwrap_or_default(),
             history: Some(record.history.clone()),
             last_seen: record.last_seen.clone(),
         };
         let stored =
-            self.records.iter().filter(|(_, record)| record.holder.is_some() || record.last_seen.is_some());
+            self.records.iter().filter(|(_, record)| record.owner.is_some() || record.last_seen.is_some());
         stored.map(|(name, record)| (name.clone(), entry(record))).collect()
     }
 
@@ -107,18 +110,18 @@ impl KnownNames {
     /// may still run. Returns whether the name was known.
     pub(crate) fn forget(&mut self, name: &str) -> bool {
         let Some(record) = self.records.get_mut(name) else { return false };
-        let had_rivals = record.holder.as_mut().is_some_and(Holder::forget);
-        record.group.iter_mut().for_each(Group::forget);
+        let had_contenders = record.owner.as_mut().is_some_and(NameOwner::clear_contenders);
+        record.group.iter_mut().for_each(GroupRecord::forget);
         let was_seen = record.last_seen.take().is_some();
-        let was_known = record.history.give_up() || had_rivals || was_seen || record.group.is_some();
+        let was_known = record.history.abandon_last() || had_contenders || was_seen || record.group.is_some();
         self.changed.masters |= was_known;
         was_known
     }
 
     /// Drops the records of absent names when there are too many, except those of groups that keep their names.
-    fn make_room(&mut self, table: &RouteTable) {
+    fn evict_if_full(&mut self, table: &RouteTable) {
         if self.records.len() >= ADDRESSES_MAX {
-            let keeps_name = |record: &Record| record.group.as_ref().is_some_and(Group::has_name);
+            let keeps_name = |record: &NameRecord| record.group.as_ref().is_some_and(GroupRecord::has_name);
             self.records.retain(|name, record| table.brokers.contains_key(name) || keeps_name(record));
         }
     }
@@ -150,7 +153,7 @@ mod tests {
     }
 
     /// Reads a file of masters, and checks that nothing of it would be lost in the next write.
-    fn read_whole(masters: &str) -> KnownNames {
+    fn read_losslessly(masters: &str) -> KnownNames {
         let names = KnownNames::read(BTreeMap::new(), serde_json::from_str(masters).unwrap());
         assert_eq!(serde_json::to_string_pretty(&names.masters()).unwrap(), masters.trim_end());
         names
@@ -158,7 +161,7 @@ mod tests {
 
     #[test]
     fn the_masters_of_release_0_11_0_are_read_whole() {
-        let names = read_whole(include_str!("../../tests/golden/masters-0.11.0.json"));
+        let names = read_losslessly(include_str!("../../tests/golden/masters-0.11.0.json"));
         let superseded = 5_272_294_485_792_522_446;
         assert_eq!(names.records["broker-a"].history.successor_of(superseded), Some("127.0.0.1:10911"));
         assert!(names.records["broker-b"].history.is_empty());
@@ -168,8 +171,8 @@ mod tests {
 
     #[test]
     fn the_masters_of_release_0_12_0_are_read_whole() {
-        let names = read_whole(include_str!("../../tests/golden/masters-0.12.0.json"));
-        assert!(names.records["slaves"].holder.is_none());
+        let names = read_losslessly(include_str!("../../tests/golden/masters-0.12.0.json"));
+        assert!(names.records["slaves"].owner.is_none());
         assert!(names.may_have_had("a", "Orders") && !names.may_have_had("a", "Refunds"));
     }
 }

@@ -17,14 +17,14 @@ use protocol::header::{
 };
 use protocol::{Bytes, ExtFields, RemotingCommand, Text};
 
-use super::{Answer, Request, reply, success};
+use super::{NamesrvRequest, RequestResult, reply, success};
 use crate::config::Config;
-use crate::error::{Refusal, shown};
+use crate::error::{RequestError, truncate_name};
 use crate::kv_config::KvConfig;
-use crate::route_table::Queues;
-use crate::state::{State, keep};
+use crate::route_table::TopicQueues;
+use crate::state::{NamesrvState, persist_file};
 
-pub(super) fn delete_topic(state: &State, command: &RemotingCommand) -> Answer {
+pub(super) fn delete_topic(state: &NamesrvState, command: &RemotingCommand) -> RequestResult {
     let header: DeleteTopicFromNamesrvRequestHeader = command.header()?;
     let cluster = header.cluster_name.as_deref().filter(|cluster| !cluster.is_empty());
     state.table.write().delete_topic(&header.topic, cluster);
@@ -32,18 +32,18 @@ pub(super) fn delete_topic(state: &State, command: &RemotingCommand) -> Answer {
     Ok(success())
 }
 
-pub(super) fn register_topic(state: &State, command: &RemotingCommand) -> Answer {
+pub(super) fn register_topic(state: &NamesrvState, command: &RemotingCommand) -> RequestResult {
     let header: RegisterTopicRequestHeader = command.header()?;
     let route = TopicRouteData::decode(&command.body)?;
-    let queues: BTreeMap<String, Queues> = route.queue_datas.into_iter().map(queues_of).collect();
+    let queues: BTreeMap<String, TopicQueues> = route.queue_datas.into_iter().map(queues_of).collect();
     if !state.table.write().register_topic(&header.topic, &queues.into_iter().collect::<Vec<_>>()) {
         tracing::warn!(topic = %header.topic, "topic not registered: a broker name is unknown, or a limit is reached");
     }
     Ok(success())
 }
 
-fn queues_of(data: QueueData) -> (String, Queues) {
-    let queues = Queues {
+fn queues_of(data: QueueData) -> (String, TopicQueues) {
+    let queues = TopicQueues {
         read_nums: data.read_queue_nums,
         write_nums: data.write_queue_nums,
         perm: data.perm,
@@ -52,10 +52,10 @@ fn queues_of(data: QueueData) -> (String, Queues) {
         is_lite: false,
         is_wiped: false,
     };
-    (data.broker_name, queues.checked())
+    (data.broker_name, queues.clamped())
 }
 
-pub(super) fn wipe_write_perm(state: &State, command: &RemotingCommand) -> Answer {
+pub(super) fn wipe_write_perm(state: &NamesrvState, command: &RemotingCommand) -> RequestResult {
     let header: WipeWritePermOfBrokerRequestHeader = command.header()?;
     let count = state.table.write().wipe_write_perm(&header.broker_name);
     tracing::info!(broker_name = %header.broker_name, count, "write permission removed");
@@ -63,7 +63,7 @@ pub(super) fn wipe_write_perm(state: &State, command: &RemotingCommand) -> Answe
     Ok(success().with_header(&WipeWritePermOfBrokerResponseHeader { wipe_topic_count }))
 }
 
-pub(super) fn add_write_perm(state: &State, command: &RemotingCommand) -> Answer {
+pub(super) fn add_write_perm(state: &NamesrvState, command: &RemotingCommand) -> RequestResult {
     let header: AddWritePermOfBrokerRequestHeader = command.header()?;
     let count = state.table.write().add_write_perm(&header.broker_name);
     tracing::info!(broker_name = %header.broker_name, count, "write permission added");
@@ -73,9 +73,12 @@ pub(super) fn add_write_perm(state: &State, command: &RemotingCommand) -> Answer
 
 /// FORGET_BROKER: a broker name that is gone no longer counts as down, and any Raft group may have it. The keys of its
 /// ordered topics move to the other names.
-pub(super) fn forget_broker(state: &Arc<State>, request: &Request<'_>) -> Result<(), Refusal> {
+pub(super) fn forget_broker(
+    state: &Arc<NamesrvState>,
+    request: &NamesrvRequest<'_>,
+) -> Result<(), RequestError> {
     let ForgetBrokerRequestHeader { broker_name } = request.command.header()?;
-    later(state, request, move |state| {
+    run_file_job(state, request, move |state| {
         let table = state.table.read();
         // Replicas that wait for this command keep their name.
         if !table.brokers.contains_key(&*broker_name) {
@@ -83,12 +86,12 @@ pub(super) fn forget_broker(state: &Arc<State>, request: &Request<'_>) -> Result
         }
         drop(table);
         state.table.write().release_keys(&broker_name);
-        state.departures.lock().forget(&broker_name);
+        state.departures.lock().remove(&broker_name);
         // It counts also if this write fails: a disk that is full must not keep a broker out.
         let was_known = state.group_file.change(|names| names.forget(&broker_name));
         // A name that is still registered gets a new record of its topics.
-        state.table.write().name_changed(&broker_name);
-        state.note_table_change();
+        state.table.write().mark_name_changed(&broker_name);
+        state.notify_table_change();
         if was_known {
             state.group_file.save()?;
         }
@@ -97,36 +100,34 @@ pub(super) fn forget_broker(state: &Arc<State>, request: &Request<'_>) -> Result
     })
 }
 
-pub(super) fn get_kv(state: &State, command: &RemotingCommand) -> Answer {
+pub(super) fn get_kv(state: &NamesrvState, command: &RemotingCommand) -> RequestResult {
     let GetKVConfigRequestHeader { namespace, key } = command.header()?;
     match state.kv.read().get(&namespace, &key) {
         Some(value) => {
             Ok(success().with_header(&GetKVConfigResponseHeader { value: Some(Text::from(value)) }))
         }
-        None => Err(Refusal::KeyUnknown { namespace: shown(&namespace), key: shown(&key) }),
+        None => {
+            Err(RequestError::KeyUnknown { namespace: truncate_name(&namespace), key: truncate_name(&key) })
+        }
     }
 }
 
-pub(super) fn list_kv(state: &State, command: &RemotingCommand) -> Answer {
+pub(super) fn list_kv(state: &NamesrvState, command: &RemotingCommand) -> RequestResult {
     let GetKVListByNamespaceRequestHeader { namespace } = command.header()?;
     match state.kv.read().namespace(&namespace) {
         Some(table) => Ok(success().with_body(KVTable { table: table.clone() }.encode())),
-        None => Err(Refusal::NamespaceUnknown { namespace: shown(&namespace) }),
+        None => Err(RequestError::NamespaceUnknown { namespace: truncate_name(&namespace) }),
     }
 }
 
-pub(super) fn put_kv(state: &Arc<State>, request: &Request<'_>) -> Result<(), Refusal> {
+pub(super) fn put_kv(state: &Arc<NamesrvState>, request: &NamesrvRequest<'_>) -> Result<(), RequestError> {
     let PutKVConfigRequestHeader { namespace, key, value } = request.command.header()?;
-    change_kv(
-        state,
-        request,
-        move |kv| {
-            if kv.put(&namespace, &key, &value) { Ok(()) } else { Err(Refusal::KvFull) }
-        },
-    )
+    change_kv(state, request, move |kv| {
+        if kv.put(&namespace, &key, &value) { Ok(()) } else { Err(RequestError::KvFull) }
+    })
 }
 
-pub(super) fn delete_kv(state: &Arc<State>, request: &Request<'_>) -> Result<(), Refusal> {
+pub(super) fn delete_kv(state: &Arc<NamesrvState>, request: &NamesrvRequest<'_>) -> Result<(), RequestError> {
     let DeleteKVConfigRequestHeader { namespace, key } = request.command.header()?;
     change_kv(state, request, move |kv| {
         kv.delete(&namespace, &key);
@@ -136,37 +137,40 @@ pub(super) fn delete_kv(state: &Arc<State>, request: &Request<'_>) -> Result<(),
 
 /// Changes the KV configuration on the thread for files, which is its only writer.
 fn change_kv(
-    state: &Arc<State>,
-    request: &Request<'_>,
-    change: impl FnOnce(&mut KvConfig) -> Result<(), Refusal> + Send + 'static,
-) -> Result<(), Refusal> {
-    later(state, request, move |state| {
+    state: &Arc<NamesrvState>,
+    request: &NamesrvRequest<'_>,
+    change: impl FnOnce(&mut KvConfig) -> Result<(), RequestError> + Send + 'static,
+) -> Result<(), RequestError> {
+    run_file_job(state, request, move |state| {
         let mut kv = state.kv.read().clone();
         change(&mut kv)?;
         if kv != *state.kv.read() {
-            keep(state.disk.as_ref(), &state.config().kv_config_path(), &kv.to_json())?;
+            persist_file(state.disk.as_ref(), &state.config().kv_config_path(), &kv.to_json())?;
             *state.kv.write() = kv;
-            state.table.write().changed();
+            state.table.write().bump_generation();
         }
         Ok(success())
     })
 }
 
-pub(super) fn get_config(state: &State) -> RemotingCommand {
+pub(super) fn get_config(state: &NamesrvState) -> RemotingCommand {
     success().with_body(state.config().effective(false).to_text())
 }
 
-pub(super) fn update_config(state: &Arc<State>, request: &Request<'_>) -> Result<(), Refusal> {
+pub(super) fn update_config(
+    state: &Arc<NamesrvState>,
+    request: &NamesrvRequest<'_>,
+) -> Result<(), RequestError> {
     let text = String::from_utf8_lossy(&request.command.body);
     let changes = Properties::parse(&text).map_err(DaemonError::from)?;
     let peer = request.connection.peer();
-    later(state, request, move |state| {
+    run_file_job(state, request, move |state| {
         let config = state.config();
         if changes.iter().any(|(key, _)| config.is_black_listed(key)) {
-            return Err(Refusal::ConfigForbidden);
+            return Err(RequestError::ConfigForbidden);
         }
         let updated = updated_config(&config, &changes)?;
-        keep_config(state, &config, &changes)?;
+        persist_config(state, &config, &changes)?;
         tracing::info!(%peer, changes = config.without_secrets(&changes), "configuration changed");
         let mut table = state.table.write();
         table.set_rules(updated.route_rules());
@@ -175,7 +179,7 @@ pub(super) fn update_config(state: &Arc<State>, request: &Request<'_>) -> Result
     })
 }
 
-fn updated_config(config: &Config, changes: &Properties) -> Result<Config, Refusal> {
+fn updated_config(config: &Config, changes: &Properties) -> Result<Config, RequestError> {
     let mut updated = config.clone();
     let bound = updated.update(changes)?;
     for key in &bound.unknown {
@@ -188,32 +192,35 @@ fn updated_config(config: &Config, changes: &Properties) -> Result<Config, Refus
 }
 
 /// Writes the changes into the configuration file; the rest of it stays unchanged.
-fn keep_config(state: &State, config: &Config, changes: &Properties) -> Result<(), Refusal> {
+fn persist_config(state: &NamesrvState, config: &Config, changes: &Properties) -> Result<(), RequestError> {
     let path = std::path::Path::new(&config.namesrv.config_store_path);
     let before = disk::read_or_bak(state.disk.as_ref(), path, |text| Some(text.to_vec()))?;
     let text = Properties::edit_bytes(&before.unwrap_or_default(), changes).map_err(DaemonError::from)?;
     // A longer file could not be read at the next start.
     if text.len() > TEXT_BYTES_MAX {
-        return Err(Refusal::ConfigFull);
+        return Err(RequestError::ConfigFull);
     }
-    Ok(keep(state.disk.as_ref(), path, &text)?)
+    Ok(persist_file(state.disk.as_ref(), path, &text)?)
 }
 
 /// Runs a change that writes a file on the thread for files, and then answers.
-fn later(
-    state: &Arc<State>,
-    request: &Request<'_>,
-    change: impl FnOnce(&State) -> Answer + Send + 'static,
-) -> Result<(), Refusal> {
+fn run_file_job(
+    state: &Arc<NamesrvState>,
+    request: &NamesrvRequest<'_>,
+    change: impl FnOnce(&NamesrvState) -> RequestResult + Send + 'static,
+) -> Result<(), RequestError> {
     let owner = Arc::clone(state);
     let connection = Arc::clone(request.connection);
     // The answer needs the request's opaque, and neither its fields nor its body.
     let command =
         RemotingCommand { ext_fields: ExtFields::new(), body: Bytes::new(), ..request.command.clone() };
     let job = move || {
-        let answer = change(&owner);
-        reply(&owner, &connection, &command, answer);
+        let response = change(&owner);
+        reply(&owner, &connection, &command, response);
     };
     let bytes = request.command.body.len() + request.command.ext_fields.bytes_held();
-    state.file_jobs.try_do(request.connection.id(), bytes, job, |job| job()).map_err(|_| Refusal::FilesBusy)
+    state
+        .file_jobs
+        .try_submit(request.connection.id(), bytes, job, |job| job())
+        .map_err(|_| RequestError::FilesBusy)
 }

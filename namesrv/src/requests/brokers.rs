@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use diagnostics::{GROUP_STANDBYS, GROUP_VIEW, RefusalKind, Refused, SECOND_GROUP};
+use diagnostics::{GROUP_STANDBYS, GROUP_VIEW, RefusalKey, RefusalKind, SECOND_GROUP};
 use protocol::body::{
     DataVersion, GetBrokerMemberGroupResponseBody, KVTable, RegisterBrokerBody, TopicConfig,
 };
@@ -15,18 +15,18 @@ use protocol::header::{
 use protocol::json::Json;
 use protocol::message::body_crc;
 use protocol::topic::MESSAGE_TYPE;
-use protocol::{RemotingCommand, RequestCode, Text, own_fields};
-use raft_rules::{Claim, Objection, Verdict};
+use protocol::{RemotingCommand, RequestCode, Text, trireme_fields};
+use raft_rules::{ClaimDecision, ClaimObjection, GroupClaim};
 
-use super::{Answer, Request, masters, success};
-use crate::advertised::Advertised;
-use crate::departures::Departure;
-use crate::error::{NameTaken, Refusal, shown};
+use super::{NamesrvRequest, RequestResult, masters, success};
+use crate::advertised::AdvertisedAddresses;
+use crate::departures::DepartureReason;
+use crate::error::{NameTaken, RequestError, truncate_name};
 use crate::known_names::Claimant;
 use crate::kv_config::ORDER_TOPIC_CONFIG;
-use crate::registration::{Master, Registered, Registration};
-use crate::route_table::{BrokerAddress, MASTER_ID, Queues, RouteTable};
-use crate::state::State;
+use crate::registration::{MasterAddresses, Registration, RegistrationResult};
+use crate::route_table::{BrokerAddress, MASTER_ID, RouteTable, TopicQueues};
+use crate::state::NamesrvState;
 
 /// Ext field of REGISTER_BROKER by which a broker declares that its broker name is a Raft group. Trireme's own; other
 /// name servers ignore it.
@@ -37,72 +37,80 @@ pub const RAFT_GROUP: &str = "raftGroup";
 const ZLIB: u8 = 0x78;
 
 /// Longest silence that a registration may ask for: a day.
-const SILENCE_MAX_MILLIS: i64 = 24 * 60 * 60 * 1000;
+const HEARTBEAT_TIMEOUT_MAX_MS: i64 = 24 * 60 * 60 * 1000;
 
-pub(super) fn register(state: &Arc<State>, request: &Request<'_>, responding: Option<u64>) -> Answer {
+pub(super) fn register(
+    state: &Arc<NamesrvState>,
+    request: &NamesrvRequest<'_>,
+    probed_master: Option<u64>,
+) -> RequestResult {
     let header: RegisterBrokerRequestHeader = request.command.header()?;
     let new = registration(&header, request)?;
     // Before the broker is in the table, so that a connection that closes meanwhile removes it again.
-    state.remember(request.connection);
+    state.track_connection(request.connection);
     let (broker, version, is_classic) = (new.broker.clone(), new.data_version.state_version, !new.raft_group);
     let claimant = claimant(request.command, &header.broker_name, &header.broker_addr);
     let has_field = |name| request.command.ext_fields.get(name).is_some();
-    let is_changes = has_field(own_fields::ONLY_CHANGES);
-    let applicant = masters::applicant(request, &header, &new, responding);
+    let is_delta = has_field(trireme_fields::IS_INCREMENTAL);
+    let applicant = masters::applicant(request, &header, &new, probed_master);
     let mut table = state.table.write();
-    if let Some(answer) = applicant.and_then(|applicant| masters::keep_out(state, &table, request, applicant))
+    if let Some(response) =
+        applicant.and_then(|applicant| masters::check_admission(state, &table, request, applicant))
     {
-        return answer;
+        return response;
     }
-    let judged =
-        claimant.map(|claimant| (claimant, state.group_file.names.lock().judge_claim(&table, claimant)));
-    if let Some((claimant, verdict)) = judged
-        && let Some(answer) = enforce(state, &mut table, request, &new, claimant, verdict)
+    let evaluated =
+        claimant.map(|claimant| (claimant, state.group_file.names.lock().evaluate_claim(&table, claimant)));
+    if let Some((claimant, decision)) = evaluated
+        && let Some(response) = apply_decision(state, &mut table, request, &new, claimant, decision)
     {
-        return answer;
+        return response;
     }
     // After the judgement, which may have removed the broker name with its topics.
-    if is_changes && !table.is_continued_by(&new) {
+    if is_delta && !table.is_continued_by(&new) {
         // The broker sends all of its topics next.
         return Ok(success());
     }
-    let first = table.data_version(&broker).is_none();
-    let takes_changes = table.takes_changes() && (is_changes || has_field(own_fields::TAKES_CHANGES));
+    let is_first = table.data_version(&broker).is_none();
+    let accepts_deltas =
+        table.accepts_deltas() && (is_delta || has_field(trireme_fields::SUPPORTS_INCREMENTAL));
     // RocketMQ's replicas also take id 0 from each other, but they have another id meanwhile.
-    let was_displaced = !first && is_classic && !table.has_id(&new.broker_name, &broker.address);
-    let rival = table.holder(&new.broker_name, new.broker_id).filter(|holder| *holder != broker.address);
-    let rival = rival.map(str::to_owned);
+    let was_displaced = !is_first && is_classic && !table.has_id(&new.broker_name, &broker.address);
+    let contender = table.owner(&new.broker_name, new.broker_id).filter(|owner| *owner != broker.address);
+    let contender = contender.map(str::to_owned);
     let is_arrival = !table.brokers.contains_key(&new.broker_name);
     let registered = table.register(new, state.runtime.now());
-    if matches!(registered, Registered::Accepted { .. }) {
+    if matches!(registered, RegistrationResult::Accepted { .. }) {
         state.group_file.change(|names| {
             if is_arrival {
                 let store = applicant.filter(|master| !master.is_copy).and_then(|master| master.store);
-                names.note_arrival(&table, &header.broker_name, &broker, store, state.runtime.unix_ms());
+                names.record_arrival(&table, &header.broker_name, &broker, store, state.runtime.unix_ms());
             }
             applicant
                 .into_iter()
-                .for_each(|applicant| names.note_holder(&table, applicant, state.runtime.now()));
-            match judged {
-                Some((claimant, verdict)) => names.note_claim(&table, claimant, verdict),
-                None => names.note_outsider(&header.broker_name, &header.broker_addr),
+                .for_each(|applicant| names.record_owner(&table, applicant, state.runtime.now()));
+            match evaluated {
+                Some((claimant, decision)) => names.record_claim(&table, claimant, decision),
+                None => names.record_non_member(&header.broker_name, &header.broker_addr),
             }
         });
     }
     drop(table);
     // RocketMQ ignores such a registration. Our masters learn that they have no route.
     if let Some(applicant) = applicant.filter(|applicant| applicant.store.is_some())
-        && matches!(registered, Registered::Fenced { .. } | Registered::Stranger)
+        && matches!(registered, RegistrationResult::Fenced { .. } | RegistrationResult::ForeignProcess)
     {
         return Err(masters::refuse(state, request, applicant, NameTaken::Fenced));
     }
-    let is_kept_out = is_classic && matches!(registered, Registered::Fenced { .. });
-    if registered == Registered::Stranger || ((was_displaced || is_kept_out) && rival.is_some()) {
-        note_conflict(state, request, &header, rival.as_deref());
+    let is_fenced = is_classic && matches!(registered, RegistrationResult::Fenced { .. });
+    if registered == RegistrationResult::ForeignProcess
+        || ((was_displaced || is_fenced) && contender.is_some())
+    {
+        record_id_conflict(state, request, &header, contender.as_deref());
     }
     match registered {
-        Registered::Accepted { master, min_id_change } => {
-            if first {
+        RegistrationResult::Accepted { master, min_id_change } => {
+            if is_first {
                 state.forgotten.lock().remove(&header.broker_name);
                 tracing::info!(
                     cluster = broker.cluster, address = broker.address, name = %header.broker_name,
@@ -110,31 +118,31 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>, responding: Op
                 );
             }
             min_id_change.iter().for_each(|change| state.notify_members(change));
-            let mut answer = registered_answer(state, master);
-            if takes_changes {
-                answer.ext_fields.insert(own_fields::TAKES_CHANGES, "true");
+            let mut response = registration_response(state, master);
+            if accepts_deltas {
+                response.ext_fields.insert(trireme_fields::SUPPORTS_INCREMENTAL, "true");
             }
             if let Some(store) = applicant.and_then(|applicant| applicant.store) {
-                answer.ext_fields.insert(own_fields::STORE_ID, &store.to_string());
+                response.ext_fields.insert(trireme_fields::STORE_ID, &store.to_string());
             }
-            Ok(answer)
+            Ok(response)
         }
-        Registered::Fenced { by } => {
+        RegistrationResult::Fenced { by } => {
             tracing::warn!(
                 address = broker.address, name = %header.broker_name, id = header.broker_id, state_version = version, by,
                 "registration ignored: a newer state version holds the id"
             );
-            Ok(registered_answer(state, None))
+            Ok(registration_response(state, None))
         }
-        Registered::Stranger => {
+        RegistrationResult::ForeignProcess => {
             tracing::warn!(
                 address = broker.address, name = %header.broker_name, id = header.broker_id, state_version = version,
                 "registration ignored: a live replica of the group holds the id, and this one does not belong to it"
             );
-            Ok(registered_answer(state, None))
+            Ok(registration_response(state, None))
         }
-        Registered::SingleTopic => Err(Refusal::SingleTopic),
-        Registered::TooMuch => Err(Refusal::TooMuch),
+        RegistrationResult::SingleTopic => Err(RequestError::SingleTopic),
+        RegistrationResult::LimitExceeded => Err(RequestError::LimitExceeded),
     }
 }
 
@@ -144,27 +152,31 @@ fn claimant<'a>(
     broker_name: &'a str,
     address: &'a str,
 ) -> Option<Claimant<'a>> {
-    let claim: Claim = serde_json::from_str(command.ext_fields.get(own_fields::GROUP_CLAIM)?).ok()?;
+    let claim: GroupClaim =
+        serde_json::from_str(command.ext_fields.get(trireme_fields::GROUP_CLAIM)?).ok()?;
     Some(Claimant { broker_name, address, claim, standbys: command.ext_fields.get(GROUP_STANDBYS) })
 }
 
 /// The answer to a replica that may not have the id it asks for. A group that gets the name removes the one before from the routes.
-fn enforce(
-    state: &State,
+fn apply_decision(
+    state: &NamesrvState,
     table: &mut RouteTable,
-    request: &Request<'_>,
+    request: &NamesrvRequest<'_>,
     new: &Registration,
     claimant: Claimant<'_>,
-    verdict: Verdict,
-) -> Option<Answer> {
+    decision: ClaimDecision,
+) -> Option<RequestResult> {
     let Claimant { broker_name: name, address, claim, .. } = claimant;
-    match verdict {
-        Verdict::Replaces => {
+    match decision {
+        ClaimDecision::Replaces => {
             tracing::warn!(address, name, "the broker name passes to {}", claim.identity);
-            state.after_removal(&table.unregister_name(&new.broker.cluster, name), Departure::Unregistered);
+            state.after_removal(
+                &table.unregister_name(&new.broker.cluster, name),
+                DepartureReason::Unregistered,
+            );
             None
         }
-        Verdict::Belongs => {
+        ClaimDecision::Belongs => {
             // Empty replicas of another cluster may have registered while the group was down. They must not keep its leader out.
             let waiting = table.brokers.get(name).filter(|broker| {
                 broker.raft_group
@@ -172,38 +184,38 @@ fn enforce(
                     && !broker.addresses.contains_key(&MASTER_ID)
             });
             let cluster = waiting.filter(|_| new.broker_id == MASTER_ID)?.cluster.clone();
-            state.after_removal(&table.unregister_name(&cluster, name), Departure::Unregistered);
+            state.after_removal(&table.unregister_name(&cluster, name), DepartureReason::Unregistered);
             None
         }
         // It stays in the routes under its own id, where tools find it.
-        Verdict::Refused(Objection::Behind { .. }) if new.broker_id != MASTER_ID => None,
-        Verdict::Refused(objection @ Objection::Behind { .. }) => {
+        ClaimDecision::Refused(ClaimObjection::Behind { .. }) if new.broker_id != MASTER_ID => None,
+        ClaimDecision::Refused(objection @ ClaimObjection::Behind { .. }) => {
             tracing::warn!(address, name, "registration as id 0 ignored: this name server {objection}");
-            Some(Ok(registered_answer(state, None)))
+            Some(Ok(registration_response(state, None)))
         }
-        Verdict::Refused(objection) => {
+        ClaimDecision::Refused(objection) => {
             if table.has_id(name, address) {
-                state.after_removal(&table.unregister(&new.broker), Departure::Unregistered);
+                state.after_removal(&table.unregister(&new.broker), DepartureReason::Unregistered);
             }
             // A new member is refused too, until it has applied the entry with its generation.
             let refusal = match (objection, claim.committed) {
-                (Objection::Superseded { known, claimed }, None) => {
-                    Refusal::EarlierGeneration { known, claimed }
+                (ClaimObjection::Superseded { known, claimed }, None) => {
+                    RequestError::EarlierGeneration { known, claimed }
                 }
-                _ => Refusal::Group { broker_name: shown(name), objection },
+                _ => RequestError::GroupRejected { broker_name: truncate_name(name), objection },
             };
             if claim.committed.is_some() {
                 let (kind, request_name) = (RefusalKind::Registration, RequestCode::RegisterBroker.name());
-                let refused = Refused {
+                let refused = RefusalKey {
                     kind,
                     request: request_name,
                     code: SECOND_GROUP,
                     group: name,
-                    ..Refused::default()
+                    ..RefusalKey::default()
                 };
                 let reason =
                     format!("{address} leads a second group under the name {name}: {}", claim.identity);
-                state.note_refusal(refused, request.connection.peer(), &reason);
+                state.record_refusal(refused, request.connection.peer(), &reason);
             }
             Some(Err(refusal))
         }
@@ -211,70 +223,78 @@ fn enforce(
 }
 
 /// Records that two processes claim one id of a broker name. Routes then have only one of them, or each in turn.
-fn note_conflict(
-    state: &State,
-    request: &Request<'_>,
+fn record_id_conflict(
+    state: &NamesrvState,
+    request: &NamesrvRequest<'_>,
     header: &RegisterBrokerRequestHeader,
-    rival: Option<&str>,
+    contender: Option<&str>,
 ) {
     let RegisterBrokerRequestHeader { broker_addr, broker_name, broker_id, .. } = header;
-    let rival = rival.unwrap_or("a group in another cluster");
-    let reason = format!("{broker_addr} registers as id {broker_id} of {broker_name}, and so does {rival}");
+    let contender = contender.unwrap_or("a group in another cluster");
+    let reason =
+        format!("{broker_addr} registers as id {broker_id} of {broker_name}, and so does {contender}");
     record_conflict(state, request, broker_name, &reason);
 }
 
 /// Records a conflict over a broker name for `mqadmin doctor`.
-pub(super) fn record_conflict(state: &State, request: &Request<'_>, broker_name: &str, reason: &str) {
+pub(super) fn record_conflict(
+    state: &NamesrvState,
+    request: &NamesrvRequest<'_>,
+    broker_name: &str,
+    reason: &str,
+) {
     let (kind, name) = (RefusalKind::Registration, RequestCode::RegisterBroker.name());
-    let refused = Refused { kind, request: name, code: "CONFLICT", group: broker_name, ..Refused::default() };
-    state.note_refusal(refused, request.connection.peer(), &reason);
+    let refused =
+        RefusalKey { kind, request: name, code: "CONFLICT", group: broker_name, ..RefusalKey::default() };
+    state.record_refusal(refused, request.connection.peer(), &reason);
 }
 
-fn registered_answer(state: &State, master: Option<Master>) -> RemotingCommand {
+fn registration_response(state: &NamesrvState, master: Option<MasterAddresses>) -> RemotingCommand {
     let header =
         master.map_or_else(RegisterBrokerResponseHeader::default, |master| RegisterBrokerResponseHeader {
             ha_server_addr: Some(Text::from(master.ha_address)),
             master_addr: Some(Text::from(master.address)),
         });
-    let answer = success().with_header(&header);
+    let response = success().with_header(&header);
     if !state.config.read().namesrv.return_order_topic_config_to_broker {
-        return answer;
+        return response;
     }
     let order = state.kv.read().namespace(ORDER_TOPIC_CONFIG).cloned();
     match order {
-        Some(table) => answer.with_body(KVTable { table }.to_json()),
-        None => answer,
+        Some(table) => response.with_body(KVTable { table }.to_json()),
+        None => response,
     }
 }
 
 /// The registration from the header, the ext fields and the body.
 fn registration(
     header: &RegisterBrokerRequestHeader,
-    request: &Request<'_>,
-) -> Result<Registration, Refusal> {
+    request: &NamesrvRequest<'_>,
+) -> Result<Registration, RequestError> {
     let command = request.command;
     if header.body_crc32 != 0 && i64::from(body_crc(&command.body)) != i64::from(header.body_crc32) {
-        return Err(Refusal::BodyCrc);
+        return Err(RequestError::BodyCrc);
     }
     let compressed = header.compressed || command.body.first() == Some(&ZLIB);
     let body = RegisterBrokerBody::decode_for(&command.body, command.version, compressed)?;
     let wrapper = body.topic_config_serialize_wrapper;
-    let silence =
-        header.heartbeat_timeout_millis.map(|millis| millis.clamp(1, SILENCE_MAX_MILLIS).unsigned_abs());
+    let heartbeat_timeout = header
+        .heartbeat_timeout_millis
+        .map(|millis| millis.clamp(1, HEARTBEAT_TIMEOUT_MAX_MS).unsigned_abs());
     let field = |name: &str| command.ext_fields.get(name).filter(|text| !text.is_empty()).map(str::to_owned);
     Ok(Registration {
         broker: broker(&header.cluster_name, &header.broker_addr),
         broker_name: header.broker_name.to_string(),
         broker_id: header.broker_id,
         ha_address: header.ha_server_addr.to_string(),
-        advertised: Advertised {
-            external: field(own_fields::EXTERNAL_ADDRESS),
-            group: field(own_fields::GROUP_ADDRESS),
-            group_external: field(own_fields::GROUP_EXTERNAL_ADDRESS),
-            replica_id: field(own_fields::REPLICA_ID).and_then(|id| id.parse().ok()).filter(|id| *id > 0),
+        advertised: AdvertisedAddresses {
+            external: field(trireme_fields::EXTERNAL_ADDRESS),
+            group: field(trireme_fields::GROUP_ADDRESS),
+            group_external: field(trireme_fields::GROUP_EXTERNAL_ADDRESS),
+            replica_id: field(trireme_fields::REPLICA_ID).and_then(|id| id.parse().ok()).filter(|id| *id > 0),
         },
         zone: field(ZONE_NAME),
-        silence_max: silence.map(Duration::from_millis),
+        heartbeat_timeout: heartbeat_timeout.map(Duration::from_millis),
         acting_master: header.enable_acting_master,
         raft_group: command.ext_fields.get(RAFT_GROUP).is_some_and(|raft| raft.eq_ignore_ascii_case("true")),
         data_version: wrapper.data_version,
@@ -289,60 +309,61 @@ fn registration(
     })
 }
 
-pub(super) fn unregister(state: &State, command: &RemotingCommand) -> Answer {
+pub(super) fn unregister(state: &NamesrvState, command: &RemotingCommand) -> RequestResult {
     let header: UnRegisterBrokerRequestHeader = command.header()?;
     let removal = state.table.write().unregister(&broker(&header.cluster_name, &header.broker_addr));
-    state.after_removal(&removal, Departure::Unregistered);
+    state.after_removal(&removal, DepartureReason::Unregistered);
     Ok(success())
 }
 
-pub(super) fn heartbeat(state: &State, command: &RemotingCommand) -> Answer {
+pub(super) fn heartbeat(state: &NamesrvState, command: &RemotingCommand) -> RequestResult {
     let header: BrokerHeartbeatRequestHeader = command.header()?;
     state.table.write().heartbeat(&broker(&header.cluster_name, &header.broker_addr), state.runtime.now());
     Ok(success())
 }
 
 /// A replica also reports with this request how far its group has committed, and learns which group has its name.
-pub(super) fn query_data_version(state: &State, request: &Request<'_>) -> Answer {
+pub(super) fn query_data_version(state: &NamesrvState, request: &NamesrvRequest<'_>) -> RequestResult {
     let command = request.command;
     if let Some(view) = command.ext_fields.get(GROUP_VIEW) {
-        state.waiting.lock().note(request.connection.id(), view, state.runtime.now());
+        state.waiting_replicas.lock().record(request.connection.id(), view, state.runtime.now());
         return Ok(success());
     }
     let header: QueryDataVersionRequestHeader = command.header()?;
-    let asked = DataVersion::from_json(&command.body)?;
+    let reported = DataVersion::from_json(&command.body)?;
     let broker = broker(&header.cluster_name, &header.broker_addr);
     let mut table = state.table.write();
     table.heartbeat(&broker, state.runtime.now());
     let known = table.data_version(&broker);
-    let mut answer = success().with_header(&QueryDataVersionResponseHeader { changed: known != Some(asked) });
-    if command.ext_fields.contains(own_fields::GROUP_CLAIM) {
+    let mut response =
+        success().with_header(&QueryDataVersionResponseHeader { changed: known != Some(reported) });
+    if command.ext_fields.contains(trireme_fields::GROUP_CLAIM) {
         let claimant = claimant(command, &header.broker_name, &header.broker_addr);
         if let Some(claimant) = claimant {
             state.group_file.change(|names| {
                 // The name passes only with a registration, which also replaces the routes.
-                if names.judge_claim(&table, claimant) == Verdict::Belongs {
-                    names.note_claim(&table, claimant, Verdict::Belongs);
+                if names.evaluate_claim(&table, claimant) == ClaimDecision::Belongs {
+                    names.record_claim(&table, claimant, ClaimDecision::Belongs);
                 }
             });
         }
         let claim = claimant.map(|claimant| claimant.claim).unwrap_or_default();
         let names = state.group_file.names.lock();
         let standbys = serde_json::to_string(&names.standbys(&header.broker_name));
-        answer.ext_fields.insert(GROUP_STANDBYS, &standbys.expect("the keys are numbers"));
+        response.ext_fields.insert(GROUP_STANDBYS, &standbys.expect("the keys are numbers"));
         let group = names.last_group(&table, &header.broker_name, claim);
-        answer
+        response
             .ext_fields
-            .insert(own_fields::KNOWN_GROUP, &serde_json::to_string(&group).expect("it has no maps"));
+            .insert(trireme_fields::KNOWN_GROUP, &serde_json::to_string(&group).expect("it has no maps"));
     }
     drop(table);
     Ok(match known {
-        Some(version) => answer.with_body(version.to_json()),
-        None => answer,
+        Some(version) => response.with_body(version.to_json()),
+        None => response,
     })
 }
 
-pub(super) fn member_group(state: &State, command: &RemotingCommand) -> Answer {
+pub(super) fn member_group(state: &NamesrvState, command: &RemotingCommand) -> RequestResult {
     let header: GetBrokerMemberGroupRequestHeader = command.header()?;
     let group = state.table.read().member_group(&header.cluster_name, &header.broker_name);
     let body = GetBrokerMemberGroupResponseBody { broker_member_group: Some(group) };
@@ -354,9 +375,9 @@ fn broker(cluster: &Text, address: &Text) -> BrokerAddress {
 }
 
 /// The queues under the topic's own name; the key replaces a missing name.
-fn named_queues(key: String, topic: &TopicConfig) -> (String, Queues) {
+fn named_queues(key: String, topic: &TopicConfig) -> (String, TopicQueues) {
     let name = if topic.topic_name.is_empty() { key } else { topic.topic_name.clone() };
-    let queues = Queues {
+    let queues = TopicQueues {
         read_nums: topic.read_queue_nums,
         write_nums: topic.write_queue_nums,
         perm: topic.perm,
@@ -365,5 +386,5 @@ fn named_queues(key: String, topic: &TopicConfig) -> (String, Queues) {
         is_lite: topic.attributes.get(MESSAGE_TYPE).is_some_and(|kind| kind == "LITE"),
         is_wiped: false,
     };
-    (name, queues.checked())
+    (name, queues.clamped())
 }

@@ -7,21 +7,21 @@ use diagnostics::{
 use protocol::body::{STANDARD_JSON_VERSION, TopicList, TopicRouteData};
 use protocol::header::{GetRouteInfoRequestHeader, GetTopicsByClusterRequestHeader, ZONE_NAME};
 use protocol::json::{Dialect, Json};
-use protocol::{Bytes, LanguageCode, RemotingCommand, RequestCode, own_fields};
+use protocol::{Bytes, LanguageCode, RemotingCommand, RequestCode, trireme_fields};
 
-use super::{Answer, Request, success};
-use crate::advertised::Audience;
-use crate::error::{Refusal, shown};
+use super::{NamesrvRequest, RequestResult, success};
+use crate::advertised::RouteAudience;
+use crate::error::{RequestError, truncate_name};
 use crate::kv_config::ORDER_TOPIC_CONFIG;
-use crate::route::keep_zone;
-use crate::route_cache::Form;
+use crate::placeholders;
+use crate::route::retain_zone;
+use crate::route_cache::RouteVariant;
 use crate::route_table::RouteTable;
 use crate::second_name;
-use crate::stand_ins;
-use crate::state::State;
+use crate::state::NamesrvState;
 use crate::topics::UnitTopics;
 
-pub(super) fn route(state: &State, request: &Request<'_>) -> Answer {
+pub(super) fn route(state: &NamesrvState, request: &NamesrvRequest<'_>) -> RequestResult {
     let command = request.command;
     let header: GetRouteInfoRequestHeader = command.header()?;
     let config = state.config();
@@ -29,31 +29,31 @@ pub(super) fn route(state: &State, request: &Request<'_>) -> Answer {
     if config.namesrv.need_wait_for_service
         && state.runtime.now().saturating_duration_since(state.started) < wait
     {
-        return Err(Refusal::NotReady);
+        return Err(RequestError::NotReady);
     }
     let standard = command.version >= STANDARD_JSON_VERSION || header.accept_standard_json_only == Some(true);
     let dialect = if standard { Dialect::Standard } else { Dialect::FastJson };
     let has_second_name = config.namesrv.raft_group_second_name_enable
-        && second_name::profits(command, header.accept_standard_json_only);
-    let wants_leader = command.ext_fields.get(own_fields::REAL_LEADER) == Some("true");
-    let audience = Audience { is_outside: request.is_outside, wants_leader };
-    let may_keep = config.namesrv.ordered_topic_keep_queues;
-    let keeps_queues = may_keep && follows_order_conf(command, &header);
-    let may_be_proxy = keeps_queues && stand_ins::may_be_proxy(command);
-    let form = Form { dialect, has_second_name, keeps_queues, may_be_proxy, audience };
+        && second_name::applies_to(command, header.accept_standard_json_only);
+    let wants_leader = command.ext_fields.get(trireme_fields::REAL_LEADER) == Some("true");
+    let audience = RouteAudience { is_external: request.is_external, wants_leader };
+    let keep_queues_enabled = config.namesrv.ordered_topic_keep_queues;
+    let keeps_queues = keep_queues_enabled && follows_order_conf(command, &header);
+    let may_be_proxy = keeps_queues && placeholders::may_be_proxy(command);
+    let variant = RouteVariant { dialect, has_second_name, keeps_queues, may_be_proxy, audience };
     // One lock for the body and the field: a broker name that leaves or returns must be in one of them.
     let table = state.table.read();
     let body = match zone_of(command) {
-        Some(zone) => zone_route(state, &table, &header.topic, zone, form),
-        None => cached_route(state, &table, &header.topic, form),
+        Some(zone) => zone_route(state, &table, &header.topic, zone, variant),
+        None => cached_route(state, &table, &header.topic, variant),
     };
-    let body = body.ok_or_else(|| Refusal::TopicUnknown { topic: shown(&header.topic) })?;
+    let body = body.ok_or_else(|| RequestError::TopicUnknown { topic: truncate_name(&header.topic) })?;
     let mut response = success().with_body(body);
-    if may_keep
-        && command.ext_fields.contains(own_fields::DOWN_BROKERS)
+    if keep_queues_enabled
+        && command.ext_fields.contains(trireme_fields::DOWN_BROKERS)
         && let Some(down) = table.down_queues(&header.topic)
     {
-        response.ext_fields.insert(own_fields::DOWN_BROKERS, &down);
+        response.ext_fields.insert(trireme_fields::DOWN_BROKERS, &down);
     }
     Ok(response)
 }
@@ -67,61 +67,73 @@ fn follows_order_conf(request: &RemotingCommand, header: &GetRouteInfoRequestHea
 
 /// The zone to which the client wants to keep, if it does.
 fn zone_of(command: &RemotingCommand) -> Option<&str> {
-    let wants = command.ext_fields.get("__ZONE_MODE").is_some_and(|mode| mode.eq_ignore_ascii_case("true"));
-    command.ext_fields.get(ZONE_NAME).filter(|zone| wants && !zone.is_empty())
+    let is_zone_mode =
+        command.ext_fields.get("__ZONE_MODE").is_some_and(|mode| mode.eq_ignore_ascii_case("true"));
+    command.ext_fields.get(ZONE_NAME).filter(|zone| is_zone_mode && !zone.is_empty())
 }
 
-fn cached_route(state: &State, table: &RouteTable, topic: &str, form: Form) -> Option<Bytes> {
-    if let Some(body) = state.cache.lock().get(table.generation(), topic, form) {
-        state.counters.route_cached();
+fn cached_route(
+    state: &NamesrvState,
+    table: &RouteTable,
+    topic: &str,
+    variant: RouteVariant,
+) -> Option<Bytes> {
+    if let Some(body) = state.cache.lock().get(table.generation(), topic, variant) {
+        state.counters.count_cache_hit();
         return Some(body);
     }
-    let body = current_route(state, table, topic, None, form)?.to_json_as(form.dialect);
-    state.cache.lock().put(table.generation(), topic, form, body.clone());
+    let body = current_route(state, table, topic, None, variant)?.to_json_as(variant.dialect);
+    state.cache.lock().put(table.generation(), topic, variant, body.clone());
     Some(body)
 }
 
-fn zone_route(state: &State, table: &RouteTable, topic: &str, zone: &str, form: Form) -> Option<Bytes> {
-    Some(current_route(state, table, topic, Some(zone), form)?.to_json_as(form.dialect))
+fn zone_route(
+    state: &NamesrvState,
+    table: &RouteTable,
+    topic: &str,
+    zone: &str,
+    variant: RouteVariant,
+) -> Option<Bytes> {
+    Some(current_route(state, table, topic, Some(zone), variant)?.to_json_as(variant.dialect))
 }
 
 fn current_route(
-    state: &State,
+    state: &NamesrvState,
     table: &RouteTable,
     topic: &str,
     zone: Option<&str>,
-    form: Form,
+    variant: RouteVariant,
 ) -> Option<TopicRouteData> {
     let mut route = table.route(topic)?;
     // The order configuration is read under the table's lock: a change of it raises the generation afterwards.
     route.order_topic_conf = order_conf(state, topic);
     let is_configured = route.order_topic_conf.is_some();
-    if !is_configured && form.keeps_queues {
+    if !is_configured && variant.keeps_queues {
         route.order_topic_conf = table.order_conf_in_outage(topic, zone);
     }
-    if form.has_second_name
-        && route.broker_datas.iter().all(|data| table.group_address(data, form.audience).is_none())
+    if variant.has_second_name
+        && route.broker_datas.iter().all(|data| table.group_address(data, variant.audience).is_none())
     {
         table.add_second_name(topic, &mut route);
     }
-    route.broker_datas.iter_mut().for_each(|data| table.advertise(data, form.audience));
+    route.broker_datas.iter_mut().for_each(|data| table.advertise(data, variant.audience));
     if let Some(zone) = zone {
-        keep_zone(&mut route, zone);
+        retain_zone(&mut route, zone);
     }
-    if !is_configured && form.may_be_proxy {
-        stand_ins::add(&mut route);
+    if !is_configured && variant.may_be_proxy {
+        placeholders::add(&mut route);
     }
     Some(route)
 }
 
-fn order_conf(state: &State, topic: &str) -> Option<String> {
-    let shown = state.config.read().namesrv.order_message_enable;
-    shown.then(|| state.kv.read().get(ORDER_TOPIC_CONFIG, topic).map(str::to_owned)).flatten()
+fn order_conf(state: &NamesrvState, topic: &str) -> Option<String> {
+    let is_enabled = state.config.read().namesrv.order_message_enable;
+    is_enabled.then(|| state.kv.read().get(ORDER_TOPIC_CONFIG, topic).map(str::to_owned)).flatten()
 }
 
-pub(super) fn cluster_info(state: &State, request: &Request<'_>) -> Answer {
+pub(super) fn cluster_info(state: &NamesrvState, request: &NamesrvRequest<'_>) -> RequestResult {
     // Tools take each address here for one process.
-    let audience = Audience { is_outside: request.is_outside, wants_leader: true };
+    let audience = RouteAudience { is_external: request.is_external, wants_leader: true };
     let table = state.table.read();
     let mut info = table.cluster_info();
     info.broker_addr_table.values_mut().for_each(|data| table.advertise(data, audience));
@@ -134,7 +146,7 @@ pub(super) fn cluster_info(state: &State, request: &Request<'_>) -> Answer {
     let lost = lost_brokers(state, None);
     let departed = serde_json::to_string(&state.departures.lock().recent(now)).expect("the keys are texts");
     let response = response.with_ext(LOST_BROKERS, &lost).with_ext(DEPARTED_BROKERS, &departed);
-    if request.is_outside {
+    if request.is_external {
         return Ok(response);
     }
     let table = state.table.read();
@@ -146,7 +158,7 @@ pub(super) fn cluster_info(state: &State, request: &Request<'_>) -> Answer {
     drop(names);
     drop(table);
     let response = response.with_ext(KNOWN_GROUPS, &groups).with_ext(DISPLACED_BROKERS, &displaced);
-    let waiting = serde_json::to_string(&state.waiting.lock().recent(now)).expect("it has no maps");
+    let waiting = serde_json::to_string(&state.waiting_replicas.lock().recent(now)).expect("it has no maps");
     let response = response.with_ext(WAITING_REPLICAS, &waiting);
     let facts = state.facts(state.guard.key_with_other_password(request, now));
     let facts = serde_json::to_string(&facts).expect("it has no maps");
@@ -156,7 +168,7 @@ pub(super) fn cluster_info(state: &State, request: &Request<'_>) -> Answer {
 }
 
 /// The broker names that are down, as JSON. With a topic, the names that did not have it are left out.
-pub(super) fn lost_brokers(state: &State, topic: Option<&str>) -> String {
+pub(super) fn lost_brokers(state: &NamesrvState, topic: Option<&str>) -> String {
     let now_ms = state.runtime.unix_ms();
     let table = state.table.read();
     let names = state.group_file.names.lock();
@@ -174,44 +186,44 @@ pub(super) fn lost_brokers(state: &State, topic: Option<&str>) -> String {
     serde_json::to_string(&lost).expect("the keys are texts")
 }
 
-pub(super) fn all_topics(state: &State) -> Answer {
+pub(super) fn all_topics(state: &NamesrvState) -> RequestResult {
     if !state.config.read().namesrv.enable_all_topic_list {
-        return Err(Refusal::ListDisabled);
+        return Err(RequestError::ListDisabled);
     }
-    Ok(list(state.table.read().all_topics(), None))
+    Ok(list_response(state.table.read().all_topics(), None))
 }
 
-pub(super) fn topics_of_cluster(state: &State, command: &RemotingCommand) -> Answer {
-    allow_lists(state)?;
+pub(super) fn topics_of_cluster(state: &NamesrvState, command: &RemotingCommand) -> RequestResult {
+    check_lists_enabled(state)?;
     let header: GetTopicsByClusterRequestHeader = command.header()?;
-    Ok(list(state.table.read().topics_of_cluster(&header.cluster), None))
+    Ok(list_response(state.table.read().topics_of_cluster(&header.cluster), None))
 }
 
-pub(super) fn system_topics(state: &State, request: &Request<'_>) -> Answer {
-    allow_lists(state)?;
+pub(super) fn system_topics(state: &NamesrvState, request: &NamesrvRequest<'_>) -> RequestResult {
+    check_lists_enabled(state)?;
     let table = state.table.read();
     let (topics, address) = table.system_topics();
     let external =
-        address.as_ref().filter(|_| request.is_outside).and_then(|inner| table.external_address(inner));
+        address.as_ref().filter(|_| request.is_external).and_then(|inner| table.external_address(inner));
     drop(table);
-    Ok(list(topics, external.or(address)))
+    Ok(list_response(topics, external.or(address)))
 }
 
-pub(super) fn unit_topics(state: &State, code: RequestCode) -> Answer {
-    allow_lists(state)?;
+pub(super) fn unit_topics(state: &NamesrvState, code: RequestCode) -> RequestResult {
+    check_lists_enabled(state)?;
     let which = match code {
         RequestCode::GetUnitTopicList => UnitTopics::Unit,
         RequestCode::GetHasUnitSubTopicList => UnitTopics::HasUnitSubscription,
         _ => UnitTopics::HasUnitSubscriptionAndNoUnit,
     };
-    Ok(list(state.table.read().unit_topics(which), None))
+    Ok(list_response(state.table.read().unit_topics(which), None))
 }
 
-fn allow_lists(state: &State) -> Result<(), Refusal> {
-    if state.config.read().namesrv.enable_topic_list { Ok(()) } else { Err(Refusal::ListDisabled) }
+fn check_lists_enabled(state: &NamesrvState) -> Result<(), RequestError> {
+    if state.config.read().namesrv.enable_topic_list { Ok(()) } else { Err(RequestError::ListDisabled) }
 }
 
-fn list(topics: Vec<String>, broker_addr: Option<String>) -> RemotingCommand {
+fn list_response(topics: Vec<String>, broker_addr: Option<String>) -> RemotingCommand {
     let list = TopicList { topic_list: topics.into_iter().collect(), broker_addr };
     success().with_body(list.to_json())
 }

@@ -5,36 +5,40 @@
 use std::sync::Arc;
 
 use protocol::header::RegisterBrokerRequestHeader;
-use protocol::{RemotingCommand, RequestCode, own_fields};
+use protocol::{RemotingCommand, RequestCode, trireme_fields};
 use remoting::RemotingError;
 
-use super::{Answer, Request, brokers, reply, success};
-use crate::error::{NameTaken, Refusal, shown};
-use crate::known_names::{Admission, Applicant};
+use super::{NamesrvRequest, RequestResult, brokers, reply, success};
+use crate::error::{NameTaken, RequestError, truncate_name};
+use crate::known_names::{Applicant, NameAdmission};
 use crate::registration::Registration;
 use crate::route_table::{MASTER_ID, NAME_BYTES_MAX, RouteTable};
-use crate::state::State;
+use crate::state::NamesrvState;
 
 /// REGISTER_BROKER. Returns `None` if the master that has the name is probed first: its machine may have died without closing the
 /// connection. `responding` is the connection of a master that has passed that probe.
-pub(super) fn register(state: &Arc<State>, request: &Request<'_>, responding: Option<u64>) -> Option<Answer> {
-    let (master, within, is_serving) = match brokers::register(state, request, responding) {
-        Err(Refusal::Contested { connection, within, is_serving }) => (connection, within, is_serving),
-        answer => return Some(answer),
+pub(super) fn register(
+    state: &Arc<NamesrvState>,
+    request: &NamesrvRequest<'_>,
+    probed_master: Option<u64>,
+) -> Option<RequestResult> {
+    let (master, timeout, is_serving) = match brokers::register(state, request, probed_master) {
+        Err(RequestError::Contested { connection, timeout, is_serving }) => (connection, timeout, is_serving),
+        response => return Some(response),
     };
     let probed = state.connection(master);
     let state = Arc::clone(state);
     let connection = Arc::clone(request.connection);
     let command = request.command.clone();
-    let is_outside = request.is_outside;
+    let is_external = request.is_external;
     let resume = move |keeps_name: bool| {
         if !keeps_name {
-            state.drop_silent(master);
+            state.drop_unresponsive(master);
         }
-        let request = Request { connection: &connection, command: &command, is_outside };
-        if let Some(answer) = register(&state, &request, keeps_name.then_some(master)) {
-            state.note_table_change();
-            reply(&state, &connection, &command, answer);
+        let request = NamesrvRequest { connection: &connection, command: &command, is_external };
+        if let Some(response) = register(&state, &request, keeps_name.then_some(master)) {
+            state.notify_table_change();
+            reply(&state, &connection, &command, response);
         }
         // The applicant may have left meanwhile.
         if connection.is_closed() {
@@ -47,11 +51,11 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>, responding: Op
             let probe = RemotingCommand::request(RequestCode::BrokerHeartbeat);
             let done = move |response: Result<RemotingCommand, RemotingError>| {
                 let yields = |response: RemotingCommand| {
-                    is_serving && response.ext_fields.contains(own_fields::NAME_TAKEN)
+                    is_serving && response.ext_fields.contains(trireme_fields::NAME_TAKEN)
                 };
                 resume(response.is_ok_and(|response| !yields(response)));
             };
-            probed.call_with(probe, within, done);
+            probed.call_with(probe, timeout, done);
         }
         None => resume(false),
     }
@@ -60,10 +64,10 @@ pub(super) fn register(state: &Arc<State>, request: &Request<'_>, responding: Op
 
 /// What the rules need of a registration; `None` for a slave's, and for one that the table refuses for its size.
 pub(super) fn applicant<'a>(
-    request: &Request<'_>,
+    request: &NamesrvRequest<'_>,
     header: &'a RegisterBrokerRequestHeader,
     new: &Registration,
-    responding: Option<u64>,
+    probed_master: Option<u64>,
 ) -> Option<Applicant<'a>> {
     let fields = &request.command.ext_fields;
     let number = |name: &str| fields.get(name).and_then(|text| text.parse::<u64>().ok());
@@ -73,51 +77,51 @@ pub(super) fn applicant<'a>(
         broker_name: &header.broker_name,
         address: &header.broker_addr,
         connection: new.connection,
-        store: number(own_fields::STORE_ID).filter(|id| *id > 0),
+        store: number(trireme_fields::STORE_ID).filter(|id| *id > 0),
         is_replica: new.raft_group,
-        is_empty: fields.contains(own_fields::EMPTY_STORE),
-        log_end: number(own_fields::LOG_END),
-        has_inherited_log: fields.contains(own_fields::INHERITED_LOG),
-        is_restored: fields.contains(own_fields::RESTORED_STORE),
-        is_copy: fields.contains(own_fields::COPIED_STORE),
-        is_promoted: fields.contains(own_fields::PROMOTED),
-        has_name: fields.contains(own_fields::HAS_NAME),
-        was_refused: fields.contains(own_fields::NAME_TAKEN),
-        succeeds: number(own_fields::PREVIOUS_STORE),
-        responding,
+        is_empty: fields.contains(trireme_fields::EMPTY_STORE),
+        log_end: number(trireme_fields::LOG_END),
+        has_inherited_log: fields.contains(trireme_fields::INHERITED_LOG),
+        is_restored: fields.contains(trireme_fields::RESTORED_STORE),
+        is_copy: fields.contains(trireme_fields::COPIED_STORE),
+        is_promoted: fields.contains(trireme_fields::PROMOTED),
+        has_name: fields.contains(trireme_fields::OWNS_BROKER_NAME),
+        was_refused: fields.contains(trireme_fields::NAME_TAKEN),
+        known_predecessor: number(trireme_fields::PREVIOUS_STORE),
+        probed_master,
     })
 }
 
 /// The response to an applicant that does not get the name now.
-pub(super) fn keep_out(
-    state: &State,
+pub(super) fn check_admission(
+    state: &NamesrvState,
     table: &RouteTable,
-    request: &Request<'_>,
+    request: &NamesrvRequest<'_>,
     applicant: Applicant<'_>,
-) -> Option<Answer> {
+) -> Option<RequestResult> {
     let now = state.runtime.now();
     match state.group_file.change(|names| names.admit(table, applicant, state.started, now)) {
-        Admission::Granted => None,
-        Admission::After { previous } => {
-            Some(Ok(success().with_ext(own_fields::PREVIOUS_STORE, &previous.to_string())))
+        NameAdmission::Granted => None,
+        NameAdmission::HasPredecessor { previous } => {
+            Some(Ok(success().with_ext(trireme_fields::PREVIOUS_STORE, &previous.to_string())))
         }
-        Admission::Contested { connection, within } => {
-            Some(Err(Refusal::Contested { connection, within, is_serving: applicant.is_serving() }))
+        NameAdmission::Contested { connection, timeout } => {
+            Some(Err(RequestError::Contested { connection, timeout, is_serving: applicant.is_serving() }))
         }
-        Admission::Refused(reason) => Some(Err(refuse(state, request, applicant, reason))),
+        NameAdmission::Refused(reason) => Some(Err(refuse(state, request, applicant, reason))),
     }
 }
 
 /// Records a refusal for `mqadmin doctor`, and returns it.
 pub(super) fn refuse(
-    state: &State,
-    request: &Request<'_>,
+    state: &NamesrvState,
+    request: &NamesrvRequest<'_>,
     applicant: Applicant<'_>,
     reason: NameTaken,
-) -> Refusal {
+) -> RequestError {
     let Applicant { broker_name, address, .. } = applicant;
     if reason != NameTaken::Starting {
         brokers::record_conflict(state, request, broker_name, &format!("{address} has no route: {reason}"));
     }
-    Refusal::NameTaken { broker_name: shown(broker_name), reason }
+    RequestError::NameTaken { broker_name: truncate_name(broker_name), reason }
 }

@@ -48,14 +48,14 @@ fn p_prints_everything_and_m_what_matters() {
 }
 
 #[test]
-fn what_is_wrong_is_one_line_and_a_status() {
+fn an_invalid_configuration_prints_one_line_and_sets_the_exit_status() {
     let directory = tempfile::tempdir().unwrap();
     let file = write(directory.path(), "listenPort=many\norderMessageEnable=perhaps\n");
     let wrong = run(&["-c", &file]);
     assert_eq!(wrong.status.code(), Some(253));
-    let said = text(&wrong.stderr);
-    assert_eq!(said.lines().count(), 1, "{said}");
-    assert!(said.contains("listenPort=many") && said.contains("orderMessageEnable=perhaps"), "{said}");
+    let stderr = text(&wrong.stderr);
+    assert_eq!(stderr.lines().count(), 1, "{stderr}");
+    assert!(stderr.contains("listenPort=many") && stderr.contains("orderMessageEnable=perhaps"), "{stderr}");
     let missing = run(&["-c", "no/such/file.conf"]);
     assert_eq!(missing.status.code(), Some(253));
     assert_eq!(text(&missing.stderr).lines().count(), 1);
@@ -93,7 +93,7 @@ async fn a_lookup_that_finds_nothing_is_not_logged_as_a_refusal() {
 }
 
 #[test]
-fn it_says_that_it_stands_and_stops_when_it_is_asked_to() {
+fn it_announces_its_start_and_stops_on_sigterm() {
     let directory = tempfile::tempdir().unwrap();
     let content = format!(
         "bindAddress=127.0.0.1\nlistenPort=0\nnobodyKnows=1\nserverWorkerThreads=8\nkvConfigPath={0}/kv.json\nlogDirectory={0}/logs\n",

@@ -12,7 +12,7 @@ use namesrv::{Config, NameServer};
 use net::{MemoryNetwork, Network};
 use protocol::body::{Body, RegisterBrokerBody, TopicConfig, TopicRouteData};
 use protocol::header::{RegisterBrokerRequestHeader, ZONE_NAME, route_request};
-use protocol::own_fields::DOWN_BROKERS;
+use protocol::trireme_fields::DOWN_BROKERS;
 use protocol::{LanguageCode, RemotingCommand, RequestCode};
 use remoting::{ClientConfig, NoRequests, RemotingClient};
 use runtime::Runtime;
@@ -21,13 +21,13 @@ const FILE: &str = "names/kv.order.json";
 const SAMPLE: &str = include_str!("../golden/order-0.10.0.json");
 const BOTH: Option<&str> = Some("a:4;b:4");
 
-struct Site {
+struct Fixture {
     server: NameServer,
     disk: Arc<MemDisk>,
     client: RemotingClient,
 }
 
-impl Site {
+impl Fixture {
     fn start(keys: &str, disk: Arc<MemDisk>) -> Self {
         let network = MemoryNetwork::new(7);
         let host =
@@ -45,17 +45,17 @@ impl Site {
 
     /// The masters `a` and `b`, on the ports 1 and 2, have this topic.
     async fn with_two(keys: &str, topic: &TopicConfig) -> Self {
-        let site = Self::start(keys, Arc::new(MemDisk::new()));
-        site.call(registration("a", 0, 1, topic)).await;
-        site.call(registration("b", 0, 2, topic)).await;
-        site
+        let fixture = Self::start(keys, Arc::new(MemDisk::new()));
+        fixture.call(registration("a", 0, 1, topic)).await;
+        fixture.call(registration("b", 0, 2, topic)).await;
+        fixture
     }
 
     /// The same for an ordered topic, after `b` has stopped.
     async fn in_outage(keys: &str) -> Self {
-        let site = Self::with_two(keys, &ordered(4, 6)).await;
-        site.stop_broker(2).await;
-        site
+        let fixture = Self::with_two(keys, &ordered(4, 6)).await;
+        fixture.stop_broker(2).await;
+        fixture
     }
 
     async fn restart(self) -> Self {
@@ -100,7 +100,7 @@ fn java_request() -> RemotingCommand {
     RemotingCommand { version: 407, ..request }
 }
 
-fn about(code: RequestCode, broker_name: &str) -> RemotingCommand {
+fn broker_request(code: RequestCode, broker_name: &str) -> RemotingCommand {
     RemotingCommand::request(code).with_ext("brokerName", broker_name)
 }
 
@@ -108,7 +108,7 @@ fn ordered(queues: i32, perm: i32) -> TopicConfig {
     TopicConfig { order: true, ..TopicConfig::new("T", queues, queues, perm) }
 }
 
-fn of_type(kind: &str) -> TopicConfig {
+fn topic_of_type(kind: &str) -> TopicConfig {
     let mut topic = TopicConfig::new("T", 4, 4, 6);
     topic.attributes.insert("message.type".to_owned(), kind.to_owned());
     topic
@@ -135,166 +135,174 @@ fn registration(name: &str, id: i64, port: u16, topic: &TopicConfig) -> Remoting
 
 #[tokio::test(start_paused = true)]
 async fn a_route_has_an_order_configuration_only_while_a_broker_name_of_a_keyed_topic_is_down() {
-    for (topic, expected) in
-        [(ordered(4, 6), BOTH), (of_type("FIFO"), BOTH), (of_type("LITE"), BOTH), (of_type("NORMAL"), None)]
-    {
-        let site = Site::with_two("", &topic).await;
-        assert_eq!(site.conf().await, None);
-        site.stop_broker(2).await;
-        assert_eq!(site.conf().await.as_deref(), expected, "{topic:?}");
-        let route = TopicRouteData::decode(&site.call(java_request()).await.body).unwrap();
+    for (topic, expected) in [
+        (ordered(4, 6), BOTH),
+        (topic_of_type("FIFO"), BOTH),
+        (topic_of_type("LITE"), BOTH),
+        (topic_of_type("NORMAL"), None),
+    ] {
+        let fixture = Fixture::with_two("", &topic).await;
+        assert_eq!(fixture.conf().await, None);
+        fixture.stop_broker(2).await;
+        assert_eq!(fixture.conf().await.as_deref(), expected, "{topic:?}");
+        let route = TopicRouteData::decode(&fixture.call(java_request()).await.body).unwrap();
         assert_eq!((route.queue_datas.len(), route.broker_datas.len()), (1, 1), "consumers see only a");
-        site.call(registration("b", 0, 2, &topic)).await;
-        assert_eq!(site.conf().await, None);
+        fixture.call(registration("b", 0, 2, &topic)).await;
+        assert_eq!(fixture.conf().await, None);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn rocketmqs_proxy_finds_a_broker_for_each_name_of_the_order_configuration() {
-    let site = Site::in_outage("").await;
+    let fixture = Fixture::in_outage("").await;
     let route = async || {
-        let of_5_3_3 = RemotingCommand { version: 479, ..java_request() };
-        TopicRouteData::decode(&site.call(of_5_3_3).await.body).unwrap()
+        let request_5_3_3 = RemotingCommand { version: 479, ..java_request() };
+        TopicRouteData::decode(&fixture.call(request_5_3_3).await.body).unwrap()
     };
     let in_outage = route().await;
     assert_eq!(in_outage.order_topic_conf.as_deref(), Some("a:4;b(down):4"));
     assert_eq!(in_outage.queue_datas.len(), 1, "consumers see only a");
-    let stand_in = &in_outage.broker_datas[1];
-    assert_eq!(stand_in.broker_name, "b(down)");
-    assert_eq!(Vec::from_iter(stand_in.broker_addrs.clone()), [(1, "10.0.0.2:1".to_owned())]);
-    assert_eq!(site.conf().await.as_deref(), BOTH, "a client of release 4 is no proxy");
+    let placeholder = &in_outage.broker_datas[1];
+    assert_eq!(placeholder.broker_name, "b(down)");
+    assert_eq!(Vec::from_iter(placeholder.broker_addrs.clone()), [(1, "10.0.0.2:1".to_owned())]);
+    assert_eq!(fixture.conf().await.as_deref(), BOTH, "a client of release 4 is no proxy");
 
-    site.call(registration("b", 0, 2, &ordered(4, 6))).await;
-    site.call(registration("b", 1, 3, &ordered(4, 6))).await;
+    fixture.call(registration("b", 0, 2, &ordered(4, 6))).await;
+    fixture.call(registration("b", 1, 3, &ordered(4, 6))).await;
     let healthy = route().await;
     assert_eq!((healthy.order_topic_conf, healthy.broker_datas.len()), (None, 2));
 
-    site.stop_broker(2).await;
+    fixture.stop_broker(2).await;
     let with_slave = route().await;
     assert_eq!((with_slave.order_topic_conf.as_deref(), with_slave.broker_datas.len()), (BOTH, 2));
 }
 
 #[tokio::test(start_paused = true)]
 async fn our_own_programs_get_a_field_and_gos_client_gets_nothing() {
-    let site = Site::in_outage("").await;
-    assert_eq!(site.conf().await.as_deref(), BOTH);
-    assert_eq!(site.conf_for(RemotingCommand { language: LanguageCode::Go, ..java_request() }).await, None);
+    let fixture = Fixture::in_outage("").await;
+    assert_eq!(fixture.conf().await.as_deref(), BOTH);
+    assert_eq!(
+        fixture.conf_for(RemotingCommand { language: LanguageCode::Go, ..java_request() }).await,
+        None
+    );
     let own = route_request("T").with_ext(DOWN_BROKERS, "true");
-    assert_eq!(site.conf_for(own.clone()).await, None);
-    assert_eq!(site.call(own).await.ext_fields.get(DOWN_BROKERS), Some("b:4"));
+    assert_eq!(fixture.conf_for(own.clone()).await, None);
+    assert_eq!(fixture.call(own).await.ext_fields.get(DOWN_BROKERS), Some("b:4"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slave_does_not_change_the_queues_of_its_master() {
     for (perm, expected) in [(6, BOTH), (4, None)] {
-        let site = Site::with_two("", &ordered(4, 6)).await;
-        site.call(registration("b", 0, 2, &ordered(4, perm))).await;
-        site.call(registration("b", 1, 3, &ordered(4, 6))).await;
-        site.stop_broker(2).await;
-        site.call(registration("b", 1, 3, &ordered(2, 6))).await;
-        assert_eq!(site.conf().await.as_deref(), expected);
+        let fixture = Fixture::with_two("", &ordered(4, 6)).await;
+        fixture.call(registration("b", 0, 2, &ordered(4, perm))).await;
+        fixture.call(registration("b", 1, 3, &ordered(4, 6))).await;
+        fixture.stop_broker(2).await;
+        fixture.call(registration("b", 1, 3, &ordered(2, 6))).await;
+        assert_eq!(fixture.conf().await.as_deref(), expected);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_raft_group_is_down_until_a_replica_has_the_topic() {
-    let site = Site::with_two("", &ordered(4, 6)).await;
+    let fixture = Fixture::with_two("", &ordered(4, 6)).await;
     let replica =
         |id, port, topic: &TopicConfig| registration("b", id, port, topic).with_ext("raftGroup", "true");
-    site.call(replica(1, 3, &ordered(4, 6))).await;
-    site.stop_broker(2).await;
-    assert_eq!(site.conf().await, None, "the follower stands in");
-    site.stop_broker(3).await;
+    fixture.call(replica(1, 3, &ordered(4, 6))).await;
+    fixture.stop_broker(2).await;
+    assert_eq!(fixture.conf().await, None, "the follower stands in");
+    fixture.stop_broker(3).await;
     let other = TopicConfig::new("Other", 1, 1, 6);
-    site.call(replica(1, 3, &other)).await;
-    assert_eq!(site.conf().await.as_deref(), BOTH);
-    site.call(replica(0, 3, &other)).await;
-    assert_eq!(site.conf().await, None, "the leader says that the group lacks the topic");
+    fixture.call(replica(1, 3, &other)).await;
+    assert_eq!(fixture.conf().await.as_deref(), BOTH);
+    fixture.call(replica(0, 3, &other)).await;
+    assert_eq!(fixture.conf().await, None, "the leader says that the group lacks the topic");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_broker_name_that_was_closed_to_producers_keeps_no_queue() {
-    for closing in [registration("b", 0, 2, &ordered(4, 4)), about(RequestCode::WipeWritePermOfBroker, "b")] {
-        let site = Site::with_two("", &ordered(4, 6)).await;
+    for closing in
+        [registration("b", 0, 2, &ordered(4, 4)), broker_request(RequestCode::WipeWritePermOfBroker, "b")]
+    {
+        let fixture = Fixture::with_two("", &ordered(4, 6)).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
-        site.call(closing).await;
-        site.stop_broker(2).await;
-        assert_eq!(site.conf().await, None);
+        fixture.call(closing).await;
+        fixture.stop_broker(2).await;
+        assert_eq!(fixture.conf().await, None);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_broker_names_that_are_up_change_their_queues_during_an_outage() {
-    let site = Site::in_outage("").await;
-    site.call(registration("a", 0, 1, &ordered(8, 6))).await;
-    site.call(registration("c", 0, 3, &ordered(2, 6))).await;
-    assert_eq!(site.conf().await.as_deref(), Some("a:8;b:4;c:2"));
-    site.call(about(RequestCode::WipeWritePermOfBroker, "a")).await;
-    assert_eq!(site.conf().await.as_deref(), Some("b:4;c:2"));
-    site.call(about(RequestCode::AddWritePermOfBroker, "a")).await;
-    assert_eq!(site.conf().await.as_deref(), Some("a:8;b:4;c:2"));
+    let fixture = Fixture::in_outage("").await;
+    fixture.call(registration("a", 0, 1, &ordered(8, 6))).await;
+    fixture.call(registration("c", 0, 3, &ordered(2, 6))).await;
+    assert_eq!(fixture.conf().await.as_deref(), Some("a:8;b:4;c:2"));
+    fixture.call(broker_request(RequestCode::WipeWritePermOfBroker, "a")).await;
+    assert_eq!(fixture.conf().await.as_deref(), Some("b:4;c:2"));
+    fixture.call(broker_request(RequestCode::AddWritePermOfBroker, "a")).await;
+    assert_eq!(fixture.conf().await.as_deref(), Some("a:8;b:4;c:2"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_operator_ends_the_wait_for_good_while_the_broker_is_down() {
     let deletion = RemotingCommand::request(RequestCode::DeleteTopicInNamesrv).with_ext("topic", "T");
     for command in [
-        about(RequestCode::ForgetBroker, "b"),
-        about(RequestCode::WipeWritePermOfBroker, "b"),
+        broker_request(RequestCode::ForgetBroker, "b"),
+        broker_request(RequestCode::WipeWritePermOfBroker, "b"),
         deletion.clone(),
         deletion.with_ext("clusterName", "C"),
         registration("a", 0, 1, &TopicConfig::new("T", 4, 4, 6)),
     ] {
-        let site = Site::in_outage("").await;
-        assert_eq!(site.conf().await.as_deref(), BOTH);
-        site.call(command).await;
+        let fixture = Fixture::in_outage("").await;
+        assert_eq!(fixture.conf().await.as_deref(), BOTH);
+        fixture.call(command).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
-        site.call(registration("a", 0, 1, &ordered(4, 6))).await;
-        assert_eq!(site.conf().await, None);
-        let site = site.restart().await;
-        site.call(registration("a", 0, 1, &ordered(4, 6))).await;
-        assert_eq!(site.conf().await, None);
+        fixture.call(registration("a", 0, 1, &ordered(4, 6))).await;
+        assert_eq!(fixture.conf().await, None);
+        let fixture = fixture.restart().await;
+        fixture.call(registration("a", 0, 1, &ordered(4, 6))).await;
+        assert_eq!(fixture.conf().await, None);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_topic_that_is_created_on_other_broker_names_inherits_nothing() {
-    let site = Site::in_outage("").await.restart().await;
-    site.call(registration("c", 0, 3, &ordered(4, 6))).await;
-    assert_eq!(site.conf().await, None);
+    let fixture = Fixture::in_outage("").await.restart().await;
+    fixture.call(registration("c", 0, 3, &ordered(4, 6))).await;
+    assert_eq!(fixture.conf().await, None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_record_is_written_while_all_is_well_and_is_read_after_a_restart() {
-    let site = Site::with_two("", &ordered(4, 6)).await;
+async fn the_record_is_written_while_all_brokers_are_up_and_is_read_after_a_restart() {
+    let fixture = Fixture::with_two("", &ordered(4, 6)).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let text = disk::read_or_bak(&*site.disk, Path::new(FILE), |text| Some(text.to_vec())).unwrap();
+    let text = disk::read_or_bak(&*fixture.disk, Path::new(FILE), |text| Some(text.to_vec())).unwrap();
     assert_eq!(text.as_deref(), Some(SAMPLE.trim_end().as_bytes()));
-    let site = site.restart().await;
-    site.call(registration("a", 0, 1, &ordered(4, 6))).await;
-    assert_eq!(site.conf().await.as_deref(), BOTH);
-    assert!(site.lost().await.contains("10.0.0.2:2"), "the doctor names b");
+    let fixture = fixture.restart().await;
+    fixture.call(registration("a", 0, 1, &ordered(4, 6))).await;
+    assert_eq!(fixture.conf().await.as_deref(), BOTH);
+    assert!(fixture.lost().await.contains("10.0.0.2:2"), "the doctor names b");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_record_does_not_stop_the_name_server() {
-    let site = Site::start("", Arc::new(MemDisk::new()));
-    disk::replace_file(&*site.disk, Path::new(FILE), b"{\"topics\":").unwrap();
-    let site = site.restart().await;
-    site.call(registration("a", 0, 1, &ordered(4, 6))).await;
-    assert_eq!(site.conf().await, None);
+async fn a_corrupt_record_does_not_stop_the_name_server() {
+    let fixture = Fixture::start("", Arc::new(MemDisk::new()));
+    disk::replace_file(&*fixture.disk, Path::new(FILE), b"{\"topics\":").unwrap();
+    let fixture = fixture.restart().await;
+    fixture.call(registration("a", 0, 1, &ordered(4, 6))).await;
+    assert_eq!(fixture.conf().await, None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_keeps_to_a_zone_gets_the_queues_of_that_zone() {
-    let site = Site::start("", Arc::new(MemDisk::new()));
+async fn a_client_in_zone_mode_gets_the_queues_of_its_zone() {
+    let fixture = Fixture::start("", Arc::new(MemDisk::new()));
     for (name, port, zone) in [("a", 1, "east"), ("b", 2, "east"), ("c", 3, "west")] {
-        site.call(registration(name, 0, port, &ordered(4, 6)).with_ext(ZONE_NAME, zone)).await;
+        fixture.call(registration(name, 0, port, &ordered(4, 6)).with_ext(ZONE_NAME, zone)).await;
     }
-    site.stop_broker(2).await;
-    let of_zone = |zone| java_request().with_ext("__ZONE_MODE", "true").with_ext(ZONE_NAME, zone);
-    assert_eq!(site.conf_for(of_zone("east")).await.as_deref(), BOTH);
-    assert_eq!(site.conf_for(of_zone("west")).await, None);
+    fixture.stop_broker(2).await;
+    let zone_request = |zone| java_request().with_ext("__ZONE_MODE", "true").with_ext(ZONE_NAME, zone);
+    assert_eq!(fixture.conf_for(zone_request("east")).await.as_deref(), BOTH);
+    assert_eq!(fixture.conf_for(zone_request("west")).await, None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -306,11 +314,11 @@ async fn a_stored_order_configuration_counts_only_where_the_user_has_enabled_it(
         ("orderedTopicKeepQueues=false", None, None),
         ("orderMessageEnable=false\norderedTopicKeepQueues=true", BOTH, BOTH),
     ] {
-        let site = Site::in_outage(keys).await;
-        assert_eq!(site.conf().await.as_deref(), without_stored, "{keys}");
+        let fixture = Fixture::in_outage(keys).await;
+        assert_eq!(fixture.conf().await.as_deref(), without_stored, "{keys}");
         let put =
             RemotingCommand::request(RequestCode::PutKvConfig).with_ext("namespace", "ORDER_TOPIC_CONFIG");
-        site.call(put.with_ext("key", "T").with_ext("value", "z:1")).await;
-        assert_eq!(site.conf().await.as_deref(), with_stored, "{keys}");
+        fixture.call(put.with_ext("key", "T").with_ext("value", "z:1")).await;
+        assert_eq!(fixture.conf().await.as_deref(), with_stored, "{keys}");
     }
 }

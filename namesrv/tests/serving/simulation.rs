@@ -43,7 +43,7 @@ fn registration() -> RemotingCommand {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broker_that_falls_silent_is_gone_after_two_minutes() {
+async fn a_broker_without_heartbeats_is_removed_after_two_minutes() {
     let network = MemoryNetwork::new(7);
     let mut config = open_to_all();
     // Connections may stay silent for a day, so that only the scan can remove the broker.
@@ -55,8 +55,8 @@ async fn a_broker_that_falls_silent_is_gone_after_two_minutes() {
     let limits = ConnectionLimits { idle_max: DAY, ..ConnectionLimits::default() };
     let client_config = ClientConfig { limits, ..ClientConfig::default() };
     let broker = RemotingClient::new(client_config, host(&network, 2), Arc::new(NoRequests));
-    let answer = broker.call("10.0.0.1:9876", registration(), Duration::from_secs(3)).await.unwrap();
-    assert_eq!(answer.code, ResponseCode::Success, "{:?}", answer.remark);
+    let response = broker.call("10.0.0.1:9876", registration(), Duration::from_secs(3)).await.unwrap();
+    assert_eq!(response.code, ResponseCode::Success, "{:?}", response.remark);
     assert_eq!(server.broker_count(), 1);
     tokio::time::sleep(Duration::from_secs(119)).await;
     assert_eq!(server.broker_count(), 1);
@@ -77,12 +77,13 @@ async fn producers_of_a_raft_group_get_a_second_broker_name_where_the_configurat
             NameServer::start(config, &runtime, &host(&network, 1), Arc::new(MemDisk::new())).unwrap();
         let client = client(&network, None);
         assert_eq!(code(&client, registration().with_ext("raftGroup", "true")).await, 0);
-        let ask = || RemotingCommand::request(RequestCode::GetRouteInfoByTopic).with_ext("topic", "TopicA");
-        let tool = ask().with_ext("acceptStandardJsonOnly", "true");
+        let route_query =
+            || RemotingCommand::request(RequestCode::GetRouteInfoByTopic).with_ext("topic", "TopicA");
+        let tool = route_query().with_ext("acceptStandardJsonOnly", "true");
         // The second answer to each comes from the cache.
-        for (request, names) in [(ask(), names_of_producers), (tool, 1)].into_iter().cycle().take(4) {
-            let answer = client.call("10.0.0.1:9876", request, Duration::from_secs(3)).await.unwrap();
-            assert_eq!(TopicRouteData::decode(&answer.body).unwrap().queue_datas.len(), names);
+        for (request, names) in [(route_query(), names_of_producers), (tool, 1)].into_iter().cycle().take(4) {
+            let response = client.call("10.0.0.1:9876", request, Duration::from_secs(3)).await.unwrap();
+            assert_eq!(TopicRouteData::decode(&response.body).unwrap().queue_datas.len(), names);
         }
         server.stop().await;
     }
@@ -126,9 +127,9 @@ async fn brokers_that_share_the_tools_user_register_with_either_of_their_passwor
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_request_without_a_signature_keeps_a_silent_broker_in_the_routes() {
+async fn no_unsigned_request_keeps_an_unresponsive_broker_in_the_routes() {
     let (server, network) = signed_server();
-    let (broker, stranger) = (client(&network, Some("broker-secret")), client(&network, None));
+    let (broker, outsider) = (client(&network, Some("broker-secret")), client(&network, None));
     assert_eq!(code(&broker, registration()).await, 0);
     let version = || {
         RemotingCommand::request(RequestCode::QueryDataVersion)
@@ -144,7 +145,7 @@ async fn no_request_without_a_signature_keeps_a_silent_broker_in_the_routes() {
     }
     assert_eq!(server.broker_count(), 1, "the broker itself says that it lives");
     for _ in 0..5 {
-        assert_eq!(code(&stranger, version()).await, ResponseCode::NoPermission.number());
+        assert_eq!(code(&outsider, version()).await, ResponseCode::NoPermission.number());
         tokio::time::sleep(Duration::from_secs(60)).await;
     }
     assert_eq!(server.broker_count(), 0);
@@ -155,14 +156,14 @@ async fn no_request_without_a_signature_keeps_a_silent_broker_in_the_routes() {
 async fn a_client_with_an_old_password_is_slowed_down_and_no_other_of_the_same_host() {
     let (server, network) = signed_server();
     let (old, new) = (client(&network, Some("old-secret")), client(&network, Some("broker-secret")));
-    let began = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     for _ in 0..40 {
         assert_eq!(code(&old, registration()).await, ResponseCode::NoPermission.number());
         let right = tokio::time::Instant::now();
         assert_eq!(code(&new, registration()).await, 0);
         assert!(right.elapsed() < Duration::from_millis(500), "{:?}", right.elapsed());
     }
-    assert!(began.elapsed() > Duration::from_secs(15), "{:?}", began.elapsed());
+    assert!(started.elapsed() > Duration::from_secs(15), "{:?}", started.elapsed());
     server.stop().await;
 }
 
@@ -176,8 +177,8 @@ async fn a_route_names_no_more_queues_than_a_topic_can_have() {
     }
     let broker = client(&network, Some("broker-secret"));
     assert_eq!(code(&broker, registration().with_body(body.encode())).await, 0);
-    let ask = RemotingCommand::request(RequestCode::GetRouteInfoByTopic).with_ext("topic", "TopicA");
-    let route = broker.call("10.0.0.1:9876", ask, Duration::from_secs(3)).await.unwrap();
+    let route_query = RemotingCommand::request(RequestCode::GetRouteInfoByTopic).with_ext("topic", "TopicA");
+    let route = broker.call("10.0.0.1:9876", route_query, Duration::from_secs(3)).await.unwrap();
     let queues = &TopicRouteData::decode(&route.body).unwrap().queue_datas[0];
     assert_eq!((queues.read_queue_nums, queues.write_queue_nums), (65_536, 0));
     server.stop().await;
@@ -195,7 +196,7 @@ fn leader(address: &str, id: u64, generation: u64) -> RemotingCommand {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_name_server_refuses_another_group_and_an_older_generation_across_restarts_until_it_forgets() {
+async fn a_name_server_refuses_another_group_and_an_older_generation_across_restarts_until_forget_broker() {
     let (disk, runtime) = (MemDisk::new(), Runtime::simulated(7, 0));
     let start = |config| {
         let network = MemoryNetwork::new(7);
@@ -219,8 +220,8 @@ async fn a_name_server_refuses_another_group_and_an_older_generation_across_rest
 
     let (server, brokers) = start(open_to_all());
     for refused in [leader("a:1", 7, 0), leader("c:1", 8, 9)] {
-        let answer = brokers.call("10.0.0.1:9876", refused, Duration::from_secs(3)).await.unwrap();
-        assert!(answer.remark.unwrap().ends_with("mqadmin forgetBroker -b broker-a"));
+        let response = brokers.call("10.0.0.1:9876", refused, Duration::from_secs(3)).await.unwrap();
+        assert!(response.remark.unwrap().ends_with("mqadmin forgetBroker -b broker-a"));
     }
     let forget = RemotingCommand::request(RequestCode::ForgetBroker).with_ext("brokerName", "broker-a");
     assert_eq!(code(&brokers, forget).await, 0);
@@ -234,15 +235,18 @@ async fn a_name_server_refuses_another_group_and_an_older_generation_across_rest
         .with_ext("brokerId", "1")
         .with_ext("raftGroupClaim", "null")
         .with_body(DataVersion::default().encode());
-    let answer = brokers.call("10.0.0.1:9876", query, Duration::from_secs(3)).await.unwrap();
-    let told = answer.ext_fields.get("knownRaftGroup").unwrap();
-    assert!(told.contains(r#""index":9"#) && told.contains(r#""isForgotten":true"#), "{told}");
+    let response = brokers.call("10.0.0.1:9876", query, Duration::from_secs(3)).await.unwrap();
+    let known_group = response.ext_fields.get("knownRaftGroup").unwrap();
+    assert!(
+        known_group.contains(r#""index":9"#) && known_group.contains(r#""isForgotten":true"#),
+        "{known_group}"
+    );
     assert_eq!(code(&brokers, leader("c:1", 8, 0)).await, 0);
     server.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restore_that_was_refused_beside_its_group_gets_the_name_through_no_restart() {
+async fn a_restore_that_was_refused_while_its_group_ran_does_not_get_the_name_after_a_restart() {
     let (disk, runtime) = (MemDisk::new(), Runtime::simulated(7, 0));
     let start = || {
         let network = MemoryNetwork::new(7);
@@ -337,10 +341,10 @@ async fn a_name_server_without_users_serves_only_its_own_machine_and_no_request_
     for address in ["10.0.0.1:9876", "10.0.0.1:9877"] {
         assert_eq!(own.call(address, route(), DAY).await.unwrap().code, 0);
         for (request, stays_connected) in [(route(), false), (registration(), true)] {
-            let stranger = client(&network, None);
-            let response = stranger.call(address, request, DAY).await.unwrap();
+            let outsider = client(&network, None);
+            let response = outsider.call(address, request, DAY).await.unwrap();
             tokio::time::sleep(Duration::from_secs(1)).await;
-            assert_eq!(stranger.connected(address).is_some(), stays_connected);
+            assert_eq!(outsider.connected(address).is_some(), stays_connected);
             assert_eq!(response.code, ResponseCode::NoPermission.number());
             assert!(response.remark.unwrap().contains("openToAll=true"));
         }

@@ -3,10 +3,10 @@
 use raft_log::*;
 
 /// Answers each proposal when its entry is applied.
-pub struct Sink;
+pub struct AckSink;
 
-impl ApplySink for Sink {
-    fn applied(&mut self, _: Applied, completions: Completions) -> Result<(), SinkError> {
+impl ApplySink for AckSink {
+    fn apply(&mut self, _: AppliedEntry, completions: Completions) -> Result<(), SinkError> {
         completions.complete();
         Ok(())
     }
@@ -16,15 +16,15 @@ impl ApplySink for Sink {
     fn system_state(&mut self) -> Result<SystemState, SinkError> {
         Ok(Box::new(|| Ok(Vec::new())))
     }
-    fn restore(&mut self, _: Restore<'_>) -> Result<(), SinkError> {
+    fn restore(&mut self, _: SnapshotRestore<'_>) -> Result<(), SinkError> {
         Ok(())
     }
 }
 
 /// Leaves records as they are.
-pub struct NoStamps;
+pub struct NoopStamper;
 
-impl Stamper for NoStamps {
-    fn stamp(&mut self, _: u64, _: u64, _: u64, _: &mut Batch) {}
+impl Stamper for NoopStamper {
+    fn stamp(&mut self, _: u64, _: u64, _: u64, _: &mut ProposalBatch) {}
     fn reset(&mut self) {}
 }

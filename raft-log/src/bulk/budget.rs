@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::rate::{BulkRate, Commit};
+use super::rate::{BulkRateController, CommitSample};
 
 /// A replica copies the log in parts of at most this size. Each keeps the consensus thread busy for some tenths of a millisecond.
 pub(crate) const COPY_BYTES_MAX: usize = 256 * 1024;
@@ -20,7 +20,7 @@ const SLACK: Duration = Duration::from_millis(3);
 /// While so many reads wait, further ones are served at once: each holds its response in memory.
 const WAITING_MAX: usize = 4_096;
 /// The first reader looks at the rate again after this time.
-const RECHECK: Duration = Duration::from_millis(20);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What sets the rate of bulk reads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -36,19 +36,19 @@ pub enum BulkLimit {
 
 /// The budget that all logs of a process share.
 #[derive(Debug, Default)]
-pub struct BulkBudget(Mutex<State>);
+pub struct BulkBudget(Mutex<BudgetState>);
 
-/// A waiting read's place: the value of `State::share_bytes` at which it is due, and a number that makes the place unique.
-type Place = (usize, u64);
+/// A waiting read's place: the value of `BudgetState::share_bytes` at which it is due, and a number that makes the place unique.
+type WaiterKey = (usize, u64);
 
 #[derive(Debug, Default)]
-struct State {
+struct BudgetState {
     limit: BulkLimit,
-    rate: BulkRate,
+    rate: BulkRateController,
     /// The bytes that were read ahead of the rate, and when that was computed. The next read waits until there are none.
     debt_bytes: f64,
-    computed: Option<Instant>,
-    waiting: BTreeMap<Place, Arc<Notify>>,
+    debt_updated_at: Option<Instant>,
+    waiters: BTreeMap<WaiterKey, Arc<Notify>>,
     /// What a reader that always waits is entitled to so far.
     share_bytes: usize,
     arrivals: u64,
@@ -76,42 +76,42 @@ impl BulkBudget {
     }
 
     /// Takes these bytes from the budget if that needs no wait.
-    pub fn try_take(&self, bytes: usize) -> bool {
+    pub fn try_acquire(&self, bytes: usize) -> bool {
         let mut state = self.0.lock();
-        let is_free =
-            (state.waiting.is_empty() && state.pause(now()).is_none()) || state.waiting.len() >= WAITING_MAX;
-        if is_free {
+        let is_granted = (state.waiters.is_empty() && state.next_delay(now()).is_none())
+            || state.waiters.len() >= WAITING_MAX;
+        if is_granted {
             state.charge(now(), bytes);
         }
-        is_free
+        is_granted
     }
 
     /// Waits for the turn of a read, at most for `wait_max`, and takes its bytes from the budget.
-    pub async fn take(&self, bytes: usize, wait_max: Duration) {
-        if bytes == 0 || self.try_take(bytes) {
+    pub async fn acquire(&self, bytes: usize, wait_max: Duration) {
+        if bytes == 0 || self.try_acquire(bytes) {
             return;
         }
         let waiter = Waiter::join(self, bytes);
-        let _ = tokio::time::timeout(wait_max, waiter.turn()).await;
+        let _ = tokio::time::timeout(wait_max, waiter.wait_for_turn()).await;
         self.0.lock().charge(now(), bytes);
     }
 
     /// The same for a part of the log that another replica copies.
-    pub(crate) async fn take_for_copy(&self, bytes: usize) {
-        self.take(bytes, Duration::from_secs_f64(bytes as f64 / COPY_RATE_MIN)).await;
+    pub(crate) async fn acquire_for_copy(&self, bytes: usize) {
+        self.acquire(bytes, Duration::from_secs_f64(bytes as f64 / COPY_RATE_MIN)).await;
     }
 
     /// Notes that the leader has acknowledged a send that this process forwarded. The round trip is a follower's commit latency.
-    pub fn note_forwarded_send(&self, round_trip: Duration, bytes: usize) {
-        self.note_commit(Commit { latency: round_trip, sends: 1, bytes });
+    pub fn record_forwarded_send(&self, round_trip: Duration, bytes: usize) {
+        self.record_commit(CommitSample { latency: round_trip, sends: 1, bytes });
     }
 
-    pub(crate) fn note_commit(&self, commit: Commit) {
-        self.0.lock().rate.note_commit(now(), commit);
+    pub(crate) fn record_commit(&self, commit: CommitSample) {
+        self.0.lock().rate.record_commit(now(), commit);
     }
 }
 
-impl State {
+impl BudgetState {
     fn bytes_per_second(&self, now: Instant) -> Option<f64> {
         match self.limit {
             BulkLimit::Adaptive => self.rate.limit(now),
@@ -121,11 +121,11 @@ impl State {
     }
 
     /// Brings the debt up to date, and returns how long it lasts at the current rate.
-    fn pause(&mut self, now: Instant) -> Option<Duration> {
-        let passed = now - self.computed.replace(now).unwrap_or(now);
+    fn next_delay(&mut self, now: Instant) -> Option<Duration> {
+        let elapsed = now - self.debt_updated_at.replace(now).unwrap_or(now);
         let rate = self.bytes_per_second(now);
         let left =
-            |rate: f64| (self.debt_bytes - rate * passed.as_secs_f64()).max(-rate * SLACK.as_secs_f64());
+            |rate: f64| (self.debt_bytes - rate * elapsed.as_secs_f64()).max(-rate * SLACK.as_secs_f64());
         self.debt_bytes = rate.map_or(0.0, left);
         rate.filter(|_| self.debt_bytes >= 1.0).map(|rate| Duration::from_secs_f64(self.debt_bytes / rate))
     }
@@ -133,15 +133,15 @@ impl State {
     fn charge(&mut self, now: Instant, bytes: usize) {
         // Reads that could wait no longer must not pile up more debt than that of one second.
         self.debt_bytes = self.debt_bytes.min(self.bytes_per_second(now).unwrap_or(0.0)) + bytes as f64;
-        self.share_bytes += bytes.div_ceil(self.waiting.len().max(1));
-        self.rate.note_read(now, bytes);
+        self.share_bytes += bytes.div_ceil(self.waiters.len().max(1));
+        self.rate.record_read(now, bytes);
     }
 }
 
 /// A read in the queue. Only the first one has a timer, and it wakes the next one when it leaves.
 struct Waiter<'a> {
     budget: &'a BulkBudget,
-    place: Place,
+    key: WaiterKey,
     is_first: Arc<Notify>,
 }
 
@@ -149,18 +149,18 @@ impl<'a> Waiter<'a> {
     fn join(budget: &'a BulkBudget, bytes: usize) -> Self {
         let mut state = budget.0.lock();
         state.arrivals += 1;
-        let place = (state.share_bytes + bytes, state.arrivals);
-        Self { budget, place, is_first: Arc::clone(state.waiting.entry(place).or_default()) }
+        let key = (state.share_bytes + bytes, state.arrivals);
+        Self { budget, key, is_first: Arc::clone(state.waiters.entry(key).or_default()) }
     }
 
-    async fn turn(&self) {
+    async fn wait_for_turn(&self) {
         loop {
-            if self.budget.0.lock().waiting.keys().next() != Some(&self.place) {
+            if self.budget.0.lock().waiters.keys().next() != Some(&self.key) {
                 self.is_first.notified().await;
                 continue;
             }
-            let Some(pause) = self.budget.0.lock().pause(now()) else { return };
-            tokio::time::sleep(pause.clamp(Duration::from_micros(1), RECHECK)).await;
+            let Some(pause) = self.budget.0.lock().next_delay(now()) else { return };
+            tokio::time::sleep(pause.clamp(Duration::from_micros(1), RECHECK_INTERVAL)).await;
         }
     }
 }
@@ -168,8 +168,8 @@ impl<'a> Waiter<'a> {
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut state = self.budget.0.lock();
-        state.waiting.remove(&self.place);
-        if let Some(next) = state.waiting.values().next() {
+        state.waiters.remove(&self.key);
+        if let Some(next) = state.waiters.values().next() {
             next.notify_one();
         }
     }
@@ -185,7 +185,10 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn fixed(bytes_per_second: u64) -> BulkBudget {
-        BulkBudget(Mutex::new(State { limit: BulkLimit::Fixed(bytes_per_second), ..State::default() }))
+        BulkBudget(Mutex::new(BudgetState {
+            limit: BulkLimit::Fixed(bytes_per_second),
+            ..BudgetState::default()
+        }))
     }
 
     #[tokio::test(start_paused = true)]
@@ -195,7 +198,7 @@ mod tests {
         let reader = async |bytes: usize| {
             let mut total: usize = 0;
             while now() < end {
-                budget.take(bytes, SECOND).await;
+                budget.acquire(bytes, SECOND).await;
                 total += bytes;
             }
             total / 20
@@ -208,16 +211,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_wait_ends_at_its_limit_or_with_the_budget_also_after_a_reader_has_left() {
         let budget = fixed(1);
-        let began = now();
-        assert!(budget.try_take(1000) && !budget.try_take(1000));
-        budget.take(1000, SECOND).await;
-        assert_eq!(now() - began, SECOND);
+        let started_at = now();
+        assert!(budget.try_acquire(1000) && !budget.try_acquire(1000));
+        budget.acquire(1000, SECOND).await;
+        assert_eq!(now() - started_at, SECOND);
         let turn_off = async {
             sleep(SECOND * 2).await;
             budget.set_limit(BulkLimit::Off);
         };
-        let _ =
-            tokio::join!(timeout(SECOND, budget.take(1, SECOND * 60)), budget.take(2, SECOND * 60), turn_off);
-        assert_eq!((now() - began).as_secs(), 3);
+        let _ = tokio::join!(
+            timeout(SECOND, budget.acquire(1, SECOND * 60)),
+            budget.acquire(2, SECOND * 60),
+            turn_off
+        );
+        assert_eq!((now() - started_at).as_secs(), 3);
     }
 }

@@ -5,4 +5,4 @@ mod rate;
 
 pub(crate) use budget::COPY_BYTES_MAX;
 pub use budget::{BulkBudget, BulkLimit};
-pub(crate) use rate::Commit;
+pub(crate) use rate::CommitSample;

@@ -19,34 +19,34 @@ const RATE_START: f64 = 8e6;
 /// A higher rate is no limit.
 const RATE_MAX: f64 = 1e11;
 /// The rate returns in this time to that at which commits were slow. It stays near it for a while, and then rises ever faster.
-const RETURN: Duration = Duration::from_millis(600);
+const RECOVERY_TIME: Duration = Duration::from_millis(600);
 /// A sample has at least this duration and so many sends.
-const SAMPLE_MIN: Duration = Duration::from_millis(100);
+const SAMPLE_DURATION_MIN: Duration = Duration::from_millis(100);
 const SAMPLE_SENDS: usize = 4;
 /// Readers are idle after this time without a read, and producers after this time without a sample.
-const IDLE_AFTER: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The usual latency is the third highest of so many calm samples. It includes a disk's ordinary jitter, and no single stall.
-const CALM_SAMPLES: usize = 64;
-const USUAL_RANK: usize = 3;
+const BASELINE_SAMPLES: usize = 64;
+const BASELINE_RANK: usize = 3;
 /// When reads begin, a sample that is so many times as slow as all recent ones belongs to a slow period that has ended.
-const ENDED_FACTOR: u32 = 4;
+const STALE_BASELINE_FACTOR: u32 = 4;
 const RECENT_SAMPLES: usize = 8;
 /// The usual latency may stem from a slow period that has ended, so a replay measures it again after this time.
-const REMEASURE_AFTER: Duration = Duration::from_secs(30);
+const REMEASURE_INTERVAL: Duration = Duration::from_secs(30);
 /// Commits are slow when they take half as long again as usual, and at least this much longer.
-const SLOW_MIN: Duration = Duration::from_millis(2);
+const SLOWDOWN_MIN: Duration = Duration::from_millis(2);
 /// Each sample keeps this share of the peak of the reads.
 const READ_PEAK_DECAY: f64 = 0.9;
 /// The rate of the writes is a moving average over about so many samples.
 const WRITE_RATE_SAMPLES: f64 = 4.0;
 /// A sample counts as calm while the rate is below this share of the capacity.
-const CALM_SHARE: f64 = 0.9;
+const BASELINE_SHARE: f64 = 0.9;
 /// Divides the exponent of the curve of `Probe`, which therefore begins at 0.8 of the capacity.
 const PROBE_DAMPING: f64 = 3.0;
 
 /// Sends that were committed together.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Commit {
+pub(crate) struct CommitSample {
     pub(crate) latency: Duration,
     pub(crate) sends: usize,
     pub(crate) bytes: usize,
@@ -54,15 +54,15 @@ pub(crate) struct Commit {
 
 /// The controller.
 #[derive(Debug, Default)]
-pub(super) struct BulkRate {
+pub(super) struct BulkRateController {
     /// `None` before the first read.
-    phase: Option<Phase>,
-    sample: Option<Sample>,
+    phase: Option<RatePhase>,
+    sample: Option<LatencySample>,
     last_sample: Option<Instant>,
     last_read: Option<Instant>,
     last_fast_commit: Option<Instant>,
     /// The latencies of the last samples that reads cannot have slowed.
-    calm: VecDeque<Duration>,
+    baseline: VecDeque<Duration>,
     /// Since the reads began, or since `calm` was emptied.
     time_with_reads: Duration,
     /// The recent peak of the reads and the average of the writes, in bytes a second.
@@ -72,32 +72,32 @@ pub(super) struct BulkRate {
 
 /// `capacity` is the rate at which commits became slow.
 #[derive(Debug, Clone, Copy)]
-enum Phase {
+enum RatePhase {
     Start { since: Instant },
     Drain { capacity: f64, since: Instant },
     Probe { capacity: f64, since: Instant },
 }
 
 #[derive(Debug)]
-struct Sample {
-    began: Instant,
+struct LatencySample {
+    started_at: Instant,
     latency_min: Duration,
     sends: usize,
     written_bytes: usize,
     read_bytes: usize,
 }
 
-impl Sample {
-    fn new(began: Instant) -> Self {
-        Self { began, latency_min: Duration::MAX, sends: 0, written_bytes: 0, read_bytes: 0 }
+impl LatencySample {
+    fn new(started_at: Instant) -> Self {
+        Self { started_at, latency_min: Duration::MAX, sends: 0, written_bytes: 0, read_bytes: 0 }
     }
 
     fn is_complete(&self, now: Instant) -> bool {
-        now >= self.began + SAMPLE_MIN && self.sends >= SAMPLE_SENDS
+        now >= self.started_at + SAMPLE_DURATION_MIN && self.sends >= SAMPLE_SENDS
     }
 }
 
-impl BulkRate {
+impl BulkRateController {
     /// The rate in bytes a second; `None` for no limit.
     pub(super) fn limit(&self, now: Instant) -> Option<f64> {
         let is_needed = is_recent(self.last_sample, now) && is_recent(self.last_read, now);
@@ -105,11 +105,11 @@ impl BulkRate {
         (rate < RATE_MAX).then_some(rate)
     }
 
-    pub(super) fn note_read(&mut self, now: Instant, bytes: usize) {
+    pub(super) fn record_read(&mut self, now: Instant, bytes: usize) {
         if !is_recent(self.last_read, now) {
-            self.phase = Some(Phase::Start { since: now });
-            let recent = self.calm.iter().take(RECENT_SAMPLES).copied().fold(SLOW_MIN, Duration::max);
-            self.calm.retain(|calm| *calm <= recent * ENDED_FACTOR);
+            self.phase = Some(RatePhase::Start { since: now });
+            let recent = self.baseline.iter().take(RECENT_SAMPLES).copied().fold(SLOWDOWN_MIN, Duration::max);
+            self.baseline.retain(|latency| *latency <= recent * STALE_BASELINE_FACTOR);
         }
         self.last_read = Some(now);
         if let Some(sample) = &mut self.sample {
@@ -117,76 +117,82 @@ impl BulkRate {
         }
     }
 
-    pub(super) fn note_commit(&mut self, now: Instant, commit: Commit) {
-        self.sample.take_if(|sample| now > sample.began + IDLE_AFTER);
+    pub(super) fn record_commit(&mut self, now: Instant, commit: CommitSample) {
+        self.sample.take_if(|sample| now > sample.started_at + IDLE_TIMEOUT);
         // This commit belongs to the next sample. The commits that end together after a stall then share a sample with the fastest.
         if let Some(sample) = self.sample.take_if(|sample| sample.is_complete(now)) {
-            self.note_sample(now, &sample);
+            self.record_sample(now, &sample);
         }
-        let sample = self.sample.get_or_insert_with(|| Sample::new(now));
+        let sample = self.sample.get_or_insert_with(|| LatencySample::new(now));
         sample.latency_min = sample.latency_min.min(commit.latency);
         sample.sends += commit.sends;
         sample.written_bytes += commit.bytes;
         if !self.is_slow(commit.latency) {
             self.last_fast_commit = Some(now);
-            if let Some(Phase::Drain { capacity, .. }) = self.phase {
-                self.phase = Some(Phase::Probe { capacity, since: now });
+            if let Some(RatePhase::Drain { capacity, .. }) = self.phase {
+                self.phase = Some(RatePhase::Probe { capacity, since: now });
             }
         }
     }
 
-    fn note_sample(&mut self, now: Instant, sample: &Sample) {
-        let seconds = (now - sample.began).as_secs_f64();
+    fn record_sample(&mut self, now: Instant, sample: &LatencySample) {
+        let seconds = (now - sample.started_at).as_secs_f64();
         self.last_sample = Some(now);
         self.read_peak = (self.read_peak * READ_PEAK_DECAY).max(sample.read_bytes as f64 / seconds);
         self.write_rate += (sample.written_bytes as f64 / seconds - self.write_rate) / WRITE_RATE_SAMPLES;
         let latency = sample.latency_min;
         let Some(phase) = self.phase.filter(|_| is_recent(self.last_read, now)) else {
             self.time_with_reads = Duration::ZERO;
-            return self.note_calm(latency);
+            return self.record_baseline(latency);
         };
-        self.time_with_reads += now - sample.began;
-        if self.time_with_reads >= REMEASURE_AFTER {
+        self.time_with_reads += now - sample.started_at;
+        if self.time_with_reads >= REMEASURE_INTERVAL {
             self.time_with_reads = Duration::ZERO;
-            self.calm.clear();
+            self.baseline.clear();
         }
         let rate = self.rate(phase);
         let is_slow = self.is_slow(latency);
         match phase {
             // A queue that explains this latency had the time to drain before these commits began.
-            Phase::Drain { since, .. } if now >= since + latency * 2 => self.note_calm(latency),
-            Phase::Drain { .. } => {}
+            RatePhase::Drain { since, .. } if now >= since + latency * 2 => self.record_baseline(latency),
+            RatePhase::Drain { .. } => {}
             _ if is_slow => {
-                self.phase = Some(Phase::Drain { capacity: rate.min(self.read_peak), since: now })
+                self.phase = Some(RatePhase::Drain { capacity: rate.min(self.read_peak), since: now })
             }
             // The usual latency may have risen too little to outlast a `Drain`.
-            Phase::Probe { capacity, .. } if rate < capacity * CALM_SHARE => self.note_calm(latency),
-            Phase::Start { .. } | Phase::Probe { .. } => {}
+            RatePhase::Probe { capacity, .. } if rate < capacity * BASELINE_SHARE => {
+                self.record_baseline(latency)
+            }
+            RatePhase::Start { .. } | RatePhase::Probe { .. } => {}
         }
     }
 
-    fn note_calm(&mut self, latency: Duration) {
-        self.calm.push_front(latency);
-        self.calm.truncate(CALM_SAMPLES);
+    fn record_baseline(&mut self, latency: Duration) {
+        self.baseline.push_front(latency);
+        self.baseline.truncate(BASELINE_SAMPLES);
     }
 
     /// Without enough calm samples all but the fastest commits are slow, so reads get the lowest rate until there are enough.
     fn is_slow(&self, latency: Duration) -> bool {
-        let explains = |usual: &&Duration| latency <= **usual + (**usual / 2).max(SLOW_MIN);
-        latency > SLOW_MIN && self.calm.iter().filter(explains).take(USUAL_RANK).count() < USUAL_RANK
+        let covers = |baseline: &&Duration| latency <= **baseline + (**baseline / 2).max(SLOWDOWN_MIN);
+        latency > SLOWDOWN_MIN
+            && self.baseline.iter().filter(covers).take(BASELINE_RANK).count() < BASELINE_RANK
     }
 
-    fn rate(&self, phase: Phase) -> f64 {
+    fn rate(&self, phase: RatePhase) -> f64 {
         // The rate rises only with fast commits, so it overshoots little while a slow sample is being taken.
         let age =
             |since| self.last_fast_commit.map_or(Duration::ZERO, |at| at.saturating_duration_since(since));
         let lowest = RATE_MIN + 2.0 * self.write_rate;
         match phase {
-            Phase::Start { since } => (lowest + RATE_START) * age(since).div_duration_f64(SAMPLE_MIN).exp2(),
-            Phase::Drain { .. } => lowest,
+            RatePhase::Start { since } => {
+                (lowest + RATE_START) * age(since).div_duration_f64(SAMPLE_DURATION_MIN).exp2()
+            }
+            RatePhase::Drain { .. } => lowest,
             // As in TCP's CUBIC.
-            Phase::Probe { capacity, since } => {
-                let factor = ((age(since).div_duration_f64(RETURN) - 1.0).powi(3) / PROBE_DAMPING).exp2();
+            RatePhase::Probe { capacity, since } => {
+                let factor =
+                    ((age(since).div_duration_f64(RECOVERY_TIME) - 1.0).powi(3) / PROBE_DAMPING).exp2();
                 (capacity.max(lowest) * factor).max(lowest)
             }
         }
@@ -194,7 +200,7 @@ impl BulkRate {
 }
 
 fn is_recent(event: Option<Instant>, now: Instant) -> bool {
-    event.is_some_and(|at| now <= at + IDLE_AFTER)
+    event.is_some_and(|at| now <= at + IDLE_TIMEOUT)
 }
 
 #[cfg(test)]

@@ -15,57 +15,57 @@ use parking_lot::Mutex;
 use tokio::time::Sleep;
 
 use crate::config::PROPOSAL_BYTES_DEFAULT;
-use crate::consensus::peer_client::{BoxFuture, Peer, PeerClient, network_error};
-use crate::consensus::types::{LogId, Payload, Types};
+use crate::consensus::peer_client::{BoxFuture, PeerClient, PeerEndpoint, network_error};
+use crate::consensus::types::{LogId, Payload, TypeConfig};
 use crate::membership::acked_index::AckRecorder;
-use crate::membership::term_limit::is_believable;
-use crate::net::connection::{Connection, Reader, Writer};
-use crate::net::frame::{AppendRequest, Appended, FrameType, decode_appended, encode_append};
+use crate::membership::term_limit::is_plausible_term;
+use crate::net::connection::{FrameReader, FrameWriter, PeerConnection};
+use crate::net::frame::{AppendRequest, AppendResponse, FrameType, decode_append_response, encode_append};
 use crate::storage::entry_header::EntryId;
 
 /// By how much the leader may delay the news that an entry is committed. A heartbeat brings it in any case.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// The pause between two requests to a standby that keeps up. No commit waits for it, and each request costs the leader time.
-const STANDBY_PAUSE: Duration = Duration::from_millis(10);
+const STANDBY_SEND_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(crate) type AppendResult = Result<openraft::raft::AppendResult<Types>, RPCError<Types>>;
+pub(crate) type AppendResult = Result<openraft::raft::AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Sends all requests, and returns the writer when there are no more.
-type Sending = BoxFuture<'static, io::Result<Writer>>;
+type SendFuture = BoxFuture<'static, io::Result<FrameWriter>>;
 
 /// Sends requests and receives answers at the same time.
 pub(super) struct AppendStream<'s> {
     client: &'s mut PeerClient,
-    reader: Option<Reader>,
-    sending: Option<Sending>,
+    reader: Option<FrameReader>,
+    sending: Option<SendFuture>,
     /// The writer, once all requests are sent.
-    writer: Option<Writer>,
-    open: Arc<Mutex<OpenRequests>>,
+    writer: Option<FrameWriter>,
+    in_flight: Arc<Mutex<InFlightRequests>>,
     timeout: Duration,
     /// Where the member's acknowledgements are recorded.
     acked: AckRecorder,
-    began: Instant,
+    started_at: Instant,
 }
 
 /// The requests without an answer.
 #[derive(Default)]
-struct OpenRequests {
+struct InFlightRequests {
     /// The bytes of their entries, oldest first.
     sizes: VecDeque<usize>,
     /// How many timeouts have ended while the oldest one was open. The first may have begun before it was sent.
     timeouts: usize,
 }
 
-impl OpenRequests {
-    fn note_answer(&mut self) {
+impl InFlightRequests {
+    fn record_response(&mut self) {
         self.sizes.pop_front();
         self.timeouts = 0;
     }
 
     /// Notes a timeout without an answer, and returns whether the stream has failed. A large entry gets more time: a new stream
     /// would send it from its first byte again, so it would never cross a slow link.
-    fn note_timeout(&mut self) -> bool {
+    fn record_timeout(&mut self) -> bool {
         let Some(bytes) = self.sizes.front() else { return false };
         self.timeouts += 1;
         self.timeouts >= 2 * (1 + bytes / PROPOSAL_BYTES_DEFAULT)
@@ -74,33 +74,34 @@ impl OpenRequests {
 
 /// Sends every request as it comes.
 async fn send_all(
-    peer: Peer,
-    mut writer: Writer,
-    mut requests: impl Stream<Item = AppendEntriesRequest<Types>> + Unpin,
-    open: Arc<Mutex<OpenRequests>>,
-) -> io::Result<Writer> {
+    peer: PeerEndpoint,
+    mut writer: FrameWriter,
+    mut requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
+    in_flight: Arc<Mutex<InFlightRequests>>,
+) -> io::Result<FrameWriter> {
     // The first request is never held back: openraft waits for its answer.
     let mut next = requests.next().await;
     let mut delay = pin!(tokio::time::sleep(COMMIT_DELAY_MAX));
     while let Some(request) = next {
-        let mut request = plain_request(request, peer.replica.log.last().map_or(0, |last| last.index));
+        let mut request = to_wire_request(request, peer.replica.log.last().map_or(0, |last| last.index));
         // A new leader may name no commit before its first own one. A full follower has to apply entries to make room for that one.
         let applied = || Some(peer.replica.log.header(peer.replica.applied.index()?).ok()??.id);
         request.committed = request.committed.or_else(applied);
         let head = encode_append(&request);
-        open.lock().sizes.push_back(request.entries.iter().map(Bytes::len).sum());
+        in_flight.lock().sizes.push_back(request.entries.iter().map(Bytes::len).sum());
         writer.write_slices(FrameType::Append, &head, &request.entries).await?;
         let count = request.entries.len() as u64;
-        let has_all = count > 0 && request.previous.is_some_and(|id| id.index + count >= request.leader_last);
-        if has_all && peer.is_standby() {
-            tokio::time::sleep(STANDBY_PAUSE).await;
+        let is_caught_up =
+            count > 0 && request.previous.is_some_and(|id| id.index + count >= request.leader_last);
+        if is_caught_up && peer.is_standby() {
+            tokio::time::sleep(STANDBY_SEND_INTERVAL).await;
         }
         next = next_worth_sending(&mut requests, delay.as_mut()).await;
     }
     Ok(writer)
 }
 
-fn plain_request(request: AppendEntriesRequest<Types>, leader_last: u64) -> AppendRequest<Bytes> {
+fn to_wire_request(request: AppendEntriesRequest<TypeConfig>, leader_last: u64) -> AppendRequest<Bytes> {
     let mut entries = Vec::with_capacity(request.entries.len());
     for entry in request.entries {
         match entry.payload {
@@ -125,9 +126,9 @@ fn plain_request(request: AppendEntriesRequest<Types>, leader_last: u64) -> Appe
 /// The timer `delay` stays set until the next commit replaces it. tokio interrupts its own thread, with two system calls, for a timer
 /// that is earlier than all that it had when it last slept.
 async fn next_worth_sending(
-    requests: &mut (impl Stream<Item = AppendEntriesRequest<Types>> + Unpin),
+    requests: &mut (impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
     mut delay: Pin<&mut Sleep>,
-) -> Option<AppendEntriesRequest<Types>> {
+) -> Option<AppendEntriesRequest<TypeConfig>> {
     let mut request = requests.next().await?;
     if !request.entries.is_empty() {
         return Some(request);
@@ -149,23 +150,23 @@ async fn next_worth_sending(
 
 impl<'s> AppendStream<'s> {
     /// Begins to send over an idle connection.
-    pub(super) fn begin(
+    pub(super) fn start(
         client: &'s mut PeerClient,
-        Connection { reader, writer }: Connection,
-        requests: impl Stream<Item = AppendEntriesRequest<Types>> + Unpin + Send + 'static,
+        PeerConnection { reader, writer }: PeerConnection,
+        requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + Send + 'static,
         timeout: Duration,
     ) -> Self {
         let peer = &client.peer;
-        let acked = peer.replica.acked.recorder(peer.known().map_or(0, |member| member.store));
-        let open = Arc::new(Mutex::new(OpenRequests::default()));
-        let sending = send_all(peer.clone(), writer, requests, open.clone());
+        let acked = peer.replica.acked.recorder(peer.known_member().map_or(0, |member| member.store));
+        let in_flight = Arc::new(Mutex::new(InFlightRequests::default()));
+        let sending = send_all(peer.clone(), writer, requests, in_flight.clone());
         Self {
-            began: peer.replica.runtime.now(),
+            started_at: peer.replica.runtime.now(),
             client,
             reader: Some(reader),
             sending: Some(Box::pin(sending)),
             writer: None,
-            open,
+            in_flight,
             timeout,
             acked,
         }
@@ -173,23 +174,23 @@ impl<'s> AppendStream<'s> {
 
     /// The next answer; `None` when every request was answered, and then the connection is kept for the next stream.
     pub(super) async fn next(&mut self) -> Option<AppendResult> {
-        let outcome = self.wait().await?;
+        let outcome = self.next_response().await?;
         match outcome {
             // openraft purges no entry that an open stream has still to send.
-            Ok(Ok(matched)) if self.holds_up_purge(matched.map_or(0, |id| id.index + 1)) => {
+            Ok(Ok(matched)) if self.blocks_purge(matched.map_or(0, |id| id.index + 1)) => {
                 self.reader = None;
                 Some(Err(network_error("the entries that this member lacks have expired".to_owned())))
             }
             Ok(Ok(matched)) => {
-                self.client.note_round_trip(self.client.peer.replica.runtime.now() - self.began);
-                self.open.lock().note_answer();
+                self.client.record_round_trip(self.client.peer.replica.runtime.now() - self.started_at);
+                self.in_flight.lock().record_response();
                 if let Some(matched) = matched {
-                    self.acked.note(matched.index);
+                    self.acked.record(matched.index);
                 }
                 Some(Ok(Ok(matched)))
             }
             Ok(Err(AppendError::HigherVote(vote)))
-                if !is_believable(vote.into(), &self.client.peer.replica) =>
+                if !is_plausible_term(vote.into(), &self.client.peer.replica) =>
             {
                 self.reader = None;
                 Some(Err(network_error("an impossible term".to_owned())))
@@ -202,19 +203,19 @@ impl<'s> AppendStream<'s> {
         }
     }
 
-    fn holds_up_purge(&self, next: u64) -> bool {
-        let Peer { replica, .. } = &self.client.peer;
-        let below = replica.purge_waits_below.load(Ordering::Relaxed);
+    fn blocks_purge(&self, next: u64) -> bool {
+        let PeerEndpoint { replica, .. } = &self.client.peer;
+        let below = replica.purge_blocked_below.load(Ordering::Relaxed);
         (below > 0 && next <= below)
             && (self.client.peer.is_standby() || next == replica.stalled_at.load(Ordering::Relaxed))
     }
 
-    async fn wait(&mut self) -> Option<AppendResult> {
+    async fn next_response(&mut self) -> Option<AppendResult> {
         loop {
-            if self.open.lock().sizes.is_empty()
+            if self.in_flight.lock().sizes.is_empty()
                 && let Some(writer) = self.writer.take()
             {
-                self.client.idle = self.reader.take().map(|reader| Connection { reader, writer });
+                self.client.idle = self.reader.take().map(|reader| PeerConnection { reader, writer });
                 return None;
             }
             let reader = self.reader.as_mut()?;
@@ -226,7 +227,7 @@ impl<'s> AppendStream<'s> {
             };
             tokio::select! {
                 biased;
-                answer = reader.read() => return Some(judge(answer)),
+                response = reader.read() => return Some(decode_response(response)),
                 sent = sending => {
                     self.sending = None;
                     match sent {
@@ -235,7 +236,7 @@ impl<'s> AppendStream<'s> {
                     }
                 }
                 () = tokio::time::sleep(self.timeout) => {
-                    if self.open.lock().note_timeout() {
+                    if self.in_flight.lock().record_timeout() {
                         return Some(Err(network_error("no answer in time".to_owned())));
                     }
                 }
@@ -244,12 +245,14 @@ impl<'s> AppendStream<'s> {
     }
 }
 
-fn judge(answer: io::Result<(FrameType, Bytes)>) -> AppendResult {
-    match answer {
-        Ok((FrameType::Appended, payload)) => match decode_appended(payload) {
-            Ok(Appended::Matched(matched)) => Ok(Ok(matched.map(LogId::from))),
-            Ok(Appended::Conflict(at)) => Ok(Err(AppendError::Conflict { log_id: at.into(), hint: None })),
-            Ok(Appended::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(vote.into()))),
+fn decode_response(response: io::Result<(FrameType, Bytes)>) -> AppendResult {
+    match response {
+        Ok((FrameType::AppendResponse, payload)) => match decode_append_response(payload) {
+            Ok(AppendResponse::Matched(matched)) => Ok(Ok(matched.map(LogId::from))),
+            Ok(AppendResponse::Conflict(at)) => {
+                Ok(Err(AppendError::Conflict { log_id: at.into(), hint: None }))
+            }
+            Ok(AppendResponse::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(vote.into()))),
             Err(error) => Err(network_error(error.to_string())),
         },
         Ok((FrameType::Failed, payload)) => {
@@ -273,7 +276,7 @@ mod tests {
         EntryId { term: 1, node: 1, index }.into()
     }
 
-    fn request(commit: u64, entry: Option<u64>) -> AppendEntriesRequest<Types> {
+    fn request(commit: u64, entry: Option<u64>) -> AppendEntriesRequest<TypeConfig> {
         let entry = entry.map(|index| LogEntry { id: id(index), payload: Payload::Blank });
         AppendEntriesRequest {
             vote: Vote { term: 1, node: 1, is_committed: true }.into(),
@@ -283,40 +286,40 @@ mod tests {
         }
     }
 
-    async fn next_of(
-        requests: &mut (impl Stream<Item = AppendEntriesRequest<Types>> + Unpin),
-    ) -> Option<AppendEntriesRequest<Types>> {
+    async fn next_request(
+        requests: &mut (impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
+    ) -> Option<AppendEntriesRequest<TypeConfig>> {
         next_worth_sending(requests, pin!(tokio::time::sleep(Duration::ZERO))).await
     }
 
     #[test]
     fn only_a_large_request_gets_more_than_two_timeouts() {
-        let mut open = OpenRequests::default();
-        assert!((0..10).all(|_| !open.note_timeout()), "no answer is due");
-        open.sizes.extend([0, 16 << 20, 4 << 20]);
+        let mut in_flight = InFlightRequests::default();
+        assert!((0..10).all(|_| !in_flight.record_timeout()), "no answer is due");
+        in_flight.sizes.extend([0, 16 << 20, 4 << 20]);
         for allowed in [2, 8, 2] {
-            assert_eq!((1..10).find(|_| open.note_timeout()), Some(allowed));
-            open.note_answer();
+            assert_eq!((1..10).find(|_| in_flight.record_timeout()), Some(allowed));
+            in_flight.record_response();
         }
     }
 
     #[tokio::test]
     async fn a_commit_travels_with_the_entries_that_follow_it() {
         let mut requests = stream::iter([request(1, None), request(2, None), request(2, Some(3))]);
-        let next = next_of(&mut requests).await.unwrap();
+        let next = next_request(&mut requests).await.unwrap();
         assert_eq!((next.leader_commit, next.entries.len()), (Some(id(2)), 1));
-        assert!(next_of(&mut requests).await.is_none());
+        assert!(next_request(&mut requests).await.is_none());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_commit_that_nothing_follows_travels_alone() {
         let mut ending = stream::iter([request(1, None), request(2, None)]);
-        let last = next_of(&mut ending).await.unwrap();
+        let last = next_request(&mut ending).await.unwrap();
         assert_eq!((last.leader_commit, last.entries.len()), (Some(id(2)), 0));
-        let mut silent = stream::iter([request(1, None)]).chain(stream::pending());
-        let began = tokio::time::Instant::now();
-        let first = next_of(&mut silent).await.unwrap();
-        assert_eq!(began.elapsed(), COMMIT_DELAY_MAX);
+        let mut idle = stream::iter([request(1, None)]).chain(stream::pending());
+        let started_at = tokio::time::Instant::now();
+        let first = next_request(&mut idle).await.unwrap();
+        assert_eq!(started_at.elapsed(), COMMIT_DELAY_MAX);
         assert_eq!((first.leader_commit, first.entries.len()), (Some(id(1)), 0));
     }
 }

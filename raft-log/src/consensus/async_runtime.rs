@@ -10,14 +10,14 @@ use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, Tokio
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use runtime::{Runtime, of_process, supervised};
+use runtime::{Runtime, in_current_process, supervised};
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::consensus::ordered_watch::OrderedWatch;
 
 tokio::task_local! {
     /// The simulated log that a task belongs to.
-    static SIMULATED: SimulatedTasks;
+    static SIMULATED_TASKS: SimulatedTasks;
 }
 
 /// The tasks of one log in a simulation, where all logs share one thread.
@@ -34,12 +34,12 @@ impl SimulatedTasks {
 
     /// Runs a future as part of the log, with every task that it spawns.
     pub(crate) async fn run<T>(&self, work: impl Future<Output = T>) -> T {
-        SIMULATED.scope(self.clone(), work).await
+        SIMULATED_TASKS.scope(self.clone(), work).await
     }
 
     /// Starts a task of the log.
     pub(crate) fn spawn<T: Send + 'static>(&self, task: BoxFuture<'static, T>) -> JoinHandle<T> {
-        let handle = tokio::spawn(of_process(SIMULATED.scope(self.clone(), task)));
+        let handle = tokio::spawn(in_current_process(SIMULATED_TASKS.scope(self.clone(), task)));
         let mut tasks = self.tasks.lock();
         tasks.retain(|task| !task.is_finished());
         tasks.push(handle.abort_handle());
@@ -66,7 +66,7 @@ where
 
 /// The same for the task of one connection, whose panic costs only that connection.
 pub(crate) fn spawn_unsupervised<T: Send + 'static>(task: BoxFuture<'static, T>) -> JoinHandle<T> {
-    match SIMULATED.try_with(Clone::clone) {
+    match SIMULATED_TASKS.try_with(Clone::clone) {
         Ok(simulated) => simulated.spawn(task),
         Err(_) => tokio::spawn(task),
     }
@@ -125,7 +125,7 @@ impl AsyncRuntime for RaftRuntime {
 
     /// openraft calls this when it draws an election timeout, not more often.
     fn thread_rng() -> SmallRng {
-        let seed = SIMULATED.try_with(|simulated| simulated.runtime.random());
+        let seed = SIMULATED_TASKS.try_with(|simulated| simulated.runtime.random());
         SmallRng::seed_from_u64(seed.unwrap_or_else(|_| Runtime::system().random()))
     }
 
@@ -143,7 +143,7 @@ impl AsyncRuntime for RaftRuntime {
 
 #[cfg(test)]
 mod tests {
-    use runtime::Process;
+    use runtime::SimulatedProcess;
 
     use super::*;
 
@@ -154,7 +154,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_in_a_task_of_the_log_ends_the_process() {
-        let (process, tasks) = (Process::new("n0", |_| {}), SimulatedTasks::new(Runtime::system()));
+        let (process, tasks) = (SimulatedProcess::new("n0", |_| {}), SimulatedTasks::new(Runtime::system()));
         let start = async { spawn(async { panic!("slipped") }).await.is_err() };
         let _ = process.spawn(async move { tasks.run(start).await }).await;
         assert!(process.is_ended());

@@ -13,15 +13,15 @@ use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::bulk::Commit;
+use crate::bulk::CommitSample;
 use crate::config::PROPOSAL_BYTES_DEFAULT;
-use crate::consensus::pipeline::{InFlight, Load, Pipeline};
-use crate::consensus::proposal_queue::{Limits, ProposalQueue};
-use crate::consensus::tail_claims::TailClaims;
-use crate::consensus::types::{LeaderId, RaftHandle, Respond, Types};
+use crate::consensus::pipeline::{InFlightEntry, Pipeline, PipelineLoad};
+use crate::consensus::proposal_queue::{BatchLimits, ProposalQueue};
+use crate::consensus::tail_reservations::TailReservations;
+use crate::consensus::types::{CallbackResponder, LeaderId, RaftHandle, TypeConfig};
 use crate::error::ProposeError;
-use crate::membership::replica::Replica;
-use crate::storage::batch::{Proposal, ProposedBatch};
+use crate::membership::replica::ReplicaState;
+use crate::storage::batch::{Proposal, SharedBatch};
 use crate::storage::entry_header::EntryKind;
 
 /// tokio rounds a timeout up to its next tick, and then the wait for that tick.
@@ -30,7 +30,7 @@ const TIMER_LATENESS: Duration = Duration::from_millis(1);
 /// The queue of proposals.
 #[derive(Debug)]
 pub(crate) struct Batcher {
-    limits: Limits,
+    limits: BatchLimits,
     queue: Mutex<ProposalQueue>,
     /// How long a majority has lately needed to commit an entry.
     commit_time: Mutex<Duration>,
@@ -40,19 +40,19 @@ pub(crate) struct Batcher {
     leader: AtomicU64,
     is_stopping: AtomicBool,
     wake: Notify,
-    tail_claims: TailClaims,
-    replica: Arc<Replica>,
+    tail_reservations: TailReservations,
+    replica: Arc<ReplicaState>,
 }
 
 /// The batches of one term that are in flight. Those of an old term may take long to end, and must not count in the next one.
 #[derive(Debug, Clone, Default)]
-struct Flight {
+struct TermPipeline {
     term: u64,
     pipeline: Arc<Mutex<Pipeline>>,
 }
 
 impl Batcher {
-    pub(crate) fn new(limits: Limits, replica: Arc<Replica>) -> Self {
+    pub(crate) fn new(limits: BatchLimits, replica: Arc<ReplicaState>) -> Self {
         Self {
             limits,
             queue: Mutex::new(ProposalQueue::new(limits)),
@@ -61,7 +61,7 @@ impl Batcher {
             leader: AtomicU64::new(0),
             is_stopping: AtomicBool::new(false),
             wake: Notify::new(),
-            tail_claims: TailClaims::default(),
+            tail_reservations: TailReservations::default(),
             replica,
         }
     }
@@ -92,17 +92,17 @@ impl Batcher {
     }
 
     /// Refuses the records that have waited too long. Called before each batch, and with each heartbeat.
-    pub(crate) fn refuse_late(&self) {
+    pub(crate) fn refuse_expired(&self) {
         let commit_time = self.commit_time();
-        let late = self.queue.lock().take_late(self.replica.runtime.now(), commit_time);
-        late.into_iter().for_each(|proposal| proposal.ticket.done(Err(ProposeError::Late)));
+        let expired = self.queue.lock().take_expired(self.replica.runtime.now(), commit_time);
+        expired.into_iter().for_each(|proposal| proposal.ticket.complete(Err(ProposeError::Expired)));
     }
 
     /// Queues a proposal; its ticket gets every outcome, a refusal included. The caller must then call `submit_queued`.
     pub(crate) fn propose(&self, kind: EntryKind, proposal: Proposal) {
         match self.admit(kind, proposal.records.len(), kind == EntryKind::System) {
             Ok(term) => self.enqueue(term, kind, proposal),
-            Err(reason) => proposal.ticket.done(Err(reason)),
+            Err(reason) => proposal.ticket.complete(Err(reason)),
         }
     }
 
@@ -110,16 +110,16 @@ impl Batcher {
     pub(crate) fn propose_in(&self, term: u64, kind: EntryKind, proposal: Proposal) {
         match self.admit(kind, proposal.records.len(), kind == EntryKind::System) {
             Ok(_) => self.enqueue(term, kind, proposal),
-            Err(reason) => proposal.ticket.done(Err(reason)),
+            Err(reason) => proposal.ticket.complete(Err(reason)),
         }
     }
 
     /// The same for records that may use the rest of the last segment on a full disk.
-    pub(crate) fn propose_to_free_space(&self, proposal: Proposal) {
-        let proposal = self.tail_claims.claim(proposal);
+    pub(crate) fn propose_for_retention(&self, proposal: Proposal) {
+        let proposal = self.tail_reservations.reserve(proposal);
         match self.admit(EntryKind::Records, proposal.records.len(), true) {
             Ok(term) => self.enqueue(term, EntryKind::Records, proposal),
-            Err(reason) => proposal.ticket.done(Err(reason)),
+            Err(reason) => proposal.ticket.complete(Err(reason)),
         }
     }
 
@@ -136,7 +136,7 @@ impl Batcher {
             Err(ProposeError::Stopping)
         } else if term == 0 {
             Err(self.not_leader())
-        } else if !(self.replica.background.has_room() || (may_use_tail && self.fits(bytes))) {
+        } else if !(self.replica.background.has_space() || (may_use_tail && self.fits(bytes))) {
             Err(ProposeError::DiskFull)
         } else {
             Ok(term)
@@ -148,7 +148,7 @@ impl Batcher {
     fn fits(&self, bytes: usize) -> bool {
         let segments = self.replica.log.segments();
         // The claims include the records themselves.
-        let bytes = bytes.max(self.tail_claims.bytes());
+        let bytes = bytes.max(self.tail_reservations.bytes());
         self.replica.log.end() + bytes as u64 + segments.segment_bytes() / 16 <= segments.end()
     }
 
@@ -167,7 +167,7 @@ impl Batcher {
         };
         if let Some(reason) = refused {
             drop(queue);
-            return proposal.ticket.done(Err(reason));
+            return proposal.ticket.complete(Err(reason));
         }
         queue.push(kind, proposal, now);
     }
@@ -175,37 +175,37 @@ impl Batcher {
     /// Wakes the task if it waits for the proposals that are queued now.
     pub(crate) fn submit_queued(&self) {
         let now = self.replica.runtime.now();
-        let is_awaited = self.queue.lock().is_awaited(now);
-        if is_awaited {
+        let should_wake = self.queue.lock().should_wake(now);
+        if should_wake {
             self.wake.notify_one();
         }
     }
 
     /// Submits batches until stopped and drained.
     pub(crate) async fn run(self: Arc<Self>, raft: RaftHandle) {
-        let mut flight = Flight::default();
+        let mut current = TermPipeline::default();
         loop {
             let term = self.term.load(Ordering::Acquire);
-            let keeps_all = planted(Bug::ProposalOutlivesTerm) && !self.is_stopping.load(Ordering::Acquire);
-            if term == 0 && !keeps_all {
+            let retains_all = planted(Bug::ProposalOutlivesTerm) && !self.is_stopping.load(Ordering::Acquire);
+            if term == 0 && !retains_all {
                 self.refuse_all(&self.not_leader());
             }
-            if flight.term != term {
+            if current.term != term {
                 // Proposals of the old term were made without knowledge of what another leader has committed since.
-                if flight.term != 0 && !keeps_all {
+                if current.term != 0 && !retains_all {
                     self.refuse_all(&self.not_leader());
                 }
-                flight = Flight { term, pipeline: Arc::default() };
+                current = TermPipeline { term, pipeline: Arc::default() };
             }
             let round_trip = self.replica.round_trips.lock().to_majority();
             let bytes_max = self.limits.in_flight_max * self.limits.bytes_max;
-            let load = flight.pipeline.lock().load(self.replica.runtime.now(), round_trip, bytes_max);
-            let must_wait = term == 0 || flight.pipeline.lock().has_large_entry();
+            let load = current.pipeline.lock().load(self.replica.runtime.now(), round_trip, bytes_max);
+            let must_wait = term == 0 || current.pipeline.lock().has_large_entry();
             let batch = if must_wait { None } else { self.take_batch(load) };
             match batch {
-                Some(batch) => self.submit(&raft, batch, &flight).await,
+                Some(batch) => self.submit(&raft, batch, &current).await,
                 None if self.is_stopping.load(Ordering::Acquire) && self.is_drained() => return,
-                None => match load.falls_at.filter(|_| !self.is_drained()) {
+                None => match load.drops_at.filter(|_| !self.is_drained()) {
                     Some(due) => {
                         let wait = (due - self.replica.runtime.now()).saturating_sub(TIMER_LATENESS);
                         let _ =
@@ -219,46 +219,51 @@ impl Batcher {
     }
 
     /// Takes the next batch, up to the limits. If it is not worth an entry yet, `submit_queued` wakes the task when it is.
-    fn take_batch(&self, mut load: Load) -> Option<ProposedBatch> {
+    fn take_batch(&self, mut load: PipelineLoad) -> Option<SharedBatch> {
         // No more proposals come after a stop.
         if self.is_stopping.load(Ordering::Acquire) {
             (load.records.proposals, load.commands.proposals) = (0, 0);
         }
-        self.refuse_late();
+        self.refuse_expired();
         let mut queue = self.queue.lock();
-        let taken = queue.take(load);
-        queue.wanted = taken.is_none().then_some(load);
-        let (kind, batch, arrived) = taken?;
+        let taken = queue.take_batch(load);
+        queue.awaited_load = taken.is_none().then_some(load);
+        let (kind, batch, arrived_at) = taken?;
         drop(queue);
-        self.replica.log.stages.queue.add(self.replica.runtime.now() - arrived);
-        Some(ProposedBatch::new(kind, batch))
+        self.replica.log.stages.queue.record(self.replica.runtime.now() - arrived_at);
+        Some(SharedBatch::new(kind, batch))
     }
 
-    async fn submit(self: &Arc<Self>, raft: &RaftHandle, batch: ProposedBatch, flight: &Flight) {
+    async fn submit(self: &Arc<Self>, raft: &RaftHandle, batch: SharedBatch, current: &TermPipeline) {
         let entry = {
-            let proposals = &batch.cell.lock().batch.proposals;
+            let proposals = &batch.state.lock().batch.proposals;
             let bytes = proposals.iter().map(|proposal| proposal.records.len()).sum();
             let is_command = batch.kind == EntryKind::System;
-            InFlight { submitted: self.replica.runtime.now(), proposals: proposals.len(), bytes, is_command }
+            InFlightEntry {
+                submitted_at: self.replica.runtime.now(),
+                proposals: proposals.len(),
+                bytes,
+                is_command,
+            }
         };
-        flight.pipeline.lock().submit(entry);
-        let leader = LeaderId { term: flight.term, node_id: self.replica.node };
-        let mut answer = Answer {
+        current.pipeline.lock().submit(entry);
+        let leader = LeaderId { term: current.term, node_id: self.replica.node };
+        let mut responder = BatchResponder {
             batch: batch.clone(),
-            pipeline: flight.pipeline.clone(),
+            pipeline: current.pipeline.clone(),
             entry,
             batcher: self.clone(),
-            is_given: false,
+            has_responded: false,
         };
-        let respond = Respond::with(move |result| answer.give(result));
+        let respond = CallbackResponder::new(move |result| responder.respond(result));
         // An error means that openraft stopped. It drops the answer, which then ends every ticket.
         let _ = raft.write(batch).with_leader(leader).responder(respond).await;
     }
 
     fn refuse_all(&self, reason: &ProposeError) {
-        let waiting = self.queue.lock().take_all();
-        for proposal in waiting {
-            proposal.ticket.done(Err(reason.clone()));
+        let pending = self.queue.lock().take_all();
+        for proposal in pending {
+            proposal.ticket.complete(Err(reason.clone()));
         }
     }
 
@@ -269,28 +274,32 @@ impl Batcher {
 }
 
 /// Gives the outcome of a batch to its tickets, also when openraft drops it.
-struct Answer {
-    batch: ProposedBatch,
+struct BatchResponder {
+    batch: SharedBatch,
     pipeline: Arc<Mutex<Pipeline>>,
-    entry: InFlight,
+    entry: InFlightEntry,
     batcher: Arc<Batcher>,
-    is_given: bool,
+    has_responded: bool,
 }
 
-impl Answer {
-    fn give(&mut self, result: ClientWriteResult<Types>) {
-        self.is_given = true;
+impl BatchResponder {
+    fn respond(&mut self, result: ClientWriteResult<TypeConfig>) {
+        self.has_responded = true;
         match result {
             Ok(response) => {
                 *response.data.lock() = self.batch.completions();
                 let replica = &self.batcher.replica;
-                let took = replica.runtime.now() - self.entry.submitted;
+                let elapsed = replica.runtime.now() - self.entry.submitted_at;
                 // Consumers commit offsets during a replay. Only producers are a reason to slow it down.
                 if self.batch.kind == EntryKind::Records {
-                    let InFlight { proposals, bytes, .. } = self.entry;
-                    replica.bulk_budget.note_commit(Commit { latency: took, sends: proposals, bytes });
+                    let InFlightEntry { proposals, bytes, .. } = self.entry;
+                    replica.bulk_budget.record_commit(CommitSample {
+                        latency: elapsed,
+                        sends: proposals,
+                        bytes,
+                    });
                 }
-                replica.log.stages.commit.add(took);
+                replica.log.stages.commit.record(elapsed);
             }
             Err(ClientWriteError::ForwardToLeader(forward)) => {
                 self.batch.refuse(&ProposeError::NotLeader { leader: forward.leader_id });
@@ -300,13 +309,13 @@ impl Answer {
     }
 }
 
-impl Drop for Answer {
+impl Drop for BatchResponder {
     fn drop(&mut self) {
-        if !self.is_given {
+        if !self.has_responded {
             self.batch.refuse(&ProposeError::Stopping);
         }
         let mut pipeline = self.pipeline.lock();
-        pipeline.end_oldest(self.batcher.replica.runtime.now());
+        pipeline.complete_oldest(self.batcher.replica.runtime.now());
         *self.batcher.commit_time.lock() = pipeline.commit_time();
         self.batcher.wake.notify_one();
     }
@@ -320,19 +329,19 @@ mod tests {
 
     use super::*;
     use crate::consensus::proposal_queue::tests::LIMITS;
-    use crate::membership::vote_eligibility::Past;
-    use crate::storage::batch::{Placed, Ticket};
+    use crate::membership::vote_eligibility::PreviousRun;
+    use crate::storage::batch::{CommitLocation, Ticket};
     use crate::test_replica::TestReplica;
 
     /// A ticket that sends its outcome to the test.
-    struct Reporting(std::sync::mpsc::Sender<Result<(), ProposeError>>);
+    struct ChannelTicket(std::sync::mpsc::Sender<Result<(), ProposeError>>);
 
-    impl Ticket for Reporting {
+    impl Ticket for ChannelTicket {
         fn as_any(&mut self) -> &mut dyn Any {
             self
         }
 
-        fn done(self: Box<Self>, outcome: Result<Placed, ProposeError>) {
+        fn complete(self: Box<Self>, outcome: Result<CommitLocation, ProposeError>) {
             let _ = self.0.send(outcome.map(drop));
         }
     }
@@ -340,20 +349,20 @@ mod tests {
     fn proposal(bytes: usize) -> (Proposal, std::sync::mpsc::Receiver<Result<(), ProposeError>>) {
         let (sender, outcome) = std::sync::mpsc::channel();
         (
-            Proposal { records: BytesMut::zeroed(bytes), count: 1, ticket: Box::new(Reporting(sender)) },
+            Proposal { records: BytesMut::zeroed(bytes), count: 1, ticket: Box::new(ChannelTicket(sender)) },
             outcome,
         )
     }
 
     fn batcher() -> Batcher {
-        let replica = TestReplica::new(1).replica(Past::New);
+        let replica = TestReplica::new(1).replica(PreviousRun::New);
         let batcher = Batcher::new(LIMITS, Arc::new(replica));
         batcher.set_term(Some(1), Some(1));
         batcher
     }
 
     #[test]
-    fn a_proposal_whose_thread_lost_its_core_does_not_get_into_a_later_term() {
+    fn a_proposal_whose_thread_was_descheduled_does_not_get_into_a_later_term() {
         let batcher = batcher();
         let term = batcher.admit(EntryKind::Records, 10, false).unwrap();
         // Node 2 leads for a while, and then this one again.
@@ -372,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn system_commands_leave_half_of_the_room_to_records() {
+    fn system_commands_leave_half_of_the_queue_to_records() {
         let batcher = batcher();
         let propose = |kind| {
             let (proposal, outcome) = proposal(100);

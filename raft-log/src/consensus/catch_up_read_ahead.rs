@@ -9,22 +9,22 @@ use runtime::Runtime;
 use crate::consensus::log_store::REQUEST_BYTES_MAX;
 
 /// Covers a full request, wherever the search for its first entry begins. So much of the log's end counts as cached.
-const AHEAD_BYTES: u64 = 2 * REQUEST_BYTES_MAX as u64;
+const READ_AHEAD_BYTES: u64 = 2 * REQUEST_BYTES_MAX as u64;
 
 /// Has another thread read the beginning of what a follower lacks, unless it is cached. The read that follows reports errors.
-pub(super) async fn read_ahead(runtime: &Runtime, segments: &Arc<Segments>, lacking: Range<u64>) {
-    let end = lacking.end.saturating_sub(AHEAD_BYTES).min(lacking.start + AHEAD_BYTES);
-    let mut from = lacking.start;
+pub(super) async fn read_ahead(runtime: &Runtime, segments: &Arc<Segments>, missing: Range<u64>) {
+    let end = missing.end.saturating_sub(READ_AHEAD_BYTES).min(missing.start + READ_AHEAD_BYTES);
+    let mut from = missing.start;
     while from < end {
         let to = end.min(segments.segment_start(from) + segments.segment_bytes());
         let len = (to - from) as usize;
         if matches!(segments.read_cached(from, len), Ok(None)) {
             let segments = Arc::clone(segments);
             let read = move || {
-                segments.will_read(from, len);
+                segments.advise_will_need(from, len);
                 drop(segments.read(from, len));
             };
-            runtime.blocking(read).await;
+            runtime.run_blocking(read).await;
         }
         from = to;
     }
@@ -34,18 +34,18 @@ pub(super) async fn read_ahead(runtime: &Runtime, segments: &Arc<Segments>, lack
 mod tests {
     use std::io::IoSlice;
 
-    use disk::{Disk, OpenHow, RealDisk};
+    use disk::{Disk, OpenMode, RealDisk};
 
     use super::*;
 
     #[tokio::test]
     async fn the_next_request_is_cached_also_across_segments() {
-        const SEGMENT: u64 = AHEAD_BYTES;
+        const SEGMENT: u64 = READ_AHEAD_BYTES;
         let home = tempfile::tempdir().unwrap();
         let segments = Arc::new(Segments::open(Arc::new(RealDisk), home.path().into(), SEGMENT).unwrap());
         for start in [0, SEGMENT, 2 * SEGMENT] {
             segments.write_at(start, &[IoSlice::new(&vec![7; SEGMENT as usize])]).unwrap();
-            let file = RealDisk.open(&home.path().join(format!("{start:020}")), OpenHow::Write).unwrap();
+            let file = RealDisk.open(&home.path().join(format!("{start:020}")), OpenMode::Write).unwrap();
             file.sync_data().unwrap();
             file.evict(0, SEGMENT as usize);
         }

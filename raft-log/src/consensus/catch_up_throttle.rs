@@ -10,16 +10,16 @@ use crate::bulk::COPY_BYTES_MAX;
 use crate::config::ENTRY_BYTES_MAX;
 
 /// The limit applies to followers that are at least this far behind the end of the log.
-const FAR_BYTES: u64 = 4 * 1024 * 1024;
+const THROTTLED_LAG_BYTES: u64 = 4 * 1024 * 1024;
 /// The most bytes a second by which a follower comes nearer, whatever the budget allows: the consensus thread reads them.
 const RATE_MAX: u64 = 375_000_000;
 /// How much unused time may be made up for: timers are not exact, and their delays must not cost speed.
 const SLACK: Duration = Duration::from_millis(4);
 /// The most growth of the log that a follower gets without a pause, after it has fallen further behind. A follower that keeps
 /// up may lack all entries in flight: a large one, and three of 5 MiB before it.
-const OWED_BYTES_MAX: u64 = 2 * ENTRY_BYTES_MAX;
+const CREDIT_BYTES_MAX: u64 = 2 * ENTRY_BYTES_MAX;
 /// When the log has not grown for this long, clients do not write.
-const QUIET: Duration = Duration::from_millis(100);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The limit of one follower.
 #[derive(Debug, Clone, Default)]
@@ -27,61 +27,62 @@ pub(crate) struct CatchUpThrottle {
     /// The end of the log at the last turn.
     end: Option<u64>,
     /// The last turn at which the log had grown.
-    grew: Option<Instant>,
+    grew_at: Option<Instant>,
     /// Present while the limit applies.
-    bulk: Option<Bulk>,
+    active: Option<ThrottleState>,
 }
 
 #[derive(Debug, Clone)]
-struct Bulk {
+struct ThrottleState {
     /// How much nearer the last request has brought the follower.
-    nearer: u64,
+    progress_bytes: u64,
     /// Until when the requests so far have used up the time.
     used_until: Instant,
     /// What the log has grown by, and was not sent yet. It is sent in addition, and uses up no time.
-    owed: u64,
+    credit_bytes: u64,
 }
 
 /// When the next request may be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum SendSchedule {
     /// At once.
     Now,
     /// After the other tasks had their turn, not before the given time, and after the budget for bulk reads was charged.
-    InBulk { from: Instant, charged_bytes: usize },
+    Throttled { from: Instant, charged_bytes: usize },
 }
 
 impl CatchUpThrottle {
     /// The next turn of a follower that is `behind` the `end` of the log.
-    pub(crate) fn next(&mut self, end: u64, behind: u64, now: Instant) -> Turn {
+    pub(crate) fn schedule(&mut self, end: u64, lag_bytes: u64, now: Instant) -> SendSchedule {
         let growth = end.saturating_sub(self.end.replace(end).unwrap_or(end));
         if growth > 0 {
-            self.grew = Some(now);
+            self.grew_at = Some(now);
         }
-        let is_quiet = self.grew.is_none_or(|grew| now.duration_since(grew) > QUIET);
-        if behind < FAR_BYTES || is_quiet {
-            self.bulk = None;
-            return Turn::Now;
+        let is_idle = self.grew_at.is_none_or(|grew_at| now.duration_since(grew_at) > IDLE_TIMEOUT);
+        if lag_bytes < THROTTLED_LAG_BYTES || is_idle {
+            self.active = None;
+            return SendSchedule::Now;
         }
-        let bulk = self.bulk.get_or_insert(Bulk { nearer: 0, used_until: now, owed: 0 });
-        bulk.owed = (bulk.owed + growth).min(OWED_BYTES_MAX);
+        let bulk =
+            self.active.get_or_insert(ThrottleState { progress_bytes: 0, used_until: now, credit_bytes: 0 });
+        bulk.credit_bytes = (bulk.credit_bytes + growth).min(CREDIT_BYTES_MAX);
         bulk.used_until = bulk.used_until.max(now.checked_sub(SLACK).unwrap_or(now));
-        let from = if bulk.owed >= COPY_BYTES_MAX as u64 { now } else { bulk.used_until };
-        Turn::InBulk { from, charged_bytes: std::mem::take(&mut bulk.nearer) as usize }
+        let from = if bulk.credit_bytes >= COPY_BYTES_MAX as u64 { now } else { bulk.used_until };
+        SendSchedule::Throttled { from, charged_bytes: std::mem::take(&mut bulk.progress_bytes) as usize }
     }
 
     /// Notes that the last request has not arrived. What the log grows by while a follower is away is a part of its backlog.
     pub(crate) fn restart(&mut self, end: u64) {
         self.end = Some(end);
-        self.bulk = None;
+        self.active = None;
     }
 
     /// Notes the size of a request.
-    pub(crate) fn sent(&mut self, bytes: u64) {
-        let Some(bulk) = &mut self.bulk else { return };
-        bulk.nearer = bytes.saturating_sub(bulk.owed);
-        bulk.owed = bulk.owed.saturating_sub(bytes);
-        bulk.used_until += Duration::from_nanos(bulk.nearer * 1_000_000_000 / RATE_MAX);
+    pub(crate) fn record_sent(&mut self, bytes: u64) {
+        let Some(bulk) = &mut self.active else { return };
+        bulk.progress_bytes = bytes.saturating_sub(bulk.credit_bytes);
+        bulk.credit_bytes = bulk.credit_bytes.saturating_sub(bytes);
+        bulk.used_until += Duration::from_nanos(bulk.progress_bytes * 1_000_000_000 / RATE_MAX);
     }
 }
 
@@ -96,17 +97,17 @@ mod tests {
     fn sent_in_a_second(growth: u64) -> u64 {
         let (start, mut throttle) = (Instant::now(), CatchUpThrottle::default());
         let (mut end, mut sent) = (u64::MAX / 2, 0);
-        throttle.next(end - growth, FAR_BYTES, start);
+        throttle.schedule(end - growth, THROTTLED_LAG_BYTES, start);
         // A reader that has to wait sends when its time has come, and looks at the log only afterwards.
         let mut waiting = None;
         for tick in 0..2000 {
             let now = start + TICK * tick;
-            while let Turn::InBulk { from, .. } =
-                *waiting.get_or_insert_with(|| throttle.next(end, FAR_BYTES, now))
+            while let SendSchedule::Throttled { from, .. } =
+                *waiting.get_or_insert_with(|| throttle.schedule(end, THROTTLED_LAG_BYTES, now))
                 && from <= now
             {
                 waiting = None;
-                throttle.sent(COPY_BYTES_MAX as u64);
+                throttle.record_sent(COPY_BYTES_MAX as u64);
                 sent += if tick < 1000 { 0 } else { COPY_BYTES_MAX as u64 };
             }
             end += growth;
@@ -126,24 +127,27 @@ mod tests {
     fn what_the_log_grew_by_while_a_follower_was_away_is_charged() {
         let now = Instant::now();
         let mut throttle = CatchUpThrottle::default();
-        throttle.next(0, 0, now);
-        throttle.next(1 << 30, 1 << 30, now);
+        throttle.schedule(0, 0, now);
+        throttle.schedule(1 << 30, 1 << 30, now);
         throttle.restart(2 << 30);
-        throttle.next(2 << 30, 2 << 30, now);
-        throttle.sent(1000);
-        assert!(matches!(throttle.next(2 << 30, 2 << 30, now), Turn::InBulk { charged_bytes: 1000, .. }));
+        throttle.schedule(2 << 30, 2 << 30, now);
+        throttle.record_sent(1000);
+        assert!(matches!(
+            throttle.schedule(2 << 30, 2 << 30, now),
+            SendSchedule::Throttled { charged_bytes: 1000, .. }
+        ));
     }
 
     #[test]
     fn followers_near_the_end_and_followers_of_a_quiet_log_do_not_wait() {
         let (start, mut throttle) = (Instant::now(), CatchUpThrottle::default());
-        let mut next = |end, behind, now| throttle.next(end, behind, now);
-        let at_once = Turn::Now;
+        let mut next = |end, lag_bytes, now| throttle.schedule(end, lag_bytes, now);
+        let at_once = SendSchedule::Now;
         assert_eq!(next(1 << 40, 1 << 30, start), at_once, "nothing grew yet");
         assert_eq!(next(1 << 40, 1 << 30, start + TICK), at_once);
         let bulk = next((1 << 40) + 1, 1 << 30, start + TICK);
-        assert_eq!(bulk, Turn::InBulk { from: start + TICK, charged_bytes: 0 });
+        assert_eq!(bulk, SendSchedule::Throttled { from: start + TICK, charged_bytes: 0 });
         assert_eq!(next((1 << 40) + 2, 1000, start + TICK), at_once, "the rest is everyday traffic");
-        assert_eq!(next((1 << 40) + 2, 1 << 30, start + TICK * 2 + QUIET), at_once);
+        assert_eq!(next((1 << 40) + 2, 1 << 30, start + TICK * 2 + IDLE_TIMEOUT), at_once);
     }
 }

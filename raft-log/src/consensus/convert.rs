@@ -5,11 +5,11 @@ use std::sync::Arc;
 use openraft::entry::RaftEntry;
 
 use crate::consensus::types::{
-    LeaderId, LogEntry, LogId, Membership, Payload, RaftSnapshot, RaftVote, SnapshotMeta, Stored,
-    StoredMembership,
+    LeaderId, LogEntry, LogId, Membership, Payload, RaftSnapshot, RaftVote, SnapshotMeta, StoredMembership,
+    StoredPayload,
 };
 use crate::error::LogError;
-use crate::storage::entry::{Content, NewEntry, StoredEntry};
+use crate::storage::entry::{EntryContent, NewEntry, StoredEntry};
 use crate::storage::entry_header::EntryId;
 use crate::storage::members::{Members, MembersAt};
 use crate::storage::snapshots::Snapshot;
@@ -80,10 +80,10 @@ impl TryFrom<MembersAt> for StoredMembership {
 impl From<LogEntry> for NewEntry {
     fn from(entry: LogEntry) -> Self {
         let content = match entry.payload {
-            Payload::Blank => Content::Blank,
-            Payload::Proposed(batch) => Content::Proposed(batch),
-            Payload::Membership(membership) => Content::Members((&membership).into()),
-            Payload::Stored(stored) => Content::Stored(stored.bytes),
+            Payload::Blank => EntryContent::Blank,
+            Payload::Proposed(batch) => EntryContent::Proposed(batch),
+            Payload::Membership(membership) => EntryContent::Members((&membership).into()),
+            Payload::Stored(stored) => EntryContent::Stored(stored.bytes),
         };
         Self { id: entry.id.into(), content }
     }
@@ -94,7 +94,7 @@ impl TryFrom<StoredEntry> for LogEntry {
 
     fn try_from(entry: StoredEntry) -> Result<Self, LogError> {
         let membership = entry.members.map(Membership::try_from).transpose()?;
-        let stored = Stored { kind: entry.header.kind, bytes: entry.bytes, membership };
+        let stored = StoredPayload { kind: entry.header.kind, bytes: entry.bytes, membership };
         Ok(Self::new(entry.header.id.into(), Payload::Stored(stored)))
     }
 }

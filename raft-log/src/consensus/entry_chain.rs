@@ -1,13 +1,13 @@
 //! Refuses a leader's entries that do not continue this log, before openraft gets them: it takes a failed append for the end of the
 //! log, and one bad leader would end all of its followers.
 
-use crate::consensus::follower_room::header;
+use crate::consensus::space_reservation::header;
 use crate::consensus::types::LogEntry;
 use crate::net::frame::AppendRequest;
 use crate::net::handshake::CallError;
-use crate::storage::entry_header::{EntryHeader, place};
-use crate::storage::log::Log;
-use crate::storage::recovery::Start;
+use crate::storage::entry_header::{EntryHeader, entry_position};
+use crate::storage::log::LocalLog;
+use crate::storage::recovery::ScanCursor;
 
 /// The last entry that came over one connection. It may not be in the log yet.
 #[derive(Debug, Default)]
@@ -15,7 +15,11 @@ pub(super) struct EntryChain(Option<EntryHeader>);
 
 impl EntryChain {
     /// Checks the places and the checksums that link the entries. If this log lacks the entry before them, openraft answers that.
-    pub(super) fn check(&mut self, log: &Log, request: &AppendRequest<LogEntry>) -> Result<(), CallError> {
+    pub(super) fn check(
+        &mut self,
+        log: &LocalLog,
+        request: &AppendRequest<LogEntry>,
+    ) -> Result<(), CallError> {
         if request.entries.is_empty() {
             return Ok(());
         }
@@ -24,11 +28,12 @@ impl EntryChain {
         self.0 = self.0.take().filter(is_previous).or_else(in_log);
         for next in request.entries.iter().filter_map(header) {
             if let Some(before) = &self.0 {
-                let end = before.position + u64::from(before.total);
-                let behind = Start { last: Some(before.id), last_crc: before.crc, position: end };
-                if !behind
-                    .is_continued_by(&next, place(end, next.total.into(), log.segments().segment_bytes()))
-                {
+                let end = before.position + u64::from(before.total_bytes);
+                let cursor = ScanCursor { last: Some(before.id), last_crc: before.crc, position: end };
+                if !cursor.is_continued_by(
+                    &next,
+                    entry_position(end, next.total_bytes.into(), log.segments().segment_bytes()),
+                ) {
                     let (index, leader) = (next.id.index, request.vote.node);
                     tracing::error!(
                         index,

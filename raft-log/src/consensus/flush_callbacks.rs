@@ -10,43 +10,43 @@ use disk::DiskError;
 use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
 
-use crate::consensus::types::Types;
+use crate::consensus::types::TypeConfig;
 use crate::error::LogError;
-use crate::fatal::Fatal;
+use crate::fatal::FatalHandler;
 use crate::storage::flush::FlushMode;
 
 /// Appends that are not done yet.
 pub(crate) struct FlushCallbacks {
     mode: FlushMode,
-    fatal: Fatal,
+    fatal: FatalHandler,
     /// Where each append ended, and openraft's callback for it.
-    waiting: Mutex<VecDeque<(u64, IOFlushed<Types>)>>,
+    pending: Mutex<VecDeque<(u64, IOFlushed<TypeConfig>)>>,
 }
 
 impl FlushCallbacks {
-    pub(crate) fn new(mode: FlushMode, fatal: Fatal) -> Self {
-        Self { mode, fatal, waiting: Mutex::default() }
+    pub(crate) fn new(mode: FlushMode, fatal: FatalHandler) -> Self {
+        Self { mode, fatal, pending: Mutex::default() }
     }
 
     /// An append was written up to `end`.
-    pub(crate) fn written(&self, end: u64, callback: IOFlushed<Types>) {
+    pub(crate) fn on_written(&self, end: u64, callback: IOFlushed<TypeConfig>) {
         match self.mode {
             FlushMode::Async => callback.io_completed(Ok(())),
-            FlushMode::Sync => self.waiting.lock().push_back((end, callback)),
+            FlushMode::Sync => self.pending.lock().push_back((end, callback)),
         }
     }
 
     /// The log is durable up to a position, or could not be flushed.
-    pub(crate) fn flushed(&self, outcome: Result<u64, DiskError>) {
+    pub(crate) fn on_flushed(&self, outcome: Result<u64, DiskError>) {
         match outcome {
             Ok(end) => {
-                while let Some(callback) = self.next_before(end) {
+                while let Some(callback) = self.pop_flushed(end) {
                     callback.io_completed(Ok(()));
                 }
             }
             Err(error) => {
-                let waiting = std::mem::take(&mut *self.waiting.lock());
-                for (_, callback) in waiting {
+                let pending = std::mem::take(&mut *self.pending.lock());
+                for (_, callback) in pending {
                     callback.io_completed(Err(io::Error::other(error.to_string())));
                 }
                 self.fatal.stop(&LogError::Flush(error.to_string()));
@@ -54,8 +54,8 @@ impl FlushCallbacks {
         }
     }
 
-    fn next_before(&self, end: u64) -> Option<IOFlushed<Types>> {
-        let mut waiting = self.waiting.lock();
-        waiting.pop_front_if(|(position, _)| *position <= end).map(|(_, callback)| callback)
+    fn pop_flushed(&self, end: u64) -> Option<IOFlushed<TypeConfig>> {
+        let mut pending = self.pending.lock();
+        pending.pop_front_if(|(position, _)| *position <= end).map(|(_, callback)| callback)
     }
 }

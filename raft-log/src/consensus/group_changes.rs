@@ -10,10 +10,10 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers as Change, Precondition, RaftMetrics};
 
-use crate::consensus::types::{RaftHandle, Types};
+use crate::consensus::types::{RaftHandle, TypeConfig};
 use crate::error::GroupError;
 use crate::membership::admission::ChangeMembers;
-use crate::membership::replica::Replica;
+use crate::membership::replica::ReplicaState;
 use crate::storage::entry_header::EntryId;
 use crate::storage::members::{Member, MembersAt};
 
@@ -23,7 +23,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 const PURGE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a purge waits for a standby that still lacks the entries.
-const STANDBY_PATIENCE: Duration = Duration::from_secs(2);
+const STANDBY_PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Makes changes through openraft. Cheap to clone.
 #[derive(Clone)]
@@ -42,8 +42,8 @@ impl GroupChanges {
     }
 
     /// Waits until a snapshot covers the classic store with which this leader's log begins.
-    pub(crate) async fn until_replicable(self, replica: Arc<Replica>) -> Result<(), GroupError> {
-        if !replica.log.begins_with_classic_store() {
+    pub(crate) async fn wait_until_replicable(self, replica: Arc<ReplicaState>) -> Result<(), GroupError> {
+        if !replica.log.starts_with_classic_store() {
             return Ok(());
         }
         let wait = self.0.wait(Some(SNAPSHOT_TIMEOUT));
@@ -57,22 +57,22 @@ impl GroupChanges {
     }
 
     /// Waits until this member has a vote. Fails if it is removed or made a standby meanwhile.
-    pub(crate) async fn until_voter(self, node: u64) -> Result<(), GroupError> {
-        let is_given_up = |metrics: &RaftMetrics<Types>| {
+    pub(crate) async fn wait_until_voter(self, node: u64) -> Result<(), GroupError> {
+        let is_abandoned = |metrics: &RaftMetrics<TypeConfig>| {
             metrics.membership_config.membership().get_node(&node).is_none_or(|member| member.is_standby)
         };
-        let is_done = |metrics: &RaftMetrics<Types>| {
+        let is_done = |metrics: &RaftMetrics<TypeConfig>| {
             let membership = metrics.membership_config.membership();
             // With two sets of voters, or before a majority has it, the change is not complete.
             let has_vote = matches!(&membership.get_joint_config()[..], [voters] if voters.contains(&node));
             let is_committed = metrics.membership_config.log_id() <= &metrics.local_committed;
-            !metrics.state.is_leader() || is_given_up(metrics) || (has_vote && is_committed)
+            !metrics.state.is_leader() || is_abandoned(metrics) || (has_vote && is_committed)
         };
         match self.0.wait(None).metrics(is_done, "the member votes").await {
             Ok(metrics) if !metrics.state.is_leader() => {
                 Err(GroupError::NotLeader { leader: metrics.current_leader })
             }
-            Ok(metrics) if is_given_up(&metrics) => Err(GroupError::Invalid(format!(
+            Ok(metrics) if is_abandoned(&metrics) => Err(GroupError::Invalid(format!(
                 "n{node} was removed or made a standby before it had a vote"
             ))),
             Ok(_) => Ok(()),
@@ -101,7 +101,7 @@ impl GroupChanges {
         let change = Change::Batch(vec![Change::ReplaceAllVoters(voters), Change::ReplaceAllNodes(nodes)]);
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: before.map(Into::into) };
         let changed = self.0.change_membership_if(change, true, [unchanged]).await;
-        changed.map(|_| ()).map_err(|error| not_written(&error))
+        changed.map(|_| ()).map_err(|error| write_error(&error))
     }
 
     /// Offers leadership to a voter. openraft accepts no proposal from then on, until there is an election, and a node without a vote
@@ -124,35 +124,39 @@ impl GroupChanges {
     }
 
     /// Takes a snapshot that covers at least `index`, then purges the entries that it covers.
-    pub(crate) async fn snapshot_and_purge(self, replica: &Replica, index: u64) -> Result<(), GroupError> {
+    pub(crate) async fn snapshot_and_purge(
+        self,
+        replica: &ReplicaState,
+        index: u64,
+    ) -> Result<(), GroupError> {
         self.0.trigger().snapshot().await.map_err(refused)?;
         let wait = self.0.wait(Some(SNAPSHOT_TIMEOUT));
         let has_snapshot =
             wait.metrics(|metrics| metrics.snapshot.is_some_and(|id| id.index >= index), "snapshot");
         has_snapshot.await.map_err(|_| GroupError::TimedOut)?;
         match replica.snapshots.current().and_then(|snapshot| snapshot.last) {
-            Some(upto) => self.purge(replica, upto).await,
+            Some(up_to) => self.purge(replica, up_to).await,
             None => Err(refused("no snapshot covers the entries")),
         }
     }
 
     /// Hides the entries up to `upto`, which a snapshot covers.
-    async fn purge(&self, replica: &Replica, upto: EntryId) -> Result<(), GroupError> {
-        let began = replica.runtime.now();
+    async fn purge(&self, replica: &ReplicaState, up_to: EntryId) -> Result<(), GroupError> {
+        let started_at = replica.runtime.now();
         loop {
             // openraft does not come back to a purge that it put off as a leader, and ignores the same index a second time. It
             // takes a higher one for the end of its snapshot, and tries again.
             self.0.trigger().purge_log(u64::MAX).await.map_err(refused)?;
             let wait = self.0.wait(Some(PURGE_INTERVAL));
             let is_purged =
-                wait.metrics(|metrics| metrics.purged.is_some_and(|id| id.index >= upto.index), "purged");
+                wait.metrics(|metrics| metrics.purged.is_some_and(|id| id.index >= up_to.index), "purged");
             match is_purged.await {
                 Ok(_) => return Ok(()),
-                Err(_) if replica.runtime.now() >= began + SNAPSHOT_TIMEOUT => {
+                Err(_) if replica.runtime.now() >= started_at + SNAPSHOT_TIMEOUT => {
                     return Err(GroupError::TimedOut);
                 }
-                Err(_) if replica.runtime.now() >= began + STANDBY_PATIENCE => {
-                    replica.purge_waits_below.store(upto.index, Ordering::Relaxed);
+                Err(_) if replica.runtime.now() >= started_at + STANDBY_PURGE_TIMEOUT => {
+                    replica.purge_blocked_below.store(up_to.index, Ordering::Relaxed);
                 }
                 Err(_) => {}
             }
@@ -165,7 +169,7 @@ impl GroupChanges {
     }
 
     async fn change(&self, change: Change<u64, Member>) -> Result<(), GroupError> {
-        self.0.change_membership(change, true).await.map(|_| ()).map_err(|error| not_written(&error))
+        self.0.change_membership(change, true).await.map(|_| ()).map_err(|error| write_error(&error))
     }
 
     async fn try_to_change(&self, change: Change<u64, Member>) {
@@ -176,7 +180,7 @@ impl GroupChanges {
 }
 
 impl ChangeMembers for GroupChanges {
-    async fn replace_classic_store(&self, replica: &Replica) {
+    async fn replace_classic_store(&self, replica: &ReplicaState) {
         // Members that took over the first snapshot have the entries behind it. They would refuse another copy of the store.
         let replaced =
             match (replica.snapshots.current().and_then(|snapshot| snapshot.last), replica.applied.index()) {
@@ -192,15 +196,15 @@ impl ChangeMembers for GroupChanges {
         }
     }
 
-    async fn note_stores(&self, members: BTreeMap<u64, Member>) {
+    async fn record_stores(&self, members: BTreeMap<u64, Member>) {
         self.try_to_change(Change::SetNodes(members)).await;
     }
 
-    async fn give_votes(&self, members: BTreeSet<u64>) {
+    async fn add_voters(&self, members: BTreeSet<u64>) {
         self.try_to_change(Change::AddVoterIds(members)).await;
     }
 
-    async fn remove_votes(&self, members: BTreeSet<u64>) {
+    async fn remove_voters(&self, members: BTreeSet<u64>) {
         self.try_to_change(Change::RemoveVoters(members)).await;
     }
 }
@@ -209,7 +213,7 @@ fn refused(error: impl fmt::Display) -> GroupError {
     GroupError::Refused(error.to_string())
 }
 
-fn not_written(error: &RaftError<Types, ClientWriteError<Types>>) -> GroupError {
+fn write_error(error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> GroupError {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
             GroupError::NotLeader { leader: forward.leader_id }

@@ -14,34 +14,36 @@ use crate::consensus::types::RaftHandle;
 /// The lease of this node, as far as it leads.
 #[derive(Debug)]
 pub(crate) struct LeaderLease {
-    length: Duration,
-    began: Instant,
+    duration: Duration,
+    started_at: Instant,
     /// Until when the lease is known to last, in microseconds since `began`. openraft's metrics are read only after that time.
-    until: AtomicU64,
+    valid_until_us: AtomicU64,
 }
 
 impl LeaderLease {
-    pub(crate) fn new(length: Duration, now: Instant) -> Self {
-        Self { length, began: now, until: AtomicU64::new(0) }
+    pub(crate) fn new(duration: Duration, now: Instant) -> Self {
+        Self { duration, started_at: now, valid_until_us: AtomicU64::new(0) }
     }
 
     /// Whether a majority has acknowledged this node as its leader within the length of a lease.
     pub(crate) fn is_valid(&self, raft: &RaftHandle, now: Instant) -> bool {
-        let now = now.saturating_duration_since(self.began).as_micros() as u64;
-        if now < self.until.load(Ordering::Relaxed) {
+        let now = now.saturating_duration_since(self.started_at).as_micros() as u64;
+        if now < self.valid_until_us.load(Ordering::Relaxed) {
             return true;
         }
-        let left = self.left(raft).as_micros() as u64;
-        self.until.fetch_max(now + left, Ordering::Relaxed);
-        left > 0
+        let remaining = self.remaining(raft).as_micros() as u64;
+        self.valid_until_us.fetch_max(now + remaining, Ordering::Relaxed);
+        remaining > 0
     }
 
-    fn left(&self, raft: &RaftHandle) -> Duration {
+    fn remaining(&self, raft: &RaftHandle) -> Duration {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state.is_leader() && metrics.membership_config.membership().voter_ids().eq([metrics.id]) {
-            return self.length;
+            return self.duration;
         }
-        metrics.last_quorum_acked.map_or(Duration::ZERO, |acked| self.length.saturating_sub(acked.elapsed()))
+        metrics
+            .last_quorum_acked
+            .map_or(Duration::ZERO, |acked| self.duration.saturating_sub(acked.elapsed()))
     }
 }

@@ -16,43 +16,43 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
-use raft_rules::Rank;
+use raft_rules::LeaderRank;
 
 use crate::consensus::role_watch::RoleWatch;
 use crate::consensus::types::{RaftHandle, RaftVote};
-use crate::membership::renewed_lease::Timeouts;
-use crate::membership::replica::Replica;
-use crate::net::handshake::{CallError, Caller, Channel};
+use crate::membership::renewed_lease::LeaseTimeouts;
+use crate::membership::replica::ReplicaState;
+use crate::net::handshake::{CallError, Channel, Dialer};
 use crate::storage::members::Member;
 use crate::storage::vote::Vote;
 
 /// How long a follower waits for the election that another one has begun, before it begins its own.
-const TURN: Duration = Duration::from_millis(25);
+const CAMPAIGN_DELAY: Duration = Duration::from_millis(25);
 /// How often each follower asks for pre-votes. After that openraft's timeouts decide.
-const TURNS: u32 = 6;
+const CAMPAIGN_ROUNDS: u32 = 6;
 /// How long before the end of its lease a silent leader is probed.
-const PROBING: Duration = Duration::from_millis(100);
+const PROBE_WINDOW: Duration = Duration::from_millis(100);
 /// The interval between two probes: a single packet may be lost.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// Clocks and messages differ by less: the other followers' leases are over, too, when this time has passed.
-const MARGIN: Duration = Duration::from_millis(10);
+const LEASE_MARGIN: Duration = Duration::from_millis(10);
 
 /// What a follower learns about its leader's machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Found {
+enum ProbeResult {
     /// The machine runs, and accepts connections for the leader.
     Running,
     /// The machine runs, and the leader does not.
     Dead,
     /// No answer.
-    Silent,
+    Unreachable,
 }
 
 /// Watches the leaders that this node follows.
 pub(crate) struct LeaderWatch {
     pub(crate) raft: RaftHandle,
-    pub(crate) replica: Arc<Replica>,
-    pub(crate) caller: Caller,
+    pub(crate) replica: Arc<ReplicaState>,
+    pub(crate) dialer: Dialer,
     /// How long after its last message a leader's lease lasts.
     pub(crate) lease: Duration,
     /// The shortest time from the end of a lease to an election.
@@ -64,61 +64,66 @@ impl LeaderWatch {
     pub(crate) async fn run(self) {
         let mut role = RoleWatch::new(&self.raft);
         // The leader that this node has tried to replace, and the silence that a probe has explained.
-        let (mut tried, mut explained) = (None, None);
+        let (mut campaigned_against, mut probed_for) = (None, None);
         loop {
-            let silence = self.silence();
-            if silence < self.lease {
-                tried = None;
+            let idle_time = self.idle_time();
+            if idle_time < self.lease {
+                campaigned_against = None;
             }
-            let Some((vote, leader)) = self.followed().filter(|followed| tried != Some(*followed)) else {
+            let Some((vote, leader)) =
+                self.current_leader().filter(|followed| campaigned_against != Some(*followed))
+            else {
                 tokio::select! {
                     biased;
                     changed = role.changed() => if changed.is_err() { return },
-                    () = self.replica.rest(self.lease) => {}
+                    () = self.replica.sleep_until_tick(self.lease) => {}
                 }
                 continue;
             };
-            let last_heard = self.replica.stalls.leader_noted();
-            let quiet = self.lease.saturating_sub(PROBING.min(self.lease / 2));
-            let pause =
-                if explained == Some(last_heard) { self.lease } else { quiet.saturating_sub(silence) };
-            let found = tokio::select! {
+            let last_contact = self.replica.stall_guard.last_leader_contact();
+            let probe_after = self.lease.saturating_sub(PROBE_WINDOW.min(self.lease / 2));
+            let pause = if probed_for == Some(last_contact) {
+                self.lease
+            } else {
+                probe_after.saturating_sub(idle_time)
+            };
+            let probe_result = tokio::select! {
                 biased;
-                () = self.replica.leader_hung_up.notified() => self.after_hang_up(leader).await,
+                () = self.replica.leader_disconnected.notified() => self.probe_after_disconnect(leader).await,
                 // A heartbeat moves the timer below before it wakes the thread.
-                () = self.replica.rest(Duration::from_millis(1)), if explained != Some(last_heard) && silence < quiet => continue,
+                () = self.replica.sleep_until_tick(Duration::from_millis(1)), if probed_for != Some(last_contact) && idle_time < probe_after => continue,
                 () = tokio::time::sleep(pause) => {
-                    if self.replica.stalls.leader_noted() != last_heard || explained == Some(last_heard) {
+                    if self.replica.stall_guard.last_leader_contact() != last_contact || probed_for == Some(last_contact) {
                         continue;
                     }
-                    explained = Some(last_heard);
-                    self.replica.leader_signs.note_silent(Vote::from(vote).term);
+                    probed_for = Some(last_contact);
+                    self.replica.leader_liveness.record_unresponsive(Vote::from(vote).term);
                     self.probe_until_lease_ends(leader).await
                 }
             };
-            match found {
-                Found::Running => continue,
-                Found::Dead => {
+            match probe_result {
+                ProbeResult::Running => continue,
+                ProbeResult::Dead => {
                     tracing::info!(
                         "the process of the leader, node {leader}, has exited; starting an election"
                     );
-                    self.replica.stalls.note_leader_dead(self.replica.runtime.now());
-                    self.give_up_lease(vote, leader).await;
+                    self.replica.stall_guard.record_leader_dead(self.replica.runtime.now());
+                    self.revoke_lease(vote, leader).await;
                 }
-                Found::Silent => {
+                ProbeResult::Unreachable => {
                     tracing::info!(
                         "the machine of the leader, node {leader}, is unreachable; starting an election"
                     );
-                    self.replica.renewed_lease.end(self.replica.runtime.now());
+                    self.replica.renewed_lease.expire(self.replica.runtime.now());
                 }
             }
-            self.elect(vote, leader).await;
-            tried = Some((vote, leader));
+            self.campaign(vote, leader).await;
+            campaigned_against = Some((vote, leader));
         }
     }
 
     /// The leader that this node follows, and its vote. A standby replaces no leader.
-    fn followed(&self) -> Option<(RaftVote, u64)> {
+    fn current_leader(&self) -> Option<(RaftVote, u64)> {
         if self.replica.is_standby(self.replica.node) {
             return None;
         }
@@ -128,90 +133,95 @@ impl LeaderWatch {
         Some((metrics.vote, leader))
     }
 
-    fn silence(&self) -> Duration {
-        self.replica.stalls.silence(self.replica.runtime.now())
+    fn idle_time(&self) -> Duration {
+        self.replica.stall_guard.leader_idle_time(self.replica.runtime.now())
     }
 
     /// Finds out why a connection from the leader ended. A proxy accepts connections for a dead process too, and some connect to it
     /// only when bytes arrive, so this sends a greeting. A machine that does not answer is probed again before the lease ends.
-    async fn after_hang_up(&self, leader: u64) -> Found {
+    async fn probe_after_disconnect(&self, leader: u64) -> ProbeResult {
         let member = self.replica.members.read().get(&leader).cloned();
-        let Some(member) = member else { return Found::Running };
+        let Some(member) = member else { return ProbeResult::Running };
         // A greeting that names no store changes nothing at the leader.
         let member = Member { store: 0, ..member };
-        let greeted = self.caller.connect(leader, &member, Channel::Greeting, None, self.lease / 3).await;
-        let Err(CallError::Io(error)) = greeted else { return Found::Running };
+        let handshake_result =
+            self.dialer.connect(leader, &member, Channel::Handshake, None, self.lease / 3).await;
+        let Err(CallError::Io(error)) = handshake_result else { return ProbeResult::Running };
         // A live leader closes a new connection too when its port is full, but keeps those that it has opened.
-        let is_gone = is_close(&error) && !self.replica.leader_signs.is_connected(leader);
-        if is_gone || error.kind() == io::ErrorKind::ConnectionRefused { Found::Dead } else { Found::Running }
+        let has_exited = is_disconnect(&error) && !self.replica.leader_liveness.is_connected(leader);
+        if has_exited || error.kind() == io::ErrorKind::ConnectionRefused {
+            ProbeResult::Dead
+        } else {
+            ProbeResult::Running
+        }
     }
 
     /// Probes a silent leader until its lease is over.
-    async fn probe_until_lease_ends(&self, leader: u64) -> Found {
+    async fn probe_until_lease_ends(&self, leader: u64) -> ProbeResult {
         let mut probes = Vec::new();
         loop {
-            let left = (self.lease + MARGIN).saturating_sub(self.silence());
-            if left.is_zero() {
-                return Found::Silent;
+            let remaining = (self.lease + LEASE_MARGIN).saturating_sub(self.idle_time());
+            if remaining.is_zero() {
+                return ProbeResult::Unreachable;
             }
             probes.push(Box::pin(self.probe(leader)));
-            let pause = tokio::time::sleep(left.min(PROBE_INTERVAL));
+            let pause = tokio::time::sleep(remaining.min(PROBE_INTERVAL));
             tokio::select! {
                 biased;
-                (found, ..) = select_all(&mut probes) => return found,
+                (probe_result, ..) = select_all(&mut probes) => return probe_result,
                 () = pause => {}
             }
         }
     }
 
-    async fn probe(&self, leader: u64) -> Found {
+    async fn probe(&self, leader: u64) -> ProbeResult {
         let member = self.replica.members.read().get(&leader).cloned();
-        let Some(member) = member else { return Found::Running };
-        let address = self.caller.addresses.get(&leader).unwrap_or(&member.address);
-        match tokio::time::timeout(self.lease, self.caller.network.probe(address)).await {
-            Ok(Ok(())) => Found::Running,
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Found::Dead,
-            Ok(Err(_)) | Err(_) => Found::Silent,
+        let Some(member) = member else { return ProbeResult::Running };
+        let address = self.dialer.addresses.get(&leader).unwrap_or(&member.address);
+        match tokio::time::timeout(self.lease, self.dialer.network.probe(address)).await {
+            Ok(Ok(())) => ProbeResult::Running,
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => ProbeResult::Dead,
+            Ok(Err(_)) | Err(_) => ProbeResult::Unreachable,
         }
     }
 
     /// Until the leader is heard again, this node grants its pre-vote in spite of the leader's lease.
-    async fn give_up_lease(&self, vote: RaftVote, leader: u64) {
-        let timeouts = Timeouts { lease: self.lease, election: self.lease + self.election_min };
-        self.replica.renewed_lease.give_up(vote.into(), timeouts, self.replica.runtime.now());
+    async fn revoke_lease(&self, vote: RaftVote, leader: u64) {
+        let timeouts = LeaseTimeouts { lease: self.lease, election: self.lease + self.election_min };
+        self.replica.renewed_lease.revoke(vote.into(), timeouts, self.replica.runtime.now());
         // openraft does this for a leader that hands over; the request names a node that will not be elected by it.
-        let given_up = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await;
-        if let Err(error) = given_up {
+        let revoked = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await;
+        if let Err(error) = revoked {
             tracing::debug!(%error, "openraft has stopped");
         }
     }
 
     /// Asks for pre-votes until there is another leader. The followers take turns, and one whose machine is unhealthy leaves the
     /// first round to the others.
-    async fn elect(&self, lost: RaftVote, leader: u64) {
+    async fn campaign(&self, lost_vote: RaftVote, leader: u64) {
         let mut followers = self.replica.voters.read().clone().unwrap_or_default();
         followers.remove(&leader);
-        let Some(turn) = followers.iter().position(|voter| *voter == self.replica.node) else { return };
-        let turn = if self.replica.rank() >= Rank::Healthy { turn } else { turn + followers.len() };
-        tokio::time::sleep(TURN * turn as u32).await;
-        for _ in 0..TURNS {
-            let is_over = self.followed().is_none_or(|(vote, _)| vote != lost);
-            if is_over || !self.is_eager() || self.raft.trigger().elect(true).await.is_err() {
+        let Some(slot) = followers.iter().position(|voter| *voter == self.replica.node) else { return };
+        let slot = if self.replica.rank() >= LeaderRank::Healthy { slot } else { slot + followers.len() };
+        tokio::time::sleep(CAMPAIGN_DELAY * slot as u32).await;
+        for _ in 0..CAMPAIGN_ROUNDS {
+            let is_over = self.current_leader().is_none_or(|(vote, _)| vote != lost_vote);
+            if is_over || !self.may_campaign_early() || self.raft.trigger().elect(true).await.is_err() {
                 return;
             }
-            tokio::time::sleep(TURN * followers.len() as u32).await;
+            tokio::time::sleep(CAMPAIGN_DELAY * followers.len() as u32).await;
         }
     }
 
     /// Whether this node need not wait for openraft's timeouts.
-    fn is_eager(&self) -> bool {
+    fn may_campaign_early(&self) -> bool {
         let replica = &self.replica;
-        replica.rank() >= Rank::Unhealthy && replica.may_campaign() && !replica.may_have_missed_leader()
+        replica.rank() >= LeaderRank::Unhealthy && replica.may_campaign() && !replica.may_have_missed_leader()
     }
 }
 
 /// Whether the other end has closed or reset the connection.
-fn is_close(error: &io::Error) -> bool {
+fn is_disconnect(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, NotConnected, UnexpectedEof};
     matches!(error.kind(), UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe | NotConnected)
 }

@@ -19,16 +19,16 @@ use parking_lot::Mutex;
 use crate::bulk::COPY_BYTES_MAX;
 use crate::consensus::async_runtime::spawn;
 use crate::consensus::catch_up_read_ahead::read_ahead;
-use crate::consensus::catch_up_throttle::{CatchUpThrottle, Turn};
+use crate::consensus::catch_up_throttle::{CatchUpThrottle, SendSchedule};
 use crate::consensus::flush_callbacks::FlushCallbacks;
-use crate::consensus::types::{LogEntry, LogId, Payload, RaftVote, Types};
+use crate::consensus::types::{LogEntry, LogId, Payload, RaftVote, TypeConfig};
 use crate::error::{GroupError, LogError};
-use crate::membership::replica::Replica;
-use crate::repair::ASK_AGAIN;
-use crate::repair::running::{OnlineRepair, committed_end};
+use crate::membership::replica::ReplicaState;
+use crate::repair::REPAIR_RETRY_INTERVAL;
+use crate::repair::online::{OnlineRepair, committed_end};
 use crate::storage::entry::NewEntry;
 use crate::storage::entry_header::EntryId;
-use crate::storage::log::Log;
+use crate::storage::log::LocalLog;
 use crate::storage::recovery_checkpoints::CHECKPOINT_INTERVAL_BYTES;
 use crate::storage::stamper::Stamper;
 use crate::storage::vote::Vote;
@@ -37,35 +37,35 @@ use crate::storage::vote::Vote;
 pub(crate) const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
 /// How often a write to a full disk is repeated.
-const ROOM_INTERVAL: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a repair may fail for a reason of this replica's own, before it ends so that another one leads.
-const REPAIRED_WITHIN: Duration = Duration::from_secs(60);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The writing side.
 pub(crate) struct LogStore {
-    replica: Arc<Replica>,
-    log: Arc<Log>,
+    replica: Arc<ReplicaState>,
+    log: Arc<LocalLog>,
     callbacks: Arc<FlushCallbacks>,
     repair: Arc<OnlineRepair>,
     /// openraft wants this type to be `Sync`, and a stamper is not. The lock is never taken.
     stamper: Mutex<Box<dyn Stamper>>,
     /// The start of the last segment whose successor was requested.
-    prepared: Option<u64>,
+    prepared_segment: Option<u64>,
     /// The end of the log when recovery checkpoints were last requested.
     checkpointed_to: u64,
 }
 
 impl LogStore {
     pub(crate) fn new(
-        replica: Arc<Replica>,
+        replica: Arc<ReplicaState>,
         callbacks: Arc<FlushCallbacks>,
         repair: Arc<OnlineRepair>,
         stamper: Box<dyn Stamper>,
     ) -> Self {
         let (log, stamper) = (replica.log.clone(), Mutex::new(stamper));
         let checkpointed_to = log.end();
-        Self { replica, log, callbacks, repair, stamper, prepared: None, checkpointed_to }
+        Self { replica, log, callbacks, repair, stamper, prepared_segment: None, checkpointed_to }
     }
 
     /// Syncs on this thread, once it has appended all entries that have arrived. A follower can answer nothing before the sync
@@ -83,8 +83,8 @@ impl LogStore {
         let segments = self.log.segments();
         let end = self.log.end();
         let start = segments.segment_start(end);
-        if end - start > segments.segment_bytes() / 2 && self.prepared != Some(start) {
-            self.prepared = Some(start);
+        if end - start > segments.segment_bytes() / 2 && self.prepared_segment != Some(start) {
+            self.prepared_segment = Some(start);
             self.replica.background.prepare_segment(end);
         }
     }
@@ -92,9 +92,9 @@ impl LogStore {
     /// Has recovery checkpoints saved in the background, each time the log has grown enough.
     fn save_checkpoints(&mut self) {
         let end = self.log.end();
-        let apart = CHECKPOINT_INTERVAL_BYTES.min(self.log.segments().segment_bytes());
+        let interval_bytes = CHECKPOINT_INTERVAL_BYTES.min(self.log.segments().segment_bytes());
         self.checkpointed_to = self.checkpointed_to.min(end);
-        if end - self.checkpointed_to > apart {
+        if end - self.checkpointed_to > interval_bytes {
             self.checkpointed_to = end;
             self.replica.background.save_checkpoints();
         }
@@ -102,7 +102,7 @@ impl LogStore {
 
     /// Does disk work for openraft, which takes an error for the end of the log. A full disk is no error here: the work is
     /// repeated until there is room. Meanwhile this replica neither votes nor leads, and the others go on without it.
-    async fn once_there_is_room(&self, work: impl Fn() -> Result<(), LogError>) -> io::Result<()> {
+    async fn retry_while_disk_full(&self, work: impl Fn() -> Result<(), LogError>) -> io::Result<()> {
         let mut is_logged = false;
         loop {
             match work() {
@@ -110,17 +110,17 @@ impl LogStore {
                     if !std::mem::replace(&mut is_logged, true) {
                         tracing::error!(%error, "the disk is full; replication resumes when space is freed");
                     }
-                    tokio::time::sleep(ROOM_INTERVAL).await;
+                    tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await;
                 }
-                done => return self.fail(done),
+                done => return self.stop_on_error(done),
             }
         }
     }
 
     /// A cut or a purge finds its entry by the headers before it. This makes one attempt to repair each of those that is committed.
-    async fn repair_way_to(&self, index: u64) {
+    async fn repair_headers_up_to(&self, index: u64) {
         let mut repaired = None;
-        while let Err(LogError::Damaged { position, .. }) = self.log.header(index)
+        while let Err(LogError::Corrupt { position, .. }) = self.log.header(index)
             && repaired < Some(position)
             && position < committed_end(&self.replica)
             && self.repair.repair(&self.replica, position).await.is_ok()
@@ -130,7 +130,7 @@ impl LogStore {
     }
 
     /// After a failure the state of the log is unknown. The owner is notified before openraft stops.
-    fn fail<T>(&self, outcome: Result<T, LogError>) -> io::Result<T> {
+    fn stop_on_error<T>(&self, outcome: Result<T, LogError>) -> io::Result<T> {
         outcome.map_err(|error| {
             self.replica.fatal.stop(&error);
             error.into_io()
@@ -138,10 +138,10 @@ impl LogStore {
     }
 }
 
-impl RaftLogStorage<Types> for LogStore {
+impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogReader;
 
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         Ok(LogState {
             last_purged_log_id: self.log.purged().map(LogId::from),
             last_log_id: self.log.last().map(LogId::from),
@@ -154,7 +154,7 @@ impl RaftLogStorage<Types> for LogStore {
             repair: self.repair.clone(),
             throttle: CatchUpThrottle::default(),
             sent_end: 0,
-            damage: None,
+            corruption: None,
         }
     }
 
@@ -162,43 +162,43 @@ impl RaftLogStorage<Types> for LogStore {
         let vote = Vote::from(*vote);
         let last_term = self.log.vote().map_or(0, |last| last.term);
         assert!(vote.term >= last_term, "the vote for {vote} would take back one of term {last_term}");
-        if !self.log.intend_vote(vote) {
-            return self.fail(self.log.save_vote(vote));
+        if !self.log.stage_vote(vote) {
+            return self.stop_on_error(self.log.save_vote(vote));
         }
         let replica = &self.replica;
-        let _wait = replica.disk_waits.begin();
-        *replica.vote_sync_began.lock() = Some(replica.runtime.now());
+        let _wait = replica.disk_waits.start();
+        *replica.vote_sync_started_at.lock() = Some(replica.runtime.now());
         // On another thread, so that this one still refuses pre-votes and answers greetings.
         let log = self.log.clone();
-        let saved = replica.runtime.syncing(move || log.save_vote(vote)).await;
-        *replica.vote_sync_began.lock() = None;
+        let saved = replica.runtime.run_blocking_sync(move || log.save_vote(vote)).await;
+        *replica.vote_sync_started_at.lock() = None;
         match saved {
-            Err(error) if error.is_full() => self.once_there_is_room(|| self.log.save_vote(vote)).await,
-            saved => self.fail(saved),
+            Err(error) if error.is_full() => self.retry_while_disk_full(|| self.log.save_vote(vote)).await,
+            saved => self.stop_on_error(saved),
         }
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.fail(self.log.save_committed(committed.map(EntryId::from)))
+        self.stop_on_error(self.log.save_committed(committed.map(EntryId::from)))
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.log.committed().map(LogId::from))
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let began = self.replica.runtime.now();
+        let started_at = self.replica.runtime.now();
         let mut entries = entries.into_iter().peekable();
         let is_from_leader = entries.peek().is_some_and(|entry| matches!(entry.payload, Payload::Stored(_)));
         let plan = self.log.plan(entries.map(NewEntry::from), &mut **self.stamper.get_mut());
-        let plan = self.fail(plan)?;
-        self.once_there_is_room(|| self.log.write(&plan)).await?;
-        self.log.stages.write.add(self.replica.runtime.now() - began);
-        let written = |end| self.callbacks.written(end, callback);
+        let plan = self.stop_on_error(plan)?;
+        self.retry_while_disk_full(|| self.log.write(&plan)).await?;
+        self.log.stages.write.record(self.replica.runtime.now() - started_at);
+        let written = |end| self.callbacks.on_written(end, callback);
         if !is_from_leader {
             self.log.commit(plan, written);
         } else if self.log.commit_unsynced(plan, written) {
@@ -217,28 +217,28 @@ impl RaftLogStorage<Types> for LogStore {
             "a cut after {last:?} would remove applied entries, up to {applied:?}"
         );
         if let Some(last) = last {
-            self.repair_way_to(last.index).await;
+            self.repair_headers_up_to(last.index).await;
         }
-        self.once_there_is_room(|| self.log.truncate_after(last)).await
+        self.retry_while_disk_full(|| self.log.truncate_after(last)).await
     }
 
-    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.repair_way_to(upto.index).await;
-        self.fail(self.log.purge(upto.into()))
+    async fn purge(&mut self, up_to: LogId) -> io::Result<()> {
+        self.repair_headers_up_to(up_to.index).await;
+        self.stop_on_error(self.log.purge(up_to.into()))
     }
 }
 
 /// A reading side.
 #[derive(Clone)]
 pub(crate) struct LogReader {
-    replica: Arc<Replica>,
+    replica: Arc<ReplicaState>,
     repair: Arc<OnlineRepair>,
     /// Limits how fast a follower gets what it lacks, when this reader serves one.
     throttle: CatchUpThrottle,
     /// The index behind the entries that this reader has read for a follower.
     sent_end: u64,
     /// The position of the last damaged entry that this reader needed, and since when its repair fails.
-    damage: Option<(u64, Instant)>,
+    corruption: Option<(u64, Instant)>,
 }
 
 impl LogReader {
@@ -248,7 +248,7 @@ impl LogReader {
         let log = self.replica.log.clone();
         let end = log.last().map_or(0, |last| last.index + 1);
         if log.durable() < log.end() {
-            let flushed = self.replica.runtime.blocking(move || log.flush()).await;
+            let flushed = self.replica.runtime.run_blocking(move || log.flush()).await;
             flushed.map_err(LogError::into_io)?;
         }
         Ok(end)
@@ -264,17 +264,17 @@ impl LogReader {
         let replica = &self.replica;
         let error = match replica.log.read(range, bytes_max, LogEntry::try_from) {
             Ok(entries) => {
-                self.damage = None;
+                self.corruption = None;
                 return Ok(Some(entries));
             }
             Err(error) => error,
         };
-        let (LogError::Damaged { position, .. } | LogError::EntryChecksum { position, .. }) = error else {
+        let (LogError::Corrupt { position, .. } | LogError::EntryChecksum { position, .. }) = error else {
             return Err(error.into_io());
         };
-        let known_since = self.damage.filter(|(known, _)| *known == position).map(|(_, since)| since);
-        if known_since.is_some() {
-            tokio::time::sleep(ASK_AGAIN).await;
+        let failing_since = self.corruption.filter(|(known, _)| *known == position).map(|(_, since)| since);
+        if failing_since.is_some() {
+            tokio::time::sleep(REPAIR_RETRY_INTERVAL).await;
         }
         // Other members may have another entry in the place of one that is not committed.
         let repaired = if position < committed_end(replica) {
@@ -285,25 +285,25 @@ impl LogReader {
         let failed =
             repaired.err().unwrap_or_else(|| GroupError::Refused("the damage has come back".to_owned()));
         let now = replica.runtime.now();
-        let since = known_since.filter(|_| !matches!(failed, GroupError::Unrepaired(_))).unwrap_or(now);
-        if matches!(failed, GroupError::Deleted { .. }) || now > since + REPAIRED_WITHIN {
-            return Err(self.give_up(error, &failed));
+        let since = failing_since.filter(|_| !matches!(failed, GroupError::Unrepaired(_))).unwrap_or(now);
+        if matches!(failed, GroupError::Deleted { .. }) || now > since + REPAIR_TIMEOUT {
+            return Err(self.fatal_error(error, &failed));
         }
-        self.damage = Some((position, since));
+        self.corruption = Some((position, since));
         Ok(None)
     }
 
     /// The error that stops the log. The next start finds the damage, and repairs it before openraft reads.
-    fn give_up(&self, damage: LogError, failed: &GroupError) -> io::Error {
+    fn fatal_error(&self, corruption: LogError, failed: &GroupError) -> io::Error {
         let text = format!(
-            "{damage}, and its repair failed: {failed}. Check this disk, and start the replica again"
+            "{corruption}, and its repair failed: {failed}. Check this disk, and start the replica again"
         );
-        let _damaged = self.replica.log.read_whole_after_damage::<()>(Err(damage));
+        let _corrupt = self.replica.log.drop_checkpoints_if_corrupt::<()>(Err(corruption));
         io::Error::other(text)
     }
 }
 
-impl RaftLogReader<Types> for LogReader {
+impl RaftLogReader<TypeConfig> for LogReader {
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<LogEntry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -326,31 +326,31 @@ impl RaftLogReader<Types> for LogReader {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
-        let (behind, log_end) = self.replica.log.distance_to_end(start);
+        let (lag_bytes, log_end) = self.replica.log.distance_to_end(start);
         if start < self.sent_end {
             self.throttle.restart(log_end);
         }
-        let bytes_max = match self.throttle.next(log_end, behind, self.replica.runtime.now()) {
-            Turn::Now => REQUEST_BYTES_MAX,
-            Turn::InBulk { from, charged_bytes } => {
+        let bytes_max = match self.throttle.schedule(log_end, lag_bytes, self.replica.runtime.now()) {
+            SendSchedule::Now => REQUEST_BYTES_MAX,
+            SendSchedule::Throttled { from, charged_bytes } => {
                 tokio::task::yield_now().await;
                 tokio::time::sleep_until(from.into()).await;
-                self.replica.bulk_budget.take_for_copy(charged_bytes).await;
+                self.replica.bulk_budget.acquire_for_copy(charged_bytes).await;
                 COPY_BYTES_MAX
             }
         };
-        read_ahead(&self.replica.runtime, self.replica.log.segments(), log_end - behind..log_end).await;
+        read_ahead(&self.replica.runtime, self.replica.log.segments(), log_end - lag_bytes..log_end).await;
         let end = if self.replica.is_only_voter() { end.min(self.durable_end().await?) } else { end };
         // The follower may have rejected these entries because they are damaged. It would do so again.
         if start < self.sent_end {
-            self.replica.log.doubt_entries();
+            self.replica.log.require_verification();
         }
         let entries = loop {
             if let Some(entries) = self.read_or_repair(start..end, bytes_max).await? {
                 break entries;
             }
             // No purge passes a read, so damage would stop retention. openraft sends a heartbeat in place of no entries.
-            if start < self.replica.purge_waits_below.load(Ordering::Relaxed) {
+            if start < self.replica.purge_blocked_below.load(Ordering::Relaxed) {
                 self.replica.stalled_at.store(start, Ordering::Relaxed);
                 return Ok(Vec::new());
             }
@@ -360,7 +360,7 @@ impl RaftLogReader<Types> for LogReader {
             self.durable_end().await?;
         }
         self.sent_end = start + entries.len() as u64;
-        self.throttle.sent(entries.iter().map(LogEntry::stored_bytes).sum());
+        self.throttle.record_sent(entries.iter().map(LogEntry::stored_bytes).sum());
         Ok(entries)
     }
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use openraft::{Instant, RaftMetrics, ServerState};
 
-use crate::consensus::types::Types;
-use crate::membership::replica::Replica;
+use crate::consensus::types::TypeConfig;
+use crate::membership::replica::ReplicaState;
 use crate::status::{PeerStatus, Role, Status};
 
 /// The status. Also updates the replica's members and voters.
-pub(crate) fn translate(metrics: &RaftMetrics<Types>, replica: &Replica) -> Status {
+pub(crate) fn to_status(metrics: &RaftMetrics<TypeConfig>, replica: &ReplicaState) -> Status {
     let membership = metrics.membership_config.membership();
     {
         let mut members = replica.members.write();
@@ -26,15 +26,15 @@ pub(crate) fn translate(metrics: &RaftMetrics<Types>, replica: &Replica) -> Stat
         (_, ServerState::Learner) => Role::Learner,
     };
     let term = metrics.current_term;
-    let leads = role == Role::Leader && metrics.current_leader == Some(replica.node);
+    let is_leader = role == Role::Leader && metrics.current_leader == Some(replica.node);
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    let are_known = membership.nodes().all(|(id, node)| node.store != 0 || !voters.contains(id));
-    replica.acked.note_progress(leads, metrics.local_committed.map(|id| id.index));
-    replica.note_voters(&voters, membership.get_joint_config().len() > 1);
+    let are_stores_known = membership.nodes().all(|(id, node)| node.store != 0 || !voters.contains(id));
+    replica.acked.record_progress(is_leader, metrics.local_committed.map(|id| id.index));
+    replica.set_voters(&voters, membership.get_joint_config().len() > 1);
     if !replica.is_member() {
-        replica.joining.note_unnamed(replica.is_formed() || replica.leader_last().is_some());
+        replica.join_state.record_not_listed(replica.is_formed() || replica.leader_last().is_some());
     } else if metrics.membership_config.log_id().map(|id| id.index) <= replica.applied.index() {
-        replica.joining.note_joined();
+        replica.join_state.record_joined();
     }
     let matched = |node: &u64| {
         let replication = metrics.replication.as_ref()?;
@@ -56,9 +56,12 @@ pub(crate) fn translate(metrics: &RaftMetrics<Types>, replica: &Replica) -> Stat
         role,
         term,
         leader: metrics.current_leader,
-        ready: leads && replica.blank_term() == term && are_known && replica.group.superseded_by().is_none(),
-        may_not_vote: replica.eligibility.lacks_entries(),
-        outcast: replica.outcast(),
+        ready: is_leader
+            && replica.blank_term() == term
+            && are_stores_known
+            && replica.group_file.superseded_by().is_none(),
+        is_vote_suspended: replica.eligibility.is_missing_entries(),
+        exclusion: replica.exclusion(),
         committed: metrics.local_committed.map(|id| id.index),
         applied: replica.applied.index(),
         applied_position: replica.applied.position(),
@@ -70,24 +73,24 @@ pub(crate) fn translate(metrics: &RaftMetrics<Types>, replica: &Replica) -> Stat
 }
 
 /// How long ago each member last acknowledged anything to this leader; members that never did are left out.
-pub(crate) fn heard(metrics: &RaftMetrics<Types>) -> BTreeMap<u64, Duration> {
+pub(crate) fn ack_ages(metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<u64, Duration> {
     let acknowledged = metrics.heartbeat.iter().flatten();
     acknowledged.filter_map(|(node, at)| Some((*node, at.as_ref()?.elapsed()))).collect()
 }
 
 /// Describes in a sentence a change of leader or the beginning of an election.
-pub(crate) fn describe_change(before: &Status, after: &Status, me: u64) -> Option<String> {
+pub(crate) fn describe_change(before: &Status, after: &Status, own_node: u64) -> Option<String> {
     let term = after.term;
-    let led = before.role == Role::Leader;
+    let was_leader = before.role == Role::Leader;
     match after.role {
         Role::Stopped => None,
-        Role::Leader if !led || before.term != term => {
+        Role::Leader if !was_leader || before.term != term => {
             Some(format!("this node was elected and leads the group in term {term}"))
         }
         Role::Leader => None,
         Role::Candidate if before.role != Role::Candidate || before.term != term => {
             Some(match before.leader {
-                Some(leader) if leader != me => {
+                Some(leader) if leader != own_node => {
                     format!(
                         "leader node {leader} timed out or is transferring leadership; starting an election in term {term}"
                     )
@@ -97,8 +100,12 @@ pub(crate) fn describe_change(before: &Status, after: &Status, me: u64) -> Optio
         }
         Role::Candidate => None,
         Role::Follower | Role::Learner => match after.leader {
-            Some(leader) if led => Some(format!("leadership lost: node {leader} was elected in term {term}")),
-            None if led => Some(format!("leadership lost: another node started an election in term {term}")),
+            Some(leader) if was_leader => {
+                Some(format!("leadership lost: node {leader} was elected in term {term}"))
+            }
+            None if was_leader => {
+                Some(format!("leadership lost: another node started an election in term {term}"))
+            }
             Some(leader) if before.leader != after.leader || before.term != term => {
                 Some(format!("node {leader} leads the group in term {term}"))
             }
@@ -112,7 +119,7 @@ mod tests {
     use super::*;
 
     fn status(role: Role, term: u64, leader: Option<u64>) -> Status {
-        Status { leader, ..Status::of(role, term) }
+        Status { leader, ..Status::empty(role, term) }
     }
 
     #[test]

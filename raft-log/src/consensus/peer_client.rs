@@ -20,14 +20,14 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::sync::Mutex;
 
 use crate::consensus::append_stream::{AppendResult, AppendStream};
-use crate::consensus::types::{LogId, RaftSnapshot, RaftVote, Types};
-use crate::membership::replica::Replica;
-use crate::membership::term_limit::is_believable;
-use crate::net::connection::Connection;
-use crate::net::frame::{AskVote, Control, Controlled, FrameType, Transferred};
-use crate::net::handshake::{CallError, Caller, Channel, Refusal, within};
+use crate::consensus::types::{LogId, RaftSnapshot, RaftVote, TypeConfig};
+use crate::membership::replica::ReplicaState;
+use crate::membership::term_limit::is_plausible_term;
+use crate::net::connection::PeerConnection;
+use crate::net::frame::{ControlRequest, ControlResponse, FrameType, RequestVote, TransferResult};
+use crate::net::handshake::{CallError, Channel, Dialer, HandshakeRefusal, with_timeout};
 use crate::net::snapshot::send_snapshot;
-use crate::status::Loss;
+use crate::status::DataLoss;
 use crate::storage::codec;
 use crate::storage::entry_header::EntryId;
 use crate::storage::members::Member;
@@ -40,7 +40,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for a heartbeat. The next one waits for its answer.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a call keeps the shared connection from other calls.
-const TURN_MAX: Duration = Duration::from_millis(1500);
+const CONNECTION_HOLD_MAX: Duration = Duration::from_millis(1500);
 /// How long a voter may take: it syncs its vote. A candidate loses nothing by this wait, because it keeps asking for pre-votes.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -49,31 +49,31 @@ type BoxStream<'a, T> = Pin<Box<dyn Stream<Item = T> + Send + 'a>>;
 
 /// Creates clients; all clients of a member share one control connection.
 pub(crate) struct PeerClients {
-    replica: Arc<Replica>,
-    caller: Caller,
+    replica: Arc<ReplicaState>,
+    dialer: Dialer,
     /// By node and store: the vote of a replaced store must not count for its successor.
     controls: BTreeMap<(u64, u128), SharedConnection>,
     refusals: BTreeMap<u64, LastRefusal>,
 }
 
-type SharedConnection = Arc<Mutex<Option<Connection>>>;
+type SharedConnection = Arc<Mutex<Option<PeerConnection>>>;
 
 /// The member's last refusal, if it still refuses.
-type LastRefusal = Arc<parking_lot::Mutex<Option<Refusal>>>;
+type LastRefusal = Arc<parking_lot::Mutex<Option<HandshakeRefusal>>>;
 
 impl PeerClients {
-    pub(crate) fn new(replica: Arc<Replica>, caller: Caller) -> Self {
-        Self { replica, caller, controls: BTreeMap::new(), refusals: BTreeMap::new() }
+    pub(crate) fn new(replica: Arc<ReplicaState>, dialer: Dialer) -> Self {
+        Self { replica, dialer, controls: BTreeMap::new(), refusals: BTreeMap::new() }
     }
 }
 
-impl RaftNetworkFactory<Types> for PeerClients {
+impl RaftNetworkFactory<TypeConfig> for PeerClients {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, member: &Member) -> PeerClient {
-        let (replica, caller) = (self.replica.clone(), self.caller.clone());
+        let (replica, dialer) = (self.replica.clone(), self.dialer.clone());
         let refusal = self.refusals.entry(target).or_default().clone();
-        let peer = Peer { replica, caller, target, member: member.clone(), refusal };
+        let peer = PeerEndpoint { replica, dialer, target, member: member.clone(), refusal };
         self.controls.retain(|(node, store), _| *node != target || *store == member.store);
         let control = self.controls.entry((target, member.store)).or_default().clone();
         PeerClient { peer, idle: None, is_for_heartbeats: false, control }
@@ -86,28 +86,28 @@ impl RaftNetworkFactory<Types> for PeerClients {
 
 /// Calls one member.
 pub(crate) struct PeerClient {
-    pub(super) peer: Peer,
+    pub(super) peer: PeerEndpoint,
     /// The connection for entries or heartbeats, while no stream uses it.
-    pub(super) idle: Option<Connection>,
+    pub(super) idle: Option<PeerConnection>,
     is_for_heartbeats: bool,
     control: SharedConnection,
 }
 
 /// A member, and how to reach it.
 #[derive(Clone)]
-pub(super) struct Peer {
-    pub(super) replica: Arc<Replica>,
-    caller: Caller,
+pub(super) struct PeerEndpoint {
+    pub(super) replica: Arc<ReplicaState>,
+    dialer: Dialer,
     target: u64,
     member: Member,
     refusal: LastRefusal,
 }
 
-impl Peer {
-    async fn connect(&self, channel: Channel) -> Result<Connection, CallError> {
-        let member = self.known()?;
-        let acked = self.replica.acked.of(member.store);
-        let connected = self.caller.connect(self.target, &member, channel, acked, CONNECT_TIMEOUT).await;
+impl PeerEndpoint {
+    async fn connect(&self, channel: Channel) -> Result<PeerConnection, CallError> {
+        let member = self.known_member()?;
+        let acked = self.replica.acked.get(member.store);
+        let connected = self.dialer.connect(self.target, &member, channel, acked, CONNECT_TIMEOUT).await;
         self.log_refusal(connected.as_ref().err());
         let (connection, welcome) = connected?;
         self.replica.compare_acked(self.target, welcome.acked);
@@ -135,19 +135,19 @@ impl Peer {
 
     /// The member, once the group knows its store: an acknowledgement of an unknown store is worth nothing. The store of a
     /// member that was absent when the group was formed may have become known after this client was created.
-    pub(super) fn known(&self) -> Result<Member, CallError> {
+    pub(super) fn known_member(&self) -> Result<Member, CallError> {
         if self.member.store != 0 {
             return Ok(self.member.clone());
         }
         let members = self.replica.members.read();
-        members.get(&self.target).filter(|member| member.store != 0).cloned().ok_or(CallError::Unknown)
+        members.get(&self.target).filter(|member| member.store != 0).cloned().ok_or(CallError::UnknownStore)
     }
 
     pub(super) fn is_standby(&self) -> bool {
         self.member.is_standby && self.replica.is_standby(self.target)
     }
 
-    fn unreachable(&self, error: &CallError) -> RPCError<Types> {
+    fn unreachable(&self, error: &CallError) -> RPCError<TypeConfig> {
         tracing::debug!(node = self.target, %error, "a member cannot be reached");
         RPCError::Unreachable(Unreachable::from_string(error.to_string()))
     }
@@ -155,17 +155,17 @@ impl Peer {
 
 impl PeerClient {
     /// Notes how long a response took, if this client sends heartbeats. Each heartbeat has a stream of its own.
-    pub(super) fn note_round_trip(&self, took: Duration) {
+    pub(super) fn record_round_trip(&self, elapsed: Duration) {
         let replica = &self.peer.replica;
         if self.is_for_heartbeats
             && let Some(voters) = &*replica.voters.read()
         {
-            replica.round_trips.lock().note(self.peer.target, took, voters);
+            replica.round_trips.lock().record(self.peer.target, elapsed, voters);
         }
     }
 
     /// A connection for requests to append.
-    async fn append_connection(&mut self) -> Result<Connection, RPCError<Types>> {
+    async fn append_connection(&mut self) -> Result<PeerConnection, RPCError<TypeConfig>> {
         match self.idle.take() {
             Some(idle) => Ok(idle),
             None => self.peer.connect(Channel::Append).await.map_err(|error| self.peer.unreachable(&error)),
@@ -173,182 +173,189 @@ impl PeerClient {
     }
 
     /// Calls over the shared control connection.
-    async fn control(&self, request: &Control, option: &RPCOption) -> Result<Controlled, RPCError<Types>> {
+    async fn control(
+        &self,
+        request: &ControlRequest,
+        option: &RPCOption,
+    ) -> Result<ControlResponse, RPCError<TypeConfig>> {
         let bytes = codec::encode("request", request).map_err(|error| network_error(error.to_string()))?;
-        let is_vote = matches!(request, Control::Vote(_) | Control::TransferVote { .. });
-        let timeout = if is_vote { VOTE_TIMEOUT } else { TURN_MAX }.max(option.hard_ttl());
+        let is_vote = matches!(request, ControlRequest::Vote(_) | ControlRequest::TransferVote { .. });
+        let timeout = if is_vote { VOTE_TIMEOUT } else { CONNECTION_HOLD_MAX }.max(option.hard_ttl());
         let connect = self.peer.connect(Channel::Control);
-        let call = call_over(&self.control, connect, &bytes, option.hard_ttl(), timeout);
-        let answer = call.await.map_err(|error| self.peer.unreachable(&error))?;
-        match &answer {
-            Controlled::Vote { vote, .. }
-            | Controlled::Transferred(Transferred::VoteChanged { actual: vote, .. })
-            | Controlled::Installed(vote)
-                if !is_believable(*vote, &self.peer.replica) =>
+        let call = call_shared(&self.control, connect, &bytes, option.hard_ttl(), timeout);
+        let response = call.await.map_err(|error| self.peer.unreachable(&error))?;
+        match &response {
+            ControlResponse::Vote { vote, .. }
+            | ControlResponse::Transferred(TransferResult::VoteChanged { actual: vote, .. })
+            | ControlResponse::Installed(vote)
+                if !is_plausible_term(*vote, &self.peer.replica) =>
             {
                 Err(network_error("an impossible term".to_owned()))
             }
-            _ => Ok(answer),
+            _ => Ok(response),
         }
     }
 
-    async fn ask_for_vote(
+    async fn request_vote(
         &self,
-        request: Control,
+        request: ControlRequest,
         option: &RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         match self.control(&request, option).await? {
-            Controlled::Vote { vote, last, is_granted } => {
+            ControlResponse::Vote { vote, last, is_granted } => {
                 // The voter reports a loss, unless the group is new. A vote that comes after the election has decided nothing.
-                let has_entries = |asked: &AskVote| asked.last.is_some_and(|last| last.index > 0);
+                let has_entries =
+                    |vote_request: &RequestVote| vote_request.last.is_some_and(|last| last.index > 0);
                 if is_granted
                     && last.is_none()
-                    && matches!(&request, Control::Vote(asked) | Control::TransferVote { asked, .. } if has_entries(asked))
+                    && matches!(&request, ControlRequest::Vote(vote_request) | ControlRequest::TransferVote { request: vote_request, .. } if has_entries(vote_request))
                     && !self.peer.replica.log.vote().is_some_and(|own| own.is_committed)
                 {
-                    let recorded = self.peer.replica.eligibility.record_loss(Loss::PowerCut);
+                    let recorded = self.peer.replica.eligibility.record_loss(DataLoss::PowerCut);
                     recorded.map_err(|error| network_error(error.to_string()))?;
                 }
                 Ok(VoteResponse::new(RaftVote::from(vote), last.map(LogId::from), is_granted))
             }
-            Controlled::Transferred(_)
-            | Controlled::Installed(_)
-            | Controlled::Entries(_)
-            | Controlled::Understood
-            | Controlled::Answer { .. } => Err(network_error("wrong answer".to_owned())),
+            ControlResponse::Transferred(_)
+            | ControlResponse::Installed(_)
+            | ControlResponse::Entries(_)
+            | ControlResponse::QueryAck
+            | ControlResponse::QueryResponse { .. } => Err(network_error("wrong answer".to_owned())),
         }
     }
 }
 
 /// Calls over a shared connection. That is kept for the next call, but not while an answer is still to come, which the next caller
 /// would take for its own. A request that has waited `wait_max` for its turn is not sent: it would hold up those of later elections.
-async fn call_over(
-    shared: &Mutex<Option<Connection>>,
-    connect: impl Future<Output = Result<Connection, CallError>>,
+async fn call_shared(
+    shared: &Mutex<Option<PeerConnection>>,
+    connect: impl Future<Output = Result<PeerConnection, CallError>>,
     bytes: &[u8],
     wait_max: Duration,
     timeout: Duration,
-) -> Result<Controlled, CallError> {
-    let mut turn = tokio::time::timeout(wait_max, shared.lock()).await.map_err(|_| CallError::TimedOut)?;
-    let mut calling = pin!(call_or_connect(turn.take(), connect, bytes, timeout));
-    if let Ok(called) = tokio::time::timeout(wait_max.max(TURN_MAX), &mut calling).await {
-        let (connection, answer) = called?;
-        *turn = Some(connection);
-        return Ok(answer);
+) -> Result<ControlResponse, CallError> {
+    let mut guard = tokio::time::timeout(wait_max, shared.lock()).await.map_err(|_| CallError::TimedOut)?;
+    let mut calling = pin!(call_or_connect(guard.take(), connect, bytes, timeout));
+    if let Ok(result) = tokio::time::timeout(wait_max.max(CONNECTION_HOLD_MAX), &mut calling).await {
+        let (connection, response) = result?;
+        *guard = Some(connection);
+        return Ok(response);
     }
-    drop(turn);
-    let (connection, answer) = calling.await?;
+    drop(guard);
+    let (connection, response) = calling.await?;
     if let Ok(mut free) = shared.try_lock() {
         free.get_or_insert(connection);
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Calls over the kept connection. One that broke since its last use is replaced once.
 async fn call_or_connect(
-    kept: Option<Connection>,
-    connect: impl Future<Output = Result<Connection, CallError>>,
+    cached: Option<PeerConnection>,
+    connect: impl Future<Output = Result<PeerConnection, CallError>>,
     bytes: &[u8],
     timeout: Duration,
-) -> Result<(Connection, Controlled), CallError> {
-    if let Some(mut connection) = kept {
-        match within(timeout, call(&mut connection, bytes)).await {
-            Ok(answer) => return Ok((connection, answer)),
+) -> Result<(PeerConnection, ControlResponse), CallError> {
+    if let Some(mut connection) = cached {
+        match with_timeout(timeout, call(&mut connection, bytes)).await {
+            Ok(response) => return Ok((connection, response)),
             Err(CallError::TimedOut) => return Err(CallError::TimedOut),
             Err(_) => {}
         }
     }
     // Connecting has timeouts of its own: with TLS it takes three round trips.
     let mut connection = connect.await?;
-    let answer = within(timeout, call(&mut connection, bytes)).await?;
-    Ok((connection, answer))
+    let response = with_timeout(timeout, call(&mut connection, bytes)).await?;
+    Ok((connection, response))
 }
 
-async fn call(connection: &mut Connection, bytes: &[u8]) -> Result<Controlled, CallError> {
+async fn call(connection: &mut PeerConnection, bytes: &[u8]) -> Result<ControlResponse, CallError> {
     let (frame, payload) = connection.call(FrameType::Control, bytes).await?;
     match frame {
-        FrameType::Controlled => codec::decode("answer", &payload).map_err(|_| CallError::Unexpected),
+        FrameType::ControlResponse => codec::decode("answer", &payload).map_err(|_| CallError::Unexpected),
         FrameType::Failed => Err(CallError::Failed(String::from_utf8_lossy(&payload).into_owned())),
         _ => Err(CallError::Unexpected),
     }
 }
 
-pub(super) fn network_error(text: String) -> RPCError<Types> {
+pub(super) fn network_error(text: String) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::from_string(text))
 }
 
-fn ask_vote(request: &VoteRequest<Types>) -> AskVote {
-    AskVote {
+fn to_request_vote(request: &VoteRequest<TypeConfig>) -> RequestVote {
+    RequestVote {
         vote: request.vote.into(),
         last: request.last_log_id.map(EntryId::from),
         is_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
-impl RaftNetworkV2<Types> for PeerClient {
+impl RaftNetworkV2<TypeConfig> for PeerClient {
     type SnapshotData = Arc<Snapshot>;
 
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<Types>,
+        request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> AppendResult {
-        let mut answers = RaftNetworkV2::stream_append(self, stream::iter([request]), option).await?;
-        answers.next().await.unwrap_or_else(|| Err(network_error("no answer".to_owned())))
+        let mut responses = RaftNetworkV2::stream_append(self, stream::iter([request]), option).await?;
+        responses.next().await.unwrap_or_else(|| Err(network_error("no answer".to_owned())))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<TypeConfig>>>
     where
-        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         // openraft stops applying and appending while a purge waits for the read of a stream that it has closed, and a read
         // may wait long for a repair. So the requests end with each change that may close the stream; an open one begins again.
-        let mut changes = self.peer.replica.pulse.role_changes();
+        let mut changes = self.peer.replica.ticker.role_changes();
         let mut input = input.take_until(Box::pin(async move { changes.changed().await }));
         Box::pin(async move {
             let Some(first) = input.next().await else {
-                let nothing: BoxStream<'s, AppendResult> = Box::pin(stream::empty());
-                return Ok(nothing);
+                let empty: BoxStream<'s, AppendResult> = Box::pin(stream::empty());
+                return Ok(empty);
             };
             let connection =
-                self.append_connection().await.inspect_err(|_| self.note_round_trip(Duration::MAX))?;
+                self.append_connection().await.inspect_err(|_| self.record_round_trip(Duration::MAX))?;
             let timeout = option.soft_ttl().max(if self.is_for_heartbeats {
                 HEARTBEAT_TIMEOUT
             } else {
                 APPEND_TIMEOUT
             });
-            let appending =
-                AppendStream::begin(self, connection, stream::iter([first]).chain(input), timeout);
-            let answers: BoxStream<'s, AppendResult> =
-                Box::pin(stream::unfold(appending, |mut appending| async move {
-                    Some((appending.next().await?, appending))
+            let append_stream =
+                AppendStream::start(self, connection, stream::iter([first]).chain(input), timeout);
+            let responses: BoxStream<'s, AppendResult> =
+                Box::pin(stream::unfold(append_stream, |mut append_stream| async move {
+                    Some((append_stream.next().await?, append_stream))
                 }));
-            Ok(answers)
+            Ok(responses)
         })
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<Types>,
+        request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let asked = ask_vote(&request);
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let vote_request = to_request_vote(&request);
         let request = match request.leadership_transfer_from {
-            Some(from_leader) => Control::TransferVote { asked, from_leader: from_leader.into() },
-            None => Control::Vote(asked),
+            Some(from_leader) => {
+                ControlRequest::TransferVote { request: vote_request, from_leader: from_leader.into() }
+            }
+            None => ControlRequest::Vote(vote_request),
         };
-        self.ask_for_vote(request, &option).await
+        self.request_vote(request, &option).await
     }
 
     async fn pre_vote(
         &mut self,
-        request: VoteRequest<Types>,
+        request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let replica = &self.peer.replica;
         if replica.may_have_missed_leader() {
             tracing::debug!(
@@ -356,10 +363,10 @@ impl RaftNetworkV2<Types> for PeerClient {
             );
             return Err(network_error("this node stalled".to_owned()));
         }
-        if replica.holds_back_election() {
+        if replica.defers_election() {
             return Err(network_error("the leader's lease was renewed".to_owned()));
         }
-        self.ask_for_vote(Control::PreVote(ask_vote(&request)), &option).await
+        self.request_vote(ControlRequest::PreVote(to_request_vote(&request)), &option).await
     }
 
     async fn full_snapshot(
@@ -368,7 +375,7 @@ impl RaftNetworkV2<Types> for PeerClient {
         snapshot: RaftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let replica = &self.peer.replica;
         let needed_from = replica.needed_from.load(Relaxed).max(replica.expired_before.load(Relaxed));
         if replica.log.segments().start() > needed_from {
@@ -378,7 +385,7 @@ impl RaftNetworkV2<Types> for PeerClient {
             let mut connection = self.peer.connect(Channel::Control).await?;
             let replica = &self.peer.replica;
             send_snapshot(
-                &replica.pieces(),
+                &replica.scanner(),
                 &replica.bulk_budget,
                 &mut connection,
                 vote.into(),
@@ -390,7 +397,7 @@ impl RaftNetworkV2<Types> for PeerClient {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = send => match sent {
-                Ok(vote) if is_believable(vote, &self.peer.replica) => Ok(SnapshotResponse::new(vote.into())),
+                Ok(vote) if is_plausible_term(vote, &self.peer.replica) => Ok(SnapshotResponse::new(vote.into())),
                 Ok(_) => Err(StreamingError::Unreachable(Unreachable::from_string("an impossible term"))),
                 Err(error) => {
                     tracing::warn!(node = self.peer.target, %error, "failed to send a snapshot");
@@ -402,23 +409,23 @@ impl RaftNetworkV2<Types> for PeerClient {
 
     async fn transfer_leader(
         &mut self,
-        request: TransferLeaderRequest<Types>,
+        request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        let control = Control::Transfer {
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let control = ControlRequest::Transfer {
             from_leader: (*request.from_leader()).into(),
             to: *request.to_node_id(),
             last: request.last_log_id().map(|id| EntryId::from(*id)),
         };
-        let Controlled::Transferred(outcome) = self.control(&control, &option).await? else {
+        let ControlResponse::Transferred(outcome) = self.control(&control, &option).await? else {
             return Err(network_error("wrong answer".to_owned()));
         };
         Ok(match outcome {
-            Transferred::Accepted => Ok(()),
-            Transferred::VoteChanged { expected, actual } => {
+            TransferResult::Accepted => Ok(()),
+            TransferResult::VoteChanged { expected, actual } => {
                 Err(TransferLeaderError::VoteChanged { expected: expected.into(), actual: actual.into() })
             }
-            Transferred::NotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
+            TransferResult::NotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
                 expected: expected.map(LogId::from),
                 actual: actual.map(LogId::from),
             }),
@@ -441,9 +448,9 @@ mod tests {
     const FRAME_BYTES_MAX: usize = 1024;
     const TIMEOUT: Duration = Duration::from_secs(30);
 
-    fn answer(term: u64) -> Vec<u8> {
+    fn response(term: u64) -> Vec<u8> {
         let vote = Vote { term, node: 1, is_committed: false };
-        codec::encode("answer", &Controlled::Installed(vote)).unwrap()
+        codec::encode("answer", &ControlResponse::Installed(vote)).unwrap()
     }
 
     fn listen() -> (Listener, String) {
@@ -452,8 +459,8 @@ mod tests {
         (listener, address)
     }
 
-    async fn connect(address: &str) -> Result<Connection, CallError> {
-        Ok(Connection::connect(&Network::Tcp, address, FRAME_BYTES_MAX, TIMEOUT).await?)
+    async fn connect(address: &str) -> Result<PeerConnection, CallError> {
+        Ok(PeerConnection::connect(&Network::Tcp, address, FRAME_BYTES_MAX, TIMEOUT).await?)
     }
 
     /// A peer that answers with the request itself, and answers each request only when the next one has come.
@@ -462,24 +469,24 @@ mod tests {
         loop {
             let stream = listener.accept().await.unwrap();
             connections.push(tokio::spawn(async move {
-                let mut connection = Connection::over(stream, FRAME_BYTES_MAX).unwrap();
-                let (_, mut asked) = connection.reader.read().await.unwrap();
+                let mut connection = PeerConnection::from_stream(stream, FRAME_BYTES_MAX).unwrap();
+                let (_, mut previous) = connection.reader.read().await.unwrap();
                 while let Ok((_, next)) = connection.reader.read().await {
-                    connection.writer.write(FrameType::Controlled, &asked).await.unwrap();
-                    asked = next;
+                    connection.writer.write(FrameType::ControlResponse, &previous).await.unwrap();
+                    previous = next;
                 }
             }));
         }
     }
 
     #[tokio::test]
-    async fn an_answer_to_an_abandoned_call_is_not_taken_for_the_next_one() {
+    async fn a_response_to_an_abandoned_call_is_not_taken_for_the_next_one() {
         let (listener, address) = listen();
         tokio::spawn(late_peer(listener));
         let shared = Mutex::new(None);
         for term in 1..=2 {
-            let request = answer(term);
-            let call = call_over(&shared, connect(&address), &request, TIMEOUT, TIMEOUT);
+            let request = response(term);
+            let call = call_shared(&shared, connect(&address), &request, TIMEOUT, TIMEOUT);
             let outcome = tokio::time::timeout(Duration::from_millis(100), call).await;
             assert!(outcome.is_err(), "{term}: the peer has not answered this, but {outcome:?} came");
         }
@@ -490,7 +497,7 @@ mod tests {
         let shared = Mutex::new(None);
         let _in_use = shared.lock().await;
         let connect = std::future::ready(Err(CallError::Unexpected));
-        let outcome = call_over(&shared, connect, &answer(1), Duration::ZERO, TIMEOUT).await;
+        let outcome = call_shared(&shared, connect, &response(1), Duration::ZERO, TIMEOUT).await;
         assert!(matches!(outcome, Err(CallError::TimedOut)), "{outcome:?}");
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::net::{Accepted, Acceptor, Listener, Stream};
+use ::net::{AcceptedConnection, Acceptor, Listener, Stream};
 use disk::{Bug, planted};
 use futures_util::{StreamExt, stream};
 use openraft::raft::{
@@ -18,25 +18,25 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::consensus::async_runtime::spawn_unsupervised;
 use crate::consensus::convert::raft_snapshot;
 use crate::consensus::entry_chain::EntryChain;
-use crate::consensus::follower_room::{FollowerRoom, REFUSAL_DELAY, header};
-use crate::consensus::types::{LogEntry, LogId, RaftHandle, RaftVote, Types};
+use crate::consensus::space_reservation::{REFUSAL_DELAY, SpaceReservation, header};
+use crate::consensus::types::{LogEntry, LogId, RaftHandle, RaftVote, TypeConfig};
 use crate::error::LogError;
 use crate::membership::disk_waits::DiskWait;
-use crate::membership::greeting::judge;
-use crate::membership::greeting_limit::{ALL_MAX, GreetingLimit, NotGreeted};
-use crate::membership::replica::Replica;
-use crate::membership::term_limit::is_believable;
-use crate::net::connection::{Connection, Reader, Writer};
+use crate::membership::handshake_limit::{HANDSHAKES_MAX, HandshakeLimit, HandshakePermit};
+use crate::membership::handshake_policy::check_hello;
+use crate::membership::replica::ReplicaState;
+use crate::membership::term_limit::is_plausible_term;
+use crate::net::connection::{FrameReader, FrameWriter, PeerConnection};
 use crate::net::frame::{
-    AppendRequest, Appended, AskVote, Control, Controlled, FrameType, Transferred, decode_append,
-    encode_appended,
+    AppendRequest, AppendResponse, ControlRequest, ControlResponse, FrameType, RequestVote, TransferResult,
+    decode_append, encode_append_response,
 };
 use crate::net::handshake::{
-    CallError, Channel, HELLO_BYTES_MAX, Hello, announce_version, encode_first, receive_hello,
+    CallError, Channel, HELLO_BYTES_MAX, Hello, announce_version, encode_handshake, receive_hello,
 };
-use crate::net::question::write_answer;
+use crate::net::query::write_response;
 use crate::net::snapshot::{RAW_BYTES_MAX, receive_install, receive_log, receive_state, send_state};
-use crate::repair::serving::{Stock, serve_successor};
+use crate::repair::source::{RepairSource, serve_successor};
 use crate::storage::codec;
 use crate::storage::entry_header::EntryId;
 use crate::storage::snapshots::Snapshot;
@@ -44,19 +44,20 @@ use crate::storage::vote::Vote;
 
 /// Connections at the same time: a few for each member, and room for members that reconnect.
 const CONNECTIONS_MAX: usize = 256;
-const _: () = assert!(CONNECTIONS_MAX >= 2 * ALL_MAX, "strangers leave half of the places to the members");
+const _: () =
+    assert!(CONNECTIONS_MAX >= 2 * HANDSHAKES_MAX, "strangers leave half of the places to the members");
 
 /// How long a caller may take for its first frame.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Requests of one connection that are decoded and not yet taken by openraft.
-const REQUESTS_WAITING_MAX: usize = 4;
+const QUEUED_REQUESTS_MAX: usize = 4;
 
 /// Bytes of requests that one connection may have waiting for their answers.
-const BYTES_WAITING_MAX: usize = 16 * 1024 * 1024;
+const PENDING_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The room that a snapshot needs beside its tables: for small files, and for the queues that are built again.
-const SNAPSHOT_ROOM_BYTES: u64 = 4 * 1024 * 1024;
+const SNAPSHOT_SPACE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The size of a small request beyond raw bytes: above all the members' addresses.
 const CONTROL_BYTES_MAX: usize = RAW_BYTES_MAX + 64 * 1024;
@@ -64,45 +65,46 @@ const CONTROL_BYTES_MAX: usize = RAW_BYTES_MAX + 64 * 1024;
 /// Serves the other members for as long as the log runs.
 pub(crate) async fn serve(
     listener: Listener,
-    replica: Arc<Replica>,
+    replica: Arc<ReplicaState>,
     raft: RaftHandle,
     request_bytes_max: usize,
     version_max: u32,
 ) {
     let mut acceptor = Acceptor::new(listener, CONNECTIONS_MAX);
-    let limit = GreetingLimit::default();
+    let limit = HandshakeLimit::default();
     loop {
-        let Accepted { stream, place } = acceptor.next().await;
-        let Some(not_greeted) = limit.admit(stream.peer().ip()) else { continue };
+        let AcceptedConnection { stream, permit: connection_permit } = acceptor.accept().await;
+        let Some(permit) = limit.admit(stream.peer().ip()) else { continue };
         let (replica, raft) = (replica.clone(), raft.clone());
         spawn_unsupervised(Box::pin(async move {
-            serve_one(stream, not_greeted, &replica, &raft, request_bytes_max, version_max).await;
-            drop(place);
+            serve_connection(stream, permit, &replica, &raft, request_bytes_max, version_max).await;
+            drop(connection_permit);
         }));
     }
 }
 
-async fn serve_one(
+async fn serve_connection(
     stream: Stream,
-    not_greeted: NotGreeted,
-    replica: &Replica,
+    permit: HandshakePermit,
+    replica: &ReplicaState,
     raft: &RaftHandle,
     request_bytes_max: usize,
     version_max: u32,
 ) {
     let peer = stream.peer();
     let served = async {
-        let mut connection = Connection::over(stream, HELLO_BYTES_MAX)?;
-        let greeted = tokio::time::timeout(GREETING_TIMEOUT, greet(&mut connection, peer, replica)).await;
-        let Hello { channel, from, from_store, .. } = greeted.map_err(|_| CallError::TimedOut)??;
-        drop(not_greeted);
+        let mut connection = PeerConnection::from_stream(stream, HELLO_BYTES_MAX)?;
+        let handshake_result =
+            tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&mut connection, peer, replica)).await;
+        let Hello { channel, from, from_store, .. } = handshake_result.map_err(|_| CallError::TimedOut)??;
+        drop(permit);
         match channel {
             Channel::Append => {
                 connection.reader.set_frame_bytes_max(request_bytes_max);
-                replica.leader_signs.note_connected(from);
+                replica.leader_liveness.record_connected(from);
                 let served = serve_append(connection, replica, raft).await;
-                replica.leader_signs.note_disconnected(from);
-                replica.leader_hung_up.notify_one();
+                replica.leader_liveness.record_disconnected(from);
+                replica.leader_disconnected.notify_one();
                 served
             }
             Channel::Control => {
@@ -110,7 +112,7 @@ async fn serve_one(
                 serve_control(connection, from_store, replica, raft).await
             }
             Channel::Repair { .. } => serve_successor(connection, replica).await,
-            Channel::Greeting | Channel::Retire { .. } => {
+            Channel::Handshake | Channel::Retire { .. } => {
                 announce_version(&mut connection, version_max).await
             }
         }
@@ -120,16 +122,20 @@ async fn serve_one(
     }
 }
 
-async fn greet(connection: &mut Connection, peer: SocketAddr, replica: &Replica) -> Result<Hello, CallError> {
+async fn handshake(
+    connection: &mut PeerConnection,
+    peer: SocketAddr,
+    replica: &ReplicaState,
+) -> Result<Hello, CallError> {
     let has_data = replica.is_formed() || replica.has_data();
-    let hello = receive_hello(connection, peer, &replica.proofs, has_data).await?;
-    match judge(&hello, replica) {
+    let hello = receive_hello(connection, peer, &replica.authenticator, has_data).await?;
+    match check_hello(&hello, replica) {
         Ok(welcome) => {
-            connection.writer.write(FrameType::Welcome, &encode_first(&welcome)?).await?;
+            connection.writer.write(FrameType::Welcome, &encode_handshake(&welcome)?).await?;
             Ok(hello)
         }
         Err(refusal) => {
-            connection.writer.write(FrameType::Refused, &encode_first(&refusal)?).await?;
+            connection.writer.write(FrameType::Refused, &encode_handshake(&refusal)?).await?;
             Err(refusal.into())
         }
     }
@@ -137,25 +143,31 @@ async fn greet(connection: &mut Connection, peer: SocketAddr, replica: &Replica)
 
 /// Serves one stream of requests to append: reads ahead while earlier requests are written to disk, and answers in
 /// order.
-async fn serve_append(connection: Connection, replica: &Replica, raft: &RaftHandle) -> Result<(), CallError> {
-    let Connection { reader, mut writer } = connection;
-    let (requests, waiting) = mpsc::channel(REQUESTS_WAITING_MAX);
-    let waiting =
-        stream::unfold(waiting, |mut waiting| async { waiting.recv().await.map(|next| (next, waiting)) });
-    let unanswered = Unanswered::new(replica);
-    let reading = read_requests(reader, replica, requests, &unanswered);
-    let mut answers = Box::pin(raft.stream_append(waiting));
-    let answering = async {
-        while let Some(answer) = answers.next().await {
-            unanswered.answered();
-            let answer = answer.map_err(|error| CallError::Failed(error.to_string()))?;
-            writer.write(FrameType::Appended, &encode_appended(&appended(answer))).await?;
+async fn serve_append(
+    connection: PeerConnection,
+    replica: &ReplicaState,
+    raft: &RaftHandle,
+) -> Result<(), CallError> {
+    let PeerConnection { reader, mut writer } = connection;
+    let (requests, queued) = mpsc::channel(QUEUED_REQUESTS_MAX);
+    let queued =
+        stream::unfold(queued, |mut queued| async { queued.recv().await.map(|next| (next, queued)) });
+    let pending = PendingAppends::new(replica);
+    let reading = read_requests(reader, replica, requests, &pending);
+    let mut responses = Box::pin(raft.stream_append(queued));
+    let responding = async {
+        while let Some(response) = responses.next().await {
+            pending.complete_oldest();
+            let response = response.map_err(|error| CallError::Failed(error.to_string()))?;
+            writer
+                .write(FrameType::AppendResponse, &encode_append_response(&to_append_response(response)))
+                .await?;
         }
         Ok(())
     };
     let ended = tokio::select! {
         biased;
-        ended = answering => return ended,
+        ended = responding => return ended,
         ended = reading => ended,
     };
     send_reason(&mut writer, &ended).await;
@@ -163,78 +175,78 @@ async fn serve_append(connection: Connection, replica: &Replica, raft: &RaftHand
 }
 
 /// The requests without an answer yet. Answers come in the order of the requests.
-struct Unanswered<'a> {
-    replica: &'a Replica,
-    room: Semaphore,
+struct PendingAppends<'a> {
+    replica: &'a ReplicaState,
+    byte_permits: Semaphore,
     /// The bytes of each. The leader sends no further heartbeat before it has the response to the last one.
     requests: Mutex<VecDeque<(usize, Option<DiskWait<'a>>)>>,
 }
 
-impl<'a> Unanswered<'a> {
-    fn new(replica: &'a Replica) -> Self {
-        Self { replica, room: Semaphore::new(BYTES_WAITING_MAX), requests: Mutex::default() }
+impl<'a> PendingAppends<'a> {
+    fn new(replica: &'a ReplicaState) -> Self {
+        Self { replica, byte_permits: Semaphore::new(PENDING_BYTES_MAX), requests: Mutex::default() }
     }
 
     /// Waits until there is room for a request.
     async fn add(&self, bytes: usize, has_entries: bool) {
-        let bytes = bytes.min(BYTES_WAITING_MAX);
-        if let Ok(room) = self.room.acquire_many(bytes as u32).await {
-            room.forget();
+        let bytes = bytes.min(PENDING_BYTES_MAX);
+        if let Ok(permits) = self.byte_permits.acquire_many(bytes as u32).await {
+            permits.forget();
         }
         let mut requests = self.requests.lock();
         let is_heartbeat = !has_entries && requests.is_empty();
-        requests.push_back((bytes, is_heartbeat.then(|| self.replica.disk_waits.begin())));
+        requests.push_back((bytes, is_heartbeat.then(|| self.replica.disk_waits.start())));
     }
 
-    fn answered(&self) {
+    fn complete_oldest(&self) {
         let request = self.requests.lock().pop_front();
-        self.room.add_permits(request.map_or(0, |(bytes, _)| bytes));
+        self.byte_permits.add_permits(request.map_or(0, |(bytes, _)| bytes));
     }
 }
 
-fn appended(result: AppendResult<Types>) -> Appended {
+fn to_append_response(result: AppendResult<TypeConfig>) -> AppendResponse {
     match result {
-        Ok(matched) => Appended::Matched(matched.map(EntryId::from)),
-        Err(AppendError::Conflict { log_id, .. }) => Appended::Conflict(log_id.into()),
-        Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote.into()),
+        Ok(matched) => AppendResponse::Matched(matched.map(EntryId::from)),
+        Err(AppendError::Conflict { log_id, .. }) => AppendResponse::Conflict(log_id.into()),
+        Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote.into()),
     }
 }
 
 /// Sends the caller the reason why its connection ends, if there is one.
-async fn send_reason(writer: &mut Writer, ended: &Result<(), CallError>) {
+async fn send_reason(writer: &mut FrameWriter, ended: &Result<(), CallError>) {
     if let Err(CallError::Failed(text)) = ended {
         let _ = writer.write(FrameType::Failed, text.as_bytes()).await;
     }
 }
 
 async fn read_requests(
-    mut reader: Reader,
-    replica: &Replica,
-    requests: mpsc::Sender<AppendEntriesRequest<Types>>,
-    unanswered: &Unanswered<'_>,
+    mut reader: FrameReader,
+    replica: &ReplicaState,
+    requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
+    pending: &PendingAppends<'_>,
 ) -> Result<(), CallError> {
-    let (mut room, mut chain) = (FollowerRoom::default(), EntryChain::default());
+    let (mut reservation, mut chain) = (SpaceReservation::default(), EntryChain::default());
     loop {
         let (FrameType::Append, payload) = reader.read().await? else { return Err(CallError::Unexpected) };
         let bytes = payload.len();
         let request = decode_append(payload, LogEntry::try_from);
         let request = request.map_err(|error| CallError::Failed(error.to_string()))?;
         check_term(replica, request.vote)?;
-        if *replica.unsupported_term.lock() == Some(request.vote.term) {
+        if *replica.rejected_term.lock() == Some(request.vote.term) {
             return Err(CallError::Failed(
                 "a majority gets no response from this leader's client port".to_owned(),
             ));
         }
-        replica.note_leader(request.vote, request.leader_last);
+        replica.record_leader(request.vote, request.leader_last);
         if request.entries.is_empty() {
-            note_heartbeat(replica, &request);
+            record_heartbeat(replica, &request);
         }
-        if begins_elsewhere(&request, replica) {
+        if starts_at_other_position(&request, replica) {
             return Err(CallError::Failed("an empty log must begin with this group's snapshot".to_owned()));
         }
         chain.check(&replica.log, &request)?;
-        room.make(replica, &request.entries).await?;
-        unanswered.add(bytes, !request.entries.is_empty()).await;
+        reservation.reserve(replica, &request.entries).await?;
+        pending.add(bytes, !request.entries.is_empty()).await;
         let request = AppendEntriesRequest {
             vote: request.vote.into(),
             prev_log_id: request.previous.map(LogId::from),
@@ -247,30 +259,30 @@ async fn read_requests(
     }
 }
 
-fn note_heartbeat(replica: &Replica, request: &AppendRequest<LogEntry>) {
+fn record_heartbeat(replica: &ReplicaState, request: &AppendRequest<LogEntry>) {
     let now = replica.runtime.now();
-    replica.pulse.note_heartbeat(request.vote, now);
+    replica.ticker.record_heartbeat(request.vote, now);
     if let Some(committed) = request.committed
         && replica.log.vote().is_none_or(|own| own.leader() <= request.vote.leader())
     {
-        replica.commit_marks.lock().note(committed.index, replica.applied.index(), now);
+        replica.commit_history.lock().record(committed.index, replica.applied.index(), now);
     }
 }
 
 /// Whether the request's first entry follows bytes that this log does not have.
-fn begins_elsewhere(request: &AppendRequest<LogEntry>, replica: &Replica) -> bool {
+fn starts_at_other_position(request: &AppendRequest<LogEntry>, replica: &ReplicaState) -> bool {
     request.previous.is_none()
         && replica.log.last().is_none()
         && request.entries.first().and_then(header).is_some_and(|first| first.position != replica.log.end())
 }
 
 async fn serve_control(
-    mut connection: Connection,
+    mut connection: PeerConnection,
     from_store: u128,
-    replica: &Replica,
+    replica: &ReplicaState,
     raft: &RaftHandle,
 ) -> Result<(), CallError> {
-    let mut has_asked = false;
+    let mut has_queried = false;
     loop {
         let payload = match connection.reader.read().await? {
             (FrameType::Control, payload) => payload,
@@ -278,54 +290,60 @@ async fn serve_control(
             (FrameType::Raw, _) => continue,
             _ => return Err(CallError::Unexpected),
         };
-        let request: Control = codec::decode("request", &payload).map_err(|_| CallError::Unexpected)?;
+        let request: ControlRequest =
+            codec::decode("request", &payload).map_err(|_| CallError::Unexpected)?;
         let outcome = match request {
-            Control::Vote(AskVote { vote, .. })
-            | Control::PreVote(AskVote { vote, .. })
-            | Control::TransferVote { asked: AskVote { vote, .. }, .. }
-            | Control::Transfer { from_leader: vote, .. }
-            | Control::Snapshot { vote, .. }
-                if !is_believable(vote, replica) =>
+            ControlRequest::Vote(RequestVote { vote, .. })
+            | ControlRequest::PreVote(RequestVote { vote, .. })
+            | ControlRequest::TransferVote { request: RequestVote { vote, .. }, .. }
+            | ControlRequest::Transfer { from_leader: vote, .. }
+            | ControlRequest::Snapshot { vote, .. }
+                if !is_plausible_term(vote, replica) =>
             {
                 Err(impossible_term())
             }
-            Control::Vote(asked) => vote(replica, raft, asked, None, true).await.map(Some),
-            Control::TransferVote { asked, from_leader } => {
-                vote(replica, raft, asked, Some(from_leader), true).await.map(Some)
+            ControlRequest::Vote(vote_request) => {
+                vote(replica, raft, vote_request, None, true).await.map(Some)
             }
-            Control::PreVote(asked) => vote(replica, raft, asked, None, false).await.map(Some),
-            Control::Transfer { from_leader, to, last } => {
-                replica.leader_signs.note_transfer(from_leader.term);
+            ControlRequest::TransferVote { request: vote_request, from_leader } => {
+                vote(replica, raft, vote_request, Some(from_leader), true).await.map(Some)
+            }
+            ControlRequest::PreVote(vote_request) => {
+                vote(replica, raft, vote_request, None, false).await.map(Some)
+            }
+            ControlRequest::Transfer { from_leader, to, last } => {
+                replica.leader_liveness.record_transfer(from_leader.term);
                 if to != replica.node {
-                    replica.await_transfer();
+                    replica.defer_for_transfer();
                 }
                 transfer(raft, from_leader, to, last).await.map(Some)
             }
-            Control::Snapshot { vote, mut snapshot, state_bytes, first_position } => {
+            ControlRequest::Snapshot { vote, mut snapshot, state_bytes, first_position } => {
                 snapshot.state = receive_state(&mut connection, state_bytes).await?;
                 install(replica, raft, &mut connection, vote, *snapshot, first_position).await.map(Some)
             }
-            Control::Fetch { position, len } => {
-                replica.bulk_budget.take_for_copy((len as usize).min(RAW_BYTES_MAX)).await;
-                Stock::of(replica, None)
+            ControlRequest::Fetch { position, len } => {
+                replica.bulk_budget.acquire_for_copy((len as usize).min(RAW_BYTES_MAX)).await;
+                RepairSource::for_replica(replica, None)
                     .send_applied(&mut connection.writer, position, len)
                     .await
                     .map(|()| None)
             }
-            Control::Entries { after, position } => {
-                Stock::of(replica, after).send_entries(&mut connection.writer, position).await.map(|()| None)
-            }
-            Control::Install => Ok(None),
+            ControlRequest::Entries { after, position } => RepairSource::for_replica(replica, after)
+                .send_entries(&mut connection.writer, position)
+                .await
+                .map(|()| None),
+            ControlRequest::Install => Ok(None),
             // The greeting may be old. The caller connects again, and the new greeting decides.
-            Control::Question(_) if has_asked && !are_members(replica, from_store) => return Ok(()),
-            Control::Question(question) => {
-                has_asked = true;
-                ask_owner(replica, &mut connection.writer, question).await.map(|()| None)
+            ControlRequest::Query(_) if has_queried && !are_members(replica, from_store) => return Ok(()),
+            ControlRequest::Query(query) => {
+                has_queried = true;
+                query_owner(replica, &mut connection.writer, query).await.map(|()| None)
             }
         };
         match outcome {
             Ok(None) => {}
-            Ok(Some(answer)) => write_answer(&mut connection.writer, &answer).await?,
+            Ok(Some(response)) => write_response(&mut connection.writer, &response).await?,
             Err(error) => {
                 let ended = Err(error);
                 send_reason(&mut connection.writer, &ended).await;
@@ -336,22 +354,26 @@ async fn serve_control(
 }
 
 /// Whether this node and the caller with this store both belong to the group.
-fn are_members(replica: &Replica, from_store: u128) -> bool {
-    replica.outcast().is_none() && replica.members.read().values().any(|member| member.store == from_store)
+fn are_members(replica: &ReplicaState, from_store: u128) -> bool {
+    replica.exclusion().is_none() && replica.members.read().values().any(|member| member.store == from_store)
 }
 
 /// Has the log's owner answer a question. The first frame shows the caller at once that the connection still works.
-async fn ask_owner(replica: &Replica, writer: &mut Writer, question: Vec<u8>) -> Result<(), CallError> {
-    write_answer(writer, &Controlled::Understood).await?;
-    let answering = replica.answering.lock().clone();
-    let answering = answering.ok_or_else(|| CallError::Failed("it is still starting".to_owned()))?;
-    let answer = answering.answer(question).await;
-    write_answer(writer, &Controlled::Answer { bytes: answer.len() as u64 }).await?;
-    send_state(writer, &answer).await
+async fn query_owner(
+    replica: &ReplicaState,
+    writer: &mut FrameWriter,
+    query: Vec<u8>,
+) -> Result<(), CallError> {
+    write_response(writer, &ControlResponse::QueryAck).await?;
+    let handler = replica.query_handler.lock().clone();
+    let handler = handler.ok_or_else(|| CallError::Failed("it is still starting".to_owned()))?;
+    let response = handler.handle(query).await;
+    write_response(writer, &ControlResponse::QueryResponse { bytes: response.len() as u64 }).await?;
+    send_state(writer, &response).await
 }
 
-fn check_term(replica: &Replica, vote: Vote) -> Result<(), CallError> {
-    if is_believable(vote, replica) { Ok(()) } else { Err(impossible_term()) }
+fn check_term(replica: &ReplicaState, vote: Vote) -> Result<(), CallError> {
+    if is_plausible_term(vote, replica) { Ok(()) } else { Err(impossible_term()) }
 }
 
 fn impossible_term() -> CallError {
@@ -360,39 +382,39 @@ fn impossible_term() -> CallError {
 
 /// Answers a request for a vote, or a pre-vote.
 async fn vote(
-    replica: &Replica,
+    replica: &ReplicaState,
     raft: &RaftHandle,
-    request: AskVote,
+    request: RequestVote,
     transfer_from: Option<Vote>,
-    is_real: bool,
-) -> Result<Controlled, CallError> {
-    let asked = VoteRequest {
+    is_binding: bool,
+) -> Result<ControlResponse, CallError> {
+    let vote_request = VoteRequest {
         vote: request.vote.into(),
         last_log_id: request.last.map(LogId::from),
         leadership_transfer_from: transfer_from.map(RaftVote::from),
     };
-    let missed_leader = !is_real && replica.may_have_missed_leader();
+    let missed_leader = !is_binding && replica.may_have_missed_leader();
     let is_transfer = transfer_from.is_some() && transfer_from == replica.log.vote();
-    let has_leader = !is_transfer && replica.holds_back_votes();
-    let answer = if missed_leader || has_leader || !replica.eligibility.may_vote_for(request.last) {
-        let none = Vote { term: 0, node: replica.node, is_committed: false };
+    let has_leader = !is_transfer && replica.defers_votes();
+    let response = if missed_leader || has_leader || !replica.eligibility.may_vote_for(request.last) {
+        let no_vote = Vote { term: 0, node: replica.node, is_committed: false };
         // The asker takes over the vote that a refusal names. It should not wait for this disk if the others can elect without it.
-        let is_named = |own: &Vote| own.is_committed || !missed_leader || replica.is_needed_after_a_loss();
-        let own = replica.log.vote().filter(is_named).unwrap_or(none);
+        let is_reported = |own: &Vote| own.is_committed || !missed_leader || replica.is_needed_for_quorum();
+        let own = replica.log.vote().filter(is_reported).unwrap_or(no_vote);
         Ok(VoteResponse::new(RaftVote::from(own), replica.log.last().map(LogId::from), false))
-    } else if is_real {
-        raft.vote(asked).await
+    } else if is_binding {
+        raft.vote(vote_request).await
     } else {
-        raft.pre_vote(asked).await
+        raft.pre_vote(vote_request).await
     };
-    let answer = answer.map_err(|error| CallError::Failed(error.to_string()))?;
-    let voted = (is_real && answer.vote_granted).then(|| replica.eligibility.voted()).transpose();
+    let response = response.map_err(|error| CallError::Failed(error.to_string()))?;
+    let voted = (is_binding && response.vote_granted).then(|| replica.eligibility.record_vote()).transpose();
     let has_loss = voted.map_err(|error| CallError::Failed(error.to_string()))? == Some(true);
-    Ok(Controlled::Vote {
-        vote: answer.vote.into(),
+    Ok(ControlResponse::Vote {
+        vote: response.vote.into(),
         // A granted vote without a last entry reports a loss. Raft reads the entry only in a refusal.
-        last: answer.last_log_id.map(EntryId::from).filter(|_| !has_loss),
-        is_granted: answer.vote_granted,
+        last: response.last_log_id.map(EntryId::from).filter(|_| !has_loss),
+        is_granted: response.vote_granted,
     })
 }
 
@@ -401,40 +423,42 @@ async fn transfer(
     from_leader: Vote,
     to: u64,
     last: Option<EntryId>,
-) -> Result<Controlled, CallError> {
+) -> Result<ControlResponse, CallError> {
     let request = TransferLeaderRequest::new(from_leader.into(), to, last.map(LogId::from));
-    let answer = raft.handle_transfer_leader(request).await;
-    Ok(Controlled::Transferred(match answer.map_err(|error| CallError::Failed(error.to_string()))? {
-        Ok(()) => Transferred::Accepted,
-        Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-            Transferred::VoteChanged { expected: expected.into(), actual: actual.into() }
-        }
-        Err(TransferLeaderError::LogNotFlushed { expected, actual }) => Transferred::NotFlushed {
-            expected: expected.map(EntryId::from),
-            actual: actual.map(EntryId::from),
+    let response = raft.handle_transfer_leader(request).await;
+    Ok(ControlResponse::Transferred(
+        match response.map_err(|error| CallError::Failed(error.to_string()))? {
+            Ok(()) => TransferResult::Accepted,
+            Err(TransferLeaderError::VoteChanged { expected, actual }) => {
+                TransferResult::VoteChanged { expected: expected.into(), actual: actual.into() }
+            }
+            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => TransferResult::NotFlushed {
+                expected: expected.map(EntryId::from),
+                actual: actual.map(EntryId::from),
+            },
         },
-    }))
+    ))
 }
 
 /// Takes over a snapshot. A leader that missed the answer sends the snapshot again; then this node answers that it has
 /// it.
 async fn install(
-    replica: &Replica,
+    replica: &ReplicaState,
     raft: &RaftHandle,
-    connection: &mut Connection,
+    connection: &mut PeerConnection,
     vote: Vote,
     snapshot: Snapshot,
     first_position: u64,
-) -> Result<Controlled, CallError> {
+) -> Result<ControlResponse, CallError> {
     let _installing = replica.installing.lock().await;
     if let Some(own) = replica.log.vote()
         && own.leader() > vote.leader()
     {
-        return Ok(Controlled::Installed(own));
+        return Ok(ControlResponse::Installed(own));
     }
     // A snapshot that cannot be installed ends the log. Its tables are written more than once.
-    let room = SNAPSHOT_ROOM_BYTES + 4 * snapshot.state.len() as u64;
-    if !replica.log.has_room_for(room) {
+    let room = SNAPSHOT_SPACE_BYTES + 4 * snapshot.state.len() as u64;
+    if !replica.log.has_space_for(room) {
         tracing::warn!(
             room,
             "not enough disk space for the leader's snapshot; it is installed when space is freed"
@@ -443,7 +467,7 @@ async fn install(
         return Err(CallError::Failed("not enough disk space for this snapshot".to_owned()));
     }
     let failed = |error: LogError| CallError::Failed(error.to_string());
-    let is_known = snapshot.last.map_or(Ok(false), |last| replica.log.holds(last)).map_err(failed)?;
+    let is_known = snapshot.last.map_or(Ok(false), |last| replica.log.contains(last)).map_err(failed)?;
     let snapshot = raft_snapshot(&Arc::new(snapshot));
     let snapshot = snapshot.map_err(|error| CallError::Failed(error.to_string()))?;
     if !is_known || planted(Bug::CopyRefused) {
@@ -451,9 +475,9 @@ async fn install(
         receive_log(&replica.runtime, &replica.log, connection, first_position, end).await?;
         receive_install(connection).await?;
     }
-    let answer = raft.install_full_snapshot(vote.into(), snapshot).await;
-    let answer = answer.map_err(|error| CallError::Failed(error.to_string()))?;
-    Ok(Controlled::Installed(answer.vote.into()))
+    let response = raft.install_full_snapshot(vote.into(), snapshot).await;
+    let response = response.map_err(|error| CallError::Failed(error.to_string()))?;
+    Ok(ControlResponse::Installed(response.vote.into()))
 }
 
 #[cfg(test)]

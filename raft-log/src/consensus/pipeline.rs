@@ -18,18 +18,18 @@ const ROUND_TRIP_PARTS: u32 = 40;
 /// The entries of one term that are in flight, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
-    entries: VecDeque<InFlight>,
+    entries: VecDeque<InFlightEntry>,
     /// A moving average of the time from an entry's submission to its end.
     latency: Duration,
     /// That time of two recent entries, of which the second was submitted after the end of the first.
     samples: [Duration; 2],
     /// When the second of them ended.
-    sampled: Option<Instant>,
+    sampled_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct InFlight {
-    pub(super) submitted: Instant,
+pub(super) struct InFlightEntry {
+    pub(super) submitted_at: Instant,
     pub(super) proposals: usize,
     pub(super) bytes: usize,
     pub(super) is_command: bool,
@@ -37,11 +37,11 @@ pub(super) struct InFlight {
 
 /// The entries that count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Load {
+pub(super) struct PipelineLoad {
     pub(super) records: LaneLoad,
     pub(super) commands: LaneLoad,
     /// When the oldest of them stops counting, if that needs no commit.
-    pub(super) falls_at: Option<Instant>,
+    pub(super) drops_at: Option<Instant>,
 }
 
 /// The entries of one kind that count.
@@ -52,18 +52,18 @@ pub(super) struct LaneLoad {
 }
 
 impl Pipeline {
-    pub(super) fn submit(&mut self, entry: InFlight) {
+    pub(super) fn submit(&mut self, entry: InFlightEntry) {
         self.entries.push_back(entry);
     }
 
     /// Notes that the oldest entry was committed or refused.
-    pub(super) fn end_oldest(&mut self, now: Instant) {
+    pub(super) fn complete_oldest(&mut self, now: Instant) {
         let Some(entry) = self.entries.pop_front() else { return };
-        let took = now - entry.submitted;
-        self.latency = (self.latency * 7 + took) / 8;
-        if self.sampled.is_none_or(|sampled| entry.submitted >= sampled) {
-            self.samples = [self.samples[1], took];
-            self.sampled = Some(now);
+        let elapsed = now - entry.submitted_at;
+        self.latency = (self.latency * 7 + elapsed) / 8;
+        if self.sampled_at.is_none_or(|sampled_at| entry.submitted_at >= sampled_at) {
+            self.samples = [self.samples[1], elapsed];
+            self.sampled_at = Some(now);
         }
     }
 
@@ -79,7 +79,7 @@ impl Pipeline {
     }
 
     /// All entries count when they have `bytes_max`, or when commits stall: more entries would only have an unknown outcome.
-    pub(super) fn load(&self, now: Instant, round_trip: Duration, bytes_max: usize) -> Load {
+    pub(super) fn load(&self, now: Instant, round_trip: Duration, bytes_max: usize) -> PipelineLoad {
         // An entry passes the network and the disk of the leader, and then those of a follower. Each is busy for a part of the time.
         let cost = (self.latency.saturating_sub(round_trip) / 4).max(round_trip / ROUND_TRIP_PARTS);
         let is_open = round_trip >= ROUND_TRIP_MIN
@@ -88,13 +88,13 @@ impl Pipeline {
             && self
                 .entries
                 .front()
-                .is_none_or(|oldest| now < oldest.submitted + self.latency.max(round_trip) * 2);
-        let mut load = Load::default();
-        for entry in self.entries.iter().filter(|entry| !is_open || now < entry.submitted + cost) {
+                .is_none_or(|oldest| now < oldest.submitted_at + self.latency.max(round_trip) * 2);
+        let mut load = PipelineLoad::default();
+        for entry in self.entries.iter().filter(|entry| !is_open || now < entry.submitted_at + cost) {
             let lane = if entry.is_command { &mut load.commands } else { &mut load.records };
             lane.entries += 1;
             lane.proposals += entry.proposals;
-            load.falls_at = load.falls_at.or_else(|| is_open.then_some(entry.submitted + cost));
+            load.drops_at = load.drops_at.or_else(|| is_open.then_some(entry.submitted_at + cost));
         }
         load
     }
@@ -106,9 +106,10 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn pipeline(entries: usize, submitted: Instant) -> Pipeline {
+    fn pipeline(entries: usize, submitted_at: Instant) -> Pipeline {
         Pipeline {
-            entries: vec![InFlight { submitted, proposals: 5, bytes: 1, is_command: false }; entries].into(),
+            entries: vec![InFlightEntry { submitted_at, proposals: 5, bytes: 1, is_command: false }; entries]
+                .into(),
             latency: MS * 18,
             ..Pipeline::default()
         }
@@ -119,23 +120,26 @@ mod tests {
         let start = Instant::now();
         let load = |ms| pipeline(1, start).load(start + MS * ms, MS * 10, 100);
         let records = LaneLoad { entries: 1, proposals: 5 };
-        assert_eq!(load(1), Load { records, falls_at: Some(start + MS * 2), ..Load::default() });
-        assert_eq!(load(2), Load::default());
+        assert_eq!(
+            load(1),
+            PipelineLoad { records, drops_at: Some(start + MS * 2), ..PipelineLoad::default() }
+        );
+        assert_eq!(load(2), PipelineLoad::default());
     }
 
     #[test]
     fn commits_are_slow_after_two_slow_rounds_and_not_after_one_stall() {
         let start = Instant::now();
         let mut pipeline = pipeline(4, start);
-        (0..4).for_each(|_| pipeline.end_oldest(start + MS * 2_000));
+        (0..4).for_each(|_| pipeline.complete_oldest(start + MS * 2_000));
         assert_eq!(pipeline.commit_time(), Duration::ZERO);
-        pipeline.submit(InFlight {
-            submitted: start + MS * 2_000,
+        pipeline.submit(InFlightEntry {
+            submitted_at: start + MS * 2_000,
             proposals: 1,
             bytes: 1,
             is_command: false,
         });
-        pipeline.end_oldest(start + MS * 2_500);
+        pipeline.complete_oldest(start + MS * 2_500);
         assert_eq!(pipeline.commit_time(), MS * 500);
     }
 
@@ -144,24 +148,24 @@ mod tests {
         let now = Instant::now();
         let mut pipeline = Pipeline::default();
         for (bytes, is_large) in [(5 << 20, false), (6 << 20, true)] {
-            pipeline.submit(InFlight { submitted: now, proposals: 1, bytes, is_command: false });
+            pipeline.submit(InFlightEntry { submitted_at: now, proposals: 1, bytes, is_command: false });
             assert_eq!(pipeline.has_large_entry(), is_large);
         }
         for is_left in [true, false] {
-            pipeline.end_oldest(now);
+            pipeline.complete_oldest(now);
             assert_eq!(pipeline.has_large_entry(), is_left);
         }
     }
 
     #[test]
-    fn all_entries_count_without_a_distance_at_the_limits_and_when_commits_stall() {
+    fn all_entries_count_on_a_short_round_trip_at_the_limits_and_when_commits_stall() {
         let start = Instant::now();
         for (entries, age_ms, round_trip_ms, bytes_max) in
             [(2, 13, 0, 100), (ENTRIES_MAX, 5, 10, 100), (2, 5, 10, 2), (2, 36, 10, 100)]
         {
             let load = pipeline(entries, start).load(start + MS * age_ms, MS * round_trip_ms, bytes_max);
             let records = LaneLoad { entries, proposals: entries * 5 };
-            assert_eq!(load, Load { records, ..Load::default() });
+            assert_eq!(load, PipelineLoad { records, ..PipelineLoad::default() });
         }
     }
 }

@@ -7,16 +7,16 @@ use openraft::async_runtime::watch::{RecvError, WatchReceiver};
 use openraft::metrics::RaftServerMetrics;
 
 use crate::consensus::ordered_watch::Receiver;
-use crate::consensus::types::{LogId, RaftHandle, RaftVote, Types};
+use crate::consensus::types::{LogId, RaftHandle, RaftVote, TypeConfig};
 
 /// Reports each change once.
 pub(crate) struct RoleWatch {
-    metrics: Receiver<RaftServerMetrics<Types>>,
-    seen: Seen,
+    metrics: Receiver<RaftServerMetrics<TypeConfig>>,
+    last: RoleSnapshot,
 }
 
 #[derive(PartialEq, Eq)]
-struct Seen {
+struct RoleSnapshot {
     state: ServerState,
     vote: RaftVote,
     leader: Option<u64>,
@@ -24,8 +24,8 @@ struct Seen {
     members: [Option<LogId>; 2],
 }
 
-impl Seen {
-    fn of(metrics: &RaftServerMetrics<Types>) -> Self {
+impl RoleSnapshot {
+    fn from_metrics(metrics: &RaftServerMetrics<TypeConfig>) -> Self {
         Self {
             state: metrics.state,
             vote: metrics.vote,
@@ -38,8 +38,8 @@ impl Seen {
 impl RoleWatch {
     pub(crate) fn new(raft: &RaftHandle) -> Self {
         let metrics = raft.server_metrics();
-        let seen = Seen::of(&metrics.borrow_watched());
-        Self { metrics, seen }
+        let last = RoleSnapshot::from_metrics(&metrics.borrow_watched());
+        Self { metrics, last }
     }
 
     /// Whether this node leads, and its vote.
@@ -52,9 +52,9 @@ impl RoleWatch {
     pub(crate) async fn changed(&mut self) -> Result<(), RecvError> {
         loop {
             self.metrics.changed().await?;
-            let now = Seen::of(&self.metrics.borrow_watched());
-            if now != self.seen {
-                self.seen = now;
+            let now = RoleSnapshot::from_metrics(&self.metrics.borrow_watched());
+            if now != self.last {
+                self.last = now;
                 return Ok(());
             }
         }

@@ -13,7 +13,7 @@ pub type SinkError = Box<dyn Error + Send + Sync>;
 
 /// A committed entry.
 #[derive(Debug, Clone)]
-pub struct Applied {
+pub struct AppliedEntry {
     /// The kind of the entry.
     pub kind: EntryKind,
     /// Its term, leader and index; indexes rise by one.
@@ -32,7 +32,7 @@ pub struct Applied {
     pub timestamp: u64,
 }
 
-impl Applied {
+impl AppliedEntry {
     /// The entry with this header and these bytes, which include the header.
     pub(crate) fn new(header: &EntryHeader, bytes: &Bytes) -> Self {
         Self {
@@ -40,7 +40,7 @@ impl Applied {
             id: header.id,
             position: header.position,
             body_position: header.position + ENTRY_HEADER_BYTES as u64,
-            end: header.position + u64::from(header.total),
+            end: header.position + u64::from(header.total_bytes),
             body: bytes.slice(ENTRY_HEADER_BYTES..),
             count: header.count,
             timestamp: header.timestamp,
@@ -50,7 +50,7 @@ impl Applied {
 
 /// A snapshot that replaces everything that the sink has.
 #[derive(Debug)]
-pub struct Restore<'a> {
+pub struct SnapshotRestore<'a> {
     /// The encoded `system_state` after the last entry that the snapshot covers.
     pub state: &'a [u8],
     /// The id of the last entry in the snapshot.
@@ -66,12 +66,12 @@ pub struct Restore<'a> {
 pub trait ApplySink: Send + 'static {
     /// Applies the next entry. On the leader, `completions` holds the proposals that wait for it; the sink completes them
     /// once consumers can see the records. This must be quick, since elections run on the same thread.
-    fn applied(&mut self, entry: Applied, completions: Completions) -> Result<(), SinkError>;
+    fn apply(&mut self, entry: AppliedEntry, completions: Completions) -> Result<(), SinkError>;
     /// The index of the last entry whose effects the sink has made durable; after a restart later entries come again.
     fn checkpoint(&self) -> Option<u64>;
     /// The system state after the last applied entry: everything that snapshots keep besides records. The call must be quick,
     /// like `applied`. Another thread encodes the state later, while the sink goes on.
     fn system_state(&mut self) -> Result<SystemState, SinkError>;
     /// Replaces everything by a snapshot.
-    fn restore(&mut self, restore: Restore<'_>) -> Result<(), SinkError>;
+    fn restore(&mut self, restore: SnapshotRestore<'_>) -> Result<(), SinkError>;
 }

@@ -16,21 +16,21 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 
 use crate::consensus::convert::raft_snapshot;
-use crate::consensus::sink::{Applied, ApplySink, Restore};
+use crate::consensus::sink::{AppliedEntry, ApplySink, SnapshotRestore};
 use crate::consensus::types::{
-    CompletionsSlot, LogEntry, LogId, Payload, RaftSnapshot, SnapshotMeta, StoredMembership, Types,
+    CompletionsSlot, LogEntry, LogId, Payload, RaftSnapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
 use crate::error::LogError;
-use crate::membership::replica::Replica;
+use crate::membership::replica::ReplicaState;
 use crate::storage::batch::Completions;
 use crate::storage::entry_header::{EntryHeader, EntryId, EntryKind};
-use crate::storage::log::Reset;
+use crate::storage::log::ResetPoint;
 use crate::storage::members::MembersAt;
-use crate::storage::snapshots::{Snapshot, TakenSnapshot};
+use crate::storage::snapshots::{Snapshot, UnencodedSnapshot};
 
 /// The state machine.
 pub(crate) struct StateMachine {
-    replica: Arc<Replica>,
+    replica: Arc<ReplicaState>,
     /// openraft wants this type to be `Sync`, and a sink is not. The lock is never taken.
     sink: Mutex<Box<dyn ApplySink>>,
     applied: Option<EntryId>,
@@ -43,7 +43,7 @@ pub(crate) struct StateMachine {
 impl StateMachine {
     /// Begins at the sink's checkpoint, but not behind the end of the log: openraft would take entries that the sink has applied
     /// and the log has lost for purged ones.
-    pub(crate) fn open(replica: Arc<Replica>, sink: Box<dyn ApplySink>) -> Result<Self, LogError> {
+    pub(crate) fn open(replica: Arc<ReplicaState>, sink: Box<dyn ApplySink>) -> Result<Self, LogError> {
         let log = &replica.log;
         let snapshot = replica.snapshots.current();
         let checkpoint =
@@ -60,7 +60,7 @@ impl StateMachine {
         if let Some(header) = log.header(checkpoint)? {
             machine.applied = Some(header.id);
             machine.applied_crc = header.crc;
-            machine.applied_end = header.position + u64::from(header.total);
+            machine.applied_end = header.position + u64::from(header.total_bytes);
         } else if let Some(snapshot) = &snapshot
             && snapshot.last.map(|id| id.index) == Some(checkpoint)
         {
@@ -112,7 +112,7 @@ impl StateMachine {
             Payload::Stored(stored) => {
                 let header = EntryHeader::decode(&stored.bytes).ok_or(LogError::EntryUnreadable)?;
                 self.save_boundary_before(header.position)?;
-                Some((header, Applied::new(&header, &stored.bytes)))
+                Some((header, AppliedEntry::new(&header, &stored.bytes)))
             }
             Payload::Blank | Payload::Proposed(_) | Payload::Membership(_) => None,
         };
@@ -123,12 +123,12 @@ impl StateMachine {
         if let Some((header, applied)) = stored {
             self.applied_crc = header.crc;
             self.applied_end = applied.end;
-            let began = self.replica.runtime.now();
-            self.sink.get_mut().applied(applied, completions).map_err(LogError::Sink)?;
-            self.replica.log.stages.apply.add(self.replica.runtime.now() - began);
+            let started_at = self.replica.runtime.now();
+            self.sink.get_mut().apply(applied, completions).map_err(LogError::Sink)?;
+            self.replica.log.stages.apply.record(self.replica.runtime.now() - started_at);
             self.publish();
             if header.kind == EntryKind::Blank && id.node == self.replica.node {
-                self.replica.blank_applied(id.term);
+                self.replica.record_blank_applied(id.term);
             }
         }
         Ok(())
@@ -145,7 +145,7 @@ impl StateMachine {
             return Ok(());
         }
         if !self.replica.is_running.load(Ordering::Relaxed) {
-            disk::reached(disk::Rare::ReplayAcrossSegments);
+            disk::record_branch(disk::Rare::ReplayAcrossSegments);
         }
         if let Some(snapshot) = self.snapshot(start, start)? {
             self.replica.background.save_boundary(snapshot);
@@ -158,7 +158,7 @@ impl StateMachine {
         &mut self,
         next_position: u64,
         first_position: u64,
-    ) -> Result<Option<TakenSnapshot>, LogError> {
+    ) -> Result<Option<UnencodedSnapshot>, LogError> {
         let Some(applied) = self.applied else { return Ok(None) };
         let head = Snapshot {
             last: Some(applied),
@@ -169,22 +169,22 @@ impl StateMachine {
             state: Vec::new(),
         };
         let state = self.sink.get_mut().system_state().map_err(LogError::Sink)?;
-        Ok(Some(TakenSnapshot { head, state }))
+        Ok(Some(UnencodedSnapshot { head, state }))
     }
 
     fn install(&mut self, snapshot: &Arc<Snapshot>) -> Result<(), LogError> {
         let Some(last) = snapshot.last else { return Ok(()) };
         let next_position = snapshot.next_position;
         let log = self.replica.log.clone();
-        let is_known = log.holds(last)?;
+        let is_known = log.contains(last)?;
         self.replica.snapshots.save(snapshot)?;
         if !is_known {
             let is_copied = log.is_copied(next_position);
-            log.reset(Reset { last, last_crc: snapshot.last_crc, next_position, is_copied })?;
+            log.reset(ResetPoint { last, last_crc: snapshot.last_crc, next_position, is_copied })?;
         }
         let segments = log.segments();
         let first_position = if segments.start() < segments.end() { segments.start() } else { next_position };
-        let restore = Restore { state: &snapshot.state, last, first_position, next_position };
+        let restore = SnapshotRestore { state: &snapshot.state, last, first_position, next_position };
         self.sink.get_mut().restore(restore).map_err(LogError::Sink)?;
         self.applied = Some(last);
         self.applied_crc = snapshot.last_crc;
@@ -196,16 +196,16 @@ impl StateMachine {
 
     /// Whether the start reaches this snapshot's state through the log. openraft would install a snapshot that is ahead of the
     /// sink's checkpoint, and the sink would build anew what it has. So openraft gets it only after it has applied those entries.
-    fn replays_to(&self, snapshot: Option<&Snapshot>) -> Result<bool, LogError> {
+    fn will_replay_to(&self, snapshot: Option<&Snapshot>) -> Result<bool, LogError> {
         let Some(last) = snapshot.and_then(|snapshot| snapshot.last) else { return Ok(false) };
         let (log, next) = (&self.replica.log, self.applied.map_or(0, |id| id.index + 1));
         Ok(!self.replica.is_running.load(Ordering::Relaxed)
             && next <= last.index
-            && log.holds(last)?
+            && log.contains(last)?
             && log.header(next)?.is_some())
     }
 
-    fn fail<T>(&self, outcome: Result<T, LogError>) -> io::Result<T> {
+    fn stop_on_error<T>(&self, outcome: Result<T, LogError>) -> io::Result<T> {
         outcome.map_err(|error| {
             self.replica.fatal.stop(&error);
             error.into_io()
@@ -213,9 +213,9 @@ impl StateMachine {
     }
 }
 
-impl RaftStateMachine<Types> for StateMachine {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = Arc<Snapshot>;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied.map(LogId::from), self.membership.clone()))
@@ -223,7 +223,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             let completions = responder.map_or_else(Completions::default, |responder| {
@@ -234,7 +234,7 @@ impl RaftStateMachine<Types> for StateMachine {
             let is_command =
                 matches!(&entry.payload, Payload::Stored(stored) if stored.kind == EntryKind::System);
             let outcome = self.apply_one(entry, completions);
-            self.fail(outcome)?;
+            self.stop_on_error(outcome)?;
             if is_command {
                 // A command may take milliseconds, and thousands of them may be committed: heartbeats and votes are served in
                 // between.
@@ -244,25 +244,25 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let source = match self.replica.take_chosen_snapshot() {
-            Some(chosen) => Source::Saved(chosen),
+            Some(chosen) => SnapshotSource::Saved(chosen),
             None => {
                 let first_position = self.replica.log.segments().start().min(self.applied_end);
-                Source::Taken(self.snapshot(self.applied_end, first_position))
+                SnapshotSource::Taken(self.snapshot(self.applied_end, first_position))
             }
         };
-        Builder { source: Some(source), replica: self.replica.clone() }
+        SnapshotBuilder { source: Some(source), replica: self.replica.clone() }
     }
 
     async fn install_snapshot(&mut self, _: &SnapshotMeta, snapshot: Arc<Snapshot>) -> io::Result<()> {
         let outcome = self.install(&snapshot);
-        self.fail(outcome)
+        self.stop_on_error(outcome)
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         let current = self.replica.snapshots.current();
-        if self.replays_to(current.as_deref()).map_err(LogError::into_io)? {
+        if self.will_replay_to(current.as_deref()).map_err(LogError::into_io)? {
             return Ok(None);
         }
         current.as_ref().map(raft_snapshot).transpose().map_err(LogError::into_io)
@@ -270,26 +270,26 @@ impl RaftStateMachine<Types> for StateMachine {
 }
 
 /// Where openraft's next snapshot comes from.
-enum Source {
+enum SnapshotSource {
     /// Retention chose and saved it.
     Saved(Arc<Snapshot>),
     /// It was taken just now; `None` when no entry was applied yet.
-    Taken(Result<Option<TakenSnapshot>, LogError>),
+    Taken(Result<Option<UnencodedSnapshot>, LogError>),
 }
 
 /// Encodes and saves a snapshot while the log goes on.
-pub(crate) struct Builder {
-    source: Option<Source>,
-    replica: Arc<Replica>,
+pub(crate) struct SnapshotBuilder {
+    source: Option<SnapshotSource>,
+    replica: Arc<ReplicaState>,
 }
 
-impl RaftSnapshotBuilder<Types> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = Arc<Snapshot>;
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         let snapshot = match self.source.take().ok_or(io::ErrorKind::NotFound)? {
-            Source::Saved(snapshot) => snapshot,
-            Source::Taken(taken) => {
+            SnapshotSource::Saved(snapshot) => snapshot,
+            SnapshotSource::Taken(taken) => {
                 let Some(taken) = taken.map_err(LogError::into_io)? else {
                     // Nothing was applied yet: openraft gets an empty snapshot, which is not saved.
                     return Ok(RaftSnapshot { meta: SnapshotMeta::default(), snapshot: Arc::default() });
@@ -301,7 +301,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
                     let snapshot = Arc::new(taken.encode()?);
                     replica.snapshots.save(&snapshot).map(|()| snapshot)
                 };
-                self.replica.runtime.blocking(save).await.map_err(LogError::into_io)?
+                self.replica.runtime.run_blocking(save).await.map_err(LogError::into_io)?
             }
         };
         raft_snapshot(&snapshot).map_err(LogError::into_io)

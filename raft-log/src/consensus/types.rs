@@ -13,17 +13,17 @@ use parking_lot::Mutex;
 
 use crate::consensus::async_runtime::RaftRuntime;
 use crate::consensus::state_machine::StateMachine;
-use crate::storage::batch::{Completions, ProposedBatch};
+use crate::storage::batch::{Completions, SharedBatch};
 use crate::storage::entry_header::EntryKind;
 use crate::storage::members::Member;
 use crate::storage::snapshots::Snapshot;
 
 /// The type configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Types;
+pub(crate) struct TypeConfig;
 
-impl openraft::RaftTypeConfig for Types {
-    type D = ProposedBatch;
+impl openraft::RaftTypeConfig for TypeConfig {
+    type D = SharedBatch;
     type R = CompletionsSlot;
     type NodeId = u64;
     type Node = Member;
@@ -36,7 +36,7 @@ impl openraft::RaftTypeConfig for Types {
     type Entry = LogEntry;
     type AsyncRuntime = RaftRuntime;
     type Responder<T>
-        = Respond<T>
+        = CallbackResponder<T>
     where
         T: Send + 'static;
     type Batch<T>
@@ -46,7 +46,7 @@ impl openraft::RaftTypeConfig for Types {
     type ErrorSource = openraft::AnyError;
 }
 
-pub(crate) type RaftHandle = openraft::Raft<Types, StateMachine>;
+pub(crate) type RaftHandle = openraft::Raft<TypeConfig, StateMachine>;
 pub(crate) type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type RaftVote = openraft::impls::Vote<LeaderId>;
@@ -59,15 +59,15 @@ pub(crate) type RaftSnapshot = openraft::Snapshot<LeaderId, Membership, Arc<Snap
 pub(crate) type CompletionsSlot = Arc<Mutex<Completions>>;
 
 /// What openraft calls when a write is applied or refused.
-pub(crate) struct Respond<T>(Box<dyn FnOnce(T) + Send>, PhantomData<fn(T)>);
+pub(crate) struct CallbackResponder<T>(Box<dyn FnOnce(T) + Send>, PhantomData<fn(T)>);
 
-impl<T> Respond<T> {
-    pub(crate) fn with(respond: impl FnOnce(T) + Send + 'static) -> Self {
+impl<T> CallbackResponder<T> {
+    pub(crate) fn new(respond: impl FnOnce(T) + Send + 'static) -> Self {
         Self(Box::new(respond), PhantomData)
     }
 }
 
-impl<T: Send + 'static> Responder<Types, T> for Respond<T> {
+impl<T: Send + 'static> Responder<TypeConfig, T> for CallbackResponder<T> {
     fn on_complete(self, result: T) {
         (self.0)(result);
     }
@@ -79,16 +79,16 @@ pub(crate) enum Payload {
     /// A new leader's first entry.
     Blank,
     /// Proposed here, not yet in the log.
-    Proposed(ProposedBatch),
+    Proposed(SharedBatch),
     /// A change of members, not yet in the log.
     Membership(Membership),
     /// An entry as it is stored in a log.
-    Stored(Stored),
+    Stored(StoredPayload),
 }
 
 /// An entry's bytes.
 #[derive(Debug, Clone)]
-pub(crate) struct Stored {
+pub(crate) struct StoredPayload {
     pub(crate) kind: EntryKind,
     /// Header and body.
     pub(crate) bytes: Bytes,
@@ -108,14 +108,14 @@ impl fmt::Display for Payload {
 }
 
 impl RaftPayload for Payload {
-    type D = ProposedBatch;
+    type D = SharedBatch;
     type Membership = Membership;
 
     fn blank() -> Self {
         Self::Blank
     }
 
-    fn with_normal(self, data: ProposedBatch) -> Self {
+    fn with_normal(self, data: SharedBatch) -> Self {
         Self::Proposed(data)
     }
 

@@ -16,7 +16,7 @@ pub(crate) struct AckedIndex {
     /// By store: the index plus one; 0 for none.
     next_index: Mutex<BTreeMap<u128, Arc<AtomicU64>>>,
     /// Whether this node leads. Then no other leader can have cut what was acknowledged to it.
-    leads: AtomicU64,
+    is_leader: AtomicU64,
     /// The committed index plus one, as far as this node knows.
     next_committed: AtomicU64,
 }
@@ -26,15 +26,15 @@ pub(crate) struct AckedIndex {
 pub(crate) struct AckRecorder(Arc<AtomicU64>);
 
 impl AckRecorder {
-    pub(crate) fn note(&self, index: u64) {
+    pub(crate) fn record(&self, index: u64) {
         self.0.fetch_max(index + 1, Ordering::Relaxed);
     }
 }
 
 impl AckedIndex {
     /// Notes whether this node leads, and how far the log is committed.
-    pub(crate) fn note_progress(&self, leads: bool, committed: Option<u64>) {
-        self.leads.store(leads.into(), Ordering::Relaxed);
+    pub(crate) fn record_progress(&self, is_leader: bool, committed: Option<u64>) {
+        self.is_leader.store(is_leader.into(), Ordering::Relaxed);
         self.next_committed.fetch_max(committed.map_or(0, |index| index + 1), Ordering::Relaxed);
     }
 
@@ -45,10 +45,10 @@ impl AckedIndex {
 
     /// The last index that a store must hold, because it acknowledged it to this node. When this node does not lead any more,
     /// another leader may have cut some of that, but never what is committed.
-    pub(crate) fn of(&self, store: u128) -> Option<u64> {
+    pub(crate) fn get(&self, store: u128) -> Option<u64> {
         let next = self.next_index.lock().get(&store)?.load(Ordering::Relaxed);
-        let leads = self.leads.load(Ordering::Relaxed) != 0;
-        let limit = if leads { u64::MAX } else { self.next_committed.load(Ordering::Relaxed) };
+        let is_leader = self.is_leader.load(Ordering::Relaxed) != 0;
+        let limit = if is_leader { u64::MAX } else { self.next_committed.load(Ordering::Relaxed) };
         next.min(limit).checked_sub(1)
     }
 }
@@ -58,19 +58,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_does_not_lead_counts_only_what_no_leader_can_have_cut() {
+    fn a_node_that_does_not_lead_counts_only_what_no_leader_can_have_truncated() {
         let acked = AckedIndex::default();
-        assert_eq!(acked.of(7), None);
+        assert_eq!(acked.get(7), None);
         let recorder = acked.recorder(7);
-        assert_eq!(acked.of(7), None);
-        acked.note_progress(true, Some(3));
-        recorder.note(5);
-        recorder.note(4);
-        assert_eq!(acked.of(7), Some(5));
-        acked.note_progress(false, Some(4));
-        assert_eq!(acked.of(7), Some(4));
-        acked.note_progress(false, Some(9));
-        assert_eq!(acked.of(7), Some(5));
-        assert_eq!(acked.of(8), None);
+        assert_eq!(acked.get(7), None);
+        acked.record_progress(true, Some(3));
+        recorder.record(5);
+        recorder.record(4);
+        assert_eq!(acked.get(7), Some(5));
+        acked.record_progress(false, Some(4));
+        assert_eq!(acked.get(7), Some(4));
+        acked.record_progress(false, Some(9));
+        assert_eq!(acked.get(7), Some(5));
+        assert_eq!(acked.get(8), None);
     }
 }

@@ -6,55 +6,59 @@
 
 use std::collections::BTreeMap;
 
-use raft_rules::{Bootstrap, Founder, NotFounded, Quorum, Witness, may_found};
+use raft_rules::{BootstrapPeer, BootstrapQuorum, BootstrapRefused, NameServerReport, Quorum, may_bootstrap};
 
 use crate::error::GroupError;
-use crate::net::handshake::{CallError, Refusal, Welcome};
+use crate::net::handshake::{CallError, HandshakeRefusal, Welcome};
 use crate::storage::members::Member;
 
 /// A member that was greeted: its number, its address and its answer; `None` for this node, unless it refuses itself as a founder.
-pub(crate) type Asked = (u64, String, Option<Result<Welcome, CallError>>);
+pub(crate) type ProbedMember = (u64, String, Option<Result<Welcome, CallError>>);
 
 /// The members that the group begins with, or why it cannot be formed. `had_data` says whether a member had data when it was last seen.
-pub(crate) fn first_members(
-    asked: &[Asked],
-    me: &Member,
-    (bootstrap, witness): (Bootstrap, Witness),
+pub(crate) fn initial_members(
+    probed: &[ProbedMember],
+    own_member: &Member,
+    (bootstrap, witness): (BootstrapQuorum, NameServerReport),
     had_data: impl Fn(u64) -> bool,
 ) -> Result<BTreeMap<u64, Member>, GroupError> {
-    let founder = |(node, _, answer): &Asked| match answer {
-        Some(Ok(welcome)) if welcome.is_formed => Founder::Formed,
-        Some(Ok(welcome)) if welcome.has_records => Founder::HasRecords,
-        Some(Ok(_)) | None => Founder::Ready,
-        Some(Err(CallError::Refused(Refusal::AwaitsImport))) => Founder::AwaitsImport,
-        Some(Err(_)) => Founder::Absent { had_data: had_data(*node) },
+    let to_state = |(node, _, response): &ProbedMember| match response {
+        Some(Ok(welcome)) if welcome.is_formed => BootstrapPeer::Formed,
+        Some(Ok(welcome)) if welcome.has_records => BootstrapPeer::HasRecords,
+        Some(Ok(_)) | None => BootstrapPeer::Ready,
+        Some(Err(CallError::Refused(HandshakeRefusal::AwaitsImport))) => BootstrapPeer::AwaitsImport,
+        Some(Err(_)) => BootstrapPeer::Absent { had_data: had_data(*node) },
     };
-    let founders: Vec<Founder> = asked.iter().map(founder).collect();
-    may_found(&founders, bootstrap, witness).map_err(|why| refusal(why, asked))?;
-    let member = |(node, address, answer): &Asked| {
-        let store =
-            answer.as_ref().map_or(me.store, |answer| answer.as_ref().map_or(0, |welcome| welcome.store));
-        (*node, if store == me.store { me.clone() } else { Member::new(address.clone(), store) })
+    let states: Vec<BootstrapPeer> = probed.iter().map(to_state).collect();
+    may_bootstrap(&states, bootstrap, witness).map_err(|reason| to_group_error(reason, probed))?;
+    let member = |(node, address, response): &ProbedMember| {
+        let store = response
+            .as_ref()
+            .map_or(own_member.store, |response| response.as_ref().map_or(0, |welcome| welcome.store));
+        (
+            *node,
+            if store == own_member.store { own_member.clone() } else { Member::new(address.clone(), store) },
+        )
     };
-    Ok(asked.iter().map(member).collect())
+    Ok(probed.iter().map(member).collect())
 }
 
-fn refusal(why: NotFounded, asked: &[Asked]) -> GroupError {
-    let members = asked.len();
-    match why {
-        NotFounded::DataAbsent(at) => GroupError::DataAbsent { node: asked[at].0 },
-        NotFounded::AlreadyFormed => GroupError::AlreadyFormed,
-        NotFounded::HasRecords(at) => GroupError::HasRecords { node: asked[at].0 },
-        NotFounded::AwaitsImport(at) => GroupError::AwaitsImport { node: asked[at].0 },
-        NotFounded::Absent(at) => {
-            let (node, address, answer) = &asked[at];
-            let error = answer.as_ref().and_then(|answer| answer.as_ref().err());
+fn to_group_error(reason: BootstrapRefused, probed: &[ProbedMember]) -> GroupError {
+    let members = probed.len();
+    match reason {
+        BootstrapRefused::DataAbsent(at) => GroupError::DataOwnerAbsent { node: probed[at].0 },
+        BootstrapRefused::AlreadyFormed => GroupError::AlreadyFormed,
+        BootstrapRefused::HasRecords(at) => GroupError::HasRecords { node: probed[at].0 },
+        BootstrapRefused::AwaitsImport(at) => GroupError::AwaitsImport { node: probed[at].0 },
+        BootstrapRefused::Absent(at) => {
+            let (node, address, response) = &probed[at];
+            let error = response.as_ref().and_then(|response| response.as_ref().err());
             unreachable(*node, address, error.unwrap_or(&CallError::Unexpected))
         }
-        NotFounded::TooFew(present) => {
-            GroupError::TooFewMembers { present, members, needed: Quorum::of(members).size() }
+        BootstrapRefused::TooFew(present) => {
+            GroupError::TooFewMembers { present, members, needed: Quorum::for_voters(members).size() }
         }
-        NotFounded::Witnessed => GroupError::Witnessed,
+        BootstrapRefused::NameNotFree => GroupError::MayExistElsewhere,
     }
 }
 
@@ -70,48 +74,61 @@ mod tests {
         Welcome { store, can_lead: true, ..Welcome::default() }
     }
 
-    fn here(store: u128) -> Option<Result<Welcome, CallError>> {
+    fn reachable(store: u128) -> Option<Result<Welcome, CallError>> {
         Some(Ok(welcome(store)))
     }
 
-    fn gone() -> Option<Result<Welcome, CallError>> {
+    fn timed_out() -> Option<Result<Welcome, CallError>> {
         Some(Err(CallError::TimedOut))
     }
 
     fn decide(
-        answers: Vec<Option<Result<Welcome, CallError>>>,
-        bootstrap: Bootstrap,
+        responses: Vec<Option<Result<Welcome, CallError>>>,
+        bootstrap: BootstrapQuorum,
     ) -> Result<Vec<u128>, GroupError> {
-        let me = Member::new("me".to_owned(), 100);
-        let asked = answers.into_iter().zip(1..).map(|(answer, node)| (node, node.to_string(), answer));
-        let nodes = first_members(&Vec::from_iter(asked), &me, (bootstrap, Witness::Nothing), |_| false)?;
+        let own_member = Member::new("me".to_owned(), 100);
+        let probed =
+            responses.into_iter().zip(1..).map(|(response, node)| (node, node.to_string(), response));
+        let nodes = initial_members(
+            &Vec::from_iter(probed),
+            &own_member,
+            (bootstrap, NameServerReport::Unknown),
+            |_| false,
+        )?;
         Ok(nodes.into_values().map(|node| node.store).collect())
     }
 
     #[test]
-    fn a_majority_founds_and_who_is_absent_has_no_store_yet() {
-        assert_eq!(decide(vec![None, here(2), here(3)], Bootstrap::Everybody).unwrap(), [100, 2, 3]);
-        assert_eq!(decide(vec![gone(), here(2), None], Bootstrap::Majority).unwrap(), [0, 2, 100]);
-        let error = decide(vec![gone(), here(2), None], Bootstrap::Everybody).unwrap_err();
+    fn a_majority_bootstraps_and_an_absent_member_has_no_store_yet() {
+        assert_eq!(
+            decide(vec![None, reachable(2), reachable(3)], BootstrapQuorum::Everybody).unwrap(),
+            [100, 2, 3]
+        );
+        assert_eq!(
+            decide(vec![timed_out(), reachable(2), None], BootstrapQuorum::Majority).unwrap(),
+            [0, 2, 100]
+        );
+        let error = decide(vec![timed_out(), reachable(2), None], BootstrapQuorum::Everybody).unwrap_err();
         assert!(matches!(error, GroupError::PeerUnreachable { node: 1, .. }), "{error}");
-        let error = decide(vec![None, gone(), gone()], Bootstrap::Majority).unwrap_err();
+        let error = decide(vec![None, timed_out(), timed_out()], BootstrapQuorum::Majority).unwrap_err();
         assert!(matches!(error, GroupError::TooFewMembers { present: 1, needed: 2, .. }), "{error}");
         // Half is no majority: the other half could do the same.
-        let error = decide(vec![None, here(2), gone(), gone()], Bootstrap::Majority).unwrap_err();
+        let error = decide(vec![None, reachable(2), timed_out(), timed_out()], BootstrapQuorum::Majority)
+            .unwrap_err();
         assert!(matches!(error, GroupError::TooFewMembers { present: 2, needed: 3, .. }), "{error}");
     }
 
     #[test]
     fn one_member_of_a_group_forbids_a_second_one() {
         let formed = Some(Ok(Welcome { is_formed: true, ..welcome(3) }));
-        let error = decide(vec![None, here(2), formed], Bootstrap::Majority).unwrap_err();
+        let error = decide(vec![None, reachable(2), formed], BootstrapQuorum::Majority).unwrap_err();
         assert!(matches!(error, GroupError::AlreadyFormed), "{error}");
     }
 
     #[test]
     fn a_group_is_not_formed_past_a_member_with_records() {
         let classic = Some(Ok(Welcome { has_records: true, ..welcome(3) }));
-        let error = decide(vec![None, here(2), classic], Bootstrap::Majority).unwrap_err();
+        let error = decide(vec![None, reachable(2), classic], BootstrapQuorum::Majority).unwrap_err();
         assert!(matches!(error, GroupError::HasRecords { node: 3 }), "{error}");
     }
 }

@@ -10,46 +10,46 @@ use parking_lot::Mutex;
 use runtime::Runtime;
 
 /// That moment is as long as the wait, so that a quick disk delays no election, and no longer than this.
-const AFTERWARDS_MAX: Duration = Duration::from_millis(300);
+const GRACE_MAX: Duration = Duration::from_millis(300);
 
 /// The waits of other members for this node's disk.
 #[derive(Debug)]
 pub(crate) struct DiskWaits {
     runtime: Runtime,
-    state: Mutex<State>,
+    state: Mutex<Inner>,
 }
 
 #[derive(Debug)]
-struct State {
-    open: usize,
+struct Inner {
+    active: usize,
     deferred_until: Instant,
-    /// The last term of `defer_once_in`.
-    deferred_in: u64,
+    /// The last term of `defer_once_per_term`.
+    deferred_term: u64,
 }
 
 /// One wait. It ends when this is dropped.
 #[derive(Debug)]
 pub(crate) struct DiskWait<'a> {
-    all: &'a DiskWaits,
-    began: Instant,
+    waits: &'a DiskWaits,
+    started_at: Instant,
 }
 
 impl DiskWaits {
     pub(crate) fn new(runtime: Runtime) -> Self {
-        let state = State { open: 0, deferred_until: runtime.now(), deferred_in: 0 };
+        let state = Inner { active: 0, deferred_until: runtime.now(), deferred_term: 0 };
         Self { runtime, state: Mutex::new(state) }
     }
 
-    pub(crate) fn begin(&self) -> DiskWait<'_> {
-        self.state.lock().open += 1;
-        DiskWait { all: self, began: self.runtime.now() }
+    pub(crate) fn start(&self) -> DiskWait<'_> {
+        self.state.lock().active += 1;
+        DiskWait { waits: self, started_at: self.runtime.now() }
     }
 
     /// Defers pre-votes for this time from now, unless that was done in this term. A leader repeats a transfer that fails, and
     /// only an election ends that.
-    pub(crate) fn defer_once_in(&self, term: u64, time: Duration) {
-        let deferred_in = std::mem::replace(&mut self.state.lock().deferred_in, term);
-        if deferred_in != term {
+    pub(crate) fn defer_once_per_term(&self, term: u64, time: Duration) {
+        let deferred_term = std::mem::replace(&mut self.state.lock().deferred_term, term);
+        if deferred_term != term {
             self.defer_for(time);
         }
     }
@@ -59,16 +59,16 @@ impl DiskWaits {
         state.deferred_until = state.deferred_until.max(self.runtime.now() + time);
     }
 
-    pub(crate) fn holds_back_pre_votes(&self) -> bool {
+    pub(crate) fn defers_pre_votes(&self) -> bool {
         let state = self.state.lock();
-        state.open > 0 || self.runtime.now() < state.deferred_until
+        state.active > 0 || self.runtime.now() < state.deferred_until
     }
 }
 
 impl Drop for DiskWait<'_> {
     fn drop(&mut self) {
-        self.all.defer_for((self.all.runtime.now() - self.began).min(AFTERWARDS_MAX));
-        self.all.state.lock().open -= 1;
+        self.waits.defer_for((self.waits.runtime.now() - self.started_at).min(GRACE_MAX));
+        self.waits.state.lock().active -= 1;
     }
 }
 
@@ -79,17 +79,17 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_quick_sync_delays_no_election_and_a_slow_one_is_followed_by_a_moment_of_patience() {
+    async fn a_quick_sync_delays_no_election_and_a_slow_one_is_followed_by_a_grace_period() {
         let waits = DiskWaits::new(Runtime::simulated(1, 0));
-        for (sync_ms, afterwards_ms) in [(2, 2), (2_000, 300)] {
-            let wait = waits.begin();
+        for (sync_ms, grace_ms) in [(2, 2), (2_000, 300)] {
+            let wait = waits.start();
             sleep(Duration::from_millis(sync_ms)).await;
-            assert!(waits.holds_back_pre_votes());
+            assert!(waits.defers_pre_votes());
             drop(wait);
-            sleep(Duration::from_millis(afterwards_ms - 1)).await;
-            assert!(waits.holds_back_pre_votes());
+            sleep(Duration::from_millis(grace_ms - 1)).await;
+            assert!(waits.defers_pre_votes());
             sleep(Duration::from_millis(1)).await;
-            assert!(!waits.holds_back_pre_votes());
+            assert!(!waits.defers_pre_votes());
         }
     }
 
@@ -97,8 +97,8 @@ mod tests {
     async fn a_repeated_transfer_holds_pre_votes_back_only_once_in_a_term() {
         let waits = DiskWaits::new(Runtime::simulated(1, 0));
         for (term, is_deferred) in [(3, true), (3, false), (4, true)] {
-            waits.defer_once_in(term, Duration::from_secs(1));
-            assert_eq!(waits.holds_back_pre_votes(), is_deferred);
+            waits.defer_once_per_term(term, Duration::from_secs(1));
+            assert_eq!(waits.defers_pre_votes(), is_deferred);
             sleep(Duration::from_secs(1)).await;
         }
     }

@@ -16,7 +16,7 @@ use crate::storage::members::Member;
 
 /// The content of the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Kept {
+pub(crate) struct GroupState {
     pub(crate) identity: GroupIdentity,
     /// The identities that this store had before its take-overs. A rival take-over calls it by one of them.
     pub(crate) former_stores: Vec<u128>,
@@ -31,48 +31,48 @@ pub(crate) struct Kept {
 pub(crate) struct GroupFile {
     /// Locked while the file is written.
     file: Mutex<Option<(Arc<dyn Disk>, PathBuf)>>,
-    kept: RwLock<Kept>,
+    state: RwLock<GroupState>,
 }
 
 impl GroupFile {
     /// Reads the file in the log's directory. A damaged one stops nothing: the log and the other members repeat what it said.
     pub(crate) fn open(disk: Arc<dyn Disk>, directory: &Path) -> Self {
         let path = directory.join("group");
-        let kept = read_or_bak(&*disk, &path, |bytes| codec::decode_file::<Kept>("group", bytes));
-        let kept =
-            kept.inspect_err(|error| tracing::error!(%error, "ignoring the saved identity of the group"));
+        let state = read_or_bak(&*disk, &path, |bytes| codec::decode_file::<GroupState>("group", bytes));
+        let state =
+            state.inspect_err(|error| tracing::error!(%error, "ignoring the saved identity of the group"));
         Self {
-            kept: RwLock::new(kept.ok().flatten().unwrap_or_default()),
+            state: RwLock::new(state.ok().flatten().unwrap_or_default()),
             file: Mutex::new(Some((disk, path))),
         }
     }
 
-    pub(crate) fn get(&self) -> Kept {
-        self.kept.read().clone()
+    pub(crate) fn get(&self) -> GroupState {
+        self.state.read().clone()
     }
 
     pub(crate) fn identity(&self) -> GroupIdentity {
-        self.kept.read().identity
+        self.state.read().identity
     }
 
     pub(crate) fn superseded_by(&self) -> Option<u64> {
-        self.kept.read().superseded_by
+        self.state.read().superseded_by
     }
 
     /// The latest generation that this store knows of.
     pub(crate) fn latest_generation(&self) -> u64 {
-        let kept = self.kept.read();
-        kept.superseded_by.unwrap_or(kept.identity.generation)
+        let state = self.state.read();
+        state.superseded_by.unwrap_or(state.identity.generation)
     }
 
     /// Whether this store had that identity before a take-over.
-    pub(crate) fn was(&self, store: u128) -> bool {
-        self.kept.read().former_stores.contains(&store)
+    pub(crate) fn has_former_store(&self, store: u128) -> bool {
+        self.state.read().former_stores.contains(&store)
     }
 
     /// Whether this store has superseded that one.
     pub(crate) fn has_superseded(&self, store: u128) -> bool {
-        self.kept.read().superseded.contains_key(&store)
+        self.state.read().superseded.contains_key(&store)
     }
 
     /// The members that this store has superseded, by node.
@@ -82,9 +82,9 @@ impl GroupFile {
     }
 
     /// Changes the content, and writes the file. After an error the change holds until the process ends.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut Kept)) -> Result<(), LogError> {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut GroupState)) -> Result<(), LogError> {
         let file = self.file.lock();
-        change(&mut self.kept.write());
+        change(&mut self.state.write());
         let Some((disk, path)) = &*file else { return Ok(()) };
         let bytes = codec::encode_file("group", &self.get())?;
         // Twice, because the version before counts when the file is damaged.

@@ -3,10 +3,10 @@
 use raft_rules::LogContent;
 
 use crate::storage::entry_header::EntryKind;
-use crate::storage::log::Log;
+use crate::storage::log::LocalLog;
 
 /// `None` if the log has no entry. An entry that is purged or cannot be read counts as data.
-pub(crate) fn log_content(log: &Log) -> Option<LogContent> {
+pub(crate) fn log_content(log: &LocalLog) -> Option<LogContent> {
     let (last, manifest) = (log.last()?, log.manifest());
     if manifest.prefix_end > 0 {
         return Some(LogContent::Data);
@@ -19,10 +19,10 @@ pub(crate) fn log_content(log: &Log) -> Option<LogContent> {
         };
         is_own &= header.id.node == manifest.node;
     }
-    Some(if is_own { LogContent::OwnFounding } else { LogContent::SharedFounding })
+    Some(if is_own { LogContent::OwnBootstrap } else { LogContent::SharedBootstrap })
 }
 
 /// The same for a log that knows of no committed entry. Any other log is not read, so frequent callers use this.
-pub(crate) fn uncommitted_content(log: &Log) -> Option<LogContent> {
+pub(crate) fn uncommitted_content(log: &LocalLog) -> Option<LogContent> {
     log.committed().is_none().then(|| log_content(log))?
 }

@@ -6,48 +6,55 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::membership::replica::Replica;
-use crate::net::handshake::{Caller, Channel};
+use crate::membership::replica::ReplicaState;
+use crate::net::handshake::{Channel, Dialer};
 use crate::storage::entry_header::EntryId;
 use crate::storage::members::Member;
 
 /// How long a member may take to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How soon they are asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How soon this task notices that the node lost its right to vote.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs as long as the log does: the right to vote can be lost at any time.
-pub(crate) async fn run(replica: Arc<Replica>, caller: Caller) {
-    while replica.group.superseded_by().is_none() {
+pub(crate) async fn run(replica: Arc<ReplicaState>, dialer: Dialer) {
+    while replica.group_file.superseded_by().is_none() {
         // In a group of one there is no other voter to ask.
         replica.confirm_complete(None);
         if replica.eligibility.may_vote() && !replica.eligibility.is_behind(replica.log.last()) {
-            replica.rest(IDLE_INTERVAL).await;
+            replica.sleep_until_tick(IDLE_INTERVAL).await;
         } else {
-            ask_all(&replica, &caller).await;
+            poll_voters(&replica, &dialer).await;
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
-async fn ask_all(replica: &Replica, caller: &Caller) {
+async fn poll_voters(replica: &ReplicaState, dialer: &Dialer) {
     let voters = replica.other_voters();
-    let answers = join_all(voters.iter().map(|(id, member)| ask(replica, caller, *id, member))).await;
-    let has_all = replica.is_only_voter() || (!voters.is_empty() && answers.iter().all(Option::is_some));
-    let latest = answers.into_iter().flatten().flatten().max().max(replica.log.last());
-    if let Some(latest) = latest.filter(|_| has_all)
-        && let Err(error) = replica.eligibility.every_voter_reported(latest)
+    let responses =
+        join_all(voters.iter().map(|(id, member)| fetch_last_entry(replica, dialer, *id, member))).await;
+    let all_responded =
+        replica.is_only_voter() || (!voters.is_empty() && responses.iter().all(Option::is_some));
+    let latest = responses.into_iter().flatten().flatten().max().max(replica.log.last());
+    if let Some(latest) = latest.filter(|_| all_responded)
+        && let Err(error) = replica.eligibility.record_all_reported(latest)
     {
         replica.fatal.stop(&error.into());
     }
 }
 
 /// Asks one member. Returns its last entry, if it can be reached.
-async fn ask(replica: &Replica, caller: &Caller, id: u64, member: &Member) -> Option<Option<EntryId>> {
-    let acked = replica.acked.of(member.store);
-    match caller.connect(id, member, Channel::Greeting, acked, ANSWER_TIMEOUT).await {
+async fn fetch_last_entry(
+    replica: &ReplicaState,
+    dialer: &Dialer,
+    id: u64,
+    member: &Member,
+) -> Option<Option<EntryId>> {
+    let acked = replica.acked.get(member.store);
+    match dialer.connect(id, member, Channel::Handshake, acked, RESPONSE_TIMEOUT).await {
         Ok((_, welcome)) => {
             replica.compare_acked(id, welcome.acked);
             Some(welcome.last)

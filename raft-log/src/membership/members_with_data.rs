@@ -21,11 +21,11 @@ const MEMBERS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct MembersWithData {
     file: Option<(Arc<dyn Disk>, PathBuf)>,
-    known: Mutex<Known>,
+    inner: Mutex<Inner>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct Inner {
     members: BTreeSet<u64>,
     saved: BTreeSet<u64>,
 }
@@ -37,25 +37,25 @@ impl MembersWithData {
         let parse =
             |bytes: &[u8]| str::from_utf8(bytes).ok()?.lines().map(|line| line.parse().ok()).collect();
         let members: BTreeSet<u64> = read_or_bak(&*disk, &path, parse)?.unwrap_or_default();
-        Ok(Self { file: Some((disk, path)), known: Mutex::new(Known { saved: members.clone(), members }) })
+        Ok(Self { file: Some((disk, path)), inner: Mutex::new(Inner { saved: members.clone(), members }) })
     }
 
     pub(crate) fn contains(&self, node: u64) -> bool {
-        self.known.lock().members.contains(&node) && !planted(Bug::FounderForgotten)
+        self.inner.lock().members.contains(&node) && !planted(Bug::FounderForgotten)
     }
 
     /// Notes durably whether a member has data. After a failed write, the next call writes again.
-    pub(crate) fn note(&self, node: u64, has_data: bool) {
-        let mut known = self.known.lock();
+    pub(crate) fn record(&self, node: u64, has_data: bool) {
+        let mut inner = self.inner.lock();
         if !has_data {
-            known.members.remove(&node);
-        } else if known.members.len() < MEMBERS_MAX {
-            known.members.insert(node);
+            inner.members.remove(&node);
+        } else if inner.members.len() < MEMBERS_MAX {
+            inner.members.insert(node);
         }
-        let Some((disk, path)) = self.file.as_ref().filter(|_| known.members != known.saved) else { return };
-        let text: String = known.members.iter().map(|node| format!("{node}\n")).collect();
+        let Some((disk, path)) = self.file.as_ref().filter(|_| inner.members != inner.saved) else { return };
+        let text: String = inner.members.iter().map(|node| format!("{node}\n")).collect();
         match replace_file(&**disk, path, text.as_bytes()) {
-            Ok(()) => known.saved = known.members.clone(),
+            Ok(()) => inner.saved = inner.members.clone(),
             Err(error) => tracing::warn!(node, %error, "cannot save which members have data; will retry"),
         }
     }

@@ -15,30 +15,30 @@ use raft_rules::GroupIdentity;
 
 use crate::config::RaftLogConfig;
 use crate::error::LogError;
-use crate::membership::group_file::{GroupFile, Kept};
-use crate::membership::mark_file::{LOG_CHECK, MarkFile};
-use crate::membership::vote_eligibility::{Past, VoteEligibility};
-use crate::status::Loss;
-use crate::storage::batch::Batch;
-use crate::storage::entry::{Content, NewEntry};
+use crate::membership::group_file::{GroupFile, GroupState};
+use crate::membership::marker_file::{LOG_CHECK, MarkerFile};
+use crate::membership::vote_eligibility::{PreviousRun, VoteEligibility};
+use crate::status::DataLoss;
+use crate::storage::batch::ProposalBatch;
+use crate::storage::entry::{EntryContent, NewEntry};
 use crate::storage::entry_header::{ENTRY_HEADER_BYTES, EntryHeader, EntryId, EntryKind};
-use crate::storage::log::{Log, Opening};
+use crate::storage::log::{LocalLog, LogOptions};
 use crate::storage::members::{Member, Members};
 use crate::storage::slot_file::SlotFile;
-use crate::storage::snapshots::Snapshots;
+use crate::storage::snapshots::SnapshotStore;
 use crate::storage::stamper::Stamper;
 use crate::storage::vote::Vote;
 
 /// A stamper for a log to which no record is written.
-struct NoRecords;
+struct NoopStamper;
 
-impl Stamper for NoRecords {
-    fn stamp(&mut self, _: u64, _: u64, _: u64, _: &mut Batch) {}
+impl Stamper for NoopStamper {
+    fn stamp(&mut self, _: u64, _: u64, _: u64, _: &mut ProposalBatch) {}
     fn reset(&mut self) {}
 }
 
 /// The most entries that are read at a time in the search for the last records. It begins with one, because each may be large.
-const SEARCHED_TOGETHER: u64 = 64;
+const SEARCH_BATCH_MAX: u64 = 64;
 
 /// The terms that a take-over skips. Old members of an earlier release know no generations, nor do RocketMQ's name servers, but every
 /// name server prefers the higher term. A copy skips none: it may be a drill.
@@ -46,7 +46,7 @@ const TERMS_SKIPPED: u64 = 10_000;
 
 /// What the owner knows about a store that begins a new group.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct NewGroup<'a> {
+pub struct NewGroupOptions<'a> {
     /// Whether the store is a backup.
     pub is_backup: bool,
     /// Whether the operator wants the name also from a group that runs.
@@ -63,7 +63,7 @@ pub struct NewGroup<'a> {
 
 /// A group that has begun.
 #[derive(Debug, Clone)]
-pub struct Begun {
+pub struct NewGroupInfo {
     /// The number of its entries.
     pub entries: u64,
     /// Its identity.
@@ -74,95 +74,105 @@ pub struct Begun {
 
 /// Makes this node the only member of a new group that begins with everything its log holds. If the process ends in between, call it
 /// again.
-pub fn begin_new_group(
+pub fn start_new_group(
     config: &RaftLogConfig,
     disk: &Arc<dyn Disk>,
     segments: &Arc<Segments>,
-    new: NewGroup<'_>,
-) -> Result<Begun, LogError> {
+    options: NewGroupOptions<'_>,
+) -> Result<NewGroupInfo, LogError> {
     if !disk.exists(&config.directory) {
         return Err(LogError::NoGroup);
     }
-    let log = Log::open(Opening {
+    let log = LocalLog::open(LogOptions {
         node: config.node,
         runtime: config.runtime.clone(),
         disk: disk.clone(),
         directory: config.directory.clone(),
         segments: segments.clone(),
-        shape: config.shape(segments.segment_bytes()),
+        spec: config.manifest_spec(segments.segment_bytes()),
         flush: config.flush,
         flush_interval: config.flush_interval,
         on_flushed: Box::new(|_| {}),
     })?;
-    for bytes in new.missing {
-        let entry = NewEntry { id: EntryHeader::check(bytes)?.id, content: Content::Stored(bytes.clone()) };
-        log.append([entry], &mut NoRecords, |_| {})?;
+    for bytes in options.missing {
+        let entry =
+            NewEntry { id: EntryHeader::check(bytes)?.id, content: EntryContent::Stored(bytes.clone()) };
+        log.append([entry], &mut NoopStamper, |_| {})?;
     }
     // Once the store has another identity, the survivor supplies nothing again.
     log.flush()?;
     let last = log.last().ok_or(LogError::NoGroup)?;
-    let last_records = log.read_whole_after_damage(last_records(&log, last.index))?;
+    let last_records = log.drop_checkpoints_if_corrupt(last_records(&log, last.index))?;
     let old_members = match log.members_at(u64::MAX)?.and_then(|entry| entry.members) {
         Some(members) => members,
         None => {
-            let snapshots = Snapshots::open(disk.clone(), config.directory.join("snapshots"), false)?;
+            let snapshots = SnapshotStore::open(disk.clone(), config.directory.join("snapshots"), false)?;
             snapshots.current().map(|snapshot| snapshot.members.members.clone()).unwrap_or_default()
         }
     };
-    let check = MarkFile::open(disk.clone(), &config.directory, LOG_CHECK);
-    if new.is_unchecked && !planted(Bug::TakeOverTrustsLog) {
+    let check = MarkerFile::open(disk.clone(), &config.directory, LOG_CHECK);
+    if options.is_unchecked && !planted(Bug::TakeOverTrustsLog) {
         check.set()?;
     } else {
         check.clear()?;
     }
     let store = log.renew_identity()?;
     let file = GroupFile::open(disk.clone(), &config.directory);
-    let is_copy = is_copy(&old_members, config, new.is_backup);
-    file.change(|kept| {
-        if new.is_rescue {
-            *kept = Kept { identity: kept.identity.rescued(config.runtime.random()), ..Kept::default() };
+    let is_copy = is_copy(&old_members, config, options.is_backup);
+    file.update(|state| {
+        if options.is_rescue {
+            *state = GroupState {
+                identity: state.identity.rescued(config.runtime.random()),
+                ..GroupState::default()
+            };
         } else {
-            take_over(kept, old_members, config, new, is_copy);
+            take_over(state, old_members, config, options, is_copy);
         }
     })?;
     let voted = log.vote().map_or(0, |vote| vote.term);
-    let skipped = if is_copy || new.is_rescue { 0 } else { TERMS_SKIPPED };
+    let skipped = if is_copy || options.is_rescue { 0 } else { TERMS_SKIPPED };
     let (term, node) = (voted.max(last.term) + 1 + skipped, config.node);
     log.save_vote(Vote { term, node, is_committed: true })?;
     let nodes = BTreeMap::from([(node, Member::new(config.address.clone(), store))]);
     let members = Members { voters: vec![BTreeSet::from([node])], nodes };
     let id = EntryId { term, node, index: last.index + 1 };
-    log.append([NewEntry { id, content: Content::Members(members) }], &mut NoRecords, |_| {})?;
+    log.append([NewEntry { id, content: EntryContent::Members(members) }], &mut NoopStamper, |_| {})?;
     // No member is left that knows of an entry which this store lacks.
     let eligibility = SlotFile::open(&**disk, &config.directory.join("vote_eligibility"))?;
-    let eligibility = VoteEligibility::open(eligibility, Past::LostEntries)?;
-    eligibility.record_loss(Loss::Restore)?;
-    eligibility.trust()?;
+    let eligibility = VoteEligibility::open(eligibility, PreviousRun::LostEntries)?;
+    eligibility.record_loss(DataLoss::Restore)?;
+    eligibility.regain()?;
     log.close()?;
-    Ok(Begun { entries: last.index + 1, identity: file.identity(), last_records })
+    Ok(NewGroupInfo { entries: last.index + 1, identity: file.identity(), last_records })
 }
 
 /// Begins the next generation, and notes the members that it supersedes.
-fn take_over(kept: &mut Kept, members: Members, config: &RaftLogConfig, new: NewGroup<'_>, is_copy: bool) {
+fn take_over(
+    state: &mut GroupState,
+    members: Members,
+    config: &RaftLogConfig,
+    options: NewGroupOptions<'_>,
+    is_copy: bool,
+) {
     let seconds = config.runtime.unix_ms().unsigned_abs() / 1000;
-    kept.identity = kept.identity.taken_over(new.known_generation, seconds, config.runtime.random());
+    state.identity = state.identity.taken_over(options.known_generation, seconds, config.runtime.random());
     // A store that retires the old members must also get their name at once, or no group would serve.
     let retires = |(node, member): (&u64, &Member)| {
         *node != config.node && config.peer_addresses.get(node) == Some(&member.address)
     };
-    if is_copy && !new.is_forced && (new.is_backup || !members.nodes.iter().any(retires)) {
-        kept.identity = kept.identity.restored();
+    if is_copy && !options.is_forced && (options.is_backup || !members.nodes.iter().any(retires)) {
+        state.identity = state.identity.restored();
     }
     for (node, Member { address, store, .. }) in
         members.nodes.into_iter().filter(|(_, member)| member.store != 0)
     {
         if node == config.node {
-            kept.former_stores.push(store);
+            state.former_stores.push(store);
         } else {
-            kept.superseded.insert(store, (node, address));
+            state.superseded.insert(store, (node, address));
         }
     }
-    kept.superseded.retain(|_, (node, address)| {
+    state.superseded.retain(|_, (node, address)| {
         let configured =
             config.peer_addresses.get(&*node).inspect(|configured| address.clone_from(configured));
         configured.is_some() || !is_copy
@@ -172,14 +182,15 @@ fn take_over(kept: &mut Kept, members: Members, config: &RaftLogConfig, new: New
 /// Whether the store is a backup, or has moved to another address. It may be meant for a drill beside the running group, so it calls only
 /// the peers of its own configuration.
 pub(crate) fn is_copy(members: &Members, config: &RaftLogConfig, is_backup: bool) -> bool {
-    is_backup || members.nodes.get(&config.node).is_some_and(|me| me.address != config.address)
+    is_backup
+        || members.nodes.get(&config.node).is_some_and(|own_member| own_member.address != config.address)
 }
 
 /// Searches backwards from the entry `last`.
-fn last_records(log: &Log, last: u64) -> Result<Option<Bytes>, LogError> {
+fn last_records(log: &LocalLog, last: u64) -> Result<Option<Bytes>, LogError> {
     let (first, mut end) = (log.purged().map_or(0, |purged| purged.index + 1), last + 1);
     while end > first {
-        let count = (last + 1 - end).clamp(1, SEARCHED_TOGETHER);
+        let count = (last + 1 - end).clamp(1, SEARCH_BATCH_MAX);
         let start = end.saturating_sub(count).max(first);
         let bodies = log.read(start..end, usize::MAX, |entry| {
             Ok((entry.header.kind == EntryKind::Records).then(|| entry.bytes.slice(ENTRY_HEADER_BYTES..)))

@@ -13,19 +13,19 @@ use crate::storage::vote::Vote;
 
 /// The lease that openraft no longer keeps, if there is one.
 #[derive(Debug, Default)]
-pub(crate) struct RenewedLease(Mutex<Option<GivenUp>>);
+pub(crate) struct RenewedLease(Mutex<Option<RevokedLease>>);
 
 #[derive(Debug, Clone, Copy)]
-struct GivenUp {
+struct RevokedLease {
     leader: Vote,
-    timeouts: Timeouts,
+    timeouts: LeaseTimeouts,
     /// A message of the leader after this time renews the lease.
     renewed_from: Instant,
 }
 
 /// For how long after its leader's last message a follower holds back.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Timeouts {
+pub(crate) struct LeaseTimeouts {
     /// It grants no vote: the length of the lease.
     pub(crate) lease: Duration,
     /// It asks for no vote.
@@ -34,20 +34,20 @@ pub(crate) struct Timeouts {
 
 impl RenewedLease {
     /// Notes that this leader's process seems to have ended. Its last messages may still wait to be read, and renew nothing.
-    pub(crate) fn give_up(&self, leader: Vote, timeouts: Timeouts, now: Instant) {
-        *self.0.lock() = Some(GivenUp { leader, timeouts, renewed_from: now + timeouts.lease });
+    pub(crate) fn revoke(&self, leader: Vote, timeouts: LeaseTimeouts, now: Instant) {
+        *self.0.lock() = Some(RevokedLease { leader, timeouts, renewed_from: now + timeouts.lease });
     }
 
     /// Notes that the leader's machine does not answer: the election need not wait for its timeout.
-    pub(crate) fn end(&self, now: Instant) {
-        if let Some(given_up) = &mut *self.0.lock() {
-            given_up.renewed_from = now;
+    pub(crate) fn expire(&self, now: Instant) {
+        if let Some(revoked) = &mut *self.0.lock() {
+            revoked.renewed_from = now;
         }
     }
 
     /// The timeouts that count from `heard`, the time of the last message, if that has renewed the lease of the leader with this vote.
-    pub(crate) fn timeouts(&self, leader: Option<Vote>, heard: Instant) -> Option<Timeouts> {
-        let given_up = (*self.0.lock()).filter(|_| !planted(Bug::LeaseUnrenewed))?;
-        (leader == Some(given_up.leader) && heard > given_up.renewed_from).then_some(given_up.timeouts)
+    pub(crate) fn timeouts(&self, leader: Option<Vote>, last_contact: Instant) -> Option<LeaseTimeouts> {
+        let revoked = (*self.0.lock()).filter(|_| !planted(Bug::LeaseUnrenewed))?;
+        (leader == Some(revoked.leader) && last_contact > revoked.renewed_from).then_some(revoked.timeouts)
     }
 }

@@ -4,35 +4,35 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::membership::mark_file::MarkFile;
+use crate::membership::marker_file::MarkerFile;
 
 /// A successor that checks its log calls within this time. The news of its take-over may come first.
-const CALLS_WITHIN: Duration = Duration::from_secs(5);
+const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the successor has said last. It outlasts a restart, because the successor may be down too.
 #[derive(Debug, Default)]
 pub(crate) struct RepairDuty {
-    mark: MarkFile,
+    marker: MarkerFile,
     /// Until then the first call of a successor is expected.
     expected_until: Mutex<Option<Instant>>,
 }
 
 impl RepairDuty {
-    pub(crate) fn new(mark: MarkFile) -> Self {
-        Self { mark, expected_until: Mutex::default() }
+    pub(crate) fn new(marker: MarkerFile) -> Self {
+        Self { marker, expected_until: Mutex::default() }
     }
 
     /// Notes that this store has learnt of a later generation. What an earlier successor needed no longer counts.
     pub(crate) fn expect_call(&self, now: Instant) {
-        self.note_call(false);
-        *self.expected_until.lock() = Some(now + CALLS_WITHIN);
+        self.record_call(false);
+        *self.expected_until.lock() = Some(now + FIRST_CALL_TIMEOUT);
     }
 
-    pub(crate) fn note_call(&self, needs_repairs: bool) {
-        let saved = match (needs_repairs, self.mark.is_set()) {
-            (true, false) => self.mark.set(),
+    pub(crate) fn record_call(&self, needs_repairs: bool) {
+        let saved = match (needs_repairs, self.marker.is_set()) {
+            (true, false) => self.marker.set(),
             (true, true) => Ok(()),
-            (false, _) => self.mark.clear(),
+            (false, _) => self.marker.clear(),
         };
         if let Err(error) = saved {
             tracing::warn!(%error, "failed to record whether the next generation needs this store for repairs");
@@ -40,7 +40,7 @@ impl RepairDuty {
         *self.expected_until.lock() = None;
     }
 
-    pub(crate) fn lasts(&self, now: Instant) -> bool {
-        self.expected_until.lock().is_some_and(|until| now < until) || self.mark.is_set()
+    pub(crate) fn is_active(&self, now: Instant) -> bool {
+        self.expected_until.lock().is_some_and(|until| now < until) || self.marker.is_set()
     }
 }

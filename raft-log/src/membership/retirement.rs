@@ -9,69 +9,71 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_rules::second_of;
+use raft_rules::generation_start_secs;
 
-use crate::membership::replica::Replica;
-use crate::net::handshake::{CallError, Caller, Channel, Refusal};
+use crate::membership::replica::ReplicaState;
+use crate::net::handshake::{CallError, Channel, Dialer, HandshakeRefusal};
 use crate::storage::members::Member;
 
 /// How long a member may take to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How soon a member that did not answer is called again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The calls end so many seconds after the take-over. A member that returns later calls by itself.
-const CALLED_FOR_SECONDS: u64 = 30 * 24 * 3600;
+const NOTIFY_WINDOW_SECONDS: u64 = 30 * 24 * 3600;
 
 /// Runs as long as the log does.
-pub(crate) async fn run(replica: Arc<Replica>, caller: Caller) {
+pub(crate) async fn run(replica: Arc<ReplicaState>, dialer: Dialer) {
     // Any member may have taken over while this node was down, also one without a vote.
-    let members = replica.others();
-    join_all(members.iter().map(|member| call(&replica, &caller, member, Channel::Greeting))).await;
-    let mut told = BTreeSet::new();
+    let members = replica.other_members();
+    join_all(members.iter().map(|member| call(&replica, &dialer, member, Channel::Handshake))).await;
+    let mut notified = BTreeSet::new();
     loop {
-        let generation = replica.group.latest_generation();
-        let mut untold = to_tell(&replica, generation);
-        untold.retain(|(_, member)| !told.contains(&member.store));
-        if untold.is_empty() {
+        let generation = replica.group_file.latest_generation();
+        let mut unnotified = members_to_notify(&replica, generation);
+        unnotified.retain(|(_, member)| !notified.contains(&member.store));
+        if unnotified.is_empty() {
             replica.has_retired.notified().await;
             continue;
         }
-        let calls = untold.iter().map(|member| tell(&replica, &caller, member, generation));
-        for ((_, member), is_told) in untold.iter().zip(join_all(calls).await) {
-            told.extend(is_told.then_some(member.store));
+        let calls = unnotified.iter().map(|member| notify(&replica, &dialer, member, generation));
+        for ((_, member), is_notified) in unnotified.iter().zip(join_all(calls).await) {
+            notified.extend(is_notified.then_some(member.store));
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-fn to_tell(replica: &Replica, generation: u64) -> Vec<(u64, Member)> {
-    if replica.runtime.unix_ms().unsigned_abs() / 1000 > second_of(generation) + CALLED_FOR_SECONDS {
+fn members_to_notify(replica: &ReplicaState, generation: u64) -> Vec<(u64, Member)> {
+    if replica.runtime.unix_ms().unsigned_abs() / 1000
+        > generation_start_secs(generation) + NOTIFY_WINDOW_SECONDS
+    {
         return Vec::new();
     }
-    let own = replica.group.superseded_by().map(|_| replica.others()).unwrap_or_default();
-    [replica.group.superseded(), own].concat()
+    let own_members = replica.group_file.superseded_by().map(|_| replica.other_members()).unwrap_or_default();
+    [replica.group_file.superseded(), own_members].concat()
 }
 
 /// Returns whether the member needs no further call. During the check of the log it does, because it may restart.
-async fn tell(replica: &Replica, caller: &Caller, member: &(u64, Member), generation: u64) -> bool {
-    let needs_repairs = replica.log_check.is_set() && replica.group.superseded_by().is_none();
+async fn notify(replica: &ReplicaState, dialer: &Dialer, member: &(u64, Member), generation: u64) -> bool {
+    let needs_repairs = replica.log_check.is_set() && replica.group_file.superseded_by().is_none();
     if needs_repairs {
-        drop(call(replica, caller, member, Channel::Repair { generation }).await);
+        drop(call(replica, dialer, member, Channel::Repair { generation }).await);
         return false;
     }
-    call(replica, caller, member, Channel::Retire { generation }).await.is_ok()
+    call(replica, dialer, member, Channel::Retire { generation }).await.is_ok()
 }
 
 /// Succeeds if the member has heard it, or another store has its address by now.
 async fn call(
-    replica: &Replica,
-    caller: &Caller,
+    replica: &ReplicaState,
+    dialer: &Dialer,
     (node, member): &(u64, Member),
     channel: Channel,
 ) -> Result<(), CallError> {
-    match caller.connect(*node, member, channel, replica.acked.of(member.store), ANSWER_TIMEOUT).await {
-        Err(CallError::Refused(Refusal::Superseded { generation })) => {
-            replica.learn_of_generation(generation);
+    match dialer.connect(*node, member, channel, replica.acked.get(member.store), RESPONSE_TIMEOUT).await {
+        Err(CallError::Refused(HandshakeRefusal::Superseded { generation })) => {
+            replica.observe_generation(generation);
             Ok(())
         }
         Ok(_) | Err(CallError::Refused(_)) => Ok(()),

@@ -17,17 +17,18 @@ pub(crate) struct RoundTrips {
 
 impl RoundTrips {
     /// Notes how long a heartbeat to `node` took. One that failed takes `Duration::MAX`.
-    pub(crate) fn note(&mut self, node: u64, took: Duration, voters: &BTreeSet<u64>) {
+    pub(crate) fn record(&mut self, node: u64, elapsed: Duration, voters: &BTreeSet<u64>) {
         let latest = self.by_node.entry(node).or_default();
-        latest.push_front(took);
+        latest.push_front(elapsed);
         latest.truncate(SAMPLES);
         self.by_node.retain(|node, _| voters.contains(node));
         let shortest = self.by_node.values().filter_map(|latest| latest.iter().copied().min());
         // The leader has no distance to itself.
         let mut shortest =
-            Vec::from_iter(shortest.filter(|took| *took < Duration::MAX).chain([Duration::ZERO]));
+            Vec::from_iter(shortest.filter(|elapsed| *elapsed < Duration::MAX).chain([Duration::ZERO]));
         shortest.sort_unstable();
-        self.to_majority = shortest.get(Quorum::of(voters.len()).size() - 1).copied().unwrap_or_default();
+        self.to_majority =
+            shortest.get(Quorum::for_voters(voters.len()).size() - 1).copied().unwrap_or_default();
     }
 
     /// The round trip to the nearest majority; zero while it is not known.
@@ -41,14 +42,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_distance_is_that_of_the_nearest_majority_that_responds() {
+    fn the_round_trip_is_that_of_the_nearest_majority_that_responds() {
         let mut trips = RoundTrips::default();
         let voters = BTreeSet::from([0, 1, 2, 3, 4]);
         for (node, ms) in [(1, 1), (2, 5), (2, 90), (3, 20), (4, 30), (9, 0)] {
-            trips.note(node, Duration::from_millis(ms), &voters);
+            trips.record(node, Duration::from_millis(ms), &voters);
         }
         assert_eq!(trips.to_majority().as_millis(), 5);
-        (0..SAMPLES).for_each(|_| trips.note(1, Duration::MAX, &voters));
+        (0..SAMPLES).for_each(|_| trips.record(1, Duration::MAX, &voters));
         assert_eq!(trips.to_majority().as_millis(), 20);
     }
 }

@@ -5,17 +5,17 @@
 //! elected leaders once a second for half a year is still within the limit, and to use up all numbers in steps of the limit takes
 //! 2^40 messages. Refusing a message is always safe, since Raft allows for lost messages.
 
-use crate::membership::replica::Replica;
+use crate::membership::replica::ReplicaState;
 use crate::storage::vote::Vote;
 
 /// By how much a term may be higher than that of this replica's last vote.
-const JUMP_MAX: u64 = 1 << 24;
+const TERM_JUMP_MAX: u64 = 1 << 24;
 
 /// Whether the term of a vote can come from an election of this replica's group.
-pub(crate) fn is_believable(vote: Vote, replica: &Replica) -> bool {
+pub(crate) fn is_plausible_term(vote: Vote, replica: &ReplicaState) -> bool {
     let own = replica.log.vote().map_or(0, |vote| vote.term);
-    let is_believable = vote.term <= own.saturating_add(JUMP_MAX);
-    if !is_believable {
+    let is_plausible = vote.term <= own.saturating_add(TERM_JUMP_MAX);
+    if !is_plausible {
         tracing::debug!(
             term = vote.term,
             own,
@@ -23,5 +23,5 @@ pub(crate) fn is_believable(vote: Vote, replica: &Replica) -> bool {
             "a message with an impossible term is refused"
         );
     }
-    is_believable
+    is_plausible
 }

@@ -12,14 +12,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::net::frame::FrameType;
 
 /// A peer whose machine acknowledges no bytes for this long counts as gone.
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(2);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The kernel probes a peer that has sent nothing for this long. A side that only reads sends no bytes whose acknowledgement
 /// could be missing.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const KEEPALIVE_TIME: Duration = Duration::from_secs(10);
 /// The interval between probes, and how many may fail.
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-const PROBES: u32 = 3;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// The least that a reader requests from the transport.
 const BUFFER_BYTES: usize = 16 * 1024;
@@ -29,7 +29,7 @@ const HEAD_BYTES: usize = 5;
 
 /// The reading half.
 #[derive(Debug)]
-pub(crate) struct Reader {
+pub(crate) struct FrameReader {
     half: ReadHalf,
     buffer: BytesMut,
     frame_bytes_max: usize,
@@ -37,25 +37,26 @@ pub(crate) struct Reader {
 
 /// The writing half.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub(crate) struct FrameWriter {
     half: WriteHalf,
 }
 
 /// Both halves.
 #[derive(Debug)]
-pub(crate) struct Connection {
-    pub(crate) reader: Reader,
-    pub(crate) writer: Writer,
+pub(crate) struct PeerConnection {
+    pub(crate) reader: FrameReader,
+    pub(crate) writer: FrameWriter,
 }
 
-impl Connection {
+impl PeerConnection {
     /// Takes an open stream. It reads frames of at most `frame_bytes_max` bytes.
-    pub(crate) fn over(stream: Stream, frame_bytes_max: usize) -> io::Result<Self> {
-        stream.end_when_unacknowledged_for(UNACKNOWLEDGED_MAX)?;
-        stream.probe_when_silent_for(SILENCE_MAX, PROBE_INTERVAL, PROBES)?;
+    pub(crate) fn from_stream(stream: Stream, frame_bytes_max: usize) -> io::Result<Self> {
+        stream.set_user_timeout(TCP_USER_TIMEOUT)?;
+        stream.set_keepalive(KEEPALIVE_TIME, KEEPALIVE_INTERVAL, KEEPALIVE_PROBES)?;
         let (read, write) = stream.into_split();
-        let reader = Reader { half: read, buffer: BytesMut::with_capacity(BUFFER_BYTES), frame_bytes_max };
-        Ok(Self { reader, writer: Writer { half: write } })
+        let reader =
+            FrameReader { half: read, buffer: BytesMut::with_capacity(BUFFER_BYTES), frame_bytes_max };
+        Ok(Self { reader, writer: FrameWriter { half: write } })
     }
 
     /// Connects to `host:port` within the time given.
@@ -67,7 +68,7 @@ impl Connection {
         timeout: Duration,
     ) -> io::Result<Self> {
         let stream = tokio::time::timeout(timeout, network.connect(address)).await;
-        Self::over(stream.map_err(|_| io::ErrorKind::TimedOut)??, frame_bytes_max)
+        Self::from_stream(stream.map_err(|_| io::ErrorKind::TimedOut)??, frame_bytes_max)
     }
 
     /// Sends one frame and waits for the next one.
@@ -77,7 +78,7 @@ impl Connection {
     }
 }
 
-impl Reader {
+impl FrameReader {
     /// Sets another limit for the frames that follow.
     pub(crate) fn set_frame_bytes_max(&mut self, frame_bytes_max: usize) {
         self.frame_bytes_max = frame_bytes_max;
@@ -112,7 +113,7 @@ impl Reader {
     }
 }
 
-impl Writer {
+impl FrameWriter {
     /// Writes one frame.
     pub(crate) async fn write(&mut self, frame: FrameType, payload: &[u8]) -> io::Result<()> {
         self.write_slices(frame, payload, &[]).await
@@ -156,12 +157,13 @@ mod tests {
         let network = ::net::Network::Tcp;
         let listener = network.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let mut made = Connection::connect(&network, &address, 1024, Duration::from_secs(20)).await.unwrap();
-        let mut accepted = Connection::over(listener.accept().await.unwrap(), 1024).unwrap();
-        made.writer.write(FrameType::Hello, &[7; 1024]).await.unwrap();
+        let mut client =
+            PeerConnection::connect(&network, &address, 1024, Duration::from_secs(20)).await.unwrap();
+        let mut accepted = PeerConnection::from_stream(listener.accept().await.unwrap(), 1024).unwrap();
+        client.writer.write(FrameType::Hello, &[7; 1024]).await.unwrap();
         assert_eq!(accepted.reader.read().await.unwrap().1.len(), 1024);
         // Only the head arrives: it claims nearly 4 GiB.
-        made.writer.half.write_all(&[0xff, 0xff, 0xff, 0xff, 1]).await.unwrap();
+        client.writer.half.write_all(&[0xff, 0xff, 0xff, 0xff, 1]).await.unwrap();
         assert_eq!(accepted.reader.read().await.unwrap_err().kind(), io::ErrorKind::InvalidData);
         assert!(accepted.reader.buffer.capacity() < 100_000);
     }

@@ -18,15 +18,15 @@ pub(crate) enum FrameType {
     Welcome,
     Refused,
     Append,
-    Appended,
+    AppendResponse,
     Control,
-    Controlled,
+    ControlResponse,
     Raw,
     Failed,
     /// Follows the welcome of a greeting: the latest group version that the member reads.
     Version,
     /// A hello whose caller demands a proof of the group's secret.
-    DemandingHello,
+    AuthHello,
     /// Responds to a hello, if either side demands that proof.
     Challenge,
     /// The proof: first the caller's, then that of the called node.
@@ -40,13 +40,13 @@ impl FrameType {
             Self::Welcome => 2,
             Self::Refused => 3,
             Self::Append => 4,
-            Self::Appended => 5,
+            Self::AppendResponse => 5,
             Self::Control => 6,
-            Self::Controlled => 7,
+            Self::ControlResponse => 7,
             Self::Raw => 8,
             Self::Failed => 9,
             Self::Version => 10,
-            Self::DemandingHello => 11,
+            Self::AuthHello => 11,
             Self::Challenge => 12,
             Self::Proof => 13,
         }
@@ -58,13 +58,13 @@ impl FrameType {
             Self::Welcome,
             Self::Refused,
             Self::Append,
-            Self::Appended,
+            Self::AppendResponse,
             Self::Control,
-            Self::Controlled,
+            Self::ControlResponse,
             Self::Raw,
             Self::Failed,
             Self::Version,
-            Self::DemandingHello,
+            Self::AuthHello,
             Self::Challenge,
             Self::Proof,
         ];
@@ -76,18 +76,18 @@ impl FrameType {
 #[derive(Debug, Error)]
 pub(crate) enum FrameError {
     #[error("truncated frame")]
-    Short,
+    Truncated,
     #[error("invalid value in a frame")]
-    Value,
+    InvalidValue,
     #[error(transparent)]
     Entry(#[from] LogError),
 }
 
 /// A small request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Control {
-    Vote(AskVote),
-    PreVote(AskVote),
+pub(crate) enum ControlRequest {
+    Vote(RequestVote),
+    PreVote(RequestVote),
     Transfer {
         from_leader: Vote,
         to: u64,
@@ -107,8 +107,8 @@ pub(crate) enum Control {
         position: u64,
         len: u32,
     },
-    /// A question to the log's owner. `Understood` answers it at once, and `Answer` later.
-    Question(Vec<u8>),
+    /// A question to the log's owner. `QueryAck` answers it at once, and `QueryResponse` later.
+    Query(Vec<u8>),
     /// Asks for the sound entries that begin at `position` and follow the entry `after`, committed or not.
     Entries {
         after: Option<EntryId>,
@@ -116,20 +116,20 @@ pub(crate) enum Control {
     },
     /// A request for a vote that names the leader that hands over.
     TransferVote {
-        asked: AskVote,
+        request: RequestVote,
         from_leader: Vote,
     },
 }
 
 /// The answer to a request for entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum EntriesAnswer {
+pub(crate) enum EntriesResponse {
     /// Raw frames follow, with this many bytes in all.
-    Sound { bytes: u64 },
+    Intact { bytes: u64 },
     /// The member had an entry there, and has no intact copy.
     NoCopy,
     /// It has no such entry. It is sure that it never had one unless it may have lost entries.
-    Never { is_sure: bool },
+    NeverStored { is_certain: bool },
     /// It has committed another entry in the place of `after`.
     Superseded,
     /// A snapshot has replaced `after`, so it cannot tell whether the logs are the same.
@@ -138,7 +138,7 @@ pub(crate) enum EntriesAnswer {
 
 /// A request for a vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AskVote {
+pub(crate) struct RequestVote {
     pub(crate) vote: Vote,
     /// The candidate's last entry.
     pub(crate) last: Option<EntryId>,
@@ -148,25 +148,25 @@ pub(crate) struct AskVote {
 
 /// The answer to a small request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Controlled {
+pub(crate) enum ControlResponse {
     Vote {
         vote: Vote,
         last: Option<EntryId>,
         is_granted: bool,
     },
-    Transferred(Transferred),
+    Transferred(TransferResult),
     Installed(Vote),
-    Understood,
+    QueryAck,
     /// Raw frames follow, with this many bytes in all.
-    Answer {
+    QueryResponse {
         bytes: u64,
     },
-    Entries(EntriesAnswer),
+    Entries(EntriesResponse),
 }
 
 /// The outcome of a transfer of leadership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Transferred {
+pub(crate) enum TransferResult {
     Accepted,
     VoteChanged { expected: Vote, actual: Vote },
     NotFlushed { expected: Option<EntryId>, actual: Option<EntryId> },
@@ -186,7 +186,7 @@ pub(crate) struct AppendRequest<E> {
 
 /// The answer to a request to append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Appended {
+pub(crate) enum AppendResponse {
     /// Both logs are the same up to this entry.
     Matched(Option<EntryId>),
     /// There is no such entry here.
@@ -215,22 +215,22 @@ pub(crate) fn decode_append<E>(
     let vote = get_vote(&mut payload)?;
     let previous = get_id(&mut payload)?;
     let committed = get_id(&mut payload)?;
-    let leader_last = payload.try_get_u64().map_err(|_| FrameError::Short)?;
-    let count = payload.try_get_u32().map_err(|_| FrameError::Short)? as usize;
+    let leader_last = payload.try_get_u64().map_err(|_| FrameError::Truncated)?;
+    let count = payload.try_get_u32().map_err(|_| FrameError::Truncated)? as usize;
     if count > payload.len() / ENTRY_HEADER_BYTES {
-        return Err(FrameError::Short);
+        return Err(FrameError::Truncated);
     }
     let mut entries: Vec<E> = Vec::with_capacity(count);
     let mut next_index = previous.map_or(Some(0), |id| id.index.checked_add(1));
     for _ in 0..count {
-        let header = EntryHeader::decode(&payload).ok_or(FrameError::Value)?;
-        if header.total as usize > payload.len() {
-            return Err(FrameError::Short);
+        let header = EntryHeader::decode(&payload).ok_or(FrameError::InvalidValue)?;
+        if header.total_bytes as usize > payload.len() {
+            return Err(FrameError::Truncated);
         }
-        let bytes = payload.split_to(header.total as usize);
+        let bytes = payload.split_to(header.total_bytes as usize);
         let header = EntryHeader::check(&bytes)?;
         if next_index != Some(header.id.index) || header.id.term > vote.term {
-            return Err(FrameError::Value);
+            return Err(FrameError::InvalidValue);
         }
         next_index = header.id.index.checked_add(1);
         entries.push(convert(StoredEntry::new(header, bytes)?)?);
@@ -238,24 +238,24 @@ pub(crate) fn decode_append<E>(
     // A leader holds no entry of a later term than its own.
     let is_later = |id: Option<EntryId>| id.is_some_and(|id| id.term > vote.term);
     if !payload.is_empty() || is_later(previous) || is_later(committed) {
-        return Err(FrameError::Value);
+        return Err(FrameError::InvalidValue);
     }
     Ok(AppendRequest { vote, previous, committed, leader_last, entries })
 }
 
 /// Encodes the answer to a request to append.
-pub(crate) fn encode_appended(answer: &Appended) -> BytesMut {
+pub(crate) fn encode_append_response(response: &AppendResponse) -> BytesMut {
     let mut bytes = BytesMut::with_capacity(32);
-    match answer {
-        Appended::Matched(matched) => {
+    match response {
+        AppendResponse::Matched(matched) => {
             bytes.put_u8(0);
             put_id(&mut bytes, *matched);
         }
-        Appended::Conflict(at) => {
+        AppendResponse::Conflict(at) => {
             bytes.put_u8(1);
             put_id(&mut bytes, Some(*at));
         }
-        Appended::HigherVote(vote) => {
+        AppendResponse::HigherVote(vote) => {
             bytes.put_u8(2);
             put_vote(&mut bytes, vote);
         }
@@ -264,12 +264,12 @@ pub(crate) fn encode_appended(answer: &Appended) -> BytesMut {
 }
 
 /// Decodes the answer to a request to append.
-pub(crate) fn decode_appended(mut payload: Bytes) -> Result<Appended, FrameError> {
-    match payload.try_get_u8().map_err(|_| FrameError::Short)? {
-        0 => Ok(Appended::Matched(get_id(&mut payload)?)),
-        1 => Ok(Appended::Conflict(get_id(&mut payload)?.ok_or(FrameError::Value)?)),
-        2 => Ok(Appended::HigherVote(get_vote(&mut payload)?)),
-        _ => Err(FrameError::Value),
+pub(crate) fn decode_append_response(mut payload: Bytes) -> Result<AppendResponse, FrameError> {
+    match payload.try_get_u8().map_err(|_| FrameError::Truncated)? {
+        0 => Ok(AppendResponse::Matched(get_id(&mut payload)?)),
+        1 => Ok(AppendResponse::Conflict(get_id(&mut payload)?.ok_or(FrameError::InvalidValue)?)),
+        2 => Ok(AppendResponse::HigherVote(get_vote(&mut payload)?)),
+        _ => Err(FrameError::InvalidValue),
     }
 }
 
@@ -280,12 +280,12 @@ fn put_vote(bytes: &mut BytesMut, vote: &Vote) {
 }
 
 fn get_vote(payload: &mut Bytes) -> Result<Vote, FrameError> {
-    let mut get = || payload.try_get_u64().map_err(|_| FrameError::Short);
+    let mut get = || payload.try_get_u64().map_err(|_| FrameError::Truncated);
     let (term, node) = (get()?, get()?);
-    let is_committed = match payload.try_get_u8().map_err(|_| FrameError::Short)? {
+    let is_committed = match payload.try_get_u8().map_err(|_| FrameError::Truncated)? {
         0 => false,
         1 => true,
-        _ => return Err(FrameError::Value),
+        _ => return Err(FrameError::InvalidValue),
     };
     Ok(Vote { term, node, is_committed })
 }
@@ -303,14 +303,14 @@ fn put_id(bytes: &mut BytesMut, id: Option<EntryId>) {
 }
 
 fn get_id(payload: &mut Bytes) -> Result<Option<EntryId>, FrameError> {
-    match payload.try_get_u8().map_err(|_| FrameError::Short)? {
+    match payload.try_get_u8().map_err(|_| FrameError::Truncated)? {
         0 => Ok(None),
         1 => {
-            let mut get = || payload.try_get_u64().map_err(|_| FrameError::Short);
+            let mut get = || payload.try_get_u64().map_err(|_| FrameError::Truncated);
             let (term, node, index) = (get()?, get()?, get()?);
             Ok(Some(EntryId { term, node, index }))
         }
-        _ => Err(FrameError::Value),
+        _ => Err(FrameError::InvalidValue),
     }
 }
 

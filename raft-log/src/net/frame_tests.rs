@@ -11,7 +11,7 @@ fn id(index: u64) -> EntryId {
 
 fn stored(index: u64, body: &[u8]) -> Bytes {
     let mut header = EntryHeader {
-        total: 0,
+        total_bytes: 0,
         crc: 0,
         kind: EntryKind::Records,
         id: id(index),
@@ -62,7 +62,7 @@ proptest! {
     #[test]
     fn no_bytes_make_decoding_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         let _ = decode(bytes.clone());
-        let _ = decode_appended(bytes.into());
+        let _ = decode_append_response(bytes.into());
     }
 }
 
@@ -76,15 +76,15 @@ fn a_request_cut_anywhere_or_with_bytes_too_many_is_refused() {
 }
 
 #[test]
-fn answers_survive_the_wire() {
+fn responses_survive_the_wire() {
     let vote = Vote { term: 4, node: 2, is_committed: false };
-    let answers = [
-        Appended::Matched(None),
-        Appended::Matched(Some(id(8))),
-        Appended::Conflict(id(8)),
-        Appended::HigherVote(vote),
+    let responses = [
+        AppendResponse::Matched(None),
+        AppendResponse::Matched(Some(id(8))),
+        AppendResponse::Conflict(id(8)),
+        AppendResponse::HigherVote(vote),
     ];
-    for answer in answers {
-        assert_eq!(decode_appended(encode_appended(&answer).freeze()).unwrap(), answer);
+    for response in responses {
+        assert_eq!(decode_append_response(encode_append_response(&response).freeze()).unwrap(), response);
     }
 }

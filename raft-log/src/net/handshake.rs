@@ -1,7 +1,7 @@
 //! The first frames on every connection: which node calls which one, in which group and in which version.
 //!
 //! Members know each other by the identities of their stores, random numbers that only members get. A caller proves that it
-//! belongs to the group by its own identity or by that of the store it calls; `membership::greeting` judges that. Before that,
+//! belongs to the group by its own identity or by that of the store it calls; `membership::handshake_policy` judges that. Before that,
 //! either side can demand that both prove the group's secret. Nothing here is encrypted.
 
 use std::collections::HashMap;
@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::net::Network;
-use auth::{Challenge, Side, Transcript};
+use auth::{Challenge, HandshakeSide, HandshakeTranscript};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::net::connection::Connection;
+use crate::net::authenticator::PeerAuthenticator;
+use crate::net::connection::PeerConnection;
 use crate::net::frame::FrameType;
-use crate::net::proof::Proofs;
 use crate::storage::codec;
 use crate::storage::entry_header::{EntryId, FORMAT_VERSION};
 use crate::storage::members::Member;
@@ -30,7 +30,7 @@ pub(crate) const PROTOCOL_VERSION: u16 = 3;
 pub(crate) const HELLO_BYTES_MAX: usize = 4 * 1024;
 
 /// The longest answer that a caller accepts: raw bytes of the log.
-const ANSWER_BYTES_MAX: usize = 2 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// How long a follower may take for each step of the handshake once its machine has accepted the connection. A heartbeat may take as
 /// long. To give up earlier would only make an overloaded machine repeat the work.
@@ -44,7 +44,7 @@ pub(crate) enum Channel {
     /// Votes, transfers, snapshots, raw bytes.
     Control,
     /// Only the first frames, and the version that the called member reads.
-    Greeting,
+    Handshake,
     /// Only the first frames: this generation has taken the group over.
     Retire { generation: u64 },
     /// The same, from a store that still checks its log. Then raw bytes and entries, for its repair.
@@ -88,15 +88,15 @@ pub(crate) struct Welcome {
 
 /// The answer of a member that refuses the connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Error)]
-pub(crate) enum Refusal {
-    #[error("its log has format version {theirs}, the caller's {ours}")]
-    Format { ours: u8, theirs: u8 },
-    #[error("its segments have {theirs} bytes, the caller's {ours}")]
-    SegmentBytes { ours: u64, theirs: u64 },
+pub(crate) enum HandshakeRefusal {
+    #[error("its log has format version {peer}, the caller's {caller}")]
+    Format { caller: u8, peer: u8 },
+    #[error("its segments have {peer} bytes, the caller's {caller}")]
+    SegmentBytes { caller: u64, peer: u64 },
     #[error("it belongs to another group, or does not know the caller as a member of its own")]
-    Stranger,
-    #[error("it is not node {asked}")]
-    Node { asked: u64 },
+    UnknownPeer,
+    #[error("it is not node {requested}")]
+    WrongNode { requested: u64 },
     #[error("it has another store than the caller knows")]
     StoreReplaced,
     #[error("it knows the caller by another store")]
@@ -104,7 +104,7 @@ pub(crate) enum Refusal {
     #[error("the group does not know the caller's store yet: it was absent when the group was formed")]
     CallerUnknown,
     #[error("it is the caller itself")]
-    Itself,
+    SelfConnection,
     #[error("generation {generation} has taken the group over")]
     Superseded { generation: u64 },
     #[error("it waits for the imported store")]
@@ -113,7 +113,7 @@ pub(crate) enum Refusal {
     #[error(
         "it does not prove the same password: give all replicas the same innerClientAuthenticationCredentials"
     )]
-    Unproven { has_data: bool },
+    AuthFailed { has_data: bool },
 }
 
 /// Why a call to a peer failed.
@@ -121,10 +121,10 @@ pub(crate) enum Refusal {
 pub(crate) enum CallError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("it speaks protocol version {theirs}, this node {PROTOCOL_VERSION}")]
-    Protocol { theirs: u16 },
+    #[error("it speaks protocol version {peer_version}, this node {PROTOCOL_VERSION}")]
+    Protocol { peer_version: u16 },
     #[error("the peer refused: {0}")]
-    Refused(#[from] Refusal),
+    Refused(#[from] HandshakeRefusal),
     #[error("the peer failed: {0}")]
     Failed(String),
     #[error("the peer has deleted everything before {before}")]
@@ -134,12 +134,12 @@ pub(crate) enum CallError {
     #[error("timed out")]
     TimedOut,
     #[error("the group does not know its store yet")]
-    Unknown,
+    UnknownStore,
 }
 
 /// How this node calls others.
 #[derive(Debug, Clone)]
-pub(crate) struct Caller {
+pub(crate) struct Dialer {
     pub(crate) network: Network,
     pub(crate) group: String,
     pub(crate) node: u64,
@@ -147,10 +147,10 @@ pub(crate) struct Caller {
     pub(crate) segment_bytes: u64,
     /// Where this node reaches others, if that differs from the group's addresses.
     pub(crate) addresses: Arc<HashMap<u64, String>>,
-    pub(crate) proofs: Arc<Proofs>,
+    pub(crate) authenticator: Arc<PeerAuthenticator>,
 }
 
-impl Caller {
+impl Dialer {
     /// Connects and greets. `acked` is the last index that the member's store acknowledged to this node.
     ///
     /// The timeout holds for each round trip: TCP, TLS, the greeting and the proof. So a distant member is reached, and a silent one costs
@@ -162,7 +162,7 @@ impl Caller {
         channel: Channel,
         acked: Option<u64>,
         timeout: Duration,
-    ) -> Result<(Connection, Welcome), CallError> {
+    ) -> Result<(PeerConnection, Welcome), CallError> {
         let hello = Hello {
             format: FORMAT_VERSION,
             segment_bytes: self.segment_bytes,
@@ -176,13 +176,13 @@ impl Caller {
         };
         let address = self.addresses.get(&to).unwrap_or(&member.address);
         let (mut connection, peer, timeout) = self.open(address, channel, timeout).await?;
-        let welcome = self.greet(&mut connection, hello, timeout).await;
-        if let Err(CallError::Refused(refusal @ Refusal::Unproven { .. })) = &welcome {
-            self.proofs.report(peer, &format_args!("n{to} at {address}: {refusal}"));
+        let welcome = self.handshake(&mut connection, hello, timeout).await;
+        if let Err(CallError::Refused(refusal @ HandshakeRefusal::AuthFailed { .. })) = &welcome {
+            self.authenticator.report_failure(peer, &format_args!("n{to} at {address}: {refusal}"));
         }
         let welcome = welcome?;
         let is_expected = member.store == 0 || member.store == welcome.store;
-        if is_expected { Ok((connection, welcome)) } else { Err(Refusal::StoreReplaced.into()) }
+        if is_expected { Ok((connection, welcome)) } else { Err(HandshakeRefusal::StoreReplaced.into()) }
     }
 
     /// The connection, its peer, and the timeout of its further steps.
@@ -191,50 +191,61 @@ impl Caller {
         address: &str,
         channel: Channel,
         timeout: Duration,
-    ) -> Result<(Connection, SocketAddr, Duration), CallError> {
-        let stream = within(timeout, self.network.without_tls().connect(address)).await?;
+    ) -> Result<(PeerConnection, SocketAddr, Duration), CallError> {
+        let stream = with_timeout(timeout, self.network.without_tls().connect(address)).await?;
         let timeout = if channel == Channel::Append { timeout.max(BUSY_FOLLOWER_TIMEOUT) } else { timeout };
-        let stream = within(timeout, self.network.start_tls(stream)).await?;
+        let stream = with_timeout(timeout, self.network.start_tls(stream)).await?;
         let peer = stream.peer();
-        Ok((Connection::over(stream, ANSWER_BYTES_MAX)?, peer, timeout))
+        Ok((PeerConnection::from_stream(stream, RESPONSE_BYTES_MAX)?, peer, timeout))
     }
 
     /// A caller that demands a proof believes nothing of a peer that has given none: some refusals would retire this node.
-    async fn greet(
+    async fn handshake(
         &self,
-        connection: &mut Connection,
+        connection: &mut PeerConnection,
         hello: Hello,
         timeout: Duration,
     ) -> Result<Welcome, CallError> {
-        let demands = self.proofs.are_demanded();
-        let first = encode_first(&hello)?;
-        let frame = if demands { FrameType::DemandingHello } else { FrameType::Hello };
-        match within(timeout, connection.call(frame, &first)).await {
+        let requires_auth = self.authenticator.is_required();
+        let first = encode_handshake(&hello)?;
+        let frame = if requires_auth { FrameType::AuthHello } else { FrameType::Hello };
+        match with_timeout(timeout, connection.call(frame, &first)).await {
             Ok((FrameType::Challenge, challenge)) => {
-                within(timeout, self.prove(connection, &first, &challenge)).await
+                with_timeout(timeout, self.authenticate(connection, &first, &challenge)).await
             }
-            Ok(_) if demands => Err(Refusal::Unproven { has_data: false }.into()),
-            answer => read_welcome(answer?),
+            Ok(_) if requires_auth => Err(HandshakeRefusal::AuthFailed { has_data: false }.into()),
+            response => read_welcome(response?),
         }
     }
 
     /// Responds to a challenge, and checks the proof of the called node.
-    async fn prove(
+    async fn authenticate(
         &self,
-        connection: &mut Connection,
+        connection: &mut PeerConnection,
         hello: &[u8],
         challenge: &[u8],
     ) -> Result<Welcome, CallError> {
-        let of_called = Challenge(challenge.try_into().map_err(|_| CallError::Unexpected)?);
-        let transcript = Transcript { hello, of_called, of_caller: self.proofs.challenge() };
-        let proof = [&transcript.of_caller.0[..], &self.proofs.sign(Side::Caller, transcript)].concat();
+        let server_challenge = Challenge(challenge.try_into().map_err(|_| CallError::Unexpected)?);
+        let transcript = HandshakeTranscript {
+            hello,
+            responder_challenge: server_challenge,
+            initiator_challenge: self.authenticator.challenge(),
+        };
+        let proof = [
+            &transcript.initiator_challenge.0[..],
+            &self.authenticator.sign(HandshakeSide::Initiator, transcript),
+        ]
+        .concat();
         match connection.call(FrameType::Proof, &proof).await? {
-            (FrameType::Proof, signature) if self.proofs.accepts(Side::Called, transcript, &signature) => {
+            (FrameType::Proof, signature)
+                if self.authenticator.verify(HandshakeSide::Responder, transcript, &signature) =>
+            {
                 read_welcome(connection.reader.read().await?)
             }
             (_, payload) => {
-                let has_data = matches!(decode_first(&payload), Ok(Refusal::Unproven { has_data: true }));
-                Err(Refusal::Unproven { has_data }.into())
+                let has_data =
+                    matches!(decode_handshake(&payload), Ok(HandshakeRefusal::AuthFailed { has_data: true }));
+                Err(HandshakeRefusal::AuthFailed { has_data }.into())
             }
         }
     }
@@ -242,8 +253,8 @@ impl Caller {
 
 fn read_welcome((frame, payload): (FrameType, Bytes)) -> Result<Welcome, CallError> {
     match frame {
-        FrameType::Welcome => decode_first(&payload),
-        FrameType::Refused => Err(decode_first::<Refusal>(&payload)?.into()),
+        FrameType::Welcome => decode_handshake(&payload),
+        FrameType::Refused => Err(decode_handshake::<HandshakeRefusal>(&payload)?.into()),
         _ => Err(CallError::Unexpected),
     }
 }
@@ -251,44 +262,51 @@ fn read_welcome((frame, payload): (FrameType, Bytes)) -> Result<Welcome, CallErr
 /// Reads a caller's hello, and exchanges proofs if either side demands them. `has_data` is all that a caller without one learns.
 /// This node signs only for a caller that has proved itself.
 pub(crate) async fn receive_hello(
-    connection: &mut Connection,
+    connection: &mut PeerConnection,
     peer: SocketAddr,
-    proofs: &Proofs,
+    authenticator: &PeerAuthenticator,
     has_data: bool,
 ) -> Result<Hello, CallError> {
-    let (frame @ (FrameType::Hello | FrameType::DemandingHello), first) = connection.reader.read().await?
-    else {
+    let (frame @ (FrameType::Hello | FrameType::AuthHello), first) = connection.reader.read().await? else {
         return Err(CallError::Unexpected);
     };
-    let hello: Hello = match decode_first(&first) {
+    let hello: Hello = match decode_handshake(&first) {
         Ok(hello) => hello,
         Err(error) => {
             // The version at the front shows the caller why it is refused.
-            connection.writer.write(FrameType::Refused, &encode_first(&())?).await?;
+            connection.writer.write(FrameType::Refused, &encode_handshake(&())?).await?;
             return Err(error);
         }
     };
-    if frame == FrameType::Hello && !proofs.are_demanded() {
+    if frame == FrameType::Hello && !authenticator.is_required() {
         return Ok(hello);
     }
-    let of_called = proofs.challenge();
-    let (FrameType::Proof, proof) = connection.call(FrameType::Challenge, &of_called.0).await? else {
+    let server_challenge = authenticator.challenge();
+    let (FrameType::Proof, proof) = connection.call(FrameType::Challenge, &server_challenge.0).await? else {
         return Err(CallError::Unexpected);
     };
-    let (of_caller, signature) = proof.split_first_chunk().ok_or(CallError::Unexpected)?;
-    let transcript = Transcript { hello: &first, of_called, of_caller: Challenge(*of_caller) };
-    if !proofs.accepts(Side::Caller, transcript, signature) {
-        let refusal = Refusal::Unproven { has_data };
-        proofs.report(peer, &format_args!("a caller that names itself n{}: {refusal}", hello.from));
-        connection.writer.write(FrameType::Refused, &encode_first(&refusal)?).await?;
+    let (client_challenge, signature) = proof.split_first_chunk().ok_or(CallError::Unexpected)?;
+    let transcript = HandshakeTranscript {
+        hello: &first,
+        responder_challenge: server_challenge,
+        initiator_challenge: Challenge(*client_challenge),
+    };
+    if !authenticator.verify(HandshakeSide::Initiator, transcript, signature) {
+        let refusal = HandshakeRefusal::AuthFailed { has_data };
+        authenticator
+            .report_failure(peer, &format_args!("a caller that names itself n{}: {refusal}", hello.from));
+        connection.writer.write(FrameType::Refused, &encode_handshake(&refusal)?).await?;
         return Err(refusal.into());
     }
-    connection.writer.write(FrameType::Proof, &proofs.sign(Side::Called, transcript)).await?;
+    connection
+        .writer
+        .write(FrameType::Proof, &authenticator.sign(HandshakeSide::Responder, transcript))
+        .await?;
     Ok(hello)
 }
 
 /// Runs one step of a call, and fails if it takes too long.
-pub(crate) async fn within<T, E: Into<CallError>>(
+pub(crate) async fn with_timeout<T, E: Into<CallError>>(
     timeout: Duration,
     step: impl Future<Output = Result<T, E>>,
 ) -> Result<T, CallError> {
@@ -296,12 +314,15 @@ pub(crate) async fn within<T, E: Into<CallError>>(
 }
 
 /// Ends a greeting with the latest group version that this member reads.
-pub(crate) async fn announce_version(connection: &mut Connection, version_max: u32) -> Result<(), CallError> {
+pub(crate) async fn announce_version(
+    connection: &mut PeerConnection,
+    version_max: u32,
+) -> Result<(), CallError> {
     Ok(connection.writer.write(FrameType::Version, &version_max.to_be_bytes()).await?)
 }
 
 /// Reads the end of a greeting.
-pub(crate) async fn announced_version(connection: &mut Connection) -> Result<u32, CallError> {
+pub(crate) async fn read_version(connection: &mut PeerConnection) -> Result<u32, CallError> {
     let (FrameType::Version, payload) = connection.reader.read().await? else {
         return Err(CallError::Unexpected);
     };
@@ -309,16 +330,16 @@ pub(crate) async fn announced_version(connection: &mut Connection) -> Result<u32
 }
 
 /// Encodes the first frame of either side.
-pub(crate) fn encode_first<T: Serialize>(message: &T) -> Result<Vec<u8>, CallError> {
+pub(crate) fn encode_handshake<T: Serialize>(message: &T) -> Result<Vec<u8>, CallError> {
     let body = codec::encode("greeting", message).map_err(|_| CallError::Unexpected)?;
     Ok([PROTOCOL_VERSION.to_be_bytes().as_slice(), &body].concat())
 }
 
 /// Decodes the first frame of the other side.
-pub(crate) fn decode_first<T: serde::de::DeserializeOwned>(payload: &[u8]) -> Result<T, CallError> {
+pub(crate) fn decode_handshake<T: serde::de::DeserializeOwned>(payload: &[u8]) -> Result<T, CallError> {
     let (version, body) = payload.split_first_chunk::<2>().ok_or(CallError::Unexpected)?;
     match u16::from_be_bytes(*version) {
         PROTOCOL_VERSION => codec::decode("greeting", body).map_err(|_| CallError::Unexpected),
-        theirs => Err(CallError::Protocol { theirs }),
+        peer_version => Err(CallError::Protocol { peer_version }),
     }
 }

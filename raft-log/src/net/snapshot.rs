@@ -10,14 +10,14 @@ use runtime::Runtime;
 
 use crate::bulk::{BulkBudget, COPY_BYTES_MAX};
 use crate::error::LogError;
-use crate::net::connection::{Connection, Writer};
-use crate::net::frame::{Control, Controlled, FrameType};
-use crate::net::handshake::{CallError, within};
+use crate::net::connection::{FrameWriter, PeerConnection};
+use crate::net::frame::{ControlRequest, ControlResponse, FrameType};
+use crate::net::handshake::{CallError, with_timeout};
 use crate::storage::codec;
 use crate::storage::entry_header::crc32c;
-use crate::storage::log::{Log, write_raw};
-use crate::storage::pieces::Pieces;
-use crate::storage::recovery::Start;
+use crate::storage::log::{LocalLog, write_raw};
+use crate::storage::recovery::ScanCursor;
+use crate::storage::segment_scanner::SegmentScanner;
 use crate::storage::snapshots::Snapshot;
 use crate::storage::vote::Vote;
 
@@ -42,44 +42,44 @@ const REASON_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends a snapshot and the raw bytes before its end, and returns the peer's vote. A peer that has everything answers at once.
 pub(crate) async fn send_snapshot(
-    pieces: &Pieces,
+    scanner: &SegmentScanner,
     budget: &BulkBudget,
-    connection: &mut Connection,
+    connection: &mut PeerConnection,
     vote: Vote,
     snapshot: &Snapshot,
 ) -> Result<Vote, CallError> {
-    let Connection { reader, writer } = connection;
+    let PeerConnection { reader, writer } = connection;
     let sent = tokio::select! {
         biased;
-        answer = reader.read() => return judge(answer?),
-        sent = send_all(pieces, budget, writer, vote, snapshot) => sent,
+        response = reader.read() => return decode_installed(response?),
+        sent = send_all(scanner, budget, writer, vote, snapshot) => sent,
     };
     let timeout = if sent.is_ok() { INSTALL_TIMEOUT } else { REASON_TIMEOUT };
     match (tokio::time::timeout(timeout, reader.read()).await, sent) {
-        (Ok(Ok(answer)), _) => judge(answer),
+        (Ok(Ok(response)), _) => decode_installed(response),
         (_, Err(error)) => Err(error),
         (Ok(Err(error)), Ok(())) => Err(error.into()),
         (Err(_), Ok(())) => Err(CallError::TimedOut),
     }
 }
 
-fn judge((frame, payload): (FrameType, Bytes)) -> Result<Vote, CallError> {
+fn decode_installed((frame, payload): (FrameType, Bytes)) -> Result<Vote, CallError> {
     match (frame, codec::decode("answer", &payload)) {
-        (FrameType::Controlled, Ok(Controlled::Installed(vote))) => Ok(vote),
+        (FrameType::ControlResponse, Ok(ControlResponse::Installed(vote))) => Ok(vote),
         (FrameType::Failed, _) => Err(CallError::Failed(String::from_utf8_lossy(&payload).into_owned())),
         _ => Err(CallError::Unexpected),
     }
 }
 
 async fn send_all(
-    pieces: &Pieces,
+    scanner: &SegmentScanner,
     budget: &BulkBudget,
-    writer: &mut Writer,
+    writer: &mut FrameWriter,
     vote: Vote,
     snapshot: &Snapshot,
 ) -> Result<(), CallError> {
     let next_position = snapshot.next_position;
-    let first_position = snapshot.first_position.max(pieces.segments.start()).min(next_position);
+    let first_position = snapshot.first_position.max(scanner.segments.start()).min(next_position);
     let head = Snapshot {
         state: Vec::new(),
         last: snapshot.last,
@@ -89,16 +89,16 @@ async fn send_all(
         first_position: snapshot.first_position,
     };
     let state_bytes = snapshot.state.len() as u64;
-    let begin = Control::Snapshot { vote, snapshot: Box::new(head), state_bytes, first_position };
-    write_control(writer, &begin).await?;
+    let start = ControlRequest::Snapshot { vote, snapshot: Box::new(head), state_bytes, first_position };
+    write_control(writer, &start).await?;
     send_state(writer, &snapshot.state).await?;
-    let (mut position, mut checked) = (first_position, Start::at(first_position));
+    let (mut position, mut checked) = (first_position, ScanCursor::at(first_position));
     let failed = |error: LogError| CallError::Failed(error.to_string());
     while position < next_position {
-        let end = next_position.min(position + COPY_BYTES_MAX as u64).min(pieces.segment_end(position));
-        budget.take_for_copy((end - position) as usize).await;
-        checked = check(pieces, checked, end).map_err(failed)?;
-        let bytes = pieces
+        let end = next_position.min(position + COPY_BYTES_MAX as u64).min(scanner.segment_end(position));
+        budget.acquire_for_copy((end - position) as usize).await;
+        checked = check_items(scanner, checked, end).map_err(failed)?;
+        let bytes = scanner
             .segments
             .read(position, (end - position) as usize)
             .map_err(|error| failed(error.into()))?;
@@ -107,28 +107,28 @@ async fn send_all(
         // Elections and the clients' messages run on the same thread.
         tokio::task::yield_now().await;
     }
-    write_control(writer, &Control::Install).await
+    write_control(writer, &ControlRequest::Install).await
 }
 
 /// Checks the pieces that begin before `to`. Damage is repaired before the next attempt. A classic store's records of which no member
 /// has a better copy are sent as they are.
-fn check(pieces: &Pieces, mut here: Start, to: u64) -> Result<Start, LogError> {
+fn check_items(scanner: &SegmentScanner, mut cursor: ScanCursor, to: u64) -> Result<ScanCursor, LogError> {
     loop {
-        here = pieces.pass(here, to)?;
-        if here.position >= to || planted(Bug::SnapshotCopiesDamage) {
-            return Ok(here);
+        cursor = scanner.skip_intact(cursor, to)?;
+        if cursor.position >= to || planted(Bug::SnapshotCopiesDamage) {
+            return Ok(cursor);
         }
-        let (next, is_classic) = pieces.behind_damage(here, u64::MAX)?;
-        let is_checked = !is_classic || pieces.is_record.is_some();
-        if is_checked && (pieces.segments.request_repair(here.position) || !is_classic) {
-            return Err(LogError::Damaged { position: here.position, durable: to });
+        let (next, is_classic) = scanner.skip_corruption(cursor, u64::MAX)?;
+        let is_checked = !is_classic || scanner.record_validator.is_some();
+        if is_checked && (scanner.segments.request_repair(cursor.position) || !is_classic) {
+            return Err(LogError::Corrupt { position: cursor.position, durable: to });
         }
-        here = next;
+        cursor = next;
     }
 }
 
 /// Sends what `receive_state` receives.
-pub(crate) async fn send_state(writer: &mut Writer, state: &[u8]) -> Result<(), CallError> {
+pub(crate) async fn send_state(writer: &mut FrameWriter, state: &[u8]) -> Result<(), CallError> {
     for (number, part) in state.chunks(RAW_BYTES_MAX).enumerate() {
         let position = (number * RAW_BYTES_MAX) as u64;
         write_raw_frame(writer, position, Bytes::copy_from_slice(part)).await?;
@@ -136,21 +136,21 @@ pub(crate) async fn send_state(writer: &mut Writer, state: &[u8]) -> Result<(), 
     Ok(())
 }
 
-async fn write_control(writer: &mut Writer, control: &Control) -> Result<(), CallError> {
+async fn write_control(writer: &mut FrameWriter, control: &ControlRequest) -> Result<(), CallError> {
     let bytes = codec::encode("request", control).map_err(|_| CallError::Unexpected)?;
-    within(FRAME_TIMEOUT, writer.write(FrameType::Control, &bytes)).await
+    with_timeout(FRAME_TIMEOUT, writer.write(FrameType::Control, &bytes)).await
 }
 
 /// Writes raw bytes behind their position and checksum.
 pub(crate) async fn write_raw_frame(
-    writer: &mut Writer,
+    writer: &mut FrameWriter,
     position: u64,
     bytes: Bytes,
 ) -> Result<(), CallError> {
     let mut head = BytesMut::with_capacity(12);
     head.put_u64(position);
     head.put_u32(crc32c(&bytes));
-    within(FRAME_TIMEOUT, writer.write_slices(FrameType::Raw, &head, &[bytes])).await
+    with_timeout(FRAME_TIMEOUT, writer.write_slices(FrameType::Raw, &head, &[bytes])).await
 }
 
 /// Reads a raw frame's position and checked bytes.
@@ -164,7 +164,7 @@ pub(crate) fn decode_raw(mut payload: Bytes) -> io::Result<(u64, Bytes)> {
 
 /// Receives a snapshot's system state. Memory is taken as it arrives, not as it is claimed.
 pub(crate) async fn receive_state(
-    connection: &mut Connection,
+    connection: &mut PeerConnection,
     state_bytes: u64,
 ) -> Result<Vec<u8>, CallError> {
     if state_bytes > STATE_BYTES_MAX {
@@ -181,13 +181,13 @@ pub(crate) async fn receive_state(
 /// Receives raw bytes of the log up to `next_position`, for a log that has no entries.
 pub(crate) async fn receive_log(
     runtime: &Runtime,
-    log: &Log,
-    connection: &mut Connection,
+    log: &LocalLog,
+    connection: &mut PeerConnection,
     first_position: u64,
     next_position: u64,
 ) -> Result<(), CallError> {
     let failed = |error: LogError| CallError::Failed(error.to_string());
-    if log.has_records_of_its_own() {
+    if log.has_unadopted_records() {
         let text =
             "this store holds records of its own: the group must be formed on it, or its directory emptied";
         return Err(CallError::Failed(text.to_owned()));
@@ -196,7 +196,7 @@ pub(crate) async fn receive_log(
         if log.last().is_some() {
             return Err(CallError::Failed("raw bytes are only copied into an empty log".to_owned()));
         }
-        log.begin_copy().map_err(failed)?;
+        log.start_copy().map_err(failed)?;
     }
     let (mut position, mut synced) = (first_position, first_position);
     while position < next_position {
@@ -212,21 +212,21 @@ pub(crate) async fn receive_log(
             write_raw(&segments, at, &bytes)?;
             sync_from.map_or(Ok(()), |from| Ok(segments.sync(from, at + bytes.len() as u64)?))
         };
-        runtime.blocking(write).await.map_err(failed)?;
+        runtime.run_blocking(write).await.map_err(failed)?;
     }
     Ok(())
 }
 
 /// Waits for the frame that ends a snapshot.
-pub(crate) async fn receive_install(connection: &mut Connection) -> Result<(), CallError> {
-    let (frame, payload) = within(FRAME_TIMEOUT, connection.reader.read()).await?;
-    let is_install =
-        frame == FrameType::Control && matches!(codec::decode("request", &payload), Ok(Control::Install));
+pub(crate) async fn receive_install(connection: &mut PeerConnection) -> Result<(), CallError> {
+    let (frame, payload) = with_timeout(FRAME_TIMEOUT, connection.reader.read()).await?;
+    let is_install = frame == FrameType::Control
+        && matches!(codec::decode("request", &payload), Ok(ControlRequest::Install));
     if is_install { Ok(()) } else { Err(CallError::Unexpected) }
 }
 
-async fn receive_raw(connection: &mut Connection, position: u64, end: u64) -> Result<Bytes, CallError> {
-    let (FrameType::Raw, payload) = within(FRAME_TIMEOUT, connection.reader.read()).await? else {
+async fn receive_raw(connection: &mut PeerConnection, position: u64, end: u64) -> Result<Bytes, CallError> {
+    let (FrameType::Raw, payload) = with_timeout(FRAME_TIMEOUT, connection.reader.read()).await? else {
         return Err(CallError::Unexpected);
     };
     let (at, bytes) = decode_raw(payload)?;

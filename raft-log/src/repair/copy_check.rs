@@ -11,20 +11,20 @@ use disk::{Disk, Segments};
 
 use crate::error::LogError;
 use crate::storage::manifest::ManifestFile;
-use crate::storage::pieces::{IsRecord, Pieces};
-use crate::storage::recovery::{Recovered, Start, next_entry};
+use crate::storage::recovery::{ScanCursor, ScanResult, next_entry};
 use crate::storage::recovery_checkpoints::{RecoveryCheckpoint, RecoveryCheckpoints};
+use crate::storage::segment_scanner::{RecordValidator, SegmentScanner};
 
 /// A walk through the original of a log that is being copied.
 #[derive(Debug)]
 pub struct CopyCheck {
-    pieces: Pieces,
+    scanner: SegmentScanner,
     /// The walk through the purged entries, and through the records of a classic store.
-    purged: Start,
+    purged: ScanCursor,
     /// Where they end.
     first_position: u64,
     /// The walk through the other entries.
-    found: Recovered,
+    scanned: ScanResult,
     checkpoints: Vec<RecoveryCheckpoint>,
     /// The position up to which the log is copied.
     copied: u64,
@@ -32,41 +32,51 @@ pub struct CopyCheck {
 
 impl CopyCheck {
     /// `directory` has the Raft files of the original. `None` if they describe no log in these segments.
-    pub fn begin(disk: &dyn Disk, directory: &Path, segments: Segments, is_record: IsRecord) -> Option<Self> {
+    pub fn new(
+        disk: &dyn Disk,
+        directory: &Path,
+        segments: Segments,
+        record_validator: RecordValidator,
+    ) -> Option<Self> {
         let manifest = ManifestFile::read(disk, directory).ok()??;
-        let (beginning, start) = (manifest.beginning(), segments.start());
-        (!manifest.is_resetting && start <= beginning.position).then(|| Self {
-            pieces: Pieces { segments: Arc::new(segments), is_record: Some(is_record) },
-            purged: Start::at(start),
-            first_position: beginning.position,
-            found: Recovered::at(beginning),
+        let (first_entry, start) = (manifest.start_cursor(), segments.start());
+        (!manifest.is_resetting && start <= first_entry.position).then(|| Self {
+            scanner: SegmentScanner {
+                segments: Arc::new(segments),
+                record_validator: Some(record_validator),
+            },
+            purged: ScanCursor::at(start),
+            first_position: first_entry.position,
+            scanned: ScanResult::at(first_entry),
             checkpoints: Vec::new(),
             copied: start,
         })
     }
 
     /// Checks what begins in this part of the log, which was just copied. After a gap in the copy, the walk stays where it is.
-    pub fn follow(&mut self, copied: Range<u64>) {
+    pub fn advance(&mut self, copied: Range<u64>) {
         if copied.start == self.copied {
             self.copied = copied.end;
             // The checks of the copy report what is wrong.
-            drop(self.walk());
+            drop(self.scan());
         }
     }
 
-    fn walk(&mut self) -> Result<(), LogError> {
-        self.purged = self.pieces.pass(self.purged, self.copied.min(self.first_position))?;
-        let segments = &self.pieces.segments;
-        while self.found.end < self.copied
-            && let Some((header, position)) = next_entry(segments, &self.found)?
+    fn scan(&mut self) -> Result<(), LogError> {
+        self.purged = self.scanner.skip_intact(self.purged, self.copied.min(self.first_position))?;
+        let segments = &self.scanner.segments;
+        while self.scanned.end < self.copied
+            && let Some((header, position)) = next_entry(segments, &self.scanned)?
             && position < self.copied
         {
             let segment = segments.segment_start(position);
             match self.checkpoints.last_mut().filter(|last| last.segment == segment) {
                 Some(last) => last.add(&header),
-                None => self.checkpoints.push(RecoveryCheckpoint::begin(segment, self.found.here(), &header)),
+                None => {
+                    self.checkpoints.push(RecoveryCheckpoint::new(segment, self.scanned.cursor(), &header))
+                }
             }
-            self.found.pass(&header, position);
+            self.scanned.advance(&header, position);
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use disk::{Disk, Segments};
 use crate::config::RaftLogConfig;
 use crate::error::{GroupError, LogError};
 use crate::storage::manifest::{Manifest, ManifestFile};
-use crate::storage::snapshots::Snapshots;
+use crate::storage::snapshots::SnapshotStore;
 
 /// Lets a log that does not run begin at the last segment boundary up to `before` for which it has a snapshot, as retention would. Fails if it has
 /// none.
@@ -17,10 +17,10 @@ pub fn expire_stopped(
     segments: &Arc<Segments>,
     before: u64,
 ) -> Result<(), GroupError> {
-    let (directory, shape) = (&config.directory, config.shape(segments.segment_bytes()));
-    let mut file = ManifestFile::open(&config.runtime, &**disk, directory, &shape, segments)?;
+    let (directory, spec) = (&config.directory, config.manifest_spec(segments.segment_bytes()));
+    let mut file = ManifestFile::open(&config.runtime, &**disk, directory, &spec, segments)?;
     let manifest = file.manifest.clone();
-    let snapshots = Snapshots::open(Arc::clone(disk), directory.join("snapshots"), false)?;
+    let snapshots = SnapshotStore::open(Arc::clone(disk), directory.join("snapshots"), false)?;
     let boundary = snapshots.boundary_before(before);
     let Some(boundary) = boundary.filter(|found| found.next_position > manifest.first_position) else {
         return Err(GroupError::Deleted { before });

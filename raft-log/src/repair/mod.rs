@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
+pub(crate) mod attempt;
 pub(crate) mod copy_check;
 pub(crate) mod deleted_segments;
-pub(crate) mod mend;
+pub(crate) mod offline;
+pub(crate) mod online;
 pub(crate) mod peer_log;
-pub(crate) mod running;
 pub(crate) mod salvage;
 pub(crate) mod scrub;
-pub(crate) mod serving;
-pub(crate) mod stopped;
+pub(crate) mod source;
 pub(crate) mod stopped_log;
 
 /// How soon the other members are asked again for what is damaged here.
-pub(crate) const ASK_AGAIN: Duration = Duration::from_millis(500);
+pub(crate) const REPAIR_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often a replica says that it still waits for them.
-pub(crate) const SAY_AGAIN: Duration = Duration::from_secs(10);
+pub(crate) const REPAIR_LOG_INTERVAL: Duration = Duration::from_secs(10);

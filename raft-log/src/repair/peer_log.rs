@@ -8,47 +8,47 @@ use bytes::{Bytes, BytesMut};
 use disk::Disk;
 
 use crate::membership::group_file::GroupFile;
-use crate::membership::mark_file::{LOG_CHECK, MarkFile};
-use crate::net::connection::Connection;
-use crate::net::frame::{Control, Controlled, EntriesAnswer, FrameType};
-use crate::net::handshake::{CallError, Caller, Channel, Refusal};
+use crate::membership::marker_file::{LOG_CHECK, MarkerFile};
+use crate::net::connection::PeerConnection;
+use crate::net::frame::{ControlRequest, ControlResponse, EntriesResponse, FrameType};
+use crate::net::handshake::{CallError, Channel, Dialer, HandshakeRefusal};
 use crate::net::snapshot::{RAW_BYTES_MAX, decode_raw, receive_state};
 use crate::storage::codec;
 use crate::storage::entry_header::FILLER_BYTES;
 use crate::storage::members::Member;
-use crate::storage::pieces::{Piece, Pieces};
-use crate::storage::recovery::Start;
+use crate::storage::recovery::ScanCursor;
+use crate::storage::segment_scanner::{LogItem, SegmentScanner};
 
 /// How long a member may take for one answer.
-pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a member may take to accept a connection. A reader waits meanwhile.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a member has not supplied a piece.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Lack {
+pub(crate) enum FetchFailure {
     #[error("does not answer ({0})")]
-    Silent(String),
+    Unreachable(String),
     /// It may never return, so only readers of a damaged entry wait for it.
     #[error("is superseded, and does not answer ({0})")]
-    Gone(String),
+    RetiredUnreachable(String),
     #[error("has no intact copy either")]
     NoCopy,
     /// A member that may have lost entries is not sure.
     #[error("never had it")]
-    Never { is_sure: bool },
+    NeverStored { is_certain: bool },
     #[error("may have another entry there")]
-    Differs,
+    MayDiffer,
     #[error("has an entry of a later leader there")]
     Superseded,
-    /// `is_by_group` is false if the member failed before its second answer, so that a majority must say the same.
+    /// `is_group_wide` is false if the member failed before its second answer, so that a majority must say the same.
     #[error("has deleted everything before {before}")]
-    Deleted { before: u64, is_by_group: bool },
+    Deleted { before: u64, is_group_wide: bool },
 }
 
 /// A member's piece, and whether the member has applied it.
-pub(crate) type Offer = (Piece, bool);
+pub(crate) type FetchedItem = (LogItem, bool);
 
 /// Another member's log. It is fetched in large parts: a replica that lost a file lacks many entries.
 pub(crate) struct PeerLog {
@@ -56,92 +56,97 @@ pub(crate) struct PeerLog {
     member: Member,
     acked: Option<u64>,
     channel: Channel,
-    connection: Option<Connection>,
+    connection: Option<PeerConnection>,
     /// Why it cannot be reached. One repair tries that once.
-    silence: Option<String>,
-    applied: Window,
-    entries: Window,
+    connect_error: Option<String>,
+    applied: FetchWindow,
+    entries: FetchWindow,
 }
 
 /// Fetched bytes, and where they begin.
 #[derive(Default)]
-struct Window(u64, Bytes);
+struct FetchWindow(u64, Bytes);
 
-impl Window {
+impl FetchWindow {
     fn get(&self, position: u64, len: usize) -> Option<Bytes> {
         let at = usize::try_from(position.checked_sub(self.0)?).ok()?;
         (at.checked_add(len)? <= self.1.len()).then(|| self.1.slice(at..at + len))
     }
 
-    fn piece(&self, pieces: &Pieces, here: Start) -> Option<Piece> {
-        let len = pieces.claimed(&self.get(here.position, FILLER_BYTES)?, here.position)?;
-        pieces.check(self.get(here.position, len)?, here)
+    fn item(&self, scanner: &SegmentScanner, cursor: ScanCursor) -> Option<LogItem> {
+        let len = scanner.claimed_len(&self.get(cursor.position, FILLER_BYTES)?, cursor.position)?;
+        scanner.check(self.get(cursor.position, len)?, cursor)
     }
 }
 
 impl PeerLog {
     /// `acked` is the last index that the member's store acknowledged to this node.
     pub(crate) fn new(node: u64, member: Member, acked: Option<u64>) -> Self {
-        let applied = Window::default();
-        let entries = Window::default();
+        let applied = FetchWindow::default();
+        let entries = FetchWindow::default();
         let channel = Channel::Control;
-        Self { node, member, acked, channel, connection: None, silence: None, applied, entries }
+        Self { node, member, acked, channel, connection: None, connect_error: None, applied, entries }
     }
 
     /// The members that this store has superseded, as long as its `log_check` is set.
-    pub(crate) fn superseded(group: &GroupFile, log_check: &MarkFile) -> Vec<Self> {
+    pub(crate) fn superseded(group: &GroupFile, log_check: &MarkerFile) -> Vec<Self> {
         let channel = Channel::Repair { generation: group.identity().generation };
         let members = if log_check.is_set() { group.superseded() } else { Vec::new() };
         members.into_iter().map(|(node, member)| Self { channel, ..Self::new(node, member, None) }).collect()
     }
 
     /// The same for the log in this directory, which does not run.
-    pub(crate) fn superseded_of_stopped(disk: &Arc<dyn Disk>, directory: &Path) -> Vec<Self> {
-        let log_check = MarkFile::open(disk.clone(), directory, LOG_CHECK);
+    pub(crate) fn superseded_from_disk(disk: &Arc<dyn Disk>, directory: &Path) -> Vec<Self> {
+        let log_check = MarkerFile::open(disk.clone(), directory, LOG_CHECK);
         Self::superseded(&GroupFile::open(disk.clone(), directory), &log_check)
     }
 
     /// Whether it runs with the same store.
-    pub(crate) async fn runs(&self, caller: &Caller) -> bool {
-        caller.connect(self.node, &self.member, self.channel, self.acked, CONNECT_TIMEOUT).await.is_ok()
+    pub(crate) async fn is_running(&self, dialer: &Dialer) -> bool {
+        dialer.connect(self.node, &self.member, self.channel, self.acked, CONNECT_TIMEOUT).await.is_ok()
     }
 
     /// Whether its log has the history of this group. That of a superseded member may have gone on differently.
-    pub(crate) fn is_of_group(&self) -> bool {
+    pub(crate) fn is_in_group(&self) -> bool {
         self.channel == Channel::Control
     }
 
     /// The member's piece that continues the walk at `here`.
-    pub(crate) async fn piece(
+    pub(crate) async fn fetch_item(
         &mut self,
-        caller: &Caller,
-        pieces: &Pieces,
-        here: Start,
-    ) -> Result<Offer, Lack> {
-        let offer = self.offer(caller, pieces, here).await;
-        if self.is_of_group() {
-            return offer;
+        dialer: &Dialer,
+        scanner: &SegmentScanner,
+        cursor: ScanCursor,
+    ) -> Result<FetchedItem, FetchFailure> {
+        let fetched = self.fetch_unfiltered(dialer, scanner, cursor).await;
+        if self.is_in_group() {
+            return fetched;
         }
         // What a superseded member has applied, replaced or deleted says nothing about this group. But both logs begin with the same
         // classic store.
-        match offer {
-            Ok((piece, is_applied)) => {
-                let is_applied = is_applied && piece.is_record();
-                Ok((piece, is_applied))
+        match fetched {
+            Ok((item, is_applied)) => {
+                let is_applied = is_applied && item.is_record();
+                Ok((item, is_applied))
             }
-            Err(Lack::Silent(reason)) => Err(Lack::Gone(reason)),
-            Err(Lack::NoCopy) => Err(Lack::NoCopy),
-            Err(_) => Err(Lack::Differs),
+            Err(FetchFailure::Unreachable(reason)) => Err(FetchFailure::RetiredUnreachable(reason)),
+            Err(FetchFailure::NoCopy) => Err(FetchFailure::NoCopy),
+            Err(_) => Err(FetchFailure::MayDiffer),
         }
     }
 
-    async fn offer(&mut self, caller: &Caller, pieces: &Pieces, here: Start) -> Result<Offer, Lack> {
-        if let Some(piece) = self.entries.piece(pieces, here) {
-            return Ok((piece, false));
+    async fn fetch_unfiltered(
+        &mut self,
+        dialer: &Dialer,
+        scanner: &SegmentScanner,
+        cursor: ScanCursor,
+    ) -> Result<FetchedItem, FetchFailure> {
+        if let Some(item) = self.entries.item(scanner, cursor) {
+            return Ok((item, false));
         }
-        self.connect(caller).await?;
-        let deleted_before = match self.fetch_applied(pieces, here).await {
-            Ok(Some(piece)) => return Ok((piece, true)),
+        self.connect(dialer).await?;
+        let deleted_before = match self.fetch_applied(scanner, cursor).await {
+            Ok(Some(item)) => return Ok((item, true)),
             Ok(None) => None,
             Err(CallError::Deleted { before }) => Some(before),
             Err(_) => {
@@ -149,55 +154,59 @@ impl PeerLog {
                 None
             }
         };
-        self.connect(caller).await?;
-        let answered = self.fetch_entries(here).await;
-        if answered.is_err() {
+        self.connect(dialer).await?;
+        let response = self.fetch_entries(cursor).await;
+        if response.is_err() {
             self.connection = None;
         }
         if let Some(before) = deleted_before {
-            return Err(Lack::Deleted { before, is_by_group: answered.is_ok() });
+            return Err(FetchFailure::Deleted { before, is_group_wide: response.is_ok() });
         }
-        match answered {
-            Ok(EntriesAnswer::Sound { .. }) => {
-                self.entries.piece(pieces, here).map(|piece| (piece, false)).ok_or(Lack::Differs)
+        match response {
+            Ok(EntriesResponse::Intact { .. }) => {
+                self.entries.item(scanner, cursor).map(|item| (item, false)).ok_or(FetchFailure::MayDiffer)
             }
-            Ok(EntriesAnswer::Superseded) => Err(Lack::Superseded),
-            Ok(EntriesAnswer::Purged) => Err(Lack::Differs),
-            Ok(EntriesAnswer::NoCopy) => Err(Lack::NoCopy),
-            Ok(EntriesAnswer::Never { is_sure }) => Err(Lack::Never { is_sure }),
-            Err(error) => Err(self.fall_silent(&error)),
+            Ok(EntriesResponse::Superseded) => Err(FetchFailure::Superseded),
+            Ok(EntriesResponse::Purged) => Err(FetchFailure::MayDiffer),
+            Ok(EntriesResponse::NoCopy) => Err(FetchFailure::NoCopy),
+            Ok(EntriesResponse::NeverStored { is_certain }) => Err(FetchFailure::NeverStored { is_certain }),
+            Err(error) => Err(self.mark_unreachable(&error)),
         }
     }
 
-    async fn connect(&mut self, caller: &Caller) -> Result<(), Lack> {
-        if let Some(reason) = &self.silence {
-            return Err(Lack::Silent(reason.clone()));
+    async fn connect(&mut self, dialer: &Dialer) -> Result<(), FetchFailure> {
+        if let Some(reason) = &self.connect_error {
+            return Err(FetchFailure::Unreachable(reason.clone()));
         }
         while self.connection.is_none() {
-            match caller.connect(self.node, &self.member, self.channel, self.acked, CONNECT_TIMEOUT).await {
+            match dialer.connect(self.node, &self.member, self.channel, self.acked, CONNECT_TIMEOUT).await {
                 Ok((connection, _)) => self.connection = Some(connection),
                 // It may have been added again while this replica was away.
-                Err(CallError::Refused(Refusal::StoreReplaced)) if self.member.store != 0 => {
+                Err(CallError::Refused(HandshakeRefusal::StoreReplaced)) if self.member.store != 0 => {
                     (self.member.store, self.acked) = (0, None);
                 }
-                Err(error) => return Err(self.fall_silent(&error)),
+                Err(error) => return Err(self.mark_unreachable(&error)),
             }
         }
         Ok(())
     }
 
-    fn fall_silent(&mut self, error: &CallError) -> Lack {
-        Lack::Silent(self.silence.insert(error.to_string()).clone())
+    fn mark_unreachable(&mut self, error: &CallError) -> FetchFailure {
+        FetchFailure::Unreachable(self.connect_error.insert(error.to_string()).clone())
     }
 
-    async fn fetch_applied(&mut self, pieces: &Pieces, here: Start) -> Result<Option<Piece>, CallError> {
-        let head = self.hold(here.position, FILLER_BYTES).await?;
-        let Some(len) = pieces.claimed(&head, here.position) else { return Ok(None) };
-        Ok(pieces.check(self.hold(here.position, len).await?, here))
+    async fn fetch_applied(
+        &mut self,
+        scanner: &SegmentScanner,
+        cursor: ScanCursor,
+    ) -> Result<Option<LogItem>, CallError> {
+        let head = self.read_applied(cursor.position, FILLER_BYTES).await?;
+        let Some(len) = scanner.claimed_len(&head, cursor.position) else { return Ok(None) };
+        Ok(scanner.check(self.read_applied(cursor.position, len).await?, cursor))
     }
 
     /// Applied bytes, and with them as many behind them as one answer has.
-    async fn hold(&mut self, position: u64, len: usize) -> Result<Bytes, CallError> {
+    async fn read_applied(&mut self, position: u64, len: usize) -> Result<Bytes, CallError> {
         if let Some(bytes) = self.applied.get(position, len) {
             return Ok(bytes);
         }
@@ -206,39 +215,44 @@ impl PeerLog {
         while bytes.len() < len {
             bytes.extend_from_slice(&fetch(connection, position + bytes.len() as u64, u64::MAX).await?);
         }
-        self.applied = Window(position, bytes.freeze());
+        self.applied = FetchWindow(position, bytes.freeze());
         Ok(self.applied.1.slice(..len))
     }
 
-    async fn fetch_entries(&mut self, here: Start) -> Result<EntriesAnswer, CallError> {
+    async fn fetch_entries(&mut self, cursor: ScanCursor) -> Result<EntriesResponse, CallError> {
         let connection = self.connection.as_mut().ok_or(CallError::Unexpected)?;
         let (frame, payload) =
-            call(connection, &Control::Entries { after: here.last, position: here.position }).await?;
-        let (FrameType::Controlled, Ok(Controlled::Entries(answered))) =
+            call(connection, &ControlRequest::Entries { after: cursor.last, position: cursor.position })
+                .await?;
+        let (FrameType::ControlResponse, Ok(ControlResponse::Entries(response))) =
             (frame, codec::decode("answer", &payload))
         else {
             return Err(CallError::Unexpected);
         };
-        if let EntriesAnswer::Sound { bytes } = answered {
-            self.entries = Window(here.position, receive_state(connection, bytes).await?.into());
+        if let EntriesResponse::Intact { bytes } = response {
+            self.entries = FetchWindow(cursor.position, receive_state(connection, bytes).await?.into());
         }
-        Ok(answered)
+        Ok(response)
     }
 }
 
-async fn call(connection: &mut Connection, request: &Control) -> Result<(FrameType, Bytes), CallError> {
+async fn call(
+    connection: &mut PeerConnection,
+    request: &ControlRequest,
+) -> Result<(FrameType, Bytes), CallError> {
     let request = codec::encode("request", request).map_err(|_| CallError::Unexpected)?;
-    let answer = tokio::time::timeout(ANSWER_TIMEOUT, connection.call(FrameType::Control, &request)).await;
-    Ok(answer.map_err(|_| CallError::TimedOut)??)
+    let response =
+        tokio::time::timeout(RESPONSE_TIMEOUT, connection.call(FrameType::Control, &request)).await;
+    Ok(response.map_err(|_| CallError::TimedOut)??)
 }
 
 /// Fetches up to `wanted` raw bytes of the applied log, unchecked; an answer holds those of one segment, up to a limit.
 pub(crate) async fn fetch(
-    connection: &mut Connection,
+    connection: &mut PeerConnection,
     position: u64,
-    wanted: u64,
+    bytes_max: u64,
 ) -> Result<Bytes, CallError> {
-    let request = Control::Fetch { position, len: wanted.min(RAW_BYTES_MAX as u64) as u32 };
+    let request = ControlRequest::Fetch { position, len: bytes_max.min(RAW_BYTES_MAX as u64) as u32 };
     match call(connection, &request).await? {
         (FrameType::Raw, payload) => match decode_raw(payload)? {
             (at, bytes) if at == position && !bytes.is_empty() => Ok(bytes),

@@ -7,38 +7,38 @@
 use std::sync::Arc;
 
 use disk::{Bug, Disk, Segments, boot_id, planted};
-use raft_rules::{LogEnd, Peer, ReplicaFacts};
+use raft_rules::{LogEnd, PeerFacts, ReplicaFacts};
 
 use crate::config::{ENTRY_BYTES_MAX, RaftLogConfig};
 use crate::error::LogError;
 use crate::membership::group_file::GroupFile;
-use crate::membership::vote_eligibility::{Past, VoteEligibility};
-use crate::repair::mend::{LOST_BYTE, SegmentRepair};
+use crate::membership::vote_eligibility::{PreviousRun, VoteEligibility};
+use crate::repair::attempt::{LOST_FILL_BYTE, SegmentRepair};
 use crate::storage::codec;
 use crate::storage::entry_header::{
     ENTRY_HEADER_BYTES, ENTRY_HEADER_MAGIC, EntryHeader, EntryId, EntryKind, FILLER_BYTES, is_one_bit_off,
 };
-use crate::storage::log::position_of;
+use crate::storage::log::decode_position;
 use crate::storage::manifest::{Manifest, ManifestFile};
 use crate::storage::members::{Member, Members};
-use crate::storage::pieces::Pieces;
-use crate::storage::recovery::{Recovered, Start, skip_filler, walk_on};
+use crate::storage::recovery::{ScanCursor, ScanResult, scan_to_end, skip_filler};
 use crate::storage::recovery_checkpoints::RecoveryCheckpoints;
+use crate::storage::segment_scanner::SegmentScanner;
 use crate::storage::slot_file::SlotFile;
-use crate::storage::snapshots::{Snapshot, Snapshots};
+use crate::storage::snapshots::{Snapshot, SnapshotStore};
 use crate::storage::vote::VoteFile;
 
 /// The least that a disk writes at once.
 const SECTOR_BYTES: u64 = 512;
 
 /// How far behind a bad entry a sound one is looked for: further than the largest entry is long.
-const SEARCHED_BYTES: u64 = ENTRY_BYTES_MAX;
+const SEARCH_BYTES: u64 = ENTRY_BYTES_MAX;
 /// The same behind zeros, with which every log ends. Each start reads this much.
-const SEARCHED_BEHIND_ZEROS_BYTES: u64 = 1024 * 1024;
+const SEARCH_AFTER_ZEROS_BYTES: u64 = 1024 * 1024;
 
 /// A bad entry that may have been acknowledged.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Damage {
+pub(crate) struct CorruptEntry {
     /// Where it begins.
     pub(crate) position: u64,
     /// The log went on at least up to here.
@@ -54,10 +54,10 @@ pub(crate) struct Damage {
 pub(crate) struct StoppedLog<'a> {
     config: &'a RaftLogConfig,
     disk: &'a Arc<dyn Disk>,
-    pub(crate) pieces: Pieces,
+    pub(crate) scanner: SegmentScanner,
     pub(crate) manifest: Manifest,
     /// The sound entries up to the first bad one.
-    pub(crate) found: Recovered,
+    pub(crate) scanned: ScanResult,
     /// The term and node of the vote.
     pub(crate) leader: (u64, u64),
     durable: u64,
@@ -71,76 +71,77 @@ pub(crate) struct StoppedLog<'a> {
 
 impl<'a> StoppedLog<'a> {
     /// Reads what a start would read. `None` if there is no log, or it is being replaced.
-    pub(crate) fn examine(
+    pub(crate) fn open(
         config: &'a RaftLogConfig,
         disk: &'a Arc<dyn Disk>,
         segments: &Arc<Segments>,
     ) -> Result<Option<Self>, LogError> {
-        let (directory, shape) = (&config.directory, config.shape(segments.segment_bytes()));
+        let (directory, spec) = (&config.directory, config.manifest_spec(segments.segment_bytes()));
         if planted(Bug::DamageCutsLog) || !disk.exists(directory) {
             return Ok(None);
         }
-        let manifest = ManifestFile::open(&config.runtime, &**disk, directory, &shape, segments)?.manifest;
+        let manifest = ManifestFile::open(&config.runtime, &**disk, directory, &spec, segments)?.manifest;
         if manifest.is_resetting {
             return Ok(None);
         }
-        let (_, marked) = SlotFile::open(&**disk, &directory.join("durable"))?;
+        let (_, watermark) = SlotFile::open(&**disk, &directory.join("durable"))?;
         let (_, committed) = SlotFile::open(&**disk, &directory.join("committed"))?;
-        let mut found = Recovered::at(manifest.beginning());
+        let mut scanned = ScanResult::at(manifest.start_cursor());
         RecoveryCheckpoints::open(disk.clone(), directory.join("recovery_checkpoints"))?
-            .advance(segments, &mut found)?;
+            .advance(segments, &mut scanned)?;
         Ok(Some(Self {
             config,
             disk,
-            pieces: Pieces { segments: segments.clone(), is_record: config.is_record },
+            scanner: SegmentScanner { segments: segments.clone(), record_validator: config.record_validator },
             leader: VoteFile::open(&**disk, &directory.join("vote"))?
                 .get()
                 .map_or((0, 0), |vote| vote.leader()),
-            durable: position_of(marked.as_deref()).max(found.end),
+            durable: decode_position(watermark.as_deref()).max(scanned.end),
             committed: committed.map(|bytes| codec::decode("commit index", &bytes)).transpose()?,
             lost_power: !manifest.is_clean && manifest.boot_id != boot_id(&**disk),
             manifest,
-            found,
+            scanned,
             skipped_members: None,
         }))
     }
 
     /// Continues the walk in the last segment that has a snapshot, for a caller that needs only the members.
     pub(crate) fn skip_to_last_boundary(&mut self) -> Result<(), LogError> {
-        let boundary = self.snapshots()?.boundary_before(self.pieces.segments.end().saturating_sub(1));
-        if let Some(boundary) = boundary.filter(|boundary| boundary.next_position > self.found.end) {
+        let boundary = self.snapshots()?.boundary_before(self.scanner.segments.end().saturating_sub(1));
+        if let Some(boundary) = boundary.filter(|boundary| boundary.next_position > self.scanned.end) {
             let Snapshot { last, last_crc, next_position: position, ref members, .. } = *boundary;
-            self.found = Recovered::at(Start { last, last_crc, position });
+            self.scanned = ScanResult::at(ScanCursor { last, last_crc, position });
             self.skipped_members = Some(members.members.clone());
         }
         Ok(())
     }
 
     /// Reads on to the first bad entry. Returns it, unless the log ends there.
-    pub(crate) fn damage(&mut self) -> Result<Option<Damage>, LogError> {
-        let segments = &self.pieces.segments;
-        let found = std::mem::replace(&mut self.found, Recovered::at(Start::at(0)));
-        self.found = walk_on(segments, found, 0)?;
-        let (end, position) = (self.found.end, skip_filler(segments, self.found.end)?);
+    pub(crate) fn find_corruption(&mut self) -> Result<Option<CorruptEntry>, LogError> {
+        let segments = &self.scanner.segments;
+        let scanned = std::mem::replace(&mut self.scanned, ScanResult::at(ScanCursor::at(0)));
+        self.scanned = scan_to_end(segments, scanned, 0)?;
+        let (end, position) = (self.scanned.end, skip_filler(segments, self.scanned.end)?);
         let is_durable = end < self.durable;
         // A store that has never voted has acknowledged nothing.
         if !is_durable && (self.leader.0 == 0 || planted(Bug::DamageTakenForTornEnd)) {
             return Ok(None);
         }
-        let behind = self.sound_behind(position)?;
-        let is_written = is_durable || behind.is_some() || self.is_whole_write(position)?;
+        let later_entry = self.intact_entry_after(position)?;
+        let is_written = is_durable || later_entry.is_some() || self.is_complete_write(position)?;
         // The owner saves its state only after the log is durable.
         let is_applied = end < self.config.applied_end;
-        let is_noted = self.committed.map(|id| id.index) > self.found.last.map(|id| id.index);
-        if !(is_durable || is_applied || (!self.lost_power && (is_written || is_noted))) {
+        let is_in_commit_index = self.committed.map(|id| id.index) > self.scanned.last.map(|id| id.index);
+        if !(is_durable || is_applied || (!self.lost_power && (is_written || is_in_commit_index))) {
             return Ok(None);
         }
-        let behind = behind.map_or(0, |behind| Start::behind(&behind).position);
-        Ok(Some(Damage {
+        let later_entry = later_entry.map_or(0, |later_entry| ScanCursor::after(&later_entry).position);
+        Ok(Some(CorruptEntry {
             position,
-            until: self.durable.max(self.config.applied_end).max(behind).max(position + 1),
+            until: self.durable.max(self.config.applied_end).max(later_entry).max(position + 1),
             is_durable,
-            is_committed: is_written && (is_applied || (is_noted && (is_durable || !self.lost_power))),
+            is_committed: is_written
+                && (is_applied || (is_in_commit_index && (is_durable || !self.lost_power))),
         }))
     }
 
@@ -151,18 +152,18 @@ impl<'a> StoppedLog<'a> {
 
     /// The newest members that the sound entries name, also those behind damage up to `until`; or else the snapshot.
     pub(crate) fn members(&self, until: u64) -> Result<Members, LogError> {
-        Ok(self.read_on(until)?.0)
+        Ok(self.scan_remainder(until)?.0)
     }
 
     /// The same, and what this replica would say of itself if it ran.
     pub(crate) fn facts(&self, until: u64) -> Result<(Members, ReplicaFacts), LogError> {
-        let ((members, last), directory) = (self.read_on(until)?, &self.config.directory);
-        let peer = |(node, member): (&u64, &Member)| Peer {
+        let ((members, last), directory) = (self.scan_remainder(until)?, &self.config.directory);
+        let peer = |(node, member): (&u64, &Member)| PeerFacts {
             node: *node,
             address: member.address.clone(),
             is_member: true,
             is_voter: members.voters.last().is_some_and(|voters| voters.contains(node)),
-            ..Peer::default()
+            ..PeerFacts::default()
         };
         let eligibility = SlotFile::open(&**self.disk, &directory.join("vote_eligibility"))?;
         let mut facts = ReplicaFacts {
@@ -170,7 +171,7 @@ impl<'a> StoppedLog<'a> {
             identity: GroupFile::open(self.disk.clone(), directory).identity(),
             last: last.map(LogEnd::from),
             may_lack_entries: self.lost_power
-                || VoteEligibility::open(eligibility, Past::Member)?.lacks_entries(),
+                || VoteEligibility::open(eligibility, PreviousRun::Member)?.is_missing_entries(),
             peers: members.nodes.iter().map(peer).collect(),
             ..self.config.facts.clone()
         };
@@ -179,24 +180,25 @@ impl<'a> StoppedLog<'a> {
     }
 
     /// The newest members, and the last sound entry.
-    fn read_on(&self, until: u64) -> Result<(Members, Option<EntryId>), LogError> {
-        let mut last = self.found.last;
-        let (mut newest, mut position) = (self.found.index.membership_at(u64::MAX), self.found.end);
-        while let Some(header) = self.pieces.find_entry(position, until)? {
-            let mut here = Start::at(header.position);
-            while let Some(piece) = self.pieces.at(here)? {
-                if piece.header.is_some_and(|header| header.kind == EntryKind::Membership) {
-                    newest = Some(piece.position);
+    fn scan_remainder(&self, until: u64) -> Result<(Members, Option<EntryId>), LogError> {
+        let mut last = self.scanned.last;
+        let (mut newest, mut position) = (self.scanned.index.membership_at(u64::MAX), self.scanned.end);
+        while let Some(header) = self.scanner.find_entry(position, until)? {
+            let mut cursor = ScanCursor::at(header.position);
+            while let Some(item) = self.scanner.item_at(cursor)? {
+                if item.header.is_some_and(|header| header.kind == EntryKind::Membership) {
+                    newest = Some(item.position);
                 }
-                last = last.max(piece.header.map(|header| header.id));
-                here = piece.next;
+                last = last.max(item.header.map(|header| header.id));
+                cursor = item.next;
             }
-            position = here.position;
+            position = cursor.position;
         }
         if let Some(position) = newest
-            && let Some(piece) = self.pieces.at(Start::at(position))?.filter(|piece| piece.header.is_some())
+            && let Some(item) =
+                self.scanner.item_at(ScanCursor::at(position))?.filter(|item| item.header.is_some())
         {
-            return Ok((codec::decode("members", &piece.bytes[ENTRY_HEADER_BYTES..])?, last));
+            return Ok((codec::decode("members", &item.bytes[ENTRY_HEADER_BYTES..])?, last));
         }
         if let Some(members) = &self.skipped_members {
             return Ok((members.clone(), last));
@@ -207,29 +209,29 @@ impl<'a> StoppedLog<'a> {
         ))
     }
 
-    pub(crate) fn snapshots(&self) -> Result<Snapshots, LogError> {
-        Snapshots::open(self.disk.clone(), self.config.directory.join("snapshots"), false)
+    pub(crate) fn snapshots(&self) -> Result<SnapshotStore, LogError> {
+        SnapshotStore::open(self.disk.clone(), self.config.directory.join("snapshots"), false)
     }
 
     /// Notes durably that this node may lack entries that it acknowledged, so that it does not vote.
-    pub(crate) fn lose_vote(&self) -> Result<(), LogError> {
+    pub(crate) fn record_missing_entries(&self) -> Result<(), LogError> {
         let file = SlotFile::open(&**self.disk, &self.config.directory.join("vote_eligibility"))?;
-        Ok(VoteEligibility::open(file, Past::LostEntries).map(drop)?)
+        Ok(VoteEligibility::open(file, PreviousRun::LostEntries).map(drop)?)
     }
 
     /// Makes the next start read the whole log.
-    pub(crate) fn forget_checkpoints(&self) -> Result<(), LogError> {
+    pub(crate) fn remove_checkpoints(&self) -> Result<(), LogError> {
         let directory = &self.config.directory;
         // The checkpoints also said how far the log was durable.
         SlotFile::open(&**self.disk, &directory.join("durable"))?
             .0
             .write(&self.durable.to_be_bytes(), true)?;
-        RecoveryCheckpoints::open(self.disk.clone(), directory.join("recovery_checkpoints"))?.forget_all()
+        RecoveryCheckpoints::open(self.disk.clone(), directory.join("recovery_checkpoints"))?.remove_all()
     }
 
     /// Removes everything from `end` on, durably.
-    pub(crate) fn cut(&self, end: u64) -> Result<(), LogError> {
-        let (segments, directory) = (&self.pieces.segments, &self.config.directory);
+    pub(crate) fn truncate(&self, end: u64) -> Result<(), LogError> {
+        let (segments, directory) = (&self.scanner.segments, &self.config.directory);
         SlotFile::open(&**self.disk, &directory.join("durable"))?.0.write(&end.to_be_bytes(), true)?;
         if (segments.start()..segments.end()).contains(&end) {
             self.make_readable(end)?;
@@ -240,55 +242,55 @@ impl<'a> StoppedLog<'a> {
 
     /// Turns what the disk cannot read in the segment of `position` into ordinary damage.
     pub(crate) fn make_readable(&self, position: u64) -> Result<(), LogError> {
-        let segments = self.pieces.segments.clone();
+        let segments = self.scanner.segments.clone();
         let start = segments.segment_start(position);
-        SegmentRepair { segments, walked: 0..0, holes: Vec::new(), running_end: None }
+        SegmentRepair { segments, scanned: 0..0, holes: Vec::new(), running_end: None }
             .write(start, Vec::new())
     }
 
     /// A sound later entry shortly behind `position`, or at the start of a later segment.
-    fn sound_behind(&self, position: u64) -> Result<Option<EntryHeader>, LogError> {
-        let segments = &self.pieces.segments;
+    fn intact_entry_after(&self, position: u64) -> Result<Option<EntryHeader>, LogError> {
+        let segments = &self.scanner.segments;
         let is_blank = self.bytes(position, FILLER_BYTES as u64)?.iter().all(|byte| *byte == 0);
-        let searched = if is_blank { SEARCHED_BEHIND_ZEROS_BYTES } else { SEARCHED_BYTES };
+        let search_bytes = if is_blank { SEARCH_AFTER_ZEROS_BYTES } else { SEARCH_BYTES };
         let later =
-            (self.pieces.segment_end(position)..segments.end()).step_by(segments.segment_bytes() as usize);
-        for (from, len) in [(position + 1, searched)].into_iter().chain(later.map(|start| (start, 1))) {
-            let found = self.pieces.find_entry(from, from + len)?;
-            if found.is_some_and(|found| Some(found.id) > self.found.last) {
-                return Ok(found);
+            (self.scanner.segment_end(position)..segments.end()).step_by(segments.segment_bytes() as usize);
+        for (from, len) in [(position + 1, search_bytes)].into_iter().chain(later.map(|start| (start, 1))) {
+            let header = self.scanner.find_entry(from, from + len)?;
+            if header.is_some_and(|header| Some(header.id) > self.scanned.last) {
+                return Ok(header);
             }
         }
         Ok(None)
     }
 
     /// Whether the next entry lies at `position`, or an unreadable page, and does not look like a write that a power cut tore.
-    fn is_whole_write(&self, position: u64) -> Result<bool, LogError> {
+    fn is_complete_write(&self, position: u64) -> Result<bool, LogError> {
         let head = self.bytes(position, ENTRY_HEADER_BYTES as u64)?;
         let Some(head) = head.first_chunk::<ENTRY_HEADER_BYTES>() else { return Ok(false) };
-        if head[..FILLER_BYTES] == [LOST_BYTE; FILLER_BYTES] {
+        if head[..FILLER_BYTES] == [LOST_FILL_BYTE; FILLER_BYTES] {
             return Ok(true);
         }
-        let (index, crc) = (self.found.last.map_or(0, |last| last.index + 1), self.found.last_crc);
-        let marks = [
+        let (index, crc) = (self.scanned.last.map_or(0, |last| last.index + 1), self.scanned.last_crc);
+        let field_matches = [
             head[4..8] == ENTRY_HEADER_MAGIC.to_be_bytes(),
             head[40..48] == position.to_be_bytes(),
             head[16..24] == index.to_be_bytes() && head[52..56] == crc.to_be_bytes(),
         ];
-        if marks.into_iter().filter(|is_there| *is_there).count() < 2 {
+        if field_matches.into_iter().filter(|is_present| *is_present).count() < 2 {
             return Ok(false);
         }
         // A message may have zeros of its own, and a damaged size may reach into those behind the log.
         let total = u64::from(u32::from_be_bytes([head[0], head[1], head[2], head[3]]));
-        for len in (0..32).map(|bit| total ^ (1 << bit)).filter(|len| *len <= SEARCHED_BYTES) {
+        for len in (0..32).map(|bit| total ^ (1 << bit)).filter(|len| *len <= SEARCH_BYTES) {
             let mut bytes = self.bytes(position, len.max(4))?.to_vec();
             bytes[..4].copy_from_slice(&(len as u32).to_be_bytes());
             if EntryHeader::check(&bytes).is_ok() {
                 return Ok(true);
             }
         }
-        let bytes = self.bytes(position, total.clamp(ENTRY_HEADER_BYTES as u64, SEARCHED_BYTES))?;
-        if is_one_bit_off(&bytes) || (planted(Bug::TornWriteAwaitsAll) && self.pieces.segments.start() > 0) {
+        let bytes = self.bytes(position, total.clamp(ENTRY_HEADER_BYTES as u64, SEARCH_BYTES))?;
+        if is_one_bit_off(&bytes) || (planted(Bug::TornWriteAwaitsAll) && self.scanner.segments.start() > 0) {
             return Ok(true);
         }
         let (first, rest) =
@@ -300,9 +302,9 @@ impl<'a> StoppedLog<'a> {
 
     /// Up to `len` bytes, as far as the segment has them.
     fn bytes(&self, position: u64, len: u64) -> Result<bytes::Bytes, LogError> {
-        let segments = &self.pieces.segments;
-        let is_there = (segments.start()..segments.end()).contains(&position);
-        let left = if is_there { self.pieces.segment_end(position) - position } else { 0 };
+        let segments = &self.scanner.segments;
+        let is_present = (segments.start()..segments.end()).contains(&position);
+        let left = if is_present { self.scanner.segment_end(position) - position } else { 0 };
         Ok(segments.salvage(position, len.min(left) as usize)?)
     }
 }

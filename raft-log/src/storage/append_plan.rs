@@ -10,13 +10,13 @@ use bytes::Bytes;
 use disk::{Bug, Segments, planted};
 
 use crate::error::LogError;
-use crate::storage::batch::ProposedBatch;
+use crate::storage::batch::SharedBatch;
 use crate::storage::codec;
-use crate::storage::entry::{Content, NewEntry};
+use crate::storage::entry::{EntryContent, NewEntry};
 use crate::storage::entry_header::{
-    ENTRY_HEADER_BYTES, EntryHeader, EntryId, EntryKind, FILLER_BYTES, filler, place,
+    ENTRY_HEADER_BYTES, EntryHeader, EntryId, EntryKind, FILLER_BYTES, entry_position, filler,
 };
-use crate::storage::log::Tail;
+use crate::storage::log::LogTail;
 use crate::storage::stamper::Stamper;
 
 /// Entries that are about to be written.
@@ -29,13 +29,13 @@ pub(crate) struct AppendPlan {
     last_crc: u32,
     /// The store timestamp of entries proposed here: the leader's clock, even if it was set back.
     timestamp: u64,
-    /// Their headers bear a time that is later by this much, see [`Stamper::doubt_ms`].
-    doubt_ms: u64,
-    entries: Vec<Planned>,
+    /// Their headers bear a time that is later by this much, see [`Stamper::clock_uncertainty_ms`].
+    clock_uncertainty_ms: u64,
+    entries: Vec<PlannedEntry>,
 }
 
 #[derive(Debug)]
-struct Planned {
+struct PlannedEntry {
     id: EntryId,
     position: u64,
     is_membership: bool,
@@ -46,7 +46,7 @@ struct Planned {
 
 impl AppendPlan {
     /// Begins behind the tail of the log.
-    pub(crate) fn behind(tail: &Tail, segment_bytes: u64, unix_ms: i64) -> Self {
+    pub(crate) fn after(tail: &LogTail, segment_bytes: u64, unix_ms: i64) -> Self {
         Self {
             segment_bytes,
             start: tail.end,
@@ -54,7 +54,7 @@ impl AppendPlan {
             last: tail.last,
             last_crc: tail.last_crc,
             timestamp: u64::try_from(unix_ms).unwrap_or(0),
-            doubt_ms: 0,
+            clock_uncertainty_ms: 0,
             entries: Vec::new(),
         }
     }
@@ -62,23 +62,23 @@ impl AppendPlan {
     /// Adds an entry: encodes and stamps one that was proposed here, checks one that a leader sent.
     pub(crate) fn add(&mut self, entry: NewEntry, stamper: &mut dyn Stamper) -> Result<(), LogError> {
         let id = entry.id;
-        self.doubt_ms = stamper.doubt_ms();
+        self.clock_uncertainty_ms = stamper.clock_uncertainty_ms();
         match entry.content {
-            Content::Stored(bytes) => {
+            EntryContent::Stored(bytes) => {
                 stamper.reset();
                 self.add_stored(id, bytes)
             }
-            Content::Blank => {
+            EntryContent::Blank => {
                 stamper.reset();
                 self.add_body(id, EntryKind::Blank, Vec::new(), 0);
                 Ok(())
             }
-            Content::Members(members) => {
+            EntryContent::Members(members) => {
                 let body = codec::encode("members", &members)?;
                 self.add_body(id, EntryKind::Membership, vec![body.into()], 1);
                 Ok(())
             }
-            Content::Proposed(batch) => {
+            EntryContent::Proposed(batch) => {
                 self.add_proposed(id, &batch, stamper);
                 Ok(())
             }
@@ -106,7 +106,7 @@ impl AppendPlan {
                 }
                 run_start = planned.position;
             }
-            end = planned.position + planned.total();
+            end = planned.position + planned.total_bytes();
             run.extend(planned.header.iter().map(|header| IoSlice::new(header)));
             run.extend(planned.parts.iter().map(|part| IoSlice::new(part)));
         }
@@ -114,7 +114,7 @@ impl AppendPlan {
     }
 
     /// Makes the written entries the tail of the log.
-    pub(crate) fn commit(self, tail: &mut Tail) {
+    pub(crate) fn commit(self, tail: &mut LogTail) {
         for planned in &self.entries {
             tail.index.push(planned.id.index, planned.position, planned.is_membership);
             tail.first.get_or_insert(planned.id.index);
@@ -122,19 +122,23 @@ impl AppendPlan {
         (tail.end, tail.last, tail.last_crc) = (self.end, self.last, self.last_crc);
     }
 
-    fn add_proposed(&mut self, id: EntryId, batch: &ProposedBatch, stamper: &mut dyn Stamper) {
+    fn add_proposed(&mut self, id: EntryId, batch: &SharedBatch, stamper: &mut dyn Stamper) {
         let (bytes, count) = {
-            let cell = batch.cell.lock();
+            let cell = batch.state.lock();
             (cell.batch.bytes(), cell.batch.count())
         };
-        let position = place(self.end, (ENTRY_HEADER_BYTES + bytes) as u64, self.segment_bytes);
+        let position = entry_position(self.end, (ENTRY_HEADER_BYTES + bytes) as u64, self.segment_bytes);
         let body_position = position + ENTRY_HEADER_BYTES as u64;
         let timestamp = self.timestamp;
         if batch.kind == EntryKind::Records {
-            stamper.stamp(id.term, body_position, timestamp, &mut batch.cell.lock().batch);
-            let stamped = batch.cell.lock().batch.bytes();
-            let placed = place(self.end, (ENTRY_HEADER_BYTES + stamped) as u64, self.segment_bytes);
-            assert!(stamped <= bytes && placed == position, "a stamp neither enlarges nor moves its entry");
+            stamper.stamp(id.term, body_position, timestamp, &mut batch.state.lock().batch);
+            let stamped = batch.state.lock().batch.bytes();
+            let stamped_position =
+                entry_position(self.end, (ENTRY_HEADER_BYTES + stamped) as u64, self.segment_bytes);
+            assert!(
+                stamped <= bytes && stamped_position == position,
+                "a stamp neither enlarges nor moves its entry"
+            );
         }
         let records = batch.take_records(id, body_position, timestamp);
         if planted(Bug::AckBeforeQuorum) {
@@ -145,9 +149,11 @@ impl AppendPlan {
 
     fn add_body(&mut self, id: EntryId, kind: EntryKind, parts: Vec<Bytes>, count: u32) {
         let body: usize = parts.iter().map(Bytes::len).sum();
-        let position = place(self.end, (ENTRY_HEADER_BYTES + body) as u64, self.segment_bytes);
-        let (timestamp, previous_crc) = (self.timestamp.saturating_add(self.doubt_ms), self.last_crc);
-        let mut header = EntryHeader { total: 0, crc: 0, kind, id, position, count, previous_crc, timestamp };
+        let position = entry_position(self.end, (ENTRY_HEADER_BYTES + body) as u64, self.segment_bytes);
+        let (timestamp, previous_crc) =
+            (self.timestamp.saturating_add(self.clock_uncertainty_ms), self.last_crc);
+        let mut header =
+            EntryHeader { total_bytes: 0, crc: 0, kind, id, position, count, previous_crc, timestamp };
         let encoded = header.encode(parts.iter().map(|part| part.as_ref()));
         self.push(&header, Some(encoded), parts);
     }
@@ -159,8 +165,12 @@ impl AppendPlan {
             if found == expected { Ok(()) } else { Err(LogError::Diverged { index, what, found, expected }) }
         };
         expect("index", header.id.index, index)?;
-        expect("size", header.total.into(), bytes.len() as u64)?;
-        expect("position", header.position, place(self.end, header.total.into(), self.segment_bytes))?;
+        expect("size", header.total_bytes.into(), bytes.len() as u64)?;
+        expect(
+            "position",
+            header.position,
+            entry_position(self.end, header.total_bytes.into(), self.segment_bytes),
+        )?;
         if let Some(last) = self.last {
             expect("index", index, last.index + 1)?;
             expect("checksum of the entry before", header.previous_crc.into(), self.last_crc.into())?;
@@ -172,14 +182,14 @@ impl AppendPlan {
     fn push(&mut self, header: &EntryHeader, encoded: Option<[u8; ENTRY_HEADER_BYTES]>, parts: Vec<Bytes>) {
         let (id, position) = (header.id, header.position);
         let is_membership = header.kind == EntryKind::Membership;
-        self.entries.push(Planned { id, position, is_membership, header: encoded, parts });
-        self.end = position + u64::from(header.total);
+        self.entries.push(PlannedEntry { id, position, is_membership, header: encoded, parts });
+        self.end = position + u64::from(header.total_bytes);
         (self.last, self.last_crc) = (Some(id), header.crc);
     }
 }
 
-impl Planned {
-    fn total(&self) -> u64 {
+impl PlannedEntry {
+    fn total_bytes(&self) -> u64 {
         let header = if self.header.is_some() { ENTRY_HEADER_BYTES } else { 0 };
         header as u64 + self.parts.iter().map(|part| part.len() as u64).sum::<u64>()
     }

@@ -17,17 +17,17 @@ use crate::storage::entry_header::{EntryId, EntryKind};
 pub trait Ticket: Send + 'static {
     /// Gives the stamper access to the owner's ticket, where it reads and leaves data (queue handle, queue offset).
     fn as_any(&mut self) -> &mut dyn Any;
-    /// Whether the proposer waits for the outcome for a limited time, and can repeat a proposal that is [late](ProposeError::Late).
-    fn is_awaited(&self) -> bool {
+    /// Whether the proposer waits for the outcome for a limited time, and can repeat a proposal that is [late](ProposeError::Expired).
+    fn has_deadline(&self) -> bool {
         false
     }
     /// Called exactly once with the outcome.
-    fn done(self: Box<Self>, outcome: Result<Placed, ProposeError>);
+    fn complete(self: Box<Self>, outcome: Result<CommitLocation, ProposeError>);
 }
 
 /// Where a proposal was committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Placed {
+pub struct CommitLocation {
     /// The entry that holds it.
     pub id: EntryId,
     /// The position of the proposal's first byte in the log.
@@ -54,12 +54,12 @@ impl fmt::Debug for Proposal {
 
 /// The proposals of one entry, in order.
 #[derive(Debug, Default)]
-pub struct Batch {
+pub struct ProposalBatch {
     /// The proposals.
     pub proposals: Vec<Proposal>,
 }
 
-impl Batch {
+impl ProposalBatch {
     /// The size of all records.
     pub fn bytes(&self) -> usize {
         self.proposals.iter().map(|proposal| proposal.records.len()).sum()
@@ -75,77 +75,77 @@ impl Batch {
 /// Dropping this without completing it ends every ticket with an unknown outcome.
 #[derive(Default)]
 pub struct Completions {
-    waiting: Vec<(Box<dyn Ticket>, Placed)>,
+    tickets: Vec<(Box<dyn Ticket>, CommitLocation)>,
 }
 
 impl Completions {
     /// Whether there are no tickets; always so on a follower.
     pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.tickets.is_empty()
     }
 
     /// The number of tickets.
     pub fn len(&self) -> usize {
-        self.waiting.len()
+        self.tickets.len()
     }
 
     /// Ends every ticket: its proposal is committed.
     pub fn complete(mut self) {
-        for (ticket, placed) in self.waiting.drain(..) {
-            ticket.done(Ok(placed));
+        for (ticket, location) in self.tickets.drain(..) {
+            ticket.complete(Ok(location));
         }
     }
 }
 
 impl Drop for Completions {
     fn drop(&mut self) {
-        for (ticket, _) in self.waiting.drain(..) {
-            ticket.done(Err(ProposeError::Unknown));
+        for (ticket, _) in self.tickets.drain(..) {
+            ticket.complete(Err(ProposeError::Unknown));
         }
     }
 }
 
 impl fmt::Debug for Completions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Completions").field("waiting", &self.waiting.len()).finish()
+        f.debug_struct("Completions").field("waiting", &self.tickets.len()).finish()
     }
 }
 
 /// A batch on its way through openraft. Clones share it.
 #[derive(Debug, Clone)]
-pub(crate) struct ProposedBatch {
+pub(crate) struct SharedBatch {
     pub(crate) kind: EntryKind,
-    pub(crate) cell: Arc<Mutex<Cell>>,
+    pub(crate) state: Arc<Mutex<BatchState>>,
 }
 
 /// A batch before, while and after it is appended.
 #[derive(Default)]
-pub(crate) struct Cell {
-    pub(crate) batch: Batch,
-    waiting: Vec<(Box<dyn Ticket>, Placed)>,
+pub(crate) struct BatchState {
+    pub(crate) batch: ProposalBatch,
+    tickets: Vec<(Box<dyn Ticket>, CommitLocation)>,
     is_appended: bool,
 }
 
-impl fmt::Debug for Cell {
+impl fmt::Debug for BatchState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Cell").field("batch", &self.batch).field("is_appended", &self.is_appended).finish()
     }
 }
 
-impl ProposedBatch {
-    pub(crate) fn new(kind: EntryKind, batch: Batch) -> Self {
-        Self { kind, cell: Arc::new(Mutex::new(Cell { batch, ..Cell::default() })) }
+impl SharedBatch {
+    pub(crate) fn new(kind: EntryKind, batch: ProposalBatch) -> Self {
+        Self { kind, state: Arc::new(Mutex::new(BatchState { batch, ..BatchState::default() })) }
     }
 
     /// Takes the stamped records out for writing, and notes where each proposal lies.
     pub(crate) fn take_records(&self, id: EntryId, position: u64, timestamp: u64) -> Vec<Bytes> {
-        let mut cell = self.cell.lock();
-        cell.is_appended = true;
+        let mut state = self.state.lock();
+        state.is_appended = true;
         let mut at = position;
-        let proposals = std::mem::take(&mut cell.batch.proposals);
+        let proposals = std::mem::take(&mut state.batch.proposals);
         let mut records = Vec::with_capacity(proposals.len());
         for proposal in proposals {
-            cell.waiting.push((proposal.ticket, Placed { id, position: at, timestamp }));
+            state.tickets.push((proposal.ticket, CommitLocation { id, position: at, timestamp }));
             at += proposal.records.len() as u64;
             records.push(proposal.records.freeze());
         }
@@ -154,28 +154,28 @@ impl ProposedBatch {
 
     /// Takes the tickets, for the sink.
     pub(crate) fn completions(&self) -> Completions {
-        Completions { waiting: std::mem::take(&mut self.cell.lock().waiting) }
+        Completions { tickets: std::mem::take(&mut self.state.lock().tickets) }
     }
 
     /// Ends a batch that was refused. Whether an appended proposal will be committed is unknown; one that was not appended
     /// never will be.
     pub(crate) fn refuse(&self, reason: &ProposeError) {
-        let (batch, waiting, is_appended) = {
-            let mut cell = self.cell.lock();
-            (std::mem::take(&mut cell.batch), std::mem::take(&mut cell.waiting), cell.is_appended)
+        let (batch, tickets, is_appended) = {
+            let mut state = self.state.lock();
+            (std::mem::take(&mut state.batch), std::mem::take(&mut state.tickets), state.is_appended)
         };
         for proposal in batch.proposals {
             let outcome = if is_appended { ProposeError::Unknown } else { reason.clone() };
-            proposal.ticket.done(Err(outcome));
+            proposal.ticket.complete(Err(outcome));
         }
-        for (ticket, _) in waiting {
-            ticket.done(Err(ProposeError::Unknown));
+        for (ticket, _) in tickets {
+            ticket.complete(Err(ProposeError::Unknown));
         }
     }
 }
 
-impl fmt::Display for ProposedBatch {
+impl fmt::Display for SharedBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} x{}", self.kind, self.cell.lock().batch.proposals.len())
+        write!(f, "{:?} x{}", self.kind, self.state.lock().batch.proposals.len())
     }
 }

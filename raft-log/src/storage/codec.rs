@@ -71,7 +71,7 @@ mod tests {
     use crate::storage::members::{Member, Members};
 
     #[test]
-    fn members_survive_the_round_trip_and_damage_is_an_error() {
+    fn members_survive_the_round_trip_and_corruption_is_an_error() {
         let node = |address: &str, store| Member::new(address.to_owned(), store);
         let nodes = BTreeMap::from([(1, node("a:1", 7)), (2, node("b:2", u128::MAX)), (3, node("c:3", 0))]);
         let members = Members { voters: vec![BTreeSet::from([1, 2]), BTreeSet::from([2, 3])], nodes };

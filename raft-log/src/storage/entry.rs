@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::error::LogError;
-use crate::storage::batch::ProposedBatch;
+use crate::storage::batch::SharedBatch;
 use crate::storage::codec;
 use crate::storage::entry_header::{ENTRY_HEADER_BYTES, EntryHeader, EntryId, EntryKind};
 use crate::storage::members::Members;
@@ -12,16 +12,16 @@ use crate::storage::members::Members;
 #[derive(Debug)]
 pub(crate) struct NewEntry {
     pub(crate) id: EntryId,
-    pub(crate) content: Content,
+    pub(crate) content: EntryContent,
 }
 
 /// The content of a new entry.
 #[derive(Debug)]
-pub(crate) enum Content {
+pub(crate) enum EntryContent {
     /// Nothing: a new leader's first entry.
     Blank,
     /// Proposals made on this node, which leads.
-    Proposed(ProposedBatch),
+    Proposed(SharedBatch),
     /// A change of members, decided on this node.
     Members(Members),
     /// A whole entry, header included, as the leader sent it.

@@ -19,7 +19,7 @@ pub const ENTRY_HEADER_BYTES: usize = 64;
 pub const ENTRY_HEADER_MAGIC: u32 = 0x5452_4952;
 
 /// The position of the kind in an entry header.
-pub const ENTRY_KIND_AT: usize = 13;
+pub const ENTRY_KIND_OFFSET: usize = 13;
 
 /// The magic of the filler at a segment's end. Source: RocketMQ 5.3.3 `CommitLog.BLANK_MAGIC_CODE`.
 pub const FILLER_MAGIC: u32 = 0xCBD4_3194;
@@ -31,7 +31,7 @@ pub const FILLER_BYTES: usize = 8;
 /// The version of the entries; a member with another one is refused.
 pub const FORMAT_VERSION: u8 = 1;
 
-const CHECKED_FROM: usize = 12;
+const CRC_START: usize = 12;
 const _: () = assert!(ENTRY_HEADER_BYTES == 56 + 8, "the store timestamp is the last word");
 
 /// The kind of an entry.
@@ -84,7 +84,7 @@ pub struct EntryId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EntryHeader {
     /// Size of entry header and body.
-    pub total: u32,
+    pub total_bytes: u32,
     /// Checksum of everything behind the checksum.
     pub crc: u32,
     /// The kind of the entry.
@@ -107,12 +107,12 @@ impl EntryHeader {
         let body_bytes: usize = body.clone().map(<[u8]>::len).sum();
         let total = ENTRY_HEADER_BYTES + body_bytes;
         assert!(u32::try_from(total).is_ok(), "the facade refuses bodies that large");
-        self.total = total as u32;
+        self.total_bytes = total as u32;
         let mut bytes = [0; ENTRY_HEADER_BYTES];
-        bytes[0..4].copy_from_slice(&self.total.to_be_bytes());
+        bytes[0..4].copy_from_slice(&self.total_bytes.to_be_bytes());
         bytes[4..8].copy_from_slice(&ENTRY_HEADER_MAGIC.to_be_bytes());
         bytes[12] = FORMAT_VERSION;
-        bytes[ENTRY_KIND_AT] = self.kind.number();
+        bytes[ENTRY_KIND_OFFSET] = self.kind.number();
         bytes[16..24].copy_from_slice(&self.id.index.to_be_bytes());
         bytes[24..32].copy_from_slice(&self.id.term.to_be_bytes());
         bytes[32..40].copy_from_slice(&self.id.node.to_be_bytes());
@@ -121,7 +121,7 @@ impl EntryHeader {
         bytes[52..56].copy_from_slice(&self.previous_crc.to_be_bytes());
         bytes[56..64].copy_from_slice(&self.timestamp.to_be_bytes());
         let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
-        digest.update(&bytes[CHECKED_FROM..]);
+        digest.update(&bytes[CRC_START..]);
         for part in body {
             digest.update(part);
         }
@@ -133,28 +133,28 @@ impl EntryHeader {
     /// Reads an entry header without its body; `None` when these bytes are not one.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let head: &[u8; ENTRY_HEADER_BYTES] = bytes.first_chunk()?;
-        let is_ours =
-            word(head, 4) == ENTRY_HEADER_MAGIC && head[12] == FORMAT_VERSION && head[14..16] == [0, 0];
-        let total = word(head, 0);
-        if !is_ours || (total as usize) < ENTRY_HEADER_BYTES {
+        let is_entry =
+            read_u32(head, 4) == ENTRY_HEADER_MAGIC && head[12] == FORMAT_VERSION && head[14..16] == [0, 0];
+        let total = read_u32(head, 0);
+        if !is_entry || (total as usize) < ENTRY_HEADER_BYTES {
             return None;
         }
         Some(Self {
-            total,
-            crc: word(head, 8),
-            kind: EntryKind::from_number(head[ENTRY_KIND_AT])?,
-            id: EntryId { index: long(head, 16), term: long(head, 24), node: long(head, 32) },
-            position: long(head, 40),
-            count: word(head, 48),
-            previous_crc: word(head, 52),
-            timestamp: long(head, 56),
+            total_bytes: total,
+            crc: read_u32(head, 8),
+            kind: EntryKind::from_number(head[ENTRY_KIND_OFFSET])?,
+            id: EntryId { index: read_u64(head, 16), term: read_u64(head, 24), node: read_u64(head, 32) },
+            position: read_u64(head, 40),
+            count: read_u32(head, 48),
+            previous_crc: read_u32(head, 52),
+            timestamp: read_u64(head, 56),
         })
     }
 
     /// Reads and checks a whole entry, body included.
     pub fn check(bytes: &[u8]) -> Result<Self, LogError> {
         let Some(header) = Self::decode(bytes) else { return Err(LogError::EntryUnreadable) };
-        let matches = header.total as usize == bytes.len() && crc32c(&bytes[CHECKED_FROM..]) == header.crc;
+        let matches = header.total_bytes as usize == bytes.len() && crc32c(&bytes[CRC_START..]) == header.crc;
         if matches {
             Ok(header)
         } else {
@@ -173,11 +173,11 @@ pub(crate) fn is_one_bit_off(bytes: &[u8]) -> bool {
     /// The Castagnoli polynomial, reflected.
     const POLYNOMIAL: u32 = 0x82F6_3B78;
     let Some(head) = bytes.first_chunk::<ENTRY_HEADER_BYTES>() else { return false };
-    let difference = crc32c(&bytes[CHECKED_FROM..]) ^ word(head, 8);
+    let difference = crc32c(&bytes[CRC_START..]) ^ read_u32(head, 8);
     // How each bit changes the checksum, from the last one backwards.
     let changes = std::iter::successors(Some(POLYNOMIAL), |crc| Some((crc >> 1) ^ (POLYNOMIAL * (crc & 1))));
     difference.count_ones() <= 1
-        || changes.take(8 * (bytes.len() - CHECKED_FROM)).any(|change| change == difference)
+        || changes.take(8 * (bytes.len() - CRC_START)).any(|change| change == difference)
 }
 
 /// The filler's two words for a segment that has `left` bytes left.
@@ -195,17 +195,17 @@ pub(crate) fn is_filler(bytes: &[u8]) -> bool {
 
 /// Where an entry of `total` bytes begins when the log ends at `end`: there, or at the next segment behind a filler. This is
 /// RocketMQ's own rule, so that its readers agree: an entry leaves room for a filler behind it.
-pub(crate) fn place(end: u64, total: u64, segment_bytes: u64) -> u64 {
+pub(crate) fn entry_position(end: u64, total: u64, segment_bytes: u64) -> u64 {
     let left = segment_bytes - end % segment_bytes;
     if total + FILLER_BYTES as u64 > left && left < segment_bytes { end + left } else { end }
 }
 
-fn word(bytes: &[u8; ENTRY_HEADER_BYTES], at: usize) -> u32 {
+fn read_u32(bytes: &[u8; ENTRY_HEADER_BYTES], at: usize) -> u32 {
     u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-fn long(bytes: &[u8; ENTRY_HEADER_BYTES], at: usize) -> u64 {
-    u64::from(word(bytes, at)) << 32 | u64::from(word(bytes, at + 4))
+fn read_u64(bytes: &[u8; ENTRY_HEADER_BYTES], at: usize) -> u64 {
+    u64::from(read_u32(bytes, at)) << 32 | u64::from(read_u32(bytes, at + 4))
 }
 
 #[cfg(test)]
@@ -216,7 +216,16 @@ mod tests {
     fn header(kind: EntryKind) -> EntryHeader {
         let id = EntryId { term: 7, node: 2, index: 41 };
         let (position, timestamp) = (0x1_0000_0203, 1_700_000_000_000);
-        EntryHeader { total: 0, crc: 0, kind, id, position, count: 3, previous_crc: 0xdead_beef, timestamp }
+        EntryHeader {
+            total_bytes: 0,
+            crc: 0,
+            kind,
+            id,
+            position,
+            count: 3,
+            previous_crc: 0xdead_beef,
+            timestamp,
+        }
     }
 
     #[test]
@@ -247,12 +256,12 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_leaves_no_room_for_a_filler_goes_to_the_next_segment() {
-        assert_eq!(place(0, 92, 100), 0);
-        assert_eq!(place(0, 93, 100), 0, "an entry at a segment's start has no better place");
-        assert_eq!(place(30, 62, 100), 30);
-        assert_eq!(place(30, 63, 100), 100);
-        assert_eq!(place(100, 64, 100), 100);
+    fn an_entry_that_leaves_no_space_for_a_filler_goes_to_the_next_segment() {
+        assert_eq!(entry_position(0, 92, 100), 0);
+        assert_eq!(entry_position(0, 93, 100), 0, "an entry at a segment's start has no better place");
+        assert_eq!(entry_position(30, 62, 100), 30);
+        assert_eq!(entry_position(30, 63, 100), 100);
+        assert_eq!(entry_position(100, 64, 100), 100);
     }
 
     proptest! {

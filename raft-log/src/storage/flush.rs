@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use disk::{Bug, DiskError, GroupFlush, Segments, SyncPace, planted};
+use disk::{Bug, DiskError, GroupFlush, Segments, SyncLatency, planted};
 use parking_lot::Mutex;
 use runtime::Runtime;
 
-use crate::stages::Stages;
+use crate::stage_latencies::StageLatencies;
 use crate::storage::slot_file::SlotFile;
 
 /// ASYNC_FLUSH syncs early when this much is not synced yet: with more, the kernel would slow down the thread that appends.
 const UNSYNCED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// The durable mark is itself synced when it has moved this far.
-const MARK_BYTES: u64 = 64 * 1024 * 1024;
+const WATERMARK_SYNC_BYTES: u64 = 64 * 1024 * 1024;
 
 /// When an append counts as done on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,21 +48,21 @@ impl Flusher {
         (mode, interval): (FlushMode, Duration),
         end: u64,
         segments: Arc<Segments>,
-        durable_mark: Arc<Mutex<SlotFile>>,
-        stages: Arc<Stages>,
+        durable_watermark: Arc<Mutex<SlotFile>>,
+        stages: Arc<StageLatencies>,
         on_flushed: OnFlushed,
     ) -> Result<Self, DiskError> {
-        let (mut marked, clock) = (end, runtime.clone());
+        let (mut synced_watermark, clock) = (end, runtime.clone());
         let sync = move |from, to| {
-            let began = clock.now();
+            let started_at = clock.now();
             if !planted(Bug::EntryUnsynced) {
                 segments.sync(from, to)?;
             }
-            let is_far =
-                segments.segment_start(to) != segments.segment_start(marked) || to > marked + MARK_BYTES;
-            durable_mark.lock().write(&to.to_be_bytes(), is_far)?;
-            stages.sync.add(clock.now() - began);
-            marked = if is_far { to } else { marked.min(to) };
+            let syncs_watermark = segments.segment_start(to) != segments.segment_start(synced_watermark)
+                || to > synced_watermark + WATERMARK_SYNC_BYTES;
+            durable_watermark.lock().write(&to.to_be_bytes(), syncs_watermark)?;
+            stages.sync.record(clock.now() - started_at);
+            synced_watermark = if syncs_watermark { to } else { synced_watermark.min(to) };
             Ok(())
         };
         let interval = (mode == FlushMode::Async).then_some(interval);
@@ -71,26 +71,26 @@ impl Flusher {
     }
 
     /// Notes that the log was written up to `end`.
-    pub(crate) fn appended(&self, end: u64) {
+    pub(crate) fn on_appended(&self, end: u64) {
         match self.mode {
             FlushMode::Sync => self.group.request(end),
             FlushMode::Async if end > self.requested.load(Ordering::Relaxed) + UNSYNCED_BYTES_MAX => {
                 self.requested.store(end, Ordering::Relaxed);
                 self.group.request(end);
             }
-            FlushMode::Async => self.group.mark(end),
+            FlushMode::Async => self.group.record_written(end),
         }
     }
 
     /// The same as `appended` for a writer that can sync itself. If this returns true, it must call `sync_appended`.
-    pub(crate) fn appended_by_syncer(&self, end: u64) -> bool {
-        let is_left = self.mode == FlushMode::Sync && self.group.is_quick(end);
-        if is_left {
-            self.group.mark(end)
+    pub(crate) fn on_appended_inline(&self, end: u64) -> bool {
+        let is_sync_deferred = self.mode == FlushMode::Sync && self.group.is_fast(end);
+        if is_sync_deferred {
+            self.group.record_written(end)
         } else {
-            self.appended(end)
+            self.on_appended(end)
         }
-        is_left
+        is_sync_deferred
     }
 
     /// Syncs what was appended, or has the flush thread do so.
@@ -104,8 +104,8 @@ impl Flusher {
     }
 
     /// How its syncs go now.
-    pub(crate) fn pace(&self) -> SyncPace {
-        self.group.pace()
+    pub(crate) fn pace(&self) -> SyncLatency {
+        self.group.latency()
     }
 
     /// Syncs everything before it returns.

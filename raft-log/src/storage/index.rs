@@ -16,7 +16,7 @@ pub(crate) type Points = Vec<(u64, u64)>;
 
 /// Positions by index.
 #[derive(Debug, Default)]
-pub(crate) struct Index {
+pub(crate) struct PositionIndex {
     /// Index and position, rising; the first entry always has a point. A large log has millions, which a purge must not move.
     points: VecDeque<(u64, u64)>,
     /// Positions of the last entries.
@@ -27,7 +27,7 @@ pub(crate) struct Index {
     memberships: VecDeque<(u64, u64)>,
 }
 
-impl Index {
+impl PositionIndex {
     /// Notes that entry `index` begins at `position`.
     pub(crate) fn push(&mut self, index: u64, position: u64, is_membership: bool) {
         if self.points.back().is_none_or(|(_, last)| position >= last + POINT_BYTES) {
@@ -74,7 +74,7 @@ impl Index {
     }
 
     /// An entry at or before `index`, from which a walk finds it: its index and position.
-    pub(crate) fn floor(&self, index: u64) -> Option<(u64, u64)> {
+    pub(crate) fn at_or_before(&self, index: u64) -> Option<(u64, u64)> {
         if index >= self.dense_from
             && let Some(position) = self.dense.get((index - self.dense_from) as usize)
         {
@@ -126,8 +126,8 @@ mod tests {
     use proptest::prelude::*;
 
     /// Entries of 1000 bytes from index 10 at position 500.
-    fn filled(count: u64) -> Index {
-        let mut index = Index::default();
+    fn filled(count: u64) -> PositionIndex {
+        let mut index = PositionIndex::default();
         for number in 0..count {
             index.push(10 + number, 500 + number * 1000, number % 1000 == 7);
         }
@@ -137,11 +137,11 @@ mod tests {
     #[test]
     fn the_tail_is_exact_and_the_rest_is_near() {
         let index = filled(200_000);
-        assert_eq!(index.floor(10), Some((10, 500)));
-        assert_eq!(index.floor(200_009), Some((200_009, 500 + 199_999 * 1000)));
-        let (near, position) = index.floor(5_000).unwrap();
+        assert_eq!(index.at_or_before(10), Some((10, 500)));
+        assert_eq!(index.at_or_before(200_009), Some((200_009, 500 + 199_999 * 1000)));
+        let (near, position) = index.at_or_before(5_000).unwrap();
         assert!(near <= 5_000 && 5_000 - near < 200 && position == 500 + (near - 10) * 1000);
-        assert_eq!(index.floor(9), None);
+        assert_eq!(index.at_or_before(9), None);
         assert_eq!(index.membership_at(16), None);
         assert_eq!(index.membership_at(1016), Some(7500));
         assert!(index.points.len() < 2000);
@@ -149,16 +149,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cutting_and_purging_leave_what_is_between(cut in 0..300_u64, purge in 0..300_u64) {
+        fn truncating_and_purging_leave_what_is_between(cut in 0..300_u64, purge in 0..300_u64) {
             let mut index = filled(300);
             let (cut, purge) = (10 + cut.max(purge), 10 + purge);
             index.truncate_after(Some(cut));
             index.purge_before(purge, 500 + (purge - 10) * 1000, false);
-            for wanted in purge..=cut {
-                prop_assert_eq!(index.floor(wanted), Some((wanted, 500 + (wanted - 10) * 1000)));
+            for target in purge..=cut {
+                prop_assert_eq!(index.at_or_before(target), Some((target, 500 + (target - 10) * 1000)));
             }
-            prop_assert_eq!(index.floor(purge - 1), None);
-            let (found, _) = index.floor(cut + 1).unwrap();
+            prop_assert_eq!(index.at_or_before(purge - 1), None);
+            let (found, _) = index.at_or_before(cut + 1).unwrap();
             prop_assert!(found <= cut);
         }
     }

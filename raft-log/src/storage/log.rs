@@ -4,8 +4,8 @@
 //! position on every replica; `purge` only hides entries from replication, and retention alone removes segments. One thread
 //! appends, any thread reads.
 
-mod appending;
-mod opening;
+mod append;
+mod open;
 mod tail;
 
 use std::io::IoSlice;
@@ -19,20 +19,20 @@ use parking_lot::{Mutex, RwLock};
 use runtime::Runtime;
 
 use crate::error::LogError;
-use crate::stages::Stages;
+use crate::stage_latencies::StageLatencies;
 use crate::storage::codec;
 use crate::storage::entry::StoredEntry;
 use crate::storage::entry_header::{EntryHeader, EntryId};
 use crate::storage::flush::Flusher;
-use crate::storage::index::Index;
+use crate::storage::index::PositionIndex;
 use crate::storage::manifest::{Manifest, ManifestFile, new_identity};
-use crate::storage::recovery::{Start, header_at, skip_filler};
+use crate::storage::recovery::{ScanCursor, header_at, skip_filler};
 use crate::storage::recovery_checkpoints::RecoveryCheckpoints;
 use crate::storage::slot_file::SlotFile;
 use crate::storage::vote::{Vote, VoteFile};
 
-pub(crate) use opening::{Opening, position_of};
-pub(crate) use tail::Tail;
+pub(crate) use open::{LogOptions, decode_position};
+pub(crate) use tail::LogTail;
 
 /// The newest part of the log is read without checking it again, until there is a reason for doubt.
 const UNCHECKED_BYTES: u64 = 64 * 1024 * 1024;
@@ -41,7 +41,7 @@ const UNCHECKED_MS: u64 = 500;
 
 /// A log.
 #[derive(Debug)]
-pub(crate) struct Log {
+pub(crate) struct LocalLog {
     node: u64,
     runtime: Runtime,
     disk: Arc<dyn Disk>,
@@ -53,22 +53,22 @@ pub(crate) struct Log {
     vote: VoteFile,
     committed: Mutex<(SlotFile, Option<EntryId>)>,
     /// The log's durable end, for the next start.
-    pub(super) durable_mark: Arc<Mutex<SlotFile>>,
-    pub(super) tail: RwLock<Tail>,
+    pub(super) durable_watermark: Arc<Mutex<SlotFile>>,
+    pub(super) tail: RwLock<LogTail>,
     /// Entries before this position are checked when they are read, however new they are.
-    doubted_below: AtomicU64,
+    verify_below: AtomicU64,
     pub(super) flusher: Flusher,
-    pub(crate) stages: Arc<Stages>,
+    pub(crate) stages: Arc<StageLatencies>,
     pub(super) checkpoints: RecoveryCheckpoints,
     /// The machine went down while the log ran in ASYNC_FLUSH, and may have lost entries that were acknowledged.
     pub(crate) lost_power: bool,
     /// Copying a leader's raw bytes was interrupted: the snapshot that came before them must not be used.
-    pub(crate) lost_copy: bool,
+    pub(crate) is_copy_interrupted: bool,
 }
 
 /// Where a log goes on when a snapshot replaces it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Reset {
+pub(crate) struct ResetPoint {
     pub(crate) last: EntryId,
     pub(crate) last_crc: u32,
     pub(crate) next_position: u64,
@@ -76,7 +76,7 @@ pub(crate) struct Reset {
     pub(crate) is_copied: bool,
 }
 
-impl Log {
+impl LocalLog {
     pub(crate) fn segments(&self) -> &Arc<Segments> {
         &self.segments
     }
@@ -96,17 +96,17 @@ impl Log {
     }
 
     /// Whether the segments hold a classic store's records that no group has taken over yet.
-    pub(crate) fn has_records_of_its_own(&self) -> bool {
+    pub(crate) fn has_unadopted_records(&self) -> bool {
         self.manifest.read().prefix_end > 0 && self.last().is_none()
     }
 
     /// Whether the log begins with a classic store's records, so that replication would have to begin behind them.
-    pub(crate) fn begins_with_classic_store(&self) -> bool {
+    pub(crate) fn starts_with_classic_store(&self) -> bool {
         self.manifest.read().prefix_end > 0 && self.purged().is_none()
     }
 
     /// Whether the log holds this entry, or a snapshot covers it.
-    pub(crate) fn holds(&self, id: EntryId) -> Result<bool, LogError> {
+    pub(crate) fn contains(&self, id: EntryId) -> Result<bool, LogError> {
         Ok(self.purged() >= Some(id) || self.header(id.index)?.is_some_and(|found| found.id == id))
     }
 
@@ -131,15 +131,17 @@ impl Log {
             return Ok(entries);
         }
         let newest_from = tail.end.saturating_sub(UNCHECKED_BYTES.min(self.segments.segment_bytes()));
-        let checked_below = newest_from.max(self.doubted_below.load(Ordering::Relaxed));
-        let (mut index, mut position) =
-            tail.index.floor(start).ok_or_else(|| self.damaged(&tail, tail.first_position))?;
+        let checked_below = newest_from.max(self.verify_below.load(Ordering::Relaxed));
+        let (mut index, mut position) = tail
+            .index
+            .at_or_before(start)
+            .ok_or_else(|| self.corruption_error(&tail, tail.first_position))?;
         let (mut bytes_left, now_ms) = (bytes_max, self.runtime.unix_ms().unsigned_abs());
         while index < end {
             position = skip_filler(&self.segments, position)?;
             let header = self.header_at(&tail, position, index)?;
             if index >= start {
-                let total = header.total as usize;
+                let total = header.total_bytes as usize;
                 if total > bytes_left && !entries.is_empty() {
                     break;
                 }
@@ -151,21 +153,21 @@ impl Log {
                 }
                 entries.push(convert(StoredEntry::new(header, bytes)?)?);
             }
-            position += u64::from(header.total);
+            position += u64::from(header.total_bytes);
             index += 1;
         }
         Ok(entries)
     }
 
     /// Makes later reads check all entries that the log has now.
-    pub(crate) fn doubt_entries(&self) {
-        self.doubted_below.store(self.end(), Ordering::Relaxed);
+    pub(crate) fn require_verification(&self) {
+        self.verify_below.store(self.end(), Ordering::Relaxed);
     }
 
     /// About how many bytes lie between the entry `index` and the end of the log, and that end.
     pub(crate) fn distance_to_end(&self, index: u64) -> (u64, u64) {
         let tail = self.tail.read();
-        let position = tail.index.floor(index).map_or(tail.end, |(_, position)| position);
+        let position = tail.index.at_or_before(index).map_or(tail.end, |(_, position)| position);
         (tail.end.saturating_sub(position), tail.end)
     }
 
@@ -180,9 +182,9 @@ impl Log {
         let tail = self.tail.read();
         let Some(position) = tail.index.membership_at(index) else { return Ok(None) };
         let Some(header) = header_at(&self.segments, position)? else {
-            return Err(self.damaged(&tail, position));
+            return Err(self.corruption_error(&tail, position));
         };
-        let bytes = self.entry_bytes(&tail, position, header.total as usize)?;
+        let bytes = self.entry_bytes(&tail, position, header.total_bytes as usize)?;
         StoredEntry::new(EntryHeader::check(&bytes)?, bytes).map(Some)
     }
 
@@ -192,18 +194,18 @@ impl Log {
     }
 
     /// How its syncs go now.
-    pub(crate) fn sync_pace(&self) -> disk::SyncPace {
+    pub(crate) fn sync_pace(&self) -> disk::SyncLatency {
         self.flusher.pace()
     }
 
     /// Where the entries begin that are not purged.
-    pub(crate) fn beginning(&self) -> Start {
+    pub(crate) fn start_cursor(&self) -> ScanCursor {
         let tail = self.tail.read();
-        Start { last: tail.purged, last_crc: tail.purged_crc, position: tail.first_position }
+        ScanCursor { last: tail.purged, last_crc: tail.purged_crc, position: tail.first_position }
     }
 
     /// Raw bytes of the log, shared and not copied, inside one segment and below the log's end.
-    pub(crate) fn raw(&self, position: u64, len: usize) -> Result<Bytes, LogError> {
+    pub(crate) fn read_raw(&self, position: u64, len: usize) -> Result<Bytes, LogError> {
         let left = self.segments.segment_bytes() - position % self.segments.segment_bytes();
         let len = (len as u64).min(left).min(self.end().saturating_sub(position));
         Ok(self.segments.read(position, len as usize)?)
@@ -219,30 +221,32 @@ impl Log {
         }
         let from = last.map_or(0, |last| last.index + 1);
         if let Some(committed) = self.committed().filter(|committed| from <= committed.index) {
-            return Err(LogError::CommittedContradicted { from, committed: committed.index });
+            return Err(LogError::CommittedConflict { from, committed: committed.index });
         }
-        let (cut, crc) = {
+        let (truncate_at, crc) = {
             let tail = self.tail.read();
             let next = last.map_or(0, |last| last.index + 1).max(tail.first.unwrap_or(0));
-            if !tail.has(next) {
+            if !tail.contains(next) {
                 return Ok(());
             }
             match last.map_or(Ok(None), |last| self.find(&tail, last.index))? {
-                Some(kept) => (kept.position + u64::from(kept.total), kept.crc),
+                Some(last_retained) => {
+                    (last_retained.position + u64::from(last_retained.total_bytes), last_retained.crc)
+                }
                 None => (tail.first_position, tail.purged_crc),
             }
         };
-        disk::reached(disk::Rare::LogTruncation);
+        disk::record_branch(disk::Rare::LogTruncation);
         self.flusher.flush()?;
-        let _guard = self.checkpoints.forget_from(cut)?;
-        self.durable_mark.lock().write(&cut.to_be_bytes(), true)?;
-        self.segments.truncate(cut)?;
-        self.flusher.rewind(cut);
+        let _guard = self.checkpoints.remove_from(truncate_at)?;
+        self.durable_watermark.lock().write(&truncate_at.to_be_bytes(), true)?;
+        self.segments.truncate(truncate_at)?;
+        self.flusher.rewind(truncate_at);
         let mut tail = self.tail.write();
         tail.index.truncate_after(last.map(|last| last.index));
         tail.last = last.or(tail.purged);
         tail.last_crc = crc;
-        tail.end = cut;
+        tail.end = truncate_at;
         if tail.first.is_some_and(|first| last.is_none_or(|last| last.index < first)) {
             tail.first = None;
         }
@@ -251,25 +255,27 @@ impl Log {
 
     /// Hides entries up to `upto` from replication. Their bytes stay, and nothing is synced here, on the thread of openraft:
     /// after a crash the entries are visible again, unless `save_purged` was called.
-    pub(crate) fn purge(&self, upto: EntryId) -> Result<(), LogError> {
-        if self.purged() >= Some(upto) {
+    pub(crate) fn purge(&self, up_to: EntryId) -> Result<(), LogError> {
+        if self.purged() >= Some(up_to) {
             return Ok(());
         }
         let mut tail = self.tail.write();
-        let found = self.find(&tail, upto.index)?;
+        let found = self.find(&tail, up_to.index)?;
         // The next entry may begin in the next segment, and retention may soon remove this one.
         let (position, crc) = match found {
-            Some(found) => (skip_filler(&self.segments, found.position + u64::from(found.total))?, found.crc),
+            Some(found) => {
+                (skip_filler(&self.segments, found.position + u64::from(found.total_bytes))?, found.crc)
+            }
             None => (tail.end, tail.last_crc),
         };
-        let is_emptied = tail.last.is_none_or(|last| last.index <= upto.index);
-        tail.index.purge_before(upto.index + 1, position, is_emptied);
-        (tail.purged, tail.purged_crc, tail.first_position) = (Some(upto), crc, position);
+        let is_emptied = tail.last.is_none_or(|last| last.index <= up_to.index);
+        tail.index.purge_before(up_to.index + 1, position, is_emptied);
+        (tail.purged, tail.purged_crc, tail.first_position) = (Some(up_to), crc, position);
         if is_emptied {
             tail.index.clear();
-            (tail.first, tail.last, tail.last_crc) = (None, Some(upto), crc);
+            (tail.first, tail.last, tail.last_crc) = (None, Some(up_to), crc);
         } else {
-            tail.first = Some(upto.index + 1);
+            tail.first = Some(up_to.index + 1);
         }
         Ok(())
     }
@@ -284,7 +290,7 @@ impl Log {
     }
 
     /// Prepares an empty log for a copy of a leader's raw bytes. The manifest says so until the copy is complete.
-    pub(crate) fn begin_copy(&self) -> Result<(), LogError> {
+    pub(crate) fn start_copy(&self) -> Result<(), LogError> {
         assert!(self.last().is_none(), "only an empty log is filled by copying");
         let empty = Manifest {
             is_resetting: true,
@@ -298,7 +304,7 @@ impl Log {
         self.clear(0)
     }
 
-    /// Whether the segments hold everything up to `next_position`, copied since `begin_copy`.
+    /// Whether the segments hold everything up to `next_position`, copied since `start_copy`.
     pub(crate) fn is_copied(&self, next_position: u64) -> bool {
         self.manifest().is_resetting
             && self.segments.start() < next_position
@@ -307,18 +313,18 @@ impl Log {
 
     /// Lets the log begin behind a snapshot. The manifest names the new beginning before the old bytes are removed: after a
     /// crash in between, the log starts there. An empty log instead would vote as if it had never acknowledged anything.
-    pub(crate) fn reset(&self, reset: Reset) -> Result<(), LogError> {
-        let begun = Manifest {
+    pub(crate) fn reset(&self, reset: ResetPoint) -> Result<(), LogError> {
+        let updated = Manifest {
             is_resetting: !reset.is_copied,
             purged: Some(reset.last),
             purged_crc: reset.last_crc,
             first_position: reset.next_position,
             ..self.manifest()
         };
-        self.replace_manifest(begun.clone())?;
+        self.replace_manifest(updated.clone())?;
         if !reset.is_copied {
             self.clear(reset.next_position)?;
-            self.replace_manifest(Manifest { is_resetting: false, ..begun })?;
+            self.replace_manifest(Manifest { is_resetting: false, ..updated })?;
         }
         self.flusher.restart_at(reset.next_position);
         let mut tail = self.tail.write();
@@ -355,13 +361,13 @@ impl Log {
     /// Removes all segments; the log goes on at `position`.
     fn clear(&self, position: u64) -> Result<(), LogError> {
         self.flusher.flush()?;
-        let _guard = self.checkpoints.forget_from(0)?;
-        self.durable_mark.lock().write(&0_u64.to_be_bytes(), true)?;
+        let _guard = self.checkpoints.remove_from(0)?;
+        self.durable_watermark.lock().write(&0_u64.to_be_bytes(), true)?;
         self.segments.clear()?;
         self.flusher.restart_at(position);
         let mut tail = self.tail.write();
-        *tail = Tail {
-            index: Index::default(),
+        *tail = LogTail {
+            index: PositionIndex::default(),
             first: None,
             last: None,
             last_crc: 0,
@@ -379,8 +385,8 @@ impl Log {
     }
 
     /// Notes the vote that is saved next. Returns whether that takes a sync.
-    pub(crate) fn intend_vote(&self, vote: Vote) -> bool {
-        self.vote.intend(vote)
+    pub(crate) fn stage_vote(&self, vote: Vote) -> bool {
+        self.vote.stage(vote)
     }
 
     /// Saves a vote; durable when it returns.
@@ -408,7 +414,7 @@ impl Log {
             match state.0.write(&codec::encode("commit index", id)?, false) {
                 // The next note replaces this one.
                 Err(error) if error.is_full() => {}
-                written => written?,
+                result => result?,
             }
         }
         state.1 = committed;
@@ -416,7 +422,7 @@ impl Log {
     }
 
     /// Whether this many bytes can be written beside the log.
-    pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
+    pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
         self.disk.space(self.segments.directory()).is_ok_and(|space| space.available >= bytes)
     }
 
@@ -433,42 +439,42 @@ impl Log {
         self.change_manifest(|manifest| Manifest { is_clean: true, ..manifest })
     }
 
-    fn find(&self, tail: &Tail, wanted: u64) -> Result<Option<EntryHeader>, LogError> {
-        if !tail.has(wanted) {
+    fn find(&self, tail: &LogTail, target: u64) -> Result<Option<EntryHeader>, LogError> {
+        if !tail.contains(target) {
             return Ok(None);
         }
-        let Some((mut index, mut position)) = tail.index.floor(wanted) else {
-            return Err(self.damaged(tail, tail.first_position));
+        let Some((mut index, mut position)) = tail.index.at_or_before(target) else {
+            return Err(self.corruption_error(tail, tail.first_position));
         };
         loop {
             position = skip_filler(&self.segments, position)?;
             let header = self.header_at(tail, position, index)?;
-            if index == wanted {
+            if index == target {
                 return Ok(Some(header));
             }
-            position += u64::from(header.total);
+            position += u64::from(header.total_bytes);
             index += 1;
         }
     }
 
-    fn header_at(&self, tail: &Tail, position: u64, index: u64) -> Result<EntryHeader, LogError> {
+    fn header_at(&self, tail: &LogTail, position: u64, index: u64) -> Result<EntryHeader, LogError> {
         match header_at(&self.segments, position)? {
             Some(header) if header.id.index == index && header.position == position => Ok(header),
-            _ => Err(self.damaged(tail, position)),
+            _ => Err(self.corruption_error(tail, position)),
         }
     }
 
     /// The bytes of an entry; an entry that the disk cannot read counts as damaged.
-    fn entry_bytes(&self, tail: &Tail, position: u64, total: usize) -> Result<Bytes, LogError> {
+    fn entry_bytes(&self, tail: &LogTail, position: u64, total: usize) -> Result<Bytes, LogError> {
         match self.segments.read(position, total) {
-            Err(error) if error.is_unreadable() => Err(self.damaged(tail, position)),
+            Err(error) if error.is_unreadable() => Err(self.corruption_error(tail, position)),
             read => Ok(read?),
         }
     }
 
-    fn damaged(&self, tail: &Tail, position: u64) -> LogError {
+    fn corruption_error(&self, tail: &LogTail, position: u64) -> LogError {
         self.segments.request_repair(position);
-        LogError::Damaged { position, durable: tail.end }
+        LogError::Corrupt { position, durable: tail.end }
     }
 }
 

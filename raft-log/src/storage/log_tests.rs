@@ -9,10 +9,10 @@ use doubles::MemDisk;
 use runtime::Clock;
 
 use super::*;
-use crate::storage::entry::{Content, NewEntry, StoredEntry};
+use crate::storage::entry::{EntryContent, NewEntry, StoredEntry};
 use crate::storage::flush::{FlushMode, OnFlushed};
-use crate::storage::manifest::Shape;
-use crate::test_replica::{Nothing, records};
+use crate::storage::manifest::ManifestSpec;
+use crate::test_replica::{Noop, records};
 
 #[path = "log_checkpoint_tests.rs"]
 mod checkpoints;
@@ -28,7 +28,7 @@ fn entry(term: u64, index: u64) -> NewEntry {
     NewEntry { id: id(term, index), content: records(index as u8, 20 + (index * 37 % 150) as usize) }
 }
 
-fn open_with(disk: &MemDisk, flush: FlushMode, on_flushed: OnFlushed) -> Result<Log, LogError> {
+fn open_with(disk: &MemDisk, flush: FlushMode, on_flushed: OnFlushed) -> Result<LocalLog, LogError> {
     open_on(Runtime::system(), disk, flush, on_flushed)
 }
 
@@ -37,7 +37,7 @@ fn open_on(
     disk: &MemDisk,
     flush: FlushMode,
     on_flushed: OnFlushed,
-) -> Result<Log, LogError> {
+) -> Result<LocalLog, LogError> {
     open_sized(runtime, disk, SEGMENT_BYTES, flush, on_flushed)
 }
 
@@ -47,41 +47,41 @@ fn open_sized(
     segment_bytes: u64,
     flush: FlushMode,
     on_flushed: OnFlushed,
-) -> Result<Log, LogError> {
+) -> Result<LocalLog, LogError> {
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let segments = Arc::new(Segments::open(shared.clone(), "/commitlog".into(), segment_bytes)?);
-    Log::open(Opening {
+    LocalLog::open(LogOptions {
         node: 0,
         runtime,
         disk: shared,
         directory: "/raft".into(),
         segments,
-        shape: Shape { group: "g".to_owned(), node: 1, segment_bytes, prefix_end: 0 },
+        spec: ManifestSpec { group: "g".to_owned(), node: 1, segment_bytes, prefix_end: 0 },
         flush,
         flush_interval: Duration::from_secs(3600),
         on_flushed,
     })
 }
 
-fn open(disk: &MemDisk) -> Result<Log, LogError> {
+fn open(disk: &MemDisk) -> Result<LocalLog, LogError> {
     open_with(disk, FlushMode::Sync, Box::new(|_| {}))
 }
 
-fn append(log: &Log, term: u64, indexes: Range<u64>) -> Result<(), LogError> {
+fn append(log: &LocalLog, term: u64, indexes: Range<u64>) -> Result<(), LogError> {
     let entries: Vec<_> = indexes.map(|index| entry(term, index)).collect();
-    log.append(entries, &mut Nothing, |_| {})?;
+    log.append(entries, &mut Noop, |_| {})?;
     log.flush().map(|_| ())
 }
 
 /// All visible entries, read back and checked.
-fn ids(log: &Log) -> Vec<EntryId> {
+fn ids(log: &LocalLog) -> Vec<EntryId> {
     let entries = log.read(0..u64::MAX, usize::MAX, Ok).unwrap();
     entries.iter().map(|entry| EntryHeader::check(&entry.bytes).unwrap().id).collect()
 }
 
 /// A step of the crash test.
 #[derive(Debug, Clone)]
-enum Change {
+enum Operation {
     Append(u64, Range<u64>),
     TruncateAfter(EntryId),
     Vote(u64),
@@ -91,31 +91,31 @@ enum Change {
     Reset(EntryId, u64),
 }
 
-fn history() -> Vec<Change> {
+fn history() -> Vec<Operation> {
     vec![
-        Change::Vote(1),
-        Change::Append(1, 0..3),
-        Change::Commit(id(1, 1)),
-        Change::Append(1, 3..12),
-        Change::Checkpoints,
-        Change::Append(1, 12..30),
-        Change::Checkpoints,
-        Change::Vote(2),
-        Change::TruncateAfter(id(1, 9)),
-        Change::Append(2, 10..14),
-        Change::Checkpoints,
-        Change::Purge(id(1, 5)),
-        Change::TruncateAfter(id(2, 12)),
-        Change::Checkpoints,
-        Change::Append(3, 13..25),
-        Change::Commit(id(3, 20)),
-        Change::Checkpoints,
-        Change::Purge(id(3, 14)),
-        Change::Checkpoints,
-        Change::Vote(4),
-        Change::Reset(id(5, 100), 8 * SEGMENT_BYTES),
-        Change::Append(5, 101..110),
-        Change::Checkpoints,
+        Operation::Vote(1),
+        Operation::Append(1, 0..3),
+        Operation::Commit(id(1, 1)),
+        Operation::Append(1, 3..12),
+        Operation::Checkpoints,
+        Operation::Append(1, 12..30),
+        Operation::Checkpoints,
+        Operation::Vote(2),
+        Operation::TruncateAfter(id(1, 9)),
+        Operation::Append(2, 10..14),
+        Operation::Checkpoints,
+        Operation::Purge(id(1, 5)),
+        Operation::TruncateAfter(id(2, 12)),
+        Operation::Checkpoints,
+        Operation::Append(3, 13..25),
+        Operation::Commit(id(3, 20)),
+        Operation::Checkpoints,
+        Operation::Purge(id(3, 14)),
+        Operation::Checkpoints,
+        Operation::Vote(4),
+        Operation::Reset(id(5, 100), 8 * SEGMENT_BYTES),
+        Operation::Append(5, 101..110),
+        Operation::Checkpoints,
     ]
 }
 
@@ -128,19 +128,19 @@ struct Model {
 }
 
 impl Model {
-    fn perform(&mut self, change: &Change) {
-        match change {
-            Change::Append(term, indexes) => {
+    fn perform(&mut self, operation: &Operation) {
+        match operation {
+            Operation::Append(term, indexes) => {
                 self.entries.extend(indexes.clone().map(|index| id(*term, index)))
             }
-            Change::TruncateAfter(last) => self.entries.retain(|entry| entry.index <= last.index),
-            Change::Vote(term) => self.vote = Some(*term),
-            Change::Commit(_) | Change::Checkpoints => {}
-            Change::Purge(upto) => {
-                self.purged = Some(*upto);
-                self.entries.retain(|entry| entry.index > upto.index);
+            Operation::TruncateAfter(last) => self.entries.retain(|entry| entry.index <= last.index),
+            Operation::Vote(term) => self.vote = Some(*term),
+            Operation::Commit(_) | Operation::Checkpoints => {}
+            Operation::Purge(up_to) => {
+                self.purged = Some(*up_to);
+                self.entries.retain(|entry| entry.index > up_to.index);
             }
-            Change::Reset(last, _) => {
+            Operation::Reset(last, _) => {
                 self.purged = Some(*last);
                 self.entries.clear();
             }
@@ -148,15 +148,15 @@ impl Model {
     }
 
     /// Whether a log has this state, or one on its way through `change`.
-    fn allows(&self, log: &Log, change: &Change) -> bool {
+    fn allows(&self, log: &LocalLog, operation: &Operation) -> bool {
         let mut after = self.clone();
-        after.perform(change);
+        after.perform(operation);
         let (found, purged, vote) = (ids(log), log.purged(), log.vote().map(|vote| vote.term));
         let is_known_vote = vote == self.vote || vote == after.vote;
-        let is_between = match change {
+        let is_between = match operation {
             // Some of the new entries may be there, or some of the cut ones may be left.
-            Change::Append(..) => after.entries.starts_with(&found) && found.len() >= self.entries.len(),
-            Change::TruncateAfter(_) => {
+            Operation::Append(..) => after.entries.starts_with(&found) && found.len() >= self.entries.len(),
+            Operation::TruncateAfter(_) => {
                 self.entries.starts_with(&found) && found.len() >= after.entries.len()
             }
             _ => {
@@ -168,50 +168,50 @@ impl Model {
     }
 }
 
-fn perform(log: &Log, change: &Change) -> Result<(), LogError> {
-    match change.clone() {
-        Change::Append(term, indexes) => append(log, term, indexes),
-        Change::TruncateAfter(last) => log.truncate_after(Some(last)),
-        Change::Vote(term) => log.save_vote(Vote { term, node: 1, is_committed: false }),
-        Change::Commit(id) => log.save_committed(Some(id)),
-        Change::Checkpoints => log.save_checkpoints(),
-        Change::Purge(upto) => {
-            log.purge(upto)?;
+fn perform(log: &LocalLog, operation: &Operation) -> Result<(), LogError> {
+    match operation.clone() {
+        Operation::Append(term, indexes) => append(log, term, indexes),
+        Operation::TruncateAfter(last) => log.truncate_after(Some(last)),
+        Operation::Vote(term) => log.save_vote(Vote { term, node: 1, is_committed: false }),
+        Operation::Commit(id) => log.save_committed(Some(id)),
+        Operation::Checkpoints => log.save_checkpoints(),
+        Operation::Purge(up_to) => {
+            log.purge(up_to)?;
             log.save_purged()
         }
-        Change::Reset(last, next_position) => {
-            log.reset(Reset { last, last_crc: 77, next_position, is_copied: false })
+        Operation::Reset(last, next_position) => {
+            log.reset(ResetPoint { last, last_crc: 77, next_position, is_copied: false })
         }
     }
 }
 
 #[test]
-fn a_power_cut_at_any_change_keeps_what_was_durable_and_the_log_goes_on() {
+fn a_power_cut_at_any_operation_keeps_what_was_durable_and_the_log_continues() {
     for seed in 0..4 {
         for step in 0.. {
             let disk = MemDisk::new();
             let log = open(&disk).unwrap();
             disk.power_off_after(step);
             let mut model = Model::default();
-            let failed = history().into_iter().find(|change| {
-                let is_failed = perform(&log, change).is_err();
+            let failed = history().into_iter().find(|operation| {
+                let is_failed = perform(&log, operation).is_err();
                 if !is_failed {
-                    model.perform(change);
+                    model.perform(operation);
                 }
                 is_failed
             });
             drop(log);
-            let Some(change) = failed else { break };
+            let Some(operation) = failed else { break };
             if seed == 0 {
                 disk.crash()
             } else {
                 disk.crash_with(seed)
             }
             let log =
-                open(&disk).unwrap_or_else(|error| panic!("seed {seed} step {step} {change:?}: {error}"));
+                open(&disk).unwrap_or_else(|error| panic!("seed {seed} step {step} {operation:?}: {error}"));
             assert!(
-                model.allows(&log, &change),
-                "seed {seed} step {step} {change:?}: {model:?}, found {:?} {:?} {:?}",
+                model.allows(&log, &operation),
+                "seed {seed} step {step} {operation:?}: {model:?}, found {:?} {:?} {:?}",
                 ids(&log),
                 log.purged(),
                 log.vote()
@@ -242,7 +242,7 @@ fn a_log_with_the_reused_files_of_an_earlier_release_opens_without_their_old_byt
 }
 
 #[test]
-fn damage_below_the_durable_mark_is_an_error_and_a_torn_tail_is_cut() {
+fn corruption_below_the_durable_watermark_is_an_error_and_a_torn_tail_is_truncated() {
     let disk = MemDisk::new();
     let log = open(&disk).unwrap();
     append(&log, 1, 0..20).unwrap();
@@ -253,40 +253,40 @@ fn damage_below_the_durable_mark_is_an_error_and_a_torn_tail_is_cut() {
     drop(log);
     assert_eq!(ids(&open(&disk).unwrap()).len(), 20);
     let segment = format!("/commitlog/{:020}", position - position % SEGMENT_BYTES);
-    disk.damage(Path::new(&segment), position % SEGMENT_BYTES + 70);
+    disk.corrupt(Path::new(&segment), position % SEGMENT_BYTES + 70);
     let error = open(&disk).unwrap_err();
     assert!(
-        matches!(error, LogError::Damaged { position: found, durable } if found == position && durable == end),
+        matches!(error, LogError::Corrupt { position: found, durable } if found == position && durable == end),
         "{error}"
     );
-    disk.damage(Path::new(&segment), position % SEGMENT_BYTES + 70);
+    disk.corrupt(Path::new(&segment), position % SEGMENT_BYTES + 70);
     assert_eq!(ids(&open(&disk).unwrap()).len(), 20, "nothing was cut meanwhile");
 }
 
 /// Where an entry lies, as a file and a place in it.
-fn place_of(log: &Log, index: u64) -> (String, u64) {
+fn location_of(log: &LocalLog, index: u64) -> (String, u64) {
     let position = log.header(index).unwrap().unwrap().position;
     (format!("/commitlog/{:020}", position - position % SEGMENT_BYTES), position % SEGMENT_BYTES)
 }
 
 #[test]
-fn stale_entries_behind_a_cut_are_never_taken_for_the_log() {
+fn stale_entries_after_a_truncation_are_never_taken_for_the_log() {
     let disk = MemDisk::new();
     let log = open(&disk).unwrap();
     append(&log, 1, 0..2).unwrap();
     append(&log, 3, 2..5).unwrap();
     let cut = log.header(2).unwrap().unwrap().position;
-    let stale = log.raw(cut, 4096).unwrap();
+    let stale = log.read_raw(cut, 4096).unwrap();
     log.truncate_after(Some(id(1, 1))).unwrap();
     append(&log, 2, 2..3).unwrap();
     let end = log.end();
     // As if zeroing the tail had been lost. A leader of term 4 brought entry 2 of term 2: the stale entry 3 of term 3 then
     // has the right index, the right position, a good checksum and a term that may follow. Only the checksum of the entry
     // before shows that it is stale.
-    let behind = stale.slice((end - cut) as usize..);
-    let found = EntryHeader::decode(&behind).unwrap();
+    let after = stale.slice((end - cut) as usize..);
+    let found = EntryHeader::decode(&after).unwrap();
     assert_eq!((found.id, found.position), (id(3, 3), end));
-    log.segments().write_at(end, &[IoSlice::new(&behind)]).unwrap();
+    log.segments().write_at(end, &[IoSlice::new(&after)]).unwrap();
     drop(log);
     assert_eq!(ids(&open(&disk).unwrap()).last(), Some(&id(2, 2)));
 }
@@ -297,18 +297,18 @@ fn a_follower_refuses_entries_that_do_not_continue_its_log_byte_for_byte() {
     append(&leader, 1, 0..6).unwrap();
     let sent = |range: Range<u64>| {
         let new =
-            |entry: StoredEntry| NewEntry { id: entry.header.id, content: Content::Stored(entry.bytes) };
+            |entry: StoredEntry| NewEntry { id: entry.header.id, content: EntryContent::Stored(entry.bytes) };
         leader.read(range, usize::MAX, |entry| Ok(new(entry))).unwrap()
     };
-    follower.append(sent(0..3), &mut Nothing, |_| {}).unwrap();
-    let skipped = follower.append(sent(4..5), &mut Nothing, |_| {}).unwrap_err();
+    follower.append(sent(0..3), &mut Noop, |_| {}).unwrap();
+    let skipped = follower.append(sent(4..5), &mut Noop, |_| {}).unwrap_err();
     assert!(matches!(skipped, LogError::Diverged { index: 4, .. }), "{skipped}");
     let elsewhere = open(&MemDisk::new()).unwrap();
     append(&elsewhere, 2, 0..3).unwrap();
-    let foreign = elsewhere.append(sent(3..4), &mut Nothing, |_| {}).unwrap_err();
+    let foreign = elsewhere.append(sent(3..4), &mut Noop, |_| {}).unwrap_err();
     assert!(matches!(foreign, LogError::Diverged { what: "checksum of the entry before", .. }), "{foreign}");
-    follower.append(sent(3..6), &mut Nothing, |_| {}).unwrap();
-    assert_eq!(leader.raw(0, 1000).unwrap(), follower.raw(0, 1000).unwrap());
+    follower.append(sent(3..6), &mut Noop, |_| {}).unwrap();
+    assert_eq!(leader.read_raw(0, 1000).unwrap(), follower.read_raw(0, 1000).unwrap());
 }
 
 #[test]
@@ -321,9 +321,9 @@ fn after_a_flush_that_failed_nothing_is_reported_as_durable() {
     append(&log, 1, 0..2).unwrap();
     assert!(outcomes.lock().drain(..).all(|outcome| outcome.is_ok()));
     disk.fail_sync(1);
-    log.append([entry(1, 2)], &mut Nothing, |_| {}).unwrap();
+    log.append([entry(1, 2)], &mut Noop, |_| {}).unwrap();
     assert!(log.flush().is_err());
-    log.append([entry(1, 3)], &mut Nothing, |_| {}).unwrap();
+    log.append([entry(1, 3)], &mut Noop, |_| {}).unwrap();
     assert!(log.flush().is_err());
     assert!(matches!(outcomes.lock().as_slice(), [Err(_)]));
 }
@@ -333,17 +333,17 @@ fn a_power_cut_is_distinguished_from_a_killed_process() {
     let disk = MemDisk::new();
     let boot = Path::new("/proc/sys/kernel/random/boot_id");
     disk.create_dir_all(boot.parent().unwrap()).unwrap();
-    let set_boot = |id: &[u8]| disk.open(boot, disk::OpenHow::Create).unwrap().write_at(0, id).unwrap();
+    let set_boot = |id: &[u8]| disk.open(boot, disk::OpenMode::Create).unwrap().write_at(0, id).unwrap();
     set_boot(b"first");
-    let live = || {
+    let run_log = || {
         let log = open_with(&disk, FlushMode::Async, Box::new(|_| {})).unwrap();
-        log.begin_run(FlushMode::Async).unwrap();
+        log.record_start(FlushMode::Async).unwrap();
         log
     };
-    assert!(!live().lost_power);
-    assert!(!live().lost_power, "killed, but the machine stayed up");
+    assert!(!run_log().lost_power);
+    assert!(!run_log().lost_power, "killed, but the machine stayed up");
     set_boot(b"other");
-    let log = live();
+    let log = run_log();
     assert!(log.lost_power);
     log.close().unwrap();
     drop(log);
@@ -370,35 +370,35 @@ fn entries_whose_sync_failed_are_durable_before_a_start_counts_them() {
             open(&disk).unwrap_err();
         }
         let log = open(&disk).unwrap();
-        let seen = ids(&log);
-        assert!(seen.len() > 5);
+        let recovered = ids(&log);
+        assert!(recovered.len() > 5);
         drop(log);
         disk.crash();
-        assert_eq!(ids(&open(&disk).unwrap()), seen, "after {failures} more failures");
+        assert_eq!(ids(&open(&disk).unwrap()), recovered, "after {failures} more failures");
     }
 }
 
 #[test]
-fn an_entry_that_the_disk_cannot_read_is_damaged_and_never_cut() {
+fn an_entry_that_the_disk_cannot_read_is_corrupt_and_never_truncated() {
     let disk = MemDisk::new();
     let log = open(&disk).unwrap();
     append(&log, 1, 0..20).unwrap();
     let lost = log.header(3).unwrap().unwrap().position;
-    disk.lose(Path::new("/commitlog/00000000000000000000"), lost + 70..lost + 71);
-    let is_damaged = |error| matches!(error, LogError::Damaged { position, .. } if position == lost);
-    assert!(is_damaged(log.read(0..9, usize::MAX, Ok).unwrap_err()));
+    disk.make_unreadable(Path::new("/commitlog/00000000000000000000"), lost + 70..lost + 71);
+    let is_corrupt = |error| matches!(error, LogError::Corrupt { position, .. } if position == lost);
+    assert!(is_corrupt(log.read(0..9, usize::MAX, Ok).unwrap_err()));
     assert_eq!(log.read(4..9, usize::MAX, Ok).unwrap().len(), 5);
     drop(log);
-    assert!(is_damaged(open(&disk).unwrap_err()));
+    assert!(is_corrupt(open(&disk).unwrap_err()));
 }
 
 #[test]
-fn an_append_without_room_leaves_the_log_as_it_was_and_may_be_repeated() {
+fn an_append_without_space_leaves_the_log_as_it_was_and_may_be_repeated() {
     let disk = MemDisk::new();
     let log = open(&disk).unwrap();
     append(&log, 1, 0..4).unwrap();
     let entries: Vec<_> = (4..20).map(|index| entry(1, index)).collect();
-    let plan = log.plan(entries, &mut Nothing).unwrap();
+    let plan = log.plan(entries, &mut Noop).unwrap();
     disk.set_capacity(Some(disk.space(Path::new("/")).unwrap().used + 100));
     for _ in 0..3 {
         assert!(log.write(&plan).unwrap_err().is_full());

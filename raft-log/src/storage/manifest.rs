@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::error::LogError;
 use crate::storage::codec;
 use crate::storage::entry_header::{EntryId, FORMAT_VERSION};
-use crate::storage::log::position_of;
-use crate::storage::recovery::Start;
+use crate::storage::log::decode_position;
+use crate::storage::recovery::ScanCursor;
 use crate::storage::slot_file;
 
 /// The manifest.
@@ -54,7 +54,7 @@ pub(crate) struct ManifestFile {
 /// The owner of the log in a directory. The broker reads it before it opens anything, to report a wrong directory in its own
 /// words.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogLabel {
+pub struct LogInfo {
     /// The name of its group.
     pub group: String,
     /// Its node in the group.
@@ -69,13 +69,13 @@ pub struct LogLabel {
     pub is_resetting: bool,
 }
 
-impl LogLabel {
+impl LogInfo {
     /// Reads the label; `None` when there is no log in the directory.
     pub fn read(disk: &dyn Disk, directory: &Path) -> Result<Option<Self>, LogError> {
         let Some(manifest) = ManifestFile::read(disk, directory)? else { return Ok(None) };
         let Manifest { group, node, segment_bytes, first_position, is_resetting, .. } = manifest;
-        let mark = slot_file::read_version(disk, &directory.join("durable"), slot_file::VERSION)?;
-        let durable = first_position..if is_resetting { 0 } else { position_of(mark.as_deref()) };
+        let watermark = slot_file::read_version(disk, &directory.join("durable"), slot_file::VERSION)?;
+        let durable = first_position..if is_resetting { 0 } else { decode_position(watermark.as_deref()) };
         let has_voted = slot_file::is_written(disk, &directory.join("vote"))?;
         Ok(Some(Self { group, node, segment_bytes, has_voted, durable, is_resetting }))
     }
@@ -83,7 +83,7 @@ impl LogLabel {
 
 /// The properties of a new manifest, against which an old one is checked.
 #[derive(Debug, Clone)]
-pub(crate) struct Shape {
+pub(crate) struct ManifestSpec {
     pub(crate) group: String,
     pub(crate) node: u64,
     pub(crate) segment_bytes: u64,
@@ -96,37 +96,37 @@ impl ManifestFile {
         runtime: &Runtime,
         disk: &dyn Disk,
         directory: &Path,
-        shape: &Shape,
+        spec: &ManifestSpec,
         segments: &Segments,
     ) -> Result<Self, LogError> {
         let path = path_in(directory);
         if let Some(manifest) = Self::read(disk, directory)? {
             let mut file = Self { path, manifest };
             if !slot_file::is_written(disk, &directory.join("vote"))? {
-                file.rename(disk, shape)?;
+                file.rename(disk, spec)?;
             }
-            check(&file.manifest, shape)?;
+            check_manifest(&file.manifest, spec)?;
             // No group has taken over this classic store yet, and it has grown since.
-            if shape.prefix_end > 0 && shape.prefix_end != file.manifest.prefix_end {
-                let (prefix_end, first_position) = (shape.prefix_end, shape.prefix_end);
+            if spec.prefix_end > 0 && spec.prefix_end != file.manifest.prefix_end {
+                let (prefix_end, first_position) = (spec.prefix_end, spec.prefix_end);
                 let manifest = Manifest { prefix_end, first_position, ..file.manifest.clone() };
                 file.replace(disk, manifest)?;
             }
             return Ok(file);
         }
-        if let Some(position) = written_behind(segments, shape.prefix_end)? {
+        if let Some(position) = first_written_after(segments, spec.prefix_end)? {
             return Err(LogError::ManifestLost { path, position });
         }
         let manifest = Manifest {
             format: FORMAT_VERSION,
-            group: shape.group.clone(),
-            node: shape.node,
+            group: spec.group.clone(),
+            node: spec.node,
             store: new_identity(runtime),
-            segment_bytes: shape.segment_bytes,
-            prefix_end: shape.prefix_end,
+            segment_bytes: spec.segment_bytes,
+            prefix_end: spec.prefix_end,
             purged: None,
             purged_crc: 0,
-            first_position: shape.prefix_end,
+            first_position: spec.prefix_end,
             is_resetting: false,
             boot_id: boot_id(disk),
             is_clean: true,
@@ -138,8 +138,8 @@ impl ManifestFile {
 
     /// Takes group and node from the configuration as long as the node has not voted: no other node knows the log by its name
     /// yet, and the name may have been a typo.
-    fn rename(&mut self, disk: &dyn Disk, shape: &Shape) -> Result<(), LogError> {
-        let (group, node) = (shape.group.clone(), shape.node);
+    fn rename(&mut self, disk: &dyn Disk, spec: &ManifestSpec) -> Result<(), LogError> {
+        let (group, node) = (spec.group.clone(), spec.node);
         let renamed = Manifest { group, node, ..self.manifest.clone() };
         if renamed == self.manifest { Ok(()) } else { self.replace(disk, renamed) }
     }
@@ -167,8 +167,8 @@ impl ManifestFile {
 
 impl Manifest {
     /// Where the entries begin that are not purged.
-    pub(crate) fn beginning(&self) -> Start {
-        Start { last: self.purged, last_crc: self.purged_crc, position: self.first_position }
+    pub(crate) fn start_cursor(&self) -> ScanCursor {
+        ScanCursor { last: self.purged, last_crc: self.purged_crc, position: self.first_position }
     }
 }
 
@@ -177,25 +177,26 @@ fn path_in(directory: &Path) -> PathBuf {
 }
 
 /// The position of the first bytes written behind `position`, if there are any.
-fn written_behind(segments: &Segments, position: u64) -> Result<Option<u64>, LogError> {
-    let begin = position.max(segments.start());
-    let next_segment = segments.segment_start(begin) + segments.segment_bytes();
-    for place in [begin, next_segment] {
-        let left = segments.segment_bytes() - place % segments.segment_bytes();
-        if place < segments.end() && segments.read(place, left.min(8) as usize)?.iter().any(|byte| *byte != 0)
+fn first_written_after(segments: &Segments, position: u64) -> Result<Option<u64>, LogError> {
+    let start = position.max(segments.start());
+    let next_segment = segments.segment_start(start) + segments.segment_bytes();
+    for candidate in [start, next_segment] {
+        let left = segments.segment_bytes() - candidate % segments.segment_bytes();
+        if candidate < segments.end()
+            && segments.read(candidate, left.min(8) as usize)?.iter().any(|byte| *byte != 0)
         {
-            return Ok(Some(place));
+            return Ok(Some(candidate));
         }
     }
     Ok(None)
 }
 
-pub(crate) fn check(manifest: &Manifest, shape: &Shape) -> Result<(), LogError> {
+pub(crate) fn check_manifest(manifest: &Manifest, spec: &ManifestSpec) -> Result<(), LogError> {
     let pairs = [
         ("format", manifest.format.to_string(), FORMAT_VERSION.to_string()),
-        ("group", manifest.group.clone(), shape.group.clone()),
-        ("node", manifest.node.to_string(), shape.node.to_string()),
-        ("segment size", manifest.segment_bytes.to_string(), shape.segment_bytes.to_string()),
+        ("group", manifest.group.clone(), spec.group.clone()),
+        ("node", manifest.node.to_string(), spec.node.to_string()),
+        ("segment size", manifest.segment_bytes.to_string(), spec.segment_bytes.to_string()),
     ];
     for (what, found, expected) in pairs {
         if found != expected {
@@ -220,28 +221,28 @@ mod tests {
     use super::*;
     use crate::storage::slot_file::SlotFile;
 
-    fn shape() -> Shape {
-        Shape { group: "g".to_owned(), node: 1, segment_bytes: 4096, prefix_end: 100 }
+    fn spec() -> ManifestSpec {
+        ManifestSpec { group: "g".to_owned(), node: 1, segment_bytes: 4096, prefix_end: 100 }
     }
 
-    fn open(disk: &MemDisk, shape: &Shape) -> Result<ManifestFile, LogError> {
+    fn open(disk: &MemDisk, spec: &ManifestSpec) -> Result<ManifestFile, LogError> {
         let segments = segments(disk);
-        ManifestFile::open(&Runtime::system(), disk, Path::new("/"), shape, &segments)
+        ManifestFile::open(&Runtime::system(), disk, Path::new("/"), spec, &segments)
     }
 
     #[test]
     fn a_manifest_of_another_group_node_or_segment_size_is_refused_with_both_values() {
         let disk = MemDisk::new();
-        let made = open(&disk, &shape()).unwrap().manifest;
-        assert_eq!(open(&disk, &shape()).unwrap().manifest, made);
+        let created = open(&disk, &spec()).unwrap().manifest;
+        assert_eq!(open(&disk, &spec()).unwrap().manifest, created);
         SlotFile::open(&disk, Path::new("/vote")).unwrap().0.write(b"vote", true).unwrap();
         let wrong = [
-            Shape { group: "h".to_owned(), ..shape() },
-            Shape { node: 2, ..shape() },
-            Shape { segment_bytes: 8192, ..shape() },
+            ManifestSpec { group: "h".to_owned(), ..spec() },
+            ManifestSpec { node: 2, ..spec() },
+            ManifestSpec { segment_bytes: 8192, ..spec() },
         ];
-        for shape in wrong {
-            assert!(matches!(open(&disk, &shape), Err(LogError::Mismatch { .. })));
+        for spec in wrong {
+            assert!(matches!(open(&disk, &spec), Err(LogError::Mismatch { .. })));
         }
     }
 
@@ -253,27 +254,31 @@ mod tests {
     fn a_log_whose_manifest_is_lost_is_not_taken_for_an_empty_one() {
         let disk = MemDisk::new();
         segments(&disk).write_at(0, &[IoSlice::new(&[7; 100])]).unwrap();
-        let empty = Shape { prefix_end: 0, ..shape() };
+        let empty = ManifestSpec { prefix_end: 0, ..spec() };
         assert!(matches!(open(&disk, &empty), Err(LogError::ManifestLost { position: 0, .. })));
-        open(&disk, &shape()).unwrap();
+        open(&disk, &spec()).unwrap();
         // The classic store has grown since, and is still a classic one.
-        assert_eq!(open(&disk, &Shape { prefix_end: 200, ..shape() }).unwrap().manifest.first_position, 200);
+        assert_eq!(
+            open(&disk, &ManifestSpec { prefix_end: 200, ..spec() }).unwrap().manifest.first_position,
+            200
+        );
         assert_eq!(open(&disk, &empty).unwrap().manifest.prefix_end, 200);
     }
 
     #[test]
     fn a_name_that_was_mistyped_at_the_first_start_can_be_corrected() {
         let disk = MemDisk::new();
-        let made = open(&disk, &Shape { group: "h".to_owned(), node: 2, ..shape() }).unwrap().manifest;
-        let corrected = open(&disk, &shape()).unwrap().manifest;
-        assert_eq!(corrected, Manifest { group: "g".to_owned(), node: 1, ..made });
-        assert_eq!(LogLabel::read(&disk, Path::new("/")).unwrap().unwrap().node, 1);
-        assert!(open(&disk, &Shape { segment_bytes: 8192, ..shape() }).is_err());
+        let created =
+            open(&disk, &ManifestSpec { group: "h".to_owned(), node: 2, ..spec() }).unwrap().manifest;
+        let corrected = open(&disk, &spec()).unwrap().manifest;
+        assert_eq!(corrected, Manifest { group: "g".to_owned(), node: 1, ..created });
+        assert_eq!(LogInfo::read(&disk, Path::new("/")).unwrap().unwrap().node, 1);
+        assert!(open(&disk, &ManifestSpec { segment_bytes: 8192, ..spec() }).is_err());
     }
 
     #[test]
     fn two_stores_have_two_identities() {
-        let identity = || open(&MemDisk::new(), &shape()).unwrap().manifest.store;
+        let identity = || open(&MemDisk::new(), &spec()).unwrap().manifest.store;
         assert_ne!(identity(), identity());
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::storage::entry_header::EntryId;
 
 /// Follows the address of a standby in its encoded form, so that the format of the members stays that of earlier releases.
-const STANDBY_MARK: &str = " (standby)";
+const STANDBY_SUFFIX: &str = " (standby)";
 
 /// One member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,13 +37,13 @@ struct EncodedMember {
 
 impl From<Member> for EncodedMember {
     fn from(Member { address, store, is_standby }: Member) -> Self {
-        Self { address: if is_standby { address + STANDBY_MARK } else { address }, store }
+        Self { address: if is_standby { address + STANDBY_SUFFIX } else { address }, store }
     }
 }
 
 impl From<EncodedMember> for Member {
     fn from(EncodedMember { address, store }: EncodedMember) -> Self {
-        match address.strip_suffix(STANDBY_MARK) {
+        match address.strip_suffix(STANDBY_SUFFIX) {
             Some(address) => Self { address: address.to_owned(), store, is_standby: true },
             None => Self::new(address, store),
         }

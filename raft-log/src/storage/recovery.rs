@@ -1,7 +1,7 @@
 //! Finds the end of a log after a crash: reads entry after entry, and checks each against its checksum and the one before.
 //!
 //! Always true: what was durable is never cut. A bad entry below the durable mark is damage, which has to be repaired from
-//! another member; above the mark it is where the log ends, once `repair::stopped` has found no reason to keep it. An entry that the
+//! another member; above the mark it is where the log ends, once `repair::offline` has found no reason to keep it. An entry that the
 //! disk cannot read counts as bad.
 
 use disk::{Bug, Segments, planted};
@@ -10,28 +10,28 @@ use crate::error::LogError;
 use crate::storage::entry_header::{
     ENTRY_HEADER_BYTES, EntryHeader, EntryId, EntryKind, FILLER_BYTES, filler,
 };
-use crate::storage::index::Index;
+use crate::storage::index::PositionIndex;
 
 /// Where a walk begins: behind which entry, and where.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Start {
+pub(crate) struct ScanCursor {
     pub(crate) last: Option<EntryId>,
     pub(crate) last_crc: u32,
     pub(crate) position: u64,
 }
 
-impl Start {
+impl ScanCursor {
     /// At a position before which nothing is known.
     pub(crate) fn at(position: u64) -> Self {
         Self { last: None, last_crc: 0, position }
     }
 
     /// Behind an entry.
-    pub(crate) fn behind(header: &EntryHeader) -> Self {
+    pub(crate) fn after(header: &EntryHeader) -> Self {
         Self {
             last: Some(header.id),
             last_crc: header.crc,
-            position: header.position + u64::from(header.total),
+            position: header.position + u64::from(header.total_bytes),
         }
     }
 
@@ -48,8 +48,8 @@ impl Start {
 
 /// The result of a walk.
 #[derive(Debug)]
-pub(crate) struct Recovered {
-    pub(crate) index: Index,
+pub(crate) struct ScanResult {
+    pub(crate) index: PositionIndex,
     /// The index of the first entry.
     pub(crate) first: Option<u64>,
     pub(crate) last: Option<EntryId>,
@@ -58,11 +58,11 @@ pub(crate) struct Recovered {
     pub(crate) end: u64,
 }
 
-impl Recovered {
+impl ScanResult {
     /// The result before the walk has found anything.
-    pub(crate) fn at(start: Start) -> Self {
+    pub(crate) fn at(start: ScanCursor) -> Self {
         Self {
-            index: Index::default(),
+            index: PositionIndex::default(),
             first: None,
             last: start.last,
             last_crc: start.last_crc,
@@ -71,52 +71,56 @@ impl Recovered {
     }
 
     /// Where another walk can go on.
-    pub(crate) fn here(&self) -> Start {
-        Start { last: self.last, last_crc: self.last_crc, position: self.end }
+    pub(crate) fn cursor(&self) -> ScanCursor {
+        ScanCursor { last: self.last, last_crc: self.last_crc, position: self.end }
     }
 
     /// Goes on behind this entry, which lies at `position`.
-    pub(crate) fn pass(&mut self, header: &EntryHeader, position: u64) {
+    pub(crate) fn advance(&mut self, header: &EntryHeader, position: u64) {
         self.last = Some(header.id);
         self.last_crc = header.crc;
-        self.end = position + u64::from(header.total);
+        self.end = position + u64::from(header.total_bytes);
     }
 }
 
 /// Continues a walk to the end of the log. Everything up to the position `durable` was durable once.
-pub(crate) fn walk_on(
+pub(crate) fn scan_to_end(
     segments: &Segments,
-    mut found: Recovered,
+    mut scanned: ScanResult,
     durable: u64,
-) -> Result<Recovered, LogError> {
-    while let Some((header, position)) = next_entry(segments, &found)? {
-        found.index.push(header.id.index, position, header.kind == EntryKind::Membership);
-        found.first.get_or_insert(header.id.index);
+) -> Result<ScanResult, LogError> {
+    while let Some((header, position)) = next_entry(segments, &scanned)? {
+        scanned.index.push(header.id.index, position, header.kind == EntryKind::Membership);
+        scanned.first.get_or_insert(header.id.index);
         log_progress(segments, position, segments.end());
-        found.pass(&header, position);
+        scanned.advance(&header, position);
     }
-    if found.end < durable && !planted(Bug::DamageCutsLog) {
-        return Err(LogError::Damaged { position: skip_filler(segments, found.end)?, durable });
+    if scanned.end < durable && !planted(Bug::DamageCutsLog) {
+        return Err(LogError::Corrupt { position: skip_filler(segments, scanned.end)?, durable });
     }
-    Ok(found)
+    Ok(scanned)
 }
 
 /// Reads entries again from `start` on, up to `limit`. Returns where the first bad one begins.
-pub(crate) fn first_bad(segments: &Segments, start: Start, limit: u64) -> Result<Option<u64>, LogError> {
-    let end = pass_sound(segments, start, limit)?;
+pub(crate) fn first_corrupt(
+    segments: &Segments,
+    start: ScanCursor,
+    limit: u64,
+) -> Result<Option<u64>, LogError> {
+    let end = scan_intact(segments, start, limit)?;
     (end < limit).then(|| skip_filler(segments, end)).transpose()
 }
 
 /// The same, but returns where the last sound entry ends. That is before `limit` only if a bad one follows.
-pub(crate) fn pass_sound(segments: &Segments, start: Start, limit: u64) -> Result<u64, LogError> {
-    let mut found = Recovered::at(start);
-    while found.end < limit
-        && let Some((header, position)) = next_entry(segments, &found)?
+pub(crate) fn scan_intact(segments: &Segments, start: ScanCursor, limit: u64) -> Result<u64, LogError> {
+    let mut scanned = ScanResult::at(start);
+    while scanned.end < limit
+        && let Some((header, position)) = next_entry(segments, &scanned)?
     {
         log_progress(segments, position, limit);
-        found.pass(&header, position);
+        scanned.advance(&header, position);
     }
-    Ok(found.end)
+    Ok(scanned.end)
 }
 
 /// Logs the first entry of each segment, except in the last segment of a walk.
@@ -129,14 +133,14 @@ fn log_progress(segments: &Segments, position: u64, end: u64) {
 /// The entry that follows those found so far, if there is one.
 pub(crate) fn next_entry(
     segments: &Segments,
-    found: &Recovered,
+    scanned: &ScanResult,
 ) -> Result<Option<(EntryHeader, u64)>, LogError> {
-    let position = skip_filler(segments, found.end)?;
+    let position = skip_filler(segments, scanned.end)?;
     let Some(header) = header_at(segments, position)? else { return Ok(None) };
-    if !found.here().is_continued_by(&header, position) {
+    if !scanned.cursor().is_continued_by(&header, position) {
         return Ok(None);
     }
-    let bytes = segments.salvage(position, header.total as usize)?;
+    let bytes = segments.salvage(position, header.total_bytes as usize)?;
     Ok(EntryHeader::check(&bytes).is_ok().then_some((header, position)))
 }
 
@@ -158,7 +162,7 @@ pub(crate) fn header_at(segments: &Segments, position: u64) -> Result<Option<Ent
         return Ok(None);
     }
     let header = EntryHeader::decode(&segments.salvage(position, ENTRY_HEADER_BYTES)?);
-    Ok(header.filter(|header| fits(segments, position, header.total)))
+    Ok(header.filter(|header| fits(segments, position, header.total_bytes)))
 }
 
 fn contains(segments: &Segments, position: u64) -> bool {

@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use disk::{Disk, DiskError, DiskFile, OpenHow, read_whole};
+use disk::{Disk, DiskError, DiskFile, OpenMode, read_file};
 
 use crate::error::LogError;
 use crate::storage::entry_header::crc32c;
@@ -34,7 +34,7 @@ impl SlotFile {
     /// Opens or creates the file and reads the newest record, which is durable from then on.
     pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<(Self, Option<Vec<u8>>), LogError> {
         let is_new = !disk.exists(path);
-        let file = disk.open(path, OpenHow::Create).map_err(|error| DiskError::io("open", path, error))?;
+        let file = disk.open(path, OpenMode::Create).map_err(|error| DiskError::io("open", path, error))?;
         let len = file.len().map_err(|error| DiskError::io("stat", path, error))?;
         if is_new || len < 2 * SLOT_BYTES {
             file.allocate(2 * SLOT_BYTES).map_err(|error| DiskError::io("allocate", path, error))?;
@@ -62,7 +62,7 @@ impl SlotFile {
         if let Some((sequence, _)) = &newest {
             // After a failed sync the page cache may hold a record that the disk does not. It is written again to its own slot,
             // unchanged: the record before it stays, and a record that was durable stays durable.
-            let again = file.write_at(slot_of(*sequence), &used);
+            let again = file.write_at(slot_offset(*sequence), &used);
             again.map_err(|error| DiskError::io("write again", path, error))?;
             file.sync_data().map_err(|error| DiskError::io("sync", path, error))?;
         }
@@ -83,7 +83,7 @@ impl SlotFile {
         let crc = crc32c(&used[4..]);
         used[..4].copy_from_slice(&crc.to_be_bytes());
         self.file
-            .write_at(slot_of(sequence), used)
+            .write_at(slot_offset(sequence), used)
             .map_err(|error| DiskError::io("write", &self.path, error))?;
         if is_durable {
             self.file.sync_data().map_err(|error| DiskError::io("sync", &self.path, error))?;
@@ -94,13 +94,13 @@ impl SlotFile {
 }
 
 /// The slot of the record with this sequence number.
-fn slot_of(sequence: u64) -> u64 {
+fn slot_offset(sequence: u64) -> u64 {
     (sequence % 2) * SLOT_BYTES
 }
 
 /// The newest record of a file in this version, which may be an earlier one. A missing file is not created.
 pub(crate) fn read_version(disk: &dyn Disk, path: &Path, version: u16) -> Result<Option<Vec<u8>>, DiskError> {
-    let bytes = read_whole(disk, path)?.unwrap_or_default();
+    let bytes = read_file(disk, path)?.unwrap_or_default();
     let slots = bytes.chunks(SLOT_BYTES as usize).take(2).filter_map(parse);
     let newest = slots.filter(|slot| slot.version == version).max_by_key(|slot| slot.sequence);
     Ok(newest.map(|slot| slot.record.to_vec()))
@@ -108,7 +108,7 @@ pub(crate) fn read_version(disk: &dyn Disk, path: &Path, version: u16) -> Result
 
 /// Whether the file has a record of any version.
 pub(crate) fn is_written(disk: &dyn Disk, path: &Path) -> Result<bool, DiskError> {
-    let bytes = read_whole(disk, path)?.unwrap_or_default();
+    let bytes = read_file(disk, path)?.unwrap_or_default();
     Ok(bytes.chunks(SLOT_BYTES as usize).any(|slot| parse(slot).is_some()))
 }
 
@@ -127,8 +127,8 @@ fn parse(bytes: &[u8]) -> Option<Slot<'_>> {
     let sequence =
         u64::from_be_bytes([head[8], head[9], head[10], head[11], head[12], head[13], head[14], head[15]]);
     let crc = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
-    let is_whole = sequence > 0 && crc == crc32c(&bytes[4..HEAD_BYTES + record.len()]);
-    is_whole.then_some(Slot { version: number(4), sequence, record })
+    let is_intact = sequence > 0 && crc == crc32c(&bytes[4..HEAD_BYTES + record.len()]);
+    is_intact.then_some(Slot { version: number(4), sequence, record })
 }
 
 #[cfg(test)]

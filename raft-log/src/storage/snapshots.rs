@@ -8,7 +8,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use disk::{Disk, DiskError, read_or_bak, replace_file, take_directory};
+use disk::{Disk, DiskError, create_and_sync_dir, read_or_bak, replace_file};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -44,19 +44,19 @@ fn in_one_piece<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::
 pub type SystemState = Box<dyn FnOnce() -> Result<Vec<u8>, Box<dyn Error + Send + Sync>> + Send + Sync>;
 
 /// A snapshot whose system state is not encoded yet.
-pub(crate) struct TakenSnapshot {
+pub(crate) struct UnencodedSnapshot {
     /// Everything but the state, which is empty.
     pub(crate) head: Snapshot,
     pub(crate) state: SystemState,
 }
 
-impl fmt::Debug for TakenSnapshot {
+impl fmt::Debug for UnencodedSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TakenSnapshot").field("last", &self.head.last).finish_non_exhaustive()
     }
 }
 
-impl TakenSnapshot {
+impl UnencodedSnapshot {
     /// Encodes the state; may take seconds.
     pub(crate) fn encode(self) -> Result<Snapshot, LogError> {
         let state = (self.state)().map_err(LogError::Sink)?;
@@ -66,7 +66,7 @@ impl TakenSnapshot {
 
 /// The current snapshot, and those at segment boundaries that retention may need later.
 #[derive(Debug)]
-pub(crate) struct Snapshots {
+pub(crate) struct SnapshotStore {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
     current: Mutex<Option<Arc<Snapshot>>>,
@@ -76,13 +76,13 @@ pub(crate) struct Snapshots {
     boundaries: Mutex<BTreeMap<u64, PathBuf>>,
 }
 
-impl Snapshots {
+impl SnapshotStore {
     /// Opens the directory; with `discard`, removes what is there.
     pub(crate) fn open(disk: Arc<dyn Disk>, directory: PathBuf, discard: bool) -> Result<Self, LogError> {
         if discard && disk.exists(&directory) {
             disk.remove_dir_all(&directory).map_err(|error| DiskError::io("remove", &directory, error))?;
         }
-        take_directory(&*disk, &directory)?;
+        create_and_sync_dir(&*disk, &directory)?;
         let current = read_or_bak(&*disk, &current_path(&directory), parse)?;
         let mut boundaries = BTreeMap::new();
         for entry in disk.list(&directory).map_err(|error| DiskError::io("list", &directory, error))? {
@@ -151,8 +151,8 @@ impl Snapshots {
     /// Removes the snapshots at boundaries up to `position`.
     pub(crate) fn drop_boundaries(&self, position: u64) -> Result<(), LogError> {
         let mut boundaries = self.boundaries.lock();
-        let kept = boundaries.split_off(&(position + 1));
-        for path in std::mem::replace(&mut *boundaries, kept).into_values() {
+        let retained = boundaries.split_off(&(position + 1));
+        for path in std::mem::replace(&mut *boundaries, retained).into_values() {
             self.disk.remove(&path).map_err(|error| DiskError::io("remove", &path, error))?;
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! How the log's owner changes records while the leader appends them.
 
-use crate::storage::batch::Batch;
+use crate::storage::batch::ProposalBatch;
 
 /// Patches records while the leader appends them: queue offsets, physical offsets, store timestamps.
 pub trait Stamper: Send + 'static {
@@ -8,10 +8,10 @@ pub trait Stamper: Send + 'static {
     /// proposal after proposal. Called on the thread of the log, inside the append: it must not wait for anything.
     ///
     /// It may shorten records, except in the first entry of a segment, which might then fit into the segment before.
-    fn stamp(&mut self, term: u64, position: u64, timestamp: u64, batch: &mut Batch);
+    fn stamp(&mut self, term: u64, position: u64, timestamp: u64, batch: &mut ProposalBatch);
 
     /// By how much the leader's clock may be behind. An entry's header bears the later time, so that it cannot expire early.
-    fn doubt_ms(&self) -> u64 {
+    fn clock_uncertainty_ms(&self) -> u64 {
         0
     }
     /// Forgets its counters: another leader appended, or this node leads a new term. When `stamp` is called next,

@@ -57,7 +57,7 @@ impl VoteFile {
     }
 
     /// Notes the vote that is saved next. Returns whether that takes a sync.
-    pub(crate) fn intend(&self, vote: Vote) -> bool {
+    pub(crate) fn stage(&self, vote: Vote) -> bool {
         *self.latest.lock() = Some(vote);
         needs_sync(self.saved.lock().1, vote)
     }

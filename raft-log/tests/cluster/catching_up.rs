@@ -2,18 +2,18 @@
 
 use raft_log::FlushMode;
 
-use super::group::{Group, Shape};
+use super::group::{GroupOptions, TestGroup};
 use super::numbers;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_follower_far_behind_catches_up_while_others_go_on_writing() {
+async fn a_follower_far_behind_catches_up_while_others_keep_writing() {
     for flush in [FlushMode::Async, FlushMode::Sync] {
-        let shape = Shape { flush, segment_bytes: 1024 * 1024, ..Shape::default() };
-        let mut group = Group::formed(3, &shape).await;
+        let options = GroupOptions { flush, segment_bytes: 1024 * 1024, ..GroupOptions::default() };
+        let mut group = TestGroup::formed(3, &options).await;
         let follower = group.leader().await % 3 + 1;
         group.replica(follower).kill();
         group.write_many(0, 400, 50_000).await;
-        let missed = group.leading().await.status().last_position;
+        let missed = group.leader_node().await.status().last_position;
         group.replica(follower).start().await;
         let mut written = 400;
         while group.replica(follower).status().last_position < missed {
@@ -22,6 +22,6 @@ async fn a_follower_far_behind_catches_up_while_others_go_on_writing() {
         }
         group.converge().await;
         group.assert_identical();
-        group.assert_holds(follower, &numbers(0, written));
+        group.assert_contains(follower, &numbers(0, written));
     }
 }

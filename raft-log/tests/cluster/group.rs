@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, BytesMut};
-use disk::{Disk, OpenHow, RealDisk, Segments};
+use disk::{Disk, OpenMode, RealDisk, Segments};
 use doubles::MemDisk;
 use net::{Listener, Network};
 use raft_log::*;
@@ -18,7 +18,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The entries that a replica applied; they survive the replica, as a sink's own files would.
 #[derive(Debug, Default, Clone)]
-pub struct Applications {
+pub struct AppliedState {
     /// Index, position, body of every entry with records.
     pub records: Vec<(u64, u64, Vec<u8>)>,
     pub commands: Vec<Vec<u8>>,
@@ -26,10 +26,10 @@ pub struct Applications {
     pub restored: Vec<(u64, u64)>,
 }
 
-struct Sink(Arc<Mutex<Applications>>);
+struct RecordingSink(Arc<Mutex<AppliedState>>);
 
-impl ApplySink for Sink {
-    fn applied(&mut self, entry: Applied, completions: Completions) -> Result<(), SinkError> {
+impl ApplySink for RecordingSink {
+    fn apply(&mut self, entry: AppliedEntry, completions: Completions) -> Result<(), SinkError> {
         let mut state = self.0.lock().unwrap();
         assert!(state.checkpoint.is_none_or(|last| entry.id.index == last + 1), "entries come in order");
         state.checkpoint = Some(entry.id.index);
@@ -54,7 +54,7 @@ impl ApplySink for Sink {
         Ok(Box::new(move || Ok(commands.concat())))
     }
 
-    fn restore(&mut self, restore: Restore<'_>) -> Result<(), SinkError> {
+    fn restore(&mut self, restore: SnapshotRestore<'_>) -> Result<(), SinkError> {
         let mut state = self.0.lock().unwrap();
         state.records.clear();
         state.commands = vec![restore.state.to_vec()];
@@ -65,10 +65,10 @@ impl ApplySink for Sink {
 }
 
 /// Writes each record's own position into its first eight bytes.
-struct Positions;
+struct PositionStamper;
 
-impl Stamper for Positions {
-    fn stamp(&mut self, _term: u64, mut position: u64, _timestamp: u64, batch: &mut Batch) {
+impl Stamper for PositionStamper {
+    fn stamp(&mut self, _term: u64, mut position: u64, _timestamp: u64, batch: &mut ProposalBatch) {
         for proposal in &mut batch.proposals {
             proposal.records[..8].copy_from_slice(&position.to_be_bytes());
             position += proposal.records.len() as u64;
@@ -78,21 +78,21 @@ impl Stamper for Positions {
     fn reset(&mut self) {}
 }
 
-struct Waiting(oneshot::Sender<Result<Placed, ProposeError>>);
+struct OneshotTicket(oneshot::Sender<Result<CommitLocation, ProposeError>>);
 
-impl Ticket for Waiting {
+impl Ticket for OneshotTicket {
     fn as_any(&mut self) -> &mut dyn Any {
         self
     }
 
-    fn done(self: Box<Self>, outcome: Result<Placed, ProposeError>) {
+    fn complete(self: Box<Self>, outcome: Result<CommitLocation, ProposeError>) {
         let _ = self.0.send(outcome);
     }
 }
 
 /// The shape of a group.
 #[derive(Debug, Clone)]
-pub struct Shape {
+pub struct GroupOptions {
     pub flush: FlushMode,
     pub segment_bytes: u64,
     pub heartbeat_ms: u64,
@@ -102,7 +102,7 @@ pub struct Shape {
     pub scrub_interval: Duration,
 }
 
-impl Default for Shape {
+impl Default for GroupOptions {
     fn default() -> Self {
         Self {
             flush: FlushMode::Async,
@@ -115,16 +115,16 @@ impl Default for Shape {
     }
 }
 
-pub struct Replica {
+pub struct TestNode {
     pub node: u64,
     pub address: String,
-    pub home: PathBuf,
-    pub applications: Arc<Mutex<Applications>>,
+    pub directory: PathBuf,
+    pub applied_state: Arc<Mutex<AppliedState>>,
     pub log: Option<RaftLog>,
     pub fatal: Arc<Mutex<Option<String>>>,
     /// Where the replica reaches others, if not at their advertised addresses.
     pub peer_addresses: HashMap<u64, String>,
-    shape: Shape,
+    options: GroupOptions,
     listener: Option<Listener>,
     /// Its disk, if it is in memory.
     pub memory: MemDisk,
@@ -132,18 +132,18 @@ pub struct Replica {
     acknowledged: AtomicU64,
 }
 
-impl Replica {
-    pub fn new(root: &Path, node: u64, shape: &Shape) -> Self {
+impl TestNode {
+    pub fn new(root: &Path, node: u64, options: &GroupOptions) -> Self {
         let listener = bind("127.0.0.1:0").unwrap();
         Self {
             node,
             address: listener.local_addr().unwrap().to_string(),
-            home: root.join(node.to_string()),
-            applications: Arc::default(),
+            directory: root.join(node.to_string()),
+            applied_state: Arc::default(),
             log: None,
             fatal: Arc::default(),
             peer_addresses: HashMap::new(),
-            shape: shape.clone(),
+            options: options.clone(),
             listener: Some(listener),
             memory: MemDisk::new(),
             acknowledged: AtomicU64::new(0),
@@ -165,33 +165,34 @@ impl Replica {
             }
         });
         let (config, segments) = (self.config(prefix_end), Arc::new(self.segments()?));
-        let (stamper, sink) = (Box::new(Positions), Box::new(Sink(self.applications.clone())));
+        let (stamper, sink) =
+            (Box::new(PositionStamper), Box::new(RecordingSink(self.applied_state.clone())));
         self.log = Some(RaftLog::start(config, listener, self.disk(), segments, stamper, sink).await?);
         Ok(())
     }
 
     pub fn config(&self, prefix_end: u64) -> RaftLogConfig {
         let fatal = self.fatal.clone();
-        let fatal = Fatal::new(move |error| *fatal.lock().unwrap() = Some(error.to_string()));
-        let (address, directory) = (self.address.clone(), self.home.join("raft"));
+        let fatal = FatalHandler::new(move |error| *fatal.lock().unwrap() = Some(error.to_string()));
+        let (address, directory) = (self.address.clone(), self.directory.join("raft"));
         let mut config =
-            RaftLogConfig::new("broker-a", self.node, address, directory, self.shape.flush, fatal);
-        let heartbeat = Duration::from_millis(self.shape.heartbeat_ms);
+            RaftLogConfig::new("broker-a", self.node, address, directory, self.options.flush, fatal);
+        let heartbeat = Duration::from_millis(self.options.heartbeat_ms);
         (config.heartbeat, config.election_min, config.election_max) =
             (heartbeat, heartbeat * 4, heartbeat * 8);
-        config.batch_bytes_max = (self.shape.segment_bytes / 4).min(1024 * 1024) as usize;
-        config.proposal_bytes_max = (self.shape.segment_bytes / 2).min(5 * 1024 * 1024) as usize;
+        config.batch_bytes_max = (self.options.segment_bytes / 4).min(1024 * 1024) as usize;
+        config.proposal_bytes_max = (self.options.segment_bytes / 2).min(5 * 1024 * 1024) as usize;
         config.prefix_end = prefix_end;
         // Many groups run side by side, and the tests themselves need cores as well.
         config.has_priority = false;
         config.peer_addresses = self.peer_addresses.clone();
-        config.flush_interval = self.shape.flush_interval;
-        config.scrub_interval = self.shape.scrub_interval;
+        config.flush_interval = self.options.flush_interval;
+        config.scrub_interval = self.options.scrub_interval;
         config
     }
 
     pub fn disk(&self) -> Arc<dyn Disk> {
-        if self.shape.in_memory { Arc::new(self.memory.clone()) } else { Arc::new(RealDisk) }
+        if self.options.in_memory { Arc::new(self.memory.clone()) } else { Arc::new(RealDisk) }
     }
 
     /// Stalls syncs, on a disk in memory.
@@ -200,7 +201,7 @@ impl Replica {
     }
 
     pub fn segments(&self) -> Result<Segments, LogError> {
-        Ok(Segments::open(self.disk(), self.home.join("commitlog"), self.shape.segment_bytes)?)
+        Ok(Segments::open(self.disk(), self.directory.join("commitlog"), self.options.segment_bytes)?)
     }
 
     /// Cuts the machine's power: what was not synced is gone, or torn, and so is what the sink thought durable.
@@ -212,9 +213,9 @@ impl Replica {
         *self.fatal.lock().unwrap() = None;
         let boot = Path::new("/proc/sys/kernel/random/boot_id");
         self.memory.create_dir_all(boot.parent().unwrap()).unwrap();
-        let file = self.memory.open(boot, OpenHow::Create).unwrap();
+        let file = self.memory.open(boot, OpenMode::Create).unwrap();
         file.write_at(0, format!("boot after {seed}").as_bytes()).unwrap();
-        *self.applications.lock().unwrap() = Applications::default();
+        *self.applied_state.lock().unwrap() = AppliedState::default();
     }
 
     pub fn log(&self) -> &RaftLog {
@@ -231,29 +232,29 @@ impl Replica {
     }
 
     /// Flips a bit under the running log.
-    pub fn damage(&self, position: u64) {
+    pub fn corrupt(&self, position: u64) {
         let segments = self.segments().unwrap();
         let byte = segments.read(position, 1).unwrap()[0] ^ 1;
         segments.write_at(position, &[std::io::IoSlice::new(&[byte])]).unwrap();
     }
 
     /// Copies its disk, and what its sink keeps; it must not run.
-    pub fn copy(&self) -> (PathBuf, Applications) {
+    pub fn copy(&self) -> (PathBuf, AppliedState) {
         assert!(self.log.is_none());
-        let copy = self.home.with_extension("copy");
-        copy_all(&self.home, &copy);
-        (copy, self.applications.lock().unwrap().clone())
+        let copy = self.directory.with_extension("copy");
+        copy_all(&self.directory, &copy);
+        (copy, self.applied_state.lock().unwrap().clone())
     }
 
     /// Replaces its disk by an old copy.
-    pub fn set_back(&mut self, (copy, applications): &(PathBuf, Applications)) {
+    pub fn roll_back(&mut self, (copy, applied_state): &(PathBuf, AppliedState)) {
         self.wipe();
-        copy_all(copy, &self.home);
-        *self.applications.lock().unwrap() = applications.clone();
+        copy_all(copy, &self.directory);
+        *self.applied_state.lock().unwrap() = applied_state.clone();
     }
 
     /// Restarts it at an address that the other members do not know.
-    pub fn move_away(&mut self) -> String {
+    pub fn change_address(&mut self) -> String {
         assert!(self.log.is_none());
         let listener = bind("127.0.0.1:0").unwrap();
         self.address = listener.local_addr().unwrap().to_string();
@@ -264,48 +265,48 @@ impl Replica {
     /// Removes everything that it has.
     pub fn wipe(&mut self) {
         self.kill();
-        std::fs::remove_dir_all(&self.home).unwrap();
-        *self.applications.lock().unwrap() = Applications::default();
+        std::fs::remove_dir_all(&self.directory).unwrap();
+        *self.applied_state.lock().unwrap() = AppliedState::default();
     }
 
     pub fn applied(&self) -> Option<u64> {
         self.log().applied().0
     }
 
-    pub async fn propose(&self, record: &[u8]) -> Result<Placed, ProposeError> {
+    pub async fn propose(&self, record: &[u8]) -> Result<CommitLocation, ProposeError> {
         let (done, outcome) = oneshot::channel();
         let mut records = BytesMut::with_capacity(8 + record.len());
         records.put_u64(0);
         records.put_slice(record);
-        self.log().propose(Proposal { records, count: 1, ticket: Box::new(Waiting(done)) });
-        self.placed(outcome).await
+        self.log().propose(Proposal { records, count: 1, ticket: Box::new(OneshotTicket(done)) });
+        self.wait_for_commit(outcome).await
     }
 
-    async fn command(&self, command: &[u8]) -> Result<Placed, ProposeError> {
+    async fn command(&self, command: &[u8]) -> Result<CommitLocation, ProposeError> {
         let (done, outcome) = oneshot::channel();
-        self.log().propose_system(command, Box::new(Waiting(done)));
-        self.placed(outcome).await
+        self.log().propose_system(command, Box::new(OneshotTicket(done)));
+        self.wait_for_commit(outcome).await
     }
 
-    async fn placed(
+    async fn wait_for_commit(
         &self,
-        outcome: oneshot::Receiver<Result<Placed, ProposeError>>,
-    ) -> Result<Placed, ProposeError> {
-        let placed = outcome.await.unwrap_or(Err(ProposeError::Unknown))?;
-        self.acknowledged.fetch_max(placed.id.index, Ordering::SeqCst);
-        Ok(placed)
+        outcome: oneshot::Receiver<Result<CommitLocation, ProposeError>>,
+    ) -> Result<CommitLocation, ProposeError> {
+        let location = outcome.await.unwrap_or(Err(ProposeError::Unknown))?;
+        self.acknowledged.fetch_max(location.id.index, Ordering::SeqCst);
+        Ok(location)
     }
 }
 
-pub struct Group {
-    pub replicas: BTreeMap<u64, Replica>,
+pub struct TestGroup {
+    pub replicas: BTreeMap<u64, TestNode>,
     _root: tempfile::TempDir,
-    pub shape: Shape,
+    pub options: GroupOptions,
 }
 
-impl Group {
+impl TestGroup {
     /// Replicas that run and do not know each other.
-    pub async fn unformed(count: u64, shape: &Shape) -> Self {
+    pub async fn unformed(count: u64, options: &GroupOptions) -> Self {
         let _ = tracing_subscriber::fmt()
             .with_test_writer()
             .with_env_filter(std::env::var("RUST_LOG").unwrap_or_else(|_| "off".to_owned()))
@@ -313,33 +314,33 @@ impl Group {
         let root = tempfile::tempdir().unwrap();
         let mut replicas = BTreeMap::new();
         for node in 1..=count {
-            let mut replica = Replica::new(root.path(), node, shape);
+            let mut replica = TestNode::new(root.path(), node, options);
             replica.start().await;
             replicas.insert(node, replica);
         }
-        Self { replicas, _root: root, shape: shape.clone() }
+        Self { replicas, _root: root, options: options.clone() }
     }
 
     /// A formed group with a leader that is ready.
-    pub async fn formed(count: u64, shape: &Shape) -> Self {
-        let group = Self::unformed(count, shape).await;
-        group.replicas[&1].log().initialize(group.addresses(), Bootstrap::Everybody).await.unwrap();
+    pub async fn formed(count: u64, options: &GroupOptions) -> Self {
+        let group = Self::unformed(count, options).await;
+        group.replicas[&1].log().initialize(group.addresses(), BootstrapQuorum::Everybody).await.unwrap();
         group.leader().await;
         group
     }
 
-    pub fn replica(&mut self, node: u64) -> &mut Replica {
+    pub fn replica(&mut self, node: u64) -> &mut TestNode {
         self.replicas.get_mut(&node).unwrap()
     }
 
     /// Waits until exactly these are the voters.
-    pub async fn voters_are(&self, wanted: &[u64]) {
-        self.until("the voters are as wanted", || {
+    pub async fn wait_for_voters(&self, expected: &[u64]) {
+        self.wait_until("the voters are as wanted", || {
             let leader = self.running().find(|replica| replica.status().ready)?;
             let Status { peers, committed, last, .. } = leader.status();
             let voters: Vec<u64> = peers.iter().filter(|peer| peer.is_voter).map(|peer| peer.node).collect();
             // A leader shows a change as soon as it has appended it.
-            (voters == wanted && committed == last).then_some(())
+            (voters == expected && committed == last).then_some(())
         })
         .await;
     }
@@ -352,27 +353,27 @@ impl Group {
         self.replicas.iter().map(|(node, replica)| (*node, replica.address.clone())).collect()
     }
 
-    pub fn running(&self) -> impl Iterator<Item = &Replica> {
+    pub fn running(&self) -> impl Iterator<Item = &TestNode> {
         self.replicas.values().filter(|replica| replica.log.is_some())
     }
 
     /// Waits for a running replica that leads and is ready.
     pub async fn leader(&self) -> u64 {
-        self.until("there is a leader", || {
+        self.wait_until("there is a leader", || {
             self.running().find(|replica| replica.status().ready).map(|found| found.node)
         })
         .await
     }
 
-    pub async fn leading(&self) -> &Replica {
+    pub async fn leader_node(&self) -> &TestNode {
         &self.replicas[&self.leader().await]
     }
 
     /// Waits for a condition by checking it again and again.
-    pub async fn until<T>(&self, what: &str, mut is_it: impl FnMut() -> Option<T>) -> T {
+    pub async fn wait_until<T>(&self, what: &str, mut predicate: impl FnMut() -> Option<T>) -> T {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            if let Some(found) = is_it() {
+            if let Some(found) = predicate() {
                 return found;
             }
             if Instant::now() > deadline {
@@ -390,7 +391,7 @@ impl Group {
     async fn write(&self, record: &[u8]) -> usize {
         let deadline = Instant::now() + TIMEOUT;
         for proposed in 1.. {
-            let leader = self.leading().await;
+            let leader = self.leader_node().await;
             match tokio::time::timeout(Duration::from_secs(1), leader.propose(record)).await {
                 Ok(Ok(_)) => return proposed,
                 Ok(Err(_)) | Err(_) => assert!(Instant::now() < deadline, "no leader commits"),
@@ -402,7 +403,7 @@ impl Group {
     /// Proposes a command until a leader accepts it: on a busy machine the lease of a leader may lapse.
     pub async fn command(&self, command: &[u8]) {
         let deadline = Instant::now() + TIMEOUT;
-        while let Err(error) = self.leading().await.command(command).await {
+        while let Err(error) = self.leader_node().await.command(command).await {
             assert!(
                 matches!(error, ProposeError::NotLeader { .. }) && Instant::now() < deadline,
                 "{error:?}"
@@ -424,7 +425,7 @@ impl Group {
 
     /// Kills the leader, writes on without it, and restarts it until it has the same bytes as the others. Returns its
     /// node.
-    pub async fn outlive_the_leader(&mut self, from: u64, count: u64, bytes: usize) -> u64 {
+    pub async fn fail_over_and_rejoin(&mut self, from: u64, count: u64, bytes: usize) -> u64 {
         let leader = self.leader().await;
         self.replica(leader).kill();
         self.write_many(from, count, bytes).await;
@@ -436,11 +437,11 @@ impl Group {
 
     /// Waits until every running replica has applied what the leader has, and what any leader acknowledged.
     pub async fn converge(&self) {
-        self.until("everybody applied everything", || {
+        self.wait_until("everybody applied everything", || {
             let leader = self.running().find(|replica| replica.status().ready)?.applied();
             let acknowledged = self.replicas.values().map(|one| one.acknowledged.load(Ordering::SeqCst));
-            let wanted = leader.max(acknowledged.max());
-            self.running().all(|replica| replica.applied() >= wanted).then_some(())
+            let expected = leader.max(acknowledged.max());
+            self.running().all(|replica| replica.applied() >= expected).then_some(())
         })
         .await;
     }
@@ -462,14 +463,14 @@ impl Group {
     }
 
     /// Checks that a replica holds all of these numbers.
-    pub fn assert_holds(&self, node: u64, wanted: &[u64]) {
+    pub fn assert_contains(&self, node: u64, expected: &[u64]) {
         let found: BTreeSet<u64> = self.numbers(node).into_iter().collect();
-        assert!(wanted.iter().all(|number| found.contains(number)), "node {node} lost something");
+        assert!(expected.iter().all(|number| found.contains(number)), "node {node} lost something");
     }
 
     /// The numbers of all records that a replica applied, in order.
     pub fn numbers(&self, node: u64) -> Vec<u64> {
-        let state = self.replicas[&node].applications.lock().unwrap();
+        let state = self.replicas[&node].applied_state.lock().unwrap();
         let mut numbers = Vec::new();
         for (_, position, body) in &state.records {
             let mut at = 0;

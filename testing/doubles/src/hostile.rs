@@ -14,7 +14,7 @@ const LONG_TEXT_BYTES: usize = 1 << 20;
 /// More items than any list should have.
 const LONG_LIST_ITEMS: i64 = 100_000;
 /// Nesting beyond what a reader should follow.
-const DEEP: usize = 10_000;
+const NESTING_DEPTH: usize = 10_000;
 
 /// What is extreme about a value, and how it is made.
 type Extreme<T> = (&'static str, fn() -> T);
@@ -54,29 +54,29 @@ const VALUES: &[Extreme<Value>] = &[
 /// Bodies of another shape.
 const BODIES: &[Extreme<Bytes>] = &[
     ("empty", Bytes::new),
-    ("deep lists", || "[".repeat(DEEP).into()),
-    ("deep objects", || "{\"a\":".repeat(DEEP).into()),
+    ("deep lists", || "[".repeat(NESTING_DEPTH).into()),
+    ("deep objects", || "{\"a\":".repeat(NESTING_DEPTH).into()),
     ("no text", || vec![0xFF; LONG_TEXT_BYTES].into()),
     ("one long line", || vec![b'a'; LONG_TEXT_BYTES].into()),
     ("many lines", || "a=b\n".repeat(100_000).into()),
 ];
 
 /// A request and what is extreme about it.
-pub struct Variant<'a> {
+pub struct HostileRequest<'a> {
     /// For the message of a test that fails.
-    pub what: String,
+    pub description: String,
     make: Box<dyn FnOnce() -> RemotingCommand + 'a>,
 }
 
-impl std::fmt::Debug for Variant<'_> {
+impl std::fmt::Debug for HostileRequest<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.what)
+        f.write_str(&self.description)
     }
 }
 
-impl<'a> Variant<'a> {
-    fn new(what: String, make: impl FnOnce() -> RemotingCommand + 'a) -> Self {
-        Self { what, make: Box::new(make) }
+impl<'a> HostileRequest<'a> {
+    fn new(description: String, make: impl FnOnce() -> RemotingCommand + 'a) -> Self {
+        Self { description, make: Box::new(make) }
     }
 
     /// Makes the request, which may take a megabyte.
@@ -86,81 +86,87 @@ impl<'a> Variant<'a> {
 }
 
 /// Every variant of a good request: each ext field and each member of a JSON body with each extreme value, then malformed bodies.
-pub fn variants(good: &RemotingCommand) -> Vec<Variant<'_>> {
+pub fn variants(valid: &RemotingCommand) -> Vec<HostileRequest<'_>> {
     let mut variants = Vec::new();
-    for (name, _) in good.ext_fields.iter() {
-        variants.push(Variant::new(format!("no {name}"), move || {
-            let mut request = good.clone();
+    for (name, _) in valid.ext_fields.iter() {
+        variants.push(HostileRequest::new(format!("no {name}"), move || {
+            let mut request = valid.clone();
             request.ext_fields.remove(name);
             request
         }));
-        for (what, text) in TEXTS {
-            let make = move || good.clone().with_ext(name, &text());
-            variants.push(Variant::new(format!("{name} is {what}"), make));
+        for (description, text) in TEXTS {
+            let make = move || valid.clone().with_ext(name, &text());
+            variants.push(HostileRequest::new(format!("{name} is {description}"), make));
         }
     }
-    for place in parse(&good.body).map(|body| places(&body)).unwrap_or_default() {
-        for (what, value) in VALUES {
-            let at = place.clone();
-            let make = move || with_member(good, &at, value());
-            variants.push(Variant::new(format!("{place:?} of the body is {what}"), make));
+    for path in parse(&valid.body).map(|body| json_paths(&body)).unwrap_or_default() {
+        for (description, value) in VALUES {
+            let at = path.clone();
+            let make = move || with_member(valid, &at, value());
+            variants.push(HostileRequest::new(format!("{path:?} of the body is {description}"), make));
         }
-        for (what, text) in TEXTS {
-            let at = place.clone();
-            let make = move || with_member(good, &at, Value::String(text()));
-            variants.push(Variant::new(format!("{place:?} of the body is {what}"), make));
+        for (description, text) in TEXTS {
+            let at = path.clone();
+            let make = move || with_member(valid, &at, Value::String(text()));
+            variants.push(HostileRequest::new(format!("{path:?} of the body is {description}"), make));
         }
     }
-    let half = move || good.clone().with_body(good.body.slice(..good.body.len() / 2));
-    variants.push(Variant::new("half a body".to_owned(), half));
-    for (what, body) in BODIES {
-        variants.push(Variant::new(format!("the body is {what}"), move || good.clone().with_body(body())));
+    let half = move || valid.clone().with_body(valid.body.slice(..valid.body.len() / 2));
+    variants.push(HostileRequest::new("half a body".to_owned(), half));
+    for (description, body) in BODIES {
+        variants.push(HostileRequest::new(format!("the body is {description}"), move || {
+            valid.clone().with_body(body())
+        }));
     }
     variants
 }
 
 /// Length of a text in a request that also has a long list.
-const LONG_TOO_BYTES: usize = 100_000;
+const COMBINED_TEXT_BYTES: usize = 100_000;
 /// Length of that list.
-const MANY_TOO: i64 = 10_000;
+const COMBINED_LIST_ITEMS: i64 = 10_000;
 
 /// Copies of a valid request with several extremes at once: all numbers at a limit, each list long, and each long text with each long
 /// list.
-pub fn combinations(good: &RemotingCommand) -> Vec<Variant<'_>> {
+pub fn combinations(valid: &RemotingCommand) -> Vec<HostileRequest<'_>> {
     let numbers = [("i32 max", i64::from(i32::MAX)), ("i64 max", i64::MAX), ("-1", -1), ("65536", 65_536)];
     let mut variants = Vec::new();
-    for (what, number) in numbers {
-        variants.push(Variant::new(format!("every number is {what}"), move || with_numbers(good, number)));
+    for (description, number) in numbers {
+        variants.push(HostileRequest::new(format!("every number is {description}"), move || {
+            with_numbers(valid, number)
+        }));
     }
-    let Ok(body) = parse(&good.body) else { return variants };
-    let places = places(&body);
-    let at = |place: &Place| {
+    let Ok(body) = parse(&valid.body) else { return variants };
+    let paths = json_paths(&body);
+    let at = |path: &JsonPath| {
         let mut body = body.clone();
-        member_at(&mut body, place).cloned()
+        member_at(&mut body, path).cloned()
     };
-    let texts: Vec<&Place> =
-        places.iter().filter(|place| matches!(at(place), Some(Value::String(_)))).collect();
+    let texts: Vec<&JsonPath> =
+        paths.iter().filter(|path| matches!(at(path), Some(Value::String(_)))).collect();
     let lists =
-        places.iter().filter(|place| matches!(at(place), Some(Value::Array(items)) if !items.is_empty()));
+        paths.iter().filter(|path| matches!(at(path), Some(Value::Array(items)) if !items.is_empty()));
     for list in lists {
         for text in texts.iter().copied().filter(|text| !text.starts_with(list)) {
             let (list, text) = (list.clone(), text.clone());
-            variants.push(Variant::new(
+            variants.push(HostileRequest::new(
                 format!("{text:?} of the body is long and {list:?} has many"),
                 move || {
-                    let long = with_member(good, &text, Value::String("x".repeat(LONG_TOO_BYTES)));
-                    with_many(&long, &list)
+                    let long = with_member(valid, &text, Value::String("x".repeat(COMBINED_TEXT_BYTES)));
+                    with_long_list(&long, &list)
                 },
             ));
         }
         let list = list.clone();
-        variants.push(Variant::new(format!("{list:?} of the body has many"), move || with_many(good, &list)));
+        variants.push(HostileRequest::new(format!("{list:?} of the body has many"), move || {
+            with_long_list(valid, &list)
+        }));
     }
     variants
 }
 
 /// Every field and member that is a number now has this value.
-fn with_numbers(good: &RemotingCommand, number: i64) -> RemotingCommand {
+fn with_numbers(valid: &RemotingCommand, number: i64) -> RemotingCommand {
     fn change(value: &mut Value, number: i64) {
         match value {
             Value::Integer(old) => *old = number,
@@ -169,11 +175,11 @@ fn with_numbers(good: &RemotingCommand, number: i64) -> RemotingCommand {
             _ => {}
         }
     }
-    let mut request = good.clone();
-    for (name, _) in good.ext_fields.iter().filter(|(_, value)| value.parse::<i64>().is_ok()) {
+    let mut request = valid.clone();
+    for (name, _) in valid.ext_fields.iter().filter(|(_, value)| value.parse::<i64>().is_ok()) {
         request.ext_fields.insert(name, &number.to_string());
     }
-    if let Ok(mut body) = parse(&good.body) {
+    if let Ok(mut body) = parse(&valid.body) {
         change(&mut body, number);
         request.body = body.to_json();
     }
@@ -181,7 +187,7 @@ fn with_numbers(good: &RemotingCommand, number: i64) -> RemotingCommand {
 }
 
 /// Repeats the first item of the list at this place many times, each with other numbers and names.
-fn with_many(good: &RemotingCommand, place: &[usize]) -> RemotingCommand {
+fn with_long_list(valid: &RemotingCommand, path: &[usize]) -> RemotingCommand {
     fn numbered(value: &Value, number: i64) -> Value {
         match value {
             Value::Integer(_) => Value::Integer(number),
@@ -192,27 +198,27 @@ fn with_many(good: &RemotingCommand, place: &[usize]) -> RemotingCommand {
             other => other.clone(),
         }
     }
-    let mut body = parse(&good.body).expect("a good body");
-    if let Some(Value::Array(items)) = member_at(&mut body, place) {
+    let mut body = parse(&valid.body).expect("a good body");
+    if let Some(Value::Array(items)) = member_at(&mut body, path) {
         let first = items.first().cloned().unwrap_or(Value::Null);
-        *items = (0..MANY_TOO).map(|number| numbered(&first, number)).collect();
+        *items = (0..COMBINED_LIST_ITEMS).map(|number| numbered(&first, number)).collect();
     }
-    good.clone().with_body(body.to_json())
+    valid.clone().with_body(body.to_json())
 }
 
 /// The way to a member: positions in objects and lists.
-type Place = Vec<usize>;
+type JsonPath = Vec<usize>;
 
 /// The places of all members; of a list only those of its first item.
-fn places(body: &Value) -> Vec<Place> {
-    fn walk(value: &Value, place: &Place, all: &mut Vec<Place>) {
+fn json_paths(body: &Value) -> Vec<JsonPath> {
+    fn walk(value: &Value, path: &JsonPath, all: &mut Vec<JsonPath>) {
         let children: Vec<&Value> = match value {
             Value::Array(items) => items.iter().take(1).collect(),
             Value::Object(members) => members.iter().map(|(_, value)| value).collect(),
             _ => Vec::new(),
         };
         for (position, child) in children.into_iter().enumerate() {
-            let mut inner = place.clone();
+            let mut inner = path.clone();
             inner.push(position);
             all.push(inner.clone());
             walk(child, &inner, all);
@@ -223,14 +229,14 @@ fn places(body: &Value) -> Vec<Place> {
     all
 }
 
-fn with_member(good: &RemotingCommand, place: &[usize], value: Value) -> RemotingCommand {
-    let mut body = parse(&good.body).expect("a good body");
-    *member_at(&mut body, place).expect("a place of this body") = value;
-    good.clone().with_body(body.to_json())
+fn with_member(valid: &RemotingCommand, path: &[usize], value: Value) -> RemotingCommand {
+    let mut body = parse(&valid.body).expect("a good body");
+    *member_at(&mut body, path).expect("a place of this body") = value;
+    valid.clone().with_body(body.to_json())
 }
 
-fn member_at<'a>(value: &'a mut Value, place: &[usize]) -> Option<&'a mut Value> {
-    let Some((position, rest)) = place.split_first() else { return Some(value) };
+fn member_at<'a>(value: &'a mut Value, path: &[usize]) -> Option<&'a mut Value> {
+    let Some((position, rest)) = path.split_first() else { return Some(value) };
     let child = match value {
         Value::Array(items) => items.get_mut(*position)?,
         Value::Object(members) => &mut members.get_mut(*position)?.1,
@@ -247,12 +253,12 @@ mod tests {
 
     #[test]
     fn every_field_and_every_member_is_changed() {
-        let good = RemotingCommand::request(RequestCode::HeartBeat)
+        let valid = RemotingCommand::request(RequestCode::HeartBeat)
             .with_ext("topic", "T")
             .with_body(r#"{"a":{"b":[{"c":1}]}}"#);
-        let find = |what: &str| {
-            let found = variants(&good).into_iter().find(|variant| variant.what == what);
-            found.unwrap_or_else(|| panic!("no variant {what}")).request()
+        let find = |description: &str| {
+            let found = variants(&valid).into_iter().find(|variant| variant.description == description);
+            found.unwrap_or_else(|| panic!("no variant {description}")).request()
         };
         assert!(!find("no topic").ext_fields.contains("topic"));
         assert_eq!(find("topic is i64 min").ext_fields.get("topic"), Some("-9223372036854775808"));
@@ -262,14 +268,14 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_meet_long_lists_and_all_numbers_their_ends() {
-        let good = RemotingCommand::request(RequestCode::LockBatchMq)
+    fn long_texts_are_combined_with_long_lists_and_all_numbers_take_their_limits() {
+        let valid = RemotingCommand::request(RequestCode::LockBatchMq)
             .with_ext("topic", "T")
             .with_ext("queueId", "3")
             .with_body(r#"{"clientId":"c","mqSet":[{"queueId":1,"topic":"T"}]}"#);
-        let find = |what: &str| {
-            let found = combinations(&good).into_iter().find(|variant| variant.what == what);
-            found.unwrap_or_else(|| panic!("no variant {what}")).request()
+        let find = |description: &str| {
+            let found = combinations(&valid).into_iter().find(|variant| variant.description == description);
+            found.unwrap_or_else(|| panic!("no variant {description}")).request()
         };
         let numbers = find("every number is -1");
         assert_eq!(
@@ -280,7 +286,7 @@ mod tests {
         let body = find("[0] of the body is long and [1] has many").body;
         let text = std::str::from_utf8(&body).unwrap();
         assert!(
-            text.contains(&"x".repeat(LONG_TOO_BYTES))
+            text.contains(&"x".repeat(COMBINED_TEXT_BYTES))
                 && text.contains(r#"{"queueId":9999,"topic":"T9999"}"#)
         );
     }

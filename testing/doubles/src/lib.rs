@@ -5,4 +5,4 @@ mod mem_disk;
 mod memory_bucket;
 
 pub use mem_disk::MemDisk;
-pub use memory_bucket::{Fault, MemoryBucket, Moment, Operation};
+pub use memory_bucket::{Fault, HookPhase, MemoryBucket, Operation};

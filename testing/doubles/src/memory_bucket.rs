@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bucket::{Bucket, BucketError, Outcome, Upload};
+use bucket::{Bucket, BucketError, BucketFuture, Upload};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// Objects in memory. Clones share the objects, the settings and the counters.
 #[derive(Clone, Default)]
 pub struct MemoryBucket {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<BucketState>>,
 }
 
 /// How a [`MemoryBucket`] misbehaves.
@@ -64,17 +64,17 @@ pub enum Operation {
 
 /// When the hook is called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
+pub enum HookPhase {
     /// The caller has begun the operation, which has no effect yet.
     Before,
     /// The operation has taken effect or failed, and the caller does not know yet.
     After,
 }
 
-type Hook = Arc<dyn Fn(Moment, Operation, &str) + Send + Sync>;
+type Hook = Arc<dyn Fn(HookPhase, Operation, &str) + Send + Sync>;
 
 #[derive(Default)]
-struct State {
+struct BucketState {
     objects: BTreeMap<String, Bytes>,
     latency: Duration,
     fault: Option<Fault>,
@@ -100,7 +100,7 @@ impl MemoryBucket {
     }
 
     /// Calls `hook` before and after each request, with its key or directory. The hook may use the bucket.
-    pub fn set_hook(&self, hook: impl Fn(Moment, Operation, &str) + Send + Sync + 'static) {
+    pub fn set_hook(&self, hook: impl Fn(HookPhase, Operation, &str) + Send + Sync + 'static) {
         self.state.lock().hook = Some(Arc::new(hook));
     }
 
@@ -129,10 +129,10 @@ impl MemoryBucket {
         self.state.lock().objects.remove(key)
     }
 
-    fn call_hook(&self, moment: Moment, operation: Operation, key: &str) {
+    fn call_hook(&self, phase: HookPhase, operation: Operation, key: &str) {
         let hook = self.state.lock().hook.clone();
         if let Some(hook) = hook {
-            hook(moment, operation, key);
+            hook(phase, operation, key);
         }
     }
 
@@ -141,23 +141,23 @@ impl MemoryBucket {
         &self,
         operation: Operation,
         key: &str,
-        effect: impl FnOnce(&mut State) -> Option<T>,
+        effect: impl FnOnce(&mut BucketState) -> Option<T>,
     ) -> Result<T, BucketError> {
         self.state.lock().requests += 1;
-        self.call_hook(Moment::Before, operation, key);
+        self.call_hook(HookPhase::Before, operation, key);
         let one_way = self.state.lock().latency / 2;
         wait(one_way).await;
         let (outcome, is_down) = {
             let mut state = self.state.lock();
             (state.serve(operation, key, effect), state.fault == Some(Fault::Down))
         };
-        self.call_hook(Moment::After, operation, key);
+        self.call_hook(HookPhase::After, operation, key);
         wait(if is_down { TIMEOUT } else { one_way }).await;
         outcome
     }
 }
 
-impl State {
+impl BucketState {
     fn serve<T>(
         &mut self,
         operation: Operation,
@@ -192,7 +192,7 @@ impl Bucket for MemoryBucket {
         LOCATION
     }
 
-    fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> Outcome<'a, ()> {
+    fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> BucketFuture<'a, ()> {
         Box::pin(self.request(Operation::Put, key, move |state| {
             let stored =
                 if state.fault == Some(Fault::Corrupting) { with_flipped_bit(&bytes) } else { bytes };
@@ -201,19 +201,19 @@ impl Bucket for MemoryBucket {
         }))
     }
 
-    fn upload<'a>(&'a self, key: &'a str) -> Outcome<'a, Box<dyn Upload>> {
+    fn upload<'a>(&'a self, key: &'a str) -> BucketFuture<'a, Box<dyn Upload>> {
         let upload: Box<dyn Upload> =
             Box::new(MemoryUpload { bucket: self.clone(), key: key.to_owned(), bytes: Vec::new() });
         Box::pin(self.request(Operation::Part, key, move |_| Some(upload)))
     }
 
-    fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> Outcome<'a, Bytes> {
+    fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
         Box::pin(self.request(Operation::Get, key, move |state| {
             let object = state.objects.get(key)?;
-            let within = |at: u64| usize::try_from(at).map_or(object.len(), |at| at.min(object.len()));
+            let clamp = |at: u64| usize::try_from(at).map_or(object.len(), |at| at.min(object.len()));
             let bytes = range.map_or_else(
                 || object.clone(),
-                |range| object.slice(within(range.start.min(range.end))..within(range.end)),
+                |range| object.slice(clamp(range.start.min(range.end))..clamp(range.end)),
             );
             Some(match state.fault {
                 Some(Fault::Short) => bytes.slice(..bytes.len() / 2),
@@ -223,14 +223,14 @@ impl Bucket for MemoryBucket {
         }))
     }
 
-    fn list<'a>(&'a self, directory: &'a str) -> Outcome<'a, Vec<String>> {
+    fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Vec<String>> {
         Box::pin(self.request(Operation::List, directory, move |state| {
             let prefix = format!("{directory}/");
             Some(state.objects.keys().filter(|key| key.starts_with(&prefix)).cloned().collect())
         }))
     }
 
-    fn delete<'a>(&'a self, key: &'a str) -> Outcome<'a, ()> {
+    fn delete<'a>(&'a self, key: &'a str) -> BucketFuture<'a, ()> {
         Box::pin(self.request(Operation::Delete, key, move |state| {
             state.objects.remove(key);
             Some(())
@@ -239,7 +239,7 @@ impl Bucket for MemoryBucket {
 }
 
 impl Upload for MemoryUpload {
-    fn part(&mut self, bytes: Bytes) -> Outcome<'_, ()> {
+    fn put_part(&mut self, bytes: Bytes) -> BucketFuture<'_, ()> {
         let parts = &mut self.bytes;
         Box::pin(self.bucket.request(Operation::Part, &self.key, move |_| {
             parts.extend_from_slice(&bytes);
@@ -247,12 +247,12 @@ impl Upload for MemoryUpload {
         }))
     }
 
-    fn complete(self: Box<Self>) -> Outcome<'static, ()> {
+    fn complete(self: Box<Self>) -> BucketFuture<'static, ()> {
         let Self { bucket, key, bytes } = *self;
         Box::pin(async move { bucket.put(&key, bytes.into()).await })
     }
 
-    fn abort(self: Box<Self>) -> Outcome<'static, ()> {
+    fn abort(self: Box<Self>) -> BucketFuture<'static, ()> {
         Box::pin(async move { self.bucket.request(Operation::Part, &self.key, |_| Some(())).await })
     }
 }

@@ -18,7 +18,7 @@ fuzz_target!(|data: &[u8]| {
     if let Ok(user) = UserInfo::from_json(data) {
         let _ = User::create(user);
     }
-    if let Some(acl) = AclInfo::from_json(data).ok().and_then(|info| Acl::read(&info).ok()) {
-        assert_eq!(Acl::read(&acl.info("u")), Ok(acl));
+    if let Some(acl) = AclInfo::from_json(data).ok().and_then(|info| Acl::from_info(&info).ok()) {
+        assert_eq!(Acl::from_info(&acl.info("u")), Ok(acl));
     }
 });

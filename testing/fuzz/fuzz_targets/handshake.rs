@@ -11,11 +11,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 static SERVER: LazyLock<ServerTls> = LazyLock::new(|| {
     let identity = Identity::made_up().expect("a certificate");
-    ServerTls::new(TlsMode::Permissive, &identity, &ClientCertificates::NotAsked).expect("a server")
+    ServerTls::new(TlsMode::Permissive, &identity, &ClientCertificates::NotRequested).expect("a server")
 });
 
 fuzz_target!(|data: &[u8]| {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .expect("a runtime");
     runtime.block_on(async {
         let plain = Network::Memory { network: MemoryNetwork::new(1), host: IpAddr::V4(Ipv4Addr::LOCALHOST) };
         let tls = Tls { server: Some(SERVER.clone()), client: None };

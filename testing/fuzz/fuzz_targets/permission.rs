@@ -1,17 +1,18 @@
 //! Any request, as the permission check reads it: what it asks for, and whether it is signed.
 #![no_main]
 
-use auth::{Credentials, PlainAcl, permission, requested};
+use auth::{Credentials, PlainAcl, permission, required_accesses};
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
 use protocol::frame;
 
-const ACCOUNT: &str = "accounts: [{accessKey: RocketMQ, secretKey: 12345678, defaultTopicPerm: PUB, defaultGroupPerm: SUB}]";
+const ACCOUNT: &str =
+    "accounts: [{accessKey: RocketMQ, secretKey: 12345678, defaultTopicPerm: PUB, defaultGroupPerm: SUB}]";
 
 fuzz_target!(|data: &[u8]| {
     let Ok(Some(mut command)) = frame::decode(&mut BytesMut::from(data)) else { return };
     let Some(code) = command.request_code() else { return };
-    let _ = requested(permission(code), &command, "C");
+    let _ = required_accesses(permission(code), &command, "C");
     Credentials::new("RocketMQ", "12345678").sign(&mut command);
     let accounts = PlainAcl::parse(ACCOUNT).expect("a good file");
     let outcome = accounts.check(code, &command, [10, 0, 0, 1].into());

@@ -9,11 +9,11 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use fastrand::Rng;
 
-use crate::rows::Row;
+use crate::matrix::MatrixRow;
+use crate::report::{self, CheckResult};
 use crate::server::Flavour;
-use crate::stage::Stage;
-use crate::table::{self, Check};
-use crate::{Run, ports, prepare};
+use crate::test_env::TestEnv;
+use crate::{RunContext, ports, prepare};
 
 /// The configuration of a 5.x cluster's brokers. Ours reads RocketMQ's own lines.
 const USERS: [(&str, &str); 8] = [
@@ -43,53 +43,53 @@ pub(crate) const ADMINISTRATOR: &str = "administrator:12345678";
 const ACCOUNTS: usize = 30;
 
 /// The settings of brokers whose clients sign in as users.
-pub(crate) fn users() -> Vec<(&'static str, String)> {
+pub(crate) fn user_settings() -> Vec<(&'static str, String)> {
     USERS.iter().map(|(key, value)| (*key, (*value).to_owned())).collect()
 }
 
 /// The settings of a name server that lets only brokers and the administrator change anything.
-pub(crate) fn name_server_users() -> Vec<(&'static str, String)> {
+pub(crate) fn name_server_user_settings() -> Vec<(&'static str, String)> {
     let keys = ["authenticationEnabled", "initAuthenticationUser", "innerClientAuthenticationCredentials"];
-    users().into_iter().filter(|(key, _)| keys.contains(key)).collect()
+    user_settings().into_iter().filter(|(key, _)| keys.contains(key)).collect()
 }
 
 /// The settings of brokers whose clients have accounts of RocketMQ 4. There is one, the administrator's.
-pub(crate) fn one_account(directory: &Path) -> anyhow::Result<Vec<(&'static str, String)>> {
+pub(crate) fn single_account_settings(directory: &Path) -> anyhow::Result<Vec<(&'static str, String)>> {
     let file = directory.join("plain_acl.yml");
     std::fs::write(&file, "accounts:\n- accessKey: administrator\n  secretKey: 12345678\n  admin: true\n")?;
-    let inner = users().into_iter().filter(|(key, _)| *key == "innerClientAuthenticationCredentials");
+    let inner = user_settings().into_iter().filter(|(key, _)| *key == "innerClientAuthenticationCredentials");
     let accounts = [("aclEnable", "true".to_owned()), ("plainAclFile", file.display().to_string())];
     Ok(accounts.into_iter().chain(inner).collect())
 }
 
 /// Plays the row with this many requests.
-pub(crate) fn play(
-    run: &Run,
-    row: &Row,
-    stage: &mut Stage<'_>,
+pub(crate) fn run_row(
+    run: &RunContext,
+    row: &MatrixRow,
+    env: &mut TestEnv<'_>,
     version: &'static str,
     requests: u32,
-) -> anyhow::Result<Check> {
-    let began = Instant::now();
+) -> anyhow::Result<CheckResult> {
+    let started = Instant::now();
     let has_users = version.starts_with('5');
-    stage.start_namesrv(crate::rows::BYSTANDER)?;
-    let accounts = accounts(run.seed);
+    env.start_namesrv(crate::matrix::NEUTRAL_NAMESRV)?;
+    let accounts = random_acl_file(run.seed);
     let mut addresses = Vec::new();
-    for (name, flavour) in [("theirs", Flavour::Java(version)), ("ours", Flavour::Ours)] {
-        let home = prepare::rocketmq_home(&stage.path().join(name))?;
+    for (name, flavour) in [("theirs", Flavour::Java(version)), ("ours", Flavour::Trireme)] {
+        let home = prepare::rocketmq_home(&env.path().join(name))?;
         let file = home.join("conf/plain_acl.yml");
         std::fs::write(&file, &accounts)?;
-        let mut more = if has_users { users() } else { vec![("aclEnable", "true".to_owned())] };
-        more.push(("brokerName", name.to_owned()));
-        if flavour == Flavour::Ours && !has_users {
-            more.push(("plainAclFile", file.display().to_string()));
+        let mut extra = if has_users { user_settings() } else { vec![("aclEnable", "true".to_owned())] };
+        extra.push(("brokerName", name.to_owned()));
+        if flavour == Flavour::Trireme && !has_users {
+            extra.push(("plainAclFile", file.display().to_string()));
         }
-        let store = stage.path().join(format!("store-{name}"));
-        let server = stage.broker(name, flavour, ports::take()?, &store, &more);
+        let store = env.path().join(format!("store-{name}"));
+        let server = env.broker(name, flavour, ports::allocate()?, &store, &extra);
         addresses.push(server.address());
-        stage.add(server)?;
+        env.add(server)?;
     }
-    let mut command = prepare::java(stage.path(), stage.path(), "512m");
+    let mut command = prepare::java(env.path(), env.path(), "512m");
     command.arg("-cp").arg(prepare::class_path(&run.root, &format!("server-{version}")));
     command.arg(run.root.join("testing/interop/java/acl/Compare.java"));
     command.args([
@@ -102,19 +102,29 @@ pub(crate) fn play(
         command.args((0..ACCOUNTS).map(account));
     }
     let output = command.output().context("starting java")?;
-    let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    let counts = said.lines().find_map(|line| line.strip_prefix("COUNTS "));
+    let (printed, errors) =
+        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let counts = printed.lines().find_map(|line| line.strip_prefix("COUNTS "));
     let counts = counts.with_context(|| format!("java ended with {}: {errors}", output.status))?;
     ensure!(
         ["A=", "D=", "S="].iter().all(|kind| counts.contains(kind)),
         "not every decision was made: {counts}"
     );
-    let broken: Vec<String> =
-        said.lines().filter_map(|line| line.strip_prefix("DIFFERS ")).take(20).map(str::to_owned).collect();
-    let broken = if run.lie.is_some() { vec!["a driver that lies".to_owned()] } else { broken };
-    let saw = format!("seed {}, {requests} requests, RocketMQ's decisions: {counts}", run.seed);
-    let check = Check { name: "acl".to_owned(), broken, saw, millis: began.elapsed().as_millis() as u64 };
-    table::print_check(&row.name, &check);
+    let violations: Vec<String> = printed
+        .lines()
+        .filter_map(|line| line.strip_prefix("DIFFERS "))
+        .take(20)
+        .map(str::to_owned)
+        .collect();
+    let violations = if run.lie.is_some() { vec!["a driver that lies".to_owned()] } else { violations };
+    let details = format!("seed {}, {requests} requests, RocketMQ's decisions: {counts}", run.seed);
+    let check = CheckResult {
+        name: "acl".to_owned(),
+        violations,
+        details,
+        millis: started.elapsed().as_millis() as u64,
+    };
+    report::print_check(&row.name, &check);
     Ok(check)
 }
 
@@ -123,12 +133,12 @@ fn account(nth: usize) -> String {
 }
 
 /// A random `plain_acl.yml`.
-fn accounts(seed: u64) -> String {
-    let mut random = Rng::with_seed(seed);
-    let rights = ["DENY", "PUB", "SUB", "PUB|SUB", "SUB|PUB"];
+fn random_acl_file(seed: u64) -> String {
+    let mut rng = Rng::with_seed(seed);
+    let permissions = ["DENY", "PUB", "SUB", "PUB|SUB", "SUB|PUB"];
     let mut text = String::from("globalWhiteRemoteAddresses:\n  - 10.9.8.*\naccounts:\n");
     for nth in 0..ACCOUNTS {
-        let mut right = || rights[random.usize(..rights.len())];
+        let mut permission = || permissions[rng.usize(..permissions.len())];
         // Writing to a string does not fail.
         let _ = write!(
             text,
@@ -136,11 +146,11 @@ fn accounts(seed: u64) -> String {
              defaultGroupPerm: {}\n    topicPerms:\n      - a={}\n      - ab={}\n    groupPerms:\n      - g={}\n",
             account(nth),
             nth % 5 == 0,
-            right(),
-            right(),
-            right(),
-            right(),
-            right(),
+            permission(),
+            permission(),
+            permission(),
+            permission(),
+            permission(),
         );
     }
     text

@@ -7,11 +7,11 @@ use std::time::Instant;
 use anyhow::Context;
 use serde_json::Value;
 
-use crate::rows::{Plan, Row};
+use crate::matrix::{MatrixRow, RowPlan};
+use crate::report::{self, CheckResult};
 use crate::server::Flavour;
-use crate::stage::{Stage, retrying};
-use crate::table::{self, Check};
-use crate::{Run, ports, wire};
+use crate::test_env::{TestEnv, retrying};
+use crate::{RunContext, ports, wire};
 
 /// The name server, which is the controller too.
 pub(crate) const NAMESRV: Flavour = Flavour::Java("5.3.3");
@@ -29,19 +29,23 @@ const IGNORED: [&str; 4] =
     ["maxHashSlotNum", "maxIndexNum", "osPageCacheBusyTimeOutMills", "waitTimeMillsInSendQueue"];
 
 /// The rows of `--with check`.
-pub(crate) fn rows() -> Vec<Row> {
-    vec![Row::new("check: checkMigration, a broker of RocketMQ in each mode", "5.5.0", Plan::CheckMigration)]
+pub(crate) fn rows() -> Vec<MatrixRow> {
+    vec![MatrixRow::new(
+        "check: checkMigration, a broker of RocketMQ in each mode",
+        "5.5.0",
+        RowPlan::CheckMigration,
+    )]
 }
 
 /// Plays the row.
-pub(crate) fn play(
-    run: &Run,
-    row: &Row,
-    stage: &mut Stage<'_>,
-    checks: &mut Vec<Check>,
+pub(crate) fn run_row(
+    run: &RunContext,
+    row: &MatrixRow,
+    env: &mut TestEnv<'_>,
+    checks: &mut Vec<CheckResult>,
 ) -> anyhow::Result<()> {
-    start(stage)?;
-    let port = stage.server("RocksDB")?.port;
+    start(env)?;
+    let port = env.server("RocksDB")?.port;
     // Four JVMs that have just started respond slowly.
     for (topic, attributes) in
         [("Compacted", "+cleanup.policy=COMPACTION"), ("Ordered", "+message.type=FIFO")]
@@ -50,17 +54,22 @@ pub(crate) fn play(
     }
     let all_topics = || retrying("the topics", || wire::topics(port));
     let topics = all_topics()?;
-    let began = Instant::now();
-    let mut check = |name: &str, saw: String, expected: String| {
-        let broken =
-            (saw != expected || run.lie.is_some()).then(|| format!("expected {expected}, found {saw}"));
-        let millis = began.elapsed().as_millis() as u64;
-        let check = Check { name: name.to_owned(), broken: broken.into_iter().collect(), saw, millis };
-        table::print_check(&row.name, &check);
+    let started = Instant::now();
+    let mut check = |name: &str, actual: String, expected: String| {
+        let violations =
+            (actual != expected || run.lie.is_some()).then(|| format!("expected {expected}, found {actual}"));
+        let millis = started.elapsed().as_millis() as u64;
+        let check = CheckResult {
+            name: name.to_owned(),
+            violations: violations.into_iter().collect(),
+            details: actual,
+            millis,
+        };
+        report::print_check(&row.name, &check);
         checks.push(check);
     };
 
-    let (code, lines) = report(run, stage)?;
+    let (code, lines) = report(run, env)?;
     check("exit-code", format!("{code:?}"), "Some(2)".to_owned());
     for (name, flavour) in BROKERS {
         let mode = lines.iter().find(|line| line["brokerName"] == name && line["mode"].is_string());
@@ -82,27 +91,27 @@ pub(crate) fn play(
     }
     check("nothing-changed", (all_topics()? == topics).to_string(), true.to_string());
 
-    stage.obey("pause classic")?;
-    let (_, lines) = report(run, stage)?;
+    env.execute("pause classic")?;
+    let (_, lines) = report(run, env)?;
     check("a-silent-broker", format!("{:?}", findings(&lines, "classic")), r#"{"unchecked the"}"#.to_owned());
     Ok(())
 }
 
-fn start(stage: &mut Stage<'_>) -> anyhow::Result<()> {
-    let controller = format!("127.0.0.1:{}", ports::take()?);
-    stage.start_namesrv_with(
+fn start(env: &mut TestEnv<'_>) -> anyhow::Result<()> {
+    let controller = format!("127.0.0.1:{}", ports::allocate()?);
+    env.start_namesrv_with(
         NAMESRV,
         &[
             ("enableControllerInNamesrv", "true".to_owned()),
             ("controllerDLegerGroup", "controller".to_owned()),
             ("controllerDLegerPeers", format!("n0-{controller}")),
             ("controllerDLegerSelfId", "n0".to_owned()),
-            ("controllerStorePath", stage.path().join("store-of-controller").display().to_string()),
+            ("controllerStorePath", env.path().join("store-of-controller").display().to_string()),
             ("mappedFileSize", (1 << 20).to_string()),
         ],
     )?;
     for (name, flavour) in BROKERS {
-        let port = ports::take()?;
+        let port = ports::allocate()?;
         let mut keys = match name {
             "classic" => vec![("rejectPullConsumerEnable", "true".to_owned())],
             "DLedger" => launcher::replica_keys(name, "n0", &ports::peers(&[port])).to_vec(),
@@ -112,10 +121,10 @@ fn start(stage: &mut Stage<'_>) -> anyhow::Result<()> {
             _ => vec![("storeType", "defaultRocksDB".to_owned())],
         };
         keys.push(("brokerName", name.to_owned()));
-        let store = stage.path().join(format!("store-{name}"));
-        stage.add(stage.broker(name, flavour, port, &store, &keys))?;
+        let store = env.path().join(format!("store-{name}"));
+        env.add(env.broker(name, flavour, port, &store, &keys))?;
         retrying("a master", || {
-            let info = wire::cluster_info(stage.namesrv_port())?.replace('"', "");
+            let info = wire::cluster_info(env.namesrv_port())?.replace('"', "");
             info.contains(&format!("0:127.0.0.1:{port}")).then_some(()).context("no id 0 yet")
         })?;
     }
@@ -123,13 +132,13 @@ fn start(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 }
 
 /// The exit code and the lines of `--json`.
-fn report(run: &Run, stage: &Stage<'_>) -> anyhow::Result<(Option<i32>, Vec<Value>)> {
+fn report(run: &RunContext, env: &TestEnv<'_>) -> anyhow::Result<(Option<i32>, Vec<Value>)> {
     let mut command = Command::new(run.binaries.join("mqadmin"));
     let output = command
-        .args(["checkMigration", "--json", "-n", &stage.namesrv()])
+        .args(["checkMigration", "--json", "-n", &env.namesrv()])
         .output()
         .context("running mqadmin")?;
-    std::fs::write(stage.path().join("report.json"), &output.stdout)?;
+    std::fs::write(env.path().join("report.json"), &output.stdout)?;
     let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter().collect::<Result<_, _>>()?;
     Ok((output.status.code(), lines))
 }

@@ -10,10 +10,10 @@ use anyhow::{Context, bail};
 use launcher::Process;
 use serde_json::Value;
 
-use crate::rows::{GO, Row};
-use crate::stage::{DELAY_LEVELS, Stage};
-use crate::table::{self, Check};
-use crate::{Run, prepare};
+use crate::matrix::{GO, MatrixRow};
+use crate::report::{self, CheckResult};
+use crate::test_env::{DELAY_LEVELS, TestEnv};
+use crate::{RunContext, prepare};
 
 /// The clients' default of `setUseTLS`.
 const USE_TLS: &str = "-Dtls.enable=true";
@@ -23,7 +23,7 @@ const WAIT_MAX: Duration = Duration::from_secs(420);
 
 /// The task of one process.
 #[derive(Debug)]
-pub(crate) struct Execution<'a> {
+pub(crate) struct DriverTask<'a> {
     /// The client's version.
     pub(crate) client: &'a str,
     /// Whether it writes headers in RocketMQ's own binary form.
@@ -38,29 +38,29 @@ pub(crate) struct Execution<'a> {
     pub(crate) options: &'a [(&'a str, String)],
 }
 
-impl<'a> Execution<'a> {
+impl<'a> DriverTask<'a> {
     /// The client of a row, with the row's settings.
-    pub(crate) fn of(
-        row: &Row,
+    pub(crate) fn for_row(
+        row: &MatrixRow,
         prefix: &'a str,
         groups: &'a [String],
         options: &'a [(&'a str, String)],
     ) -> Self {
-        let Row { client, is_binary, has_tls, .. } = *row;
+        let MatrixRow { client, is_binary, has_tls, .. } = *row;
         Self { client, is_binary, has_tls, prefix, groups, options }
     }
 }
 
 /// Runs a driver to its end; returns its checks, one per scenario, none missing.
-pub(crate) fn play(
-    run: &Run,
+pub(crate) fn run_driver(
+    run: &RunContext,
     row: &str,
-    stage: &mut Stage<'_>,
-    execution: &Execution<'_>,
-) -> anyhow::Result<Vec<Check>> {
-    let directory = stage.path().join(format!("driver-{}-{}", execution.client, execution.prefix));
+    env: &mut TestEnv<'_>,
+    task: &DriverTask<'_>,
+) -> anyhow::Result<Vec<CheckResult>> {
+    let directory = env.path().join(format!("driver-{}-{}", task.client, task.prefix));
     std::fs::create_dir_all(&directory)?;
-    let command = command(run, stage, execution, &directory)?;
+    let command = command(run, env, task, &directory)?;
     let mut process = Process::new("the driver", command, directory.join("stderr.txt"));
     let (mut input, output) = process.start_piped()?;
     let (lines, incoming) = mpsc::sync_channel(1_000);
@@ -74,12 +74,12 @@ pub(crate) fn play(
     let mut checks = Vec::new();
     loop {
         match incoming.recv_timeout(WAIT_MAX) {
-            Ok(line) => handle_line(run, row, stage, &line, &mut input, &mut checks)?,
+            Ok(line) => handle_line(run, row, env, &line, &mut input, &mut checks)?,
             Err(mpsc::RecvTimeoutError::Disconnected) => break,
             Err(mpsc::RecvTimeoutError::Timeout) => {
                 process.kill()?;
-                checks.push(overdue(execution, &checks));
-                table::print_check(row, &checks[checks.len() - 1]);
+                checks.push(timeout_check(task, &checks));
+                report::print_check(row, &checks[checks.len() - 1]);
                 return Ok(checks);
             }
         }
@@ -88,7 +88,7 @@ pub(crate) fn play(
     if reader.join().is_err() {
         bail!("the reader of the driver's output panicked");
     }
-    let missing: Vec<String> = unfinished(execution, &checks);
+    let missing: Vec<String> = unfinished(task, &checks);
     if !missing.is_empty() {
         bail!("the driver ended with {status} before {missing:?}; see {}", directory.display());
     }
@@ -96,40 +96,40 @@ pub(crate) fn play(
 }
 
 fn command(
-    run: &Run,
-    stage: &Stage<'_>,
-    execution: &Execution<'_>,
+    run: &RunContext,
+    env: &TestEnv<'_>,
+    task: &DriverTask<'_>,
     directory: &Path,
 ) -> anyhow::Result<Command> {
-    let mut command = if execution.client == GO {
+    let mut command = if task.client == GO {
         let mut command = Command::new(prepare::go_binary(&run.root));
-        command.args(["--namesrv", &stage.namesrv(), "--broker", &stage.broker_address()?]);
-        command.args(["--prefix", execution.prefix]);
+        command.args(["--namesrv", &env.namesrv(), "--broker", &env.broker_address()?]);
+        command.args(["--prefix", task.prefix]);
         // The client keeps the offsets of broadcasting consumers there. They must not outlive their brokers.
         command.env("HOME", directory);
         command
     } else {
-        java(run, stage, execution, directory)?
+        java(run, env, task, directory)?
     };
-    for (name, value) in execution.options {
+    for (name, value) in task.options {
         command.arg(format!("--{name}")).arg(value);
     }
-    command.args(execution.groups).current_dir(directory);
+    command.args(task.groups).current_dir(directory);
     Ok(command)
 }
 
 fn java(
-    run: &Run,
-    stage: &Stage<'_>,
-    execution: &Execution<'_>,
+    run: &RunContext,
+    env: &TestEnv<'_>,
+    task: &DriverTask<'_>,
     directory: &Path,
 ) -> anyhow::Result<Command> {
     let home = prepare::rocketmq_home(directory)?;
     let mut command = prepare::java(directory, &home, "768m");
-    if execution.is_binary {
+    if task.is_binary {
         command.arg("-Drocketmq.serialize.type=ROCKETMQ");
     }
-    if execution.has_tls {
+    if task.has_tls {
         // RocketMQ's clients read the option themselves; our mqadmin, which some scenarios start, finds it in the environment.
         command.arg(USE_TLS).env("JAVA_OPT", USE_TLS);
     }
@@ -137,8 +137,8 @@ fn java(
     command
         .arg(format!("-Dinterop.timeout.ms={timeout}"))
         .arg("-cp")
-        .arg(prepare::class_path(&run.root, &format!("driver-{}", execution.client)))
-        .args(["trireme.interop.Driver", "--namesrv", &stage.namesrv(), "--prefix", execution.prefix])
+        .arg(prepare::class_path(&run.root, &format!("driver-{}", task.client)))
+        .args(["trireme.interop.Driver", "--namesrv", &env.namesrv(), "--prefix", task.prefix])
         .args(["--delay-levels", &DELAY_LEVELS.replace(' ', "_")])
         .arg("--noise")
         .arg(directory.join("noise.txt"));
@@ -149,57 +149,57 @@ fn java(
 }
 
 fn handle_line(
-    run: &Run,
+    run: &RunContext,
     row: &str,
-    stage: &mut Stage<'_>,
+    env: &mut TestEnv<'_>,
     line: &str,
     input: &mut impl Write,
-    checks: &mut Vec<Check>,
+    checks: &mut Vec<CheckResult>,
 ) -> anyhow::Result<()> {
     let Ok(message) = serde_json::from_str::<Value>(line) else {
         // A library that prints before the driver takes over standard output.
         return Ok(());
     };
     if let Some(request) = message["ask"].as_str() {
-        let answer = match stage.obey(request) {
-            Ok(answer) => format!("ok {answer}\n"),
+        let response = match env.execute(request) {
+            Ok(response) => format!("ok {response}\n"),
             Err(error) => format!("error {}\n", format!("{error:#}").replace('\n', " ")),
         };
-        input.write_all(answer.as_bytes())?;
+        input.write_all(response.as_bytes())?;
         return Ok(input.flush()?);
     }
-    if let Some(check) = check(&message) {
-        if run.lie.is_none() || check.broken.is_empty() {
-            table::print_check(row, &check);
+    if let Some(check) = parse_check(&message) {
+        if run.lie.is_none() || check.violations.is_empty() {
+            report::print_check(row, &check);
         }
         checks.push(check);
     }
     Ok(())
 }
 
-fn check(message: &Value) -> Option<Check> {
+fn parse_check(message: &Value) -> Option<CheckResult> {
     let name = message["scenario"].as_str()?.to_owned();
-    let mut broken: Vec<String> = message["broken"]
+    let mut violations: Vec<String> = message["broken"]
         .as_array()?
         .iter()
         .map(|one| one.as_str().unwrap_or("a broken promise without words").to_owned())
         .collect();
-    if message["ok"] != true && broken.is_empty() {
-        broken.push("not ok, and it did not say why".to_owned());
+    if message["ok"] != true && violations.is_empty() {
+        violations.push("not ok, and it did not say why".to_owned());
     }
-    let saw = match message["saw"].as_object() {
-        Some(saw) if !saw.is_empty() => message["saw"].to_string(),
+    let details = match message["saw"].as_object() {
+        Some(details) if !details.is_empty() => message["saw"].to_string(),
         _ => String::new(),
     };
-    Some(Check { name, broken, saw, millis: message["ms"].as_u64().unwrap_or(0) })
+    Some(CheckResult { name, violations, details, millis: message["ms"].as_u64().unwrap_or(0) })
 }
 
-fn unfinished(execution: &Execution<'_>, checks: &[Check]) -> Vec<String> {
-    let wanted = execution.groups.iter().flat_map(|group| group.split(','));
-    wanted.filter(|name| !checks.iter().any(|check| check.name == *name)).map(str::to_owned).collect()
+fn unfinished(task: &DriverTask<'_>, checks: &[CheckResult]) -> Vec<String> {
+    let requested = task.groups.iter().flat_map(|group| group.split(','));
+    requested.filter(|name| !checks.iter().any(|check| check.name == *name)).map(str::to_owned).collect()
 }
 
-fn overdue(execution: &Execution<'_>, checks: &[Check]) -> Check {
-    let broken = vec![format!("not done after {:?}: {:?}", WAIT_MAX, unfinished(execution, checks))];
-    Check { name: "time".to_owned(), broken, saw: String::new(), millis: 0 }
+fn timeout_check(task: &DriverTask<'_>, checks: &[CheckResult]) -> CheckResult {
+    let violations = vec![format!("not done after {:?}: {:?}", WAIT_MAX, unfinished(task, checks))];
+    CheckResult { name: "time".to_owned(), violations, details: String::new(), millis: 0 }
 }

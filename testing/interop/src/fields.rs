@@ -14,7 +14,7 @@ const CHECKSUM_BYTES: usize = 23;
 pub(crate) struct FieldTable(BTreeMap<(String, String), String>);
 
 /// A difference that stays.
-struct Explained {
+struct KnownDifference {
     /// The kind of message begins with this.
     kind: &'static str,
     /// The field, as the driver calls it.
@@ -23,47 +23,47 @@ struct Explained {
     reason: &'static str,
 }
 
-const EXPLAINED: &[Explained] = &[
-    Explained {
+const KNOWN_DIFFERENCES: &[KnownDifference] = &[
+    KnownDifference {
         kind: "batch, ",
         field: "msgId",
         reason: "each message keeps the id that its producer was told; RocketMQ gives all of them the id of the batch",
     },
-    Explained { kind: "batch, ", field: "property UNIQ_KEY", reason: "the same" },
-    Explained {
+    KnownDifference { kind: "batch, ", field: "property UNIQ_KEY", reason: "the same" },
+    KnownDifference {
         kind: "batch, ",
         field: "storeSize",
         reason: "RocketMQ appends the properties of the batch to those of each message, which has them already",
     },
-    Explained {
+    KnownDifference {
         kind: "reply",
         field: "answer: getTransactionId",
         reason: "it is the message's id, which RocketMQ tells the producer of every other message",
     },
-    Explained {
+    KnownDifference {
         kind: "reply, as it is stored",
         field: "property CLUSTER",
         reason: "all that is stored here names its cluster; in RocketMQ all but replies do",
     },
-    Explained { kind: "reply, as it is stored", field: "storeSize", reason: "the same" },
-    Explained {
+    KnownDifference { kind: "reply, as it is stored", field: "storeSize", reason: "the same" },
+    KnownDifference {
         kind: "transaction, in the question",
         field: "queueOffset",
         reason: "RocketMQ writes a half message again before it asks, and shows the copy; ours shows what was sent",
     },
-    Explained { kind: "transaction, in the question", field: "property WAIT", reason: "the same" },
-    Explained { kind: "transaction, in the question", field: "storeSize", reason: "the same" },
-    Explained {
+    KnownDifference { kind: "transaction, in the question", field: "property WAIT", reason: "the same" },
+    KnownDifference { kind: "transaction, in the question", field: "storeSize", reason: "the same" },
+    KnownDifference {
         kind: "transaction",
         field: "property TRAN_MSG",
         reason: "the commit removes it, so that a consumer can pass the message on",
     },
-    Explained { kind: "transaction", field: "storeSize", reason: "the same" },
+    KnownDifference { kind: "transaction", field: "storeSize", reason: "the same" },
 ];
 
 /// What a comparison found.
 #[derive(Debug, Default)]
-pub(crate) struct Compared {
+pub(crate) struct FieldComparison {
     /// Fields that either broker shows.
     pub(crate) fields: usize,
     /// Differences without a reason, a line each.
@@ -87,28 +87,28 @@ impl FieldTable {
     }
 
     /// Compares what ours shows with what RocketMQ's does. Our records are longer by their checksum.
-    pub(crate) fn compare(&self, theirs: &Self) -> Compared {
-        let all: BTreeSet<_> = self.0.keys().chain(theirs.0.keys()).collect();
-        let mut compared = Compared { fields: all.len(), ..Compared::default() };
+    pub(crate) fn compare(&self, rocketmq: &Self) -> FieldComparison {
+        let all: BTreeSet<_> = self.0.keys().chain(rocketmq.0.keys()).collect();
+        let mut comparison = FieldComparison { fields: all.len(), ..FieldComparison::default() };
         let shown = |table: &Self, key| table.0.get(key).cloned().unwrap_or_else(|| "(absent)".to_owned());
         for key in all {
-            let (ours, reference) = (shown(self, key), shown(theirs, key));
+            let (trireme, reference) = (shown(self, key), shown(rocketmq, key));
             let (kind, field) = key;
             let with_checksum = reference.parse().map(|bytes: usize| bytes + CHECKSUM_BYTES);
             let is_same_size =
-                field == "storeSize" && with_checksum.is_ok_and(|bytes| ours == bytes.to_string());
-            if ours == reference || is_same_size {
+                field == "storeSize" && with_checksum.is_ok_and(|bytes| trireme == bytes.to_string());
+            if trireme == reference || is_same_size {
                 continue;
             }
-            let line = format!("{kind} | {field} | ours {ours} | RocketMQ {reference}");
-            let known = EXPLAINED.iter().find(|one| kind.starts_with(one.kind) && field == one.field);
+            let line = format!("{kind} | {field} | ours {trireme} | RocketMQ {reference}");
+            let known = KNOWN_DIFFERENCES.iter().find(|one| kind.starts_with(one.kind) && field == one.field);
             match known {
                 // Writing to a string cannot fail.
-                Some(known) => drop(writeln!(compared.explained, "     {line} | {}", known.reason)),
-                None => compared.unexplained.push(line),
+                Some(known) => drop(writeln!(comparison.explained, "     {line} | {}", known.reason)),
+                None => comparison.unexplained.push(line),
             }
         }
-        compared
+        comparison
     }
 }
 
@@ -119,12 +119,12 @@ mod tests {
     #[test]
     fn every_field_that_only_one_shows_or_that_differs_is_named() {
         let table = |text| FieldTable::parse(text).unwrap();
-        let ours = table("plain\tflag\t7\nplain\tproperty WAIT\ttrue\n");
-        let theirs = table("plain\tflag\t8\nplain\tproperty WAIT\ttrue\nplain\tproperty DELAY\t1\n");
-        let compared = ours.compare(&theirs);
-        assert_eq!(compared.fields, 3);
+        let trireme = table("plain\tflag\t7\nplain\tproperty WAIT\ttrue\n");
+        let rocketmq = table("plain\tflag\t8\nplain\tproperty WAIT\ttrue\nplain\tproperty DELAY\t1\n");
+        let comparison = trireme.compare(&rocketmq);
+        assert_eq!(comparison.fields, 3);
         assert_eq!(
-            compared.unexplained,
+            comparison.unexplained,
             ["plain | flag | ours 7 | RocketMQ 8", "plain | property DELAY | ours (absent) | RocketMQ 1"]
         );
         assert!(FieldTable::parse("").is_err() && FieldTable::parse("no tabs").is_err());

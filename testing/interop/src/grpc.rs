@@ -5,13 +5,13 @@ use std::process::Command;
 
 use anyhow::Context;
 
-use crate::row::replicas;
-use crate::rows::{Mode, Plan, Row};
+use crate::matrix::{BrokerTopology, MatrixRow, RowPlan};
+use crate::report::CheckResult;
+use crate::row_runner::replicas;
 use crate::server::Flavour;
-use crate::stage::Stage;
 use crate::suite::run_checks;
-use crate::table::Check;
-use crate::{Run, ports, prepare, wire};
+use crate::test_env::TestEnv;
+use crate::{RunContext, ports, prepare, wire};
 
 /// RocketMQ's client for Python, and its package.
 pub(crate) const PYTHON: &str = "for Python 5.1.2";
@@ -39,41 +39,45 @@ const ORDERED_GROUP: &str = "grpc-fifo";
 const SCENARIOS: [&str; 5] = ["receive", "push", "ordered", "delayed", "transactions"];
 
 /// The rows of `--with grpc`.
-pub(crate) fn rows() -> Vec<Row> {
+pub(crate) fn rows() -> Vec<MatrixRow> {
     let row = |client, brokers, mode, has_tls| {
         let over = if has_tls { "TLS" } else { "plain text" };
-        Row::new(format!("grpc: client {client}, {brokers}, {over}"), client, Plan::Grpc { mode, has_tls })
+        MatrixRow::new(
+            format!("grpc: client {client}, {brokers}, {over}"),
+            client,
+            RowPlan::Grpc { mode, has_tls },
+        )
     };
     vec![
-        row(JAVA, "a master", Mode::Single, true),
-        row(OLD_JAVA, "a master", Mode::Single, false),
-        row(JAVA, "a group", Mode::Group, false),
-        row(PYTHON, "a group", Mode::Group, false),
-        row(NODE, "a master", Mode::Single, false),
-        row(RUST, "a group", Mode::Group, false),
+        row(JAVA, "a master", BrokerTopology::Single, true),
+        row(OLD_JAVA, "a master", BrokerTopology::Single, false),
+        row(JAVA, "a group", BrokerTopology::Group, false),
+        row(PYTHON, "a group", BrokerTopology::Group, false),
+        row(NODE, "a master", BrokerTopology::Single, false),
+        row(RUST, "a group", BrokerTopology::Group, false),
     ]
 }
 
 /// Plays the row: a check for each scenario of the client's program.
-pub(crate) fn play(
-    run: &Run,
-    row: &Row,
-    stage: &mut Stage<'_>,
-    checks: &mut Vec<Check>,
-    (mode, has_tls): (Mode, bool),
+pub(crate) fn run_row(
+    run: &RunContext,
+    row: &MatrixRow,
+    env: &mut TestEnv<'_>,
+    checks: &mut Vec<CheckResult>,
+    (mode, has_tls): (BrokerTopology, bool),
 ) -> anyhow::Result<()> {
-    stage.start_namesrv(Flavour::Ours)?;
-    let servers = if mode == Mode::Group {
-        replicas(stage, &Flavour::Ours, None)?
+    env.start_namesrv(Flavour::Trireme)?;
+    let servers = if mode == BrokerTopology::Group {
+        replicas(env, &Flavour::Trireme, None)?
     } else {
-        let store = stage.path().join("store");
-        vec![stage.broker("broker", Flavour::Ours, ports::take()?, &store, &[])]
+        let store = env.path().join("store");
+        vec![env.broker("broker", Flavour::Trireme, ports::allocate()?, &store, &[])]
     };
     // Every port of a broker speaks gRPC. The client has the addresses of all replicas, and any of them serves it.
     let endpoints: Vec<String> = servers.iter().map(|server| server.address()).collect();
-    stage.add_all(servers)?;
-    let leader = stage.obey("leader")?;
-    let port = stage.server(&leader)?.port;
+    env.add_all(servers)?;
+    let leader = env.execute("leader")?;
+    let port = env.server(&leader)?.port;
     for (topic, kind) in TOPICS {
         wire::create_topic(port, topic, &format!("+message.type={kind}"))?;
     }
@@ -82,7 +86,7 @@ pub(crate) fn play(
     let mut scenarios = SCENARIOS.to_vec();
     scenarios.extend((row.client != OLD_JAVA).then_some("priorities"));
     // A hand-over first: it needs all replicas.
-    scenarios.extend(["hand-over", "leader-kill"].iter().filter(|_| mode == Mode::Group));
+    scenarios.extend(["hand-over", "leader-kill"].iter().filter(|_| mode == BrokerTopology::Group));
     let mut client = match row.client {
         PYTHON => {
             let mut python = script(&run.root, "python", "bin/python", "client.py", &all);
@@ -97,7 +101,7 @@ pub(crate) fn play(
             rust
         }
         version => {
-            let mut java = prepare::java(stage.path(), stage.path(), "512m");
+            let mut java = prepare::java(env.path(), env.path(), "512m");
             java.arg("-cp")
                 .arg(prepare::class_path(&run.root, &format!("simple-{version}")))
                 .args(["trireme.interop.Direct", &all, if has_tls { "tls" } else { "plain" }])
@@ -106,8 +110,8 @@ pub(crate) fn play(
         }
     };
     // These clients keep logs in the user's home.
-    client.env("HOME", stage.path());
-    run_checks(run, row, stage, &mut client, "client.log", checks)
+    client.env("HOME", env.path());
+    run_checks(run, row, env, &mut client, "client.log", checks)
 }
 
 /// A program of `testing/interop/scripts`, with the interpreter and the packages of its language.
@@ -134,26 +138,30 @@ pub(crate) fn install(root: &Path, client: &str) -> anyhow::Result<()> {
         cargo
             .args(["build", "--locked", "--manifest-path"])
             .arg(root.join("testing/interop/rust/Cargo.toml"));
-        return prepare::passes(cargo.arg("--target-dir").arg(packages(root, "rust")));
+        return prepare::run_checked(cargo.arg("--target-dir").arg(packages(root, "rust")));
     }
     let (language, tool) = if client == PYTHON { ("python", "python3") } else { ("node", "npm") };
     let packages = packages(root, language);
-    let made = packages.join(".made");
-    if made.exists() {
+    let marker = packages.join(".made");
+    if marker.exists() {
         return Ok(());
     }
-    crate::table::say(&format!("installing RocketMQ's client {client} …"));
+    crate::report::print_line(&format!("installing RocketMQ's client {client} …"));
     std::fs::create_dir_all(&packages).with_context(|| format!("creating {}", packages.display()))?;
     if client == PYTHON {
-        prepare::passes(Command::new(tool).args(["-m", "venv"]).arg(&packages))?;
-        prepare::passes(Command::new(packages.join("bin/pip")).args(["install", "--quiet", PYTHON_PACKAGE]))?;
+        prepare::run_checked(Command::new(tool).args(["-m", "venv"]).arg(&packages))?;
+        prepare::run_checked(Command::new(packages.join("bin/pip")).args([
+            "install",
+            "--quiet",
+            PYTHON_PACKAGE,
+        ]))?;
     } else {
         for name in ["package.json", "package-lock.json"] {
             std::fs::copy(root.join("testing/interop/scripts").join(name), packages.join(name))?;
         }
-        prepare::passes(
+        prepare::run_checked(
             Command::new(tool).args(["ci", "--omit=dev", "--ignore-scripts"]).current_dir(&packages),
         )?;
     }
-    std::fs::write(&made, client).with_context(|| format!("writing {}", made.display()))
+    std::fs::write(&marker, client).with_context(|| format!("writing {}", marker.display()))
 }

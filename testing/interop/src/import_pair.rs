@@ -7,25 +7,25 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use launcher::Process;
 
-use crate::import::{Move, finished_at, outcome};
+use crate::import::{Migration, finished_at, run_and_capture};
 use crate::server::{Flavour, Server};
-use crate::stage::{DELAY_LEVELS, Stage, retrying};
+use crate::test_env::{DELAY_LEVELS, TestEnv, retrying};
 use crate::{acl, prepare, wire};
 
 /// Settings of the master that are not the defaults, and that the group must have too.
-const KEPT: [(&str, &str); 3] =
+const PRESERVED_SETTINGS: [(&str, &str); 3] =
     [("fileReservedTime", "720"), ("flushDiskType", "SYNC_FLUSH"), ("aclEnable", "true")];
 
 /// The settings of the master `n0` or its slave `n1`. Writes their accounts.
-pub(crate) fn keys(stage: &Stage<'_>, number: usize) -> anyhow::Result<Vec<(&'static str, String)>> {
-    accounts(stage, &format!("n{number}"))?;
+pub(crate) fn keys(env: &TestEnv<'_>, number: usize) -> anyhow::Result<Vec<(&'static str, String)>> {
+    write_accounts(env, &format!("n{number}"))?;
     let role = [
         ("brokerId", &*number.to_string()),
         ("brokerRole", if number == 0 { "SYNC_MASTER" } else { "SLAVE" }),
     ];
     // The scenario's long delay outlasts the rehearsals and the move.
     let levels = DELAY_LEVELS.replace("12s", "90s");
-    Ok(KEPT
+    Ok(PRESERVED_SETTINGS
         .into_iter()
         .chain(role)
         .chain([("messageDelayLevel", &*levels)])
@@ -34,25 +34,28 @@ pub(crate) fn keys(stage: &Stage<'_>, number: usize) -> anyhow::Result<Vec<(&'st
 }
 
 /// Writes the file where RocketMQ reads it, and returns the keys that a replica needs for it.
-fn accounts(stage: &Stage<'_>, name: &str) -> anyhow::Result<Vec<(&'static str, String)>> {
-    acl::one_account(&prepare::rocketmq_home(&stage.path().join(name))?.join("conf"))
+fn write_accounts(env: &TestEnv<'_>, name: &str) -> anyhow::Result<Vec<(&'static str, String)>> {
+    acl::single_account_settings(&prepare::rocketmq_home(&env.path().join(name))?.join("conf"))
 }
 
 /// Moves the pair. Returns how much was imported.
-pub(crate) fn switch(stage: &mut Stage<'_>, plan: &Move) -> anyhow::Result<String> {
-    let (_, said) = mqadmin(stage, &["checkMigration"])?;
-    ensure!(said.contains("Blockers: 0. Not checked: 0.") && said.contains("mqbroker import"), "{said}");
+pub(crate) fn cut_over(env: &mut TestEnv<'_>, migration: &Migration) -> anyhow::Result<String> {
+    let (_, printed) = mqadmin(env, &["checkMigration"])?;
+    ensure!(
+        printed.contains("Blockers: 0. Not checked: 0.") && printed.contains("mqbroker import"),
+        "{printed}"
+    );
 
-    let directory = stage.path().to_owned();
+    let directory = env.path().to_owned();
     let file = |name: &str| directory.join(name).join("trireme.conf");
-    let keys = [keys(stage, 2)?, crate::import::common_keys().to_vec()].concat();
-    stage.keep(stage.broker("n2", Flavour::Ours, plan.ports[2], &directory.join("store-n2"), &keys));
+    let keys = [keys(env, 2)?, crate::import::common_keys().to_vec()].concat();
+    env.register(env.broker("n2", Flavour::Trireme, migration.ports[2], &directory.join("store-n2"), &keys));
     let names = ["n0", "n1", "n2"];
     for name in names {
-        let added = [plan.raft_keys(name), accounts(stage, name)?].concat();
-        stage.server(name)?.settings.set_all(&added).write(&file(name))?;
+        let added = [migration.raft_keys(name), write_accounts(env, name)?].concat();
+        env.server(name)?.settings.set_all(&added).write(&file(name))?;
     }
-    let program = stage.server("n0")?.binaries().join("mqbroker");
+    let program = env.server("n0")?.binaries().join("mqbroker");
     let import = |file: &Path, options: &[&str]| {
         let mut command = Command::new(&program);
         command.args(["import", "-c"]).arg(file).args(options);
@@ -60,64 +63,68 @@ pub(crate) fn switch(stage: &mut Stage<'_>, plan: &Move) -> anyhow::Result<Strin
     };
 
     // A file that forgets the master's settings is not ready.
-    let mut forgetful = stage.server("n0")?.settings.clone();
-    KEPT[..2].iter().for_each(|(key, _)| forgetful.remove(key));
-    forgetful.write(&file("forgetful"))?;
-    let (is_ready, said) = outcome(&mut import(&file("forgetful"), &[]))?;
+    let mut incomplete = env.server("n0")?.settings.clone();
+    PRESERVED_SETTINGS[..2].iter().for_each(|(key, _)| incomplete.remove(key));
+    incomplete.write(&file("forgetful"))?;
+    let (is_ready, printed) = run_and_capture(&mut import(&file("forgetful"), &[]))?;
     ensure!(
-        !is_ready && KEPT[..2].iter().all(|(key, value)| said.contains(&format!("{key}={value}"))),
-        "{said}"
+        !is_ready
+            && PRESERVED_SETTINGS[..2].iter().all(|(key, value)| printed.contains(&format!("{key}={value}"))),
+        "{printed}"
     );
 
     let mut follow =
         Process::new("--follow", import(&file("n0"), &["--follow"]), directory.join("follow.log"));
     follow.start()?;
-    let rehearsed = retrying("the rehearsal", || {
-        let said = follow.last_lines(100);
-        ensure!(said.contains("The move is ready."), "{said}");
-        Ok(said)
+    let rehearsal_output = retrying("the rehearsal", || {
+        let printed = follow.last_lines(100);
+        ensure!(printed.contains("The move is ready."), "{printed}");
+        Ok(printed)
     })?;
     ensure!(
-        rehearsed.contains("1 accounts and the white list") && !rehearsed.contains("Warning"),
-        "{rehearsed}"
+        rehearsal_output.contains("1 accounts and the white list") && !rehearsal_output.contains("Warning"),
+        "{rehearsal_output}"
     );
-    stage.obey("stop n0")?;
-    stage.obey("stop n1")?;
+    env.execute("stop n0")?;
+    env.execute("stop n1")?;
     ensure!(follow.wait(Duration::MAX)?.is_some_and(|status| status.success()), "{}", follow.last_lines(5));
-    let (_, finished) = outcome(&mut import(&file("n0"), &[]))?;
+    let (_, finished) = run_and_capture(&mut import(&file("n0"), &[]))?;
     let position = finished_at(&finished)?;
     let files = std::fs::read_dir(directory.join("store-n0.trireme/commitlog"))?.count();
     ensure!(files >= 3, "the log has only {files} files");
-    let (is_done, said) = outcome(&mut import(&file("n1"), &["--join", position]))?;
-    ensure!(is_done, "the slave cannot join: {said}");
+    let (is_done, printed) = run_and_capture(&mut import(&file("n1"), &["--join", position]))?;
+    ensure!(is_done, "the slave cannot join: {printed}");
 
-    let mut servers: Vec<Server> = names.iter().filter_map(|name| stage.take(name)).collect();
-    servers.iter_mut().for_each(|server| server.flavour = Flavour::Ours);
-    stage.add_all(servers)?;
-    let master = stage.server("n0")?.address();
+    let mut servers: Vec<Server> = names.iter().filter_map(|name| env.detach(name)).collect();
+    servers.iter_mut().for_each(|server| server.flavour = Flavour::Trireme);
+    env.add_all(servers)?;
+    let master = env.server("n0")?.address();
     retrying("three voters", || {
-        let (_, said) = mqadmin(stage, &["raftStatus", "-b", &master])?;
-        let voters = said.lines().filter(|line| line.split_whitespace().nth(3) == Some("yes"));
-        ensure!(voters.count() == names.len(), "{said}");
+        let (_, printed) = mqadmin(env, &["raftStatus", "-b", &master])?;
+        let voters = printed.lines().filter(|line| line.split_whitespace().nth(3) == Some("yes"));
+        ensure!(voters.count() == names.len(), "{printed}");
         Ok(())
     })?;
-    for port in plan.ports {
+    for port in migration.ports {
         let refusal = wire::create_topic(port, "Unsigned", "")
             .err()
             .context("a client without an account is served")?;
         ensure!(refusal.to_string().contains("AclException"), "{refusal}");
-        let said =
-            mqadmin(stage, &["getBrokerConfig", "-b", &format!("127.0.0.1:{port}")])?.1.replace(' ', "");
-        ensure!(KEPT.iter().all(|(key, value)| said.contains(&format!("{key}={value}"))), "{said}");
+        let printed =
+            mqadmin(env, &["getBrokerConfig", "-b", &format!("127.0.0.1:{port}")])?.1.replace(' ', "");
+        ensure!(
+            PRESERVED_SETTINGS.iter().all(|(key, value)| printed.contains(&format!("{key}={value}"))),
+            "{printed}"
+        );
     }
     Ok(format!("imported {files} files, up to {position}"))
 }
 
 /// Runs our tool with the administrator's account.
-fn mqadmin(stage: &mut Stage<'_>, words: &[&str]) -> anyhow::Result<(bool, String)> {
-    let home = prepare::rocketmq_home(&stage.path().join("tools"))?;
+fn mqadmin(env: &mut TestEnv<'_>, args: &[&str]) -> anyhow::Result<(bool, String)> {
+    let home = prepare::rocketmq_home(&env.path().join("tools"))?;
     let (name, secret) = acl::ADMINISTRATOR.split_once(':').context("a name and a password")?;
     std::fs::write(home.join("conf/tools.yml"), format!("accessKey: {name}\nsecretKey: {secret}\n"))?;
-    let mut command = Command::new(stage.server("n0")?.binaries().join("mqadmin"));
-    outcome(command.env("ROCKETMQ_HOME", home).args(words).args(["-n", &stage.namesrv()]))
+    let mut command = Command::new(env.server("n0")?.binaries().join("mqadmin"));
+    run_and_capture(command.env("ROCKETMQ_HOME", home).args(args).args(["-n", &env.namesrv()]))
 }

@@ -9,28 +9,28 @@ mod acl;
 mod certificates;
 mod check_migration;
 mod cluster;
-mod compare;
+mod compare_logs;
 mod driver;
 mod fields;
-mod figures;
 mod grpc;
 mod import;
 mod import_pair;
+mod matrix;
+mod metrics_page;
 mod ports;
 mod prepare;
 mod proxy;
-mod row;
-mod rows;
+mod report;
+mod row_runner;
 mod rust_client;
 mod safe_failures;
 mod scenarios;
 mod server;
 mod signed;
 mod sql92;
-mod stage;
 mod streams;
 mod suite;
-mod table;
+mod test_env;
 mod tools;
 mod twin;
 mod wire;
@@ -42,8 +42,8 @@ use std::time::Instant;
 
 use clap::Parser;
 
-use crate::rows::{Plan, Row};
-use crate::table::Outcome;
+use crate::matrix::{MatrixRow, RowPlan};
+use crate::report::RowResult;
 
 /// Drives unmodified RocketMQ clients and servers against ours.
 #[derive(Parser, Debug)]
@@ -89,7 +89,7 @@ struct Options {
 
 /// What every row needs of this run.
 #[derive(Debug)]
-pub(crate) struct Run {
+pub(crate) struct RunContext {
     /// The workspace root, where `target/` and `interop/` are.
     pub(crate) root: PathBuf,
     /// Where mqnamesrv and mqbroker are.
@@ -111,28 +111,30 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            table::say(&format!("interop: {error:#}"));
+            report::print_line(&format!("interop: {error:#}"));
             ExitCode::from(2)
         }
     }
 }
 
-fn selected_rows(options: &Options) -> Vec<Row> {
+fn selected_rows(options: &Options) -> Vec<MatrixRow> {
     let rows = if options.only.is_empty() {
-        rows::matrix(options.quick, &options.with)
+        matrix::matrix(options.quick, &options.with)
     } else {
-        rows::of_kinds(&options.only)
+        matrix::rows_of_kinds(&options.only)
     };
     rows.into_iter()
         .filter(|row| options.filter.as_ref().is_none_or(|filter| row.name.contains(filter.as_str())))
         // RocketMQ's filter is the reference already.
-        .filter(|row| !(options.reference && matches!(row.plan, Plan::Filter { .. })))
+        .filter(|row| !(options.reference && matches!(row.plan, RowPlan::Filter { .. })))
         // This process compares what both brokers show, so that a driver that misreads both alike changes nothing.
-        .filter(|row| !(options.lie.is_some() && matches!(row.plan, Plan::Fields)))
+        .filter(|row| !(options.lie.is_some() && matches!(row.plan, RowPlan::Fields)))
         // These rows have no counterpart among RocketMQ's servers, and unit tests show that their checks can fail.
-        .filter(|row| !((options.reference || options.lie.is_some()) && matches!(row.plan, Plan::Cluster(_))))
+        .filter(|row| {
+            !((options.reference || options.lie.is_some()) && matches!(row.plan, RowPlan::Cluster(_)))
+        })
         // These rows begin with RocketMQ's servers, and end with ours.
-        .filter(|row| !(options.reference && matches!(row.plan, Plan::Import { .. })))
+        .filter(|row| !(options.reference && matches!(row.plan, RowPlan::Import { .. })))
         .collect()
 }
 
@@ -140,14 +142,14 @@ fn run(options: &Options) -> anyhow::Result<bool> {
     let rows = selected_rows(options);
     if options.list {
         for row in &rows {
-            table::say(&row.name);
+            report::print_line(&row.name);
         }
         return Ok(true);
     }
     let rows = without_go(rows, options.lie.is_some());
     anyhow::ensure!(!rows.is_empty(), "no row's name contains {:?}", options.filter.as_deref().unwrap_or(""));
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?;
-    let run = Run {
+    let run = RunContext {
         binaries: match &options.binaries {
             Some(given) => given.canonicalize()?,
             None => prepare::release_directory(&root),
@@ -159,47 +161,47 @@ fn run(options: &Options) -> anyhow::Result<bool> {
         keep: options.keep,
         seed: options.seed,
     };
-    prepare::everything(&run, &rows, options.binaries.is_none())?;
-    let began = Instant::now();
-    let outcomes = work_through(&run, rows, options.jobs.max(1));
-    Ok(table::finish(&outcomes, began.elapsed(), run.lie.is_some()))
+    prepare::build_all(&run, &rows, options.binaries.is_none())?;
+    let started = Instant::now();
+    let outcomes = run_rows(&run, rows, options.jobs.max(1));
+    Ok(report::print_summary(&outcomes, started.elapsed(), run.lie.is_some()))
 }
 
 /// Removes the rows of the Go client where they cannot be played, and prints the reason.
-fn without_go(mut rows: Vec<Row>, lies: bool) -> Vec<Row> {
-    let reason = if lies {
+fn without_go(mut rows: Vec<MatrixRow>, is_lying: bool) -> Vec<MatrixRow> {
+    let reason = if is_lying {
         "its driver does not lie"
     } else if !prepare::has_go() {
         "there is no Go toolchain"
     } else {
         return rows;
     };
-    let skipped = rows.extract_if(.., |row| row.client == rows::GO);
-    skipped.for_each(|row| table::say(&format!("skip {}: {reason}", row.name)));
+    let skipped = rows.extract_if(.., |row| row.client == matrix::GO);
+    skipped.for_each(|row| report::print_line(&format!("skip {}: {reason}", row.name)));
     rows
 }
 
 /// A few workers take rows from one list. The table keeps the matrix's order.
-fn work_through(run: &Run, rows: Vec<Row>, workers: usize) -> Vec<Outcome> {
+fn run_rows(run: &RunContext, rows: Vec<MatrixRow>, workers: usize) -> Vec<RowResult> {
     let count = rows.len();
-    let waiting = Mutex::new(rows.into_iter().enumerate());
+    let pending = Mutex::new(rows.into_iter().enumerate());
     let done = Mutex::new(Vec::with_capacity(count));
     std::thread::scope(|scope| {
         for _ in 0..workers.min(count) {
             scope.spawn(|| {
                 loop {
-                    let next = waiting.lock().map_or(None, |mut rows| rows.next());
-                    let Some((place, row)) = next else { return };
-                    let outcome = row::play(run, &row);
+                    let next = pending.lock().map_or(None, |mut rows| rows.next());
+                    let Some((index, row)) = next else { return };
+                    let outcome = row_runner::run_row(run, &row);
                     if let Ok(mut done) = done.lock() {
-                        done.push((place, outcome));
+                        done.push((index, outcome));
                     }
                 }
             });
         }
     });
     let mut done = done.into_inner().unwrap_or_default();
-    done.sort_by_key(|(place, _)| *place);
+    done.sort_by_key(|(index, _)| *index);
     done.into_iter().map(|(_, outcome)| outcome).collect()
 }
 
@@ -211,7 +213,8 @@ mod tests {
 
     /// The rows that no step of this script runs against our servers with an honest driver.
     fn rows_without_step(script: &str) -> Vec<String> {
-        let mut left: Vec<_> = rows::KINDS.iter().flat_map(|(_, rows)| rows()).map(|row| row.name).collect();
+        let mut uncovered: Vec<_> =
+            matrix::KINDS.iter().flat_map(|(_, rows)| rows()).map(|row| row.name).collect();
         for step in script.lines().filter(|line| line.starts_with("step_interop-")) {
             let Some((_, arguments)) = step.trim_end_matches("; }").split_once(" --only ") else { continue };
             let options =
@@ -220,21 +223,24 @@ mod tests {
             let rows = selected_rows(&options);
             assert!(!rows.is_empty(), "this step has no rows: {step}");
             if options.lie.is_none() && !options.reference {
-                left.retain(|name| rows.iter().all(|row| row.name != *name));
+                uncovered.retain(|name| rows.iter().all(|row| row.name != *name));
             }
         }
-        left
+        uncovered
     }
 
     #[test]
     fn every_row_belongs_to_a_nightly_step() {
-        let left = rows_without_step(NIGHTLY);
-        assert!(left.is_empty(), "add a step to .ci/nightly for these rows: {left:#?}");
+        let uncovered = rows_without_step(NIGHTLY);
+        assert!(uncovered.is_empty(), "add a step to .ci/nightly for these rows: {uncovered:#?}");
     }
 
     #[test]
     fn the_rows_that_a_steps_filter_leaves_out_belong_to_no_step() {
-        let left = rows_without_step(&NIGHTLY.replace("--only masters", "--only masters masters:"));
-        assert!(!left.is_empty() && left.iter().all(|name| name.starts_with("pair:")), "{left:?}");
+        let uncovered = rows_without_step(&NIGHTLY.replace("--only masters", "--only masters masters:"));
+        assert!(
+            !uncovered.is_empty() && uncovered.iter().all(|name| name.starts_with("pair:")),
+            "{uncovered:?}"
+        );
     }
 }

@@ -10,10 +10,10 @@ use std::time::SystemTime;
 
 use anyhow::{Context, ensure};
 
-use crate::rows::{GO, Plan, Row};
+use crate::matrix::{GO, MatrixRow, RowPlan};
+use crate::report::print_line;
 use crate::server::Flavour;
-use crate::table::say;
-use crate::{Run, grpc, proxy, suite};
+use crate::{RunContext, grpc, proxy, suite};
 
 /// The tools that go with a client: 4.9.8 was published as a client only.
 fn tools_version(client: &str) -> &str {
@@ -21,98 +21,99 @@ fn tools_version(client: &str) -> &str {
 }
 
 /// Builds and downloads what these rows need.
-pub(crate) fn everything(run: &Run, rows: &[Row], build: bool) -> anyhow::Result<()> {
+pub(crate) fn build_all(run: &RunContext, rows: &[MatrixRow], build: bool) -> anyhow::Result<()> {
     let mut clients = BTreeSet::new();
     let mut flavours = BTreeSet::new();
     let mut packages = BTreeSet::new();
     for row in rows {
         match row.plan {
-            Plan::Filter { .. } | Plan::CheckMigration | Plan::Twin | Plan::RustClient { .. } => {}
-            Plan::Streams(_) => compiled(&run.root, "streams", row.client, &[])?,
-            Plan::Suite { .. } => suite_driver(&run.root)?,
-            Plan::Proxy { .. } => {
-                class_path_of(&run.root, "proxy", proxy::VERSION)?;
-                compiled(&run.root, "simple", proxy::CLIENT, &[])?;
+            RowPlan::Filter { .. } | RowPlan::CheckMigration | RowPlan::Twin | RowPlan::RustClient { .. } => {
             }
-            Plan::Grpc { .. } | Plan::Cluster(_)
+            RowPlan::Streams(_) => compile(&run.root, "streams", row.client, &[])?,
+            RowPlan::Suite { .. } => build_suite_driver(&run.root)?,
+            RowPlan::Proxy { .. } => {
+                fetch_class_path(&run.root, "proxy", proxy::VERSION)?;
+                compile(&run.root, "simple", proxy::CLIENT, &[])?;
+            }
+            RowPlan::Grpc { .. } | RowPlan::Cluster(_)
                 if [grpc::PYTHON, grpc::NODE, grpc::RUST].contains(&row.client) =>
             {
                 grpc::install(&run.root, row.client)?;
             }
-            Plan::Cluster(ref setup) => compiled(&run.root, setup.java_project(), row.client, &[])?,
-            Plan::Grpc { .. } => compiled(&run.root, "simple", row.client, &[])?,
+            RowPlan::Cluster(ref setup) => compile(&run.root, setup.java_project(), row.client, &[])?,
+            RowPlan::Grpc { .. } => compile(&run.root, "simple", row.client, &[])?,
             _ => drop(clients.insert(row.client)),
         }
         packages.extend(row.packages(run.reference));
         flavours.extend(row.flavours(run.reference));
     }
     for client in clients {
-        if client == GO { go_driver(&run.root)? } else { driver(&run.root, client)? }
+        if client == GO { build_go_driver(&run.root)? } else { build_driver(&run.root, client)? }
     }
     for flavour in &flavours {
         if let Flavour::Java(version) = flavour {
-            class_path_of(&run.root, "server", version)?;
+            fetch_class_path(&run.root, "server", version)?;
         }
     }
-    if packages.is_empty() || !build { Ok(()) } else { ours(&run.root, &packages) }
+    if packages.is_empty() || !build { Ok(()) } else { build_trireme(&run.root, &packages) }
 }
 
-fn ours(root: &Path, packages: &BTreeSet<&str>) -> anyhow::Result<()> {
-    say(&format!("building {packages:?} …"));
+fn build_trireme(root: &Path, packages: &BTreeSet<&str>) -> anyhow::Result<()> {
+    print_line(&format!("building {packages:?} …"));
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command.args(["build", "--quiet", "--release"]).current_dir(root);
     for package in packages {
         command.args(["-p", package]);
     }
-    passes(&mut command)
+    run_checked(&mut command)
 }
 
 /// RocketMQ's own servers, or its proxy.
-fn class_path_of(root: &Path, name: &str, version: &str) -> anyhow::Result<()> {
+fn fetch_class_path(root: &Path, name: &str, version: &str) -> anyhow::Result<()> {
     let pom = root.join("testing/interop/java").join(name).join("pom.xml");
-    let made = target(root, &format!("{name}-{version}")).join("lib");
-    if newer(&made, std::slice::from_ref(&pom)) {
+    let artifact = target(root, &format!("{name}-{version}")).join("lib");
+    if is_up_to_date(&artifact, std::slice::from_ref(&pom)) {
         return Ok(());
     }
-    say(&format!("fetching RocketMQ's {name} {version} with Maven …"));
+    print_line(&format!("fetching RocketMQ's {name} {version} with Maven …"));
     maven(&pom, &[format!("-Drocketmq.version={version}"), "dependency:copy-dependencies".to_owned()])?;
-    touch(&made)
+    touch(&artifact)
 }
 
-fn driver(root: &Path, version: &str) -> anyhow::Result<()> {
+fn build_driver(root: &Path, version: &str) -> anyhow::Result<()> {
     let tools = tools_version(version);
-    compiled(root, "driver", version, &[format!("-Drocketmq.tools.version={tools}")])
+    compile(root, "driver", version, &[format!("-Drocketmq.tools.version={tools}")])
 }
 
 /// RocketMQ's own tests, and the class that connects them to our servers.
-fn suite_driver(root: &Path) -> anyhow::Result<()> {
-    compiled(root, "suite", suite::VERSION, &[])
+fn build_suite_driver(root: &Path) -> anyhow::Result<()> {
+    compile(root, "suite", suite::VERSION, &[])
 }
 
 /// Compiles a program in `testing/interop/java` against this version of RocketMQ, unless that was done.
-fn compiled(root: &Path, name: &str, version: &str, more: &[String]) -> anyhow::Result<()> {
+fn compile(root: &Path, name: &str, version: &str, extra: &[String]) -> anyhow::Result<()> {
     let project = root.join("testing/interop/java").join(name);
-    let mut sources = files(&project.join("src"))?;
+    let mut sources = list_files(&project.join("src"))?;
     sources.push(project.join("pom.xml"));
-    let made = target(root, &format!("{name}-{version}")).join("made");
-    if newer(&made, &sources) {
+    let artifact = target(root, &format!("{name}-{version}")).join("made");
+    if is_up_to_date(&artifact, &sources) {
         return Ok(());
     }
-    say(&format!("compiling the {name} against RocketMQ {version} with Maven …"));
-    let mut words = vec![format!("-Drocketmq.version={version}")];
-    words.extend_from_slice(more);
-    words.extend(["dependency:copy-dependencies", "compiler:compile"].map(str::to_owned));
-    maven(&project.join("pom.xml"), &words)?;
-    std::fs::write(&made, version).with_context(|| format!("writing {}", made.display()))
+    print_line(&format!("compiling the {name} against RocketMQ {version} with Maven …"));
+    let mut args = vec![format!("-Drocketmq.version={version}")];
+    args.extend_from_slice(extra);
+    args.extend(["dependency:copy-dependencies", "compiler:compile"].map(str::to_owned));
+    maven(&project.join("pom.xml"), &args)?;
+    std::fs::write(&artifact, version).with_context(|| format!("writing {}", artifact.display()))
 }
 
 /// The driver of the Go client, compiled by the Go toolchain, which keeps what it needs in its own cache.
-fn go_driver(root: &Path) -> anyhow::Result<()> {
-    say("compiling the driver of the Go client …");
+fn build_go_driver(root: &Path) -> anyhow::Result<()> {
+    print_line("compiling the driver of the Go client …");
     let mut command = Command::new("go");
     command.args(["build", "-o"]).arg(go_binary(root)).arg(".").current_dir(root.join("testing/interop/go"));
-    passes(&mut command)
+    run_checked(&mut command)
 }
 
 /// Where the compiled driver of the Go client is.
@@ -125,13 +126,13 @@ pub(crate) fn has_go() -> bool {
     Command::new("go").arg("version").output().is_ok_and(|output| output.status.success())
 }
 
-fn maven(pom: &Path, words: &[String]) -> anyhow::Result<()> {
+fn maven(pom: &Path, args: &[String]) -> anyhow::Result<()> {
     let mut command = Command::new("mvn");
-    command.args(["-q", "-B", "-f"]).arg(pom).args(words);
-    passes(&mut command)
+    command.args(["-q", "-B", "-f"]).arg(pom).args(args);
+    run_checked(&mut command)
 }
 
-pub(crate) fn passes(command: &mut Command) -> anyhow::Result<()> {
+pub(crate) fn run_checked(command: &mut Command) -> anyhow::Result<()> {
     let output = command.output().with_context(|| format!("running {command:?}"))?;
     ensure!(
         output.status.success(),
@@ -146,9 +147,9 @@ fn target(root: &Path, name: &str) -> PathBuf {
     root.join("testing/interop/java/target").join(name)
 }
 
-fn newer(made: &Path, sources: &[PathBuf]) -> bool {
-    let Some(made) = modified(made) else { return false };
-    sources.iter().all(|source| modified(source).is_some_and(|source| source <= made))
+fn is_up_to_date(artifact: &Path, sources: &[PathBuf]) -> bool {
+    let Some(artifact) = modified(artifact) else { return false };
+    sources.iter().all(|source| modified(source).is_some_and(|source| source <= artifact))
 }
 
 fn modified(path: &Path) -> Option<SystemTime> {
@@ -156,17 +157,17 @@ fn modified(path: &Path) -> Option<SystemTime> {
 }
 
 fn touch(directory: &Path) -> anyhow::Result<()> {
-    let mark = directory.join(".made");
-    std::fs::write(&mark, "")?;
-    Ok(std::fs::remove_file(mark)?)
+    let marker = directory.join(".made");
+    std::fs::write(&marker, "")?;
+    Ok(std::fs::remove_file(marker)?)
 }
 
-fn files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+fn list_files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() {
-            found.extend(files(&path)?);
+            found.extend(list_files(&path)?);
         } else {
             found.push(path);
         }
@@ -182,8 +183,8 @@ pub(crate) fn release_directory(root: &Path) -> PathBuf {
 
 /// The class path of a project that Maven has built.
 pub(crate) fn class_path(root: &Path, name: &str) -> String {
-    let made = target(root, name);
-    format!("{}:{}/*", made.join("classes").display(), made.join("lib").display())
+    let artifact = target(root, name);
+    format!("{}:{}/*", artifact.join("classes").display(), artifact.join("lib").display())
 }
 
 /// A ROCKETMQ_HOME with the logging files that 4.9 wants.

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use launcher::Process;
 
-use crate::row::replicas;
-use crate::rows::{Mode, Plan, Row};
+use crate::matrix::{BrokerTopology, MatrixRow, RowPlan};
+use crate::report::CheckResult;
+use crate::row_runner::replicas;
 use crate::server::Flavour;
-use crate::stage::Stage;
 use crate::suite::run_checks;
-use crate::table::Check;
-use crate::{Run, ports, prepare, wire};
+use crate::test_env::TestEnv;
+use crate::{RunContext, ports, prepare, wire};
 
 /// The version of the proxy.
 pub(crate) const VERSION: &str = "5.3.3";
@@ -25,47 +25,47 @@ const TOPIC: &str = "SimpleTopic";
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// The rows of `--with proxy`.
-pub(crate) fn rows() -> Vec<Row> {
+pub(crate) fn rows() -> Vec<MatrixRow> {
     let row = |brokers, mode| {
         let name = format!("proxy: RocketMQ {VERSION}'s, client {CLIENT}, {brokers}");
-        Row::new(name, CLIENT, Plan::Proxy { mode })
+        MatrixRow::new(name, CLIENT, RowPlan::Proxy { mode })
     };
-    vec![row("a master", Mode::Single), row("a group", Mode::Group)]
+    vec![row("a master", BrokerTopology::Single), row("a group", BrokerTopology::Group)]
 }
 
 /// Plays the row: a check for each scenario of `testing/interop/java/simple`.
-pub(crate) fn play(
-    run: &Run,
-    row: &Row,
-    stage: &mut Stage<'_>,
-    checks: &mut Vec<Check>,
-    mode: Mode,
+pub(crate) fn run_row(
+    run: &RunContext,
+    row: &MatrixRow,
+    env: &mut TestEnv<'_>,
+    checks: &mut Vec<CheckResult>,
+    mode: BrokerTopology,
 ) -> anyhow::Result<()> {
-    let flavour = row.actual(&Flavour::Ours, run.reference);
-    stage.start_namesrv(flavour.clone())?;
-    if mode == Mode::Group {
-        let servers = replicas(stage, &flavour, None)?;
-        stage.add_all(servers)?;
+    let flavour = row.effective_flavour(&Flavour::Trireme, run.reference);
+    env.start_namesrv(flavour.clone())?;
+    if mode == BrokerTopology::Group {
+        let servers = replicas(env, &flavour, None)?;
+        env.add_all(servers)?;
     } else {
-        let store = stage.path().join("store");
-        stage.add(stage.broker("broker", flavour, ports::take()?, &store, &[]))?;
+        let store = env.path().join("store");
+        env.add(env.broker("broker", flavour, ports::allocate()?, &store, &[]))?;
     }
-    let leader = stage.obey("leader")?;
-    wire::create_topic(stage.server(&leader)?.port, TOPIC, "")?;
-    let port = ports::take()?;
-    let _proxy = start(run, stage, port)?;
-    let mut java = prepare::java(stage.path(), stage.path(), "512m");
+    let leader = env.execute("leader")?;
+    wire::create_topic(env.server(&leader)?.port, TOPIC, "")?;
+    let port = ports::allocate()?;
+    let _proxy = start(run, env, port)?;
+    let mut java = prepare::java(env.path(), env.path(), "512m");
     java.arg("-cp").arg(prepare::class_path(&run.root, &format!("simple-{CLIENT}"))).args([
         "trireme.interop.Simple",
         &format!("127.0.0.1:{port}"),
         TOPIC,
     ]);
-    run_checks(run, row, stage, &mut java, "simple.log", checks)
+    run_checks(run, row, env, &mut java, "simple.log", checks)
 }
 
 /// Starts the proxy and waits until its port answers.
-fn start(run: &Run, stage: &Stage<'_>, port: u16) -> anyhow::Result<Process> {
-    let directory = stage.path().join("proxy");
+fn start(run: &RunContext, env: &TestEnv<'_>, port: u16) -> anyhow::Result<Process> {
+    let directory = env.path().join("proxy");
     std::fs::create_dir_all(&directory)?;
     let home = prepare::rocketmq_home(&directory)?;
     let file = directory.join("rmq-proxy.json");
@@ -79,11 +79,11 @@ fn start(run: &Run, stage: &Stage<'_>, port: u16) -> anyhow::Result<Process> {
     command
         .arg("-cp")
         .arg(prepare::class_path(&run.root, &format!("proxy-{VERSION}")))
-        .args(["org.apache.rocketmq.proxy.ProxyStartup", "-pm", "cluster", "-n", &stage.namesrv(), "-pc"])
+        .args(["org.apache.rocketmq.proxy.ProxyStartup", "-pm", "cluster", "-n", &env.namesrv(), "-pc"])
         .arg(&file)
         .current_dir(&directory);
     let mut proxy = Process::new("the proxy", command, directory.join("output.txt"));
     proxy.start()?;
-    proxy.until_ready(WAIT_MAX, || TcpStream::connect(("127.0.0.1", port)).map(drop))?;
+    proxy.wait_until_ready(WAIT_MAX, || TcpStream::connect(("127.0.0.1", port)).map(drop))?;
     Ok(proxy)
 }

@@ -1,15 +1,15 @@
 //! The rows in which a group loses its majority just as a client makes a request whose error it would misread.
 
-use crate::rows::{GO, Plan, Row};
+use crate::matrix::{GO, MatrixRow, RowPlan};
 use crate::server::Flavour;
 
 /// The rows of `--with failures`.
-pub(crate) fn rows() -> Vec<Row> {
+pub(crate) fn rows() -> Vec<MatrixRow> {
     let row = |client, scenarios| {
-        Row::new(
+        MatrixRow::new(
             format!("failures: client {client}"),
             client,
-            Plan::Group { flavour: Flavour::Ours, scenarios },
+            RowPlan::Group { flavour: Flavour::Trireme, scenarios },
         )
     };
     vec![

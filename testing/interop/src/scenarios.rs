@@ -1,7 +1,7 @@
 //! Which scenarios of the drivers rows play: words with commas run side by side, the others one after the other.
 
 /// Independent scenarios, which run side by side in one JVM.
-pub(crate) const SIDE_BY_SIDE: &[&str] = &[
+pub(crate) const CONCURRENT: &[&str] = &[
     "orderly-locks",
     "rebalance",
     "retry-dlq",
@@ -46,11 +46,11 @@ pub(crate) const SIDE_BY_SIDE: &[&str] = &[
 ];
 
 /// Scenarios that restart or reconfigure the servers, one after the other.
-pub(crate) const ALONE: &[&str] =
+pub(crate) const SEQUENTIAL: &[&str] =
     &["admin-config", "admin-write-perm", "namesrv-restart", "restart-clean", "restart-kill"];
 
 /// Scenarios for a broker and a name server of different implementations.
-pub(crate) const TOGETHER: &[&str] = &[
+pub(crate) const MIXED_CONCURRENT: &[&str] = &[
     "sync",
     "auto-create",
     "push",
@@ -67,7 +67,7 @@ pub(crate) const TOGETHER: &[&str] = &[
 ];
 
 /// The same, for a broker that comes and goes.
-pub(crate) const TOGETHER_ALONE: &[&str] = &["admin-write-perm", "namesrv-restart", "restart-clean"];
+pub(crate) const MIXED_SEQUENTIAL: &[&str] = &["admin-write-perm", "namesrv-restart", "restart-clean"];
 
 pub(crate) const QUICK: &[&str] = &[
     "request-reply",
@@ -96,7 +96,7 @@ pub(crate) const QUICK: &[&str] = &[
 ];
 
 /// Those of the quick ones that RocketMQ's own tests do not cover.
-pub(crate) const BESIDE_SUITE: &[&str] = &[
+pub(crate) const NOT_IN_SUITE: &[&str] = &[
     "request-reply",
     "retry-dlq",
     "refusals",
@@ -147,11 +147,11 @@ mod tests {
 
     #[test]
     fn the_quick_scenarios_are_some_of_all() {
-        for name in QUICK.iter().chain(BESIDE_SUITE).chain(TOGETHER) {
-            assert!(SIDE_BY_SIDE.contains(name), "{name}");
+        for name in QUICK.iter().chain(NOT_IN_SUITE).chain(MIXED_CONCURRENT) {
+            assert!(CONCURRENT.contains(name), "{name}");
         }
-        for name in TOGETHER_ALONE {
-            assert!(ALONE.contains(name), "{name}");
+        for name in MIXED_SEQUENTIAL {
+            assert!(SEQUENTIAL.contains(name), "{name}");
         }
     }
 

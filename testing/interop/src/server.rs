@@ -5,9 +5,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use launcher::{Process, Settings};
+use launcher::{Process, ServerSettings};
 
-use crate::{Run, prepare, wire};
+use crate::{RunContext, prepare, wire};
 
 /// How long a JVM on a busy machine may take to be ready, or to end when asked to.
 const WAIT_MAX: Duration = Duration::from_secs(360);
@@ -16,7 +16,7 @@ const WAIT_MAX: Duration = Duration::from_secs(360);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Flavour {
     /// `mqnamesrv` and `mqbroker` of this workspace.
-    Ours,
+    Trireme,
     /// RocketMQ's own, of this version: Maven Central has 4.9.7 and 5.3.3 whole.
     Java(&'static str),
 }
@@ -30,7 +30,7 @@ impl Flavour {
 
 /// What the process is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum ServerRole {
     /// `mqnamesrv`.
     Namesrv,
     /// `mqbroker`.
@@ -39,9 +39,9 @@ pub(crate) enum Role {
 
 /// A server's files, and the name server with which it registers.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Environment<'a> {
+pub(crate) struct ServerContext<'a> {
     /// The run it belongs to.
-    pub(crate) run: &'a Run,
+    pub(crate) run: &'a RunContext,
     /// The row's directory; the server makes one of its own name in it.
     pub(crate) directory: &'a Path,
     /// Where its messages go.
@@ -58,15 +58,15 @@ pub(crate) struct Server {
     /// Its implementation.
     pub(crate) flavour: Flavour,
     /// What it is for.
-    pub(crate) role: Role,
+    pub(crate) role: ServerRole,
     /// Where it listens.
     pub(crate) port: u16,
     /// Its name server's port; its own when it is one.
     pub(crate) namesrv: u16,
     /// Its configuration.
-    pub(crate) settings: Settings,
+    pub(crate) settings: ServerSettings,
     /// The configurations of further brokers in its process.
-    pub(crate) further_brokers: Vec<Settings>,
+    pub(crate) extra_brokers: Vec<ServerSettings>,
     /// Options of its JVM, while it is RocketMQ's.
     pub(crate) jvm_options: &'static [&'static str],
     /// Where its store lies.
@@ -80,20 +80,26 @@ pub(crate) struct Server {
 
 impl Server {
     /// A server that has not been started yet, with no settings.
-    pub(crate) fn new(name: &str, role: Role, flavour: Flavour, port: u16, place: Environment<'_>) -> Self {
+    pub(crate) fn new(
+        name: &str,
+        role: ServerRole,
+        flavour: Flavour,
+        port: u16,
+        context: ServerContext<'_>,
+    ) -> Self {
         Self {
             name: name.to_owned(),
             flavour,
             role,
             port,
-            namesrv: place.namesrv,
-            settings: Settings::default(),
-            further_brokers: Vec::new(),
+            namesrv: context.namesrv,
+            settings: ServerSettings::default(),
+            extra_brokers: Vec::new(),
             jvm_options: &[],
-            store: place.store.to_owned(),
-            directory: place.directory.join(name),
-            root: place.run.root.clone(),
-            binaries: place.run.binaries.clone(),
+            store: context.store.to_owned(),
+            directory: context.directory.join(name),
+            root: context.run.root.clone(),
+            binaries: context.run.binaries.clone(),
             process: None,
         }
     }
@@ -115,11 +121,11 @@ impl Server {
 
     /// Starts the process and waits until it answers (a broker: until the name server lists it).
     pub(crate) fn start(&mut self) -> anyhow::Result<()> {
-        ensure!(!self.runs(), "{} runs already", self.name);
+        ensure!(!self.is_running(), "{} runs already", self.name);
         let mut result = self.start_once();
         // RocketMQ's servers fail to start when a network interface disappears while they list all of them. Ours must not.
-        let mut tries = if self.flavour == Flavour::Ours { 0 } else { 2 };
-        while tries > 0 && result.is_err() && !self.runs() {
+        let mut tries = if self.flavour == Flavour::Trireme { 0 } else { 2 };
+        while tries > 0 && result.is_err() && !self.is_running() {
             tries -= 1;
             result = self.start_once();
         }
@@ -130,22 +136,22 @@ impl Server {
         let file = self.config_file();
         self.settings.write(&file)?;
         let mut command = self.command(&file)?;
-        for (nth, settings) in self.further_brokers.iter().enumerate() {
+        for (nth, settings) in self.extra_brokers.iter().enumerate() {
             let file = self.directory.join(format!("further-{nth}.properties"));
             settings.write(&file)?;
             command.arg("-c").arg(file);
         }
         let mut process = Process::new(&self.name, command, self.directory.join("output.txt"));
         process.start()?;
-        let ready = process.until_ready(WAIT_MAX, || self.ready());
+        let ready = process.wait_until_ready(WAIT_MAX, || self.check_ready());
         self.process = Some(process);
         Ok(ready?)
     }
 
     fn command(&self, file: &Path) -> anyhow::Result<Command> {
         let mut command = match &self.flavour {
-            Flavour::Ours => {
-                let binary = if self.role == Role::Namesrv { "mqnamesrv" } else { "mqbroker" };
+            Flavour::Trireme => {
+                let binary = if self.role == ServerRole::Namesrv { "mqnamesrv" } else { "mqbroker" };
                 Command::new(self.binaries.join(binary))
             }
             Flavour::Java(version) => {
@@ -154,8 +160,8 @@ impl Server {
                 command.args(self.jvm_options);
                 command.arg("-cp").arg(prepare::class_path(&self.root, &format!("server-{version}")));
                 command.arg(match self.role {
-                    Role::Namesrv => "org.apache.rocketmq.namesrv.NamesrvStartup",
-                    Role::Broker => "org.apache.rocketmq.broker.BrokerStartup",
+                    ServerRole::Namesrv => "org.apache.rocketmq.namesrv.NamesrvStartup",
+                    ServerRole::Broker => "org.apache.rocketmq.broker.BrokerStartup",
                 });
                 command
             }
@@ -164,9 +170,9 @@ impl Server {
         Ok(command)
     }
 
-    fn ready(&self) -> anyhow::Result<()> {
+    fn check_ready(&self) -> anyhow::Result<()> {
         let info = wire::cluster_info(self.namesrv)?;
-        if self.role == Role::Broker {
+        if self.role == ServerRole::Broker {
             let address = format!("\"{}\"", self.address());
             ensure!(info.contains(&address), "the name server does not list {address}");
             // A slave or follower may leave this request to its master, but its port must accept connections.
@@ -177,7 +183,11 @@ impl Server {
 
     /// Asks the process to end, and waits until it has.
     pub(crate) fn stop(&mut self) -> anyhow::Result<()> {
-        ensure!(self.running()?.stop(WAIT_MAX)?, "{} did not end within {WAIT_MAX:?} of SIGTERM", self.name);
+        ensure!(
+            self.running_process()?.stop(WAIT_MAX)?,
+            "{} did not end within {WAIT_MAX:?} of SIGTERM",
+            self.name
+        );
         Ok(())
     }
 
@@ -187,18 +197,18 @@ impl Server {
     }
 
     /// Its process; an error if it does not run.
-    pub(crate) fn running(&mut self) -> anyhow::Result<&mut Process> {
+    pub(crate) fn running_process(&mut self) -> anyhow::Result<&mut Process> {
         let process = self.process.as_mut().filter(|process| process.pid().is_some());
         process.with_context(|| format!("{} does not run", self.name))
     }
 
     /// Whether the process runs.
-    pub(crate) fn runs(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.process.as_ref().and_then(Process::pid).is_some()
     }
 
     /// The last lines it printed.
-    pub(crate) fn last_words(&self, lines: usize) -> String {
+    pub(crate) fn log_tail(&self, lines: usize) -> String {
         self.process.as_ref().map(|process| process.last_lines(lines)).unwrap_or_default()
     }
 }

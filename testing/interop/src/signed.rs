@@ -1,25 +1,25 @@
 //! Rows whose servers accept only signed requests.
 
-use crate::row::{play_scenarios, replicas};
-use crate::rows::{Mode, Row};
+use crate::matrix::{BrokerTopology, MatrixRow};
+use crate::report::CheckResult;
+use crate::row_runner::{replicas, run_scenarios};
 use crate::server::Flavour;
-use crate::stage::Stage;
-use crate::table::Check;
-use crate::{Run, acl, ports};
+use crate::test_env::TestEnv;
+use crate::{RunContext, acl, ports};
 
 /// Servers that accept only signed requests, and clients that sign, in every mode, also while a leader dies. Clients of RocketMQ
 /// 5 are users, those of RocketMQ 4 have accounts.
-pub(crate) fn play(
-    run: &Run,
-    row: &Row,
-    stage: &mut Stage<'_>,
-    checks: &mut Vec<Check>,
-    mode: Mode,
+pub(crate) fn run_row(
+    run: &RunContext,
+    row: &MatrixRow,
+    env: &mut TestEnv<'_>,
+    checks: &mut Vec<CheckResult>,
+    mode: BrokerTopology,
 ) -> anyhow::Result<()> {
-    let ours = row.actual(&Flavour::Ours, run.reference);
+    let trireme = row.effective_flavour(&Flavour::Trireme, run.reference);
     let has_users = row.client.starts_with('5');
-    stage.start_namesrv_with(ours.clone(), &acl::name_server_users())?;
-    let mut keys = if has_users { acl::users() } else { acl::one_account(stage.path())? };
+    env.start_namesrv_with(trireme.clone(), &acl::name_server_user_settings())?;
+    let mut keys = if has_users { acl::user_settings() } else { acl::single_account_settings(env.path())? };
     // The row's own requests to brokers are not signed.
     keys.extend([
         ("authenticationWhitelist", "21,28".to_owned()),
@@ -27,26 +27,26 @@ pub(crate) fn play(
     ]);
     let administration = if has_users { "users" } else { "accounts" };
     let scenarios = match mode {
-        Mode::Single => {
-            let store = stage.path().join("store");
-            stage.add(stage.broker("broker", ours, ports::take()?, &store, &keys))?;
-            let alone = "sync,batch,push,push-orderly,lite-subscribe,retry-dlq,delay,admin-topics";
-            vec![alone, administration, "restart-kill"]
+        BrokerTopology::Single => {
+            let store = env.path().join("store");
+            env.add(env.broker("broker", trireme, ports::allocate()?, &store, &keys))?;
+            let basic = "sync,batch,push,push-orderly,lite-subscribe,retry-dlq,delay,admin-topics";
+            vec![basic, administration, "restart-kill"]
         }
-        Mode::Pair => {
+        BrokerTopology::Pair => {
             keys.push(("slaveReadEnable", "true".to_owned()));
-            let (store, slave_store) = (stage.path().join("store"), stage.path().join("slave-store"));
-            stage.add(stage.broker("broker", ours.clone(), ports::take()?, &store, &keys))?;
+            let (store, slave_store) = (env.path().join("store"), env.path().join("slave-store"));
+            env.add(env.broker("broker", trireme.clone(), ports::allocate()?, &store, &keys))?;
             keys.extend([("brokerRole", "SLAVE".to_owned()), ("brokerId", "1".to_owned())]);
-            stage.add(stage.broker("slave", ours, ports::take()?, &slave_store, &keys))?;
+            env.add(env.broker("slave", trireme, ports::allocate()?, &slave_store, &keys))?;
             vec!["sync,push", "slave-serves"]
         }
-        Mode::Group => {
-            let mut servers = replicas(stage, &ours, None)?;
+        BrokerTopology::Group => {
+            let mut servers = replicas(env, &trireme, None)?;
             for server in &mut servers {
                 server.settings.set_all(&keys);
             }
-            stage.add_all(servers)?;
+            env.add_all(servers)?;
             let mut scenarios = vec!["sync,push,push-orderly,lite-subscribe,retry-dlq,admin-topics"];
             // `admin-every-replica` changes the password of all clients for a moment, so it runs alone.
             scenarios.extend(if has_users {
@@ -58,5 +58,5 @@ pub(crate) fn play(
             scenarios
         }
     };
-    play_scenarios(run, row, stage, checks, "s", &scenarios, &[("user", acl::ADMINISTRATOR.to_owned())])
+    run_scenarios(run, row, env, checks, "s", &scenarios, &[("user", acl::ADMINISTRATOR.to_owned())])
 }

@@ -12,9 +12,9 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use fastrand::Rng;
 
-use crate::stage::Stage;
-use crate::table::{self, Check};
-use crate::{Run, prepare};
+use crate::report::{self, CheckResult};
+use crate::test_env::TestEnv;
+use crate::{RunContext, prepare};
 
 /// Messages that each expression is tried on.
 const MESSAGES: u32 = 4;
@@ -53,18 +53,27 @@ const WORDS: [&str; 36] = [
 ];
 
 /// Plays the row with this many decisions.
-pub(crate) fn play(run: &Run, row: &str, stage: &Stage<'_>, cases: u32) -> anyhow::Result<Check> {
-    let began = Instant::now();
+pub(crate) fn run_row(
+    run: &RunContext,
+    row: &str,
+    env: &TestEnv<'_>,
+    cases: u32,
+) -> anyhow::Result<CheckResult> {
+    let started = Instant::now();
     let seed = run.seed;
     let cases = generate(cases, seed);
-    let theirs = ask_java(run, stage, &cases)?;
+    let rocketmq = evaluate_in_java(run, env, &cases)?;
     let mut counts = BTreeMap::new();
-    let mut broken = Vec::new();
-    for (case, theirs) in cases.iter().zip(theirs.lines()) {
-        ensure!(theirs.len() == case.messages.len(), "{} messages, answers {theirs:?}", case.messages.len());
+    let mut violations = Vec::new();
+    for (case, rocketmq) in cases.iter().zip(rocketmq.lines()) {
+        ensure!(
+            rocketmq.len() == case.messages.len(),
+            "{} messages, answers {rocketmq:?}",
+            case.messages.len()
+        );
         let expression = filter::Expression::parse(&case.text);
-        for (message, theirs) in case.messages.iter().zip(theirs.chars()) {
-            let ours = match &expression {
+        for (message, rocketmq) in case.messages.iter().zip(rocketmq.chars()) {
+            let trireme = match &expression {
                 Ok(expression) => match expression.evaluate(message.iter().copied()) {
                     Ok(Some(true)) => 'T',
                     Ok(Some(false)) => 'F',
@@ -73,17 +82,25 @@ pub(crate) fn play(run: &Run, row: &str, stage: &Stage<'_>, cases: u32) -> anyho
                 },
                 Err(_) => 'S',
             };
-            *counts.entry(theirs).or_insert(0_u32) += 1;
+            *counts.entry(rocketmq).or_insert(0_u32) += 1;
             // The comparison must notice a driver that misreads one answer.
-            let theirs = if run.lie.is_some() && broken.is_empty() { '?' } else { theirs };
-            if ours != theirs && broken.len() < SHOWN_MAX {
-                broken.push(format!("{:?} on {message:?}: RocketMQ says {theirs}, we say {ours}", case.text));
+            let rocketmq = if run.lie.is_some() && violations.is_empty() { '?' } else { rocketmq };
+            if trireme != rocketmq && violations.len() < SHOWN_MAX {
+                violations.push(format!(
+                    "{:?} on {message:?}: RocketMQ says {rocketmq}, we say {trireme}",
+                    case.text
+                ));
             }
         }
     }
-    let saw = format!("seed {seed}, RocketMQ's answers: {counts:?}");
-    let check = Check { name: "filter".to_owned(), broken, saw, millis: began.elapsed().as_millis() as u64 };
-    table::print_check(row, &check);
+    let details = format!("seed {seed}, RocketMQ's answers: {counts:?}");
+    let check = CheckResult {
+        name: "filter".to_owned(),
+        violations,
+        details,
+        millis: started.elapsed().as_millis() as u64,
+    };
+    report::print_check(row, &check);
     Ok(check)
 }
 
@@ -93,7 +110,7 @@ struct Case {
     messages: Vec<Vec<(&'static str, &'static str)>>,
 }
 
-fn ask_java(run: &Run, stage: &Stage<'_>, cases: &[Case]) -> anyhow::Result<String> {
+fn evaluate_in_java(run: &RunContext, env: &TestEnv<'_>, cases: &[Case]) -> anyhow::Result<String> {
     let mut lines = String::new();
     for case in cases {
         encode(&case.text, &mut lines);
@@ -108,20 +125,20 @@ fn ask_java(run: &Run, stage: &Stage<'_>, cases: &[Case]) -> anyhow::Result<Stri
         }
         lines.push('\n');
     }
-    let questions = stage.path().join("filters.txt");
-    std::fs::write(&questions, lines)?;
-    let output = prepare::java(stage.path(), stage.path(), "512m")
+    let input_file = env.path().join("filters.txt");
+    std::fs::write(&input_file, lines)?;
+    let output = prepare::java(env.path(), env.path(), "512m")
         .arg("-cp")
         .arg(prepare::class_path(&run.root, "server-5.3.3"))
         .arg(run.root.join("testing/interop/java/filter/Decide.java"))
-        .stdin(File::open(&questions)?)
+        .stdin(File::open(&input_file)?)
         .output()
         .context("starting java")?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "java ended with {}: {errors}", output.status);
-    let answers = String::from_utf8(output.stdout)?;
-    ensure!(answers.lines().count() == cases.len(), "{} cases, other answers: {errors}", cases.len());
-    Ok(answers)
+    let responses = String::from_utf8(output.stdout)?;
+    ensure!(responses.lines().count() == cases.len(), "{} cases, other answers: {errors}", cases.len());
+    Ok(responses)
 }
 
 fn encode(text: &str, out: &mut String) {
@@ -136,96 +153,96 @@ fn encode(text: &str, out: &mut String) {
 }
 
 fn generate(cases: u32, seed: u64) -> Vec<Case> {
-    let mut random = Rng::with_seed(seed);
-    let message = |random: &mut Rng| {
-        let known = NAMES.into_iter().filter(|_| random.u8(..4) > 0).collect::<Vec<_>>();
-        known.into_iter().map(|name| (name, pick(random, &VALUES))).collect()
+    let mut rng = Rng::with_seed(seed);
+    let message = |rng: &mut Rng| {
+        let known = NAMES.into_iter().filter(|_| rng.u8(..4) > 0).collect::<Vec<_>>();
+        known.into_iter().map(|name| (name, pick(rng, &VALUES))).collect()
     };
     (0..cases.div_ceil(MESSAGES))
         .map(|_| {
             let mut text = String::new();
-            condition(&mut random, 3, &mut text);
-            for _ in 0..[0, 0, 0, 0, 0, 1, 1, 3][random.usize(..8)] {
-                spoil(&mut random, &mut text);
+            condition(&mut rng, 3, &mut text);
+            for _ in 0..[0, 0, 0, 0, 0, 1, 1, 3][rng.usize(..8)] {
+                mutate(&mut rng, &mut text);
             }
-            Case { text, messages: (0..MESSAGES).map(|_| message(&mut random)).collect() }
+            Case { text, messages: (0..MESSAGES).map(|_| message(&mut rng)).collect() }
         })
         .collect()
 }
 
-fn pick<const N: usize>(random: &mut Rng, from: &[&'static str; N]) -> &'static str {
-    from[random.usize(..N)]
+fn pick<const N: usize>(rng: &mut Rng, from: &[&'static str; N]) -> &'static str {
+    from[rng.usize(..N)]
 }
 
 /// Writes a condition that is mostly right.
-fn condition(random: &mut Rng, depth: u32, out: &mut String) {
-    let join = |random: &mut Rng, operator: &str, out: &mut String| {
-        condition(random, depth - 1, out);
+fn condition(rng: &mut Rng, depth: u32, out: &mut String) {
+    let join = |rng: &mut Rng, operator: &str, out: &mut String| {
+        condition(rng, depth - 1, out);
         out.push_str(operator);
-        condition(random, depth - 1, out);
+        condition(rng, depth - 1, out);
     };
-    match random.u8(..if depth > 0 { 20 } else { 12 }) {
+    match rng.u8(..if depth > 0 { 20 } else { 12 }) {
         0 | 1 => {
-            operand(random, depth, out);
-            out.push_str(pick(random, &[" = ", "<>"]));
-            operand(random, depth, out);
+            operand(rng, depth, out);
+            out.push_str(pick(rng, &[" = ", "<>"]));
+            operand(rng, depth, out);
         }
         2..=4 => {
-            number(random, depth, out);
-            out.push_str(pick(random, &[" > ", ">=", "<", " <= "]));
-            number(random, depth, out);
+            number(rng, depth, out);
+            out.push_str(pick(rng, &[" > ", ">=", "<", " <= "]));
+            number(rng, depth, out);
         }
         5 => {
-            operand(random, depth, out);
-            out.push_str(pick(random, &[" IS NULL", " is not null", " IS NULL IS NULL"]));
+            operand(rng, depth, out);
+            out.push_str(pick(rng, &[" IS NULL", " is not null", " IS NULL IS NULL"]));
         }
         6 | 7 => {
-            number(random, depth, out);
-            out.push_str(pick(random, &[" BETWEEN ", " not between "]));
-            out.push_str(pick(random, &["1", "-1", "a", "1.5", "0", "2147483648"]));
+            number(rng, depth, out);
+            out.push_str(pick(rng, &[" BETWEEN ", " not between "]));
+            out.push_str(pick(rng, &["1", "-1", "a", "1.5", "0", "2147483648"]));
             out.push_str(" AND ");
-            out.push_str(pick(random, &["1", "5", "b", "1.5", "10", "-5", "9223372036854775807"]));
+            out.push_str(pick(rng, &["1", "5", "b", "1.5", "10", "-5", "9223372036854775807"]));
         }
         8 => {
-            out.push_str(pick(random, &NAMES));
+            out.push_str(pick(rng, &NAMES));
             out.push_str(pick(
-                random,
+                rng,
                 &[" IN ('1', 'abc')", " not in('b''c')", " IN ('1','2','5','10','true','é')"],
             ));
         }
         9 | 10 => {
-            operand(random, depth, out);
-            out.push_str(pick(random, &[" ", " NOT "]));
-            out.push_str(pick(random, &["CONTAINS", "StartsWith", "ENDSWITH"]));
-            out.push_str(pick(random, &[" 'b'", "''", "'a'", " 'abc'", "'''c'", "'é'"]));
+            operand(rng, depth, out);
+            out.push_str(pick(rng, &[" ", " NOT "]));
+            out.push_str(pick(rng, &["CONTAINS", "StartsWith", "ENDSWITH"]));
+            out.push_str(pick(rng, &[" 'b'", "''", "'a'", " 'abc'", "'''c'", "'é'"]));
         }
-        11 => operand(random, depth, out),
-        12..=14 => join(random, " AND ", out),
-        15..=17 => join(random, " OR ", out),
+        11 => operand(rng, depth, out),
+        12..=14 => join(rng, " AND ", out),
+        15..=17 => join(rng, " OR ", out),
         18 => {
             out.push_str("NOT ");
-            condition(random, depth - 1, out);
+            condition(rng, depth - 1, out);
         }
         _ => {
             out.push('(');
-            condition(random, depth - 1, out);
+            condition(rng, depth - 1, out);
             out.push(')');
         }
     }
 }
 
-fn operand(random: &mut Rng, depth: u32, out: &mut String) {
-    match random.u8(..20) {
-        0..=11 => out.push_str(pick(random, &NAMES)),
-        12..=14 => out.push_str(pick(random, &NUMBERS)),
-        15..=17 => out.push_str(pick(random, &TEXTS)),
+fn operand(rng: &mut Rng, depth: u32, out: &mut String) {
+    match rng.u8(..20) {
+        0..=11 => out.push_str(pick(rng, &NAMES)),
+        12..=14 => out.push_str(pick(rng, &NUMBERS)),
+        15..=17 => out.push_str(pick(rng, &TEXTS)),
         18 => {
-            out.push_str(pick(random, &["-", "+", "- -"]));
-            operand(random, depth, out);
+            out.push_str(pick(rng, &["-", "+", "- -"]));
+            operand(rng, depth, out);
         }
         _ if depth > 0 => {
             out.push('(');
-            condition(random, depth - 1, out);
+            condition(rng, depth - 1, out);
             out.push(')');
         }
         _ => out.push_str("TRUE"),
@@ -233,25 +250,25 @@ fn operand(random: &mut Rng, depth: u32, out: &mut String) {
 }
 
 /// Mostly a value that can be compared by order.
-fn number(random: &mut Rng, depth: u32, out: &mut String) {
-    match random.u8(..20) {
-        0..=12 => out.push_str(pick(random, &NAMES)),
-        13..=18 => out.push_str(pick(random, &NUMBERS)),
-        _ => operand(random, depth, out),
+fn number(rng: &mut Rng, depth: u32, out: &mut String) {
+    match rng.u8(..20) {
+        0..=12 => out.push_str(pick(rng, &NAMES)),
+        13..=18 => out.push_str(pick(rng, &NUMBERS)),
+        _ => operand(rng, depth, out),
     }
 }
 
 /// Puts a word in, takes a letter out, or cuts the text.
-fn spoil(random: &mut Rng, text: &mut String) {
-    let places: Vec<usize> = text.char_indices().map(|(at, _)| at).collect();
-    let Some(at) = places.get(random.usize(..=places.len())).copied() else {
-        text.push_str(pick(random, &WORDS));
+fn mutate(rng: &mut Rng, text: &mut String) {
+    let positions: Vec<usize> = text.char_indices().map(|(at, _)| at).collect();
+    let Some(at) = positions.get(rng.usize(..=positions.len())).copied() else {
+        text.push_str(pick(rng, &WORDS));
         return;
     };
-    match random.u8(..4) {
+    match rng.u8(..4) {
         0 => drop(text.remove(at)),
         1 => text.truncate(at),
-        2 => text.insert_str(at, pick(random, &WORDS)),
-        _ => text.insert_str(at, &format!(" {} ", pick(random, &WORDS))),
+        2 => text.insert_str(at, pick(rng, &WORDS)),
+        _ => text.insert_str(at, &format!(" {} ", pick(rng, &WORDS))),
     }
 }

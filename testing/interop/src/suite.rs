@@ -9,12 +9,12 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use crate::row::replicas_of;
-use crate::rows::{Mode, Part, Row};
+use crate::matrix::{BrokerTopology, MatrixRow, SuitePart};
+use crate::report::{self, CheckResult};
+use crate::row_runner::named_replicas;
 use crate::server::Flavour;
-use crate::stage::Stage;
-use crate::table::{self, Check};
-use crate::{Run, ports, prepare};
+use crate::test_env::TestEnv;
+use crate::{RunContext, ports, prepare};
 
 /// The version of RocketMQ whose tests run.
 pub(crate) const VERSION: &str = "5.5.0";
@@ -23,32 +23,34 @@ pub(crate) const VERSION: &str = "5.5.0";
 const DELAY_LEVELS: &str = "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h";
 
 /// Plays the row: a check for each test. Three broker names are masters, or groups of three replicas.
-pub(crate) fn play(
-    run: &Run,
-    row: &Row,
-    stage: &mut Stage<'_>,
-    checks: &mut Vec<Check>,
-    mode: Mode,
-    part: Part,
+pub(crate) fn run_row(
+    run: &RunContext,
+    row: &MatrixRow,
+    env: &mut TestEnv<'_>,
+    checks: &mut Vec<CheckResult>,
+    mode: BrokerTopology,
+    part: SuitePart,
 ) -> anyhow::Result<()> {
-    let flavour = row.actual(&Flavour::Ours, run.reference);
-    stage.start_namesrv(flavour.clone())?;
+    let flavour = row.effective_flavour(&Flavour::Trireme, run.reference);
+    env.start_namesrv(flavour.clone())?;
     let mut brokers = Vec::new();
     for name in ["broker-a", "broker-b", "broker-c"] {
         let servers = match mode {
-            Mode::Group => replicas_of(stage, &flavour, name, &format!("{name}-"), None, &settings(name))?,
-            Mode::Single | Mode::Pair => {
-                let store = stage.path().join(format!("store-{name}"));
-                vec![stage.broker(name, flavour.clone(), ports::take()?, &store, &settings(name))]
+            BrokerTopology::Group => {
+                named_replicas(env, &flavour, name, &format!("{name}-"), None, &settings(name))?
+            }
+            BrokerTopology::Single | BrokerTopology::Pair => {
+                let store = env.path().join(format!("store-{name}"));
+                vec![env.broker(name, flavour.clone(), ports::allocate()?, &store, &settings(name))]
             }
         };
         // Any replica will do: it forwards requests that only the leader may answer.
         brokers.extend(servers.first().map(|server| format!("{name}:{}", server.port)));
-        stage.add_all(servers)?;
+        env.add_all(servers)?;
     }
-    let namesrv = stage.namesrv();
+    let namesrv = env.namesrv();
     let port = namesrv.rsplit_once(':').map_or("", |(_, port)| port);
-    let mut java = prepare::java(stage.path(), stage.path(), "1g");
+    let mut java = prepare::java(env.path(), env.path(), "1g");
     java.arg(format!("-Dnamesrv={port}"))
         .arg(format!("-Dbrokers={}", brokers.join(",")))
         .arg(format!("-Dpart={}/{}", part.number, part.count))
@@ -56,7 +58,7 @@ pub(crate) fn play(
         .arg(prepare::class_path(&run.root, &format!("suite-{VERSION}")))
         .arg("trireme.interop.Suite")
         .args(run.scenarios.iter().flat_map(|words| words.split(',')));
-    run_checks(run, row, stage, &mut java, "suite.log", checks)
+    run_checks(run, row, env, &mut java, "suite.log", checks)
 }
 
 /// What RocketMQ's tests expect of a broker.
@@ -72,51 +74,52 @@ fn settings(name: &str) -> [(&'static str, String); 4] {
 /// Runs a Java program that prints a line for each check, and `DONE` behind the last. A line `ASK …` is a request to the stage, whose
 /// answer goes to the program's standard input. Its error output goes into the file `log` of the row's directory.
 pub(crate) fn run_checks(
-    run: &Run,
-    row: &Row,
-    stage: &mut Stage<'_>,
+    run: &RunContext,
+    row: &MatrixRow,
+    env: &mut TestEnv<'_>,
     java: &mut Command,
     log: &str,
-    checks: &mut Vec<Check>,
+    checks: &mut Vec<CheckResult>,
 ) -> anyhow::Result<()> {
-    let log = stage.path().join(log);
+    let log = env.path().join(log);
     let java = java.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(&log)?);
     let mut child = java.spawn().context("starting java")?;
-    let mut answers = child.stdin.take().context("java hears nothing")?;
-    let said = child.stdout.take().context("java says nothing")?;
+    let mut stdin = child.stdin.take().context("java hears nothing")?;
+    let stdout = child.stdout.take().context("java says nothing")?;
     let (mut is_done, mut has_none) = (false, false);
-    for line in BufReader::new(said).lines() {
+    for line in BufReader::new(stdout).lines() {
         let line = line?;
         is_done |= line.starts_with("DONE ");
         // The tests that were asked for by name are in other parts.
         has_none |= run.scenarios.is_some() && line == "DONE 0 classes";
         if let Some(request) = line.strip_prefix("ASK ") {
-            let answer = stage.obey(request).unwrap_or_else(|error| format!("!{error:#}").replace('\n', " "));
-            writeln!(answers, "{answer}")?;
+            let response =
+                env.execute(request).unwrap_or_else(|error| format!("!{error:#}").replace('\n', " "));
+            writeln!(stdin, "{response}")?;
         }
-        if let Some(check) = check_of(&line, run.lie.is_some()) {
-            table::print_check(&row.name, &check);
+        if let Some(check) = parse_check(&line, run.lie.is_some()) {
+            report::print_check(&row.name, &check);
             checks.push(check);
         }
     }
     let status = child.wait()?;
-    let is_whole = is_done && (has_none || !checks.is_empty());
-    ensure!(is_whole, "java ended with {status} before its last check, see {}", log.display());
+    let is_complete = is_done && (has_none || !checks.is_empty());
+    ensure!(is_complete, "java ended with {status} before its last check, see {}", log.display());
     Ok(())
 }
 
 /// Parses a line about a test: OK or FAILED, its name, how long it took, and why it failed.
-fn check_of(line: &str, lies: bool) -> Option<Check> {
-    let (verdict, rest) = line.split_once(' ')?;
-    let broken = match verdict {
-        "OK" if !lies => Vec::new(),
+fn parse_check(line: &str, is_lying: bool) -> Option<CheckResult> {
+    let (status, rest) = line.split_once(' ')?;
+    let violations = match status {
+        "OK" if !is_lying => Vec::new(),
         "OK" => vec!["a driver that lies".to_owned()],
         "FAILED" => vec![rest.splitn(3, ' ').nth(2).unwrap_or("it does not say why").to_owned()],
         _ => return None,
     };
     let mut words = rest.split(' ');
     let name = words.next()?.to_owned();
-    Some(Check { name, broken, saw: String::new(), millis: words.next()?.parse().ok()? })
+    Some(CheckResult { name, violations, details: String::new(), millis: words.next()?.parse().ok()? })
 }
 
 #[cfg(test)]
@@ -125,13 +128,13 @@ mod tests {
 
     #[test]
     fn a_line_of_the_suite_is_read() {
-        let passed = check_of("OK tls.TlsIT.testSendAndConsume 120", false).unwrap();
+        let passed = parse_check("OK tls.TlsIT.testSendAndConsume 120", false).unwrap();
         assert_eq!(
-            (passed.name.as_str(), passed.millis, passed.broken.len()),
+            (passed.name.as_str(), passed.millis, passed.violations.len()),
             ("tls.TlsIT.testSendAndConsume", 120, 0)
         );
-        let failed = check_of("FAILED a.B.c 7 it was late", false).unwrap();
-        assert_eq!(failed.broken, ["it was late"]);
-        assert!(check_of("12:30 INFO of some library", false).is_none());
+        let failed = parse_check("FAILED a.B.c 7 it was late", false).unwrap();
+        assert_eq!(failed.violations, ["it was late"]);
+        assert!(parse_check("12:30 INFO of some library", false).is_none());
     }
 }

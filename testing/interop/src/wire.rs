@@ -44,12 +44,12 @@ pub(crate) fn topics(port: u16) -> anyhow::Result<String> {
 }
 
 /// One figure of a broker's runtime information.
-pub(crate) fn runtime_figure(port: u16, name: &str) -> anyhow::Result<u64> {
+pub(crate) fn runtime_stat(port: u16, name: &str) -> anyhow::Result<u64> {
     let body = call(port, GET_BROKER_RUNTIME_INFO)?;
     let table: serde_json::Value = serde_json::from_str(&body).context("runtime information is not JSON")?;
-    let figure =
+    let value =
         table["table"][name].as_str().with_context(|| format!("no {name} in the runtime information"))?;
-    Ok(figure.trim().parse()?)
+    Ok(value.trim().parse()?)
 }
 
 /// The port of the broker that the name server lists as id 0 of this broker name.
@@ -97,7 +97,7 @@ pub(crate) fn create_lite_group(port: u16, name: &str, parent: &str, model: &str
 }
 
 /// Makes the leader of a group hand over to another replica.
-pub(crate) fn hand_over(port: u16) -> anyhow::Result<()> {
+pub(crate) fn transfer_leader(port: u16) -> anyhow::Result<()> {
     call(port, RAFT_TRANSFER_LEADER).map(drop)
 }
 
@@ -145,7 +145,7 @@ pub(crate) fn exchange(
     frame.extend(body);
     stream.write_all(&frame)?;
     loop {
-        let (header, body) = answer(stream)?;
+        let (header, body) = read_frame(stream)?;
         let header: serde_json::Value =
             serde_json::from_slice(&header).context("the answer's header is not JSON")?;
         if header["flag"].as_u64().is_some_and(|flag| flag & 1 == 1) {
@@ -154,7 +154,7 @@ pub(crate) fn exchange(
     }
 }
 
-fn answer(stream: &mut TcpStream) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
+fn read_frame(stream: &mut TcpStream) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
     let mut word = [0; 4];
     stream.read_exact(&mut word)?;
     let length = u32::from_be_bytes(word) as usize;

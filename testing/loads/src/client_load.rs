@@ -21,13 +21,13 @@ use tokio::sync::Notify;
 
 /// The messages of a batch, and of a pop.
 const BATCH: usize = 32;
-const LOAD_MAX: Duration = Duration::from_secs(60);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the client does.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct Options {
     /// Consumers join a new group, and read the messages written by `send`.
-    load: Load,
+    load: ClientLoadKind,
     /// Name servers, HOST:PORT;HOST:PORT.
     #[arg(long)]
     namesrv: String,
@@ -49,7 +49,7 @@ pub(crate) struct Options {
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-enum Load {
+enum ClientLoadKind {
     Send,
     Batch,
     Transaction,
@@ -67,14 +67,14 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     let started = Instant::now();
     let load = async {
         match options.load {
-            Load::Send | Load::Batch => send(&client, options).await,
-            Load::Transaction => transact(&client, options).await,
-            Load::Push | Load::Orderly => listen(&client, options).await,
-            Load::Poll | Load::PollAndCommit => poll(&client, options).await,
-            Load::Pop => pop(&client, options).await,
+            ClientLoadKind::Send | ClientLoadKind::Batch => send(&client, options).await,
+            ClientLoadKind::Transaction => transact(&client, options).await,
+            ClientLoadKind::Push | ClientLoadKind::Orderly => listen(&client, options).await,
+            ClientLoadKind::Poll | ClientLoadKind::PollAndCommit => poll(&client, options).await,
+            ClientLoadKind::Pop => pop(&client, options).await,
         }
     };
-    tokio::time::timeout(LOAD_MAX, Box::pin(load))
+    tokio::time::timeout(LOAD_TIMEOUT, Box::pin(load))
         .await
         .context("the load did not end within a minute")??;
     let rate = options.messages as f64 / started.elapsed().as_secs_f64();
@@ -100,7 +100,7 @@ impl Options {
     fn consumer(&self) -> ConsumerConfig {
         ConsumerConfig {
             from_where: ConsumeFromWhere::ConsumeFromFirstOffset,
-            auto_commit: self.load != Load::PollAndCommit,
+            auto_commit: self.load != ClientLoadKind::PollAndCommit,
             ..ConsumerConfig::new(new_group()).subscribe(&self.topic, "*")
         }
     }
@@ -113,7 +113,7 @@ fn new_group() -> String {
 async fn send(client: &Client, options: &Options) -> anyhow::Result<()> {
     let (producer, body) = (&Producer::start(client, options.producer())?, options.body());
     let message = &|| Message::new(&options.topic, body.clone());
-    let batch = if options.load == Load::Batch { BATCH } else { 1 };
+    let batch = if options.load == ClientLoadKind::Batch { BATCH } else { 1 };
     let send_from = |first: usize| async move {
         let sent = match batch.min(options.messages - first) {
             1 => producer.send(message()).await?,
@@ -138,42 +138,42 @@ async fn transact(client: &Client, options: &Options) -> anyhow::Result<()> {
 }
 
 /// The messages of the right size that a consumer has received. One that comes twice counts once.
-struct Arrivals {
-    places: HashSet<(i32, u64)>,
+struct ReceivedSet {
+    positions: HashSet<(i32, u64)>,
     messages: usize,
     size: usize,
 }
 
-impl Arrivals {
+impl ReceivedSet {
     fn new(options: &Options) -> Self {
         let Options { messages, size, .. } = *options;
-        Self { places: HashSet::with_capacity(messages), messages, size }
+        Self { positions: HashSet::with_capacity(messages), messages, size }
     }
 
-    fn note(&mut self, message: &MessageExt) {
+    fn record(&mut self, message: &MessageExt) {
         if message.body.len() == self.size {
-            self.places.insert((message.queue_id, message.queue_offset));
+            self.positions.insert((message.queue_id, message.queue_offset));
         }
     }
 
     fn has_all(&self) -> bool {
-        self.places.len() >= self.messages
+        self.positions.len() >= self.messages
     }
 }
 
 async fn listen(client: &Client, options: &Options) -> anyhow::Result<()> {
-    let (arrivals, ended) = (Mutex::new(Arrivals::new(options)), Arc::new(Notify::new()));
+    let (received, ended) = (Mutex::new(ReceivedSet::new(options)), Arc::new(Notify::new()));
     let end = Arc::clone(&ended);
     let listener = move |delivery: Delivery| {
-        let mut arrivals = arrivals.lock();
-        delivery.iter().for_each(|message| arrivals.note(message));
-        if arrivals.has_all() {
+        let mut received = received.lock();
+        delivery.iter().for_each(|message| received.record(message));
+        if received.has_all() {
             end.notify_one();
         }
         std::future::ready(ConsumeOutcome::Success)
     };
     let consumer = match options.load {
-        Load::Orderly => PushConsumer::start_orderly(client, options.consumer(), listener).await?,
+        ClientLoadKind::Orderly => PushConsumer::start_orderly(client, options.consumer(), listener).await?,
         _ => PushConsumer::start_concurrent(client, options.consumer(), listener).await?,
     };
     ended.notified().await;
@@ -183,12 +183,12 @@ async fn listen(client: &Client, options: &Options) -> anyhow::Result<()> {
 
 async fn poll(client: &Client, options: &Options) -> anyhow::Result<()> {
     let consumer = PullConsumer::start(client, options.consumer()).await?;
-    let (mut arrivals, mut committed) = (Arrivals::new(options), 0);
-    while !arrivals.has_all() {
-        consumer.try_poll(LOAD_MAX).await?.iter().for_each(|message| arrivals.note(message));
-        if options.load == Load::PollAndCommit && arrivals.places.len() >= committed + 1000 {
+    let (mut received, mut committed) = (ReceivedSet::new(options), 0);
+    while !received.has_all() {
+        consumer.try_poll(LOAD_TIMEOUT).await?.iter().for_each(|message| received.record(message));
+        if options.load == ClientLoadKind::PollAndCommit && received.positions.len() >= committed + 1000 {
             consumer.try_commit().await?;
-            committed = arrivals.places.len();
+            committed = received.positions.len();
         }
     }
     consumer.stop().await;
@@ -197,11 +197,11 @@ async fn poll(client: &Client, options: &Options) -> anyhow::Result<()> {
 
 async fn pop(client: &Client, options: &Options) -> anyhow::Result<()> {
     let mut consumer = PopConsumer::start(client, PopConfig::new(new_group(), &options.topic)).await?;
-    let mut arrivals = Arrivals::new(options);
-    while !arrivals.has_all() {
-        let messages = consumer.receive(BATCH, LOAD_MAX).await?;
+    let mut received = ReceivedSet::new(options);
+    while !received.has_all() {
+        let messages = consumer.receive(BATCH, LOAD_TIMEOUT).await?;
         try_join_all(messages.iter().map(|message| message.ack())).await?;
-        messages.iter().for_each(|message| arrivals.note(message));
+        messages.iter().for_each(|message| received.record(message));
     }
     Ok(())
 }

@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use client::{Admin, Client, ClientConfig};
-use launcher::{Ports, Process, Settings};
+use launcher::{PortAllocator, Process, ServerSettings};
 use protocol::body::{Body, RaftStatusBody};
 use protocol::header::RaftTransferLeaderRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 
 pub(crate) const REPLICAS: usize = 3;
 const WAIT_MAX: Duration = Duration::from_secs(30);
-const GLANCE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The end of a process is part of measured times.
-const END_GLANCE: Duration = Duration::from_millis(1);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What the cluster is made of, and where.
 #[derive(clap::Args, Clone, Debug)]
@@ -43,7 +43,7 @@ impl ClusterOptions {
 }
 
 /// The processes. Dropped, they are killed and their files removed.
-pub(crate) struct Cluster {
+pub(crate) struct LocalCluster {
     pub(crate) namesrv: String,
     directory: PathBuf,
     addresses: Vec<String>,
@@ -53,7 +53,7 @@ pub(crate) struct Cluster {
     admin: Admin,
 }
 
-impl Cluster {
+impl LocalCluster {
     /// Starts everything and waits for a leader.
     pub(crate) async fn start(options: &ClusterOptions) -> anyhow::Result<Self> {
         Self::start_with(options, &[]).await
@@ -63,10 +63,10 @@ impl Cluster {
     pub(crate) async fn start_with(options: &ClusterOptions, keys: &[(&str, &str)]) -> anyhow::Result<Self> {
         let binaries = options.binaries()?;
         let directory = options.directory.join(format!("mqload-{}", std::process::id()));
-        let mut ports = Ports::default();
+        let mut ports = PortAllocator::default();
         let port = ports.take([], &[])?;
         let namesrv = format!("127.0.0.1:{port}");
-        let mut settings = Settings::name_server(port, &directory);
+        let mut settings = ServerSettings::name_server(port, &directory);
         settings.set("bindAddress", Ipv4Addr::LOCALHOST);
         let name_server = server(&binaries.join("mqnamesrv"), &directory, "namesrv", &settings)?;
         // Two below a broker's port is its fast port, and five above it its Raft port.
@@ -75,14 +75,19 @@ impl Cluster {
         let mut brokers = Vec::new();
         for (n, port) in ports.iter().enumerate() {
             let name = format!("n{n}");
-            let mut settings = Settings::broker("Bench", "bench");
+            let mut settings = ServerSettings::broker("Bench", "bench");
             settings
-                .place(Ipv4Addr::LOCALHOST, *port, &namesrv, &directory.join(format!("store-{n}")))
+                .set_endpoints_and_store(
+                    Ipv4Addr::LOCALHOST,
+                    *port,
+                    &namesrv,
+                    &directory.join(format!("store-{n}")),
+                )
                 .set("bindAddress", Ipv4Addr::LOCALHOST)
                 .set("grpcServerPort", 0)
                 .set("flushDiskType", &options.flush)
                 .set("mappedFileSizeCommitLog", 256 << 20)
-                .share_disk()
+                .relax_disk_limits()
                 .set_all(&launcher::replica_keys("bench", &name, &peers))
                 .set_all(keys);
             brokers.push(server(&binaries.join("mqbroker"), &directory, &name, &settings)?);
@@ -92,7 +97,7 @@ impl Cluster {
         let addresses = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let mut cluster = Self { namesrv, directory, addresses, brokers, name_server, client, admin };
         cluster.name_server.start()?;
-        cluster.heal().await?;
+        cluster.restart_and_wait().await?;
         Ok(cluster)
     }
 
@@ -114,27 +119,27 @@ impl Cluster {
     /// A replica's status; `None` while it does not respond.
     pub(crate) async fn status(&self, number: usize) -> Option<RaftStatusBody> {
         let request = RemotingCommand::request(RequestCode::RaftStatus);
-        let asked = self.admin.ask_raw(&self.addresses[number], request);
-        let answer = tokio::time::timeout(Duration::from_secs(1), asked).await.ok()?.ok()?;
-        RaftStatusBody::decode(&answer.body).ok()
+        let call = self.admin.ask_raw(&self.addresses[number], request);
+        let response = tokio::time::timeout(Duration::from_secs(1), call).await.ok()?.ok()?;
+        RaftStatusBody::decode(&response.body).ok()
     }
 
     /// The leader, once all replicas run and agree on the term, and none is far behind.
     pub(crate) async fn leader(&self) -> anyhow::Result<usize> {
-        let end = Instant::now() + WAIT_MAX;
-        while Instant::now() < end {
-            let mut seen = Vec::new();
+        let deadline = Instant::now() + WAIT_MAX;
+        while Instant::now() < deadline {
+            let mut statuses = Vec::new();
             for number in 0..REPLICAS {
-                seen.extend(self.status(number).await);
+                statuses.extend(self.status(number).await);
             }
-            let leader = seen.iter().position(|status| status.ready);
-            if let Some(leader) = leader.filter(|_| seen.len() == REPLICAS)
-                && seen.iter().all(|status| status.term == seen[leader].term)
-                && seen.iter().all(|status| status.applied + 1_000 > seen[leader].committed)
+            let leader = statuses.iter().position(|status| status.ready);
+            if let Some(leader) = leader.filter(|_| statuses.len() == REPLICAS)
+                && statuses.iter().all(|status| status.term == statuses[leader].term)
+                && statuses.iter().all(|status| status.applied + 1_000 > statuses[leader].committed)
             {
                 return Ok(leader);
             }
-            tokio::time::sleep(GLANCE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         bail!("no leader that all follow within {WAIT_MAX:?}")
     }
@@ -147,44 +152,44 @@ impl Cluster {
 
     /// SIGKILL.
     pub(crate) fn kill(&mut self, number: usize) -> anyhow::Result<()> {
-        Ok(self.brokers[number].begin_kill()?)
+        Ok(self.brokers[number].send_sigkill()?)
     }
 
     /// SIGKILL, and the end of the process.
     pub(crate) async fn kill_and_wait(&mut self, number: usize) -> anyhow::Result<()> {
         self.kill(number)?;
-        end_of(&mut self.brokers[number]).await;
+        wait_for_exit(&mut self.brokers[number]).await;
         Ok(())
     }
 
     /// SIGTERM, and the orderly end of the process.
     pub(crate) async fn terminate(&mut self, number: usize) -> anyhow::Result<()> {
         let broker = &mut self.brokers[number];
-        broker.begin_stop()?;
-        let ended = tokio::time::timeout(WAIT_MAX, end_of(broker)).await.ok().flatten();
+        broker.send_sigterm()?;
+        let ended = tokio::time::timeout(WAIT_MAX, wait_for_exit(broker)).await.ok().flatten();
         let status = ended.with_context(|| format!("replica n{number} did not stop within {WAIT_MAX:?}"))?;
         ensure!(status.success(), "replica n{number} did not stop in order: {status}");
         Ok(())
     }
 
     /// Restarts killed replicas, and waits until they follow.
-    pub(crate) async fn heal(&mut self) -> anyhow::Result<()> {
-        self.revive()?;
+    pub(crate) async fn restart_and_wait(&mut self) -> anyhow::Result<()> {
+        self.restart_killed()?;
         self.leader().await.map(|_| ())
     }
 
     /// Restarts killed replicas.
-    pub(crate) fn revive(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn restart_killed(&mut self) -> anyhow::Result<()> {
         for broker in &mut self.brokers {
             // Only a process whose end has been noticed starts again.
-            broker.ended();
+            broker.try_wait();
             broker.start()?;
         }
         Ok(())
     }
 
     /// Makes the leader hand over to another replica.
-    pub(crate) async fn hand_over(&self, leader: usize) -> anyhow::Result<()> {
+    pub(crate) async fn transfer_leader(&self, leader: usize) -> anyhow::Result<()> {
         let header = RaftTransferLeaderRequestHeader { node: None };
         let request = RemotingCommand::request_with(RequestCode::RaftTransferLeader, &header);
         self.admin.ask_raw(&self.addresses[leader], request).await?;
@@ -197,7 +202,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for LocalCluster {
     fn drop(&mut self) {
         self.brokers.clear();
         let _ = self.name_server.kill();
@@ -206,7 +211,12 @@ impl Drop for Cluster {
 }
 
 /// A server that has its file in `directory`, and does not run yet.
-fn server(program: &Path, directory: &Path, name: &str, settings: &Settings) -> anyhow::Result<Process> {
+fn server(
+    program: &Path,
+    directory: &Path,
+    name: &str,
+    settings: &ServerSettings,
+) -> anyhow::Result<Process> {
     let file = directory.join(format!("{name}.conf"));
     settings.write(&file)?;
     let mut command = Command::new(program);
@@ -215,12 +225,12 @@ fn server(program: &Path, directory: &Path, name: &str, settings: &Settings) -> 
 }
 
 /// Waits for the end of a process, if it runs, and leaves this thread to the load meanwhile.
-async fn end_of(process: &mut Process) -> Option<ExitStatus> {
+async fn wait_for_exit(process: &mut Process) -> Option<ExitStatus> {
     while process.pid().is_some() {
-        if let Some(status) = process.ended() {
+        if let Some(status) = process.try_wait() {
             return Some(status);
         }
-        tokio::time::sleep(END_GLANCE).await;
+        tokio::time::sleep(EXIT_POLL_INTERVAL).await;
     }
     None
 }

@@ -7,11 +7,16 @@ use anyhow::Context;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
-use crate::load::{self, Load};
+use crate::load::{self, SendOptions};
 use crate::report;
 
 /// Prints a row per round and the medians' ratio.
-pub(crate) async fn run(broker: SocketAddr, pid: u32, rounds: usize, load: &Load) -> anyhow::Result<()> {
+pub(crate) async fn run(
+    broker: SocketAddr,
+    pid: u32,
+    rounds: usize,
+    load: &SendOptions,
+) -> anyhow::Result<()> {
     let mut echo = Command::new(std::env::current_exe()?)
         .arg("echo")
         .stdout(Stdio::piped())
@@ -41,12 +46,17 @@ pub(crate) async fn run(broker: SocketAddr, pid: u32, rounds: usize, load: &Load
 }
 
 /// Plain connections and TLS in turn, to a broker whose port takes both: a row each, and the medians' ratio.
-pub(crate) async fn run_tls(broker: SocketAddr, pid: u32, rounds: usize, load: &Load) -> anyhow::Result<()> {
+pub(crate) async fn run_tls(
+    broker: SocketAddr,
+    pid: u32,
+    rounds: usize,
+    load: &SendOptions,
+) -> anyhow::Result<()> {
     let (mut wall, mut cpu) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
-        let plain = load::run(broker, &[pid], &Load { tls: false, ..load.clone() }).await?;
+        let plain = load::run(broker, &[pid], &SendOptions { tls: false, ..load.clone() }).await?;
         report::print_one("plain", load, &plain);
-        let tls = load::run(broker, &[pid], &Load { tls: true, ..load.clone() }).await?;
+        let tls = load::run(broker, &[pid], &SendOptions { tls: true, ..load.clone() }).await?;
         report::print_one("tls", load, &tls);
         wall.push(tls.per_second() / plain.per_second());
         cpu.push(tls.per_cpu_second() / plain.per_cpu_second());

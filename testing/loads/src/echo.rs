@@ -29,12 +29,12 @@ async fn accept(listener: std::net::TcpListener) -> anyhow::Result<()> {
         stream.set_nodelay(true)?;
         tokio::spawn(async move {
             // A peer that goes away ends its own task and nothing else.
-            let _ = answer(stream).await;
+            let _ = serve_connection(stream).await;
         });
     }
 }
 
-async fn answer(mut stream: TcpStream) -> anyhow::Result<()> {
+async fn serve_connection(mut stream: TcpStream) -> anyhow::Result<()> {
     let mut input = BytesMut::with_capacity(64 * 1024);
     let mut out = BytesMut::with_capacity(64 * 1024);
     while stream.read_buf(&mut input).await? > 0 {

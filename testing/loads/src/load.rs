@@ -11,11 +11,11 @@ use hdrhistogram::Histogram;
 use net::{ClientTls, Network, Stream, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::template::Template;
+use crate::template::SendTemplate;
 
 /// What to send.
 #[derive(clap::Args, Clone, Debug)]
-pub(crate) struct Load {
+pub(crate) struct SendOptions {
     /// Connections.
     #[arg(long, default_value_t = 64)]
     pub(crate) connections: usize,
@@ -43,7 +43,7 @@ pub(crate) struct Load {
 }
 
 /// The results.
-pub(crate) struct Outcome {
+pub(crate) struct LoadResult {
     pub(crate) messages: u64,
     pub(crate) refused: u64,
     pub(crate) elapsed: Duration,
@@ -52,7 +52,7 @@ pub(crate) struct Outcome {
     pub(crate) latency: Histogram<u64>,
 }
 
-impl Outcome {
+impl LoadResult {
     /// Nothing counted yet.
     pub(crate) fn new(seconds: u64, server_cpu: Duration) -> anyhow::Result<Self> {
         let (elapsed, latency) = (Duration::from_secs(seconds), Histogram::new(3)?);
@@ -60,10 +60,10 @@ impl Outcome {
     }
 
     /// Adds what one connection counted.
-    pub(crate) fn add(&mut self, lane: &Lane) -> anyhow::Result<()> {
-        self.latency.add(&lane.latency)?;
-        self.messages += lane.messages;
-        self.refused += lane.refused;
+    pub(crate) fn add(&mut self, worker: &WorkerStats) -> anyhow::Result<()> {
+        self.latency.add(&worker.latency)?;
+        self.messages += worker.messages;
+        self.refused += worker.refused;
         Ok(())
     }
 
@@ -82,7 +82,7 @@ pub(crate) fn per_cpu_second(messages: u64, cpu: Duration) -> f64 {
 }
 
 /// The results of one connection.
-pub(crate) struct Lane {
+pub(crate) struct WorkerStats {
     pub(crate) latency: Histogram<u64>,
     pub(crate) messages: u64,
     pub(crate) refused: u64,
@@ -90,35 +90,35 @@ pub(crate) struct Lane {
 
 /// The phase of the load to which a reply belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum LoadPhase {
     /// A time that is not measured.
-    Between,
+    Unmeasured,
     /// The measurement with this number.
-    Counted(usize),
+    Measured(usize),
     /// The load ends.
-    Over,
+    Finished,
 }
 
 /// Runs the load against one address and accounts the CPU of `pids`.
-pub(crate) async fn run(server: SocketAddr, pids: &[u32], load: &Load) -> anyhow::Result<Outcome> {
-    let (start, end) = cpu::measured(load.warmup, load.seconds);
-    let mut lanes = Vec::new();
+pub(crate) async fn run(server: SocketAddr, pids: &[u32], load: &SendOptions) -> anyhow::Result<LoadResult> {
+    let (start, end) = cpu::measurement_window(load.warmup, load.seconds);
+    let mut workers = Vec::new();
     for number in 0..load.connections {
         let stream = connect(server, load.tls).await?;
         let phase = move |now| match now {
-            now if now >= end => Phase::Over,
-            now if now >= start => Phase::Counted(0),
-            _ => Phase::Between,
+            now if now >= end => LoadPhase::Finished,
+            now if now >= start => LoadPhase::Measured(0),
+            _ => LoadPhase::Unmeasured,
         };
-        lanes.push(tokio::spawn(lane(stream, load.clone(), number, 1, phase)));
+        workers.push(tokio::spawn(run_worker(stream, load.clone(), number, 1, phase)));
     }
     let server_cpu = cpu::used_between(pids, start, end).await?;
-    let mut outcome = Outcome::new(load.seconds, server_cpu)?;
-    for lane in lanes {
-        let Some(lane) = lane.await??.pop() else { continue };
-        outcome.add(&lane)?;
+    let mut result = LoadResult::new(load.seconds, server_cpu)?;
+    for worker in workers {
+        let Some(worker) = worker.await??.pop() else { continue };
+        result.add(&worker)?;
     }
-    Ok(outcome)
+    Ok(result)
 }
 
 /// A connection that does not delay small writes.
@@ -128,19 +128,19 @@ pub(crate) async fn connect(server: SocketAddr, tls: bool) -> anyhow::Result<Str
     network.connect(&server.to_string()).await.with_context(|| format!("connecting to {server}"))
 }
 
-/// Sends over one connection until `phase` returns [`Phase::Over`]. Returns one count for each of `phases`.
-pub(crate) async fn lane(
+/// Sends over one connection until `phase` returns [`LoadPhase::Finished`]. Returns one count for each of `phases`.
+pub(crate) async fn run_worker(
     stream: Stream,
-    load: Load,
+    load: SendOptions,
     number: usize,
     phases: usize,
-    phase: impl Fn(Instant) -> Phase,
-) -> anyhow::Result<Vec<Lane>> {
-    let mut template = Template::send(&load.topic, load.size, load.transactions);
+    phase: impl Fn(Instant) -> LoadPhase,
+) -> anyhow::Result<Vec<WorkerStats>> {
+    let mut template = SendTemplate::send(&load.topic, load.size, load.transactions);
     let (mut reader, mut writer) = stream.into_split();
-    let mut lanes = Vec::new();
+    let mut phase_stats = Vec::new();
     for _ in 0..phases {
-        lanes.push(Lane { latency: Histogram::new(3)?, messages: 0, refused: 0 });
+        phase_stats.push(WorkerStats { latency: Histogram::new(3)?, messages: 0, refused: 0 });
     }
     let mut sent_at = vec![Instant::now(); load.in_flight];
     // Whether the next answer in a slot is to a half message.
@@ -151,15 +151,15 @@ pub(crate) async fn lane(
         *at = Instant::now();
         template.stamp(slot as u32, number + slot, &mut out);
     }
-    let mut turn = number;
+    let mut rotation = number;
     loop {
         writer.write_all_buf(&mut out).await?;
         anyhow::ensure!(reader.read_buf(&mut input).await? > 0, "the server closed the connection");
         let now = Instant::now();
-        let mut counted = match phase(now) {
-            Phase::Over => return Ok(lanes),
-            Phase::Counted(number) => lanes.get_mut(number),
-            Phase::Between => None,
+        let mut measured = match phase(now) {
+            LoadPhase::Finished => return Ok(phase_stats),
+            LoadPhase::Measured(number) => phase_stats.get_mut(number),
+            LoadPhase::Unmeasured => None,
         };
         loop {
             let is_half = |number: u32| awaits_half.get(number as usize).is_some_and(|awaits| *awaits);
@@ -171,15 +171,15 @@ pub(crate) async fn lane(
                 continue;
             }
             let at = sent_at.get_mut(slot).context("a reply to a request that was not sent")?;
-            if let Some(lane) = &mut counted {
-                lane.latency.record((now - *at).as_micros() as u64)?;
-                lane.messages += u64::from(reply.ok);
-                lane.refused += u64::from(!reply.ok);
+            if let Some(worker) = &mut measured {
+                worker.latency.record((now - *at).as_micros() as u64)?;
+                worker.messages += u64::from(reply.ok);
+                worker.refused += u64::from(!reply.ok);
             }
             *at = now;
             awaits_half[slot] = load.transactions;
-            turn += 1;
-            template.stamp(reply.number, turn, &mut out);
+            rotation += 1;
+            template.stamp(reply.number, rotation, &mut out);
         }
     }
 }

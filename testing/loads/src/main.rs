@@ -3,7 +3,6 @@
 //! The scripts of `tools/bench` run most of them, and its README has the methods.
 #![allow(clippy::print_stdout)]
 
-mod answers;
 mod catch_up;
 mod client_load;
 mod cluster;
@@ -15,8 +14,9 @@ mod lite;
 mod load;
 mod pop;
 mod pull;
-mod reading;
+mod read_options;
 mod report;
+mod responses;
 mod template;
 mod timers;
 
@@ -42,7 +42,7 @@ enum Command {
         #[arg(long)]
         pid: Vec<u32>,
         #[command(flatten)]
-        load: load::Load,
+        load: load::SendOptions,
     },
     /// Pull the messages written by `send`, and report rate and the broker's CPU.
     Pull {
@@ -57,7 +57,7 @@ enum Command {
     /// Send or receive over gRPC, as the 5.x clients do, and report rate, latency and the server's CPU.
     Grpc {
         #[command(subcommand)]
-        kind: grpc_load::Kind,
+        kind: grpc_load::GrpcLoadKind,
     },
     /// Send or consume a number of messages with the Rust client, and report the rate.
     Client {
@@ -87,7 +87,7 @@ enum Command {
         #[arg(long, default_value_t = 3)]
         rounds: usize,
         #[command(flatten)]
-        load: load::Load,
+        load: load::SendOptions,
     },
     /// Send in plaintext and over TLS in turn, several rounds, and print the ratio.
     Tls {
@@ -101,7 +101,7 @@ enum Command {
         #[arg(long, default_value_t = 5)]
         rounds: usize,
         #[command(flatten)]
-        load: load::Load,
+        load: load::SendOptions,
     },
     /// Start a Raft group, kill leaders and transfer leadership under load, and report the failover times.
     Failover {

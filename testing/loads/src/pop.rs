@@ -9,22 +9,22 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::ensure;
 use bench::cpu;
-use bench::receipts::each_popped;
+use bench::receipts::for_each_popped;
 use bytes::BytesMut;
 use hdrhistogram::Histogram;
 use protocol::header::PopMessageRequestHeader;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, frame};
 use tokio::io::AsyncWriteExt;
 
-use crate::answers::next_answer;
-use crate::load::{Lane, Outcome, connect};
-use crate::reading::Reading;
+use crate::load::{LoadResult, WorkerStats, connect};
+use crate::read_options::ReadOptions;
+use crate::responses::next_response;
 
 /// How to pop.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadOptions,
     /// Broker name, as used in receipt handles.
     #[arg(long, default_value = "broker-a")]
     broker_name: String,
@@ -36,15 +36,15 @@ pub(crate) struct Options {
 /// Pops, and prints one line.
 pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     let reading = &options.reading;
-    let (start, end) = reading.measured();
+    let (start, end) = reading.measurement_window();
     let group = Arc::new(AtomicUsize::new(0));
-    let lanes: Vec<_> = (0..options.consumers)
-        .map(|_| tokio::spawn(lane(options.clone(), Arc::clone(&group), start, end)))
+    let workers: Vec<_> = (0..options.consumers)
+        .map(|_| tokio::spawn(run_worker(options.clone(), Arc::clone(&group), start, end)))
         .collect();
     let server_cpu = cpu::used_between(&reading.pid, start, end).await?;
-    let mut all = Outcome::new(reading.seconds, server_cpu)?;
-    for lane in lanes {
-        all.add(&lane.await??)?;
+    let mut all = LoadResult::new(reading.seconds, server_cpu)?;
+    for worker in workers {
+        all.add(&worker.await??)?;
     }
     println!(
         "pop      {:>3} x {:<4} {:>9.0} msg/s  {:>9.0} msg/CPU-s  refused {}  a round: p50 {:>6} us  p99 {:>6} us",
@@ -60,14 +60,14 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 /// One consumer. Its latency is the time from a pop to the answer to the last of its acknowledgements.
-async fn lane(
+async fn run_worker(
     options: Options,
     group: Arc<AtomicUsize>,
     start: Instant,
     end: Instant,
-) -> anyhow::Result<Lane> {
+) -> anyhow::Result<WorkerStats> {
     let (mut reader, mut writer) = connect(options.reading.broker, options.reading.tls).await?.into_split();
-    let mut lane = Lane { latency: Histogram::new(3)?, messages: 0, refused: 0 };
+    let mut worker = WorkerStats { latency: Histogram::new(3)?, messages: 0, refused: 0 };
     let (mut out, mut input) = (BytesMut::new(), BytesMut::with_capacity(256 * 1024));
     while Instant::now() < end {
         let round = group.load(Relaxed);
@@ -83,37 +83,37 @@ async fn lane(
             exp: Some("*".into()),
             ..PopMessageRequestHeader::default()
         };
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         frame::encode(&RemotingCommand::request_with(RequestCode::PopMessage, &header), &mut out);
         writer.write_all_buf(&mut out).await?;
-        let answer = next_answer(&mut reader, &mut input).await?;
-        if answer.response_code() != Some(ResponseCode::Success) {
+        let response = next_response(&mut reader, &mut input).await?;
+        if response.response_code() != Some(ResponseCode::Success) {
             ensure!(
-                answer.response_code() == Some(ResponseCode::PollingTimeout),
+                response.response_code() == Some(ResponseCode::PollingTimeout),
                 "a pop was refused: {} {:?}",
-                answer.code,
-                answer.remark
+                response.code,
+                response.remark
             );
             // The group has consumed every message. The first consumer that notices it begins with the next group.
             let _ = group.compare_exchange(round, round + 1, Relaxed, Relaxed);
             continue;
         }
         let names = (name.as_str(), options.reading.topic.as_str(), options.broker_name.as_str());
-        let count = each_popped(&answer, names, |_, header| {
+        let count = for_each_popped(&response, names, |_, header| {
             frame::encode(&RemotingCommand::request_with(RequestCode::AckMessage, &header), &mut out);
         })?;
         writer.write_all_buf(&mut out).await?;
         let mut refused = 0;
         for _ in 0..count {
-            let answer = next_answer(&mut reader, &mut input).await?;
-            refused += u64::from(answer.response_code() != Some(ResponseCode::Success));
+            let response = next_response(&mut reader, &mut input).await?;
+            refused += u64::from(response.response_code() != Some(ResponseCode::Success));
         }
         let now = Instant::now();
         if now >= start && now < end {
-            lane.messages += count - refused;
-            lane.refused += refused;
-            lane.latency.record(u64::try_from((now - asked).as_micros())?)?;
+            worker.messages += count - refused;
+            worker.refused += refused;
+            worker.latency.record(u64::try_from((now - requested_at).as_micros())?)?;
         }
     }
-    Ok(lane)
+    Ok(worker)
 }

@@ -13,15 +13,15 @@ use protocol::header::{PullMessageRequestHeader, PullMessageResponseHeader};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, frame, sys_flag};
 use tokio::io::AsyncWriteExt;
 
-use crate::answers::next_answer;
 use crate::load::connect;
-use crate::reading::Reading;
+use crate::read_options::ReadOptions;
+use crate::responses::next_response;
 
 /// What to read.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadOptions,
     /// Connections; queues are assigned to them round-robin.
     #[arg(long, default_value_t = 8)]
     connections: usize,
@@ -34,7 +34,7 @@ pub(crate) struct Options {
 }
 
 /// The results of one connection.
-struct Lane {
+struct WorkerStats {
     messages: u64,
     bytes: u64,
     pulls: Histogram<u64>,
@@ -43,17 +43,17 @@ struct Lane {
 /// Reads, and prints one line.
 pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     let reading = &options.reading;
-    let (start, end) = reading.measured();
-    let lanes: Vec<_> = (0..options.connections)
-        .map(|number| tokio::spawn(lane(options.clone(), number % options.queues, start, end)))
+    let (start, end) = reading.measurement_window();
+    let workers: Vec<_> = (0..options.connections)
+        .map(|number| tokio::spawn(run_worker(options.clone(), number % options.queues, start, end)))
         .collect();
     let server_cpu = cpu::used_between(&reading.pid, start, end).await?;
-    let mut all = Lane { messages: 0, bytes: 0, pulls: Histogram::new(3)? };
-    for lane in lanes {
-        let lane = lane.await??;
-        all.messages += lane.messages;
-        all.bytes += lane.bytes;
-        all.pulls.add(&lane.pulls)?;
+    let mut all = WorkerStats { messages: 0, bytes: 0, pulls: Histogram::new(3)? };
+    for worker in workers {
+        let worker = worker.await??;
+        all.messages += worker.messages;
+        all.bytes += worker.bytes;
+        all.pulls.add(&worker.pulls)?;
     }
     println!(
         "pull     {:>3} x {:<4} {:>9.0} msg/s  {:>9.0} msg/CPU-s  {:>6.0} MB/s  a pull: p50 {:>6} us  p99 {:>6} us",
@@ -68,7 +68,12 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn lane(options: Options, queue: usize, start: Instant, end: Instant) -> anyhow::Result<Lane> {
+async fn run_worker(
+    options: Options,
+    queue: usize,
+    start: Instant,
+    end: Instant,
+) -> anyhow::Result<WorkerStats> {
     let (mut reader, mut writer) = connect(options.reading.broker, options.reading.tls).await?.into_split();
     let mut header = PullMessageRequestHeader {
         consumer_group: "BENCH_C".into(),
@@ -80,32 +85,35 @@ async fn lane(options: Options, queue: usize, start: Instant, end: Instant) -> a
         expression_type: Some(if options.sql.is_some() { "SQL92" } else { "TAG" }.into()),
         ..PullMessageRequestHeader::default()
     };
-    let mut lane = Lane { messages: 0, bytes: 0, pulls: Histogram::new(3)? };
+    let mut worker = WorkerStats { messages: 0, bytes: 0, pulls: Histogram::new(3)? };
     let (mut out, mut input) = (BytesMut::new(), BytesMut::with_capacity(256 * 1024));
     loop {
         frame::encode(&RemotingCommand::request_with(RequestCode::PullMessage, &header), &mut out);
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         writer.write_all_buf(&mut out).await?;
-        let answer = next_answer(&mut reader, &mut input).await?;
+        let response = next_response(&mut reader, &mut input).await?;
         let now = Instant::now();
         if now >= end {
-            return Ok(lane);
+            return Ok(worker);
         }
-        let response: PullMessageResponseHeader = answer.header().context("the answer to a pull")?;
-        match answer.response_code() {
+        let response_header: PullMessageResponseHeader = response.header().context("the answer to a pull")?;
+        match response.response_code() {
             // The filter may have passed none of many messages in a row.
             Some(ResponseCode::Success | ResponseCode::PullRetryImmediately)
-                if response.next_begin_offset > header.queue_offset =>
+                if response_header.next_begin_offset > header.queue_offset =>
             {
                 if now >= start {
-                    lane.messages += u64::try_from(response.next_begin_offset - header.queue_offset)?;
-                    lane.bytes += answer.body.len() as u64;
-                    lane.pulls.record(u64::try_from((now - asked).as_micros())?)?;
+                    worker.messages +=
+                        u64::try_from(response_header.next_begin_offset - header.queue_offset)?;
+                    worker.bytes += response.body.len() as u64;
+                    worker.pulls.record(u64::try_from((now - requested_at).as_micros())?)?;
                 }
-                header.queue_offset = response.next_begin_offset;
+                header.queue_offset = response_header.next_begin_offset;
             }
-            _ if header.queue_offset > response.min_offset => header.queue_offset = response.min_offset,
-            code => anyhow::bail!("queue {queue} holds nothing to read: {code:?} {:?}", answer.remark),
+            _ if header.queue_offset > response_header.min_offset => {
+                header.queue_offset = response_header.min_offset
+            }
+            code => anyhow::bail!("queue {queue} holds nothing to read: {code:?} {:?}", response.remark),
         }
     }
 }

@@ -17,7 +17,7 @@ const KEY: &str = "7F00000100000000000000000000000F";
 const KEY_STAMPED: usize = 8;
 
 /// One send request, ready to be stamped.
-pub(crate) struct Template {
+pub(crate) struct SendTemplate {
     bytes: Vec<u8>,
     opaque_at: usize,
     queue_at: usize,
@@ -26,7 +26,7 @@ pub(crate) struct Template {
     stamped: u32,
 }
 
-impl Template {
+impl SendTemplate {
     /// A V2 send as the Java client writes it: JSON header, auto-created topic, and a UNIQ_KEY property that differs with each message.
     /// Of ten messages in a queue each has another digit as its property `nth`.
     pub(crate) fn send(topic: &str, body_bytes: usize, is_half: bool) -> Self {
@@ -79,12 +79,12 @@ impl Template {
     }
 
     /// Appends one request to `out`; the turn decides on its queue.
-    pub(crate) fn stamp(&mut self, number: u32, turn: usize, out: &mut BytesMut) {
+    pub(crate) fn stamp(&mut self, number: u32, rotation: usize, out: &mut BytesMut) {
         let at = out.len();
         out.extend_from_slice(&self.bytes);
         write_decimal(OPAQUE_FIRST as u32 + number, &mut out[at + self.opaque_at..at + self.opaque_at + 10]);
-        out[at + self.queue_at] = b'0' + (turn % 8) as u8;
-        out[at + self.nth_at] = b'0' + (turn / 8 % 10) as u8;
+        out[at + self.queue_at] = b'0' + (rotation % 8) as u8;
+        out[at + self.nth_at] = b'0' + (rotation / 8 % 10) as u8;
         let key_end = at + self.key_at + KEY.len();
         HEXUPPER.encode_mut(&self.stamped.to_be_bytes(), &mut out[key_end - KEY_STAMPED..key_end]);
         self.stamped = self.stamped.wrapping_add(1);

@@ -15,7 +15,7 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode, frame, properties, sy
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-use crate::answers::next_answer;
+use crate::responses::next_response;
 
 /// Requests in flight on the one connection.
 const IN_FLIGHT: usize = 256;
@@ -59,8 +59,12 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
         }
         stream.write_all_buf(&mut out).await?;
         for _ in sent..end {
-            let answer = next_answer(&mut stream, &mut input).await?;
-            ensure!(answer.response_code() == Some(ResponseCode::Success), "refused: {:?}", answer.remark);
+            let response = next_response(&mut stream, &mut input).await?;
+            ensure!(
+                response.response_code() == Some(ResponseCode::Success),
+                "refused: {:?}",
+                response.remark
+            );
         }
         sent = end;
     }
@@ -74,8 +78,8 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     for queue in 0..QUEUES {
         let mut offset = 0;
         while offset < i64::try_from(options.messages)? / i64::from(QUEUES) {
-            let answer = pull(&mut stream, &mut input, &options.topic, queue, offset).await?;
-            for message in MessageView::iter(&answer.body) {
+            let response = pull(&mut stream, &mut input, &options.topic, queue, offset).await?;
+            for message in MessageView::iter(&response.body) {
                 let message = message?;
                 let due: i64 =
                     message.property(properties::TIMER_DELIVER_MS).context("no due time")?.parse()?;
@@ -142,10 +146,10 @@ async fn pull(
         let mut out = BytesMut::new();
         frame::encode(&RemotingCommand::request_with(RequestCode::PullMessage, &header), &mut out);
         stream.write_all_buf(&mut out).await?;
-        let answer = next_answer(stream, input).await?;
-        let _: PullMessageResponseHeader = answer.header().context("the answer to a pull")?;
-        if answer.response_code() == Some(ResponseCode::Success) {
-            return Ok(answer);
+        let response = next_response(stream, input).await?;
+        let _: PullMessageResponseHeader = response.header().context("the answer to a pull")?;
+        if response.response_code() == Some(ResponseCode::Success) {
+            return Ok(response);
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -1,6 +1,6 @@
 //! `mqload lite` as the benchmarks start it, against a broker in this process.
 
-use broker::{Broker, Config, Start};
+use broker::{Broker, Config, StartParams};
 use daemon::Properties;
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -23,7 +23,7 @@ async fn a_lite_run_receives_every_message_of_every_lite_topic() {
     ] {
         keys.insert(key, value);
     }
-    let broker = Broker::start(Start::new(Config::parse(&keys).unwrap().0)).await.unwrap();
+    let broker = Broker::start(StartParams::new(Config::parse(&keys).unwrap().0)).await.unwrap();
     // The clients have 34, 33 and 33 names, and a pop of 32 messages ends within a backlog of three.
     let load =
         format!("lite --broker {} --topics 100 --per-client 40 --backlog 3 --size 8", broker.local_addr());

@@ -1,4 +1,4 @@
-//! Who may found a group or take it over: `may_found`, `Survey`, `GroupIdentity` and `KnownGroup` over three machines and one name server.
+//! Who may found a group or take it over: `may_bootstrap`, `TakeOverFacts`, `GroupIdentity` and `KnownGroup` over three machines and one name server.
 //!
 //! Raft is taken for granted here: a majority acknowledges an entry in one step. Volumes are missing and return, any machine may be
 //! unreachable in any step, and all take-overs happen in the same second. The name server takes the group that it knows for down.
@@ -6,21 +6,22 @@
 use std::hash::{Hash, Hasher};
 
 use raft_rules::{
-    Bootstrap, Claim, Founder, GroupIdentity, KnownGroup, LogEnd, Mark, Survey, Survivor, Witness, may_found,
+    BootstrapPeer, BootstrapQuorum, CommitPoint, GroupClaim, GroupIdentity, KnownGroup, LogEnd,
+    NameServerReport, SurvivingMember, TakeOverFacts, may_bootstrap,
 };
 use stateright::{Model, Property};
 
 use crate::hash_in_any_order;
 
 const ONE_GROUP: &str = "two groups never acknowledge under one id and generation";
-const NO_WAY_BACK: &str = "no generation acknowledges after a later one";
-const FOUNDS_ONCE: &str = "no group is founded after one has acknowledged";
-const ONE_HOLDER: &str = "no other group acknowledges after the first";
-const STARTS_AGAIN: &str =
+const MONOTONIC_GENERATIONS: &str = "no generation acknowledges after a later one";
+const BOOTSTRAPS_ONCE: &str = "no group is founded after one has acknowledged";
+const ONE_OWNER: &str = "no other group acknowledges after the first";
+const NAME_IS_REUSABLE: &str =
     "three empty machines get a name that was given up, and neither group supersedes the other";
-const KEEPS: &str =
+const NO_DATA_LOSS: &str =
     "a take-over that is not forced loses no entry of a member that answers, nor a known generation";
-const ONE_STAYS: &str = "when all stores have met, exactly the latest generation is not retired";
+const ONLY_LATEST_SURVIVES: &str = "when all stores have met, exactly the latest generation is not retired";
 
 /// A mistake in the use of the rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,24 +29,24 @@ enum Bug {
     /// A generation is the one before plus one.
     GenerationCounts,
     /// Empty replicas do not ask the name server.
-    FounderUnasked,
+    BootstrapSkipsNameServer,
     /// A new group begins in generation 0.
-    FounderSuperseded,
+    BootstrapSuperseded,
     /// A new group begins in a new generation.
-    FounderSupersedes,
+    BootstrapSupersedes,
     /// A leader serves whatever the name server says.
     ObjectionIgnored,
     /// A take-over does not ask the other members.
-    TakeOverUnasked,
+    TakeOverSkipsMembers,
     /// A take-over does not ask the name server.
-    GenerationUnasked,
+    TakeOverSkipsNameServer,
     /// A store retires when it hears of any other generation.
     RetiredByAny,
 }
 
 /// The limits of a search.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Generations {
+pub(crate) struct GenerationModel {
     volume_changes: u8,
     take_overs: u8,
     entries: usize,
@@ -53,7 +54,7 @@ pub(crate) struct Generations {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct State {
+pub(crate) struct ModelState {
     stores: [Option<Store>; 3],
     /// What each machine's other volume holds.
     unmounted: [Option<Store>; 3],
@@ -62,8 +63,8 @@ pub(crate) struct State {
     groups: u8,
     volume_changes: u8,
     take_overs: u8,
-    has_founded_again: bool,
-    has_lost: bool,
+    has_bootstrapped_again: bool,
+    has_data_loss: bool,
 }
 
 /// Who has acknowledged an entry.
@@ -73,11 +74,12 @@ struct Acknowledged {
     identity: GroupIdentity,
 }
 
-impl Hash for State {
+impl Hash for ModelState {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         hash_in_any_order(&[0, 1, 2].map(|node| (self.stores[node], self.unmounted[node])), hasher);
         let counts = (self.groups, self.volume_changes, self.take_overs);
-        (self.known, &self.acknowledged, counts, self.has_founded_again, self.has_lost).hash(hasher);
+        (self.known, &self.acknowledged, counts, self.has_bootstrapped_again, self.has_data_loss)
+            .hash(hasher);
     }
 }
 
@@ -92,33 +94,33 @@ struct Store {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
-    Found { founder: usize, reached: [bool; 3] },
+pub(crate) enum ModelAction {
+    Bootstrap { bootstrapper: usize, reached: [bool; 3] },
     Acknowledge { leader: usize, follower: usize },
     ChangeVolume(usize),
     ChangeAllVolumes,
-    TakeOver { node: usize, reached: [bool; 3], is_forced: bool, is_lucky: bool },
+    TakeOver { node: usize, reached: [bool; 3], is_forced: bool, draws_higher: bool },
     Meet(usize, usize),
 }
 
-impl Generations {
+impl GenerationModel {
     /// The searches, each with the property that it must break.
     pub(crate) fn cases(is_deep: bool) -> Vec<(Self, Option<&'static str>)> {
         let more = u8::from(is_deep);
-        let sound =
+        let correct =
             Self { volume_changes: 2 + 2 * more, take_overs: 2, entries: 2 + usize::from(more), bug: None };
-        let with = |bug, broken| (Self { bug: Some(bug), ..sound }, Some(broken));
+        let with = |bug, violated| (Self { bug: Some(bug), ..correct }, Some(violated));
         vec![
-            (sound, None),
+            (correct, None),
             with(Bug::GenerationCounts, ONE_GROUP),
-            with(Bug::FounderUnasked, FOUNDS_ONCE),
-            with(Bug::FounderSuperseded, STARTS_AGAIN),
-            with(Bug::FounderSupersedes, STARTS_AGAIN),
-            with(Bug::ObjectionIgnored, NO_WAY_BACK),
-            with(Bug::ObjectionIgnored, ONE_HOLDER),
-            with(Bug::TakeOverUnasked, KEEPS),
-            with(Bug::GenerationUnasked, KEEPS),
-            with(Bug::RetiredByAny, ONE_STAYS),
+            with(Bug::BootstrapSkipsNameServer, BOOTSTRAPS_ONCE),
+            with(Bug::BootstrapSuperseded, NAME_IS_REUSABLE),
+            with(Bug::BootstrapSupersedes, NAME_IS_REUSABLE),
+            with(Bug::ObjectionIgnored, MONOTONIC_GENERATIONS),
+            with(Bug::ObjectionIgnored, ONE_OWNER),
+            with(Bug::TakeOverSkipsMembers, NO_DATA_LOSS),
+            with(Bug::TakeOverSkipsNameServer, NO_DATA_LOSS),
+            with(Bug::RetiredByAny, ONLY_LATEST_SURVIVES),
         ]
     }
 
@@ -126,32 +128,32 @@ impl Generations {
         self.bug == Some(bug)
     }
 
-    fn found(&self, state: &mut State, reached: [bool; 3]) -> Option<()> {
+    fn bootstrap(&self, state: &mut ModelState, reached: [bool; 3]) -> Option<()> {
         let members = [0, 1, 2].map(|node| match state.stores[node] {
-            _ if !reached[node] => Founder::Absent { had_data: false },
-            Some(_) => Founder::Formed,
-            None => Founder::Ready,
+            _ if !reached[node] => BootstrapPeer::Absent { had_data: false },
+            Some(_) => BootstrapPeer::Formed,
+            None => BootstrapPeer::Ready,
         });
-        let is_taken =
-            state.known.is_some_and(|known| !known.is_forgotten) && !self.has_bug(Bug::FounderUnasked);
-        let witness = if is_taken { Witness::Taken } else { Witness::Nothing };
-        may_found(&members, Bootstrap::Majority, witness).ok()?;
+        let is_taken = state.known.is_some_and(|known| !known.is_forgotten)
+            && !self.has_bug(Bug::BootstrapSkipsNameServer);
+        let report = if is_taken { NameServerReport::NameTaken } else { NameServerReport::Unknown };
+        may_bootstrap(&members, BootstrapQuorum::Majority, report).ok()?;
         state.groups += 1;
-        state.has_founded_again = !state.acknowledged.is_empty();
+        state.has_bootstrapped_again = !state.acknowledged.is_empty();
         let known = state.known.map_or(0, |known| known.identity.generation);
         let generation = match self.bug {
-            Some(Bug::FounderSuperseded) => 0,
-            Some(Bug::FounderSupersedes) => known + 1,
+            Some(Bug::BootstrapSuperseded) => 0,
+            Some(Bug::BootstrapSupersedes) => known + 1,
             _ => known,
         };
-        let identity = GroupIdentity::founded(generation, state.groups.into());
+        let identity = GroupIdentity::bootstrapped(generation, state.groups.into());
         let store = Store { group: state.groups, identity, entries: 0, is_alone: false, superseded_by: None };
         (0..3).filter(|node| reached[*node]).for_each(|node| state.stores[node] = Some(store));
         Some(())
     }
 
     /// The leader reports to the name server, and commits an entry.
-    fn acknowledge(&self, state: &mut State, leader: usize, follower: usize) -> Option<()> {
+    fn acknowledge(&self, state: &mut ModelState, leader: usize, follower: usize) -> Option<()> {
         let active = |node: usize| state.stores[node].filter(|store| store.superseded_by.is_none());
         let (own, other) = (active(leader)?, active(follower)?);
         let is_majority = own.group == other.group && own.is_alone == (leader == follower);
@@ -159,18 +161,18 @@ impl Generations {
             return None;
         }
         let store = Store { entries: own.entries + 1, ..own };
-        let committed = Some(Mark { term: 1, index: store.entries.into() });
-        let claim = Claim { identity: own.identity, committed, ..Claim::default() };
-        let holder = state.known.filter(|known| !known.is_forgotten);
-        let all = holder.as_slice();
+        let committed = Some(CommitPoint { term: 1, index: store.entries.into() });
+        let claim = GroupClaim { identity: own.identity, committed, ..GroupClaim::default() };
+        let owner = state.known.filter(|known| !known.is_forgotten);
+        let all = owner.as_slice();
         let is_suspended = KnownGroup::suspension(all, &claim).is_some()
-            || KnownGroup::stop(all, own.identity, own.entries == 0);
+            || KnownGroup::must_stop_serving(all, own.identity, own.entries == 0);
         if is_suspended && !self.has_bug(Bug::ObjectionIgnored) {
             return None;
         }
-        let known = holder.unwrap_or_default();
-        if holder.is_none() || known.objection(&claim).is_none() {
-            state.known = Some(known.after(&claim));
+        let known = owner.unwrap_or_default();
+        if owner.is_none() || known.objection(&claim).is_none() {
+            state.known = Some(known.after_claim(&claim));
         }
         (state.stores[leader], state.stores[follower]) = (Some(store), Some(store));
         state.acknowledged.push(Acknowledged { group: own.group, identity: own.identity });
@@ -179,7 +181,7 @@ impl Generations {
 
     fn take_over(
         &self,
-        state: &mut State,
+        state: &mut ModelState,
         node: usize,
         reached: [bool; 3],
         is_forced: bool,
@@ -188,75 +190,83 @@ impl Generations {
         let own = state.stores[node]?;
         let end = |store: Store| Some(LogEnd { term: 1, node: 0, index: store.entries.into() });
         let others = || (0..3).filter(|other| *other != node && reached[*other] && !own.is_alone);
-        let answering = || others().filter_map(|other| Some((other, state.stores[other]?)));
+        let responding = || others().filter_map(|other| Some((other, state.stores[other]?)));
         let members =
-            || answering().filter(|(_, store)| store.group == own.group && store.superseded_by.is_none());
-        let heard = answering()
+            || responding().filter(|(_, store)| store.group == own.group && store.superseded_by.is_none());
+        let remote_generation = responding()
             .filter(|(_, store)| store.identity.id == own.identity.id)
             .map(|(_, store)| latest(store));
         let later = state
             .known
             .map(|known| known.identity.generation)
             .filter(|known| *known > own.identity.generation);
-        let survey = Survey {
-            outdated_by: later.filter(|_| !self.has_bug(Bug::GenerationUnasked)),
+        let facts = TakeOverFacts {
+            outdated_by: later.filter(|_| !self.has_bug(Bug::TakeOverSkipsNameServer)),
             voters: if own.is_alone { 1 } else { 3 },
             // Like a standby, so that one member that answers is no majority.
             is_voter: own.is_alone,
             is_backup: false,
-            longer_at: None,
+            older_segments_on: None,
             last: end(own),
             survivors: members()
-                .map(|(other, store)| Survivor { node: other as u64, is_voter: true, last: end(store) })
+                .map(|(other, store)| SurvivingMember {
+                    node: other as u64,
+                    is_voter: true,
+                    last: end(store),
+                })
                 .collect(),
-            superseded_by: heard
+            superseded_by: remote_generation
                 .chain(own.superseded_by)
-                .filter(|heard| own.identity.is_retired_by(*heard))
+                .filter(|remote_generation| own.identity.is_retired_by(*remote_generation))
                 .max(),
         };
-        if !is_forced && !self.has_bug(Bug::TakeOverUnasked) {
-            survey.may_take_over().ok()?;
+        if !is_forced && !self.has_bug(Bug::TakeOverSkipsMembers) {
+            facts.may_take_over().ok()?;
         }
-        let has_lost =
+        let has_data_loss =
             !is_forced && (later.is_some() || members().any(|(_, store)| store.entries > own.entries));
-        let identity = match survey.superseded_by {
+        let identity = match facts.superseded_by {
             Some(_) => own.identity.rescued(random),
             None if self.has_bug(Bug::GenerationCounts) => {
                 GroupIdentity { generation: own.identity.generation + 1, ..own.identity }
             }
             None => own.identity.taken_over(0, 1_000, random),
         };
-        (state.groups, state.take_overs, state.has_lost) = (state.groups + 1, state.take_overs + 1, has_lost);
+        (state.groups, state.take_overs, state.has_data_loss) =
+            (state.groups + 1, state.take_overs + 1, has_data_loss);
         state.stores[node] =
             Some(Store { group: state.groups, identity, is_alone: true, superseded_by: None, ..own });
         Some(())
     }
 
     /// One store of a group calls another, and both learn the latest generation.
-    fn meet(&self, state: &mut State, pair: [usize; 2]) -> Option<()> {
+    fn meet(&self, state: &mut ModelState, pair: [usize; 2]) -> Option<()> {
         let (one, other) = (state.stores[pair[0]]?, state.stores[pair[1]]?);
-        for (node, own, heard) in [(pair[0], one, latest(other)), (pair[1], other, latest(one))] {
-            let is_any = self.has_bug(Bug::RetiredByAny) && heard != own.identity.generation;
-            if !one.identity.differs_from(other.identity) && (own.identity.is_retired_by(heard) || is_any) {
-                state.stores[node] = Some(Store { superseded_by: own.superseded_by.max(Some(heard)), ..own });
+        for (node, own, remote_generation) in [(pair[0], one, latest(other)), (pair[1], other, latest(one))] {
+            let is_any = self.has_bug(Bug::RetiredByAny) && remote_generation != own.identity.generation;
+            if !one.identity.differs_from(other.identity)
+                && (own.identity.is_retired_by(remote_generation) || is_any)
+            {
+                state.stores[node] =
+                    Some(Store { superseded_by: own.superseded_by.max(Some(remote_generation)), ..own });
             }
         }
         Some(())
     }
 
-    fn starts_again(&self, state: &State) -> bool {
+    fn is_name_reusable(&self, state: &ModelState) -> bool {
         let Some(before) = state.known else { return true };
-        let mut state = State {
+        let mut state = ModelState {
             known: Some(KnownGroup { is_forgotten: true, ..before }),
             groups: state.groups,
-            ..State::default()
+            ..ModelState::default()
         };
         let serves =
-            self.found(&mut state, [true; 3]).and_then(|()| self.acknowledge(&mut state, 0, 1)).is_some();
+            self.bootstrap(&mut state, [true; 3]).and_then(|()| self.acknowledge(&mut state, 0, 1)).is_some();
         serves && state.known.is_some_and(|known| known.identity.generation == before.identity.generation)
     }
 
-    fn one_stays(&self, state: &State) -> bool {
+    fn only_latest_survives(&self, state: &ModelState) -> bool {
         let mut state = state.clone();
         [[0, 1], [0, 2], [1, 2]].into_iter().for_each(|pair| _ = self.meet(&mut state, pair));
         let stores = || state.stores.iter().flatten();
@@ -272,83 +282,91 @@ fn latest(store: Store) -> u64 {
     store.identity.generation.max(store.superseded_by.unwrap_or(0))
 }
 
-impl Model for Generations {
-    type State = State;
-    type Action = Step;
+impl Model for GenerationModel {
+    type State = ModelState;
+    type Action = ModelAction;
 
-    fn init_states(&self) -> Vec<State> {
-        vec![State::default()]
+    fn init_states(&self) -> Vec<ModelState> {
+        vec![ModelState::default()]
     }
 
-    fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        steps.extend((state.volume_changes < self.volume_changes).then_some(Step::ChangeAllVolumes));
+    fn actions(&self, state: &ModelState, actions: &mut Vec<ModelAction>) {
+        actions.extend((state.volume_changes < self.volume_changes).then_some(ModelAction::ChangeAllVolumes));
         for node in 0..3 {
-            steps.extend((state.volume_changes < self.volume_changes).then_some(Step::ChangeVolume(node)));
-            steps.extend((0..3).map(|follower| Step::Acknowledge { leader: node, follower }));
-            steps.extend((0..node).map(|other| Step::Meet(other, node)));
+            actions.extend(
+                (state.volume_changes < self.volume_changes).then_some(ModelAction::ChangeVolume(node)),
+            );
+            actions.extend((0..3).map(|follower| ModelAction::Acknowledge { leader: node, follower }));
+            actions.extend((0..node).map(|other| ModelAction::Meet(other, node)));
             for reached in
                 (0..8).map(|bits| [0, 1, 2].map(|at| bits >> at & 1 == 1)).filter(|reached| reached[node])
             {
-                steps.push(Step::Found { founder: node, reached });
+                actions.push(ModelAction::Bootstrap { bootstrapper: node, reached });
                 for choice in (0..4).filter(|_| state.take_overs < self.take_overs) {
-                    steps.push(Step::TakeOver {
+                    actions.push(ModelAction::TakeOver {
                         node,
                         reached,
                         is_forced: choice >= 2,
-                        is_lucky: choice % 2 == 1,
+                        draws_higher: choice % 2 == 1,
                     });
                 }
             }
         }
     }
 
-    fn next_state(&self, before: &State, step: Step) -> Option<State> {
+    fn next_state(&self, before: &ModelState, action: ModelAction) -> Option<ModelState> {
         let mut state = before.clone();
-        match step {
-            Step::Found { reached, .. } => self.found(&mut state, reached)?,
-            Step::Acknowledge { leader, follower } => self.acknowledge(&mut state, leader, follower)?,
-            Step::ChangeVolume(node) => {
+        match action {
+            ModelAction::Bootstrap { reached, .. } => self.bootstrap(&mut state, reached)?,
+            ModelAction::Acknowledge { leader, follower } => {
+                self.acknowledge(&mut state, leader, follower)?
+            }
+            ModelAction::ChangeVolume(node) => {
                 std::mem::swap(&mut state.stores[node], &mut state.unmounted[node]);
                 state.volume_changes += 1;
             }
-            Step::ChangeAllVolumes => {
+            ModelAction::ChangeAllVolumes => {
                 std::mem::swap(&mut state.stores, &mut state.unmounted);
                 state.volume_changes += 1;
             }
-            Step::TakeOver { node, reached, is_forced, is_lucky } => {
+            ModelAction::TakeOver { node, reached, is_forced, draws_higher } => {
                 // A later take-over draws a higher or a lower number than the ones before.
-                let apart = 10 * u64::from(state.take_overs);
+                let spread = 10 * u64::from(state.take_overs);
                 self.take_over(
                     &mut state,
                     node,
                     reached,
                     is_forced,
-                    if is_lucky { 100 + apart } else { 100 - apart },
+                    if draws_higher { 100 + spread } else { 100 - spread },
                 )?;
             }
-            Step::Meet(one, other) => self.meet(&mut state, [one, other])?,
+            ModelAction::Meet(one, other) => self.meet(&mut state, [one, other])?,
         }
         (state != *before).then_some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(ONE_GROUP, |_, state: &State| {
+            Property::always(ONE_GROUP, |_, state: &ModelState| {
                 let all = &state.acknowledged;
                 all.iter().all(|one| {
                     all.iter().all(|other| one.identity != other.identity || one.group == other.group)
                 })
             }),
-            Property::always(NO_WAY_BACK, |_, state: &State| {
+            Property::always(MONOTONIC_GENERATIONS, |_, state: &ModelState| {
                 state.acknowledged.iter().is_sorted_by_key(|entry| entry.identity.generation)
             }),
-            Property::always(ONE_HOLDER, |_, state: &State| {
+            Property::always(ONE_OWNER, |_, state: &ModelState| {
                 state.acknowledged.windows(2).all(|pair| pair[0].identity.id == pair[1].identity.id)
             }),
-            Property::always(FOUNDS_ONCE, |_, state: &State| !state.has_founded_again),
-            Property::always(STARTS_AGAIN, |model: &Self, state: &State| model.starts_again(state)),
-            Property::always(KEEPS, |_, state: &State| !state.has_lost),
-            Property::always(ONE_STAYS, |model: &Self, state: &State| model.one_stays(state)),
+            Property::always(BOOTSTRAPS_ONCE, |_, state: &ModelState| !state.has_bootstrapped_again),
+            Property::always(NAME_IS_REUSABLE, |model: &Self, state: &ModelState| {
+                model.is_name_reusable(state)
+            }),
+            Property::always(NO_DATA_LOSS, |_, state: &ModelState| !state.has_data_loss),
+            Property::always(ONLY_LATEST_SURVIVES, |model: &Self, state: &ModelState| {
+                model.only_latest_survives(state)
+            }),
         ]
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! `cargo run --manifest-path testing/model/Cargo.toml`; with `-- deep` the limits are higher.
 
-mod founding;
+mod bootstrap;
 mod generations;
-mod moving_in;
+mod import;
 mod rejoining;
 mod votes;
 
@@ -15,21 +15,23 @@ use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-use self::founding::Founding;
-use self::generations::Generations;
-use self::moving_in::MovingIn;
-use self::rejoining::Rejoining;
-use self::votes::Votes;
+use self::bootstrap::BootstrapModel;
+use self::generations::GenerationModel;
+use self::import::ImportModel;
+use self::rejoining::RejoinModel;
+use self::votes::VotingModel;
 
 fn main() -> ExitCode {
     let is_deep = std::env::args().any(|word| word == "deep");
-    let votes = Votes::cases(is_deep).into_iter().map(|(model, broken)| check(model, broken));
-    let generations = Generations::cases(is_deep).into_iter().map(|(model, broken)| check(model, broken));
-    let rejoining = Rejoining::cases(is_deep).into_iter().map(|(model, broken)| check(model, broken));
-    let founding = Founding::cases(is_deep).into_iter().map(|(model, broken)| check(model, broken));
-    let moving_in = MovingIn::cases().into_iter().map(|(model, broken)| check(model, broken));
-    let failures = moving_in
-        .chain(founding)
+    let votes = VotingModel::cases(is_deep).into_iter().map(|(model, violated)| check(model, violated));
+    let generations =
+        GenerationModel::cases(is_deep).into_iter().map(|(model, violated)| check(model, violated));
+    let rejoining = RejoinModel::cases(is_deep).into_iter().map(|(model, violated)| check(model, violated));
+    let bootstrap =
+        BootstrapModel::cases(is_deep).into_iter().map(|(model, violated)| check(model, violated));
+    let import = ImportModel::cases().into_iter().map(|(model, violated)| check(model, violated));
+    let failures = import
+        .chain(bootstrap)
         .chain(rejoining)
         .chain(generations)
         .chain(votes)
@@ -39,20 +41,21 @@ fn main() -> ExitCode {
 }
 
 /// Searches all states, or up to the first that breaks a property. Returns whether exactly the expected property breaks.
-fn check<M>(model: M, broken: Option<&'static str>) -> bool
+fn check<M>(model: M, violated: Option<&'static str>) -> bool
 where
     M: Model + Debug + Send + Sync + 'static,
     M::State: Hash + Clone + PartialEq + Send + Sync,
     M::Action: Debug + Clone + PartialEq,
 {
-    let (name, began) = (format!("{model:?}"), Instant::now());
-    let until = broken.map_or(HasDiscoveries::Any, |property| HasDiscoveries::AnyOf([property].into()));
+    let (name, started) = (format!("{model:?}"), Instant::now());
+    let until = violated.map_or(HasDiscoveries::Any, |property| HasDiscoveries::AnyOf([property].into()));
     let checker = model.checker().threads(1).finish_when(until).spawn_bfs().join();
-    let found = checker.discoveries();
-    let is_as_expected = broken.map_or(found.is_empty(), |property| found.contains_key(property));
-    let verdict = if is_as_expected { "ok" } else { "FAILED" };
-    println!("{verdict}: {name}: {} states in {:.1?}", checker.unique_state_count(), began.elapsed());
-    for (property, path) in found {
+    let discoveries = checker.discoveries();
+    let is_as_expected =
+        violated.map_or(discoveries.is_empty(), |property| discoveries.contains_key(property));
+    let status = if is_as_expected { "ok" } else { "FAILED" };
+    println!("{status}: {name}: {} states in {:.1?}", checker.unique_state_count(), started.elapsed());
+    for (property, path) in discoveries {
         println!("    not true: {property}\n    after {:?}", path.into_actions());
     }
     is_as_expected

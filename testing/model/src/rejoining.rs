@@ -1,17 +1,17 @@
-//! How a member with another store becomes a voter again: `Seat` over a Raft of three machines that changes its voters by joint consensus.
+//! How a member with another store becomes a voter again: `RecordedMember` over a Raft of three machines that changes its voters by joint consensus.
 //!
 //! A machine restarts with an empty volume, or with the one that it had before. A call and its answer are one step, and so is an
 //! election. A learner may be promoted however little it has copied.
 
-use raft_rules::{RejoinStep, Seat};
+use raft_rules::{RecordedMember, RejoinStep};
 use stateright::{Model, Property};
 
-const KEEPS: &str = "each leader that is elected or commits has every committed entry";
-const REJOINS: &str = "while a majority has its stores, all three machines become voters";
+const NO_DATA_LOSS: &str = "each leader that is elected or commits has every committed entry";
+const ALL_REJOIN: &str = "while a majority has its stores, all three machines become voters";
 
 /// A set of machines, one bit for each.
-type Machines = u8;
-const ALL: Machines = 0b111;
+type MachineSet = u8;
+const ALL: MachineSet = 0b111;
 
 /// A mistake in the use of the rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,20 +28,20 @@ enum Bug {
 
 /// The limits of a search.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Rejoining {
+pub(crate) struct RejoinModel {
     volume_changes: u8,
     elections: u8,
     bug: Option<Bug>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct State {
+pub(crate) struct ModelState {
     stores: [Store; 3],
     unmounted: [Option<Store>; 3],
     committed: Vec<Entry>,
     volume_changes: u8,
     elections: u8,
-    has_lost: bool,
+    has_data_loss: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -59,12 +59,12 @@ struct Entry {
     term: u8,
     stores: [u8; 3],
     /// The old and the new voters; the same, unless they are changing.
-    voters: [Machines; 2],
+    voters: [MachineSet; 2],
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
-    Elect { candidate: usize, reached: Machines },
+pub(crate) enum ModelAction {
+    Elect { candidate: usize, reached: MachineSet },
     Replicate { leader: usize, follower: usize },
     CopyFirstEntry { leader: usize, follower: usize },
     ChangeMembers { leader: usize, member: usize },
@@ -72,12 +72,12 @@ pub(crate) enum Step {
     Remount(usize),
 }
 
-fn machines(is_one: impl Fn(usize) -> bool) -> Machines {
+fn machines(is_one: impl Fn(usize) -> bool) -> MachineSet {
     (0..3).filter(|node| is_one(*node)).map(|node| 1 << node).sum()
 }
 
 impl Entry {
-    fn is_majority(self, some: Machines) -> bool {
+    fn is_majority(self, some: MachineSet) -> bool {
         self.voters.iter().all(|voters| 2 * (voters & some).count_ones() > voters.count_ones())
     }
 
@@ -86,7 +86,7 @@ impl Entry {
     }
 
     /// The machines that run on the stores which this entry names.
-    fn mounted(self, state: &State) -> Machines {
+    fn mounted(self, state: &ModelState) -> MachineSet {
         machines(|node| state.stores[node].id == self.stores[node])
     }
 }
@@ -104,19 +104,19 @@ impl Store {
     }
 }
 
-impl Rejoining {
+impl RejoinModel {
     /// The searches, each with the property that it must break.
     pub(crate) fn cases(is_deep: bool) -> Vec<(Self, Option<&'static str>)> {
         let more = u8::from(is_deep);
-        let sound = Self { volume_changes: 2 + more, elections: 1, bug: None };
-        let with = |bug, broken| (Self { volume_changes: 3, bug: Some(bug), ..sound }, Some(broken));
+        let correct = Self { volume_changes: 2 + more, elections: 1, bug: None };
+        let with = |bug, violated| (Self { volume_changes: 3, bug: Some(bug), ..correct }, Some(violated));
         vec![
-            (sound, None),
-            (Self { volume_changes: 1 + more, elections: 2, ..sound }, None),
-            with(Bug::AnyStoreVotes, KEEPS),
-            with(Bug::VoteInherited, KEEPS),
-            with(Bug::CampaignsWhileCopying, KEEPS),
-            with(Bug::OnlyEmptyStores, REJOINS),
+            (correct, None),
+            (Self { volume_changes: 1 + more, elections: 2, ..correct }, None),
+            with(Bug::AnyStoreVotes, NO_DATA_LOSS),
+            with(Bug::VoteInherited, NO_DATA_LOSS),
+            with(Bug::CampaignsWhileCopying, NO_DATA_LOSS),
+            with(Bug::OnlyEmptyStores, ALL_REJOIN),
         ]
     }
 
@@ -124,7 +124,7 @@ impl Rejoining {
         self.bug == Some(bug)
     }
 
-    fn elect(&self, state: &mut State, candidate: usize, reached: Machines) -> Option<()> {
+    fn elect(&self, state: &mut ModelState, candidate: usize, reached: MachineSet) -> Option<()> {
         let (end, last) = (state.stores[candidate].end(), *state.stores[candidate].log.last()?);
         let known = match self.bug {
             Some(Bug::AnyStoreVotes) => ALL,
@@ -140,7 +140,7 @@ impl Rejoining {
         let term = voters().map(|node| state.stores[node].term).max()? + 1;
         voters().for_each(|node| (state.stores[node].term, state.stores[node].matched) = (term, None));
         let leader = &mut state.stores[candidate];
-        state.has_lost |= !leader.log.starts_with(&state.committed);
+        state.has_data_loss |= !leader.log.starts_with(&state.committed);
         leader.log.push(Entry { term, ..last });
         leader.matched = Some([0; 3]);
         state.elections += 1;
@@ -148,7 +148,7 @@ impl Rejoining {
     }
 
     /// Copies the leader's log, up to so many entries.
-    fn replicate(state: &mut State, from: usize, to: usize, entries: usize) -> Option<()> {
+    fn replicate(state: &mut ModelState, from: usize, to: usize, entries: usize) -> Option<()> {
         let [leader, follower] = state.stores.get_disjoint_mut([from, to]).ok()?;
         if leader.log.last()?.stores[to] != follower.id || leader.term < follower.term {
             return None;
@@ -158,26 +158,28 @@ impl Rejoining {
         copied.clone_into(&mut follower.log);
         (follower.term, follower.matched) = (leader.term, None);
         if leader.has_committed(from) && !state.committed.starts_with(&leader.log) {
-            state.has_lost |= !leader.log.starts_with(&state.committed);
+            state.has_data_loss |= !leader.log.starts_with(&state.committed);
             state.committed.clone_from(&leader.log);
         }
         Some(())
     }
 
     /// Appends the next change for this member.
-    fn change_members(&self, state: &mut State, from: usize, node: usize) -> Option<()> {
-        let (leader, answering) = (&state.stores[from], &state.stores[node]);
+    fn change_members(&self, state: &mut ModelState, from: usize, node: usize) -> Option<()> {
+        let (leader, responding) = (&state.stores[from], &state.stores[node]);
         let mut next = *leader.log.last().filter(|_| leader.has_committed(from))?;
         let has_vote = next.has_vote(node);
-        let seat =
-            Seat { store: next.stores[node].into(), has_vote: has_vote && !self.has_bug(Bug::VoteInherited) };
-        match seat.next_step(answering.id.into()) {
+        let recorded = RecordedMember {
+            store: next.stores[node].into(),
+            has_vote: has_vote && !self.has_bug(Bug::VoteInherited),
+        };
+        match recorded.next_step(responding.id.into()) {
             _ if next.voters[0] != next.voters[1] => next.voters[0] = next.voters[1],
-            Some(_) if self.has_bug(Bug::OnlyEmptyStores) && !answering.log.is_empty() => return None,
+            Some(_) if self.has_bug(Bug::OnlyEmptyStores) && !responding.log.is_empty() => return None,
             Some(RejoinStep::RemoveVote) if next.is_majority(next.mounted(state)) => {
                 next.voters[1] &= !(1 << node)
             }
-            Some(RejoinStep::RecordStore) => next.stores[node] = answering.id,
+            Some(RejoinStep::RecordStore) => next.stores[node] = responding.id,
             None if !has_vote => next.voters[1] |= 1 << node,
             Some(RejoinStep::RemoveVote) | None => return None,
         }
@@ -185,17 +187,17 @@ impl Rejoining {
         Some(())
     }
 
-    fn mount(state: &mut State, node: usize, store: Store) {
+    fn mount(state: &mut ModelState, node: usize, store: Store) {
         let before = std::mem::replace(&mut state.stores[node], store);
         state.unmounted[node] = Some(Store { matched: None, ..before });
         state.volume_changes += 1;
     }
 
     /// Whether all three vote in the end if nothing fails any more, or no majority has its stores.
-    fn rejoins(&self, state: &State) -> bool {
+    fn rejoins(&self, state: &ModelState) -> bool {
         let pending = state.stores.iter().flat_map(|store| store.log.iter().skip(state.committed.len()));
         let mut possible = state.committed.last().into_iter().chain(pending);
-        if state.has_lost || !possible.all(|members| members.is_majority(members.mounted(state))) {
+        if state.has_data_loss || !possible.all(|members| members.is_majority(members.mounted(state))) {
             return true;
         }
         let mut state = state.clone();
@@ -217,65 +219,71 @@ impl Rejoining {
     }
 }
 
-impl Model for Rejoining {
-    type State = State;
-    type Action = Step;
+impl Model for RejoinModel {
+    type State = ModelState;
+    type Action = ModelAction;
 
     /// Machine 0 leads, and has appended an entry that the others lack.
-    fn init_states(&self) -> Vec<State> {
+    fn init_states(&self) -> Vec<ModelState> {
         let first = Entry { term: 1, stores: [0; 3], voters: [ALL; 2] };
         let follower = Store { id: 0, term: 1, log: vec![first], matched: None };
         let leader = Store { log: vec![first; 2], matched: Some([0; 3]), ..follower };
-        vec![State {
+        vec![ModelState {
             stores: [leader, follower.clone(), follower],
             unmounted: Default::default(),
             committed: vec![first],
             volume_changes: 0,
             elections: 0,
-            has_lost: false,
+            has_data_loss: false,
         }]
     }
 
-    fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        for node in (0..3).filter(|_| !state.has_lost) {
+    fn actions(&self, state: &ModelState, actions: &mut Vec<ModelAction>) {
+        for node in (0..3).filter(|_| !state.has_data_loss) {
             if state.volume_changes < self.volume_changes {
-                steps.extend([Step::Empty(node), Step::Remount(node)]);
+                actions.extend([ModelAction::Empty(node), ModelAction::Remount(node)]);
             }
             for other in (0..3).filter(|other| *other != node) {
                 if state.elections < self.elections {
-                    steps.push(Step::Elect { candidate: node, reached: 1 << node | 1 << other });
+                    actions.push(ModelAction::Elect { candidate: node, reached: 1 << node | 1 << other });
                 }
                 if state.stores[node].matched.is_some() {
-                    steps.push(Step::Replicate { leader: node, follower: other });
-                    steps.push(Step::ChangeMembers { leader: node, member: other });
+                    actions.push(ModelAction::Replicate { leader: node, follower: other });
+                    actions.push(ModelAction::ChangeMembers { leader: node, member: other });
                     let is_empty = state.stores[other].log.is_empty();
-                    steps.extend(is_empty.then_some(Step::CopyFirstEntry { leader: node, follower: other }));
+                    actions.extend(
+                        is_empty.then_some(ModelAction::CopyFirstEntry { leader: node, follower: other }),
+                    );
                 }
             }
         }
     }
 
-    fn next_state(&self, before: &State, step: Step) -> Option<State> {
+    fn next_state(&self, before: &ModelState, action: ModelAction) -> Option<ModelState> {
         let mut state = before.clone();
-        match step {
-            Step::Elect { candidate, reached } => self.elect(&mut state, candidate, reached)?,
-            Step::Replicate { leader, follower } => {
+        match action {
+            ModelAction::Elect { candidate, reached } => self.elect(&mut state, candidate, reached)?,
+            ModelAction::Replicate { leader, follower } => {
                 Self::replicate(&mut state, leader, follower, usize::MAX)?
             }
-            Step::CopyFirstEntry { leader, follower } => Self::replicate(&mut state, leader, follower, 1)?,
-            Step::ChangeMembers { leader, member } => self.change_members(&mut state, leader, member)?,
-            Step::Empty(node) => {
+            ModelAction::CopyFirstEntry { leader, follower } => {
+                Self::replicate(&mut state, leader, follower, 1)?
+            }
+            ModelAction::ChangeMembers { leader, member } => {
+                self.change_members(&mut state, leader, member)?
+            }
+            ModelAction::Empty(node) => {
                 Self::mount(&mut state, node, Store { id: before.volume_changes + 1, ..Store::default() })
             }
-            Step::Remount(node) => Self::mount(&mut state, node, before.unmounted[node].clone()?),
+            ModelAction::Remount(node) => Self::mount(&mut state, node, before.unmounted[node].clone()?),
         }
         (state != *before).then_some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(KEEPS, |_, state: &State| !state.has_lost),
-            Property::always(REJOINS, |model: &Self, state: &State| model.rejoins(state)),
+            Property::always(NO_DATA_LOSS, |_, state: &ModelState| !state.has_data_loss),
+            Property::always(ALL_REJOIN, |model: &Self, state: &ModelState| model.rejoins(state)),
         ]
     }
 }

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use disk::Rare;
 
 /// The beginning of the line that lists the branches which were reached.
-const REACHED: &str = "rare branches, with the runs that reached them:";
+const REACHED_PREFIX: &str = "rare branches, with the runs that reached them:";
 
 /// The number of runs that have reached each branch.
 #[derive(Debug, Default)]
-pub(crate) struct Coverage {
+pub(crate) struct BranchCoverage {
     runs: BTreeMap<Rare, u64>,
     /// How many seeds were chosen for each branch.
-    aimed: BTreeMap<Rare, u64>,
+    targeted: BTreeMap<Rare, u64>,
 }
 
-impl Coverage {
+impl BranchCoverage {
     /// Counts a run that has reached these branches.
     pub(crate) fn add(&mut self, branches: &[Rare]) {
         branches.iter().for_each(|branch| *self.runs.entry(*branch).or_default() += 1);
@@ -23,13 +23,14 @@ impl Coverage {
 
     /// What a seed needs to reach the branch that was reached least. Attempts count too, so that a branch which no run reaches does
     /// not take all of them.
-    pub(crate) fn aim(&mut self) -> &'static [&'static str] {
-        let count =
-            |branch: &&Rare| [&self.runs, &self.aimed].iter().filter_map(|of| of.get(branch)).sum::<u64>();
-        let known = Rare::ALL.iter().filter(|branch| !words_for(**branch).is_empty());
+    pub(crate) fn next_target(&mut self) -> &'static [&'static str] {
+        let count = |branch: &&Rare| {
+            [&self.runs, &self.targeted].iter().filter_map(|counts| counts.get(branch)).sum::<u64>()
+        };
+        let known = Rare::ALL.iter().filter(|branch| !filter_words_for(**branch).is_empty());
         let Some(&rarest) = known.min_by_key(count) else { return &[] };
-        *self.aimed.entry(rarest).or_default() += 1;
-        words_for(rarest)
+        *self.targeted.entry(rarest).or_default() += 1;
+        filter_words_for(rarest)
     }
 
     /// Two lines: the branches that were reached, and those that were not.
@@ -38,23 +39,23 @@ impl Coverage {
         let never = Rare::ALL.iter().filter(|branch| !self.runs.contains_key(branch));
         let never: Vec<String> = never.map(|branch| format!("{branch:?}")).collect();
         let never = if never.is_empty() { "none".to_owned() } else { never.join(" ") };
-        format!("{REACHED}{reached}\nrare branches never reached: {never}")
+        format!("{REACHED_PREFIX}{reached}\nrare branches never reached: {never}")
     }
 }
 
 /// The branches that this process has reached.
-pub(crate) fn reached_here() -> Vec<Rare> {
+pub(crate) fn reached_in_this_process() -> Vec<Rare> {
     Rare::ALL.iter().copied().filter(|branch| branch.count() > 0).collect()
 }
 
 /// The branches that the report in this output of another process lists.
-pub(crate) fn reached_in(output: &str) -> Vec<Rare> {
-    let line = output.lines().find_map(|line| line.strip_prefix(REACHED)).unwrap_or_default();
+pub(crate) fn parse_reached(output: &str) -> Vec<Rare> {
+    let line = output.lines().find_map(|line| line.strip_prefix(REACHED_PREFIX)).unwrap_or_default();
     Rare::ALL.iter().copied().filter(|branch| line.contains(&format!(" {branch:?}="))).collect()
 }
 
 /// What a seed should have to reach a branch, in the words of `--only`.
-fn words_for(branch: Rare) -> &'static [&'static str] {
+fn filter_words_for(branch: Rare) -> &'static [&'static str] {
     const WORDS: &[(Rare, &[&str])] = &[
         (Rare::SnapshotInstall, &["leftbehind"]),
         (Rare::StartFromSnapshot, &["leftbehind", "killinstart"]),
@@ -69,7 +70,7 @@ fn words_for(branch: Rare) -> &'static [&'static str] {
         (Rare::LogTruncation, &["group", "leaderalone"]),
         (Rare::VoteWithoutEntries, &["damagedend"]),
     ];
-    WORDS.iter().find(|(of, _)| *of == branch).map_or(&[], |(_, words)| words)
+    WORDS.iter().find(|(candidate, _)| *candidate == branch).map_or(&[], |(_, words)| words)
 }
 
 #[cfg(test)]
@@ -78,22 +79,22 @@ mod tests {
 
     #[test]
     fn a_report_names_the_reached_branches_and_the_others() {
-        let mut coverage = Coverage::default();
+        let mut coverage = BranchCoverage::default();
         let branches = [Rare::SnapshotInstall, Rare::QueueRebuild];
         coverage.add(&branches);
         let report = coverage.report();
-        assert_eq!(reached_in(&report), branches);
+        assert_eq!(parse_reached(&report), branches);
         let never = report.lines().last().unwrap();
         assert!(never.contains("OfflineRepair") && !never.contains("SnapshotInstall"), "{never}");
     }
 
     #[test]
-    fn seeds_are_aimed_at_the_rarest_branches_in_turn() {
-        let mut coverage = Coverage::default();
+    fn seeds_target_the_rarest_branches_in_turn() {
+        let mut coverage = BranchCoverage::default();
         let missing = [Rare::QueueRebuild, Rare::OnlineRepair];
         let others: Vec<Rare> =
             Rare::ALL.iter().copied().filter(|branch| !missing.contains(branch)).collect();
         coverage.add(&others);
-        assert_eq!([coverage.aim(), coverage.aim()], missing.map(words_for));
+        assert_eq!([coverage.next_target(), coverage.next_target()], missing.map(filter_words_for));
     }
 }

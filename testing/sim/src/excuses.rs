@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use workloads::check::Excuse;
 
 /// The beginning of the report.
-const USED: &str = "excuses, with their uses:";
+const REPORT_PREFIX: &str = "excuses, with their uses:";
 
 /// The uses of each excuse.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Excuses(pub(crate) BTreeMap<Excuse, u64>);
+pub(crate) struct ExcuseCounts(pub(crate) BTreeMap<Excuse, u64>);
 
-impl Excuses {
+impl ExcuseCounts {
     /// Reads the report in the output of another process.
-    pub(crate) fn read(output: &str) -> Self {
-        let line = output.lines().find_map(|line| line.strip_prefix(USED)).unwrap_or_default();
+    pub(crate) fn parse(output: &str) -> Self {
+        let line = output.lines().find_map(|line| line.strip_prefix(REPORT_PREFIX)).unwrap_or_default();
         let uses = line.split(' ').filter_map(|part| part.split_once('=')?.1.parse().ok());
         Self(Excuse::ALL.iter().copied().zip(uses).collect())
     }
@@ -26,7 +26,7 @@ impl Excuses {
     /// One line with every excuse. One that many runs never use may be too wide.
     pub(crate) fn report(&self) -> String {
         let part = |excuse| format!(" {excuse:?}={}", self.0.get(excuse).unwrap_or(&0));
-        format!("{USED}{}", Excuse::ALL.iter().map(part).collect::<String>())
+        format!("{REPORT_PREFIX}{}", Excuse::ALL.iter().map(part).collect::<String>())
     }
 }
 
@@ -36,8 +36,8 @@ mod tests {
 
     #[test]
     fn the_reports_of_runs_add_up() {
-        let mut excuses = Excuses([(Excuse::LocksLost, 21)].into());
-        excuses.add(Excuses::read(&format!("seeds 1..2\n{}\n1 runs", excuses.report())));
+        let mut excuses = ExcuseCounts([(Excuse::LocksLost, 21)].into());
+        excuses.add(ExcuseCounts::parse(&format!("seeds 1..2\n{}\n1 runs", excuses.report())));
         let report = excuses.report();
         assert!(report.contains(" LocksLost=42") && report.contains(" PowerCut=0"), "{report}");
     }

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::planted::Hunt;
-use crate::repeat::{Repeat, repeat};
-use crate::seeds::{Seeds, new_seeds, run_all};
+use crate::planted::SearchArgs;
+use crate::repeat::{RepeatOptions, repeat};
+use crate::seeds::{SeedSearch, new_seeds, run_all};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -30,19 +30,19 @@ struct Cli {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    runs: Runs,
+    runs: RunArgs,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Builds the simulator with planted bugs; a run or a test must find each one.
-    Planted(Hunt),
+    Planted(SearchArgs),
 }
 
 #[derive(Debug, Args)]
-struct Runs {
+struct RunArgs {
     #[command(flatten)]
-    which: Which,
+    which: SeedSelection,
     /// With --seeds or --new: only seeds that have all of these, such as pop,single,powercut: a workload, a kind of cluster, faults.
     #[arg(long, value_delimiter = ',', conflicts_with = "seed")]
     only: Vec<String>,
@@ -65,9 +65,9 @@ struct Runs {
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct Which {
+struct SeedSelection {
     /// Does a run for each of these seeds: from..to, without the last.
-    #[arg(long, value_parser = seeds)]
+    #[arg(long, value_parser = parse_seed_range)]
     seeds: Option<Range<u64>>,
     /// Does so many runs with seeds that no earlier run had. Without --only, every fourth is chosen to reach a rare branch.
     #[arg(long)]
@@ -80,32 +80,32 @@ struct Which {
 fn main() -> anyhow::Result<ExitCode> {
     let Cli { command, runs } = Cli::parse();
     let is_failed = match command {
-        Some(Command::Planted(hunt)) => !planted::hunt(&hunt)?,
+        Some(Command::Planted(hunt)) => !planted::search_all(&hunt)?,
         None => simulate(runs)?,
     };
     Ok(if is_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 /// Carries out the runs of the command line. Returns whether they found something.
-fn simulate(runs: Runs) -> anyhow::Result<bool> {
-    let Runs { which, only, minutes, first, faults, shorten, results } = runs;
+fn simulate(runs: RunArgs) -> anyhow::Result<bool> {
+    let RunArgs { which, only, minutes, first, faults, shorten, results } = runs;
     if let Some(seed) = which.seed {
-        return repeat(&Repeat { seed, faults, shortens: shorten, results });
+        return repeat(&RepeatOptions { seed, faults, should_shorten: shorten, results });
     }
     let is_biased = which.seeds.is_none() && only.is_empty();
     let range = which.seeds.unwrap_or_else(|| new_seeds(which.new.unwrap_or_default()));
-    say(&format!("seeds {}..{}", range.start, range.end));
+    print_line(&format!("seeds {}..{}", range.start, range.end));
     let time_max = minutes.map_or(Duration::MAX, |minutes| Duration::from_secs(60 * minutes));
-    run_all(&Seeds { range, only, time_max, is_first_enough: first, is_biased })
+    run_all(&SeedSearch { range, only, time_max, stops_at_first: first, is_biased })
 }
 
-fn seeds(text: &str) -> Result<Range<u64>, String> {
+fn parse_seed_range(text: &str) -> Result<Range<u64>, String> {
     let (from, to) = text.split_once("..").ok_or("expected from..to")?;
     let number = |text: &str| text.trim().parse().map_err(|_| format!("{text:?} is no number"));
     Ok(number(from)?..number(to)?)
 }
 
 #[expect(clippy::print_stdout, reason = "this is what the program is for")]
-fn say(line: &str) {
+fn print_line(line: &str) {
     println!("{line}");
 }

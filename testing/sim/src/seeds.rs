@@ -10,25 +10,25 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use super::coverage::{Coverage, reached_here, reached_in};
-use super::excuses::Excuses;
-use super::say;
+use super::coverage::{BranchCoverage, parse_reached, reached_in_this_process};
+use super::excuses::ExcuseCounts;
+use super::print_line;
 use anyhow::Context;
 use disk::Rare;
 use parking_lot::Mutex;
-use sim::run::{Outcome, Scenario, run};
-use sim::world::Shape;
+use sim::run::{RunOutcome, Scenario, run};
+use sim::world::ClusterShape;
 
 /// A run takes seconds. One that takes this long on a free processor has a task that never waits, so that simulated time stands still.
-const RUN_MAX: Duration = Duration::from_secs(180);
+const RUN_TIMEOUT: Duration = Duration::from_secs(180);
 /// In a biased search one in so many runs is aimed at a rare branch.
-const AIMED_PART: u64 = 4;
+const TARGETED_RUN_PERIOD: u64 = 4;
 /// How many seeds are looked at for such a run.
 const CANDIDATES_MAX: usize = 10_000;
 
 /// The runs to carry out.
 #[derive(Debug, Clone)]
-pub(crate) struct Seeds {
+pub(crate) struct SeedSearch {
     /// A run for each of these.
     pub(crate) range: Range<u64>,
     /// Only seeds that have all of these: a workload, a kind of cluster, faults.
@@ -36,7 +36,7 @@ pub(crate) struct Seeds {
     /// No run begins later than this.
     pub(crate) time_max: Duration,
     /// Whether the first finding ends the search.
-    pub(crate) is_first_enough: bool,
+    pub(crate) stops_at_first: bool,
     /// Whether some of the seeds are replaced by later ones that are likely to reach the rarest branch.
     pub(crate) is_biased: bool,
 }
@@ -49,44 +49,47 @@ pub(crate) fn new_seeds(count: u64) -> Range<u64> {
 }
 
 /// Carries out the runs, prints their findings, and returns whether there were any.
-pub(crate) fn run_all(seeds: &Seeds) -> anyhow::Result<bool> {
-    let Seeds { range, only, time_max, is_first_enough, is_biased } = seeds;
+pub(crate) fn run_all(seeds: &SeedSearch) -> anyhow::Result<bool> {
+    let SeedSearch { range, only, time_max, stops_at_first, is_biased } = seeds;
     let program = std::env::current_exe().context("finding this program")?;
-    let is_one = range.end == range.start.saturating_add(1);
-    let (began, next) = (Instant::now(), AtomicU64::new(range.start));
+    let is_single_run = range.end == range.start.saturating_add(1);
+    let (started, next) = (Instant::now(), AtomicU64::new(range.start));
     let (runs, found) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
-    let (coverage, spare) = (Mutex::new(Coverage::default()), AtomicU64::new(range.end));
-    let excuses = Mutex::new(Excuses::default());
-    let aimed_seed = || {
-        let wanted = coverage.lock().aim();
-        let candidates = std::iter::repeat_with(|| spare.fetch_add(1, Ordering::Relaxed));
+    let (coverage, next_candidate) = (Mutex::new(BranchCoverage::default()), AtomicU64::new(range.end));
+    let excuses = Mutex::new(ExcuseCounts::default());
+    let targeted_seed = || {
+        let required = coverage.lock().next_target();
+        let candidates = std::iter::repeat_with(|| next_candidate.fetch_add(1, Ordering::Relaxed));
         candidates.take(CANDIDATES_MAX).find(|seed| {
-            let words = words(&Scenario::of(*seed));
-            wanted.iter().all(|word| words.contains(*word))
+            let words = filter_words(&Scenario::from_seed(*seed));
+            required.iter().all(|word| words.contains(*word))
         })
     };
     let work = || {
-        while began.elapsed() < *time_max && !(*is_first_enough && found.load(Ordering::Relaxed) > 0) {
+        while started.elapsed() < *time_max && !(*stops_at_first && found.load(Ordering::Relaxed) > 0) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= range.end {
                 break;
             }
-            let is_aimed = *is_biased && (seed - range.start + 1).is_multiple_of(AIMED_PART);
-            let seed = is_aimed.then(aimed_seed).flatten().unwrap_or(seed);
-            let scenario = Scenario::of(seed);
-            let words = words(&scenario);
+            let is_targeted = *is_biased && (seed - range.start + 1).is_multiple_of(TARGETED_RUN_PERIOD);
+            let seed = is_targeted.then(targeted_seed).flatten().unwrap_or(seed);
+            let scenario = Scenario::from_seed(seed);
+            let words = filter_words(&scenario);
             if !only.iter().all(|word| words.contains(&word.to_lowercase())) {
                 continue;
             }
-            let Report { line, reached, excused } =
-                if is_one { run_here(&scenario) } else { run_apart(&program, seed)? };
+            let RunReport { line, reached, excused } = if is_single_run {
+                run_in_this_process(&scenario)
+            } else {
+                run_in_child_process(&program, seed)?
+            };
             coverage.lock().add(&reached);
             excuses.lock().add(excused);
             runs.fetch_add(1, Ordering::Relaxed);
             if let Some(line) = line {
                 found.fetch_add(1, Ordering::Relaxed);
-                say(&line);
+                print_line(&line);
             }
         }
         anyhow::Ok(())
@@ -98,33 +101,33 @@ pub(crate) fn run_all(seeds: &Seeds) -> anyhow::Result<bool> {
     let (runs, found) = (runs.into_inner(), found.into_inner());
     // The hunt for a planted bug goes on with the next range.
     anyhow::ensure!(
-        runs > 0 || *is_first_enough,
+        runs > 0 || *stops_at_first,
         "no seed of {range:?} has {only:?}: correct --only, or widen the range"
     );
-    let an_hour = runs as f64 * 3_600.0 / began.elapsed().as_secs_f64();
-    say(&excuses.into_inner().report());
-    say(&coverage.into_inner().report());
-    say(&format!("{runs} runs, {found} with findings, {an_hour:.0} runs an hour"));
+    let runs_per_hour = runs as f64 * 3_600.0 / started.elapsed().as_secs_f64();
+    print_line(&excuses.into_inner().report());
+    print_line(&coverage.into_inner().report());
+    print_line(&format!("{runs} runs, {found} with findings, {runs_per_hour:.0} runs an hour"));
     Ok(found > 0)
 }
 
 /// What a search keeps of one run.
-struct Report {
+struct RunReport {
     /// The line for its first finding.
     line: Option<String>,
     reached: Vec<Rare>,
-    excused: Excuses,
+    excused: ExcuseCounts,
 }
 
 /// Carries out one run.
-fn run_here(scenario: &Scenario) -> Report {
-    let Outcome { findings, excused, .. } = on_own_thread(scenario);
-    let line = findings.first().map(|first| line(scenario.seed, first));
-    Report { line, reached: reached_here(), excused: Excuses(excused) }
+fn run_in_this_process(scenario: &Scenario) -> RunReport {
+    let RunOutcome { findings, excused, .. } = run_on_new_thread(scenario);
+    let line = findings.first().map(|first| finding_line(scenario.seed, first));
+    RunReport { line, reached: reached_in_this_process(), excused: ExcuseCounts(excused) }
 }
 
 /// Carries out one run in a process of its own, because a seed repeats only the first run of a process.
-fn run_apart(program: &Path, seed: u64) -> anyhow::Result<Report> {
+fn run_in_child_process(program: &Path, seed: u64) -> anyhow::Result<RunReport> {
     let mut command = Command::new(program);
     command.args(["--seeds", &format!("{seed}..{}", seed + 1)]).stdin(Stdio::null()).stderr(Stdio::inherit());
     // The process is short-lived, and memory that it returns to the system costs page faults later.
@@ -132,17 +135,22 @@ fn run_apart(program: &Path, seed: u64) -> anyhow::Result<Report> {
     let output = command.output().with_context(|| format!("running {}", program.display()))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let found = text.lines().find(|line| line.starts_with("seed ")).map(str::to_owned);
-    let is_lost = found.is_none() && !output.status.success();
-    let lost = || is_lost.then(|| line(seed, &format!("the simulation ended with {}", output.status)));
-    Ok(Report { line: found.or_else(lost), reached: reached_in(&text), excused: Excuses::read(&text) })
+    let has_crashed = found.is_none() && !output.status.success();
+    let crash_line =
+        || has_crashed.then(|| finding_line(seed, &format!("the simulation ended with {}", output.status)));
+    Ok(RunReport {
+        line: found.or_else(crash_line),
+        reached: parse_reached(&text),
+        excused: ExcuseCounts::parse(&text),
+    })
 }
 
-fn line(seed: u64, finding: &str) -> String {
+fn finding_line(seed: u64, finding: &str) -> String {
     format!("seed {seed}: {finding} (repeat it: mqsim --seed {seed})")
 }
 
 /// The names of a scenario's workload, kind of cluster, flush mode and faults, and `library` and `reuse` if it has such clients.
-fn words(scenario: &Scenario) -> BTreeSet<String> {
+fn filter_words(scenario: &Scenario) -> BTreeSet<String> {
     let name = |part: &dyn Debug| {
         let text = format!("{part:?}").to_lowercase();
         text.split('(').next().unwrap_or_default().to_owned()
@@ -162,7 +170,7 @@ fn words(scenario: &Scenario) -> BTreeSet<String> {
         .into_iter()
         .chain(library)
         .chain([if scenario.is_generated { "generated" } else { "open" }])
-        .chain((scenario.shape == Shape::Group(5)).then_some("five"))
+        .chain((scenario.shape == ClusterShape::BrokerGroup(5)).then_some("five"))
         .chain(scenario.has_late_names.then_some("latenames"))
         .chain(scenario.threatens_copies.then_some("copies"))
         .chain(scenario.has_backlog.then_some("backlog"))
@@ -173,15 +181,15 @@ fn words(scenario: &Scenario) -> BTreeSet<String> {
 }
 
 /// Each run gets a new thread, so that the standard library's thread-local state is new too.
-pub(crate) fn on_own_thread(scenario: &Scenario) -> Outcome {
-    watched(scenario.seed, || run(scenario))
+pub(crate) fn run_on_new_thread(scenario: &Scenario) -> RunOutcome {
+    with_watchdog(scenario.seed, || run(scenario))
 }
 
 /// Does the work of one run on a new thread. If it does not end, that is a finding, and this process ends.
-pub(crate) fn watched<T: Send>(seed: u64, work: impl FnOnce() -> T + Send) -> T {
+pub(crate) fn with_watchdog<T: Send>(seed: u64, work: impl FnOnce() -> T + Send) -> T {
     let (running, ended) = mpsc::channel();
     std::thread::scope(|scope| {
-        let began = Instant::now();
+        let started = Instant::now();
         let worker = scope.spawn(move || {
             let _ = running.send(std::fs::canonicalize("/proc/thread-self").ok());
             work()
@@ -189,8 +197,8 @@ pub(crate) fn watched<T: Send>(seed: u64, work: impl FnOnce() -> T + Send) -> T 
         let thread = ended.recv().ok().flatten();
         while ended.recv_timeout(Duration::from_secs(10)) == Err(RecvTimeoutError::Timeout) {
             let starved = thread.as_deref().and_then(time_waited_for_processor).unwrap_or_default();
-            if began.elapsed() > RUN_MAX + starved {
-                say(&line(seed, "the run does not end: a task of a server never waits"));
+            if started.elapsed() > RUN_TIMEOUT + starved {
+                print_line(&finding_line(seed, "the run does not end: a task of a server never waits"));
                 std::process::exit(1);
             }
         }
@@ -210,8 +218,8 @@ mod tests {
 
     #[test]
     fn seeds_are_chosen_by_what_they_have() {
-        let scenario = Scenario::of(7);
-        let words = words(&scenario);
+        let scenario = Scenario::from_seed(7);
+        let words = filter_words(&scenario);
         assert!(words.contains(scenario.workload.name()), "{words:?}");
         let shapes = ["group", "groups", "single", "pair", "founding"];
         assert_eq!(shapes.into_iter().filter(|shape| words.contains(*shape)).count(), 1, "{words:?}");

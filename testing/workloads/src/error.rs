@@ -6,10 +6,10 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Its file could not be read or written.
-    #[error("{doing} {path}: {source}")]
+    #[error("{action} {path}: {source}")]
     File {
         /// What was being done, as a verb: `reading`, `writing`.
-        doing: &'static str,
+        action: &'static str,
         /// The file.
         path: PathBuf,
         /// The system's answer.
@@ -24,12 +24,12 @@ pub enum Error {
         source: serde_json::Error,
     },
     /// A history contradicts itself: a completion without an invocation, or two of them.
-    #[error("operation {op} in the history {fault}")]
-    HistoryTorn {
+    #[error("operation {op} in the history {problem}")]
+    InconsistentHistory {
         /// The operation.
         op: u64,
         /// What is wrong with it.
-        fault: &'static str,
+        problem: &'static str,
     },
 }
 

@@ -3,17 +3,17 @@
 //! [`workload`]s talk to the cluster that a [`view`] describes and record a [`history`]; [`check`]ers read the history and what the
 //! servers [`stored`], and nothing else. `jepsen` runs them against real processes, `sim` in a simulation.
 //!
-//! Always true: network and clock are arguments, all waiting uses tokio's time, and all random numbers come from [`Dice`]. So a simulation
+//! Always true: network and clock are arguments, all waiting uses tokio's time, and all random numbers come from [`Rng`]. So a simulation
 //! on one thread repeats a run from its seed.
 
 pub mod check;
-mod dice;
 pub mod error;
 pub mod generated;
 pub mod history;
+mod rng;
 pub mod stored;
 pub mod view;
 pub mod workload;
 
-pub use dice::Dice;
 pub use error::{Error, Result};
+pub use rng::Rng;

@@ -7,29 +7,36 @@ use daemon::suggestion;
 use protocol::body::BrokerData;
 use raft_rules::{GroupView, diagnose};
 
-use crate::doctor::words::one_line;
-use crate::options::{Given, Kind, Opt};
-use crate::session::{MASTER_ID, Session, address_in, lost_request, waiting_in};
+use crate::doctor::formatting::one_line;
+use crate::options::{Opt, ParsedArgs, ValueKind};
+use crate::session::{MASTER_ID, Session, lost_brokers_request, parse_waiting_replicas, preferred_address};
 use crate::warn;
 
-/// The options with each broker in the form that its [`Kind`] asks for.
-pub(crate) async fn resolved(session: &Session, options: &[Opt], mut given: Given) -> anyhow::Result<Given> {
+/// The options with each broker in the form that its [`ValueKind`] asks for.
+pub(crate) async fn resolve(
+    session: &Session,
+    options: &[Opt],
+    mut args: ParsedArgs,
+) -> anyhow::Result<ParsedArgs> {
     for option in options {
-        let Some(typed) = given.value(option.key()) else { continue };
-        let value = match (option.kind, is_address(typed)) {
-            (Kind::BrokerName, true) => name_at(session, typed).await?,
-            (Kind::Broker | Kind::Process, false) => address(&find(session, typed).await?, option.kind)?,
+        let Some(input) = args.value(option.key()) else { continue };
+        let value = match (option.kind, is_address(input)) {
+            (ValueKind::BrokerName, true) => resolve_name(session, input).await?,
+            (ValueKind::Broker | ValueKind::Process, false) => {
+                choose_address(&find_broker(session, input).await?, option.kind)?
+            }
             _ => continue,
         };
-        given = given.with(option.key(), &value);
+        args = args.with(option.key(), &value);
     }
-    Ok(given)
+    Ok(args)
 }
 
 /// The one broker that the options name.
-pub(crate) fn named<'a>(options: &[Opt], given: &'a Given) -> Option<&'a str> {
-    let is_broker = |option: &&Opt| matches!(option.kind, Kind::Broker | Kind::BrokerName | Kind::Process);
-    options.iter().filter(is_broker).find_map(|option| given.value(option.key()))
+pub(crate) fn selected_broker<'a>(options: &[Opt], args: &'a ParsedArgs) -> Option<&'a str> {
+    let is_broker =
+        |option: &&Opt| matches!(option.kind, ValueKind::Broker | ValueKind::BrokerName | ValueKind::Process);
+    options.iter().filter(is_broker).find_map(|option| args.value(option.key()))
 }
 
 /// Whether this is `host:port`.
@@ -38,13 +45,14 @@ pub(crate) fn is_address(text: &str) -> bool {
 }
 
 /// The registered processes of a broker name.
-pub(crate) async fn find(session: &Session, name: &str) -> anyhow::Result<BrokerData> {
-    let mut all = session.registered().await?;
-    if let Some(broker) = all.remove(name) {
+pub(crate) async fn find_broker(session: &Session, name: &str) -> anyhow::Result<BrokerData> {
+    let mut registered = session.registered_brokers().await?;
+    if let Some(broker) = registered.remove(name) {
         return Ok(broker);
     }
-    let views = Vec::from_iter(waiting(session).await.into_iter().filter(|view| view.own.broker == name));
-    if let Some(diagnosis) = GroupView::joined(&views).as_ref().and_then(diagnose) {
+    let views =
+        Vec::from_iter(waiting_replicas(session).await.into_iter().filter(|view| view.own.broker == name));
+    if let Some(diagnosis) = GroupView::merge(&views).as_ref().and_then(diagnose) {
         bail!("{name} is not registered at the name server: {}", one_line(&diagnosis.to_string()));
     }
     if session.lost_brokers().await.is_ok_and(|lost| lost.contains_key(name)) {
@@ -52,36 +60,42 @@ pub(crate) async fn find(session: &Session, name: &str) -> anyhow::Result<Broker
             "{name} is not registered at the name server: start it, or run mqadmin forgetBroker -b {name} if it is gone for good"
         );
     }
-    let hint = suggestion::hint(name, all.keys().map(String::as_str));
+    let hint = suggestion::hint(name, registered.keys().map(String::as_str));
     bail!("{name} is not registered at the name server: start it, or see mqadmin clusterList{hint}")
 }
 
 /// The views of the replicas that wait. They may be in no route.
-pub(crate) async fn waiting(session: &Session) -> Vec<GroupView> {
-    session.ask_name_server(lost_request()).await.map(|response| waiting_in(&response)).unwrap_or_default()
+pub(crate) async fn waiting_replicas(session: &Session) -> Vec<GroupView> {
+    session
+        .call_name_server(lost_brokers_request())
+        .await
+        .map(|response| parse_waiting_replicas(&response))
+        .unwrap_or_default()
 }
 
-fn address(broker: &BrokerData, kind: Kind) -> anyhow::Result<String> {
-    let BrokerData { broker_name: name, broker_addrs: all, .. } = broker;
+fn choose_address(broker: &BrokerData, kind: ValueKind) -> anyhow::Result<String> {
+    let BrokerData { broker_name: name, broker_addrs: addresses, .. } = broker;
     ensure!(
-        kind != Kind::Process || all.len() == 1,
+        kind != ValueKind::Process || addresses.len() == 1,
         "this command is about one process, and {name} has {}: give its address",
-        Vec::from_iter(all.values().cloned()).join(", ")
+        Vec::from_iter(addresses.values().cloned()).join(", ")
     );
-    let address = address_in(broker).with_context(|| format!("no address of broker {name} is known"))?;
-    if !all.contains_key(&MASTER_ID) {
+    let address =
+        preferred_address(broker).with_context(|| format!("no address of broker {name} is known"))?;
+    if !addresses.contains_key(&MASTER_ID) {
         warn(&format!("{name} has no master now, so its slave {address} is asked"));
     }
     Ok(address)
 }
 
 /// The broker name of the process at this address.
-pub(crate) async fn name_at(session: &Session, address: &str) -> anyhow::Result<String> {
-    let registered = session.registered().await?;
+pub(crate) async fn resolve_name(session: &Session, address: &str) -> anyhow::Result<String> {
+    let registered = session.registered_brokers().await?;
     // A broker name may look like an address.
-    let is_meant =
-        |one: &BrokerData| one.broker_name == address || one.broker_addrs.values().any(|own| own == address);
-    if let Some(broker) = registered.into_values().find(is_meant) {
+    let has_address = |broker: &BrokerData| {
+        broker.broker_name == address || broker.broker_addrs.values().any(|listed| listed == address)
+    };
+    if let Some(broker) = registered.into_values().find(has_address) {
         return Ok(broker.broker_name);
     }
     if let Some((name, _)) =
@@ -91,7 +105,7 @@ pub(crate) async fn name_at(session: &Session, address: &str) -> anyhow::Result<
     }
     // Another spelling of a registered address, such as localhost. A broker of another installation may have the same name.
     let unknown = || format!("no broker is registered at {address}: see mqadmin clusterList");
-    let settings = session.settings_of(address).await.with_context(unknown)?;
+    let settings = session.fetch_settings(address).await.with_context(unknown)?;
     let [host, port] = ["brokerIP1", "listenPort"].map(|key| settings.get(key).unwrap_or_default());
     session.name_of(&format!("{host}:{port}")).await.ok().with_context(unknown)
 }
@@ -104,7 +118,7 @@ mod tests {
     fn a_name_chooses_no_replica_for_a_command_about_one_process() {
         let broker_addrs = [(0, "h:1".to_owned()), (2, "h:2".to_owned())].into();
         let group = BrokerData { broker_addrs, ..BrokerData::default() };
-        assert_eq!(address(&group, Kind::Broker).unwrap(), "h:1");
-        assert!(address(&group, Kind::Process).unwrap_err().to_string().contains("h:1, h:2"));
+        assert_eq!(choose_address(&group, ValueKind::Broker).unwrap(), "h:1");
+        assert!(choose_address(&group, ValueKind::Process).unwrap_err().to_string().contains("h:1, h:2"));
     }
 }

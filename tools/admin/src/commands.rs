@@ -1,11 +1,11 @@
 //! The table of commands: `mqadmin` without arguments lists it, and finds a command by its name in it.
 
-use crate::call::Command;
 use crate::command::*;
+use crate::command_context::Command;
 use crate::{backup, init_cluster, migration, procedure, produce, resources, tail};
 
 /// The everyday commands, each with the options of an example.
-pub(crate) const EVERYDAY: &[(&Command, &str)] = &[
+pub(crate) const COMMON: &[(&Command, &str)] = &[
     (&update_topic::COMMAND, "-t orders -r 8 -w 8"),
     (&topic_list::COMMAND, ""),
     (&topic_status::COMMAND, "-t orders"),
@@ -19,7 +19,7 @@ pub(crate) const EVERYDAY: &[(&Command, &str)] = &[
 ];
 
 /// The other commands, by subject.
-pub(crate) const SUBJECTS: &[(&str, &[&Command])] = &[
+pub(crate) const SECTIONS: &[(&str, &[&Command])] = &[
     ("Resource files", &[&resources::export::COMMAND, &resources::apply::COMMAND]),
     (
         "Topics",
@@ -44,7 +44,7 @@ pub(crate) const SUBJECTS: &[(&str, &[&Command])] = &[
             &set_consume_mode::COMMAND,
             &dead_letters::COMMAND,
             &skip_accumulated_message::COMMAND,
-            &one_request::CLONE_GROUP_OFFSET,
+            &single_request::CLONE_GROUP_OFFSET,
             &broker_consume_stats::COMMAND,
             &allocate_mq::COMMAND,
         ],
@@ -94,22 +94,22 @@ pub(crate) const SUBJECTS: &[(&str, &[&Command])] = &[
             &init_cluster::COMMAND,
             &init_cluster::stage::COMMAND,
             &raft_status::COMMAND,
-            &one_request::TRANSFER_LEADER,
+            &single_request::TRANSFER_LEADER,
             &wait_for_replica::COMMAND,
-            &one_request::ADD_REPLICA,
-            &one_request::UPDATE_REPLICA,
-            &one_request::REMOVE_REPLICA,
-            &one_request::TRUST_REPLICA,
-            &one_request::FINALIZE_UPGRADE,
+            &single_request::ADD_REPLICA,
+            &single_request::UPDATE_REPLICA,
+            &single_request::REMOVE_REPLICA,
+            &single_request::TRUST_REPLICA,
+            &single_request::FINALIZE_UPGRADE,
         ],
     ),
     (
         "Storage",
         &[
             &backup::COMMAND,
-            &one_request::DELETE_EXPIRED_COMMIT_LOG,
-            &one_request::CLEAN_EXPIRED_CQ,
-            &one_request::CLEAN_UNUSED_TOPIC,
+            &single_request::DELETE_EXPIRED_COMMIT_LOG,
+            &single_request::CLEAN_EXPIRED_CQ,
+            &single_request::CLEAN_UNUSED_TOPIC,
             &tiered_status::COMMAND,
             &tiered_changes::SHORTEN,
             &tiered_changes::UNDELETE,
@@ -121,8 +121,8 @@ pub(crate) const SUBJECTS: &[(&str, &[&Command])] = &[
         &[
             &get_namesrv_config::COMMAND,
             &update_namesrv_config::COMMAND,
-            &one_request::UPDATE_KV_CONFIG,
-            &one_request::DELETE_KV_CONFIG,
+            &single_request::UPDATE_KV_CONFIG,
+            &single_request::DELETE_KV_CONFIG,
         ],
     ),
     (
@@ -176,20 +176,20 @@ pub(crate) const SUBJECTS: &[(&str, &[&Command])] = &[
 
 /// All commands, in the order of the help.
 pub(crate) fn all() -> impl Iterator<Item = &'static Command> {
-    let others = SUBJECTS.iter().flat_map(|(_, commands)| commands.iter().copied());
-    EVERYDAY.iter().map(|(command, _)| *command).chain(others)
+    let others = SECTIONS.iter().flat_map(|(_, commands)| commands.iter().copied());
+    COMMON.iter().map(|(command, _)| *command).chain(others)
 }
 
 /// The commands that show a state, or send: they warn of an absent broker name. Every other one exits with 1 then.
-const MAY_LACK_BROKERS: &str = "\
+const TOLERATE_ABSENT_BROKERS: &str = "\
     allocateMQ brokerStatus checkMsgSendRT clusterAclConfigVersion clusterList clusterRT consumerConnection consumerProgress \
     consumerStatus doctor getAcl getAclConfig getBrokerConfig getBrokerLiteInfo getConsumerConfig getLiteClientInfo \
     getLiteGroupInfo getLiteTopicInfo getParentTopicInfo getUser haStatus listAcl listUser produce producerConnection queryCq \
     queryMsgById raftStatus sendMessage startMonitoring statsAll tieredStatus topicClusterList topicList topicRoute topicStatus";
 
 /// Whether the command succeeds without an absent broker name.
-pub(crate) fn may_lack_brokers(command: &Command) -> bool {
-    MAY_LACK_BROKERS.split(' ').any(|name| name == command.name)
+pub(crate) fn tolerates_absent_brokers(command: &Command) -> bool {
+    TOLERATE_ABSENT_BROKERS.split(' ').any(|name| name == command.name)
 }
 
 /// Other names of commands. Source: RocketMQ 4.9.7, `commandAlias`.
@@ -208,26 +208,33 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::options::{Given, Kind};
+    use crate::options::{ParsedArgs, ValueKind};
 
     #[test]
     fn every_example_is_a_valid_command_line() {
-        for (command, example) in EVERYDAY {
+        for (command, example) in COMMON {
             let words: Vec<String> = example.split_whitespace().map(str::to_owned).collect();
-            assert_eq!(Given::parse(command.options, &words).err(), None, "{}", command.name);
+            assert_eq!(ParsedArgs::parse(command.options, &words).err(), None, "{}", command.name);
         }
     }
 
     #[test]
     fn every_option_that_offers_true_or_false_refuses_other_values() {
         for option in all().flat_map(|command| command.options) {
-            assert_eq!(option.about.contains("true|false"), option.kind == Kind::Boolean, "{}", option.long);
+            assert_eq!(
+                option.about.contains("true|false"),
+                option.kind == ValueKind::Boolean,
+                "{}",
+                option.long
+            );
         }
     }
 
     #[test]
     fn no_command_that_deletes_or_cannot_be_undone_takes_the_only_cluster() {
-        for command in all().filter(|command| command.options.iter().any(|option| option.is_only_cluster)) {
+        for command in
+            all().filter(|command| command.options.iter().any(|option| option.defaults_to_only_cluster))
+        {
             let verbs = ["delete", "clean", "reset", "skip", "finalize", "updateBrokerConfig"];
             assert!(!verbs.iter().any(|verb| command.name.starts_with(verb)), "{}", command.name);
         }
@@ -245,8 +252,8 @@ mod tests {
             );
         }
         for command in all() {
-            let own = command.options.iter().map(|option| option.key());
-            let keys: BTreeSet<&str> = own.chain(["h", "n", "json"]).collect();
+            let option_keys = command.options.iter().map(|option| option.key());
+            let keys: BTreeSet<&str> = option_keys.chain(["h", "n", "json"]).collect();
             assert_eq!(keys.len(), command.options.len() + 3, "{}", command.name);
         }
     }

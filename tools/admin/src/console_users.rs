@@ -8,20 +8,20 @@ use std::collections::BTreeMap;
 use daemon::Properties;
 
 /// The users of a file, by name.
-pub type Accounts = BTreeMap<String, Account>;
+pub type ConsoleAccounts = BTreeMap<String, ConsoleAccount>;
 
 /// One line of the file.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Account {
+pub struct ConsoleAccount {
     /// Empty for a user whom only a sign-on proxy can name.
     pub password: String,
     /// What the user may do.
-    pub role: Role,
+    pub role: ConsoleRole,
 }
 
 /// What a user may do. Each role may do everything that those before it may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum ConsoleRole {
     /// Sees topics, lag and clients, and no body or property of a message.
     Observer,
     /// Also reads messages, settings and the brokers' users.
@@ -30,7 +30,7 @@ pub enum Role {
     Operator,
 }
 
-impl Role {
+impl ConsoleRole {
     /// Parses the word after a password. Source: RocketMQ's dashboard, `FileBasedUserInfoStore`, which takes any `int`, and 1 for an
     /// administrator.
     fn parse(word: &str) -> Option<Self> {
@@ -43,9 +43,9 @@ impl Role {
 }
 
 /// Reads a file, or says which of its lines is wrong.
-pub fn parse(bytes: &[u8]) -> Result<Accounts, String> {
-    let mut accounts = Accounts::new();
-    for (line, name, value) in Properties::lines_of(bytes).map_err(|error| error.to_string())? {
+pub fn parse(bytes: &[u8]) -> Result<ConsoleAccounts, String> {
+    let mut accounts = ConsoleAccounts::new();
+    for (line, name, value) in Properties::parse_lines(bytes).map_err(|error| error.to_string())? {
         if name.is_empty() || value.is_empty() {
             return Err(format!("line {line}: write a user as name=password or name=password,role"));
         }
@@ -54,13 +54,13 @@ pub fn parse(bytes: &[u8]) -> Result<Accounts, String> {
             return Err(format!("line {line}: write a comma before the role observer"));
         }
         let (password, word) = value.rsplit_once(',').unwrap_or((&value, "0"));
-        let role = Role::parse(word.trim()).ok_or_else(|| {
+        let role = ConsoleRole::parse(word.trim()).ok_or_else(|| {
             format!(
                 "line {line}: unknown role after the last comma: write 1 for a user who makes changes, 0 for one who only reads, \
                  or observer for one who sees no messages"
             )
         })?;
-        accounts.insert(name, Account { password: password.to_owned(), role });
+        accounts.insert(name, ConsoleAccount { password: password.to_owned(), role });
     }
     if accounts.is_empty() {
         return Err("no line like `name=password` or `name=password,1`".to_owned());
@@ -75,15 +75,15 @@ mod tests {
     #[test]
     fn the_roles_of_the_dashboard_keep_their_meaning() {
         for (value, password, role) in [
-            ("pw", "pw", Role::Reader),
-            ("pw,0", "pw", Role::Reader),
-            ("pw,2", "pw", Role::Reader),
-            ("p,w, 1 ", "p,w", Role::Operator),
-            ("pw,observer", "pw", Role::Observer),
-            (",observer", "", Role::Observer),
+            ("pw", "pw", ConsoleRole::Reader),
+            ("pw,0", "pw", ConsoleRole::Reader),
+            ("pw,2", "pw", ConsoleRole::Reader),
+            ("p,w, 1 ", "p,w", ConsoleRole::Operator),
+            ("pw,observer", "pw", ConsoleRole::Observer),
+            (",observer", "", ConsoleRole::Observer),
         ] {
             let accounts = parse(format!("ann={value}").as_bytes()).unwrap();
-            assert_eq!(accounts["ann"], Account { password: password.to_owned(), role }, "{value}");
+            assert_eq!(accounts["ann"], ConsoleAccount { password: password.to_owned(), role }, "{value}");
         }
     }
 

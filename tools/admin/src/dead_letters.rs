@@ -18,21 +18,21 @@ use protocol::topic::{self, DEAD_LETTERS_GROUP};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, sys_flag};
 
 use crate::error::AdminError;
-use crate::messages::Found;
+use crate::message_history::{Redelivery, RedeliveryPlan};
+use crate::messages::LocatedMessage;
 use crate::queue_lock::QueueLock;
-use crate::reset::Reset;
+use crate::reset::OffsetReset;
 use crate::session::Session;
-use crate::story::{Plan, Redelivery};
 use crate::text::now_millis;
 use crate::{offsets, topics};
 
 /// A larger body is compressed. Source: RocketMQ `DefaultMQProducer.compressMsgBodyOverHowmuch`.
-const PLAIN_BYTES_MAX: usize = 4 << 10;
+const UNCOMPRESSED_BYTES_MAX: usize = 4 << 10;
 
 /// One queue of a group's dead-letter topic. As a rule a broker name has one.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct DeadLetters {
+pub struct DeadLetterQueue {
     group: String,
     address: String,
     lock: QueueLock,
@@ -44,20 +44,20 @@ pub struct DeadLetters {
 
 /// How a dead letter is resent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Resend {
+pub enum ResendMode {
     /// Nothing changes, and the outcome is a forecast.
     DryRun,
     /// It is sent unless it is closed, or its broker shows that it was resent before.
     Once,
     /// It is sent in any case.
-    Again,
+    Force,
     /// It is not sent, because the caller has resent it before.
     Skip,
 }
 
 /// What a resend has done with one dead letter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ResendOutcome {
     /// The group gets the message.
     Resent,
     /// It was resent before, and is not sent again.
@@ -69,21 +69,25 @@ pub enum Outcome {
 }
 
 /// The offset of a queue's first dead letter that is neither resent nor dismissed. Retention may have deleted it.
-pub async fn position(session: &Session, address: &str, queue: &MessageQueue) -> Result<i64, AdminError> {
-    Ok(offsets::consumed(session, address, DEAD_LETTERS_GROUP, queue).await?.unwrap_or(0))
+pub async fn first_open_offset(
+    session: &Session,
+    address: &str,
+    queue: &MessageQueue,
+) -> Result<i64, AdminError> {
+    Ok(offsets::consumer_offset(session, address, DEAD_LETTERS_GROUP, queue).await?.unwrap_or(0))
 }
 
-impl DeadLetters {
+impl DeadLetterQueue {
     /// The queues of a group at one master, in the order of their ids.
-    pub async fn at(session: &Session, address: &str, group: &str) -> Result<Vec<Self>, AdminError> {
+    pub async fn fetch_all(session: &Session, address: &str, group: &str) -> Result<Vec<Self>, AdminError> {
         let stats = match topics::stats_at(session, address, &topic::dlq_topic(group)).await {
-            Err(error) if error.is(ResponseCode::TopicNotExist) => return Ok(Vec::new()),
+            Err(error) if error.has_code(ResponseCode::TopicNotExist) => return Ok(Vec::new()),
             stats => stats?,
         };
         let mut all = Vec::new();
-        for (queue, kept) in stats.offset_table {
-            let first = position(session, address, &queue).await?.max(kept.min_offset);
-            let open = first.min(kept.max_offset)..kept.max_offset;
+        for (queue, range) in stats.offset_table {
+            let first = first_open_offset(session, address, &queue).await?.max(range.min_offset);
+            let open = first.min(range.max_offset)..range.max_offset;
             all.push(Self {
                 group: group.to_owned(),
                 address: address.to_owned(),
@@ -105,7 +109,7 @@ impl DeadLetters {
             let (group, broker) = (self.group.clone(), self.queue.broker_name.clone());
             return Err(AdminError::DeadLettersLocked { group, broker });
         }
-        match position(session, &self.address, &self.queue).await {
+        match first_open_offset(session, &self.address, &self.queue).await {
             Ok(position) => {
                 self.open.start = self.open.start.max(position.min(self.open.end));
                 Ok(())
@@ -123,22 +127,27 @@ impl DeadLetters {
     }
 
     /// Reads the first dead letter from `offset` on, and moves `offset` past it. Returns `None` at the end of the open ones.
-    pub async fn next(&mut self, session: &Session, offset: &mut i64) -> Result<Option<Found>, AdminError> {
+    pub async fn read_next(
+        &mut self,
+        session: &Session,
+        offset: &mut i64,
+    ) -> Result<Option<LocatedMessage>, AdminError> {
         while *offset < self.open.end {
             // One at a time: messages may be large.
             let mut pulled = offsets::pull(session, &self.address, &self.queue, "*", *offset, 1).await?;
-            if pulled.next <= *offset {
+            if pulled.next_offset <= *offset {
                 break;
             }
             let message = pulled.messages.pop();
-            let at = message.as_ref().map_or(pulled.next, |message| message.queue_offset.cast_signed());
+            let message_offset =
+                message.as_ref().map_or(pulled.next_offset, |message| message.queue_offset.cast_signed());
             if self.open.start == *offset {
                 // The queue has no message before this one: retention has deleted them, or their offsets were skipped.
-                self.open.start = at.min(self.open.end);
+                self.open.start = message_offset.min(self.open.end);
             }
-            *offset = pulled.next;
-            if let Some(message) = message.filter(|_| at < self.open.end) {
-                return Ok(Some(self.found(message)));
+            *offset = pulled.next_offset;
+            if let Some(message) = message.filter(|_| message_offset < self.open.end) {
+                return Ok(Some(self.locate(message)));
             }
         }
         Ok(None)
@@ -148,20 +157,27 @@ impl DeadLetters {
     pub(crate) async fn list(
         &self,
         session: &Session,
-        mut show: impl FnMut(&Found) -> io::Result<()>,
+        mut show: impl FnMut(&LocatedMessage) -> io::Result<()>,
     ) -> anyhow::Result<()> {
         let Range { start: mut offset, end } = self.open;
         while offset < end {
-            let mut shown = Ok(());
-            let each = |message: MessageExt| {
-                if shown.is_ok() && message.queue_offset.cast_signed() < end {
-                    shown = show(&self.found(message));
+            let mut result = Ok(());
+            let on_message = |message: MessageExt| {
+                if result.is_ok() && message.queue_offset.cast_signed() < end {
+                    result = show(&self.locate(message));
                 }
             };
-            let (_, next) =
-                offsets::pull_each(session, &self.address, &self.queue, "*", offset, end - offset, each)
-                    .await?;
-            shown?;
+            let (_, next) = offsets::pull_each(
+                session,
+                &self.address,
+                &self.queue,
+                "*",
+                offset,
+                end - offset,
+                on_message,
+            )
+            .await?;
+            result?;
             if next <= offset {
                 break;
             }
@@ -174,16 +190,18 @@ impl DeadLetters {
     pub async fn resend(
         &mut self,
         session: &Session,
-        letter: &Found,
-        how: Resend,
-    ) -> Result<Outcome, AdminError> {
-        let outcome = match self.deliver(session, letter, how).await {
-            Err(AdminError::Redelivery { reason, .. }) => Outcome::Refused(reason),
+        letter: &LocatedMessage,
+        mode: ResendMode,
+    ) -> Result<ResendOutcome, AdminError> {
+        let outcome = match self.deliver(session, letter, mode).await {
+            Err(AdminError::Redelivery { reason, .. }) => ResendOutcome::Refused(reason),
             outcome => outcome?,
         };
         let offset = letter.message.queue_offset.cast_signed();
-        if matches!(outcome, Outcome::Resent | Outcome::AlreadyResent) && offset == self.open.start {
-            if how == Resend::DryRun {
+        if matches!(outcome, ResendOutcome::Resent | ResendOutcome::AlreadyResent)
+            && offset == self.open.start
+        {
+            if mode == ResendMode::DryRun {
                 self.open.start = offset + 1;
             } else {
                 self.dismiss_before(session, offset + 1).await?;
@@ -193,8 +211,8 @@ impl DeadLetters {
     }
 
     /// Whether the broker shows that a dead letter of this queue was resent before.
-    pub async fn was_resent(&self, session: &Session, letter: &Found) -> Result<bool, AdminError> {
-        Plan::of(session, letter, &self.group).await?.is_repeat(session, letter).await
+    pub async fn was_resent(&self, session: &Session, letter: &LocatedMessage) -> Result<bool, AdminError> {
+        RedeliveryPlan::new(session, letter, &self.group).await?.is_repeat(session, letter).await
     }
 
     /// Closes the open dead letters before an offset without a delivery, and returns their number.
@@ -208,36 +226,36 @@ impl DeadLetters {
         Ok(count)
     }
 
-    fn found(&self, message: MessageExt) -> Found {
-        Found { broker: self.queue.broker_name.clone(), address: self.address.clone(), message }
+    fn locate(&self, message: MessageExt) -> LocatedMessage {
+        LocatedMessage { broker: self.queue.broker_name.clone(), address: self.address.clone(), message }
     }
 
     async fn deliver(
         &mut self,
         session: &Session,
-        letter: &Found,
-        how: Resend,
-    ) -> Result<Outcome, AdminError> {
-        if how == Resend::Skip {
-            return Ok(Outcome::AlreadyResent);
+        letter: &LocatedMessage,
+        mode: ResendMode,
+    ) -> Result<ResendOutcome, AdminError> {
+        if mode == ResendMode::Skip {
+            return Ok(ResendOutcome::AlreadyResent);
         }
-        if how != Resend::DryRun {
+        if mode != ResendMode::DryRun {
             self.lock(session).await?;
         }
         // The lock may have expired while this process was stopped, and another tool may have closed the dead letter then.
-        if how == Resend::Once && letter.message.queue_offset.cast_signed() < self.open.start {
-            return Ok(Outcome::AlreadyResent);
+        if mode == ResendMode::Once && letter.message.queue_offset.cast_signed() < self.open.start {
+            return Ok(ResendOutcome::AlreadyResent);
         }
-        let plan = Plan::of(session, letter, &self.group).await?;
-        let is_repeat = how != Resend::Again && plan.is_repeat(session, letter).await?;
+        let plan = RedeliveryPlan::new(session, letter, &self.group).await?;
+        let is_duplicate = mode != ResendMode::Force && plan.is_repeat(session, letter).await?;
         let outcome = match &plan {
-            Plan::Send { warning: Some(warning), .. } => Outcome::Uncertain(warning.clone()),
-            _ if is_repeat => Outcome::AlreadyResent,
-            _ => Outcome::Resent,
+            RedeliveryPlan::Send { warning: Some(warning), .. } => ResendOutcome::Uncertain(warning.clone()),
+            _ if is_duplicate => ResendOutcome::AlreadyResent,
+            _ => ResendOutcome::Resent,
         };
-        if !is_repeat
-            && how != Resend::DryRun
-            && let Redelivery::Send { copy, .. } = plan.begin(session, &self.group).await?
+        if !is_duplicate
+            && mode != ResendMode::DryRun
+            && let Redelivery::Send { copy, .. } = plan.execute(session, &self.group).await?
         {
             self.send(session, letter, &copy).await?;
         }
@@ -246,9 +264,14 @@ impl DeadLetters {
 
     /// Stores a copy in the retry topic of the dead letter's broker, where a later resend looks for it. A broker accepts it even
     /// during a drain.
-    async fn send(&self, session: &Session, letter: &Found, copy: &Message) -> Result<(), AdminError> {
+    async fn send(
+        &self,
+        session: &Session,
+        letter: &LocatedMessage,
+        copy: &Message,
+    ) -> Result<(), AdminError> {
         let refused = |reason| Err(AdminError::Redelivery { group: self.group.clone(), reason });
-        match session.header_of::<SendMessageResponseHeader>(&self.address, send_request(copy)).await {
+        match session.fetch_header::<SendMessageResponseHeader>(&self.address, send_request(copy)).await {
             Ok(sent) => match OffsetMessageId::parse(&sent.msg_id) {
                 Ok(id) if id.physical_offset < letter.message.physical_offset => refused(
                     "the broker deduplicated the copy as a retry of an earlier resend; repeat this later"
@@ -256,40 +279,40 @@ impl DeadLetters {
                 ),
                 _ => Ok(()),
             },
-            Err(error) if error.is(ResponseCode::MessageIllegal) => refused(error.to_string()),
+            Err(error) if error.has_code(ResponseCode::MessageIllegal) => refused(error.to_string()),
             Err(error) => Err(error),
         }
     }
 
     async fn commit(&self, session: &Session, offset: i64) -> Result<(), AdminError> {
         let Self { address, queue, .. } = self;
-        let commit = || offsets::set_consumed(session, address, DEAD_LETTERS_GROUP, queue, offset);
+        let commit = || offsets::commit_offset(session, address, DEAD_LETTERS_GROUP, queue, offset);
         match commit().await {
-            Err(error) if error.is(ResponseCode::SubscriptionGroupNotExist) => {
+            Err(error) if error.has_code(ResponseCode::SubscriptionGroupNotExist) => {
                 let config = SubscriptionGroupConfig::new(DEAD_LETTERS_GROUP);
                 let create = RemotingCommand::request(RequestCode::UpdateAndCreateSubscriptionGroup);
-                session.ask(address, create.with_body(config.encode())).await?;
+                session.call(address, create.with_body(config.encode())).await?;
                 commit().await?;
             }
             outcome => outcome?,
         }
         // After an operator has reset the position, a broker ignores commits until the next pull, and this group never pulls.
-        if position(session, address, queue).await? < offset {
-            let reset = Reset {
+        if first_open_offset(session, address, queue).await? < offset {
+            let reset = OffsetReset {
                 group: DEAD_LETTERS_GROUP,
                 topic: &queue.topic,
                 timestamp: 0,
                 is_force: true,
                 cluster: None,
             };
-            reset.one_queue(session, address, queue.queue_id, Some(offset)).await?;
+            reset.reset_queue(session, address, queue.queue_id, Some(offset)).await?;
         }
         Ok(())
     }
 }
 
 fn send_request(copy: &Message) -> RemotingCommand {
-    let is_large = copy.body.len() > PLAIN_BYTES_MAX;
+    let is_large = copy.body.len() > UNCOMPRESSED_BYTES_MAX;
     let header = SendMessageRequestHeader {
         producer_group: DEAD_LETTERS_GROUP.into(),
         topic: copy.topic.as_str().into(),

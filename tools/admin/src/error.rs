@@ -13,7 +13,7 @@ pub enum AdminError {
     #[error(transparent)]
     Remoting(#[from] RemotingError),
     /// The peer answered with a code that is no success.
-    #[error("{peer} answered {code} {name}: {remark}", name = name_of(*code))]
+    #[error("{peer} answered {code} {name}: {remark}", name = response_code_name(*code))]
     Refused {
         /// The server that answered.
         peer: String,
@@ -98,17 +98,17 @@ pub enum AdminError {
 
 impl AdminError {
     /// A refusal, with the remark's lines joined into one.
-    pub(crate) fn refused(peer: &str, answer: RemotingCommand) -> Self {
-        let remark = answer.remark.unwrap_or_default();
+    pub(crate) fn refused(peer: &str, response: RemotingCommand) -> Self {
+        let remark = response.remark.unwrap_or_default();
         let remark = remark.lines().map(str::trim).collect::<Vec<_>>().join(" ");
-        Self::Refused { peer: peer.to_owned(), code: answer.code, remark }
+        Self::Refused { peer: peer.to_owned(), code: response.code, remark }
     }
 
     /// Whether the server did not respond or cannot respond now, so that its last response may still hold.
-    pub fn is_silence(&self) -> bool {
+    pub fn is_unavailable(&self) -> bool {
         matches!(self, Self::Remoting(_) | Self::BrokerUnknown { .. })
-            || self.is(ResponseCode::SystemBusy)
-            || self.is(ResponseCode::ServiceNotAvailable)
+            || self.has_code(ResponseCode::SystemBusy)
+            || self.has_code(ResponseCode::ServiceNotAvailable)
     }
 
     /// Whether the peer refused the user, or the lack of one.
@@ -117,11 +117,11 @@ impl AdminError {
     }
 
     /// Whether the peer refused with this code.
-    pub fn is(&self, expected: ResponseCode) -> bool {
+    pub fn has_code(&self, expected: ResponseCode) -> bool {
         matches!(self, Self::Refused { code, .. } if *code == expected.number())
     }
 }
 
-fn name_of(code: i32) -> &'static str {
+fn response_code_name(code: i32) -> &'static str {
     ResponseCode::try_from(code).map_or("", ResponseCode::name)
 }

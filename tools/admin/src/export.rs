@@ -9,14 +9,14 @@ use protocol::body::{
 };
 use protocol::{RemotingCommand, RequestCode, topic};
 
-use crate::call::Call;
+use crate::command_context::CommandContext;
 use crate::error::AdminError;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::session::Session;
-use crate::{pretty, topics};
+use crate::{pretty_json, topics};
 
 /// The files' directory without `-f`. Source: RocketMQ `ExportMetadataCommand`.
-pub(crate) const DIRECTORY: &str = "/tmp/rocketmq/export";
+pub(crate) const DEFAULT_DIRECTORY: &str = "/tmp/rocketmq/export";
 
 /// Groups of tools and of the broker itself. Source: RocketMQ 5.3.3 `DefaultMQAdminExtImpl.SYSTEM_GROUP_SET`.
 const SYSTEM_GROUPS: &[&str] = &[
@@ -46,8 +46,8 @@ pub(crate) async fn user_topics(
     let (all, system) = all_topics(session, address).await?;
     let mut table = all.topic_config_table;
     table.retain(|name, _| {
-        let is_kept = with_retry || !(topic::is_retry(name) || topic::is_dlq(name));
-        is_kept && !system.contains(name)
+        let is_included = with_retry || !(topic::is_retry(name) || topic::is_dlq(name));
+        is_included && !system.contains(name)
     });
     Ok(TopicConfigSerializeWrapper { data_version: all.data_version, topic_config_table: table })
 }
@@ -58,12 +58,14 @@ pub(crate) async fn all_topics(
     address: &str,
 ) -> Result<(TopicConfigAndMappingSerializeWrapper, BTreeSet<String>), AdminError> {
     let request = RemotingCommand::request(RequestCode::GetAllTopicConfig);
-    let all: TopicConfigAndMappingSerializeWrapper = session.body_of(address, request).await?;
+    let all: TopicConfigAndMappingSerializeWrapper = session.fetch_body(address, request).await?;
     let request = RemotingCommand::request(RequestCode::GetSystemTopicListFromBroker);
-    let own: TopicList = session.body_of(address, request).await?;
+    let reported: TopicList = session.fetch_body(address, request).await?;
     let names = all.topic_config_table.keys();
-    let system =
-        names.filter(|name| own.topic_list.contains(*name) || topics::is_system(name)).cloned().collect();
+    let system = names
+        .filter(|name| reported.topic_list.contains(*name) || topics::is_system(name))
+        .cloned()
+        .collect();
     Ok((all, system))
 }
 
@@ -73,7 +75,7 @@ pub(crate) async fn user_groups(
     address: &str,
 ) -> Result<SubscriptionGroupWrapper, AdminError> {
     let request = RemotingCommand::request(RequestCode::GetAllSubscriptionGroupConfig);
-    let mut all: SubscriptionGroupWrapper = session.body_of(address, request).await?;
+    let mut all: SubscriptionGroupWrapper = session.fetch_body(address, request).await?;
     all.subscription_group_table.retain(|name, _| !is_system_group(name));
     Ok(all)
 }
@@ -84,13 +86,13 @@ pub(crate) fn is_system_group(name: &str) -> bool {
 }
 
 /// Writes `content` into the directory that `-f` names, and says so.
-pub(crate) fn write(call: &mut Call<'_>, name: &str, content: Shown) -> anyhow::Result<()> {
-    let directory = Path::new(call.given.value("f").unwrap_or(DIRECTORY));
+pub(crate) fn write(ctx: &mut CommandContext<'_>, name: &str, content: JsonObject) -> anyhow::Result<()> {
+    let directory = Path::new(ctx.args.value("f").unwrap_or(DEFAULT_DIRECTORY));
     let path = directory.join(name);
     std::fs::create_dir_all(directory)
-        .and_then(|()| disk::write_private(&path, pretty::shown(content).as_ref()))
+        .and_then(|()| disk::write_private(&path, pretty_json::object(content).as_ref()))
         .with_context(|| format!("writing {}", path.display()))?;
     let path = path.display().to_string();
-    call.out.show(&format!("export {path} success\n"), Shown::default().text("file", &path))?;
+    ctx.out.show(&format!("export {path} success\n"), JsonObject::default().text("file", &path))?;
     Ok(())
 }

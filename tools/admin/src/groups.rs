@@ -10,11 +10,11 @@ use protocol::header::{
     GetConsumeStatsRequestHeader, GetConsumerConnectionListRequestHeader, GetConsumerRunningInfoRequestHeader,
 };
 use protocol::json::Value;
-use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields, topic};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, topic, trireme_fields};
 
+use crate::concurrency::{BatchedLookups, call_all};
 use crate::error::AdminError;
-use crate::overlap::{Lookups, ask_all};
-use crate::session::{Session, address_in, reachable};
+use crate::session::{Session, broker_addresses, preferred_address};
 use crate::{lite, text};
 
 /// The brokers that know a group: those that have its retry topic, else those of the topic or cluster given, else those of its
@@ -25,22 +25,22 @@ pub async fn brokers(
     fallback: Option<&str>,
 ) -> Result<BTreeMap<String, String>, AdminError> {
     match session.route(&topic::retry_topic(group)).await {
-        Err(error) if error.is(ResponseCode::TopicNotExist) => match fallback {
+        Err(error) if error.has_code(ResponseCode::TopicNotExist) => match fallback {
             Some(topic) => session.brokers_of(topic).await,
             None => match lite::parents_of_groups(session).await.get(group) {
                 Some(parent) => session.brokers_of(parent).await,
-                None => configured_at(session, group).await,
+                None => brokers_with_config(session, group).await,
             },
         },
-        route => Ok(reachable(&route?)),
+        route => Ok(broker_addresses(&route?)),
     }
 }
 
-async fn configured_at(session: &Session, group: &str) -> Result<BTreeMap<String, String>, AdminError> {
+async fn brokers_with_config(session: &Session, group: &str) -> Result<BTreeMap<String, String>, AdminError> {
     let mut found = BTreeMap::new();
     for (name, broker) in session.cluster_info().await?.broker_addr_table {
-        if let Some(address) = address_in(&broker)
-            && known_at(session, &address, group).await?.is_some()
+        if let Some(address) = preferred_address(&broker)
+            && config_at(session, &address, group).await?.is_some()
         {
             found.insert(name, address);
         }
@@ -55,13 +55,13 @@ async fn configured_at(session: &Session, group: &str) -> Result<BTreeMap<String
 }
 
 /// The group as the broker has it. This reads all groups: the request for one would create it.
-pub(crate) async fn known_at(
+pub(crate) async fn config_at(
     session: &Session,
     address: &str,
     group: &str,
 ) -> Result<Option<SubscriptionGroupConfig>, AdminError> {
     let request = RemotingCommand::request(RequestCode::GetAllSubscriptionGroupConfig);
-    let mut all: SubscriptionGroupWrapper = session.body_of(address, request).await?;
+    let mut all: SubscriptionGroupWrapper = session.fetch_body(address, request).await?;
     Ok(all.subscription_group_table.remove(group))
 }
 
@@ -78,7 +78,7 @@ pub async fn stats_at(
         topic_list: None,
     };
     let request = RemotingCommand::request_with(RequestCode::GetConsumeStats, &header);
-    session.body_of(address, request.with_ext(own_fields::COMMITTED_OFFSETS, "true")).await
+    session.fetch_body(address, request.with_ext(trireme_fields::COMMITTED_OFFSETS, "true")).await
 }
 
 /// The offsets of a group at all these brokers.
@@ -89,10 +89,10 @@ pub async fn stats(
     topic: Option<&str>,
 ) -> Result<ConsumeStats, AdminError> {
     let mut all = ConsumeStats::default();
-    for one in ask_all(brokers.values(), |address| stats_at(session, address, group, topic)).await {
-        let one = one?;
-        all.offset_table.extend(one.offset_table);
-        all.consume_tps += one.consume_tps;
+    for broker_stats in call_all(brokers.values(), |address| stats_at(session, address, group, topic)).await {
+        let broker_stats = broker_stats?;
+        all.offset_table.extend(broker_stats.offset_table);
+        all.consume_tps += broker_stats.consume_tps;
     }
     Ok(all)
 }
@@ -105,7 +105,7 @@ pub async fn connection_at(
 ) -> Result<ConsumerConnection, AdminError> {
     let header = GetConsumerConnectionListRequestHeader { consumer_group: group.into() };
     let request = RemotingCommand::request_with(RequestCode::GetConsumerConnectionList, &header);
-    session.body_of(address, request).await
+    session.fetch_body(address, request).await
 }
 
 /// The members of all these groups at one broker; `None` for a group without any.
@@ -114,13 +114,13 @@ pub(crate) async fn connections_at(
     address: &str,
     groups: &SubscriptionGroupWrapper,
 ) -> Result<BTreeMap<String, Option<ConsumerConnection>>, AdminError> {
-    let lookups = Lookups::new(session, groups.subscription_group_table.keys(), |group| async move {
+    let lookups = BatchedLookups::new(session, groups.subscription_group_table.keys(), |group| async move {
         match connection_at(session, address, group).await {
-            Err(error) if error.is(ResponseCode::ConsumerNotOnline) => Ok(None),
+            Err(error) if error.has_code(ResponseCode::ConsumerNotOnline) => Ok(None),
             response => response.map(Some),
         }
     });
-    Ok(lookups.all().await?.into_iter().map(|(group, members)| (group.clone(), members)).collect())
+    Ok(lookups.try_collect().await?.into_iter().map(|(group, members)| (group.clone(), members)).collect())
 }
 
 /// The members of a group, from the first of these brokers that has any.
@@ -153,7 +153,7 @@ pub async fn running_info(
         jstack_enable: with_stacks,
     };
     let request = RemotingCommand::request_with(RequestCode::GetConsumerRunningInfo, &header);
-    session.body_of(address, request).await
+    session.fetch_body(address, request).await
 }
 
 /// Groups that RocketMQ creates for itself. Source: RocketMQ 5.3.3 `MixAll.isSysConsumerGroup` and `MixAll`'s names of groups.
@@ -191,12 +191,12 @@ pub fn config_text(config: &SubscriptionGroupConfig) -> String {
         config.notify_consumer_ids_changed_enable,
         config.group_sys_flag,
         config.consume_timeout_minute,
-        shown(config.subscription_data_set.as_ref()),
+        json_or_null(config.subscription_data_set.as_ref()),
         text::java_map(&config.attributes),
     )
 }
 
-fn shown(value: Option<&Value>) -> String {
+fn json_or_null(value: Option<&Value>) -> String {
     value.map_or_else(|| "null".to_owned(), |value| String::from_utf8_lossy(&value.encode()).into_owned())
 }
 
@@ -205,8 +205,8 @@ pub fn policy_text(policy: &GroupRetryPolicy) -> String {
     format!(
         "GroupRetryPolicy{{type={}, exponentialRetryPolicy={}, customizedRetryPolicy={}}}",
         policy.kind.name(),
-        shown(policy.exponential_retry_policy.as_ref()),
-        shown(policy.customized_retry_policy.as_ref()),
+        json_or_null(policy.exponential_retry_policy.as_ref()),
+        json_or_null(policy.customized_retry_policy.as_ref()),
     )
 }
 

@@ -2,9 +2,9 @@
 
 use std::fmt::Write;
 
-use crate::call::Command;
-use crate::commands::{EVERYDAY, SUBJECTS};
-use crate::options::{HELP, Kind, NAME_SERVERS, Need, Opt};
+use crate::command_context::Command;
+use crate::commands::{COMMON, SECTIONS};
+use crate::options::{HELP, NAME_SERVERS, Opt, Requirement, ValueKind};
 
 /// Longest line of a usage. Source: RocketMQ `ServerUtil.printCommandLineHelp`.
 const WIDTH: usize = 110;
@@ -14,12 +14,12 @@ const INDENT: &str = "       ";
 pub(crate) fn overview() -> String {
     let line = |name: &str, about: &str| format!("   {name:<35} {about}\n");
     let mut text = String::from("The most commonly used mqadmin commands are:\n");
-    for (command, options) in EVERYDAY {
+    for (command, options) in COMMON {
         text += &line(command.name, command.about);
         text += &line("", &format!("  $ {}", example(command, options)));
     }
-    for (subject, commands) in SUBJECTS {
-        let _ = writeln!(text, "\n{subject}:");
+    for (section, commands) in SECTIONS {
+        let _ = writeln!(text, "\n{section}:");
         text.extend(commands.iter().map(|command| line(command.name, command.about)));
     }
     text += "\nEvery command takes --json: it then prints one JSON value a line.\n";
@@ -33,20 +33,23 @@ pub(crate) fn usage(command: &Command) -> String {
     let mut line = format!("usage: mqadmin {}", command.name);
     let mut is_group_written = false;
     for option in &options {
-        match option.need {
-            Need::Optional => line += &format!(" [{}]", spelled(option)),
-            Need::Required => line += &format!(" {}", spelled(option)),
-            Need::OneOf if is_group_written => {}
-            Need::OneOf => {
-                let group: Vec<String> =
-                    options.iter().filter(|option| option.need == Need::OneOf).map(spelled).collect();
+        match option.requirement {
+            Requirement::Optional => line += &format!(" [{}]", synopsis(option)),
+            Requirement::Required => line += &format!(" {}", synopsis(option)),
+            Requirement::OneOf if is_group_written => {}
+            Requirement::OneOf => {
+                let group: Vec<String> = options
+                    .iter()
+                    .filter(|option| option.requirement == Requirement::OneOf)
+                    .map(synopsis)
+                    .collect();
                 line += &format!(" {} ", group.join(" | "));
                 is_group_written = true;
             }
         }
     }
-    let mut text = wrap(&line) + &described(&options);
-    if let Some((_, options)) = EVERYDAY.iter().find(|(everyday, _)| everyday.name == command.name) {
+    let mut text = wrap(&line) + &option_table(&options);
+    if let Some((_, options)) = COMMON.iter().find(|(common, _)| common.name == command.name) {
         let _ = writeln!(text, "example: {}", example(command, options));
     }
     text
@@ -56,12 +59,12 @@ fn example(command: &Command, options: &str) -> String {
     format!("mqadmin {} {options}", command.name).trim_end().to_owned()
 }
 
-fn spelled(option: &Opt) -> String {
+fn synopsis(option: &Opt) -> String {
     let dashes = if option.short.is_empty() { "--" } else { "-" };
     format!("{dashes}{}{}", option.key(), if option.takes_value { " <arg>" } else { "" })
 }
 
-fn described(options: &[Opt]) -> String {
+fn option_table(options: &[Opt]) -> String {
     let head = |option: &Opt| {
         let name = match option.short {
             "" => format!("    --{}", option.long),
@@ -71,8 +74,8 @@ fn described(options: &[Opt]) -> String {
     };
     let width = options.iter().map(|option| head(option).len()).max().unwrap_or_default();
     let remark = |option: &Opt| match option.kind {
-        Kind::Broker | Kind::BrokerName => " (name or address)",
-        _ if option.is_only_cluster => " [default: the only cluster]",
+        ValueKind::Broker | ValueKind::BrokerName => " (name or address)",
+        _ if option.defaults_to_only_cluster => " [default: the only cluster]",
         _ => "",
     };
     options

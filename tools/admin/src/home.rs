@@ -18,30 +18,32 @@ const SETTINGS_FILE: &str = "mqadmin.properties";
 
 /// Where to look when neither ROCKETMQ_HOME nor the working directory has a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fallback {
+pub(crate) enum HomeFallback {
     /// In `~/.trireme`, which a job of cron finds too.
     UserHome,
-    Nowhere,
+    Disabled,
 }
 
 /// The files of this run.
-pub(crate) struct Home {
+pub(crate) struct AdminHome {
     conf: PathBuf,
     settings: Properties,
 }
 
-impl Home {
+impl AdminHome {
     /// ROCKETMQ_HOME, or without it the working directory. If that has neither file, the fallback.
-    pub fn find(fallback: Fallback) -> anyhow::Result<Self> {
-        let named = std::env::var_os("ROCKETMQ_HOME").map(PathBuf::from).unwrap_or_default().join("conf");
-        let has_files = [CREDENTIALS_FILE, SETTINGS_FILE].iter().any(|name| named.join(name).exists());
+    pub fn find(fallback: HomeFallback) -> anyhow::Result<Self> {
+        let primary = std::env::var_os("ROCKETMQ_HOME").map(PathBuf::from).unwrap_or_default().join("conf");
+        let has_files = [CREDENTIALS_FILE, SETTINGS_FILE].iter().any(|name| primary.join(name).exists());
         // A mistyped ROCKETMQ_HOME must not lead to another cluster. The archive's launcher sets one that has a `conf`.
-        let is_mistyped = named != Path::new("conf") && !named.is_dir();
-        let user_home = std::env::home_dir().filter(|_| fallback == Fallback::UserHome);
+        let is_mistyped = primary != Path::new("conf") && !primary.is_dir();
+        let user_home = std::env::home_dir().filter(|_| fallback == HomeFallback::UserHome);
         let conf = match user_home.map(|home| home.join(".trireme/conf")) {
             // Earlier installations have only credentials there, and sign with them only if ROCKETMQ_HOME says so.
-            Some(own) if !has_files && !is_mistyped && own.join(SETTINGS_FILE).exists() => own,
-            _ => named,
+            Some(user_conf) if !has_files && !is_mistyped && user_conf.join(SETTINGS_FILE).exists() => {
+                user_conf
+            }
+            _ => primary,
         };
         let path = conf.join(SETTINGS_FILE);
         let bytes = if path.exists() { read(&path)? } else { Vec::new() };
@@ -81,7 +83,7 @@ impl Home {
     /// TLS that trusts `caFile`, or without that key the TLS of RocketMQ's settings.
     pub fn tls(&self) -> anyhow::Result<Option<ClientTls>> {
         let Some(name) = self.setting("caFile") else {
-            return daemon::tls::client_of_environment()
+            return daemon::tls::client_from_environment()
                 .with_context(|| format!("the TLS settings from {} cannot be used", tls_origin()));
         };
         let path = self.conf.join(name);
@@ -105,7 +107,7 @@ impl Home {
 fn tls_origin() -> String {
     let mut settings = Properties::new();
     // The error of an unreadable file names that file itself.
-    let _ = daemon::tls::complete(&mut settings);
+    let _ = daemon::tls::add_external_settings(&mut settings);
     let file = settings.get("tls.config.file").map_or_else(|| TlsKeys::default().config_file, str::to_owned);
     if Path::new(&file).exists() { file } else { "JAVA_OPT or JAVA_OPT_EXT".to_owned() }
 }

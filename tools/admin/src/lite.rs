@@ -11,17 +11,17 @@ use protocol::header::{
     GetLiteGroupInfoRequestHeader, GetLiteTopicInfoRequestHeader, GetParentTopicInfoRequestHeader,
 };
 use protocol::message::MessageExt;
-use protocol::{RemotingCommand, RequestCode, light, properties};
+use protocol::{RemotingCommand, RequestCode, light_queue, properties};
 
 use crate::error::AdminError;
-use crate::session::{Session, address_in};
+use crate::session::{Session, preferred_address};
 
 /// The light queues, parents and lite groups of one broker.
 pub async fn broker_at(
     session: &Session,
     address: &str,
 ) -> Result<GetBrokerLiteInfoResponseBody, AdminError> {
-    session.body_of(address, RemotingCommand::request(RequestCode::GetBrokerLiteInfo)).await
+    session.fetch_body(address, RemotingCommand::request(RequestCode::GetBrokerLiteInfo)).await
 }
 
 /// A parent topic at one broker.
@@ -31,7 +31,7 @@ pub async fn parent_at(
     parent: &str,
 ) -> Result<GetParentTopicInfoResponseBody, AdminError> {
     let header = GetParentTopicInfoRequestHeader { topic: parent.into() };
-    session.body_of(address, RemotingCommand::request_with(RequestCode::GetParentTopicInfo, &header)).await
+    session.fetch_body(address, RemotingCommand::request_with(RequestCode::GetParentTopicInfo, &header)).await
 }
 
 /// The offsets and subscribers of a lite topic at one broker.
@@ -42,7 +42,7 @@ pub async fn topic_at(
     lite_topic: &str,
 ) -> Result<GetLiteTopicInfoResponseBody, AdminError> {
     let header = GetLiteTopicInfoRequestHeader { parent_topic: parent.into(), lite_topic: lite_topic.into() };
-    session.body_of(address, RemotingCommand::request_with(RequestCode::GetLiteTopicInfo, &header)).await
+    session.fetch_body(address, RemotingCommand::request_with(RequestCode::GetLiteTopicInfo, &header)).await
 }
 
 /// The lag of a lite group at one broker: in one lite topic, or in all with rankings of `ranks` of them.
@@ -51,37 +51,37 @@ pub async fn group_at(
     address: &str,
     group: &str,
     lite_topic: Option<&str>,
-    ranks: i32,
+    top_k: i32,
 ) -> Result<GetLiteGroupInfoResponseBody, AdminError> {
-    let header = GetLiteGroupInfoRequestHeader {
-        group: group.into(),
-        lite_topic: lite_topic.map(Into::into),
-        top_k: ranks,
-    };
-    session.body_of(address, RemotingCommand::request_with(RequestCode::GetLiteGroupInfo, &header)).await
+    let header =
+        GetLiteGroupInfoRequestHeader { group: group.into(), lite_topic: lite_topic.map(Into::into), top_k };
+    session.fetch_body(address, RemotingCommand::request_with(RequestCode::GetLiteGroupInfo, &header)).await
 }
 
 /// The parent of each lite group, as far as brokers tell.
 pub(crate) async fn parents_of_groups(session: &Session) -> BTreeMap<String, String> {
-    let brokers = session.registered().await.unwrap_or_default();
-    let addresses: Vec<String> = brokers.values().filter_map(address_in).collect();
+    let brokers = session.registered_brokers().await.unwrap_or_default();
+    let addresses: Vec<String> = brokers.values().filter_map(preferred_address).collect();
     let responses = join_all(addresses.iter().map(|address| broker_at(session, address))).await;
-    let bound = responses.into_iter().flatten().flat_map(|info| info.group_meta);
-    bound.flat_map(|(parent, groups)| groups.into_iter().map(move |group| (group, parent.clone()))).collect()
+    let groups_by_parent = responses.into_iter().flatten().flat_map(|info| info.group_meta);
+    groups_by_parent
+        .flat_map(|(parent, groups)| groups.into_iter().map(move |group| (group, parent.clone())))
+        .collect()
 }
 
 /// The offset of a message in the queue of this topic. A message of a light queue bears the offset of its parent's queue, and has the
 /// others in a property.
 pub(crate) fn offset_in(topic: &str, message: &MessageExt) -> Option<i64> {
-    if !light::is_light(topic) {
+    if !light_queue::is_light(topic) {
         return i64::try_from(message.queue_offset).ok();
     }
     let list = |name: &str| Some(message.properties.get(name)?.split(','));
-    let mut places = list(properties::INNER_MULTI_DISPATCH)?.zip(list(properties::INNER_MULTI_QUEUE_OFFSET)?);
-    places.find(|(queue, _)| *queue == topic)?.1.parse().ok()
+    let mut queue_offsets =
+        list(properties::INNER_MULTI_DISPATCH)?.zip(list(properties::INNER_MULTI_QUEUE_OFFSET)?);
+    queue_offsets.find(|(queue, _)| *queue == topic)?.1.parse().ok()
 }
 
 /// The topic under which a broker has stored and indexed the messages of `topic`. For a light queue `-c` names it.
 pub(crate) fn stored_topic<'a>(topic: &'a str, cluster: Option<&'a str>) -> &'a str {
-    cluster.filter(|_| light::is_light(topic)).unwrap_or(topic)
+    cluster.filter(|_| light_queue::is_light(topic)).unwrap_or(topic)
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::messages::{RAW_COMPRESSION, raw_compression};
 
 /// System properties that belong to the application, and so are sent again.
-const RESENT: &[&str] = &[
+const RESENT_PROPERTIES: &[&str] = &[
     names::BORN_HOST,
     names::BUYER_ID,
     names::CORRELATION_ID,
@@ -33,7 +33,7 @@ const RESENT: &[&str] = &[
 ];
 
 /// The position of `sysFlag` in a stored record. Source: RocketMQ 5.3.3 `MessageDecoder.SYSFLAG_POSITION`.
-const SYS_FLAG_AT: usize = 36;
+const SYS_FLAG_POSITION: usize = 36;
 
 /// One line. Only the body is required.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ pub(crate) struct MessageJson {
     #[serde(alias = "tag", skip_serializing_if = "Option::is_none")]
     pub tags: Option<String>,
     #[serde(alias = "key", skip_serializing_if = "Option::is_none")]
-    pub keys: Option<Keys>,
+    pub keys: Option<MessageKeys>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_group: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -73,13 +73,13 @@ pub(crate) struct MessageJson {
 /// The keys of a message.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged, expecting = "keys must be a string or a list of strings")]
-pub(crate) enum Keys {
+pub(crate) enum MessageKeys {
     List(Vec<String>),
     /// Separated by blanks.
     Text(String),
 }
 
-impl Keys {
+impl MessageKeys {
     pub fn to_text(&self) -> String {
         match self {
             Self::List(keys) => keys.join(" "),
@@ -90,7 +90,7 @@ impl Keys {
 
 /// The line of a message that this broker name has, with its newline.
 pub fn line(broker: &str, message: &MessageExt) -> String {
-    MessageJson::of(broker, message).to_line()
+    MessageJson::from_message(broker, message).to_line()
 }
 
 /// Decodes a stored record. A body that cannot be expanded stays as it is stored, and the second value is its compression type.
@@ -98,7 +98,7 @@ pub(crate) fn decode(record: &Bytes) -> Result<(MessageExt, Option<u8>), Message
     match MessageExt::decode(record) {
         Err(MessageError::Inflate { .. } | MessageError::Compression(_)) => {
             let mut plain = record.to_vec();
-            plain[SYS_FLAG_AT + 3] &= !(sys_flag::COMPRESSED as u8);
+            plain[SYS_FLAG_POSITION + 3] &= !(sys_flag::COMPRESSED as u8);
             let message = MessageExt::decode(&plain.into())?;
             let compression = sys_flag::compression(message.sys_flag);
             Ok((message, Some(compression)))
@@ -108,7 +108,7 @@ pub(crate) fn decode(record: &Bytes) -> Result<(MessageExt, Option<u8>), Message
 }
 
 impl MessageJson {
-    pub fn of(broker: &str, message: &MessageExt) -> Self {
+    pub fn from_message(broker: &str, message: &MessageExt) -> Self {
         let all = message.properties.iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
         let (mut system, user): (BTreeMap<_, _>, _) = all.partition(|(name, _)| is_system(name));
         // The last two describe the queue at the time of a pull.
@@ -127,7 +127,7 @@ impl MessageJson {
             store_timestamp: Some(message.store_timestamp),
             reconsume_times: Some(message.reconsume_times).filter(|times| *times != 0),
             tags: system.remove(names::TAGS),
-            keys: keys.map(Keys::List),
+            keys: keys.map(MessageKeys::List),
             message_group: system.remove(names::SHARDING_KEY),
             flag: Some(message.flag).filter(|flag| *flag != 0),
             properties: Some(user),
@@ -159,16 +159,16 @@ impl MessageJson {
     pub fn take_body(&mut self) -> anyhow::Result<Vec<u8>> {
         match (self.body.take(), self.body_base64.take()) {
             (Some(text), None) => Ok(text.into_bytes()),
-            (None, Some(digits)) => {
-                BASE64.decode(digits.as_bytes()).map_err(|error| anyhow!("bodyBase64 is not Base64: {error}"))
-            }
+            (None, Some(encoded)) => BASE64
+                .decode(encoded.as_bytes())
+                .map_err(|error| anyhow!("bodyBase64 is not Base64: {error}")),
             _ => bail!("expected either body or bodyBase64"),
         }
     }
 
     /// The properties to send, without the id.
     pub fn to_properties(&self) -> anyhow::Result<Properties> {
-        let keys = self.keys.as_ref().map(Keys::to_text);
+        let keys = self.keys.as_ref().map(MessageKeys::to_text);
         let members =
             [(names::TAGS, &self.tags), (names::KEYS, &keys), (names::SHARDING_KEY, &self.message_group)];
         let members = members.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
@@ -178,7 +178,7 @@ impl MessageJson {
             all.push((name, value));
         }
         let system = self.system_properties.iter().flatten().map(|(name, value)| (&**name, &**value));
-        all.extend(system.filter(|(name, _)| RESENT.contains(name)));
+        all.extend(system.filter(|(name, _)| RESENT_PROPERTIES.contains(name)));
         all.iter().try_for_each(|(name, value)| check_property(name, value))?;
         Ok(all.into_iter().collect())
     }
@@ -218,14 +218,14 @@ mod tests {
 
     #[test]
     fn a_line_keeps_what_the_application_set_and_sends_no_state_of_the_broker_again() {
-        let kept = "TAGS\u{1}a\u{2}KEYS\u{1}k1 k2\u{2}__SHARDINGKEY\u{1}g\u{2}ü\u{1}\"\n\u{2}TRACE_CONTEXT\u{1}t\u{2}";
-        let stored = format!("{kept}DELAY\u{1}3\u{2}TRAN_MSG\u{1}true\u{2}UNIQ_KEY\u{1}ID\u{2}");
+        let preserved = "TAGS\u{1}a\u{2}KEYS\u{1}k1 k2\u{2}__SHARDINGKEY\u{1}g\u{2}ü\u{1}\"\n\u{2}TRACE_CONTEXT\u{1}t\u{2}";
+        let stored = format!("{preserved}DELAY\u{1}3\u{2}TRAN_MSG\u{1}true\u{2}UNIQ_KEY\u{1}ID\u{2}");
         for body in [&b"two\r\nlines\0"[..], b"\xff\xfe", b""] {
             let text = line("b", &MessageExt::decode(&record(body, &stored, 0)).unwrap());
             assert_eq!(text.lines().count(), 1);
             let mut read = MessageJson::parse(text.as_bytes()).unwrap();
             assert_eq!(read.take_body().unwrap(), body);
-            assert_eq!(read.to_properties().unwrap().to_text(), kept);
+            assert_eq!(read.to_properties().unwrap().to_text(), preserved);
             assert_eq!((read.msg_id.as_deref(), read.queue_id), (Some("ID"), Some(3)));
         }
     }

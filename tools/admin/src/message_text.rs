@@ -8,7 +8,7 @@ use data_encoding::HEXLOWER;
 use jiff::tz::TimeZone;
 use protocol::message::MessageExt;
 
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::text;
 
 /// The message on one line, with the broker that it was pulled from.
@@ -40,7 +40,7 @@ pub(crate) fn one_line(broker: &str, message: &MessageExt) -> String {
 }
 
 /// The line that `consumeMessage` and `printMsg` print for a message.
-pub(crate) fn printed(broker: &str, message: &MessageExt, show_body: bool) -> String {
+pub(crate) fn print_line(broker: &str, message: &MessageExt, show_body: bool) -> String {
     let body = if show_body {
         String::from_utf8_lossy(&message.body).into_owned()
     } else {
@@ -50,11 +50,11 @@ pub(crate) fn printed(broker: &str, message: &MessageExt, show_body: bool) -> St
 }
 
 /// The message for `--json`. A body that is no text is given in hexadecimal.
-pub(crate) fn shown(message: &MessageExt) -> Shown {
+pub(crate) fn to_json_object(message: &MessageExt) -> JsonObject {
     let properties: BTreeMap<String, String> =
         message.properties.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let offset = |offset: u64| i64::try_from(offset).unwrap_or(i64::MAX);
-    let shown = Shown::default()
+    let json = JsonObject::default()
         .text("msgId", &message.message_id())
         .text("offsetMsgId", &message.offset_message_id())
         .text("topic", &message.topic)
@@ -69,8 +69,8 @@ pub(crate) fn shown(message: &MessageExt) -> Shown {
         .value("sysFlag", &message.sys_flag)
         .value("properties", &properties);
     match std::str::from_utf8(&message.body) {
-        Ok(body) => shown.text("body", body),
-        Err(_) => shown.text("bodyHex", &HEXLOWER.encode(&message.body)),
+        Ok(body) => json.text("body", body),
+        Err(_) => json.text("bodyHex", &HEXLOWER.encode(&message.body)),
     }
 }
 
@@ -108,11 +108,11 @@ pub(crate) fn offset_id(message: &MessageExt) -> String {
 pub(crate) fn save_body(message: &MessageExt, suffix: &str) -> std::io::Result<PathBuf> {
     // The id came from a peer: only what an id is made of may become part of a path.
     let id: String = message.message_id().chars().filter(char::is_ascii_alphanumeric).collect();
-    save_below(&std::env::temp_dir(), &(id + suffix), &message.body)
+    save_under(&std::env::temp_dir(), &(id + suffix), &message.body)
 }
 
 /// RocketMQ's directory belongs to the first user who has saved a body. The commands of other users get directories of their own.
-fn save_below(temporary: &Path, name: &str, body: &[u8]) -> std::io::Result<PathBuf> {
+fn save_under(temporary: &Path, name: &str, body: &[u8]) -> std::io::Result<PathBuf> {
     let save = |directory: &str| {
         let directory = temporary.join(directory).join("msgbodys");
         std::fs::create_dir_all(&directory)?;
@@ -155,16 +155,16 @@ pub(crate) mod tests {
     #[test]
     fn a_body_is_saved_elsewhere_only_if_the_directory_of_rocketmq_cannot_be_written() {
         let [free, taken] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        assert_eq!(save_below(free.path(), "FD", b"body").unwrap(), free.path().join("rocketmq/msgbodys/FD"));
+        assert_eq!(save_under(free.path(), "FD", b"body").unwrap(), free.path().join("rocketmq/msgbodys/FD"));
         std::fs::write(taken.path().join("rocketmq"), "").unwrap();
-        assert_eq!(std::fs::read(save_below(taken.path(), "FD", b"body").unwrap()).unwrap(), b"body");
+        assert_eq!(std::fs::read(save_under(taken.path(), "FD", b"body").unwrap()).unwrap(), b"body");
     }
 
     /// Printed by RocketMQ 5.3.3 for `mqadmin consumeMessage`, but for the body and the order of the properties.
     #[test]
     fn a_message_on_one_line_is_rocketmqs() {
         assert_eq!(
-            printed("broker-a", &message(), false),
+            print_line("broker-a", &message(), false),
             "MSGID: FD MessageExt [brokerName=broker-a, queueId=1, storeSize=261, queueOffset=0, sysFlag=0, \
              bornTimestamp=1795376324022, bornHost=/127.0.0.1:44280, storeTimestamp=1795376324038, \
              storeHost=/127.0.0.1:20911, msgId=7F000001000051AF000000000000020E, commitLogOffset=526, \

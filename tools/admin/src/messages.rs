@@ -12,20 +12,20 @@ use protocol::message_id::OffsetMessageId;
 use protocol::{Bytes, MessageError, RemotingCommand, RequestCode, ResponseCode};
 
 use crate::error::AdminError;
-use crate::key_search::{Search, cursors};
+use crate::key_search::{KeySearch, new_cursors};
 use crate::session::{MASTER_ID, Session};
 use crate::{lite, message_json};
 
 /// Marks a query for a unique key. Source: RocketMQ 5.3.3 `MixAll.UNIQUE_MSG_QUERY_FLAG`.
 const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
 /// Messages that a query for a unique key brings. Source: RocketMQ 5.3.3 `MessageStoreConfig.defaultQueryMaxNum`.
-pub(crate) const SAME_KEY_MAX: i32 = 32;
+pub(crate) const UNIQUE_KEY_RESULTS_MAX: i32 = 32;
 /// Marks a message whose body cannot be expanded, and has its compression type. Brokers store no property with this prefix.
 pub(crate) const RAW_COMPRESSION: &str = "__RMQ.TRANSIENT.RAW_COMPRESSION";
 
 /// A message and the broker that has it.
 #[derive(Debug, Clone)]
-pub struct Found {
+pub struct LocatedMessage {
     /// The broker's name.
     pub broker: String,
     /// The address that answered.
@@ -41,49 +41,51 @@ pub async fn by_id(
     topic: &str,
     cluster: Option<&str>,
     id: &str,
-) -> Result<Found, AdminError> {
-    let at_its_place = match OffsetMessageId::parse(id) {
-        Ok(place) => by_place(session, Some(lite::stored_topic(topic, cluster)), place).await,
+) -> Result<LocatedMessage, AdminError> {
+    let by_offset = match OffsetMessageId::parse(id) {
+        Ok(offset_id) => by_offset_id(session, Some(lite::stored_topic(topic, cluster)), offset_id).await,
         Err(_) => Err(AdminError::MessageUnknown { id: id.to_owned() }),
     };
-    let unknown = match at_its_place {
+    let offset_error = match by_offset {
         Ok(found) => return Ok(found),
         Err(error) => error,
     };
     let by_key = by_unique_key(session, topic, cluster, id).await?;
-    by_key.into_iter().next().ok_or(unknown)
+    by_key.into_iter().next().ok_or(offset_error)
 }
 
 /// The message that lies at a place. The request goes first to the broker that stored it, then to every other that the name server lists: a
 /// broker may have moved to another address, its old one may belong to another broker, a broker may be listed by a host name, and in a
 /// group every replica has the same bytes.
-pub async fn by_place(
+pub async fn by_offset_id(
     session: &Session,
     topic: Option<&str>,
-    place: OffsetMessageId,
-) -> Result<Found, AdminError> {
-    let unknown = || AdminError::MessageUnknown { id: place.text() };
-    let offset = i64::try_from(place.physical_offset).map_err(|_| unknown())?;
+    offset_id: OffsetMessageId,
+) -> Result<LocatedMessage, AdminError> {
+    let not_found = || AdminError::MessageUnknown { id: offset_id.text() };
+    let offset = i64::try_from(offset_id.physical_offset).map_err(|_| not_found())?;
     let header = ViewMessageRequestHeader { topic: topic.map(Into::into), offset };
-    let (mut silence, mut refusal) = (None, None);
-    for Candidate { broker, address } in candidates(&session.cluster_info().await?, place.store_host) {
+    let (mut unavailable, mut refusal) = (None, None);
+    for CandidateBroker { broker, address } in
+        candidates(&session.cluster_info().await?, offset_id.store_host)
+    {
         let request = RemotingCommand::request_with(RequestCode::ViewMessageById, &header);
-        let answer = match session.ask(&address, request).await {
-            Ok(answer) => answer,
+        let response = match session.call(&address, request).await {
+            Ok(response) => response,
             Err(error) => {
                 // Brokers without the message refuse. One that does not answer may have it, so its error explains more.
                 let is_refusal = matches!(error, AdminError::Refused { .. });
-                if is_refusal { &mut refusal } else { &mut silence }.get_or_insert(error);
+                if is_refusal { &mut refusal } else { &mut unavailable }.get_or_insert(error);
                 continue;
             }
         };
         // Another broker may have another message there, or something that is none.
-        let Ok(message) = decode(&answer.body) else { continue };
-        if message.offset_message_id().eq_ignore_ascii_case(&place.text()) {
-            return Ok(Found { broker, address, message });
+        let Ok(message) = decode(&response.body) else { continue };
+        if message.offset_message_id().eq_ignore_ascii_case(&offset_id.text()) {
+            return Ok(LocatedMessage { broker, address, message });
         }
     }
-    Err(silence.or(refusal).unwrap_or_else(unknown))
+    Err(unavailable.or(refusal).unwrap_or_else(not_found))
 }
 
 /// The messages with a unique key, of the brokers that have the topic or, if one is named, of a cluster. A broker that does not
@@ -93,23 +95,23 @@ pub async fn by_unique_key(
     topic: &str,
     cluster: Option<&str>,
     key: &str,
-) -> Result<Vec<Found>, AdminError> {
+) -> Result<Vec<LocatedMessage>, AdminError> {
     let header = QueryMessageRequestHeader {
         topic: lite::stored_topic(topic, cluster).into(),
         key: key.into(),
-        max_num: SAME_KEY_MAX,
+        max_num: UNIQUE_KEY_RESULTS_MAX,
         begin_timestamp: 0,
         end_timestamp: i64::MAX,
     };
-    let (mut found, mut silence) = (Vec::new(), None);
+    let (mut found, mut unavailable) = (Vec::new(), None);
     for (broker, address) in session.brokers_of(cluster.unwrap_or(topic)).await? {
         match query_at(session, &broker, &address, &header, true).await {
-            Ok(here) => found.extend(here),
-            Err(error) => silence = Some(error),
+            Ok(matches) => found.extend(matches),
+            Err(error) => unavailable = Some(error),
         }
     }
     found.sort_by_key(|found| found.message.store_timestamp);
-    match silence {
+    match unavailable {
         Some(error) if found.is_empty() => Err(error),
         _ => Ok(found),
     }
@@ -121,12 +123,13 @@ pub(crate) async fn latest_by_unique_key(
     topic: &str,
     cluster: Option<&str>,
     key: &str,
-) -> Result<Vec<Found>, AdminError> {
+) -> Result<Vec<LocatedMessage>, AdminError> {
     let brokers = session.brokers_of(cluster.unwrap_or(topic)).await?;
     let topic = lite::stored_topic(topic, cluster);
-    let mut search = Search::new(session);
-    let latest = search.backwards(cursors(&brokers, &[topic], key), |found| !found.is_empty()).await;
-    let found = search.complete(latest, &brokers, topic, key).await;
+    let mut search = KeySearch::new(session);
+    let latest =
+        search.search_backwards(new_cursors(&brokers, &[topic], key), |found| !found.is_empty()).await;
+    let found = search.find_remaining(latest, &brokers, topic, key).await;
     match search.failure {
         Some(error) if found.is_empty() => Err(error),
         _ => Ok(found),
@@ -140,11 +143,12 @@ pub async fn query_at(
     address: &str,
     header: &QueryMessageRequestHeader,
     is_unique: bool,
-) -> Result<Vec<Found>, AdminError> {
+) -> Result<Vec<LocatedMessage>, AdminError> {
     let mut found = Vec::new();
-    let found_here =
-        |message| found.push(Found { broker: broker.to_owned(), address: address.to_owned(), message });
-    query_each(session, address, header, is_unique, found_here).await?;
+    let push_found = |message| {
+        found.push(LocatedMessage { broker: broker.to_owned(), address: address.to_owned(), message })
+    };
+    query_each(session, address, header, is_unique, push_found).await?;
     Ok(found)
 }
 
@@ -155,9 +159,9 @@ pub async fn query_each(
     address: &str,
     header: &QueryMessageRequestHeader,
     is_unique: bool,
-    each: impl FnMut(MessageExt),
+    on_message: impl FnMut(MessageExt),
 ) -> Result<(), AdminError> {
-    if let Some(reason) = search_each(session, address, header, is_unique, each).await? {
+    if let Some(reason) = search_each(session, address, header, is_unique, on_message).await? {
         crate::warn(&format!("{address}: {reason}"));
     }
     Ok(())
@@ -169,9 +173,9 @@ pub async fn search_each(
     address: &str,
     header: &QueryMessageRequestHeader,
     is_unique: bool,
-    each: impl FnMut(MessageExt),
+    on_message: impl FnMut(MessageExt),
 ) -> Result<Option<String>, AdminError> {
-    Ok(read_query(session, address, query_request(header, is_unique), each).await?.partial)
+    Ok(read_query(session, address, query_request(header, is_unique), on_message).await?.partial)
 }
 
 /// What the response to a query says besides its messages.
@@ -193,28 +197,28 @@ pub(crate) async fn read_query(
     session: &Session,
     address: &str,
     request: RemotingCommand,
-    mut each: impl FnMut(MessageExt),
+    mut on_message: impl FnMut(MessageExt),
 ) -> Result<QueryOutcome, AdminError> {
     let key = request.ext_fields.get("key").unwrap_or_default().to_owned();
     let is_unique = request.ext_fields.get(UNIQUE_KEY_QUERY) == Some("true");
-    let answer = match session.ask(address, request).await {
-        Ok(answer) => answer,
-        Err(error) if error.is(ResponseCode::QueryNotFound) => return Ok(QueryOutcome::default()),
+    let response = match session.call(address, request).await {
+        Ok(response) => response,
+        Err(error) if error.has_code(ResponseCode::QueryNotFound) => return Ok(QueryOutcome::default()),
         Err(error) => return Err(error),
     };
     // The index holds hashes: other keys of the same hash come along.
-    for message in decode_each(&answer.body) {
+    for message in decode_each(&response.body) {
         let message = message?;
-        let is_it = match is_unique {
+        let is_match = match is_unique {
             true => message.message_id() == key,
             false => message.keys().any(|known| known == key),
         };
-        if is_it {
-            each(message);
+        if is_match {
+            on_message(message);
         }
     }
-    let next_before = answer.ext_fields.get("nextSearchBefore").and_then(|position| position.parse().ok());
-    Ok(QueryOutcome { partial: answer.remark.filter(|remark| !remark.is_empty()), next_before })
+    let next_before = response.ext_fields.get("nextSearchBefore").and_then(|position| position.parse().ok());
+    Ok(QueryOutcome { partial: response.remark.filter(|remark| !remark.is_empty()), next_before })
 }
 
 /// The compression type of a message whose body cannot be expanded. Its body then is the stored bytes, and must not be sent as if it
@@ -236,35 +240,36 @@ fn decode(records: &Bytes) -> Result<MessageExt, MessageError> {
 
 /// Decodes the records of a response one by one. Ends after an error.
 pub(crate) fn decode_each(records: &Bytes) -> impl Iterator<Item = Result<MessageExt, MessageError>> {
-    let mut at = 0;
+    let mut position = 0;
     std::iter::from_fn(move || {
-        let message = (at < records.len()).then(|| decode(&records.slice(at..)))?;
-        at = message.as_ref().map_or(records.len(), |message| at + message.store_size);
+        let message = (position < records.len()).then(|| decode(&records.slice(position..)))?;
+        position = message.as_ref().map_or(records.len(), |message| position + message.store_size);
         Some(message)
     })
 }
 
 /// A broker that may have the message.
 #[derive(Debug, PartialEq, Eq)]
-struct Candidate {
+struct CandidateBroker {
     broker: String,
     address: String,
 }
 
 /// Every broker that a name server lists, the likeliest first: the one that stored the message, the others of its name, those that
 /// listen on its port, masters, and the rest.
-fn candidates(info: &ClusterInfo, store_host: SocketAddr) -> Vec<Candidate> {
-    let (holder, port) = (store_host.to_string(), format!(":{}", store_host.port()));
+fn candidates(info: &ClusterInfo, store_host: SocketAddr) -> Vec<CandidateBroker> {
+    let (store_address, port) = (store_host.to_string(), format!(":{}", store_host.port()));
     let mut candidates = Vec::new();
     for broker in info.broker_addr_table.values() {
-        let has_holder = broker.broker_addrs.values().any(|address| *address == holder);
+        let has_store_address = broker.broker_addrs.values().any(|address| *address == store_address);
         for (id, address) in &broker.broker_addrs {
-            let order = (*address != holder, !has_holder, !address.ends_with(&port), *id != MASTER_ID);
-            let candidate = Candidate { broker: broker.broker_name.clone(), address: address.clone() };
-            candidates.push((order, candidate));
+            let rank =
+                (*address != store_address, !has_store_address, !address.ends_with(&port), *id != MASTER_ID);
+            let candidate = CandidateBroker { broker: broker.broker_name.clone(), address: address.clone() };
+            candidates.push((rank, candidate));
         }
     }
-    candidates.sort_by_key(|(order, _)| *order);
+    candidates.sort_by_key(|(rank, _)| *rank);
     candidates.into_iter().map(|(_, candidate)| candidate).collect()
 }
 
@@ -275,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_listed_brokers_are_asked_and_the_one_that_stored_the_message_first() {
+    fn only_listed_brokers_are_queried_and_the_one_that_stored_the_message_first() {
         let broker = |name: &str, addresses: &[&str]| {
             let addresses =
                 addresses.iter().enumerate().map(|(id, address)| (id as i64, (*address).to_owned()));
@@ -295,15 +300,15 @@ mod tests {
             .into(),
             ..ClusterInfo::default()
         };
-        let asked = |host: &str| {
+        let query_order = |host: &str| {
             let candidates = candidates(&info, host.parse().unwrap());
             candidates.into_iter().map(|candidate| candidate.address).collect::<Vec<_>>()
         };
         assert_eq!(
-            asked("10.0.0.3:20911"),
+            query_order("10.0.0.3:20911"),
             ["10.0.0.3:20911", "10.0.0.2:20911", "10.0.0.1:10911", "mq.example:30911", "10.0.0.4:40911"]
         );
-        assert_eq!(asked("10.0.0.9:30911")[0], "mq.example:30911");
-        assert!(!asked("6.6.6.6:10911").contains(&"6.6.6.6:10911".to_owned()));
+        assert_eq!(query_order("10.0.0.9:30911")[0], "mq.example:30911");
+        assert!(!query_order("6.6.6.6:10911").contains(&"6.6.6.6:10911".to_owned()));
     }
 }

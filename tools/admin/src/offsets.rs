@@ -8,7 +8,7 @@ use protocol::header::{
     SearchOffsetRequestHeader, SearchOffsetResponseHeader, UpdateConsumerOffsetRequestHeader,
 };
 use protocol::message::MessageExt;
-use protocol::{Bytes, RemotingCommand, RequestCode, ResponseCode, light, perm};
+use protocol::{Bytes, RemotingCommand, RequestCode, ResponseCode, light_queue, perm};
 
 use crate::error::AdminError;
 use crate::messages::decode_each;
@@ -27,7 +27,7 @@ const PULL_MESSAGES_MAX: i32 = 32;
 pub fn readable_queues(topic: &str, route: &TopicRouteData) -> Vec<MessageQueue> {
     let readable = route.queue_datas.iter().filter(|data| perm::is_readable(data.perm));
     let queue = |name: &str, id| MessageQueue::new(topic, name, id);
-    let queues_max = if light::is_light(topic) { 1 } else { i32::MAX };
+    let queues_max = if light_queue::is_light(topic) { 1 } else { i32::MAX };
     let mut queues: Vec<MessageQueue> = readable
         .flat_map(|data| {
             (0..data.read_queue_nums.min(queues_max)).map(move |id| queue(&data.broker_name, id))
@@ -49,7 +49,7 @@ pub fn queue_text(queue: &MessageQueue) -> String {
 pub async fn min(session: &Session, address: &str, queue: &MessageQueue) -> Result<i64, AdminError> {
     let header = GetMinOffsetRequestHeader { topic: queue.topic.as_str().into(), queue_id: queue.queue_id };
     let request = RemotingCommand::request_with(RequestCode::GetMinOffset, &header);
-    Ok(session.header_of::<GetMinOffsetResponseHeader>(address, request).await?.offset)
+    Ok(session.fetch_header::<GetMinOffsetResponseHeader>(address, request).await?.offset)
 }
 
 /// The offset after the last message.
@@ -60,7 +60,7 @@ pub async fn max(session: &Session, address: &str, queue: &MessageQueue) -> Resu
         committed: true,
     };
     let request = RemotingCommand::request_with(RequestCode::GetMaxOffset, &header);
-    Ok(session.header_of::<GetMaxOffsetResponseHeader>(address, request).await?.offset)
+    Ok(session.fetch_header::<GetMaxOffsetResponseHeader>(address, request).await?.offset)
 }
 
 /// The first offset stored at or after this time.
@@ -77,11 +77,11 @@ pub async fn at_time(
         boundary_type: protocol::header::BoundaryType::Lower,
     };
     let request = RemotingCommand::request_with(RequestCode::SearchOffsetByTimestamp, &header);
-    Ok(session.header_of::<SearchOffsetResponseHeader>(address, request).await?.offset)
+    Ok(session.fetch_header::<SearchOffsetResponseHeader>(address, request).await?.offset)
 }
 
 /// The request for a group's committed offset in a queue.
-pub(crate) fn consumed_request(group: &str, queue: &MessageQueue) -> RemotingCommand {
+pub(crate) fn consumer_offset_request(group: &str, queue: &MessageQueue) -> RemotingCommand {
     let header = QueryConsumerOffsetRequestHeader {
         consumer_group: group.into(),
         topic: queue.topic.as_str().into(),
@@ -92,34 +92,34 @@ pub(crate) fn consumed_request(group: &str, queue: &MessageQueue) -> RemotingCom
 }
 
 /// The committed offset of a group in a queue, if it has one.
-pub async fn consumed(
+pub async fn consumer_offset(
     session: &Session,
     address: &str,
     group: &str,
     queue: &MessageQueue,
 ) -> Result<Option<i64>, AdminError> {
     match session
-        .header_of::<QueryConsumerOffsetResponseHeader>(address, consumed_request(group, queue))
+        .fetch_header::<QueryConsumerOffsetResponseHeader>(address, consumer_offset_request(group, queue))
         .await
     {
-        Err(error) if error.is(ResponseCode::QueryNotFound) => Ok(None),
+        Err(error) if error.has_code(ResponseCode::QueryNotFound) => Ok(None),
         response => Ok(Some(response?.offset)),
     }
 }
 
 /// Sets the offset of a group in a queue.
-pub async fn set_consumed(
+pub async fn commit_offset(
     session: &Session,
     address: &str,
     group: &str,
     queue: &MessageQueue,
     offset: i64,
 ) -> Result<(), AdminError> {
-    session.ask(address, set_consumed_request(group, queue, offset)).await.map(drop)
+    session.call(address, commit_offset_request(group, queue, offset)).await.map(drop)
 }
 
 /// The request that does that.
-pub(crate) fn set_consumed_request(group: &str, queue: &MessageQueue, offset: i64) -> RemotingCommand {
+pub(crate) fn commit_offset_request(group: &str, queue: &MessageQueue, offset: i64) -> RemotingCommand {
     let header = UpdateConsumerOffsetRequestHeader {
         consumer_group: group.into(),
         topic: queue.topic.as_str().into(),
@@ -136,25 +136,25 @@ pub async fn reset(
     header: &ResetOffsetRequestHeader,
 ) -> Result<ResetOffsetBody, AdminError> {
     let request = RemotingCommand::request_with(RequestCode::InvokeBrokerToResetOffset, header);
-    session.body_of(address, request).await
+    session.fetch_body(address, request).await
 }
 
 /// What one pull brought.
 #[derive(Debug)]
-pub struct Pulled {
+pub struct PullResult {
     /// `FOUND`, `NO_NEW_MSG`, `NO_MATCHED_MSG` or `OFFSET_ILLEGAL`, as RocketMQ's clients say.
     pub status: PullStatus,
     /// The messages, with the limits of their queue among the properties, as RocketMQ's clients put them there.
     pub messages: Vec<MessageExt>,
     /// The offset of the next pull.
-    pub next: i64,
+    pub next_offset: i64,
 }
 
 /// How a pull ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PullStatus {
     /// There are messages.
-    Found,
+    LocatedMessage,
     /// The end of the queue.
     NoNewMessage,
     /// Only messages that the expression leaves out.
@@ -167,7 +167,7 @@ impl PullStatus {
     /// RocketMQ's name.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Found => "FOUND",
+            Self::LocatedMessage => "FOUND",
             Self::NoNewMessage => "NO_NEW_MSG",
             Self::NoMatchedMessage => "NO_MATCHED_MSG",
             Self::OffsetIllegal => "OFFSET_ILLEGAL",
@@ -203,12 +203,12 @@ pub async fn pull(
     expression: &str,
     offset: i64,
     count: i64,
-) -> Result<Pulled, AdminError> {
+) -> Result<PullResult, AdminError> {
     let mut messages = Vec::new();
-    let (status, next) =
+    let (status, next_offset) =
         pull_each(session, address, queue, expression, offset, count, |message| messages.push(message))
             .await?;
-    Ok(Pulled { status, messages, next })
+    Ok(PullResult { status, messages, next_offset })
 }
 
 /// Pulls once, and calls `each` with every message as soon as it is decoded, so that a body that the caller does not keep takes no memory
@@ -220,35 +220,36 @@ pub async fn pull_each(
     expression: &str,
     offset: i64,
     count: i64,
-    mut each: impl FnMut(MessageExt),
+    mut on_message: impl FnMut(MessageExt),
 ) -> Result<(PullStatus, i64), AdminError> {
     let header = PullMessageRequestHeader {
         max_msg_nums: i32::try_from(count).unwrap_or(PULL_MESSAGES_MAX).clamp(1, PULL_MESSAGES_MAX),
         ..pull_header(queue, expression, offset)
     };
-    let answer =
-        session.exchange(address, RemotingCommand::request_with(RequestCode::PullMessage, &header)).await?;
-    let status = match ResponseCode::try_from(answer.code) {
-        Ok(ResponseCode::Success) => PullStatus::Found,
+    let response = session
+        .call_unchecked(address, RemotingCommand::request_with(RequestCode::PullMessage, &header))
+        .await?;
+    let status = match ResponseCode::try_from(response.code) {
+        Ok(ResponseCode::Success) => PullStatus::LocatedMessage,
         Ok(ResponseCode::PullNotFound) => PullStatus::NoNewMessage,
         Ok(ResponseCode::PullRetryImmediately) => PullStatus::NoMatchedMessage,
         Ok(ResponseCode::PullOffsetMoved) => PullStatus::OffsetIllegal,
-        _ => return Err(AdminError::refused(address, answer)),
+        _ => return Err(AdminError::refused(address, response)),
     };
     let header: PullMessageResponseHeader =
-        answer.header().map_err(|source| AdminError::Header { peer: address.to_owned(), source })?;
+        response.header().map_err(|source| AdminError::Header { peer: address.to_owned(), source })?;
     let tags: Option<Vec<&str>> =
         (expression != "*").then(|| expression.split("||").map(str::trim).collect());
-    let is_wanted = |message: &MessageExt| {
+    let matches_tags = |message: &MessageExt| {
         tags.as_ref().is_none_or(|tags| message.tags().is_some_and(|tag| tags.contains(&tag)))
     };
-    let body = if status == PullStatus::Found { answer.body } else { Bytes::new() };
+    let body = if status == PullStatus::LocatedMessage { response.body } else { Bytes::new() };
     for message in decode_each(&body) {
         let mut message = message?;
         message.properties.set(protocol::properties::MIN_OFFSET, header.min_offset.to_string());
         message.properties.set(protocol::properties::MAX_OFFSET, header.max_offset.to_string());
-        if is_wanted(&message) {
-            each(message);
+        if matches_tags(&message) {
+            on_message(message);
         }
     }
     Ok((status, header.next_begin_offset))

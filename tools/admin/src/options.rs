@@ -13,7 +13,7 @@ use daemon::suggestion::nearest;
 
 /// Whether an option has to be given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(crate) enum Requirement {
     /// It may be left out.
     Optional,
     /// It may not.
@@ -24,7 +24,7 @@ pub(crate) enum Need {
 
 /// What the value of an option stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ValueKind {
     /// The command reads it as it was typed.
     Text,
     /// `true` or `false`.
@@ -47,13 +47,13 @@ pub(crate) struct Opt {
     /// Whether a value follows.
     pub takes_value: bool,
     /// What the value stands for.
-    pub kind: Kind,
+    pub kind: ValueKind,
     /// Whether it has to be given.
-    pub need: Need,
+    pub requirement: Requirement,
     /// Whether it names a cluster, and stands for the only one when it is needed and left out.
-    pub is_only_cluster: bool,
+    pub defaults_to_only_cluster: bool,
     /// Whether a word without an option is its value, although it is not required.
-    pub takes_bare_word: bool,
+    pub is_positional: bool,
     /// Whether every word without an option is one more value of it, as after `-f *.yaml`.
     pub is_list: bool,
     /// One line for the help.
@@ -67,33 +67,33 @@ impl Opt {
             short,
             long,
             takes_value: true,
-            kind: Kind::Text,
-            need: Need::Optional,
-            is_only_cluster: false,
-            takes_bare_word: false,
+            kind: ValueKind::Text,
+            requirement: Requirement::Optional,
+            defaults_to_only_cluster: false,
+            is_positional: false,
             is_list: false,
             about,
         }
     }
 
-    /// An option with a [`Kind::Boolean`].
+    /// An option with a [`ValueKind::Boolean`].
     pub const fn boolean(short: &'static str, long: &'static str, about: &'static str) -> Self {
-        Self { kind: Kind::Boolean, ..Self::value(short, long, about) }
+        Self { kind: ValueKind::Boolean, ..Self::value(short, long, about) }
     }
 
-    /// An option with a [`Kind::BrokerName`].
+    /// An option with a [`ValueKind::BrokerName`].
     pub const fn broker_name(short: &'static str, long: &'static str, about: &'static str) -> Self {
-        Self { kind: Kind::BrokerName, ..Self::value(short, long, about) }
+        Self { kind: ValueKind::BrokerName, ..Self::value(short, long, about) }
     }
 
-    /// An option with a [`Kind::Broker`].
+    /// An option with a [`ValueKind::Broker`].
     pub const fn broker(short: &'static str, long: &'static str, about: &'static str) -> Self {
-        Self { kind: Kind::Broker, ..Self::value(short, long, about) }
+        Self { kind: ValueKind::Broker, ..Self::value(short, long, about) }
     }
 
-    /// An option with a [`Kind::Process`].
+    /// An option with a [`ValueKind::Process`].
     pub const fn process(short: &'static str, long: &'static str, about: &'static str) -> Self {
-        Self { kind: Kind::Process, ..Self::value(short, long, about) }
+        Self { kind: ValueKind::Process, ..Self::value(short, long, about) }
     }
 
     /// An option that is given or not. `--flag=false` counts as not given.
@@ -103,17 +103,17 @@ impl Opt {
 
     /// This option, made a required one.
     pub const fn required(self) -> Self {
-        Self { need: Need::Required, ..self }
+        Self { requirement: Requirement::Required, ..self }
     }
 
     /// This option, made one of several of which at least one has to be given.
     pub const fn one_of(self) -> Self {
-        Self { need: Need::OneOf, ..self }
+        Self { requirement: Requirement::OneOf, ..self }
     }
 
     /// This option for a cluster, with the only cluster as its default. Not for commands that delete, or that cannot be undone.
     pub const fn or_only_cluster(self) -> Self {
-        Self { is_only_cluster: true, ..self }
+        Self { defaults_to_only_cluster: true, ..self }
     }
 
     /// This option, with any number of values.
@@ -138,7 +138,7 @@ pub(crate) const JSON: Opt = Opt::flag("", "json", "Print one JSON value a line 
 
 /// A command line that the command cannot take.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Misuse {
+pub(crate) enum UsageError {
     /// No such option.
     Unknown(String),
     /// The option's value is missing.
@@ -148,13 +148,13 @@ pub(crate) enum Misuse {
     /// Options that have to be given.
     Missing(Vec<&'static str>),
     /// A word that belongs to no option.
-    Stray(String),
+    UnexpectedArgument(String),
 }
 
-impl fmt::Display for Misuse {
+impl fmt::Display for UsageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unknown(word) => write!(f, "Unrecognized option: {word}"),
+            Self::Unknown(arg) => write!(f, "Unrecognized option: {arg}"),
             Self::ValueMissing(key) => write!(f, "Missing argument for option: {key}"),
             Self::Missing(keys) if keys.len() == 1 => write!(f, "Missing required option: {}", keys[0]),
             Self::Missing(keys) => write!(f, "Missing required options: {}", keys.join(", ")),
@@ -162,14 +162,14 @@ impl fmt::Display for Misuse {
                 let dashes = if key.len() > 2 { "--" } else { "-" };
                 write!(f, "Option {dashes}{key} takes true or false, got {value:?}")
             }
-            Self::Stray(word) => write!(f, "Unexpected word: {word}"),
+            Self::UnexpectedArgument(arg) => write!(f, "Unexpected word: {arg}"),
         }
     }
 }
 
 /// The options of one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Given {
+pub(crate) struct ParsedArgs {
     values: BTreeMap<&'static str, String>,
     /// The values that a later one of the same option has replaced.
     replaced: Vec<(&'static str, String)>,
@@ -177,56 +177,60 @@ pub(crate) struct Given {
     false_flags: BTreeSet<&'static str>,
 }
 
-impl Given {
+impl ParsedArgs {
     /// Reads the words after the command's name.
-    pub fn parse(options: &[Opt], words: &[String]) -> Result<Self, Misuse> {
-        let mut given = Self::default();
-        let (mut words, mut bare) = (words.iter(), None);
-        while let Some(word) = words.next() {
-            let (option, attached) = match find(options, word) {
-                Err(Misuse::Stray(word)) if let Some(list) = options.iter().find(|option| option.is_list) => {
-                    (*list, Some(word))
+    pub fn parse(options: &[Opt], argv: &[String]) -> Result<Self, UsageError> {
+        let mut args = Self::default();
+        let (mut argv, mut positional) = (argv.iter(), None);
+        while let Some(arg) = argv.next() {
+            let (option, attached) = match find(options, arg) {
+                Err(UsageError::UnexpectedArgument(arg))
+                    if let Some(list) = options.iter().find(|option| option.is_list) =>
+                {
+                    (*list, Some(arg))
                 }
-                Err(Misuse::Stray(word)) if bare.is_none() => {
-                    bare = Some(word);
+                Err(UsageError::UnexpectedArgument(arg)) if positional.is_none() => {
+                    positional = Some(arg);
                     continue;
                 }
                 found => found?,
             };
             if !option.takes_value {
-                given.set_flag(option.key(), attached.as_deref().unwrap_or("true"))?;
+                args.set_flag(option.key(), attached.as_deref().unwrap_or("true"))?;
                 continue;
             }
             let value = match attached {
                 Some(value) => value,
-                None => words.next().cloned().ok_or_else(|| Misuse::ValueMissing(option.key()))?,
+                None => argv.next().cloned().ok_or_else(|| UsageError::ValueMissing(option.key()))?,
             };
-            if option.kind == Kind::Boolean && boolean(value.trim()).is_none() {
-                return Err(Misuse::NotBoolean { key: option.key(), value });
+            if option.kind == ValueKind::Boolean && boolean(value.trim()).is_none() {
+                return Err(UsageError::NotBoolean { key: option.key(), value });
             }
-            let former = given.values.insert(option.key(), value.trim().to_owned());
-            given.replaced.extend(former.map(|former| (option.key(), former)));
+            let former = args.values.insert(option.key(), value.trim().to_owned());
+            args.replaced.extend(former.map(|former| (option.key(), former)));
         }
-        if let Some(word) = bare {
+        if let Some(arg) = positional {
             let required = Vec::from_iter(
-                options.iter().filter(|option| option.need == Need::Required || option.takes_bare_word),
+                options
+                    .iter()
+                    .filter(|option| option.requirement == Requirement::Required || option.is_positional),
             );
             match required[..] {
-                [only] if !given.has(only.key()) && word != "-" && word != "--" => {
-                    given = given.with(only.key(), word.trim())
+                [only] if !args.has(only.key()) && arg != "-" && arg != "--" => {
+                    args = args.with(only.key(), arg.trim())
                 }
-                _ => return Err(Misuse::Stray(word)),
+                _ => return Err(UsageError::UnexpectedArgument(arg)),
             }
         }
-        let missing = match given.lacks_cluster(options) {
-            Some(key) => given.with(key, "").missing(options),
-            None => given.missing(options),
+        let missing = match args.missing_cluster_key(options) {
+            Some(key) => args.with(key, "").missing(options),
+            None => args.missing(options),
         };
-        if missing.is_empty() { Ok(given) } else { Err(Misuse::Missing(missing)) }
+        if missing.is_empty() { Ok(args) } else { Err(UsageError::Missing(missing)) }
     }
 
-    fn set_flag(&mut self, key: &'static str, value: &str) -> Result<(), Misuse> {
-        if flags::boolean(value).ok_or_else(|| Misuse::NotBoolean { key, value: value.to_owned() })? {
+    fn set_flag(&mut self, key: &'static str, value: &str) -> Result<(), UsageError> {
+        if flags::parse_bool(value).ok_or_else(|| UsageError::NotBoolean { key, value: value.to_owned() })? {
             self.values.insert(key, "true".to_owned());
         } else {
             self.values.remove(key);
@@ -236,25 +240,28 @@ impl Given {
     }
 
     fn missing(&self, options: &[Opt]) -> Vec<&'static str> {
-        let of = |need: Need| options.iter().filter(move |option| option.need == need).map(Opt::key);
-        let mut missing: Vec<&'static str> = of(Need::Required).filter(|key| !self.has(key)).collect();
-        if !of(Need::OneOf).any(|key| self.has(key)) {
-            missing.extend(of(Need::OneOf));
+        let keys_with = |requirement: Requirement| {
+            options.iter().filter(move |option| option.requirement == requirement).map(Opt::key)
+        };
+        let mut missing: Vec<&'static str> =
+            keys_with(Requirement::Required).filter(|key| !self.has(key)).collect();
+        if !keys_with(Requirement::OneOf).any(|key| self.has(key)) {
+            missing.extend(keys_with(Requirement::OneOf));
         }
         missing
     }
 
     /// The key of the option that has to get the only cluster, if there is one.
-    pub fn lacks_cluster(&self, options: &[Opt]) -> Option<&'static str> {
-        let key = options.iter().find(|option| option.is_only_cluster)?.key();
+    pub fn missing_cluster_key(&self, options: &[Opt]) -> Option<&'static str> {
+        let key = options.iter().find(|option| option.defaults_to_only_cluster)?.key();
         self.missing(options).contains(&key).then_some(key)
     }
 
     /// These options, and one more.
     pub fn with(&self, key: &'static str, value: &str) -> Self {
-        let mut given = self.clone();
-        given.values.insert(key, value.to_owned());
-        given
+        let mut args = self.clone();
+        args.values.insert(key, value.to_owned());
+        args
     }
 
     /// Whether the option was given.
@@ -274,7 +281,7 @@ impl Given {
     }
 
     /// The value of an option that the command requires.
-    pub fn need(&self, key: &str) -> &str {
+    pub fn required(&self, key: &str) -> &str {
         self.value(key).expect("only options that `parse` requires are asked for so")
     }
 
@@ -289,17 +296,17 @@ impl Given {
     }
 
     /// The value as a number, of an option that the command requires.
-    pub fn need_number<T>(&self, key: &str) -> anyhow::Result<T>
+    pub fn required_number<T>(&self, key: &str) -> anyhow::Result<T>
     where
         T: FromStr,
         T::Err: std::error::Error + Send + Sync + 'static,
     {
-        let value = self.need(key);
+        let value = self.required(key);
         value.parse().with_context(|| format!("invalid value {value:?} for option -{key}"))
     }
 
     /// Whether the value is `true`; `None` when the option was not given.
-    pub fn truth(&self, key: &str) -> Option<bool> {
+    pub fn boolean(&self, key: &str) -> Option<bool> {
         self.value(key).and_then(boolean).or_else(|| self.false_flags.contains(key).then_some(false))
     }
 }
@@ -310,14 +317,14 @@ fn boolean(text: &str) -> Option<bool> {
     if text.is_empty() {
         return Some(false);
     }
-    flags::boolean(text).filter(|is_true| !is_true || text.trim().eq_ignore_ascii_case("true"))
+    flags::parse_bool(text).filter(|is_true| !is_true || text.trim().eq_ignore_ascii_case("true"))
 }
 
 /// The long name of the option that a mistyped word of a refused command line is nearest to.
-pub(crate) fn meant(options: &[Opt], words: &[String]) -> Option<&'static str> {
+pub(crate) fn suggest_option(options: &[Opt], argv: &[String]) -> Option<&'static str> {
     let all = || options.iter().chain([&NAME_SERVERS, &HELP, &JSON]);
-    let names = words.iter().filter(|word| word.starts_with('-'));
-    let names = names.filter_map(|word| word.trim_start_matches('-').split('=').next());
+    let names = argv.iter().filter(|arg| arg.starts_with('-'));
+    let names = names.filter_map(|arg| arg.trim_start_matches('-').split('=').next());
     let mut unknown = names.filter(|name| !all().any(|option| [option.short, option.long].contains(name)));
     unknown.find_map(|name| {
         let other_case = all().find(|option| !name.is_empty() && option.short.eq_ignore_ascii_case(name));
@@ -326,11 +333,10 @@ pub(crate) fn meant(options: &[Opt], words: &[String]) -> Option<&'static str> {
 }
 
 /// The option that a word names, and the value that is part of the word.
-fn find(options: &[Opt], word: &str) -> Result<(Opt, Option<String>), Misuse> {
-    let Some(name) =
-        word.strip_prefix("--").or_else(|| word.strip_prefix('-')).filter(|name| !name.is_empty())
+fn find(options: &[Opt], arg: &str) -> Result<(Opt, Option<String>), UsageError> {
+    let Some(name) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')).filter(|name| !name.is_empty())
     else {
-        return Err(Misuse::Stray(word.to_owned()));
+        return Err(UsageError::UnexpectedArgument(arg.to_owned()));
     };
     let all = || options.iter().chain([&NAME_SERVERS, &HELP, &JSON]);
     let (name, attached) = match name.split_once('=') {
@@ -341,15 +347,15 @@ fn find(options: &[Opt], word: &str) -> Result<(Opt, Option<String>), Misuse> {
     if let Some(option) = all().find(|option| option.short == name || option.long == name) {
         return Ok((*option, attached));
     }
-    let glued = all().find(|option| {
+    let prefixed = all().find(|option| {
         option.takes_value
             && !option.short.is_empty()
-            && !word.starts_with("--")
+            && !arg.starts_with("--")
             && name.starts_with(option.short)
     });
-    match glued {
-        Some(option) => Ok((*option, Some(word[1 + option.short.len()..].to_owned()))),
-        None => Err(Misuse::Unknown(word.to_owned())),
+    match prefixed {
+        Some(option) => Ok((*option, Some(arg[1 + option.short.len()..].to_owned()))),
+        None => Err(UsageError::Unknown(arg.to_owned())),
     }
 }
 
@@ -366,9 +372,9 @@ mod tests {
         Opt::boolean("o", "order", ""),
     ];
 
-    fn parse(line: &str) -> Result<Given, Misuse> {
-        let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        Given::parse(OPTIONS, &words)
+    fn parse(line: &str) -> Result<ParsedArgs, UsageError> {
+        let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+        ParsedArgs::parse(OPTIONS, &argv)
     }
 
     #[test]
@@ -394,7 +400,7 @@ mod tests {
 
     #[test]
     fn what_is_missing_or_unknown_is_named() {
-        assert_eq!(parse("-t T"), Err(Misuse::Missing(vec!["b", "c"])));
+        assert_eq!(parse("-t T"), Err(UsageError::Missing(vec!["b", "c"])));
         assert_eq!(parse("-c C").unwrap_err().to_string(), "Missing required option: t");
         assert_eq!(parse("").unwrap_err().to_string(), "Missing required options: t, b, c");
         assert_eq!(parse("-x 1 -t T").unwrap_err().to_string(), "Unrecognized option: -x");
@@ -403,37 +409,38 @@ mod tests {
     }
 
     #[test]
-    fn one_word_without_an_option_is_the_value_of_the_only_required_one() {
+    fn a_positional_argument_is_the_value_of_the_only_required_option() {
         assert_eq!(parse("T -c C"), parse("-t T -c C"));
-        assert_eq!(parse("-c C T U"), Err(Misuse::Stray("U".to_owned())));
+        assert_eq!(parse("-c C T U"), Err(UsageError::UnexpectedArgument("U".to_owned())));
     }
 
     #[test]
     fn a_mistyped_option_suggests_the_nearest() {
-        let meant = |line: &str| meant(OPTIONS, &line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let suggest_option =
+            |line: &str| suggest_option(OPTIONS, &line.split(' ').map(str::to_owned).collect::<Vec<_>>());
         for line in ["-c C --topci T", "-c C -topci T", "--topics=T", "-T T"] {
-            assert_eq!(meant(line), Some("topic"), "{line}");
+            assert_eq!(suggest_option(line), Some("topic"), "{line}");
         }
-        assert_eq!(meant("--cluster C"), Some("clusterName"));
-        assert_eq!(meant("-c C -x"), None);
+        assert_eq!(suggest_option("--cluster C"), Some("clusterName"));
+        assert_eq!(suggest_option("-c C -x"), None);
     }
 
     #[test]
     fn a_mistyped_boolean_is_refused() {
         let read =
-            |value| parse(&format!("-c C -t T -o {value}")).ok().map(|given| given.truth("o").unwrap());
+            |value| parse(&format!("-c C -t T -o {value}")).ok().map(|args| args.boolean("o").unwrap());
         assert_eq!(["true", "TRUE"].map(read), [Some(true); 2]);
         assert_eq!(["False", "f", "no", "N", "off", "0"].map(read), [Some(false); 6]);
-        assert_eq!(parse("-c C -t T --order=").unwrap().truth("o"), Some(false));
+        assert_eq!(parse("-c C -t T --order=").unwrap().boolean("o"), Some(false));
         assert_eq!(["yes", "on", "1", "ture"].map(read), [None; 4]);
     }
 
     #[test]
     fn a_flag_takes_no_value_and_a_number_is_checked() {
-        let given = parse("-m -c 12 -t T").unwrap();
-        assert!(given.has("m"));
-        assert_eq!(given.number::<u32>("c").unwrap(), Some(12));
-        assert!(given.number::<u32>("t").is_err());
+        let args = parse("-m -c 12 -t T").unwrap();
+        assert!(args.has("m"));
+        assert_eq!(args.number::<u32>("c").unwrap(), Some(12));
+        assert!(args.number::<u32>("t").is_err());
     }
 
     #[test]
@@ -441,10 +448,11 @@ mod tests {
         let options = crate::commands::all().flat_map(|command| command.options).chain([&JSON]);
         for flag in options.filter(|option| !option.takes_value) {
             let read = |value: &str| {
-                let words = [format!("--{}", flag.long), format!("--{}={value}", flag.long)];
-                let given = Given::parse(&[Opt { need: Need::Optional, ..*flag }], &words).ok()?;
-                assert_eq!(given.truth(flag.key()), Some(given.has(flag.key())));
-                Some(given.has(flag.key()))
+                let argv = [format!("--{}", flag.long), format!("--{}={value}", flag.long)];
+                let args =
+                    ParsedArgs::parse(&[Opt { requirement: Requirement::Optional, ..*flag }], &argv).ok()?;
+                assert_eq!(args.boolean(flag.key()), Some(args.has(flag.key())));
+                Some(args.has(flag.key()))
             };
             assert_eq!(["true", "False", "no"].map(read), [true, false, false].map(Some), "{flag:?}");
             assert_eq!(["flase", "2", ""].map(read), [None; 3], "{flag:?}");

@@ -9,7 +9,7 @@ use protocol::json::{Json, Value, parse};
 /// What commands write to.
 pub(crate) trait Output: Write {
     /// Shows a thing, either as this text or as this value.
-    fn show(&mut self, text: &str, shown: Shown) -> io::Result<()>;
+    fn show(&mut self, text: &str, json: JsonObject) -> io::Result<()>;
 
     /// Writes what only people need: the names of columns, rules between sections.
     fn heading(&mut self, text: &str) -> io::Result<()>;
@@ -21,9 +21,9 @@ pub(crate) trait Output: Write {
 }
 
 /// Text, as RocketMQ prints it.
-pub(crate) struct Text<'a>(pub &'a mut dyn Write);
+pub(crate) struct TextOutput<'a>(pub &'a mut dyn Write);
 
-impl Write for Text<'_> {
+impl Write for TextOutput<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write(bytes)
     }
@@ -33,8 +33,8 @@ impl Write for Text<'_> {
     }
 }
 
-impl Output for Text<'_> {
-    fn show(&mut self, text: &str, _shown: Shown) -> io::Result<()> {
+impl Output for TextOutput<'_> {
+    fn show(&mut self, text: &str, _shown: JsonObject) -> io::Result<()> {
         self.0.write_all(text.as_bytes())
     }
 
@@ -44,21 +44,21 @@ impl Output for Text<'_> {
 }
 
 /// One JSON value a line.
-pub(crate) struct JsonLines<'a> {
+pub(crate) struct JsonLinesOutput<'a> {
     out: &'a mut dyn Write,
     /// Text whose line is not complete yet.
-    begun: Vec<u8>,
+    partial_line: Vec<u8>,
 }
 
-impl<'a> JsonLines<'a> {
+impl<'a> JsonLinesOutput<'a> {
     /// Writes to `out`.
     pub fn new(out: &'a mut dyn Write) -> Self {
-        Self { out, begun: Vec::new() }
+        Self { out, partial_line: Vec::new() }
     }
 
     /// Writes what is left of the text.
     pub fn finish(&mut self) -> io::Result<()> {
-        let line = std::mem::take(&mut self.begun);
+        let line = std::mem::take(&mut self.partial_line);
         self.message(&line)
     }
 
@@ -67,15 +67,15 @@ impl<'a> JsonLines<'a> {
         if text.trim().is_empty() {
             return Ok(());
         }
-        self.out.write_all(&Shown::default().text("message", text.trim()).line())
+        self.out.write_all(&JsonObject::default().text("message", text.trim()).line())
     }
 }
 
-impl Write for JsonLines<'_> {
+impl Write for JsonLinesOutput<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.begun.extend_from_slice(bytes);
-        while let Some(end) = self.begun.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<u8> = self.begun.drain(..=end).collect();
+        self.partial_line.extend_from_slice(bytes);
+        while let Some(end) = self.partial_line.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<u8> = self.partial_line.drain(..=end).collect();
             self.message(&line)?;
         }
         Ok(bytes.len())
@@ -86,9 +86,9 @@ impl Write for JsonLines<'_> {
     }
 }
 
-impl Output for JsonLines<'_> {
-    fn show(&mut self, _text: &str, shown: Shown) -> io::Result<()> {
-        self.out.write_all(&shown.line())
+impl Output for JsonLinesOutput<'_> {
+    fn show(&mut self, _text: &str, json: JsonObject) -> io::Result<()> {
+        self.out.write_all(&json.line())
     }
 
     fn heading(&mut self, _text: &str) -> io::Result<()> {
@@ -102,12 +102,12 @@ impl Output for JsonLines<'_> {
 
 /// One thing as JSON: an object whose members keep their order.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Shown(Vec<(Value, Value)>);
+pub(crate) struct JsonObject(Vec<(Value, Value)>);
 
-impl Shown {
+impl JsonObject {
     /// A body under the names that RocketMQ gives its members.
-    pub fn body(body: &impl Json) -> Self {
-        match value(body) {
+    pub fn from_body(body: &impl Json) -> Self {
+        match to_value(body) {
             Value::Object(members) => Self(members),
             other => Self::default().member("value", other),
         }
@@ -120,7 +120,7 @@ impl Shown {
 
     /// With a member of any other kind.
     pub fn value(self, name: &str, body: &impl Json) -> Self {
-        self.member(name, value(body))
+        self.member(name, to_value(body))
     }
 
     /// With an object as a member.
@@ -154,31 +154,35 @@ impl Shown {
 }
 
 /// A body as a value that every JSON reader takes.
-fn value(body: &impl Json) -> Value {
+fn to_value(body: &impl Json) -> Value {
     // Every body encodes to valid JSON.
-    standard(parse(&body.to_json()).unwrap_or(Value::Null))
+    to_standard_json(parse(&body.to_json()).unwrap_or(Value::Null))
 }
 
 /// RocketMQ writes maps whose keys are numbers or objects. Numbers become texts; a map by objects, such as the offsets of queues,
 /// becomes a list of objects that have the members of key and value.
-fn standard(value: Value) -> Value {
+fn to_standard_json(value: Value) -> Value {
     match value {
-        Value::Array(items) => Value::Array(items.into_iter().map(standard).collect()),
+        Value::Array(items) => Value::Array(items.into_iter().map(to_standard_json).collect()),
         Value::Object(members) if members.iter().any(|(key, _)| matches!(key, Value::Object(_))) => {
-            Value::Array(members.into_iter().map(|(key, value)| joined(key, standard(value))).collect())
+            Value::Array(
+                members.into_iter().map(|(key, value)| merge_entry(key, to_standard_json(value))).collect(),
+            )
         }
         Value::Object(members) => {
             let key = |key: Value| match key {
                 Value::Integer(number) => Value::String(number.to_string()),
                 other => other,
             };
-            Value::Object(members.into_iter().map(|(name, value)| (key(name), standard(value))).collect())
+            Value::Object(
+                members.into_iter().map(|(name, value)| (key(name), to_standard_json(value))).collect(),
+            )
         }
         scalar => scalar,
     }
 }
 
-fn joined(key: Value, value: Value) -> Value {
+fn merge_entry(key: Value, value: Value) -> Value {
     let mut members = match key {
         Value::Object(members) => members,
         other => vec![(Value::String("key".to_owned()), other)],
@@ -196,9 +200,9 @@ mod tests {
 
     use super::*;
 
-    fn written(write: impl FnOnce(&mut JsonLines<'_>)) -> String {
+    fn written(write: impl FnOnce(&mut JsonLinesOutput<'_>)) -> String {
         let mut out = Vec::new();
-        let mut lines = JsonLines::new(&mut out);
+        let mut lines = JsonLinesOutput::new(&mut out);
         write(&mut lines);
         lines.finish().unwrap();
         String::from_utf8(out).unwrap()
@@ -220,14 +224,15 @@ mod tests {
             offset_table: [(MessageQueue::new("T", "b", 0), offsets)].into(),
             ..ConsumeStats::default()
         };
-        let out = written(|lines| lines.show("a table", Shown::body(&stats).text("group", "G")).unwrap());
+        let out =
+            written(|lines| lines.show("a table", JsonObject::from_body(&stats).text("group", "G")).unwrap());
         assert_eq!(
             out,
             "{\"consumeTps\":0.0,\"offsetTable\":[{\"brokerName\":\"b\",\"queueId\":0,\"topic\":\"T\",\
              \"brokerOffset\":5,\"consumerOffset\":0,\"lastTimestamp\":0,\"pullOffset\":0}],\"group\":\"G\"}\n"
         );
         let broker = BrokerData { broker_addrs: [(0, "h:1".to_owned())].into(), ..BrokerData::default() };
-        let out = written(|lines| lines.show("", Shown::body(&broker)).unwrap());
+        let out = written(|lines| lines.show("", JsonObject::from_body(&broker)).unwrap());
         assert!(out.starts_with("{\"brokerAddrs\":{\"0\":\"h:1\"},"), "{out}");
     }
 }

@@ -8,5 +8,5 @@ pub fn is_address_of(peer: &RaftPeerStatus, registered: &str) -> bool {
     let host = peer.address.rsplit_once(':').map(|(host, _)| host);
     let port = peer.broker_address.rsplit_once(':').map(|(_, port)| port);
     registered == peer.broker_address
-        || host.zip(port).is_some_and(|named| registered.rsplit_once(':') == Some(named))
+        || host.zip(port).is_some_and(|host_and_port| registered.rsplit_once(':') == Some(host_and_port))
 }

@@ -4,9 +4,9 @@
 use std::io::{self, Write};
 
 /// Passes text on; control characters but ends of lines and tabs become `\u001b` and the like, which JSON readers turn back.
-pub(crate) struct Printable<'a>(pub &'a mut dyn Write);
+pub(crate) struct PrintableWriter<'a>(pub &'a mut dyn Write);
 
-impl Write for Printable<'_> {
+impl Write for PrintableWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut rest = bytes;
         while let Some((at, len, code)) = next_control(rest) {
@@ -27,18 +27,18 @@ impl Write for Printable<'_> {
 pub(crate) fn printable(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
     // Memory takes everything, and text stays text.
-    _ = Printable(&mut out).write_all(text.as_bytes());
+    _ = PrintableWriter(&mut out).write_all(text.as_bytes());
     String::from_utf8_lossy(&out).into_owned()
 }
 
 /// The first control character in UTF-8: where it begins, its bytes, its number. Those above ASCII have two bytes, of which the first
 /// is 0xC2.
 fn next_control(bytes: &[u8]) -> Option<(usize, usize, u8)> {
-    let is_shown = |byte: u8| matches!(byte, b'\n' | b'\t' | b' '..=b'~');
+    let is_printable = |byte: u8| matches!(byte, b'\n' | b'\t' | b' '..=b'~');
     bytes.iter().enumerate().find_map(|(at, &byte)| match (byte, bytes.get(at + 1)) {
         (0xC2, Some(&next @ 0x80..=0x9F)) => Some((at, 2, next)),
         (0x80.., _) => None,
-        _ => (!is_shown(byte)).then_some((at, 1, byte)),
+        _ => (!is_printable(byte)).then_some((at, 1, byte)),
     })
 }
 
@@ -48,13 +48,13 @@ mod tests {
 
     #[test]
     fn control_characters_are_shown_as_text_and_all_others_as_they_are() {
-        for (text, shown) in [
+        for (text, expected) in [
             ("plain\ttext, ä, 日本, 🦀\n", "plain\ttext, ä, 日本, 🦀\n"),
             ("\u{1b}]0;title\u{7}\u{1b}[2J", "\\u001b]0;title\\u0007\\u001b[2J"),
             ("over\rwritten\u{8}\u{7f}\0", "over\\u000dwritten\\u0008\\u007f\\u0000"),
             ("\u{9b}31m \u{a0}", "\\u009b31m \u{a0}"),
         ] {
-            assert_eq!(printable(text), shown);
+            assert_eq!(printable(text), expected);
         }
     }
 }

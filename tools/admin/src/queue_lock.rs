@@ -58,7 +58,7 @@ impl QueueLock {
         let request = RemotingCommand::request(RequestCode::LockBatchMq).with_body(body.encode());
         for _ in 0..ATTEMPTS_MAX {
             let sent_ms = now_millis();
-            let response: LockBatchResponseBody = session.body_of(address, request.clone()).await?;
+            let response: LockBatchResponseBody = session.fetch_body(address, request.clone()).await?;
             self.renewed_ms = (!response.lock_ok_mq_set.is_empty()).then_some(sent_ms);
             if self.renewed_ms.is_some() {
                 return Ok(true);
@@ -81,6 +81,6 @@ impl QueueLock {
         };
         let request = RemotingCommand::request(RequestCode::UnlockBatchMq).with_body(body.encode());
         // If the request fails, the lock expires.
-        let _ = session.ask(address, request).await;
+        let _ = session.call(address, request).await;
     }
 }

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use diagnostics::{Usage, UsageQuery};
+use diagnostics::{ResourceUsage, UsageQuery};
 use protocol::body::{ALL_LITE_TOPICS, ConsumeStats, MessageQueue};
 use protocol::header::{GetConsumeStatsRequestHeader, ResetOffsetRequestHeader};
-use protocol::{RemotingCommand, RequestCode, ResponseCode, light};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, light_queue};
 
-use crate::change::{Kind, usage_at};
+use crate::change::{ResourceKind, fetch_usage};
+use crate::concurrency::BatchedLookups;
 use crate::error::AdminError;
-use crate::overlap::Lookups;
 use crate::session::{Session, read_body};
 use crate::{offsets, topics};
 
@@ -24,18 +24,19 @@ const POP_POSITIONS: &str = "popPositions";
 
 /// Where a group stands in a queue. The committed offset of a group that pops rests at its oldest open message.
 #[derive(Clone, Copy, Debug, Default, serde::Deserialize)]
-struct Position {
+struct PopPosition {
     /// The next new message of the group.
     next: i64,
     /// How many messages before it a POP consumer holds, or wait for their retry.
-    open: i64,
+    #[serde(rename = "open")]
+    unacked: i64,
     /// Whether those block the queue.
     is_ordered: bool,
 }
 
 /// What a reset does in one queue.
 #[derive(Clone, Debug, Default)]
-pub struct Step {
+pub struct QueueReset {
     /// The queue.
     pub queue: MessageQueue,
     /// The group's position, if it has one.
@@ -43,68 +44,68 @@ pub struct Step {
     /// The new offset.
     pub new: i64,
     /// The offsets of the messages that the queue has.
-    kept: Range<i64>,
-    open: i64,
-    asks_for_end: bool,
+    retained: Range<i64>,
+    unacked: i64,
+    targets_end: bool,
 }
 
-impl Step {
+impl QueueReset {
     /// How many messages the reset delivers again.
-    pub fn repeated(&self) -> u64 {
-        (self.next() - self.new).max(0).unsigned_abs()
+    pub fn redelivered(&self) -> u64 {
+        (self.next_offset() - self.new).max(0).unsigned_abs()
     }
 
     /// How many messages the reset gives to a group that has no offset in the queue yet.
     pub fn first_deliveries(&self) -> u64 {
-        if self.current.is_some() { 0 } else { (self.kept.end - self.new).max(0).unsigned_abs() }
+        if self.current.is_some() { 0 } else { (self.retained.end - self.new).max(0).unsigned_abs() }
     }
 
     /// How many messages it skips. Only a reset that goes forward, or to the end, skips the open ones.
     pub fn skipped(&self) -> u64 {
-        let ahead = self.new - self.next();
-        let is_to_end = self.asks_for_end && self.new >= self.kept.end;
-        if ahead > 0 || is_to_end { (self.open + ahead.max(0)).unsigned_abs() } else { 0 }
+        let ahead = self.new - self.next_offset();
+        let is_to_end = self.targets_end && self.new >= self.retained.end;
+        if ahead > 0 || is_to_end { (self.unacked + ahead.max(0)).unsigned_abs() } else { 0 }
     }
 
-    fn next(&self) -> i64 {
-        self.current.unwrap_or(0).max(self.kept.start)
+    fn next_offset(&self) -> i64 {
+        self.current.unwrap_or(0).max(self.retained.start)
     }
 }
 
 /// What a reset would do at one broker name.
 #[derive(Debug, Default)]
-pub struct Preview {
+pub struct ResetPreview {
     /// The queues. A lite group has none.
-    pub steps: Vec<Step>,
+    pub queues: Vec<QueueReset>,
     /// What the broker says of a lite group.
-    lite: Usage,
+    lite: ResourceUsage,
 }
 
-impl Preview {
+impl ResetPreview {
     /// How many messages the reset delivers again.
-    pub fn repeated(&self) -> u64 {
-        self.steps.iter().map(Step::repeated).sum::<u64>() + self.lite.repeated
+    pub fn redelivered(&self) -> u64 {
+        self.queues.iter().map(QueueReset::redelivered).sum::<u64>() + self.lite.repeated
     }
 
     /// How many messages it gives to the group in queues where it has no offset yet.
     pub fn first_deliveries(&self) -> u64 {
-        self.steps.iter().map(Step::first_deliveries).sum()
+        self.queues.iter().map(QueueReset::first_deliveries).sum()
     }
 
     /// How many messages it skips.
     pub fn skipped(&self) -> u64 {
-        self.steps.iter().map(Step::skipped).chain(self.lite.unread.values().copied()).sum()
+        self.queues.iter().map(QueueReset::skipped).chain(self.lite.unread.values().copied()).sum()
     }
 
     /// Whether the group has a position that a reset could pass.
-    pub(crate) fn has_begun(&self) -> bool {
-        self.steps.iter().any(|step| step.current.is_some()) || !self.lite.unread.is_empty()
+    pub(crate) fn has_started(&self) -> bool {
+        self.queues.iter().any(|reset| reset.current.is_some()) || !self.lite.unread.is_empty()
     }
 }
 
 /// A group, a topic, and where the group continues in it.
 #[derive(Clone, Copy, Debug)]
-pub struct Reset<'a> {
+pub struct OffsetReset<'a> {
     /// The group.
     pub group: &'a str,
     /// The topic.
@@ -117,43 +118,47 @@ pub struct Reset<'a> {
     pub cluster: Option<&'a str>,
 }
 
-impl Reset<'_> {
+impl OffsetReset<'_> {
     /// Resets the offsets in all queues, and returns the new ones.
-    pub async fn all_queues(&self, session: &Session) -> Result<BTreeMap<MessageQueue, i64>, AdminError> {
-        self.queues_at(session, None).await
+    pub async fn reset_all_queues(
+        &self,
+        session: &Session,
+    ) -> Result<BTreeMap<MessageQueue, i64>, AdminError> {
+        self.reset_queues_at(session, None).await
     }
 
     /// The same at one broker name, or at all.
-    pub async fn queues_at(
+    pub async fn reset_queues_at(
         &self,
         session: &Session,
         only: Option<&str>,
     ) -> Result<BTreeMap<MessageQueue, i64>, AdminError> {
         let route = session.route(self.cluster.unwrap_or(self.topic)).await?;
-        let mut done = BTreeMap::new();
-        for broker in route.broker_datas.iter().filter(|one| only.is_none_or(|only| only == one.broker_name))
+        let mut new_offsets = BTreeMap::new();
+        for broker in
+            route.broker_datas.iter().filter(|broker| only.is_none_or(|only| only == broker.broker_name))
         {
-            let Some(address) = session.master_in(broker) else { continue };
+            let Some(address) = session.master_address(broker) else { continue };
             match offsets::reset(session, &address, &self.header(ALL_QUEUES, None)).await {
-                Ok(body) => done.extend(body.offset_table),
+                Ok(body) => new_offsets.extend(body.offset_table),
                 // Some brokers only forward the reset to connected consumers, and refuse it without any. Then the offsets are written one
                 // by one.
-                Err(error) if error.is(ResponseCode::ConsumerNotOnline) => {
+                Err(error) if error.has_code(ResponseCode::ConsumerNotOnline) => {
                     let queues = offsets::readable_queues(self.topic, &route);
                     for queue in queues.into_iter().filter(|queue| queue.broker_name == broker.broker_name) {
-                        let offset = self.target(session, &address, &queue).await?;
-                        offsets::set_consumed(session, &address, self.group, &queue, offset).await?;
-                        done.insert(queue, offset);
+                        let offset = self.target_offset(session, &address, &queue).await?;
+                        offsets::commit_offset(session, &address, self.group, &queue, offset).await?;
+                        new_offsets.insert(queue, offset);
                     }
                 }
                 Err(error) => return Err(error),
             }
         }
-        Ok(done)
+        Ok(new_offsets)
     }
 
     /// Resets the offset in one queue, to `offset` if there is one, and returns the new offset.
-    pub async fn one_queue(
+    pub async fn reset_queue(
         &self,
         session: &Session,
         address: &str,
@@ -163,23 +168,24 @@ impl Reset<'_> {
         let queue = MessageQueue::new(self.topic, "", queue);
         let offset = match offset {
             Some(offset) => offset,
-            None => self.target(session, address, &queue).await?,
+            None => self.target_offset(session, address, &queue).await?,
         };
         match offsets::reset(session, address, &self.header(queue.queue_id, Some(offset))).await {
             // A group without connected consumers cannot overwrite the offset.
-            Err(error) if error.is(ResponseCode::ConsumerNotOnline) => {
-                offsets::set_consumed(session, address, self.group, &queue, offset).await?;
+            Err(error) if error.has_code(ResponseCode::ConsumerNotOnline) => {
+                offsets::commit_offset(session, address, self.group, &queue, offset).await?;
                 Ok(offset)
             }
             outcome => {
-                let moved = outcome?.offset_table.into_iter().find(|(one, _)| one.queue_id == queue.queue_id);
+                let moved =
+                    outcome?.offset_table.into_iter().find(|(listed, _)| listed.queue_id == queue.queue_id);
                 Ok(moved.map_or(offset, |(_, offset)| offset))
             }
         }
     }
 
     /// The offset in one queue at the reset's time.
-    async fn target(
+    async fn target_offset(
         &self,
         session: &Session,
         address: &str,
@@ -198,26 +204,26 @@ impl Reset<'_> {
         address: &str,
         only_queue: Option<i32>,
         offset: Option<i64>,
-    ) -> Result<Preview, AdminError> {
+    ) -> Result<ResetPreview, AdminError> {
         let Self { group, topic, .. } = *self;
         let unknown = |reason| AdminError::EffectUnknown { reason };
-        let (stats, mut popped) = self.positions(session, address).await?;
+        let (stats, mut pop_positions) = self.fetch_positions(session, address).await?;
         let is_parent = stats.offset_table.keys().any(|queue| queue.queue_id == ALL_LITE_TOPICS);
-        if is_parent || (light::lite_topic_of(topic).is_some() && offset.is_none()) {
+        if is_parent || (light_queue::lite_topic_of(topic).is_some() && offset.is_none()) {
             let time_ms = if self.timestamp == AT_END { i64::MAX } else { self.timestamp };
             let query = UsageQuery::LiteReset { topic: topic.to_owned(), time_ms };
-            let lite = usage_at(session, address, Kind::Group, group, &query, None).await?;
+            let lite = fetch_usage(session, address, ResourceKind::Group, group, &query, None).await?;
             if lite.is_partial {
                 return Err(unknown(format!(
                     "broker {address} could not search all lite topics of {topic} in time"
                 )));
             } else if !lite.unread.is_empty() {
-                return Ok(Preview { steps: Vec::new(), lite });
+                return Ok(ResetPreview { queues: Vec::new(), lite });
             }
         }
         // A broker that applies resets itself ignores the lack of force.
         let may_skip = self.is_force
-            || session.settings_of(address).await?.get("useServerSideResetOffset") == Some("true");
+            || session.fetch_settings(address).await?.get("useServerSideResetOffset") == Some("true");
         let mut queues = topics::stats_at(session, address, topic).await?.offset_table;
         queues.retain(|queue, _| only_queue.is_none_or(|only| only == queue.queue_id));
         if queues.is_empty() && only_queue.is_some() {
@@ -226,47 +232,47 @@ impl Reset<'_> {
             )));
         }
         // The reset of one queue names an offset, which skips the message that blocks an ordered group.
-        popped.retain(|_, position| !position.is_ordered || only_queue.is_none());
-        let popped = &popped;
+        pop_positions.retain(|_, position| !position.is_ordered || only_queue.is_none());
+        let pop_positions = &pop_positions;
         let queues = Vec::from_iter(queues);
         let queues = &queues;
-        let lookups = Lookups::new(session, 0..queues.len(), |at| async move {
-            let (queue, ends) = &queues[at];
-            let (min, max) = (ends.min_offset, ends.max_offset);
-            let wanted = match offset {
+        let lookups = BatchedLookups::new(session, 0..queues.len(), |index| async move {
+            let (queue, range) = &queues[index];
+            let (min, max) = (range.min_offset, range.max_offset);
+            let requested = match offset {
                 Some(offset) if (0..=max + 1).contains(&offset) => offset.max(min).min(max),
                 Some(offset) => {
                     return Err(unknown(format!(
                         "offset {offset} is outside the queue, which ends at {max}"
                     )));
                 }
-                None => self.target(session, address, queue).await?,
+                None => self.target_offset(session, address, queue).await?,
             };
-            let (current, open) = match popped.get(&queue.queue_id) {
-                Some(position) => (Some(position.next), position.open),
-                None => (offsets::consumed(session, address, group, queue).await?, 0),
+            let (current, unacked) = match pop_positions.get(&queue.queue_id) {
+                Some(position) => (Some(position.next), position.unacked),
+                None => (offsets::consumer_offset(session, address, group, queue).await?, 0),
             };
-            let new = current.filter(|_| !may_skip).map_or(wanted, |current| current.min(wanted));
-            let asks_for_end = may_skip && self.timestamp == AT_END;
-            Ok(Step { queue: queue.clone(), current, new, kept: min..max, open, asks_for_end })
+            let new = current.filter(|_| !may_skip).map_or(requested, |current| current.min(requested));
+            let targets_end = may_skip && self.timestamp == AT_END;
+            Ok(QueueReset { queue: queue.clone(), current, new, retained: min..max, unacked, targets_end })
         });
-        let steps = lookups.all().await?.into_iter().map(|(_, step)| step).collect();
-        Ok(Preview { steps, lite: Usage::default() })
+        let resets = lookups.try_collect().await?.into_iter().map(|(_, reset)| reset).collect();
+        Ok(ResetPreview { queues: resets, lite: ResourceUsage::default() })
     }
 
     /// The group's offsets at one broker, and its positions in the queues in which it has open messages. RocketMQ names no positions.
-    async fn positions(
+    async fn fetch_positions(
         &self,
         session: &Session,
         address: &str,
-    ) -> Result<(ConsumeStats, BTreeMap<i32, Position>), AdminError> {
+    ) -> Result<(ConsumeStats, BTreeMap<i32, PopPosition>), AdminError> {
         let header = GetConsumeStatsRequestHeader {
             consumer_group: self.group.into(),
             topic: Some(self.topic.into()),
             topic_list: None,
         };
         let request = RemotingCommand::request_with(RequestCode::GetConsumeStats, &header);
-        let response = session.ask(address, request.with_ext(POP_POSITIONS, "true")).await?;
+        let response = session.call(address, request.with_ext(POP_POSITIONS, "true")).await?;
         let positions = response.ext_fields.get(POP_POSITIONS).and_then(|all| serde_json::from_str(all).ok());
         Ok((read_body(address, &response)?, positions.unwrap_or_default()))
     }
@@ -288,10 +294,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_reset_that_goes_forward_or_to_the_end_skips_open_messages() {
-        let effect = |new, asks_for_end, kept| {
-            let step = Step { current: Some(10), new, kept, open: 3, asks_for_end, ..Step::default() };
-            (step.repeated(), step.skipped())
+    fn only_a_reset_that_goes_forward_or_to_the_end_skips_unacked_messages() {
+        let effect = |new, targets_end, retained| {
+            let reset = QueueReset {
+                current: Some(10),
+                new,
+                retained,
+                unacked: 3,
+                targets_end,
+                ..QueueReset::default()
+            };
+            (reset.redelivered(), reset.skipped())
         };
         assert_eq!([effect(4, false, 0..10), effect(10, false, 0..10)], [(6, 0), (0, 0)]);
         assert_eq!(
@@ -303,7 +316,7 @@ mod tests {
 
     #[test]
     fn a_group_without_an_offset_gets_all_messages_from_the_new_one_on() {
-        let step = |current| Step { current, new: 20, kept: 10..50, ..Step::default() };
-        assert_eq!([None, Some(20)].map(|current| step(current).first_deliveries()), [30, 0]);
+        let reset = |current| QueueReset { current, new: 20, retained: 10..50, ..QueueReset::default() };
+        assert_eq!([None, Some(20)].map(|current| reset(current).first_deliveries()), [30, 0]);
     }
 }

@@ -4,7 +4,7 @@ use jiff::tz::TimeZone;
 use protocol::body::{ConsumerRunningInfo, MessageQueue, ProcessQueueInfo};
 
 use crate::offsets::queue_text;
-use crate::text::{fixed, time_digits};
+use crate::text::{java_fixed, time_digits};
 
 /// Properties of a member. Source: RocketMQ 5.3.3 `ConsumerRunningInfo`.
 const TYPE: &str = "PROP_CONSUME_TYPE";
@@ -12,13 +12,16 @@ const PUSH: &str = "CONSUME_PASSIVELY";
 const ORDERLY: &str = "PROP_CONSUMEORDERLY";
 
 /// A queue is stuck when it has messages and the member consumed none of them for so long. Source: the same.
-const STUCK_MS: i64 = 60_000;
+const STUCK_TIMEOUT_MS: i64 = 60_000;
 
 /// Whether all members subscribe to the same.
 pub(crate) fn is_same_subscription(members: &[(String, ConsumerRunningInfo)]) -> bool {
     let subscribed = |info: &ConsumerRunningInfo| {
-        let mut found: Vec<_> =
-            info.subscription_set.iter().map(|one| (one.topic.clone(), one.sub_string.clone())).collect();
+        let mut found: Vec<_> = info
+            .subscription_set
+            .iter()
+            .map(|subscription| (subscription.topic.clone(), subscription.sub_string.clone()))
+            .collect();
         found.sort_unstable();
         found
     };
@@ -39,16 +42,16 @@ pub(crate) fn stuck_queues(
     let stuck = |(queue, process_queue): (&MessageQueue, &ProcessQueueInfo)| {
         let (locked, consumed) =
             (now - process_queue.last_lock_timestamp, now - process_queue.last_consume_timestamp);
-        let wrong = if is_orderly && !process_queue.locked {
+        let problem = if is_orderly && !process_queue.locked {
             format!("can't lock for a while, {locked}ms")
         } else if is_orderly && process_queue.droped && process_queue.try_unlock_times > 0 {
             format!("unlock {} times, still failed", process_queue.try_unlock_times)
-        } else if !is_orderly && consumed > STUCK_MS && process_queue.cached_msg_count > 0 {
+        } else if !is_orderly && consumed > STUCK_TIMEOUT_MS && process_queue.cached_msg_count > 0 {
             format!("can't consume for a while, maybe blocked, {consumed}ms")
         } else {
             return None;
         };
-        Some((queue.clone(), format!("{client} {} {wrong}\n", queue_text(queue))))
+        Some((queue.clone(), format!("{client} {} {problem}\n", queue_text(queue))))
     };
     info.mq_table.iter().filter_map(stuck).collect()
 }
@@ -60,10 +63,10 @@ pub(crate) fn text(info: &ConsumerRunningInfo, zone: &TimeZone) -> String {
         text += &format!("{key:<40}: {value}\n");
     }
     text += "\n\n#Consumer Subscription#\n";
-    for (at, one) in (1..).zip(&info.subscription_set) {
+    for (index, subscription) in (1..).zip(&info.subscription_set) {
         text += &format!(
-            "{at:03} Topic: {:<40} ClassFilter: {:<8} SubExpression: {}\n",
-            one.topic, one.class_filter_mode, one.sub_string
+            "{index:03} Topic: {:<40} ClassFilter: {:<8} SubExpression: {}\n",
+            subscription.topic, subscription.class_filter_mode, subscription.sub_string
         );
     }
     text += &queues_text(info, zone);
@@ -128,11 +131,11 @@ fn rates_text(info: &ConsumerRunningInfo) -> String {
     for (topic, status) in &info.status_table {
         text += &format!(
             "{topic:<32}  {:>14} {:>14} {:>14} {:>14} {:>18} {:>25}\n",
-            fixed(status.pull_rt, 2),
-            fixed(status.pull_tps, 2),
-            fixed(status.consume_rt, 2),
-            fixed(status.consume_ok_tps, 2),
-            fixed(status.consume_failed_tps, 2),
+            java_fixed(status.pull_rt, 2),
+            java_fixed(status.pull_tps, 2),
+            java_fixed(status.consume_rt, 2),
+            java_fixed(status.consume_ok_tps, 2),
+            java_fixed(status.consume_failed_tps, 2),
             status.consume_failed_msgs
         );
     }
@@ -169,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_that_stands_still_is_told() {
+    fn a_stuck_queue_is_reported() {
         let stuck = |process_queue: ProcessQueueInfo, orderly: &str| {
             let info = ConsumerRunningInfo {
                 mq_table: [(MessageQueue::new("T", "b", 0), process_queue)].into(),
@@ -190,7 +193,7 @@ mod tests {
 
     /// Printed by RocketMQ 5.3.3.
     #[test]
-    fn what_a_member_says_is_shown_in_rocketmqs_sections() {
+    fn running_info_is_shown_in_rocketmqs_sections() {
         let process_queue = ProcessQueueInfo {
             commit_offset: 2,
             locked: true,

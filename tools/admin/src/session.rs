@@ -19,28 +19,28 @@ use net::{ClientTls, Network, Resolver, Tls};
 use protocol::body::{Body, BrokerData, ClusterInfo, QueueData, TopicRouteData};
 use protocol::header::route_request;
 use protocol::name_servers::addresses;
-use protocol::own_fields::DOWN_BROKERS;
+use protocol::trireme_fields::DOWN_BROKERS;
 use protocol::{Header, RemotingCommand, RequestCode, ResponseCode, perm};
 use raft_rules::GroupView;
 use remoting::{ClientConfig, NoRequests, RemotingClient, RemotingError};
 
-use crate::absent::Absences;
+use crate::absent_brokers::AbsentBrokers;
+use crate::concurrency::{InFlightLimiter, OverloadCounter};
 use crate::error::AdminError;
-use crate::overlap::{InFlight, Overloads};
 
 /// The id of a master. Source: RocketMQ `MixAll.MASTER_ID`.
 pub const MASTER_ID: i64 = 0;
 
 /// Time for one answer. Source: RocketMQ `DefaultMQAdminExt`, 5 s, and more for what a broker has to search for.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The environment variable with the name servers' addresses, for when `-n` is not given.
 pub(crate) const NAME_SERVERS_VARIABLE: &str = "NAMESRV_ADDR";
 
 /// Finds out that a server hangs, sooner than a request times out.
-pub trait HangWatch: Debug + Send + Sync {
+pub trait HangDetector: Debug + Send + Sync {
     /// Completes when the server is found to hang.
-    fn hang<'a>(&'a self, address: &'a str) -> BoxFuture<'a, ()>;
+    fn wait_for_hang<'a>(&'a self, address: &'a str) -> BoxFuture<'a, ()>;
 }
 
 /// The connections of one run.
@@ -53,17 +53,17 @@ pub struct Session {
     credentials: Option<Credentials>,
     /// The file that they come from.
     pub(crate) credentials_file: Option<PathBuf>,
-    has_asked: AtomicBool,
+    has_sent_request: AtomicBool,
     has_response: AtomicBool,
-    in_flight: InFlight,
-    pub(crate) overloads: Overloads,
-    pub(crate) absences: Absences,
+    in_flight: InFlightLimiter,
+    pub(crate) overloads: OverloadCounter,
+    pub(crate) absent_brokers: AbsentBrokers,
     /// The first request that a server has denied, until that is reported. Commands skip what fails, and must not hide this.
     denial: Mutex<Option<AdminError>>,
     /// The zone in which times are shown and read.
     pub zone: TimeZone,
     /// Ends the requests to a server that hangs.
-    pub hang_watch: Option<Arc<dyn HangWatch>>,
+    pub hang_detector: Option<Arc<dyn HangDetector>>,
 }
 
 impl Session {
@@ -87,14 +87,14 @@ impl Session {
             tls,
             credentials,
             credentials_file: None,
-            has_asked: AtomicBool::new(false),
+            has_sent_request: AtomicBool::new(false),
             has_response: AtomicBool::new(false),
-            in_flight: InFlight::default(),
-            overloads: Overloads::default(),
-            absences: Absences::default(),
+            in_flight: InFlightLimiter::default(),
+            overloads: OverloadCounter::default(),
+            absent_brokers: AbsentBrokers::default(),
             denial: Mutex::default(),
             zone: runtime::time_zone(),
-            hang_watch: None,
+            hang_detector: None,
         }
     }
 
@@ -119,8 +119,8 @@ impl Session {
     }
 
     /// Whether servers were asked, and none is known to have responded. Wrong settings are the likely cause then.
-    pub(crate) fn is_unanswered(&self) -> bool {
-        self.has_asked.load(Relaxed) && !self.has_response.load(Relaxed)
+    pub(crate) fn has_no_responses(&self) -> bool {
+        self.has_sent_request.load(Relaxed) && !self.has_response.load(Relaxed)
     }
 
     /// All name servers.
@@ -129,14 +129,14 @@ impl Session {
     }
 
     /// The same, with each address of a host name that has several.
-    pub(crate) async fn each_name_server(&self) -> Result<Vec<String>, AdminError> {
-        Ok(each_server(Resolver::System, self.name_servers()?).await)
+    pub(crate) async fn resolve_name_servers(&self) -> Result<Vec<String>, AdminError> {
+        Ok(resolve_servers(Resolver::System, self.name_servers()?).await)
     }
 
     /// For a producer or consumer of the same cluster.
     pub fn client_config(&self) -> Result<client::ClientConfig, AdminError> {
         let name_servers = self.name_servers()?.join(";");
-        self.has_asked.store(true, Relaxed);
+        self.has_sent_request.store(true, Relaxed);
         Ok(client::ClientConfig {
             tls: self.tls.clone(),
             credentials: self.credentials.clone(),
@@ -145,47 +145,56 @@ impl Session {
     }
 
     /// Asks one server; every answer but success is an error.
-    pub async fn ask(&self, address: &str, command: RemotingCommand) -> Result<RemotingCommand, AdminError> {
-        successful(address, self.exchange(address, command).await?)
+    pub async fn call(&self, address: &str, command: RemotingCommand) -> Result<RemotingCommand, AdminError> {
+        ensure_success(address, self.call_unchecked(address, command).await?)
     }
 
     /// Asks one server, and returns any answer, a refusal too.
-    pub async fn exchange(
+    pub async fn call_unchecked(
         &self,
         address: &str,
         command: RemotingCommand,
     ) -> Result<RemotingCommand, AdminError> {
-        self.has_asked.store(true, Relaxed);
-        let _place = self.in_flight.admit(address).await;
-        let (began, request) = (Instant::now(), command.code);
-        let call = self.client.call_after_lookup(address, command, ANSWER_TIMEOUT);
-        let response = match &self.hang_watch {
-            None => call.await,
-            Some(watch) => tokio::select! {
+        self.has_sent_request.store(true, Relaxed);
+        let _permit = self.in_flight.acquire(address).await;
+        let (started_at, request_code) = (Instant::now(), command.code);
+        let pending = self.client.call_after_lookup(address, command, RESPONSE_TIMEOUT);
+        let response = match &self.hang_detector {
+            None => pending.await,
+            Some(detector) => tokio::select! {
                 biased;
-                () = watch.hang(address) => Err(match self.client.connected(address) {
+                () = detector.wait_for_hang(address) => Err(match self.client.connected(address) {
                     Some(connection) => RemotingError::Timeout { peer: connection.peer() },
-                    None => RemotingError::ConnectTimeout { address: address.to_owned(), waited: began.elapsed() },
+                    None => RemotingError::ConnectTimeout { address: address.to_owned(), waited: started_at.elapsed() },
                 }),
-                response = call => response,
+                response = pending => response,
             },
         };
-        self.overloads.note(address, began, &response);
-        let response = response.inspect_err(|error| self.absences.note_silence(address, request, error))?;
+        self.overloads.record(address, started_at, &response);
+        let response = response
+            .inspect_err(|error| self.absent_brokers.record_unresponsive(address, request_code, error))?;
         if ResponseCode::ServiceNotAvailable == response.code || ResponseCode::SystemBusy == response.code {
-            self.absences.note_silence(address, request, &AdminError::refused(address, response.clone()));
+            self.absent_brokers.record_unresponsive(
+                address,
+                request_code,
+                &AdminError::refused(address, response.clone()),
+            );
         } else {
-            self.absences.note_response(address, request, ResponseCode::Success == response.code);
+            self.absent_brokers.record_response(
+                address,
+                request_code,
+                ResponseCode::Success == response.code,
+            );
         }
         self.has_response.store(true, Relaxed);
-        if auth::is_refusal(&response) {
-            self.note_denial(AdminError::refused(address, response.clone()));
+        if auth::is_denied_response(&response) {
+            self.record_denial(AdminError::refused(address, response.clone()));
         }
         Ok(response)
     }
 
     /// Records that a server has denied a request.
-    pub(crate) fn note_denial(&self, denial: AdminError) {
+    pub(crate) fn record_denial(&self, denial: AdminError) {
         self.denial.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(denial);
     }
 
@@ -216,34 +225,38 @@ impl Session {
     }
 
     /// Asks one server for a body.
-    pub async fn body_of<B: Body>(&self, address: &str, command: RemotingCommand) -> Result<B, AdminError> {
-        read_body(address, &self.ask(address, command).await?)
+    pub async fn fetch_body<B: Body>(
+        &self,
+        address: &str,
+        command: RemotingCommand,
+    ) -> Result<B, AdminError> {
+        read_body(address, &self.call(address, command).await?)
     }
 
     /// Asks one server for a header.
-    pub async fn header_of<H: Header>(
+    pub async fn fetch_header<H: Header>(
         &self,
         address: &str,
         command: RemotingCommand,
     ) -> Result<H, AdminError> {
-        let answer = self.ask(address, command).await?;
-        answer.header().map_err(|source| AdminError::Header { peer: address.to_owned(), source })
+        let response = self.call(address, command).await?;
+        response.header().map_err(|source| AdminError::Header { peer: address.to_owned(), source })
     }
 
     /// Asks the name servers until one answers.
-    pub async fn ask_name_server(&self, command: RemotingCommand) -> Result<RemotingCommand, AdminError> {
-        let (address, answer) = self.exchange_with_name_server(command).await?;
-        successful(address, answer)
+    pub async fn call_name_server(&self, command: RemotingCommand) -> Result<RemotingCommand, AdminError> {
+        let (address, response) = self.call_name_server_unchecked(command).await?;
+        ensure_success(address, response)
     }
 
-    async fn exchange_with_name_server(
+    async fn call_name_server_unchecked(
         &self,
         command: RemotingCommand,
     ) -> Result<(&str, RemotingCommand), AdminError> {
         let mut last = AdminError::NoNameServer;
         for address in self.name_servers()? {
-            match self.exchange(address, command.clone()).await {
-                Ok(answer) => return Ok((address, answer)),
+            match self.call_unchecked(address, command.clone()).await {
+                Ok(response) => return Ok((address, response)),
                 Err(error) => last = error,
             }
         }
@@ -251,38 +264,41 @@ impl Session {
     }
 
     /// Asks the name servers for a body.
-    pub async fn name_server_body<B: Body>(&self, command: RemotingCommand) -> Result<B, AdminError> {
-        read_body("the name server", &self.ask_name_server(command).await?)
+    pub async fn fetch_name_server_body<B: Body>(&self, command: RemotingCommand) -> Result<B, AdminError> {
+        read_body("the name server", &self.call_name_server(command).await?)
     }
 
     /// The route of a topic. Notes its absent broker names, also if they are all that it has.
     pub async fn route(&self, topic: &str) -> Result<TopicRouteData, AdminError> {
         let (address, response) = self.route_response(topic).await?;
-        self.absences.note_down(lost_in(&response).into_keys());
-        let route: TopicRouteData = read_body("the name server", &successful(address, response)?)?;
-        self.absences.note_listed(&route.broker_datas);
+        self.absent_brokers.record_down(parse_lost_brokers(&response).into_keys());
+        let route: TopicRouteData = read_body("the name server", &ensure_success(address, response)?)?;
+        self.absent_brokers.record_listed(&route.broker_datas);
         Ok(route)
     }
 
     /// The same for a caller that repeats its requests until the brokers of its first route respond.
-    pub(crate) async fn next_route(&self, topic: &str) -> Result<TopicRouteData, AdminError> {
-        let route: TopicRouteData = self.name_server_body(route_request(topic)).await?;
-        self.absences.note_listed(&route.broker_datas);
+    pub(crate) async fn refresh_route(&self, topic: &str) -> Result<TopicRouteData, AdminError> {
+        let route: TopicRouteData = self.fetch_name_server_body(route_request(topic)).await?;
+        self.absent_brokers.record_listed(&route.broker_datas);
         Ok(route)
     }
 
     /// The broker names that are down, and had this topic.
-    pub(crate) async fn lost_with(&self, topic: &str) -> Result<BTreeMap<String, LostBroker>, AdminError> {
-        Ok(lost_in(&self.route_response(topic).await?.1))
+    pub(crate) async fn lost_brokers_with_topic(
+        &self,
+        topic: &str,
+    ) -> Result<BTreeMap<String, LostBroker>, AdminError> {
+        Ok(parse_lost_brokers(&self.route_response(topic).await?.1))
     }
 
     async fn route_response(&self, topic: &str) -> Result<(&str, RemotingCommand), AdminError> {
-        self.exchange_with_name_server(route_request(topic).with_ext(LOST_BROKERS, "true")).await
+        self.call_name_server_unchecked(route_request(topic).with_ext(LOST_BROKERS, "true")).await
     }
 
     /// The route by which a key chooses its queue: it also has the write queues of an ordered topic's broker names that are down.
     pub async fn route_for_keys(&self, topic: &str) -> Result<TopicRouteData, AdminError> {
-        let response = self.ask_name_server(route_request(topic).with_ext(DOWN_BROKERS, "true")).await?;
+        let response = self.call_name_server(route_request(topic).with_ext(DOWN_BROKERS, "true")).await?;
         let mut route: TopicRouteData = read_body("the name server", &response)?;
         let down = response.ext_fields.get(DOWN_BROKERS).unwrap_or_default();
         for (name, queues) in down.split(';').filter_map(|part| part.split_once(':')) {
@@ -299,111 +315,112 @@ impl Session {
 
     /// The address of each broker that has a topic, by broker name: the master's, or a slave's if it has no master.
     pub async fn brokers_of(&self, topic: &str) -> Result<BTreeMap<String, String>, AdminError> {
-        Ok(reachable(&self.route(topic).await?))
+        Ok(broker_addresses(&self.route(topic).await?))
     }
 
     /// All clusters and brokers. Notes the absent broker names.
     pub async fn cluster_info(&self) -> Result<ClusterInfo, AdminError> {
-        Ok(self.members(None).await?.0)
+        Ok(self.cluster_members(None).await?.0)
     }
 
     /// The same with the broker names that are down: those of one cluster, or of all.
-    pub(crate) async fn members(
+    pub(crate) async fn cluster_members(
         &self,
         cluster: Option<&str>,
     ) -> Result<(ClusterInfo, Vec<String>), AdminError> {
-        let response = self.ask_name_server(lost_request()).await?;
-        let mut lost = lost_in(&response);
+        let response = self.call_name_server(lost_brokers_request()).await?;
+        let mut lost = parse_lost_brokers(&response);
         lost.retain(|_, lost| {
             cluster.is_none_or(|cluster| lost.cluster == cluster || lost.cluster.is_empty())
         });
-        self.absences.note_down(lost.keys().cloned());
+        self.absent_brokers.record_down(lost.keys().cloned());
         let mut info: ClusterInfo = read_body("the name server", &response)?;
         if let Some(cluster) = cluster {
-            let brokers = brokers_in(&info, cluster)?.into_iter();
+            let brokers = cluster_brokers(&info, cluster)?.into_iter();
             info.broker_addr_table = brokers.map(|broker| (broker.broker_name.clone(), broker)).collect();
         }
-        self.absences.note_listed(info.broker_addr_table.values());
+        self.absent_brokers.record_listed(info.broker_addr_table.values());
         Ok((info, lost.into_keys().collect()))
     }
 
     /// The registered brokers, for a caller that looks for one of them: no other name is absent for it.
-    pub(crate) async fn registered(&self) -> Result<BTreeMap<String, BrokerData>, AdminError> {
+    pub(crate) async fn registered_brokers(&self) -> Result<BTreeMap<String, BrokerData>, AdminError> {
         let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo);
-        Ok(self.name_server_body::<ClusterInfo>(request).await?.broker_addr_table)
+        Ok(self.fetch_name_server_body::<ClusterInfo>(request).await?.broker_addr_table)
     }
 
     /// The broker names that went down without being drained. They are in no route and no cluster. RocketMQ's name server knows none.
     pub(crate) async fn lost_brokers(&self) -> Result<BTreeMap<String, LostBroker>, AdminError> {
-        Ok(lost_in(&self.ask_name_server(lost_request()).await?))
+        Ok(parse_lost_brokers(&self.call_name_server(lost_brokers_request()).await?))
     }
 
     /// The configuration of one broker process.
-    pub(crate) async fn settings_of(&self, address: &str) -> Result<Properties, AdminError> {
-        let response = self.ask(address, RemotingCommand::request(RequestCode::GetBrokerConfig)).await?;
+    pub(crate) async fn fetch_settings(&self, address: &str) -> Result<Properties, AdminError> {
+        let response = self.call(address, RemotingCommand::request(RequestCode::GetBrokerConfig)).await?;
         Ok(Properties::parse(&String::from_utf8_lossy(&response.body)).unwrap_or_default())
     }
 
     /// The brokers of a cluster, by name.
     pub async fn cluster(&self, cluster: &str) -> Result<Vec<BrokerData>, AdminError> {
-        Ok(self.members(Some(cluster)).await?.0.broker_addr_table.into_values().collect())
+        Ok(self.cluster_members(Some(cluster)).await?.0.broker_addr_table.into_values().collect())
     }
 
     /// The masters of one cluster, or of all.
     pub async fn masters<'a>(&self, cluster: impl Into<Option<&'a str>>) -> Result<Vec<String>, AdminError> {
-        let brokers = self.members(cluster.into()).await?.0.broker_addr_table;
-        Ok(brokers.values().filter_map(|broker| self.master_in(broker)).collect())
+        let brokers = self.cluster_members(cluster.into()).await?.0.broker_addr_table;
+        Ok(brokers.values().filter_map(|broker| self.master_address(broker)).collect())
     }
 
     /// The master's address, for a caller that cannot ask a slave. Without one the broker name is absent.
-    pub(crate) fn master_in(&self, broker: &BrokerData) -> Option<String> {
+    pub(crate) fn master_address(&self, broker: &BrokerData) -> Option<String> {
         let master = broker.broker_addrs.get(&MASTER_ID).cloned();
-        self.absences.note_down(master.is_none().then(|| broker.broker_name.clone()));
+        self.absent_brokers.record_down(master.is_none().then(|| broker.broker_name.clone()));
         master
     }
 
     /// Every broker process of one cluster or of all, masters before their slaves.
     pub async fn replicas<'a>(&self, cluster: impl Into<Option<&'a str>>) -> Result<Vec<String>, AdminError> {
-        let brokers = self.members(cluster.into()).await?.0.broker_addr_table;
+        let brokers = self.cluster_members(cluster.into()).await?.0.broker_addr_table;
         Ok(brokers.into_values().flat_map(|broker| broker.broker_addrs.into_values()).collect())
     }
 
     /// The address for a broker name: the master's, or a slave's if it has no master.
     pub async fn address_of(&self, broker: &str) -> Result<String, AdminError> {
-        let found = self.registered().await?.get(broker).and_then(address_in);
+        let found = self.registered_brokers().await?.get(broker).and_then(preferred_address);
         found.ok_or_else(|| AdminError::BrokerUnknown { broker: broker.to_owned() })
     }
 
     /// The name of the broker with this address.
     pub async fn name_of(&self, address: &str) -> Result<String, AdminError> {
-        let has = |broker: &BrokerData| broker.broker_addrs.values().any(|known| known == address);
-        let found = self.registered().await?.into_values().find(has).map(|broker| broker.broker_name);
+        let has_address = |broker: &BrokerData| broker.broker_addrs.values().any(|known| known == address);
+        let found =
+            self.registered_brokers().await?.into_values().find(has_address).map(|broker| broker.broker_name);
         found.ok_or_else(|| AdminError::BrokerUnknown { broker: address.to_owned() })
     }
 }
 
-async fn each_server(resolver: Resolver<'_>, addresses: &[String]) -> Vec<String> {
+async fn resolve_servers(resolver: Resolver<'_>, addresses: &[String]) -> Vec<String> {
     resolver.await_first_lookups(addresses).await;
     let mut all = Vec::new();
     for address in addresses {
-        let servers = resolver.servers(address).await;
+        let servers = resolver.server_addresses(address).await;
         all.extend(if servers.len() > 1 { servers } else { vec![address.clone()] });
     }
     all
 }
 
 /// Asks a name server for all brokers, and for the broker names that are down.
-pub(crate) fn lost_request() -> RemotingCommand {
+pub(crate) fn lost_brokers_request() -> RemotingCommand {
     RemotingCommand::request(RequestCode::GetBrokerClusterInfo).with_ext(LOST_BROKERS, "true")
 }
 
 /// The broker names that are down, in the response to that.
-pub(crate) fn lost_in(response: &RemotingCommand) -> BTreeMap<String, LostBroker> {
+pub(crate) fn parse_lost_brokers(response: &RemotingCommand) -> BTreeMap<String, LostBroker> {
     response.ext_fields.get(LOST_BROKERS).and_then(|lost| serde_json::from_str(lost).ok()).unwrap_or_default()
 }
 
 /// What the replicas that wait have reported, in the same response.
-pub(crate) fn waiting_in(response: &RemotingCommand) -> Vec<GroupView> {
+pub(crate) fn parse_waiting_replicas(response: &RemotingCommand) -> Vec<GroupView> {
     let reports = response
         .ext_fields
         .get(WAITING_REPLICAS)
@@ -414,42 +431,42 @@ pub(crate) fn waiting_in(response: &RemotingCommand) -> Vec<GroupView> {
 /// The credentials in a `tools.yml`, if the file exists.
 pub(crate) fn read_credentials(path: &Path) -> Option<Credentials> {
     // A server that expects a signature refuses the request, and this line names the cause.
-    let unread = |error: &dyn Display| {
-        crate::complain(&format!("{} is not read: {error}\n", path.display()));
+    let report_error = |error: &dyn Display| {
+        crate::print_stderr(&format!("{} is not read: {error}\n", path.display()));
         None
     };
     match std::fs::read(path) {
-        Ok(bytes) => Credentials::from_tools_file(bytes).unwrap_or_else(|error| unread(&error)),
+        Ok(bytes) => Credentials::from_tools_file(bytes).unwrap_or_else(|error| report_error(&error)),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
-        Err(error) => unread(&error),
+        Err(error) => report_error(&error),
     }
 }
 
-fn successful(peer: &str, answer: RemotingCommand) -> Result<RemotingCommand, AdminError> {
-    if answer.code == ResponseCode::Success.number() {
-        Ok(answer)
+fn ensure_success(peer: &str, response: RemotingCommand) -> Result<RemotingCommand, AdminError> {
+    if response.code == ResponseCode::Success.number() {
+        Ok(response)
     } else {
-        Err(AdminError::refused(peer, answer))
+        Err(AdminError::refused(peer, response))
     }
 }
 
 /// Reads a body.
-pub fn read_body<B: Body>(peer: &str, answer: &RemotingCommand) -> Result<B, AdminError> {
-    B::decode(&answer.body).map_err(|source| AdminError::Body { peer: peer.to_owned(), source })
+pub fn read_body<B: Body>(peer: &str, response: &RemotingCommand) -> Result<B, AdminError> {
+    B::decode(&response.body).map_err(|source| AdminError::Body { peer: peer.to_owned(), source })
 }
 
 /// The address of each broker in a route: the master's, or a slave's if it has no master.
-pub fn reachable(route: &TopicRouteData) -> BTreeMap<String, String> {
-    let entry = |broker: &BrokerData| Some((broker.broker_name.clone(), address_in(broker)?));
+pub fn broker_addresses(route: &TopicRouteData) -> BTreeMap<String, String> {
+    let entry = |broker: &BrokerData| Some((broker.broker_name.clone(), preferred_address(broker)?));
     route.broker_datas.iter().filter_map(entry).collect()
 }
 
 /// The master's address, else the first of all.
-pub(crate) fn address_in(broker: &BrokerData) -> Option<String> {
+pub(crate) fn preferred_address(broker: &BrokerData) -> Option<String> {
     broker.broker_addrs.get(&MASTER_ID).or_else(|| broker.broker_addrs.values().next()).cloned()
 }
 
-fn brokers_in(info: &ClusterInfo, cluster: &str) -> Result<Vec<BrokerData>, AdminError> {
+fn cluster_brokers(info: &ClusterInfo, cluster: &str) -> Result<Vec<BrokerData>, AdminError> {
     match info.cluster_addr_table.get(cluster) {
         Some(names) => {
             Ok(names.iter().filter_map(|name| info.broker_addr_table.get(name).cloned()).collect())
@@ -469,10 +486,10 @@ mod tests {
     async fn only_a_name_of_several_servers_is_replaced_by_their_addresses() {
         let network = net::MemoryNetwork::new(1);
         let hosts = [1, 2, 3].map(|number| std::net::IpAddr::from([10, 0, 0, number]));
-        network.set_name("one", &hosts[..1]);
-        network.set_name("two", &hosts[1..]);
+        network.set_dns_record("one", &hosts[..1]);
+        network.set_dns_record("two", &hosts[1..]);
         let servers =
-            each_server(Resolver::Memory(&network, hosts[0]), &addresses("one:1;two:2;none:3")).await;
+            resolve_servers(Resolver::Memory(&network, hosts[0]), &addresses("one:1;two:2;none:3")).await;
         assert_eq!(servers, ["one:1", "10.0.0.2:2", "10.0.0.3:2", "none:3"]);
     }
 
@@ -497,12 +514,12 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_cluster_is_told_with_those_that_exist() {
+    fn the_error_for_an_unknown_cluster_lists_those_that_exist() {
         let info = ClusterInfo {
             cluster_addr_table: [("C1".to_owned(), ["b".to_owned()].into())].into(),
             ..ClusterInfo::default()
         };
-        let error = brokers_in(&info, "C2").unwrap_err();
+        let error = cluster_brokers(&info, "C2").unwrap_err();
         assert_eq!(error.to_string(), "cluster C2 is unknown to the name server; known: C1");
     }
 
@@ -511,8 +528,8 @@ mod tests {
         let mut broker = BrokerData { broker_name: "b".to_owned(), ..BrokerData::default() };
         broker.broker_addrs.insert(2, "two".to_owned());
         broker.broker_addrs.insert(1, "one".to_owned());
-        assert_eq!(address_in(&broker).as_deref(), Some("one"));
+        assert_eq!(preferred_address(&broker).as_deref(), Some("one"));
         broker.broker_addrs.insert(MASTER_ID, "zero".to_owned());
-        assert_eq!(address_in(&broker).as_deref(), Some("zero"));
+        assert_eq!(preferred_address(&broker).as_deref(), Some("zero"));
     }
 }

@@ -4,62 +4,73 @@
 
 use protocol::body::{LastSignature, LastSignatures, PasswordKind};
 use protocol::header::UserRequestHeader;
-use protocol::own_fields::CONFIGURED_BY;
+use protocol::trireme_fields::CONFIGURED_BY;
 use protocol::{RemotingCommand, RequestCode};
 
 use crate::error::AdminError;
 use crate::session::{MASTER_ID, Session};
 
 /// A password is in use for so long after a signature. Idle clients sign a heartbeat every 30 s, and brokers forget a client after 120 s.
-const IN_USE_FOR_MS: i64 = 120_000;
+const IN_USE_WINDOW_MS: i64 = 120_000;
 
 /// What a change takes away from the clients of a user: the user, or some of its passwords.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Ended {
+pub(crate) enum Revocation {
     User,
-    Both,
-    Current,
-    Former,
+    BothPasswords,
+    CurrentPassword,
+    FormerPassword,
 }
 
 /// Why a client may still sign with what ends at one of these masters; `None` if none does. The broker names in `down` have no
 /// master, and their slaves or followers may still serve the user.
-pub(crate) async fn use_of(
+pub(crate) async fn in_use_reason(
     session: &Session,
     masters: &[String],
     down: &[String],
     user: &str,
-    ended: Ended,
+    revoked: Revocation,
 ) -> Option<String> {
     use PasswordKind::{Current, Former};
     let key = configured_by(session, masters, user).await;
     // The session's own requests hide those of other clients, and brokers keep accepting the password in their own files.
     let is_own = session.user() == Some(user) || key == "innerClientAuthenticationCredentials";
-    let (what, passwords) = match (ended, is_own) {
-        (Ended::User, _) if key.is_empty() => (format!("user {user}"), &[Current, Former][..]),
-        (Ended::User, _) => (format!("user {user}, which {key} would create again,"), &[Current, Former][..]),
-        (Ended::Both, false) => (format!("a password of user {user}"), &[Current, Former][..]),
-        (Ended::Current, false) => (format!("the password of user {user}"), &[Current][..]),
-        (Ended::Current, true) => return None,
-        (Ended::Both | Ended::Former, _) => (format!("the former password of user {user}"), &[Former][..]),
+    let (subject, passwords) = match (revoked, is_own) {
+        (Revocation::User, _) if key.is_empty() => (format!("user {user}"), &[Current, Former][..]),
+        (Revocation::User, _) => {
+            (format!("user {user}, which {key} would create again,"), &[Current, Former][..])
+        }
+        (Revocation::BothPasswords, false) => (format!("a password of user {user}"), &[Current, Former][..]),
+        (Revocation::CurrentPassword, false) => (format!("the password of user {user}"), &[Current][..]),
+        (Revocation::CurrentPassword, true) => return None,
+        (Revocation::BothPasswords | Revocation::FormerPassword, _) => {
+            (format!("the former password of user {user}"), &[Former][..])
+        }
     };
-    let mut unasked = Vec::from_iter(down.iter().map(|name| format!("{name} (it has no leader or master)")));
+    let mut missing_brokers =
+        Vec::from_iter(down.iter().map(|name| format!("{name} (it has no leader or master)")));
     for master in masters {
-        let all = of_broker(session, master, Some(user)).await.unwrap_or_else(|denial| {
+        let all = fetch_last_signatures(session, master, Some(user)).await.unwrap_or_else(|denial| {
             session.take_denial();
-            LastSignatures { unasked: vec![format!("{master} ({denial})")], ..LastSignatures::default() }
+            LastSignatures {
+                missing_brokers: vec![format!("{master} ({denial})")],
+                ..LastSignatures::default()
+            }
         });
-        if let Some(last) = last(&all.signatures, passwords).filter(|last| last.age_ms < IN_USE_FOR_MS) {
+        if let Some(last) =
+            last_signature(&all.signatures, passwords).filter(|last| last.age_ms < IN_USE_WINDOW_MS)
+        {
             let LastSignature { age_ms, broker, client, .. } = last;
             return Some(format!(
-                "{what} is in use: {client} signed at broker {broker} {} s ago. Change that client, and wait two minutes",
+                "{subject} is in use: {client} signed at broker {broker} {} s ago. Change that client, and wait two minutes",
                 age_ms / 1_000
             ));
         }
-        unasked.extend(all.unasked);
+        missing_brokers.extend(all.missing_brokers);
     }
-    (!unasked.is_empty())
-        .then(|| format!("{what} may be in use, because {} could not be asked", unasked.join(", ")))
+    (!missing_brokers.is_empty()).then(|| {
+        format!("{subject} may be in use, because {} could not be asked", missing_brokers.join(", "))
+    })
 }
 
 /// The key in the first master's file that creates a user, or nothing. The broker would refuse its deletion even if it is forced.
@@ -68,45 +79,51 @@ pub(crate) async fn configured_by(session: &Session, masters: &[String], user: &
     let request =
         RemotingCommand::request_with(RequestCode::AuthGetUser, &header).with_ext(CONFIGURED_BY, "true");
     let Some(master) = masters.first() else { return String::new() };
-    let response = session.ask(master, request).await;
+    let response = session.call(master, request).await;
     response.iter().filter_map(|response| response.ext_fields.get(CONFIGURED_BY)).collect()
 }
 
 /// The last of one user's signatures with one of these passwords.
-pub fn last<'a>(signatures: &'a [LastSignature], passwords: &[PasswordKind]) -> Option<&'a LastSignature> {
-    signatures.iter().filter(|one| passwords.contains(&one.password)).min_by_key(|one| one.age_ms)
+pub fn last_signature<'a>(
+    signatures: &'a [LastSignature],
+    passwords: &[PasswordKind],
+) -> Option<&'a LastSignature> {
+    signatures
+        .iter()
+        .filter(|signature| passwords.contains(&signature.password))
+        .min_by_key(|signature| signature.age_ms)
 }
 
 /// The last signatures at a master and at its replicas or slaves, of one user or of all. Only a denial is an error.
-pub async fn of_broker(
+pub async fn fetch_last_signatures(
     session: &Session,
     master: &str,
     user: Option<&str>,
 ) -> Result<LastSignatures, AdminError> {
     let header = UserRequestHeader { username: user.map(Into::into) };
     let request = RemotingCommand::request_with(RequestCode::GetLastSignatures, &header);
-    let mut all: LastSignatures = match session.body_of(master, request.clone()).await {
+    let mut all: LastSignatures = match session.fetch_body(master, request.clone()).await {
         Ok(all) => all,
         Err(error) if error.is_denial() => return Err(error),
         Err(error) => {
             return Ok(LastSignatures {
-                unasked: vec![format!("{master} ({error})")],
+                missing_brokers: vec![format!("{master} ({error})")],
                 ..LastSignatures::default()
             });
         }
     };
     let Some(slave_count) = all.slave_count else { return Ok(all) };
     // A master without slaves needs no name server.
-    let mut listed = session.registered().await.unwrap_or_default();
+    let mut listed = session.registered_brokers().await.unwrap_or_default();
     let mut slaves = listed.remove(&all.broker_name).unwrap_or_default().broker_addrs;
     slaves.remove(&MASTER_ID);
     if (slaves.len() as i64) < slave_count {
-        all.unasked.push(format!("a slave of {} (no name server lists it)", all.broker_name));
+        all.missing_brokers.push(format!("a slave of {} (no name server lists it)", all.broker_name));
     }
     for slave in slaves.values() {
-        match session.body_of(slave, request.clone()).await {
-            Ok(report) => all.add_of_follower(report),
-            Err(error) => all.unasked.push(format!("slave {slave} ({error})")),
+        match session.fetch_body(slave, request.clone()).await {
+            Ok(report) => all.merge_follower(report),
+            Err(error) => all.missing_brokers.push(format!("slave {slave} ({error})")),
         }
     }
     Ok(all)

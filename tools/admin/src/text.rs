@@ -14,25 +14,25 @@ pub(crate) fn now_millis() -> i64 {
 }
 
 /// A number with this many decimals, halves rounded up as Java's `%.2f` does.
-pub(crate) fn fixed(value: f64, places: usize) -> String {
+pub(crate) fn java_fixed(value: f64, precision: usize) -> String {
     if !value.is_finite() {
         return format!("{value}");
     }
     // Java rounds the shortest decimal that means the number, not the number itself.
     let shortest = format!("{value}");
     let decimals = shortest.split_once('.').map_or(0, |(_, decimals)| decimals.len());
-    if decimals <= places || !shortest.ends_with('5') {
-        return format!("{value:.places$}");
+    if decimals <= precision || !shortest.ends_with('5') {
+        return format!("{value:.precision$}");
     }
-    if decimals == places + 1 {
+    if decimals == precision + 1 {
         let nudged = format!("{}1", shortest).parse().unwrap_or(value);
-        return format!("{nudged:.places$}");
+        return format!("{nudged:.precision$}");
     }
-    format!("{value:.places$}")
+    format!("{value:.precision$}")
 }
 
 /// A number as Java's `Double.toString` shows it.
-pub(crate) fn double(value: f64) -> String {
+pub(crate) fn java_double(value: f64) -> String {
     let size = value.abs();
     if value == 0.0 || (1e-3..1e7).contains(&size) {
         return format!("{value:?}");
@@ -46,25 +46,25 @@ pub(crate) fn double(value: f64) -> String {
 
 /// `2026-11-22 19:38:44,140`
 pub(crate) fn time_millis(millis: i64, zone: &TimeZone) -> String {
-    shown(millis, zone, "%Y-%m-%d %H:%M:%S,%3f")
+    format_time(millis, zone, "%Y-%m-%d %H:%M:%S,%3f")
 }
 
 /// `2026-11-22 19:38:44`
 pub(crate) fn time_seconds(millis: i64, zone: &TimeZone) -> String {
-    shown(millis, zone, "%Y-%m-%d %H:%M:%S")
+    format_time(millis, zone, "%Y-%m-%d %H:%M:%S")
 }
 
 /// `2026-11-22 19:38:44 +01:00`
 pub(crate) fn time_with_zone(millis: i64, zone: &TimeZone) -> String {
-    shown(millis, zone, "%Y-%m-%d %H:%M:%S %:z")
+    format_time(millis, zone, "%Y-%m-%d %H:%M:%S %:z")
 }
 
 /// `20261122193844140`
 pub(crate) fn time_digits(millis: i64, zone: &TimeZone) -> String {
-    shown(millis, zone, "%Y%m%d%H%M%S%3f")
+    format_time(millis, zone, "%Y%m%d%H%M%S%3f")
 }
 
-fn shown(millis: i64, zone: &TimeZone, format: &str) -> String {
+fn format_time(millis: i64, zone: &TimeZone, format: &str) -> String {
     match Timestamp::from_millisecond(millis) {
         Ok(time) => ZonedDateTime::new(time, zone.clone()).strftime(format).to_string(),
         // A number outside the range of times is printed as it is.
@@ -73,21 +73,21 @@ fn shown(millis: i64, zone: &TimeZone, format: &str) -> String {
 }
 
 /// The words for the time before all messages.
-pub(crate) const START: [&str; 3] = ["start", "beginning", "earliest"];
+pub(crate) const START_KEYWORDS: [&str; 3] = ["start", "beginning", "earliest"];
 /// The words for the time after all messages.
-pub(crate) const END: [&str; 2] = ["end", "latest"];
+pub(crate) const END_KEYWORDS: [&str; 2] = ["end", "latest"];
 
 /// Reads a time as operators type it: a word, milliseconds since 1970, RocketMQ's `2026-11-22#19:38:44:140`, ISO 8601, or an age.
 pub(crate) fn parse_time(text: &str, now: i64, zone: &TimeZone) -> anyhow::Result<i64> {
-    if START.contains(&text) {
+    if START_KEYWORDS.contains(&text) {
         return Ok(0);
     }
-    if text == "now" || END.contains(&text) {
+    if text == "now" || END_KEYWORDS.contains(&text) {
         return Ok(now);
     }
     let in_zone =
         |time: DateTime| Some(time.to_zoned_datetime(zone.clone()).ok()?.timestamp().as_millisecond());
-    let rocketmqs = || {
+    let rocketmq_format = || {
         let (seconds, millis) = text.rsplit_once(':')?;
         in_zone(DateTime::strptime("%Y-%m-%d#%H:%M:%S", seconds).ok()?)?.checked_add(millis.parse().ok()?)
     };
@@ -97,13 +97,13 @@ pub(crate) fn parse_time(text: &str, now: i64, zone: &TimeZone) -> anyhow::Resul
         let age = text.parse::<Span>().ok()?.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
         now.checked_sub(i64::try_from(age.as_millis().abs()).ok()?)
     };
-    text.parse().ok().or_else(rocketmqs).or_else(absolute).or_else(local).or_else(age).with_context(|| {
+    text.parse().ok().or_else(rocketmq_format).or_else(absolute).or_else(local).or_else(age).with_context(|| {
         format!("invalid time {text:?}: expected now, start, end, an age such as 15m, a time such as 2026-11-22T19:38, or milliseconds")
     })
 }
 
 /// The first characters of a name that is too long for its column.
-pub(crate) fn front(text: &str, chars: usize) -> &str {
+pub(crate) fn truncate(text: &str, chars: usize) -> &str {
     text.char_indices().nth(chars).map_or(text, |(at, _)| &text[..at])
 }
 
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn halves_are_rounded_up_as_in_java() {
+    fn ties_are_rounded_up_as_in_java() {
         for (value, expected) in [
             (0.125, "0.13"),
             (0.1, "0.10"),
@@ -142,9 +142,9 @@ mod tests {
             (33.18, "33.18"),
             (0.0, "0.00"),
         ] {
-            assert_eq!(fixed(value, 2), expected, "{value}");
+            assert_eq!(java_fixed(value, 2), expected, "{value}");
         }
-        assert_eq!(fixed(0.19, 4), "0.1900");
+        assert_eq!(java_fixed(0.19, 4), "0.1900");
     }
 
     #[test]
@@ -152,7 +152,7 @@ mod tests {
         for (value, expected) in
             [(0.0, "0.0"), (1.5, "1.5"), (1e7, "1.0E7"), (1.25e-4, "1.25E-4"), (-2.0, "-2.0")]
         {
-            assert_eq!(double(value), expected);
+            assert_eq!(java_double(value), expected);
         }
     }
 
@@ -187,9 +187,9 @@ mod tests {
 
     #[test]
     fn long_names_are_cut_at_characters() {
-        assert_eq!(front("abc", 3), "abc");
-        assert_eq!(front("abcd", 3), "abc");
-        assert_eq!(front("äöü", 2), "äö");
+        assert_eq!(truncate("abc", 3), "abc");
+        assert_eq!(truncate("abcd", 3), "abc");
+        assert_eq!(truncate("äöü", 2), "äö");
     }
 
     #[test]

@@ -12,8 +12,8 @@ use protocol::{ResponseCode, topic};
 use tokio::time::{Instant, sleep};
 
 use crate::error::AdminError;
-use crate::options::{Given, Opt};
-use crate::session::{Session, address_in};
+use crate::options::{Opt, ParsedArgs};
+use crate::session::{Session, preferred_address};
 use crate::{topics, warn};
 
 /// The option that limits the retries.
@@ -23,9 +23,9 @@ pub(crate) const TIMEOUT: Opt =
 /// The queues of a topic that a send creates. Source: RocketMQ 5.3.3 `DefaultMQProducer.defaultTopicQueueNums`.
 pub(crate) const NEW_TOPIC_QUEUES: i32 = 4;
 /// The time between two attempts, and the least between two requests for the route.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A failover takes less. A longer outage is reported while the retries continue.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const OUTAGE_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// The route of a topic, kept current.
 pub(crate) struct TopicBrokers<'a> {
@@ -35,27 +35,35 @@ pub(crate) struct TopicBrokers<'a> {
     /// Whether sends create the topic. Its own route then lacks the brokers that have had none.
     is_new: bool,
     route: RefCell<TopicRouteData>,
-    refreshed: Cell<Instant>,
+    refreshed_at: Cell<Instant>,
     /// The broker names whose outage has been reported.
     unavailable: RefCell<BTreeSet<String>>,
 }
 
 /// The failures of one request.
-pub(crate) struct Retries(Instant);
+pub(crate) struct RetryTimer(Instant);
 
 impl<'a> TopicBrokers<'a> {
     /// The brokers of a topic that exists.
-    pub async fn of(session: &'a Session, topic: &'a str, given: &Given) -> anyhow::Result<Self> {
+    pub async fn for_existing_topic(
+        session: &'a Session,
+        topic: &'a str,
+        args: &ParsedArgs,
+    ) -> anyhow::Result<Self> {
         match route(session, topic).await? {
-            Some(route) => Self::new(session, topic, given, route),
+            Some(route) => Self::new(session, topic, args, route),
             None => bail!("topic {topic} does not exist{}", topics::hint(session, topic).await),
         }
     }
 
     /// The brokers of a topic, or those that create it at the first send, as for any producer.
-    pub async fn to_send(session: &'a Session, topic: &'a str, given: &Given) -> anyhow::Result<Self> {
+    pub async fn for_sending(
+        session: &'a Session,
+        topic: &'a str,
+        args: &ParsedArgs,
+    ) -> anyhow::Result<Self> {
         if let Some(route) = route(session, topic).await? {
-            return Self::new(session, topic, given, route);
+            return Self::new(session, topic, args, route);
         }
         let hint = topics::hint(session, topic).await;
         let Some(mut route) = route(session, topic::AUTO_CREATE).await? else {
@@ -65,18 +73,26 @@ impl<'a> TopicBrokers<'a> {
         for queues in &mut route.queue_datas {
             queues.write_queue_nums = queues.write_queue_nums.min(NEW_TOPIC_QUEUES);
         }
-        Ok(Self { is_new: true, ..Self::new(session, topic, given, route)? })
+        Ok(Self { is_new: true, ..Self::new(session, topic, args, route)? })
     }
 
     fn new(
         session: &'a Session,
         topic: &'a str,
-        given: &Given,
+        args: &ParsedArgs,
         route: TopicRouteData,
     ) -> anyhow::Result<Self> {
-        let timeout = Duration::from_secs(given.number::<u32>(TIMEOUT.key())?.unwrap_or(60).into());
-        let (route, refreshed) = (route.into(), Instant::now().into());
-        Ok(Self { session, topic, timeout, is_new: false, route, refreshed, unavailable: RefCell::default() })
+        let timeout = Duration::from_secs(args.number::<u32>(TIMEOUT.key())?.unwrap_or(60).into());
+        let (route, refreshed_at) = (route.into(), Instant::now().into());
+        Ok(Self {
+            session,
+            topic,
+            timeout,
+            is_new: false,
+            route,
+            refreshed_at,
+            unavailable: RefCell::default(),
+        })
     }
 
     /// The route as it was last read. It must not be held across an `await`.
@@ -86,12 +102,12 @@ impl<'a> TopicBrokers<'a> {
 
     /// Reads the route again. Without a response the old one stays.
     pub async fn refresh(&self) {
-        if self.refreshed.get().elapsed() < PAUSE {
+        if self.refreshed_at.get().elapsed() < RETRY_INTERVAL {
             return;
         }
-        self.refreshed.set(Instant::now());
+        self.refreshed_at.set(Instant::now());
         if let Ok(route) =
-            self.session.next_route(if self.is_new { topic::AUTO_CREATE } else { self.topic }).await
+            self.session.refresh_route(if self.is_new { topic::AUTO_CREATE } else { self.topic }).await
         {
             self.route.replace(route);
         }
@@ -100,17 +116,18 @@ impl<'a> TopicBrokers<'a> {
     /// The address of a broker name: the master's, or a slave's if it has no master.
     pub fn address(&self, broker: &str) -> Result<String, AdminError> {
         let route = self.route();
-        let found = route.broker_datas.iter().find(|data| data.broker_name == broker).and_then(address_in);
+        let found =
+            route.broker_datas.iter().find(|data| data.broker_name == broker).and_then(preferred_address);
         found.ok_or_else(|| AdminError::BrokerUnknown { broker: broker.to_owned() })
     }
 
     /// Makes a request that may be repeated without harm.
-    pub async fn ask<T>(
+    pub async fn call_with_retries<T>(
         &self,
         broker: &str,
         request: impl AsyncFn(&str) -> Result<T, AdminError>,
     ) -> Result<T, AdminError> {
-        let retries = Retries::begin();
+        let timer = RetryTimer::start();
         loop {
             let attempt = async { request(&self.address(broker)?).await };
             match attempt.await {
@@ -118,7 +135,7 @@ impl<'a> TopicBrokers<'a> {
                     self.unavailable.borrow_mut().remove(broker);
                     return Ok(response);
                 }
-                Err(error) => self.prepare_retry(&retries, broker, error).await?,
+                Err(error) => self.prepare_retry(&timer, broker, error).await?,
             }
         }
     }
@@ -126,33 +143,33 @@ impl<'a> TopicBrokers<'a> {
     /// Waits and refreshes the route; returns the error if it is final, or if the time is up.
     pub async fn prepare_retry(
         &self,
-        retries: &Retries,
+        timer: &RetryTimer,
         broker: &str,
         error: AdminError,
     ) -> Result<(), AdminError> {
-        let elapsed = retries.0.elapsed();
+        let elapsed = timer.0.elapsed();
         if !is_transient(&error) || elapsed >= self.timeout {
             return Err(error);
         }
-        if elapsed >= SILENCE_MAX && self.unavailable.borrow_mut().insert(broker.to_owned()) {
+        if elapsed >= OUTAGE_WARNING_DELAY && self.unavailable.borrow_mut().insert(broker.to_owned()) {
             warn(&format!("{broker} is unavailable, retrying: {error}"));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
         self.refresh().await;
         Ok(())
     }
 }
 
-impl Retries {
+impl RetryTimer {
     /// Before the first attempt.
-    pub fn begin() -> Self {
+    pub fn start() -> Self {
         Self(Instant::now())
     }
 }
 
 async fn route(session: &Session, topic: &str) -> Result<Option<TopicRouteData>, AdminError> {
     match session.route(topic).await {
-        Err(error) if error.is(ResponseCode::TopicNotExist) => Ok(None),
+        Err(error) if error.has_code(ResponseCode::TopicNotExist) => Ok(None),
         route => route.map(Some),
     }
 }
@@ -164,5 +181,5 @@ pub(crate) fn is_transient(error: &AdminError) -> bool {
     };
     let codes = [SystemError, SystemBusy, ServiceNotAvailable, NotLeaderForQueue, FlowControl, GoAway];
     matches!(error, AdminError::Remoting(_) | AdminError::BrokerUnknown { .. })
-        || (codes.into_iter().any(|code| error.is(code)) && !error.is_denial())
+        || (codes.into_iter().any(|code| error.has_code(code)) && !error.is_denial())
 }

@@ -22,22 +22,22 @@ pub const ORDER_NAMESPACE: &str = "ORDER_TOPIC_CONFIG";
 /// All topics that the name server knows. Notes the absent broker names, which may have others.
 pub async fn all(session: &Session) -> Result<TopicList, AdminError> {
     session.cluster_info().await?;
-    listed(session).await
+    fetch_list(session).await
 }
 
-async fn listed(session: &Session) -> Result<TopicList, AdminError> {
+async fn fetch_list(session: &Session) -> Result<TopicList, AdminError> {
     let request = RemotingCommand::request(RequestCode::GetAllTopicListFromNameServer);
-    session.name_server_body(request).await
+    session.fetch_name_server_body(request).await
 }
 
 /// The end of an error's text that names the topic nearest to an unknown one; empty without one.
 pub(crate) async fn hint(session: &Session, unknown: &str) -> String {
-    let known = listed(session).await.map(|list| list.topic_list).unwrap_or_default();
+    let known = fetch_list(session).await.map(|list| list.topic_list).unwrap_or_default();
     suggestion::hint(unknown, known.iter().map(String::as_str))
 }
 
 /// The topic with its attributes as a request must name them: with a `+`. Source: RocketMQ `AttributeUtil.alterCurrentAttributes`.
-pub(crate) fn added_attributes(topic: TopicConfig) -> TopicConfig {
+pub(crate) fn with_signed_attributes(topic: TopicConfig) -> TopicConfig {
     let attributes =
         topic.attributes.iter().map(|(name, value)| (format!("+{name}"), value.clone())).collect();
     TopicConfig { attributes, ..topic }
@@ -60,20 +60,20 @@ pub(crate) fn is_static(config: &TopicConfig) -> bool {
 }
 
 /// The topic as the broker has it; `None` when it has none.
-pub(crate) async fn known_at(
+pub(crate) async fn config_at(
     session: &Session,
     address: &str,
     topic: &str,
 ) -> Result<Option<TopicConfig>, AdminError> {
     let header = GetTopicConfigRequestHeader { topic: topic.into() };
     let request = RemotingCommand::request_with(RequestCode::GetTopicConfig, &header);
-    match session.body_of(address, request).await {
-        Ok(known) => Ok(Some(known)),
-        Err(error) if error.is(ResponseCode::TopicNotExist) => Ok(None),
+    match session.fetch_body(address, request).await {
+        Ok(config) => Ok(Some(config)),
+        Err(error) if error.has_code(ResponseCode::TopicNotExist) => Ok(None),
         // RocketMQ 4 lacks the request, and a user who may create a topic need not be allowed to read it.
         Err(AdminError::Refused { .. }) => {
             let request = RemotingCommand::request(RequestCode::GetAllTopicConfig);
-            let mut all: TopicConfigSerializeWrapper = session.body_of(address, request).await?;
+            let mut all: TopicConfigSerializeWrapper = session.fetch_body(address, request).await?;
             Ok(all.topic_config_table.remove(topic))
         }
         Err(error) => Err(error),
@@ -111,7 +111,7 @@ pub(crate) async fn check_deletion(
     topic: &str,
 ) -> Result<Vec<String>, AdminError> {
     for address in masters {
-        session.ask(address, RemotingCommand::request(RequestCode::GetSystemTopicListFromBroker)).await?;
+        session.call(address, RemotingCommand::request(RequestCode::GetSystemTopicListFromBroker)).await?;
     }
     // No topic has such a name, and deleting its order needs the same permission as deleting a route.
     let key = format!("check before deleting {topic}").into();
@@ -119,15 +119,15 @@ pub(crate) async fn check_deletion(
     let probe = RemotingCommand::request_with(RequestCode::DeleteKvConfig, &header);
     let name_servers = session.name_servers()?;
     for address in name_servers {
-        let Err(error) = session.ask(address, probe.clone()).await else { continue };
+        let Err(error) = session.call(address, probe.clone()).await else { continue };
         // Name servers know only the users in their files, and a broker vouches for its other super users.
         let Some(master) = masters.first().filter(|_| error.is_denial()) else { return Err(error) };
-        return match session.ask(master, probe).await {
+        return match session.call(master, probe).await {
             Ok(_) => {
                 session.take_denial();
                 Ok(vec![master.clone()])
             }
-            Err(refusal) if refusal.is(ResponseCode::RequestCodeNotSupported) => Err(error),
+            Err(refusal) if refusal.has_code(ResponseCode::RequestCodeNotSupported) => Err(error),
             Err(refusal) => Err(refusal),
         };
     }
@@ -137,34 +137,38 @@ pub(crate) async fn check_deletion(
 /// The offsets of a topic at one broker.
 pub async fn stats_at(session: &Session, address: &str, topic: &str) -> Result<TopicStatsTable, AdminError> {
     let header = GetTopicStatsInfoRequestHeader { topic: topic.into() };
-    session.body_of(address, RemotingCommand::request_with(RequestCode::GetTopicStatsInfo, &header)).await
+    session.fetch_body(address, RemotingCommand::request_with(RequestCode::GetTopicStatsInfo, &header)).await
 }
 
 /// The groups that consume a topic, from the first of its brokers.
-pub(crate) async fn consumed_by(
+pub(crate) async fn consumer_groups(
     session: &Session,
     brokers: &BTreeMap<String, String>,
     topic: &str,
 ) -> Result<Vec<String>, AdminError> {
     let Some(address) = brokers.values().next() else { return Ok(Vec::new()) };
-    consumed_at(session, address, topic).await
+    consumer_groups_at(session, address, topic).await
 }
 
 /// The groups that are online for a topic at one broker, or have offsets in it.
-async fn consumed_at(session: &Session, address: &str, topic: &str) -> Result<Vec<String>, AdminError> {
+async fn consumer_groups_at(
+    session: &Session,
+    address: &str,
+    topic: &str,
+) -> Result<Vec<String>, AdminError> {
     let header = QueryTopicConsumeByWhoRequestHeader { topic: topic.into() };
     let request = RemotingCommand::request_with(RequestCode::QueryTopicConsumeByWho, &header);
-    let groups: protocol::body::GroupList = session.body_of(address, request).await?;
+    let groups: protocol::body::GroupList = session.fetch_body(address, request).await?;
     Ok(groups.group_list.into_iter().collect())
 }
 
 /// The order configuration of a topic.
 pub async fn order_conf(session: &Session, topic: &str) -> Result<Option<String>, AdminError> {
     let header = GetKVConfigRequestHeader { namespace: ORDER_NAMESPACE.into(), key: topic.into() };
-    match session.ask_name_server(RemotingCommand::request_with(RequestCode::GetKvConfig, &header)).await {
-        Err(error) if error.is(ResponseCode::QueryNotFound) => Ok(None),
-        answer => {
-            let header: GetKVConfigResponseHeader = answer?
+    match session.call_name_server(RemotingCommand::request_with(RequestCode::GetKvConfig, &header)).await {
+        Err(error) if error.has_code(ResponseCode::QueryNotFound) => Ok(None),
+        response => {
+            let header: GetKVConfigResponseHeader = response?
                 .header()
                 .map_err(|source| AdminError::Header { peer: "the name server".to_owned(), source })?;
             Ok(header.value.map(String::from))
@@ -179,24 +183,29 @@ pub(crate) async fn order_confs_at(
 ) -> Result<BTreeMap<String, String>, AdminError> {
     let header = GetKVListByNamespaceRequestHeader { namespace: ORDER_NAMESPACE.into() };
     let request = RemotingCommand::request_with(RequestCode::GetKvListByNamespace, &header);
-    match session.body_of::<KVTable>(address, request).await {
-        Err(error) if error.is(ResponseCode::QueryNotFound) => Ok(BTreeMap::new()),
+    match session.fetch_body::<KVTable>(address, request).await {
+        Err(error) if error.has_code(ResponseCode::QueryNotFound) => Ok(BTreeMap::new()),
         response => Ok(response?.table),
     }
 }
 
 /// Writes a value at every name server.
-pub async fn put_value(session: &Session, namespace: &str, key: &str, value: &str) -> Result<(), AdminError> {
+pub async fn put_kv_config(
+    session: &Session,
+    namespace: &str,
+    key: &str,
+    value: &str,
+) -> Result<(), AdminError> {
     let header =
         PutKVConfigRequestHeader { namespace: namespace.into(), key: key.into(), value: value.into() };
     for address in session.name_servers()? {
-        session.ask(address, RemotingCommand::request_with(RequestCode::PutKvConfig, &header)).await?;
+        session.call(address, RemotingCommand::request_with(RequestCode::PutKvConfig, &header)).await?;
     }
     Ok(())
 }
 
 /// An order configuration with one broker's queues replaced.
-pub fn with_broker(conf: &str, broker: &str, queues: i32) -> String {
+pub fn with_broker_queues(conf: &str, broker: &str, queues: i32) -> String {
     let mut parts: Vec<String> = conf
         .split(';')
         .filter(|part| !part.is_empty() && part.split(':').next() != Some(broker))
@@ -208,9 +217,9 @@ pub fn with_broker(conf: &str, broker: &str, queues: i32) -> String {
 }
 
 /// The queues that an order configuration lists for a broker name.
-pub(crate) fn queues_in(conf: &str, broker: &str) -> i32 {
-    let own = conf.split(';').filter_map(|part| part.split_once(':')).find(|(name, _)| *name == broker);
-    own.and_then(|(_, queues)| queues.parse().ok()).unwrap_or(0)
+pub(crate) fn broker_queues_in(conf: &str, broker: &str) -> i32 {
+    let entry = conf.split(';').filter_map(|part| part.split_once(':')).find(|(name, _)| *name == broker);
+    entry.and_then(|(_, queues)| queues.parse().ok()).unwrap_or(0)
 }
 
 /// A topic as Java shows it.
@@ -230,8 +239,8 @@ pub fn config_text(config: &TopicConfig) -> String {
 }
 
 /// Attributes as operators type them: `+a=b,+c=d,-e`. The sign stays part of the name: the broker wants it.
-pub fn parse_attributes(typed: &str) -> BTreeMap<String, String> {
-    let parts = typed.split(',').map(str::trim).filter(|part| !part.is_empty());
+pub fn parse_attributes(input: &str) -> BTreeMap<String, String> {
+    let parts = input.split(',').map(str::trim).filter(|part| !part.is_empty());
     parts
         .map(|part| part.split_once('=').unwrap_or((part, "")))
         .map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()))
@@ -256,7 +265,7 @@ mod tests {
 
     #[test]
     fn one_brokers_part_of_an_order_configuration_is_replaced() {
-        assert_eq!(with_broker("", "a", 4), "a:4");
-        assert_eq!(with_broker("b:2;a:8", "a", 4), "a:4;b:2");
+        assert_eq!(with_broker_queues("", "a", 4), "a:4");
+        assert_eq!(with_broker_queues("b:2;a:8", "a", 4), "a:4;b:2");
     }
 }

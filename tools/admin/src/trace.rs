@@ -21,7 +21,7 @@ pub enum TraceType {
 
 /// One record of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Trace {
+pub struct TraceRecord {
     /// What it is about.
     pub kind: TraceType,
     /// The group of the producer or of the consumer.
@@ -37,13 +37,13 @@ pub struct Trace {
 }
 
 /// The records about one message in a message of the trace topic. What cannot be read is left out.
-pub fn read(message: &MessageExt, id: &str) -> Vec<Trace> {
+pub fn read(message: &MessageExt, id: &str) -> Vec<TraceRecord> {
     let text = String::from_utf8_lossy(&message.body);
     let client_host = message.born_host.ip().to_string();
-    text.split(RECORD_END).filter_map(|record| trace(record, id, &client_host)).collect()
+    text.split(RECORD_END).filter_map(|record| parse_record(record, id, &client_host)).collect()
 }
 
-fn trace(record: &str, id: &str, client_host: &str) -> Option<Trace> {
+fn parse_record(record: &str, id: &str, client_host: &str) -> Option<TraceRecord> {
     let fields: Vec<&str> = record.split(FIELD_END).collect();
     let field = |at: usize| fields.get(at).copied().unwrap_or_default();
     let number = |at: usize| field(at).parse::<i64>().unwrap_or_default();
@@ -54,7 +54,7 @@ fn trace(record: &str, id: &str, client_host: &str) -> Option<Trace> {
         "SubAfter" => (TraceType::SubAfter, 2, 7, 8, 3, 4),
         _ => return None,
     };
-    (field(id_at) == id).then(|| Trace {
+    (field(id_at) == id).then(|| TraceRecord {
         kind,
         group: field(group_at).to_owned(),
         client_host: client_host.to_owned(),
@@ -65,7 +65,7 @@ fn trace(record: &str, id: &str, client_host: &str) -> Option<Trace> {
 }
 
 /// A message that was sent.
-pub(crate) struct Sent<'a> {
+pub(crate) struct PubTrace<'a> {
     pub timestamp: i64,
     pub group: &'a str,
     pub topic: &'a str,
@@ -80,7 +80,7 @@ pub(crate) struct Sent<'a> {
 }
 
 /// The record that a producer writes about it.
-pub(crate) fn record(sent: &Sent<'_>) -> String {
+pub(crate) fn encode_record(sent: &PubTrace<'_>) -> String {
     let fields = [
         "Pub",
         &sent.timestamp.to_string(),
@@ -107,8 +107,8 @@ mod tests {
     use crate::message_text::tests::message;
 
     #[test]
-    fn what_is_written_is_read() {
-        let sent = Sent {
+    fn a_record_round_trips() {
+        let sent = PubTrace {
             timestamp: 5,
             group: "PG",
             topic: "T",
@@ -121,11 +121,11 @@ mod tests {
             offset_message_id: "OFF",
             client_host: "c",
         };
-        let body = record(&sent)
+        let body = encode_record(&sent)
             + "SubAfter\u{1}req\u{1}ID\u{1}3\u{1}false\u{1}k\u{1}0\u{1}9\u{1}CG\u{2}"
             + "SubBefore\u{1}8\u{1}R\u{1}CG\u{1}req\u{1}ID\u{1}0\u{1}k\u{1}c\u{2}";
         let message = MessageExt { body: body.into(), ..message() };
-        let trace = |kind, group: &str, timestamp, cost_ms, is_success| Trace {
+        let trace = |kind, group: &str, timestamp, cost_ms, is_success| TraceRecord {
             kind,
             group: group.to_owned(),
             client_host: "127.0.0.1".to_owned(),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn noise_is_left_out() {
+    fn malformed_records_are_skipped() {
         let message = MessageExt { body: "\u{2}Pub\u{1}\u{2}\u{1}\u{1}".into(), ..message() };
         assert_eq!(read(&message, "ID"), []);
     }

@@ -96,14 +96,14 @@ fn follow(mut leader: TcpStream, log: &File) -> io::Result<()> {
 }
 
 fn lead(mut producer: TcpStream, consumer: TcpStream, mut logs: Vec<TcpStream>) -> io::Result<()> {
-    let commits = Arc::new(Mutex::new(Commits::new(logs.len(), producer.try_clone()?, consumer)));
+    let commits = Arc::new(Mutex::new(CommitTracker::new(logs.len(), producer.try_clone()?, consumer)));
     for (number, log) in logs.iter().enumerate() {
         let (mut log, commits) = (log.try_clone()?, Arc::clone(&commits));
         std::thread::spawn(move || -> io::Result<()> {
             loop {
                 let mut synced = [0; 8];
                 log.read_exact(&mut synced)?;
-                commits.lock().note(number, u64::from_be_bytes(synced))?;
+                commits.lock().record_synced(number, u64::from_be_bytes(synced))?;
             }
         });
     }
@@ -118,7 +118,7 @@ fn lead(mut producer: TcpStream, consumer: TcpStream, mut logs: Vec<TcpStream>) 
 }
 
 /// What the logs have synced, and the bytes that wait for a majority.
-struct Commits<W> {
+struct CommitTracker<W> {
     synced: Vec<u64>,
     committed: u64,
     pending: VecDeque<u8>,
@@ -126,12 +126,12 @@ struct Commits<W> {
     consumer: W,
 }
 
-impl<W: Write> Commits<W> {
+impl<W: Write> CommitTracker<W> {
     fn new(logs: usize, producer: W, consumer: W) -> Self {
         Self { synced: vec![0; logs], committed: 0, pending: VecDeque::new(), producer, consumer }
     }
 
-    fn note(&mut self, log: usize, synced: u64) -> io::Result<()> {
+    fn record_synced(&mut self, log: usize, synced: u64) -> io::Result<()> {
         self.synced[log] = synced;
         let mut sorted = self.synced.clone();
         sorted.sort_unstable();
@@ -153,14 +153,14 @@ mod tests {
 
     #[test]
     fn bytes_are_acknowledged_and_delivered_when_two_of_three_logs_have_synced_them() {
-        let mut commits = Commits::new(3, Vec::new(), Vec::new());
+        let mut commits = CommitTracker::new(3, Vec::new(), Vec::new());
         commits.pending.extend(b"abcdef");
-        commits.note(0, 6).unwrap();
+        commits.record_synced(0, 6).unwrap();
         assert!(commits.producer.is_empty() && commits.consumer.is_empty());
-        commits.note(2, 4).unwrap();
-        commits.note(1, 2).unwrap();
+        commits.record_synced(2, 4).unwrap();
+        commits.record_synced(1, 2).unwrap();
         assert_eq!((&commits.producer[..], &commits.consumer[..]), (&4_u64.to_be_bytes()[..], &b"abcd"[..]));
-        commits.note(1, 6).unwrap();
+        commits.record_synced(1, 6).unwrap();
         assert_eq!(commits.consumer, b"abcdef");
     }
 }

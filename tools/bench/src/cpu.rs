@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 pub use crate::platform::{anonymous_bytes, name, resident_bytes, used};
 
 /// Begin and end of a measurement, if the load begins now.
-pub fn measured(warmup: u64, seconds: u64) -> (Instant, Instant) {
+pub fn measurement_window(warmup: u64, seconds: u64) -> (Instant, Instant) {
     let start = Instant::now() + Duration::from_secs(warmup);
     (start, start + Duration::from_secs(seconds))
 }

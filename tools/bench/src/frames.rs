@@ -31,14 +31,14 @@ pub fn write_decimal(mut number: u32, digits: &mut [u8]) {
 }
 
 /// The place of a half message. Its commit names both offsets.
-pub struct Half {
+pub struct HalfMessage {
     queue_offset: i64,
     physical_offset: i64,
 }
 
-impl Half {
+impl HalfMessage {
     /// Reads them from the answer to a send. The end of the message id is the physical offset.
-    fn of(header: &[u8]) -> anyhow::Result<Self> {
+    fn from_header(header: &[u8]) -> anyhow::Result<Self> {
         let queue_offset = number_after(header, &QUEUE_OFFSET)?;
         let id = MESSAGE_ID.find(header).map(|at| at + MESSAGE_ID.needle().len());
         let id = id.and_then(|at| header[at..].split(|byte| *byte == b'"').next()).unwrap_or_default();
@@ -76,7 +76,7 @@ pub struct Reply {
     /// Whether its code is that of success.
     pub ok: bool,
     /// The place of a half message that was stored.
-    pub half: Option<Half>,
+    pub half: Option<HalfMessage>,
     /// The whole answer, if it is a refusal.
     pub refusal: Option<RemotingCommand>,
 }
@@ -95,7 +95,7 @@ pub fn take_reply(buffer: &mut BytesMut, is_half: impl Fn(u32) -> bool) -> anyho
     let header = &buffer[8..8 + header_len];
     let number = (number_after(header, &OPAQUE)? - i64::from(OPAQUE_FIRST)) as u32;
     let ok = number_after(header, &CODE)? == 0;
-    let half = if ok && is_half(number) { Some(Half::of(header)?) } else { None };
+    let half = if ok && is_half(number) { Some(HalfMessage::from_header(header)?) } else { None };
     if !ok {
         return Ok(Some(Reply { number, ok, half, refusal: frame::decode(buffer)? }));
     }

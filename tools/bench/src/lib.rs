@@ -10,8 +10,8 @@
 mod bare;
 pub mod cpu;
 pub mod frames;
+pub mod gap_tracker;
 mod platform;
-pub mod pulse;
 pub mod receipts;
 mod results;
 mod run;
@@ -20,7 +20,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-pub use run::{Bells, Schedule, Timeline};
+pub use run::{Pacer, Schedule, Timeline};
 
 #[derive(Parser)]
 #[command(name = "mqbench", version, about = "Load generator and benchmarks for RocketMQ-compatible brokers")]

@@ -8,18 +8,18 @@ use protocol::header::{AckMessageRequestHeader, PopMessageResponseHeader};
 use protocol::message::MessageView;
 
 /// Calls `each` with every message of an answer to a pop, and with the header that acknowledges it. Returns their number.
-pub fn each_popped(
-    answer: &RemotingCommand,
+pub fn for_each_popped(
+    response: &RemotingCommand,
     (group, topic, broker): (&str, &str, &str),
     mut each: impl FnMut(&MessageView<'_>, AckMessageRequestHeader),
 ) -> anyhow::Result<u64> {
-    let popped: PopMessageResponseHeader = answer.header().context("the answer to a pop")?;
+    let popped: PopMessageResponseHeader = response.header().context("the answer to a pop")?;
     // RocketMQ finds its check point by the first offset of a queue in the answer to a pop.
     let starts = popped.start_offset_info.as_deref().unwrap_or_default();
     let starts: HashMap<&str, &str> =
         starts.split(';').filter_map(|entry| entry.split_once(' ')?.1.split_once(' ')).collect();
     let mut count = 0;
-    for message in MessageView::iter(&answer.body) {
+    for message in MessageView::iter(&response.body) {
         let message = message?;
         let (queue, offset) = (message.queue_id.to_string(), message.queue_offset);
         let first = starts.get(queue.as_str()).context("a queue without a first offset")?;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 use std::sync::Arc;
 
-use broker::{Broker, Config, Start};
+use broker::{Broker, Config, StartParams};
 use client::{Admin, Client, ClientConfig, Credentials};
 use daemon::Properties;
 use disk::RealDisk;
@@ -29,7 +29,7 @@ async fn start_broker(directory: &Path, more: &[(&str, &str)]) -> Broker {
         ("diskSpaceWarningLevelRatio", "99"),
     ];
     fixed.iter().chain(more).for_each(|(key, value)| keys.insert(*key, *value));
-    Broker::start(Start::new(Config::parse(&keys).unwrap().0)).await.unwrap()
+    Broker::start(StartParams::new(Config::parse(&keys).unwrap().0)).await.unwrap()
 }
 
 fn start_name_server(directory: &Path) -> NameServer {
@@ -90,9 +90,9 @@ async fn a_run_accounts_for_every_message_and_its_file_gives_the_same_report() {
     ));
     let text = printed({ run }.output().await.unwrap());
     let results = json(&file);
-    let of = |name| count(&results, name);
-    assert_eq!(of("sent") + of("never_sent") + of("unanswered"), 1_000, "{text}");
-    assert_eq!(of("received"), of("sent"), "{text}");
+    let counted = |name| count(&results, name);
+    assert_eq!(counted("sent") + counted("never_sent") + counted("unanswered"), 1_000, "{text}");
+    assert_eq!(counted("received"), counted("sent"), "{text}");
     assert_eq!(results["processes"][0]["pid"], own);
     assert!(std::fs::read_to_string(&html).unwrap().contains("</html>"));
 
@@ -139,10 +139,10 @@ async fn consumers_receive_what_every_kind_of_load_sends() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "counts messages against the clock, and fails on a machine that is too busy"]
-async fn a_run_goes_on_with_the_next_master_of_a_broker() {
+async fn a_run_continues_with_the_next_master_of_a_broker() {
     let directory = TempDir::new().unwrap();
-    let names = start_name_server(directory.path());
-    let namesrv = names.local_addr().to_string();
+    let name_server = start_name_server(directory.path());
+    let namesrv = name_server.local_addr().to_string();
     let start = async |name: &str| {
         let keys = [("brokerName", name), ("namesrvAddr", namesrv.as_str())];
         start_broker(&directory.path().join(name), &keys).await
@@ -161,13 +161,17 @@ async fn a_run_goes_on_with_the_next_master_of_a_broker() {
     let results = json(&file);
     assert_eq!(results["brokers"], serde_json::json!(["a", "b"]));
     assert!(count(&results, "lost_connections") > 0, "{text}");
-    let of = |name| count(&results, name);
-    assert_eq!(of("sent") + of("never_sent") + of("unanswered") + of("refused"), 600, "{text}");
+    let counted = |name| count(&results, name);
+    assert_eq!(
+        counted("sent") + counted("never_sent") + counted("unanswered") + counted("refused"),
+        600,
+        "{text}"
+    );
     assert!(results["longest_silence_us"].as_u64().unwrap() > 0);
     for broker in [next, other] {
         broker.stop().await.unwrap();
     }
-    names.stop().await;
+    name_server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -220,8 +224,8 @@ async fn a_user_signs_every_request() {
         );
         assert!(!std::fs::read_to_string(&file).unwrap().contains("admin"), "the file names no user");
     }
-    let stranger = mqbench(&load).output().await.unwrap();
-    assert!(!stranger.status.success());
+    let anonymous = mqbench(&load).output().await.unwrap();
+    assert!(!anonymous.status.success());
     // The topic of the signed runs is gone.
     let config = ClientConfig {
         credentials: Some(Credentials::new("admin", "admin-secret")),
@@ -241,9 +245,9 @@ async fn the_floor_accounts_for_every_message_and_leaves_no_file() {
     let mut floor = mqbench(&format!("floor --rate 100 --seconds 1 --warmup 0 --json {}", file.display()));
     let text = printed(floor.current_dir(directory.path()).output().await.unwrap());
     let results = json(&file);
-    let of = |name| count(&results, name);
-    assert_eq!(of("sent") + of("never_sent") + of("unanswered"), 100, "{text}");
-    assert_eq!(of("received"), of("sent"), "{text}");
+    let counted = |name| count(&results, name);
+    assert_eq!(counted("sent") + counted("never_sent") + counted("unanswered"), 100, "{text}");
+    assert_eq!(counted("received"), counted("sent"), "{text}");
     assert_eq!(results["processes"].as_array().unwrap().len(), 3);
     assert!(text.contains("mqbench late"), "{text}");
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);

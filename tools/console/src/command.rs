@@ -7,10 +7,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use daemon::command::{self, ServerOptions, say};
+use daemon::command::{self, ServerOptions, print_line};
 use daemon::suggestion::nearest_of_each;
 use daemon::tls::{TlsEnable, TlsFiles, TlsKeys, TlsServerMode};
-use daemon::{Bound, Shutdown, Tasks};
+use daemon::{BindReport, Shutdown, Tasks};
 use net::Network;
 use runtime::Runtime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,17 +18,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::config::Config;
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::Server;
-use crate::{metrics, probe, watch};
+use crate::http::HttpServer;
+use crate::{metrics, monitor, probe};
 
 /// Names the name servers when neither option nor file does.
 const NAMESRV_VARIABLE: &str = "NAMESRV_ADDR";
 /// Threads for sockets and timers. Brokers do the work.
 const THREADS: usize = 2;
 /// How long an answer to `--health` may take.
-const HEALTH_MAX: Duration = Duration::from_secs(2);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long open requests may take after the signal to stop.
-const STOP_MAX: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A web console for RocketMQ-compatible clusters.
 #[derive(Debug, Parser)]
@@ -55,61 +55,63 @@ pub fn run_command(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn serve(arguments: &Arguments) -> Result<(), ConsoleError> {
     arguments.options.check_ignored("mqconsole", arguments.config_file.is_some())?;
     let (config, bound) = load(arguments)?;
-    if let Some(important_only) = arguments.options.print() {
+    if let Some(important_only) = arguments.options.print_mode() {
         if Path::new(config.console.users_file.trim()).exists() {
-            config.gate()?;
+            config.access_policy()?;
         }
         command::print_warnings(&bound);
-        say(config.effective(important_only).to_text().trim_end());
+        print_line(config.effective(important_only).to_text().trim_end());
         return Ok(());
     }
     if arguments.health {
-        return health(&config);
+        return check_health(&config);
     }
-    if let Some(password) = config.make_users()? {
-        say(&format!("The user of this console is admin, and the password is {password}"));
+    if let Some(password) = config.create_users_file()? {
+        print_line(&format!("The user of this console is admin, and the password is {password}"));
     }
-    let gate = config.gate()?;
-    arguments.options.begin_start("console", "", &[], &bound)?;
+    let policy = config.access_policy()?;
+    arguments.options.prepare_start("console", "", &[], &bound)?;
     let tls = TlsFiles::open(&config.tls)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build();
     runtime.map_err(ConsoleError::Threads)?.block_on(async {
         let (shutdown, tasks) = (Shutdown::on_signals()?, Tasks::new());
         let console =
             Console::start(&config.console.namesrv_addr, tls.client().cloned(), config.credentials());
-        *console.watched.unknown_settings.write() = nearest_of_each(&bound.unknown, &bound.known);
-        watch::start(&console, &tasks);
+        *console.monitor.unknown_settings.write() = nearest_of_each(&bound.unknown, &bound.known);
+        monitor::start(&console, &tasks);
         if config.console.probe {
             probe::start(&console, &tasks)?;
         }
-        let network = tls.over(&Network::Tcp);
-        let server = Server::start(config.address(), &network, console.clone(), gate, &tasks)?;
+        let network = tls.apply_to(&Network::Tcp);
+        let server = HttpServer::start(config.address(), &network, console.clone(), policy, &tasks)?;
         if let Some(address) = config.metrics_address() {
             metrics::start(address, &network, &console, &tasks)?;
         }
         tls.watch(&tasks, &Runtime::system());
         let scheme = if config.is_https_only() { "https" } else { "http" };
-        say(&format!("The console is at {scheme}://{}/", server.local_addr()));
+        print_line(&format!("The console is at {scheme}://{}/", server.local_addr()));
         daemon::notify::ready();
         shutdown.requested().await;
-        tasks.stop(STOP_MAX).await;
+        tasks.stop(STOP_TIMEOUT).await;
         console.stop().await;
         Ok(())
     })
 }
 
 /// Whether a console on this machine answers at the port.
-fn health(config: &Config) -> Result<(), ConsoleError> {
+fn check_health(config: &Config) -> Result<(), ConsoleError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let unhealthy = |reason: String| ConsoleError::Unhealthy { reason };
     // The check connects as a browser would have to.
     let enable = if config.is_https_only() { TlsEnable::Yes } else { TlsEnable::No };
     let keys =
         TlsKeys { mode: TlsServerMode::Disabled, enable, members_trust: String::new(), ..config.tls.clone() };
-    let network = TlsFiles::open(&keys)?.over(&Network::Tcp);
+    let network = TlsFiles::open(&keys)?.apply_to(&Network::Tcp);
     let status = runtime.map_err(ConsoleError::Threads)?.block_on(async {
-        let asking = ask(&network, config.console.listen_port);
-        tokio::time::timeout(HEALTH_MAX, asking).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        let request = fetch_status(&network, config.console.listen_port);
+        tokio::time::timeout(HEALTH_TIMEOUT, request)
+            .await
+            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     });
     match status {
         Ok(status) if status.ends_with(b" 200") => Ok(()),
@@ -119,7 +121,7 @@ fn health(config: &Config) -> Result<(), ConsoleError> {
 }
 
 /// The beginning of the answer, up to the status.
-async fn ask(network: &Network, port: u16) -> io::Result<[u8; 12]> {
+async fn fetch_status(network: &Network, port: u16) -> io::Result<[u8; 12]> {
     let (mut reader, mut writer) = network.connect(&format!("127.0.0.1:{port}")).await?.into_split();
     writer.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
     let mut status = [0; 12];
@@ -128,16 +130,16 @@ async fn ask(network: &Network, port: u16) -> io::Result<[u8; 12]> {
 }
 
 /// The option overrides the file, and the file overrides the environment.
-fn load(arguments: &Arguments) -> Result<(Config, Bound), ConsoleError> {
+fn load(arguments: &Arguments) -> Result<(Config, BindReport), ConsoleError> {
     // A variable that all services share must not open a console, which may hold the password of a closed cluster.
-    let mut properties = arguments.options.written_properties(arguments.config_file.as_deref())?;
-    let given = arguments.namesrv_addr.clone();
-    let known = || properties.get("namesrvAddr").map(str::to_owned);
+    let mut properties = arguments.options.explicit_properties(arguments.config_file.as_deref())?;
+    let from_option = arguments.namesrv_addr.clone();
+    let from_file = || properties.get("namesrvAddr").map(str::to_owned);
     let from_environment = || std::env::var(NAMESRV_VARIABLE).ok().filter(|text| !text.trim().is_empty());
-    if let Some(addresses) = given.or_else(known).or_else(from_environment) {
+    if let Some(addresses) = from_option.or_else(from_file).or_else(from_environment) {
         properties.insert("namesrvAddr", addresses);
     }
-    let ignored = daemon::tls::complete(&mut properties)?;
+    let ignored = daemon::tls::add_external_settings(&mut properties)?;
     let (config, mut bound) = Config::parse(&properties)?;
     bound.replaced.extend(ignored);
     Ok((config, bound))
@@ -150,21 +152,21 @@ mod tests {
     use super::*;
 
     /// Whether a console with the first configuration is healthy for a check with the second.
-    async fn is_healthy(configured: &str, asked: &str) -> bool {
+    async fn is_healthy(configured: &str, checker: &str) -> bool {
         let parse = |text: &str| Config::parse(&Properties::parse(text).unwrap()).unwrap().0;
         let (config, tasks) = (parse(&format!("listenPort=0\n{configured}")), Tasks::new());
         let tls = TlsFiles::open(&config.tls).unwrap();
         let console = Console::start("127.0.0.1:9", tls.client().cloned(), None);
-        let (network, gate) = (tls.over(&Network::Tcp), config.gate().unwrap());
-        let server = Server::start(config.address(), &network, console, gate, &tasks).unwrap();
-        let asked = parse(&format!("listenPort={}\n{asked}", server.local_addr().port()));
-        let answer = tokio::task::spawn_blocking(move || health(&asked)).await.unwrap();
-        tasks.stop(STOP_MAX).await;
-        answer.is_ok()
+        let (network, policy) = (tls.apply_to(&Network::Tcp), config.access_policy().unwrap());
+        let server = HttpServer::start(config.address(), &network, console, policy, &tasks).unwrap();
+        let checker = parse(&format!("listenPort={}\n{checker}", server.local_addr().port()));
+        let response = tokio::task::spawn_blocking(move || check_health(&checker)).await.unwrap();
+        tasks.stop(STOP_TIMEOUT).await;
+        response.is_ok()
     }
 
     #[tokio::test]
-    async fn each_mode_of_tls_takes_the_browsers_that_it_names() {
+    async fn each_tls_mode_accepts_the_browsers_that_it_names() {
         let enforcing = "tls.server.mode=enforcing";
         assert!(is_healthy("", "").await);
         assert!(is_healthy("", enforcing).await, "the port takes https as well");

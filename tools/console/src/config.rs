@@ -8,12 +8,12 @@ use config::MetricsExporter;
 use daemon::Secret;
 use daemon::config::{effective, host_ip};
 use daemon::tls::{TlsKeys, TlsServerMode};
-use daemon::{Binding, Bound, DaemonError, Properties};
+use daemon::{BindReport, Binding, DaemonError, Properties};
 use hyper::header::HeaderName;
 use net::TrustedProxies;
 
 use crate::error::ConsoleError;
-use crate::http::{Gate, SignOnProxy, Users};
+use crate::http::{AccessPolicy, SignOnProxy, Users};
 
 daemon::settings! {
     /// The console's own keys.
@@ -68,7 +68,7 @@ pub(crate) struct Config {
 
 impl Config {
     /// Reads a configuration.
-    pub(crate) fn parse(properties: &Properties) -> Result<(Self, Bound), DaemonError> {
+    pub(crate) fn parse(properties: &Properties) -> Result<(Self, BindReport), DaemonError> {
         let Self { mut console, mut tls } = Self::default();
         let binding = Binding::new(properties).bind(&mut console).bind(&mut tls);
         let is_address = host_ip(&console.bind_address).is_some();
@@ -128,24 +128,28 @@ impl Config {
     }
 
     /// Creates the missing file of users if `makeUsersFile` is set, and returns the new password of `admin`.
-    pub(crate) fn make_users(&self) -> Result<Option<String>, ConsoleError> {
+    pub(crate) fn create_users_file(&self) -> Result<Option<String>, ConsoleError> {
         let file = self.console.users_file.trim();
-        if self.console.make_users_file && !file.is_empty() { Users::make(Path::new(file)) } else { Ok(None) }
+        if self.console.make_users_file && !file.is_empty() {
+            Users::create_file(Path::new(file))
+        } else {
+            Ok(None)
+        }
     }
 
     /// The rules for requests. An address that other machines can reach needs a `usersFile`, or `openToAll=true`.
-    pub(crate) fn gate(&self) -> Result<Gate, ConsoleError> {
+    pub(crate) fn access_policy(&self) -> Result<AccessPolicy, ConsoleError> {
         let keys = &self.console;
         let file = keys.users_file.trim();
         let users = if file.is_empty() { None } else { Some(Users::read(Path::new(file))?) };
         if users.is_none() && !keys.open_to_all && !self.address().ip().is_loopback() {
-            return Err(ConsoleError::Open { address: self.address() });
+            return Err(ConsoleError::Unprotected { address: self.address() });
         }
         let hosts = keys.host_names.split(';').map(str::trim).filter(|name| !name.is_empty());
-        let gate = Gate::new(users, hosts.map(str::to_owned).collect(), keys.read_only);
+        let policy = AccessPolicy::new(users, hosts.map(str::to_owned).collect(), keys.read_only);
         let header = HeaderName::try_from(keys.user_header.trim()).ok();
         let proxy = header.map(|header| SignOnProxy { header, addresses: keys.trusted_proxies.clone() });
-        Ok(gate.https_only(self.is_https_only()).behind(proxy))
+        Ok(policy.with_https_only(self.is_https_only()).with_proxy(proxy))
     }
 }
 
@@ -153,17 +157,17 @@ impl Config {
 mod tests {
     use super::*;
 
-    fn gate_of(text: &str) -> Result<Gate, ConsoleError> {
-        Config::parse(&Properties::parse(text).unwrap()).unwrap().0.gate()
+    fn policy_of(text: &str) -> Result<AccessPolicy, ConsoleError> {
+        Config::parse(&Properties::parse(text).unwrap()).unwrap().0.access_policy()
     }
 
     #[test]
-    fn an_address_that_others_can_reach_needs_users_or_an_explicit_word() {
-        assert!(gate_of("").is_ok());
-        assert!(gate_of("bindAddress=::1").is_ok());
-        assert!(matches!(gate_of("bindAddress=0.0.0.0"), Err(ConsoleError::Open { .. })));
-        assert!(gate_of("bindAddress=0.0.0.0\nopenToAll=true").is_ok());
-        assert!(matches!(gate_of("usersFile=/no/such/file"), Err(ConsoleError::Users { .. })));
+    fn an_address_that_others_can_reach_needs_users_or_open_to_all() {
+        assert!(policy_of("").is_ok());
+        assert!(policy_of("bindAddress=::1").is_ok());
+        assert!(matches!(policy_of("bindAddress=0.0.0.0"), Err(ConsoleError::Unprotected { .. })));
+        assert!(policy_of("bindAddress=0.0.0.0\nopenToAll=true").is_ok());
+        assert!(matches!(policy_of("usersFile=/no/such/file"), Err(ConsoleError::UsersFile { .. })));
     }
 
     #[test]

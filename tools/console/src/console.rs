@@ -8,12 +8,12 @@ use client::{Client, ClientTls, Message, MessageQueue, Producer, ProducerConfig,
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use crate::answers::LastAnswers;
 use crate::error::ConsoleError;
-use crate::hangs::Hangs;
-use crate::pages::{Directory, Readers, Resent};
-use crate::probe::Results;
-use crate::watch::{Watched, now_ms};
+use crate::hang_prober::HangProber;
+use crate::monitor::{ClusterMonitor, now_ms};
+use crate::pages::{MetadataCache, ReadPermits, ResentDeadLetters};
+use crate::probe::ProbeResults;
+use crate::response_cache::ResponseCaches;
 
 /// The console's producer group.
 const PRODUCER_GROUP: &str = "CONSOLE_PRODUCER";
@@ -26,20 +26,20 @@ pub(crate) struct Console {
     /// The user that signs the console's requests; empty if there is none.
     pub user: String,
     /// When the console started, in milliseconds since 1970.
-    pub started: i64,
+    pub started_ms: i64,
     /// The state of the cluster, as the background work polled it last.
-    pub watched: Watched,
+    pub monitor: ClusterMonitor,
     /// The results of the probe; empty while it is off.
-    pub probed: Mutex<Results>,
+    pub probe_results: Mutex<ProbeResults>,
     /// Topics and groups with their configuration.
-    pub directory: Directory,
+    pub metadata: MetadataCache,
     /// The last answers of each broker.
-    pub answers: LastAnswers,
+    pub responses: ResponseCaches,
     /// The limit on answers that hold messages.
-    pub readers: Readers,
+    pub read_permits: ReadPermits,
     /// The dead letters that this console has resent.
-    pub resent: Resent,
-    hangs: Arc<Hangs>,
+    pub resent: ResentDeadLetters,
+    hang_prober: Arc<HangProber>,
     /// Made when the first message is sent: most consoles never send one.
     sender: OnceCell<(Client, Producer)>,
 }
@@ -49,20 +49,20 @@ impl Console {
     /// Must be called on a tokio runtime.
     pub fn start(name_servers: &str, tls: Option<ClientTls>, credentials: Option<Credentials>) -> Arc<Self> {
         let user = credentials.as_ref().map_or("", Credentials::access_key).to_owned();
-        let hangs = Arc::new(Hangs::new(Session::start(None, tls.clone(), credentials.clone())));
+        let hang_prober = Arc::new(HangProber::new(Session::start(None, tls.clone(), credentials.clone())));
         let mut session = Session::start(Some(name_servers), tls, credentials);
-        session.hang_watch = Some(hangs.clone());
+        session.hang_detector = Some(hang_prober.clone());
         Arc::new(Self {
             user,
-            started: now_ms(),
+            started_ms: now_ms(),
             session,
-            watched: Watched::default(),
-            probed: Mutex::default(),
-            directory: Directory::default(),
-            answers: LastAnswers::default(),
-            readers: Readers::default(),
-            resent: Resent::default(),
-            hangs,
+            monitor: ClusterMonitor::default(),
+            probe_results: Mutex::default(),
+            metadata: MetadataCache::default(),
+            responses: ResponseCaches::default(),
+            read_permits: ReadPermits::default(),
+            resent: ResentDeadLetters::default(),
+            hang_prober,
             sender: OnceCell::new(),
         })
     }
@@ -95,6 +95,6 @@ impl Console {
             client.stop().await;
         }
         self.session.stop().await;
-        self.hangs.stop().await;
+        self.hang_prober.stop().await;
     }
 }

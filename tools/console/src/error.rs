@@ -1,22 +1,22 @@
 //! Errors of the console, and the HTTP status for each.
 
 use admin::AdminError;
-use admin::change::{ChangeError, Warning};
+use admin::change::{ChangeError, PlanWarning};
 use client::ClientError;
 use daemon::DaemonError;
 use hyper::StatusCode;
 use protocol::NameError;
 
-use crate::refusal::{described, explained};
+use crate::error_causes::{describe, explain};
 
 /// An error of the console.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConsoleError {
     /// A broker or name server failed or refused a request.
-    #[error("{}", described(.0))]
+    #[error("{}", describe(.0))]
     Admin(#[from] AdminError),
     /// A broker name did not respond to a request that the page cannot do without.
-    #[error("{broker} did not respond: {}", described(.source))]
+    #[error("{broker} did not respond: {}", describe(.source))]
     Unresponsive {
         /// The broker name.
         broker: String,
@@ -24,14 +24,14 @@ pub(crate) enum ConsoleError {
         source: Box<AdminError>,
     },
     /// A message could not be sent.
-    #[error("{}", explained(.0))]
+    #[error("{}", explain(.0))]
     Client(#[from] ClientError),
     /// Configuration, signals, the port.
     #[error(transparent)]
     Daemon(#[from] DaemonError),
     /// The name of a topic or group is not valid.
     #[error("{}", invalid_name(.0))]
-    Name(#[from] NameError),
+    InvalidName(#[from] NameError),
     /// The port cannot be bound.
     #[error("cannot listen on {address}: {source}")]
     Bind {
@@ -45,7 +45,7 @@ pub(crate) enum ConsoleError {
     Threads(std::io::Error),
     /// Without users, anyone on the network could change everything.
     #[error("{address} can be reached by others: name a usersFile, or set openToAll=true")]
-    Open {
+    Unprotected {
         /// The address.
         address: std::net::SocketAddr,
     },
@@ -57,7 +57,7 @@ pub(crate) enum ConsoleError {
     },
     /// The file of users cannot be used.
     #[error("{path}: {reason}")]
-    Users {
+    UsersFile {
         /// The file.
         path: String,
         /// What is wrong with it.
@@ -71,13 +71,13 @@ pub(crate) enum ConsoleError {
     },
     /// A value of the request is missing or wrong.
     #[error("{name} is missing or invalid")]
-    Value {
+    InvalidParameter {
         /// The name of the value.
         name: &'static str,
     },
     /// The topic, group or message does not exist.
     #[error("{what} {name} does not exist")]
-    Unknown {
+    NotFound {
         /// Its kind.
         what: &'static str,
         /// Its name.
@@ -85,7 +85,7 @@ pub(crate) enum ConsoleError {
     },
     /// No broker that responds has the topic or group.
     #[error("{} did not respond, and no other broker has the {what} {name}", .down.join(", "))]
-    Unlocated {
+    ResourceUnavailable {
         /// Its kind.
         what: &'static str,
         /// Its name.
@@ -103,13 +103,13 @@ pub(crate) enum ConsoleError {
     },
     /// A message that a page sends is invalid.
     #[error("cannot send the message: {reason}")]
-    Message {
+    InvalidMessage {
         /// What is wrong with it.
         reason: String,
     },
     /// The last poll of the brokers is too old to be shown.
     #[error("the state of the brokers is unknown, because the console's poll of them is overdue")]
-    Unpolled,
+    PollOverdue,
     /// A reset did not reach every broker name.
     #[error("the offsets were reset in {queues} queues, but not on {}: {reason}. Repeat the reset later", .missed.join(", "))]
     ResetIncomplete {
@@ -128,13 +128,13 @@ pub(crate) enum ConsoleError {
     },
     /// The body is too long, no JSON, or lacks something.
     #[error("malformed request: {0}")]
-    Body(String),
+    MalformedBody(String),
     /// Requests in progress use all the memory that is set aside for them.
     #[error("the console is busy with other changes; try again")]
     Busy,
     /// The request comes from a page of another site, or its `Host` is not a name of this console.
     #[error("refused: {0}")]
-    Foreign(&'static str),
+    ForeignOrigin(&'static str),
     /// The browser has no session.
     #[error("sign in first")]
     SignedOut,
@@ -154,7 +154,7 @@ pub(crate) enum ConsoleError {
     #[error("the change needs a confirmation: {}", Vec::from_iter(.warnings.iter().map(|one| one.text.as_str())).join(". "))]
     Unconfirmed {
         /// All its warnings.
-        warnings: Vec<Warning>,
+        warnings: Vec<PlanWarning>,
     },
     /// The change would lock the console out.
     #[error(
@@ -184,7 +184,7 @@ pub(crate) enum ConsoleError {
         resource: String,
     },
     /// A change did not reach every broker.
-    #[error("{}: {reason}", extent(.applied, .failed))]
+    #[error("{}: {reason}", describe_partial_change(.applied, .failed))]
     Incomplete {
         /// The brokers that have it.
         applied: Vec<String>,
@@ -203,7 +203,7 @@ pub(crate) enum ConsoleError {
     #[error(
         "the sign-on proxy has named the user {name:?}, who has no role here: add a line to the console's usersFile"
     )]
-    Unlisted {
+    UnlistedUser {
         /// The name.
         name: String,
     },
@@ -221,7 +221,7 @@ fn invalid_name(error: &NameError) -> String {
     }
 }
 
-fn extent(applied: &[String], failed: &[String]) -> String {
+fn describe_partial_change(applied: &[String], failed: &[String]) -> String {
     let (applied, failed) = (applied.join(", "), failed.join(", "));
     if applied.is_empty() {
         format!("the change was not applied on {failed}; repeat it later")
@@ -232,8 +232,8 @@ fn extent(applied: &[String], failed: &[String]) -> String {
 
 impl ConsoleError {
     /// The error of a request to this broker name. A network error has only an address, so the name is added to it.
-    pub fn at(broker: &str, error: AdminError) -> Self {
-        if error.is_silence() {
+    pub fn for_broker(broker: &str, error: AdminError) -> Self {
+        if error.is_unavailable() {
             Self::Unresponsive { broker: broker.to_owned(), source: Box::new(error) }
         } else {
             Self::Admin(error)
@@ -246,35 +246,37 @@ impl ConsoleError {
             Self::Admin(AdminError::Redelivery { .. } | AdminError::DeadLettersLocked { .. }) => {
                 StatusCode::CONFLICT
             }
-            Self::Message { .. } | Self::DownloadTooLarge { .. } => StatusCode::BAD_REQUEST,
+            Self::InvalidMessage { .. } | Self::DownloadTooLarge { .. } => StatusCode::BAD_REQUEST,
             Self::Admin(_)
             | Self::Unresponsive { .. }
             | Self::Client(_)
-            | Self::Change(ChangeError::NoBroker | ChangeError::RouteKept(_))
+            | Self::Change(ChangeError::NoBroker | ChangeError::RouteNotDeletable(_))
             | Self::Incomplete { .. } => StatusCode::BAD_GATEWAY,
-            Self::Unpolled | Self::ResetIncomplete { .. } => StatusCode::BAD_GATEWAY,
+            Self::PollOverdue | Self::ResetIncomplete { .. } => StatusCode::BAD_GATEWAY,
             Self::TooManyAttempts { .. } => StatusCode::TOO_MANY_REQUESTS,
-            Self::Change(ChangeError::Exists { .. })
+            Self::Change(ChangeError::AlreadyExists { .. })
             | Self::Unconfirmed { .. }
             | Self::OwnUser { .. }
             | Self::InnerUser { .. } => StatusCode::CONFLICT,
-            Self::Change(ChangeError::Unknown { .. }) | Self::NoPermission { .. } => StatusCode::NOT_FOUND,
+            Self::Change(ChangeError::NotFound { .. }) | Self::NoPermission { .. } => StatusCode::NOT_FOUND,
             Self::Change(_) => StatusCode::BAD_REQUEST,
-            Self::Busy | Self::Unlocated { .. } | Self::MessageUnavailable { .. } => {
+            Self::Busy | Self::ResourceUnavailable { .. } | Self::MessageUnavailable { .. } => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
-            Self::NoSuchPath { .. } | Self::Unknown { .. } => StatusCode::NOT_FOUND,
-            Self::Name(_) | Self::Value { .. } | Self::Body(_) => StatusCode::BAD_REQUEST,
-            Self::Foreign(_) | Self::ReadOnly | Self::ObserverOnly | Self::Unlisted { .. } => {
+            Self::NoSuchPath { .. } | Self::NotFound { .. } => StatusCode::NOT_FOUND,
+            Self::InvalidName(_) | Self::InvalidParameter { .. } | Self::MalformedBody(_) => {
+                StatusCode::BAD_REQUEST
+            }
+            Self::ForeignOrigin(_) | Self::ReadOnly | Self::ObserverOnly | Self::UnlistedUser { .. } => {
                 StatusCode::FORBIDDEN
             }
             Self::SignedOut | Self::WrongPassword => StatusCode::UNAUTHORIZED,
             Self::Daemon(_)
             | Self::Bind { .. }
             | Self::Threads(_)
-            | Self::Open { .. }
+            | Self::Unprotected { .. }
             | Self::Unhealthy { .. }
-            | Self::Users { .. } => StatusCode::INTERNAL_SERVER_ERROR,
+            | Self::UsersFile { .. } => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }
 }

@@ -6,20 +6,20 @@
 //! and built into the binary. Always true: apart from the probe's messages, only a POST changes anything, and it comes from a page of this
 //! console and a user with the permission to change things.
 
-mod answers;
 mod command;
 mod config;
 mod console;
 mod error;
-mod hangs;
+mod error_causes;
+mod hang_prober;
 mod http;
 mod metrics;
+mod monitor;
 mod pages;
 mod probe;
-mod refusal;
+mod response_cache;
 #[cfg(test)]
 mod test_server;
-mod watch;
 
 pub use crate::command::run_command;
 pub use crate::config::ConsoleKeys;

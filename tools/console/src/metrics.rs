@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use admin::doctor::Severity;
 use daemon::metrics::{
-    Collector, DescriptorEncoder, Labels, Registry, classes_in, write_counter, write_gauge, write_histogram,
+    Collector, DescriptorEncoder, Labels, Registry, buckets_in, write_counter, write_gauge, write_histogram,
 };
 use daemon::{MetricsServer, Tasks};
 use net::Network;
@@ -40,7 +40,7 @@ struct FindingMetrics(Arc<Console>);
 impl Collector for FindingMetrics {
     fn encode(&self, mut page: DescriptorEncoder<'_>) -> fmt::Result {
         // Before the first checkup zero findings would claim health.
-        let Some(checkup) = self.0.watched.last_checkup.read().clone() else { return Ok(()) };
+        let Some(checkup) = self.0.monitor.last_checkup.read().clone() else { return Ok(()) };
         let totals = [Severity::Error, Severity::Warning, Severity::Note].map(|severity| {
             let count = checkup.findings.iter().filter(|finding| finding.severity == severity).count();
             (vec![("severity", severity.name().to_owned())], count as f64)
@@ -78,28 +78,28 @@ struct ProbeMetrics(Arc<Console>);
 
 impl Collector for ProbeMetrics {
     fn encode(&self, mut page: DescriptorEncoder<'_>) -> fmt::Result {
-        let results = self.0.probed.lock();
+        let results = self.0.probe_results.lock();
         let each = || {
-            results.brokers().iter().map(|(name, probed)| {
-                (vec![("cluster", label(Some(&probed.cluster))), ("node_id", label(Some(name)))], probed)
+            results.brokers().iter().map(|(name, stats)| {
+                (vec![("cluster", label(Some(&stats.cluster))), ("node_id", label(Some(name)))], stats)
             })
         };
-        let attempts = each().map(|(labels, probed)| (labels, probed.attempts));
+        let attempts = each().map(|(labels, stats)| (labels, stats.attempts));
         write_counter(
             &mut page,
             "trireme_probe_attempts",
             "attempts to send a message and read it back",
             attempts,
         )?;
-        let failures = each().map(|(labels, probed)| (labels, probed.failures));
+        let failures = each().map(|(labels, stats)| (labels, stats.failures));
         write_counter(
             &mut page,
             "trireme_probe_failures",
             "attempts that failed, or took over a second",
             failures,
         )?;
-        let times =
-            each().map(|(labels, probed)| (labels, classes_in(Duration::from_secs(1), &probed.times.read())));
+        let times = each()
+            .map(|(labels, stats)| (labels, buckets_in(Duration::from_secs(1), &stats.latencies.snapshot())));
         write_histogram(
             &mut page,
             "trireme_probe_duration_seconds",

@@ -6,26 +6,26 @@ use net::Network;
 use protocol::RemotingCommand;
 use remoting::{Connection, Handler, Server, ServerConfig};
 
-struct Answers<F>(F);
+struct FnHandler<F>(F);
 
-impl<F> Handler for Answers<F>
+impl<F> Handler for FnHandler<F>
 where
     F: Fn(&RemotingCommand) -> Option<RemotingCommand> + Send + Sync + 'static,
 {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         for request in requests.drain(..) {
-            if let Some(answer) = (self.0)(&request) {
-                connection.send(answer.answers(&request));
+            if let Some(response) = (self.0)(&request) {
+                connection.send(response.answers(&request));
             }
         }
     }
 }
 
 /// Listens on a free port; a request for which the function returns `None` is never answered.
-pub(crate) fn server<F>(answer: F) -> Server
+pub(crate) fn server<F>(respond: F) -> Server
 where
     F: Fn(&RemotingCommand) -> Option<RemotingCommand> + Send + Sync + 'static,
 {
     let config = ServerConfig::new(([127, 0, 0, 1], 0).into());
-    Server::bind(config, &Network::Tcp, Arc::new(Answers(answer))).expect("a free port")
+    Server::bind(config, &Network::Tcp, Arc::new(FnHandler(respond))).expect("a free port")
 }

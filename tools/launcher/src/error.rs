@@ -16,7 +16,7 @@ pub enum Error {
     #[error("sending a signal to {name}: {cause}")]
     Signal { name: String, cause: io::Error },
     #[error("{name} ended while starting ({status}); see {}", log.display())]
-    EndedAtStart { name: String, status: ExitStatus, log: PathBuf },
+    ExitedAtStart { name: String, status: ExitStatus, log: PathBuf },
     #[error("{name} was not ready after {timeout:?}: {reason}")]
     NotReady { name: String, timeout: Duration, reason: String },
     #[error("no free ports found on this machine")]

@@ -1,4 +1,4 @@
-//! What `mqlocal`, `mqload`, `interop` and `jepsen` make their clusters of: free [`Ports`], the [`Settings`] of each server, and its
+//! What `mqlocal`, `mqload`, `interop` and `jepsen` make their clusters of: free [`PortAllocator`], the [`ServerSettings`] of each server, and its
 //! [`Process`].
 //!
 //! This crate knows no server's code, so it also starts RocketMQ's servers and those of earlier releases.
@@ -9,6 +9,6 @@ mod process;
 mod settings;
 
 pub use error::{Error, Result};
-pub use ports::{Ports, is_free};
-pub use process::{Process, State};
-pub use settings::{Settings, peers, replica_keys};
+pub use ports::{PortAllocator, is_free};
+pub use process::{Process, ProcessState};
+pub use settings::{ServerSettings, peers, replica_keys};

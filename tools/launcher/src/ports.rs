@@ -16,22 +16,22 @@ const STEP: usize = 10;
 
 /// The ports that have been handed out.
 #[derive(Debug)]
-pub struct Ports {
+pub struct PortAllocator {
     taken: HashSet<u16>,
     /// The step of [`RANGE`] at which the next search begins.
     next: usize,
     is_free: fn(u16) -> bool,
 }
 
-impl Default for Ports {
+impl Default for PortAllocator {
     fn default() -> Self {
-        Self::checked_by(is_free)
+        Self::with_probe(is_free)
     }
 }
 
-impl Ports {
+impl PortAllocator {
     /// With a table in place of [`is_free`], for tests: free ports change while a test runs.
-    pub fn checked_by(is_free: fn(u16) -> bool) -> Self {
+    pub fn with_probe(is_free: fn(u16) -> bool) -> Self {
         // Several processes that search at the same time begin at different places.
         Self { taken: HashSet::new(), next: std::process::id() as usize * 31, is_free }
     }
@@ -85,10 +85,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_taken_port_is_gone_round() {
+    fn a_port_in_use_is_skipped() {
         let busy = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
         let usual = busy.local_addr().unwrap().port();
-        let mut ports = Ports::default();
+        let mut ports = PortAllocator::default();
         let first = ports.take([usual], &[]).unwrap();
         assert_ne!(first, usual);
         assert_ne!(ports.take([first], &[]).unwrap(), first, "a port is handed out once");
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_port_is_taken_together_with_its_neighbours() {
-        let mut ports = Ports::checked_by(|port| [98, 100, 200].contains(&port));
+        let mut ports = PortAllocator::with_probe(|port| [98, 100, 200].contains(&port));
         assert_eq!(ports.take([200, 100], &[-2]).unwrap(), 100);
         assert!(matches!(ports.take([98], &[]), Err(Error::NoPorts)));
     }

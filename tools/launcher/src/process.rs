@@ -14,15 +14,15 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use crate::error::{Error, Result};
 
 /// Time between two checks for the end of a process.
-const END_GLANCE: Duration = Duration::from_millis(5);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time between two checks whether a server is ready.
-const READY_GLANCE: Duration = Duration::from_millis(20);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How much of a log is read to find its last lines.
 const TAIL_BYTES: u64 = 64 * 1024;
 
 /// The state of a process, as far as it has been noticed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum ProcessState {
     /// It was started, and its end has not been noticed.
     Running,
     /// It is frozen.
@@ -65,21 +65,21 @@ impl Process {
     }
 
     /// Waits until `check` succeeds for a process that has just started.
-    pub fn until_ready<E: Display>(
+    pub fn wait_until_ready<E: Display>(
         &mut self,
         timeout: Duration,
         mut check: impl FnMut() -> std::result::Result<(), E>,
     ) -> Result<()> {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
-            if let Some(status) = self.ended() {
-                return Err(Error::EndedAtStart { name: self.name.clone(), status, log: self.log.clone() });
+            if let Some(status) = self.try_wait() {
+                return Err(Error::ExitedAtStart { name: self.name.clone(), status, log: self.log.clone() });
             }
             let Err(reason) = check() else { return Ok(()) };
-            if began.elapsed() > timeout {
+            if started.elapsed() > timeout {
                 return Err(Error::NotReady { name: self.name.clone(), timeout, reason: reason.to_string() });
             }
-            std::thread::sleep(READY_GLANCE);
+            std::thread::sleep(READY_POLL_INTERVAL);
         }
     }
 
@@ -89,16 +89,16 @@ impl Process {
     }
 
     /// Its state.
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> ProcessState {
         match (&self.child, self.is_paused) {
-            (None, _) => State::Down,
-            (Some(_), true) => State::Paused,
-            (Some(_), false) => State::Running,
+            (None, _) => ProcessState::Down,
+            (Some(_), true) => ProcessState::Paused,
+            (Some(_), false) => ProcessState::Running,
         }
     }
 
     /// How it ended, if it has. Each end is returned once.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    pub fn try_wait(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().ok().flatten()?;
         self.child = None;
         Some(status)
@@ -106,36 +106,36 @@ impl Process {
 
     /// Waits for its end, and kills it after `timeout`. Returns how it ended, unless it was killed or did not run.
     pub fn wait(&mut self, timeout: Duration) -> Result<Option<ExitStatus>> {
-        let began = Instant::now();
-        while self.child.is_some() && began.elapsed() < timeout {
-            if let Some(status) = self.ended() {
+        let started = Instant::now();
+        while self.child.is_some() && started.elapsed() < timeout {
+            if let Some(status) = self.try_wait() {
                 return Ok(Some(status));
             }
-            std::thread::sleep(END_GLANCE);
+            std::thread::sleep(EXIT_POLL_INTERVAL);
         }
         self.kill().map(|()| None)
     }
 
     /// SIGTERM: it begins to stop in order.
-    pub fn begin_stop(&mut self) -> Result<()> {
+    pub fn send_sigterm(&mut self) -> Result<()> {
         self.resume()?;
         self.signal(Signal::TERM)
     }
 
     /// SIGTERM, and SIGKILL after `timeout`. Returns whether SIGTERM was enough.
     pub fn stop(&mut self, timeout: Duration) -> Result<bool> {
-        self.begin_stop()?;
+        self.send_sigterm()?;
         Ok(self.child.is_none() || self.wait(timeout)?.is_some())
     }
 
     /// SIGKILL: no handler runs, nothing is flushed.
-    pub fn begin_kill(&self) -> Result<()> {
+    pub fn send_sigkill(&self) -> Result<()> {
         self.signal(Signal::KILL)
     }
 
     /// SIGKILL, and waits until it is gone.
     pub fn kill(&mut self) -> Result<()> {
-        self.begin_kill()?;
+        self.send_sigkill()?;
         // This fails only for a process that is gone.
         let _ = self.child.take().map(|mut child| child.wait());
         Ok(())
@@ -151,8 +151,8 @@ impl Process {
     pub fn pause_and_wait(&mut self) -> Result<()> {
         self.pause()?;
         let Some(child) = &self.child else { return Ok(()) };
-        let stands_still = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-        let waited = rustix::io::retry_on_intr(|| waitid(WaitId::Pid(Pid::from_child(child)), stands_still));
+        let wait_options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        let waited = rustix::io::retry_on_intr(|| waitid(WaitId::Pid(Pid::from_child(child)), wait_options));
         waited.map(drop).map_err(|cause| Error::Signal { name: self.name.clone(), cause: cause.into() })
     }
 
@@ -207,7 +207,7 @@ impl Drop for Process {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(120);
+    const TIMEOUT: Duration = Duration::from_secs(120);
 
     fn shell(directory: &tempfile::TempDir, script: &str) -> Process {
         let mut command = Command::new("sh");
@@ -224,14 +224,14 @@ mod tests {
         process.pause_and_wait().unwrap();
         let status = std::fs::read_to_string(format!("/proc/{first}/status")).unwrap();
         assert!(status.contains("(stopped)"), "{status}");
-        assert_eq!(process.state(), State::Paused);
+        assert_eq!(process.state(), ProcessState::Paused);
         process.kill().unwrap();
-        assert_eq!(process.state(), State::Down);
+        assert_eq!(process.state(), ProcessState::Down);
         assert_ne!(process.start().unwrap(), first);
-        assert_eq!(process.state(), State::Running);
+        assert_eq!(process.state(), ProcessState::Running);
         process.pause().unwrap();
-        assert!(process.stop(PATIENCE).unwrap());
-        assert_eq!(process.ended(), None);
+        assert!(process.stop(TIMEOUT).unwrap());
+        assert_eq!(process.try_wait(), None);
     }
 
     #[test]
@@ -240,19 +240,19 @@ mod tests {
         let mut process = shell(&directory, "trap '' TERM; echo deaf; exec sleep 1000");
         let (_input, mut output) = process.start_piped().unwrap();
         output.read_exact(&mut [0; 4]).unwrap();
-        assert!(!process.stop(END_GLANCE).unwrap());
-        assert_eq!(process.state(), State::Down);
+        assert!(!process.stop(EXIT_POLL_INTERVAL).unwrap());
+        assert_eq!(process.state(), ProcessState::Down);
     }
 
     #[test]
-    fn an_end_while_starting_is_reported_and_the_log_says_why() {
+    fn an_exit_while_starting_is_reported_and_the_log_has_the_cause() {
         let directory = tempfile::tempdir().unwrap();
         let mut process = shell(&directory, "seq 20000; echo why >&2; exit 7");
         assert_eq!(process.last_lines(2), "");
         process.start().unwrap();
-        let message = process.until_ready(PATIENCE, || Err("not yet")).unwrap_err().to_string();
+        let message = process.wait_until_ready(TIMEOUT, || Err("not yet")).unwrap_err().to_string();
         assert!(message.starts_with("s ended while starting (exit status: 7)"), "{message}");
-        assert_eq!(process.state(), State::Down);
+        assert_eq!(process.state(), ProcessState::Down);
         assert_eq!(process.last_lines(2), "20000\nwhy");
     }
 }

@@ -8,9 +8,9 @@ use crate::error::{Error, Result};
 
 /// Keys and their values, in the order of the file.
 #[derive(Clone, Debug, Default)]
-pub struct Settings(Vec<(String, String)>);
+pub struct ServerSettings(Vec<(String, String)>);
 
-impl Settings {
+impl ServerSettings {
     /// A name server with its files in `directory`.
     pub fn name_server(port: u16, directory: &Path) -> Self {
         let mut settings = Self::default();
@@ -53,13 +53,19 @@ impl Settings {
     }
 
     /// Sets the address that a broker registers, its name servers, and the directory of its store.
-    pub fn place(&mut self, host: Ipv4Addr, port: u16, namesrv: &str, store: &Path) -> &mut Self {
+    pub fn set_endpoints_and_store(
+        &mut self,
+        host: Ipv4Addr,
+        port: u16,
+        namesrv: &str,
+        store: &Path,
+    ) -> &mut Self {
         self.set("brokerIP1", host).set("brokerIP2", host).set("listenPort", port);
         self.set("namesrvAddr", namesrv).set("storePathRootDir", store.display())
     }
 
     /// Keeps other files on a nearly full disk from making a broker refuse messages, or delete them early.
-    pub fn share_disk(&mut self) -> &mut Self {
+    pub fn relax_disk_limits(&mut self) -> &mut Self {
         self.set("diskMaxUsedSpaceRatio", 95).set("diskSpaceCleanForciblyRatio", 98);
         self.set("diskSpaceWarningLevelRatio", 99)
     }
@@ -72,7 +78,7 @@ impl Settings {
     }
 }
 
-impl Display for Settings {
+impl Display for ServerSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|(key, value)| writeln!(f, "{key}={value}"))
     }
@@ -96,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_later_value_replaces_that_of_a_sample_file() {
-        let mut settings = Settings::parse(" # a=0\na = 1\n\ndLegerSelfId=n0\n");
+        let mut settings = ServerSettings::parse(" # a=0\na = 1\n\ndLegerSelfId=n0\n");
         settings.set_all(&replica_keys("g", "n1", &peers(["x:1", "y:2"])));
         assert_eq!(
             settings.to_string(),

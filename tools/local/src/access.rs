@@ -13,7 +13,7 @@ use crate::layout::Node;
 
 /// What the brokers ask of a client.
 #[derive(Debug)]
-pub(crate) enum Access {
+pub(crate) enum BrokerAccess {
     /// They have no users.
     Open,
     /// They have users, and their settings name this super user.
@@ -22,11 +22,11 @@ pub(crate) enum Access {
     Unknown,
 }
 
-impl Access {
+impl BrokerAccess {
     /// The access to a broker with these settings. The broker itself reports wrong ones.
-    pub(crate) fn of(settings: &Properties) -> Self {
+    pub(crate) fn from_settings(settings: &Properties) -> Self {
         let keys = broker::Config::parse(settings).ok().map(|(config, _)| config.auth);
-        let Some(keys) = keys.filter(|keys| keys.is_closed()) else { return Self::Open };
+        let Some(keys) = keys.filter(|keys| keys.requires_authentication()) else { return Self::Open };
         // The brokers' own user comes first, because the first user's password may have been changed since.
         let users = keys.inner_user().into_iter().chain(keys.init_user());
         let mut signed =
@@ -42,7 +42,7 @@ impl Access {
 
     /// The console with these credentials, unless its file names a user. They go into a copy of that file, because other accounts
     /// can read a command line.
-    pub(crate) fn of_console(&self, console: &Node) -> anyhow::Result<Node> {
+    pub(crate) fn console_with_credentials(&self, console: &Node) -> anyhow::Result<Node> {
         let mut settings = daemon::config::read_file(&console.config)?;
         let has_user = settings.get("accessKey").is_some_and(|name| !name.trim().is_empty());
         let (Self::Signed { user, password }, false) = (self, has_user) else { return Ok(console.clone()) };

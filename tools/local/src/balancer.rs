@@ -11,22 +11,22 @@ use anyhow::Context;
 use client::Admin;
 use daemon::Tasks;
 use futures_util::future::select_all;
-use protocol::{RemotingCommand, RequestCode, own_fields};
+use protocol::{RemotingCommand, RequestCode, trireme_fields};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::GLANCE;
+use crate::cluster::POLL_INTERVAL;
 use crate::layout::GroupAddress;
 
 /// How long a new connection waits for a leader. Its requests would wait for one at a follower too.
-const LEADER_WITHIN: Duration = Duration::from_secs(1);
+const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a replica with connections is checked, and how long it may take to respond.
-const CHECK_PERIOD: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const CHECK_TIMEOUT: Duration = Duration::from_millis(600);
 /// For how long the checks of a replica must fail. An election takes less, and clients give up a send after 3 s.
-const UNREADY_MAX: Duration = Duration::from_millis(800);
+const UNREADY_TIMEOUT: Duration = Duration::from_millis(800);
 /// The buffer of each direction of a connection.
 const BUFFER_BYTES: usize = 32 << 10;
 
@@ -34,19 +34,19 @@ const BUFFER_BYTES: usize = 32 << 10;
 #[derive(Debug)]
 struct Balancer {
     admin: Admin,
-    replicas: Vec<Replica>,
+    replicas: Vec<Backend>,
 }
 
 #[derive(Debug)]
-struct Replica {
+struct Backend {
     address: String,
     /// Resets its connections, each of which has a receiver.
-    left: watch::Sender<()>,
+    reset: watch::Sender<()>,
 }
 
 /// Listens at a group's address until `tasks` stop.
 pub(crate) fn start(group: &GroupAddress, admin: &Admin, tasks: &Tasks) -> anyhow::Result<()> {
-    let replica = |address: &String| Replica { address: address.clone(), left: watch::Sender::new(()) };
+    let replica = |address: &String| Backend { address: address.clone(), reset: watch::Sender::new(()) };
     let balancer =
         Arc::new(Balancer { admin: admin.clone(), replicas: group.replicas.iter().map(replica).collect() });
     for address in [&group.address, &group.fast_address] {
@@ -57,10 +57,10 @@ pub(crate) fn start(group: &GroupAddress, admin: &Admin, tasks: &Tasks) -> anyho
         };
         let listener =
             listen().with_context(|| format!("listening on {address}, the address of {}", group.name))?;
-        tasks.until_stopped("group address", Arc::clone(&balancer).accept(listener));
+        tasks.spawn_until_stopped("group address", Arc::clone(&balancer).accept(listener));
     }
     for number in 0..group.replicas.len() {
-        tasks.until_stopped("replica checks", Arc::clone(&balancer).check(number));
+        tasks.spawn_until_stopped("replica checks", Arc::clone(&balancer).health_check_loop(number));
     }
     Ok(())
 }
@@ -69,7 +69,7 @@ impl Balancer {
     async fn accept(self: Arc<Self>, listener: TcpListener) {
         loop {
             let Ok((client, _)) = listener.accept().await else {
-                sleep(GLANCE).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             };
             tokio::spawn(Arc::clone(&self).serve(client));
@@ -77,27 +77,27 @@ impl Balancer {
     }
 
     async fn serve(self: Arc<Self>, mut client: TcpStream) {
-        let is_orderly = match self.connect().await {
+        let is_clean_close = match self.connect().await {
             Some((replica, mut server)) => {
-                let mut left = replica.left.subscribe();
+                let mut reset = replica.reset.subscribe();
                 tokio::select! {
                     biased;
-                    _ = left.changed() => false,
-                    is_orderly = relay(&mut client, &mut server) => is_orderly,
+                    _ = reset.changed() => false,
+                    is_clean_close = relay(&mut client, &mut server) => is_clean_close,
                 }
             }
             None => false,
         };
-        if !is_orderly {
+        if !is_clean_close {
             // It fails when the client has gone.
             let _ = client.set_zero_linger();
         }
     }
 
     /// Connects to the leader, else to a replica that is ready, else to any that runs.
-    async fn connect(&self) -> Option<(&Replica, TcpStream)> {
-        let best = match self.first(|role| role == own_fields::LEADER, LEADER_WITHIN).await {
-            None => self.first(|_| true, CHECK_TIMEOUT).await,
+    async fn connect(&self) -> Option<(&Backend, TcpStream)> {
+        let best = match self.first_ready(|role| role == trireme_fields::LEADER, LEADER_WAIT_TIMEOUT).await {
+            None => self.first_ready(|_| true, CHECK_TIMEOUT).await,
             leader => leader,
         };
         for replica in best.into_iter().chain(&self.replicas) {
@@ -109,38 +109,38 @@ impl Balancer {
     }
 
     /// The first replica that is ready in a wanted role.
-    async fn first(&self, is_wanted: fn(&str) -> bool, within: Duration) -> Option<&Replica> {
+    async fn first_ready(&self, predicate: fn(&str) -> bool, wait_max: Duration) -> Option<&Backend> {
         let waits = self.replicas.iter().map(|replica| {
             Box::pin(async move {
-                while !self.role(replica).await.is_some_and(|role| is_wanted(&role)) {
-                    sleep(GLANCE).await;
+                while !self.role(replica).await.is_some_and(|role| predicate(&role)) {
+                    sleep(POLL_INTERVAL).await;
                 }
                 replica
             })
         });
         let waits: Vec<_> = waits.collect();
-        timeout(within, select_all(waits)).await.ok().map(|(replica, ..)| replica)
+        timeout(wait_max, select_all(waits)).await.ok().map(|(replica, ..)| replica)
     }
 
     /// A replica's role, if it is ready.
-    async fn role(&self, replica: &Replica) -> Option<String> {
-        let asked = self.admin.ask_raw(&replica.address, RemotingCommand::request(RequestCode::Ready));
-        let answer = timeout(CHECK_TIMEOUT, asked).await.ok()?.ok()?;
-        answer.ext_fields.get(own_fields::ROLE).map(str::to_owned)
+    async fn role(&self, replica: &Backend) -> Option<String> {
+        let call = self.admin.ask_raw(&replica.address, RemotingCommand::request(RequestCode::Ready));
+        let response = timeout(CHECK_TIMEOUT, call).await.ok()?.ok()?;
+        response.ext_fields.get(trireme_fields::ROLE).map(str::to_owned)
     }
 
     /// Moves the clients away from a replica that is frozen or cut off. While no replica is ready, they are as well off where they are.
-    async fn check(self: Arc<Self>, number: usize) {
+    async fn health_check_loop(self: Arc<Self>, number: usize) {
         let (replica, mut failing_since) = (&self.replicas[number], None);
         loop {
-            sleep(CHECK_PERIOD).await;
-            if replica.left.is_closed() || self.role(replica).await.is_some() {
+            sleep(CHECK_INTERVAL).await;
+            if replica.reset.is_closed() || self.role(replica).await.is_some() {
                 failing_since = None;
-            } else if failing_since.get_or_insert_with(Instant::now).elapsed() >= UNREADY_MAX
-                && let Some(ready) = self.first(|_| true, CHECK_TIMEOUT).await
+            } else if failing_since.get_or_insert_with(Instant::now).elapsed() >= UNREADY_TIMEOUT
+                && let Some(ready) = self.first_ready(|_| true, CHECK_TIMEOUT).await
                 && ready.address != replica.address
             {
-                replica.left.send_replace(());
+                replica.reset.send_replace(());
             }
         }
     }

@@ -10,19 +10,19 @@ use futures_util::future::join_all;
 use launcher::Process;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
-use crate::access::Access;
+use crate::access::BrokerAccess;
 use crate::balancer;
-use crate::figures::{self, Figures};
-use crate::layout::Layout;
-use crate::process::{self, LAST_LINES, Role};
+use crate::layout::ClusterLayout;
+use crate::process::{self, LOG_TAIL_LINES, ServerRole};
 use crate::screen::Screen;
+use crate::stats::{self, BrokerStats};
 
 /// How long a start may take; a store that was not closed is recovered meanwhile.
-const READY_MAX: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a stop may take before it is enforced.
-const STOP_MAX: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time between two checks of a condition.
-pub(crate) const GLANCE: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One of the cluster's processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,27 +34,27 @@ pub(crate) enum ServerId {
 
 /// A server that ended by itself.
 #[derive(Debug)]
-pub(crate) struct Fallen {
+pub(crate) struct ServerExit {
     pub(crate) server: ServerId,
     pub(crate) name: String,
     pub(crate) status: ExitStatus,
-    pub(crate) last_words: String,
+    pub(crate) log_tail: String,
 }
 
-impl std::fmt::Display for Fallen {
+impl std::fmt::Display for ServerExit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} exited unexpectedly ({}); last log lines:", self.name, self.status)?;
-        self.last_words.lines().try_for_each(|line| write!(f, "\n  | {line}"))
+        self.log_tail.lines().try_for_each(|line| write!(f, "\n  | {line}"))
     }
 }
 
 /// A name server, its brokers, and the console that shows them.
 #[derive(Debug)]
-pub(crate) struct Cluster {
-    pub(crate) layout: Layout,
+pub(crate) struct LocalCluster {
+    pub(crate) layout: ClusterLayout,
     /// Those of the first broker: its file, and `--set` over it.
     pub(crate) settings: Properties,
-    pub(crate) access: Access,
+    pub(crate) access: BrokerAccess,
     /// For every client of this process.
     pub(crate) client_config: ClientConfig,
     client: Client,
@@ -67,14 +67,14 @@ pub(crate) struct Cluster {
     balancers: Tasks,
 }
 
-impl Cluster {
+impl LocalCluster {
     /// Starts all servers; they are not ready yet. To be called from the main thread, see [`crate::process`].
-    pub(crate) fn start(layout: Layout, broker_settings: &[(String, String)]) -> anyhow::Result<Self> {
+    pub(crate) fn start(layout: ClusterLayout, broker_settings: &[(String, String)]) -> anyhow::Result<Self> {
         let mut settings = daemon::config::read_file(&layout.brokers[0].config)?;
         broker_settings.iter().for_each(|(key, value)| settings.insert(key, value));
-        let access = Access::of(&settings);
+        let access = BrokerAccess::from_settings(&settings);
         // The servers that are started here find the same keys for TLS in the environment.
-        let tls = daemon::tls::client_of_environment()?;
+        let tls = daemon::tls::client_from_environment()?;
         let client_config = ClientConfig {
             tls,
             credentials: access.credentials(),
@@ -82,10 +82,12 @@ impl Cluster {
         };
         let client = Client::start(client_config.clone())?;
         let admin = Admin::new(&client);
-        let namesrv = process::start(&layout.namesrv, Role::Namesrv, &[])?;
-        let brokers = layout.brokers.iter().map(|node| process::start(node, Role::Broker, broker_settings));
+        let namesrv = process::start(&layout.namesrv, ServerRole::Namesrv, &[])?;
+        let brokers =
+            layout.brokers.iter().map(|node| process::start(node, ServerRole::Broker, broker_settings));
         let brokers = brokers.collect::<Result<Vec<_>, _>>()?;
-        let console = process::start(&access.of_console(&layout.console)?, Role::Console, &[])?;
+        let console =
+            process::start(&access.console_with_credentials(&layout.console)?, ServerRole::Console, &[])?;
         // Each connection to a group's address takes two descriptors.
         daemon::raise_open_files();
         let balancers = Tasks::new();
@@ -105,22 +107,22 @@ impl Cluster {
     }
 
     /// Waits until clients can send; returns how long it took.
-    pub(crate) async fn ready(&mut self) -> anyhow::Result<Duration> {
+    pub(crate) async fn wait_until_ready(&mut self) -> anyhow::Result<Duration> {
         let start = Instant::now();
         while !self.is_ready().await {
-            if let Some(fallen) = self.fallen().first() {
-                bail!("{fallen}");
+            if let Some(exited) = self.take_exits().first() {
+                bail!("{exited}");
             }
-            if matches!(self.access, Access::Unknown) {
+            if matches!(self.access, BrokerAccess::Unknown) {
                 self.check_unsigned().await?;
             }
-            if start.elapsed() > READY_MAX {
+            if start.elapsed() > READY_TIMEOUT {
                 bail!(
-                    "not ready after {READY_MAX:?}; see {}",
+                    "not ready after {READY_TIMEOUT:?}; see {}",
                     self.layout.directory.join("*/node.log").display()
                 );
             }
-            tokio::time::sleep(GLANCE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(start.elapsed())
     }
@@ -143,31 +145,33 @@ impl Cluster {
     /// Whether all brokers answer, and the name server has the route to the leader of each broker name.
     async fn is_ready(&self) -> bool {
         let Ok(info) = self.admin.cluster_info().await else { return false };
-        let figures = self.figures_of_all().await;
-        self.layout.replicas().into_iter().zip(figures).all(|((name, replicas), seen)| {
-            let (Some(route), Some(leader)) = (info.broker_addr_table.get(name), figures::leader(&seen))
+        let stats = self.stats_by_broker_name().await;
+        self.layout.replicas().into_iter().zip(stats).all(|((name, replicas), replica_stats)| {
+            let (Some(route), Some(leader)) =
+                (info.broker_addr_table.get(name), stats::leader(&replica_stats))
             else {
                 return false;
             };
-            seen.iter().all(Option::is_some)
-                && route.broker_addrs.len() == seen.len()
+            replica_stats.iter().all(Option::is_some)
+                && route.broker_addrs.len() == replica_stats.len()
                 && route.broker_addrs.get(&MASTER_ID) == Some(&replicas[leader])
         })
     }
 
     /// The figures of the first broker name's processes; `None` for those that do not respond.
-    pub(crate) async fn figures(&self) -> Vec<Option<Figures>> {
+    pub(crate) async fn stats(&self) -> Vec<Option<BrokerStats>> {
         let (_, replicas) = self.layout.replicas()[0];
-        self.figures_at(replicas).await
+        self.stats_at(replicas).await
     }
 
-    /// Like [`Self::figures`], for each broker name.
-    pub(crate) async fn figures_of_all(&self) -> Vec<Vec<Option<Figures>>> {
-        join_all(self.layout.replicas().into_iter().map(|(_, replicas)| self.figures_at(replicas))).await
+    /// Like [`Self::stats`], for each broker name.
+    pub(crate) async fn stats_by_broker_name(&self) -> Vec<Vec<Option<BrokerStats>>> {
+        join_all(self.layout.replicas().into_iter().map(|(_, replicas)| self.stats_at(replicas))).await
     }
 
-    async fn figures_at(&self, addresses: &[String]) -> Vec<Option<Figures>> {
-        join_all(addresses.iter().map(|address| figures::ask(&self.admin, address, self.layout.shape))).await
+    async fn stats_at(&self, addresses: &[String]) -> Vec<Option<BrokerStats>> {
+        join_all(addresses.iter().map(|address| stats::fetch(&self.admin, address, self.layout.topology)))
+            .await
     }
 
     /// The administration of this cluster.
@@ -191,29 +195,29 @@ impl Cluster {
     }
 
     /// The name server and the brokers that have ended by themselves since the last call. Clients do not need the console.
-    pub(crate) fn fallen(&mut self) -> Vec<Fallen> {
+    pub(crate) fn take_exits(&mut self) -> Vec<ServerExit> {
         let brokers = (0..self.brokers.len()).map(ServerId::Broker);
         std::iter::once(ServerId::NameServer)
             .chain(brokers)
-            .filter_map(|server| self.exit_of(server))
+            .filter_map(|server| self.take_exit(server))
             .collect()
     }
 
     /// How this server has ended, if it has since the last call.
-    pub(crate) fn exit_of(&mut self, server: ServerId) -> Option<Fallen> {
+    pub(crate) fn take_exit(&mut self, server: ServerId) -> Option<ServerExit> {
         let process = self.process(server);
-        let status = process.ended()?;
-        Some(Fallen {
+        let status = process.try_wait()?;
+        Some(ServerExit {
             server,
             name: process.name.clone(),
             status,
-            last_words: process.last_lines(LAST_LINES),
+            log_tail: process.last_lines(LOG_TAIL_LINES),
         })
     }
 
     /// Whether the cluster can wait for this one's restart: it is the console, or a replica while another one runs.
-    pub(crate) fn survives(&self, fallen: &Fallen) -> bool {
-        match fallen.server {
+    pub(crate) fn survives(&self, exited: &ServerExit) -> bool {
+        match exited.server {
             ServerId::NameServer => false,
             ServerId::Broker(_) => self.brokers.iter().any(|server| server.pid().is_some()),
             ServerId::Console => true,
@@ -228,18 +232,18 @@ impl Cluster {
         let (mut stopped, mut failed) = (Vec::new(), Vec::new());
         let (namesrv, console) = (&mut self.namesrv, &mut self.console);
         for servers in [&mut self.brokers[..], std::slice::from_mut(namesrv), std::slice::from_mut(console)] {
-            servers.iter_mut().try_for_each(Process::begin_stop)?;
+            servers.iter_mut().try_for_each(Process::send_sigterm)?;
             for server in servers.iter_mut().filter(|server| server.pid().is_some()) {
-                let is_clean = server.wait(STOP_MAX)?.is_some_and(|status| status.success());
-                let how = if is_clean { &mut stopped } else { &mut failed };
-                how.push(server.name.clone());
+                let is_clean = server.wait(STOP_TIMEOUT)?.is_some_and(|status| status.success());
+                let list = if is_clean { &mut stopped } else { &mut failed };
+                list.push(server.name.clone());
             }
         }
-        self.balancers.stop(STOP_MAX).await;
+        self.balancers.stop(STOP_TIMEOUT).await;
         if !failed.is_empty() {
             bail!("did not shut down cleanly: {}", failed.join(", "));
         }
-        screen.say(&format!("stopped: {}", stopped.join(", ")));
+        screen.print(&format!("stopped: {}", stopped.join(", ")));
         Ok(())
     }
 }

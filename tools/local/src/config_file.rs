@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use daemon::Properties;
-use launcher::Settings;
+use launcher::ServerSettings;
 
 /// The keys by which the servers find each other and their stores.
 pub(crate) const LAYOUT_KEYS: [&str; 15] = [
@@ -34,7 +34,7 @@ pub(crate) const LAYOUT_KEYS: [&str; 15] = [
 pub(crate) struct ConfigFile {
     path: PathBuf,
     bytes: Vec<u8>,
-    found: Properties,
+    current: Properties,
     /// Empty in a directory of a release before 0.5.0.
     generated: Properties,
 }
@@ -49,62 +49,63 @@ impl ConfigFile {
             Ok((Properties::parse_bytes(&bytes)?, bytes))
         };
         let read = |path: &Path| read(path).with_context(|| format!("reading {}", path.display()));
-        let ((found, bytes), (generated, _)) = (read(path)?, read(&copy_of(path))?);
-        Ok(Self { path: path.to_owned(), bytes, found, generated })
+        let ((current, bytes), (generated, _)) = (read(path)?, read(&generated_path(path))?);
+        Ok(Self { path: path.to_owned(), bytes, current, generated })
     }
 
     /// The port that a key names, alone or in an address.
     pub(crate) fn port(&self, key: &str) -> Option<u16> {
-        self.found.get(key)?.rsplit(':').next()?.trim().parse().ok()
+        self.current.get(key)?.rsplit(':').next()?.trim().parse().ok()
     }
 
     /// Whether the value is known to differ from the generated one.
     pub(crate) fn is_edited(&self, key: &str) -> bool {
-        !self.generated.is_empty() && self.found.get(key) != self.generated.get(key)
+        !self.generated.is_empty() && self.current.get(key) != self.generated.get(key)
     }
 
     /// Brings the file up to date with `settings`. Returns what the user must know about the edits.
-    pub(crate) fn update(self, settings: &Settings) -> anyhow::Result<Vec<String>> {
-        let wanted = Properties::parse(&settings.to_string())?;
-        let (mut changes, mut generated) = (wanted.clone(), wanted.clone());
-        let (mut kept, mut notes, file) = (Vec::new(), Vec::new(), self.path.display());
-        for (key, value) in self.found.iter().filter(|(key, value)| self.generated.get(key) != Some(value)) {
-            match wanted.get(key) {
+    pub(crate) fn update(self, settings: &ServerSettings) -> anyhow::Result<Vec<String>> {
+        let desired = Properties::parse(&settings.to_string())?;
+        let (mut changes, mut generated) = (desired.clone(), desired.clone());
+        let (mut preserved, mut notices, file) = (Vec::new(), Vec::new(), self.path.display());
+        for (key, value) in self.current.iter().filter(|(key, value)| self.generated.get(key) != Some(value))
+        {
+            match desired.get(key) {
                 // A port that the user chose must look edited at the next start too.
                 Some(new) if new == value.trim() => {
                     generated.insert(key, self.generated.get(key).unwrap_or(new))
                 }
                 Some(new) if LAYOUT_KEYS.contains(&key) => {
-                    notes.push(format!(
+                    notices.push(format!(
                         "warning: {file}: replaced {key}={value} with {new}; mqlocal manages this setting"
                     ));
                 }
                 _ => {
                     changes.remove(key);
-                    kept.push(key);
+                    preserved.push(key);
                 }
             }
         }
-        for (key, value) in wanted.iter().filter(|(key, _)| self.found.get(key).is_none()) {
+        for (key, value) in desired.iter().filter(|(key, _)| self.current.get(key).is_none()) {
             if !self.bytes.is_empty() && self.is_edited(key) {
-                notes.push(format!(
+                notices.push(format!(
                     "warning: {file}: restored {key}={value}; change its value instead of removing it"
                 ));
             }
         }
-        if !kept.is_empty() {
-            notes.push(format!("{file}: keeping the edited settings {}", kept.join(", ")));
+        if !preserved.is_empty() {
+            notices.push(format!("{file}: keeping the edited settings {}", preserved.join(", ")));
         }
         let edited = Properties::edit_bytes(&self.bytes, &changes)?;
         if edited != self.bytes {
             replace(&self.path, &edited)?;
         }
-        replace(&copy_of(&self.path), generated.to_text().as_bytes())?;
-        Ok(notes)
+        replace(&generated_path(&self.path), generated.to_text().as_bytes())?;
+        Ok(notices)
     }
 }
 
-fn copy_of(path: &Path) -> PathBuf {
+fn generated_path(path: &Path) -> PathBuf {
     path.with_extension("generated")
 }
 
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     fn update(path: &Path, settings: &str) -> String {
-        ConfigFile::read(path).unwrap().update(&Settings::parse(settings)).unwrap().join("\n")
+        ConfigFile::read(path).unwrap().update(&ServerSettings::parse(settings)).unwrap().join("\n")
     }
 
     #[test]
@@ -134,8 +135,11 @@ mod tests {
         assert_eq!(update(&path, "a=0\nb=0\nc=0\nbrokerName=w"), "");
         assert_eq!(update(&path, "a=1\nb=1\nc=1\nbrokerName=x"), "");
         std::fs::write(&path, "# mine\na=mine\nb=1\nbrokerName=y\nd=mine\n").unwrap();
-        let notes = update(&path, "a=2\nb=2\nc=2\nbrokerName=x");
-        assert!(notes.contains("replaced brokerName=y with x") && notes.contains("restored c=2"), "{notes}");
+        let notices = update(&path, "a=2\nb=2\nc=2\nbrokerName=x");
+        assert!(
+            notices.contains("replaced brokerName=y with x") && notices.contains("restored c=2"),
+            "{notices}"
+        );
         let again = update(&path, "a=2\nb=2\nc=2\nbrokerName=x");
         assert_eq!(again, format!("{}: keeping the edited settings a, d", path.display()));
         assert_eq!(
@@ -157,8 +161,11 @@ mod tests {
     fn a_copy_of_an_earlier_release_s_directory_does_not_use_the_files_of_the_original() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("node.conf");
-        Settings::name_server(9876, Path::new("/original")).write(&path).unwrap();
-        ConfigFile::read(&path).unwrap().update(&Settings::name_server(9876, Path::new("/copy"))).unwrap();
+        ServerSettings::name_server(9876, Path::new("/original")).write(&path).unwrap();
+        ConfigFile::read(&path)
+            .unwrap()
+            .update(&ServerSettings::name_server(9876, Path::new("/copy")))
+            .unwrap();
         assert!(!std::fs::read_to_string(&path).unwrap().contains("/original"));
     }
 }

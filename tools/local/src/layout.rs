@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use launcher::Settings;
+use launcher::ServerSettings;
 
 use crate::config_file::ConfigFile;
 
@@ -19,17 +19,17 @@ const NAMESRV_PORT: u16 = 9876;
 const CONSOLE_PORT: u16 = 8088;
 /// Broker ports of the sample configurations, one every ten; those of the second group are a hundred above.
 const BROKER_PORTS: [u16; 3] = [10911, 10921, 10931];
-const NEXT_GROUP: u16 = 100;
+const GROUP_PORT_STRIDE: u16 = 100;
 /// The port of the first group's own address.
 const GROUP_PORT: u16 = 10901;
 /// The gRPC port of each broker process, beginning with that of RocketMQ's proxy.
 const GRPC_PORTS: [u16; 3] = [8081, 8082, 8083];
 /// From a broker's port to its fast port, its HA port and its Raft port.
-const BROKER_NEIGHBOURS: [i16; 3] = [FAST_DISTANCE, 1, RAFT_DISTANCE];
-const FAST_DISTANCE: i16 = -2;
-const RAFT_DISTANCE: i16 = 5;
+const BROKER_PORT_OFFSETS: [i16; 3] = [FAST_PORT_OFFSET, 1, RAFT_PORT_OFFSET];
+const FAST_PORT_OFFSET: i16 = -2;
+const RAFT_PORT_OFFSET: i16 = 5;
 /// The file of a node, and of its replica of the first group.
-const CONFIG: &str = "node.conf";
+const CONFIG_FILE: &str = "node.conf";
 /// One commit-log file. Small, because it is allocated at once, and there may be six of them on one disk.
 const SEGMENT_BYTES: u64 = 128 << 20;
 /// A developer's disk is often nearly full of other things. That should not make the broker refuse or delete messages
@@ -48,16 +48,16 @@ pub(crate) const CLUSTER_NAME: &str = "DefaultCluster";
 
 /// How many brokers, and whether they form a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum Topology {
     /// One master.
     Single,
     /// Three replicas that elect their leader.
     Group,
 }
 
-impl Shape {
+impl Topology {
     /// Its directory below the one that the user names. The two shapes need separate directories, because their stores are not compatible.
-    fn word(self) -> &'static str {
+    fn directory_name(self) -> &'static str {
         match self {
             Self::Single => "single",
             Self::Group => "group",
@@ -74,9 +74,9 @@ impl Shape {
 
 /// Which ports to begin with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Choice {
+pub(crate) enum PortChoice {
     /// The well-known ones, if they are free.
-    Usual,
+    WellKnown,
     /// Any free ones.
     Free,
 }
@@ -89,7 +89,7 @@ pub(crate) struct Node {
     /// The file that configures it.
     pub(crate) config: PathBuf,
     /// Those of the further groups that it has replicas of.
-    pub(crate) further: Vec<PathBuf>,
+    pub(crate) extra_configs: Vec<PathBuf>,
     /// Where it listens for clients.
     pub(crate) address: String,
     /// Where its output goes.
@@ -109,8 +109,8 @@ pub(crate) struct GroupAddress {
 
 /// Everything that will run.
 #[derive(Debug)]
-pub(crate) struct Layout {
-    pub(crate) shape: Shape,
+pub(crate) struct ClusterLayout {
+    pub(crate) topology: Topology,
     /// Where everything is kept.
     pub(crate) directory: PathBuf,
     pub(crate) namesrv: Node,
@@ -121,88 +121,96 @@ pub(crate) struct Layout {
     pub(crate) endpoints: Vec<String>,
     pub(crate) console: Node,
     /// What the user must know about substitute ports and edited files.
-    pub(crate) notes: Vec<String>,
+    pub(crate) notices: Vec<String>,
     /// Held as long as the cluster runs.
     _lock: File,
 }
 
-impl Layout {
+impl ClusterLayout {
     /// Chooses ports and writes one configuration file per node and group under `directory`.
     pub(crate) fn write(
         directory: &Path,
-        shape: Shape,
+        topology: Topology,
         groups: usize,
-        choice: Choice,
+        port_choice: PortChoice,
     ) -> anyhow::Result<Self> {
-        Self::write_where(directory, shape, groups, choice, launcher::is_free)
+        Self::write_with_probe(directory, topology, groups, port_choice, launcher::is_free)
     }
 
     /// The same, with `is_free` as the check for a free port.
-    fn write_where(
+    fn write_with_probe(
         directory: &Path,
-        shape: Shape,
+        topology: Topology,
         groups: usize,
-        choice: Choice,
+        port_choice: PortChoice,
         is_free: fn(u16) -> bool,
     ) -> anyhow::Result<Self> {
-        let directory = directory.join(shape.word());
+        let directory = directory.join(topology.directory_name());
         std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
         let directory = directory.canonicalize()?;
         let lock = lock(&directory)?;
         // A user may add passwords to the configuration files in it.
-        disk::close_to_others(&disk::RealDisk, &directory);
-        let mut setup = Setup { choice, notes: Vec::new(), free: launcher::Ports::checked_by(is_free) };
-        let namesrv = write_namesrv(&directory, &mut setup)?;
+        disk::revoke_world_access(&disk::RealDisk, &directory);
+        let mut planner = PortPlanner {
+            port_choice,
+            notices: Vec::new(),
+            allocator: launcher::PortAllocator::with_probe(is_free),
+        };
+        let namesrv = write_namesrv(&directory, &mut planner)?;
         let mut brokers: Vec<Node> = Vec::new();
-        let grpc_ports = grpc_ports(&directory, shape, &mut setup)?;
+        let grpc_ports = grpc_ports(&directory, topology, &mut planner)?;
         let mut addresses = Vec::new();
         for (nth, broker) in GROUPS.iter().take(groups).enumerate() {
             let file = group_file(nth);
-            let mut places = Vec::new();
-            for (name, usual) in shape.nodes().iter().zip(BROKER_PORTS) {
-                let usual = usual + NEXT_GROUP * u16::try_from(nth)?;
-                places.push((*name, broker_port(&directory, name, &file, usual, shape, &mut setup)?));
+            let mut replica_ports = Vec::new();
+            for (name, default_port) in topology.nodes().iter().zip(BROKER_PORTS) {
+                let default_port = default_port + GROUP_PORT_STRIDE * u16::try_from(nth)?;
+                replica_ports.push((
+                    *name,
+                    broker_port(&directory, name, &file, default_port, topology, &mut planner)?,
+                ));
             }
-            let group = (shape == Shape::Group)
-                .then(|| group_address(&directory, nth, &places, &mut setup))
+            let group = (topology == Topology::Group)
+                .then(|| group_address(&directory, nth, &replica_ports, &mut planner))
                 .transpose()?;
-            for (at, (name, port)) in places.iter().enumerate() {
-                let store = store(&directory, name, &file);
-                let mut settings = broker_config(broker, name, *port, &store, shape, &places, &namesrv);
+            for (at, (name, port)) in replica_ports.iter().enumerate() {
+                let store = store_path(&directory, name, &file);
+                let mut settings =
+                    broker_config(broker, name, *port, &store, topology, &replica_ports, &namesrv);
                 settings.set("grpcServerPort", grpc_ports[at]);
                 if let Some(group) = &group {
                     settings.set("raftGroupAddress", &group.address);
-                    settings.set("preferredLeaderIds", if groups > 1 { shape.nodes()[nth] } else { "" });
+                    settings.set("preferredLeaderIds", if groups > 1 { topology.nodes()[nth] } else { "" });
                 }
                 let path = directory.join(name).join(&file);
-                setup.notes.extend(ConfigFile::read(&path)?.update(&settings)?);
+                planner.notices.extend(ConfigFile::read(&path)?.update(&settings)?);
                 match brokers.get_mut(at) {
-                    Some(node) => node.further.push(path),
+                    Some(node) => node.extra_configs.push(path),
                     None => brokers.push(node(&directory, name, *port)),
                 }
             }
             addresses.extend(group);
         }
-        let console = write_console(&directory, &mut setup, &namesrv)?;
+        let console = write_console(&directory, &mut planner, &namesrv)?;
         let endpoints = grpc_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         Ok(Self {
-            shape,
+            topology,
             directory,
             namesrv,
             brokers,
             groups: addresses,
             endpoints,
             console,
-            notes: setup.notes,
+            notices: planner.notices,
             _lock: lock,
         })
     }
 
     /// The client addresses of each broker name's processes, in the order of [`Self::brokers`].
     pub(crate) fn replicas(&self) -> Vec<(&'static str, &[String])> {
-        match self.shape {
-            Shape::Single => vec![(BROKER_NAME, std::slice::from_ref(&self.brokers[0].address))],
-            Shape::Group => self.groups.iter().map(|group| (group.name, &group.replicas[..])).collect(),
+        match self.topology {
+            Topology::Single => vec![(BROKER_NAME, std::slice::from_ref(&self.brokers[0].address))],
+            Topology::Group => self.groups.iter().map(|group| (group.name, &group.replicas[..])).collect(),
         }
     }
 }
@@ -216,78 +224,81 @@ fn lock(directory: &Path) -> anyhow::Result<File> {
     }
 }
 
-fn write_namesrv(directory: &Path, setup: &mut Setup) -> anyhow::Result<Node> {
-    let file = ConfigFile::read(&directory.join("namesrv").join(CONFIG))?;
-    let port = setup.port("the name server", &file, "listenPort", NAMESRV_PORT, &[])?;
-    let mut settings = Settings::name_server(port, &directory.join("namesrv"));
-    setup.notes.extend(file.update(settings.set("bindAddress", Ipv4Addr::LOCALHOST))?);
+fn write_namesrv(directory: &Path, planner: &mut PortPlanner) -> anyhow::Result<Node> {
+    let file = ConfigFile::read(&directory.join("namesrv").join(CONFIG_FILE))?;
+    let port = planner.port("the name server", &file, "listenPort", NAMESRV_PORT, &[])?;
+    let mut settings = ServerSettings::name_server(port, &directory.join("namesrv"));
+    planner.notices.extend(file.update(settings.set("bindAddress", Ipv4Addr::LOCALHOST))?);
     Ok(node(directory, "namesrv", port))
 }
 
-fn write_console(directory: &Path, setup: &mut Setup, namesrv: &Node) -> anyhow::Result<Node> {
-    let file = ConfigFile::read(&directory.join("console").join(CONFIG))?;
-    let port = setup.port("the console", &file, "listenPort", CONSOLE_PORT, &[])?;
-    let mut settings = Settings::default();
-    setup.notes.extend(file.update(settings.set("listenPort", port).set("namesrvAddr", &namesrv.address))?);
+fn write_console(directory: &Path, planner: &mut PortPlanner, namesrv: &Node) -> anyhow::Result<Node> {
+    let file = ConfigFile::read(&directory.join("console").join(CONFIG_FILE))?;
+    let port = planner.port("the console", &file, "listenPort", CONSOLE_PORT, &[])?;
+    let mut settings = ServerSettings::default();
+    planner
+        .notices
+        .extend(file.update(settings.set("listenPort", port).set("namesrvAddr", &namesrv.address))?);
     Ok(node(directory, "console", port))
 }
 
-fn grpc_ports(directory: &Path, shape: Shape, setup: &mut Setup) -> anyhow::Result<Vec<u16>> {
-    let take = |(name, usual): (&&str, u16)| {
-        let file = ConfigFile::read(&directory.join(name).join(CONFIG))?;
-        setup.port(&format!("the gRPC endpoint of {name}"), &file, "grpcServerPort", usual, &[])
+fn grpc_ports(directory: &Path, topology: Topology, planner: &mut PortPlanner) -> anyhow::Result<Vec<u16>> {
+    let take = |(name, default_port): (&&str, u16)| {
+        let file = ConfigFile::read(&directory.join(name).join(CONFIG_FILE))?;
+        planner.port(&format!("the gRPC endpoint of {name}"), &file, "grpcServerPort", default_port, &[])
     };
-    shape.nodes().iter().zip(GRPC_PORTS).map(take).collect()
+    topology.nodes().iter().zip(GRPC_PORTS).map(take).collect()
 }
 
 fn broker_port(
     directory: &Path,
     name: &str,
     file: &str,
-    usual: u16,
-    shape: Shape,
-    setup: &mut Setup,
+    default_port: u16,
+    topology: Topology,
+    planner: &mut PortPlanner,
 ) -> anyhow::Result<u16> {
-    let is_bound = shape == Shape::Group && store(directory, name, file).exists();
+    let is_bound = topology == Topology::Group && store_path(directory, name, file).exists();
     let file = ConfigFile::read(&directory.join(name).join(file))?;
-    let Some(earlier) = file.port("listenPort").filter(|_| is_bound) else {
-        return setup.port(name, &file, "listenPort", usual, &BROKER_NEIGHBOURS);
+    let Some(previous) = file.port("listenPort").filter(|_| is_bound) else {
+        return planner.port(name, &file, "listenPort", default_port, &BROKER_PORT_OFFSETS);
     };
-    if setup.free.take([earlier], &BROKER_NEIGHBOURS)? != earlier {
+    if planner.allocator.take([previous], &BROKER_PORT_OFFSETS)? != previous {
         bail!(
-            "{name} of the group in {} is known by port {earlier} and those beside it, and they are taken; \
+            "{name} of the group in {} is known by port {previous} and those beside it, and they are taken; \
              free them or use a different --dir",
             directory.display()
         );
     }
-    if setup.choice == Choice::Usual && earlier != usual {
-        setup.notes.push(format!(
-            "warning: {name} keeps port {earlier} instead of {usual}: its group knows it by that port"
+    if planner.port_choice == PortChoice::WellKnown && previous != default_port {
+        planner.notices.push(format!(
+            "warning: {name} keeps port {previous} instead of {default_port}: its group knows it by that port"
         ));
     }
-    Ok(earlier)
+    Ok(previous)
 }
 
 /// The name of the file that configures a node's replica of this group.
 fn group_file(nth: usize) -> String {
-    if nth == 0 { CONFIG.to_owned() } else { format!("{}.conf", GROUPS[nth]) }
+    if nth == 0 { CONFIG_FILE.to_owned() } else { format!("{}.conf", GROUPS[nth]) }
 }
 
 fn group_address(
     directory: &Path,
     nth: usize,
-    places: &[(&str, u16)],
-    setup: &mut Setup,
+    replica_ports: &[(&str, u16)],
+    planner: &mut PortPlanner,
 ) -> anyhow::Result<GroupAddress> {
-    let file = directory.join(Shape::Group.nodes()[0]).join(group_file(nth));
-    let (file, usual) = (ConfigFile::read(&file)?, GROUP_PORT + NEXT_GROUP * u16::try_from(nth)?);
-    let port = setup.port(GROUPS[nth], &file, "raftGroupAddress", usual, &[FAST_DISTANCE])?;
+    let file = directory.join(Topology::Group.nodes()[0]).join(group_file(nth));
+    let (file, default_port) =
+        (ConfigFile::read(&file)?, GROUP_PORT + GROUP_PORT_STRIDE * u16::try_from(nth)?);
+    let port = planner.port(GROUPS[nth], &file, "raftGroupAddress", default_port, &[FAST_PORT_OFFSET])?;
     let address = |port: u16| format!("127.0.0.1:{port}");
     Ok(GroupAddress {
         name: GROUPS[nth],
         address: address(port),
-        fast_address: address(port.saturating_add_signed(FAST_DISTANCE)),
-        replicas: places.iter().map(|(_, port)| address(*port)).collect(),
+        fast_address: address(port.saturating_add_signed(FAST_PORT_OFFSET)),
+        replicas: replica_ports.iter().map(|(_, port)| address(*port)).collect(),
     })
 }
 
@@ -296,19 +307,19 @@ fn broker_config(
     name: &str,
     port: u16,
     store: &Path,
-    shape: Shape,
-    places: &[(&str, u16)],
+    topology: Topology,
+    replica_ports: &[(&str, u16)],
     namesrv: &Node,
-) -> Settings {
-    let mut settings = Settings::broker(CLUSTER_NAME, broker);
+) -> ServerSettings {
+    let mut settings = ServerSettings::broker(CLUSTER_NAME, broker);
     settings.set("brokerId", 0).set("bindAddress", Ipv4Addr::LOCALHOST);
-    settings.place(Ipv4Addr::LOCALHOST, port, &namesrv.address, store);
+    settings.set_endpoints_and_store(Ipv4Addr::LOCALHOST, port, &namesrv.address, store);
     settings.set("flushDiskType", "SYNC_FLUSH");
     settings.set("mappedFileSizeCommitLog", SEGMENT_BYTES).set_all(&DISK_RATIOS);
-    match shape {
-        Shape::Single => settings.set("brokerRole", "ASYNC_MASTER"),
-        Shape::Group => {
-            let raft = places.iter().map(|(_, port)| port.saturating_add_signed(RAFT_DISTANCE));
+    match topology {
+        Topology::Single => settings.set("brokerRole", "ASYNC_MASTER"),
+        Topology::Group => {
+            let raft = replica_ports.iter().map(|(_, port)| port.saturating_add_signed(RAFT_PORT_OFFSET));
             let peers = launcher::peers(raft.map(|port| format!("127.0.0.1:{port}")));
             settings.set_all(&launcher::replica_keys(broker, name, &peers))
         }
@@ -320,28 +331,28 @@ fn node(directory: &Path, name: &str, port: u16) -> Node {
     let own = directory.join(name);
     Node {
         name: name.to_owned(),
-        config: own.join(CONFIG),
-        further: Vec::new(),
+        config: own.join(CONFIG_FILE),
+        extra_configs: Vec::new(),
         address: format!("127.0.0.1:{port}"),
         log: own.join("node.log"),
     }
 }
 
 /// Each group of a node has a store of its own.
-fn store(directory: &Path, name: &str, file: &str) -> PathBuf {
+fn store_path(directory: &Path, name: &str, file: &str) -> PathBuf {
     let own = directory.join(name);
-    if file == CONFIG { own.join("store") } else { own.join(file).with_extension("store") }
+    if file == CONFIG_FILE { own.join("store") } else { own.join(file).with_extension("store") }
 }
 
 /// The ports and the notes of a layout that is being written.
 #[derive(Debug)]
-struct Setup {
-    choice: Choice,
-    free: launcher::Ports,
-    notes: Vec<String>,
+struct PortPlanner {
+    port_choice: PortChoice,
+    allocator: launcher::PortAllocator,
+    notices: Vec<String>,
 }
 
-impl Setup {
+impl PortPlanner {
     /// The port that the user wrote into the file, else the usual one, else that of an earlier run, else another, whichever is
     /// free with its neighbours.
     fn port(
@@ -349,16 +360,18 @@ impl Setup {
         server: &str,
         file: &ConfigFile,
         key: &str,
-        usual: u16,
+        default_port: u16,
         neighbours: &[i16],
     ) -> anyhow::Result<u16> {
-        let (earlier, usual) = (file.port(key), (self.choice == Choice::Usual).then_some(usual));
-        let wanted = earlier.filter(|_| file.is_edited(key)).or(usual);
-        let port = self.free.take([wanted, usual, earlier].into_iter().flatten(), neighbours)?;
-        if let Some(wanted) = wanted.filter(|wanted| *wanted != port) {
-            let beside = if neighbours.is_empty() { "" } else { " or one beside it" };
-            self.notes.push(format!(
-                "warning: port {wanted}{beside} is in use; {server} listens on {port} instead"
+        let (previous, default_port) =
+            (file.port(key), (self.port_choice == PortChoice::WellKnown).then_some(default_port));
+        let preferred = previous.filter(|_| file.is_edited(key)).or(default_port);
+        let port =
+            self.allocator.take([preferred, default_port, previous].into_iter().flatten(), neighbours)?;
+        if let Some(preferred) = preferred.filter(|preferred| *preferred != port) {
+            let neighbour_hint = if neighbours.is_empty() { "" } else { " or one beside it" };
+            self.notices.push(format!(
+                "warning: port {preferred}{neighbour_hint} is in use; {server} listens on {port} instead"
             ));
         }
         Ok(port)
@@ -378,8 +391,8 @@ mod tests {
     #[test]
     fn a_nearly_full_disk_is_no_obstacle() {
         let directory = tempfile::tempdir().unwrap();
-        for shape in [Shape::Single, Shape::Group] {
-            let layout = Layout::write(directory.path(), shape, 1, Choice::Free).unwrap();
+        for topology in [Topology::Single, Topology::Group] {
+            let layout = ClusterLayout::write(directory.path(), topology, 1, PortChoice::Free).unwrap();
             let text = std::fs::read_to_string(&layout.brokers[0].config).unwrap();
             assert_eq!(line(&text, "diskSpaceWarningLevelRatio="), "diskSpaceWarningLevelRatio=98");
             let properties = daemon::Properties::parse(&text).unwrap();
@@ -390,7 +403,7 @@ mod tests {
     #[test]
     fn three_replicas_name_each_other() {
         let directory = tempfile::tempdir().unwrap();
-        let layout = Layout::write(directory.path(), Shape::Group, 1, Choice::Free).unwrap();
+        let layout = ClusterLayout::write(directory.path(), Topology::Group, 1, PortChoice::Free).unwrap();
         assert_eq!(layout.brokers.len(), 3);
         let texts: Vec<String> =
             layout.brokers.iter().map(|node| std::fs::read_to_string(&node.config).unwrap()).collect();
@@ -403,9 +416,10 @@ mod tests {
     #[test]
     fn every_process_has_a_replica_of_every_group_and_prefers_to_lead_another() {
         let directory = tempfile::tempdir().unwrap();
-        let layout = Layout::write(directory.path(), Shape::Group, GROUPS_MAX, Choice::Free).unwrap();
+        let layout =
+            ClusterLayout::write(directory.path(), Topology::Group, GROUPS_MAX, PortChoice::Free).unwrap();
         for node in &layout.brokers {
-            let files = std::iter::once(&node.config).chain(&node.further);
+            let files = std::iter::once(&node.config).chain(&node.extra_configs);
             let texts: Vec<String> = files.map(|path| std::fs::read_to_string(path).unwrap()).collect();
             for (nth, (text, group)) in texts.iter().zip(GROUPS).enumerate() {
                 assert_eq!(line(text, "dLegerGroup="), format!("dLegerGroup={group}"));
@@ -420,11 +434,13 @@ mod tests {
     #[test]
     fn every_process_has_one_grpc_port_and_keeps_it() {
         let directory = tempfile::tempdir().unwrap();
-        for choice in [Choice::Usual, Choice::Free] {
-            let layout = Layout::write_where(directory.path(), Shape::Group, 2, choice, |_| true).unwrap();
+        for port_choice in [PortChoice::WellKnown, PortChoice::Free] {
+            let layout =
+                ClusterLayout::write_with_probe(directory.path(), Topology::Group, 2, port_choice, |_| true)
+                    .unwrap();
             assert_eq!(layout.endpoints, ["127.0.0.1:8081", "127.0.0.1:8082", "127.0.0.1:8083"]);
             for (node, port) in layout.brokers.iter().zip(GRPC_PORTS) {
-                for file in [&node.config, &node.further[0]] {
+                for file in [&node.config, &node.extra_configs[0]] {
                     assert_eq!(ConfigFile::read(file).unwrap().port("grpcServerPort"), Some(port));
                 }
             }
@@ -434,32 +450,44 @@ mod tests {
     #[test]
     fn a_second_run_on_free_ports_takes_the_ports_of_the_first() {
         let directory = tempfile::tempdir().unwrap();
-        let write =
-            |choice| Layout::write_where(directory.path(), Shape::Single, 1, choice, |_| true).unwrap();
-        let first = write(Choice::Free);
+        let write = |port_choice| {
+            ClusterLayout::write_with_probe(directory.path(), Topology::Single, 1, port_choice, |_| true)
+                .unwrap()
+        };
+        let first = write(PortChoice::Free);
         let (namesrv, broker) = (first.namesrv.address.clone(), first.brokers[0].address.clone());
         drop(first);
-        let again = write(Choice::Free);
+        let again = write(PortChoice::Free);
         assert_eq!((&again.namesrv.address, &again.brokers[0].address), (&namesrv, &broker));
     }
 
     #[test]
     fn a_group_whose_ports_are_taken_is_refused_but_a_single_master_moves() {
         type IsFree = fn(u16) -> bool;
-        let cases: [(Shape, &str, IsFree); 2] = [
-            (Shape::Single, BROKER_NAME, |port| port != BROKER_PORTS[0]),
-            (Shape::Group, "n1", |port| port != BROKER_PORTS[1]),
+        let cases: [(Topology, &str, IsFree); 2] = [
+            (Topology::Single, BROKER_NAME, |port| port != BROKER_PORTS[0]),
+            (Topology::Group, "n1", |port| port != BROKER_PORTS[1]),
         ];
-        for (shape, name, all_but_its_own) in cases {
+        for (topology, name, all_but_its_own) in cases {
             let directory = tempfile::tempdir().unwrap();
-            let first = Layout::write_where(directory.path(), shape, 1, Choice::Usual, |_| true).unwrap();
+            let first =
+                ClusterLayout::write_with_probe(directory.path(), topology, 1, PortChoice::WellKnown, |_| {
+                    true
+                })
+                .unwrap();
             let address = first.brokers.iter().find(|node| node.name == name).unwrap().address.clone();
-            std::fs::create_dir_all(store(&first.directory, name, CONFIG)).unwrap();
+            std::fs::create_dir_all(store_path(&first.directory, name, CONFIG_FILE)).unwrap();
             drop(first);
-            let again = Layout::write_where(directory.path(), shape, 1, Choice::Usual, all_but_its_own);
-            match shape {
-                Shape::Single => assert_ne!(again.unwrap().brokers[0].address, address),
-                Shape::Group => {
+            let again = ClusterLayout::write_with_probe(
+                directory.path(),
+                topology,
+                1,
+                PortChoice::WellKnown,
+                all_but_its_own,
+            );
+            match topology {
+                Topology::Single => assert_ne!(again.unwrap().brokers[0].address, address),
+                Topology::Group => {
                     let message = again.unwrap_err().to_string();
                     assert!(message.starts_with("n1 of the group"), "{message}");
                 }
@@ -470,9 +498,10 @@ mod tests {
     #[test]
     fn two_clusters_do_not_share_a_directory() {
         let directory = tempfile::tempdir().unwrap();
-        let _first = Layout::write(directory.path(), Shape::Single, 1, Choice::Free).unwrap();
-        let message =
-            Layout::write(directory.path(), Shape::Single, 1, Choice::Free).unwrap_err().to_string();
+        let _first = ClusterLayout::write(directory.path(), Topology::Single, 1, PortChoice::Free).unwrap();
+        let message = ClusterLayout::write(directory.path(), Topology::Single, 1, PortChoice::Free)
+            .unwrap_err()
+            .to_string();
         assert!(message.starts_with("another mqlocal is running in"), "{message}");
     }
 
@@ -480,11 +509,22 @@ mod tests {
     fn a_substitute_port_is_announced_and_lasts_only_while_the_usual_one_is_taken() {
         let directory = tempfile::tempdir().unwrap();
         let write = |is_free: fn(u16) -> bool| {
-            Layout::write_where(directory.path(), Shape::Group, 1, Choice::Usual, is_free).unwrap()
+            ClusterLayout::write_with_probe(
+                directory.path(),
+                Topology::Group,
+                1,
+                PortChoice::WellKnown,
+                is_free,
+            )
+            .unwrap()
         };
         let first = write(|port| ![NAMESRV_PORT, CONSOLE_PORT, GROUP_PORT, 8081, 10911].contains(&port));
-        assert!(first.notes.len() == 5 && first.notes[0].contains("9876 is in use"), "{:?}", first.notes);
-        std::fs::create_dir_all(store(&first.directory, "n0", CONFIG)).unwrap();
+        assert!(
+            first.notices.len() == 5 && first.notices[0].contains("9876 is in use"),
+            "{:?}",
+            first.notices
+        );
+        std::fs::create_dir_all(store_path(&first.directory, "n0", CONFIG_FILE)).unwrap();
         let replica = first.brokers[0].address.clone();
         drop(first);
         let again = write(|_| true);
@@ -492,14 +532,26 @@ mod tests {
             [&again.namesrv.address, &again.console.address, &again.groups[0].address, &again.endpoints[0]];
         assert_eq!(addresses, ["127.0.0.1:9876", "127.0.0.1:8088", "127.0.0.1:10901", "127.0.0.1:8081"]);
         assert_eq!(again.brokers[0].address, replica);
-        assert!(again.notes.len() == 1 && again.notes[0].contains("instead of 10911"), "{:?}", again.notes);
+        assert!(
+            again.notices.len() == 1 && again.notices[0].contains("instead of 10911"),
+            "{:?}",
+            again.notices
+        );
     }
 
     #[test]
     fn a_port_that_the_user_wrote_stays() {
         let directory = tempfile::tempdir().unwrap();
-        let write =
-            || Layout::write_where(directory.path(), Shape::Single, 1, Choice::Usual, |_| true).unwrap();
+        let write = || {
+            ClusterLayout::write_with_probe(
+                directory.path(),
+                Topology::Single,
+                1,
+                PortChoice::WellKnown,
+                |_| true,
+            )
+            .unwrap()
+        };
         let file = write().console.config;
         std::fs::write(file, "listenPort=9000\n").unwrap();
         for _ in 0..2 {

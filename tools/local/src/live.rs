@@ -7,43 +7,50 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use daemon::Shutdown;
 
-use crate::cluster::{Cluster, ServerId};
-use crate::figures::{self, Figures, Totals};
+use crate::cluster::{LocalCluster, ServerId};
+use crate::format;
 use crate::screen::Screen;
-use crate::words;
+use crate::stats::{self, BrokerStats, TrafficTotals};
 
-const PERIOD: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a server that ended stays down: long enough to see the others continue.
-const DOWN: Duration = Duration::from_secs(5);
+const RESTART_DELAY: Duration = Duration::from_secs(5);
 
 /// Shows the brokers' numbers until a stop is requested, or until the name server or the last broker ends.
-pub(crate) async fn watch(cluster: &mut Cluster, screen: &Screen, shutdown: &Shutdown) -> anyhow::Result<()> {
+pub(crate) async fn watch(
+    cluster: &mut LocalCluster,
+    screen: &Screen,
+    shutdown: &Shutdown,
+) -> anyhow::Result<()> {
     let names: Vec<String> = cluster.layout.brokers.iter().map(|node| node.name.clone()).collect();
     let line = screen.line();
-    let mut ticks = tokio::time::interval(PERIOD);
+    let mut ticks = tokio::time::interval(REFRESH_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let groups = Vec::from_iter(cluster.layout.replicas().into_iter().map(|(group, _)| group));
-    let mut totals = Vec::from_iter(groups.iter().map(|_| Totals::default()));
+    let mut totals = Vec::from_iter(groups.iter().map(|_| TrafficTotals::default()));
     let (mut last, mut down) = ((0, 0, Instant::now()), Vec::new());
     loop {
         tokio::select! {
             () = shutdown.requested() => break,
             _ = ticks.tick() => {}
         }
-        replace_fallen(cluster, screen, &mut down)?;
-        let (seen, now) = (cluster.figures_of_all().await, Instant::now());
-        totals.iter_mut().zip(&seen).for_each(|(totals, seen)| totals.take(seen));
+        restart_exited(cluster, screen, &mut down)?;
+        let (replica_stats, now) = (cluster.stats_by_broker_name().await, Instant::now());
+        totals
+            .iter_mut()
+            .zip(&replica_stats)
+            .for_each(|(totals, replica_stats)| totals.update(replica_stats));
         let put: u64 = totals.iter().map(|totals| totals.put).sum();
         let got: u64 = totals.iter().map(|totals| totals.got).sum();
         let micros = u64::try_from(now.duration_since(last.2).as_micros()).unwrap_or(u64::MAX);
-        let rates = [words::per_second(put - last.0, micros), words::per_second(got - last.1, micros)];
+        let rates = [format::per_second(put - last.0, micros), format::per_second(got - last.1, micros)];
         last = (put, got, now);
-        let text = traffic([put, got], rates) + &states(&groups, &seen, &names);
+        let text = traffic([put, got], rates) + &states(&groups, &replica_stats, &names);
         if screen.is_terminal() {
             line.set_message(text);
             line.tick();
         } else {
-            screen.say(&text);
+            screen.print(&text);
         }
     }
     line.finish_and_clear();
@@ -51,82 +58,86 @@ pub(crate) async fn watch(cluster: &mut Cluster, screen: &Screen, shutdown: &Shu
 }
 
 /// Reports servers that ended, and restarts those whose time has come.
-fn replace_fallen(
-    cluster: &mut Cluster,
+fn restart_exited(
+    cluster: &mut LocalCluster,
     screen: &Screen,
     down: &mut Vec<(ServerId, Instant)>,
 ) -> anyhow::Result<()> {
-    let console = cluster.exit_of(ServerId::Console);
-    for fallen in cluster.fallen().into_iter().chain(console) {
-        if !cluster.survives(&fallen) {
-            bail!("{fallen}");
+    let console = cluster.take_exit(ServerId::Console);
+    for exited in cluster.take_exits().into_iter().chain(console) {
+        if !cluster.survives(&exited) {
+            bail!("{exited}");
         }
-        screen.say(&format!("{fallen}\n  restarting it in {} s", DOWN.as_secs()));
-        down.push((fallen.server, Instant::now() + DOWN));
+        screen.print(&format!("{exited}\n  restarting it in {} s", RESTART_DELAY.as_secs()));
+        down.push((exited.server, Instant::now() + RESTART_DELAY));
     }
     let now = Instant::now();
     for (server, _) in down.extract_if(.., |(_, due)| *due <= now) {
         let process = cluster.process(server);
         let pid = process.start()?;
-        screen.say(&format!("{} restarted (pid {pid})", process.name));
+        screen.print(&format!("{} restarted (pid {pid})", process.name));
     }
     Ok(())
 }
 
 /// `put 1,234 (41/s)  got 1,200 (40/s)`.
 fn traffic(totals: [u64; 2], rates: [u64; 2]) -> String {
-    let ([put, got], [put_rate, got_rate]) = (totals.map(words::count), rates.map(words::count));
+    let ([put, got], [put_rate, got_rate]) = (totals.map(format::count), rates.map(format::count));
     format!("put {put} ({put_rate}/s)  got {got} ({got_rate}/s)")
 }
 
 /// The rest of the line: `  n1 leads, term 3, committed n0 48,211 n1 48,213 n2 unreachable`. With several groups, the committed
 /// entries would not fit.
-fn states(groups: &[&str], seen: &[Vec<Option<Figures>>], names: &[String]) -> String {
-    match seen {
+fn states(groups: &[&str], replica_stats: &[Vec<Option<BrokerStats>>], names: &[String]) -> String {
+    match replica_stats {
         [master] if master.len() == 1 => unreachable(master, names),
         [group] => format!("  {}, committed{}", leadership(group, names), committed(group, names)),
         _ => {
-            let state = |(group, seen): (&&str, &Vec<_>)| format!("  {group}: {}", leadership(seen, names));
+            let state = |(group, replica_stats): (&&str, &Vec<_>)| {
+                format!("  {group}: {}", leadership(replica_stats, names))
+            };
             // Each process has a replica of every group, so the first group shows which processes are down.
-            groups.iter().zip(seen).map(state).collect::<String>() + &unreachable(&seen[0], names)
+            groups.iter().zip(replica_stats).map(state).collect::<String>()
+                + &unreachable(&replica_stats[0], names)
         }
     }
 }
 
-fn leadership(seen: &[Option<Figures>], names: &[String]) -> String {
-    let Some(leader) = figures::leader(seen) else { return "no leader".to_owned() };
-    let term = seen[leader].as_ref().and_then(|figures| figures.raft.as_ref()).map_or(0, |raft| raft.term);
+fn leadership(replica_stats: &[Option<BrokerStats>], names: &[String]) -> String {
+    let Some(leader) = stats::leader(replica_stats) else { return "no leader".to_owned() };
+    let term =
+        replica_stats[leader].as_ref().and_then(|stats| stats.raft.as_ref()).map_or(0, |raft| raft.term);
     format!("{} leads, term {term}", names[leader])
 }
 
-fn committed(seen: &[Option<Figures>], names: &[String]) -> String {
-    let of_replica = |(name, figures): (&String, &Option<Figures>)| {
-        let raft = figures.as_ref().and_then(|figures| figures.raft.as_ref());
+fn committed(replica_stats: &[Option<BrokerStats>], names: &[String]) -> String {
+    let replica_text = |(name, stats): (&String, &Option<BrokerStats>)| {
+        let raft = stats.as_ref().and_then(|stats| stats.raft.as_ref());
         match raft.map(|raft| u64::try_from(raft.committed)) {
-            Some(Ok(committed)) => format!(" {name} {}", words::count(committed)),
+            Some(Ok(committed)) => format!(" {name} {}", format::count(committed)),
             Some(Err(_)) => format!(" {name} nothing"),
             None => format!(" {name} unreachable"),
         }
     };
-    names.iter().zip(seen).map(of_replica).collect()
+    names.iter().zip(replica_stats).map(replica_text).collect()
 }
 
-fn unreachable(seen: &[Option<Figures>], names: &[String]) -> String {
-    let down = names.iter().zip(seen).filter(|(_, figures)| figures.is_none());
+fn unreachable(replica_stats: &[Option<BrokerStats>], names: &[String]) -> String {
+    let down = names.iter().zip(replica_stats).filter(|(_, stats)| stats.is_none());
     down.map(|(name, _)| format!("  {name} is unreachable")).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::figures::tests::replica;
+    use crate::stats::tests::replica;
 
     #[test]
     fn the_line_shows_who_leads_and_what_each_replica_has() {
         let names = ["n0", "n1", "n2"].map(str::to_owned);
-        let seen = vec![None, replica(1234, true, 3, 48_213), replica(0, false, 3, -1)];
+        let replica_stats = vec![None, replica(1234, true, 3, 48_213), replica(0, false, 3, -1)];
         assert_eq!(
-            traffic([1234, 617], [41, 40]) + &states(&["broker-a"], &[seen], &names),
+            traffic([1234, 617], [41, 40]) + &states(&["broker-a"], &[replica_stats], &names),
             "put 1,234 (41/s)  got 617 (40/s)  n1 leads, term 3, committed n0 unreachable n1 48,213 n2 nothing"
         );
         let leaderless = states(&["broker-a"], &[vec![None, None, replica(0, false, 4, 7)]], &names);
@@ -137,9 +148,9 @@ mod tests {
     fn several_groups_show_their_leaders() {
         let names = ["n0", "n1", "n2"].map(str::to_owned);
         let (leader, follower) = (replica(0, true, 3, 0), replica(0, false, 3, 0));
-        let seen = [vec![leader, follower.clone(), None], vec![follower.clone(), follower, None]];
+        let replica_stats = [vec![leader, follower.clone(), None], vec![follower.clone(), follower, None]];
         assert_eq!(
-            states(&["broker-a", "broker-b"], &seen, &names),
+            states(&["broker-a", "broker-b"], &replica_stats, &names),
             "  broker-a: n0 leads, term 3  broker-b: no leader  n2 is unreachable"
         );
     }
@@ -147,8 +158,8 @@ mod tests {
     #[test]
     fn a_single_master_has_a_short_line() {
         let names = ["broker-a".to_owned()];
-        let line = |seen| states(&["broker-a"], &[vec![seen]], &names);
-        assert_eq!(line(Some(Figures::default())), "");
+        let line = |replica_stats| states(&["broker-a"], &[vec![replica_stats]], &names);
+        assert_eq!(line(Some(BrokerStats::default())), "");
         assert_eq!(line(None), "  broker-a is unreachable");
     }
 }

@@ -10,16 +10,16 @@ mod balancer;
 mod cluster;
 mod config_file;
 mod demo;
-mod figures;
+mod format;
 mod layout;
 mod live;
 mod platform;
 mod process;
 mod programs;
 mod screen;
+mod stats;
 mod test_cluster;
 mod welcome;
-mod words;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -28,13 +28,13 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Parser;
 use daemon::Shutdown;
-use daemon::output::say_error;
+use daemon::output::print_error;
 
-use crate::access::Access;
-use crate::cluster::Cluster;
-use crate::demo::Plan;
-use crate::layout::{Choice, Layout, Shape};
-use crate::process::Role;
+use crate::access::BrokerAccess;
+use crate::cluster::LocalCluster;
+use crate::demo::DemoPlan;
+use crate::layout::{ClusterLayout, PortChoice, Topology};
+use crate::process::ServerRole;
 use crate::screen::Screen;
 
 /// A broker makes a handful of small allocations for each message on one thread, and frees them on another.
@@ -81,19 +81,19 @@ fn main() -> ExitCode {
         return status;
     }
     let mut arguments = std::env::args_os().skip(1);
-    if std::env::args_os().nth(1).is_some_and(|word| word == welcome::ADMIN) {
+    if std::env::args_os().nth(1).is_some_and(|word| word == welcome::ADMIN_SUBCOMMAND) {
         return admin::run_local_program(std::env::args().skip(2));
     }
     if std::env::args_os().nth(1).is_some_and(|word| word == testkit::wire::MODE) {
         return test_cluster::run(std::env::args_os().skip(1));
     }
-    if let Some(role) = arguments.next().and_then(|word| Role::from_word(word.to_str()?)) {
+    if let Some(role) = arguments.next().and_then(|word| ServerRole::from_subcommand(word.to_str()?)) {
         return serve(role, arguments);
     }
     match run(&daemon::flags::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            say_error(&format!("mqlocal: {error:#}"));
+            print_error(&format!("mqlocal: {error:#}"));
             ExitCode::FAILURE
         }
     }
@@ -101,7 +101,7 @@ fn main() -> ExitCode {
 
 /// Parses one value of `--set`. A broker would warn of an unknown key only in its own log.
 fn broker_setting(text: &str) -> Result<(String, String), String> {
-    let (key, value) = daemon::command::setting(text)?;
+    let (key, value) = daemon::command::parse_setting(text)?;
     if config_file::LAYOUT_KEYS.contains(&key.as_str()) {
         return Err(format!("mqlocal manages {key}; use --dir or --free-ports, or start mqbroker yourself"));
     }
@@ -115,15 +115,15 @@ fn broker_setting(text: &str) -> Result<(String, String), String> {
 }
 
 /// Runs one of the servers.
-fn serve(role: Role, arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    if let Err(status) = process::follow_parent() {
+fn serve(role: ServerRole, arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    if let Err(status) = process::tie_to_parent() {
         return status;
     }
     let with_name = |name: &str| std::iter::once(OsString::from(name)).chain(arguments);
     match role {
-        Role::Namesrv => namesrv::run_command(with_name("mqnamesrv")),
-        Role::Broker => broker::run_command(with_name("mqbroker")),
-        Role::Console => console::run_command(with_name("mqconsole")),
+        ServerRole::Namesrv => namesrv::run_command(with_name("mqnamesrv")),
+        ServerRole::Broker => broker::run_command(with_name("mqbroker")),
+        ServerRole::Console => console::run_command(with_name("mqconsole")),
     }
 }
 
@@ -133,47 +133,47 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     // The future given to `block_on` stays on this thread, the main one, to which the servers are tied.
     runtime.context("starting threads")?.block_on(async {
         let (screen, shutdown) = (Screen::new(), Shutdown::on_signals()?);
-        let shape = if arguments.single { Shape::Single } else { Shape::Group };
-        let choice = if arguments.free_ports { Choice::Free } else { Choice::Usual };
-        let layout = Layout::write(&arguments.dir, shape, arguments.groups.into(), choice)?;
-        layout.notes.iter().for_each(|note| say_error(note));
-        let mut cluster = Cluster::start(layout, &arguments.settings)?;
-        let outcome = attend(&mut cluster, &screen, arguments, &shutdown).await;
+        let shape = if arguments.single { Topology::Single } else { Topology::Group };
+        let choice = if arguments.free_ports { PortChoice::Free } else { PortChoice::WellKnown };
+        let layout = ClusterLayout::write(&arguments.dir, shape, arguments.groups.into(), choice)?;
+        layout.notices.iter().for_each(|notice| print_error(notice));
+        let mut cluster = LocalCluster::start(layout, &arguments.settings)?;
+        let outcome = supervise(&mut cluster, &screen, arguments, &shutdown).await;
         let stopped = cluster.stop(&screen).await;
         outcome.and(stopped)
     })
 }
 
 /// Runs the demo or shows figures, from the start of the servers until there is a reason to stop them.
-async fn attend(
-    cluster: &mut Cluster,
+async fn supervise(
+    cluster: &mut LocalCluster,
     screen: &Screen,
     arguments: &Arguments,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
     let ready = tokio::select! {
-        ready = cluster.ready() => ready?,
+        ready = cluster.wait_until_ready() => ready?,
         () = shutdown.requested() => return Ok(()),
     };
-    let what = match cluster.layout.groups.len() {
+    let description = match cluster.layout.groups.len() {
         0 => "a name server and one master".to_owned(),
         1 => "a name server and three replicas of one group".to_owned(),
         groups => format!("a name server and {groups} groups, each with a replica in n0, n1 and n2"),
     };
     let flush = cluster.settings.get("flushDiskType").unwrap_or_default();
-    screen.say(&format!("Trireme: {what} ({flush}), ready after {:.2} s", ready.as_secs_f64()));
+    screen.print(&format!("Trireme: {description} ({flush}), ready after {:.2} s", ready.as_secs_f64()));
     if cfg!(debug_assertions) {
-        screen.say("This is a debug build. For full performance, use: cargo run --release");
+        screen.print("This is a debug build. For full performance, use: cargo run --release");
     }
-    screen.say(&welcome::places(&cluster.layout, &cluster.pids()));
+    screen.print(&welcome::server_table(&cluster.layout, &cluster.pids()));
     if arguments.demo {
-        let plan = Plan::new(arguments.messages, arguments.size as usize, arguments.in_flight.into());
+        let plan = DemoPlan::new(arguments.messages, arguments.size as usize, arguments.in_flight.into());
         return demo::run(cluster, screen, plan, shutdown).await;
     }
-    if !matches!(cluster.access, Access::Open) {
-        screen.say(&welcome::users(&cluster.layout));
+    if !matches!(cluster.access, BrokerAccess::Open) {
+        screen.print(&welcome::users_notice(&cluster.layout));
     }
     let program = std::env::args().next().unwrap_or_else(|| "mqlocal".to_owned());
-    screen.say(&welcome::next_steps(&cluster.layout, &program));
+    screen.print(&welcome::next_steps(&cluster.layout, &program));
     live::watch(cluster, screen, shutdown).await
 }

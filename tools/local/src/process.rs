@@ -18,19 +18,19 @@ use crate::platform;
 /// Holds the id of the process that a server belongs to. Without it, `mqlocal broker` is just a broker.
 const PARENT_VARIABLE: &str = "MQLOCAL_PARENT";
 /// How many lines of a log are shown when a server has ended.
-pub(crate) const LAST_LINES: usize = 8;
+pub(crate) const LOG_TAIL_LINES: usize = 8;
 
 /// The kind of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum ServerRole {
     Namesrv,
     Broker,
     Console,
 }
 
-impl Role {
+impl ServerRole {
     /// The word by which `mqlocal` starts itself again, and by which `mqshutdown` knows the process.
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn subcommand(self) -> &'static str {
         match self {
             Self::Namesrv => "namesrv",
             Self::Broker => "broker",
@@ -39,13 +39,13 @@ impl Role {
     }
 
     /// The role of that word.
-    pub(crate) fn from_word(word: &str) -> Option<Self> {
-        [Self::Namesrv, Self::Broker, Self::Console].into_iter().find(|role| role.word() == word)
+    pub(crate) fn from_subcommand(word: &str) -> Option<Self> {
+        [Self::Namesrv, Self::Broker, Self::Console].into_iter().find(|role| role.subcommand() == word)
     }
 }
 
 /// Ties this server to the process that started it; fails when that process has ended already.
-pub(crate) fn follow_parent() -> Result<(), ExitCode> {
+pub(crate) fn tie_to_parent() -> Result<(), ExitCode> {
     let Some(parent) = std::env::var(PARENT_VARIABLE).ok().and_then(|text| text.parse::<i32>().ok()) else {
         return Ok(());
     };
@@ -55,14 +55,14 @@ pub(crate) fn follow_parent() -> Result<(), ExitCode> {
 }
 
 /// Starts a server with `settings` over those of its files; its output goes to its log file, from the beginning.
-pub(crate) fn start(node: &Node, role: Role, settings: &[(String, String)]) -> anyhow::Result<Process> {
+pub(crate) fn start(node: &Node, role: ServerRole, settings: &[(String, String)]) -> anyhow::Result<Process> {
     File::create(&node.log).with_context(|| format!("creating {}", node.log.display()))?;
-    let files = std::iter::once(&node.config).chain(&node.further);
+    let files = std::iter::once(&node.config).chain(&node.extra_configs);
     let mut command = Command::new(std::env::current_exe()?);
     command
         // How processes are listed, and found by `mqshutdown`.
         .arg0("mqlocal")
-        .arg(role.word())
+        .arg(role.subcommand())
         .args(files.flat_map(|file| [OsStr::new("-c"), file.as_os_str()]))
         .args(settings.iter().map(|(key, value)| format!("--set={key}={value}")))
         .env(PARENT_VARIABLE, std::process::id().to_string())
@@ -78,12 +78,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn roles_are_known_by_the_words_that_mqshutdown_looks_for() {
-        for role in [Role::Namesrv, Role::Broker] {
-            assert_eq!(Role::from_word(role.word()), Some(role));
-            let known = daemon::process::Role::from_word(role.word()).unwrap();
-            assert!(known.is_played_by(&["mqlocal", role.word(), "-c", "x"]));
+    fn roles_have_the_subcommands_that_mqshutdown_matches() {
+        for role in [ServerRole::Namesrv, ServerRole::Broker] {
+            assert_eq!(ServerRole::from_subcommand(role.subcommand()), Some(role));
+            let known = daemon::process::ServerRole::from_word(role.subcommand()).unwrap();
+            assert!(known.matches_command_line(&["mqlocal", role.subcommand(), "-c", "x"]));
         }
-        assert_eq!(Role::from_word("serve"), None);
+        assert_eq!(ServerRole::from_subcommand("serve"), None);
     }
 }

@@ -25,8 +25,8 @@ impl Screen {
     }
 
     /// Prints a line that stays. A closed or stalled output is no reason to stop.
-    pub(crate) fn say(&self, text: &str) {
-        self.bars.suspend(|| daemon::output::say(text));
+    pub(crate) fn print(&self, text: &str) {
+        self.bars.suspend(|| daemon::output::print_line(text));
     }
 
     /// A line that changes in place. Hidden where there is no terminal.
@@ -36,8 +36,9 @@ impl Screen {
 
     /// A bar. Hidden where there is no terminal.
     pub(crate) fn bar(&self, label: &'static str, length: u64) -> ProgressBar {
-        let looks = style("  {prefix:9} [{bar:40}] {human_pos} of {human_len}  {msg}").progress_chars("=> ");
-        self.bars.add(ProgressBar::new(length).with_style(looks).with_prefix(label))
+        let bar_style =
+            style("  {prefix:9} [{bar:40}] {human_pos} of {human_len}  {msg}").progress_chars("=> ");
+        self.bars.add(ProgressBar::new(length).with_style(bar_style).with_prefix(label))
     }
 }
 

@@ -1,22 +1,22 @@
 //! The text that is printed when the cluster is ready: the servers' addresses, and commands to try. Pure.
 
-use crate::layout::{CLUSTER_NAME, Layout, Shape};
-use crate::words;
+use crate::format;
+use crate::layout::{CLUSTER_NAME, ClusterLayout, Topology};
 
 /// Where the servers listen. `pids` begins with the name server's.
-pub(crate) fn places(layout: &Layout, pids: &[Option<u32>]) -> String {
+pub(crate) fn server_table(layout: &ClusterLayout, pids: &[Option<u32>]) -> String {
     let nodes =
         std::iter::once(&layout.namesrv).chain(&layout.brokers).chain(std::iter::once(&layout.console));
     let rows = nodes.zip(pids).map(|(node, pid)| {
         let pid = pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string());
         vec![node.name.clone(), node.address.clone(), pid, node.log.display().to_string()]
     });
-    let heads = ["", "address", "pid", "log"].map(str::to_owned).to_vec();
-    words::table(&std::iter::once(heads).chain(rows).collect::<Vec<_>>())
+    let header = ["", "address", "pid", "log"].map(str::to_owned).to_vec();
+    format::table(&std::iter::once(header).chain(rows).collect::<Vec<_>>())
 }
 
 /// What changes in the next steps when the brokers have users.
-pub(crate) fn users(layout: &Layout) -> String {
+pub(crate) fn users_notice(layout: &ClusterLayout) -> String {
     format!(
         "The brokers have users, so clients and mqadmin need credentials. The console signs as a super user, unless {} has accessKey and secretKey.",
         layout.console.config.display()
@@ -24,16 +24,16 @@ pub(crate) fn users(layout: &Layout) -> String {
 }
 
 /// The first word of a command line that is meant for mqadmin.
-pub(crate) const ADMIN: &str = "mqadmin";
+pub(crate) const ADMIN_SUBCOMMAND: &str = "mqadmin";
 
 /// Commands and snippets to copy; `program` is how this one was called.
-pub(crate) fn next_steps(layout: &Layout, program: &str) -> String {
+pub(crate) fn next_steps(layout: &ClusterLayout, program: &str) -> String {
     let namesrv = &layout.namesrv.address;
     let quote = if program.contains(' ') { "'" } else { "" };
-    let mqadmin = format!("{quote}{program}{quote} {ADMIN}");
-    let group = match layout.shape {
-        Shape::Single => String::new(),
-        Shape::Group => format!(
+    let mqadmin = format!("{quote}{program}{quote} {ADMIN_SUBCOMMAND}");
+    let group = match layout.topology {
+        Topology::Single => String::new(),
+        Topology::Group => format!(
             "  {mqadmin} raftStatus -n {namesrv} -c {CLUSTER_NAME}\n  kill -9 one of the replicas (pids above) and \
              watch the others continue; it restarts after 5 s.\n  Remoting clients continue too: their route has the group's address, {}.\n",
             layout.groups[0].address
@@ -67,16 +67,16 @@ Ctrl-C stops everything; data is kept in {directory}."#,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::Choice;
+    use crate::layout::PortChoice;
 
     #[test]
-    fn what_is_said_names_the_real_addresses() {
+    fn the_welcome_text_has_the_real_addresses() {
         let directory = tempfile::tempdir().unwrap();
-        let layout = Layout::write(directory.path(), Shape::Single, 1, Choice::Free).unwrap();
-        let places = places(&layout, &[Some(41), None]);
-        assert_eq!(places.lines().count(), 3, "the console has not started yet");
+        let layout = ClusterLayout::write(directory.path(), Topology::Single, 1, PortChoice::Free).unwrap();
+        let table = server_table(&layout, &[Some(41), None]);
+        assert_eq!(table.lines().count(), 3, "the console has not started yet");
         assert!(next_steps(&layout, "mqlocal").contains(&format!("http://{}/", layout.console.address)));
-        assert!(places.contains(&layout.brokers[0].address) && places.contains("41"));
+        assert!(table.contains(&layout.brokers[0].address) && table.contains("41"));
         let steps = next_steps(&layout, "mqlocal");
         assert!(steps.contains(&format!("setNamesrvAddr(\"{}\")", layout.namesrv.address)));
         assert!(steps.contains(&format!("setEndpoints(\"{}\")", layout.endpoints[0])));

@@ -21,15 +21,15 @@ pub fn start(mut options: Options) -> Result<Broker, Error> {
     let child = Command::new(&program).arg(MODE).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let mut child = child.map_err(|source| Error::Program { program, source })?;
     let (input, output) = child.stdin.take().zip(child.stdout.take()).expect("both are piped");
-    let mut process = Process { child, input, output: BufReader::new(output) };
-    let addresses = process.ask(&Request::Start(options))?;
+    let mut process = MqlocalProcess { child, input, output: BufReader::new(output) };
+    let addresses = process.call(&Request::Start(options))?;
     Ok(Broker { process: Mutex::new(process), addresses })
 }
 
 /// A running broker or group. Dropping it ends the servers and removes their directory. Its methods block.
 #[derive(Debug)]
 pub struct Broker {
-    process: Mutex<Process>,
+    process: Mutex<MqlocalProcess>,
     addresses: Addresses,
 }
 
@@ -51,38 +51,38 @@ impl Broker {
 
     /// Creates or changes a topic.
     pub fn create_topic(&self, topic: impl Into<Topic>) -> Result<(), Error> {
-        self.ask(&Request::CreateTopic(topic.into()))
+        self.call(&Request::CreateTopic(topic.into()))
     }
 
     /// Creates or changes a consumer group.
     pub fn create_group(&self, group: impl Into<Group>) -> Result<(), Error> {
-        self.ask(&Request::CreateGroup(group.into()))
+        self.call(&Request::CreateGroup(group.into()))
     }
 
     /// Advances the brokers' clock, and returns when the messages that became due are visible to consumers.
     pub fn advance_clock(&self, by: Duration) -> Result<(), Error> {
-        self.ask(&Request::AdvanceClock { millis: u64::try_from(by.as_millis()).unwrap_or(u64::MAX) })
+        self.call(&Request::AdvanceClock { millis: u64::try_from(by.as_millis()).unwrap_or(u64::MAX) })
     }
 
     /// Kills the leader with SIGKILL. Returns when another replica leads and the killed one follows it. A single broker restarts.
     pub fn kill_leader(&self) -> Result<(), Error> {
-        self.ask(&Request::KillLeader)
+        self.call(&Request::KillLeader)
     }
 
-    fn ask(&self, request: &Request) -> Result<(), Error> {
-        self.process.lock().unwrap_or_else(PoisonError::into_inner).ask(request).map(drop)
+    fn call(&self, request: &Request) -> Result<(), Error> {
+        self.process.lock().unwrap_or_else(PoisonError::into_inner).call(request).map(drop)
     }
 }
 
 #[derive(Debug)]
-struct Process {
+struct MqlocalProcess {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
-impl Process {
-    fn ask(&mut self, request: &Request) -> Result<Addresses, Error> {
+impl MqlocalProcess {
+    fn call(&mut self, request: &Request) -> Result<Addresses, Error> {
         self.send(request)?;
         let mut line = String::new();
         if self.output.read_line(&mut line)? == 0 {
@@ -101,7 +101,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for MqlocalProcess {
     fn drop(&mut self) {
         let _ = self.send(&Request::Stop);
         let _ = self.child.wait();

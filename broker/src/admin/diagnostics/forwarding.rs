@@ -10,20 +10,20 @@ use protocol::{RemotingCommand, RequestCode};
 
 use crate::log::Leadership;
 use crate::parts::BrokerParts;
-use crate::request::OtherReplicas;
+use crate::request::ReplicaClient;
 
 /// How long the leader may take. The doctor waits 3 s for this replica.
-const RESPONSE_WITHIN: Duration = Duration::from_millis(1_500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// `None` if the leader responds, or this broker follows none.
 pub(super) async fn unreachable_leader(parts: &BrokerParts) -> Option<UnreachableLeader> {
     let leadership = parts.log.leadership().borrow().clone();
-    let Leadership::Follows { term, leader: Some(address) } = leadership else { return None };
+    let Leadership::Follower { term, leader: Some(address) } = leadership else { return None };
     let term = i64::try_from(term).ok()?;
     let own_address = parts.log.replica()?.address().to_string();
-    let replicas = OtherReplicas::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network);
+    let replicas = ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network);
     let request = RemotingCommand::request(RequestCode::RaftStatus);
-    let error = match replicas.pass_on(&address, &own_address, request, RESPONSE_WITHIN).await {
+    let error = match replicas.forward(&address, &own_address, request, RESPONSE_TIMEOUT).await {
         Ok(response) => match RaftStatusBody::decode(&response.body) {
             Ok(status) if status.term == term && status.leader == status.node => return None,
             Ok(status) => format!("replica {} responds there, which does not lead term {term}", status.node),

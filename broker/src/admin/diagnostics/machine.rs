@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use daemon::tls::TlsFiles;
-use diagnostics::{Certificate, Consumed, Disk, FailingTask, Replication, Unread};
+use diagnostics::{
+    CertificateFacts, ConsumedPrefix, DiskFacts, FailingTask, ReplicationFacts, UnreadMessages,
+};
 use protocol::body::RaftStatusBody;
 use protocol::topic;
-use store::Figures;
+use store::StoreStats;
 
 use crate::admin::lite_lag;
 use crate::config::{BrokerRole, FlushDiskType};
@@ -18,28 +20,28 @@ use crate::log::raft::RaftReplica;
 use crate::parts::BrokerParts;
 use crate::request::{signed, unsigned};
 use crate::stats::disk_watch::time_until_full;
-use crate::stats::history::{Condition, MachineHistory};
+use crate::stats::history::{MachineHistory, ReplicationProblem};
 
 /// The samples of the disk that are kept, one a second.
 const DISK_SAMPLES: usize = 30;
 /// The most readers that are named for keeping expired segments.
-const PINNING_MAX: usize = 20;
+const PINNING_READERS_MAX: usize = 20;
 /// A write or sync that has waited this long at a sample is slow.
 const SLOW_MS: i64 = 100;
 /// With a longer flush interval, bytes that are unflushed after a second say nothing about the disk.
 const FLUSH_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// A slave that cannot store its master's bytes connects for a moment each second. So a connection counts after this time.
-const RECONNECTED_AFTER: Duration = Duration::from_secs(2);
+const RECONNECT_GRACE: Duration = Duration::from_secs(2);
 
 /// Samples replication and the disk; due every second.
-pub(crate) fn sample(parts: &BrokerParts, figures: &Figures) {
+pub(crate) fn sample(parts: &BrokerParts, stats: &StoreStats) {
     let (mut history, now_ms) = (parts.stats.history.machine.lock(), parts.runtime.unix_ms());
-    let mut waited = figures.append_stalled;
+    let mut waited = stats.append_stalled;
     let conditions = if let Some(replica) = parts.log.replica() {
-        let pace = replica.raft_log().sync_pace();
-        waited = waited.max(pace.runs_for).max(pace.slow_for);
-        for (reason, count) in replica.gave_away_for().into_iter().filter(|(_, count)| *count > 0) {
-            if history.unhealthy.get(reason).is_none_or(|(known, _)| *known < count) {
+        let sync_latency = replica.raft_log().sync_pace();
+        waited = waited.max(sync_latency.current).max(sync_latency.slow_streak);
+        for (reason, count) in replica.transfers_by_reason().into_iter().filter(|(_, count)| *count > 0) {
+            if history.unhealthy.get(reason).is_none_or(|(recorded, _)| *recorded < count) {
                 history.unhealthy.insert(reason, (count, now_ms));
             }
         }
@@ -53,16 +55,16 @@ pub(crate) fn sample(parts: &BrokerParts, figures: &Figures) {
         }
         classic_conditions(parts, &mut history)
     };
-    let since = |condition: Condition| {
+    let since = |condition: ReplicationProblem| {
         let since_ms = history.conditions.get(&condition).copied().unwrap_or(now_ms);
         (condition, since_ms)
     };
     history.conditions = conditions.into_iter().map(since).collect();
-    history.log_end = figures.commit_log_max;
+    history.log_end = stats.commit_log_max;
     if history.disk_waits_ms.len() == DISK_SAMPLES {
         history.disk_waits_ms.pop_front();
     }
-    history.disk_waits_ms.push_back(ms(waited));
+    history.disk_waits_ms.push_back(to_ms(waited));
     sample_tasks(parts, &mut history, now_ms);
 }
 
@@ -84,69 +86,69 @@ fn sample_tasks(parts: &BrokerParts, history: &mut MachineHistory, now_ms: i64) 
     history.failing_tasks = failing.collect();
 }
 
-fn raft_conditions(status: &RaftStatusBody, history: &mut MachineHistory) -> Vec<Condition> {
-    let last_before = std::mem::replace(&mut history.last_index, status.last);
+fn raft_conditions(status: &RaftStatusBody, history: &mut MachineHistory) -> Vec<ReplicationProblem> {
+    let previous_last_index = std::mem::replace(&mut history.last_index, status.last);
     let mut conditions = Vec::new();
     if status.leader.is_empty() || (status.leader == status.node && !status.ready) {
-        conditions.push(Condition::Leaderless);
+        conditions.push(ReplicationProblem::Leaderless);
     }
     // Only a leader knows the progress of the others.
     for peer in status.peers.iter().filter(|peer| status.leader == status.node && peer.node != status.node) {
         // A member whose responses are all late never counts as alive. Its progress shows that it is not down.
         if history.matched.insert(peer.node.clone(), peer.matched).is_some_and(|before| before < peer.matched)
         {
-            history.conditions.remove(&Condition::Down(peer.node.clone()));
+            history.conditions.remove(&ReplicationProblem::Down(peer.node.clone()));
         }
         if peer.alive == "no" {
-            conditions.push(Condition::Down(peer.node.clone()));
+            conditions.push(ReplicationProblem::Down(peer.node.clone()));
         }
         // Behind a slow link a member is silent for seconds between its responses. Its lag lasts through these silences.
-        if peer.matched < last_before {
-            conditions.push(Condition::Behind(peer.node.clone()));
+        if peer.matched < previous_last_index {
+            conditions.push(ReplicationProblem::Lagging(peer.node.clone()));
         }
     }
     conditions
 }
 
-fn classic_conditions(parts: &BrokerParts, history: &mut MachineHistory) -> Vec<Condition> {
+fn classic_conditions(parts: &BrokerParts, history: &mut MachineHistory) -> Vec<ReplicationProblem> {
     let status = parts.log.ha_status();
     if !status.master {
         let failure = parts.log.slave().and_then(SlaveRole::last_failure);
         let is_connected = status.ha_client_runtime_info.activated == Some(true)
-            && failure.is_none_or(|(at, _)| at + RECONNECTED_AFTER <= parts.runtime.now());
-        return Vec::from_iter((!is_connected).then_some(Condition::WithoutMaster));
+            && failure.is_none_or(|(at, _)| at + RECONNECT_GRACE <= parts.runtime.now());
+        return Vec::from_iter((!is_connected).then_some(ReplicationProblem::WithoutMaster));
     }
     let slaves = status.ha_connection_info;
     history.had_slave |= !slaves.is_empty();
     let needs_slave = history.had_slave || parts.config.get().store.broker_role == BrokerRole::SyncMaster;
     if slaves.is_empty() && needs_slave {
-        return vec![Condition::WithoutSlave];
+        return vec![ReplicationProblem::WithoutSlave];
     }
-    let behind = slaves.into_iter().filter(|slave| slave.slave_ack_offset < signed(history.log_end));
-    behind.map(|slave| Condition::Behind(slave.addr)).collect()
+    let lagging = slaves.into_iter().filter(|slave| slave.slave_ack_offset < signed(history.log_end));
+    lagging.map(|slave| ReplicationProblem::Lagging(slave.addr)).collect()
 }
 
-pub(super) fn replication(parts: &BrokerParts, now_ms: i64) -> Replication {
+pub(super) fn replication(parts: &BrokerParts, now_ms: i64) -> ReplicationFacts {
     let failover = parts.log.replica().map(|replica| replica.failover().at_ms).filter(|at_ms| *at_ms > 0);
     let history = parts.stats.history.machine.lock();
     let unhealthy =
         history.unhealthy.iter().map(|(reason, (_, at_ms))| ((*reason).to_owned(), now_ms - at_ms));
-    let mut replication = Replication {
+    let mut replication = ReplicationFacts {
         failover_ago_ms: failover.map(|at_ms| now_ms - at_ms),
         unhealthy_ago_ms: unhealthy.collect::<BTreeMap<_, _>>(),
         clock_ahead_ms: parts.log.replica().map_or(0, RaftReplica::clock_ahead_ms),
         missing_bytes: parts.log.replica().map_or(0, RaftReplica::missing_bytes),
-        ..Replication::default()
+        ..ReplicationFacts::default()
     };
     for (condition, since_ms) in &history.conditions {
-        let lasted_ms = now_ms - since_ms;
+        let duration_ms = now_ms - since_ms;
         match condition {
-            Condition::Leaderless => replication.leaderless_ms = Some(lasted_ms),
-            Condition::Down(node) => _ = replication.down_ms.insert(node.clone(), lasted_ms),
-            Condition::Behind(node) => _ = replication.behind_ms.insert(node.clone(), lasted_ms),
-            Condition::WithoutSlave => replication.without_slave_ms = Some(lasted_ms),
-            Condition::WithoutMaster => {
-                replication.without_master_ms = Some(lasted_ms);
+            ReplicationProblem::Leaderless => replication.leaderless_ms = Some(duration_ms),
+            ReplicationProblem::Down(node) => _ = replication.down_ms.insert(node.clone(), duration_ms),
+            ReplicationProblem::Lagging(node) => _ = replication.behind_ms.insert(node.clone(), duration_ms),
+            ReplicationProblem::WithoutSlave => replication.without_slave_ms = Some(duration_ms),
+            ReplicationProblem::WithoutMaster => {
+                replication.without_master_ms = Some(duration_ms);
                 replication.slave_error =
                     parts.log.slave().and_then(SlaveRole::last_failure).map(|(_, error)| error);
             }
@@ -155,56 +157,58 @@ pub(super) fn replication(parts: &BrokerParts, now_ms: i64) -> Replication {
     replication
 }
 
-pub(super) fn disk(parts: &BrokerParts) -> Result<Disk, BrokerError> {
-    let figures = parts.store.figures()?;
+pub(super) fn disk(parts: &BrokerParts) -> Result<DiskFacts, BrokerError> {
+    let stats = parts.store.stats()?;
     let waits_ms = parts.stats.history.machine.lock().disk_waits_ms.clone();
     let full_follower = parts.full_follower();
     let usage = parts.store.disk_usage()?;
     let is_filling = usage.is_filling() || full_follower.is_some();
-    let keeps_unread = parts.config.get().keeps_unread();
-    let has_space = usage.uncrowded_bytes >= parts.store.segment_bytes() && full_follower.is_none();
-    let lost_by = parts.floor.unread.recent_losses().into_iter().map(|((group, topic), ago)| Unread {
-        group,
-        topic,
-        lost_ago_ms: ms(ago),
-        ..Unread::default()
+    let retains_unread = parts.config.get().keeps_unread();
+    let has_space = usage.headroom_bytes >= parts.store.segment_bytes() && full_follower.is_none();
+    let lost_by = parts.retention_pin.unread.recent_losses().into_iter().map(|((group, topic), ago)| {
+        UnreadMessages { group, topic, lost_ago_ms: to_ms(ago), ..UnreadMessages::default() }
     });
-    let log_bytes = figures.commit_log_max.saturating_sub(figures.commit_log_min);
-    Ok(Disk {
-        log_percent: (log_bytes * 100).checked_div(figures.disk_used + figures.disk_available),
+    let log_bytes = stats.commit_log_max.saturating_sub(stats.commit_log_min);
+    Ok(DiskFacts {
+        log_percent: (log_bytes * 100).checked_div(stats.disk_used + stats.disk_available),
         full_follower: full_follower.map(|node| format!("n{node}")),
-        consumed: is_filling.then(|| consumed(parts)),
-        keeps_unread: keeps_unread && has_space,
-        held_by: if keeps_unread && parts.log.is_leader() { pinned_by(parts) } else { Vec::new() },
+        consumed: is_filling.then(|| oldest_needed_segment(parts)),
+        keeps_unread: retains_unread && has_space,
+        held_by: if retains_unread && parts.log.is_leader() { pinned_by(parts) } else { Vec::new() },
         lost_by: lost_by.collect(),
         corrupt_at: parts.store.last_corrupt_position(),
         is_full: parts.store.is_disk_full(),
-        full_in_ms: time_until_full(&parts.stats.disk, &figures, &parts.config.get()).map(ms),
+        full_in_ms: time_until_full(&parts.stats.disk, &stats, &parts.config.get()).map(to_ms),
         slow_seconds: waits_ms.iter().map(|waited_ms| u32::from(*waited_ms >= SLOW_MS)).sum(),
         slowest_ms: waits_ms.iter().copied().max().unwrap_or(0),
-        median_put_ms: parts.stats.put_latency.percentile(0.5, &figures.put_times_fine) as i64,
+        median_put_ms: parts.stats.put_latency.percentile(0.5, &stats.put_times_fine) as i64,
     })
 }
 
 /// The readers that keep expired segments, the oldest first.
-fn pinned_by(parts: &BrokerParts) -> Vec<Unread> {
+fn pinned_by(parts: &BrokerParts) -> Vec<UnreadMessages> {
     let store = &parts.store;
     let expired_before = store.expired_before(u64::MAX);
     if expired_before == 0 {
         return Vec::new();
     }
-    let readers = parts.floor.unread.readers_before(store.local_queues(), expired_before);
+    let readers = parts.retention_pin.unread.readers_before(store.local_queues(), expired_before);
     let mut pinning = Vec::from_iter(readers.into_iter().map(|((group, topic), position)| {
         let from = store.queue_positions().segment_start(position).max(store.commit_log_min());
-        Unread { group, topic, held_bytes: expired_before.saturating_sub(from), ..Unread::default() }
+        UnreadMessages {
+            group,
+            topic,
+            held_bytes: expired_before.saturating_sub(from),
+            ..UnreadMessages::default()
+        }
     }));
     pinning.sort_by_key(|unread| Reverse(unread.held_bytes));
-    pinning.truncate(PINNING_MAX);
+    pinning.truncate(PINNING_READERS_MAX);
     pinning
 }
 
 /// Finds the oldest segment that a consumer group still needs.
-fn consumed(parts: &BrokerParts) -> Consumed {
+fn oldest_needed_segment(parts: &BrokerParts) -> ConsumedPrefix {
     let store = &parts.store;
     let queues = store.queue_positions();
     let now_ms = parts.runtime.unix_ms();
@@ -226,19 +230,20 @@ fn consumed(parts: &BrokerParts) -> Consumed {
         // A finished segment whose time cannot be read may be as old as any.
         (age_of(position).or(oldest_age_ms).filter(|_| is_finished).unwrap_or(0), reader)
     });
-    let lags = lite_lag::of_all(parts);
-    let of_lite = lags
+    let lags = lite_lag::cached_lags(parts);
+    let lite_ages = lags
         .iter()
         .filter_map(|(group, lag)| Some((now_ms - lag.oldest_ms?, (group.clone(), lag.parent.clone()))));
-    let (needed_age_ms, needed_by) = of_lite.chain(needed).max().unzip();
-    Consumed { oldest_age_ms, needed_by, needed_age_ms: needed_age_ms.unwrap_or(0) }
+    let (needed_age_ms, needed_by) = lite_ages.chain(needed).max().unzip();
+    ConsumedPrefix { oldest_age_ms, needed_by, needed_age_ms: needed_age_ms.unwrap_or(0) }
 }
 
-pub(super) fn certificates(parts: &BrokerParts, now_ms: i64) -> Vec<Certificate> {
+pub(super) fn certificates(parts: &BrokerParts, now_ms: i64) -> Vec<CertificateFacts> {
     let status = parts.stats.history.tls.get().map(TlsFiles::status).unwrap_or_default();
     let used = status.expiries.into_iter();
-    let used = used.map(|(path, end)| Certificate::expiring(path, end.at, end.is_of_authority, now_ms));
-    used.chain(status.errors.into_iter().map(Certificate::unusable)).collect()
+    let used =
+        used.map(|(path, end)| CertificateFacts::expiring(path, end.at, end.is_ca_certificate, now_ms));
+    used.chain(status.errors.into_iter().map(CertificateFacts::unusable)).collect()
 }
 
 pub(super) fn failing_tasks(parts: &BrokerParts, now_ms: i64) -> Vec<FailingTask> {
@@ -252,7 +257,7 @@ pub(super) fn failing_tasks(parts: &BrokerParts, now_ms: i64) -> Vec<FailingTask
         .collect()
 }
 
-fn ms(duration: Duration) -> i64 {
+fn to_ms(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
@@ -263,7 +268,7 @@ mod tests {
     use super::*;
 
     /// The conditions that n0 sees of n1, which lacks entries.
-    fn conditions(leader: &str, alive: &str) -> Vec<Condition> {
+    fn conditions(leader: &str, alive: &str) -> Vec<ReplicationProblem> {
         let peer =
             RaftPeerStatus { node: "n1".to_owned(), alive: alive.to_owned(), ..RaftPeerStatus::default() };
         let (node, leader, peers) = ("n0".to_owned(), leader.to_owned(), vec![peer]);
@@ -272,9 +277,9 @@ mod tests {
     }
 
     #[test]
-    fn a_member_stays_behind_while_it_is_silent_and_a_follower_takes_no_leader_for_behind() {
-        assert_eq!(conditions("n0", "yes"), [Condition::Behind("n1".to_owned())]);
-        assert!(conditions("n0", "no").contains(&Condition::Behind("n1".to_owned())));
+    fn a_member_stays_behind_while_unresponsive_and_a_follower_never_reports_its_leader_as_behind() {
+        assert_eq!(conditions("n0", "yes"), [ReplicationProblem::Lagging("n1".to_owned())]);
+        assert!(conditions("n0", "no").contains(&ReplicationProblem::Lagging("n1".to_owned())));
         assert_eq!(conditions("n1", "yes"), []);
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! Always true: the request changes nothing that clients can see, and reads a limited number of messages.
 
+mod budgeted_reader;
 mod forwarding;
 mod machine;
 pub(super) mod parked_transactions;
 mod progress;
-mod reader;
 mod retries;
 mod undelivered;
 
@@ -14,42 +14,47 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use diagnostics::{
-    Consumer, Diagnostics, FailingRegistration, Lite, LiteLag, Messages, RefusalKind, Replication,
-    UnreachableLeader,
+    ConsumerFacts, Diagnostics, FailingRegistration, LiteFacts, LiteLag, MessageFacts, RefusalKind,
+    ReplicationFacts, UnreachableLeader,
 };
 use protocol::RequestCode;
 use protocol::body::{ConsumeType, MessageModel};
 
+use self::budgeted_reader::BudgetedReader;
 pub(crate) use self::machine::sample as sample_machine;
 pub(crate) use self::progress::sample as sample_queues;
-use self::reader::Reader;
-use super::{lite_lag, message_delays};
+use super::{delayed_messages, lite_lag};
 use crate::log::LogError;
 use crate::message::light_queues_max;
 use crate::parts::BrokerParts;
-use crate::request::{Access, Answer, Request, Row, Run, success};
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success};
 
-pub(super) fn rows(parts: &Arc<BrokerParts>) -> Vec<Row> {
+pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     vec![
-        Row::new(RequestCode::GetDiagnostics, Access::Read, Run::waits(parts, respond)).served_by_followers(),
-        Row::new(RequestCode::GetUndelivered, Access::Read, Run::waits(parts, undelivered::respond)),
+        HandlerSpec::new(RequestCode::GetDiagnostics, Access::Read, Runner::task(parts, respond))
+            .served_by_followers(),
+        HandlerSpec::new(
+            RequestCode::GetUndelivered,
+            Access::Read,
+            Runner::task(parts, undelivered::respond),
+        ),
     ]
 }
 
-async fn respond(parts: Arc<BrokerParts>, request: Request) -> Answer {
+async fn respond(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let unreachable_leader = forwarding::unreachable_leader(&parts).await;
-    let there = Arc::clone(&parts);
-    let work = move || report(&there, unreachable_leader);
-    parts.workers.run(request.caller.number(), 0, work).await.map_err(|_| LogError::Busy)?
+    let task_parts = Arc::clone(&parts);
+    let work = move || report(&task_parts, unreachable_leader);
+    parts.workers.run(request.caller.connection_id(), 0, work).await.map_err(|_| LogError::Busy)?
 }
 
-fn report(parts: &Arc<BrokerParts>, unreachable_leader: Option<UnreachableLeader>) -> Answer {
+fn report(parts: &Arc<BrokerParts>, unreachable_leader: Option<UnreachableLeader>) -> HandlerResult {
     let (history, now_ms) = (&parts.stats.history, parts.runtime.unix_ms());
     let failing = history.failing_name_servers.lock().clone().into_iter();
     let failing = failing.map(|(server, (since_ms, error))| {
         (server, FailingRegistration { for_ms: now_ms - since_ms, error })
     });
-    let replication = Replication { unreachable_leader, ..machine::replication(parts, now_ms) };
+    let replication = ReplicationFacts { unreachable_leader, ..machine::replication(parts, now_ms) };
     let machine_ms = now_ms + replication.clock_ahead_ms;
     let (refusals, other_refusals) =
         parts.refusals.recent().into_iter().partition(|refusal| refusal.kind == RefusalKind::Login);
@@ -68,7 +73,7 @@ fn report(parts: &Arc<BrokerParts>, unreachable_leader: Option<UnreachableLeader
         inner_user: parts.config.get().auth.inner_user().map(|user| user.username),
         inner_password_differs: parts.guard.as_ref().is_some_and(|guard| guard.inner_password_differs()),
         former_passwords: parts.guard.as_ref().map(|guard| guard.former_passwords()).unwrap_or_default(),
-        producer_groups: parts.questions.reachable_groups().into_iter().collect(),
+        producer_groups: parts.transaction_checker.reachable_groups().into_iter().collect(),
         late_commits: parts.transactions.late_commits.recent(parts.runtime.now()),
         consumers: consumers(parts, machine_ms),
         messages: parts.log.is_leader().then(|| messages(parts)),
@@ -78,10 +83,10 @@ fn report(parts: &Arc<BrokerParts>, unreachable_leader: Option<UnreachableLeader
     Ok(success().with_body(serde_json::to_vec(&diagnostics).expect("all keys of the maps are texts")))
 }
 
-fn consumers(parts: &BrokerParts, now_ms: i64) -> BTreeMap<String, Vec<Consumer>> {
+fn consumers(parts: &BrokerParts, now_ms: i64) -> BTreeMap<String, Vec<ConsumerFacts>> {
     let clients = parts.clients.read();
     let groups = clients.consumer_groups().map(|(name, group)| {
-        let members = group.described().map(|(client, member)| Consumer {
+        let members = group.members_with_info().map(|(client, member)| ConsumerFacts {
             id: client.client_id.to_string(),
             address: client.channel.peer().to_string(),
             is_grpc: !client.channel.rebalances(),
@@ -89,25 +94,25 @@ fn consumers(parts: &BrokerParts, now_ms: i64) -> BTreeMap<String, Vec<Consumer>
             is_broadcasting: member.settings.message_model == MessageModel::Broadcasting,
             joined_ms: Some(now_ms - member.joined_ms),
             silent_ms: now_ms - client.last_heartbeat_ms,
-            subscriptions: member.filters.chosen(),
+            subscriptions: member.filters.user_filters(),
         });
         (name.to_owned(), members.collect())
     });
     groups.collect()
 }
 
-fn messages(parts: &BrokerParts) -> Messages {
-    let delayed = message_delays::count_in_levels(parts) + parts.timers.figures().waiting;
-    let mut messages = Messages { lite: lite(parts), delayed, ..Messages::default() };
-    messages.filter_changes = parts.clients.waiting_filter_changes();
+fn messages(parts: &BrokerParts) -> MessageFacts {
+    let delayed = delayed_messages::count_in_levels(parts) + parts.timers.stats().pending;
+    let mut messages = MessageFacts { lite: lite(parts), delayed, ..MessageFacts::default() };
+    messages.filter_changes = parts.clients.pending_filter_changes();
     messages.filter_skips = parts.clients.filter_skips();
     progress::report(parts, &mut messages);
-    retries::report(parts, &mut Reader::new(parts), &mut messages);
+    retries::report(parts, &mut BudgetedReader::new(parts), &mut messages);
     messages
 }
 
-fn lite(parts: &BrokerParts) -> Lite {
-    let (config, lags) = (parts.config.get(), lite_lag::of_all(parts));
+fn lite(parts: &BrokerParts) -> LiteFacts {
+    let (config, lags) = (parts.config.get(), lite_lag::cached_lags(parts));
     let groups = lags.iter().map(|(group, lag)| {
         let lag = LiteLag {
             parent: lag.parent.clone(),
@@ -118,7 +123,7 @@ fn lite(parts: &BrokerParts) -> Lite {
         };
         (group.clone(), lag)
     });
-    Lite {
+    LiteFacts {
         queues: parts.store.light().len() as u64,
         queues_max: light_queues_max(&config) as u64,
         subscriptions: parts.lite.table.totals().subscriptions as u64,

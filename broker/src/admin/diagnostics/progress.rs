@@ -7,17 +7,19 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use diagnostics::{Messages, Progress, QueueLag, Retry, TopicUse, Unmatched, filter_text};
-use progress::{Lag, OPEN_MAX, QueuePosition};
+use diagnostics::{
+    GroupProgress, MessageFacts, QueueLag, RetriedMessage, TopicActivity, UnmatchedFilter, filter_text,
+};
+use progress::{ConsumerLag, QueuePosition, UNACKED_MAX};
 use protocol::topic;
 use store::{ConsumeQueueUnit, StoreError};
 
-use super::reader::Reader;
-use super::retries::{FAILURES_MIN, keep_worst};
+use super::budgeted_reader::BudgetedReader;
+use super::retries::{FAILURES_MIN, retain_worst};
 use crate::admin::subscriber::{Subscriber, topics_of};
-use crate::client::{LockQueue, Subscription, Wanted};
+use crate::client::{LockQueue, Subscription, SubscriptionFilter};
 use crate::parts::BrokerParts;
-use crate::pop::PoppedQueue;
+use crate::pop::PopQueueView;
 use crate::request::{signed, signed_id, unsigned};
 use crate::stats::StatName;
 use crate::stats::history::{QueueHistory, SubscriptionHistory};
@@ -28,42 +30,42 @@ const SAMPLED_MAX: usize = 500_000;
 /// The most queues in a response.
 const QUEUES_MAX: usize = 30_000;
 /// The most queues of one group and topic in a response.
-const QUEUES_OF_ONE_MAX: usize = 64;
+const SUBSCRIPTION_QUEUES_MAX: usize = 64;
 /// The most pairs of group and topic in a response.
 const PROGRESS_MAX: usize = 30_000;
 /// The recent messages of a topic are those of once to twice this time.
-const ENDS_APART_MS: i64 = 120_000;
+const END_SAMPLE_INTERVAL_MS: i64 = 120_000;
 /// Healthy queues move more often, so their messages are not read.
 const STALLED_MIN_MS: i64 = 500;
 /// How many messages of a queue a filter is tried on: by their tag hashes, and by reading them.
-const TRIED_BY_TAG: i64 = 1_024;
-const TRIED_BY_READING: i64 = 32;
+const TAG_PROBES_MAX: i64 = 1_024;
+const READ_PROBES_MAX: i64 = 32;
 /// The most queues whose latest messages a filter is tried on.
-const TRIED_QUEUES_MAX: usize = 16;
+const PROBED_QUEUES_MAX: usize = 16;
 
 /// A group in a topic.
-struct Reading<'a> {
+struct SubscriptionView<'a> {
     parts: &'a BrokerParts,
     group: &'a str,
     topic: Arc<Topic>,
     subscription: Option<Arc<Subscription>>,
-    positions: Vec<Position>,
+    positions: Vec<QueueCursor>,
 }
 
 /// A group in a queue.
-struct Position {
+struct QueueCursor {
     queue: u32,
     min: i64,
     max: i64,
     /// The consumer offset, or where the group would begin.
     offset: i64,
     /// Whether the broker keeps that offset for the group.
-    is_kept: bool,
-    lag: Lag,
-    popped: Option<PoppedQueue>,
+    is_stored: bool,
+    lag: ConsumerLag,
+    popped: Option<PopQueueView>,
 }
 
-impl Position {
+impl QueueCursor {
     fn start(&self) -> i64 {
         self.offset.clamp(self.min, self.max.max(self.min))
     }
@@ -86,14 +88,14 @@ pub(crate) fn sample(parts: &BrokerParts) {
 }
 
 /// Adds the progress of all groups, and the use of all topics.
-pub(super) fn report(parts: &BrokerParts, messages: &mut Messages) {
+pub(super) fn report(parts: &BrokerParts, messages: &mut MessageFacts) {
     let mut history = parts.stats.history.queues.lock();
     // Filters have a budget of their own, so that they cannot use up that of the stalled queues.
     let (mut reader, mut filter_reader, mut queues_left) =
-        (Reader::new(parts), Reader::new(parts), QUEUES_MAX);
-    let is_complete = walk(parts, &mut history, |reading, history, now_ms| {
-        let mut progress = reading.progress(history, (&mut reader, &mut filter_reader), now_ms);
-        reading.add_retries(&mut reader, &mut messages.retries);
+        (BudgetedReader::new(parts), BudgetedReader::new(parts), QUEUES_MAX);
+    let is_complete = walk(parts, &mut history, |view, history, now_ms| {
+        let mut progress = view.progress(history, (&mut reader, &mut filter_reader), now_ms);
+        view.add_retries(&mut reader, &mut messages.retries);
         if progress.lag == 0 && progress.queues.is_empty() && topic::is_retry(&progress.topic) {
             return;
         }
@@ -119,7 +121,7 @@ pub(super) fn report(parts: &BrokerParts, messages: &mut Messages) {
         if recent.iter().all(|count| *count == 0) {
             recent.clear();
         }
-        let used = TopicUse { stored: stored(0), unreadable: stored(topic.read_queues()), recent };
+        let used = TopicActivity { stored: stored(0), unreadable: stored(topic.read_queues()), recent };
         messages.topics.insert(name, used);
     }
 }
@@ -128,7 +130,7 @@ pub(super) fn report(parts: &BrokerParts, messages: &mut Messages) {
 fn walk(
     parts: &BrokerParts,
     history: &mut QueueHistory,
-    mut visit: impl FnMut(&Reading<'_>, &SubscriptionHistory, i64),
+    mut visit: impl FnMut(&SubscriptionView<'_>, &SubscriptionHistory, i64),
 ) -> bool {
     let now_ms = parts.runtime.unix_ms();
     if history.sampled_ms.is_none_or(|sampled_ms| sampled_ms > now_ms) {
@@ -136,7 +138,7 @@ fn walk(
             parts.store.earliest_log_time().ok().flatten().is_none_or(|at_ms| at_ms >= parts.started_ms);
         let ends = if is_new { BTreeMap::new() } else { queue_ends(parts) };
         *history = QueueHistory { ends: [ends.clone(), ends], ends_ms: now_ms, ..QueueHistory::default() };
-    } else if now_ms - history.ends_ms >= ENDS_APART_MS {
+    } else if now_ms - history.ends_ms >= END_SAMPLE_INTERVAL_MS {
         history.ends = [std::mem::take(&mut history.ends[1]), queue_ends(parts)];
         history.ends_ms = now_ms;
     }
@@ -145,21 +147,21 @@ fn walk(
     let groups = parts.groups.read().names();
     for group in groups {
         // A lite group has no offsets in the queues of its parent.
-        if parts.groups.get(&group).is_some_and(|known| known.lite().is_some()) {
+        if parts.groups.get(&group).is_some_and(|entry| entry.lite().is_some()) {
             continue;
         }
         for name in topics_of(parts, &group) {
             let Some(topic) = parts.topics.get(&name) else { continue };
-            let reading = Reading::new(parts, &group, topic);
-            sampled += reading.positions.len();
+            let view = SubscriptionView::new(parts, &group, topic);
+            sampled += view.positions.len();
             if sampled > SAMPLED_MAX {
                 return false;
             }
             let key = (group.clone(), name);
-            let mut known = before.remove(&key).unwrap_or_default();
-            reading.sample(&mut known, now_ms);
-            visit(&reading, &known, now_ms);
-            history.subscriptions.insert(key, known);
+            let mut entry = before.remove(&key).unwrap_or_default();
+            view.sample(&mut entry, now_ms);
+            visit(&view, &entry, now_ms);
+            history.subscriptions.insert(key, entry);
         }
     }
     true
@@ -168,22 +170,23 @@ fn walk(
 /// The messages of a topic that a group may still get. In a queue without an offset these are all: its consumers choose where they begin.
 /// A group that `has_offsets`, here or on another broker name, may have clustering members that are offline.
 pub(super) fn unconsumed(parts: &BrokerParts, group: &str, topic: Arc<Topic>, has_offsets: bool) -> u64 {
-    let left = |one: &Position| unsigned(one.max - if one.is_kept { one.consumed() } else { one.min });
-    let reading = Reading::with_offsets(parts, group, topic, has_offsets);
+    let remaining = |cursor: &QueueCursor| {
+        unsigned(cursor.max - if cursor.is_stored { cursor.consumed() } else { cursor.min })
+    };
+    let view = SubscriptionView::with_offsets(parts, group, topic, has_offsets);
     // Queues that were removed before the group had an offset in them.
-    let mut removed = parts.store.queues_of(reading.topic.name());
-    removed.retain(|queue| {
-        !reading.positions.is_empty() && queue.queue_id() as usize >= reading.positions.len()
-    });
+    let mut removed = parts.store.queues_of(view.topic.name());
+    removed.retain(|queue| !view.positions.is_empty() && queue.queue_id() as usize >= view.positions.len());
     let in_removed = removed.iter().map(|queue| queue.max_offset().saturating_sub(queue.min_offset()));
-    reading.positions.iter().map(left).chain(in_removed).sum()
+    view.positions.iter().map(remaining).chain(in_removed).sum()
 }
 
 /// The ends of the queues of each topic of applications that has messages.
 fn queue_ends(parts: &BrokerParts) -> BTreeMap<String, Vec<i64>> {
     let mut all = BTreeMap::new();
-    let is_own = |name: &str| !(topic::is_system(name) || topic::is_retry(name) || topic::is_dlq(name));
-    for name in parts.store.topics().into_iter().filter(|name| is_own(name)) {
+    let is_application_topic =
+        |name: &str| !(topic::is_system(name) || topic::is_retry(name) || topic::is_dlq(name));
+    for name in parts.store.topics().into_iter().filter(|name| is_application_topic(name)) {
         let mut ends = Vec::new();
         for queue in parts.store.queues_of(&name).into_iter().filter(|queue| queue.max_offset() > 0) {
             let id = queue.queue_id() as usize;
@@ -197,7 +200,7 @@ fn queue_ends(parts: &BrokerParts) -> BTreeMap<String, Vec<i64>> {
     all
 }
 
-impl<'a> Reading<'a> {
+impl<'a> SubscriptionView<'a> {
     fn new(parts: &'a BrokerParts, group: &'a str, topic: Arc<Topic>) -> Self {
         Self::with_offsets(parts, group, topic, false)
     }
@@ -208,20 +211,20 @@ impl<'a> Reading<'a> {
         let mut subscriber = Subscriber::new(parts, group, name);
         subscriber.is_broadcasting &= !counts_offsets;
         // A topic that was shrunk may have messages in queues that it no longer has.
-        let last = parts.offsets.of(group, name).into_keys().next_back();
+        let last = parts.offsets.queue_offsets(group, name).into_keys().next_back();
         let queues = topic.queues().max(last.map_or(0, |last| last.saturating_add(1)));
         let position = |queue: u32| {
             let (QueuePosition { min, max, committed, .. }, lag) = subscriber.in_queue(queue);
             let may_be_open =
-                committed != Some(max) && parts.offsets.waiting_reset(group, name, queue).is_none();
+                committed != Some(max) && parts.offsets.pending_reset(group, name, queue).is_none();
             let popped = may_be_open.then(|| parts.pop.inspect(group, name, queue)).flatten();
-            let kept = popped.as_ref().map(|popped| popped.first_open.min(max)).max(committed);
-            Position {
+            let stored_offset = popped.as_ref().map(|popped| popped.first_unacked.min(max)).max(committed);
+            QueueCursor {
                 queue,
                 min,
                 max,
-                offset: kept.unwrap_or(lag.first),
-                is_kept: kept.is_some(),
+                offset: stored_offset.unwrap_or(lag.first),
+                is_stored: stored_offset.is_some(),
                 lag,
                 popped,
             }
@@ -238,9 +241,12 @@ impl<'a> Reading<'a> {
     }
 
     /// The group's filter, unless it matches everything.
-    fn filter(&self) -> Option<(&Subscription, &Wanted)> {
+    fn filter(&self) -> Option<(&Subscription, &SubscriptionFilter)> {
         let subscription = self.subscription.as_deref()?;
-        Some((subscription, subscription.wanted.as_deref().ok().filter(|wanted| **wanted != Wanted::All)?))
+        Some((
+            subscription,
+            subscription.filter.as_deref().ok().filter(|matcher| **matcher != SubscriptionFilter::All)?,
+        ))
     }
 
     fn received(&self) -> u64 {
@@ -250,10 +256,13 @@ impl<'a> Reading<'a> {
 
     fn sample(&self, history: &mut SubscriptionHistory, now_ms: i64) {
         let is_first = history.queues.is_empty() && history.filter.is_none();
-        let consumed: Vec<i64> = self.positions.iter().map(Position::consumed).collect();
+        let consumed: Vec<i64> = self.positions.iter().map(QueueCursor::consumed).collect();
         history.sample(&consumed, self.produced(), now_ms);
         if let Some((subscription, _)) = self.filter()
-            && history.filter.as_ref().is_none_or(|(known, _)| *known != subscription.data.sub_string)
+            && history
+                .filter
+                .as_ref()
+                .is_none_or(|(expression, _)| *expression != subscription.data.sub_string)
         {
             let received = if is_first { 0 } else { self.received() };
             history.filter = Some((subscription.data.sub_string.clone(), received));
@@ -263,28 +272,30 @@ impl<'a> Reading<'a> {
     fn progress(
         &self,
         history: &SubscriptionHistory,
-        (reader, filter_reader): (&mut Reader<'_>, &mut Reader<'_>),
+        (reader, filter_reader): (&mut BudgetedReader<'_>, &mut BudgetedReader<'_>),
         now_ms: i64,
-    ) -> Progress {
+    ) -> GroupProgress {
         let positions = self.positions.iter().zip(&history.queues);
         let positions = positions.filter(|(position, _)| position.offset != position.max);
-        let lags =
-            positions.map(|(position, known)| self.lag(position, now_ms - known.1, filter_reader, now_ms));
+        let lags = positions.map(|(position, last_progress)| {
+            self.lag(position, now_ms - last_progress.1, filter_reader, now_ms)
+        });
         let mut queues: Vec<QueueLag> = lags.collect();
         let lag = queues.iter().map(|queue| queue.lag).sum();
         queues.sort_by_key(|queue| Reverse((queue.read_error.is_some(), queue.stalled_ms, queue.age_ms)));
-        queues.truncate(QUEUES_OF_ONE_MAX);
+        queues.truncate(SUBSCRIPTION_QUEUES_MAX);
         for queue in &mut queues {
-            let waiting = queue.message.take().and_then(|message| message.position);
-            let waiting = waiting.filter(|_| {
+            let first_pending = queue.message.take().and_then(|message| message.position);
+            let first_pending = first_pending.filter(|_| {
                 queue.stalled_ms.max(queue.held_ms) >= STALLED_MIN_MS && self.subscription.is_some()
             });
-            queue.message = waiting.and_then(|(id, offset)| reader.message((self.topic.name(), id, offset)));
+            queue.message =
+                first_pending.and_then(|(id, offset)| reader.message((self.topic.name(), id, offset)));
         }
         let [minute, recent] = history.throughput(self.produced(), now_ms);
         let has_received = || history.filter.as_ref().is_some_and(|(_, before)| self.received() > *before);
         let filter = self.filter().filter(|_| !has_received());
-        Progress {
+        GroupProgress {
             group: self.group.to_owned(),
             topic: self.topic.name().to_owned(),
             is_pop: self.parts.pop.table.is_popped(self.group, self.topic.name()),
@@ -298,16 +309,24 @@ impl<'a> Reading<'a> {
     }
 
     /// The lag in one queue. Its message has only a position.
-    fn lag(&self, position: &Position, unmoved_ms: i64, reader: &mut Reader<'_>, now_ms: i64) -> QueueLag {
+    fn lag(
+        &self,
+        position: &QueueCursor,
+        idle_ms: i64,
+        reader: &mut BudgetedReader<'_>,
+        now_ms: i64,
+    ) -> QueueLag {
         let (parts, name) = (self.parts, self.topic.name());
-        let Position { queue, min, max, offset, lag, ref popped, .. } = *position;
+        let QueueCursor { queue, min, max, offset, lag, ref popped, .. } = *position;
         let start = position.start();
         // A retry outlives its segment, and the messages that the group has acknowledged behind it were not lost.
-        let behind_retry = || parts.pop.table.position_behind_retry((self.group, name, queue), now_ms);
-        let offset = if offset < min { behind_retry().map_or(offset, |next| next.min(min)) } else { offset };
+        let after_retry = || parts.pop.table.position_past_retry((self.group, name, queue), now_ms);
+        let offset = if offset < min { after_retry().map_or(offset, |next| next.min(min)) } else { offset };
         let open = popped.as_ref().and_then(|popped| popped.first.as_ref());
-        let waiting = open.map(|open| open.offset).or_else(|| self.first_match(queue, start, max, reader));
-        let stored = waiting.map_or(Ok(None), |offset| parts.store.store_time(name, queue, unsigned(offset)));
+        let first_pending =
+            open.map(|open| open.offset).or_else(|| self.first_match(queue, start, max, reader));
+        let stored =
+            first_pending.map_or(Ok(None), |offset| parts.store.store_time(name, queue, unsigned(offset)));
         let stored = match stored {
             // The index of its object is not here yet. The message is older than the local log.
             Err(StoreError::Downloading(_)) => parts.store.earliest_log_time(),
@@ -322,7 +341,7 @@ impl<'a> Reading<'a> {
             broker: (*parts.identity.broker).into(),
             queue: signed_id(queue),
         };
-        let owner = parts.locks.owner(self.group, &lock, parts.of_locks.unix_ms());
+        let owner = parts.locks.owner(self.group, &lock, parts.lock_runtime.unix_ms());
         QueueLag {
             queue,
             offset,
@@ -332,38 +351,42 @@ impl<'a> Reading<'a> {
             in_flight: if popped.as_ref().is_some_and(|popped| popped.is_lost) { 0 } else { lag.in_flight },
             age_ms,
             read_error,
-            stalled_ms: age_ms.map_or(0, |age_ms| age_ms.min(unmoved_ms)),
+            stalled_ms: age_ms.map_or(0, |age_ms| age_ms.min(idle_ms)),
             held_ms,
-            message: waiting
-                .map(|offset| diagnostics::Message { position: Some((queue, offset)), ..Default::default() }),
+            message: first_pending.map(|offset| diagnostics::MessageSummary {
+                position: Some((queue, offset)),
+                ..Default::default()
+            }),
             is_ordered: owner.is_some() || popped.as_ref().is_some_and(|popped| popped.is_ordered),
-            reached_limit: popped.as_ref().filter(|popped| popped.is_full).map(|_| OPEN_MAX as u64),
+            reached_limit: popped.as_ref().filter(|popped| popped.is_full).map(|_| UNACKED_MAX as u64),
             used_share: popped.as_ref().and_then(|popped| popped.used_share).map(|open| open as u64),
-            holder: owner.or_else(|| open?.holder(&parts.clients, self.group)),
+            holder: owner.or_else(|| open?.owner_client_id(&parts.clients, self.group)),
             attempt: open.map(|open| open.attempts),
         }
     }
 
     /// The first offset of a range whose message the group wants. Where the search stops early, the offset at which it did.
-    fn first_match(&self, queue: u32, from: i64, to: i64, reader: &mut Reader<'_>) -> Option<i64> {
-        let Some((_, wanted)) = self.filter() else { return (from < to).then_some(from) };
+    fn first_match(&self, queue: u32, from: i64, to: i64, reader: &mut BudgetedReader<'_>) -> Option<i64> {
+        let Some((_, matcher)) = self.filter() else { return (from < to).then_some(from) };
         let stored = self.parts.store.find_queue(self.topic.name(), queue)?;
         // Diagnostics download no messages, so a message that is only in the object store counts as wanted.
         if from < signed(stored.min_offset()) {
             return (from < to).then_some(from);
         }
-        let end = to.min(from + tried(wanted));
-        let found = if wanted.reads_messages() {
+        let end = to.min(from + probe_limit(matcher));
+        let found = if matcher.reads_messages() {
             let name = self.topic.name();
             (from..end).find(|offset| {
-                reader.read((name, queue, *offset), |message| wanted.matches_message(message.bytes))
+                reader.read((name, queue, *offset), |message| matcher.matches_message(message.bytes))
                     != Some(false)
             })
         } else {
             let mut units: Vec<ConsumeQueueUnit> = Vec::new();
             stored.units(unsigned(from), usize::try_from(end - from).ok()?, &mut units).ok()?;
             let mut units = (from..).zip(units);
-            units.find(|(_, unit)| unit.is_message() && wanted.matches_tags(unit.tags_code)).map(|(at, _)| at)
+            units
+                .find(|(_, unit)| unit.is_message() && matcher.matches_tags(unit.tags_code))
+                .map(|(at, _)| at)
         };
         found.or_else(|| (end < to).then_some(end))
     }
@@ -371,19 +394,19 @@ impl<'a> Reading<'a> {
     /// Tries the filter on the latest local messages of each queue; `None` if any matches, or there are none.
     fn unmatched(
         &self,
-        (subscription, wanted): (&Subscription, &Wanted),
-        reader: &mut Reader<'_>,
-    ) -> Option<Unmatched> {
+        (subscription, matcher): (&Subscription, &SubscriptionFilter),
+        reader: &mut BudgetedReader<'_>,
+    ) -> Option<UnmatchedFilter> {
         let name = self.topic.name();
         let queues = self.parts.store.queues_of(name).into_iter();
         let ranges =
             queues.map(|queue| (queue.queue_id(), signed(queue.min_offset()), signed(queue.max_offset())));
         let mut ranges: Vec<_> = ranges.filter(|(_, min, max)| min < max).collect();
         ranges.sort_unstable();
-        ranges.truncate(TRIED_QUEUES_MAX);
+        ranges.truncate(PROBED_QUEUES_MAX);
         let mut sampled = 0;
         for &(queue, min, max) in &ranges {
-            let from = min.max(max - tried(wanted));
+            let from = min.max(max - probe_limit(matcher));
             if self.first_match(queue, from, max, reader).is_some() {
                 return None;
             }
@@ -397,26 +420,28 @@ impl<'a> Reading<'a> {
         let tags: BTreeSet<String> =
             latest.take(8).filter_map(|(queue, offset)| reader.read((name, queue, offset), tag)).collect();
         let filter = filter_text(subscription.data.is_tag(), &subscription.data.sub_string);
-        (sampled > 0).then_some(Unmatched { filter, sampled, tags })
+        (sampled > 0).then_some(UnmatchedFilter { filter, sampled, tags })
     }
 
     /// Adds the popped messages that have failed most often. Those of ordered queues show as stalls too.
-    fn add_retries(&self, reader: &mut Reader<'_>, retries: &mut Vec<Retry>) {
-        let worst =
-            self.positions.iter().filter_map(|one| Some((one.queue, one.popped.as_ref()?.worst.as_ref()?)));
+    fn add_retries(&self, reader: &mut BudgetedReader<'_>, retries: &mut Vec<RetriedMessage>) {
+        let worst = self
+            .positions
+            .iter()
+            .filter_map(|cursor| Some((cursor.queue, cursor.popped.as_ref()?.worst.as_ref()?)));
         let mut worst: Vec<_> = worst.filter(|(_, open)| open.failures >= FAILURES_MIN).collect();
-        keep_worst(&mut worst, |(_, open)| open.failures);
+        retain_worst(&mut worst, |(_, open)| open.failures);
         retries.extend(worst.into_iter().filter_map(|(queue, open)| {
-            Some(Retry {
+            Some(RetriedMessage {
                 group: self.group.to_owned(),
                 message: reader.message((self.topic.name(), queue, open.offset))?,
                 failures: open.failures,
-                holder: open.holder(&self.parts.clients, self.group),
+                holder: open.owner_client_id(&self.parts.clients, self.group),
             })
         }));
     }
 }
 
-fn tried(wanted: &Wanted) -> i64 {
-    if wanted.reads_messages() { TRIED_BY_READING } else { TRIED_BY_TAG }
+fn probe_limit(matcher: &SubscriptionFilter) -> i64 {
+    if matcher.reads_messages() { READ_PROBES_MAX } else { TAG_PROBES_MAX }
 }

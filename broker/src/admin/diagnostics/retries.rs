@@ -6,12 +6,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use diagnostics::{Message, Messages, OpenTransactions, Parked, Retry};
+use diagnostics::{MessageFacts, MessageSummary, OpenTransactions, ParkedMessages, RetriedMessage};
 use protocol::message::MessageView;
 use protocol::{properties, topic};
 
+use super::budgeted_reader::{BudgetedReader, describe};
 use super::parked_transactions;
-use super::reader::{Reader, described};
 use crate::admin::subscriber::open_offsets;
 use crate::config::DelayLevels;
 use crate::parts::BrokerParts;
@@ -20,60 +20,65 @@ use crate::request::{signed, unsigned};
 /// A message with fewer failed deliveries is not reported.
 pub(super) const FAILURES_MIN: u32 = 2;
 /// The most retries of one group in a response, of each kind.
-const RETRIES_OF_GROUP_MAX: usize = 3;
+const GROUP_RETRIES_MAX: usize = 3;
 /// The most waiting messages that are read of each delay level.
-const OF_LEVEL_MAX: i64 = 128;
+const LEVEL_READS_MAX: i64 = 128;
 /// The most waiting messages that are read of each queue of a retry topic.
-const OF_RETRY_QUEUE_MAX: i64 = 8;
+const RETRY_QUEUE_READS_MAX: i64 = 8;
 /// The most open transactions that are read.
 const TRANSACTIONS_MAX: usize = 500;
 
 /// Adds retries, dead letters and transactions. `messages` must have the groups' progress.
-pub(super) fn report(parts: &BrokerParts, reader: &mut Reader<'_>, messages: &mut Messages) {
+pub(super) fn report(parts: &BrokerParts, reader: &mut BudgetedReader<'_>, messages: &mut MessageFacts) {
     let now_ms = parts.runtime.unix_ms();
     messages.transactions = transactions(parts, reader, now_ms);
     messages.expired_transactions = parked_transactions::summary(parts, reader, now_ms);
     for name in parts.store.topics() {
         if let Some(group) = name.strip_prefix(topic::DLQ_PREFIX)
-            && let Some(letters) = parked(parts, reader, &name, now_ms)
+            && let Some(dead_letters) = parked_summary(parts, reader, &name, now_ms)
         {
-            messages.dead_letters.insert(group.to_owned(), letters);
+            messages.dead_letters.insert(group.to_owned(), dead_letters);
         }
     }
-    let sent_back = sent_back(parts, &mut Reader::new(parts), messages);
+    let sent_back = sent_back_retries(parts, &mut BudgetedReader::new(parts), messages);
     messages.retries.extend(sent_back);
 }
 
 /// Keeps the few items with the most failures.
-pub(super) fn keep_worst<T>(items: &mut Vec<T>, failures: impl Fn(&T) -> u32) {
+pub(super) fn retain_worst<T>(items: &mut Vec<T>, failures: impl Fn(&T) -> u32) {
     items.sort_by_key(|item| Reverse(failures(item)));
-    items.truncate(RETRIES_OF_GROUP_MAX);
+    items.truncate(GROUP_RETRIES_MAX);
 }
 
 /// The messages that consumers have sent back: they wait in a delay level, or in their group's retry topic.
-fn sent_back(parts: &BrokerParts, reader: &mut Reader<'_>, messages: &Messages) -> Vec<Retry> {
-    let mut waiting = Vec::new();
+fn sent_back_retries(
+    parts: &BrokerParts,
+    reader: &mut BudgetedReader<'_>,
+    messages: &MessageFacts,
+) -> Vec<RetriedMessage> {
+    let mut pending = Vec::new();
     // Later attempts have higher levels.
     for level in (1..=parts.writer.delay_levels.max()).rev() {
         let queue = DelayLevels::queue(level);
         let end = signed(parts.store.max_offset(topic::SCHEDULE, queue));
         let delivered = parts.delays.get(level).unwrap_or(0);
-        waiting
-            .extend((delivered.max(end - OF_LEVEL_MAX)..end).map(|offset| (topic::SCHEDULE, queue, offset)));
+        pending.extend(
+            (delivered.max(end - LEVEL_READS_MAX)..end).map(|offset| (topic::SCHEDULE, queue, offset)),
+        );
     }
     for progress in messages.progress.iter().filter(|progress| topic::is_retry(&progress.topic)) {
         for lag in &progress.queues {
-            let offsets = lag.offset.max(lag.min).max(lag.max - OF_RETRY_QUEUE_MAX)..lag.max;
-            waiting.extend(offsets.map(|offset| (progress.topic.as_str(), lag.queue, offset)));
+            let offsets = lag.offset.max(lag.min).max(lag.max - RETRY_QUEUE_READS_MAX)..lag.max;
+            pending.extend(offsets.map(|offset| (progress.topic.as_str(), lag.queue, offset)));
         }
     }
-    let mut groups = BTreeMap::<String, Vec<(Retry, String)>>::new();
-    for (retry, origin) in waiting.into_iter().filter_map(|at| reader.read(at, as_retry)?) {
+    let mut groups = BTreeMap::<String, Vec<(RetriedMessage, String)>>::new();
+    for (retry, origin) in pending.into_iter().filter_map(|at| reader.read(at, as_retry)?) {
         groups.entry(retry.group.clone()).or_default().push((retry, origin));
     }
     let mut all = Vec::new();
     for mut retries in groups.into_values() {
-        keep_worst(&mut retries, |(retry, _)| retry.failures);
+        retain_worst(&mut retries, |(retry, _)| retry.failures);
         for (mut retry, origin) in retries {
             retry.message.position = reader.origin(&retry.message.topic, &origin);
             all.push(retry);
@@ -83,7 +88,7 @@ fn sent_back(parts: &BrokerParts, reader: &mut Reader<'_>, messages: &Messages) 
 }
 
 /// A retry with the id of its original, if this is one that has failed often enough.
-fn as_retry(message: &MessageView<'_>) -> Option<(Retry, String)> {
+fn as_retry(message: &MessageView<'_>) -> Option<(RetriedMessage, String)> {
     let failures = u32::try_from(message.reconsume_times).ok().filter(|count| *count >= FAILURES_MIN)?;
     let target = if message.topic == topic::SCHEDULE {
         message.property(properties::REAL_TOPIC)?
@@ -92,48 +97,48 @@ fn as_retry(message: &MessageView<'_>) -> Option<(Retry, String)> {
     };
     let group = target.strip_prefix(topic::RETRY_PREFIX)?.to_owned();
     let origin = message.property(properties::ORIGIN_MESSAGE_ID).unwrap_or_default().to_owned();
-    Some((Retry { group, message: described(message), failures, holder: None }, origin))
+    Some((RetriedMessage { group, message: describe(message), failures, holder: None }, origin))
 }
 
 /// The open messages of a topic with one queue, if it has any.
-pub(super) fn parked(
+pub(super) fn parked_summary(
     parts: &BrokerParts,
-    reader: &mut Reader<'_>,
+    reader: &mut BudgetedReader<'_>,
     name: &str,
     now_ms: i64,
-) -> Option<Parked> {
+) -> Option<ParkedMessages> {
     let Range { start: min, end: max } = open_offsets(parts, name, 0);
     let last = (min < max).then_some((name, 0, max - 1))?;
     if parts.store.find_queue(name, 0).is_some_and(|queue| signed(queue.min_offset()) >= max) {
         // Diagnostics download no messages. The index of the object has the message's time, but not its id.
         let stored_ms = parts.store.store_time(name, 0, unsigned(max - 1)).ok()??;
-        return Some(Parked {
+        return Some(ParkedMessages {
             count: max - min,
-            latest: Message { topic: name.to_owned(), ..Message::default() },
+            latest: MessageSummary { topic: name.to_owned(), ..MessageSummary::default() },
             latest_ago_ms: now_ms - stored_ms,
-            ..Parked::default()
+            ..ParkedMessages::default()
         });
     }
-    reader.read(last, |message| Parked { count: max - min, ..latest(message, now_ms) })
+    reader.read(last, |message| ParkedMessages { count: max - min, ..describe_latest(message, now_ms) })
 }
 
 /// Describes the latest of some messages that wait for an operator.
-pub(super) fn latest(message: &MessageView<'_>, now_ms: i64) -> Parked {
-    Parked {
-        latest: described(message),
+pub(super) fn describe_latest(message: &MessageView<'_>, now_ms: i64) -> ParkedMessages {
+    ParkedMessages {
+        latest: describe(message),
         latest_offset_id: message.offset_message_id().text(),
         latest_ago_ms: now_ms - message.store_timestamp,
-        ..Parked::default()
+        ..ParkedMessages::default()
     }
 }
 
-fn transactions(parts: &BrokerParts, reader: &mut Reader<'_>, now_ms: i64) -> Vec<OpenTransactions> {
+fn transactions(parts: &BrokerParts, reader: &mut BudgetedReader<'_>, now_ms: i64) -> Vec<OpenTransactions> {
     let mut all = BTreeMap::<(String, String), OpenTransactions>::new();
     for offset in parts.transaction_table.open_from(0, TRANSACTIONS_MAX) {
         let half = reader.read((topic::TRANSACTION_HALF, 0, signed(offset)), |half| OpenTransactions {
             producer_group: half.property(properties::PRODUCER_GROUP).unwrap_or_default().to_owned(),
             count: 0,
-            oldest: described(half),
+            oldest: describe(half),
             age_ms: now_ms - half.store_timestamp,
         });
         if let Some(half) = half {

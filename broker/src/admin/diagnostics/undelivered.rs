@@ -5,64 +5,65 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use diagnostics::{GroupLag, GroupsByTopic, Undelivered};
-use protocol::{light, topic};
-use timer::Snapshot;
+use diagnostics::{GroupLag, GroupsByTopic, UndeliveredMessages};
+use protocol::{light_queue, topic};
+use timer::TimerSnapshot;
 
+use super::budgeted_reader::BudgetedReader;
 use super::parked_transactions;
 use super::progress::unconsumed;
-use super::reader::Reader;
 use crate::admin::consumer_offsets::groups_by_topic;
+use crate::admin::delayed_messages::{count_in_levels, pending_in_levels};
 use crate::admin::lite_lag;
-use crate::admin::message_delays::{count_in_levels, waiting_in_levels};
 use crate::admin::subscriber::{open_offsets, topics_of};
 use crate::log::LogError;
 use crate::parts::BrokerParts;
-use crate::request::{Answer, Request, success, unsigned};
+use crate::request::{HandlerResult, Request, success, unsigned};
 
 /// The most timers that are read to find the last one.
 const TIMERS_READ_MAX: u64 = 10_000;
 
 /// The request names the groups that consume each topic on other broker names: one that is offline may have no offsets here.
-pub(super) async fn respond(parts: Arc<BrokerParts>, request: Request) -> Answer {
-    let elsewhere = groups_by_topic(&request)?;
-    let timers_known_until = parts.timers.known_until();
+pub(super) async fn respond(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
+    let remote_groups = groups_by_topic(&request)?;
+    let timers_loaded_until = parts.timers.scanned_until();
     let timers = parts.timers.snapshot().await?;
-    let there = Arc::clone(&parts);
-    let count = move || count(&there, &elsewhere, timers, timers_known_until);
-    let counted = parts.scans.run(request.caller.number(), 0, count).await.map_err(|_| LogError::Busy)?;
+    let task_parts = Arc::clone(&parts);
+    let count = move || count(&task_parts, &remote_groups, timers, timers_loaded_until);
+    let counted =
+        parts.scans.run(request.caller.connection_id(), 0, count).await.map_err(|_| LogError::Busy)?;
     Ok(success().with_body(crate::state::encode(&counted)))
 }
 
 fn count(
     parts: &BrokerParts,
-    elsewhere: &GroupsByTopic,
-    timers: Option<(u64, Snapshot)>,
-    timers_known_until: u64,
-) -> Undelivered {
+    remote_groups: &GroupsByTopic,
+    timers: Option<(u64, TimerSnapshot)>,
+    timers_loaded_until: u64,
+) -> UndeliveredMessages {
     let (store, now_ms) = (&parts.store, parts.runtime.unix_ms());
     let mut broadcasting = super::consumers(parts, now_ms);
     broadcasting.retain(|_, members| {
         members.retain(|member| member.is_broadcasting);
         !members.is_empty()
     });
-    let timers_unread = store.max_offset(topic::TIMER, 0).saturating_sub(timers_known_until);
+    let timers_unread = store.max_offset(topic::TIMER, 0).saturating_sub(timers_loaded_until);
     // A slow sender may still commit after a checker's rollback. An operator who has shortened the checks waits less for that.
-    let slow_sender = 2 * parts.config.get().broker.transaction_check_interval.duration();
-    let parked = parked_transactions::summary(parts, &mut Reader::new(parts), now_ms);
-    let mut all = Undelivered {
+    let slow_sender_grace = 2 * parts.config.get().broker.transaction_check_interval.duration();
+    let parked = parked_transactions::summary(parts, &mut BudgetedReader::new(parts), now_ms);
+    let mut all = UndeliveredMessages {
         permission: parts.config.get().broker.broker_permission,
         broadcasting,
         delayed: count_in_levels(parts),
-        timers: timers.as_ref().map_or(0, |(waiting, _)| *waiting) + timers_unread,
+        timers: timers.as_ref().map_or(0, |(pending, _)| *pending) + timers_unread,
         last_due_in_ms: last_due_ms(parts, timers).map(|due_ms| due_ms.saturating_sub(now_ms)),
-        transactions: parts.transaction_table.open()
-            + parts.transaction_table.rolled_back_within(slow_sender),
+        transactions: parts.transaction_table.open_count()
+            + parts.transaction_table.count_recent_rollbacks(slow_sender_grace),
         expired_transactions: parked.map_or(0, |parked| unsigned(parked.count)),
-        ..Undelivered::default()
+        ..UndeliveredMessages::default()
     };
     let lags =
-        [light_lags(parts, elsewhere), lags(parts, elsewhere), lite_lags(parts), pops_of_rocketmq(parts)]
+        [light_lags(parts, remote_groups), lags(parts, remote_groups), lite_lags(parts), revive_lags(parts)]
             .concat();
     let read: BTreeSet<&str> = lags.iter().map(|lag| lag.topic.as_str()).collect();
     for name in store.topics() {
@@ -82,8 +83,8 @@ fn count(
             all.unread.insert(name.to_string(), messages);
         }
     }
-    let light_queues = store.light().frozen();
-    let is_unread = |name: &str| light::lite_topic_of(name).is_none() && !read.contains(name);
+    let light_queues = store.light().snapshot();
+    let is_unread = |name: &str| light_queue::lite_topic_of(name).is_none() && !read.contains(name);
     let unread = light_queues.iter().filter(|(name, _)| is_unread(name));
     let unread: u64 = unread.map(|(name, queue)| queue.end.saturating_sub(store.min_offset(name, 0))).sum();
     all.unread.extend((unread > 0).then(|| ("%LMQ%*".to_owned(), unread)));
@@ -106,8 +107,8 @@ fn lag(parts: &BrokerParts, group: &str, topic: &str, messages: u64) -> GroupLag
 }
 
 /// The groups that pull or pop.
-fn lags(parts: &BrokerParts, elsewhere: &GroupsByTopic) -> Vec<GroupLag> {
-    let (names, mut groups) = (parts.groups.read().names(), elsewhere.clone());
+fn lags(parts: &BrokerParts, remote_groups: &GroupsByTopic) -> Vec<GroupLag> {
+    let (names, mut groups) = (parts.groups.read().names(), remote_groups.clone());
     for group in names {
         for name in topics_of(parts, &group) {
             groups.entry(name).or_default().insert(group.clone());
@@ -116,11 +117,11 @@ fn lags(parts: &BrokerParts, elsewhere: &GroupsByTopic) -> Vec<GroupLag> {
     let mut lags = Vec::new();
     for (name, groups) in groups.iter().filter(|(name, _)| !topic::is_internal(name)) {
         let Some(topic) = parts.topics.get(name) else { continue };
-        let is_lite = |group: &str| parts.groups.get(group).is_some_and(|known| known.lite().is_some());
+        let is_lite = |group: &str| parts.groups.get(group).is_some_and(|config| config.lite().is_some());
         let groups = groups.iter().filter(|group| !is_lite(group));
         lags.extend(groups.map(|group| {
-            let has_offsets = elsewhere.get(name).is_some_and(|groups| groups.contains(group))
-                || !parts.offsets.of(group, name).is_empty();
+            let has_offsets = remote_groups.get(name).is_some_and(|groups| groups.contains(group))
+                || !parts.offsets.queue_offsets(group, name).is_empty();
             lag(parts, group, name, unconsumed(parts, group, Arc::clone(&topic), has_offsets))
         }));
     }
@@ -128,13 +129,13 @@ fn lags(parts: &BrokerParts, elsewhere: &GroupsByTopic) -> Vec<GroupLag> {
 }
 
 /// The groups that pull light queues. Neither has to be in a table.
-fn light_lags(parts: &BrokerParts, elsewhere: &GroupsByTopic) -> Vec<GroupLag> {
-    let of_others = elsewhere
+fn light_lags(parts: &BrokerParts, remote_groups: &GroupsByTopic) -> Vec<GroupLag> {
+    let remote = remote_groups
         .iter()
         .flat_map(|(name, groups)| groups.iter().map(move |group| ((group.clone(), name.clone()), None)));
-    let own = parts.offsets.all().into_iter().map(|(key, offsets)| (key, offsets.get(&0).copied()));
+    let local = parts.offsets.all().into_iter().map(|(key, offsets)| (key, offsets.get(&0).copied()));
     let offsets: BTreeMap<_, _> =
-        of_others.chain(own).filter(|((_, name), _)| light::is_light(name)).collect();
+        remote.chain(local).filter(|((_, name), _)| light_queue::is_light(name)).collect();
     let lags = offsets.into_iter().map(|((group, name), offset)| {
         let (min, max) = (parts.store.min_offset(&name, 0), parts.store.max_offset(&name, 0));
         // An offset beyond the end belongs to an expired queue of this name.
@@ -146,11 +147,11 @@ fn light_lags(parts: &BrokerParts, elsewhere: &GroupsByTopic) -> Vec<GroupLag> {
 
 /// A lite topic without a subscriber counts too: its consumer may be offline.
 fn lite_lags(parts: &BrokerParts) -> Vec<GroupLag> {
-    let recent = lite_lag::of_all(parts);
+    let recent = lite_lag::cached_lags(parts);
     let lags = if recent.values().any(|lag| lag.messages + lag.unclaimed > 0) {
         recent
     } else {
-        lite_lag::of_all_now(parts)
+        lite_lag::fresh_lags(parts)
     };
     let lags = lags.iter().map(|(group, lite)| GroupLag {
         is_online: parts.lite.table.clients_of(group) > 0,
@@ -160,26 +161,26 @@ fn lite_lags(parts: &BrokerParts) -> Vec<GroupLag> {
 }
 
 /// The records of RocketMQ's revive log that this broker has yet to read. Each can stand for popped messages.
-fn pops_of_rocketmq(parts: &BrokerParts) -> Vec<GroupLag> {
+fn revive_lags(parts: &BrokerParts) -> Vec<GroupLag> {
     let names = parts.store.topics().into_iter().filter(|name| name.starts_with(topic::REVIVE_PREFIX));
     let lags = names.map(|name| {
-        let left = parts.store.queues_of(&name).into_iter().map(|queue| {
+        let remaining = parts.store.queues_of(&name).into_iter().map(|queue| {
             let done = parts.offsets.get(topic::REVIVE_GROUP, &name, queue.queue_id());
             let next = done.map_or(0, |done| unsigned(done.saturating_add(1)));
             queue.max_offset().saturating_sub(next.max(queue.min_offset()))
         });
-        GroupLag { is_online: true, ..lag(parts, topic::REVIVE_GROUP, &name, left.sum()) }
+        GroupLag { is_online: true, ..lag(parts, topic::REVIVE_GROUP, &name, remaining.sum()) }
     });
     lags.collect()
 }
 
-fn last_due_ms(parts: &BrokerParts, timers: Option<(u64, Snapshot)>) -> Option<i64> {
-    let of_timers = match timers {
-        Some((waiting, _)) if waiting > TIMERS_READ_MAX => return None,
+fn last_due_ms(parts: &BrokerParts, timers: Option<(u64, TimerSnapshot)>) -> Option<i64> {
+    let last_timer_ms = match timers {
+        Some((pending, _)) if pending > TIMERS_READ_MAX => return None,
         timers => timers.and_then(|(_, timers)| timers.last()).map(|timer| timer.due_ms),
     };
     // The consume queue has the due time in the field for the tag.
-    let units = waiting_in_levels(parts)
-        .filter_map(|(_, queue, mut waiting)| queue.unit(waiting.next_back()?).ok()?);
-    units.map(|unit| unit.tags_code).max().max(of_timers)
+    let units = pending_in_levels(parts)
+        .filter_map(|(_, queue, mut pending)| queue.unit(pending.next_back()?).ok()?);
+    units.map(|unit| unit.tags_code).max().max(last_timer_ms)
 }

@@ -9,13 +9,13 @@ use protocol::body::ConsumerOffsetSerializeWrapper;
 use protocol::json::Json;
 use protocol::{RemotingCommand, RequestCode};
 
-use super::forgotten::is_forgetting;
 use super::light::split_key;
 use super::slave_commits::SlaveCommit;
+use super::tombstones::is_offset_removal;
 use super::{
-    OffsetChange, OffsetCommit, OffsetTable, QueueName, QueueOffsets, TABLE, commit_all, commit_bytes,
+    OffsetChange, OffsetCommit, OffsetTable, QueueKey, QueueOffsets, TABLE, commit_all, commit_bytes,
 };
-use crate::state::{Change, Keep, StateError, TableFile, decode, encode, pretty, read_file};
+use crate::state::{Change, Persistence, StateError, TableFile, decode, encode, pretty, read_file};
 
 /// Separates topic and group in a key. Source: RocketMQ `ConsumerOffsetManager.TOPIC_GROUP_SEPARATOR`.
 const SEPARATOR: char = '@';
@@ -58,7 +58,7 @@ impl OffsetTable {
             offset_table: by_key(self.all()),
             losses,
             group_starts,
-            waiting_reset_table: Some(by_key(self.forgotten())).filter(|keys| !keys.is_empty()),
+            waiting_reset_table: Some(by_key(self.tombstones())).filter(|keys| !keys.is_empty()),
             ..ConsumerOffsetSerializeWrapper::default()
         }
     }
@@ -77,10 +77,10 @@ impl OffsetTable {
     }
 
     /// Makes the next saves write the whole file: a journal has only commits.
-    pub(super) fn save_whole(&self) {
+    pub(super) fn request_full_save(&self) {
         // The second one renews the `.bak`, which stands in for a damaged file.
-        self.whole_saves.store(2, Relaxed);
-        self.note_change();
+        self.full_saves_due.store(2, Relaxed);
+        self.bump_revision();
     }
 }
 
@@ -93,44 +93,44 @@ impl TableFile for OffsetTable {
         Some(RequestCode::GetAllConsumerOffset)
     }
 
-    fn keep(&self) -> Keep {
-        Keep::FromTimeToTime
+    fn persistence(&self) -> Persistence {
+        Persistence::Periodic
     }
 
-    fn is_kept_first(&self, change: &[u8]) -> bool {
+    fn is_write_ahead(&self, change: &[u8]) -> bool {
         // Commits are many and large, and need not be parsed for this.
         if change.starts_with(br#"{"Commit""#) {
-            return is_forgetting(change);
+            return is_offset_removal(change);
         }
         matches!(decode(TABLE, change), Ok(OffsetChange::Reset { .. }))
     }
 
-    fn has_own_changes(&self) -> bool {
-        !self.at_slave.lock().is_empty()
+    fn has_local_changes(&self) -> bool {
+        !self.slave_commits.lock().is_empty()
     }
 
     fn requests_for_master(&self, text: &[u8], has_lost_messages: bool) -> Vec<RemotingCommand> {
         let Ok(master) = read_file::<ConsumerOffsetSerializeWrapper>(TABLE, text) else { return Vec::new() };
-        let at_master =
-            |(group, topic, queue): &QueueName| offset_in(&master.offset_table, group, topic, *queue);
-        self.commits_for_master(at_master, has_lost_messages)
+        let master_offset =
+            |(group, topic, queue): &QueueKey| offset_in(&master.offset_table, group, topic, *queue);
+        self.commits_for_master(master_offset, has_lost_messages)
     }
 
-    fn master_answered(&self, request: &RemotingCommand) {
-        self.forget_slave_commit(request);
+    fn on_master_response(&self, request: &RemotingCommand) {
+        self.remove_slave_commit(request);
     }
 
-    fn adopted(&self) {
+    fn on_adopted(&self) {
         self.has_copied_master.store(true, std::sync::atomic::Ordering::Release);
     }
 
     fn text(&self) -> Vec<u8> {
         let resets = self.resets.all().into_iter().map(|(group, topic, queues)| ((group, topic), queues));
-        let resets = resets.chain(self.forgotten());
+        let resets = resets.chain(self.tombstones());
         let resets =
             Some(by_key(resets)).filter(|resets| !resets.is_empty() && !planted(Bug::ResetForgotten));
         let mut bases = BTreeMap::<_, QueueOffsets>::new();
-        for ((group, topic, queue), commit) in &*self.at_slave.lock() {
+        for ((group, topic, queue), commit) in &*self.slave_commits.lock() {
             bases.entry((group.to_string(), topic.to_string())).or_default().insert(*queue, commit.base);
         }
         let slave_commit_table = Some(by_key(bases)).filter(|bases| !bases.is_empty());
@@ -140,13 +140,14 @@ impl TableFile for OffsetTable {
     }
 
     fn take_unsaved(&self, bytes_max: usize) -> Option<Vec<Change>> {
-        let has_removed = self.whole_saves.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
+        let has_removed =
+            self.full_saves_due.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
         let (mut commits, mut bytes) = (Vec::new(), 0);
         for group in self.group_names() {
             let groups = self.groups.read();
             for (topic, queues) in groups.get(&group).into_iter().flatten() {
-                for (&queue, place) in queues {
-                    let Some(offset) = place.take_unsaved() else { continue };
+                for (&queue, slot) in queues {
+                    let Some(offset) = slot.take_unsaved() else { continue };
                     bytes += commit_bytes(&group, topic);
                     if bytes <= bytes_max {
                         let (group, topic) = (group.to_string(), topic.to_string());
@@ -163,37 +164,37 @@ impl TableFile for OffsetTable {
         })
     }
 
-    fn changes(&self) -> u64 {
-        self.changes.load(Acquire)
+    fn revision(&self) -> u64 {
+        self.revision.load(Acquire)
     }
 
     /// A known offset that the text lacks becomes 0: the master has deleted its topic or its group, or has lost it. The old offset
     /// would skip messages of a new topic of that name, and without any the group would begin at the end of the queue.
     fn load(&self, text: &[u8]) -> Result<bool, StateError> {
         let body: ConsumerOffsetSerializeWrapper = read_file(TABLE, text)?;
-        let before = self.changes();
+        let before = self.revision();
         if let Some(losses) = &body.losses {
             let (known, losses) = (encode(&self.losses.snapshot()), decode(TABLE, losses.as_bytes())?);
             if encode(&losses) != known {
                 self.losses.restore(losses);
-                self.save_whole();
+                self.request_full_save();
             }
         }
-        let forgotten = body.waiting_reset_table.iter().flatten().filter(|(_, queues)| queues.is_empty());
-        self.load_forgotten(forgotten.map(|(key, _)| key.as_str()));
+        let tombstones = body.waiting_reset_table.iter().flatten().filter(|(_, queues)| queues.is_empty());
+        self.load_tombstones(tombstones.map(|(key, _)| key.as_str()));
         let starts = body.group_starts.as_ref().map(|starts| decode(TABLE, starts.as_bytes()));
         self.restore_starts(starts.transpose()?.unwrap_or_default());
-        let is_lacking = |known: &OffsetCommit| {
+        let is_missing = |known: &OffsetCommit| {
             offset_in(&body.offset_table, &known.group, &known.topic, known.queue).is_none()
         };
-        let lacking: Vec<OffsetCommit> = self.commits().filter(is_lacking).collect();
+        let missing: Vec<OffsetCommit> = self.commits().filter(is_missing).collect();
         let rewound =
-            lacking.iter().map(|known| (known.group.as_str(), known.topic.as_str(), known.queue, 0));
+            missing.iter().map(|known| (known.group.as_str(), known.topic.as_str(), known.queue, 0));
         for (group, topic, queue, offset) in entries(&body.offset_table).chain(rewound) {
-            let is_own = || self.at_slave.lock().contains_key(&(group.into(), topic.into(), queue));
+            let is_own = || self.slave_commits.lock().contains_key(&(group.into(), topic.into(), queue));
             if self.get(group, topic, queue) != Some(offset) && !is_own() {
                 // A master that returns as a slave has no consumer left to give its resets to.
-                if self.waiting_reset(group, topic, queue).is_some() {
+                if self.pending_reset(group, topic, queue).is_some() {
                     self.resets.change(|resets| resets.end(group, topic, queue));
                 }
                 self.set(group, topic, queue, offset);
@@ -203,8 +204,8 @@ impl TableFile for OffsetTable {
             self.resets.change(|resets| resets.assign(group, topic, &[(queue, offset)].into()));
         }
         for (group, topic, queue, base) in body.slave_commit_table.iter().flat_map(entries) {
-            self.at_slave.lock().insert((group.into(), topic.into(), queue), SlaveCommit::new(base));
+            self.slave_commits.lock().insert((group.into(), topic.into(), queue), SlaveCommit::new(base));
         }
-        Ok(self.changes() != before)
+        Ok(self.revision() != before)
     }
 }

@@ -7,7 +7,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use parking_lot::Mutex;
 
-use super::Consumer;
+use super::QueueConsumer;
 
 /// The most entries. With one more, all are forgotten.
 const ENTRIES_MAX: usize = 500_000;
@@ -16,37 +16,37 @@ const ENTRIES_MAX: usize = 500_000;
 #[derive(Debug, Default)]
 pub(crate) struct FirstPulls {
     /// The clients that have asked for an offset which their group lacks, with the offset of the response, if that had one.
-    asked: Mutex<HashMap<u64, Option<i64>>>,
+    expected: Mutex<HashMap<u64, Option<i64>>>,
 }
 
 impl FirstPulls {
     /// Expects the first pull of a client that has asked for its group's offset. `answered` is where the broker told it to begin.
-    pub(crate) fn expect(&self, consumer: Consumer<'_>, answered: Option<i64>) {
-        let mut asked = self.asked.lock();
-        if asked.len() >= ENTRIES_MAX {
-            asked.clear();
+    pub(crate) fn expect(&self, consumer: QueueConsumer<'_>, returned_offset: Option<i64>) {
+        let mut expected = self.expected.lock();
+        if expected.len() >= ENTRIES_MAX {
+            expected.clear();
         }
-        asked.insert(key_of(consumer), answered);
+        expected.insert(key_of(consumer), returned_offset);
     }
 
     /// Whether this client's first pull is expected.
-    pub(crate) fn is_expected(&self, consumer: Consumer<'_>) -> bool {
-        self.asked.lock().contains_key(&key_of(consumer))
+    pub(crate) fn is_expected(&self, consumer: QueueConsumer<'_>) -> bool {
+        self.expected.lock().contains_key(&key_of(consumer))
     }
 
     /// Where the group begins, if a pull at `offset` is the expected one.
-    pub(crate) fn take(&self, consumer: Consumer<'_>, offset: i64) -> Option<i64> {
-        let answered = self.asked.lock().remove(&key_of(consumer))?;
-        Some(answered.map_or(offset, |answered| answered.min(offset)))
+    pub(crate) fn take(&self, consumer: QueueConsumer<'_>, offset: i64) -> Option<i64> {
+        let returned_offset = self.expected.lock().remove(&key_of(consumer))?;
+        Some(returned_offset.map_or(offset, |returned_offset| returned_offset.min(offset)))
     }
 
-    pub(super) fn forget_expected(&self) {
-        self.asked.lock().clear();
+    pub(super) fn clear(&self) {
+        self.expected.lock().clear();
     }
 }
 
 /// The address identifies a client, also in a request that a follower has forwarded.
-fn key_of(Consumer { group, topic, queue, caller }: Consumer<'_>) -> u64 {
+fn key_of(QueueConsumer { group, topic, queue, caller }: QueueConsumer<'_>) -> u64 {
     hash_of((caller.address(), group, topic, queue))
 }
 

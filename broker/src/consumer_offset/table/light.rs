@@ -3,19 +3,19 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use protocol::light;
+use protocol::light_queue;
 use protocol::topic::REVIVE_GROUP;
 
 use super::{OffsetChange, OffsetCommit, OffsetTable, commit_all};
 use crate::state::Change;
 
 /// What follows the topic in a key `topic@group` of a light group. No light queue has it in its name.
-pub(crate) const BEFORE_LIGHT_GROUP: &str = "@%LMQ%";
+pub(crate) const LIGHT_GROUP_SEPARATOR: &str = "@%LMQ%";
 
 /// The topic and the group of a key. Only light queues and light groups can have `@` in their names.
 pub(super) fn split_key(key: &str) -> Option<(&str, &str)> {
-    match key.find(BEFORE_LIGHT_GROUP) {
-        _ if !light::is_light(key) => key.split_once('@'),
+    match key.find(LIGHT_GROUP_SEPARATOR) {
+        _ if !light_queue::is_light(key) => key.split_once('@'),
         Some(at) => Some((&key[..at], &key[at + 1..])),
         None => key.rsplit_once('@'),
     }
@@ -23,7 +23,7 @@ pub(super) fn split_key(key: &str) -> Option<(&str, &str)> {
 
 /// Whether the deletion of `topic` deletes the offsets in `name`.
 pub(crate) fn is_deleted_with(name: &str, topic: &str) -> bool {
-    name == topic || light::lite_topic_of(name).is_some_and(|(parent, _)| parent == topic)
+    name == topic || light_queue::lite_topic_of(name).is_some_and(|(parent, _)| parent == topic)
 }
 
 impl OffsetTable {
@@ -35,37 +35,38 @@ impl OffsetTable {
 
     /// Whether a leader takes an offset in one more queue.
     pub(super) fn admits(&self, group: &str, topic: &str) -> bool {
-        let has_reserve = !light::is_light(group) && !light::is_light(topic);
-        self.places.load(Relaxed) < if has_reserve { self.limit_with_reserve() } else { self.limit }
+        let has_reserve = !light_queue::is_light(group) && !light_queue::is_light(topic);
+        self.slot_count.load(Relaxed) < if has_reserve { self.limit_with_reserve() } else { self.limit }
     }
 
     /// The groups with an offset in one of these light queues, each with the queue, unless a reset to 0 waits for them.
-    pub(crate) fn readers_to_reset(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<(String, String)> {
+    pub(crate) fn readers_to_reset(&self, is_selected: impl Fn(&str) -> bool) -> Vec<(String, String)> {
         let mut readers = Vec::new();
         for (group, topics) in self.groups.read().iter() {
             readers.extend(
                 topics
                     .keys()
-                    .filter(|topic| is_wanted(topic))
+                    .filter(|topic| is_selected(topic))
                     .map(|topic| (group.to_string(), topic.to_string())),
             );
         }
-        readers.retain(|(group, topic)| self.waiting_reset(group, topic, 0) != Some(0));
+        readers.retain(|(group, topic)| self.pending_reset(group, topic, 0) != Some(0));
         readers.sort_unstable();
         readers
     }
 
     /// Changes that move every offset beyond the end of its queue back to that end; in a lite topic to its first message.
-    pub(crate) fn back_to(&self, end: impl Fn(&str, u32) -> i64) -> Vec<Change> {
-        let past = self.commits().filter_map(|commit| {
+    pub(crate) fn truncation_changes(&self, end: impl Fn(&str, u32) -> i64) -> Vec<Change> {
+        let beyond_end = self.commits().filter_map(|commit| {
             // The offset of the revive group is that of its last record, and -1 in an empty queue.
             let end = end(&commit.topic, commit.queue) - i64::from(commit.group == REVIVE_GROUP);
-            let offset = if commit.topic.starts_with(light::LITE_PREFIX) { 0 } else { end };
+            let offset = if commit.topic.starts_with(light_queue::LITE_PREFIX) { 0 } else { end };
             (commit.offset > end).then_some(OffsetCommit { offset, ..commit })
         });
         // A commit is ignored while a reset waits.
-        let (reset, committed): (Vec<_>, Vec<_>) =
-            past.partition(|past| self.waiting_reset(&past.group, &past.topic, past.queue).is_some());
+        let (reset, committed): (Vec<_>, Vec<_>) = beyond_end.partition(|beyond_end| {
+            self.pending_reset(&beyond_end.group, &beyond_end.topic, beyond_end.queue).is_some()
+        });
         let mut changes = commit_all(committed);
         changes.extend(reset.into_iter().map(|OffsetCommit { group, topic, queue, offset }| {
             Change::from(OffsetChange::Reset { group, topic, offsets: [(queue, offset)].into() })

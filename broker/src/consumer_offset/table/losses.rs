@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
-use progress::{Epochs, LossChange};
+use progress::{LossChange, LossEpochs};
 use store::{MessageStore, StoreError};
 
 use super::{OffsetChange, OffsetTable};
@@ -21,39 +21,39 @@ pub(super) fn loss_change(change: LossChange) -> Change {
 
 /// The epochs, shared.
 #[derive(Debug, Default)]
-pub(super) struct Losses {
-    state: RwLock<Epochs>,
+pub(super) struct SharedLossEpochs {
+    state: RwLock<LossEpochs>,
     /// A copy for pulls, which as a rule need no lock.
     restored_at: AtomicU64,
 }
 
-impl Losses {
-    pub(super) fn first_missed(
+impl SharedLossEpochs {
+    pub(super) fn first_missed_loss(
         &self,
         consumer: Option<&str>,
         topic: &str,
         queue: u32,
         log_start: u64,
     ) -> Option<u64> {
-        self.state.read().first_missed(consumer, topic, queue, log_start)
+        self.state.read().first_missed_loss(consumer, topic, queue, log_start)
     }
 
     pub(super) fn has_foreign_offsets(&self, log_start: u64) -> bool {
         self.state.read().has_foreign_offsets(log_start)
     }
 
-    pub(super) fn snapshot(&self) -> Epochs {
+    pub(super) fn snapshot(&self) -> LossEpochs {
         self.state.read().clone()
     }
 
-    pub(super) fn restore(&self, snapshot: Epochs) {
+    pub(super) fn restore(&self, snapshot: LossEpochs) {
         self.change(|state| *state = snapshot);
     }
 
-    fn change(&self, change: impl FnOnce(&mut Epochs)) {
+    fn change(&self, change: impl FnOnce(&mut LossEpochs)) {
         let mut state = self.state.write();
         change(&mut state);
-        self.restored_at.store(state.began_at(), Ordering::Release);
+        self.restored_at.store(state.started_at(), Ordering::Release);
     }
 }
 
@@ -69,19 +69,19 @@ pub(super) fn end_at_loss(
 
 impl OffsetTable {
     /// The change after which the offsets beyond the store's present end are assigned again.
-    pub(crate) fn begin_epoch(store: &MessageStore) -> Change {
+    pub(crate) fn start_epoch(store: &MessageStore) -> Change {
         loss_change(LossChange::Restore { position: store.applied().max(EMPTY_LOG), is_foreign: false })
     }
 
     /// The same when consumers may come from an unrelated log, and this one ended at `position`. Then no offset beyond a stored one counts.
-    pub(crate) fn begin_foreign_epoch(position: u64) -> Change {
+    pub(crate) fn start_foreign_epoch(position: u64) -> Change {
         loss_change(LossChange::Restore { position: position.max(EMPTY_LOG), is_foreign: true })
     }
 
     /// Has each queue leave a gap before its next message. Returns the change that tells later leaders.
     pub(crate) fn leave_gaps(store: &MessageStore) -> Change {
         let position = store.applied();
-        store.continue_after_power_cut(position);
+        store.resume_after_power_cut(position);
         loss_change(LossChange::PowerCut { position })
     }
 
@@ -104,13 +104,13 @@ impl OffsetTable {
     /// The offset of a queue's first message after the earliest such loss; 0 if the queue cannot be read.
     pub(crate) fn first_since_restore(&self, store: &MessageStore, topic: &str, queue: u32) -> Option<u64> {
         self.restored_at(store)?;
-        let position = self.losses.first_missed(None, topic, queue, store.commit_log_min())?;
+        let position = self.losses.first_missed_loss(None, topic, queue, store.commit_log_min())?;
         Some(end_at_loss(store, topic, queue, position).unwrap_or(0))
     }
 
     pub(super) fn apply_loss(&self, change: LossChange) {
         self.losses.change(|state| state.apply(change));
-        self.save_whole();
+        self.request_full_save();
     }
 }
 
@@ -139,6 +139,6 @@ mod tests {
         offsets.apply(change).unwrap();
         let saved = r#"{"power_cut_at":0,"restored_at":9,"began_ms":5,"verified":{},"verified_count":0,"earlier":[]}"#;
         assert_eq!(offsets.losses.snapshot(), serde_json::from_str(saved).unwrap());
-        assert_eq!(offsets.losses.first_missed(None, "T", 0, 0), Some(9));
+        assert_eq!(offsets.losses.first_missed_loss(None, "T", 0, 0), Some(9));
     }
 }

@@ -14,7 +14,7 @@ pub(super) struct QueueOffset {
     /// The offset that consumers reported last to this leader: noted, on its way to the log, or committed.
     reported: AtomicI64,
     /// Whether `reported` is noted, and not on its way to the log yet.
-    is_noted: AtomicBool,
+    is_buffered: AtomicBool,
     /// Whether `committed` has changed since it was taken for the disk.
     is_unsaved: AtomicBool,
 }
@@ -24,54 +24,54 @@ impl QueueOffset {
         Self {
             committed: AtomicI64::new(NONE),
             reported: AtomicI64::new(NONE),
-            is_noted: AtomicBool::new(false),
+            is_buffered: AtomicBool::new(false),
             is_unsaved: AtomicBool::new(false),
         }
     }
 
     /// Notes an offset; returns whether the queue must be added to the list of queues with a note.
-    pub(super) fn note(&self, offset: i64) -> bool {
+    pub(super) fn buffer(&self, offset: i64) -> bool {
         let reported = self.reported.load(Ordering::Acquire);
         // Consumers repeat offsets. But a repeated older offset may replace a newer one that is on its way to the log.
         let is_known = self.committed.load(Ordering::Relaxed) == offset
             && (reported == NONE || reported == offset)
-            && !self.is_noted.load(Ordering::Acquire);
+            && !self.is_buffered.load(Ordering::Acquire);
         if is_known {
             return false;
         }
         // The order matters: a thread that takes the note in between either takes this offset, or finds the queue in the list
         // again.
         self.reported.store(offset, Ordering::Release);
-        !self.is_noted.swap(true, Ordering::AcqRel)
+        !self.is_buffered.swap(true, Ordering::AcqRel)
     }
 
     /// The same only if there is no other offset.
-    pub(super) fn note_first(&self, offset: i64) -> bool {
+    pub(super) fn buffer_if_absent(&self, offset: i64) -> bool {
         self.committed() == NONE
             && self.reported.compare_exchange(NONE, offset, Ordering::AcqRel, Ordering::Acquire).is_ok()
-            && !self.is_noted.swap(true, Ordering::AcqRel)
+            && !self.is_buffered.swap(true, Ordering::AcqRel)
     }
 
     /// Takes the note for the log; [`NONE`] if it was dropped.
-    pub(super) fn take_note(&self) -> i64 {
-        self.is_noted.swap(false, Ordering::AcqRel);
+    pub(super) fn take_buffered(&self) -> i64 {
+        self.is_buffered.swap(false, Ordering::AcqRel);
         self.reported.load(Ordering::Acquire)
     }
 
     /// Notes a refused offset again; false when consumers reported another offset since, or the note was dropped.
-    pub(super) fn note_again(&self, offset: i64) -> bool {
-        self.reported.load(Ordering::Acquire) == offset && !self.is_noted.swap(true, Ordering::AcqRel)
+    pub(super) fn rebuffer(&self, offset: i64) -> bool {
+        self.reported.load(Ordering::Acquire) == offset && !self.is_buffered.swap(true, Ordering::AcqRel)
     }
 
     /// Drops the reported offset.
-    pub(super) fn forget(&self) {
+    pub(super) fn clear_reported(&self) {
         self.reported.store(NONE, Ordering::Release);
     }
 
     /// The same including the note, because the list of queues with a note was cleared.
-    pub(super) fn forget_all(&self) {
-        self.is_noted.store(false, Ordering::Release);
-        self.forget();
+    pub(super) fn clear_buffered(&self) {
+        self.is_buffered.store(false, Ordering::Release);
+        self.clear_reported();
     }
 
     /// The committed offset, or [`NONE`].

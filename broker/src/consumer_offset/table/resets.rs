@@ -3,14 +3,14 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use parking_lot::Mutex;
-use progress::{ResetStep, Resets};
+use progress::{PendingResets, ResetAction};
 
 use super::{OffsetTable, QueueOffsets};
 
 /// The resets, shared.
 #[derive(Debug, Default)]
 pub(super) struct SharedResets {
-    resets: Mutex<Resets>,
+    resets: Mutex<PendingResets>,
     /// Almost always false, and then `resets` need not be locked.
     has_any: AtomicBool,
 }
@@ -20,25 +20,31 @@ impl SharedResets {
         self.resets.lock().all()
     }
 
-    pub(super) fn change(&self, change: impl FnOnce(&mut Resets)) {
+    pub(super) fn change(&self, change: impl FnOnce(&mut PendingResets)) {
         let mut resets = self.resets.lock();
         change(&mut resets);
         self.has_any.store(!resets.is_empty(), Relaxed);
     }
 
-    fn if_any<T>(&self, look: impl FnOnce(&mut Resets) -> Option<T>) -> Option<T> {
-        if self.has_any.load(Relaxed) { look(&mut self.resets.lock()) } else { None }
+    fn if_any<T>(&self, f: impl FnOnce(&mut PendingResets) -> Option<T>) -> Option<T> {
+        if self.has_any.load(Relaxed) { f(&mut self.resets.lock()) } else { None }
     }
 }
 
 impl OffsetTable {
     /// The offset to which the group's next pull of this queue is reset.
-    pub fn waiting_reset(&self, group: &str, topic: &str, queue: u32) -> Option<i64> {
-        self.resets.if_any(|resets| resets.waiting(group, topic, queue))
+    pub fn pending_reset(&self, group: &str, topic: &str, queue: u32) -> Option<i64> {
+        self.resets.if_any(|resets| resets.pending_offset(group, topic, queue))
     }
 
     /// What a pull at this offset does about a reset; `None` if none waits.
-    pub(crate) fn reset_step(&self, group: &str, topic: &str, queue: u32, offset: i64) -> Option<ResetStep> {
+    pub(crate) fn reset_action(
+        &self,
+        group: &str,
+        topic: &str,
+        queue: u32,
+        offset: i64,
+    ) -> Option<ResetAction> {
         self.resets.if_any(|resets| resets.on_pull(group, topic, queue, offset))
     }
 }

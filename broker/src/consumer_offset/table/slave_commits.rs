@@ -11,7 +11,7 @@ use protocol::header::{GetSubscriptionGroupConfigRequestHeader, UpdateConsumerOf
 use protocol::{RemotingCommand, RequestCode};
 use store::MessageStore;
 
-use super::{Consumer, OffsetTable, QueueName};
+use super::{OffsetTable, QueueConsumer, QueueKey};
 
 /// Stands for "no offset" in the file.
 const NO_OFFSET: i64 = -1;
@@ -48,7 +48,7 @@ impl OffsetTable {
     }
 
     /// Notes an offset on a slave, which keeps it for its master.
-    pub(crate) fn note_at_slave(
+    pub(crate) fn buffer_at_slave(
         &self,
         store: &MessageStore,
         group: &str,
@@ -58,38 +58,38 @@ impl OffsetTable {
     ) {
         let base = self.get(group, topic, queue).unwrap_or(NO_OFFSET);
         let last_consumed = position_before(store, topic, queue, offset);
-        self.note(group, topic, queue, offset);
-        let Some(name) = self.name(group, topic, queue) else { return };
-        let mut at_slave = self.at_slave.lock();
+        self.buffer(group, topic, queue, offset);
+        let Some(name) = self.queue_key(group, topic, queue) else { return };
+        let mut slave_commits = self.slave_commits.lock();
         let first = || {
-            self.save_whole();
+            self.request_full_save();
             SlaveCommit::new(base)
         };
-        let commit = at_slave.entry(name).or_insert_with(first);
+        let commit = slave_commits.entry(name).or_insert_with(first);
         *commit = SlaveCommit { offset: Some(offset), last_consumed, ..*commit };
     }
 
     /// Called on a master: the offset to take from a request, which may be a slave's. If the slave's queue had other messages, its
     /// topic was deleted since, and the offset would skip messages of the new one.
-    pub(crate) fn offset_to_take(
+    pub(crate) fn offset_to_accept(
         &self,
         store: &MessageStore,
         request: &RemotingCommand,
-        Consumer { group, topic, queue, .. }: Consumer<'_>,
+        QueueConsumer { group, topic, queue, .. }: QueueConsumer<'_>,
         offset: i64,
     ) -> Option<i64> {
-        let Some(at_slave) = request.ext_fields.get(LAST_CONSUMED) else { return Some(offset) };
-        if at_slave.parse().ok() == position_before(store, topic, queue, offset) {
+        let Some(slave_position) = request.ext_fields.get(LAST_CONSUMED) else { return Some(offset) };
+        if slave_position.parse().ok() == position_before(store, topic, queue, offset) {
             return Some(offset);
         }
         self.get(group, topic, queue).is_none().then_some(0)
     }
 
     /// Called on a master, which may have been a slave. Returns whether it had commits that its master never got.
-    pub(crate) fn forget_slave_commits(&self) -> bool {
-        let had_any = !std::mem::take(&mut *self.at_slave.lock()).is_empty();
+    pub(crate) fn clear_slave_commits(&self) -> bool {
+        let had_any = !std::mem::take(&mut *self.slave_commits.lock()).is_empty();
         if had_any {
-            self.save_whole();
+            self.request_full_save();
         }
         had_any
     }
@@ -97,21 +97,21 @@ impl OffsetTable {
     /// The requests for a master that has these offsets, and may have lost messages that consumers read here.
     pub(super) fn commits_for_master(
         &self,
-        at_master: impl Fn(&QueueName) -> Option<i64>,
+        master_offset: impl Fn(&QueueKey) -> Option<i64>,
         has_lost_messages: bool,
     ) -> Vec<RemotingCommand> {
         let (mut requests, mut new_groups) = (Vec::new(), BTreeSet::new());
         self.retain_slave_commits(|name @ (group, topic, queue), commit| {
-            let known = at_master(name).unwrap_or(NO_OFFSET);
-            let was_deleted = known == NO_OFFSET && commit.base > 0;
-            let of_earlier_run =
-                || self.get(group, topic, *queue).filter(|_| known == commit.base && known > 0);
-            let counting =
-                commit.offset.or_else(of_earlier_run).filter(|_| !has_lost_messages && !was_deleted);
-            commit.offset = Some(counting.unwrap_or(0)).filter(|offset| *offset > known);
-            commit.last_consumed = commit.last_consumed.filter(|_| counting.is_some());
+            let current = master_offset(name).unwrap_or(NO_OFFSET);
+            let was_deleted = current == NO_OFFSET && commit.base > 0;
+            let earlier_run_offset =
+                || self.get(group, topic, *queue).filter(|_| current == commit.base && current > 0);
+            let valid_offset =
+                commit.offset.or_else(earlier_run_offset).filter(|_| !has_lost_messages && !was_deleted);
+            commit.offset = Some(valid_offset.unwrap_or(0)).filter(|offset| *offset > current);
+            commit.last_consumed = commit.last_consumed.filter(|_| valid_offset.is_some());
             let Some(commit_offset) = commit.offset else { return false };
-            if (commit.base, known) == (NO_OFFSET, NO_OFFSET) && new_groups.insert(group.clone()) {
+            if (commit.base, current) == (NO_OFFSET, NO_OFFSET) && new_groups.insert(group.clone()) {
                 // The group may have begun at this slave. This request creates it at the master, which else refuses its offsets.
                 let header = GetSubscriptionGroupConfigRequestHeader { group: (&**group).into() };
                 requests
@@ -131,23 +131,23 @@ impl OffsetTable {
     }
 
     /// The master has answered one of these requests.
-    pub(super) fn forget_slave_commit(&self, request: &RemotingCommand) {
+    pub(super) fn remove_slave_commit(&self, request: &RemotingCommand) {
         let Ok(header) = request.header::<UpdateConsumerOffsetRequestHeader>() else { return };
         let (group, topic) = (header.consumer_group.as_str(), header.topic.as_str());
         let name = (group.into(), topic.into(), header.queue_id.unsigned_abs());
-        let mut at_slave = self.at_slave.lock();
-        if at_slave.get(&name).is_some_and(|commit| commit.offset == Some(header.commit_offset)) {
-            at_slave.remove(&name);
-            self.save_whole();
+        let mut slave_commits = self.slave_commits.lock();
+        if slave_commits.get(&name).is_some_and(|commit| commit.offset == Some(header.commit_offset)) {
+            slave_commits.remove(&name);
+            self.request_full_save();
         }
     }
 
-    fn retain_slave_commits(&self, keep: impl FnMut(&QueueName, &mut SlaveCommit) -> bool) {
-        let mut at_slave = self.at_slave.lock();
-        let before = at_slave.len();
-        at_slave.retain(keep);
-        if at_slave.len() < before {
-            self.save_whole();
+    fn retain_slave_commits(&self, keep: impl FnMut(&QueueKey, &mut SlaveCommit) -> bool) {
+        let mut slave_commits = self.slave_commits.lock();
+        let before = slave_commits.len();
+        slave_commits.retain(keep);
+        if slave_commits.len() < before {
+            self.request_full_save();
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use progress::Epochs;
+use progress::LossEpochs;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::starts::GroupStarts;
@@ -10,24 +10,24 @@ use super::{OffsetCommit, QueueOffsets};
 
 /// The content of a snapshot.
 #[derive(Debug, Deserialize)]
-pub(super) struct Snapshot {
+pub(super) struct OffsetSnapshot {
     pub(super) commits: Vec<OffsetCommit>,
     /// Offsets to which the next pulls are reset.
     pub(super) resets: Vec<(String, String, QueueOffsets)>,
     #[serde(default)]
-    pub(super) losses: Epochs,
+    pub(super) losses: LossEpochs,
     #[serde(default)]
     pub(super) starts: GroupStarts,
 }
 
 /// The same for serialization, without a copy of the names for each queue.
 #[derive(Serialize)]
-pub(super) struct SnapshotOf<'a> {
+pub(super) struct OffsetSnapshotRef<'a> {
     #[serde(serialize_with = "serialize_commits")]
     pub(super) commits: &'a BTreeMap<(String, String), QueueOffsets>,
     pub(super) resets: Vec<(String, String, QueueOffsets)>,
-    #[serde(skip_serializing_if = "Epochs::is_empty")]
-    pub(super) losses: Epochs,
+    #[serde(skip_serializing_if = "LossEpochs::is_empty")]
+    pub(super) losses: LossEpochs,
     #[serde(skip_serializing_if = "GroupStarts::is_empty")]
     pub(super) starts: GroupStarts,
 }

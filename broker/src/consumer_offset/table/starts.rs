@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use store::MessageStore;
 
 use super::{OffsetChange, OffsetTable, commit_bytes};
-use crate::state::{Change, cut};
+use crate::state::{Change, split_into_changes};
 
 /// A time in which a broker name had no leader, so that it may have missed the start of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub(crate) struct Outage {
 
 /// Where and when a group has started on a topic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Start {
+pub(crate) struct GroupStart {
     /// The group is owed the topic's messages from this position of the log on.
     pub(crate) position: u64,
     /// The time of the start, for broker names that have missed it. It is 0 if it is not known.
@@ -33,7 +33,7 @@ pub(crate) struct Start {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum StartChange {
     /// A group has started. An earlier start of the group stays in force.
-    Started { group: String, topic: String, start: Start },
+    Started { group: String, topic: String, start: GroupStart },
     /// An operator has deleted the group's offsets in the topic.
     Removed { group: String, topic: String },
     /// Sets or clears [`GroupStarts::outage`].
@@ -47,7 +47,7 @@ impl StartChange {
             Self::Started { group, topic, .. } | Self::Removed { group, topic } => commit_bytes(group, topic),
             Self::Outage(_) => commit_bytes("", ""),
         };
-        cut(starts, bytes_of, |starts| {
+        split_into_changes(starts, bytes_of, |starts| {
             OffsetChange::Commit { commits: Vec::new(), loss: None, starts }.into()
         })
     }
@@ -57,7 +57,7 @@ impl StartChange {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct GroupStarts {
     /// By group and topic.
-    groups: BTreeMap<String, BTreeMap<String, Start>>,
+    groups: BTreeMap<String, BTreeMap<String, GroupStart>>,
     /// The earliest outage after which this name has not caught up with the other names.
     outage: Option<Outage>,
 }
@@ -67,14 +67,14 @@ impl GroupStarts {
         self.groups.is_empty() && self.outage.is_none()
     }
 
-    fn get(&self, group: &str, topic: &str) -> Option<Start> {
+    fn get(&self, group: &str, topic: &str) -> Option<GroupStart> {
         self.groups.get(group)?.get(topic).copied()
     }
 }
 
 /// The replicated [`GroupStarts`], and what only this process knows about them.
 #[derive(Debug, Default)]
-pub(super) struct Starts {
+pub(super) struct StartsState {
     pub(super) replicated: GroupStarts,
     /// The groups and topics whose positions a classic broker has yet to write to its journal.
     unsaved: BTreeSet<(String, String)>,
@@ -84,7 +84,7 @@ pub(super) struct Starts {
 
 impl OffsetTable {
     /// The start of a group. Groups that started under release 0.11.0 or earlier have none.
-    pub(crate) fn start_of(&self, group: &str, topic: &str) -> Option<Start> {
+    pub(crate) fn group_start(&self, group: &str, topic: &str) -> Option<GroupStart> {
         self.starts.read().replicated.get(group, topic)
     }
 
@@ -118,30 +118,30 @@ impl OffsetTable {
                     let topics = starts.replicated.groups.entry(group.clone()).or_default();
                     topics.entry(topic.clone()).or_insert(start);
                     starts.unsaved.insert((group, topic));
-                    self.note_change();
+                    self.bump_revision();
                 }
             }
             StartChange::Removed { group, topic } => {
-                self.remove_starts(|of, name| of == group && name == topic)
+                self.remove_starts(|entry_group, name| entry_group == group && name == topic)
             }
             StartChange::Outage(outage) => {
                 self.starts.write().replicated.outage = outage;
-                self.save_whole();
+                self.request_full_save();
             }
         }
     }
 
     /// Removes the positions of deleted groups or topics.
-    pub(super) fn remove_starts(&self, is_gone: impl Fn(&str, &str) -> bool) {
-        self.remove_starts_if(|_, group, topic| is_gone(group, topic));
+    pub(super) fn remove_starts(&self, should_remove: impl Fn(&str, &str) -> bool) {
+        self.remove_starts_if(|_, group, topic| should_remove(group, topic));
     }
 
-    fn remove_starts_if(&self, is_gone: impl Fn(Start, &str, &str) -> bool) {
+    fn remove_starts_if(&self, should_remove: impl Fn(GroupStart, &str, &str) -> bool) {
         let starts = &mut *self.starts.write();
         starts.replicated.groups.retain(|group, topics| {
-            for (topic, _) in topics.extract_if(.., |topic, start| is_gone(*start, group, topic)) {
+            for (topic, _) in topics.extract_if(.., |topic, start| should_remove(*start, group, topic)) {
                 starts.unsaved.remove(&(group.clone(), topic));
-                self.save_whole();
+                self.request_full_save();
             }
             !topics.is_empty()
         });
@@ -149,14 +149,15 @@ impl OffsetTable {
 
     /// Replaces the positions by those of a snapshot, a file or a master. New ones go to the journal, like new offsets.
     pub(super) fn restore_starts(&self, restored: GroupStarts) {
-        let is_stale = |start: Start, group: &str, topic: &str| restored.get(group, topic) != Some(start);
+        let is_stale =
+            |start: GroupStart, group: &str, topic: &str| restored.get(group, topic) != Some(start);
         self.remove_starts_if(is_stale);
         if self.persisted_outage() != restored.outage {
             self.apply_start(StartChange::Outage(restored.outage));
         }
         for (group, topics) in restored.groups {
             for (topic, start) in
-                topics.into_iter().filter(|(topic, _)| self.start_of(&group, topic).is_none())
+                topics.into_iter().filter(|(topic, _)| self.group_start(&group, topic).is_none())
             {
                 self.apply_start(StartChange::Started { group: group.clone(), topic, start });
             }
@@ -202,7 +203,7 @@ mod tests {
         loaded.load(FILE.as_bytes()).unwrap();
         reloaded.load(&started().text()).unwrap();
         for table in [started(), restored, loaded, reloaded] {
-            assert_eq!(table.start_of("G", "T"), Some(Start { position: 7, unix_ms: 3 }));
+            assert_eq!(table.group_start("G", "T"), Some(GroupStart { position: 7, unix_ms: 3 }));
             assert_eq!(table.outage(), Some(Outage { position: 9, last_message_ms: 5 }));
             assert_eq!(table.snapshot(), SNAPSHOT.as_bytes());
             assert_eq!(table.digest(), OffsetTable::new(10).digest());
@@ -215,20 +216,22 @@ mod tests {
         for change in table.take_unsaved_starts() {
             replayed.apply(&change.bytes).unwrap();
         }
-        assert_eq!(replayed.start_of("G", "T"), Some(Start { position: 7, unix_ms: 3 }));
+        assert_eq!(replayed.group_start("G", "T"), Some(GroupStart { position: 7, unix_ms: 3 }));
         assert_eq!(table.take_unsaved_starts(), []);
     }
 
     #[test]
     fn a_position_is_deleted_with_its_group_its_topic_or_its_offsets() {
-        let of_group = OffsetChange::RemoveGroup { group: "G".into() };
-        let of_topic = OffsetChange::RemoveTopic { topic: "T".into() };
-        for changes in [vec![of_group.into()], vec![of_topic.into()], started().forgetting("G", "T")] {
+        let remove_group = OffsetChange::RemoveGroup { group: "G".into() };
+        let remove_topic = OffsetChange::RemoveTopic { topic: "T".into() };
+        for changes in
+            [vec![remove_group.into()], vec![remove_topic.into()], started().removal_changes("G", "T")]
+        {
             let table = started();
             for change in changes {
                 table.apply(&change.bytes).unwrap();
             }
-            assert_eq!(table.start_of("G", "T"), None);
+            assert_eq!(table.group_start("G", "T"), None);
         }
     }
 }

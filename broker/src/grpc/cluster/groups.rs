@@ -10,22 +10,22 @@ use protocol::body::{Body, SubscriptionGroupConfig};
 use protocol::header::GetSubscriptionGroupConfigRequestHeader;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
-use super::super::status::{Outcome, refused, status_of_answer};
-use super::{Cluster, TopicRoute, Upstream};
+use super::super::status::{CallResult, refused, status_from_response};
+use super::{ClusterView, TopicRoute, Upstream};
 use crate::consumer_group::Group;
 
 /// How long the configuration from another process is reused.
-const FRESH: Duration = Duration::from_secs(3);
+const CACHE_TTL: Duration = Duration::from_secs(3);
 /// The most cached groups.
 const GROUPS_MAX: usize = 10_000;
 
 /// The groups that other processes were asked for, by broker name and group.
 #[derive(Debug, Default)]
-pub(super) struct GroupCache(Mutex<HashMap<Key, (Instant, Arc<Group>)>>);
+pub(super) struct GroupCache(Mutex<HashMap<GroupKey, (Instant, Arc<Group>)>>);
 
-type Key = (Arc<str>, Box<str>);
+type GroupKey = (Arc<str>, Box<str>);
 
-impl Cluster {
+impl ClusterView {
     /// The configuration of a group on the first of these broker names that has it; `None` if none does. A follower that does not
     /// have the group yet asks its leader: with the defaults, a client would consume an ordered group's messages in parallel.
     ///
@@ -34,17 +34,17 @@ impl Cluster {
         &self,
         name: &str,
         brokers: &[Arc<Upstream>],
-    ) -> Outcome<Option<Arc<Group>>> {
+    ) -> CallResult<Option<Arc<Group>>> {
         self.find_group(name, brokers, false).await
     }
 
     /// The same on the broker names of a topic. The groups of a FIFO topic are created in advance, so one that is found nowhere
     /// probably is on the broker name that is down, and ordered: the lookup fails.
-    pub(in crate::grpc) async fn group_of(
+    pub(in crate::grpc) async fn group_for_route(
         &self,
         name: &str,
         route: &TopicRoute,
-    ) -> Outcome<Option<Arc<Group>>> {
+    ) -> CallResult<Option<Arc<Group>>> {
         self.find_group(name, &route.brokers(), route.topic.message_type() == Some("FIFO")).await
     }
 
@@ -53,8 +53,8 @@ impl Cluster {
         name: &str,
         brokers: &[Arc<Upstream>],
         needs_all: bool,
-    ) -> Outcome<Option<Arc<Group>>> {
-        if let Some(group) = self.known_group(name, brokers.iter()) {
+    ) -> CallResult<Option<Arc<Group>>> {
+        if let Some(group) = self.cached_group(name, brokers.iter()) {
             return Ok(Some(group));
         }
         let may_have_it = |broker: &&Arc<Upstream>| match broker.serving_replica() {
@@ -63,13 +63,13 @@ impl Cluster {
         };
         let (ready, others): (Vec<_>, Vec<_>) =
             brokers.iter().filter(may_have_it).partition(|broker| broker.is_ready());
-        let (mut has_answer, mut failure) = (ready.len() + others.len() < brokers.len(), None);
+        let (mut has_response, mut failure) = (ready.len() + others.len() < brokers.len(), None);
         for broker in ready.into_iter().chain(others) {
-            if has_answer && !needs_all && !broker.may_be_reachable() {
+            if has_response && !needs_all && !broker.may_be_reachable() {
                 continue;
             }
             match self.query_group(name, broker).await {
-                Ok(None) => has_answer = true,
+                Ok(None) => has_response = true,
                 Ok(found) => return Ok(found),
                 Err(status) => failure = Some(status),
             }
@@ -77,17 +77,21 @@ impl Cluster {
         let cache = self.groups.0.lock();
         let last = brokers.iter().find_map(|broker| cache.get(&(Arc::clone(broker.name()), name.into())));
         match failure {
-            Some(status) if !has_answer || needs_all && last.is_none() => Err(status),
+            Some(status) if !has_response || needs_all && last.is_none() => Err(status),
             _ => Ok(last.map(|(_, group)| Arc::clone(group))),
         }
     }
 
     /// The configuration of a group on the broker names of a topic, if that is known without asking another process.
-    pub(in crate::grpc) fn group_at_hand(&self, name: &str, route: &TopicRoute) -> Option<Arc<Group>> {
-        self.known_group(name, route.entries.iter().map(|entry| &entry.broker))
+    pub(in crate::grpc) fn cached_group_for_route(
+        &self,
+        name: &str,
+        route: &TopicRoute,
+    ) -> Option<Arc<Group>> {
+        self.cached_group(name, route.entries.iter().map(|entry| &entry.broker))
     }
 
-    fn known_group<'a>(
+    fn cached_group<'a>(
         &self,
         name: &str,
         mut brokers: impl Iterator<Item = &'a Arc<Upstream>> + Clone,
@@ -98,20 +102,20 @@ impl Cluster {
         local.or_else(|| {
             let (cache, now) = (self.groups.0.lock(), self.runtime.now());
             brokers.find_map(|broker| {
-                let (since, group) = cache.get(&(Arc::clone(broker.name()), name.into()))?;
-                (now < *since + FRESH).then(|| Arc::clone(group))
+                let (fetched_at, group) = cache.get(&(Arc::clone(broker.name()), name.into()))?;
+                (now < *fetched_at + CACHE_TTL).then(|| Arc::clone(group))
             })
         })
     }
 
-    async fn query_group(&self, name: &str, broker: &Arc<Upstream>) -> Outcome<Option<Arc<Group>>> {
+    async fn query_group(&self, name: &str, broker: &Arc<Upstream>) -> CallResult<Option<Arc<Group>>> {
         let header = GetSubscriptionGroupConfigRequestHeader { group: name.into() };
         let request = RemotingCommand::request_with(RequestCode::GetSubscriptionGroupConfig, &header);
         let response = broker.query(request).await?;
-        let unserved =
+        let unavailable =
             [ResponseCode::SystemBusy, ResponseCode::ServiceNotAvailable, ResponseCode::SystemError];
-        if unserved.iter().any(|code| *code == response.code) {
-            return Err(status_of_answer(&response));
+        if unavailable.iter().any(|code| *code == response.code) {
+            return Err(status_from_response(&response));
         }
         if ResponseCode::Success != response.code {
             self.groups.0.lock().remove(&(Arc::clone(broker.name()), name.into()));

@@ -19,17 +19,17 @@ use remoting::{ClientConfig, Connection, Handler, RemotingClient, RemotingError}
 use runtime::Runtime;
 use tokio::sync::oneshot;
 
-use super::super::status::Outcome;
+use super::super::status::CallResult;
 use crate::config::Config;
-use crate::request::endpoint_link::{self, Greeting};
+use crate::request::endpoint_link::{self, HandshakeResult};
 use crate::request::{Caller, ClientChannel, Request};
 
 /// How long a connection may take.
-const CONNECT_WITHIN: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a broker may take to answer a greeting, or a request of the endpoint itself.
-pub(super) const PROMPT_WITHIN: Duration = Duration::from_millis(2_500);
+pub(super) const CONTROL_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long a client's request may take, beyond the time for which the broker holds it.
-const RESPONSE_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why there is no link to a broker.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -57,17 +57,17 @@ impl LinkError {
 
 /// Opens links.
 #[derive(Debug)]
-pub(super) struct Dialer {
+pub(super) struct LinkDialer {
     client: RemotingClient,
     credentials: Option<Credentials>,
     pub(super) runtime: Runtime,
 }
 
-impl Dialer {
+impl LinkDialer {
     pub(super) fn new(config: &Config, runtime: Runtime, network: &Network) -> Self {
-        let limits = ClientConfig { connect_timeout: CONNECT_WITHIN, ..ClientConfig::default() };
+        let limits = ClientConfig { connect_timeout: CONNECT_TIMEOUT, ..ClientConfig::default() };
         Self {
-            client: RemotingClient::new(limits, network.among_members(), Arc::new(BrokerRequests)),
+            client: RemotingClient::new(limits, network.among_members(), Arc::new(BrokerRequestHandler)),
             credentials: config.auth.credentials(),
             runtime,
         }
@@ -75,25 +75,26 @@ impl Dialer {
 
     pub(super) async fn open(&self, broker: &Arc<str>, address: &str) -> Result<Arc<Link>, LinkError> {
         let connection = self.client.connect(address).await?;
-        let known = connection.attached::<Weak<Link>>().and_then(|link| Weak::upgrade(&link));
-        if let Some(link) = known {
+        let existing = connection.attached::<Weak<Link>>().and_then(|link| Weak::upgrade(&link));
+        if let Some(link) = existing {
             let found = link.broker.to_string();
-            let is_meant = link.broker == *broker;
-            return if is_meant {
+            let is_same_broker = link.broker == *broker;
+            return if is_same_broker {
                 Ok(link)
             } else {
                 Err(LinkError::OtherBroker { address: address.to_owned(), found })
             };
         }
-        let greeting = endpoint_link::greet(&connection, self.credentials.as_ref(), PROMPT_WITHIN).await;
+        let handshake =
+            endpoint_link::send_hello(&connection, self.credentials.as_ref(), CONTROL_TIMEOUT).await;
         let address = address.to_owned();
-        let checked = match greeting {
-            Ok(Greeting::Linked { broker: found, .. }) if found != **broker => {
+        let checked = match handshake {
+            Ok(HandshakeResult::Linked { broker: found, .. }) if found != **broker => {
                 Err(LinkError::OtherBroker { address: address.clone(), found })
             }
-            Ok(Greeting::Linked { has_leader, .. }) => Ok(has_leader),
-            Ok(Greeting::Untrusted) => Err(LinkError::Untrusted(address.clone())),
-            Ok(Greeting::Foreign) => Err(LinkError::Foreign(address.clone())),
+            Ok(HandshakeResult::Linked { has_leader, .. }) => Ok(has_leader),
+            Ok(HandshakeResult::Untrusted) => Err(LinkError::Untrusted(address.clone())),
+            Ok(HandshakeResult::Foreign) => Err(LinkError::Foreign(address.clone())),
             Err(error) => Err(error.into()),
         };
         let has_leader = checked.inspect_err(|_| connection.close())?;
@@ -134,7 +135,7 @@ pub(super) struct Link {
     clients: Mutex<BTreeMap<u64, Weak<dyn ClientChannel>>>,
 }
 
-type Response = Result<RemotingCommand, RemotingError>;
+type LinkResult = Result<RemotingCommand, RemotingError>;
 
 impl Link {
     /// Whether the broker could serve changes at the last ping.
@@ -149,62 +150,68 @@ impl Link {
 
     /// Sends a client's request.
     pub(super) fn call(self: &Arc<Self>, mut command: RemotingCommand, caller: Caller) -> LinkCall {
-        let number = caller.number();
-        self.clients.lock().entry(number).or_insert_with(|| Arc::downgrade(caller.channel()));
-        let hold = hold_of(&command);
+        let connection_id = caller.connection_id();
+        self.clients.lock().entry(connection_id).or_insert_with(|| Arc::downgrade(caller.channel()));
+        let hold = hold_time(&command);
         let call = (!hold.is_zero()).then(|| self.next_call.fetch_add(1, Relaxed));
         let is_pop = RequestCode::PopMessage == command.code || RequestCode::PopLiteMessage == command.code;
         let pop = is_pop.then(|| {
-            Arc::new(Request { command: command.clone(), caller: caller.clone(), guard: None, repeats: 0 })
+            Arc::new(Request {
+                command: command.clone(),
+                caller: caller.clone(),
+                guard: None,
+                download_retries: 0,
+            })
         });
-        endpoint_link::name_client(&mut command, &caller, call);
+        endpoint_link::add_client_fields(&mut command, &caller, call);
         let (sender, response) = oneshot::channel();
         let (link, popped) = (Arc::clone(self), pop.clone());
-        self.connection.call_with(command, hold + RESPONSE_WITHIN, move |response| {
+        self.connection.call_with(command, hold + RESPONSE_TIMEOUT, move |response| {
             if response.is_ok() {
                 link.has_responded.store(true, Relaxed);
             }
             if let (Err(Ok(unread)), Some(pop)) = (sender.send(response), popped) {
-                link.give_back(&pop, &unread);
+                link.return_messages(&pop, &unread);
             }
         });
-        LinkCall { link: Arc::clone(self), client: number, call, pop, response }
+        LinkCall { link: Arc::clone(self), client: connection_id, call, pop, response }
     }
 
     /// Makes popped messages visible that no client has got.
-    fn give_back(&self, pop: &Request, response: &RemotingCommand) {
+    fn return_messages(&self, pop: &Request, response: &RemotingCommand) {
         let commands = if RequestCode::PopLiteMessage == pop.command.code {
-            crate::lite::take_back(pop, response)
+            crate::lite::undo(pop, response)
         } else {
-            crate::pop::take_back(pop, response)
+            crate::pop::undo(pop, response)
         };
         for mut command in commands {
-            endpoint_link::name_client(&mut command, &pop.caller, None);
+            endpoint_link::add_client_fields(&mut command, &pop.caller, None);
             // On a closed link they become visible when their time is over.
             let _ = self.connection.oneway(command);
         }
     }
 
-    pub(super) fn client_closed(&self, number: u64) {
-        let was_known = self.clients.lock().remove(&number).is_some();
+    pub(super) fn client_closed(&self, connection_id: u64) {
+        let was_known = self.clients.lock().remove(&connection_id).is_some();
         if was_known {
             // A link that is closed has disconnected all its clients.
-            let _ = self.connection.oneway(endpoint_link::cancellation(number, None));
+            let _ = self.connection.oneway(endpoint_link::cancel_request(connection_id, None));
         }
     }
 
     /// Forgets the clients that were dropped without being closed.
     pub(super) fn prune(&self) {
-        let is_gone = |(_, client): &(&u64, &Weak<dyn ClientChannel>)| client.strong_count() == 0;
-        let gone: Vec<u64> = self.clients.lock().iter().filter(is_gone).map(|(number, _)| *number).collect();
-        gone.into_iter().for_each(|number| self.client_closed(number));
+        let is_dropped = |(_, client): &(&u64, &Weak<dyn ClientChannel>)| client.strong_count() == 0;
+        let dropped: Vec<u64> =
+            self.clients.lock().iter().filter(is_dropped).map(|(connection_id, _)| *connection_id).collect();
+        dropped.into_iter().for_each(|connection_id| self.client_closed(connection_id));
     }
 
     /// Checks that the broker is alive, and closes the link otherwise: a machine that loses power closes no connection.
     pub(super) async fn ping(&self) {
         self.has_responded.store(false, Relaxed);
-        match endpoint_link::greet(&self.connection, None, PROMPT_WITHIN).await {
-            Ok(Greeting::Linked { has_leader, .. }) => self.has_leader.store(has_leader, Relaxed),
+        match endpoint_link::send_hello(&self.connection, None, CONTROL_TIMEOUT).await {
+            Ok(HandshakeResult::Linked { has_leader, .. }) => self.has_leader.store(has_leader, Relaxed),
             // The ping waits behind other requests.
             Err(_) if self.has_responded() => {}
             Ok(_) | Err(_) => self.connection.close(),
@@ -212,14 +219,14 @@ impl Link {
     }
 
     /// The client that a request of the broker is for.
-    fn addressee(&self, request: &RemotingCommand) -> Option<Arc<dyn ClientChannel>> {
-        let number = endpoint_link::client_of(request)?;
-        self.clients.lock().get(&number)?.upgrade()
+    fn target_client(&self, request: &RemotingCommand) -> Option<Arc<dyn ClientChannel>> {
+        let connection_id = endpoint_link::client_of(request)?;
+        self.clients.lock().get(&connection_id)?.upgrade()
     }
 }
 
 /// For how long the broker may hold a request.
-fn hold_of(command: &RemotingCommand) -> Duration {
+fn hold_time(command: &RemotingCommand) -> Duration {
     let field = match command.request_code() {
         Some(RequestCode::PopMessage | RequestCode::PopLiteMessage | RequestCode::Notification) => "pollTime",
         Some(RequestCode::PullMessage) => "suspendTimeoutMillis",
@@ -236,11 +243,11 @@ pub(super) struct LinkCall {
     call: Option<i64>,
     /// The request, if it takes messages.
     pop: Option<Arc<Request>>,
-    response: oneshot::Receiver<Response>,
+    response: oneshot::Receiver<LinkResult>,
 }
 
 impl Future for LinkCall {
-    type Output = Outcome<RemotingCommand>;
+    type Output = CallResult<RemotingCommand>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let response = ready!(Pin::new(&mut self.response).poll(cx)).unwrap_or(Err(RemotingError::Stopped));
@@ -260,27 +267,27 @@ impl Drop for LinkCall {
     fn drop(&mut self) {
         if self.call.is_some() {
             // If this is lost, the broker's response finds no client, and its messages are given back.
-            let _ = self.link.connection.oneway(endpoint_link::cancellation(self.client, self.call));
+            let _ = self.link.connection.oneway(endpoint_link::cancel_request(self.client, self.call));
         }
         if let Some(pop) = &self.pop {
             self.response.close();
             if let Ok(Ok(unread)) = self.response.try_recv() {
-                self.link.give_back(pop, &unread);
+                self.link.return_messages(pop, &unread);
             }
         }
     }
 }
 
 /// Passes the brokers' requests, such as transaction checks, on to their clients.
-struct BrokerRequests;
+struct BrokerRequestHandler;
 
-impl Handler for BrokerRequests {
+impl Handler for BrokerRequestHandler {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         let link = connection.attached::<Weak<Link>>().and_then(|link| Weak::upgrade(&link));
         for mut request in requests.drain(..) {
             let client = link.as_ref().and_then(|link| {
                 request.ext_fields.insert(broker_name::FIELD, &link.broker);
-                link.addressee(&request)
+                link.target_client(&request)
             });
             if request.is_oneway() {
                 // The broker repeats what had no effect.
@@ -288,14 +295,14 @@ impl Handler for BrokerRequests {
                 continue;
             }
             let (connection, opaque) = (Arc::clone(connection), request.opaque);
-            let respond = move |response: Response| {
+            let respond = move |response: LinkResult| {
                 let failure = |error: RemotingError| {
                     RemotingCommand::response(ResponseCode::SystemError).with_remark(error.to_string())
                 };
                 connection.send(RemotingCommand { opaque, ..response.unwrap_or_else(failure) });
             };
             match client {
-                Some(client) => client.ask(request, RESPONSE_WITHIN, Box::new(respond)),
+                Some(client) => client.call(request, RESPONSE_TIMEOUT, Box::new(respond)),
                 None => {
                     let response = RemotingCommand::response(ResponseCode::ConsumerNotOnline);
                     respond(Ok(response.with_remark("the client is not connected to this gRPC endpoint")));

@@ -7,12 +7,12 @@ use crate::config::{Identity, LiveConfig};
 use crate::consumer_group::GroupTable;
 use crate::log::BrokerLog;
 use crate::log::raft::RaftReplica;
-use crate::request::Dispatch;
+use crate::request::Dispatcher;
 use crate::topic::TopicTable;
 
 /// What the endpoint reads of such a broker without a request.
 #[derive(Debug)]
-pub(crate) struct LocalParts {
+pub(crate) struct LocalBrokerParts {
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) groups: Arc<GroupTable>,
     pub(crate) config: Arc<LiveConfig>,
@@ -23,21 +23,21 @@ pub(crate) struct LocalParts {
 /// A broker that the endpoint reaches without a socket. Clones share their state.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalBroker {
-    pub(in crate::grpc) parts: Arc<LocalParts>,
-    pub(in crate::grpc) dispatch: Dispatch,
+    pub(in crate::grpc) parts: Arc<LocalBrokerParts>,
+    pub(in crate::grpc) dispatcher: Dispatcher,
     /// Whether it is the slave of a classic pair, which forwards nothing.
     pub(super) is_slave: bool,
     is_stopped: Arc<AtomicBool>,
 }
 
 impl LocalBroker {
-    pub(crate) fn new(parts: LocalParts, dispatch: &Dispatch) -> Self {
+    pub(crate) fn new(parts: LocalBrokerParts, dispatcher: &Dispatcher) -> Self {
         let is_slave = parts.config.get().is_slave();
-        Self { parts: Arc::new(parts), dispatch: dispatch.clone(), is_slave, is_stopped: Arc::default() }
+        Self { parts: Arc::new(parts), dispatcher: dispatcher.clone(), is_slave, is_stopped: Arc::default() }
     }
 
     /// The broker stops while the endpoint continues: other replicas get its requests from now on.
-    pub(crate) fn withdraw(&self) {
+    pub(crate) fn mark_stopped(&self) {
         self.is_stopped.store(true, Relaxed);
     }
 

@@ -24,34 +24,34 @@ use protocol::RemotingCommand;
 use runtime::Runtime;
 
 use self::groups::GroupCache;
-use self::link::Dialer;
-pub(crate) use self::local_broker::{LocalBroker, LocalParts};
-use self::name_servers::NameServers;
+use self::link::LinkDialer;
+pub(crate) use self::local_broker::{LocalBroker, LocalBrokerParts};
+use self::name_servers::NameServerClient;
 use self::route_cache::RouteCache;
 pub(super) use self::topic_route::{RouteEntry, TopicRoute};
 pub(super) use self::upstream::Upstream;
-use super::status::{Outcome, UNKNOWN_BROKER, refused};
+use super::status::{CallResult, UNKNOWN_BROKER, refused};
 use crate::config::LiveConfig;
 use crate::request::Caller;
 
 /// The brokers that an endpoint serves.
 #[derive(Debug)]
-pub(super) struct Cluster {
+pub(super) struct ClusterView {
     /// The broker names with a replica in this process.
     local: Vec<Arc<Upstream>>,
     /// The others that a name server has listed.
     remote: RwLock<BTreeMap<Arc<str>, Arc<Upstream>>>,
     /// When the name servers were last asked for all broker names.
     listed_at: Mutex<Option<Instant>>,
-    name_servers: Arc<NameServers>,
+    name_servers: Arc<NameServerClient>,
     routes: RouteCache,
     groups: GroupCache,
-    dialer: Arc<Dialer>,
+    dialer: Arc<LinkDialer>,
     config: Arc<LiveConfig>,
     runtime: Runtime,
 }
 
-impl Cluster {
+impl ClusterView {
     /// Must be called on the runtime that serves connections.
     pub(super) fn new(
         brokers: Vec<LocalBroker>,
@@ -61,8 +61,8 @@ impl Cluster {
     ) -> Arc<Self> {
         let mut configs = brokers.iter().map(|broker| &broker.parts.config);
         let with_name_servers = configs.find(|config| !config.get().name_servers().is_empty());
-        let name_servers = Arc::new(NameServers::new(with_name_servers.unwrap_or(&config), network));
-        let dialer = Arc::new(Dialer::new(&config.get(), runtime.clone(), network));
+        let name_servers = Arc::new(NameServerClient::new(with_name_servers.unwrap_or(&config), network));
+        let dialer = Arc::new(LinkDialer::new(&config.get(), runtime.clone(), network));
         let mut by_name = BTreeMap::<_, Vec<_>>::new();
         for broker in brokers {
             by_name.entry(Arc::clone(&broker.parts.identity.broker)).or_default().push(broker);
@@ -94,7 +94,7 @@ impl Cluster {
         broker: &str,
         command: RemotingCommand,
         caller: Caller,
-    ) -> impl Future<Output = Outcome<RemotingCommand>> + use<'a> {
+    ) -> impl Future<Output = CallResult<RemotingCommand>> + use<'a> {
         let local = self.local.iter().find(|upstream| **upstream.name() == *broker);
         if let Some((upstream, replica)) = local
             .filter(|upstream| !upstream.needs_lookup())
@@ -114,7 +114,7 @@ impl Cluster {
         broker: String,
         command: RemotingCommand,
         caller: Caller,
-    ) -> Outcome<RemotingCommand> {
+    ) -> CallResult<RemotingCommand> {
         if let Some(topic) = command.ext_fields.get("topic") {
             // A route that is refused has still made its brokers known.
             let _ = self.current_route(topic).await;
@@ -140,7 +140,7 @@ impl Cluster {
     }
 
     /// Takes over the addresses that a name server lists for a broker name.
-    fn learn(&self, name: &str, addresses: &BTreeMap<i64, String>) -> Arc<Upstream> {
+    fn update_addresses(&self, name: &str, addresses: &BTreeMap<i64, String>) -> Arc<Upstream> {
         let upstream = self.find(name).unwrap_or_else(|| {
             let new = || Upstream::new(name.into(), Vec::new(), &self.dialer, &self.name_servers);
             Arc::clone(self.remote.write().entry(name.into()).or_insert_with(new))
@@ -150,21 +150,21 @@ impl Cluster {
     }
 
     /// All known broker names, those of this process first.
-    fn known(&self) -> Vec<Arc<Upstream>> {
+    fn known_brokers(&self) -> Vec<Arc<Upstream>> {
         self.local.iter().chain(self.remote.read().values()).cloned().collect()
     }
 
     /// The broker names that are to know a client: those of this endpoint's cluster and of all routes in use, unless they are down.
-    pub(super) async fn reachable(self: &Arc<Self>) -> Vec<Arc<Upstream>> {
+    pub(super) async fn reachable_brokers(self: &Arc<Self>) -> Vec<Arc<Upstream>> {
         self.list_brokers().await;
-        let mut brokers = self.known();
+        let mut brokers = self.known_brokers();
         brokers.retain(Upstream::may_be_reachable);
         brokers
     }
 
     /// Tells all brokers that the client with this number has disconnected.
-    pub(super) fn client_closed(&self, number: u64) {
-        self.known().iter().for_each(|upstream| upstream.client_closed(number));
+    pub(super) fn client_closed(&self, connection_id: u64) {
+        self.known_brokers().iter().for_each(|upstream| upstream.client_closed(connection_id));
     }
 
     /// Closes the connections to other processes.

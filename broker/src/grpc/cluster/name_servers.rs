@@ -1,6 +1,6 @@
 //! The endpoint's requests to the name servers.
 //!
-//! Always true: a name server that is down delays a lookup by [`NEXT_AFTER`], and only once: the one that answered last is asked
+//! Always true: a name server that is down delays a lookup by [`HEDGE_DELAY`], and only once: the one that answered last is asked
 //! first.
 
 use std::collections::BTreeSet;
@@ -13,24 +13,24 @@ use futures_util::stream::FuturesUnordered;
 use net::Network;
 use protocol::body::{Body, ClusterInfo, TopicRouteData};
 use protocol::header::route_request;
-use protocol::own_fields::{DOWN_BROKERS, FORGOTTEN_BROKERS};
+use protocol::trireme_fields::{DOWN_BROKERS, FORGOTTEN_BROKERS};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use remoting::{NoRequests, RemotingClient};
-use runtime::of_process;
+use runtime::in_current_process;
 
-use super::{Cluster, Upstream};
+use super::{ClusterView, Upstream};
 use crate::config::LiveConfig;
 
 /// How long a name server may take.
-const RESPONSE_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this time without a result the next name server is asked as well.
-const NEXT_AFTER: Duration = Duration::from_millis(100);
+const HEDGE_DELAY: Duration = Duration::from_millis(100);
 /// How long the list of all broker names is reused.
-const LIST_FRESH: Duration = Duration::from_secs(10);
+const BROKER_LIST_TTL: Duration = Duration::from_secs(10);
 
 /// What the name servers say.
 #[derive(Debug)]
-pub(super) enum Lookup<T> {
+pub(super) enum LookupResult<T> {
     Found(T),
     /// No name server knows it, or none is configured.
     Unknown,
@@ -40,7 +40,7 @@ pub(super) enum Lookup<T> {
 
 /// What a name server says of the broker names that a route lacks.
 #[derive(Debug, Default)]
-pub(super) struct Absent {
+pub(super) struct AbsentBrokers {
     /// Those that an operator has given up.
     pub(super) forgotten: BTreeSet<String>,
     /// The write queues of those that are down, in the form of an order configuration.
@@ -48,7 +48,7 @@ pub(super) struct Absent {
 }
 
 #[derive(Debug)]
-pub(super) struct NameServers {
+pub(super) struct NameServerClient {
     /// Has their addresses, which may change.
     config: Arc<LiveConfig>,
     pub(super) network: Network,
@@ -58,7 +58,7 @@ pub(super) struct NameServers {
     is_failing: AtomicBool,
 }
 
-impl NameServers {
+impl NameServerClient {
     pub(super) fn new(config: &Arc<LiveConfig>, network: &Network) -> Self {
         Self {
             config: Arc::clone(config),
@@ -75,19 +75,19 @@ impl NameServers {
     }
 
     /// The route of a topic, and the broker names that it lacks.
-    pub(super) async fn route(&self, topic: &str) -> (Lookup<TopicRouteData>, Absent) {
-        let mut absent = Absent::default();
-        let note_absent = |response: &RemotingCommand| {
+    pub(super) async fn route(&self, topic: &str) -> (LookupResult<TopicRouteData>, AbsentBrokers) {
+        let mut absent = AbsentBrokers::default();
+        let record_absent = |response: &RemotingCommand| {
             let names = response.ext_fields.get(FORGOTTEN_BROKERS);
             absent.forgotten = names.and_then(|names| serde_json::from_str(names).ok()).unwrap_or_default();
             absent.down = response.ext_fields.get(DOWN_BROKERS).unwrap_or_default().to_owned();
         };
         let request = route_request(topic).with_ext(FORGOTTEN_BROKERS, "true").with_ext(DOWN_BROKERS, "true");
-        (self.look_up(request, note_absent).await, absent)
+        (self.look_up(request, record_absent).await, absent)
     }
 
     /// All broker names, with their addresses.
-    pub(super) async fn brokers(&self) -> Lookup<ClusterInfo> {
+    pub(super) async fn brokers(&self) -> LookupResult<ClusterInfo> {
         self.look_up(RemotingCommand::request(RequestCode::GetBrokerClusterInfo), |_| {}).await
     }
 
@@ -100,26 +100,26 @@ impl NameServers {
         &self,
         request: RemotingCommand,
         mut inspect: impl FnMut(&RemotingCommand),
-    ) -> Lookup<T> {
+    ) -> LookupResult<T> {
         let addresses = &self.addresses().await;
         let (first, count) = (self.preferred.load(Relaxed), addresses.len());
         let request = &request;
-        let ask = |turn: usize| async move {
-            if turn > 0 {
-                tokio::time::sleep(NEXT_AFTER * turn as u32).await;
+        let query = |attempt: usize| async move {
+            if attempt > 0 {
+                tokio::time::sleep(HEDGE_DELAY * attempt as u32).await;
             }
-            let index = (first + turn) % count;
-            (index, self.client.call(&addresses[index], request.clone(), RESPONSE_WITHIN).await)
+            let index = (first + attempt) % count;
+            (index, self.client.call(&addresses[index], request.clone(), RESPONSE_TIMEOUT).await)
         };
-        let mut asked: FuturesUnordered<_> = (0..count).map(ask).collect();
+        let mut queries: FuturesUnordered<_> = (0..count).map(query).collect();
         let (mut is_unknown, mut failure) = (count == 0, String::new());
-        while let Some((index, response)) = asked.next().await {
+        while let Some((index, response)) = queries.next().await {
             let reason = match response.inspect(&mut inspect) {
                 Ok(response) if ResponseCode::Success == response.code => match T::decode(&response.body) {
                     Ok(found) => {
                         self.preferred.store(index, Relaxed);
                         self.is_failing.store(false, Relaxed);
-                        return Lookup::Found(found);
+                        return LookupResult::Found(found);
                     }
                     Err(error) => error.to_string(),
                 },
@@ -138,7 +138,7 @@ impl NameServers {
                 "no name server answers; the gRPC endpoint uses the routes it has"
             );
         }
-        if is_unknown { Lookup::Unknown } else { Lookup::Failed(failure) }
+        if is_unknown { LookupResult::Unknown } else { LookupResult::Failed(failure) }
     }
 
     pub(super) async fn stop(&self) {
@@ -146,7 +146,7 @@ impl NameServers {
     }
 }
 
-impl Cluster {
+impl ClusterView {
     /// Learns the broker names of this endpoint's cluster. Waits only for the first list, or while no broker is known.
     pub(super) async fn list_brokers(self: &Arc<Self>) {
         let is_unknown = |local: &Arc<Upstream>| local.replica().is_none() && local.needs_lookup();
@@ -154,14 +154,15 @@ impl Cluster {
         let now = self.runtime.now();
         let is_first = {
             let mut listed_at = self.listed_at.lock();
-            if !is_empty && listed_at.is_some_and(|at| now < at + LIST_FRESH) {
+            if !is_empty && listed_at.is_some_and(|at| now < at + BROKER_LIST_TTL) {
                 return;
             }
             listed_at.replace(now).is_none()
         };
         let cluster = Arc::clone(self);
-        let listing = tokio::spawn(of_process(async move {
-            let Lookup::Found(ClusterInfo { broker_addr_table, .. }) = cluster.name_servers.brokers().await
+        let listing = tokio::spawn(in_current_process(async move {
+            let LookupResult::Found(ClusterInfo { broker_addr_table, .. }) =
+                cluster.name_servers.brokers().await
             else {
                 return;
             };
@@ -170,7 +171,7 @@ impl Cluster {
                 // A proxy has no cluster of its own.
                 let is_own = cluster.local.is_empty() || broker.cluster == config.broker.cluster_name;
                 if is_own || cluster.find(name).is_some() {
-                    cluster.learn(name, &broker.broker_addrs);
+                    cluster.update_addresses(name, &broker.broker_addrs);
                 }
             }
         }));

@@ -20,36 +20,36 @@ use parking_lot::{Mutex, RwLock};
 use protocol::body::{Body, QueueData, TopicConfig, TopicRouteData};
 use protocol::header::GetTopicConfigRequestHeader;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, perm, topic};
-use runtime::{of_process, watch};
+use runtime::{in_current_process, watch};
 
-use super::super::status::{Outcome, refused};
-use super::name_servers::{Absent, Lookup};
-use super::topic_route::Share;
-use super::{Cluster, RouteEntry, TopicRoute, Upstream};
+use super::super::status::{CallResult, refused};
+use super::name_servers::{AbsentBrokers, LookupResult};
+use super::topic_route::BrokerWriteQueues;
+use super::{ClusterView, RouteEntry, TopicRoute, Upstream};
 use crate::topic::Topic;
 
 /// An older route is refreshed in the background.
-const REFRESH_AFTER: Duration = Duration::from_secs(3);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 /// A call waits for the refresh of an older route: its topic was not in use.
-const STALE_AFTER: Duration = Duration::from_secs(10);
+const ROUTE_TTL: Duration = Duration::from_secs(10);
 /// The same for a client that asks for the route itself.
-const CURRENT_FOR: Duration = Duration::from_millis(250);
+const CURRENT_ROUTE_TTL: Duration = Duration::from_millis(250);
 /// How long a call waits for a refresh while it has an older route.
 const REFRESH_WAIT_MAX: Duration = Duration::from_millis(1_500);
 /// The most cached routes, and the most refreshes at a time.
 const ROUTES_MAX: usize = 100_000;
 const REFRESHES_MAX: usize = 10_000;
 
-type Refreshed = watch::Receiver<Option<Outcome<Arc<TopicRoute>>>>;
+type RefreshReceiver = watch::Receiver<Option<CallResult<Arc<TopicRoute>>>>;
 
 #[derive(Debug, Default)]
 pub(super) struct RouteCache {
-    routes: RwLock<HashMap<Box<str>, Cached>>,
-    refreshes: Mutex<HashMap<Box<str>, Refreshed>>,
+    routes: RwLock<HashMap<Box<str>, CachedRoute>>,
+    refreshes: Mutex<HashMap<Box<str>, RefreshReceiver>>,
 }
 
 #[derive(Debug, Clone)]
-struct Cached {
+struct CachedRoute {
     route: Arc<TopicRoute>,
     /// Why the route may not be used.
     refusal: Option<Status>,
@@ -58,47 +58,51 @@ struct Cached {
     refreshed_at: Instant,
 }
 
-impl Cached {
-    fn outcome(&self) -> Outcome<Arc<TopicRoute>> {
+impl CachedRoute {
+    fn to_result(&self) -> CallResult<Arc<TopicRoute>> {
         self.refusal.clone().map_or_else(|| Ok(Arc::clone(&self.route)), Err)
     }
 }
 
 /// What a broker name says about a topic.
-enum Presence {
-    Has(Arc<Topic>),
-    Lacks,
+enum TopicPresence {
+    Present(Arc<Topic>),
+    Missing,
     /// It is down, or was not asked.
     Unknown,
 }
 
 /// A broker name that may have the topic.
-struct Candidate<'a> {
+struct RouteCandidate<'a> {
     broker: Arc<Upstream>,
     /// Its queues according to the name server, and its master if that is listed.
     listed: Option<(&'a QueueData, Option<&'a str>)>,
-    before: Option<&'a RouteEntry>,
+    previous: Option<&'a RouteEntry>,
 }
 
-impl Cluster {
+impl ClusterView {
     /// The route of a topic.
-    pub(in crate::grpc) async fn route(self: &Arc<Self>, topic: &str) -> Outcome<Arc<TopicRoute>> {
-        self.route_within(topic, STALE_AFTER).await
+    pub(in crate::grpc) async fn route(self: &Arc<Self>, topic: &str) -> CallResult<Arc<TopicRoute>> {
+        self.route_with_max_age(topic, ROUTE_TTL).await
     }
 
     /// The same as the name servers have it now.
-    pub(in crate::grpc) async fn current_route(self: &Arc<Self>, topic: &str) -> Outcome<Arc<TopicRoute>> {
-        self.route_within(topic, CURRENT_FOR).await
+    pub(in crate::grpc) async fn current_route(self: &Arc<Self>, topic: &str) -> CallResult<Arc<TopicRoute>> {
+        self.route_with_max_age(topic, CURRENT_ROUTE_TTL).await
     }
 
-    async fn route_within(self: &Arc<Self>, topic: &str, age_max: Duration) -> Outcome<Arc<TopicRoute>> {
+    async fn route_with_max_age(
+        self: &Arc<Self>,
+        topic: &str,
+        age_max: Duration,
+    ) -> CallResult<Arc<TopicRoute>> {
         let cached = self.routes.routes.read().get(topic).and_then(|cached| {
             let age = self.runtime.now().saturating_duration_since(cached.refreshed_at);
-            self.matches_tables(cached, topic).then(|| (cached.outcome(), age))
+            self.matches_tables(cached, topic).then(|| (cached.to_result(), age))
         });
         match cached {
             Some((route, age)) if age <= age_max || self.name_servers.are_failing() => {
-                if age > REFRESH_AFTER {
+                if age > REFRESH_INTERVAL {
                     // The result is cached for the next call.
                     drop(self.refresh(topic));
                 }
@@ -114,20 +118,22 @@ impl Cluster {
     }
 
     /// Whether no broker of this process has changed the topic since the route was made.
-    fn matches_tables(&self, cached: &Cached, name: &str) -> bool {
+    fn matches_tables(&self, cached: &CachedRoute, name: &str) -> bool {
         let mut pairs = self.local_topics(name).zip(&cached.local_topics);
-        pairs.all(|(now, then)| now.as_ref().map(Arc::as_ptr) == then.as_ref().map(Arc::as_ptr))
+        pairs.all(|(current, cached_topic)| {
+            current.as_ref().map(Arc::as_ptr) == cached_topic.as_ref().map(Arc::as_ptr)
+        })
     }
 
     async fn await_refresh(
         self: &Arc<Self>,
         topic: &str,
-        older: Option<Outcome<Arc<TopicRoute>>>,
-    ) -> Outcome<Arc<TopicRoute>> {
+        older: Option<CallResult<Arc<TopicRoute>>>,
+    ) -> CallResult<Arc<TopicRoute>> {
         let refreshed = async {
             let mut refreshed = self.refresh(topic)?;
-            let outcome = refreshed.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
-            outcome.unwrap_or_else(|| refused(Code::InternalServerError, "the endpoint is shutting down"))
+            let result = refreshed.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
+            result.unwrap_or_else(|| refused(Code::InternalServerError, "the endpoint is shutting down"))
         };
         match older {
             Some(older) => tokio::time::timeout(REFRESH_WAIT_MAX, refreshed).await.unwrap_or(older),
@@ -136,7 +142,7 @@ impl Cluster {
     }
 
     /// Starts a refresh, unless one is running.
-    fn refresh(self: &Arc<Self>, topic: &str) -> Outcome<Refreshed> {
+    fn refresh(self: &Arc<Self>, topic: &str) -> CallResult<RefreshReceiver> {
         let mut refreshes = self.routes.refreshes.lock();
         if let Some(running) = refreshes.get(topic) {
             return Ok(running.clone());
@@ -148,37 +154,38 @@ impl Cluster {
         refreshes.insert(topic.into(), refreshed.clone());
         drop(refreshes);
         let (cluster, topic) = (Arc::clone(self), Box::<str>::from(topic));
-        tokio::spawn(of_process(async move {
+        tokio::spawn(in_current_process(async move {
             let fetched = cluster.fetch(&topic).await;
-            let outcome = fetched.as_ref().map_err(Clone::clone).and_then(Cached::outcome);
+            let result = fetched.as_ref().map_err(Clone::clone).and_then(CachedRoute::to_result);
             cluster.routes.store(&topic, fetched.ok());
             cluster.routes.refreshes.lock().remove(&topic);
             // Nothing may be waiting for it.
-            let _ = done.send(Some(outcome));
+            let _ = done.send(Some(result));
         }));
         Ok(refreshed)
     }
 
-    async fn fetch(&self, name: &str) -> Outcome<Cached> {
-        let before = self.routes.routes.read().get(name).map(|cached| Arc::clone(&cached.route));
+    async fn fetch(&self, name: &str) -> CallResult<CachedRoute> {
+        let previous = self.routes.routes.read().get(name).map(|cached| Arc::clone(&cached.route));
         let (lookup, absent) = self.name_servers.route(name).await;
-        let listed = if let Lookup::Found(listed) = &lookup { Some(listed) } else { None };
+        let listed = if let LookupResult::Found(listed) = &lookup { Some(listed) } else { None };
         let local_topics: Vec<_> = self.local_topics(name).collect();
         // Without a name server any broker name may have the topic. Leaving one out would move message groups.
-        let unlisted = if matches!(lookup, Lookup::Failed(_)) { self.known() } else { self.local.clone() };
-        let candidates = self.candidates(&unlisted, listed, before.as_deref());
+        let unlisted =
+            if matches!(lookup, LookupResult::Failed(_)) { self.known_brokers() } else { self.local.clone() };
+        let candidates = self.candidates(&unlisted, listed, previous.as_deref());
         // A follower may not have a new topic yet. Its leader is asked only if the name servers cannot tell.
         let is_unknown = listed.is_none() && local_topics.iter().all(Option::is_none);
         let presences =
             join_all(candidates.iter().map(|candidate| candidate.presence(name, is_unknown))).await;
         let (mut entries, mut attributes, mut config, mut refusal) = (Vec::new(), None, None, None);
         for (candidate, presence) in candidates.iter().zip(presences) {
-            let is_down = candidate.listed.is_none() && matches!(presence, Presence::Unknown);
+            let is_down = candidate.listed.is_none() && matches!(presence, TopicPresence::Unknown);
             if is_down && absent.forgotten.contains(&**candidate.broker.name()) {
                 continue;
             }
             let Some(entry) = candidate.entry(&presence, listed) else { continue };
-            if let Presence::Has(topic) = presence {
+            if let TopicPresence::Present(topic) = presence {
                 attributes.get_or_insert(topic);
             }
             config =
@@ -186,10 +193,10 @@ impl Cluster {
             refusal = refusal.or_else(|| candidate.refusal());
             entries.push(entry);
         }
-        let attributes = attributes.or_else(|| before.as_ref().map(|before| Arc::clone(&before.topic)));
+        let attributes = attributes.or_else(|| previous.as_ref().map(|previous| Arc::clone(&previous.topic)));
         let topic = match (attributes, &lookup) {
             (Some(topic), _) if !entries.is_empty() => topic,
-            (_, Lookup::Failed(reason)) => {
+            (_, LookupResult::Failed(reason)) => {
                 return refused(Code::InternalServerError, format!("cannot look up topic {name}: {reason}"));
             }
             _ if entries.is_empty() => {
@@ -201,12 +208,12 @@ impl Cluster {
                 return Err(refusal.unwrap_or_else(down));
             }
         };
-        let down = down_shares(listed, &absent, before.as_deref());
+        let down = down_write_queues(listed, &absent, previous.as_deref());
         let route = TopicRoute::new(topic, entries, down, config.unwrap_or_else(|| Arc::clone(&self.config)));
-        if let Some(before) = before.filter(|before| before.entries.len() > 1) {
-            route.sends.store(before.sends.load(Relaxed), Relaxed);
+        if let Some(previous) = previous.filter(|previous| previous.entries.len() > 1) {
+            route.send_counter.store(previous.send_counter.load(Relaxed), Relaxed);
         }
-        Ok(Cached { route: Arc::new(route), refusal, local_topics, refreshed_at: self.runtime.now() })
+        Ok(CachedRoute { route: Arc::new(route), refusal, local_topics, refreshed_at: self.runtime.now() })
     }
 
     /// The broker names that are in `unlisted`, are listed, or were in the route before; those of this process first.
@@ -214,14 +221,17 @@ impl Cluster {
         &self,
         unlisted: &[Arc<Upstream>],
         listed: Option<&'a TopicRouteData>,
-        before: Option<&'a TopicRoute>,
-    ) -> Vec<Candidate<'a>> {
-        let new =
-            |broker: &Arc<Upstream>| Candidate { broker: Arc::clone(broker), listed: None, before: None };
+        previous: Option<&'a TopicRoute>,
+    ) -> Vec<RouteCandidate<'a>> {
+        let new = |broker: &Arc<Upstream>| RouteCandidate {
+            broker: Arc::clone(broker),
+            listed: None,
+            previous: None,
+        };
         let mut all: BTreeMap<_, _> =
             unlisted.iter().map(|broker| (Arc::clone(broker.name()), new(broker))).collect();
-        for entry in before.iter().flat_map(|before| &before.entries) {
-            all.entry(Arc::clone(entry.broker.name())).or_insert_with(|| new(&entry.broker)).before =
+        for entry in previous.iter().flat_map(|previous| &previous.entries) {
+            all.entry(Arc::clone(entry.broker.name())).or_insert_with(|| new(&entry.broker)).previous =
                 Some(entry);
         }
         for queues in listed.iter().flat_map(|listed| &listed.queue_datas) {
@@ -229,12 +239,13 @@ impl Cluster {
             let Some(found) = brokers.find(|broker| broker.broker_name == queues.broker_name) else {
                 continue;
             };
-            let broker = self.learn(&found.broker_name, &found.broker_addrs);
+            let broker = self.update_addresses(&found.broker_name, &found.broker_addrs);
             let candidate = all.entry(Arc::clone(broker.name())).or_insert_with(|| new(&broker));
             // With `supportActingMaster`, a name server lists a read-only slave under the master's id.
             let may_act = found.enable_acting_master && !perm::is_writable(queues.perm);
             let is_master = |address: &&str| {
-                !may_act || candidate.before.is_none_or(|before| before.master.as_deref() == Some(*address))
+                !may_act
+                    || candidate.previous.is_none_or(|previous| previous.master.as_deref() == Some(*address))
             };
             let master = found.broker_addrs.get(&0).map(String::as_str).filter(is_master);
             candidate.listed = Some((queues, master));
@@ -246,7 +257,7 @@ impl Cluster {
 }
 
 impl RouteCache {
-    fn store(&self, topic: &str, cached: Option<Cached>) {
+    fn store(&self, topic: &str, cached: Option<CachedRoute>) {
         let mut routes = self.routes.write();
         let Some(cached) = cached else { return drop(routes.remove(topic)) };
         if routes.len() >= ROUTES_MAX && !routes.contains_key(topic) {
@@ -258,26 +269,28 @@ impl RouteCache {
     }
 }
 
-impl Candidate<'_> {
+impl RouteCandidate<'_> {
     /// Looks into the table of a replica in this process, or asks the broker.
-    async fn presence(&self, name: &str, is_unknown: bool) -> Presence {
+    async fn presence(&self, name: &str, is_unknown: bool) -> TopicPresence {
         if let Some(replica) = self.broker.replica() {
             if let Some(topic) = replica.parts.topics.get(name) {
-                return Presence::Has(topic);
+                return TopicPresence::Present(topic);
             }
             if replica.parts.log.has_lease() || self.listed.is_none() && !is_unknown {
-                return Presence::Lacks;
+                return TopicPresence::Missing;
             }
         }
         if !self.broker.may_be_reachable() {
-            return Presence::Unknown;
+            return TopicPresence::Unknown;
         }
         let header = GetTopicConfigRequestHeader { topic: name.into() };
         match self.broker.query(RemotingCommand::request_with(RequestCode::GetTopicConfig, &header)).await {
-            Ok(response) if ResponseCode::TopicNotExist == response.code => Presence::Lacks,
+            Ok(response) if ResponseCode::TopicNotExist == response.code => TopicPresence::Missing,
             Ok(response) if ResponseCode::Success == response.code => TopicConfig::decode(&response.body)
-                .map_or(Presence::Unknown, |config| Presence::Has(Arc::new(Topic::new(config)))),
-            Ok(_) | Err(_) => Presence::Unknown,
+                .map_or(TopicPresence::Unknown, |config| {
+                    TopicPresence::Present(Arc::new(Topic::new(config)))
+                }),
+            Ok(_) | Err(_) => TopicPresence::Unknown,
         }
     }
 
@@ -287,7 +300,7 @@ impl Candidate<'_> {
     }
 
     /// Its entry in the route, if it has one.
-    fn entry(&self, presence: &Presence, route: Option<&TopicRouteData>) -> Option<RouteEntry> {
+    fn entry(&self, presence: &TopicPresence, route: Option<&TopicRouteData>) -> Option<RouteEntry> {
         let replica = self.broker.replica();
         // The name server also knows the permission of the broker as a whole, and what `wipeWritePerm` has taken. Without the
         // master it may have taken the write permission itself.
@@ -295,26 +308,28 @@ impl Candidate<'_> {
         let is_slave = replica.is_some_and(|replica| replica.is_slave);
         let own_perm =
             replica.filter(|_| !is_slave).map(|replica| replica.parts.config.get().broker.broker_permission);
-        let (read, write, permitted) = match (presence, self.listed, self.before) {
-            (Presence::Lacks, ..) | (Presence::Unknown, None, None) => return None,
+        let (read, write, permitted) = match (presence, self.listed, self.previous) {
+            (TopicPresence::Missing, ..) | (TopicPresence::Unknown, None, None) => return None,
             // Only the name server's last answer has the permission of another process's broker.
-            (Presence::Has(_), _, Some(before)) if listed_perm.or(own_perm).is_none() && !is_slave => {
-                return Some(before.clone());
+            (TopicPresence::Present(_), _, Some(previous))
+                if listed_perm.or(own_perm).is_none() && !is_slave =>
+            {
+                return Some(previous.clone());
             }
-            (Presence::Has(topic), ..) => {
+            (TopicPresence::Present(topic), ..) => {
                 let permitted = [listed_perm, own_perm]
                     .into_iter()
                     .flatten()
                     .fold(topic.config.perm, |all, one| all & one);
                 (topic.config.read_queue_nums, topic.config.write_queue_nums, permitted)
             }
-            (Presence::Unknown, Some((queues, Some(_))), _)
-            | (Presence::Unknown, Some((queues, _)), None) => {
+            (TopicPresence::Unknown, Some((queues, Some(_))), _)
+            | (TopicPresence::Unknown, Some((queues, _)), None) => {
                 (queues.read_queue_nums, queues.write_queue_nums, queues.perm)
             }
-            (Presence::Unknown, listed, Some(before)) => {
-                let is_needed = before.write_queues > 0 && self.refusal().is_none();
-                return (is_needed || listed.is_some()).then(|| before.clone());
+            (TopicPresence::Unknown, listed, Some(previous)) => {
+                let is_needed = previous.write_queues > 0 && self.refusal().is_none();
+                return (is_needed || listed.is_some()).then(|| previous.clone());
             }
         };
         let count = |queues: i32, is_permitted: bool| {
@@ -326,22 +341,29 @@ impl Candidate<'_> {
         };
         let read_queues = count(read, perm::is_readable(permitted));
         let master = self.listed.and_then(|(_, master)| master.map(Arc::from));
-        let master = master.or_else(|| self.before?.master.clone());
+        let master = master.or_else(|| self.previous?.master.clone());
         Some(RouteEntry { broker: Arc::clone(&self.broker), read_queues, write_queues, master })
     }
 }
 
 /// The broker names that a name server reports as down. Without a route from a name server, they are those of before.
-fn down_shares(listed: Option<&TopicRouteData>, absent: &Absent, before: Option<&TopicRoute>) -> Vec<Share> {
+fn down_write_queues(
+    listed: Option<&TopicRouteData>,
+    absent: &AbsentBrokers,
+    previous: Option<&TopicRoute>,
+) -> Vec<BrokerWriteQueues> {
     let Some(listed) = listed else {
-        let known = before.into_iter().flat_map(|before| &before.down);
-        return known.filter(|share| !absent.forgotten.contains(&*share.broker)).cloned().collect();
+        let known = previous.into_iter().flat_map(|previous| &previous.down);
+        return known
+            .filter(|to_write_queues| !absent.forgotten.contains(&*to_write_queues.broker))
+            .cloned()
+            .collect();
     };
-    let share = |(name, queues): (&str, u32)| Share {
+    let to_write_queues = |(name, queues): (&str, u32)| BrokerWriteQueues {
         broker: name.into(),
         write_queues: order_conf(listed).map_or(queues, |order| ordered_queues(order, name)),
     };
-    parse_order(&absent.down).map(share).collect()
+    parse_order(&absent.down).map(to_write_queues).collect()
 }
 
 fn order_conf(route: &TopicRouteData) -> Option<&str> {

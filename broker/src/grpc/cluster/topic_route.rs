@@ -23,13 +23,13 @@ pub(in crate::grpc) struct TopicRoute {
     /// At least one, in the order of the names.
     pub(in crate::grpc) entries: Vec<RouteEntry>,
     /// The broker names that are down, and have write queues only by a name server's record. They matter only to message groups.
-    pub(super) down: Vec<Share>,
+    pub(super) down: Vec<BrokerWriteQueues>,
     /// The write queues of `entries` and `down`, in the order of the names.
-    shares: Vec<Share>,
+    write_layout: Vec<BrokerWriteQueues>,
     /// The settings of a broker of this process that has the topic, or else the endpoint's.
     pub(in crate::grpc) config: Arc<LiveConfig>,
     /// Counts the messages that may go to any queue.
-    pub(super) sends: AtomicU32,
+    pub(super) send_counter: AtomicU32,
 }
 
 /// The queues of a topic on one broker name.
@@ -45,7 +45,7 @@ pub(in crate::grpc) struct RouteEntry {
 
 /// The write queues of one broker name.
 #[derive(Debug, Clone)]
-pub(super) struct Share {
+pub(super) struct BrokerWriteQueues {
     pub(super) broker: Arc<str>,
     pub(super) write_queues: u32,
 }
@@ -56,22 +56,25 @@ impl TopicRoute {
     pub(super) fn new(
         topic: Arc<Topic>,
         mut entries: Vec<RouteEntry>,
-        mut down: Vec<Share>,
+        mut down: Vec<BrokerWriteQueues>,
         config: Arc<LiveConfig>,
     ) -> Self {
         // Source: RocketMQ `MessageQueue.compareTo`, which compares Java strings.
         let order = |one: &str, other: &str| one.encode_utf16().cmp(other.encode_utf16());
         entries.sort_by(|one, other| order(one.broker.name(), other.broker.name()));
         let writable = entries.iter().filter(|entry| entry.write_queues > 0);
-        let mut shares: Vec<_> = writable
-            .map(|entry| Share { broker: Arc::clone(entry.broker.name()), write_queues: entry.write_queues })
+        let mut write_layout: Vec<_> = writable
+            .map(|entry| BrokerWriteQueues {
+                broker: Arc::clone(entry.broker.name()),
+                write_queues: entry.write_queues,
+            })
             .collect();
-        down.retain(|down| shares.iter().all(|share| share.broker != down.broker));
-        shares.extend_from_slice(&down);
-        shares.sort_by(|one, other| order(&one.broker, &other.broker));
+        down.retain(|down| write_layout.iter().all(|broker_queues| broker_queues.broker != down.broker));
+        write_layout.extend_from_slice(&down);
+        write_layout.sort_by(|one, other| order(&one.broker, &other.broker));
         let before_local = entries.iter().take_while(|entry| entry.broker.replica().is_none());
-        let sends = AtomicU32::new(before_local.map(|entry| entry.write_queues).sum());
-        Self { topic, entries, down, shares, config, sends }
+        let send_counter = AtomicU32::new(before_local.map(|entry| entry.write_queues).sum());
+        Self { topic, entries, down, write_layout, config, send_counter }
     }
 
     /// Its broker names.
@@ -81,31 +84,38 @@ impl TopicRoute {
 
     /// Whether only a name server's record has the queues of this broker name.
     pub(in crate::grpc) fn is_down(&self, broker: &str) -> bool {
-        self.down.iter().any(|share| *share.broker == *broker)
+        self.down.iter().any(|broker_queues| *broker_queues.broker == *broker)
     }
 
     /// The broker name and the queue of a message; `None` if no queue may be written. A topic that drops duplicates gets equal ids
     /// on one broker name.
-    pub(in crate::grpc) fn place(&self, group: Option<&str>, message_id: &str) -> Option<(&Arc<str>, i32)> {
+    pub(in crate::grpc) fn select_queue(
+        &self,
+        group: Option<&str>,
+        message_id: &str,
+    ) -> Option<(&Arc<str>, i32)> {
         if let Some(group) = group {
-            let shares = self.shares.iter().map(|share| (&share.broker, share.write_queues));
-            let (broker, queue) = queue_at(shares, |queues| queue_of_group(group, queues))?;
+            let write_layout = self
+                .write_layout
+                .iter()
+                .map(|broker_queues| (&broker_queues.broker, broker_queues.write_queues));
+            let (broker, queue) = queue_at(write_layout, |queues| queue_of_group(group, queues))?;
             return Some((broker, queue as i32));
         }
         if let [only] = &*self.entries {
             return (only.write_queues > 0).then_some((only.broker.name(), ANY_QUEUE));
         }
-        let turn = match self.topic.dedup_window_ms() {
+        let selector = match self.topic.dedup_window_ms() {
             Some(_) => java_hash(message_id) as u32,
-            None => self.sends.fetch_add(1, Relaxed),
+            None => self.send_counter.fetch_add(1, Relaxed),
         };
         let all = || self.entries.iter().map(|entry| (&entry.broker, entry.write_queues));
-        let (in_turn, _) = queue_at(all(), |queues| turn % queues)?;
-        if in_turn.takes_sends() {
-            return Some((in_turn.name(), ANY_QUEUE));
+        let (selected, _) = queue_at(all(), |queues| selector % queues)?;
+        if selected.accepts_sends() {
+            return Some((selected.name(), ANY_QUEUE));
         }
-        let available = all().filter(|(broker, _)| broker.takes_sends());
-        let broker = queue_at(available, |queues| turn % queues).map_or(in_turn, |(broker, _)| broker);
+        let available = all().filter(|(broker, _)| broker.accepts_sends());
+        let broker = queue_at(available, |queues| selector % queues).map_or(selected, |(broker, _)| broker);
         Some((broker.name(), ANY_QUEUE))
     }
 }

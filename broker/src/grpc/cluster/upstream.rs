@@ -13,22 +13,22 @@ use futures_util::future::BoxFuture;
 use grpc::messages::{Code, Status};
 use parking_lot::{Mutex, RwLock};
 use protocol::{RemotingCommand, ResponseCode};
-use runtime::{of_process, supervised};
+use runtime::{in_current_process, supervised};
 
-use super::super::status::Outcome;
+use super::super::status::CallResult;
 use super::LocalBroker;
-use super::link::{Dialer, Link, LinkError, PROMPT_WITHIN};
-use super::name_servers::{Lookup, NameServers};
+use super::link::{CONTROL_TIMEOUT, Link, LinkDialer, LinkError};
+use super::name_servers::{LookupResult, NameServerClient};
 use crate::request::Caller;
 use crate::request::endpoint_link::has_leader;
 
 /// The pause after a failed attempt to open a link.
-const RECONNECT_AFTER: Duration = Duration::from_secs(1);
+const RECONNECT_BACKOFF: Duration = Duration::from_secs(1);
 /// How often an open link is pinged, and after how many pings its dropped clients are forgotten.
-const PING_EVERY: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 const PINGS_PER_PRUNE: u64 = 30;
 /// While a ping has no answer, the name servers are asked for another leader at this interval.
-const SILENT_AFTER: Duration = Duration::from_millis(500);
+const LEADER_LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
 /// For how long sends avoid a broker name that has answered "not available", as one with a full disk does.
 const AVOID_MS: i64 = 5_000;
 /// The id of a master, or of a leader. Source: RocketMQ `MixAll.MASTER_ID`.
@@ -50,16 +50,16 @@ pub(in crate::grpc) struct Upstream {
     is_connecting_in_background: AtomicBool,
     /// In milliseconds since 1970; 0 if it is not avoided.
     avoided_until: AtomicI64,
-    dialer: Arc<Dialer>,
-    name_servers: Arc<NameServers>,
+    dialer: Arc<LinkDialer>,
+    name_servers: Arc<NameServerClient>,
 }
 
 impl Upstream {
     pub(super) fn new(
         name: Arc<str>,
         mut replicas: Vec<LocalBroker>,
-        dialer: &Arc<Dialer>,
-        name_servers: &Arc<NameServers>,
+        dialer: &Arc<LinkDialer>,
+        name_servers: &Arc<NameServerClient>,
     ) -> Arc<Self> {
         replicas.sort_by_key(|replica| replica.is_slave);
         Arc::new(Self {
@@ -93,13 +93,13 @@ impl Upstream {
     /// replica that has refused requests for want of a leader may be cut off from a group that has one.
     pub(super) fn serving_replica(self: &Arc<Self>) -> Option<&LocalBroker> {
         let replica = self.replica()?;
-        let is_passed_over = if replica.is_slave {
+        let is_bypassed = if replica.is_slave {
             let is_own = |address: &String| **address == *replica.parts.identity.advertised;
             !self.addresses.lock().values().all(is_own) && self.may_connect()
         } else {
             self.is_avoided() && !has_leader(&*replica.parts.log) && self.is_linked_to_leader()
         };
-        (!is_passed_over).then_some(replica)
+        (!is_bypassed).then_some(replica)
     }
 
     /// Whether its broker in this process needs one in another, which has not been looked up yet.
@@ -117,7 +117,7 @@ impl Upstream {
     }
 
     /// Whether messages that may go to any broker name should go to this one.
-    pub(super) fn takes_sends(self: &Arc<Self>) -> bool {
+    pub(super) fn accepts_sends(self: &Arc<Self>) -> bool {
         !self.is_avoided() && self.is_ready()
     }
 
@@ -138,7 +138,7 @@ impl Upstream {
     }
 
     /// Draws conclusions from a response.
-    fn note(&self, response: &RemotingCommand) {
+    fn observe_response(&self, response: &RemotingCommand) {
         if ResponseCode::ServiceNotAvailable == response.code {
             self.avoided_until.store(self.dialer.runtime.unix_ms() + AVOID_MS, Relaxed);
         }
@@ -170,11 +170,11 @@ impl Upstream {
         replica: &'a LocalBroker,
         command: RemotingCommand,
         caller: Caller,
-    ) -> impl Future<Output = Outcome<RemotingCommand>> + use<'a> {
-        replica.dispatch.call(command, caller).map(|response| {
+    ) -> impl Future<Output = CallResult<RemotingCommand>> + use<'a> {
+        replica.dispatcher.call(command, caller).map(|response| {
             let response =
                 response.ok_or_else(|| Status::new(Code::InternalServerError, "the request failed"))?;
-            self.note(&response);
+            self.observe_response(&response);
             Ok(response)
         })
     }
@@ -184,14 +184,16 @@ impl Upstream {
         self: Arc<Self>,
         command: RemotingCommand,
         caller: Caller,
-    ) -> BoxFuture<'static, Outcome<RemotingCommand>> {
+    ) -> BoxFuture<'static, CallResult<RemotingCommand>> {
         if let Some(link) = self.open_link() {
-            let noted = move |response: &Outcome<_>| response.iter().for_each(|response| self.note(response));
-            return link.call(command, caller).inspect(noted).boxed();
+            let observe = move |response: &CallResult<_>| {
+                response.iter().for_each(|response| self.observe_response(response))
+            };
+            return link.call(command, caller).inspect(observe).boxed();
         }
         async move {
             let response = self.connect().await?.call(command, caller).await?;
-            self.note(&response);
+            self.observe_response(&response);
             Ok(response)
         }
         .boxed()
@@ -209,23 +211,23 @@ impl Upstream {
     pub(in crate::grpc) async fn query(
         self: &Arc<Self>,
         mut command: RemotingCommand,
-    ) -> Outcome<RemotingCommand> {
+    ) -> CallResult<RemotingCommand> {
         let failed = |reason: &dyn std::fmt::Display| {
             Status::new(Code::InternalServerError, format!("broker {}: {reason}", self.name))
         };
         if let Some(replica) = self.serving_replica() {
-            let response = replica.dispatch.forwarder().ask_leader(command);
-            let response = tokio::time::timeout(PROMPT_WITHIN, response).await.ok().flatten();
+            let response = replica.dispatcher.forwarder().call_leader(command);
+            let response = tokio::time::timeout(CONTROL_TIMEOUT, response).await.ok().flatten();
             return response.ok_or_else(|| failed(&"no leader answers"));
         }
         let link = self.connect().await?;
         self.dialer.sign(&mut command);
-        link.connection.call(command, PROMPT_WITHIN).await.map_err(|error| failed(&error))
+        link.connection.call(command, CONTROL_TIMEOUT).await.map_err(|error| failed(&error))
     }
 
-    pub(super) fn client_closed(&self, number: u64) {
-        self.replicas.iter().for_each(|replica| replica.dispatch.client_closed(number));
-        self.open_link().iter().for_each(|link| link.client_closed(number));
+    pub(super) fn client_closed(&self, connection_id: u64) {
+        self.replicas.iter().for_each(|replica| replica.dispatcher.client_closed(connection_id));
+        self.open_link().iter().for_each(|link| link.client_closed(connection_id));
     }
 
     fn open_link(&self) -> Option<Arc<Link>> {
@@ -254,7 +256,7 @@ impl Upstream {
             return;
         }
         let upstream = Arc::clone(self);
-        tokio::spawn(of_process(async move {
+        tokio::spawn(in_current_process(async move {
             // A failure is logged and kept.
             let _ = upstream.connect().await;
             upstream.is_connecting_in_background.store(false, Relaxed);
@@ -264,11 +266,11 @@ impl Upstream {
     fn recent_failure(&self) -> Option<LinkError> {
         let failure = self.failure.lock();
         let (error, at) = failure.as_ref()?;
-        (self.dialer.runtime.now() < *at + RECONNECT_AFTER).then(|| error.clone())
+        (self.dialer.runtime.now() < *at + RECONNECT_BACKOFF).then(|| error.clone())
     }
 
     /// The open link, or a new one.
-    async fn connect(self: &Arc<Self>) -> Outcome<Arc<Link>> {
+    async fn connect(self: &Arc<Self>) -> CallResult<Arc<Link>> {
         if let Some(link) = self.open_link() {
             return Ok(link);
         }
@@ -287,8 +289,8 @@ impl Upstream {
             Ok(link) => {
                 tracing::info!(broker, address = link.address, "the gRPC endpoint is connected to a broker");
                 *self.link.write() = Some(Arc::clone(&link));
-                let watching = watch(Arc::downgrade(self), Arc::clone(&link));
-                tokio::spawn(of_process(supervised("link to a broker", watching)));
+                let monitor = monitor_link(Arc::downgrade(self), Arc::clone(&link));
+                tokio::spawn(in_current_process(supervised("link to a broker", monitor)));
                 Ok(link)
             }
             Err(error) => {
@@ -315,9 +317,9 @@ impl Upstream {
 
     /// The addresses of its brokers in other processes, in the order of their ids.
     fn other_addresses(&self) -> Vec<String> {
-        let is_here =
+        let is_local =
             |address: &String| self.replicas.iter().any(|own| *own.parts.identity.advertised == **address);
-        self.addresses.lock().values().filter(|address| !is_here(address)).cloned().collect()
+        self.addresses.lock().values().filter(|address| !is_local(address)).cloned().collect()
     }
 
     /// Moves to the address with the lowest id, if the link leads elsewhere. The requests on the old link are still answered.
@@ -332,13 +334,13 @@ impl Upstream {
     }
 
     /// Returns the link to another leader, once this one is silent and the name servers list a successor.
-    async fn replace_if_silent(&self, link: &Link) -> Arc<Link> {
+    async fn replace_if_unresponsive(&self, link: &Link) -> Arc<Link> {
         loop {
-            tokio::time::sleep(SILENT_AFTER).await;
+            tokio::time::sleep(LEADER_LOOKUP_INTERVAL).await;
             if link.has_responded() {
                 continue;
             }
-            if let Lookup::Found(listed) = self.name_servers.brokers().await
+            if let LookupResult::Found(listed) = self.name_servers.brokers().await
                 && let Some(broker) = listed.broker_addr_table.get(&*self.name)
             {
                 self.set_addresses(&broker.broker_addrs);
@@ -350,26 +352,26 @@ impl Upstream {
     }
 
     fn status_of(&self, error: &LinkError) -> Status {
-        let words = format!("broker {} is unavailable: {error}", self.name);
+        let reason = format!("broker {} is unavailable: {error}", self.name);
         if error.is_refusal() {
-            return Status::new(Code::Unsupported, words);
+            return Status::new(Code::Unsupported, reason);
         }
-        let words = format!("{words}. If it is gone for good, run mqadmin forgetBroker -b {}", self.name);
-        Status::new(Code::InternalServerError, words)
+        let reason = format!("{reason}. If it is gone for good, run mqadmin forgetBroker -b {}", self.name);
+        Status::new(Code::InternalServerError, reason)
     }
 }
 
 /// Pings a link and keeps it at the leader, until it closes. The link before it stays usable for its calls and clients until the
 /// connection is idle, unless it is silent: then its calls fail, and are repeated at the successor.
-async fn watch(upstream: Weak<Upstream>, mut link: Arc<Link>) {
-    let mut _before = None;
+async fn monitor_link(upstream: Weak<Upstream>, mut link: Arc<Link>) {
+    let mut _previous = None;
     for pings in 1_u64.. {
-        tokio::time::sleep(PING_EVERY).await;
+        tokio::time::sleep(PING_INTERVAL).await;
         let Some(upstream) = upstream.upgrade() else { return };
         let successor = tokio::select! {
             biased;
             () = link.ping() => None,
-            successor = upstream.replace_if_silent(&link) => Some(successor),
+            successor = upstream.replace_if_unresponsive(&link) => Some(successor),
         };
         if let Some(successor) = successor {
             std::mem::replace(&mut link, successor).connection.close();
@@ -381,7 +383,7 @@ async fn watch(upstream: Weak<Upstream>, mut link: Arc<Link>) {
             link.prune();
         }
         if let Some(better) = upstream.follow_leader(&link).await {
-            _before = Some(std::mem::replace(&mut link, better));
+            _previous = Some(std::mem::replace(&mut link, better));
         }
     }
 }

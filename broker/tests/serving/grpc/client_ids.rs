@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use grpc::Answers;
+use grpc::ResponseStream;
 use grpc::messages::telemetry_command::Command;
 use grpc::messages::*;
 use protocol::body::{Body, ConsumerConnection, ConsumerRunningInfo, ProducerConnection};
@@ -14,23 +14,24 @@ use protocol::header::{
 };
 use protocol::{RemotingCommand, RequestCode, topic};
 
-use super::cluster::{PROXY, cluster, proxy};
-use super::sending::{end, half};
-use super::support::{GROUP, World, code, followers, message, pass};
-use super::telemetry::{converse, next};
+use super::cluster::{PROXY, start_cluster, start_proxy};
+use super::sending::{end_request, send_half};
+use super::support::{GROUP, GrpcWorld, code, followers, message, sleep_secs};
+use super::telemetry::{next_command, open_telemetry};
 
-const IMPATIENT: [(&str, &str); 3] =
+const FAST_CHECKS: [(&str, &str); 3] =
     [("transactionTimeOut", "1000"), ("transactionCheckInterval", "2000"), ("transactionCheckMax", "3")];
 
-async fn producer_stream(world: &World, replica: u8) -> Answers<TelemetryCommand> {
-    converse(&world.client(replica, "p").await, settings::PubSub::Publishing(Publishing::default())).await
+async fn producer_stream(world: &GrpcWorld, replica: u8) -> ResponseStream<TelemetryCommand> {
+    open_telemetry(&world.client(replica, "p").await, settings::PubSub::Publishing(Publishing::default()))
+        .await
 }
 
 /// The transaction id of the next check, which must come within 10 s.
-async fn next_check(stream: &mut Answers<TelemetryCommand>) -> String {
+async fn next_check(stream: &mut ResponseStream<TelemetryCommand>) -> String {
     let check = async {
         loop {
-            if let Command::RecoverOrphanedTransactionCommand(check) = next(stream).await {
+            if let Command::RecoverOrphanedTransactionCommand(check) = next_command(stream).await {
                 return check.transaction_id;
             }
         }
@@ -38,72 +39,72 @@ async fn next_check(stream: &mut Answers<TelemetryCommand>) -> String {
     tokio::time::timeout(Duration::from_secs(10), check).await.expect("a check in time")
 }
 
-async fn consumers(world: &World, replica: u8) -> ConsumerConnection {
+async fn consumers(world: &GrpcWorld, replica: u8) -> ConsumerConnection {
     let header = GetConsumerConnectionListRequestHeader { consumer_group: GROUP.into() };
     let request = RemotingCommand::request_with(RequestCode::GetConsumerConnectionList, &header);
-    ConsumerConnection::decode(&world.remoting(replica, request).await.unwrap().body).unwrap_or_default()
+    ConsumerConnection::decode(&world.call_remoting(replica, request).await.unwrap().body).unwrap_or_default()
 }
 
 #[tokio::test(start_paused = true)]
 async fn checks_find_a_stream_at_another_replica_for_as_long_as_heartbeats_arrive_anywhere() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&IMPATIENT).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&FAST_CHECKS).await;
     world.create_topic(leader, "Deals", "TRANSACTION", 1).await;
     let [streaming, sending] = followers(leader);
     let mut stream = producer_stream(&world, streaming).await;
     for body in ["early", "late"] {
-        let open = half(&world.client(sending, "p").await, body).await;
+        let open = send_half(&world.client(sending, "p").await, body).await;
         assert_eq!(next_check(&mut stream).await, open.transaction_id);
-        let commit = end(&open, TransactionResolution::Commit);
+        let commit = end_request(&open, TransactionResolution::Commit);
         let ended: EndTransactionResponse =
             world.client(leader, "p").await.call("EndTransaction", &commit).await;
         assert_eq!(code(&ended.status), Code::Ok);
         // Longer than `channelExpiredTimeout`.
         for replica in [leader, sending].repeat(8) {
             assert_eq!(world.client(replica, "p").await.heartbeat(ClientType::Producer).await, Code::Ok);
-            pass(10).await;
+            sleep_secs(10).await;
         }
         let header = GetProducerConnectionListRequestHeader { producer_group: "Deals".into() };
         let request = RemotingCommand::request_with(RequestCode::GetProducerConnectionList, &header);
         let listed =
-            ProducerConnection::decode(&world.remoting(leader, request).await.unwrap().body).unwrap();
-        assert_eq!(listed.connection_set.iter().map(|one| &one.client_id).collect::<Vec<_>>(), ["p"]);
+            ProducerConnection::decode(&world.call_remoting(leader, request).await.unwrap().body).unwrap();
+        assert_eq!(listed.connection_set.iter().map(|item| &item.client_id).collect::<Vec<_>>(), ["p"]);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn checks_return_to_an_older_stream_when_the_leader_misses_the_end_of_a_newer_one() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&IMPATIENT).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&FAST_CHECKS).await;
     world.create_topic(leader, "Deals", "TRANSACTION", 1).await;
     let [first, second] = followers(leader);
     let mut older = producer_stream(&world, first).await;
-    pass(1).await;
+    sleep_secs(1).await;
     let publishing = settings::PubSub::Publishing(Publishing::default());
-    let _keeps_the_endpoint_known = converse(&world.client(second, "other").await, publishing.clone()).await;
+    let _other_stream = open_telemetry(&world.client(second, "other").await, publishing.clone()).await;
     let settings = Settings { pub_sub: Some(publishing), ..Settings::default() };
     let command = TelemetryCommand { status: None, command: Some(Command::Settings(settings)) };
-    let for_two_seconds = stream::iter([command]).chain(stream::pending()).take_until(pass(2)).boxed();
-    let _newer: Answers<TelemetryCommand> =
-        world.client(second, "p").await.0.converse("Telemetry", for_two_seconds).await.unwrap();
-    pass(1).await;
+    let for_two_seconds = stream::iter([command]).chain(stream::pending()).take_until(sleep_secs(2)).boxed();
+    let _newer: ResponseStream<TelemetryCommand> =
+        world.client(second, "p").await.0.bidi_streaming("Telemetry", for_two_seconds).await.unwrap();
+    sleep_secs(1).await;
     let hosts = [second, leader].map(|number| format!("10.0.0.{number}").parse().unwrap());
     world.network.refuse(hosts[0], hosts[1]);
-    pass(5).await;
-    world.network.mend(hosts[0], hosts[1]);
-    pass(110).await;
-    let open = half(&world.client(first, "p").await, "open").await;
+    sleep_secs(5).await;
+    world.network.repair(hosts[0], hosts[1]);
+    sleep_secs(110).await;
+    let open = send_half(&world.client(first, "p").await, "open").await;
     assert_eq!(next_check(&mut older).await, open.transaction_id);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_checks_with_a_producer_that_sent_only_through_the_dead_one() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[("transactionTimeOut", "8000")]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[("transactionTimeOut", "8000")]).await;
     world.create_topic(leader, "Deals", "TRANSACTION", 1).await;
     let mut stream = producer_stream(&world, followers(leader)[0]).await;
-    let open = half(&world.client(leader, "p").await, "open").await;
-    pass(3).await;
+    let open = send_half(&world.client(leader, "p").await, "open").await;
+    sleep_secs(3).await;
     world.kill(leader);
     world.leader(&followers(leader)).await;
     assert_eq!(next_check(&mut stream).await, open.transaction_id);
@@ -112,27 +113,28 @@ async fn a_new_leader_checks_with_a_producer_that_sent_only_through_the_dead_one
 /// The client for Python reopens a broken stream so, and sends its settings five minutes later.
 #[tokio::test(start_paused = true)]
 async fn checks_find_a_stream_that_has_sent_no_settings() {
-    let world = World::new();
-    let _broker = world.start(1, &IMPATIENT).await;
+    let world = GrpcWorld::new();
+    let _broker = world.start(1, &FAST_CHECKS).await;
     world.create_topic(1, "Deals", "TRANSACTION", 1).await;
     let client = world.client(1, "p").await;
-    let open = half(&client, "open").await;
-    pass(30).await;
-    let mut silent = client.0.converse("Telemetry", stream::pending::<TelemetryCommand>()).await.unwrap();
-    assert_eq!(next_check(&mut silent).await, open.transaction_id);
+    let open = send_half(&client, "open").await;
+    sleep_secs(30).await;
+    let mut without_settings =
+        client.0.bidi_streaming("Telemetry", stream::pending::<TelemetryCommand>()).await.unwrap();
+    assert_eq!(next_check(&mut without_settings).await, open.transaction_id);
 }
 
 /// Most clients send nothing if their checker does not know the outcome.
 #[tokio::test(start_paused = true)]
-async fn a_checker_that_never_answers_gets_all_checks_of_a_round_within_seconds() {
-    let world = World::new();
+async fn a_checker_that_never_responds_gets_all_checks_of_a_round_within_seconds() {
+    let world = GrpcWorld::new();
     let _broker = world.start(1, &[]).await;
     world.create_topic(1, "Deals", "TRANSACTION", 1).await;
     let mut stream = producer_stream(&world, 1).await;
     let client = world.client(1, "p").await;
     let mut open = BTreeSet::new();
     for number in 0..600 {
-        open.insert(half(&client, &number.to_string()).await.transaction_id);
+        open.insert(send_half(&client, &number.to_string()).await.transaction_id);
     }
     while !open.is_empty() {
         assert!(open.remove(&next_check(&mut stream).await));
@@ -141,33 +143,33 @@ async fn a_checker_that_never_answers_gets_all_checks_of_a_round_within_seconds(
 
 #[tokio::test(start_paused = true)]
 async fn only_checks_that_reach_a_producer_count() {
-    let world = World::new();
-    let broker = world.start(1, &IMPATIENT).await;
+    let world = GrpcWorld::new();
+    let broker = world.start(1, &FAST_CHECKS).await;
     world.create_topic(1, "Deals", "TRANSACTION", 1).await;
     let client = world.client(1, "p").await;
-    let open = half(&client, "open").await;
+    let open = send_half(&client, "open").await;
     // Five minutes without a telemetry stream, the last three without heartbeats.
     for _ in 0..12 {
         assert_eq!(client.heartbeat(ClientType::Producer).await, Code::Ok);
-        pass(10).await;
+        sleep_secs(10).await;
     }
-    pass(180).await;
+    sleep_secs(180).await;
     let dead_lettered = || broker.parts().store.max_offset(topic::TRANSACTION_CHECK_MAX_TIME, 0);
     assert_eq!(dead_lettered(), 0);
     let mut stream = producer_stream(&world, 1).await;
     for _ in 0..3 {
         assert_eq!(next_check(&mut stream).await, open.transaction_id);
     }
-    pass(10).await;
+    sleep_secs(10).await;
     assert_eq!(dead_lettered(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn tools_know_a_consumer_that_uses_only_followers_until_its_stream_ends() {
-    let world = World::new();
-    let (leader, replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (leader, replicas) = world.start_group(&[]).await;
     world.create_topic(leader, "T", "NORMAL", 1).await;
-    let [streaming, beating] = followers(leader);
+    let [streaming, heartbeating] = followers(leader);
     let entry = SubscriptionEntry {
         topic: Some(Resource::named("T")),
         expression: Some(FilterExpression { r#type: 1, expression: "a".to_owned() }),
@@ -180,11 +182,11 @@ async fn tools_know_a_consumer_that_uses_only_followers_until_its_stream_ends() 
     let settings =
         Settings { pub_sub: Some(settings::PubSub::Subscription(subscription)), ..Settings::default() };
     let first = TelemetryCommand { status: None, command: Some(Command::Settings(settings)) };
-    let said = stream::iter([first]).chain(stream::pending()).take_until(pass(10));
-    let _stream: Answers<TelemetryCommand> =
-        world.client(streaming, "c").await.0.converse("Telemetry", said).await.unwrap();
-    pass(3).await;
-    assert_eq!(world.client(beating, "c").await.heartbeat(ClientType::PushConsumer).await, Code::Ok);
+    let outgoing = stream::iter([first]).chain(stream::pending()).take_until(sleep_secs(10));
+    let _stream: ResponseStream<TelemetryCommand> =
+        world.client(streaming, "c").await.0.bidi_streaming("Telemetry", outgoing).await.unwrap();
+    sleep_secs(3).await;
+    assert_eq!(world.client(heartbeating, "c").await.heartbeat(ClientType::PushConsumer).await, Code::Ok);
     // Tools find the brokers of a group by this topic.
     assert!(replicas[usize::from(leader) - 1].parts().topics.get(&topic::retry_topic(GROUP)).is_some());
     let listed = consumers(&world, leader).await;
@@ -195,21 +197,22 @@ async fn tools_know_a_consumer_that_uses_only_followers_until_its_stream_ends() 
         jstack_enable: false,
     };
     let request = RemotingCommand::request_with(RequestCode::GetConsumerRunningInfo, &header);
-    let info = ConsumerRunningInfo::decode(&world.remoting(leader, request).await.unwrap().body).unwrap();
+    let info =
+        ConsumerRunningInfo::decode(&world.call_remoting(leader, request).await.unwrap().body).unwrap();
     assert_eq!(info.subscription_set[0].sub_string, "a");
-    pass(10).await;
+    sleep_secs(10).await;
     assert_eq!(consumers(&world, leader).await.connection_set.len(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stream_at_the_proxy_gets_the_checks_of_every_broker_name() {
-    let world = World::new();
-    let _cluster = cluster(&world, 3, "Deals", "TRANSACTION").await;
-    let _proxy = proxy(&world, &[]);
+    let world = GrpcWorld::new();
+    let _cluster = start_cluster(&world, 3, "Deals", "TRANSACTION").await;
+    let _proxy = start_proxy(&world, &[]);
     let mut stream = producer_stream(&world, PROXY).await;
     let mut open = BTreeSet::new();
     for number in 0..6 {
-        open.insert(half(&world.client(1, "p").await, &number.to_string()).await.transaction_id);
+        open.insert(send_half(&world.client(1, "p").await, &number.to_string()).await.transaction_id);
     }
     for _ in 0..6 {
         assert!(open.remove(&next_check(&mut stream).await));
@@ -218,12 +221,12 @@ async fn a_stream_at_the_proxy_gets_the_checks_of_every_broker_name() {
 
 #[tokio::test(start_paused = true)]
 async fn a_heartbeat_at_any_endpoint_counts_at_every_broker_name() {
-    let world = World::new();
-    let _cluster = cluster(&world, 3, "T", "NORMAL").await;
-    let _proxy = proxy(&world, &[]);
-    let rival = world.client(PROXY, "rival").await;
+    let world = GrpcWorld::new();
+    let _cluster = start_cluster(&world, 3, "T", "NORMAL").await;
+    let _proxy = start_proxy(&world, &[]);
+    let contender = world.client(PROXY, "rival").await;
     for number in 0..6 {
-        rival.send(message("T", &number.to_string(), |_| {})).await;
+        contender.send(message("T", &number.to_string(), |_| {})).await;
     }
     let mut held = 0;
     while held < 6 {
@@ -231,15 +234,15 @@ async fn a_heartbeat_at_any_endpoint_counts_at_every_broker_name() {
     }
     for endpoint in [1, PROXY, 3].repeat(5) {
         assert_eq!(world.client(endpoint, "c").await.heartbeat(ClientType::PushConsumer).await, Code::Ok);
-        assert_eq!(rival.receive("T", 600_000).await.len(), 0);
-        pass(5).await;
+        assert_eq!(contender.receive("T", 600_000).await.len(), 0);
+        sleep_secs(5).await;
     }
     for broker in 1..=3 {
         assert_eq!(consumers(&world, broker).await.connection_set.len(), 1);
     }
-    pass(41).await;
+    sleep_secs(41).await;
     for _ in 0..3 {
-        held -= rival.receive("T", 600_000).await.len();
+        held -= contender.receive("T", 600_000).await.len();
     }
     assert_eq!(held, 0);
 }

@@ -19,33 +19,40 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use remoting::{Connection, Handler, RemotingClient, Server, ServerConfig};
 use tokio::time::Instant;
 
-use super::sending::{end, half};
-use super::support::{Caller, Duration_, GROUP, Received, World, bodies, code, message, pass};
-use super::telemetry::{converse, next};
-use crate::support::{open_name_server, stop};
+use super::sending::{end_request, send_half};
+use super::support::{
+    Duration_, GROUP, GrpcTestClient, GrpcWorld, Received, bodies, code, message, sleep_secs,
+};
+use super::telemetry::{next_command, open_telemetry};
+use crate::support::{open_name_server_config, stop};
 
 const NAME_SERVER: u8 = 9;
 pub const PROXY: u8 = 8;
 pub const NAMESRV: (&str, &str) = ("namesrvAddr", "10.0.0.9:9876");
 pub const NAMES: [&str; 3] = ["broker-a", "broker-b", "broker-c"];
-const INNER: (&str, &str) =
+const INNER_CREDENTIALS: (&str, &str) =
     ("innerClientAuthenticationCredentials", r#"{"accessKey":"inner","secretKey":"secret-2"}"#);
 
-pub fn name_server(world: &World) -> NameServer {
+pub fn name_server(world: &GrpcWorld) -> NameServer {
     let disk = Arc::new(MemDisk::with_clock(Arc::clone(world.runtime.clock())));
-    NameServer::start(open_name_server(), &world.runtime, &world.host(NAME_SERVER), disk).unwrap()
+    NameServer::start(open_name_server_config(), &world.runtime, &world.host(NAME_SERVER), disk).unwrap()
 }
 
-pub fn proxy(world: &World, more: &[(&str, &str)]) -> Proxy {
+pub fn start_proxy(world: &GrpcWorld, extra: &[(&str, &str)]) -> Proxy {
     let (config, _) = Config::parse(&Properties::from_iter(
-        [NAMESRV, ("openToAll", "true")].into_iter().chain(more.iter().copied()),
+        [NAMESRV, ("openToAll", "true")].into_iter().chain(extra.iter().copied()),
     ))
     .unwrap();
     Proxy::start(config, world.runtime.clone(), &world.host(PROXY)).unwrap()
 }
 
 /// A name server, and a master on each of the hosts 1 to `count`, with two queues of this topic.
-pub async fn cluster(world: &World, count: u8, topic: &str, kind: &str) -> (NameServer, Vec<Broker>) {
+pub async fn start_cluster(
+    world: &GrpcWorld,
+    count: u8,
+    topic: &str,
+    kind: &str,
+) -> (NameServer, Vec<Broker>) {
     let (names, mut brokers) = (name_server(world), Vec::new());
     for (number, name) in (1..=count).zip(NAMES) {
         brokers.push(world.start(number, &[NAMESRV, ("brokerName", name)]).await);
@@ -59,7 +66,7 @@ fn stored(broker: &Broker, topic: &str) -> [u64; 2] {
 }
 
 /// Receives as a client whose route has only `broker-a`.
-async fn receive_up_to(client: &Caller, topic: &str, count: i32) -> (Code, Vec<Received>) {
+async fn receive_up_to(client: &GrpcTestClient, topic: &str, count: i32) -> (Code, Vec<Received>) {
     let change = |request: &mut ReceiveMessageRequest| {
         let broker = grpc::messages::Broker { name: NAMES[0].to_owned(), ..Default::default() };
         request.message_queue.as_mut().unwrap().broker = Some(broker);
@@ -68,7 +75,7 @@ async fn receive_up_to(client: &Caller, topic: &str, count: i32) -> (Code, Vec<R
     client.receive_with(topic, Some(600_000), change).await
 }
 
-async fn receive_all(client: &Caller, topic: &str) -> Vec<Received> {
+async fn receive_all(client: &GrpcTestClient, topic: &str) -> Vec<Received> {
     let mut all = Vec::new();
     loop {
         match receive_up_to(client, topic, 32).await {
@@ -79,27 +86,27 @@ async fn receive_all(client: &Caller, topic: &str) -> Vec<Received> {
     }
 }
 
-async fn route(client: &Caller, topic: &str) -> (Status, Vec<(String, i32)>) {
+async fn route(client: &GrpcTestClient, topic: &str) -> (Status, Vec<(String, i32)>) {
     let request = QueryRouteRequest { topic: Some(Resource::named(topic)), endpoints: None };
     let route: QueryRouteResponse = client.call("QueryRoute", &request).await;
     let queues = route.message_queues.into_iter().map(|queue| (queue.broker.unwrap().name, queue.id));
     (route.status.unwrap(), queues.collect())
 }
 
-fn of_group(group: usize, body: &str) -> Message {
+fn grouped_message(group: usize, body: &str) -> Message {
     message("F", &format!("{body}-{group}"), |system| system.message_group = Some(format!("group-{group}")))
 }
 
-async fn commit(client: &Caller, request: &EndTransactionRequest) -> Code {
+async fn commit(client: &GrpcTestClient, request: &EndTransactionRequest) -> Code {
     code(&client.call::<EndTransactionResponse>("EndTransaction", request).await.status)
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_endpoint_and_the_proxy_serve_all_broker_names() {
-    let world = World::new();
-    let (_names, brokers) = cluster(&world, 3, "T", "NORMAL").await;
+    let world = GrpcWorld::new();
+    let (_name_server, brokers) = start_cluster(&world, 3, "T", "NORMAL").await;
     world.create_topic(3, "Elsewhere", "NORMAL", 1).await;
-    let _proxy = proxy(&world, &[]);
+    let _proxy = start_proxy(&world, &[]);
     for (round, endpoint) in (1..).zip([1, 2, PROXY]) {
         let client = world.client(endpoint, "c").await;
         let all: Vec<_> = NAMES.iter().flat_map(|name| [0, 1].map(|id| (name.to_string(), id))).collect();
@@ -112,21 +119,21 @@ async fn every_endpoint_and_the_proxy_serve_all_broker_names() {
         assert_eq!(received.len(), 6);
         // This endpoint has not seen the topic before.
         let other = world.client(3, "c").await;
-        for one in &received {
-            assert_eq!(other.ack("T", one).await, Code::Ok);
+        for item in &received {
+            assert_eq!(other.ack("T", item).await, Code::Ok);
         }
         client.send(message("Elsewhere", &endpoint.to_string(), |_| {})).await;
         assert_eq!(receive_all(&client, "Elsewhere").await.len(), 1);
     }
-    pass(700).await;
+    sleep_secs(700).await;
     assert_eq!(receive_all(&world.client(PROXY, "c").await, "T").await.len(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_brokers_of_one_process_share_their_port_without_a_name_server() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let start = |name, port, root| {
-        world.start_of(1, &[("brokerName", name), ("listenPort", port), ("storePathRootDir", root)])
+        world.start_params(1, &[("brokerName", name), ("listenPort", port), ("storePathRootDir", root)])
     };
     let mut brokers = Broker::start_all(vec![start(NAMES[1], "10911", "/b"), start(NAMES[0], "10921", "/a")])
         .await
@@ -149,34 +156,34 @@ async fn the_brokers_of_one_process_share_their_port_without_a_name_server() {
 
 #[tokio::test(start_paused = true)]
 async fn a_broker_serves_its_own_topics_while_the_name_servers_are_down() {
-    let world = World::new();
-    let (_names, _brokers) = cluster(&world, 2, "T", "NORMAL").await;
+    let world = GrpcWorld::new();
+    let (_name_server, _brokers) = start_cluster(&world, 2, "T", "NORMAL").await;
     let client = world.client(1, "c").await;
     assert_eq!(route(&client, "T").await.1.len(), 4);
     world.kill(NAME_SERVER);
     world.create_topic(1, "New", "NORMAL", 1).await;
     client.send(message("New", "new", |_| {})).await;
-    pass(60).await;
+    sleep_secs(60).await;
     assert_eq!(route(&client, "T").await.1.len(), 4);
     assert_eq!(bodies(&receive_all(&client, "New").await), ["new"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_handle_is_not_called_invalid_because_the_name_servers_are_down() {
-    let world = World::new();
-    let (_names, _brokers) = cluster(&world, 1, "T", "NORMAL").await;
+    let world = GrpcWorld::new();
+    let (_name_server, _brokers) = start_cluster(&world, 1, "T", "NORMAL").await;
     let client = world.client(1, "c").await;
     client.send(message("T", "held", |_| {})).await;
     let received = receive_all(&client, "T").await;
     world.kill(NAME_SERVER);
-    let _proxy = proxy(&world, &[]);
+    let _proxy = start_proxy(&world, &[]);
     assert_eq!(world.client(PROXY, "c").await.ack("T", &received[0]).await, Code::InternalServerError);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_topic_that_is_first_used_while_the_name_servers_are_down_has_all_known_broker_names() {
-    let world = World::new();
-    let (_names, _brokers) = cluster(&world, 2, "F", "FIFO").await;
+    let world = GrpcWorld::new();
+    let (_name_server, _brokers) = start_cluster(&world, 2, "F", "FIFO").await;
     let client = world.client(1, "p").await;
     assert_eq!(client.heartbeat(ClientType::Producer).await, Code::Ok);
     world.kill(NAME_SERVER);
@@ -184,15 +191,15 @@ async fn a_topic_that_is_first_used_while_the_name_servers_are_down_has_all_know
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_ordered_delivery_returns_when_another_broker_name_answers_the_repeated_receive() {
+async fn a_lost_ordered_delivery_returns_when_another_broker_name_serves_the_repeated_receive() {
     // One attempt id begins at each broker name. The proxy does not know that the group is ordered.
     for (endpoint, attempt) in [(1, "0"), (1, "1"), (PROXY, "0")] {
-        let world = World::new();
-        let (_names, _brokers) = cluster(&world, 2, "F", "FIFO").await;
+        let world = GrpcWorld::new();
+        let (_name_server, _brokers) = start_cluster(&world, 2, "F", "FIFO").await;
         for number in 1..=2 {
             world.create_group(number, |group| group.consume_message_orderly = true).await;
         }
-        let _proxy = proxy(&world, &[]);
+        let _proxy = start_proxy(&world, &[]);
         let client = world.client(endpoint, "c").await;
         let receive = async |attempt: &str| {
             let change = |request: &mut ReceiveMessageRequest| {
@@ -203,16 +210,16 @@ async fn a_lost_ordered_delivery_returns_when_another_broker_name_answers_the_re
             client.receive_with("F", None, change).await.1
         };
         // Group 4 has a queue of broker-b, and group 2 one of broker-a.
-        client.send(of_group(4, "lost")).await;
+        client.send(grouped_message(4, "lost")).await;
         if endpoint == PROXY {
             // Its receives begin at each broker name in turn. After this one, the repetition begins at broker-a.
-            client.send(of_group(2, "first")).await;
+            client.send(grouped_message(2, "first")).await;
             let first = receive("first").await;
             assert_eq!(bodies(&first), ["first-2"]);
             assert_eq!(client.ack("F", &first[0]).await, Code::Ok);
         }
         assert_eq!(bodies(&receive(attempt).await), ["lost-4"]);
-        client.send(of_group(2, "new")).await;
+        client.send(grouped_message(2, "new")).await;
         let (repeated, next) = (receive(attempt).await, receive("next").await);
         let mut all = [bodies(&repeated), bodies(&next)].concat();
         all.sort_unstable();
@@ -224,22 +231,22 @@ async fn a_lost_ordered_delivery_returns_when_another_broker_name_answers_the_re
 async fn a_message_group_stays_on_its_queue_while_its_broker_is_down_and_other_sends_avoid_it() {
     // Guava 32.0.1: `Hashing.consistentHash(("group-" + n).hashCode(), 6)`.
     const QUEUES: [usize; 12] = [1, 1, 0, 4, 2, 1, 3, 5, 0, 0, 5, 0];
-    let world = World::new();
-    let (_names, brokers) = cluster(&world, 3, "F", "MIXED").await;
+    let world = GrpcWorld::new();
+    let (_name_server, brokers) = start_cluster(&world, 3, "F", "MIXED").await;
     let client = world.client(1, "p").await;
     let counts = || brokers.iter().flat_map(|broker| stored(broker, "F")).collect::<Vec<_>>();
     let mut expected = vec![0; 6];
     for (group, queue) in QUEUES.into_iter().enumerate() {
-        client.send(of_group(group, "before")).await;
+        client.send(grouped_message(group, "before")).await;
         expected[queue] += 1;
         assert_eq!(counts(), expected, "group {group}");
     }
     world.kill(2);
     // The name server has dropped it by then.
-    pass(180).await;
+    sleep_secs(180).await;
     for (group, queue) in QUEUES.into_iter().enumerate() {
         let is_up = queue / 2 != 1;
-        assert_eq!(code(&client.try_send(of_group(group, "during")).await.status) == Code::Ok, is_up);
+        assert_eq!(code(&client.try_send(grouped_message(group, "during")).await.status) == Code::Ok, is_up);
         expected[queue] += u64::from(is_up);
         assert_eq!(counts(), expected, "group {group}");
     }
@@ -251,29 +258,29 @@ async fn a_message_group_stays_on_its_queue_while_its_broker_is_down_and_other_s
 
 #[tokio::test(start_paused = true)]
 async fn a_topic_that_is_deleted_on_one_broker_leaves_its_route() {
-    let world = World::new();
-    let (_names, _brokers) = cluster(&world, 2, "F", "FIFO").await;
+    let world = GrpcWorld::new();
+    let (_name_server, _brokers) = start_cluster(&world, 2, "F", "FIFO").await;
     let client = world.client(1, "p").await;
     assert_eq!(route(&client, "F").await.1.len(), 4);
     world
-        .remoting(2, RemotingCommand::request(RequestCode::DeleteTopicInBroker).with_ext("topic", "F"))
+        .call_remoting(2, RemotingCommand::request(RequestCode::DeleteTopicInBroker).with_ext("topic", "F"))
         .await
         .unwrap();
-    pass(1).await;
+    sleep_secs(1).await;
     assert_eq!(route(&client, "F").await.1.len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_receive_wakes_for_any_broker_name_starves_none_and_takes_only_what_it_delivers() {
-    let world = World::new();
-    let (_names, _brokers) = cluster(&world, 3, "F", "FIFO").await;
+    let world = GrpcWorld::new();
+    let (_name_server, _brokers) = start_cluster(&world, 3, "F", "FIFO").await;
     let (producer, consumer) = (world.client(2, "p").await, world.client(1, "c").await);
     // These groups are on broker-a, broker-b and broker-c.
     let groups = [0, 4, 3];
     for group in groups {
         let send = async {
-            pass(2).await;
-            producer.send(of_group(group, "wakes")).await;
+            sleep_secs(2).await;
+            producer.send(grouped_message(group, "wakes")).await;
             Instant::now()
         };
         let (sent_at, (_, received)) = tokio::join!(send, receive_up_to(&consumer, "F", 32));
@@ -281,18 +288,18 @@ async fn a_receive_wakes_for_any_broker_name_starves_none_and_takes_only_what_it
         assert!(sent_at.elapsed() < Duration::from_millis(50), "{:?}", sent_at.elapsed());
     }
     let send = async {
-        pass(1).await;
-        let messages = groups.map(|group| of_group(group, "together")).into();
+        sleep_secs(1).await;
+        let messages = groups.map(|group| grouped_message(group, "together")).into();
         producer.call::<SendMessageResponse>("SendMessage", &SendMessageRequest { messages }).await
     };
     let (_, (_, mut received)) = tokio::join!(send, receive_up_to(&consumer, "F", 32));
     received.extend(receive_all(&consumer, "F").await);
-    assert_eq!(received.iter().map(|one| one.attempt).collect::<Vec<_>>(), [1, 1, 1]);
+    assert_eq!(received.iter().map(|item| item.attempt).collect::<Vec<_>>(), [1, 1, 1]);
 
     for number in 0..20 {
-        producer.send(of_group(groups[0], &format!("backlog{number}"))).await;
+        producer.send(grouped_message(groups[0], &format!("backlog{number}"))).await;
     }
-    producer.send(of_group(groups[2], "lone")).await;
+    producer.send(grouped_message(groups[2], "lone")).await;
     let mut received = Vec::new();
     for _ in NAMES {
         received.extend(receive_up_to(&consumer, "F", 1).await.1);
@@ -302,19 +309,19 @@ async fn a_receive_wakes_for_any_broker_name_starves_none_and_takes_only_what_it
 
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_receive_takes_nothing_from_another_process() {
-    let world = World::new();
-    let (_names, _brokers) = cluster(&world, 1, "T", "NORMAL").await;
-    let _proxy = proxy(&world, &[]);
+    let world = GrpcWorld::new();
+    let (_name_server, _brokers) = start_cluster(&world, 1, "T", "NORMAL").await;
+    let _proxy = start_proxy(&world, &[]);
     let client = world.client(PROXY, "c").await;
     assert!(tokio::time::timeout(Duration::from_secs(1), receive_up_to(&client, "T", 1)).await.is_err());
-    pass(1).await;
+    sleep_secs(1).await;
     client.send(message("T", "later", |_| {})).await;
-    assert_eq!(receive_all(&client, "T").await.iter().map(|one| one.attempt).collect::<Vec<_>>(), [1]);
+    assert_eq!(receive_all(&client, "T").await.iter().map(|item| item.attempt).collect::<Vec<_>>(), [1]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_handle_acknowledges_only_its_own_message_on_its_own_broker() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     // Without a name server, each endpoint knows its own broker alone.
     let mut parts = Vec::new();
     for (number, name) in (1..).zip(&NAMES[..2]) {
@@ -328,32 +335,32 @@ async fn a_handle_acknowledges_only_its_own_message_on_its_own_broker() {
         a.send(message("T", body, |_| {})).await;
         b.send(message("T", body, |_| {})).await;
     }
-    let of_a = a.receive("T", 10_000).await;
-    assert_eq!(b.ack("T", &of_a[0]).await, Code::InvalidReceiptHandle);
+    let from_a = a.receive("T", 10_000).await;
+    assert_eq!(b.ack("T", &from_a[0]).await, Code::InvalidReceiptHandle);
     assert_eq!(bodies(&b.receive("T", 10_000).await), ["one", "two"]);
-    let parts_of = |one: &Received| {
-        one.handle.rsplit_once(' ').map(|(rest, position)| (rest.to_owned(), position.to_owned()))
+    let split_handle = |item: &Received| {
+        item.handle.rsplit_once(' ').map(|(rest, position)| (rest.to_owned(), position.to_owned()))
     };
-    let handle = format!("{} {}", parts_of(&of_a[0]).unwrap().0, parts_of(&of_a[1]).unwrap().1);
-    assert_eq!(a.ack("T", &Received { handle, ..of_a[0].clone() }).await, Code::InvalidReceiptHandle);
-    pass(11).await;
+    let handle = format!("{} {}", split_handle(&from_a[0]).unwrap().0, split_handle(&from_a[1]).unwrap().1);
+    assert_eq!(a.ack("T", &Received { handle, ..from_a[0].clone() }).await, Code::InvalidReceiptHandle);
+    sleep_secs(11).await;
     let again = a.receive("T", 10_000).await;
     assert_eq!(bodies(&again), ["one", "two"]);
     // Release c836270 began a handle with the queue offset.
     let handle = format!("0 {}", again[0].handle.split_once(' ').unwrap().1);
     assert_eq!(a.ack("T", &Received { handle, ..again[0].clone() }).await, Code::Ok);
-    pass(11).await;
+    sleep_secs(11).await;
     assert_eq!(bodies(&a.receive("T", 10_000).await), ["two"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_transaction_id_ends_only_its_own_transaction() {
-    let world = World::new();
-    let (_names, _brokers) = cluster(&world, 2, "Deals", "TRANSACTION").await;
+    let world = GrpcWorld::new();
+    let (_name_server, _brokers) = start_cluster(&world, 2, "Deals", "TRANSACTION").await;
     let (a, b) = (world.client(1, "p").await, world.client(2, "p").await);
-    let (of_a, of_b) = (half(&a, "of-a").await, half(&b, "of-b").await);
-    assert_eq!(of_a.transaction_id[..32], of_b.transaction_id[..32], "both lie at the same position");
-    let request = end(&of_a, TransactionResolution::Commit);
+    let (from_a, from_b) = (send_half(&a, "of-a").await, send_half(&b, "of-b").await);
+    assert_eq!(from_a.transaction_id[..32], from_b.transaction_id[..32], "both lie at the same position");
+    let request = end_request(&from_a, TransactionResolution::Commit);
     let wrong = EndTransactionRequest { message_id: "id-lost".to_owned(), ..request.clone() };
     assert_eq!(commit(&b, &wrong).await, Code::InvalidTransactionId);
     let moved = request.transaction_id.replace(NAMES[0], NAMES[1]);
@@ -364,31 +371,34 @@ async fn a_transaction_id_ends_only_its_own_transaction() {
     assert_eq!(receive_all(&b, "Deals").await.len(), 0);
     assert_eq!((commit(&b, &request).await, commit(&b, &request).await), (Code::Ok, Code::Ok));
     assert_eq!(bodies(&receive_all(&b, "Deals").await), ["of-a"]);
-    let rollback = end(&of_b, TransactionResolution::Rollback);
+    let rollback = end_request(&from_b, TransactionResolution::Rollback);
     assert_eq!(commit(&a, &rollback).await, Code::Ok);
-    assert_eq!(commit(&a, &end(&of_b, TransactionResolution::Commit)).await, Code::InvalidTransactionId);
+    assert_eq!(
+        commit(&a, &end_request(&from_b, TransactionResolution::Commit)).await,
+        Code::InvalidTransactionId
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_transaction_check_reaches_its_producer_through_the_proxy() {
-    let world = World::new();
-    let (_names, _brokers) = cluster(&world, 2, "Deals", "TRANSACTION").await;
-    let _proxy = proxy(&world, &[("enableTopicMessageTypeCheck", "false")]);
+    let world = GrpcWorld::new();
+    let (_name_server, _brokers) = start_cluster(&world, 2, "Deals", "TRANSACTION").await;
+    let _proxy = start_proxy(&world, &[("enableTopicMessageTypeCheck", "false")]);
     let client = world.client(PROXY, "p").await;
-    let mut stream = converse(&client, settings::PubSub::Publishing(Publishing::default())).await;
+    let mut stream = open_telemetry(&client, settings::PubSub::Publishing(Publishing::default())).await;
     let Command::Settings(Settings { pub_sub: Some(settings::PubSub::Publishing(publishing)), .. }) =
-        next(&mut stream).await
+        next_command(&mut stream).await
     else {
         panic!("settings come first")
     };
     assert!(!publishing.validate_message_type);
     let mut open = BTreeSet::new();
     for body in ["1", "2", "3", "4"] {
-        open.insert(half(&client, body).await.transaction_id);
+        open.insert(send_half(&client, body).await.transaction_id);
     }
     assert!(NAMES[..2].iter().all(|name| open.iter().any(|id| id.contains(name))), "{open:?}");
     while !open.is_empty() {
-        if let Command::RecoverOrphanedTransactionCommand(check) = next(&mut stream).await {
+        if let Command::RecoverOrphanedTransactionCommand(check) = next_command(&mut stream).await {
             assert!(open.remove(&check.transaction_id), "{}", check.transaction_id);
         }
     }
@@ -396,20 +406,20 @@ async fn a_transaction_check_reaches_its_producer_through_the_proxy() {
 
 #[tokio::test(start_paused = true)]
 async fn a_first_transactional_send_does_not_wait_for_a_broker_name_that_hangs() {
-    let world = World::new();
-    let (_names, _brokers) = cluster(&world, 1, "Deals", "TRANSACTION").await;
+    let world = GrpcWorld::new();
+    let (_name_server, _brokers) = start_cluster(&world, 1, "Deals", "TRANSACTION").await;
     let _other = world.start(2, &[NAMESRV, ("brokerName", "broker-b")]).await;
-    half(&world.client(1, "earlier").await, "links to broker-b").await;
+    send_half(&world.client(1, "earlier").await, "links to broker-b").await;
     world.network.cut("10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap());
     let client = world.client(1, "p").await;
     let simulated_second = std::time::Duration::from_secs(1);
-    tokio::time::timeout(simulated_second, half(&client, "1")).await.expect("an answer in time");
+    tokio::time::timeout(simulated_second, send_half(&client, "1")).await.expect("an answer in time");
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_first_call_at_the_endpoint_of_a_slave_can_be_an_acknowledgement() {
-    let world = World::new();
-    let (_names, _master) = cluster(&world, 1, "T", "NORMAL").await;
+    let world = GrpcWorld::new();
+    let (_name_server, _master) = start_cluster(&world, 1, "T", "NORMAL").await;
     let _slave = world.start(2, &[NAMESRV, ("brokerRole", "SLAVE"), ("brokerId", "1")]).await;
     let client = world.client(1, "c").await;
     client.send(message("T", "hello", |_| {})).await;
@@ -419,32 +429,32 @@ async fn the_first_call_at_the_endpoint_of_a_slave_can_be_an_acknowledgement() {
 
 /// Clients do not repeat an acknowledgement with an invalid handle, and the master would renew the message for hours.
 #[tokio::test(start_paused = true)]
-async fn a_slave_does_not_call_a_handle_invalid_because_it_lacks_the_message() {
-    let world = World::new();
-    let (_names, _master) = cluster(&world, 1, "T", "NORMAL").await;
+async fn a_slave_does_not_call_a_handle_invalid_because_it_is_missing_the_message() {
+    let world = GrpcWorld::new();
+    let (_name_server, _master) = start_cluster(&world, 1, "T", "NORMAL").await;
     let client = world.client(1, "c").await;
     client.send(message("T", "hello", |_| {})).await;
     let received = receive_all(&client, "T").await;
     let unreachable = ("haMasterAddress", "10.0.0.99:10912");
     let _slave = world.start(2, &[NAMESRV, ("brokerRole", "SLAVE"), ("brokerId", "1"), unreachable]).await;
-    pass(60).await;
+    sleep_secs(60).await;
     world.kill(1);
-    pass(10).await;
+    sleep_secs(10).await;
     assert_eq!(world.client(2, "c").await.ack("T", &received[0]).await, Code::InternalServerError);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_endpoint_of_a_slave_uses_the_master_and_reads_its_own_copy_without_it() {
-    let world = World::new();
-    let (_names, _master) = cluster(&world, 1, "T", "NORMAL").await;
+    let world = GrpcWorld::new();
+    let (_name_server, _master) = start_cluster(&world, 1, "T", "NORMAL").await;
     let _slave = world.start(2, &[NAMESRV, ("brokerRole", "SLAVE"), ("brokerId", "1")]).await;
     let client = world.client(2, "c").await;
     client.send(message("T", "hello", |_| {})).await;
     let received = receive_all(&client, "T").await;
     assert_eq!((bodies(&received), client.ack("T", &received[0]).await), (vec!["hello"], Code::Ok));
-    pass(60).await;
+    sleep_secs(60).await;
     world.kill(1);
-    pass(10).await;
+    sleep_secs(10).await;
     assert_ne!(code(&client.try_send(message("T", "refused", |_| {})).await.status), Code::Ok);
     let request = PullMessageRequest {
         group: Some(Resource::named(GROUP)),
@@ -453,23 +463,23 @@ async fn the_endpoint_of_a_slave_uses_the_master_and_reads_its_own_copy_without_
         long_polling_timeout: Some(Duration_::from_ms(0)),
         ..PullMessageRequest::default()
     };
-    let pieces: Vec<PullMessageResponse> =
-        client.0.ask("PullMessage", &request).await.unwrap().all().await.unwrap();
-    assert!(matches!(pieces[1].content, Some(pull_message_response::Content::Message(_))), "{pieces:?}");
+    let chunks: Vec<PullMessageResponse> =
+        client.0.server_streaming("PullMessage", &request).await.unwrap().collect_all().await.unwrap();
+    assert!(matches!(chunks[1].content, Some(pull_message_response::Content::Message(_))), "{chunks:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_proxy_follows_the_leader_of_a_raft_group() {
-    let world = World::new();
-    let _names = name_server(&world);
-    let (leader, _replicas) = world.group(&[NAMESRV]).await;
+    let world = GrpcWorld::new();
+    let _name_server = name_server(&world);
+    let (leader, _replicas) = world.start_group(&[NAMESRV]).await;
     world.create_topic(leader, "T", "NORMAL", 2).await;
-    let _proxy = proxy(&world, &[]);
+    let _proxy = start_proxy(&world, &[]);
     let client = world.client(PROXY, "c").await;
     assert_eq!(route(&client, "T").await.1.len(), 2, "the second name for producers is no broker");
     client.send(message("T", "before", |_| {})).await;
     world.kill(leader);
-    pass(8).await;
+    sleep_secs(8).await;
     client.send(message("T", "after", |_| {})).await;
     assert_eq!(bodies(&receive_all(&client, "T").await), ["after", "before"]);
 }
@@ -487,135 +497,141 @@ impl Handler for ForeignBroker {
 }
 
 /// Which message groups can be sent to, once the route has been refreshed several times.
-async fn served_groups(client: &Caller) -> Vec<bool> {
+async fn available_groups(client: &GrpcTestClient) -> Vec<bool> {
     for _ in 0..4 {
-        pass(2).await;
+        sleep_secs(2).await;
         route(client, "F").await;
     }
-    let mut served = Vec::new();
+    let mut available = Vec::new();
     for group in 0..12 {
-        served.push(code(&client.try_send(of_group(group, "m")).await.status) == Code::Ok);
+        available.push(code(&client.try_send(grouped_message(group, "m")).await.status) == Code::Ok);
     }
-    served
+    available
 }
 
 #[tokio::test(start_paused = true)]
-async fn message_groups_stay_when_a_stranger_takes_the_address_of_a_stopped_broker() {
-    let world = World::new();
-    let (_names, mut brokers) = cluster(&world, 2, "F", "FIFO").await;
+async fn message_groups_stay_when_a_foreign_broker_takes_the_address_of_a_stopped_broker() {
+    let world = GrpcWorld::new();
+    let (_name_server, mut brokers) = start_cluster(&world, 2, "F", "FIFO").await;
     let client = world.client(1, "p").await;
-    assert_eq!(served_groups(&client).await, [true; 12]);
+    assert_eq!(available_groups(&client).await, [true; 12]);
     stop(brokers.remove(1)).await;
-    let without = served_groups(&client).await;
+    let without = available_groups(&client).await;
     assert!(without.contains(&true) && without.contains(&false));
     let config = ServerConfig::new("0.0.0.0:10911".parse().unwrap());
-    let _stranger = Server::bind(config, &world.host(2), Arc::new(ForeignBroker)).unwrap();
-    assert_eq!(served_groups(&client).await, without);
+    let _foreign = Server::bind(config, &world.host(2), Arc::new(ForeignBroker)).unwrap();
+    assert_eq!(available_groups(&client).await, without);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_broker_name_leaves_the_routes_only_when_it_is_forgotten_while_it_is_down() {
     for endpoint in [1, PROXY] {
-        let world = World::new();
-        let (names, mut brokers) = cluster(&world, 2, "F", "FIFO").await;
+        let world = GrpcWorld::new();
+        let (names, mut brokers) = start_cluster(&world, 2, "F", "FIFO").await;
         world.create_topic(2, "Alone", "FIFO", 1).await;
-        let _proxy = proxy(&world, &[]);
+        let _proxy = start_proxy(&world, &[]);
         let forget = async || {
             let request =
                 RemotingCommand::request(RequestCode::ForgetBroker).with_ext("brokerName", NAMES[1]);
             assert_eq!(
-                crate::support::Client::on(world.host(NAME_SERVER), NAMESRV.1).call(request).await.code,
+                crate::support::Client::with_network(world.host(NAME_SERVER), NAMESRV.1)
+                    .call(request)
+                    .await
+                    .code,
                 0
             );
         };
         let client = world.client(endpoint, "p").await;
         assert_eq!(route(&client, "Alone").await.1.len(), 1);
-        assert_eq!(served_groups(&client).await, [true; 12]);
+        assert_eq!(available_groups(&client).await, [true; 12]);
         forget().await;
         stop(brokers.remove(1)).await;
-        let without = served_groups(&client).await;
+        let without = available_groups(&client).await;
         assert!(without.contains(&false));
         names.stop().await;
-        pass(1).await;
-        let _names = name_server(&world);
-        assert_eq!(served_groups(&client).await, without, "a restart forgets nothing on purpose");
+        sleep_secs(1).await;
+        let _name_server = name_server(&world);
+        assert_eq!(available_groups(&client).await, without, "a restart forgets nothing on purpose");
 
         forget().await;
-        assert_eq!(served_groups(&client).await, [true; 12]);
+        assert_eq!(available_groups(&client).await, [true; 12]);
         assert_eq!(route(&client, "Alone").await.1, []);
 
         let returned = world.start(2, &[NAMESRV, ("brokerName", NAMES[1])]).await;
         world.create_topic(2, "F", "FIFO", 2).await;
-        assert_eq!(served_groups(&client).await, [true; 12]);
+        assert_eq!(available_groups(&client).await, [true; 12]);
         stop(returned).await;
-        assert_eq!(served_groups(&client).await, without, "a registration ends it");
+        assert_eq!(available_groups(&client).await, without, "a registration ends it");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn message_groups_stay_at_an_endpoint_that_first_sees_the_topic_during_an_outage() {
     for (endpoint, is_killed) in [(1, true), (1, false), (PROXY, true)] {
-        let world = World::new();
-        let (_names, mut brokers) = cluster(&world, 3, "F", "FIFO").await;
+        let world = GrpcWorld::new();
+        let (_name_server, mut brokers) = start_cluster(&world, 3, "F", "FIFO").await;
         let earlier = world.client(3, "p").await;
-        assert_eq!(served_groups(&earlier).await, [true; 12]);
+        assert_eq!(available_groups(&earlier).await, [true; 12]);
         let healthy = stored(&brokers[0], "F");
         if is_killed {
             world.kill(2);
         } else {
             stop(brokers.remove(1)).await;
         }
-        pass(130).await;
-        let _proxy = proxy(&world, &[]);
+        sleep_secs(130).await;
+        let _proxy = start_proxy(&world, &[]);
         let client = world.client(endpoint, "p").await;
-        let served = served_groups(&client).await;
+        let available = available_groups(&client).await;
         assert_eq!(stored(&brokers[0], "F"), healthy.map(|count| count * 2));
-        assert_eq!(served, served_groups(&earlier).await);
-        let waiting = served.iter().position(|is_served| !is_served).unwrap();
+        assert_eq!(available, available_groups(&earlier).await);
+        let waiting = available.iter().position(|is_served| !is_served).unwrap();
         for caller in [&client, &earlier] {
-            let status = caller.try_send(of_group(waiting, "m")).await.status.unwrap();
+            let status = caller.try_send(grouped_message(waiting, "m")).await.status.unwrap();
             assert!(status.message.contains("mqadmin forgetBroker -b broker-b"), "{status:?}");
         }
-        let began = Instant::now();
+        let started = Instant::now();
         assert_eq!(receive_up_to(&client, "F", 1).await.0, Code::Ok);
-        assert!(began.elapsed() < Duration::from_secs(1), "a consumer does not wait for broker-b");
+        assert!(started.elapsed() < Duration::from_secs(1), "a consumer does not wait for broker-b");
 
         let forget = RemotingCommand::request(RequestCode::ForgetBroker).with_ext("brokerName", NAMES[1]);
-        assert_eq!(crate::support::Client::on(world.host(NAME_SERVER), NAMESRV.1).call(forget).await.code, 0);
-        assert_eq!(served_groups(&client).await, [true; 12]);
+        assert_eq!(
+            crate::support::Client::with_network(world.host(NAME_SERVER), NAMESRV.1).call(forget).await.code,
+            0
+        );
+        assert_eq!(available_groups(&client).await, [true; 12]);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_broker_name_that_returns_gets_its_message_groups_from_an_endpoint_that_never_saw_it() {
-    let world = World::new();
-    let (_names, mut brokers) = cluster(&world, 2, "F", "FIFO").await;
-    pass(1).await;
+    let world = GrpcWorld::new();
+    let (_name_server, mut brokers) = start_cluster(&world, 2, "F", "FIFO").await;
+    sleep_secs(1).await;
     stop(brokers.remove(1)).await;
     let client = world.client(1, "p").await;
-    let waiting = served_groups(&client).await.iter().filter(|is_served| !**is_served).count();
+    let waiting = available_groups(&client).await.iter().filter(|is_served| !**is_served).count();
     let returned = world.start(2, &[NAMESRV, ("brokerName", NAMES[1])]).await;
     world.create_topic(2, "F", "FIFO", 2).await;
-    assert_eq!(served_groups(&client).await, [true; 12]);
+    assert_eq!(available_groups(&client).await, [true; 12]);
     assert_eq!(stored(&returned, "F").iter().sum::<u64>(), waiting as u64);
 }
 
 #[tokio::test(start_paused = true)]
 async fn message_groups_stay_while_a_slave_acts_as_master() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let disk = Arc::new(MemDisk::with_clock(Arc::clone(world.runtime.clock())));
-    let mut config = open_name_server();
+    let mut config = open_name_server_config();
     config.namesrv.support_acting_master = true;
-    let _names = NameServer::start(config, &world.runtime, &world.host(NAME_SERVER), disk).unwrap();
+    let _name_server = NameServer::start(config, &world.runtime, &world.host(NAME_SERVER), disk).unwrap();
     let mut brokers = Vec::new();
     for (number, name) in (1..=2).zip(NAMES) {
         brokers.push(world.start(number, &[NAMESRV, ("brokerName", name)]).await);
         world.create_topic(number, "F", "FIFO", 2).await;
     }
     let client = world.client(1, "p").await;
-    assert_eq!(served_groups(&client).await, [true; 12]);
+    assert_eq!(available_groups(&client).await, [true; 12]);
     stop(brokers.remove(1)).await;
-    let without = served_groups(&client).await;
+    let without = available_groups(&client).await;
     let header = RegisterBrokerRequestHeader {
         broker_name: NAMES[1].into(),
         broker_addr: "10.0.0.3:10911".into(),
@@ -636,16 +652,19 @@ async fn message_groups_stay_while_a_slave_acts_as_master() {
         call(RemotingCommand::request(RequestCode::GetRouteInfoByTopic).with_ext("topic", "F")).await;
     let listed = TopicRouteData::decode(&listed.body).unwrap();
     assert!(
-        listed.broker_datas.iter().any(|one| one.enable_acting_master && one.broker_addrs.contains_key(&0))
+        listed
+            .broker_datas
+            .iter()
+            .any(|item| item.enable_acting_master && item.broker_addrs.contains_key(&0))
     );
     assert!(without.contains(&false));
-    assert_eq!(served_groups(&client).await, without);
+    assert_eq!(available_groups(&client).await, without);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_route_with_a_java_broker_is_refused_with_the_reason() {
-    let world = World::new();
-    let (_names, _brokers) = cluster(&world, 1, "T", "NORMAL").await;
+    let world = GrpcWorld::new();
+    let (_name_server, _brokers) = start_cluster(&world, 1, "T", "NORMAL").await;
     // This broker registers the foreign one's address.
     let _registrar = world.start(2, &[NAMESRV, ("brokerName", "java"), ("brokerIP1", "10.0.0.3")]).await;
     let config = ServerConfig::new("0.0.0.0:10911".parse().unwrap());
@@ -662,11 +681,13 @@ async fn a_route_with_a_java_broker_is_refused_with_the_reason() {
 
 #[tokio::test(start_paused = true)]
 async fn the_brokers_check_the_users_of_a_proxy_that_knows_their_secret() {
-    let world = World::new();
-    let _names = name_server(&world);
+    let world = GrpcWorld::new();
+    let _name_server = name_server(&world);
     let closed = ("authenticationEnabled", "true");
-    let _broker = world.start(1, &[NAMESRV, INNER, closed, ("authorizationEnabled", "true")]).await;
-    let credentials = Some(Credentials::from(&SessionCredentials::from_json(INNER.1.as_bytes()).unwrap()));
+    let _broker =
+        world.start(1, &[NAMESRV, INNER_CREDENTIALS, closed, ("authorizationEnabled", "true")]).await;
+    let credentials =
+        Some(Credentials::from(&SessionCredentials::from_json(INNER_CREDENTIALS.1.as_bytes()).unwrap()));
     let config = remoting::ClientConfig { credentials, ..Default::default() };
     let admin = RemotingClient::new(config, world.host(20), Arc::new(remoting::NoRequests));
     let user = UserInfo {
@@ -691,9 +712,9 @@ async fn the_brokers_check_the_users_of_a_proxy_that_knows_their_secret() {
             .0
             .with_header("authorization", &header)
             .with_header("x-mq-date-time", TIME);
-        Caller(client).try_send(message("DefaultCluster", "x", |_| {})).await.status.unwrap()
+        GrpcTestClient(client).try_send(message("DefaultCluster", "x", |_| {})).await.status.unwrap()
     };
-    let trusted = proxy(&world, &[INNER, closed]);
+    let trusted = start_proxy(&world, &[INNER_CREDENTIALS, closed]);
     assert_eq!(send("inner", "secret-2").await.code, Code::Ok as i32);
     assert_eq!(send("inner", "wrong").await.code, Code::Unauthorized as i32);
     let forbidden = send("guest", "secret-3").await;
@@ -702,14 +723,14 @@ async fn the_brokers_check_the_users_of_a_proxy_that_knows_their_secret() {
         "{forbidden:?}"
     );
     trusted.stop().await;
-    let _untrusted = proxy(&world, &[]);
+    let _untrusted = start_proxy(&world, &[]);
     let refused = send("inner", "secret-2").await;
     assert!(refused.message.contains("innerClientAuthenticationCredentials"), "{refused:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proxy_beside_a_broker_says_that_the_broker_needs_none() {
-    let world = World::new();
+async fn a_proxy_next_to_a_broker_says_that_the_broker_needs_none() {
+    let world = GrpcWorld::new();
     let _broker = world.start(1, &[]).await;
     let (config, _) = Config::parse(&Properties::from_iter([NAMESRV])).unwrap();
     let error = Proxy::start(config, world.runtime.clone(), &world.host(1)).err().unwrap().to_string();

@@ -2,15 +2,17 @@
 
 use grpc::messages::*;
 
-use super::support::{Caller, Duration_, GROUP, World, bodies, code, followers, message, pass};
-use super::telemetry::converse;
+use super::support::{
+    Duration_, GROUP, GrpcTestClient, GrpcWorld, bodies, code, followers, message, sleep_secs,
+};
+use super::telemetry::open_telemetry;
 use crate::support::stop;
 
 const TOPIC: &str = "T";
 
 #[tokio::test(start_paused = true)]
 async fn a_message_comes_again_when_its_time_is_over_and_only_the_last_handle_counts() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, TOPIC, "NORMAL", 2).await;
     let client = world.client(1, "c").await;
@@ -21,10 +23,10 @@ async fn a_message_comes_again_when_its_time_is_over_and_only_the_last_handle_co
     assert_eq!(bodies(&first), ["one", "two"]);
     let (code, nothing) = client.receive_with(TOPIC, Some(10_000), |_| {}).await;
     assert_eq!((code, nothing.len()), (Code::MessageNotFound, 0));
-    let (kept, hidden) = (&first[0], &first[1]);
-    assert_eq!((client.ack(TOPIC, kept).await, client.ack(TOPIC, kept).await), (Code::Ok, Code::Ok));
-    assert_eq!(client.hide(TOPIC, hidden, 60_000).await, Code::Ok);
-    pass(50).await;
+    let (acked, extended) = (&first[0], &first[1]);
+    assert_eq!((client.ack(TOPIC, acked).await, client.ack(TOPIC, acked).await), (Code::Ok, Code::Ok));
+    assert_eq!(client.change_invisible(TOPIC, extended, 60_000).await, Code::Ok);
+    sleep_secs(50).await;
     assert_eq!(client.receive(TOPIC, 10_000).await.len(), 0);
     let again = loop {
         let again = client.receive(TOPIC, 10_000).await;
@@ -32,8 +34,8 @@ async fn a_message_comes_again_when_its_time_is_over_and_only_the_last_handle_co
             break again;
         }
     };
-    assert_eq!((again[0].body.as_str(), again[0].attempt), (hidden.body.as_str(), 2));
-    assert_eq!(client.ack(TOPIC, hidden).await, Code::InvalidReceiptHandle);
+    assert_eq!((again[0].body.as_str(), again[0].attempt), (extended.body.as_str(), 2));
+    assert_eq!(client.ack(TOPIC, extended).await, Code::InvalidReceiptHandle);
     assert_eq!(client.ack(TOPIC, &again[0]).await, Code::Ok);
     let garbage = super::support::Received { handle: "garbage".to_owned(), ..again[0].clone() };
     assert_eq!(client.ack(TOPIC, &garbage).await, Code::InvalidReceiptHandle);
@@ -43,7 +45,7 @@ async fn a_message_comes_again_when_its_time_is_over_and_only_the_last_handle_co
 #[tokio::test(start_paused = true)]
 async fn a_handle_ends_with_its_invisible_time_although_no_consumer_has_got_the_message_since() {
     for is_ordered in [false, true] {
-        let world = World::new();
+        let world = GrpcWorld::new();
         let broker = world.start(1, &[]).await;
         world.create_topic(1, TOPIC, "NORMAL", 2).await;
         world.create_group(1, |group| group.consume_message_orderly = is_ordered).await;
@@ -53,10 +55,10 @@ async fn a_handle_ends_with_its_invisible_time_although_no_consumer_has_got_the_
         }
         let mut first = client.receive(TOPIC, 10_000).await;
         first.sort_by(|one, other| one.body.cmp(&other.body));
-        assert_eq!(client.hide(TOPIC, &first[1], 60_000).await, Code::Ok);
-        pass(11).await;
+        assert_eq!(client.change_invisible(TOPIC, &first[1], 60_000).await, Code::Ok);
+        sleep_secs(11).await;
         assert_eq!(client.ack(TOPIC, &first[0]).await, Code::InvalidReceiptHandle);
-        assert_eq!(client.hide(TOPIC, &first[0], 60_000).await, Code::InvalidReceiptHandle);
+        assert_eq!(client.change_invisible(TOPIC, &first[0], 60_000).await, Code::InvalidReceiptHandle);
         assert_eq!(client.ack(TOPIC, &first[1]).await, Code::Ok);
         assert_eq!(bodies(&client.receive(TOPIC, 10_000).await), ["late"]);
         stop(broker).await;
@@ -65,7 +67,7 @@ async fn a_handle_ends_with_its_invisible_time_although_no_consumer_has_got_the_
 
 #[tokio::test(start_paused = true)]
 async fn tags_are_compared_by_their_text() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, TOPIC, "NORMAL", 1).await;
     let client = world.client(1, "c").await;
@@ -85,8 +87,8 @@ async fn tags_are_compared_by_their_text() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_push_consumer_keeps_its_messages_for_as_long_as_it_lives() {
-    let world = World::new();
+async fn a_push_consumer_keeps_its_messages_for_as_long_as_it_is_alive() {
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, TOPIC, "NORMAL", 1).await;
     let (slow, other) = (world.client(1, "slow").await, world.client(1, "other").await);
@@ -98,18 +100,18 @@ async fn a_push_consumer_keeps_its_messages_for_as_long_as_it_lives() {
     // Five minutes, with a heartbeat now and then.
     for _ in 0..12 {
         assert_eq!(slow.heartbeat(ClientType::PushConsumer).await, Code::Ok);
-        pass(25).await;
+        sleep_secs(25).await;
         assert_eq!(other.receive(TOPIC, 10_000).await.len(), 0);
     }
     assert_eq!(slow.ack(TOPIC, &held[0]).await, Code::Ok);
-    let leaves = NotifyClientTerminationRequest { group: Some(Resource::named(GROUP)) };
-    let left: NotifyClientTerminationResponse = slow.call("NotifyClientTermination", &leaves).await;
+    let termination = NotifyClientTerminationRequest { group: Some(Resource::named(GROUP)) };
+    let left: NotifyClientTerminationResponse = slow.call("NotifyClientTermination", &termination).await;
     assert_eq!(code(&left.status), Code::Ok);
-    let (_, given_back) = other.receive_with(TOPIC, None, |_| {}).await;
-    assert_eq!(bodies(&given_back), [held[1].body.as_str()]);
+    let (_, released) = other.receive_with(TOPIC, None, |_| {}).await;
+    assert_eq!(bodies(&released), [held[1].body.as_str()]);
     // This one falls silent.
     drop(other);
-    pass(200).await;
+    sleep_secs(200).await;
     let next = world.client(1, "next").await;
     assert_eq!(bodies(&next.receive(TOPIC, 10_000).await), [held[1].body.as_str()]);
     stop(broker).await;
@@ -117,7 +119,7 @@ async fn a_push_consumer_keeps_its_messages_for_as_long_as_it_lives() {
 
 #[tokio::test(start_paused = true)]
 async fn an_ordered_group_gets_one_delivery_of_a_queue_at_a_time() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, TOPIC, "FIFO", 1).await;
     world.create_group(1, |group| group.consume_message_orderly = true).await;
@@ -135,12 +137,12 @@ async fn an_ordered_group_gets_one_delivery_of_a_queue_at_a_time() {
         client.receive_with(TOPIC, Some(30_000), two).await.1
     };
     let first = receive("a").await;
-    assert_eq!(first.iter().map(|one| one.body.as_str()).collect::<Vec<_>>(), ["0", "1"]);
+    assert_eq!(first.iter().map(|item| item.body.as_str()).collect::<Vec<_>>(), ["0", "1"]);
     assert_eq!(receive("b").await.len(), 0, "the first delivery is not answered");
     let again = receive("a").await;
     assert_eq!(bodies(&again), ["0", "1"], "the answer was lost");
-    for one in [&first[0], &again[1]] {
-        assert_eq!(client.ack(TOPIC, one).await, Code::Ok, "both responses have valid handles");
+    for item in [&first[0], &again[1]] {
+        assert_eq!(client.ack(TOPIC, item).await, Code::Ok, "both responses have valid handles");
     }
     assert_eq!(bodies(&receive("c").await), ["2", "3"]);
     let assignment = QueryAssignmentRequest {
@@ -155,7 +157,7 @@ async fn an_ordered_group_gets_one_delivery_of_a_queue_at_a_time() {
 
 #[tokio::test(start_paused = true)]
 async fn a_dead_letter_names_the_message_that_it_was() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, TOPIC, "NORMAL", 1).await;
     world.create_group(1, |group| group.retry_max_times = 1).await;
@@ -164,7 +166,7 @@ async fn a_dead_letter_names_the_message_that_it_was() {
         client.send(message(TOPIC, body, |_| {})).await;
     }
     let received = client.receive(TOPIC, 10_000).await;
-    let forwarded = received.iter().find(|one| one.body == "forwarded").unwrap();
+    let forwarded = received.iter().find(|item| item.body == "forwarded").unwrap();
     let request = ForwardMessageToDeadLetterQueueRequest {
         group: Some(Resource::named(GROUP)),
         topic: Some(Resource::named(TOPIC)),
@@ -172,9 +174,9 @@ async fn a_dead_letter_names_the_message_that_it_was() {
         ..ForwardMessageToDeadLetterQueueRequest::default()
     };
     for _ in 0..2 {
-        let answer: ForwardMessageToDeadLetterQueueResponse =
+        let response: ForwardMessageToDeadLetterQueueResponse =
             client.call("ForwardMessageToDeadLetterQueue", &request).await;
-        assert_eq!(code(&answer.status), Code::Ok);
+        assert_eq!(code(&response.status), Code::Ok);
     }
     // The other one is delivered twice, as its group allows, and not again.
     let mut deliveries = 0;
@@ -187,16 +189,16 @@ async fn a_dead_letter_names_the_message_that_it_was() {
     let (_, mut dead) = client.receive_with(&dead, Some(30_000), second).await;
     dead.sort_by(|one, other| one.body.cmp(&other.body));
     assert_eq!(bodies(&dead), ["exhausted", "forwarded"]);
-    for one in dead {
-        let origin = one.message.system_properties.unwrap().dead_letter_queue.unwrap();
-        assert_eq!((origin.topic.as_str(), origin.message_id), (TOPIC, format!("id-{}", one.body)));
+    for item in dead {
+        let origin = item.message.system_properties.unwrap().dead_letter_queue.unwrap();
+        assert_eq!((origin.topic.as_str(), origin.message_id), (TOPIC, format!("id-{}", item.body)));
     }
     stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_consumer_may_keep_its_own_place() {
-    let world = World::new();
+async fn a_consumer_may_keep_its_own_offset() {
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, TOPIC, "NORMAL", 1).await;
     let client = world.client(1, "c").await;
@@ -219,11 +221,11 @@ async fn a_consumer_may_keep_its_own_place() {
         long_polling_timeout: Some(Duration_::from_ms(1_000)),
         ..PullMessageRequest::default()
     };
-    let pieces: Vec<PullMessageResponse> =
-        client.0.ask("PullMessage", &pull).await.unwrap().all().await.unwrap();
+    let chunks: Vec<PullMessageResponse> =
+        client.0.server_streaming("PullMessage", &pull).await.unwrap().collect_all().await.unwrap();
     let mut found = Vec::new();
-    for piece in pieces {
-        match piece.content.unwrap() {
+    for chunk in chunks {
+        match chunk.content.unwrap() {
             pull_message_response::Content::Status(status) => assert_eq!(code(&Some(status)), Code::Ok),
             pull_message_response::Content::Message(message) => found.push(message.body),
             pull_message_response::Content::NextOffset(next) => assert_eq!(next, 5),
@@ -238,9 +240,9 @@ async fn a_consumer_may_keep_its_own_place() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_redelivered_message_with_another_tag_is_left_to_the_member_that_wants_it() {
+async fn a_redelivered_message_with_another_tag_is_left_to_the_member_whose_filter_matches() {
     for is_ordered in [false, true] {
-        let world = World::new();
+        let world = GrpcWorld::new();
         let broker = world.start(1, &[]).await;
         world.create_topic(1, TOPIC, "NORMAL", 1).await;
         world.create_group(1, |group| group.consume_message_orderly = is_ordered).await;
@@ -255,13 +257,13 @@ async fn a_redelivered_message_with_another_tag_is_left_to_the_member_that_wants
         client.send(message(TOPIC, "b", |system| system.tag = Some("B".to_owned()))).await;
         assert_eq!(bodies(&receive("B", "1").await), ["b"]);
         client.send(message(TOPIC, "a", |system| system.tag = Some("A".to_owned()))).await;
-        pass(11).await;
-        let of_a = receive("A", "2").await;
-        assert_eq!(bodies(&of_a), if is_ordered { &[][..] } else { &["a"] });
-        for received in &of_a {
+        sleep_secs(11).await;
+        let from_a = receive("A", "2").await;
+        assert_eq!(bodies(&from_a), if is_ordered { &[][..] } else { &["a"] });
+        for received in &from_a {
             assert_eq!(client.ack(TOPIC, received).await, Code::Ok);
         }
-        pass(11).await;
+        sleep_secs(11).await;
         assert!(receive("B", "3").await.iter().any(|received| received.body == "b"));
         stop(broker).await;
     }
@@ -271,8 +273,8 @@ async fn a_redelivered_message_with_another_tag_is_left_to_the_member_that_wants
 async fn a_member_at_a_follower_leaves_a_message_to_the_member_with_a_wider_filter() {
     let kinds = [(FilterType::Tag, ["A", "A||B"]), (FilterType::Sql, ["TAGS = 'A'", "TAGS IN ('A', 'B')"])];
     for (kind, expressions) in kinds {
-        let world = World::new();
-        let (leader, replicas) = world.group(&[]).await;
+        let world = GrpcWorld::new();
+        let (leader, replicas) = world.start_group(&[]).await;
         world.create_topic(leader, TOPIC, "NORMAL", 1).await;
         let mut members = Vec::new();
         for (replica, expression) in followers(leader).into_iter().zip(expressions) {
@@ -284,8 +286,8 @@ async fn a_member_at_a_follower_leaves_a_message_to_the_member_with_a_wider_filt
                 subscriptions: vec![entry],
                 ..Subscription::default()
             };
-            let stream = converse(&client, settings::PubSub::Subscription(subscription)).await;
-            pass(1).await;
+            let stream = open_telemetry(&client, settings::PubSub::Subscription(subscription)).await;
+            sleep_secs(1).await;
             members.push((client, filter, stream));
         }
         for tag in ["A", "B"] {
@@ -318,7 +320,7 @@ fn subscribed(expression: Option<&str>) -> settings::PubSub {
     })
 }
 
-async fn receive_tags(client: &Caller, expression: &str) -> String {
+async fn receive_tags(client: &GrpcTestClient, expression: &str) -> String {
     let with_tags = |request: &mut ReceiveMessageRequest| request.filter_expression = tags(expression);
     bodies(&client.receive_with(TOPIC, Some(600_000), with_tags).await.1).join(" ")
 }
@@ -326,14 +328,16 @@ async fn receive_tags(client: &Caller, expression: &str) -> String {
 #[tokio::test(start_paused = true)]
 async fn a_member_waits_for_a_filter_that_another_has_named_only_in_a_receive() {
     for at_start in [None, Some("A")] {
-        let world = World::new();
+        let world = GrpcWorld::new();
         let broker = world.start(1, &[]).await;
         world.create_topic(1, TOPIC, "NORMAL", 1).await;
         let old = world.client(1, "old").await;
         let new = world.client(1, "new").await;
-        let _streams =
-            [converse(&old, subscribed(at_start)).await, converse(&new, subscribed(at_start)).await];
-        pass(1).await;
+        let _streams = [
+            open_telemetry(&old, subscribed(at_start)).await,
+            open_telemetry(&new, subscribed(at_start)).await,
+        ];
+        sleep_secs(1).await;
         assert_eq!(receive_tags(&old, "A").await, "");
         assert_eq!(receive_tags(&new, "A||B").await, "");
         for _ in 0..2 {
@@ -345,7 +349,7 @@ async fn a_member_waits_for_a_filter_that_another_has_named_only_in_a_receive() 
             assert_eq!(receive_tags(&new, "A||B").await, "B");
             // Neither a heartbeat nor an announcement of the stream brings the filter of the settings back.
             assert_eq!(new.heartbeat(ClientType::SimpleConsumer).await, Code::Ok);
-            pass(35).await;
+            sleep_secs(35).await;
         }
         stop(broker).await;
     }
@@ -353,7 +357,7 @@ async fn a_member_waits_for_a_filter_that_another_has_named_only_in_a_receive() 
 
 #[tokio::test(start_paused = true)]
 async fn a_member_does_not_wait_for_its_own_former_filter() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, TOPIC, "NORMAL", 1).await;
     let client = world.client(1, "c").await;
@@ -370,8 +374,8 @@ async fn a_member_does_not_wait_for_its_own_former_filter() {
 /// Python's client sends no settings for minutes after a reconnect.
 #[tokio::test(start_paused = true)]
 async fn a_member_without_settings_keeps_its_filter_through_a_failover_until_it_terminates() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[]).await;
     world.create_topic(leader, TOPIC, "NORMAL", 1).await;
     let others = followers(leader);
     let old = world.client(others[0], "old").await;
@@ -390,7 +394,7 @@ async fn a_member_without_settings_keeps_its_filter_through_a_failover_until_it_
     for _ in 0..15 {
         assert_eq!(receive_tags(&old, "A").await, "");
         assert_eq!(new.heartbeat(ClientType::SimpleConsumer).await, Code::Ok);
-        pass(5).await;
+        sleep_secs(5).await;
     }
     assert_eq!(receive_tags(&new, "A||B").await, "A B");
     let request = grpc::messages::NotifyClientTerminationRequest { group: Some(Resource::named(GROUP)) };
@@ -402,12 +406,12 @@ async fn a_member_without_settings_keeps_its_filter_through_a_failover_until_it_
 
 #[tokio::test(start_paused = true)]
 async fn a_receive_with_a_filter_that_is_too_long_leaves_the_heartbeats_valid() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, TOPIC, "NORMAL", 1).await;
     let client = world.client(1, "c").await;
-    let _stream = converse(&client, subscribed(Some("A"))).await;
-    pass(1).await;
+    let _stream = open_telemetry(&client, subscribed(Some("A"))).await;
+    sleep_secs(1).await;
     assert_eq!(receive_tags(&client, &"B".repeat(65 << 10)).await, "");
     assert_eq!(client.heartbeat(ClientType::SimpleConsumer).await, Code::Ok);
     stop(broker).await;
@@ -416,7 +420,7 @@ async fn a_receive_with_a_filter_that_is_too_long_leaves_the_heartbeats_valid() 
 #[tokio::test(start_paused = true)]
 async fn a_negative_number_of_retries_sets_no_limit() {
     for is_ordered in [false, true] {
-        let world = World::new();
+        let world = GrpcWorld::new();
         let broker = world.start(1, &[]).await;
         world.create_topic(1, TOPIC, "NORMAL", 1).await;
         world
@@ -429,7 +433,7 @@ async fn a_negative_number_of_retries_sets_no_limit() {
         client.send(message(TOPIC, "fails", |_| {})).await;
         for attempt in 1..=20 {
             assert_eq!(client.receive(TOPIC, 10_000).await[0].attempt, attempt);
-            pass(11).await;
+            sleep_secs(11).await;
         }
         stop(broker).await;
     }
@@ -437,21 +441,22 @@ async fn a_negative_number_of_retries_sets_no_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn a_consumer_of_another_namespace_takes_no_message_of_the_group() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, TOPIC, "NORMAL", 1).await;
     let refused = (Code::Forbidden, 0);
-    let served = (Code::Ok, 1);
+    let node = (Code::Ok, 1);
     let mut clients = Vec::new();
-    for (namespace, expected) in [("prod", served), ("", served), ("prod", served), ("test", refused)] {
+    for (namespace, expected) in [("prod", node), ("", node), ("prod", node), ("test", refused)] {
         let client = world.client(1, &format!("c{}", clients.len())).await;
         client.send(message(TOPIC, &format!("m{}", clients.len()), |_| {})).await;
         let group = Some(Resource { resource_namespace: namespace.to_owned(), name: GROUP.to_owned() });
         let request =
             HeartbeatRequest { group: group.clone(), client_type: ClientType::SimpleConsumer as i32 };
-        let answer: HeartbeatResponse = client.call("Heartbeat", &request).await;
-        assert_eq!(code(&answer.status), expected.0);
-        let (code, received) = client.receive_with(TOPIC, Some(60_000), |asked| asked.group = group).await;
+        let response: HeartbeatResponse = client.call("Heartbeat", &request).await;
+        assert_eq!(code(&response.status), expected.0);
+        let (code, received) =
+            client.receive_with(TOPIC, Some(60_000), |request| request.group = group).await;
         assert_eq!((code, received.len()), expected);
         clients.push(client);
     }

@@ -12,34 +12,35 @@ use protocol::header::PullMessageRequestHeader;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cluster::{PROXY, proxy};
-use super::support::{CLIENT, Caller, World, address, bodies, followers, message, pass};
-use super::telemetry::converse;
+use super::cluster::{PROXY, start_proxy};
+use super::support::{CLIENT, GrpcTestClient, GrpcWorld, address, bodies, followers, message, sleep_secs};
+use super::telemetry::open_telemetry;
 use crate::consumers::members;
-use crate::support::{Client, plain_answer, pull_header, send_request, until_asked};
+use crate::support::{Client, plaintext_response, pull_header, send_request, wait_until_async};
 
 const BALANCER: (&str, &str) = ("raftGroupAddress", "lb:10911");
 
-async fn exchange(world: &World, number: u8, port: u16, request: &str) -> String {
+async fn exchange(world: &GrpcWorld, number: u8, port: u16, request: &str) -> String {
     let server = format!("{}:{port}", address(number));
-    String::from_utf8(plain_answer(&world.host(CLIENT), &server, request.as_bytes()).await).unwrap()
+    String::from_utf8(plaintext_response(&world.host(CLIENT), &server, request.as_bytes()).await).unwrap()
 }
 
-async fn status(world: &World, number: u8, port: u16, path: &str) -> u16 {
+async fn status(world: &GrpcWorld, number: u8, port: u16, path: &str) -> u16 {
     let response = exchange(world, number, port, &format!("GET {path} HTTP/1.1\r\n\r\n")).await;
     response.split(' ').nth(1).expect("a status").parse().unwrap()
 }
 
-async fn until_status(world: &World, number: u8, path: &str, wanted: u16) {
-    until_asked("the status changes", async || status(world, number, 10911, path).await == wanted).await;
+async fn wait_for_status(world: &GrpcWorld, number: u8, path: &str, expected: u16) {
+    wait_until_async("the status changes", async || status(world, number, 10911, path).await == expected)
+        .await;
 }
 
-async fn is_connected(client: &Caller) -> bool {
+async fn is_connected(client: &GrpcTestClient) -> bool {
     client.0.call::<HeartbeatResponse>("Heartbeat", &HeartbeatRequest::default()).await.is_ok()
 }
 
 /// The keys of a replica in a group of three.
-fn replica(id: &str) -> Vec<(&str, &str)> {
+fn replica_keys(id: &str) -> Vec<(&str, &str)> {
     vec![
         ("enableDLegerCommitLog", "true"),
         ("dLegerGroup", "group"),
@@ -50,16 +51,16 @@ fn replica(id: &str) -> Vec<(&str, &str)> {
 
 #[tokio::test(start_paused = true)]
 async fn a_port_that_enforces_tls_serves_plain_checks_and_nothing_else() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let certificates = tempfile::TempDir::new().unwrap();
-    let mut keys = crate::support::member_keys(&certificates);
+    let mut keys = crate::support::member_tls_keys(&certificates);
     keys.push(("tls.server.mode", "enforcing"));
     let _broker = world.start(1, &keys).await;
     for port in [10911, 10909, 8081] {
-        for (path, wanted) in
+        for (path, expected) in
             [("/livez", 200), ("/readyz", 200), ("/metrics", 404), ("/readyz?drain=31", 400)]
         {
-            assert_eq!(status(&world, 1, port, path).await, wanted, "{port}{path}");
+            assert_eq!(status(&world, 1, port, path).await, expected, "{port}{path}");
         }
         let head = exchange(&world, 1, port, "HEAD /readyz HTTP/1.0\r\n\r\n").await;
         assert!(head.contains("200 OK") && head.ends_with("\r\n\r\n"), "{head}");
@@ -76,11 +77,11 @@ async fn a_port_that_enforces_tls_serves_plain_checks_and_nothing_else() {
 
 #[tokio::test(start_paused = true)]
 async fn an_election_fails_no_check_and_a_lost_majority_fails_only_readiness() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[BALANCER]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[BALANCER]).await;
     let others = followers(leader);
     for number in others {
-        until_status(&world, number, "/readyz", 200).await;
+        wait_for_status(&world, number, "/readyz", 200).await;
     }
     let client = world.client(others[0], "c").await;
     world.kill(leader);
@@ -95,7 +96,7 @@ async fn an_election_fails_no_check_and_a_lost_majority_fails_only_readiness() {
         assert_eq!(response.contains("ready, leader"), number == next);
     }
     world.kill(others[1]);
-    pass(3).await;
+    sleep_secs(3).await;
     for port in [10911, 8081] {
         assert_eq!(status(&world, others[0], port, "/readyz").await, 503);
         assert_eq!(status(&world, others[0], port, "/livez").await, 200);
@@ -104,35 +105,35 @@ async fn an_election_fails_no_check_and_a_lost_majority_fails_only_readiness() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_whose_peers_have_exited_is_not_ready() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[BALANCER]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[BALANCER]).await;
     let [survivor, other] = followers(leader);
-    until_status(&world, survivor, "/readyz", 200).await;
+    wait_for_status(&world, survivor, "/readyz", 200).await;
     for exited in [other, leader] {
         world.network.crash(address(exited));
         world.network.refuse(address(exited), address(survivor));
     }
-    pass(5).await;
+    sleep_secs(5).await;
     assert_eq!(status(&world, survivor, 10911, "/readyz").await, 503);
 }
 
-fn cut_off(world: &World, number: u8) {
+fn cut_off(world: &GrpcWorld, number: u8) {
     followers(number).into_iter().for_each(|other| world.network.cut(address(number), address(other)));
 }
 
-fn reconnect(world: &World, number: u8) {
-    followers(number).into_iter().for_each(|other| world.network.mend(address(number), address(other)));
+fn reconnect(world: &GrpcWorld, number: u8) {
+    followers(number).into_iter().for_each(|other| world.network.repair(address(number), address(other)));
 }
 
 /// Sends over both protocols for this long, whatever the outcomes.
-async fn keep_sending(remoting: &Client, grpc: &Caller, seconds: u64) {
+async fn keep_sending(remoting: &Client, grpc: &GrpcTestClient, seconds: u64) {
     let connection = remoting.connection().await;
     let sends = async {
         loop {
             let request = SendMessageRequest { messages: vec![message("T", "m", |_| {})] };
-            let of_grpc = grpc.0.call::<SendMessageResponse>("SendMessage", &request);
-            let of_remoting = connection.call(send_request("T", 0, "m", ""), Duration::from_secs(3));
-            let _ = tokio::join!(timeout(Duration::from_secs(3), of_grpc), of_remoting, pass(1));
+            let grpc_send = grpc.0.call::<SendMessageResponse>("SendMessage", &request);
+            let remoting_send = connection.call(send_request("T", 0, "m", ""), Duration::from_secs(3));
+            let _ = tokio::join!(timeout(Duration::from_secs(3), grpc_send), remoting_send, sleep_secs(1));
         }
     };
     timeout(Duration::from_secs(seconds), sends).await.unwrap_err();
@@ -144,21 +145,21 @@ async fn a_connection_is_dropped_only_behind_a_balancer_and_after_ten_seconds_wi
     for (is_leader, (is_watched, seconds, is_dropped)) in
         cases.into_iter().flat_map(|case| [(false, case), (true, case)])
     {
-        let world = World::new();
-        let (leader, _replicas) = world.group(&[BALANCER]).await;
+        let world = GrpcWorld::new();
+        let (leader, _replicas) = world.start_group(&[BALANCER]).await;
         world.create_topic(leader, "T", "NORMAL", 1).await;
         let cut = if is_leader { leader } else { followers(leader)[0] };
-        let remoting = Client::on(world.host(CLIENT), &format!("{}:10911", address(cut)));
+        let remoting = Client::with_network(world.host(CLIENT), &format!("{}:10911", address(cut)));
         let (connection, grpc) = (remoting.connection().await, world.client(cut, "c").await);
         if is_watched {
-            until_status(&world, cut, "/readyz", 200).await;
+            wait_for_status(&world, cut, "/readyz", 200).await;
         }
         // Short outages do not add up.
         for _ in 0..if is_dropped { 1 } else { 2 } {
             cut_off(&world, cut);
             keep_sending(&remoting, &grpc, seconds).await;
             reconnect(&world, cut);
-            pass(4).await;
+            sleep_secs(4).await;
         }
         let dropped = [connection.is_closed(), !is_connected(&grpc).await];
         assert_eq!(dropped, [is_dropped; 2], "{is_leader} {is_watched} {seconds}");
@@ -167,21 +168,21 @@ async fn a_connection_is_dropped_only_behind_a_balancer_and_after_ten_seconds_wi
 
 #[tokio::test(start_paused = true)]
 async fn a_connection_that_is_served_or_carries_only_heartbeats_outlasts_a_lost_majority() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[BALANCER]).await;
-    let connect = || Client::on(world.host(CLIENT), &format!("{}:10911", address(leader)));
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[BALANCER]).await;
+    let connect = || Client::with_network(world.host(CLIENT), &format!("{}:10911", address(leader)));
     let [reader, member, tool] = [connect(), connect(), connect()];
     reader.send("T", 0, "committed", "").await;
-    member.consume("lives", "G", "T", "*").await;
+    member.register_consumer("lives", "G", "T", "*").await;
     let connections = [reader.connection().await, member.connection().await, tool.connection().await];
     let idle = world.client(leader, "c").await;
     cut_off(&world, leader);
     for _ in 0..8 {
         status(&world, leader, 10911, "/readyz").await;
-        pass(2).await;
+        sleep_secs(2).await;
         assert_eq!(reader.pull_with(&pull_header("G", "T", 0, 0)).await.bodies(), ["committed"]);
         assert_eq!(tool.call(RemotingCommand::request(RequestCode::RaftStatus)).await.code, 0);
-        member.consume("lives", "G", "T", "*").await;
+        member.register_consumer("lives", "G", "T", "*").await;
         let (_, _, is_idle_connected) =
             tokio::join!(members(&reader, "G"), members(&tool, "G"), is_connected(&idle));
         assert!(is_idle_connected && connections.iter().all(|connection| !connection.is_closed()));
@@ -190,12 +191,12 @@ async fn a_connection_that_is_served_or_carries_only_heartbeats_outlasts_a_lost_
 
 #[tokio::test(start_paused = true)]
 async fn a_consumer_whose_long_poll_a_lost_leader_holds_is_disconnected_before_that_ends() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[BALANCER]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[BALANCER]).await;
     world.create_topic(leader, "T", "NORMAL", 1).await;
     let cut = followers(leader)[0];
-    until_status(&world, cut, "/readyz", 200).await;
-    let remoting = Client::on(world.host(CLIENT), &format!("{}:10911", address(cut)));
+    wait_for_status(&world, cut, "/readyz", 200).await;
+    let remoting = Client::with_network(world.host(CLIENT), &format!("{}:10911", address(cut)));
     let connection = remoting.connection().await;
     let header = PullMessageRequestHeader {
         sys_flag: sys_flag::pull::SUSPEND | sys_flag::pull::SUBSCRIPTION,
@@ -207,17 +208,17 @@ async fn a_consumer_whose_long_poll_a_lost_leader_holds_is_disconnected_before_t
     let polls = |request: &mut ReceiveMessageRequest| {
         request.long_polling_timeout = Some(grpc::messages::Duration::from_ms(60_000));
     };
-    let began = Instant::now();
+    let started = Instant::now();
     let (pulled, _, ()) = tokio::join!(
         connection.call(pull, Duration::from_secs(90)),
         grpc.receive_with("T", None, polls),
         async {
-            pass(1).await;
+            sleep_secs(1).await;
             cut_off(&world, cut);
         }
     );
-    assert!((11..=17).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
-    pass(1).await;
+    assert!((11..=17).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
+    sleep_secs(1).await;
     assert!(pulled.is_err() && !is_connected(&grpc).await);
 }
 
@@ -232,13 +233,13 @@ async fn a_dismissed_client_that_would_not_open_its_stream_again_keeps_it() {
         ("DOTNET", 100, true),
         ("RUST", 100, true),
     ] {
-        let world = World::new();
-        let (leader, _replicas) = world.group(&[BALANCER]).await;
+        let world = GrpcWorld::new();
+        let (leader, _replicas) = world.start_group(&[BALANCER]).await;
         world.create_topic(leader, "T", "NORMAL", 1).await;
-        let client = Caller(world.client(leader, "c").await.0.with_header("x-mq-language", language));
-        let mut stream = converse(&client, settings::PubSub::Publishing(Publishing::default())).await;
+        let client = GrpcTestClient(world.client(leader, "c").await.0.with_header("x-mq-language", language));
+        let mut stream = open_telemetry(&client, settings::PubSub::Publishing(Publishing::default())).await;
         cut_off(&world, leader);
-        let remoting = Client::on(world.host(CLIENT), &format!("{}:10911", address(leader)));
+        let remoting = Client::with_network(world.host(CLIENT), &format!("{}:10911", address(leader)));
         for _ in 0..seconds / 20 {
             status(&world, leader, 10911, "/readyz").await;
             keep_sending(&remoting, &client, 20).await;
@@ -251,13 +252,13 @@ async fn a_dismissed_client_that_would_not_open_its_stream_again_keeps_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_group_without_a_leader_does_not_take_grpc_from_another_broker() {
-    let world = World::new();
-    let other = world.start_of(1, &[("brokerName", "broker-b"), ("listenPort", "10921")]);
-    let _brokers = Broker::start_all(vec![world.start_of(1, &replica("n1")), other]).await.unwrap();
+    let world = GrpcWorld::new();
+    let other = world.start_params(1, &[("brokerName", "broker-b"), ("listenPort", "10921")]);
+    let _brokers = Broker::start_all(vec![world.start_params(1, &replica_keys("n1")), other]).await.unwrap();
     let client = world.client(1, "c").await;
-    for (port, wanted) in [(10911, 503), (10921, 200), (8081, 200)] {
-        pass(5).await;
-        assert_eq!(status(&world, 1, port, "/readyz").await, wanted, "{port}");
+    for (port, expected) in [(10911, 503), (10921, 200), (8081, 200)] {
+        sleep_secs(5).await;
+        assert_eq!(status(&world, 1, port, "/readyz").await, expected, "{port}");
     }
     assert!(is_connected(&client).await);
 }
@@ -265,41 +266,41 @@ async fn a_group_without_a_leader_does_not_take_grpc_from_another_broker() {
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_stops_serves_until_its_balancer_has_noticed() {
     for (path, drain_seconds) in [("/readyz", 16), ("/readyz?drain=3", 3)] {
-        let world = World::new();
-        let (leader, [first, _second, _third]) = world.group(&[BALANCER]).await;
+        let world = GrpcWorld::new();
+        let (leader, [first, _second, _third]) = world.start_group(&[BALANCER]).await;
         world.create_topic(leader, "T", "NORMAL", 1).await;
-        until_status(&world, 1, path, 200).await;
+        wait_for_status(&world, 1, path, 200).await;
         let stopping = tokio::spawn(first.stop());
-        until_status(&world, 1, "/readyz?drain=0", 503).await;
-        let began = Instant::now();
-        pass(drain_seconds - 1).await;
+        wait_for_status(&world, 1, "/readyz?drain=0", 503).await;
+        let started = Instant::now();
+        sleep_secs(drain_seconds - 1).await;
         world.client(1, "late").await.send(message("T", "late", |_| {})).await;
         stopping.await.unwrap().unwrap();
-        assert!(began.elapsed().as_secs() < drain_seconds + 3);
+        assert!(started.elapsed().as_secs() < drain_seconds + 3);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_proxy_that_stops_waits_for_its_balancer_until_a_second_signal() {
     for (is_hurried, seconds) in [(false, 16), (true, 0)] {
-        let world = World::new();
-        let proxy = proxy(&world, &[]);
+        let world = GrpcWorld::new();
+        let proxy = start_proxy(&world, &[]);
         assert_eq!(status(&world, PROXY, 8081, "/readyz").await, 200);
-        let (shutdown, began) = (Shutdown::new(), Instant::now());
+        let (shutdown, started) = (Shutdown::new(), Instant::now());
         if is_hurried {
             shutdown.hurry();
         }
         proxy.stop_unless_hurried(&shutdown).await;
-        assert_eq!(began.elapsed().as_secs(), seconds);
+        assert_eq!(started.elapsed().as_secs(), seconds);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_replica_takes_no_message_for_a_consumer_while_its_virtual_ip_leaves() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     // The first machine has the group's address, which is not its replica's own.
     let start = async |number: u8, id: &'static str, ip: &'static str| {
-        let mut keys = replica(id);
+        let mut keys = replica_keys(id);
         keys.extend([
             ("raftGroupAddress", "10.0.0.1:10911"),
             ("brokerIP1", ip),
@@ -312,14 +313,14 @@ async fn a_replica_takes_no_message_for_a_consumer_while_its_virtual_ip_leaves()
     let leader = world.leader(&[2, 3]).await;
     world.create_topic(leader, "T", "NORMAL", 1).await;
     world.create_group(leader, |_| {}).await;
-    until_status(&world, 1, "/readyz?drain=0", 200).await;
-    pass(1).await;
+    wait_for_status(&world, 1, "/readyz?drain=0", 200).await;
+    sleep_secs(1).await;
     let client = world.client(1, "c").await;
     client.send(message("T", "early", |_| {})).await;
     let early = client.receive("T", 60_000).await;
     let stopping = tokio::spawn(first.stop());
     let (waiting, ()) = tokio::join!(client.receive("T", 60_000), async {
-        until_status(&world, 1, "/readyz?drain=0", 503).await;
+        wait_for_status(&world, 1, "/readyz?drain=0", 503).await;
         client.send(message("T", "late", |_| {})).await;
     });
     assert!(waiting.is_empty() && client.receive("T", 60_000).await.is_empty());
@@ -331,19 +332,23 @@ async fn a_replica_takes_no_message_for_a_consumer_while_its_virtual_ip_leaves()
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_replica_stops_only_when_the_others_of_its_process_have_redirected_their_clients() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let start = |number: u8, id: &str| {
         let idle = [
             ("brokerName", "broker-b"),
             ("listenPort", "10921"),
             ("dLegerPeers", "n1-10.0.0.1:40921;n2-10.0.0.2:40921;n3-10.0.0.3:40921"),
         ];
-        let keys = |more: &[(&'static str, &'static str)]| [&replica(id)[..], &[BALANCER], more].concat();
-        Broker::start_all(vec![world.start_of(number, &keys(&[])), world.start_of(number, &keys(&idle))])
+        let keys =
+            |extra: &[(&'static str, &'static str)]| [&replica_keys(id)[..], &[BALANCER], extra].concat();
+        Broker::start_all(vec![
+            world.start_params(number, &keys(&[])),
+            world.start_params(number, &keys(&idle)),
+        ])
     };
     let (first, _second, _third) = tokio::join!(start(1, "n1"), start(2, "n2"), start(3, "n3"));
-    pass(5).await;
-    let producer = Client::on(world.host(CLIENT), "10.0.0.1:10911");
+    sleep_secs(5).await;
+    let producer = Client::with_network(world.host(CLIENT), "10.0.0.1:10911");
     producer.send("T", 0, "before the stop", "").await;
     let stopping = Vec::from_iter(first.unwrap().into_iter().map(|broker| tokio::spawn(broker.stop())));
     for _ in 0..100 {

@@ -8,7 +8,9 @@ use protocol::header::GetConsumeStatsRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 use tokio::time::Instant;
 
-use super::support::{Caller, Duration_, GROUP, Received, World, bodies, code, followers, message, pass};
+use super::support::{
+    Duration_, GROUP, GrpcTestClient, GrpcWorld, Received, bodies, code, followers, message, sleep_secs,
+};
 
 const TOPIC: &str = "T";
 /// More than the test client's window, so that the endpoint cannot write it unless the client reads.
@@ -23,15 +25,15 @@ fn in_group(body: &str, group: &str) -> Message {
     message(TOPIC, body, |system| system.message_group = Some(group.to_owned()))
 }
 
-async fn push_receive(client: &Caller) -> Vec<Received> {
+async fn push_receive(client: &GrpcTestClient) -> Vec<Received> {
     client.receive_with(TOPIC, None, |_| {}).await.1
 }
 
 /// Begins a receive, and reads nothing of its response.
 async fn stalled_receive(
-    client: &Caller,
+    client: &GrpcTestClient,
     invisible_ms: Option<i64>,
-) -> grpc::Answers<ReceiveMessageResponse> {
+) -> grpc::ResponseStream<ReceiveMessageResponse> {
     let request = ReceiveMessageRequest {
         group: Some(Resource::named(GROUP)),
         message_queue: Some(MessageQueue { topic: Some(Resource::named(TOPIC)), ..MessageQueue::default() }),
@@ -40,19 +42,22 @@ async fn stalled_receive(
         auto_renew: invisible_ms.is_none(),
         ..ReceiveMessageRequest::default()
     };
-    let response = client.0.ask("ReceiveMessage", &request).await.unwrap();
-    pass(3).await;
+    let response = client.0.server_streaming("ReceiveMessage", &request).await.unwrap();
+    sleep_secs(3).await;
     response
 }
 
 /// What `rival` receives within a minute, while `holder` sends heartbeats.
-async fn within_a_minute(rival: &Caller, holder: Option<&Caller>) -> Vec<Received> {
-    let until = Instant::now() + Duration::from_secs(60);
-    while Instant::now() < until {
-        if let Some(holder) = holder {
-            holder.heartbeat(ClientType::PushConsumer).await;
+async fn receive_within_a_minute(
+    contender: &GrpcTestClient,
+    owner: Option<&GrpcTestClient>,
+) -> Vec<Received> {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while Instant::now() < deadline {
+        if let Some(owner) = owner {
+            owner.heartbeat(ClientType::PushConsumer).await;
         }
-        let received = rival.receive(TOPIC, 10_000).await;
+        let received = contender.receive(TOPIC, 10_000).await;
         if !received.is_empty() {
             return received;
         }
@@ -62,85 +67,85 @@ async fn within_a_minute(rival: &Caller, holder: Option<&Caller>) -> Vec<Receive
 
 #[tokio::test(start_paused = true)]
 async fn heartbeats_at_any_replica_renew_a_message_until_its_consumer_dies() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[]).await;
     world.create_topic(leader, TOPIC, "NORMAL", 1).await;
     let [receiving, other] = followers(leader);
-    let rival = world.client(leader, "rival").await;
-    rival.send(message(TOPIC, "slow", |_| {})).await;
+    let contender = world.client(leader, "rival").await;
+    contender.send(message(TOPIC, "slow", |_| {})).await;
     assert_eq!(bodies(&push_receive(&world.client(receiving, "c").await).await), ["slow"]);
-    pass(5).await;
+    sleep_secs(5).await;
     // The endpoint that delivered it is not needed any more.
     world.kill(receiving);
     for replica in [other, leader].repeat(10) {
         assert_eq!(world.client(replica, "c").await.heartbeat(ClientType::PushConsumer).await, Code::Ok);
-        assert_eq!(rival.receive(TOPIC, 10_000).await.len(), 0);
-        pass(5).await;
+        assert_eq!(contender.receive(TOPIC, 10_000).await.len(), 0);
+        sleep_secs(5).await;
     }
     let died = Instant::now();
-    assert_eq!(bodies(&within_a_minute(&rival, None).await), ["slow"]);
+    assert_eq!(bodies(&receive_within_a_minute(&contender, None).await), ["slow"]);
     assert!(died.elapsed() <= Duration::from_secs(50), "{:?}", died.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_termination_at_another_replica_releases_the_messages_at_once() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[]).await;
     world.create_topic(leader, TOPIC, "NORMAL", 1).await;
     let [one, other] = followers(leader);
-    let rival = world.client(leader, "rival").await;
-    rival.send(message(TOPIC, "held", |_| {})).await;
+    let contender = world.client(leader, "rival").await;
+    contender.send(message(TOPIC, "held", |_| {})).await;
     assert_eq!(bodies(&push_receive(&world.client(one, "c").await).await), ["held"]);
-    let leaves = NotifyClientTerminationRequest { group: Some(Resource::named(GROUP)) };
+    let termination = NotifyClientTerminationRequest { group: Some(Resource::named(GROUP)) };
     let left: NotifyClientTerminationResponse =
-        world.client(other, "c").await.call("NotifyClientTermination", &leaves).await;
+        world.client(other, "c").await.call("NotifyClientTermination", &termination).await;
     assert_eq!(code(&left.status), Code::Ok);
-    assert_eq!(bodies(&rival.receive(TOPIC, 10_000).await), ["held"]);
+    assert_eq!(bodies(&contender.receive(TOPIC, 10_000).await), ["held"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_graceful_shutdown_uses_up_no_attempt_and_a_crash_does() {
     for is_ordered in [false, true] {
-        let world = World::new();
-        let (leader, _replicas) = world.group(&[]).await;
+        let world = GrpcWorld::new();
+        let (leader, _replicas) = world.start_group(&[]).await;
         world.create_topic(leader, TOPIC, "NORMAL", 1).await;
         world
             .create_group(leader, |group| {
                 (group.retry_max_times, group.consume_message_orderly) = (1, is_ordered)
             })
             .await;
-        let rival = world.client(leader, "rival").await;
-        rival.send(message(TOPIC, "held", |_| {})).await;
-        let attempts = |received: Vec<Received>| Vec::from_iter(received.iter().map(|one| one.attempt));
+        let contender = world.client(leader, "rival").await;
+        contender.send(message(TOPIC, "held", |_| {})).await;
+        let attempts = |received: Vec<Received>| Vec::from_iter(received.iter().map(|item| item.attempt));
         for replica in 1..=3 {
             let client = world.client(replica, &format!("c{replica}")).await;
             assert_eq!(attempts(push_receive(&client).await), [1]);
-            let leaves = async {
-                pass(1).await;
+            let termination = async {
+                sleep_secs(1).await;
                 let request = NotifyClientTerminationRequest { group: Some(Resource::named(GROUP)) };
                 client.call::<NotifyClientTerminationResponse>("NotifyClientTermination", &request).await
             };
             // Python's client leaves its receive open.
-            let (left_open, left) = tokio::join!(push_receive(&client), leaves);
+            let (left_open, left) = tokio::join!(push_receive(&client), termination);
             assert_eq!((attempts(left_open), code(&left.status)), (vec![], Code::Ok));
         }
         assert_eq!(attempts(push_receive(&world.client(leader, "crashes").await).await), [1]);
-        pass(20).await;
-        assert_eq!(attempts(within_a_minute(&rival, None).await), [2]);
+        sleep_secs(20).await;
+        assert_eq!(attempts(receive_within_a_minute(&contender, None).await), [2]);
     }
 }
 
-pub async fn shut_down(client: &Caller) {
+pub async fn shut_down(client: &GrpcTestClient) {
     let request = NotifyClientTerminationRequest { group: Some(Resource::named(GROUP)) };
     let left: NotifyClientTerminationResponse = client.call("NotifyClientTermination", &request).await;
     assert_eq!(code(&left.status), Code::Ok);
-    pass(1).await;
+    sleep_secs(1).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_message_that_hangs_every_new_consumer_becomes_a_dead_letter_and_the_next_one_does_not() {
     for is_ordered in [false, true] {
-        let world = World::new();
+        let world = GrpcWorld::new();
         let broker = world.start(1, &[]).await;
         world.create_topic(1, TOPIC, "NORMAL", 1).await;
         world
@@ -156,20 +161,20 @@ async fn a_message_that_hangs_every_new_consumer_becomes_a_dead_letter_and_the_n
         for (pod, attempt) in [1, 1, 1, 1, 2].into_iter().enumerate() {
             let client = world.client(1, &format!("pod{pod}")).await;
             let received = push_receive(&client).await;
-            let got = Vec::from_iter(received.iter().map(|one| (one.body.as_str(), one.attempt)));
-            assert_eq!(got, [("hangs", attempt), ("next", 1)], "{is_ordered} {pod}");
+            let received = Vec::from_iter(received.iter().map(|item| (item.body.as_str(), item.attempt)));
+            assert_eq!(received, [("hangs", attempt), ("next", 1)], "{is_ordered} {pod}");
             shut_down(&client).await;
         }
         let received = push_receive(&world.client(1, "last").await).await;
         assert_eq!((bodies(&received), received[0].attempt), (vec!["next"], 1));
-        pass(1).await;
+        sleep_secs(1).await;
         assert_eq!(broker.parts().store.max_offset(&format!("%DLQ%{GROUP}"), 0), 1);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn rolling_restarts_that_pass_a_message_through_many_consumers_use_up_no_attempt() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let _broker = world.start(1, &[]).await;
     world.create_topic(1, TOPIC, "NORMAL", 1).await;
     world.create_group(1, |group| group.retry_max_times = 0).await;
@@ -183,7 +188,7 @@ async fn rolling_restarts_that_pass_a_message_through_many_consumers_use_up_no_a
             pods.push(client);
         }
         for client in pods {
-            assert_eq!(Vec::from_iter(push_receive(&client).await.iter().map(|one| one.attempt)), [1]);
+            assert_eq!(Vec::from_iter(push_receive(&client).await.iter().map(|item| item.attempt)), [1]);
             shut_down(&client).await;
         }
     }
@@ -193,9 +198,9 @@ async fn rolling_restarts_that_pass_a_message_through_many_consumers_use_up_no_a
 #[tokio::test(start_paused = true)]
 async fn an_ordered_queue_continues_when_the_leader_dies_with_an_acknowledgement() {
     // Before and after the endpoint has confirmed the delivery.
-    for held_for in [0, 25] {
-        let world = World::new();
-        let (leader, _replicas) = world.group(&[]).await;
+    for held_seconds in [0, 25] {
+        let world = GrpcWorld::new();
+        let (leader, _replicas) = world.start_group(&[]).await;
         world.create_topic(leader, TOPIC, "FIFO", 1).await;
         world.create_group(leader, |group| group.consume_message_orderly = true).await;
         let [one, other] = followers(leader);
@@ -203,26 +208,26 @@ async fn an_ordered_queue_continues_when_the_leader_dies_with_an_acknowledgement
         receiving.send(in_group("first", "g")).await;
         let first = push_receive(&receiving).await;
         receiving.send(in_group("second", "g")).await;
-        pass(held_for).await;
+        sleep_secs(held_seconds).await;
         assert_eq!(acknowledging.ack(TOPIC, &first[0]).await, Code::Ok);
         world.kill(leader);
         world.leader(&[one, other]).await;
-        let again = within_a_minute(&receiving, Some(&receiving)).await;
-        assert!(bodies(&again).contains(&"second"), "{held_for}: {:?}", bodies(&again));
+        let again = receive_within_a_minute(&receiving, Some(&receiving)).await;
+        assert!(bodies(&again).contains(&"second"), "{held_seconds}: {:?}", bodies(&again));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_delivery_that_is_lost_with_a_follower_is_not_renewed() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[]).await;
     world.create_topic(leader, TOPIC, "NORMAL", 1).await;
     let [one, other] = followers(leader);
-    let rival = world.client(leader, "rival").await;
-    rival.send(large("x", BEYOND_WINDOW)).await;
+    let contender = world.client(leader, "rival").await;
+    contender.send(large("x", BEYOND_WINDOW)).await;
     let _stalled = stalled_receive(&world.client(one, "c").await, None).await;
     world.kill(one);
-    assert_eq!(within_a_minute(&rival, Some(&world.client(other, "c").await)).await.len(), 1);
+    assert_eq!(receive_within_a_minute(&contender, Some(&world.client(other, "c").await)).await.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -230,21 +235,22 @@ async fn a_message_that_was_not_completely_written_comes_again_at_once_as_the_sa
     for (is_ordered, invisible_ms) in
         [(false, None), (false, Some(600_000)), (true, None), (true, Some(600_000))]
     {
-        let world = World::new();
-        let (leader, _replicas) = world.group(&[]).await;
+        let world = GrpcWorld::new();
+        let (leader, _replicas) = world.start_group(&[]).await;
         world.create_topic(leader, TOPIC, "NORMAL", 1).await;
         world
             .create_group(leader, |group| {
                 (group.retry_max_times, group.consume_message_orderly) = (0, is_ordered)
             })
             .await;
-        let rival = world.client(leader, "rival").await;
-        rival.send(large("x", BEYOND_WINDOW)).await;
+        let contender = world.client(leader, "rival").await;
+        contender.send(large("x", BEYOND_WINDOW)).await;
         for replica in [leader, followers(leader)[0]] {
             // This closes the connection too.
             drop(stalled_receive(&world.client(replica, "c").await, invisible_ms).await);
         }
-        let attempts: Vec<i32> = rival.receive(TOPIC, 10_000).await.iter().map(|one| one.attempt).collect();
+        let attempts: Vec<i32> =
+            contender.receive(TOPIC, 10_000).await.iter().map(|item| item.attempt).collect();
         assert_eq!(attempts, [1], "{is_ordered} {invisible_ms:?}");
     }
 }
@@ -252,7 +258,7 @@ async fn a_message_that_was_not_completely_written_comes_again_at_once_as_the_sa
 #[tokio::test(start_paused = true)]
 async fn a_suspended_delivery_is_no_attempt() {
     for is_ordered in [false, true] {
-        let world = World::new();
+        let world = GrpcWorld::new();
         let _broker = world.start(1, &[]).await;
         world.create_topic(1, TOPIC, "NORMAL", 1).await;
         world.create_group(1, |group| group.consume_message_orderly = is_ordered).await;
@@ -281,8 +287,8 @@ async fn a_suspended_delivery_is_no_attempt() {
 
 #[tokio::test(start_paused = true)]
 async fn large_redeliveries_fit_through_a_follower() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[]).await;
     world.create_topic(leader, TOPIC, "NORMAL", 1).await;
     let client = world.client(followers(leader)[0], "c").await;
     let mut first = Vec::new();
@@ -290,35 +296,35 @@ async fn large_redeliveries_fit_through_a_follower() {
         client.send(large(letter, 3 << 20)).await;
         first.extend(client.receive(TOPIC, 600_000).await);
     }
-    for one in &first {
-        assert_eq!(client.hide(TOPIC, one, 0).await, Code::Ok);
+    for item in &first {
+        assert_eq!(client.change_invisible(TOPIC, item, 0).await, Code::Ok);
     }
     let mut attempts = Vec::new();
     for _ in &first {
-        attempts.extend(client.receive(TOPIC, 600_000).await.iter().map(|one| one.attempt));
+        attempts.extend(client.receive(TOPIC, 600_000).await.iter().map(|item| item.attempt));
     }
     assert_eq!(attempts, [2; 6]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_message_beyond_four_mebibytes_has_a_response_of_its_own() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let _broker = world.start(1, &[("maxTransferBytesOnMessageInMemory", "8388608")]).await;
     world.create_topic(1, TOPIC, "NORMAL", 1).await;
     let client = world.client(1, "c").await;
-    for one in [large("a", 1), large("b", 4_190_000), large("c", 2), large("d", 3)] {
-        client.send(one).await;
+    for item in [large("a", 1), large("b", 4_190_000), large("c", 2), large("d", 3)] {
+        client.send(item).await;
     }
     for lengths in [&[1][..], &[4_190_000], &[2, 3]] {
         let received = client.receive(TOPIC, 600_000).await;
-        assert_eq!(received.iter().map(|one| one.body.len()).collect::<Vec<_>>(), lengths);
-        assert!(received.iter().all(|one| one.attempt == 1));
+        assert_eq!(received.iter().map(|item| item.body.len()).collect::<Vec<_>>(), lengths);
+        assert!(received.iter().all(|item| item.attempt == 1));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_push_consumer_gets_each_ordered_queue_in_a_response_of_its_own() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let _broker = world.start(1, &[]).await;
     world.create_topic(1, TOPIC, "FIFO", 8).await;
     world.create_group(1, |group| group.consume_message_orderly = true).await;
@@ -332,9 +338,9 @@ async fn a_push_consumer_gets_each_ordered_queue_in_a_response_of_its_own() {
     let mut count = 0;
     for attempt in 0..8 {
         let received = receive(attempt).await;
-        let queue_of = |one: &Received| one.message.system_properties.as_ref().unwrap().queue_id;
-        assert!(received.iter().all(|one| queue_of(one) == queue_of(&received[0])));
-        assert!(received.iter().map(|one| one.body.parse::<u32>().unwrap()).is_sorted());
+        let queue_of = |item: &Received| item.message.system_properties.as_ref().unwrap().queue_id;
+        assert!(received.iter().all(|item| queue_of(item) == queue_of(&received[0])));
+        assert!(received.iter().map(|item| item.body.parse::<u32>().unwrap()).is_sorted());
         assert_eq!(bodies(&receive(attempt).await), bodies(&received), "a lost response is repeated");
         count += received.len();
     }
@@ -343,23 +349,23 @@ async fn a_push_consumer_gets_each_ordered_queue_in_a_response_of_its_own() {
 
 #[tokio::test(start_paused = true)]
 async fn the_lag_leaves_out_acknowledged_messages_also_after_a_failover() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[]).await;
     world.create_topic(leader, TOPIC, "NORMAL", 1).await;
     let client = world.client(leader, "c").await;
     for number in 0..10 {
         client.send(message(TOPIC, &number.to_string(), |_| {})).await;
     }
-    for one in &client.receive(TOPIC, 600_000).await[1..] {
-        assert_eq!(client.ack(TOPIC, one).await, Code::Ok);
+    for item in &client.receive(TOPIC, 600_000).await[1..] {
+        assert_eq!(client.ack(TOPIC, item).await, Code::Ok);
     }
     client.send(message(TOPIC, "new", |_| {})).await;
-    pass(3).await;
+    sleep_secs(3).await;
     let progress = async |replica| {
         let header =
             GetConsumeStatsRequestHeader { consumer_group: GROUP.into(), topic: None, topic_list: None };
         let request = RemotingCommand::request_with(RequestCode::GetConsumeStats, &header);
-        let stats = ConsumeStats::decode(&world.remoting(replica, request).await.unwrap().body).unwrap();
+        let stats = ConsumeStats::decode(&world.call_remoting(replica, request).await.unwrap().body).unwrap();
         stats.offset_table.values().map(|offsets| (offsets.lag(), offsets.in_flight())).collect::<Vec<_>>()
     };
     assert_eq!(progress(leader).await, [(2, 1)]);

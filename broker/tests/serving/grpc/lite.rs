@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use broker::Broker;
 use futures_util::{StreamExt, stream};
-use grpc::Answers;
+use grpc::ResponseStream;
 use grpc::messages::LiteSubscriptionAction::{CompleteAdd, PartialAdd, PartialRemove};
 use grpc::messages::offset_option::{OffsetType, Policy};
 use grpc::messages::telemetry_command::Command;
@@ -15,26 +15,28 @@ use remoting::{ClientConfig, Connection, Handler, RemotingClient};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::cluster::{NAMES, NAMESRV, PROXY, name_server, proxy};
-use super::support::{Caller, Duration_, GROUP, Received, World, bodies, code, followers, message, pass};
-use super::telemetry::next;
+use super::cluster::{NAMES, NAMESRV, PROXY, name_server, start_proxy};
+use super::support::{
+    Duration_, GROUP, GrpcTestClient, GrpcWorld, Received, bodies, code, followers, message, sleep_secs,
+};
+use super::telemetry::next_command;
 
 pub const PARENT: &str = "Chats";
 pub const KEYS: [(&str, &str); 2] = [("enableLmq", "true"), ("enableMultiDispatch", "true")];
 const EXCLUSIVE: (&str, &str) = ("+lite.sub.model", "Exclusive");
 
 /// Creates the parent, and its ordered group with these further attributes.
-pub async fn create(world: &World, host: u8, more: &[(&str, &str)]) {
+pub async fn create(world: &GrpcWorld, host: u8, extra: &[(&str, &str)]) {
     world.create_topic(host, PARENT, "LITE", 2).await;
-    let attributes = more.iter().chain(&[("+lite.bind.topic", PARENT)]);
+    let attributes = extra.iter().chain(&[("+lite.bind.topic", PARENT)]);
     let attributes = attributes.map(|(name, value)| (name.to_string(), value.to_string())).collect();
     world
         .create_group(host, |group| (group.attributes, group.consume_message_orderly) = (attributes, true))
         .await;
 }
 
-async fn master(attributes: &[(&str, &str)]) -> (World, Broker, Caller) {
-    let world = World::new();
+async fn start_master(attributes: &[(&str, &str)]) -> (GrpcWorld, Broker, GrpcTestClient) {
+    let world = GrpcWorld::new();
     let broker = world.start(1, &KEYS).await;
     create(&world, 1, attributes).await;
     let client = world.client(1, "c").await;
@@ -42,20 +44,20 @@ async fn master(attributes: &[(&str, &str)]) -> (World, Broker, Caller) {
 }
 
 /// A name server, a master on each of the hosts 1 to 3, and `mqproxy`.
-async fn three_names(world: &World, attributes: &[(&str, &str)]) -> impl Sized + use<> {
+async fn start_three_brokers(world: &GrpcWorld, attributes: &[(&str, &str)]) -> impl Sized + use<> {
     let (names, mut brokers) = (name_server(world), Vec::new());
     for (host, name) in (1..).zip(NAMES) {
         brokers.push(world.start(host, &[KEYS[0], KEYS[1], NAMESRV, ("brokerName", name)]).await);
         create(world, host, attributes).await;
     }
-    (names, brokers, proxy(world, &[]))
+    (names, brokers, start_proxy(world, &[]))
 }
 
-fn to(name: &str, body: &str) -> Message {
+fn lite_message(name: &str, body: &str) -> Message {
     message(PARENT, body, |system| system.lite_topic = Some(name.to_owned()))
 }
 
-fn change(action: LiteSubscriptionAction, names: &[&str]) -> SyncLiteSubscriptionRequest {
+fn sync_request(action: LiteSubscriptionAction, names: &[&str]) -> SyncLiteSubscriptionRequest {
     SyncLiteSubscriptionRequest {
         action: action as i32,
         topic: Some(Resource::named(PARENT)),
@@ -67,19 +69,19 @@ fn change(action: LiteSubscriptionAction, names: &[&str]) -> SyncLiteSubscriptio
 
 fn starting_at(name: &str, option: OffsetType) -> SyncLiteSubscriptionRequest {
     let offset_option = Some(OffsetOption { offset_type: Some(option) });
-    SyncLiteSubscriptionRequest { offset_option, ..change(PartialAdd, &[name]) }
+    SyncLiteSubscriptionRequest { offset_option, ..sync_request(PartialAdd, &[name]) }
 }
 
-async fn sync(client: &Caller, request: SyncLiteSubscriptionRequest) -> Code {
+async fn sync(client: &GrpcTestClient, request: SyncLiteSubscriptionRequest) -> Code {
     code(&client.call::<SyncLiteSubscriptionResponse>("SyncLiteSubscription", &request).await.status)
 }
 
-pub async fn subscribe(client: &Caller, name: &str) {
-    assert_eq!(sync(client, change(PartialAdd, &[name])).await, Code::Ok);
+pub async fn subscribe(client: &GrpcTestClient, name: &str) {
+    assert_eq!(sync(client, sync_request(PartialAdd, &[name])).await, Code::Ok);
 }
 
 /// Receives and acknowledges until nothing comes.
-async fn consume(client: &Caller) -> Vec<String> {
+async fn consume(client: &GrpcTestClient) -> Vec<String> {
     let mut all = Vec::new();
     loop {
         let (outcome, received) = client.receive_with(PARENT, Some(30_000), |_| {}).await;
@@ -87,18 +89,23 @@ async fn consume(client: &Caller) -> Vec<String> {
             return all;
         }
         assert_eq!(outcome, Code::Ok);
-        for one in received {
-            assert_eq!(client.ack(PARENT, &one).await, Code::Ok);
-            all.push(one.body);
+        for item in received {
+            assert_eq!(client.ack(PARENT, &item).await, Code::Ok);
+            all.push(item.body);
         }
     }
 }
 
 fn attempts(received: &[Received]) -> Vec<(&str, i32)> {
-    received.iter().map(|one| (one.body.as_str(), one.attempt)).collect()
+    received.iter().map(|item| (item.body.as_str(), item.attempt)).collect()
 }
 
-async fn converse(client: &Caller, kind: ClientType, group: &str, topic: &str) -> Answers<TelemetryCommand> {
+async fn open_telemetry(
+    client: &GrpcTestClient,
+    kind: ClientType,
+    group: &str,
+    topic: &str,
+) -> ResponseStream<TelemetryCommand> {
     let subscription = Subscription {
         group: Some(Resource::named(group)),
         subscriptions: vec![SubscriptionEntry { topic: Some(Resource::named(topic)), expression: None }],
@@ -107,57 +114,57 @@ async fn converse(client: &Caller, kind: ClientType, group: &str, topic: &str) -
     let pub_sub = Some(settings::PubSub::Subscription(subscription));
     let settings = Settings { client_type: Some(kind as i32), pub_sub, ..Settings::default() };
     let first = TelemetryCommand { status: None, command: Some(Command::Settings(settings)) };
-    client.0.converse("Telemetry", stream::iter([first]).chain(stream::pending())).await.unwrap()
+    client.0.bidi_streaming("Telemetry", stream::iter([first]).chain(stream::pending())).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_message_has_its_lite_topic_and_its_offset_there() {
-    let (_world, _broker, client) = master(&[]).await;
+    let (_world, _broker, client) = start_master(&[]).await;
     for (name, body) in [("b", "b0"), ("b", "b1"), ("a", "a0"), ("c", "c0"), ("a", "a1")] {
-        client.send(to(name, body)).await;
+        client.send(lite_message(name, body)).await;
     }
     subscribe(&client, "a").await;
     let received = client.receive(PARENT, 30_000).await;
     assert_eq!(attempts(&received), [("a0", 1), ("a1", 1)]);
-    for (offset, one) in (0..).zip(&received) {
-        let system = one.message.system_properties.as_ref().unwrap();
+    for (offset, item) in (0..).zip(&received) {
+        let system = item.message.system_properties.as_ref().unwrap();
         assert_eq!((system.message_type(), system.lite_topic()), (MessageType::Lite, "a"));
-        assert_eq!((system.queue_offset, one.message.user_properties.len()), (Some(offset), 0));
+        assert_eq!((system.queue_offset, item.message.user_properties.len()), (Some(offset), 0));
     }
-    client.send(to("a", "a2")).await;
+    client.send(lite_message("a", "a2")).await;
     assert_eq!(client.ack(PARENT, &received[0]).await, Code::Ok);
     assert!(client.receive(PARENT, 30_000).await.is_empty());
     assert_eq!(client.ack(PARENT, &received[1]).await, Code::Ok);
     assert_eq!(consume(&client).await, ["a2"]);
-    assert_eq!(sync(&client, change(PartialRemove, &["a"])).await, Code::Ok);
-    client.send(to("a", "a3")).await;
+    assert_eq!(sync(&client, sync_request(PartialRemove, &["a"])).await, Code::Ok);
+    client.send(lite_message("a", "a3")).await;
     assert!(consume(&client).await.is_empty());
-    assert_eq!(sync(&client, change(CompleteAdd, &["b"])).await, Code::Ok);
+    assert_eq!(sync(&client, sync_request(CompleteAdd, &["b"])).await, Code::Ok);
     assert_eq!(consume(&client).await, ["b0", "b1"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_mistake_of_a_send_has_its_code() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let _broker =
         world.start(1, &[KEYS[0], KEYS[1], ("enableLmqQuota", "true"), ("maxLmqConsumeQueueNum", "1")]).await;
     create(&world, 1, &[]).await;
     world.create_topic(1, "Plain", "NORMAL", 1).await;
     let client = world.client(1, "c").await;
-    let mut grouped = to("a", "x");
+    let mut grouped = lite_message("a", "x");
     grouped.system_properties.as_mut().unwrap().message_group = Some("g".to_owned());
     for (message, expected) in [
         (message(PARENT, "x", |_| {}), Code::MessagePropertyConflictWithType),
         (
-            Message { topic: Some(Resource::named("Plain")), ..to("a", "x") },
+            Message { topic: Some(Resource::named("Plain")), ..lite_message("a", "x") },
             Code::MessagePropertyConflictWithType,
         ),
         (grouped, Code::MessagePropertyConflictWithType),
-        (to("x.y", "x"), Code::IllegalLiteTopic),
-        (to(&"a".repeat(65), "x"), Code::IllegalLiteTopic),
-        (to("a", "first"), Code::Ok),
-        (to("b", "x"), Code::LiteTopicQuotaExceeded),
-        (to("a", "second"), Code::Ok),
+        (lite_message("x.y", "x"), Code::IllegalLiteTopic),
+        (lite_message(&"a".repeat(65), "x"), Code::IllegalLiteTopic),
+        (lite_message("a", "first"), Code::Ok),
+        (lite_message("b", "x"), Code::LiteTopicQuotaExceeded),
+        (lite_message("a", "second"), Code::Ok),
     ] {
         assert_eq!(code(&client.try_send(message.clone()).await.status), expected, "{message:?}");
     }
@@ -165,18 +172,18 @@ async fn each_mistake_of_a_send_has_its_code() {
 
 #[tokio::test(start_paused = true)]
 async fn each_mistake_of_a_consumer_has_its_code() {
-    let (world, _broker, client) = master(&[("+lite.sub.client.quota", "1")]).await;
+    let (world, _broker, client) = start_master(&[("+lite.sub.client.quota", "1")]).await;
     world.create_topic(1, "Other", "LITE", 1).await;
-    let add = || change(PartialAdd, &["a"]);
+    let add = || sync_request(PartialAdd, &["a"]);
     let other = Some(Resource::named("Other"));
     for (request, expected) in [
         (SyncLiteSubscriptionRequest { topic: other.clone(), ..add() }, Code::IllegalTopic),
         (SyncLiteSubscriptionRequest { group: other, ..add() }, Code::IllegalConsumerGroup),
         (SyncLiteSubscriptionRequest { action: 9, ..add() }, Code::BadRequest),
-        (change(PartialAdd, &["x.y"]), Code::IllegalLiteTopic),
+        (sync_request(PartialAdd, &["x.y"]), Code::IllegalLiteTopic),
         (starting_at("a", OffsetType::Offset(-1)), Code::BadRequest),
         (add(), Code::Ok),
-        (change(PartialAdd, &["b"]), Code::LiteSubscriptionQuotaExceeded),
+        (sync_request(PartialAdd, &["b"]), Code::LiteSubscriptionQuotaExceeded),
     ] {
         assert_eq!(sync(&client, request.clone()).await, expected, "{request:?}");
     }
@@ -188,61 +195,61 @@ async fn each_mistake_of_a_consumer_has_its_code() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_lite_consumer_of_the_parent_gets_the_settings_of_a_lite_group() {
-    let (_world, _broker, client) = master(&[("+lite.sub.client.quota", "7")]).await;
+    let (_world, _broker, client) = start_master(&[("+lite.sub.client.quota", "7")]).await;
     for (kind, group, topic) in [
         (ClientType::PushConsumer, GROUP, PARENT),
         (ClientType::LitePushConsumer, "ordinary", PARENT),
         (ClientType::LiteSimpleConsumer, GROUP, "Other"),
     ] {
-        assert!(converse(&client, kind, group, topic).await.next().await.is_err(), "{kind:?}");
+        assert!(open_telemetry(&client, kind, group, topic).await.next().await.is_err(), "{kind:?}");
     }
-    let mut stream = converse(&client, ClientType::LitePushConsumer, GROUP, PARENT).await;
-    let Command::Settings(Settings { pub_sub: Some(settings::PubSub::Subscription(got)), .. }) =
-        next(&mut stream).await
+    let mut stream = open_telemetry(&client, ClientType::LitePushConsumer, GROUP, PARENT).await;
+    let Command::Settings(Settings { pub_sub: Some(settings::PubSub::Subscription(received)), .. }) =
+        next_command(&mut stream).await
     else {
         panic!("settings come first")
     };
     assert_eq!(
-        (got.lite_subscription_quota, got.max_lite_topic_size, got.fifo),
+        (received.lite_subscription_quota, received.max_lite_topic_size, received.fifo),
         (Some(7), Some(64), Some(true))
     );
     let (topic, group) = (Some(Resource::named(PARENT)), Some(Resource::named(GROUP)));
     let request = QueryAssignmentRequest { topic, group, endpoints: None };
     let assigned: QueryAssignmentResponse = client.call("QueryAssignment", &request).await;
-    let queues = assigned.assignments.into_iter().map(|one| one.message_queue.unwrap().id);
+    let queues = assigned.assignments.into_iter().map(|item| item.message_queue.unwrap().id);
     assert_eq!(queues.collect::<Vec<_>>(), [-1]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_ordinary_group_reads_the_parent_as_any_topic() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let _broker = world.start(1, &KEYS).await;
     world.create_topic(1, PARENT, "LITE", 1).await;
     let client = world.client(1, "c").await;
-    client.send(to("a", "a0")).await;
-    client.send(to("b", "b0")).await;
+    client.send(lite_message("a", "a0")).await;
+    client.send(lite_message("b", "b0")).await;
     assert_eq!(consume(&client).await, ["a0", "b0"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_characters_that_pythons_client_sends_are_one_name() {
-    let (_world, _broker, client) = master(&[]).await;
-    let python = Caller(client.0.clone().with_header("x-mq-language", "PYTHON"));
-    assert_eq!(sync(&python, change(PartialAdd, &["p", "y"])).await, Code::Ok);
+    let (_world, _broker, client) = start_master(&[]).await;
+    let python = GrpcTestClient(client.0.clone().with_header("x-mq-language", "PYTHON"));
+    assert_eq!(sync(&python, sync_request(PartialAdd, &["p", "y"])).await, Code::Ok);
     for name in ["p", "py"] {
-        client.send(to(name, name)).await;
+        client.send(lite_message(name, name)).await;
     }
     assert_eq!(consume(&python).await, ["py"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_offset_option_says_where_the_group_continues() {
-    let (world, _broker, client) = master(&[]).await;
-    client.send(to("a", "0")).await;
-    pass(2).await;
+    let (world, _broker, client) = start_master(&[]).await;
+    client.send(lite_message("a", "0")).await;
+    sleep_secs(2).await;
     let between = world.runtime.unix_ms() - 1_000;
-    client.send(to("a", "1")).await;
-    client.send(to("a", "2")).await;
+    client.send(lite_message("a", "1")).await;
+    client.send(lite_message("a", "2")).await;
     for (option, expected) in [
         (OffsetType::Policy(Policy::Max as i32), ""),
         (OffsetType::Policy(Policy::Min as i32), "012"),
@@ -258,9 +265,9 @@ async fn an_offset_option_says_where_the_group_continues() {
 
 #[tokio::test(start_paused = true)]
 async fn a_suspension_counts_no_attempt_and_a_dead_letter_frees_its_lite_topic() {
-    let (_world, _broker, client) = master(&[]).await;
+    let (_world, _broker, client) = start_master(&[]).await;
     subscribe(&client, "a").await;
-    client.send(to("a", "bad")).await;
+    client.send(lite_message("a", "bad")).await;
     let (topic, group) = (Some(Resource::named(PARENT)), Some(Resource::named(GROUP)));
     let first = client.receive(PARENT, 30_000).await;
     let suspend = ChangeInvisibleDurationRequest {
@@ -276,7 +283,7 @@ async fn a_suspension_counts_no_attempt_and_a_dead_letter_frees_its_lite_topic()
     let second = client.receive(PARENT, 30_000).await;
     assert_eq!(attempts(&second), [("bad", 1)]);
     assert_eq!(client.ack(PARENT, &first[0]).await, Code::InvalidReceiptHandle);
-    assert_eq!(client.hide(PARENT, &second[0], 1_000).await, Code::Ok);
+    assert_eq!(client.change_invisible(PARENT, &second[0], 1_000).await, Code::Ok);
     let third = client.receive(PARENT, 30_000).await;
     assert_eq!(attempts(&third), [("bad", 2)]);
     let receipt_handle = third[0].handle.clone();
@@ -284,58 +291,58 @@ async fn a_suspension_counts_no_attempt_and_a_dead_letter_frees_its_lite_topic()
     let forwarded: ForwardMessageToDeadLetterQueueResponse =
         client.call("ForwardMessageToDeadLetterQueue", &dead).await;
     assert_eq!(code(&forwarded.status), Code::Ok);
-    client.send(to("a", "next")).await;
+    client.send(lite_message("a", "next")).await;
     assert_eq!(consume(&client).await, ["next"]);
     let reader = |request: &mut ReceiveMessageRequest| request.group = Some(Resource::named("reader"));
     assert_eq!(bodies(&client.receive_with(&format!("%DLQ%{GROUP}"), Some(30_000), reader).await.1), ["bad"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_a_member_has_left_open_is_kept_from_one_with_another_tag() {
-    let (_world, _broker, client) = master(&[]).await;
+async fn a_message_that_a_member_has_left_unacked_is_kept_from_one_with_another_tag() {
+    let (_world, _broker, client) = start_master(&[]).await;
     subscribe(&client, "a").await;
-    client.send(to("a", "open")).await;
+    client.send(lite_message("a", "open")).await;
     assert_eq!(bodies(&client.receive_with(PARENT, Some(10_000), |_| {}).await.1), ["open"]);
-    pass(11).await;
+    sleep_secs(11).await;
     let filter = FilterExpression { r#type: FilterType::Tag as i32, expression: "other".to_owned() };
     let other =
-        client.receive_with(PARENT, Some(10_000), |asked| asked.filter_expression = Some(filter)).await;
+        client.receive_with(PARENT, Some(10_000), |request| request.filter_expression = Some(filter)).await;
     assert!(other.1.is_empty());
-    pass(11).await;
+    sleep_secs(11).await;
     assert_eq!(consume(&client).await, ["open"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_message_with_another_tag_counts_as_consumed() {
-    let (_world, _broker, client) = master(&[]).await;
+    let (_world, _broker, client) = start_master(&[]).await;
     subscribe(&client, "a").await;
     for tag in ["no", "yes"] {
-        let mut tagged = to("a", tag);
+        let mut tagged = lite_message("a", tag);
         tagged.system_properties.as_mut().unwrap().tag = Some(tag.to_owned());
         client.send(tagged).await;
     }
     let filter = FilterExpression { r#type: FilterType::Tag as i32, expression: "yes".to_owned() };
     let (_, received) =
-        client.receive_with(PARENT, Some(10_000), |asked| asked.filter_expression = Some(filter)).await;
+        client.receive_with(PARENT, Some(10_000), |request| request.filter_expression = Some(filter)).await;
     assert_eq!(bodies(&received), ["yes"]);
     assert_eq!(client.ack(PARENT, &received[0]).await, Code::Ok);
-    pass(20).await;
+    sleep_secs(20).await;
     assert!(consume(&client).await.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_attempt_id_does_not_repeat_the_delivery_of_another_tag() {
-    let (_world, _broker, client) = master(&[]).await;
+    let (_world, _broker, client) = start_master(&[]).await;
     subscribe(&client, "a").await;
     let mut found = Vec::new();
     for (tag, attempt) in [("no", "1"), ("yes", "2")] {
-        let mut tagged = to("a", tag);
+        let mut tagged = lite_message("a", tag);
         tagged.system_properties.as_mut().unwrap().tag = Some(tag.to_owned());
         client.send(tagged).await;
         let filter = FilterExpression { r#type: FilterType::Tag as i32, expression: "yes".to_owned() };
         let (code, received) = client
-            .receive_with(PARENT, Some(10_000), |asked| {
-                (asked.filter_expression, asked.attempt_id) = (Some(filter), Some(attempt.to_owned()));
+            .receive_with(PARENT, Some(10_000), |request| {
+                (request.filter_expression, request.attempt_id) = (Some(filter), Some(attempt.to_owned()));
             })
             .await;
         found.push((code, received.len()));
@@ -345,62 +352,62 @@ async fn an_attempt_id_does_not_repeat_the_delivery_of_another_tag() {
 
 #[tokio::test(start_paused = true)]
 async fn heartbeats_renew_a_delivery_and_termination_releases_it_at_any_replica() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&KEYS).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&KEYS).await;
     create(&world, leader, &[]).await;
-    let [receiving, beating] = followers(leader);
-    let (holder, rival) = (world.client(receiving, "c").await, world.client(leader, "rival").await);
-    subscribe(&holder, "a").await;
-    rival.send(to("a", "slow")).await;
-    assert_eq!(bodies(&holder.receive_with(PARENT, None, |_| {}).await.1), ["slow"]);
-    subscribe(&rival, "a").await;
-    let elsewhere = world.client(beating, "c").await;
+    let [receiving, heartbeating] = followers(leader);
+    let (owner, contender) = (world.client(receiving, "c").await, world.client(leader, "rival").await);
+    subscribe(&owner, "a").await;
+    contender.send(lite_message("a", "slow")).await;
+    assert_eq!(bodies(&owner.receive_with(PARENT, None, |_| {}).await.1), ["slow"]);
+    subscribe(&contender, "a").await;
+    let elsewhere = world.client(heartbeating, "c").await;
     for _ in 0..20 {
         assert_eq!(elsewhere.heartbeat(ClientType::LitePushConsumer).await, Code::Ok);
-        assert!(rival.receive(PARENT, 10_000).await.is_empty());
+        assert!(contender.receive(PARENT, 10_000).await.is_empty());
     }
     // This connection has seen no call of the client.
     let last = world.client(leader, "c").await;
     let request = NotifyClientTerminationRequest { group: Some(Resource::named(GROUP)) };
     let ended: NotifyClientTerminationResponse = last.call("NotifyClientTermination", &request).await;
     assert_eq!(code(&ended.status), Code::Ok);
-    assert!(consume(&holder).await.is_empty());
-    let again = rival.receive(PARENT, 10_000).await;
+    assert!(consume(&owner).await.is_empty());
+    let again = contender.receive(PARENT, 10_000).await;
     assert_eq!((bodies(&again), again[0].attempt), (vec!["slow"], 1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_message_that_hangs_every_new_consumer_uses_up_its_attempts() {
-    let (world, _broker, producer) = master(&[]).await;
+    let (world, _broker, producer) = start_master(&[]).await;
     for (pod, attempt) in [1, 1, 1, 1, 2, 3].into_iter().enumerate() {
         let client = world.client(1, &format!("pod{pod}")).await;
         subscribe(&client, "a").await;
         if pod == 0 {
-            producer.send(to("a", "hangs")).await;
-            producer.send(to("a", "next")).await;
+            producer.send(lite_message("a", "hangs")).await;
+            producer.send(lite_message("a", "next")).await;
         }
         let (_, received) = client.receive_with(PARENT, None, |_| {}).await;
-        assert_eq!(Vec::from_iter(received.iter().map(|one| one.attempt)), [attempt, 1], "{pod}");
+        assert_eq!(Vec::from_iter(received.iter().map(|item| item.attempt)), [attempt, 1], "{pod}");
         super::leases::shut_down(&client).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_set_and_a_delivery_outlive_the_leader_and_the_telemetry_stream() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&KEYS).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&KEYS).await;
     create(&world, leader, &[]).await;
     let client = world.client(followers(leader)[0], "c").await;
-    let mut stream = converse(&client, ClientType::LiteSimpleConsumer, GROUP, PARENT).await;
-    next(&mut stream).await;
+    let mut stream = open_telemetry(&client, ClientType::LiteSimpleConsumer, GROUP, PARENT).await;
+    next_command(&mut stream).await;
     subscribe(&client, "a").await;
-    client.send(to("a", "open")).await;
+    client.send(lite_message("a", "open")).await;
     let open = client.receive(PARENT, 600_000).await;
     drop(stream);
-    pass(2).await;
+    sleep_secs(2).await;
     world.kill(leader);
     world.leader(&followers(leader)).await;
-    client.send(to("a", "next")).await;
+    client.send(lite_message("a", "next")).await;
     assert!(consume(&client).await.is_empty());
     assert_eq!(client.ack(PARENT, &open[0]).await, Code::Ok);
     assert_eq!(consume(&client).await, ["next"]);
@@ -408,41 +415,42 @@ async fn a_set_and_a_delivery_outlive_the_leader_and_the_telemetry_stream() {
 
 #[tokio::test(start_paused = true)]
 async fn a_response_that_is_not_written_returns_at_once_and_counts_no_attempt() {
-    let (_world, _broker, client) = master(&[]).await;
+    let (_world, _broker, client) = start_master(&[]).await;
     subscribe(&client, "a").await;
     // More than the test client's window.
-    client.send(Message { body: "x".repeat(2 << 20).into(), ..to("a", "x") }).await;
+    client.send(Message { body: "x".repeat(2 << 20).into(), ..lite_message("a", "x") }).await;
     let request = ReceiveMessageRequest {
         group: Some(Resource::named(GROUP)),
         message_queue: Some(MessageQueue { topic: Some(Resource::named(PARENT)), ..MessageQueue::default() }),
         auto_renew: true,
         ..ReceiveMessageRequest::default()
     };
-    let unread: Answers<ReceiveMessageResponse> = client.0.ask("ReceiveMessage", &request).await.unwrap();
-    pass(3).await;
+    let unread: ResponseStream<ReceiveMessageResponse> =
+        client.0.server_streaming("ReceiveMessage", &request).await.unwrap();
+    sleep_secs(3).await;
     drop(unread);
-    assert_eq!(client.receive(PARENT, 30_000).await.iter().map(|one| one.attempt).collect::<Vec<_>>(), [1]);
+    assert_eq!(client.receive(PARENT, 30_000).await.iter().map(|item| item.attempt).collect::<Vec<_>>(), [1]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_attempt_gets_the_same_messages() {
-    let (_world, _broker, client) = master(&[]).await;
+    let (_world, _broker, client) = start_master(&[]).await;
     subscribe(&client, "a").await;
-    client.send(to("a", "a0")).await;
+    client.send(lite_message("a", "a0")).await;
     for _ in 0..2 {
         let (_, received) =
-            client.receive_with(PARENT, None, |asked| asked.attempt_id = Some("1".to_owned())).await;
+            client.receive_with(PARENT, None, |request| request.attempt_id = Some("1".to_owned())).await;
         assert_eq!(attempts(&received), [("a0", 1)]);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_ordered_push_consumer_gets_each_lite_topic_in_a_response_of_its_own() {
-    let (_world, _broker, client) = master(&[]).await;
+    let (_world, _broker, client) = start_master(&[]).await;
     for name in ["a", "b"] {
         subscribe(&client, name).await;
         for number in 0..2 {
-            client.send(to(name, &format!("{name}{number}"))).await;
+            client.send(lite_message(name, &format!("{name}{number}"))).await;
         }
     }
     for expected in [["a0", "a1"], ["b0", "b1"]] {
@@ -452,11 +460,11 @@ async fn an_ordered_push_consumer_gets_each_lite_topic_in_a_response_of_its_own(
 
 #[tokio::test(start_paused = true)]
 async fn a_delayed_copy_of_a_receive_does_not_shorten_a_suspension() {
-    let (_world, _broker, client) = master(&[]).await;
+    let (_world, _broker, client) = start_master(&[]).await;
     subscribe(&client, "a").await;
-    client.send(to("a", "a0")).await;
+    client.send(lite_message("a", "a0")).await;
     let receive =
-        || client.receive_with(PARENT, Some(30_000), |asked| asked.attempt_id = Some("1".to_owned()));
+        || client.receive_with(PARENT, Some(30_000), |request| request.attempt_id = Some("1".to_owned()));
     let suspend = ChangeInvisibleDurationRequest {
         group: Some(Resource::named(GROUP)),
         topic: Some(Resource::named(PARENT)),
@@ -472,45 +480,45 @@ async fn a_delayed_copy_of_a_receive_does_not_shorten_a_suspension() {
 
 #[tokio::test(start_paused = true)]
 async fn every_endpoint_serves_the_lite_topics_of_all_broker_names() {
-    let world = World::new();
-    let _cluster = three_names(&world, &[]).await;
+    let world = GrpcWorld::new();
+    let _cluster = start_three_brokers(&world, &[]).await;
     let names: Vec<_> = (0..12).map(|number| format!("chat-{number}")).collect();
     let (consumer, mut brokers) = (world.client(PROXY, "c").await, Vec::new());
     for name in &names {
         subscribe(&world.client(2, "c").await, name).await;
         for endpoint in [1, 3, PROXY] {
-            world.client(endpoint, "p").await.send(to(name, &endpoint.to_string())).await;
+            world.client(endpoint, "p").await.send(lite_message(name, &endpoint.to_string())).await;
         }
         let received = world.client(1, "c").await.receive(PARENT, 30_000).await;
         assert_eq!(attempts(&received), [("1", 1), ("3", 1), ("8", 1)], "{name}");
-        for one in &received {
-            assert_eq!(consumer.ack(PARENT, one).await, Code::Ok);
+        for item in &received {
+            assert_eq!(consumer.ack(PARENT, item).await, Code::Ok);
         }
         brokers.extend(NAMES.into_iter().filter(|broker| received[0].handle.contains(broker)));
     }
     assert!(NAMES.iter().all(|broker| brokers.contains(broker)), "{brokers:?}");
-    let began = Instant::now();
+    let started = Instant::now();
     let send = async {
-        pass(1).await;
-        consumer.send(to(&names[0], "awaited")).await
+        sleep_secs(1).await;
+        consumer.send(lite_message(&names[0], "awaited")).await
     };
     let (received, _) = tokio::join!(consumer.receive(PARENT, 30_000), send);
     assert_eq!(bodies(&received), ["awaited"]);
-    assert!(began.elapsed() < Duration::from_millis(1_200));
+    assert!(started.elapsed() < Duration::from_millis(1_200));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_subscription_fails_if_a_broker_name_that_it_needs_is_down() {
-    let world = World::new();
-    let _cluster = three_names(&world, &[]).await;
+    let world = GrpcWorld::new();
+    let _cluster = start_three_brokers(&world, &[]).await;
     let client = world.client(PROXY, "c").await;
     subscribe(&client, "first").await;
     world.kill(3);
-    pass(10).await;
+    sleep_secs(10).await;
     let mut outcomes = Vec::new();
     for name in (0..12).map(|number| format!("chat-{number}")) {
-        let is_served = code(&client.try_send(to(&name, &name)).await.status) == Code::Ok;
-        assert_eq!(sync(&client, change(PartialAdd, &[&name])).await == Code::Ok, is_served, "{name}");
+        let is_served = code(&client.try_send(lite_message(&name, &name)).await.status) == Code::Ok;
+        assert_eq!(sync(&client, sync_request(PartialAdd, &[&name])).await == Code::Ok, is_served, "{name}");
         assert_ne!(sync(&client, starting_at(&name, OffsetType::Offset(0))).await, Code::Ok);
         assert_eq!(consume(&client).await.len(), usize::from(is_served));
         outcomes.push(is_served);
@@ -520,76 +528,78 @@ async fn a_subscription_fails_if_a_broker_name_that_it_needs_is_down() {
 
 #[tokio::test(start_paused = true)]
 async fn an_evicted_consumer_gets_a_command_on_its_stream_and_no_further_message() {
-    let world = World::new();
-    let _cluster = three_names(&world, &[EXCLUSIVE]).await;
+    let world = GrpcWorld::new();
+    let _cluster = start_three_brokers(&world, &[EXCLUSIVE]).await;
     let listening = world.client(PROXY, "old").await;
-    let mut stream = converse(&listening, ClientType::LitePushConsumer, GROUP, PARENT).await;
+    let mut stream = open_telemetry(&listening, ClientType::LitePushConsumer, GROUP, PARENT).await;
     let (old, new) = (world.client(1, "old").await, world.client(2, "new").await);
     subscribe(&old, "a").await;
-    pass(3).await;
+    sleep_secs(3).await;
     subscribe(&new, "a").await;
     let command = loop {
-        if let Command::NotifyUnsubscribeLiteCommand(command) = next(&mut stream).await {
+        if let Command::NotifyUnsubscribeLiteCommand(command) = next_command(&mut stream).await {
             break command;
         }
     };
     assert_eq!(command.lite_topic, "a");
     // The clients for Python and Node.js ignore the command.
-    assert_eq!(sync(&old, change(CompleteAdd, &["a"])).await, Code::Ok);
-    new.send(to("a", "a0")).await;
+    assert_eq!(sync(&old, sync_request(CompleteAdd, &["a"])).await, Code::Ok);
+    new.send(lite_message("a", "a0")).await;
     assert!(consume(&old).await.is_empty());
     assert_eq!(consume(&new).await, ["a0"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn of_two_consumers_that_subscribe_at_once_exactly_one_is_evicted() {
-    let world = World::new();
-    let _cluster = three_names(&world, &[EXCLUSIVE]).await;
+    let world = GrpcWorld::new();
+    let _cluster = start_three_brokers(&world, &[EXCLUSIVE]).await;
     let names: Vec<_> = (0..12).map(|number| format!("chat-{number}")).collect();
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     // Each broker name hears first from the consumer at its own endpoint.
-    let keeps = async |host, id| {
+    let retained_names = async |host, id| {
         let client = world.client(host, id).await;
-        let mut stream = converse(&client, ClientType::LitePushConsumer, GROUP, PARENT).await;
-        let (mut kept, begins) = (names.clone(), Instant::now());
+        let mut stream = open_telemetry(&client, ClientType::LitePushConsumer, GROUP, PARENT).await;
+        let (mut retained, started) = (names.clone(), Instant::now());
         for (second, name) in (3..).zip(&names) {
-            tokio::time::sleep_until(begins + Duration::from_secs(second)).await;
+            tokio::time::sleep_until(started + Duration::from_secs(second)).await;
             subscribe(&client, name).await;
         }
         for _ in 0..3 {
-            while let Ok(command) = tokio::time::timeout(Duration::from_secs(3), next(&mut stream)).await {
+            while let Ok(command) =
+                tokio::time::timeout(Duration::from_secs(3), next_command(&mut stream)).await
+            {
                 if let Command::NotifyUnsubscribeLiteCommand(command) = command {
-                    kept.retain(|name| *name != command.lite_topic);
+                    retained.retain(|name| *name != command.lite_topic);
                 }
             }
-            assert_eq!(sync(&client, change(CompleteAdd, &kept)).await, Code::Ok);
+            assert_eq!(sync(&client, sync_request(CompleteAdd, &retained)).await, Code::Ok);
         }
-        kept
+        retained
     };
-    let (one, other) = tokio::join!(keeps(1, "one"), keeps(3, "other"));
-    let (mut kept, mut all) = ([one, other].concat(), names.clone());
-    kept.sort_unstable();
+    let (one, other) = tokio::join!(retained_names(1, "one"), retained_names(3, "other"));
+    let (mut retained, mut all) = ([one, other].concat(), names.clone());
+    retained.sort_unstable();
     all.sort_unstable();
-    assert_eq!(kept, all);
+    assert_eq!(retained, all);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_wildcard_group_reads_every_lite_topic() {
-    let (_world, _broker, client) = master(&[("+lite.sub.wildcard", "true")]).await;
-    client.send(to("a", "old")).await;
-    assert_eq!(sync(&client, change(CompleteAdd, &[])).await, Code::Ok);
+    let (_world, _broker, client) = start_master(&[("+lite.sub.wildcard", "true")]).await;
+    client.send(lite_message("a", "old")).await;
+    assert_eq!(sync(&client, sync_request(CompleteAdd, &[])).await, Code::Ok);
     assert_eq!(consume(&client).await, ["old"]);
-    client.send(to("b", "new")).await;
+    client.send(lite_message("b", "new")).await;
     assert_eq!(consume(&client).await, ["new"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_oversized_message_has_a_response_of_its_own_and_keeps_its_place() {
-    let (_world, _broker, client) = master(&[]).await;
+async fn an_oversized_message_has_a_response_of_its_own_and_keeps_its_order() {
+    let (_world, _broker, client) = start_master(&[]).await;
     subscribe(&client, "a").await;
     let large = 4 << 20;
     for (id, bytes) in [("x", 1), ("y", large), ("z", 2)] {
-        client.send(Message { body: id.repeat(bytes).into(), ..to("a", id) }).await;
+        client.send(Message { body: id.repeat(bytes).into(), ..lite_message("a", id) }).await;
     }
     assert_eq!(consume(&client).await.iter().map(String::len).collect::<Vec<_>>(), [1, large, 2]);
 }
@@ -597,24 +607,24 @@ async fn an_oversized_message_has_a_response_of_its_own_and_keeps_its_place() {
 /// A client adds a name to its own set only when it has the response.
 #[tokio::test(start_paused = true)]
 async fn a_whole_set_does_not_undo_the_changes_that_overlap_with_it() {
-    let (_world, _broker, client) = master(&[]).await;
+    let (_world, _broker, client) = start_master(&[]).await;
     subscribe(&client, "gone").await;
     let calls = [(PartialAdd, "new"), (PartialRemove, "gone"), (CompleteAdd, "gone")];
-    let calls = calls.map(|(action, name)| sync(&client, change(action, &[name])));
+    let calls = calls.map(|(action, name)| sync(&client, sync_request(action, &[name])));
     assert_eq!(futures_util::future::join_all(calls).await, [Code::Ok; 3]);
     for name in ["gone", "new"] {
-        client.send(to(name, name)).await;
+        client.send(lite_message(name, name)).await;
     }
     assert_eq!(consume(&client).await, ["new"]);
-    assert_eq!(sync(&client, change(CompleteAdd, &["gone"])).await, Code::Ok);
-    client.send(to("new", "later")).await;
+    assert_eq!(sync(&client, sync_request(CompleteAdd, &["gone"])).await, Code::Ok);
+    client.send(lite_message("new", "later")).await;
     assert_eq!(consume(&client).await, ["gone"]);
 }
 
 /// Takes the broker's requests, as RocketMQ's proxy does.
-struct Notified(mpsc::UnboundedSender<RemotingCommand>);
+struct RequestCollector(mpsc::UnboundedSender<RemotingCommand>);
 
-impl Handler for Notified {
+impl Handler for RequestCollector {
     fn handle(&self, _: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         requests.drain(..).for_each(|request| self.0.send(request).unwrap());
     }
@@ -622,9 +632,10 @@ impl Handler for Notified {
 
 #[tokio::test(start_paused = true)]
 async fn rocketmqs_proxy_learns_of_an_eviction_without_heartbeats() {
-    let (world, _broker, client) = master(&[EXCLUSIVE]).await;
+    let (world, _broker, client) = start_master(&[EXCLUSIVE]).await;
     let (sender, mut requests) = mpsc::unbounded_channel();
-    let proxy = RemotingClient::new(ClientConfig::default(), world.host(PROXY), Arc::new(Notified(sender)));
+    let proxy =
+        RemotingClient::new(ClientConfig::default(), world.host(PROXY), Arc::new(RequestCollector(sender)));
     let body = format!(
         r#"{{"subscriptionSet":[{{"action":"PARTIAL_ADD","clientId":"old","group":"{GROUP}","liteTopicSet":["a"],"topic":"{PARENT}"}}]}}"#
     );

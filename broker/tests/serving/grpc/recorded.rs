@@ -12,19 +12,19 @@ use grpc::messages::receive_message_response::Content;
 use grpc::messages::*;
 use prost::Message as _;
 
-use super::support::{Caller, World};
+use super::support::{GrpcTestClient, GrpcWorld};
 use crate::support::stop;
 
 /// Fields whose values differ from run to run: only their presence is compared.
-const OF_THE_RUN: [&str; 7] =
+const VOLATILE_FIELDS: [&str; 7] =
     ["message", "seconds", "host", "port", "store_host", "receipt_handle", "recall_handle"];
 
 /// One recorded call.
-struct Step {
+struct RecordedCall {
     method: String,
     title: String,
     request: Vec<u8>,
-    answers: Vec<Vec<u8>>,
+    responses: Vec<Vec<u8>>,
     /// Set when the call ended without an answer.
     status: Option<i32>,
 }
@@ -34,31 +34,31 @@ fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(digits).collect()
 }
 
-fn steps() -> Vec<Step> {
-    let mut steps: Vec<Step> = Vec::new();
+fn recorded_calls() -> Vec<RecordedCall> {
+    let mut calls: Vec<RecordedCall> = Vec::new();
     let lines = include_str!("recorded.txt").lines();
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let (mark, rest) = line.split_once(' ').expect("two words");
-        match (mark, steps.last_mut()) {
-            (">", Some(step)) => step.request = bytes(rest),
-            ("<", Some(step)) => step.answers.push(bytes(rest)),
-            ("!", Some(step)) => step.status = rest.parse().ok(),
-            _ => steps.push(Step {
-                method: mark.to_owned(),
+        let (marker, rest) = line.split_once(' ').expect("two words");
+        match (marker, calls.last_mut()) {
+            (">", Some(call)) => call.request = bytes(rest),
+            ("<", Some(call)) => call.responses.push(bytes(rest)),
+            ("!", Some(call)) => call.status = rest.parse().ok(),
+            _ => calls.push(RecordedCall {
+                method: marker.to_owned(),
                 title: rest.to_owned(),
                 request: Vec::new(),
-                answers: Vec::new(),
+                responses: Vec::new(),
                 status: None,
             }),
         }
     }
-    steps
+    calls
 }
 
 /// The fields of an answer, one a line: `entries.status.code: Ok`.
-fn fields(answer: &impl Debug) -> BTreeSet<String> {
+fn fields(response: &impl Debug) -> BTreeSet<String> {
     let (mut fields, mut path) = (BTreeSet::new(), Vec::<(usize, String)>::new());
-    for line in format!("{answer:#?}").lines() {
+    for line in format!("{response:#?}").lines() {
         let text = line.trim_start();
         let depth = line.len() - text.len();
         path.retain(|(above, _)| *above < depth);
@@ -75,7 +75,7 @@ fn fields(answer: &impl Debug) -> BTreeSet<String> {
         if ["None", "[]", "{}", "\"\"", "0", "b\"\"", "Unspecified"].contains(&value) {
             continue;
         }
-        let value = if OF_THE_RUN.contains(&name) { "…" } else { value };
+        let value = if VOLATILE_FIELDS.contains(&name) { "…" } else { value };
         let above: String = path.iter().map(|(_, name)| format!("{name}.")).collect();
         fields.insert(format!("{above}{name}: {value}"));
     }
@@ -83,38 +83,41 @@ fn fields(answer: &impl Debug) -> BTreeSet<String> {
 }
 
 /// The fields of RocketMQ's answers and of ours.
-type Both = (BTreeSet<String>, BTreeSet<String>);
+type FieldSets = (BTreeSet<String>, BTreeSet<String>);
 
-fn both<A: prost::Message + Default + Debug>(step: &Step, ours: Result<Vec<A>, GrpcError>) -> Both {
-    let theirs: Vec<A> =
-        step.answers.iter().map(|answer| A::decode(&answer[..]).expect("an answer")).collect();
-    let theirs = step.status.map_or_else(|| fields(&theirs), |status| [format!("gRPC: {status}")].into());
-    let ours = match ours {
-        Ok(ours) => fields(&ours),
+fn field_sets<A: prost::Message + Default + Debug>(
+    call: &RecordedCall,
+    trireme: Result<Vec<A>, GrpcError>,
+) -> FieldSets {
+    let rocketmq: Vec<A> =
+        call.responses.iter().map(|response| A::decode(&response[..]).expect("an answer")).collect();
+    let rocketmq = call.status.map_or_else(|| fields(&rocketmq), |status| [format!("gRPC: {status}")].into());
+    let trireme = match trireme {
+        Ok(trireme) => fields(&trireme),
         Err(GrpcError::Refused { status, .. }) => [format!("gRPC: {status}")].into(),
-        Err(error) => panic!("{}: {error}", step.title),
+        Err(error) => panic!("{}: {error}", call.title),
     };
-    (theirs, ours)
+    (rocketmq, trireme)
 }
 
-async fn unary<Q, A>(client: &Caller, step: &Step, change: impl FnOnce(&mut Q)) -> Both
+async fn unary<Q, A>(client: &GrpcTestClient, call: &RecordedCall, change: impl FnOnce(&mut Q)) -> FieldSets
 where
     Q: prost::Message + Default,
     A: prost::Message + Default + Debug,
 {
-    let mut request = Q::decode(&step.request[..]).expect("a request");
+    let mut request = Q::decode(&call.request[..]).expect("a request");
     change(&mut request);
-    both(step, client.0.call::<A>(&step.method, &request).await.map(|answer| vec![answer]))
+    field_sets(call, client.0.call::<A>(&call.method, &request).await.map(|response| vec![response]))
 }
 
 /// Puts in the handle that this run got.
-fn fill(handle: &mut String, handles: &[String]) {
+fn substitute_handle(handle: &mut String, handles: &[String]) {
     if let Some(number) = handle.strip_prefix('$') {
         *handle = handles[number.parse::<usize>().expect("a number")].clone();
     }
 }
 
-async fn play(client: &Caller, step: &Step, handles: &mut Vec<String>) -> Both {
+async fn replay(client: &GrpcTestClient, step: &RecordedCall, handles: &mut Vec<String>) -> FieldSets {
     macro_rules! unary {
         ($request:ident, $response:ident) => {
             unary::<$request, $response>(client, step, |_| {}).await
@@ -133,46 +136,50 @@ async fn play(client: &Caller, step: &Step, handles: &mut Vec<String>) -> Both {
         }
         "AckMessage" => {
             let fill = |request: &mut AckMessageRequest| {
-                request.entries.iter_mut().for_each(|entry| fill(&mut entry.receipt_handle, handles));
+                request
+                    .entries
+                    .iter_mut()
+                    .for_each(|entry| substitute_handle(&mut entry.receipt_handle, handles));
             };
             unary::<AckMessageRequest, AckMessageResponse>(client, step, fill).await
         }
         "ChangeInvisibleDuration" => {
             let fill = |request: &mut ChangeInvisibleDurationRequest| {
-                fill(&mut request.receipt_handle, handles);
+                substitute_handle(&mut request.receipt_handle, handles);
             };
             unary::<_, ChangeInvisibleDurationResponse>(client, step, fill).await
         }
         "Telemetry" => {
-            let said = TelemetryCommand::decode(&step.request[..]).expect("a command");
-            let mut answers = client.0.converse("Telemetry", stream::iter([said])).await.expect("a stream");
-            let answer: TelemetryCommand = answers.next().await.expect("an answer").expect("settings");
-            both(step, Ok(vec![answer]))
+            let command = TelemetryCommand::decode(&step.request[..]).expect("a command");
+            let mut responses =
+                client.0.bidi_streaming("Telemetry", stream::iter([command])).await.expect("a stream");
+            let response: TelemetryCommand = responses.next().await.expect("an answer").expect("settings");
+            field_sets(step, Ok(vec![response]))
         }
         "ReceiveMessage" => {
             let request = ReceiveMessageRequest::decode(&step.request[..]).expect("a request");
-            let pieces = client.0.ask("ReceiveMessage", &request).await.expect("a stream");
-            let pieces: Vec<ReceiveMessageResponse> = pieces.all().await.expect("all pieces");
-            for piece in &pieces {
-                if let Some(Content::Message(message)) = &piece.content {
+            let chunks = client.0.server_streaming("ReceiveMessage", &request).await.expect("a stream");
+            let chunks: Vec<ReceiveMessageResponse> = chunks.collect_all().await.expect("all pieces");
+            for chunk in &chunks {
+                if let Some(Content::Message(message)) = &chunk.content {
                     let system = message.system_properties.as_ref().expect("system properties");
                     handles.extend(system.receipt_handle.clone());
                 }
             }
-            both(step, Ok(pieces))
+            field_sets(step, Ok(chunks))
         }
         "PullMessage" => {
             let request = PullMessageRequest::decode(&step.request[..]).expect("a request");
-            let pieces = client.0.ask("PullMessage", &request).await.expect("a stream");
-            both::<PullMessageResponse>(step, pieces.all().await)
+            let chunks = client.0.server_streaming("PullMessage", &request).await.expect("a stream");
+            field_sets::<PullMessageResponse>(step, chunks.collect_all().await)
         }
         other => panic!("{other} is not played"),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_differ_from_those_of_rocketmqs_proxy_only_where_the_documents_say_so() {
-    let world = World::new();
+async fn responses_differ_from_those_of_rocketmqs_proxy_only_where_the_documents_say_so() {
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[("recallMessageEnable", "true")]).await;
     for (topic, kind) in
         [("Normal", "NORMAL"), ("Fifo", "FIFO"), ("Delay", "DELAY"), ("Deals", "TRANSACTION")]
@@ -182,12 +189,12 @@ async fn answers_differ_from_those_of_rocketmqs_proxy_only_where_the_documents_s
     world.create_group(1, |_| {}).await;
     let client = world.client(1, "golden").await;
     let (mut handles, mut differences) = (Vec::new(), String::new());
-    for step in steps() {
-        let (theirs, ours) = play(&client, &step, &mut handles).await;
-        if theirs != ours {
-            differences += &format!("{} {}\n", step.method, step.title);
-            theirs.difference(&ours).for_each(|field| differences += &format!("- {field}\n"));
-            ours.difference(&theirs).for_each(|field| differences += &format!("+ {field}\n"));
+    for call in recorded_calls() {
+        let (rocketmq, trireme) = replay(&client, &call, &mut handles).await;
+        if rocketmq != trireme {
+            differences += &format!("{} {}\n", call.method, call.title);
+            rocketmq.difference(&trireme).for_each(|field| differences += &format!("- {field}\n"));
+            trireme.difference(&rocketmq).for_each(|field| differences += &format!("+ {field}\n"));
         }
     }
     let known = include_str!("differences.txt");

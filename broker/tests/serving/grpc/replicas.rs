@@ -5,14 +5,14 @@ use protocol::body::{Body, ConsumerConnection};
 use protocol::header::{GetConsumerConnectionListRequestHeader, GetConsumerRunningInfoRequestHeader};
 use protocol::{RemotingCommand, RequestCode};
 
-use super::sending::{end, half};
-use super::support::{Caller, GROUP, World, bodies, code, message, pass};
-use super::telemetry::{converse, next};
+use super::sending::{end_request, send_half};
+use super::support::{GROUP, GrpcTestClient, GrpcWorld, bodies, code, message, sleep_secs};
+use super::telemetry::{next_command, open_telemetry};
 
 #[tokio::test(start_paused = true)]
 async fn every_replica_serves_every_call_also_after_the_leaders_death() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[]).await;
     world.create_topic(leader, "T", "NORMAL", 2).await;
     world.create_topic(leader, "Deals", "TRANSACTION", 2).await;
     let [one, other] = [1, 2].map(|step| (leader - 1 + step) % 3 + 1);
@@ -20,7 +20,7 @@ async fn every_replica_serves_every_call_also_after_the_leaders_death() {
     for body in ["acknowledged", "open"] {
         sender.send(message("T", body, |_| {})).await;
     }
-    let deal = half(&sender, "deal").await;
+    let deal = send_half(&sender, "deal").await;
     let mut received = receiver.receive("T", 60_000).await;
     received.sort_by(|one, other| one.body.cmp(&other.body));
     assert_eq!(bodies(&received), ["acknowledged", "open"]);
@@ -30,9 +30,9 @@ async fn every_replica_serves_every_call_also_after_the_leaders_death() {
     world.kill(leader);
     world.leader(&[one, other]).await;
     assert_eq!(sender.ack("T", &received[0]).await, Code::Ok);
-    assert_eq!(sender.hide("T", &received[1], 0).await, Code::Ok);
+    assert_eq!(sender.change_invisible("T", &received[1], 0).await, Code::Ok);
     let ended: EndTransactionResponse =
-        receiver.call("EndTransaction", &end(&deal, TransactionResolution::Commit)).await;
+        receiver.call("EndTransaction", &end_request(&deal, TransactionResolution::Commit)).await;
     assert_eq!(code(&ended.status), Code::Ok);
     assert_eq!(bodies(&sender.receive("T", 60_000).await), ["open"]);
     assert_eq!(bodies(&sender.receive("Deals", 60_000).await), ["deal"]);
@@ -42,8 +42,8 @@ async fn every_replica_serves_every_call_also_after_the_leaders_death() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_does_not_have_an_ordered_group_yet_keeps_its_order() {
-    let world = World::new();
-    let (leader, replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (leader, replicas) = world.start_group(&[]).await;
     world.create_topic(leader, "T", "FIFO", 1).await;
     let follower = leader % 3 + 1;
     let client = world.client(follower, "c").await;
@@ -54,8 +54,9 @@ async fn a_follower_that_does_not_have_an_ordered_group_yet_keeps_its_order() {
     assert!(replicas[usize::from(follower) - 1].parts().groups.get(GROUP).is_none(), "it is on its way");
     let receive = async || client.receive_with("T", Some(30_000), |request| request.batch_size = 1).await.1;
     let subscription = Subscription { group: Some(Resource::named(GROUP)), ..Subscription::default() };
-    let settle =
-        async { next(&mut converse(&client, settings::PubSub::Subscription(subscription)).await).await };
+    let settle = async {
+        next_command(&mut open_telemetry(&client, settings::PubSub::Subscription(subscription)).await).await
+    };
     let (one, other, settled) = tokio::join!(receive(), receive(), settle);
     assert_eq!(bodies(&[one, other].concat()), ["first"]);
     let telemetry_command::Command::Settings(settings) = settled else { panic!("{settled:?}") };
@@ -65,8 +66,8 @@ async fn a_follower_that_does_not_have_an_ordered_group_yet_keeps_its_order() {
 
 #[tokio::test(start_paused = true)]
 async fn a_send_waits_for_the_next_leader() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[]).await;
     world.create_topic(leader, "T", "NORMAL", 1).await;
     let follower = leader % 3 + 1;
     let client = world.client(follower, "p").await;
@@ -78,8 +79,8 @@ async fn a_send_waits_for_the_next_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn an_inherited_delivery_keeps_its_invisible_time_and_its_handle() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[]).await;
     world.create_topic(leader, "T", "NORMAL", 1).await;
     let others = [1, 2].map(|step| (leader - 1 + step) % 3 + 1);
     let slow = world.client(leader, "slow").await;
@@ -88,27 +89,27 @@ async fn an_inherited_delivery_keeps_its_invisible_time_and_its_handle() {
     }
     let (_, held) = slow.receive_with("T", None, |_| {}).await;
     assert_eq!(bodies(&held), ["one", "two"]);
-    pass(5).await;
+    sleep_secs(5).await;
     world.kill(leader);
     world.leader(&others).await;
-    let (slow, rival) = (world.client(others[0], "slow").await, world.client(others[1], "rival").await);
+    let (slow, contender) = (world.client(others[0], "slow").await, world.client(others[1], "rival").await);
     // Most of the minute for which the dead replica had hidden them.
     for _ in 0..2 {
         assert_eq!(slow.heartbeat(ClientType::PushConsumer).await, Code::Ok);
-        pass(15).await;
-        assert_eq!(rival.receive("T", 10_000).await.len(), 0);
+        sleep_secs(15).await;
+        assert_eq!(contender.receive("T", 10_000).await.len(), 0);
     }
     assert_eq!(slow.ack("T", &held[0]).await, Code::Ok);
     let elsewhere = world.client(others[1], "slow").await;
-    assert_eq!(elsewhere.hide("T", &held[1], 25_000).await, Code::Ok);
-    pass(26).await;
-    assert_eq!(bodies(&rival.receive("T", 10_000).await), ["two"]);
+    assert_eq!(elsewhere.change_invisible("T", &held[1], 25_000).await, Code::Ok);
+    sleep_secs(26).await;
+    assert_eq!(bodies(&contender.receive("T", 10_000).await), ["two"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_replica_lists_the_clients_of_all() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[]).await;
     world.create_topic(leader, "T", "NORMAL", 1).await;
     let mut clients = Vec::new();
     for number in 1..=3 {
@@ -117,12 +118,12 @@ async fn every_replica_lists_the_clients_of_all() {
         clients.push(client);
     }
     // A replica tells the group where it serves clients once a second.
-    pass(3).await;
+    sleep_secs(3).await;
     let header = GetConsumerConnectionListRequestHeader { consumer_group: GROUP.into() };
     let list = RemotingCommand::request_with(RequestCode::GetConsumerConnectionList, &header);
-    for asked in 1..=3 {
-        let answer = world.remoting(asked, list.clone()).await.unwrap();
-        let body = ConsumerConnection::decode(&answer.body).unwrap();
+    for replica in 1..=3 {
+        let response = world.call_remoting(replica, list.clone()).await.unwrap();
+        let body = ConsumerConnection::decode(&response.body).unwrap();
         let mut ids: Vec<_> = body.connection_set.into_iter().map(|client| client.client_id).collect();
         ids.sort();
         assert_eq!(ids, ["client-1", "client-2", "client-3"]);
@@ -133,22 +134,22 @@ async fn every_replica_lists_the_clients_of_all() {
                 ..Default::default()
             };
             let info = RemotingCommand::request_with(RequestCode::GetConsumerRunningInfo, &header);
-            let answer = world.remoting(asked, info).await.unwrap();
-            assert_eq!(answer.code, 0, "{client_id} through {asked}: {:?}", answer.remark);
+            let response = world.call_remoting(replica, info).await.unwrap();
+            assert_eq!(response.code, 0, "{client_id} through {replica}: {:?}", response.remark);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_takes_an_equal_id_for_a_retry_only_from_clients_that_never_reuse_one() {
-    let world = World::new();
-    let (leader, _replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (leader, _replicas) = world.start_group(&[]).await;
     world.create_topic(leader, "T", "NORMAL", 1).await;
     let others = [1, 2].map(|step| (leader - 1 + step) % 3 + 1);
     let languages = ["JAVA", "GO", "DOTNET", "CPP", "PYTHON", "RUST", "HTTP"];
     let send = async |language: &str| {
         let client = world.client(others[0], language).await.0.with_header("x-mq-language", language);
-        Caller(client).send(message("T", language, |_| {})).await.offset
+        GrpcTestClient(client).send(message("T", language, |_| {})).await.offset
     };
     for language in languages {
         send(language).await;
@@ -164,8 +165,8 @@ async fn a_new_leader_takes_an_equal_id_for_a_retry_only_from_clients_that_never
 
 #[tokio::test(start_paused = true)]
 async fn a_dead_letter_that_meets_a_leadership_transfer_is_stored_once() {
-    let world = World::new();
-    let (mut leader, replicas) = world.group(&[]).await;
+    let world = GrpcWorld::new();
+    let (mut leader, replicas) = world.start_group(&[]).await;
     world.create_topic(leader, "T", "NORMAL", 1).await;
     for delay_ms in 0..10 {
         let client = world.client(leader, "c").await;
@@ -183,9 +184,9 @@ async fn a_dead_letter_that_meets_a_leadership_transfer_is_stored_once() {
         };
         let transfer =
             RemotingCommand::request(RequestCode::RaftTransferLeader).with_ext("node", &format!("n{next}"));
-        let (answer, _): (ForwardMessageToDeadLetterQueueResponse, _) =
-            tokio::join!(forward, world.remoting(leader, transfer));
-        assert_eq!(code(&answer.status), Code::Ok);
+        let (response, _): (ForwardMessageToDeadLetterQueueResponse, _) =
+            tokio::join!(forward, world.call_remoting(leader, transfer));
+        assert_eq!(code(&response.status), Code::Ok);
         leader = world.leader(&[next]).await;
         let store = &replicas[usize::from(leader - 1)].parts().store;
         assert_eq!(store.max_offset(&format!("%DLQ%{GROUP}"), 0), delay_ms + 1);
@@ -195,8 +196,8 @@ async fn a_dead_letter_that_meets_a_leadership_transfer_is_stored_once() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_forwards_of_one_delivery_store_one_dead_letter() {
     for is_ordered in [false, true] {
-        let world = World::new();
-        let (leader, replicas) = world.group(&[]).await;
+        let world = GrpcWorld::new();
+        let (leader, replicas) = world.start_group(&[]).await;
         world.create_topic(leader, "T", "NORMAL", 1).await;
         world.create_group(leader, |group| group.consume_message_orderly = is_ordered).await;
         let client = world.client(leader, "c").await;

@@ -5,13 +5,15 @@ use protocol::header::PullMessageRequestHeader;
 use protocol::message::MessageView;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
 
-use super::cluster::{NAMESRV, PROXY, cluster, name_server, proxy};
-use super::support::{BEGIN_MS, Caller, Duration_, World, bodies, code, followers, message, pass};
+use super::cluster::{NAMESRV, PROXY, name_server, start_cluster, start_proxy};
+use super::support::{
+    Duration_, GrpcTestClient, GrpcWorld, START_MS, bodies, code, followers, message, sleep_secs,
+};
 use crate::support::stop;
 
 #[tokio::test(start_paused = true)]
 async fn each_message_of_a_send_has_its_own_result() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, "T", "NORMAL", 1).await;
     let client = world.client(1, "p").await;
@@ -39,8 +41,8 @@ async fn each_message_of_a_send_has_its_own_result() {
 
 #[tokio::test(start_paused = true)]
 async fn a_send_limit_takes_or_refuses_the_messages_of_a_call_together_also_through_a_follower() {
-    let world = World::new();
-    let (leader, _brokers) = world.group(&[("sendLimits", "topic:T,messages=1")]).await;
+    let world = GrpcWorld::new();
+    let (leader, _brokers) = world.start_group(&[("sendLimits", "topic:T,messages=1")]).await;
     world.create_topic(leader, "T", "NORMAL", 1).await;
     let client = world.client(followers(leader)[0], "p").await;
     let send = async |call: u32| {
@@ -49,42 +51,44 @@ async fn a_send_limit_takes_or_refuses_the_messages_of_a_call_together_also_thro
         code(&sent.status)
     };
     assert_eq!((send(1).await, send(2).await), (Code::Ok, Code::TooManyRequests));
-    pass(10).await;
+    sleep_secs(10).await;
     assert_eq!(send(2).await, Code::Ok);
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_an_endpoint_or_a_proxy_refuses_is_in_the_diagnostics_of_a_broker() {
-    let world = World::new();
-    let _servers = (cluster(&world, 1, "T", "FIFO").await, proxy(&world, &[]));
+    let world = GrpcWorld::new();
+    let _servers = (start_cluster(&world, 1, "T", "FIFO").await, start_proxy(&world, &[]));
     for endpoint in [1, PROXY] {
         let client = world.client(endpoint, "p").await;
         for topic in ["T", "Unknown"] {
             client.try_send(message(topic, "x", |_| {})).await;
         }
     }
-    pass(10).await;
-    let response = world.remoting(1, RemotingCommand::request(RequestCode::GetDiagnostics)).await.unwrap();
-    let known: diagnostics::Diagnostics = serde_json::from_slice(&response.body).unwrap();
-    for is_of_proxy in [false, true] {
-        let all = known.other_refusals.iter().filter(|one| one.reason.contains("mqproxy on") == is_of_proxy);
-        let mut refused = Vec::from_iter(all.map(|one| (&*one.topic, &*one.code)));
+    sleep_secs(10).await;
+    let response =
+        world.call_remoting(1, RemotingCommand::request(RequestCode::GetDiagnostics)).await.unwrap();
+    let report: diagnostics::Diagnostics = serde_json::from_slice(&response.body).unwrap();
+    for is_from_proxy in [false, true] {
+        let all =
+            report.other_refusals.iter().filter(|item| item.reason.contains("mqproxy on") == is_from_proxy);
+        let mut refused = Vec::from_iter(all.map(|item| (&*item.topic, &*item.code)));
         refused.sort_unstable();
         assert_eq!(refused, [("T", "MESSAGE_PROPERTY_CONFLICT_WITH_TYPE"), ("Unknown", "TOPIC_NOT_FOUND")]);
     }
 }
 
-type Kind = (&'static str, fn(&mut SystemProperties));
+type MessageKind = (&'static str, fn(&mut SystemProperties));
 
 #[tokio::test(start_paused = true)]
 async fn a_topic_takes_its_own_kind_of_messages_alone() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     let client = world.client(1, "p").await;
-    let kinds: [Kind; 4] = [
+    let kinds: [MessageKind; 4] = [
         ("NORMAL", |_| {}),
         ("FIFO", |system| system.message_group = Some("g".to_owned())),
-        ("DELAY", |system| system.delivery_timestamp = Some(Timestamp::from_ms(BEGIN_MS + 60_000))),
+        ("DELAY", |system| system.delivery_timestamp = Some(Timestamp::from_ms(START_MS + 60_000))),
         ("TRANSACTION", |system| system.message_type = MessageType::Transaction as i32),
     ];
     for (topic, _) in kinds {
@@ -103,7 +107,7 @@ async fn a_topic_takes_its_own_kind_of_messages_alone() {
 
 #[tokio::test(start_paused = true)]
 async fn topics_without_a_type_take_everything_where_the_configuration_says_so() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[("defaultTopicMessageType", "MIXED")]).await;
     let client = world.client(1, "p").await;
     world.create_topic(1, "T", "NORMAL", 1).await;
@@ -117,14 +121,14 @@ async fn topics_without_a_type_take_everything_where_the_configuration_says_so()
         ..Default::default()
     };
     let created = RemotingCommand::request_with(RequestCode::SendMessageV2, &header).with_body("first");
-    assert_eq!(world.remoting(1, created).await.unwrap().code, 0);
+    assert_eq!(world.call_remoting(1, created).await.unwrap().code, 0);
     client.send(ordered()).await;
     stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn messages_of_one_group_share_a_queue_and_urgent_ones_come_first() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, "Ordered", "FIFO", 8).await;
     world.create_topic(1, "Urgent", "PRIORITY", 4).await;
@@ -146,19 +150,19 @@ async fn messages_of_one_group_share_a_queue_and_urgent_ones_come_first() {
         ..Default::default()
     };
     let remoting = RemotingCommand::request_with(RequestCode::SendMessageV2, &header).with_body("remoting");
-    assert_eq!(world.remoting(1, remoting).await.unwrap().code, 0);
+    assert_eq!(world.call_remoting(1, remoting).await.unwrap().code, 0);
     let received = client.receive("Urgent", 30_000).await;
-    let order: Vec<&str> = received.iter().map(|one| one.body.as_str()).collect();
+    let order: Vec<&str> = received.iter().map(|item| item.body.as_str()).collect();
     assert_eq!(order, ["high", "middle", "remoting", "low"]);
     stop(broker).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_may_leave_room_for_less_urgent_messages_and_a_broker_may_count_priorities_downwards() {
-    for (is_ascending, percent, low_ones) in
+async fn a_group_may_leave_capacity_for_less_urgent_messages_and_a_broker_may_count_priorities_downwards() {
+    for (is_ascending, percent, expected_low) in
         [(true, 100, 0..=0), (true, 50, 7..=13), (true, 0, 20..=20), (false, 100, 40..=40)]
     {
-        let world = World::new();
+        let world = GrpcWorld::new();
         let broker = world.start(1, &[("priorityOrderAsc", &is_ascending.to_string())]).await;
         world.create_topic(1, "Urgent", "PRIORITY", 2).await;
         world
@@ -181,7 +185,7 @@ async fn a_group_may_leave_room_for_less_urgent_messages_and_a_broker_may_count_
                 client.receive_with("Urgent", Some(30_000), |request| request.batch_size = 1).await;
             low += u32::from(received[0].body.starts_with("low"));
         }
-        assert!(low_ones.contains(&low), "{low} of {percent} %");
+        assert!(expected_low.contains(&low), "{low} of {percent} %");
         stop(broker).await;
     }
 }
@@ -194,13 +198,13 @@ async fn a_delivery_time_is_refused_with_the_name_of_the_setting_that_limits_it(
         ("timerMaxDelaySec", "2592000", 720),
         ("maxDelayTimeMills", "86400000", 24),
     ] {
-        let world = World::new();
-        let _names = name_server(&world);
+        let world = GrpcWorld::new();
+        let _name_server = name_server(&world);
         let broker = world.start(1, &[NAMESRV, (key, value)]).await;
         world.create_topic(1, "Later", "DELAY", 1).await;
         // The proxy does not know the broker's `timerMaxDelaySec`.
-        let of_proxy = Vec::from_iter((key == "maxDelayTimeMills").then_some((key, value)));
-        let _proxy = proxy(&world, &of_proxy);
+        let proxy_keys = Vec::from_iter((key == "maxDelayTimeMills").then_some((key, value)));
+        let _proxy = start_proxy(&world, &proxy_keys);
         for endpoint in [1, PROXY] {
             let client = world.client(endpoint, "p").await;
             let due_in = |hours: i64| {
@@ -220,7 +224,7 @@ async fn a_delivery_time_is_refused_with_the_name_of_the_setting_that_limits_it(
 
 #[tokio::test(start_paused = true)]
 async fn a_delayed_message_comes_in_time_unless_it_is_recalled() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, "Later", "DELAY", 1).await;
     let client = world.client(1, "p").await;
@@ -233,8 +237,8 @@ async fn a_delayed_message_comes_in_time_unless_it_is_recalled() {
         topic: Some(Resource::named("Later")),
         recall_handle: recalled.recall_handle.clone(),
     };
-    let answer: RecallMessageResponse = client.call("RecallMessage", &request).await;
-    assert_eq!((code(&answer.status), answer.message_id.as_str()), (Code::Ok, "id-recalled"));
+    let response: RecallMessageResponse = client.call("RecallMessage", &request).await;
+    assert_eq!((code(&response.status), response.message_id.as_str()), (Code::Ok, "id-recalled"));
     assert_eq!(client.receive("Later", 30_000).await.len(), 0);
     let received = loop {
         let received = client.receive("Later", 30_000).await;
@@ -253,12 +257,12 @@ async fn a_delayed_message_comes_in_time_unless_it_is_recalled() {
 }
 
 /// Sends a half message.
-pub async fn half(client: &Caller, body: &str) -> SendResultEntry {
+pub async fn send_half(client: &GrpcTestClient, body: &str) -> SendResultEntry {
     let kind = |system: &mut SystemProperties| system.message_type = MessageType::Transaction as i32;
     client.send(message("Deals", body, kind)).await
 }
 
-pub fn end(half: &SendResultEntry, resolution: TransactionResolution) -> EndTransactionRequest {
+pub fn end_request(half: &SendResultEntry, resolution: TransactionResolution) -> EndTransactionRequest {
     EndTransactionRequest {
         topic: Some(Resource::named("Deals")),
         message_id: half.message_id.clone(),
@@ -270,31 +274,32 @@ pub fn end(half: &SendResultEntry, resolution: TransactionResolution) -> EndTran
 
 #[tokio::test(start_paused = true)]
 async fn a_transaction_is_ended_late_and_more_than_once() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, "Deals", "TRANSACTION", 1).await;
     let client = world.client(1, "p").await;
-    let (kept, dropped) = (half(&client, "kept").await, half(&client, "dropped").await);
+    let (committed, dropped) = (send_half(&client, "kept").await, send_half(&client, "dropped").await);
     assert_eq!(client.receive("Deals", 30_000).await.len(), 0);
     tokio::time::sleep(std::time::Duration::from_secs(300)).await;
     // Another client, which knows nothing but the id.
     let other = world.client(1, "another").await;
     for _ in 0..2 {
         for (half, resolution) in
-            [(&kept, TransactionResolution::Commit), (&dropped, TransactionResolution::Rollback)]
+            [(&committed, TransactionResolution::Commit), (&dropped, TransactionResolution::Rollback)]
         {
-            let ended: EndTransactionResponse = other.call("EndTransaction", &end(half, resolution)).await;
+            let ended: EndTransactionResponse =
+                other.call("EndTransaction", &end_request(half, resolution)).await;
             assert_eq!(code(&ended.status), Code::Ok, "{ended:?}");
         }
     }
     let late: EndTransactionResponse =
-        other.call("EndTransaction", &end(&dropped, TransactionResolution::Commit)).await;
+        other.call("EndTransaction", &end_request(&dropped, TransactionResolution::Commit)).await;
     assert_eq!(code(&late.status), Code::InvalidTransactionId);
     assert_eq!(bodies(&client.receive("Deals", 30_000).await), ["kept"]);
     assert_eq!(client.receive("Deals", 30_000).await.len(), 0);
     let wrong = EndTransactionRequest {
         transaction_id: "01AB".to_owned(),
-        ..end(&kept, TransactionResolution::Commit)
+        ..end_request(&committed, TransactionResolution::Commit)
     };
     let refused: EndTransactionResponse = other.call("EndTransaction", &wrong).await;
     assert_eq!(code(&refused.status), Code::InvalidTransactionId);
@@ -303,7 +308,7 @@ async fn a_transaction_is_ended_late_and_more_than_once() {
 
 #[tokio::test(start_paused = true)]
 async fn clients_of_both_protocols_see_the_same_message() {
-    let world = World::new();
+    let world = GrpcWorld::new();
     let broker = world.start(1, &[]).await;
     world.create_topic(1, "T", "NORMAL", 1).await;
     let client = world.client(1, "p").await;
@@ -322,8 +327,10 @@ async fn clients_of_both_protocols_see_the_same_message() {
         subscription: Some("*".into()),
         ..PullMessageRequestHeader::default()
     };
-    let pulled =
-        world.remoting(1, RemotingCommand::request_with(RequestCode::PullMessage, &header)).await.unwrap();
+    let pulled = world
+        .call_remoting(1, RemotingCommand::request_with(RequestCode::PullMessage, &header))
+        .await
+        .unwrap();
     let seen = MessageView::parse(&pulled.body).unwrap();
     let properties = [("TAGS", "t"), ("KEYS", "k1 k2"), ("UNIQ_KEY", "id-hello"), ("color", "red")];
     for (name, value) in properties {
@@ -339,7 +346,7 @@ async fn clients_of_both_protocols_see_the_same_message() {
         ..Default::default()
     };
     let compressed = RemotingCommand::request_with(RequestCode::SendMessageV2, &header).with_body(body);
-    assert_eq!(world.remoting(1, compressed).await.unwrap().code, 0);
+    assert_eq!(world.call_remoting(1, compressed).await.unwrap().code, 0);
     // Java's producers may use LZ4 and ZSTD as well.
     let lz4 = "04224d186840780000000000000081100000006f68656c6c6f2006005a50656c6c6f2000000000";
     let zstd = "28b52ffd00586d00003068656c6c6f2001002f692902";
@@ -350,15 +357,19 @@ async fn clients_of_both_protocols_see_the_same_message() {
         };
         let body = data_encoding::HEXLOWER.decode(digits.as_bytes()).unwrap();
         let compressed = RemotingCommand::request_with(RequestCode::SendMessageV2, &header).with_body(body);
-        assert_eq!(world.remoting(1, compressed).await.unwrap().code, 0);
+        assert_eq!(world.call_remoting(1, compressed).await.unwrap().code, 0);
     }
     let received = client.receive("T", 30_000).await;
     let (long, short) = ("a long body ".repeat(100), "hello ".repeat(20));
     assert_eq!(bodies(&received), [&long, "hello", &short, &short]);
-    let first = received.iter().find(|one| one.body == "hello").unwrap();
-    let (ours, theirs) = (sent.system_properties.unwrap(), first.message.system_properties.clone().unwrap());
-    assert_eq!((ours.tag, ours.keys, ours.born_host), (theirs.tag, theirs.keys, theirs.born_host));
+    let first = received.iter().find(|item| item.body == "hello").unwrap();
+    let (sent_system, received_system) =
+        (sent.system_properties.unwrap(), first.message.system_properties.clone().unwrap());
+    assert_eq!(
+        (sent_system.tag, sent_system.keys, sent_system.born_host),
+        (received_system.tag, received_system.keys, received_system.born_host)
+    );
     assert_eq!(first.message.user_properties, sent.user_properties);
-    assert_eq!(theirs.invisible_duration, Some(Duration_::from_ms(30_000)));
+    assert_eq!(received_system.invisible_duration, Some(Duration_::from_ms(30_000)));
     stop(broker).await;
 }

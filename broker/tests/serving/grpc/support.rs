@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{Broker, Config, Start};
+use broker::{Broker, Config, StartParams};
 use daemon::Properties;
 use disk::Disk;
 use doubles::MemDisk;
@@ -21,11 +21,11 @@ use remoting::{NoRequests, RemotingClient};
 use runtime::Runtime;
 
 /// Midnight of 1 January 2026.
-pub const BEGIN_MS: i64 = 1_767_225_600_000;
+pub const START_MS: i64 = 1_767_225_600_000;
 pub const CLIENT: u8 = 20;
 pub const GROUP: &str = "consumers";
 
-pub struct World {
+pub struct GrpcWorld {
     pub runtime: Runtime,
     pub network: MemoryNetwork,
 }
@@ -34,9 +34,9 @@ pub fn address(number: u8) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, 0, number))
 }
 
-impl World {
+impl GrpcWorld {
     pub fn new() -> Self {
-        Self { runtime: Runtime::simulated(7, BEGIN_MS), network: MemoryNetwork::new(7) }
+        Self { runtime: Runtime::simulated(7, START_MS), network: MemoryNetwork::new(7) }
     }
 
     pub fn host(&self, number: u8) -> Network {
@@ -44,12 +44,12 @@ impl World {
     }
 
     /// Starts a broker on the host of this number.
-    pub async fn start(&self, number: u8, more: &[(&str, &str)]) -> Broker {
-        Broker::start(self.start_of(number, more)).await.expect("a broker")
+    pub async fn start(&self, number: u8, extra: &[(&str, &str)]) -> Broker {
+        Broker::start(self.start_params(number, extra)).await.expect("a broker")
     }
 
     /// What such a broker is started with.
-    pub fn start_of(&self, number: u8, more: &[(&str, &str)]) -> Start {
+    pub fn start_params(&self, number: u8, extra: &[(&str, &str)]) -> StartParams {
         let ip = address(number).to_string();
         let mut keys = Properties::new();
         for (key, value) in [
@@ -62,7 +62,7 @@ impl World {
         ] {
             keys.insert(key, value);
         }
-        for (key, value) in more {
+        for (key, value) in extra {
             keys.insert(*key, *value);
         }
         let (config, bound) = Config::parse(&keys).expect("a configuration");
@@ -70,11 +70,11 @@ impl World {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::with_clock(Arc::clone(self.runtime.clock())));
         let (runtime, network) = (self.runtime.clone(), self.host(number));
         let config_file = None::<PathBuf>;
-        Start { config_file, disk, runtime, network, ..Start::new(config) }
+        StartParams { config_file, disk, runtime, network, ..StartParams::new(config) }
     }
 
     /// Starts a group of three replicas, and returns the leader's number.
-    pub async fn group(&self, more: &[(&str, &str)]) -> (u8, [Broker; 3]) {
+    pub async fn start_group(&self, extra: &[(&str, &str)]) -> (u8, [Broker; 3]) {
         let peers: Vec<String> =
             (1..=3).map(|number| format!("n{number}-{}:40911", address(number))).collect();
         let peers = peers.join(";");
@@ -86,7 +86,7 @@ impl World {
                 ("dLegerPeers", &peers),
                 ("dLegerSelfId", &id),
             ];
-            keys.extend_from_slice(more);
+            keys.extend_from_slice(extra);
             self.start(number, &keys).await
         };
         let replicas = tokio::join!(replica(1), replica(2), replica(3));
@@ -98,9 +98,9 @@ impl World {
         loop {
             for number in among {
                 let status = RemotingCommand::request(RequestCode::RaftStatus);
-                let status = self.remoting(*number, status).await;
+                let status = self.call_remoting(*number, status).await;
                 let status =
-                    status.and_then(|answer| protocol::body::RaftStatusBody::decode(&answer.body).ok());
+                    status.and_then(|response| protocol::body::RaftStatusBody::decode(&response.body).ok());
                 if status.is_some_and(|status| status.ready) {
                     return *number;
                 }
@@ -118,7 +118,7 @@ impl World {
     }
 
     /// Sends a request of the remoting protocol.
-    pub async fn remoting(&self, number: u8, command: RemotingCommand) -> Option<RemotingCommand> {
+    pub async fn call_remoting(&self, number: u8, command: RemotingCommand) -> Option<RemotingCommand> {
         let config = remoting::ClientConfig::default();
         let client = RemotingClient::new(config, self.host(CLIENT), Arc::new(NoRequests));
         client.call(&format!("{}:10911", address(number)), command, Duration::from_secs(3)).await.ok()
@@ -136,21 +136,21 @@ impl World {
             ..CreateTopicRequestHeader::default()
         };
         let command = RemotingCommand::request_with(RequestCode::UpdateAndCreateTopic, &header);
-        assert_eq!(self.remoting(number, command).await.map(|answer| answer.code), Some(0));
+        assert_eq!(self.call_remoting(number, command).await.map(|response| response.code), Some(0));
     }
 
     pub async fn create_group(&self, number: u8, change: impl FnOnce(&mut SubscriptionGroupConfig)) {
         let mut config = SubscriptionGroupConfig::new(GROUP);
         change(&mut config);
         let command = RemotingCommand::request(RequestCode::UpdateAndCreateSubscriptionGroup);
-        let answer = self.remoting(number, command.with_body(config.encode())).await;
-        assert_eq!(answer.map(|answer| answer.code), Some(0));
+        let response = self.call_remoting(number, command.with_body(config.encode())).await;
+        assert_eq!(response.map(|response| response.code), Some(0));
     }
 
     /// A client of the broker on this host.
-    pub async fn client(&self, number: u8, id: &str) -> Caller {
+    pub async fn client(&self, number: u8, id: &str) -> GrpcTestClient {
         let server = format!("{}:8081", address(number));
-        Caller(Client::connect(&self.host(CLIENT), &server, id).await.expect("a connection"))
+        GrpcTestClient(Client::connect(&self.host(CLIENT), &server, id).await.expect("a connection"))
     }
 }
 
@@ -159,13 +159,13 @@ pub fn followers(leader: u8) -> [u8; 2] {
     [1, 2].map(|step| (leader - 1 + step) % 3 + 1)
 }
 
-pub async fn pass(seconds: u64) {
+pub async fn sleep_secs(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
 /// A client with short ways to call.
 #[derive(Clone)]
-pub struct Caller(pub Client);
+pub struct GrpcTestClient(pub Client);
 
 pub fn code(status: &Option<Status>) -> Code {
     Code::try_from(status.as_ref().expect("a status").code).expect("a known code")
@@ -192,7 +192,7 @@ pub struct Received {
     pub message: Message,
 }
 
-impl Caller {
+impl GrpcTestClient {
     pub async fn call<A: prost::Message + Default>(&self, method: &str, request: &impl prost::Message) -> A {
         self.0.call(method, request).await.unwrap_or_else(|error| panic!("{method}: {error}"))
     }
@@ -227,14 +227,14 @@ impl Caller {
             ..ReceiveMessageRequest::default()
         };
         change(&mut request);
-        let answers = self.0.ask("ReceiveMessage", &request).await.expect("an answer");
-        let pieces: Vec<ReceiveMessageResponse> = answers.all().await.expect("all pieces");
+        let responses = self.0.server_streaming("ReceiveMessage", &request).await.expect("an answer");
+        let chunks: Vec<ReceiveMessageResponse> = responses.collect_all().await.expect("all pieces");
         let mut status = None;
         let mut received = Vec::new();
-        for piece in pieces {
-            match piece.content.expect("a piece") {
+        for chunk in chunks {
+            match chunk.content.expect("a piece") {
                 Content::Status(first) => status = Some(first),
-                Content::Message(message) => received.push(read(*message)),
+                Content::Message(message) => received.push(to_received(*message)),
                 Content::DeliveryTimestamp(_) => {}
             }
         }
@@ -252,12 +252,12 @@ impl Caller {
             topic: Some(Resource::named(topic)),
             entries: vec![entry],
         };
-        let answer: AckMessageResponse = self.call("AckMessage", &request).await;
-        assert_eq!(code(&answer.status), code(&answer.entries[0].status));
-        code(&answer.status)
+        let response: AckMessageResponse = self.call("AckMessage", &request).await;
+        assert_eq!(code(&response.status), code(&response.entries[0].status));
+        code(&response.status)
     }
 
-    pub async fn hide(&self, topic: &str, received: &Received, ms: i64) -> Code {
+    pub async fn change_invisible(&self, topic: &str, received: &Received, ms: i64) -> Code {
         let request = ChangeInvisibleDurationRequest {
             group: Some(Resource::named(GROUP)),
             topic: Some(Resource::named(topic)),
@@ -265,9 +265,9 @@ impl Caller {
             invisible_duration: Some(Duration_::from_ms(ms)),
             ..ChangeInvisibleDurationRequest::default()
         };
-        let answer: ChangeInvisibleDurationResponse = self.call("ChangeInvisibleDuration", &request).await;
-        assert_eq!(answer.receipt_handle, received.handle);
-        code(&answer.status)
+        let response: ChangeInvisibleDurationResponse = self.call("ChangeInvisibleDuration", &request).await;
+        assert_eq!(response.receipt_handle, received.handle);
+        code(&response.status)
     }
 
     pub async fn heartbeat(&self, kind: ClientType) -> Code {
@@ -277,7 +277,7 @@ impl Caller {
     }
 }
 
-fn read(message: Message) -> Received {
+fn to_received(message: Message) -> Received {
     // A digest that is wrong makes clients refuse the message.
     assert!(message.encoded_len() > 0);
     let system = message.system_properties.clone().expect("system properties");
@@ -290,7 +290,7 @@ fn read(message: Message) -> Received {
 }
 
 pub fn bodies(received: &[Received]) -> Vec<&str> {
-    let mut bodies: Vec<&str> = received.iter().map(|one| one.body.as_str()).collect();
+    let mut bodies: Vec<&str> = received.iter().map(|item| item.body.as_str()).collect();
     bodies.sort_unstable();
     bodies
 }

@@ -28,70 +28,70 @@ use protocol::tags::TagExpression;
 use protocol::{Header, RemotingCommand, RequestCode, ResponseCode, sys_flag, topic};
 use remoting::{Connection, Handler};
 
-use super::names::Names;
+use super::name_server::MockNameServer;
 
-type Queue = (String, i32);
+type QueueKey = (String, i32);
 
 /// The state of a broker, which its successor takes over.
 #[derive(Default)]
-pub struct Store {
-    pub(super) queues: BTreeMap<Queue, Vec<Bytes>>,
+pub struct MockStore {
+    pub(super) queues: BTreeMap<QueueKey, Vec<Bytes>>,
     by_position: BTreeMap<u64, Bytes>,
     end: u64,
-    pub offsets: BTreeMap<(String, Queue), i64>,
+    pub offsets: BTreeMap<(String, QueueKey), i64>,
     topics: BTreeMap<String, i32>,
 }
 
-impl Store {
+impl MockStore {
     pub fn record(&self, topic: &str, queue_id: i32, offset: usize) -> Bytes {
         self.queues[&(topic.to_owned(), queue_id)][offset].clone()
     }
 }
 
-type Held = Vec<(Arc<Connection>, RemotingCommand)>;
+type HeldRequests = Vec<(Arc<Connection>, RemotingCommand)>;
 
-pub struct Broker {
+pub struct MockBroker {
     pub name: String,
-    pub store: Arc<Mutex<Store>>,
-    names: Arc<Names>,
+    pub store: Arc<Mutex<MockStore>>,
+    namesrv: Arc<MockNameServer>,
     address: OnceLock<SocketAddr>,
     /// Group → client id → connection.
     pub members: Mutex<BTreeMap<String, BTreeMap<String, Arc<Connection>>>>,
     pub consumers: Mutex<BTreeMap<String, ConsumerData>>,
     locks: Mutex<HashMap<(String, MessageQueue), String>>,
-    held: Mutex<Held>,
+    held: Mutex<HeldRequests>,
     /// The codes of the next answers to sends.
-    pub refuse: Mutex<VecDeque<ResponseCode>>,
+    pub send_refusals: Mutex<VecDeque<ResponseCode>>,
     /// This many sends are stored, but their connection is closed instead of an answer.
-    pub cut: AtomicUsize,
+    pub acks_to_drop: AtomicUsize,
     /// Whether sends are left unanswered.
-    pub silent: AtomicBool,
+    pub ignores_sends: AtomicBool,
     /// Whether the broker refuses messages that consumers send back.
-    pub refuse_back: AtomicBool,
+    pub refuses_send_back: AtomicBool,
     /// Whether offsets that are sent one-way get lost.
-    pub lose_offsets: AtomicBool,
+    pub drops_oneway_offsets: AtomicBool,
     /// Queue → the last offset that got lost.
     pub lost_offsets: Mutex<BTreeMap<i32, i64>>,
     pub sends: AtomicUsize,
     /// The sends that said that an equal id means a retry.
-    pub marked_sends: AtomicUsize,
-    pub beats: AtomicUsize,
+    pub flagged_retries: AtomicUsize,
+    pub heartbeats: AtomicUsize,
     /// Producer group and client id → connection.
     pub(super) producers: Mutex<BTreeMap<(String, String), Arc<Connection>>>,
     /// Notifications that wait for messages.
-    pub watching: Mutex<Held>,
+    pub held_notifications: Mutex<HeldRequests>,
     /// Every request.
-    pub seen: Mutex<Vec<RemotingCommand>>,
+    pub received: Mutex<Vec<RemotingCommand>>,
     /// Request code → the answer to all such requests.
-    pub refuse_all: Mutex<BTreeMap<i32, ResponseCode>>,
+    pub refusals: Mutex<BTreeMap<i32, ResponseCode>>,
     /// A heartbeat with this consumer group is refused as a whole.
     pub forbidden_group: Mutex<Option<&'static str>>,
     /// A field that answers get.
-    pub mark: Mutex<Option<&'static str>>,
+    pub response_flag: Mutex<Option<&'static str>>,
     /// Whether new requests are left unanswered.
     pub frozen: AtomicBool,
     /// Requests with this code are left unanswered.
-    pub ignored: Mutex<Option<RequestCode>>,
+    pub ignored_code: Mutex<Option<RequestCode>>,
     /// Whether queries by key, which find the first message of T, are partial.
     pub is_bucket_down: AtomicBool,
 }
@@ -100,34 +100,34 @@ pub(super) fn ok() -> RemotingCommand {
     RemotingCommand::response(ResponseCode::Success)
 }
 
-impl Broker {
-    pub fn new(name: &str, store: Arc<Mutex<Store>>, names: Arc<Names>) -> Self {
+impl MockBroker {
+    pub fn new(name: &str, store: Arc<Mutex<MockStore>>, namesrv: Arc<MockNameServer>) -> Self {
         Self {
             name: name.to_owned(),
             store,
-            names,
+            namesrv,
             address: OnceLock::new(),
             members: Mutex::default(),
             consumers: Mutex::default(),
             locks: Mutex::default(),
             held: Mutex::default(),
-            refuse: Mutex::default(),
-            cut: AtomicUsize::new(0),
-            silent: AtomicBool::new(false),
-            refuse_back: AtomicBool::new(false),
-            lose_offsets: AtomicBool::new(false),
+            send_refusals: Mutex::default(),
+            acks_to_drop: AtomicUsize::new(0),
+            ignores_sends: AtomicBool::new(false),
+            refuses_send_back: AtomicBool::new(false),
+            drops_oneway_offsets: AtomicBool::new(false),
             lost_offsets: Mutex::default(),
             sends: AtomicUsize::new(0),
-            marked_sends: AtomicUsize::new(0),
-            beats: AtomicUsize::new(0),
+            flagged_retries: AtomicUsize::new(0),
+            heartbeats: AtomicUsize::new(0),
             producers: Mutex::default(),
-            watching: Mutex::default(),
-            seen: Mutex::default(),
-            refuse_all: Mutex::default(),
+            held_notifications: Mutex::default(),
+            received: Mutex::default(),
+            refusals: Mutex::default(),
             forbidden_group: Mutex::default(),
-            mark: Mutex::default(),
+            response_flag: Mutex::default(),
             frozen: AtomicBool::new(false),
-            ignored: Mutex::default(),
+            ignored_code: Mutex::default(),
             is_bucket_down: AtomicBool::new(false),
         }
     }
@@ -142,7 +142,7 @@ impl Broker {
 
     pub fn create_topic(&self, topic: &str, queues: i32) {
         self.store.lock().topics.insert(topic.to_owned(), queues);
-        self.names.set_topic(topic, &self.name, queues, 6);
+        self.namesrv.set_topic(topic, &self.name, queues, 6);
     }
 
     /// Bodies of all messages outside of retry and dead-letter topics.
@@ -152,14 +152,17 @@ impl Broker {
             store.queues.iter().filter(|((name, _), _)| !topic::is_retry(name) && !topic::is_dlq(name));
         plain
             .flat_map(|(_, records)| records)
-            .map(|record| super::text(&MessageExt::decode(record).unwrap()))
+            .map(|record| super::body_text(&MessageExt::decode(record).unwrap()))
             .collect()
     }
 
     pub fn records(&self, topic: &str) -> Vec<MessageExt> {
         let store = self.store.lock();
-        let of_topic = store.queues.iter().filter(|((name, _), _)| name == topic);
-        of_topic.flat_map(|(_, records)| records).map(|record| MessageExt::decode(record).unwrap()).collect()
+        let topic_queues = store.queues.iter().filter(|((name, _), _)| name == topic);
+        topic_queues
+            .flat_map(|(_, records)| records)
+            .map(|record| MessageExt::decode(record).unwrap())
+            .collect()
     }
 
     pub fn offset(&self, group: &str, topic: &str, queue_id: i32) -> Option<i64> {
@@ -167,10 +170,10 @@ impl Broker {
     }
 
     /// Removes the first messages of a queue.
-    pub fn expire(&self, topic: &str, queue_id: i32, keep_from: usize) {
+    pub fn expire(&self, topic: &str, queue_id: i32, retain_from: usize) {
         let mut store = self.store.lock();
         let records = store.queues.get_mut(&(topic.to_owned(), queue_id)).unwrap();
-        records[..keep_from].iter_mut().for_each(|record| *record = Bytes::new());
+        records[..retain_from].iter_mut().for_each(|record| *record = Bytes::new());
     }
 
     pub fn lock_owner(&self, group: &str, queue: &MessageQueue) -> Option<String> {
@@ -179,8 +182,12 @@ impl Broker {
 
     /// The headers of the requests with this code.
     pub fn requests<H: Header>(&self, code: RequestCode) -> Vec<H> {
-        let seen = self.seen.lock();
-        seen.iter().filter(|one| one.request_code() == Some(code)).map(|one| one.header().unwrap()).collect()
+        let received = self.received.lock();
+        received
+            .iter()
+            .filter(|one| one.request_code() == Some(code))
+            .map(|one| one.header().unwrap())
+            .collect()
     }
 
     pub fn append(&self, fields: &MessageFields<'_>) -> (u64, u64) {
@@ -201,12 +208,12 @@ impl Broker {
 
     fn send(&self, connection: &Arc<Connection>, request: &RemotingCommand) -> Option<RemotingCommand> {
         self.sends.fetch_add(1, Ordering::SeqCst);
-        let is_marked = request.ext_fields.contains(protocol::own_fields::ID_PER_SEND);
-        self.marked_sends.fetch_add(usize::from(is_marked), Ordering::SeqCst);
-        if self.silent.load(Ordering::SeqCst) {
+        let is_flagged = request.ext_fields.contains(protocol::trireme_fields::ID_PER_SEND);
+        self.flagged_retries.fetch_add(usize::from(is_flagged), Ordering::SeqCst);
+        if self.ignores_sends.load(Ordering::SeqCst) {
             return None;
         }
-        if let Some(code) = self.refuse.lock().pop_front() {
+        if let Some(code) = self.send_refusals.lock().pop_front() {
             return Some(RemotingCommand::response(code).with_remark("as the test wants"));
         }
         let header: SendMessageRequestHeader = request.header().unwrap();
@@ -234,27 +241,27 @@ impl Broker {
         fields.properties = &text;
         fields.sys_flag = header.sys_flag;
         fields.reconsume_times = header.reconsume_times.unwrap_or_default();
-        let mut placed = Vec::new();
+        let mut locations = Vec::new();
         if header.is_batch() {
             for message in batch_messages(&request.body) {
                 let message = message.unwrap();
-                placed.push(self.append(&MessageFields {
+                locations.push(self.append(&MessageFields {
                     body: message.body,
                     properties: message.properties,
                     ..fields
                 }));
             }
         } else {
-            placed.push(self.append(&fields));
+            locations.push(self.append(&fields));
         }
         self.wake_held();
-        self.wake_watching();
-        if self.cut.load(Ordering::SeqCst) > 0 {
-            self.cut.fetch_sub(1, Ordering::SeqCst);
+        self.wake_notifications();
+        if self.acks_to_drop.load(Ordering::SeqCst) > 0 {
+            self.acks_to_drop.fetch_sub(1, Ordering::SeqCst);
             connection.close();
             return None;
         }
-        let ids: Vec<_> = placed
+        let ids: Vec<_> = locations
             .iter()
             .map(|(_, position)| {
                 OffsetMessageId { store_host: self.address(), physical_offset: *position }.text()
@@ -263,7 +270,7 @@ impl Broker {
         Some(ok().with_header(&SendMessageResponseHeader {
             msg_id: ids.join(",").into(),
             queue_id: header.queue_id,
-            queue_offset: i64::try_from(placed[0].0).unwrap(),
+            queue_offset: i64::try_from(locations[0].0).unwrap(),
             ..SendMessageResponseHeader::default()
         }))
     }
@@ -280,7 +287,7 @@ impl Broker {
         let records = store.queues.get(&(header.topic.to_string(), header.queue_id)).unwrap_or(&none);
         let (min, max) = (records.iter().take_while(|record| record.is_empty()).count(), records.len());
         let from = usize::try_from(header.queue_offset).unwrap();
-        let wanted = TagExpression::parse(header.subscription.as_deref().unwrap_or("*")).unwrap();
+        let filter = TagExpression::parse(header.subscription.as_deref().unwrap_or("*")).unwrap();
         let (mut body, mut next) = (BytesMut::new(), from);
         let code = if from < min {
             next = min;
@@ -298,7 +305,7 @@ impl Broker {
         } else {
             for record in records[from..].iter().take(usize::try_from(header.max_msg_nums).unwrap()) {
                 next += 1;
-                if wanted.matches_code(MessageView::parse(record).unwrap().tags_code()) {
+                if filter.matches_code(MessageView::parse(record).unwrap().tags_code()) {
                     body.extend_from_slice(record);
                 }
             }
@@ -338,8 +345,8 @@ impl Broker {
         let held = std::mem::take(&mut *self.held.lock());
         for (connection, request) in held {
             match self.pull(&connection, &request, false) {
-                Some(answer) if ResponseCode::Success == answer.code => {
-                    connection.send(answer.answers(&request));
+                Some(response) if ResponseCode::Success == response.code => {
+                    connection.send(response.answers(&request));
                 }
                 _ => self.held.lock().push((connection, request)),
             }
@@ -349,7 +356,7 @@ impl Broker {
     }
 
     fn heartbeat(&self, connection: &Arc<Connection>, request: &RemotingCommand) -> RemotingCommand {
-        self.beats.fetch_add(1, Ordering::SeqCst);
+        self.heartbeats.fetch_add(1, Ordering::SeqCst);
         let data = HeartbeatData::decode(&request.body).unwrap();
         let forbidden = *self.forbidden_group.lock();
         if data.consumer_data_set.iter().any(|consumer| Some(consumer.group_name.as_str()) == forbidden) {
@@ -386,8 +393,8 @@ impl Broker {
         }
     }
 
-    fn take_back(&self, request: &RemotingCommand) -> RemotingCommand {
-        if self.refuse_back.load(Ordering::SeqCst) {
+    fn send_back(&self, request: &RemotingCommand) -> RemotingCommand {
+        if self.refuses_send_back.load(Ordering::SeqCst) {
             return RemotingCommand::response(ResponseCode::SystemError);
         }
         let header: ConsumerSendMsgBackRequestHeader = request.header().unwrap();
@@ -395,11 +402,11 @@ impl Broker {
         let record = self.store.lock().by_position.get(&position).cloned();
         let Some(record) = record else { return RemotingCommand::response(ResponseCode::SystemError) };
         let view = MessageView::parse(&record).unwrap();
-        let mut kept = Properties::parse(view.properties);
-        if !kept.contains(properties::RETRY_TOPIC) {
-            kept.set(properties::RETRY_TOPIC, view.topic);
+        let mut retry_properties = Properties::parse(view.properties);
+        if !retry_properties.contains(properties::RETRY_TOPIC) {
+            retry_properties.set(properties::RETRY_TOPIC, view.topic);
         }
-        let text = kept.to_text();
+        let text = retry_properties.to_text();
         let is_dead =
             header.delay_level < 0 || view.reconsume_times >= header.max_reconsume_times.unwrap_or(16);
         let name = if is_dead { topic::dlq_topic(&header.group) } else { topic::retry_topic(&header.group) };
@@ -442,13 +449,13 @@ impl Broker {
         }
     }
 
-    fn answer(&self, connection: &Arc<Connection>, request: &RemotingCommand) -> Option<RemotingCommand> {
+    fn respond(&self, connection: &Arc<Connection>, request: &RemotingCommand) -> Option<RemotingCommand> {
         let code = request.request_code().unwrap();
-        self.seen.lock().push(request.clone());
-        if self.frozen.load(Ordering::SeqCst) || *self.ignored.lock() == Some(code) {
+        self.received.lock().push(request.clone());
+        if self.frozen.load(Ordering::SeqCst) || *self.ignored_code.lock() == Some(code) {
             return None;
         }
-        if let Some(refusal) = self.refuse_all.lock().get(&request.code) {
+        if let Some(refusal) = self.refusals.lock().get(&request.code) {
             return Some(RemotingCommand::response(*refusal));
         }
         Some(match code {
@@ -465,7 +472,7 @@ impl Broker {
             RequestCode::GetBrokerConfig => ok().with_body(format!("brokerName={}\n", self.name)),
             RequestCode::ChangeMessageInvisibleTime => Self::change_invisible_time(request),
             RequestCode::EndTransaction => self.end_transaction(request),
-            RequestCode::SendReplyMessageV2 => self.pass_reply_on(request),
+            RequestCode::SendReplyMessageV2 => self.forward_reply(request),
             RequestCode::RecallMessage => ok().with_header(&RecallMessageResponseHeader::default()),
             RequestCode::AckMessage | RequestCode::CheckClientConfig => ok(),
             RequestCode::SendMessageV2 | RequestCode::SendBatchMessage => {
@@ -475,7 +482,7 @@ impl Broker {
                 return self.pull(connection, request, true);
             }
             RequestCode::HeartBeat => self.heartbeat(connection, request),
-            RequestCode::ConsumerSendMsgBack => self.take_back(request),
+            RequestCode::ConsumerSendMsgBack => self.send_back(request),
             RequestCode::LockBatchMq => self.lock(request),
             RequestCode::UnlockBatchMq => self.unlock(request),
             RequestCode::UnregisterClient => {
@@ -508,7 +515,7 @@ impl Broker {
             }
             RequestCode::UpdateConsumerOffset => {
                 let header: UpdateConsumerOffsetRequestHeader = request.header().unwrap();
-                if request.is_oneway() && self.lose_offsets.load(Ordering::SeqCst) {
+                if request.is_oneway() && self.drops_oneway_offsets.load(Ordering::SeqCst) {
                     self.lost_offsets.lock().insert(header.queue_id, header.commit_offset);
                     return None;
                 }
@@ -552,27 +559,29 @@ impl Broker {
     }
 }
 
-impl Handler for Broker {
+impl Handler for MockBroker {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         for request in requests.drain(..) {
-            if let Some(answer) = self.answer(connection, &request)
+            if let Some(response) = self.respond(connection, &request)
                 && !request.is_oneway()
             {
-                let mark = *self.mark.lock();
-                let answer = mark.into_iter().fold(answer, |answer, field| answer.with_ext(field, "true"));
-                connection.send(answer.answers(&request));
+                let response_flag = *self.response_flag.lock();
+                let response = response_flag
+                    .into_iter()
+                    .fold(response, |response, field| response.with_ext(field, "true"));
+                connection.send(response.answers(&request));
             }
         }
     }
 
     fn closed(&self, connection: &Arc<Connection>) {
-        let gone: Vec<(String, String)> = {
+        let disconnected: Vec<(String, String)> = {
             let members = self.members.lock();
             let all = members.iter().flat_map(|(group, all)| all.iter().map(move |one| (group, one)));
-            let of_connection = all.filter(|(_, (_, member))| member.id() == connection.id());
-            of_connection.map(|(group, (id, _))| (group.clone(), id.clone())).collect()
+            let connection_members = all.filter(|(_, (_, member))| member.id() == connection.id());
+            connection_members.map(|(group, (id, _))| (group.clone(), id.clone())).collect()
         };
-        gone.iter().for_each(|(group, id)| self.leave(group, id));
+        disconnected.iter().for_each(|(group, id)| self.leave(group, id));
         self.held.lock().retain(|(held, _)| held.id() != connection.id());
     }
 }

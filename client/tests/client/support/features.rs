@@ -14,13 +14,13 @@ use protocol::message::{MessageFields, MessageView};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, properties, sys_flag, topic};
 use remoting::Connection;
 
-use super::broker::{Broker, ok};
+use super::broker::{MockBroker, ok};
 
 /// The `popTime` of every pop, and of every change of an invisible time.
 pub const POPPED_AT: i64 = 1_000;
 pub const CHANGED_AT: i64 = 2_000;
 
-impl Broker {
+impl MockBroker {
     /// Checks back about a half message with a producer of `group`.
     pub fn check_back(&self, group: &str, half: usize) {
         let record = self.store.lock().record(topic::TRANSACTION_HALF, 0, half);
@@ -35,11 +35,11 @@ impl Broker {
     }
 
     /// The connection of a producer, by its group and client id.
-    pub fn producer(&self, is_wanted: impl Fn(&str, &str) -> bool) -> Option<Arc<Connection>> {
+    pub fn producer(&self, predicate: impl Fn(&str, &str) -> bool) -> Option<Arc<Connection>> {
         self.producers
             .lock()
             .iter()
-            .find(|((group, id), _)| is_wanted(group, id))
+            .find(|((group, id), _)| predicate(group, id))
             .map(|(_, found)| found.clone())
     }
 
@@ -108,17 +108,17 @@ impl Broker {
                 i64::try_from(records.len()).unwrap() > next.copied().unwrap_or_default()
             });
         if !has_msg && header.poll_time > 0 {
-            self.watching.lock().push((connection.clone(), request.clone()));
+            self.held_notifications.lock().push((connection.clone(), request.clone()));
             return None;
         }
         Some(ok().with_header(&NotificationResponseHeader { has_msg, polling_full: false }))
     }
 
-    pub(super) fn wake_watching(&self) {
-        let watching = std::mem::take(&mut *self.watching.lock());
-        for (connection, request) in watching {
-            if let Some(answer) = self.notification(&connection, &request) {
-                connection.send(answer.answers(&request));
+    pub(super) fn wake_notifications(&self) {
+        let held_notifications = std::mem::take(&mut *self.held_notifications.lock());
+        for (connection, request) in held_notifications {
+            if let Some(response) = self.notification(&connection, &request) {
+                connection.send(response.answers(&request));
             }
         }
     }
@@ -132,7 +132,7 @@ impl Broker {
         })
     }
 
-    pub(super) fn pass_reply_on(&self, request: &RemotingCommand) -> RemotingCommand {
+    pub(super) fn forward_reply(&self, request: &RemotingCommand) -> RemotingCommand {
         let header: SendMessageRequestHeader = request.header().unwrap();
         let requester = properties::get(header.properties.as_deref().unwrap(), properties::REPLY_TO_CLIENT);
         let Some(connection) = self.producer(|_, id| Some(id) == requester) else {

@@ -3,7 +3,7 @@
 
 mod broker;
 mod features;
-mod names;
+mod name_server;
 mod process;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,10 +15,10 @@ use net::Network;
 use parking_lot::Mutex;
 use remoting::{Handler, Server, ServerConfig};
 
-pub use broker::{Broker, Store};
+pub use broker::{MockBroker, MockStore};
 pub use features::{CHANGED_AT, POPPED_AT};
-pub use names::Names;
-pub use process::{child_of, client_of_child};
+pub use name_server::MockNameServer;
+pub use process::{child_client, child_command};
 
 /// Nothing in these tests takes longer, however busy the machine.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,7 +26,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 pub const NEVER: Duration = Duration::from_secs(3_600);
 
 /// Waits until `condition` holds.
-pub async fn until(what: &str, condition: impl Fn() -> bool) {
+pub async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let waited = tokio::time::timeout(TIMEOUT, async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -42,15 +42,15 @@ fn serve(network: &Network, handler: Arc<dyn Handler>) -> Server {
 }
 
 /// One name server and its brokers.
-pub struct Cluster {
-    pub names: Arc<Names>,
-    pub brokers: Vec<Arc<Broker>>,
+pub struct MockCluster {
+    pub namesrv: Arc<MockNameServer>,
+    pub brokers: Vec<Arc<MockBroker>>,
     servers: Vec<Option<Server>>,
-    name_server: Server,
+    namesrv_listener: Server,
     network: Network,
 }
 
-impl Cluster {
+impl MockCluster {
     /// Starts a cluster of masters `broker-a`, `broker-b`, … in which each of these topics has this many queues at each
     /// master.
     pub fn start(brokers: usize, topics: &[(&str, i32)]) -> Self {
@@ -58,9 +58,15 @@ impl Cluster {
     }
 
     pub fn start_on(network: Network, brokers: usize, topics: &[(&str, i32)]) -> Self {
-        let names = Arc::new(Names::default());
-        let name_server = serve(&network, names.clone());
-        let mut cluster = Self { names, brokers: Vec::new(), servers: Vec::new(), name_server, network };
+        let namesrv = Arc::new(MockNameServer::default());
+        let name_server = serve(&network, namesrv.clone());
+        let mut cluster = Self {
+            namesrv,
+            brokers: Vec::new(),
+            servers: Vec::new(),
+            namesrv_listener: name_server,
+            network,
+        };
         for index in 0..brokers {
             let letter = char::from(b'a' + u8::try_from(index).unwrap());
             cluster.add(&format!("broker-{letter}"), Arc::default());
@@ -72,11 +78,11 @@ impl Cluster {
     }
 
     /// Starts another broker on this store and makes it master of its name.
-    pub fn add(&mut self, name: &str, store: Arc<Mutex<Store>>) -> Arc<Broker> {
-        let broker = Arc::new(Broker::new(name, store, self.names.clone()));
+    pub fn add(&mut self, name: &str, store: Arc<Mutex<MockStore>>) -> Arc<MockBroker> {
+        let broker = Arc::new(MockBroker::new(name, store, self.namesrv.clone()));
         let server = serve(&self.network, broker.clone());
         broker.set_address(server.local_addr());
-        self.names.set_master(name, &server.local_addr().to_string());
+        self.namesrv.set_master(name, &server.local_addr().to_string());
         self.brokers.push(broker.clone());
         self.servers.push(Some(server));
         broker
@@ -90,7 +96,7 @@ impl Cluster {
     }
 
     /// Ends the latest broker, and returns its successor on the same store.
-    pub async fn fail_over(&mut self) -> Arc<Broker> {
+    pub async fn fail_over(&mut self) -> Arc<MockBroker> {
         let last = self.brokers.len() - 1;
         self.kill(last).await;
         let old = self.brokers[last].clone();
@@ -98,7 +104,7 @@ impl Cluster {
     }
 
     pub fn name_server(&self) -> String {
-        self.name_server.local_addr().to_string()
+        self.namesrv_listener.local_addr().to_string()
     }
 
     /// A client that never refreshes its routes without a cause.
@@ -114,12 +120,12 @@ impl Cluster {
 }
 
 /// A producer that outlasts a failover on a busy machine.
-pub fn patient(group: &str) -> ProducerConfig {
+pub fn producer_config(group: &str) -> ProducerConfig {
     ProducerConfig { send_timeout: TIMEOUT, ..ProducerConfig::new(group) }
 }
 
 /// A consumer with short intervals.
-pub fn quick(group: &str) -> ConsumerConfig {
+pub fn consumer_config(group: &str) -> ConsumerConfig {
     ConsumerConfig {
         from_where: client::ConsumeFromWhere::ConsumeFromFirstOffset,
         persist: Duration::from_millis(50),
@@ -129,17 +135,17 @@ pub fn quick(group: &str) -> ConsumerConfig {
     }
 }
 
-pub fn text(message: &MessageExt) -> String {
+pub fn body_text(message: &MessageExt) -> String {
     String::from_utf8(message.body.to_vec()).unwrap()
 }
 
 /// The bodies that a listener got.
 #[derive(Clone, Default)]
-pub struct Seen(Arc<Mutex<Vec<String>>>);
+pub struct BodyRecorder(Arc<Mutex<Vec<String>>>);
 
-impl Seen {
-    pub fn note(&self, messages: &[MessageExt]) {
-        self.0.lock().extend(messages.iter().map(text));
+impl BodyRecorder {
+    pub fn record(&self, messages: &[MessageExt]) {
+        self.0.lock().extend(messages.iter().map(body_text));
     }
 
     pub fn count(&self) -> usize {

@@ -5,7 +5,7 @@ use tokio::process::Command;
 const NAME_SERVER: &str = "PARENT_NAME_SERVER";
 
 /// The command that runs a test again, as a client of this name server.
-pub fn child_of(test: &str, name_server: &str) -> Command {
+pub fn child_command(test: &str, name_server: &str) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", test]).env(NAME_SERVER, name_server);
     command.stdout(std::process::Stdio::null()).kill_on_drop(true);
@@ -13,7 +13,7 @@ pub fn child_of(test: &str, name_server: &str) -> Command {
 }
 
 /// A client of the parent's cluster, if this is such a process.
-pub fn client_of_child() -> Option<client::Client> {
+pub fn child_client() -> Option<client::Client> {
     let name_server = std::env::var(NAME_SERVER).ok()?;
     Some(client::Client::start(client::ClientConfig::new(&name_server)).unwrap())
 }

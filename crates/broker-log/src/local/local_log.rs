@@ -6,26 +6,26 @@ use std::sync::Arc;
 
 use config::{Identity, LiveConfig};
 use daemon::Tasks;
-use disk::Reserve;
+use disk::DiskReserve;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use protocol::body::HARuntimeInfo;
-use remoting::event_loop_tick::{self, AtEnd};
+use remoting::event_loop_tick::{self, DeferredWork};
 use runtime::watch;
 use runtime::{Runtime, Worker, critical};
-use store::{MessageStore, Put, Requester};
+use store::{MessageStore, Put, PutSource};
 use store_dir::OwnedStore;
 
-use super::ha::{Ha, HaRole, SlaveRole, saved_slaves};
-use super::state_files::{Effects, StateFiles};
-use crate::state::{Change, Stamp, TableId};
+use super::ha::{HaRole, HaService, SlaveRole, load_slave_count};
+use super::state_files::{EffectTargets, StateFiles};
+use crate::state::{Change, ChangeStamp, TableId};
 use crate::{
-    Append, BrokerLog, Leadership, LogError, LogOwner, MissingOffset, NOTED_MAX, OnApplied, OperationError,
-    Recovery, Registration,
+    BUFFERED_BATCHES_MAX, BrokerLog, Leadership, LogError, LogOwner, MessageAppend, MissingOffset, OnApplied,
+    OperationError, RecoveryKind, Registration,
 };
 
 /// What a local log is made of.
-pub(crate) struct LocalParts {
+pub(crate) struct LocalLogParts {
     pub(crate) store: Arc<MessageStore>,
     pub(crate) files: StateFiles,
     pub(crate) owner: Arc<dyn LogOwner>,
@@ -35,7 +35,7 @@ pub(crate) struct LocalParts {
     pub(crate) runtime: Runtime,
     pub(crate) network: net::Network,
     pub(crate) ha_listener: Option<net::Listener>,
-    pub(crate) reserve: Arc<Reserve>,
+    pub(crate) reserve: Arc<DiskReserve>,
     pub(crate) directory: Arc<OwnedStore>,
 }
 
@@ -55,12 +55,12 @@ pub(crate) struct LocalLog {
     leadership: watch::Sender<Leadership>,
     /// Appends what network threads have put, at the end of their event loop tick, and answers. No other thread has to be woken
     /// for it.
-    append_at_end: AtEnd,
+    append_at_tick_end: DeferredWork,
     /// Held while noted changes are taken and applied, so that an older note never overtakes a newer one.
-    gathering: Mutex<()>,
+    flush_lock: Mutex<()>,
     writer: Mutex<Option<Worker>>,
     /// Space for what retention and a shutdown have to write on a full disk.
-    reserve: Arc<Reserve>,
+    reserve: Arc<DiskReserve>,
     pub(super) directory: Arc<OwnedStore>,
     /// Whether a master has recorded what the file `origin` said.
     is_original: bool,
@@ -74,8 +74,8 @@ impl Debug for LocalLog {
 
 impl LocalLog {
     /// Creates the log, and the topics and groups that every broker has.
-    pub(crate) fn open(parts: LocalParts) -> Result<Arc<Self>, OperationError> {
-        let LocalParts {
+    pub(crate) fn open(parts: LocalLogParts) -> Result<Arc<Self>, OperationError> {
+        let LocalLogParts {
             store,
             files,
             owner,
@@ -89,10 +89,11 @@ impl LocalLog {
             directory,
         } = parts;
         let appended = Arc::clone(&store);
-        let append_at_end: AtEnd = Arc::new(move || critical("an append", || appended.append_here()));
+        let append_at_tick_end: DeferredWork =
+            Arc::new(move || critical("an append", || appended.append_inline()));
         let leadership = match role {
-            HaRole::Master(_) => Leadership::Leads { term: 0 },
-            HaRole::Slave(_) => Leadership::Copies,
+            HaRole::Master(_) => Leadership::Leader { term: 0 },
+            HaRole::Slave(_) => Leadership::Slave,
         };
         let mut log = Self {
             store,
@@ -103,11 +104,11 @@ impl LocalLog {
             runtime,
             network,
             identity,
-            slaves_at_start: saved_slaves(&directory),
+            slaves_at_start: load_slave_count(&directory),
             ha_listener: Mutex::new(ha_listener),
             leadership: watch::Sender::new(leadership),
-            append_at_end,
-            gathering: Mutex::default(),
+            append_at_tick_end,
+            flush_lock: Mutex::default(),
             writer: Mutex::default(),
             reserve,
             directory,
@@ -115,7 +116,7 @@ impl LocalLog {
         };
         let expects_slaves = log.is_leader() && log.slaves_at_start > 0;
         if expects_slaves {
-            log.store.keep_for_slaves(0);
+            log.store.retain_for_slaves(0);
         }
         log.recover()?;
         // No read of the start can wait for a repair, but those of the broker's tasks must.
@@ -125,29 +126,31 @@ impl LocalLog {
 
     /// Brings the tables into line with the log, durably: after a kill, new messages would hide the reason for the changes.
     fn recover(&mut self) -> Result<(), OperationError> {
-        let recovery = if self.is_leader() { self.directory.facts().origin.into() } else { Recovery::Slave };
+        let recovery =
+            if self.is_leader() { self.directory.facts().origin.into() } else { RecoveryKind::Slave };
         let mut corrections = self.owner.reconcile(&self.store, recovery);
-        if recovery == Recovery::Slave {
+        if recovery == RecoveryKind::Slave {
             // The tables that a slave copies refer to its master's log. That of lite groups is corrected all the same: it has
             // positions that this log will grow past, and the next master may have none to replace it.
-            let own =
+            let local_tables =
                 self.files.files().filter(|(id, file)| file.sync_code().is_none() || *id == TableId::Lite);
-            let own: Vec<_> = own.map(|(table, _)| table).collect();
-            corrections.retain(|change| own.contains(&change.table));
+            let local_tables: Vec<_> = local_tables.map(|(table, _)| table).collect();
+            corrections.retain(|change| local_tables.contains(&change.table));
             if let Err(error) = self.directory.mark_slave() {
                 tracing::warn!(%error, "failed to write the file origin; consumers may skip messages if this slave becomes the master");
             }
         }
         let tables: BTreeSet<_> = corrections.iter().map(|change| change.table).collect();
-        let mut changes = self.owner.founding_changes(Stamp { at_ms: self.runtime.unix_ms(), term: 0 });
+        let mut changes =
+            self.owner.bootstrap_changes(ChangeStamp { at_ms: self.runtime.unix_ms(), term: 0 });
         changes.append(&mut corrections);
-        match self.files.change_now(&changes, &self.effects()) {
+        match self.files.apply_now(&changes, &self.effects()) {
             // A broker starts on a full disk too, so that an operator can make room on it.
             Ok(()) | Err(LogError::File(_)) => {}
             Err(error) => return Err(error.into()),
         }
         match tables.into_iter().try_for_each(|table| self.files.write_now(table)) {
-            Ok(()) => self.is_original = recovery != Recovery::Slave,
+            Ok(()) => self.is_original = recovery != RecoveryKind::Slave,
             Err(error) => {
                 tracing::warn!(%error, "failed to save the corrected offsets; a crash would undo the corrections")
             }
@@ -165,21 +168,25 @@ impl LocalLog {
         }
     }
 
-    pub(super) fn effects(&self) -> Effects {
-        Effects { store: Arc::clone(&self.store), owner: Arc::clone(&self.owner) }
+    pub(super) fn effects(&self) -> EffectTargets {
+        EffectTargets { store: Arc::clone(&self.store), owner: Arc::clone(&self.owner) }
     }
 
     /// Applies the noted changes. All are tried; the first error is returned.
-    fn make_noted(&self) -> Result<(), LogError> {
-        let _gathering = self.gathering.lock();
+    fn apply_buffered(&self) -> Result<(), LogError> {
+        let _flush_guard = self.flush_lock.lock();
         let mut outcome = Ok(());
-        for _ in 0..NOTED_MAX {
-            let noted = self.owner.noted_changes();
-            if noted.is_empty() {
+        for _ in 0..BUFFERED_BATCHES_MAX {
+            let buffered = self.owner.take_buffered_changes();
+            if buffered.is_empty() {
                 break;
             }
             let (sender, receiver) = std::sync::mpsc::channel();
-            self.files.propose(&noted, Box::new(move |outcome| drop(sender.send(outcome))), &self.effects());
+            self.files.propose(
+                &buffered,
+                Box::new(move |outcome| drop(sender.send(outcome))),
+                &self.effects(),
+            );
             // Noted changes belong to tables whose changes are in force when `propose` returns.
             let applied = receiver.try_recv().unwrap_or(Ok(()));
             outcome = outcome.and(applied);
@@ -189,45 +196,46 @@ impl LocalLog {
 
     /// Deletes expired segments if an operator has `asked` or the disk is full, and refills the reserve. The store deletes nothing
     /// behind its last checkpoint, and a new one needs space.
-    async fn clean_with_reserve(&self, asked: bool) -> Result<usize, OperationError> {
+    async fn clean_with_reserve(&self, is_manual: bool) -> Result<usize, OperationError> {
         let (store, reserve) = (Arc::clone(&self.store), Arc::clone(&self.reserve));
         let clean = move || {
-            let deleted = if reserve.release_if_short() || asked { store.clean(asked) } else { Ok(0) };
+            let deleted =
+                if reserve.release_if_disk_full() || is_manual { store.clean(is_manual) } else { Ok(0) };
             reserve.refill(0);
             deleted
         };
-        Ok(self.runtime.blocking(clean).await?)
+        Ok(self.runtime.run_blocking(clean).await?)
     }
 
     /// Writes everything to the disk. An error in one part ends no other part; the first one is returned.
     fn flush(&self) -> Result<(), OperationError> {
         self.writer.lock().take().iter().for_each(Worker::stop);
-        let is_released = self.reserve.release_if_short();
-        let noted = self.make_noted();
+        let is_released = self.reserve.release_if_disk_full();
+        let buffered = self.apply_buffered();
         // A snapshot of this run may be copied back over the file, which keeps its time of creation then.
         self.renew_origin();
         // The tables come first: if the broker is killed now, the log has what the store lacks, but no consumer's offset.
         let written = self.files.close(&self.effects());
-        self.store.shorten_close();
+        self.store.request_fast_close();
         let closed = self.store.close();
         if is_released {
             self.reserve.refill(0);
         }
         self.directory.release();
-        noted?;
+        buffered?;
         closed?;
         Ok(written?)
     }
 }
 
 impl BrokerLog for LocalLog {
-    fn append(&self, append: Append) {
-        let Append { queue, records, wait, is_awaited, admission, done } = append;
+    fn append(&self, append: MessageAppend) {
+        let MessageAppend { queue, records, wait, is_awaited, admission, done } = append;
         if let HaRole::Slave(_) = self.role {
-            return done.appended(Err(LogError::NotLeader { leader: None }));
+            return done.complete(Err(LogError::NotLeader { leader: None }));
         }
-        let is_appended_here = event_loop_tick::at_end(&self.append_at_end);
-        let requester = if is_awaited { Requester::Producer } else { Requester::Other };
+        let is_appended_here = event_loop_tick::defer(&self.append_at_tick_end);
+        let requester = if is_awaited { PutSource::Producer } else { PutSource::Other };
         self.store.put_as(admission, requester, Put { queue, records, wait, done }, is_appended_here);
     }
 
@@ -240,12 +248,12 @@ impl BrokerLog for LocalLog {
     }
 
     fn fence(&self, done: OnApplied) {
-        done(self.make_noted());
+        done(self.apply_buffered());
     }
 
     fn write_tables(&self, tables: &[TableId]) -> Result<(), LogError> {
         // On a full disk, no segment can be deleted before the table of uploads is written.
-        let is_released = self.reserve.release_if_short();
+        let is_released = self.reserve.release_if_disk_full();
         let written = tables.iter().try_for_each(|table| self.files.write_now(*table));
         if is_released {
             self.reserve.refill(0);
@@ -257,8 +265,8 @@ impl BrokerLog for LocalLog {
         self.files.write_changes_now(table)
     }
 
-    fn gather(&self) {
-        if let Err(error) = self.make_noted() {
+    fn flush_buffered(&self) {
+        if let Err(error) = self.apply_buffered() {
             tracing::error!(%error, "failed to store buffered consumer offsets");
         }
     }
@@ -276,7 +284,7 @@ impl BrokerLog for LocalLog {
             HaRole::Slave(slave) if !self.config.get().store.offset_check_in_slave => {
                 MissingOffset::MasterMayHaveIt { is_connected: slave.status.is_connected() }
             }
-            HaRole::Slave(_) | HaRole::Master(_) => MissingOffset::Wrong,
+            HaRole::Slave(_) | HaRole::Master(_) => MissingOffset::Invalid,
         }
     }
 
@@ -295,9 +303,9 @@ impl BrokerLog for LocalLog {
         super::ha::runtime_info(&self.role, &self.store, &self.runtime)
     }
 
-    fn note_slave_host(&self, host: std::net::IpAddr) {
+    fn record_slave_host(&self, host: std::net::IpAddr) {
         if let HaRole::Master(master) = &self.role {
-            master.hosts.note(host, self.runtime.now());
+            master.hosts.record(host, self.runtime.now());
         }
     }
 
@@ -309,8 +317,8 @@ impl BrokerLog for LocalLog {
         let writer = self.files.start(&self.runtime, &self.config.get(), self.effects());
         let failed = |source| OperationError::Threads { what: "the state files", source: Arc::new(source) };
         *self.writer.lock() = Some(writer.map_err(failed)?);
-        Ha::start(tasks, &self, self.ha_listener.lock().take());
-        tasks.until_stopped("disk reserve", async move {
+        HaService::start(tasks, &self, self.ha_listener.lock().take());
+        tasks.spawn_until_stopped("disk reserve", async move {
             loop {
                 self.runtime.grid().sleep(self.config.get().store.clean_interval.duration()).await;
                 if let Err(error) = self.clean_with_reserve(false).await {

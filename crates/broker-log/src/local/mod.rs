@@ -6,5 +6,5 @@ mod state_files;
 
 pub use ha::SlaveRole;
 pub(crate) use ha::{HaRole, bind as bind_ha};
-pub(crate) use local_log::{LocalLog, LocalParts};
+pub(crate) use local_log::{LocalLog, LocalLogParts};
 pub(crate) use state_files::StateFiles;

@@ -7,34 +7,34 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
-use config::{Identity, LiveConfig, RaftPeer, number_of};
-use disk::{Bug, Reserve, Segments, planted};
+use config::{Identity, LiveConfig, RaftPeer, parse_node_id};
+use disk::{Bug, DiskReserve, Segments, planted};
 use parking_lot::RwLock;
 use raft_log::{RaftLog, Role};
 use runtime::Runtime;
-use store::{Admission, MessageStore};
+use store::{AdmissionClass, MessageStore};
 use store_dir::OwnedStore;
 
-use super::appending::appends::Appends;
-use super::applying::apply::Applier;
+use super::appending::append_state::AppendState;
+use super::applying::applier::Applier;
 use super::clock::group_clock::GroupClock;
-use super::identity::naming::Naming;
+use super::identity::broker_name_state::BrokerNameState;
 use super::leading::leader_state::LeaderState;
-use super::leading::succession::Succession;
-use super::members::change_lock::ChangeLock;
+use super::leading::succession::SuccessionState;
+use super::members::membership_lock::MembershipLock;
 use super::members::replica_addresses::ReplicaAddresses;
 use super::retention::log_start::LogStart;
 use super::retention::retention_state::RetentionState;
-use super::status::group_record::GroupRecord;
+use super::status::group_monitor::GroupMonitor;
 use super::version::version_table::VersionTable;
 use crate::LogOwner;
 
 /// A replica and its parts.
 pub struct RaftReplica {
     // What the replica was started with. Every folder may use it.
-    pub(super) name: String,
+    pub(super) group_name: String,
     /// This replica's Raft node: the number in its `dLegerSelfId`.
-    pub(super) number: u64,
+    pub(super) node_id: u64,
     pub(super) peers: Vec<RaftPeer>,
     pub(super) config: Arc<LiveConfig>,
     pub(super) identity: Identity,
@@ -50,7 +50,7 @@ pub struct RaftReplica {
     pub(super) segments: Arc<Segments>,
     pub(super) store: Arc<MessageStore>,
     /// Space for what retention and a shutdown have to write on a full disk.
-    pub(super) reserve: Arc<Reserve>,
+    pub(super) reserve: Arc<DiskReserve>,
 
     // Replicated tables, which a folder changes by a proposal.
     pub(super) addresses: Arc<ReplicaAddresses>,
@@ -58,22 +58,22 @@ pub struct RaftReplica {
     pub(super) log_start: Arc<LogStart>,
 
     // The state of each folder.
-    pub(super) appends: Appends,
+    pub(super) append_state: AppendState,
     pub(super) applier: Arc<Applier>,
     pub(super) clock: Arc<GroupClock>,
-    pub(super) naming: Naming,
-    pub(super) state: Arc<LeaderState>,
-    pub(super) succession: Succession,
-    pub(super) member_change: ChangeLock,
+    pub(super) name_state: BrokerNameState,
+    pub(super) leader_state: Arc<LeaderState>,
+    pub(super) succession: SuccessionState,
+    pub(super) membership_lock: MembershipLock,
     pub(super) retention: RetentionState,
-    pub(super) record: GroupRecord,
+    pub(super) monitor: GroupMonitor,
 }
 
 impl std::fmt::Debug for RaftReplica {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RaftReplica")
-            .field("group", &self.name)
-            .field("node", &self.number)
+            .field("group", &self.group_name)
+            .field("node", &self.node_id)
             .finish_non_exhaustive()
     }
 }
@@ -107,18 +107,19 @@ impl RaftReplica {
     }
 
     /// The follower that this leader needs for a majority, if its disk has no room for an append of this kind.
-    pub fn follower_without_room(&self, admission: Admission) -> Option<u64> {
-        let limit = self.retention.room_limit()?;
+    pub fn follower_without_space(&self, admission: AdmissionClass) -> Option<u64> {
+        let limit = self.retention.space_limit()?;
         // The status also has the entries that are not committed, but it lags under load.
         let end = self.log.status().borrow().last_position.max(self.log.applied().1);
-        (end + admission.room_left(self.segments.segment_bytes()) > limit.room_until).then_some(limit.node)
+        (end + admission.reserved_bytes(self.segments.segment_bytes()) > limit.writable_until)
+            .then_some(limit.node)
     }
 
     /// The term for which this replica was elected. It may not serve yet: full disks can keep its first entry from committing.
     pub(super) fn elected_term(&self) -> Option<u64> {
         let status = self.log.status();
         let status = status.borrow();
-        (status.role == Role::Leader && status.leader == Some(self.number)).then_some(status.term)
+        (status.role == Role::Leader && status.leader == Some(self.node_id)).then_some(status.term)
     }
 
     /// The replicated log itself.
@@ -127,13 +128,13 @@ impl RaftReplica {
     }
 
     /// The members that `preferredLeaderIds` names, the most preferred first.
-    pub(super) fn preferred(&self) -> Vec<u64> {
-        self.config.get().raft.preferred().into_iter().filter_map(number_of).collect()
+    pub(super) fn preferred_leaders(&self) -> Vec<u64> {
+        self.config.get().raft.preferred().into_iter().filter_map(parse_node_id).collect()
     }
 
     /// The peers of the configuration by number.
     pub(super) fn peer_addresses(&self) -> BTreeMap<u64, String> {
-        let address = |peer: &RaftPeer| Some((number_of(&peer.id)?, peer.address.clone()));
+        let address = |peer: &RaftPeer| Some((parse_node_id(&peer.id)?, peer.address.clone()));
         self.peers.iter().filter_map(address).collect()
     }
 }

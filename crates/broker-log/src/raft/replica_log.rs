@@ -8,23 +8,23 @@ use daemon::Tasks;
 use disk::{Bug, planted};
 use futures_util::future::BoxFuture;
 use protocol::body::HARuntimeInfo;
-use raft_log::{Freshness, Placed, ProposeError, Ticket};
-use raft_rules::Reason;
+use raft_log::{CommitLocation, Freshness, ProposeError, Ticket};
+use raft_rules::TransferReason;
 use runtime::watch;
 
 use super::appending::stamper;
-use super::leading::leader_state::{Inside, TransferGuard};
+use super::leading::leader_state::{RequestGuard, TransferGuard};
 use super::replica::RaftReplica;
 use super::retention;
 use super::start::tasks;
 use crate::state::{Change, TableId, encode_changes};
 use crate::{
-    Append, BrokerLog, GroupVersion, Leadership, LogError, MissingOffset, OnApplied, OperationError,
+    BrokerLog, GroupVersion, Leadership, LogError, MessageAppend, MissingOffset, OnApplied, OperationError,
     Registration, UnknownCause,
 };
 
 /// How long a stop waits for the log.
-const STOP_WITHIN: Duration = Duration::from_secs(3);
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// A log that is stalled for longer may have lost the lead without knowing it: the others have elected another leader by then.
 const STALLED_MIN: Duration = Duration::from_millis(400);
 
@@ -36,7 +36,7 @@ impl Ticket for ChangeTicket {
         self
     }
 
-    fn done(self: Box<Self>, outcome: Result<Placed, ProposeError>) {
+    fn complete(self: Box<Self>, outcome: Result<CommitLocation, ProposeError>) {
         (self.0)(outcome.map(drop).map_err(LogError::from));
     }
 }
@@ -47,7 +47,7 @@ impl From<ProposeError> for LogError {
             // The caller gets the leader's address from the leadership, which knows the one for clients.
             ProposeError::NotLeader { .. } => Self::NotLeader { leader: None },
             ProposeError::Busy => Self::Busy,
-            ProposeError::Late => Self::Overloaded,
+            ProposeError::Expired => Self::Overloaded,
             ProposeError::TooLarge { bytes, bytes_max } => {
                 Self::TooLarge { bytes, bytes_max: bytes_max as u64 }
             }
@@ -66,57 +66,57 @@ impl RaftReplica {
 
     /// How up to date the tables here are.
     pub fn freshness(&self) -> Freshness {
-        if self.state.leads() && self.log.has_lease() {
+        if self.leader_state.is_serving() && self.log.has_lease() {
             return Freshness::Current;
         }
         let may_differ = !self.applier.integrity.is_readable() || self.log.is_retired();
         match self.log.freshness() {
             Freshness::Current if may_differ => Freshness::CatchingUp,
-            Freshness::CutOff if may_differ => Freshness::Unknown,
+            Freshness::Disconnected if may_differ => Freshness::Unknown,
             // A leader gets no heartbeats.
-            Freshness::Unknown if !may_differ && self.has_led_last() => Freshness::CutOff,
+            Freshness::Unknown if !may_differ && self.was_last_leader() => Freshness::Disconnected,
             freshness => freshness,
         }
     }
 
     /// Whether this replica has led since its start, and knows of no entry of a later leader that it lacks.
-    fn has_led_last(&self) -> bool {
-        self.naming.has_led() && self.log.leader_last() <= self.log.applied().0
+    fn was_last_leader(&self) -> bool {
+        self.name_state.has_led() && self.log.leader_last() <= self.log.applied().0
     }
 
     /// Whether this process was paused a moment ago, so that a request which it reads now may have waited that long.
-    pub fn may_read_late(&self) -> bool {
-        self.log.may_read_late()
+    pub fn may_read_stale(&self) -> bool {
+        self.log.may_read_stale()
     }
 
     /// Whether the leader of this term was replaced because it went silent, and did not hand over.
-    pub fn leader_went_silent(&self, term: u64) -> bool {
-        self.log.leader_went_silent(term)
+    pub fn leader_was_unresponsive(&self, term: u64) -> bool {
+        self.log.leader_was_unresponsive(term)
     }
 
     /// Where the other replicas of the group serve clients, as far as this one knows. Standbys are left out.
-    pub fn others(&self) -> Vec<String> {
+    pub fn peer_client_addresses(&self) -> Vec<String> {
         // The table keeps the addresses of former members. After a restore, those can be the replicas of the original group.
-        let members = self.members(|member| member.node != self.number && !member.is_standby);
-        self.addresses.of_all(|node| members.contains(&node))
+        let members = self.member_ids(|member| member.node != self.node_id && !member.is_standby);
+        self.addresses.matching(|node| members.contains(&node))
     }
 
     /// The same with the standbys, to which a balancer may still send clients after a move.
-    pub fn others_and_standbys(&self) -> Vec<String> {
-        let members = self.members(|member| member.node != self.number);
-        self.addresses.of_all(|node| members.contains(&node))
+    pub fn peer_and_standby_addresses(&self) -> Vec<String> {
+        let members = self.member_ids(|member| member.node != self.node_id);
+        self.addresses.matching(|node| members.contains(&node))
     }
 
     /// Whether this replica only keeps a copy, and stays out of the routes.
     pub fn is_standby(&self) -> bool {
-        self.log.status().borrow().is_standby(self.number)
+        self.log.status().borrow().is_standby(self.node_id)
     }
 
     /// The same, but only while this replica's log is stalled and cannot say who leads.
-    pub fn others_while_stalled(&self) -> Vec<String> {
+    pub fn peer_addresses_if_stalled(&self) -> Vec<String> {
         // A leader whose syncs hang hands over, and its log is stalled by the vote for the next one.
-        let stalled_for = self.stalled_for().max(self.log.sync_pace().slow_for);
-        if stalled_for < STALLED_MIN { Vec::new() } else { self.others() }
+        let stalled_for = self.stalled_for().max(self.log.sync_pace().slow_streak);
+        if stalled_for < STALLED_MIN { Vec::new() } else { self.peer_client_addresses() }
     }
 
     /// How long the log has been stalled. That of a retired replica has stopped on purpose.
@@ -125,75 +125,76 @@ impl RaftReplica {
     }
 
     /// Notes what another replica said meanwhile: it leads, in this term.
-    pub fn learn_leader(&self, term: u64, address: &str) {
+    pub fn record_newer_leader(&self, term: u64, address: &str) {
         if term > self.log.status().borrow().term {
-            self.succession.learn_leader(term, address);
+            self.succession.record_newer_leader(term, address);
         }
     }
 
     /// Since when, without interruption, another replica is known to lead.
     pub fn followed_since(&self) -> Option<Instant> {
-        self.state.followed_since()
+        self.leader_state.followed_since()
     }
 
     /// Whether a replica of the group has this address, in `dLegerPeers` or for clients. Only such a broker may name the client whose
     /// request it forwards.
     pub fn is_member(&self, ip: IpAddr) -> bool {
-        let is_there = |address: &str| {
+        let matches_ip = |address: &str| {
             let host = address.rsplit_once(':').map(|(host, _)| host.trim_matches(['[', ']']));
             host.and_then(|host| host.parse().ok()) == Some(ip)
         };
-        self.peers.iter().any(|peer| is_there(&peer.address)) || self.addresses.any(is_there)
+        self.peers.iter().any(|peer| matches_ip(&peer.address)) || self.addresses.any(matches_ip)
     }
 
-    pub(crate) fn enter(&self) -> Inside<'_> {
-        self.state.enter()
+    pub(crate) fn admit_request(&self) -> RequestGuard<'_> {
+        self.leader_state.admit_request()
     }
 
     pub(crate) fn defer_transfer(&self) -> TransferGuard {
-        self.state.defer_transfer()
+        self.leader_state.defer_transfer()
     }
 
     /// Transfers the leadership to another replica before a stop; false when none took over.
-    pub async fn hand_over(&self) -> bool {
+    pub async fn transfer_before_stop(&self) -> bool {
         // Without this, a leader that prefers this replica would transfer the leadership back while clients still look for the new
         // leader.
         self.log.set_stopping();
-        self.step_down(Reason::Stopping, None).await.is_ok()
+        self.step_down(TransferReason::Stopping, None).await.is_ok()
     }
 }
 
 impl BrokerLog for RaftReplica {
-    fn append(&self, append: Append) {
+    fn append(&self, append: MessageAppend) {
         if !self.store.admits(append.admission) {
-            self.store.count_refused();
-            return append.done.appended(Err(LogError::DiskFull));
+            self.store.count_rejected();
+            return append.done.complete(Err(LogError::DiskFull));
         }
-        if let Some(node) = self.follower_without_room(append.admission) {
-            self.store.count_refused();
-            return append.done.appended(Err(LogError::FollowerFull { node }));
+        if let Some(node) = self.follower_without_space(append.admission) {
+            self.store.count_rejected();
+            return append.done.complete(Err(LogError::FollowerFull { node }));
         }
-        let is_move = append.admission == store::Admission::Move;
-        let proposal = stamper::proposal(append, &self.appends.in_flight, &self.store, self.runtime.now());
+        let is_move = append.admission == store::AdmissionClass::Move;
+        let proposal =
+            stamper::make_proposal(append, &self.append_state.in_flight, &self.store, self.runtime.now());
         let Some(proposal) = proposal else { return };
         if is_move {
-            return self.log.propose_to_free_space(proposal);
+            return self.log.propose_for_retention(proposal);
         }
         self.log.queue(proposal);
-        self.appends.submit_queued();
+        self.append_state.submit_queued();
     }
 
     fn propose(&self, changes: &[Change], done: OnApplied) {
         // One entry that a member cannot read would end that member at every start.
-        let raises = changes.iter().any(|change| change.table == TableId::GroupVersion);
-        let needed = changes.iter().map(|change| change.table.since()).max().filter(|_| !raises);
+        let is_upgrade = changes.iter().any(|change| change.table == TableId::GroupVersion);
+        let needed = changes.iter().map(|change| change.table.since()).max().filter(|_| !is_upgrade);
         if let Err(error) =
             needed.map_or(Ok(()), |needed| self.group_version().require(needed, "this change"))
         {
             return done(Err(error));
         }
         self.log.queue_system(None, &encode_changes(changes), Box::new(ChangeTicket(done)));
-        self.appends.submit_queued();
+        self.append_state.submit_queued();
     }
 
     /// Proposes a change, which may be empty. For why this is no read index see docs/adr/0003-reads-go-through-the-log.md.
@@ -202,32 +203,32 @@ impl BrokerLog for RaftReplica {
             return done(Ok(()));
         }
         if planted(Bug::OffsetsUnreplicated) {
-            self.applier.apply_unreplicated(&self.owner.noted_changes());
+            self.applier.apply_unreplicated(&self.owner.take_buffered_changes());
             return self.propose(&[], done);
         }
-        self.propose_noted_and(done);
+        self.propose_buffered_with_fence(done);
     }
 
-    fn gather(&self) {
-        if !self.state.leads() {
+    fn flush_buffered(&self) {
+        if !self.leader_state.is_serving() {
             return;
         }
         if planted(Bug::OffsetsUnreplicated) {
-            return self.applier.apply_unreplicated(&self.owner.noted_changes());
+            return self.applier.apply_unreplicated(&self.owner.take_buffered_changes());
         }
-        self.propose_noted();
+        self.propose_buffered();
     }
 
     fn is_leader(&self) -> bool {
-        self.state.leads()
+        self.leader_state.is_serving()
     }
 
     fn has_lease(&self) -> bool {
-        self.state.leads() && (self.log.has_lease() || planted(Bug::DeposedLeaderServes))
+        self.leader_state.is_serving() && (self.log.has_lease() || planted(Bug::DeposedLeaderServes))
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.state.subscribe()
+        self.leader_state.subscribe()
     }
 
     fn group_version(&self) -> GroupVersion {
@@ -238,10 +239,10 @@ impl BrokerLog for RaftReplica {
         MissingOffset::MayBeAhead
     }
 
-    fn may_go_elsewhere(&self, refusal: &LogError) -> bool {
+    fn can_retry_elsewhere(&self, refusal: &LogError) -> bool {
         match refusal {
             LogError::NotLeader { .. } | LogError::FenceTimeout | LogError::Stopping => true,
-            LogError::DiskFull => self.succession.look_for_room(&self.state),
+            LogError::DiskFull => self.succession.start_space_search(&self.leader_state),
             _ => false,
         }
     }
@@ -249,19 +250,19 @@ impl BrokerLog for RaftReplica {
     /// The leader has id 0. A follower has an id of its own, as in DLedger: its number + 1. Id and term are read at the same time,
     /// or a deposed leader could register with a new term.
     fn registration(&self) -> Registration {
-        let follower_id = i64::try_from(self.number).unwrap_or(i64::MAX - 1) + 1;
-        let (broker_id, term) = match self.state.current() {
-            Leadership::Leads { term } if !self.state.is_beginning() => (0, term),
-            Leadership::Leads { term }
-            | Leadership::Follows { term, .. }
+        let follower_id = i64::try_from(self.node_id).unwrap_or(i64::MAX - 1) + 1;
+        let (broker_id, term) = match self.leader_state.current() {
+            Leadership::Leader { term } if !self.leader_state.is_starting_term() => (0, term),
+            Leadership::Leader { term }
+            | Leadership::Follower { term, .. }
             | Leadership::Leaderless { term } => (follower_id, term),
-            Leadership::Copies => (follower_id, 0),
+            Leadership::Slave => (follower_id, 0),
         };
         Registration { broker_id, own_id: follower_id, term: Some(i64::try_from(term).unwrap_or(i64::MAX)) }
     }
 
     fn ha_status(&self) -> HARuntimeInfo {
-        self.as_master_and_slaves()
+        self.ha_runtime_info()
     }
 
     fn delete_expired(&self) -> BoxFuture<'_, Result<usize, OperationError>> {
@@ -275,18 +276,18 @@ impl BrokerLog for RaftReplica {
 
     fn close(&self) -> BoxFuture<'_, Result<(), OperationError>> {
         Box::pin(async {
-            self.store.shorten_close();
-            let mut is_released = self.reserve.release_if_short();
+            self.store.request_fast_close();
+            let mut is_released = self.reserve.release_if_disk_full();
             // This replica may have been elected after the transfer of its planned stop, or that stop was hurried.
-            if !self.hand_over().await {
+            if !self.transfer_before_stop().await {
                 tracing::warn!("shutting down without a leadership transfer");
             }
-            self.finish_before_stop().await;
+            self.drain_before_stop().await;
             // The disk can fill up during the hand-over, for example when another broker on it has stopped and refills its reserve.
             let stopped =
-                self.log.stop_with(STOP_WITHIN, || is_released |= self.reserve.release_if_short()).await;
+                self.log.stop_with(STOP_TIMEOUT, || is_released |= self.reserve.release_if_disk_full()).await;
             // Not earlier: the store writes its last checkpoint only if no entry was applied after this save.
-            if let Err(error) = self.applier.save_whole() {
+            if let Err(error) = self.applier.save_full() {
                 tracing::warn!(%error, "failed to save the tables; they can be rebuilt from the log");
             }
             stopped?;

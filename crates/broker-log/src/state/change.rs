@@ -14,7 +14,7 @@ use crate::GroupVersion;
 const FORMAT_VERSION: u8 = 1;
 /// Encoded changes can follow others without these first bytes.
 pub(crate) const VERSION_BYTES: usize = size_of_val(&FORMAT_VERSION);
-const HEAD_BYTES: usize = 1 + 4;
+const HEADER_BYTES: usize = 1 + 4;
 
 /// One change of one table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Change {
 
     /// The size of the change in an entry.
     pub(crate) fn encoded_bytes(&self) -> usize {
-        HEAD_BYTES + self.bytes.len()
+        HEADER_BYTES + self.bytes.len()
     }
 }
 
@@ -103,15 +103,15 @@ pub(crate) fn decode_changes(bytes: &[u8]) -> Result<Vec<Change>, StateError> {
     let mut at = 1;
     while at < bytes.len() {
         let torn = StateError::Torn { at };
-        let Some(&[table, ref length @ ..]) = bytes[at..].first_chunk::<HEAD_BYTES>() else {
+        let Some(&[table, ref length @ ..]) = bytes[at..].first_chunk::<HEADER_BYTES>() else {
             return Err(torn);
         };
-        let begin = at + HEAD_BYTES;
-        let Some(change) = bytes.get(begin..begin + u32::from_be_bytes(*length) as usize) else {
+        let start = at + HEADER_BYTES;
+        let Some(change) = bytes.get(start..start + u32::from_be_bytes(*length) as usize) else {
             return Err(torn);
         };
         changes.push(Change { table: table.try_into()?, bytes: change.to_vec() });
-        at = begin + change.len();
+        at = start + change.len();
     }
     Ok(changes)
 }

@@ -21,12 +21,12 @@ pub struct Digest {
 
 impl Digest {
     /// The digest of encoded state.
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn from_bytes(bytes: &[u8]) -> Self {
         Self { hash: crc_fast::checksum(Crc64Nvme, bytes), size: bytes.len() as u64 }
     }
 
     /// The digest of one offset in the queue with these names and this id.
-    pub fn of_offset(names: &[&str], queue: u32, offset: u64) -> Self {
+    pub fn from_offset(names: &[&str], queue: u32, offset: u64) -> Self {
         let mut name = crc_fast::Digest::new(Crc64Nvme);
         for part in names {
             name.update(part.as_bytes());
@@ -66,15 +66,15 @@ mod tests {
 
     #[test]
     fn two_queues_that_swap_their_offsets_have_another_digest() {
-        let of = |queue, offset| Digest::of_offset(&["T"], queue, offset);
-        assert_eq!(of(0, 1) + of(1, 2), of(1, 2) + of(0, 1));
-        assert_ne!(of(0, 1) + of(1, 2), of(0, 2) + of(1, 1));
-        assert_ne!(Digest::of_offset(&["ab", "c"], 0, 1), Digest::of_offset(&["a", "bc"], 0, 1));
-        assert_eq!(of(0, 1) + of(1, 2) - of(1, 2), of(0, 1));
+        let digest = |queue, offset| Digest::from_offset(&["T"], queue, offset);
+        assert_eq!(digest(0, 1) + digest(1, 2), digest(1, 2) + digest(0, 1));
+        assert_ne!(digest(0, 1) + digest(1, 2), digest(0, 2) + digest(1, 1));
+        assert_ne!(Digest::from_offset(&["ab", "c"], 0, 1), Digest::from_offset(&["a", "bc"], 0, 1));
+        assert_eq!(digest(0, 1) + digest(1, 2) - digest(1, 2), digest(0, 1));
     }
 
     #[test]
     fn a_table_without_bytes_adds_nothing() {
-        assert_eq!(Digest::of(&[]), Digest::default());
+        assert_eq!(Digest::from_bytes(&[]), Digest::default());
     }
 }

@@ -13,7 +13,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use disk::{Disk, DiskError, DiskFile, OpenHow, read_whole};
+use disk::{Disk, DiskError, DiskFile, OpenMode, read_file};
 
 /// "TRICHNG" and the version of the format.
 const MAGIC: [u8; 8] = *b"TRICHNG1";
@@ -27,28 +27,28 @@ pub(crate) struct Journal {
     path: PathBuf,
     /// A smaller table is written whole.
     large_bytes: u64,
-    state: State,
+    state: JournalState,
 }
 
 #[derive(Debug)]
-enum State {
+enum JournalState {
     /// There is no journal. One can begin if the table's file is large, and has this text.
-    Absent(Option<Base>),
+    Absent(Option<JournalBase>),
     /// The journal has `end` bytes.
-    Open { file: Arc<dyn DiskFile>, base: Base, end: u64 },
+    Open { file: Arc<dyn DiskFile>, base: JournalBase, end: u64 },
     /// There may be a journal, which takes no more changes.
     Closed,
 }
 
 /// What a journal has to know of the text in the table's file.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Base {
+pub(crate) struct JournalBase {
     checksum: u32,
     bytes: u64,
 }
 
-impl Base {
-    pub(crate) fn of(text: &[u8]) -> Self {
+impl JournalBase {
+    pub(crate) fn from_text(text: &[u8]) -> Self {
         Self { checksum: crc32fast::hash(text), bytes: text.len() as u64 }
     }
 }
@@ -57,20 +57,20 @@ impl Journal {
     /// The journal of the table in this file. It takes changes once the table was read or written, if that has `large_bytes` or more.
     pub(crate) fn new(disk: Arc<dyn Disk>, table: &Path, large_bytes: u64) -> Self {
         let path = table.with_added_extension("changes");
-        Self { disk, table: table.to_owned(), path, large_bytes, state: State::Closed }
+        Self { disk, table: table.to_owned(), path, large_bytes, state: JournalState::Closed }
     }
 
     /// Returns the changes that follow `base`, the text that was found in the table's file.
-    pub(crate) fn read(&mut self, base: Option<Base>) -> Result<Vec<Vec<u8>>, DiskError> {
+    pub(crate) fn read(&mut self, base: Option<JournalBase>) -> Result<Vec<Vec<u8>>, DiskError> {
         let Self { disk, path, .. } = &*self;
-        let Some(content) = read_whole(&**disk, path)? else {
-            self.begin_behind(base);
+        let Some(content) = read_file(&**disk, path)? else {
+            self.reset_to(base);
             return Ok(Vec::new());
         };
         // The last process may have been killed before its sync, and clients see these changes from now on.
-        let synced = disk.open(path, OpenHow::Write).and_then(|file| file.sync_data());
+        let synced = disk.open(path, OpenMode::Write).and_then(|file| file.sync_data());
         synced.map_err(|error| DiskError::io("sync", path, error))?;
-        let Some(mut rest) = base.and_then(|base| content.strip_prefix(&head(base.checksum)[..])) else {
+        let Some(mut rest) = base.and_then(|base| content.strip_prefix(&header(base.checksum)[..])) else {
             tracing::info!(path = %path.display(), "ignoring this journal: it belongs to another version of its table");
             return Ok(Vec::new());
         };
@@ -82,42 +82,44 @@ impl Journal {
     }
 
     /// Whether `append` may be called.
-    pub(crate) fn takes_changes(&self) -> bool {
-        matches!(self.state, State::Absent(Some(_)) | State::Open { .. })
+    pub(crate) fn accepts_changes(&self) -> bool {
+        matches!(self.state, JournalState::Absent(Some(_)) | JournalState::Open { .. })
     }
 
     /// How many bytes it takes until it is as large as the table's file. Writing that file again then costs no more than the changes did.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn remaining_capacity(&self) -> usize {
         let bytes = match self.state {
-            State::Absent(Some(base)) => base.bytes,
-            State::Open { base, end, .. } => base.bytes.saturating_sub(end),
-            State::Absent(None) | State::Closed => 0,
+            JournalState::Absent(Some(base)) => base.bytes,
+            JournalState::Open { base, end, .. } => base.bytes.saturating_sub(end),
+            JournalState::Absent(None) | JournalState::Closed => 0,
         };
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
     /// Takes no more changes until the table's file is replaced. For a caller that has left changes out.
     pub(crate) fn close(&mut self) {
-        self.state = if self.exists() { State::Closed } else { State::Absent(None) };
+        self.state = if self.exists() { JournalState::Closed } else { JournalState::Absent(None) };
     }
 
     /// Whether the table's file may lack changes that the journal has.
     pub(crate) fn exists(&self) -> bool {
-        !matches!(self.state, State::Absent(_))
+        !matches!(self.state, JournalState::Absent(_))
     }
 
     /// Appends changes, durably.
     pub(crate) fn append(&mut self, changes: &[&[u8]]) -> Result<(), DiskError> {
         let failed = |error| DiskError::io("write", &self.path, error);
-        let (file, base, end, mut bytes) = match std::mem::replace(&mut self.state, State::Closed) {
-            State::Open { file, base, end } => (file, base, end, Vec::new()),
-            State::Absent(Some(base)) => {
+        let (file, base, end, mut bytes) = match std::mem::replace(&mut self.state, JournalState::Closed) {
+            JournalState::Open { file, base, end } => (file, base, end, Vec::new()),
+            JournalState::Absent(Some(base)) => {
                 // The table may hold passwords.
-                let file = self.disk.open(&self.path, OpenHow::CreatePrivate).map_err(failed)?;
+                let file = self.disk.open(&self.path, OpenMode::CreatePrivate).map_err(failed)?;
                 self.disk.copy_access(&self.table, &self.path).map_err(failed)?;
-                (file, base, 0, head(base.checksum))
+                (file, base, 0, header(base.checksum))
             }
-            State::Absent(None) | State::Closed => unreachable!("this journal takes no changes"),
+            JournalState::Absent(None) | JournalState::Closed => {
+                unreachable!("this journal takes no changes")
+            }
         };
         for change in changes {
             let length = (change.len() as u32).to_be_bytes();
@@ -125,9 +127,9 @@ impl Journal {
         }
         file.write_at(end, &bytes).and_then(|()| file.sync_data()).map_err(failed)?;
         if end == 0 {
-            self.sync_name().map_err(failed)?;
+            self.sync_directory().map_err(failed)?;
         }
-        self.state = State::Open { file, base, end: end + bytes.len() as u64 };
+        self.state = JournalState::Open { file, base, end: end + bytes.len() as u64 };
         Ok(())
     }
 
@@ -138,23 +140,23 @@ impl Journal {
         disk::replace_file(&*self.disk, &self.table, text)?;
         if self.exists() && self.disk.exists(&self.path) {
             // The new text may equal the one that the journal continues, so a power cut must not bring the journal back.
-            let removed = self.disk.remove(&self.path).and_then(|()| self.sync_name());
+            let removed = self.disk.remove(&self.path).and_then(|()| self.sync_directory());
             removed.map_err(|error| DiskError::io("remove", &self.path, error))?;
         }
-        self.begin_behind(Some(Base::of(text)));
+        self.reset_to(Some(JournalBase::from_text(text)));
         Ok(())
     }
 
-    fn begin_behind(&mut self, base: Option<Base>) {
-        self.state = State::Absent(base.filter(|base| base.bytes >= self.large_bytes));
+    fn reset_to(&mut self, base: Option<JournalBase>) {
+        self.state = JournalState::Absent(base.filter(|base| base.bytes >= self.large_bytes));
     }
 
-    fn sync_name(&self) -> std::io::Result<()> {
+    fn sync_directory(&self) -> std::io::Result<()> {
         self.path.parent().map_or(Ok(()), |directory| self.disk.sync_dir(directory))
     }
 }
 
-fn head(checksum: u32) -> Vec<u8> {
+fn header(checksum: u32) -> Vec<u8> {
     [&MAGIC[..], &checksum.to_be_bytes()].concat()
 }
 
@@ -168,11 +170,11 @@ fn checksum(length: [u8; 4], change: &[u8]) -> [u8; 4] {
 
 /// Takes the next change, unless it is torn.
 fn take_change(rest: &mut &[u8]) -> Option<Vec<u8>> {
-    let (length, behind) = rest.split_first_chunk()?;
-    let (claimed, behind) = behind.split_first_chunk()?;
-    let (change, behind) = behind.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-    (checksum(*length, change) == *claimed).then(|| {
-        *rest = behind;
+    let (length, tail) = rest.split_first_chunk()?;
+    let (stored_checksum, tail) = tail.split_first_chunk()?;
+    let (change, tail) = tail.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+    (checksum(*length, change) == *stored_checksum).then(|| {
+        *rest = tail;
         change.to_vec()
     })
 }

@@ -5,29 +5,29 @@
 //! meaning: a table has a number in [`TableId`], and a change is bytes.
 
 mod change;
-mod copies;
-mod cut;
+mod chunking;
 mod digest;
 mod encoding;
 mod journal;
+mod pretty_json;
+mod shadowed_tables;
 mod table;
 mod table_id;
 mod tables;
 #[cfg(test)]
 pub(crate) mod test_table;
-mod text;
 mod version;
 
 pub use change::{Change, StateError};
 pub(crate) use change::{VERSION_BYTES, decode_changes, encode_changes};
-pub(crate) use copies::{CopiedTables, Extent, FrozenDigest, FrozenTables};
-pub use cut::cut;
-pub(crate) use cut::entries;
+pub(crate) use chunking::group_into_entries;
+pub use chunking::split_into_changes;
 pub use digest::Digest;
 pub use encoding::{as_text, decode, encode, read_file};
-pub(crate) use journal::{Base, Journal};
-pub use table::{Deleted, Effect, FrozenTable, Keep, Table, TableFile};
+pub(crate) use journal::{Journal, JournalBase};
+pub use pretty_json::pretty;
+pub(crate) use shadowed_tables::{FrozenDigest, FrozenTables, SaveExtent, ShadowedTables};
+pub use table::{DeletedObject, Effect, FrozenTable, Persistence, Table, TableFile};
 pub use table_id::TableId;
 pub use tables::Tables;
-pub use text::pretty;
-pub use version::{Stamp, next_version};
+pub use version::{ChangeStamp, next_version};

@@ -28,7 +28,7 @@ pub trait Table: Send + Sync + Debug {
     }
 
     /// Removes the entries of a deleted topic or group, within the same change. Called on every replica.
-    fn forget(&self, _deleted: Deleted<'_>) {}
+    fn remove_deleted(&self, _deleted: DeletedObject<'_>) {}
 
     /// Encodes the whole table.
     fn snapshot(&self) -> Vec<u8>;
@@ -39,7 +39,7 @@ pub trait Table: Send + Sync + Debug {
     /// What replicas compare: the same after the same entries. A table that is large and always changing keeps it up to date instead
     /// of encoding itself.
     fn digest(&self) -> Digest {
-        Digest::of(&self.snapshot())
+        Digest::from_bytes(&self.snapshot())
     }
 
     /// An empty table of the same kind, for a table that may become large. It changes only through `apply` and `restore`, and then
@@ -57,7 +57,7 @@ pub trait Table: Send + Sync + Debug {
 
     /// Notes the content of a noted change again, unless it was noted again since. The log refused the change, or its outcome is
     /// unknown.
-    fn note_again(&self, _change: &[u8]) {}
+    fn rebuffer(&self, _change: &[u8]) {}
 
     /// The table's file, if it has one: the classic modes keep the table there.
     fn file(&self) -> Option<&dyn TableFile> {
@@ -84,15 +84,15 @@ pub trait TableFile {
     }
 
     /// When the file is written.
-    fn keep(&self) -> Keep;
+    fn persistence(&self) -> Persistence;
 
     /// Whether this change is answered only when the file has it.
-    fn is_kept_first(&self, _change: &[u8]) -> bool {
-        self.keep() == Keep::BeforeSeen
+    fn is_write_ahead(&self, _change: &[u8]) -> bool {
+        self.persistence() == Persistence::WriteAhead
     }
 
     /// On a slave: whether clients have changed the table here, and the master has not got that yet.
-    fn has_own_changes(&self) -> bool {
+    fn has_local_changes(&self) -> bool {
         false
     }
 
@@ -103,13 +103,13 @@ pub trait TableFile {
     }
 
     /// On a slave: the master has answered one of these requests.
-    fn master_answered(&self, _request: &RemotingCommand) {}
+    fn on_master_response(&self, _request: &RemotingCommand) {}
 
     /// On a slave: the table has loaded its master's text.
-    fn adopted(&self) {}
+    fn on_adopted(&self) {}
 
     /// How often to check whether the file must be written.
-    fn period(&self, config: &Config) -> Duration {
+    fn flush_interval(&self, config: &Config) -> Duration {
         config.broker.flush_consumer_offset.duration()
     }
 
@@ -129,7 +129,7 @@ pub trait TableFile {
     }
 
     /// A number that grows with each change, so that an unchanged table need not be written again.
-    fn changes(&self) -> u64;
+    fn revision(&self) -> u64;
 
     /// Replaces this table by that of a file or a master; returns whether they differed.
     fn load(&self, text: &[u8]) -> Result<bool, StateError>;
@@ -137,18 +137,18 @@ pub trait TableFile {
 
 /// When a file is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Keep {
+pub enum Persistence {
     /// Before the change becomes visible: a crash must not take back what a client has seen.
-    BeforeSeen,
+    WriteAhead,
     /// Periodically, and at a clean stop: the changes are frequent, and consumers can continue with an older value. Such a table
     /// refers to messages, so its file is written after the corresponding part of the log is on the disk: a power cut must not
     /// take messages that the file calls delivered or consumed.
-    FromTimeToTime,
+    Periodic,
 }
 
 /// The objects that an administrator can delete, and that other tables may refer to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Deleted<'a> {
+pub enum DeletedObject<'a> {
     /// A topic, with its queues.
     Topic(&'a str),
     /// A consumer group. Its offsets may stay: a change of their own deletes them.
@@ -183,11 +183,11 @@ pub enum Effect {
 
 impl Effect {
     /// The deleted object, if there is one.
-    pub(crate) fn deleted(&self) -> Option<Deleted<'_>> {
+    pub(crate) fn deleted(&self) -> Option<DeletedObject<'_>> {
         match self {
-            Self::QueuesDeleted { topic } => Some(Deleted::Topic(topic)),
-            Self::GroupDeleted { group } => Some(Deleted::Group(group)),
-            Self::OffsetsDeleted { topic } => Some(Deleted::Offsets(topic)),
+            Self::QueuesDeleted { topic } => Some(DeletedObject::Topic(topic)),
+            Self::GroupDeleted { group } => Some(DeletedObject::Group(group)),
+            Self::OffsetsDeleted { topic } => Some(DeletedObject::Offsets(topic)),
             Self::TopicsChanged | Self::DigestDue => None,
         }
     }

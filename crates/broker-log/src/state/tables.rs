@@ -31,7 +31,7 @@ impl Tables {
     }
 
     /// The tables with these numbers.
-    pub(super) fn only(&self, ids: &[TableId]) -> Self {
+    pub(super) fn subset(&self, ids: &[TableId]) -> Self {
         Self {
             tables: self.tables.iter().filter(|table| ids.contains(&table.id())).cloned().collect(),
             omitted: self.omitted.iter().filter(|empty| ids.contains(&empty.table)).cloned().collect(),
@@ -56,11 +56,11 @@ impl Tables {
     pub(crate) fn apply(&self, changes: &[Change]) -> Result<Vec<Effect>, StateError> {
         let mut effects = Vec::new();
         for change in changes {
-            let mut followed = self.get(change.table)?.apply(&change.bytes)?;
-            for deleted in followed.iter().filter_map(Effect::deleted) {
-                self.tables.iter().for_each(|table| table.forget(deleted));
+            let mut new_effects = self.get(change.table)?.apply(&change.bytes)?;
+            for deleted in new_effects.iter().filter_map(Effect::deleted) {
+                self.tables.iter().for_each(|table| table.remove_deleted(deleted));
             }
-            effects.append(&mut followed);
+            effects.append(&mut new_effects);
         }
         Ok(effects)
     }
@@ -97,12 +97,12 @@ impl Tables {
     }
 
     /// Whether a file must be written before these changes are answered.
-    pub(crate) fn are_kept_first(&self, changes: &[Change]) -> bool {
-        let is_kept_first = |change: &Change| {
+    pub(crate) fn need_write_ahead(&self, changes: &[Change]) -> bool {
+        let is_write_ahead = |change: &Change| {
             let file = self.get(change.table).ok().and_then(|table| table.file());
-            file.is_some_and(|file| file.is_kept_first(&change.bytes))
+            file.is_some_and(|file| file.is_write_ahead(&change.bytes))
         };
-        changes.iter().any(is_kept_first)
+        changes.iter().any(is_write_ahead)
     }
 
     /// The tables that are kept in files.

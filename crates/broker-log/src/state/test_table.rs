@@ -8,7 +8,9 @@ use parking_lot::Mutex;
 use protocol::RequestCode;
 use serde::{Deserialize, Serialize};
 
-use super::{Change, Deleted, Effect, Keep, StateError, Table, TableFile, TableId, decode, encode};
+use super::{
+    Change, DeletedObject, Effect, Persistence, StateError, Table, TableFile, TableId, decode, encode,
+};
 
 type Entries = BTreeMap<String, i64>;
 
@@ -40,29 +42,37 @@ pub(crate) fn config_at(root: &str) -> config::Config {
 pub(crate) struct TestTable {
     id: TableId,
     file: &'static str,
-    keep: Keep,
+    persistence: Persistence,
     entries: Mutex<Entries>,
-    changes: AtomicU64,
+    revision: AtomicU64,
     /// The entries at the last `take_unsaved`.
-    taken: Mutex<Entries>,
+    last_saved: Mutex<Entries>,
     is_small: bool,
 }
 
 impl TestTable {
     /// A table whose changes are in this file before a client sees them.
-    pub(crate) fn kept_before_seen(id: TableId, file: &'static str) -> Self {
-        let (entries, changes, taken) = Default::default();
-        Self { id, file, keep: Keep::BeforeSeen, entries, changes, taken, is_small: false }
+    pub(crate) fn write_ahead(id: TableId, file: &'static str) -> Self {
+        let (entries, changes, last_saved) = Default::default();
+        Self {
+            id,
+            file,
+            persistence: Persistence::WriteAhead,
+            entries,
+            revision: changes,
+            last_saved,
+            is_small: false,
+        }
     }
 
     /// A table without a copy.
     pub(crate) fn small(id: TableId) -> Self {
-        Self { is_small: true, ..Self::kept_before_seen(id, "") }
+        Self { is_small: true, ..Self::write_ahead(id, "") }
     }
 
     /// A table that refers to messages, and is written to this file from time to time.
-    pub(crate) fn kept_from_time_to_time(id: TableId, file: &'static str) -> Self {
-        Self { keep: Keep::FromTimeToTime, ..Self::kept_before_seen(id, file) }
+    pub(crate) fn periodic(id: TableId, file: &'static str) -> Self {
+        Self { persistence: Persistence::Periodic, ..Self::write_ahead(id, file) }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<i64> {
@@ -75,7 +85,7 @@ impl TestTable {
 
     fn replace(&self, entries: Entries) -> bool {
         let differs = std::mem::replace(&mut *self.entries.lock(), entries.clone()) != entries;
-        self.changes.fetch_add(u64::from(differs), Relaxed);
+        self.revision.fetch_add(u64::from(differs), Relaxed);
         differs
     }
 }
@@ -101,14 +111,14 @@ impl Table for TestTable {
 
     fn apply(&self, bytes: &[u8]) -> Result<Vec<Effect>, StateError> {
         let deleted = change(&mut self.entries.lock(), decode(self.id, bytes)?);
-        self.changes.fetch_add(1, Relaxed);
+        self.revision.fetch_add(1, Relaxed);
         Ok(deleted.map(|topic| Effect::QueuesDeleted { topic }).into_iter().collect())
     }
 
-    fn forget(&self, deleted: Deleted<'_>) {
-        if let Deleted::Topic(name) = deleted {
+    fn remove_deleted(&self, deleted: DeletedObject<'_>) {
+        if let DeletedObject::Topic(name) = deleted {
             self.entries.lock().remove(name);
-            self.changes.fetch_add(1, Relaxed);
+            self.revision.fetch_add(1, Relaxed);
         }
     }
 
@@ -122,8 +132,8 @@ impl Table for TestTable {
     }
 
     fn new_copy(&self) -> Option<Arc<dyn Table>> {
-        let Self { id, file, keep, .. } = *self;
-        (!self.is_small).then(|| Arc::new(Self { keep, ..Self::kept_before_seen(id, file) }) as _)
+        let Self { id, file, persistence, .. } = *self;
+        (!self.is_small).then(|| Arc::new(Self { persistence, ..Self::write_ahead(id, file) }) as _)
     }
 
     fn file(&self) -> Option<&dyn TableFile> {
@@ -140,8 +150,8 @@ impl TableFile for TestTable {
         None
     }
 
-    fn keep(&self) -> Keep {
-        self.keep
+    fn persistence(&self) -> Persistence {
+        self.persistence
     }
 
     fn text_after(&self, changes: &[&[u8]]) -> Result<Option<Vec<u8>>, StateError> {
@@ -158,15 +168,15 @@ impl TableFile for TestTable {
 
     fn take_unsaved(&self, bytes_max: usize) -> Option<Vec<Change>> {
         let now = self.entries.lock().clone();
-        let before = std::mem::replace(&mut *self.taken.lock(), now.clone());
+        let before = std::mem::replace(&mut *self.last_saved.lock(), now.clone());
         let changed = now.iter().filter(|(name, number)| before.get(*name) != Some(number));
         let changes: Vec<Change> = changed.map(|(name, number)| put(self.id, name, *number)).collect();
         let fits = changes.iter().map(Change::encoded_bytes).sum::<usize>() <= bytes_max;
         (fits && before.keys().all(|name| now.contains_key(name))).then_some(changes)
     }
 
-    fn changes(&self) -> u64 {
-        self.changes.load(Relaxed)
+    fn revision(&self) -> u64 {
+        self.revision.load(Relaxed)
     }
 
     fn load(&self, text: &[u8]) -> Result<bool, StateError> {

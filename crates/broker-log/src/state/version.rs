@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The time and the term of a change. They are part of the change, so that replicas agree.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stamp {
+pub struct ChangeStamp {
     /// Milliseconds since 1970.
     pub at_ms: i64,
     /// The term of the leader that made the change; 0 in the classic modes.
@@ -13,6 +13,6 @@ pub struct Stamp {
 }
 
 /// The version after one more change.
-pub fn next_version(version: &DataVersion, stamp: Stamp) -> DataVersion {
+pub fn next_version(version: &DataVersion, stamp: ChangeStamp) -> DataVersion {
     DataVersion { state_version: stamp.term, timestamp: stamp.at_ms, counter: version.counter + 1 }
 }

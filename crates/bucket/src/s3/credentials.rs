@@ -22,15 +22,18 @@ const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 6] = [
     ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", AmazonS3ConfigKey::ContainerAuthorizationTokenFile),
 ];
 
-const NONE: &str = "no credentials: set objectStoreAccessKey and objectStoreSecretKey, objectStoreCredentialsFile, the \
+const NO_CREDENTIALS: &str = "no credentials: set objectStoreAccessKey and objectStoreSecretKey, objectStoreCredentialsFile, the \
                     variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or objectStoreInstanceRole=true";
 
 /// Gives the builder its credentials.
-pub(super) fn signing(builder: AmazonS3Builder, source: &Credentials) -> Result<AmazonS3Builder, String> {
+pub(super) fn with_credentials(
+    builder: AmazonS3Builder,
+    source: &Credentials,
+) -> Result<AmazonS3Builder, String> {
     let fixed = match source {
         Credentials::Keys { id, secret } => credential(id, secret, None)?,
         Credentials::File(path) => {
-            let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
+            let profile = env_var("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
             let last = Mutex::new((Arc::new(read(path, &profile)?), false));
             return Ok(builder.with_credentials(Arc::new(FileProvider {
                 path: path.clone(),
@@ -39,15 +42,15 @@ pub(super) fn signing(builder: AmazonS3Builder, source: &Credentials) -> Result<
             })));
         }
         Credentials::Environment { or_instance_role } => {
-            match (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")) {
+            match (env_var("AWS_ACCESS_KEY_ID"), env_var("AWS_SECRET_ACCESS_KEY")) {
                 (Some(id), Some(secret)) => {
-                    credential(&id, &secret, variable("AWS_SESSION_TOKEN").as_deref())?
+                    credential(&id, &secret, env_var("AWS_SESSION_TOKEN").as_deref())?
                 }
                 (None, None) if *or_instance_role => {
-                    let set = ROLE_VARIABLES.iter().filter_map(|(name, key)| Some((*key, variable(name)?)));
+                    let set = ROLE_VARIABLES.iter().filter_map(|(name, key)| Some((*key, env_var(name)?)));
                     return Ok(set.fold(builder, |builder, (key, value)| builder.with_config(key, value)));
                 }
-                (None, None) => return Err(NONE.to_owned()),
+                (None, None) => return Err(NO_CREDENTIALS.to_owned()),
                 _ => {
                     return Err("set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither".to_owned());
                 }
@@ -58,7 +61,7 @@ pub(super) fn signing(builder: AmazonS3Builder, source: &Credentials) -> Result<
 }
 
 /// A secret that was made from a file often ends with a line break.
-fn variable(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
@@ -75,8 +78,8 @@ fn credential(id: &str, secret: &str, token: Option<&str>) -> Result<AwsCredenti
 }
 
 fn read(path: &Path, profile: &str) -> Result<AwsCredential, String> {
-    let unusable = |why: String| format!("objectStoreCredentialsFile {}: {why}", path.display());
-    let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
+    let to_error = |reason: String| format!("objectStoreCredentialsFile {}: {reason}", path.display());
+    let text = std::fs::read_to_string(path).map_err(|error| to_error(error.to_string()))?;
     let header = format!("[{profile}]");
     let lines = text.lines().map(str::trim).skip_while(|line| *line != header).skip(1);
     let pairs = lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
@@ -85,8 +88,8 @@ fn read(path: &Path, profile: &str) -> Result<AwsCredential, String> {
         Some(value.trim()).filter(|value| !value.is_empty())
     };
     match (value("aws_access_key_id"), value("aws_secret_access_key")) {
-        (Some(id), Some(secret)) => credential(id, secret, value("aws_session_token")).map_err(unusable),
-        _ => Err(unusable(format!("{header} must have aws_access_key_id and aws_secret_access_key"))),
+        (Some(id), Some(secret)) => credential(id, secret, value("aws_session_token")).map_err(to_error),
+        _ => Err(to_error(format!("{header} must have aws_access_key_id and aws_secret_access_key"))),
     }
 }
 
@@ -103,9 +106,9 @@ impl CredentialProvider for FileProvider {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let found = read(&self.path, &self.profile);
+        let result = read(&self.path, &self.profile);
         let mut last = self.last.lock();
-        match found {
+        match result {
             Ok(credential) => *last = (Arc::new(credential), false),
             Err(error) if !last.1 => {
                 last.1 = true;

@@ -1,7 +1,7 @@
 //! HTTP/1.1 for `object_store`, with connections that are kept for the next request.
 //!
 //! A connection has no task: the request that uses it drives it, so dropping a request closes its connection. A response is
-//! returned only when it is whole and a success; everything else is a [`Fault`].
+//! returned only when it is whole and a success; everything else is a [`RequestError`].
 
 use std::convert::Infallible;
 use std::fmt;
@@ -30,62 +30,62 @@ use tokio::runtime::{self, Handle};
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
-use super::fault::{Fault, causes};
+use super::request_error::{RequestError, error_chain};
 
 /// For TCP and TLS together. The first lookup of the name may take longer.
-const CONNECT_MAX: Duration = Duration::from_secs(4);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Amazon closes a connection that is idle for about 20 s.
-const IDLE_MAX: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const IDLE_CONNECTIONS_MAX: usize = 32;
-const PROGRESS_CHECK: Duration = Duration::from_millis(250);
+const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
 const ERROR_BYTES_MAX: usize = 64 << 10;
 
 /// Carries requests. Clones share their connections.
 #[derive(Clone)]
-pub(super) struct Http {
+pub(super) struct HttpTransport {
     tls: Option<TlsConnector>,
     idle: Arc<Mutex<Vec<Connection>>>,
     /// A request fails when no byte moves for so long.
-    stall_max: Duration,
+    stall_timeout: Duration,
 }
 
 /// What a request and a connection must have in common.
 #[derive(Clone, PartialEq, Eq)]
-struct Route {
+struct PoolKey {
     host: String,
     is_tls: bool,
     /// A socket is woken only by the runtime that made it.
     runtime: runtime::Id,
 }
 
-type Driver = http1::Connection<TokioIo<Watched>, HttpRequestBody>;
+type Driver = http1::Connection<TokioIo<ProgressStream>, HttpRequestBody>;
 
 struct Connection {
-    route: Route,
+    pool_key: PoolKey,
     sender: http1::SendRequest<HttpRequestBody>,
     /// `None` once it has closed. Only dropping it fails a request that it has not taken yet.
     driver: Option<Pin<Box<Driver>>>,
-    has_moved: Arc<AtomicBool>,
-    used: Instant,
+    has_progress: Arc<AtomicBool>,
+    last_used: Instant,
 }
 
-impl Http {
-    pub(super) fn new(tls: Option<TlsConnector>, stall_max: Duration) -> Self {
-        Self { tls, idle: Arc::default(), stall_max }
+impl HttpTransport {
+    pub(super) fn new(tls: Option<TlsConnector>, stall_timeout: Duration) -> Self {
+        Self { tls, idle: Arc::default(), stall_timeout }
     }
 
-    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Fault> {
+    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, RequestError> {
         let uri = request.uri().clone();
         let host = uri.authority().map_or("", |authority| authority.as_str());
         let is_tls = uri.scheme_str() == Some("https");
-        let route = Route { host: host.to_owned(), is_tls, runtime: Handle::current().id() };
+        let pool_key = PoolKey { host: host.to_owned(), is_tls, runtime: Handle::current().id() };
         request.headers_mut().insert(HOST, HeaderValue::from_str(host).expect("it is part of a URI"));
         *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
-        if let Some(kept) = self.take(&route) {
-            match self.exchange(kept, &request).await {
+        if let Some(pooled) = self.take_idle(&pool_key) {
+            match self.exchange(pooled, &request).await {
                 // The server may have closed it while it was idle.
-                Err(Fault::Broken { .. }) => {}
+                Err(RequestError::Broken { .. }) => {}
                 outcome => return outcome,
             }
         }
@@ -93,60 +93,66 @@ impl Http {
         let address = format!("{}:{port}", uri.host().unwrap_or_default());
         Resolver::System.await_first_lookups(&[&address]).await;
         let connected =
-            tokio::time::timeout(CONNECT_MAX, Box::pin(self.connect(&uri, &address, route))).await;
+            tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.connect(&uri, &address, pool_key))).await;
         let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let fresh =
-            connected.map_err(|error| Fault::Connect { host: host.to_owned(), reason: error.to_string() })?;
+        let fresh = connected
+            .map_err(|error| RequestError::Connect { host: host.to_owned(), reason: error.to_string() })?;
         self.exchange(fresh, &request).await
     }
 
-    fn take(&self, route: &Route) -> Option<Connection> {
+    fn take_idle(&self, pool_key: &PoolKey) -> Option<Connection> {
         let mut idle = self.idle.lock();
-        idle.retain(|connection| connection.used.elapsed() < IDLE_MAX);
-        let newest = idle.iter().rposition(|connection| connection.route == *route)?;
+        idle.retain(|connection| connection.last_used.elapsed() < IDLE_TIMEOUT);
+        let newest = idle.iter().rposition(|connection| connection.pool_key == *pool_key)?;
         Some(idle.remove(newest))
     }
 
-    fn keep(&self, connection: Connection) {
+    fn put_idle(&self, connection: Connection) {
         let mut idle = self.idle.lock();
         if idle.len() == IDLE_CONNECTIONS_MAX {
             idle.remove(0);
         }
-        idle.push(Connection { used: Instant::now(), ..connection });
+        idle.push(Connection { last_used: Instant::now(), ..connection });
     }
 
-    async fn connect(&self, uri: &Uri, address: &str, route: Route) -> io::Result<Connection> {
+    async fn connect(&self, uri: &Uri, address: &str, pool_key: PoolKey) -> io::Result<Connection> {
         let name = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let socket = connect_tcp(address).await?;
         socket.set_nodelay(true)?;
-        let stream: Box<dyn Stream> = if route.is_tls {
+        let stream: Box<dyn Stream> = if pool_key.is_tls {
             let tls = self.tls.as_ref().ok_or_else(|| io::Error::other("no root certificates"))?;
             let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
             Box::new(tls.connect(name, socket).await.map_err(net::name_signature_algorithm)?)
         } else {
             Box::new(socket)
         };
-        let has_moved = Arc::new(AtomicBool::new(false));
-        let watched = TokioIo::new(Watched { stream, has_moved: Arc::clone(&has_moved) });
-        let (sender, driver) = http1::handshake(watched).await.map_err(io::Error::other)?;
-        Ok(Connection { route, sender, driver: Some(Box::pin(driver)), has_moved, used: Instant::now() })
+        let has_progress = Arc::new(AtomicBool::new(false));
+        let tracked = TokioIo::new(ProgressStream { stream, has_progress: Arc::clone(&has_progress) });
+        let (sender, driver) = http1::handshake(tracked).await.map_err(io::Error::other)?;
+        Ok(Connection {
+            pool_key,
+            sender,
+            driver: Some(Box::pin(driver)),
+            has_progress,
+            last_used: Instant::now(),
+        })
     }
 
     async fn exchange(
         &self,
         mut connection: Connection,
         request: &HttpRequest,
-    ) -> Result<HttpResponse, Fault> {
-        let Connection { route: Route { host, .. }, sender, driver, has_moved, .. } = &mut connection;
+    ) -> Result<HttpResponse, RequestError> {
+        let Connection { pool_key: PoolKey { host, .. }, sender, driver, has_progress, .. } = &mut connection;
         let host = host.as_str();
         let broken = |error: hyper::Error| {
-            let reason = causes(&error).map(ToString::to_string).collect::<Vec<_>>().join(": ");
-            Fault::Broken { host: host.to_owned(), reason }
+            let reason = error_chain(&error).map(ToString::to_string).collect::<Vec<_>>().join(": ");
+            RequestError::Broken { host: host.to_owned(), reason }
         };
         let respond = async {
             sender.ready().await.map_err(broken)?;
             let response = sender.send_request(request.clone()).await.map_err(broken)?;
-            whole(request, response, broken).await
+            read_response(request, response, broken).await
         };
         let drive = async {
             if let Some(running) = driver.as_mut() {
@@ -160,37 +166,37 @@ impl Http {
             biased;
             never = drive => match never {},
             response = respond => response?,
-            () = stall(has_moved, self.stall_max) => {
+            () = wait_for_stall(has_progress, self.stall_timeout) => {
                 // What cut this connection off has probably cut off the others.
                 self.idle.lock().clear();
-                return Err(Fault::Stalled { host: host.to_owned(), waited: self.stall_max });
+                return Err(RequestError::Stalled { host: host.to_owned(), waited: self.stall_timeout });
             }
         };
         if connection.driver.is_some() {
-            self.keep(connection);
+            self.put_idle(connection);
         }
         Ok(response)
     }
 }
 
 /// Reads the body of a response into one buffer.
-async fn whole(
+async fn read_response(
     request: &HttpRequest,
     response: Response<Incoming>,
-    broken: impl Fn(hyper::Error) -> Fault,
-) -> Result<HttpResponse, Fault> {
+    broken: impl Fn(hyper::Error) -> RequestError,
+) -> Result<HttpResponse, RequestError> {
     let (head, mut body) = response.into_parts();
     if head.status == StatusCode::OK && request.headers().contains_key(RANGE) {
         let message = "it ignores the Range header".to_owned();
-        return Err(Fault::Refused { status: head.status, code: "OK".to_owned(), message });
+        return Err(RequestError::Refused { status: head.status, code: "OK".to_owned(), message });
     }
     let is_success = head.status.is_success();
     let limit = if is_success { RESPONSE_BYTES_MAX } else { ERROR_BYTES_MAX };
-    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    if is_success && announced > limit {
-        return Err(Fault::TooLong { limit });
+    let content_length = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    if is_success && content_length > limit {
+        return Err(RequestError::TooLong { limit });
     }
-    let mut bytes = Vec::with_capacity(announced.min(limit));
+    let mut bytes = Vec::with_capacity(content_length.min(limit));
     while bytes.len() <= limit
         && let Some(frame) = body.frame().await
     {
@@ -201,38 +207,41 @@ async fn whole(
         }
     }
     if !is_success {
-        return Err(Fault::refused(head.status, &bytes, request.headers()));
+        return Err(RequestError::from_response(head.status, &bytes, request.headers()));
     }
     if bytes.len() > limit {
-        return Err(Fault::TooLong { limit });
+        return Err(RequestError::TooLong { limit });
     }
     Ok(Response::from_parts(head, bytes.into()))
 }
 
-/// Ends when no byte has moved for `stall_max`. Time in which this thread did not run counts as one check.
-async fn stall(has_moved: &AtomicBool, stall_max: Duration) {
-    let mut quiet = Duration::ZERO;
-    while quiet < stall_max {
-        tokio::time::sleep(PROGRESS_CHECK).await;
-        quiet =
-            if has_moved.swap(false, Ordering::Relaxed) { Duration::ZERO } else { quiet + PROGRESS_CHECK };
+/// Ends when no byte has moved for `stall_timeout`. Time in which this thread did not run counts as one check.
+async fn wait_for_stall(has_progress: &AtomicBool, stall_timeout: Duration) {
+    let mut idle_time = Duration::ZERO;
+    while idle_time < stall_timeout {
+        tokio::time::sleep(PROGRESS_CHECK_INTERVAL).await;
+        idle_time = if has_progress.swap(false, Ordering::Relaxed) {
+            Duration::ZERO
+        } else {
+            idle_time + PROGRESS_CHECK_INTERVAL
+        };
     }
 }
 
 #[async_trait::async_trait]
-impl HttpService for Http {
+impl HttpService for HttpTransport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         Ok(self.send(request).await?)
     }
 }
 
-impl HttpConnector for Http {
+impl HttpConnector for HttpTransport {
     fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
     }
 }
 
-impl fmt::Debug for Http {
+impl fmt::Debug for HttpTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Http")
     }
@@ -243,34 +252,34 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// A stream that notes its progress.
-struct Watched {
+struct ProgressStream {
     stream: Box<dyn Stream>,
-    has_moved: Arc<AtomicBool>,
+    has_progress: Arc<AtomicBool>,
 }
 
-impl Watched {
-    fn watch<T>(&mut self, poll: impl FnOnce(Pin<&mut dyn Stream>) -> Poll<T>) -> Poll<T> {
+impl ProgressStream {
+    fn track_progress<T>(&mut self, poll: impl FnOnce(Pin<&mut dyn Stream>) -> Poll<T>) -> Poll<T> {
         let polled = poll(Pin::new(&mut *self.stream));
         if polled.is_ready() {
-            self.has_moved.store(true, Ordering::Relaxed);
+            self.has_progress.store(true, Ordering::Relaxed);
         }
         polled
     }
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for ProgressStream {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.get_mut().watch(|stream| stream.poll_read(cx, buffer))
+        self.get_mut().track_progress(|stream| stream.poll_read(cx, buffer))
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for ProgressStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.get_mut().watch(|stream| stream.poll_write(cx, bytes))
+        self.get_mut().track_progress(|stream| stream.poll_write(cx, bytes))
     }
 
     fn poll_write_vectored(
@@ -278,7 +287,7 @@ impl AsyncWrite for Watched {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().watch(|stream| stream.poll_write_vectored(cx, slices))
+        self.get_mut().track_progress(|stream| stream.poll_write_vectored(cx, slices))
     }
 
     /// Otherwise hyper copies each body.

@@ -13,34 +13,37 @@ use object_store::{BackoffConfig, GetOptions, MultipartUpload, ObjectStore, Obje
 use tokio::task::JoinSet;
 use url::Url;
 
-use super::fault::Fault;
-use super::http::Http;
-use super::{credentials, roots};
+use super::http::HttpTransport;
+use super::request_error::RequestError;
+use super::{credentials, tls};
 use crate::settings::check_key;
-use crate::{Bucket, BucketError, Outcome, S3Settings, Upload, is_endpoint};
+use crate::{Bucket, BucketError, BucketFuture, S3Settings, Upload, is_endpoint};
 
 /// A consumer waits for a read: two attempts at a silent store end within 10 s.
-const READS: Patience =
-    Patience { stall: Duration::from_secs(4), retries: 2, retry_for: Duration::from_secs(5) };
+const READ_POLICY: RetryPolicy =
+    RetryPolicy { stall_timeout: Duration::from_secs(4), retries: 2, retry_timeout: Duration::from_secs(5) };
 /// A store may be silent while it syncs, joins parts or lists. A part that fails for good costs the whole object.
-const OTHERS: Patience =
-    Patience { stall: Duration::from_secs(30), retries: 3, retry_for: Duration::from_secs(45) };
+const DEFAULT_POLICY: RetryPolicy = RetryPolicy {
+    stall_timeout: Duration::from_secs(30),
+    retries: 3,
+    retry_timeout: Duration::from_secs(45),
+};
 /// The limit for a store that never stalls, but only trickles.
-const OPERATION_MAX: Duration = Duration::from_secs(600);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(600);
 const PARTS_IN_FLIGHT_MAX: usize = 4;
 
-struct Patience {
-    stall: Duration,
+struct RetryPolicy {
+    stall_timeout: Duration,
     retries: usize,
-    retry_for: Duration,
+    retry_timeout: Duration,
 }
 
 pub(crate) struct S3Bucket {
-    reads: AmazonS3,
-    others: AmazonS3,
+    read_client: AmazonS3,
+    default_client: AmazonS3,
     /// The same with the checksum header, which a bucket with Object Lock requires of writes and other servers refuse. The signature
     /// has the same hash.
-    with_checksums: AmazonS3,
+    checksum_client: AmazonS3,
     sends_checksums: Arc<AtomicBool>,
     prefix: String,
     location: String,
@@ -57,36 +60,51 @@ struct S3Upload {
 impl S3Bucket {
     pub(crate) fn open(settings: &S3Settings, prefix: &str, location: String) -> Result<Self, String> {
         let endpoint = endpoint(settings)?;
-        let tls = match roots::connector(settings.ca_file.as_deref()) {
+        let tls = match tls::connector(settings.ca_file.as_deref()) {
             Err(error) if endpoint.starts_with("https:") => return Err(error),
             // A web identity needs TLS whatever the endpoint is.
-            found => found.ok(),
+            result => result.ok(),
         };
         let builder = AmazonS3Builder::new()
             .with_endpoint(endpoint)
             .with_virtual_hosted_style_request(!settings.path_style)
             .with_bucket_name(&settings.bucket)
             .with_region(&settings.region)
-            .with_config(AmazonS3ConfigKey::StsEndpoint, amazon("sts", &settings.region))
+            .with_config(AmazonS3ConfigKey::StsEndpoint, aws_endpoint("sts", &settings.region))
             .with_disable_bulk_delete(true);
-        let [to_read, to_others] = [READS, OTHERS].map(|patience| Http::new(tls.clone(), patience.stall));
-        let build = |builder: AmazonS3Builder, patience: Patience, http: Http| {
+        let [read_transport, default_transport] =
+            [READ_POLICY, DEFAULT_POLICY].map(|policy| HttpTransport::new(tls.clone(), policy.stall_timeout));
+        let build = |builder: AmazonS3Builder, policy: RetryPolicy, http: HttpTransport| {
             let backoff = BackoffConfig { max_backoff: Duration::from_secs(2), ..BackoffConfig::default() };
             let retry =
-                RetryConfig { backoff, max_retries: patience.retries, retry_timeout: patience.retry_for };
+                RetryConfig { backoff, max_retries: policy.retries, retry_timeout: policy.retry_timeout };
             builder.with_retry(retry).with_http_connector(http).build().map_err(|error| error.to_string())
         };
-        let reads = build(credentials::signing(builder.clone(), &settings.credentials)?, READS, to_read)?;
-        let builder = builder.with_credentials(reads.credentials().clone());
-        let with_checksums =
-            build(builder.clone().with_checksum_algorithm(Checksum::SHA256), OTHERS, to_others.clone())?;
-        let (others, sends_checksums) =
-            (build(builder, OTHERS, to_others)?, Arc::new(settings.checksum_header.into()));
-        Ok(Self { reads, others, with_checksums, sends_checksums, prefix: prefix.to_owned(), location })
+        let read_client = build(
+            credentials::with_credentials(builder.clone(), &settings.credentials)?,
+            READ_POLICY,
+            read_transport,
+        )?;
+        let builder = builder.with_credentials(read_client.credentials().clone());
+        let checksum_client = build(
+            builder.clone().with_checksum_algorithm(Checksum::SHA256),
+            DEFAULT_POLICY,
+            default_transport.clone(),
+        )?;
+        let (default_client, sends_checksums) =
+            (build(builder, DEFAULT_POLICY, default_transport)?, Arc::new(settings.checksum_header.into()));
+        Ok(Self {
+            read_client,
+            default_client,
+            checksum_client,
+            sends_checksums,
+            prefix: prefix.to_owned(),
+            location,
+        })
     }
 
-    fn writes(&self) -> &AmazonS3 {
-        if self.sends_checksums.load(Relaxed) { &self.with_checksums } else { &self.others }
+    fn write_client(&self) -> &AmazonS3 {
+        if self.sends_checksums.load(Relaxed) { &self.checksum_client } else { &self.default_client }
     }
 
     /// The path of a key in the bucket, and its name in errors.
@@ -105,38 +123,40 @@ impl Bucket for S3Bucket {
         &self.location
     }
 
-    fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> Outcome<'a, ()> {
+    fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> BucketFuture<'a, ()> {
         Box::pin(async move {
             let (path, object) = self.locate("write", key)?;
-            write(&self.sends_checksums, &object, self.writes().put(&path, bytes.into())).await.map(drop)
+            write(&self.sends_checksums, &object, self.write_client().put(&path, bytes.into()))
+                .await
+                .map(drop)
         })
     }
 
-    fn upload<'a>(&'a self, key: &'a str) -> Outcome<'a, Box<dyn Upload>> {
+    fn upload<'a>(&'a self, key: &'a str) -> BucketFuture<'a, Box<dyn Upload>> {
         Box::pin(async move {
             let (path, object) = self.locate("write", key)?;
             let sends_checksums = Arc::clone(&self.sends_checksums);
-            let upload = write(&sends_checksums, &object, self.writes().put_multipart(&path)).await?;
+            let upload = write(&sends_checksums, &object, self.write_client().put_multipart(&path)).await?;
             Ok(Box::new(S3Upload { object, upload, sends_checksums, parts: JoinSet::new() })
                 as Box<dyn Upload>)
         })
     }
 
-    fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> Outcome<'a, Bytes> {
+    fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
         Box::pin(async move {
             let (path, object) = self.locate("read", key)?;
             let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
-            let read = async { self.reads.get_opts(&path, options).await?.bytes().await };
+            let read = async { self.read_client.get_opts(&path, options).await?.bytes().await };
             // A missing bucket and a wrong endpoint have the same status as a missing object.
-            let found = run("read", &object, unless("NoSuchKey", read)).await?;
+            let found = run("read", &object, ignore_code("NoSuchKey", read)).await?;
             found.ok_or(BucketError::Missing { object })
         })
     }
 
-    fn list<'a>(&'a self, directory: &'a str) -> Outcome<'a, Vec<String>> {
+    fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Vec<String>> {
         Box::pin(async move {
             let (path, object) = self.locate("list", directory)?;
-            let listed = run("list", &object, self.others.list_with_delimiter(Some(&path))).await?;
+            let listed = run("list", &object, self.default_client.list_with_delimiter(Some(&path))).await?;
             // Some consoles create an empty object for a folder.
             let objects = listed.objects.iter().filter(|object| object.location != path);
             let names = objects.filter_map(|object| object.location.filename());
@@ -146,10 +166,12 @@ impl Bucket for S3Bucket {
         })
     }
 
-    fn delete<'a>(&'a self, key: &'a str) -> Outcome<'a, ()> {
+    fn delete<'a>(&'a self, key: &'a str) -> BucketFuture<'a, ()> {
         Box::pin(async move {
             let (path, object) = self.locate("delete", key)?;
-            run("delete", &object, unless("NoSuchKey", self.others.delete(&path))).await.map(drop)
+            run("delete", &object, ignore_code("NoSuchKey", self.default_client.delete(&path)))
+                .await
+                .map(drop)
         })
     }
 }
@@ -163,8 +185,8 @@ impl fmt::Debug for S3Bucket {
 
 impl S3Upload {
     /// Waits until at most so many parts are in flight.
-    async fn drain(&mut self, left: usize) -> Result<(), BucketError> {
-        while self.parts.len() > left
+    async fn drain(&mut self, in_flight_max: usize) -> Result<(), BucketError> {
+        while self.parts.len() > in_flight_max
             && let Some(joined) = self.parts.join_next().await
         {
             let (action, object) = ("write", self.object.clone());
@@ -175,7 +197,7 @@ impl S3Upload {
 }
 
 impl Upload for S3Upload {
-    fn part(&mut self, bytes: Bytes) -> Outcome<'_, ()> {
+    fn put_part(&mut self, bytes: Bytes) -> BucketFuture<'_, ()> {
         Box::pin(async move {
             // The library counts the part from here on, and completes no upload that lacks one.
             let (part, object) = (self.upload.put_part(bytes.into()), self.object.clone());
@@ -186,7 +208,7 @@ impl Upload for S3Upload {
         })
     }
 
-    fn complete(mut self: Box<Self>) -> Outcome<'static, ()> {
+    fn complete(mut self: Box<Self>) -> BucketFuture<'static, ()> {
         Box::pin(async move {
             let completed = match self.drain(0).await {
                 Ok(()) => write(&self.sends_checksums, &self.object, self.upload.complete()).await.map(drop),
@@ -200,10 +222,10 @@ impl Upload for S3Upload {
         })
     }
 
-    fn abort(mut self: Box<Self>) -> Outcome<'static, ()> {
+    fn abort(mut self: Box<Self>) -> BucketFuture<'static, ()> {
         Box::pin(async move {
             self.parts.shutdown().await;
-            run("abort the upload of", &self.object, unless("NoSuchUpload", self.upload.abort()))
+            run("abort the upload of", &self.object, ignore_code("NoSuchUpload", self.upload.abort()))
                 .await
                 .map(drop)
         })
@@ -212,7 +234,7 @@ impl Upload for S3Upload {
 
 /// The URL that requests begin with, in the form that the signature has: lower case, and no default port.
 fn endpoint(settings: &S3Settings) -> Result<String, String> {
-    let server = settings.endpoint.clone().unwrap_or_else(|| amazon("s3", &settings.region));
+    let server = settings.endpoint.clone().unwrap_or_else(|| aws_endpoint("s3", &settings.region));
     if !is_endpoint(&server) {
         return Err("objectStoreEndpoint must be https://host[:port] or http://host[:port]".to_owned());
     }
@@ -228,7 +250,7 @@ fn endpoint(settings: &S3Settings) -> Result<String, String> {
 }
 
 /// The URL of one of Amazon's services. The regions in China have a domain of their own.
-fn amazon(service: &str, region: &str) -> String {
+fn aws_endpoint(service: &str, region: &str) -> String {
     format!("https://{service}.{region}.amazonaws.com{}", if region.starts_with("cn-") { ".cn" } else { "" })
 }
 
@@ -238,8 +260,8 @@ async fn write<T>(
     object: &str,
     operation: impl Future<Output = object_store::Result<T>>,
 ) -> Result<T, BucketError> {
-    let note = |error: &object_store::Error| {
-        if Fault::behind(error).is_some_and(Fault::may_refuse_checksum)
+    let check_rejection = |error: &object_store::Error| {
+        if RequestError::find_in(error).is_some_and(RequestError::may_reject_checksum)
             && sends_checksums.swap(false, Relaxed)
         {
             tracing::warn!(
@@ -247,16 +269,16 @@ async fn write<T>(
             );
         }
     };
-    run("write", object, async { operation.await.inspect_err(note) }).await
+    run("write", object, async { operation.await.inspect_err(check_rejection) }).await
 }
 
 /// `None` if the store refuses with this error code.
-async fn unless<T>(
+async fn ignore_code<T>(
     code: &str,
     operation: impl Future<Output = object_store::Result<T>>,
 ) -> object_store::Result<Option<T>> {
     match operation.await {
-        Err(error) if Fault::behind(&error).is_some_and(|fault| fault.is(code)) => Ok(None),
+        Err(error) if RequestError::find_in(&error).is_some_and(|fault| fault.has_code(code)) => Ok(None),
         outcome => outcome.map(Some),
     }
 }
@@ -266,10 +288,12 @@ async fn run<T>(
     object: &str,
     operation: impl Future<Output = object_store::Result<T>>,
 ) -> Result<T, BucketError> {
-    let reason = match tokio::time::timeout(OPERATION_MAX, operation).await {
+    let reason = match tokio::time::timeout(OPERATION_TIMEOUT, operation).await {
         Ok(Ok(value)) => return Ok(value),
-        Ok(Err(error)) => Fault::behind(&error).map_or_else(|| error.to_string(), Fault::to_string),
-        Err(_) => format!("the store did not finish within {} s", OPERATION_MAX.as_secs()),
+        Ok(Err(error)) => {
+            RequestError::find_in(&error).map_or_else(|| error.to_string(), RequestError::to_string)
+        }
+        Err(_) => format!("the store did not finish within {} s", OPERATION_TIMEOUT.as_secs()),
     };
     Err(BucketError::Failed { action, object: object.to_owned(), reason })
 }
@@ -280,7 +304,7 @@ mod tests {
 
     #[test]
     fn the_regions_in_china_have_their_own_domain() {
-        assert_eq!(amazon("s3", "cn-north-1"), "https://s3.cn-north-1.amazonaws.com.cn");
-        assert_eq!(amazon("sts", "eu-central-1"), "https://sts.eu-central-1.amazonaws.com");
+        assert_eq!(aws_endpoint("s3", "cn-north-1"), "https://s3.cn-north-1.amazonaws.com.cn");
+        assert_eq!(aws_endpoint("sts", "eu-central-1"), "https://sts.eu-central-1.amazonaws.com");
     }
 }

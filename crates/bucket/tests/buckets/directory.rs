@@ -3,16 +3,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use bucket::{Bucket, BucketError, Place, Settings};
+use bucket::{Backend, Bucket, BucketError, BucketSettings};
 use disk::Disk;
 use doubles::MemDisk;
 
 fn open(disk: &Arc<MemDisk>) -> Arc<dyn Bucket> {
-    let settings = Settings { place: Place::Directory("/cold".into()), prefix: "cluster/a".to_owned() };
+    let settings =
+        BucketSettings { backend: Backend::Directory("/cold".into()), prefix: "cluster/a".to_owned() };
     bucket::open(&settings, Arc::clone(disk) as Arc<dyn Disk>).unwrap()
 }
 
-fn unfinished(disk: &MemDisk) -> usize {
+fn pending_uploads(disk: &MemDisk) -> usize {
     disk.list(Path::new("/cold/cluster/a/uploads")).unwrap().len()
 }
 
@@ -21,13 +22,13 @@ async fn an_object_is_visible_from_its_completion_to_its_deletion() {
     let disk = Arc::new(MemDisk::new());
     let bucket = open(&disk);
     let mut upload = bucket.upload("segments/b").await.unwrap();
-    upload.part("012".into()).await.unwrap();
-    upload.part("345".into()).await.unwrap();
+    upload.put_part("012".into()).await.unwrap();
+    upload.put_part("345".into()).await.unwrap();
     assert!(bucket.list("segments").await.unwrap().is_empty());
     upload.complete().await.unwrap();
     bucket.put("segments/a", "x".into()).await.unwrap();
     bucket.upload("segments/c").await.unwrap().abort().await.unwrap();
-    assert_eq!(unfinished(&disk), 0);
+    assert_eq!(pending_uploads(&disk), 0);
     assert_eq!(bucket.list("segments").await.unwrap(), ["segments/a", "segments/b"]);
     assert_eq!(bucket.get("segments/b", Some(2..4)).await.unwrap(), "23");
     assert_eq!(bucket.get("segments/b", Some(4..99)).await.unwrap(), "45");
@@ -57,18 +58,18 @@ async fn a_power_cut_leaves_all_of_an_object_or_nothing_and_keeps_what_was_confi
 }
 
 #[tokio::test]
-async fn an_upload_that_lacks_a_part_cannot_be_completed() {
+async fn an_upload_with_a_missing_part_cannot_be_completed() {
     let disk = Arc::new(MemDisk::new());
     let bucket = open(&disk);
     disk.set_capacity(Some(4));
     let mut upload = bucket.upload("segments/a").await.unwrap();
-    upload.part(vec![1; 1 << 16].into()).await.unwrap_err();
+    upload.put_part(vec![1; 1 << 16].into()).await.unwrap_err();
     upload.complete().await.unwrap_err();
-    assert_eq!(unfinished(&disk), 0);
+    assert_eq!(pending_uploads(&disk), 0);
 }
 
 #[tokio::test]
-async fn a_directory_that_is_gone_is_not_an_empty_one() {
+async fn a_missing_directory_is_not_an_empty_one() {
     let disk = Arc::new(MemDisk::new());
     let bucket = open(&disk);
     disk.remove_dir_all(Path::new("/cold")).unwrap();

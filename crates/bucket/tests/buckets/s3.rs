@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bucket::{Bucket, BucketError, Credentials, Place, S3Settings, Settings};
+use bucket::{Backend, Bucket, BucketError, BucketSettings, Credentials, S3Settings};
 use doubles::MemDisk;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
-use crate::server::{Reply, Server, refusal, response};
+use crate::server::{MockServer, Reply, error_reply, response};
 
-fn settings(server: &Server) -> S3Settings {
+fn settings(server: &MockServer) -> S3Settings {
     S3Settings {
         endpoint: Some(format!("http://127.0.0.1:{}", server.port)),
         bucket: "cold".to_owned(),
@@ -23,22 +23,27 @@ fn settings(server: &Server) -> S3Settings {
 }
 
 fn open(s3: S3Settings) -> Result<Arc<dyn Bucket>, BucketError> {
-    bucket::open(&Settings { place: Place::S3(s3), prefix: "cluster/a".to_owned() }, Arc::new(MemDisk::new()))
+    bucket::open(
+        &BucketSettings { backend: Backend::S3(s3), prefix: "cluster/a".to_owned() },
+        Arc::new(MemDisk::new()),
+    )
 }
 
-async fn scripted(reply: impl Fn(&str) -> Reply + Send + Sync + 'static) -> (Server, Arc<dyn Bucket>) {
-    let server = Server::start(reply).await;
+async fn start_scripted(
+    reply: impl Fn(&str) -> Reply + Send + Sync + 'static,
+) -> (MockServer, Arc<dyn Bucket>) {
+    let server = MockServer::start(reply).await;
     let bucket = open(settings(&server)).unwrap();
     (server, bucket)
 }
 
 fn ok(body: &str) -> Reply {
-    Reply::Keep(response(200, body))
+    Reply::KeepAlive(response(200, body))
 }
 
 #[tokio::test]
 async fn requests_share_a_connection_and_an_upload_has_a_checksum() {
-    let (server, bucket) = scripted(|_| ok("abc")).await;
+    let (server, bucket) = start_scripted(|_| ok("abc")).await;
     bucket.put("segments/1", "abc".into()).await.unwrap();
     bucket.delete("segments/1").await.unwrap();
     assert_eq!(server.connections(), [0, 0]);
@@ -51,20 +56,20 @@ async fn requests_share_a_connection_and_an_upload_has_a_checksum() {
 
 #[tokio::test]
 async fn a_store_that_refuses_the_checksum_of_a_part_gets_the_next_upload_without_it() {
-    let (server, bucket) = scripted(|head| match head.split(' ').next() {
+    let (server, bucket) = start_scripted(|head| match head.split(' ').next() {
         Some("POST") if head.contains("uploadId") => {
             ok("<CompleteMultipartUploadResult><ETag>1</ETag></CompleteMultipartUploadResult>")
         }
         Some("POST") => {
             ok("<InitiateMultipartUploadResult><UploadId>7</UploadId></InitiateMultipartUploadResult>")
         }
-        _ if head.contains("x-amz-checksum-sha256") => refusal(501, "NotImplemented"),
+        _ if head.contains("x-amz-checksum-sha256") => error_reply(501, "NotImplemented"),
         _ => ok(""),
     })
     .await;
     let upload = async || {
         let mut upload = bucket.upload("segments/1").await?;
-        upload.part("abc".into()).await?;
+        upload.put_part("abc".into()).await?;
         upload.complete().await
     };
     assert!(upload().await.unwrap_err().to_string().contains("objectStoreChecksumHeader"));
@@ -75,7 +80,7 @@ async fn a_store_that_refuses_the_checksum_of_a_part_gets_the_next_upload_withou
 
 #[tokio::test]
 async fn a_connection_that_the_server_closed_is_replaced() {
-    let (server, bucket) = scripted(|_| Reply::Close(response(200, "abc"))).await;
+    let (server, bucket) = start_scripted(|_| Reply::Close(response(200, "abc"))).await;
     for _ in 0..3 {
         assert_eq!(bucket.get("segments/1", None).await.unwrap(), "abc");
     }
@@ -84,7 +89,7 @@ async fn a_connection_that_the_server_closed_is_replaced() {
 
 #[tokio::test]
 async fn only_a_missing_object_is_missing_and_each_refusal_says_what_to_do() {
-    let (_server, bucket) = scripted(|_| refusal(404, "NoSuchKey")).await;
+    let (_server, bucket) = start_scripted(|_| error_reply(404, "NoSuchKey")).await;
     let object = "s3://cold/cluster/a/segments/1".to_owned();
     assert_eq!(bucket.get("segments/1", None).await, Err(BucketError::Missing { object }));
     bucket.delete("segments/1").await.unwrap();
@@ -100,7 +105,7 @@ async fn only_a_missing_object_is_missing_and_each_refusal_says_what_to_do() {
         (507, "XMinioStorageFull", "is full", 1),
         (503, "SlowDown", "overloaded", 3),
     ] {
-        let (server, bucket) = scripted(move |_| refusal(status, code)).await;
+        let (server, bucket) = start_scripted(move |_| error_reply(status, code)).await;
         let error = bucket.get("segments/1", None).await.unwrap_err();
         assert!(matches!(&error, BucketError::Failed { reason, .. } if reason.contains(advice)), "{error}");
         assert_eq!(server.heads().len(), requests, "{error}");
@@ -110,8 +115,8 @@ async fn only_a_missing_object_is_missing_and_each_refusal_says_what_to_do() {
 #[tokio::test]
 async fn a_read_is_repeated_after_a_503_and_after_a_short_body() {
     let count = AtomicUsize::new(0);
-    let (_server, bucket) = scripted(move |_| match count.fetch_add(1, Ordering::Relaxed) {
-        0 => refusal(503, "SlowDown"),
+    let (_server, bucket) = start_scripted(move |_| match count.fetch_add(1, Ordering::Relaxed) {
+        0 => error_reply(503, "SlowDown"),
         1 => Reply::Close(response(200, "abcdef").replace("def", "")),
         _ => ok("abcdef"),
     })
@@ -121,14 +126,14 @@ async fn a_read_is_repeated_after_a_503_and_after_a_short_body() {
 
 #[tokio::test]
 async fn a_whole_object_is_not_taken_for_a_range() {
-    let (_server, bucket) = scripted(|_| ok("abcdef")).await;
+    let (_server, bucket) = start_scripted(|_| ok("abcdef")).await;
     let error = bucket.get("segments/1", Some(2..4)).await.unwrap_err().to_string();
     assert!(error.contains("Range"), "{error}");
 }
 
 #[tokio::test]
-async fn a_read_from_a_silent_store_fails_in_time() {
-    let (_server, bucket) = scripted(|_| Reply::Silence).await;
+async fn a_read_from_an_unresponsive_store_times_out() {
+    let (_server, bucket) = start_scripted(|_| Reply::Hang).await;
     let read = tokio::time::timeout(Duration::from_secs(20), bucket.get("segments/1", None));
     let error = read.await.unwrap().unwrap_err().to_string();
     assert!(error.contains("no progress"), "{error}");
@@ -136,17 +141,17 @@ async fn a_read_from_a_silent_store_fails_in_time() {
 
 #[tokio::test]
 async fn an_upload_whose_part_fails_is_aborted_and_never_completed() {
-    let (server, bucket) = scripted(|head| match head.split(' ').next() {
+    let (server, bucket) = start_scripted(|head| match head.split(' ').next() {
         Some("POST") => {
             ok("<InitiateMultipartUploadResult><UploadId>7</UploadId></InitiateMultipartUploadResult>")
         }
-        _ if head.contains("partNumber=2") => refusal(507, "XMinioStorageFull"),
+        _ if head.contains("partNumber=2") => error_reply(507, "XMinioStorageFull"),
         _ => ok(""),
     })
     .await;
     let mut upload = bucket.upload("segments/1").await.unwrap();
     for _ in 0..3 {
-        upload.part("abc".into()).await.unwrap();
+        upload.put_part("abc".into()).await.unwrap();
     }
     assert!(upload.complete().await.unwrap_err().to_string().contains("is full"));
     let heads = server.heads();
@@ -155,13 +160,13 @@ async fn an_upload_whose_part_fails_is_aborted_and_never_completed() {
 }
 
 #[tokio::test]
-async fn a_file_of_credentials_is_followed_and_no_text_shows_them() {
+async fn a_credentials_file_is_reloaded_and_no_message_shows_its_secrets() {
     let echo = |head: &str| {
         let lines: Vec<_> = head.lines().filter(|line| line.contains("hidden")).collect();
         let body = format!("<Error><Code>SignatureDoesNotMatch</Code><Message>{lines:?}</Message></Error>");
-        Reply::Keep(response(403, &body))
+        Reply::KeepAlive(response(403, &body))
     };
-    let (server, directory) = (Server::start(echo).await, tempfile::tempdir().unwrap());
+    let (server, directory) = (MockServer::start(echo).await, tempfile::tempdir().unwrap());
     let path = directory.path().join("credentials");
     let profile = std::env::var("AWS_PROFILE").unwrap_or_else(|_| "default".to_owned());
     let write = |id: &str| {
@@ -197,7 +202,7 @@ async fn a_certificate_must_be_trusted_and_name_the_server() {
             rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der()).into();
         let tls = builder.unwrap().with_no_client_auth().with_single_cert(vec![own.cert.der().clone()], key);
-        let server = Server::with_tls(Some(Arc::new(tls.unwrap()).into()), |_| ok("abc")).await;
+        let server = MockServer::with_tls(Some(Arc::new(tls.unwrap()).into()), |_| ok("abc")).await;
         let ca_file = directory.path().join("ca.pem");
         std::fs::write(&ca_file, if is_trusted { own.cert.pem() } else { other.cert.pem() }).unwrap();
         let endpoint = Some(format!("https://127.0.0.1:{}", server.port));

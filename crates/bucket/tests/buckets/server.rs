@@ -8,9 +8,9 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 pub enum Reply {
-    Keep(String),
+    KeepAlive(String),
     Close(String),
-    Silence,
+    Hang,
 }
 
 pub fn response(status: u16, body: &str) -> String {
@@ -18,17 +18,17 @@ pub fn response(status: u16, body: &str) -> String {
     format!("HTTP/1.1 {status} X\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
-pub fn refusal(status: u16, code: &str) -> Reply {
-    Reply::Keep(response(status, &format!("<Error><Code>{code}</Code></Error>")))
+pub fn error_reply(status: u16, code: &str) -> Reply {
+    Reply::KeepAlive(response(status, &format!("<Error><Code>{code}</Code></Error>")))
 }
 
-pub struct Server {
+pub struct MockServer {
     pub port: u16,
     /// The head of each request, with the number of its connection.
-    seen: Arc<Mutex<Vec<(usize, String)>>>,
+    requests: Arc<Mutex<Vec<(usize, String)>>>,
 }
 
-impl Server {
+impl MockServer {
     pub async fn start(reply: impl Fn(&str) -> Reply + Send + Sync + 'static) -> Self {
         Self::with_tls(None, reply).await
     }
@@ -38,14 +38,14 @@ impl Server {
         reply: impl Fn(&str) -> Reply + Send + Sync + 'static,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let server = Self { port: listener.local_addr().unwrap().port(), seen: Arc::default() };
-        let (seen, reply) = (Arc::clone(&server.seen), Arc::new(reply));
+        let server = Self { port: listener.local_addr().unwrap().port(), requests: Arc::default() };
+        let (requests, reply) = (Arc::clone(&server.requests), Arc::new(reply));
         tokio::spawn(async move {
             for number in 0..usize::MAX {
                 let (socket, _) = listener.accept().await.unwrap();
-                let (seen, reply, tls) = (Arc::clone(&seen), Arc::clone(&reply), tls.clone());
+                let (requests, reply, tls) = (Arc::clone(&requests), Arc::clone(&reply), tls.clone());
                 let reply = move |head: &str| {
-                    seen.lock().push((number, head.to_owned()));
+                    requests.lock().push((number, head.to_owned()));
                     reply(head)
                 };
                 tokio::spawn(async move {
@@ -60,11 +60,11 @@ impl Server {
     }
 
     pub fn heads(&self) -> Vec<String> {
-        self.seen.lock().iter().map(|(_, head)| head.clone()).collect()
+        self.requests.lock().iter().map(|(_, head)| head.clone()).collect()
     }
 
     pub fn connections(&self) -> Vec<usize> {
-        self.seen.lock().iter().map(|(number, _)| *number).collect()
+        self.requests.lock().iter().map(|(number, _)| *number).collect()
     }
 }
 
@@ -83,9 +83,9 @@ async fn serve(
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         stream.read_exact(&mut vec![0; length.unwrap_or(0)]).await?;
         match reply(&head) {
-            Reply::Keep(text) => stream.write_all(text.as_bytes()).await?,
+            Reply::KeepAlive(text) => stream.write_all(text.as_bytes()).await?,
             Reply::Close(text) => return stream.write_all(text.as_bytes()).await,
-            Reply::Silence => std::future::pending().await,
+            Reply::Hang => std::future::pending().await,
         }
         stream.flush().await?;
     }

@@ -23,7 +23,7 @@ use crate::secret::Secret;
 use crate::tasks::Tasks;
 
 /// How often the files are checked. RocketMQ checks twice a second.
-const LOOK: Duration = Duration::from_secs(5);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// In this many days before it expires, a certificate is named in the log once a day.
 const DAYS_LEFT_MIN: i64 = 14;
@@ -33,9 +33,9 @@ const DAYS_LEFT_MIN: i64 = 14;
 pub struct TlsFiles {
     keys: Arc<TlsKeys>,
     /// The hash of all files when they were read last.
-    seen: u64,
+    content_hash: u64,
     status: Arc<Mutex<TlsStatus>>,
-    all: Tls,
+    general: Tls,
     members: Tls,
 }
 
@@ -49,9 +49,9 @@ pub struct TlsStatus {
 }
 
 /// The content of the files.
-struct Material {
+struct TlsMaterial {
     expiries: BTreeMap<String, Expiry>,
-    seen: u64,
+    content_hash: u64,
     server: Option<(Identity, ClientCertificates)>,
     client: Option<(Trust, Option<Identity>)>,
     members: Option<TrustedCertificates>,
@@ -60,18 +60,18 @@ struct Material {
 impl TlsFiles {
     /// Reads all files that the keys name.
     pub fn open(keys: &TlsKeys) -> Result<Self, DaemonError> {
-        let wrong = keys.wrong();
-        if !wrong.is_empty() {
-            return Err(DaemonError::ConfigWrong(wrong));
+        let invalid = keys.validate();
+        if !invalid.is_empty() {
+            return Err(DaemonError::ConfigInvalid(invalid));
         }
-        let Material { expiries, seen, server, client, members } = Reading::new(keys).all()?;
+        let TlsMaterial { expiries, content_hash, server, client, members } = TlsLoader::new(keys).load()?;
         let mode =
             if keys.mode == TlsServerMode::Enforcing { TlsMode::Enforcing } else { TlsMode::Permissive };
         let unusable = |source| unusable("tls.server.certPath", &keys.server_cert, source);
         let port = |mode, (identity, clients): &(Identity, ClientCertificates)| {
             ServerTls::new(mode, identity, clients).map_err(unusable)
         };
-        let all = Tls {
+        let general = Tls {
             server: server.as_ref().map(|server| port(mode, server)).transpose()?,
             client: client.map(|(trust, identity)| ClientTls::new(trust, identity.as_ref())),
         };
@@ -83,20 +83,20 @@ impl TlsFiles {
                 )?),
                 client: Some(ClientTls::new(Trust::SignedBy(trusted), Some(identity))),
             },
-            _ => all.clone(),
+            _ => general.clone(),
         };
         let status = Arc::new(Mutex::new(TlsStatus { expiries, errors: BTreeMap::new() }));
-        Ok(Self { keys: Arc::new(keys.clone()), seen, status, all, members })
+        Ok(Self { keys: Arc::new(keys.clone()), content_hash, status, general, members })
     }
 
     /// The same network, with this TLS.
-    pub fn over(&self, network: &Network) -> Network {
-        network.with_tls(self.all.clone(), self.members.clone())
+    pub fn apply_to(&self, network: &Network) -> Network {
+        network.with_tls(self.general.clone(), self.members.clone())
     }
 
     /// For outgoing connections, if they use TLS.
     pub fn client(&self) -> Option<&ClientTls> {
-        self.all.client.as_ref()
+        self.general.client.as_ref()
     }
 
     /// The state as of the last check by [`Self::watch`].
@@ -122,37 +122,37 @@ impl TlsFiles {
         }
         let runtime = runtime.clone();
         tasks.spawn("certificates", |shutdown| async move {
-            let mut refused = None;
-            let mut looks = 0;
+            let mut last_error = None;
+            let mut checks = 0;
             loop {
-                if looks % (DAY.as_secs() / LOOK.as_secs()) == 0 {
+                if checks % (DAY.as_secs() / RELOAD_INTERVAL.as_secs()) == 0 {
                     self.log_expiry(runtime.unix_ms());
                 }
-                looks += 1;
+                checks += 1;
                 tokio::select! {
                     biased;
                     () = shutdown.requested() => return,
-                    () = runtime.grid().sleep(LOOK) => {}
+                    () = runtime.grid().sleep(RELOAD_INTERVAL) => {}
                 }
                 let keys = Arc::clone(&self.keys);
-                let read = runtime.blocking(move || Reading::new(&keys).all()).await;
+                let read = runtime.run_blocking(move || TlsLoader::new(&keys).load()).await;
                 let mut errors = BTreeMap::new();
                 match read.and_then(|material| self.replace(material)) {
-                    Ok(false) => refused = None,
+                    Ok(false) => last_error = None,
                     Ok(true) => {
-                        (refused, looks) = (None, 0);
+                        (last_error, checks) = (None, 0);
                         tracing::info!("certificates reloaded; new connections use them");
                     }
                     Err(error) => {
-                        let words = error.to_string();
+                        let message = error.to_string();
                         // A first failure may have come between the replacement of a certificate and that of its key.
-                        if refused.as_ref() == Some(&words) {
-                            errors.insert(self.file_of(&error), words);
+                        if last_error.as_ref() == Some(&message) {
+                            errors.insert(self.file_of(&error), message);
                         } else {
                             tracing::error!(
-                                "failed to reload certificates; keeping the previous ones: {words}"
+                                "failed to reload certificates; keeping the previous ones: {message}"
                             );
-                            refused = Some(words);
+                            last_error = Some(message);
                         }
                     }
                 }
@@ -162,16 +162,16 @@ impl TlsFiles {
     }
 
     /// Applies the files if they have changed. Returns whether they have.
-    fn replace(&mut self, material: Material) -> Result<bool, DaemonError> {
-        let Material { expiries, seen, server, client, members } = material;
-        if seen == self.seen {
+    fn replace(&mut self, material: TlsMaterial) -> Result<bool, DaemonError> {
+        let TlsMaterial { expiries, content_hash, server, client, members } = material;
+        if content_hash == self.content_hash {
             return Ok(false);
         }
         let unusable = |source| unusable("tls.server.certPath", &self.keys.server_cert, source);
-        if let (Some(tls), Some((identity, clients))) = (&self.all.server, &server) {
+        if let (Some(tls), Some((identity, clients))) = (&self.general.server, &server) {
             tls.replace(identity, clients).map_err(unusable)?;
         }
-        if let (Some(tls), Some((trust, identity))) = (&self.all.client, client) {
+        if let (Some(tls), Some((trust, identity))) = (&self.general.client, client) {
             tls.replace(trust, identity.as_ref());
         }
         if let (Some(trusted), Some((identity, _))) = (members, &server) {
@@ -183,13 +183,13 @@ impl TlsFiles {
             }
         }
         self.status.lock().expiries = expiries;
-        self.seen = seen;
+        self.content_hash = content_hash;
         Ok(true)
     }
 
     fn file_of(&self, error: &DaemonError) -> String {
         match error {
-            DaemonError::TlsFileUnreadable { path, .. } | DaemonError::TlsFileWrong { path, .. } => {
+            DaemonError::TlsFileUnreadable { path, .. } | DaemonError::TlsFileInvalid { path, .. } => {
                 path.display().to_string()
             }
             _ => self.keys.server_cert.clone(),
@@ -197,9 +197,9 @@ impl TlsFiles {
     }
 
     fn log_expiry(&self, unix_ms: i64) {
-        for (file, Expiry { at, is_of_authority }) in self.status().expiries {
+        for (file, Expiry { at, is_ca_certificate }) in self.status().expiries {
             let days = (at as i64 - unix_ms / 1000).div_euclid(DAY.as_secs() as i64);
-            let whose = if is_of_authority { "a certificate authority of " } else { "" };
+            let whose = if is_ca_certificate { "a certificate authority of " } else { "" };
             if days < 0 {
                 tracing::error!(
                     file,
@@ -213,20 +213,20 @@ impl TlsFiles {
 }
 
 /// One pass over the files.
-struct Reading<'a> {
+struct TlsLoader<'a> {
     keys: &'a TlsKeys,
-    seen: DefaultHasher,
+    hasher: DefaultHasher,
     /// By the path of their certificates.
     identities: BTreeMap<String, Identity>,
     authorities: Vec<TrustedCertificates>,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> TlsLoader<'a> {
     fn new(keys: &'a TlsKeys) -> Self {
-        Self { keys, seen: DefaultHasher::new(), identities: BTreeMap::new(), authorities: Vec::new() }
+        Self { keys, hasher: DefaultHasher::new(), identities: BTreeMap::new(), authorities: Vec::new() }
     }
 
-    fn all(mut self) -> Result<Material, DaemonError> {
+    fn load(mut self) -> Result<TlsMaterial, DaemonError> {
         let keys = self.keys;
         let members = match keys.members_trust.as_str() {
             "" => None,
@@ -237,7 +237,7 @@ impl<'a> Reading<'a> {
         let client = if keys.is_client() { Some(self.client()?) } else { None };
         let expiry = |(path, identity): (String, Identity)| Some((path, identity.expiry(&self.authorities)?));
         let expiries = self.identities.into_iter().filter_map(expiry).collect();
-        Ok(Material { expiries, seen: self.seen.finish(), server, client, members })
+        Ok(TlsMaterial { expiries, content_hash: self.hasher.finish(), server, client, members })
     }
 
     fn server(
@@ -248,14 +248,14 @@ impl<'a> Reading<'a> {
         if keys.test_mode {
             let identity =
                 Identity::made_up().map_err(|source| unusable("tls.test.mode.enable", "true", source))?;
-            return Ok((identity, ClientCertificates::NotAsked));
+            return Ok((identity, ClientCertificates::NotRequested));
         }
         let certificate = ("tls.server.certPath", keys.server_cert.as_str());
         let key = ("tls.server.keyPath", keys.server_key.as_str());
         let identity = self.identity(certificate, key, &keys.server_password)?;
         let clients = match keys.need_client_auth {
-            NeedClientAuth::None => ClientCertificates::NotAsked,
-            asked => {
+            NeedClientAuth::None => ClientCertificates::NotRequested,
+            client_auth => {
                 let trust = self.trust(keys.auth_client, "tls.server.trustCertPath", &keys.server_trust)?;
                 // Replicas and slaves also connect to the port for clients, and present the certificates that they use among
                 // themselves.
@@ -263,7 +263,7 @@ impl<'a> Reading<'a> {
                     (Trust::SignedBy(clients), Some(members)) => Trust::SignedBy(clients.and(members)),
                     (trust, _) => trust,
                 };
-                match asked {
+                match client_auth {
                     NeedClientAuth::Require => ClientCertificates::Required(trust),
                     _ => ClientCertificates::Optional(trust),
                 }
@@ -308,8 +308,8 @@ impl<'a> Reading<'a> {
         })
     }
 
-    fn trust(&mut self, is_checked: bool, key: &'static str, path: &str) -> Result<Trust, DaemonError> {
-        if is_checked { Ok(Trust::SignedBy(self.trusted(key, path)?)) } else { Ok(Trust::Everybody) }
+    fn trust(&mut self, is_verified: bool, key: &'static str, path: &str) -> Result<Trust, DaemonError> {
+        if is_verified { Ok(Trust::SignedBy(self.trusted(key, path)?)) } else { Ok(Trust::Everybody) }
     }
 
     fn trusted(&mut self, key: &'static str, path: &str) -> Result<TrustedCertificates, DaemonError> {
@@ -325,13 +325,13 @@ impl<'a> Reading<'a> {
             path: PathBuf::from(path),
             source,
         })?;
-        bytes.hash(&mut self.seen);
+        bytes.hash(&mut self.hasher);
         Ok(bytes)
     }
 }
 
 fn unusable(key: &'static str, path: &str, source: TlsError) -> DaemonError {
-    DaemonError::TlsFileWrong { key, path: PathBuf::from(path), source }
+    DaemonError::TlsFileInvalid { key, path: PathBuf::from(path), source }
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ fn keys(directory: &Path) -> TlsKeys {
 }
 
 /// Whether a client that trusts the authority written last accepts the server behind `listener`.
-async fn is_believed(directory: &Path, listener: &net::Listener) -> bool {
+async fn is_trusted(directory: &Path, listener: &net::Listener) -> bool {
     let keys = TlsKeys {
         mode: TlsServerMode::Disabled,
         enable: TlsEnable::Yes,
@@ -42,17 +42,17 @@ async fn is_believed(directory: &Path, listener: &net::Listener) -> bool {
         client_trust: directory.join("ca.pem").display().to_string(),
         ..TlsKeys::default()
     };
-    let network = TlsFiles::open(&keys).unwrap().over(&Network::Tcp);
+    let network = TlsFiles::open(&keys).unwrap().apply_to(&Network::Tcp);
     let address = listener.local_addr().unwrap().to_string();
     let serving = async {
         let (mut reader, _writer) = listener.accept().await.unwrap().into_split();
         reader.read_u8().await
     };
-    let asking = async {
+    let connecting = async {
         let (_reader, mut writer) = network.connect(&address).await?.into_split();
         writer.write_u8(7).await
     };
-    matches!(tokio::join!(serving, asking), (Ok(7), Ok(())))
+    matches!(tokio::join!(serving, connecting), (Ok(7), Ok(())))
 }
 
 #[tokio::test]
@@ -62,27 +62,27 @@ async fn half_written_files_change_nothing_and_whole_ones_are_taken() {
     write_certificates(directory);
     let keys = keys(directory);
     let mut files = TlsFiles::open(&keys).unwrap();
-    let listener = files.over(&Network::Tcp).bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    assert!(is_believed(directory, &listener).await);
-    let look = |files: &mut TlsFiles| Reading::new(&keys).all().and_then(|read| files.replace(read));
-    assert!(!look(&mut files).unwrap(), "nothing is new");
+    let listener = files.apply_to(&Network::Tcp).bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    assert!(is_trusted(directory, &listener).await);
+    let reload = |files: &mut TlsFiles| TlsLoader::new(&keys).load().and_then(|read| files.replace(read));
+    assert!(!reload(&mut files).unwrap(), "nothing is new");
 
     let (certificate, old) =
         (directory.join("server.pem"), std::fs::read(directory.join("server.pem")).unwrap());
     write_certificates(directory);
     let new = std::fs::read(&certificate).unwrap();
     // The files are being replaced: between two writes, or in the middle of one.
-    for (unfinished, words) in
+    for (unfinished, message) in
         [(&old[..], "another private key"), (&new[..new.len() / 2], "certificate 1 in it is damaged")]
     {
         std::fs::write(&certificate, unfinished).unwrap();
-        let error = look(&mut files).unwrap_err().to_string();
-        assert!(error.starts_with("tls.server.certPath=") && error.contains(words), "{error}");
-        assert!(!is_believed(directory, &listener).await, "the old certificate is in force");
+        let error = reload(&mut files).unwrap_err().to_string();
+        assert!(error.starts_with("tls.server.certPath=") && error.contains(message), "{error}");
+        assert!(!is_trusted(directory, &listener).await, "the old certificate is in force");
     }
     std::fs::write(&certificate, &new).unwrap();
-    assert!(look(&mut files).unwrap());
-    assert!(is_believed(directory, &listener).await);
+    assert!(reload(&mut files).unwrap());
+    assert!(is_trusted(directory, &listener).await);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! RocketMQ's keys for TLS, and one of Trireme's own.
 
-use crate::error::WrongValue;
+use crate::error::InvalidValue;
 use crate::secret::Secret;
 
 crate::settings! {
@@ -104,47 +104,47 @@ impl TlsKeys {
     }
 
     /// The values that contradict each other.
-    pub fn wrong(&self) -> Vec<WrongValue> {
-        let mut wrong = Vec::new();
-        let mut needs = |is_wrong: bool, key: &str, value: &str, allowed: &str| {
-            if is_wrong {
+    pub fn validate(&self) -> Vec<InvalidValue> {
+        let mut invalid = Vec::new();
+        let mut reject_if = |is_invalid: bool, key: &str, value: &str, allowed: &str| {
+            if is_invalid {
                 let (key, value, allowed) = (key.to_owned(), value.to_owned(), allowed.to_owned());
-                wrong.push(WrongValue { key, value, allowed });
+                invalid.push(InvalidValue { key, value, allowed });
             }
         };
-        let (is_real, has_members) = (!self.test_mode, !self.members_trust.is_empty());
-        let is_server = self.mode != TlsServerMode::Disabled && is_real;
+        let (is_production, has_members) = (!self.test_mode, !self.members_trust.is_empty());
+        let is_server = self.mode != TlsServerMode::Disabled && is_production;
         let file = "a file, because tls.test.mode.enable=false";
-        needs(is_server && self.server_cert.is_empty(), "tls.server.certPath", "", file);
-        needs(is_server && self.server_key.is_empty(), "tls.server.keyPath", "", file);
+        reject_if(is_server && self.server_cert.is_empty(), "tls.server.certPath", "", file);
+        reject_if(is_server && self.server_key.is_empty(), "tls.server.keyPath", "", file);
         let requires_certificates =
             self.mode != TlsServerMode::Disabled && self.need_client_auth == NeedClientAuth::Require;
-        needs(
+        reject_if(
             requires_certificates && self.test_mode,
             "tls.test.mode.enable",
             "true",
             "false, because tls.server.need.client.auth=require, and the test mode asks no client for a certificate",
         );
-        needs(
+        reject_if(
             requires_certificates && !self.auth_client,
             "tls.server.authClient",
             "false",
             "true, because tls.server.need.client.auth=require, and any certificate would pass",
         );
         let checks_clients = is_server && self.auth_client && self.need_client_auth != NeedClientAuth::None;
-        needs(
+        reject_if(
             checks_clients && self.server_trust.is_empty(),
             "tls.server.trustCertPath",
             "",
             "a file, because tls.server.authClient=true",
         );
-        needs(
-            self.is_client() && is_real && self.auth_server && self.client_trust.is_empty(),
+        reject_if(
+            self.is_client() && is_production && self.auth_server && self.client_trust.is_empty(),
             "tls.client.trustCertPath",
             "",
             "a file, because tls.client.authServer=true",
         );
-        needs(
+        reject_if(
             self.client_cert.is_empty() != self.client_key.is_empty(),
             "tls.client.keyPath",
             &self.client_key,
@@ -152,17 +152,22 @@ impl TlsKeys {
         );
         // Members recognise each other by the certificates of their servers, so there must be some.
         let members = "false, because tls.replication.trustCertPath is set";
-        needs(has_members && self.test_mode, "tls.test.mode.enable", "true", members);
+        reject_if(has_members && self.test_mode, "tls.test.mode.enable", "true", members);
         let members = "permissive or enforcing, because tls.replication.trustCertPath is set";
-        needs(has_members && self.mode == TlsServerMode::Disabled, "tls.server.mode", "disabled", members);
-        wrong
+        reject_if(
+            has_members && self.mode == TlsServerMode::Disabled,
+            "tls.server.mode",
+            "disabled",
+            members,
+        );
+        invalid
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Binding, Properties, Section};
+    use crate::{Binding, ConfigSection, Properties};
 
     fn keys(text: &str) -> TlsKeys {
         let mut keys = TlsKeys::default();
@@ -172,7 +177,7 @@ mod tests {
 
     #[test]
     fn rocketmqs_defaults_fit_together() {
-        assert_eq!(TlsKeys::default().wrong(), []);
+        assert_eq!(TlsKeys::default().validate(), []);
         assert!(!TlsKeys::default().is_client());
         assert!(keys("tls.server.mode=enforcing").is_client());
         assert!(!keys("tls.server.mode=enforcing\ntls.enable=false").is_client());
@@ -189,33 +194,34 @@ mod tests {
 
     #[test]
     fn what_is_missing_is_named() {
-        let wrong =
-            |text: &str| -> Vec<String> { keys(text).wrong().into_iter().map(|wrong| wrong.key).collect() };
-        assert_eq!(wrong("tls.test.mode.enable=false"), ["tls.server.certPath", "tls.server.keyPath"]);
-        assert_eq!(wrong("tls.test.mode.enable=false\ntls.server.mode=disabled"), [""; 0]);
+        let invalid = |text: &str| -> Vec<String> {
+            keys(text).validate().into_iter().map(|invalid| invalid.key).collect()
+        };
+        assert_eq!(invalid("tls.test.mode.enable=false"), ["tls.server.certPath", "tls.server.keyPath"]);
+        assert_eq!(invalid("tls.test.mode.enable=false\ntls.server.mode=disabled"), [""; 0]);
         let files = "tls.test.mode.enable=false\ntls.server.certPath=a\ntls.server.keyPath=b\n";
         let checked = "tls.server.need.client.auth=require\ntls.server.authClient=true\n";
-        assert_eq!(wrong(&format!("{files}{checked}")), ["tls.server.trustCertPath"]);
+        assert_eq!(invalid(&format!("{files}{checked}")), ["tls.server.trustCertPath"]);
         assert_eq!(
-            wrong(&format!("{files}tls.enable=true\ntls.client.authServer=true")),
+            invalid(&format!("{files}tls.enable=true\ntls.client.authServer=true")),
             ["tls.client.trustCertPath"]
         );
-        assert_eq!(wrong("tls.client.certPath=a"), ["tls.client.keyPath"]);
-        assert_eq!(wrong("tls.replication.trustCertPath=a"), ["tls.test.mode.enable"]);
+        assert_eq!(invalid("tls.client.certPath=a"), ["tls.client.keyPath"]);
+        assert_eq!(invalid("tls.replication.trustCertPath=a"), ["tls.test.mode.enable"]);
     }
 
     #[test]
     fn required_client_certificates_are_checked_or_the_keys_are_refused() {
         let files = "tls.server.certPath=a\ntls.server.keyPath=b\ntls.server.trustCertPath=c\n";
-        let wrong = |more: &str| -> Vec<String> {
+        let invalid = |more: &str| -> Vec<String> {
             let keys = keys(&format!("{files}tls.server.need.client.auth=require\n{more}"));
-            keys.wrong().into_iter().map(|wrong| wrong.key).collect()
+            keys.validate().into_iter().map(|invalid| invalid.key).collect()
         };
-        assert_eq!(wrong("tls.server.authClient=true"), ["tls.test.mode.enable"]);
-        assert_eq!(wrong("tls.test.mode.enable=false"), ["tls.server.authClient"]);
-        assert_eq!(wrong("tls.test.mode.enable=false\ntls.server.authClient=true"), [""; 0]);
+        assert_eq!(invalid("tls.server.authClient=true"), ["tls.test.mode.enable"]);
+        assert_eq!(invalid("tls.test.mode.enable=false"), ["tls.server.authClient"]);
+        assert_eq!(invalid("tls.test.mode.enable=false\ntls.server.authClient=true"), [""; 0]);
         // Tools read the servers' file, and have no ports.
-        assert_eq!(wrong("tls.server.mode=disabled"), [""; 0]);
+        assert_eq!(invalid("tls.server.mode=disabled"), [""; 0]);
     }
 
     #[test]

@@ -24,14 +24,16 @@ const MODE: &str = "tls.server.mode";
 const ROCKETMQ_PREFIXES: [&str; 3] = ["rocketmq.", "com.rocketmq.", "org.apache.rocketmq."];
 
 /// Adds the keys for TLS from other places. The given ones have precedence over those of the file that `tls.config.file` names,
-/// and these over Java's options. Returns the options that have no effect, for [`crate::Bound::replaced`].
-pub fn complete(properties: &mut Properties) -> Result<Vec<(String, &'static str)>, DaemonError> {
-    let java = java_options::of_environment();
-    complete_with(properties, &java, Path::new(&TlsKeys::default().config_file))?;
-    Ok(ignored(properties, &java, &java_options::of_some_images()))
+/// and these over Java's options. Returns the options that have no effect, for [`crate::BindReport::replaced`].
+pub fn add_external_settings(
+    properties: &mut Properties,
+) -> Result<Vec<(String, &'static str)>, DaemonError> {
+    let java = java_options::from_environment();
+    add_external_settings_from(properties, &java, Path::new(&TlsKeys::default().config_file))?;
+    Ok(ignored_options(properties, &java, &java_options::from_image_variable()))
 }
 
-fn complete_with(
+fn add_external_settings_from(
     properties: &mut Properties,
     java: &Properties,
     default_path: &Path,
@@ -65,40 +67,40 @@ fn complete_with(
 }
 
 /// RocketMQ's options whose values are not in force, each with its warning. A value may be a password, and is left out.
-fn ignored(
+fn ignored_options(
     properties: &Properties,
     java: &Properties,
-    of_images: &Properties,
+    image_options: &Properties,
 ) -> Vec<(String, &'static str)> {
-    let mut found = Vec::new();
-    for (options, of_tls) in [
+    let mut warnings = Vec::new();
+    for (options, tls_warning) in [
         (
             java,
             "this Java option is ignored, because the configuration has another value: remove one of them",
         ),
-        (of_images, "this Java option is ignored in JAVA_OPTS: move it to JAVA_OPT_EXT"),
+        (image_options, "this Java option is ignored in JAVA_OPTS: move it to JAVA_OPT_EXT"),
     ] {
         for (option, value) in options.iter() {
             let key = if option == OLD_MODE { MODE } else { option };
             let warning = if key.starts_with("tls.") {
-                of_tls
+                tls_warning
             } else if ROCKETMQ_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) {
                 "this Java option is ignored: if you need it, look for its setting in docs/configuration.md"
             } else {
                 continue;
             };
             if properties.get(key) != Some(value) {
-                found.push((format!("-D{option}"), warning));
+                warnings.push((format!("-D{option}"), warning));
             }
         }
     }
-    found
+    warnings
 }
 
 /// For tools: TLS if one of these places asks for it, by `tls.enable` or because servers accept nothing else.
-pub fn client_of_environment() -> Result<Option<ClientTls>, DaemonError> {
+pub fn client_from_environment() -> Result<Option<ClientTls>, DaemonError> {
     let mut properties = Properties::new();
-    complete(&mut properties)?;
+    add_external_settings(&mut properties)?;
     let mut keys = TlsKeys::default();
     Binding::new(&properties).bind(&mut keys).finish()?;
     // A tool has no ports, whatever the file sets for servers.
@@ -113,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stands_nearer_goes_before() {
+    fn own_settings_override_the_file_which_overrides_java_options() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("tls.properties");
         std::fs::write(&path, "tls.server.certPath=file\ntls.server.keyPath=file\nlistenPort=1\n").unwrap();
@@ -123,7 +125,7 @@ mod tests {
             path.display()
         ));
         let mut properties = Properties::parse("tls.server.certPath=own").unwrap();
-        complete_with(&mut properties, &java, Path::new("missing")).unwrap();
+        add_external_settings_from(&mut properties, &java, Path::new("missing")).unwrap();
         let get = |key| properties.get(key).unwrap_or("<none>");
         assert_eq!((get("tls.server.certPath"), get("tls.server.keyPath")), ("own", "file"));
         assert_eq!((get("tls.server.mode"), get("tls.enable")), ("enforcing", "true"));
@@ -137,7 +139,8 @@ mod tests {
         let default_path = directory.path().join("tls.properties");
         let completed = |own: &str, options: &str| {
             let mut properties = Properties::parse(own).unwrap();
-            complete_with(&mut properties, &java_options::parse(options), &default_path).unwrap();
+            add_external_settings_from(&mut properties, &java_options::parse(options), &default_path)
+                .unwrap();
             ["tls.server.certPath", "tls.server.keyPath"]
                 .map(|key| properties.get(key).unwrap_or("none"))
                 .join(" ")
@@ -156,8 +159,9 @@ mod tests {
     #[test]
     fn a_configured_file_must_exist() {
         let mut properties = Properties::parse("tls.config.file=no/such/file").unwrap();
-        let error =
-            complete_with(&mut properties, &Properties::new(), Path::new("missing")).unwrap_err().to_string();
+        let error = add_external_settings_from(&mut properties, &Properties::new(), Path::new("missing"))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("no/such/file"), "{error}");
     }
 
@@ -166,11 +170,12 @@ mod tests {
         let java = java_options::parse(
             "-Dtls.config.file= -Dtls.enable='true' -Dtls.server.mode=enforcing -Drocketmq.namesrv.addr=a:1 -Dfile.encoding=GBK",
         );
-        let of_images = java_options::parse("-Dtls.enable=true -Dtls.server.authClient=true");
+        let image_options = java_options::parse("-Dtls.enable=true -Dtls.server.authClient=true");
         let mut properties = Properties::parse("tls.server.mode=permissive").unwrap();
-        complete_with(&mut properties, &java, Path::new("missing")).unwrap();
-        let named =
-            Vec::from_iter(ignored(&properties, &java, &of_images).into_iter().map(|(option, _)| option));
+        add_external_settings_from(&mut properties, &java, Path::new("missing")).unwrap();
+        let named = Vec::from_iter(
+            ignored_options(&properties, &java, &image_options).into_iter().map(|(option, _)| option),
+        );
         assert_eq!(named, ["-Drocketmq.namesrv.addr", "-Dtls.server.mode", "-Dtls.server.authClient"]);
     }
 }

@@ -11,18 +11,18 @@ use super::Segments;
 /// The block of common file systems.
 const BLOCK_BYTES: u64 = 4096;
 /// The append that enters a stretch of this size fills the rest of it.
-const STRETCH_BYTES: u64 = 256 * 1024;
+const REGION_BYTES: u64 = 256 * 1024;
 /// Larger appends would save few changes of metadata, and the disk would write everything twice when it is busiest.
-const APPEND_BYTES_MAX: u64 = STRETCH_BYTES / 8;
+const APPEND_BYTES_MAX: u64 = REGION_BYTES / 8;
 /// The stretches of successive replicas begin so far apart. The sync with the zeros is slow, and a majority must not have it at once.
-const STAGGER_BYTES: u64 = STRETCH_BYTES / 8 * 3;
+const STAGGER_BYTES: u64 = REGION_BYTES / 8 * 3;
 
 impl Segments {
     /// Prepares the blocks behind an append, if that is due for the replica with this number. Only the thread that writes may call
     /// this, with the last bytes of the log.
-    pub fn prefill_behind(&self, appended: Range<u64>, replica: u64) {
+    pub fn prefill_after(&self, appended: Range<u64>, replica: u64) {
         let (at, len) = (appended.end % self.segment_bytes, appended.end - appended.start);
-        let Some(bytes) = due_bytes(at, len, replica) else { return };
+        let Some(bytes) = prefill_bytes(at, len, replica) else { return };
         let Some(segment) = self.segment_at(appended.end) else { return };
         let Some(file) = segment.file.get() else { return };
         let end = (at + bytes).min(self.segment_bytes);
@@ -34,9 +34,9 @@ impl Segments {
 }
 
 /// The rest of the stretch that an append of `len` bytes has entered. The append ends at `at` in its segment.
-fn due_bytes(at: u64, len: u64, replica: u64) -> Option<u64> {
-    let entered = at.wrapping_add(replica.wrapping_mul(STAGGER_BYTES)) % STRETCH_BYTES;
-    (len <= APPEND_BYTES_MAX && at >= STRETCH_BYTES && entered < len).then_some(STRETCH_BYTES - entered)
+fn prefill_bytes(at: u64, len: u64, replica: u64) -> Option<u64> {
+    let entered = at.wrapping_add(replica.wrapping_mul(STAGGER_BYTES)) % REGION_BYTES;
+    (len <= APPEND_BYTES_MAX && at >= REGION_BYTES && entered < len).then_some(REGION_BYTES - entered)
 }
 
 #[cfg(test)]
@@ -47,15 +47,16 @@ mod tests {
     fn each_replica_fills_all_blocks_and_no_two_do_so_for_the_same_append() {
         for len in [100, 1_200, APPEND_BYTES_MAX] {
             let mut filled_to = [None; 5];
-            for at in (len..8 * STRETCH_BYTES).step_by(len as usize) {
-                let due = (0..5).filter_map(|replica| Some((replica, due_bytes(at, len, replica as u64)?)));
+            for at in (len..8 * REGION_BYTES).step_by(len as usize) {
+                let due =
+                    (0..5).filter_map(|replica| Some((replica, prefill_bytes(at, len, replica as u64)?)));
                 assert!(due.clone().count() <= 1, "{len} bytes before {at}");
                 for (replica, bytes) in due {
                     let before = filled_to[replica].replace(at + bytes);
-                    assert!(before.is_none_or(|end| end + STRETCH_BYTES == at + bytes));
+                    assert!(before.is_none_or(|end| end + REGION_BYTES == at + bytes));
                 }
             }
-            assert!(filled_to.iter().all(|end| *end > Some(7 * STRETCH_BYTES)), "{filled_to:?}");
+            assert!(filled_to.iter().all(|end| *end > Some(7 * REGION_BYTES)), "{filled_to:?}");
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::rewrite::REPAIRED_EXTENSION;
 use super::{Segment, Segments};
-use crate::disk::{DiskFile, OpenHow};
+use crate::disk::{DiskFile, OpenMode};
 use crate::error::DiskError;
 
 /// The file of a segment that is not yet a part of its log.
@@ -34,10 +34,10 @@ impl StagedSegment {
 impl Segments {
     /// Creates the file for the segment that begins at `start`.
     pub fn stage(&self, start: u64) -> Result<StagedSegment, DiskError> {
-        let path = Segment::named(&self.directory, start).path.with_extension(REPAIRED_EXTENSION);
+        let path = Segment::new(&self.directory, start).path.with_extension(REPAIRED_EXTENSION);
         let failed = |error| DiskError::io("create", &path, error);
-        self.check_room()?;
-        let file = self.disk.open(&path, OpenHow::Create).map_err(failed)?;
+        self.check_free_space()?;
+        let file = self.disk.open(&path, OpenMode::Create).map_err(failed)?;
         file.allocate(self.segment_bytes).map_err(failed)?;
         Ok(StagedSegment { start, path, file })
     }
@@ -49,17 +49,17 @@ impl Segments {
 
     /// Makes a segment the first one, durably. It must end where the log begins.
     pub fn prepend(&self, staged: &StagedSegment) -> Result<(), DiskError> {
-        let _naming = self.naming.lock();
+        let _directory_lock = self.directory_lock.lock();
         if self.start() == self.end() || staged.start + self.segment_bytes != self.start() {
             return Err(self.out_of_range(staged.start, self.segment_bytes));
         }
-        let segment = Segment::named(&self.directory, staged.start);
+        let segment = Segment::new(&self.directory, staged.start);
         let renamed = self.disk.rename(&staged.path, &segment.path);
         renamed.map_err(|error| DiskError::io("rename", &staged.path, error))?;
-        let mut kept = self.kept.write();
-        kept.start = staged.start;
-        kept.files.push_front(Arc::new(segment));
-        drop(kept);
+        let mut list = self.segment_list.write();
+        list.start = staged.start;
+        list.files.push_front(Arc::new(segment));
+        drop(list);
         self.sync_directory()
     }
 }

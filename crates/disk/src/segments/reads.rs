@@ -20,17 +20,17 @@ impl Segments {
     }
 
     /// Copies `len` bytes. The disk reads only their pages.
-    pub fn read_exactly(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
+    pub fn read_exact(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
         self.read_with(position, len, |file, at| copy(file, at, len))
     }
 
     /// The same, but without a copy if the bytes are in the page cache.
-    pub fn read_cached_or_exactly(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
-        self.read_cached(position, len)?.map_or_else(|| self.read_exactly(position, len), Ok)
+    pub fn read_cached_or_exact(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
+        self.read_cached(position, len)?.map_or_else(|| self.read_exact(position, len), Ok)
     }
 
     /// Reads `len` bytes, which stay in the page cache only if they were there.
-    pub fn read_once(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
+    pub fn read_without_caching(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
         self.read_with(position, len, |file, at| match file.read_cached(at, len)? {
             Some(bytes) => Ok(bytes),
             None => copy(file, at, len).inspect(|_| file.evict(at, len)),
@@ -38,10 +38,10 @@ impl Segments {
     }
 
     /// Has the disk start to read these bytes, as far as their segment goes. The read that follows reports errors.
-    pub fn will_read(&self, position: u64, len: usize) {
+    pub fn advise_will_need(&self, position: u64, len: usize) {
         let len = len.min((self.segment_bytes - position % self.segment_bytes) as usize);
         let _ = self.read_with(position, len, |file, at| {
-            file.will_read(at, len);
+            file.advise_will_need(at, len);
             Ok(())
         });
     }
@@ -63,12 +63,12 @@ impl Segments {
         // A slow disk must hold up neither the next segment nor the readers of others.
         let segment = self.segment_at(position).ok_or_else(|| self.out_of_range(position, len as u64))?;
         let read = read(&**segment.file(&*self.disk)?, at);
-        read.map_err(|error| self.cannot_read(position, DiskError::io("read", &segment.path, error)))
+        read.map_err(|error| self.record_read_error(position, DiskError::io("read", &segment.path, error)))
     }
 }
 
 fn copy(file: &dyn DiskFile, at: u64, len: usize) -> io::Result<Bytes> {
-    file.will_read(at, len);
+    file.advise_will_need(at, len);
     let mut bytes = vec![0; len];
     if file.read_at(at, &mut bytes)? < len {
         return Err(io::ErrorKind::UnexpectedEof.into());

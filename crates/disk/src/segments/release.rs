@@ -9,26 +9,26 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use runtime::{Next, Runtime, Wake, Work, Worker};
+use runtime::{NextStep, Runtime, Wake, Work, Worker};
 
 use super::{Segment, Segments};
-use crate::disk::Released;
+use crate::disk::ReleaseResult;
 use crate::error::DiskError;
 
 /// How much one step releases.
 const STEP_BYTES: u64 = 4 << 20;
 /// The pause behind a step is so many times as long as the step took, up to this length.
-const REST: u32 = 3;
-const REST_MAX: Duration = Duration::from_millis(100);
+const PAUSE_FACTOR: u32 = 3;
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The pause behind a segment that a reader holds.
-const IN_USE_REST: Duration = Duration::from_millis(100);
+const IN_USE_DELAY: Duration = Duration::from_millis(100);
 /// Each segment that waits is an open file. Further ones are released at once.
-const WAITING_MAX: usize = 256;
+const PENDING_MAX: usize = 256;
 
 /// Segments without a name that still take room.
 #[derive(Debug)]
-pub(super) struct Dropped {
-    waiting: VecDeque<Arc<Segment>>,
+pub(super) struct DroppedSegments {
+    pending: VecDeque<Arc<Segment>>,
     wake: Wake,
 }
 
@@ -36,19 +36,19 @@ impl Segments {
     /// Removes whole segments that end at or before `position`, oldest first, and returns where they began. Their bytes stay valid
     /// for readers that hold them.
     pub fn drop_before(&self, position: u64) -> Result<Vec<u64>, DiskError> {
-        let _naming = self.naming.lock();
+        let _directory_lock = self.directory_lock.lock();
         let (mut starts, mut open) = (Vec::new(), Vec::new());
-        let places = self
+        let free_slots = self
             .dropped
             .lock()
             .as_ref()
-            .map_or(0, |dropped| WAITING_MAX.saturating_sub(dropped.waiting.len()));
+            .map_or(0, |dropped| PENDING_MAX.saturating_sub(dropped.pending.len()));
         while let Some((start, first)) = self.take_first_before(position) {
-            self.is_readable_again(start);
+            self.clear_unreadable(start);
             starts.push(start);
-            let will_wait = open.len() < places && first.file(&*self.disk).is_ok();
+            let is_deferred = open.len() < free_slots && first.file(&*self.disk).is_ok();
             self.disk.remove(&first.path).map_err(|error| DiskError::io("remove", &first.path, error))?;
-            open.extend(will_wait.then_some(first));
+            open.extend(is_deferred.then_some(first));
         }
         if starts.is_empty() {
             return Ok(starts);
@@ -56,14 +56,14 @@ impl Segments {
         // Before this sync a power cut could bring a name back, and its file must then be whole.
         self.sync_directory()?;
         if let Some(dropped) = &mut *self.dropped.lock() {
-            dropped.waiting.extend(open);
+            dropped.pending.extend(open);
             dropped.wake.wake();
         }
         Ok(starts)
     }
 
     /// Starts the worker `name`. While it runs, segments that are dropped give their room back in small steps.
-    pub fn release_in_steps(self: &Arc<Self>, runtime: &Runtime, name: &str) -> io::Result<Worker> {
+    pub fn spawn_releaser(self: &Arc<Self>, runtime: &Runtime, name: &str) -> io::Result<Worker> {
         let work = ReleaseWork::new(self.clone(), runtime.clone());
         runtime.spawn(name, &work.wake.clone(), work)
     }
@@ -72,43 +72,43 @@ impl Segments {
     pub fn release_now(&self) {
         // The files are closed under the lock, so that no other caller returns before the room is there.
         if let Some(dropped) = &mut *self.dropped.lock() {
-            dropped.waiting.clear();
+            dropped.pending.clear();
         }
     }
 
     /// Where the log starts, and at most how many bytes of dropped segments have yet to be released. Waits for a running drop, so
     /// that the two fit each other.
     pub fn start_and_unreleased(&self) -> (u64, u64) {
-        let _naming = self.naming.lock();
-        let waiting = self.dropped.lock().as_ref().map_or(0, |dropped| dropped.waiting.len());
-        (self.start(), waiting as u64 * self.segment_bytes)
+        let _directory_lock = self.directory_lock.lock();
+        let pending = self.dropped.lock().as_ref().map_or(0, |dropped| dropped.pending.len());
+        (self.start(), pending as u64 * self.segment_bytes)
     }
 
     fn take_first_before(&self, position: u64) -> Option<(u64, Arc<Segment>)> {
-        let mut kept = self.kept.write();
-        let start = kept.start;
-        let first = kept.files.pop_front_if(|_| start + self.segment_bytes <= position)?;
-        kept.start += self.segment_bytes;
+        let mut list = self.segment_list.write();
+        let start = list.start;
+        let first = list.files.pop_front_if(|_| start + self.segment_bytes <= position)?;
+        list.start += self.segment_bytes;
         Some((start, first))
     }
 
     /// Releases a part of one segment; `None` when none waits.
-    fn release_part(&self) -> Option<Released> {
+    fn release_part(&self) -> Option<ReleaseResult> {
         // Locked during the step, so that `release_now` misses no segment.
         let mut dropped = self.dropped.lock();
-        let waiting = &mut dropped.as_mut()?.waiting;
-        let segment = waiting.pop_front()?;
+        let pending = &mut dropped.as_mut()?.pending;
+        let segment = pending.pop_front()?;
         let released = match segment.file.get() {
             // Another thread reads or syncs it.
-            _ if Arc::strong_count(&segment) > 1 => Released::Nothing,
+            _ if Arc::strong_count(&segment) > 1 => ReleaseResult::InUse,
             // After an error the file system releases the rest when the file is closed.
-            Some(file) => file.release(STEP_BYTES).unwrap_or(Released::All),
-            None => Released::All,
+            Some(file) => file.release(STEP_BYTES).unwrap_or(ReleaseResult::All),
+            None => ReleaseResult::All,
         };
         match released {
-            Released::All => {}
-            Released::Part => waiting.push_front(segment),
-            Released::Nothing => waiting.push_back(segment),
+            ReleaseResult::All => {}
+            ReleaseResult::Partial => pending.push_front(segment),
+            ReleaseResult::InUse => pending.push_back(segment),
         }
         Some(released)
     }
@@ -125,20 +125,20 @@ struct ReleaseWork {
 impl ReleaseWork {
     fn new(segments: Arc<Segments>, runtime: Runtime) -> Self {
         let wake = Wake::default();
-        *segments.dropped.lock() = Some(Dropped { waiting: VecDeque::new(), wake: wake.clone() });
+        *segments.dropped.lock() = Some(DroppedSegments { pending: VecDeque::new(), wake: wake.clone() });
         Self { segments, wake, due: runtime.now(), runtime }
     }
 }
 
 impl Work for ReleaseWork {
-    fn step(&mut self, now: Instant) -> Next {
+    fn step(&mut self, now: Instant) -> NextStep {
         if self.due <= now {
-            let Some(released) = self.segments.release_part() else { return Next::Woken };
+            let Some(released) = self.segments.release_part() else { return NextStep::OnWake };
             let end = self.runtime.now();
-            let rest = (end.saturating_duration_since(now) * REST).min(REST_MAX);
-            self.due = end + if released == Released::Nothing { IN_USE_REST } else { rest };
+            let pause = (end.saturating_duration_since(now) * PAUSE_FACTOR).min(PAUSE_MAX);
+            self.due = end + if released == ReleaseResult::InUse { IN_USE_DELAY } else { pause };
         }
-        Next::At(self.due)
+        NextStep::At(self.due)
     }
 }
 
@@ -159,12 +159,13 @@ mod tests {
     const SEGMENT_BYTES: u64 = 2 * STEP_BYTES;
 
     /// A log of three segments, and handles that show the sizes of their files.
-    fn log(home: &tempfile::TempDir) -> (Arc<Segments>, Vec<File>) {
-        let open = || Segments::open(Arc::new(RealDisk), home.path().to_path_buf(), SEGMENT_BYTES).unwrap();
+    fn log(temp_dir: &tempfile::TempDir) -> (Arc<Segments>, Vec<File>) {
+        let open =
+            || Segments::open(Arc::new(RealDisk), temp_dir.path().to_path_buf(), SEGMENT_BYTES).unwrap();
         let starts = [0, SEGMENT_BYTES, 2 * SEGMENT_BYTES];
         let written = open();
         starts.iter().for_each(|start| written.write_at(*start, &[IoSlice::new(b"record")]).unwrap());
-        let files = starts.map(|start| File::open(Segment::named(home.path(), start).path).unwrap());
+        let files = starts.map(|start| File::open(Segment::new(temp_dir.path(), start).path).unwrap());
         (Arc::new(open()), files.into())
     }
 
@@ -175,22 +176,22 @@ mod tests {
     }
 
     #[test]
-    fn dropped_segments_lose_their_names_at_once_and_their_room_in_steps() {
-        let home = tempfile::tempdir().unwrap();
-        let (segments, files) = log(&home);
+    fn dropped_segments_are_unlinked_at_once_and_freed_in_steps() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let (segments, files) = log(&temp_dir);
         let mut work = ReleaseWork::new(segments.clone(), Runtime::system());
         assert_eq!(segments.drop_before(2 * SEGMENT_BYTES).unwrap(), [0, SEGMENT_BYTES]);
-        assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(temp_dir.path()).unwrap().count(), 1);
         for sizes in [[1, 2, 2], [0, 2, 2], [0, 1, 2], [0, 0, 2]] {
             assert_eq!(step(&mut work, &files), sizes);
         }
-        assert_eq!(work.step(work.due), Next::Woken);
+        assert_eq!(work.step(work.due), NextStep::OnWake);
     }
 
     #[test]
-    fn a_reader_keeps_its_bytes_and_holds_up_no_other_segment() {
-        let home = tempfile::tempdir().unwrap();
-        let (segments, files) = log(&home);
+    fn a_reader_keeps_its_bytes_and_blocks_no_other_segment() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let (segments, files) = log(&temp_dir);
         let mut work = ReleaseWork::new(segments.clone(), Runtime::system());
         let held = segments.read(0, 6).unwrap();
         segments.drop_before(2 * SEGMENT_BYTES).unwrap();
@@ -202,9 +203,9 @@ mod tests {
     }
 
     #[test]
-    fn no_segment_waits_when_the_room_is_needed_or_the_worker_has_stopped() {
-        let home = tempfile::tempdir().unwrap();
-        let (segments, _) = log(&home);
+    fn no_segment_is_pending_when_space_is_needed_or_the_worker_has_stopped() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let (segments, _) = log(&temp_dir);
         let work = ReleaseWork::new(segments.clone(), Runtime::system());
         segments.drop_before(SEGMENT_BYTES).unwrap();
         segments.release_now();

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use super::salvage::read_around;
+use super::salvage::read_skipping_lost;
 use super::{Segment, Segments, parse_name};
-use crate::disk::{DirectoryEntry, Disk, DiskFile, OpenHow};
+use crate::disk::{DirectoryEntry, Disk, DiskFile, OpenMode};
 use crate::error::DiskError;
 
 /// The extension of a repaired copy that has not replaced its segment yet.
@@ -19,17 +19,17 @@ const COPY_BYTES: usize = 1 << 20;
 
 /// The positions that the owner of the log writes while a segment is copied, from the first to the last.
 #[derive(Debug)]
-pub(super) struct WrittenMeanwhile {
+pub(super) struct DirtyRange {
     from: AtomicU64,
     to: AtomicU64,
 }
 
-impl WrittenMeanwhile {
-    fn nothing() -> Self {
+impl DirtyRange {
+    fn empty() -> Self {
         Self { from: AtomicU64::new(u64::MAX), to: AtomicU64::new(0) }
     }
 
-    pub(super) fn note(&self, position: u64, len: u64) {
+    pub(super) fn record(&self, position: u64, len: u64) {
         self.from.fetch_min(position, Ordering::Relaxed);
         self.to.fetch_max(position + len, Ordering::Relaxed);
     }
@@ -43,7 +43,7 @@ impl Segments {
     /// Writes the bytes in `from..to` again, and syncs them. The recovery of a log that was not closed does so with everything
     /// that may not be on the disk. After a failed sync, Linux marks the pages as written all the same: a later sync of them
     /// succeeds, the next process reads them, and a power cut loses them.
-    pub fn write_again(&self, from: u64, to: u64) -> Result<(), DiskError> {
+    pub fn rewrite(&self, from: u64, to: u64) -> Result<(), DiskError> {
         let mut start = self.segment_start(from).max(self.start());
         while start < to {
             if let Some(segment) = self.segment_at(start) {
@@ -54,7 +54,8 @@ impl Segments {
                 // The last byte stands for the size of the file, which the same failed sync may have lost.
                 for range in [range, self.segment_bytes - 1..self.segment_bytes] {
                     // Unreadable bytes stay as they are until a repair replaces them.
-                    read_around(&**file, range, &mut |at, bytes| file.write_at(at, bytes)).map_err(failed)?;
+                    read_skipping_lost(&**file, range, &mut |at, bytes| file.write_at(at, bytes))
+                        .map_err(failed)?;
                 }
                 self.sync_segment(&segment)?;
             }
@@ -71,7 +72,7 @@ impl Segments {
 
     /// The same for several parts of one segment. They must cover everything that the disk cannot read there.
     pub fn repair_parts(&self, parts: &[(u64, &[u8])]) -> Result<(), DiskError> {
-        let _repairing = self.repairing.lock();
+        let _repair_lock = self.repair_lock.lock();
         let Some((position, _)) = parts.first() else { return Ok(()) };
         let start = self.segment_start(*position);
         let segment = self.segment_at(start).ok_or_else(|| self.out_of_range(start, 0))?;
@@ -81,12 +82,12 @@ impl Segments {
                 return Err(self.out_of_range(*position, len));
             }
         }
-        *self.copying.write() = Some(WrittenMeanwhile::nothing());
+        *self.writes_during_copy.write() = Some(DirtyRange::empty());
         let path = segment.path.with_extension(REPAIRED_EXTENSION);
         let replaced = self
             .copy_with(&segment, &path, start, parts)
             .and_then(|copy| self.replace(&segment, &path, start, copy));
-        *self.copying.write() = None;
+        *self.writes_during_copy.write() = None;
         if replaced.is_err() && self.disk.exists(&path) {
             // This frees the room of the copy. The next repair creates it again.
             let _ = self.disk.remove(&path);
@@ -103,7 +104,7 @@ impl Segments {
         let written = parts.iter().try_for_each(|(position, bytes)| file.write_at(position - start, bytes));
         written.map_err(|error| DiskError::io("repair", &segment.path, error))?;
         self.sync_segment(segment)?;
-        self.unreadable_parts(start).map(drop)
+        self.unreadable_ranges(start).map(drop)
     }
 
     /// Copies a segment, with other bytes in some places. The owner of the log goes on writing.
@@ -122,15 +123,15 @@ impl Segments {
         if self.disk.space(&segment.path).map_err(failed)?.available < self.segment_bytes {
             return Err(failed(std::io::ErrorKind::StorageFull.into()));
         }
-        let copy = self.disk.open(path, OpenHow::CreateNew).map_err(failed)?;
+        let copy = self.disk.open(path, OpenMode::CreateNew).map_err(failed)?;
         copy.allocate(self.segment_bytes).map_err(failed)?;
         let old = segment.file(&*self.disk)?;
         let write = &mut |at, bytes: &[u8]| write_unless_blank(&*copy, at, bytes);
-        let lost = read_around(&**old, 0..self.segment_bytes, write).map_err(failed)?;
+        let lost = read_skipping_lost(&**old, 0..self.segment_bytes, write).map_err(failed)?;
         if let Some(lost) = lost.iter().find(|lost| !is_covered(start + lost.start..start + lost.end, parts))
         {
             let error = DiskError::io("read", &segment.path, rustix::io::Errno::IO.into());
-            return Err(self.cannot_read(start + lost.start, error));
+            return Err(self.record_read_error(start + lost.start, error));
         }
         for (position, bytes) in parts {
             copy.write_at(position - start, bytes).map_err(failed)?;
@@ -148,13 +149,13 @@ impl Segments {
         copy: Arc<dyn DiskFile>,
     ) -> Result<(), DiskError> {
         let failed = |error| DiskError::io("repair", path, error);
-        let _naming = self.naming.lock();
-        let copying = self.copying.write();
-        if self.segment_at(start).is_none_or(|there| !Arc::ptr_eq(&there, segment)) {
+        let _directory_lock = self.directory_lock.lock();
+        let writes_during_copy = self.writes_during_copy.write();
+        if self.segment_at(start).is_none_or(|current| !Arc::ptr_eq(&current, segment)) {
             // The segment was dropped or cut off meanwhile.
             return Err(self.out_of_range(start, 0));
         }
-        let written = copying.as_ref().map_or(0..0, WrittenMeanwhile::range);
+        let written = writes_during_copy.as_ref().map_or(0..0, DirtyRange::range);
         let (from, to) = (written.start.max(start), written.end.min(start + self.segment_bytes));
         if from < to {
             let old = segment.file(&*self.disk)?;
@@ -163,12 +164,12 @@ impl Segments {
         }
         self.disk.rename(path, &segment.path).map_err(failed)?;
         {
-            let mut kept = self.kept.write();
-            let index = (start - kept.start) / self.segment_bytes;
+            let mut list = self.segment_list.write();
+            let index = (start - list.start) / self.segment_bytes;
             let repaired = Segment { path: segment.path.clone(), file: OnceLock::from(copy) };
-            kept.files[index as usize] = Arc::new(repaired);
+            list.files[index as usize] = Arc::new(repaired);
         }
-        self.is_readable_again(start);
+        self.clear_unreadable(start);
         self.sync_directory()
     }
 }
@@ -181,8 +182,8 @@ fn write_unless_blank(copy: &dyn DiskFile, at: u64, bytes: &[u8]) -> io::Result<
 /// Whether all of `range` is in one of these parts, or in several that touch.
 fn is_covered(mut range: Range<u64>, parts: &[(u64, &[u8])]) -> bool {
     while range.start < range.end {
-        let holding = parts.iter().map(|(position, bytes)| *position..position + bytes.len() as u64);
-        let Some(part) = holding.into_iter().find(|part| part.contains(&range.start)) else { return false };
+        let ranges = parts.iter().map(|(position, bytes)| *position..position + bytes.len() as u64);
+        let Some(part) = ranges.into_iter().find(|part| part.contains(&range.start)) else { return false };
         range.start = part.end;
     }
     true
@@ -190,15 +191,15 @@ fn is_covered(mut range: Range<u64>, parts: &[(u64, &[u8])]) -> bool {
 
 /// Writes to `copy` the bytes of a range in which it differs from `old`.
 fn copy_changes(old: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
-    let (mut wanted, mut there) = (vec![0; COPY_BYTES], vec![0; COPY_BYTES]);
+    let (mut source, mut target) = (vec![0; COPY_BYTES], vec![0; COPY_BYTES]);
     let mut at = range.start;
     while at < range.end {
         let count = COPY_BYTES.min((range.end - at) as usize);
-        let (wanted, there) = (&mut wanted[..count], &mut there[..count]);
-        old.read_at(at, wanted)?;
-        copy.read_at(at, there)?;
-        if wanted != there {
-            copy.write_at(at, wanted)?;
+        let (source, target) = (&mut source[..count], &mut target[..count]);
+        old.read_at(at, source)?;
+        copy.read_at(at, target)?;
+        if source != target {
+            copy.write_at(at, source)?;
         }
         at += count as u64;
     }

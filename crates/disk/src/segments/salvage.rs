@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::{Segment, Segments, parse_name};
-use crate::disk::{Disk, DiskFile, OpenHow};
+use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::DiskError;
 use crate::planted::{Bug, planted};
 
@@ -30,7 +30,7 @@ const MISSING_MAX: u64 = 4096;
 
 /// What readers and the log's owner tell each other about damage.
 #[derive(Debug, Default)]
-pub(super) struct Repairs {
+pub(super) struct RepairRequests {
     /// The owner repairs damage from this position on.
     offered_from: Option<u64>,
     /// Where readers found other bytes than were written.
@@ -53,17 +53,17 @@ impl Segments {
         if files.iter().any(is_foreign) || spanned > files.len() as u64 + MISSING_MAX {
             return Ok(Vec::new());
         }
-        let lacking = files.windows(2).flat_map(|pair| {
+        let missing = files.windows(2).flat_map(|pair| {
             let whole = if pair[0].1 == segment_bytes { segment_bytes } else { 0 };
             (pair[0].0 + whole..pair[1].0).step_by(segment_bytes as usize)
         });
-        let lacking: Vec<u64> = lacking.collect();
-        for segment in lacking.iter().map(|start| Segment::named(directory, *start)) {
-            let created = disk.open(&segment.path, OpenHow::Create);
+        let missing: Vec<u64> = missing.collect();
+        for segment in missing.iter().map(|start| Segment::new(directory, *start)) {
+            let created = disk.open(&segment.path, OpenMode::Create);
             created.map_err(|error| DiskError::io("create", &segment.path, error))?;
-            segment.fill(disk, segment_bytes)?;
+            segment.preallocate(disk, segment_bytes)?;
         }
-        Ok(lacking)
+        Ok(missing)
     }
 
     /// The bytes of one segment, as far as the disk can read them. Unreadable ones are `FF`: a reader of the log finds
@@ -80,22 +80,23 @@ impl Segments {
 
     /// The unreadable parts of the segment that holds `position`, in rising order; reads the whole segment. Empty where
     /// there is no segment.
-    pub fn unreadable_parts(&self, position: u64) -> Result<Vec<Range<u64>>, DiskError> {
+    pub fn unreadable_ranges(&self, position: u64) -> Result<Vec<Range<u64>>, DiskError> {
         let start = self.segment_start(position);
         let Some(segment) = self.segment_at(position) else {
-            self.is_readable_again(start);
+            self.clear_unreadable(start);
             return Ok(Vec::new());
         };
-        let lost = read_around(&**segment.file(&*self.disk)?, 0..self.segment_bytes, &mut |_, _| Ok(()));
+        let lost =
+            read_skipping_lost(&**segment.file(&*self.disk)?, 0..self.segment_bytes, &mut |_, _| Ok(()));
         let lost = lost.map_err(|error| DiskError::io("read", &segment.path, error))?;
         if lost.is_empty() {
-            self.is_readable_again(start);
+            self.clear_unreadable(start);
         }
         Ok(lost.into_iter().map(|part| start + part.start..start + part.end).collect())
     }
 
     /// A position that could not be read, until its segment is repaired.
-    pub fn unreadable(&self) -> Option<u64> {
+    pub fn unreadable_position(&self) -> Option<u64> {
         let position = self.unreadable.load(Ordering::Relaxed);
         (position != u64::MAX).then_some(position)
     }
@@ -108,12 +109,12 @@ impl Segments {
     /// Reports damaged bytes to the log's owner. Returns whether it can repair them: then a reader must not skip them.
     pub fn request_repair(&self, position: u64) -> bool {
         let mut repairs = self.repairs.lock();
-        let is_repaired =
+        let is_repairable =
             repairs.offered_from.is_some_and(|from| position >= from) && !repairs.refused.contains(&position);
-        if is_repaired && repairs.requested.len() < REQUESTS_MAX {
+        if is_repairable && repairs.requested.len() < REQUESTS_MAX {
             repairs.requested.insert(position);
         }
-        is_repaired
+        is_repairable
     }
 
     /// Notes that the log's owner cannot repair the damage at this position.
@@ -137,17 +138,17 @@ impl Segments {
     }
 
     /// Forgets the unreadable position in the segment that begins at `start`.
-    pub(super) fn is_readable_again(&self, start: u64) {
-        if let Some(position) = self.unreadable()
+    pub(super) fn clear_unreadable(&self, start: u64) {
+        if let Some(position) = self.unreadable_position()
             && self.segment_start(position) == start
         {
-            let forget = (Ordering::Relaxed, Ordering::Relaxed);
-            let _ = self.unreadable.compare_exchange(position, u64::MAX, forget.0, forget.1);
+            let orderings = (Ordering::Relaxed, Ordering::Relaxed);
+            let _ = self.unreadable.compare_exchange(position, u64::MAX, orderings.0, orderings.1);
         }
     }
 
     /// Notes where a read failed, so that a repair finds the place.
-    pub(super) fn cannot_read(&self, position: u64, error: DiskError) -> DiskError {
+    pub(super) fn record_read_error(&self, position: u64, error: DiskError) -> DiskError {
         if error.is_unreadable() {
             self.unreadable.fetch_min(position, Ordering::Relaxed);
         }
@@ -158,11 +159,11 @@ impl Segments {
 /// A file's bytes, as far as the disk can read them. Unreadable ones are `FF`.
 pub fn salvage(file: &dyn DiskFile, position: u64, len: usize) -> io::Result<Bytes> {
     match file.read_bytes(position, len) {
-        Err(error) if is_lost(&error) => {}
+        Err(error) if is_data_loss(&error) => {}
         read => return read,
     }
     let mut bytes = vec![LOST_BYTE; len];
-    read_around(file, position..position + len as u64, &mut |at, read| {
+    read_skipping_lost(file, position..position + len as u64, &mut |at, read| {
         let at = (at - position) as usize;
         bytes[at..at + read.len()].copy_from_slice(read);
         Ok(())
@@ -171,10 +172,10 @@ pub fn salvage(file: &dyn DiskFile, position: u64, len: usize) -> io::Result<Byt
 }
 
 /// Reads a range of a file piece by piece, and returns the parts that cannot be read.
-pub(super) fn read_around(
+pub(super) fn read_skipping_lost(
     file: &dyn DiskFile,
     range: Range<u64>,
-    found: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>,
+    on_chunk: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>,
 ) -> io::Result<Vec<Range<u64>>> {
     let mut lost: Vec<Range<u64>> = Vec::new();
     let mut buffer = vec![0; READ_BYTES.min(range.end - range.start) as usize];
@@ -184,8 +185,8 @@ pub(super) fn read_around(
         let end = (at / step * step + step).min(range.end);
         let bytes = &mut buffer[..(end - at) as usize];
         match file.read_at(at, bytes) {
-            Ok(count) if count == bytes.len() => found(at, bytes)?,
-            Err(error) if !is_lost(&error) => return Err(error),
+            Ok(count) if count == bytes.len() => on_chunk(at, bytes)?,
+            Err(error) if !is_data_loss(&error) => return Err(error),
             _ if step > PAGE_BYTES => {
                 step = PAGE_BYTES;
                 continue;
@@ -204,8 +205,8 @@ pub(super) fn read_around(
 }
 
 /// Whether the system returns this error for bytes that the disk has lost, or that another program has cut off.
-pub(crate) fn is_lost(error: &io::Error) -> bool {
+pub(crate) fn is_data_loss(error: &io::Error) -> bool {
     use rustix::io::Errno;
     error.kind() == io::ErrorKind::UnexpectedEof
-        || Errno::from_io_error(error).is_some_and(|errno| crate::platform::LOST_BYTES.contains(&errno))
+        || Errno::from_io_error(error).is_some_and(|errno| crate::platform::DATA_LOSS_ERRNOS.contains(&errno))
 }

@@ -9,10 +9,10 @@ use doubles::MemDisk;
 
 /// The sizes of docs/adr/0014.
 const BLOCK_BYTES: u64 = 4096;
-const STRETCH_BYTES: u64 = 256 * 1024;
-const APPEND_BYTES_MAX: u64 = STRETCH_BYTES / 8;
+const REGION_BYTES: u64 = 256 * 1024;
+const APPEND_BYTES_MAX: u64 = REGION_BYTES / 8;
 /// It ends inside a stretch, and inside a block.
-const SEGMENT_BYTES: u64 = 2 * STRETCH_BYTES + 3 * BLOCK_BYTES + 100;
+const SEGMENT_BYTES: u64 = 2 * REGION_BYTES + 3 * BLOCK_BYTES + 100;
 
 fn open(disk: &MemDisk) -> Segments {
     Segments::open(Arc::new(disk.clone()), "/log".into(), SEGMENT_BYTES).unwrap()
@@ -23,7 +23,7 @@ fn append(disk: &MemDisk, segments: &Segments, range: Range<u64>) -> u64 {
     let ones = vec![1; (range.end - range.start) as usize];
     segments.write_at(range.start, &[IoSlice::new(&ones)]).unwrap();
     let before = disk.changes();
-    segments.prefill_behind(range, 0);
+    segments.prefill_after(range, 0);
     disk.changes() - before
 }
 
@@ -47,14 +47,14 @@ fn small_appends_prefill_each_block_once_and_keep_their_bytes() {
 
 #[test]
 fn a_prefill_that_fails_or_loses_power_costs_no_synced_byte() {
-    let end = STRETCH_BYTES + 10;
+    let end = REGION_BYTES + 10;
     for seed in 0..8 {
         let disk = MemDisk::new();
         let segments = open(&disk);
         append(&disk, &segments, 0..end);
         segments.sync(0, end).unwrap();
         disk.fail_write(1 + seed * 8, ErrorKind::StorageFull);
-        segments.prefill_behind(end - 100..end, 0);
+        segments.prefill_after(end - 100..end, 0);
         disk.crash_with(seed);
         let bytes = open(&disk).read(0, SEGMENT_BYTES as usize).unwrap();
         assert!((0..).zip(bytes).all(|(at, byte)| byte == u8::from(at < end)), "seed {seed}");

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::{Disk, DiskError, OpenHow, Segments};
+use disk::{Disk, DiskError, OpenMode, Segments};
 use doubles::MemDisk;
 use proptest::prelude::*;
 
@@ -17,7 +17,7 @@ fn open(disk: &MemDisk) -> Result<Segments, DiskError> {
 
 fn put(disk: &MemDisk, name: &str, bytes: &[u8]) {
     disk.create_dir_all(Path::new("/log")).unwrap();
-    disk.open(&Path::new("/log").join(name), OpenHow::Create).unwrap().write_at(0, bytes).unwrap();
+    disk.open(&Path::new("/log").join(name), OpenMode::Create).unwrap().write_at(0, bytes).unwrap();
 }
 
 fn write(segments: &Segments, position: u64, bytes: &[u8]) {
@@ -79,7 +79,7 @@ fn a_gap_and_a_wrong_size_are_errors_and_a_short_last_segment_is_extended() {
 }
 
 #[test]
-fn an_empty_log_begins_where_it_is_first_written() {
+fn an_empty_log_starts_where_it_is_first_written() {
     let disk = MemDisk::new();
     let segments = open(&disk).unwrap();
     assert_eq!((segments.start(), segments.end()), (0, 0));
@@ -147,18 +147,18 @@ fn a_full_disk_fails_the_new_segment_and_leaves_the_log_usable() {
 }
 
 #[test]
-fn a_segment_that_does_not_fit_takes_nothing_of_the_disk() {
-    for has_room in [false, true] {
+fn a_segment_that_does_not_fit_uses_no_disk_space() {
+    for has_space in [false, true] {
         let disk = MemDisk::new();
         let segments = open(&disk).unwrap();
         write(&segments, 0, &[1; 64]);
-        if has_room {
+        if has_space {
             disk.power_off_after(1);
         } else {
             disk.set_capacity(Some(100));
         }
         assert!(segments.prepare_next(0).is_err());
-        if !has_room {
+        if !has_space {
             assert_eq!(disk.list(Path::new("/log")).unwrap().len(), 1);
         }
     }
@@ -177,13 +177,13 @@ fn a_repair_that_failed_can_be_tried_again() {
 
 #[test]
 fn a_short_last_segment_of_the_only_copy_gets_its_size_only_while_it_is_blank() {
-    let open_whole = |disk: &MemDisk| Segments::open_whole(Arc::new(disk.clone()), "/log".into(), 64);
+    let open_only_copy = |disk: &MemDisk| Segments::open_only_copy(Arc::new(disk.clone()), "/log".into(), 64);
     for (content, is_opened) in [(&[][..], true), (&[0; 20], true), (b"a record", false)] {
         let disk = MemDisk::new();
         disk.create_dir_all("/log".as_ref()).unwrap();
         let path = Path::new("/log/00000000000000000000");
-        disk.open(path, OpenHow::Create).unwrap().write_at(0, content).unwrap();
-        match open_whole(&disk) {
+        disk.open(path, OpenMode::Create).unwrap().write_at(0, content).unwrap();
+        match open_only_copy(&disk) {
             Ok(segments) => assert_eq!((is_opened, segments.end()), (true, 64)),
             Err(error) => {
                 assert!(
@@ -191,19 +191,19 @@ fn a_short_last_segment_of_the_only_copy_gets_its_size_only_while_it_is_blank() 
                     "{error}"
                 );
                 assert!(!is_opened);
-                let kept = disk::read_whole(&disk, path).unwrap().unwrap();
-                assert_eq!(kept, content, "nothing was touched");
+                let stored = disk::read_file(&disk, path).unwrap().unwrap();
+                assert_eq!(stored, content, "nothing was touched");
             }
         }
     }
 }
 
 #[test]
-fn a_repair_changes_what_the_log_says_and_nothing_that_readers_hold() {
+fn a_repair_changes_the_log_but_not_the_bytes_that_readers_hold() {
     for is_last in [false, true] {
-        let home = tempfile::tempdir().unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(disk::RealDisk);
-        let open = || Segments::open(disk.clone(), home.path().join("log"), SEGMENT_BYTES).unwrap();
+        let open = || Segments::open(disk.clone(), temp_dir.path().join("log"), SEGMENT_BYTES).unwrap();
         let segments = open();
         write(&segments, 0, b"damaged, and more");
         if !is_last {
@@ -238,7 +238,7 @@ fn a_power_cut_during_a_repair_leaves_the_old_segment_or_the_new_one() {
 }
 
 #[test]
-fn what_a_failed_sync_did_not_keep_is_there_after_it_was_written_again() {
+fn bytes_lost_by_a_failed_sync_are_durable_after_a_rewrite() {
     let disk = MemDisk::new();
     let segments = open(&disk).unwrap();
     write(&segments, 0, b"kept");
@@ -251,9 +251,9 @@ fn what_a_failed_sync_did_not_keep_is_there_after_it_was_written_again() {
     // The process ends and starts again: the kernel still has the bytes.
     let segments = open(&disk).unwrap();
     disk.fail_sync(2);
-    assert!(segments.write_again(4, 68).is_err(), "it may fail once more");
+    assert!(segments.rewrite(4, 68).is_err(), "it may fail once more");
     let segments = open(&disk).unwrap();
-    segments.write_again(4, 68).unwrap();
+    segments.rewrite(4, 68).unwrap();
     disk.crash();
     let segments = open(&disk).unwrap();
     assert_eq!(segments.read(0, 8).unwrap(), b"keptlost"[..]);
@@ -261,7 +261,7 @@ fn what_a_failed_sync_did_not_keep_is_there_after_it_was_written_again() {
 }
 
 #[test]
-fn a_directory_whose_sync_failed_is_synced_before_the_log_goes_on() {
+fn a_directory_whose_sync_failed_is_synced_before_the_log_continues() {
     let disk = MemDisk::new();
     let segments = open(&disk).unwrap();
     disk.fail_sync_dir(1);
@@ -274,7 +274,7 @@ fn a_directory_whose_sync_failed_is_synced_before_the_log_goes_on() {
 }
 
 #[test]
-fn a_segment_that_does_not_fit_leaves_the_room_that_there_is() {
+fn a_segment_that_does_not_fit_leaves_the_free_space_unchanged() {
     let disk = MemDisk::new();
     let segments = open(&disk).unwrap();
     write(&segments, 0, &[1; 64]);
@@ -287,38 +287,41 @@ fn a_segment_that_does_not_fit_leaves_the_room_that_there_is() {
 }
 
 #[test]
-fn what_the_disk_cannot_read_is_named_and_the_rest_is_given_out() {
+fn unreadable_ranges_are_reported_and_the_rest_is_salvaged() {
     const SEGMENT: u64 = 3 << 20;
     let disk = MemDisk::new();
     let segments = Segments::open(Arc::new(disk.clone()), "/log".into(), SEGMENT).unwrap();
     write(&segments, SEGMENT, &vec![7; SEGMENT as usize]);
     let path = Path::new("/log").join(format!("{SEGMENT:020}"));
-    assert_eq!((segments.unreadable_parts(SEGMENT).unwrap(), segments.unreadable()), (Vec::new(), None));
-    disk.lose(&path, 8192..12288);
-    disk.lose(&path, SEGMENT - 4096..SEGMENT);
+    assert_eq!(
+        (segments.unreadable_ranges(SEGMENT).unwrap(), segments.unreadable_position()),
+        (Vec::new(), None)
+    );
+    disk.make_unreadable(&path, 8192..12288);
+    disk.make_unreadable(&path, SEGMENT - 4096..SEGMENT);
     let lost = [SEGMENT + 8192..SEGMENT + 12288, 2 * SEGMENT - 4096..2 * SEGMENT];
-    assert_eq!(segments.unreadable_parts(2 * SEGMENT - 1).unwrap(), lost);
+    assert_eq!(segments.unreadable_ranges(2 * SEGMENT - 1).unwrap(), lost);
     assert!(segments.read(SEGMENT + 8000, 500).unwrap_err().is_unreadable());
-    assert_eq!(segments.unreadable(), Some(SEGMENT + 8000), "until it is repaired");
+    assert_eq!(segments.unreadable_position(), Some(SEGMENT + 8000), "until it is repaired");
     let salvaged = segments.salvage(SEGMENT + 8000, 5000).unwrap();
     assert!(salvaged[..192].iter().chain(&salvaged[192 + 4096..]).all(|byte| *byte == 7));
     assert!(salvaged[192..192 + 4096].iter().all(|byte| *byte == 0xff));
 }
 
 #[test]
-fn a_repair_needs_all_that_the_disk_lost_of_a_segment() {
+fn a_repair_must_cover_all_unreadable_ranges_of_a_segment() {
     const SEGMENT: u64 = 64 << 10;
     let disk = MemDisk::new();
     let segments = Segments::open(Arc::new(disk.clone()), "/log".into(), SEGMENT).unwrap();
     write(&segments, 0, &vec![7; SEGMENT as usize]);
     let path = Path::new("/log/00000000000000000000");
-    disk.lose(path, 0..4096);
-    disk.lose(path, 20480..24576);
+    disk.make_unreadable(path, 0..4096);
+    disk.make_unreadable(path, 20480..24576);
     assert!(segments.repair(0, &[8; 4096]).unwrap_err().is_unreadable());
     assert_eq!(disk.list(Path::new("/log")).unwrap().len(), 1);
     segments.repair_parts(&[(0, &[8; 4096]), (20000, &[9; 5000])]).unwrap();
     let read = segments.read(0, SEGMENT as usize).unwrap();
-    assert_eq!(segments.unreadable(), None);
+    assert_eq!(segments.unreadable_position(), None);
     assert!(read[..4096] == [8; 4096] && read[4096] == 7 && read[20000..25000] == [9; 5000]);
 }
 
@@ -327,11 +330,11 @@ fn a_segment_that_another_program_has_cut_is_unreadable_until_its_repair() {
     let disk = MemDisk::new();
     let segments = open(&disk).unwrap();
     write(&segments, 0, &[7; 64]);
-    disk.open(Path::new("/log/00000000000000000000"), OpenHow::Write).unwrap().set_len(10).unwrap();
+    disk.open(Path::new("/log/00000000000000000000"), OpenMode::Write).unwrap().set_len(10).unwrap();
     assert!(segments.read(20, 4).unwrap_err().is_unreadable());
-    assert_eq!(segments.unreadable(), Some(20));
+    assert_eq!(segments.unreadable_position(), Some(20));
     segments.repair(0, &[7; 64]).unwrap();
-    assert_eq!((segments.read(0, 64).unwrap(), segments.unreadable()), (vec![7; 64].into(), None));
+    assert_eq!((segments.read(0, 64).unwrap(), segments.unreadable_position()), (vec![7; 64].into(), None));
 }
 
 #[test]
@@ -346,7 +349,7 @@ fn a_repair_needs_no_free_space() {
 }
 
 #[test]
-fn what_is_written_while_a_segment_is_repaired_is_kept() {
+fn writes_during_a_repair_are_preserved() {
     const SEGMENT: u64 = 2 << 20;
     let disk = MemDisk::new();
     let segments = Segments::open(Arc::new(disk), "/log".into(), SEGMENT).unwrap();
@@ -402,7 +405,7 @@ struct Model {
     bytes: Vec<u8>,
     durable: u64,
     /// A cut that was under way when the power went: it may have happened or not.
-    cutting: Option<u64>,
+    pending_truncation: Option<u64>,
 }
 
 impl Model {
@@ -414,7 +417,7 @@ impl Model {
     /// would keep.
     fn recover(&mut self, disk: &MemDisk) -> Segments {
         let segments = open(disk).unwrap();
-        let keep = self.cutting.take().map_or(self.durable, |cut| cut.min(self.durable));
+        let keep = self.pending_truncation.take().map_or(self.durable, |cut| cut.min(self.durable));
         assert!(segments.start() <= self.start, "a dropped segment may come back, a kept one must not go");
         if keep > self.start {
             assert!(segments.end() >= keep, "{} < {keep}", segments.end());
@@ -460,9 +463,9 @@ fn perform(segments: &Segments, model: &mut Model, step: &Step) -> Result<(), Di
         }
         Step::Truncate(to) if model.end() > model.start => {
             let to = model.start + u64::from(*to) % (model.end() - model.start + 1);
-            model.cutting = Some(to);
+            model.pending_truncation = Some(to);
             segments.truncate(to)?;
-            model.cutting = None;
+            model.pending_truncation = None;
             model.bytes.truncate(to as usize);
             model.durable = model.durable.min(to);
         }

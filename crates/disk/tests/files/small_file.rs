@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use disk::{Disk, DiskError, OpenHow, bak_path, read_or_bak, read_whole, replace_file, take_directory};
+use disk::{Disk, DiskError, OpenMode, bak_path, create_and_sync_dir, read_file, read_or_bak, replace_file};
 use doubles::MemDisk;
 
 fn text(disk: &MemDisk, path: &Path) -> Option<String> {
@@ -12,14 +12,14 @@ fn text(disk: &MemDisk, path: &Path) -> Option<String> {
 #[test]
 fn what_was_read_from_a_killed_process_survives_a_power_cut() {
     let (disk, path) = (MemDisk::new(), Path::new("/config/table"));
-    take_directory(&disk, Path::new("/config")).unwrap();
+    create_and_sync_dir(&disk, Path::new("/config")).unwrap();
     replace_file(&disk, path, b"old").unwrap();
     disk.fail_sync_dir(1);
     replace_file(&disk, path, b"new").unwrap_err();
-    take_directory(&disk, Path::new("/config")).unwrap();
-    assert_eq!(read_whole(&disk, path).unwrap().unwrap(), b"new");
+    create_and_sync_dir(&disk, Path::new("/config")).unwrap();
+    assert_eq!(read_file(&disk, path).unwrap().unwrap(), b"new");
     disk.crash();
-    assert_eq!(read_whole(&disk, path).unwrap().unwrap(), b"new");
+    assert_eq!(read_file(&disk, path).unwrap().unwrap(), b"new");
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn a_replaced_file_keeps_what_was_before_as_bak() {
     replace_file(&disk, path, b"one").unwrap();
     replace_file(&disk, path, b"two").unwrap();
     assert_eq!(text(&disk, path).as_deref(), Some("two"));
-    assert_eq!(read_whole(&disk, &bak_path(path)).unwrap().unwrap(), b"one");
+    assert_eq!(read_file(&disk, &bak_path(path)).unwrap().unwrap(), b"one");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_crash_at_any_step_of_a_replacement_leaves_the_old_or_the_new_content() {
 }
 
 #[test]
-fn an_empty_file_never_takes_the_place_of_its_bak() {
+fn an_empty_file_never_replaces_its_bak() {
     let path = Path::new("/config/topics.json");
     for lost in [&b""[..], &[0; 100]] {
         for step in 0..12 {
@@ -86,7 +86,7 @@ fn an_empty_file_never_takes_the_place_of_its_bak() {
             disk.create_dir_all(Path::new("/config")).unwrap();
             // Another program may leave such content after a power cut.
             for (path, content) in [(path, lost), (&bak_path(path), b"the only good copy")] {
-                let file = disk.open(path, OpenHow::Create).unwrap();
+                let file = disk.open(path, OpenMode::Create).unwrap();
                 file.write_at(0, content).unwrap();
                 file.sync_data().unwrap();
             }
@@ -111,14 +111,14 @@ fn the_file_itself_is_there_at_every_step_of_its_replacement() {
         disk.power_off_after(step);
         let _ = replace_file(&disk, path, b"3");
         disk.crash_with(seed);
-        let both = [path, &bak_path(path)].map(|path| read_whole(&disk, path).unwrap());
+        let both = [path, &bak_path(path)].map(|path| read_file(&disk, path).unwrap());
         assert!(both[0].is_some(), "step {step}");
         assert!(both.contains(&Some(b"2".to_vec())), "the content from before is there, step {step}");
     }
 }
 
 #[test]
-fn on_a_full_disk_a_small_file_is_replaced_in_the_room_of_its_bak() {
+fn on_a_full_disk_a_small_file_is_replaced_using_the_space_of_its_bak() {
     let disk = MemDisk::new();
     let path = Path::new("/manifest");
     replace_file(&disk, path, b"one").unwrap();
@@ -131,14 +131,14 @@ fn on_a_full_disk_a_small_file_is_replaced_in_the_room_of_its_bak() {
 }
 
 #[test]
-fn a_file_that_cannot_be_understood_gives_way_to_its_bak_and_is_an_error_without_one() {
+fn an_unparsable_file_falls_back_to_its_bak_and_is_an_error_without_one() {
     let disk = MemDisk::new();
     let path = Path::new("/offsets.json");
     let number = |bytes: &[u8]| std::str::from_utf8(bytes).ok()?.parse::<u64>().ok();
     replace_file(&disk, path, b"7").unwrap();
     replace_file(&disk, path, b"torn").unwrap();
     replace_file(&disk, path, b"torn again").unwrap();
-    assert!(matches!(read_or_bak(&disk, path, number), Err(DiskError::Unreadable { .. })));
+    assert!(matches!(read_or_bak(&disk, path, number), Err(DiskError::BothCopiesCorrupt { .. })));
 }
 
 /// A power cut can leave such files where another program wrote them.
@@ -146,13 +146,13 @@ fn a_file_that_cannot_be_understood_gives_way_to_its_bak_and_is_an_error_without
 fn the_only_good_copy_stays_until_a_newer_content_is_on_the_disk_whatever_step_a_crash_comes_at() {
     let number = |bytes: &[u8]| std::str::from_utf8(bytes).ok()?.parse::<u64>().ok();
     let path = Path::new("/config/groups.json");
-    for (seed, step, damaged) in (0..10)
-        .flat_map(|seed| (0..14).flat_map(move |step| [&b""[..], b"7{"].map(|damaged| (seed, step, damaged))))
+    for (seed, step, corrupt) in (0..10)
+        .flat_map(|seed| (0..14).flat_map(move |step| [&b""[..], b"7{"].map(|corrupt| (seed, step, corrupt))))
     {
         let disk = MemDisk::new();
         disk.create_dir_all(Path::new("/config")).unwrap();
         replace_file(&disk, path, b"7").unwrap();
-        replace_file(&disk, path, damaged).unwrap();
+        replace_file(&disk, path, corrupt).unwrap();
         disk.power_off_after(step);
         // The program starts, changes something, and stops.
         let started = read_or_bak(&disk, path, number);
@@ -161,7 +161,7 @@ fn the_only_good_copy_stays_until_a_newer_content_is_on_the_disk_whatever_step_a
         let found = read_or_bak(&disk, path, number).unwrap();
         assert!(found == Some(8) || (!done && found == Some(7)), "seed {seed} step {step}: {found:?}");
         if done {
-            let copy = read_whole(&disk, &bak_path(path)).unwrap();
+            let copy = read_file(&disk, &bak_path(path)).unwrap();
             assert_eq!(copy.as_deref(), Some(&b"7"[..]), "seed {seed} step {step}");
         }
     }

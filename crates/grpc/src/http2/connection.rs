@@ -10,147 +10,150 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use net::Begun;
+use net::PeekedStream;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Sleep};
 
-use super::deadlines::STALLED_BRIEFLY;
-use super::frame::Violation;
-use super::protocol::Protocol;
-use super::spare_buffers::{self, READ_BYTES_MAX, READ_BYTES_MIN};
-use crate::budget::Share;
-use crate::connections::Calls;
+use super::buffer_pool::{self, READ_BYTES_MAX, READ_BYTES_MIN};
+use super::deadlines::SHORT_STALL_TIMEOUT;
+use super::frame::ProtocolViolation;
+use super::protocol::ConnectionState;
+use crate::budget::MemoryReservation;
+use crate::connections::CallEnvironment;
 
 /// How often a silent client is asked whether it is there, and how long it has for the answer.
-const PING_EVERY: Duration = Duration::from_secs(30);
-const PING_WITHIN: Duration = Duration::from_secs(20);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum End {
+pub(crate) enum CloseReason {
     #[error("the client closed it")]
     Closed,
     #[error("all calls are answered")]
-    Left,
+    Drained,
     #[error("the client does not answer")]
-    Silent,
+    Unresponsive,
     #[error("the client broke the protocol: {0}")]
-    Violation(#[from] Violation),
+    Violation(#[from] ProtocolViolation),
     #[error(transparent)]
     Socket(#[from] io::Error),
 }
 
 /// One connection.
 pub(crate) struct Connection {
-    stream: Begun,
-    protocol: Protocol,
+    stream: PeekedStream,
+    protocol: ConnectionState,
     incoming: BytesMut,
     /// The room for one read: more while reads fill it.
     read_bytes: usize,
     /// The buffers that it keeps while it sleeps.
-    share: Share,
+    reservation: MemoryReservation,
     timer: Pin<Box<Sleep>>,
     /// When the client is pinged, or has to have answered.
     ping_at: Instant,
     /// When the client was last heard, or took bytes that had waited.
-    heard_at: Instant,
+    last_activity: Instant,
     /// Whether the client was asked whether it is there.
-    is_asked: bool,
+    is_ping_sent: bool,
     is_socket_full: bool,
     /// Set when only the last frames are left to write.
-    end: Option<End>,
+    close_reason: Option<CloseReason>,
 }
 
 impl Connection {
-    pub(crate) fn new(stream: Begun, calls: Calls) -> Self {
+    pub(crate) fn new(stream: PeekedStream, env: CallEnvironment) -> Self {
         let now = Instant::now();
         Self {
             stream,
-            share: Share::new(&calls.account),
-            protocol: Protocol::new(calls, now),
+            reservation: MemoryReservation::new(&env.account),
+            protocol: ConnectionState::new(env, now),
             incoming: BytesMut::new(),
             read_bytes: READ_BYTES_MIN,
-            timer: Box::pin(tokio::time::sleep(PING_EVERY)),
-            ping_at: now + PING_EVERY,
-            heard_at: now,
-            is_asked: false,
+            timer: Box::pin(tokio::time::sleep(PING_INTERVAL)),
+            ping_at: now + PING_INTERVAL,
+            last_activity: now,
+            is_ping_sent: false,
             is_socket_full: false,
-            end: None,
+            close_reason: None,
         }
     }
 
     /// Asks the client to go. The connection ends when its calls are answered.
     pub(crate) fn stop(&mut self) {
         let now = Instant::now();
-        if self.end.is_some() {
-            return self.timer.as_mut().reset(now + STALLED_BRIEFLY);
+        if self.close_reason.is_some() {
+            return self.timer.as_mut().reset(now + SHORT_STALL_TIMEOUT);
         }
         self.protocol.stop(now);
     }
 
     /// Runs until there is nothing to do but sleep.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<CloseReason> {
         if self.protocol.out.bytes.is_empty() {
-            self.protocol.out.bytes = spare_buffers::for_write();
+            self.protocol.out.bytes = buffer_pool::take_write_buffer();
         }
         loop {
-            if self.end.is_some() {
-                return self.poll_end(cx);
+            if self.close_reason.is_some() {
+                return self.poll_close(cx);
             }
-            self.protocol.answer();
+            self.protocol.poll_ready_calls();
             self.is_socket_full = match self.write(cx) {
                 Poll::Ready(Ok(())) => false,
-                Poll::Ready(Err(error)) => return Poll::Ready(End::Socket(error)),
+                Poll::Ready(Err(error)) => return Poll::Ready(CloseReason::Socket(error)),
                 Poll::Pending => true,
             };
-            if !self.is_socket_full && self.protocol.has_left() {
-                self.end = Some(End::Left);
+            if !self.is_socket_full && self.protocol.is_drained() {
+                self.close_reason = Some(CloseReason::Drained);
                 continue;
             }
             if self.is_socket_full {
-                self.protocol.answer_unread();
+                self.protocol.poll_calls_while_blocked();
             }
             if !self.protocol.out.is_full() {
                 match self.read(cx) {
                     Poll::Ready(Ok(())) => continue,
-                    Poll::Ready(Err(end)) => {
-                        self.begin_end(end);
+                    Poll::Ready(Err(close_reason)) => {
+                        self.start_close(close_reason);
                         continue;
                     }
                     Poll::Pending => {}
                 }
             }
-            match self.watch(cx) {
+            match self.poll_timer(cx) {
                 Poll::Ready(Ok(())) => continue,
-                Poll::Ready(Err(end)) => return Poll::Ready(end),
+                Poll::Ready(Err(close_reason)) => return Poll::Ready(close_reason),
                 Poll::Pending => {}
             }
-            if self.protocol.sleep(cx) {
-                self.release();
+            if self.protocol.try_sleep(cx) {
+                self.release_buffers();
                 return Poll::Pending;
             }
         }
     }
 
     /// Tells the client what it did wrong, if it is still there.
-    fn begin_end(&mut self, end: End) {
-        if let End::Violation(Violation::Connection(code, _)) = end {
-            self.protocol.refuse(code);
+    fn start_close(&mut self, close_reason: CloseReason) {
+        if let CloseReason::Violation(ProtocolViolation::Connection(code, _)) = close_reason {
+            self.protocol.send_go_away(code);
         }
-        self.timer
-            .as_mut()
-            .reset(Instant::now() + if self.protocol.is_pressed() { STALLED_BRIEFLY } else { PING_WITHIN });
-        self.end = Some(end);
+        self.timer.as_mut().reset(
+            Instant::now()
+                + if self.protocol.is_under_pressure() { SHORT_STALL_TIMEOUT } else { PING_TIMEOUT },
+        );
+        self.close_reason = Some(close_reason);
     }
 
     /// Writes what is left, for a limited time.
-    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<End> {
-        if !matches!(self.end, Some(End::Closed | End::Socket(_))) && self.write(cx).is_pending() {
+    fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<CloseReason> {
+        if !matches!(self.close_reason, Some(CloseReason::Closed | CloseReason::Socket(_)))
+            && self.write(cx).is_pending()
+        {
             ready!(self.timer.as_mut().poll(cx));
         }
         // The connection closes with its halves, also when this fails.
         let _ = Pin::new(&mut self.stream).poll_shutdown(cx);
-        Poll::Ready(self.end.take().unwrap_or(End::Closed))
+        Poll::Ready(self.close_reason.take().unwrap_or(CloseReason::Closed))
     }
 
     /// Writes until nothing is left, or the socket is full.
@@ -162,7 +165,7 @@ impl Connection {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             if self.is_socket_full {
-                self.heard_at = Instant::now();
+                self.last_activity = Instant::now();
             }
             out.advance(count);
         }
@@ -170,71 +173,75 @@ impl Connection {
     }
 
     /// Reads once, and begins the calls that came.
-    fn read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
+    fn read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), CloseReason>> {
         if self.incoming.capacity() == 0 {
-            self.incoming = spare_buffers::for_read(self.read_bytes);
+            self.incoming = buffer_pool::take_read_buffer(self.read_bytes);
         } else if self.incoming.capacity() - self.incoming.len() < self.read_bytes / 2 {
             self.incoming.reserve(self.read_bytes);
         }
-        let room = self.incoming.capacity() - self.incoming.len();
-        let count = ready!(pin!(self.stream.read_buf(&mut self.incoming)).poll(cx)).map_err(End::Socket)?;
+        let capacity = self.incoming.capacity() - self.incoming.len();
+        let count =
+            ready!(pin!(self.stream.read_buf(&mut self.incoming)).poll(cx)).map_err(CloseReason::Socket)?;
         if count == 0 {
-            return Poll::Ready(Err(End::Closed));
+            return Poll::Ready(Err(CloseReason::Closed));
         }
-        if count == room {
+        if count == capacity {
             self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
         } else if count < self.read_bytes / 8 {
             self.read_bytes = (self.read_bytes / 2).max(READ_BYTES_MIN);
         }
         // A client that never stops sending keeps the task from its timer.
         self.protocol.advance_to(Instant::now());
-        if self.protocol.receive(&mut self.incoming).map_err(End::Violation)? {
-            self.heard_at = self.protocol.now;
+        if self.protocol.receive(&mut self.incoming).map_err(CloseReason::Violation)? {
+            self.last_activity = self.protocol.now;
         }
         Poll::Ready(Ok(()))
     }
 
     /// Waits for the next deadline: that of a call, or that of the client.
-    fn watch(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
-        let next = self.protocol.due.map_or(self.ping_at, |due| due.min(self.ping_at));
+    fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), CloseReason>> {
+        let next = self.protocol.next_check_at.map_or(self.ping_at, |due| due.min(self.ping_at));
         if next != self.timer.deadline() {
             self.timer.as_mut().reset(next);
         }
         ready!(self.timer.as_mut().poll(cx));
         let now = Instant::now();
-        if self.is_socket_full && now >= self.heard_at + STALLED_BRIEFLY && self.protocol.is_pressed() {
-            return Poll::Ready(Err(End::Silent));
+        if self.is_socket_full
+            && now >= self.last_activity + SHORT_STALL_TIMEOUT
+            && self.protocol.is_under_pressure()
+        {
+            return Poll::Ready(Err(CloseReason::Unresponsive));
         }
         self.protocol.advance_to(now);
-        Poll::Ready(if now < self.ping_at { Ok(()) } else { self.ping(now) })
+        Poll::Ready(if now < self.ping_at { Ok(()) } else { self.check_keepalive(now) })
     }
 
     /// Asks a silent client whether it is there, and ends the connection of one that does not answer. Only whole frames count, so that
     /// a client that never completes one is silent.
-    fn ping(&mut self, now: Instant) -> Result<(), End> {
+    fn check_keepalive(&mut self, now: Instant) -> Result<(), CloseReason> {
         self.protocol.tick();
-        let due = self.heard_at + PING_EVERY;
+        let due = self.last_activity + PING_INTERVAL;
         self.ping_at = if now < due {
-            self.is_asked = false;
+            self.is_ping_sent = false;
             due
-        } else if self.is_asked {
-            return Err(End::Silent);
+        } else if self.is_ping_sent {
+            return Err(CloseReason::Unresponsive);
         } else {
-            self.is_asked = true;
+            self.is_ping_sent = true;
             self.protocol.ping();
-            now + PING_WITHIN
+            now + PING_TIMEOUT
         };
         Ok(())
     }
 
     /// Gives up the buffers before the task sleeps. What came of a frame stays, without the room behind it.
-    fn release(&mut self) {
+    fn release_buffers(&mut self) {
         if self.incoming.is_empty() {
-            spare_buffers::after_read(std::mem::take(&mut self.incoming), self.read_bytes);
+            buffer_pool::recycle_read_buffer(std::mem::take(&mut self.incoming), self.read_bytes);
         } else if self.incoming.capacity() > 2 * self.incoming.len() + READ_BYTES_MIN {
             self.incoming = BytesMut::from(&self.incoming[..]);
         }
-        self.protocol.release();
-        self.share.set(self.incoming.capacity() + self.protocol.bytes());
+        self.protocol.release_buffers();
+        self.reservation.resize(self.incoming.capacity() + self.protocol.bytes());
     }
 }

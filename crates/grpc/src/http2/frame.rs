@@ -54,7 +54,7 @@ pub(crate) enum ErrorCode {
 
 /// What a client did wrong, and what ends for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Violation {
+pub(crate) enum ProtocolViolation {
     /// One stream.
     #[error("{1:?} on stream {0}")]
     Stream(u32, ErrorCode),
@@ -64,17 +64,17 @@ pub(crate) enum Violation {
 }
 
 /// A violation that ends the connection.
-pub(super) fn broken<T>(code: ErrorCode, what: &'static str) -> Result<T, Violation> {
-    Err(Violation::Connection(code, what))
+pub(super) fn connection_error<T>(code: ErrorCode, what: &'static str) -> Result<T, ProtocolViolation> {
+    Err(ProtocolViolation::Connection(code, what))
 }
 
 /// What a buffer grows by at least. A short answer fits: its headers, its message and its trailers.
-const GROWN_BYTES_MIN: usize = 512;
+const GROWTH_BYTES_MIN: usize = 512;
 
 /// Begins a frame whose payload has this length, and makes room for that.
 pub(super) fn put_header(out: &mut BytesMut, length: usize, kind: u8, flags: u8, stream: u32) {
     if out.capacity() - out.len() < HEADER_BYTES + length {
-        out.reserve((HEADER_BYTES + length).max(GROWN_BYTES_MIN));
+        out.reserve((HEADER_BYTES + length).max(GROWTH_BYTES_MIN));
     }
     // No payload that the server writes is longer than 2^24 bytes.
     let [_, a, b, c] = (length as u32).to_be_bytes();

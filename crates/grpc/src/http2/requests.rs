@@ -7,150 +7,171 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::answer::Answer;
-use super::frame::{ErrorCode, Violation, broken, flag, put_reset, put_window_update};
-use super::protocol::{Phase, Protocol, guarded};
+use super::frame::{ErrorCode, ProtocolViolation, connection_error, flag, put_reset, put_window_update};
+use super::protocol::{ConnectionState, ShutdownPhase, catch_panic};
+use super::response_writer::ResponseState;
 use super::settings::CALLS_MAX;
-use super::streams::{Body, Stream};
-use crate::budget::{Need, Share};
-use crate::call::{Arrival, Call};
-use crate::commands::commands;
+use super::streams::{RequestBody, Stream};
+use crate::budget::{MemoryClass, MemoryReservation};
+use crate::call::{CallContext, ReadReceipt};
 use crate::error::GrpcError;
-use crate::framing::Messages;
+use crate::framing::MessageDecoder;
 use crate::messages::Status;
-use crate::methods::{Asked, Method, telemetry};
-use crate::reply::{BoxReply, Denial, Refusal, UnknownMethod};
+use crate::methods::{Method, RawRequest, telemetry};
+use crate::reply::{BoxReply, ErrorReply, StatusReply, UnknownMethodReply};
 use crate::request_head::RequestHead;
+use crate::request_stream::request_channel;
 use crate::service::Admission;
-use crate::standard::{self, STANDARD_MESSAGE_BYTES_MAX, Standard};
+use crate::standard::{self, STANDARD_MESSAGE_BYTES_MAX, StandardMethod};
 
 /// `:status: 415`, and `:status: 431`. Source of the numbers: RFC 7541, appendix A and 6.2.2.
 const UNSUPPORTED_MEDIA_TYPE: &[u8] = b"\x08\x03415";
 const HEADERS_TOO_LARGE: &[u8] = b"\x08\x03431";
 /// What the service keeps for a call beside its request.
-const CALL_BYTES: usize = 1024;
+const CALL_OVERHEAD_BYTES: usize = 1024;
 /// The headers that RocketMQ's clients send take less.
 const USUAL_HEADER_BYTES: usize = 512;
 
-impl Protocol {
-    pub(super) fn headers(&mut self, id: u32, block: &[u8], is_end: bool) -> Result<(), Violation> {
+impl ConnectionState {
+    pub(super) fn on_headers(
+        &mut self,
+        id: u32,
+        block: &[u8],
+        is_end: bool,
+    ) -> Result<(), ProtocolViolation> {
         let mut head = RequestHead::default();
-        let decoded = self.headers.decode(block, |name, value, field| head.add(name, value, field));
+        let decoded = self.hpack.decode(block, |name, value, field| head.add(name, value, field));
         if decoded.is_err() {
-            return broken(ErrorCode::Compression, "headers that cannot be read");
+            return connection_error(ErrorCode::Compression, "headers that cannot be read");
         }
-        if let Some(place) = self.streams.place(id) {
-            let has_request = self.streams.at(place).is_some_and(|stream| stream.has_request);
-            return match (has_request, head.is_trailers() && is_end) {
-                (true, _) => Err(Violation::Stream(id, ErrorCode::StreamClosed)),
-                (false, true) => self.body(place, Bytes::new(), true),
-                (false, false) => Err(Violation::Stream(id, ErrorCode::Protocol)),
+        if let Some(slot) = self.streams.slot_of(id) {
+            let is_request_complete =
+                self.streams.get_mut(slot).is_some_and(|stream| stream.is_request_complete);
+            return match (is_request_complete, head.is_trailers() && is_end) {
+                (true, _) => Err(ProtocolViolation::Stream(id, ErrorCode::StreamClosed)),
+                (false, true) => self.on_body(slot, Bytes::new(), true),
+                (false, false) => Err(ProtocolViolation::Stream(id, ErrorCode::Protocol)),
             };
         }
         if id.is_multiple_of(2) {
-            return broken(ErrorCode::Protocol, "a client opens streams with odd numbers");
+            return connection_error(ErrorCode::Protocol, "a client opens streams with odd numbers");
         }
-        if id <= self.last && head.is_request() {
-            return broken(ErrorCode::Protocol, "a new stream has a lower number than the last");
+        if id <= self.last_stream_id && head.is_request() {
+            return connection_error(ErrorCode::Protocol, "a new stream has a lower number than the last");
         }
-        if id <= self.last {
+        if id <= self.last_stream_id {
             return self.on_closed(id);
         }
-        if self.phase == Phase::Left {
+        if self.phase == ShutdownPhase::Draining {
             return Ok(());
         }
-        self.last = id;
+        self.last_stream_id = id;
         if !head.is_too_large() && !head.is_request() {
-            return Err(Violation::Stream(id, ErrorCode::Protocol));
+            return Err(ProtocolViolation::Stream(id, ErrorCode::Protocol));
         }
         if self.streams.len() >= CALLS_MAX {
-            return Err(Violation::Stream(id, ErrorCode::RefusedStream));
+            return Err(ProtocolViolation::Stream(id, ErrorCode::RefusedStream));
         }
         let status = match () {
             () if head.is_too_large() => HEADERS_TOO_LARGE,
             () if !head.is_call() => UNSUPPORTED_MEDIA_TYPE,
-            () => return self.open(id, head, is_end),
+            () => return self.open_stream(id, head, is_end),
         };
         self.out.put_headers(id, status, flag::END_STREAM);
         if is_end { self.count_frame() } else { self.reset(id, ErrorCode::NoError) }
     }
 
     /// Opens a stream for a call.
-    pub(super) fn open(&mut self, id: u32, head: RequestHead, is_end: bool) -> Result<(), Violation> {
+    pub(super) fn open_stream(
+        &mut self,
+        id: u32,
+        head: RequestHead,
+        is_end: bool,
+    ) -> Result<(), ProtocolViolation> {
         let RequestHead { method, mut call, content_length, .. } = head;
-        call.account = Some(Arc::clone(&self.calls.account));
-        let mut stream = Stream::new(id, Body::Unread, Answer::new(self.call_window));
+        call.account = Some(Arc::clone(&self.env.account));
+        let mut stream = Stream::new(id, RequestBody::Discarded, ResponseState::new(self.call_window));
         call.is_from_nginx = self.is_nginx;
-        call.arrival = (!self.is_nginx && call.method() == Some("ReceiveMessage")).then(Arrival::default);
-        stream.arrival = call.arrival();
-        stream.content_left = content_length;
+        call.read_receipt =
+            (!self.is_nginx && call.method() == Some("ReceiveMessage")).then(ReadReceipt::default);
+        stream.read_receipt = call.read_receipt();
+        stream.content_remaining = content_length;
         stream.deadline = call.timeout().and_then(|timeout| self.now.checked_add(timeout));
-        stream.deadline.into_iter().for_each(|deadline| self.check_at(deadline));
-        let Some(()) = guarded(|| self.admit(&mut stream, method, call)) else {
-            return Err(Violation::Stream(id, ErrorCode::Internal));
+        stream.deadline.into_iter().for_each(|deadline| self.schedule_check(deadline));
+        let Some(()) = catch_panic(|| self.admit(&mut stream, method, call)) else {
+            return Err(ProtocolViolation::Stream(id, ErrorCode::Internal));
         };
         let is_polled = stream.reply.is_some() || stream.admission.is_some();
-        let place = self.streams.insert(stream);
+        let slot = self.streams.insert(stream);
         if is_polled {
-            self.ready.push_back(place);
+            self.ready.push_back(slot);
         }
-        self.body(place, Bytes::new(), is_end)
+        self.on_body(slot, Bytes::new(), is_end)
     }
 
     /// Decides what becomes of the body of a new stream.
-    fn admit(&mut self, stream: &mut Stream, method: Method, call: Call) {
+    fn admit(&mut self, stream: &mut Stream, method: Method, call: CallContext) {
         if let Method::Unknown(name) = method {
-            stream.reply = Some(Box::new(UnknownMethod(name)));
+            stream.reply = Some(Box::new(UnknownMethodReply(name)));
             return;
         }
-        let mut share = Share::new(&self.calls.account);
-        let need = match method {
-            Method::Asks(_) | Method::Standard(Standard::HealthCheck) => Need::Urgent,
-            Method::Standard(_) => Need::Anonymous,
-            _ => Need::Lasting,
+        let mut reservation = MemoryReservation::new(&self.env.account);
+        let class = match method {
+            Method::SingleRequest(_) | Method::Standard(StandardMethod::HealthCheck) => MemoryClass::Urgent,
+            Method::Standard(_) => MemoryClass::Anonymous,
+            _ => MemoryClass::LongLived,
         };
         let is_standard = matches!(method, Method::Standard(_));
         let excess = call.bytes().checked_sub(USUAL_HEADER_BYTES).filter(|bytes| *bytes > 0);
-        let charged = share.grow(CALL_BYTES + call.bytes(), need);
+        let charged = reservation.try_grow(CALL_OVERHEAD_BYTES + call.bytes(), class);
         let _long_headers =
             match charged.and_then(|()| excess.map(|bytes| self.charge_long_headers(bytes)).transpose()) {
-                Ok(share) => share,
+                Ok(reservation) => reservation,
                 Err(error) => {
-                    stream.reply =
-                        Some(if is_standard { standard::failed(error) } else { Box::new(Refusal(error)) });
+                    stream.reply = Some(if is_standard {
+                        standard::error_reply(error)
+                    } else {
+                        Box::new(ErrorReply(error))
+                    });
                     return;
                 }
             };
         // Other services than RocketMQ's need no user.
-        match call.method().map(|_| self.calls.service.admit(&call)) {
+        match call.method().map(|_| self.env.service.admit(&call)) {
             None | Some(Admission::Now(Ok(()))) => {}
             Some(Admission::Later(admission)) => stream.admission = Some(admission),
             Some(Admission::Now(Err(status))) => {
-                stream.reply = Some(Box::new(Denial(status)));
+                stream.reply = Some(Box::new(StatusReply(status)));
                 return;
             }
         }
-        let bytes_max = if is_standard { STANDARD_MESSAGE_BYTES_MAX } else { self.calls.message_bytes_max };
-        let messages = Messages::new(bytes_max, call.encoding, share);
-        stream.body = Body::Asks { method, call, messages, _long_headers };
+        let bytes_max = if is_standard { STANDARD_MESSAGE_BYTES_MAX } else { self.env.message_bytes_max };
+        let messages = MessageDecoder::new(bytes_max, call.encoding, reservation);
+        stream.body = RequestBody::Buffered { method, call, messages, _long_headers };
     }
 
     /// Continues with a call whose admission was not known at once.
-    pub(super) fn decided(&mut self, place: u32, outcome: Result<(), Status>) {
-        let Some(stream) = self.streams.at(place) else { return };
+    pub(super) fn on_admission(&mut self, slot: u32, result: Result<(), Status>) {
+        let Some(stream) = self.streams.get_mut(slot) else { return };
         stream.admission = None;
-        match outcome {
+        match result {
             Ok(()) => {
-                self.serve(place);
-                self.reopen(place);
+                self.start_call(slot);
+                self.reopen_window(slot);
             }
-            Err(status) => self.reply(place, Box::new(Denial(status))),
+            Err(status) => self.reply(slot, Box::new(StatusReply(status))),
         }
     }
 
-    pub(super) fn data(&mut self, id: u32, bytes: Bytes, window: u32, is_end: bool) -> Result<(), Violation> {
-        if !self.window.take(window) {
-            return broken(ErrorCode::FlowControl, "more bytes than the connection's window");
+    pub(super) fn on_data(
+        &mut self,
+        id: u32,
+        bytes: Bytes,
+        window: u32,
+        is_end: bool,
+    ) -> Result<(), ProtocolViolation> {
+        if !self.window.consume(window) {
+            return connection_error(ErrorCode::FlowControl, "more bytes than the connection's window");
         }
         if let Some(more) = self.window.reopen() {
             put_window_update(&mut self.out.bytes, 0, more);
@@ -158,25 +179,25 @@ impl Protocol {
         if bytes.is_empty() && !is_end {
             self.count_frame()?;
         }
-        let Some(place) = self.streams.place(id) else {
-            self.check_begun(id)?;
+        let Some(slot) = self.streams.slot_of(id) else {
+            self.check_opened(id)?;
             return self.on_closed(id);
         };
-        let Some(stream) = self.streams.at(place) else { return Ok(()) };
-        if stream.has_request {
-            return Err(Violation::Stream(id, ErrorCode::StreamClosed));
+        let Some(stream) = self.streams.get_mut(slot) else { return Ok(()) };
+        if stream.is_request_complete {
+            return Err(ProtocolViolation::Stream(id, ErrorCode::StreamClosed));
         }
-        if !stream.window.take(window) {
-            return Err(Violation::Stream(id, ErrorCode::FlowControl));
+        if !stream.window.consume(window) {
+            return Err(ProtocolViolation::Stream(id, ErrorCode::FlowControl));
         }
-        self.body(place, bytes, is_end)
+        self.on_body(slot, bytes, is_end)
     }
 
     /// A frame on a stream that has ended.
-    pub(super) fn on_closed(&mut self, id: u32) -> Result<(), Violation> {
+    pub(super) fn on_closed(&mut self, id: u32) -> Result<(), ProtocolViolation> {
         self.count_frame()?;
         // The client may have sent it before it knew of the end.
-        if self.reset.contains(&id) || self.phase == Phase::Left {
+        if self.recent_resets.contains(&id) || self.phase == ShutdownPhase::Draining {
             return Ok(());
         }
         put_reset(&mut self.out.bytes, id, ErrorCode::StreamClosed);
@@ -184,79 +205,83 @@ impl Protocol {
     }
 
     /// Takes a part of a request, and begins the call when all of it is there.
-    pub(super) fn body(&mut self, place: u32, bytes: Bytes, is_end: bool) -> Result<(), Violation> {
-        let Some(stream) = self.streams.at(place) else { return Ok(()) };
-        stream.has_request = is_end;
-        if let Some(left) = stream.content_left {
-            let left = left.checked_sub(bytes.len() as u64).filter(|left| !is_end || *left == 0);
-            if left.is_none() {
-                return Err(Violation::Stream(stream.id, ErrorCode::Protocol));
+    pub(super) fn on_body(&mut self, slot: u32, bytes: Bytes, is_end: bool) -> Result<(), ProtocolViolation> {
+        let Some(stream) = self.streams.get_mut(slot) else { return Ok(()) };
+        stream.is_request_complete = is_end;
+        if let Some(remaining) = stream.content_remaining {
+            let remaining =
+                remaining.checked_sub(bytes.len() as u64).filter(|remaining| !is_end || *remaining == 0);
+            if remaining.is_none() {
+                return Err(ProtocolViolation::Stream(stream.id, ErrorCode::Protocol));
             }
-            stream.content_left = left;
+            stream.content_remaining = remaining;
         }
         match &mut stream.body {
-            Body::Unread => {}
-            Body::Commands(commands) => {
+            RequestBody::Discarded => {}
+            RequestBody::Streaming(commands) => {
                 commands.push(bytes, is_end);
-                self.unfinished.push(place);
+                self.partial_requests.push(slot);
             }
-            Body::Asks { messages, .. } => {
+            RequestBody::Buffered { messages, .. } => {
                 let is_admitted = stream.admission.is_none();
                 if !is_end || !is_admitted {
-                    self.unfinished.push(place);
+                    self.partial_requests.push(slot);
                 }
                 match messages.push(bytes) {
-                    Ok(()) if is_admitted => self.serve(place),
+                    Ok(()) if is_admitted => self.start_call(slot),
                     Ok(()) => {}
-                    Err(error) => self.refuse_call(place, error),
+                    Err(error) => self.refuse_call(slot, error),
                 }
             }
         }
         if !is_end {
-            self.reopen(place);
+            self.reopen_window(slot);
         }
         Ok(())
     }
 
     /// Begins an admitted call, if enough of its request is there.
-    fn serve(&mut self, place: u32) {
-        let Some(stream) = self.streams.at(place) else { return };
+    fn start_call(&mut self, slot: u32) {
+        let Some(stream) = self.streams.get_mut(slot) else { return };
         let message = match &mut stream.body {
-            Body::Asks { method: Method::Asks(_), messages, .. } => match messages.only(stream.has_request) {
-                Ok(Some(message)) => message,
-                Ok(None) => return,
-                Err(error) => return self.refuse_call(place, error),
-            },
+            RequestBody::Buffered { method: Method::SingleRequest(_), messages, .. } => {
+                match messages.single_message(stream.is_request_complete) {
+                    Ok(Some(message)) => message,
+                    Ok(None) => return,
+                    Err(error) => return self.refuse_call(slot, error),
+                }
+            }
             _ => Bytes::new(),
         };
-        let Body::Asks { method, call, mut messages, .. } = std::mem::replace(&mut stream.body, Body::Unread)
+        let RequestBody::Buffered { method, call, mut messages, .. } =
+            std::mem::replace(&mut stream.body, RequestBody::Discarded)
         else {
             return;
         };
-        let service = Arc::clone(&self.calls.service);
-        let reply = guarded(|| match method {
-            Method::Asks(ask) => {
+        let service = Arc::clone(&self.env.service);
+        let reply = catch_panic(|| match method {
+            Method::SingleRequest(handler) => {
                 messages.charge_decoded(call.method().unwrap_or_default(), &message)?;
-                ask(service, call, Asked { message, share: messages.into_share() })
+                handler(service, call, RawRequest { message, reservation: messages.into_reservation() })
             }
             Method::Telemetry | Method::Standard(_) => {
-                let (sender, receiver) = commands(messages);
-                sender.push(Bytes::new(), stream.has_request);
-                stream.body = Body::Commands(sender);
+                let (sender, receiver) = request_channel(messages);
+                sender.push(Bytes::new(), stream.is_request_complete);
+                stream.body = RequestBody::Streaming(sender);
                 Ok(match method {
-                    Method::Standard(standard) => standard.serve(&self.calls.health, receiver),
+                    Method::Standard(standard) => standard.serve(&self.env.health, receiver),
                     _ => telemetry(service, call, receiver),
                 })
             }
-            Method::Unknown(name) => Ok(Box::new(UnknownMethod(name)) as BoxReply),
+            Method::Unknown(name) => Ok(Box::new(UnknownMethodReply(name)) as BoxReply),
         });
         match reply {
             Some(Ok(reply)) => {
                 (stream.reply, stream.stalled_since) = (Some(reply), None);
-                self.ready.push_back(place);
-                self.has_begun = true;
+                self.ready.push_back(slot);
+                self.has_started_calls = true;
             }
-            Some(Err(error)) => self.refuse_call(place, error),
+            Some(Err(error)) => self.refuse_call(slot, error),
             None => {
                 let id = stream.id;
                 self.cancel(id, ErrorCode::Internal);
@@ -265,28 +290,28 @@ impl Protocol {
     }
 
     /// Gives a call up, and tells its client why.
-    pub(super) fn refuse_call(&mut self, place: u32, error: GrpcError) {
-        self.calls.service.unreadable(&error);
-        self.reply(place, Box::new(Refusal(error)));
+    pub(super) fn refuse_call(&mut self, slot: u32, error: GrpcError) {
+        self.env.service.on_unreadable(&error);
+        self.reply(slot, Box::new(ErrorReply(error)));
     }
 
     /// Drops all that a call holds, and ends it with this reply.
-    fn reply(&mut self, place: u32, reply: BoxReply) {
-        let Some(stream) = self.streams.at(place) else { return };
-        let body = std::mem::replace(&mut stream.body, Body::Unread);
+    fn reply(&mut self, slot: u32, reply: BoxReply) {
+        let Some(stream) = self.streams.get_mut(slot) else { return };
+        let body = std::mem::replace(&mut stream.body, RequestBody::Discarded);
         let held = (body, stream.admission.take(), stream.reply.replace(reply));
-        guarded(|| drop(held));
-        self.ready.push_back(place);
+        catch_panic(|| drop(held));
+        self.ready.push_back(slot);
     }
 
     /// Lets the client send more on a stream.
-    pub(super) fn reopen(&mut self, place: u32) {
-        let Some(stream) = self.streams.at(place) else { return };
+    pub(super) fn reopen_window(&mut self, slot: u32) {
+        let Some(stream) = self.streams.get_mut(slot) else { return };
         let may_send = match &stream.body {
-            Body::Commands(commands) => commands.has_room(),
+            RequestBody::Streaming(commands) => commands.has_capacity(),
             _ => stream.admission.is_none(),
         };
-        if !stream.has_request
+        if !stream.is_request_complete
             && may_send
             && let Some(more) = stream.window.reopen()
         {

@@ -6,9 +6,10 @@ use bytes::{BufMut, BytesMut};
 
 use super::frame::put_window_update;
 use super::frame::{
-    ErrorCode, PAYLOAD_BYTES_MIN, Violation, WINDOW_DEFAULT, WINDOW_MAX, broken, kind, put_header,
+    ErrorCode, PAYLOAD_BYTES_MIN, ProtocolViolation, WINDOW_DEFAULT, WINDOW_MAX, connection_error, kind,
+    put_header,
 };
-use super::frames::PAYLOAD_BYTES_MAX;
+use super::frame_decoder::PAYLOAD_BYTES_MAX;
 
 /// Calls of one connection at a time. Each queue of a consumer has one that waits.
 pub(super) const CALLS_MAX: usize = 10_000;
@@ -37,7 +38,7 @@ pub(super) struct PeerSettings {
 
 impl PeerSettings {
     /// Reads the payload of a frame.
-    pub(super) fn read(payload: &[u8]) -> Result<Self, Violation> {
+    pub(super) fn read(payload: &[u8]) -> Result<Self, ProtocolViolation> {
         let mut settings = Self::default();
         let (entries, _) = payload.as_chunks::<6>();
         for [a, b, c, d, e, f] in entries.iter().copied() {
@@ -49,14 +50,20 @@ impl PeerSettings {
                     settings.table_bytes_max = Some(value.min(before));
                 }
                 ENABLE_PUSH if value > 1 => {
-                    return broken(ErrorCode::Protocol, "a setting has a value that it cannot have");
+                    return connection_error(
+                        ErrorCode::Protocol,
+                        "a setting has a value that it cannot have",
+                    );
                 }
                 INITIAL_WINDOW_SIZE if i64::from(value) > WINDOW_MAX => {
-                    return broken(ErrorCode::FlowControl, "a window is too large");
+                    return connection_error(ErrorCode::FlowControl, "a window is too large");
                 }
                 INITIAL_WINDOW_SIZE => settings.call_window = Some(i64::from(value)),
                 MAX_FRAME_SIZE if !(PAYLOAD_BYTES_MIN..1 << 24).contains(&(value as usize)) => {
-                    return broken(ErrorCode::Protocol, "a setting has a value that it cannot have");
+                    return connection_error(
+                        ErrorCode::Protocol,
+                        "a setting has a value that it cannot have",
+                    );
                 }
                 MAX_FRAME_SIZE => settings.payload_bytes_max = Some(value as usize),
                 _ => {}
@@ -67,7 +74,7 @@ impl PeerSettings {
 
     /// Whether these are the fixed settings of nginx's `grpc_pass`. It adds no header to a call, and gRPC's libraries keep their table
     /// of headers. Source: nginx 1.22 `ngx_http_grpc_connection_start`.
-    pub(super) fn are_of_nginx(&self) -> bool {
+    pub(super) fn matches_nginx(&self) -> bool {
         (self.table_bytes_max, self.call_window) == (Some(0), Some(WINDOW_MAX))
     }
 }
@@ -110,7 +117,10 @@ mod tests {
             (5, 1 << 24, ErrorCode::Protocol),
         ] {
             let refused = read(&[(number, value)]);
-            assert!(matches!(refused, Err(Violation::Connection(refused, _)) if refused == code), "{number}");
+            assert!(
+                matches!(refused, Err(ProtocolViolation::Connection(refused, _)) if refused == code),
+                "{number}"
+            );
         }
     }
 }

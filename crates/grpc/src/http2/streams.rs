@@ -9,68 +9,73 @@ use std::task::Waker;
 
 use tokio::time::Instant;
 
-use super::answer::Answer;
+use super::response_writer::ResponseState;
 use super::settings::CALL_WINDOW;
+use super::wake_queue::{CallWaker, WakeQueue};
 use super::windows::ReceiveWindow;
-use super::woken::{CallWaker, Woken};
-use crate::budget::Share;
-use crate::call::{Arrival, Call};
-use crate::commands::CommandSender;
-use crate::framing::Messages;
+use crate::budget::MemoryReservation;
+use crate::call::{CallContext, ReadReceipt};
+use crate::framing::MessageDecoder;
 use crate::messages::Status;
 use crate::methods::Method;
 use crate::reply::BoxReply;
+use crate::request_stream::RequestSender;
 use crate::service;
 
 /// What the server does with the body of a request.
 #[derive(Debug)]
-pub(super) enum Body {
+pub(super) enum RequestBody {
     /// Keeps it until the call is admitted and its only message is there.
-    Asks { method: Method, call: Call, messages: Messages, _long_headers: Option<Share> },
+    Buffered {
+        method: Method,
+        call: CallContext,
+        messages: MessageDecoder,
+        _long_headers: Option<MemoryReservation>,
+    },
     /// Passes it on.
-    Commands(CommandSender),
+    Streaming(RequestSender),
     /// Nothing: the answer is known.
-    Unread,
+    Discarded,
 }
 
 /// One stream.
 pub(super) struct Stream {
     pub(super) id: u32,
-    pub(super) body: Body,
+    pub(super) body: RequestBody,
     /// What the client may still send.
     pub(super) window: ReceiveWindow,
     /// What the body still lacks, if the client named its length.
-    pub(super) content_left: Option<u64>,
+    pub(super) content_remaining: Option<u64>,
     /// Whether the client has sent all.
-    pub(super) has_request: bool,
+    pub(super) is_request_complete: bool,
     /// Decides whether the call is served, if that was not known at once.
-    pub(super) admission: Option<service::Answer<Result<(), Status>>>,
+    pub(super) admission: Option<service::ResponseFuture<Result<(), Status>>>,
     /// When the client gives up.
     pub(super) deadline: Option<Instant>,
     /// When the connection first saw that the call waits for its client.
     pub(super) stalled_since: Option<Instant>,
     /// `None` until the request is there.
     pub(super) reply: Option<BoxReply>,
-    pub(super) answer: Answer,
-    pub(super) arrival: Option<Arrival>,
+    pub(super) response: ResponseState,
+    pub(super) read_receipt: Option<ReadReceipt>,
     /// Whether the stream is among those that wait for the client's windows.
     pub(super) is_blocked: bool,
 }
 
 impl Stream {
-    pub(super) fn new(id: u32, body: Body, answer: Answer) -> Self {
+    pub(super) fn new(id: u32, body: RequestBody, response: ResponseState) -> Self {
         Self {
             id,
             body,
             window: ReceiveWindow::new(CALL_WINDOW),
-            content_left: None,
-            has_request: false,
+            content_remaining: None,
+            is_request_complete: false,
             admission: None,
             deadline: None,
             stalled_since: None,
             reply: None,
-            answer,
-            arrival: None,
+            response,
+            read_receipt: None,
             is_blocked: false,
         }
     }
@@ -78,10 +83,10 @@ impl Stream {
     /// The bytes of an unfinished request or an unread response; `None` if the call does not wait for its client.
     pub(super) fn stalled_bytes(&self) -> Option<usize> {
         match &self.body {
-            _ if self.answer.waiting_bytes() > 0 => Some(self.answer.waiting_bytes()),
-            Body::Asks { messages, .. } => Some(messages.waiting().0),
-            Body::Commands(commands) => commands.unfinished_bytes(),
-            Body::Unread => None,
+            _ if self.response.pending_bytes() > 0 => Some(self.response.pending_bytes()),
+            RequestBody::Buffered { messages, .. } => Some(messages.buffered().0),
+            RequestBody::Streaming(commands) => commands.partial_bytes(),
+            RequestBody::Discarded => None,
         }
     }
 }
@@ -89,31 +94,31 @@ impl Stream {
 /// Room for one stream after the other.
 struct Slot {
     stream: Option<Stream>,
-    call: Arc<CallWaker>,
+    call_waker: Arc<CallWaker>,
     waker: Waker,
 }
 
 impl Slot {
-    fn new(number: u32, woken: &Arc<Woken>) -> Box<Self> {
-        let call = CallWaker::new(number, woken);
-        Box::new(Self { stream: None, waker: Waker::from(Arc::clone(&call)), call })
+    fn new(number: u32, wake_queue: &Arc<WakeQueue>) -> Box<Self> {
+        let call_waker = CallWaker::new(number, wake_queue);
+        Box::new(Self { stream: None, waker: Waker::from(Arc::clone(&call_waker)), call_waker })
     }
 }
 
 /// The open streams.
 #[derive(Default)]
-pub(super) struct Streams {
+pub(super) struct StreamTable {
     /// `None` where there was no stream for a while.
-    places: Vec<Option<Box<Slot>>>,
+    slots: Vec<Option<Box<Slot>>>,
     free: Vec<u32>,
     /// The places that are not `None`.
     allocated: usize,
     /// The place of each stream, by its number.
     by_id: BTreeMap<u32, u32>,
-    pub(super) woken: Arc<Woken>,
+    pub(super) wake_queue: Arc<WakeQueue>,
 }
 
-impl Streams {
+impl StreamTable {
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
     }
@@ -124,56 +129,56 @@ impl Streams {
     }
 
     /// The place of a stream, if it is open.
-    pub(super) fn place(&self, id: u32) -> Option<u32> {
+    pub(super) fn slot_of(&self, id: u32) -> Option<u32> {
         self.by_id.get(&id).copied()
     }
 
     /// The stream at a place, if there is one.
-    pub(super) fn at(&mut self, place: u32) -> Option<&mut Stream> {
-        self.places.get_mut(place as usize)?.as_mut()?.stream.as_mut()
+    pub(super) fn get_mut(&mut self, slot: u32) -> Option<&mut Stream> {
+        self.slots.get_mut(slot as usize)?.as_mut()?.stream.as_mut()
     }
 
     /// The same with the waker of its call, which can be woken again from now on.
-    pub(super) fn begin_poll(&mut self, place: u32) -> Option<(&mut Stream, &Waker)> {
-        let Slot { stream, call, waker } = &mut **self.places.get_mut(place as usize)?.as_mut()?;
-        call.begin();
+    pub(super) fn start_poll(&mut self, slot: u32) -> Option<(&mut Stream, &Waker)> {
+        let Slot { stream, call_waker: call, waker } = &mut **self.slots.get_mut(slot as usize)?.as_mut()?;
+        call.rearm();
         Some((stream.as_mut()?, waker))
     }
 
     pub(super) fn insert(&mut self, stream: Stream) -> u32 {
         let id = stream.id;
-        let place = self.free.pop().unwrap_or_else(|| {
-            self.places.push(None);
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
             // There are fewer streams than numbers.
-            self.places.len() as u32 - 1
+            self.slots.len() as u32 - 1
         });
-        let there = &mut self.places[place as usize];
-        self.allocated += usize::from(there.is_none());
-        there.get_or_insert_with(|| Slot::new(place, &self.woken)).stream = Some(stream);
-        self.by_id.insert(id, place);
-        place
+        let entry = &mut self.slots[slot as usize];
+        self.allocated += usize::from(entry.is_none());
+        entry.get_or_insert_with(|| Slot::new(slot, &self.wake_queue)).stream = Some(stream);
+        self.by_id.insert(id, slot);
+        slot
     }
 
     /// Ends a stream. Dropping its call gives the call up.
-    pub(super) fn remove(&mut self, place: u32) -> Option<Stream> {
-        let stream = self.places.get_mut(place as usize)?.as_mut()?.stream.take()?;
+    pub(super) fn remove(&mut self, slot: u32) -> Option<Stream> {
+        let stream = self.slots.get_mut(slot as usize)?.as_mut()?.stream.take()?;
         self.by_id.remove(&stream.id);
-        self.free.push(place);
+        self.free.push(slot);
         Some(stream)
     }
 
     /// All places with a stream, in the order of the streams.
-    pub(super) fn all(&self) -> Vec<u32> {
+    pub(super) fn occupied_slots(&self) -> Vec<u32> {
         self.by_id.values().copied().collect()
     }
 
     /// Frees the places without a stream. Called from time to time, because the next call may need them again.
-    pub(super) fn tidy(&mut self) {
+    pub(super) fn shrink(&mut self) {
         if self.by_id.is_empty() {
-            (self.places, self.free) = Default::default();
+            (self.slots, self.free) = Default::default();
         }
-        for place in &self.free {
-            self.places[*place as usize] = None;
+        for slot in &self.free {
+            self.slots[*slot as usize] = None;
         }
         self.allocated = self.by_id.len();
     }
@@ -185,18 +190,23 @@ mod tests {
 
     #[test]
     fn only_open_streams_need_memory_for_long() {
-        let mut streams = Streams::default();
-        let open = |streams: &mut Streams, id| streams.insert(Stream::new(id, Body::Unread, Answer::new(0)));
-        let places: Vec<u32> = (0..100).map(|nth| open(&mut streams, 2 * nth + 1)).collect();
-        places[1..].iter().for_each(|place| drop(streams.remove(*place)));
-        streams.tidy();
-        assert_eq!(streams.places.iter().flatten().count(), 1);
-        assert_eq!(streams.at(places[0]).map(|stream| stream.id), Some(1));
+        let mut streams = StreamTable::default();
+        let open = |streams: &mut StreamTable, id| {
+            streams.insert(Stream::new(id, RequestBody::Discarded, ResponseState::new(0)))
+        };
+        let slots: Vec<u32> = (0..100).map(|nth| open(&mut streams, 2 * nth + 1)).collect();
+        slots[1..].iter().for_each(|slot| drop(streams.remove(*slot)));
+        streams.shrink();
+        assert_eq!(streams.slots.iter().flatten().count(), 1);
+        assert_eq!(streams.get_mut(slots[0]).map(|stream| stream.id), Some(1));
         let again = open(&mut streams, 201);
-        assert_eq!((streams.place(201), streams.at(again).map(|stream| stream.id)), (Some(again), Some(201)));
-        assert!(streams.begin_poll(again).is_some() && streams.at(places[1]).is_none());
-        drop((streams.remove(again), streams.remove(places[0])));
-        streams.tidy();
-        assert!(streams.places.is_empty() && streams.free.is_empty());
+        assert_eq!(
+            (streams.slot_of(201), streams.get_mut(again).map(|stream| stream.id)),
+            (Some(again), Some(201))
+        );
+        assert!(streams.start_poll(again).is_some() && streams.get_mut(slots[1]).is_none());
+        drop((streams.remove(again), streams.remove(slots[0])));
+        streams.shrink();
+        assert!(streams.slots.is_empty() && streams.free.is_empty());
     }
 }

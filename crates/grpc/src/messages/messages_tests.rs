@@ -38,7 +38,7 @@ fn times_have_seconds_and_nanoseconds() {
 }
 
 #[test]
-fn an_unknown_number_and_an_unknown_field_are_kept_apart_from_known_ones() {
+fn an_unknown_enum_value_is_preserved_and_an_unknown_field_is_skipped() {
     // Field 90 of a later version, and a code that no version has.
     let status = Status::decode(&b"\x08\xb9\x60\x12\x02no\xd0\x05\x01"[..]).unwrap();
     assert_eq!((status.code, status.message.as_str()), (12_345, "no"));

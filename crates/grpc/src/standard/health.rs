@@ -10,17 +10,17 @@ use super::reflection::has_service;
 use crate::error::GrpcError;
 use crate::messages::health::health_check_response::ServingStatus;
 use crate::messages::health::{HealthCheckRequest, HealthCheckResponse};
-use crate::service::Pieces;
+use crate::service::MessageStream;
 
-type Requests = Pieces<Result<HealthCheckRequest, GrpcError>>;
+type Requests = MessageStream<Result<HealthCheckRequest, GrpcError>>;
 
 /// The health of an endpoint. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Health(watch::Sender<Phase>);
+pub(crate) struct HealthService(watch::Sender<HealthPhase>);
 
 /// An endpoint only moves down this list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Phase {
+enum HealthPhase {
     #[default]
     Serving,
     /// The shutdown has begun, and calls are still served.
@@ -28,19 +28,19 @@ enum Phase {
     Stopped,
 }
 
-impl Health {
+impl HealthService {
     /// Reports `NOT_SERVING` from now on.
     pub(crate) fn drain(&self) {
-        self.0.send_modify(|phase| *phase = Phase::Draining.max(*phase));
+        self.0.send_modify(|phase| *phase = HealthPhase::Draining.max(*phase));
     }
 
     /// The same, and ends the streams of the standard services.
     pub(crate) fn stop(&self) {
-        self.0.send_replace(Phase::Stopped);
+        self.0.send_replace(HealthPhase::Stopped);
     }
 
     pub(super) async fn check(self, requests: Requests) -> Result<HealthCheckResponse, GrpcError> {
-        match self.status(&only(requests).await?) {
+        match self.status(&single_request(requests).await?) {
             ServingStatus::ServiceUnknown => Err(GrpcError::ServiceUnknown),
             status => Ok(response(status)),
         }
@@ -52,12 +52,13 @@ impl Health {
         requests: Requests,
     ) -> impl Stream<Item = Result<HealthCheckResponse, GrpcError>> {
         let statuses = move |request| {
-            let (first, draining) = (self.status(&request), self.clone().reaches(Phase::Draining));
+            let (first, draining) =
+                (self.status(&request), self.clone().wait_for_phase(HealthPhase::Draining));
             let changes = usize::from(first == ServingStatus::Serving);
             let change = stream::once(draining).map(|()| ServingStatus::NotServing).take(changes);
             stream::iter([first]).chain(change).chain(stream::pending()).map(response).map(Ok)
         };
-        stream::once(only(requests)).map_ok(statuses).try_flatten()
+        stream::once(single_request(requests)).map_ok(statuses).try_flatten()
     }
 
     /// The same responses, which end with an error once the endpoint has stopped and none is ready.
@@ -69,7 +70,7 @@ impl Health {
             let response = tokio::select! {
                 biased;
                 response = responses.next() => response?,
-                () = health.clone().reaches(Phase::Stopped) => Err(GrpcError::Stopping),
+                () = health.clone().wait_for_phase(HealthPhase::Stopped) => Err(GrpcError::Stopping),
             };
             Some((response, (responses, health)))
         })
@@ -78,22 +79,22 @@ impl Health {
     fn status(&self, request: &HealthCheckRequest) -> ServingStatus {
         if !request.service.is_empty() && !has_service(&request.service) {
             ServingStatus::ServiceUnknown
-        } else if *self.0.borrow() == Phase::Serving {
+        } else if *self.0.borrow() == HealthPhase::Serving {
             ServingStatus::Serving
         } else {
             ServingStatus::NotServing
         }
     }
 
-    async fn reaches(self, wanted: Phase) {
+    async fn wait_for_phase(self, target: HealthPhase) {
         // This holds a sender.
-        let _ = self.0.subscribe().wait_for(|phase| *phase >= wanted).await;
+        let _ = self.0.subscribe().wait_for(|phase| *phase >= target).await;
     }
 }
 
 /// The request of a method that takes one.
-async fn only(mut requests: Requests) -> Result<HealthCheckRequest, GrpcError> {
-    let request = requests.try_next().await?.ok_or(GrpcError::Torn { bytes: 0 })?;
+async fn single_request(mut requests: Requests) -> Result<HealthCheckRequest, GrpcError> {
+    let request = requests.try_next().await?.ok_or(GrpcError::Truncated { bytes: 0 })?;
     match requests.try_next().await? {
         None => Ok(request),
         Some(_) => {

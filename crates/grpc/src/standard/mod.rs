@@ -10,28 +10,28 @@ use std::task::{Context, Poll, ready};
 use futures_util::{Stream, StreamExt, stream};
 use prost::Message;
 
-pub(crate) use health::Health;
+pub(crate) use health::HealthService;
 
-use crate::commands::CommandReceiver;
 use crate::error::{GrpcError, GrpcStatus};
-use crate::http2::AnswerWriter;
-use crate::reply::{BoxReply, Reply, next};
-use crate::service::Pieces;
+use crate::http2::ResponseWriter;
+use crate::reply::{BoxReply, Reply, poll_next_message};
+use crate::request_stream::RequestReceiver;
+use crate::service::MessageStream;
 
 /// The longest request. It holds one name.
 pub(crate) const STANDARD_MESSAGE_BYTES_MAX: usize = 4096;
 
 /// A method of a standard service.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Standard {
+pub(crate) enum StandardMethod {
     HealthCheck,
     HealthWatch,
     Reflection,
 }
 
-impl Standard {
+impl StandardMethod {
     /// The method of a path.
-    pub(crate) fn of(path: &[u8]) -> Option<Self> {
+    pub(crate) fn from_path(path: &[u8]) -> Option<Self> {
         match path {
             b"/grpc.health.v1.Health/Check" => Some(Self::HealthCheck),
             b"/grpc.health.v1.Health/Watch" => Some(Self::HealthWatch),
@@ -42,7 +42,7 @@ impl Standard {
     }
 
     /// Serves a call.
-    pub(crate) fn serve(self, health: &Health, requests: CommandReceiver) -> BoxReply {
+    pub(crate) fn serve(self, health: &HealthService, requests: RequestReceiver) -> BoxReply {
         match self {
             Self::HealthCheck => reply(stream::once(health.clone().check(decoded(requests)))),
             Self::HealthWatch => reply(health.until_stop(health.clone().watch(decoded(requests)))),
@@ -54,29 +54,29 @@ impl Standard {
 }
 
 /// Ends a call before its request is read.
-pub(crate) fn failed(error: GrpcError) -> BoxReply {
+pub(crate) fn error_reply(error: GrpcError) -> BoxReply {
     reply::<()>(stream::iter([Err(error)]))
 }
 
-fn decoded<Q: Message + Default + 'static>(requests: CommandReceiver) -> Pieces<Result<Q, GrpcError>> {
+fn decoded<Q: Message + Default + 'static>(requests: RequestReceiver) -> MessageStream<Result<Q, GrpcError>> {
     stream::poll_fn(move |cx| requests.poll_message(cx, "")).boxed()
 }
 
 fn reply<A: Message + 'static>(
     responses: impl Stream<Item = Result<A, GrpcError>> + Send + 'static,
 ) -> BoxReply {
-    Box::new(Responses(responses.boxed()))
+    Box::new(StandardReply(responses.boxed()))
 }
 
 /// Responses up to the first error.
-struct Responses<A>(Pieces<Result<A, GrpcError>>);
+struct StandardReply<A>(MessageStream<Result<A, GrpcError>>);
 
-impl<A: Message> Reply for Responses<A> {
-    fn poll_write(&mut self, cx: &mut Context<'_>, answer: &mut AnswerWriter<'_>) -> Poll<()> {
-        match ready!(next(&mut self.0, cx, answer)) {
-            Some(Ok(response)) => answer.message(&response),
-            Some(Err(error)) => answer.end(error.status(), &error.to_string()),
-            None => answer.end(GrpcStatus::Ok, ""),
+impl<A: Message> Reply for StandardReply<A> {
+    fn poll_write(&mut self, cx: &mut Context<'_>, writer: &mut ResponseWriter<'_>) -> Poll<()> {
+        match ready!(poll_next_message(&mut self.0, cx, writer)) {
+            Some(Ok(response)) => writer.write_message(&response),
+            Some(Err(error)) => writer.finish(error.status(), &error.to_string()),
+            None => writer.finish(GrpcStatus::Ok, ""),
         }
         Poll::Ready(())
     }

@@ -1,9 +1,9 @@
 //! The gRPC server and its HTTP/2, as clients see them.
 
-mod arrivals;
 mod http2;
+mod hyper_client;
 mod limits;
-mod other_client;
+mod read_receipts;
 mod server;
 mod standard;
 mod support;

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures_util::stream;
 use grpc::messages::*;
-use grpc::{Client, GrpcError, Limits, Server};
+use grpc::{Client, GrpcError, RequestLimits, Server};
 use net::Network;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-async fn start(limits: Limits) -> (Server, Client, Network) {
+async fn start(limits: RequestLimits) -> (Server, Client, Network) {
     let (server, network) = crate::support::serve(limits);
     let client = Client::connect(&network, &server.local_addr().to_string(), "me").await.unwrap();
     (server, client, network)
@@ -19,8 +19,8 @@ fn message(bytes: usize) -> SendMessageRequest {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_of_one_connection_are_answered_as_they_end() {
-    let (server, client, _network) = start(Limits::default()).await;
+async fn calls_of_one_connection_complete_out_of_order() {
+    let (server, client, _network) = start(RequestLimits::default()).await;
     let heartbeat = |ms: u32| {
         let request = HeartbeatRequest { group: Some(Resource::named(ms.to_string())), client_type: 1 };
         let client = client.clone();
@@ -31,28 +31,30 @@ async fn calls_of_one_connection_are_answered_as_they_end() {
     tokio::select! {
         biased;
         _ = &mut slow => panic!("the first call takes longer"),
-        answer = quick => assert_eq!(answer.status.unwrap().message, "me"),
+        response = quick => assert_eq!(response.status.unwrap().message, "me"),
     }
     assert!(slow.await.status.unwrap().is_ok());
     assert_eq!(server.connections(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_message_arrives_whole_and_one_beyond_the_limit_is_refused_in_the_answer() {
-    let (_server, client, _network) = start(Limits { message_bytes_max: 5 << 20, ..Limits::default() }).await;
+async fn a_long_message_arrives_whole_and_one_beyond_the_limit_is_refused_in_the_response() {
+    let (_server, client, _network) =
+        start(RequestLimits { message_bytes_max: 5 << 20, ..RequestLimits::default() }).await;
     let sent: SendMessageResponse = client.call("SendMessage", &message(4 << 20)).await.unwrap();
     assert_eq!(sent.entries[0].offset, 4 << 20);
     let refused: SendMessageResponse = client.call("SendMessage", &message(5 << 20)).await.unwrap();
     assert_eq!(refused.status.unwrap().code, Code::PayloadTooLarge as i32);
     let many = ReceiveMessageRequest { batch_size: 32, ..ReceiveMessageRequest::default() };
-    let received = client.ask("ReceiveMessage", &many).await.unwrap();
-    let received: Vec<ReceiveMessageResponse> = received.all().await.unwrap();
+    let received = client.server_streaming("ReceiveMessage", &many).await.unwrap();
+    let received: Vec<ReceiveMessageResponse> = received.collect_all().await.unwrap();
     assert_eq!(received.len(), 32);
 }
 
 #[tokio::test(start_paused = true)]
 async fn requests_of_all_clients_together_have_a_limit_and_their_memory_comes_back() {
-    let (_server, client, _network) = start(Limits { memory_bytes_max: 2 << 20, ..Limits::default() }).await;
+    let (_server, client, _network) =
+        start(RequestLimits { memory_bytes_max: 2 << 20, ..RequestLimits::default() }).await;
     for _ in 0..3 {
         let refused: SendMessageResponse = client.call("SendMessage", &message(2 << 20)).await.unwrap();
         assert_eq!(refused.status.unwrap().code, Code::TooManyRequests as i32);
@@ -63,28 +65,28 @@ async fn requests_of_all_clients_together_have_a_limit_and_their_memory_comes_ba
 
 #[tokio::test(start_paused = true)]
 async fn an_unknown_method_and_a_refused_stream_end_with_a_status_of_grpc() {
-    let (_server, client, _network) = start(Limits::default()).await;
+    let (_server, client, _network) = start(RequestLimits::default()).await;
     let unknown = client.call::<HeartbeatResponse>("Invent", &HeartbeatRequest::default()).await;
     assert!(matches!(unknown, Err(GrpcError::Refused { status: 12, .. })), "{unknown:?}");
     let good = TelemetryCommand { status: Some(Status::ok()), command: None };
-    let said = stream::iter([good.clone(), TelemetryCommand::default(), good.clone()]);
-    let mut answers = client.converse::<_, TelemetryCommand>("Telemetry", said).await.unwrap();
-    assert_eq!(answers.next().await.unwrap(), Some(good));
-    assert!(matches!(answers.next().await, Err(GrpcError::Refused { status: 3, .. })));
+    let commands = stream::iter([good.clone(), TelemetryCommand::default(), good.clone()]);
+    let mut responses = client.bidi_streaming::<_, TelemetryCommand>("Telemetry", commands).await.unwrap();
+    assert_eq!(responses.next().await.unwrap(), Some(good));
+    assert!(matches!(responses.next().await, Err(GrpcError::Refused { status: 3, .. })));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_answers_what_was_begun_and_takes_nothing_new() {
-    let (server, client, network) = start(Limits::default()).await;
+async fn a_stop_completes_calls_in_flight_and_accepts_no_new_ones() {
+    let (server, client, network) = start(RequestLimits::default()).await;
     let address = server.local_addr().to_string();
     let request = HeartbeatRequest { group: Some(Resource::named("2000")), client_type: 1 };
-    let begun = async { client.call::<HeartbeatResponse>("Heartbeat", &request).await };
+    let in_flight = async { client.call::<HeartbeatResponse>("Heartbeat", &request).await };
     let stopped = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         server.stop().await;
     };
-    let (answer, ()) = tokio::join!(begun, stopped);
-    assert!(answer.unwrap().status.unwrap().is_ok());
+    let (response, ()) = tokio::join!(in_flight, stopped);
+    assert!(response.unwrap().status.unwrap().is_ok());
     assert!(client.call::<HeartbeatResponse>("Heartbeat", &request).await.is_err());
     assert!(network.connect(&address).await.is_err());
 }
@@ -92,7 +94,7 @@ async fn a_stop_answers_what_was_begun_and_takes_nothing_new() {
 /// The calls of a client on gRPC's C core that knows two addresses, as it writes them. Source: RocketMQ's client for Python 5.1.2.
 #[tokio::test(start_paused = true)]
 async fn a_client_may_call_the_host_whatever_it_likes() {
-    let (server, _client, network) = start(Limits::default()).await;
+    let (server, _client, network) = start(RequestLimits::default()).await;
     for host in ["10.0.0.1:8081,10.0.0.2:8081", "[::1]:8081,[::2]:8081", "%2Frun%2Fmq.sock"] {
         let (path, kind) = ("/apache.rocketmq.v2.MessagingService/Heartbeat", "application/grpc");
         let mut headers = vec![0x83, 0x86];

@@ -9,7 +9,9 @@ use grpc::messages::health::{HealthCheckRequest, HealthCheckResponse};
 use grpc::messages::reflection::server_reflection_request::MessageRequest;
 use grpc::messages::reflection::server_reflection_response::MessageResponse;
 use grpc::messages::reflection::{ServerReflectionRequest, ServerReflectionResponse};
-use grpc::{Answers, Client, Connections, GrpcError, GrpcStatus, Limits, Server, ServerConfig};
+use grpc::{
+    Client, ConnectionHandler, GrpcError, GrpcStatus, RequestLimits, ResponseStream, Server, ServerConfig,
+};
 use net::{MemoryNetwork, Network};
 use prost::Message;
 use prost_types::FileDescriptorProto;
@@ -22,22 +24,23 @@ const REFLECTION: [&str; 2] = [
 ];
 
 /// The service refuses every call of this client.
-async fn start() -> (Server, Connections, Client) {
+async fn start() -> (Server, ConnectionHandler, Client) {
     let network = Network::Memory { network: MemoryNetwork::new(1), host: IpAddr::V4(Ipv4Addr::LOCALHOST) };
-    let connections = Connections::new(Arc::new(crate::support::Echo::default()), Limits::default());
+    let connections =
+        ConnectionHandler::new(Arc::new(crate::support::EchoService::default()), RequestLimits::default());
     let config = ServerConfig::new("127.0.0.1:0".parse().unwrap());
     let server = Server::bind(config, &network, connections.clone()).unwrap();
     let client = Client::connect(&network, &server.local_addr().to_string(), "stranger").await.unwrap();
     (server, connections, client)
 }
 
-async fn health(client: &Client, method: &str, service: &str) -> Answers<HealthCheckResponse> {
+async fn health(client: &Client, method: &str, service: &str) -> ResponseStream<HealthCheckResponse> {
     let request = HealthCheckRequest { service: service.to_owned() };
-    client.ask(&format!("/grpc.health.v1.Health/{method}"), &request).await.unwrap()
+    client.server_streaming(&format!("/grpc.health.v1.Health/{method}"), &request).await.unwrap()
 }
 
 /// The next status, or gRPC's status at the end.
-async fn next(responses: &mut Answers<HealthCheckResponse>) -> Result<ServingStatus, i32> {
+async fn next(responses: &mut ResponseStream<HealthCheckResponse>) -> Result<ServingStatus, i32> {
     match responses.next().await {
         Ok(response) => response.map(|response| response.status()).ok_or(GrpcStatus::Ok as i32),
         Err(GrpcError::Refused { status, .. }) => Err(status),
@@ -64,18 +67,18 @@ async fn a_watch_sees_the_shutdown_and_open_streams_do_not_delay_it() {
         let (server, connections, client) = start().await;
         let (mut known, mut unknown) =
             (health(&client, "Watch", "").await, health(&client, "Watch", "x").await);
-        let silent = stream::pending::<ServerReflectionRequest>();
+        let idle = stream::pending::<ServerReflectionRequest>();
         let _reflection =
-            client.converse::<_, ServerReflectionResponse>(REFLECTION[0], silent).await.unwrap();
+            client.bidi_streaming::<_, ServerReflectionResponse>(REFLECTION[0], idle).await.unwrap();
         assert_eq!(next(&mut known).await, Ok(ServingStatus::Serving));
         assert_eq!(next(&mut unknown).await, Ok(ServingStatus::ServiceUnknown));
         if drains_first {
             connections.drain();
             assert_eq!(next(&mut known).await, Ok(ServingStatus::NotServing));
         }
-        let began = Instant::now();
+        let started = Instant::now();
         server.stop().await;
-        assert!(began.elapsed().as_secs() < 2, "{:?}", began.elapsed());
+        assert!(started.elapsed().as_secs() < 2, "{:?}", started.elapsed());
         if !drains_first {
             assert_eq!(next(&mut known).await, Ok(ServingStatus::NotServing));
         }
@@ -107,8 +110,9 @@ async fn reflection_lists_services_and_finds_files_with_their_imports() {
         |query: &Option<_>| ServerReflectionRequest { host: String::new(), message_request: query.clone() };
     let requests: Vec<_> = cases.iter().map(|(query, _)| request(query)).collect();
     for method in REFLECTION {
-        let responses = client.converse(method, stream::iter(requests.clone())).await.unwrap();
-        let responses: Vec<String> = responses.all().await.unwrap().into_iter().map(summary).collect();
+        let responses = client.bidi_streaming(method, stream::iter(requests.clone())).await.unwrap();
+        let responses: Vec<String> =
+            responses.collect_all().await.unwrap().into_iter().map(summary).collect();
         assert_eq!(responses, cases.each_ref().map(|(_, expected)| *expected));
     }
 }

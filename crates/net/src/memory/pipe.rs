@@ -61,7 +61,7 @@ impl Pipe {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    pub(super) fn break_off(&self) {
+    pub(super) fn reset(&self) {
         let mut state = self.state.lock();
         state.is_broken = true;
         state.chunks.clear();
@@ -94,7 +94,7 @@ impl MemoryReader {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let is_cut = self.pipe.network.holds_up(&self.pipe);
+        let is_cut = self.pipe.network.is_blocked(&self.pipe);
         loop {
             let mut guard = self.pipe.state.lock();
             let state = &mut *guard;
@@ -139,8 +139,8 @@ impl MemoryReader {
 impl Drop for MemoryReader {
     fn drop(&mut self) {
         // A host without power cannot tell its peers.
-        if !self.pipe.network.inner.lock().dark.contains(&self.pipe.to) {
-            self.pipe.break_off();
+        if !self.pipe.network.inner.lock().powered_off.contains(&self.pipe.to) {
+            self.pipe.reset();
         }
     }
 }
@@ -153,25 +153,25 @@ pub struct MemoryWriter {
 
 impl MemoryWriter {
     pub(crate) fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let arrives_at = self.pipe.network.arrival(self.pipe.link());
+        let arrives_at = self.pipe.network.arrival_time(self.pipe.link());
         let mut state = self.pipe.state.lock();
         if state.is_broken || state.is_finished {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        let room = PIPE_BYTES - state.bytes;
-        if room == 0 {
+        let free_space = PIPE_BYTES - state.bytes;
+        if free_space == 0 {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let mut taken = Vec::new();
+        let mut chunk = Vec::new();
         for slice in slices {
-            let left = room - taken.len();
-            taken.extend_from_slice(&slice[..slice.len().min(left)]);
+            let remaining = free_space - chunk.len();
+            chunk.extend_from_slice(&slice[..slice.len().min(remaining)]);
         }
-        let count = taken.len();
+        let count = chunk.len();
         // Later bytes never arrive before earlier ones.
         let arrives_at = state.chunks.back().map_or(arrives_at, |(last, _)| arrives_at.max(*last));
         state.bytes += count;
-        state.chunks.push_back((arrives_at, taken.into()));
+        state.chunks.push_back((arrives_at, chunk.into()));
         drop(state);
         self.pipe.wake_reader();
         Ok(count)

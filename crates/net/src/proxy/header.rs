@@ -15,7 +15,7 @@ const V2_FIXED_BYTES: usize = 16;
 
 /// What the first bytes of a connection are.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Parsed {
+pub(super) enum ParsedHeader {
     /// They belong to another protocol.
     Absent,
     /// They may become a header.
@@ -34,49 +34,50 @@ pub(super) enum HeaderError {
     V2(#[from] v2::ParseError),
 }
 
-pub(super) fn parse(first: &[u8]) -> Result<Parsed, HeaderError> {
-    let may_be = |signature: &[u8]| first.iter().zip(signature).all(|(read, wanted)| read == wanted);
-    if may_be(V1_SIGNATURE) {
+pub(super) fn parse(first: &[u8]) -> Result<ParsedHeader, HeaderError> {
+    let may_start_with =
+        |signature: &[u8]| first.iter().zip(signature).all(|(read, expected)| read == expected);
+    if may_start_with(V1_SIGNATURE) {
         parse_v1(first)
-    } else if may_be(v2::PROTOCOL_PREFIX) {
+    } else if may_start_with(v2::PROTOCOL_PREFIX) {
         parse_v2(first)
     } else {
-        Ok(Parsed::Absent)
+        Ok(ParsedHeader::Absent)
     }
 }
 
-fn parse_v1(first: &[u8]) -> Result<Parsed, HeaderError> {
+fn parse_v1(first: &[u8]) -> Result<ParsedHeader, HeaderError> {
     // `ppp` cannot tell every unfinished line from a malformed one.
     if first.len() < V1_BYTES_MAX && !first.contains(&b'\n') {
-        return Ok(Parsed::Incomplete);
+        return Ok(ParsedHeader::Incomplete);
     }
     let header = v1::Header::try_from(first)?;
     let client = match header.addresses {
-        v1::Addresses::Tcp4(both) => Some(client(both.source_address, both.source_port)),
-        v1::Addresses::Tcp6(both) => Some(client(both.source_address, both.source_port)),
+        v1::Addresses::Tcp4(addresses) => Some(client(addresses.source_address, addresses.source_port)),
+        v1::Addresses::Tcp6(addresses) => Some(client(addresses.source_address, addresses.source_port)),
         v1::Addresses::Unknown => None,
     };
-    Ok(Parsed::Header { bytes: header.header.len(), client })
+    Ok(ParsedHeader::Header { bytes: header.header.len(), client })
 }
 
-fn parse_v2(first: &[u8]) -> Result<Parsed, HeaderError> {
+fn parse_v2(first: &[u8]) -> Result<ParsedHeader, HeaderError> {
     let header = match v2::Header::try_from(&first[..first.len().min(V2_BYTES_MAX)]) {
         Err(v2::ParseError::Partial(_, announced)) if V2_FIXED_BYTES + announced > V2_BYTES_MAX => {
             return Err(HeaderError::TooLong(V2_BYTES_MAX));
         }
-        Err(error) if error.is_incomplete() => return Ok(Parsed::Incomplete),
+        Err(error) if error.is_incomplete() => return Ok(ParsedHeader::Incomplete),
         parsed => parsed?,
     };
     let client = match (header.command, header.addresses) {
-        (v2::Command::Proxy, v2::Addresses::IPv4(both)) => {
-            Some(client(both.source_address, both.source_port))
+        (v2::Command::Proxy, v2::Addresses::IPv4(addresses)) => {
+            Some(client(addresses.source_address, addresses.source_port))
         }
-        (v2::Command::Proxy, v2::Addresses::IPv6(both)) => {
-            Some(client(both.source_address, both.source_port))
+        (v2::Command::Proxy, v2::Addresses::IPv6(addresses)) => {
+            Some(client(addresses.source_address, addresses.source_port))
         }
         _ => None,
     };
-    Ok(Parsed::Header { bytes: header.len(), client })
+    Ok(ParsedHeader::Header { bytes: header.len(), client })
 }
 
 fn client(address: impl Into<IpAddr>, port: u16) -> SocketAddr {

@@ -6,47 +6,52 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
-use crate::audience::Ends;
+use crate::allowed_hosts::ConnectionAddrs;
 
 /// The other end of a connection: the socket's peer, or the client that a trusted proxy named. Clones see the same address.
 #[derive(Debug, Clone)]
-pub struct Peer {
+pub struct PeerAddress {
     socket: SocketAddr,
     /// The client in the header. Only a connection that may have a header has this.
-    named: Option<Arc<OnceLock<SocketAddr>>>,
+    claimed: Option<Arc<OnceLock<SocketAddr>>>,
     is_trusted: bool,
 }
 
-impl Peer {
+impl PeerAddress {
     pub(crate) fn direct(socket: SocketAddr) -> Self {
-        Self { socket, named: None, is_trusted: false }
+        Self { socket, claimed: None, is_trusted: false }
     }
 
     pub(super) fn possible_proxy(socket: SocketAddr, is_trusted: bool) -> Self {
-        Self { socket, named: Some(Arc::default()), is_trusted }
+        Self { socket, claimed: Some(Arc::default()), is_trusted }
     }
 
     /// The address. It is final once the connection has delivered a byte.
     pub fn address(&self) -> SocketAddr {
-        if self.is_trusted { self.named() } else { self.socket }
+        if self.is_trusted { self.claimed() } else { self.socket }
     }
 
     /// The addresses of the connection, of which `local` is this side's. They are final when [`Self::address`] is.
-    pub fn ends(&self, local: SocketAddr) -> Ends {
-        Ends { peer: self.address(), via: self.socket, named: self.named(), local }
+    pub fn addrs(&self, local: SocketAddr) -> ConnectionAddrs {
+        ConnectionAddrs {
+            peer: self.address(),
+            socket_peer: self.socket,
+            claimed_peer: self.claimed(),
+            local,
+        }
     }
 
-    fn named(&self) -> SocketAddr {
-        *self.named.as_ref().and_then(|named| named.get()).unwrap_or(&self.socket)
+    fn claimed(&self) -> SocketAddr {
+        *self.claimed.as_ref().and_then(|claimed| claimed.get()).unwrap_or(&self.socket)
     }
 
     /// Takes the address of a header. Returns whether it becomes the address of the peer.
-    pub(super) fn name_client(&self, address: SocketAddr) -> bool {
-        self.named.as_ref().is_some_and(|named| named.set(address).is_ok()) && self.is_trusted
+    pub(super) fn set_claimed_client(&self, address: SocketAddr) -> bool {
+        self.claimed.as_ref().is_some_and(|claimed| claimed.set(address).is_ok()) && self.is_trusted
     }
 }
 
-impl fmt::Display for Peer {
+impl fmt::Display for PeerAddress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.address().fmt(out)
     }

@@ -9,10 +9,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
 use super::TrustedProxies;
-use super::reader::HEADER_MAX;
+use super::reader::HEADER_TIMEOUT;
 use crate::{
-    Begun, ClientCertificates, ClientTls, Identity, Listener, MemoryNetwork, Network, ServerTls, Stream, Tls,
-    TlsMode,
+    ClientCertificates, ClientTls, Identity, Listener, MemoryNetwork, Network, PeekedStream, ServerTls,
+    Stream, Tls, TlsMode,
 };
 
 const PROXY: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7));
@@ -33,14 +33,18 @@ fn listen(trusted: &str) -> (Network, Listener, String) {
 }
 
 /// The peer and the bytes that a server sees when `sent` arrives in pieces of this length.
-async fn served(trusted: &str, sent: &[u8], piece_bytes: usize) -> io::Result<(SocketAddr, Vec<u8>)> {
+async fn received_by_server(
+    trusted: &str,
+    sent: &[u8],
+    chunk_bytes: usize,
+) -> io::Result<(SocketAddr, Vec<u8>)> {
     let (network, listener, address) = listen(trusted);
     let (_reader, mut writer) = network.connect(&address).await.unwrap().into_split();
     let stream = listener.accept().await.unwrap();
     let peer = stream.shared_peer();
     let send = async {
-        for piece in sent.chunks(piece_bytes) {
-            _ = writer.write_all(piece).await;
+        for chunk in sent.chunks(chunk_bytes) {
+            _ = writer.write_all(chunk).await;
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         _ = writer.shutdown().await;
@@ -63,16 +67,16 @@ async fn a_header_is_removed_and_names_the_client_only_if_the_proxy_is_trusted()
         (v2(0x21, 0x21, &v6("::ffff:192.0.2.1".parse().unwrap())), "192.0.2.1:5000"),
     ];
     for (header, client) in cases {
-        for piece_bytes in [1, 7, 4096] {
+        for chunk_bytes in [1, 7, 4096] {
             // The second header is the client's own, and is delivered as it is.
             let own = b"PROXY TCP4 127.0.0.1 127.0.0.1 1 2\r\n";
             let sent = [&header[..], own].concat();
             for trusted in ["10.0.0.7", "::1, 10.0.0.0/8"] {
-                let seen = served(trusted, &sent, piece_bytes).await.unwrap();
+                let seen = received_by_server(trusted, &sent, chunk_bytes).await.unwrap();
                 assert_eq!(seen, (client.parse().unwrap(), own.to_vec()));
             }
             for trusted in ["", "10.0.0.8;10.1.0.0/16;::/0"] {
-                let (peer, read) = served(trusted, &sent, piece_bytes).await.unwrap();
+                let (peer, read) = received_by_server(trusted, &sent, chunk_bytes).await.unwrap();
                 assert_eq!((peer.ip(), &read[..]), (PROXY, &own[..]));
             }
         }
@@ -92,8 +96,9 @@ async fn health_checks_and_connections_without_a_header_keep_the_proxys_address(
     ];
     for header in headers {
         for rest in [&b""[..], b"PRI * HTTP/2.0\r\n", b"\r\n\r\nGET", b"\0\0\0\x04"] {
-            for piece_bytes in [1, 4096] {
-                let (peer, read) = served("10.0.0.7", &[&header, rest].concat(), piece_bytes).await.unwrap();
+            for chunk_bytes in [1, 4096] {
+                let (peer, read) =
+                    received_by_server("10.0.0.7", &[&header, rest].concat(), chunk_bytes).await.unwrap();
                 assert_eq!((peer.ip(), &read[..]), (PROXY, rest));
             }
         }
@@ -117,12 +122,12 @@ async fn a_malformed_header_fails_the_connection() {
         v2(0x21, 0x11, &[0; 4081]),
     ];
     for header in headers {
-        for piece_bytes in [3, 8192] {
-            let error = served("10.0.0.7", &header, piece_bytes).await.unwrap_err();
+        for chunk_bytes in [3, 8192] {
+            let error = received_by_server("10.0.0.7", &header, chunk_bytes).await.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{header:?}");
         }
     }
-    assert_eq!(served("", &V1[..20], 20).await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+    assert_eq!(received_by_server("", &V1[..20], 20).await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,15 +135,18 @@ async fn an_unfinished_header_times_out() {
     let (network, listener, address) = listen("");
     let (_reader, mut writer) = network.connect(&address).await.unwrap().into_split();
     writer.write_all(&V1[..20]).await.unwrap();
-    let began = Instant::now();
-    let error = Begun::read(listener.accept().await.unwrap()).await.unwrap_err();
-    assert_eq!((error.kind(), began.elapsed().as_secs()), (io::ErrorKind::TimedOut, HEADER_MAX.as_secs()));
+    let started = Instant::now();
+    let error = PeekedStream::peek(listener.accept().await.unwrap()).await.unwrap_err();
+    assert_eq!(
+        (error.kind(), started.elapsed().as_secs()),
+        (io::ErrorKind::TimedOut, HEADER_TIMEOUT.as_secs())
+    );
 }
 
 #[tokio::test]
 async fn the_header_precedes_tls() {
     let identity = Identity::made_up().unwrap();
-    let server = ServerTls::new(TlsMode::Enforcing, &identity, &ClientCertificates::NotAsked).unwrap();
+    let server = ServerTls::new(TlsMode::Enforcing, &identity, &ClientCertificates::NotRequested).unwrap();
     let network = Network::Tcp.with_tls(Tls { server: Some(server), client: None }, Tls::default());
     let listener = network.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let listener = listener.behind_proxies(TrustedProxies::parse("127.0.0.1").unwrap());
@@ -152,16 +160,17 @@ async fn the_header_precedes_tls() {
         writer.write_all(b"PRI").await.unwrap();
         (reader, writer)
     };
-    let (_client, begun) = tokio::join!(client, async { Begun::read(listener.accept().await?).await });
-    let begun = begun.unwrap();
-    assert_eq!((begun.peer().to_string(), begun.is_http2()), ("192.0.2.1:5000".to_owned(), true));
+    let (_client, peeked) =
+        tokio::join!(client, async { PeekedStream::peek(listener.accept().await?).await });
+    let peeked = peeked.unwrap();
+    assert_eq!((peeked.peer().to_string(), peeked.is_http2()), ("192.0.2.1:5000".to_owned(), true));
 }
 
 #[test]
 fn trusted_proxies_are_addresses_and_networks() {
     let printed = |text| TrustedProxies::parse(text).map(|trusted| trusted.to_string());
     assert_eq!(printed(" 10.0.0.7, 10.1.0.0/16;fd00::/8 ::1").unwrap(), "10.0.0.7,10.1.0.0/16,fd00::/8,::1");
-    for wrong in ["balancer", "10.0.0.0/33", "10.0.0.*", "10.0.0.7:80"] {
-        assert_eq!(printed(wrong), None);
+    for invalid in ["balancer", "10.0.0.0/33", "10.0.0.*", "10.0.0.7:80"] {
+        assert_eq!(printed(invalid), None);
     }
 }

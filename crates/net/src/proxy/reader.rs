@@ -15,14 +15,14 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::Sleep;
 
-use super::header::{Parsed, parse};
-use super::peer::Peer;
+use super::header::{ParsedHeader, parse};
+use super::peer::PeerAddress;
 use super::trusted::TrustedProxies;
-use crate::audience::Audience;
+use crate::allowed_hosts::AllowedHosts;
 use crate::stream::{ReadHalf, Stream, WriteHalf};
 
 /// The time from the first byte of a header to its last.
-pub(super) const HEADER_MAX: Duration = Duration::from_secs(10);
+pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The free space for each further read of a header.
 const READ_BYTES: usize = 512;
 
@@ -31,40 +31,45 @@ const READ_BYTES: usize = 512;
 pub struct ProxyRules {
     trusted: TrustedProxies,
     /// A header that names a client outside it closes the connection.
-    audience: Audience,
+    allowed_hosts: AllowedHosts,
     /// Headers whose address did not become the peer's.
-    untrusted: AtomicU64,
+    untrusted_count: AtomicU64,
     /// Headers that were malformed or late.
-    refused: AtomicU64,
+    refused_count: AtomicU64,
 }
 
 impl ProxyRules {
-    pub(crate) fn new(trusted: TrustedProxies, audience: Audience) -> Arc<Self> {
-        Arc::new(Self { trusted, audience, untrusted: AtomicU64::new(0), refused: AtomicU64::new(0) })
+    pub(crate) fn new(trusted: TrustedProxies, allowed_hosts: AllowedHosts) -> Arc<Self> {
+        Arc::new(Self {
+            trusted,
+            allowed_hosts,
+            untrusted_count: AtomicU64::new(0),
+            refused_count: AtomicU64::new(0),
+        })
     }
 
     /// Wraps an accepted connection.
-    pub(crate) fn accept(self: &Arc<Self>, under: Stream) -> Stream {
-        let socket = under.peer();
-        let peer = Peer::possible_proxy(socket, self.trusted.contains(socket.ip()));
-        Stream::Proxied(Box::new(ProxiedStream { under, peer, rules: Arc::clone(self) }))
+    pub(crate) fn accept(self: &Arc<Self>, inner: Stream) -> Stream {
+        let socket = inner.peer();
+        let peer = PeerAddress::possible_proxy(socket, self.trusted.contains(socket.ip()));
+        Stream::Proxied(Box::new(ProxiedStream { inner, peer, rules: Arc::clone(self) }))
     }
 }
 
 /// A connection that may begin with a header.
 #[derive(Debug)]
 pub struct ProxiedStream {
-    pub(crate) under: Stream,
-    pub(crate) peer: Peer,
+    pub(crate) inner: Stream,
+    pub(crate) peer: PeerAddress,
     rules: Arc<ProxyRules>,
 }
 
 impl ProxiedStream {
     pub(crate) fn into_split(self) -> (ReadHalf, WriteHalf) {
-        let local = self.under.local();
-        let (under, writer) = self.under.into_split();
-        let opening = Opening { peer: self.peer, local, rules: self.rules, deadline: None };
-        let reader = ProxiedReader { under, opening: Some(opening), buffered: BytesMut::new() };
+        let local = self.inner.local();
+        let (inner, writer) = self.inner.into_split();
+        let pending_header = PendingHeader { peer: self.peer, local, rules: self.rules, deadline: None };
+        let reader = ProxiedReader { inner, pending_header: Some(pending_header), buffered: BytesMut::new() };
         (ReadHalf::Proxied(Box::new(reader)), writer)
     }
 }
@@ -72,16 +77,16 @@ impl ProxiedStream {
 /// The incoming half, without the header.
 #[derive(Debug)]
 pub struct ProxiedReader {
-    pub(crate) under: ReadHalf,
+    pub(crate) inner: ReadHalf,
     /// Until the header is read, or known to be absent.
-    opening: Option<Opening>,
+    pending_header: Option<PendingHeader>,
     /// The header so far; afterwards the bytes that were read with it.
     buffered: BytesMut,
 }
 
 #[derive(Debug)]
-struct Opening {
-    peer: Peer,
+struct PendingHeader {
+    peer: PeerAddress,
     local: SocketAddr,
     rules: Arc<ProxyRules>,
     deadline: Option<Pin<Box<Sleep>>>,
@@ -93,27 +98,27 @@ impl ProxiedReader {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(opening) = &mut self.opening {
+        if let Some(pending_header) = &mut self.pending_header {
             if self.buffered.is_empty() {
                 // Most connections have no header: then the bytes are where they belong already.
                 let before = buffer.filled().len();
-                ready!(Pin::new(&mut self.under).poll_read(cx, buffer))?;
+                ready!(Pin::new(&mut self.inner).poll_read(cx, buffer))?;
                 let read = &buffer.filled()[before..];
                 if read.is_empty() {
                     return Poll::Ready(Ok(()));
                 }
-                if matches!(parse(read), Ok(Parsed::Absent)) {
-                    self.opening = None;
+                if matches!(parse(read), Ok(ParsedHeader::Absent)) {
+                    self.pending_header = None;
                     return Poll::Ready(Ok(()));
                 }
                 self.buffered.extend_from_slice(read);
                 buffer.set_filled(before);
             }
-            ready!(opening.poll_header(cx, &mut self.under, &mut self.buffered))?;
-            self.opening = None;
+            ready!(pending_header.poll_header(cx, &mut self.inner, &mut self.buffered))?;
+            self.pending_header = None;
         }
         if self.buffered.is_empty() {
-            return Pin::new(&mut self.under).poll_read(cx, buffer);
+            return Pin::new(&mut self.inner).poll_read(cx, buffer);
         }
         let count = self.buffered.len().min(buffer.remaining());
         buffer.put_slice(&self.buffered[..count]);
@@ -130,43 +135,43 @@ impl ProxiedReader {
     }
 }
 
-impl Opening {
+impl PendingHeader {
     /// Reads until `buffered` holds a whole header, and removes it; or until it turns out to be none.
     fn poll_header(
         &mut self,
         cx: &mut Context<'_>,
-        under: &mut ReadHalf,
+        inner: &mut ReadHalf,
         buffered: &mut BytesMut,
     ) -> Poll<io::Result<()>> {
         loop {
             match parse(buffered)
                 .map_err(|error| self.refuse(io::ErrorKind::InvalidData, error.to_string()))?
             {
-                Parsed::Absent => return Poll::Ready(Ok(())),
-                Parsed::Header { bytes, client } => {
-                    client.into_iter().for_each(|client| self.name_client(client));
-                    self.rules.audience.admit(self.peer.ends(self.local)).map_err(io::Error::other)?;
+                ParsedHeader::Absent => return Poll::Ready(Ok(())),
+                ParsedHeader::Header { bytes, client } => {
+                    client.into_iter().for_each(|client| self.set_claimed_client(client));
+                    self.rules.allowed_hosts.admit(self.peer.addrs(self.local)).map_err(io::Error::other)?;
                     *buffered = BytesMut::from(&buffered[bytes..]);
                     return Poll::Ready(Ok(()));
                 }
-                Parsed::Incomplete => {}
+                ParsedHeader::Incomplete => {}
             }
-            let deadline = self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(HEADER_MAX)));
+            let deadline = self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(HEADER_TIMEOUT)));
             if deadline.as_mut().poll(cx).is_ready() {
-                let words =
-                    format!("the PROXY header was not complete within {} seconds", HEADER_MAX.as_secs());
-                return Poll::Ready(Err(self.refuse(io::ErrorKind::TimedOut, words)));
+                let message =
+                    format!("the PROXY header was not complete within {} seconds", HEADER_TIMEOUT.as_secs());
+                return Poll::Ready(Err(self.refuse(io::ErrorKind::TimedOut, message)));
             }
             buffered.reserve(READ_BYTES);
-            if ready!(pin!(under.read_buf(buffered)).poll(cx))? == 0 {
+            if ready!(pin!(inner.read_buf(buffered)).poll(cx))? == 0 {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
         }
     }
 
-    fn name_client(&self, client: SocketAddr) {
-        if !self.peer.name_client(client)
-            && let Some(ignored) = count_rarely(&self.rules.untrusted)
+    fn set_claimed_client(&self, client: SocketAddr) {
+        if !self.peer.set_claimed_client(client)
+            && let Some(ignored) = count_for_log(&self.rules.untrusted_count)
         {
             tracing::warn!(
                 peer = %self.peer, %client, ignored,
@@ -176,7 +181,7 @@ impl Opening {
     }
 
     fn refuse(&self, kind: io::ErrorKind, error: String) -> io::Error {
-        if let Some(refused) = count_rarely(&self.rules.refused) {
+        if let Some(refused) = count_for_log(&self.rules.refused_count) {
             tracing::warn!(peer = %self.peer, %error, refused, "closing connection: invalid PROXY header");
         }
         io::Error::new(kind, error)
@@ -184,6 +189,6 @@ impl Opening {
 }
 
 /// Counts an event, and returns the count less and less often, for a log line.
-fn count_rarely(events: &AtomicU64) -> Option<u64> {
+fn count_for_log(events: &AtomicU64) -> Option<u64> {
     Some(events.fetch_add(1, Ordering::Relaxed) + 1).filter(|count| count.is_power_of_two())
 }

@@ -13,7 +13,7 @@ use super::error::TlsError;
 use super::identity::Identity;
 use super::server::provider;
 use super::stream::TlsStream;
-use super::trust::{Trust, Verifier};
+use super::trust::{Trust, TrustVerifier};
 use crate::stream::Stream;
 
 /// TLS for outgoing connections. Clones share it.
@@ -38,7 +38,7 @@ impl ClientTls {
 
     /// The same for a client that asks for a protocol.
     #[cfg(test)]
-    pub(crate) fn asking_for(self, protocol: &str) -> Self {
+    pub(crate) fn with_alpn(self, protocol: &str) -> Self {
         Arc::make_mut(&mut self.0.write()).alpn_protocols = vec![protocol.into()];
         self
     }
@@ -49,7 +49,7 @@ impl ClientTls {
         // An address is not sent to the server, and neither Trireme's servers nor Java's ask for a name.
         let name = ServerName::IpAddress(stream.peer().ip().into());
         let connection = ClientConnection::new(config, name).map_err(io::Error::other)?;
-        let mut stream = TlsStream::made(stream, connection);
+        let mut stream = TlsStream::dialed(stream, connection);
         stream.finish_handshake().await?;
         Ok(Stream::Tls(Box::new(stream)))
     }
@@ -57,7 +57,7 @@ impl ClientTls {
 
 fn config(trust: Trust, identity: Option<&Identity>) -> Arc<ClientConfig> {
     let provider = provider();
-    let verifier = Verifier::new(trust, false, &provider);
+    let verifier = TrustVerifier::new(trust, false, &provider);
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder.with_safe_default_protocol_versions().expect("the provider has both versions");
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);

@@ -9,19 +9,19 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 
 use super::error::TlsError;
-use super::expiry::{Expiry, Validity};
+use super::expiry::{CertificateValidity, Expiry};
 use super::trust::TrustedCertificates;
 use super::{pem, private_key};
 
 /// Why a key that is whole is not taken. Source: `ring`, whose signatures these are.
-const KEYS_KNOWN: &str =
+const UNSUPPORTED_KEY_MESSAGE: &str =
     "it is neither RSA with 2048 to 4096 bits, nor ECDSA over P-256 or P-384, nor Ed25519";
 
 /// What stands in front of a certificate. Source: OpenSSL `PEM_STRING_X509`, `PEM_STRING_X509_OLD`, `PEM_STRING_X509_TRUSTED`.
 const CERTIFICATE_LABELS: [&str; 3] = ["CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"];
 
 /// The name in generated certificates. No peer checks it.
-const MADE_UP_NAME: &str = "trireme";
+const SELF_SIGNED_NAME: &str = "trireme";
 
 /// A certificate and its key. Cheap to clone.
 #[derive(Clone)]
@@ -43,25 +43,27 @@ impl Identity {
     /// Generates a key and a self-signed certificate: it encrypts, and proves nothing.
     pub fn made_up() -> Result<Self, TlsError> {
         let unusable = |error: rcgen::Error| TlsError::KeyUnusable(error.to_string());
-        let made = rcgen::generate_simple_self_signed([MADE_UP_NAME.to_owned()]).map_err(unusable)?;
-        let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-        Self::new(vec![made.cert.der().clone()], key.into())
+        let generated =
+            rcgen::generate_simple_self_signed([SELF_SIGNED_NAME.to_owned()]).map_err(unusable)?;
+        let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der());
+        Self::new(vec![generated.cert.der().clone()], key.into())
     }
 
     fn new(
         mut certificates: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, TlsError> {
-        let key = any_supported_type(&key).map_err(|_| TlsError::KeyUnusable(KEYS_KNOWN.to_owned()))?;
+        let key = any_supported_type(&key)
+            .map_err(|_| TlsError::KeyUnusable(UNSUPPORTED_KEY_MESSAGE.to_owned()))?;
         // The public key lies in the certificate as it is. Looking for its bytes works for certificates of version 1 as well,
         // which RocketMQ's own instructions make, and which rustls does not read.
         if let Some(public) = key.public_key() {
-            let is_own = |certificate: &CertificateDer<'_>| {
+            let is_leaf = |certificate: &CertificateDer<'_>| {
                 certificate.windows(public.len()).any(|part| part == public.as_ref())
             };
             // Peers expect the own one first; the order of the others does not matter to them.
-            let own = certificates.iter().position(is_own).ok_or(TlsError::KeyOfAnother)?;
-            certificates[..=own].rotate_right(1);
+            let leaf = certificates.iter().position(is_leaf).ok_or(TlsError::KeyOfAnother)?;
+            certificates[..=leaf].rotate_right(1);
         }
         Ok(Self(Arc::new(CertifiedKey::new(certificates, key))))
     }
@@ -73,10 +75,10 @@ impl Identity {
 
     /// The same with the rest of its chain, as far as that is among these authorities.
     pub fn expiry(&self, authorities: &[TrustedCertificates]) -> Option<Expiry> {
-        let (own, others) = self.0.cert.split_first()?;
-        let others = others.iter().filter_map(|certificate| Validity::of(certificate));
+        let (leaf, others) = self.0.cert.split_first()?;
+        let others = others.iter().filter_map(|certificate| CertificateValidity::from_der(certificate));
         let trusted = authorities.iter().flat_map(|trusted| trusted.0.validities.iter().cloned());
-        Some(Expiry::of_chain(Validity::of(own)?, others.chain(trusted).collect()))
+        Some(Expiry::from_chain(CertificateValidity::from_der(leaf)?, others.chain(trusted).collect()))
     }
 }
 
@@ -84,12 +86,12 @@ impl Identity {
 pub(super) fn read_certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let sections = pem::sections(file, |label| CERTIFICATE_LABELS.contains(&label));
     let certificates = sections.into_iter().zip(1..).map(|(section, number)| {
-        let damaged = |reason: String| TlsError::CertificateDamaged { number, reason };
-        let mut bytes = section.map_err(damaged)?.into_contents();
+        let corrupt = |reason: String| TlsError::CertificateDamaged { number, reason };
+        let mut bytes = section.map_err(corrupt)?.into_contents();
         // PEM says nothing about what it carries: the outermost frame at least has to be whole. Behind it OpenSSL may have written
         // what it trusts the certificate for.
-        let mut reader = SliceReader::new(&bytes).map_err(|error| damaged(error.to_string()))?;
-        reader.decode::<AnyRef<'_>>().map_err(|error| damaged(error.to_string()))?;
+        let mut reader = SliceReader::new(&bytes).map_err(|error| corrupt(error.to_string()))?;
+        reader.decode::<AnyRef<'_>>().map_err(|error| corrupt(error.to_string()))?;
         let length = usize::try_from(reader.position()).unwrap_or(bytes.len());
         bytes.truncate(length);
         Ok(bytes.into())

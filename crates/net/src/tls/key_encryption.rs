@@ -29,38 +29,43 @@ const ROUNDS_MAX: u32 = 10_000_000;
 
 /// Opens what stands in `BEGIN ENCRYPTED PRIVATE KEY`. Source: RFC 5208, 6: `EncryptedPrivateKeyInfo`.
 pub(super) fn decrypt_pkcs8(document: &[u8], password: &str) -> Result<Vec<u8>, TlsError> {
-    let fields = AnyRef::from_der(document).map_err(damaged)?;
+    let fields = AnyRef::from_der(document).map_err(der_error)?;
     let fields = fields.sequence(|reader| {
         Ok::<_, der::Error>((
             reader.decode::<AlgorithmIdentifierRef<'_>>()?,
             reader.decode::<&OctetStringRef>()?,
         ))
     });
-    let (algorithm, encrypted) = fields.map_err(damaged)?;
+    let (algorithm, encrypted) = fields.map_err(der_error)?;
     let encrypted = encrypted.as_bytes();
     // Sources: RFC 7292, appendix C; RFC 8018, appendix A.3.
     match algorithm.oid.to_string().as_str() {
-        "1.2.840.113549.1.12.1.1" => Ok(rc4(&Hashed::of(algorithm, password)?.pkcs12(KEY, 16), encrypted)),
-        "1.2.840.113549.1.12.1.2" => Ok(rc4(&Hashed::of(algorithm, password)?.pkcs12(KEY, 5), encrypted)),
+        "1.2.840.113549.1.12.1.1" => {
+            Ok(rc4(&LegacyKdf::from_algorithm(algorithm, password)?.pkcs12(PURPOSE_KEY, 16), encrypted))
+        }
+        "1.2.840.113549.1.12.1.2" => {
+            Ok(rc4(&LegacyKdf::from_algorithm(algorithm, password)?.pkcs12(PURPOSE_KEY, 5), encrypted))
+        }
         "1.2.840.113549.1.12.1.3" => decrypt_pkcs12::<des::TdesEde3>(algorithm, password, 24, encrypted),
         "1.2.840.113549.1.12.1.4" => decrypt_pkcs12::<des::TdesEde2>(algorithm, password, 16, encrypted),
         "1.2.840.113549.1.5.3" => decrypt_pbes1(
-            &Hashed::of(algorithm, password)?.pbkdf1(|bytes| Md5::digest(bytes).to_vec()),
+            &LegacyKdf::from_algorithm(algorithm, password)?.pbkdf1(|bytes| Md5::digest(bytes).to_vec()),
             encrypted,
         ),
-        "1.2.840.113549.1.5.10" => decrypt_pbes1(&Hashed::of(algorithm, password)?.pbkdf1(sha1), encrypted),
+        "1.2.840.113549.1.5.10" => {
+            decrypt_pbes1(&LegacyKdf::from_algorithm(algorithm, password)?.pbkdf1(sha1), encrypted)
+        }
         other => decrypt_pbes2(algorithm, password, encrypted)
-            .ok_or_else(|| TlsError::EncryptionUnknown(name_of(other).to_owned()))?,
+            .ok_or_else(|| TlsError::EncryptionUnknown(scheme_name(other).to_owned()))?,
     }
 }
 
 /// Opens what a PEM text encrypts itself, by its line `DEK-Info: <cipher>,<initialization vector>`. Source: OpenSSL `PEM_do_header`.
 pub(super) fn decrypt_pem(dek_info: &str, encrypted: &[u8], password: &str) -> Result<Vec<u8>, TlsError> {
-    let (cipher, vector) = dek_info.split_once(',').unwrap_or((dek_info, ""));
-    let vector = data_encoding::HEXUPPER_PERMISSIVE.decode(vector.trim().as_bytes());
-    let vector =
-        vector.map_err(|error| TlsError::KeyUnusable(format!("its line DEK-Info is damaged: {error}")))?;
-    let salt = &vector[..vector.len().min(PEM_SALT_BYTES)];
+    let (cipher, iv) = dek_info.split_once(',').unwrap_or((dek_info, ""));
+    let iv = data_encoding::HEXUPPER_PERMISSIVE.decode(iv.trim().as_bytes());
+    let iv = iv.map_err(|error| TlsError::KeyUnusable(format!("its line DEK-Info is damaged: {error}")))?;
+    let salt = &iv[..iv.len().min(PEM_SALT_BYTES)];
     let key = |length: usize| {
         let (mut key, mut last) = (Vec::new(), Vec::new());
         while key.len() < length {
@@ -71,25 +76,25 @@ pub(super) fn decrypt_pem(dek_info: &str, encrypted: &[u8], password: &str) -> R
         key
     };
     match cipher.trim().to_ascii_uppercase().as_str() {
-        "DES-CBC" => decrypt_cbc::<des::Des>(&key(8), &vector, encrypted),
-        "DES-EDE3-CBC" => decrypt_cbc::<des::TdesEde3>(&key(24), &vector, encrypted),
-        "AES-128-CBC" => decrypt_cbc::<aes::Aes128Dec>(&key(16), &vector, encrypted),
-        "AES-192-CBC" => decrypt_cbc::<aes::Aes192Dec>(&key(24), &vector, encrypted),
-        "AES-256-CBC" => decrypt_cbc::<aes::Aes256Dec>(&key(32), &vector, encrypted),
+        "DES-CBC" => decrypt_cbc::<des::Des>(&key(8), &iv, encrypted),
+        "DES-EDE3-CBC" => decrypt_cbc::<des::TdesEde3>(&key(24), &iv, encrypted),
+        "AES-128-CBC" => decrypt_cbc::<aes::Aes128Dec>(&key(16), &iv, encrypted),
+        "AES-192-CBC" => decrypt_cbc::<aes::Aes192Dec>(&key(24), &iv, encrypted),
+        "AES-256-CBC" => decrypt_cbc::<aes::Aes256Dec>(&key(32), &iv, encrypted),
         other => Err(TlsError::EncryptionUnknown(other.to_owned())),
     }
 }
 
-fn damaged(error: der::Error) -> TlsError {
+fn der_error(error: der::Error) -> TlsError {
     TlsError::KeyUnusable(error.to_string())
 }
 
 fn decrypt_cbc<C: BlockCipherDecrypt + KeyInit>(
     key: &[u8],
-    vector: &[u8],
+    iv: &[u8],
     encrypted: &[u8],
 ) -> Result<Vec<u8>, TlsError> {
-    let cipher = cbc::Decryptor::<C>::new_from_slices(key, vector);
+    let cipher = cbc::Decryptor::<C>::new_from_slices(key, iv);
     let cipher = cipher
         .map_err(|_| TlsError::KeyUnusable("its initialization vector has another length".to_owned()))?;
     let mut bytes = encrypted.to_vec();
@@ -104,13 +109,13 @@ fn decrypt_pkcs12<C: BlockCipherDecrypt + KeyInit>(
     key_bytes: usize,
     encrypted: &[u8],
 ) -> Result<Vec<u8>, TlsError> {
-    let hashed = Hashed::of(algorithm, password)?;
-    decrypt_cbc::<C>(&hashed.pkcs12(KEY, key_bytes), &hashed.pkcs12(VECTOR, DES_BLOCK_BYTES), encrypted)
+    let kdf = LegacyKdf::from_algorithm(algorithm, password)?;
+    decrypt_cbc::<C>(&kdf.pkcs12(PURPOSE_KEY, key_bytes), &kdf.pkcs12(PURPOSE_IV, DES_BLOCK_BYTES), encrypted)
 }
 
-fn decrypt_pbes1(key_and_vector: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, TlsError> {
-    let (key, vector) = key_and_vector[..PBES1_KEY_BYTES].split_at(DES_BLOCK_BYTES);
-    decrypt_cbc::<des::Des>(key, vector, encrypted)
+fn decrypt_pbes1(key_and_iv: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, TlsError> {
+    let (key, iv) = key_and_iv[..PBES1_KEY_BYTES].split_at(DES_BLOCK_BYTES);
+    decrypt_cbc::<des::Des>(key, iv, encrypted)
 }
 
 /// `None` when it is no PBES2.
@@ -127,7 +132,7 @@ fn decrypt_pbes2(
 }
 
 /// The name that `openssl asn1parse` shows, for schemes that are not opened here.
-fn name_of(oid: &str) -> &str {
+fn scheme_name(oid: &str) -> &str {
     match oid {
         "1.2.840.113549.1.12.1.5" => "pbeWithSHA1And128BitRC2-CBC",
         "1.2.840.113549.1.12.1.6" => "pbeWithSHA1And40BitRC2-CBC",
@@ -140,25 +145,25 @@ fn name_of(oid: &str) -> &str {
     }
 }
 
-/// What [`Hashed::pkcs12`] makes. Source: RFC 7292, appendix B.3.
-const KEY: u8 = 1;
-const VECTOR: u8 = 2;
+/// What [`LegacyKdf::pkcs12`] makes. Source: RFC 7292, appendix B.3.
+const PURPOSE_KEY: u8 = 1;
+const PURPOSE_IV: u8 = 2;
 
 /// The older schemes hash a password with a salt, so many times.
-struct Hashed<'a> {
+struct LegacyKdf<'a> {
     password: &'a str,
     salt: &'a [u8],
     rounds: u32,
 }
 
-impl<'a> Hashed<'a> {
-    fn of(algorithm: AlgorithmIdentifierRef<'a>, password: &'a str) -> Result<Self, TlsError> {
+impl<'a> LegacyKdf<'a> {
+    fn from_algorithm(algorithm: AlgorithmIdentifierRef<'a>, password: &'a str) -> Result<Self, TlsError> {
         let parameters =
             algorithm.parameters_any().map_err(|error| TlsError::KeyUnusable(error.to_string()))?;
         let parameters = parameters.sequence(|reader| {
             Ok::<_, der::Error>((reader.decode::<&OctetStringRef>()?, reader.decode::<u32>()?))
         });
-        let (salt, rounds) = parameters.map_err(damaged)?;
+        let (salt, rounds) = parameters.map_err(der_error)?;
         if rounds > ROUNDS_MAX {
             return Err(TlsError::KeyUnusable(format!("its password is to be hashed {rounds} times")));
         }
@@ -172,7 +177,7 @@ impl<'a> Hashed<'a> {
     }
 
     /// Source: RFC 7292, appendix B.2, with SHA-1. The names of the values there: D `maker`, I `input`, A `block`, B `added`.
-    fn pkcs12(&self, maker: u8, length: usize) -> Vec<u8> {
+    fn pkcs12(&self, purpose: u8, length: usize) -> Vec<u8> {
         // The password counts in UTF-16 with a zero behind it; it and the salt are repeated to whole blocks.
         let password: Vec<u8> = self.password.encode_utf16().chain([0]).flat_map(u16::to_be_bytes).collect();
         let filled = |bytes: &[u8]| -> Vec<u8> {
@@ -180,14 +185,14 @@ impl<'a> Hashed<'a> {
             bytes.iter().copied().cycle().take(length).collect()
         };
         let mut input = [filled(self.salt), filled(&password)].concat();
-        let mut made = Vec::new();
+        let mut derived = Vec::new();
         loop {
-            let first = sha1(&[&[maker; SHA1_BLOCK_BYTES], &input[..]].concat());
+            let first = sha1(&[&[purpose; SHA1_BLOCK_BYTES], &input[..]].concat());
             let block = (1..self.rounds).fold(first, |last, _| sha1(&last));
-            made.extend_from_slice(&block);
-            if made.len() >= length {
-                made.truncate(length);
-                return made;
+            derived.extend_from_slice(&block);
+            if derived.len() >= length {
+                derived.truncate(length);
+                return derived;
             }
             // Each block of the input grows by this one, repeated to its length, and by one.
             let added: Vec<u8> = block.iter().copied().cycle().take(SHA1_BLOCK_BYTES).collect();

@@ -5,12 +5,14 @@ use pem::{Pem, PemError};
 const BEGIN: &str = "-----BEGIN ";
 
 /// The sections whose label is wanted, in the order of the file. An error says what is wrong with its section, and hides no other.
-pub(super) fn sections(file: &[u8], is_wanted: impl Fn(&str) -> bool) -> Vec<Result<Pem, String>> {
+pub(super) fn sections(file: &[u8], label_filter: impl Fn(&str) -> bool) -> Vec<Result<Pem, String>> {
     let (text, ..) = encoding_rs::UTF_8.decode(file);
     // Each section is parsed alone, because `pem::parse_many` passes over one that is cut off.
-    let wanted =
-        text.split(BEGIN).skip(1).filter(|rest| rest.split(['-', '\r', '\n']).next().is_some_and(&is_wanted));
-    wanted.map(parse).collect()
+    let matching = text
+        .split(BEGIN)
+        .skip(1)
+        .filter(|rest| rest.split(['-', '\r', '\n']).next().is_some_and(&label_filter));
+    matching.map(parse).collect()
 }
 
 fn parse(after_begin: &str) -> Result<Pem, String> {
@@ -71,16 +73,17 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_section_says_what_is_wrong_and_hides_no_other() {
-        let damaged = KEY.replace("AAEC", "A?EC");
+    fn a_corrupt_section_reports_its_error_and_hides_no_other() {
+        let corrupt = KEY.replace("AAEC", "A?EC");
         let cut = &KEY[..KEY.len() - 10];
-        let all = read(format!("{damaged}{KEY}{cut}").as_bytes());
-        let words: Vec<&str> =
+        let all = read(format!("{corrupt}{KEY}{cut}").as_bytes());
+        let messages: Vec<&str> =
             all.iter().map(|read| read.as_ref().map_or_else(|error| &**error, |_| "")).collect();
-        assert!(words[0].contains("is not base64") && words[1].is_empty(), "{words:?}");
-        assert_eq!(words[2..], ["the text ends before its line \"-----END …-----\""]);
-        for odd in ["-----BEGIN ", "-----BEGIN EC PRIVATE KEY--", "-----BEGIN \u{fc}\n-----END \u{fc}"] {
-            assert!(sections(odd.as_bytes(), |_| true)[0].is_err(), "{odd}");
+        assert!(messages[0].contains("is not base64") && messages[1].is_empty(), "{messages:?}");
+        assert_eq!(messages[2..], ["the text ends before its line \"-----END …-----\""]);
+        for malformed in ["-----BEGIN ", "-----BEGIN EC PRIVATE KEY--", "-----BEGIN \u{fc}\n-----END \u{fc}"]
+        {
+            assert!(sections(malformed.as_bytes(), |_| true)[0].is_err(), "{malformed}");
         }
     }
 }

@@ -13,8 +13,8 @@ pub(super) fn read(file: &[u8], password: Option<&str>) -> Result<PrivateKeyDer<
     let bytes = section.contents().to_vec();
     let password = || password.filter(|password| !password.is_empty()).ok_or(TlsError::PasswordMissing);
     let bytes = match (section.tag(), section.headers().get("DEK-Info")) {
-        ("ENCRYPTED PRIVATE KEY", _) => opened(key_encryption::decrypt_pkcs8(&bytes, password()?)?)?,
-        (_, Some(cipher)) => opened(key_encryption::decrypt_pem(cipher, &bytes, password()?)?)?,
+        ("ENCRYPTED PRIVATE KEY", _) => check_decrypted(key_encryption::decrypt_pkcs8(&bytes, password()?)?)?,
+        (_, Some(cipher)) => check_decrypted(key_encryption::decrypt_pem(cipher, &bytes, password()?)?)?,
         _ => bytes,
     };
     match section.tag() {
@@ -26,7 +26,7 @@ pub(super) fn read(file: &[u8], password: Option<&str>) -> Result<PrivateKeyDer<
 }
 
 /// A wrong password gives noise as often as an error. Every form of a key is one sequence that ends where the bytes end.
-fn opened(bytes: Vec<u8>) -> Result<Vec<u8>, TlsError> {
+fn check_decrypted(bytes: Vec<u8>) -> Result<Vec<u8>, TlsError> {
     let is_key = AnyRef::from_der(&bytes).is_ok_and(|any| any.tag() == Tag::Sequence);
     if is_key { Ok(bytes) } else { Err(TlsError::PasswordWrong) }
 }
@@ -42,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_under_a_password_are_opened_by_it_alone() {
+    fn encrypted_keys_are_decrypted_only_by_their_password() {
         // Made with the commands of RocketMQ's documentation, and with OpenSSL 3's default; the others by `testdata/make`.
         let mut names =
             vec!["rc4.key".to_owned(), "pbes2.key".to_owned(), "rsa-PEM-aes-256-cbc.key".to_owned()];
@@ -54,8 +54,8 @@ mod tests {
         for name in &names {
             let key = file(name);
             let read_with = |password| read(&key, password).map(drop);
-            let opened = read(&key, Some(PASSWORD)).unwrap_or_else(|error| panic!("{name}: {error}"));
-            assert!(rustls::crypto::ring::sign::any_supported_type(&opened).is_ok(), "{name}");
+            let decrypted = read(&key, Some(PASSWORD)).unwrap_or_else(|error| panic!("{name}: {error}"));
+            assert!(rustls::crypto::ring::sign::any_supported_type(&decrypted).is_ok(), "{name}");
             assert_eq!(read_with(Some("12345")), Err(TlsError::PasswordWrong), "{name}");
             assert_eq!(read_with(None), Err(TlsError::PasswordMissing), "{name}");
             let half = read(&key[..key.len() / 2], Some(PASSWORD));
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_not_read_says_how_to_make_it_readable() {
+    fn the_error_for_an_unsupported_key_says_how_to_convert_it() {
         let error = read(&file("ec-PBE-SHA1-RC2-40.key"), Some(PASSWORD)).unwrap_err().to_string();
         assert!(
             error.contains("pbeWithSHA1And40BitRC2-CBC") && error.contains("openssl pkcs8 -topk8"),

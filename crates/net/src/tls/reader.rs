@@ -12,13 +12,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::Sleep;
 
 use super::server::{ServerTls, TlsMode};
-use super::server_name::{Hello, hide_invalid_name};
-use super::session::{Phase, Session};
-use crate::proxy::Peer;
+use super::server_name::{HelloRewrite, hide_invalid_name};
+use super::session::{TlsPhase, TlsSession};
+use crate::proxy::PeerAddress;
 use crate::stream::ReadHalf;
 
 /// The timeout of a handshake: a peer must not hold a place by doing nothing.
-pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The first byte of every TLS connection: a record of a handshake. A plain frame that began with it would be 352 MiB long at least,
 /// which no protocol on these ports allows. Source: RFC 8446, 5.1.
@@ -35,20 +35,20 @@ const RECORD_OVERHEAD: usize = 512;
 #[derive(Debug)]
 pub struct TlsReader {
     pub(super) socket: Box<ReadHalf>,
-    pub(super) session: Arc<Session>,
+    pub(super) session: Arc<TlsSession>,
     /// Read from the socket, not yet decrypted.
     encrypted: BytesMut,
     /// Runs out when the handshake takes too long.
     deadline: Option<Pin<Box<Sleep>>>,
     /// The port's rules, if the peer connected to us.
     server: Option<ServerTls>,
-    awaited: Awaited,
-    pub(super) peer: Peer,
+    awaited_hello: AwaitedHello,
+    pub(super) peer: PeerAddress,
 }
 
 /// The ClientHello that has to be complete in `encrypted` before rustls reads it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Awaited {
+enum AwaitedHello {
     First,
     /// It repeats the invalid name of the first.
     Second,
@@ -58,13 +58,13 @@ enum Awaited {
 impl TlsReader {
     pub(super) fn new(
         socket: ReadHalf,
-        session: Arc<Session>,
+        session: Arc<TlsSession>,
         server: Option<ServerTls>,
-        peer: Peer,
+        peer: PeerAddress,
     ) -> Self {
         let socket = Box::new(socket);
-        let awaited = if server.is_some() { Awaited::First } else { Awaited::None };
-        Self { socket, session, encrypted: BytesMut::new(), deadline: None, server, awaited, peer }
+        let awaited_hello = if server.is_some() { AwaitedHello::First } else { AwaitedHello::None };
+        Self { socket, session, encrypted: BytesMut::new(), deadline: None, server, awaited_hello, peer }
     }
 
     pub(crate) fn poll_read(
@@ -74,22 +74,22 @@ impl TlsReader {
     ) -> Poll<io::Result<()>> {
         loop {
             match self.session.phase() {
-                Phase::Plain => return Pin::new(&mut *self.socket).poll_read(cx, buffer),
-                Phase::Open => return self.poll_decrypted(cx, buffer),
-                Phase::Failed => return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
-                Phase::Handshake => {
-                    let ended = ready!(self.poll_handshake(cx));
-                    if let Err(error) = ended {
+                TlsPhase::Plain => return Pin::new(&mut *self.socket).poll_read(cx, buffer),
+                TlsPhase::Open => return self.poll_decrypted(cx, buffer),
+                TlsPhase::Failed => return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
+                TlsPhase::Handshake => {
+                    let result = ready!(self.poll_handshake(cx));
+                    if let Err(error) = result {
                         if let Some(server) = &self.server {
-                            server.note_failed(self.peer.address(), &error);
+                            server.log_handshake_failed(self.peer.address(), &error);
                         }
                         return Poll::Ready(Err(error));
                     }
                 }
-                Phase::Undecided => {
-                    let ended = ready!(self.poll_first(cx, buffer));
-                    if ended.is_err() || self.session.phase() != Phase::Handshake {
-                        return Poll::Ready(ended);
+                TlsPhase::Undecided => {
+                    let result = ready!(self.poll_detect_tls(cx, buffer));
+                    if result.is_err() || self.session.phase() != TlsPhase::Handshake {
+                        return Poll::Ready(result);
                     }
                 }
             }
@@ -97,10 +97,10 @@ impl TlsReader {
     }
 
     /// Reads for the first time, as if the connection were plain: then the bytes are where they belong already.
-    fn poll_first(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_detect_tls(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let server = self.server.clone().expect("only an accepted connection is undecided");
         if server.mode() == TlsMode::Enforcing {
-            self.watch_deadline(cx)?;
+            self.check_deadline(cx)?;
         }
         let before = buffer.filled().len();
         ready!(Pin::new(&mut *self.socket).poll_read(cx, buffer))?;
@@ -111,18 +111,18 @@ impl TlsReader {
             Some(&HANDSHAKE_RECORD) => {
                 self.encrypted.extend_from_slice(read);
                 buffer.set_filled(before);
-                self.session.begin(Connection::Server(server.begin()?));
+                self.session.start_handshake(Connection::Server(server.new_connection()?));
             }
             Some(_) if !server.accepts_plain(read) => {
                 buffer.set_filled(before);
-                self.session.enter(Phase::Failed);
-                server.note_plain(self.peer.address());
-                let words = "a plain connection to a port that speaks only TLS";
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, words)));
+                self.session.set_phase(TlsPhase::Failed);
+                server.log_plain_refused(self.peer.address());
+                let message = "a plain connection to a port that speaks only TLS";
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, message)));
             }
             Some(_) => {
                 self.deadline = None;
-                self.session.enter(Phase::Plain);
+                self.session.set_phase(TlsPhase::Plain);
             }
         }
         Poll::Ready(Ok(()))
@@ -130,29 +130,35 @@ impl TlsReader {
 
     /// Ready when the handshake is over, successful or not.
     pub(super) fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let ended = ready!(self.poll_agreed(cx));
+        let result = ready!(self.poll_handshake_io(cx));
         self.deadline = None;
-        self.session.enter(if ended.is_ok() { Phase::Open } else { Phase::Failed });
-        Poll::Ready(ended)
+        self.session.set_phase(if result.is_ok() { TlsPhase::Open } else { TlsPhase::Failed });
+        Poll::Ready(result)
     }
 
-    fn poll_agreed(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.watch_deadline(cx)?;
+    fn poll_handshake_io(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_deadline(cx)?;
         loop {
-            let hello = (self.awaited != Awaited::None).then(|| hide_invalid_name(&mut self.encrypted));
-            let complete =
-                if hello == Some(Hello::Incomplete) { &mut BytesMut::new() } else { &mut self.encrypted };
-            if self.session.shake_hands(cx, complete)?.is_ready() {
+            let hello =
+                (self.awaited_hello != AwaitedHello::None).then(|| hide_invalid_name(&mut self.encrypted));
+            let complete = if hello == Some(HelloRewrite::Incomplete) {
+                &mut BytesMut::new()
+            } else {
+                &mut self.encrypted
+            };
+            if self.session.poll_handshake(cx, complete)?.is_ready() {
                 return Poll::Ready(Ok(()));
             }
-            self.awaited = match (self.awaited, hello) {
-                (awaited, Some(Hello::Incomplete)) => awaited,
-                (Awaited::First, Some(Hello::Changed)) if self.session.asked_for_retry() => Awaited::Second,
-                _ => Awaited::None,
+            self.awaited_hello = match (self.awaited_hello, hello) {
+                (awaited_hello, Some(HelloRewrite::Incomplete)) => awaited_hello,
+                (AwaitedHello::First, Some(HelloRewrite::Changed)) if self.session.requested_retry() => {
+                    AwaitedHello::Second
+                }
+                _ => AwaitedHello::None,
             };
-            if ready!(self.poll_more(cx, READ_BYTES_MIN))? == 0 {
-                let words = "the peer closed during the handshake: does it speak TLS?";
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, words)));
+            if ready!(self.poll_read_socket(cx, READ_BYTES_MIN))? == 0 {
+                let message = "the peer closed during the handshake: does it speak TLS?";
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, message)));
             }
         }
     }
@@ -168,7 +174,7 @@ impl TlsReader {
             if decrypted? {
                 return Poll::Ready(Ok(()));
             }
-            if ready!(self.poll_more(cx, buffer.remaining()))? == 0 {
+            if ready!(self.poll_read_socket(cx, buffer.remaining()))? == 0 {
                 // Without the peer's closing message the rest may have been cut off.
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
@@ -176,12 +182,12 @@ impl TlsReader {
     }
 
     /// Reads from the socket; 0 means that it is closed.
-    fn poll_more(&mut self, cx: &mut Context<'_>, wanted: usize) -> Poll<io::Result<usize>> {
+    fn poll_read_socket(&mut self, cx: &mut Context<'_>, size_hint: usize) -> Poll<io::Result<usize>> {
         if let (0, ReadHalf::Tcp(socket)) = (self.encrypted.capacity(), &*self.socket) {
             // A task that also writes reads each time that it runs, and mostly finds nothing. That needs no buffer.
             ready!(socket.as_ref().poll_read_ready(cx))?;
         }
-        self.encrypted.reserve((wanted + RECORD_OVERHEAD).clamp(READ_BYTES_MIN, READ_BYTES_MAX));
+        self.encrypted.reserve((size_hint + RECORD_OVERHEAD).clamp(READ_BYTES_MIN, READ_BYTES_MAX));
         let read = pin!(self.socket.read_buf(&mut self.encrypted)).poll(cx);
         if read.is_pending() && self.encrypted.is_empty() {
             // An idle connection holds no memory.
@@ -190,11 +196,11 @@ impl TlsReader {
         read
     }
 
-    fn watch_deadline(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        let deadline = self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(HANDSHAKE_MAX)));
+    fn check_deadline(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(HANDSHAKE_TIMEOUT)));
         if deadline.as_mut().poll(cx).is_ready() {
-            let words = format!("no TLS handshake within {} seconds", HANDSHAKE_MAX.as_secs());
-            return Err(io::Error::new(io::ErrorKind::TimedOut, words));
+            let message = format!("no TLS handshake within {} seconds", HANDSHAKE_TIMEOUT.as_secs());
+            return Err(io::Error::new(io::ErrorKind::TimedOut, message));
         }
         Ok(())
     }

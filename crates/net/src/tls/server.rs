@@ -16,8 +16,8 @@ use super::error::TlsError;
 use super::identity::Identity;
 use super::server_name::{RestoringVerifier, restoring_provider};
 use super::stream::TlsStream;
-use super::trust::{Trust, TrustedCertificates, Verifier};
-use crate::begun::is_http1;
+use super::trust::{Trust, TrustVerifier, TrustedCertificates};
+use crate::peeked_stream::is_http1;
 use crate::stream::Stream;
 
 /// Which connections a port accepts.
@@ -33,7 +33,7 @@ pub enum TlsMode {
 #[derive(Debug, Clone)]
 pub enum ClientCertificates {
     /// The server does not ask for one.
-    NotAsked,
+    NotRequested,
     /// They may present a certificate; it must be good then.
     Optional(Trust),
     /// Clients without a certificate are refused.
@@ -45,37 +45,38 @@ pub enum ClientCertificates {
 /// TLS for ports. Clones share the certificates.
 #[derive(Debug, Clone)]
 pub struct ServerTls {
-    shared: Arc<Shared>,
+    inner: Arc<Inner>,
     /// The protocol that a port speaks, for clients that ask.
     protocol: Option<&'static str>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct Inner {
     mode: TlsMode,
     config: RwLock<Arc<ServerConfig>>,
     /// Plain connections that were refused.
-    plain: AtomicU64,
+    plain_refusals: AtomicU64,
     /// Handshakes that failed.
-    failed: AtomicU64,
+    handshake_failures: AtomicU64,
 }
 
 impl ServerTls {
     /// TLS as `identity`.
     pub fn new(mode: TlsMode, identity: &Identity, clients: &ClientCertificates) -> Result<Self, TlsError> {
         let config = RwLock::new(config(identity, clients)?);
-        let shared = Shared { mode, config, plain: AtomicU64::new(0), failed: AtomicU64::new(0) };
-        Ok(Self { shared: Arc::new(shared), protocol: None })
+        let inner =
+            Inner { mode, config, plain_refusals: AtomicU64::new(0), handshake_failures: AtomicU64::new(0) };
+        Ok(Self { inner: Arc::new(inner), protocol: None })
     }
 
     /// The same for a port that speaks `protocol`. Clients that ask for another one are refused.
-    pub(crate) fn speaking(self, protocol: &'static str) -> Self {
+    pub(crate) fn with_alpn(self, protocol: &'static str) -> Self {
         Self { protocol: Some(protocol), ..self }
     }
 
     /// Replaces the certificates for all later connections. On an error nothing changes.
     pub fn replace(&self, identity: &Identity, clients: &ClientCertificates) -> Result<(), TlsError> {
-        *self.shared.config.write() = config(identity, clients)?;
+        *self.inner.config.write() = config(identity, clients)?;
         Ok(())
     }
 
@@ -85,7 +86,7 @@ impl ServerTls {
     }
 
     pub(super) fn mode(&self) -> TlsMode {
-        self.shared.mode
+        self.inner.mode
     }
 
     /// Whether a plain connection that begins with these bytes is accepted.
@@ -93,8 +94,8 @@ impl ServerTls {
         self.mode() == TlsMode::Permissive || (self.protocol.is_some() && is_http1(first))
     }
 
-    pub(super) fn begin(&self) -> io::Result<ServerConnection> {
-        let mut config = Arc::clone(&self.shared.config.read());
+    pub(super) fn new_connection(&self) -> io::Result<ServerConnection> {
+        let mut config = Arc::clone(&self.inner.config.read());
         if let Some(protocol) = self.protocol {
             // The copy shares certificates and sessions with the original.
             Arc::make_mut(&mut config).alpn_protocols = vec![protocol.into()];
@@ -103,16 +104,16 @@ impl ServerTls {
     }
 
     /// Logs a plain connection to a port that requires TLS, less and less often.
-    pub(super) fn note_plain(&self, peer: SocketAddr) {
-        let refused = self.shared.plain.fetch_add(1, Ordering::Relaxed) + 1;
+    pub(super) fn log_plain_refused(&self, peer: SocketAddr) {
+        let refused = self.inner.plain_refusals.fetch_add(1, Ordering::Relaxed) + 1;
         if refused.is_power_of_two() {
             tracing::warn!(%peer, refused, "refusing a plain connection: this port speaks only TLS");
         }
     }
 
     /// Logs a failed handshake, less and less often.
-    pub(super) fn note_failed(&self, peer: SocketAddr, error: &io::Error) {
-        let failed = self.shared.failed.fetch_add(1, Ordering::Relaxed) + 1;
+    pub(super) fn log_handshake_failed(&self, peer: SocketAddr, error: &io::Error) {
+        let failed = self.inner.handshake_failures.fetch_add(1, Ordering::Relaxed) + 1;
         if failed.is_power_of_two() {
             tracing::warn!(%peer, %error, failed, "a TLS handshake failed");
         }
@@ -124,8 +125,10 @@ fn config(identity: &Identity, clients: &ClientCertificates) -> Result<Arc<Serve
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_safe_default_protocol_versions().expect("the provider has both versions");
     let builder = match clients {
-        ClientCertificates::NotAsked => builder.with_no_client_auth(),
-        asked => builder.with_client_cert_verifier(Arc::new(RestoringVerifier(verifier(asked, &provider)?))),
+        ClientCertificates::NotRequested => builder.with_no_client_auth(),
+        requested => {
+            builder.with_client_cert_verifier(Arc::new(RestoringVerifier(verifier(requested, &provider)?)))
+        }
     };
     let identity = SingleCertAndKey::from(Arc::clone(&identity.0));
     Ok(Arc::new(builder.with_cert_resolver(Arc::new(identity))))
@@ -135,20 +138,20 @@ fn verifier(
     clients: &ClientCertificates,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let (trust, must_show) = match clients {
-        ClientCertificates::NotAsked => return Ok(WebPkiClientVerifier::no_client_auth()),
+    let (trust, is_cert_required) = match clients {
+        ClientCertificates::NotRequested => return Ok(WebPkiClientVerifier::no_client_auth()),
         ClientCertificates::Members(trusted) => {
-            return Ok(Verifier::new(Trust::SignedBy(trusted.clone()), true, provider));
+            return Ok(TrustVerifier::new(Trust::SignedBy(trusted.clone()), true, provider));
         }
         ClientCertificates::Optional(trust) => (trust, false),
         ClientCertificates::Required(trust) => (trust, true),
     };
     let Trust::SignedBy(trusted) = trust else {
-        return Ok(Verifier::new(Trust::Everybody, must_show, provider));
+        return Ok(TrustVerifier::new(Trust::Everybody, is_cert_required, provider));
     };
     let builder =
         WebPkiClientVerifier::builder_with_provider(Arc::clone(&trusted.0.store), Arc::clone(provider));
-    let builder = if must_show { builder } else { builder.allow_unauthenticated() };
+    let builder = if is_cert_required { builder } else { builder.allow_unauthenticated() };
     builder.build().map_err(|error| TlsError::TrustUnusable(error.to_string()))
 }
 

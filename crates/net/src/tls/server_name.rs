@@ -37,7 +37,7 @@ const HELLO_RECORDS_MAX: usize = 128;
 
 /// The outcome of [`hide_invalid_name`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Hello {
+pub(super) enum HelloRewrite {
     /// More has to be read first.
     Incomplete,
     /// Its name was hidden.
@@ -47,11 +47,13 @@ pub(super) enum Hello {
 }
 
 /// Hides an invalid name in the ClientHello with which `records` begin. It may span several records.
-pub(super) fn hide_invalid_name(records: &mut [u8]) -> Hello {
+pub(super) fn hide_invalid_name(records: &mut [u8]) -> HelloRewrite {
     // The message, and for each of its fragments the offsets in the message and in the records.
     let (mut hello, mut fragments, mut at) = (Vec::new(), Vec::new(), 0);
     for _ in 0..HELLO_RECORDS_MAX {
-        let [kind, major, _, high, low, ref rest @ ..] = records[at..] else { return Hello::Incomplete };
+        let [kind, major, _, high, low, ref rest @ ..] = records[at..] else {
+            return HelloRewrite::Incomplete;
+        };
         let length = usize::from(u16::from_be_bytes([high, low]));
         if ![HANDSHAKE_RECORD, CHANGE_CIPHER_SPEC_RECORD].contains(&kind)
             || major != 3
@@ -59,7 +61,7 @@ pub(super) fn hide_invalid_name(records: &mut [u8]) -> Hello {
         {
             break;
         }
-        let Some(fragment) = rest.get(..length) else { return Hello::Incomplete };
+        let Some(fragment) = rest.get(..length) else { return HelloRewrite::Incomplete };
         if kind == HANDSHAKE_RECORD {
             fragments.push((hello.len(), at + RECORD_HEADER_BYTES));
             hello.extend_from_slice(fragment);
@@ -76,10 +78,10 @@ pub(super) fn hide_invalid_name(records: &mut [u8]) -> Hello {
                 break;
             };
             records[in_records + offset - in_hello] ^= HIDDEN;
-            return Hello::Changed;
+            return HelloRewrite::Changed;
         }
     }
-    Hello::Unchanged
+    HelloRewrite::Unchanged
 }
 
 /// The handshake messages as the client sent them.
@@ -124,16 +126,16 @@ fn number(big_endian: &[u8]) -> usize {
 /// The cryptography of a server, whose transcript has the ClientHello as the client sent it.
 pub(super) fn restoring_provider() -> Arc<CryptoProvider> {
     // rustls wants cipher suites that live for ever, so they are created once.
-    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| provider_hashing(as_sent));
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| provider_with_rewrite(as_sent));
     Arc::clone(&PROVIDER)
 }
 
 type Rewrite = fn(&[u8]) -> Cow<'_, [u8]>;
 
 /// The same cryptography, which hashes each handshake message as `rewrite` returns it.
-pub(super) fn provider_hashing(rewrite: Rewrite) -> Arc<CryptoProvider> {
+pub(super) fn provider_with_rewrite(rewrite: Rewrite) -> Arc<CryptoProvider> {
     let common = |common: &CipherSuiteCommon| CipherSuiteCommon {
-        hash_provider: Box::leak(Box::new(Rewriting { inner: common.hash_provider, rewrite })),
+        hash_provider: Box::leak(Box::new(RewritingHash { inner: common.hash_provider, rewrite })),
         ..*common
     };
     let mut provider = Arc::unwrap_or_clone(provider());
@@ -157,14 +159,14 @@ pub(super) fn provider_hashing(rewrite: Rewrite) -> Arc<CryptoProvider> {
 }
 
 /// A hash function, or a hash in progress. rustls passes it whole messages.
-struct Rewriting<T> {
+struct RewritingHash<T> {
     inner: T,
     rewrite: Rewrite,
 }
 
-impl Hash for Rewriting<&'static dyn Hash> {
+impl Hash for RewritingHash<&'static dyn Hash> {
     fn start(&self) -> Box<dyn Context> {
-        Box::new(Rewriting { inner: self.inner.start(), rewrite: self.rewrite })
+        Box::new(RewritingHash { inner: self.inner.start(), rewrite: self.rewrite })
     }
 
     fn hash(&self, data: &[u8]) -> Output {
@@ -180,7 +182,7 @@ impl Hash for Rewriting<&'static dyn Hash> {
     }
 }
 
-impl Context for Rewriting<Box<dyn Context>> {
+impl Context for RewritingHash<Box<dyn Context>> {
     fn fork_finish(&self) -> Output {
         self.inner.fork_finish()
     }

@@ -10,7 +10,7 @@ use rustls::{ClientConfig, ClientConnection, HandshakeKind, NamedGroup, Supporte
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::tls::trust::Verifier;
+use crate::tls::trust::TrustVerifier;
 use crate::{ClientCertificates, Identity, MemoryNetwork, Network, ServerTls, Tls, TlsMode, Trust};
 
 const VALID: &str = "127.0.0.1x8081x127.0.0.1x8082";
@@ -25,13 +25,14 @@ fn with_invalid_name(bytes: &[u8]) -> Cow<'_, [u8]> {
 }
 
 fn client(version: &'static SupportedProtocolVersion, provider: Arc<CryptoProvider>) -> Arc<ClientConfig> {
-    let verifier = Verifier::new(Trust::Everybody, false, &provider);
+    let verifier = TrustVerifier::new(Trust::Everybody, false, &provider);
     let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[version]).unwrap();
     Arc::new(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
 fn server() -> ServerTls {
-    ServerTls::new(TlsMode::Enforcing, &Identity::made_up().unwrap(), &ClientCertificates::NotAsked).unwrap()
+    ServerTls::new(TlsMode::Enforcing, &Identity::made_up().unwrap(), &ClientCertificates::NotRequested)
+        .unwrap()
 }
 
 /// Splits the first record, if it is a ClientHello.
@@ -62,8 +63,8 @@ async fn echoed(
     while client.reader().read(&mut [0]).is_err() {
         let mut bytes = Vec::new();
         while client.write_tls(&mut bytes).unwrap() > 0 {}
-        for piece in in_records_of(fragment_bytes, &with_invalid_name(&bytes)).chunks(50) {
-            writer.write_all(piece).await.ok()?;
+        for chunk in in_records_of(fragment_bytes, &with_invalid_name(&bytes)).chunks(50) {
+            writer.write_all(chunk).await.ok()?;
             tokio::task::yield_now().await;
         }
         let mut read = [0; 1024];
@@ -78,7 +79,7 @@ async fn echoed(
 async fn a_list_of_endpoints_is_accepted_as_the_server_name() {
     for version in [&TLS12, &TLS13] {
         for fragment_bytes in [RECORD_BYTES_MAX, 100, 7] {
-            let (server, client) = (server(), client(version, provider_hashing(with_invalid_name)));
+            let (server, client) = (server(), client(version, provider_with_rewrite(with_invalid_name)));
             assert_eq!(echoed(&server, &client, fragment_bytes).await, Some(HandshakeKind::Full));
             assert_eq!(echoed(&server, &client, fragment_bytes).await, Some(HandshakeKind::Resumed));
         }
@@ -115,7 +116,7 @@ impl ActiveKeyExchange for UnknownGroup {
 
 #[tokio::test(start_paused = true)]
 async fn the_name_is_accepted_in_a_second_client_hello() {
-    let mut provider = Arc::unwrap_or_clone(provider_hashing(with_invalid_name));
+    let mut provider = Arc::unwrap_or_clone(provider_with_rewrite(with_invalid_name));
     provider.kx_groups = vec![&UnknownGroup, X25519];
     let kind = echoed(&server(), &client(&TLS13, Arc::new(provider)), RECORD_BYTES_MAX).await;
     assert_eq!(kind, Some(HandshakeKind::FullWithHelloRetryRequest));

@@ -18,7 +18,7 @@ use crate::stream::WriteHalf;
 /// The phase of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Phase {
+pub(super) enum TlsPhase {
     /// Nothing was read yet: it may be plain or TLS.
     Undecided,
     /// Both ends still agree on keys.
@@ -31,17 +31,18 @@ pub(super) enum Phase {
     Failed,
 }
 
-const PHASES: [Phase; 5] = [Phase::Undecided, Phase::Handshake, Phase::Open, Phase::Plain, Phase::Failed];
+const PHASES: [TlsPhase; 5] =
+    [TlsPhase::Undecided, TlsPhase::Handshake, TlsPhase::Open, TlsPhase::Plain, TlsPhase::Failed];
 
 #[derive(Debug)]
-pub(super) struct Session {
+pub(super) struct TlsSession {
     phase: AtomicU8,
     socket: WriteHalf,
-    crypto: Mutex<Crypto>,
+    crypto: Mutex<CryptoState>,
 }
 
 #[derive(Debug, Default)]
-struct Crypto {
+struct CryptoState {
     /// Missing while undecided, and in plain connections, which do not pay for its size either.
     connection: Option<Box<Connection>>,
     /// Bytes of the caller that were encrypted while the socket was full. They count as written when they have left.
@@ -50,19 +51,19 @@ struct Crypto {
     writer: Option<Waker>,
 }
 
-impl Session {
+impl TlsSession {
     pub(super) fn new(socket: WriteHalf, connection: Option<Connection>) -> Self {
-        let phase = if connection.is_some() { Phase::Handshake } else { Phase::Undecided };
-        let crypto = Crypto { connection: connection.map(Box::new), ..Crypto::default() };
+        let phase = if connection.is_some() { TlsPhase::Handshake } else { TlsPhase::Undecided };
+        let crypto = CryptoState { connection: connection.map(Box::new), ..CryptoState::default() };
         Self { phase: AtomicU8::new(phase as u8), socket, crypto: Mutex::new(crypto) }
     }
 
-    pub(super) fn phase(&self) -> Phase {
+    pub(super) fn phase(&self) -> TlsPhase {
         PHASES[usize::from(self.phase.load(Ordering::Acquire))]
     }
 
     /// Enters another phase, and wakes the task that waits to write.
-    pub(super) fn enter(&self, phase: Phase) {
+    pub(super) fn set_phase(&self, phase: TlsPhase) {
         let mut crypto = self.crypto.lock();
         self.phase.store(phase as u8, Ordering::Release);
         let writer = crypto.writer.take();
@@ -71,9 +72,9 @@ impl Session {
     }
 
     /// The peer began a handshake.
-    pub(super) fn begin(&self, connection: Connection) {
+    pub(super) fn start_handshake(&self, connection: Connection) {
         self.crypto.lock().connection = Some(Box::new(connection));
-        self.enter(Phase::Handshake);
+        self.set_phase(TlsPhase::Handshake);
     }
 
     pub(super) fn socket(&self) -> &WriteHalf {
@@ -82,7 +83,11 @@ impl Session {
 
     /// Continues the handshake as far as `encrypted` allows. Ready when it is over; `Pending` means that more has to be read, or
     /// that the socket is full: then the task is woken when there is room.
-    pub(super) fn shake_hands(&self, cx: &mut Context<'_>, encrypted: &mut BytesMut) -> Poll<io::Result<()>> {
+    pub(super) fn poll_handshake(
+        &self,
+        cx: &mut Context<'_>,
+        encrypted: &mut BytesMut,
+    ) -> Poll<io::Result<()>> {
         let mut crypto = self.crypto.lock();
         let connection = crypto.connection.as_mut().ok_or(io::ErrorKind::NotConnected)?;
         loop {
@@ -104,7 +109,7 @@ impl Session {
     }
 
     /// Whether the server asked the client for a second ClientHello.
-    pub(super) fn asked_for_retry(&self) -> bool {
+    pub(super) fn requested_retry(&self) -> bool {
         let kind = self.crypto.lock().connection.as_ref().and_then(|connection| connection.handshake_kind());
         kind == Some(HandshakeKind::FullWithHelloRetryRequest)
     }
@@ -151,10 +156,10 @@ impl Session {
 
     /// Ready when a write makes sense.
     pub(super) fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if matches!(self.phase(), Phase::Undecided | Phase::Handshake) {
+        if matches!(self.phase(), TlsPhase::Undecided | TlsPhase::Handshake) {
             let mut crypto = self.crypto.lock();
             // The handshake may have ended since.
-            if matches!(self.phase(), Phase::Undecided | Phase::Handshake) {
+            if matches!(self.phase(), TlsPhase::Undecided | TlsPhase::Handshake) {
                 crypto.writer = Some(cx.waker().clone());
                 return Poll::Pending;
             }
@@ -164,7 +169,7 @@ impl Session {
 
     /// Ends the writing side, and tells the peer so as far as the socket takes it at once.
     pub(super) fn finish(&self) {
-        if self.phase() == Phase::Open
+        if self.phase() == TlsPhase::Open
             && let Some(connection) = &mut self.crypto.lock().connection
         {
             connection.send_close_notify();
@@ -211,7 +216,7 @@ fn take_decrypted(connection: &mut Connection, buffer: &mut ReadBuf<'_>) -> io::
 /// Writes the encrypted bytes until none is left or the socket is full.
 fn flush(connection: &mut Connection, socket: &WriteHalf) -> io::Result<()> {
     while connection.wants_write() {
-        match connection.write_tls(&mut Socket(socket)) {
+        match connection.write_tls(&mut SocketWriter(socket)) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
@@ -221,9 +226,9 @@ fn flush(connection: &mut Connection, socket: &WriteHalf) -> io::Result<()> {
     Ok(())
 }
 
-struct Socket<'a>(&'a WriteHalf);
+struct SocketWriter<'a>(&'a WriteHalf);
 
-impl Write for Socket<'_> {
+impl Write for SocketWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
     }

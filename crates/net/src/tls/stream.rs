@@ -8,9 +8,9 @@ use rustls::{ClientConnection, Connection};
 
 use super::reader::TlsReader;
 use super::server::ServerTls;
-use super::session::Session;
+use super::session::TlsSession;
 use super::writer::TlsWriter;
-use crate::proxy::Peer;
+use crate::proxy::PeerAddress;
 use crate::stream::{ReadHalf, Stream};
 
 /// Both halves, over the halves of another stream.
@@ -26,14 +26,14 @@ impl TlsStream {
         Self::new(stream, None, Some(server))
     }
 
-    pub(super) fn made(stream: Stream, connection: ClientConnection) -> Self {
+    pub(super) fn dialed(stream: Stream, connection: ClientConnection) -> Self {
         Self::new(stream, Some(Connection::Client(connection)), None)
     }
 
     fn new(stream: Stream, connection: Option<Connection>, server: Option<ServerTls>) -> Self {
         let (peer, local) = (stream.shared_peer(), stream.local());
         let (reading, writing) = stream.into_split();
-        let session = Arc::new(Session::new(writing, connection));
+        let session = Arc::new(TlsSession::new(writing, connection));
         let reader = TlsReader::new(reading, Arc::clone(&session), server, peer);
         Self { reader, writer: TlsWriter(session), local }
     }
@@ -42,7 +42,7 @@ impl TlsStream {
         std::future::poll_fn(|cx| self.reader.poll_handshake(cx)).await
     }
 
-    pub(crate) fn peer(&self) -> &Peer {
+    pub(crate) fn peer(&self) -> &PeerAddress {
         &self.reader.peer
     }
 

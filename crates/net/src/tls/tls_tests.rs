@@ -13,7 +13,7 @@ use super::*;
 use crate::{Listener, MemoryNetwork, Network, Stream};
 
 /// Nothing in these tests takes so long, on whatever machine.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -75,7 +75,7 @@ fn listen(network: &Network, tls: Tls) -> (Listener, String) {
 
 async fn connect(network: &Network, tls: Tls, address: &str) -> io::Result<Stream> {
     let connected = network.with_tls(tls, Tls::default());
-    tokio::time::timeout(WAIT_MAX, connected.connect(address)).await.expect("it ends somehow")
+    tokio::time::timeout(TIMEOUT, connected.connect(address)).await.expect("it ends somehow")
 }
 
 /// Echoes everything, on every connection.
@@ -96,15 +96,15 @@ fn echo(listener: Listener) {
 }
 
 /// The bytes that the other end sends back.
-async fn sent_back(stream: Stream, bytes: &[u8]) -> io::Result<Vec<u8>> {
+async fn round_trip(stream: Stream, bytes: &[u8]) -> io::Result<Vec<u8>> {
     let (mut reader, mut writer) = stream.into_split();
     let mut back = vec![0; bytes.len()];
-    let round_trip = async {
+    let exchange = async {
         let (wrote, read) = tokio::join!(writer.write_all(bytes), reader.read_exact(&mut back));
         read?;
         wrote
     };
-    tokio::time::timeout(WAIT_MAX, round_trip).await.expect("it ends somehow")?;
+    tokio::time::timeout(TIMEOUT, exchange).await.expect("it ends somehow")?;
     Ok(back)
 }
 
@@ -113,11 +113,11 @@ async fn plain_connections_and_tls_share_a_permissive_port() {
     for network in networks() {
         let identity = Identity::made_up().unwrap();
         let (listener, address) =
-            listen(&network, server(TlsMode::Permissive, &identity, &ClientCertificates::NotAsked));
+            listen(&network, server(TlsMode::Permissive, &identity, &ClientCertificates::NotRequested));
         echo(listener);
         for tls in [Tls::default(), trusting_all(), Tls::default()] {
             let stream = connect(&network, tls, &address).await.unwrap();
-            assert_eq!(sent_back(stream, b"hello").await.unwrap(), b"hello");
+            assert_eq!(round_trip(stream, b"hello").await.unwrap(), b"hello");
         }
     }
 }
@@ -127,27 +127,27 @@ async fn megabytes_arrive_as_they_were_sent_although_the_socket_is_full_now_and_
     for network in networks() {
         let identity = Identity::made_up().unwrap();
         let (listener, address) =
-            listen(&network, server(TlsMode::Enforcing, &identity, &ClientCertificates::NotAsked));
+            listen(&network, server(TlsMode::Enforcing, &identity, &ClientCertificates::NotRequested));
         echo(listener);
         let bytes: Vec<u8> = (0..2_000_000_u32).flat_map(u32::to_be_bytes).collect();
         let stream = connect(&network, trusting_all(), &address).await.unwrap();
-        assert!(sent_back(stream, &bytes).await.unwrap() == bytes);
+        assert!(round_trip(stream, &bytes).await.unwrap() == bytes);
     }
 }
 
 #[tokio::test]
-async fn an_enforcing_port_closes_plain_connections_and_goes_on() {
+async fn an_enforcing_port_closes_plain_connections_and_keeps_serving() {
     for network in networks() {
         let identity = Identity::made_up().unwrap();
         let (listener, address) =
-            listen(&network, server(TlsMode::Enforcing, &identity, &ClientCertificates::NotAsked));
+            listen(&network, server(TlsMode::Enforcing, &identity, &ClientCertificates::NotRequested));
         echo(listener);
         for _ in 0..3 {
             let stream = connect(&network, Tls::default(), &address).await.unwrap();
-            assert!(sent_back(stream, b"\0\0\0\x20 a plain frame").await.is_err());
+            assert!(round_trip(stream, b"\0\0\0\x20 a plain frame").await.is_err());
         }
         let stream = connect(&network, trusting_all(), &address).await.unwrap();
-        assert_eq!(sent_back(stream, b"hello").await.unwrap(), b"hello");
+        assert_eq!(round_trip(stream, b"hello").await.unwrap(), b"hello");
     }
 }
 
@@ -174,7 +174,7 @@ async fn garbage_that_looks_like_a_handshake_ends_its_connection() {
     for network in networks() {
         let identity = Identity::made_up().unwrap();
         let (listener, address) =
-            listen(&network, server(TlsMode::Permissive, &identity, &ClientCertificates::NotAsked));
+            listen(&network, server(TlsMode::Permissive, &identity, &ClientCertificates::NotRequested));
         echo(listener);
         for garbage in
             [&[22; 600][..], &[22, 3, 1, 0xff, 0xff, 1, 2, 3, 4, 5], &[22, 3, 1, 0, 4, 1, 0xff, 0xff, 0xff]]
@@ -183,9 +183,9 @@ async fn garbage_that_looks_like_a_handshake_ends_its_connection() {
                 connect(&network, Tls::default(), &address).await.unwrap().into_split();
             writer.write_all(garbage).await.unwrap();
             writer.shutdown().await.unwrap();
-            let mut answer = Vec::new();
-            let _ = tokio::time::timeout(WAIT_MAX, reader.read_to_end(&mut answer)).await.expect("it ends");
-            assert!(answer.len() < 16, "an alert at most: {answer:?}");
+            let mut response = Vec::new();
+            let _ = tokio::time::timeout(TIMEOUT, reader.read_to_end(&mut response)).await.expect("it ends");
+            assert!(response.len() < 16, "an alert at most: {response:?}");
         }
     }
 }
@@ -195,13 +195,14 @@ async fn a_handshake_that_hangs_is_ended() {
     let network = memory();
     let identity = Identity::made_up().unwrap();
     for (mode, first) in [(TlsMode::Permissive, &[22, 3, 1][..]), (TlsMode::Enforcing, &[])] {
-        let (listener, address) = listen(&network, server(mode, &identity, &ClientCertificates::NotAsked));
+        let (listener, address) =
+            listen(&network, server(mode, &identity, &ClientCertificates::NotRequested));
         let (_reader, mut writer) = connect(&network, Tls::default(), &address).await.unwrap().into_split();
         writer.write_all(first).await.unwrap();
         let (mut reader, writer) = listener.accept().await.unwrap().into_split();
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         assert_eq!(reader.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
-        assert!((reader::HANDSHAKE_MAX..reader::HANDSHAKE_MAX * 2).contains(&began.elapsed()));
+        assert!((reader::HANDSHAKE_TIMEOUT..reader::HANDSHAKE_TIMEOUT * 2).contains(&started.elapsed()));
         assert!(writer.try_write(b"x").is_err());
     }
 }
@@ -216,10 +217,10 @@ async fn records_may_be_cut_at_every_byte() {
     echo(listener);
     let relay = network.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let relay_address = relay.local_addr().unwrap().to_string();
-    let beyond = network.clone();
+    let upstream_network = network.clone();
     tokio::spawn(async move {
         let near = relay.accept().await.unwrap().into_split();
-        let far = beyond.connect(&address).await.unwrap().into_split();
+        let far = upstream_network.connect(&address).await.unwrap().into_split();
         for (mut reader, mut writer) in [(near.0, far.1), (far.0, near.1)] {
             tokio::spawn(async move {
                 while let Ok(byte) = reader.read_u8().await {
@@ -231,67 +232,68 @@ async fn records_may_be_cut_at_every_byte() {
     let tls = client(Trust::SignedBy(authority.trusted()), Some(&identity));
     let stream = connect(&network, tls, &relay_address).await.unwrap();
     let bytes: Vec<u8> = (0..20_000).map(|at| at as u8).collect();
-    assert!(sent_back(stream, &bytes).await.unwrap() == bytes);
+    assert!(round_trip(stream, &bytes).await.unwrap() == bytes);
 }
 
 #[tokio::test]
-async fn certificates_decide_who_gets_in_where_they_are_required() {
-    let (ours, other) = (Authority::new(), Authority::new());
+async fn client_certificates_decide_admission_where_they_are_required() {
+    let (trusted_ca, other) = (Authority::new(), Authority::new());
     let expired = |params: &mut CertificateParams| {
         (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2021, 1, 1));
     };
     let only_for = |usage| move |params: &mut CertificateParams| params.extended_key_usages = vec![usage];
     let (for_client, for_server) =
         (only_for(ExtendedKeyUsagePurpose::ClientAuth), only_for(ExtendedKeyUsagePurpose::ServerAuth));
-    let shown = [
+    let presented = [
         ("nothing", None),
         ("of another authority", Some(other.identity(|_| ()))),
-        ("expired", Some(ours.identity(expired))),
-        ("for any use", Some(ours.identity(|_| ()))),
-        ("for clients", Some(ours.identity(for_client))),
-        ("for servers", Some(ours.identity(for_server))),
+        ("expired", Some(trusted_ca.identity(expired))),
+        ("for any use", Some(trusted_ca.identity(|_| ()))),
+        ("for clients", Some(trusted_ca.identity(for_client))),
+        ("for servers", Some(trusted_ca.identity(for_server))),
     ];
-    let signed = || Trust::SignedBy(ours.trusted());
+    let signed = || Trust::SignedBy(trusted_ca.trusted());
     let table = [
-        (ClientCertificates::NotAsked, [true, true, true, true, true, true]),
+        (ClientCertificates::NotRequested, [true, true, true, true, true, true]),
         (ClientCertificates::Optional(Trust::Everybody), [true, true, true, true, true, true]),
         (ClientCertificates::Required(Trust::Everybody), [false, true, true, true, true, true]),
         (ClientCertificates::Optional(signed()), [true, false, false, true, true, false]),
         (ClientCertificates::Required(signed()), [false, false, false, true, true, false]),
-        (ClientCertificates::Members(ours.trusted()), [false, false, false, true, false, true]),
+        (ClientCertificates::Members(trusted_ca.trusted()), [false, false, false, true, false, true]),
     ];
-    let identity = ours.identity(|_| ());
+    let identity = trusted_ca.identity(|_| ());
     for network in networks() {
         for (clients, expected) in &table {
             let (listener, address) = listen(&network, server(TlsMode::Enforcing, &identity, clients));
             echo(listener);
-            for ((what, identity), gets_in) in shown.iter().zip(expected) {
+            for ((what, identity), is_admitted) in presented.iter().zip(expected) {
                 let tls = client(signed(), identity.as_ref());
                 // A client may notice only with the first answer that it was refused.
-                let answer = match connect(&network, tls, &address).await {
-                    Ok(stream) => sent_back(stream, b"hello").await,
+                let response = match connect(&network, tls, &address).await {
+                    Ok(stream) => round_trip(stream, b"hello").await,
                     Err(error) => Err(error),
                 };
-                assert_eq!(answer.is_ok(), *gets_in, "{clients:?}, certificate {what}: {answer:?}");
+                assert_eq!(response.is_ok(), *is_admitted, "{clients:?}, certificate {what}: {response:?}");
             }
         }
     }
 }
 
 #[tokio::test]
-async fn a_client_that_checks_servers_refuses_strangers_and_what_has_expired() {
-    let (ours, other) = (Authority::new(), Authority::new());
-    let expired = ours.identity(|params| {
+async fn a_verifying_client_refuses_untrusted_and_expired_certificates() {
+    let (trusted_ca, other) = (Authority::new(), Authority::new());
+    let expired = trusted_ca.identity(|params| {
         (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2021, 1, 1));
     });
     assert_eq!(expired.expires_at(), Some(1_609_459_200));
-    let servers = [(ours.identity(|_| ()), true), (other.identity(|_| ()), false), (expired, false)];
-    for (identity, is_believed) in servers {
+    let servers = [(trusted_ca.identity(|_| ()), true), (other.identity(|_| ()), false), (expired, false)];
+    for (identity, is_trusted) in servers {
         let (listener, address) =
-            listen(&Network::Tcp, server(TlsMode::Permissive, &identity, &ClientCertificates::NotAsked));
+            listen(&Network::Tcp, server(TlsMode::Permissive, &identity, &ClientCertificates::NotRequested));
         echo(listener);
-        let checked = connect(&Network::Tcp, client(Trust::SignedBy(ours.trusted()), None), &address).await;
-        assert_eq!(checked.is_ok(), is_believed, "{checked:?}");
+        let checked =
+            connect(&Network::Tcp, client(Trust::SignedBy(trusted_ca.trusted()), None), &address).await;
+        assert_eq!(checked.is_ok(), is_trusted, "{checked:?}");
         assert!(connect(&Network::Tcp, trusting_all(), &address).await.is_ok());
     }
 }
@@ -299,18 +301,18 @@ async fn a_client_that_checks_servers_refuses_strangers_and_what_has_expired() {
 #[tokio::test]
 async fn new_certificates_count_from_the_next_connection_on_while_others_stay_open() {
     let (old, new) = (Authority::new(), Authority::new());
-    let not_asked = ClientCertificates::NotAsked;
-    let tls = ServerTls::new(TlsMode::Permissive, &old.identity(|_| ()), &not_asked).unwrap();
+    let not_requested = ClientCertificates::NotRequested;
+    let tls = ServerTls::new(TlsMode::Permissive, &old.identity(|_| ()), &not_requested).unwrap();
     let (listener, address) = listen(&Network::Tcp, Tls { server: Some(tls.clone()), client: None });
     echo(listener);
     let trusting = |authority: &Authority| client(Trust::SignedBy(authority.trusted()), None);
     let (mut reader, mut writer) =
         connect(&Network::Tcp, trusting(&old), &address).await.unwrap().into_split();
     for _ in 0..20 {
-        tls.replace(&new.identity(|_| ()), &not_asked).unwrap();
+        tls.replace(&new.identity(|_| ()), &not_requested).unwrap();
         assert!(connect(&Network::Tcp, trusting(&new), &address).await.is_ok());
         assert!(connect(&Network::Tcp, trusting(&old), &address).await.is_err());
-        tls.replace(&old.identity(|_| ()), &not_asked).unwrap();
+        tls.replace(&old.identity(|_| ()), &not_requested).unwrap();
         assert!(connect(&Network::Tcp, trusting(&old), &address).await.is_ok());
         writer.write_u8(7).await.unwrap();
         assert_eq!(reader.read_u8().await.unwrap(), 7);
@@ -322,7 +324,7 @@ async fn a_writer_before_the_end_of_the_handshake_waits_for_it() {
     for network in networks() {
         let identity = Identity::made_up().unwrap();
         let (listener, address) =
-            listen(&network, server(TlsMode::Permissive, &identity, &ClientCertificates::NotAsked));
+            listen(&network, server(TlsMode::Permissive, &identity, &ClientCertificates::NotRequested));
         let accepting = tokio::spawn(async move {
             let (mut reader, mut writer) = listener.accept().await.unwrap().into_split();
             assert_eq!(writer.try_write(b"x").unwrap_err().kind(), io::ErrorKind::WouldBlock);
@@ -341,48 +343,50 @@ async fn a_writer_before_the_end_of_the_handshake_waits_for_it() {
 }
 
 #[tokio::test]
-async fn a_port_agrees_on_its_protocol_with_clients_that_ask_for_it() {
+async fn a_port_negotiates_its_protocol_with_clients_that_use_alpn() {
     let identity = Identity::made_up().unwrap();
-    let asking =
-        |protocol| Tls { server: None, client: Some(ClientTls::trusting_everybody().asking_for(protocol)) };
-    for (spoken, asked, is_open) in [("h2", "h2", true), ("h2", "http/1.1", false)] {
-        let network = memory()
-            .with_tls(server(TlsMode::Permissive, &identity, &ClientCertificates::NotAsked), Tls::default());
-        let listener = network.bind("127.0.0.1:0".parse().unwrap()).unwrap().speaking(spoken);
+    let requesting =
+        |protocol| Tls { server: None, client: Some(ClientTls::trusting_everybody().with_alpn(protocol)) };
+    for (supported, requested, is_open) in [("h2", "h2", true), ("h2", "http/1.1", false)] {
+        let network = memory().with_tls(
+            server(TlsMode::Permissive, &identity, &ClientCertificates::NotRequested),
+            Tls::default(),
+        );
+        let listener = network.bind("127.0.0.1:0".parse().unwrap()).unwrap().with_alpn(supported);
         let address = listener.local_addr().unwrap().to_string();
         echo(listener);
-        let asked = connect(&network, asking(asked), &address).await;
-        assert_eq!(asked.is_ok(), is_open, "{asked:?}");
-        let silent = connect(&network, trusting_all(), &address).await.unwrap();
-        assert_eq!(sent_back(silent, b"hello").await.unwrap(), b"hello");
+        let requested = connect(&network, requesting(requested), &address).await;
+        assert_eq!(requested.is_ok(), is_open, "{requested:?}");
+        let without_alpn = connect(&network, trusting_all(), &address).await.unwrap();
+        assert_eq!(round_trip(without_alpn, b"hello").await.unwrap(), b"hello");
     }
 }
 
 #[tokio::test]
 async fn members_have_a_network_of_their_own() {
-    let ours = Authority::new();
-    let identity = ours.identity(|_| ());
+    let trusted_ca = Authority::new();
+    let identity = trusted_ca.identity(|_| ());
     let members = Tls {
-        client: Some(ClientTls::new(Trust::SignedBy(ours.trusted()), Some(&identity))),
-        ..server(TlsMode::Enforcing, &identity, &ClientCertificates::Members(ours.trusted()))
+        client: Some(ClientTls::new(Trust::SignedBy(trusted_ca.trusted()), Some(&identity))),
+        ..server(TlsMode::Enforcing, &identity, &ClientCertificates::Members(trusted_ca.trusted()))
     };
     let network = Network::Tcp.with_tls(trusting_all(), members);
     let listener = network.among_members().bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     echo(listener);
     let member = network.among_members().connect(&address).await.unwrap();
-    assert_eq!(sent_back(member, b"vote").await.unwrap(), b"vote");
-    for stranger in [network, Network::Tcp] {
-        let answer = match stranger.connect(&address).await {
-            Ok(stream) => sent_back(stream, b"vote").await,
+    assert_eq!(round_trip(member, b"vote").await.unwrap(), b"vote");
+    for non_member in [network, Network::Tcp] {
+        let response = match non_member.connect(&address).await {
+            Ok(stream) => round_trip(stream, b"vote").await,
             Err(error) => Err(error),
         };
-        assert!(answer.is_err());
+        assert!(response.is_err());
     }
 }
 
 #[test]
-fn what_is_wrong_with_files_is_said_in_words() {
+fn invalid_pem_files_give_descriptive_errors() {
     let authority = Authority::new();
     let ((certificate, key), (_, other_key)) = (authority.sign(|_| ()), authority.sign(|_| ()));
     let read = |certificate: &str, key: &str| {
@@ -404,34 +408,34 @@ fn what_is_wrong_with_files_is_said_in_words() {
 }
 
 #[test]
-fn certificates_and_keys_are_taken_as_people_have_them() {
+fn certificates_and_keys_are_accepted_in_common_file_layouts() {
     let authority = Authority::new();
     let (certificate, key) = authority.sign(|_| ());
     let (other, _) = authority.sign(|_| ());
     let read =
         |certificate: &str, key: &str| Identity::from_pem(certificate.as_bytes(), key.as_bytes(), None);
-    let shown = |certificate: &str, key: &str| read(certificate, key).unwrap().0.cert.clone();
-    let own = shown(&certificate, &key);
+    let presented = |certificate: &str, key: &str| read(certificate, key).unwrap().0.cert.clone();
+    let leaf = presented(&certificate, &key);
     let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    let notes = |text: &str| format!("Bag Attributes\n    friendlyName: broker\n{text}");
+    let with_attributes = |text: &str| format!("Bag Attributes\n    friendlyName: broker\n{text}");
     let parameters = |text: &str| {
         format!("-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n{text}")
     };
-    for change in [&windows as &dyn Fn(&str) -> String, &notes, &parameters] {
-        assert_eq!(shown(&change(&certificate), &change(&key)), own);
+    for change in [&windows as &dyn Fn(&str) -> String, &with_attributes, &parameters] {
+        assert_eq!(presented(&change(&certificate), &change(&key)), leaf);
     }
     let in_one_file = format!("{key}{certificate}");
-    assert_eq!(shown(&in_one_file, &in_one_file), own);
+    assert_eq!(presented(&in_one_file, &in_one_file), leaf);
     for label in ["X509 CERTIFICATE", "TRUSTED CERTIFICATE"] {
-        assert_eq!(shown(&certificate.replace("CERTIFICATE", label), &key), own);
+        assert_eq!(presented(&certificate.replace("CERTIFICATE", label), &key), leaf);
     }
     for chain in [
         [&certificate, &other, &authority.certificate],
         [&other, &certificate, &authority.certificate],
         [&authority.certificate, &other, &certificate],
     ] {
-        let chain = shown(&chain.map(String::as_str).concat(), &key);
-        assert!(chain.len() == 3 && chain[0] == own[0], "the own certificate is shown first");
+        let chain = presented(&chain.map(String::as_str).concat(), &key);
+        assert!(chain.len() == 3 && chain[0] == leaf[0], "the own certificate is shown first");
     }
     let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     let certificate = CertificateParams::new([]).unwrap().signed_by(&key, &authority.issuer).unwrap();
@@ -450,15 +454,15 @@ fn a_certificate_expires_with_the_first_of_its_own_chain() {
         Authority { certificate: signed.unwrap().pem(), issuer: Issuer::new(params, key) }
     };
     let at = date_time_ymd(2030, 1, 1).unix_timestamp().unsigned_abs();
-    for [of_root, of_middle, own] in [[2030, 2040, 2040], [2040, 2030, 2040], [2040, 2040, 2030]] {
-        let root = authority("root", of_root, None);
-        let middle = authority("middle", of_middle, Some(&root));
-        let (certificate, key) = middle.sign(|params| params.not_after = date_time_ymd(own, 1, 1));
+    for [root_year, middle_year, leaf] in [[2030, 2040, 2040], [2040, 2030, 2040], [2040, 2040, 2030]] {
+        let root = authority("root", root_year, None);
+        let middle = authority("middle", middle_year, Some(&root));
+        let (certificate, key) = middle.sign(|params| params.not_after = date_time_ymd(leaf, 1, 1));
         let chain = certificate + &middle.certificate;
         let identity = Identity::from_pem(chain.as_bytes(), key.as_bytes(), None).unwrap();
         let trusted = [authority("unrelated", 2020, None), authority("root", 2020, None), root];
         let expiry = identity.expiry(&trusted.map(|one| one.trusted()));
-        assert_eq!(expiry, Some(Expiry { at, is_of_authority: own != 2030 }));
+        assert_eq!(expiry, Some(Expiry { at, is_ca_certificate: leaf != 2030 }));
     }
 }
 
@@ -477,7 +481,7 @@ async fn an_unsupported_signature_algorithm_is_named() {
         }
         certified.cert[0] = bytes.into();
         let network = memory();
-        let tls = server(TlsMode::Enforcing, &Identity(certified.into()), &ClientCertificates::NotAsked);
+        let tls = server(TlsMode::Enforcing, &Identity(certified.into()), &ClientCertificates::NotRequested);
         let (listener, address) = listen(&network, tls);
         echo(listener);
         let connected = connect(&network, client(Trust::SignedBy(authority.trusted()), None), &address).await;

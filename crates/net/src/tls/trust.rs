@@ -16,7 +16,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 
 use super::error::TlsError;
-use super::expiry::Validity;
+use super::expiry::CertificateValidity;
 use super::identity::read_certificates;
 
 /// Authorities, or single self-signed certificates.
@@ -27,7 +27,7 @@ pub struct TrustedCertificates(pub(super) Authorities);
 #[derive(Debug, Clone)]
 pub(super) struct Authorities {
     pub(super) store: Arc<RootCertStore>,
-    pub(super) validities: Vec<Validity>,
+    pub(super) validities: Vec<CertificateValidity>,
 }
 
 impl TrustedCertificates {
@@ -36,7 +36,7 @@ impl TrustedCertificates {
         let mut roots = RootCertStore::empty();
         let mut validities = Vec::new();
         for certificate in read_certificates(pem)? {
-            validities.extend(Validity::of(&certificate));
+            validities.extend(CertificateValidity::from_der(&certificate));
             roots.add(certificate).map_err(|error| TlsError::TrustUnusable(error.to_string()))?;
         }
         Ok(Self(Authorities { store: Arc::new(roots), validities }))
@@ -61,33 +61,38 @@ pub enum Trust {
 
 /// Checks the other end's certificate by `Trust`.
 #[derive(Debug)]
-pub(super) struct Verifier {
+pub(super) struct TrustVerifier {
     trust: Trust,
     algorithms: WebPkiSupportedAlgorithms,
-    must_show: bool,
+    is_cert_required: bool,
     hints: Vec<DistinguishedName>,
 }
 
-impl Verifier {
-    /// `must_show`: clients without a certificate are refused.
-    pub(super) fn new(trust: Trust, must_show: bool, provider: &CryptoProvider) -> Arc<Self> {
+impl TrustVerifier {
+    /// `is_cert_required`: clients without a certificate are refused.
+    pub(super) fn new(trust: Trust, is_cert_required: bool, provider: &CryptoProvider) -> Arc<Self> {
         let hints = match &trust {
             Trust::Everybody => Vec::new(),
             Trust::SignedBy(trusted) => trusted.0.store.subjects(),
         };
-        Arc::new(Self { trust, algorithms: provider.signature_verification_algorithms, must_show, hints })
+        Arc::new(Self {
+            trust,
+            algorithms: provider.signature_verification_algorithms,
+            is_cert_required,
+            hints,
+        })
     }
 
     /// Checks a certificate for use by a server. Where members of a cluster connect to each other, the connecting one presents
     /// its server's certificate as well: a certificate that is restricted to clients does not make a member.
     fn check(
         &self,
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
         let Trust::SignedBy(trusted) = &self.trust else { return Ok(()) };
-        let certificate = ParsedCertificate::try_from(shown)?;
+        let certificate = ParsedCertificate::try_from(end_entity)?;
         verify_server_cert_signed_by_trust_anchor(
             &certificate,
             &trusted.0.store,
@@ -103,7 +108,7 @@ impl Verifier {
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for TrustVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -144,9 +149,9 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-impl ClientCertVerifier for Verifier {
+impl ClientCertVerifier for TrustVerifier {
     fn client_auth_mandatory(&self) -> bool {
-        self.must_show
+        self.is_cert_required
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {

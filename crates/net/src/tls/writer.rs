@@ -4,23 +4,23 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use super::session::{Phase, Session};
+use super::session::{TlsPhase, TlsSession};
 
 /// The outgoing half, encrypted if the peer began with a handshake. Until that is known, nothing is sent.
 #[derive(Debug)]
-pub struct TlsWriter(pub(super) Arc<Session>);
+pub struct TlsWriter(pub(super) Arc<TlsSession>);
 
 impl TlsWriter {
     pub(crate) fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match self.0.phase() {
-            Phase::Plain => match slices {
+            TlsPhase::Plain => match slices {
                 // Most answers are one buffer, for which there is a cheaper system call.
                 [bytes] => self.0.socket().try_write(bytes),
                 _ => self.0.socket().try_write_vectored(slices),
             },
-            Phase::Open => self.0.write(slices),
-            Phase::Undecided | Phase::Handshake => Err(io::ErrorKind::WouldBlock.into()),
-            Phase::Failed => Err(io::ErrorKind::BrokenPipe.into()),
+            TlsPhase::Open => self.0.write(slices),
+            TlsPhase::Undecided | TlsPhase::Handshake => Err(io::ErrorKind::WouldBlock.into()),
+            TlsPhase::Failed => Err(io::ErrorKind::BrokenPipe.into()),
         }
     }
 

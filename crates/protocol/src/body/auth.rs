@@ -50,7 +50,7 @@ bodies! {
         /// How many slaves follow a classic broker, which does not ask them. Absent if a leader has asked its group.
         slave_count: Option<i64> => "slaveCount",
         /// The broker processes whose signatures are missing.
-        unasked: Vec<String> => "unasked",
+        missing_brokers: Vec<String> => "unasked",
         /// The users that have a former password.
         with_former_password: BTreeSet<String> => "withFormerPassword",
     }
@@ -113,7 +113,7 @@ bodies! {
 
 impl LastSignatures {
     /// Adds those of a follower or a slave. If a user's new password has not reached that process, its current one is the former.
-    pub fn add_of_follower(&mut self, follower: Self) {
+    pub fn merge_follower(&mut self, follower: Self) {
         for mut signature in follower.signatures {
             let is_behind = self.with_former_password.contains(&signature.username)
                 && !follower.with_former_password.contains(&signature.username);
@@ -136,8 +136,8 @@ mod tests {
         let with_former_password = BTreeSet::from(["shop".to_owned()]);
         let mut all =
             LastSignatures { with_former_password: with_former_password.clone(), ..Default::default() };
-        all.add_of_follower(behind.clone());
-        all.add_of_follower(LastSignatures { with_former_password, ..behind });
+        all.merge_follower(behind.clone());
+        all.merge_follower(LastSignatures { with_former_password, ..behind });
         let kinds = Vec::from_iter(all.signatures.iter().map(|signature| signature.password));
         assert_eq!(kinds, [PasswordKind::Former, PasswordKind::Current]);
     }

@@ -149,9 +149,9 @@ fn a_broken_compressed_registration_is_an_error() {
         assert!(RegisterBrokerBody::decode_for(&whole[..cut], 479, true).is_err(), "{cut}");
     }
     let plain = [0xFF, 0xFF, 0xFF, 0xFF, 1, 2, 3];
-    let lies = crate::message::compress(&plain);
+    let corrupt = crate::message::compress(&plain);
     assert_eq!(
-        RegisterBrokerBody::decode_for(&lies, 479, true),
+        RegisterBrokerBody::decode_for(&corrupt, 479, true),
         Err(BodyError::Register { part: "data version" })
     );
 }

@@ -71,7 +71,7 @@ bodies! {
     }
 
     /// Our own: the open delivery of a lite topic.
-    LiteHolder {
+    LiteDeliveryOwner {
         client_id: String => "clientId",
         /// Its messages that are not acknowledged.
         open: i64 => "open",
@@ -84,7 +84,7 @@ bodies! {
         earliest_unconsumed_timestamp: i64 => "earliestUnconsumedTimestamp",
         group: String => "group",
         /// Our own.
-        holder: Option<LiteHolder> => "holder",
+        holder: Option<LiteDeliveryOwner> => "holder",
         lag_count_top_k: Option<Vec<LiteLagInfo>> => "lagCountTopK",
         lag_timestamp_top_k: Option<Vec<LiteLagInfo>> => "lagTimestampTopK",
         lite_topic: Option<String> => "liteTopic",

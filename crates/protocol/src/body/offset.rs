@@ -70,12 +70,12 @@ bodies! {
 
 impl From<&ResetOffsetBody> for ResetOffsetBodyForC {
     fn from(body: &ResetOffsetBody) -> Self {
-        let of = |(queue, offset): (&MessageQueue, &i64)| MessageQueueForC {
+        let convert = |(queue, offset): (&MessageQueue, &i64)| MessageQueueForC {
             broker_name: queue.broker_name.clone(),
             offset: *offset,
             queue_id: queue.queue_id,
             topic: queue.topic.clone(),
         };
-        Self { offset_table: body.offset_table.iter().map(of).collect() }
+        Self { offset_table: body.offset_table.iter().map(convert).collect() }
     }
 }

@@ -83,27 +83,27 @@ impl RegisterBrokerBody {
         if read.map_or(true, |len| len > max) {
             return Err(BodyError::Inflate { max });
         }
-        let mut left = &plain[..];
+        let mut remaining = &plain[..];
         let mut wrapper = TopicConfigAndMappingSerializeWrapper {
-            data_version: DataVersion::from_json(take_block(&mut left, "data version")?)?,
+            data_version: DataVersion::from_json(take_block(&mut remaining, "data version")?)?,
             ..Default::default()
         };
-        for _ in 0..take_u32(&mut left, "topic count")? {
-            let topic = parse_topic_text(take_block(&mut left, "topic")?)?;
+        for _ in 0..take_u32(&mut remaining, "topic count")? {
+            let topic = parse_topic_text(take_block(&mut remaining, "topic")?)?;
             wrapper.topic_config_table.insert(topic.topic_name.clone(), topic);
         }
-        let filter_server_list = Vec::from_json(take_block(&mut left, "filter servers")?)?;
+        let filter_server_list = Vec::from_json(take_block(&mut remaining, "filter servers")?)?;
         if version >= MAPPING_SECTION_VERSION {
-            wrapper.topic_queue_mapping_info_map = take_mappings(&mut left)?;
+            wrapper.topic_queue_mapping_info_map = take_mappings(&mut remaining)?;
         }
         Ok(Self { filter_server_list, topic_config_serialize_wrapper: wrapper })
     }
 }
 
-fn take_mappings(left: &mut &[u8]) -> Result<BTreeMap<String, Value>, BodyError> {
+fn take_mappings(remaining: &mut &[u8]) -> Result<BTreeMap<String, Value>, BodyError> {
     let mut mappings = BTreeMap::new();
-    for _ in 0..take_u32(left, "mapping count")? {
-        let mapping = crate::json::parse(take_block(left, "mapping")?)?;
+    for _ in 0..take_u32(remaining, "mapping count")? {
+        let mapping = crate::json::parse(take_block(remaining, "mapping")?)?;
         let topic = mapping.field("topic").and_then(Value::as_str).unwrap_or_default().to_owned();
         mappings.insert(topic, mapping);
     }
@@ -151,15 +151,15 @@ fn put_block(block: &[u8], out: &mut BytesMut) {
     out.put_slice(block);
 }
 
-fn take_u32(left: &mut &[u8], part: &'static str) -> Result<u32, BodyError> {
-    let (word, rest) = left.split_first_chunk::<4>().ok_or(BodyError::Register { part })?;
-    *left = rest;
+fn take_u32(remaining: &mut &[u8], part: &'static str) -> Result<u32, BodyError> {
+    let (word, rest) = remaining.split_first_chunk::<4>().ok_or(BodyError::Register { part })?;
+    *remaining = rest;
     Ok(u32::from_be_bytes(*word))
 }
 
-fn take_block<'a>(left: &mut &'a [u8], part: &'static str) -> Result<&'a [u8], BodyError> {
-    let len = take_u32(left, part)? as usize;
-    let (block, rest) = left.split_at_checked(len).ok_or(BodyError::Register { part })?;
-    *left = rest;
+fn take_block<'a>(remaining: &mut &'a [u8], part: &'static str) -> Result<&'a [u8], BodyError> {
+    let len = take_u32(remaining, part)? as usize;
+    let (block, rest) = remaining.split_at_checked(len).ok_or(BodyError::Register { part })?;
+    *remaining = rest;
     Ok(block)
 }

@@ -5,12 +5,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::command::RemotingCommand;
 use crate::error::FrameError;
-use crate::ext_fields::{EXT_FIELDS_MAX, ExtFields, Field, Fields, Piece};
+use crate::ext_fields::{EXT_FIELDS_MAX, ExtFields, FieldList, FieldSpans, Span};
 use crate::language::{LanguageCode, SerializeType};
 
 /// Reads a header.
 pub(super) fn decode(header: Bytes, body: Bytes) -> Result<RemotingCommand, FrameError> {
-    let mut reader = Reader { bytes: &header, at: 0 };
+    let mut reader = HeaderReader { bytes: &header, at: 0 };
     let code = i32::from(reader.i16()?);
     let language = LanguageCode::from_number(i64::from(reader.take(1)?[0]));
     let version = i32::from(reader.i16()?);
@@ -37,26 +37,26 @@ pub(super) fn decode(header: Bytes, body: Bytes) -> Result<RemotingCommand, Fram
 }
 
 fn decode_fields(header: &Bytes, start: usize, len: usize) -> Result<ExtFields, FrameError> {
-    let mut reader = Reader { bytes: &header[..start + len], at: start };
-    let mut pieces = Fields::new();
+    let mut reader = HeaderReader { bytes: &header[..start + len], at: start };
+    let mut spans = FieldList::new();
     let mut is_text = true;
     while reader.at < reader.bytes.len() {
         let key_len = reader.i16()?;
         let key_len = usize::try_from(key_len).map_err(|_| FrameError::Binary { at: reader.at })?;
-        let key = Piece::decoded(reader.at, key_len);
+        let key = Span::decoded(reader.at, key_len);
         is_text &= std::str::from_utf8(reader.take(key_len)?).is_ok();
         let value_len = reader.len()?;
-        let value = Piece::decoded(reader.at, value_len);
+        let value = Span::decoded(reader.at, value_len);
         is_text &= std::str::from_utf8(reader.take(value_len)?).is_ok();
-        if pieces.len() == EXT_FIELDS_MAX {
+        if spans.len() == EXT_FIELDS_MAX {
             return Err(FrameError::ExtFieldsTooMany { max: EXT_FIELDS_MAX });
         }
         // Java reads empty texts back as null, and a null key or value is no field.
         if key_len > 0 && value_len > 0 {
-            pieces.push(Field { key, value });
+            spans.push(FieldSpans { key, value });
         }
     }
-    let fields = ExtFields::over(header.clone(), pieces);
+    let fields = ExtFields::from_decoded(header.clone(), spans);
     if is_text {
         return Ok(fields);
     }
@@ -96,12 +96,12 @@ pub(super) fn encode(command: &RemotingCommand, out: &mut BytesMut) {
 }
 
 /// A cursor that never runs past the end.
-struct Reader<'a> {
+struct HeaderReader<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> HeaderReader<'a> {
     fn take(&mut self, len: usize) -> Result<&'a [u8], FrameError> {
         let error = FrameError::Binary { at: self.at };
         let end = self.at.checked_add(len).ok_or_else(|| error.clone())?;

@@ -73,7 +73,7 @@ fn other_clients_headers_are_read() {
 }
 
 #[test]
-fn escapes_are_undone_where_they_stand() {
+fn escapes_are_decoded_in_place() {
     let header = r#"{"extFields":{"i":"KEYS\u0001a\"b\\\/\n\u0002","\u0061":"\u00e4\u6807\ud83d\ude00","h":"\ud83dx"},"remark":"\t!"}"#;
     let command = decode_json(header).unwrap();
     assert_eq!(command.ext_fields.get("i"), Some("KEYS\u{1}a\"b\\/\n\u{2}"));
@@ -231,14 +231,14 @@ proptest! {
 }
 
 #[test]
-fn an_answer_that_no_peer_would_accept_is_replaced_by_one_that_says_so_and_a_request_by_nothing() {
+fn an_oversized_response_is_replaced_by_an_error_and_an_oversized_request_is_dropped() {
     for serialize_type in [SerializeType::Json, SerializeType::RocketMq] {
-        let fitting = |room: usize| {
-            let mut answer = RemotingCommand::response(ResponseCode::TopicNotExist);
-            (answer.opaque, answer.serialize_type) = (7, serialize_type);
+        let fitting = |excess: usize| {
+            let mut response = RemotingCommand::response(ResponseCode::TopicNotExist);
+            (response.opaque, response.serialize_type) = (7, serialize_type);
             let mut head = BytesMut::new();
-            assert!(encode_head(&answer, 0, &mut head));
-            answer.with_body(vec![1; FRAME_BYTES_MAX - head.len() + room])
+            assert!(encode_head(&response, 0, &mut head));
+            response.with_body(vec![1; FRAME_BYTES_MAX - head.len() + excess])
         };
         let mut out = BytesMut::new();
         encode(&fitting(0), &mut out);

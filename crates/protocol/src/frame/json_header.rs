@@ -4,11 +4,11 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::json_scanner::{Scanned, Scanner};
+use super::json_scanner::{JsonScanner, ScannedValue};
 use crate::command::RemotingCommand;
 use crate::decimal::parse_i64;
 use crate::error::FrameError;
-use crate::ext_fields::{EXT_FIELDS_MAX, ExtFields, FIELDS_USUAL, Field, Fields, Piece};
+use crate::ext_fields::{EXT_FIELDS_MAX, ExtFields, FIELDS_CAPACITY, FieldList, FieldSpans, Span};
 use crate::json::escape_into;
 use crate::language::{LanguageCode, SerializeType};
 
@@ -18,8 +18,8 @@ pub(super) fn decode(mut header: BytesMut, body: Bytes) -> Result<RemotingComman
         // Java replaces what is no UTF-8 instead of refusing the header, and so do we.
         header = BytesMut::from(String::from_utf8_lossy(&header).as_bytes());
     }
-    let mut head = Head { language: LanguageCode::Java, ..Head::default() };
-    let mut scanner = Scanner::new(&mut header);
+    let mut head = HeaderMembers { language: LanguageCode::Java, ..HeaderMembers::default() };
+    let mut scanner = JsonScanner::new(&mut header);
     scanner.open_object()?;
     while let Some(key) = scanner.key()? {
         if scanner.slice(key) == b"extFields" {
@@ -41,7 +41,7 @@ pub(super) fn decode(mut header: BytesMut, body: Bytes) -> Result<RemotingComman
         opaque: head.opaque,
         flag: head.flag,
         remark,
-        ext_fields: ExtFields::over(header, head.fields),
+        ext_fields: ExtFields::from_decoded(header, head.fields),
         serialize_type: SerializeType::Json,
         body,
     })
@@ -49,17 +49,17 @@ pub(super) fn decode(mut header: BytesMut, body: Bytes) -> Result<RemotingComman
 
 /// The members of the header object that mean something.
 #[derive(Default)]
-struct Head {
+struct HeaderMembers {
     code: i32,
     language: LanguageCode,
     version: i32,
     opaque: i32,
     flag: i32,
     remark: Option<(usize, usize)>,
-    fields: Fields,
+    fields: FieldList,
 }
 
-impl Head {
+impl HeaderMembers {
     fn member(&mut self, key: &[u8], value: Value<'_, '_>) -> Result<(), FrameError> {
         match key {
             b"code" => self.code = value.integer()?,
@@ -68,16 +68,16 @@ impl Head {
             b"flag" => self.flag = value.integer()?,
             b"language" => {
                 self.language = match value.value {
-                    Scanned::Text(range) => LanguageCode::from_name(value.scanner.slice(range)),
-                    Scanned::Bare(range) => parse_i64(value.scanner.slice(range))
+                    ScannedValue::Text(range) => LanguageCode::from_name(value.scanner.slice(range)),
+                    ScannedValue::Bare(range) => parse_i64(value.scanner.slice(range))
                         .map_or(LanguageCode::Unknown, LanguageCode::from_number),
-                    Scanned::Null | Scanned::Nested => LanguageCode::Unknown,
+                    ScannedValue::Null | ScannedValue::Nested => LanguageCode::Unknown,
                 }
             }
             b"remark" => {
                 self.remark = match value.value {
-                    Scanned::Text(range) | Scanned::Bare(range) => Some(range),
-                    Scanned::Null | Scanned::Nested => None,
+                    ScannedValue::Text(range) | ScannedValue::Bare(range) => Some(range),
+                    ScannedValue::Null | ScannedValue::Nested => None,
                 }
             }
             _ => {}
@@ -85,21 +85,21 @@ impl Head {
         Ok(())
     }
 
-    fn ext_fields(&mut self, scanner: &mut Scanner<'_>) -> Result<(), FrameError> {
+    fn ext_fields(&mut self, scanner: &mut JsonScanner<'_>) -> Result<(), FrameError> {
         if !scanner.try_open_object()? {
             // null, or something that no client sends: no fields.
             scanner.value()?;
             return Ok(());
         }
-        self.fields.reserve(FIELDS_USUAL);
+        self.fields.reserve(FIELDS_CAPACITY);
         while let Some(key) = scanner.key()? {
-            if let Scanned::Text(value) | Scanned::Bare(value) = scanner.value()? {
+            if let ScannedValue::Text(value) | ScannedValue::Bare(value) = scanner.value()? {
                 if self.fields.len() == EXT_FIELDS_MAX {
                     return Err(FrameError::ExtFieldsTooMany { max: EXT_FIELDS_MAX });
                 }
-                self.fields.push(Field {
-                    key: Piece::decoded(key.0, key.1),
-                    value: Piece::decoded(value.0, value.1),
+                self.fields.push(FieldSpans {
+                    key: Span::decoded(key.0, key.1),
+                    value: Span::decoded(value.0, value.1),
                 });
             }
         }
@@ -110,19 +110,19 @@ impl Head {
 /// The value of a member, and where it began.
 struct Value<'s, 'b> {
     at: usize,
-    value: Scanned,
-    scanner: &'s Scanner<'b>,
+    value: ScannedValue,
+    scanner: &'s JsonScanner<'b>,
 }
 
 impl Value<'_, '_> {
     /// A number, bare or as text; null and a missing member are 0 as in Java.
     fn integer(&self) -> Result<i32, FrameError> {
         match self.value {
-            Scanned::Text(range) | Scanned::Bare(range) => parse_i64(self.scanner.slice(range))
+            ScannedValue::Text(range) | ScannedValue::Bare(range) => parse_i64(self.scanner.slice(range))
                 .and_then(|value| i32::try_from(value).ok())
                 .ok_or(FrameError::Json { at: self.at }),
-            Scanned::Null => Ok(0),
-            Scanned::Nested => Err(FrameError::Json { at: self.at }),
+            ScannedValue::Null => Ok(0),
+            ScannedValue::Nested => Err(FrameError::Json { at: self.at }),
         }
     }
 }

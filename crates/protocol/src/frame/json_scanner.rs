@@ -6,15 +6,15 @@ use crate::byte_search::find_any;
 use crate::error::FrameError;
 
 /// Where a text is: start and length.
-pub(super) type Range = (usize, usize);
+pub(super) type ByteRange = (usize, usize);
 
 /// One scalar value, or the fact that there was none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Scanned {
+pub(super) enum ScannedValue {
     /// A string, without its quotes and unescaped.
-    Text(Range),
+    Text(ByteRange),
     /// A number, `true` or `false`, as written.
-    Bare(Range),
+    Bare(ByteRange),
     /// `null`.
     Null,
     /// An object or array, skipped.
@@ -22,14 +22,14 @@ pub(super) enum Scanned {
 }
 
 /// The cursor.
-pub(super) struct Scanner<'a> {
+pub(super) struct JsonScanner<'a> {
     bytes: &'a mut [u8],
     at: usize,
     /// Whether a member has been read in the object that is open.
     first: bool,
 }
 
-impl<'a> Scanner<'a> {
+impl<'a> JsonScanner<'a> {
     pub(super) fn new(bytes: &'a mut [u8]) -> Self {
         Self { bytes, at: 0, first: true }
     }
@@ -40,7 +40,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// The bytes of a range.
-    pub(super) fn slice(&self, (start, len): Range) -> &[u8] {
+    pub(super) fn slice(&self, (start, len): ByteRange) -> &[u8] {
         &self.bytes[start..start + len]
     }
 
@@ -61,7 +61,7 @@ impl<'a> Scanner<'a> {
 
     /// The next key of the open object, its colon passed; `None` leaves the object.
     #[inline]
-    pub(super) fn key(&mut self) -> Result<Option<Range>, FrameError> {
+    pub(super) fn key(&mut self) -> Result<Option<ByteRange>, FrameError> {
         let mut next = self.peek()?;
         if next == b'}' {
             self.at += 1;
@@ -95,16 +95,16 @@ impl<'a> Scanner<'a> {
 
     /// The next value.
     #[inline]
-    pub(super) fn value(&mut self) -> Result<Scanned, FrameError> {
+    pub(super) fn value(&mut self) -> Result<ScannedValue, FrameError> {
         let value = match self.peek()? {
-            b'"' => Scanned::Text(self.text()?),
+            b'"' => ScannedValue::Text(self.text()?),
             b'{' | b'[' => {
                 self.skip_nested()?;
-                Scanned::Nested
+                ScannedValue::Nested
             }
             b'-' | b'+' | b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' => {
                 let bare = self.bare();
-                if self.slice(bare) == b"null" { Scanned::Null } else { Scanned::Bare(bare) }
+                if self.slice(bare) == b"null" { ScannedValue::Null } else { ScannedValue::Bare(bare) }
             }
             _ => return Err(self.error()),
         };
@@ -113,11 +113,11 @@ impl<'a> Scanner<'a> {
 
     /// Nothing but white space may follow the header object.
     pub(super) fn end(&mut self) -> Result<(), FrameError> {
-        self.skip_white();
+        self.skip_whitespace();
         if self.at == self.bytes.len() { Ok(()) } else { Err(self.error()) }
     }
 
-    fn bare(&mut self) -> Range {
+    fn bare(&mut self) -> ByteRange {
         let start = self.at;
         while let Some(b'-' | b'+' | b'.' | b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z') = self.bytes.get(self.at)
         {
@@ -128,7 +128,7 @@ impl<'a> Scanner<'a> {
 
     /// Reads a string whose opening quote is next.
     #[inline]
-    fn text(&mut self) -> Result<Range, FrameError> {
+    fn text(&mut self) -> Result<ByteRange, FrameError> {
         let start = self.at + 1;
         let end = self.text_end(start)?;
         if self.bytes[end] == b'\\' {
@@ -139,7 +139,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Goes on at the first backslash: `write` follows `read` and never overtakes it.
-    fn text_with_escapes(&mut self, start: usize, first: usize) -> Result<Range, FrameError> {
+    fn text_with_escapes(&mut self, start: usize, first: usize) -> Result<ByteRange, FrameError> {
         let (mut read, mut write) = (first, first);
         loop {
             if self.bytes[read] == b'"' {
@@ -233,17 +233,17 @@ impl<'a> Scanner<'a> {
         // Most headers have no white space at all.
         match self.bytes.get(self.at) {
             Some(next) if *next > b' ' => Ok(*next),
-            _ => self.peek_past_white(),
+            _ => self.peek_after_whitespace(),
         }
     }
 
     #[cold]
-    fn peek_past_white(&mut self) -> Result<u8, FrameError> {
-        self.skip_white();
+    fn peek_after_whitespace(&mut self) -> Result<u8, FrameError> {
+        self.skip_whitespace();
         self.bytes.get(self.at).copied().ok_or_else(|| self.error())
     }
 
-    fn skip_white(&mut self) {
+    fn skip_whitespace(&mut self) {
         while let Some(b' ' | b'\n' | b'\r' | b'\t') = self.bytes.get(self.at) {
             self.at += 1;
         }

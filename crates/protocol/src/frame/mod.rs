@@ -6,7 +6,7 @@
 mod binary_header;
 mod json_header;
 mod json_scanner;
-mod send_answer;
+mod send_response;
 
 use bytes::{Buf, BufMut, BytesMut};
 
@@ -15,13 +15,13 @@ use crate::command::RemotingCommand;
 use crate::error::FrameError;
 use crate::language::SerializeType;
 
-pub use send_answer::SendAnswer;
+pub use send_response::SendResponse;
 
 /// The largest frame, its length word included. Source: RocketMQ `NettySystemConfig` `com.rocketmq.remoting.frameMaxLength`.
 pub const FRAME_BYTES_MAX: usize = 16_777_216;
 
 /// The two words before the header.
-const WORDS_BYTES: usize = 4 + 4;
+const PREFIX_BYTES: usize = 4 + 4;
 
 /// Low bits of the second word: the header's length.
 const HEADER_LEN_MASK: u32 = 0x00FF_FFFF;
@@ -91,17 +91,17 @@ pub fn encode_head(command: &RemotingCommand, body_len: usize, out: &mut BytesMu
 
 fn append_head(command: &RemotingCommand, body_len: usize, out: &mut BytesMut) {
     let start = out.len();
-    out.reserve(WORDS_BYTES + json_header::len_hint(command));
-    out.put_bytes(0, WORDS_BYTES);
+    out.reserve(PREFIX_BYTES + json_header::len_hint(command));
+    out.put_bytes(0, PREFIX_BYTES);
     match command.serialize_type {
         SerializeType::Json => json_header::encode(command, out),
         SerializeType::RocketMq => binary_header::encode(command, out),
     }
-    let header_len = out.len() - start - WORDS_BYTES;
+    let header_len = out.len() - start - PREFIX_BYTES;
     let length = 4 + header_len + body_len;
     let second = u32::from(command.serialize_type.number()) << 24 | header_len as u32;
     out[start..start + 4].copy_from_slice(&(length as u32).to_be_bytes());
-    out[start + 4..start + WORDS_BYTES].copy_from_slice(&second.to_be_bytes());
+    out[start + 4..start + PREFIX_BYTES].copy_from_slice(&second.to_be_bytes());
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use crate::decimal::parse_i64;
 use crate::error::HeaderError;
-use crate::ext_fields::{ExtFields, Piece};
+use crate::ext_fields::{ExtFields, Span};
 use crate::text::Text;
 
 /// Longest value that an error repeats.
@@ -14,7 +14,7 @@ pub(crate) trait FieldValue: Sized {
     const EXPECTED: &'static str;
 
     /// Reads a value.
-    fn read(fields: &ExtFields, piece: Piece) -> Option<Self>;
+    fn read(fields: &ExtFields, span: Span) -> Option<Self>;
     /// Writes a value.
     fn write(&self, key: &'static str, fields: &mut ExtFields);
 }
@@ -50,18 +50,18 @@ impl<T: FieldValue> Field for Option<T> {
 }
 
 fn load_optional<T: FieldValue>(key: &'static str, fields: &ExtFields) -> Result<Option<T>, HeaderError> {
-    fields.piece(key).map(|piece| read_piece(key, fields, piece)).transpose()
+    fields.value_span(key).map(|span| read_span(key, fields, span)).transpose()
 }
 
 /// Reads a value at a known place.
-pub(crate) fn read_piece<T: FieldValue>(
+pub(crate) fn read_span<T: FieldValue>(
     key: &'static str,
     fields: &ExtFields,
-    piece: Piece,
+    span: Span,
 ) -> Result<T, HeaderError> {
-    T::read(fields, piece).ok_or_else(|| HeaderError::Invalid {
+    T::read(fields, span).ok_or_else(|| HeaderError::Invalid {
         field: key,
-        value: String::from_utf8_lossy(fields.bytes(piece)).chars().take(SHOWN_CHARS_MAX).collect(),
+        value: String::from_utf8_lossy(fields.bytes(span)).chars().take(SHOWN_CHARS_MAX).collect(),
         expected: T::EXPECTED,
     })
 }
@@ -69,8 +69,8 @@ pub(crate) fn read_piece<T: FieldValue>(
 impl FieldValue for Text {
     const EXPECTED: &'static str = "text";
 
-    fn read(fields: &ExtFields, piece: Piece) -> Option<Self> {
-        Some(fields.text(piece))
+    fn read(fields: &ExtFields, span: Span) -> Option<Self> {
+        Some(fields.text(span))
     }
 
     fn write(&self, key: &'static str, fields: &mut ExtFields) {
@@ -81,8 +81,8 @@ impl FieldValue for Text {
 impl FieldValue for i32 {
     const EXPECTED: &'static str = "a 32-bit integer";
 
-    fn read(fields: &ExtFields, piece: Piece) -> Option<Self> {
-        parse_i64(fields.bytes(piece)).and_then(|value| Self::try_from(value).ok())
+    fn read(fields: &ExtFields, span: Span) -> Option<Self> {
+        parse_i64(fields.bytes(span)).and_then(|value| Self::try_from(value).ok())
     }
 
     fn write(&self, key: &'static str, fields: &mut ExtFields) {
@@ -93,8 +93,8 @@ impl FieldValue for i32 {
 impl FieldValue for i64 {
     const EXPECTED: &'static str = "a 64-bit integer";
 
-    fn read(fields: &ExtFields, piece: Piece) -> Option<Self> {
-        parse_i64(fields.bytes(piece))
+    fn read(fields: &ExtFields, span: Span) -> Option<Self> {
+        parse_i64(fields.bytes(span))
     }
 
     fn write(&self, key: &'static str, fields: &mut ExtFields) {
@@ -106,8 +106,8 @@ impl FieldValue for i64 {
 impl FieldValue for bool {
     const EXPECTED: &'static str = "true or false";
 
-    fn read(fields: &ExtFields, piece: Piece) -> Option<Self> {
-        Some(fields.bytes(piece).eq_ignore_ascii_case(b"true"))
+    fn read(fields: &ExtFields, span: Span) -> Option<Self> {
+        Some(fields.bytes(span).eq_ignore_ascii_case(b"true"))
     }
 
     fn write(&self, key: &'static str, fields: &mut ExtFields) {
@@ -129,8 +129,8 @@ impl FieldValue for BoundaryType {
     const EXPECTED: &'static str = "LOWER or UPPER";
 
     /// Source: RocketMQ `BoundaryType.getType`: anything but `upper` is `lower`.
-    fn read(fields: &ExtFields, piece: Piece) -> Option<Self> {
-        let is_upper = fields.bytes(piece).eq_ignore_ascii_case(b"upper");
+    fn read(fields: &ExtFields, span: Span) -> Option<Self> {
+        let is_upper = fields.bytes(span).eq_ignore_ascii_case(b"upper");
         Some(if is_upper { Self::Upper } else { Self::Lower })
     }
 

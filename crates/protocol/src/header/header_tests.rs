@@ -47,7 +47,7 @@ fn both_spellings_of_a_send_are_one_header() {
     assert_eq!(SendMessageRequestHeader::decode(&v1), Ok(header.clone()));
     assert_eq!(SendMessageRequestHeader::decode(&v2), Ok(header.clone()));
     for fields in [&v1, &v2] {
-        let view = SendMessageView::of(fields).unwrap();
+        let view = SendMessageView::parse(fields).unwrap();
         assert_eq!((view.topic, view.properties), ("TopicA", Some("a\u{1}b\u{2}")));
         let mut again = ExtFields::new();
         let owned = SendMessageRequestHeader {
@@ -61,7 +61,10 @@ fn both_spellings_of_a_send_are_one_header() {
         owned.encode(&mut again);
         assert_eq!(again, v2);
     }
-    assert_eq!(SendMessageView::of(&ExtFields::new()), Err(HeaderError::Missing { field: "producerGroup" }));
+    assert_eq!(
+        SendMessageView::parse(&ExtFields::new()),
+        Err(HeaderError::Missing { field: "producerGroup" })
+    );
 }
 
 #[test]
@@ -82,7 +85,7 @@ fn cpp_booleans_are_false_instead_of_an_error() {
 }
 
 #[test]
-fn defaults_stand_in_for_missing_fields() {
+fn missing_fields_get_their_defaults() {
     let header = GetMaxOffsetRequestHeader::decode(&fields(&[("topic", "T"), ("queueId", "1")])).unwrap();
     assert!(header.committed);
     let search = [("topic", "T"), ("queueId", "1"), ("timestamp", "5"), ("boundaryType", "upper")];

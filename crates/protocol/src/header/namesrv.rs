@@ -2,7 +2,7 @@
 
 use super::field::headers;
 use crate::text::Text;
-use crate::{RemotingCommand, RequestCode, own_fields};
+use crate::{RemotingCommand, RequestCode, trireme_fields};
 
 /// The field in which a broker registers its zone, and a client names its own. Source: RocketMQ 5.3.3 `MixAll.ZONE_NAME`.
 pub const ZONE_NAME: &str = "__ZONE_NAME";
@@ -12,7 +12,7 @@ pub const ZONE_NAME: &str = "__ZONE_NAME";
 pub fn route_request(topic: &str) -> RemotingCommand {
     let header = GetRouteInfoRequestHeader { topic: topic.into(), accept_standard_json_only: Some(true) };
     RemotingCommand::request_with(RequestCode::GetRouteInfoByTopic, &header)
-        .with_ext(own_fields::REAL_LEADER, "true")
+        .with_ext(trireme_fields::REAL_LEADER, "true")
 }
 
 headers! {

@@ -1,9 +1,9 @@
 //! Sending: the two spellings of one request header (V1 with full names, V2 with one letter each), and its response.
 
-use super::field::{FieldValue, headers, read_piece};
+use super::field::{FieldValue, headers, read_span};
 use crate::command::Header;
 use crate::error::HeaderError;
-use crate::ext_fields::{ExtFields, Piece};
+use crate::ext_fields::{ExtFields, Span};
 use crate::text::Text;
 
 /// SEND_MESSAGE, SEND_MESSAGE_V2, SEND_BATCH_MESSAGE, SEND_REPLY_MESSAGE and SEND_REPLY_MESSAGE_V2.
@@ -48,7 +48,7 @@ pub type SendMessageView<'a> = SendMessageFields<&'a str>;
 
 /// Where the fields of one request are.
 #[derive(Default)]
-struct Pieces([Option<Piece>; 14]);
+struct SendFieldSpans([Option<Span>; 14]);
 
 const V1_NAMES: [&str; 14] = [
     "producerGroup",
@@ -70,13 +70,13 @@ const V1_NAMES: [&str; 14] = [
 const V2_NAMES: [&str; 14] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "n"];
 
 /// The usual bytes of the names of V2, and of the values that are no texts.
-const OTHER_BYTES: usize = 64;
+const NON_TEXT_BYTES_HINT: usize = 64;
 
-impl Pieces {
+impl SendFieldSpans {
     /// One pass over the fields, instead of one search for each name.
     fn find(fields: &ExtFields) -> Self {
-        let mut pieces = Self::default();
-        for (key, piece) in fields.iter_pieces() {
+        let mut spans = Self::default();
+        for (key, span) in fields.iter_spans() {
             let at = match key {
                 [letter @ b'a'..=b'n'] => usize::from(letter - b'a'),
                 [_] => continue,
@@ -85,13 +85,13 @@ impl Pieces {
                     None => continue,
                 },
             };
-            pieces.0[at] = Some(piece);
+            spans.0[at] = Some(span);
         }
-        pieces
+        spans
     }
 
     fn optional<T: FieldValue>(&self, at: usize, fields: &ExtFields) -> Result<Option<T>, HeaderError> {
-        self.0[at].map(|piece| read_piece(V1_NAMES[at], fields, piece)).transpose()
+        self.0[at].map(|span| read_span(V1_NAMES[at], fields, span)).transpose()
     }
 
     fn required<T: FieldValue>(&self, at: usize, fields: &ExtFields) -> Result<T, HeaderError> {
@@ -105,7 +105,7 @@ fn missing(at: usize) -> HeaderError {
 
 impl Header for SendMessageRequestHeader {
     fn decode(fields: &ExtFields) -> Result<Self, HeaderError> {
-        Self::read(fields, |piece| fields.text(piece))
+        Self::read(fields, |span| fields.text(span))
     }
 
     fn encode(&self, fields: &mut ExtFields) {
@@ -115,47 +115,48 @@ impl Header for SendMessageRequestHeader {
 
 impl<'a> SendMessageView<'a> {
     /// Reads the header as `decode` does, without taking hold of the frame's memory for each text.
-    pub fn of(fields: &'a ExtFields) -> Result<Self, HeaderError> {
-        Self::read(fields, |piece| fields.str(piece))
+    pub fn parse(fields: &'a ExtFields) -> Result<Self, HeaderError> {
+        Self::read(fields, |span| fields.str(span))
     }
 
     /// The ext fields of SEND_MESSAGE_V2 with this header, in memory that is allocated once.
     pub fn to_fields(&self) -> ExtFields {
         let texts =
             [self.producer_group, self.topic, self.default_topic, self.properties.unwrap_or_default()];
-        let mut fields = ExtFields::with_room(OTHER_BYTES + texts.map(str::len).iter().sum::<usize>());
+        let mut fields =
+            ExtFields::with_capacity(NON_TEXT_BYTES_HINT + texts.map(str::len).iter().sum::<usize>());
         self.write(&V2_NAMES, |name, value| fields.append(name, value));
         fields
     }
 
-    /// The topic and the properties as [`SendMessageView::of`] reads them, also where the rest of the header cannot be read. What is
+    /// The topic and the properties as [`SendMessageView::parse`] reads them, also where the rest of the header cannot be read. What is
     /// missing is empty.
     pub fn topic_and_properties(fields: &'a ExtFields) -> (&'a str, &'a str) {
-        let pieces = Pieces::find(fields);
-        let text = |at: usize| pieces.0[at].map(|piece| fields.str(piece)).unwrap_or_default();
+        let spans = SendFieldSpans::find(fields);
+        let text = |at: usize| spans.0[at].map(|span| fields.str(span)).unwrap_or_default();
         (text(1), text(8))
     }
 }
 
 impl<T> SendMessageFields<T> {
-    fn read(fields: &ExtFields, text: impl Fn(Piece) -> T) -> Result<Self, HeaderError> {
-        let pieces = Pieces::find(fields);
-        let required = |at: usize| pieces.0[at].map(&text).ok_or_else(|| missing(at));
+    fn read(fields: &ExtFields, text: impl Fn(Span) -> T) -> Result<Self, HeaderError> {
+        let spans = SendFieldSpans::find(fields);
+        let required = |at: usize| spans.0[at].map(&text).ok_or_else(|| missing(at));
         Ok(Self {
             producer_group: required(0)?,
             topic: required(1)?,
             default_topic: required(2)?,
-            default_topic_queue_nums: pieces.required(3, fields)?,
-            queue_id: pieces.required(4, fields)?,
-            sys_flag: pieces.required(5, fields)?,
-            born_timestamp: pieces.required(6, fields)?,
-            flag: pieces.required(7, fields)?,
-            properties: pieces.0[8].map(&text),
-            reconsume_times: pieces.optional(9, fields)?,
-            unit_mode: pieces.optional(10, fields)?,
-            max_reconsume_times: pieces.optional(11, fields)?,
-            batch: pieces.optional(12, fields)?,
-            broker_name: pieces.0[13].map(&text),
+            default_topic_queue_nums: spans.required(3, fields)?,
+            queue_id: spans.required(4, fields)?,
+            sys_flag: spans.required(5, fields)?,
+            born_timestamp: spans.required(6, fields)?,
+            flag: spans.required(7, fields)?,
+            properties: spans.0[8].map(&text),
+            reconsume_times: spans.optional(9, fields)?,
+            unit_mode: spans.optional(10, fields)?,
+            max_reconsume_times: spans.optional(11, fields)?,
+            batch: spans.optional(12, fields)?,
+            broker_name: spans.0[13].map(&text),
         })
     }
 

@@ -35,7 +35,7 @@ fn fastjsons_own_texts_are_read_and_written_back() {
 }
 
 #[test]
-fn what_clients_write_beside_json_is_forgiven() {
+fn nonstandard_json_of_clients_is_accepted() {
     for (text, read) in [
         ("{a:1,'b':'x',}", r#"{"a":1,"b":"x"}"#),
         (" [1,,2,] \n", "[1,2]"),
@@ -49,7 +49,7 @@ fn what_clients_write_beside_json_is_forgiven() {
 }
 
 #[test]
-fn rubbish_is_an_error_with_its_place() {
+fn invalid_json_is_an_error_with_its_position() {
     for text in [
         "",
         "{",
@@ -92,6 +92,6 @@ fn the_standard_dialect_quotes_every_key_and_escapes_beyond_ascii() {
 }
 
 #[test]
-fn what_is_no_utf8_is_replaced() {
+fn invalid_utf8_is_replaced() {
     assert_eq!(parse(b"\"a\xFFb\""), Ok(Value::String("a\u{FFFD}b".into())));
 }

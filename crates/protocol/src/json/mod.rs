@@ -9,7 +9,7 @@ mod value;
 mod write;
 
 pub(crate) use escape::escape_into;
-pub use parse::{DEPTH_MAX, Member, VALUES_MAX, parse, parse_file};
+pub use parse::{DEPTH_MAX, ObjectMember, VALUES_MAX, parse, parse_file};
 pub use types::{Json, JsonKey};
 pub(crate) use types::{read_member, read_object_key, write_object_key};
 pub use value::Value;

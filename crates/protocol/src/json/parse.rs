@@ -18,17 +18,20 @@ const OBJECT_BYTES_MIN: usize = 10;
 
 /// Reads one value and nothing after it but white space. Bytes that are no UTF-8 are replaced.
 pub fn parse(text: &[u8]) -> Result<Value, BodyError> {
-    Parser::new(text, None).whole()
+    JsonParser::new(text, None).parse_document()
 }
 
 /// The same for a file, which may have comments. `keep` sees each member that has a name, and may leave it out.
-pub fn parse_file(text: &[u8], mut keep: impl FnMut(Member<'_>) -> bool) -> Result<Value, BodyError> {
-    Parser::new(text, Some(&mut keep)).whole()
+pub fn parse_file(
+    text: &[u8],
+    mut member_filter: impl FnMut(ObjectMember<'_>) -> bool,
+) -> Result<Value, BodyError> {
+    JsonParser::new(text, Some(&mut member_filter)).parse_document()
 }
 
 /// A member of an object in a file.
 #[derive(Debug, Clone, Copy)]
-pub struct Member<'a> {
+pub struct ObjectMember<'a> {
     /// Its name.
     pub name: &'a str,
     /// Its value.
@@ -37,12 +40,12 @@ pub struct Member<'a> {
     pub at: usize,
 }
 
-type Keep<'a> = &'a mut dyn FnMut(Member<'_>) -> bool;
+type MemberFilter<'a> = &'a mut dyn FnMut(ObjectMember<'_>) -> bool;
 
-struct Parser<'a> {
+struct JsonParser<'a> {
     text: &'a [u8],
     /// Only a file has one.
-    keep: Option<Keep<'a>>,
+    member_filter: Option<MemberFilter<'a>>,
     at: usize,
     depth: usize,
     values: usize,
@@ -50,14 +53,14 @@ struct Parser<'a> {
     has_reference: bool,
 }
 
-impl<'a> Parser<'a> {
-    fn new(text: &'a [u8], keep: Option<Keep<'a>>) -> Self {
-        Self { text, keep, at: 0, depth: 0, values: 0, objects: 0, has_reference: false }
+impl<'a> JsonParser<'a> {
+    fn new(text: &'a [u8], member_filter: Option<MemberFilter<'a>>) -> Self {
+        Self { text, member_filter, at: 0, depth: 0, values: 0, objects: 0, has_reference: false }
     }
 
-    fn whole(mut self) -> Result<Value, BodyError> {
+    fn parse_document(mut self) -> Result<Value, BodyError> {
         let value = self.value()?;
-        self.skip_white();
+        self.skip_whitespace();
         if self.at != self.text.len() {
             return Err(self.error());
         }
@@ -130,8 +133,10 @@ impl<'a> Parser<'a> {
                     self.at += 1;
                     self.has_reference |= key.as_str() == Some("$ref");
                     let value = self.value()?;
-                    let visit = self.keep.as_mut().zip(key.as_str());
-                    if visit.is_none_or(|(keep, name)| keep(Member { name, value: &value, at })) {
+                    let visit = self.member_filter.as_mut().zip(key.as_str());
+                    if visit.is_none_or(|(member_filter, name)| {
+                        member_filter(ObjectMember { name, value: &value, at })
+                    }) {
                         members.push((key, value));
                     }
                     if !matches!(self.peek()?, b',' | b'}') {
@@ -267,19 +272,19 @@ impl<'a> Parser<'a> {
     }
 
     fn peek(&mut self) -> Result<u8, BodyError> {
-        self.skip_white();
+        self.skip_whitespace();
         self.text.get(self.at).copied().ok_or_else(|| self.error())
     }
 
     /// A comment without an end is not skipped, so the error names its beginning.
-    fn skip_white(&mut self) {
+    fn skip_whitespace(&mut self) {
         loop {
             self.at += match &self.text[self.at..] {
                 [b' ' | b'\n' | b'\r' | b'\t' | 0x0B | 0x0C, ..] => 1,
-                [b'/', b'/', rest @ ..] if self.keep.is_some() => {
+                [b'/', b'/', rest @ ..] if self.member_filter.is_some() => {
                     2 + rest.iter().take_while(|byte| !b"\r\n".contains(byte)).count()
                 }
-                [b'/', b'*', rest @ ..] if self.keep.is_some() => {
+                [b'/', b'*', rest @ ..] if self.member_filter.is_some() => {
                     let Some(end) = rest.windows(2).position(|pair| pair == b"*/") else { return };
                     end + 4
                 }

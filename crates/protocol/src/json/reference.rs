@@ -7,24 +7,24 @@ use crate::error::BodyError;
 use std::collections::HashMap;
 
 /// An object that a reference multiplies counts as so many values.
-const OBJECT_COPIES: usize = 8;
+const OBJECT_COPY_COST: usize = 8;
 
 /// Replaces every reference by a copy of what it names in the text as it came.
 pub(super) fn resolve(root: Value) -> Result<Value, BodyError> {
-    let mut resolver = Resolver { root: &root, copies: 0, looks: 0, indexes: HashMap::new() };
+    let mut resolver = RefResolver { root: &root, copies: 0, steps_taken: 0, indexes: HashMap::new() };
     resolver.copy(&root, true)
 }
 
-struct Resolver<'a> {
+struct RefResolver<'a> {
     root: &'a Value,
     copies: usize,
     /// Steps of paths, and members that were looked at to find where they lead.
-    looks: usize,
+    steps_taken: usize,
     /// Of the objects that paths led through, by where they are in memory.
-    indexes: HashMap<*const Value, Index<'a>>,
+    indexes: HashMap<*const Value, MemberIndex<'a>>,
 }
 
-impl<'a> Resolver<'a> {
+impl<'a> RefResolver<'a> {
     /// A copy; inside of what a reference named, other references stay `null`, so that the copy always ends.
     fn copy(&mut self, value: &Value, follow: bool) -> Result<Value, BodyError> {
         self.count_copy(value, follow)?;
@@ -54,7 +54,7 @@ impl<'a> Resolver<'a> {
     fn count_copy(&mut self, value: &Value, follow: bool) -> Result<(), BodyError> {
         self.copies += match value {
             Value::String(text) if !follow => 1 + text.len() / size_of::<Value>(),
-            Value::Object(_) if !follow => OBJECT_COPIES,
+            Value::Object(_) if !follow => OBJECT_COPY_COST,
             _ => 1,
         };
         if self.copies > VALUES_MAX { Err(BodyError::TooLarge { max: VALUES_MAX }) } else { Ok(()) }
@@ -75,7 +75,7 @@ impl<'a> Resolver<'a> {
 
     /// One step of a path.
     fn step(&mut self, at: &'a Value, step: &str) -> Result<Option<&'a Value>, BodyError> {
-        self.look(1)?;
+        self.count_steps(1)?;
         match at {
             Value::Array(items) => {
                 let number = step.strip_suffix(']').and_then(|number| number.parse::<usize>().ok());
@@ -87,31 +87,35 @@ impl<'a> Resolver<'a> {
     }
 
     /// The index of an object, made when a path first leads through it.
-    fn index(&mut self, object: &'a Value, members: &'a [(Value, Value)]) -> Result<&Index<'a>, BodyError> {
+    fn index(
+        &mut self,
+        object: &'a Value,
+        members: &'a [(Value, Value)],
+    ) -> Result<&MemberIndex<'a>, BodyError> {
         let at = std::ptr::from_ref(object);
         if !self.indexes.contains_key(&at) {
-            self.look(members.len())?;
+            self.count_steps(members.len())?;
         }
-        Ok(self.indexes.entry(at).or_insert_with(|| Index::new(members)))
+        Ok(self.indexes.entry(at).or_insert_with(|| MemberIndex::new(members)))
     }
 
     /// Counts steps and members that are looked at, as values are counted.
-    fn look(&mut self, count: usize) -> Result<(), BodyError> {
-        self.looks += count;
-        if self.looks > VALUES_MAX { Err(BodyError::TooLarge { max: VALUES_MAX }) } else { Ok(()) }
+    fn count_steps(&mut self, count: usize) -> Result<(), BodyError> {
+        self.steps_taken += count;
+        if self.steps_taken > VALUES_MAX { Err(BodyError::TooLarge { max: VALUES_MAX }) } else { Ok(()) }
     }
 }
 
 /// The members of one object by name. A hundred thousand topics may refer to the map of one: without this, each of their
 /// references would look through all of them.
-struct Index<'a> {
+struct MemberIndex<'a> {
     /// Of members with one name the last, as [`Value::get`] has it.
     named: HashMap<&'a str, &'a Value>,
     /// The first key that is an object.
     object_key: Option<&'a Value>,
 }
 
-impl<'a> Index<'a> {
+impl<'a> MemberIndex<'a> {
     fn new(members: &'a [(Value, Value)]) -> Self {
         let named = members.iter().filter_map(|(key, value)| Some((key.as_str()?, value))).collect();
         let is_object = |key: &&Value| matches!(key, Value::Object(_)) && reference(key).is_none();
@@ -180,22 +184,22 @@ mod tests {
     fn a_long_text_cannot_be_multiplied_without_end() {
         for named in [r#"["TEXT"]"#, r#"{"TEXT":1}"#, r#""TEXT""#] {
             let named = named.replace("TEXT", &"x".repeat(100_000));
-            let within = format!(r#"{{"a":{named},"b":[{}]}}"#, r#"{"$ref":"$.a"},"#.repeat(10));
-            assert!(parse(within.as_bytes()).is_ok());
-            let beyond = format!(r#"{{"a":{named},"b":[{}]}}"#, r#"{"$ref":"$.a"},"#.repeat(1000));
-            assert_eq!(parse(beyond.as_bytes()), Err(BodyError::TooLarge { max: VALUES_MAX }));
+            let below_limit = format!(r#"{{"a":{named},"b":[{}]}}"#, r#"{"$ref":"$.a"},"#.repeat(10));
+            assert!(parse(below_limit.as_bytes()).is_ok());
+            let above_limit = format!(r#"{{"a":{named},"b":[{}]}}"#, r#"{"$ref":"$.a"},"#.repeat(1000));
+            assert_eq!(parse(above_limit.as_bytes()), Err(BodyError::TooLarge { max: VALUES_MAX }));
         }
     }
 
     #[test]
-    fn following_paths_cannot_go_on_without_end() {
+    fn the_cost_of_following_paths_is_bounded() {
         // Each path leads through thirty arrays.
         let deep = format!("{}1{}", "[".repeat(30), "]".repeat(30));
         let reference = format!(r#"{{"$ref":"$.d{}"}},"#, "[0]".repeat(30));
-        let within = format!(r#"{{"d":{deep},"r":[{}]}}"#, reference.repeat(10_000));
-        assert!(parse(within.as_bytes()).is_ok());
-        let beyond = format!(r#"{{"d":{deep},"r":[{}]}}"#, reference.repeat(110_000));
-        assert_eq!(parse(beyond.as_bytes()), Err(BodyError::TooLarge { max: VALUES_MAX }));
+        let below_limit = format!(r#"{{"d":{deep},"r":[{}]}}"#, reference.repeat(10_000));
+        assert!(parse(below_limit.as_bytes()).is_ok());
+        let above_limit = format!(r#"{{"d":{deep},"r":[{}]}}"#, reference.repeat(110_000));
+        assert_eq!(parse(above_limit.as_bytes()), Err(BodyError::TooLarge { max: VALUES_MAX }));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use crate::error::MessageError;
-use crate::properties::{PROPERTIES_BYTES_MAX, text_of};
+use crate::properties::{PROPERTIES_BYTES_MAX, to_text_lossy};
 
 /// Everything but body and properties: size, magic, crc, flag, body length, properties length.
 const FIXED_BYTES: usize = 4 + 4 + 4 + 4 + 4 + 2;
@@ -44,33 +44,33 @@ pub fn encode_batch_message(message: &BatchMessage<'_>, out: &mut BytesMut) -> R
 
 /// The messages of a batch body; after an error the iteration ends.
 pub fn batch_messages(body: &[u8]) -> impl Iterator<Item = Result<BatchMessage<'_>, MessageError>> {
-    let mut left = body;
+    let mut remaining = body;
     std::iter::from_fn(move || {
-        if left.is_empty() {
+        if remaining.is_empty() {
             return None;
         }
-        let read = take(&mut left).and_then(|(flag, body, properties)| {
+        let read = take_message(&mut remaining).and_then(|(flag, body, properties)| {
             let properties =
                 std::str::from_utf8(properties).map_err(|_| MessageError::Text { part: "properties" })?;
             Ok(BatchMessage { flag, body, properties })
         });
-        Some(read.inspect_err(|_| left = &[]))
+        Some(read.inspect_err(|_| remaining = &[]))
     })
 }
 
-/// The same batch with the properties of each message as [text](text_of), as those of a single message arrive.
-pub fn batch_with_text(mut body: &[u8]) -> Result<BytesMut, MessageError> {
+/// The same batch with the properties of each message as [text](to_text_lossy), as those of a single message arrive.
+pub fn batch_with_utf8_properties(mut body: &[u8]) -> Result<BytesMut, MessageError> {
     let mut out = BytesMut::with_capacity(body.len());
     while !body.is_empty() {
-        let (flag, body, properties) = take(&mut body)?;
-        encode_batch_message(&BatchMessage { flag, body, properties: &text_of(properties) }, &mut out)?;
+        let (flag, body, properties) = take_message(&mut body)?;
+        encode_batch_message(&BatchMessage { flag, body, properties: &to_text_lossy(properties) }, &mut out)?;
     }
     Ok(out)
 }
 
 /// Takes the first message off a batch: its flag, its body and its properties.
-fn take<'a>(left: &mut &'a [u8]) -> Result<(i32, &'a [u8], &'a [u8]), MessageError> {
-    let bytes = *left;
+fn take_message<'a>(remaining: &mut &'a [u8]) -> Result<(i32, &'a [u8], &'a [u8]), MessageError> {
+    let bytes = *remaining;
     let word = |at: usize| {
         bytes.get(at..at + 4).and_then(|word| word.first_chunk::<4>()).map(|word| i32::from_be_bytes(*word))
     };
@@ -93,7 +93,7 @@ fn take<'a>(left: &mut &'a [u8]) -> Result<(i32, &'a [u8], &'a [u8]), MessageErr
     if usize::try_from(properties_len) != Ok(properties.len()) {
         return Err(part("properties", i64::from(properties_len)));
     }
-    *left = rest;
+    *remaining = rest;
     Ok((flag, &record[20..body_end], properties))
 }
 
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_batch_is_an_error_and_then_ends() {
+    fn a_truncated_batch_is_an_error_and_then_ends() {
         let mut body = BytesMut::new();
         encode_batch_message(&BatchMessage { flag: 7, body: b"one", properties: "a\u{1}b\u{2}" }, &mut body)
             .unwrap();

@@ -13,7 +13,7 @@ use data_encoding::HEXLOWER;
 use super::encode::{QUEUE_OFFSET_AT, SYS_FLAG_AT};
 
 /// The room that the log's writer fills in.
-pub(super) const ROOM: &[u8; CHECKSUM_BYTES] = b"\x01#\x01----------\x01--------\x02";
+pub(super) const PLACEHOLDER: &[u8; CHECKSUM_BYTES] = b"\x01#\x01----------\x01--------\x02";
 /// What the checksum adds to a record.
 pub const CHECKSUM_BYTES: usize = 23;
 
@@ -23,7 +23,7 @@ const CRC_DIGITS: Range<usize> = 14..22;
 
 /// Where the parts of a record are.
 #[derive(Debug, Clone)]
-pub struct RecordParts {
+pub struct RecordLayout {
     /// The body, which has a checksum of its own.
     pub body: Range<usize>,
     /// Where the properties begin.
@@ -34,22 +34,22 @@ pub struct RecordParts {
 #[inline]
 pub fn has_checksum(properties: &[u8], position: u64) -> bool {
     let name = 1..CRC_DIGITS.start;
-    properties.len() >= CHECKSUM_BYTES && properties[name.clone()] == text_of(position, 0)[name]
+    properties.len() >= CHECKSUM_BYTES && properties[name.clone()] == format_checksum(position, 0)[name]
 }
 
 /// Fills in the checksum of the record at `position`, if the record has room for it. No other field may change afterwards, except the
 /// queue offset.
-pub fn fill_checksum(record: &mut [u8], parts: &RecordParts, position: u64) {
-    if record[parts.properties_at..].starts_with(ROOM) {
-        let text = text_of(position, crc_of(record, parts));
+pub fn fill_checksum(record: &mut [u8], parts: &RecordLayout, position: u64) {
+    if record[parts.properties_at..].starts_with(PLACEHOLDER) {
+        let text = format_checksum(position, record_crc(record, parts));
         record[parts.properties_at..][..CHECKSUM_BYTES].copy_from_slice(&text);
     }
 }
 
 /// Whether a record matches the checksum that [`has_checksum`] has found. If one bit of the digits differs, only the checksum is damaged.
-pub fn matches_checksum(record: &[u8], parts: &RecordParts, position: u64) -> bool {
+pub fn matches_checksum(record: &[u8], parts: &RecordLayout, position: u64) -> bool {
     let stored = &record[parts.properties_at..][..CHECKSUM_BYTES];
-    let expected = text_of(position, crc_of(record, parts));
+    let expected = format_checksum(position, record_crc(record, parts));
     let wrong_bits =
         |range: Range<usize>| range.map(|at| (stored[at] ^ expected[at]).count_ones()).sum::<u32>();
     *stored == expected || (wrong_bits(0..CHECKSUM_BYTES) == 1 && wrong_bits(CRC_DIGITS) == 1)
@@ -57,7 +57,7 @@ pub fn matches_checksum(record: &[u8], parts: &RecordParts, position: u64) -> bo
 
 /// How many bytes of these properties are a checksum, of any position, or the room for one.
 #[inline]
-pub(super) fn len_in(properties: &[u8]) -> usize {
+pub(super) fn prefix_len(properties: &[u8]) -> usize {
     match properties.first_chunk::<CHECKSUM_BYTES>() {
         Some([1, between @ .., 2]) if !between.contains(&2) => CHECKSUM_BYTES,
         _ => 0,
@@ -65,7 +65,7 @@ pub(super) fn len_in(properties: &[u8]) -> usize {
 }
 
 /// The CRC leaves out the body and the two offsets. A reader knows both offsets, and corrects them.
-fn crc_of(record: &[u8], parts: &RecordParts) -> u32 {
+fn record_crc(record: &[u8], parts: &RecordLayout) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(&record[..QUEUE_OFFSET_AT]);
     crc.update(&record[SYS_FLAG_AT..parts.body.start]);
@@ -75,8 +75,8 @@ fn crc_of(record: &[u8], parts: &RecordParts) -> u32 {
 }
 
 #[inline]
-fn text_of(position: u64, crc: u32) -> [u8; CHECKSUM_BYTES] {
-    let mut text = *ROOM;
+fn format_checksum(position: u64, crc: u32) -> [u8; CHECKSUM_BYTES] {
+    let mut text = *PLACEHOLDER;
     HEXLOWER.encode_mut(&position.to_be_bytes()[3..], &mut text[POSITION_DIGITS]);
     HEXLOWER.encode_mut(&crc.to_be_bytes(), &mut text[CRC_DIGITS]);
     text

@@ -83,7 +83,7 @@ impl<'a> MessageFields<'a> {
 
     /// A copy of a stored message for another queue, with everything that a message keeps there. It has only
     /// [`MessageView::properties`]: to keep all, replace them by [`MessageView::all_properties`].
-    pub fn copy_of(
+    pub fn from_stored(
         original: &MessageView<'a>,
         topic: &'a str,
         queue_id: i32,
@@ -141,21 +141,21 @@ pub fn encode_record(fields: &MessageFields<'_>, out: &mut BytesMut) -> Result<u
 /// The same with room for the checksum that the log's writer fills in, unless the properties are too long for that.
 pub fn encode_with_checksum(fields: &MessageFields<'_>, out: &mut BytesMut) -> Result<usize, MessageError> {
     // A client may send the properties of a stored message as they are.
-    let properties = &fields.properties[checksum::len_in(fields.properties.as_bytes())..];
+    let properties = &fields.properties[checksum::prefix_len(fields.properties.as_bytes())..];
     let fields = MessageFields { properties, ..*fields };
-    let has_room = fields.properties_len() + CHECKSUM_BYTES <= PROPERTIES_BYTES_MAX;
-    let room: &[u8] = if has_room { checksum::ROOM } else { &[] };
-    encode(&fields, room, out)
+    let checksum_fits = fields.properties_len() + CHECKSUM_BYTES <= PROPERTIES_BYTES_MAX;
+    let placeholder: &[u8] = if checksum_fits { checksum::PLACEHOLDER } else { &[] };
+    encode(&fields, placeholder, out)
 }
 
 /// Appends one record whose properties begin with `room`.
-fn encode(fields: &MessageFields<'_>, room: &[u8], out: &mut BytesMut) -> Result<usize, MessageError> {
-    let len = record_len(fields)? + room.len();
+fn encode(fields: &MessageFields<'_>, placeholder: &[u8], out: &mut BytesMut) -> Result<usize, MessageError> {
+    let len = record_len(fields)? + placeholder.len();
     out.reserve(len);
     let start = out.len();
     let mut head = [0; HEAD_BYTES_MAX];
-    let mut left = &mut head[..];
-    let rest = &mut left;
+    let mut remaining = &mut head[..];
+    let rest = &mut remaining;
     put(rest, &(len as u32).to_be_bytes());
     put(rest, &(if fields.is_v2() { MAGIC_V2 } else { MAGIC_V1 }).to_be_bytes());
     put(rest, &body_crc(fields.body).to_be_bytes());
@@ -170,7 +170,7 @@ fn encode(fields: &MessageFields<'_>, room: &[u8], out: &mut BytesMut) -> Result
     put(rest, &fields.reconsume_times.to_be_bytes());
     put(rest, &fields.prepared_transaction_offset.to_be_bytes());
     put(rest, &(fields.body.len() as i32).to_be_bytes());
-    let unused = left.len();
+    let unused = remaining.len();
     out.put_slice(&head[..HEAD_BYTES_MAX - unused]);
     out.put_slice(fields.body);
     if fields.is_v2() {
@@ -179,8 +179,8 @@ fn encode(fields: &MessageFields<'_>, room: &[u8], out: &mut BytesMut) -> Result
         out.put_u8(fields.topic.len() as u8);
     }
     out.put_slice(fields.topic.as_bytes());
-    out.put_u16((room.len() + fields.properties_len()) as u16);
-    out.put_slice(room);
+    out.put_u16((placeholder.len() + fields.properties_len()) as u16);
+    out.put_slice(placeholder);
     out.put_slice(fields.properties.as_bytes());
     if fields.needs_separator() {
         out.put_u8(PROPERTY_SEPARATOR as u8);
@@ -192,9 +192,9 @@ fn encode(fields: &MessageFields<'_>, room: &[u8], out: &mut BytesMut) -> Result
 
 /// Puts bytes at the front of what is left of the head.
 fn put(rest: &mut &mut [u8], bytes: &[u8]) {
-    let (here, left) = std::mem::take(rest).split_at_mut(bytes.len());
+    let (here, remaining) = std::mem::take(rest).split_at_mut(bytes.len());
     here.copy_from_slice(bytes);
-    *rest = left;
+    *rest = remaining;
 }
 
 /// Fills in the fields that only the log knows. `record` begins at the record's first byte; it may be longer.
@@ -207,7 +207,7 @@ pub fn patch_record(record: &mut [u8], queue_offset: u64, physical_offset: u64, 
 }
 
 /// Sets the queue and the queue offset that a stored message bears.
-pub fn patch_place(record: &mut [u8], queue_id: i32, queue_offset: u64) {
+pub fn patch_queue_position(record: &mut [u8], queue_id: i32, queue_offset: u64) {
     record[QUEUE_ID_AT..QUEUE_ID_AT + 4].copy_from_slice(&queue_id.to_be_bytes());
     record[QUEUE_OFFSET_AT..QUEUE_OFFSET_AT + 8].copy_from_slice(&queue_offset.to_be_bytes());
 }

@@ -69,7 +69,7 @@ proptest! {
         hosts in (any_host(), any_host()),
         numbers in any::<(i32, i32, i32, i64, i32, i64)>(),
         properties in "([a-z]{1,5}\u{1}[a-z]{1,9}\u{2}){0,5}",
-        places in any::<(u64, u64, i64)>(),
+        patched in any::<(u64, u64, i64)>(),
     ) {
         let (queue_id, flag, sys_flag, born_timestamp, reconsume_times, prepared_transaction_offset) = numbers;
         let (born_host, store_host) = hosts;
@@ -80,11 +80,11 @@ proptest! {
         let mut out = BytesMut::from(&b"before"[..]);
         let len = encode_record(&fields, &mut out).unwrap();
         prop_assert_eq!(out.len(), 6 + len);
-        patch_record(&mut out[6..], places.0, places.1, places.2);
+        patch_record(&mut out[6..], patched.0, patched.1, patched.2);
         out.put_slice(b"after");
         let view = MessageView::parse(&out[6..]).unwrap();
         prop_assert_eq!(view.bytes.len(), len);
-        prop_assert_eq!((view.queue_offset, view.physical_offset, view.store_timestamp), places);
+        prop_assert_eq!((view.queue_offset, view.physical_offset, view.store_timestamp), patched);
         prop_assert_eq!((view.queue_id, view.flag, view.reconsume_times), (queue_id, flag, reconsume_times));
         prop_assert_eq!((view.born_host, view.store_host), (born_host, store_host));
         prop_assert_eq!((view.born_timestamp, view.prepared_transaction_offset), (born_timestamp, prepared_transaction_offset));

@@ -60,7 +60,7 @@ impl MessageExt {
         let view = MessageView::parse(bytes)?;
         let body = bytes.slice_ref(view.body);
         let body =
-            if view.sys_flag & sys_flag::COMPRESSED == 0 { body } else { expand(&body, view.sys_flag)? };
+            if view.sys_flag & sys_flag::COMPRESSED == 0 { body } else { decompress(&body, view.sys_flag)? };
         Ok(Self {
             topic: view.topic.to_owned(),
             queue_id: view.queue_id,
@@ -132,7 +132,7 @@ pub fn compress(body: &[u8]) -> Vec<u8> {
     compressed
 }
 
-fn expand(body: &[u8], sys_flag: i32) -> Result<Bytes, MessageError> {
+fn decompress(body: &[u8], sys_flag: i32) -> Result<Bytes, MessageError> {
     let error = MessageError::Inflate { len: body.len(), max: BODY_BYTES_MAX };
     // Source: RocketMQ `CompressionType`.
     let reader: Box<dyn Read + '_> = match sys_flag::compression(sys_flag) {
@@ -144,10 +144,10 @@ fn expand(body: &[u8], sys_flag: i32) -> Result<Bytes, MessageError> {
         },
         other => return Err(MessageError::Compression(other)),
     };
-    let mut expanded = Vec::new();
-    let read = reader.take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut expanded);
+    let mut decompressed = Vec::new();
+    let read = reader.take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut decompressed);
     match read {
-        Ok(len) if len <= BODY_BYTES_MAX => Ok(Bytes::from(expanded)),
+        Ok(len) if len <= BODY_BYTES_MAX => Ok(Bytes::from(decompressed)),
         _ => Err(error),
     }
 }
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compressed_body_is_expanded() {
+    fn a_compressed_body_is_decompressed() {
         let body = b"hello hello hello hello hello".repeat(100);
         for zlib in [0, 0x300] {
             let message = MessageExt::decode(&stored(&compress(&body), sys_flag::COMPRESSED | zlib)).unwrap();
@@ -186,7 +186,7 @@ mod tests {
 
     /// Bytes from the reference implementations: `lz4.frame.compress(b"hello " * 20)`, `zstandard.ZstdCompressor().compress(…)`.
     #[test]
-    fn bodies_that_javas_producers_compress_in_other_ways_are_expanded() {
+    fn lz4_and_zstd_bodies_are_decompressed() {
         let lz4 = "04224d186840780000000000000081100000006f68656c6c6f2006005a50656c6c6f2000000000";
         let zstd = "28b52ffd00586d00003068656c6c6f2001002f692902";
         for (kind, digits) in [(0x100, lz4), (0x200, zstd)] {
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_expands_without_end_is_refused() {
+    fn a_decompression_bomb_is_refused() {
         let bomb = compress(&vec![0; BODY_BYTES_MAX + 1]);
         assert!(matches!(MessageExt::decode(&stored(&bomb, 1)), Err(MessageError::Inflate { .. })));
     }

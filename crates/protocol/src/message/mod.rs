@@ -8,11 +8,11 @@ mod ext;
 mod head;
 mod view;
 
-pub use batch::{BatchMessage, batch_messages, batch_with_text, encode_batch_message};
-pub use checksum::{CHECKSUM_BYTES, RecordParts, fill_checksum, has_checksum, matches_checksum};
+pub use batch::{BatchMessage, batch_messages, batch_with_utf8_properties, encode_batch_message};
+pub use checksum::{CHECKSUM_BYTES, RecordLayout, fill_checksum, has_checksum, matches_checksum};
 pub use encode::{
-    MessageFields, encode_record, encode_with_checksum, patch_place, patch_reconsume_times, patch_record,
-    physical_offset, record_len,
+    MessageFields, encode_record, encode_with_checksum, patch_queue_position, patch_reconsume_times,
+    patch_record, physical_offset, record_len,
 };
 pub use ext::{BODY_BYTES_MAX, MessageExt, compress, decode_all, decode_each};
 pub use head::{

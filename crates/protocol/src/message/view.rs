@@ -70,7 +70,7 @@ impl<'a> MessageView<'a> {
         if len < RECORD_BYTES_MIN {
             return Err(MessageError::Part { len, part: "record", claimed: i64::from(claimed) });
         }
-        let mut reader = Reader { bytes: &bytes[..len], at: 4 };
+        let mut reader = RecordReader { bytes: &bytes[..len], at: 4 };
         let magic = reader.u32()?;
         if magic != MAGIC_V1 && magic != MAGIC_V2 {
             return Err(MessageError::Magic { magic });
@@ -97,7 +97,7 @@ impl<'a> MessageView<'a> {
         let topic = reader.text("topic", topic_len)?;
         let properties_len = i64::from(reader.u16()? as i16);
         let with_checksum = reader.part("properties", properties_len)?;
-        let checksum_bytes = checksum::len_in(with_checksum);
+        let checksum_bytes = checksum::prefix_len(with_checksum);
         let property_bytes = &with_checksum[checksum_bytes..];
         let properties = properties::text_parts(property_bytes).next().unwrap_or_default();
         if reader.at != len {
@@ -127,13 +127,13 @@ impl<'a> MessageView<'a> {
 
     /// Reads all records that follow one another; after an error the iteration ends.
     pub fn iter(bytes: &'a [u8]) -> impl Iterator<Item = Result<Self, MessageError>> {
-        let mut left = bytes;
+        let mut remaining = bytes;
         std::iter::from_fn(move || {
-            if left.is_empty() {
+            if remaining.is_empty() {
                 return None;
             }
-            let parsed = Self::parse(left);
-            left = parsed.as_ref().map_or(&[], |view| &left[view.bytes.len()..]);
+            let parsed = Self::parse(remaining);
+            remaining = parsed.as_ref().map_or(&[], |view| &remaining[view.bytes.len()..]);
             Some(parsed)
         })
     }
@@ -156,12 +156,12 @@ impl<'a> MessageView<'a> {
         properties::text_parts(self.property_bytes).filter_map(|text| properties::get(text, name)).last()
     }
 
-    /// The text of all properties; see [`properties::text_of`].
+    /// The text of all properties; see [`properties::to_text_lossy`].
     pub fn all_properties(&self) -> Cow<'a, str> {
         if self.properties.len() == self.property_bytes.len() {
             return Cow::Borrowed(self.properties);
         }
-        properties::text_of(self.property_bytes)
+        properties::to_text_lossy(self.property_bytes)
     }
 
     /// The value of `TAGS`.
@@ -176,7 +176,7 @@ impl<'a> MessageView<'a> {
 
     /// Where the half message lies that this message commits, when it commits a transaction. A message that a consumer sent back
     /// keeps the flag, but commits nothing.
-    pub fn committed_half(&self) -> Option<u64> {
+    pub fn committed_half_offset(&self) -> Option<u64> {
         let commits = sys_flag::transaction(self.sys_flag) == sys_flag::TRANSACTION_COMMIT;
         if commits && self.reconsume_times == 0 {
             u64::try_from(self.prepared_transaction_offset).ok()
@@ -192,12 +192,12 @@ impl<'a> MessageView<'a> {
 }
 
 /// A cursor over exactly one record.
-struct Reader<'a> {
+struct RecordReader<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> RecordReader<'a> {
     fn part(&mut self, part: &'static str, claimed: i64) -> Result<&'a [u8], MessageError> {
         let taken =
             usize::try_from(claimed).ok().and_then(|len| self.bytes.get(self.at..self.at.checked_add(len)?));
@@ -212,7 +212,8 @@ impl<'a> Reader<'a> {
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], MessageError> {
         let parts = MessageError::Sum { len: self.bytes.len(), parts: self.at + N };
-        let taken = self.bytes.get(self.at..).and_then(|left| left.first_chunk::<N>()).ok_or(parts)?;
+        let taken =
+            self.bytes.get(self.at..).and_then(|remaining| remaining.first_chunk::<N>()).ok_or(parts)?;
         self.at += N;
         Ok(*taken)
     }

@@ -5,74 +5,74 @@ use std::fmt;
 use super::facts::ReplicaFacts;
 
 /// `mqbroker` as deploy/systemd/mqbroker.service runs it. The file is optional there.
-const AS_SERVICE: &str = "{ [ ! -e /etc/default/mqbroker ] || . /etc/default/mqbroker; } && runuser -u trireme -- mqbroker \
+const SERVICE_COMMAND: &str = "{ [ ! -e /etc/default/mqbroker ] || . /etc/default/mqbroker; } && runuser -u trireme -- mqbroker \
      ${MQBROKER_OPTIONS:--c /etc/trireme/broker.conf --defaultNamesrvAddr 127.0.0.1:9876}";
 /// What a replica reports instead of a secret in its options.
-const MASK: &str = "******";
+const SECRET_MASK: &str = "******";
 
 /// Why a group, or one replica, does not serve, and what to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diagnosis {
     /// The kind of trouble.
-    pub cause: Cause,
+    pub cause: DiagnosisCause,
     /// The trouble in words.
-    pub why: String,
+    pub reason: String,
     /// The next step. It deletes nothing.
-    pub step: Step,
+    pub step: RecoveryStep,
     /// What the stores hold that the step moves away, unless the group is known to have all of it.
-    pub set_aside: Option<String>,
+    pub moved_data: Option<String>,
     /// The step instead, if that one is impossible. Only the operator knows whether a machine will return.
     pub last_resort: Option<LastResort>,
 }
 
 /// The kinds of trouble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cause {
+pub enum DiagnosisCause {
     /// No replica belongs to a group yet.
-    Unfounded,
+    NotBootstrapped,
     /// Too few voters run with their stores.
     NoMajority,
     /// Enough voters run, and too few are sure to have every acknowledged entry.
     EntriesInDoubt,
     /// A log is damaged, and no running replica has a copy.
-    Damaged,
+    Corrupt,
     /// A name server knows another group of this name, or a later generation.
     NameRefused,
     /// The replicas run, and do not reach each other.
-    CutOff,
+    Partitioned,
     /// No replica that could lead has sound queues and the whole log.
     Unfit,
     /// Nothing is known to prevent an election.
     Electing,
     /// This replica takes no part in its group.
-    Outside,
+    NotParticipating,
     /// The group serves with fewer voters than are configured.
     TooFewVoters,
 }
 
 /// Something that an operator does.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
+pub struct RecoveryStep {
     /// In words.
-    pub what: String,
+    pub description: String,
     /// The commands, in order.
-    pub commands: Vec<Command>,
+    pub commands: Vec<ShellCommand>,
 }
 
 /// A step that gives messages up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LastResort {
     /// When it is right.
-    pub only_if: String,
+    pub condition: String,
     /// The step.
-    pub step: Step,
+    pub step: RecoveryStep,
     /// What it loses.
-    pub loses: String,
+    pub data_loss: String,
 }
 
 /// A line for a shell.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Command {
+pub struct ShellCommand {
     /// The machine on which it has to run, if that matters.
     pub host: Option<String>,
     /// The line.
@@ -80,28 +80,36 @@ pub struct Command {
 }
 
 impl Diagnosis {
-    pub(super) fn new(cause: Cause, why: impl Into<String>, step: Step) -> Self {
-        Self { cause, why: why.into(), step, set_aside: None, last_resort: None }
+    pub(super) fn new(cause: DiagnosisCause, reason: impl Into<String>, step: RecoveryStep) -> Self {
+        Self { cause, reason: reason.into(), step, moved_data: None, last_resort: None }
     }
 
-    pub(super) fn setting_aside(self, content: impl Into<String>) -> Self {
-        Self { set_aside: Some(content.into()), ..self }
+    pub(super) fn with_moved_data(self, content: impl Into<String>) -> Self {
+        Self { moved_data: Some(content.into()), ..self }
     }
 
-    pub(super) fn or(self, only_if: impl Into<String>, step: Step, loses: impl Into<String>) -> Self {
-        Self { last_resort: Some(LastResort { only_if: only_if.into(), step, loses: loses.into() }), ..self }
+    pub(super) fn with_last_resort(
+        self,
+        condition: impl Into<String>,
+        step: RecoveryStep,
+        data_loss: impl Into<String>,
+    ) -> Self {
+        Self {
+            last_resort: Some(LastResort { condition: condition.into(), step, data_loss: data_loss.into() }),
+            ..self
+        }
     }
 
     /// What to do, for a tool that prints the commands apart.
     pub fn advice(&self) -> String {
-        self.advice_with(|step| step.what.clone())
+        self.advice_with(|step| step.description.clone())
     }
 
-    fn advice_with(&self, text: impl Fn(&Step) -> String) -> String {
-        let last_resort = self.last_resort.as_ref().map(|LastResort { only_if, step, loses }| {
-            format!(" Only if {only_if}: {}. That loses {loses}.", text(step))
+    fn advice_with(&self, text: impl Fn(&RecoveryStep) -> String) -> String {
+        let last_resort = self.last_resort.as_ref().map(|LastResort { condition, step, data_loss }| {
+            format!(" Only if {condition}: {}. That loses {data_loss}.", text(step))
         });
-        let cost = match &self.set_aside {
+        let cost = match &self.moved_data {
             Some(content) => format!("Keep what you move away: it may be the only copy of {content}"),
             None => "That loses nothing".to_owned(),
         };
@@ -111,20 +119,23 @@ impl Diagnosis {
 
 impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}. Next step: {}", self.why, self.advice_with(Step::to_string))
+        write!(f, "{}. Next step: {}", self.reason, self.advice_with(RecoveryStep::to_string))
     }
 }
 
-impl Step {
-    pub(super) fn new(what: impl Into<String>, commands: impl IntoIterator<Item = Command>) -> Self {
-        Self { what: what.into(), commands: commands.into_iter().collect() }
+impl RecoveryStep {
+    pub(super) fn new(
+        description: impl Into<String>,
+        commands: impl IntoIterator<Item = ShellCommand>,
+    ) -> Self {
+        Self { description: description.into(), commands: commands.into_iter().collect() }
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for RecoveryStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)?;
-        for (at, Command { host, line }) in self.commands.iter().enumerate() {
+        f.write_str(&self.description)?;
+        for (at, ShellCommand { host, line }) in self.commands.iter().enumerate() {
             write!(f, "{} `{line}`", if at == 0 { ":" } else { ", then" })?;
             host.iter().try_for_each(|host| write!(f, " on {host}"))?;
         }
@@ -132,72 +143,73 @@ impl fmt::Display for Step {
     }
 }
 
-impl Command {
-    pub(super) fn on(address: &str, line: impl Into<String>) -> Self {
+impl ShellCommand {
+    pub(super) fn on_host(address: &str, line: impl Into<String>) -> Self {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         Self { host: Some(host.to_owned()), line: line.into() }
     }
 
     pub(super) fn mqadmin(words: &[&str]) -> Self {
-        let words = Vec::from_iter(words.iter().map(|word| quoted(word)));
+        let words = Vec::from_iter(words.iter().map(|word| shell_quote(word)));
         Self { host: None, line: format!("mqadmin {}", words.join(" ")) }
     }
 }
 
 impl ReplicaFacts {
     /// The value of `-b` for this replica.
-    pub(super) fn target(&self) -> String {
+    pub(super) fn admin_address(&self) -> String {
         if self.address.is_empty() { format!("ADDRESS_OF_n{}", self.node) } else { self.address.clone() }
     }
 
     /// What its store holds.
-    pub(super) fn content(&self) -> String {
+    pub(super) fn describe_store(&self) -> String {
         let group = if self.identity.id == 0 { "its group".to_owned() } else { self.identity.to_string() };
         let end = self.last.map(|last| format!(", up to entry {}", last.index)).unwrap_or_default();
         format!("the messages, topics and offsets of {group}{end}")
     }
 
     /// A step for which this replica must not run.
-    pub(super) fn while_stopped(&self, what: &str, line: Option<String>) -> Step {
+    pub(super) fn offline_step(&self, description: &str, line: Option<String>) -> RecoveryStep {
         let address = self.peer(self.node).map_or(&self.address, |peer| &peer.address);
         let command = line.map(|line| match self.options {
             None => format!("systemctl stop mqbroker && {line}; systemctl start mqbroker"),
             Some(_) => line,
         });
-        let what = format!("stop n{}, {what}, and start it again", self.node);
-        Step::new(what, command.map(|line| Command::on(address, line)))
+        let description = format!("stop n{}, {description}, and start it again", self.node);
+        RecoveryStep::new(description, command.map(|line| ShellCommand::on_host(address, line)))
     }
 
     /// The step that makes this store the beginning of a new group.
-    pub(super) fn take_over(&self) -> Step {
+    pub(super) fn take_over_step(&self) -> RecoveryStep {
         let program = match &self.options {
-            None => AS_SERVICE.to_owned(),
+            None => SERVICE_COMMAND.to_owned(),
             Some(options) => {
-                options.iter().fold("mqbroker".to_owned(), |line, word| line + " " + &quoted(word))
+                options.iter().fold("mqbroker".to_owned(), |line, word| line + " " + &shell_quote(word))
             }
         };
-        let more = if self.is_damaged() { " --salvage" } else { "" };
-        let line = format!("{program} --beginNewGroup --brokerName {}{more}", quoted(&self.broker));
-        let secrets = if line.contains(MASK) {
-            format!(" (write its secrets in place of {MASK})")
+        let salvage_option = if self.is_corrupt() { " --salvage" } else { "" };
+        let line =
+            format!("{program} --beginNewGroup --brokerName {}{salvage_option}", shell_quote(&self.broker));
+        let secrets = if line.contains(SECRET_MASK) {
+            format!(" (write its secrets in place of {SECRET_MASK})")
         } else {
             String::new()
         };
-        self.while_stopped(&format!("begin a new group from its store{secrets}"), Some(line))
+        self.offline_step(&format!("begin a new group from its store{secrets}"), Some(line))
     }
 
     /// The step after which this replica copies the log of its group.
-    pub(super) fn move_store_away(&self) -> Step {
+    pub(super) fn move_store_step(&self) -> RecoveryStep {
         // The directory stays: it may be a mount point or a link, and the broker may be unable to create it.
-        let moved = |path: &String| format!(r#"mv {0}/* "$(mktemp -d {0}.old-XXXXXX)""#, quoted(path));
+        let moved = |path: &String| format!(r#"mv {0}/* "$(mktemp -d {0}.old-XXXXXX)""#, shell_quote(path));
         let line = self.directories.iter().map(moved).reduce(|first, next| format!("{first} && {next}"));
-        self.while_stopped("move its store away to a disk with room for it", line)
+        self.offline_step("move its store away to a disk with room for it", line)
     }
 }
 
 /// A word that a shell passes on unchanged.
-pub fn quoted(word: &str) -> String {
-    let is_plain = |one: char| one.is_ascii_alphanumeric() || "%+,-./:=@_".contains(one);
+pub fn shell_quote(word: &str) -> String {
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || "%+,-./:=@_".contains(character);
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();
     }
@@ -205,13 +217,13 @@ pub fn quoted(word: &str) -> String {
 }
 
 /// `n0, n1 and n2`.
-pub(super) fn names(nodes: impl IntoIterator<Item = u64>) -> String {
+pub(super) fn node_list(nodes: impl IntoIterator<Item = u64>) -> String {
     let mut nodes = Vec::from_iter(nodes);
     nodes.sort_unstable();
-    listed(nodes.into_iter().map(|node| format!("n{node}")))
+    join_with_and(nodes.into_iter().map(|node| format!("n{node}")))
 }
 
-pub(super) fn listed(items: impl IntoIterator<Item = String>) -> String {
+pub(super) fn join_with_and(items: impl IntoIterator<Item = String>) -> String {
     let mut items = Vec::from_iter(items);
     let last = items.pop().unwrap_or_default();
     if items.is_empty() { last } else { format!("{} and {last}", items.join(", ")) }

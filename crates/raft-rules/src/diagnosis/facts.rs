@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::identity::{GroupIdentity, LogEnd, Mark};
-use crate::known_group::Objection;
+use crate::identity::{CommitPoint, GroupIdentity, LogEnd};
+use crate::known_group::ClaimObjection;
 
 /// A group as one replica sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,15 +34,17 @@ pub struct ReplicaFacts {
     /// Its group, as far as it knows.
     pub identity: GroupIdentity,
     /// Whether it belongs to that group.
-    pub place: Place,
+    #[serde(rename = "place")]
+    pub membership: MembershipStatus,
     /// What it does there.
-    pub activity: Activity,
+    pub activity: ReplicaActivity,
     /// For how long it has been waiting.
     pub waited_ms: u64,
     /// Its last sound entry, also behind damage.
     pub last: Option<LogEnd>,
     /// Whether its log holds only an attempt to found the group, of which nothing is known to be committed.
-    pub is_founding: bool,
+    #[serde(rename = "is_founding")]
+    pub is_bootstrapping: bool,
     /// Whether its store has joined an import, and has yet to meet the imported one.
     pub awaits_import: bool,
     /// Whether it does not vote, because it may lack entries that it acknowledged.
@@ -52,20 +54,22 @@ pub struct ReplicaFacts {
     /// Whether it is retired, and the replica that has taken over may still need entries from it.
     pub supplies_repairs: Option<bool>,
     /// Damage that no member has repaired.
-    pub damage: Option<Damage>,
+    #[serde(rename = "damage")]
+    pub corruption: Option<LogCorruption>,
     /// Why it would not serve as a leader.
-    pub unfit: Option<Unfit>,
+    pub unfit: Option<UnfitReason>,
     /// The last committed entry that the name servers saw.
-    pub witnessed: Option<Mark>,
+    #[serde(rename = "witnessed")]
+    pub known_commit: Option<CommitPoint>,
     /// The name server that refuses it, and why.
-    pub objection: Option<(String, Objection)>,
+    pub objection: Option<(String, ClaimObjection)>,
     /// The members of its group and the peers of its configuration, itself included.
-    pub peers: Vec<Peer>,
+    pub peers: Vec<PeerFacts>,
 }
 
 /// Whether a replica belongs to the group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Place {
+pub enum MembershipStatus {
     /// It has the store by which the group knows it.
     #[default]
     Member,
@@ -85,7 +89,7 @@ pub enum Place {
 
 /// What a replica does.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Activity {
+pub enum ReplicaActivity {
     /// It hears from no leader.
     #[default]
     Waits,
@@ -102,7 +106,7 @@ pub enum Activity {
 /// The first damage in a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Damage {
+pub struct LogCorruption {
     /// Where it begins.
     pub position: u64,
     /// Whether another member has had the entry, and has no intact copy either.
@@ -111,7 +115,7 @@ pub struct Damage {
 
 /// Why a replica serves nothing from its store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Unfit {
+pub enum UnfitReason {
     /// It lacks the first segments of its group's log.
     Incomplete,
     /// Its queues or tables differ from another replica's.
@@ -121,7 +125,7 @@ pub enum Unfit {
 /// A member or a configured peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Peer {
+pub struct PeerFacts {
     /// Its node.
     pub node: u64,
     /// Its Raft address.
@@ -133,40 +137,48 @@ pub struct Peer {
     /// Whether it stays without one.
     pub is_standby: bool,
     /// What came of the last call.
-    pub contact: Contact,
+    pub contact: PeerContact,
 }
 
 /// What came of a call to a peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Contact {
+pub enum PeerContact {
     /// There was none.
     #[default]
-    Unasked,
+    #[serde(rename = "Unasked")]
+    NotContacted,
     /// It answers.
-    Answers,
+    #[serde(rename = "Answers")]
+    Reachable,
     /// It cannot be reached.
-    Silent,
+    #[serde(rename = "Silent")]
+    Unreachable,
     /// It refuses the call, because it has another value of this setting.
     Differs(String),
 }
 
 impl GroupView {
     /// Joins the views of several replicas into that of the most recent member. What a replica says of itself counts first.
-    pub fn joined(views: &[Self]) -> Option<Self> {
-        let rank = |one: &&ReplicaFacts| {
-            (one.place == Place::Member, one.place != Place::Retired, one.identity.generation, one.recency())
+    pub fn merge(views: &[Self]) -> Option<Self> {
+        let rank = |replica: &&ReplicaFacts| {
+            (
+                replica.membership == MembershipStatus::Member,
+                replica.membership != MembershipStatus::Retired,
+                replica.identity.generation,
+                replica.recency(),
+            )
         };
         let own = views.iter().map(|view| &view.own).max_by_key(rank)?.clone();
-        let is_of_group = |view: &&Self| {
-            let theirs = view.own.identity;
-            theirs.id == 0
-                || (!theirs.differs_from(own.identity) && theirs.generation == own.identity.generation)
+        let is_same_group = |view: &&Self| {
+            let remote = view.own.identity;
+            remote.id == 0
+                || (!remote.differs_from(own.identity) && remote.generation == own.identity.generation)
         };
-        let views = views.iter().filter(is_of_group);
+        let views = views.iter().filter(is_same_group);
         let mut others: Vec<ReplicaFacts> = Vec::new();
-        for one in views.clone().map(|view| &view.own).chain(views.flat_map(|view| &view.others)) {
-            if one.node != own.node && others.iter().all(|known| known.node != one.node) {
-                others.push(one.clone());
+        for replica in views.clone().map(|view| &view.own).chain(views.flat_map(|view| &view.others)) {
+            if replica.node != own.node && others.iter().all(|known| known.node != replica.node) {
+                others.push(replica.clone());
             }
         }
         Some(Self { own, others })
@@ -180,8 +192,8 @@ impl GroupView {
 
 impl ReplicaFacts {
     /// Whether its log has damage that no member has repaired.
-    pub fn is_damaged(&self) -> bool {
-        self.damage.is_some() || self.activity == Activity::AwaitsRepair
+    pub fn is_corrupt(&self) -> bool {
+        self.corruption.is_some() || self.activity == ReplicaActivity::AwaitsRepair
     }
 
     /// Adds the peers of its configuration. Their addresses replace those in the log.
@@ -189,18 +201,18 @@ impl ReplicaFacts {
         for (node, address) in configured {
             match self.peers.iter_mut().find(|peer| peer.node == node) {
                 Some(peer) => peer.address = address,
-                None => self.peers.push(Peer { node, address, ..Peer::default() }),
+                None => self.peers.push(PeerFacts { node, address, ..PeerFacts::default() }),
             }
         }
         self.peers.sort_by_key(|peer| peer.node);
     }
 
-    pub(super) fn peer(&self, node: u64) -> Option<&Peer> {
+    pub(super) fn peer(&self, node: u64) -> Option<&PeerFacts> {
         self.peers.iter().find(|peer| peer.node == node)
     }
 
     /// Greater for the replica from which a group loses less.
     pub(super) fn recency(&self) -> impl Ord + use<> {
-        (self.last, !self.is_damaged(), self.unfit.is_none(), std::cmp::Reverse(self.node))
+        (self.last, !self.is_corrupt(), self.unfit.is_none(), std::cmp::Reverse(self.node))
     }
 }

@@ -4,11 +4,14 @@
 
 mod advice;
 mod facts;
-mod of_group;
-mod of_replica;
+mod group;
+mod replica;
 #[cfg(test)]
 mod tests;
 
-pub use advice::{Cause, Command, Diagnosis, LastResort, Step, quoted};
-pub use facts::{Activity, Contact, Damage, GroupView, Peer, Place, ReplicaFacts, Unfit};
-pub use of_group::diagnose;
+pub use advice::{Diagnosis, DiagnosisCause, LastResort, RecoveryStep, ShellCommand, shell_quote};
+pub use facts::{
+    GroupView, LogCorruption, MembershipStatus, PeerContact, PeerFacts, ReplicaActivity, ReplicaFacts,
+    UnfitReason,
+};
+pub use group::diagnose;

@@ -1,16 +1,16 @@
 //! The choice of the step. The tests of `mqadmin doctor` run the steps.
 
 use super::*;
-use crate::{GroupIdentity, LogEnd, Mark, Objection};
+use crate::{ClaimObjection, CommitPoint, GroupIdentity, LogEnd};
 
 /// A member of a group with that many voters, whose log ends at `index`.
 fn member(voters: u64, node: u64, index: u64) -> ReplicaFacts {
-    let peer = |node| Peer {
+    let peer = |node| PeerFacts {
         node,
         address: format!("mq{node}:2"),
         is_member: true,
         is_voter: true,
-        ..Peer::default()
+        ..PeerFacts::default()
     };
     ReplicaFacts {
         broker: "a".to_owned(),
@@ -23,16 +23,20 @@ fn member(voters: u64, node: u64, index: u64) -> ReplicaFacts {
     }
 }
 
-fn doubted(facts: ReplicaFacts) -> ReplicaFacts {
+fn in_doubt(facts: ReplicaFacts) -> ReplicaFacts {
     ReplicaFacts { may_lack_entries: true, ..facts }
 }
 
-fn damaged(facts: ReplicaFacts) -> ReplicaFacts {
-    ReplicaFacts { activity: Activity::AwaitsRepair, damage: Some(Damage::default()), ..facts }
+fn corrupt(facts: ReplicaFacts) -> ReplicaFacts {
+    ReplicaFacts {
+        activity: ReplicaActivity::AwaitsRepair,
+        corruption: Some(LogCorruption::default()),
+        ..facts
+    }
 }
 
 /// The cause and the commands of the last resort, on which all these replicas must agree.
-fn agreed(replicas: &[ReplicaFacts]) -> (Cause, String) {
+fn agreed_last_resort(replicas: &[ReplicaFacts]) -> (DiagnosisCause, String) {
     let seen_by = |at: usize| {
         let mut others = replicas.to_vec();
         let Diagnosis { cause, last_resort, .. } =
@@ -44,25 +48,32 @@ fn agreed(replicas: &[ReplicaFacts]) -> (Cause, String) {
     seen_by(0)
 }
 
-fn take_over(node: u64, more: &str) -> String {
-    format!("mqbroker -c '/my files/{node}' --beginNewGroup --brokerName a{more}")
+fn take_over(node: u64, extra_options: &str) -> String {
+    format!("mqbroker -c '/my files/{node}' --beginNewGroup --brokerName a{extra_options}")
 }
 
 #[test]
-fn a_take_over_begins_from_the_most_recent_log_even_if_it_is_damaged() {
-    assert_eq!(agreed(&[member(5, 0, 7), member(5, 1, 9)]), (Cause::NoMajority, take_over(1, "")));
-    let ahead = damaged(member(3, 1, 9));
-    assert_eq!(agreed(&[member(3, 0, 7), ahead.clone()]), (Cause::Damaged, take_over(1, " --salvage")));
-    assert_eq!(agreed(&[member(3, 0, 9), ahead]), (Cause::Damaged, take_over(0, "")));
+fn a_take_over_starts_from_the_most_recent_log_even_if_it_is_corrupt() {
+    assert_eq!(
+        agreed_last_resort(&[member(5, 0, 7), member(5, 1, 9)]),
+        (DiagnosisCause::NoMajority, take_over(1, ""))
+    );
+    let ahead = corrupt(member(3, 1, 9));
+    assert_eq!(
+        agreed_last_resort(&[member(3, 0, 7), ahead.clone()]),
+        (DiagnosisCause::Corrupt, take_over(1, " --salvage"))
+    );
+    assert_eq!(agreed_last_resort(&[member(3, 0, 9), ahead]), (DiagnosisCause::Corrupt, take_over(0, "")));
 }
 
 #[test]
-fn a_forgotten_standby_is_added_without_a_vote_and_the_replacement_of_a_voter_with_one() {
-    let leader = ReplicaFacts { activity: Activity::Serves, ..member(3, 0, 9) };
+fn an_unlisted_standby_is_added_without_a_vote_and_the_replacement_of_a_voter_with_one() {
+    let leader = ReplicaFacts { activity: ReplicaActivity::Serves, ..member(3, 0, 9) };
     for (configured, is_standby) in
         [(&[0, 1, 2, 3, 4, 5][..], true), (&[0, 1, 2, 3], true), (&[0, 1, 3], false)]
     {
-        let mut own = ReplicaFacts { place: Place::NotAMember, last: None, ..member(0, 3, 0) };
+        let mut own =
+            ReplicaFacts { membership: MembershipStatus::NotAMember, last: None, ..member(0, 3, 0) };
         own.add_configured(configured.iter().map(|node| (*node, format!("mq{node}:2"))));
         let advice =
             |others| diagnose(&GroupView { own: own.clone(), others }).unwrap().step.commands[0].line.clone();
@@ -75,12 +86,13 @@ fn a_forgotten_standby_is_added_without_a_vote_and_the_replacement_of_a_voter_wi
 }
 
 #[test]
-fn a_replica_that_lists_a_lost_voter_beside_itself_replaces_it() {
-    let leader = ReplicaFacts { activity: Activity::Serves, ..member(3, 0, 9) };
+fn a_replica_that_lists_both_itself_and_a_lost_voter_replaces_that_voter() {
+    let leader = ReplicaFacts { activity: ReplicaActivity::Serves, ..member(3, 0, 9) };
     for (listed, is_standby) in [(4, false), (6, true)] {
-        let mut own = ReplicaFacts { place: Place::NotAMember, last: None, ..member(0, 3, 0) };
+        let mut own =
+            ReplicaFacts { membership: MembershipStatus::NotAMember, last: None, ..member(0, 3, 0) };
         own.add_configured((0..listed).map(|node| (node, format!("mq{node}:2"))));
-        own.peers[2].contact = Contact::Silent;
+        own.peers[2].contact = PeerContact::Unreachable;
         let step = diagnose(&GroupView { own, others: vec![leader.clone()] }).unwrap().step;
         assert_eq!(step.commands[0].line.ends_with("--standby"), is_standby, "{listed}");
     }
@@ -88,63 +100,71 @@ fn a_replica_that_lists_a_lost_voter_beside_itself_replaces_it() {
 
 #[test]
 fn only_the_most_recent_majority_is_trusted() {
-    let replicas = [(0, 5), (1, 9), (2, 7), (3, 8)].map(|(node, index)| doubted(member(5, node, index)));
+    let replicas = [(0, 5), (1, 9), (2, 7), (3, 8)].map(|(node, index)| in_doubt(member(5, node, index)));
     let trusted = [1, 3, 2].map(|node| format!("mqadmin trustReplica -b mq{node}:1")).join("; ");
-    assert_eq!(agreed(&replicas), (Cause::EntriesInDoubt, trusted));
+    assert_eq!(agreed_last_resort(&replicas), (DiagnosisCause::EntriesInDoubt, trusted));
 }
 
 #[test]
-fn voters_are_not_trusted_beside_a_standby_that_has_more() {
-    let replicas = [doubted(member(3, 0, 5)), doubted(member(3, 1, 5)), member(3, 3, 9)];
-    assert_eq!(agreed(&replicas), (Cause::EntriesInDoubt, take_over(3, "")));
+fn voters_are_not_trusted_if_a_standby_has_more_entries() {
+    let replicas = [in_doubt(member(3, 0, 5)), in_doubt(member(3, 1, 5)), member(3, 3, 9)];
+    assert_eq!(agreed_last_resort(&replicas), (DiagnosisCause::EntriesInDoubt, take_over(3, "")));
 }
 
 #[test]
-fn nothing_is_given_up_where_an_election_or_the_network_ends_the_wait() {
-    assert_eq!(agreed(&[member(3, 0, 5), member(3, 1, 9)]), (Cause::Electing, String::new()));
-    assert_eq!(agreed(&[0, 1, 2].map(|node| doubted(member(3, node, 5)))), (Cause::Electing, String::new()));
-    for mut replicas in [[member(3, 0, 5), member(3, 1, 9)], [member(3, 0, 5), damaged(member(3, 1, 9))]] {
-        (replicas[0].peers[1].contact, replicas[1].peers[0].contact) = (Contact::Silent, Contact::Silent);
-        assert_eq!(agreed(&replicas), (Cause::CutOff, String::new()));
+fn no_last_resort_is_offered_if_an_election_or_the_network_ends_the_wait() {
+    assert_eq!(
+        agreed_last_resort(&[member(3, 0, 5), member(3, 1, 9)]),
+        (DiagnosisCause::Electing, String::new())
+    );
+    assert_eq!(
+        agreed_last_resort(&[0, 1, 2].map(|node| in_doubt(member(3, node, 5)))),
+        (DiagnosisCause::Electing, String::new())
+    );
+    for mut replicas in [[member(3, 0, 5), member(3, 1, 9)], [member(3, 0, 5), corrupt(member(3, 1, 9))]] {
+        (replicas[0].peers[1].contact, replicas[1].peers[0].contact) =
+            (PeerContact::Unreachable, PeerContact::Unreachable);
+        assert_eq!(agreed_last_resort(&replicas), (DiagnosisCause::Partitioned, String::new()));
     }
 }
 
 #[test]
-fn the_first_replica_of_a_cold_start_asks_for_the_others_and_counts_what_it_lacks() {
-    let committed = Mark { term: 1, index: 8 };
-    let objection = Some(("ns:1".to_owned(), Objection::Behind { committed }));
-    let own = ReplicaFacts { witnessed: Some(committed), objection, ..member(3, 0, 5) };
-    let said = diagnose(&GroupView { own, others: Vec::new() }).unwrap().to_string();
-    assert!(said.contains("Next step: start n1 and n2") && !said.contains("forgetBroker"), "{said}");
-    assert!(said.ends_with("after entry 5, the last of n0: the name servers saw 3 more."), "{said}");
+fn the_first_replica_of_a_cold_start_advises_starting_the_others_and_counts_its_missing_entries() {
+    let committed = CommitPoint { term: 1, index: 8 };
+    let objection = Some(("ns:1".to_owned(), ClaimObjection::Behind { committed }));
+    let own = ReplicaFacts { known_commit: Some(committed), objection, ..member(3, 0, 5) };
+    let text = diagnose(&GroupView { own, others: Vec::new() }).unwrap().to_string();
+    assert!(text.contains("Next step: start n1 and n2") && !text.contains("forgetBroker"), "{text}");
+    assert!(text.ends_with("after entry 5, the last of n0: the name servers saw 3 more."), "{text}");
 }
 
 #[test]
 fn a_group_that_serves_has_no_diagnosis_for_a_member_that_catches_up() {
-    let leader = ReplicaFacts { activity: Activity::Serves, ..member(3, 0, 9) };
-    assert_eq!(diagnose(&GroupView { own: doubted(member(3, 1, 5)), others: vec![leader] }), None);
+    let leader = ReplicaFacts { activity: ReplicaActivity::Serves, ..member(3, 0, 9) };
+    assert_eq!(diagnose(&GroupView { own: in_doubt(member(3, 1, 5)), others: vec![leader] }), None);
 }
 
 #[test]
 fn advice_about_a_store_of_another_group_says_what_it_holds() {
     let [known, claimed] = [1, 2].map(|id| GroupIdentity { id, ..GroupIdentity::default() });
-    let leader = ReplicaFacts { activity: Activity::Serves, identity: known, ..member(3, 0, 2) };
+    let leader = ReplicaFacts { activity: ReplicaActivity::Serves, identity: known, ..member(3, 0, 2) };
     let advice = |own| diagnose(&GroupView { own, others: vec![leader.clone()] }).unwrap().advice();
     let other = ReplicaFacts { identity: claimed, ..member(3, 3, 90) };
-    let objection = Some(("ns:1".to_owned(), Objection::AnotherGroup { known, claimed }));
+    let objection = Some(("ns:1".to_owned(), ClaimObjection::AnotherGroup { known, claimed }));
     for own in [
         other.clone(),
-        damaged(other.clone()),
+        corrupt(other.clone()),
         ReplicaFacts { objection, ..other.clone() },
-        ReplicaFacts { place: Place::Replaced, ..other.clone() },
-        ReplicaFacts { place: Place::Retired, ..other.clone() },
+        ReplicaFacts { membership: MembershipStatus::Replaced, ..other.clone() },
+        ReplicaFacts { membership: MembershipStatus::Retired, ..other.clone() },
         ReplicaFacts { identity: GroupIdentity::default(), ..other.clone() },
     ] {
-        let said = advice(own);
-        assert!(said.contains("up to entry 90") && !said.contains("loses nothing"), "{said}");
+        let text = advice(own);
+        assert!(text.contains("up to entry 90") && !text.contains("loses nothing"), "{text}");
     }
     assert!(
-        !advice(ReplicaFacts { place: Place::HoldsRecords, ..member(3, 2, 0) }).contains("loses nothing")
+        !advice(ReplicaFacts { membership: MembershipStatus::HoldsRecords, ..member(3, 2, 0) })
+            .contains("loses nothing")
     );
     let removed = advice(ReplicaFacts { identity: known, ..other });
     assert!(removed.ends_with("That loses nothing."), "{removed}");
@@ -152,43 +172,45 @@ fn advice_about_a_store_of_another_group_says_what_it_holds() {
 
 #[test]
 fn a_take_over_from_a_replica_that_has_evicted_names_the_missing_segments() {
-    let own = ReplicaFacts { unfit: Some(crate::Unfit::Incomplete), ..member(3, 2, 9) };
-    let said = diagnose(&GroupView { own, others: Vec::new() }).unwrap().to_string();
-    assert!(said.contains("all messages in the oldest segments, which n2 lacks"), "{said}");
+    let own = ReplicaFacts { unfit: Some(crate::UnfitReason::Incomplete), ..member(3, 2, 9) };
+    let text = diagnose(&GroupView { own, others: Vec::new() }).unwrap().to_string();
+    assert!(text.contains("all messages in the oldest segments, which n2 lacks"), "{text}");
 }
 
 #[test]
-fn a_founder_blames_a_volume_only_if_a_store_that_it_has_met_is_gone() {
-    let said = |place| {
-        let own = ReplicaFacts { is_founding: true, ..member(3, 1, 0) };
-        let others = vec![ReplicaFacts { node: 0, place, ..ReplicaFacts::default() }];
+fn a_bootstrapper_blames_a_volume_only_if_a_store_that_it_knows_is_missing() {
+    let text = |membership| {
+        let own = ReplicaFacts { is_bootstrapping: true, ..member(3, 1, 0) };
+        let others = vec![ReplicaFacts { node: 0, membership, ..ReplicaFacts::default() }];
         diagnose(&GroupView { own, others }).unwrap().to_string()
     };
-    for (place, advice) in [
-        (Place::Empty, "wait for the election"),
-        (Place::Undisclosed, "wait until their leader adds it"),
-        (Place::Replaced, "restart n0 with the right volume"),
+    for (membership, advice) in [
+        (MembershipStatus::Empty, "wait for the election"),
+        (MembershipStatus::Undisclosed, "wait until their leader adds it"),
+        (MembershipStatus::Replaced, "restart n0 with the right volume"),
     ] {
-        let said = said(place);
-        assert!(said.contains(advice), "{said}");
-        assert_eq!(said.contains("volume"), place == Place::Replaced, "{said}");
+        let text = text(membership);
+        assert!(text.contains(advice), "{text}");
+        assert_eq!(text.contains("volume"), membership == MembershipStatus::Replaced, "{text}");
     }
 }
 
 #[test]
-fn an_empty_replica_beside_two_rival_founders_blames_no_volume() {
-    let own = ReplicaFacts { place: Place::Empty, last: None, ..member(5, 4, 0) };
-    let loser = ReplicaFacts { is_founding: true, ..member(5, 1, 0) };
-    let winner = ReplicaFacts { node: 0, place: Place::Undisclosed, ..ReplicaFacts::default() };
-    let said = diagnose(&GroupView { own, others: vec![winner, loser] }).map(|found| found.to_string());
-    assert!(!said.as_ref().is_some_and(|said| said.contains("volume")), "{said:?}");
+fn an_empty_replica_with_two_competing_bootstrappers_blames_no_volume() {
+    let own = ReplicaFacts { membership: MembershipStatus::Empty, last: None, ..member(5, 4, 0) };
+    let loser = ReplicaFacts { is_bootstrapping: true, ..member(5, 1, 0) };
+    let winner =
+        ReplicaFacts { node: 0, membership: MembershipStatus::Undisclosed, ..ReplicaFacts::default() };
+    let text = diagnose(&GroupView { own, others: vec![winner, loser] }).map(|found| found.to_string());
+    assert!(!text.as_ref().is_some_and(|text| text.contains("volume")), "{text:?}");
 }
 
 #[test]
 fn the_volume_of_a_replica_that_has_not_joined_yet_is_not_blamed() {
     let mut own = member(3, 0, 5);
     own.peers[2].is_voter = false;
-    let others = vec![ReplicaFacts { node: 2, place: Place::Empty, ..ReplicaFacts::default() }];
-    let said = diagnose(&GroupView { own, others }).unwrap().to_string();
-    assert!(said.contains("Next step: start n1") && !said.contains("volume"), "{said}");
+    let others =
+        vec![ReplicaFacts { node: 2, membership: MembershipStatus::Empty, ..ReplicaFacts::default() }];
+    let text = diagnose(&GroupView { own, others }).unwrap().to_string();
+    assert!(text.contains("Next step: start n1") && !text.contains("volume"), "{text}");
 }

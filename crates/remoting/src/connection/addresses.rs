@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use net::{Audience, Ends, OtherMachine};
+use net::{AllowedHosts, ConnectionAddrs, RemoteHostRefused};
 
 use super::Connection;
 
@@ -18,12 +18,12 @@ impl Connection {
     }
 
     /// Whether the client of a request is in the audience of its port. The first request decides for the connection.
-    pub fn admission(&self, audience: &Audience) -> Result<(), OtherMachine> {
-        *self.admission.get_or_init(|| audience.admit(self.ends()))
+    pub fn admission(&self, allowed_hosts: &AllowedHosts) -> Result<(), RemoteHostRefused> {
+        *self.admission.get_or_init(|| allowed_hosts.admit(self.addrs()))
     }
 
     /// All addresses of the connection.
-    pub fn ends(&self) -> Ends {
-        self.peer.ends(self.local)
+    pub fn addrs(&self) -> ConnectionAddrs {
+        self.peer.addrs(self.local)
     }
 }

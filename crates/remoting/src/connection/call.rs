@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use super::Connection;
-use crate::calls::Outcome;
+use crate::call_table::CallResult;
 use crate::error::RemotingError;
 
 /// The answer of a call. Dropping it gives the call up.
@@ -20,18 +20,18 @@ pub struct Call {
 pub(super) enum CallState {
     Waiting(i32),
     Failed(RemotingError),
-    Over,
+    Finished,
 }
 
 impl Future for Call {
-    type Output = Outcome;
+    type Output = CallResult;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcome> {
-        let outcome = match std::mem::replace(&mut self.state, CallState::Over) {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<CallResult> {
+        let result = match std::mem::replace(&mut self.state, CallState::Finished) {
             CallState::Waiting(opaque) => {
                 let polled = self.connection.calls.lock().poll(opaque, cx);
                 match polled {
-                    Poll::Ready(outcome) => outcome,
+                    Poll::Ready(result) => result,
                     Poll::Pending => {
                         self.state = CallState::Waiting(opaque);
                         return Poll::Pending;
@@ -39,9 +39,9 @@ impl Future for Call {
                 }
             }
             CallState::Failed(error) => Err(error),
-            CallState::Over => unreachable!("a call is polled again after its end"),
+            CallState::Finished => unreachable!("a call is polled again after its end"),
         };
-        Poll::Ready(outcome)
+        Poll::Ready(result)
     }
 }
 

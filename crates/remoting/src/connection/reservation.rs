@@ -17,8 +17,8 @@ const CONGESTED_BYTES: usize = 24 << 20;
 const SMALL_BYTES: usize = 16 << 10;
 const SMALL_CONGESTED_BYTES: usize = 32 << 20;
 /// How often the next response looks whether the peer has read the others. The period grows while it waits.
-const PERIOD_MIN: Duration = Duration::from_millis(1);
-const PERIOD_MAX: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
 /// The reservations of one connection.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ pub(super) struct Reservations {
 
 /// Room for one response. It is dropped when that is queued.
 #[derive(Debug)]
-pub struct Reservation {
+pub struct ResponseReservation {
     connection: Arc<Connection>,
     bytes: usize,
     is_granted: bool,
@@ -39,30 +39,30 @@ pub struct Reservation {
 
 impl Connection {
     /// Reserves room for a response of this size.
-    pub fn reserve(&self, bytes: usize) -> Reservation {
+    pub fn reserve(&self, bytes: usize) -> ResponseReservation {
         let connection = self.this.upgrade().expect("a connection in use is alive");
         let Reservations { granted, turn } = &self.reservations;
         let ahead = granted.load(Relaxed) + self.queued_bytes();
-        let has_room = if bytes <= SMALL_BYTES {
+        let has_space = if bytes <= SMALL_BYTES {
             ahead <= SMALL_CONGESTED_BYTES
         } else {
             ahead <= CONGESTED_BYTES && turn.try_lock().is_ok()
         };
-        if has_room {
+        if has_space {
             granted.fetch_add(bytes, Relaxed);
         }
-        Reservation { connection, bytes, is_granted: has_room }
+        ResponseReservation { connection, bytes, is_granted: has_space }
     }
 }
 
-impl Reservation {
-    /// Whether the connection is congested, so that the response has to wait for [`Self::until_due`].
+impl ResponseReservation {
+    /// Whether the connection is congested, so that the response has to wait for [`Self::wait_until_granted`].
     pub fn must_wait(&self) -> bool {
         !self.is_granted
     }
 
     /// Waits until earlier responses have left, so that the connection reads requests again in between. Also returns when it closes.
-    pub async fn until_due(&mut self) {
+    pub async fn wait_until_granted(&mut self) {
         if self.is_granted {
             return;
         }
@@ -73,17 +73,17 @@ impl Reservation {
             connection.queued_bytes() > connection.limits.pause_bytes
                 || granted.load(Relaxed) > CONGESTED_BYTES
         };
-        let mut period = PERIOD_MIN;
+        let mut interval = POLL_INTERVAL_MIN;
         while is_congested() && !connection.is_closed() {
-            tokio::time::sleep(period).await;
-            period = (period * 9 / 8).min(PERIOD_MAX);
+            tokio::time::sleep(interval).await;
+            interval = (interval * 9 / 8).min(POLL_INTERVAL_MAX);
         }
         granted.fetch_add(self.bytes, Relaxed);
         self.is_granted = true;
     }
 }
 
-impl Drop for Reservation {
+impl Drop for ResponseReservation {
     fn drop(&mut self) {
         if self.is_granted {
             self.connection.reservations.granted.fetch_sub(self.bytes, Relaxed);

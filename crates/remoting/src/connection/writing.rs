@@ -1,19 +1,19 @@
 //! Moves bytes from the queue to the socket: by the connection's task, or by a thread that ends a batch of writes.
 //!
-//! The thread that holds `Writing` writes; `Outgoing` is locked only for the moment in which its bytes are taken.
+//! The thread that holds `SocketWriter` writes; `Outgoing` is locked only for the moment in which its bytes are taken.
 
 use std::io::{self, IoSlice};
 use std::task::{Context, Poll};
 
 use net::WriteHalf;
 
-use super::{Connection, OutgoingState, Phase};
-use crate::outbound::{Batch, SLICES_MAX};
+use super::{Connection, ConnectionPhase, OutgoingState};
+use crate::outbound::{OutboundBatch, SLICES_MAX};
 
 /// Bytes that left the queue and are offered to the socket. The thread that holds this writes.
 #[derive(Debug)]
-pub(super) struct Writing {
-    pub(super) batch: Batch,
+pub(super) struct SocketWriter {
+    pub(super) batch: OutboundBatch,
     /// `None` once the connection has ended, so that handles of it keep no socket open.
     pub(super) socket: Option<WriteHalf>,
     /// Whether the socket accepted anything since the task's last check.
@@ -22,7 +22,7 @@ pub(super) struct Writing {
 
 /// How an attempt to write ended.
 #[derive(Debug)]
-pub(crate) enum Flush {
+pub(crate) enum FlushResult {
     /// Nothing is queued.
     Empty(OutgoingState),
     /// The socket takes nothing more for now.
@@ -44,14 +44,14 @@ impl Connection {
     }
 
     /// Writes until nothing is queued or the socket is full. Called by the connection's task.
-    pub(crate) fn flush(&self) -> Flush {
+    pub(crate) fn flush(&self) -> FlushResult {
         let outgoing = self.outgoing.lock();
         // The task calls this each time it runs, and mostly a batching thread has written already.
-        if outgoing.batch.is_empty() && outgoing.writing == 0 {
-            return Flush::Empty(OutgoingState {
+        if outgoing.batch.is_empty() && outgoing.writing_bytes == 0 {
+            return FlushResult::Empty(OutgoingState {
                 phase: outgoing.phase,
                 queued: 0,
-                unanswered: outgoing.unanswered,
+                pending_requests: outgoing.pending_requests,
             });
         }
         drop(outgoing);
@@ -62,19 +62,19 @@ impl Connection {
     pub(crate) fn end_write_batch(&self) {
         let mut outgoing = self.outgoing.lock();
         outgoing.in_write_batch = false;
-        if !outgoing.wake_wanted {
+        if !outgoing.needs_wake {
             return;
         }
-        if outgoing.phase == Phase::Open && !outgoing.paused {
+        if outgoing.phase == ConnectionPhase::Open && !outgoing.paused {
             drop(outgoing);
             if let Some(mut writing) = self.writing.try_lock()
-                && matches!(self.flush_locked(&mut writing), Flush::Empty(_))
+                && matches!(self.flush_locked(&mut writing), FlushResult::Empty(_))
             {
                 return;
             }
             outgoing = self.outgoing.lock();
         }
-        outgoing.wake_wanted = false;
+        outgoing.needs_wake = false;
         let waker = outgoing.waker.clone();
         drop(outgoing);
         if let Some(waker) = waker {
@@ -82,32 +82,34 @@ impl Connection {
         }
     }
 
-    fn flush_locked(&self, writing: &mut Writing) -> Flush {
-        let Some(socket) = &writing.socket else { return Flush::Failed(io::ErrorKind::NotConnected.into()) };
+    fn flush_locked(&self, writing: &mut SocketWriter) -> FlushResult {
+        let Some(socket) = &writing.socket else {
+            return FlushResult::Failed(io::ErrorKind::NotConnected.into());
+        };
         loop {
             if writing.batch.is_empty() {
                 writing.batch.clear();
-                let (some, outgoing) = self.take(&mut writing.batch);
-                if !some {
-                    return Flush::Empty(outgoing);
+                let (has_bytes, outgoing) = self.take_queued(&mut writing.batch);
+                if !has_bytes {
+                    return FlushResult::Empty(outgoing);
                 }
             }
             match write_once(socket, &mut writing.batch) {
-                Ok(0) => return Flush::Failed(io::ErrorKind::WriteZero.into()),
+                Ok(0) => return FlushResult::Failed(io::ErrorKind::WriteZero.into()),
                 Ok(count) => {
                     writing.batch.advance(count);
                     writing.wrote = true;
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    return Flush::Full(self.note_unwritten(&writing.batch));
+                    return FlushResult::Full(self.record_unwritten(&writing.batch));
                 }
-                Err(error) => return Flush::Failed(error),
+                Err(error) => return FlushResult::Failed(error),
             }
         }
     }
 
     /// Ready when the socket accepts bytes again.
-    pub(crate) fn poll_room(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &self.writing.lock().socket {
             Some(socket) => socket.poll_write_ready(cx),
             None => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
@@ -120,34 +122,34 @@ impl Connection {
     }
 
     /// Moves all queued bytes into `writing`, which must be empty; `false` if nothing is queued.
-    fn take(&self, writing: &mut Batch) -> (bool, OutgoingState) {
+    fn take_queued(&self, writing: &mut OutboundBatch) -> (bool, OutgoingState) {
         let mut outgoing = self.outgoing.lock();
         std::mem::swap(&mut outgoing.batch, writing);
-        (outgoing.writing, outgoing.writing_memory) = (writing.len(), writing.memory());
-        self.count(&mut outgoing);
+        (outgoing.writing_bytes, outgoing.writing_memory) = (writing.len(), writing.memory());
+        self.account_memory(&mut outgoing);
         let outgoing = OutgoingState {
             phase: outgoing.phase,
-            queued: outgoing.writing,
-            unanswered: outgoing.unanswered,
+            queued: outgoing.writing_bytes,
+            pending_requests: outgoing.pending_requests,
         };
         (outgoing.queued > 0, outgoing)
     }
 
     /// Notes how many of the taken bytes the socket did not accept.
-    fn note_unwritten(&self, writing: &Batch) -> OutgoingState {
+    fn record_unwritten(&self, writing: &OutboundBatch) -> OutgoingState {
         let mut outgoing = self.outgoing.lock();
-        (outgoing.writing, outgoing.writing_memory) = (writing.len(), writing.memory());
-        self.count(&mut outgoing);
+        (outgoing.writing_bytes, outgoing.writing_memory) = (writing.len(), writing.memory());
+        self.account_memory(&mut outgoing);
         OutgoingState {
             phase: outgoing.phase,
             queued: outgoing.batch.len() + writing.len(),
-            unanswered: outgoing.unanswered,
+            pending_requests: outgoing.pending_requests,
         }
     }
 }
 
 /// Offers the next bytes to the socket.
-fn write_once(socket: &WriteHalf, batch: &mut Batch) -> io::Result<usize> {
+fn write_once(socket: &WriteHalf, batch: &mut OutboundBatch) -> io::Result<usize> {
     if let Some(bytes) = batch.contiguous() {
         return socket.try_write(bytes);
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::{TIMEOUT, TestHandler, answer, request, serve, until};
+use crate::support::{TIMEOUT, TestHandler, echo_response, request, serve, wait_until};
 use net::Network;
 use parking_lot::Mutex;
 use protocol::{RemotingCommand, RequestCode};
@@ -16,7 +16,7 @@ fn client() -> RemotingClient {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_calls_share_one_connection_and_each_gets_its_own_answer() {
+async fn many_calls_share_one_connection_and_each_gets_its_own_response() {
     let handler = TestHandler::echo();
     let server = serve(&handler);
     let address = server.local_addr().to_string();
@@ -26,8 +26,8 @@ async fn many_calls_share_one_connection_and_each_gets_its_own_answer() {
             let (client, address) = (client.clone(), address.clone());
             tokio::spawn(async move {
                 let body = format!("body of {n}");
-                let answer = client.call(&address, request(0, body.clone()), TIMEOUT).await.unwrap();
-                assert_eq!(answer.body, body);
+                let response = client.call(&address, request(0, body.clone()), TIMEOUT).await.unwrap();
+                assert_eq!(response.body, body);
             })
         })
         .collect();
@@ -52,9 +52,9 @@ async fn a_closed_connection_fails_all_its_calls_at_once_and_the_next_use_connec
     let client = client();
     let connection = client.connect(&address).await.unwrap();
     let calls: Vec<_> = (0..20).map(|_| connection.call(request(0, "held"), TIMEOUT)).collect();
-    until("all are in work", || held.load(Ordering::SeqCst) == 20).await;
+    wait_until("all are in work", || held.load(Ordering::SeqCst) == 20).await;
     let started = Instant::now();
-    handler.seen.lock()[0].close();
+    handler.connections.lock()[0].close();
     for call in calls {
         assert!(matches!(call.await, Err(RemotingError::Closed { .. })));
     }
@@ -71,10 +71,10 @@ async fn a_refused_connection_fails_at_once_and_is_tried_again_at_the_next_use()
     drop(listener);
     let client = client();
     for _ in 0..2 {
-        let outcome = client.call(&address.to_string(), request(0, "x"), TIMEOUT).await;
+        let result = client.call(&address.to_string(), request(0, "x"), TIMEOUT).await;
         assert!(
-            matches!(&outcome, Err(error @ RemotingError::Connect { .. }) if error.is_unsent()),
-            "{outcome:?}"
+            matches!(&result, Err(error @ RemotingError::Connect { .. }) if error.is_unsent()),
+            "{result:?}"
         );
     }
     let listener = TcpListener::bind(address).await.unwrap();
@@ -83,7 +83,7 @@ async fn a_refused_connection_fails_at_once_and_is_tried_again_at_the_next_use()
 }
 
 #[tokio::test]
-async fn the_time_of_a_call_ends_it_although_the_peer_never_answers() {
+async fn a_call_times_out_if_the_peer_never_responds() {
     let handler = TestHandler::new(|_, requests| requests.clear());
     let server = serve(&handler);
     let client = client();
@@ -115,9 +115,9 @@ async fn calls_beyond_the_limit_are_refused_and_nothing_of_them_is_sent() {
     let calls: Vec<_> = (0..3).map(|_| connection.call(request(0, "x"), TIMEOUT)).collect();
     let refused = connection.call(request(0, "x"), TIMEOUT).await;
     assert!(matches!(refused, Err(RemotingError::TooManyCalls { limit: 3, .. })));
-    until("three are in work", || handled.load(Ordering::SeqCst) == 3).await;
+    wait_until("three are in work", || handled.load(Ordering::SeqCst) == 3).await;
     drop(calls);
-    assert_eq!(connection.calls_waiting(), 0);
+    assert_eq!(connection.pending_calls(), 0);
 }
 
 #[tokio::test]
@@ -142,7 +142,7 @@ async fn requests_to_a_peer_that_does_not_read_are_refused_before_memory_runs_ou
 }
 
 #[tokio::test]
-async fn a_burst_that_fills_the_buffers_of_both_directions_is_answered() {
+async fn a_burst_that_fills_the_buffers_of_both_directions_completes() {
     let server = serve(&TestHandler::echo());
     let client = client();
     let connection = client.connect(&server.local_addr().to_string()).await.unwrap();
@@ -158,20 +158,20 @@ async fn callbacks_get_each_outcome_once() {
     let server = serve(&handler);
     let client = client();
     let connection = client.connect(&server.local_addr().to_string()).await.unwrap();
-    let outcomes = Arc::new(Mutex::new(Vec::new()));
-    let record = |outcomes: &Arc<Mutex<Vec<bool>>>| {
-        let outcomes = outcomes.clone();
-        move |outcome: Result<RemotingCommand, RemotingError>| outcomes.lock().push(outcome.is_ok())
+    let results = Arc::new(Mutex::new(Vec::new()));
+    let record = |results: &Arc<Mutex<Vec<bool>>>| {
+        let results = results.clone();
+        move |result: Result<RemotingCommand, RemotingError>| results.lock().push(result.is_ok())
     };
     for _ in 0..10 {
-        connection.call_with(request(0, "x"), TIMEOUT, record(&outcomes));
+        connection.call_with(request(0, "x"), TIMEOUT, record(&results));
     }
-    until("all are answered", || outcomes.lock().len() == 10).await;
+    wait_until("all are answered", || results.lock().len() == 10).await;
     connection.close();
-    until("the connection is closed", || handler.closed() == 1).await;
-    connection.call_with(request(0, "x"), TIMEOUT, record(&outcomes));
-    assert_eq!(outcomes.lock().iter().filter(|ok| **ok).count(), 10);
-    assert_eq!(outcomes.lock().len(), 11);
+    wait_until("the connection is closed", || handler.closed() == 1).await;
+    connection.call_with(request(0, "x"), TIMEOUT, record(&results));
+    assert_eq!(results.lock().iter().filter(|ok| **ok).count(), 10);
+    assert_eq!(results.lock().len(), 11);
 }
 
 #[tokio::test]
@@ -183,14 +183,14 @@ async fn requests_of_the_server_reach_the_clients_handler() {
         Network::Tcp,
         TestHandler::new(|connection, requests| {
             for request in requests.drain(..) {
-                connection.send(answer(&request).with_body("from the client"));
+                connection.send(echo_response(&request).with_body("from the client"));
             }
         }),
     );
     client.call(&server.local_addr().to_string(), request(0, "hello"), TIMEOUT).await.unwrap();
-    let connection = handler.seen.lock()[0].clone();
-    let asked = RemotingCommand::request(RequestCode::GetConsumerRunningInfo);
-    assert_eq!(connection.call(asked, TIMEOUT).await.unwrap().body, "from the client");
+    let connection = handler.connections.lock()[0].clone();
+    let server_request = RemotingCommand::request(RequestCode::GetConsumerRunningInfo);
+    assert_eq!(connection.call(server_request, TIMEOUT).await.unwrap().body, "from the client");
 }
 
 #[tokio::test]

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::{
-    Peer, TIMEOUT, TestHandler, answer, bytes_of, config, request, serve, serve_with, until,
+    RawPeer, TIMEOUT, TestHandler, config, echo_response, encode_frame, request, serve, serve_with,
+    wait_until,
 };
 use bytes::Bytes;
 use net::Network;
@@ -14,13 +15,13 @@ use protocol::{RemotingCommand, RequestCode, SerializeType, frame};
 use remoting::{Connection, ConnectionLimits, RemotingError, Server, ServerConfig};
 
 #[tokio::test]
-async fn requests_written_at_once_are_all_answered() {
+async fn requests_written_at_once_all_get_a_response() {
     let handler = TestHandler::echo();
     let server = serve(&handler);
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     let mut all = Vec::new();
     for opaque in 0..1000 {
-        all.extend_from_slice(&bytes_of(&request(opaque, vec![b'x'; 10 + opaque as usize])));
+        all.extend_from_slice(&encode_frame(&request(opaque, vec![b'x'; 10 + opaque as usize])));
     }
     peer.write(&all).await;
     for opaque in 0..1000 {
@@ -32,11 +33,11 @@ async fn requests_written_at_once_are_all_answered() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replies_leave_in_the_order_in_which_they_are_ready_from_any_thread() {
-    let (work, todo) = std::sync::mpsc::channel::<(Arc<Connection>, RemotingCommand)>();
+    let (work, requests_rx) = std::sync::mpsc::channel::<(Arc<Connection>, RemotingCommand)>();
     let worker = std::thread::spawn(move || {
-        let all: Vec<_> = todo.iter().take(50).collect();
+        let all: Vec<_> = requests_rx.iter().take(50).collect();
         for (connection, request) in all.iter().rev() {
-            assert!(connection.send(answer(request)));
+            assert!(connection.send(echo_response(request)));
         }
     });
     let handler = TestHandler::new(move |connection, requests| {
@@ -45,7 +46,7 @@ async fn replies_leave_in_the_order_in_which_they_are_ready_from_any_thread() {
         }
     });
     let server = serve(&handler);
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     for opaque in 0..50 {
         peer.send(&request(opaque, "late")).await;
     }
@@ -60,7 +61,7 @@ async fn replies_leave_in_the_order_in_which_they_are_ready_from_any_thread() {
 async fn one_way_requests_are_not_waited_for() {
     let handler = TestHandler::echo();
     let server = serve(&handler);
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     let mut oneway = request(1, "go");
     oneway.mark_oneway();
     peer.send(&oneway).await;
@@ -77,7 +78,7 @@ async fn slices_leave_in_order_and_whole_between_copied_replies() {
     let handler = TestHandler::new(|connection, requests| {
         for request in requests.drain(..) {
             let body: [Bytes; 3] = [vec![1; 70_000].into(), Bytes::new(), vec![2; 5].into()];
-            let reply = answer(&request);
+            let reply = echo_response(&request);
             let mut head = bytes::BytesMut::new();
             assert!(frame::encode_head(
                 &RemotingCommand { body: Bytes::new(), ..reply.clone() },
@@ -89,7 +90,7 @@ async fn slices_leave_in_order_and_whole_between_copied_replies() {
         }
     });
     let server = serve(&handler);
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     for opaque in 0..40 {
         peer.send(&request(opaque, vec![9; 3000 * (opaque as usize % 3)])).await;
     }
@@ -107,7 +108,7 @@ async fn slices_leave_in_order_and_whole_between_copied_replies() {
 async fn malformed_and_oversized_frames_close_their_connection_and_no_other() {
     let handler = TestHandler::echo();
     let server = serve(&handler);
-    let mut healthy = Peer::to(&server).await;
+    let mut healthy = RawPeer::connect(&server).await;
     healthy.send(&request(1, "before")).await;
     assert_eq!(healthy.next().await.unwrap().opaque, 1);
     let hostile: [&[u8]; 6] = [
@@ -119,11 +120,11 @@ async fn malformed_and_oversized_frames_close_their_connection_and_no_other() {
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
     ];
     for bytes in hostile {
-        let mut peer = Peer::to(&server).await;
+        let mut peer = RawPeer::connect(&server).await;
         peer.write(bytes).await;
         assert!(peer.next().await.is_none(), "{bytes:?} must end the connection");
     }
-    until("hostile connections are gone", || server.connections() == 1).await;
+    wait_until("hostile connections are gone", || server.connections() == 1).await;
     assert_eq!(handler.closed(), 6);
     healthy.send(&request(2, "after")).await;
     assert_eq!(healthy.next().await.unwrap().opaque, 2);
@@ -131,15 +132,15 @@ async fn malformed_and_oversized_frames_close_their_connection_and_no_other() {
 }
 
 #[tokio::test]
-async fn what_came_before_a_malformed_frame_is_still_answered_or_closed_but_never_stuck() {
+async fn requests_before_a_malformed_frame_are_handled_and_never_stuck() {
     let handler = TestHandler::echo();
     let server = serve(&handler);
-    let mut peer = Peer::to(&server).await;
-    let mut bytes = bytes_of(&request(1, "good")).to_vec();
+    let mut peer = RawPeer::connect(&server).await;
+    let mut bytes = encode_frame(&request(1, "good")).to_vec();
     bytes.extend_from_slice(&[0xFF; 16]);
     peer.write(&bytes).await;
     while peer.next().await.is_some() {}
-    assert_eq!(handler.seen.lock().len(), 1);
+    assert_eq!(handler.connections.lock().len(), 1);
     server.stop().await;
 }
 
@@ -150,7 +151,7 @@ async fn a_peer_that_does_not_read_is_not_read_from_and_then_closed() {
     let handler = TestHandler::new(move |connection, requests| {
         for request in requests.drain(..) {
             count.fetch_add(1, Ordering::SeqCst);
-            connection.send(answer(&request).with_body(vec![0; 256 * 1024]));
+            connection.send(echo_response(&request).with_body(vec![0; 256 * 1024]));
         }
     });
     let limits = ConnectionLimits {
@@ -159,22 +160,25 @@ async fn a_peer_that_does_not_read_is_not_read_from_and_then_closed() {
         ..ConnectionLimits::default()
     };
     let server = serve_with(&handler, limits);
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     let mut sent = 0;
     // The peer goes on sending requests and never reads; at some point its own writes fail.
-    let asking = async {
+    let flooding = async {
         loop {
-            if tokio::io::AsyncWriteExt::write_all(&mut peer.stream, &bytes_of(&request(sent, vec![1; 1024])))
-                .await
-                .is_err()
+            if tokio::io::AsyncWriteExt::write_all(
+                &mut peer.stream,
+                &encode_frame(&request(sent, vec![1; 1024])),
+            )
+            .await
+            .is_err()
             {
                 break;
             }
             sent += 1;
         }
     };
-    tokio::time::timeout(TIMEOUT, asking).await.expect("the slow reader is closed");
-    until("the connection is gone", || server.connections() == 0).await;
+    tokio::time::timeout(TIMEOUT, flooding).await.expect("the slow reader is closed");
+    wait_until("the connection is gone", || server.connections() == 0).await;
     // The socket's own buffers take some megabytes; far more requests than replies would fit were never read.
     assert!(handled.load(Ordering::SeqCst) < 400, "{} of {sent} handled", handled.load(Ordering::SeqCst));
     server.stop().await;
@@ -184,20 +188,20 @@ async fn a_peer_that_does_not_read_is_not_read_from_and_then_closed() {
 async fn many_large_frames_that_never_end_are_bounded_together() {
     const FRAME: usize = 3 << 20;
     let handler = TestHandler::echo();
-    let limits = ConnectionLimits { unfinished_bytes_max: 16 << 20, ..ConnectionLimits::default() };
+    let limits = ConnectionLimits { partial_frame_bytes_max: 16 << 20, ..ConnectionLimits::default() };
     let server = serve_with(&handler, limits);
-    let whole = bytes_of(&request(1, vec![7; FRAME]));
+    let whole = encode_frame(&request(1, vec![7; FRAME]));
     let mut peers = Vec::new();
     for _ in 0..20 {
-        let mut peer = Peer::to(&server).await;
+        let mut peer = RawPeer::connect(&server).await;
         // A connection beyond the limit may notice it while it writes.
         let _ = tokio::io::AsyncWriteExt::write_all(&mut peer.stream, &whole[..FRAME]).await;
         peers.push(peer);
     }
-    until("not all of them are borne", || server.connections() < 6).await;
+    wait_until("not all of them are borne", || server.connections() < 6).await;
     drop(peers);
-    until("they are gone", || server.connections() == 0).await;
-    let mut peer = Peer::to(&server).await;
+    wait_until("they are gone", || server.connections() == 0).await;
+    let mut peer = RawPeer::connect(&server).await;
     peer.write(&whole).await;
     assert_eq!(peer.next().await.unwrap().body.len(), FRAME, "a frame that ends is served");
     server.stop().await;
@@ -208,7 +212,7 @@ async fn replies_beyond_the_limit_close_the_connection() {
     let handler = TestHandler::new(|connection, requests| {
         for request in requests.drain(..) {
             let mut taken = 0;
-            while connection.send(answer(&request).with_body(vec![0; 100_000])) {
+            while connection.send(echo_response(&request).with_body(vec![0; 100_000])) {
                 taken += 1;
                 assert!(taken < 100, "the limit is never met");
             }
@@ -216,21 +220,21 @@ async fn replies_beyond_the_limit_close_the_connection() {
     });
     let limits = ConnectionLimits { queued_bytes_max: 1 << 20, ..ConnectionLimits::default() };
     let server = serve_with(&handler, limits);
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     peer.send(&request(1, "flood me")).await;
-    until("the connection is gone", || handler.closed() == 1).await;
+    wait_until("the connection is gone", || handler.closed() == 1).await;
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_silent_connection_is_closed_and_a_busy_one_is_not() {
+async fn an_idle_connection_is_closed_and_a_busy_one_is_not() {
     let handler = TestHandler::echo();
     let limits = ConnectionLimits { idle_max: Duration::from_millis(300), ..ConnectionLimits::default() };
     let server = serve_with(&handler, limits);
-    let mut silent = Peer::to(&server).await;
-    let mut busy = Peer::to(&server).await;
+    let mut idle = RawPeer::connect(&server).await;
+    let mut busy = RawPeer::connect(&server).await;
     let started = Instant::now();
-    let chatter = async {
+    let traffic = async {
         let mut opaque = 0;
         loop {
             opaque += 1;
@@ -240,8 +244,8 @@ async fn a_silent_connection_is_closed_and_a_busy_one_is_not() {
         }
     };
     tokio::select! {
-        end = silent.next() => assert!(end.is_none()),
-        () = chatter => {}
+        end = idle.next() => assert!(end.is_none()),
+        () = traffic => {}
     }
     assert!(started.elapsed() >= Duration::from_millis(250));
     // The chatting peer may have been cut off between a request and its answer.
@@ -251,22 +255,22 @@ async fn a_silent_connection_is_closed_and_a_busy_one_is_not() {
 }
 
 #[tokio::test]
-async fn connections_beyond_the_limit_are_refused_until_there_is_room() {
+async fn connections_beyond_the_limit_are_refused_until_one_closes() {
     let handler = TestHandler::echo();
     let server =
         Server::bind(ServerConfig { connections_max: 2, ..config() }, &Network::Tcp, handler.clone())
             .unwrap();
-    let mut first = Peer::to(&server).await;
-    let mut second = Peer::to(&server).await;
+    let mut first = RawPeer::connect(&server).await;
+    let mut second = RawPeer::connect(&server).await;
     for peer in [&mut first, &mut second] {
         peer.send(&request(1, "in")).await;
         assert!(peer.next().await.is_some());
     }
-    let mut third = Peer::to(&server).await;
+    let mut third = RawPeer::connect(&server).await;
     assert!(third.next().await.is_none());
     drop(first);
-    until("there is room", || server.connections() < 2).await;
-    let mut fourth = Peer::to(&server).await;
+    wait_until("there is room", || server.connections() < 2).await;
+    let mut fourth = RawPeer::connect(&server).await;
     fourth.send(&request(4, "in")).await;
     assert_eq!(fourth.next().await.unwrap().opaque, 4);
     second.send(&request(2, "still in")).await;
@@ -283,27 +287,27 @@ async fn a_taken_port_is_an_error_that_names_it() {
 }
 
 #[tokio::test]
-async fn unanswered_requests_beyond_the_limit_are_not_read() {
+async fn pending_requests_beyond_the_limit_are_not_read() {
     let held = Arc::new(Mutex::new(Vec::new()));
-    let shelf = held.clone();
-    let handler = TestHandler::new(move |_, requests| shelf.lock().append(requests));
-    let limits = ConnectionLimits { unanswered_max: 10, ..ConnectionLimits::default() };
+    let sink = held.clone();
+    let handler = TestHandler::new(move |_, requests| sink.lock().append(requests));
+    let limits = ConnectionLimits { pending_requests_max: 10, ..ConnectionLimits::default() };
     let server = serve_with(&handler, limits);
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     for opaque in 0..200 {
         peer.send(&request(opaque, vec![0; 4000])).await;
     }
-    until("the first are held", || held.lock().len() >= 10).await;
-    let mut answered = 0;
-    while answered < 200 {
-        until("more is read", || !held.lock().is_empty()).await;
-        let connection = handler.seen.lock()[0].clone();
+    wait_until("the first are held", || held.lock().len() >= 10).await;
+    let mut responded = 0;
+    while responded < 200 {
+        wait_until("more is read", || !held.lock().is_empty()).await;
+        let connection = handler.connections.lock()[0].clone();
         let batch = std::mem::take(&mut *held.lock());
         // One read may bring more than the limit, never more than fits into one read.
         assert!(batch.len() <= 10 + 128 * 1024 / 4000);
         for request in &batch {
-            connection.send(answer(request));
-            answered += 1;
+            connection.send(echo_response(request));
+            responded += 1;
         }
     }
     for opaque in 0..200 {
@@ -313,44 +317,44 @@ async fn unanswered_requests_beyond_the_limit_are_not_read() {
 }
 
 #[tokio::test]
-async fn a_call_to_the_peer_gets_its_answer_in_its_own_opaque_space() {
+async fn a_call_to_the_peer_gets_its_response_in_its_own_opaque_space() {
     let handler = TestHandler::echo();
     let server = serve(&handler);
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     let mut hello = request(0, "hello");
     hello.serialize_type = SerializeType::RocketMq;
     peer.send(&hello).await;
     assert!(peer.next().await.is_some());
-    let connection = handler.seen.lock()[0].clone();
+    let connection = handler.connections.lock()[0].clone();
     let push = RemotingCommand::request(RequestCode::GetConsumerRunningInfo);
     let call = tokio::spawn(connection.call(push, TIMEOUT));
-    let asked = peer.next().await.unwrap();
-    assert!(!asked.is_response());
-    assert_eq!(asked.serialize_type, SerializeType::RocketMq, "pushed as the peer speaks");
+    let server_request = peer.next().await.unwrap();
+    assert!(!server_request.is_response());
+    assert_eq!(server_request.serialize_type, SerializeType::RocketMq, "pushed as the peer speaks");
     // The peer's own request with the same opaque is independent.
-    peer.send(&request(asked.opaque, "mine")).await;
+    peer.send(&request(server_request.opaque, "mine")).await;
     assert_eq!(peer.next().await.unwrap().body, "mine");
-    peer.send(&answer(&asked).with_body("yours")).await;
+    peer.send(&echo_response(&server_request).with_body("yours")).await;
     assert_eq!(call.await.unwrap().unwrap().body, "yours");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_call_that_is_not_answered_times_out_and_its_late_answer_is_dropped() {
+async fn a_call_without_a_response_times_out_and_its_late_response_is_dropped() {
     let handler = TestHandler::echo();
     let server = serve(&handler);
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     peer.send(&request(0, "hello")).await;
     assert!(peer.next().await.is_some());
-    let connection = handler.seen.lock()[0].clone();
+    let connection = handler.connections.lock()[0].clone();
     let push = RemotingCommand::request(RequestCode::GetConsumerRunningInfo);
-    let outcome = connection.call(push.clone(), Duration::from_millis(50)).await;
-    assert!(matches!(outcome, Err(RemotingError::Timeout { .. })));
+    let result = connection.call(push.clone(), Duration::from_millis(50)).await;
+    assert!(matches!(result, Err(RemotingError::Timeout { .. })));
     let late = peer.next().await.unwrap();
     let call = tokio::spawn(connection.call(push, TIMEOUT));
-    let asked = peer.next().await.unwrap();
-    peer.send(&answer(&late).with_body("late")).await;
-    peer.send(&answer(&asked).with_body("right")).await;
+    let server_request = peer.next().await.unwrap();
+    peer.send(&echo_response(&late).with_body("late")).await;
+    peer.send(&echo_response(&server_request).with_body("right")).await;
     assert_eq!(call.await.unwrap().unwrap().body, "right");
     server.stop().await;
 }
@@ -359,34 +363,34 @@ async fn a_call_that_is_not_answered_times_out_and_its_late_answer_is_dropped() 
 async fn a_closing_peer_fails_the_calls_to_it_at_once() {
     let handler = TestHandler::echo();
     let server = serve(&handler);
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     peer.send(&request(0, "hello")).await;
     assert!(peer.next().await.is_some());
-    let connection = handler.seen.lock()[0].clone();
+    let connection = handler.connections.lock()[0].clone();
     let call = connection.call(RemotingCommand::request(RequestCode::GetConsumerRunningInfo), TIMEOUT);
     drop(peer);
     assert!(matches!(call.await, Err(RemotingError::Closed { .. })));
-    assert!(!connection.send(answer(&request(0, "unanswered"))));
+    assert!(!connection.send(echo_response(&request(0, "unanswered"))));
     let again = connection.call(RemotingCommand::request(RequestCode::GetConsumerRunningInfo), TIMEOUT);
     assert!(matches!(again.await, Err(RemotingError::Closed { .. })));
     server.stop().await;
 }
 
 #[tokio::test]
-async fn stop_answers_what_was_read_and_then_closes() {
+async fn stop_drains_pending_requests_and_then_closes() {
     let held = Arc::new(Mutex::new(Vec::new()));
-    let shelf = held.clone();
-    let handler = TestHandler::new(move |_, requests| shelf.lock().append(requests));
+    let sink = held.clone();
+    let handler = TestHandler::new(move |_, requests| sink.lock().append(requests));
     let server = serve(&handler);
     let address = server.local_addr();
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     peer.send(&request(7, "in work")).await;
-    until("the request is in work", || held.lock().len() == 1).await;
-    let connection = handler.seen.lock()[0].clone();
+    wait_until("the request is in work", || held.lock().len() == 1).await;
+    let connection = handler.connections.lock()[0].clone();
     let stopping = tokio::spawn(server.stop());
-    until("nothing is accepted any more", || std::net::TcpStream::connect(address).is_err()).await;
+    wait_until("nothing is accepted any more", || std::net::TcpStream::connect(address).is_err()).await;
     assert!(!stopping.is_finished());
-    connection.send(answer(&held.lock()[0]));
+    connection.send(echo_response(&held.lock()[0]));
     assert_eq!(peer.next().await.unwrap().opaque, 7);
     assert!(peer.next().await.is_none());
     stopping.await.unwrap();
@@ -394,7 +398,7 @@ async fn stop_answers_what_was_read_and_then_closes() {
 }
 
 #[tokio::test]
-async fn stop_does_not_wait_forever_for_an_answer() {
+async fn stop_does_not_wait_forever_for_a_response() {
     let handler = TestHandler::new(|_, requests| requests.clear());
     let server = Server::bind(
         ServerConfig { drain_max: Duration::from_millis(50), ..config() },
@@ -402,9 +406,9 @@ async fn stop_does_not_wait_forever_for_an_answer() {
         handler.clone(),
     )
     .unwrap();
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     peer.send(&request(7, "lost")).await;
-    until("the request is read", || handler.seen.lock().len() == 1).await;
+    wait_until("the request is read", || handler.connections.lock().len() == 1).await;
     tokio::time::timeout(TIMEOUT, server.stop()).await.unwrap();
     assert!(peer.next().await.is_none());
 }
@@ -413,10 +417,10 @@ async fn stop_does_not_wait_forever_for_an_answer() {
 async fn a_connection_keeps_what_is_attached_to_it() {
     let handler = TestHandler::echo();
     let server = serve(&handler);
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     peer.send(&request(0, "hello")).await;
     assert!(peer.next().await.is_some());
-    let connection = handler.seen.lock()[0].clone();
+    let connection = handler.connections.lock()[0].clone();
     assert!(connection.attached::<String>().is_none());
     connection.attach(Arc::new("client-1".to_owned()));
     assert_eq!(*connection.attached::<String>().unwrap(), "client-1");
@@ -429,20 +433,20 @@ async fn a_panic_while_a_request_is_served_costs_its_connection_and_no_other() {
     let handler = TestHandler::new(|connection, requests| {
         for request in requests.drain(..) {
             assert_ne!(request.body, "panic", "as the test wants");
-            connection.send(answer(&request));
+            connection.send(echo_response(&request));
         }
     });
     let server = serve(&handler);
-    let mut healthy = Peer::to(&server).await;
+    let mut healthy = RawPeer::connect(&server).await;
     healthy.send(&request(1, "before")).await;
     assert_eq!(healthy.next().await.unwrap().opaque, 1);
-    let mut clumsy = Peer::to(&server).await;
-    clumsy.send(&request(1, "panic")).await;
-    assert!(clumsy.next().await.is_none(), "its connection is closed");
-    until("the handler knows", || handler.closed() == 1).await;
+    let mut panicking = RawPeer::connect(&server).await;
+    panicking.send(&request(1, "panic")).await;
+    assert!(panicking.next().await.is_none(), "its connection is closed");
+    wait_until("the handler knows", || handler.closed() == 1).await;
     healthy.send(&request(2, "after")).await;
     assert_eq!(healthy.next().await.unwrap().opaque, 2);
-    let mut newcomer = Peer::to(&server).await;
+    let mut newcomer = RawPeer::connect(&server).await;
     newcomer.send(&request(3, "new")).await;
     assert_eq!(newcomer.next().await.unwrap().opaque, 3);
     server.stop().await;
@@ -458,38 +462,38 @@ async fn requests_that_wait_hold_a_bounded_number_of_bytes() {
     });
     let limits = ConnectionLimits {
         request_bytes_max: 4 * BODY,
-        request_bytes_of_all_max: 8 * BODY,
+        total_request_bytes_max: 8 * BODY,
         ..ConnectionLimits::default()
     };
     let server = serve_with(&handler, limits);
     let mut peers = Vec::new();
     for _ in 0..5 {
-        let mut peer = Peer::to(&server).await;
+        let mut peer = RawPeer::connect(&server).await;
         peers.push(tokio::spawn(async move {
             // The server reads some of them, and the rest when those are answered.
             let (mut reader, mut writer) = peer.stream.split();
             let sending = async {
                 for opaque in 0..20 {
-                    let bytes = bytes_of(&request(opaque, vec![7; BODY]));
+                    let bytes = encode_frame(&request(opaque, vec![7; BODY]));
                     tokio::io::AsyncWriteExt::write_all(&mut writer, &bytes).await.unwrap();
                 }
             };
             let reading = async {
-                let mut answers = vec![0; 20 * bytes_of(&answer(&request(10, ""))).len() - 10];
-                tokio::io::AsyncReadExt::read_exact(&mut reader, &mut answers).await.unwrap();
+                let mut responses = vec![0; 20 * encode_frame(&echo_response(&request(10, ""))).len() - 10];
+                tokio::io::AsyncReadExt::read_exact(&mut reader, &mut responses).await.unwrap();
             };
             tokio::join!(sending, reading);
         }));
     }
-    let mut answered = 0;
-    while answered < 100 {
-        until("some are held", || !held.lock().is_empty()).await;
+    let mut responded = 0;
+    while responded < 100 {
+        wait_until("some are held", || !held.lock().is_empty()).await;
         let batch = std::mem::take(&mut *held.lock());
         // Each connection may bring one more than it may hold, and one when the others hold too much.
         assert!(batch.len() <= 8 + 5, "{} are held", batch.len());
         for (connection, request) in batch {
-            connection.send(answer(&request).with_body(""));
-            answered += 1;
+            connection.send(echo_response(&request).with_body(""));
+            responded += 1;
         }
     }
     for peer in peers {
@@ -503,23 +507,23 @@ async fn replies_that_many_peers_leave_unread_are_bounded_together() {
     const REPLY: usize = 12 << 20;
     let handler = TestHandler::new(|connection, requests| {
         for request in requests.drain(..) {
-            connection.send(answer(&request).with_body(vec![0; REPLY]));
+            connection.send(echo_response(&request).with_body(vec![0; REPLY]));
         }
     });
-    let limits = ConnectionLimits { queued_bytes_of_all_max: 60 << 20, ..ConnectionLimits::default() };
+    let limits = ConnectionLimits { total_queued_bytes_max: 60 << 20, ..ConnectionLimits::default() };
     let server = serve_with(&handler, limits);
     let mut peers = Vec::new();
     for _ in 0..20 {
-        let mut peer = Peer::to(&server).await;
+        let mut peer = RawPeer::connect(&server).await;
         peer.send(&request(1, "a long list")).await;
         peers.push(peer);
     }
     // A socket takes some megabytes, and the server holds the rest.
-    until("not all of them are borne", || handler.closed() >= 5).await;
+    wait_until("not all of them are borne", || handler.closed() >= 5).await;
     assert!(server.connections() >= 4, "those that fit stay");
     drop(peers);
-    until("they are gone", || server.connections() == 0).await;
-    let mut peer = Peer::to(&server).await;
+    wait_until("they are gone", || server.connections() == 0).await;
+    let mut peer = RawPeer::connect(&server).await;
     peer.send(&request(1, "a long list")).await;
     assert_eq!(peer.next().await.unwrap().body.len(), REPLY, "who reads gets all");
     server.stop().await;
@@ -531,7 +535,7 @@ async fn a_connection_to_an_address_that_leaves_is_reset_and_others_stay() {
     use tokio::io::AsyncReadExt;
 
     let server = serve(&TestHandler::echo());
-    let mut peer = Peer::to(&server).await;
+    let mut peer = RawPeer::connect(&server).await;
     for opaque in 0..2 {
         server.reset_connections_to("192.0.2.1".parse().unwrap());
         peer.send(&request(opaque, vec![1])).await;
@@ -540,5 +544,5 @@ async fn a_connection_to_an_address_that_leaves_is_reset_and_others_stay() {
     server.reset_connections_to(server.local_addr().ip());
     let read = tokio::time::timeout(TIMEOUT, peer.stream.read_u8()).await.unwrap();
     assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
-    until("the server forgets it", || server.connections() == 0).await;
+    wait_until("the server forgets it", || server.connections() == 0).await;
 }

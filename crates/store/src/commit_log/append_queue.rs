@@ -9,18 +9,18 @@ use parking_lot::{Mutex, MutexGuard};
 use runtime::Wake;
 use std::time::Instant;
 
-use super::put::{Put, Requester};
+use super::put::{Put, PutSource};
 use crate::error::StoreError;
 
 /// Called with the log's end after raw bytes were stored.
-pub(crate) type RawDone = Box<dyn FnOnce(Result<u64, StoreError>) + Send>;
+pub(crate) type RawCallback = Box<dyn FnOnce(Result<u64, StoreError>) + Send>;
 
 /// Something to append.
 pub(crate) enum AppendRequest {
     /// Messages that get their places here.
-    Put { put: Put, requester: Requester, began: Instant },
+    Put { put: Put, source: PutSource, started_at: Instant },
     /// Bytes that have their place already.
-    Raw { position: u64, parts: Vec<Bytes>, done: RawDone },
+    Raw { position: u64, parts: Vec<Bytes>, done: RawCallback },
     /// Nothing new: the appender looks at the sends that wait for room.
     Resume,
 }
@@ -35,9 +35,9 @@ impl AppendRequest {
     }
 
     /// Answers it with an error.
-    pub(crate) fn refuse(self, error: StoreError) {
+    pub(crate) fn reject(self, error: StoreError) {
         match self {
-            Self::Put { put, .. } => put.done.done(Err(error)),
+            Self::Put { put, .. } => put.done.on_complete(Err(error)),
             Self::Raw { done, .. } => done(Err(error)),
             Self::Resume => {}
         }
@@ -46,16 +46,16 @@ impl AppendRequest {
 
 /// Which thread appends what was pushed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fetched {
+pub(crate) enum AppendedBy {
     /// The append thread, which is woken.
-    ByThread,
+    AppendThread,
     /// The thread that pushed it, as soon as it has pushed all that it has.
-    ByPusher,
+    Caller,
 }
 
 /// The queue of an appender.
 pub(crate) struct AppendQueue<P> {
-    waiting: Mutex<Waiting>,
+    inner: Mutex<Inner>,
     /// Locked by the thread that appends. It is locked and unlocked with `waiting` locked, so that no request is left behind
     /// when one thread stops appending and before another begins; only a close waits for this lock.
     appender: Mutex<P>,
@@ -66,7 +66,7 @@ pub(crate) struct AppendQueue<P> {
 }
 
 #[derive(Default)]
-struct Waiting {
+struct Inner {
     requests: Vec<AppendRequest>,
     bytes: usize,
     is_closed: bool,
@@ -76,7 +76,7 @@ struct Waiting {
 }
 
 /// Requests, and the appender that has to append them.
-pub(crate) struct Taken<'a, P> {
+pub(crate) struct AppendGuard<'a, P> {
     pub(crate) appender: MutexGuard<'a, P>,
     pub(crate) requests: Vec<AppendRequest>,
 }
@@ -84,7 +84,7 @@ pub(crate) struct Taken<'a, P> {
 impl<P> AppendQueue<P> {
     pub(crate) fn new(appender: P, count_max: usize, bytes_max: usize) -> Self {
         Self {
-            waiting: Mutex::default(),
+            inner: Mutex::default(),
             appender: Mutex::new(appender),
             wake: Wake::default(),
             count_max,
@@ -101,99 +101,103 @@ impl<P> AppendQueue<P> {
     pub(crate) fn push(
         &self,
         request: AppendRequest,
-        fetched: Fetched,
+        appended_by: AppendedBy,
     ) -> Result<(), (StoreError, AppendRequest)> {
-        let mut waiting = self.waiting.lock();
-        if waiting.is_closed {
+        let mut inner = self.inner.lock();
+        if inner.is_closed {
             return Err((StoreError::ShuttingDown, request));
         }
-        let (count, bytes) = (waiting.requests.len(), waiting.bytes);
+        let (count, bytes) = (inner.requests.len(), inner.bytes);
         // Whatever its size, a request that finds the queue empty is taken.
         if count >= self.count_max || (count > 0 && bytes + request.bytes() > self.bytes_max) {
             return Err((StoreError::Busy { puts: count, bytes }, request));
         }
-        waiting.bytes += request.bytes();
-        waiting.requests.push(request);
-        if fetched == Fetched::ByThread {
-            self.wake(waiting);
+        inner.bytes += request.bytes();
+        inner.requests.push(request);
+        if appended_by == AppendedBy::AppendThread {
+            self.wake(inner);
         }
         Ok(())
     }
 
     /// Takes all requests, unless another thread appends: that one looks again before it stops.
-    pub(crate) fn try_take(&self) -> Option<Taken<'_, P>> {
-        self.take(&mut self.waiting.lock())
+    pub(crate) fn try_take(&self) -> Option<AppendGuard<'_, P>> {
+        self.take(&mut self.inner.lock())
     }
 
     /// The same for the append thread, which sleeps when there is nothing to take.
-    pub(crate) fn take_or_sleep(&self) -> Option<Taken<'_, P>> {
-        let mut waiting = self.waiting.lock();
-        let taken = self.take(&mut waiting);
-        waiting.is_thread_asleep = taken.is_none();
-        taken
+    pub(crate) fn take_or_sleep(&self) -> Option<AppendGuard<'_, P>> {
+        let mut inner = self.inner.lock();
+        let guard = self.take(&mut inner);
+        inner.is_thread_asleep = guard.is_none();
+        guard
     }
 
     /// Unlocks the appender after the requests were appended. With `goes_on`, takes the requests that came meanwhile instead;
     /// without, the append thread takes them.
-    pub(crate) fn give_back<'a>(&'a self, mut done: Taken<'a, P>, goes_on: bool) -> Option<Taken<'a, P>> {
-        done.requests.clear();
-        let mut waiting = self.waiting.lock();
-        waiting.spare = done.requests;
-        if goes_on && !waiting.requests.is_empty() {
-            return Some(Taken { appender: done.appender, requests: waiting.take_requests() });
+    pub(crate) fn release<'a>(
+        &'a self,
+        mut guard: AppendGuard<'a, P>,
+        take_more: bool,
+    ) -> Option<AppendGuard<'a, P>> {
+        guard.requests.clear();
+        let mut inner = self.inner.lock();
+        inner.spare = guard.requests;
+        if take_more && !inner.requests.is_empty() {
+            return Some(AppendGuard { appender: guard.appender, requests: inner.take_requests() });
         }
-        drop(done.appender);
-        if !waiting.requests.is_empty() {
-            self.wake(waiting);
+        drop(guard.appender);
+        if !inner.requests.is_empty() {
+            self.wake(inner);
         }
         None
     }
 
     /// Wakes the append thread for requests that wait while no thread appends.
-    pub(crate) fn rouse(&self) {
-        let waiting = self.waiting.lock();
-        if !waiting.requests.is_empty() {
-            self.wake(waiting);
+    pub(crate) fn wake_if_pending(&self) {
+        let inner = self.inner.lock();
+        if !inner.requests.is_empty() {
+            self.wake(inner);
         }
     }
 
     /// Refuses new requests, waits for the thread that appends, and returns the requests that are left.
-    pub(crate) fn close(&self) -> Taken<'_, P> {
-        self.waiting.lock().is_closed = true;
+    pub(crate) fn close(&self) -> AppendGuard<'_, P> {
+        self.inner.lock().is_closed = true;
         let appender = self.appender.lock();
-        let requests = self.waiting.lock().take_requests();
-        Taken { appender, requests }
+        let requests = self.inner.lock().take_requests();
+        AppendGuard { appender, requests }
     }
 
     /// Refuses new requests and gives back what waits.
     pub(crate) fn abandon(&self) -> Vec<AppendRequest> {
-        let mut waiting = self.waiting.lock();
-        waiting.is_closed = true;
-        waiting.take_requests()
+        let mut inner = self.inner.lock();
+        inner.is_closed = true;
+        inner.take_requests()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.waiting.lock().requests.len()
+        self.inner.lock().requests.len()
     }
 
-    fn take(&self, waiting: &mut Waiting) -> Option<Taken<'_, P>> {
-        if waiting.requests.is_empty() {
+    fn take(&self, inner: &mut Inner) -> Option<AppendGuard<'_, P>> {
+        if inner.requests.is_empty() {
             return None;
         }
         let appender = self.appender.try_lock()?;
-        Some(Taken { appender, requests: waiting.take_requests() })
+        Some(AppendGuard { appender, requests: inner.take_requests() })
     }
 
     /// Wakes the append thread, if it sleeps and no other thread appends.
-    fn wake(&self, mut waiting: MutexGuard<'_, Waiting>) {
-        if !self.appender.is_locked() && std::mem::take(&mut waiting.is_thread_asleep) {
-            drop(waiting);
+    fn wake(&self, mut inner: MutexGuard<'_, Inner>) {
+        if !self.appender.is_locked() && std::mem::take(&mut inner.is_thread_asleep) {
+            drop(inner);
             self.wake.wake();
         }
     }
 }
 
-impl Waiting {
+impl Inner {
     fn take_requests(&mut self) -> Vec<AppendRequest> {
         self.bytes = 0;
         std::mem::replace(&mut self.requests, std::mem::take(&mut self.spare))
@@ -214,12 +218,12 @@ mod tests {
         AppendRequest::Raw { position: number, parts: vec![Bytes::from_static(b"x")], done: Box::new(|_| {}) }
     }
 
-    fn positions(taken: &Taken<'_, ()>) -> Vec<u64> {
+    fn positions(guard: &AppendGuard<'_, ()>) -> Vec<u64> {
         let position = |request: &AppendRequest| match request {
             AppendRequest::Raw { position, .. } => *position,
             AppendRequest::Put { .. } | AppendRequest::Resume => unreachable!("the test puts nothing"),
         };
-        taken.requests.iter().map(position).collect()
+        guard.requests.iter().map(position).collect()
     }
 
     fn queue() -> AppendQueue<()> {
@@ -227,17 +231,17 @@ mod tests {
     }
 
     #[test]
-    fn who_appends_finds_what_came_meanwhile() {
+    fn the_appending_thread_takes_requests_pushed_meanwhile() {
         let queue = queue();
         assert!(queue.try_take().is_none(), "nothing waits");
-        assert!(queue.push(request(1), Fetched::ByPusher).is_ok());
+        assert!(queue.push(request(1), AppendedBy::Caller).is_ok());
         let first = queue.try_take().expect("requests to append");
-        assert!(queue.push(request(2), Fetched::ByPusher).is_ok());
-        assert!(queue.push(request(3), Fetched::ByThread).is_ok());
+        assert!(queue.push(request(2), AppendedBy::Caller).is_ok());
+        assert!(queue.push(request(3), AppendedBy::AppendThread).is_ok());
         assert!(queue.try_take().is_none(), "another thread appends");
-        let second = queue.give_back(first, true).expect("what came meanwhile");
+        let second = queue.release(first, true).expect("what came meanwhile");
         assert_eq!(positions(&second), [2, 3]);
-        assert!(queue.give_back(second, true).is_none());
+        assert!(queue.release(second, true).is_none());
         assert_eq!(queue.len(), 0);
     }
 
@@ -245,45 +249,45 @@ mod tests {
     fn the_append_thread_is_woken_only_when_it_sleeps_and_no_other_thread_appends() {
         let queue = queue();
         let is_woken = || queue.wake.is_woken();
-        assert!(queue.push(request(1), Fetched::ByThread).is_ok());
+        assert!(queue.push(request(1), AppendedBy::AppendThread).is_ok());
         assert!(!is_woken(), "it is awake and will look");
         let first = queue.take_or_sleep().expect("requests to append");
-        assert!(queue.push(request(2), Fetched::ByThread).is_ok());
+        assert!(queue.push(request(2), AppendedBy::AppendThread).is_ok());
         assert!(queue.take_or_sleep().is_none(), "another thread appends: it sleeps");
-        assert!(queue.push(request(3), Fetched::ByThread).is_ok());
+        assert!(queue.push(request(3), AppendedBy::AppendThread).is_ok());
         assert!(!is_woken(), "who appends will look");
-        assert!(queue.give_back(first, false).is_none());
+        assert!(queue.release(first, false).is_none());
         assert!(is_woken(), "he did not, and left it to the thread");
         assert_eq!(positions(&queue.take_or_sleep().expect("what was left")), [2, 3]);
     }
 
     #[test]
-    fn a_close_waits_for_who_appends_and_gets_what_is_left() {
+    fn a_close_waits_for_the_appending_thread_and_gets_the_remaining_requests() {
         let queue = queue();
-        assert!(queue.push(request(1), Fetched::ByPusher).is_ok());
-        let held = queue.try_take().expect("requests to append");
-        assert!(queue.push(request(2), Fetched::ByPusher).is_ok());
+        assert!(queue.push(request(1), AppendedBy::Caller).is_ok());
+        let guard = queue.try_take().expect("requests to append");
+        assert!(queue.push(request(2), AppendedBy::Caller).is_ok());
         std::thread::scope(|scope| {
             let closer = scope.spawn(|| positions(&queue.close()));
-            while queue.push(request(3), Fetched::ByPusher).is_ok() {
+            while queue.push(request(3), AppendedBy::Caller).is_ok() {
                 std::thread::yield_now();
             }
-            assert!(queue.give_back(held, false).is_none());
+            assert!(queue.release(guard, false).is_none());
             assert_eq!(closer.join().unwrap()[0], 2);
         });
         assert!(matches!(
-            queue.push(request(4), Fetched::ByPusher),
+            queue.push(request(4), AppendedBy::Caller),
             Err((StoreError::ShuttingDown, AppendRequest::Raw { position: 4, .. }))
         ));
     }
 
     #[test]
-    fn requests_that_their_pusher_forgot_are_found() {
+    fn requests_left_by_their_caller_wake_the_append_thread() {
         let queue = queue();
         assert!(queue.take_or_sleep().is_none());
-        assert!(queue.push(request(1), Fetched::ByPusher).is_ok());
+        assert!(queue.push(request(1), AppendedBy::Caller).is_ok());
         assert!(!queue.wake.is_woken());
-        queue.rouse();
+        queue.wake_if_pending();
         assert!(queue.wake.is_woken());
     }
 }

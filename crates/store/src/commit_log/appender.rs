@@ -5,8 +5,8 @@
 //! own puts (docs/adr/0011). A put that is refused leaves nothing behind, neither bytes that a recovery could find nor a hole in
 //! a queue's offsets.
 
+mod admission;
 mod raw;
-mod sends;
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -16,21 +16,21 @@ use std::time::Instant;
 use bytes::BytesMut;
 use disk::{DiskError, GroupFlush};
 use protocol::message::{FILLER_BYTES_MIN, encode_filler, patch_record};
-use runtime::{Next, Work};
+use runtime::{NextStep, Work};
 use smallvec::SmallVec;
 
 use self::raw::RawRun;
-use super::append_queue::{AppendQueue, AppendRequest, Taken};
+use super::append_queue::{AppendGuard, AppendQueue, AppendRequest};
 use super::group_commit::{AppendedBatch, AppendedPut, Completion, QueuedUnit};
 use super::light_records::{add_all_light, stamp_light};
-use super::put::{Put, PutResult, PutStatus, Requester};
-use super::record::{IndexedProperties, Record, fill_checksum};
+use super::pending_sends::PendingSends;
+use super::put::{Put, PutResult, PutSource, PutStatus};
+use super::record::{IndexedProperties, StoredRecord, fill_checksum};
 use super::store_times::next_store_time;
-use super::waiting_sends::WaitingSends;
 use crate::config::FlushDiskType;
 use crate::consume_queue::ConsumeQueueUnit;
 use crate::error::StoreError;
-use crate::index::Entry;
+use crate::index::IndexEntry;
 use crate::light::LightBatch;
 use crate::state::{LogEnd, StoreState};
 
@@ -46,40 +46,40 @@ const ROUNDS_MAX: usize = 4;
 pub(crate) struct AppendWork(pub(crate) Arc<AppendQueue<CommitLogAppender>>);
 
 impl Work for AppendWork {
-    fn step(&mut self, _now: Instant) -> Next {
+    fn step(&mut self, _now: Instant) -> NextStep {
         match self.0.take_or_sleep() {
-            Some(taken) => {
-                append_rounds(&self.0, taken, usize::MAX);
-                Next::Now
+            Some(guard) => {
+                append_rounds(&self.0, guard, usize::MAX);
+                NextStep::Now
             }
-            None => Next::Woken,
+            None => NextStep::OnWake,
         }
     }
 }
 
 /// Refuses new requests, and appends the rest on the calling thread.
 pub(crate) fn close(queue: &AppendQueue<CommitLogAppender>) {
-    let mut taken = queue.close();
-    taken.appender.is_closing = true;
-    append_rounds(queue, taken, usize::MAX);
+    let mut guard = queue.close();
+    guard.appender.is_closing = true;
+    append_rounds(queue, guard, usize::MAX);
 }
 
 /// Appends the waiting requests on the calling thread, unless another thread appends: that one looks again before it stops.
-pub(crate) fn append_here(queue: &AppendQueue<CommitLogAppender>) {
-    if let Some(taken) = queue.try_take() {
-        append_rounds(queue, taken, ROUNDS_MAX);
+pub(crate) fn append_inline(queue: &AppendQueue<CommitLogAppender>) {
+    if let Some(guard) = queue.try_take() {
+        append_rounds(queue, guard, ROUNDS_MAX);
     }
 }
 
 fn append_rounds<'a>(
     queue: &'a AppendQueue<CommitLogAppender>,
-    mut taken: Taken<'a, CommitLogAppender>,
+    mut guard: AppendGuard<'a, CommitLogAppender>,
     rounds_max: usize,
 ) {
     for round in 1.. {
-        taken.appender.append(&mut taken.requests);
-        match queue.give_back(taken, round < rounds_max) {
-            Some(more) => taken = more,
+        guard.appender.append(&mut guard.requests);
+        match queue.release(guard, round < rounds_max) {
+            Some(more) => guard = more,
             None => return,
         }
     }
@@ -94,26 +94,26 @@ pub(crate) struct CommitLogAppender {
     /// The machine's clock when this round began. It may have been set back since the last message.
     now: i64,
     /// When this round began.
-    began: Instant,
-    waiting: WaitingSends<Put>,
+    started_at: Instant,
+    pending: PendingSends<Put>,
     /// Whether this is the last round, in which no send waits for room.
     is_closing: bool,
 }
 
 /// Puts that have their offsets and are not written yet.
 #[derive(Default)]
-struct Plan {
+struct AppendPlan {
     puts: Vec<PlannedPut>,
     units: Vec<QueuedUnit>,
-    keys: Vec<Entry>,
-    runs: Vec<Run>,
+    keys: Vec<IndexEntry>,
+    writes: Vec<SegmentWrite>,
 }
 
 /// Bytes for one segment.
-struct Run {
+struct SegmentWrite {
     /// The log's end before it.
-    begin: LogEnd,
-    /// The end of the run's puts in `Plan::puts`; they begin where those of the run before end.
+    start: LogEnd,
+    /// The end of the run's puts in `AppendPlan::puts`; they begin where those of the run before end.
     puts_end: usize,
     /// Fills the rest of the segment when the next record does not fit.
     filler: Option<BytesMut>,
@@ -123,8 +123,8 @@ struct Run {
 
 struct PlannedPut {
     put: Put,
-    requester: Requester,
-    began: Instant,
+    source: PutSource,
+    started_at: Instant,
     result: PutResult,
     units: usize,
     keys: usize,
@@ -136,36 +136,36 @@ struct PlannedPut {
 
 impl CommitLogAppender {
     pub(crate) fn new(state: Arc<StoreState>, flush: Arc<GroupFlush>, end: LogEnd) -> Self {
-        let (began, waiting) = (state.now(), WaitingSends::new());
-        Self { state, flush, end, now: end.timestamp, began, waiting, is_closing: false }
+        let (started_at, pending) = (state.now(), PendingSends::new());
+        Self { state, flush, end, now: end.timestamp, started_at, pending, is_closing: false }
     }
 
     fn append(&mut self, requests: &mut Vec<AppendRequest>) {
-        self.began = self.state.now();
-        self.state.counters.append_begins(self.began);
-        let mut room = self.state.group_commit.window.lock().room(self.began);
+        self.started_at = self.state.now();
+        self.state.counters.record_append_start(self.started_at);
+        let mut capacity = self.state.group_commit.window.lock().capacity(self.started_at);
         if self.is_closing {
-            room.limit = u64::MAX;
+            capacity.limit = u64::MAX;
         }
-        let had_waiting = self.waiting.len() > 0;
+        let had_pending = self.pending.len() > 0;
         self.now = self.state.hooks.runtime.unix_ms();
         self.end.timestamp = next_store_time(self.end.timestamp, self.now);
-        let mut plan = Plan::default();
+        let mut plan = AppendPlan::default();
         let mut raw = RawRun::default();
         for request in requests.drain(..) {
             if self.state.is_failed() {
-                request.refuse(StoreError::Failed);
+                request.reject(StoreError::Failed);
                 continue;
             }
             match request {
-                AppendRequest::Put { put, requester, began } => {
+                AppendRequest::Put { put, source, started_at } => {
                     self.write_raw(std::mem::take(&mut raw));
-                    self.admit(&mut plan, put, requester, began, room);
+                    self.admit(&mut plan, put, source, started_at, capacity);
                 }
                 AppendRequest::Resume => {}
                 AppendRequest::Raw { position, parts, done } => {
                     self.write(std::mem::take(&mut plan));
-                    self.gather_raw(&mut raw, position, parts, done);
+                    self.buffer_raw(&mut raw, position, parts, done);
                     if raw.bytes >= RAW_RUN_BYTES {
                         self.write_raw(std::mem::take(&mut raw));
                     }
@@ -173,39 +173,39 @@ impl CommitLogAppender {
             }
         }
         if self.state.is_failed() {
-            self.refuse_waiting(&StoreError::Failed);
+            self.reject_pending(&StoreError::Failed);
         }
-        let has_refused = self.admit_waiting(&mut plan, room);
+        let has_rejected = self.admit_pending(&mut plan, capacity);
         self.write(plan);
         self.write_raw(raw);
-        if had_waiting || has_refused || self.waiting.len() > 0 {
-            self.state.move_window(|window| {
-                window.note_waiting(self.waiting.len(), has_refused.then_some(self.began))
+        if had_pending || has_rejected || self.pending.len() > 0 {
+            self.state.update_window(|window| {
+                window.set_pending(self.pending.len(), has_rejected.then_some(self.started_at))
             });
         }
-        self.state.counters.append_ended();
+        self.state.counters.record_append_end();
     }
 
     /// Gives a put its offsets in the log and in its queue, or refuses it.
-    fn place(&mut self, plan: &mut Plan, put: Put, requester: Requester, began: Instant) {
+    fn assign_offsets(&mut self, plan: &mut AppendPlan, put: Put, source: PutSource, started_at: Instant) {
         let (units, keys) = (plan.units.len(), plan.keys.len());
-        match self.try_place(plan, put, requester, began) {
+        match self.try_assign_offsets(plan, put, source, started_at) {
             Ok(()) => {}
             Err((put, error)) => {
                 plan.units.truncate(units);
                 plan.keys.truncate(keys);
-                self.state.counters.refused();
-                put.done.done(Err(error));
+                self.state.counters.record_rejected();
+                put.done.on_complete(Err(error));
             }
         }
     }
 
-    fn try_place(
+    fn try_assign_offsets(
         &mut self,
-        plan: &mut Plan,
+        plan: &mut AppendPlan,
         mut put: Put,
-        requester: Requester,
-        began: Instant,
+        source: PutSource,
+        started_at: Instant,
     ) -> Result<(), (Put, StoreError)> {
         if put.queue.is_deleted() {
             let topic = put.queue.topic().to_string();
@@ -213,7 +213,7 @@ impl CommitLogAppender {
             return Err((put, error));
         }
         let (units_before, keys_before) = (plan.units.len(), plan.keys.len());
-        let starts = match self.take_apart(plan, &put) {
+        let starts = match self.parse_records(plan, &put) {
             Ok(starts) => starts,
             Err(error) => return Err((put, error)),
         };
@@ -226,8 +226,8 @@ impl CommitLogAppender {
         let left = segment_bytes - self.end.position % segment_bytes;
         if bytes + FILLER_BYTES_MIN as u64 > left {
             self.close_segment(plan, left);
-        } else if plan.runs.is_empty() {
-            self.open_run(plan);
+        } else if plan.writes.is_empty() {
+            self.start_write(plan);
         }
         let base = self.end.position;
         let first = put.queue.next_offset();
@@ -269,33 +269,33 @@ impl CommitLogAppender {
         };
         let (units, keys) = (plan.units.len() - units_before, plan.keys.len() - keys_before);
         let end = self.end.position;
-        plan.puts.push(PlannedPut { put, requester, began, result, units, keys, is_light, end });
-        let run = plan.runs.last_mut().expect("a run is open");
+        plan.puts.push(PlannedPut { put, source, started_at, result, units, keys, is_light, end });
+        let run = plan.writes.last_mut().expect("a run is open");
         run.puts_end = plan.puts.len();
         run.end = self.end;
         Ok(())
     }
 
     /// Finds the records of a put. Their units and keys count offsets from the put's first byte.
-    fn take_apart(&self, plan: &mut Plan, put: &Put) -> Result<SmallVec<u32, 1>, StoreError> {
+    fn parse_records(&self, plan: &mut AppendPlan, put: &Put) -> Result<SmallVec<u32, 1>, StoreError> {
         let mut starts = SmallVec::new();
         let mut at = 0;
         let queue = &put.queue;
         while at < put.records.len() || starts.is_empty() {
-            let record = Record::parse(&put.records[at..]).filter(|record| {
+            let record = StoredRecord::parse(&put.records[at..]).filter(|record| {
                 record.queue_id == queue.queue_id() && record.topic == queue.topic().as_bytes()
             });
             let Some(record) = record else {
-                return Err(StoreError::NotRecords { at, bytes: put.records.len() });
+                return Err(StoreError::InvalidRecords { at, bytes: put.records.len() });
             };
             if record.has_hole() {
                 // A recovery would take the record for a torn one, and cut it off with everything behind it.
                 return Err(StoreError::PropertiesHole { at, bytes: put.records.len() });
             }
-            let properties = IndexedProperties::of(record.properties);
+            let properties = IndexedProperties::parse(record.properties);
             if self.state.index.is_some() && record.is_indexed() {
-                properties.each_key(queue.topic_hash(), |hash| {
-                    plan.keys.push(Entry { hash, physical_offset: at as u64 });
+                properties.for_each_key(queue.topic_hash(), |hash| {
+                    plan.keys.push(IndexEntry { hash, physical_offset: at as u64 });
                 });
             }
             if record.is_queued() {
@@ -307,7 +307,11 @@ impl CommitLogAppender {
                     bytes: record.bytes.len() as u32,
                     tags_code,
                 };
-                plan.units.push(QueuedUnit { offset: 0, unit, committed_half: record.committed_half() });
+                plan.units.push(QueuedUnit {
+                    offset: 0,
+                    unit,
+                    committed_half_offset: record.committed_half_offset(),
+                });
             }
             starts.push(at as u32);
             at += record.bytes.len();
@@ -315,83 +319,84 @@ impl CommitLogAppender {
         Ok(starts)
     }
 
-    fn open_run(&self, plan: &mut Plan) {
+    fn start_write(&self, plan: &mut AppendPlan) {
         let puts_end = plan.puts.len();
-        plan.runs.push(Run { begin: self.end, puts_end, filler: None, end: self.end });
+        plan.writes.push(SegmentWrite { start: self.end, puts_end, filler: None, end: self.end });
     }
 
     /// Fills the rest of the segment, so that the next record begins the next one.
-    fn close_segment(&mut self, plan: &mut Plan, left: u64) {
-        if plan.runs.is_empty() {
-            self.open_run(plan);
+    fn close_segment(&mut self, plan: &mut AppendPlan, left: u64) {
+        if plan.writes.is_empty() {
+            self.start_write(plan);
         }
         let mut filler = BytesMut::with_capacity(FILLER_BYTES_MIN);
         encode_filler(left as u32, &mut filler);
         self.end.position += left;
-        let run = plan.runs.last_mut().expect("a run is open");
+        let run = plan.writes.last_mut().expect("a run is open");
         run.filler = Some(filler);
         run.end = self.end;
-        self.open_run(plan);
+        self.start_write(plan);
     }
 
     /// Writes the planned puts and queues them for group commit.
-    fn write(&mut self, mut plan: Plan) {
-        if plan.runs.is_empty() {
+    fn write(&mut self, mut plan: AppendPlan) {
+        if plan.writes.is_empty() {
             return;
         }
         let mut written = None;
         let mut failed = None;
-        let mut puts_begin = 0;
-        for run in &plan.runs {
-            match self.write_run(run, &plan.puts[puts_begin..run.puts_end]) {
+        let mut puts_start = 0;
+        for run in &plan.writes {
+            match self.write_segment(run, &plan.puts[puts_start..run.puts_end]) {
                 Ok(()) => {
-                    puts_begin = run.puts_end;
+                    puts_start = run.puts_end;
                     written = Some(run.end);
                 }
                 Err(error) => {
-                    failed = Some((run.begin, error));
+                    failed = Some((run.start, error));
                     break;
                 }
             }
         }
         if let Some((end, error)) = failed {
             self.end = end;
-            self.take_back(&mut plan, puts_begin, error);
+            self.roll_back(&mut plan, puts_start, error);
         }
         if let Some(end) = written {
-            self.hand_on(plan, end);
+            self.enqueue_for_commit(plan, end);
         }
     }
 
-    fn write_run(&self, run: &Run, puts: &[PlannedPut]) -> Result<(), DiskError> {
+    fn write_segment(&self, run: &SegmentWrite, puts: &[PlannedPut]) -> Result<(), DiskError> {
         let mut slices: Vec<IoSlice<'_>> = Vec::with_capacity(puts.len() + 1);
         slices.extend(puts.iter().map(|planned| IoSlice::new(&planned.put.records)));
         slices.extend(run.filler.as_deref().map(IoSlice::new));
-        if slices.is_empty() { Ok(()) } else { self.state.segments.write_at(run.begin.position, &slices) }
+        if slices.is_empty() { Ok(()) } else { self.state.segments.write_at(run.start.position, &slices) }
     }
 
     /// Undoes the placing of all puts from `begin` on, whose bytes could not be written, and refuses them.
-    fn take_back(&mut self, plan: &mut Plan, begin: usize, error: DiskError) {
-        let refused: Vec<_> = plan.puts.drain(begin..).collect();
-        let units: usize = refused.iter().map(|planned| planned.units).sum();
-        let keys: usize = refused.iter().map(|planned| planned.keys).sum();
-        let (units_kept, keys_kept) = (plan.units.len() - units, plan.keys.len() - keys);
-        for (planned, queued) in refused.iter().zip(firsts(&refused, &plan.units[units_kept..])).rev() {
+    fn roll_back(&mut self, plan: &mut AppendPlan, start: usize, error: DiskError) {
+        let rejected: Vec<_> = plan.puts.drain(start..).collect();
+        let units: usize = rejected.iter().map(|planned| planned.units).sum();
+        let keys: usize = rejected.iter().map(|planned| planned.keys).sum();
+        let (units_left, keys_left) = (plan.units.len() - units, plan.keys.len() - keys);
+        for (planned, queued) in rejected.iter().zip(first_units(&rejected, &plan.units[units_left..])).rev()
+        {
             if let Some(queued) = queued {
                 planned.put.queue.set_next_offset(queued.offset);
             }
         }
-        plan.units.truncate(units_kept);
-        plan.keys.truncate(keys_kept);
-        let error = self.clear_up(error);
-        for planned in refused {
-            self.state.counters.refused();
-            planned.put.done.done(Err(error.clone()));
+        plan.units.truncate(units_left);
+        plan.keys.truncate(keys_left);
+        let error = self.discard_failed_write(error);
+        for planned in rejected {
+            self.state.counters.record_rejected();
+            planned.put.done.on_complete(Err(error.clone()));
         }
     }
 
     /// Makes sure that a recovery finds nothing of a write that failed. Returns the error for the producers.
-    fn clear_up(&mut self, error: DiskError) -> StoreError {
+    fn discard_failed_write(&mut self, error: DiskError) -> StoreError {
         let is_full = error.is_full();
         let cleared = if is_full { self.state.segments.truncate(self.end.position) } else { Err(error) };
         match cleared {
@@ -408,23 +413,23 @@ impl CommitLogAppender {
     }
 
     /// Queues what was written for group commit.
-    fn hand_on(&mut self, plan: Plan, end: LogEnd) {
+    fn enqueue_for_commit(&mut self, plan: AppendPlan, end: LogEnd) {
         let messages: usize = plan.puts.iter().map(|planned| planned.result.physical_offsets.len()).sum();
-        self.state.counters.stored(messages as u64, end.position - self.state.written());
+        self.state.counters.record_stored(messages as u64, end.position - self.state.written());
         let is_async = self.state.config.flush == FlushDiskType::Async;
         let now = self.state.now();
         let mut puts = Vec::with_capacity(plan.puts.len());
         let mut light = LightBatch::default();
-        for PlannedPut { put, requester, began, result, units, is_light, end, .. } in plan.puts {
+        for PlannedPut { put, source, started_at, result, units, is_light, end, .. } in plan.puts {
             if is_light {
                 add_all_light(&mut light, &put.records);
             }
-            let completion = Completion { done: put.done, result, requester, began };
+            let completion = Completion { done: put.done, result, source, started_at };
             // A producer that does not want to wait is answered before the message is on the disk.
             let completion = if put.wait || is_async {
                 Some(completion)
             } else {
-                self.state.answer(completion, PutStatus::Ok, now);
+                self.state.complete(completion, PutStatus::Ok, now);
                 None
             };
             puts.push(AppendedPut { queue: put.queue, units, end, wait: put.wait, completion });
@@ -445,7 +450,7 @@ impl CommitLogAppender {
 
     fn publish(&self, batch: AppendedBatch, is_async: bool) {
         let position = batch.end.position;
-        self.state.group_commit.window.lock().wrote(position, self.began);
+        self.state.group_commit.window.lock().record_write(position, self.started_at);
         self.state.group_commit.push(batch);
         self.state.written.store(position, Ordering::Release);
         if self.state.is_failed() {
@@ -453,7 +458,7 @@ impl CommitLogAppender {
             return self.state.group_commit.fail();
         }
         if is_async {
-            self.flush.mark(position);
+            self.flush.record_written(position);
             self.state.notify_readable();
             self.state.advance();
         } else {
@@ -463,7 +468,7 @@ impl CommitLogAppender {
 }
 
 /// The first unit of each put, where it has one.
-fn firsts<'a>(puts: &[PlannedPut], units: &'a [QueuedUnit]) -> Vec<Option<&'a QueuedUnit>> {
+fn first_units<'a>(puts: &[PlannedPut], units: &'a [QueuedUnit]) -> Vec<Option<&'a QueuedUnit>> {
     let mut left = units;
     puts.iter()
         .map(|planned| {

@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::append_queue::{AppendQueue, AppendRequest, Fetched, RawDone};
+use super::append_queue::{AppendQueue, AppendRequest, AppendedBy, RawCallback};
+use super::append_window::AppendWindow;
 use super::appender::CommitLogAppender;
-use super::put::{Done, PutResult, PutStatus, Requester};
-use super::record::Record;
-use super::window::Window;
+use super::put::{PutCallback, PutResult, PutSource, PutStatus};
+use super::record::StoredRecord;
 use crate::config::FlushDiskType;
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, Continuity};
 use crate::error::StoreError;
 use crate::hooks::Arrival;
-use crate::index::{Entry, TimeSpan};
+use crate::index::{IndexEntry, TimeSpan};
 use crate::light::LightBatch;
 use crate::state::{LogEnd, StoreState};
 
@@ -29,14 +29,14 @@ pub(crate) const UNWRITTEN_MAX: usize = 65_536;
 
 /// Any put but a producer's send waits for the slave until this long after it began. Its request succeeds without the slave too, and a
 /// client that gives up, after 3 s, stores a second copy.
-const OTHERS_WAIT_MAX: Duration = Duration::from_secs(1);
+const OTHER_PUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A slave that has acknowledged nothing for this long hangs. It limits no send then, so that it soon is too far behind to be awaited.
-const SLAVE_HANGS_AFTER: Duration = Duration::from_secs(2);
+const SLAVE_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether puts wait for a slave (SYNC_MASTER).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Replication {
+pub enum ReplicationMode {
     /// They do not.
     Off,
     /// They wait until `replicated` passes them or `slaveTimeout` is over.
@@ -52,13 +52,13 @@ pub(crate) struct AppendedBatch {
     /// The units of all puts, in order.
     pub(crate) units: Vec<QueuedUnit>,
     /// The index entries of all puts.
-    pub(crate) keys: Vec<Entry>,
+    pub(crate) keys: Vec<IndexEntry>,
     /// What the puts mean for light queues.
     pub(crate) light: LightBatch,
     /// The batch is a master's bytes: its messages are found by walking the log.
     pub(crate) is_raw: bool,
     /// The callbacks that wait for a master's bytes to be confirmed.
-    pub(crate) raw: Vec<RawDone>,
+    pub(crate) raw: Vec<RawCallback>,
     /// When the batch's puts are answered FLUSH_DISK_TIMEOUT.
     pub(crate) deadline: Instant,
 }
@@ -81,15 +81,15 @@ pub(crate) struct QueuedUnit {
     pub(crate) offset: u64,
     pub(crate) unit: ConsumeQueueUnit,
     /// Where the half message lies that this message commits.
-    pub(crate) committed_half: Option<u64>,
+    pub(crate) committed_half_offset: Option<u64>,
 }
 
 /// A put that is not answered yet.
 pub(crate) struct Completion {
-    pub(crate) done: Done,
+    pub(crate) done: PutCallback,
     pub(crate) result: PutResult,
-    pub(crate) requester: Requester,
-    pub(crate) began: Instant,
+    pub(crate) source: PutSource,
+    pub(crate) started_at: Instant,
 }
 
 /// A visible put that waits for the slave.
@@ -104,26 +104,26 @@ pub(crate) struct GroupCommit {
     pending: Mutex<VecDeque<AppendedBatch>>,
     /// Where the visible log ends. Locked by the thread that makes messages visible.
     pub(super) applying: Mutex<LogEnd>,
-    replication: Mutex<Waits>,
+    replication: Mutex<ReplicationState>,
     /// Locked after `applying`, and before `replication`.
-    pub(super) window: Mutex<Window>,
+    pub(super) window: Mutex<AppendWindow>,
     /// The queue of the appender, which has the sends that wait for room in the window.
     pub(crate) queue: OnceLock<Weak<AppendQueue<CommitLogAppender>>>,
 }
 
-struct Waits {
-    mode: Replication,
+struct ReplicationState {
+    mode: ReplicationMode,
     replicated: u64,
     puts: VecDeque<UnreplicatedPut>,
     /// Since when the slave owes an acknowledgement.
-    silent_since: Option<Instant>,
+    unacked_since: Option<Instant>,
 }
 
-impl Waits {
+impl ReplicationState {
     /// The position of the oldest put that waits for a slave which does not hang.
-    fn unreplicated(&self, now: Instant) -> Option<u64> {
-        let hangs = self.silent_since.is_some_and(|since| now >= since + SLAVE_HANGS_AFTER);
-        self.puts.front().filter(|_| !hangs)?.completion.result.physical_offsets.first().copied()
+    fn oldest_unreplicated(&self, now: Instant) -> Option<u64> {
+        let is_stalled = self.unacked_since.is_some_and(|since| now >= since + SLAVE_STALL_TIMEOUT);
+        self.puts.front().filter(|_| !is_stalled)?.completion.result.physical_offsets.first().copied()
     }
 }
 
@@ -135,13 +135,17 @@ impl std::fmt::Debug for GroupCommit {
 
 impl GroupCommit {
     pub(crate) fn new(end: LogEnd) -> Self {
-        let waits =
-            Waits { mode: Replication::Off, replicated: 0, puts: VecDeque::new(), silent_since: None };
+        let replication = ReplicationState {
+            mode: ReplicationMode::Off,
+            replicated: 0,
+            puts: VecDeque::new(),
+            unacked_since: None,
+        };
         Self {
             pending: Mutex::default(),
             applying: Mutex::new(end),
-            replication: Mutex::new(waits),
-            window: Mutex::new(Window::at(end.position)),
+            replication: Mutex::new(replication),
+            window: Mutex::new(AppendWindow::new(end.position)),
             queue: OnceLock::new(),
         }
     }
@@ -157,28 +161,28 @@ impl GroupCommit {
 
     /// The status of a visible put that ends at this position and waits for the slave.
     pub(crate) fn status_at(&self, end: u64) -> PutStatus {
-        let waits = self.replication.lock();
-        match waits.mode {
-            Replication::Awaited if waits.replicated < end => PutStatus::FlushSlaveTimeout,
-            Replication::Unavailable => PutStatus::SlaveNotAvailable,
-            Replication::Awaited | Replication::Off => PutStatus::Ok,
+        let replication = self.replication.lock();
+        match replication.mode {
+            ReplicationMode::Awaited if replication.replicated < end => PutStatus::FlushSlaveTimeout,
+            ReplicationMode::Unavailable => PutStatus::SlaveNotAvailable,
+            ReplicationMode::Awaited | ReplicationMode::Off => PutStatus::Ok,
         }
     }
 
     pub(crate) fn restart_at(&self, end: LogEnd) {
         *self.applying.lock() = end;
-        *self.window.lock() = Window::at(end.position);
+        *self.window.lock() = AppendWindow::new(end.position);
     }
 
     /// How many sends wait for room in the window.
-    pub(crate) fn waiting_sends(&self) -> usize {
-        self.window.lock().waiting()
+    pub(crate) fn pending_sends(&self) -> usize {
+        self.window.lock().pending()
     }
 
     /// Has the appender look at the sends that wait. A queue that is full or closed refuses this, but then an append follows anyway.
     fn resume_appends(&self) {
         if let Some(queue) = self.queue.get().and_then(Weak::upgrade) {
-            let _ = queue.push(AppendRequest::Resume, Fetched::ByThread);
+            let _ = queue.push(AppendRequest::Resume, AppendedBy::AppendThread);
         }
     }
 
@@ -190,19 +194,19 @@ impl GroupCommit {
                 done(Err(StoreError::Failed));
             }
             for completion in batch.puts.into_iter().filter_map(|put| put.completion) {
-                completion.done.done(Err(StoreError::Failed));
+                completion.done.on_complete(Err(StoreError::Failed));
             }
         }
         let puts: Vec<_> = self.replication.lock().puts.drain(..).collect();
         for put in puts {
-            put.completion.done.done(Err(StoreError::Failed));
+            put.completion.done.on_complete(Err(StoreError::Failed));
         }
     }
 }
 
 impl StoreState {
     /// Runs `action` with the end of the visible log. No message becomes visible meanwhile.
-    pub(crate) fn at_end<T>(&self, action: impl FnOnce(LogEnd) -> T) -> T {
+    pub(crate) fn with_log_end<T>(&self, action: impl FnOnce(LogEnd) -> T) -> T {
         let end = self.group_commit.applying.lock();
         action(*end)
     }
@@ -210,7 +214,7 @@ impl StoreState {
     /// Makes visible what the flush mode confirms, in order, and answers the puts.
     pub(crate) fn advance(&self) {
         let mut end = self.group_commit.applying.lock();
-        let mut is_settled = true;
+        let mut is_unchanged = true;
         loop {
             let confirmed = self.confirmed();
             let batch = {
@@ -225,36 +229,36 @@ impl StoreState {
                 // The master gets its answer before the messages are visible here: it needs the bytes to be kept, no more.
                 done(Ok(batch.end.position));
             }
-            let shown = self.show(&mut end, &mut batch);
-            if let Err(error) = shown {
+            let result = self.make_visible(&mut end, &mut batch);
+            if let Err(error) = result {
                 drop(end);
                 // Put back into the queue, which `fail` answers.
                 self.group_commit.pending.lock().push_front(batch);
                 return self.fail(&error);
             }
-            self.answer_batch(batch);
-            is_settled = false;
+            self.complete_batch(batch);
+            is_unchanged = false;
         }
-        if !is_settled {
-            self.move_window(|window| window.flushed(end.position));
-            self.hooks.listener.settled();
+        if !is_unchanged {
+            self.update_window(|window| window.record_flush(end.position));
+            self.hooks.listener.on_batch_end();
         }
     }
 
     /// Notes that the log is about to be synced up to this position.
-    pub(crate) fn sync_begins(&self, position: u64) {
-        self.move_window(|window| window.syncs_to(position));
+    pub(crate) fn on_sync_start(&self, position: u64) {
+        self.update_window(|window| window.record_sync_start(position));
     }
 
     /// Changes the window, notes which puts still wait for the slave, and lets waiting sends in if that has made room.
-    pub(super) fn move_window(&self, change: impl FnOnce(&mut Window)) {
+    pub(super) fn update_window(&self, change: impl FnOnce(&mut AppendWindow)) {
         let now = self.now();
         let mut window = self.group_commit.window.lock();
         change(&mut window);
-        window.confirm(self.group_commit.replication.lock().unreplicated(now), now);
-        let lets_one_in = window.lets_one_in(now);
+        window.confirm(self.group_commit.replication.lock().oldest_unreplicated(now), now);
+        let can_admit = window.can_admit(now);
         drop(window);
-        if lets_one_in {
+        if can_admit {
             self.group_commit.resume_appends();
         }
     }
@@ -262,15 +266,15 @@ impl StoreState {
     /// Answers puts that no longer wait for the slave.
     fn release(&self, released: Vec<UnreplicatedPut>, status: PutStatus, now: Instant) {
         if !released.is_empty() {
-            released.into_iter().for_each(|put| self.answer(put.completion, status, now));
-            self.move_window(|_| {});
+            released.into_iter().for_each(|put| self.complete(put.completion, status, now));
+            self.update_window(|_| {});
         }
     }
 
     /// Makes the messages of a batch visible.
-    fn show(&self, end: &mut LogEnd, batch: &mut AppendedBatch) -> Result<(), StoreError> {
+    fn make_visible(&self, end: &mut LogEnd, batch: &mut AppendedBatch) -> Result<(), StoreError> {
         if batch.is_raw {
-            return self.apply_masters(end, batch.end.position);
+            return self.apply_raw(end, batch.end.position);
         }
         let mut units = batch.units.as_slice();
         for put in &batch.puts {
@@ -285,7 +289,7 @@ impl StoreState {
             index.extend(&batch.keys, TimeSpan::at(batch.end.timestamp), batch.end.last_record);
         }
         self.light.extend(&mut batch.light)?;
-        *end = self.end_behind(end, &batch.end);
+        *end = self.end_after(end, &batch.end);
         self.set_applied(end.position);
         let mut units = batch.units.as_slice();
         for put in &batch.puts {
@@ -298,12 +302,12 @@ impl StoreState {
     }
 
     /// Answers the puts of a visible batch.
-    fn answer_batch(&self, batch: AppendedBatch) {
+    fn complete_batch(&self, batch: AppendedBatch) {
         let now = self.now();
         for put in batch.puts {
             match put.completion {
-                Some(completion) if put.wait => self.answer_or_hold(completion, put.end, now),
-                Some(completion) => self.answer(completion, PutStatus::Ok, now),
+                Some(completion) if put.wait => self.complete_or_hold(completion, put.end, now),
+                Some(completion) => self.complete(completion, PutStatus::Ok, now),
                 None => {}
             }
         }
@@ -313,12 +317,12 @@ impl StoreState {
         for queued in units {
             queue.extend(queued.offset, queued.unit, Continuity::Appended)?;
         }
-        self.write_out_if_long(queue)
+        self.write_out_if_large(queue)
     }
 
     /// Writes a queue out whose units in memory have become too many.
-    pub(crate) fn write_out_if_long(&self, queue: &ConsumeQueue) -> Result<(), StoreError> {
-        if queue.unwritten() < UNWRITTEN_MAX || queue.is_damaged() {
+    pub(crate) fn write_out_if_large(&self, queue: &ConsumeQueue) -> Result<(), StoreError> {
+        if queue.unwritten() < UNWRITTEN_MAX || queue.is_corrupt() {
             return Ok(());
         }
         match queue.write_out() {
@@ -334,115 +338,115 @@ impl StoreState {
         units: &[QueuedUnit],
         store_timestamp: i64,
     ) {
-        self.ask_live_filters(queue, units);
-        for QueuedUnit { offset, unit, committed_half } in units {
-            self.hooks.listener.arrived(&Arrival {
+        self.evaluate_live_filters(queue, units);
+        for QueuedUnit { offset, unit, committed_half_offset } in units {
+            self.hooks.listener.on_arrival(&Arrival {
                 queue,
                 queue_offset: *offset,
                 tags_code: unit.tags_code,
                 store_timestamp,
                 physical_offset: unit.physical_offset,
                 bytes: unit.bytes,
-                committed_half: *committed_half,
+                committed_half_offset: *committed_half_offset,
             });
         }
     }
 
-    fn answer_or_hold(&self, completion: Completion, end: u64, now: Instant) {
-        let mut waits = self.group_commit.replication.lock();
-        let status = match waits.mode {
-            Replication::Unavailable => PutStatus::SlaveNotAvailable,
-            Replication::Awaited if waits.replicated < end => {
+    fn complete_or_hold(&self, completion: Completion, end: u64, now: Instant) {
+        let mut replication = self.group_commit.replication.lock();
+        let status = match replication.mode {
+            ReplicationMode::Unavailable => PutStatus::SlaveNotAvailable,
+            ReplicationMode::Awaited if replication.replicated < end => {
                 let deadline = now + self.config.slave_timeout;
-                let deadline = match completion.requester {
-                    Requester::Producer => deadline,
-                    Requester::Other => deadline.min(completion.began + OTHERS_WAIT_MAX),
+                let deadline = match completion.source {
+                    PutSource::Producer => deadline,
+                    PutSource::Other => deadline.min(completion.started_at + OTHER_PUT_TIMEOUT),
                 };
-                waits.puts.push_back(UnreplicatedPut { end, deadline, completion });
-                waits.silent_since.get_or_insert(now);
+                replication.puts.push_back(UnreplicatedPut { end, deadline, completion });
+                replication.unacked_since.get_or_insert(now);
                 return;
             }
-            Replication::Awaited | Replication::Off => PutStatus::Ok,
+            ReplicationMode::Awaited | ReplicationMode::Off => PutStatus::Ok,
         };
-        drop(waits);
-        self.answer(completion, status, now);
+        drop(replication);
+        self.complete(completion, status, now);
     }
 
     /// Answers one put.
-    pub(crate) fn answer(&self, mut completion: Completion, status: PutStatus, now: Instant) {
+    pub(crate) fn complete(&self, mut completion: Completion, status: PutStatus, now: Instant) {
         completion.result.status = status;
-        self.counters.completed(now.saturating_duration_since(completion.began));
-        completion.done.done(Ok(completion.result));
+        self.counters.record_completed(now.saturating_duration_since(completion.started_at));
+        completion.done.on_complete(Ok(completion.result));
     }
 
     /// A slave has everything before `position`.
-    pub(crate) fn replicated(&self, position: u64) {
+    pub(crate) fn on_replicated(&self, position: u64) {
         let now = self.now();
         let released: Vec<UnreplicatedPut> = {
-            let mut waits = self.group_commit.replication.lock();
-            let count = waits.puts.partition_point(|put| put.end <= position);
-            if position > waits.replicated {
-                waits.replicated = position;
-                waits.silent_since = (count < waits.puts.len()).then_some(now);
+            let mut replication = self.group_commit.replication.lock();
+            let count = replication.puts.partition_point(|put| put.end <= position);
+            if position > replication.replicated {
+                replication.replicated = position;
+                replication.unacked_since = (count < replication.puts.len()).then_some(now);
             }
-            waits.puts.drain(..count).collect()
+            replication.puts.drain(..count).collect()
         };
         self.release(released, PutStatus::Ok, now);
     }
 
     /// Sets whether puts wait for a slave. Puts that wait already are answered by the new mode.
-    pub(crate) fn set_replication(&self, mode: Replication) {
+    pub(crate) fn set_replication(&self, mode: ReplicationMode) {
         let released: Vec<UnreplicatedPut> = {
-            let mut waits = self.group_commit.replication.lock();
-            waits.mode = mode;
-            waits.silent_since = None;
-            if mode != Replication::Awaited {
-                waits.puts.drain(..).collect()
+            let mut replication = self.group_commit.replication.lock();
+            replication.mode = mode;
+            replication.unacked_since = None;
+            if mode != ReplicationMode::Awaited {
+                replication.puts.drain(..).collect()
             } else {
                 // The next slave need not have what the last one had.
-                waits.replicated = 0;
+                replication.replicated = 0;
                 Vec::new()
             }
         };
-        let status = if mode == Replication::Off { PutStatus::Ok } else { PutStatus::SlaveNotAvailable };
+        let status = if mode == ReplicationMode::Off { PutStatus::Ok } else { PutStatus::SlaveNotAvailable };
         self.release(released, status, self.now());
     }
 
     /// Whether a put may have to wait for more than its own append.
     pub(crate) fn may_wait(&self) -> bool {
         self.config.flush == FlushDiskType::Sync
-            || self.group_commit.replication.lock().mode == Replication::Awaited
+            || self.group_commit.replication.lock().mode == ReplicationMode::Awaited
     }
 
     /// Answers puts that have waited too long. Returns whether others still wait.
     pub(crate) fn expire(&self, now: Instant) -> bool {
-        let mut late = Vec::new();
-        let mut is_waiting = false;
+        let mut timed_out = Vec::new();
+        let mut has_pending = false;
         for batch in self.group_commit.pending.lock().iter_mut() {
             if batch.deadline > now {
-                is_waiting = true;
+                has_pending = true;
                 break;
             }
-            late.extend(batch.puts.iter_mut().filter_map(|put| put.completion.take()));
+            timed_out.extend(batch.puts.iter_mut().filter_map(|put| put.completion.take()));
         }
-        for completion in late {
-            self.answer(completion, PutStatus::FlushDiskTimeout, now);
+        for completion in timed_out {
+            self.complete(completion, PutStatus::FlushDiskTimeout, now);
         }
         let puts: Vec<UnreplicatedPut> = {
-            let mut waits = self.group_commit.replication.lock();
-            let mut all = Vec::from(std::mem::take(&mut waits.puts));
+            let mut replication = self.group_commit.replication.lock();
+            let mut all = Vec::from(std::mem::take(&mut replication.puts));
             let expired = all.extract_if(.., |put| put.deadline <= now).collect();
-            is_waiting |= !all.is_empty();
-            waits.puts = all.into();
+            has_pending |= !all.is_empty();
+            replication.puts = all.into();
             expired
         };
         self.release(puts, PutStatus::FlushSlaveTimeout, now);
-        if self.group_commit.waiting_sends() > 0 {
-            is_waiting = true;
-            self.move_window(|_| {});
+        if self.group_commit.pending_sends() > 0 {
+            has_pending = true;
+            self.update_window(|_| {});
             self.group_commit.resume_appends();
         }
-        is_waiting
+        has_pending
     }
 
     /// Answers the puts that wait for a slave, because the store closes.
@@ -453,7 +457,7 @@ impl StoreState {
 }
 
 /// The log's end behind a record.
-pub(crate) fn end_of(record: &Record<'_>) -> LogEnd {
+pub(crate) fn end_of(record: &StoredRecord<'_>) -> LogEnd {
     LogEnd {
         position: record.physical_offset + record.bytes.len() as u64,
         last_record: record.physical_offset,

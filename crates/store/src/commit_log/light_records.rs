@@ -1,10 +1,10 @@
 //! The records of light queues: gives them their offsets when they are appended, and finds them in the log.
 
 use disk::Segments;
-use protocol::light;
+use protocol::light_queue;
 
 use super::log_reader::LogReader;
-use super::record::Record;
+use super::record::StoredRecord;
 use crate::consume_queue::ConsumeQueueUnit;
 use crate::error::StoreError;
 use crate::hooks::LightArrival;
@@ -16,16 +16,17 @@ pub const LIGHT_DELETIONS_QUEUE: u32 = 1;
 /// Every record is longer, so no queue's offsets grow faster than the log's position divided by this.
 const RECORD_BYTES_MIN: u64 = 64;
 /// A walk through the log hands over so many events at a time.
-const WALKED_TOGETHER: usize = 1024;
+const WALK_BATCH_EVENTS: usize = 1024;
 
 /// Fills in the light offsets of one record that will begin at `position`. Returns whether it has room for any.
 #[inline]
 pub(crate) fn stamp_light(state: &StoreState, record: &mut [u8], position: u64) -> bool {
-    if !light::is_reserved(record) {
+    if !light_queue::is_reserved(record) {
         return false;
     }
-    let begin = record.len() - Record::parse(record).map_or(0, |record| record.properties.len());
-    light::stamp(&mut record[begin..], position, |name| {
+    let properties_at =
+        record.len() - StoredRecord::parse(record).map_or(0, |record| record.properties.len());
+    light_queue::stamp(&mut record[properties_at..], position, |name| {
         state.light.assign(name, position, || first_offset(state, name, position))
     });
     true
@@ -34,30 +35,30 @@ pub(crate) fn stamp_light(state: &StoreState, record: &mut [u8], position: u64) 
 /// The offset at which a new light queue begins. Once a plain one was deleted, they begin above every offset that one of them can have
 /// had, so that a consumer which kept its offset skips nothing in the next queue of that name. Lite topics always begin at 0.
 fn first_offset(state: &StoreState, name: &str, position: u64) -> u64 {
-    let deletions = || state.queues.find(light::EXPIRY_TOPIC, LIGHT_DELETIONS_QUEUE);
-    let is_raised =
-        !name.starts_with(light::LITE_PREFIX) && deletions().is_some_and(|queue| queue.max_offset() > 0);
+    let deletions = || state.queues.find(light_queue::EXPIRY_TOPIC, LIGHT_DELETIONS_QUEUE);
+    let is_raised = !name.starts_with(light_queue::LITE_PREFIX)
+        && deletions().is_some_and(|queue| queue.max_offset() > 0);
     if is_raised { position / RECORD_BYTES_MIN } else { 0 }
 }
 
 /// Adds what a record means for light queues. `tags_code` is called only if it is in some.
 #[inline]
-pub(crate) fn add_light(batch: &mut LightBatch, record: &Record<'_>, tags_code: impl FnOnce() -> i64) {
+pub(crate) fn add_light(batch: &mut LightBatch, record: &StoredRecord<'_>, tags_code: impl FnOnce() -> i64) {
     let physical_offset = record.physical_offset;
-    let Some(places) = light::places(record.properties, physical_offset) else { return };
-    if record.topic == light::EXPIRY_TOPIC.as_bytes() {
+    let Some(light_offsets) = light_queue::queue_offsets(record.properties, physical_offset) else { return };
+    if record.topic == light_queue::EXPIRY_TOPIC.as_bytes() {
         return batch.add_expiries(physical_offset, record.body);
     }
     let tags_code = tags_code();
     let unit = ConsumeQueueUnit { physical_offset, bytes: record.bytes.len() as u32, tags_code };
-    for (name, offset) in places.filter(|_| record.is_queued()) {
-        batch.add_message(name, offset.min(light::OFFSET_MAX), unit, record.store_timestamp);
+    for (name, offset) in light_offsets.filter(|_| record.is_queued()) {
+        batch.add_message(name, offset.min(light_queue::OFFSET_MAX), unit, record.store_timestamp);
     }
 }
 
 /// The same for records that lie back to back.
 pub(crate) fn add_all_light(batch: &mut LightBatch, mut records: &[u8]) {
-    while let Some(record) = Record::parse(records) {
+    while let Some(record) = StoredRecord::parse(records) {
         add_light(batch, &record, || record.tags_code());
         records = &records[record.bytes.len()..];
     }
@@ -68,26 +69,26 @@ pub(crate) fn add_all_light(batch: &mut LightBatch, mut records: &[u8]) {
 pub(crate) fn walk_light(
     segments: &Segments,
     (from, to): (u64, u64),
-    mut take: impl FnMut(&mut LightBatch) -> Result<(), StoreError>,
+    mut on_batch: impl FnMut(&mut LightBatch) -> Result<(), StoreError>,
 ) -> Result<bool, StoreError> {
     let mut batch = LightBatch::default();
-    let mut reader = LogReader::new(segments, from.max(segments.start()).min(to), to).over_lost();
+    let mut reader = LogReader::new(segments, from.max(segments.start()).min(to), to).repair_or_skip();
     reader.walk(&mut |record| {
         add_light(&mut batch, record, || record.tags_code());
-        if batch.len() >= WALKED_TOGETHER {
-            take(&mut batch)?;
+        if batch.len() >= WALK_BATCH_EVENTS {
+            on_batch(&mut batch)?;
             batch.clear();
         }
         Ok(true)
     })?;
-    take(&mut batch).map(|()| reader.has_met_damage())
+    on_batch(&mut batch).map(|()| reader.has_seen_corruption())
 }
 
 impl StoreState {
     pub(crate) fn notify_light_arrivals(&self, batch: &LightBatch) {
         for (queue, unit) in batch.messages() {
             let (queue_offset, tags_code) = (unit.offset, unit.unit.tags_code);
-            self.hooks.listener.light_arrived(&LightArrival { queue, queue_offset, tags_code });
+            self.hooks.listener.on_light_arrival(&LightArrival { queue, queue_offset, tags_code });
         }
     }
 }

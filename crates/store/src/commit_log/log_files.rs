@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use disk::{DirectoryEntry, Disk, DiskError, OpenHow, Segments};
+use disk::{DirectoryEntry, Disk, DiskError, OpenMode, Segments};
 use protocol::message::{FILLER_BYTES_MIN, encode_filler};
 
 use super::log_reader::LogReader;
@@ -49,13 +49,13 @@ pub(crate) fn prepare(disk: &Arc<dyn Disk>, directory: &Path, configured: u64) -
     }
     let entries = disk.list(directory).map_err(|error| DiskError::io("list", directory, error))?;
     let Some(files) = entries.iter().filter(|entry| !entry.is_directory).map(log_file).collect() else {
-        // `Segments::open_whole` reports what does not belong there.
+        // `Segments::open_only_copy` reports what does not belong there.
         return Ok(configured);
     };
     let files: Vec<LogFile> = files;
-    let segment_bytes = size_of(disk, directory, &files, configured)?;
+    let segment_bytes = detect_segment_size(disk, directory, &files, configured)?;
     if files.iter().all(|file| file.start % segment_bytes == 0 && file.bytes <= segment_bytes) {
-        fill_up(disk, directory, &files, segment_bytes)?;
+        fill_gaps(disk, directory, &files, segment_bytes)?;
     }
     Ok(segment_bytes)
 }
@@ -67,7 +67,7 @@ fn log_file(entry: &DirectoryEntry) -> Option<LogFile> {
 }
 
 /// The size of a log's files. It was configured when the log began, and the configuration may have changed since.
-fn size_of(
+fn detect_segment_size(
     disk: &Arc<dyn Disk>,
     directory: &Path,
     files: &[LogFile],
@@ -79,8 +79,9 @@ fn size_of(
     }
     let is_followed = files.windows(2).any(|pair| pair[0].start + largest == pair[1].start);
     // A single file that is too small may also have lost its end, or never have been full.
-    let is_theirs = largest > configured || is_followed || is_full(disk, directory, files[0].start, largest)?;
-    if !is_theirs {
+    let uses_existing_size =
+        largest > configured || is_followed || is_full(disk, directory, files[0].start, largest)?;
+    if !uses_existing_size {
         return Ok(configured);
     }
     tracing::warn!(
@@ -94,13 +95,13 @@ fn size_of(
 /// Whether the messages of a file go on in the next one.
 fn is_full(disk: &Arc<dyn Disk>, directory: &Path, start: u64, bytes: u64) -> Result<bool, StoreError> {
     let segments = Segments::open(disk.clone(), directory.to_path_buf(), bytes)?;
-    let mut reader = LogReader::new(&segments, start, start + bytes).over_damage();
+    let mut reader = LogReader::new(&segments, start, start + bytes).skip_corrupt();
     reader.walk(&mut |_| Ok(true))?;
     Ok(reader.position() == start + bytes)
 }
 
 /// Makes the missing files, and gives the short ones their size.
-fn fill_up(
+fn fill_gaps(
     disk: &Arc<dyn Disk>,
     directory: &Path,
     files: &[LogFile],
@@ -127,8 +128,8 @@ fn fill_up(
         }
     }
     // The last file may have been created and not used: then it is created again when it is needed.
-    let cut = files.last().filter(|last| last.bytes < segment_bytes);
-    if let Some(LogFile { start, bytes }) = cut
+    let truncated = files.last().filter(|last| last.bytes < segment_bytes);
+    if let Some(LogFile { start, bytes }) = truncated
         && !is_blank(&**disk, directory, *start)?
     {
         tracing::error!(start, bytes, "the last segment of the commit log is truncated; serving the rest");
@@ -142,13 +143,13 @@ fn fill_up(
     }
     disk.sync_dir(directory).map_err(|error| DiskError::io("sync", directory, error))?;
     let segments = Segments::open(disk.clone(), directory.to_path_buf(), segment_bytes)?;
-    changed.into_iter().try_for_each(|start| close_file(&segments, start))
+    changed.into_iter().try_for_each(|start| pad_file(&segments, start))
 }
 
 /// Puts a filler behind the last message of a file.
-fn close_file(segments: &Segments, start: u64) -> Result<(), StoreError> {
+fn pad_file(segments: &Segments, start: u64) -> Result<(), StoreError> {
     let end = start + segments.segment_bytes();
-    let mut reader = LogReader::new(segments, start, end).over_damage();
+    let mut reader = LogReader::new(segments, start, end).skip_corrupt();
     reader.walk(&mut |_| Ok(true))?;
     let left = end - reader.position();
     if left >= FILLER_BYTES_MIN as u64 {
@@ -163,7 +164,7 @@ fn close_file(segments: &Segments, start: u64) -> Result<(), StoreError> {
 fn set_size(disk: &dyn Disk, directory: &Path, start: u64, bytes: u64) -> Result<(), StoreError> {
     let path = directory.join(format!("{start:0NAME_DIGITS$}"));
     let failed = |error| DiskError::io("extend", &path, error);
-    let file = disk.open(&path, OpenHow::Create).map_err(failed)?;
+    let file = disk.open(&path, OpenMode::Create).map_err(failed)?;
     file.set_len(bytes).map_err(failed)?;
     Ok(file.sync_data().map_err(failed)?)
 }
@@ -173,6 +174,6 @@ fn is_blank(disk: &dyn Disk, directory: &Path, start: u64) -> Result<bool, Store
     let path = directory.join(format!("{start:0NAME_DIGITS$}"));
     let failed = |error| DiskError::io("read", &path, error);
     let mut head = [0; 8];
-    disk.open(&path, OpenHow::Read).map_err(failed)?.read_at(0, &mut head).map_err(failed)?;
+    disk.open(&path, OpenMode::Read).map_err(failed)?.read_at(0, &mut head).map_err(failed)?;
     Ok(head == [0; 8])
 }

@@ -12,15 +12,15 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use disk::{Bug, Segments, planted};
-use protocol::light;
+use protocol::light_queue;
 use protocol::message::{
     ENTRY_HEADER_BYTES, ENTRY_KIND_AT, ENTRY_KIND_CHANGES, ENTRY_KIND_MESSAGES, FILLER_BYTES_MIN,
     MAGIC_ENTRY, RecordHead, physical_offset, record_head,
 };
 
-use super::damage::find_behind;
-use super::entries::{give_up_entry, is_sound_entry};
-use super::record::{HEAD_BYTES, Record};
+use super::corruption::find_resync_point;
+use super::entry_verifier::{handle_corrupt_entry, is_intact_entry};
+use super::record::{HEAD_BYTES, StoredRecord};
 use crate::error::StoreError;
 
 /// How much of the log is read at once; a longer record is read whole.
@@ -28,7 +28,7 @@ const READ_BYTES: usize = 1 << 20;
 /// No message is longer, whatever `maxMessageSize` says.
 pub(crate) const RECORD_BYTES_MAX: u64 = 16 << 20;
 /// How many bytes the head of the next record or entry needs.
-const NEXT_BYTES: usize = if ENTRY_HEADER_BYTES > HEAD_BYTES { ENTRY_HEADER_BYTES } else { HEAD_BYTES };
+const PEEK_BYTES: usize = if ENTRY_HEADER_BYTES > HEAD_BYTES { ENTRY_HEADER_BYTES } else { HEAD_BYTES };
 
 /// Takes the place of an entry header in a log that was imported from DLedger, so that messages keep their physical offsets
 /// (docs/adr/0046-import.md). It begins with a size and a magic like any record, and has no zeros that could pass for a lost write.
@@ -36,9 +36,9 @@ pub const SPACER: [u8; 48] = *b"\0\0\0\x30TRIS..................................
 
 /// What a walk finds.
 #[derive(Debug)]
-pub(crate) enum Found<'a> {
+pub(crate) enum LogItem<'a> {
     /// A sound message.
-    Message(&'a Record<'a>),
+    Message(&'a StoredRecord<'a>),
     /// The changes of tables in an entry of a Raft group's log.
     Changes {
         /// Where the entry begins.
@@ -57,11 +57,11 @@ pub(crate) struct LogReader<'a> {
     /// The walk ends here.
     limit: u64,
     /// Whether the walk goes on behind damage.
-    passes_damage: bool,
+    skips_corruption: bool,
     /// Whether the walk checks entries, and fails at damage that another replica can repair.
     awaits_repair: bool,
     /// Whether the walk also finds the damaged messages that a repair can put back into their queues.
-    finds_damaged: bool,
+    includes_corrupt: bool,
     /// Writes at or behind this position may have been torn by a crash.
     torn_from: u64,
     /// The end of the segment that holds `position`, or the limit.
@@ -71,15 +71,15 @@ pub(crate) struct LogReader<'a> {
     /// Where in them `position` is.
     at: usize,
     /// Between the damage at which an earlier walk ended and this position, nothing sound begins.
-    searched_to: u64,
+    scanned_to: u64,
     /// The walk ended because the log's writer has files of another size.
-    has_other_files: bool,
+    has_size_mismatch: bool,
     /// Where the walk has met damage.
-    damage: Vec<u64>,
+    corrupt_positions: Vec<u64>,
     /// Where the first entry of a Raft group began.
     first_entry: Option<u64>,
     /// Whether the walk reads the entries that hold changes of tables. It skips them otherwise.
-    wants_changes: bool,
+    includes_changes: bool,
     /// What the walk logs at the end of each segment.
     progress: Option<&'static str>,
 }
@@ -90,36 +90,36 @@ impl<'a> LogReader<'a> {
             segments,
             position: from,
             limit,
-            passes_damage: false,
+            skips_corruption: false,
             awaits_repair: false,
-            finds_damaged: false,
+            includes_corrupt: false,
             torn_from: u64::MAX,
             end: 0,
             bytes: Bytes::new(),
             at: 0,
-            searched_to: 0,
-            has_other_files: false,
-            damage: Vec::new(),
+            scanned_to: 0,
+            has_size_mismatch: false,
+            corrupt_positions: Vec::new(),
             first_entry: None,
-            wants_changes: false,
+            includes_changes: false,
             progress: None,
         }
     }
 
     /// The same for a log that may be damaged: the walk ends only where no sound message follows.
-    pub(crate) fn over_damage(self) -> Self {
-        Self { passes_damage: true, ..self }
+    pub(crate) fn skip_corrupt(self) -> Self {
+        Self { skips_corruption: true, ..self }
     }
 
     /// The same for a walk that must miss no message that another replica has: it fails at such damage, and requests its repair.
-    pub(crate) fn over_lost(self) -> Self {
-        Self { awaits_repair: !planted(Bug::RebuildUnverified), ..self.over_damage() }
+    pub(crate) fn repair_or_skip(self) -> Self {
+        Self { awaits_repair: !planted(Bug::RebuildUnverified), ..self.skip_corrupt() }
     }
 
     /// The same for a walk that only puts messages into their queues. A damaged message keeps its place there if it was written whole:
     /// each read checks it again, and can have it repaired.
-    pub(crate) fn with_damaged(self) -> Self {
-        Self { finds_damaged: true, ..self }
+    pub(crate) fn include_corrupt(self) -> Self {
+        Self { includes_corrupt: true, ..self }
     }
 
     /// The same for a log of which a crash may have torn everything from a position on.
@@ -128,23 +128,23 @@ impl<'a> LogReader<'a> {
     }
 
     /// The same, where an earlier walk has found nothing up to a position.
-    pub(crate) fn searched_to(self, position: u64) -> Self {
-        Self { searched_to: position, ..self }
+    pub(crate) fn scanned_to(self, position: u64) -> Self {
+        Self { scanned_to: position, ..self }
     }
 
     /// The same for a walk that may take long. It logs this text with its position after each segment.
-    pub(crate) fn logging(self, progress: &'static str) -> Self {
+    pub(crate) fn with_progress_log(self, progress: &'static str) -> Self {
         Self { progress: Some(progress), ..self }
     }
 
     /// Whether the walk ended because the log's writer has files of another size: the rest makes no sense with this size.
-    pub(crate) fn has_other_files(&self) -> bool {
-        self.has_other_files
+    pub(crate) fn has_size_mismatch(&self) -> bool {
+        self.has_size_mismatch
     }
 
     /// Whether the walk has passed damage, or ended at it.
-    pub(crate) fn has_met_damage(&self) -> bool {
-        !self.damage.is_empty()
+    pub(crate) fn has_seen_corruption(&self) -> bool {
+        !self.corrupt_positions.is_empty()
     }
 
     /// Where the next record would begin: the end of the log once the walk has stopped.
@@ -160,12 +160,12 @@ impl<'a> LogReader<'a> {
     /// Calls `found` with each sound message until there is none; `found` may end the walk by answering false.
     pub(crate) fn walk(
         &mut self,
-        found: &mut dyn FnMut(&Record<'_>) -> Result<bool, StoreError>,
+        visit: &mut dyn FnMut(&StoredRecord<'_>) -> Result<bool, StoreError>,
     ) -> Result<(), StoreError> {
-        self.wants_changes = false;
-        self.walk_all(|_| true, &mut |thing| match thing {
-            Found::Message(record) => found(record),
-            Found::Changes { .. } => Ok(true),
+        self.includes_changes = false;
+        self.walk_all(|_| true, &mut |item| match item {
+            LogItem::Message(record) => visit(record),
+            LogItem::Changes { .. } => Ok(true),
         })
     }
 
@@ -173,16 +173,16 @@ impl<'a> LogReader<'a> {
     pub(crate) fn walk_with_changes(
         &mut self,
         may_read: impl FnMut(u64) -> bool,
-        found: &mut dyn FnMut(Found<'_>) -> Result<bool, StoreError>,
+        visit: &mut dyn FnMut(LogItem<'_>) -> Result<bool, StoreError>,
     ) -> Result<(), StoreError> {
-        self.wants_changes = true;
-        self.walk_all(may_read, found)
+        self.includes_changes = true;
+        self.walk_all(may_read, visit)
     }
 
     fn walk_all(
         &mut self,
         mut may_read: impl FnMut(u64) -> bool,
-        found: &mut dyn FnMut(Found<'_>) -> Result<bool, StoreError>,
+        visit: &mut dyn FnMut(LogItem<'_>) -> Result<bool, StoreError>,
     ) -> Result<(), StoreError> {
         loop {
             if self.position >= self.end {
@@ -197,19 +197,19 @@ impl<'a> LogReader<'a> {
             if !may_read(self.position) {
                 return Ok(());
             }
-            self.hold(NEXT_BYTES)?;
+            self.fill_buffer(PEEK_BYTES)?;
             match record_head(self.rest()) {
                 // The next record's head shows whether this one is whole.
                 RecordHead::Message { len } => {
-                    self.hold((len as usize).min(RECORD_BYTES_MAX as usize) + HEAD_BYTES)?;
+                    self.fill_buffer((len as usize).min(RECORD_BYTES_MAX as usize) + HEAD_BYTES)?;
                 }
-                RecordHead::Unknown { magic: MAGIC_ENTRY, len } => self.meet_entry(len)?,
+                RecordHead::Unknown { magic: MAGIC_ENTRY, len } => self.visit_entry(len)?,
                 _ => {}
             }
             let rest = self.rest();
             let len = match record_head(rest) {
-                RecordHead::Message { .. } => match self.sound_record(rest) {
-                    Some(record) if !found(Found::Message(&record))? => return Ok(()),
+                RecordHead::Message { .. } => match self.intact_record(rest) {
+                    Some(record) if !visit(LogItem::Message(&record))? => return Ok(()),
                     record => record.map(|record| record.bytes.len()),
                 },
                 RecordHead::Filler { len } => self.is_filler(len).then_some(len as usize),
@@ -222,9 +222,9 @@ impl<'a> LogReader<'a> {
                         _ => self.left(),
                     };
                     let step = entry_step(rest, len, left);
-                    if self.is_at_wanted_changes()
+                    if self.should_read_changes()
                         && let Some(changes) = step.and_then(|len| rest.get(ENTRY_HEADER_BYTES..len))
-                        && !found(Found::Changes { position: self.position, changes })?
+                        && !visit(LogItem::Changes { position: self.position, changes })?
                     {
                         return Ok(());
                     }
@@ -243,24 +243,24 @@ impl<'a> LogReader<'a> {
                     self.position += len as u64;
                     self.at = self.bytes.len().min(self.at + len);
                 }
-                None if self.pass_damage()? => {}
+                None if self.skip_corruption()? => {}
                 None => return Ok(()),
             }
         }
     }
 
     /// Checks the entry here and reads it, as far as the walk needs that.
-    fn meet_entry(&mut self, len: u32) -> Result<(), StoreError> {
-        if self.awaits_repair && !is_sound_entry(self.segments, self.position, len)? {
-            give_up_entry(self.segments, self.position)?;
-            self.damage.push(self.position);
+    fn visit_entry(&mut self, len: u32) -> Result<(), StoreError> {
+        if self.awaits_repair && !is_intact_entry(self.segments, self.position, len)? {
+            handle_corrupt_entry(self.segments, self.position)?;
+            self.corrupt_positions.push(self.position);
         }
-        if self.is_at_wanted_changes() { self.hold(len as usize) } else { Ok(()) }
+        if self.should_read_changes() { self.fill_buffer(len as usize) } else { Ok(()) }
     }
 
     /// Whether the entry here holds changes of tables, and the walk reports these.
-    fn is_at_wanted_changes(&self) -> bool {
-        self.wants_changes && self.rest().get(ENTRY_KIND_AT) == Some(&ENTRY_KIND_CHANGES)
+    fn should_read_changes(&self) -> bool {
+        self.includes_changes && self.rest().get(ENTRY_KIND_AT) == Some(&ENTRY_KIND_CHANGES)
     }
 
     /// Goes on in the segment that holds the next thing; false at the end of the log.
@@ -270,7 +270,7 @@ impl<'a> LogReader<'a> {
     }
 
     /// Reads at least this many bytes from here on, or all that the segment has left.
-    fn hold(&mut self, len: usize) -> Result<(), StoreError> {
+    fn fill_buffer(&mut self, len: usize) -> Result<(), StoreError> {
         let left = self.left();
         if self.rest().len() < len.min(left) {
             // What the disk cannot read counts as damaged.
@@ -286,22 +286,24 @@ impl<'a> LogReader<'a> {
     }
 
     /// Goes on at the next sound record behind damage; false when the log ends here.
-    fn pass_damage(&mut self) -> Result<bool, StoreError> {
+    fn skip_corruption(&mut self) -> Result<bool, StoreError> {
         let (from, head) = (self.position, self.rest());
         // Where a write may be missing, zeros are the end of the log, as a rule with gigabytes of zeros behind them.
         let is_unwritten = || head.iter().take(HEAD_BYTES).all(|byte| *byte == 0);
         if self.awaits_repair && self.segments.request_repair(from) {
             return Err(StoreError::RepairPending { position: from });
         }
-        if !self.passes_damage || (from >= self.torn_from && is_unwritten()) {
+        if !self.skips_corruption || (from >= self.torn_from && is_unwritten()) {
             return Ok(false);
         }
-        self.damage.push(from);
+        self.corrupt_positions.push(from);
         let limit = self.limit.min(self.segments.end());
-        let begin = from.max(self.searched_to.saturating_sub(RECORD_BYTES_MAX));
-        let Some(next) = find_behind(self.segments, begin, limit, self.torn_from)? else { return Ok(false) };
-        self.has_other_files = self.goes_on_at(next);
-        if self.has_other_files {
+        let scan_from = from.max(self.scanned_to.saturating_sub(RECORD_BYTES_MAX));
+        let Some(next) = find_resync_point(self.segments, scan_from, limit, self.torn_from)? else {
+            return Ok(false);
+        };
+        self.has_size_mismatch = self.is_size_mismatch(next);
+        if self.has_size_mismatch {
             return Ok(false);
         }
         tracing::error!(
@@ -314,15 +316,15 @@ impl<'a> LogReader<'a> {
     }
 
     /// Why a walk stopped before its limit, when it should have reached it.
-    pub(crate) fn fault(&self) -> StoreError {
+    pub(crate) fn stop_error(&self) -> StoreError {
         let position = self.position;
         match record_head(self.rest()) {
-            RecordHead::Message { .. } => StoreError::RecordDamaged { position },
+            RecordHead::Message { .. } => StoreError::RecordCorrupt { position },
             RecordHead::Filler { len } => {
-                StoreError::LogForeign { position, magic: protocol::message::MAGIC_FILLER, len }
+                StoreError::UnrecognizedRecord { position, magic: protocol::message::MAGIC_FILLER, len }
             }
-            RecordHead::Unknown { magic, len } => StoreError::LogForeign { position, magic, len },
-            RecordHead::End => StoreError::LogEnds { position, wanted: self.limit },
+            RecordHead::Unknown { magic, len } => StoreError::UnrecognizedRecord { position, magic, len },
+            RecordHead::End => StoreError::UnexpectedLogEnd { position, expected: self.limit },
         }
     }
 
@@ -342,39 +344,40 @@ impl<'a> LogReader<'a> {
         u64::from(len) == end - self.position && len as usize >= FILLER_BYTES_MIN && end <= self.limit
     }
 
-    fn sound_record<'b>(&self, rest: &'b [u8]) -> Option<Record<'b>> {
-        let record = Record::parse(rest).filter(|record| {
+    fn intact_record<'b>(&self, rest: &'b [u8]) -> Option<StoredRecord<'b>> {
+        let record = StoredRecord::parse(rest).filter(|record| {
             // The body of an expiry is applied at once.
-            let is_only_queued = self.finds_damaged && record.topic != light::EXPIRY_TOPIC.as_bytes();
-            if is_only_queued { record.was_written() } else { record.is_sound() }
+            let is_only_queued =
+                self.includes_corrupt && record.topic != light_queue::EXPIRY_TOPIC.as_bytes();
+            if is_only_queued { record.was_fully_written() } else { record.is_intact() }
         })?;
-        let behind = &rest[record.bytes.len()..];
+        let after = &rest[record.bytes.len()..];
         // The record's position is known. One wrong bit in the position that it bears is damage, if the next record begins where
         // this one ends.
-        let is_here = record.physical_offset == self.position
-            || (record.is_near(self.position) && self.is_followed(behind));
-        if !is_here {
+        let is_at_position = record.physical_offset == self.position
+            || (record.is_within_one_bit(self.position) && self.is_followed(after));
+        if !is_at_position {
             return None;
         }
-        let is_last = || matches!(record_head(behind), RecordHead::End | RecordHead::Unknown { .. });
+        let is_last = || matches!(record_head(after), RecordHead::End | RecordHead::Unknown { .. });
         let may_be_torn = self.position >= self.torn_from;
         let is_torn = may_be_torn && (record.has_hole() || (record.ends_in_zero() && is_last()));
-        (!is_torn).then_some(Record { physical_offset: self.position, ..record })
+        (!is_torn).then_some(StoredRecord { physical_offset: self.position, ..record })
     }
 
     /// Whether the next record, which begins `behind` the present one, bears its own position, or is the filler of this file.
-    fn is_followed(&self, behind: &[u8]) -> bool {
-        let position = self.position + (self.rest().len() - behind.len()) as u64;
-        match record_head(behind) {
-            RecordHead::Message { .. } => physical_offset(behind) == Some(position),
+    fn is_followed(&self, after: &[u8]) -> bool {
+        let position = self.position + (self.rest().len() - after.len()) as u64;
+        match record_head(after) {
+            RecordHead::Message { .. } => physical_offset(after) == Some(position),
             RecordHead::Filler { len } => position + u64::from(len) == self.segment_end(),
-            RecordHead::Unknown { .. } | RecordHead::End => behind.starts_with(&SPACER),
+            RecordHead::Unknown { .. } | RecordHead::End => after.starts_with(&SPACER),
         }
     }
 
     /// Whether the next record crosses the end of its file, or is a filler for a file of another size, and the log goes on right
     /// behind it: then the log was written with files of another size.
-    fn goes_on_at(&self, next: u64) -> bool {
+    fn is_size_mismatch(&self, next: u64) -> bool {
         let end = self.segment_end();
         match record_head(self.rest()) {
             RecordHead::Message { len } => next == self.position + u64::from(len) && next > end,
@@ -385,11 +388,11 @@ impl<'a> LogReader<'a> {
 }
 
 /// Where the entries and records begin that are damaged between two positions of a log that does not run.
-pub fn find_damage(segments: &Segments, positions: Range<u64>) -> Result<Vec<u64>, StoreError> {
-    let mut reader = LogReader::new(segments, positions.start, positions.end).over_lost();
+pub fn find_corruption(segments: &Segments, positions: Range<u64>) -> Result<Vec<u64>, StoreError> {
+    let mut reader = LogReader::new(segments, positions.start, positions.end).repair_or_skip();
     reader.walk(&mut |_| Ok(true))?;
-    reader.damage.dedup();
-    Ok(reader.damage)
+    reader.corrupt_positions.dedup();
+    Ok(reader.corrupt_positions)
 }
 
 /// How far the next record is from the beginning of a Raft group's entry: behind its header when it holds messages, behind the
@@ -416,12 +419,12 @@ mod tests {
     const KIND_OTHER: u8 = 3;
 
     /// A log in the making.
-    struct Log {
+    struct TestLog {
         segments: Segments,
         end: u64,
     }
 
-    impl Log {
+    impl TestLog {
         fn new() -> Self {
             let disk = Arc::new(MemDisk::new());
             Self { segments: Segments::open(disk, "/log".into(), SEGMENT_BYTES).unwrap(), end: 0 }
@@ -478,8 +481,8 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_found_before_between_and_inside_the_entries_of_a_group() {
-        let mut log = Log::new();
+    fn messages_are_found_before_between_and_inside_raft_entries() {
+        let mut log = TestLog::new();
         log.write(&log.message(0));
         log.entry(0, b"");
         log.entry_of_messages(3);
@@ -497,7 +500,7 @@ mod tests {
 
     #[test]
     fn a_walk_can_end_between_two_messages_of_an_entry() {
-        let mut log = Log::new();
+        let mut log = TestLog::new();
         log.entry_of_messages(3);
         let limit = (ENTRY_HEADER_BYTES + 2 * log.message(0).len()) as u64;
         assert_eq!(log.walk(limit), (2, limit));
@@ -505,20 +508,26 @@ mod tests {
 
     #[test]
     fn a_walk_that_stops_too_early_says_why() {
-        let fault = |bytes: &[u8]| {
-            let mut log = Log::new();
+        let stop_error = |bytes: &[u8]| {
+            let mut log = TestLog::new();
             log.write(bytes);
             let mut reader = LogReader::new(&log.segments, 0, 500);
             reader.walk(&mut |_| Ok(true)).unwrap();
             assert_eq!(reader.position(), 0);
-            reader.fault()
+            reader.stop_error()
         };
-        let mut damaged = Log::new().message(0);
-        damaged[90] ^= 1;
-        assert!(matches!(fault(&damaged), StoreError::RecordDamaged { position: 0 }));
-        assert!(matches!(fault(&[7; 8]), StoreError::LogForeign { position: 0, magic: 0x0707_0707, .. }));
-        assert!(matches!(fault(&[0; 8]), StoreError::LogEnds { position: 0, wanted: 500 }));
+        let mut corrupt = TestLog::new().message(0);
+        corrupt[90] ^= 1;
+        assert!(matches!(stop_error(&corrupt), StoreError::RecordCorrupt { position: 0 }));
+        assert!(matches!(
+            stop_error(&[7; 8]),
+            StoreError::UnrecognizedRecord { position: 0, magic: 0x0707_0707, .. }
+        ));
+        assert!(matches!(stop_error(&[0; 8]), StoreError::UnexpectedLogEnd { position: 0, expected: 500 }));
         let short = [&8_u32.to_be_bytes()[..], &MAGIC_ENTRY.to_be_bytes()].concat();
-        assert!(matches!(fault(&short), StoreError::LogForeign { magic: MAGIC_ENTRY, len: 8, .. }));
+        assert!(matches!(
+            stop_error(&short),
+            StoreError::UnrecognizedRecord { magic: MAGIC_ENTRY, len: 8, .. }
+        ));
     }
 }

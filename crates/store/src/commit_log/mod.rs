@@ -1,38 +1,38 @@
 //! The commit log: how messages get into it, and how it is read from one end to the other.
 
 mod append_queue;
+mod append_window;
 mod appender;
 mod apply;
-mod damage;
+mod corruption;
 pub(crate) mod dispatch;
-mod entries;
-mod flush_mark;
+mod entry_verifier;
+mod flush_marker;
 mod group_commit;
 mod light_records;
 mod log_files;
 mod log_reader;
 mod page_checksums;
+mod pending_sends;
 mod put;
 mod record;
 pub(crate) mod store_times;
-mod waiting_sends;
-mod window;
 
-pub(crate) use append_queue::{AppendQueue, AppendRequest, Fetched};
-pub(crate) use appender::{AppendWork, CommitLogAppender, append_here, close};
-pub(crate) use damage::{first_behind, lacks_a_write};
-pub(crate) use entries::{Around, Entries, Entry, give_up_entry};
-pub(crate) use flush_mark::FlushMark;
-pub use group_commit::Replication;
+pub(crate) use append_queue::{AppendQueue, AppendRequest, AppendedBy};
+pub(crate) use appender::{AppendWork, CommitLogAppender, append_inline, close};
+pub(crate) use corruption::{has_missing_write, next_record_after};
+pub(crate) use entry_verifier::{Enclosing, EntryVerifier, VerifiedEntry, handle_corrupt_entry};
+pub(crate) use flush_marker::FlushMarker;
+pub use group_commit::ReplicationMode;
 pub(crate) use group_commit::{GroupCommit, QueuedUnit, UNWRITTEN_MAX, end_of};
 pub use light_records::LIGHT_DELETIONS_QUEUE;
 pub(crate) use light_records::{stamp_light, walk_light};
 pub(crate) use log_files::{LogFile, list as list_files, prepare as prepare_files};
 pub(crate) use log_reader::{LogReader, RECORD_BYTES_MAX};
-pub use log_reader::{SPACER, find_damage};
+pub use log_reader::{SPACER, find_corruption};
 pub(crate) use page_checksums::{PAGE_BYTES, PageChecksums};
-pub use put::{Done, OnPut, Put, PutResult, PutStatus, Requester};
-pub use record::Record;
+pub use put::{OnPut, Put, PutCallback, PutResult, PutSource, PutStatus};
+pub use record::StoredRecord;
 pub(crate) use record::{
     HEAD_BYTES, IndexedProperties, body_crc_of, fill_checksum, properties_of, queue_offset,
     set_physical_offset, set_queue_offset, store_timestamp,

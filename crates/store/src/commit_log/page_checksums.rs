@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crc_fast::{CrcAlgorithm, Digest};
-use disk::{Disk, OpenHow, Segments};
+use disk::{Disk, OpenMode, Segments};
 use parking_lot::Mutex;
 
 /// So many bytes of the log have one checksum.
@@ -16,9 +16,9 @@ pub(crate) const PAGE_BYTES: u64 = 4 << 10;
 const CRC: CrcAlgorithm = CrcAlgorithm::Crc32Iscsi;
 const CRC_BYTES: u64 = 4;
 /// The checksums of so much of the log are written together, and fill a page.
-const WRITTEN_BYTES: u64 = PAGE_BYTES / CRC_BYTES * PAGE_BYTES;
+const WRITE_SPAN_BYTES: u64 = PAGE_BYTES / CRC_BYTES * PAGE_BYTES;
 /// A file has the checksums of so much of the log, big-endian. Its name is the first position.
-const FILE_BYTES: u64 = 64 * WRITTEN_BYTES;
+const FILE_SPAN_BYTES: u64 = 64 * WRITE_SPAN_BYTES;
 /// Headers and changes of tables lie between the records. If they are longer, their pages get no checksums.
 const GAP_BYTES_MAX: u64 = 64 << 10;
 
@@ -28,12 +28,12 @@ pub(crate) struct PageChecksums {
     disk: Arc<dyn Disk>,
     segments: Arc<Segments>,
     directory: PathBuf,
-    run: Mutex<Option<Run>>,
+    run: Mutex<Option<ContiguousRun>>,
 }
 
 /// A part of the log that was added without a break.
 #[derive(Debug)]
-struct Run {
+struct ContiguousRun {
     end: u64,
     /// The running checksum of the page that holds `end`. That of a first, partial page matches no page.
     state: u64,
@@ -57,7 +57,7 @@ impl PageChecksums {
         if let Some(mut ended) = run.take_if(|_| gap.is_none()) {
             self.write(&mut ended);
         }
-        let run = run.get_or_insert_with(|| Run {
+        let run = run.get_or_insert_with(|| ContiguousRun {
             end: position,
             state: Digest::new(CRC).get_state(),
             unwritten: Vec::new(),
@@ -72,19 +72,19 @@ impl PageChecksums {
     }
 
     /// Whether these are the bytes of the whole pages from a position on.
-    pub(crate) fn vouch_for(&self, position: u64, pages: &[u8]) -> bool {
-        let (path, at) = self.place_of(position);
-        let Ok(file) = self.disk.open(&path, OpenHow::Read) else { return false };
+    pub(crate) fn verify(&self, position: u64, pages: &[u8]) -> bool {
+        let (path, at) = self.locate(position);
+        let Ok(file) = self.disk.open(&path, OpenMode::Read) else { return false };
         let pages = pages.chunks(PAGE_BYTES as usize);
-        let mut known = vec![0; pages.len() * CRC_BYTES as usize];
-        file.will_read(at, known.len());
-        file.read_at(at, &mut known).is_ok_and(|read| read == known.len())
-            && pages.flat_map(|page| (crc_fast::checksum(CRC, page) as u32).to_be_bytes()).eq(known)
+        let mut stored = vec![0; pages.len() * CRC_BYTES as usize];
+        file.advise_will_need(at, stored.len());
+        file.read_at(at, &mut stored).is_ok_and(|read| read == stored.len())
+            && pages.flat_map(|page| (crc_fast::checksum(CRC, page) as u32).to_be_bytes()).eq(stored)
     }
 
     /// Removes the files of deleted segments.
     pub(crate) fn trim(&self, log_start: u64) {
-        let first = log_start / FILE_BYTES * FILE_BYTES;
+        let first = log_start / FILE_SPAN_BYTES * FILE_SPAN_BYTES;
         for file in self.disk.list(&self.directory).unwrap_or_default() {
             if file.name.parse::<u64>().is_ok_and(|start| start < first)
                 && let Err(error) = self.disk.remove(&self.directory.join(&file.name))
@@ -94,7 +94,7 @@ impl PageChecksums {
         }
     }
 
-    fn extend(&self, run: &mut Run, mut bytes: &[u8]) {
+    fn extend(&self, run: &mut ContiguousRun, mut bytes: &[u8]) {
         let mut digest = Digest::new_with_init_state(CRC, run.state);
         while !bytes.is_empty() {
             let (part, rest) = bytes.split_at(bytes.len().min((PAGE_BYTES - run.end % PAGE_BYTES) as usize));
@@ -104,20 +104,20 @@ impl PageChecksums {
                 run.unwritten.extend((digest.finalize() as u32).to_be_bytes());
                 digest = Digest::new(CRC);
             }
-            if run.end.is_multiple_of(WRITTEN_BYTES) {
+            if run.end.is_multiple_of(WRITE_SPAN_BYTES) {
                 self.write(run);
             }
         }
         run.state = digest.get_state();
     }
 
-    fn write(&self, run: &mut Run) {
-        let (path, at) = self.place_of(run.end - run.unwritten.len() as u64 / CRC_BYTES * PAGE_BYTES);
+    fn write(&self, run: &mut ContiguousRun) {
+        let (path, at) = self.locate(run.end - run.unwritten.len() as u64 / CRC_BYTES * PAGE_BYTES);
         let write = || -> io::Result<()> {
             if !self.disk.exists(&path) {
-                self.disk.make_dirs(&self.directory)?;
+                self.disk.create_dir_all_unsynced(&self.directory)?;
             }
-            self.disk.open(&path, OpenHow::Create)?.write_at(at, &run.unwritten)
+            self.disk.open(&path, OpenMode::Create)?.write_at(at, &run.unwritten)
         };
         if !run.unwritten.is_empty()
             && let Err(error) = write()
@@ -128,8 +128,8 @@ impl PageChecksums {
     }
 
     /// The file with the checksum of the page that holds a position, and its place there.
-    fn place_of(&self, position: u64) -> (PathBuf, u64) {
-        let inside = position % FILE_BYTES;
+    fn locate(&self, position: u64) -> (PathBuf, u64) {
+        let inside = position % FILE_SPAN_BYTES;
         (self.directory.join(format!("{:020}", position - inside)), inside / PAGE_BYTES * CRC_BYTES)
     }
 }

@@ -13,17 +13,17 @@ use crate::error::StoreError;
 /// a peer. Closures implement it; with a type of its own the caller saves a second allocation for each message.
 pub trait OnPut: Send {
     /// The outcome.
-    fn done(self: Box<Self>, outcome: Result<PutResult, StoreError>);
+    fn on_complete(self: Box<Self>, outcome: Result<PutResult, StoreError>);
 }
 
 impl<F: FnOnce(Result<PutResult, StoreError>) + Send> OnPut for F {
-    fn done(self: Box<Self>, outcome: Result<PutResult, StoreError>) {
+    fn on_complete(self: Box<Self>, outcome: Result<PutResult, StoreError>) {
         self(outcome);
     }
 }
 
 /// The receiver of a put's outcome.
-pub type Done = Box<dyn OnPut>;
+pub type PutCallback = Box<dyn OnPut>;
 
 /// Messages for one queue.
 pub struct Put {
@@ -35,12 +35,12 @@ pub struct Put {
     /// Wait for the disk (SYNC_FLUSH) and for the slave (SYNC_MASTER): the message property `WAIT`, true when absent.
     pub wait: bool,
     /// Called with the answer.
-    pub done: Done,
+    pub done: PutCallback,
 }
 
 /// Who has asked for a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Requester {
+pub enum PutSource {
     /// A producer that waits for the outcome, and can repeat a send that an overloaded master has refused.
     Producer,
     /// A one-way producer, a consumer that returns a message, or the broker itself.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use protocol::message::{self, MAGIC_V1, MAGIC_V2, RECORD_BYTES_MIN, RecordParts, body_crc};
+use protocol::message::{self, MAGIC_V1, MAGIC_V2, RECORD_BYTES_MIN, RecordLayout, body_crc};
 use protocol::{properties, sys_flag, tags};
 
 use crate::index::KeyHash;
@@ -20,11 +20,11 @@ const BORN_HOST_AT: usize = 48;
 /// A hole of this many zero bytes inside properties is what a power cut leaves, not what a producer sends.
 const HOLE_BYTES: usize = 512;
 /// Longer properties are not searched for a flipped bit: the time grows with the square of their length.
-const SEARCHED_BYTES_MAX: usize = 2048;
+const BIT_SEARCH_BYTES_MAX: usize = 2048;
 
 /// One record, borrowed.
 #[derive(Debug, Clone, Copy)]
-pub struct Record<'a> {
+pub struct StoredRecord<'a> {
     /// The record's bytes, exactly.
     pub bytes: &'a [u8],
     /// Its queue.
@@ -42,42 +42,42 @@ pub struct Record<'a> {
     pub properties: &'a [u8],
 }
 
-impl<'a> Record<'a> {
+impl<'a> StoredRecord<'a> {
     /// Reads the record at the front of `bytes`, when all its lengths fit.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
-        let len = word(bytes, 0)? as usize;
-        let magic = word(bytes, 4)?;
+        let len = read_u32(bytes, 0)? as usize;
+        let magic = read_u32(bytes, 4)?;
         if len < RECORD_BYTES_MIN || len > bytes.len() || (magic != MAGIC_V1 && magic != MAGIC_V2) {
             return None;
         }
         let bytes = &bytes[..len];
-        let flag = word(bytes, SYS_FLAG_AT)? as i32;
+        let flag = read_u32(bytes, SYS_FLAG_AT)? as i32;
         let (store_timestamp_at, body_len_at) = (store_timestamp_at(flag), body_len_at(flag));
         // RocketMQ's clients cannot read a port above 65535, nor anything behind it.
         let ports = [store_timestamp_at - 4, body_len_at - 16];
-        if ports.iter().any(|at| word(bytes, *at).is_none_or(|port| port > u32::from(u16::MAX))) {
+        if ports.iter().any(|at| read_u32(bytes, *at).is_none_or(|port| port > u32::from(u16::MAX))) {
             return None;
         }
-        let (body, rest) = part(bytes.get(body_len_at + 4..)?, word(bytes, body_len_at)? as i32)?;
+        let (body, rest) = split_field(bytes.get(body_len_at + 4..)?, read_u32(bytes, body_len_at)? as i32)?;
         let (topic, rest) = if magic == MAGIC_V1 {
             let (len, rest) = rest.split_first_chunk::<1>()?;
-            part(rest, i32::from(len[0] as i8))?
+            split_field(rest, i32::from(len[0] as i8))?
         } else {
             let (len, rest) = rest.split_first_chunk::<2>()?;
-            part(rest, i32::from(i16::from_be_bytes(*len)))?
+            split_field(rest, i32::from(i16::from_be_bytes(*len)))?
         };
         let (len, rest) = rest.split_first_chunk::<2>()?;
-        let (properties, rest) = part(rest, i32::from(i16::from_be_bytes(*len)))?;
+        let (properties, rest) = split_field(rest, i32::from(i16::from_be_bytes(*len)))?;
         if !rest.is_empty() {
             return None;
         }
         Some(Self {
             bytes,
-            queue_id: word(bytes, QUEUE_ID_AT)?,
-            queue_offset: long(bytes, QUEUE_OFFSET_AT)?,
-            physical_offset: long(bytes, PHYSICAL_OFFSET_AT)?,
+            queue_id: read_u32(bytes, QUEUE_ID_AT)?,
+            queue_offset: read_u64(bytes, QUEUE_OFFSET_AT)?,
+            physical_offset: read_u64(bytes, PHYSICAL_OFFSET_AT)?,
             sys_flag: flag,
-            store_timestamp: long(bytes, store_timestamp_at)? as i64,
+            store_timestamp: read_u64(bytes, store_timestamp_at)? as i64,
             body,
             topic,
             properties,
@@ -85,16 +85,16 @@ impl<'a> Record<'a> {
     }
 
     /// Whether the record is whole, as far as its checksums and its topic can tell.
-    pub fn is_sound(&self) -> bool {
-        self.has_sound_body() && (!self.has_checksum() || self.matches_checksum())
+    pub fn is_intact(&self) -> bool {
+        self.has_intact_body() && (!self.has_checksum() || self.matches_checksum())
     }
 
     /// Whether one of its two checksums shows that the record was written whole, although a disk may have damaged it since.
-    pub(crate) fn was_written(&self) -> bool {
-        self.has_sound_body() || (self.has_checksum() && self.matches_checksum() && !has_hole(self.body))
+    pub(crate) fn was_fully_written(&self) -> bool {
+        self.has_intact_body() || (self.has_checksum() && self.matches_checksum() && !has_hole(self.body))
     }
 
-    fn has_sound_body(&self) -> bool {
+    fn has_intact_body(&self) -> bool {
         let has_topic = !self.topic.is_empty() && !self.topic.contains(&0);
         has_topic && body_crc_of(self.bytes) == Some(body_crc(self.body))
     }
@@ -108,14 +108,14 @@ impl<'a> Record<'a> {
         message::matches_checksum(self.bytes, &self.parts(), self.physical_offset)
     }
 
-    fn parts(&self) -> RecordParts {
+    fn parts(&self) -> RecordLayout {
         let body_at = body_len_at(self.sys_flag) + 4;
         let properties_at = self.bytes.len() - self.properties.len();
-        RecordParts { body: body_at..body_at + self.body.len(), properties_at }
+        RecordLayout { body: body_at..body_at + self.body.len(), properties_at }
     }
 
     /// Whether the position that the record bears differs from this one in one bit at most, as it does when a disk flips one.
-    pub(crate) fn is_near(&self, position: u64) -> bool {
+    pub(crate) fn is_within_one_bit(&self, position: u64) -> bool {
         (self.physical_offset ^ position).count_ones() <= 1
     }
 
@@ -142,29 +142,29 @@ impl<'a> Record<'a> {
         transaction != sys_flag::TRANSACTION_PREPARED && transaction != sys_flag::TRANSACTION_ROLLBACK
     }
 
-    /// As `MessageView::committed_half`.
-    pub(crate) fn committed_half(&self) -> Option<u64> {
+    /// As `MessageView::committed_half_offset`.
+    pub(crate) fn committed_half_offset(&self) -> Option<u64> {
         if sys_flag::transaction(self.sys_flag) != sys_flag::TRANSACTION_COMMIT {
             return None;
         }
         let store_host = if self.sys_flag & sys_flag::STORE_HOST_V6 == 0 { 8 } else { 20 };
         let reconsume_times_at = store_timestamp_at(self.sys_flag) + 8 + store_host;
-        let is_first = word(self.bytes, reconsume_times_at) == Some(0);
-        if is_first { long(self.bytes, reconsume_times_at + 4) } else { None }
+        let is_first = read_u32(self.bytes, reconsume_times_at) == Some(0);
+        if is_first { read_u64(self.bytes, reconsume_times_at + 4) } else { None }
     }
 
     /// The hash of its tags.
     pub fn tags_code(&self) -> i64 {
-        IndexedProperties::of(self.properties).tags_hash()
+        IndexedProperties::parse(self.properties).tags_hash()
     }
 
     /// Whether its tags differ from the code in its unit because the record is damaged: a flipped bit of the properties explains the
     /// difference, and one of the code does not. In doubt the unit is the damaged one, and the message is kept. A sound
     /// record with a checksum for its properties has no damaged tags.
-    pub(crate) fn has_damaged_tags(&self, tags_code: i64) -> bool {
+    pub(crate) fn has_corrupt_tags(&self, tags_code: i64) -> bool {
         // A code of 0 proves nothing: a disk also leaves zeros.
         let is_hash = tags_code != 0 && i32::try_from(tags_code).is_ok();
-        let is_possible = is_hash && self.properties.len() <= SEARCHED_BYTES_MAX;
+        let is_possible = is_hash && self.properties.len() <= BIT_SEARCH_BYTES_MAX;
         if !is_possible || self.has_checksum() || (self.tags_code() ^ tags_code).count_ones() <= 1 {
             return false;
         }
@@ -172,15 +172,16 @@ impl<'a> Record<'a> {
         (0..properties.len() * 8).any(|bit| {
             properties[bit / 8] ^= 1 << (bit % 8);
             let is_text = std::str::from_utf8(&properties).is_ok();
-            let explains = is_text && Record { properties: &properties, ..*self }.tags_code() == tags_code;
+            let explains =
+                is_text && StoredRecord { properties: &properties, ..*self }.tags_code() == tags_code;
             properties[bit / 8] ^= 1 << (bit % 8);
             explains
         })
     }
 
     /// Calls `found` with the hash of each of its keys, which [`KeyQuery::hash`](crate::KeyQuery::hash) repeats.
-    pub fn each_key(&self, found: impl FnMut(u64)) {
-        IndexedProperties::of(self.properties).each_key(KeyHash::of_topic(self.topic_text()), found);
+    pub fn for_each_key(&self, visit: impl FnMut(u64)) {
+        IndexedProperties::parse(self.properties).for_each_key(KeyHash::for_topic(self.topic_text()), visit);
     }
 
     /// Whether it can be found by key.
@@ -202,7 +203,7 @@ pub(crate) struct IndexedProperties<'a> {
 
 impl<'a> IndexedProperties<'a> {
     /// Reads them in one pass; of a repeated property the last counts, as in Java's map.
-    pub(crate) fn of(properties: &'a [u8]) -> Self {
+    pub(crate) fn parse(properties: &'a [u8]) -> Self {
         let mut indexed = Self::default();
         for (name, value) in properties::text_parts(properties).flat_map(properties::iter) {
             match name {
@@ -246,15 +247,15 @@ impl<'a> IndexedProperties<'a> {
     }
 
     /// Calls `found` with the hash of each key of the message.
-    pub(crate) fn each_key(&self, topic: KeyHash, mut found: impl FnMut(u64)) {
+    pub(crate) fn for_each_key(&self, topic: KeyHash, mut visit: impl FnMut(u64)) {
         if let Some(key) = self.unique_key {
-            found(topic.of_key(key));
+            visit(topic.hash_key(key));
         }
         if let Some(key) = self.deleted_key.filter(|key| self.unique_key != Some(key)) {
-            found(topic.of_key(key));
+            visit(topic.hash_key(key));
         }
         for key in self.keys.into_iter().flat_map(properties::keys) {
-            found(topic.of_key(key));
+            visit(topic.hash_key(key));
         }
     }
 
@@ -262,27 +263,27 @@ impl<'a> IndexedProperties<'a> {
     pub(crate) fn has_key(&self, key: &str) -> bool {
         self.unique_key == Some(key)
             || self.deleted_key == Some(key)
-            || self.keys.into_iter().flat_map(properties::keys).any(|found| found == key)
+            || self.keys.into_iter().flat_map(properties::keys).any(|candidate| candidate == key)
     }
 }
 
 /// Fills in the checksum of a record whose other fields are final, if it has room for one.
 #[inline]
 pub(crate) fn fill_checksum(record: &mut [u8], position: u64) {
-    if let Some(parts) = Record::parse(record).map(|record| record.parts()) {
+    if let Some(parts) = StoredRecord::parse(record).map(|record| record.parts()) {
         message::fill_checksum(record, &parts, position);
     }
 }
 
 /// The checksum of the body of the record whose first bytes are given.
 pub(crate) fn body_crc_of(head: &[u8]) -> Option<u32> {
-    word(head, BODY_CRC_AT)
+    read_u32(head, BODY_CRC_AT)
 }
 
 /// The store time of the record whose first bytes are given.
 pub(crate) fn store_timestamp(head: &[u8]) -> Option<i64> {
-    let flag = word(head, SYS_FLAG_AT)? as i32;
-    long(head, store_timestamp_at(flag)).map(|timestamp| timestamp as i64)
+    let flag = read_u32(head, SYS_FLAG_AT)? as i32;
+    read_u64(head, store_timestamp_at(flag)).map(|timestamp| timestamp as i64)
 }
 
 /// This many bytes of a record contain its store time, whatever the size of its addresses.
@@ -300,7 +301,7 @@ fn body_len_at(flag: i32) -> usize {
 
 /// The queue offset that a record bears.
 pub(crate) fn queue_offset(record: &[u8]) -> Option<u64> {
-    long(record, QUEUE_OFFSET_AT)
+    read_u64(record, QUEUE_OFFSET_AT)
 }
 
 /// Gives a record another queue offset. No checksum covers it.
@@ -315,10 +316,10 @@ pub(crate) fn set_physical_offset(record: &mut [u8], position: u64) {
 
 /// The properties of a record; no other field is checked.
 pub(crate) fn properties_of(record: &[u8]) -> Option<&[u8]> {
-    let at = body_len_at(word(record, SYS_FLAG_AT)? as i32);
-    let body = usize::try_from(word(record, at)? as i32).ok()?;
+    let at = body_len_at(read_u32(record, SYS_FLAG_AT)? as i32);
+    let body = usize::try_from(read_u32(record, at)? as i32).ok()?;
     let rest = record.get((at + 4).checked_add(body)?..)?;
-    let topic = if word(record, 4)? == MAGIC_V1 {
+    let topic = if read_u32(record, 4)? == MAGIC_V1 {
         1 + usize::from(*rest.first()?)
     } else {
         2 + usize::from(u16::from_be_bytes(*rest.first_chunk()?))
@@ -327,15 +328,15 @@ pub(crate) fn properties_of(record: &[u8]) -> Option<&[u8]> {
     properties.get(..usize::from(u16::from_be_bytes(*len)))
 }
 
-fn part(bytes: &[u8], len: i32) -> Option<(&[u8], &[u8])> {
+fn split_field(bytes: &[u8], len: i32) -> Option<(&[u8], &[u8])> {
     bytes.split_at_checked(usize::try_from(len).ok()?)
 }
 
-pub(super) fn word(bytes: &[u8], at: usize) -> Option<u32> {
+pub(super) fn read_u32(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-pub(super) fn long(bytes: &[u8], at: usize) -> Option<u64> {
+pub(super) fn read_u64(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_be_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
@@ -363,22 +364,22 @@ mod tests {
     }
 
     #[test]
-    fn what_a_power_cut_leaves_is_not_sound() {
+    fn a_record_torn_by_a_power_cut_is_not_intact() {
         let properties = format!("a\u{1}{}\u{2}", "x".repeat(2000));
         let whole = record("TopicA", b"body", &properties, "1.2.3.4:5");
-        assert!(Record::parse(&whole).unwrap().is_sound());
+        assert!(StoredRecord::parse(&whole).unwrap().is_intact());
         for (from, len, has_hole) in [(300, 511, false), (300, 512, true), (300, 1500, true)] {
             let mut torn = whole.clone();
             torn[from..from + len].fill(0);
-            assert_eq!(Record::parse(&torn).unwrap().has_hole(), has_hole, "{len} zeros");
+            assert_eq!(StoredRecord::parse(&torn).unwrap().has_hole(), has_hole, "{len} zeros");
         }
         let mut no_topic = whole.clone();
         let topic_at = 88 + 4 + 1;
         no_topic[topic_at..topic_at + 6].fill(0);
-        assert!(!Record::parse(&no_topic).unwrap().is_sound());
+        assert!(!StoredRecord::parse(&no_topic).unwrap().is_intact());
         let mut other_body = whole;
         other_body[88] ^= 1;
-        assert!(!Record::parse(&other_body).unwrap().is_sound());
+        assert!(!StoredRecord::parse(&other_body).unwrap().is_intact());
     }
 
     #[test]
@@ -388,14 +389,22 @@ mod tests {
             let mut fields = MessageFields::new("TopicA", 0, b"body", host, host);
             fields.prepared_transaction_offset = 4711;
             let committing = [(8, 0, Some(4711)), (9, 0, Some(4711))];
-            for (flag, attempts, named) in
+            for (flag, attempts, expected) in
                 [(0, 0, None), (4, 0, None), (12, 0, None), (8, 1, None)].into_iter().chain(committing)
             {
                 (fields.sys_flag, fields.reconsume_times) = (flag, attempts);
                 let mut out = BytesMut::new();
                 encode_record(&fields, &mut out).unwrap();
-                assert_eq!(Record::parse(&out).unwrap().committed_half(), named, "flag {flag}");
-                assert_eq!(MessageView::parse(&out).unwrap().committed_half(), named, "flag {flag}");
+                assert_eq!(
+                    StoredRecord::parse(&out).unwrap().committed_half_offset(),
+                    expected,
+                    "flag {flag}"
+                );
+                assert_eq!(
+                    MessageView::parse(&out).unwrap().committed_half_offset(),
+                    expected,
+                    "flag {flag}"
+                );
             }
         }
     }
@@ -409,14 +418,14 @@ mod tests {
             let host = if is_v6 { "[::1]:10911" } else { "127.0.0.1:10911" };
             let bytes = record(&topic, &body, &properties, host);
             let view = MessageView::parse(&bytes).unwrap();
-            let ours = Record::parse(&bytes).unwrap();
-            prop_assert_eq!(ours.topic_text(), view.topic);
-            prop_assert_eq!(ours.properties, view.property_bytes);
-            prop_assert_eq!((ours.body, ours.bytes), (view.body, view.bytes));
-            prop_assert_eq!(i64::from(ours.queue_id), i64::from(view.queue_id));
+            let parsed = StoredRecord::parse(&bytes).unwrap();
+            prop_assert_eq!(parsed.topic_text(), view.topic);
+            prop_assert_eq!(parsed.properties, view.property_bytes);
+            prop_assert_eq!((parsed.body, parsed.bytes), (view.body, view.bytes));
+            prop_assert_eq!(i64::from(parsed.queue_id), i64::from(view.queue_id));
             prop_assert_eq!(store_timestamp(&bytes), Some(view.store_timestamp));
             prop_assert_eq!(properties_of(&bytes), Some(view.properties.as_bytes()));
-            prop_assert!(ours.is_sound());
+            prop_assert!(parsed.is_intact());
         }
 
         #[test]
@@ -430,8 +439,8 @@ mod tests {
                 bytes[36..40].copy_from_slice(&u32::from(flag).to_be_bytes());
             }
             let _ = properties_of(&bytes);
-            if let Some(record) = Record::parse(&bytes) {
-                let _ = (record.is_sound(), record.has_hole(), record.ends_in_zero(), IndexedProperties::of(record.properties));
+            if let Some(record) = StoredRecord::parse(&bytes) {
+                let _ = (record.is_intact(), record.has_hole(), record.ends_in_zero(), IndexedProperties::parse(record.properties));
             }
         }
     }

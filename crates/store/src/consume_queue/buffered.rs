@@ -14,14 +14,14 @@ use super::tail::Tail;
 use super::unit::ConsumeQueueUnit;
 
 /// A queue with so many units in memory is written out, whatever the number of queues.
-pub(crate) const WRITTEN_TOGETHER: usize = 512;
+pub(crate) const WRITE_OUT_UNITS: usize = 512;
 /// Each checkpoint writes out at least one in so many queues that have units in memory, so that an idle store soon buffers none.
-const WRITTEN_PART: usize = 32;
+const WRITE_OUT_DIVISOR: usize = 32;
 /// Each queue is written out once in so many checkpoints, however short it is: no unit is buffered until its message expires.
-const TURNS: usize = 256;
+const ROTATION_PERIOD: usize = 256;
 /// A checkpoint buffers at most so many units (some 50 MiB of memory), or so many for each queue if that is more.
 const BUFFERED_MAX: usize = 2 << 20;
-const BUFFERED_A_QUEUE: usize = 8;
+const BUFFERED_PER_QUEUE: usize = 8;
 
 /// The buffered units of all queues, encoded. Each queue has, as LEB128 numbers: its distance from the one before in the list of ends, the
 /// count of its units, and where the message before them ends in the log. Each unit has its distance from the message before, its size,
@@ -31,19 +31,19 @@ pub(crate) struct BufferedUnits(pub(super) Vec<u8>);
 
 /// What a checkpoint does with the units in memory.
 #[derive(Debug, Default)]
-pub(crate) struct Buffering {
+pub(crate) struct BufferPlan {
     /// The units that it buffers.
     pub(crate) units: BufferedUnits,
     /// The position of the oldest message among them.
     pub(crate) oldest: Option<u64>,
     /// The queues that it has to write out.
-    pub(crate) written: Vec<Arc<ConsumeQueue>>,
+    pub(crate) to_write: Vec<Arc<ConsumeQueue>>,
 }
 
-impl Buffering {
+impl BufferPlan {
     /// Buffers the units of all queues but the longest, and those whose `turn` it is. `ends` says where `queues` end, and `written_min`
     /// how many are written out at least.
-    pub(crate) fn of(
+    pub(crate) fn new(
         queues: &[Arc<ConsumeQueue>],
         ends: &[QueueEnd],
         written_min: usize,
@@ -51,51 +51,55 @@ impl Buffering {
     ) -> Self {
         let lengths: Vec<usize> = queues.iter().map(|queue| queue.unwritten()).collect();
         let or_in_turn = |(number, is_written): (usize, bool)| {
-            (number, is_written || (number + turn).is_multiple_of(TURNS))
+            (number, is_written || (number + turn).is_multiple_of(ROTATION_PERIOD))
         };
-        Self::of_chosen(queues, ends, choose(&lengths, written_min).map(or_in_turn))
+        Self::from_selection(queues, ends, select_writes(&lengths, written_min).map(or_in_turn))
     }
 
-    /// Buffers the units of every queue that has fewer than `WRITTEN_TOGETHER` in memory.
-    pub(crate) fn of_all_short(queues: &[Arc<ConsumeQueue>], ends: &[QueueEnd]) -> Self {
+    /// Buffers the units of every queue that has fewer than `WRITE_OUT_UNITS` in memory.
+    pub(crate) fn for_fast_close(queues: &[Arc<ConsumeQueue>], ends: &[QueueEnd]) -> Self {
         let lengths = queues.iter().map(|queue| queue.unwritten()).enumerate();
-        let waiting = lengths.filter(|(_, length)| *length > 0);
-        Self::of_chosen(queues, ends, waiting.map(|(number, length)| (number, length >= WRITTEN_TOGETHER)))
+        let non_empty = lengths.filter(|(_, length)| *length > 0);
+        Self::from_selection(
+            queues,
+            ends,
+            non_empty.map(|(number, length)| (number, length >= WRITE_OUT_UNITS)),
+        )
     }
 
     /// `chosen` has, for each queue with units in memory, its place in `queues` and whether it is written out.
-    fn of_chosen(
+    fn from_selection(
         queues: &[Arc<ConsumeQueue>],
         ends: &[QueueEnd],
         chosen: impl Iterator<Item = (usize, bool)>,
     ) -> Self {
-        let (mut buffering, mut before) = (Self::default(), 0);
+        let (mut plan, mut before) = (Self::default(), 0);
         for (number, is_written) in chosen {
             let (queue, end) = (&queues[number], &ends[number]);
             let buffered =
-                if is_written { None } else { queue.buffer(end, number - before, &mut buffering.units.0) };
+                if is_written { None } else { queue.buffer(end, number - before, &mut plan.units.0) };
             match buffered {
                 Some(first) => {
-                    buffering.oldest = Some(buffering.oldest.map_or(first, |oldest| oldest.min(first)));
+                    plan.oldest = Some(plan.oldest.map_or(first, |oldest| oldest.min(first)));
                     before = number;
                 }
-                None => buffering.written.push(Arc::clone(queue)),
+                None => plan.to_write.push(Arc::clone(queue)),
             }
         }
-        buffering
+        plan
     }
 }
 
 /// For each queue with units in memory, by the numbers of these units: its place in `lengths`, and whether it is written out.
-fn choose(lengths: &[usize], written_min: usize) -> impl Iterator<Item = (usize, bool)> {
+fn select_writes(lengths: &[usize], written_min: usize) -> impl Iterator<Item = (usize, bool)> {
     // The queues of each length; afterwards, how many of them are written out.
-    let mut counts = [0; WRITTEN_TOGETHER];
-    let is_short = |length: &&usize| (1..WRITTEN_TOGETHER).contains(*length);
+    let mut counts = [0; WRITE_OUT_UNITS];
+    let is_short = |length: &&usize| (1..WRITE_OUT_UNITS).contains(*length);
     lengths.iter().filter(is_short).for_each(|length| counts[*length] += 1);
-    let waiting: usize = counts.iter().sum();
+    let short_queues: usize = counts.iter().sum();
     let units: usize = lengths.iter().filter(is_short).sum();
-    let mut queues_left = written_min.max(waiting / WRITTEN_PART);
-    let mut units_left = units.saturating_sub(BUFFERED_MAX.max(waiting * BUFFERED_A_QUEUE));
+    let mut queues_left = written_min.max(short_queues / WRITE_OUT_DIVISOR);
+    let mut units_left = units.saturating_sub(BUFFERED_MAX.max(short_queues * BUFFERED_PER_QUEUE));
     for (length, count) in counts.iter_mut().enumerate().skip(1).rev() {
         *count = queues_left.max(units_left.div_ceil(length)).min(*count);
         queues_left = queues_left.saturating_sub(*count);
@@ -118,20 +122,22 @@ impl ConsumeQueue {
         let last = tail.units.get(count.checked_sub(1)?)?;
         // A queue that begins behind offset 0 has no files before its first units are written out.
         let follows_files = tail.start == 0 || tail.log_end_before > 0;
-        if !follows_files || last.end() != end.log_end || self.is_damaged() {
+        if !follows_files || last.end() != end.log_end || self.is_corrupt() {
             return None;
         }
-        let begin = out.len();
-        [distance as u64, count as u64, tail.log_end_before].into_iter().for_each(|number| put(out, number));
+        let start = out.len();
+        [distance as u64, count as u64, tail.log_end_before]
+            .into_iter()
+            .for_each(|number| put_varint(out, number));
         let mut before = tail.log_end_before;
         for unit in tail.units.range(..count) {
             let Some(gap) = unit.physical_offset.checked_sub(before).filter(|_| unit.is_message()) else {
-                out.truncate(begin);
+                out.truncate(start);
                 return None;
             };
             // A tag's hash is a signed 32-bit number: the sign goes into the lowest bit.
             let tags = (unit.tags_code << 1 ^ unit.tags_code >> 63) as u64;
-            [gap, u64::from(unit.bytes), tags].into_iter().for_each(|number| put(out, number));
+            [gap, u64::from(unit.bytes), tags].into_iter().for_each(|number| put_varint(out, number));
             before = unit.end();
         }
         self.was_buffered.store(true, Ordering::Release);
@@ -144,13 +150,14 @@ impl BufferedUnits {
     pub(super) fn tails<'a>(&'a self, ends: &'a [QueueEnd]) -> impl Iterator<Item = (usize, Tail)> + 'a {
         let (mut rest, mut number) = (&self.0[..], 0_usize);
         std::iter::from_fn(move || {
-            number = number.checked_add(usize::try_from(take(&mut rest)?).ok()?)?;
-            let (count, log_end_before) = (take(&mut rest)?, take(&mut rest)?);
+            number = number.checked_add(usize::try_from(take_varint(&mut rest)?).ok()?)?;
+            let (count, log_end_before) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
             let start = ends.get(number)?.end.checked_sub(count)?;
-            let mut units = VecDeque::with_capacity(usize::try_from(count).ok()?.min(WRITTEN_TOGETHER));
+            let mut units = VecDeque::with_capacity(usize::try_from(count).ok()?.min(WRITE_OUT_UNITS));
             let mut before = log_end_before;
             for _ in 0..count {
-                let (gap, bytes, tags) = (take(&mut rest)?, take(&mut rest)?, take(&mut rest)?);
+                let (gap, bytes, tags) =
+                    (take_varint(&mut rest)?, take_varint(&mut rest)?, take_varint(&mut rest)?);
                 let unit = ConsumeQueueUnit {
                     physical_offset: before.checked_add(gap)?,
                     bytes: u32::try_from(bytes).ok()?,
@@ -159,12 +166,12 @@ impl BufferedUnits {
                 before = unit.end();
                 units.push_back(unit);
             }
-            Some((number, Tail { units, ..Tail::at(start, log_end_before) }))
+            Some((number, Tail { units, ..Tail::new(start, log_end_before) }))
         })
     }
 }
 
-fn put(out: &mut Vec<u8>, mut number: u64) {
+fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -172,7 +179,7 @@ fn put(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-fn take(rest: &mut &[u8]) -> Option<u64> {
+fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
         let byte = rest.split_off_first()?;
@@ -189,12 +196,15 @@ mod tests {
     use doubles::MemDisk;
     use proptest::prelude::*;
 
-    use super::super::extending::Continuity;
+    use super::super::extend::Continuity;
     use super::super::open_files::OpenFiles;
     use super::*;
 
     fn written(lengths: &[usize], written_min: usize) -> Vec<usize> {
-        choose(lengths, written_min).filter(|(_, is_written)| *is_written).map(|(number, _)| number).collect()
+        select_writes(lengths, written_min)
+            .filter(|(_, is_written)| *is_written)
+            .map(|(number, _)| number)
+            .collect()
     }
 
     #[test]
@@ -202,7 +212,7 @@ mod tests {
         assert_eq!(written(&[1, 0, 7, 3, 7], 4), [0, 2, 3, 4]);
         assert_eq!(written(&[1, 0, 7, 3, 7], 2), [2, 4]);
         assert_eq!(written(&[1, 0, 7, 3, 7], 1), [2]);
-        assert_eq!(written(&[1, WRITTEN_TOGETHER, 7, 3, 70_000], 1), [1, 2, 4]);
+        assert_eq!(written(&[1, WRITE_OUT_UNITS, 7, 3, 70_000], 1), [1, 2, 4]);
         assert_eq!(written(&[1; 3_200], 1).len(), 100);
     }
 
@@ -210,7 +220,7 @@ mod tests {
     fn the_buffered_units_have_a_limit() {
         for (queues, length) in [(10_000, 500), (80_000, 40), (800_000, 20)] {
             let buffered = (queues - written(&vec![length; queues], 1).len()) * length;
-            let limit = BUFFERED_MAX.max(queues * BUFFERED_A_QUEUE);
+            let limit = BUFFERED_MAX.max(queues * BUFFERED_PER_QUEUE);
             assert!(buffered <= limit && buffered + length > limit, "{buffered} units of {queues} queues");
         }
     }
@@ -230,12 +240,12 @@ mod tests {
                 }
                 queues.push(Arc::new(queue));
             }
-            let ends: Vec<QueueEnd> = queues.iter().map(|queue| queue.known_end()).collect();
-            let buffering = Buffering::of(&queues, &ends, 0, 1);
-            let found: Vec<_> = buffering.units.tails(&ends).map(|(number, tail)| (number, tail.units)).collect();
+            let ends: Vec<QueueEnd> = queues.iter().map(|queue| queue.current_end()).collect();
+            let plan = BufferPlan::new(&queues, &ends, 0, 1);
+            let found: Vec<_> = plan.units.tails(&ends).map(|(number, tail)| (number, tail.units)).collect();
             let all = queues.iter().map(|queue| queue.tail.read().units.clone()).enumerate();
             prop_assert_eq!(found, all.filter(|(_, units)| !units.is_empty()).collect::<Vec<_>>());
-            prop_assert!(buffering.written.is_empty());
+            prop_assert!(plan.to_write.is_empty());
         }
     }
 }

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use disk::{Disk, bak_path, read_whole, replace_file};
+use disk::{Disk, bak_path, read_file, replace_file};
 
 use super::buffered::BufferedUnits;
 use crate::error::StoreError;
@@ -63,7 +63,7 @@ impl QueueEndsFile {
     /// the checkpoint that names it.
     pub(crate) fn load(&self, crc: Option<u32>) -> Result<Option<QueueEnds>, StoreError> {
         for path in [&self.path, &bak_path(&self.path)] {
-            let content = read_whole(&*self.disk, path)?;
+            let content = read_file(&*self.disk, path)?;
             if let Some(ends) = content.as_deref().and_then(|bytes| decode(bytes, crc)) {
                 return Ok(Some(ends));
             }
@@ -116,44 +116,44 @@ impl EncodedEnds {
     }
 }
 
-fn decode(bytes: &[u8], wanted: Option<u32>) -> Option<QueueEnds> {
+fn decode(bytes: &[u8], expected_crc: Option<u32>) -> Option<QueueEnds> {
     let (content, stored) = bytes.split_last_chunk::<CRC_BYTES>()?;
     let crc = u32::from_be_bytes(*stored);
-    if wanted.is_some_and(|wanted| wanted != crc) || crc32fast::hash(content) != crc {
+    if expected_crc.is_some_and(|expected_crc| expected_crc != crc) || crc32fast::hash(content) != crc {
         return None;
     }
     let (magic, mut rest) = content.split_first_chunk()?;
     let (position, buffered_bytes) = match *magic {
         MAGIC_OLD => (0, 0),
-        MAGIC => (take_long(&mut rest)?, 0),
-        MAGIC_BUFFERED => (take_long(&mut rest)?, take_long(&mut rest)?),
+        MAGIC => (take_u64(&mut rest)?, 0),
+        MAGIC_BUFFERED => (take_u64(&mut rest)?, take_u64(&mut rest)?),
         _ => return None,
     };
     let buffered = BufferedUnits(rest.split_off(..usize::try_from(buffered_bytes).ok()?)?.to_vec());
     let mut ends = Vec::with_capacity(rest.len() / ENTRY_BYTES);
     while !rest.is_empty() {
-        let topic_len = take_word(&mut rest)? as usize;
-        let (topic, behind) = rest.split_at_checked(topic_len)?;
-        rest = behind;
+        let topic_len = take_u32(&mut rest)? as usize;
+        let (topic, after) = rest.split_at_checked(topic_len)?;
+        rest = after;
         let topic: Arc<str> = Arc::from(std::str::from_utf8(topic).ok()?);
-        for _ in 0..take_word(&mut rest)? {
-            let queue_id = take_word(&mut rest)?;
-            let (min, end, log_end) = (take_long(&mut rest)?, take_long(&mut rest)?, take_long(&mut rest)?);
+        for _ in 0..take_u32(&mut rest)? {
+            let queue_id = take_u32(&mut rest)?;
+            let (min, end, log_end) = (take_u64(&mut rest)?, take_u64(&mut rest)?, take_u64(&mut rest)?);
             ends.push(QueueEnd { topic: topic.clone(), queue_id, min, end, log_end });
         }
     }
     Some(QueueEnds { position, queues: ends, buffered, crc })
 }
 
-pub(super) fn take_word(rest: &mut &[u8]) -> Option<u32> {
-    let (word, behind) = rest.split_first_chunk()?;
-    *rest = behind;
+pub(super) fn take_u32(rest: &mut &[u8]) -> Option<u32> {
+    let (word, after) = rest.split_first_chunk()?;
+    *rest = after;
     Some(u32::from_be_bytes(*word))
 }
 
-pub(super) fn take_long(rest: &mut &[u8]) -> Option<u64> {
-    let (long, behind) = rest.split_first_chunk()?;
-    *rest = behind;
+pub(super) fn take_u64(rest: &mut &[u8]) -> Option<u64> {
+    let (long, after) = rest.split_first_chunk()?;
+    *rest = after;
     Some(u64::from_be_bytes(*long))
 }
 
@@ -187,7 +187,7 @@ mod tests {
         assert_eq!(load(None), load(Some(next)));
         assert_eq!(load(Some(crc)), Some((77, first.clone())));
         assert_eq!(load(Some(crc ^ 1)), None);
-        disk.damage(Path::new("/queueends"), 20);
+        disk.corrupt(Path::new("/queueends"), 20);
         assert_eq!(load(Some(next)), None);
         assert_eq!(load(None), Some((77, first)));
     }
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn no_ends_are_something_else_than_no_file() {
+    fn empty_ends_differ_from_a_missing_file() {
         let file = QueueEndsFile::new(Arc::new(MemDisk::new()), Path::new("/"));
         assert_eq!(file.load(None).unwrap(), None);
         let crc = store(&file, &[]);

@@ -4,14 +4,14 @@
 //! the store allows. A new file's name is durable only after `sync`: until then the log can rebuild its units. Queues of one store
 //! may have files of different sizes: a queue keeps the size that its files have when the configured size changes.
 
-mod found;
+mod listing;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use disk::{Disk, DiskError, DiskFile, OpenHow};
+use disk::{Disk, DiskError, DiskFile, OpenMode};
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
@@ -33,7 +33,7 @@ pub(crate) struct QueueFiles {
     /// The configured size, until `load` finds files of another one.
     file_bytes: AtomicU64,
     open_files: Arc<OpenFiles>,
-    state: Mutex<State>,
+    state: Mutex<Inner>,
     /// Set by every use, cleared by the sweep that closes unused files.
     is_used: AtomicBool,
     /// Whether the disk could not read one of them.
@@ -41,7 +41,7 @@ pub(crate) struct QueueFiles {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Inner {
     /// The byte at which the first file begins.
     start: u64,
     count: u64,
@@ -53,7 +53,7 @@ struct State {
     is_name_unsynced: bool,
     /// The names of the queue's directory and of its topic's directory may be gone after a crash.
     is_directory_unsynced: bool,
-    is_directory_made: bool,
+    is_directory_created: bool,
 }
 
 impl QueueFiles {
@@ -80,17 +80,17 @@ impl QueueFiles {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             list => list.map_err(|error| DiskError::io("list", &self.directory, error))?,
         };
-        let files = found::files(&self.directory, &list);
-        let file_bytes = found::size_of(&files, self.file_bytes())
-            .ok_or_else(|| StoreError::QueueDamaged { path: self.directory.clone() })?;
+        let files = listing::files(&self.directory, &list);
+        let file_bytes = listing::detect_file_size(&files, self.file_bytes())
+            .ok_or_else(|| StoreError::QueueCorrupt { path: self.directory.clone() })?;
         self.file_bytes.store(file_bytes, Ordering::Relaxed);
         let mut state = self.state.lock();
-        state.is_directory_made = true;
+        state.is_directory_created = true;
         state.start = files.first().map_or(0, |file| file.start);
         state.count = files.len() as u64;
         // A crash came between creating the file and giving it its size, or the file has room for more units than before.
         if let Some(last) = files.last().filter(|last| last.bytes < file_bytes) {
-            let file = self.open(last.start, OpenHow::Write)?;
+            let file = self.open(last.start, OpenMode::Write)?;
             file.set_len(file_bytes)
                 .map_err(|error| DiskError::io("extend", &self.path(last.start), error))?;
         }
@@ -137,7 +137,7 @@ impl QueueFiles {
             large.as_mut_slice()
         };
         let file = self.file(start)?;
-        let read = file.read_at(position - start, buffer).map_err(|error| self.cannot_read(start, error))?;
+        let read = file.read_at(position - start, buffer).map_err(|error| self.read_error(start, error))?;
         out.extend(buffer[..read].as_chunks::<UNIT>().0.iter().map(ConsumeQueueUnit::decode));
         Ok(())
     }
@@ -150,10 +150,10 @@ impl QueueFiles {
         while !units.is_empty() {
             let start = self.start_of(from);
             let left = self.file_units() - from % self.file_units();
-            let (now, rest) = units.split_at(units.len().min(left as usize));
-            self.ensure(start, from)?;
-            self.write_inside(start, from, now)?;
-            from += now.len() as u64;
+            let (chunk, rest) = units.split_at(units.len().min(left as usize));
+            self.ensure_file(start, from)?;
+            self.write_in_file(start, from, chunk)?;
+            from += chunk.len() as u64;
             units = rest;
         }
         Ok(())
@@ -177,7 +177,7 @@ impl QueueFiles {
     }
 
     /// Notes that the caller is about to sync everything that was written so far.
-    pub(crate) fn will_be_synced(&self) {
+    pub(crate) fn mark_synced(&self) {
         let mut state = self.state.lock();
         state.unsynced.clear();
         (state.blanked, state.is_name_unsynced, state.is_directory_unsynced) = (None, false, false);
@@ -190,12 +190,12 @@ impl QueueFiles {
     }
 
     /// Whether something was blanked and not synced since.
-    pub(crate) fn is_blanked(&self) -> bool {
+    pub(crate) fn has_unsynced_blanks(&self) -> bool {
         self.state.lock().blanked.is_some()
     }
 
     fn sync_file(&self, start: u64) -> Result<(), StoreError> {
-        if self.holds(start) {
+        if self.has_file(start) {
             let file = self.file(start)?;
             file.sync_data().map_err(|error| DiskError::io("sync", &self.path(start), error))?;
         }
@@ -210,7 +210,7 @@ impl QueueFiles {
 
     /// Forgets everything from unit `end` on: later files are removed, and the written units of this one are blanked. Units
     /// are dense here.
-    pub(crate) fn cut(&self, end: u64) -> Result<(), StoreError> {
+    pub(crate) fn truncate(&self, end: u64) -> Result<(), StoreError> {
         self.drop_after(end)?;
         let (first, limit) = self.span();
         let mut at = end.max(first);
@@ -232,7 +232,7 @@ impl QueueFiles {
     }
 
     /// Forgets everything from unit `end` on, after a crash: a power cut may have kept later units and not the ones before.
-    pub(crate) fn cut_torn(&self, end: u64) -> Result<(), StoreError> {
+    pub(crate) fn truncate_torn(&self, end: u64) -> Result<(), StoreError> {
         self.drop_after(end)?;
         let (first, limit) = self.span();
         let end = end.max(first);
@@ -266,32 +266,32 @@ impl QueueFiles {
     }
 
     /// Takes the files of a queue that was built anew, each with one rename, and removes its own.
-    pub(crate) fn replace_by(&self, built: &Self) -> Result<(), StoreError> {
+    pub(crate) fn replace_with(&self, rebuilt: &Self) -> Result<(), StoreError> {
         let mut state = self.state.lock();
         if state.handle.take().is_some() {
-            self.open_files.give_back();
+            self.open_files.release();
         }
         let failed = |error| DiskError::io("replace", &self.directory, error);
         self.disk.create_dir_all(&self.directory).map_err(failed)?;
         let names = |directory: &Path| -> io::Result<Vec<String>> {
             let names = self.disk.list(directory)?.into_iter().map(|entry| entry.name);
-            Ok(names.filter(|name| found::parse_name(name).is_some()).collect())
+            Ok(names.filter(|name| listing::parse_name(name).is_some()).collect())
         };
-        let theirs =
-            if self.disk.exists(&built.directory) { names(&built.directory) } else { Ok(Vec::new()) };
-        let theirs = theirs.map_err(failed)?;
-        for name in &theirs {
-            self.disk.rename(&built.directory.join(name), &self.directory.join(name)).map_err(failed)?;
+        let new_names =
+            if self.disk.exists(&rebuilt.directory) { names(&rebuilt.directory) } else { Ok(Vec::new()) };
+        let new_names = new_names.map_err(failed)?;
+        for name in &new_names {
+            self.disk.rename(&rebuilt.directory.join(name), &self.directory.join(name)).map_err(failed)?;
         }
-        for name in names(&self.directory).map_err(failed)?.iter().filter(|name| !theirs.contains(name)) {
+        for name in names(&self.directory).map_err(failed)?.iter().filter(|name| !new_names.contains(name)) {
             self.disk.remove(&self.directory.join(name)).map_err(failed)?;
         }
         self.disk.sync_dir(&self.directory).map_err(failed)?;
         let (start, count) = {
-            let built = built.state.lock();
-            (built.start, built.count)
+            let rebuilt = rebuilt.state.lock();
+            (rebuilt.start, rebuilt.count)
         };
-        *state = State { start, count, is_directory_made: true, ..State::default() };
+        *state = Inner { start, count, is_directory_created: true, ..Inner::default() };
         Ok(())
     }
 
@@ -302,19 +302,19 @@ impl QueueFiles {
     }
 
     /// Removes the directory with all files, also with those that were never loaded.
-    pub(crate) fn remove_unknown(&self) -> Result<(), StoreError> {
-        self.state.lock().is_directory_made = true;
+    pub(crate) fn remove_unlisted(&self) -> Result<(), StoreError> {
+        self.state.lock().is_directory_created = true;
         self.remove_all()
     }
 
     /// Removes the directory with all files.
     pub(crate) fn remove_all(&self) -> Result<(), StoreError> {
         let mut state = self.state.lock();
-        let is_made = state.is_directory_made;
+        let is_made = state.is_directory_created;
         if state.handle.is_some() {
-            self.open_files.give_back();
+            self.open_files.release();
         }
-        *state = State::default();
+        *state = Inner::default();
         if is_made && self.disk.exists(&self.directory) {
             let removed = self.disk.remove_dir_all(&self.directory);
             removed.map_err(|error| DiskError::io("remove", &self.directory, error))?;
@@ -323,9 +323,9 @@ impl QueueFiles {
     }
 
     /// Closes the open file and forgets all files, which stay on the disk.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn detach(&self) {
         if std::mem::take(&mut *self.state.lock()).handle.is_some() {
-            self.open_files.give_back();
+            self.open_files.release();
         }
     }
 
@@ -336,7 +336,7 @@ impl QueueFiles {
         }
         let mut state = self.state.lock();
         if state.handle.take().is_some() {
-            self.open_files.give_back();
+            self.open_files.release();
         }
     }
 
@@ -355,7 +355,7 @@ impl QueueFiles {
     }
 
     /// Removes the first or the last file.
-    fn drop_file(&self, mut state: MutexGuard<'_, State>, start: u64) -> Result<(), StoreError> {
+    fn drop_file(&self, mut state: MutexGuard<'_, Inner>, start: u64) -> Result<(), StoreError> {
         state.count -= 1;
         state.unsynced.retain(|unsynced| *unsynced != start);
         state.is_name_unsynced = true;
@@ -364,19 +364,19 @@ impl QueueFiles {
         self.remove(start)
     }
 
-    fn write_inside(&self, start: u64, from: u64, units: &[ConsumeQueueUnit]) -> Result<(), StoreError> {
+    fn write_in_file(&self, start: u64, from: u64, units: &[ConsumeQueueUnit]) -> Result<(), StoreError> {
         let mut bytes = Vec::with_capacity(units.len() * UNIT);
         for unit in units {
             bytes.extend_from_slice(&unit.encode());
         }
-        self.note_unsynced(start);
+        self.mark_unsynced(start);
         let file = self.file(start)?;
         file.write_at(from * UNIT_BYTES - start, &bytes)
             .map_err(|error| DiskError::io("write", &self.path(start), error))?;
         Ok(())
     }
 
-    fn note_unsynced(&self, start: u64) {
+    fn mark_unsynced(&self, start: u64) {
         let mut state = self.state.lock();
         if !state.unsynced.contains(&start) {
             state.unsynced.push(start);
@@ -389,18 +389,18 @@ impl QueueFiles {
         while at < to {
             let count = (to - at).min(CHUNK_UNITS);
             let start = self.start_of(at);
-            self.write_inside(start, at, &vec![unit; count as usize])?;
+            self.write_in_file(start, at, &vec![unit; count as usize])?;
             at += count;
         }
         Ok(())
     }
 
     /// Makes the file that begins at `start` unless it exists; the queue's first is filled up to unit `from`.
-    fn ensure(&self, start: u64, from: u64) -> Result<(), StoreError> {
-        if self.holds(start) {
+    fn ensure_file(&self, start: u64, from: u64) -> Result<(), StoreError> {
+        if self.has_file(start) {
             return Ok(());
         }
-        self.make(start)?;
+        self.create_file(start)?;
         let is_first = self.state.lock().count == 0;
         if is_first {
             // Before the file counts: should the disk be full now, the next attempt begins anew.
@@ -420,22 +420,22 @@ impl QueueFiles {
     }
 
     /// Makes a file of full size, and the directory for it.
-    fn make(&self, start: u64) -> Result<(), StoreError> {
-        if !self.state.lock().is_directory_made {
-            let made = self.disk.make_dirs(&self.directory);
-            made.map_err(|error| DiskError::io("create", &self.directory, error))?;
+    fn create_file(&self, start: u64) -> Result<(), StoreError> {
+        if !self.state.lock().is_directory_created {
+            let created = self.disk.create_dir_all_unsynced(&self.directory);
+            created.map_err(|error| DiskError::io("create", &self.directory, error))?;
             // This holds whatever happens to the file: a queue that is restarted removes the directory.
             let mut state = self.state.lock();
-            (state.is_directory_made, state.is_directory_unsynced) = (true, true);
+            (state.is_directory_created, state.is_directory_unsynced) = (true, true);
         }
         let path = self.path(start);
         let file =
-            self.disk.open(&path, OpenHow::Create).map_err(|error| DiskError::io("create", &path, error))?;
+            self.disk.open(&path, OpenMode::Create).map_err(|error| DiskError::io("create", &path, error))?;
         file.set_len(self.file_bytes()).map_err(|error| DiskError::io("extend", &path, error))?;
         Ok(())
     }
 
-    fn holds(&self, start: u64) -> bool {
+    fn has_file(&self, start: u64) -> bool {
         let state = self.state.lock();
         state.start <= start && start < state.start + state.count * self.file_bytes()
     }
@@ -449,21 +449,21 @@ impl QueueFiles {
         {
             return Ok(file.clone());
         }
-        let file = self.open(start, OpenHow::Write)?;
-        if state.handle.is_some() || self.open_files.try_take(&*file) {
+        let file = self.open(start, OpenMode::Write)?;
+        if state.handle.is_some() || self.open_files.try_acquire(&*file) {
             state.handle = Some((start, file.clone()));
         }
         Ok(file)
     }
 
-    fn drop_handle(&self, state: &mut State, start: u64) {
+    fn drop_handle(&self, state: &mut Inner, start: u64) {
         if state.handle.as_ref().is_some_and(|(open, _)| *open == start) {
             state.handle = None;
-            self.open_files.give_back();
+            self.open_files.release();
         }
     }
 
-    fn open(&self, start: u64, how: OpenHow) -> Result<Arc<dyn DiskFile>, StoreError> {
+    fn open(&self, start: u64, how: OpenMode) -> Result<Arc<dyn DiskFile>, StoreError> {
         let path = self.path(start);
         Ok(self.disk.open(&path, how).map_err(|error| DiskError::io("open", &path, error))?)
     }
@@ -487,7 +487,7 @@ impl QueueFiles {
 impl Drop for QueueFiles {
     fn drop(&mut self) {
         if self.state.get_mut().handle.take().is_some() {
-            self.open_files.give_back();
+            self.open_files.release();
         }
     }
 }
@@ -496,7 +496,7 @@ impl Drop for QueueFiles {
 mod tests {
     use doubles::MemDisk;
 
-    use super::super::extending::Continuity;
+    use super::super::extend::Continuity;
     use super::super::queue::ConsumeQueue;
     use super::*;
 
@@ -543,7 +543,7 @@ mod tests {
         before.sync().unwrap();
         let after = queue(&disk);
         after.load().unwrap();
-        after.keep_before(LOG_END, &|_| Ok(true)).unwrap();
+        after.retain_before(LOG_END, &|_| Ok(true)).unwrap();
         assert_eq!(after.max_offset(), 14);
         assert_eq!(after.unit(11).unwrap(), Some(ConsumeQueueUnit::PREFILL));
         assert_eq!(after.unit(12).unwrap().map(|unit| unit.physical_offset), Some(1200));
@@ -562,7 +562,7 @@ mod tests {
         before.write_out().unwrap();
         let after = queue(&disk);
         after.load().unwrap();
-        after.keep_before(LOG_END, &|_| Ok(true)).unwrap();
+        after.retain_before(LOG_END, &|_| Ok(true)).unwrap();
         assert_eq!(after.max_offset(), 53);
     }
 }

@@ -19,108 +19,105 @@ const PAGES_MAX: usize = 1024;
 /// For each queue.
 const FILTERS_MAX: usize = 4;
 /// How long a filter runs on new messages after its last reader, which may come back soon and have much to read then.
-const KEPT: Duration = Duration::from_secs(60 * 60);
+const FILTER_TTL: Duration = Duration::from_secs(60 * 60);
 /// A filter with a longer name, which is its condition, may take long to run: it does not run when messages arrive, because
 /// producers would wait for it.
-const NAME_AT_ARRIVAL_BYTES_MAX: usize = 256;
+const EAGER_NAME_BYTES_MAX: usize = 256;
 
 /// The filter bitmaps of one queue.
 #[derive(Debug, Default)]
 pub(crate) struct FilterBitmaps {
     bitmaps: Vec<FilterBitmap>,
     /// How many times the queue got other messages at offsets that it had before.
-    era: u64,
+    generation: u64,
 }
 
 #[derive(Debug)]
 struct FilterBitmap {
     filter: Arc<dyn PropertiesFilter>,
     /// When a consumer last read with it.
-    wanted_at: Instant,
+    used_at: Instant,
     /// In the order of the queue. Some may be missing.
-    pages: VecDeque<Page>,
+    pages: VecDeque<BitmapPage>,
 }
 
 #[derive(Debug)]
-struct Page {
+struct BitmapPage {
     number: u64,
-    words: [Word; PAGE_WORDS],
+    words: [BitmapWord; PAGE_WORDS],
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Word {
-    asked: u64,
-    passed: u64,
+struct BitmapWord {
+    evaluated: u64,
+    matched: u64,
 }
 
 impl FilterBitmaps {
     /// Names the queue's present messages. A reader takes it before it reads units, and passes it to `passed` and `note`.
-    pub(crate) fn era(&self) -> u64 {
-        self.era
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
     }
 
     /// Notes that a consumer reads with this filter. Its results are kept from now on, if it has a name.
-    pub(crate) fn want(&mut self, filter: &Arc<dyn PropertiesFilter>, now: Instant) {
+    pub(crate) fn register(&mut self, filter: &Arc<dyn PropertiesFilter>, now: Instant) {
         let Some(name) = filter.name() else { return };
-        if let Some(known) = self.bitmap(name) {
-            known.wanted_at = now;
+        if let Some(existing) = self.bitmap(name) {
+            existing.used_at = now;
             return;
         }
         if self.bitmaps.len() == FILTERS_MAX
-            && let Some(at) = (0..FILTERS_MAX).min_by_key(|at| self.bitmaps[*at].wanted_at)
+            && let Some(at) = (0..FILTERS_MAX).min_by_key(|at| self.bitmaps[*at].used_at)
         {
             self.bitmaps.swap_remove(at);
         }
-        self.bitmaps.push(FilterBitmap {
-            filter: Arc::clone(filter),
-            wanted_at: now,
-            pages: VecDeque::new(),
-        });
+        self.bitmaps.push(FilterBitmap { filter: Arc::clone(filter), used_at: now, pages: VecDeque::new() });
     }
 
     /// Which of `count` messages passed the filter: a bit for each, the first one's is the lowest. `None` unless the filter has
     /// looked at all of them.
-    pub(crate) fn passed(&mut self, name: &str, era: u64, offset: u64, count: usize) -> Option<u64> {
-        if era != self.era {
+    pub(crate) fn lookup(&mut self, name: &str, generation: u64, offset: u64, count: usize) -> Option<u64> {
+        if generation != self.generation {
             return None;
         }
         let (word, shift) = self.bitmap(name)?.word(offset)?;
-        let bits = lowest(count);
-        (word.asked >> shift & bits == bits).then_some(word.passed >> shift & bits)
+        let bits = low_bits(count);
+        (word.evaluated >> shift & bits == bits).then_some(word.matched >> shift & bits)
     }
 
     /// Keeps the filter's results for `count` messages.
-    pub(crate) fn note(&mut self, name: &str, era: u64, offset: u64, count: usize, passed: u64) {
-        if era != self.era {
+    pub(crate) fn record(&mut self, name: &str, generation: u64, offset: u64, count: usize, matched: u64) {
+        if generation != self.generation {
             return;
         }
         let Some(bitmap) = self.bitmap(name) else { return };
-        let (word, shift) = place_in_page(offset);
+        let (word, shift) = word_and_bit(offset);
         let word = &mut bitmap.page(offset).words[word];
-        word.asked |= lowest(count) << shift;
-        word.passed |= (passed & lowest(count)) << shift;
+        word.evaluated |= low_bits(count) << shift;
+        word.matched |= (matched & low_bits(count)) << shift;
     }
 
     /// The filters that have to look at the messages of a word that has just become full. A filter that has looked at some of them
     /// has a reader that keeps up, and runs on the others when that consumer reads.
-    pub(crate) fn unasked(&self, offset: u64) -> Vec<Arc<dyn PropertiesFilter>> {
-        let is_quick = |filter: &Arc<dyn PropertiesFilter>| {
-            filter.name().is_some_and(|name| name.len() <= NAME_AT_ARRIVAL_BYTES_MAX)
+    pub(crate) fn unevaluated(&self, offset: u64) -> Vec<Arc<dyn PropertiesFilter>> {
+        let is_cheap = |filter: &Arc<dyn PropertiesFilter>| {
+            filter.name().is_some_and(|name| name.len() <= EAGER_NAME_BYTES_MAX)
         };
-        let is_unasked = |bitmap: &&FilterBitmap| bitmap.word(offset).is_none_or(|(word, _)| word.asked == 0);
-        let unasked = self.bitmaps.iter().filter(is_unasked).map(|bitmap| &bitmap.filter);
-        unasked.filter(|filter| is_quick(filter)).cloned().collect()
+        let is_unevaluated =
+            |bitmap: &&FilterBitmap| bitmap.word(offset).is_none_or(|(word, _)| word.evaluated == 0);
+        let unevaluated = self.bitmaps.iter().filter(is_unevaluated).map(|bitmap| &bitmap.filter);
+        unevaluated.filter(|filter| is_cheap(filter)).cloned().collect()
     }
 
     /// Forgets all results: the queue gets other messages.
     pub(crate) fn clear(&mut self) {
-        self.era += 1;
+        self.generation += 1;
         self.bitmaps.iter_mut().for_each(|bitmap| bitmap.pages = VecDeque::new());
     }
 
     /// Forgets the filters that no consumer has read with for long.
     pub(crate) fn drop_unused(&mut self, now: Instant) {
-        self.bitmaps.retain(|bitmap| now.saturating_duration_since(bitmap.wanted_at) < KEPT);
+        self.bitmaps.retain(|bitmap| now.saturating_duration_since(bitmap.used_at) < FILTER_TTL);
     }
 
     /// Whether no filter has to run on new messages.
@@ -135,30 +132,30 @@ impl FilterBitmaps {
 
 impl FilterBitmap {
     /// Where the page of this message is, or would be.
-    fn place(&self, offset: u64) -> Result<usize, usize> {
+    fn find_page(&self, offset: u64) -> Result<usize, usize> {
         self.pages.binary_search_by_key(&(offset / PAGE_MESSAGES), |page| page.number)
     }
 
     /// The word of this message, and its bit there.
-    fn word(&self, offset: u64) -> Option<(Word, u64)> {
-        let (word, shift) = place_in_page(offset);
-        Some((self.pages[self.place(offset).ok()?].words[word], shift))
+    fn word(&self, offset: u64) -> Option<(BitmapWord, u64)> {
+        let (word, shift) = word_and_bit(offset);
+        Some((self.pages[self.find_page(offset).ok()?].words[word], shift))
     }
 
     /// The page of this message. When there are too many pages, one of those that are farthest from it makes room.
-    fn page(&mut self, offset: u64) -> &mut Page {
-        let mut place = self.place(offset);
-        if place.is_err() && self.pages.len() == PAGES_MAX {
-            let is_in_first_half = place.is_err_and(|at| at < PAGES_MAX / 2);
+    fn page(&mut self, offset: u64) -> &mut BitmapPage {
+        let mut slot = self.find_page(offset);
+        if slot.is_err() && self.pages.len() == PAGES_MAX {
+            let is_in_first_half = slot.is_err_and(|at| at < PAGES_MAX / 2);
             if is_in_first_half {
                 self.pages.pop_back()
             } else {
                 self.pages.pop_front()
             };
-            place = self.place(offset);
+            slot = self.find_page(offset);
         }
-        let at = place.unwrap_or_else(|at| {
-            self.pages.insert(at, Page { number: offset / PAGE_MESSAGES, words: Default::default() });
+        let at = slot.unwrap_or_else(|at| {
+            self.pages.insert(at, BitmapPage { number: offset / PAGE_MESSAGES, words: Default::default() });
             at
         });
         &mut self.pages[at]
@@ -166,11 +163,11 @@ impl FilterBitmap {
 }
 
 /// The word of a message in its page, and its bit there.
-fn place_in_page(offset: u64) -> (usize, u64) {
+fn word_and_bit(offset: u64) -> (usize, u64) {
     ((offset % PAGE_MESSAGES / WORD_MESSAGES) as usize, offset % WORD_MESSAGES)
 }
 
-fn lowest(count: usize) -> u64 {
+fn low_bits(count: usize) -> u64 {
     debug_assert!((1..=WORD_MESSAGES as usize).contains(&count));
     u64::MAX >> (WORD_MESSAGES as usize - count)
 }

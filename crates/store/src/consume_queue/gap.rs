@@ -14,14 +14,14 @@ const GAP_MAX: u64 = 1 << 16;
 
 /// Consumers may get offsets below this one while the queue is durable up to `end`. It grows with `end`, so that a busy queue needs
 /// few syncs, and a gap is never much longer than its queue. An empty queue has no gap: a power cut may take the queue itself.
-pub(crate) fn reach(end: u64) -> u64 {
+pub(crate) fn exposure_limit(end: u64) -> u64 {
     if end == 0 { 0 } else { end + end.clamp(GAP_MIN, GAP_MAX) }
 }
 
 /// The offset at which a queue with this end continues after a power cut.
-pub(crate) fn after_gap(end: u64) -> u64 {
+pub(crate) fn offset_after_gap(end: u64) -> u64 {
     // A recovery takes one wrong bit for damage, so the next offset differs from the end in more than one.
-    (reach(end)..).find(|next| end == 0 || (next ^ end).count_ones() > 1).unwrap_or(end)
+    (exposure_limit(end)..).find(|next| end == 0 || (next ^ end).count_ones() > 1).unwrap_or(end)
 }
 
 impl ConsumeQueue {
@@ -39,8 +39,9 @@ impl ConsumeQueue {
 
     /// The offset of the next message, if the queue has had none since a power cut left the log at `cut_at`. 0 stands for no power
     /// cut.
-    pub(crate) fn after_power_cut(&self, cut_at: u64) -> Option<u64> {
-        (cut_at > 0 && self.log_end() <= cut_at && self.has_consumers()).then(|| after_gap(self.max_offset()))
+    pub(crate) fn offset_after_power_cut(&self, cut_at: u64) -> Option<u64> {
+        (cut_at > 0 && self.log_end() <= cut_at && self.has_consumers())
+            .then(|| offset_after_gap(self.max_offset()))
     }
 }
 
@@ -51,11 +52,12 @@ mod tests {
     #[test]
     fn gaps_are_those_that_logs_contain() {
         let ends = [0, 1, 1_024, 5_000, 1 << 16, 1_000_000];
-        assert_eq!(ends.map(after_gap), [0, 1_026, 2_048, 10_000, 1 << 17, 1_065_536]);
+        assert_eq!(ends.map(offset_after_gap), [0, 1_026, 2_048, 10_000, 1 << 17, 1_065_536]);
     }
 
     #[test]
-    fn a_queue_continues_above_all_that_any_shorter_durable_part_allowed_to_show() {
-        assert!((0..200_000).all(|end| reach(end) <= reach(end + 1) && reach(end) <= after_gap(end)));
+    fn a_queue_continues_above_every_offset_that_may_have_been_exposed() {
+        assert!((0..200_000).all(|end| exposure_limit(end) <= exposure_limit(end + 1)
+            && exposure_limit(end) <= offset_after_gap(end)));
     }
 }

@@ -2,7 +2,7 @@
 
 mod buffered;
 mod ends;
-mod extending;
+mod extend;
 mod files;
 mod filter_bitmaps;
 mod gap;
@@ -10,19 +10,19 @@ mod offset_assigner;
 mod offset_bounds;
 mod open_files;
 mod queue;
-mod restoring;
+mod restore;
 mod table;
 mod tail;
 mod unit;
 mod unit_reader;
 
-pub(crate) use buffered::{BufferedUnits, Buffering, WRITTEN_TOGETHER};
+pub(crate) use buffered::{BufferPlan, BufferedUnits, WRITE_OUT_UNITS};
 pub(crate) use ends::{EncodedEnds, QueueEnd, QueueEnds, QueueEndsFile};
-pub(crate) use extending::{Continuity, HOLE_MAX};
+pub(crate) use extend::{Continuity, HOLE_MAX};
 pub(crate) use filter_bitmaps::WORD_MESSAGES;
-pub(crate) use gap::{GAP_MIN, after_gap, reach};
+pub(crate) use gap::{GAP_MIN, exposure_limit, offset_after_gap};
 pub use offset_assigner::QueueOffsetAssigner;
-pub(crate) use offset_bounds::{Bounds, OffsetBounds, OffsetBoundsFile};
+pub(crate) use offset_bounds::{OffsetBounds, OffsetBoundsFile, QueueBounds};
 pub use queue::ConsumeQueue;
 pub(crate) use table::{QueueList, QueueTable};
 pub use unit::{ConsumeQueueUnit, UNIT_BYTES};

@@ -24,7 +24,7 @@ impl QueueOffsetAssigner {
     /// they are taken from its successor: two counters would give one offset out twice.
     pub fn assign(&self, queue: &ConsumeQueue, count: u64) -> u64 {
         let successor = if queue.is_deleted() {
-            self.queues.get_or_make(queue.topic(), queue.queue_id()).ok()
+            self.queues.get_or_create(queue.topic(), queue.queue_id()).ok()
         } else {
             None
         };
@@ -32,7 +32,7 @@ impl QueueOffsetAssigner {
         let mut first = queue.next_offset();
         let cut_at = self.queues.power_cut_at.load(Ordering::Relaxed);
         if cut_at > 0 && first == queue.max_offset() {
-            first = queue.after_power_cut(cut_at).unwrap_or(first);
+            first = queue.offset_after_power_cut(cut_at).unwrap_or(first);
         }
         queue.set_next_offset(first + count);
         first

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use disk::{Disk, DiskError, read_or_bak, replace_file};
 
-use super::ends::{take_long, take_word};
+use super::ends::{take_u32, take_u64};
 use crate::error::StoreError;
 
 /// "TRIBOUND" and the version of the format.
@@ -19,17 +19,17 @@ const MAGIC: [u8; 9] = *b"TRIBOUND1";
 const CRC_BYTES: usize = 4;
 
 /// Bounds by topic and queue.
-pub(crate) type Bounds = BTreeMap<(Arc<str>, u32), u64>;
+pub(crate) type QueueBounds = BTreeMap<(Arc<str>, u32), u64>;
 
 /// The content of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct OffsetBounds {
     /// The life of the disk in which `shown` was written.
-    pub(crate) life: Option<u128>,
+    pub(crate) mount_epoch: Option<u128>,
     /// Consumers may have seen offsets below these bounds. Some of them may belong to lost messages.
-    pub(crate) shown: Bounds,
+    pub(crate) exposed: QueueBounds,
     /// Offsets below these bounds were given out, whatever the log has.
-    pub(crate) given_out: Bounds,
+    pub(crate) issued: QueueBounds,
 }
 
 /// The file.
@@ -47,7 +47,7 @@ impl OffsetBoundsFile {
     /// Reads the file; without one there are no bounds.
     pub(crate) fn load(&self) -> Result<OffsetBounds, StoreError> {
         match read_or_bak(&*self.disk, &self.path, decode) {
-            Err(DiskError::Unreadable { path }) => {
+            Err(DiskError::BothCopiesCorrupt { path }) => {
                 tracing::error!(path = %path.display(), "the file is corrupt; offsets that consumers have seen may be reused");
                 Ok(OffsetBounds::default())
             }
@@ -63,9 +63,9 @@ impl OffsetBoundsFile {
 
 fn encode(bounds: &OffsetBounds) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
-    bytes.push(u8::from(bounds.life.is_some()));
-    bytes.extend_from_slice(&bounds.life.unwrap_or_default().to_be_bytes());
-    for part in [&bounds.shown, &bounds.given_out] {
+    bytes.push(u8::from(bounds.mount_epoch.is_some()));
+    bytes.extend_from_slice(&bounds.mount_epoch.unwrap_or_default().to_be_bytes());
+    for part in [&bounds.exposed, &bounds.issued] {
         bytes.extend_from_slice(&(part.len() as u32).to_be_bytes());
         for ((topic, queue_id), bound) in part {
             bytes.extend_from_slice(&(topic.len() as u32).to_be_bytes());
@@ -83,21 +83,21 @@ fn decode(bytes: &[u8]) -> Option<OffsetBounds> {
     if crc32fast::hash(content) != u32::from_be_bytes(*crc) {
         return None;
     }
-    let (has_life, rest) = content.strip_prefix(&MAGIC)?.split_first()?;
-    let (life, mut rest) = rest.split_first_chunk()?;
-    let life = (*has_life == 1).then_some(u128::from_be_bytes(*life));
-    let (shown, given_out) = (take_bounds(&mut rest)?, take_bounds(&mut rest)?);
-    Some(OffsetBounds { life, shown, given_out })
+    let (has_mount_epoch, rest) = content.strip_prefix(&MAGIC)?.split_first()?;
+    let (mount_epoch, mut rest) = rest.split_first_chunk()?;
+    let mount_epoch = (*has_mount_epoch == 1).then_some(u128::from_be_bytes(*mount_epoch));
+    let (exposed, issued) = (take_bounds(&mut rest)?, take_bounds(&mut rest)?);
+    Some(OffsetBounds { mount_epoch, exposed, issued })
 }
 
-fn take_bounds(rest: &mut &[u8]) -> Option<Bounds> {
-    let mut bounds = Bounds::new();
-    for _ in 0..take_word(rest)? {
-        let topic_len = take_word(rest)? as usize;
-        let (topic, behind) = rest.split_at_checked(topic_len)?;
-        *rest = behind;
-        let queue_id = take_word(rest)?;
-        let bound = take_long(rest)?;
+fn take_bounds(rest: &mut &[u8]) -> Option<QueueBounds> {
+    let mut bounds = QueueBounds::new();
+    for _ in 0..take_u32(rest)? {
+        let topic_len = take_u32(rest)? as usize;
+        let (topic, after) = rest.split_at_checked(topic_len)?;
+        *rest = after;
+        let queue_id = take_u32(rest)?;
+        let bound = take_u64(rest)?;
         bounds.insert((Arc::from(std::str::from_utf8(topic).ok()?), queue_id), bound);
     }
     Some(bounds)
@@ -110,21 +110,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bounds_are_read_as_they_were_stored_and_a_damaged_file_binds_nothing() {
+    fn bounds_are_read_as_stored_and_a_corrupt_file_yields_none() {
         let disk = MemDisk::new();
         let file = OffsetBoundsFile::new(Arc::new(disk.clone()), Path::new("/"));
         assert_eq!(file.load().unwrap(), OffsetBounds::default());
-        let bounds = |names: &[(&str, u32, u64)]| -> Bounds {
+        let bounds = |names: &[(&str, u32, u64)]| -> QueueBounds {
             names.iter().map(|(topic, queue, bound)| ((Arc::from(*topic), *queue), *bound)).collect()
         };
-        for life in [None, Some(7)] {
-            let (shown, given_out) = (bounds(&[("Bäume", 3, 500), ("A", 0, 1)]), bounds(&[("A", 1, 9)]));
-            let stored = OffsetBounds { life, shown, given_out };
+        for mount_epoch in [None, Some(7)] {
+            let (exposed, issued) = (bounds(&[("Bäume", 3, 500), ("A", 0, 1)]), bounds(&[("A", 1, 9)]));
+            let stored = OffsetBounds { mount_epoch, exposed, issued };
             file.store(&stored).unwrap();
             assert_eq!(file.load().unwrap(), stored);
         }
         for path in ["/offsetbounds", "/offsetbounds.bak"] {
-            disk.damage(path.as_ref(), 30);
+            disk.corrupt(path.as_ref(), 30);
         }
         assert_eq!(file.load().unwrap(), OffsetBounds::default());
     }

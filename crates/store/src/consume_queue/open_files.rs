@@ -24,7 +24,7 @@ impl OpenFiles {
     }
 
     /// Counts a file as open, if it may stay open.
-    pub(super) fn try_take(&self, file: &dyn DiskFile) -> bool {
+    pub(super) fn try_acquire(&self, file: &dyn DiskFile) -> bool {
         // The kernel hands out the lowest free descriptor, so a high one means that the whole budget is in use.
         if file.descriptor().is_some_and(|descriptor| descriptor >= self.descriptor_budget) {
             return false;
@@ -34,7 +34,7 @@ impl OpenFiles {
             .is_ok()
     }
 
-    pub(super) fn give_back(&self) {
+    pub(super) fn release(&self) {
         self.open.fetch_sub(1, Ordering::Relaxed);
     }
 }

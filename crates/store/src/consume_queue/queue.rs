@@ -14,11 +14,11 @@ use std::time::Instant;
 use disk::Disk;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
-use super::buffered::WRITTEN_TOGETHER;
+use super::buffered::WRITE_OUT_UNITS;
 use super::files::QueueFiles;
 use super::filter_bitmaps::FilterBitmaps;
 use super::open_files::OpenFiles;
-use super::restoring::Unseen;
+use super::restore::ExpectedFiles;
 use super::tail::Tail;
 use super::unit::ConsumeQueueUnit;
 use crate::error::StoreError;
@@ -33,14 +33,14 @@ pub struct ConsumeQueue {
     topic_hash: KeyHash,
     is_schedule: bool,
     /// Use `files()`, which checks them first.
-    pub(super) unseen_files: QueueFiles,
+    pub(super) raw_files: QueueFiles,
     /// What the files must hold, until they were checked.
-    pub(super) unseen: Mutex<Option<Unseen>>,
-    pub(super) are_files_seen: AtomicBool,
+    pub(super) expected_files: Mutex<Option<ExpectedFiles>>,
+    pub(super) are_files_checked: AtomicBool,
     /// The files may hold units behind the queue's end, from before a crash.
-    pub(super) has_leftovers: AtomicBool,
+    pub(super) has_stale_units: AtomicBool,
     /// The files lack units, or contradict the log.
-    pub(super) is_damaged: AtomicBool,
+    pub(super) is_corrupt: AtomicBool,
     /// A checkpoint may say that the files end earlier than they do by now, and buffer the following units itself.
     pub(super) was_buffered: AtomicBool,
     pub(super) tail: RwLock<Tail>,
@@ -52,12 +52,12 @@ pub struct ConsumeQueue {
     pub(super) next: AtomicU64,
     /// Offsets up to here were given out for messages that are lost: a consumer that has seen them waits for the next message.
     pub(super) resumes_at: AtomicU64,
-    /// See [`known_from`](Self::known_from).
-    pub(super) known_from: AtomicU64,
+    /// See [`trusted_from`](Self::trusted_from).
+    pub(super) trusted_from: AtomicU64,
     /// Offsets below may be given to consumers before their messages are on the disk.
-    pub(crate) shown_bound: AtomicU64,
+    pub(crate) exposed_bound: AtomicU64,
     /// Where the queue ended when that bound was set.
-    pub(crate) shown_end: AtomicU64,
+    pub(crate) exposed_end: AtomicU64,
     /// The read of this offset asks the disk for the next records.
     pub(crate) read_ahead_at: AtomicU64,
     is_deleted: AtomicBool,
@@ -79,25 +79,25 @@ impl ConsumeQueue {
         queue_id: u32,
     ) -> Self {
         Self {
-            topic_hash: KeyHash::of_topic(&topic),
+            topic_hash: KeyHash::for_topic(&topic),
             is_schedule: &*topic == protocol::topic::SCHEDULE,
             topic,
             queue_id,
-            unseen_files: QueueFiles::new(disk, directory, file_bytes, open_files),
+            raw_files: QueueFiles::new(disk, directory, file_bytes, open_files),
             // A crash may have left files of a queue that the store does not know.
-            unseen: Mutex::new(Some(Unseen { first: 0, end: 0, log_end: 0 })),
-            are_files_seen: AtomicBool::new(false),
-            has_leftovers: AtomicBool::new(false),
-            is_damaged: AtomicBool::new(false),
+            expected_files: Mutex::new(Some(ExpectedFiles { first: 0, end: 0, log_end: 0 })),
+            are_files_checked: AtomicBool::new(false),
+            has_stale_units: AtomicBool::new(false),
+            is_corrupt: AtomicBool::new(false),
             was_buffered: AtomicBool::new(false),
             tail: RwLock::default(),
             max: AtomicU64::new(0),
             min: AtomicU64::new(0),
             next: AtomicU64::new(0),
             resumes_at: AtomicU64::new(0),
-            known_from: AtomicU64::new(0),
-            shown_bound: AtomicU64::new(0),
-            shown_end: AtomicU64::new(0),
+            trusted_from: AtomicU64::new(0),
+            exposed_bound: AtomicU64::new(0),
+            exposed_end: AtomicU64::new(0),
             read_ahead_at: AtomicU64::new(u64::MAX),
             is_deleted: AtomicBool::new(false),
             filter_bitmaps: Mutex::default(),
@@ -160,21 +160,23 @@ impl ConsumeQueue {
 
     /// The part of the log between the messages before and behind an offset. Fails if its own message is not there: the units are in the
     /// order of the log.
-    pub(crate) fn room_at(&self, offset: u64) -> Result<Range<u64>, StoreError> {
+    pub(crate) fn neighbour_bounds(&self, offset: u64) -> Result<Range<u64>, StoreError> {
         let message = |offset: u64| self.unit(offset).map(|unit| unit.filter(ConsumeQueueUnit::is_message));
         let (first, limit) = self.files()?.span();
         let first = if first < limit { first } else { self.written_to() };
         let before = if offset > first { message(offset - 1)? } else { None };
-        let behind = message(offset + 1)?;
-        let room = before.map_or(0, |unit| unit.end())..behind.map_or(u64::MAX, |unit| unit.physical_offset);
+        let after = message(offset + 1)?;
+        let bounds = before.map_or(0, |unit| unit.end())..after.map_or(u64::MAX, |unit| unit.physical_offset);
         match message(offset)? {
-            Some(unit) if unit.physical_offset < room.start || unit.end() > room.end => Err(self.damaged()),
-            _ => Ok(room),
+            Some(unit) if unit.physical_offset < bounds.start || unit.end() > bounds.end => {
+                Err(self.mark_corrupt())
+            }
+            _ => Ok(bounds),
         }
     }
 
     /// The first offset from `offset` on that has a message; the queue's end when there is none.
-    pub(crate) fn behind_hole(&self, offset: u64) -> Result<u64, StoreError> {
+    pub(crate) fn skip_hole(&self, offset: u64) -> Result<u64, StoreError> {
         let mut at = offset;
         loop {
             let written = {
@@ -186,7 +188,7 @@ impl ConsumeQueue {
                 }
                 tail.start
             };
-            if let Some((found, _)) = self.files()?.behind_hole(at, written)? {
+            if let Some((found, _)) = self.files()?.skip_hole(at, written)? {
                 return Ok(found);
             }
             at = written;
@@ -195,8 +197,8 @@ impl ConsumeQueue {
 
     /// From this offset on, this process has put whole messages into the queue, each at the offset that it bears. A read need not
     /// check them while they are fresh. Read this after `max_offset`.
-    pub(crate) fn known_from(&self) -> u64 {
-        self.known_from.load(Ordering::Relaxed)
+    pub(crate) fn trusted_from(&self) -> u64 {
+        self.trusted_from.load(Ordering::Relaxed)
     }
 
     pub(crate) fn topic_hash(&self) -> KeyHash {
@@ -221,11 +223,11 @@ impl ConsumeQueue {
     }
 
     /// Gives out no offset below `bound`: these were given out for messages that are lost.
-    pub(crate) fn go_on_at(&self, bound: u64) {
+    pub(crate) fn resume_at(&self, bound: u64) {
         let end = self.max_offset();
         // A recovery takes one wrong bit for damage, so the next offset differs from the queue's end in more than one.
-        let is_told_apart = |next: &u64| end == 0 || (next ^ end).count_ones() > 1;
-        let next = (bound..).find(is_told_apart).unwrap_or(bound);
+        let is_distinct = |next: &u64| end == 0 || (next ^ end).count_ones() > 1;
+        let next = (bound..).find(is_distinct).unwrap_or(bound);
         self.set_next_offset(next);
         self.resumes_at.store(next, Ordering::Release);
     }
@@ -241,7 +243,7 @@ impl ConsumeQueue {
         let mut filter_bitmaps = self.filter_bitmaps.lock();
         filter_bitmaps.clear();
         self.remove_files()?;
-        *self.tail.write() = Tail::at(offset, 0);
+        *self.tail.write() = Tail::new(offset, 0);
         self.max.store(offset, Ordering::Release);
         self.min.store(offset, Ordering::Release);
         self.next.store(offset, Ordering::Relaxed);
@@ -282,11 +284,11 @@ impl ConsumeQueue {
         if units.is_empty() {
             return Ok(());
         }
-        let Some(files) = self.sound_files()? else { return Ok(()) };
+        let Some(files) = self.intact_files()? else { return Ok(()) };
         match files.write(start, &units) {
             // The files were removed.
             Err(error) if error.is_not_found() => {
-                self.damaged();
+                self.mark_corrupt();
                 return Ok(());
             }
             written => written?,
@@ -306,7 +308,7 @@ impl ConsumeQueue {
 
     /// Whether something was written out and not synced since.
     pub(crate) fn is_unsynced(&self) -> bool {
-        !self.is_deleted() && self.unseen_files.is_unsynced()
+        !self.is_deleted() && self.raw_files.is_unsynced()
     }
 
     /// Makes the written units durable. A disk that is too full for that has lost some of them, and cannot say which.
@@ -315,9 +317,9 @@ impl ConsumeQueue {
         if self.is_deleted() {
             return Ok(());
         }
-        match self.unseen_files.sync() {
+        match self.raw_files.sync() {
             Err(error) => {
-                self.damaged();
+                self.mark_corrupt();
                 if error.is_not_found() { Ok(()) } else { Err(error) }
             }
             synced => synced,
@@ -327,19 +329,19 @@ impl ConsumeQueue {
     /// Makes durable what a recovery blanked.
     pub(crate) fn sync_blanked(&self) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
-        if self.is_deleted() { Ok(()) } else { self.unseen_files.sync_blanked() }
+        if self.is_deleted() { Ok(()) } else { self.raw_files.sync_blanked() }
     }
 
     /// Whether a recovery blanked something that is not durable yet.
-    pub(crate) fn is_blanked(&self) -> bool {
-        self.unseen_files.is_blanked()
+    pub(crate) fn has_unsynced_blanks(&self) -> bool {
+        self.raw_files.has_unsynced_blanks()
     }
 
     /// Notes that the caller is about to sync everything that was written out so far.
-    pub(crate) fn will_be_synced(&self) {
+    pub(crate) fn mark_synced(&self) {
         // A write that has begun would end after the sync, and count as synced.
         let _writing = self.writing.lock();
-        self.unseen_files.will_be_synced();
+        self.raw_files.mark_synced();
     }
 
     /// Removes the queue's files for ever.
@@ -352,17 +354,21 @@ impl ConsumeQueue {
     /// Never writes or removes the files of this deleted queue again: its directory may soon belong to a new queue.
     pub(crate) fn abandon_files(&self) {
         let _writing = self.writing.lock();
-        *self.unseen.lock() = None;
-        self.are_files_seen.store(true, Ordering::Release);
-        self.unseen_files.forget();
+        *self.expected_files.lock() = None;
+        self.are_files_checked.store(true, Ordering::Release);
+        self.raw_files.detach();
     }
 
     fn remove_files(&self) -> Result<(), StoreError> {
-        let mut unseen = self.unseen.lock();
-        if unseen.is_some() { self.unseen_files.remove_unknown() } else { self.unseen_files.remove_all() }?;
-        *unseen = None;
-        self.are_files_seen.store(true, Ordering::Release);
-        self.has_leftovers.store(false, Ordering::Release);
+        let mut expected_files = self.expected_files.lock();
+        if expected_files.is_some() {
+            self.raw_files.remove_unlisted()
+        } else {
+            self.raw_files.remove_all()
+        }?;
+        *expected_files = None;
+        self.are_files_checked.store(true, Ordering::Release);
+        self.has_stale_units.store(false, Ordering::Release);
         Ok(())
     }
 
@@ -377,9 +383,9 @@ impl ConsumeQueue {
     }
 
     /// Notes that a consumer reads with this filter.
-    pub(crate) fn want_filter(&self, filter: &Arc<dyn PropertiesFilter>, now: Instant) {
+    pub(crate) fn register_filter(&self, filter: &Arc<dyn PropertiesFilter>, now: Instant) {
         let mut filter_bitmaps = self.filter_bitmaps();
-        filter_bitmaps.want(filter, now);
+        filter_bitmaps.register(filter, now);
         self.has_filters.store(!filter_bitmaps.is_empty(), Ordering::Relaxed);
     }
 
@@ -390,7 +396,7 @@ impl ConsumeQueue {
 
     /// Closes the queue's open file, unless it was used since the last call, and forgets filters that no consumer uses.
     pub(crate) fn close_unused(&self, now: Instant) {
-        self.unseen_files.close_unused();
+        self.raw_files.close_unused();
         if self.has_filters() {
             let mut filter_bitmaps = self.filter_bitmaps();
             filter_bitmaps.drop_unused(now);
@@ -403,24 +409,26 @@ impl ConsumeQueue {
     pub(crate) fn trim(
         &self,
         log_start: u64,
-        is_there: &dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError>,
+        matches_log: &dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError>,
     ) -> Result<usize, StoreError> {
         let _writing = self.writing.lock();
         if self.is_deleted() {
             return Ok(0);
         }
-        if self.sound_files()?.is_none() {
+        if self.intact_files()?.is_none() {
             return Ok(0);
         }
-        let min = match self.first_at(log_start).and_then(|min| self.check_expired(min, log_start, is_there))
+        let min = match self
+            .first_offset_at(log_start)
+            .and_then(|min| self.check_expired(min, log_start, matches_log))
         {
             // The queue has to be built again before anything is removed.
-            Err(StoreError::QueueDamaged { .. }) => return Ok(0),
+            Err(StoreError::QueueCorrupt { .. }) => return Ok(0),
             min => min?,
         };
         self.min.fetch_max(min, Ordering::AcqRel);
         // A start needs the file that the buffered units follow.
-        let needed = if self.was_buffered.load(Ordering::Acquire) { WRITTEN_TOGETHER as u64 } else { 0 };
+        let needed = if self.was_buffered.load(Ordering::Acquire) { WRITE_OUT_UNITS as u64 } else { 0 };
         self.files()?.drop_before(min.saturating_sub(needed))
     }
 
@@ -430,22 +438,24 @@ impl ConsumeQueue {
         &self,
         min: u64,
         log_start: u64,
-        is_there: &dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError>,
+        matches_log: &dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError>,
     ) -> Result<u64, StoreError> {
         let last =
             if min > self.min_offset().max(self.files()?.span().0) { self.unit(min - 1)? } else { None };
         let Some(last) = last.filter(ConsumeQueueUnit::is_message) else { return Ok(min) };
-        let kept = log_start..self.room_at(min - 1)?.end.min(self.log_end());
+        let retained = log_start..self.neighbour_bounds(min - 1)?.end.min(self.log_end());
         for physical_offset in (0..u64::BITS).map(|bit| last.physical_offset | 1 << bit) {
-            if kept.contains(&physical_offset) && is_there(&ConsumeQueueUnit { physical_offset, ..last })? {
-                return Err(self.damaged());
+            if retained.contains(&physical_offset)
+                && matches_log(&ConsumeQueueUnit { physical_offset, ..last })?
+            {
+                return Err(self.mark_corrupt());
             }
         }
         Ok(min)
     }
 
     /// The first offset whose message lies at or after `log_start`; the queue's end when there is none.
-    pub(crate) fn first_at(&self, log_start: u64) -> Result<u64, StoreError> {
+    pub(crate) fn first_offset_at(&self, log_start: u64) -> Result<u64, StoreError> {
         let files = self.files()?;
         let first = files.span().0.max(self.min_offset());
         let (tail_start, in_tail) = {
@@ -457,18 +467,18 @@ impl ConsumeQueue {
         if first >= tail_start {
             return Ok(in_tail.max(first));
         }
-        let is_at = |unit: &ConsumeQueueUnit| match unit {
-            unit if unit.is_blank() => Err(self.damaged()),
+        let is_at_or_after = |unit: &ConsumeQueueUnit| match unit {
+            unit if unit.is_blank() => Err(self.mark_corrupt()),
             unit => Ok(unit.is_message() && unit.physical_offset >= log_start),
         };
-        if is_at(&files.unit(first)?)? {
+        if is_at_or_after(&files.unit(first)?)? {
             return Ok(first);
         }
-        let found = self.search(first, tail_start, &is_at)?;
+        let found = self.search(first, tail_start, &is_at_or_after)?;
         // A damaged position leads the search to itself, past any number of messages.
-        self.room_at(found.saturating_sub(1).max(first))?;
-        self.room_at(found)?;
-        let message = files.behind_hole(found, tail_start)?;
+        self.neighbour_bounds(found.saturating_sub(1).max(first))?;
+        self.neighbour_bounds(found)?;
+        let message = files.skip_hole(found, tail_start)?;
         Ok(message.map_or(in_tail, |(at, _)| at))
     }
 
@@ -478,7 +488,7 @@ impl ConsumeQueue {
         &self,
         from: u64,
         to: u64,
-        holds: &dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError>,
+        predicate: &dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError>,
     ) -> Result<u64, StoreError> {
         let files = self.files()?;
         let mut reader = files.reader();
@@ -486,9 +496,9 @@ impl ConsumeQueue {
         while low < high {
             let middle = low + (high - low) / 2;
             let unit = reader.unit(middle)?;
-            let found = if unit.is_hole() { files.behind_hole(middle, high)? } else { Some((middle, unit)) };
+            let found = if unit.is_hole() { files.skip_hole(middle, high)? } else { Some((middle, unit)) };
             match found {
-                Some((at, unit)) if !holds(&unit)? => low = at + 1,
+                Some((at, unit)) if !predicate(&unit)? => low = at + 1,
                 _ => high = middle,
             }
         }

@@ -23,7 +23,7 @@ use crate::error::StoreError;
 const NAME_BYTES_MAX: usize = 255;
 
 /// The extension of the directory in which a queue's new files are built, until they replace the old ones.
-const BUILT_EXTENSION: &str = "built";
+const REBUILD_EXTENSION: &str = "built";
 
 /// The queues of one topic, by number.
 type TopicQueues = BTreeMap<u32, Arc<ConsumeQueue>>;
@@ -31,7 +31,7 @@ type TopicQueues = BTreeMap<u32, Arc<ConsumeQueue>>;
 /// The queues by topic. Requests find a topic by its hash. Loops over all queues follow the order of the names, so that a
 /// simulation can be repeated.
 #[derive(Debug, Default)]
-struct Topics {
+struct TopicMap {
     queues: HashMap<Arc<str>, TopicQueues>,
     names: BTreeSet<Arc<str>>,
     /// All queues in that order, until one is added or removed. A loop over this list needs no lock, and finds each queue at once.
@@ -41,7 +41,7 @@ struct Topics {
 /// All queues at one moment, by topic and number.
 pub(crate) type QueueList = Arc<[Arc<ConsumeQueue>]>;
 
-impl Topics {
+impl TopicMap {
     /// The queues of a topic, which exists from now on.
     fn get_or_insert(&mut self, topic: &str) -> (Arc<str>, &mut TopicQueues) {
         self.list.take();
@@ -75,10 +75,10 @@ pub(crate) struct QueueTable {
     /// The configured size of the files of new queues.
     file_bytes: u64,
     open_files: Arc<OpenFiles>,
-    topics: RwLock<Topics>,
+    topics: RwLock<TopicMap>,
     /// Topics whose files are being removed. A thread that wants one of them anew blocks until `delete_topic` has returned, as it
     /// would for a lock.
-    doomed: Mutex<HashSet<Arc<str>>>,
+    deleting: Mutex<HashSet<Arc<str>>>,
     removed: Condvar,
     /// Deleted topics of a replica whose files still exist, each with the position that a checkpoint has to reach before they go.
     retired: Mutex<BTreeMap<Arc<str>, u64>>,
@@ -94,7 +94,7 @@ impl QueueTable {
             file_bytes: config.queue_file_bytes,
             open_files: Arc::new(OpenFiles::new(config.queue_files_open_max, config.descriptor_budget)),
             topics: RwLock::default(),
-            doomed: Mutex::default(),
+            deleting: Mutex::default(),
             removed: Condvar::new(),
             retired: Mutex::default(),
             power_cut_at: AtomicU64::new(0),
@@ -116,7 +116,7 @@ impl QueueTable {
                 continue;
             }
             for queue in self.disk.list(&self.directory.join(&topic.name)).map_err(failed)? {
-                if queue.name.ends_with(BUILT_EXTENSION) {
+                if queue.name.ends_with(REBUILD_EXTENSION) {
                     continue;
                 }
                 let Ok(queue_id) = queue.name.parse() else {
@@ -127,7 +127,7 @@ impl QueueTable {
                     );
                     continue;
                 };
-                self.get_or_make(&topic.name, queue_id)?.load()?;
+                self.get_or_create(&topic.name, queue_id)?.load()?;
                 count += 1;
             }
         }
@@ -150,12 +150,12 @@ impl QueueTable {
         let (mut tails, mut number) = (buffered.tails(ends).peekable(), 0);
         let mut is_any_missing = false;
         let mut topics = self.topics.write();
-        for of_topic in ends.chunk_by(|left, right| left.topic == right.topic) {
-            let topic = &of_topic[0].topic;
+        for topic_ends in ends.chunk_by(|left, right| left.topic == right.topic) {
+            let topic = &topic_ends[0].topic;
             let mut restored = TopicQueues::new();
-            for end in of_topic {
-                let buffered = tails.next_if(|(of, _)| *of == number).map(|(_, tail)| tail);
-                let queue = self.make(topic.clone(), end.queue_id);
+            for end in topic_ends {
+                let buffered = tails.next_if(|(index, _)| *index == number).map(|(_, tail)| tail);
+                let queue = self.create(topic.clone(), end.queue_id);
                 queue.restore(end, buffered, may_be_torn, is_trimmed);
                 restored.insert(end.queue_id, Arc::new(queue));
                 number += 1;
@@ -181,7 +181,7 @@ impl QueueTable {
 
     /// Forgets all queues, and removes their files.
     pub(crate) fn clear(&self) -> Result<(), StoreError> {
-        *self.topics.write() = Topics::default();
+        *self.topics.write() = TopicMap::default();
         let removed = self
             .disk
             .remove_dir_all(&self.directory)
@@ -199,17 +199,17 @@ impl QueueTable {
     }
 
     /// The queue; in memory only until its first units are written out.
-    pub(crate) fn get_or_make(&self, topic: &str, queue_id: u32) -> Result<Arc<ConsumeQueue>, StoreError> {
+    pub(crate) fn get_or_create(&self, topic: &str, queue_id: u32) -> Result<Arc<ConsumeQueue>, StoreError> {
         if let Some(queue) = self.find(topic, queue_id) {
             return Ok(queue);
         }
         if !is_directory_name(topic) {
-            return Err(StoreError::TopicName { name: topic.to_owned() });
+            return Err(StoreError::InvalidTopicName { name: topic.to_owned() });
         }
         let _doomed = self.wait_for_removal(topic);
         let mut topics = self.topics.write();
         let (topic, queues) = topics.get_or_insert(topic);
-        let queue = queues.entry(queue_id).or_insert_with(|| Arc::new(self.make(topic, queue_id)));
+        let queue = queues.entry(queue_id).or_insert_with(|| Arc::new(self.create(topic, queue_id)));
         Ok(queue.clone())
     }
 
@@ -217,14 +217,14 @@ impl QueueTable {
         self.topics.read().names.iter().cloned().collect()
     }
 
-    pub(crate) fn of_topic(&self, topic: &str) -> Vec<Arc<ConsumeQueue>> {
+    pub(crate) fn topic_queues(&self, topic: &str) -> Vec<Arc<ConsumeQueue>> {
         let topics = self.topics.read();
         topics.queues.get(topic).map(|queues| queues.values().cloned().collect()).unwrap_or_default()
     }
 
     /// All queues for which `wanted` holds, by topic and number.
-    pub(crate) fn all(&self, wanted: impl Fn(&ConsumeQueue) -> bool) -> Vec<Arc<ConsumeQueue>> {
-        self.list().iter().filter(|queue| wanted(queue)).cloned().collect()
+    pub(crate) fn filter(&self, predicate: impl Fn(&ConsumeQueue) -> bool) -> Vec<Arc<ConsumeQueue>> {
+        self.list().iter().filter(|queue| predicate(queue)).cloned().collect()
     }
 
     /// Removes a topic's queues and their files. Returns whether there were any. A thread that wants the topic again waits
@@ -233,7 +233,7 @@ impl QueueTable {
         let Some((topic, queues)) = self.take_topic(topic) else { return Ok(false) };
         let removed = queues.iter().try_for_each(|queue| queue.delete());
         let removed = removed.and_then(|()| self.remove_directory(&topic));
-        self.release(&topic);
+        self.finish_removal(&topic);
         removed.map(|()| true)
     }
 
@@ -242,33 +242,33 @@ impl QueueTable {
     pub(crate) fn retire_topic(&self, topic: &str, position: u64) {
         let Some((topic, queues)) = self.take_topic(topic) else { return };
         queues.iter().for_each(|queue| queue.abandon_files());
-        self.replace(&queues);
+        self.create_successors(&queues);
         self.retired.lock().insert(topic.clone(), position);
-        self.release(&topic);
+        self.finish_removal(&topic);
     }
 
     /// Removes the files of the topics that were retired up to `position`. What stays after an error is found by the next start.
     pub(crate) fn remove_retired(&self, position: u64) {
         let topics: Vec<Arc<str>> = self.retired.lock().keys().cloned().collect();
         for topic in topics {
-            let mut doomed = self.wait_for_removal(&topic);
+            let mut deleting = self.wait_for_removal(&topic);
             let mut retired = self.retired.lock();
             if retired.get(&topic).is_none_or(|at| *at > position) {
                 continue;
             }
             retired.remove(&topic);
-            doomed.insert(topic.clone());
-            drop((retired, doomed));
+            deleting.insert(topic.clone());
+            drop((retired, deleting));
             if let Err(error) = self.remove_unused_files(&topic) {
                 tracing::warn!(%topic, %error, "cannot remove the queue files of a deleted topic");
             }
-            self.release(&topic);
+            self.finish_removal(&topic);
         }
     }
 
     /// Removes the directories of a topic that belong to no queue: the topic may have been created again.
     fn remove_unused_files(&self, topic: &str) -> Result<(), StoreError> {
-        let (queues, path) = (self.of_topic(topic), self.directory.join(topic));
+        let (queues, path) = (self.topic_queues(topic), self.directory.join(topic));
         if queues.is_empty() || !self.disk.exists(&path) {
             return self.remove_directory(topic);
         }
@@ -283,24 +283,24 @@ impl QueueTable {
 
     /// Waits while the topic's files are being removed. No removal begins while the guard is held.
     fn wait_for_removal(&self, topic: &str) -> MutexGuard<'_, HashSet<Arc<str>>> {
-        let mut doomed = self.doomed.lock();
-        while doomed.contains(topic) {
-            self.removed.wait(&mut doomed);
+        let mut deleting = self.deleting.lock();
+        while deleting.contains(topic) {
+            self.removed.wait(&mut deleting);
         }
-        doomed
+        deleting
     }
 
     /// Ends the removal of a topic's files.
-    fn release(&self, topic: &str) {
-        self.doomed.lock().remove(topic);
+    fn finish_removal(&self, topic: &str) {
+        self.deleting.lock().remove(topic);
         self.removed.notify_all();
     }
 
     /// Takes a topic out of the table; its queues take no more messages.
     fn take_topic(&self, topic: &str) -> Option<(Arc<str>, Vec<Arc<ConsumeQueue>>)> {
-        let mut doomed = self.wait_for_removal(topic);
+        let mut deleting = self.wait_for_removal(topic);
         let (topic, queues) = self.topics.write().remove(topic)?;
-        doomed.insert(topic.clone());
+        deleting.insert(topic.clone());
         let queues: Vec<_> = queues.into_values().collect();
         for queue in &queues {
             queue.mark_deleted();
@@ -310,9 +310,9 @@ impl QueueTable {
 
     /// A queue whose next offset is ahead of its visible messages has more messages under way. Its successor goes on behind these,
     /// or one offset would be given out twice.
-    fn replace(&self, deleted: &[Arc<ConsumeQueue>]) {
+    fn create_successors(&self, deleted: &[Arc<ConsumeQueue>]) {
         for queue in deleted.iter().filter(|queue| queue.next_offset() > queue.max_offset()) {
-            let successor = self.make(queue.topic().clone(), queue.queue_id());
+            let successor = self.create(queue.topic().clone(), queue.queue_id());
             successor.set_next_offset(queue.next_offset());
             let mut topics = self.topics.write();
             topics.get_or_insert(queue.topic()).1.insert(queue.queue_id(), Arc::new(successor));
@@ -338,16 +338,16 @@ impl QueueTable {
     }
 
     /// An empty queue that can be built beside this one.
-    pub(crate) fn make_beside(&self, queue: &ConsumeQueue) -> ConsumeQueue {
-        let name = format!("{}.{BUILT_EXTENSION}", queue.queue_id());
-        self.make_in(&name, queue.topic().clone(), queue.queue_id(), queue.unseen_files.file_bytes())
+    pub(crate) fn create_for_rebuild(&self, queue: &ConsumeQueue) -> ConsumeQueue {
+        let name = format!("{}.{REBUILD_EXTENSION}", queue.queue_id());
+        self.create_in(&name, queue.topic().clone(), queue.queue_id(), queue.raw_files.file_bytes())
     }
 
-    fn make(&self, topic: Arc<str>, queue_id: u32) -> ConsumeQueue {
-        self.make_in(&queue_id.to_string(), topic, queue_id, self.file_bytes)
+    fn create(&self, topic: Arc<str>, queue_id: u32) -> ConsumeQueue {
+        self.create_in(&queue_id.to_string(), topic, queue_id, self.file_bytes)
     }
 
-    fn make_in(&self, name: &str, topic: Arc<str>, queue_id: u32, file_bytes: u64) -> ConsumeQueue {
+    fn create_in(&self, name: &str, topic: Arc<str>, queue_id: u32, file_bytes: u64) -> ConsumeQueue {
         let directory = self.directory.join(&*topic).join(name);
         ConsumeQueue::new(self.disk.clone(), directory, file_bytes, self.open_files.clone(), topic, queue_id)
     }

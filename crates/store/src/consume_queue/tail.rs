@@ -16,15 +16,15 @@ pub(super) struct Tail {
     /// The log has given offsets out twice.
     pub(super) is_shifted: bool,
     /// The end was found by a search in the files, and units may be missing behind it.
-    pub(super) is_searched: bool,
+    pub(super) is_end_inferred: bool,
     /// The last message that was read from the log, with the offset that it bears, while that offset does not follow the one
     /// before.
-    pub(super) odd: Option<(u64, ConsumeQueueUnit)>,
+    pub(super) deferred: Option<(u64, ConsumeQueueUnit)>,
 }
 
 impl Tail {
     /// Without units; the next one will be at `start`.
-    pub(super) fn at(start: u64, log_end_before: u64) -> Self {
+    pub(super) fn new(start: u64, log_end_before: u64) -> Self {
         Self { start, log_end_before, ..Self::default() }
     }
 

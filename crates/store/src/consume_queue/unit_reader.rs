@@ -21,7 +21,7 @@ impl QueueFiles {
     }
 
     /// The first unit in `from..to` that stands for a message or was never written, and where it is.
-    pub(crate) fn behind_hole(
+    pub(crate) fn skip_hole(
         &self,
         from: u64,
         to: u64,
@@ -45,7 +45,7 @@ impl QueueFiles {
     }
 
     /// The error of a failed read of the file that begins at `start`. An area that the disk has lost is damage like any other.
-    pub(super) fn cannot_read(&self, start: u64, error: io::Error) -> StoreError {
+    pub(super) fn read_error(&self, start: u64, error: io::Error) -> StoreError {
         let error = DiskError::io("read", &self.path(start), error);
         if !error.is_unreadable() {
             return error.into();
@@ -53,7 +53,7 @@ impl QueueFiles {
         if !self.is_unreadable.swap(true, Ordering::AcqRel) {
             tracing::error!(%error, "a consume queue cannot be read; it is rebuilt from the log");
         }
-        StoreError::QueueDamaged { path: self.directory().to_path_buf() }
+        StoreError::QueueCorrupt { path: self.directory().to_path_buf() }
     }
 
     /// Reads unit after unit.
@@ -83,7 +83,7 @@ impl<'f> UnitReader<'f> {
         };
         let mut bytes = [0; UNIT];
         let read = file.read_at(position - start, &mut bytes);
-        let read = read.map_err(|error| self.files.cannot_read(start, error))?;
+        let read = read.map_err(|error| self.files.read_error(start, error))?;
         self.file = Some((start, file));
         Ok(if read == UNIT { ConsumeQueueUnit::decode(&bytes) } else { ConsumeQueueUnit::BLANK })
     }

@@ -8,7 +8,7 @@ use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use disk::{Disk, DiskError, DiskFile, OpenHow};
+use disk::{Disk, DiskError, DiskFile, OpenMode};
 use parking_lot::RwLock;
 
 use super::in_memory::BloomFilter;
@@ -22,7 +22,7 @@ const MAGIC: [u8; 8] = *b"TRIIDX01";
 pub(crate) const ENTRY_BYTES: usize = 16;
 const FOOTER_BYTES: usize = 8 + 8 + 4 * 8 + 4 + 4;
 /// Entries written at once: 64 KiB, which stay in the cache between encoding and writing.
-const PIECE_ENTRIES: usize = 4096;
+const CHUNK_ENTRIES: usize = 4096;
 /// Entries read at once while a hash's entries are walked.
 const WALK_ENTRIES: u64 = 32;
 /// Entries read at once by a search: 16 KiB. In a file of the usual size, the first guess is seldom further off.
@@ -32,12 +32,12 @@ const INTERPOLATIONS_MAX: u32 = 4;
 
 /// Where a message with a key of this hash lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Entry {
+pub(crate) struct IndexEntry {
     pub(crate) hash: u64,
     pub(crate) physical_offset: u64,
 }
 
-impl Entry {
+impl IndexEntry {
     pub(crate) fn encode(&self) -> [u8; ENTRY_BYTES] {
         (u128::from(self.hash) | u128::from(self.physical_offset) << 64).to_le_bytes()
     }
@@ -57,19 +57,19 @@ pub(crate) struct TimeSpan {
 
 impl TimeSpan {
     /// Every time: for entries whose times are not known any more.
-    pub(crate) const ALWAYS: Self = Self { first: i64::MIN, last: i64::MAX };
+    pub(crate) const ALL: Self = Self { first: i64::MIN, last: i64::MAX };
 
     pub(crate) fn at(time: i64) -> Self {
         Self { first: time, last: time }
     }
 
     /// The span of both, with everything between them.
-    pub(crate) fn with(self, other: Self) -> Self {
+    pub(crate) fn union(self, other: Self) -> Self {
         Self { first: self.first.min(other.first), last: self.last.max(other.last) }
     }
 
-    pub(crate) fn meets(&self, begin: i64, end: i64) -> bool {
-        self.first <= end && begin <= self.last
+    pub(crate) fn overlaps(&self, start: i64, end: i64) -> bool {
+        self.first <= end && start <= self.last
     }
 }
 
@@ -84,12 +84,12 @@ pub(crate) struct IndexFile {
     pub(crate) times: TimeSpan,
     /// The checksum of the footer, which holds that of the entries.
     pub(crate) crc: u32,
-    filter: RwLock<Option<Filter>>,
+    filter: RwLock<Option<HashFilter>>,
 }
 
 /// What memory knows about the hashes of a file.
 #[derive(Debug)]
-enum Filter {
+enum HashFilter {
     /// Has all hashes.
     Complete(BloomFilter),
     /// Has the hashes of the messages that were sent to these topics, which are sorted.
@@ -101,7 +101,7 @@ impl IndexFile {
     pub(crate) fn seal(
         disk: &Arc<dyn Disk>,
         path: PathBuf,
-        entries: &[Entry],
+        entries: &[IndexEntry],
         times: TimeSpan,
     ) -> Result<Self, StoreError> {
         assert!(entries.is_sorted(), "a sealed index is sorted");
@@ -116,7 +116,7 @@ impl IndexFile {
             footer.extend_from_slice(&number.to_le_bytes());
         }
         // A part of the file would keep the last space of a full disk.
-        let crc = write_whole(&**disk, &path, entries, footer)
+        let crc = write_atomically(&**disk, &path, entries, footer)
             .inspect_err(|_| drop(disk.remove(&path.with_extension("tmp"))))?;
         let count = entries.len() as u64;
         let filter = RwLock::default();
@@ -126,7 +126,7 @@ impl IndexFile {
     /// Opens a sealed file by its footer; `None` when it is not one.
     pub(crate) fn open(disk: &Arc<dyn Disk>, path: PathBuf) -> Result<Option<Self>, StoreError> {
         let failed = |error| DiskError::io("read", &path, error);
-        let file = disk.open(&path, OpenHow::Read).map_err(failed)?;
+        let file = disk.open(&path, OpenMode::Read).map_err(failed)?;
         let len = file.len().map_err(failed)?;
         let Some(entries_bytes) = len.checked_sub(FOOTER_BYTES as u64) else { return Ok(None) };
         let mut footer = [0; FOOTER_BYTES];
@@ -134,10 +134,10 @@ impl IndexFile {
         let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|byte| footer[at + byte]));
         let count = number(8);
         let crc = u32::from_le_bytes(std::array::from_fn(|byte| footer[FOOTER_BYTES - 4 + byte]));
-        let is_sound = footer.starts_with(&MAGIC)
+        let is_intact = footer.starts_with(&MAGIC)
             && crc == crc32fast::hash(&footer[..FOOTER_BYTES - 4])
             && count.checked_mul(ENTRY_BYTES as u64) == Some(entries_bytes);
-        if !is_sound {
+        if !is_intact {
             return Ok(None);
         }
         let times = TimeSpan { first: number(32) as i64, last: number(40) as i64 };
@@ -147,9 +147,9 @@ impl IndexFile {
     }
 
     /// Whether the entries have the checksum that the footer names.
-    pub(crate) fn is_whole(&self) -> Result<bool, StoreError> {
+    pub(crate) fn is_intact(&self) -> Result<bool, StoreError> {
         let failed = |error| DiskError::io("read", &self.path, error);
-        let file = self.disk.open(&self.path, OpenHow::Read).map_err(failed)?;
+        let file = self.disk.open(&self.path, OpenMode::Read).map_err(failed)?;
         let mut bytes = vec![0; self.count as usize * ENTRY_BYTES + FOOTER_BYTES];
         file.read_at(0, &mut bytes).map_err(failed)?;
         let (entries, footer) = bytes.split_at(self.count as usize * ENTRY_BYTES);
@@ -157,27 +157,27 @@ impl IndexFile {
     }
 
     /// False means that the file lacks this hash, at least for messages that were sent to the given topic. Reads only memory.
-    pub(super) fn may_have(&self, hash: u64, sent_to: Option<KeyHash>) -> bool {
+    pub(super) fn may_contain(&self, hash: u64, sent_to: Option<KeyHash>) -> bool {
         match &*self.filter.read() {
             None => true,
-            Some(Filter::Complete(hashes)) => hashes.may_have(hash),
-            Some(Filter::Partial { topics, hashes }) => {
-                sent_to.is_none_or(|topic| topics.binary_search(&topic).is_err()) || hashes.may_have(hash)
+            Some(HashFilter::Complete(hashes)) => hashes.may_contain(hash),
+            Some(HashFilter::Partial { topics, hashes }) => {
+                sent_to.is_none_or(|topic| topics.binary_search(&topic).is_err()) || hashes.may_contain(hash)
             }
         }
     }
 
     /// Keeps a filter over the file's entries, which the caller still has.
-    pub(super) fn set_filter(&self, entries: &[Entry]) {
-        *self.filter.write() = Some(Filter::Complete(BloomFilter::of(entries)));
+    pub(super) fn set_filter(&self, entries: &[IndexEntry]) {
+        *self.filter.write() = Some(HashFilter::Complete(BloomFilter::from_entries(entries)));
     }
 
     /// Reads a filter over all entries from the disk, unless the file has one.
     pub(super) fn load_filter(&self) -> Result<(), StoreError> {
-        if !matches!(*self.filter.read(), Some(Filter::Complete(_))) {
+        if !matches!(*self.filter.read(), Some(HashFilter::Complete(_))) {
             let mut filter = BloomFilter::new(self.count);
             self.scan(|entries| filter.extend(entries))?;
-            *self.filter.write() = Some(Filter::Complete(filter));
+            *self.filter.write() = Some(HashFilter::Complete(filter));
         }
         Ok(())
     }
@@ -189,16 +189,18 @@ impl IndexFile {
         topics: Box<[KeyHash]>,
         positions: impl FnOnce() -> Result<Option<Vec<u64>>, StoreError>,
     ) -> Result<(), StoreError> {
-        if matches!(&*self.filter.read(), Some(Filter::Partial { topics: known, .. }) if *known == topics) {
+        if matches!(&*self.filter.read(), Some(HashFilter::Partial { topics: known, .. }) if *known == topics)
+        {
             return Ok(());
         }
         let Some(positions) = positions()? else { return Ok(()) };
-        let mut kept: Vec<Entry> = Vec::new();
+        let mut retained: Vec<IndexEntry> = Vec::new();
         if !positions.is_empty() {
-            let is_kept = |entry: &&Entry| positions.binary_search(&entry.physical_offset).is_ok();
-            self.scan(|entries| kept.extend(entries.iter().filter(is_kept)))?;
+            let is_retained = |entry: &&IndexEntry| positions.binary_search(&entry.physical_offset).is_ok();
+            self.scan(|entries| retained.extend(entries.iter().filter(is_retained)))?;
         }
-        *self.filter.write() = Some(Filter::Partial { topics, hashes: BloomFilter::of(&kept) });
+        *self.filter.write() =
+            Some(HashFilter::Partial { topics, hashes: BloomFilter::from_entries(&retained) });
         Ok(())
     }
 
@@ -206,8 +208,8 @@ impl IndexFile {
     pub(super) fn filter_bytes(&self) -> usize {
         match &*self.filter.read() {
             None => 0,
-            Some(Filter::Complete(hashes)) => hashes.size(),
-            Some(Filter::Partial { topics, hashes }) => size_of_val(&**topics) + hashes.size(),
+            Some(HashFilter::Complete(hashes)) => hashes.size(),
+            Some(HashFilter::Partial { topics, hashes }) => size_of_val(&**topics) + hashes.size(),
         }
     }
 
@@ -219,17 +221,17 @@ impl IndexFile {
     pub(crate) fn find(
         &self,
         hash: u64,
-        found: &mut dyn FnMut(u64) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, StoreError> {
         let failed = |error| DiskError::io("read", &self.path, error);
-        let file = self.disk.open(&self.path, OpenHow::Read).map_err(failed)?;
-        let (mut start, mut entries) = self.last_up_to(&*file, hash)?;
+        let file = self.disk.open(&self.path, OpenMode::Read).map_err(failed)?;
+        let (mut start, mut entries) = self.search_upper_bound(&*file, hash)?;
         loop {
             for entry in entries.iter().rev() {
                 if entry.hash != hash {
                     return Ok(ControlFlow::Continue(()));
                 }
-                if found(entry.physical_offset).is_break() {
+                if visit(entry.physical_offset).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }
@@ -249,35 +251,39 @@ impl IndexFile {
 
     /// Finds the end of the entries with this hash or a lower one. Returns the last of them, as far as it has read them, and where
     /// those begin. Hashes are spread evenly, so this usually takes one read.
-    fn last_up_to(&self, file: &dyn DiskFile, hash: u64) -> Result<(u64, Vec<Entry>), StoreError> {
-        let mut places = 0..self.count;
+    fn search_upper_bound(
+        &self,
+        file: &dyn DiskFile,
+        hash: u64,
+    ) -> Result<(u64, Vec<IndexEntry>), StoreError> {
+        let mut range = 0..self.count;
         let mut hashes = 0..u64::MAX;
         let mut reads = 0;
-        while !places.is_empty() {
-            let len = places.end - places.start;
+        while !range.is_empty() {
+            let len = range.end - range.start;
             let guess = if reads < INTERPOLATIONS_MAX && hashes.contains(&hash) {
                 let width = u128::from(hashes.end - hashes.start);
                 (u128::from(len) * u128::from(hash - hashes.start) / width) as u64
             } else {
                 len / 2
             };
-            let from = places.start + guess.saturating_sub(SEARCH_ENTRIES / 2);
-            let page = self.entries(file, from, SEARCH_ENTRIES.min(places.end - from))?;
+            let from = range.start + guess.saturating_sub(SEARCH_ENTRIES / 2);
+            let page = self.entries(file, from, SEARCH_ENTRIES.min(range.end - from))?;
             reads += 1;
             let (lower, higher) = page.split_at(page.partition_point(|entry| entry.hash <= hash));
             match (lower.last(), higher.first()) {
                 (Some(_), Some(_)) => return Ok((from, lower.to_vec())),
                 (Some(last), None) => {
-                    places.start = from + lower.len() as u64;
+                    range.start = from + lower.len() as u64;
                     hashes.start = last.hash;
                 }
                 (None, first) => {
-                    places.end = from;
+                    range.end = from;
                     hashes.end = first.map_or(hashes.end, |first| first.hash);
                 }
             }
         }
-        Ok((places.start, Vec::new()))
+        Ok((range.start, Vec::new()))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -293,30 +299,30 @@ impl IndexFile {
     }
 
     /// Calls `each` with all entries, a piece at a time.
-    fn scan(&self, mut each: impl FnMut(&[Entry])) -> Result<(), StoreError> {
-        let file = self.disk.open(&self.path, OpenHow::Read);
+    fn scan(&self, mut visit: impl FnMut(&[IndexEntry])) -> Result<(), StoreError> {
+        let file = self.disk.open(&self.path, OpenMode::Read);
         let file = file.map_err(|error| DiskError::io("read", &self.path, error))?;
         for from in (0..self.count).step_by(FILTER_READ_ENTRIES as usize) {
-            each(&self.entries(&*file, from, FILTER_READ_ENTRIES.min(self.count - from))?);
+            visit(&self.entries(&*file, from, FILTER_READ_ENTRIES.min(self.count - from))?);
         }
         Ok(())
     }
 
-    fn entries(&self, file: &dyn DiskFile, from: u64, count: u64) -> Result<Vec<Entry>, StoreError> {
+    fn entries(&self, file: &dyn DiskFile, from: u64, count: u64) -> Result<Vec<IndexEntry>, StoreError> {
         let mut bytes = vec![0; count as usize * ENTRY_BYTES];
         let read = file
             .read_at(from * ENTRY_BYTES as u64, &mut bytes)
             .map_err(|error| DiskError::io("read", &self.path, error))?;
-        Ok(bytes[..read].as_chunks::<ENTRY_BYTES>().0.iter().map(Entry::decode).collect())
+        Ok(bytes[..read].as_chunks::<ENTRY_BYTES>().0.iter().map(IndexEntry::decode).collect())
     }
 }
 
 /// A sealed file is whole: it gets its name only after its bytes are on the disk. The footer comes without its two
 /// checksums; the last of them is the result.
-fn write_whole(
+fn write_atomically(
     disk: &dyn Disk,
     path: &Path,
-    entries: &[Entry],
+    entries: &[IndexEntry],
     mut footer: Vec<u8>,
 ) -> Result<u32, StoreError> {
     let temporary = path.with_extension("tmp");
@@ -324,15 +330,15 @@ fn write_whole(
     if disk.exists(&temporary) {
         disk.remove(&temporary).map_err(failed)?;
     }
-    let file = disk.open(&temporary, OpenHow::CreateNew).map_err(failed)?;
+    let file = disk.open(&temporary, OpenMode::CreateNew).map_err(failed)?;
     let (mut at, mut crc) = (0, crc32fast::Hasher::new());
-    let mut piece = Vec::with_capacity(entries.len().min(PIECE_ENTRIES) * ENTRY_BYTES);
-    for some in entries.chunks(PIECE_ENTRIES) {
-        piece.clear();
-        some.iter().for_each(|entry| piece.extend_from_slice(&entry.encode()));
-        crc.update(&piece);
-        file.write_at(at, &piece).map_err(failed)?;
-        at += piece.len() as u64;
+    let mut chunk = Vec::with_capacity(entries.len().min(CHUNK_ENTRIES) * ENTRY_BYTES);
+    for batch in entries.chunks(CHUNK_ENTRIES) {
+        chunk.clear();
+        batch.iter().for_each(|entry| chunk.extend_from_slice(&entry.encode()));
+        crc.update(&chunk);
+        file.write_at(at, &chunk).map_err(failed)?;
+        at += chunk.len() as u64;
     }
     footer.extend_from_slice(&crc.finalize().to_le_bytes());
     let footer_crc = crc32fast::hash(&footer);
@@ -357,7 +363,7 @@ mod tests {
         let mut entries: Vec<_> = hashes
             .iter()
             .enumerate()
-            .map(|(at, hash)| Entry { hash: *hash, physical_offset: at as u64 * 10 })
+            .map(|(at, hash)| IndexEntry { hash: *hash, physical_offset: at as u64 * 10 })
             .collect();
         entries.sort_unstable();
         let file = IndexFile::seal(&disk, "/0.idx".into(), &entries, TimeSpan { first: 5, last: 9 }).unwrap();
@@ -375,33 +381,33 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_is_found_newest_first_wherever_it_stands() {
+    fn a_hash_is_found_newest_first_at_any_position() {
         let hashes: Vec<u64> = (0..500).map(|n| n % 7 * 1000).collect();
         let (disk, file) = sealed(&hashes);
         let reopened = IndexFile::open(&disk, "/0.idx".into()).unwrap().unwrap();
-        for wanted in [0, 1000, 3000, 6000] {
+        for expected_hash in [0, 1000, 3000, 6000] {
             let expected: Vec<u64> =
-                (0..500).rev().filter(|at| hashes[*at] == wanted).map(|at| at as u64 * 10).collect();
-            assert_eq!(found(&file, wanted), expected);
-            assert_eq!(found(&reopened, wanted), expected);
+                (0..500).rev().filter(|at| hashes[*at] == expected_hash).map(|at| at as u64 * 10).collect();
+            assert_eq!(found(&file, expected_hash), expected);
+            assert_eq!(found(&reopened, expected_hash), expected);
         }
         assert_eq!(found(&file, 999), [0; 0]);
         assert_eq!(found(&file, u64::MAX), [0; 0]);
         assert_eq!((reopened.physical_first, reopened.physical_last), (0, 4990));
         assert_eq!(reopened.times, TimeSpan { first: 5, last: 9 });
-        assert!(reopened.is_whole().unwrap());
+        assert!(reopened.is_intact().unwrap());
     }
 
     #[test]
     fn a_search_takes_a_few_reads_and_survives_a_key_that_most_messages_share() {
-        let hash = |number: u64| KeyHash::of_topic("T").of_key(&number.to_string());
+        let hash = |number: u64| KeyHash::for_topic("T").hash_key(&number.to_string());
         for (shared, reads_max) in [(0, 1), (100_000, 16)] {
-            let entry = |number: u64| Entry { hash: hash(number.min(50_000)), physical_offset: number };
-            let mut entries: Vec<Entry> = (0..50_000 + shared).map(entry).collect();
+            let entry = |number: u64| IndexEntry { hash: hash(number.min(50_000)), physical_offset: number };
+            let mut entries: Vec<IndexEntry> = (0..50_000 + shared).map(entry).collect();
             entries.sort_unstable();
             let memory = MemDisk::new();
             let disk: Arc<dyn Disk> = Arc::new(memory.clone());
-            let file = IndexFile::seal(&disk, "/0.idx".into(), &entries, TimeSpan::ALWAYS).unwrap();
+            let file = IndexFile::seal(&disk, "/0.idx".into(), &entries, TimeSpan::ALL).unwrap();
             assert_eq!(found(&file, hash(50_000)).len() as u64, shared);
             for number in (0..50_000).step_by(37) {
                 memory.fail_read(reads_max + 1);
@@ -411,16 +417,17 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_footer_makes_no_index_and_damaged_entries_are_noticed() {
+    fn a_corrupt_footer_makes_no_index_and_corrupt_entries_are_detected() {
         let disk = MemDisk::new();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let entries = [Entry { hash: 1, physical_offset: 2 }, Entry { hash: 3, physical_offset: 4 }];
+        let entries =
+            [IndexEntry { hash: 1, physical_offset: 2 }, IndexEntry { hash: 3, physical_offset: 4 }];
         for at in 0..(2 * ENTRY_BYTES + FOOTER_BYTES) as u64 {
-            IndexFile::seal(&shared, "/0.idx".into(), &entries, TimeSpan::ALWAYS).unwrap();
-            disk.damage(Path::new("/0.idx"), at);
+            IndexFile::seal(&shared, "/0.idx".into(), &entries, TimeSpan::ALL).unwrap();
+            disk.corrupt(Path::new("/0.idx"), at);
             match IndexFile::open(&shared, "/0.idx".into()).unwrap() {
                 None => assert!(at >= 2 * ENTRY_BYTES as u64),
-                Some(file) => assert!(at < 2 * ENTRY_BYTES as u64 && !file.is_whole().unwrap(), "byte {at}"),
+                Some(file) => assert!(at < 2 * ENTRY_BYTES as u64 && !file.is_intact().unwrap(), "byte {at}"),
             }
         }
     }

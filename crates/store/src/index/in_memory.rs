@@ -2,7 +2,7 @@
 //!
 //! Always true: neither denies a hash that it was given.
 
-use super::file::Entry;
+use super::file::IndexEntry;
 
 /// The end of a chain.
 const NONE: u32 = u32::MAX;
@@ -24,7 +24,7 @@ pub(super) struct RunTable {
 }
 
 impl RunTable {
-    pub(super) fn new(run: &[Entry]) -> Self {
+    pub(super) fn new(run: &[IndexEntry]) -> Self {
         let buckets = BUCKETS.into_iter().find(|buckets| run.len() <= *buckets).unwrap_or(BUCKETS_MAX);
         let mut table = Self { newest: vec![NONE; buckets].into(), previous: Vec::new() };
         table.link(run);
@@ -32,14 +32,14 @@ impl RunTable {
     }
 
     /// Begins anew, with the same memory.
-    pub(super) fn reset(&mut self, run: &[Entry]) {
+    pub(super) fn reset(&mut self, run: &[IndexEntry]) {
         self.newest.fill(NONE);
         self.previous.clear();
         self.extend(run);
     }
 
     /// Adds the entries that were appended to the run.
-    pub(super) fn extend(&mut self, run: &[Entry]) {
+    pub(super) fn extend(&mut self, run: &[IndexEntry]) {
         if self.newest.len() < run.len().min(BUCKETS_MAX) {
             *self = Self::new(run);
         } else {
@@ -47,7 +47,7 @@ impl RunTable {
         }
     }
 
-    fn link(&mut self, entries: &[Entry]) {
+    fn link(&mut self, entries: &[IndexEntry]) {
         for entry in entries {
             let newest = &mut self.newest[slot(entry.hash, self.newest.len())];
             let number = self.previous.len() as u32;
@@ -56,10 +56,14 @@ impl RunTable {
     }
 
     /// The entries of the run with this hash, newest first.
-    pub(super) fn find<'a>(&'a self, run: &'a [Entry], hash: u64) -> impl Iterator<Item = &'a Entry> {
-        let some = |number: u32| (number != NONE).then_some(number as usize);
-        let newest = some(self.newest[slot(hash, self.newest.len())]);
-        let chain = std::iter::successors(newest, move |number| some(self.previous[*number]));
+    pub(super) fn find<'a>(
+        &'a self,
+        run: &'a [IndexEntry],
+        hash: u64,
+    ) -> impl Iterator<Item = &'a IndexEntry> {
+        let to_index = |number: u32| (number != NONE).then_some(number as usize);
+        let newest = to_index(self.newest[slot(hash, self.newest.len())]);
+        let chain = std::iter::successors(newest, move |number| to_index(self.previous[*number]));
         chain.map(|number| &run[number]).filter(move |entry| entry.hash == hash)
     }
 }
@@ -73,7 +77,7 @@ impl BloomFilter {
         Self(vec![0; Self::words(keys)].into())
     }
 
-    pub(super) fn of(entries: &[Entry]) -> Self {
+    pub(super) fn from_entries(entries: &[IndexEntry]) -> Self {
         let mut filter = Self::new(entries.len() as u64);
         filter.extend(entries);
         filter
@@ -93,13 +97,13 @@ impl BloomFilter {
         (keys / KEYS_PER_WORD + 1) as usize
     }
 
-    pub(super) fn extend(&mut self, entries: &[Entry]) {
+    pub(super) fn extend(&mut self, entries: &[IndexEntry]) {
         for entry in entries {
             self.0[slot(entry.hash, self.0.len())] |= bits(entry.hash);
         }
     }
 
-    pub(super) fn may_have(&self, hash: u64) -> bool {
+    pub(super) fn may_contain(&self, hash: u64) -> bool {
         self.0[slot(hash, self.0.len())] & bits(hash) == bits(hash)
     }
 }
@@ -119,23 +123,23 @@ mod tests {
     use super::*;
     use crate::index::KeyHash;
 
-    fn entry(number: u64) -> Entry {
-        Entry { hash: KeyHash::of_topic("T").of_key(&number.to_string()), physical_offset: number }
+    fn entry(number: u64) -> IndexEntry {
+        IndexEntry { hash: KeyHash::for_topic("T").hash_key(&number.to_string()), physical_offset: number }
     }
 
     #[test]
     fn a_filter_passes_all_its_hashes_and_few_others() {
-        let entries: Vec<Entry> = (0..50_000).map(entry).collect();
+        let entries: Vec<IndexEntry> = (0..50_000).map(entry).collect();
         let mut filter = BloomFilter::new(50_000);
         filter.extend(&entries);
-        assert!(entries.iter().all(|entry| filter.may_have(entry.hash)));
-        let passed = (50_000..150_000).filter(|number| filter.may_have(entry(*number).hash)).count();
+        assert!(entries.iter().all(|entry| filter.may_contain(entry.hash)));
+        let passed = (50_000..150_000).filter(|number| filter.may_contain(entry(*number).hash)).count();
         assert!(passed < 100, "{passed}");
     }
 
     #[test]
     fn a_table_grows_with_its_run_and_keeps_all_entries() {
-        let run: Vec<Entry> = (0..10_000).map(entry).collect();
+        let run: Vec<IndexEntry> = (0..10_000).map(entry).collect();
         let mut table = RunTable::new(&[]);
         for (len, buckets) in [(0, 1_024), (1_024, 1_024), (1_025, 8_192), (5_000, 8_192), (10_000, 65_536)] {
             let run = &run[..len];
@@ -147,8 +151,9 @@ mod tests {
 
     #[test]
     fn a_table_finds_the_entries_of_a_hash_newest_first() {
-        let run: Vec<Entry> = (0..30).map(|nth| Entry { physical_offset: nth, ..entry(nth % 10) }).collect();
-        let found = |table: &RunTable, run: &[Entry], number| -> Vec<u64> {
+        let run: Vec<IndexEntry> =
+            (0..30).map(|nth| IndexEntry { physical_offset: nth, ..entry(nth % 10) }).collect();
+        let found = |table: &RunTable, run: &[IndexEntry], number| -> Vec<u64> {
             table.find(run, entry(number).hash).map(|entry| entry.physical_offset).collect()
         };
         let mut table = RunTable::new(&run[..15]);

@@ -7,17 +7,17 @@ pub(crate) struct KeyHash(u64);
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl KeyHash {
-    pub(crate) fn of_topic(topic: &str) -> Self {
-        Self(mixed(0, topic.as_bytes()))
+    pub(crate) fn for_topic(topic: &str) -> Self {
+        Self(mix(0, topic.as_bytes()))
     }
 
     /// The hash of a key in this topic.
-    pub(crate) fn of_key(self, key: &str) -> u64 {
-        mixed(self.0, key.as_bytes())
+    pub(crate) fn hash_key(self, key: &str) -> u64 {
+        mix(self.0, key.as_bytes())
     }
 }
 
-fn mixed(seed: u64, bytes: &[u8]) -> u64 {
+fn mix(seed: u64, bytes: &[u8]) -> u64 {
     let mut hash = (seed ^ bytes.len() as u64).wrapping_mul(MULTIPLIER);
     let (words, rest) = bytes.as_chunks::<8>();
     for word in words {
@@ -39,17 +39,17 @@ mod tests {
 
     #[test]
     fn the_hash_on_disk_never_changes() {
-        let topic = KeyHash::of_topic("TopicA");
-        assert_eq!(topic.of_key("order-1"), GOLDEN[0]);
-        assert_eq!(topic.of_key("0A0B0C0D00002A9F0000000000000001"), GOLDEN[1]);
-        assert_eq!(KeyHash::of_topic("TopicB").of_key("order-1"), GOLDEN[2]);
+        let topic = KeyHash::for_topic("TopicA");
+        assert_eq!(topic.hash_key("order-1"), GOLDEN[0]);
+        assert_eq!(topic.hash_key("0A0B0C0D00002A9F0000000000000001"), GOLDEN[1]);
+        assert_eq!(KeyHash::for_topic("TopicB").hash_key("order-1"), GOLDEN[2]);
     }
 
     #[test]
     fn a_hundred_thousand_keys_have_as_many_hashes() {
-        let topic = KeyHash::of_topic("TopicA");
+        let topic = KeyHash::for_topic("TopicA");
         let hashes: std::collections::HashSet<_> =
-            (0..100_000).map(|n| topic.of_key(&format!("k{n}"))).collect();
+            (0..100_000).map(|n| topic.hash_key(&format!("k{n}"))).collect();
         assert_eq!(hashes.len(), 100_000);
     }
 

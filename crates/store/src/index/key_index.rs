@@ -7,13 +7,13 @@ use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use disk::{Disk, DiskError, DiskFile, OpenHow};
+use disk::{Disk, DiskError, DiskFile, OpenMode};
 use parking_lot::{Mutex, RwLock};
 
-use super::file::{ENTRY_BYTES, Entry, IndexFile, TimeSpan};
+use super::file::{ENTRY_BYTES, IndexEntry, IndexFile, TimeSpan};
 use super::in_memory::{BloomFilter, RunTable};
 use super::key_hash::KeyHash;
-use crate::error::{StoreError, unless_full};
+use crate::error::{StoreError, ignore_disk_full};
 
 /// The name of the file that holds the unsealed entries.
 const RUN_NAME: &str = "run";
@@ -51,21 +51,21 @@ pub(crate) struct KeyIndex {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
     run_max: usize,
-    parts: RwLock<Parts>,
+    inner: RwLock<Inner>,
     /// Held while entries go to the disk.
-    persisting: Mutex<Persisting>,
+    persisting: Mutex<PersistState>,
 }
 
 #[derive(Debug, Default)]
-struct Persisting {
+struct PersistState {
     run_file: Option<RunFile>,
     /// The buffer in which runs are sorted. It is kept, because allocating megabytes each time costs more than the sorting.
-    sorted: Vec<Entry>,
+    sorted: Vec<IndexEntry>,
 }
 
 #[derive(Debug)]
-struct Parts {
-    run: Vec<Entry>,
+struct Inner {
+    run: Vec<IndexEntry>,
     /// Finds the entries of the run.
     table: RunTable,
     /// Whether a new sealed file gets a filter.
@@ -99,7 +99,7 @@ struct RunFile {
 
 /// What the index had on the disk at a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct IndexMark {
+pub(crate) struct IndexCheckpoint {
     /// The checksum of the sealed files' checksums.
     pub(crate) sealed_crc: u32,
     /// How many entries were not sealed yet, and their checksum.
@@ -115,24 +115,24 @@ impl KeyIndex {
         root: &Path,
         run_max: usize,
         log_end: u64,
-        mark: &IndexMark,
+        checkpoint: &IndexCheckpoint,
     ) -> Result<(Self, bool), StoreError> {
         let directory = root.join("keyindex");
         disk.create_dir_all(&directory).map_err(|error| DiskError::io("create", &directory, error))?;
         let sealed = load_sealed(&disk, &directory)?;
         let sealed_end = sealed.last().map_or(0, |file| file.physical_last + 1);
         let mut run = load_run(&*disk, &directory.join(RUN_NAME))?;
-        let is_whole = is_at(mark, &sealed, &run);
+        let is_intact = covers_checkpoint(checkpoint, &sealed, &run);
         // Entries that were written after the checkpoint may be torn in a crash. Entries that were sealed just before it are here
         // twice, and stay: a sealed file may describe a log that lost its end since, and then other messages lie at its positions.
         run.truncate(run.iter().take_while(|entry| entry.physical_offset < log_end).count());
         let newest =
             (0, run.last().map_or_else(|| sealed_end.saturating_sub(1), |entry| entry.physical_offset));
-        let parts = Parts {
+        let inner = Inner {
             table: RunTable::new(&run),
             run,
             has_windows: false,
-            run_times: TimeSpan::ALWAYS,
+            run_times: TimeSpan::ALL,
             added_times: None,
             by_time: by_time(&sealed),
             sealed,
@@ -140,29 +140,29 @@ impl KeyIndex {
         };
         // The run's file is written again with the next checkpoint. Until then it still holds the entries that were cut off here,
         // and an earlier start cuts them off again.
-        let (parts, persisting) = (RwLock::new(parts), Mutex::default());
-        Ok((Self { disk, directory, run_max, parts, persisting }, is_whole))
+        let (inner, persisting) = (RwLock::new(inner), Mutex::default());
+        Ok((Self { disk, directory, run_max, inner, persisting }, is_intact))
     }
 
     /// Forgets everything.
     pub(crate) fn clear(&self) -> Result<(), StoreError> {
         let sealed = {
-            let mut parts = self.parts.write();
-            parts.run.clear();
-            parts.table.reset(&[]);
-            parts.by_time.clear();
-            std::mem::take(&mut parts.sealed)
+            let mut inner = self.inner.write();
+            inner.run.clear();
+            inner.table.reset(&[]);
+            inner.by_time.clear();
+            std::mem::take(&mut inner.sealed)
         };
         sealed.iter().try_for_each(|file| file.remove())?;
-        unless_full(self.rewrite_run(), "the index's run")
+        ignore_disk_full(self.rewrite_run(), "the index's run")
     }
 
     /// Adds the entries of messages that lie before all those of the index in memory, as a sealed file of their own.
-    pub(crate) fn add_sealed(&self, entries: &mut [Entry], times: TimeSpan) -> Result<(), StoreError> {
+    pub(crate) fn add_sealed(&self, entries: &mut [IndexEntry], times: TimeSpan) -> Result<(), StoreError> {
         let Some(first) = entries.iter().map(|entry| entry.physical_offset).min() else { return Ok(()) };
         entries.sort_unstable();
         let file = IndexFile::seal(&self.disk, self.sealed_path(first), entries, times)?;
-        self.parts.write().insert(file);
+        self.inner.write().insert(file);
         Ok(())
     }
 
@@ -172,34 +172,34 @@ impl KeyIndex {
     }
 
     /// Adds the entries of messages stored at `times`; `position` is the last of them.
-    pub(crate) fn extend(&self, entries: &[Entry], times: TimeSpan, position: u64) {
-        let mut parts = self.parts.write();
-        parts.run_times = if parts.run.is_empty() { times } else { parts.run_times.with(times) };
-        parts.added_times = Some(parts.added_times.map_or(times, |added| added.with(times)));
-        let Parts { run, table, .. } = &mut *parts;
+    pub(crate) fn extend(&self, entries: &[IndexEntry], times: TimeSpan, position: u64) {
+        let mut inner = self.inner.write();
+        inner.run_times = if inner.run.is_empty() { times } else { inner.run_times.union(times) };
+        inner.added_times = Some(inner.added_times.map_or(times, |added| added.union(times)));
+        let Inner { run, table, .. } = &mut *inner;
         run.extend_from_slice(entries);
         table.extend(run);
-        parts.newest = (times.last, position);
+        inner.newest = (times.last, position);
     }
 
     /// Whether there are enough entries in memory to seal a file.
     pub(crate) fn is_full(&self) -> bool {
-        self.parts.read().run.len() >= self.run_max
+        self.inner.read().run.len() >= self.run_max
     }
 
     /// Whether there are no entries.
     pub(crate) fn is_empty(&self) -> bool {
-        let parts = self.parts.read();
-        parts.run.is_empty() && parts.sealed.is_empty()
+        let inner = self.inner.read();
+        inner.run.is_empty() && inner.sealed.is_empty()
     }
 
     /// Store time and physical offset of the newest indexed message.
     pub(crate) fn newest(&self) -> (i64, u64) {
-        self.parts.read().newest
+        self.inner.read().newest
     }
 
     /// Makes all entries durable; seals them when there are enough. Returns what is on the disk then.
-    pub(crate) fn persist(&self) -> Result<IndexMark, StoreError> {
+    pub(crate) fn persist(&self) -> Result<IndexCheckpoint, StoreError> {
         let mut persisting = self.persisting.lock();
         if self.is_full() {
             self.seal(&mut persisting.sorted)?;
@@ -207,8 +207,8 @@ impl KeyIndex {
         }
         self.write_run(&mut persisting.run_file)?;
         let run = persisting.run_file.as_ref();
-        Ok(IndexMark {
-            sealed_crc: sealed_crc(&self.parts.read().sealed),
+        Ok(IndexCheckpoint {
+            sealed_crc: sealed_crc(&self.inner.read().sealed),
             run_len: run.map_or(0, |run| run.written as u64),
             run_crc: run.map_or(0, |run| run.crc.clone().finalize()),
         })
@@ -220,29 +220,30 @@ impl KeyIndex {
         &self,
         query: IndexQuery,
         choose: &mut dyn FnMut(&Range<u64>) -> bool,
-        found: &mut dyn FnMut(u64) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let IndexQuery { hash, sent_to, times, before } = query;
         let (in_memory, mut sealed): (_, Vec<_>) = {
-            let parts = self.parts.read();
+            let inner = self.inner.read();
             let mut in_memory = Vec::new();
-            let begins_before = parts.run.first().is_some_and(|entry| entry.physical_offset < before);
-            if begins_before && parts.run_times.meets(times.first, times.last) {
-                in_memory.extend(parts.table.find(&parts.run, hash).map(|entry| entry.physical_offset));
+            let starts_before = inner.run.first().is_some_and(|entry| entry.physical_offset < before);
+            if starts_before && inner.run_times.overlaps(times.first, times.last) {
+                in_memory.extend(inner.table.find(&inner.run, hash).map(|entry| entry.physical_offset));
             }
-            let sealed = parts.sealed.iter().rev().filter(|file| file.times.meets(times.first, times.last));
+            let sealed =
+                inner.sealed.iter().rev().filter(|file| file.times.overlaps(times.first, times.last));
             (in_memory, sealed.cloned().collect())
         };
-        sealed.retain(|file| file.may_have(hash, sent_to) && choose(&file.positions()));
+        sealed.retain(|file| file.may_contain(hash, sent_to) && choose(&file.positions()));
         for offset in in_memory {
-            if found(offset).is_break() {
+            if visit(offset).is_break() {
                 return Ok(());
             }
         }
         for file in &sealed {
-            let walked = match file.find(hash, found) {
+            let walked = match file.find(hash, visit) {
                 // Retention has removed the file meanwhile: its messages are gone as well.
-                Err(error) if error.is_not_found() && !self.holds(file) => continue,
+                Err(error) if error.is_not_found() && !self.contains_file(file) => continue,
                 walked => walked?,
             };
             if walked.is_break() {
@@ -253,14 +254,14 @@ impl KeyIndex {
     }
 
     /// False means that `find` has nothing for this hash from `begin` on. Reads only memory.
-    pub(crate) fn may_have(&self, hash: u64, sent_to: KeyHash, begin: i64) -> bool {
-        let parts = self.parts.read();
-        let mut recent = parts.by_time.iter().take_while(|file| file.times.last >= begin);
-        parts.table.find(&parts.run, hash).next().is_some()
-            || recent.any(|file| file.may_have(hash, Some(sent_to)))
+    pub(crate) fn may_contain(&self, hash: u64, sent_to: KeyHash, start: i64) -> bool {
+        let inner = self.inner.read();
+        let mut recent = inner.by_time.iter().take_while(|file| file.times.last >= start);
+        inner.table.find(&inner.run, hash).next().is_some()
+            || recent.any(|file| file.may_contain(hash, Some(sent_to)))
     }
 
-    /// Keeps in memory what `may_have` needs for these windows, and frees the rest. The newest files get
+    /// Keeps in memory what `may_contain` needs for these windows, and frees the rest. The newest files get
     /// complete filters of `bytes_max` together, and older files get partial filters until those reach `bytes_max` too.
     pub(crate) fn cache(
         &self,
@@ -269,18 +270,18 @@ impl KeyIndex {
         find_positions: &FindPositions<'_>,
     ) -> Result<(), StoreError> {
         let sealed = {
-            let mut parts = self.parts.write();
-            parts.has_windows = !windows.is_empty();
-            parts.sealed.clone()
+            let mut inner = self.inner.write();
+            inner.has_windows = !windows.is_empty();
+            inner.sealed.clone()
         };
         let mut windows: Vec<_> =
-            windows.iter().map(|window| (KeyHash::of_topic(&window.topic), window)).collect();
+            windows.iter().map(|window| (KeyHash::for_topic(&window.topic), window)).collect();
         windows.sort_unstable_by_key(|(hash, _)| *hash);
         let mut complete_bytes = 0;
         let mut partial_bytes = 0;
         let mut outcome = Ok(());
         for file in sealed.iter().rev() {
-            let open = windows.iter().filter(|(_, window)| file.times.meets(window.since_ms, i64::MAX));
+            let open = windows.iter().filter(|(_, window)| file.times.overlaps(window.since_ms, i64::MAX));
             let (hashes, topics): (Vec<KeyHash>, Vec<&str>) =
                 open.map(|(hash, window)| (*hash, &*window.topic)).unzip();
             if topics.is_empty() || partial_bytes >= bytes_max {
@@ -296,7 +297,7 @@ impl KeyIndex {
                 partial_bytes += file.filter_bytes();
                 loaded
             };
-            if loaded.is_err() && self.holds(file) {
+            if loaded.is_err() && self.contains_file(file) {
                 outcome = loaded;
             }
         }
@@ -305,31 +306,31 @@ impl KeyIndex {
 
     /// Removes the files that only know messages before `log_start`.
     pub(crate) fn trim(&self, log_start: u64) -> Result<usize, StoreError> {
-        let gone: Vec<_> = {
-            let mut parts = self.parts.write();
-            let (gone, kept) = parts.sealed.drain(..).partition(|file| file.physical_last < log_start);
-            parts.sealed = kept;
-            parts.by_time = by_time(&parts.sealed);
-            gone
+        let expired: Vec<_> = {
+            let mut inner = self.inner.write();
+            let (expired, retained) = inner.sealed.drain(..).partition(|file| file.physical_last < log_start);
+            inner.sealed = retained;
+            inner.by_time = by_time(&inner.sealed);
+            expired
         };
-        for file in &gone {
+        for file in &expired {
             let file: &Arc<IndexFile> = file;
             file.remove()?;
         }
-        Ok(gone.len())
+        Ok(expired.len())
     }
 
-    fn holds(&self, file: &Arc<IndexFile>) -> bool {
-        self.parts.read().sealed.iter().any(|held| Arc::ptr_eq(held, file))
+    fn contains_file(&self, file: &Arc<IndexFile>) -> bool {
+        self.inner.read().sealed.iter().any(|known| Arc::ptr_eq(known, file))
     }
 
     /// Seals the run. The run stays in memory until the sealed file can replace it: if the disk is full, nothing has changed.
-    fn seal(&self, sorted: &mut Vec<Entry>) -> Result<(), StoreError> {
+    fn seal(&self, sorted: &mut Vec<IndexEntry>) -> Result<(), StoreError> {
         let copy = self.copy_run(sorted);
         let first = sorted.first().map_or(0, |entry| entry.physical_offset);
         sorted.sort_unstable();
         let file = IndexFile::seal(&self.disk, self.sealed_path(first), sorted, copy.times)?;
-        if self.parts.read().has_windows {
+        if self.inner.read().has_windows {
             file.set_filter(sorted);
         }
         self.replace_run(&copy, file);
@@ -341,30 +342,30 @@ impl KeyIndex {
     }
 
     /// Copies the run piece by piece: it goes on growing, and the thread that adds to it must not wait for a copy of megabytes.
-    fn copy_run(&self, into: &mut Vec<Entry>) -> RunCopy {
+    fn copy_run(&self, into: &mut Vec<IndexEntry>) -> RunCopy {
         into.clear();
         loop {
             {
-                let parts = self.parts.read();
-                let left = &parts.run[into.len()..];
+                let inner = self.inner.read();
+                let left = &inner.run[into.len()..];
                 into.extend_from_slice(&left[..left.len().min(COPIED_ENTRIES_MAX)]);
             }
-            let mut parts = self.parts.write();
-            if parts.run.len() == into.len() {
-                parts.added_times = None;
-                return RunCopy { count: into.len(), times: parts.run_times };
+            let mut inner = self.inner.write();
+            if inner.run.len() == into.len() {
+                inner.added_times = None;
+                return RunCopy { count: into.len(), times: inner.run_times };
             }
         }
     }
 
     /// Replaces the copied part of the run by its sealed file; what was added since the copy is the next run.
     fn replace_run(&self, copy: &RunCopy, file: IndexFile) {
-        let mut parts = self.parts.write();
-        let Parts { run, table, .. } = &mut *parts;
+        let mut inner = self.inner.write();
+        let Inner { run, table, .. } = &mut *inner;
         run.drain(..copy.count);
         table.reset(run);
-        parts.run_times = parts.added_times.unwrap_or(copy.times);
-        parts.insert(file);
+        inner.run_times = inner.added_times.unwrap_or(copy.times);
+        inner.insert(file);
     }
 
     fn rewrite_run(&self) -> Result<(), StoreError> {
@@ -379,8 +380,8 @@ impl KeyIndex {
         let failed = |error| DiskError::io("write", &path, error);
         let written = run_file.as_ref().map_or(0, |run| run.written);
         let bytes: Vec<u8> = {
-            let parts = self.parts.read();
-            parts.run[written..].iter().flat_map(Entry::encode).collect()
+            let inner = self.inner.read();
+            inner.run[written..].iter().flat_map(IndexEntry::encode).collect()
         };
         let count = bytes.len() / ENTRY_BYTES;
         match run_file {
@@ -396,7 +397,7 @@ impl KeyIndex {
                 if self.disk.exists(&temporary) {
                     self.disk.remove(&temporary).map_err(failed)?;
                 }
-                let file = self.disk.open(&temporary, OpenHow::CreateNew).map_err(failed)?;
+                let file = self.disk.open(&temporary, OpenMode::CreateNew).map_err(failed)?;
                 file.write_at(0, &bytes).map_err(failed)?;
                 file.sync_data().map_err(failed)?;
                 self.disk.rename(&temporary, &path).map_err(failed)?;
@@ -410,7 +411,7 @@ impl KeyIndex {
     }
 }
 
-impl Parts {
+impl Inner {
     /// A run that was sealed before a kill and is sealed again after it has the same name, and replaces that file.
     fn insert(&mut self, file: IndexFile) {
         let at = self.sealed.partition_point(|known| known.path() < file.path());
@@ -429,19 +430,20 @@ fn by_time(sealed: &[Arc<IndexFile>]) -> Vec<Arc<IndexFile>> {
 }
 
 /// Whether the files have what they had at a checkpoint. The run may have grown since, or been sealed.
-fn is_at(mark: &IndexMark, sealed: &[Arc<IndexFile>], run: &[Entry]) -> bool {
-    let Some(known) = (0..=sealed.len()).rfind(|count| sealed_crc(&sealed[..*count]) == mark.sealed_crc)
+fn covers_checkpoint(checkpoint: &IndexCheckpoint, sealed: &[Arc<IndexFile>], run: &[IndexEntry]) -> bool {
+    let Some(known) =
+        (0..=sealed.len()).rfind(|count| sealed_crc(&sealed[..*count]) == checkpoint.sealed_crc)
     else {
         return false;
     };
     if let Some(next) = sealed.get(known) {
-        return next.count >= mark.run_len;
+        return next.count >= checkpoint.run_len;
     }
     let mut hasher = crc32fast::Hasher::new();
-    let run = usize::try_from(mark.run_len).ok().and_then(|len| run.get(..len));
+    let run = usize::try_from(checkpoint.run_len).ok().and_then(|len| run.get(..len));
     run.is_some_and(|run| {
         run.iter().for_each(|entry| hasher.update(&entry.encode()));
-        hasher.finalize() == mark.run_crc
+        hasher.finalize() == checkpoint.run_crc
     })
 }
 
@@ -468,7 +470,7 @@ fn load_sealed(disk: &Arc<dyn Disk>, directory: &Path) -> Result<Vec<Arc<IndexFi
     }
     // Only the newest file can have been torn by a crash; the older ones were whole when the newest was begun.
     if let Some(newest) = sealed.last()
-        && !newest.is_whole()?
+        && !newest.is_intact()?
     {
         tracing::error!(
             first = newest.physical_first,
@@ -480,9 +482,9 @@ fn load_sealed(disk: &Arc<dyn Disk>, directory: &Path) -> Result<Vec<Arc<IndexFi
     Ok(sealed)
 }
 
-fn load_run(disk: &dyn Disk, path: &Path) -> Result<Vec<Entry>, StoreError> {
-    let bytes = disk::read_whole(disk, path)?.unwrap_or_default();
-    Ok(bytes.as_chunks::<ENTRY_BYTES>().0.iter().map(Entry::decode).collect())
+fn load_run(disk: &dyn Disk, path: &Path) -> Result<Vec<IndexEntry>, StoreError> {
+    let bytes = disk::read_file(disk, path)?.unwrap_or_default();
+    Ok(bytes.as_chunks::<ENTRY_BYTES>().0.iter().map(IndexEntry::decode).collect())
 }
 
 #[cfg(test)]
@@ -491,8 +493,8 @@ mod tests {
 
     use super::*;
 
-    fn entry(n: u64) -> Entry {
-        Entry { hash: n % 5, physical_offset: n * 100 }
+    fn entry(n: u64) -> IndexEntry {
+        IndexEntry { hash: n % 5, physical_offset: n * 100 }
     }
 
     fn add(index: &KeyIndex, numbers: std::ops::Range<u64>) {
@@ -503,18 +505,20 @@ mod tests {
         IndexQuery { hash, sent_to: None, times, before: u64::MAX }
     }
 
-    fn found(index: &KeyIndex, hash: u64, begin: i64, end: i64) -> Vec<u64> {
+    fn found(index: &KeyIndex, hash: u64, start: i64, end: i64) -> Vec<u64> {
         let mut offsets = Vec::new();
-        let each = &mut |offset| {
+        let visit = &mut |offset| {
             offsets.push(offset / 100);
             ControlFlow::Continue(())
         };
-        index.find(query(hash, TimeSpan { first: begin, last: end }), &mut |_| true, each).unwrap();
+        index.find(query(hash, TimeSpan { first: start, last: end }), &mut |_| true, visit).unwrap();
         offsets
     }
 
     fn open(disk: &MemDisk, log_end: u64) -> KeyIndex {
-        KeyIndex::open(Arc::new(disk.clone()), Path::new("/"), 10, log_end, &IndexMark::default()).unwrap().0
+        KeyIndex::open(Arc::new(disk.clone()), Path::new("/"), 10, log_end, &IndexCheckpoint::default())
+            .unwrap()
+            .0
     }
 
     #[test]
@@ -554,7 +558,7 @@ mod tests {
         assert_eq!(found(&index, 3, 21, 24), [23], "the next run has times of its own");
         add(25..30);
         index.persist().unwrap();
-        assert_eq!(index.parts.read().sealed.len(), 2);
+        assert_eq!(index.inner.read().sealed.len(), 2);
         assert_eq!(found(&index, 3, 21, 24), [28, 23]);
         assert_eq!(found(&index, 3, 0, 18), [18, 13, 8, 3]);
     }
@@ -574,7 +578,7 @@ mod tests {
         }
         add(12..13);
         index.persist().unwrap();
-        assert_eq!(index.parts.read().sealed.len(), 1);
+        assert_eq!(index.inner.read().sealed.len(), 1);
         drop(index);
         assert_eq!(found(&open(&disk, 1300), 2, i64::MIN, i64::MAX), [12, 7, 2]);
     }
@@ -605,25 +609,25 @@ mod tests {
     }
 
     #[test]
-    fn an_index_that_went_on_after_a_checkpoint_has_all_that_it_had_then() {
+    fn an_index_that_grew_after_a_checkpoint_still_covers_it() {
         let disk = MemDisk::new();
         let index = open(&disk, 0);
-        let is_whole = |mark: &IndexMark, log_end| {
-            KeyIndex::open(Arc::new(disk.clone()), Path::new("/"), 10, log_end, mark).unwrap().1
+        let is_intact = |checkpoint: &IndexCheckpoint, log_end| {
+            KeyIndex::open(Arc::new(disk.clone()), Path::new("/"), 10, log_end, checkpoint).unwrap().1
         };
         for n in 0..40 {
             add(&index, n..n + 1);
-            let mark = index.persist().unwrap();
-            assert!(is_whole(&mark, n * 100), "the message came after the checkpoint's position");
+            let checkpoint = index.persist().unwrap();
+            assert!(is_intact(&checkpoint, n * 100), "the message came after the checkpoint's position");
             add(&index, 100 + n..101 + n);
             index.persist().unwrap();
-            assert!(is_whole(&mark, n * 100), "{n}");
-            assert!(!is_whole(&IndexMark { sealed_crc: 1, ..mark }, 0));
+            assert!(is_intact(&checkpoint, n * 100), "{n}");
+            assert!(!is_intact(&IndexCheckpoint { sealed_crc: 1, ..checkpoint }, 0));
         }
     }
 
     #[test]
-    fn a_run_that_is_sealed_again_after_a_kill_takes_the_place_of_its_file() {
+    fn a_run_that_is_sealed_again_after_a_kill_replaces_its_file() {
         let disk = MemDisk::new();
         let fill = |index: &KeyIndex, numbers: std::ops::Range<u64>| {
             add(index, numbers);
@@ -644,7 +648,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_messages_that_took_the_place_of_lost_ones_are_kept() {
+    fn keys_of_messages_that_replaced_lost_ones_are_retained() {
         let disk = MemDisk::new();
         let index = open(&disk, 0);
         add(&index, 0..20);
@@ -652,14 +656,14 @@ mod tests {
         drop(index);
         // A power cut took the end of the log, but not the file that was sealed for it.
         let index = open(&disk, 1001);
-        index.extend(&[Entry { hash: 77, physical_offset: 1500 }], TimeSpan::at(20), 1500);
+        index.extend(&[IndexEntry { hash: 77, physical_offset: 1500 }], TimeSpan::at(20), 1500);
         index.persist().unwrap();
         drop(index);
         assert_eq!(found(&open(&disk, 1501), 77, i64::MIN, i64::MAX), [15]);
     }
 
     #[test]
-    fn a_query_goes_on_when_retention_removes_a_file_that_it_has_not_come_to() {
+    fn a_query_continues_when_retention_removes_a_file_that_it_has_not_reached() {
         let disk = MemDisk::new();
         let index = open(&disk, 0);
         for n in 0..20 {
@@ -667,12 +671,12 @@ mod tests {
             index.persist().unwrap();
         }
         let mut offsets = Vec::new();
-        let each = &mut |offset| {
+        let visit = &mut |offset| {
             index.trim(1000).unwrap();
             offsets.push(offset / 100);
             ControlFlow::Continue(())
         };
-        index.find(query(1, TimeSpan::ALWAYS), &mut |_| true, each).unwrap();
+        index.find(query(1, TimeSpan::ALL), &mut |_| true, visit).unwrap();
         assert_eq!(offsets, [16, 11]);
     }
 
@@ -684,15 +688,13 @@ mod tests {
         index.persist().unwrap();
         disk.remove(Path::new("/keyindex/00000000000000000000.idx")).unwrap();
         assert!(
-            index
-                .find(query(1, TimeSpan::ALWAYS), &mut |_| true, &mut |_| ControlFlow::Continue(()))
-                .is_err()
+            index.find(query(1, TimeSpan::ALL), &mut |_| true, &mut |_| ControlFlow::Continue(())).is_err()
         );
         index.trim(10_000).unwrap();
     }
 
     #[test]
-    fn files_of_deleted_messages_go_and_files_of_other_times_are_not_opened() {
+    fn files_of_deleted_messages_are_removed_and_files_of_other_times_are_not_opened() {
         let disk = MemDisk::new();
         let index = open(&disk, 0);
         for n in 0..30 {
@@ -702,23 +704,23 @@ mod tests {
         assert_eq!(found(&index, 1, 0, 9), [6, 1]);
         assert_eq!(index.trim(1000).unwrap(), 1);
         assert_eq!(found(&index, 1, i64::MIN, i64::MAX), [26, 21, 16, 11]);
-        let kept = disk.list(Path::new("/keyindex")).unwrap();
-        assert_eq!(kept.len(), 3, "two sealed files and the run: {kept:?}");
+        let retained = disk.list(Path::new("/keyindex")).unwrap();
+        assert_eq!(retained.len(), 3, "two sealed files and the run: {retained:?}");
     }
 
     #[test]
-    fn cached_keys_spare_reads_and_hide_no_entry_whatever_their_memory() {
+    fn cached_keys_save_reads_and_hide_no_entry_at_any_memory_limit() {
         let disk = MemDisk::new();
         let index = open(&disk, u64::MAX);
-        let topic = KeyHash::of_topic("T");
+        let topic = KeyHash::for_topic("T");
         let windows = [KeyWindow { topic: "T".into(), since_ms: 0 }];
         let cache =
             |bytes_max| index.cache(&windows, bytes_max, &|_, range| Ok(Some(range.collect()))).unwrap();
-        let hash = |n: u64| topic.of_key(&n.to_string());
+        let hash = |n: u64| topic.hash_key(&n.to_string());
         let add = |numbers: std::ops::Range<u64>| {
             for n in numbers {
                 index.extend(
-                    &[Entry { hash: hash(n), physical_offset: n * 100 }],
+                    &[IndexEntry { hash: hash(n), physical_offset: n * 100 }],
                     TimeSpan::at(n as i64),
                     n * 100,
                 );
@@ -726,16 +728,16 @@ mod tests {
             }
         };
         add(0..25);
-        assert!(index.may_have(hash(99), topic, 0), "nothing is cached");
+        assert!(index.may_contain(hash(99), topic, 0), "nothing is cached");
         cache(usize::MAX);
         add(25..45);
         for (bytes_max, is_exact) in [(usize::MAX, true), (BloomFilter::bytes(10), false)] {
             cache(bytes_max);
             assert!(
-                (0..45).all(|n| index.may_have(hash(n), topic, 0) && found(&index, hash(n), 0, 99) == [n])
+                (0..45).all(|n| index.may_contain(hash(n), topic, 0) && found(&index, hash(n), 0, 99) == [n])
             );
             assert_eq!(
-                (index.may_have(hash(99), topic, 0), index.may_have(hash(99), topic, 30)),
+                (index.may_contain(hash(99), topic, 0), index.may_contain(hash(99), topic, 30)),
                 (!is_exact, false)
             );
         }

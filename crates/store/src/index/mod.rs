@@ -5,7 +5,7 @@ mod in_memory;
 mod key_hash;
 mod key_index;
 
-pub(crate) use file::{Entry, TimeSpan};
+pub(crate) use file::{IndexEntry, TimeSpan};
 pub(crate) use key_hash::KeyHash;
 pub use key_index::KeyWindow;
-pub(crate) use key_index::{IndexMark, IndexQuery, KeyIndex};
+pub(crate) use key_index::{IndexCheckpoint, IndexQuery, KeyIndex};

@@ -21,7 +21,7 @@ pub fn light_expiry_body<'a>(queues: impl IntoIterator<Item = (&'a str, u64)>) -
 
 /// Something that happens to one light queue.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Event {
+pub(super) enum LightEvent {
     Message { unit: LightUnit, time_ms: i64 },
     Expiry { last_position: u64 },
 }
@@ -30,13 +30,17 @@ pub(super) enum Event {
 #[derive(Debug, Default)]
 pub(crate) struct LightBatch {
     names: String,
-    events: Vec<(Range<usize>, u64, Event)>,
+    events: Vec<(Range<usize>, u64, LightEvent)>,
 }
 
 impl LightBatch {
     /// Adds a message, which bears this offset of the queue.
     pub(crate) fn add_message(&mut self, name: &str, offset: u64, unit: ConsumeQueueUnit, time_ms: i64) {
-        self.add(name, unit.physical_offset, Event::Message { unit: LightUnit { offset, unit }, time_ms });
+        self.add(
+            name,
+            unit.physical_offset,
+            LightEvent::Message { unit: LightUnit { offset, unit }, time_ms },
+        );
     }
 
     /// Adds the expiries in the body of the record at `position`.
@@ -44,14 +48,14 @@ impl LightBatch {
         while let Some(name) = take_name(&mut body)
             && let Ok(last_position) = body.try_get_u64()
         {
-            self.add(name, position, Event::Expiry { last_position });
+            self.add(name, position, LightEvent::Expiry { last_position });
         }
     }
 
-    fn add(&mut self, name: &str, position: u64, event: Event) {
-        let begin = self.names.len();
+    fn add(&mut self, name: &str, position: u64, event: LightEvent) {
+        let start = self.names.len();
         self.names.push_str(name);
-        self.events.push((begin..self.names.len(), position, event));
+        self.events.push((start..self.names.len(), position, event));
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -63,15 +67,15 @@ impl LightBatch {
         self.events.clear();
     }
 
-    pub(super) fn events(&mut self) -> impl Iterator<Item = (&str, u64, &mut Event)> {
+    pub(super) fn events(&mut self) -> impl Iterator<Item = (&str, u64, &mut LightEvent)> {
         self.events.iter_mut().map(|(name, position, event)| (&self.names[name.clone()], *position, event))
     }
 
     /// The messages, each with its queue.
     pub(crate) fn messages(&self) -> impl Iterator<Item = (&str, &LightUnit)> {
         self.events.iter().filter_map(|(name, _, event)| match event {
-            Event::Message { unit, .. } => Some((&self.names[name.clone()], unit)),
-            Event::Expiry { .. } => None,
+            LightEvent::Message { unit, .. } => Some((&self.names[name.clone()], unit)),
+            LightEvent::Expiry { .. } => None,
         })
     }
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use protocol::light;
+use protocol::light_queue;
 use runtime::mix;
 
 use super::memtable::LightUnit;
-use super::shards::Shards;
+use super::sharded_map::ShardedMap;
 use crate::consume_queue::ConsumeQueueUnit;
 
 /// About what a queue takes in an encoding, beside its name.
@@ -17,7 +17,7 @@ const ENCODED_BYTES: usize = 32;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LightQueue {
     /// Where in the log its first message began, which may be deleted by now.
-    pub begins_at: u64,
+    pub first_position: u64,
     /// The offset of that message.
     pub first: u64,
     /// The offset that the next message will have.
@@ -44,7 +44,7 @@ impl LightQueue {
 /// All light queues at one position of the log. A clone is cheap.
 #[derive(Debug, Clone, Default)]
 pub struct LightEnds {
-    queues: Shards<LightQueue>,
+    queues: ShardedMap<LightQueue>,
     /// The number of lite topics of each parent.
     parents: Arc<BTreeMap<Box<str>, usize>>,
     hash: u64,
@@ -73,7 +73,7 @@ impl LightEnds {
         self.queues.iter()
     }
 
-    /// The queues of one of [`Shards::NUMBERS`].
+    /// The queues of one of [`ShardedMap::SHARD_RANGE`].
     pub fn shard(&self, number: usize) -> impl Iterator<Item = (&Arc<str>, &LightQueue)> {
         self.queues.shard(number)
     }
@@ -94,25 +94,25 @@ impl LightEnds {
     }
 
     /// Changes a queue, which is all zeros if it is new. Returns the shared name.
-    pub(super) fn change(&mut self, name: &str, change: impl FnOnce(&mut LightQueue)) -> Arc<str> {
+    pub(super) fn update(&mut self, name: &str, apply: impl FnOnce(&mut LightQueue)) -> Arc<str> {
         let (shared, queue) = self.queues.get_or_insert_with(name, LightQueue::default);
         let (shared, before) = (Arc::clone(shared), queue.end);
-        change(queue);
+        apply(queue);
         let after = queue.end;
-        self.count(name, before, after);
+        self.update_totals(name, before, after);
         shared
     }
 
     pub(super) fn remove(&mut self, name: &str) {
         if let Some(removed) = self.queues.remove(name) {
-            self.count(name, removed.end, 0);
+            self.update_totals(name, removed.end, 0);
         }
     }
 
     /// Brings the sums up to date. An end of 0 stands for no queue.
-    fn count(&mut self, name: &str, before: u64, after: u64) {
-        let of_name = mix(u64::from(crc32fast::hash(name.as_bytes())));
-        let hash = |end: u64| if end == 0 { 0 } else { mix(of_name.wrapping_add(end)) };
+    fn update_totals(&mut self, name: &str, before: u64, after: u64) {
+        let name_hash = mix(u64::from(crc32fast::hash(name.as_bytes())));
+        let hash = |end: u64| if end == 0 { 0 } else { mix(name_hash.wrapping_add(end)) };
         self.hash = self.hash.wrapping_sub(hash(before)).wrapping_add(hash(after));
         self.offsets = self.offsets.wrapping_sub(before).wrapping_add(after);
         if before > 0 && after > 0 {
@@ -120,7 +120,7 @@ impl LightEnds {
         }
         let step: isize = if before == 0 { 1 } else { -1 };
         self.bytes = self.bytes.wrapping_add_signed(step * (name.len() + ENCODED_BYTES) as isize);
-        let Some((parent, _)) = light::lite_topic_of(name) else { return };
+        let Some((parent, _)) = light_queue::lite_topic_of(name) else { return };
         let parents = Arc::make_mut(&mut self.parents);
         match parents.get_mut(parent) {
             Some(1) if after == 0 => drop(parents.remove(parent)),
@@ -138,21 +138,21 @@ impl LightEnds {
     /// Reads what `encode` wrote.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut ends = Self::default();
-        ends.read(bytes).map(|()| ends)
+        ends.merge_encoded(bytes).map(|()| ends)
     }
 
     /// Takes encoded queues over the known ones.
-    pub(super) fn read(&mut self, mut bytes: &[u8]) -> Option<()> {
+    pub(super) fn merge_encoded(&mut self, mut bytes: &[u8]) -> Option<()> {
         while !bytes.is_empty() {
             let name = take_name(&mut bytes)?;
             let mut numbers = [0; 6];
             for number in &mut numbers {
-                *number = take_number(&mut bytes)?;
+                *number = take_varint(&mut bytes)?;
             }
-            let [begins_at, first, end, span, time, run] = numbers;
-            let (last_position, run) = (begins_at.checked_add(span)?, u32::try_from(run).ok()?);
+            let [first_position, first, end, span, time, run] = numbers;
+            let (last_position, run) = (first_position.checked_add(span)?, u32::try_from(run).ok()?);
             let read = LightQueue {
-                begins_at,
+                first_position,
                 first,
                 end,
                 last_position,
@@ -163,7 +163,7 @@ impl LightEnds {
             if end == 0 {
                 self.remove(name);
             } else {
-                self.change(name, |queue| *queue = read);
+                self.update(name, |queue| *queue = read);
             }
         }
         Some(())
@@ -175,7 +175,7 @@ impl<'a> FromIterator<(&'a str, LightQueue)> for LightEnds {
     fn from_iter<I: IntoIterator<Item = (&'a str, LightQueue)>>(queues: I) -> Self {
         let mut ends = Self::default();
         for (name, queue) in queues {
-            ends.change(name, |new| *new = LightQueue { run: 0, last_bytes: 0, ..queue });
+            ends.update(name, |new| *new = LightQueue { run: 0, last_bytes: 0, ..queue });
         }
         ends
     }
@@ -184,8 +184,10 @@ impl<'a> FromIterator<(&'a str, LightQueue)> for LightEnds {
 /// The name, and six numbers of seven bits to a byte. A queue of zeros stands for one that was deleted.
 pub(super) fn encode(name: &str, queue: &LightQueue, out: &mut Vec<u8>) {
     put_name(name, out);
-    let LightQueue { begins_at, first, end, last_position, last_time_ms, run, .. } = *queue;
-    for mut number in [begins_at, first, end, last_position - begins_at, last_time_ms as u64, run.into()] {
+    let LightQueue { first_position, first, end, last_position, last_time_ms, run, .. } = *queue;
+    for mut number in
+        [first_position, first, end, last_position - first_position, last_time_ms as u64, run.into()]
+    {
         while number >= 0x80 {
             out.push(number as u8 | 0x80);
             number >>= 7;
@@ -194,12 +196,12 @@ pub(super) fn encode(name: &str, queue: &LightQueue, out: &mut Vec<u8>) {
     }
 }
 
-fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let len = bytes.iter().take(10).position(|byte| *byte < 0x80)? + 1;
     Some(bytes.split_off(..len)?.iter().rev().fold(0, |number, byte| number << 7 | u64::from(byte & 0x7f)))
 }
 
-const _: () = assert!(light::NAME_BYTES_MAX <= u8::MAX as usize, "one byte has the length of a name");
+const _: () = assert!(light_queue::NAME_BYTES_MAX <= u8::MAX as usize, "one byte has the length of a name");
 
 pub(super) fn put_name(name: &str, out: &mut Vec<u8>) {
     out.push(name.len() as u8);

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
-use disk::{Disk, DiskError, OpenHow, bak_path, read_whole, replace_file};
+use disk::{Disk, DiskError, OpenMode, bak_path, read_file, replace_file};
 
 use super::ends::LightEnds;
 use super::memtable::Memtable;
-use super::run::{Run, RunFile};
+use super::run::{LightRun, RunFile};
 use crate::error::StoreError;
 
 /// The format of all these files.
@@ -21,17 +21,17 @@ const MANIFEST: &str = "manifest";
 
 /// What the files hold.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Manifest {
+pub(super) struct LightManifest {
     /// They have all messages before this position of the log, and no later one.
     pub(super) position: u64,
     /// The highest number that a run or a file of ends has had.
     pub(super) number: u32,
     /// The numbers and sizes of the files of ends. The first has all queues.
     pub(super) ends: Vec<(u32, u64)>,
-    pub(super) runs: Vec<Run>,
+    pub(super) runs: Vec<LightRun>,
 }
 
-impl Manifest {
+impl LightManifest {
     fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
         out.put_u64(self.position);
@@ -59,7 +59,7 @@ impl Manifest {
         }
         while let Some(mut run) = bytes.split_off(..4 + 8 + 8 + 4) {
             let (number, from, to) = (run.get_u32(), run.get_u64(), run.get_u64());
-            manifest.runs.push(Run { number, from, to, buckets: run.get_u32() });
+            manifest.runs.push(LightRun { number, from, to, buckets: run.get_u32() });
         }
         Some(manifest)
     }
@@ -82,21 +82,21 @@ impl LightFiles {
     }
 
     /// The manifest and the queues; `None` if a file for them is missing or damaged.
-    pub(super) fn load(&self) -> Option<(Manifest, LightEnds)> {
-        let manifest = Manifest::decode(&self.read_checked(MANIFEST)?)?;
+    pub(super) fn load(&self) -> Option<(LightManifest, LightEnds)> {
+        let manifest = LightManifest::decode(&self.read_checked(MANIFEST)?)?;
         let mut ends = LightEnds::default();
         for (number, _) in &manifest.ends {
-            ends.read(&self.read_checked(&ends_name(*number))?)?;
+            ends.merge_encoded(&self.read_checked(&ends_name(*number))?)?;
         }
         Some((manifest, ends))
     }
 
-    pub(super) fn open_run(&self, run: Run) -> Option<RunFile> {
-        let file = self.disk.open(&self.directory.join(run_name(run.number)), OpenHow::Read);
+    pub(super) fn open_run(&self, run: LightRun) -> Option<RunFile> {
+        let file = self.disk.open(&self.directory.join(run_name(run.number)), OpenMode::Read);
         Some(RunFile { run, file: file.ok()? })
     }
 
-    pub(super) fn write_run(&self, run: &Run, table: &Memtable) -> Result<(), StoreError> {
+    pub(super) fn write_run(&self, run: &LightRun, table: &Memtable) -> Result<(), StoreError> {
         self.write(&run_name(run.number), &run.encode(table))
     }
 
@@ -104,7 +104,7 @@ impl LightFiles {
         self.write_checked(&ends_name(number), encoded)
     }
 
-    pub(super) fn write_manifest(&self, manifest: &Manifest) -> Result<(), StoreError> {
+    pub(super) fn write_manifest(&self, manifest: &LightManifest) -> Result<(), StoreError> {
         self.write_checked(MANIFEST, manifest.encode())
     }
 
@@ -119,11 +119,12 @@ impl LightFiles {
     }
 
     /// Removes all files but the manifest, its files of ends, and these runs. One that stays is removed the next time.
-    pub(super) fn remove_others(&self, manifest: &Manifest, runs: impl Iterator<Item = u32>) {
+    pub(super) fn remove_unreferenced(&self, manifest: &LightManifest, runs: impl Iterator<Item = u32>) {
         let ends = manifest.ends.iter().map(|(number, _)| ends_name(*number));
-        let kept: BTreeSet<String> = ends.chain(runs.map(run_name)).chain([MANIFEST.to_owned()]).collect();
+        let retained: BTreeSet<String> =
+            ends.chain(runs.map(run_name)).chain([MANIFEST.to_owned()]).collect();
         let files = self.disk.list(&self.directory).unwrap_or_default();
-        for file in files.iter().filter(|file| !kept.contains(&file.name)) {
+        for file in files.iter().filter(|file| !retained.contains(&file.name)) {
             if let Err(error) = self.disk.remove(&self.directory.join(&file.name)) {
                 tracing::warn!(file = file.name, %error, "failed to remove an old file of the light queues");
             }
@@ -131,7 +132,7 @@ impl LightFiles {
     }
 
     fn read_checked(&self, name: &str) -> Option<Vec<u8>> {
-        let mut bytes = read_whole(&*self.disk, &self.directory.join(name)).ok()??;
+        let mut bytes = read_file(&*self.disk, &self.directory.join(name)).ok()??;
         let (content, crc) = bytes.split_last_chunk()?;
         let len = (crc32fast::hash(content) == u32::from_be_bytes(*crc)).then_some(content.len())?;
         bytes.truncate(len);

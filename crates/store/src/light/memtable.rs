@@ -5,7 +5,7 @@ use std::sync::Arc;
 use indexmap::IndexMap;
 use smallvec::SmallVec;
 
-use super::batch::{Event, LightBatch};
+use super::batch::{LightBatch, LightEvent};
 use crate::consume_queue::ConsumeQueueUnit;
 
 /// A message of a light queue.
@@ -18,7 +18,7 @@ pub(crate) struct LightUnit {
 
 /// The units of one queue in one run.
 #[derive(Debug, Default)]
-pub(super) struct Stretch {
+pub(super) struct QueueUnits {
     /// No run between this number and this run has units of the queue; 0 if no earlier run has any.
     pub(super) previous: u32,
     pub(super) units: SmallVec<LightUnit, 1>,
@@ -28,7 +28,7 @@ pub(super) struct Stretch {
 #[derive(Debug, Default)]
 pub(crate) struct Memtable {
     pub(super) number: u32,
-    pub(super) queues: IndexMap<Arc<str>, Stretch>,
+    pub(super) queues: IndexMap<Arc<str>, QueueUnits>,
     /// How many messages and expiries it has taken.
     pub(super) events: usize,
     /// Where in the log its first message begins, and its last one ends.
@@ -41,30 +41,30 @@ impl Memtable {
     }
 
     pub(super) fn push(&mut self, name: Arc<str>, previous: u32, unit: LightUnit) {
-        let stretch = self.queues.entry(name).or_default();
-        if stretch.units.is_empty() {
-            stretch.previous = previous;
+        let queue_units = self.queues.entry(name).or_default();
+        if queue_units.units.is_empty() {
+            queue_units.previous = previous;
         }
-        stretch.units.push(unit);
+        queue_units.units.push(unit);
         self.events += 1;
         self.span = Some((self.span.map_or(unit.unit.physical_offset, |(from, _)| from), unit.unit.end()));
     }
 
     pub(super) fn expire(&mut self, name: &str) {
-        self.queues.insert(name.into(), Stretch::default());
+        self.queues.insert(name.into(), QueueUnits::default());
         self.events += 1;
     }
 
     /// Takes a part of the log for a run that is written again. Which earlier runs have units of a queue is not known then.
     pub(crate) fn replay(&mut self, batch: &mut LightBatch) {
         for (name, _, event) in batch.events() {
-            let last = self.queues.get(name).and_then(|stretch| stretch.units.last()).copied();
+            let last = self.queues.get(name).and_then(|queue_units| queue_units.units.last()).copied();
             match *event {
-                Event::Message { unit, .. } => {
+                LightEvent::Message { unit, .. } => {
                     let offset = last.map_or(unit.offset, |last| unit.offset.max(last.offset + 1));
                     self.push(name.into(), self.number - 1, LightUnit { offset, ..unit });
                 }
-                Event::Expiry { last_position } => {
+                LightEvent::Expiry { last_position } => {
                     if last.is_some_and(|last| last.unit.physical_offset == last_position) {
                         self.expire(name);
                     }

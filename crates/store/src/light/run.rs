@@ -28,7 +28,7 @@ const SPAN_BYTES: usize = 4 + 8 + 4 + 4;
 
 /// What memory has of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Run {
+pub(crate) struct LightRun {
     pub(crate) number: u32,
     /// Where in the log its first message begins, and its last one ends.
     pub(crate) from: u64,
@@ -38,16 +38,16 @@ pub(crate) struct Run {
 
 /// Consecutive units of one queue.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Span {
+pub(super) struct UnitSpan {
     pub(super) previous: u32,
     pub(super) first: u64,
     pub(super) count: u32,
     at: u32,
 }
 
-impl Run {
+impl LightRun {
     /// The run for a memtable, unless that has no message.
-    pub(super) fn of(table: &Memtable) -> Option<Self> {
+    pub(super) fn from_memtable(table: &Memtable) -> Option<Self> {
         let buckets = table.queues.len().div_ceil(QUEUES_PER_BUCKET) as u32;
         table.span.map(|(from, to)| Self { number: table.number, from, to, buckets })
     }
@@ -55,9 +55,11 @@ impl Run {
     /// The content of the file.
     pub(super) fn encode(&self, table: &Memtable) -> Vec<u8> {
         let mut spans = Vec::with_capacity(table.queues.len());
-        for (name, stretch) in &table.queues {
-            let consecutive = stretch.units.chunk_by(|one, next| one.offset + 1 == next.offset);
-            spans.extend(consecutive.map(|units| (self.bucket_of(name), &**name, stretch.previous, units)));
+        for (name, queue_units) in &table.queues {
+            let consecutive = queue_units.units.chunk_by(|one, next| one.offset + 1 == next.offset);
+            spans.extend(
+                consecutive.map(|units| (self.bucket_of(name), &**name, queue_units.previous, units)),
+            );
         }
         spans.sort_unstable_by_key(|(bucket, name, _, units)| (*bucket, *name, units[0].offset));
         let buckets = self.buckets as usize;
@@ -66,8 +68,8 @@ impl Run {
         let mut out = vec![0; (buckets + 1) * 4];
         let mut left = spans.iter().peekable();
         for bucket in 0..=buckets {
-            let begin = out.len();
-            out[bucket * 4..][..4].copy_from_slice(&(begin as u32).to_be_bytes());
+            let start = out.len();
+            out[bucket * 4..][..4].copy_from_slice(&(start as u32).to_be_bytes());
             while let Some((_, name, previous, units)) = left.next_if(|span| span.0 as usize == bucket) {
                 put_name(name, &mut out);
                 out.put_u32(*previous);
@@ -77,7 +79,7 @@ impl Run {
                 units_at += units.len() * STORED_UNIT_BYTES;
             }
             if bucket < buckets {
-                out.put_u32(self.crc(bucket as u64, &out[begin..]));
+                out.put_u32(self.crc(bucket as u64, &out[start..]));
             }
         }
         for unit in spans.iter().flat_map(|(.., units)| *units) {
@@ -92,9 +94,9 @@ impl Run {
         ((u64::from(crc32fast::hash(name.as_bytes())) * u64::from(self.buckets)) >> 32) as u32
     }
 
-    fn crc(&self, place: u64, bytes: &[u8]) -> u32 {
+    fn crc(&self, offset: u64, bytes: &[u8]) -> u32 {
         let mut hasher = crc32fast::Hasher::new_with_initial(self.number);
-        hasher.update(&place.to_be_bytes());
+        hasher.update(&offset.to_be_bytes());
         hasher.update(bytes);
         hasher.finalize()
     }
@@ -102,37 +104,37 @@ impl Run {
 
 /// The open file of a run. Its methods return `None` if the file is damaged or cannot be read.
 pub(super) struct RunFile {
-    pub(super) run: Run,
+    pub(super) run: LightRun,
     pub(super) file: Arc<dyn DiskFile>,
 }
 
 impl RunFile {
     /// The spans of a queue, in the order of their offsets.
-    pub(super) fn spans(&self, name: &str) -> Option<Vec<Span>> {
+    pub(super) fn spans(&self, name: &str) -> Option<Vec<UnitSpan>> {
         let bucket = u64::from(self.run.bucket_of(name));
         let bounds = self.read(bucket * 4, 8)?;
         let mut bounds = &bounds[..];
-        let (begin, end) = (bounds.get_u32(), bounds.get_u32());
-        let len = end.checked_sub(begin)? as usize;
+        let (start, end) = (bounds.get_u32(), bounds.get_u32());
+        let len = end.checked_sub(start)? as usize;
         // A damaged bound must not decide how much memory is taken.
         if len > 1 << 16 && u64::from(end) > self.file.len().ok()? {
             return None;
         }
-        let bytes = self.read(begin.into(), len)?;
+        let bytes = self.read(start.into(), len)?;
         let mut bytes = self.checked(bucket, &bytes)?;
         let mut spans = Vec::new();
         while !bytes.is_empty() {
             let (own, mut numbers) = (take_name(&mut bytes)?, bytes.split_off(..SPAN_BYTES)?);
             if own == name {
                 let (previous, first) = (numbers.get_u32(), numbers.get_u64());
-                spans.push(Span { previous, first, count: numbers.get_u32(), at: numbers.get_u32() });
+                spans.push(UnitSpan { previous, first, count: numbers.get_u32(), at: numbers.get_u32() });
             }
         }
         Some(spans)
     }
 
     /// So many units of a span, after the first `skipped`.
-    pub(super) fn units(&self, span: &Span, skipped: u32, count: usize) -> Option<Vec<LightUnit>> {
+    pub(super) fn units(&self, span: &UnitSpan, skipped: u32, count: usize) -> Option<Vec<LightUnit>> {
         let at = u64::from(span.at) + u64::from(skipped) * STORED_UNIT_BYTES as u64;
         let bytes = self.read(at, count.min((span.count - skipped) as usize) * STORED_UNIT_BYTES)?;
         let unit = |(nth, stored): (u64, &[u8])| {
@@ -143,9 +145,9 @@ impl RunFile {
         (0..).zip(bytes.chunks(STORED_UNIT_BYTES)).map(unit).collect()
     }
 
-    fn checked<'a>(&self, place: u64, stored: &'a [u8]) -> Option<&'a [u8]> {
+    fn checked<'a>(&self, offset: u64, stored: &'a [u8]) -> Option<&'a [u8]> {
         let (bytes, crc) = stored.split_last_chunk()?;
-        (self.run.crc(place, bytes) == u32::from_be_bytes(*crc)).then_some(bytes)
+        (self.run.crc(offset, bytes) == u32::from_be_bytes(*crc)).then_some(bytes)
     }
 
     fn read(&self, at: u64, len: usize) -> Option<Vec<u8>> {

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use super::ends::{LightEnds, encode};
-use super::files::Manifest;
+use super::files::LightManifest;
 use super::memtable::Memtable;
 use super::queues::{LightQueues, RUN_UNITS};
-use super::run::Run;
+use super::run::LightRun;
 use crate::error::StoreError;
 
 /// A start after a crash reads about so much of the log at most.
@@ -19,7 +19,7 @@ const ENDS_FILES_MAX: usize = 256;
 
 /// When the next seal is taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Due {
+pub(super) enum SealTrigger {
     /// When the memtable or the log has grown enough.
     ByGrowth,
     /// At the next checkpoint.
@@ -39,7 +39,7 @@ pub(super) struct Seal {
 impl LightQueues {
     /// Has the next checkpoint take a seal.
     pub(crate) fn seal_next(&self) {
-        self.index.write().due = Due::Now;
+        self.index.write().due = SealTrigger::Now;
     }
 
     /// Takes a seal if one is due. The visible log ends at `position`, in the segment that begins at `segment`, and does not grow
@@ -50,11 +50,11 @@ impl LightQueues {
         let has_grown = index.active.events >= RUN_UNITS
             || sealed_at < segment
             || sealed_at + UNSEALED_BYTES_MAX <= position;
-        if has_grown || index.due == Due::Now {
+        if has_grown || index.due == SealTrigger::Now {
             let (table, ends) = (index.rotate(), index.ends.clone());
             let needs_all_ends = std::mem::take(&mut index.needs_all_ends);
             index.seal = Some(Seal { position, ends, table, needs_all_ends });
-            (index.sealed_at, index.due) = (Some(position), Due::ByGrowth);
+            (index.sealed_at, index.due) = (Some(position), SealTrigger::ByGrowth);
         }
     }
 
@@ -72,7 +72,7 @@ impl LightQueues {
         };
         if is_first {
             // No light queue existed at the last checkpoint. Without this file a start would read the whole log.
-            let manifest = Manifest { position: last.min(position), ..Manifest::default() };
+            let manifest = LightManifest { position: last.min(position), ..LightManifest::default() };
             self.files.write_manifest(&manifest)?;
             *stored = Some(manifest);
         }
@@ -105,7 +105,7 @@ impl LightQueues {
             self.files.write_ends(number, encoded)?;
         }
         let runs = self.index.read().runs.range(..=number).map(|(_, run)| *run).collect();
-        let manifest = Manifest { position: seal.position, number, ends, runs };
+        let manifest = LightManifest { position: seal.position, number, ends, runs };
         self.files.write_manifest(&manifest)?;
         self.index.write().seal = None;
         self.remove_unused(stored.insert(manifest));
@@ -113,10 +113,10 @@ impl LightQueues {
     }
 
     /// Writes the memtables before the active one. The caller has locked the manifest.
-    pub(super) fn write_runs(&self, _stored: &Option<Manifest>) -> Result<(), StoreError> {
+    pub(super) fn write_runs(&self, _stored: &Option<LightManifest>) -> Result<(), StoreError> {
         loop {
             let Some(table) = self.index.read().unwritten.front().cloned() else { return Ok(()) };
-            let run = Run::of(&table);
+            let run = LightRun::from_memtable(&table);
             run.iter().try_for_each(|run| self.files.write_run(run, &table))?;
             let mut index = self.index.write();
             index.runs.extend(run.map(|run| (run.number, run)));
@@ -127,7 +127,7 @@ impl LightQueues {
     /// Writes a damaged run again, with the messages that `read` finds in the log.
     pub(crate) fn rewrite(
         &self,
-        run: Run,
+        run: LightRun,
         read: impl FnOnce(&mut Memtable) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let mut table = Memtable::new(run.number);
@@ -153,8 +153,8 @@ impl LightQueues {
         }
     }
 
-    fn remove_unused(&self, manifest: &Manifest) {
+    fn remove_unused(&self, manifest: &LightManifest) {
         let runs: Vec<u32> = self.index.read().runs.keys().copied().collect();
-        self.files.remove_others(manifest, runs.into_iter());
+        self.files.remove_unreferenced(manifest, runs.into_iter());
     }
 }

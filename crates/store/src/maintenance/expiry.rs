@@ -5,7 +5,7 @@
 /// The positions from which the rule decides. Each is the start of a segment. A store fills them in from its own disk, and a
 /// Raft leader from the reports of its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Expiry {
+pub struct ExpiryBounds {
     /// The segments before this position have expired.
     pub expired_before: u64,
     /// Whether expired segments go now: at `deleteWhen`, above `diskMaxUsedSpaceRatio`, or at an operator's request.
@@ -15,19 +15,19 @@ pub struct Expiry {
     /// Tiered storage has all that is still needed of the segments before this position; 0 without it.
     pub uploaded_before: u64,
     /// The segments before this position have to go for a disk to take its next one; 0 if none have to.
-    pub crowded_before: u64,
+    pub reclaim_before: u64,
 }
 
-impl Expiry {
+impl ExpiryBounds {
     /// The position before which the log is deleted, unless waiting messages or uploads pin it.
     pub fn delete_before(&self) -> u64 {
         let for_age = if self.is_due { self.expired_before.min(self.unread_from) } else { 0 };
-        let for_space = self.crowded_before.min(self.dispensable_before());
+        let for_space = self.reclaim_before.min(self.reclaimable_before());
         for_age.max(for_space)
     }
 
     /// The position up to which a disk can get space.
-    pub fn dispensable_before(&self) -> u64 {
+    pub fn reclaimable_before(&self) -> u64 {
         self.expired_before.max(self.uploaded_before)
     }
 }
@@ -36,27 +36,36 @@ impl Expiry {
 mod tests {
     use super::*;
 
-    const UNREAD: Expiry =
-        Expiry { expired_before: 900, is_due: true, unread_from: 200, uploaded_before: 0, crowded_before: 0 };
+    const UNREAD: ExpiryBounds = ExpiryBounds {
+        expired_before: 900,
+        is_due: true,
+        unread_from: 200,
+        uploaded_before: 0,
+        reclaim_before: 0,
+    };
 
     #[test]
-    fn unread_messages_go_only_as_far_as_a_disk_needs_and_only_when_they_have_expired() {
-        for (crowded_before, before) in [(0, 200), (100, 200), (300, 300), (5_000, 900)] {
-            assert_eq!(Expiry { crowded_before, ..UNREAD }.delete_before(), before, "{crowded_before}");
+    fn unread_messages_are_deleted_only_for_needed_space_and_after_expiry() {
+        for (reclaim_before, before) in [(0, 200), (100, 200), (300, 300), (5_000, 900)] {
+            assert_eq!(ExpiryBounds { reclaim_before, ..UNREAD }.delete_before(), before, "{reclaim_before}");
         }
     }
 
     #[test]
-    fn a_crowded_disk_does_not_wait_for_the_hour_of_deletion() {
-        assert_eq!(Expiry { is_due: false, ..UNREAD }.delete_before(), 0);
-        assert_eq!(Expiry { is_due: false, crowded_before: 100, ..UNREAD }.delete_before(), 100);
+    fn disk_pressure_does_not_wait_for_the_hour_of_deletion() {
+        assert_eq!(ExpiryBounds { is_due: false, ..UNREAD }.delete_before(), 0);
+        assert_eq!(ExpiryBounds { is_due: false, reclaim_before: 100, ..UNREAD }.delete_before(), 100);
     }
 
     #[test]
-    fn uploaded_segments_go_before_their_time_only_as_far_as_a_disk_needs() {
-        let uploaded = Expiry { expired_before: 0, uploaded_before: 500, ..UNREAD };
-        for (crowded_before, before) in [(0, 0), (300, 300), (5_000, 500)] {
-            assert_eq!(Expiry { crowded_before, ..uploaded }.delete_before(), before, "{crowded_before}");
+    fn uploaded_segments_are_deleted_early_only_for_needed_space() {
+        let uploaded = ExpiryBounds { expired_before: 0, uploaded_before: 500, ..UNREAD };
+        for (reclaim_before, before) in [(0, 0), (300, 300), (5_000, 500)] {
+            assert_eq!(
+                ExpiryBounds { reclaim_before, ..uploaded }.delete_before(),
+                before,
+                "{reclaim_before}"
+            );
         }
     }
 }

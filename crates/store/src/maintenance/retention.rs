@@ -5,11 +5,11 @@
 use std::time::{Duration, Instant};
 
 use super::disk_usage::{DiskLevel, DiskUsage};
-use super::expiry::Expiry;
-use crate::config::ConfigFault;
+use super::expiry::ExpiryBounds;
+use crate::config::ConfigViolation;
 
 /// A shortage continues for so many checks after a refusal of messages: the dip that it causes ends with it.
-const REMEMBERED_CHECKS: u32 = 4;
+const REJECTION_TTL_CHECKS: u32 = 4;
 
 /// Retention keys of the broker's configuration. Source: RocketMQ 5.3.3 `MessageStoreConfig`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct RetentionConfig {
     /// `fileReservedTime`, 72: hours that a segment is kept after its last write.
     pub reserved_hours: u64,
     /// Whether expired segments stay for their unread messages while the disk has space: the user has set no fixed time.
-    pub keeps_unread: bool,
+    pub retains_unread: bool,
     /// `diskMaxUsedSpaceRatio`, 75 %: above, expired segments go at any hour.
     pub used_percent_max: u8,
     /// `diskSpaceCleanForciblyRatio`, 85 %: above, the oldest segments go although they have not expired.
@@ -38,7 +38,7 @@ impl Default for RetentionConfig {
         Self {
             delete_when: vec![4],
             reserved_hours: 72,
-            keeps_unread: true,
+            retains_unread: true,
             used_percent_max: 75,
             used_percent_forced: 85,
             used_percent_refused: 90,
@@ -50,13 +50,13 @@ impl Default for RetentionConfig {
 
 impl RetentionConfig {
     /// Everything that cannot be used.
-    pub fn validate(&self) -> Vec<ConfigFault> {
-        let mut faults = Vec::new();
+    pub fn validate(&self) -> Vec<ConfigViolation> {
+        let mut violations = Vec::new();
         for hour in self.delete_when.iter().filter(|hour| **hour > 23) {
-            faults.push(ConfigFault {
+            violations.push(ConfigViolation {
                 key: "deleteWhen",
                 value: u64::from(*hour),
-                wanted: "hours from 0 to 23",
+                expected: "hours from 0 to 23",
             });
         }
         for (key, percent) in [
@@ -65,13 +65,17 @@ impl RetentionConfig {
             ("diskSpaceWarningLevelRatio", self.used_percent_refused),
         ] {
             if !(1..=100).contains(&percent) {
-                faults.push(ConfigFault { key, value: u64::from(percent), wanted: "from 1 to 100" });
+                violations.push(ConfigViolation {
+                    key,
+                    value: u64::from(percent),
+                    expected: "from 1 to 100",
+                });
             }
         }
         if self.segments_per_pass == 0 {
-            faults.push(ConfigFault { key: "deleteFileBatchMax", value: 0, wanted: "at least 1" });
+            violations.push(ConfigViolation { key: "deleteFileBatchMax", value: 0, expected: "at least 1" });
         }
-        faults
+        violations
     }
 
     /// `fileReservedTime` in ms.
@@ -90,49 +94,49 @@ impl RetentionConfig {
 /// Other stores on the disk delete their expired segments at their next check. Until then this one deletes nothing that
 /// has not expired.
 #[derive(Debug)]
-pub(crate) struct Shortage {
+pub(crate) struct SpaceShortage {
     /// The time between two checks.
     interval: Duration,
     /// A replica that started with this store deletes nothing before this time.
     earliest: Instant,
     since: Option<Instant>,
     /// The last check that found the disk short, and whether a later one has not.
-    last_short: Instant,
+    last_low_at: Instant,
     has_dipped: bool,
     /// When a shortage that had lasted last made this store refuse messages.
-    refused: Option<Instant>,
+    rejected_at: Option<Instant>,
 }
 
-impl Shortage {
+impl SpaceShortage {
     pub(crate) fn new(opened: Instant, interval: Duration) -> Self {
         Self {
             interval,
             earliest: opened + interval,
             since: None,
-            last_short: opened,
+            last_low_at: opened,
             has_dipped: false,
-            refused: None,
+            rejected_at: None,
         }
     }
 
     /// Notes a check of the disk. Returns whether a shortage has lasted from one check to the next.
-    pub(crate) fn note(&mut self, usage: &DiskUsage, now: Instant) -> bool {
+    pub(crate) fn observe(&mut self, usage: &DiskUsage, now: Instant) -> bool {
         if usage.level() < DiskLevel::OverLimit {
             self.has_dipped = true;
             return false;
         }
         // A dip between two periodic checks, as after this store's own deletion, ends no shortage.
-        let continues = now <= self.last_short + self.interval * 3 / 2
-            || self.refused.is_some_and(|at| now <= at + self.interval * REMEMBERED_CHECKS);
+        let continues = now <= self.last_low_at + self.interval * 3 / 2
+            || self.rejected_at.is_some_and(|at| now <= at + self.interval * REJECTION_TTL_CHECKS);
         if std::mem::take(&mut self.has_dipped) && !continues {
             self.since = None;
         }
-        self.last_short = now;
+        self.last_low_at = now;
         let since = *self.since.get_or_insert_with(|| now.max(self.earliest));
         // The next check counts although it may come a little early.
         let has_lasted = now >= since + (self.interval - self.interval / 20);
-        if has_lasted && !usage.takes_sends {
-            self.refused = Some(now);
+        if has_lasted && !usage.accepts_sends {
+            self.rejected_at = Some(now);
         }
         has_lasted
     }
@@ -147,18 +151,18 @@ pub(crate) struct RetentionView<'a> {
     pub hour: u8,
     /// How full the disk is.
     pub level: DiskLevel,
-    /// Bytes that must go until the used part is no more than `used_percent_forced`; 0 while the [`Shortage`] is new.
+    /// Bytes that must go until the used part is no more than `used_percent_forced`; 0 while the [`SpaceShortage`] is new.
     pub excess_bytes: u64,
     /// An operator asked for a deletion now (`DELETE_EXPIRED_COMMITLOG`).
-    pub asked: bool,
+    pub is_manual: bool,
     /// Segments in order: where each begins, and when it was last written, in ms.
     pub segments: &'a [(u64, i64)],
     /// Bytes from here on must stay, whatever happens: they are not confirmed, or a reader needs them.
-    pub keep_from: u64,
-    /// See [`Expiry`] for these three.
+    pub retain_from: u64,
+    /// See [`ExpiryBounds`] for these three.
     pub unread_from: u64,
     pub uploaded_before: u64,
-    pub crowded_before: u64,
+    pub reclaim_before: u64,
 }
 
 impl RetentionView<'_> {
@@ -186,23 +190,23 @@ pub(crate) fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> Reten
     let pass_end = ends().take(config.segments_per_pass).next_back().unwrap_or(0);
     // Another store on a full disk would delete unexpired segments before the next pass. An operator may restore a longer
     // retention before it.
-    let batch_end = if forced || view.asked { u64::MAX } else { pass_end.max(view.crowded_before) };
+    let batch_end = if forced || view.is_manual { u64::MAX } else { pass_end.max(view.reclaim_before) };
     let expired_before = view.expired_before(config);
-    let expiry = Expiry {
+    let expiry = ExpiryBounds {
         expired_before: expired_before.min(batch_end),
-        is_due: view.asked || view.level > DiskLevel::Normal || config.delete_when.contains(&view.hour),
+        is_due: view.is_manual || view.level > DiskLevel::Normal || config.delete_when.contains(&view.hour),
         unread_from: view.unread_from,
         uploaded_before: view.uploaded_before,
-        crowded_before: view.crowded_before,
+        reclaim_before: view.reclaim_before,
     };
     // Segments that have not expired are deleted only as far as the disk needs it; RocketMQ deletes a whole batch.
     let excess_end = ends().find(|end| end - first >= view.excess_bytes).unwrap_or(u64::MAX);
     let forced_before = if forced && view.excess_bytes > 0 { excess_end.min(pass_end) } else { 0 };
-    let before = expiry.delete_before().max(forced_before).min(view.keep_from);
-    let gone = || ends().take_while(|end| *end <= before);
+    let before = expiry.delete_before().max(forced_before).min(view.retain_from);
+    let deleted = || ends().take_while(|end| *end <= before);
     RetentionDecision {
-        delete_before: gone().last(),
-        early: gone().filter(|end| *end > expired_before).count(),
+        delete_before: deleted().last(),
+        early: deleted().filter(|end| *end > expired_before).count(),
     }
 }
 
@@ -218,12 +222,12 @@ mod tests {
         hour: 9,
         level: DiskLevel::Normal,
         excess_bytes: 0,
-        asked: false,
+        is_manual: false,
         segments: &[],
-        keep_from: u64::MAX,
+        retain_from: u64::MAX,
         unread_from: u64::MAX,
         uploaded_before: 0,
-        crowded_before: 0,
+        reclaim_before: 0,
     };
 
     /// Segments of 100 bytes with these ages in hours.
@@ -237,21 +241,21 @@ mod tests {
             hour,
             level: usage(used_ratio).level(),
             excess_bytes: u64::MAX,
-            asked: false,
+            is_manual: false,
             segments: &segments,
             ..VIEW
         };
         let decision = decide(&RetentionConfig::default(), view);
-        (decision.delete_before, usage(used_ratio).takes_sends)
+        (decision.delete_before, usage(used_ratio).accepts_sends)
     }
 
     /// Each check has its time in ms since the start, the used part of the disk, and whether the shortage has lasted.
     fn assert_shortage(checks: &[(u64, f64, bool)]) {
         let opened = Instant::now();
-        let mut shortage = Shortage::new(opened, Duration::from_secs(10));
+        let mut shortage = SpaceShortage::new(opened, Duration::from_secs(10));
         for &(ms, used_ratio, has_lasted) in checks {
             let now = opened + Duration::from_millis(ms);
-            assert_eq!(shortage.note(&usage(used_ratio), now), has_lasted, "at {ms} ms");
+            assert_eq!(shortage.observe(&usage(used_ratio), now), has_lasted, "at {ms} ms");
         }
     }
 
@@ -328,38 +332,38 @@ mod tests {
     }
 
     #[test]
-    fn a_crowded_disk_gets_all_that_it_needs_in_one_pass() {
+    fn a_disk_under_pressure_gets_all_that_it_needs_in_one_pass() {
         let segments = segments(&[100; 30]);
-        let view = RetentionView { segments: &segments, unread_from: 0, crowded_before: 1_500, ..VIEW };
+        let view = RetentionView { segments: &segments, unread_from: 0, reclaim_before: 1_500, ..VIEW };
         assert_eq!(decide(&RetentionConfig::default(), view).delete_before, Some(1_500));
     }
 
     #[test]
-    fn what_must_stay_stays_even_when_the_disk_is_full() {
+    fn pinned_segments_stay_even_when_the_disk_is_full() {
         let segments = segments(&[100, 100, 100]);
         let mut view = RetentionView {
             hour: 4,
             level: usage(0.99).level(),
             excess_bytes: u64::MAX,
-            asked: true,
+            is_manual: true,
             segments: &segments,
-            keep_from: 150,
+            retain_from: 150,
             ..VIEW
         };
         assert_eq!(decide(&RetentionConfig::default(), view).delete_before, Some(100));
-        view.keep_from = 0;
+        view.retain_from = 0;
         assert_eq!(decide(&RetentionConfig::default(), view).delete_before, None);
     }
 
     #[test]
-    fn no_more_goes_before_its_time_than_the_disk_needs() {
+    fn no_more_is_deleted_early_than_the_disk_needs() {
         let segments = segments(&[200, 3, 2, 1, 0]);
         for (excess_bytes, before) in [(1, 100), (100, 100), (101, 200), (250, 300), (10_000, 400)] {
             let view = RetentionView {
                 hour: 9,
                 level: usage(0.87).level(),
                 excess_bytes,
-                asked: false,
+                is_manual: false,
                 segments: &segments,
                 ..VIEW
             };
@@ -372,13 +376,13 @@ mod tests {
     }
 
     #[test]
-    fn segments_deleted_early_are_counted_apart_from_expired_ones() {
+    fn segments_deleted_early_are_counted_separately_from_expired_ones() {
         let segments = segments(&[200, 100, 3, 2, 0]);
         let view = RetentionView {
             hour: 9,
             level: usage(0.87).level(),
             excess_bytes: 300,
-            asked: false,
+            is_manual: false,
             segments: &segments,
             ..VIEW
         };
@@ -387,13 +391,13 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_can_ask_for_expired_segments_at_any_hour() {
+    fn an_operator_can_delete_expired_segments_at_any_hour() {
         let segments = segments(&[100, 1]);
         let view = RetentionView {
             hour: 9,
             level: usage(0.1).level(),
             excess_bytes: 0,
-            asked: true,
+            is_manual: true,
             segments: &segments,
             ..VIEW
         };
@@ -408,7 +412,7 @@ mod tests {
             hour: 9,
             level: usage(0.95).level(),
             excess_bytes: u64::MAX,
-            asked: false,
+            is_manual: false,
             segments: &segments,
             ..VIEW
         };
@@ -424,7 +428,7 @@ mod tests {
                 hour: 9,
                 level: usage(used_ratio).level(),
                 excess_bytes: u64::MAX,
-                asked: true,
+                is_manual: true,
                 segments: &segments,
                 ..VIEW
             };

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use disk::{Bug, planted};
-use runtime::{Next, Work};
+use runtime::{NextStep, Work};
 
-use super::periodic::{Maintenance, SEEN_TOGETHER};
+use super::periodic::{CHECK_BATCH_QUEUES, Maintenance};
 use crate::commit_log::{AppendQueue, CommitLogAppender};
-use crate::consume_queue::WRITTEN_TOGETHER;
+use crate::consume_queue::WRITE_OUT_UNITS;
 use crate::error::StoreError;
 use crate::state::StoreState;
 
@@ -21,15 +21,15 @@ const CLOSE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// While the log grows fast, the pause behind a checkpoint is so many times as long as the checkpoint took, up to this length. Longer
 /// pauses leave more messages to a start after a crash.
-const CHECKPOINT_REST: u32 = 20;
-const CHECKPOINT_REST_MAX: Duration = Duration::from_secs(3);
+const CHECKPOINT_BACKOFF_FACTOR: u32 = 20;
+const CHECKPOINT_BACKOFF_MAX: Duration = Duration::from_secs(3);
 
 /// The pause before the files of the next queues are checked after a start.
-const SEE_INTERVAL: Duration = Duration::from_millis(50);
+const QUEUE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause between two steps that build damaged queues again, which leaves the disk to other work, and the pause after a step
 /// that failed.
-const REBUILD_REST: Duration = Duration::from_millis(20);
-const REBUILD_RETRY: Duration = Duration::from_secs(30);
+const REBUILD_INTERVAL: Duration = Duration::from_millis(20);
+const REBUILD_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Answers puts that have waited too long. This is a thread of its own, because the maintenance may wait for the same slow disk
 /// as the puts.
@@ -48,16 +48,16 @@ impl TimeoutWork {
 }
 
 impl Work for TimeoutWork {
-    fn step(&mut self, now: Instant) -> Next {
-        let Some(queue) = &self.queue else { return Next::Woken };
+    fn step(&mut self, now: Instant) -> NextStep {
+        let Some(queue) = &self.queue else { return NextStep::OnWake };
         // Messages that their thread wanted to append itself, and has not appended yet.
-        queue.rouse();
+        queue.wake_if_pending();
         let has_grown = std::mem::replace(&mut self.written, self.state.written()) != self.written;
         if self.state.expire(now) || (has_grown && self.state.may_wait()) {
-            return Next::At(now + EXPIRE_INTERVAL);
+            return NextStep::At(now + EXPIRE_INTERVAL);
         }
         let timeout = self.state.config.sync_flush_timeout.min(self.state.config.slave_timeout);
-        Next::At(now + timeout.clamp(EXPIRE_INTERVAL, IDLE_INTERVAL))
+        NextStep::At(now + timeout.clamp(EXPIRE_INTERVAL, IDLE_INTERVAL))
     }
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct MaintenanceWork {
     checkpoint_after: Instant,
     clean_at: Instant,
     /// Absent when the files of all queues were checked.
-    see_at: Option<Instant>,
+    queue_check_at: Option<Instant>,
     /// When the maintenance looks for damaged queues, or goes on to build them again.
     rebuild_at: Instant,
     close_at: Instant,
@@ -90,7 +90,7 @@ impl MaintenanceWork {
             checkpoint_at,
             checkpoint_after: now,
             clean_at: now,
-            see_at: Some(now + SEE_INTERVAL),
+            queue_check_at: Some(now + QUEUE_CHECK_INTERVAL),
             rebuild_at: now,
             close_at,
         }
@@ -98,8 +98,8 @@ impl MaintenanceWork {
 
     fn clean_if_due(&mut self, now: Instant) -> Result<(), StoreError> {
         // A burst can take the rest of a small disk between two periodic checks.
-        let is_called_for = self.state.take_call_for_check() && self.state.dispensable_bytes() > 0;
-        if now < self.clean_at && !is_called_for {
+        let is_requested = self.state.take_check_request() && self.state.reclaimable_bytes() > 0;
+        if now < self.clean_at && !is_requested {
             return Ok(());
         }
         self.clean_at = now + self.state.config.clean_interval;
@@ -111,29 +111,31 @@ impl MaintenanceWork {
             return Ok(());
         }
         self.write_out_at = now + self.state.config.queue_flush_interval;
-        self.maintenance.write_out_from(WRITTEN_TOGETHER)?;
+        self.maintenance.write_out_from(WRITE_OUT_UNITS)?;
         self.state.raise_bounds()?;
         self.maintenance.prepare_segment()
     }
 
     fn checkpoint_if_due(&mut self, now: Instant) -> Result<(), StoreError> {
         let config = &self.state.config;
-        let is_much = now >= self.checkpoint_after && self.maintenance.unchecked() >= config.checkpoint_bytes;
-        if now < self.checkpoint_at && !is_much {
+        let is_over_bytes = now >= self.checkpoint_after
+            && self.maintenance.uncheckpointed_bytes() >= config.checkpoint_bytes;
+        if now < self.checkpoint_at && !is_over_bytes {
             return Ok(());
         }
         let stored = self.maintenance.checkpoint();
         let end = self.state.now();
-        let rest = end.saturating_duration_since(now) * CHECKPOINT_REST;
-        self.checkpoint_after = (end + rest.min(CHECKPOINT_REST_MAX)).max(now + config.queue_flush_interval);
+        let backoff = end.saturating_duration_since(now) * CHECKPOINT_BACKOFF_FACTOR;
+        self.checkpoint_after =
+            (end + backoff.min(CHECKPOINT_BACKOFF_MAX)).max(now + config.queue_flush_interval);
         self.checkpoint_at = now + config.checkpoint_interval;
         stored
     }
 
-    fn see_if_due(&mut self, now: Instant) {
-        if self.see_at.is_some_and(|at| at <= now) {
-            let is_more = self.maintenance.see_some(SEEN_TOGETHER);
-            self.see_at = is_more.then(|| self.state.now() + SEE_INTERVAL);
+    fn check_queues_if_due(&mut self, now: Instant) {
+        if self.queue_check_at.is_some_and(|at| at <= now) {
+            let has_more = self.maintenance.check_queue_batch(CHECK_BATCH_QUEUES);
+            self.queue_check_at = has_more.then(|| self.state.now() + QUEUE_CHECK_INTERVAL);
         }
     }
 
@@ -141,13 +143,13 @@ impl MaintenanceWork {
         if now < self.rebuild_at {
             return;
         }
-        self.rebuild_at = match self.maintenance.rebuild_some() {
-            Ok(true) => self.state.now() + REBUILD_REST,
+        self.rebuild_at = match self.maintenance.rebuild_step() {
+            Ok(true) => self.state.now() + REBUILD_INTERVAL,
             // One wake-up serves both.
             Ok(false) => self.write_out_at,
             Err(error) => {
                 tracing::error!(%error, "failed to rebuild corrupt queues; will retry");
-                self.state.now() + REBUILD_RETRY
+                self.state.now() + REBUILD_RETRY_DELAY
             }
         };
     }
@@ -162,21 +164,21 @@ impl MaintenanceWork {
 
 impl Work for MaintenanceWork {
     /// A step that fails because the disk is full is repeated when it is due again; any other failure is fatal.
-    fn step(&mut self, now: Instant) -> Next {
-        let done = [self.clean_if_due(now), self.write_out_if_due(now), self.checkpoint_if_due(now)];
-        if let Some(error) = done
+    fn step(&mut self, now: Instant) -> NextStep {
+        let results = [self.clean_if_due(now), self.write_out_if_due(now), self.checkpoint_if_due(now)];
+        if let Some(error) = results
             .into_iter()
             .filter_map(Result::err)
             .find(|error| !error.is_full() || planted(Bug::FullDiskEnds))
         {
             self.state.fail(&error);
-            return Next::Done;
+            return NextStep::Done;
         }
         self.close_if_due(now);
-        self.see_if_due(now);
+        self.check_queues_if_due(now);
         self.rebuild_if_due(now);
         let times = [self.write_out_at, self.checkpoint_at, self.clean_at, self.close_at, self.rebuild_at];
         let next = times.into_iter().min().unwrap_or(now);
-        Next::At(self.see_at.map_or(next, |at| at.min(next)))
+        NextStep::At(self.queue_check_at.map_or(next, |at| at.min(next)))
     }
 }

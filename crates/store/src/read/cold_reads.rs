@@ -16,11 +16,11 @@ use crate::state::StoreState;
 pub(super) const GAP_BYTES: u64 = 16 << 10;
 
 /// The disk gets at most so many requests ahead of one reader.
-pub const AHEAD_REQUESTS: usize = 64;
+pub const READ_AHEAD_REQUESTS: usize = 64;
 /// The other limits of what is asked for ahead of one reader.
-const AHEAD_UNITS: usize = 1_024;
-const AHEAD_BYTES: u64 = 4 << 20;
-const AHEAD_PARTS: usize = 16;
+const READ_AHEAD_UNITS: usize = 1_024;
+const READ_AHEAD_BYTES: u64 = 4 << 20;
+const READ_AHEAD_PARTS: usize = 16;
 /// A longer range ends at a multiple of this. Otherwise each pull of a dense backlog would add a request of its own small size.
 const STEP_BYTES: u64 = 128 << 10;
 
@@ -32,25 +32,25 @@ const READERS_MIN: usize = 12;
 /// Readers that are no further apart find each other's parts in the page cache.
 const NEAR_BYTES: u64 = 256 << 20;
 /// Readers and parts are forgotten after about this time.
-const REMEMBERED_FOR: Duration = Duration::from_secs(2);
+const TRACKING_TTL: Duration = Duration::from_secs(2);
 
 /// The recent reads from the disk.
 #[derive(Debug, Default)]
 pub(crate) struct ColdReads {
     /// By a hash of the queue's name.
-    readers: BTreeMap<u64, Reader>,
+    readers: BTreeMap<u64, ColdReader>,
     /// By the number of a page: the first reader with a request that ends in it.
     first_readers: BTreeMap<u64, u64>,
     /// By the number of a part: the pages that lookups have wanted.
     lookups: BTreeMap<u64, BTreeSet<u64>>,
     /// The numbers of the parts that were asked for whole.
-    whole: BTreeSet<u64>,
+    prefetched_parts: BTreeSet<u64>,
     expires_at: Option<Instant>,
 }
 
 /// The reader of a queue.
 #[derive(Debug, Clone, Copy)]
-struct Reader {
+struct ColdReader {
     position: u64,
     requests_per_part: f64,
     seen_at: Instant,
@@ -58,13 +58,13 @@ struct Reader {
 
 impl ColdReads {
     /// How many of a reader's requests reach the disk. The queues of a topic that is written in bursts share their pages.
-    fn count_own(&mut self, name: u64, requests: &[Range<u64>]) -> usize {
+    fn count_unshared(&mut self, name: u64, requests: &[Range<u64>]) -> usize {
         let pages = requests.iter().map(|request| request.end.div_ceil(PAGE_BYTES));
         pages.filter(|page| *self.first_readers.entry(*page).or_insert(name) == name).count()
     }
 
     /// Notes a reader. Returns whether whole parts serve it and those near it sooner than their own requests would.
-    fn add_reader(&mut self, name: u64, reader: Reader) -> bool {
+    fn add_reader(&mut self, name: u64, reader: ColdReader) -> bool {
         self.readers.insert(name, reader);
         let near =
             self.readers.values().filter(|other| other.position.abs_diff(reader.position) <= NEAR_BYTES);
@@ -85,32 +85,32 @@ impl ColdReads {
 
     fn expire(&mut self, now: Instant) {
         if self.expires_at.is_none_or(|at| at <= now) {
-            self.expires_at = Some(now + REMEMBERED_FOR);
-            self.readers.retain(|_, reader| now < reader.seen_at + REMEMBERED_FOR);
+            self.expires_at = Some(now + TRACKING_TTL);
+            self.readers.retain(|_, reader| now < reader.seen_at + TRACKING_TTL);
             self.first_readers.clear();
             self.lookups.clear();
-            self.whole.clear();
+            self.prefetched_parts.clear();
         }
     }
 }
 
 impl StoreState {
     /// Asks for the records of a queue from an offset on. Returns the offset in the middle of them, at which to ask again.
-    pub(super) fn ask_ahead(&self, queue: &ConsumeQueue, from: u64) -> u64 {
+    pub(super) fn read_ahead(&self, queue: &ConsumeQueue, from: u64) -> u64 {
         let mut units = Vec::new();
-        let _met_by_the_read = queue.units(from, AHEAD_UNITS, &mut units);
+        let _reported_by_the_read = queue.units(from, READ_AHEAD_UNITS, &mut units);
         let records = units.iter().take_while(|unit| unit.is_message()).map(ConsumeQueueUnit::range);
         let (requests, mut count) = merge(records);
         if self.has_many_readers(queue, &requests) {
             let part_of = |unit: &ConsumeQueueUnit| unit.physical_offset / PART_BYTES;
             let parts = units[..count].chunk_by(|left, right| part_of(left) == part_of(right));
             count = 0;
-            for units in parts.take(AHEAD_PARTS) {
-                self.ask_whole(part_of(&units[0]));
+            for units in parts.take(READ_AHEAD_PARTS) {
+                self.prefetch_part(part_of(&units[0]));
                 count += units.len();
             }
         } else {
-            requests.into_iter().for_each(|request| self.ask(request));
+            requests.into_iter().for_each(|request| self.prefetch_range(request));
         }
         let (middle, end) = (from + count as u64 / 2, from + count as u64);
         queue.read_ahead_at.store(if end < queue.max_offset() { middle } else { u64::MAX }, Relaxed);
@@ -118,28 +118,28 @@ impl StoreState {
     }
 
     /// Keeps the disk ahead of a consumer that has read these offsets. It may have found all of them in the page cache.
-    pub(super) fn keep_ahead(&self, queue: &ConsumeQueue, read: Range<u64>) {
+    pub(super) fn continue_read_ahead(&self, queue: &ConsumeQueue, read: Range<u64>) {
         if read.contains(&queue.read_ahead_at.load(Relaxed)) {
-            self.ask_ahead(queue, read.end);
+            self.read_ahead(queue, read.end);
         }
     }
 
     /// Asks for records that will be read one by one, if there are several and the first is not in the page cache.
-    pub(crate) fn ask_together(&self, mut records: impl Iterator<Item = Range<u64>>) {
+    pub(crate) fn prefetch_records(&self, mut records: impl Iterator<Item = Range<u64>>) {
         if let (Some(first), Some(second)) = (records.next(), records.next())
             && first.start < self.applied()
             && matches!(self.segments.read_cached(first.start, 1), Ok(None))
         {
             let (requests, _) = merge([first, second].into_iter().chain(records));
-            requests.into_iter().for_each(|request| self.ask(request));
+            requests.into_iter().for_each(|request| self.prefetch_range(request));
         }
     }
 
     /// Notes a lookup that needs the disk.
-    pub(super) fn note_lookup(&self, position: u64) {
+    pub(super) fn record_lookup(&self, position: u64) {
         let is_one_of_many = self.cold_reads.lock().add_lookup(position, self.now());
         if is_one_of_many {
-            self.ask_whole(position / PART_BYTES);
+            self.prefetch_part(position / PART_BYTES);
         }
     }
 
@@ -152,22 +152,22 @@ impl StoreState {
             .fold(u64::from(queue.queue_id()), |hash, byte| runtime::mix(hash) ^ u64::from(byte));
         let (mut reads, seen_at) = (self.cold_reads.lock(), self.now());
         reads.expire(seen_at);
-        let requests_per_part = reads.count_own(name, &requests[1..]) as f64 / parts;
-        reads.add_reader(name, Reader { position: first.start, requests_per_part, seen_at })
+        let requests_per_part = reads.count_unshared(name, &requests[1..]) as f64 / parts;
+        reads.add_reader(name, ColdReader { position: first.start, requests_per_part, seen_at })
     }
 
-    fn ask_whole(&self, part: u64) {
-        let is_new = self.cold_reads.lock().whole.insert(part);
+    fn prefetch_part(&self, part: u64) {
+        let is_new = self.cold_reads.lock().prefetched_parts.insert(part);
         if is_new {
-            self.ask(part * PART_BYTES..(part + 1).saturating_mul(PART_BYTES));
+            self.prefetch_range(part * PART_BYTES..(part + 1).saturating_mul(PART_BYTES));
         }
     }
 
     /// The range may come from a damaged unit, and may reach into the next segment.
-    fn ask(&self, range: Range<u64>) {
+    fn prefetch_range(&self, range: Range<u64>) {
         let (mut from, to) = (range.start, range.end.min(self.applied()));
         while from < to {
-            self.segments.will_read(from, (to - from) as usize);
+            self.segments.advise_will_need(from, (to - from) as usize);
             from = self.segments.segment_start(from) + self.segments.segment_bytes();
         }
     }
@@ -177,13 +177,13 @@ impl StoreState {
 fn merge(records: impl Iterator<Item = Range<u64>>) -> (Vec<Range<u64>>, usize) {
     let (mut requests, mut bytes, mut count) = (Vec::<Range<u64>>::new(), 0, 0);
     for record in records {
-        let is_full = requests.len() == AHEAD_REQUESTS;
+        let is_full = requests.len() == READ_AHEAD_REQUESTS;
         let near = requests
             .last_mut()
             .filter(|last| record.start.checked_sub(last.end).is_some_and(|gap| gap <= GAP_BYTES));
         bytes += record.end - near.as_ref().map_or(record.start, |last| last.end);
         match near {
-            _ if bytes > AHEAD_BYTES => break,
+            _ if bytes > READ_AHEAD_BYTES => break,
             Some(last) => last.end = record.end,
             None if is_full => break,
             None => requests.push(record),
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dense_backlog_is_asked_for_in_large_steps_and_a_sparse_one_by_its_records() {
+    fn a_dense_backlog_is_prefetched_in_large_steps_and_a_sparse_one_by_its_records() {
         let every = |distance: u64| merge((0..1_000).map(|nth| nth * distance..nth * distance + 1_000));
         let (dense, count) = every(1_100);
         assert_eq!((dense.len(), &dense[0], count), (1, &(0..9 * STEP_BYTES), 1_000));
@@ -214,14 +214,15 @@ mod tests {
     #[test]
     fn readers_that_share_their_pages_count_once() {
         let mut reads = ColdReads::default();
-        let mut count =
-            |name, at: u64| reads.count_own(name, &[at, at + PART_BYTES].map(|start| start..start + 200));
+        let mut count = |name, at: u64| {
+            reads.count_unshared(name, &[at, at + PART_BYTES].map(|start| start..start + 200))
+        };
         assert_eq!([count(1, 0), count(2, 200), count(3, PAGE_BYTES), count(1, 0)], [2, 0, 2, 2]);
     }
 
     #[test]
     fn parts_are_read_whole_only_while_many_readers_nearby_want_much_of_them() {
-        let began = Instant::now();
+        let started_at = Instant::now();
         for (others, requests_per_part, position, seconds, is_whole) in [
             (11, 2.0, 0, 0, true),
             (10, 9.0, 0, 0, false),
@@ -230,11 +231,11 @@ mod tests {
             (99, 2.0, 0, 5, false),
         ] {
             let (mut reads, other) =
-                (ColdReads::default(), Reader { position: 0, requests_per_part, seen_at: began });
+                (ColdReads::default(), ColdReader { position: 0, requests_per_part, seen_at: started_at });
             for name in 0..others {
                 reads.add_reader(name, other);
             }
-            let reader = Reader { position, seen_at: began + Duration::from_secs(seconds), ..other };
+            let reader = ColdReader { position, seen_at: started_at + Duration::from_secs(seconds), ..other };
             reads.expire(reader.seen_at);
             assert_eq!(reads.add_reader(others, reader), is_whole, "{others} beside {reader:?}");
         }

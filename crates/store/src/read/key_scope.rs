@@ -29,18 +29,18 @@ impl KeyScope {
 }
 
 /// Applies a scope to the index files, which it sees newest first.
-pub(super) struct FileChoice {
+pub(super) struct FileSelector {
     /// The positions that the chosen files do not cover.
     positions: Range<u64>,
     files_left: u64,
     /// The topic's queues that have messages, if only those count.
-    queues: Option<Vec<QueuePositions>>,
+    queues: Option<Vec<QueueExtent>>,
     has_more: bool,
 }
 
-impl FileChoice {
+impl FileSelector {
     pub(super) fn new(scope: &KeyScope, table: &QueueTable, topic: &str) -> Self {
-        let queues = || table.of_topic(topic).into_iter().filter_map(QueuePositions::of).collect();
+        let queues = || table.topic_queues(topic).into_iter().filter_map(QueueExtent::new).collect();
         Self {
             positions: scope.positions.clone(),
             files_left: scope.files_max.max(1),
@@ -80,14 +80,14 @@ impl FileChoice {
 }
 
 /// Where the messages of one queue are in the log.
-struct QueuePositions {
+struct QueueExtent {
     queue: Arc<ConsumeQueue>,
     /// The positions of its first messages. They are read when they are first needed.
     first: OnceCell<Vec<u64>>,
 }
 
-impl QueuePositions {
-    fn of(queue: Arc<ConsumeQueue>) -> Option<Self> {
+impl QueueExtent {
+    fn new(queue: Arc<ConsumeQueue>) -> Option<Self> {
         (queue.min_offset() < queue.max_offset()).then(|| Self { queue, first: OnceCell::new() })
     }
 

@@ -5,11 +5,11 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::cold_reads::AHEAD_REQUESTS;
-use super::key_scope::{FileChoice, KeyScope};
+use super::cold_reads::READ_AHEAD_REQUESTS;
+use super::key_scope::{FileSelector, KeyScope};
 use super::verified::VerifiedRead;
-use super::verified_queue::{Met, VerifiedQueue};
-use crate::commit_log::{HEAD_BYTES, IndexedProperties, LogReader, Record, store_timestamp};
+use super::verified_queue::{QueueSlot, VerifiedQueue};
+use crate::commit_log::{HEAD_BYTES, IndexedProperties, LogReader, StoredRecord, store_timestamp};
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
 use crate::index::{IndexQuery, KeyHash, TimeSpan};
@@ -18,11 +18,11 @@ use crate::state::StoreState;
 /// At most this many messages are compared in one query: a key that half of all messages have must not stop the broker.
 const COMPARED_MAX: usize = 65_536;
 /// The index has no sizes, so the disk is first asked for so much of each record.
-const GUESSED_BYTES: u64 = 1_536;
+const ESTIMATED_RECORD_BYTES: u64 = 1_536;
 
 /// Which message is meant when several have, or none has, the time asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Boundary {
+pub enum TimeBoundary {
     /// The first message stored at or after the time; the end of the queue when there is none.
     #[default]
     Lower,
@@ -30,7 +30,7 @@ pub enum Boundary {
     Upper,
 }
 
-impl Boundary {
+impl TimeBoundary {
     /// Whether a search for `timestamp` continues behind a message with this time; without one, retention has removed it meanwhile.
     pub(crate) fn is_before(self, stored: Option<i64>, timestamp: i64) -> bool {
         stored.is_none_or(|stored| stored < timestamp || (self == Self::Upper && stored == timestamp))
@@ -50,7 +50,7 @@ impl Boundary {
 #[derive(Debug, Default)]
 pub(crate) struct FirstMessage {
     log_start: u64,
-    looked_to: u64,
+    scanned_to: u64,
     stored_at: Option<i64>,
 }
 
@@ -72,15 +72,15 @@ pub struct KeyQuery<'a> {
 impl KeyQuery<'_> {
     /// The hash of topic and key.
     pub fn hash(&self) -> u64 {
-        KeyHash::of_topic(self.topic).of_key(self.key)
+        KeyHash::for_topic(self.topic).hash_key(self.key)
     }
 
     /// Whether the message itself has topic, key and time of the query.
     pub fn matches(&self, message: &[u8]) -> bool {
-        Record::parse(message).is_some_and(|record| {
+        StoredRecord::parse(message).is_some_and(|record| {
             record.topic == self.topic.as_bytes()
                 && (self.begin..=self.end).contains(&record.store_timestamp)
-                && IndexedProperties::of(record.properties).has_key(self.key)
+                && IndexedProperties::parse(record.properties).has_key(self.key)
         })
     }
 }
@@ -121,8 +121,8 @@ impl StoreState {
         unit: ConsumeQueueUnit,
     ) -> Result<Option<Bytes>, StoreError> {
         match VerifiedQueue::new(self, queue, VerifiedRead::new(self)).message(offset, &[unit])? {
-            Met::Message(message) => Ok(Some(message)),
-            Met::Gone { .. } => Ok(None),
+            QueueSlot::Message(message) => Ok(Some(message)),
+            QueueSlot::Missing { .. } => Ok(None),
         }
     }
 
@@ -146,18 +146,21 @@ impl StoreState {
     fn search_time(&self, queue: &ConsumeQueue, from: u64) -> Result<(u64, Option<i64>), StoreError> {
         let (mut offset, mut unit) = (from, self.unit(queue, from)?);
         if unit.is_none() {
-            offset = queue.behind_hole(from)?;
+            offset = queue.skip_hole(from)?;
             unit = self.unit(queue, offset)?;
         }
         let Some(unit) = unit else { return Ok((offset, None)) };
         let stored = self.time_of(self.message_of(queue, offset, unit)?, unit.physical_offset)?;
-        Ok((offset, stored.map(|stored| self.set_backs.read().search_time(unit.physical_offset, stored))))
+        Ok((
+            offset,
+            stored.map(|stored| self.clock_rollbacks.read().search_time(unit.physical_offset, stored)),
+        ))
     }
 
     /// The time that a search uses for the message at a position of the log.
     pub(crate) fn search_time_at(&self, position: u64) -> Result<Option<i64>, StoreError> {
         let stored = self.time_of(self.message_at(position)?, position)?;
-        Ok(stored.map(|stored| self.set_backs.read().search_time(position, stored)))
+        Ok(stored.map(|stored| self.clock_rollbacks.read().search_time(position, stored)))
     }
 
     /// The store time of the log's first kept message.
@@ -165,15 +168,15 @@ impl StoreState {
         let (start, end) = (self.segments.start(), self.applied());
         let mut first = self.first_message.lock();
         if first.log_start != start {
-            *first = FirstMessage { log_start: start, looked_to: start, stored_at: None };
+            *first = FirstMessage { log_start: start, scanned_to: start, stored_at: None };
         }
-        if first.stored_at.is_none() && first.looked_to < end {
-            let mut reader = LogReader::new(&self.segments, first.looked_to, end).over_damage();
+        if first.stored_at.is_none() && first.scanned_to < end {
+            let mut reader = LogReader::new(&self.segments, first.scanned_to, end).skip_corrupt();
             reader.walk(&mut |message| {
                 first.stored_at = Some(message.store_timestamp);
                 Ok(false)
             })?;
-            first.looked_to = reader.position();
+            first.scanned_to = reader.position();
         }
         Ok(first.stored_at)
     }
@@ -183,7 +186,7 @@ impl StoreState {
         &self,
         queue: &ConsumeQueue,
         timestamp: i64,
-        boundary: Boundary,
+        boundary: TimeBoundary,
     ) -> Result<u64, StoreError> {
         let (mut high, mut low) = (queue.max_offset(), queue.min_offset());
         while low < high {
@@ -206,25 +209,25 @@ impl StoreState {
         sent_to: Option<KeyHash>,
         scope: &KeyScope,
     ) -> Result<KeyResult, StoreError> {
-        let mut files = FileChoice::new(scope, &self.queues, query.topic);
+        let mut files = FileSelector::new(scope, &self.queues, query.topic);
         let Some(index) = self.index.as_ref().filter(|_| !files.is_empty()) else {
             return Ok(KeyResult::default());
         };
         let (mut messages, mut candidates, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
         let mut compared = Ok(());
         let times = TimeSpan { first: query.begin, last: query.end };
-        let wanted = IndexQuery { hash: query.hash(), sent_to, times, before: scope.positions.end };
-        index.find(wanted, &mut |file| files.choose(file), &mut |position| {
+        let index_query = IndexQuery { hash: query.hash(), sent_to, times, before: scope.positions.end };
+        index.find(index_query, &mut |file| files.choose(file), &mut |position| {
             if messages.len() >= query.count_max || seen.len() >= COMPARED_MAX {
                 return ControlFlow::Break(());
             }
             candidates.extend(seen.insert(position).then_some(position));
-            if candidates.len() == AHEAD_REQUESTS.min(query.count_max - messages.len()) {
+            if candidates.len() == READ_AHEAD_REQUESTS.min(query.count_max - messages.len()) {
                 compared = self.matching(query, &candidates).map(|found| messages.extend(found));
                 candidates.clear();
             }
-            let wants_more = compared.is_ok() && messages.len() < query.count_max;
-            if wants_more { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            let needs_more = compared.is_ok() && messages.len() < query.count_max;
+            if needs_more { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         compared?;
         messages.extend(self.matching(query, &candidates)?);
@@ -234,7 +237,7 @@ impl StoreState {
 
     /// Those of the messages at these positions that a query wants.
     fn matching(&self, query: &KeyQuery<'_>, positions: &[u64]) -> Result<Vec<Bytes>, StoreError> {
-        self.ask_together(positions.iter().map(|at| *at..at.saturating_add(GUESSED_BYTES)));
+        self.prefetch_records(positions.iter().map(|at| *at..at.saturating_add(ESTIMATED_RECORD_BYTES)));
         let mut messages = Vec::new();
         for position in positions {
             messages.extend(self.message_at(*position)?.filter(|message| query.matches(message)));
@@ -252,7 +255,7 @@ impl StoreState {
             return Ok(None);
         }
         match queue.unit(offset)? {
-            Some(unit) if unit.is_blank() => Err(queue.damaged()),
+            Some(unit) if unit.is_blank() => Err(queue.mark_corrupt()),
             unit => Ok(unit.filter(ConsumeQueueUnit::is_message)),
         }
     }

@@ -3,9 +3,9 @@
 pub(crate) mod cold_reads;
 pub(crate) mod key_scope;
 pub(crate) mod light_reader;
+mod logical_offsets;
 pub(crate) mod lookup;
 mod properties_filter;
-mod queue_offsets;
 mod queue_reader;
 pub(crate) mod request;
 pub(crate) mod verified;

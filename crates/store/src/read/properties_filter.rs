@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::request::PropertiesFilter;
 use super::verified::VerifiedRead;
-use super::verified_queue::{Met, VerifiedQueue};
+use super::verified_queue::{QueueSlot, VerifiedQueue};
 use crate::commit_log::{QueuedUnit, properties_of};
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, WORD_MESSAGES};
 use crate::error::StoreError;
@@ -14,29 +14,31 @@ use crate::state::StoreState;
 
 /// Runs the filter on messages that share a word of its bitmap, unless the bitmap has the results: a bit for each, the first one's is
 /// the lowest. `None` unless all of them can be read. `era` was taken before the units were read.
-pub(super) fn ask(
-    (filter, era): (&Arc<dyn PropertiesFilter>, u64),
+pub(super) fn evaluate_filter(
+    (filter, generation): (&Arc<dyn PropertiesFilter>, u64),
     read: &mut VerifiedQueue<'_>,
     offset: u64,
     units: &[ConsumeQueueUnit],
 ) -> Option<u64> {
     let (queue, count, name) = (read.queue, units.len(), filter.name()?);
-    let known = queue.filter_bitmaps().passed(name, era, offset, count);
-    if known.is_some() || !units.iter().all(ConsumeQueueUnit::is_message) {
-        return known;
+    let cached = queue.filter_bitmaps().lookup(name, generation, offset, count);
+    if cached.is_some() || !units.iter().all(ConsumeQueueUnit::is_message) {
+        return cached;
     }
-    let mut passed = 0;
+    let mut matched = 0;
     for nth in 0..count {
-        let Ok(Met::Message(message)) = read.message(offset + nth as u64, &units[nth..]) else { return None };
-        passed |= u64::from(filter.is_wanted(properties_of(&message)?)) << nth;
+        let Ok(QueueSlot::Message(message)) = read.message(offset + nth as u64, &units[nth..]) else {
+            return None;
+        };
+        matched |= u64::from(filter.matches(properties_of(&message)?)) << nth;
     }
-    queue.filter_bitmaps().note(name, era, offset, count, passed);
-    Some(passed)
+    queue.filter_bitmaps().record(name, generation, offset, count, matched);
+    Some(matched)
 }
 
 impl StoreState {
     /// Runs the filters of live consumers on messages that have just arrived, as soon as these fill a word.
-    pub(crate) fn ask_live_filters(&self, queue: &ConsumeQueue, arrived: &[QueuedUnit]) {
+    pub(crate) fn evaluate_live_filters(&self, queue: &ConsumeQueue, arrived: &[QueuedUnit]) {
         let (Some(first), Some(last)) = (arrived.first(), arrived.last()) else { return };
         let words = first.offset / WORD_MESSAGES..(last.offset + 1) / WORD_MESSAGES;
         if words.is_empty() || !queue.has_filters() {
@@ -44,7 +46,7 @@ impl StoreState {
         }
         let mut read = VerifiedQueue::new(self, queue, VerifiedRead::for_consumer(self, self.now()));
         for offset in words.map(|word| word * WORD_MESSAGES) {
-            if let Err(error) = ask_about_word(&mut read, offset) {
+            if let Err(error) = evaluate_word(&mut read, offset) {
                 // A consumer that reads these messages runs the filter again, and gets the error.
                 tracing::debug!(%error, topic = %queue.topic(), offset, "failed to evaluate filters on new messages");
             }
@@ -52,10 +54,10 @@ impl StoreState {
     }
 }
 
-fn ask_about_word(read: &mut VerifiedQueue<'_>, offset: u64) -> Result<(), StoreError> {
-    let (filters, era) = {
+fn evaluate_word(read: &mut VerifiedQueue<'_>, offset: u64) -> Result<(), StoreError> {
+    let (filters, generation) = {
         let filter_bitmaps = read.queue.filter_bitmaps();
-        (filter_bitmaps.unasked(offset), filter_bitmaps.era())
+        (filter_bitmaps.unevaluated(offset), filter_bitmaps.generation())
     };
     if filters.is_empty() {
         return Ok(());
@@ -67,7 +69,7 @@ fn ask_about_word(read: &mut VerifiedQueue<'_>, offset: u64) -> Result<(), Store
         return Ok(());
     }
     for filter in &filters {
-        ask((filter, era), read, offset, &units);
+        evaluate_filter((filter, generation), read, offset, &units);
     }
     Ok(())
 }

@@ -8,11 +8,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use protocol::topic;
 
-use super::properties_filter::ask;
+use super::properties_filter::evaluate_filter;
 use super::request::{GetStatus, ReadRequest, ReadResult};
 use super::verified::VerifiedRead;
-use super::verified_queue::{Met, VerifiedQueue};
-use crate::commit_log::{Record, properties_of};
+use super::verified_queue::{QueueSlot, VerifiedQueue};
+use crate::commit_log::{StoredRecord, properties_of};
 use crate::config::ReadLimits;
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, UNIT_BYTES, WORD_MESSAGES};
 use crate::error::StoreError;
@@ -25,10 +25,14 @@ impl StoreState {
         request: &ReadRequest<'_>,
         limits: &ReadLimits,
     ) -> Result<ReadResult, StoreError> {
-        let began = self.now();
+        let started_at = self.now();
         // The broker copies the messages of its own topics.
-        let result = self.read_at(request, limits, began, topic::is_internal(request.topic))?;
-        self.counters.read(result.count, result.bytes, self.now().saturating_duration_since(began));
+        let result = self.read_at(request, limits, started_at, topic::is_internal(request.topic))?;
+        self.counters.record_read(
+            result.count,
+            result.bytes,
+            self.now().saturating_duration_since(started_at),
+        );
         Ok(result)
     }
 
@@ -42,22 +46,22 @@ impl StoreState {
         &self,
         request: &ReadRequest<'_>,
         limits: &ReadLimits,
-        began: Instant,
+        started_at: Instant,
         is_copied: bool,
     ) -> Result<ReadResult, StoreError> {
         match self.queues.find(request.topic, request.queue_id) {
-            None => Ok(ReadResult::nothing(GetStatus::NoMatchedLogicQueue, 0, 0, 0)),
-            Some(queue) => match self.read_queue(&queue, request, limits, began, is_copied) {
+            None => Ok(ReadResult::empty(GetStatus::NoMatchedLogicQueue, 0, 0, 0)),
+            Some(queue) => match self.read_queue(&queue, request, limits, started_at, is_copied) {
                 // The queue's files were removed during the read.
                 Err(_) if queue.is_deleted() => {
-                    Ok(ReadResult::nothing(GetStatus::NoMatchedLogicQueue, 0, 0, 0))
+                    Ok(ReadResult::empty(GetStatus::NoMatchedLogicQueue, 0, 0, 0))
                 }
                 Err(_) if request.queue_offset < queue.min_offset() => {
                     let (min, max) = (queue.min_offset(), queue.max_offset());
-                    Ok(ReadResult::nothing(GetStatus::OffsetTooSmall, min, min, max))
+                    Ok(ReadResult::empty(GetStatus::OffsetTooSmall, min, min, max))
                 }
                 // A file of the queue was removed.
-                Err(error) if error.is_not_found() => Err(queue.damaged()),
+                Err(error) if error.is_not_found() => Err(queue.mark_corrupt()),
                 other => other,
             },
         }
@@ -72,37 +76,37 @@ impl StoreState {
         is_copied: bool,
     ) -> Result<ReadResult, StoreError> {
         if let Some(filter) = request.properties {
-            queue.want_filter(filter, now);
+            queue.register_filter(filter, now);
         }
         // The end is read first: retention moves the beginning up meanwhile, and no offset must look both kept and beyond the end.
         let (max, min) = (queue.max_offset(), queue.min_offset());
         let offset = request.queue_offset;
         if queue.is_lost(offset) {
-            return Ok(ReadResult::nothing(GetStatus::OffsetOverflowOne, offset, min, max));
+            return Ok(ReadResult::empty(GetStatus::OffsetOverflowOne, offset, min, max));
         } else if max == 0 {
-            return Ok(ReadResult::nothing(GetStatus::NoMessageInQueue, 0, min, max));
+            return Ok(ReadResult::empty(GetStatus::NoMessageInQueue, 0, min, max));
         } else if offset < min {
-            return Ok(ReadResult::nothing(GetStatus::OffsetTooSmall, min, min, max));
+            return Ok(ReadResult::empty(GetStatus::OffsetTooSmall, min, min, max));
         } else if offset >= max {
             // The consumer waits at the end from now on.
-            self.will_show(queue, max, queue.log_end())?;
-            return Ok(if offset == max || self.is_in_coming_gap(queue, offset) {
-                ReadResult::nothing(GetStatus::OffsetOverflowOne, offset, min, max)
+            self.before_expose(queue, max, queue.log_end())?;
+            return Ok(if offset == max || self.is_in_pending_gap(queue, offset) {
+                ReadResult::empty(GetStatus::OffsetOverflowOne, offset, min, max)
             } else {
-                ReadResult::nothing(GetStatus::OffsetOverflowBadly, max, min, max)
+                ReadResult::empty(GetStatus::OffsetOverflowBadly, max, min, max)
             });
         }
         let read = if is_copied { VerifiedRead::new(self) } else { VerifiedRead::for_consumer(self, now) };
         let read = VerifiedQueue::new(self, queue, read);
-        let (found, shown_end) = Gathering::new(self, limits, request, read).gather(min, max)?;
-        self.keep_ahead(queue, offset..found.next_begin_offset);
-        self.will_show(queue, found.next_begin_offset, shown_end)?;
+        let (found, exposed_end) = QueueScan::new(self, limits, request, read).run(min, max)?;
+        self.continue_read_ahead(queue, offset..found.next_begin_offset);
+        self.before_expose(queue, found.next_begin_offset, exposed_end)?;
         Ok(found)
     }
 }
 
 /// One read under way.
-struct Gathering<'a> {
+struct QueueScan<'a> {
     limits: &'a ReadLimits,
     request: &'a ReadRequest<'a>,
     read: VerifiedQueue<'a>,
@@ -113,7 +117,7 @@ struct Gathering<'a> {
     count: usize,
     bytes: usize,
     /// Where in the log the last message of the result ends.
-    shown_end: u64,
+    exposed_end: u64,
     /// The last message that was considered, whether it passed the filters or not.
     last_physical: Option<u64>,
     /// A delayed message was not due. None behind it is delivered now, whatever its unit says.
@@ -122,7 +126,7 @@ struct Gathering<'a> {
     status: GetStatus,
 }
 
-impl<'a> Gathering<'a> {
+impl<'a> QueueScan<'a> {
     fn new(
         state: &StoreState,
         limits: &'a ReadLimits,
@@ -139,7 +143,7 @@ impl<'a> Gathering<'a> {
             slices: Vec::new(),
             count: 0,
             bytes: 0,
-            shown_end: 0,
+            exposed_end: 0,
             last_physical: None,
             is_blocked: false,
             status: GetStatus::NoMatchedMessage,
@@ -147,7 +151,7 @@ impl<'a> Gathering<'a> {
     }
 
     /// Returns the result, and where in the log its last message ends.
-    fn gather(mut self, min: u64, max: u64) -> Result<(ReadResult, u64), StoreError> {
+    fn run(mut self, min: u64, max: u64) -> Result<(ReadResult, u64), StoreError> {
         let queue = self.read.queue;
         let scan_max = (self.limits.scan_bytes / UNIT_BYTES as usize)
             .max(self.request.count_max.min(self.limits.count_max));
@@ -158,22 +162,24 @@ impl<'a> Gathering<'a> {
         'scan: while at < end && self.count < self.count_max {
             units.clear();
             // Without a filter no more units are needed than messages are wanted.
-            let wanted = if has_filter {
+            let batch_len = if has_filter {
                 WORD_MESSAGES - at % WORD_MESSAGES
             } else {
                 (self.count_max - self.count) as u64
             };
-            let asked = self.request.properties.map(|filter| (filter, queue.filter_bitmaps().era()));
-            self.read.units(at, (end - at).min(wanted) as usize, &mut units)?;
+            let filter_key =
+                self.request.properties.map(|filter| (filter, queue.filter_bitmaps().generation()));
+            self.read.units(at, (end - at).min(batch_len) as usize, &mut units)?;
             if units.is_empty() {
                 // A file is too short, unless retention has removed it meanwhile.
                 if self.count == 0 && (queue.min_offset()..queue.written_to()).contains(&at) {
-                    return Err(queue.damaged());
+                    return Err(queue.mark_corrupt());
                 }
                 self.status = GetStatus::OffsetFoundNull;
                 break;
             }
-            let passed = asked.and_then(|asked| ask(asked, &mut self.read, at, &units));
+            let matched =
+                filter_key.and_then(|filter_key| evaluate_filter(filter_key, &mut self.read, at, &units));
             for (nth, unit) in units.iter().enumerate() {
                 if self.is_full(unit) {
                     break 'scan;
@@ -181,11 +187,11 @@ impl<'a> Gathering<'a> {
                 if unit.is_hole() {
                     // Offsets without messages are skipped at once, however many there are.
                     self.status = GetStatus::MessageWasRemoving;
-                    at = queue.behind_hole(at)?.min(max);
+                    at = queue.skip_hole(at)?.min(max);
                     end = max.min(at.saturating_add(scan_max as u64));
                     continue 'scan;
                 }
-                match self.consider(at, &units[nth..], passed.map(|passed| passed >> nth & 1 == 1)) {
+                match self.visit(at, &units[nth..], matched.map(|matched| matched >> nth & 1 == 1)) {
                     Ok(next) if next == at + 1 => at = next,
                     Ok(next) => {
                         at = next.min(max);
@@ -208,7 +214,7 @@ impl<'a> Gathering<'a> {
             bytes: self.bytes,
             is_slow: left > self.limits.memory_span,
         };
-        Ok((found, self.shown_end))
+        Ok((found, self.exposed_end))
     }
 
     /// Whether the message would be one too many. The first always fits.
@@ -232,36 +238,35 @@ impl<'a> Gathering<'a> {
 
     /// Adds the message at an offset if the filters want it, and returns the next offset. `has_passed` is the result of the filter on
     /// properties, if that is known.
-    fn consider(
+    fn visit(
         &mut self,
         offset: u64,
         units: &[ConsumeQueueUnit],
-        has_passed: Option<bool>,
+        has_matched: Option<bool>,
     ) -> Result<u64, StoreError> {
         let unit = &units[0];
         if unit.is_blank() {
-            return Err(self.read.queue.damaged());
+            return Err(self.read.queue.mark_corrupt());
         }
         self.last_physical = Some(unit.physical_offset);
-        let has_tag = self.request.tags.is_none_or(|is_wanted| is_wanted(unit.tags_code));
-        let is_refused = !has_tag && (self.is_blocked || self.read.is_tag_certain(offset, units));
+        let has_tag = self.request.tags.is_none_or(|is_match| is_match(unit.tags_code));
+        let is_filtered_out = !has_tag && (self.is_blocked || self.read.is_tag_certain(offset, units));
         self.is_blocked |= !has_tag && self.read.queue.is_schedule();
-        if is_refused || has_passed == Some(false) {
+        if is_filtered_out || has_matched == Some(false) {
             return Ok(offset + 1);
         }
         let message = match self.read.message(offset, units)? {
-            Met::Message(message) => message,
-            Met::Gone { next } => {
+            QueueSlot::Message(message) => message,
+            QueueSlot::Missing { next } => {
                 self.status = GetStatus::MessageWasRemoving;
                 return Ok(next);
             }
         };
-        let has_tag = has_tag || self.has_wanted_tag(&message);
-        let filter = self.request.properties.filter(|_| has_passed.is_none());
-        if has_tag
-            && filter.is_none_or(|filter| filter.is_wanted(properties_of(&message).unwrap_or_default()))
+        let has_tag = has_tag || self.matches_tag(&message);
+        let filter = self.request.properties.filter(|_| has_matched.is_none());
+        if has_tag && filter.is_none_or(|filter| filter.matches(properties_of(&message).unwrap_or_default()))
         {
-            (self.count, self.bytes, self.shown_end) =
+            (self.count, self.bytes, self.exposed_end) =
                 (self.count + 1, self.bytes + message.len(), unit.end());
             self.read.read.append(&mut self.slices, message);
         }
@@ -269,8 +274,8 @@ impl<'a> Gathering<'a> {
     }
 
     /// Whether the message's own tags are wanted, whatever its unit says.
-    fn has_wanted_tag(&self, message: &[u8]) -> bool {
+    fn matches_tag(&self, message: &[u8]) -> bool {
         let tags = self.request.tags.filter(|_| !self.read.queue.is_schedule());
-        tags.zip(Record::parse(message)).is_some_and(|(is_wanted, record)| is_wanted(record.tags_code()))
+        tags.zip(StoredRecord::parse(message)).is_some_and(|(is_match, record)| is_match(record.tags_code()))
     }
 }

@@ -11,7 +11,7 @@ pub type TagsFilter<'a> = dyn Fn(i64) -> bool + 'a;
 /// Which messages are wanted, by their properties.
 pub trait PropertiesFilter: fmt::Debug + Send + Sync {
     /// Whether a message with this properties text is wanted.
-    fn is_wanted(&self, properties: &[u8]) -> bool;
+    fn matches(&self, properties: &[u8]) -> bool;
 
     /// Names the filter, if the properties alone decide. The store shares the results among all filters of the same name, and
     /// runs the filter on new messages when they arrive.
@@ -112,12 +112,7 @@ pub struct ReadResult {
 
 impl ReadResult {
     /// A result without messages.
-    pub(crate) fn nothing(
-        status: GetStatus,
-        next_begin_offset: u64,
-        min_offset: u64,
-        max_offset: u64,
-    ) -> Self {
+    pub(crate) fn empty(status: GetStatus, next_begin_offset: u64, min_offset: u64, max_offset: u64) -> Self {
         let slices = Vec::new();
         Self { status, next_begin_offset, min_offset, max_offset, slices, count: 0, bytes: 0, is_slow: false }
     }

@@ -14,14 +14,15 @@ use protocol::message::{RecordHead, physical_offset, record_head};
 
 use super::cold_reads::GAP_BYTES;
 use crate::commit_log::{
-    Around, Entry, HEAD_BYTES, PAGE_BYTES, RECORD_BYTES_MAX, Record, give_up_entry, set_physical_offset,
+    Enclosing, HEAD_BYTES, PAGE_BYTES, RECORD_BYTES_MAX, StoredRecord, VerifiedEntry, handle_corrupt_entry,
+    set_physical_offset,
 };
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
 use crate::state::StoreState;
 
 /// Consumers get a message without a check while it is younger than this, and no further from the end of the log.
-const FRESH_FOR: Duration = Duration::from_millis(250);
+const FRESH_TTL: Duration = Duration::from_millis(250);
 const FRESH_BYTES: u64 = 64 << 20;
 
 /// The most bytes of neighbouring records that are fetched together.
@@ -36,25 +37,25 @@ impl RecentEnds {
     fn fresh_from(&mut self, now: Instant, end: u64) -> u64 {
         let age = |at: Instant| now.saturating_duration_since(at);
         let [older, newer] = &mut self.0;
-        if newer.is_none_or(|(at, _)| age(at) >= FRESH_FOR / 2) {
+        if newer.is_none_or(|(at, _)| age(at) >= FRESH_TTL / 2) {
             *older = newer.replace((now, end));
         }
-        let recent = self.0.into_iter().flatten().find(|(at, _)| age(*at) < FRESH_FOR);
+        let recent = self.0.into_iter().flatten().find(|(at, _)| age(*at) < FRESH_TTL);
         recent.map_or(end, |(_, end)| end).max(end.saturating_sub(FRESH_BYTES))
     }
 }
 
 /// What the log has where a reader expects a record.
 #[derive(Debug)]
-pub(super) enum Finding<'b> {
+pub(super) enum RecordCheck<'b> {
     /// The record, and its entry or its pages vouch for it.
-    Sound(Record<'b>),
+    Intact(StoredRecord<'b>),
     /// A record whose own fields show no damage.
-    Plausible(Record<'b>),
+    Plausible(StoredRecord<'b>),
     /// The log is sound there, and has no such record.
-    Stray,
+    Absent,
     /// No sound record: it is damaged, or there never was one.
-    Unsound,
+    Corrupt,
 }
 
 /// One read of some messages, in the order of the log.
@@ -66,13 +67,13 @@ pub(crate) struct VerifiedRead<'a> {
     /// The bytes that were fetched last, and where they begin.
     fetched: (u64, Bytes),
     /// Whether they came from the disk, and match the checksums of their pages.
-    has_sound_pages: bool,
+    has_intact_pages: bool,
     /// The queue that is read in its order, and the offset of the record that is fetched next.
-    pub(super) place: Option<(&'a ConsumeQueue, u64)>,
+    pub(super) cursor: Option<(&'a ConsumeQueue, u64)>,
     /// Before this offset, the disk need not be asked for more of that queue's records.
-    asked_to: u64,
+    read_ahead_to: u64,
     /// What lies around the record that was examined last.
-    around: Option<Around>,
+    enclosing: Option<Enclosing>,
 }
 
 impl<'a> VerifiedRead<'a> {
@@ -82,10 +83,10 @@ impl<'a> VerifiedRead<'a> {
             state,
             fresh_from: u64::MAX,
             fetched: (0, Bytes::new()),
-            has_sound_pages: false,
-            place: None,
-            asked_to: 0,
-            around: None,
+            has_intact_pages: false,
+            cursor: None,
+            read_ahead_to: 0,
+            enclosing: None,
         }
     }
 
@@ -103,7 +104,7 @@ impl<'a> VerifiedRead<'a> {
 
     /// The message of a unit that has a checksum of its own; `None` if it has expired, or is damaged beyond repair.
     pub(super) fn message_of(&mut self, unit: &ConsumeQueueUnit) -> Result<Option<Bytes>, StoreError> {
-        let read = self.read_of(unit);
+        let read = self.read_unit(unit);
         self.unless_expired(unit.physical_offset, read)
     }
 
@@ -129,57 +130,57 @@ impl<'a> VerifiedRead<'a> {
         };
         let bytes = self.fetch(position, len, &[])?;
         if planted(Bug::CopyUnverified) {
-            return Ok(bytes.filter(|bytes| Record::parse(bytes).is_some()));
+            return Ok(bytes.filter(|bytes| StoredRecord::parse(bytes).is_some()));
         }
         // A body in sound pages may look like a record.
-        self.has_sound_pages = self.has_sound_pages
+        self.has_intact_pages = self.has_intact_pages
             && bytes
                 .as_deref()
-                .and_then(Record::parse)
+                .and_then(StoredRecord::parse)
                 .is_some_and(|record| self.unit_of(position, &record).is_some());
-        match self.examine(position, len, bytes.as_deref())? {
-            Finding::Sound(_) => return Ok(bytes),
-            Finding::Plausible(record) if self.fits_its_unit(position, &record) => {
+        match self.verify(position, len, bytes.as_deref())? {
+            RecordCheck::Intact(_) => return Ok(bytes),
+            RecordCheck::Plausible(record) if self.matches_unit(position, &record) => {
                 return Ok(bytes.map(|bytes| with_position(bytes, position)));
             }
-            Finding::Stray => return Ok(None),
-            Finding::Plausible(_) | Finding::Unsound => {}
+            RecordCheck::Absent => return Ok(None),
+            RecordCheck::Plausible(_) | RecordCheck::Corrupt => {}
         }
         // A body that looks like a record does not bear its own position.
         if head.is_none_or(|head| physical_offset(&head) == Some(position)) {
-            self.give_up(position, bytes.is_some())?;
+            self.handle_corrupt(position, bytes.is_some())?;
         }
         Ok(None)
     }
 
     /// Whether a classic record agrees with its unit, which has a second copy of its position and of its tags.
-    fn fits_its_unit(&self, position: u64, record: &Record<'_>) -> bool {
+    fn matches_unit(&self, position: u64, record: &StoredRecord<'_>) -> bool {
         match self.unit_of(position, record) {
-            Some(unit) => !record.has_damaged_tags(unit.tags_code),
+            Some(unit) => !record.has_corrupt_tags(unit.tags_code),
             None => record.physical_offset == position,
         }
     }
 
     /// The unit that names the record at a position.
-    fn unit_of(&self, position: u64, record: &Record<'_>) -> Option<ConsumeQueueUnit> {
+    fn unit_of(&self, position: u64, record: &StoredRecord<'_>) -> Option<ConsumeQueueUnit> {
         let queue = self.state.queues.find(record.topic_text(), record.queue_id);
         let queue = queue.filter(|queue| record.queue_offset >= queue.min_offset());
         let unit = queue.and_then(|queue| queue.unit(record.queue_offset).ok()?);
         unit.filter(|unit| unit.is_message() && unit.physical_offset == position)
     }
 
-    fn read_of(&mut self, unit: &ConsumeQueueUnit) -> Result<Option<Bytes>, StoreError> {
+    fn read_unit(&mut self, unit: &ConsumeQueueUnit) -> Result<Option<Bytes>, StoreError> {
         let (position, len) = (unit.physical_offset, unit.bytes as usize);
         let bytes = self.fetch(position, len, &[])?;
         if bytes.is_some() && self.is_fresh(position) {
             return Ok(bytes);
         }
-        match self.examine(position, len, bytes.as_deref())? {
-            Finding::Sound(_) => Ok(bytes),
-            Finding::Plausible(record) if !record.has_damaged_tags(unit.tags_code) => {
+        match self.verify(position, len, bytes.as_deref())? {
+            RecordCheck::Intact(_) => Ok(bytes),
+            RecordCheck::Plausible(record) if !record.has_corrupt_tags(unit.tags_code) => {
                 Ok(bytes.map(|bytes| with_position(bytes, position)))
             }
-            _ => self.give_up(position, bytes.is_some()).map(|()| None),
+            _ => self.handle_corrupt(position, bytes.is_some()).map(|()| None),
         }
     }
 
@@ -229,16 +230,16 @@ impl<'a> VerifiedRead<'a> {
     fn load(&mut self, from: u64, to: u64) -> Result<(u64, Bytes), DiskError> {
         let (state, len) = (self.state, (to - from) as usize);
         let segments = &*state.segments;
-        self.has_sound_pages = false;
+        self.has_intact_pages = false;
         if self.is_fresh(from) {
             return Ok((from, segments.read(from, len)?));
         } else if let Some(bytes) = segments.read_cached(from, len)? {
             return Ok((from, bytes));
         }
-        match self.place {
-            Some((_, offset)) if offset < self.asked_to => {}
-            Some((queue, offset)) => self.asked_to = state.ask_ahead(queue, offset),
-            None => state.note_lookup(from),
+        match self.cursor {
+            Some((_, offset)) if offset < self.read_ahead_to => {}
+            Some((queue, offset)) => self.read_ahead_to = state.read_ahead(queue, offset),
+            None => state.record_lookup(from),
         }
         let start = segments.segment_start(from);
         let from = start.max(from / PAGE_BYTES * PAGE_BYTES);
@@ -248,8 +249,8 @@ impl<'a> VerifiedRead<'a> {
             .min(start + segments.segment_bytes())
             .min(state.applied())
             .max(to);
-        let pages = segments.read_exactly(from, (to - from) as usize)?;
-        self.has_sound_pages = !segments.is_only_copy() && state.page_checksums.vouch_for(from, &pages);
+        let pages = segments.read_exact(from, (to - from) as usize)?;
+        self.has_intact_pages = !segments.is_only_copy() && state.page_checksums.verify(from, &pages);
         Ok((from, pages))
     }
 
@@ -280,42 +281,43 @@ impl<'a> VerifiedRead<'a> {
 
     /// Checks the `len` bytes just fetched at a position, which are absent if the disk cannot read them. Fails at a damaged entry that
     /// another replica has.
-    pub(super) fn examine<'b>(
+    pub(super) fn verify<'b>(
         &mut self,
         position: u64,
         len: usize,
         bytes: Option<&'b [u8]>,
-    ) -> Result<Finding<'b>, StoreError> {
+    ) -> Result<RecordCheck<'b>, StoreError> {
         let segments = &*self.state.segments;
-        let record = bytes.and_then(Record::parse).filter(|record| record.bytes.len() == len);
+        let record = bytes.and_then(StoredRecord::parse).filter(|record| record.bytes.len() == len);
         if let Some(record) = record
-            && (planted(Bug::ReadUnverified) || (self.has_sound_pages && record.physical_offset == position))
+            && (planted(Bug::ReadUnverified) || (self.has_intact_pages && record.physical_offset == position))
         {
-            return Ok(Finding::Sound(record));
+            return Ok(RecordCheck::Intact(record));
         }
-        let has_it = |entry: &Arc<Entry>| entry.has(position, len);
-        if !matches!(&self.around, Some(Around::Noted(entry) | Around::Verified(entry)) if has_it(entry)) {
-            self.around = Some(self.state.entries.around(segments, position, len)?);
+        let has_record = |entry: &Arc<VerifiedEntry>| entry.has_record(position, len);
+        if !matches!(&self.enclosing, Some(Enclosing::Cached(entry) | Enclosing::Verified(entry)) if has_record(entry))
+        {
+            self.enclosing = Some(self.state.entry_verifier.find_enclosing(segments, position, len)?);
         }
-        match (&self.around, record) {
-            (Some(Around::Filler), _) => return Ok(Finding::Stray),
-            (Some(Around::Verified(entry)), _) if !has_it(entry) => return Ok(Finding::Stray),
-            (Some(Around::Verified(_)), Some(record)) => return Ok(Finding::Sound(record)),
-            (Some(Around::Noted(entry)), Some(record)) if entry.vouches_for(position, record.bytes) => {
-                return Ok(Finding::Sound(record));
+        match (&self.enclosing, record) {
+            (Some(Enclosing::Filler), _) => return Ok(RecordCheck::Absent),
+            (Some(Enclosing::Verified(entry)), _) if !has_record(entry) => return Ok(RecordCheck::Absent),
+            (Some(Enclosing::Verified(_)), Some(record)) => return Ok(RecordCheck::Intact(record)),
+            (Some(Enclosing::Cached(entry)), Some(record)) if entry.verifies(position, record.bytes) => {
+                return Ok(RecordCheck::Intact(record));
             }
-            (Some(Around::Verified(_) | Around::Noted(_)), _) => {
-                return give_up_entry(segments, position).map(|()| Finding::Unsound);
+            (Some(Enclosing::Verified(_) | Enclosing::Cached(_)), _) => {
+                return handle_corrupt_entry(segments, position).map(|()| RecordCheck::Corrupt);
             }
-            (Some(Around::Damage(from)), _) => give_up_entry(segments, *from)?,
-            (Some(Around::Classic) | None, _) => {}
+            (Some(Enclosing::Corrupt(from)), _) => handle_corrupt_entry(segments, *from)?,
+            (Some(Enclosing::Classic) | None, _) => {}
         }
-        let record = record.filter(|record| record.is_near(position) && record.is_sound());
-        Ok(record.map_or(Finding::Unsound, Finding::Plausible))
+        let record = record.filter(|record| record.is_within_one_bit(position) && record.is_intact());
+        Ok(record.map_or(RecordCheck::Corrupt, RecordCheck::Plausible))
     }
 
     /// Called at a damaged record. Fails if another replica can repair it. Otherwise the message is lost.
-    pub(super) fn give_up(&self, position: u64, is_readable: bool) -> Result<(), StoreError> {
+    pub(super) fn handle_corrupt(&self, position: u64, is_readable: bool) -> Result<(), StoreError> {
         let segments = &self.state.segments;
         if segments.request_repair(position) {
             return Err(StoreError::RepairPending { position });
@@ -325,7 +327,7 @@ impl<'a> VerifiedRead<'a> {
             tracing::error!(position, "skipping a corrupt message. Check this disk");
         } else if !segments.is_only_copy() {
             // The owner of the log replaces what its disk cannot read.
-            return Err(StoreError::RecordDamaged { position });
+            return Err(StoreError::RecordCorrupt { position });
         } else if self.state.unreadable_file.swap(file, Ordering::Relaxed) != file {
             tracing::error!(position, "skipping messages that cannot be read. Check this disk");
         }
@@ -339,9 +341,9 @@ pub(super) fn with_position(record: Bytes, position: u64) -> Bytes {
     if physical_offset(&record) == Some(position) {
         return record;
     }
-    let mut placed = BytesMut::from(&record[..]);
-    set_physical_offset(&mut placed, position);
-    placed.freeze()
+    let mut patched = BytesMut::from(&record[..]);
+    set_physical_offset(&mut patched, position);
+    patched.freeze()
 }
 
 #[cfg(test)]
@@ -350,7 +352,7 @@ mod tests {
 
     #[test]
     fn only_what_was_written_a_moment_ago_and_near_the_end_is_fresh() {
-        let (mut ends, began) = (RecentEnds::default(), Instant::now());
+        let (mut ends, started_at) = (RecentEnds::default(), Instant::now());
         let far = 1 << 30;
         for (ms, end, fresh_from) in [
             (0, 100, 100),
@@ -360,7 +362,7 @@ mod tests {
             (3_000, 500, 500),
             (3_001, far, far - FRESH_BYTES),
         ] {
-            assert_eq!(ends.fresh_from(began + Duration::from_millis(ms), end), fresh_from, "{ms} ms");
+            assert_eq!(ends.fresh_from(started_at + Duration::from_millis(ms), end), fresh_from, "{ms} ms");
         }
     }
 }

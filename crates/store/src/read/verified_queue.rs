@@ -10,9 +10,9 @@ use bytes::Bytes;
 use disk::{Bug, planted};
 use protocol::message::{FILLER_BYTES_MIN, RecordHead, record_head};
 
-use super::queue_offsets::with_places;
-use super::verified::{Finding, VerifiedRead, with_position};
-use crate::commit_log::{IndexedProperties, LogReader, RECORD_BYTES_MAX, Record};
+use super::logical_offsets::with_logical_offsets;
+use super::verified::{RecordCheck, VerifiedRead, with_position};
+use crate::commit_log::{IndexedProperties, LogReader, RECORD_BYTES_MAX, StoredRecord};
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
 use crate::state::StoreState;
@@ -20,17 +20,17 @@ use crate::state::StoreState;
 /// How far from the position in the consume queue the log is searched for a message.
 const SEARCHED_BYTES: u64 = 8 << 20;
 /// A due time may differ from its record's by so much, because the two were read from different clocks.
-const DUE_WITHIN_MS: u64 = 1_000;
+const DUE_TOLERANCE_MS: u64 = 1_000;
 /// So much of the next record is loaded while one is checked. The processor foresees the rest of a longer one.
 const PREFETCHED_BYTES: usize = 4 << 10;
 
 /// What a read finds at an offset.
 #[derive(Debug)]
-pub(super) enum Met {
+pub(super) enum QueueSlot {
     /// The message, which bears that offset.
     Message(Bytes),
     /// It has expired, or is lost. The queue goes on at `next`.
-    Gone { next: u64 },
+    Missing { next: u64 },
 }
 
 /// One read of some messages of a queue.
@@ -58,21 +58,25 @@ impl<'a> VerifiedQueue<'a> {
         out: &mut Vec<ConsumeQueueUnit>,
     ) -> Result<(), StoreError> {
         self.queue.units(offset, count, out)?;
-        self.read.place = Some((self.queue, offset));
+        self.read.cursor = Some((self.queue, offset));
         self.in_memory_from = self.queue.written_to();
         Ok(())
     }
 
     /// The message at an offset.
-    pub(super) fn message(&mut self, offset: u64, units: &[ConsumeQueueUnit]) -> Result<Met, StoreError> {
+    pub(super) fn message(
+        &mut self,
+        offset: u64,
+        units: &[ConsumeQueueUnit],
+    ) -> Result<QueueSlot, StoreError> {
         match self.read_message(offset, units) {
             Err(_) if units[0].physical_offset < self.state.segments.start() => {
                 if offset < self.in_memory_from {
                     self.check_position(offset, &units[0])?;
                 }
-                Ok(Met::Gone { next: offset + 1 })
+                Ok(QueueSlot::Missing { next: offset + 1 })
             }
-            Err(error) if error.is_out_of_range() => Err(self.queue.damaged()),
+            Err(error) if error.is_out_of_range() => Err(self.queue.mark_corrupt()),
             read => read,
         }
     }
@@ -83,8 +87,10 @@ impl<'a> VerifiedQueue<'a> {
             return true;
         }
         let bytes = self.fetch(offset, units).ok().flatten();
-        bytes.as_deref().and_then(Record::parse).is_some_and(|record| {
-            record.queue_offset == offset && self.is_of_queue(&record) && self.has_tags(&record, &units[0])
+        bytes.as_deref().and_then(StoredRecord::parse).is_some_and(|record| {
+            record.queue_offset == offset
+                && self.belongs_to_queue(&record)
+                && self.has_tags(&record, &units[0])
         })
     }
 
@@ -93,38 +99,40 @@ impl<'a> VerifiedQueue<'a> {
         // A queue is extended a moment before the log counts as applied.
         let is_beyond = unit.end() > self.state.applied() && unit.end() > self.queue.log_end();
         if is_beyond || u64::from(unit.bytes) > RECORD_BYTES_MAX {
-            return Err(self.queue.damaged());
+            return Err(self.queue.mark_corrupt());
         }
-        self.read.place = self.read.place.map(|(queue, _)| (queue, offset));
+        self.read.cursor = self.read.cursor.map(|(queue, _)| (queue, offset));
         self.read.fetch(unit.physical_offset, unit.bytes as usize, &units[1..])
     }
 
-    fn read_message(&mut self, offset: u64, units: &[ConsumeQueueUnit]) -> Result<Met, StoreError> {
+    fn read_message(&mut self, offset: u64, units: &[ConsumeQueueUnit]) -> Result<QueueSlot, StoreError> {
         let (unit, position) = (&units[0], units[0].physical_offset);
-        let is_known = offset >= self.in_memory_from.max(self.queue.known_from());
+        let is_trusted = offset >= self.in_memory_from.max(self.queue.trusted_from());
         let bytes = match self.fetch(offset, units)? {
-            Some(bytes) if is_known && self.read.is_fresh(position) => return Ok(Met::Message(bytes)),
+            Some(bytes) if is_trusted && self.read.is_fresh(position) => {
+                return Ok(QueueSlot::Message(bytes));
+            }
             bytes => bytes,
         };
         // A checksum waits for memory longer than it computes.
         if let Some(next) = units.get(1) {
             self.read.prefetch(next, PREFETCHED_BYTES);
         }
-        let record = match self.read.examine(position, unit.bytes as usize, bytes.as_deref())? {
-            Finding::Sound(record) if self.is_of_queue(&record) => record,
-            Finding::Sound(_) | Finding::Stray => return Err(self.queue.damaged()),
-            Finding::Plausible(record)
-                if self.is_of_queue(&record) && !record.has_damaged_tags(unit.tags_code) =>
+        let record = match self.read.verify(position, unit.bytes as usize, bytes.as_deref())? {
+            RecordCheck::Intact(record) if self.belongs_to_queue(&record) => record,
+            RecordCheck::Intact(_) | RecordCheck::Absent => return Err(self.queue.mark_corrupt()),
+            RecordCheck::Plausible(record)
+                if self.belongs_to_queue(&record) && !record.has_corrupt_tags(unit.tags_code) =>
             {
                 record
             }
-            Finding::Plausible(_) | Finding::Unsound => {
-                return self.pass_damage(offset, unit, bytes.is_some());
+            RecordCheck::Plausible(_) | RecordCheck::Corrupt => {
+                return self.skip_corrupt(offset, unit, bytes.is_some());
             }
         };
         // The unit of a delayed message has its due time, and nothing else does.
         if self.queue.is_schedule() && !self.has_tags(&record, unit) {
-            return Err(self.queue.damaged());
+            return Err(self.queue.mark_corrupt());
         }
         // A log may give offsets out twice, but the unit may also name another message of its queue.
         let shift = record.queue_offset.wrapping_sub(offset);
@@ -133,92 +141,101 @@ impl<'a> VerifiedQueue<'a> {
             self.check_order(offset, unit, record.queue_offset)?;
         }
         let bytes = with_position(bytes.unwrap_or_default(), position);
-        Ok(Met::Message(if shift == 0 { bytes } else { with_places(bytes, offset) }))
+        Ok(QueueSlot::Message(if shift == 0 { bytes } else { with_logical_offsets(bytes, offset) }))
     }
 
-    fn is_of_queue(&self, record: &Record<'_>) -> bool {
+    fn belongs_to_queue(&self, record: &StoredRecord<'_>) -> bool {
         record.queue_id == self.queue.queue_id() && record.topic == self.queue.topic().as_bytes()
     }
 
-    fn has_tags(&self, record: &Record<'_>, unit: &ConsumeQueueUnit) -> bool {
+    fn has_tags(&self, record: &StoredRecord<'_>, unit: &ConsumeQueueUnit) -> bool {
         let (is_schedule, levels) = (self.queue.is_schedule(), &self.state.config.delay_levels);
-        let properties = IndexedProperties::of(record.properties);
+        let properties = IndexedProperties::parse(record.properties);
         let difference =
             (properties.tags_code(is_schedule, record.store_timestamp, levels) ^ unit.tags_code) as u64;
         // The delay levels may have changed since, by whole seconds: that is never one bit.
-        difference == 0 || (is_schedule && (difference < DUE_WITHIN_MS || !difference.is_power_of_two()))
+        difference == 0 || (is_schedule && (difference < DUE_TOLERANCE_MS || !difference.is_power_of_two()))
     }
 
     /// Fails if a unit is not between its neighbours, or if its message lies where one other bit of its position says. Returns the
     /// visible part of the log between the neighbours.
     fn check_position(&self, offset: u64, unit: &ConsumeQueueUnit) -> Result<Range<u64>, StoreError> {
-        let (room, segments) = (self.queue.room_at(offset)?, &self.state.segments);
-        let room = room.start.max(segments.start())..room.end.min(self.state.applied());
-        let is_there = |position: u64| {
+        let (bounds, segments) = (self.queue.neighbour_bounds(offset)?, &self.state.segments);
+        let bounds = bounds.start.max(segments.start())..bounds.end.min(self.state.applied());
+        let has_message_at = |position: u64| {
             let bytes = segments.read(position, unit.bytes as usize).ok();
-            bytes.as_deref().and_then(Record::parse).is_some_and(|record| {
+            bytes.as_deref().and_then(StoredRecord::parse).is_some_and(|record| {
                 (record.physical_offset, record.queue_offset) == (position, offset)
-                    && self.is_of_queue(&record)
+                    && self.belongs_to_queue(&record)
             })
         };
         let near = (0..u64::BITS).map(|bit| unit.physical_offset ^ 1 << bit);
-        if near.filter(|position| room.contains(position)).any(is_there) {
-            return Err(self.queue.damaged());
+        if near.filter(|position| bounds.contains(position)).any(has_message_at) {
+            return Err(self.queue.mark_corrupt());
         }
-        Ok(room)
+        Ok(bounds)
     }
 
     /// Fails if a unit is out of order with the one at the offset that its record bears. A sector that the disk has misplaced is in
     /// order with its neighbours.
-    fn check_order(&self, offset: u64, unit: &ConsumeQueueUnit, borne: u64) -> Result<(), StoreError> {
-        let other = if borne < self.queue.min_offset() { None } else { self.queue.unit(borne)? };
+    fn check_order(
+        &self,
+        offset: u64,
+        unit: &ConsumeQueueUnit,
+        stored_offset: u64,
+    ) -> Result<(), StoreError> {
+        let other =
+            if stored_offset < self.queue.min_offset() { None } else { self.queue.unit(stored_offset)? };
         let is_in_order = |other: ConsumeQueueUnit| {
             other.is_hole()
                 || (other.is_message()
-                    && other.physical_offset.cmp(&unit.physical_offset) == borne.cmp(&offset))
+                    && other.physical_offset.cmp(&unit.physical_offset) == stored_offset.cmp(&offset))
         };
-        if other.is_none_or(is_in_order) { Ok(()) } else { Err(self.queue.damaged()) }
+        if other.is_none_or(is_in_order) { Ok(()) } else { Err(self.queue.mark_corrupt()) }
     }
 
     /// Goes on behind a record that is damaged, unless the log has the message nearby and only the unit is wrong.
-    fn pass_damage(
+    fn skip_corrupt(
         &self,
         offset: u64,
         unit: &ConsumeQueueUnit,
         is_readable: bool,
-    ) -> Result<Met, StoreError> {
-        let (room, position) = (self.check_position(offset, unit)?, unit.physical_offset);
+    ) -> Result<QueueSlot, StoreError> {
+        let (bounds, position) = (self.check_position(offset, unit)?, unit.physical_offset);
         if !is_readable {
             // A search would wait for each bad sector.
-            return self.read.give_up(position, false).map(|()| Met::Gone { next: offset + 1 });
+            return self
+                .read
+                .handle_corrupt(position, false)
+                .map(|()| QueueSlot::Missing { next: offset + 1 });
         }
-        let from = room.start.max(position.saturating_sub(SEARCHED_BYTES));
-        let to = room.end.min(unit.end().saturating_add(SEARCHED_BYTES));
+        let from = bounds.start.max(position.saturating_sub(SEARCHED_BYTES));
+        let to = bounds.end.min(unit.end().saturating_add(SEARCHED_BYTES));
         let mut is_elsewhere = false;
-        LogReader::new(&self.state.segments, from, to).over_damage().walk(&mut |record| {
+        LogReader::new(&self.state.segments, from, to).skip_corrupt().walk(&mut |record| {
             let is_named = record.physical_offset == position && record.bytes.len() == unit.bytes as usize;
-            is_elsewhere = !is_named && self.is_of_queue(record);
+            is_elsewhere = !is_named && self.belongs_to_queue(record);
             Ok(!is_elsewhere)
         })?;
         if is_elsewhere {
-            return Err(self.queue.damaged());
+            return Err(self.queue.mark_corrupt());
         }
-        self.read.give_up(position, true)?;
-        let next = self.queue.first_at(self.sound_behind(position)?)?.max(offset + 1);
+        self.read.handle_corrupt(position, true)?;
+        let next = self.queue.first_offset_at(self.next_intact_after(position)?)?.max(offset + 1);
         let (topic, queue_id) = (self.queue.topic(), self.queue.queue_id());
         tracing::error!(%topic, queue_id, from = offset, to = next, "skipping corrupt messages");
-        Ok(Met::Gone { next })
+        Ok(QueueSlot::Missing { next })
     }
 
     /// Where the next sound message behind a damaged one begins.
-    fn sound_behind(&self, position: u64) -> Result<u64, StoreError> {
+    fn next_intact_after(&self, position: u64) -> Result<u64, StoreError> {
         let segments = &self.state.segments;
         let start = segments.segment_start(position);
         let head = segments.salvage(start, FILLER_BYTES_MIN)?;
         let is_lost = matches!(record_head(&head), RecordHead::Filler { len } if u64::from(len) == segments.segment_bytes());
         let from = if is_lost { start + segments.segment_bytes() } else { position };
         let mut next = self.state.applied();
-        LogReader::new(segments, from, next).over_damage().walk(&mut |record| {
+        LogReader::new(segments, from, next).skip_corrupt().walk(&mut |record| {
             next = record.physical_offset;
             Ok(false)
         })?;

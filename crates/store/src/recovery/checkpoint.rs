@@ -7,41 +7,41 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use disk::{Disk, bak_path, read_whole, replace_file};
+use disk::{Disk, bak_path, read_file, replace_file};
 
-use crate::commit_log::store_times::{SET_BACKS_MAX, SetBack, SetBacks};
+use crate::commit_log::store_times::{ClockRollback, ClockRollbacks, ROLLBACKS_MAX};
 use crate::error::StoreError;
-use crate::index::IndexMark;
+use crate::index::IndexCheckpoint;
 
 /// Source: RocketMQ 5.3.3 `StoreCheckpoint`, one page.
 const CHECKPOINT_BYTES: usize = 4096;
 /// Five longs.
 const JAVA_BYTES: usize = 40;
 /// Where our mark begins, far behind what a later RocketMQ may add.
-const MARK_AT: usize = 2048;
+const EXTENSION_AT: usize = 2048;
 /// "TRIREME" and the version of the mark.
-const MARK_MAGIC: [u8; 8] = *b"TRIREME2";
+const EXTENSION_MAGIC: [u8; 8] = *b"TRIREME2";
 /// Magic, position, last record, start of the log, count of queues, checksum of the queues' ends, two checksums and the length of
 /// the index, flags, count of places where the clock was set back.
-const MARK_HEAD_BYTES: usize = 10 * 8;
+const EXTENSION_HEAD_BYTES: usize = 10 * 8;
 /// Each of these places: position and time.
-const SET_BACK_BYTES: usize = 2 * 8;
+const ROLLBACK_BYTES: usize = 2 * 8;
 const CRC_BYTES: usize = 4;
-const MARK_BYTES_MAX: usize = MARK_HEAD_BYTES + SET_BACKS_MAX * SET_BACK_BYTES + CRC_BYTES;
-const _: () = assert!(MARK_AT + MARK_BYTES_MAX <= CHECKPOINT_BYTES, "the mark fits into the page");
+const EXTENSION_BYTES_MAX: usize = EXTENSION_HEAD_BYTES + ROLLBACKS_MAX * ROLLBACK_BYTES + CRC_BYTES;
+const _: () = assert!(EXTENSION_AT + EXTENSION_BYTES_MAX <= CHECKPOINT_BYTES, "the mark fits into the page");
 /// The flag of a log that a Raft group wrote.
-const FLAG_OF_GROUP: u64 = 1;
+const FLAG_RAFT_LOG: u64 = 1;
 /// The flag of queues that have to be built again.
-const FLAG_DAMAGED: u64 = 2;
+const FLAG_CORRUPT: u64 = 2;
 /// The flag of a store that was closed.
 const FLAG_CLOSED: u64 = 4;
-/// The flag of a checkpoint that buffers units of queues. It comes with `FLAG_DAMAGED`: a version that does not know these units builds
+/// The flag of a checkpoint that buffers units of queues. It comes with `FLAG_CORRUPT`: a version that does not know these units builds
 /// the queues again.
 const FLAG_BUFFERS_UNITS: u64 = 8;
 /// The flag of a store that has light queues, or had some.
 const FLAG_HAS_LIGHT: u64 = 16;
 /// The flag of a log whose messages of light queues are all indexed. A release without light queues drops it.
-const FLAG_KNOWS_LIGHT: u64 = 32;
+const FLAG_LIGHT_INDEXED: u64 = 32;
 
 /// What a checkpoint says.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -61,20 +61,20 @@ pub(crate) struct Checkpoint {
     /// If that file buffers units that the queues' files lack: the store time of the oldest of their messages.
     pub(crate) buffered_since: Option<i64>,
     /// What the index had on the disk.
-    pub(crate) index: IndexMark,
+    pub(crate) index: IndexCheckpoint,
     /// Whether the log holds entries of a Raft group.
-    pub(crate) is_of_group: bool,
+    pub(crate) is_raft_log: bool,
     /// Whether the queues have to be built again. No checkpoint says so any more; those of older versions may.
-    pub(crate) is_damaged: bool,
+    pub(crate) is_corrupt: bool,
     /// Whether the store was closed with this checkpoint, and no queue has leftovers of a crash. The file `abort` says the first
     /// too, but files get lost.
     pub(crate) is_closed: bool,
     /// Whether the directory of the light queues must be there.
     pub(crate) has_light: bool,
     /// Whether the light queues have all messages of the log. An earlier release may have copied or passed some.
-    pub(crate) knows_light: bool,
+    pub(crate) is_light_indexed: bool,
     /// Where store times go back before that position.
-    pub(crate) set_backs: SetBacks,
+    pub(crate) clock_rollbacks: ClockRollbacks,
 }
 
 impl Checkpoint {
@@ -83,21 +83,21 @@ impl Checkpoint {
         let timestamp = self.timestamp.to_be_bytes();
         let position = self.position.unwrap_or_default();
         // physicMsgTimestamp, logicsMsgTimestamp, indexMsgTimestamp, masterFlushedOffset, confirmPhyOffset
-        let of_queues = self.buffered_since.map_or(timestamp, i64::to_be_bytes);
-        let java = [timestamp, of_queues, timestamp, [0; 8], position.to_be_bytes()].concat();
+        let queues_time = self.buffered_since.map_or(timestamp, i64::to_be_bytes);
+        let java = [timestamp, queues_time, timestamp, [0; 8], position.to_be_bytes()].concat();
         bytes[..JAVA_BYTES].copy_from_slice(&java);
         if self.position.is_some() {
             let flag = |is_set, flag| if is_set { flag } else { 0 };
-            let flags = flag(self.is_of_group, FLAG_OF_GROUP)
-                | flag(self.is_damaged, FLAG_DAMAGED)
+            let flags = flag(self.is_raft_log, FLAG_RAFT_LOG)
+                | flag(self.is_corrupt, FLAG_CORRUPT)
                 | flag(self.is_closed, FLAG_CLOSED)
                 | flag(self.has_light, FLAG_HAS_LIGHT)
-                | flag(self.knows_light, FLAG_KNOWS_LIGHT)
-                | flag(self.buffered_since.is_some(), FLAG_BUFFERS_UNITS | FLAG_DAMAGED);
-            let set_backs: Vec<SetBack> = self.set_backs.before(position).collect();
-            let mut mark = MARK_MAGIC.to_vec();
-            let (queue_ends, count) = (u64::from(self.queue_ends), set_backs.len() as u64);
-            let IndexMark { sealed_crc, run_len, run_crc } = self.index;
+                | flag(self.is_light_indexed, FLAG_LIGHT_INDEXED)
+                | flag(self.buffered_since.is_some(), FLAG_BUFFERS_UNITS | FLAG_CORRUPT);
+            let clock_rollbacks: Vec<ClockRollback> = self.clock_rollbacks.before(position).collect();
+            let mut extension = EXTENSION_MAGIC.to_vec();
+            let (queue_ends, count) = (u64::from(self.queue_ends), clock_rollbacks.len() as u64);
+            let IndexCheckpoint { sealed_crc, run_len, run_crc } = self.index;
             let index_crcs = u64::from(sealed_crc) << 32 | u64::from(run_crc);
             let (log_start, queues) = (self.log_start, self.queues);
             let numbers = [
@@ -112,15 +112,15 @@ impl Checkpoint {
                 count,
             ];
             for number in numbers {
-                mark.extend_from_slice(&number.to_be_bytes());
+                extension.extend_from_slice(&number.to_be_bytes());
             }
-            for SetBack { position, time } in set_backs {
-                mark.extend_from_slice(&position.to_be_bytes());
-                mark.extend_from_slice(&time.to_be_bytes());
+            for ClockRollback { position, time } in clock_rollbacks {
+                extension.extend_from_slice(&position.to_be_bytes());
+                extension.extend_from_slice(&time.to_be_bytes());
             }
-            let crc = mark_crc(&java, &mark);
-            mark.extend_from_slice(&crc.to_be_bytes());
-            bytes[MARK_AT..MARK_AT + mark.len()].copy_from_slice(&mark);
+            let crc = extension_crc(&java, &extension);
+            extension.extend_from_slice(&crc.to_be_bytes());
+            bytes[EXTENSION_AT..EXTENSION_AT + extension.len()].copy_from_slice(&extension);
         }
         bytes
     }
@@ -128,25 +128,27 @@ impl Checkpoint {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let long = |at: usize| Some(i64::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
         // The index has a time of its own, but our index is not Java's: queues and log decide.
-        let (of_log, of_queues) = (long(0)?.max(0), long(8)?.max(0));
-        let of_java = || Self { timestamp: of_log.min(of_queues), ..Self::default() };
-        Some(Self::decode_mark(bytes, of_log, of_queues).unwrap_or_else(of_java))
+        let (log_time, queues_time) = (long(0)?.max(0), long(8)?.max(0));
+        let from_java = || Self { timestamp: log_time.min(queues_time), ..Self::default() };
+        Some(Self::decode_extension(bytes, log_time, queues_time).unwrap_or_else(from_java))
     }
 
     /// Reads our own mark; `None` when there is none, or when a Java broker has changed its numbers since.
-    fn decode_mark(bytes: &[u8], timestamp: i64, of_queues: i64) -> Option<Self> {
-        let mark = bytes.get(MARK_AT..)?.strip_prefix(&MARK_MAGIC)?;
-        let (numbers, rest) = mark.split_at_checked(MARK_HEAD_BYTES - MARK_MAGIC.len())?;
+    fn decode_extension(bytes: &[u8], timestamp: i64, queues_time: i64) -> Option<Self> {
+        let extension = bytes.get(EXTENSION_AT..)?.strip_prefix(&EXTENSION_MAGIC)?;
+        let (numbers, rest) = extension.split_at_checked(EXTENSION_HEAD_BYTES - EXTENSION_MAGIC.len())?;
         let number = |at: usize| u64::from_be_bytes(std::array::from_fn(|byte| numbers[at * 8 + byte]));
-        let count = usize::try_from(number(8)).ok().filter(|count| *count <= SET_BACKS_MAX)?;
-        let (places, rest) = rest.split_at_checked(count * SET_BACK_BYTES)?;
-        let len = MARK_HEAD_BYTES + places.len();
-        if !rest.starts_with(&mark_crc(&bytes[..JAVA_BYTES], &bytes[MARK_AT..MARK_AT + len]).to_be_bytes()) {
+        let count = usize::try_from(number(8)).ok().filter(|count| *count <= ROLLBACKS_MAX)?;
+        let (entries, rest) = rest.split_at_checked(count * ROLLBACK_BYTES)?;
+        let len = EXTENSION_HEAD_BYTES + entries.len();
+        if !rest.starts_with(
+            &extension_crc(&bytes[..JAVA_BYTES], &bytes[EXTENSION_AT..EXTENSION_AT + len]).to_be_bytes(),
+        ) {
             return None;
         }
-        let set_backs = places.as_chunks::<SET_BACK_BYTES>().0.iter().map(|place| {
-            let both = u128::from_be_bytes(*place);
-            SetBack { position: (both >> 64) as u64, time: both as i64 }
+        let clock_rollbacks = entries.as_chunks::<ROLLBACK_BYTES>().0.iter().map(|entry| {
+            let both = u128::from_be_bytes(*entry);
+            ClockRollback { position: (both >> 64) as u64, time: both as i64 }
         });
         let buffers_units = number(7) & FLAG_BUFFERS_UNITS != 0;
         Some(Self {
@@ -156,27 +158,27 @@ impl Checkpoint {
             log_start: number(2),
             queues: number(3),
             queue_ends: number(4) as u32,
-            buffered_since: buffers_units.then_some(of_queues),
-            index: IndexMark {
+            buffered_since: buffers_units.then_some(queues_time),
+            index: IndexCheckpoint {
                 sealed_crc: (number(5) >> 32) as u32,
                 run_len: number(6),
                 run_crc: number(5) as u32,
             },
-            is_of_group: number(7) & FLAG_OF_GROUP != 0,
-            is_damaged: number(7) & FLAG_DAMAGED != 0 && !buffers_units,
+            is_raft_log: number(7) & FLAG_RAFT_LOG != 0,
+            is_corrupt: number(7) & FLAG_CORRUPT != 0 && !buffers_units,
             is_closed: number(7) & FLAG_CLOSED != 0,
             has_light: number(7) & FLAG_HAS_LIGHT != 0,
-            knows_light: number(7) & FLAG_KNOWS_LIGHT != 0,
-            set_backs: SetBacks::new(set_backs),
+            is_light_indexed: number(7) & FLAG_LIGHT_INDEXED != 0,
+            clock_rollbacks: ClockRollbacks::new(clock_rollbacks),
         })
     }
 }
 
 /// The mark's checksum covers Java's numbers too.
-fn mark_crc(java: &[u8], mark: &[u8]) -> u32 {
+fn extension_crc(java: &[u8], extension: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(java);
-    hasher.update(mark);
+    hasher.update(extension);
     hasher.finalize()
 }
 
@@ -196,7 +198,7 @@ impl CheckpointFile {
     /// both, everything is read from the log.
     pub(crate) fn load(&self) -> Result<Checkpoint, StoreError> {
         for path in [&self.path, &bak_path(&self.path)] {
-            let content = read_whole(&*self.disk, path)?;
+            let content = read_file(&*self.disk, path)?;
             if let Some(checkpoint) = content.as_deref().and_then(Checkpoint::decode) {
                 return Ok(checkpoint);
             }
@@ -216,8 +218,8 @@ mod tests {
 
     use super::*;
 
-    fn ours() -> Checkpoint {
-        let places = [(100, 5), (9_000, 7)].map(|(position, time)| SetBack { position, time });
+    fn sample() -> Checkpoint {
+        let entries = [(100, 5), (9_000, 7)].map(|(position, time)| ClockRollback { position, time });
         Checkpoint {
             timestamp: 1_700_000_000_000,
             position: Some(12_345),
@@ -226,19 +228,19 @@ mod tests {
             queues: 3,
             queue_ends: 77,
             buffered_since: None,
-            index: IndexMark { sealed_crc: 1, run_len: 2, run_crc: 3 },
-            is_of_group: true,
-            is_damaged: false,
+            index: IndexCheckpoint { sealed_crc: 1, run_len: 2, run_crc: 3 },
+            is_raft_log: true,
+            is_corrupt: false,
             has_light: true,
-            knows_light: true,
+            is_light_indexed: true,
             is_closed: true,
-            set_backs: SetBacks::new(places),
+            clock_rollbacks: ClockRollbacks::new(entries),
         }
     }
 
     #[test]
     fn a_checkpoint_has_rocketmqs_layout() {
-        let bytes = ours().encode();
+        let bytes = sample().encode();
         assert_eq!(bytes.len(), 4096);
         for at in [0, 8, 16] {
             assert_eq!(bytes[at..at + 8], 1_700_000_000_000u64.to_be_bytes());
@@ -251,22 +253,22 @@ mod tests {
         let disk = MemDisk::new();
         let file = CheckpointFile::new(Arc::new(disk), Path::new("/"));
         assert_eq!(file.load().unwrap(), Checkpoint::default());
-        file.store(&ours()).unwrap();
-        assert_eq!(file.load().unwrap(), ours());
+        file.store(&sample()).unwrap();
+        assert_eq!(file.load().unwrap(), sample());
     }
 
     #[test]
-    fn a_java_broker_begins_before_the_units_that_a_checkpoint_buffers() {
-        let buffering = Checkpoint { buffered_since: Some(1_600_000_000_000), ..ours() };
+    fn a_java_broker_starts_before_the_units_that_a_checkpoint_buffers() {
+        let buffering = Checkpoint { buffered_since: Some(1_600_000_000_000), ..sample() };
         let mut bytes = buffering.encode();
         assert_eq!(Checkpoint::decode(&bytes), Some(buffering));
-        bytes[MARK_AT..].fill(0);
+        bytes[EXTENSION_AT..].fill(0);
         assert_eq!(Checkpoint::decode(&bytes).unwrap().timestamp, 1_600_000_000_000);
     }
 
     #[test]
     fn our_position_does_not_count_once_a_java_broker_wrote() {
-        let mut bytes = ours().encode();
+        let mut bytes = sample().encode();
         bytes[7] ^= 1;
         let read = Checkpoint::decode(&bytes).unwrap();
         assert_eq!(read.position, None);
@@ -281,12 +283,14 @@ mod tests {
 
     #[test]
     fn a_torn_or_short_checkpoint_says_nothing_wrong() {
-        let whole = ours().encode();
+        let whole = sample().encode();
         for len in 0..whole.len() {
             let read = Checkpoint::decode(&whole[..len]).unwrap_or_default();
-            assert!(read.position.is_none() || read == ours(), "{len} bytes");
+            assert!(read.position.is_none() || read == sample(), "{len} bytes");
         }
-        for at in (0..40).chain(MARK_AT..MARK_AT + MARK_HEAD_BYTES + 2 * SET_BACK_BYTES + CRC_BYTES) {
+        for at in
+            (0..40).chain(EXTENSION_AT..EXTENSION_AT + EXTENSION_HEAD_BYTES + 2 * ROLLBACK_BYTES + CRC_BYTES)
+        {
             let mut bytes = whole.clone();
             bytes[at] ^= 0x10;
             assert_eq!(Checkpoint::decode(&bytes).unwrap().position, None, "byte {at}");

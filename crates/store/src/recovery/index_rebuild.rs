@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use runtime::{Next, Work};
+use runtime::{NextStep, Work};
 
-use crate::commit_log::{IndexedProperties, LogReader, Record};
+use crate::commit_log::{IndexedProperties, LogReader, StoredRecord};
 use crate::error::StoreError;
-use crate::index::{Entry, KeyHash, TimeSpan};
+use crate::index::{IndexEntry, KeyHash, TimeSpan};
 use crate::state::StoreState;
 
 /// How much of the log is read at once, and how long the disk is left to other work then: at most 400 MiB a second.
 const STEP_BYTES: u64 = 8 << 20;
-const REST: Duration = Duration::from_millis(20);
+const STEP_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause while another replica repairs the log, or the disk is full.
-const BLOCKED_REST: Duration = Duration::from_secs(1);
+const BLOCKED_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The work.
 pub(crate) struct IndexRebuild {
@@ -26,27 +26,27 @@ pub(crate) struct IndexRebuild {
     /// The part of the log that is not read yet.
     position: u64,
     end: u64,
-    entries: Vec<Entry>,
+    entries: Vec<IndexEntry>,
     times: Option<TimeSpan>,
 }
 
 impl IndexRebuild {
     /// Clears the index, and begins to build it again for the log before `end`.
-    pub(crate) fn begin(state: &Arc<StoreState>, end: u64) -> Result<Self, StoreError> {
+    pub(crate) fn start(state: &Arc<StoreState>, end: u64) -> Result<Self, StoreError> {
         if let Some(index) = &state.index {
             index.clear()?;
         }
         state.is_index_complete.store(false, Ordering::Release);
         let position = state.segments.start();
         if position < end {
-            disk::reached(disk::Rare::IndexRebuild);
+            disk::record_branch(disk::Rare::IndexRebuild);
             tracing::warn!(from = position, to = end, "rebuilding the index from the log");
         }
         Ok(Self { state: state.clone(), position, end, entries: Vec::new(), times: None })
     }
 
     /// Whether the work can continue later after this error.
-    pub(crate) fn outlasts(error: &StoreError) -> bool {
+    pub(crate) fn is_retryable(error: &StoreError) -> bool {
         matches!(error, StoreError::RepairPending { .. }) || error.is_full()
     }
 
@@ -54,20 +54,20 @@ impl IndexRebuild {
     pub(crate) fn advance(&mut self) -> Result<bool, StoreError> {
         let state = Arc::clone(&self.state);
         let Some(index) = &state.index else { return Ok(false) };
-        let is_work = self.position < self.end || !self.entries.is_empty();
+        let has_work = self.position < self.end || !self.entries.is_empty();
         // Entries that a full disk has refused come first, so that they do not pile up.
         if self.position < self.end && self.entries.len() < index.run_max() {
             self.read()?;
         }
         let is_done = self.position >= self.end;
         if is_done || self.entries.len() >= index.run_max() {
-            index.add_sealed(&mut self.entries, self.times.unwrap_or(TimeSpan::ALWAYS))?;
+            index.add_sealed(&mut self.entries, self.times.unwrap_or(TimeSpan::ALL))?;
             self.entries.clear();
             self.times = None;
         }
         if is_done {
             state.is_index_complete.store(true, Ordering::Release);
-            if is_work {
+            if has_work {
                 tracing::info!(to = self.position, "index rebuilt");
             }
         }
@@ -78,14 +78,14 @@ impl IndexRebuild {
         // Retention may have removed files meanwhile.
         self.position = self.position.max(self.state.segments.start());
         let limit = self.end.min(self.position.saturating_add(STEP_BYTES));
-        let mut reader = LogReader::new(&self.state.segments, self.position, self.end).over_lost();
+        let mut reader = LogReader::new(&self.state.segments, self.position, self.end).repair_or_skip();
         let (entries, times) = (&mut self.entries, &mut self.times);
         let walked = reader.walk(&mut |record| {
-            let is_next = record.physical_offset < limit;
-            if is_next {
+            let is_in_step = record.physical_offset < limit;
+            if is_in_step {
                 add(record, entries, times);
             }
-            Ok(is_next)
+            Ok(is_in_step)
         });
         if let Err(StoreError::RepairPending { .. }) = walked {
             self.position = reader.position();
@@ -97,27 +97,27 @@ impl IndexRebuild {
     }
 }
 
-fn add(record: &Record<'_>, entries: &mut Vec<Entry>, times: &mut Option<TimeSpan>) {
+fn add(record: &StoredRecord<'_>, entries: &mut Vec<IndexEntry>, times: &mut Option<TimeSpan>) {
     if record.is_indexed() {
-        let topic = KeyHash::of_topic(record.topic_text());
+        let topic = KeyHash::for_topic(record.topic_text());
         let physical_offset = record.physical_offset;
-        IndexedProperties::of(record.properties)
-            .each_key(topic, |hash| entries.push(Entry { hash, physical_offset }));
+        IndexedProperties::parse(record.properties)
+            .for_each_key(topic, |hash| entries.push(IndexEntry { hash, physical_offset }));
         let stored = TimeSpan::at(record.store_timestamp);
-        *times = Some(times.map_or(stored, |times| times.with(stored)));
+        *times = Some(times.map_or(stored, |times| times.union(stored)));
     }
 }
 
 impl Work for IndexRebuild {
-    fn step(&mut self, _now: Instant) -> Next {
+    fn step(&mut self, _now: Instant) -> NextStep {
         match self.advance() {
-            Ok(true) => Next::At(self.state.now() + REST),
-            Ok(false) => Next::Done,
-            Err(error) if Self::outlasts(&error) => Next::At(self.state.now() + BLOCKED_REST),
+            Ok(true) => NextStep::At(self.state.now() + STEP_INTERVAL),
+            Ok(false) => NextStep::Done,
+            Err(error) if Self::is_retryable(&error) => NextStep::At(self.state.now() + BLOCKED_BACKOFF),
             // The next start begins again.
             Err(error) => {
                 tracing::error!(%error, "failed to rebuild the index; it stays incomplete");
-                Next::Done
+                NextStep::Done
             }
         }
     }

@@ -1,22 +1,23 @@
 //! Brings the light queues to the position at which a start begins to read the log.
 
 use disk::Segments;
-use protocol::light;
+use protocol::light_queue;
 
-use super::startup::Start;
+use super::startup::RecoveryStart;
 
 use crate::commit_log::{LogReader, walk_light};
 use crate::error::StoreError;
-use crate::light::{LightQueues, Loaded};
+use crate::light::{LightLoadResult, LightQueues};
 
 /// Whether the log has a message of a light queue, or may have one.
 pub(crate) fn has_messages(segments: &Segments) -> bool {
     tracing::info!("searching the log once for messages of light queues");
     let mut is_found = false;
-    let mut reader =
-        LogReader::new(segments, segments.start(), segments.end()).over_lost().logging("searching the log");
+    let mut reader = LogReader::new(segments, segments.start(), segments.end())
+        .repair_or_skip()
+        .with_progress_log("searching the log");
     let walked = reader.walk(&mut |record| {
-        is_found = light::places(record.properties, record.physical_offset).is_some();
+        is_found = light_queue::queue_offsets(record.properties, record.physical_offset).is_some();
         Ok(!is_found)
     });
     is_found || walked.is_err()
@@ -25,34 +26,40 @@ pub(crate) fn has_messages(segments: &Segments) -> bool {
 /// Reads the log between the files and the checkpoint. Returns false if the queues have to be built again.
 pub(crate) fn catch_up(
     light: &LightQueues,
-    loaded: Loaded,
+    loaded: LightLoadResult,
     segments: &Segments,
     checkpoint: Option<u64>,
 ) -> bool {
     match (loaded, checkpoint) {
-        (Loaded::Unused, _) => true,
-        (Loaded::UpTo(from), Some(to)) if segments.start() <= from && from <= to && to <= segments.end() => {
+        (LightLoadResult::Unused, _) => true,
+        (LightLoadResult::UpTo(from), Some(to))
+            if segments.start() <= from && from <= to && to <= segments.end() =>
+        {
             light.trim(segments.start());
             let walked = walk_light(segments, (from, to), |batch| light.extend(batch));
             match &walked {
-                Ok(true) => light.note_lost_ends(),
+                Ok(true) => light.mark_ends_lost(),
                 Ok(false) => {}
                 Err(error) => tracing::warn!(%error, "failed to update the light queues"),
             }
             walked.is_ok()
         }
-        (Loaded::UpTo(_) | Loaded::Damaged, _) => false,
+        (LightLoadResult::UpTo(_) | LightLoadResult::Corrupt, _) => false,
     }
 }
 
 /// Builds the queues again from the log, up to the start. Those whose messages are all deleted keep their ends, if they are known.
-pub(crate) fn rebuild(light: &LightQueues, segments: &Segments, start: &Start) -> Result<(), StoreError> {
+pub(crate) fn rebuild(
+    light: &LightQueues,
+    segments: &Segments,
+    start: &RecoveryStart,
+) -> Result<(), StoreError> {
     if !light.is_used() {
         return Ok(());
     }
     tracing::warn!("rebuilding the light queues from the log");
     let log_start = segments.start();
-    light.note_lost_ends();
+    light.mark_ends_lost();
     light.reset(log_start, log_start)?;
     walk_light(segments, (log_start, start.end.position), |batch| light.extend(batch)).map(drop)
 }

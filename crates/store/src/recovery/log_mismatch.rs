@@ -9,11 +9,11 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use disk::{Disk, DiskError, OpenHow};
+use disk::{Disk, DiskError, OpenMode};
 
 use super::checkpoint::CheckpointFile;
-use crate::commit_log::store_times::ADJUSTED_MS;
-use crate::commit_log::{FlushMark, HEAD_BYTES, LogFile, Record, list_files};
+use crate::commit_log::store_times::CLOCK_TOLERANCE_MS;
+use crate::commit_log::{FlushMarker, HEAD_BYTES, LogFile, StoredRecord, list_files};
 use crate::config::StoreConfig;
 use crate::error::StoreError;
 
@@ -48,8 +48,8 @@ pub fn checkpoint_position(disk: &Arc<dyn Disk>, root: &Path) -> Result<u64, Sto
 }
 
 /// Whether that checkpoint says that a Raft group has written the log.
-pub fn is_log_of_group(disk: &Arc<dyn Disk>, root: &Path) -> Result<bool, StoreError> {
-    Ok(CheckpointFile::new(Arc::clone(disk), root).load()?.is_of_group)
+pub fn is_raft_log(disk: &Arc<dyn Disk>, root: &Path) -> Result<bool, StoreError> {
+    Ok(CheckpointFile::new(Arc::clone(disk), root).load()?.is_raft_log)
 }
 
 /// Compares the log of a store that is not open with its checkpoint. Of RocketMQ's checkpoint only the time is known.
@@ -61,7 +61,7 @@ pub fn log_mismatch(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Option
     let (Some(first), Some(last)) = (files.first(), files.last()) else {
         let had_messages = position > checkpoint.log_start
             || checkpoint.timestamp > 0
-            || (checkpoint.position.is_some() && FlushMark::read(&**disk, &config.root) > 0);
+            || (checkpoint.position.is_some() && FlushMarker::read(&**disk, &config.root) > 0);
         return Ok(had_messages.then_some(LogMismatch::Empty));
     };
     // Inside the root directory an operator has put it there.
@@ -85,7 +85,7 @@ pub fn log_mismatch(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Option
     else {
         return Ok(None);
     };
-    let last_message = LastMessage { within: last_record..position, timestamp: checkpoint.timestamp };
+    let last_message = LastMessage { range: last_record..position, timestamp: checkpoint.timestamp };
     match last_message.compare(&**disk, &directory, file) {
         Err(error) if error.is_unreadable() => Ok(None),
         compared => Ok(compared?),
@@ -95,7 +95,7 @@ pub fn log_mismatch(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Option
 /// The last message before a checkpoint.
 struct LastMessage {
     /// It begins where this begins, and no other message follows in it.
-    within: Range<u64>,
+    range: Range<u64>,
     /// Its store time, or that of an earlier message if the clock was adjusted between them.
     timestamp: i64,
 }
@@ -107,16 +107,16 @@ impl LastMessage {
         directory: &Path,
         file: &LogFile,
     ) -> Result<Option<LogMismatch>, DiskError> {
-        let Range { start, end } = self.within;
+        let Range { start, end } = self.range;
         let expected = read(disk, directory, file, start..end.min(start + SEARCHED_BYTES))?;
-        if Record::parse(&expected).is_some_and(|record| self.has_time_of(&record)) {
+        if StoredRecord::parse(&expected).is_some_and(|record| self.has_time_of(&record)) {
             return Ok(None);
         }
         let from = start.saturating_sub(SEARCHED_BYTES).max(file.start);
         let around = read(disk, directory, file, from..start + SEARCHED_BYTES)?;
         let record_at = |at: usize| {
-            let record = Record::parse(&around[at..])?;
-            (record.physical_offset == from + at as u64 && record.is_sound()).then_some(record)
+            let record = StoredRecord::parse(&around[at..])?;
+            (record.physical_offset == from + at as u64 && record.is_intact()).then_some(record)
         };
         let mut records = (0..around.len()).filter_map(record_at);
         let found = records.find(|record| record.physical_offset + record.bytes.len() as u64 > start);
@@ -128,8 +128,8 @@ impl LastMessage {
     }
 
     /// No checksum covers the store time, so a disk may have flipped one of its bits.
-    fn has_time_of(&self, record: &Record<'_>) -> bool {
-        (self.timestamp - ADJUSTED_MS..=self.timestamp).contains(&record.store_timestamp)
+    fn has_time_of(&self, record: &StoredRecord<'_>) -> bool {
+        (self.timestamp - CLOCK_TOLERANCE_MS..=self.timestamp).contains(&record.store_timestamp)
             || (self.timestamp ^ record.store_timestamp).count_ones() == 1
     }
 }
@@ -138,7 +138,7 @@ impl LastMessage {
 fn read(disk: &dyn Disk, directory: &Path, file: &LogFile, range: Range<u64>) -> Result<Vec<u8>, DiskError> {
     let path = file.path_in(directory);
     let mut bytes = vec![0; (range.end.min(file.start + file.bytes) - range.start) as usize];
-    let opened = disk.open(&path, OpenHow::Read);
+    let opened = disk.open(&path, OpenMode::Read);
     let read = opened.and_then(|opened| opened.read_at(range.start - file.start, &mut bytes));
     bytes.truncate(read.map_err(|error| DiskError::io("read", &path, error))?);
     Ok(bytes)

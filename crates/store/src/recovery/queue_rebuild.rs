@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::startup::trim_queue;
 use crate::commit_log::dispatch::{is_queued, unit_of};
-use crate::commit_log::{IndexedProperties, LogReader, Record, UNWRITTEN_MAX};
+use crate::commit_log::{IndexedProperties, LogReader, StoredRecord, UNWRITTEN_MAX};
 use crate::consume_queue::{ConsumeQueue, Continuity, QueueEnd};
 use crate::error::StoreError;
 use crate::state::StoreState;
@@ -21,7 +21,7 @@ const STEP_BYTES: u64 = 8 << 20;
 pub(crate) struct QueueRebuild {
     state: Arc<StoreState>,
     /// By topic and number.
-    queues: HashMap<Arc<str>, BTreeMap<u32, Built>>,
+    queues: HashMap<Arc<str>, BTreeMap<u32, RebuiltQueue>>,
     /// The part of the log that is not read yet.
     position: u64,
     end: u64,
@@ -29,38 +29,38 @@ pub(crate) struct QueueRebuild {
 
 /// A queue that is being built.
 #[derive(Debug)]
-struct Built {
-    damaged: Arc<ConsumeQueue>,
+struct RebuiltQueue {
+    corrupt: Arc<ConsumeQueue>,
     queue: ConsumeQueue,
     /// Where the part that has to be built ends.
-    goal: QueueEnd,
+    target: QueueEnd,
     /// By how much the queue's offsets are higher than those that the messages bear: a log may have given offsets out twice.
     shift: u64,
 }
 
 impl QueueRebuild {
     /// Begins with all queues that are damaged now; `None` when there are none.
-    pub(crate) fn begin(state: &Arc<StoreState>) -> Option<Self> {
-        let damaged = state.queues.all(|queue| queue.is_damaged());
-        if damaged.is_empty() {
+    pub(crate) fn start(state: &Arc<StoreState>) -> Option<Self> {
+        let corrupt = state.queues.filter(|queue| queue.is_corrupt());
+        if corrupt.is_empty() {
             return None;
         }
         let mut rebuild = Self { state: state.clone(), queues: HashMap::new(), position: 0, end: 0 };
-        disk::reached(disk::Rare::QueueRebuild);
-        tracing::warn!(queues = damaged.len(), "rebuilding corrupt queues from the log");
-        for queue in damaged {
+        disk::record_branch(disk::Rare::QueueRebuild);
+        tracing::warn!(queues = corrupt.len(), "rebuilding corrupt queues from the log");
+        for queue in corrupt {
             rebuild.add(queue, 0);
         }
         Some(rebuild)
     }
 
     /// Builds this queue too, and reads the log from its start for that.
-    fn add(&mut self, damaged: Arc<ConsumeQueue>, shift: u64) {
-        let (goal, queue) = (damaged.written_end(), self.state.queues.make_beside(&damaged));
+    fn add(&mut self, corrupt: Arc<ConsumeQueue>, shift: u64) {
+        let (target, queue) = (corrupt.written_end(), self.state.queues.create_for_rebuild(&corrupt));
         self.position = self.state.segments.start();
-        self.end = self.end.max(goal.log_end);
-        let queues = self.queues.entry(damaged.topic().clone()).or_default();
-        queues.insert(damaged.queue_id(), Built { damaged, queue, goal, shift });
+        self.end = self.end.max(target.log_end);
+        let queues = self.queues.entry(corrupt.topic().clone()).or_default();
+        queues.insert(corrupt.queue_id(), RebuiltQueue { corrupt, queue, target, shift });
     }
 
     /// Reads the next part of the log; false when all queues are whole. After `RepairPending` it can be called again.
@@ -68,15 +68,15 @@ impl QueueRebuild {
         // Retention may have removed files meanwhile.
         self.position = self.position.max(self.state.segments.start());
         let limit = self.end.min(self.position.saturating_add(STEP_BYTES));
-        let mut reader = LogReader::new(&self.state.segments, self.position, self.end).over_lost();
+        let mut reader = LogReader::new(&self.state.segments, self.position, self.end).repair_or_skip();
         let (queues, delay_levels) = (&self.queues, &self.state.config.delay_levels);
         let walked = reader.walk(&mut |record| {
-            let is_next = record.physical_offset < limit;
-            let built = queues.get(record.topic_text()).and_then(|queues| queues.get(&record.queue_id));
-            if let Some(built) = built.filter(|_| is_next) {
-                built.extend(record, delay_levels)?;
+            let is_in_step = record.physical_offset < limit;
+            let rebuilt = queues.get(record.topic_text()).and_then(|queues| queues.get(&record.queue_id));
+            if let Some(rebuilt) = rebuilt.filter(|_| is_in_step) {
+                rebuilt.extend(record, delay_levels)?;
             }
-            Ok(is_next)
+            Ok(is_in_step)
         });
         walked.inspect_err(|_| self.position = reader.position())?;
         // Where nothing sound follows, the walk stops before the limit.
@@ -84,8 +84,8 @@ impl QueueRebuild {
         if self.position < self.end {
             return Ok(true);
         }
-        let again = self.finish()?;
-        for (queue, shift) in again {
+        let retries = self.finish()?;
+        for (queue, shift) in retries {
             self.add(queue, shift);
         }
         Ok(!self.queues.is_empty())
@@ -93,48 +93,52 @@ impl QueueRebuild {
 
     /// Replaces the old files by the new ones. Returns the queues that have to be built once more, and their shift.
     fn finish(&mut self) -> Result<Vec<(Arc<ConsumeQueue>, u64)>, StoreError> {
-        let mut again = Vec::new();
-        for built in std::mem::take(&mut self.queues).into_values().flat_map(BTreeMap::into_values) {
-            built.queue.settle()?;
-            let (end, goal) = (built.queue.known_end(), built.goal.end);
-            if end.log_end == built.goal.log_end && end.end < goal && built.shift == 0 {
-                again.push((built.damaged, goal - end.end));
+        let mut retries = Vec::new();
+        for rebuilt in std::mem::take(&mut self.queues).into_values().flat_map(BTreeMap::into_values) {
+            rebuilt.queue.finish_replay()?;
+            let (end, target) = (rebuilt.queue.current_end(), rebuilt.target.end);
+            if end.log_end == rebuilt.target.log_end && end.end < target && rebuilt.shift == 0 {
+                retries.push((rebuilt.corrupt, target - end.end));
                 continue;
             }
-            built.take_place()?;
-            trim_queue(&self.state.segments, &built.damaged)?;
+            rebuilt.install()?;
+            trim_queue(&self.state.segments, &rebuilt.corrupt)?;
         }
-        Ok(again)
+        Ok(retries)
     }
 }
 
-impl Built {
-    fn extend(&self, record: &Record<'_>, delay_levels: &[std::time::Duration]) -> Result<(), StoreError> {
-        if record.physical_offset >= self.goal.log_end || !is_queued(record, Continuity::Replayed) {
+impl RebuiltQueue {
+    fn extend(
+        &self,
+        record: &StoredRecord<'_>,
+        delay_levels: &[std::time::Duration],
+    ) -> Result<(), StoreError> {
+        if record.physical_offset >= self.target.log_end || !is_queued(record, Continuity::Replayed) {
             return Ok(());
         }
-        let properties = IndexedProperties::of(record.properties);
+        let properties = IndexedProperties::parse(record.properties);
         let unit = unit_of(record, &properties, &self.queue, delay_levels);
         self.queue.extend(record.queue_offset + self.shift, unit, Continuity::Replayed)?;
         if self.queue.unwritten() >= UNWRITTEN_MAX / 8 { self.queue.write_out() } else { Ok(()) }
     }
 
     /// Replaces the damaged queue's files. The last messages may be lost, but their offsets are not given out again.
-    fn take_place(&self) -> Result<(), StoreError> {
-        let goal = self.goal.end;
+    fn install(&self) -> Result<(), StoreError> {
+        let target = self.target.end;
         if self.queue.max_offset() == 0 {
-            self.queue.set_end(goal)?;
+            self.queue.set_end(target)?;
         } else {
-            self.queue.leave_out(goal)?;
+            self.queue.skip_to(target)?;
         }
         self.queue.write_out()?;
-        self.queue.cut(goal)?;
+        self.queue.truncate(target)?;
         self.queue.sync()?;
-        self.damaged.replace_files(&self.queue)?;
-        let (topic, queue_id) = (self.damaged.topic(), self.damaged.queue_id());
-        tracing::info!(%topic, queue_id, end = goal, "queue rebuilt from the log");
+        self.corrupt.replace_files(&self.queue)?;
+        let (topic, queue_id) = (self.corrupt.topic(), self.corrupt.queue_id());
+        tracing::info!(%topic, queue_id, end = target, "queue rebuilt from the log");
         self.queue.delete()?;
         // Otherwise a power cut brings the empty directory back, and no later start removes it.
-        self.damaged.sync_topic_directory()
+        self.corrupt.sync_topic_directory()
     }
 }

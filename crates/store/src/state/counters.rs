@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Upper bounds of the put time classes in ms. Source: RocketMQ `StoreStatsService`.
-const CLASSES: [u64; 12] = [1, 10, 50, 100, 200, 500, 1000, 2000, 3000, 4000, 5000, 10_000];
+const BUCKETS_MS: [u64; 12] = [1, 10, 50, 100, 200, 500, 1000, 2000, 3000, 4000, 5000, 10_000];
 
-/// Upper bounds of the finer classes from which percentiles are read, in µs. Every bound of `CLASSES` is one of them.
+/// Upper bounds of the finer classes from which percentiles are read, in µs. Every bound of `BUCKETS_MS` is one of them.
 pub const PUT_TIME_BOUNDS: [u64; 31] = [
     50, 100, 200, 300, 500, 700, 1_000, 1_500, 2_000, 3_000, 5_000, 7_000, 10_000, 15_000, 20_000, 30_000,
     50_000, 70_000, 100_000, 150_000, 200_000, 300_000, 500_000, 700_000, 1_000_000, 2_000_000, 3_000_000,
@@ -17,13 +17,13 @@ pub const PUT_TIME_BOUNDS: [u64; 31] = [
 pub type PutTimes = [u64; PUT_TIME_BOUNDS.len() + 1];
 
 /// RocketMQ's classes from the finer ones.
-fn classes(fine: &PutTimes) -> [u64; 13] {
-    let mut classes = [0; 13];
-    for (place, count) in fine.iter().enumerate() {
-        let bound = PUT_TIME_BOUNDS.get(place).map_or(u64::MAX, |bound| *bound);
-        classes[CLASSES.partition_point(|class| class * 1_000 < bound)] += count;
+fn to_buckets(fine: &PutTimes) -> [u64; 13] {
+    let mut buckets = [0; 13];
+    for (index, count) in fine.iter().enumerate() {
+        let bound = PUT_TIME_BOUNDS.get(index).map_or(u64::MAX, |bound| *bound);
+        buckets[BUCKETS_MS.partition_point(|bucket| bucket * 1_000 < bound)] += count;
     }
-    classes
+    buckets
 }
 
 /// The counts of one store since it was opened.
@@ -35,19 +35,19 @@ pub(crate) struct Counters {
     put_failed: AtomicU64,
     deleted_early: AtomicU64,
     put_nanos_max: AtomicU64,
-    put_classes: [AtomicU64; PUT_TIME_BOUNDS.len() + 1],
+    put_buckets: [AtomicU64; PUT_TIME_BOUNDS.len() + 1],
     get_messages: AtomicU64,
     get_found: AtomicU64,
     get_missed: AtomicU64,
     get_bytes: AtomicU64,
     get_nanos_max: AtomicU64,
     /// When the append under way began, in ns since `opened`, plus one; 0 when there is none.
-    append_began: AtomicU64,
+    append_started: AtomicU64,
 }
 
 /// Numbers for `GET_BROKER_RUNTIME_INFO` and the metrics.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Figures {
+pub struct StoreStats {
     /// Messages stored since the start.
     pub put_messages: u64,
     /// Their bytes.
@@ -106,36 +106,36 @@ impl Counters {
             put_failed: zero(),
             deleted_early: zero(),
             put_nanos_max: zero(),
-            put_classes: std::array::from_fn(|_| zero()),
+            put_buckets: std::array::from_fn(|_| zero()),
             get_messages: zero(),
             get_found: zero(),
             get_missed: zero(),
             get_bytes: zero(),
             get_nanos_max: zero(),
-            append_began: zero(),
+            append_started: zero(),
         }
     }
 
-    pub(crate) fn stored(&self, messages: u64, bytes: u64) {
+    pub(crate) fn record_stored(&self, messages: u64, bytes: u64) {
         self.put_messages.fetch_add(messages, Ordering::Relaxed);
         self.put_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn refused(&self) {
+    pub(crate) fn record_rejected(&self) {
         self.put_failed.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn deleted_early(&self, files: u64) {
+    pub(crate) fn record_deleted_early(&self, files: u64) {
         self.deleted_early.fetch_add(files, Ordering::Relaxed);
     }
 
-    pub(crate) fn completed(&self, took: Duration) {
-        let class = PUT_TIME_BOUNDS.partition_point(|bound| u128::from(*bound) <= took.as_micros());
-        self.put_classes[class].fetch_add(1, Ordering::Relaxed);
-        raise(&self.put_nanos_max, took);
+    pub(crate) fn record_completed(&self, took: Duration) {
+        let bucket = PUT_TIME_BOUNDS.partition_point(|bound| u128::from(*bound) <= took.as_micros());
+        self.put_buckets[bucket].fetch_add(1, Ordering::Relaxed);
+        update_max(&self.put_nanos_max, took);
     }
 
-    pub(crate) fn read(&self, messages: usize, bytes: usize, took: Duration) {
+    pub(crate) fn record_read(&self, messages: usize, bytes: usize, took: Duration) {
         if messages > 0 {
             self.get_found.fetch_add(1, Ordering::Relaxed);
             self.get_messages.fetch_add(messages as u64, Ordering::Relaxed);
@@ -143,41 +143,41 @@ impl Counters {
         } else {
             self.get_missed.fetch_add(1, Ordering::Relaxed);
         }
-        raise(&self.get_nanos_max, took);
+        update_max(&self.get_nanos_max, took);
     }
 
-    pub(crate) fn append_begins(&self, now: Instant) {
+    pub(crate) fn record_append_start(&self, now: Instant) {
         let since =
             u64::try_from(now.saturating_duration_since(self.opened).as_nanos()).unwrap_or(u64::MAX - 1);
-        self.append_began.store(since + 1, Ordering::Relaxed);
+        self.append_started.store(since + 1, Ordering::Relaxed);
     }
 
-    pub(crate) fn append_ended(&self) {
-        self.append_began.store(0, Ordering::Relaxed);
+    pub(crate) fn record_append_end(&self) {
+        self.append_started.store(0, Ordering::Relaxed);
     }
 
     /// How long the append under way has been under way.
     pub(crate) fn append_stalled(&self, now: Instant) -> Duration {
-        match self.append_began.load(Ordering::Relaxed) {
+        match self.append_started.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
-            began => {
+            started => {
                 let since = now.saturating_duration_since(self.opened);
-                since.saturating_sub(Duration::from_nanos(began - 1))
+                since.saturating_sub(Duration::from_nanos(started - 1))
             }
         }
     }
 
     /// The counts; what the rest of the store knows is left at its default.
-    pub(crate) fn figures(&self, now: Instant) -> Figures {
+    pub(crate) fn stats(&self, now: Instant) -> StoreStats {
         let value = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let put_times_fine = std::array::from_fn(|class| value(&self.put_classes[class]));
-        Figures {
+        let put_times_fine = std::array::from_fn(|bucket| value(&self.put_buckets[bucket]));
+        StoreStats {
             put_messages: value(&self.put_messages),
             put_bytes: value(&self.put_bytes),
             put_failed: value(&self.put_failed),
             deleted_early: value(&self.deleted_early),
             put_time_max: Duration::from_nanos(value(&self.put_nanos_max)),
-            put_times: classes(&put_times_fine),
+            put_times: to_buckets(&put_times_fine),
             put_times_fine,
             get_messages: value(&self.get_messages),
             get_found: value(&self.get_found),
@@ -185,12 +185,12 @@ impl Counters {
             get_bytes: value(&self.get_bytes),
             get_time_max: Duration::from_nanos(value(&self.get_nanos_max)),
             append_stalled: self.append_stalled(now),
-            ..Figures::default()
+            ..StoreStats::default()
         }
     }
 }
 
-fn raise(max: &AtomicU64, took: Duration) {
+fn update_max(max: &AtomicU64, took: Duration) {
     let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
     // Few puts are the longest one: a read costs less than a write, for which other threads have to wait.
     if max.load(Ordering::Relaxed) < nanos {
@@ -203,14 +203,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rocketmqs_classes_are_sums_of_the_finer_ones() {
-        for bound in CLASSES {
+    fn rocketmqs_buckets_are_sums_of_the_finer_ones() {
+        for bound in BUCKETS_MS {
             assert!(PUT_TIME_BOUNDS.contains(&(bound * 1_000)), "{bound} ms");
         }
         let counters = Counters::new(Instant::now());
         for took in [0, 999, 1_000, 9_999, 10_000, 4_999_999, 5_000_000, 10_000_000, 60_000_000] {
-            counters.completed(Duration::from_micros(took));
+            counters.record_completed(Duration::from_micros(took));
         }
-        assert_eq!(counters.figures(Instant::now()).put_times, [2, 2, 1, 0, 0, 0, 0, 0, 0, 0, 1, 1, 2]);
+        assert_eq!(counters.stats(Instant::now()).put_times, [2, 2, 1, 0, 0, 0, 0, 0, 0, 0, 1, 1, 2]);
     }
 }

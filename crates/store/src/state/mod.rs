@@ -1,7 +1,7 @@
 //! The state that all parts of a store share.
 
 pub(crate) mod counters;
-pub(crate) mod shown_offsets;
+pub(crate) mod exposed_offsets;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,13 +12,13 @@ use parking_lot::{Mutex, RwLock};
 use runtime::Wake;
 
 use self::counters::Counters;
-use self::shown_offsets::ShownOffsets;
-use crate::commit_log::store_times::{ADJUSTED_MS, SetBack, SetBacks};
-use crate::commit_log::{Entries, GroupCommit, PageChecksums};
+use self::exposed_offsets::ExposedOffsets;
+use crate::commit_log::store_times::{CLOCK_TOLERANCE_MS, ClockRollback, ClockRollbacks};
+use crate::commit_log::{EntryVerifier, GroupCommit, PageChecksums};
 use crate::config::{FlushDiskType, ReadLimits, StoreConfig};
 use crate::consume_queue::{ConsumeQueue, QueueEnd, QueueTable};
 use crate::error::StoreError;
-use crate::hooks::Hooks;
+use crate::hooks::StoreHooks;
 use crate::index::KeyIndex;
 use crate::light::LightQueues;
 use crate::maintenance::retention::RetentionConfig;
@@ -36,9 +36,9 @@ impl std::fmt::Debug for OnReadable {
 }
 
 /// Called when a check of the disk needs a deletion that only the owner of the log can make.
-pub(crate) struct OnCrowded(pub(crate) Box<dyn Fn() + Send + Sync>);
+pub(crate) struct OnDiskPressure(pub(crate) Box<dyn Fn() + Send + Sync>);
 
-impl std::fmt::Debug for OnCrowded {
+impl std::fmt::Debug for OnDiskPressure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("OnCrowded")
     }
@@ -48,10 +48,10 @@ impl std::fmt::Debug for OnCrowded {
 #[derive(Debug)]
 pub(crate) struct StoreState {
     pub(crate) config: StoreConfig,
-    pub(crate) hooks: Hooks,
+    pub(crate) hooks: StoreHooks,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) segments: Arc<Segments>,
-    pub(crate) entries: Entries,
+    pub(crate) entry_verifier: EntryVerifier,
     pub(crate) page_checksums: PageChecksums,
     pub(crate) cold_reads: Mutex<ColdReads>,
     pub(crate) recent_ends: Mutex<RecentEnds>,
@@ -60,8 +60,8 @@ pub(crate) struct StoreState {
     pub(crate) index: Option<KeyIndex>,
     pub(crate) group_commit: GroupCommit,
     pub(crate) counters: Counters,
-    /// Absent on the log of a Raft group, which has no file of bounds: see `shown_in_group`.
-    pub(crate) shown: Option<ShownOffsets>,
+    /// Absent on the log of a Raft group, which has no file of bounds: see `raft_exposed_offsets`.
+    pub(crate) exposed: Option<ExposedOffsets>,
     /// Bytes of the log are written up to here.
     pub(crate) written: AtomicU64,
     /// They are on the disk up to here.
@@ -77,9 +77,9 @@ pub(crate) struct StoreState {
     /// The position before which retention would delete the log, were it not for waiting messages; 0 while they pin nothing.
     pub(crate) pinned_before: AtomicU64,
     /// The position up to which passes of retention may delete as things are.
-    pub(crate) retention_reach: AtomicU64,
+    pub(crate) retention_horizon: AtomicU64,
     /// The end of the expired segments while they may stay for unread messages; 0 while none may.
-    pub(crate) spared_before: AtomicU64,
+    pub(crate) retained_expired_end: AtomicU64,
     /// A slave may still have to copy the log from here on. It cannot fetch that from tiered storage.
     pub(crate) slaves_need_from: AtomicU64,
     /// Whether unread messages expire soon, on a disk that will soon need their space.
@@ -88,38 +88,38 @@ pub(crate) struct StoreState {
     check_at: AtomicU64,
     /// Wakes the thread that makes these checks.
     pub(crate) maintenance_wake: Wake,
-    pub(crate) crowded: OnceLock<OnCrowded>,
+    pub(crate) on_disk_pressure: OnceLock<OnDiskPressure>,
     /// No message waited before this position when a check last found the disk nearly full.
-    pub(crate) last_floor: AtomicU64,
+    pub(crate) last_pin: AtomicU64,
     pub(crate) read_limits: RwLock<ReadLimits>,
     pub(crate) retention: RwLock<RetentionConfig>,
-    pub(crate) set_backs: RwLock<SetBacks>,
+    pub(crate) clock_rollbacks: RwLock<ClockRollbacks>,
     pub(crate) first_message: Mutex<FirstMessage>,
     /// Where the queues ended at the last checkpoint, and its position, while a replica builds all of them again.
     pub(crate) checkpoint_ends: Mutex<Option<(u64, Vec<QueueEnd>)>>,
     /// Whether the log holds entries of a Raft group.
-    pub(crate) is_of_group: AtomicBool,
+    pub(crate) is_raft_log: AtomicBool,
     /// Whether the index has all messages, or is being built again.
     pub(crate) is_index_complete: AtomicBool,
     /// Queues whose files were not checked since the store opened.
-    pub(crate) unseen: Mutex<Vec<Arc<ConsumeQueue>>>,
+    pub(crate) unchecked_queues: Mutex<Vec<Arc<ConsumeQueue>>>,
     /// Notified when slaves may read more of the log.
     pub(crate) readable: OnceLock<OnReadable>,
     /// Up to where a master's bytes were searched.
-    pub(crate) searched_to: AtomicU64,
+    pub(crate) scanned_to: AtomicU64,
     /// The last file of the log that was reported as partly unreadable.
     pub(crate) unreadable_file: AtomicU64,
     /// One more than the highest position at which a read has skipped a corrupt message; 0 if none has.
     pub(crate) corrupt_before: AtomicU64,
     is_failed: AtomicBool,
     /// Where a master's files were found to have another size; `u64::MAX` while they were not.
-    damaged_at: AtomicU64,
+    size_mismatch_at: AtomicU64,
 }
 
 impl StoreState {
     pub(crate) fn new(
         config: StoreConfig,
-        hooks: Hooks,
+        hooks: StoreHooks,
         disk: Arc<dyn Disk>,
         segments: Arc<Segments>,
         (queues, light): (QueueTable, LightQueues),
@@ -129,14 +129,14 @@ impl StoreState {
         Self {
             read_limits: RwLock::new(config.read.clone()),
             retention: RwLock::new(config.retention.clone()),
-            set_backs: RwLock::default(),
+            clock_rollbacks: RwLock::default(),
             first_message: Mutex::default(),
             checkpoint_ends: Mutex::default(),
-            is_of_group: AtomicBool::new(false),
+            is_raft_log: AtomicBool::new(false),
             is_index_complete: AtomicBool::new(true),
-            unseen: Mutex::default(),
+            unchecked_queues: Mutex::default(),
             trimmed_to: AtomicU64::new(segments.start()),
-            entries: Entries::new(&segments),
+            entry_verifier: EntryVerifier::new(&segments),
             page_checksums: PageChecksums::new(Arc::clone(&disk), Arc::clone(&segments), &config.root),
             cold_reads: Mutex::default(),
             recent_ends: Mutex::default(),
@@ -146,7 +146,7 @@ impl StoreState {
             queues: Arc::new(queues),
             light,
             index,
-            shown: None,
+            exposed: None,
             group_commit: GroupCommit::new(end),
             counters: Counters::new(hooks.runtime.now()),
             hooks,
@@ -156,39 +156,39 @@ impl StoreState {
             applied: AtomicU64::new(end.position),
             disk_full: AtomicU8::new(0),
             pinned_before: AtomicU64::new(0),
-            retention_reach: AtomicU64::new(0),
-            spared_before: AtomicU64::new(0),
+            retention_horizon: AtomicU64::new(0),
+            retained_expired_end: AtomicU64::new(0),
             slaves_need_from: AtomicU64::new(u64::MAX),
             is_unread_at_risk: AtomicBool::new(false),
             check_at: AtomicU64::new(u64::MAX),
             maintenance_wake: Wake::default(),
-            crowded: OnceLock::new(),
-            last_floor: AtomicU64::new(0),
+            on_disk_pressure: OnceLock::new(),
+            last_pin: AtomicU64::new(0),
             readable: OnceLock::new(),
-            searched_to: AtomicU64::new(0),
+            scanned_to: AtomicU64::new(0),
             unreadable_file: AtomicU64::new(u64::MAX),
             corrupt_before: AtomicU64::new(0),
             is_failed: AtomicBool::new(false),
-            damaged_at: AtomicU64::new(u64::MAX),
+            size_mismatch_at: AtomicU64::new(u64::MAX),
         }
     }
 
     /// Takes no more bytes of a master whose files have another size, which shows at `position`. Messages before it stay
     /// readable. A restart cuts the rest off and requests it again.
-    pub(crate) fn refuse_raw_from(&self, position: u64) {
-        if self.damaged_at.swap(position, Ordering::AcqRel) == u64::MAX {
-            tracing::error!("{}", self.other_segment_size(position));
+    pub(crate) fn reject_raw_from(&self, position: u64) {
+        if self.size_mismatch_at.swap(position, Ordering::AcqRel) == u64::MAX {
+            tracing::error!("{}", self.size_mismatch_error(position));
         }
     }
 
     /// The error for the bytes of such a master.
-    pub(crate) fn other_segment_size(&self, position: u64) -> StoreError {
-        StoreError::OtherSegmentSize { position, segment_bytes: self.segments.segment_bytes() }
+    pub(crate) fn size_mismatch_error(&self, position: u64) -> StoreError {
+        StoreError::SegmentSizeMismatch { position, segment_bytes: self.segments.segment_bytes() }
     }
 
     /// Where a master's files were found to have another size.
-    pub(crate) fn damaged_at(&self) -> Option<u64> {
-        Some(self.damaged_at.load(Ordering::Acquire)).filter(|position| *position != u64::MAX)
+    pub(crate) fn size_mismatch_at(&self) -> Option<u64> {
+        Some(self.size_mismatch_at.load(Ordering::Acquire)).filter(|position| *position != u64::MAX)
     }
 
     /// Takes the log's end from a recovery, before any thread works.
@@ -200,29 +200,29 @@ impl StoreState {
     }
 
     /// The log's end behind a message, which follows `before`. Notes when store times go back there.
-    pub(crate) fn end_behind(&self, before: &LogEnd, message: &LogEnd) -> LogEnd {
+    pub(crate) fn end_after(&self, before: &LogEnd, message: &LogEnd) -> LogEnd {
         let (last, time) = (before.timestamp, message.timestamp);
-        if time >= last - ADJUSTED_MS {
+        if time >= last - CLOCK_TOLERANCE_MS {
             return LogEnd { timestamp: time.max(last), ..*message };
         }
         let position = message.last_record;
         tracing::warn!(position, last, time, "the clock was set back");
-        self.set_backs.write().add(SetBack { position, time });
+        self.clock_rollbacks.write().add(ClockRollback { position, time });
         *message
     }
 
     /// Counts and logs that `files` segments of the log are deleted, of which `early` had not expired.
-    pub(crate) fn tell_deleted(&self, files: usize, early: usize) {
+    pub(crate) fn report_deleted(&self, files: usize, early: usize) {
         let start = self.segments.start();
         let early = early.min(files);
-        if early > 0 && self.hooks.remote.as_ref().is_some_and(|remote| remote.keep_from() != u64::MAX) {
+        if early > 0 && self.hooks.remote.as_ref().is_some_and(|remote| remote.retain_from() != u64::MAX) {
             return tracing::info!(
                 files,
                 start,
                 "retention deleted uploaded segments, because the disk needs their space"
             );
         }
-        self.counters.deleted_early(early as u64);
+        self.counters.record_deleted_early(early as u64);
         if early > 0 {
             tracing::warn!(
                 files,
@@ -272,13 +272,13 @@ impl StoreState {
     }
 
     /// Asks for a check of retention before the next periodic one.
-    pub(crate) fn call_for_check(&self) {
+    pub(crate) fn request_check(&self) {
         self.check_at.store(0, Ordering::Relaxed);
         self.maintenance_wake.wake();
     }
 
     /// Whether such a check was asked for since the last call, or the log has entered another segment.
-    pub(crate) fn take_call_for_check(&self) -> bool {
+    pub(crate) fn take_check_request(&self) -> bool {
         let applied = self.applied();
         let next = self.segments.segment_start(applied) + self.segments.segment_bytes();
         applied >= self.check_at.swap(next, Ordering::Relaxed)

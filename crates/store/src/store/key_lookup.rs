@@ -10,13 +10,13 @@ use crate::commit_log::PutStatus;
 use crate::consume_queue::ConsumeQueueUnit;
 use crate::error::StoreError;
 use crate::index::{KeyHash, KeyWindow};
-use crate::read::cold_reads::AHEAD_REQUESTS;
+use crate::read::cold_reads::READ_AHEAD_REQUESTS;
 use crate::read::key_scope::KeyScope;
 use crate::read::lookup::{KeyQuery, KeyResult};
 use crate::store::MessageStore;
 
 /// The topics in which a message waits for its time.
-const WAITING_TOPICS: [&str; 2] = [topic::SCHEDULE, topic::TIMER];
+const DELAY_TOPICS: [&str; 2] = [topic::SCHEDULE, topic::TIMER];
 
 impl MessageStore {
     /// Keeps in memory what [`Self::may_have_key`] needs for these windows, and frees the rest. The newest keys of all topics get
@@ -30,15 +30,15 @@ impl MessageStore {
     /// memory.
     pub fn may_have_key(&self, topic: &str, key: &str, since: i64) -> bool {
         let Some(index) = &self.state.index else { return false };
-        let sent_to = KeyHash::of_topic(topic);
-        let mut stored_in = WAITING_TOPICS.into_iter().map(KeyHash::of_topic).chain([sent_to]);
-        stored_in.any(|topic| index.may_have(topic.of_key(key), sent_to, since))
+        let sent_to = KeyHash::for_topic(topic);
+        let mut stored_in = DELAY_TOPICS.into_iter().map(KeyHash::for_topic).chain([sent_to]);
+        stored_in.any(|topic| index.may_contain(topic.hash_key(key), sent_to, since))
     }
 
     /// Like [`Self::query`], but it may omit messages that were not sent to this topic, or that no queue has any more. That saves
     /// reads if the topic's keys are cached.
     pub fn query_sent_to(&self, topic: &str, query: &KeyQuery<'_>) -> Result<KeyResult, StoreError> {
-        self.state.query(query, Some(KeyHash::of_topic(topic)), &KeyScope::ALL)
+        self.state.query(query, Some(KeyHash::for_topic(topic)), &KeyScope::ALL)
     }
 
     /// The status for a producer that waits for a slave, and whose visible message ends at this position.
@@ -54,14 +54,14 @@ impl MessageStore {
         }
         let destinations: HashSet<&str> = topics.iter().copied().collect();
         let mut positions = Vec::new();
-        for queue in topics.iter().chain(&WAITING_TOPICS).flat_map(|topic| self.queues_of(topic)) {
-            let mut offset = queue.first_at(range.start)?;
-            let end = queue.first_at(range.end)?;
+        for queue in topics.iter().chain(&DELAY_TOPICS).flat_map(|topic| self.queues_of(topic)) {
+            let mut offset = queue.first_offset_at(range.start)?;
+            let end = queue.first_offset_at(range.end)?;
             while offset < end {
                 let mut units = Vec::new();
-                queue.units(offset, (end - offset).min(AHEAD_REQUESTS as u64) as usize, &mut units)?;
+                queue.units(offset, (end - offset).min(READ_AHEAD_REQUESTS as u64) as usize, &mut units)?;
                 if units.iter().any(ConsumeQueueUnit::is_blank) {
-                    return Err(queue.damaged());
+                    return Err(queue.mark_corrupt());
                 }
                 if units.is_empty() || self.open.lock().is_none() {
                     return Ok(None);
@@ -69,8 +69,8 @@ impl MessageStore {
                 offset += units.len() as u64;
                 units.retain(ConsumeQueueUnit::is_message);
                 if !destinations.contains(&**queue.topic()) {
-                    self.state.ask_together(units.iter().map(ConsumeQueueUnit::range));
-                    units.retain(|unit| self.may_wait_for(&destinations, unit.physical_offset));
+                    self.state.prefetch_records(units.iter().map(ConsumeQueueUnit::range));
+                    units.retain(|unit| self.may_be_delayed_for(&destinations, unit.physical_offset));
                 }
                 positions.extend(units.iter().map(|unit| unit.physical_offset));
             }
@@ -81,7 +81,7 @@ impl MessageStore {
 
     /// Whether the delayed message at this position was sent to one of these topics. An unreadable message counts, because a repair
     /// may bring it back.
-    fn may_wait_for(&self, topics: &HashSet<&str>, position: u64) -> bool {
+    fn may_be_delayed_for(&self, topics: &HashSet<&str>, position: u64) -> bool {
         let Ok(Some(record)) = self.message_at(position) else { return true };
         let Ok(message) = MessageView::parse(&record) else { return true };
         message.property(properties::REAL_TOPIC).is_some_and(|topic| topics.contains(topic))

@@ -1,6 +1,6 @@
 //! The light queues of a store. The methods for other queues serve them too, as queue 0 of their names.
 
-use protocol::light::is_light;
+use protocol::light_queue::is_light;
 
 use super::MessageStore;
 use crate::error::StoreError;
@@ -40,7 +40,7 @@ impl MessageStore {
         let Some((queue, units)) = found else { return Ok(None) };
         let (mut messages, mut bytes) = (Vec::with_capacity(units.len()), 0);
         let mut read = VerifiedRead::for_consumer(&self.state, self.state.now());
-        self.state.ask_together(units.iter().map(|unit| unit.unit.range()));
+        self.state.prefetch_records(units.iter().map(|unit| unit.unit.range()));
         for unit in &units {
             bytes += unit.unit.bytes as usize;
             match LightMessage::read(&mut read, unit) {
@@ -55,7 +55,8 @@ impl MessageStore {
         {
             let remote = tiered.messages(from, (count_max, bytes_max))?;
             // The queue may have expired meanwhile, and begun again.
-            let is_same = self.light().get(name).is_some_and(|now| now.begins_at == queue.begins_at);
+            let is_same =
+                self.light().get(name).is_some_and(|now| now.first_position == queue.first_position);
             if !remote.is_empty() && is_same {
                 messages = remote;
             }

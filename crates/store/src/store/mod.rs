@@ -4,16 +4,16 @@
 
 mod key_lookup;
 mod light;
-mod opening;
+pub(crate) mod offset_shifts;
+mod open;
 mod queue_reads;
+mod raft_exposed_offsets;
 mod remote_reads;
 mod repair;
 pub(crate) mod replicated;
+mod retention;
 pub(crate) mod segment_contents;
-pub(crate) mod shifts;
-mod shown_in_group;
-mod unanswered;
-mod waiting;
+mod unacknowledged;
 mod workers;
 
 use std::collections::{BTreeMap, HashSet};
@@ -23,23 +23,23 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
-use disk::{Bug, DiskError, DiskLock, GroupFlush, Rare, planted, reached};
+use disk::{Bug, DiskError, DiskLock, GroupFlush, Rare, planted, record_branch};
 use parking_lot::Mutex;
 use runtime::Worker;
 
 use crate::commit_log::{
-    self, AppendQueue, AppendRequest, CommitLogAppender, Fetched, FlushMark, LogReader, Put, Requester,
+    self, AppendQueue, AppendRequest, AppendedBy, CommitLogAppender, FlushMarker, LogReader, Put, PutSource,
 };
 use crate::config::ReadLimits;
 use crate::consume_queue::{ConsumeQueue, HOLE_MAX};
-use crate::error::{StoreError, unless_full};
+use crate::error::{StoreError, ignore_disk_full};
 use crate::maintenance::periodic::Maintenance;
 use crate::maintenance::retention::RetentionConfig;
+use crate::pending::AdmissionClass;
 use crate::read::key_scope::KeyScope;
 use crate::read::lookup::{KeyQuery, KeyResult};
-use crate::state::counters::Figures;
+use crate::state::counters::StoreStats;
 use crate::state::{OnReadable, StoreState};
-use crate::waiting::Admission;
 
 /// Messages on one machine.
 #[derive(Debug)]
@@ -47,22 +47,22 @@ pub struct MessageStore {
     pub(crate) state: Arc<StoreState>,
     pub(crate) maintenance: Arc<Maintenance>,
     /// Absent when the caller writes the log.
-    pub(crate) writer: Option<Writer>,
+    pub(crate) writer: Option<LogWriter>,
     /// What is released when the store closes.
-    open: Mutex<Option<Open>>,
+    open: Mutex<Option<OpenResources>>,
     /// Whether the last run did not close it.
     is_after_crash: bool,
 }
 
 /// What appends to the log.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub(crate) struct LogWriter {
     queue: Arc<AppendQueue<CommitLogAppender>>,
     flush: Arc<GroupFlush>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenResources {
     workers: Vec<Worker>,
     /// Stops last: it may have gigabytes to release then, and the last flush must not wait for that.
     release: Option<Worker>,
@@ -87,7 +87,7 @@ impl MessageStore {
         self.state.release_unreplicated();
         self.maintenance.close()?;
         let (disk, root) = (&self.state.disk, &self.state.config.root);
-        if self.writer.is_some() && self.maintenance.is_close_short() {
+        if self.writer.is_some() && self.maintenance.is_fast_close() {
             // Only after a crash does RocketMQ read from the log what the files of the queues lack, so `abort` stays.
             tracing::info!(
                 "closed without writing all consume queues; before RocketMQ opens this store, start and stop it with \
@@ -95,7 +95,7 @@ impl MessageStore {
             );
             return Ok(());
         }
-        FlushMark::take(&**disk, root)?;
+        FlushMarker::take(&**disk, root)?;
         disk.remove(&open.abort).map_err(|error| DiskError::io("remove", &open.abort, error))?;
         disk.sync_dir(root).map_err(|error| DiskError::io("sync", root, error))?;
         Ok(())
@@ -103,7 +103,7 @@ impl MessageStore {
 
     /// The queue to put into; it exists from now on.
     pub fn queue(&self, topic: &str, queue_id: u32) -> Result<Arc<ConsumeQueue>, StoreError> {
-        self.state.queues.get_or_make(topic, queue_id)
+        self.state.queues.get_or_create(topic, queue_id)
     }
 
     /// The queue, when it exists.
@@ -113,7 +113,7 @@ impl MessageStore {
 
     /// The queues of a topic, by number.
     pub fn queues_of(&self, topic: &str) -> Vec<Arc<ConsumeQueue>> {
-        self.state.queues.of_topic(topic)
+        self.state.queues.topic_queues(topic)
     }
 
     /// The topics that have queues.
@@ -128,29 +128,31 @@ impl MessageStore {
 
     /// Stores messages. `done` is called exactly once for a put that is accepted, and never for one that is refused here.
     pub fn put(&self, put: Put) -> Result<(), StoreError> {
-        self.try_put(put, Fetched::ByThread, Admission::Send, Requester::Producer).map_err(|(error, _)| error)
+        self.try_put(put, AppendedBy::AppendThread, AdmissionClass::Send, PutSource::Producer)
+            .map_err(|(error, _)| error)
     }
 
-    /// Stores messages like `put`, but does not wake the append thread: the caller calls `append_here` as soon as it has put all that
+    /// Stores messages like `put`, but does not wake the append thread: the caller calls `append_inline` as soon as it has put all that
     /// it has.
-    pub fn put_to_append(&self, put: Put) -> Result<(), StoreError> {
-        self.try_put(put, Fetched::ByPusher, Admission::Send, Requester::Producer).map_err(|(error, _)| error)
+    pub fn put_deferred(&self, put: Put) -> Result<(), StoreError> {
+        self.try_put(put, AppendedBy::Caller, AdmissionClass::Send, PutSource::Producer)
+            .map_err(|(error, _)| error)
     }
 
     /// Appends the waiting puts on this thread, and answers them. If another thread appends already, that one does it. Not to be
     /// called by an `ArrivalListener` or a `Done`.
-    pub fn append_here(&self) {
+    pub fn append_inline(&self) {
         if let Some(writer) = &self.writer {
-            commit_log::append_here(&writer.queue);
+            commit_log::append_inline(&writer.queue);
         }
     }
 
     /// Stores messages; `done` gets every outcome, a refusal included. `is_appended_here` says that the caller appends them with
-    /// `append_here` soon.
-    pub fn put_as(&self, admission: Admission, requester: Requester, put: Put, is_appended_here: bool) {
-        let fetched = if is_appended_here { Fetched::ByPusher } else { Fetched::ByThread };
-        if let Err((error, request)) = self.try_put(put, fetched, admission, requester) {
-            request.refuse(error);
+    /// `append_inline` soon.
+    pub fn put_as(&self, admission: AdmissionClass, source: PutSource, put: Put, is_inline: bool) {
+        let appended_by = if is_inline { AppendedBy::Caller } else { AppendedBy::AppendThread };
+        if let Err((error, request)) = self.try_put(put, appended_by, admission, source) {
+            request.reject(error);
         }
     }
 
@@ -158,25 +160,25 @@ impl MessageStore {
     fn try_put(
         &self,
         put: Put,
-        fetched: Fetched,
-        admission: Admission,
-        requester: Requester,
+        appended_by: AppendedBy,
+        admission: AdmissionClass,
+        source: PutSource,
     ) -> Result<(), (StoreError, AppendRequest)> {
-        let request = AppendRequest::Put { put, requester, began: self.state.now() };
+        let request = AppendRequest::Put { put, source, started_at: self.state.now() };
         let outcome = match (self.refusal(admission), &self.writer) {
             (Some(error), _) => Err((error, request)),
-            (None, None) => Err((StoreError::ForeignLog, request)),
-            (None, Some(writer)) => writer.queue.push(request, fetched),
+            (None, None) => Err((StoreError::ExternalWriter, request)),
+            (None, Some(writer)) => writer.queue.push(request, appended_by),
         };
         if outcome.is_err() {
-            self.state.counters.refused();
+            self.state.counters.record_rejected();
         }
         outcome
     }
 
-    pub(crate) fn push(&self, request: AppendRequest, fetched: Fetched) -> Result<(), StoreError> {
-        let Some(writer) = &self.writer else { return Err(StoreError::ForeignLog) };
-        writer.queue.push(request, fetched).map_err(|(error, _)| error)
+    pub(crate) fn push(&self, request: AppendRequest, appended_by: AppendedBy) -> Result<(), StoreError> {
+        let Some(writer) = &self.writer else { return Err(StoreError::ExternalWriter) };
+        writer.queue.push(request, appended_by).map_err(|(error, _)| error)
     }
 
     /// The log is visible up to this position.
@@ -233,39 +235,43 @@ impl MessageStore {
     }
 
     /// A message of the log as its queue gives it: with its place there, which may differ from the offset in the log.
-    pub fn with_place(&self, message: Bytes) -> Result<Bytes, StoreError> {
-        self.state.with_place(message)
+    pub fn with_logical_offset(&self, message: Bytes) -> Result<Bytes, StoreError> {
+        self.state.with_logical_offset(message)
     }
 
     /// The place in its queue of the message that begins at a physical offset.
-    pub fn place_of(&self, queue: &ConsumeQueue, physical_offset: u64) -> Result<Option<u64>, StoreError> {
-        self.state.place_of(queue, physical_offset)
+    pub fn logical_offset_of(
+        &self,
+        queue: &ConsumeQueue,
+        physical_offset: u64,
+    ) -> Result<Option<u64>, StoreError> {
+        self.state.logical_offset_of(queue, physical_offset)
     }
 
     /// Calls `found` with each visible message behind `from`, in the order of the log. A message must begin or end at `from`.
     /// It skips what retention deletes meanwhile, and fails at damage that another replica can repair.
-    pub fn messages_since(&self, from: u64, found: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
+    pub fn messages_since(&self, from: u64, visit: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
         // The walk checks the entries that it enters, and may begin inside one.
         self.message_at(from)?;
-        self.walk_since(from, LogReader::over_lost, found)
+        self.walk_since(from, LogReader::repair_or_skip, visit)
     }
 
     /// Like [`Self::messages_since`], but it skips all damage.
-    pub fn sound_messages_since(&self, from: u64, found: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
-        self.walk_since(from, LogReader::over_damage, found)
+    pub fn intact_messages_since(&self, from: u64, visit: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
+        self.walk_since(from, LogReader::skip_corrupt, visit)
     }
 
     fn walk_since<'a>(
         &'a self,
         mut from: u64,
-        at_damage: fn(LogReader<'a>) -> LogReader<'a>,
-        found: &mut dyn FnMut(&[u8]),
+        corruption_policy: fn(LogReader<'a>) -> LogReader<'a>,
+        visit: &mut dyn FnMut(&[u8]),
     ) -> Result<(), StoreError> {
         let (segments, limit) = (&self.state.segments, self.applied());
         loop {
-            let mut reader = at_damage(LogReader::new(segments, from.max(segments.start()), limit));
+            let mut reader = corruption_policy(LogReader::new(segments, from.max(segments.start()), limit));
             let walked = reader.walk(&mut |record| {
-                found(record.bytes);
+                visit(record.bytes);
                 Ok(true)
             });
             from = reader.position();
@@ -305,8 +311,8 @@ impl MessageStore {
 
     /// The same for several topics, which share the two checkpoints that a deletion needs.
     pub fn delete_topics(&self, topics: &[&str]) -> Result<(), StoreError> {
-        let doomed: HashSet<&str> = topics.iter().copied().filter(|topic| self.has_topic(topic)).collect();
-        if doomed.is_empty() {
+        let deleting: HashSet<&str> = topics.iter().copied().filter(|topic| self.has_topic(topic)).collect();
+        if deleting.is_empty() {
             return Ok(());
         }
         if self.writer.is_none() {
@@ -322,14 +328,15 @@ impl MessageStore {
                 self.state.fail(error);
             }
         };
-        unless_full(self.maintenance.checkpoint_without(&doomed), "a checkpoint")
+        ignore_disk_full(self.maintenance.checkpoint_without(&deleting), "a checkpoint")
             .inspect_err(fail_unless_full)?;
-        if let Some(shown) = &self.state.shown {
-            unless_full(shown.forget(&doomed), "the bounds of offsets").inspect_err(fail_unless_full)?;
+        if let Some(exposed) = &self.state.exposed {
+            ignore_disk_full(exposed.remove_topics(&deleting), "the bounds of offsets")
+                .inspect_err(fail_unless_full)?;
         }
         let delete = |topic: &&str| self.state.queues.delete_topic(topic).map(drop);
         // A topic that fails keeps no other one from being deleted.
-        let deleted: Vec<_> = topics.iter().filter(|topic| doomed.contains(*topic)).map(delete).collect();
+        let deleted: Vec<_> = topics.iter().filter(|topic| deleting.contains(*topic)).map(delete).collect();
         // A recovery that begins at this checkpoint does not read the topics' messages again, which would bring the queues back.
         let stored = self.maintenance.checkpoint().inspect_err(fail_unless_full);
         deleted.into_iter().chain([stored]).collect()
@@ -337,7 +344,7 @@ impl MessageStore {
 
     /// All queues.
     pub fn queues(&self) -> Vec<Arc<ConsumeQueue>> {
-        self.state.queues.all(|_| true)
+        self.state.queues.filter(|_| true)
     }
 
     /// Lets the queues end where a replica's snapshot says: earlier messages may have expired, and those of topics that were deleted
@@ -358,13 +365,13 @@ impl MessageStore {
                 continue;
             }
             if found == 0 {
-                reached(Rare::ExpiredQueueRestored);
+                record_branch(Rare::ExpiredQueueRestored);
             } else {
                 tracing::info!(%topic, queue_id, found, end, "correcting the queue's max offset");
             }
             // A classic store may have lost the last messages of a queue. Those before them stay.
             let keeps_messages = found > 0 && found < end && end - found <= HOLE_MAX;
-            if keeps_messages { queue.leave_out(end) } else { queue.set_end(end) }?;
+            if keeps_messages { queue.skip_to(end) } else { queue.set_end(end) }?;
         }
         Ok(())
     }
@@ -378,8 +385,8 @@ impl MessageStore {
 
     /// Checks the disk now, as the maintenance does by itself: refuses or takes messages, and deletes what has expired, at any hour
     /// when an operator asks for it. Returns how many segments were deleted.
-    pub fn clean(&self, asked: bool) -> Result<usize, StoreError> {
-        self.maintenance.clean(asked)
+    pub fn clean(&self, is_manual: bool) -> Result<usize, StoreError> {
+        self.maintenance.clean(is_manual)
     }
 
     /// Writes the queues' newest units to their files, as the maintenance does by itself.
@@ -414,23 +421,23 @@ impl MessageStore {
     }
 
     /// Numbers for operators.
-    pub fn figures(&self) -> Result<Figures, StoreError> {
+    pub fn stats(&self) -> Result<StoreStats, StoreError> {
         let state = &self.state;
-        let space = self.maintenance.space_of_log()?;
+        let space = self.maintenance.log_space()?;
         let written = state.written();
-        Ok(Figures {
+        Ok(StoreStats {
             dispatch_behind: written.saturating_sub(state.applied()),
             flush_behind: written.saturating_sub(state.flushed()),
             commit_log_min: state.segments.start(),
             commit_log_max: written,
             commit_log_disk_ratio: space.used_ratio(),
-            consume_queue_disk_ratio: self.maintenance.space_of_queues()?.used_ratio(),
+            consume_queue_disk_ratio: self.maintenance.queue_space()?.used_ratio(),
             disk_used: space.used,
             disk_total: space.total,
             disk_available: space.available,
             puts_waiting: self.writer.as_ref().map_or(0, |writer| writer.queue.len())
-                + state.group_commit.waiting_sends(),
-            ..state.counters.figures(state.now())
+                + state.group_commit.pending_sends(),
+            ..state.counters.stats(state.now())
         })
     }
 
@@ -452,7 +459,7 @@ impl Drop for MessageStore {
         let Some(open) = self.open.get_mut().take() else { return };
         if let Some(writer) = &self.writer {
             for request in writer.queue.abandon() {
-                request.refuse(StoreError::ShuttingDown);
+                request.reject(StoreError::ShuttingDown);
             }
         }
         drop(open);

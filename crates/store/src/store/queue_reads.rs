@@ -6,7 +6,7 @@ use super::MessageStore;
 use crate::commit_log::store_timestamp;
 use crate::config::ReadLimits;
 use crate::error::StoreError;
-use crate::read::lookup::Boundary;
+use crate::read::lookup::TimeBoundary;
 use crate::read::request::{ReadRequest, ReadResult};
 
 impl MessageStore {
@@ -16,7 +16,7 @@ impl MessageStore {
             return self.read_light(request).map(|(result, _)| result);
         }
         let limits = self.state.read_limits.read().clone();
-        self.read_within(request, &limits)
+        self.read_with_limits(request, &limits)
     }
 
     /// Reads messages of a consume queue for the broker's own work. Only the request limits how many, and not the settings for
@@ -30,10 +30,14 @@ impl MessageStore {
             count_max: usize::MAX,
             ..*self.state.read_limits.read()
         };
-        self.read_within(request, &limits)
+        self.read_with_limits(request, &limits)
     }
 
-    fn read_within(&self, request: &ReadRequest<'_>, limits: &ReadLimits) -> Result<ReadResult, StoreError> {
+    fn read_with_limits(
+        &self,
+        request: &ReadRequest<'_>,
+        limits: &ReadLimits,
+    ) -> Result<ReadResult, StoreError> {
         let local = self.state.read(request, limits).map(|read| (read, Vec::new()));
         self.or_remote(request, local).map(|(read, _)| read)
     }
@@ -60,11 +64,11 @@ impl MessageStore {
     }
 
     /// Has the disk start to read messages that [`Self::message_in_queue`] will be asked for: at most
-    /// [`AHEAD_REQUESTS`](crate::AHEAD_REQUESTS), unless they are neighbours. Those reads report errors.
-    pub fn will_read(&self, topic: &str, queue_id: u32, offsets: impl Iterator<Item = u64>) {
+    /// [`READ_AHEAD_REQUESTS`](crate::READ_AHEAD_REQUESTS), unless they are neighbours. Those reads report errors.
+    pub fn prefetch(&self, topic: &str, queue_id: u32, offsets: impl Iterator<Item = u64>) {
         let Some(queue) = self.find_queue(topic, queue_id) else { return };
         let units = offsets.filter_map(|offset| self.state.unit(&queue, offset).ok()?);
-        self.state.ask_together(units.map(|unit| unit.range()));
+        self.state.prefetch_records(units.map(|unit| unit.range()));
     }
 
     /// The first readable offset of a queue; 0 when there is no such queue. For a light queue it may read the disk; if that fails, or
@@ -80,7 +84,7 @@ impl MessageStore {
             Some(queue) => queue.min_offset(),
             None => self
                 .find_light(topic, queue_id)
-                .map_or(0, |queue| self.state.light_min(topic, &queue).unwrap_or(queue.first)),
+                .map_or(0, |queue| self.state.light_min_offset(topic, &queue).unwrap_or(queue.first)),
         }
     }
 
@@ -94,14 +98,14 @@ impl MessageStore {
 
     /// [`Self::max_offset`] for a consumer, which may begin there: no message gets a lower offset later, even after a power cut.
     /// May wait for the disk.
-    pub fn show_max_offset(&self, topic: &str, queue_id: u32) -> Result<u64, StoreError> {
+    pub fn expose_max_offset(&self, topic: &str, queue_id: u32) -> Result<u64, StoreError> {
         if let Some(queue) = self.find_light(topic, queue_id) {
-            self.state.will_show_light(queue.last_position)?;
+            self.state.before_expose_light(queue.last_position)?;
             return Ok(queue.end);
         }
         let Some(queue) = self.find_queue(topic, queue_id) else { return Ok(0) };
         let end = queue.max_offset();
-        self.state.will_show(&queue, end, queue.log_end())?;
+        self.state.before_expose(&queue, end, queue.log_end())?;
         Ok(end)
     }
 
@@ -111,7 +115,7 @@ impl MessageStore {
         topic: &str,
         queue_id: u32,
         timestamp: i64,
-        boundary: Boundary,
+        boundary: TimeBoundary,
     ) -> Result<u64, StoreError> {
         let local = match self.find_queue(topic, queue_id) {
             Some(queue) => self.state.search_by_time(&queue, timestamp, boundary)?,

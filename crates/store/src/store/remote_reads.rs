@@ -6,17 +6,17 @@
 use bytes::Bytes;
 
 use super::MessageStore;
-use crate::commit_log::Record;
+use crate::commit_log::StoredRecord;
 use crate::consume_queue::UNIT_BYTES;
 use crate::error::StoreError;
 use crate::read::light_reader::LightMessage;
-use crate::read::lookup::Boundary;
+use crate::read::lookup::TimeBoundary;
 use crate::read::request::{GetStatus, ReadRequest, ReadResult};
 use crate::remote::{RemoteLog, RemoteMessage, RemoteQueue};
 
 /// A queue that has messages in tiered storage.
 #[derive(Clone, Copy)]
-pub(super) struct Tiered<'a> {
+pub(super) struct TieredQueue<'a> {
     store: &'a MessageStore,
     log: &'a dyn RemoteLog,
     queue: RemoteQueue<'a>,
@@ -35,7 +35,7 @@ impl MessageStore {
 
     /// From this position on the log waits for its upload; `u64::MAX` without tiered storage.
     pub fn not_uploaded_from(&self) -> u64 {
-        self.state.hooks.remote.as_ref().map_or(u64::MAX, |remote| remote.keep_from())
+        self.state.hooks.remote.as_ref().map_or(u64::MAX, |remote| remote.retain_from())
     }
 
     /// From this position on the log is uploaded, but this broker has not read its objects; `u64::MAX` without any.
@@ -44,22 +44,22 @@ impl MessageStore {
     }
 
     /// Lets a queue that never had a message here go on behind its uploaded ones. Only before the store takes messages.
-    pub fn continue_queue(&self, topic: &str, queue_id: u32, end: u64) -> Result<(), StoreError> {
+    pub fn resume_queue(&self, topic: &str, queue_id: u32, end: u64) -> Result<(), StoreError> {
         let queue = self.queue(topic, queue_id)?;
         if queue.max_offset() == 0 { queue.set_end(end) } else { Ok(()) }
     }
 
-    pub(super) fn tiered<'a>(&'a self, topic: &'a str, queue_id: u32) -> Option<Tiered<'a>> {
+    pub(super) fn tiered<'a>(&'a self, topic: &'a str, queue_id: u32) -> Option<TieredQueue<'a>> {
         let log = self.state.hooks.remote.as_deref()?;
         let start = log.start()?;
         let (queue, min) = match self.find_light(topic, queue_id) {
-            Some(light) if light.begins_at < self.commit_log_min() && light.last_position >= start => {
+            Some(light) if light.first_position < self.commit_log_min() && light.last_position >= start => {
                 (RemoteQueue::Light { name: topic, queue: light }, light.first)
             }
             Some(_) => return None,
-            None => (RemoteQueue::Of { topic, queue_id }, log.min_offset(topic, queue_id)?),
+            None => (RemoteQueue::Consume { topic, queue_id }, log.min_offset(topic, queue_id)?),
         };
-        Some(Tiered { store: self, log, queue, min })
+        Some(TieredQueue { store: self, log, queue, min })
     }
 
     /// The queue, if the local log no longer has its messages from an offset on.
@@ -68,7 +68,7 @@ impl MessageStore {
         topic: &'a str,
         queue_id: u32,
         offset: u64,
-    ) -> Result<Option<Tiered<'a>>, StoreError> {
+    ) -> Result<Option<TieredQueue<'a>>, StoreError> {
         let Some(tiered) = self.tiered(topic, queue_id) else { return Ok(None) };
         if offset >= self.max_offset(topic, queue_id) {
             return Ok(None);
@@ -78,7 +78,7 @@ impl MessageStore {
             Some(queue) if offset < queue.min_offset() => false,
             Some(queue) => match queue.unit(offset) {
                 Ok(Some(unit)) if unit.is_message() => unit.physical_offset >= start,
-                _ => offset >= queue.first_at(start)?,
+                _ => offset >= queue.first_offset_at(start)?,
             },
             None => {
                 let units = self.state.light_units(topic, offset, 1)?;
@@ -113,27 +113,30 @@ impl MessageStore {
     }
 }
 
-impl Tiered<'_> {
+impl TieredQueue<'_> {
     /// Reads by the rules of a local read; `None` if the next message is local.
     fn read(self, request: &ReadRequest<'_>) -> Result<Option<(ReadResult, Vec<u64>)>, StoreError> {
         let (state, from) = (&self.store.state, request.queue_offset);
-        let (began, max) = (state.now(), self.store.max_offset(request.topic, request.queue_id));
+        let (started_at, max) = (state.now(), self.store.max_offset(request.topic, request.queue_id));
         if from < self.min {
             let min = self.min.min(self.store.local_min_offset(request.topic, request.queue_id));
-            let read = ReadResult::nothing(GetStatus::OffsetTooSmall, min, min, max);
+            let read = ReadResult::empty(GetStatus::OffsetTooSmall, min, min, max);
             return Ok((from < min).then_some((read, Vec::new())));
         }
         let limits = state.read_limits.read().clone();
         let count_max = request.count_max.clamp(1, limits.count_max).min(limits.memory_count_max);
         let bytes_max = request.bytes_max.unwrap_or(usize::MAX).min(limits.memory_bytes_max);
         let mut scan_left = count_max.max(limits.scan_bytes / UNIT_BYTES as usize);
-        let is_wanted = |record: &Bytes| {
-            let is_of_tags = |record: &Record<'_>| request.tags.is_none_or(|is| is(record.tags_code()));
-            let parsed = Record::parse(record).filter(is_of_tags);
-            parsed.is_some_and(|record| request.properties.is_none_or(|is| is.is_wanted(record.properties)))
+        let is_match = |record: &Bytes| {
+            let matches_tags =
+                |record: &StoredRecord<'_>| request.tags.is_none_or(|filter| filter(record.tags_code()));
+            let parsed = StoredRecord::parse(record).filter(matches_tags);
+            parsed.is_some_and(|record| {
+                request.properties.is_none_or(|filter| filter.matches(record.properties))
+            })
         };
         let has_filter = request.tags.is_some() || request.properties.is_some();
-        let mut read = ReadResult::nothing(GetStatus::NoMatchedMessage, from, self.min, max);
+        let mut read = ReadResult::empty(GetStatus::NoMatchedMessage, from, self.min, max);
         let mut offsets = Vec::new();
         self.log.read(
             self.queue,
@@ -149,7 +152,7 @@ impl Tiered<'_> {
                 {
                     return false;
                 }
-                if let Some(record) = record.filter(|record| !has_filter || is_wanted(record)) {
+                if let Some(record) = record.filter(|record| !has_filter || is_match(record)) {
                     read.slices.push(record);
                     offsets.push(offset);
                     (read.status, read.count, read.bytes) = (GetStatus::Found, read.count + 1, bytes);
@@ -161,7 +164,7 @@ impl Tiered<'_> {
         if read.next_begin_offset == from {
             return Ok(None);
         }
-        state.counters.read(read.count, read.bytes, state.now().saturating_duration_since(began));
+        state.counters.record_read(read.count, read.bytes, state.now().saturating_duration_since(started_at));
         Ok(Some((read, offsets)))
     }
 
@@ -173,7 +176,8 @@ impl Tiered<'_> {
     ) -> Result<Vec<LightMessage>, StoreError> {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         // A consumer's progress needs a position in its light queue, also behind a message that is gone.
-        let begins_at = if let RemoteQueue::Light { queue, .. } = self.queue { queue.begins_at } else { 0 };
+        let first_position =
+            if let RemoteQueue::Light { queue, .. } = self.queue { queue.first_position } else { 0 };
         self.log.read(
             self.queue,
             &|offset| self.position_of(offset),
@@ -183,8 +187,8 @@ impl Tiered<'_> {
                 bytes += record.as_ref().map_or(0, Bytes::len);
                 let fits = messages.is_empty() || (messages.len() < count_max && bytes <= bytes_max);
                 if fits {
-                    let parsed = record.as_deref().and_then(Record::parse);
-                    let position = parsed.map_or(begins_at, |record| record.physical_offset);
+                    let parsed = record.as_deref().and_then(StoredRecord::parse);
+                    let position = parsed.map_or(first_position, |record| record.physical_offset);
                     messages.push(LightMessage { offset, position, record });
                 }
                 fits
@@ -196,7 +200,7 @@ impl Tiered<'_> {
     /// Retention keeps the last file of a consume queue, so a quiet queue has the units of messages that left the local log long ago.
     fn position_of(self, offset: u64) -> Option<u64> {
         let queue = match self.queue {
-            RemoteQueue::Of { topic, queue_id } => self.store.find_queue(topic, queue_id)?,
+            RemoteQueue::Consume { topic, queue_id } => self.store.find_queue(topic, queue_id)?,
             RemoteQueue::Light { queue, .. } => {
                 return (offset + 1 == queue.end).then_some(queue.last_position);
             }
@@ -212,7 +216,7 @@ impl Tiered<'_> {
     }
 
     /// The first offset that is not before a time; `None` if that is a local one.
-    pub(super) fn search(self, timestamp: i64, boundary: Boundary) -> Result<Option<u64>, StoreError> {
+    pub(super) fn search(self, timestamp: i64, boundary: TimeBoundary) -> Result<Option<u64>, StoreError> {
         self.log.offset_by_time(self.queue, &|offset| self.position_of(offset), &|stored| {
             boundary.is_before(Some(stored), timestamp)
         })

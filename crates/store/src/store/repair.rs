@@ -9,7 +9,7 @@ use bytes::Bytes;
 use protocol::message::physical_offset;
 
 use super::MessageStore;
-use crate::commit_log::{HEAD_BYTES, Record, body_crc_of, first_behind, store_timestamp};
+use crate::commit_log::{HEAD_BYTES, StoredRecord, body_crc_of, next_record_after, store_timestamp};
 use crate::error::StoreError;
 
 impl MessageStore {
@@ -30,19 +30,19 @@ impl MessageStore {
     }
 
     /// The part of a segment from a damaged record to the next sound one. It reads the disk.
-    pub fn damage_at(&self, position: u64) -> Result<Range<u64>, StoreError> {
+    pub fn corrupt_range_at(&self, position: u64) -> Result<Range<u64>, StoreError> {
         let segments = &self.state.segments;
         let limit = self.applied().min(segments.segment_start(position) + segments.segment_bytes());
-        Ok(position..first_behind(segments, position, limit)?.unwrap_or(limit))
+        Ok(position..next_record_after(segments, position, limit)?.unwrap_or(limit))
     }
 
     /// Whether these bytes can replace the first record of a damaged part. It reads the disk.
-    pub fn is_intact_copy(&self, damage: &Range<u64>, copy: &[u8]) -> Result<bool, StoreError> {
-        let position = damage.start;
-        let is_sound = Record::parse(copy).is_some_and(|record| {
-            record.bytes.len() == copy.len() && record.physical_offset == position && record.is_sound()
+    pub fn is_intact_copy(&self, corruption: &Range<u64>, copy: &[u8]) -> Result<bool, StoreError> {
+        let position = corruption.start;
+        let is_intact = StoredRecord::parse(copy).is_some_and(|record| {
+            record.bytes.len() == copy.len() && record.physical_offset == position && record.is_intact()
         });
-        if !is_sound || position + copy.len() as u64 > damage.end {
+        if !is_intact || position + copy.len() as u64 > corruption.end {
             return Ok(false);
         }
         let own = self.state.segments.salvage(position, copy.len())?;
@@ -60,7 +60,7 @@ impl MessageStore {
         let segments = &self.state.segments;
         let Some((first, _)) = copies.first() else { return Ok(()) };
         let mut unreadable = Vec::new();
-        for part in segments.unreadable_parts(*first)? {
+        for part in segments.unreadable_ranges(*first)? {
             unreadable.push((part.start, segments.salvage(part.start, (part.end - part.start) as usize)?));
         }
         let parts: Vec<_> = unreadable.iter().chain(copies).map(|(at, bytes)| (*at, &bytes[..])).collect();

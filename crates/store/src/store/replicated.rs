@@ -9,57 +9,57 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::commit_log::dispatch::Fit;
-use crate::commit_log::store_times::SetBacks;
-use crate::commit_log::{AppendRequest, Fetched, Replication, fill_checksum, stamp_light};
+use crate::commit_log::dispatch::DispatchResult;
+use crate::commit_log::store_times::ClockRollbacks;
+use crate::commit_log::{AppendRequest, AppendedBy, ReplicationMode, fill_checksum, stamp_light};
 use crate::consume_queue::{ConsumeQueue, QueueOffsetAssigner};
 use crate::error::StoreError;
 use crate::index::KeyIndex;
-use crate::maintenance::moment::Moment;
-use crate::maintenance::periodic::pressure::{DiskPressure, expired_before, time_of};
-use crate::recovery::startup::continue_expired;
+use crate::maintenance::ends_snapshot::EndsSnapshot;
+use crate::maintenance::periodic::pressure::{DiskPressure, expired_before, segment_start_time};
+use crate::pending::AdmissionClass;
+use crate::recovery::startup::resume_expired;
 use crate::state::LogEnd;
 use crate::store::MessageStore;
-use crate::waiting::Admission;
 
 /// What `reset_queues` does with the ends of the old queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KnownEnds {
-    /// Queues whose messages have all expired keep their ends, and `forget_deleted_topics` may follow.
-    Kept,
+pub enum QueueEndsPolicy {
+    /// Queues whose messages have all expired keep their ends, and `clear_deleted_topics` may follow.
+    Retain,
     /// Nothing of them is used: the caller has the ends from a snapshot.
-    Forgotten,
+    Discard,
 }
 
 impl MessageStore {
     /// Removes all queues and the index, so that `apply_log` rebuilds them from `position` on, where the log begins (Raft mode).
-    pub fn reset_queues(&self, position: u64, ends: KnownEnds) -> Result<(), StoreError> {
+    pub fn reset_queues(&self, position: u64, ends: QueueEndsPolicy) -> Result<(), StoreError> {
         let state = &self.state;
         self.maintenance.checkpoint_after(|| {
-            let known = (ends == KnownEnds::Kept).then(|| {
+            let previous = (ends == QueueEndsPolicy::Retain).then(|| {
                 (
                     state.applied(),
-                    state.queues.list().iter().map(|queue| queue.known_end()).collect::<Vec<_>>(),
+                    state.queues.list().iter().map(|queue| queue.current_end()).collect::<Vec<_>>(),
                 )
             });
             state.queues.topics().iter().try_for_each(|topic| state.queues.delete_topic(topic).map(drop))?;
             state.index.iter().try_for_each(KeyIndex::clear)?;
-            state.light.reset(position, if ends == KnownEnds::Kept { position } else { 0 })?;
-            state.entries.clear(&state.segments);
+            state.light.reset(position, if ends == QueueEndsPolicy::Retain { position } else { 0 })?;
+            state.entry_verifier.clear(&state.segments);
             state.restart_at(LogEnd { position, last_record: position, timestamp: 0 });
             state.trimmed_to.store(position, Ordering::Release);
-            *state.set_backs.write() = SetBacks::default();
-            if let Some((known_at, ends)) = &known {
-                continue_expired(state, ends.clone(), *known_at)?;
+            *state.clock_rollbacks.write() = ClockRollbacks::default();
+            if let Some((known_at, ends)) = &previous {
+                resume_expired(state, ends.clone(), *known_at)?;
             }
-            *state.checkpoint_ends.lock() = known;
+            *state.checkpoint_ends.lock() = previous;
             Ok(())
         })
     }
 
     /// Makes records that the log's owner wrote at `position` visible (Raft mode). Only the disk can make this fail: no entry may end
     /// all replicas.
-    pub fn apply(&self, position: u64, bytes: &[u8]) -> Result<Fit, StoreError> {
+    pub fn apply(&self, position: u64, bytes: &[u8]) -> Result<DispatchResult, StoreError> {
         self.state.apply(position, bytes)
     }
 
@@ -75,29 +75,29 @@ impl MessageStore {
         self.apply_checked_log(from, to, deleted_topics, &mut |_| true)
     }
 
-    /// The same, and asks `is_sound` about each position before it reads there. It fails at the first one that is not.
+    /// The same, and asks `is_intact` about each position before it reads there. It fails at the first one that is not.
     pub fn apply_checked_log(
         &self,
         from: u64,
         to: u64,
         deleted_topics: &dyn Fn(&[u8]) -> Option<Vec<String>>,
-        is_sound: &mut dyn FnMut(u64) -> bool,
+        is_intact: &mut dyn FnMut(u64) -> bool,
     ) -> Result<(), StoreError> {
-        self.state.apply_log(from, to, deleted_topics, is_sound)
+        self.state.apply_log(from, to, deleted_topics, is_intact)
     }
 
     /// Empties the queues of topics that were deleted before the last checkpoint, when `apply_log` has built all queues again (Raft
     /// mode). The log of a group may begin with that of a classic store, which does not have the deletions of topics.
-    pub fn forget_deleted_topics(&self) -> Result<(), StoreError> {
+    pub fn clear_deleted_topics(&self) -> Result<(), StoreError> {
         let Some((position, ends)) = self.state.checkpoint_ends.lock().take() else { return Ok(()) };
         let with_messages = ends.iter().filter(|end| end.end > 0);
-        let kept: HashSet<(&str, u32)> = with_messages.map(|end| (&*end.topic, end.queue_id)).collect();
+        let retained: HashSet<(&str, u32)> = with_messages.map(|end| (&*end.topic, end.queue_id)).collect();
         let is_deleted = |queue: &ConsumeQueue| {
             queue.max_offset() > 0
                 && queue.log_end() <= position
-                && !kept.contains(&(&**queue.topic(), queue.queue_id()))
+                && !retained.contains(&(&**queue.topic(), queue.queue_id()))
         };
-        self.state.queues.all(is_deleted).iter().try_for_each(|queue| queue.restart_at(0))
+        self.state.queues.filter(is_deleted).iter().try_for_each(|queue| queue.restart_at(0))
     }
 
     /// Notes that everything before `position` is applied, where no message ends there (Raft mode).
@@ -106,42 +106,42 @@ impl MessageStore {
     }
 
     /// Counts a put that the log's owner has stored, with its messages and bytes (Raft mode).
-    pub fn count_put(&self, messages: usize, bytes: usize, began: Instant) {
-        self.state.counters.stored(messages as u64, bytes as u64);
-        self.state.counters.completed(self.state.now().saturating_duration_since(began));
+    pub fn count_put(&self, messages: usize, bytes: usize, started_at: Instant) {
+        self.state.counters.record_stored(messages as u64, bytes as u64);
+        self.state.counters.record_completed(self.state.now().saturating_duration_since(started_at));
     }
 
     /// Counts a put that the log's owner has not stored (Raft mode).
-    pub fn count_refused(&self) {
-        self.state.counters.refused();
+    pub fn count_rejected(&self) {
+        self.state.counters.record_rejected();
     }
 
     /// Notes that the log's owner has deleted `files` segments, of which `early` had not expired (Raft mode).
-    pub fn tell_deleted(&self, files: usize, early: usize) {
-        self.state.tell_deleted(files, early);
+    pub fn report_deleted(&self, files: usize, early: usize) {
+        self.state.report_deleted(files, early);
     }
 
     /// Notes that the log, and what its owner derives from it, is on the disk up to `position` (Raft mode): checkpoints go no further.
-    pub fn log_flushed(&self, position: u64) {
+    pub fn on_log_flushed(&self, position: u64) {
         self.state.flushed.fetch_max(position, Ordering::AcqRel);
     }
 
     /// Reads where the log and the queues end, for `checkpoint_at` (Raft mode). The owner's `stop` keeps it from applying entries from
     /// just before that moment on; its result is returned.
-    pub fn moment<T>(&self, stop: impl FnOnce() -> T) -> (Moment, T) {
-        Moment::of(&self.state, stop)
+    pub fn snapshot_ends<T>(&self, stop: impl FnOnce() -> T) -> (EndsSnapshot, T) {
+        EndsSnapshot::capture(&self.state, stop)
     }
 
-    /// Stores a checkpoint of that moment, if `log_flushed` has reached it (Raft mode). Under load the present moment is never on the
+    /// Stores a checkpoint of that moment, if `on_log_flushed` has reached it (Raft mode). Under load the present moment is never on the
     /// disk.
-    pub fn checkpoint_at(&self, moment: Moment) -> Result<(), StoreError> {
-        self.maintenance.checkpoint_at(moment)
+    pub fn checkpoint_at(&self, snapshot: EndsSnapshot) -> Result<(), StoreError> {
+        self.maintenance.checkpoint_at(snapshot)
     }
 
     /// Lets the coming `close` keep the newest units of the queues in its checkpoint, if very many queues would need their files. The
     /// store then writes no checkpoint before that one. Neither RocketMQ nor the first release reads such units.
-    pub fn shorten_close(&self) {
-        self.maintenance.shorten_close();
+    pub fn request_fast_close(&self) {
+        self.maintenance.request_fast_close();
     }
 
     /// Assigns the offsets of appended messages, for the leader (Raft mode).
@@ -157,9 +157,9 @@ impl MessageStore {
     }
 
     /// Forgets the offsets that were assigned and not applied: every queue continues where its visible messages end (Raft mode).
-    pub fn forget_assigned_offsets(&self) {
+    pub fn clear_assigned_offsets(&self) {
         self.queue_offsets().reset();
-        self.state.light.forget_assigned();
+        self.state.light.clear_assigned();
     }
 
     /// Measures the disk for retention (Raft mode). It may wait for the disk.
@@ -176,7 +176,7 @@ impl MessageStore {
     /// log cannot be read.
     pub fn segment_finished_ms(&self, position: u64) -> Option<i64> {
         let next = self.state.segments.segment_start(position).checked_add(self.segment_bytes())?;
-        if next < self.state.applied() { time_of(&self.state.segments, next) } else { None }
+        if next < self.state.applied() { segment_start_time(&self.state.segments, next) } else { None }
     }
 
     /// The time of the clock that gives messages their store times, in milliseconds since 1970.
@@ -203,43 +203,50 @@ impl MessageStore {
         parts: Vec<Bytes>,
         done: Box<dyn FnOnce(Result<u64, StoreError>) + Send>,
     ) -> Result<(), StoreError> {
-        if let Some(position) = self.state.damaged_at() {
-            return Err(self.state.other_segment_size(position));
+        if let Some(position) = self.state.size_mismatch_at() {
+            return Err(self.state.size_mismatch_error(position));
         }
         // The waiting messages that keep this log get out of the way only through the master's bytes.
-        match self.refusal(if self.pinned_before().is_some() { Admission::Move } else { Admission::Send }) {
+        match self.refusal(if self.pinned_before().is_some() {
+            AdmissionClass::Move
+        } else {
+            AdmissionClass::Send
+        }) {
             Some(error) => Err(error),
-            None => self.push(AppendRequest::Raw { position, parts, done }, Fetched::ByThread),
+            None => self.push(AppendRequest::Raw { position, parts, done }, AppendedBy::AppendThread),
         }
     }
 
     /// Notes, durably, where queues of the master end (slave mode). This log may begin behind their messages, or end before them.
     /// If the store is opened as a master's later, it gives out no offset again that consumers saw on the old master.
-    pub fn note_given_out(
+    pub fn record_issued_offsets(
         &self,
         ends: impl IntoIterator<Item = (Arc<str>, u32, u64)>,
     ) -> Result<(), StoreError> {
         let ends = ends.into_iter().map(|(topic, queue_id, end)| ((topic, queue_id), end)).collect();
-        self.state.shown.as_ref().map_or(Ok(()), |shown| shown.note_given_out(ends, &self.state.queues))
+        self.state
+            .exposed
+            .as_ref()
+            .map_or(Ok(()), |exposed| exposed.record_issued_offsets(ends, &self.state.queues))
     }
 
     /// Bytes of the log as they are, for slaves: at most `len_max`, inside one segment, and only what the flush mode
     /// confirms; empty at the end. What the disk cannot read is sent as damaged: the slave goes on behind it.
     pub fn read_log(&self, position: u64, len_max: usize) -> Result<Bytes, StoreError> {
         let segment_bytes = self.state.segments.segment_bytes();
-        let inside = segment_bytes - position % segment_bytes;
-        let left = self.state.confirmed().saturating_sub(position).min(inside);
+        let segment_left = segment_bytes - position % segment_bytes;
+        let left = self.state.confirmed().saturating_sub(position).min(segment_left);
         let len = len_max.min(usize::try_from(left).unwrap_or(usize::MAX));
         Ok(self.state.segments.salvage(position, len)?)
     }
 
     /// Whether puts wait for a slave from now on. After `Awaited` the slave's position counts from 0.
-    pub fn set_replication(&self, replication: Replication) {
+    pub fn set_replication(&self, replication: ReplicationMode) {
         self.state.set_replication(replication);
     }
 
     /// Notes that a slave has everything before this position, and answers the puts that waited for that.
-    pub fn replicated(&self, position: u64) {
-        self.state.replicated(position);
+    pub fn on_replicated(&self, position: u64) {
+        self.state.on_replicated(position);
     }
 }

@@ -25,11 +25,12 @@ impl MessageStore {
     /// The queues that have messages between two positions, by topic and id. Those of the broker's own services are left out.
     pub fn queues_in(&self, positions: Range<u64>) -> Result<Vec<QueueRange>, StoreError> {
         let mut ranges = Vec::new();
-        for queue in self.state.queues.all(|queue| !topic::is_internal(queue.topic())) {
-            if queue.is_damaged() {
-                return Err(queue.damaged());
+        for queue in self.state.queues.filter(|queue| !topic::is_internal(queue.topic())) {
+            if queue.is_corrupt() {
+                return Err(queue.mark_corrupt());
             }
-            let (first, end) = (queue.first_at(positions.start)?, queue.first_at(positions.end)?);
+            let (first, end) =
+                (queue.first_offset_at(positions.start)?, queue.first_offset_at(positions.end)?);
             if first < end {
                 ranges.push(QueueRange {
                     topic: Arc::clone(queue.topic()),
@@ -46,13 +47,13 @@ impl MessageStore {
     pub fn is_whole_range(&self, range: &QueueRange, offsets: Range<u64>) -> Result<bool, StoreError> {
         let Some(queue) = self.find_queue(&range.topic, range.queue_id) else { return Ok(false) };
         let is_inside = offsets.start == range.offsets.start && offsets.end <= range.offsets.end;
-        Ok(is_inside && queue.behind_hole(offsets.end)? >= range.offsets.end)
+        Ok(is_inside && queue.skip_hole(offsets.end)? >= range.offsets.end)
     }
 
     /// Checks the messages of a segment. Fails at damage that another replica can repair, and requests that repair.
     pub fn check_segment(&self, positions: Range<u64>) -> Result<(), StoreError> {
         LogReader::new(&self.state.segments, positions.start, positions.end)
-            .over_lost()
+            .repair_or_skip()
             .walk(&mut |_| Ok(true))
     }
 

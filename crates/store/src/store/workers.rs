@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use disk::{DiskError, GroupFlush};
 use runtime::Wake;
 
-use super::{MessageStore, Writer};
-use crate::commit_log::{AppendQueue, AppendWork, CommitLogAppender, FlushMark};
+use super::{LogWriter, MessageStore};
+use crate::commit_log::{AppendQueue, AppendWork, CommitLogAppender, FlushMarker};
 use crate::config::FlushDiskType;
 use crate::error::StoreError;
 use crate::maintenance::schedule::{MaintenanceWork, TimeoutWork};
@@ -41,39 +41,39 @@ impl MessageStore {
             let expire = TimeoutWork::new(state.clone(), queue);
             open.workers.push(runtime.spawn(name, &Wake::default(), expire).map_err(failed(name))?);
             let name = "store-release";
-            open.release = Some(state.segments.release_in_steps(runtime, name).map_err(failed(name))?);
+            open.release = Some(state.segments.spawn_releaser(runtime, name).map_err(failed(name))?);
         }
         Ok(())
     }
 }
 
 /// Starts to append behind `end`, and to flush.
-pub(super) fn start_writer(state: &Arc<StoreState>, end: LogEnd) -> Result<Writer, StoreError> {
+pub(super) fn start_writer(state: &Arc<StoreState>, end: LogEnd) -> Result<LogWriter, StoreError> {
     let interval = match state.config.flush {
         FlushDiskType::Async => (!state.config.maintenance_paused).then_some(state.config.flush_interval),
         FlushDiskType::Sync => None,
     };
-    let (of_sync, of_synced) = (state.clone(), state.clone());
+    let (sync_state, synced_state) = (state.clone(), state.clone());
     let sync = move |from, to| {
-        of_sync.sync_begins(to);
-        of_sync.segments.sync(from, to)
+        sync_state.on_sync_start(to);
+        sync_state.segments.sync(from, to)
     };
-    let mut mark = FlushMark::new(state.disk.clone(), &state.config.root, state.segments.segment_bytes());
+    let mut marker = FlushMarker::new(state.disk.clone(), &state.config.root, state.segments.segment_bytes());
     let synced = move |result: Result<u64, DiskError>| match result {
         Ok(position) => {
-            of_synced.flushed.store(position, Ordering::Release);
-            if of_synced.config.flush == FlushDiskType::Sync {
-                of_synced.notify_readable();
+            synced_state.flushed.store(position, Ordering::Release);
+            if synced_state.config.flush == FlushDiskType::Sync {
+                synced_state.notify_readable();
             }
-            of_synced.advance();
-            mark.note(position);
+            synced_state.advance();
+            marker.record(position);
         }
-        Err(error) => of_synced.fail(&error.into()),
+        Err(error) => synced_state.fail(&error.into()),
     };
     let flush = GroupFlush::start(&state.hooks.runtime, "store-flush", end.position, interval, sync, synced)?;
     let flush = Arc::new(flush);
     let appender = CommitLogAppender::new(state.clone(), flush.clone(), end);
     let queue = Arc::new(AppendQueue::new(appender, state.config.puts_max, state.config.put_bytes_max));
     state.group_commit.queue.get_or_init(|| Arc::downgrade(&queue));
-    Ok(Writer { queue, flush })
+    Ok(LogWriter { queue, flush })
 }

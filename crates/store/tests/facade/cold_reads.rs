@@ -4,14 +4,14 @@ use std::io::IoSlice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::{Disk, OpenHow, RealDisk, Segments};
+use disk::{Disk, OpenMode, RealDisk, Segments};
 use protocol::message::{ENTRY_HEADER_BYTES, patch_record};
 use runtime::Runtime;
-use store::{Hooks, MessageStore, NoListener, StoreConfig, StoreError};
+use store::{MessageStore, NoopListener, StoreConfig, StoreError, StoreHooks};
 use tempfile::TempDir;
 
-use crate::modes::entry_header;
-use crate::rig::{record, request};
+use crate::fixture::{record, request};
+use crate::replicated_log::entry_header;
 
 const SEGMENT_BYTES: u64 = 16 << 20;
 const PAGE_BYTES: u64 = 4 << 10;
@@ -25,23 +25,25 @@ struct Backlog {
     segments: Arc<Segments>,
     /// The records of queue 7, with their positions.
     sent: Vec<(u64, Vec<u8>)>,
-    home: TempDir,
+    directory: TempDir,
 }
 
 impl Backlog {
-    fn open(home: TempDir, sent: Vec<(u64, Vec<u8>)>) -> Self {
+    fn open(directory: TempDir, sent: Vec<(u64, Vec<u8>)>) -> Self {
         let disk = Arc::new(RealDisk);
         let segments =
-            Arc::new(Segments::open(disk.clone(), home.path().join("log"), SEGMENT_BYTES).unwrap());
+            Arc::new(Segments::open(disk.clone(), directory.path().join("log"), SEGMENT_BYTES).unwrap());
         segments.offer_repair(Some(0));
-        let config = StoreConfig { maintenance_paused: true, ..StoreConfig::new(home.path()) };
-        let hooks = Hooks::new(Arc::new(NoListener), Arc::new(|_: &StoreError| {}), Runtime::simulated(1, 0));
+        let config = StoreConfig { maintenance_paused: true, ..StoreConfig::new(directory.path()) };
+        let hooks =
+            StoreHooks::new(Arc::new(NoopListener), Arc::new(|_: &StoreError| {}), Runtime::simulated(1, 0));
         let store = MessageStore::open_on(segments.clone(), config, disk, hooks).unwrap();
-        Self { store, segments, sent, home }
+        Self { store, segments, sent, directory }
     }
 
     async fn new() -> Self {
-        let Self { store, segments, mut sent, home } = Self::open(tempfile::tempdir().unwrap(), Vec::new());
+        let Self { store, segments, mut sent, directory } =
+            Self::open(tempfile::tempdir().unwrap(), Vec::new());
         // Newer messages of another topic follow.
         for (topic, offset) in (0..ENTRIES).map(|nth| ("T", nth)).chain((0..20).map(|nth| ("U", nth))) {
             let (position, mut records) = (store.applied(), Vec::new());
@@ -57,30 +59,30 @@ impl Backlog {
             store.apply(position + ENTRY_HEADER_BYTES as u64, &records).unwrap();
         }
         // Mapped pages stay in the page cache.
-        store.log_flushed(store.applied());
+        store.on_log_flushed(store.applied());
         store.checkpoint().unwrap();
         store.close().unwrap();
         drop((store, segments));
         tokio::time::sleep(Duration::from_secs(1)).await;
-        evict(&home);
-        Self::open(home, sent)
+        evict(&directory);
+        Self::open(directory, sent)
     }
 
     /// The bytes that this thread asks of the disk for some work; 0 where the kernel does not count them. It is the least of three
     /// runs, because the first one also loads the program's code.
     fn cost_of(&self, work: impl Fn()) -> u64 {
-        let asked = || -> u64 {
+        let read_bytes = || -> u64 {
             let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
             counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap_or(0)
         };
         let run = |_| {
-            evict(&self.home);
-            let before = asked();
+            evict(&self.directory);
+            let before = read_bytes();
             work();
-            let cost = asked() - before;
+            let cost = read_bytes() - before;
             // A page cannot be evicted while the disk reads it.
             for (at, record) in &self.sent {
-                self.segments.read_exactly(*at, record.len()).unwrap();
+                self.segments.read_exact(*at, record.len()).unwrap();
             }
             cost
         };
@@ -98,20 +100,20 @@ impl Backlog {
     }
 }
 
-fn evict(home: &TempDir) {
-    let file = RealDisk.open(&home.path().join("log/00000000000000000000"), OpenHow::Write).unwrap();
+fn evict(directory: &TempDir) {
+    let file = RealDisk.open(&directory.path().join("log/00000000000000000000"), OpenMode::Write).unwrap();
     file.sync_data().unwrap();
     file.evict(0, SEGMENT_BYTES as usize);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sparse_read_asks_the_disk_for_little_more_than_the_pages_of_its_records() {
+async fn a_sparse_read_fetches_little_more_than_the_pages_of_its_records() {
     let backlog = Backlog::new().await;
     let pages = backlog
         .sent
         .iter()
         .map(|(at, record)| (at + record.len() as u64).div_ceil(PAGE_BYTES) - at / PAGE_BYTES);
-    let floor = pages.sum::<u64>() * PAGE_BYTES;
+    let minimum = pages.sum::<u64>() * PAGE_BYTES;
     let pulls = backlog.cost_of(|| backlog.pull_all());
     let lookups = backlog.cost_of(|| {
         for (at, record) in backlog.sent.iter().step_by(2) {
@@ -124,30 +126,30 @@ async fn a_sparse_read_asks_the_disk_for_little_more_than_the_pages_of_its_recor
             assert_eq!(backlog.store.queue_positions().needed_from("T", 7, offset), *at);
         }
     });
-    assert!(pulls.max(2 * lookups).max(positions) <= floor * 3 / 2);
+    assert!(pulls.max(2 * lookups).max(positions) <= minimum * 3 / 2);
     // A read that has left its bytes in the page cache makes the next one cheaper.
-    let scrub = || drop(backlog.segments.read_once(0, 8 << 20).unwrap());
+    let scrub = || drop(backlog.segments.read_without_caching(0, 8 << 20).unwrap());
     let both = backlog.cost_of(|| (0..2).for_each(|_| scrub()));
     assert!(both >= backlog.cost_of(scrub) * 3 / 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_disk_is_asked_for_the_next_records_before_they_are_read() {
+async fn the_next_records_are_prefetched_before_they_are_read() {
     let backlog = Backlog::new().await;
     let (store, all) = (&backlog.store, backlog.cost_of(|| backlog.pull_all()));
     let first_pull = backlog.cost_of(|| assert_eq!(store.read(&request("T", 7, 0)).unwrap().count, 32));
-    let announced = backlog.cost_of(|| store.will_read("T", 7, 0..ENTRIES));
-    for asked in [first_pull, announced] {
-        assert!((all * 3 / 4..=all * 5 / 4).contains(&asked), "{asked} of {all} bytes");
+    let announced = backlog.cost_of(|| store.prefetch("T", 7, 0..ENTRIES));
+    for read_bytes in [first_pull, announced] {
+        assert!((all * 3 / 4..=all * 5 / 4).contains(&read_bytes), "{read_bytes} of {all} bytes");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_from_the_disk_notices_a_damaged_property() {
+async fn a_read_from_the_disk_detects_a_corrupt_property() {
     let backlog = Backlog::new().await;
     let (at, record) = &backlog.sent[5];
     backlog.segments.write_at(at + record.len() as u64 - 2, &[IoSlice::new(b"x")]).unwrap();
-    evict(&backlog.home);
+    evict(&backlog.directory);
     assert_eq!(backlog.store.read(&request("T", 7, 0)).unwrap().count, 5);
     assert!(matches!(backlog.store.read(&request("T", 7, 5)), Err(StoreError::RepairPending { .. })));
     assert!(matches!(backlog.store.message_at(*at), Err(StoreError::RepairPending { .. })));
@@ -156,12 +158,12 @@ async fn a_read_from_the_disk_notices_a_damaged_property() {
 #[tokio::test(start_paused = true)]
 async fn wrong_or_missing_checksums_of_pages_fail_no_read() {
     let backlog = Backlog::new().await;
-    let path = backlog.home.path().join("checksums/00000000000000000000");
+    let path = backlog.directory.path().join("checksums/00000000000000000000");
     std::fs::write(&path, [1; 5_000]).unwrap();
-    evict(&backlog.home);
+    evict(&backlog.directory);
     backlog.pull_all();
     std::fs::remove_file(path).unwrap();
-    evict(&backlog.home);
+    evict(&backlog.directory);
     backlog.pull_all();
     assert_eq!(backlog.segments.take_repair_request(), None);
 }

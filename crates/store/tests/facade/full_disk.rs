@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
-use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Space};
+use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, DiskSpace, OpenMode};
 use doubles::MemDisk;
 use store::{FlushDiskType, MessageStore};
 
-use crate::rig::{ANSWERED_WITHIN, FULL, Rig, record};
+use crate::fixture::{FULL, RESPONSE_TIMEOUT, StoreFixture, record};
 
 /// A disk that is full for a while.
 #[derive(Debug, Clone)]
@@ -39,8 +39,8 @@ impl Disk for FullDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.disk.create_dir_all(path)
     }
-    fn make_dirs(&self, path: &Path) -> io::Result<()> {
-        self.disk.make_dirs(path)
+    fn create_dir_all_unsynced(&self, path: &Path) -> io::Result<()> {
+        self.disk.create_dir_all_unsynced(path)
     }
     fn list(&self, path: &Path) -> io::Result<Vec<DirectoryEntry>> {
         self.disk.list(path)
@@ -48,7 +48,7 @@ impl Disk for FullDisk {
     fn metadata(&self, path: &Path) -> io::Result<DirectoryEntry> {
         self.disk.metadata(path)
     }
-    fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.disk.open(path, how)?;
         Ok(Arc::new(FullFile { on: self.clone(), file, path: path.to_path_buf() }))
     }
@@ -70,7 +70,7 @@ impl Disk for FullDisk {
     fn exists(&self, path: &Path) -> bool {
         self.disk.exists(path)
     }
-    fn space(&self, path: &Path) -> io::Result<Space> {
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         self.disk.space(path)
     }
     fn lock(&self, path: &Path) -> io::Result<DiskLock> {
@@ -117,35 +117,36 @@ impl DiskFile for FullFile {
 }
 
 #[test]
-fn whenever_the_disk_is_full_it_refuses_and_keeps_and_goes_on_when_there_is_room() {
+fn a_disk_that_fills_at_any_step_refuses_puts_loses_nothing_and_resumes() {
     for (step, full_for) in (0..60).map(|step| (step, 1)).chain((0..20).map(|step| (step * 3, 6))) {
-        let mut rig = Rig::new(FlushDiskType::Sync);
-        rig.store = None;
-        rig.disk = MemDisk::new();
+        let mut fixture = StoreFixture::new(FlushDiskType::Sync);
+        fixture.store = None;
+        fixture.disk = MemDisk::new();
         let full =
-            FullDisk { disk: rig.disk.clone(), until_full: Arc::new(AtomicI64::new(i64::MAX)), full_for };
-        let open = || MessageStore::open(rig.config.clone(), Arc::new(full.clone()), rig.hooks()).unwrap();
-        rig.store = Some(open());
+            FullDisk { disk: fixture.disk.clone(), until_full: Arc::new(AtomicI64::new(i64::MAX)), full_for };
+        let open =
+            || MessageStore::open(fixture.config.clone(), Arc::new(full.clone()), fixture.hooks()).unwrap();
+        fixture.store = Some(open());
         full.until_full.store(step, Ordering::SeqCst);
-        let mut kept = Vec::new();
+        let mut acked = Vec::new();
         for n in 0..80 {
             let body = format!("{n} {}", "x".repeat(100)).into_bytes();
-            let answer = rig.try_put("T", 0, record("T", 0, &body, ""), true);
-            match answer.and_then(|answer| answer.recv_timeout(ANSWERED_WITHIN).unwrap()) {
-                Ok(_) => kept.push(body),
+            let response = fixture.try_put("T", 0, record("T", 0, &body, ""), true);
+            match response.and_then(|response| response.recv_timeout(RESPONSE_TIMEOUT).unwrap()) {
+                Ok(_) => acked.push(body),
                 // The next check of the disk finds room.
-                Err(error) => assert!(error.is_full() && rig.store().clean(false).is_ok(), "{error}"),
+                Err(error) => assert!(error.is_full() && fixture.store().clean(false).is_ok(), "{error}"),
             }
             if n % 10 == 9 {
-                for done in [rig.store().write_out_queues(), rig.store().checkpoint()] {
+                for done in [fixture.store().write_out_queues(), fixture.store().checkpoint()] {
                     assert!(done.is_ok() || done.is_err_and(|error| error.is_full()), "step {step}");
                 }
             }
         }
-        assert_eq!(rig.fatal.load(Ordering::SeqCst), 0, "step {step}");
-        assert!(kept.len() >= 60, "step {step}: {} were taken", kept.len());
-        assert!(rig.served("T", 0) == kept, "step {step}");
-        rig.power_cut(step as u64);
-        assert!(rig.served("T", 0) == kept, "step {step}: after a power cut");
+        assert_eq!(fixture.fatal.load(Ordering::SeqCst), 0, "step {step}");
+        assert!(acked.len() >= 60, "step {step}: {} were taken", acked.len());
+        assert!(fixture.read_bodies("T", 0) == acked, "step {step}");
+        fixture.power_cut(step as u64);
+        assert!(fixture.read_bodies("T", 0) == acked, "step {step}: after a power cut");
     }
 }

@@ -3,7 +3,7 @@
 use protocol::topic::{SCHEDULE, TIMER};
 use store::{FlushDiskType, KeyQuery, KeyWindow};
 
-use crate::rig::{ANSWERED_WITHIN, Rig, record};
+use crate::fixture::{RESPONSE_TIMEOUT, StoreFixture, record};
 
 const FILES: u32 = 12;
 /// Complete filters over two of the files fit into this memory.
@@ -12,11 +12,11 @@ const BYTES_MAX: usize = 1_000;
 const STORED_IN: [&str; 3] = ["Orders", SCHEDULE, TIMER];
 
 /// A store whose index files each have 3 keys that were sent to `Orders`, and 120 that were sent to `Other`.
-fn crowded() -> Rig {
-    let rig = Rig::new(FlushDiskType::Sync);
+fn filled() -> StoreFixture {
+    let fixture = StoreFixture::new(FlushDiskType::Sync);
     let put = |topic: &str, properties: String| {
-        let stored = rig.put(topic, 0, record(topic, 0, b"body", &properties));
-        stored.recv_timeout(ANSWERED_WITHIN).unwrap().unwrap();
+        let stored = fixture.put(topic, 0, record(topic, 0, b"body", &properties));
+        stored.recv_timeout(RESPONSE_TIMEOUT).unwrap().unwrap();
     };
     for file in 0..FILES {
         let words: Vec<String> = (0..40).map(|word| format!("{file}.{word}")).collect();
@@ -24,52 +24,55 @@ fn crowded() -> Rig {
             put(other, format!("KEYS\u{1}{}\u{2}REAL_TOPIC\u{1}Other\u{2}", words.join(" ")));
             put(own, format!("UNIQ_KEY\u{1}{own}{file}\u{2}REAL_TOPIC\u{1}Orders\u{2}"));
         }
-        rig.store().checkpoint().unwrap();
+        fixture.store().checkpoint().unwrap();
     }
-    rig
+    fixture
 }
 
-fn cache(rig: &Rig, topics: &[&str]) {
+fn cache(fixture: &StoreFixture, topics: &[&str]) {
     let windows: Vec<_> =
         topics.iter().map(|topic| KeyWindow { topic: (*topic).into(), since_ms: 0 }).collect();
-    rig.store().cache_keys(&windows, BYTES_MAX).unwrap();
+    fixture.store().cache_keys(&windows, BYTES_MAX).unwrap();
 }
 
 fn query<'a>(topic: &'a str, key: &'a str) -> KeyQuery<'a> {
     KeyQuery { topic, key, count_max: 9, begin: 0, end: i64::MAX }
 }
 
-fn is_found(rig: &Rig, sent_to: &str, query: &KeyQuery<'_>) -> bool {
-    rig.store().may_have_key(sent_to, query.key, 0)
-        && rig.store().query_sent_to(sent_to, query).unwrap().messages.len() == 1
+fn is_found(fixture: &StoreFixture, sent_to: &str, query: &KeyQuery<'_>) -> bool {
+    fixture.store().may_have_key(sent_to, query.key, 0)
+        && fixture.store().query_sent_to(sent_to, query).unwrap().messages.len() == 1
 }
 
 #[test]
 fn a_new_key_needs_no_read_and_a_stored_one_is_found_also_after_a_restart() {
-    let mut rig = crowded();
+    let mut fixture = filled();
     for _ in 0..2 {
-        cache(&rig, &["Orders"]);
+        cache(&fixture, &["Orders"]);
         let searched =
-            (0..1_000).filter(|key| rig.store().may_have_key("Orders", &key.to_string(), 0)).count();
+            (0..1_000).filter(|key| fixture.store().may_have_key("Orders", &key.to_string(), 0)).count();
         assert!(searched < 50, "{searched} of 1,000 new keys need a read");
         for file in 0..FILES {
             for topic in STORED_IN {
-                assert!(is_found(&rig, "Orders", &query(topic, &format!("{topic}{file}"))), "{topic}{file}");
+                assert!(
+                    is_found(&fixture, "Orders", &query(topic, &format!("{topic}{file}"))),
+                    "{topic}{file}"
+                );
             }
         }
-        rig.restart();
+        fixture.restart();
     }
 }
 
 #[test]
 fn filters_for_one_topic_hide_no_key_of_a_topic_that_gets_a_window_later() {
-    let rig = crowded();
+    let fixture = filled();
     for topics in [&["Orders"][..], &["Orders", "Other"], &[]] {
-        cache(&rig, topics);
+        cache(&fixture, topics);
         for key in (0..FILES).map(|file| format!("{file}.7")) {
             for topic in ["Other", TIMER] {
-                assert!(is_found(&rig, "Other", &query(topic, &key)), "{topics:?}: {key}");
-                assert_eq!(rig.store().query(&query(topic, &key)).unwrap().messages.len(), 1);
+                assert!(is_found(&fixture, "Other", &query(topic, &key)), "{topics:?}: {key}");
+                assert_eq!(fixture.store().query(&query(topic, &key)).unwrap().messages.len(), 1);
             }
         }
     }

@@ -1,28 +1,28 @@
 //! The store through its facade, on a disk that forgets and fails: what is promised, kept.
 
 mod appending;
+mod background_work;
 mod buffered_units;
 mod cold_reads;
+mod corrupt_files;
 mod crashing;
-mod damaged_files;
 mod failing_disk;
+mod fast_close;
+mod fixture;
 mod full_disk;
 mod key_scopes;
 mod key_windows;
 mod light_queues;
-mod living;
-mod log_damage;
-mod modes;
+mod log_corruption;
 mod power_cuts;
-mod queue_damage;
+mod queue_corruption;
 mod queue_file_size;
-mod random_damage;
+mod random_corruption;
 mod reading;
 mod record_checksums;
 mod recovering;
+mod replicated_log;
 mod restarting;
 mod retaining;
-mod rig;
-mod short_close;
 mod simulated;
 mod verified_reads;

@@ -7,37 +7,37 @@ use std::time::{Duration, Instant};
 
 use disk::RealDisk;
 use runtime::Runtime;
-use store::{Hooks, MessageStore, NoListener, Put, StoreConfig, StoreError};
+use store::{MessageStore, NoopListener, Put, StoreConfig, StoreError, StoreHooks};
 
-use crate::rig::{ANSWERED_WITHIN, record};
+use crate::fixture::{RESPONSE_TIMEOUT, record};
 
 const TOPICS: u32 = 10_000;
 const QUEUES: u32 = 8;
 
 fn open(config: &StoreConfig) -> Arc<MessageStore> {
     let fatal = Arc::new(|error: &StoreError| panic!("{error}"));
-    let hooks = Hooks::new(Arc::new(NoListener), fatal, Runtime::system());
+    let hooks = StoreHooks::new(Arc::new(NoopListener), fatal, Runtime::system());
     MessageStore::open(config.clone(), Arc::new(RealDisk), hooks).unwrap()
 }
 
 /// Puts one message into every queue, and waits for the last.
 fn put_everywhere(store: &MessageStore, topics: u32) {
-    let (answer, answers) = channel();
+    let (sender, responses) = channel();
     for topic in 0..topics {
         for queue_id in 0..QUEUES {
             let topic = format!("Topic{topic}");
-            let answer = answer.clone();
-            let done = Box::new(move |result: Result<_, StoreError>| answer.send(result.map(drop)).unwrap());
+            let sender = sender.clone();
+            let done = Box::new(move |result: Result<_, StoreError>| sender.send(result.map(drop)).unwrap());
             let queue = store.queue(&topic, queue_id).unwrap();
             let records = record(&topic, queue_id, &[1; 100], "");
             store.put(Put { queue, records, wait: true, done }).unwrap();
-            answers.recv_timeout(ANSWERED_WITHIN).unwrap().unwrap();
+            responses.recv_timeout(RESPONSE_TIMEOUT).unwrap().unwrap();
         }
     }
 }
 
 /// The processor time of this thread: what a restart costs on a machine that has other things to do.
-fn on_processor() -> Duration {
+fn cpu_time() -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     Duration::from_nanos(text.split(' ').next().unwrap().parse().unwrap())
 }
@@ -50,32 +50,32 @@ fn a_store_with_80_000_queues_serves_within_a_second_after_a_kill() {
     let mut config = StoreConfig::new(root.path());
     // Smaller files, so that a test disk has room for them.
     config.queue_file_bytes = 20 * 3_000;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let store = open(&config);
     put_everywhere(&store, TOPICS);
-    eprintln!("{} queues are filled after {:?}", TOPICS * QUEUES, began.elapsed());
+    eprintln!("{} queues are filled after {:?}", TOPICS * QUEUES, started_at.elapsed());
     store.checkpoint().unwrap();
-    eprintln!("a checkpoint is stored after {:?}", began.elapsed());
+    eprintln!("a checkpoint is stored after {:?}", started_at.elapsed());
     for round in 0..3 {
         put_everywhere(&store, TOPICS);
         store.write_out_queues().unwrap();
-        eprintln!("round {round}: every queue was touched again after {:?}", began.elapsed());
+        eprintln!("round {round}: every queue was touched again after {:?}", started_at.elapsed());
     }
     drop(store);
     for round in 0..3 {
-        let (began, cpu) = (Instant::now(), on_processor());
+        let (started_at, cpu) = (Instant::now(), cpu_time());
         let store = open(&config);
-        let (opened, cpu) = (began.elapsed(), on_processor() - cpu);
+        let (opened, cpu) = (started_at.elapsed(), cpu_time() - cpu);
         put_everywhere(&store, 1);
         eprintln!(
             "round {round}: opened after {opened:?} ({cpu:?} of them on a processor), the first messages are stored after {:?}",
-            began.elapsed()
+            started_at.elapsed()
         );
         assert_eq!(store.max_offset("Topic9999", 7), 4);
         if round == 1 {
-            let began = Instant::now();
+            let started_at = Instant::now();
             store.close().unwrap();
-            eprintln!("closed after {:?}", began.elapsed());
+            eprintln!("closed after {:?}", started_at.elapsed());
         }
         drop(store);
     }

@@ -7,37 +7,39 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use store::{KeyQuery, StoreError};
 
-use super::Reader;
-use crate::catalog::Object;
-use crate::layout::{Section, row_key};
-use crate::list::Part;
+use super::TieredReader;
+use crate::catalog::SegmentObject;
+use crate::layout::{Section, summary_key};
+use crate::object_list::ListPart;
 
 /// So many objects are searched at a time.
-const OBJECTS_TOGETHER: usize = 32;
+const SEARCH_CONCURRENCY: usize = 32;
 /// Tools give up after 5 s.
-const SEARCHED_WITHIN: Duration = Duration::from_secs(4);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(4);
 /// Of the messages with one key in one object, so many are listed at a time: the newest first.
-const PLACES_TOGETHER: usize = 2_048;
+const ADDRESS_BATCH_MAX: usize = 2_048;
 
-impl Reader {
+impl TieredReader {
     /// The messages of a query in the objects before a position, newest first, and the error that has ended the search early.
     /// Reads the local disk.
     pub async fn query(&self, query: &KeyQuery<'_>, before: u64) -> (Vec<Bytes>, Option<StoreError>) {
         let mut parts = self.catalog().objects.parts(0..before);
         let may_have = |first_ms: i64, last_ms: i64| first_ms <= query.end && query.begin <= last_ms;
         parts.retain(|part| match part {
-            Part::Page(page) => may_have(page.first_ms, page.last_ms),
-            Part::Tail(_) => true,
+            ListPart::ListPage(page) => may_have(page.first_ms, page.last_ms),
+            ListPart::Tail(_) => true,
         });
         let (mut found, mut searched) = (Vec::new(), 0);
         let search = async {
-            while let Some(part) = parts.pop().filter(|_| self.is_read() && found.len() < query.count_max) {
-                let mut objects = downloaded(|| self.objects_in(&part)).await?;
+            while let Some(part) =
+                parts.pop().filter(|_| self.serves_reads() && found.len() < query.count_max)
+            {
+                let mut objects = retry_until_loaded(|| self.objects_in(&part)).await?;
                 objects.retain(|object| object.segment < before && may_have(object.first_ms, object.last_ms));
                 objects.reverse();
                 let searches =
                     stream::iter(objects).map(|object| async move { self.find_in(&object, query).await });
-                let mut searches = searches.buffered(OBJECTS_TOGETHER);
+                let mut searches = searches.buffered(SEARCH_CONCURRENCY);
                 while found.len() < query.count_max
                     && let Some(messages) = searches.next().await
                 {
@@ -47,7 +49,7 @@ impl Reader {
             }
             Ok(())
         };
-        let outcome = tokio::time::timeout(SEARCHED_WITHIN, search).await.unwrap_or_else(|_| {
+        let outcome = tokio::time::timeout(SEARCH_TIMEOUT, search).await.unwrap_or_else(|_| {
             let reason =
                 format!("searched the newest {searched} objects in time; ask for a shorter time range");
             Err(StoreError::Remote { reason })
@@ -56,24 +58,25 @@ impl Reader {
         (found, outcome.err())
     }
 
-    fn objects_in(&self, part: &Part) -> Result<Vec<Object>, StoreError> {
+    fn objects_in(&self, part: &ListPart) -> Result<Vec<SegmentObject>, StoreError> {
         match part {
-            Part::Tail(tail) => Ok(tail.to_vec()),
-            Part::Page(page) => {
+            ListPart::Tail(tail) => Ok(tail.to_vec()),
+            ListPart::ListPage(page) => {
                 let block = self.index()?.0.block(&page.object(), page.block)?;
                 Ok(page.objects(&block, 0).collect())
             }
         }
     }
 
-    async fn find_in(&self, object: &Object, query: &KeyQuery<'_>) -> Result<Vec<Bytes>, StoreError> {
+    async fn find_in(&self, object: &SegmentObject, query: &KeyQuery<'_>) -> Result<Vec<Bytes>, StoreError> {
         let (index, mut left, mut found) = (self.index()?, usize::MAX, Vec::new());
         while left > 0 {
-            let (mut places, earlier) = downloaded(|| self.places_of(object, query, left)).await?;
-            for places in places.make_contiguous().rchunks(query.count_max.max(1)) {
-                downloaded(|| index.prefetch_messages(object, places)).await?;
-                for place in places.iter().rev() {
-                    let message = downloaded(|| self.live_message(object, place)).await?;
+            let (mut addresses, earlier) =
+                retry_until_loaded(|| self.addresses_for_key(object, query, left)).await?;
+            for addresses in addresses.make_contiguous().rchunks(query.count_max.max(1)) {
+                retry_until_loaded(|| index.prefetch_messages(object, addresses)).await?;
+                for address in addresses.iter().rev() {
+                    let message = retry_until_loaded(|| self.live_message(object, address)).await?;
                     // A copy does not keep its block in memory.
                     let message = message.filter(|message| query.matches(message));
                     found.extend(message.map(|message| Bytes::copy_from_slice(&message)));
@@ -90,39 +93,39 @@ impl Reader {
     }
 
     /// Of the first `count` places that an object has for a key: the last ones, and how many come before these.
-    fn places_of(
+    fn addresses_for_key(
         &self,
-        object: &Object,
+        object: &SegmentObject,
         query: &KeyQuery<'_>,
         count: usize,
     ) -> Result<(VecDeque<Bytes>, usize), StoreError> {
-        let (index, topic, hash) = (self.index()?, row_key(query.topic, 0), query.hash().to_be_bytes());
-        let (mut has_topic, mut places, mut earlier) = (false, VecDeque::new(), 0);
+        let (index, topic, hash) = (self.index()?, summary_key(query.topic, 0), query.hash().to_be_bytes());
+        let (mut has_topic, mut addresses, mut earlier) = (false, VecDeque::new(), 0);
         index.scan((object, Section::Queues), (&topic, query.topic.len() + 1), &mut |_, _| {
             has_topic = true;
             false
         })?;
         if has_topic {
             index.scan((object, Section::Keys), (&hash, hash.len()), &mut |block, nth| {
-                if places.len() == PLACES_TOGETHER {
-                    places.pop_front();
+                if addresses.len() == ADDRESS_BATCH_MAX {
+                    addresses.pop_front();
                     earlier += 1;
                 }
-                places.push_back(block.shared_value(nth));
-                earlier + places.len() < count
+                addresses.push_back(block.shared_value(nth));
+                earlier + addresses.len() < count
             })?;
         }
-        Ok((places, earlier))
+        Ok((addresses, earlier))
     }
 }
 
 /// Repeats a read until the blocks that it needs are here.
-async fn downloaded<T>(read: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
+async fn retry_until_loaded<T>(read: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
     loop {
         let download = match read() {
             Err(StoreError::Downloading(download)) => download,
             outcome => return outcome,
         };
-        download.ended().await;
+        download.wait().await;
     }
 }

@@ -16,36 +16,36 @@ const GAPS_MAX: usize = 1 << 16;
 
 /// Where an object has the row of a queue.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct RowName {
+pub(crate) struct SummaryKey {
     pub(super) directory: Section,
     pub(super) key: Arc<[u8]>,
 }
 
 /// The end of each gap, by its queue and its start. The gaps of a queue do not touch.
 #[derive(Debug, Default)]
-pub(super) struct Gaps(Mutex<BTreeMap<(RowName, u64), u64>>);
+pub(super) struct QueueGaps(Mutex<BTreeMap<(SummaryKey, u64), u64>>);
 
-impl Gaps {
+impl QueueGaps {
     /// The end of the gap that has a position.
-    pub(super) fn end_at(&self, row: &RowName, position: u64) -> Option<u64> {
+    pub(super) fn end_at(&self, summary: &SummaryKey, position: u64) -> Option<u64> {
         let gaps = self.0.lock();
-        let (_, end) = gaps.range((row.clone(), 0)..=(row.clone(), position)).next_back()?;
+        let (_, end) = gaps.range((summary.clone(), 0)..=(summary.clone(), position)).next_back()?;
         (position < *end).then_some(*end)
     }
 
     /// Notes that no object of these positions has the row.
-    pub(super) fn add(&self, row: &RowName, mut gap: Range<u64>) {
+    pub(super) fn add(&self, summary: &SummaryKey, mut gap: Range<u64>) {
         let mut gaps = self.0.lock();
         while let Some((&(_, start), &end)) =
-            gaps.range((row.clone(), 0)..=(row.clone(), gap.end)).next_back()
+            gaps.range((summary.clone(), 0)..=(summary.clone(), gap.end)).next_back()
             && gap.start <= end
         {
-            gaps.remove(&(row.clone(), start));
+            gaps.remove(&(summary.clone(), start));
             gap = gap.start.min(start)..gap.end.max(end);
         }
         if gaps.len() == GAPS_MAX {
             gaps.clear();
         }
-        gaps.insert((row.clone(), gap.start), gap.end);
+        gaps.insert((summary.clone(), gap.start), gap.end);
     }
 }

@@ -5,20 +5,24 @@ use std::sync::Arc;
 use bytes::Bytes;
 use store::StoreError;
 
-use crate::block::{Block, Handle};
-use crate::cache::Cache;
-use crate::catalog::Object;
-use crate::layout::{Place, Section};
-use crate::list::ObjectList;
-use crate::objects::sections_in;
+use crate::block::{Block, BlockHandle};
+use crate::cache::BlockCache;
+use crate::catalog::SegmentObject;
+use crate::layout::{MessageAddress, Section};
+use crate::object_list::ObjectList;
+use crate::object_store::sections_in;
 
 /// Searches through the cache.
 #[derive(Clone, Copy)]
-pub(super) struct Index<'a>(pub(super) &'a Arc<Cache>);
+pub(super) struct ObjectIndex<'a>(pub(super) &'a Arc<BlockCache>);
 
-impl Index<'_> {
+impl ObjectIndex<'_> {
     /// The first object that ends behind a position.
-    pub(super) fn object_from(self, list: &ObjectList, position: u64) -> Result<Option<Object>, StoreError> {
+    pub(super) fn object_from(
+        self,
+        list: &ObjectList,
+        position: u64,
+    ) -> Result<Option<SegmentObject>, StoreError> {
         for page in &list.pages[list.pages.partition_point(|page| page.end <= position)..] {
             let block = self.0.block(&page.object(), page.block)?;
             if let Some(object) = page.objects(&block, position).next() {
@@ -29,7 +33,11 @@ impl Index<'_> {
     }
 
     /// The blocks of pointers of all sections of one kind.
-    pub(super) fn pointers(self, object: &Object, section: Section) -> Result<Vec<Arc<Block>>, StoreError> {
+    pub(super) fn pointers(
+        self,
+        object: &SegmentObject,
+        section: Section,
+    ) -> Result<Vec<Arc<Block>>, StoreError> {
         let footer = self.0.block(object, object.footer)?;
         sections_in(&footer, section).map(|handle| self.0.block(object, handle)).collect()
     }
@@ -38,7 +46,7 @@ impl Index<'_> {
     pub(super) fn blocks<'a>(
         pointers: &'a Block,
         (from, shared): (&'a [u8], usize),
-    ) -> impl Iterator<Item = (&'a [u8], Handle, i64)> {
+    ) -> impl Iterator<Item = (&'a [u8], BlockHandle, i64)> {
         let is_near =
             move |nth: &usize| pointers.key(*nth) <= from || pointers.key(*nth).starts_with(&from[..shared]);
         (pointers.pointer_for(from)..pointers.len()).take_while(is_near).map(|nth| {
@@ -50,9 +58,9 @@ impl Index<'_> {
     /// Calls `found` with each such entry, until it returns false.
     pub(super) fn scan(
         self,
-        (object, section): (&Object, Section),
+        (object, section): (&SegmentObject, Section),
         (from, shared): (&[u8], usize),
-        found: &mut dyn FnMut(&Block, usize) -> bool,
+        visit: &mut dyn FnMut(&Block, usize) -> bool,
     ) -> Result<(), StoreError> {
         for pointers in self.pointers(object, section)? {
             for (first, handle, _) in Self::blocks(&pointers, (from, shared)) {
@@ -60,10 +68,10 @@ impl Index<'_> {
                 if block.key(0) != first {
                     return Err(self.inconsistent(object));
                 }
-                let entries = block.first_from(from)..block.len();
+                let entries = block.lower_bound(from)..block.len();
                 if !entries
                     .take_while(|nth| block.key(*nth).starts_with(&from[..shared]))
-                    .all(|nth| found(&block, nth))
+                    .all(|nth| visit(&block, nth))
                 {
                     return Ok(());
                 }
@@ -75,7 +83,7 @@ impl Index<'_> {
     /// The value of a key.
     pub(super) fn get(
         self,
-        object: &Object,
+        object: &SegmentObject,
         section: Section,
         key: &[u8],
     ) -> Result<Option<Bytes>, StoreError> {
@@ -88,16 +96,22 @@ impl Index<'_> {
     }
 
     /// The message at the place with which these bytes begin.
-    pub(super) fn message(self, object: &Object, place: &[u8]) -> Result<Bytes, StoreError> {
-        self.get(object, Section::Messages, &place[..size_of::<Place>()])?
+    pub(super) fn message(self, object: &SegmentObject, address: &[u8]) -> Result<Bytes, StoreError> {
+        self.get(object, Section::Messages, &address[..size_of::<MessageAddress>()])?
             .ok_or_else(|| self.inconsistent(object))
     }
 
     /// Starts the downloads of the messages at these places.
-    pub(super) fn prefetch_messages(self, object: &Object, places: &[Bytes]) -> Result<(), StoreError> {
+    pub(super) fn prefetch_messages(
+        self,
+        object: &SegmentObject,
+        addresses: &[Bytes],
+    ) -> Result<(), StoreError> {
         for pointers in self.pointers(object, Section::Messages)? {
-            let mut blocks: Vec<_> =
-                places.iter().map(|place| pointers.pointer_for(&place[..size_of::<Place>()])).collect();
+            let mut blocks: Vec<_> = addresses
+                .iter()
+                .map(|address| pointers.pointer_for(&address[..size_of::<MessageAddress>()]))
+                .collect();
             blocks.sort_unstable();
             blocks.dedup();
             self.0.prefetch(object, blocks.into_iter().map(|nth| pointers.pointer(nth).0));
@@ -106,8 +120,8 @@ impl Index<'_> {
     }
 
     /// The error for an object whose parts contradict each other.
-    pub(super) fn inconsistent(self, object: &Object) -> StoreError {
-        let object = self.0.objects.name_of(&object.key());
+    pub(super) fn inconsistent(self, object: &SegmentObject) -> StoreError {
+        let object = self.0.objects.display_name(&object.key());
         StoreError::Remote { reason: format!("the index of {object} does not match its messages") }
     }
 }

@@ -17,25 +17,25 @@ use bytes::Bytes;
 use disk::{Bug, planted};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use runtime::Runtime;
-use store::{PositionHint, Record, RemoteLog, RemoteMessage, RemoteQueue, StoreError};
+use store::{PositionHint, RemoteLog, RemoteMessage, RemoteQueue, StoreError, StoredRecord};
 use tokio::sync::Semaphore;
 
-use self::gaps::Gaps;
-pub(crate) use self::gaps::RowName;
-use self::index::Index;
-use crate::cache::Cache;
-use crate::catalog::{Catalog, Object};
+use self::gaps::QueueGaps;
+pub(crate) use self::gaps::SummaryKey;
+use self::index::ObjectIndex;
+use crate::cache::BlockCache;
+use crate::catalog::{Catalog, SegmentObject};
+use crate::executor::TieredExecutor;
 use crate::layout::Section;
-use crate::objects::Objects;
-use crate::read_ahead::Cursors;
-use crate::threads::Threads;
+use crate::object_store::ObjectStore;
+use crate::read_ahead::ReadCursors;
 
 /// So many searches read directories ahead at a time. Most requests are left to reads that wait.
-const WALKS_MAX: usize = 2;
+const DIRECTORY_SCANS_MAX: usize = 2;
 
 /// What the configuration says now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
+pub enum TieredMode {
     /// Segments are kept until they are uploaded, and objects are read.
     Enabled,
     /// Segments are not kept. Objects are read while a bucket is configured, and are given up without one.
@@ -44,17 +44,17 @@ pub enum Mode {
 
 /// The limits of reads.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct ReaderConfig {
+pub struct TieredReaderConfig {
     /// The memory for blocks.
     pub cache_bytes: u64,
     /// How far to download ahead of one consumer at most.
     pub read_ahead_bytes: u64,
     /// Blocks that are not used for so long are freed.
-    pub expiry: Duration,
+    pub idle_timeout: Duration,
 }
 
 /// The catalog of one broker, and the reads of its objects.
-pub struct Reader {
+pub struct TieredReader {
     catalog: RwLock<Catalog>,
     /// Whether the catalog is not the empty one: other brokers take no lock.
     is_used: AtomicBool,
@@ -63,32 +63,33 @@ pub struct Reader {
     /// Up to where this process has read the objects of its local log.
     read_end: AtomicU64,
     /// Absent if no bucket is configured. Reads of objects fail then.
-    cache: Option<Arc<Cache>>,
-    cursors: Mutex<Cursors>,
+    cache: Option<Arc<BlockCache>>,
+    cursors: Mutex<ReadCursors>,
     /// Taken and replaced under the lock of the catalog.
-    gaps: Mutex<Arc<Gaps>>,
-    walks: Arc<Semaphore>,
-    config: ReaderConfig,
-    mode: Box<dyn Fn() -> Mode + Send + Sync>,
+    gaps: Mutex<Arc<QueueGaps>>,
+    directory_scans: Arc<Semaphore>,
+    config: TieredReaderConfig,
+    mode: Box<dyn Fn() -> TieredMode + Send + Sync>,
     runtime: Runtime,
 }
 
-impl fmt::Debug for Reader {
+impl fmt::Debug for TieredReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reader").field("config", &self.config).finish_non_exhaustive()
     }
 }
 
-impl Reader {
+impl TieredReader {
     /// A reader with an empty catalog.
     pub fn new(
-        bucket: Option<(Arc<Objects>, Threads)>,
-        config: ReaderConfig,
-        mode: impl Fn() -> Mode + Send + Sync + 'static,
+        bucket: Option<(Arc<ObjectStore>, TieredExecutor)>,
+        config: TieredReaderConfig,
+        mode: impl Fn() -> TieredMode + Send + Sync + 'static,
         runtime: Runtime,
     ) -> Self {
-        let cache = bucket
-            .map(|(objects, threads)| Cache::new(objects, threads, config.cache_bytes, runtime.clone()));
+        let cache = bucket.map(|(objects, executor)| {
+            BlockCache::new(objects, executor, config.cache_bytes, runtime.clone())
+        });
         let (catalog, is_used, saved_end, read_end, cursors) = Default::default();
         Self {
             catalog,
@@ -98,7 +99,7 @@ impl Reader {
             cache: cache.map(Arc::new),
             cursors,
             gaps: Mutex::default(),
-            walks: Arc::new(Semaphore::new(WALKS_MAX)),
+            directory_scans: Arc::new(Semaphore::new(DIRECTORY_SCANS_MAX)),
             config,
             mode: Box::new(mode),
             runtime,
@@ -115,7 +116,7 @@ impl Reader {
         let mut catalog = self.catalog.write();
         let earlier = catalog.objects.clone();
         let result = change(&mut catalog);
-        if catalog.objects.added_to(&earlier).is_none() {
+        if catalog.objects.added_since(&earlier).is_none() {
             *self.gaps.lock() = Arc::default();
         }
         self.is_used.store(catalog.revision > 0 || catalog.end > 0, Ordering::Release);
@@ -125,31 +126,31 @@ impl Reader {
     }
 
     /// Notes that a catalog which survives a crash has the log up to `end`. Retention deletes what is both saved and read.
-    pub fn note_saved(&self, end: u64) {
+    pub fn set_saved_end(&self, end: u64) {
         let catalog = self.catalog.read();
         self.saved_end.store(end.min(catalog.end), Ordering::Release);
     }
 
     /// Notes that this process has read the objects of its log up to `end`.
-    pub fn note_read(&self, end: u64) {
+    pub fn set_read_end(&self, end: u64) {
         let catalog = self.catalog.read();
         self.read_end.store(end.min(catalog.end), Ordering::Release);
     }
 
-    /// The last position that `note_read` got.
+    /// The last position that `set_read_end` got.
     pub fn read_end(&self) -> u64 {
         self.read_end.load(Ordering::Acquire)
     }
 
     /// The bucket and its threads, if one is configured.
-    pub fn bucket(&self) -> Option<(&Arc<Objects>, &Threads)> {
-        self.cache.as_ref().map(|cache| (&cache.objects, &cache.threads))
+    pub fn bucket(&self) -> Option<(&Arc<ObjectStore>, &TieredExecutor)> {
+        self.cache.as_ref().map(|cache| (&cache.objects, &cache.executor))
     }
 
     /// Frees the memory of consumers that have stopped.
     pub fn expire(&self) {
-        self.cursors.lock().expire(self.config.expiry, self.runtime.now());
-        self.cache.iter().for_each(|cache| cache.expire(self.config.expiry));
+        self.cursors.lock().expire(self.config.idle_timeout, self.runtime.now());
+        self.cache.iter().for_each(|cache| cache.expire(self.config.idle_timeout));
     }
 
     /// The memory of blocks.
@@ -162,38 +163,39 @@ impl Reader {
         self.cache.as_ref()?.last_failure()
     }
 
-    fn is_read(&self) -> bool {
-        self.is_used.load(Ordering::Acquire) && (self.cache.is_some() || (self.mode)() == Mode::Enabled)
+    fn serves_reads(&self) -> bool {
+        self.is_used.load(Ordering::Acquire) && (self.cache.is_some() || (self.mode)() == TieredMode::Enabled)
     }
 
-    fn index(&self) -> Result<Index<'_>, StoreError> {
+    fn index(&self) -> Result<ObjectIndex<'_>, StoreError> {
         let reason = "this broker has none configured; set messageStorePlugIn and the keys of the object store as on the broker that uploaded \
                       them, or give them up with tieredStorageLevel=DISABLE";
-        self.cache.as_ref().map(Index).ok_or_else(|| StoreError::Remote { reason: reason.to_owned() })
+        self.cache.as_ref().map(ObjectIndex).ok_or_else(|| StoreError::Remote { reason: reason.to_owned() })
     }
 
     /// The message at a place of an object, unless it has expired or its topic was deleted.
-    fn live_message(&self, object: &Object, place: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let record = self.index()?.message(object, place)?;
+    fn live_message(&self, object: &SegmentObject, address: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let record = self.index()?.message(object, address)?;
         let is_live =
-            |record: Record<'_>| self.catalog().is_live(record.topic_text(), record.queue_id, object);
-        Ok(Record::parse(&record).is_some_and(is_live).then_some(record))
+            |record: StoredRecord<'_>| self.catalog().is_live(record.topic_text(), record.queue_id, object);
+        Ok(StoredRecord::parse(&record).is_some_and(is_live).then_some(record))
     }
 }
 
-impl RemoteLog for Reader {
-    fn keep_from(&self) -> u64 {
+impl RemoteLog for TieredReader {
+    fn retain_from(&self) -> u64 {
         let is_on = self.cache.is_some() || self.is_used.load(Ordering::Acquire);
-        let keeps = is_on && (self.mode)() == Mode::Enabled && !planted(Bug::DeletedBeforeUpload);
-        if keeps { self.saved_end.load(Ordering::Acquire).min(self.read_end()) } else { u64::MAX }
+        let retains_segments =
+            is_on && (self.mode)() == TieredMode::Enabled && !planted(Bug::DeletedBeforeUpload);
+        if retains_segments { self.saved_end.load(Ordering::Acquire).min(self.read_end()) } else { u64::MAX }
     }
 
     fn unread_from(&self) -> u64 {
-        Some(self.keep_from()).filter(|from| *from < self.catalog().end).unwrap_or(u64::MAX)
+        Some(self.retain_from()).filter(|from| *from < self.catalog().end).unwrap_or(u64::MAX)
     }
 
     fn start(&self) -> Option<u64> {
-        self.is_read().then(|| self.catalog().objects.start()).flatten()
+        self.serves_reads().then(|| self.catalog().objects.start()).flatten()
     }
 
     fn min_offset(&self, topic: &str, queue_id: u32) -> Option<u64> {
@@ -205,10 +207,10 @@ impl RemoteLog for Reader {
         queue: RemoteQueue<'_>,
         position_of: PositionHint<'_>,
         range: (u64, usize),
-        is_wanted: Option<&dyn Fn(i64) -> bool>,
+        tag_filter: Option<&dyn Fn(i64) -> bool>,
         take: &mut dyn FnMut(RemoteMessage) -> bool,
     ) -> Result<(), StoreError> {
-        self.queue(queue, position_of)?.read(range, is_wanted, take)
+        self.queue(queue, position_of)?.read(range, tag_filter, take)
     }
 
     fn offset_by_time(
@@ -231,12 +233,12 @@ impl RemoteLog for Reader {
 
     fn message_at(&self, position: u64) -> Result<Option<Bytes>, StoreError> {
         let objects = self.catalog().objects.clone();
-        if !self.is_read() || objects.start().is_none_or(|start| position < start) {
+        if !self.serves_reads() || objects.start().is_none_or(|start| position < start) {
             return Ok(None);
         }
         let object = self.index()?.object_from(&objects, position)?;
         let Some(object) = &object.filter(|object| object.segment <= position) else { return Ok(None) };
-        let place = self.index()?.get(object, Section::Positions, &position.to_be_bytes())?;
-        place.map_or(Ok(None), |place| self.live_message(object, &place))
+        let address = self.index()?.get(object, Section::Positions, &position.to_be_bytes())?;
+        address.map_or(Ok(None), |address| self.live_message(object, &address))
     }
 }

@@ -5,37 +5,39 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use store::{Download, PositionHint, Record, RemoteMessage, RemoteQueue, StoreError};
+use store::{PendingDownload, PositionHint, RemoteMessage, RemoteQueue, StoreError, StoredRecord};
 use tokio::sync::oneshot;
 
-use super::Reader;
-use super::gaps::{Gaps, RowName};
-use super::index::Index;
+use super::TieredReader;
+use super::gaps::{QueueGaps, SummaryKey};
+use super::index::ObjectIndex;
 use crate::block::Block;
-use crate::catalog::Object;
-use crate::layout::{ROW_BYTES, Row, Section, light_time, offset_of, place, row_key};
-use crate::list::ObjectList;
-use crate::read_ahead::Cursor;
+use crate::catalog::SegmentObject;
+use crate::layout::{
+    QUEUE_NUMBER_BYTES, QueueSummary, Section, light_time, message_address, offset_of, summary_key,
+};
+use crate::object_list::ObjectList;
+use crate::read_ahead::ReadCursor;
 
 /// Read-ahead looks into so many objects at most.
 const AHEAD_OBJECTS_MAX: usize = 64;
 /// A search goes on behind so many objects that cannot be read.
 const UNREADABLE_MAX: usize = 8;
 /// The most messages of a light queue in one read: each may lie in a block of its own.
-const LIGHT_TOGETHER: usize = 32;
+const LIGHT_BATCH_MAX: usize = 32;
 /// The most directories that a search reads at a time.
-const WALK_TOGETHER: u64 = 32;
+const DIRECTORY_CONCURRENCY: u64 = 32;
 /// It reads one for so many bytes of the cache.
-const WALK_CACHE_BYTES: u64 = 256 << 10;
+const CACHE_BYTES_PER_DIRECTORY: u64 = 256 << 10;
 /// A row takes so many downloads: the footer, the pointers and a block of the directory.
-const ROW_DOWNLOADS: usize = 3;
+const DOWNLOADS_PER_SUMMARY: usize = 3;
 /// For each object without the queue in the middle, a search passes so many such objects at the start, or one with the queue.
-const FIRST_SHARE: u64 = 4;
+const LOW_SIDE_WEIGHT: u64 = 4;
 
 /// One queue at one moment.
-pub(super) struct Queue<'a> {
-    reader: &'a Reader,
-    index: Index<'a>,
+pub(super) struct RemoteQueueReader<'a> {
+    reader: &'a TieredReader,
+    index: ObjectIndex<'a>,
     name: RemoteQueue<'a>,
     objects: ObjectList,
     /// The positions whose objects may have its messages.
@@ -43,31 +45,36 @@ pub(super) struct Queue<'a> {
     /// Its offsets in them, as far as the catalog knows.
     offsets: Range<u64>,
     position_of: PositionHint<'a>,
-    row_name: RowName,
+    summary_key: SummaryKey,
     /// The section with its entries.
     entries: Section,
-    gaps: Arc<Gaps>,
+    gaps: Arc<QueueGaps>,
 }
 
-impl Reader {
+impl TieredReader {
     pub(super) fn queue<'a>(
         &'a self,
         name: RemoteQueue<'a>,
         position_of: PositionHint<'a>,
-    ) -> Result<Queue<'a>, StoreError> {
+    ) -> Result<RemoteQueueReader<'a>, StoreError> {
         let catalog = self.catalog();
         let (range, offsets, key, (directory, entries)) = match name {
-            RemoteQueue::Of { topic, queue_id } => {
+            RemoteQueue::Consume { topic, queue_id } => {
                 let span = catalog.span_of(topic, queue_id);
                 let (since, offsets) = span.map_or((u64::MAX, 0..0), |span| (span.since, span.min..span.end));
-                (since..catalog.end, offsets, row_key(topic, queue_id), (Section::Queues, Section::Messages))
+                (
+                    since..catalog.end,
+                    offsets,
+                    summary_key(topic, queue_id),
+                    (Section::Queues, Section::Messages),
+                )
             }
             RemoteQueue::Light { name, queue } => {
-                let range = queue.begins_at..catalog.end.min(queue.last_position + 1);
-                (range, queue.first..queue.end, row_key(name, 0), (Section::LightQueues, Section::Light))
+                let range = queue.first_position..catalog.end.min(queue.last_position + 1);
+                (range, queue.first..queue.end, summary_key(name, 0), (Section::LightQueues, Section::Light))
             }
         };
-        Ok(Queue {
+        Ok(RemoteQueueReader {
             reader: self,
             index: self.index()?,
             name,
@@ -75,27 +82,28 @@ impl Reader {
             range,
             offsets,
             position_of,
-            row_name: RowName { directory, key: key.into() },
+            summary_key: SummaryKey { directory, key: key.into() },
             entries,
             gaps: Arc::clone(&self.gaps.lock()),
         })
     }
 }
 
-impl Queue<'_> {
+impl RemoteQueueReader<'_> {
     pub(super) fn read(
         &self,
         (from, count): (u64, usize),
-        is_wanted: Option<&dyn Fn(i64) -> bool>,
+        tag_filter: Option<&dyn Fn(i64) -> bool>,
         take: &mut dyn FnMut(RemoteMessage) -> bool,
     ) -> Result<(), StoreError> {
-        let known = self.reader.cursors.lock().take(&self.row_name, from);
-        let found = match known {
-            Some(cursor) => self.row_behind(cursor.segment, from),
-            None => self.row_from(from),
+        let previous = self.reader.cursors.lock().take(&self.summary_key, from);
+        let found = match previous {
+            Some(cursor) => self.summary_after(cursor.segment, from),
+            None => self.summary_from(from),
         };
-        let Some((object, row)) = found? else { return Ok(()) };
-        let (mut next, mut cursor) = (from, Cursor { segment: object.segment, ..known.unwrap_or_default() });
+        let Some((object, summary)) = found? else { return Ok(()) };
+        let (mut next, mut cursor) =
+            (from, ReadCursor { segment: object.segment, ..previous.unwrap_or_default() });
         let mut take = |message: RemoteMessage| {
             let (offset, bytes) =
                 (message.offset, message.record.as_ref().map_or(0, |record| record.len() as u64));
@@ -105,49 +113,49 @@ impl Queue<'_> {
             }
             is_taken
         };
-        let read = if is_wanted.is_some_and(|is_wanted| !row.may_have_tags(is_wanted)) {
-            take(RemoteMessage { offset: row.end - 1, record: None });
+        let read = if tag_filter.is_some_and(|tag_filter| !summary.may_have_tags(tag_filter)) {
+            take(RemoteMessage { offset: summary.end - 1, record: None });
             Ok(())
         } else if self.entries == Section::Light {
-            self.read_light(&object, &row, (from, count), &mut take)
+            self.read_light(&object, &summary, (from, count), &mut take)
         } else {
-            self.read_messages(&object, &row, from, &mut take)
+            self.read_messages(&object, &summary, from, &mut take)
         };
         let has_waited = next == from && matches!(read, Err(StoreError::Downloading(_)));
         // A look-up of one message reads nothing ahead: only a read that continues another does.
-        if known.is_some() && self.entries == Section::Messages && (next > from || has_waited) {
+        if previous.is_some() && self.entries == Section::Messages && (next > from || has_waited) {
             let (window_max, budget) = (self.reader.config.read_ahead_bytes, self.index.0.budget / 3);
             let window = self.reader.cursors.lock().window(cursor, has_waited, window_max, budget);
             if window > cursor.window || cursor.read_bytes >= window / 4 {
                 cursor.read_bytes = 0;
-                let _found_by_the_next_read = self.read_ahead((object, row), next, window, is_wanted);
+                let _found_by_the_next_read = self.read_ahead((object, summary), next, window, tag_filter);
             }
             cursor.window = window;
         }
-        if known.is_some() || next > from {
-            self.reader.cursors.lock().put(&self.row_name, next, cursor, self.reader.runtime.now());
+        if previous.is_some() || next > from {
+            self.reader.cursors.lock().put(&self.summary_key, next, cursor, self.reader.runtime.now());
         }
         // The next read meets the error again.
         if next > from { Ok(()) } else { read }
     }
 
     pub(super) fn offset_by_time(&self, is_before: &dyn Fn(i64) -> bool) -> Result<Option<u64>, StoreError> {
-        let is_passed = |object: &Object, found: Option<&Row>| {
-            is_before(found.map_or(object.last_ms, |row| row.first_ms.min(object.last_ms)))
+        let is_ruled_out = |object: &SegmentObject, found: Option<&QueueSummary>| {
+            is_before(found.map_or(object.last_ms, |summary| summary.first_ms.min(object.last_ms)))
         };
-        let Some((object, row)) =
-            self.search(self.offsets.clone(), &|row| is_before(row.last_ms), &is_passed)?
+        let Some((object, summary)) =
+            self.search(self.offsets.clone(), &|summary| is_before(summary.last_ms), &is_ruled_out)?
         else {
             return Ok(None);
         };
-        if !is_before(row.first_ms) {
-            return Ok(Some(row.first));
+        if !is_before(summary.first_ms) {
+            return Ok(Some(summary.first));
         }
-        let (from, _) = self.last_block(&object, &row, &|_, stored_ms| is_before(stored_ms))?;
-        let mut found = row.end;
+        let (from, _) = self.last_block(&object, &summary, &|_, stored_ms| is_before(stored_ms))?;
+        let mut found = summary.end;
         self.index.scan(
             (&object, self.entries),
-            (&place(row.number, from), ROW_BYTES),
+            (&message_address(summary.number, from), QUEUE_NUMBER_BYTES),
             &mut |block, nth| {
                 let is_before = is_before(self.time_of(block, nth));
                 if !is_before {
@@ -160,10 +168,10 @@ impl Queue<'_> {
     }
 
     pub(super) fn store_time(&self, offset: u64) -> Result<Option<i64>, StoreError> {
-        match self.row_from(offset)? {
-            Some((_, row)) if offset + 1 == row.end => Ok(Some(row.last_ms)),
-            Some((object, row)) if row.first <= offset => {
-                Ok(Some(self.last_block(&object, &row, &|first, _| first <= offset)?.1))
+        match self.summary_from(offset)? {
+            Some((_, summary)) if offset + 1 == summary.end => Ok(Some(summary.last_ms)),
+            Some((object, summary)) if summary.first <= offset => {
+                Ok(Some(self.last_block(&object, &summary, &|first, _| first <= offset)?.1))
             }
             _ => Ok(None),
         }
@@ -171,16 +179,16 @@ impl Queue<'_> {
 
     fn read_messages(
         &self,
-        object: &Object,
-        row: &Row,
+        object: &SegmentObject,
+        summary: &QueueSummary,
         from: u64,
         take: &mut dyn FnMut(RemoteMessage) -> bool,
     ) -> Result<(), StoreError> {
-        let from = from.max(row.first);
-        let (has_holes, mut is_found) = (row.count < row.end - row.first, false);
+        let from = from.max(summary.first);
+        let (has_holes, mut is_found) = (summary.count < summary.end - summary.first, false);
         self.index.scan(
             (object, Section::Messages),
-            (&place(row.number, from), ROW_BYTES),
+            (&message_address(summary.number, from), QUEUE_NUMBER_BYTES),
             &mut |block, nth| {
                 let offset = offset_of(block.key(nth));
                 is_found = is_found || has_holes || offset == from;
@@ -192,27 +200,28 @@ impl Queue<'_> {
 
     fn read_light(
         &self,
-        object: &Object,
-        row: &Row,
+        object: &SegmentObject,
+        summary: &QueueSummary,
         (from, count): (u64, usize),
         take: &mut dyn FnMut(RemoteMessage) -> bool,
     ) -> Result<(), StoreError> {
-        let (mut offsets, mut places) = (Vec::new(), Vec::new());
-        let from = place(row.number, from.max(row.first));
-        let scanned = self.index.scan((object, Section::Light), (&from, ROW_BYTES), &mut |block, nth| {
-            offsets.push(offset_of(block.key(nth)));
-            places.push(block.shared_value(nth));
-            places.len() < count.min(LIGHT_TOGETHER)
-        });
-        if places.is_empty() {
+        let (mut offsets, mut addresses) = (Vec::new(), Vec::new());
+        let from = message_address(summary.number, from.max(summary.first));
+        let scanned =
+            self.index.scan((object, Section::Light), (&from, QUEUE_NUMBER_BYTES), &mut |block, nth| {
+                offsets.push(offset_of(block.key(nth)));
+                addresses.push(block.shared_value(nth));
+                addresses.len() < count.min(LIGHT_BATCH_MAX)
+            });
+        if addresses.is_empty() {
             // They were in a topic that has expired, and the object was rewritten.
             scanned?;
-            take(RemoteMessage { offset: row.end - 1, record: None });
+            take(RemoteMessage { offset: summary.end - 1, record: None });
             return Ok(());
         }
-        self.index.prefetch_messages(object, &places)?;
-        for (offset, place) in offsets.into_iter().zip(places) {
-            if !take(RemoteMessage { offset, record: self.reader.live_message(object, &place)? }) {
+        self.index.prefetch_messages(object, &addresses)?;
+        for (offset, address) in offsets.into_iter().zip(addresses) {
+            if !take(RemoteMessage { offset, record: self.reader.live_message(object, &address)? }) {
                 break;
             }
         }
@@ -222,26 +231,31 @@ impl Queue<'_> {
     /// Starts the downloads of the next `window` bytes from an offset on.
     fn read_ahead(
         &self,
-        (first, row): (Object, Row),
+        (first, summary): (SegmentObject, QueueSummary),
         from: u64,
         window: u64,
-        is_wanted: Option<&dyn Fn(i64) -> bool>,
+        tag_filter: Option<&dyn Fn(i64) -> bool>,
     ) -> Result<(), StoreError> {
         if from == self.offsets.end {
             return Ok(());
         }
-        let (mut row, mut bytes, mut position) = (Some(row), 0, first.segment);
+        let (mut summary, mut bytes, mut position) = (Some(summary), 0, first.segment);
         for _ in 0..AHEAD_OBJECTS_MAX {
             let Some(object) = &self.object_from(position)? else { break };
-            (row, position) =
-                if row.is_some() { (row, object.end) } else { self.row_or_gap(position, object)? };
-            let Some(row) = row.take() else { continue };
-            if row.end <= from || is_wanted.is_some_and(|is_wanted| !row.may_have_tags(is_wanted)) {
+            (summary, position) = if summary.is_some() {
+                (summary, object.end)
+            } else {
+                self.summary_or_gap(position, object)?
+            };
+            let Some(summary) = summary.take() else { continue };
+            if summary.end <= from || tag_filter.is_some_and(|tag_filter| !summary.may_have_tags(tag_filter))
+            {
                 continue;
             }
-            let from = place(row.number, from.max(row.first));
+            let from = message_address(summary.number, from.max(summary.first));
             for pointers in self.index.pointers(object, Section::Messages)? {
-                let handles = Index::blocks(&pointers, (&from, ROW_BYTES)).map(|(_, handle, _)| handle);
+                let handles =
+                    ObjectIndex::blocks(&pointers, (&from, QUEUE_NUMBER_BYTES)).map(|(_, handle, _)| handle);
                 let handles: Vec<_> = handles
                     .take_while(|handle| {
                         let is_inside = bytes < window;
@@ -251,7 +265,7 @@ impl Queue<'_> {
                     .collect();
                 self.index.0.prefetch(object, handles);
             }
-            if bytes >= window || row.end == self.offsets.end {
+            if bytes >= window || summary.end == self.offsets.end {
                 break;
             }
         }
@@ -261,32 +275,35 @@ impl Queue<'_> {
     /// The offset and the store time of the last block's first message for which `holds` is true, or else those of the row's first.
     fn last_block(
         &self,
-        object: &Object,
-        row: &Row,
-        holds: &dyn Fn(u64, i64) -> bool,
+        object: &SegmentObject,
+        summary: &QueueSummary,
+        predicate: &dyn Fn(u64, i64) -> bool,
     ) -> Result<(u64, i64), StoreError> {
-        let (from, mut last) = (place(row.number, row.first), (row.first, row.first_ms));
+        let (from, mut last) =
+            (message_address(summary.number, summary.first), (summary.first, summary.first_ms));
         for pointers in self.index.pointers(object, self.entries)? {
-            let later = Index::blocks(&pointers, (&from, ROW_BYTES)).filter(|(key, ..)| *key > &from[..]);
+            let later = ObjectIndex::blocks(&pointers, (&from, QUEUE_NUMBER_BYTES))
+                .filter(|(key, ..)| *key > &from[..]);
             let later = later.map(|(key, _, stored_ms)| (offset_of(key), stored_ms));
-            last = later.take_while(|(offset, stored_ms)| holds(*offset, *stored_ms)).last().unwrap_or(last);
+            last =
+                later.take_while(|(offset, stored_ms)| predicate(*offset, *stored_ms)).last().unwrap_or(last);
         }
         Ok(last)
     }
 
     fn time_of(&self, block: &Block, nth: usize) -> i64 {
         match self.name {
-            RemoteQueue::Of { .. } => {
-                Record::parse(block.value(nth)).map_or(0, |record| record.store_timestamp)
+            RemoteQueue::Consume { .. } => {
+                StoredRecord::parse(block.value(nth)).map_or(0, |record| record.store_timestamp)
             }
             RemoteQueue::Light { .. } => light_time(block.value(nth)),
         }
     }
 
     /// The first row that has an offset or a later one, and its object.
-    fn row_from(&self, offset: u64) -> Result<Option<(Object, Row)>, StoreError> {
-        self.search(offset..offset + 1, &|row| row.end <= offset, &|_, found| {
-            found.is_some_and(|row| row.first <= offset)
+    fn summary_from(&self, offset: u64) -> Result<Option<(SegmentObject, QueueSummary)>, StoreError> {
+        self.search(offset..offset + 1, &|summary| summary.end <= offset, &|_, found| {
+            found.is_some_and(|summary| summary.first <= offset)
         })
     }
 
@@ -296,60 +313,64 @@ impl Queue<'_> {
     fn search(
         &self,
         mut offsets: Range<u64>,
-        is_before: &dyn Fn(&Row) -> bool,
-        is_passed: &dyn Fn(&Object, Option<&Row>) -> bool,
-    ) -> Result<Option<(Object, Row)>, StoreError> {
+        is_before: &dyn Fn(&QueueSummary) -> bool,
+        is_ruled_out: &dyn Fn(&SegmentObject, Option<&QueueSummary>) -> bool,
+    ) -> Result<Option<(SegmentObject, QueueSummary)>, StoreError> {
         let (Range { start: mut low, end: mut high }, mut found) = (self.range.clone(), None);
-        let mut unreadable: Vec<(Object, StoreError)> = Vec::new();
+        let mut unreadable: Vec<(SegmentObject, StoreError)> = Vec::new();
         // The objects of these positions, from the middle on, lack the queue. It may have ended long before them, so the search takes
         // turns between the object behind them and the first one.
-        let (mut lacking, mut is_turn_of_first) = (low..low, true);
+        let (mut gap, mut is_low_turn) = (low..low, true);
         // The turns go by how far each side has come, so that a search which runs again continues on both.
-        let (mut first_bytes, mut middle_bytes) = (0, 0);
+        let (mut low_bytes, mut middle_bytes) = (0, 0);
         // The end of the last object whose row is before.
-        let mut passed = low;
+        let mut ruled_out_end = low;
         let mut hint = (self.position_of)(offsets.start);
         while low < high {
             let hinted = hint.take().filter(|position| (low..high).contains(position));
-            let position = hinted.unwrap_or(if is_turn_of_first { low } else { lacking.end });
+            let position = hinted.unwrap_or(if is_low_turn { low } else { gap.end });
             let Some(object) = self.object_from(position)?.filter(|object| object.segment < high) else {
-                high = if position == lacking.end { lacking.start } else { position };
-                lacking = low.midpoint(high)..low.midpoint(high);
+                high = if position == gap.end { gap.start } else { position };
+                gap = low.midpoint(high)..low.midpoint(high);
                 continue;
             };
-            let (row, end) = match self.row_or_gap(position, &object) {
+            let (summary, end) = match self.summary_or_gap(position, &object) {
                 Err(StoreError::Downloading(download)) if middle_bytes > 0 && hinted.is_none() => {
-                    let (walked, count) = if is_turn_of_first {
-                        (first_bytes, WALK_TOGETHER)
+                    let (scanned_bytes, count) = if is_low_turn {
+                        (low_bytes, DIRECTORY_CONCURRENCY)
                     } else {
-                        (lacking.end - lacking.start, WALK_TOGETHER / 2)
+                        (gap.end - gap.start, DIRECTORY_CONCURRENCY / 2)
                     };
                     // What is read in vain stays in proportion to what had to be read.
-                    let ahead = position..high.min(object.end.max(object.segment + 3 * walked));
-                    return Err(StoreError::Downloading(self.walk(ahead, count).unwrap_or(download)));
+                    let ahead = position..high.min(object.end.max(object.segment + 3 * scanned_bytes));
+                    return Err(StoreError::Downloading(
+                        self.prefetch_directories(ahead, count).unwrap_or(download),
+                    ));
                 }
                 Err(error @ StoreError::Remote { .. }) if unreadable.len() < UNREADABLE_MAX => {
                     unreadable.push((object, error));
                     (None, object.end)
                 }
-                row => row?,
+                summary => summary?,
             };
-            let begin = object.segment.min(if position == lacking.end { lacking.start } else { position });
-            let has_queue = row.is_some();
+            let start = object.segment.min(if position == gap.end { gap.start } else { position });
+            let has_queue = summary.is_some();
             if position == low {
-                first_bytes += (end - object.segment) * if has_queue { FIRST_SHARE } else { 1 };
-            } else if position == lacking.end && !has_queue {
+                low_bytes += (end - object.segment) * if has_queue { LOW_SIDE_WEIGHT } else { 1 };
+            } else if position == gap.end && !has_queue {
                 middle_bytes += end - object.segment;
             }
-            match row {
-                Some(row) if is_before(&row) => {
-                    (low, passed, offsets.start) = (object.end, object.end, offsets.start.max(row.end))
+            match summary {
+                Some(summary) if is_before(&summary) => {
+                    (low, ruled_out_end, offsets.start) =
+                        (object.end, object.end, offsets.start.max(summary.end))
                 }
-                Some(row) => {
-                    (high, offsets.end, found) = (begin, offsets.end.min(row.first), Some((object, row)))
+                Some(summary) => {
+                    (high, offsets.end, found) =
+                        (start, offsets.end.min(summary.first), Some((object, summary)))
                 }
                 None if position == low => low = end,
-                None if position == lacking.end => lacking = begin..end,
+                None if position == gap.end => gap = start..end,
                 None => {}
             }
             if has_queue {
@@ -358,95 +379,106 @@ impl Queue<'_> {
                 }
                 hint = (self.position_of)(offsets.start.midpoint(offsets.end));
             }
-            if lacking.start <= low {
-                low = low.max(lacking.end);
+            if gap.start <= low {
+                low = low.max(gap.end);
             }
-            if lacking.start <= low || high <= lacking.start || lacking.is_empty() {
-                lacking = low.midpoint(high)..low.midpoint(high);
+            if gap.start <= low || high <= gap.start || gap.is_empty() {
+                gap = low.midpoint(high)..low.midpoint(high);
             }
-            is_turn_of_first = first_bytes < FIRST_SHARE * middle_bytes;
+            is_low_turn = low_bytes < LOW_SIDE_WEIGHT * middle_bytes;
         }
-        let (end, row) = found.as_ref().map_or((u64::MAX, None), |(object, row)| (object.segment, Some(row)));
-        unreadable
-            .retain(|(object, _)| passed < object.end && object.segment < end && !is_passed(object, row));
+        let (end, summary) =
+            found.as_ref().map_or((u64::MAX, None), |(object, summary)| (object.segment, Some(summary)));
+        unreadable.retain(|(object, _)| {
+            ruled_out_end < object.end && object.segment < end && !is_ruled_out(object, summary)
+        });
         unreadable.pop().map_or(Ok(found), |(_, error)| Err(error))
     }
 
-    /// As `row_from`, for a consumer whose last message was in this segment.
-    fn row_behind(&self, segment: u64, offset: u64) -> Result<Option<(Object, Row)>, StoreError> {
+    /// As `summary_from`, for a consumer whose last message was in this segment.
+    fn summary_after(
+        &self,
+        segment: u64,
+        offset: u64,
+    ) -> Result<Option<(SegmentObject, QueueSummary)>, StoreError> {
         let mut position = segment.max(self.range.start);
         while let Some(object) = self.object_from(position)? {
-            match self.row_or_gap(position, &object) {
-                Ok((Some(row), _)) if offset < row.end => return Ok(Some((object, row))),
-                Ok((None, _)) if (self.position_of)(offset).is_some() => return self.row_from(offset),
+            match self.summary_or_gap(position, &object) {
+                Ok((Some(summary), _)) if offset < summary.end => return Ok(Some((object, summary))),
+                Ok((None, _)) if (self.position_of)(offset).is_some() => return self.summary_from(offset),
                 Ok((_, end)) => position = end,
-                Err(_) => return self.row_from(offset),
+                Err(_) => return self.summary_from(offset),
             }
         }
         Ok(None)
     }
 
     /// The row in the first object from a position on, and from where on the next row may be.
-    fn row_or_gap(&self, position: u64, object: &Object) -> Result<(Option<Row>, u64), StoreError> {
-        if let Some(end) = self.gaps.end_at(&self.row_name, object.segment) {
+    fn summary_or_gap(
+        &self,
+        position: u64,
+        object: &SegmentObject,
+    ) -> Result<(Option<QueueSummary>, u64), StoreError> {
+        if let Some(end) = self.gaps.end_at(&self.summary_key, object.segment) {
             return Ok((None, end));
         }
-        let row = row_in(self.index, &self.gaps, &self.row_name, (position, object))?;
-        let row = row.filter(|row| match self.name {
-            RemoteQueue::Of { .. } => true,
-            RemoteQueue::Light { queue, .. } => row.last_position >= queue.begins_at,
+        let summary = summary_in(self.index, &self.gaps, &self.summary_key, (position, object))?;
+        let summary = summary.filter(|summary| match self.name {
+            RemoteQueue::Consume { .. } => true,
+            RemoteQueue::Light { queue, .. } => summary.last_position >= queue.first_position,
         });
-        Ok((row, object.end))
+        Ok((summary, object.end))
     }
 
     /// Starts to read the directories of the first objects of these positions side by side, up to the next known gap. `None` if too
     /// many searches do that.
-    fn walk(&self, mut positions: Range<u64>, count: u64) -> Option<Download> {
-        let permit = Arc::clone(&self.reader.walks).try_acquire_owned().ok()?;
-        let (count, mut reads) = ((self.index.0.budget / WALK_CACHE_BYTES).clamp(1, count), Vec::new());
+    fn prefetch_directories(&self, mut positions: Range<u64>, count: u64) -> Option<PendingDownload> {
+        let permit = Arc::clone(&self.reader.directory_scans).try_acquire_owned().ok()?;
+        let (count, mut reads) =
+            ((self.index.0.budget / CACHE_BYTES_PER_DIRECTORY).clamp(1, count), Vec::new());
         while (reads.len() as u64) < count
             && let Ok(Some(object)) = self.object_from(positions.start)
             && object.segment < positions.end
-            && self.gaps.end_at(&self.row_name, object.segment).is_none()
+            && self.gaps.end_at(&self.summary_key, object.segment).is_none()
         {
             let position = std::mem::replace(&mut positions.start, object.end);
             let (cache, gaps, name) =
-                (Arc::clone(self.index.0), Arc::clone(&self.gaps), self.row_name.clone());
+                (Arc::clone(self.index.0), Arc::clone(&self.gaps), self.summary_key.clone());
             reads.push(async move {
-                for _ in 0..=ROW_DOWNLOADS {
+                for _ in 0..=DOWNLOADS_PER_SUMMARY {
                     // The search meets any other error itself.
                     let Err(StoreError::Downloading(download)) =
-                        row_in(Index(&cache), &gaps, &name, (position, &object))
+                        summary_in(ObjectIndex(&cache), &gaps, &name, (position, &object))
                     else {
                         break;
                     };
-                    download.ended().await;
+                    download.wait().await;
                 }
             });
         }
         let (end, ended) = oneshot::channel::<()>();
-        self.index.0.threads.spawn(async move {
+        self.index.0.executor.spawn(async move {
             join_all(reads).await;
             drop((permit, end));
         });
-        Some(Download::new(ended.map(drop).shared()))
+        Some(PendingDownload::new(ended.map(drop).shared()))
     }
 
-    fn object_from(&self, position: u64) -> Result<Option<Object>, StoreError> {
+    fn object_from(&self, position: u64) -> Result<Option<SegmentObject>, StoreError> {
         self.index.object_from(&self.objects, position)
     }
 }
 
 /// The row in the first object from a position on. Notes a gap if it has none.
-fn row_in(
-    index: Index<'_>,
-    gaps: &Gaps,
-    name: &RowName,
-    (position, object): (u64, &Object),
-) -> Result<Option<Row>, StoreError> {
+fn summary_in(
+    index: ObjectIndex<'_>,
+    gaps: &QueueGaps,
+    name: &SummaryKey,
+    (position, object): (u64, &SegmentObject),
+) -> Result<Option<QueueSummary>, StoreError> {
     let value = index.get(object, name.directory, &name.key)?;
     if value.is_none() {
         gaps.add(name, position.min(object.segment)..object.end);
     }
-    Ok(value.map(|value| Row::decode(&value)))
+    Ok(value.map(|value| QueueSummary::decode(&value)))
 }

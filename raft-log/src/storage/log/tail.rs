@@ -1,12 +1,12 @@
 //! What a log keeps in memory about its entries.
 
 use crate::storage::entry_header::EntryId;
-use crate::storage::index::Index;
+use crate::storage::index::PositionIndex;
 
 /// Where the log begins and ends.
 #[derive(Debug)]
-pub(crate) struct Tail {
-    pub(crate) index: Index,
+pub(crate) struct LogTail {
+    pub(crate) index: PositionIndex,
     /// The index of the first entry that is not purged.
     pub(crate) first: Option<u64>,
     pub(crate) last: Option<EntryId>,
@@ -20,8 +20,8 @@ pub(crate) struct Tail {
     pub(crate) first_position: u64,
 }
 
-impl Tail {
-    pub(super) fn has(&self, index: u64) -> bool {
+impl LogTail {
+    pub(super) fn contains(&self, index: u64) -> bool {
         self.first.is_some_and(|first| first <= index) && self.last.is_some_and(|last| index <= last.index)
     }
 }

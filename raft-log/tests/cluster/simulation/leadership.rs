@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use net::Link;
+use net::LinkDelay;
 use raft_log::{FlushMode, RaftLog};
 use tokio::time::Instant;
 
-use super::world::Simulation;
+use super::harness::Simulation;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -17,7 +17,7 @@ async fn leadership_is_transferred_on_request_and_a_stopped_leader_is_replaced()
     let leader = group.leader().await;
     let next = leader % 3 + 1;
     group.logs[&leader].transfer_leader(next, TIMEOUT).await.unwrap();
-    group.until(|logs| logs[&next].status().borrow().ready.then_some(())).await;
+    group.wait_until(|logs| logs[&next].status().borrow().ready.then_some(())).await;
     assert!(matches!(group.propose(leader, 0).await, Err(raft_log::ProposeError::NotLeader { .. })));
     group.write(20).await;
 
@@ -37,12 +37,12 @@ async fn a_leader_learns_which_voters_could_lead() {
     group.write(1).await;
     group.converge().await;
     let leader = group.leader().await;
-    let (full, roomy) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    assert!(group.logs[&leader].is_healthy(full).await && group.logs[&leader].is_healthy(roomy).await);
-    group.logs[&full].set_obstacle(Some(raft_rules::Obstacle::FullDisk));
-    assert!(!group.logs[&leader].is_healthy(full).await && group.logs[&leader].is_healthy(roomy).await);
-    group.logs[&roomy].set_stopping();
-    assert!(!group.logs[&leader].is_healthy(roomy).await, "it is about to stop");
+    let (full, healthy) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    assert!(group.logs[&leader].is_healthy(full).await && group.logs[&leader].is_healthy(healthy).await);
+    group.logs[&full].set_obstacle(Some(raft_rules::LeaderObstacle::FullDisk));
+    assert!(!group.logs[&leader].is_healthy(full).await && group.logs[&leader].is_healthy(healthy).await);
+    group.logs[&healthy].set_stopping();
+    assert!(!group.logs[&leader].is_healthy(healthy).await, "it is about to stop");
     group.logs[&full].set_obstacle(None);
     assert!(group.logs[&leader].is_healthy(full).await);
     group.crash(full).await;
@@ -57,7 +57,7 @@ async fn a_distant_leader_is_not_replaced_while_clients_are_quiet() {
     group.converge().await;
     // The round trip is longer than a heartbeat's interval, and shorter than the shortest election timeout.
     let one_way = Duration::from_millis(60);
-    group.network.set_link(Link { delay_min: one_way, delay_max: one_way });
+    group.network.set_link_delay(LinkDelay { delay_min: one_way, delay_max: one_way });
     let leader = group.leader().await;
     let view = |log: &RaftLog| {
         let status = log.status().borrow().clone();

@@ -1,20 +1,20 @@
 //! Three logs in one process, on simulated time, network and disks: a seed gives the same history each time.
 
-mod damage_everywhere;
-mod distance;
-mod expired_damage;
-mod founding;
+mod bootstrap_race;
+mod classic_bootstrap;
+mod corruption_everywhere;
+mod expired_corruption;
+mod harness;
+mod high_latency;
 mod leadership;
 mod rejoining;
-mod rival_founders;
 mod snapshots;
 mod standbys;
-mod unrepaired_damage;
-mod world;
+mod unrepaired_corruption;
 
 use raft_log::FlushMode;
 
-use self::world::{Simulation, paused_runtime};
+use self::harness::{Simulation, paused_runtime};
 
 const RECORDS: u64 = 40;
 const SEEDS: u64 = 2;

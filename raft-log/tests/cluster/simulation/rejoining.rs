@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use doubles::MemDisk;
-use raft_log::{FlushMode, OtherStore};
+use raft_log::{FlushMode, ReplacementStore};
 use tokio::time::{sleep, timeout};
 
-use super::world::{SEGMENT_BYTES, Simulation, paused_runtime};
+use super::harness::{SEGMENT_BYTES, Simulation, paused_runtime};
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
@@ -24,10 +24,11 @@ async fn restart_on(simulation: &mut Simulation, node: u64, disk: MemDisk) -> Me
 }
 
 /// Does what the owner of a log does, until the member votes with its store.
-async fn take_back(simulation: &Simulation, node: u64) {
+async fn readmit(simulation: &Simulation, node: u64) {
     loop {
         let leader = &simulation.logs[&simulation.leader().await];
-        if let Some(OtherStore::Acceptable(store)) = leader.other_store_of(node).await.unwrap() {
+        if let Some(ReplacementStore::Acceptable(store)) = leader.probe_replacement_store(node).await.unwrap()
+        {
             let _tried_again = leader.replace_store(node, store).await;
         }
         sleep(Duration::from_millis(20)).await;
@@ -52,7 +53,7 @@ async fn rejoin_with(fault: Fault, after: Duration, has_expired: bool) -> bool {
     simulation.write(1).await;
     let acknowledged_at = simulation.logs[&leader].applied().1 - 500;
     let acknowledged = simulation.logs[&leader].read(acknowledged_at, 500).unwrap();
-    let is_early = timeout(after, take_back(&simulation, node)).await.is_err();
+    let is_early = timeout(after, readmit(&simulation, node)).await.is_err();
     match fault {
         Fault::LeaderCrashes | Fault::MemberCrashes => {
             let victim = if matches!(fault, Fault::LeaderCrashes) { leader } else { node };
@@ -64,7 +65,7 @@ async fn rejoin_with(fault: Fault, after: Duration, has_expired: bool) -> bool {
         Fault::VolumeReturns => drop(restart_on(&mut simulation, node, unmounted).await),
     }
     let case = format!("{fault:?} after {after:?}, expired: {has_expired}");
-    timeout(Duration::from_secs(30), take_back(&simulation, node)).await.expect(&case);
+    timeout(Duration::from_secs(30), readmit(&simulation, node)).await.expect(&case);
     simulation.write(1).await;
     simulation.converge().await;
     simulation.kill(leader).await;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use disk::{Disk, Segments};
 use doubles::MemDisk;
-use raft_log::{FlushMode, GroupError, survey};
+use raft_log::{FlushMode, GroupError, poll_members};
 
-use super::world::{NODES, SEGMENT_BYTES, Simulation, address, paused_runtime};
+use super::harness::{NODES, SEGMENT_BYTES, Simulation, address, paused_runtime};
 
 /// A group with a few records, its leader, and the two others.
 async fn group() -> (Simulation, [u64; 3]) {
@@ -36,7 +36,7 @@ async fn replace(simulation: &mut Simulation, leader: u64, node: u64) {
 }
 
 #[test]
-fn a_standby_that_is_away_holds_no_retention_back_and_stays_one_behind_a_snapshot() {
+fn a_standby_that_is_down_does_not_block_retention_and_stays_a_standby_after_a_snapshot() {
     paused_runtime().block_on(async {
         let mut simulation = Simulation::formed(7, FlushMode::Sync).await;
         simulation.write(3).await;
@@ -62,9 +62,9 @@ fn a_standby_that_is_away_holds_no_retention_back_and_stays_one_behind_a_snapsho
 #[test]
 fn a_voter_stays_if_the_majority_would_need_one_with_a_full_disk() {
     paused_runtime().block_on(async {
-        let (simulation, [leader, full, sound]) = group().await;
+        let (simulation, [leader, full, healthy]) = group().await;
         overfill(&simulation, full).await;
-        let refused = simulation.logs[&leader].remove_member(sound).await;
+        let refused = simulation.logs[&leader].remove_member(healthy).await;
         assert!(matches!(refused, Err(GroupError::Invalid(_))), "{refused:?}");
         simulation.logs[&leader].remove_member(full).await.unwrap();
         simulation.write(1).await;
@@ -84,13 +84,13 @@ fn a_standby_gets_no_vote_while_it_is_dead_or_its_disk_is_full() {
             }
             let promoting = simulation.logs[&leader].set_standby(standby, false);
             assert!(tokio::time::timeout(Duration::from_secs(10), promoting).await.is_err(), "{is_dead}");
-            simulation.voters_are(2).await;
+            simulation.wait_for_voters(2).await;
 
             simulation.disks[&standby].set_capacity(None);
             if is_dead {
                 simulation.start(standby).await;
             }
-            simulation.voters_are(3).await;
+            simulation.wait_for_voters(3).await;
         });
     }
 }
@@ -113,7 +113,7 @@ fn a_standby_follows_a_leader_whose_disk_was_replaced_while_it_was_away() {
 }
 
 #[test]
-fn a_standby_takes_nothing_over_beside_a_better_store_that_joined_while_it_was_away() {
+fn a_standby_does_not_take_over_if_a_better_store_joined_while_it_was_down() {
     for was_member in [true, false] {
         paused_runtime().block_on(async {
             let (mut simulation, [leader, standby, better]) = group().await;
@@ -132,10 +132,10 @@ fn a_standby_takes_nothing_over_beside_a_better_store_that_joined_while_it_was_a
             let disk: Arc<dyn Disk> = Arc::new(simulation.disks[&standby].clone());
             let segments =
                 Arc::new(Segments::open(disk.clone(), "/commitlog".into(), SEGMENT_BYTES).unwrap());
-            let refused = survey(&config, &disk, &segments, false, 0, false)
+            let refused = poll_members(&config, &disk, &segments, false, 0, false)
                 .await
                 .unwrap()
-                .survey
+                .poll
                 .may_take_over()
                 .unwrap_err();
             assert!(refused.to_string().starts_with(&format!("n{better} answers")), "{refused}");

@@ -6,43 +6,43 @@ use std::io;
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
     /// Counts down to the failing sync.
-    sync_in: Option<u64>,
+    sync_countdown: Option<u64>,
     /// Counts down to the failing sync of a directory.
-    sync_dir_in: Option<u64>,
+    sync_dir_countdown: Option<u64>,
     /// Counts down to the failing write.
-    write_in: Option<(u64, io::ErrorKind)>,
+    write_countdown: Option<(u64, io::ErrorKind)>,
     /// Counts down to the power cut.
-    power_in: Option<u64>,
+    power_countdown: Option<u64>,
     /// A change met the power cut.
     is_off: bool,
     /// Counts down to the failing read.
-    read_in: Option<u64>,
+    read_countdown: Option<u64>,
 }
 
 impl Faults {
     pub(crate) fn fail_sync(&mut self, nth: u64) {
-        self.sync_in = Some(nth);
+        self.sync_countdown = Some(nth);
     }
 
     pub(crate) fn fail_sync_dir(&mut self, nth: u64) {
-        self.sync_dir_in = Some(nth);
+        self.sync_dir_countdown = Some(nth);
     }
 
     pub(crate) fn fail_write(&mut self, nth: u64, kind: io::ErrorKind) {
-        self.write_in = Some((nth, kind));
+        self.write_countdown = Some((nth, kind));
     }
 
     pub(crate) fn fail_read(&mut self, nth: u64) {
-        self.read_in = Some(nth);
+        self.read_countdown = Some(nth);
     }
 
     pub(crate) fn power_off_after(&mut self, changes: u64) {
-        self.power_in = Some(changes);
+        self.power_countdown = Some(changes);
     }
 
     /// Called before each change; an error once the power is off.
-    pub(crate) fn change(&mut self) -> io::Result<()> {
-        match &mut self.power_in {
+    pub(crate) fn before_change(&mut self) -> io::Result<()> {
+        match &mut self.power_countdown {
             None => Ok(()),
             Some(0) => {
                 self.is_off = true;
@@ -60,25 +60,25 @@ impl Faults {
         if self.is_off {
             return Err(io::Error::new(io::ErrorKind::BrokenPipe, "the power is off"));
         }
-        if count_down(&mut self.read_in) { Err(input_output_error()) } else { Ok(()) }
+        if count_down(&mut self.read_countdown) { Err(input_output_error()) } else { Ok(()) }
     }
 
     pub(crate) fn write(&mut self) -> io::Result<()> {
-        let Some((left, kind)) = self.write_in else { return Ok(()) };
+        let Some((left, kind)) = self.write_countdown else { return Ok(()) };
         if left > 1 {
-            self.write_in = Some((left - 1, kind));
+            self.write_countdown = Some((left - 1, kind));
             return Ok(());
         }
-        self.write_in = None;
+        self.write_countdown = None;
         Err(kind.into())
     }
 
     pub(crate) fn sync(&mut self) -> io::Result<()> {
-        if count_down(&mut self.sync_in) { Err(input_output_error()) } else { Ok(()) }
+        if count_down(&mut self.sync_countdown) { Err(input_output_error()) } else { Ok(()) }
     }
 
     pub(crate) fn sync_dir(&mut self) -> io::Result<()> {
-        if count_down(&mut self.sync_dir_in) { Err(input_output_error()) } else { Ok(()) }
+        if count_down(&mut self.sync_dir_countdown) { Err(input_output_error()) } else { Ok(()) }
     }
 }
 
@@ -102,9 +102,9 @@ fn count_down(counter: &mut Option<u64>) -> bool {
 
 /// SplitMix64: random enough for a crash, and the same seed gives the same crash again.
 #[derive(Debug)]
-pub(crate) struct Chance(u64);
+pub(crate) struct Rng(u64);
 
-impl Chance {
+impl Rng {
     pub(crate) fn from_seed(seed: u64) -> Self {
         Self(seed)
     }

@@ -8,21 +8,21 @@ use disk::DiskFile;
 use parking_lot::Mutex;
 
 use super::faults::input_output_error;
-use super::inode::Change;
+use super::inode::FileChange;
 use super::{Inner, Stalled};
 
 #[derive(Debug)]
 pub(crate) struct MemFile {
     pub(crate) disk: Arc<Mutex<Inner>>,
     pub(crate) inode: usize,
-    pub(crate) life: u64,
+    pub(crate) epoch: u64,
 }
 
 impl MemFile {
     /// Runs `action` unless the disk crashed since this handle was opened.
-    fn alive<T>(&self, action: impl FnOnce(&mut Inner) -> io::Result<T>) -> io::Result<T> {
+    fn with_live_disk<T>(&self, action: impl FnOnce(&mut Inner) -> io::Result<T>) -> io::Result<T> {
         let mut inner = self.disk.lock();
-        if inner.life != self.life {
+        if inner.epoch != self.epoch {
             return Err(io::Error::new(
                 io::ErrorKind::BrokenPipe,
                 "the disk crashed since this file was opened",
@@ -40,29 +40,29 @@ impl MemFile {
 
     /// Gives `take` up to `len` bytes in pieces, and returns their number.
     fn read(&self, position: u64, len: usize, take: impl FnMut(&[u8])) -> io::Result<usize> {
-        self.alive(|inner| {
+        self.with_live_disk(|inner| {
             inner.faults.read()?;
-            let seen = &inner.inodes[self.inode].seen;
-            let start = (position as usize).min(seen.len());
-            let count = len.min(seen.len() - start);
+            let visible = &inner.inodes[self.inode].visible;
+            let start = (position as usize).min(visible.len());
+            let count = len.min(visible.len() - start);
             if !inner.inodes[self.inode].is_readable(&(start as u64..(start + count) as u64)) {
                 return Err(input_output_error());
             }
-            seen.read(start..start + count).for_each(take);
+            visible.read(start..start + count).for_each(take);
             Ok(count)
         })
     }
 
     fn write(&self, position: u64, bytes: Bytes) -> io::Result<()> {
         self.wait_while(|stalled| stalled.writes);
-        self.alive(|inner| {
-            inner.change()?;
+        self.with_live_disk(|inner| {
+            inner.before_change()?;
             inner.faults.write()?;
-            inner.check_room(self.inode, position + bytes.len() as u64)?;
+            inner.check_free_space(self.inode, position + bytes.len() as u64)?;
             if !inner.inodes[self.inode].is_writable(&(position..position + bytes.len() as u64)) {
                 return Err(input_output_error());
             }
-            inner.change_file(self.inode, Change::Write { position, bytes });
+            inner.change_file(self.inode, FileChange::Write { position, bytes });
             Ok(())
         })
     }
@@ -83,12 +83,12 @@ impl DiskFile for MemFile {
 
     fn read_at(&self, position: u64, mut buffer: &mut [u8]) -> io::Result<usize> {
         let len = buffer.len();
-        self.read(position, len, |piece| buffer.put_slice(piece))
+        self.read(position, len, |chunk| buffer.put_slice(chunk))
     }
 
     fn read_bytes(&self, position: u64, len: usize) -> io::Result<Bytes> {
         let mut buffer = Vec::with_capacity(len);
-        if self.read(position, len, |piece| buffer.extend_from_slice(piece))? < len {
+        if self.read(position, len, |chunk| buffer.extend_from_slice(chunk))? < len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(buffer.into())
@@ -96,45 +96,45 @@ impl DiskFile for MemFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.wait_while(|stalled| stalled.syncs);
-        self.alive(|inner| {
-            inner.change()?;
+        self.with_live_disk(|inner| {
+            inner.before_change()?;
             inner.syncs += 1;
             let outcome = inner.faults.sync();
             match outcome {
                 Ok(()) => inner.inodes[self.inode].sync(),
-                Err(_) => inner.inodes[self.inode].forget_unsynced(),
+                Err(_) => inner.inodes[self.inode].discard_unsynced(),
             }
             outcome
         })
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        self.alive(|inner| {
-            inner.change()?;
-            inner.check_room(self.inode, len)?;
-            if (inner.inodes[self.inode].seen.len() as u64) < len {
-                inner.change_file(self.inode, Change::SetLen(len));
+        self.with_live_disk(|inner| {
+            inner.before_change()?;
+            inner.check_free_space(self.inode, len)?;
+            if (inner.inodes[self.inode].visible.len() as u64) < len {
+                inner.change_file(self.inode, FileChange::SetLen(len));
             }
             Ok(())
         })
     }
 
     fn zero(&self, position: u64, len: u64) -> io::Result<()> {
-        self.alive(|inner| {
-            inner.change()?;
-            inner.change_file(self.inode, Change::Zero { position, len });
+        self.with_live_disk(|inner| {
+            inner.before_change()?;
+            inner.change_file(self.inode, FileChange::Zero { position, len });
             Ok(())
         })
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.alive(|inner| Ok(inner.inodes[self.inode].seen.len() as u64))
+        self.with_live_disk(|inner| Ok(inner.inodes[self.inode].visible.len() as u64))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.alive(|inner| {
-            inner.change()?;
-            inner.change_file(self.inode, Change::SetLen(len));
+        self.with_live_disk(|inner| {
+            inner.before_change()?;
+            inner.change_file(self.inode, FileChange::SetLen(len));
             Ok(())
         })
     }

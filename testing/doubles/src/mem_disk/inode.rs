@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use bytes::{Bytes, BytesMut};
 
-use super::faults::Chance;
+use super::faults::Rng;
 
 /// The unit in which a write can be torn.
 const SECTOR_BYTES: u64 = 512;
@@ -16,7 +16,7 @@ const PAGE_BYTES: usize = 4096;
 
 /// A change that was made but not synced.
 #[derive(Debug, Clone)]
-pub(crate) enum Change {
+pub(crate) enum FileChange {
     Write { position: u64, bytes: Bytes },
     SetLen(u64),
     Zero { position: u64, len: u64 },
@@ -52,11 +52,11 @@ impl Content {
         self.len = self.len.max(end);
         self.pages.resize(self.pages.len().max(end.div_ceil(PAGE_BYTES)), Bytes::new());
         for (number, part) in pages_of(start..end) {
-            let piece = bytes.split_to(part.len());
-            if piece.len() == PAGE_BYTES {
-                self.pages[number] = piece;
+            let chunk = bytes.split_to(part.len());
+            if chunk.len() == PAGE_BYTES {
+                self.pages[number] = chunk;
             } else {
-                self.edit(number, part, |old| old.copy_from_slice(&piece));
+                self.edit(number, part, |old| old.copy_from_slice(&chunk));
             }
         }
     }
@@ -94,48 +94,48 @@ fn pages_of(range: Range<usize>) -> impl Iterator<Item = (usize, Range<usize>)> 
 /// One file.
 #[derive(Debug)]
 pub(crate) struct Inode {
-    pub(crate) seen: Content,
+    pub(crate) visible: Content,
     durable: Content,
-    unsynced: Vec<Change>,
+    unsynced: Vec<FileChange>,
     /// Ranges that cannot be read until they are written again.
-    lost: Vec<Range<u64>>,
+    unreadable: Vec<Range<u64>>,
     pub(crate) modified: SystemTime,
 }
 
 impl Inode {
     pub(crate) fn empty(now: SystemTime) -> Self {
-        let (seen, durable) = Default::default();
-        Self { seen, durable, unsynced: Vec::new(), lost: Vec::new(), modified: now }
+        let (visible, durable) = Default::default();
+        Self { visible, durable, unsynced: Vec::new(), unreadable: Vec::new(), modified: now }
     }
 
     /// Loses a range of bytes, as a dying disk does.
-    pub(crate) fn lose(&mut self, range: Range<u64>) {
-        self.lost.push(range);
+    pub(crate) fn make_unreadable(&mut self, range: Range<u64>) {
+        self.unreadable.push(range);
     }
 
     /// Whether all of a range can be read.
     pub(crate) fn is_readable(&self, range: &Range<u64>) -> bool {
-        !self.lost.iter().any(|lost| lost.start < range.end && range.start < lost.end)
+        !self.unreadable.iter().any(|unreadable| unreadable.start < range.end && range.start < unreadable.end)
     }
 
     /// Whether a range can be written: a lost range is replaced as a whole, or in whole blocks.
     pub(crate) fn is_writable(&self, range: &Range<u64>) -> bool {
         let splits_block = |at: u64| {
-            !at.is_multiple_of(BLOCK_BYTES) && self.lost.iter().any(|lost| lost.start < at && at < lost.end)
+            !at.is_multiple_of(BLOCK_BYTES)
+                && self.unreadable.iter().any(|unreadable| unreadable.start < at && at < unreadable.end)
         };
         !splits_block(range.start) && !splits_block(range.end)
     }
 
-    pub(crate) fn change(&mut self, change: Change, now: SystemTime) {
-        if let Change::Write { position, bytes } = &change {
+    pub(crate) fn change(&mut self, change: FileChange, now: SystemTime) {
+        if let FileChange::Write { position, bytes } = &change {
             let end = position + bytes.len() as u64;
-            let rests = self
-                .lost
-                .iter()
-                .flat_map(|lost| [lost.start..lost.end.min(*position), lost.start.max(end)..lost.end]);
-            self.lost = rests.filter(|rest| !rest.is_empty()).collect();
+            let rests = self.unreadable.iter().flat_map(|unreadable| {
+                [unreadable.start..unreadable.end.min(*position), unreadable.start.max(end)..unreadable.end]
+            });
+            self.unreadable = rests.filter(|rest| !rest.is_empty()).collect();
         }
-        apply(&mut self.seen, &change);
+        apply(&mut self.visible, &change);
         self.unsynced.push(change);
         self.modified = now;
     }
@@ -147,14 +147,14 @@ impl Inode {
     }
 
     /// A failed sync on Linux marks the pages clean: the program still sees the bytes, the platter never gets them.
-    pub(crate) fn forget_unsynced(&mut self) {
+    pub(crate) fn discard_unsynced(&mut self) {
         self.unsynced.clear();
     }
 
     /// Changes a byte of what is durable and seen, as a dying disk does.
-    pub(crate) fn damage(&mut self, position: u64) {
+    pub(crate) fn corrupt(&mut self, position: u64) {
         let at = position as usize;
-        for content in [&mut self.seen, &mut self.durable] {
+        for content in [&mut self.visible, &mut self.durable] {
             if at < content.len {
                 let in_page = at % PAGE_BYTES;
                 content.edit(at / PAGE_BYTES, in_page..in_page + 1, |byte| byte[0] ^= 0x40);
@@ -163,41 +163,41 @@ impl Inode {
     }
 
     /// Loses unsynced changes: all of them, or by chance some whole and some in part.
-    pub(crate) fn crash(&mut self, chance: Option<&mut Chance>) {
+    pub(crate) fn crash(&mut self, rng: Option<&mut Rng>) {
         let unsynced = std::mem::take(&mut self.unsynced);
-        if let Some(chance) = chance {
+        if let Some(rng) = rng {
             for change in &unsynced {
-                match (chance.below(3), change) {
+                match (rng.below(3), change) {
                     (0, _) => {}
-                    (1, Change::Write { position, bytes }) => {
-                        tear(&mut self.durable, *position, bytes, chance)
+                    (1, FileChange::Write { position, bytes }) => {
+                        tear(&mut self.durable, *position, bytes, rng)
                     }
                     _ => apply(&mut self.durable, change),
                 }
             }
         }
-        self.seen = self.durable.clone();
+        self.visible = self.durable.clone();
     }
 }
 
-fn apply(content: &mut Content, change: &Change) {
+fn apply(content: &mut Content, change: &FileChange) {
     match change {
-        Change::Write { position, bytes } => content.write(*position as usize, bytes.clone()),
-        Change::SetLen(len) => {
+        FileChange::Write { position, bytes } => content.write(*position as usize, bytes.clone()),
+        FileChange::SetLen(len) => {
             content.zero(*len as usize..content.len);
             content.len = *len as usize;
         }
-        Change::Zero { position, len } => content.zero(*position as usize..(*position + *len) as usize),
+        FileChange::Zero { position, len } => content.zero(*position as usize..(*position + *len) as usize),
     }
 }
 
 /// Keeps some sectors of a write.
-fn tear(content: &mut Content, position: u64, new: &Bytes, chance: &mut Chance) {
+fn tear(content: &mut Content, position: u64, new: &Bytes, rng: &mut Rng) {
     let mut at = 0;
     while at < new.len() {
         let sector_end = ((position + at as u64) / SECTOR_BYTES + 1) * SECTOR_BYTES;
         let end = ((sector_end - position) as usize).min(new.len());
-        if chance.below(2) == 0 {
+        if rng.below(2) == 0 {
             content.write(position as usize + at, new.slice(at..end));
         }
         at = end;

@@ -3,18 +3,18 @@
 use super::*;
 
 fn content(disk: &MemDisk, path: &str) -> Option<Vec<u8>> {
-    disk::read_whole(disk, Path::new(path)).unwrap()
+    disk::read_file(disk, Path::new(path)).unwrap()
 }
 
 #[test]
-fn a_crash_takes_unsynced_bytes_and_unsynced_names() {
+fn a_crash_loses_unsynced_bytes_and_unsynced_names() {
     let disk = MemDisk::new();
-    let file = disk.open(Path::new("/kept"), OpenHow::Create).unwrap();
+    let file = disk.open(Path::new("/kept"), OpenMode::Create).unwrap();
     file.write_at(0, b"synced").unwrap();
     file.sync_data().unwrap();
     disk.sync_dir(Path::new("/")).unwrap();
     file.write_at(6, b"unsynced").unwrap();
-    let nameless = disk.open(Path::new("/nameless"), OpenHow::Create).unwrap();
+    let nameless = disk.open(Path::new("/nameless"), OpenMode::Create).unwrap();
     nameless.write_at(0, b"x").unwrap();
     nameless.sync_data().unwrap();
     disk.crash();
@@ -24,11 +24,11 @@ fn a_crash_takes_unsynced_bytes_and_unsynced_names() {
 }
 
 #[test]
-fn directories_made_without_a_sync_go_with_all_that_is_in_them_and_a_sync_of_everything_keeps_them() {
+fn unsynced_directories_are_lost_with_their_contents_unless_everything_is_synced() {
     for is_synced in [false, true] {
         let disk = MemDisk::new();
-        disk.make_dirs(Path::new("/a/b")).unwrap();
-        let file = disk.open(Path::new("/a/b/file"), OpenHow::Create).unwrap();
+        disk.create_dir_all_unsynced(Path::new("/a/b")).unwrap();
+        let file = disk.open(Path::new("/a/b/file"), OpenMode::Create).unwrap();
         file.write_at(0, b"x").unwrap();
         file.sync_data().unwrap();
         disk.sync_dir(Path::new("/a/b")).unwrap();
@@ -45,7 +45,7 @@ fn directories_made_without_a_sync_go_with_all_that_is_in_them_and_a_sync_of_eve
 #[test]
 fn a_removed_name_comes_back_unless_the_directory_was_synced() {
     let disk = MemDisk::new();
-    disk.open(Path::new("/a"), OpenHow::Create).unwrap();
+    disk.open(Path::new("/a"), OpenMode::Create).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();
     disk.remove(Path::new("/a")).unwrap();
     disk.crash();
@@ -60,7 +60,7 @@ fn a_removed_name_comes_back_unless_the_directory_was_synced() {
 fn a_seed_tears_the_same_write_the_same_way_and_seeds_differ() {
     let torn = |seed| {
         let disk = MemDisk::new();
-        let file = disk.open(Path::new("/a"), OpenHow::Create).unwrap();
+        let file = disk.open(Path::new("/a"), OpenMode::Create).unwrap();
         file.allocate(8192).unwrap();
         file.sync_data().unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
@@ -74,9 +74,9 @@ fn a_seed_tears_the_same_write_the_same_way_and_seeds_differ() {
 }
 
 #[test]
-fn the_nth_sync_fails_and_what_it_covered_never_reaches_the_platter() {
+fn the_nth_sync_fails_and_its_bytes_never_become_durable() {
     let disk = MemDisk::new();
-    let file = disk.open(Path::new("/a"), OpenHow::Create).unwrap();
+    let file = disk.open(Path::new("/a"), OpenMode::Create).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();
     disk.fail_sync(2);
     file.write_at(0, b"a").unwrap();
@@ -93,11 +93,11 @@ fn the_nth_sync_fails_and_what_it_covered_never_reaches_the_platter() {
 fn a_full_disk_refuses_growth_and_takes_overwrites() {
     let disk = MemDisk::new();
     disk.set_capacity(Some(100));
-    let file = disk.open(Path::new("/a"), OpenHow::Create).unwrap();
+    let file = disk.open(Path::new("/a"), OpenMode::Create).unwrap();
     file.allocate(100).unwrap();
     file.write_at(50, &[1; 50]).unwrap();
     assert_eq!(file.write_at(51, &[1; 50]).unwrap_err().kind(), io::ErrorKind::StorageFull);
-    assert_eq!(disk.space(Path::new("/")).unwrap(), Space { total: 100, available: 0, used: 100 });
+    assert_eq!(disk.space(Path::new("/")).unwrap(), DiskSpace { total: 100, available: 0, used: 100 });
     disk.fail_write(2, io::ErrorKind::StorageFull);
     file.write_at(0, b"a").unwrap();
     assert_eq!(file.write_at(0, b"a").unwrap_err().kind(), io::ErrorKind::StorageFull);
@@ -107,7 +107,7 @@ fn a_full_disk_refuses_growth_and_takes_overwrites() {
 #[test]
 fn after_the_power_is_off_nothing_works_until_the_crash() {
     let disk = MemDisk::new();
-    let file = disk.open(Path::new("/a"), OpenHow::Create).unwrap();
+    let file = disk.open(Path::new("/a"), OpenMode::Create).unwrap();
     disk.power_off_after(1);
     file.write_at(0, b"a").unwrap();
     assert!(
@@ -116,7 +116,7 @@ fn after_the_power_is_off_nothing_works_until_the_crash() {
             && disk.sync_dir(Path::new("/")).is_err()
     );
     disk.crash();
-    disk.open(Path::new("/a"), OpenHow::CreateNew).unwrap();
+    disk.open(Path::new("/a"), OpenMode::CreateNew).unwrap();
 }
 
 #[test]
@@ -133,12 +133,12 @@ fn a_lock_is_exclusive_and_a_crash_frees_it() {
 }
 
 #[test]
-fn what_the_disk_lost_is_an_error_until_it_is_written_again() {
+fn an_unreadable_range_is_an_error_until_it_is_rewritten() {
     let disk = MemDisk::new();
     let path = Path::new("/a");
-    let file = disk.open(path, OpenHow::Create).unwrap();
+    let file = disk.open(path, OpenMode::Create).unwrap();
     file.write_at(0, &[1; 100]).unwrap();
-    disk.lose(path, 40..60);
+    disk.make_unreadable(path, 40..60);
     let read = |position, len: usize| file.read_at(position, &mut vec![0; len]);
     assert!(read(0, 40).is_ok() && read(60, 40).is_ok());
     assert!(read(0, 41).is_err() && read(59, 1).is_err());
@@ -154,7 +154,7 @@ fn a_directory_that_replaces_a_removed_one_stays() {
         let file = Path::new("/a/b/file");
         for _ in 0..2 {
             disk.create_dir_all(Path::new("/a/b")).unwrap();
-            disk.open(file, OpenHow::Create).unwrap();
+            disk.open(file, OpenMode::Create).unwrap();
             disk.sync_dir(Path::new("/a/b")).unwrap();
             assert!(disk.exists(file));
             disk.crash_with(seed);
@@ -166,38 +166,38 @@ fn a_directory_that_replaces_a_removed_one_stays() {
 
 #[test]
 fn a_file_has_the_bytes_of_a_plain_array_after_any_changes_and_crashes() {
-    let (disk, mut chance) = (MemDisk::new(), Chance::from_seed(1));
-    let (mut seen, mut durable) = (Vec::<u8>::new(), Vec::new());
+    let (disk, mut rng) = (MemDisk::new(), Rng::from_seed(1));
+    let (mut visible, mut durable) = (Vec::<u8>::new(), Vec::new());
     for step in 0..1_000_usize {
-        let file = disk.open(Path::new("/file"), OpenHow::Create).unwrap();
+        let file = disk.open(Path::new("/file"), OpenMode::Create).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
-        let [start, len] = [(); 2].map(|()| (chance.below(6) * 2_048 + chance.below(3)).saturating_sub(1));
+        let [start, len] = [(); 2].map(|()| (rng.below(6) * 2_048 + rng.below(3)).saturating_sub(1));
         let range = start as usize..(start + len) as usize;
-        match chance.below(7) {
+        match rng.below(7) {
             0 => {
                 file.set_len(start).unwrap();
-                seen.resize(range.start, 0);
+                visible.resize(range.start, 0);
             }
             1 => {
                 file.zero(start, len).unwrap();
-                seen.iter_mut().take(range.end).skip(range.start).for_each(|byte| *byte = 0);
+                visible.iter_mut().take(range.end).skip(range.start).for_each(|byte| *byte = 0);
             }
             2 => {
                 file.sync_data().unwrap();
-                durable.clone_from(&seen);
+                durable.clone_from(&visible);
             }
             3 => {
                 disk.crash();
-                seen.clone_from(&durable);
+                visible.clone_from(&durable);
             }
             _ => {
                 let bytes: Vec<u8> = range.clone().map(|at| ((at + step) % 251) as u8).collect();
                 file.write_at(start, &bytes).unwrap();
                 assert_eq!(file.read_bytes(start, bytes.len()).unwrap(), bytes, "step {step}");
-                seen.resize(seen.len().max(range.end), 0);
-                seen[range].copy_from_slice(&bytes);
+                visible.resize(visible.len().max(range.end), 0);
+                visible[range].copy_from_slice(&bytes);
             }
         }
-        assert_eq!(content(&disk, "/file").unwrap(), seen, "step {step}");
+        assert_eq!(content(&disk, "/file").unwrap(), visible, "step {step}");
     }
 }

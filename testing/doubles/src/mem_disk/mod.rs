@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use disk::{Bug, DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Space, planted};
+use disk::{Bug, DirectoryEntry, Disk, DiskFile, DiskLock, DiskSpace, OpenMode, planted};
 use parking_lot::{Condvar, Mutex};
 use runtime::Clock;
 
-use faults::{Chance, Faults};
+use faults::{Faults, Rng};
 use handle::MemFile;
-use inode::{Change, Inode};
+use inode::{FileChange, Inode};
 
 type Names = BTreeMap<PathBuf, Node>;
 
@@ -37,7 +37,7 @@ pub(crate) struct Inner {
     /// Changes of names that were not synced, oldest first.
     unsynced_names: Vec<NameChange>,
     /// Counts crashes: a handle of an earlier life is dead.
-    pub(crate) life: u64,
+    pub(crate) epoch: u64,
     locks: Vec<PathBuf>,
     capacity: Option<u64>,
     pub(crate) faults: Faults,
@@ -105,7 +105,7 @@ impl MemDisk {
 
     /// Cuts the power: of the unsynced data some is kept, some torn, some gone, as the seed decides.
     pub fn crash_with(&self, seed: u64) {
-        self.0.lock().crash(Some(Chance::from_seed(seed)));
+        self.0.lock().crash(Some(Rng::from_seed(seed)));
     }
 
     /// The `nth` sync of a file from now fails with EIO and loses the data that it should have kept, as Linux does.
@@ -155,18 +155,18 @@ impl MemDisk {
     }
 
     /// Flips a bit of a file's durable bytes.
-    pub fn damage(&self, path: &Path, position: u64) {
+    pub fn corrupt(&self, path: &Path, position: u64) {
         let mut inner = self.0.lock();
         if let Some(Node::File(inode)) = inner.names.get(path).copied() {
-            inner.inodes[inode].damage(position);
+            inner.inodes[inode].corrupt(position);
         }
     }
 
     /// Loses a range of a file: reads of it fail with EIO until it is written again, as a whole or in whole blocks.
-    pub fn lose(&self, path: &Path, range: Range<u64>) {
+    pub fn make_unreadable(&self, path: &Path, range: Range<u64>) {
         let mut inner = self.0.lock();
         if let Some(Node::File(inode)) = inner.names.get(path).copied() {
-            inner.inodes[inode].lose(range);
+            inner.inodes[inode].make_unreadable(range);
         }
     }
 
@@ -182,13 +182,13 @@ impl MemDisk {
 }
 
 impl Inner {
-    fn crash(&mut self, mut chance: Option<Chance>) {
+    fn crash(&mut self, mut rng: Option<Rng>) {
         for inode in &mut self.inodes {
-            inode.crash(chance.as_mut());
+            inode.crash(rng.as_mut());
         }
         let count = self.unsynced_names.len() as u64;
-        let kept = chance.as_mut().map_or(0, |chance| chance.below(count + 1));
-        for change in self.unsynced_names.drain(..).take(kept as usize) {
+        let surviving = rng.as_mut().map_or(0, |rng| rng.below(count + 1));
+        for change in self.unsynced_names.drain(..).take(surviving as usize) {
             change.apply(&mut self.durable_names);
         }
         self.names = self.durable_names.clone();
@@ -205,14 +205,14 @@ impl Inner {
             parents.all(|part| part.as_os_str().is_empty() || directories.contains(part))
         });
         self.durable_names = self.names.clone();
-        self.life += 1;
+        self.epoch += 1;
         self.locks.clear();
         self.faults = Faults::default();
     }
 
-    pub(crate) fn change(&mut self) -> io::Result<()> {
+    pub(crate) fn before_change(&mut self) -> io::Result<()> {
         self.changes += 1;
-        self.faults.change()
+        self.faults.before_change()
     }
 
     fn now(&self) -> SystemTime {
@@ -221,7 +221,7 @@ impl Inner {
     }
 
     /// Changes a file's bytes.
-    pub(crate) fn change_file(&mut self, inode: usize, change: Change) {
+    pub(crate) fn change_file(&mut self, inode: usize, change: FileChange) {
         let now = self.now();
         self.inodes[inode].change(change, now);
     }
@@ -246,12 +246,12 @@ impl Inner {
         let mut inodes: Vec<usize> = self.names.values().filter_map(inode).collect();
         inodes.sort_unstable();
         inodes.dedup();
-        inodes.into_iter().map(|inode| self.inodes[inode].seen.len() as u64).sum()
+        inodes.into_iter().map(|inode| self.inodes[inode].visible.len() as u64).sum()
     }
 
     /// Refuses to let `inode` grow to `end` when the disk has no room for it.
-    pub(crate) fn check_room(&self, inode: usize, end: u64) -> io::Result<()> {
-        let growth = end.saturating_sub(self.inodes[inode].seen.len() as u64);
+    pub(crate) fn check_free_space(&self, inode: usize, end: u64) -> io::Result<()> {
+        let growth = end.saturating_sub(self.inodes[inode].visible.len() as u64);
         match self.capacity {
             Some(capacity) if growth > 0 && self.used() + growth > capacity => {
                 Err(io::ErrorKind::StorageFull.into())
@@ -276,7 +276,7 @@ impl Inner {
             Node::Directory => DirectoryEntry { name, is_directory: true, bytes: 0, modified: UNIX_EPOCH },
             Node::File(inode) => {
                 let inode = &self.inodes[inode];
-                let bytes = inode.seen.len() as u64;
+                let bytes = inode.visible.len() as u64;
                 DirectoryEntry { name, is_directory: false, bytes, modified: inode.modified }
             }
         }
@@ -289,7 +289,7 @@ impl Disk for MemDisk {
         let mut missing: Vec<&Path> = path.ancestors().filter(|part| !inner.is_directory(part)).collect();
         missing.retain(|part| !part.as_os_str().is_empty());
         for directory in missing.into_iter().rev() {
-            inner.change()?;
+            inner.before_change()?;
             let added = Some((directory.to_path_buf(), Node::Directory));
             inner.change_name(NameChange { removed: None, added });
             inner.sync_names(&parent_of(directory));
@@ -297,12 +297,12 @@ impl Disk for MemDisk {
         Ok(())
     }
 
-    fn make_dirs(&self, path: &Path) -> io::Result<()> {
+    fn create_dir_all_unsynced(&self, path: &Path) -> io::Result<()> {
         let mut inner = self.0.lock();
         let mut missing: Vec<&Path> = path.ancestors().filter(|part| !inner.is_directory(part)).collect();
         missing.retain(|part| !part.as_os_str().is_empty());
         for directory in missing.into_iter().rev() {
-            inner.change()?;
+            inner.before_change()?;
             let added = Some((directory.to_path_buf(), Node::Directory));
             inner.change_name(NameChange { removed: None, added });
         }
@@ -325,20 +325,20 @@ impl Disk for MemDisk {
         Ok(inner.describe(path, *node))
     }
 
-    fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, open_mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut inner = self.0.lock();
-        let inode = match (inner.names.get(path).copied(), how) {
+        let inode = match (inner.names.get(path).copied(), open_mode) {
             (Some(Node::Directory), _) => return Err(io::ErrorKind::IsADirectory.into()),
-            (Some(Node::File(_)), OpenHow::CreateNew | OpenHow::CreatePrivate) => {
+            (Some(Node::File(_)), OpenMode::CreateNew | OpenMode::CreatePrivate) => {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
             (Some(Node::File(inode)), _) => inode,
-            (None, OpenHow::Read | OpenHow::Write) => return Err(io::ErrorKind::NotFound.into()),
-            (None, OpenHow::Create | OpenHow::CreateNew | OpenHow::CreatePrivate) => {
+            (None, OpenMode::Read | OpenMode::Write) => return Err(io::ErrorKind::NotFound.into()),
+            (None, OpenMode::Create | OpenMode::CreateNew | OpenMode::CreatePrivate) => {
                 if !inner.is_directory(&parent_of(path)) {
                     return Err(io::ErrorKind::NotFound.into());
                 }
-                inner.change()?;
+                inner.before_change()?;
                 let now = inner.now();
                 inner.inodes.push(Inode::empty(now));
                 let inode = inner.inodes.len() - 1;
@@ -349,12 +349,12 @@ impl Disk for MemDisk {
                 inode
             }
         };
-        Ok(Arc::new(MemFile { disk: self.0.clone(), inode, life: inner.life }))
+        Ok(Arc::new(MemFile { disk: self.0.clone(), inode, epoch: inner.epoch }))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut inner = self.0.lock();
-        inner.change()?;
+        inner.before_change()?;
         match inner.names.get(path) {
             Some(Node::File(_)) => {
                 inner.change_name(NameChange { removed: Some(path.to_path_buf()), added: None });
@@ -367,12 +367,12 @@ impl Disk for MemDisk {
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut inner = self.0.lock();
-        inner.change()?;
-        let doomed: Vec<PathBuf> = inner.tree(path).map(|(name, _)| name.clone()).collect();
-        if doomed.is_empty() {
+        inner.before_change()?;
+        let to_remove: Vec<PathBuf> = inner.tree(path).map(|(name, _)| name.clone()).collect();
+        if to_remove.is_empty() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        for name in doomed.into_iter().rev() {
+        for name in to_remove.into_iter().rev() {
             inner.change_name(NameChange { removed: Some(name), added: None });
         }
         Ok(())
@@ -380,7 +380,7 @@ impl Disk for MemDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut inner = self.0.lock();
-        inner.change()?;
+        inner.before_change()?;
         let node = inner.names.get(from).copied().ok_or(io::ErrorKind::NotFound)?;
         if matches!(node, Node::Directory) {
             return Err(io::ErrorKind::Unsupported.into());
@@ -394,7 +394,7 @@ impl Disk for MemDisk {
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut inner = self.0.lock();
-        inner.change()?;
+        inner.before_change()?;
         let node = inner.names.get(from).copied().ok_or(io::ErrorKind::NotFound)?;
         if inner.names.contains_key(to) {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -408,7 +408,7 @@ impl Disk for MemDisk {
             return Ok(());
         }
         let mut inner = self.0.lock();
-        inner.change()?;
+        inner.before_change()?;
         inner.faults.sync_dir()?;
         inner.sync_names(path);
         Ok(())
@@ -416,12 +416,12 @@ impl Disk for MemDisk {
 
     fn sync_all(&self, _path: &Path) -> io::Result<()> {
         let mut inner = self.0.lock();
-        inner.change()?;
+        inner.before_change()?;
         inner.syncs += 1;
         let outcome = inner.faults.sync();
         let inner = &mut *inner;
         for inode in &mut inner.inodes {
-            if outcome.is_ok() { inode.sync() } else { inode.forget_unsynced() }
+            if outcome.is_ok() { inode.sync() } else { inode.discard_unsynced() }
         }
         if outcome.is_ok() {
             inner.unsynced_names.clear();
@@ -435,38 +435,42 @@ impl Disk for MemDisk {
         inner.is_directory(path) || inner.names.contains_key(path)
     }
 
-    fn space(&self, _path: &Path) -> io::Result<Space> {
+    fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
         let inner = self.0.lock();
         let (total, used) = (inner.capacity.unwrap_or(1 << 40), inner.used());
-        Ok(Space { total, available: total.saturating_sub(used), used })
+        Ok(DiskSpace { total, available: total.saturating_sub(used), used })
     }
 
-    fn life(&self, _path: &Path) -> Option<u128> {
-        Some(u128::from(self.0.lock().life))
+    fn mount_epoch(&self, _path: &Path) -> Option<u128> {
+        Some(u128::from(self.0.lock().epoch))
     }
 
     fn lock(&self, path: &Path) -> io::Result<DiskLock> {
-        let file = self.open(path, OpenHow::Create)?;
+        let file = self.open(path, OpenMode::Create)?;
         drop(file);
         let mut inner = self.0.lock();
         if inner.locks.iter().any(|locked| locked == path) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         inner.locks.push(path.to_path_buf());
-        Ok(DiskLock::holding(MemLock { disk: self.0.clone(), path: path.to_path_buf(), life: inner.life }))
+        Ok(DiskLock::from_guard(MemLock {
+            disk: self.0.clone(),
+            path: path.to_path_buf(),
+            epoch: inner.epoch,
+        }))
     }
 }
 
 struct MemLock {
     disk: Arc<Mutex<Inner>>,
     path: PathBuf,
-    life: u64,
+    epoch: u64,
 }
 
 impl Drop for MemLock {
     fn drop(&mut self) {
         let mut inner = self.disk.lock();
-        if inner.life == self.life {
+        if inner.epoch == self.epoch {
             inner.locks.retain(|locked| *locked != self.path);
         }
     }

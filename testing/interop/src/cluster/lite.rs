@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 
 use super::machines::Machines;
-use super::worker::{Event, Worker};
-use super::workload::{OUTAGE_MAX, RETRY_PAUSE};
-use crate::stage::Stage;
+use super::worker::{ClientWorker, WorkerEvent};
+use super::workload::{OUTAGE_MAX, RETRY_BACKOFF};
+use crate::test_env::TestEnv;
 
 /// The keys of a broker that serves lite topics.
 pub(super) const KEYS: [&str; 2] = ["enableLmq", "enableMultiDispatch"];
@@ -28,64 +28,65 @@ const EVICTED: &str = "evicted";
 const EVICTING: &str = "evicting";
 
 /// The clients of a row, and their history.
-struct Sessions {
-    worker: Worker,
+struct LiteWorkload {
+    worker: ClientWorker,
     /// The consumers that have the lite topics now.
     subscribers: Vec<&'static str>,
     /// The body of a message is its index here.
-    sent: Vec<Sent>,
+    sent: Vec<SentMessage>,
     /// The consumer and the message of each delivery.
     received: Vec<(String, usize)>,
 }
 
-struct Sent {
+struct SentMessage {
     lite_topic: usize,
     is_acknowledged: bool,
     subscribers: Vec<&'static str>,
 }
 
 /// Plays a row. `passes` records a check, and says whether the row continues.
-pub(super) fn play(
-    stage: &mut Stage<'_>,
+pub(super) fn run_row(
+    env: &mut TestEnv<'_>,
     machines: &Machines,
-    mut worker: Worker,
+    mut worker: ClientWorker,
     has_simple_consumer: bool,
-    mut passes: impl FnMut(&str, String, Vec<String>) -> bool,
+    mut record_check: impl FnMut(&str, String, Vec<String>) -> bool,
 ) -> anyhow::Result<()> {
     worker.require(&format!("producer {PARENT}"))?;
-    let mut sessions = Sessions { worker, subscribers: Vec::new(), sent: Vec::new(), received: Vec::new() };
-    sessions.subscribe("litepush", GROUPS[0].0, "push")?;
+    let mut workload =
+        LiteWorkload { worker, subscribers: Vec::new(), sent: Vec::new(), received: Vec::new() };
+    workload.subscribe("litepush", GROUPS[0].0, "push")?;
     if has_simple_consumer {
-        sessions.subscribe("litesimple", GROUPS[1].0, "simple")?;
+        workload.subscribe("litesimple", GROUPS[1].0, "simple")?;
     }
-    sessions.subscribe("litepush", GROUPS[2].0, EVICTED)?;
-    sessions.send(Duration::ZERO)?;
-    let broken = [sessions.settle()?, machines.unused_topics(&[PARENT])?].concat();
-    if !passes("all machines", sessions.summary(), broken) {
+    workload.subscribe("litepush", GROUPS[2].0, EVICTED)?;
+    workload.send(Duration::ZERO)?;
+    let violations = [workload.await_deliveries()?, machines.unused_topics(&[PARENT])?].concat();
+    if !record_check("all machines", workload.summary(), violations) {
         return Ok(());
     }
 
-    sessions.subscribers.retain(|consumer| *consumer != EVICTED);
-    sessions.subscribe("litepush", GROUPS[2].0, EVICTING)?;
-    sessions.send(Duration::ZERO)?;
-    let victim = machines.victim(stage)?;
-    stage.server(victim)?.kill()?;
-    sessions.send(OUTAGE_MAX)?;
-    let broken = sessions.settle()?;
-    if !passes("an eviction, and a machine killed", sessions.summary(), broken) {
+    workload.subscribers.retain(|consumer| *consumer != EVICTED);
+    workload.subscribe("litepush", GROUPS[2].0, EVICTING)?;
+    workload.send(Duration::ZERO)?;
+    let victim = machines.victim(env)?;
+    env.server(victim)?.kill()?;
+    workload.send(OUTAGE_MAX)?;
+    let violations = workload.await_deliveries()?;
+    if !record_check("an eviction, and a machine killed", workload.summary(), violations) {
         return Ok(());
     }
 
-    stage.server(victim)?.start()?;
-    sessions.send(OUTAGE_MAX)?;
-    machines.await_preferred_leaders(stage)?;
-    sessions.send(OUTAGE_MAX)?;
-    let broken = sessions.settle()?;
-    passes("the machine restarted", sessions.summary(), broken);
+    env.server(victim)?.start()?;
+    workload.send(OUTAGE_MAX)?;
+    machines.await_preferred_leaders(env)?;
+    workload.send(OUTAGE_MAX)?;
+    let violations = workload.await_deliveries()?;
+    record_check("the machine restarted", workload.summary(), violations);
     Ok(())
 }
 
-impl Sessions {
+impl LiteWorkload {
     /// Starts a consumer of all lite topics.
     fn subscribe(&mut self, kind: &str, group: &str, consumer: &'static str) -> anyhow::Result<()> {
         self.worker.require(&format!("{kind} {group} {PARENT} {consumer}"))?;
@@ -97,27 +98,28 @@ impl Sessions {
     /// Sends to every lite topic. Each attempt has a body of its own, because the outcome of a failed one is unknown.
     fn send(&mut self, outage_max: Duration) -> anyhow::Result<()> {
         for lite_topic in (0..ROUNDS).flat_map(|_| 0..LITE_TOPICS) {
-            let end = Instant::now() + outage_max;
+            let deadline = Instant::now() + outage_max;
             loop {
                 let command = format!("lite {PARENT} {} chat-{lite_topic}", self.sent.len());
                 let response = self.worker.execute(&command)?;
                 let subscribers = self.subscribers.clone();
-                self.sent.push(Sent { lite_topic, is_acknowledged: response.is_ok(), subscribers });
+                self.sent.push(SentMessage { lite_topic, is_acknowledged: response.is_ok(), subscribers });
                 let Err(reason) = response else { break };
-                ensure!(Instant::now() < end, "`{command}` failed: {reason}");
-                std::thread::sleep(RETRY_PAUSE);
+                ensure!(Instant::now() < deadline, "`{command}` failed: {reason}");
+                std::thread::sleep(RETRY_BACKOFF);
             }
         }
         Ok(())
     }
 
     /// Waits until nothing is outstanding, and returns the promises that were broken.
-    fn settle(&mut self) -> anyhow::Result<Vec<String>> {
-        let end = Instant::now() + super::SETTLE_MAX;
+    fn await_deliveries(&mut self) -> anyhow::Result<Vec<String>> {
+        let deadline = Instant::now() + super::DELIVERY_TIMEOUT;
         while !self.outstanding().is_empty()
-            && let Ok(event) = self.worker.events.recv_timeout(end.saturating_duration_since(Instant::now()))
+            && let Ok(event) =
+                self.worker.events.recv_timeout(deadline.saturating_duration_since(Instant::now()))
         {
-            if let Event::Received { group: consumer, body, .. } = event {
+            if let WorkerEvent::Received { group: consumer, body, .. } = event {
                 let number = body.parse().unwrap_or(usize::MAX);
                 ensure!(number < self.sent.len(), "{consumer} received {body}, which was not sent");
                 self.received.push((consumer, number));
@@ -133,10 +135,10 @@ impl Sessions {
     fn outstanding(&self) -> Vec<String> {
         let (delivered, mut missing) = (self.delivered(), Vec::new());
         for (number, sent) in self.sent.iter().enumerate().filter(|(_, sent)| sent.is_acknowledged) {
-            let waiting =
+            let pending =
                 sent.subscribers.iter().filter(|consumer| !delivered.contains(&(**consumer, number)));
             missing
-                .extend(waiting.map(|consumer| {
+                .extend(pending.map(|consumer| {
                     format!("{number} of chat-{} did not reach {consumer}", sent.lite_topic)
                 }));
         }
@@ -145,22 +147,23 @@ impl Sessions {
 
     /// Any message may arrive twice, so order concerns the first deliveries of acknowledged messages.
     fn violations(&self) -> Vec<String> {
-        let (mut seen, mut last, mut wrong) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
+        let (mut seen, mut last, mut violations) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
         for (consumer, number) in self.received.iter().filter(|delivery| seen.insert(*delivery)) {
-            let Sent { lite_topic, is_acknowledged, subscribers } = &self.sent[*number];
+            let SentMessage { lite_topic, is_acknowledged, subscribers } = &self.sent[*number];
             if consumer == EVICTED && !subscribers.contains(&EVICTED) {
-                wrong.push(format!("{consumer} received {number} of chat-{lite_topic} after its eviction"));
+                violations
+                    .push(format!("{consumer} received {number} of chat-{lite_topic} after its eviction"));
             } else if *is_acknowledged && last.insert((consumer, lite_topic), number) > Some(number) {
-                wrong
+                violations
                     .push(format!("{consumer} received {number} after a later message of chat-{lite_topic}"));
             }
         }
-        wrong
+        violations
     }
 
     fn summary(&self) -> String {
         let failed = self.sent.iter().filter(|sent| !sent.is_acknowledged).count();
-        let again = self.received.len() - self.delivered().len();
-        format!("{} sends, {failed} failed, {again} redeliveries", self.sent.len())
+        let redeliveries = self.received.len() - self.delivered().len();
+        format!("{} sends, {failed} failed, {redeliveries} redeliveries", self.sent.len())
     }
 }

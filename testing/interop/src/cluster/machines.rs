@@ -4,17 +4,17 @@
 
 use anyhow::ensure;
 
-use super::ledger::{ORDERED_GROUPS, UNORDERED_GROUPS};
+use super::history::{ORDERED_GROUPS, UNORDERED_GROUPS};
 use super::lite;
 use super::workload::TOPICS;
 use crate::server::{Flavour, Server};
-use crate::stage::{COMMIT_LOG_SEGMENT_BYTES, Stage, retrying};
+use crate::test_env::{COMMIT_LOG_SEGMENT_BYTES, TestEnv, retrying};
 use crate::{ports, wire};
 
 /// The cluster's name in the manual's files.
 pub(super) const CLUSTER: &str = "RaftCluster";
 /// The broker name that [`Machines::add_master`] adds.
-pub(super) const FURTHER_BROKER: &str = "broker-d";
+pub(super) const EXTRA_BROKER: &str = "broker-d";
 /// Machine `n` is the preferred leader of group `n`.
 const GROUPS: [&str; 3] = ["broker-a", "broker-b", "broker-c"];
 
@@ -25,19 +25,19 @@ pub(super) struct Machines {
     /// The port of each group's preferred leader, which forwards requests while another replica leads.
     leaders: Vec<u16>,
     /// The ports of the replicas on `m0`.
-    on_first: Vec<u16>,
+    first_machine_ports: Vec<u16>,
 }
 
 impl Machines {
     /// Starts the machines, and creates the topics and groups of the workload.
-    pub(super) fn start(stage: &mut Stage<'_>, is_lite: bool) -> anyhow::Result<Self> {
-        let three_ports = || (0..3).map(|_| ports::take()).collect::<anyhow::Result<Vec<u16>>>();
+    pub(super) fn start(env: &mut TestEnv<'_>, is_lite: bool) -> anyhow::Result<Self> {
+        let three_ports = || (0..3).map(|_| ports::allocate()).collect::<anyhow::Result<Vec<u16>>>();
         let endpoints = three_ports()?;
         let by_group = [three_ports()?, three_ports()?, three_ports()?];
         let mut servers = Vec::new();
         for (machine, endpoint) in endpoints.iter().enumerate() {
             let replica = |group: usize| {
-                let mut server = replica(stage, machine, GROUPS[group], &by_group[group], *endpoint)?;
+                let mut server = replica(env, machine, GROUPS[group], &by_group[group], *endpoint)?;
                 if is_lite {
                     server.settings.set_all(&lite::KEYS.map(|key| (key, true)));
                 }
@@ -45,16 +45,17 @@ impl Machines {
             };
             let mut server = replica(0)?;
             server.name = format!("m{machine}");
-            server.further_brokers = vec![replica(1)?.settings, replica(2)?.settings];
+            server.extra_brokers = vec![replica(1)?.settings, replica(2)?.settings];
             servers.push(server);
         }
         let leaders = (0..3).map(|group| by_group[group][group]).collect();
-        stage.start_together(servers)?;
-        let machines = Self { endpoints, leaders, on_first: by_group.iter().map(|ports| ports[0]).collect() };
+        env.start_together(servers)?;
+        let machines =
+            Self { endpoints, leaders, first_machine_ports: by_group.iter().map(|ports| ports[0]).collect() };
         if is_lite {
-            machines.create_parent_and_groups(stage)?
+            machines.create_parent_and_groups(env)?
         } else {
-            machines.create_topics_and_groups(stage)?
+            machines.create_topics_and_groups(env)?
         }
         Ok(machines)
     }
@@ -62,29 +63,29 @@ impl Machines {
     /// Starts a master as a fourth broker name of the cluster, and creates a topic on all four.
     pub(super) fn add_master(
         &self,
-        stage: &mut Stage<'_>,
+        env: &mut TestEnv<'_>,
         flavour: Flavour,
         topic: &str,
     ) -> anyhow::Result<()> {
-        let names = [("brokerClusterName", CLUSTER.to_owned()), ("brokerName", FURTHER_BROKER.to_owned())];
-        let port = ports::take()?;
-        stage.add(stage.broker(FURTHER_BROKER, flavour, port, &stage.path().join("store"), &names))?;
+        let names = [("brokerClusterName", CLUSTER.to_owned()), ("brokerName", EXTRA_BROKER.to_owned())];
+        let port = ports::allocate()?;
+        env.add(env.broker(EXTRA_BROKER, flavour, port, &env.path().join("store"), &names))?;
         for &port in self.leaders.iter().chain([&port]) {
             retrying("a new topic", || wire::create_topic(port, topic, ""))?;
         }
-        await_route(stage, topic, GROUPS.len() + 1)
+        await_route(env, topic, GROUPS.len() + 1)
     }
 
     /// The machine to kill: `m0` if it leads a group, otherwise `m1`. On a busy host the preferred leaders take over late.
-    pub(super) fn victim(&self, stage: &Stage<'_>) -> anyhow::Result<&'static str> {
-        let first_leads = master_ports(stage)?.iter().any(|port| self.on_first.contains(port));
+    pub(super) fn victim(&self, env: &TestEnv<'_>) -> anyhow::Result<&'static str> {
+        let first_leads = master_ports(env)?.iter().any(|port| self.first_machine_ports.contains(port));
         Ok(if first_leads { "m0" } else { "m1" })
     }
 
     /// Waits until each machine leads its group.
-    pub(super) fn await_preferred_leaders(&self, stage: &Stage<'_>) -> anyhow::Result<()> {
+    pub(super) fn await_preferred_leaders(&self, env: &TestEnv<'_>) -> anyhow::Result<()> {
         retrying("the preferred leaders", || {
-            let masters = master_ports(stage)?;
+            let masters = master_ports(env)?;
             ensure!(self.leaders.iter().all(|port| masters.contains(port)), "the leaders are {masters:?}");
             Ok(())
         })
@@ -101,7 +102,7 @@ impl Machines {
         Ok(unused)
     }
 
-    fn create_parent_and_groups(&self, stage: &Stage<'_>) -> anyhow::Result<()> {
+    fn create_parent_and_groups(&self, env: &TestEnv<'_>) -> anyhow::Result<()> {
         for &port in &self.leaders {
             retrying("a new topic", || {
                 wire::create_topic_with_queues(port, lite::PARENT, "+message.type=LITE", 2)
@@ -110,10 +111,10 @@ impl Machines {
                 retrying("a new group", || wire::create_lite_group(port, group, lite::PARENT, model))?;
             }
         }
-        await_route(stage, lite::PARENT, GROUPS.len())
+        await_route(env, lite::PARENT, GROUPS.len())
     }
 
-    fn create_topics_and_groups(&self, stage: &Stage<'_>) -> anyhow::Result<()> {
+    fn create_topics_and_groups(&self, env: &TestEnv<'_>) -> anyhow::Result<()> {
         for &port in &self.leaders {
             for topic in TOPICS {
                 // Each endpoint takes the queues in turn. With two on each broker name, a few sends reach all of them.
@@ -124,18 +125,18 @@ impl Machines {
                 retrying("a new group", || wire::create_group(port, group, ORDERED_GROUPS.contains(&group)))?;
             }
         }
-        TOPICS.iter().try_for_each(|topic| await_route(stage, topic, GROUPS.len()))
+        TOPICS.iter().try_for_each(|topic| await_route(env, topic, GROUPS.len()))
     }
 }
 
-fn master_ports(stage: &Stage<'_>) -> anyhow::Result<Vec<u16>> {
-    let info = wire::cluster_info(stage.namesrv_port())?;
+fn master_ports(env: &TestEnv<'_>) -> anyhow::Result<Vec<u16>> {
+    let info = wire::cluster_info(env.namesrv_port())?;
     Ok(info.split("brokerAddrs").filter_map(wire::master_port).collect())
 }
 
-fn await_route(stage: &Stage<'_>, topic: &str, broker_names: usize) -> anyhow::Result<()> {
+fn await_route(env: &TestEnv<'_>, topic: &str, broker_names: usize) -> anyhow::Result<()> {
     retrying("a complete route", || {
-        let found = wire::route(stage.namesrv_port(), topic)?.matches("writeQueueNums").count();
+        let found = wire::route(env.namesrv_port(), topic)?.matches("writeQueueNums").count();
         ensure!(found == broker_names, "{topic} is on {found} broker names");
         Ok(())
     })
@@ -143,15 +144,15 @@ fn await_route(stage: &Stage<'_>, topic: &str, broker_names: usize) -> anyhow::R
 
 /// A machine's replica of a group whose replicas have these ports.
 fn replica(
-    stage: &Stage<'_>,
+    env: &TestEnv<'_>,
     machine: usize,
     group: &str,
     ports: &[u16],
     endpoint: u16,
 ) -> anyhow::Result<Server> {
     let name = format!("m{machine}-{group}");
-    let sample = stage.root().join(format!("conf/raft-3m-3g/{name}.conf"));
-    let mut server = stage.sampled(&name, Flavour::Ours, &sample, ports[machine])?;
+    let sample = env.root().join(format!("conf/raft-3m-3g/{name}.conf"));
+    let mut server = env.broker_from_sample(&name, Flavour::Trireme, &sample, ports[machine])?;
     let changes = [
         ("dLegerPeers", ports::peers(ports)),
         ("grpcServerPort", endpoint.to_string()),

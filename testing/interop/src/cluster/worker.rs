@@ -29,7 +29,7 @@ const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// What the client reports without being asked.
 #[derive(Debug)]
-pub(super) enum Event {
+pub(super) enum WorkerEvent {
     /// A consumer of this group has received the message.
     Received { group: String, body: String, at: SystemTime },
     /// A broker has asked the producer how the transaction ended.
@@ -37,15 +37,15 @@ pub(super) enum Event {
 }
 
 /// The process, which ends with this value.
-pub(super) struct Worker {
+pub(super) struct ClientWorker {
     _process: Process,
     commands: ChildStdin,
     responses: Receiver<Result<(), String>>,
     /// In the order in which they happened.
-    pub(super) events: Receiver<Event>,
+    pub(super) events: Receiver<WorkerEvent>,
 }
 
-impl Worker {
+impl ClientWorker {
     /// Starts the process. Its error output and the client's logs go to `directory`.
     pub(super) fn start(mut command: Command, directory: &Path) -> anyhow::Result<Self> {
         command.env("HOME", directory);
@@ -59,9 +59,11 @@ impl Worker {
                     ["FAILED", ref reason @ ..] => respond.send(Err(reason.join(" "))).is_ok(),
                     ["RECEIVED", group, body] => {
                         let at = SystemTime::now();
-                        report.send(Event::Received { group: group.into(), body: body.into(), at }).is_ok()
+                        report
+                            .send(WorkerEvent::Received { group: group.into(), body: body.into(), at })
+                            .is_ok()
                     }
-                    ["CHECKED", body] => report.send(Event::Checked { body: body.into() }).is_ok(),
+                    ["CHECKED", body] => report.send(WorkerEvent::Checked { body: body.into() }).is_ok(),
                     // Some clients log to their standard output.
                     _ => true,
                 }

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{bail, ensure};
 
-use super::ledger::{Kind, Ledger, ORDERED_GROUPS, UNORDERED_GROUPS};
-use super::worker::Worker;
+use super::history::{DeliveryHistory, MessageKind, ORDERED_GROUPS, UNORDERED_GROUPS};
+use super::worker::ClientWorker;
 
 /// The topics, each named after its `message.type`.
 pub(super) const TOPICS: [&str; 4] = ["NORMAL", "FIFO", "DELAY", "TRANSACTION"];
@@ -17,13 +17,13 @@ const MESSAGE_GROUPS: usize = 12;
 const DELAY_SECONDS: u64 = 4;
 /// How long sends may fail after a fault.
 pub(super) const OUTAGE_MAX: Duration = Duration::from_secs(60);
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The clients of a row, and their history.
 pub(super) struct Workload {
-    worker: Worker,
+    worker: ClientWorker,
     /// What has happened so far.
-    pub(super) ledger: Ledger,
+    pub(super) history: DeliveryHistory,
     /// Whether a send, a commit or a rollback may fail.
     pub(super) tolerates_failures: bool,
     next_body: usize,
@@ -31,27 +31,29 @@ pub(super) struct Workload {
 
 impl Workload {
     /// Starts the producer and the consumers.
-    pub(super) fn start(mut worker: Worker) -> anyhow::Result<Self> {
+    pub(super) fn start(mut worker: ClientWorker) -> anyhow::Result<Self> {
         worker.require(&format!("producer {}", TOPICS.join(" ")))?;
         for (at, consumer) in ["simple", "push"].into_iter().enumerate() {
             worker.require(&format!("{consumer} {} NORMAL DELAY TRANSACTION", UNORDERED_GROUPS[at]))?;
             worker.require(&format!("{consumer} {} FIFO", ORDERED_GROUPS[at]))?;
         }
-        Ok(Self { worker, ledger: Ledger::default(), tolerates_failures: false, next_body: 0 })
+        Ok(Self { worker, history: DeliveryHistory::default(), tolerates_failures: false, next_body: 0 })
     }
 
     /// Sends messages of all kinds. On return consumers are busy, timers are pending and transactions are open.
     pub(super) fn send_all_kinds(&mut self) -> anyhow::Result<()> {
         for round in 0..ROUNDS {
             let now = SystemTime::UNIX_EPOCH.elapsed()?.as_secs();
-            let fifo = Kind::Fifo { message_group: round % MESSAGE_GROUPS };
+            let fifo = MessageKind::Fifo { message_group: round % MESSAGE_GROUPS };
             for kind in [
-                Kind::Normal,
+                MessageKind::Normal,
                 fifo,
                 fifo,
-                Kind::Delayed { due: SystemTime::UNIX_EPOCH + Duration::from_secs(now + DELAY_SECONDS) },
-                Kind::Transactional { commits: round % 3 != 0, is_open: false },
-                Kind::Transactional { commits: round % 3 != 1, is_open: true },
+                MessageKind::Delayed {
+                    due: SystemTime::UNIX_EPOCH + Duration::from_secs(now + DELAY_SECONDS),
+                },
+                MessageKind::Transactional { commits: round % 3 != 0, is_open: false },
+                MessageKind::Transactional { commits: round % 3 != 1, is_open: true },
             ] {
                 self.send_until_acknowledged(kind)?;
             }
@@ -60,31 +62,31 @@ impl Workload {
     }
 
     /// Waits until nothing is outstanding, and returns the promises that were broken.
-    pub(super) fn settle(&mut self, wait_max: Duration) -> anyhow::Result<Vec<String>> {
-        let end = Instant::now() + wait_max;
-        while !self.ledger.outstanding().is_empty() && Instant::now() < end {
-            match self.worker.events.recv_timeout(end.saturating_duration_since(Instant::now())) {
-                Ok(event) => self.ledger.record(event),
+    pub(super) fn await_deliveries(&mut self, wait_max: Duration) -> anyhow::Result<Vec<String>> {
+        let deadline = Instant::now() + wait_max;
+        while !self.history.outstanding().is_empty() && Instant::now() < deadline {
+            match self.worker.events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+                Ok(event) => self.history.record(event),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => bail!("the client has ended; see client.log"),
             }
         }
-        Ok([self.ledger.violations(), self.ledger.outstanding()].concat())
+        Ok([self.history.violations(), self.history.outstanding()].concat())
     }
 
     /// Each attempt has a body of its own, because the outcome of a failed one is unknown.
-    fn send_until_acknowledged(&mut self, kind: Kind) -> anyhow::Result<()> {
-        let end = Instant::now() + OUTAGE_MAX;
+    fn send_until_acknowledged(&mut self, kind: MessageKind) -> anyhow::Result<()> {
+        let deadline = Instant::now() + OUTAGE_MAX;
         loop {
             self.next_body += 1;
             let (body, command) = send_command(kind, self.next_body)?;
             let response = self.execute(&command)?;
-            self.ledger.record_send(body, kind, response.is_ok());
+            self.history.record_send(body, kind, response.is_ok());
             let Err(reason) = response else { break };
-            ensure!(Instant::now() < end, "`{command}` still fails after {OUTAGE_MAX:?}: {reason}");
-            std::thread::sleep(RETRY_PAUSE);
+            ensure!(Instant::now() < deadline, "`{command}` still fails after {OUTAGE_MAX:?}: {reason}");
+            std::thread::sleep(RETRY_BACKOFF);
         }
-        if let Kind::Transactional { commits, is_open: false } = kind {
+        if let MessageKind::Transactional { commits, is_open: false } = kind {
             // If this fails, the broker's check ends the transaction in the same way.
             drop(self.execute(resolution(commits))?);
         }
@@ -101,17 +103,17 @@ impl Workload {
 }
 
 /// The body of a message, and the command that sends it.
-fn send_command(kind: Kind, number: usize) -> anyhow::Result<(String, String)> {
+fn send_command(kind: MessageKind, number: usize) -> anyhow::Result<(String, String)> {
     let (command, body, argument) = match kind {
-        Kind::Normal => ("normal NORMAL", format!("{number}-normal"), None),
-        Kind::Fifo { message_group } => {
+        MessageKind::Normal => ("normal NORMAL", format!("{number}-normal"), None),
+        MessageKind::Fifo { message_group } => {
             ("fifo FIFO", format!("{number}-fifo-{message_group}"), Some(format!("group-{message_group}")))
         }
-        Kind::Delayed { due } => {
+        MessageKind::Delayed { due } => {
             let seconds = due.duration_since(SystemTime::UNIX_EPOCH)?.as_secs();
             ("delayed DELAY", format!("{number}-delayed"), Some(seconds.to_string()))
         }
-        Kind::Transactional { commits, is_open } => {
+        MessageKind::Transactional { commits, is_open } => {
             let state = if is_open { "open" } else { "ended" };
             ("begin TRANSACTION", format!("{number}-{state}-{}", resolution(commits)), None)
         }

@@ -9,20 +9,24 @@ use client::{
     PushConsumer, TransactionProducer,
 };
 
-use super::features::{from_first, respond};
-use super::{Cluster, NEVER, WAIT_MAX, producer_config, text};
-use crate::stage::Stage;
+use super::features::{from_first_offset, start_responder};
+use super::{ClusterHandle, NEVER, WAIT_MAX, producer_config, text};
+use crate::test_env::TestEnv;
 
 /// Applies `fault` to the leader. Each party has a client of its own, so that none learns of the new leader from another.
-pub(super) async fn survive(cluster: &Cluster, stage: &mut Stage<'_>, fault: &str) -> anyhow::Result<String> {
-    let (topic, asked) = (&format!("After-{fault}"), &format!("Asked-{fault}"));
+pub(super) async fn run_failover(
+    cluster: &ClusterHandle,
+    env: &mut TestEnv<'_>,
+    fault: &str,
+) -> anyhow::Result<String> {
+    let (topic, request_topic) = (&format!("After-{fault}"), &format!("Asked-{fault}"));
     let config = |kind: &str| ConsumerConfig {
         pull_timeout: NEVER,
         rebalance: NEVER,
-        ..from_first(&format!("{fault}-{kind}")).subscribe(topic, "*")
+        ..from_first_offset(&format!("{fault}-{kind}")).subscribe(topic, "*")
     };
     let producer = Producer::start(&cluster.with_topic(topic).await?, producer_config("going-on"))?;
-    let _responder = respond(&cluster.with_topic(asked).await?, asked).await?;
+    let _responder = start_responder(&cluster.with_topic(request_topic).await?, request_topic).await?;
     let requester = Producer::start(&cluster.client()?, producer_config("asking"))?;
     let transactions = async |group: &str| {
         let config = producer_config(&format!("{fault}-{group}"));
@@ -41,10 +45,12 @@ pub(super) async fn survive(cluster: &Cluster, stage: &mut Stage<'_>, fault: &st
     let pulling = PullConsumer::start(&cluster.client()?, config("pull")).await?;
     let mut popping =
         PopConsumer::start(&cluster.client()?, PopConfig::new(format!("{fault}-pop"), topic)).await?;
-    let mut all_get = async |bodies: &[&str]| {
-        let push = until(bodies, async || Ok(vec![deliveries.recv().await.context("the listener is gone")?]));
-        let pull = until(bodies, async || Ok(pulling.try_poll(WAIT_MAX).await?.iter().map(text).collect()));
-        let pop = until(bodies, async || {
+    let mut all_receive = async |bodies: &[&str]| {
+        let push =
+            receive_all(bodies, async || Ok(vec![deliveries.recv().await.context("the listener is gone")?]));
+        let pull =
+            receive_all(bodies, async || Ok(pulling.try_poll(WAIT_MAX).await?.iter().map(text).collect()));
+        let pop = receive_all(bodies, async || {
             let received = popping.receive(32, WAIT_MAX).await?;
             for message in &received {
                 message.ack().await?;
@@ -54,43 +60,43 @@ pub(super) async fn survive(cluster: &Cluster, stage: &mut Stage<'_>, fault: &st
         tokio::try_join!(push, pull, pop).map(drop)
     };
     producer.send(Message::new(topic, "before")).await?;
-    all_get(&["before"]).await?;
-    requester.request(Message::new(asked, "before"), WAIT_MAX).await?;
+    all_receive(&["before"]).await?;
+    requester.request(Message::new(request_topic, "before"), WAIT_MAX).await?;
     let open = committing.begin(Message::new(topic, "committed")).await?;
     drop(idle.begin(Message::new(topic, "checked")).await?);
 
-    let leader = stage.obey("leader")?;
-    let began = Instant::now();
-    stage.obey(&format!("{fault} {leader}"))?;
-    let going_on = async {
+    let leader = env.execute("leader")?;
+    let started = Instant::now();
+    env.execute(&format!("{fault} {leader}"))?;
+    let after_fault = async {
         producer.send_fifo(Message::new(topic, "after"), "group").await?;
-        let sent = began.elapsed();
-        all_get(&["after"]).await?;
-        let consumed = began.elapsed();
+        let sent = started.elapsed();
+        all_receive(&["after"]).await?;
+        let consumed = started.elapsed();
         open.commit().await?;
-        requester.request(Message::new(asked, "after"), WAIT_MAX).await?;
+        requester.request(Message::new(request_topic, "after"), WAIT_MAX).await?;
         anyhow::Ok(format!(
             "sent after {} ms, consumed by all after {} ms",
             sent.as_millis(),
             consumed.as_millis()
         ))
     };
-    let saw = going_on.await;
+    let details = after_fault.await;
     match fault {
-        "kill" => drop(stage.obey(&format!("start {leader}"))?),
-        "pause" => drop(stage.obey(&format!("resume {leader}"))?),
+        "kill" => drop(env.execute(&format!("start {leader}"))?),
+        "pause" => drop(env.execute(&format!("resume {leader}"))?),
         _ => {}
     }
-    let saw = saw?;
+    let details = details?;
     let config = PopConfig::new(format!("{fault}-late"), topic).with_invisible_time(Duration::from_secs(600));
     let mut late = PopConsumer::start(&cluster.client()?, config).await?;
     let next = async || Ok(late.receive(32, WAIT_MAX).await?.iter().map(|message| text(message)).collect());
-    until(&["committed", "checked"], next).await?;
-    Ok(saw)
+    receive_all(&["committed", "checked"], next).await?;
+    Ok(details)
 }
 
 /// Calls `next` until it has returned all these bodies.
-async fn until(
+async fn receive_all(
     bodies: &[&str],
     mut next: impl AsyncFnMut() -> anyhow::Result<Vec<String>>,
 ) -> anyhow::Result<()> {

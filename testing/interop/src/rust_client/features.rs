@@ -10,17 +10,17 @@ use client::{
     Producer, PullConsumer, PushConsumer, TransactionProducer,
 };
 
-use super::{Cluster, WAIT_MAX, producer_config, receive, sorted, text};
+use super::{ClusterHandle, WAIT_MAX, producer_config, receive, sorted, text};
 
 /// Long enough to acknowledge on a busy machine.
-const INVISIBLE: Duration = Duration::from_secs(10);
+const INVISIBLE_TIME: Duration = Duration::from_secs(10);
 
-pub(super) fn from_first(group: &str) -> ConsumerConfig {
+pub(super) fn from_first_offset(group: &str) -> ConsumerConfig {
     ConsumerConfig { from_where: ConsumeFromWhere::ConsumeFromFirstOffset, ..ConsumerConfig::new(group) }
 }
 
 /// Consumers get what is committed, by the application or by a check-back at another producer, and nothing else.
-pub(super) async fn transactions(cluster: &Cluster) -> anyhow::Result<String> {
+pub(super) async fn transactions(cluster: &ClusterHandle) -> anyhow::Result<String> {
     let client = cluster.with_topic("Tx").await?;
     let first =
         TransactionProducer::start(&client, producer_config("tx"), &["Tx"], |_| async { Decision::Unknown })
@@ -31,32 +31,32 @@ pub(super) async fn transactions(cluster: &Cluster) -> anyhow::Result<String> {
         drop(first.begin(Message::new("Tx", body)).await?);
     }
     first.stop().await;
-    let (asked, mut questions) = tokio::sync::mpsc::channel(64);
+    let (check_sender, mut checks) = tokio::sync::mpsc::channel(64);
     let _second =
         TransactionProducer::start(&cluster.client()?, producer_config("tx"), &["Tx"], move |half| {
-            let _ = asked.try_send(text(&half));
+            let _ = check_sender.try_send(text(&half));
             async move { if half.body == "checked: no" { Decision::Rollback } else { Decision::Commit } }
         })
         .await?;
     let mut checked = BTreeSet::new();
     while !(checked.contains("checked: no") && checked.contains("checked: yes")) {
-        checked.extend(questions.recv().await);
+        checked.extend(checks.recv().await);
     }
     let mut consumer = PopConsumer::start(&client, PopConfig::new("tx-readers", "Tx")).await?;
-    let mut got = receive(&mut consumer, 2).await?;
-    got.extend(consumer.receive(32, Duration::from_secs(3)).await?);
-    ensure!(sorted(&got) == ["checked: yes", "committed"], "consumers got {:?}", sorted(&got));
+    let mut received = receive(&mut consumer, 2).await?;
+    received.extend(consumer.receive(32, Duration::from_secs(3)).await?);
+    ensure!(sorted(&received) == ["checked: yes", "committed"], "consumers got {:?}", sorted(&received));
     Ok(format!("{} checked", checked.len()))
 }
 
 /// Messages come from every broker name, and only those that are not acknowledged come again.
-pub(super) async fn pop(cluster: &Cluster) -> anyhow::Result<String> {
+pub(super) async fn pop(cluster: &ClusterHandle) -> anyhow::Result<String> {
     let client = cluster.with_topic("Pop").await?;
     let producer = Producer::start(&client, producer_config("pop"))?;
     for number in 0..40 {
         producer.send(Message::new("Pop", number.to_string())).await?;
     }
-    let config = PopConfig::new("pop-readers", "Pop").with_invisible_time(INVISIBLE);
+    let config = PopConfig::new("pop-readers", "Pop").with_invisible_time(INVISIBLE_TIME);
     let mut consumer = PopConsumer::start(&client, config).await?;
     let mut brokers = BTreeSet::new();
     for mut message in receive(&mut consumer, 40).await? {
@@ -64,13 +64,13 @@ pub(super) async fn pop(cluster: &Cluster) -> anyhow::Result<String> {
         match text(&message).as_str() {
             "7" => message.change_invisible_time(Duration::from_secs(1)).await?,
             "9" => {
-                message.change_invisible_time(INVISIBLE / 2).await?;
+                message.change_invisible_time(INVISIBLE_TIME / 2).await?;
                 message.ack().await?;
             }
             _ => message.ack().await?,
         }
     }
-    ensure!(brokers.len() == cluster.names, "messages came from {brokers:?}");
+    ensure!(brokers.len() == cluster.broker_names, "messages came from {brokers:?}");
     let again = receive(&mut consumer, 1).await?.remove(0);
     ensure!(
         again.body == "7" && again.reconsume_times == 1 && again.topic == "Pop",
@@ -81,8 +81,8 @@ pub(super) async fn pop(cluster: &Cluster) -> anyhow::Result<String> {
     // An acknowledgement without effect would bring its message back before this one.
     producer.send(Message::new("Pop", "last")).await?;
     for _ in 0..2 {
-        let got = sorted(&receive(&mut consumer, 1).await?);
-        ensure!(got == ["last"], "{got:?} came again after its acknowledgement");
+        let received = sorted(&receive(&mut consumer, 1).await?);
+        ensure!(received == ["last"], "{received:?} came again after its acknowledgement");
     }
     let late = consumer.receive(32, Duration::from_secs(3)).await?;
     ensure!(late.is_empty(), "{:?} came again after its acknowledgement", sorted(&late));
@@ -90,7 +90,7 @@ pub(super) async fn pop(cluster: &Cluster) -> anyhow::Result<String> {
 }
 
 /// Each group stays in order, also behind a message that is not acknowledged.
-pub(super) async fn fifo(cluster: &Cluster) -> anyhow::Result<String> {
+pub(super) async fn fifo(cluster: &ClusterHandle) -> anyhow::Result<String> {
     let client = cluster.with_topic("Fifo").await?;
     let producer = Producer::start(&client, producer_config("fifo"))?;
     let groups = ["a", "order-1", "order-2"];
@@ -99,7 +99,7 @@ pub(super) async fn fifo(cluster: &Cluster) -> anyhow::Result<String> {
             producer.send_fifo(Message::new("Fifo", number.to_string()), group).await?;
         }
     }
-    let config = PopConfig::new("fifo-readers", "Fifo").ordered().with_invisible_time(INVISIBLE);
+    let config = PopConfig::new("fifo-readers", "Fifo").ordered().with_invisible_time(INVISIBLE_TIME);
     let mut consumer = PopConsumer::start(&client, config).await?;
     let (mut seen, mut has_failed) = (BTreeMap::<String, String>::new(), false);
     while seen.values().map(String::len).sum::<usize>() < 8 * groups.len() {
@@ -124,61 +124,62 @@ pub(super) async fn fifo(cluster: &Cluster) -> anyhow::Result<String> {
 }
 
 /// Consumers that pop and that pull get what meets their condition; a malformed one is refused.
-pub(super) async fn sql92(cluster: &Cluster) -> anyhow::Result<String> {
+pub(super) async fn sql92(cluster: &ClusterHandle) -> anyhow::Result<String> {
     let client = cluster.with_topic("Sql").await?;
     let producer = Producer::start(&client, producer_config("sql"))?;
     for price in (0..10).map(|price| price.to_string()) {
         producer.send(Message::new("Sql", price.clone()).with_property("price", &price)).await?;
     }
-    let wanted = ["6", "7", "8", "9"];
+    let expected = ["6", "7", "8", "9"];
     let mut popping =
         PopConsumer::start(&client, PopConfig::new("sql-pop", "Sql").with_sql("price > 5")).await?;
-    let popped = sorted(&receive(&mut popping, wanted.len()).await?);
-    ensure!(popped == wanted, "popped {popped:?}");
+    let popped = sorted(&receive(&mut popping, expected.len()).await?);
+    ensure!(popped == expected, "popped {popped:?}");
     let pulling =
-        PullConsumer::start(&client, from_first("sql-pull").subscribe_sql("Sql", "price > 5")).await?;
+        PullConsumer::start(&client, from_first_offset("sql-pull").subscribe_sql("Sql", "price > 5")).await?;
     let mut pulled = BTreeSet::new();
-    while pulled.len() < wanted.len() {
+    while pulled.len() < expected.len() {
         pulled.extend(pulling.try_poll(WAIT_MAX).await?.iter().map(text));
     }
-    ensure!(pulled.iter().eq(wanted), "pulled {pulled:?}");
-    let malformed = PullConsumer::start(&client, from_first("sql-bad").subscribe_sql("Sql", "price >")).await;
+    ensure!(pulled.iter().eq(expected), "pulled {pulled:?}");
+    let malformed =
+        PullConsumer::start(&client, from_first_offset("sql-bad").subscribe_sql("Sql", "price >")).await;
     ensure!(malformed.is_err(), "a malformed condition was accepted");
     Ok(String::new())
 }
 
 /// A delayed message does not come early, and a recalled one never.
-pub(super) async fn recall(cluster: &Cluster) -> anyhow::Result<String> {
+pub(super) async fn recall(cluster: &ClusterHandle) -> anyhow::Result<String> {
     let client = cluster.with_topic("Timed").await?;
     let producer = Producer::start(&client, producer_config("timed"))?;
     let sent = producer.send(Message::new("Timed", "recalled").with_delay(Duration::from_secs(8))).await?;
     let recalled =
         producer.recall("Timed", sent.recall_handle.as_deref().context("no recall handle")?).await?;
     ensure!(recalled == sent.message_id(), "recalled {recalled} instead of {}", sent.message_id());
-    let began = Instant::now();
+    let started = Instant::now();
     producer.send_to(Message::new("Timed", "kept").with_delay(Duration::from_secs(11)), &sent.queue).await?;
     let mut consumer = PopConsumer::start(&client, PopConfig::new("timed-readers", "Timed")).await?;
-    let (got, took) = (sorted(&receive(&mut consumer, 1).await?), began.elapsed());
+    let (received, elapsed) = (sorted(&receive(&mut consumer, 1).await?), started.elapsed());
     // RocketMQ rounds a delivery time down to its second.
-    ensure!(got == ["kept"] && took > Duration::from_secs(9), "{got:?} came after {took:?}");
+    ensure!(received == ["kept"] && elapsed > Duration::from_secs(9), "{received:?} came after {elapsed:?}");
     Ok(String::new())
 }
 
 /// Each request gets its own reply, also a compressed one.
-pub(super) async fn request(cluster: &Cluster) -> anyhow::Result<String> {
-    let _responder = respond(&cluster.with_topic("Ask").await?, "Ask").await?;
+pub(super) async fn request(cluster: &ClusterHandle) -> anyhow::Result<String> {
+    let _responder = start_responder(&cluster.with_topic("Ask").await?, "Ask").await?;
     let producer = Producer::start(&cluster.client()?, producer_config("asking"))?;
-    for question in ["a", "b", "c", "d"].map(str::to_owned).into_iter().chain(["long".repeat(5_000)]) {
-        let reply = producer.request(Message::new("Ask", question.clone()), WAIT_MAX).await?;
-        ensure!(text(&reply) == question.to_uppercase(), "a wrong reply: {reply:?}");
+    for body in ["a", "b", "c", "d"].map(str::to_owned).into_iter().chain(["long".repeat(5_000)]) {
+        let reply = producer.request(Message::new("Ask", body.clone()), WAIT_MAX).await?;
+        ensure!(text(&reply) == body.to_uppercase(), "a wrong reply: {reply:?}");
     }
     Ok(String::new())
 }
 
 /// Answers the requests of a topic with their bodies in upper case.
-pub(super) async fn respond(client: &Client, topic: &str) -> anyhow::Result<PushConsumer> {
+pub(super) async fn start_responder(client: &Client, topic: &str) -> anyhow::Result<PushConsumer> {
     let producer = Arc::new(Producer::start(client, producer_config("replying"))?);
-    let config = from_first(&format!("{topic}-responders")).subscribe(topic, "*");
+    let config = from_first_offset(&format!("{topic}-responders")).subscribe(topic, "*");
     let respond = move |requests: client::Delivery| {
         let producer = producer.clone();
         async move {

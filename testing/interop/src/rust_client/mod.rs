@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use client::{Admin, Client, ClientConfig, MessageExt, PopConsumer, Received, TopicConfig};
 
-use crate::row::replicas;
-use crate::rows::{Mode, Row};
+use crate::matrix::{BrokerTopology, MatrixRow};
+use crate::report::{self, CheckResult};
+use crate::row_runner::replicas;
 use crate::server::Flavour;
-use crate::stage::Stage;
-use crate::table::{self, Check};
-use crate::{Run, ports};
+use crate::test_env::TestEnv;
+use crate::{RunContext, ports};
 
 /// No scenario takes longer, unless it hangs.
 const WAIT_MAX: Duration = Duration::from_secs(90);
@@ -23,52 +23,52 @@ const CLUSTER: &str = "InteropCluster";
 const READ_WRITE: i32 = 6;
 
 /// Plays the row: a check for each feature, and in a group one for each way to lose a leader.
-pub(crate) fn play(
-    run: &Run,
-    row: &Row,
-    stage: &mut Stage<'_>,
-    checks: &mut Vec<Check>,
-    (broker, mode): (&Flavour, Mode),
+pub(crate) fn run_row(
+    run: &RunContext,
+    row: &MatrixRow,
+    env: &mut TestEnv<'_>,
+    checks: &mut Vec<CheckResult>,
+    (broker, mode): (&Flavour, BrokerTopology),
 ) -> anyhow::Result<()> {
-    let flavour = row.actual(broker, run.reference);
-    stage.start_namesrv(row.actual(&Flavour::Ours, run.reference))?;
+    let flavour = row.effective_flavour(broker, run.reference);
+    env.start_namesrv(row.effective_flavour(&Flavour::Trireme, run.reference))?;
     let master = |name: &str| {
-        let store = stage.path().join(format!("store-{name}"));
+        let store = env.path().join(format!("store-{name}"));
         // RocketMQ records the end of a transaction up to 3 s late. If it checks before that, it commits the message twice.
         let later = |key| (key, "6000".to_owned());
         let keys =
             [("brokerName", name.to_owned()), later("transactionTimeOut"), later("transactionCheckInterval")];
-        Ok(stage.broker(name, flavour.clone(), ports::take()?, &store, &keys))
+        Ok(env.broker(name, flavour.clone(), ports::allocate()?, &store, &keys))
     };
-    let (mut servers, names) = match mode {
-        Mode::Group => (replicas(stage, &flavour, None)?, 1),
+    let (mut servers, broker_names) = match mode {
+        BrokerTopology::Group => (replicas(env, &flavour, None)?, 1),
         _ => (["broker-a", "broker-b"].into_iter().map(master).collect::<anyhow::Result<_>>()?, 2),
     };
     for server in &mut servers {
         server.settings.set("enablePropertyFilter", true);
     }
-    stage.add_all(servers)?;
-    stage.obey("leader")?;
-    let mut note = |check: Check| {
+    env.add_all(servers)?;
+    env.execute("leader")?;
+    let mut record = |check: CheckResult| {
         let lie = run.lie.as_ref().map(|_| "a driver that lies".to_owned());
-        let check = Check { broken: check.broken.into_iter().chain(lie).collect(), ..check };
-        table::print_check(&row.name, &check);
+        let check = CheckResult { violations: check.violations.into_iter().chain(lie).collect(), ..check };
+        report::print_check(&row.name, &check);
         checks.push(check);
     };
     tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?.block_on(async {
-        let cluster = Cluster { name_servers: stage.namesrv(), names };
+        let cluster = ClusterHandle { name_servers: env.namesrv(), broker_names };
         let features = tokio::join!(
-            check("transactions", features::transactions(&cluster)),
-            check("pop", features::pop(&cluster)),
-            check("fifo", features::fifo(&cluster)),
-            check("sql92", features::sql92(&cluster)),
-            check("recall", features::recall(&cluster)),
-            check("request", features::request(&cluster)),
+            run_scenario("transactions", features::transactions(&cluster)),
+            run_scenario("pop", features::pop(&cluster)),
+            run_scenario("fifo", features::fifo(&cluster)),
+            run_scenario("sql92", features::sql92(&cluster)),
+            run_scenario("recall", features::recall(&cluster)),
+            run_scenario("request", features::request(&cluster)),
         );
-        <[Check; 6]>::from(features).into_iter().for_each(&mut note);
-        if mode == Mode::Group {
+        <[CheckResult; 6]>::from(features).into_iter().for_each(&mut record);
+        if mode == BrokerTopology::Group {
             for fault in ["hand-over", "kill", "pause"] {
-                note(check(fault, failover::survive(&cluster, stage, fault)).await);
+                record(run_scenario(fault, failover::run_failover(&cluster, env, fault)).await);
             }
         }
     });
@@ -76,28 +76,29 @@ pub(crate) fn play(
 }
 
 /// Runs a scenario, which returns its measurements.
-async fn check(name: &str, scenario: impl Future<Output = anyhow::Result<String>>) -> Check {
-    let began = Instant::now();
-    let (saw, broken) = match tokio::time::timeout(WAIT_MAX, scenario).await.context("it hangs").flatten() {
-        Ok(saw) => (saw, Vec::new()),
-        Err(error) => (String::new(), vec![format!("{error:#}")]),
-    };
-    Check {
+async fn run_scenario(name: &str, scenario: impl Future<Output = anyhow::Result<String>>) -> CheckResult {
+    let started = Instant::now();
+    let (details, violations) =
+        match tokio::time::timeout(WAIT_MAX, scenario).await.context("it hangs").flatten() {
+            Ok(details) => (details, Vec::new()),
+            Err(error) => (String::new(), vec![format!("{error:#}")]),
+        };
+    CheckResult {
         name: name.to_owned(),
-        broken,
-        saw,
-        millis: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
+        violations,
+        details,
+        millis: u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
     }
 }
 
 /// The servers of the row.
-struct Cluster {
+struct ClusterHandle {
     name_servers: String,
     /// The number of broker names.
-    names: usize,
+    broker_names: usize,
 }
 
-impl Cluster {
+impl ClusterHandle {
     /// A client that never refreshes its routes without a cause.
     fn client(&self) -> anyhow::Result<Client> {
         // A JVM that has just started answers slowly, and so does a group that elects.
@@ -113,7 +114,8 @@ impl Cluster {
     async fn with_topic(&self, topic: &str) -> anyhow::Result<Client> {
         let client = self.client()?;
         let admin = Admin::new(&client);
-        while !admin.topic_route(topic).await.is_ok_and(|route| route.queue_datas.len() == self.names) {
+        while !admin.topic_route(topic).await.is_ok_and(|route| route.queue_datas.len() == self.broker_names)
+        {
             admin.create_topic(CLUSTER, &TopicConfig::new(topic, 2, 2, READ_WRITE)).await?;
             tokio::time::sleep(Duration::from_millis(200)).await;
         }

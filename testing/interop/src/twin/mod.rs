@@ -3,8 +3,8 @@
 //!
 //! Always true: the three sides take each step before any takes the next, and each episode has topics and groups of its own.
 
-mod known;
-mod seen;
+mod known_differences;
+mod normalize;
 mod side;
 mod steps;
 
@@ -15,44 +15,44 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, anyhow};
 use fastrand::Rng;
 
-use self::known::Known;
-use self::side::{MARKS, Side};
-use self::steps::Step;
-use crate::row::replicas_of;
-use crate::rows::{Plan, Row};
+use self::known_differences::KnownDifferences;
+use self::side::{MARKER_TOPIC, Side};
+use self::steps::StepTemplate;
+use crate::matrix::{MatrixRow, RowPlan};
+use crate::report::{self, CheckResult};
+use crate::row_runner::named_replicas;
 use crate::server::Flavour;
-use crate::stage::{BROKER_NAME, Stage, retrying};
-use crate::table::{self, Check};
-use crate::{Run, ports, wire};
+use crate::test_env::{BROKER_NAME, TestEnv, retrying};
+use crate::{RunContext, ports, wire};
 
 pub(crate) const REFERENCE: Flavour = Flavour::Java("5.5.0");
-const OURS: [&str; 2] = ["master", "group"];
+const TRIREME_SIDES: [&str; 2] = ["master", "group"];
 /// Each has a thread, which plays its episodes.
 const THEMES: [&str; 7] = ["pull", "admin", "pop", "fifo", "members", "retry", "names"];
 const EPISODES_OF_THEME: u64 = 10;
 const STEPS_OF_EPISODE: usize = 60;
 /// How long a request that only reads is repeated while the sides differ: brokers register, and index, after they have responded.
-const AGREE_WITHIN: Duration = Duration::from_secs(3);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Begins the names of an episode's second run. A name server's response in which only RocketMQ differs must do so in both.
-const REPLAY: &str = "replay_";
+const REPLAY_PREFIX: &str = "replay_";
 
 /// The rows of `--with twin`.
-pub(crate) fn rows() -> Vec<Row> {
-    vec![Row::new("twin: a master, a group and 5.5.0 respond alike", "5.5.0", Plan::Twin)]
+pub(crate) fn rows() -> Vec<MatrixRow> {
+    vec![MatrixRow::new("twin: a master, a group and 5.5.0 respond alike", "5.5.0", RowPlan::Twin)]
 }
 
 /// What the episodes of a run share.
-struct Twin<'a> {
-    run: &'a Run,
-    steps: Vec<Step<'a>>,
-    known: Known<'a>,
+struct DifferentialTest<'a> {
+    run: &'a RunContext,
+    steps: Vec<StepTemplate<'a>>,
+    known: KnownDifferences<'a>,
     /// The port of each side's name server, RocketMQ's first.
     ports: Vec<u16>,
 }
 
 /// What the episodes of a theme have found.
 #[derive(Default)]
-struct Tally {
+struct ThemeStats {
     requests: usize,
     explained: usize,
     cut_short: usize,
@@ -63,53 +63,53 @@ struct Tally {
 }
 
 /// Plays the row, with one check for each theme.
-pub(crate) fn play(
-    run: &Run,
-    row: &Row,
-    stage: &mut Stage<'_>,
-    checks: &mut Vec<Check>,
+pub(crate) fn run_row(
+    run: &RunContext,
+    row: &MatrixRow,
+    env: &mut TestEnv<'_>,
+    checks: &mut Vec<CheckResult>,
 ) -> anyhow::Result<()> {
     let read = |name| std::fs::read_to_string(run.root.join("testing/interop/twin").join(name));
     let (steps, known) = (read("steps.txt")?, read("differences.txt")?);
-    let (steps, known) = (steps::parse(&steps)?, Known::parse(&known)?);
+    let (steps, known) = (steps::parse(&steps)?, KnownDifferences::parse(&known)?);
     // Each side has a name server, so that all have the same broker name.
-    let (mut theirs, mut master) = (Stage::new(run)?, Stage::new(run)?);
-    let ours = if run.reference { REFERENCE } else { Flavour::Ours };
+    let (mut rocketmq, mut master) = (TestEnv::new(run)?, TestEnv::new(run)?);
+    let trireme = if run.reference { REFERENCE } else { Flavour::Trireme };
     let ports = vec![
-        start(&mut theirs, &REFERENCE, false)?,
-        start(&mut master, &ours, false)?,
-        start(stage, &ours, !run.reference)?,
+        start(&mut rocketmq, &REFERENCE, false)?,
+        start(&mut master, &trireme, false)?,
+        start(env, &trireme, !run.reference)?,
     ];
-    let (twin, began) = (&Twin { run, steps, known, ports }, Instant::now());
-    let tallies = std::thread::scope(|scope| {
-        let start = |theme: &'static str| scope.spawn(move || twin.theme(theme));
+    let (twin, started) = (&DifferentialTest { run, steps, known, ports }, Instant::now());
+    let all_stats = std::thread::scope(|scope| {
+        let start = |theme: &'static str| scope.spawn(move || twin.run_theme(theme));
         // The name servers come last, and alone: RocketMQ's registrations for other themes overtake each other.
         let [together @ .., names] = THEMES;
-        let mut tallies = Vec::from(together.map(start).map(|thread| thread.join()));
-        tallies.push(start(names).join());
-        tallies
+        let mut all_stats = Vec::from(together.map(start).map(|thread| thread.join()));
+        all_stats.push(start(names).join());
+        all_stats
     });
-    for (theme, tally) in THEMES.into_iter().zip(tallies) {
-        let Tally { requests, explained, cut_short, unexplained, transcript } =
-            tally.map_err(|_| anyhow!("the theme {theme} panicked"))??;
-        std::fs::write(stage.path().join(format!("{theme}.txt")), transcript)?;
-        let check = Check {
+    for (theme, stats) in THEMES.into_iter().zip(all_stats) {
+        let ThemeStats { requests, explained, cut_short, unexplained, transcript } =
+            stats.map_err(|_| anyhow!("the theme {theme} panicked"))??;
+        std::fs::write(env.path().join(format!("{theme}.txt")), transcript)?;
+        let check = CheckResult {
             name: theme.to_owned(),
-            broken: unexplained.into_values().collect(),
-            saw: format!(
+            violations: unexplained.into_values().collect(),
+            details: format!(
                 "seed {}, {requests} requests, {explained} with a listed difference, {cut_short} episodes cut short",
                 run.seed
             ),
-            millis: began.elapsed().as_millis() as u64,
+            millis: started.elapsed().as_millis() as u64,
         };
-        table::print_check(&row.name, &check);
+        report::print_check(&row.name, &check);
         checks.push(check);
     }
     Ok(())
 }
 
 /// Returns the port of the name server.
-fn start(stage: &mut Stage<'_>, flavour: &Flavour, is_group: bool) -> anyhow::Result<u16> {
+fn start(env: &mut TestEnv<'_>, flavour: &Flavour, is_group: bool) -> anyhow::Result<u16> {
     // Nothing comes due during a run, and a busy machine causes no election.
     let keys = [
         ("messageDelayLevel", &*["2h"; 18].join(" ")),
@@ -121,30 +121,30 @@ fn start(stage: &mut Stage<'_>, flavour: &Flavour, is_group: bool) -> anyhow::Re
         ("raftElectionTimeoutMax", "6000"),
     ]
     .map(|(key, value)| (key, value.to_owned()));
-    stage.start_namesrv(flavour.clone())?;
+    env.start_namesrv(flavour.clone())?;
     let mut servers = if is_group {
-        replicas_of(stage, flavour, BROKER_NAME, "", None, &keys)?
+        named_replicas(env, flavour, BROKER_NAME, "", None, &keys)?
     } else {
-        vec![stage.broker("broker", flavour.clone(), ports::take()?, &stage.path().join("store"), &keys)]
+        vec![env.broker("broker", flavour.clone(), ports::allocate()?, &env.path().join("store"), &keys)]
     };
     servers[0].jvm_options = &["-Dtls.server.mode=disabled"];
-    stage.add_all(servers)?;
-    let leader = stage.obey("leader")?;
-    let port = stage.server(&leader)?.port;
-    retrying("a topic", || wire::create_topic(port, MARKS, ""))?;
-    Ok(stage.namesrv_port())
+    env.add_all(servers)?;
+    let leader = env.execute("leader")?;
+    let port = env.server(&leader)?.port;
+    retrying("a topic", || wire::create_topic(port, MARKER_TOPIC, ""))?;
+    Ok(env.namesrv_port())
 }
 
-impl Twin<'_> {
-    fn theme(&self, theme: &str) -> anyhow::Result<Tally> {
-        let mut tally = Tally::default();
-        let mut random = Rng::with_seed(
+impl DifferentialTest<'_> {
+    fn run_theme(&self, theme: &str) -> anyhow::Result<ThemeStats> {
+        let mut stats = ThemeStats::default();
+        let mut rng = Rng::with_seed(
             theme.bytes().fold(self.run.seed, |seed, byte| seed.rotate_left(8) ^ u64::from(byte)),
         );
         for number in 0..EPISODES_OF_THEME {
-            self.episode(theme, &format!("{theme}{number}_"), random.fork(), &mut tally)?;
+            self.run_episode(theme, &format!("{theme}{number}_"), rng.fork(), &mut stats)?;
         }
-        Ok(tally)
+        Ok(stats)
     }
 
     /// The ports of each side's name server, and of its master or leader.
@@ -154,56 +154,66 @@ impl Twin<'_> {
     }
 
     /// It ends at a difference after which the sides have different states, and when a leader that a busy machine stalls hands over.
-    fn episode(&self, theme: &str, prefix: &str, mut random: Rng, tally: &mut Tally) -> anyhow::Result<()> {
-        let (leaders, at_start) = (self.leaders()?, random.clone());
+    fn run_episode(
+        &self,
+        theme: &str,
+        prefix: &str,
+        mut rng: Rng,
+        stats: &mut ThemeStats,
+    ) -> anyhow::Result<()> {
+        let (leaders, at_start) = (self.leaders()?, rng.clone());
         let sides = leaders.iter().map(|ports| Side::connect(*ports, prefix, theme == "fifo"));
         let mut sides = sides.collect::<anyhow::Result<Vec<_>>>()?;
         let mut times = Vec::new();
         for (number, step) in
-            steps::draw(&self.steps, theme, STEPS_OF_EPISODE, &mut random).into_iter().enumerate()
+            steps::draw(&self.steps, theme, STEPS_OF_EPISODE, &mut rng).into_iter().enumerate()
         {
             times.push(time_between_steps()?);
-            let (random, place) = (random.fork(), format!("{prefix}{number}"));
-            let deadline = Instant::now() + AGREE_WITHIN;
-            let (request, found) = loop {
-                let taken = sides.iter_mut().map(|side| side.take(step, random.clone(), &times));
-                let mut taken = taken
+            let (rng, step_id) = (rng.fork(), format!("{prefix}{number}"));
+            let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
+            let (request, differences) = loop {
+                let results = sides.iter_mut().map(|side| side.execute(step, rng.clone(), &times));
+                let mut results = results
                     .collect::<anyhow::Result<Vec<_>>>()
-                    .with_context(|| format!("{place} {}", step.name))?;
-                let (request, mut theirs) = taken.remove(0);
+                    .with_context(|| format!("{step_id} {}", step.name))?;
+                let (request, mut rocketmq) = results.remove(0);
                 if self.run.lie.is_some() {
-                    theirs.insert("code".to_owned(), "misread".to_owned());
+                    rocketmq.insert("code".to_owned(), "misread".to_owned());
                 }
-                let of_side = |(side, (_, ours))| {
-                    seen::differences(&theirs, &ours)
+                let side_differences = |(side, (_, trireme))| {
+                    normalize::differences(&rocketmq, &trireme)
                         .into_iter()
                         .map(move |line| (side, format!("{} {line}", step.name)))
                 };
-                let found: Vec<(&str, String)> = OURS.into_iter().zip(taken).flat_map(of_side).collect();
-                let is_explained = found.iter().all(|(side, line)| self.known.find(side, line).is_some());
+                let differences: Vec<(&str, String)> =
+                    TRIREME_SIDES.into_iter().zip(results).flat_map(side_differences).collect();
+                let is_explained =
+                    differences.iter().all(|(side, line)| self.known.find(side, line).is_some());
                 if !is_explained && self.leaders()? != leaders {
-                    tally.cut_short += 1;
+                    stats.cut_short += 1;
                     return Ok(());
                 }
                 if is_explained || !step.has("reads") || Instant::now() > deadline {
                     // RocketMQ registers a change in the background, and its name server may be left with the one before.
-                    let has_both = OURS.iter().all(|ours| {
-                        found.iter().any(|(side, line)| side == ours && self.known.find(side, line).is_none())
+                    let has_both = TRIREME_SIDES.iter().all(|trireme| {
+                        differences
+                            .iter()
+                            .any(|(side, line)| side == trireme && self.known.find(side, line).is_none())
                     });
-                    if step.has("at=namesrv") && has_both && !prefix.starts_with(REPLAY) {
-                        return self.episode(theme, &format!("{REPLAY}{prefix}"), at_start, tally);
+                    if step.has("at=namesrv") && has_both && !prefix.starts_with(REPLAY_PREFIX) {
+                        return self.run_episode(theme, &format!("{REPLAY_PREFIX}{prefix}"), at_start, stats);
                     }
-                    break (request, found);
+                    break (request, differences);
                 }
-                std::thread::sleep(AGREE_WITHIN / 30);
+                std::thread::sleep(CONVERGENCE_TIMEOUT / 30);
             };
-            if request.is_empty() && found.is_empty() {
+            if request.is_empty() && differences.is_empty() {
                 continue;
             }
-            writeln!(tally.transcript, "{place} {} {request}", step.name)?;
-            let (mut ends, mut is_explained) = (false, !found.is_empty());
-            for (side, line) in found {
-                writeln!(tally.transcript, "    {side}: {line}")?;
+            writeln!(stats.transcript, "{step_id} {} {request}", step.name)?;
+            let (mut ends, mut is_explained) = (false, !differences.is_empty());
+            for (side, line) in differences {
+                writeln!(stats.transcript, "    {side}: {line}")?;
                 if let Some(entry) = self.known.find(side, &line) {
                     ends |= entry.ends_episode;
                     continue;
@@ -214,12 +224,12 @@ impl Twin<'_> {
                     .next()
                     .unwrap_or_default()
                     .replace(|letter: char| letter.is_ascii_digit(), "");
-                tally.unexplained.entry(kind).or_insert_with(|| format!("{line} ({side}, step {place})"));
+                stats.unexplained.entry(kind).or_insert_with(|| format!("{line} ({side}, step {step_id})"));
             }
-            tally.requests += 1;
-            tally.explained += usize::from(is_explained);
+            stats.requests += 1;
+            stats.explained += usize::from(is_explained);
             if ends {
-                tally.cut_short += 1;
+                stats.cut_short += 1;
                 break;
             }
         }

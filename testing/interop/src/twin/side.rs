@@ -8,16 +8,16 @@ use anyhow::{Context, ensure};
 use fastrand::Rng;
 use serde_json::{Value, json};
 
-use super::seen;
-use super::steps::{Step, Values, fill};
-use crate::stage::{BROKER_NAME, retrying};
+use super::normalize;
+use super::steps::{StepTemplate, Values, fill};
+use crate::test_env::{BROKER_NAME, retrying};
 use crate::wire;
 
 /// The topic whose messages show how far a broker has dispatched its log.
-pub(super) const MARKS: &str = "Marks";
+pub(super) const MARKER_TOPIC: &str = "Marks";
 /// The protocol version of a 5.x client.
 const VERSION: u32 = 479;
-const RESPONSE_WITHIN: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const SEND: i32 = 310;
 const SEND_BATCH: i32 = 320;
 const GET_MAX_OFFSET: i32 = 30;
@@ -30,7 +30,7 @@ pub(super) struct Side {
     prefix: String,
     is_ordered: bool,
     /// The lists of the options `keeps`, `uses` and `takes`.
-    kept: BTreeMap<String, Vec<Values>>,
+    saved: BTreeMap<String, Vec<Values>>,
 }
 
 impl Side {
@@ -39,43 +39,42 @@ impl Side {
         prefix: &str,
         is_ordered: bool,
     ) -> anyhow::Result<Self> {
-        let connect = |port| wire::connect(port, RESPONSE_WITHIN);
+        let connect = |port| wire::connect(port, RESPONSE_TIMEOUT);
         Ok(Self {
             namesrv: connect(namesrv)?,
             broker: connect(broker)?,
             members: [connect(broker)?, connect(broker)?],
             prefix: prefix.to_owned(),
             is_ordered,
-            kept: BTreeMap::new(),
+            saved: BTreeMap::new(),
         })
     }
 
     /// Returns a line about the request, and the response; both are empty if the step has no message to work on. `times` has one
     /// entry for each step so far.
-    pub(super) fn take(
+    pub(super) fn execute(
         &mut self,
-        step: &Step<'_>,
-        mut random: Rng,
+        step: &StepTemplate<'_>,
+        mut rng: Rng,
         times: &[u128],
     ) -> anyhow::Result<(String, Values)> {
-        let member = random.usize(..self.members.len());
-        let mut values = self.values(member, &mut random, times)?;
+        let member = rng.usize(..self.members.len());
+        let mut values = self.values(member, &mut rng, times)?;
         if let Some(list) = step.value("uses").or_else(|| step.value("takes")) {
-            let Some(list) = self.kept.get_mut(list).filter(|list| !list.is_empty()) else {
+            let Some(list) = self.saved.get_mut(list).filter(|list| !list.is_empty()) else {
                 return Ok(Default::default());
             };
-            let at = if self.is_ordered { 0 } else { random.usize(..list.len()) };
+            let at = if self.is_ordered { 0 } else { rng.usize(..list.len()) };
             values.extend(if step.value("takes").is_some() { list.remove(at) } else { list[at].clone() });
         }
-        let (line, text) =
-            (fill(&step.fields, &values, &mut random)?, fill(&step.body, &values, &mut random)?);
+        let (line, text) = (fill(&step.fields, &values, &mut rng)?, fill(&step.body, &values, &mut rng)?);
         let mut fields = json!({});
         for (name, value) in line.split('&').filter_map(|field| field.split_once('=')) {
             fields[name] = if name == "i" { properties(value) } else { value.to_owned() }.into();
         }
         let body = match step.code {
             SEND => format!("m{}", times.len()).into_bytes(),
-            SEND_BATCH => batch(times.len(), &values["key"], &mut random),
+            SEND_BATCH => batch(times.len(), &values["key"], &mut rng),
             _ => text.clone().into_bytes(),
         };
         let stream = match step.value("at") {
@@ -85,27 +84,27 @@ impl Side {
         };
         let (header, body) = wire::exchange(stream, VERSION, step.code, &fields, &body)?;
         if step.has("stores") {
-            self.until_dispatched()?;
+            self.await_dispatch()?;
         }
         let response = Response::read(&header, &body, step.has("unordered"))?;
         if let Some(list) = step.value("keeps").filter(|_| header["code"] == 0) {
             values.retain(|name, _| ["t", "g", "q", "key", "offset"].contains(&name.as_str()));
-            self.kept.entry(list.to_owned()).or_default().extend(response.to_keep(values)?);
+            self.saved.entry(list.to_owned()).or_default().extend(response.values_to_save(values)?);
         }
         let is_compared = |path: &str| !step.has("lists") || path == "code" || path.contains(&self.prefix);
-        let plain = |text: &str| seen::masked(&text.replace(&self.prefix, ""));
-        let seen = response.seen.iter().filter(|(path, _)| is_compared(path));
-        let seen = seen.map(|(path, value)| (plain(path), plain(value))).collect();
-        Ok((plain(&format!("{line} {text} => {} {}", header["code"], header["remark"])), seen))
+        let plain = |text: &str| normalize::masked(&text.replace(&self.prefix, ""));
+        let values_by_path = response.values_by_path.iter().filter(|(path, _)| is_compared(path));
+        let values_by_path = values_by_path.map(|(path, value)| (plain(path), plain(value))).collect();
+        Ok((plain(&format!("{line} {text} => {} {}", header["code"], header["remark"])), values_by_path))
     }
 
-    fn values(&mut self, member: usize, random: &mut Rng, times: &[u128]) -> anyhow::Result<Values> {
+    fn values(&mut self, member: usize, rng: &mut Rng, times: &[u128]) -> anyhow::Result<Values> {
         let name = |name: &str| format!("{}{name}", self.prefix);
         let mut values: Values = ["T", "U", "G", "H", "P"].map(|one| (one.to_owned(), name(one))).into();
-        let mut mostly = |usual, other| if random.u8(..6) > 0 { usual } else { other };
+        let mut mostly = |usual, other| if rng.u8(..6) > 0 { usual } else { other };
         let (topic, group, queue) = (name(mostly("T", "U")), name(mostly("G", "H")), mostly("0", "1"));
         let (client, key) = (name(&format!("c{member}")), name(&format!("K{}", times.len())));
-        let end = self.end(&topic, queue)?;
+        let end = self.max_offset(&topic, queue)?;
         let drawn = [
             ("t", topic),
             ("g", group),
@@ -116,7 +115,7 @@ impl Side {
             ("ordered", self.is_ordered.to_string()),
             ("step", times.len().to_string()),
             ("now", times[times.len() - 1].to_string()),
-            ("earlier", times[random.usize(..times.len())].to_string()),
+            ("earlier", times[rng.usize(..times.len())].to_string()),
             ("middle", (end / 2).to_string()),
             ("end", end.to_string()),
             ("beyond", (end + 5).to_string()),
@@ -125,63 +124,64 @@ impl Side {
         Ok(values)
     }
 
-    fn end(&mut self, topic: &str, queue: &str) -> anyhow::Result<u64> {
-        self.number(GET_MAX_OFFSET, &json!({ "topic": topic, "queueId": queue }), "offset")
+    fn max_offset(&mut self, topic: &str, queue: &str) -> anyhow::Result<u64> {
+        self.query_number(GET_MAX_OFFSET, &json!({ "topic": topic, "queueId": queue }), "offset")
     }
 
-    fn number(&mut self, code: i32, fields: &Value, name: &str) -> anyhow::Result<u64> {
+    fn query_number(&mut self, code: i32, fields: &Value, name: &str) -> anyhow::Result<u64> {
         let body: &[u8] = if code == SEND { b"mark" } else { b"" };
         let (header, _) = wire::exchange(&mut self.broker, VERSION, code, fields, body)?;
         Ok(header["extFields"][name].as_str().with_context(|| format!("no {name} in {header}"))?.parse()?)
     }
 
     /// RocketMQ fills its queues after it has responded, in the order of the log.
-    fn until_dispatched(&mut self) -> anyhow::Result<()> {
-        let fields =
-            json!({ "a": "P", "b": MARKS, "c": "TBW102", "d": "4", "e": "0", "f": "0", "g": "1", "h": "0" });
-        let offset = self.number(SEND, &fields, "queueOffset")?;
+    fn await_dispatch(&mut self) -> anyhow::Result<()> {
+        let fields = json!({ "a": "P", "b": MARKER_TOPIC, "c": "TBW102", "d": "4", "e": "0", "f": "0", "g": "1", "h": "0" });
+        let offset = self.query_number(SEND, &fields, "queueOffset")?;
         retrying("the dispatch", || {
-            ensure!(self.end(MARKS, "0")? > offset, "the mark {offset} is in no queue");
+            ensure!(self.max_offset(MARKER_TOPIC, "0")? > offset, "the mark {offset} is in no queue");
             Ok(())
         })
     }
 }
 
 struct Response {
-    seen: Values,
+    values_by_path: Values,
     messages: Vec<Values>,
 }
 
 impl Response {
     fn read(header: &Value, body: &[u8], is_unordered: bool) -> anyhow::Result<Self> {
-        let mut seen = Values::from([("code".to_owned(), header["code"].to_string())]);
+        let mut values_by_path = Values::from([("code".to_owned(), header["code"].to_string())]);
         for (name, value) in header["extFields"].as_object().into_iter().flatten() {
-            seen.insert(format!("header.{name}"), value.as_str().unwrap_or_default().to_owned());
+            values_by_path.insert(format!("header.{name}"), value.as_str().unwrap_or_default().to_owned());
         }
         if body.starts_with(b"{") || body.starts_with(b"[") {
-            let values = seen::json(&mut str::from_utf8(body)?)?;
-            seen.extend(values.into_iter().map(|(path, value)| (format!("body{path}"), value)));
-            return Ok(Self { seen, messages: Vec::new() });
+            let values = normalize::json(&mut str::from_utf8(body)?)?;
+            values_by_path.extend(values.into_iter().map(|(path, value)| (format!("body{path}"), value)));
+            return Ok(Self { values_by_path, messages: Vec::new() });
         }
-        let mut messages = seen::messages(body)?;
+        let mut messages = normalize::messages(body)?;
         if is_unordered {
             messages.sort_by(|one, other| one["body"].cmp(&other["body"]));
         }
         let bodies: Vec<&str> = messages.iter().map(|message| &*message["body"]).collect();
-        seen.extend((!bodies.is_empty()).then(|| ("messages".to_owned(), bodies.join(" "))));
+        values_by_path.extend((!bodies.is_empty()).then(|| ("messages".to_owned(), bodies.join(" "))));
         for (body, message) in bodies.iter().zip(&messages) {
-            seen.extend(message.iter().map(|(name, value)| (format!("{body}.{name}"), value.clone())));
+            values_by_path
+                .extend(message.iter().map(|(name, value)| (format!("{body}.{name}"), value.clone())));
         }
-        Ok(Self { seen, messages })
+        Ok(Self { values_by_path, messages })
     }
 
     /// What later steps need to name the message of a send, or those that are invisible now. Source of a receipt: RocketMQ 5.5.0
     /// `ExtraInfoUtil`.
-    fn to_keep(&self, values: Values) -> anyhow::Result<Vec<Values>> {
-        let field = |name: &str| self.seen.get(&format!("header.{name}")).map_or("", String::as_str);
-        let with = |more: &[(&str, &str)]| {
-            let more = more.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-            values.clone().into_iter().chain(more).collect()
+    fn values_to_save(&self, values: Values) -> anyhow::Result<Vec<Values>> {
+        let field =
+            |name: &str| self.values_by_path.get(&format!("header.{name}")).map_or("", String::as_str);
+        let with = |extra: &[(&str, &str)]| {
+            let extra = extra.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+            values.clone().into_iter().chain(extra).collect()
         };
         if let Some(position) = field("msgId").get(16..32) {
             let position = u64::from_str_radix(position, 16)?.to_string();
@@ -208,11 +208,11 @@ fn properties(text: &str) -> String {
 }
 
 /// Source: RocketMQ 5.5.0 `MessageDecoder.encodeMessage`.
-fn batch(step: usize, key: &str, random: &mut Rng) -> Vec<u8> {
+fn batch(step: usize, key: &str, rng: &mut Rng) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for nth in 0..[1, 3, 40][random.usize(..3)] {
+    for nth in 0..[1, 3, 40][rng.usize(..3)] {
         let body = format!("m{step}-{nth}");
-        let properties = properties(&format!("UNIQ_KEY:{key}-{nth},TAGS:{},", random.char('A'..='C')));
+        let properties = properties(&format!("UNIQ_KEY:{key}-{nth},TAGS:{},", rng.char('A'..='C')));
         for word in [22 + body.len() + properties.len(), 0, 0, 0, body.len()] {
             bytes.extend((word as u32).to_be_bytes());
         }

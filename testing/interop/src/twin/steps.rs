@@ -9,7 +9,7 @@ use fastrand::Rng;
 pub(super) type Values = BTreeMap<String, String>;
 
 /// The template of a request.
-pub(super) struct Step<'a> {
+pub(super) struct StepTemplate<'a> {
     pub(super) name: &'a str,
     pub(super) code: i32,
     options: Vec<&'a str>,
@@ -17,7 +17,7 @@ pub(super) struct Step<'a> {
     pub(super) body: String,
 }
 
-impl Step<'_> {
+impl StepTemplate<'_> {
     pub(super) fn has(&self, option: &str) -> bool {
         self.options.contains(&option)
     }
@@ -32,8 +32,8 @@ impl Step<'_> {
     }
 }
 
-pub(super) fn parse(text: &str) -> anyhow::Result<Vec<Step<'_>>> {
-    let mut steps: Vec<Step<'_>> = Vec::new();
+pub(super) fn parse(text: &str) -> anyhow::Result<Vec<StepTemplate<'_>>> {
+    let mut steps: Vec<StepTemplate<'_>> = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         if let Some(part) = line.strip_prefix("  ") {
             let step = steps.last_mut().context("the first step has no name")?;
@@ -44,35 +44,41 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Vec<Step<'_>>> {
         let words: Vec<&str> = line.split(' ').collect();
         ensure!(words.len() > 2, "expected a name, a code and weights: {line}");
         let (code, options) = (words[1].parse()?, words[2..].to_vec());
-        steps.push(Step { name: words[0], code, options, fields: String::new(), body: String::new() });
+        steps.push(StepTemplate {
+            name: words[0],
+            code,
+            options,
+            fields: String::new(),
+            body: String::new(),
+        });
     }
     Ok(steps)
 }
 
 /// The steps with which every episode begins, and so many more.
 pub(super) fn draw<'a>(
-    steps: &'a [Step<'a>],
+    steps: &'a [StepTemplate<'a>],
     theme: &str,
     count: usize,
-    random: &mut Rng,
-) -> Vec<&'a Step<'a>> {
+    rng: &mut Rng,
+) -> Vec<&'a StepTemplate<'a>> {
     let repeated = |names: &[&str]| -> Vec<_> {
-        let times = |step: &Step<'_>| names.iter().find_map(|name| step.times(name)).unwrap_or(0);
+        let times = |step: &StepTemplate<'_>| names.iter().find_map(|name| step.times(name)).unwrap_or(0);
         steps.iter().flat_map(|step| std::iter::repeat_n(step, times(step))).collect()
     };
-    let (mut drawn, urn) = (repeated(&["first"]), repeated(&[theme, "all"]));
-    drawn.extend((0..count).map(|_| urn[random.usize(..urn.len())]));
+    let (mut drawn, pool) = (repeated(&["first"]), repeated(&[theme, "all"]));
+    drawn.extend((0..count).map(|_| pool[rng.usize(..pool.len())]));
     drawn
 }
 
 /// Draws one of each `<a~b>`, and replaces each `$name`.
-pub(super) fn fill(template: &str, values: &Values, random: &mut Rng) -> anyhow::Result<String> {
+pub(super) fn fill(template: &str, values: &Values, rng: &mut Rng) -> anyhow::Result<String> {
     let mut drawn = template.to_owned();
     while let Some(open) = drawn.rfind('<') {
         let close =
             open + drawn[open..].find('>').with_context(|| format!("an open choice in {template}"))?;
         let choices: Vec<&str> = drawn[open + 1..close].split('~').collect();
-        let choice = choices[random.usize(..choices.len())].to_owned();
+        let choice = choices[rng.usize(..choices.len())].to_owned();
         drawn.replace_range(open..=close, &choice);
     }
     let mut parts = drawn.split('$');

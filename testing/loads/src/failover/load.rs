@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bench::pulse::Pulse;
+use bench::gap_tracker::AckGapTracker;
 use client::{Client, ClientConfig, Message, Producer, ProducerConfig};
 use tokio::task::JoinHandle;
 
@@ -15,49 +15,49 @@ pub(crate) const TOPIC: &str = "FAILOVER";
 
 /// An acknowledged message: the place that its acknowledgement names, and its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Acked {
+pub(crate) struct AckedMessage {
     pub(crate) queue: i32,
     pub(crate) offset: u64,
-    pub(crate) lane: u32,
+    pub(crate) worker: u32,
     pub(crate) number: u32,
 }
 
 /// Lanes under way.
-pub(crate) struct Load {
+pub(crate) struct BackgroundLoad {
     client: Client,
-    is_over: Arc<AtomicBool>,
-    began: Instant,
-    pulse: Arc<Pulse>,
+    is_stopped: Arc<AtomicBool>,
+    started: Instant,
+    gaps: Arc<AckGapTracker>,
     count: Arc<AtomicU64>,
-    lanes: Vec<JoinHandle<Vec<Acked>>>,
+    workers: Vec<JoinHandle<Vec<AckedMessage>>>,
 }
 
 /// A message whose body has its lane and number.
-pub(crate) fn message(topic: &str, lane: u32, number: u32, size: usize) -> Message {
+pub(crate) fn message(topic: &str, worker: u32, number: u32, size: usize) -> Message {
     let mut body = vec![b'x'; size.max(8)];
-    body[..4].copy_from_slice(&lane.to_be_bytes());
+    body[..4].copy_from_slice(&worker.to_be_bytes());
     body[4..8].copy_from_slice(&number.to_be_bytes());
     Message::new(topic, body)
 }
 
 /// Sends one message that belongs to no lane, again while the group is too busy to answer in time.
 pub(crate) async fn connect(producer: &Producer) -> anyhow::Result<()> {
-    let end = Instant::now() + WAIT_MAX;
+    let deadline = Instant::now() + WAIT_MAX;
     loop {
         match producer.send(message(TOPIC, u32::MAX, 0, 16)).await {
             Ok(_) => return Ok(()),
-            Err(error) if Instant::now() > end => return Err(error.into()),
+            Err(error) if Instant::now() > deadline => return Err(error.into()),
             Err(_) => {}
         }
     }
 }
 
-impl Load {
-    /// Starts so many lanes; they send until [`Load::end`], also after sends have failed. With `has_own_keys` the lanes set the
+impl BackgroundLoad {
+    /// Starts so many lanes; they send until [`BackgroundLoad::stop`], also after sends have failed. With `has_own_keys` the lanes set the
     /// unique keys, so that only a dedup window can recognise a retry.
     pub(crate) async fn start(
         namesrv: &str,
-        lanes: usize,
+        workers: usize,
         size: usize,
         has_own_keys: bool,
     ) -> anyhow::Result<Self> {
@@ -68,39 +68,39 @@ impl Load {
         let producer = Arc::new(Producer::start(&client, config)?);
         // Creates the topic before many lanes need it at once.
         connect(&producer).await?;
-        let is_over = Arc::new(AtomicBool::new(false));
-        let began = Instant::now();
-        let pulse = Arc::new(Pulse::default());
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let started = Instant::now();
+        let gaps = Arc::new(AckGapTracker::default());
         let count = Arc::new(AtomicU64::new(0));
-        let lane = |lane: u32| {
+        let worker = |worker: u32| {
             let count = count.clone();
-            let (producer, is_over, pulse) = (producer.clone(), is_over.clone(), pulse.clone());
+            let (producer, is_stopped, gaps) = (producer.clone(), is_stopped.clone(), gaps.clone());
             tokio::spawn(async move {
                 let mut acked = Vec::new();
                 for number in 0.. {
-                    if is_over.load(Ordering::Relaxed) {
+                    if is_stopped.load(Ordering::Relaxed) {
                         break;
                     }
-                    let mut message = message(TOPIC, lane, number, size);
+                    let mut message = message(TOPIC, worker, number, size);
                     if has_own_keys {
-                        message = message.with_unique_key(&format!("{lane}-{number}"));
+                        message = message.with_unique_key(&format!("{worker}-{number}"));
                     }
                     if let Ok(sent) = producer.send(message).await {
                         count.fetch_add(1, Ordering::Relaxed);
-                        pulse.beat(micros_since(began));
+                        gaps.record_ack(micros_since(started));
                         let queue = sent.queue.queue_id;
-                        acked.push(Acked { queue, offset: sent.queue_offset, lane, number });
+                        acked.push(AckedMessage { queue, offset: sent.queue_offset, worker, number });
                     }
                 }
                 acked
             })
         };
-        let lanes = (0..lanes as u32).map(lane).collect();
-        Ok(Self { client, is_over, began, pulse, count, lanes })
+        let workers = (0..workers as u32).map(worker).collect();
+        Ok(Self { client, is_stopped, started, gaps, count, workers })
     }
 
     /// Waits until so many messages are acknowledged.
-    pub(crate) async fn until_acknowledged(&self, messages: u64) -> anyhow::Result<()> {
+    pub(crate) async fn await_acknowledged(&self, messages: u64) -> anyhow::Result<()> {
         let mut last = (0, Instant::now());
         loop {
             match self.count.load(Ordering::Relaxed) {
@@ -116,22 +116,22 @@ impl Load {
     }
 
     /// Starts to measure the longest time without an acknowledgement.
-    pub(crate) fn watch_silence(&self) {
-        self.pulse.forget();
+    pub(crate) fn reset_longest_gap(&self) {
+        self.gaps.reset();
     }
 
     /// The longest time without an acknowledgement, the current one included.
-    pub(crate) fn longest_silence(&self) -> Duration {
-        self.pulse.beat(micros_since(self.began));
-        Duration::from_micros(self.pulse.longest())
+    pub(crate) fn longest_gap(&self) -> Duration {
+        self.gaps.record_ack(micros_since(self.started));
+        Duration::from_micros(self.gaps.longest())
     }
 
     /// Ends the lanes. Returns the acknowledged messages in the order of queues and offsets.
-    pub(crate) async fn end(self) -> anyhow::Result<Vec<Acked>> {
-        self.is_over.store(true, Ordering::Relaxed);
+    pub(crate) async fn stop(self) -> anyhow::Result<Vec<AckedMessage>> {
+        self.is_stopped.store(true, Ordering::Relaxed);
         let mut all = Vec::new();
-        for lane in self.lanes {
-            all.append(&mut lane.await?);
+        for worker in self.workers {
+            all.append(&mut worker.await?);
         }
         self.client.stop().await;
         all.sort_unstable();
@@ -139,6 +139,6 @@ impl Load {
     }
 }
 
-fn micros_since(began: Instant) -> u64 {
-    began.elapsed().as_micros() as u64
+fn micros_since(started: Instant) -> u64 {
+    started.elapsed().as_micros() as u64
 }

@@ -4,9 +4,9 @@
 //! them hand over, one after the other. It measures what a client sees. At the end it reads the topic: whether every acknowledged message is
 //! there, and whether a send that the client repeated was stored twice.
 
-mod hanging;
+mod disk_hang;
 mod load;
-mod proof;
+mod verify;
 
 use std::time::{Duration, Instant};
 
@@ -16,20 +16,20 @@ use hdrhistogram::Histogram;
 use protocol::body::TopicConfig;
 use protocol::{perm, topic};
 
-use crate::cluster::{Cluster, ClusterOptions};
-use hanging::Hanging;
-use load::Load;
-use proof::Proof;
+use crate::cluster::{ClusterOptions, LocalCluster};
+use disk_hang::DiskHang;
+use load::BackgroundLoad;
+use verify::Verification;
 
 /// Sends that begin right after the leader is gone: the first of them that is acknowledged ends the gap.
 const PROBES: usize = 4;
 /// A failover that takes longer has failed.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long the silence around a hand-over is watched.
-const WATCHED: Duration = Duration::from_millis(350);
+const TRANSFER_WATCH_TIME: Duration = Duration::from_millis(350);
 
 /// A replica whose disk has hung does not receive the lead at once. Two of them would leave a leader no other choice.
-const WELL_AFTER: Duration = Duration::from_secs(2);
+const HEALTH_RECOVERY_DELAY: Duration = Duration::from_secs(2);
 
 /// What to do.
 #[derive(clap::Args, Clone, Debug)]
@@ -64,45 +64,50 @@ pub(crate) struct Options {
 
 /// Runs the benchmark and prints the results.
 pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&options.cluster).await?;
+    let mut cluster = LocalCluster::start(&options.cluster).await?;
     if let Some(seconds) = options.dedup_window {
-        make_topic(&cluster, seconds).await?;
+        create_topic(&cluster, seconds).await?;
     }
-    let load = Load::start(&cluster.namesrv, options.in_flight, options.size, options.dedup_window.is_some())
-        .await?;
+    let load = BackgroundLoad::start(
+        &cluster.namesrv,
+        options.in_flight,
+        options.size,
+        options.dedup_window.is_some(),
+    )
+    .await?;
     let between = Duration::from_millis(options.between_ms);
-    let (mut killed, mut handed) = (Histogram::<u64>::new(3)?, Histogram::<u64>::new(3)?);
+    let (mut killed, mut transfers) = (Histogram::<u64>::new(3)?, Histogram::<u64>::new(3)?);
     for _ in 0..options.hand_overs {
         tokio::time::sleep(between).await;
-        handed.record(hand_over(&cluster, &load).await?.as_micros() as u64)?;
+        transfers.record(measure_transfer(&cluster, &load).await?.as_micros() as u64)?;
     }
     let mut hung = Vec::new();
-    for (name, hanging) in [("syncs", Hanging::Syncs), ("writes", Hanging::Writes)] {
-        let (mut replaced, mut silent) = (Histogram::<u64>::new(3)?, Histogram::<u64>::new(3)?);
+    for (name, hang_kind) in [("syncs", DiskHang::Syncs), ("writes", DiskHang::Writes)] {
+        let (mut replaced, mut ack_gaps) = (Histogram::<u64>::new(3)?, Histogram::<u64>::new(3)?);
         for _ in 0..options.hanging_disks {
-            tokio::time::sleep(between.max(WELL_AFTER)).await;
-            let (until_replaced, silence) = hanging::hang(&cluster, hanging).await?;
+            tokio::time::sleep(between.max(HEALTH_RECOVERY_DELAY)).await;
+            let (until_replaced, longest_gap) = disk_hang::hang(&cluster, hang_kind).await?;
             replaced.record(until_replaced.as_micros() as u64)?;
-            silent.record(silence.as_micros() as u64)?;
+            ack_gaps.record(longest_gap.as_micros() as u64)?;
         }
         hung.extend([
             (format!("{name} hang, new leader"), replaced),
-            (format!("{name} hang, silence"), silent),
+            (format!("{name} hang, silence"), ack_gaps),
         ]);
     }
     for nth in 1..=options.kills {
         tokio::time::sleep(between).await;
-        load.until_acknowledged(options.messages * u64::from(nth) / u64::from(options.kills)).await?;
-        killed.record(kill(&mut cluster).await?.as_micros() as u64)?;
-        cluster.heal().await?;
+        load.await_acknowledged(options.messages * u64::from(nth) / u64::from(options.kills)).await?;
+        killed.record(measure_kill(&mut cluster).await?.as_micros() as u64)?;
+        cluster.restart_and_wait().await?;
     }
-    load.until_acknowledged(options.messages).await?;
-    let acked = load.end().await?;
+    load.await_acknowledged(options.messages).await?;
+    let acked = load.stop().await?;
     cluster.leader().await?;
-    let Proof { lost, stored_twice } = proof::read(&cluster, &acked).await?;
+    let Verification { lost, stored_twice } = verify::read(&cluster, &acked).await?;
     cluster.stop().await;
     print("kill to first ack", &killed);
-    print("hand-over, longest silence", &handed);
+    print("hand-over, longest silence", &transfers);
     hung.iter().filter(|(_, gaps)| !gaps.is_empty()).for_each(|(name, gaps)| print(name, gaps));
     println!("acknowledged {}  lost {lost}  stored twice {stored_twice}", acked.len());
     ensure!(lost == 0, "acknowledged messages are missing");
@@ -111,14 +116,14 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 /// Creates the topic with a dedup window, which a new group takes as soon as it has agreed on its version.
-async fn make_topic(cluster: &Cluster, seconds: u32) -> anyhow::Result<()> {
+async fn create_topic(cluster: &LocalCluster, seconds: u32) -> anyhow::Result<()> {
     let mut config = TopicConfig::new(load::TOPIC, 4, 4, perm::READ | perm::WRITE);
     config.attributes.insert(topic::DEDUP_WINDOW.to_owned(), seconds.to_string());
-    let (admin, end) = (Admin::new(cluster.client()), Instant::now() + WAIT_MAX);
+    let (admin, deadline) = (Admin::new(cluster.client()), Instant::now() + WAIT_MAX);
     loop {
         let leader = cluster.address(cluster.leader().await?)?;
         match admin.create_topic_at(&leader.to_string(), &config).await {
-            Err(_) if Instant::now() < end => tokio::time::sleep(Duration::from_millis(100)).await,
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(Duration::from_millis(100)).await,
             made => return Ok(made?),
         }
     }
@@ -137,22 +142,22 @@ fn print(name: &str, gaps: &Histogram<u64>) {
 }
 
 /// From SIGKILL to the first acknowledgement of a send that began after it.
-async fn kill(cluster: &mut Cluster) -> anyhow::Result<Duration> {
+async fn measure_kill(cluster: &mut LocalCluster) -> anyhow::Result<Duration> {
     let leader = cluster.leader().await?;
     let client = Client::start(ClientConfig::new(&cluster.namesrv))?;
     let producer = Producer::start(&client, ProducerConfig::new("FAILOVER_PROBE"))?;
     // Connected and with a route, as an application is when its leader dies.
     load::connect(&producer).await?;
-    let began = Instant::now();
+    let started = Instant::now();
     cluster.kill(leader)?;
     let (sender, mut acked) = tokio::sync::mpsc::channel(PROBES);
     let producer = std::sync::Arc::new(producer);
     for _ in 0..PROBES {
         let (producer, sender) = (producer.clone(), sender.clone());
         tokio::spawn(async move {
-            while began.elapsed() < WAIT_MAX {
+            while started.elapsed() < WAIT_MAX {
                 if producer.send(load::message("FAILOVER", u32::MAX, 0, 16)).await.is_ok() {
-                    let _ = sender.send(began.elapsed()).await;
+                    let _ = sender.send(started.elapsed()).await;
                     return;
                 }
             }
@@ -168,10 +173,10 @@ async fn kill(cluster: &mut Cluster) -> anyhow::Result<Duration> {
 }
 
 /// The longest time without an acknowledgement around a hand-over.
-async fn hand_over(cluster: &Cluster, load: &Load) -> anyhow::Result<Duration> {
+async fn measure_transfer(cluster: &LocalCluster, load: &BackgroundLoad) -> anyhow::Result<Duration> {
     let leader = cluster.leader().await?;
-    load.watch_silence();
-    cluster.hand_over(leader).await?;
-    tokio::time::sleep(WATCHED).await;
-    Ok(load.longest_silence())
+    load.reset_longest_gap();
+    cluster.transfer_leader(leader).await?;
+    tokio::time::sleep(TRANSFER_WATCH_TIME).await;
+    Ok(load.longest_gap())
 }

@@ -11,15 +11,15 @@ use grpc::messages::{
     SubscriptionEntry, TelemetryCommand, UserAgent, settings,
 };
 
-use super::Target;
-use super::connection::{Answer, Connection};
+use super::TargetOptions;
+use super::connection::{CallResponse, Connection};
 
 /// A client that the server knows.
-pub(super) type Client = Connection<Mark>;
+pub(super) type Client = Connection<CallTag>;
 
 /// What a call belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mark {
+pub(super) enum CallTag {
     /// The stream that is open for as long as the client lives.
     Telemetry,
     /// A round of calls, which was due so many microseconds after the load began.
@@ -27,14 +27,14 @@ pub(super) enum Mark {
 }
 
 /// Connects a producer of this topic.
-pub(super) async fn producer(target: &Target) -> anyhow::Result<Client> {
+pub(super) async fn producer(target: &TargetOptions) -> anyhow::Result<Client> {
     let publishing = Publishing { topics: vec![Resource::named(&target.topic)], ..Publishing::default() };
     connect(target, ClientType::Producer, settings::PubSub::Publishing(publishing)).await
 }
 
 /// Connects a consumer of this topic, and returns the queue that it receives from.
 pub(super) async fn consumer(
-    target: &Target,
+    target: &TargetOptions,
     group: &str,
     kind: ClientType,
 ) -> anyhow::Result<(Client, MessageQueue)> {
@@ -47,28 +47,33 @@ pub(super) async fn consumer(
     };
     let mut client = connect(target, kind, settings::PubSub::Subscription(subscription)).await?;
     let request = QueryAssignmentRequest { topic, group, endpoints: Some(endpoints(target.endpoint)) };
-    let answer: QueryAssignmentResponse = ask(&mut client, "QueryAssignment", &request).await?.only()?;
-    ensure!(is_ok(answer.status.as_ref()), "no queue: {:?}", answer.status);
-    let first = answer.assignments.into_iter().next().and_then(|assignment| assignment.message_queue);
+    let response: QueryAssignmentResponse =
+        call_and_wait(&mut client, "QueryAssignment", &request).await?.single_message()?;
+    ensure!(is_ok(response.status.as_ref()), "no queue: {:?}", response.status);
+    let first = response.assignments.into_iter().next().and_then(|assignment| assignment.message_queue);
     Ok((client, first.context("the consumer has no queue")?))
 }
 
 /// Makes a call of a client that has no other one under way, and waits for its answer.
-pub(super) async fn ask(
+pub(super) async fn call_and_wait(
     client: &mut Client,
     method: &'static str,
     request: &impl prost::Message,
-) -> anyhow::Result<Answer<Mark>> {
-    client.call(method, request, Mark::Due(0));
+) -> anyhow::Result<CallResponse<CallTag>> {
+    client.call(method, request, CallTag::Due(0));
     loop {
-        let answer = client.answer().await?;
-        if answer.mark != Mark::Telemetry {
-            return Ok(answer);
+        let response = client.wait_for_response().await?;
+        if response.tag != CallTag::Telemetry {
+            return Ok(response);
         }
     }
 }
 
-async fn connect(target: &Target, kind: ClientType, pub_sub: settings::PubSub) -> anyhow::Result<Client> {
+async fn connect(
+    target: &TargetOptions,
+    kind: ClientType,
+    pub_sub: settings::PubSub,
+) -> anyhow::Result<Client> {
     static CLIENTS: AtomicU32 = AtomicU32::new(0);
     let id = format!("mqload@{}@{}", std::process::id(), CLIENTS.fetch_add(1, Relaxed));
     let mut client = Client::open(target, &id).await?;
@@ -85,8 +90,8 @@ async fn connect(target: &Target, kind: ClientType, pub_sub: settings::PubSub) -
         ..Settings::default()
     };
     let first = TelemetryCommand { status: None, command: Some(Command::Settings(settings)) };
-    client.converse("Telemetry", &first, Mark::Telemetry);
-    client.answer().await?.only::<TelemetryCommand>()?;
+    client.open_stream("Telemetry", &first, CallTag::Telemetry);
+    client.wait_for_response().await?.single_message::<TelemetryCommand>()?;
     Ok(client)
 }
 

@@ -16,7 +16,7 @@ use net::{ReadHalf, WriteHalf};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::Target;
+use super::TargetOptions;
 use crate::load;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -44,10 +44,10 @@ const PADDED: u8 = 0x8;
 const INITIAL_WINDOW_SIZE: u16 = 4;
 const WINDOW_DEFAULT: i64 = 65_535;
 /// What the server may send before the client has read it.
-const OWN_WINDOW: u32 = 1 << 30;
+const RECEIVE_WINDOW: u32 = 1 << 30;
 
 /// The first index of the table of headers that the client fills. A load has so few that none is pushed out.
-const FIRST_OWN_INDEX: usize = 62;
+const FIRST_DYNAMIC_INDEX: usize = 62;
 
 /// The time that a user signs. Servers do not compare it with their clocks.
 const SIGNED_TIME: &str = "20260101T000000Z";
@@ -68,25 +68,25 @@ pub(super) struct Connection<M> {
     window: i64,
     call_window: i64,
     /// Bytes of answers that the server's window does not know as read.
-    taken: u32,
+    unacked_window_bytes: u32,
 }
 
 struct Call<M> {
-    mark: M,
+    tag: M,
     /// What waits for room in the windows.
     unsent: Bytes,
     window: i64,
     is_unary: bool,
-    answer: BytesMut,
+    response: BytesMut,
 }
 
 /// What the server said to a call.
-pub(super) struct Answer<M> {
-    pub(super) mark: M,
+pub(super) struct CallResponse<M> {
+    pub(super) tag: M,
     bytes: Bytes,
 }
 
-impl<M> Answer<M> {
+impl<M> CallResponse<M> {
     /// The next message; `None` at the end.
     pub(super) fn next<A: Message + Default>(&mut self) -> anyhow::Result<Option<A>> {
         let Some(&[_, length @ ..]) = self.bytes.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
@@ -96,19 +96,19 @@ impl<M> Answer<M> {
     }
 
     /// The message of an answer that has one.
-    pub(super) fn only<A: Message + Default>(&mut self) -> anyhow::Result<A> {
+    pub(super) fn single_message<A: Message + Default>(&mut self) -> anyhow::Result<A> {
         self.next()?.context("the server ended a call without an answer")
     }
 }
 
 impl<M: Copy> Connection<M> {
     /// Connects as the client with this id.
-    pub(super) async fn open(target: &Target, client_id: &str) -> anyhow::Result<Self> {
+    pub(super) async fn open(target: &TargetOptions, client_id: &str) -> anyhow::Result<Self> {
         let (reader, writer) = load::connect(target.endpoint, target.tls).await?.into_split();
         let mut out = BytesMut::from(PREFACE);
-        let setting = [&INITIAL_WINDOW_SIZE.to_be_bytes()[..], &OWN_WINDOW.to_be_bytes()].concat();
+        let setting = [&INITIAL_WINDOW_SIZE.to_be_bytes()[..], &RECEIVE_WINDOW.to_be_bytes()].concat();
         put_frame(&mut out, SETTINGS, 0, 0, &setting);
-        put_frame(&mut out, WINDOW_UPDATE, 0, 0, &OWN_WINDOW.to_be_bytes());
+        put_frame(&mut out, WINDOW_UPDATE, 0, 0, &RECEIVE_WINDOW.to_be_bytes());
         let authority = target.endpoint.to_string();
         let headers = [
             (":authority", authority.as_str()),
@@ -123,10 +123,10 @@ impl<M: Copy> Connection<M> {
         if let (Some(user), Some(secret)) = (&target.access_key, &target.secret_key) {
             let mac = SigningKey::new(secret).mac(SIGNED_TIME.as_bytes());
             let signature = HEXUPPER.encode(&mac);
-            let proof = format!(
+            let authorization = format!(
                 "MQv2-HMAC-SHA1 Credential={user}, SignedHeaders=x-mq-date-time, Signature={signature}"
             );
-            headers.extend([("authorization", proof), ("x-mq-date-time", SIGNED_TIME.to_owned())]);
+            headers.extend([("authorization", authorization), ("x-mq-date-time", SIGNED_TIME.to_owned())]);
         }
         Ok(Self {
             reader,
@@ -139,21 +139,21 @@ impl<M: Copy> Connection<M> {
             next_stream: 1,
             window: WINDOW_DEFAULT,
             call_window: WINDOW_DEFAULT,
-            taken: 0,
+            unacked_window_bytes: 0,
         })
     }
 
     /// Begins a call whose request is this message. Its answer comes when the server has ended it.
-    pub(super) fn call(&mut self, method: &'static str, request: &impl Message, mark: M) {
-        self.begin(method, request, mark, true);
+    pub(super) fn call(&mut self, method: &'static str, request: &impl Message, tag: M) {
+        self.start_call(method, request, tag, true);
     }
 
     /// Begins a call that stays open. Each part of what the server says is an answer.
-    pub(super) fn converse(&mut self, method: &'static str, first: &impl Message, mark: M) {
-        self.begin(method, first, mark, false);
+    pub(super) fn open_stream(&mut self, method: &'static str, first: &impl Message, tag: M) {
+        self.start_call(method, first, tag, false);
     }
 
-    fn begin(&mut self, method: &'static str, request: &impl Message, mark: M, is_unary: bool) {
+    fn start_call(&mut self, method: &'static str, request: &impl Message, tag: M, is_unary: bool) {
         let stream = self.next_stream;
         self.next_stream += 2;
         let block = self.header_block(method, stream, is_unary);
@@ -164,8 +164,13 @@ impl<M: Copy> Connection<M> {
         framed.put_u32(length as u32);
         // A vector takes all bytes.
         request.encode(&mut framed).unwrap_or_default();
-        let mut call =
-            Call { mark, unsent: framed.into(), window: self.call_window, is_unary, answer: BytesMut::new() };
+        let mut call = Call {
+            tag,
+            unsent: framed.into(),
+            window: self.call_window,
+            is_unary,
+            response: BytesMut::new(),
+        };
         call.send(stream, &mut self.window, &mut self.out);
         self.calls.insert(stream, call);
     }
@@ -186,7 +191,7 @@ impl<M: Copy> Connection<M> {
                 self.paths.push(method);
             }
             let newest = self.headers.len() + self.paths.len() - 1;
-            let indexed = |nth: usize| 0x80 | (FIRST_OWN_INDEX + newest - nth) as u8;
+            let indexed = |nth: usize| 0x80 | (FIRST_DYNAMIC_INDEX + newest - nth) as u8;
             match known {
                 None => put_literal(&mut block, true, ":path", &path()),
                 Some(0) => block.put_u8(indexed(0)),
@@ -215,10 +220,10 @@ impl<M: Copy> Connection<M> {
     }
 
     /// Writes and reads until there is an answer.
-    pub(super) async fn answer(&mut self) -> anyhow::Result<Answer<M>> {
+    pub(super) async fn wait_for_response(&mut self) -> anyhow::Result<CallResponse<M>> {
         loop {
-            if let Some(answer) = self.next_answer()? {
-                return Ok(answer);
+            if let Some(response) = self.next_response()? {
+                return Ok(response);
             }
             self.write().await?;
             self.read().await?;
@@ -226,7 +231,7 @@ impl<M: Copy> Connection<M> {
     }
 
     /// The next answer that was read.
-    pub(super) fn next_answer(&mut self) -> anyhow::Result<Option<Answer<M>>> {
+    pub(super) fn next_response(&mut self) -> anyhow::Result<Option<CallResponse<M>>> {
         while let Some(&[a, b, c, kind, flags, d, e, f, g]) = self.input.first_chunk::<FRAME_HEADER_BYTES>() {
             let length = u32::from_be_bytes([0, a, b, c]) as usize;
             if self.input.len() < FRAME_HEADER_BYTES + length {
@@ -235,42 +240,48 @@ impl<M: Copy> Connection<M> {
             self.input.advance(FRAME_HEADER_BYTES);
             let (stream, payload) = (u32::from_be_bytes([d & 0x7f, e, f, g]), self.input.split_to(length));
             if !matches!(kind, DATA | HEADERS) {
-                self.obey(kind, flags, stream, &payload)?;
-            } else if let Some(answer) = self.take_part(kind, flags, stream, payload)? {
-                return Ok(Some(answer));
+                self.on_control_frame(kind, flags, stream, &payload)?;
+            } else if let Some(response) = self.on_response_frame(kind, flags, stream, payload)? {
+                return Ok(Some(response));
             }
         }
         Ok(None)
     }
 
-    fn take_part(
+    fn on_response_frame(
         &mut self,
         kind: u8,
         flags: u8,
         stream: u32,
         payload: BytesMut,
-    ) -> anyhow::Result<Option<Answer<M>>> {
+    ) -> anyhow::Result<Option<CallResponse<M>>> {
         let call = self.calls.get_mut(&stream).context("an answer to a call that was not made")?;
         if kind == DATA {
             ensure!(flags & PADDED == 0, "the server pads its answers");
-            self.taken += payload.len() as u32;
-            if self.taken > OWN_WINDOW / 2 {
-                put_frame(&mut self.out, WINDOW_UPDATE, 0, 0, &std::mem::take(&mut self.taken).to_be_bytes());
+            self.unacked_window_bytes += payload.len() as u32;
+            if self.unacked_window_bytes > RECEIVE_WINDOW / 2 {
+                put_frame(
+                    &mut self.out,
+                    WINDOW_UPDATE,
+                    0,
+                    0,
+                    &std::mem::take(&mut self.unacked_window_bytes).to_be_bytes(),
+                );
             }
-            call.answer.unsplit(payload);
+            call.response.unsplit(payload);
         }
         let is_end = flags & END_STREAM != 0;
-        let is_answer = is_end || (kind == DATA && !call.is_unary);
-        let answer =
-            is_answer.then(|| Answer { mark: call.mark, bytes: std::mem::take(&mut call.answer).freeze() });
+        let is_response = is_end || (kind == DATA && !call.is_unary);
+        let response = is_response
+            .then(|| CallResponse { tag: call.tag, bytes: std::mem::take(&mut call.response).freeze() });
         if is_end {
             self.calls.remove(&stream);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Acts on a frame that is no part of an answer.
-    fn obey(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) -> anyhow::Result<()> {
+    fn on_control_frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) -> anyhow::Result<()> {
         let last_number = payload.last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
         match kind {
             SETTINGS if flags & ACK == 0 => {
@@ -304,10 +315,10 @@ impl<M: Copy> Connection<M> {
 impl<M> Call<M> {
     /// Writes as much of the request as the server takes.
     fn send(&mut self, stream: u32, connection_window: &mut i64, out: &mut BytesMut) {
-        while let Ok(room @ 1..) = usize::try_from(self.window.min(*connection_window))
+        while let Ok(capacity @ 1..) = usize::try_from(self.window.min(*connection_window))
             && !self.unsent.is_empty()
         {
-            let part = self.unsent.split_to(self.unsent.len().min(room).min(PAYLOAD_BYTES_MAX));
+            let part = self.unsent.split_to(self.unsent.len().min(capacity).min(PAYLOAD_BYTES_MAX));
             self.window -= part.len() as i64;
             *connection_window -= part.len() as i64;
             let flags = if self.is_unary && self.unsent.is_empty() { END_STREAM } else { 0 };
@@ -324,8 +335,8 @@ fn put_frame(out: &mut BytesMut, kind: u8, flags: u8, stream: u32, payload: &[u8
 }
 
 /// A header with its texts, which are shorter than 127 bytes. The server adds it to its table if it `is_kept`.
-fn put_literal(block: &mut Vec<u8>, is_kept: bool, name: &str, value: &str) {
-    block.put_u8(if is_kept { 0x40 } else { 0 });
+fn put_literal(block: &mut Vec<u8>, is_indexed: bool, name: &str, value: &str) {
+    block.put_u8(if is_indexed { 0x40 } else { 0 });
     for text in [name, value] {
         block.put_u8(text.len() as u8);
         block.put_slice(text.as_bytes());

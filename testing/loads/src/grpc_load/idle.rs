@@ -6,13 +6,13 @@ use bench::cpu;
 use grpc::messages::{ClientType, ReceiveMessageRequest, Resource};
 use tokio::task::JoinHandle;
 
-use super::Target;
+use super::TargetOptions;
 use super::client::{self, all_messages};
 
 /// Connects the consumers, and prints the memory and the CPU time that the server then has.
-pub(super) async fn run(target: &Target, group: &str) -> anyhow::Result<()> {
+pub(super) async fn run(target: &TargetOptions, group: &str) -> anyhow::Result<()> {
     let before = resident_kib(&target.pid)?;
-    let mut waiting = Vec::new();
+    let mut consumers = Vec::new();
     for _ in 0..target.connections {
         let (mut client, queue) = client::consumer(target, group, ClientType::PushConsumer).await?;
         let request = ReceiveMessageRequest {
@@ -24,9 +24,9 @@ pub(super) async fn run(target: &Target, group: &str) -> anyhow::Result<()> {
             long_polling_timeout: Some(grpc::messages::Duration::from_ms(30_000)),
             ..ReceiveMessageRequest::default()
         };
-        waiting.push(tokio::spawn(async move {
+        consumers.push(tokio::spawn(async move {
             // A wait that found nothing is repeated at once.
-            while client::ask(&mut client, "ReceiveMessage", &request).await.is_ok() {}
+            while client::call_and_wait(&mut client, "ReceiveMessage", &request).await.is_ok() {}
         }));
     }
     tokio::time::sleep(Duration::from_secs(target.warmup)).await;
@@ -35,7 +35,7 @@ pub(super) async fn run(target: &Target, group: &str) -> anyhow::Result<()> {
     let cpu = cpu::used(&target.pid)?.saturating_sub(cpu_before);
     let after = resident_kib(&target.pid)?;
     anyhow::ensure!(
-        !waiting.iter().any(JoinHandle::is_finished),
+        !consumers.iter().any(JoinHandle::is_finished),
         "the server closed connections of consumers"
     );
     println!(
@@ -46,7 +46,7 @@ pub(super) async fn run(target: &Target, group: &str) -> anyhow::Result<()> {
         after.saturating_sub(before) as f64 / target.connections.max(1) as f64,
         cpu.as_secs_f64() / target.seconds.max(1) as f64 * 100.0,
     );
-    waiting.iter().for_each(JoinHandle::abort);
+    consumers.iter().for_each(JoinHandle::abort);
     Ok(())
 }
 

@@ -11,17 +11,17 @@ mod send;
 
 use std::net::SocketAddr;
 
-use crate::load::Outcome;
+use crate::load::LoadResult;
 
 /// What the clients do.
 #[derive(clap::Subcommand, Clone, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum GrpcLoadKind {
     /// Producers send messages, one in each call.
     Send {
         #[command(flatten)]
-        target: Target,
+        target: TargetOptions,
         #[command(flatten)]
-        shape: send::Shape,
+        shape: send::MessageOptions,
         /// Sends in flight on each connection.
         #[arg(long, default_value_t = 16)]
         in_flight: usize,
@@ -29,7 +29,7 @@ pub(crate) enum Kind {
     /// Consumers receive the messages written by `send`, and acknowledge each in a separate call.
     Receive {
         #[command(flatten)]
-        target: Target,
+        target: TargetOptions,
         /// Consumer group.
         #[arg(long, default_value = "BENCH_C")]
         group: String,
@@ -40,7 +40,7 @@ pub(crate) enum Kind {
     /// Push consumers long-poll an idle topic. Prints the server's memory usage.
     Idle {
         #[command(flatten)]
-        target: Target,
+        target: TargetOptions,
         /// Consumer group.
         #[arg(long, default_value = "BENCH_C")]
         group: String,
@@ -49,7 +49,7 @@ pub(crate) enum Kind {
 
 /// The server, and for how long it is measured.
 #[derive(clap::Args, Clone, Debug)]
-pub(crate) struct Target {
+pub(crate) struct TargetOptions {
     /// Server address.
     #[arg(long)]
     endpoint: SocketAddr,
@@ -83,29 +83,29 @@ pub(crate) struct Target {
 }
 
 /// Runs the load and prints one line.
-pub(crate) async fn run(kind: &Kind) -> anyhow::Result<()> {
+pub(crate) async fn run(kind: &GrpcLoadKind) -> anyhow::Result<()> {
     match kind {
-        Kind::Send { target, shape, in_flight } => {
-            let outcome = send::run(target, shape, *in_flight).await?;
-            print("send", target, &outcome, "a send");
+        GrpcLoadKind::Send { target, shape, in_flight } => {
+            let result = send::run(target, shape, *in_flight).await?;
+            print("send", target, &result, "a send");
         }
-        Kind::Receive { target, group, batch } => {
-            let outcome = receive::run(target, group, *batch).await?;
-            print("receive", target, &outcome, "a round");
+        GrpcLoadKind::Receive { target, group, batch } => {
+            let result = receive::run(target, group, *batch).await?;
+            print("receive", target, &result, "a round");
         }
-        Kind::Idle { target, group } => idle::run(target, group).await?,
+        GrpcLoadKind::Idle { target, group } => idle::run(target, group).await?,
     }
     Ok(())
 }
 
-fn print(name: &str, target: &Target, outcome: &Outcome, unit: &str) {
+fn print(name: &str, target: &TargetOptions, result: &LoadResult, unit: &str) {
     println!(
         "grpc {name:<8} {:>3} connections  {:>9.0} msg/s  {:>9.0} msg/CPU-s  refused {}  {unit}: p50 {:>6} us  p99 {:>6} us",
         target.connections,
-        outcome.per_second(),
-        outcome.per_cpu_second(),
-        outcome.refused,
-        outcome.latency.value_at_quantile(0.50),
-        outcome.latency.value_at_quantile(0.99),
+        result.per_second(),
+        result.per_cpu_second(),
+        result.refused,
+        result.latency.value_at_quantile(0.50),
+        result.latency.value_at_quantile(0.99),
     );
 }

@@ -7,14 +7,14 @@ use grpc::messages::{
     ReceiveMessageRequest, ReceiveMessageResponse, Resource,
 };
 
-use super::Target;
-use super::client::{self, Client, Mark, all_messages, is_ok};
-use super::connection::Answer;
-use super::rounds::{self, Rounds};
-use crate::load::Outcome;
+use super::TargetOptions;
+use super::client::{self, CallTag, Client, all_messages, is_ok};
+use super::connection::CallResponse;
+use super::rounds::{self, RoundDriver};
+use crate::load::LoadResult;
 
 /// Consumes until the measurement ends. A latency is the time from a call to receive until the last of its messages is acknowledged.
-pub(super) async fn run(target: &Target, group: &str, batch: i32) -> anyhow::Result<Outcome> {
+pub(super) async fn run(target: &TargetOptions, group: &str, batch: i32) -> anyhow::Result<LoadResult> {
     let mut clients = Vec::new();
     for _ in 0..target.connections {
         let (client, queue) = client::consumer(target, group, ClientType::SimpleConsumer).await?;
@@ -31,7 +31,7 @@ pub(super) async fn run(target: &Target, group: &str, batch: i32) -> anyhow::Res
         };
         let acknowledge =
             AckMessageRequest { group, topic: Some(Resource::named(&target.topic)), entries: Vec::new() };
-        clients.push((client, Consumer { receive, acknowledge, open: 0, acknowledged: 0, refused: 0 }));
+        clients.push((client, Consumer { receive, acknowledge, in_flight: 0, acknowledged: 0, refused: 0 }));
     }
     rounds::run(target, clients, (1, batch.unsigned_abs())).await
 }
@@ -40,31 +40,31 @@ struct Consumer {
     receive: ReceiveMessageRequest,
     acknowledge: AckMessageRequest,
     /// The acknowledgements of this round: under way, served, and refused.
-    open: u64,
+    in_flight: u64,
     acknowledged: u64,
     refused: u64,
 }
 
-impl Rounds for Consumer {
-    fn begin(&mut self, client: &mut Client, mark: Mark) {
+impl RoundDriver for Consumer {
+    fn start_round(&mut self, client: &mut Client, tag: CallTag) {
         (self.acknowledged, self.refused) = (0, 0);
-        client.call("ReceiveMessage", &self.receive, mark);
+        client.call("ReceiveMessage", &self.receive, tag);
     }
 
-    fn answered(
+    fn on_response(
         &mut self,
         client: &mut Client,
-        mut answer: Answer<Mark>,
+        mut response: CallResponse<CallTag>,
     ) -> anyhow::Result<Option<(u64, u64)>> {
-        if self.open > 0 {
-            let is_served = is_ok(answer.only::<AckMessageResponse>()?.status.as_ref());
+        if self.in_flight > 0 {
+            let is_served = is_ok(response.single_message::<AckMessageResponse>()?.status.as_ref());
             self.acknowledged += u64::from(is_served);
             self.refused += u64::from(!is_served);
-            self.open -= 1;
+            self.in_flight -= 1;
         }
-        while let Some(piece) = answer.next::<ReceiveMessageResponse>()? {
-            match piece.content {
-                Some(Content::Message(message)) => self.acknowledge(client, *message, answer.mark),
+        while let Some(part) = response.next::<ReceiveMessageResponse>()? {
+            match part.content {
+                Some(Content::Message(message)) => self.acknowledge(client, *message, response.tag),
                 Some(Content::Status(status))
                     if !status.is_ok() && status.code != Code::MessageNotFound as i32 =>
                 {
@@ -73,17 +73,17 @@ impl Rounds for Consumer {
                 _ => {}
             }
         }
-        Ok((self.open == 0).then_some((self.acknowledged, self.refused)))
+        Ok((self.in_flight == 0).then_some((self.acknowledged, self.refused)))
     }
 }
 
 impl Consumer {
-    fn acknowledge(&mut self, client: &mut Client, message: Message, mark: Mark) {
+    fn acknowledge(&mut self, client: &mut Client, message: Message, tag: CallTag) {
         let system = message.system_properties.unwrap_or_default();
         let receipt_handle = system.receipt_handle.unwrap_or_default();
         self.acknowledge.entries =
             vec![AckMessageEntry { message_id: system.message_id, receipt_handle, lite_topic: None }];
-        client.call("AckMessage", &self.acknowledge, mark);
-        self.open += 1;
+        client.call("AckMessage", &self.acknowledge, tag);
+        self.in_flight += 1;
     }
 }

@@ -9,15 +9,15 @@ use grpc::messages::{
     SendMessageResponse, SystemProperties, Timestamp, TransactionResolution, TransactionSource,
 };
 
-use super::Target;
-use super::client::{self, Client, Mark, is_ok};
-use super::connection::Answer;
-use super::rounds::{self, Rounds};
-use crate::load::Outcome;
+use super::TargetOptions;
+use super::client::{self, CallTag, Client, is_ok};
+use super::connection::CallResponse;
+use super::rounds::{self, RoundDriver};
+use crate::load::LoadResult;
 
 /// The messages. The topic must be of their type.
 #[derive(clap::Args, Clone, Copy, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct MessageOptions {
     /// Message body in bytes.
     #[arg(long, default_value_t = 1024)]
     size: usize,
@@ -32,7 +32,7 @@ pub(crate) struct Shape {
     transactions: bool,
 }
 
-impl Shape {
+impl MessageOptions {
     fn message_type(&self) -> MessageType {
         match self {
             Self { message_groups: Some(_), .. } => MessageType::Fifo,
@@ -44,7 +44,11 @@ impl Shape {
 }
 
 /// Sends until the measurement ends.
-pub(super) async fn run(target: &Target, shape: &Shape, in_flight: usize) -> anyhow::Result<Outcome> {
+pub(super) async fn run(
+    target: &TargetOptions,
+    shape: &MessageOptions,
+    in_flight: usize,
+) -> anyhow::Result<LoadResult> {
     let body = Bytes::from(vec![b'x'; shape.size]);
     let now_ms = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
     let system = SystemProperties {
@@ -72,14 +76,14 @@ pub(super) async fn run(target: &Target, shape: &Shape, in_flight: usize) -> any
 
 struct Producer {
     request: SendMessageRequest,
-    shape: Shape,
+    shape: MessageOptions,
     /// The ids of its messages begin so. They have the 34 characters of Java's.
     prefix: String,
     sent: u64,
 }
 
-impl Rounds for Producer {
-    fn begin(&mut self, client: &mut Client, mark: Mark) {
+impl RoundDriver for Producer {
+    fn start_round(&mut self, client: &mut Client, tag: CallTag) {
         self.sent += 1;
         if let Some(system) = &mut self.request.messages[0].system_properties {
             system.message_id.clone_from(&self.prefix);
@@ -87,18 +91,18 @@ impl Rounds for Producer {
             write!(system.message_id, "{:016X}", self.sent).unwrap_or_default();
             system.message_group = self.shape.message_groups.map(|groups| (self.sent % groups).to_string());
         }
-        client.call("SendMessage", &self.request, mark);
+        client.call("SendMessage", &self.request, tag);
     }
 
-    fn answered(
+    fn on_response(
         &mut self,
         client: &mut Client,
-        mut answer: Answer<Mark>,
+        mut response: CallResponse<CallTag>,
     ) -> anyhow::Result<Option<(u64, u64)>> {
         // The response to a commit reads as that to a send without entries.
-        let mut response = answer.only::<SendMessageResponse>()?;
-        let is_stored = is_ok(response.status.as_ref());
-        if let Some(half) = response.entries.pop().filter(|_| is_stored && self.shape.transactions) {
+        let mut send_response = response.single_message::<SendMessageResponse>()?;
+        let is_stored = is_ok(send_response.status.as_ref());
+        if let Some(half) = send_response.entries.pop().filter(|_| is_stored && self.shape.transactions) {
             let commit = EndTransactionRequest {
                 topic: self.request.messages[0].topic.clone(),
                 message_id: half.message_id,
@@ -107,7 +111,7 @@ impl Rounds for Producer {
                 source: TransactionSource::Client as i32,
                 trace_context: String::new(),
             };
-            client.call("EndTransaction", &commit, answer.mark);
+            client.call("EndTransaction", &commit, response.tag);
             return Ok(None);
         }
         Ok(Some((u64::from(is_stored), u64::from(!is_stored))))

@@ -7,18 +7,18 @@ use anyhow::{Context, ensure};
 use protocol::body::{Body, LiteSubscription, LiteSubscriptionAction, LiteSubscriptionCtlRequestBody};
 use protocol::header::{AckMessageRequestHeader, PopLiteMessageRequestHeader, PopLiteMessageResponseHeader};
 use protocol::message::MessageView;
-use protocol::{RemotingCommand, RequestCode, ResponseCode, light, own_fields, properties};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, light_queue, properties, trireme_fields};
 
 use super::WAIT_MAX;
-use super::link::{Link, accepted};
-use super::sessions::{Sessions, marked, name_of};
+use super::link::{Link, ensure_success};
+use super::sessions::{LiteSessions, decode_trailer, lite_topic_name};
 
 /// The pause after a pop that brought nothing.
-const PAUSE: Duration = Duration::from_millis(5);
+const EMPTY_POP_BACKOFF: Duration = Duration::from_millis(5);
 
 /// One client.
 pub(super) struct Consumer<'a> {
-    sessions: &'a Sessions<'a>,
+    sessions: &'a LiteSessions<'a>,
     number: u32,
     id: String,
     /// The number of the next message in each of its sessions, at `session / clients`.
@@ -27,7 +27,7 @@ pub(super) struct Consumer<'a> {
 }
 
 impl<'a> Consumer<'a> {
-    pub(super) fn new(sessions: &'a Sessions<'a>, number: u32) -> Self {
+    pub(super) fn new(sessions: &'a LiteSessions<'a>, number: u32) -> Self {
         let own = (sessions.options.topics - number).div_ceil(sessions.clients);
         let id = format!("{}@{number}", sessions.group);
         Self { sessions, number, id, next: vec![0; own as usize], received: 0 }
@@ -40,19 +40,22 @@ impl<'a> Consumer<'a> {
 
     /// Subscribes to all its sessions in one request. Returns their number.
     pub(super) async fn subscribe(&self, broker: SocketAddr) -> anyhow::Result<u64> {
-        let Sessions { options, clients, parent, group, .. } = self.sessions;
+        let LiteSessions { options, clients, parent, group, .. } = self.sessions;
         let subscription = LiteSubscription {
             action: LiteSubscriptionAction::CompleteAdd,
             client_id: self.id.clone(),
             group: group.clone(),
-            lite_topic_set: (self.number..options.topics).step_by(*clients as usize).map(name_of).collect(),
+            lite_topic_set: (self.number..options.topics)
+                .step_by(*clients as usize)
+                .map(lite_topic_name)
+                .collect(),
             topic: parent.clone(),
             ..LiteSubscription::default()
         };
         let body = LiteSubscriptionCtlRequestBody { subscription_set: vec![subscription] };
         let mut link = Link::open(broker).await?;
         link.push(&RemotingCommand::request(RequestCode::LiteSubscriptionCtl).with_body(body.encode()));
-        accepted("a subscription", &link.answer().await?)?;
+        ensure_success("a subscription", &link.next_response().await?)?;
         Ok(self.next.len() as u64)
     }
 
@@ -61,7 +64,7 @@ impl<'a> Consumer<'a> {
         let (mut link, before) = (Link::open(broker).await?, self.received);
         while self.received < self.next.len() as u64 * u64::from(each) {
             let delivery = self
-                .pop(&mut link, |answer| answer.response_code() == Some(ResponseCode::PollingTimeout))
+                .pop(&mut link, |response| response.response_code() == Some(ResponseCode::PollingTimeout))
                 .await?;
             self.acknowledge(&mut link, &delivery).await?;
         }
@@ -72,10 +75,10 @@ impl<'a> Consumer<'a> {
     pub(super) async fn resume(&mut self, replica: SocketAddr) -> anyhow::Result<Instant> {
         let mut link = Link::open(replica).await?;
         let delivery =
-            self.pop(&mut link, |answer| answer.response_code() != Some(ResponseCode::Success)).await?;
-        let came = Instant::now();
+            self.pop(&mut link, |response| response.response_code() != Some(ResponseCode::Success)).await?;
+        let received_at = Instant::now();
         self.acknowledge(&mut link, &delivery).await?;
-        Ok(came)
+        Ok(received_at)
     }
 
     /// The next delivery. A repeated pop keeps its attempt ID, so that it gets a delivery whose answer was lost.
@@ -84,7 +87,7 @@ impl<'a> Consumer<'a> {
         link: &mut Link,
         is_repeated: impl Fn(&RemotingCommand) -> bool,
     ) -> anyhow::Result<RemotingCommand> {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             let header = PopLiteMessageRequestHeader {
                 client_id: self.id.as_str().into(),
@@ -98,21 +101,21 @@ impl<'a> Consumer<'a> {
                 ..PopLiteMessageRequestHeader::default()
             };
             link.push(&RemotingCommand::request_with(RequestCode::PopLiteMessage, &header));
-            let answer = link.answer().await?;
-            if !is_repeated(&answer) || began.elapsed() > WAIT_MAX {
-                let waiting = || {
+            let response = link.next_response().await?;
+            if !is_repeated(&response) || started.elapsed() > WAIT_MAX {
+                let describe_wait = || {
                     format!(
                         "{} has {} messages, and waited {:.1?} for more",
                         self.id,
                         self.received,
-                        began.elapsed()
+                        started.elapsed()
                     )
                 };
-                accepted("a pop", &answer).with_context(waiting)?;
-                ensure!(!answer.body.is_empty(), "a pop succeeded without a message");
-                return Ok(answer);
+                ensure_success("a pop", &response).with_context(describe_wait)?;
+                ensure!(!response.body.is_empty(), "a pop succeeded without a message");
+                return Ok(response);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(EMPTY_POP_BACKOFF).await;
         }
     }
 
@@ -130,15 +133,15 @@ impl<'a> Consumer<'a> {
             };
             link.push(
                 &RemotingCommand::request_with(RequestCode::AckMessage, &header)
-                    .with_ext(light::LITE_TOPIC_FIELD, &name),
+                    .with_ext(light_queue::LITE_TOPIC_FIELD, &name),
             );
             count += 1;
         }
         for _ in 0..count {
-            let answer = link.answer().await?;
-            accepted("an acknowledgement", &answer)?;
+            let response = link.next_response().await?;
+            ensure_success("an acknowledgement", &response)?;
             ensure!(
-                !answer.ext_fields.contains(own_fields::WITHOUT_EFFECT),
+                !response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT),
                 "an acknowledgement of {} had no effect",
                 self.id
             );
@@ -149,8 +152,8 @@ impl<'a> Consumer<'a> {
 
     /// Fails unless the message is the next one of a session of this client. Returns its lite topic and its offset there.
     fn check(&mut self, message: &MessageView<'_>) -> anyhow::Result<(String, u32)> {
-        let (session, number) = marked(message.body).context("a message has lost its body")?;
-        let (name, clients) = (name_of(session), self.sessions.clients);
+        let (session, number) = decode_trailer(message.body).context("a message has lost its body")?;
+        let (name, clients) = (lite_topic_name(session), self.sessions.clients);
         let next =
             self.next.get_mut((session / clients) as usize).filter(|_| session % clients == self.number);
         let next = next.with_context(|| {

@@ -10,28 +10,28 @@ use bench::cpu;
 use crate::load::per_cpu_second;
 
 /// The brokers are idle when each has used at most a tenth of such a time.
-const GLANCE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Brokers that have other work never are.
-const GLANCES_MAX: u32 = 25;
+const POLLS_MAX: u32 = 25;
 
 /// What so many messages or names have cost.
 #[derive(Debug, Default)]
-pub(super) struct Cost {
+pub(super) struct PhaseCost {
     count: u64,
     elapsed: Duration,
     cpu: Duration,
 }
 
-impl Cost {
+impl PhaseCost {
     /// Measures work that returns a count for each of its connections.
-    pub(super) async fn of(
+    pub(super) async fn measure(
         pids: &[u32],
         work: impl Future<Output = anyhow::Result<Vec<u64>>>,
     ) -> anyhow::Result<Self> {
-        let (before, began) = (cpu::used(pids)?, Instant::now());
+        let (before, started) = (cpu::used(pids)?, Instant::now());
         let count = work.await?.iter().sum();
-        let elapsed = began.elapsed();
-        until_idle(pids).await?;
+        let elapsed = started.elapsed();
+        wait_until_idle(pids).await?;
         Ok(Self { count, elapsed, cpu: cpu::used(pids)?.saturating_sub(before) })
     }
 
@@ -60,7 +60,7 @@ impl Cost {
     }
 }
 
-impl AddAssign for Cost {
+impl AddAssign for PhaseCost {
     fn add_assign(&mut self, other: Self) {
         self.count += other.count;
         self.elapsed += other.elapsed;
@@ -69,10 +69,11 @@ impl AddAssign for Cost {
 }
 
 /// Waits until these processes have done what they had put off.
-pub(super) async fn until_idle(pids: &[u32]) -> anyhow::Result<()> {
-    for _ in 0..GLANCES_MAX {
+pub(super) async fn wait_until_idle(pids: &[u32]) -> anyhow::Result<()> {
+    for _ in 0..POLLS_MAX {
         let now = Instant::now();
-        if cpu::used_between(pids, now, now + GLANCE).await? <= GLANCE / 10 * pids.len() as u32 {
+        if cpu::used_between(pids, now, now + POLL_INTERVAL).await? <= POLL_INTERVAL / 10 * pids.len() as u32
+        {
             break;
         }
     }

@@ -47,10 +47,10 @@ impl Link {
     }
 
     /// The next answer.
-    pub(super) async fn answer(&mut self) -> anyhow::Result<RemotingCommand> {
+    pub(super) async fn next_response(&mut self) -> anyhow::Result<RemotingCommand> {
         loop {
-            if let Some(answer) = frame::decode(&mut self.input)? {
-                return Ok(answer);
+            if let Some(response) = frame::decode(&mut self.input)? {
+                return Ok(response);
             }
             self.exchange().await?;
         }
@@ -58,12 +58,12 @@ impl Link {
 }
 
 /// Fails if the answer is a refusal.
-pub(super) fn accepted(request: &str, answer: &RemotingCommand) -> anyhow::Result<()> {
-    let remark = answer.remark.as_deref().unwrap_or_default();
+pub(super) fn ensure_success(request: &str, response: &RemotingCommand) -> anyhow::Result<()> {
+    let remark = response.remark.as_deref().unwrap_or_default();
     ensure!(
-        answer.response_code() == Some(ResponseCode::Success),
+        response.response_code() == Some(ResponseCode::Success),
         "{request} was refused with code {}: {remark}",
-        answer.code
+        response.code
     );
     Ok(())
 }

@@ -17,16 +17,16 @@ use bench::cpu;
 use clap::value_parser;
 use futures_util::future::try_join_all;
 
-use crate::cluster::{Cluster, ClusterOptions, REPLICAS};
+use crate::cluster::{ClusterOptions, LocalCluster, REPLICAS};
 use consumer::Consumer;
-use cost::Cost;
-use producers::{Target, send};
-use sessions::Sessions;
+use cost::PhaseCost;
+use producers::{TopicKind, send};
+use sessions::LiteSessions;
 
 /// The run fails if it makes no progress for so long.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How often lite topics and the ordinary topic take turns, so that both see the same machine.
-const TURNS: u32 = 4;
+const ALTERNATIONS: u32 = 4;
 /// The consumers never repeat their subscriptions, so these must outlast the run.
 const KEYS: &[(&str, &str)] = &[
     ("enableLmq", "true"),
@@ -69,16 +69,16 @@ pub(crate) struct Options {
 
 /// Runs the benchmark, and prints a line after each phase.
 pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
-    let sessions = Sessions::new(options);
+    let sessions = LiteSessions::new(options);
     let mut consumers: Vec<_> =
         (0..sessions.clients).map(|number| Consumer::new(&sessions, number)).collect();
     if let Some(broker) = options.broker {
-        until_backlog(&sessions, &mut consumers, broker, &options.pid).await?;
+        build_backlog(&sessions, &mut consumers, broker, &options.pid).await?;
         receive("receive backlog", &mut consumers, 1 + options.backlog, broker, &options.pid).await?;
     } else {
-        let mut cluster = Cluster::start_with(&options.cluster, KEYS).await?;
+        let mut cluster = LocalCluster::start_with(&options.cluster, KEYS).await?;
         let leader = cluster.address(cluster.leader().await?)?;
-        until_backlog(&sessions, &mut consumers, leader, &cluster.pids()).await?;
+        build_backlog(&sessions, &mut consumers, leader, &cluster.pids()).await?;
         let follower = (cluster.leader().await? + 1) % REPLICAS;
         replicas::restart("follower", &mut cluster, follower, &sessions).await?;
         let leader = cluster.leader().await?;
@@ -96,8 +96,8 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 /// Creates the lite topics, consumes their first messages, and leaves a backlog in each.
-async fn until_backlog(
-    sessions: &Sessions<'_>,
+async fn build_backlog(
+    sessions: &LiteSessions<'_>,
     consumers: &mut [Consumer<'_>],
     broker: SocketAddr,
     pids: &[u32],
@@ -105,17 +105,21 @@ async fn until_backlog(
     let Options { topics, backlog, .. } = *sessions.options;
     sessions.create(broker).await?;
     print_memory("at the start", pids)?;
-    Cost::of(pids, send(sessions, broker, Target::Lite, 0, 0..topics)).await?.print("first sends");
+    PhaseCost::measure(pids, send(sessions, broker, TopicKind::Lite, 0, 0..topics))
+        .await?
+        .print("first sends");
     let subscribing = try_join_all(consumers.iter().map(|consumer| consumer.subscribe(broker)));
-    Cost::of(pids, subscribing).await?.print("subscribe");
+    PhaseCost::measure(pids, subscribing).await?.print("subscribe");
     receive("receive", consumers, 1, broker, pids).await?;
 
-    let (mut lite, mut ordinary) = (Cost::default(), Cost::default());
+    let (mut lite, mut ordinary) = (PhaseCost::default(), PhaseCost::default());
     for number in 1..=backlog {
-        for turn in 0..TURNS {
-            let part = topics * turn / TURNS..topics * (turn + 1) / TURNS;
-            lite += Cost::of(pids, send(sessions, broker, Target::Lite, number, part.clone())).await?;
-            ordinary += Cost::of(pids, send(sessions, broker, Target::Ordinary, number, part)).await?;
+        for turn in 0..ALTERNATIONS {
+            let part = topics * turn / ALTERNATIONS..topics * (turn + 1) / ALTERNATIONS;
+            lite += PhaseCost::measure(pids, send(sessions, broker, TopicKind::Lite, number, part.clone()))
+                .await?;
+            ordinary +=
+                PhaseCost::measure(pids, send(sessions, broker, TopicKind::Ordinary, number, part)).await?;
         }
     }
     lite.print("later sends");
@@ -133,7 +137,7 @@ async fn receive(
     pids: &[u32],
 ) -> anyhow::Result<()> {
     let receiving = try_join_all(consumers.iter_mut().map(|consumer| consumer.receive(broker, each)));
-    Cost::of(pids, receiving).await?.print(name);
+    PhaseCost::measure(pids, receiving).await?.print(name);
     print_memory("subscribed and consumed", pids)
 }
 

@@ -7,25 +7,25 @@ use bench::frames::take_reply;
 use futures_util::future::try_join_all;
 use protocol::properties;
 
-use super::link::{Link, accepted};
-use super::sessions::{NAME_BYTES, Sessions, mark, name_of};
-use crate::template::Template;
+use super::link::{Link, ensure_success};
+use super::sessions::{LiteSessions, NAME_BYTES, encode_trailer, lite_topic_name};
+use crate::template::SendTemplate;
 
 /// A prime above any number of sessions: steps of this size reach each session once.
 const STEP: u64 = 2_654_435_761;
 
 /// Where the messages go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Target {
+pub(super) enum TopicKind {
     Lite,
     Ordinary,
 }
 
 /// Sends the message with this number for a part of the sessions. Returns how many each connection has sent.
 pub(super) async fn send(
-    sessions: &Sessions<'_>,
+    sessions: &LiteSessions<'_>,
     broker: SocketAddr,
-    target: Target,
+    target: TopicKind,
     number: u32,
     part: Range<u32>,
 ) -> anyhow::Result<Vec<u64>> {
@@ -33,28 +33,28 @@ pub(super) async fn send(
     // Later messages do not come in the order in which the lite topics were created, which would favour the processor's caches.
     let step = if number == 0 { 1 } else { STEP };
     let session = move |nth: u32| (u64::from(nth) * step % u64::from(options.topics)) as u32;
-    let lanes = (0..options.connections).map(|first| {
+    let workers = (0..options.connections).map(|first| {
         let own = (part.start + first..part.end).step_by(options.connections as usize).map(session);
-        lane(sessions, broker, target, number, own)
+        run_worker(sessions, broker, target, number, own)
     });
-    try_join_all(lanes).await
+    try_join_all(workers).await
 }
 
-async fn lane(
-    sessions: &Sessions<'_>,
+async fn run_worker(
+    sessions: &LiteSessions<'_>,
     broker: SocketAddr,
-    target: Target,
+    target: TopicKind,
     number: u32,
     mut own: impl Iterator<Item = u32>,
 ) -> anyhow::Result<u64> {
     let (blank, mut more) = ("_".repeat(NAME_BYTES), String::new());
-    let topic = if target == Target::Lite {
+    let topic = if target == TopicKind::Lite {
         properties::append(&mut more, properties::LITE_TOPIC, &blank);
         &sessions.parent
     } else {
         &sessions.ordinary
     };
-    let mut template = Template::send_with(topic, sessions.options.size as usize, false, &more);
+    let mut template = SendTemplate::send_with(topic, sessions.options.size as usize, false, &more);
     let name_at = template.position_of(&blank);
     let mut link = Link::open(broker).await?;
     let (mut sent, mut stored) = (0u32, 0u32);
@@ -64,9 +64,10 @@ async fn lane(
             template.stamp(sent, session as usize, &mut link.out);
             let request = &mut link.out[start..];
             if let Some(at) = name_at {
-                request[at..at + NAME_BYTES].copy_from_slice(name_of(session).as_bytes());
+                request[at..at + NAME_BYTES].copy_from_slice(lite_topic_name(session).as_bytes());
             }
-            *request.last_chunk_mut().expect("a body has room for its mark") = mark(session, number);
+            *request.last_chunk_mut().expect("a body has room for its mark") =
+                encode_trailer(session, number);
             sent += 1;
         }
         if stored == sent {
@@ -74,7 +75,7 @@ async fn lane(
         }
         link.exchange().await?;
         while let Some(reply) = take_reply(&mut link.input, |_| false)? {
-            reply.refusal.map_or(Ok(()), |refusal| accepted("a send", &refusal))?;
+            reply.refusal.map_or(Ok(()), |refusal| ensure_success("a send", &refusal))?;
             stored += 1;
         }
     }

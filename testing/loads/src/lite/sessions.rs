@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use client::{Admin, Client, ClientConfig, SubscriptionGroupConfig, TopicConfig};
-use protocol::{light, perm, topic};
+use protocol::{light_queue, perm, topic};
 
 use super::Options;
 
@@ -12,7 +12,7 @@ use super::Options;
 pub(super) const NAME_BYTES: usize = 16;
 
 /// The sessions are numbered from 0. The client with the number `session % clients` subscribes to a session.
-pub(super) struct Sessions<'a> {
+pub(super) struct LiteSessions<'a> {
     pub(super) options: &'a Options,
     pub(super) clients: u32,
     pub(super) parent: String,
@@ -20,7 +20,7 @@ pub(super) struct Sessions<'a> {
     pub(super) group: String,
 }
 
-impl<'a> Sessions<'a> {
+impl<'a> LiteSessions<'a> {
     pub(super) fn new(options: &'a Options) -> Self {
         let run = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u32;
         let [parent, ordinary, group] =
@@ -39,7 +39,7 @@ impl<'a> Sessions<'a> {
             admin.create_topic_at(&address, &config).await?;
         }
         let mut config = SubscriptionGroupConfig::new(&self.group);
-        config.attributes.insert(format!("+{}", light::BIND_TOPIC), self.parent.clone());
+        config.attributes.insert(format!("+{}", light_queue::BIND_TOPIC), self.parent.clone());
         // By default RocketMQ keeps the news of 400 names for a client, and finds the others in a scan every 10 s.
         config.attributes.insert("+lite.sub.client.max.event.cnt".to_owned(), "4000".to_owned());
         admin.create_group_at(&address, &config).await?;
@@ -49,17 +49,17 @@ impl<'a> Sessions<'a> {
 }
 
 /// The lite topic of a session. Names look random, as session IDs do, and differ because the factor is odd.
-pub(super) fn name_of(session: u32) -> String {
+pub(super) fn lite_topic_name(session: u32) -> String {
     format!("{:0NAME_BYTES$x}", u64::from(session).wrapping_mul(0x9E37_79B9_7F4A_7C15))
 }
 
 /// The end of a message's body: its session, and its number there.
-pub(super) fn mark(session: u32, number: u32) -> [u8; 8] {
+pub(super) fn encode_trailer(session: u32, number: u32) -> [u8; 8] {
     ((u64::from(session) << 32) | u64::from(number)).to_be_bytes()
 }
 
-/// Reads a [`mark`].
-pub(super) fn marked(body: &[u8]) -> Option<(u32, u32)> {
+/// Reads a [`encode_trailer`].
+pub(super) fn decode_trailer(body: &[u8]) -> Option<(u32, u32)> {
     let both = u64::from_be_bytes(*body.last_chunk()?);
     Some(((both >> 32) as u32, both as u32))
 }

@@ -2,7 +2,7 @@
 
 /// The machines that a fault strikes, by their role at that moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Target {
+pub enum FaultTarget {
     /// The current leader or master.
     Leader,
     /// A broker that is neither.
@@ -19,7 +19,7 @@ pub enum Target {
 
 /// What happens at a step of an upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Blow {
+pub enum UploadFault {
     /// The broker that makes the request is killed.
     Kill,
     /// Its machine loses its power.
@@ -38,21 +38,21 @@ pub enum Blow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// The process is killed, and started again later.
-    Kill(Target),
+    Kill(FaultTarget),
     /// The process is killed in the middle of its changes to the disk.
-    KillMidway(Target),
+    KillMidway(FaultTarget),
     /// The process gets the signal to stop, and is killed while it stops.
-    KillInStop(Target),
+    KillInStop(FaultTarget),
     /// The process is started again, killed while it starts, and started once more.
-    KillInStart(Target),
+    KillInStart(FaultTarget),
     /// The machine loses its power: some of the unsynced bytes are lost, and some writes are torn.
-    PowerCut(Target),
+    PowerCut(FaultTarget),
     /// The process gets the signal to stop, and is started again later.
-    Stop(Target),
+    Stop(FaultTarget),
     /// The process stands still.
-    Pause(Target),
+    Pause(FaultTarget),
     /// The machine swaps: its process stands still again and again, and its disk is slow.
-    Swapping(Target),
+    Swapping(FaultTarget),
     /// The machines are split into random parts that cannot reach each other.
     Partition,
     /// The leader is cut off from all other brokers.
@@ -68,9 +68,9 @@ pub enum Fault {
     /// All links are slow.
     SlowLinks,
     /// The links of one broker are slow.
-    SlowMachine(Target),
+    SlowMachine(FaultTarget),
     /// Each step of the broker's background work is slow, syncs included.
-    SlowDisk(Target),
+    SlowDisk(FaultTarget),
     /// The syncs of any subset of the replicas take up to two election timeouts, votes included.
     SlowSyncs,
     /// The leader serves no connection on its client port, and its log runs on.
@@ -78,11 +78,11 @@ pub enum Fault {
     /// Producers offer a multiple of what slow disks take.
     Overload,
     /// The disk hangs.
-    HangingDisk(Target),
+    HangingDisk(FaultTarget),
     /// A sync fails.
-    FailedSync(Target),
+    FailedSync(FaultTarget),
     /// The disk is full.
-    FullDisk(Target),
+    FullDisk(FaultTarget),
     /// A part of a follower's log cannot be read any more.
     Unreadable,
     /// A bit of a follower's log is flipped while the follower is down.
@@ -100,10 +100,10 @@ pub enum Fault {
     /// One machine boots with a clock that is minutes, hours or days ahead or behind, and is asked to lead.
     WrongClock,
     /// The commit log or the root directory is missing for one start.
-    Unmounted(Target),
+    Unmounted(FaultTarget),
     /// The process is killed, and files or directories of its consume queues, its key index, its light queues or its
     /// cache of object indexes are removed.
-    QueueFilesLost(Target),
+    QueueFilesLost(FaultTarget),
     /// A follower is killed, and starts with tables that are older than its consume queues.
     StaleTables,
     /// The same across the end of a segment. That follower then leads, and the other one needs its snapshot.
@@ -111,11 +111,11 @@ pub enum Fault {
     /// A follower runs with other keys than its leader, among them lower limits.
     OtherKeys,
     /// The wall clock jumps, forwards or back.
-    ClockJump(Target),
+    ClockJump(FaultTarget),
     /// The wall clock runs too fast or too slowly, until it is corrected.
-    ClockDrift(Target),
+    ClockDrift(FaultTarget),
     /// An operator changes the configuration of a running broker.
-    Reconfigure(Target),
+    Reconfigure(FaultTarget),
     /// The leader hands over to another replica.
     Transfer,
     /// An operator takes a replica out of the group, and lets it join again with an empty disk.
@@ -135,7 +135,7 @@ pub enum Fault {
     /// Each request to the bucket takes up to five seconds.
     SlowBucket,
     /// A fault strikes just before or after a request of an upload or a deletion.
-    AtUpload(Blow),
+    AtUpload(UploadFault),
 }
 
 impl Fault {
@@ -150,34 +150,34 @@ impl Fault {
                 | Self::FlippedBit
                 | Self::DamagedLogs
                 | Self::DamagedEnd
-                | Self::AtUpload(Blow::PowerCut)
+                | Self::AtUpload(UploadFault::PowerCut)
         )
     }
 
     /// The faults of a run. One that is listed twice is twice as likely.
     pub(super) const ALL: &[Self] = &[
-        Self::Kill(Target::Leader),
-        Self::Kill(Target::Any),
-        Self::Kill(Target::Majority),
-        Self::Kill(Target::All),
-        Self::Kill(Target::NameServer),
-        Self::KillMidway(Target::Leader),
-        Self::KillMidway(Target::Any),
-        Self::KillMidway(Target::All),
-        Self::KillInStop(Target::Leader),
-        Self::KillInStop(Target::Any),
-        Self::KillInStart(Target::Any),
-        Self::KillInStart(Target::All),
-        Self::PowerCut(Target::Leader),
-        Self::PowerCut(Target::Any),
-        Self::PowerCut(Target::Majority),
-        Self::PowerCut(Target::All),
-        Self::Stop(Target::Leader),
-        Self::Stop(Target::Any),
-        Self::Stop(Target::All),
-        Self::Pause(Target::Leader),
-        Self::Pause(Target::Any),
-        Self::Pause(Target::Majority),
+        Self::Kill(FaultTarget::Leader),
+        Self::Kill(FaultTarget::Any),
+        Self::Kill(FaultTarget::Majority),
+        Self::Kill(FaultTarget::All),
+        Self::Kill(FaultTarget::NameServer),
+        Self::KillMidway(FaultTarget::Leader),
+        Self::KillMidway(FaultTarget::Any),
+        Self::KillMidway(FaultTarget::All),
+        Self::KillInStop(FaultTarget::Leader),
+        Self::KillInStop(FaultTarget::Any),
+        Self::KillInStart(FaultTarget::Any),
+        Self::KillInStart(FaultTarget::All),
+        Self::PowerCut(FaultTarget::Leader),
+        Self::PowerCut(FaultTarget::Any),
+        Self::PowerCut(FaultTarget::Majority),
+        Self::PowerCut(FaultTarget::All),
+        Self::Stop(FaultTarget::Leader),
+        Self::Stop(FaultTarget::Any),
+        Self::Stop(FaultTarget::All),
+        Self::Pause(FaultTarget::Leader),
+        Self::Pause(FaultTarget::Any),
+        Self::Pause(FaultTarget::Majority),
         Self::Partition,
         Self::Partition,
         Self::LeaderAlone,
@@ -186,23 +186,23 @@ impl Fault {
         Self::LeaderElected,
         Self::ElectorsPowerCut,
         Self::SlowLinks,
-        Self::SlowMachine(Target::Leader),
-        Self::SlowDisk(Target::Any),
-        Self::SlowDisk(Target::Leader),
-        Self::HangingDisk(Target::Leader),
-        Self::HangingDisk(Target::Any),
-        Self::FailedSync(Target::Leader),
-        Self::FailedSync(Target::Follower),
-        Self::FullDisk(Target::Leader),
-        Self::FullDisk(Target::Any),
+        Self::SlowMachine(FaultTarget::Leader),
+        Self::SlowDisk(FaultTarget::Any),
+        Self::SlowDisk(FaultTarget::Leader),
+        Self::HangingDisk(FaultTarget::Leader),
+        Self::HangingDisk(FaultTarget::Any),
+        Self::FailedSync(FaultTarget::Leader),
+        Self::FailedSync(FaultTarget::Follower),
+        Self::FullDisk(FaultTarget::Leader),
+        Self::FullDisk(FaultTarget::Any),
         Self::Unreadable,
         Self::FlippedBit,
-        Self::ClockJump(Target::Leader),
-        Self::ClockJump(Target::All),
-        Self::ClockDrift(Target::Any),
-        Self::Reconfigure(Target::All),
+        Self::ClockJump(FaultTarget::Leader),
+        Self::ClockJump(FaultTarget::All),
+        Self::ClockDrift(FaultTarget::Any),
+        Self::Reconfigure(FaultTarget::All),
         Self::Transfer,
-        Self::Swapping(Target::Leader),
+        Self::Swapping(FaultTarget::Leader),
         Self::Replace,
         Self::Purge,
         Self::Purge,
@@ -212,15 +212,15 @@ impl Fault {
 
     /// The faults before only a majority is healed: any majority still has every acknowledged entry, and knows it. A power cut of a
     /// slow disk can leave a sound entry behind a torn one, which looks like damage (docs/guarantees.md).
-    pub(super) const IN_STORM: &[Self] = &[
-        Self::Kill(Target::Leader),
-        Self::Kill(Target::Majority),
-        Self::KillMidway(Target::All),
-        Self::KillInStart(Target::Any),
-        Self::KillInStop(Target::Leader),
-        Self::PowerCut(Target::Any),
-        Self::PowerCut(Target::All),
-        Self::Pause(Target::Any),
+    pub(super) const STORM_FAULTS: &[Self] = &[
+        Self::Kill(FaultTarget::Leader),
+        Self::Kill(FaultTarget::Majority),
+        Self::KillMidway(FaultTarget::All),
+        Self::KillInStart(FaultTarget::Any),
+        Self::KillInStop(FaultTarget::Leader),
+        Self::PowerCut(FaultTarget::Any),
+        Self::PowerCut(FaultTarget::All),
+        Self::Pause(FaultTarget::Any),
         Self::Partition,
         Self::OneWay,
         Self::LeaderHalfDeaf,
@@ -230,20 +230,20 @@ impl Fault {
     ];
 
     /// The faults while a group forms: they leave the data of its first replica alone.
-    pub(super) const WHILE_FOUNDING: &[Self] = &[
-        Self::Kill(Target::Leader),
-        Self::Kill(Target::Any),
-        Self::KillMidway(Target::Leader),
-        Self::KillMidway(Target::Any),
-        Self::KillMidway(Target::All),
-        Self::KillInStart(Target::Any),
-        Self::PowerCut(Target::Leader),
-        Self::PowerCut(Target::Any),
-        Self::PowerCut(Target::All),
-        Self::Pause(Target::Any),
+    pub(super) const BOOTSTRAP_FAULTS: &[Self] = &[
+        Self::Kill(FaultTarget::Leader),
+        Self::Kill(FaultTarget::Any),
+        Self::KillMidway(FaultTarget::Leader),
+        Self::KillMidway(FaultTarget::Any),
+        Self::KillMidway(FaultTarget::All),
+        Self::KillInStart(FaultTarget::Any),
+        Self::PowerCut(FaultTarget::Leader),
+        Self::PowerCut(FaultTarget::Any),
+        Self::PowerCut(FaultTarget::All),
+        Self::Pause(FaultTarget::Any),
         Self::Partition,
         Self::OneWay,
-        Self::SlowDisk(Target::Any),
+        Self::SlowDisk(FaultTarget::Any),
         Self::Transfer,
     ];
 }

@@ -6,26 +6,26 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use protocol::{RemotingCommand, RequestCode};
 use tokio::time::Instant;
-use workloads::Dice;
-use workloads::history::Ended;
+use workloads::Rng;
+use workloads::history::Completion;
 use workloads::view::{Member, Probe};
-use workloads::workload::Wire;
+use workloads::workload::BrokerClient;
 
-use super::strike::Injector;
-use crate::world::{Group, Machine, Shape};
+use super::injector::FaultInjector;
+use crate::world::{BrokerGroup, ClusterShape, Machine};
 
 /// How long an operator repeats the request for a change of the members.
-const INSISTS_FOR: Duration = Duration::from_secs(90);
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time between two such requests.
-const ASKS_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a master works before its store becomes the beginning of a group.
-const CLASSIC_FOR: Duration = Duration::from_secs(15);
+const CLASSIC_PHASE_DURATION: Duration = Duration::from_secs(15);
 /// A topic that no workload uses.
-pub(crate) const FIRST_TOPIC: &str = "First";
+pub(crate) const FILLER_TOPIC: &str = "First";
 /// So many messages of this size fill a segment.
 pub(crate) const FILLERS: (u64, usize) = (8, 900_000);
 /// Keys that take effect at once, and leave the promises of a run as they are.
-const LIVE_KEYS: [&str; 4] = [
+const DYNAMIC_KEYS: [&str; 4] = [
     "maxTransferBytesOnMessageInMemory=4096",
     "maxTransferBytesOnMessageInMemory=262144",
     "shortPollingTimeMills=500",
@@ -34,20 +34,20 @@ const LIVE_KEYS: [&str; 4] = [
 
 /// A change of the group's members.
 #[derive(Debug, Clone, Copy)]
-enum Change {
+enum MembershipChange {
     Remove,
     Add,
 }
 
-impl Injector {
+impl FaultInjector {
     /// Asks the leader to hand over.
-    pub(super) async fn transfer(&self, dice: &mut Dice) {
+    pub(super) async fn transfer(&self, rng: &mut Rng) {
         let others: Vec<u8> = {
             let cluster = self.cluster.lock();
             let is_follower = |number: &u8| cluster.shape().is_raft() && Some(*number) != cluster.leader();
             cluster.brokers().filter(is_follower).collect()
         };
-        self.transfer_to(dice.pick(&others).copied().as_slice()).await;
+        self.transfer_to(rng.pick(&others).copied().as_slice()).await;
     }
 
     /// Asks the leader to hand over to this machine, as `mqadmin transferLeader` does.
@@ -61,44 +61,44 @@ impl Injector {
 
     /// Takes a machine's replicas out of their groups, and lets them join again with an empty disk. The disk is emptied only when all groups
     /// have removed their replica: until then its vote counts, and the group may need its entries.
-    pub(super) async fn replace(&self, targets: &[u8]) {
+    pub(super) async fn replace_replica(&self, targets: &[u8]) {
         let [machine] = *targets else { return };
-        if self.insist_in_all(machine, Change::Remove).await {
-            self.on(targets, |machine| {
+        if self.change_membership_in_all(machine, MembershipChange::Remove).await {
+            self.on_machines(targets, |machine| {
                 machine.replace_disk();
                 machine.start();
             });
         }
-        let is_back = self.insist_in_all(machine, Change::Add).await;
+        let is_back = self.change_membership_in_all(machine, MembershipChange::Add).await;
         tracing::info!(machine, is_back, "a replica was replaced");
     }
 
-    async fn insist_in_all(&self, machine: u8, change: Change) -> bool {
+    async fn change_membership_in_all(&self, machine: u8, change: MembershipChange) -> bool {
         let groups = self.cluster.lock().shape().groups();
-        let changed = join_all(groups.map(|group| self.insist(group, machine, change))).await;
+        let changed = join_all(groups.map(|group| self.change_membership(group, machine, change))).await;
         changed.into_iter().all(|is_done| is_done)
     }
 
     /// Asks the leader among the other replicas to remove or add this one, until it has done so. If this one leads, it hands over first.
-    async fn insist(&self, group: Group, machine: u8, change: Change) -> bool {
+    async fn change_membership(&self, group: BrokerGroup, machine: u8, change: MembershipChange) -> bool {
         let (name, raft) = (format!("n{machine}"), group.raft_address(machine));
         let probe = Probe::new(Arc::new(self.cluster.lock().view_of(group, &self.view.runtime)));
         let next = format!("n{}", machine % self.cluster.lock().shape().brokers().end() + 1);
-        let deadline = Instant::now() + INSISTS_FOR;
+        let deadline = Instant::now() + MEMBERSHIP_CHANGE_TIMEOUT;
         while Instant::now() < deadline {
             let leader = self.cluster.lock().leader_of(group);
             if leader == Some(machine) {
                 probe.transfer_leader(Member::from(machine - 1), &next).await;
             } else if let Some(leader) = leader.map(|leader| Member::from(leader - 1)) {
                 let is_done = match change {
-                    Change::Remove => probe.remove_replica(leader, &name).await,
-                    Change::Add => probe.add_replica(leader, &name, raft).await,
+                    MembershipChange::Remove => probe.remove_replica(leader, &name).await,
+                    MembershipChange::Add => probe.add_replica(leader, &name, raft).await,
                 };
                 if is_done {
                     return true;
                 }
             }
-            tokio::time::sleep(ASKS_AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         false
     }
@@ -106,7 +106,7 @@ impl Injector {
     /// Makes brokers delete the files that they may delete.
     pub(super) async fn purge(&self, targets: &[u8]) {
         // A slave that needs what its master has deleted must be emptied, which no operator does here.
-        if self.cluster.lock().shape() == Shape::Pair {
+        if self.cluster.lock().shape() == ClusterShape::Pair {
             let ends = self.probe.log_end(0).await.zip(self.probe.log_end(1).await);
             if ends.is_none_or(|(master, slave)| slave < master) {
                 return tracing::info!(?ends, "nothing is deleted while the slave is behind");
@@ -119,35 +119,35 @@ impl Injector {
     }
 
     /// Kills followers, lets the others fill and delete two segments, and starts the followers for a few changes of their disks.
-    pub(super) async fn leave_behind(&self, targets: &[u8], dice: &mut Dice) {
-        self.on(targets, Machine::take_down);
-        self.fill_segments(2, dice).await;
-        tokio::time::sleep(ASKS_AGAIN).await;
+    pub(super) async fn leave_behind(&self, targets: &[u8], rng: &mut Rng) {
+        self.on_machines(targets, Machine::take_down);
+        self.fill_segments(2, rng).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
         let others: Vec<u8> =
             self.cluster.lock().brokers().filter(|other| !targets.contains(other)).collect();
         self.purge(&others).await;
-        self.on(targets, |machine| {
+        self.on_machines(targets, |machine| {
             machine.start();
-            machine.kill_after(dice.below(300));
+            machine.kill_after(rng.below(300));
         });
     }
 
     /// Sends enough to fill so many segments.
-    pub(super) async fn fill_segments(&self, segments: u64, dice: &mut Dice) {
-        let (wire, (count, bytes)) = (Wire::new(Arc::clone(&self.view)), FILLERS);
+    pub(super) async fn fill_segments(&self, segments: u64, rng: &mut Rng) {
+        let (client, (count, bytes)) = (BrokerClient::new(Arc::clone(&self.view)), FILLERS);
         for _ in 0..segments * count {
             let Some(leader) = self.cluster.lock().leader() else { break };
-            wire.send_to(Member::from(leader - 1), FIRST_TOPIC, 0, dice.roll(), bytes, "").await;
+            client.send_to(Member::from(leader - 1), FILLER_TOPIC, 0, rng.next_u64(), bytes, "").await;
         }
     }
 
     /// Changes a key of the first group's running brokers.
-    pub(super) async fn reconfigure(&self, targets: &[u8], dice: &mut Dice) {
-        let key = *dice.pick(&LIVE_KEYS).expect("there are keys");
+    pub(super) async fn reconfigure(&self, targets: &[u8], rng: &mut Rng) {
+        let key = *rng.pick(&DYNAMIC_KEYS).expect("there are keys");
         for machine in targets {
             let request = RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(key);
-            let answer = self.probe.ask(Group::FIRST.address(*machine), request).await;
-            tracing::info!(machine, key, code = answer.map(|answer| answer.code), "a key was changed");
+            let response = self.probe.call(BrokerGroup::FIRST.address(*machine), request).await;
+            tracing::info!(machine, key, code = response.map(|response| response.code), "a key was changed");
         }
     }
 
@@ -155,14 +155,14 @@ impl Injector {
     /// seconds.
     pub(super) async fn end_classic_mode(&self) {
         // A store without a message would begin as a new group, without its offsets.
-        let wire = Wire::new(Arc::clone(&self.view));
-        let _ = wire.set_topic(0, FIRST_TOPIC, 1).await;
-        while !matches!(wire.send_to(0, FIRST_TOPIC, 0, 0, 1, "").await, Ended::Ok(_)) {
-            tokio::time::sleep(ASKS_AGAIN).await;
+        let client = BrokerClient::new(Arc::clone(&self.view));
+        let _ = client.set_topic(0, FILLER_TOPIC, 1).await;
+        while !matches!(client.send_to(0, FILLER_TOPIC, 0, 0, 1, "").await, Completion::Ok(_)) {
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        tokio::time::sleep(CLASSIC_FOR).await;
-        self.on(&[1], |master| {
-            master.keep_down();
+        tokio::time::sleep(CLASSIC_PHASE_DURATION).await;
+        self.on_machines(&[1], |master| {
+            master.disable_restart();
             master.stop();
         });
         while self.cluster.lock().machine(1).is_running() {
@@ -171,13 +171,13 @@ impl Injector {
     }
 
     /// Starts the replicas of a group, the first of them on the master's store.
-    pub(super) fn found(&self, dice: &mut Dice) {
+    pub(super) fn bootstrap_group(&self, rng: &mut Rng) {
         let mut cluster = self.cluster.lock();
-        cluster.make_group();
+        cluster.convert_to_raft_group();
         let brokers: Vec<u8> = cluster.brokers().collect();
         brokers.iter().for_each(|number| cluster.machine_mut(*number).start());
-        if dice.chance(50) {
-            cluster.machine(1).kill_after(dice.below(200));
+        if rng.chance(50) {
+            cluster.machine(1).kill_after(rng.below(200));
         }
     }
 }

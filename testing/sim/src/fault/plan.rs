@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use workloads::Dice;
+use workloads::Rng;
 
 use super::kind::Fault;
-use crate::world::Shape;
+use crate::world::ClusterShape;
 
 /// The time in which a group forms. Two new replicas that cannot reach the first one for ten seconds form a group without its messages, so
 /// faults in this time are short.
-pub(super) const FOUNDING_MS: u64 = 15_000;
+pub(super) const BOOTSTRAP_MS: u64 = 15_000;
 
 /// How long faults strike all machines before only a majority is healed.
-pub(crate) const STORM: Duration = Duration::from_secs(10);
+pub(crate) const STORM_DURATION: Duration = Duration::from_secs(10);
 
 /// The number of the fault that takes a volume, and how many of a hundred runs have it.
 const LOST_VOLUME_NUMBER: u32 = 200;
@@ -34,27 +34,27 @@ pub struct Planned {
 }
 
 /// Groups of faults that overlap, with quiet times between the groups, until `time_ms`.
-pub fn draw(mut dice: Dice, shape: Shape, time_ms: u64) -> Vec<Planned> {
+pub fn draw(mut rng: Rng, shape: ClusterShape, time_ms: u64) -> Vec<Planned> {
     let mut planned = Vec::new();
-    let mut crowd_at_ms = dice.between(1_000, 10_000);
-    while crowd_at_ms < time_ms {
-        let crowd_ms = dice.between(1_000, 30_000);
-        for _ in 0..dice.between(1, 4) {
-            let at_ms = crowd_at_ms + dice.below(crowd_ms);
+    let mut burst_at_ms = rng.between(1_000, 10_000);
+    while burst_at_ms < time_ms {
+        let burst_ms = rng.between(1_000, 30_000);
+        for _ in 0..rng.between(1, 4) {
+            let at_ms = burst_at_ms + rng.below(burst_ms);
             // Short faults hit operations in progress, long ones last longer than timeouts.
-            let lasts_ms = if dice.chance(50) { dice.between(1, 2_000) } else { dice.between(1_000, 20_000) };
-            let fault = *dice.pick(Fault::ALL).expect("there are faults");
-            planned.push((at_ms, lasts_ms, fault, dice.roll()));
+            let lasts_ms = if rng.chance(50) { rng.between(1, 2_000) } else { rng.between(1_000, 20_000) };
+            let fault = *rng.pick(Fault::ALL).expect("there are faults");
+            planned.push((at_ms, lasts_ms, fault, rng.next_u64()));
         }
-        crowd_at_ms += crowd_ms + dice.between(0, 30_000);
+        burst_at_ms += burst_ms + rng.between(0, 30_000);
     }
     planned.retain(|(at_ms, ..)| *at_ms < time_ms);
-    if matches!(shape, Shape::Founding(_)) {
-        planned.retain(|(at_ms, ..)| *at_ms >= FOUNDING_MS);
-        planned.push((0, 0, Fault::Found, dice.roll()));
-        for _ in 0..dice.between(0, 5) {
-            let fault = *dice.pick(Fault::WHILE_FOUNDING).expect("there are faults");
-            planned.push((dice.between(1, 5_000), dice.between(1, 1_000), fault, dice.roll()));
+    if matches!(shape, ClusterShape::Founding(_)) {
+        planned.retain(|(at_ms, ..)| *at_ms >= BOOTSTRAP_MS);
+        planned.push((0, 0, Fault::Found, rng.next_u64()));
+        for _ in 0..rng.between(0, 5) {
+            let fault = *rng.pick(Fault::BOOTSTRAP_FAULTS).expect("there are faults");
+            planned.push((rng.between(1, 5_000), rng.between(1, 1_000), fault, rng.next_u64()));
         }
     }
     planned.sort_by_key(|(at_ms, ..)| *at_ms);
@@ -65,25 +65,25 @@ pub fn draw(mut dice: Dice, shape: Shape, time_ms: u64) -> Vec<Planned> {
 }
 
 /// At most one start of a replica with an empty disk, after which no operator acts.
-pub fn draw_lost_volume(mut dice: Dice, time_ms: u64) -> Option<Planned> {
-    dice.chance(LOST_VOLUME_PERCENT).then(|| Planned {
+pub fn draw_lost_volume(mut rng: Rng, time_ms: u64) -> Option<Planned> {
+    rng.chance(LOST_VOLUME_PERCENT).then(|| Planned {
         number: LOST_VOLUME_NUMBER,
-        at_ms: dice.between(FOUNDING_MS, time_ms),
-        lasts_ms: dice.between(1, 30_000),
-        fault: if dice.chance(50) { Fault::Emptied } else { Fault::VolumeMissing },
-        seed: dice.roll(),
+        at_ms: rng.between(BOOTSTRAP_MS, time_ms),
+        lasts_ms: rng.between(1, 30_000),
+        fault: if rng.chance(50) { Fault::Emptied } else { Fault::VolumeMissing },
+        seed: rng.next_u64(),
     })
 }
 
-/// Up to four faults that begin within [`STORM`]. About half of them outlast it.
-pub(crate) fn draw_storm(mut dice: Dice) -> Vec<Planned> {
-    let (time_ms, numbers) = (STORM.as_millis() as u64, 0..dice.below(5) as u32);
+/// Up to four faults that begin within [`STORM_DURATION`]. About half of them outlast it.
+pub(crate) fn draw_storm(mut rng: Rng) -> Vec<Planned> {
+    let (time_ms, numbers) = (STORM_DURATION.as_millis() as u64, 0..rng.below(5) as u32);
     let plan = |number| Planned {
         number,
-        at_ms: dice.below(time_ms),
-        lasts_ms: dice.between(1, time_ms),
-        fault: *dice.pick(Fault::IN_STORM).expect("there are faults"),
-        seed: dice.roll(),
+        at_ms: rng.below(time_ms),
+        lasts_ms: rng.between(1, time_ms),
+        fault: *rng.pick(Fault::STORM_FAULTS).expect("there are faults"),
+        seed: rng.next_u64(),
     };
     numbers.map(plan).collect()
 }

@@ -2,19 +2,19 @@
 
 /// One planted bug.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Planted {
+pub(super) struct PlantedBug {
     /// The value of `TRIREME_PLANT`.
     pub(super) name: &'static str,
     /// The workload, the kind of cluster and the faults that a seed must have to show the bug. Other seeds are skipped.
     pub(super) only: &'static [&'static str],
 }
 
-const fn bug(name: &'static str, only: &'static [&'static str]) -> Planted {
-    Planted { name, only }
+const fn bug(name: &'static str, only: &'static [&'static str]) -> PlantedBug {
+    PlantedBug { name, only }
 }
 
 /// Bugs of every kind.
-const MISTAKES: &[Planted] = &[
+const SYNTHETIC_BUGS: &[PlantedBug] = &[
     bug("entry-unsynced", &["group", "log", "powercut"]),
     bug("vote-unsynced", &["group", "electorspowercut"]),
     bug("directory-unsynced", &["powercut"]),
@@ -46,7 +46,7 @@ const MISTAKES: &[Planted] = &[
 ];
 
 /// Bugs that the product once had.
-const OLD_FAULTS: &[Planted] = &[
+const PAST_BUGS: &[PlantedBug] = &[
     bug("damage-cuts-log", &["group", "flippedbit"]),
     bug("unreadable-ends", &["group", "unreadable"]),
     bug("full-disk-ends", &["fulldisk"]),
@@ -88,12 +88,12 @@ const OLD_FAULTS: &[Planted] = &[
 ];
 
 /// Bugs that seeds reach too rarely, each with the arguments of `cargo test` for a test that fails with it.
-pub(super) const TESTED: &[(&str, &str)] = &[
+pub(super) const BUGS_WITH_TESTS: &[(&str, &str)] = &[
     ("state-file-gap", "-p disk --test files the_file_itself_is_there_at_every_step"),
     ("cache-trusted", "-p store --test facade what_consumers_saw_after_a_failed_sync"),
-    ("proposal-outlives-term", "-p raft-log --lib a_proposal_whose_thread_lost_its_core"),
-    ("empty-log-begins-late", "-p raft-log --lib an_empty_log_makes_no_room"),
-    ("copy-refused", "-p raft-log --test cluster a_member_that_has_copied_a_store_says_so_again"),
+    ("proposal-outlives-term", "-p raft-log --lib a_proposal_whose_thread_was_descheduled"),
+    ("empty-log-begins-late", "-p raft-log --lib an_empty_log_reserves_no_space"),
+    ("copy-refused", "-p raft-log --test cluster a_member_that_has_copied_a_store_responds_again"),
     ("repair-unguided", "-p raft-log --test cluster a_replica_starts_although_its_oldest_entries"),
     ("one-peer-expires", "-p raft-log --lib what_one_peer_has_deleted_by_itself"),
     ("snapshot-copies-damage", "-p raft-log --test cluster a_leader_repairs_the_raw_bytes_of_a_snapshot"),
@@ -110,6 +110,6 @@ pub(super) const TESTED: &[(&str, &str)] = &[
 ];
 
 /// All that seeds must find.
-pub(super) fn bugs() -> impl Iterator<Item = &'static Planted> {
-    MISTAKES.iter().chain(OLD_FAULTS)
+pub(super) fn bugs() -> impl Iterator<Item = &'static PlantedBug> {
+    SYNTHETIC_BUGS.iter().chain(PAST_BUGS)
 }

@@ -13,7 +13,7 @@ pub(super) fn build() -> anyhow::Result<PathBuf> {
     let status =
         cargo("build")?.args(["--profile", PROFILE, "-p", "sim"]).status().context("running cargo")?;
     ensure!(status.success(), "the simulator with planted bugs was not built");
-    Ok(target()?.join(PROFILE).join("mqsim"))
+    Ok(target_dir()?.join(PROFILE).join("mqsim"))
 }
 
 /// `cargo test` with planted bugs. The two packages give all tests the same features, so that they share their libraries.
@@ -30,11 +30,11 @@ fn cargo(subcommand: &str) -> anyhow::Result<Command> {
     let mut command = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
     command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
     command.args([subcommand, "--quiet", "--features", "disk/planted-bugs"]);
-    command.arg("--target-dir").arg(target()?);
+    command.arg("--target-dir").arg(target_dir()?);
     Ok(command)
 }
 
-fn target() -> anyhow::Result<PathBuf> {
+fn target_dir() -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe().context("finding this program")?;
     // Cargo puts a program into a folder of its profile, and that into the target folder.
     Ok(own.ancestors().nth(2).context("this program is not in a target folder")?.join("planted"))

@@ -2,6 +2,6 @@
 
 mod bugs;
 mod build;
-mod hunt;
+mod search;
 
-pub(crate) use hunt::{Hunt, hunt};
+pub(crate) use search::{SearchArgs, search_all};

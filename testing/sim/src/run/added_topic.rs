@@ -13,42 +13,42 @@ use protocol::body::{Body, ConsumeFromWhere, ConsumeType, ConsumerData, Heartbea
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use workloads::Dice;
-use workloads::history::{Answer, Ended};
+use workloads::Rng;
+use workloads::history::{Completion, Response};
 use workloads::view::{ClusterView, Member, Probe};
-use workloads::workload::Wire;
+use workloads::workload::BrokerClient;
 
 const TOPIC: &str = "Added";
 const GROUP: &str = "AddingMembers";
-const PULLED: u32 = 0;
-const UNREAD: u32 = 1;
+const PULLED_QUEUE: u32 = 0;
+const UNREAD_QUEUE: u32 = 1;
 const BODY_BYTES: usize = 16;
 const PAUSE: Duration = Duration::from_secs(3);
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The applications. Clones share their state.
 #[derive(Clone)]
-pub(super) struct AddedTopic {
+pub(super) struct AddedTopicClients {
     view: Arc<ClusterView>,
-    wire: Wire,
+    client: BrokerClient,
     probe: Probe,
-    dice: Arc<Mutex<Dice>>,
+    rng: Arc<Mutex<Rng>>,
     /// The smallest offset of the unread queue that was acknowledged after the group's first pull.
-    first_owed: Arc<Mutex<Option<u64>>>,
+    first_required: Arc<Mutex<Option<u64>>>,
 }
 
-impl AddedTopic {
+impl AddedTopicClients {
     /// Gives each queue a message that will expire.
-    pub(super) async fn new(view: &Arc<ClusterView>, dice: Dice) -> Self {
-        let (wire, probe) = (Wire::new(Arc::clone(view)), Probe::new(Arc::clone(view)));
-        while !matches!(wire.set_topic(0, TOPIC, 2).await, Ended::Ok(_)) {
-            sleep(RETRY).await;
+    pub(super) async fn new(view: &Arc<ClusterView>, rng: Rng) -> Self {
+        let (client, probe) = (BrokerClient::new(Arc::clone(view)), Probe::new(Arc::clone(view)));
+        while !matches!(client.set_topic(0, TOPIC, 2).await, Completion::Ok(_)) {
+            sleep(RETRY_DELAY).await;
         }
-        let dice = Arc::new(Mutex::new(dice));
-        let added = Self { view: Arc::clone(view), wire, probe, dice, first_owed: Arc::default() };
-        for queue in [PULLED, UNREAD] {
+        let rng = Arc::new(Mutex::new(rng));
+        let added = Self { view: Arc::clone(view), client, probe, rng, first_required: Arc::default() };
+        for queue in [PULLED_QUEUE, UNREAD_QUEUE] {
             while added.send(queue).await.is_none() {
-                sleep(RETRY).await;
+                sleep(RETRY_DELAY).await;
             }
         }
         added
@@ -62,18 +62,18 @@ impl AddedTopic {
     }
 
     /// Replaces the old member, after the faults and the expiry. The error is a finding.
-    pub(super) async fn finish(&self, within: Duration) -> Result<(), String> {
+    pub(super) async fn finish(&self, time_limit: Duration) -> Result<(), String> {
         let replace = async {
             // A failure may have cost the beginning its last moments, and the running member then records it again.
             self.pull_to_end(0).await;
-            self.start_offset(UNREAD).await
+            self.start_offset(UNREAD_QUEUE).await
         };
-        let begin = timeout(within, replace).await.map_err(|_| "added topic: the group is not served")?;
-        judge(begin, *self.first_owed.lock())
+        let start = timeout(time_limit, replace).await.map_err(|_| "added topic: the group is not served")?;
+        check_start_offset(start, *self.first_required.lock())
     }
 
     async fn deploy(self) {
-        let mut offset = self.pull_to_end(self.start_offset(PULLED).await).await;
+        let mut offset = self.pull_to_end(self.start_offset(PULLED_QUEUE).await).await;
         let consume = async {
             loop {
                 sleep(PAUSE).await;
@@ -82,23 +82,23 @@ impl AddedTopic {
         };
         let produce = async {
             loop {
-                let sent = self.send(UNREAD).await;
-                self.note_owed(sent);
+                let sent = self.send(UNREAD_QUEUE).await;
+                self.record_required(sent);
                 sleep(PAUSE).await;
             }
         };
         join(consume, produce).await;
     }
 
-    fn note_owed(&self, offset: Option<u64>) {
-        let mut first = self.first_owed.lock();
+    fn record_required(&self, offset: Option<u64>) {
+        let mut first = self.first_required.lock();
         *first = first.iter().copied().chain(offset).min();
     }
 
     async fn send(&self, queue: u32) -> Option<u64> {
-        let value = self.dice.lock().roll();
-        match self.wire.send_to(self.member(), TOPIC, queue, value, BODY_BYTES, "").await {
-            Ended::Ok(Answer::Placed(placed)) => Some(placed.offset),
+        let value = self.rng.lock().next_u64();
+        match self.client.send_to(self.member(), TOPIC, queue, value, BODY_BYTES, "").await {
+            Completion::Ok(Response::Placed(placement)) => Some(placement.offset),
             _ => None,
         }
     }
@@ -111,14 +111,14 @@ impl AddedTopic {
         };
         loop {
             let broker = self.view.broker(self.member());
-            let mut response = self.probe.ask(broker, request(RequestCode::QueryConsumerOffset)).await;
+            let mut response = self.probe.call(broker, request(RequestCode::QueryConsumerOffset)).await;
             if response.as_ref().is_some_and(|response| ResponseCode::QueryNotFound == response.code) {
-                response = self.probe.ask(broker, request(RequestCode::GetMaxOffset)).await;
+                response = self.probe.call(broker, request(RequestCode::GetMaxOffset)).await;
             }
-            if let Some(offset) = response.and_then(|response| number(&response, "offset")) {
+            if let Some(offset) = response.and_then(|response| numeric_field(&response, "offset")) {
                 return offset;
             }
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -126,14 +126,14 @@ impl AddedTopic {
     async fn pull_to_end(&self, mut offset: u64) -> u64 {
         loop {
             self.send_heartbeats().await;
-            let pull = Wire::pull_request(TOPIC, GROUP, PULLED, offset);
-            if let Some(response) = self.probe.ask(self.view.broker(self.member()), pull).await {
+            let pull = BrokerClient::pull_request(TOPIC, GROUP, PULLED_QUEUE, offset);
+            if let Some(response) = self.probe.call(self.view.broker(self.member()), pull).await {
                 if ResponseCode::PullNotFound == response.code {
                     return offset;
                 }
-                offset = number(&response, "nextBeginOffset").unwrap_or(offset);
+                offset = numeric_field(&response, "nextBeginOffset").unwrap_or(offset);
             }
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -151,25 +151,27 @@ impl AddedTopic {
             ..HeartbeatData::default()
         };
         let request = RemotingCommand::request(RequestCode::HeartBeat).with_body(data.encode());
-        join_all(Vec::from_iter(self.view.members().map(|member| self.wire.ask(member, request.clone()))))
-            .await;
+        join_all(Vec::from_iter(
+            self.view.members().map(|member| self.client.execute(member, request.clone())),
+        ))
+        .await;
     }
 
     /// Any broker that serves consumers.
     fn member(&self) -> Member {
         let count = if self.view.mode.is_raft() { self.view.brokers.len() } else { 1 };
-        self.dice.lock().below(count as u64) as Member
+        self.rng.lock().below(count as u64) as Member
     }
 }
 
-fn number(response: &RemotingCommand, field: &str) -> Option<u64> {
+fn numeric_field(response: &RemotingCommand, field: &str) -> Option<u64> {
     response.ext_fields.get(field)?.parse().ok()
 }
 
-fn judge(begin: u64, first_owed: Option<u64>) -> Result<(), String> {
-    match first_owed.filter(|owed| *owed < begin) {
-        Some(owed) => {
-            Err(format!("added topic: the group has lost the messages from offset {owed} to {begin}"))
+fn check_start_offset(start: u64, first_required: Option<u64>) -> Result<(), String> {
+    match first_required.filter(|required| *required < start) {
+        Some(required) => {
+            Err(format!("added topic: the group has lost the messages from offset {required} to {start}"))
         }
         None => Ok(()),
     }
@@ -180,8 +182,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_successor_that_begins_after_an_owed_message_is_found() {
-        assert!(judge(2, Some(1)).is_err());
-        assert!(judge(1, Some(1)).is_ok() && judge(0, Some(1)).is_ok() && judge(1, None).is_ok());
+    fn a_successor_that_starts_after_a_required_message_is_found() {
+        assert!(check_start_offset(2, Some(1)).is_err());
+        assert!(
+            check_start_offset(1, Some(1)).is_ok()
+                && check_start_offset(0, Some(1)).is_ok()
+                && check_start_offset(1, None).is_ok()
+        );
     }
 }

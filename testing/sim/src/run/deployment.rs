@@ -24,15 +24,15 @@ use remoting::{NoRequests, RemotingClient};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
-use workloads::Dice;
-use workloads::history::Ended;
+use workloads::Rng;
+use workloads::history::Completion;
 use workloads::view::{ClusterView, Member};
-use workloads::workload::Wire;
+use workloads::workload::BrokerClient;
 
 /// How many of a hundred deployments have a limit for their wait. The others have the default.
 const LIMIT_PERCENT: u64 = 20;
 /// The old and the new filter.
-const CHANGES: [[&str; 2]; 3] = [["A", "A || B"], ["A || B", "A"], ["B", "A"]];
+const FILTER_CHANGES: [[&str; 2]; 3] = [["A", "A || B"], ["A || B", "A"], ["B", "A"]];
 /// Members without a common tag take turns, so the producer sends this many messages of one tag in a row to them.
 const TURN_MESSAGES: usize = 16;
 
@@ -42,29 +42,29 @@ const RECEIVERS: &str = "DeployedReceivers";
 const PAUSE: Duration = Duration::from_millis(700);
 /// The longest pause of a slow member.
 const SLOW_MS_MAX: u64 = 12_000;
-const WAIT_MAX: Duration = Duration::from_secs(3);
-const HEARTBEAT_EVERY: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 const INVISIBLE_MS: i64 = 10_000;
 /// After the last fault, both groups get every message within this time.
-const ENDS_WITHIN: Duration = Duration::from_secs(120);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The setting of the wait, if this run has one. Its limit outlasts every run.
-pub(super) fn wait_key(mut dice: Dice) -> Option<(&'static str, String)> {
-    dice.chance(LIMIT_PERCENT).then(|| ("filterChangeWaitSeconds", "3600".to_owned()))
+pub(super) fn wait_key(mut rng: Rng) -> Option<(&'static str, String)> {
+    rng.chance(LIMIT_PERCENT).then(|| ("filterChangeWaitSeconds", "3600".to_owned()))
 }
 
 /// The messages, by their unique keys.
 #[derive(Debug, Default)]
-struct Seen {
+struct DeliveryRecord {
     acknowledged: BTreeSet<(String, &'static str)>,
     pulled: BTreeSet<String>,
     received: BTreeSet<String>,
 }
 
-impl Seen {
+impl DeliveryRecord {
     /// The first message that each group lacks.
     fn findings(&self) -> Vec<String> {
-        let lacking = |(group, got): (&str, &BTreeSet<String>)| {
+        let first_missing = |(group, got): (&str, &BTreeSet<String>)| {
             let mut missing = self.acknowledged.iter().filter(|(key, _)| !got.contains(key));
             let (key, tag) = missing.next()?;
             Some(format!(
@@ -72,30 +72,30 @@ impl Seen {
                 missing.count()
             ))
         };
-        [(PULLERS, &self.pulled), (RECEIVERS, &self.received)].into_iter().filter_map(lacking).collect()
+        [(PULLERS, &self.pulled), (RECEIVERS, &self.received)].into_iter().filter_map(first_missing).collect()
     }
 }
 
 /// The running applications.
-pub(super) struct Deployment {
+pub(super) struct FilterDeployment {
     is_sending: watch::Sender<bool>,
     task: JoinHandle<Vec<String>>,
 }
 
-impl Deployment {
-    pub(super) fn start(view: Arc<ClusterView>, dice: Dice) -> Self {
+impl FilterDeployment {
+    pub(super) fn start(view: Arc<ClusterView>, rng: Rng) -> Self {
         let (is_sending, sends) = watch::channel(true);
-        let wire = Wire::new(Arc::clone(&view));
-        let filters = CHANGES[dice.fork("filters").below(CHANGES.len() as u64) as usize];
-        let program = Program {
+        let client = BrokerClient::new(Arc::clone(&view));
+        let filters = FILTER_CHANGES[rng.fork("filters").below(FILTER_CHANGES.len() as u64) as usize];
+        let clients = DeploymentClients {
             view,
-            wire,
+            client,
             filters,
-            dice: Mutex::new(dice),
-            seen: Mutex::default(),
+            rng: Mutex::new(rng),
+            deliveries: Mutex::default(),
             state: Mutex::default(),
         };
-        Self { is_sending, task: tokio::spawn(program.run(sends)) }
+        Self { is_sending, task: tokio::spawn(clients.run(sends)) }
     }
 
     /// Called after the last fault. Returns the anomalies.
@@ -105,30 +105,30 @@ impl Deployment {
     }
 }
 
-struct Program {
+struct DeploymentClients {
     view: Arc<ClusterView>,
-    wire: Wire,
+    client: BrokerClient,
     /// The old and the new one.
     filters: [&'static str; 2],
-    dice: Mutex<Dice>,
-    seen: Mutex<Seen>,
-    state: Mutex<State>,
+    rng: Mutex<Rng>,
+    deliveries: Mutex<DeliveryRecord>,
+    state: Mutex<ConsumerProgress>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct ConsumerProgress {
     /// The pullers' offset in the topic's one queue.
     offset: i64,
     /// The groups and filters of the members that have got a response since this was last cleared.
     served: BTreeSet<(&'static str, &'static str)>,
 }
 
-impl Program {
+impl DeploymentClients {
     async fn run(self, is_sending: watch::Receiver<bool>) -> Vec<String> {
-        let is_made = |ended| matches!(ended, Ended::Ok(_));
-        while !(is_made(self.wire.set_topic(self.broker(), TOPIC, 1).await)
-            && is_made(self.wire.make_group(self.broker(), PULLERS).await)
-            && is_made(self.wire.make_group(self.broker(), RECEIVERS).await))
+        let is_ok = |completion| matches!(completion, Completion::Ok(_));
+        while !(is_ok(self.client.set_topic(self.broker(), TOPIC, 1).await)
+            && is_ok(self.client.create_group(self.broker(), PULLERS).await)
+            && is_ok(self.client.create_group(self.broker(), RECEIVERS).await))
         {
             if !*is_sending.borrow() {
                 return vec!["deployment: its topic and groups could not be created".to_owned()];
@@ -138,15 +138,15 @@ impl Program {
         let [old, new] = self.filters;
         let members = async {
             let later = async {
-                self.until_served(&[old]).await;
+                self.wait_until_served(&[old]).await;
                 join(self.pull(new), self.receive(new)).await
             };
             join3(self.pull(old), self.receive(old), later).await
         };
         let sent = async {
             self.produce(is_sending).await;
-            let deadline = Instant::now() + ENDS_WITHIN;
-            while !self.seen.lock().findings().is_empty() && Instant::now() < deadline {
+            let deadline = Instant::now() + FINISH_TIMEOUT;
+            while !self.deliveries.lock().findings().is_empty() && Instant::now() < deadline {
                 sleep(PAUSE).await;
             }
         };
@@ -155,7 +155,7 @@ impl Program {
             _ = members => {}
             () = sent => {}
         }
-        self.seen.lock().findings()
+        self.deliveries.lock().findings()
     }
 
     /// Sends the tag `B` once the new members ask for messages, as the manual says. The record of their filter takes a moment, so a
@@ -164,7 +164,7 @@ impl Program {
         let sends = async {
             let mut value = 0;
             for _ in 0..2 {
-                self.until_served(&self.filters).await;
+                self.wait_until_served(&self.filters).await;
                 while !self.send(&mut value, "A").await {}
                 self.state.lock().served.clear();
             }
@@ -185,32 +185,34 @@ impl Program {
     async fn send(&self, value: &mut u64, tag: &'static str) -> bool {
         *value += 1;
         let properties = format!("TAGS\u{1}{tag}\u{2}");
-        let is_sent =
-            matches!(self.wire.send_to(self.broker(), TOPIC, 0, *value, 16, &properties).await, Ended::Ok(_));
+        let is_sent = matches!(
+            self.client.send_to(self.broker(), TOPIC, 0, *value, 16, &properties).await,
+            Completion::Ok(_)
+        );
         if is_sent {
-            self.seen.lock().acknowledged.insert((Wire::key(*value), tag));
+            self.deliveries.lock().acknowledged.insert((BrokerClient::unique_key(*value), tag));
         }
         sleep(PAUSE).await;
         is_sent
     }
 
-    async fn until_served(&self, filters: &[&'static str]) {
-        let wanted = filters.iter().flat_map(|filter| [(PULLERS, *filter), (RECEIVERS, *filter)]);
-        let wanted: BTreeSet<_> = wanted.collect();
-        while !wanted.is_subset(&self.state.lock().served) {
+    async fn wait_until_served(&self, filters: &[&'static str]) {
+        let required = filters.iter().flat_map(|filter| [(PULLERS, *filter), (RECEIVERS, *filter)]);
+        let required: BTreeSet<_> = required.collect();
+        while !required.is_subset(&self.state.lock().served) {
             sleep(PAUSE).await;
         }
     }
 
     /// A member whose pulls name no filter. It drops the messages without its tags, and continues after them.
     async fn pull(&self, filter: &'static str) {
-        let client = self.view.remoting_client(WAIT_MAX, Arc::new(NoRequests));
+        let remoting = self.view.remoting_client(CALL_TIMEOUT, Arc::new(NoRequests));
         let mut broker = self.broker();
         let mut heartbeat_at = Instant::now();
         loop {
             if heartbeat_at <= Instant::now() {
-                heartbeat_at = Instant::now() + HEARTBEAT_EVERY;
-                self.send_heartbeats(&client, filter).await;
+                heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+                self.send_heartbeats(&remoting, filter).await;
             }
             let offset = self.state.lock().offset;
             let header = PullMessageRequestHeader {
@@ -223,17 +225,18 @@ impl Program {
                 ..PullMessageRequestHeader::default()
             };
             let request = RemotingCommand::request_with(RequestCode::PullMessage, &header);
-            let pulled = client.call(&self.view.broker(broker).to_string(), request, WAIT_MAX).await.ok();
+            let pulled =
+                remoting.call(&self.view.broker(broker).to_string(), request, CALL_TIMEOUT).await.ok();
             // Only a classic broker can lose the end of a queue, and move its consumers back.
             let is_moved = |pulled: &RemotingCommand| ResponseCode::PullOffsetMoved == pulled.code;
             let pulled = pulled.filter(|pulled| !(is_moved(pulled) && self.view.mode.is_raft()));
             match pulled.as_ref().and_then(|pulled| Some((pulled, next_offset(pulled)?))) {
                 Some((pulled, next)) => {
-                    let wanted = MessageView::iter(&pulled.body).flatten();
-                    let wanted =
-                        wanted.filter(|message| message.tags().is_some_and(|tag| filter.contains(tag)));
-                    let keys = wanted.filter_map(|message| Some(message.property("UNIQ_KEY")?.to_owned()));
-                    self.seen.lock().pulled.extend(keys);
+                    let matching = MessageView::iter(&pulled.body).flatten();
+                    let matching =
+                        matching.filter(|message| message.tags().is_some_and(|tag| filter.contains(tag)));
+                    let keys = matching.filter_map(|message| Some(message.property("UNIQ_KEY")?.to_owned()));
+                    self.deliveries.lock().pulled.extend(keys);
                     let mut state = self.state.lock();
                     state.offset = if is_moved(pulled) { next } else { state.offset.max(next) };
                     state.served.insert((PULLERS, filter));
@@ -244,7 +247,7 @@ impl Program {
         }
     }
 
-    async fn send_heartbeats(&self, client: &RemotingClient, filter: &str) {
+    async fn send_heartbeats(&self, remoting: &RemotingClient, filter: &str) {
         let consumer = ConsumerData {
             group_name: PULLERS.to_owned(),
             subscription_data_set: Vec::from_iter(SubscriptionData::of_tags(TOPIC, filter, 0)),
@@ -257,7 +260,7 @@ impl Program {
         };
         let request = RemotingCommand::request(RequestCode::HeartBeat).with_body(data.encode());
         let addresses: Vec<String> = self.view.brokers.iter().map(ToString::to_string).collect();
-        join_all(addresses.iter().map(|address| client.call(address, request.clone(), WAIT_MAX))).await;
+        join_all(addresses.iter().map(|address| remoting.call(address, request.clone(), CALL_TIMEOUT))).await;
     }
 
     /// A member that names its filter only in its receives. It keeps a connection until a call fails.
@@ -265,10 +268,12 @@ impl Program {
         loop {
             let address = self.view.broker(self.broker()).to_string();
             let connected =
-                timeout(WAIT_MAX, grpc::Client::connect(&self.view.network, &address, filter)).await;
-            if let Ok(Ok(client)) = connected {
-                let client = self.view.user.iter().fold(client, |client, user| user.sign(client));
-                while let Ok(Some(())) = timeout(WAIT_MAX, self.receive_once(&client, filter)).await {
+                timeout(CALL_TIMEOUT, grpc::Client::connect(&self.view.network, &address, filter)).await;
+            if let Ok(Ok(grpc_client)) = connected {
+                let grpc_client =
+                    self.view.user.iter().fold(grpc_client, |grpc_client, user| user.sign(grpc_client));
+                while let Ok(Some(())) = timeout(CALL_TIMEOUT, self.receive_once(&grpc_client, filter)).await
+                {
                     self.state.lock().served.insert((RECEIVERS, filter));
                     self.pause(filter).await;
                 }
@@ -277,7 +282,7 @@ impl Program {
         }
     }
 
-    async fn receive_once(&self, client: &grpc::Client, filter: &str) -> Option<()> {
+    async fn receive_once(&self, grpc_client: &grpc::Client, filter: &str) -> Option<()> {
         let request = ReceiveMessageRequest {
             group: Some(Resource::named(RECEIVERS)),
             message_queue: Some(MessageQueue {
@@ -293,11 +298,11 @@ impl Program {
             long_polling_timeout: Some(grpc::messages::Duration::from_ms(1_000)),
             ..ReceiveMessageRequest::default()
         };
-        let pieces: Vec<ReceiveMessageResponse> =
-            client.ask("ReceiveMessage", &request).await.ok()?.all().await.ok()?;
+        let chunks: Vec<ReceiveMessageResponse> =
+            grpc_client.server_streaming("ReceiveMessage", &request).await.ok()?.collect_all().await.ok()?;
         let mut entries = Vec::new();
-        for piece in pieces {
-            match piece.content? {
+        for chunk in chunks {
+            match chunk.content? {
                 Content::Status(status)
                     if ![Code::Ok as i32, Code::MessageNotFound as i32].contains(&status.code) =>
                 {
@@ -305,7 +310,7 @@ impl Program {
                 }
                 Content::Message(message) => {
                     let system = message.system_properties?;
-                    self.seen.lock().received.insert(system.message_id);
+                    self.deliveries.lock().received.insert(system.message_id);
                     entries.push(AckMessageEntry {
                         receipt_handle: system.receipt_handle?,
                         ..AckMessageEntry::default()
@@ -317,20 +322,20 @@ impl Program {
         if !entries.is_empty() {
             let request =
                 AckMessageRequest { group: request.group, topic: Some(Resource::named(TOPIC)), entries };
-            client.call::<AckMessageResponse>("AckMessage", &request).await.ok()?;
+            grpc_client.call::<AckMessageResponse>("AckMessage", &request).await.ok()?;
         }
         Some(())
     }
 
     async fn pause(&self, filter: &str) {
-        let slow = Duration::from_millis(self.dice.lock().below(SLOW_MS_MAX));
+        let slow = Duration::from_millis(self.rng.lock().below(SLOW_MS_MAX));
         sleep(if filter.contains('B') { slow } else { PAUSE }).await;
     }
 
     /// Any broker that serves consumers.
     fn broker(&self) -> Member {
         let count = if self.view.mode.is_raft() { self.view.brokers.len() } else { 1 };
-        self.dice.lock().below(count as u64) as Member
+        self.rng.lock().below(count as u64) as Member
     }
 }
 
@@ -349,12 +354,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_that_one_group_lacks_is_found() {
+    fn a_message_that_one_group_is_missing_is_found() {
         let keys = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect();
         let acknowledged = [("1".to_owned(), "A"), ("2".to_owned(), "B")].into();
-        let mut seen = Seen { acknowledged, pulled: keys(&["1", "2", "3"]), received: keys(&["1"]) };
-        assert_eq!(seen.findings(), ["deployment: DeployedReceivers never got 2 with the tag B, nor 0 more"]);
-        seen.received.insert("2".to_owned());
-        assert!(seen.findings().is_empty());
+        let mut deliveries =
+            DeliveryRecord { acknowledged, pulled: keys(&["1", "2", "3"]), received: keys(&["1"]) };
+        assert_eq!(
+            deliveries.findings(),
+            ["deployment: DeployedReceivers never got 2 with the tag B, nor 0 more"]
+        );
+        deliveries.received.insert("2".to_owned());
+        assert!(deliveries.findings().is_empty());
     }
 }

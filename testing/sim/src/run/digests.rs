@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use broker_log::raft::{IntegrityStatus, Standing};
+use broker_log::raft::{IntegrityState, IntegrityStatus};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use workloads::check::{Excuse, Finding};
 
-use crate::world::Cluster;
+use crate::world::SimCluster;
 
 /// Time between two looks at the replicas.
-const LOOKS_AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The running replicas of all groups.
-fn replicas(cluster: &Cluster) -> Vec<(String, IntegrityStatus)> {
+fn replicas(cluster: &SimCluster) -> Vec<(String, IntegrityStatus)> {
     let mut replicas = Vec::new();
     for group in cluster.shape().groups() {
         for machine in cluster.brokers().map(|number| cluster.machine(number)) {
@@ -26,34 +26,34 @@ fn replicas(cluster: &Cluster) -> Vec<(String, IntegrityStatus)> {
 }
 
 /// Notes the replicas that have diverged since their start. They repair themselves, so that no client may notice it.
-pub(super) fn note_diverged(cluster: &Cluster, findings: &mut BTreeSet<String>) {
+pub(super) fn record_diverged(cluster: &SimCluster, findings: &mut BTreeSet<String>) {
     let diverged = replicas(cluster).into_iter().filter(|(_, status)| status.divergences > 0);
     findings.extend(diverged.map(|(machine, _)| format!("{machine} has diverged from its group")));
 }
 
-/// Judges what [`note_diverged`] has noted. A failed restore excuses one replica.
-pub(super) fn judge(diverged: &BTreeSet<String>, has_failed_restore: bool) -> Finding {
+/// Judges what [`record_diverged`] has noted. A failed restore excuses one replica.
+pub(super) fn check(diverged: &BTreeSet<String>, has_failed_restore: bool) -> Finding {
     let mut finding = Finding::new("digests");
     let excuse = Excuse::RestoreFailed.when(has_failed_restore && diverged.len() == 1);
     for detail in diverged {
-        finding.documented(excuse, "divergence", || detail.clone());
+        finding.add_violation(excuse, "divergence", || detail.clone());
     }
     finding
 }
 
 /// Waits until every replica has passed a comparison, and returns findings for those that do not.
-pub(super) async fn unconfirmed(cluster: &Mutex<Cluster>, within: Duration) -> Vec<String> {
-    let deadline = Instant::now() + within;
+pub(super) async fn unconfirmed(cluster: &Mutex<SimCluster>, time_limit: Duration) -> Vec<String> {
+    let deadline = Instant::now() + time_limit;
     loop {
         let mut replicas = replicas(&cluster.lock());
-        replicas.retain(|(_, status)| status.standing != Standing::Consistent);
+        replicas.retain(|(_, status)| status.state != IntegrityState::Consistent);
         if replicas.is_empty() || Instant::now() > deadline {
             let finding = |(machine, status): (String, IntegrityStatus)| {
-                format!("digests: {machine} is {:?} at the end", status.standing)
+                format!("digests: {machine} is {:?} at the end", status.state)
             };
             return replicas.into_iter().map(finding).collect();
         }
-        tokio::time::sleep(LOOKS_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -64,8 +64,8 @@ mod tests {
     #[test]
     fn a_failed_restore_excuses_the_divergence_of_one_replica() {
         let one = BTreeSet::from(["a".to_owned()]);
-        assert_eq!(judge(&one, true).excused.get(&Excuse::RestoreFailed), Some(&1));
-        assert_eq!(judge(&one, false).of("divergence"), 1);
-        assert_eq!(judge(&BTreeSet::from(["a", "b"].map(str::to_owned)), true).of("divergence"), 2);
+        assert_eq!(check(&one, true).excused.get(&Excuse::RestoreFailed), Some(&1));
+        assert_eq!(check(&one, false).count_of("divergence"), 1);
+        assert_eq!(check(&BTreeSet::from(["a", "b"].map(str::to_owned)), true).count_of("divergence"), 2);
     }
 }

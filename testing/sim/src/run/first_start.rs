@@ -11,66 +11,67 @@ use net::DnsFault;
 use parking_lot::Mutex;
 use runtime::Runtime;
 use tokio::time::{sleep, timeout};
-use workloads::Dice;
+use workloads::Rng;
 use workloads::view::Probe;
 
-use crate::world::{Cluster, Group, address, host_name};
+use crate::world::{BrokerGroup, SimCluster, address, host_name};
 
 /// Once all names resolve, every replica must be a voter within this time.
-const VOTERS_WITHIN: Duration = Duration::from_secs(30);
+const VOTERS_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Makes the brokers' names unknown. The machines must not have started yet.
-pub(super) fn hide_names(cluster: &Cluster) {
-    cluster.brokers().for_each(|number| cluster.network().set_name(&host_name(number), &[]));
+pub(super) fn hide_names(cluster: &SimCluster) {
+    cluster.brokers().for_each(|number| cluster.network().set_dns_record(&host_name(number), &[]));
 }
 
 /// Lets the names appear, and waits until each replica is a voter. Returns the findings.
-pub(super) async fn run(cluster: &Mutex<Cluster>, runtime: &Runtime, mut dice: Dice) -> Vec<String> {
+pub(super) async fn run(cluster: &Mutex<SimCluster>, runtime: &Runtime, mut rng: Rng) -> Vec<String> {
     let starting = async {
-        sleep(Duration::from_millis(dice.between(9_000, 20_000))).await;
+        sleep(Duration::from_millis(rng.between(9_000, 20_000))).await;
         let machines = Vec::from_iter(cluster.lock().brokers());
-        join_all(machines.into_iter().map(|number| appear(cluster, number, Dice::new(dice.roll())))).await;
+        join_all(machines.into_iter().map(|number| publish_name(cluster, number, Rng::new(rng.next_u64()))))
+            .await;
         let has_voters = async {
-            while left_out(&cluster.lock()).is_some() {
+            while find_missing_voter(&cluster.lock()).is_some() {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let _ = timeout(VOTERS_WITHIN, has_voters).await;
-        left_out(&cluster.lock())
+        let _ = timeout(VOTERS_TIMEOUT, has_voters).await;
+        find_missing_voter(&cluster.lock())
     };
-    let mut blame = None;
+    let mut volume_advice = None;
     let watching = async {
-        blame = Some(until_volume_is_blamed(cluster, runtime).await);
+        volume_advice = Some(wait_for_volume_advice(cluster, runtime).await);
         std::future::pending().await
     };
-    let left_out = tokio::select! {
+    let missing_voter = tokio::select! {
         biased;
-        left_out = starting => left_out,
+        missing_voter = starting => missing_voter,
         never = watching => never,
     };
-    left_out.into_iter().chain(blame).map(|finding| format!("first start: {finding}")).collect()
+    missing_voter.into_iter().chain(volume_advice).map(|finding| format!("first start: {finding}")).collect()
 }
 
 /// Publishes a machine's name. The machine may be busy at that moment, may keep its cached answers for longer, and may crash.
-async fn appear(cluster: &Mutex<Cluster>, number: u8, mut dice: Dice) {
+async fn publish_name(cluster: &Mutex<SimCluster>, number: u8, mut rng: Rng) {
     let network = cluster.lock().network().clone();
-    network.set_dns_fault(address(number), dice.chance(25).then_some(DnsFault::Stale));
-    sleep(Duration::from_millis(dice.below(4_000))).await;
-    cluster.lock().machine(number).pause(dice.chance(70));
-    network.set_name(&host_name(number), &[address(number)]);
-    sleep(Duration::from_millis(dice.below(600))).await;
+    network.set_dns_fault(address(number), rng.chance(25).then_some(DnsFault::Stale));
+    sleep(Duration::from_millis(rng.below(4_000))).await;
+    cluster.lock().machine(number).pause(rng.chance(70));
+    network.set_dns_record(&host_name(number), &[address(number)]);
+    sleep(Duration::from_millis(rng.below(600))).await;
     cluster.lock().machine(number).pause(false);
-    sleep(Duration::from_millis(dice.below(8_000))).await;
+    sleep(Duration::from_millis(rng.below(8_000))).await;
     network.set_dns_fault(address(number), None);
-    if dice.chance(15) {
+    if rng.chance(15) {
         cluster.lock().machine(number).kill();
     }
 }
 
 /// Describes a replica that does not know all replicas of its group as voters.
-fn left_out(cluster: &Cluster) -> Option<String> {
-    let knows_all = |group: Group, number: u8| {
+fn find_missing_voter(cluster: &SimCluster) -> Option<String> {
+    let knows_all = |group: BrokerGroup, number: u8| {
         let log = cluster.machine(number).broker_of(group).and_then(|broker| broker.raft_log());
         log.is_some_and(|log| {
             let status = log.status().borrow().clone();
@@ -85,12 +86,14 @@ fn left_out(cluster: &Cluster) -> Option<String> {
 }
 
 /// All volumes are healthy, so advice about one is a finding.
-async fn until_volume_is_blamed(cluster: &Mutex<Cluster>, runtime: &Runtime) -> String {
+async fn wait_for_volume_advice(cluster: &Mutex<SimCluster>, runtime: &Runtime) -> String {
     let view = Arc::new(cluster.lock().view(runtime));
     let probe = Probe::new(Arc::clone(&view));
     loop {
         for member in view.members() {
-            if let Some(advice) = probe.advice(member).await.filter(|advice| advice.contains("volume")) {
+            if let Some(advice) =
+                probe.operator_advice(member).await.filter(|advice| advice.contains("volume"))
+            {
                 return format!("broker-{} blames a volume: {advice}", member + 1);
             }
         }

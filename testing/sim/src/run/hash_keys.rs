@@ -10,15 +10,15 @@ use std::ffi::c_uint;
 use std::fs::File;
 use std::io::Read;
 
-use workloads::Dice;
+use workloads::Rng;
 
 thread_local! {
-    static DICE: RefCell<Option<Dice>> = const { RefCell::new(None) };
+    static RNG: RefCell<Option<Rng>> = const { RefCell::new(None) };
 }
 
 /// Draws the keys of the calling thread from `dice`. The thread must not have made a hash table yet.
-pub(super) fn draw_from(dice: Dice) {
-    DICE.set(Some(dice));
+pub(super) fn seed_from(rng: Rng) {
+    RNG.set(Some(rng));
 }
 
 /// Replaces the C library's function in programs that link this crate. Threads without a run still get the kernel's bytes.
@@ -30,8 +30,8 @@ pub(super) fn draw_from(dice: Dice) {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, len: usize, _flags: c_uint) -> isize {
     let mut bytes = vec![0; len];
-    DICE.with_borrow_mut(|dice| match dice {
-        Some(dice) => bytes.fill_with(|| dice.roll() as u8),
+    RNG.with_borrow_mut(|rng| match rng {
+        Some(rng) => bytes.fill_with(|| rng.next_u64() as u8),
         None => File::open("/dev/urandom")
             .and_then(|mut file| file.read_exact(&mut bytes))
             .expect("/dev/urandom is readable"),
@@ -49,7 +49,7 @@ mod tests {
 
     fn order_of_a_table(seed: Option<u64>) -> Vec<u32> {
         let on_new_thread = move || {
-            seed.map(Dice::new).into_iter().for_each(draw_from);
+            seed.map(Rng::new).into_iter().for_each(seed_from);
             (0..100).collect::<HashSet<_>>().into_iter().collect()
         };
         std::thread::spawn(on_new_thread).join().unwrap()

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use runtime::Process;
+use runtime::SimulatedProcess;
 use tokio::time::Instant;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::Writer;
@@ -19,11 +19,11 @@ const SIMULATOR: &str = "simulator";
 
 /// The logs, by the names of the servers. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Logs(Arc<Mutex<BTreeMap<String, Vec<u8>>>>);
+pub struct ServerLogs(Arc<Mutex<BTreeMap<String, Vec<u8>>>>);
 
-impl Logs {
+impl ServerLogs {
     /// Collects the log lines of `run`.
-    pub fn of<T>(run: impl FnOnce() -> T) -> (T, BTreeMap<String, Vec<u8>>) {
+    pub fn capture<T>(run: impl FnOnce() -> T) -> (T, BTreeMap<String, Vec<u8>>) {
         let logs = Self::default();
         let subscriber = tracing_subscriber::fmt()
             .with_max_level(tracing::Level::INFO)
@@ -39,13 +39,13 @@ impl Logs {
 
     /// The lines of this thread's run so far that have the level ERROR, each after the name of its server.
     pub fn errors() -> Vec<String> {
-        let of_server = |(server, log): (&String, &Vec<u8>)| {
+        let server_errors = |(server, log): (&String, &Vec<u8>)| {
             let log = String::from_utf8_lossy(log);
             Vec::from_iter(
                 log.lines().filter(|line| line.contains(" ERROR ")).map(|line| format!("{server}: {line}")),
             )
         };
-        CURRENT.with_borrow(|logs| logs.0.lock().iter().flat_map(of_server).collect())
+        CURRENT.with_borrow(|logs| logs.0.lock().iter().flat_map(server_errors).collect())
     }
 }
 
@@ -54,39 +54,40 @@ struct SimulatedTime;
 
 thread_local! {
     /// When the run of this thread began.
-    static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
+    static STARTED: Cell<Option<Instant>> = const { Cell::new(None) };
     /// The logs of that run.
-    static CURRENT: RefCell<Logs> = RefCell::default();
+    static CURRENT: RefCell<ServerLogs> = RefCell::default();
 }
 
 /// Marks the beginning of this thread's run.
-pub(super) fn begin() {
-    BEGAN.set(Some(Instant::now()));
+pub(super) fn start_clock() {
+    STARTED.set(Some(Instant::now()));
 }
 
 impl FormatTime for SimulatedTime {
     fn format_time(&self, line: &mut Writer<'_>) -> fmt::Result {
-        let since = BEGAN.get().map_or(Duration::ZERO, |began| began.elapsed());
+        let since = STARTED.get().map_or(Duration::ZERO, |started| started.elapsed());
         write!(line, "{:.3}", since.as_secs_f64())
     }
 }
 
 /// Adds lines to the log of the server whose task writes them.
-pub struct ServerLog {
-    logs: Logs,
+pub struct ServerLogWriter {
+    logs: ServerLogs,
     server: String,
 }
 
-impl<'a> MakeWriter<'a> for Logs {
-    type Writer = ServerLog;
+impl<'a> MakeWriter<'a> for ServerLogs {
+    type Writer = ServerLogWriter;
 
-    fn make_writer(&'a self) -> ServerLog {
-        let server = Process::current().map_or_else(|| SIMULATOR.to_owned(), |process| process.name());
-        ServerLog { logs: self.clone(), server }
+    fn make_writer(&'a self) -> ServerLogWriter {
+        let server =
+            SimulatedProcess::current().map_or_else(|| SIMULATOR.to_owned(), |process| process.name());
+        ServerLogWriter { logs: self.clone(), server }
     }
 }
 
-impl Write for ServerLog {
+impl Write for ServerLogWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.logs.0.lock().entry(self.server.clone()).or_default().extend_from_slice(bytes);
         Ok(bytes.len())

@@ -8,7 +8,7 @@ thread_local! {
 }
 
 /// Collects the panics of each thread from now on. They are printed too, because one may end the run before it reports them.
-pub(super) fn watch() {
+pub(super) fn install_hook() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let print = std::panic::take_hook();
@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn a_panic_that_was_caught_is_collected() {
-        watch();
+        install_hook();
         std::panic::catch_unwind(|| "x".parse::<u8>().expect("a lane fails")).unwrap_err();
         assert!(matches!(&take()[..], [panic] if panic.contains("a lane fails")));
     }

@@ -1,14 +1,14 @@
 //! Everything that a seed determines before a run begins.
 
-use workloads::Dice;
+use workloads::Rng;
 use workloads::check::lite::layout;
-use workloads::workload::Kind;
+use workloads::workload::WorkloadKind;
 
 use super::episode::Episode;
 use super::liveness::Liveness;
 use super::{aging, deployment, tiered};
 use crate::fault::{self, Fault, LastFault, Planned};
-use crate::world::{Keys, Shape};
+use crate::world::{ClusterShape, ConfigKeys};
 
 /// How long faults strike, in simulated milliseconds.
 const FAULTS_MS: u64 = 270_000;
@@ -71,7 +71,7 @@ pub struct Scenario {
     /// The seed of all random numbers.
     pub seed: u64,
     /// The cluster.
-    pub shape: Shape,
+    pub shape: ClusterShape,
     /// How many name servers it has.
     pub name_servers: u8,
     /// Whether its servers have the settings that `mqadmin initCluster` writes, with users and host names.
@@ -79,7 +79,7 @@ pub struct Scenario {
     /// Whether those names do not resolve at its first start.
     pub has_late_names: bool,
     /// What its clients do.
-    pub workload: Kind,
+    pub workload: WorkloadKind,
     /// Whether administration runs beside the clients.
     pub is_administered: bool,
     /// Whether producers and consumers of the crate `client` run beside them.
@@ -97,7 +97,7 @@ pub struct Scenario {
     /// Whether a consumer group is away while its unread messages are older than the default retention.
     pub has_backlog: bool,
     /// Whether checkpoints hold units of queues, as they do on a broker with thousands of queues.
-    pub holds_units: bool,
+    pub checkpoints_hold_units: bool,
     /// Whether tables have journals, as they do when they are large.
     pub has_journals: bool,
     /// Whether brokers acknowledge what is not on their disks yet. Only an episode of such a run takes anything from a disk.
@@ -114,52 +114,58 @@ pub struct Scenario {
 
 impl Scenario {
     /// The plan of this seed.
-    pub fn of(seed: u64) -> Self {
-        let dice = Dice::new(seed);
-        let mut chosen = dice.fork("scenario");
-        let workload = draw_workload(&dice, &mut chosen);
-        let name_servers = 1 + u8::from(chosen.chance(30));
-        let shape = match dice.fork("shape").below(100) {
-            0..15 => Shape::Single,
-            15..30 => Shape::Pair,
-            30..42 => Shape::Founding(3),
-            42..48 => Shape::Groups(2),
-            48..51 => Shape::Groups(3),
-            _ => Shape::Group(3),
+    pub fn from_seed(seed: u64) -> Self {
+        let rng = Rng::new(seed);
+        let mut scenario_rng = rng.fork("scenario");
+        let workload = draw_workload(&rng, &mut scenario_rng);
+        let name_servers = 1 + u8::from(scenario_rng.chance(30));
+        let shape = match rng.fork("shape").below(100) {
+            0..15 => ClusterShape::Single,
+            15..30 => ClusterShape::Pair,
+            30..42 => ClusterShape::Founding(3),
+            42..48 => ClusterShape::Groups(2),
+            48..51 => ClusterShape::Groups(3),
+            _ => ClusterShape::BrokerGroup(3),
         };
         // With other workloads, consumers need every message.
-        let has_library = matches!(shape, Shape::Groups(_)) || dice.fork("library").chance(LIBRARY_PERCENT);
-        let mut names = dice.fork("broker names");
+        let has_library =
+            matches!(shape, ClusterShape::Groups(_)) || rng.fork("library").chance(LIBRARY_PERCENT);
+        let mut names = rng.fork("broker names");
         let has_several = workload.is_grpc() && names.chance(SEVERAL_NAMES_PERCENT);
-        let shape = if has_several { Shape::Groups(2 + u8::from(names.chance(35))) } else { shape };
-        let has_five = shape == Shape::Group(3) && dice.fork("five voters").chance(FIVE_VOTERS_PERCENT);
-        let shape = if has_five { Shape::Group(5) } else { shape };
-        let is_lite = !matches!(shape, Shape::Groups(_)) && dice.fork("lite topics").chance(LITE_PERCENT);
-        let workload = if is_lite { Kind::Lite } else { workload };
-        let is_tiered = dice.fork("tiered storage").chance(TIERED_PERCENT);
-        let (workload, has_library) = if is_tiered { (Kind::Tiered, false) } else { (workload, has_library) };
-        let expires =
-            matches!(workload, Kind::Log | Kind::Lite) && chosen.chance(50) && !has_library || is_tiered;
+        let shape = if has_several { ClusterShape::Groups(2 + u8::from(names.chance(35))) } else { shape };
+        let has_five =
+            shape == ClusterShape::BrokerGroup(3) && rng.fork("five voters").chance(FIVE_VOTERS_PERCENT);
+        let shape = if has_five { ClusterShape::BrokerGroup(5) } else { shape };
+        let is_lite =
+            !matches!(shape, ClusterShape::Groups(_)) && rng.fork("lite topics").chance(LITE_PERCENT);
+        let workload = if is_lite { WorkloadKind::Lite } else { workload };
+        let is_tiered = rng.fork("tiered storage").chance(TIERED_PERCENT);
+        let (workload, has_library) =
+            if is_tiered { (WorkloadKind::Tiered, false) } else { (workload, has_library) };
+        let expires = matches!(workload, WorkloadKind::Log | WorkloadKind::Lite)
+            && scenario_rng.chance(50)
+            && !has_library
+            || is_tiered;
         let body_bytes = match workload {
-            Kind::Lite | Kind::Tiered => LITE_BODY_BYTES,
+            WorkloadKind::Lite | WorkloadKind::Tiered => LITE_BODY_BYTES,
             _ if expires => LARGE_BODY_BYTES,
             _ => BODY_BYTES,
         };
-        let is_administered = chosen.chance(50);
-        let mut faults = fault::draw(dice.fork("faults"), shape, FAULTS_MS);
+        let is_administered = scenario_rng.chance(50);
+        let mut faults = fault::draw(rng.fork("faults"), shape, FAULTS_MS);
         // A message that is due by a clock that is ahead is early by every other clock.
-        let is_timed = matches!(workload, Kind::Delay | Kind::Timer);
-        let is_async = dice.fork("flush").chance(ASYNC_PERCENT);
+        let is_timed = matches!(workload, WorkloadKind::Delay | WorkloadKind::Timer);
+        let is_async = rng.fork("flush").chance(ASYNC_PERCENT);
         // No checksum covers the fields of a message that a classic broker has stored (docs/known-limits.md).
-        let threatens_copies = dice.fork("copies").chance(COPIES_PERCENT)
+        let threatens_copies = rng.fork("copies").chance(COPIES_PERCENT)
             && !is_async
             && !expires
-            && !matches!(shape, Shape::Founding(_));
-        let has_backlog = dice.fork("backlog").chance(BACKLOG_PERCENT)
+            && !matches!(shape, ClusterShape::Founding(_));
+        let has_backlog = rng.fork("backlog").chance(BACKLOG_PERCENT)
             && !is_async
             && !expires
             && !threatens_copies
-            && !matches!(shape, Shape::Founding(_));
+            && !matches!(shape, ClusterShape::Founding(_));
         faults.retain(|planned| match planned.fault {
             // Beside the faults of such a run, these could take the last copy of an entry, or make a majority of full disks or of
             // wrong clocks.
@@ -179,42 +185,42 @@ impl Scenario {
             Fault::LeftBehind => expires && shape.is_raft(),
             _ => true,
         });
-        faults.extend(fault::draw_local(dice.fork("local state"), shape, expires, FAULTS_MS));
+        faults.extend(fault::draw_local(rng.fork("local state"), shape, expires, FAULTS_MS));
         if threatens_copies {
-            faults.extend(fault::draw_bad_machines(dice.fork("bad machines"), shape, FAULTS_MS));
+            faults.extend(fault::draw_bad_machines(rng.fork("bad machines"), shape, FAULTS_MS));
         } else if shape.is_raft() {
-            faults.extend(fault::draw_lost_volume(dice.fork("lost volume"), FAULTS_MS));
+            faults.extend(fault::draw_lost_volume(rng.fork("lost volume"), FAULTS_MS));
         }
         if shape.is_raft() {
             // The other runs count on the number of their segments.
             let may_flood = !expires && !threatens_copies && !has_backlog;
-            faults.extend(fault::draw_gray(dice.fork("gray failures"), may_flood, FAULTS_MS));
+            faults.extend(fault::draw_gray(rng.fork("gray failures"), may_flood, FAULTS_MS));
         }
-        let mut episodes = Episode::draw(dice.fork("episodes"), shape, is_async);
+        let mut episodes = Episode::draw(rng.fork("episodes"), shape, is_async);
         if is_tiered {
-            faults.extend(fault::draw_tiered(dice.fork("bucket"), shape, is_async, FAULTS_MS));
+            faults.extend(fault::draw_tiered(rng.fork("bucket"), shape, is_async, FAULTS_MS));
             // The other episodes need timers and topics that these brokers let expire.
             episodes.retain(|episode| *episode == Episode::PowerLoss);
             episodes.fill(Episode::UploadPowerLoss);
         }
         // A take-over and a copy of a disk need a whole log. These episodes give a role to each of three replicas.
-        if shape == Shape::Group(3) && !expires && !threatens_copies && !has_backlog {
-            episodes.extend(Episode::draw_for_identity(dice.fork("identity"), is_async));
+        if shape == ClusterShape::BrokerGroup(3) && !expires && !threatens_copies && !has_backlog {
+            episodes.extend(Episode::draw_for_identity(rng.fork("identity"), is_async));
         }
         if threatens_copies && shape.is_raft() {
-            episodes.extend(Episode::draw_for_copies(dice.fork("aimed damage")));
+            episodes.extend(Episode::draw_for_copies(rng.fork("aimed damage")));
         }
         // A send whose first copy a damaged queue hides is stored again.
-        let damages_queues = faults.iter().any(|planned| planned.fault == Fault::DamagedQueues);
-        let holds_units = dice.fork("checkpoints").chance(50);
+        let corrupts_queues = faults.iter().any(|planned| planned.fault == Fault::DamagedQueues);
+        let checkpoints_hold_units = rng.fork("checkpoints").chance(50);
         // Retention has other rules with a bucket.
-        let is_one_of_three = matches!(shape, Shape::Group(3) | Shape::Founding(3));
-        let may_demand = is_one_of_three && !is_async && !is_tiered;
-        let mut liveness = dice.fork("liveness");
-        let mut settings = dice.fork("generated settings");
+        let is_one_of_three = matches!(shape, ClusterShape::BrokerGroup(3) | ClusterShape::Founding(3));
+        let allows_liveness = is_one_of_three && !is_async && !is_tiered;
+        let mut liveness = rng.fork("liveness");
+        let mut settings = rng.fork("generated settings");
         let is_generated = shape.is_raft() && !is_async && settings.chance(GENERATED_PERCENT);
-        let begins_empty = !matches!(shape, Shape::Founding(_));
-        let has_late_names = is_generated && begins_empty && settings.chance(LATE_NAMES_PERCENT);
+        let starts_empty = !matches!(shape, ClusterShape::Founding(_));
+        let has_late_names = is_generated && starts_empty && settings.chance(LATE_NAMES_PERCENT);
         Self {
             seed,
             shape,
@@ -225,64 +231,70 @@ impl Scenario {
             is_administered,
             has_library,
             // Its checker wants every acknowledged message.
-            has_reuse: dice.fork("reuse").chance(REUSE_PERCENT) && !expires && !is_async && !damages_queues,
-            has_deployment: dice.fork("deployment").chance(DEPLOYMENT_PERCENT)
+            has_reuse: rng.fork("reuse").chance(REUSE_PERCENT) && !expires && !is_async && !corrupts_queues,
+            has_deployment: rng.fork("deployment").chance(DEPLOYMENT_PERCENT)
                 && !expires
                 && !is_async
-                && !damages_queues
-                && begins_empty,
+                && !corrupts_queues
+                && starts_empty,
             body_bytes,
             expires,
             threatens_copies,
             has_backlog,
-            holds_units,
-            has_journals: dice.fork("journals").chance(50),
+            checkpoints_hold_units,
+            has_journals: rng.fork("journals").chance(50),
             is_async,
             episodes,
-            liveness: (may_demand && liveness.chance(LIVENESS_PERCENT))
+            liveness: (allows_liveness && liveness.chance(LIVENESS_PERCENT))
                 .then(|| Liveness::draw(&mut liveness, is_generated)),
             faults,
-            last_fault: draw_last_fault(&mut dice.fork("last fault"), shape, expires && !is_tiered),
+            last_fault: draw_last_fault(&mut rng.fork("last fault"), shape, expires && !is_tiered),
         }
     }
 
     /// The keys of all brokers, beside those that depend on the kind of cluster.
-    pub(super) fn keys(&self) -> Keys {
+    pub(super) fn keys(&self) -> ConfigKeys {
         let expiry = self.expires.then(|| ("fileReservedTime", "0".to_owned()));
-        let buffered = self.holds_units.then(|| ("flushConsumeQueuesPerCheckpoint", "1".to_owned()));
+        let buffered =
+            self.checkpoints_hold_units.then(|| ("flushConsumeQueuesPerCheckpoint", "1".to_owned()));
         let flush = self.is_async.then(|| ("flushDiskType", "ASYNC_FLUSH".to_owned()));
         let journals = self.has_journals.then(|| ("tableJournalMinBytes", "0".to_owned()));
-        let of_workload = match self.workload {
-            Kind::Lite => layout::broker_keys(),
-            Kind::Tiered => tiered::keys(self.shape, Dice::new(self.seed).fork("tiered keys")),
-            _ => Keys::new(),
+        let workload_keys = match self.workload {
+            WorkloadKind::Lite => layout::broker_keys(),
+            WorkloadKind::Tiered => tiered::keys(self.shape, Rng::new(self.seed).fork("tiered keys")),
+            _ => ConfigKeys::new(),
         };
         let aged = self.threatens_copies.then(|| aging::keys(self.is_generated));
-        let aged = aged.or_else(|| self.has_backlog.then(aging::prompt_deletion)).into_iter().flatten();
+        let aged = aged.or_else(|| self.has_backlog.then(aging::prompt_deletion_keys)).into_iter().flatten();
         let wait =
-            deployment::wait_key(Dice::new(self.seed).fork("filter wait")).filter(|_| self.has_deployment);
+            deployment::wait_key(Rng::new(self.seed).fork("filter wait")).filter(|_| self.has_deployment);
         let keys = expiry.into_iter().chain(aged).chain(buffered).chain(journals).chain(flush);
-        keys.chain(wait).chain(of_workload).collect()
+        keys.chain(wait).chain(workload_keys).collect()
     }
 }
 
 /// Disks stay full only where expired segments wait for their deletion.
-fn draw_last_fault(dice: &mut Dice, shape: Shape, expires: bool) -> Option<LastFault> {
-    if expires && dice.chance(70) {
+fn draw_last_fault(rng: &mut Rng, shape: ClusterShape, expires: bool) -> Option<LastFault> {
+    if expires && rng.chance(70) {
         return Some(LastFault::StaysFull);
     }
-    (shape.is_raft() && dice.chance(20)).then_some(LastFault::Firewall)
+    (shape.is_raft() && rng.chance(20)).then_some(LastFault::Firewall)
 }
 
 /// A workload whose clients speak gRPC, or one of the others. `lite` and `tiered` have draws of their own.
-fn draw_workload(dice: &Dice, chosen: &mut Dice) -> Kind {
-    let kinds = Kind::ALL.into_iter().map(|(_, kind)| kind);
-    let others: Vec<Kind> = kinds.filter(|kind| !kind.is_grpc() && !kind.is_simulated_only()).collect();
-    let mut protocol = dice.fork("protocol");
-    let other = *chosen.pick(&others).expect("there are workloads");
+fn draw_workload(rng: &Rng, scenario_rng: &mut Rng) -> WorkloadKind {
+    let kinds = WorkloadKind::ALL.into_iter().map(|(_, kind)| kind);
+    let others: Vec<WorkloadKind> =
+        kinds.filter(|kind| !kind.is_grpc() && !kind.is_simulated_only()).collect();
+    let mut protocol = rng.fork("protocol");
+    let other = *scenario_rng.pick(&others).expect("there are workloads");
     if protocol.chance(GRPC_PERCENT) {
-        let is_push = dice.fork("push").chance(PUSH_PERCENT);
-        let kinds = if is_push { [Kind::Push, Kind::PushFifo] } else { [Kind::Receive, Kind::Fifo] };
+        let is_push = rng.fork("push").chance(PUSH_PERCENT);
+        let kinds = if is_push {
+            [WorkloadKind::Push, WorkloadKind::PushFifo]
+        } else {
+            [WorkloadKind::Receive, WorkloadKind::Fifo]
+        };
         return *protocol.pick(&kinds).expect("there are workloads");
     }
     other
@@ -298,7 +310,7 @@ mod tests {
     #[test]
     fn no_two_faults_of_a_run_have_the_same_number() {
         for seed in 0..2_000 {
-            let faults = Scenario::of(seed).faults;
+            let faults = Scenario::from_seed(seed).faults;
             let numbers: BTreeSet<u32> = faults.iter().map(|fault| fault.number).collect();
             assert_eq!(numbers.len(), faults.len(), "seed {seed}");
         }

@@ -5,30 +5,32 @@ use crate::fault::Fault;
 
 /// Leaves out faults, many at once and then fewer, as long as the run still has the same first finding.
 pub fn shorten(mut scenario: Scenario, findings: impl Fn(&Scenario) -> Vec<String>) -> Scenario {
-    let Some(wanted) = findings(&scenario).first().map(|first| words(first)) else { return scenario };
-    let mut part = scenario.faults.len() / 2;
-    while part > 0 {
+    let Some(target) = findings(&scenario).first().map(|first| without_digits(first)) else {
+        return scenario;
+    };
+    let mut chunk_len = scenario.faults.len() / 2;
+    while chunk_len > 0 {
         let mut from = 0;
         while from < scenario.faults.len() {
             let mut shorter = scenario.clone();
             // The later faults strike the machines that a founding adds.
             let is_needed = shorter
                 .faults
-                .drain(from..(from + part).min(scenario.faults.len()))
+                .drain(from..(from + chunk_len).min(scenario.faults.len()))
                 .any(|planned| planned.fault == Fault::Found);
-            if !is_needed && findings(&shorter).iter().any(|finding| words(finding) == wanted) {
+            if !is_needed && findings(&shorter).iter().any(|finding| without_digits(finding) == target) {
                 scenario = shorter;
             } else {
-                from += part;
+                from += chunk_len;
             }
         }
-        part /= 2;
+        chunk_len /= 2;
     }
     scenario
 }
 
 /// A finding without its numbers: the same anomaly has other numbers in another run.
-fn words(finding: &str) -> String {
+fn without_digits(finding: &str) -> String {
     finding.chars().filter(|letter| !letter.is_ascii_digit()).collect()
 }
 
@@ -38,7 +40,7 @@ mod tests {
 
     #[test]
     fn only_the_faults_that_matter_are_left() {
-        let scenario = Scenario::of(7);
+        let scenario = Scenario::from_seed(7);
         assert!(scenario.faults.len() > 5, "{scenario:?}");
         let matters = [scenario.faults[1].number, scenario.faults[4].number];
         let findings = |scenario: &Scenario| {

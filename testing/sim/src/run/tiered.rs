@@ -6,24 +6,24 @@ use std::time::Duration;
 use disk::Disk;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use workloads::Dice;
+use workloads::Rng;
 
-use crate::world::{Cluster, Group, Keys, Machine, Shape};
+use crate::world::{BrokerGroup, ClusterShape, ConfigKeys, Machine, SimCluster};
 
 /// Uploads and deletions must catch up within this time.
-const CATCHES_UP_WITHIN: Duration = Duration::from_secs(120);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time between two looks at the brokers.
-const LOOKS_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A broker has the segment that it writes, and may have prepared the next one and kept the last one for a checkpoint.
 const LOCAL_SEGMENTS_MAX: usize = 3;
 /// The leader deletes all but three manifests before it writes the next ones.
 const MANIFESTS_MAX: usize = 6;
 
-pub(super) const KEPT: &str = "tieredStoreFileReservedTime";
-pub(super) const GRACE: &str = "tieredStoreDeleteGraceTime";
+pub(super) const RETENTION_KEY: &str = "tieredStoreFileReservedTime";
+pub(super) const GRACE_TIME_KEY: &str = "tieredStoreDeleteGraceTime";
 
 /// The keys of all brokers. A segment is deleted as soon as it is uploaded.
-pub(super) fn keys(shape: Shape, mut dice: Dice) -> Keys {
+pub(super) fn keys(shape: ClusterShape, mut rng: Rng) -> ConfigKeys {
     let hours: Vec<String> = (0..24).map(|hour| format!("{hour:02}")).collect();
     let mut keys = vec![
         ("messageStorePlugIn", "org.apache.rocketmq.tieredstore.TieredMessageStore"),
@@ -36,10 +36,10 @@ pub(super) fn keys(shape: Shape, mut dice: Dice) -> Keys {
     let optional = [
         (!shape.is_raft(), ("mappedFileSizeCommitLog", "2097152")),
         // The topic of the workload has a `reserve.time`.
-        (dice.chance(50), (KEPT, "0")),
-        (dice.chance(70), (GRACE, "0")),
-        (dice.chance(25), ("readAheadCacheEnable", "false")),
-        (dice.chance(50), ("readAheadMessageSizeThreshold", "1048576")),
+        (rng.chance(50), (RETENTION_KEY, "0")),
+        (rng.chance(70), (GRACE_TIME_KEY, "0")),
+        (rng.chance(25), ("readAheadCacheEnable", "false")),
+        (rng.chance(50), ("readAheadMessageSizeThreshold", "1048576")),
     ];
     keys.extend(optional.into_iter().filter_map(|(is_set, key)| is_set.then_some(key)));
     let keys = keys.into_iter().map(|(key, value)| (key, value.to_owned()));
@@ -47,20 +47,20 @@ pub(super) fn keys(shape: Shape, mut dice: Dice) -> Keys {
 }
 
 /// Gives some brokers a retention or a grace period of their own.
-pub(super) fn let_settings_differ(cluster: &mut Cluster, mut dice: Dice) {
+pub(super) fn vary_settings(cluster: &mut SimCluster, mut rng: Rng) {
     for number in cluster.brokers().collect::<Vec<_>>() {
-        for key in [KEPT, GRACE] {
-            if dice.chance(15) {
-                cluster.machine_mut(number).configure(key, &dice.below(3).to_string());
+        for key in [RETENTION_KEY, GRACE_TIME_KEY] {
+            if rng.chance(15) {
+                cluster.machine_mut(number).configure(key, &rng.below(3).to_string());
             }
         }
     }
 }
 
 /// Empties a slave that needs segments which its master has deleted, as `docs/known-limits.md` says. Runs until it is dropped.
-pub(super) async fn empty_lagging_slave(cluster: Arc<Mutex<Cluster>>) {
+pub(super) async fn empty_lagging_slave(cluster: Arc<Mutex<SimCluster>>) {
     loop {
-        sleep(5 * LOOKS_AGAIN).await;
+        sleep(5 * POLL_INTERVAL).await;
         let mut cluster = cluster.lock();
         let status = |number| cluster.machine(number).broker()?.tiered_status();
         if status(1)
@@ -74,10 +74,10 @@ pub(super) async fn empty_lagging_slave(cluster: Arc<Mutex<Cluster>>) {
 }
 
 /// Waits until every broker has only the end of the log on its disk, so that a replay has to read the bucket.
-pub(super) async fn catch_up(cluster: &Mutex<Cluster>) -> Result<(), String> {
-    for_all_brokers(cluster, |machine, _| {
+pub(super) async fn wait_for_uploads(cluster: &Mutex<SimCluster>) -> Result<(), String> {
+    wait_for_all_brokers(cluster, |machine, _| {
         let status = machine.broker().and_then(|broker| broker.tiered_status()).ok_or("it has no status")?;
-        let segments = machine.disk().list(&Group::FIRST.commit_log()).unwrap_or_default().len();
+        let segments = machine.disk().list(&BrokerGroup::FIRST.commit_log()).unwrap_or_default().len();
         if status.behind_bytes > 0 {
             Err(format!("uploads do not catch up: {status:?}"))
         } else if status.local_from == 0 || segments > LOCAL_SEGMENTS_MAX {
@@ -90,11 +90,11 @@ pub(super) async fn catch_up(cluster: &Mutex<Cluster>) -> Result<(), String> {
 }
 
 /// Checks that uploads have caught up, and that the bucket has the objects that each broker knows. Without a grace period it has no more.
-pub(super) async fn check(cluster: &Mutex<Cluster>) -> Result<(), String> {
-    catch_up(cluster).await?;
-    for_all_brokers(cluster, |machine, cluster| {
+pub(super) async fn check(cluster: &Mutex<SimCluster>) -> Result<(), String> {
+    wait_for_uploads(cluster).await?;
+    wait_for_all_brokers(cluster, |machine, cluster| {
         let status = machine.broker().and_then(|broker| broker.tiered_status()).ok_or("it has no status")?;
-        let keys = cluster.bucket(Group::FIRST).keys();
+        let keys = cluster.bucket(BrokerGroup::FIRST).keys();
         let count = |directory: &str| keys.iter().filter(|key| key.starts_with(directory)).count();
         let (objects, manifests) = (count("segments/"), count("manifests/"));
         let has_more = objects as u64 > status.objects || objects + manifests < keys.len();
@@ -110,21 +110,21 @@ pub(super) async fn check(cluster: &Mutex<Cluster>) -> Result<(), String> {
 }
 
 /// Waits until a check passes for all brokers at once.
-async fn for_all_brokers(
-    cluster: &Mutex<Cluster>,
-    check: impl Fn(&Machine, &Cluster) -> Result<(), String>,
+async fn wait_for_all_brokers(
+    cluster: &Mutex<SimCluster>,
+    check: impl Fn(&Machine, &SimCluster) -> Result<(), String>,
 ) -> Result<(), String> {
-    let deadline = Instant::now() + CATCHES_UP_WITHIN;
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         let outcome = {
             let cluster = cluster.lock();
             cluster.brokers().map(|number| cluster.machine(number)).try_for_each(|machine| {
-                check(machine, &cluster).map_err(|why| format!("tiered: {}: {why}", machine.name()))
+                check(machine, &cluster).map_err(|reason| format!("tiered: {}: {reason}", machine.name()))
             })
         };
         if outcome.is_ok() || Instant::now() > deadline {
             return outcome;
         }
-        sleep(LOOKS_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

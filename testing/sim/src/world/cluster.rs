@@ -10,15 +10,15 @@ use runtime::Runtime;
 use workloads::generated;
 use workloads::view::{ClusterView, Mode};
 
-use super::group::Group;
+use super::group::BrokerGroup;
 use super::machine::{Machine, address, host_name};
-use super::program::{Keys, Program};
+use super::program::{ConfigKeys, ServerProgram};
 
 /// The time at which every run begins: midnight of 1 January 2026, in milliseconds since 1970.
-pub const BEGIN_MS: i64 = 1_767_225_600_000;
+pub const START_TIME_MS: i64 = 1_767_225_600_000;
 
 /// The longest election timeout of a group, and the length of a leader's lease.
-pub const ELECTION_MAX: Duration = Duration::from_secs(2);
+pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// The size of a commit log's files.
 pub const SEGMENT_BYTES: u64 = 6 << 20;
@@ -31,15 +31,15 @@ const NAME_SERVER_PORT: u16 = 9_876;
 /// The first name server's machine.
 const FIRST_NAME_SERVER: u8 = 101;
 /// The machine on which a restore is rehearsed.
-const SPARE: u8 = 91;
+const SPARE_MACHINE: u8 = 91;
 /// The machine of all clients.
-const CLIENTS: u8 = 201;
+const CLIENT_MACHINE: u8 = 201;
 
 /// The kind of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub enum ClusterShape {
     /// A Raft group of so many replicas.
-    Group(u8),
+    BrokerGroup(u8),
     /// So many Raft groups of three. The process of each machine has a replica of each.
     Groups(u8),
     /// One master that waits for its disk.
@@ -50,11 +50,11 @@ pub enum Shape {
     Founding(u8),
 }
 
-impl Shape {
+impl ClusterShape {
     /// The machines that have a broker at some time of the run.
     pub fn brokers(self) -> std::ops::RangeInclusive<u8> {
         match self {
-            Self::Group(replicas) | Self::Founding(replicas) => 1..=replicas,
+            Self::BrokerGroup(replicas) | Self::Founding(replicas) => 1..=replicas,
             Self::Groups(_) => 1..=3,
             Self::Single => 1..=1,
             Self::Pair => 1..=2,
@@ -62,8 +62,8 @@ impl Shape {
     }
 
     /// Its broker names.
-    pub fn groups(self) -> impl Iterator<Item = Group> {
-        (0..if let Self::Groups(count) = self { count } else { 1 }).map(Group)
+    pub fn groups(self) -> impl Iterator<Item = BrokerGroup> {
+        (0..if let Self::Groups(count) = self { count } else { 1 }).map(BrokerGroup)
     }
 
     /// Whether its brokers are replicas, at least in the end.
@@ -74,8 +74,8 @@ impl Shape {
 
 /// The cluster and its network.
 #[derive(Debug)]
-pub struct Cluster {
-    shape: Shape,
+pub struct SimCluster {
+    shape: ClusterShape,
     network: MemoryNetwork,
     machines: BTreeMap<u8, Machine>,
     /// The bucket of each broker name. Only brokers with tiered storage use it.
@@ -83,14 +83,14 @@ pub struct Cluster {
     /// Whether the servers have the settings that `mqadmin initCluster` writes, with users and host names.
     is_generated: bool,
     /// The keys of every broker of this run, beside those that depend on its role.
-    keys: Keys,
-    chance: Runtime,
+    keys: ConfigKeys,
+    root_runtime: Runtime,
 }
 
-impl Cluster {
+impl SimCluster {
     /// A cluster whose machines are off. Must be made on a tokio runtime of one thread whose time is paused.
-    pub fn new(shape: Shape, name_servers: u8, keys: Keys, chance: &Runtime) -> Self {
-        let network = MemoryNetwork::new(chance.random());
+    pub fn new(shape: ClusterShape, name_servers: u8, keys: ConfigKeys, root_runtime: &Runtime) -> Self {
+        let network = MemoryNetwork::new(root_runtime.random());
         let name_server_numbers = FIRST_NAME_SERVER..FIRST_NAME_SERVER + name_servers;
         let buckets: Vec<_> = shape.groups().map(|_| MemoryBucket::default()).collect();
         buckets.iter().for_each(|bucket| bucket.set_latency(BUCKET_LATENCY));
@@ -101,30 +101,31 @@ impl Cluster {
             buckets,
             is_generated: false,
             keys,
-            chance: chance.clone(),
+            root_runtime: root_runtime.clone(),
         };
-        name_server_numbers.for_each(|number| cluster.run(number, Program::NameServer(vec![open_to_all()])));
-        let is_first = |number: &u8| *number == 1 || !matches!(shape, Shape::Founding(_));
+        name_server_numbers
+            .for_each(|number| cluster.set_program(number, ServerProgram::NameServer(vec![open_to_all()])));
+        let is_first = |number: &u8| *number == 1 || !matches!(shape, ClusterShape::Founding(_));
         for number in shape.brokers().filter(is_first) {
-            cluster.run(number, cluster.broker(shape, number));
+            cluster.set_program(number, cluster.broker_program(shape, number));
         }
         cluster
     }
 
     /// Sets the program that the machine runs from its next start on. A new machine is off.
-    fn run(&mut self, number: u8, program: Program) {
+    fn set_program(&mut self, number: u8, program: ServerProgram) {
         if let Some(machine) = self.machines.get_mut(&number) {
             return machine.install(program);
         }
-        let runtime = Runtime::simulated(self.chance.random(), self.chance.unix_ms());
+        let runtime = Runtime::simulated(self.root_runtime.random(), self.root_runtime.unix_ms());
         self.machines.insert(number, Machine::new(number, program, &self.network, &self.buckets, runtime));
     }
 
-    fn broker(&self, shape: Shape, number: u8) -> Program {
-        Program::Brokers(shape.groups().map(|group| self.keys_of(shape, group, number)).collect())
+    fn broker_program(&self, shape: ClusterShape, number: u8) -> ServerProgram {
+        ServerProgram::Brokers(shape.groups().map(|group| self.keys_of(shape, group, number)).collect())
     }
 
-    fn keys_of(&self, shape: Shape, group: Group, number: u8) -> Keys {
+    fn keys_of(&self, shape: ClusterShape, group: BrokerGroup, number: u8) -> ConfigKeys {
         let host = |number| if self.is_generated { host_name(number) } else { address(number).to_string() };
         let names = self.name_servers().map(|number| format!("{}:{NAME_SERVER_PORT}", host(number)));
         let mut keys = keys(shape, group, number, &Vec::from_iter(names).join(";"), host);
@@ -139,27 +140,27 @@ impl Cluster {
     /// Gives all servers the settings that `mqadmin initCluster` writes. The machines must not have started yet.
     pub fn use_generated_settings(&mut self) {
         self.is_generated = true;
-        for number in self.shape.brokers().chain(self.name_servers()).chain([SPARE]) {
-            self.network.set_name(&host_name(number), &[address(number)]);
+        for number in self.shape.brokers().chain(self.name_servers()).chain([SPARE_MACHINE]) {
+            self.network.set_dns_record(&host_name(number), &[address(number)]);
         }
         for number in Vec::from_iter(self.name_servers()) {
-            self.run(number, Program::NameServer(generated::name_server_keys()));
+            self.set_program(number, ServerProgram::NameServer(generated::name_server_keys()));
         }
         for number in Vec::from_iter(self.brokers()) {
-            self.run(number, self.broker(self.shape, number));
+            self.set_program(number, self.broker_program(self.shape, number));
         }
     }
 
     /// Configures all machines as replicas of one group, from their next start on.
-    pub fn make_group(&mut self) {
+    pub fn convert_to_raft_group(&mut self) {
         let replicas = *self.shape.brokers().end();
         for number in 1..=replicas {
-            self.run(number, self.broker(Shape::Group(replicas), number));
+            self.set_program(number, self.broker_program(ClusterShape::BrokerGroup(replicas), number));
         }
     }
 
     /// The kind of cluster.
-    pub fn shape(&self) -> Shape {
+    pub fn shape(&self) -> ClusterShape {
         self.shape
     }
 
@@ -169,25 +170,25 @@ impl Cluster {
     }
 
     /// The bucket of a broker name.
-    pub fn bucket(&self, group: Group) -> &MemoryBucket {
+    pub fn bucket(&self, group: BrokerGroup) -> &MemoryBucket {
         &self.buckets[usize::from(group.0)]
     }
 
     /// The first group as its clients see it.
     pub fn view(&self, runtime: &Runtime) -> ClusterView {
-        self.view_of(Group::FIRST, runtime)
+        self.view_of(BrokerGroup::FIRST, runtime)
     }
 
     /// The same for any group.
-    pub fn view_of(&self, group: Group, runtime: &Runtime) -> ClusterView {
+    pub fn view_of(&self, group: BrokerGroup, runtime: &Runtime) -> ClusterView {
         let brokers = self.shape.brokers().map(|number| group.address(number));
         let names = self.name_servers().map(|number| SocketAddr::new(address(number), NAME_SERVER_PORT));
         ClusterView {
             mode: match self.shape {
-                Shape::Group(_) | Shape::Groups(_) => Mode::Raft,
-                Shape::Single => Mode::SingleSync,
-                Shape::Pair => Mode::SyncMaster,
-                Shape::Founding(_) => Mode::Founding,
+                ClusterShape::BrokerGroup(_) | ClusterShape::Groups(_) => Mode::Raft,
+                ClusterShape::Single => Mode::SingleSync,
+                ClusterShape::Pair => Mode::SyncMaster,
+                ClusterShape::Founding(_) => Mode::Bootstrapping,
             },
             broker_name: group.name(),
             brokers: brokers.collect(),
@@ -195,37 +196,45 @@ impl Cluster {
             topic: "T".to_owned(),
             queues: 4,
             user: self.is_generated.then(generated::administrator),
-            network: Network::Memory { network: self.network.clone(), host: address(CLIENTS) },
+            network: Network::Memory { network: self.network.clone(), host: address(CLIENT_MACHINE) },
             runtime: runtime.clone(),
         }
     }
 
     /// A machine beside the cluster, off, for a master with the first group's name and bucket. It has no name server, and a retention
     /// and a grace period that are at least those of the run. Returns it as its clients see it, too.
-    pub fn spare(&self, runtime: &Runtime) -> (Machine, ClusterView) {
+    pub fn spare_machine(&self, runtime: &Runtime) -> (Machine, ClusterView) {
         let times =
             ["tieredStoreFileReservedTime", "tieredStoreDeleteGraceTime"].map(|key| (key, "168".to_owned()));
         let alone = vec![("namesrvAddr", String::new())];
-        let keys = [self.keys_of(Shape::Single, Group::FIRST, SPARE), alone, times.to_vec()].concat();
-        let own = Runtime::simulated(self.chance.random(), self.chance.unix_ms());
-        let machine = Machine::new(SPARE, Program::Brokers(vec![keys]), &self.network, &self.buckets, own);
-        let (mode, brokers) = (Mode::SingleSync, vec![Group::FIRST.address(SPARE)]);
+        let keys =
+            [self.keys_of(ClusterShape::Single, BrokerGroup::FIRST, SPARE_MACHINE), alone, times.to_vec()]
+                .concat();
+        let own = Runtime::simulated(self.root_runtime.random(), self.root_runtime.unix_ms());
+        let machine = Machine::new(
+            SPARE_MACHINE,
+            ServerProgram::Brokers(vec![keys]),
+            &self.network,
+            &self.buckets,
+            own,
+        );
+        let (mode, brokers) = (Mode::SingleSync, vec![BrokerGroup::FIRST.address(SPARE_MACHINE)]);
         (machine, ClusterView { mode, brokers, name_servers: Vec::new(), ..self.view(runtime) })
     }
 
     /// Machines beside the cluster, off, for a broker name of the cluster's shape at its name servers. Their numbers follow `after`.
     /// Replicas find each other by host names, which lead to these machines from now on.
-    pub fn beside(&self, group: Group, after: u8) -> Vec<Machine> {
+    pub fn extra_machines(&self, group: BrokerGroup, after: u8) -> Vec<Machine> {
         let host = |number| format!("{}-{number}.test", group.name());
         let names = self.name_servers().map(|number| format!("{}:{NAME_SERVER_PORT}", address(number)));
         let names = Vec::from_iter(names).join(";");
         let machine = |nth: u8| {
             let number = after + nth;
-            self.network.set_name(&host(nth), &[address(number)]);
+            self.network.set_dns_record(&host(nth), &[address(number)]);
             let own = vec![open_to_all(), ("brokerIP1", address(number).to_string())];
             let keys = [keys(self.shape, group, nth, &names, host), own].concat();
-            let runtime = Runtime::simulated(self.chance.random(), self.chance.unix_ms());
-            Machine::new(number, Program::Brokers(vec![keys]), &self.network, &self.buckets, runtime)
+            let runtime = Runtime::simulated(self.root_runtime.random(), self.root_runtime.unix_ms());
+            Machine::new(number, ServerProgram::Brokers(vec![keys]), &self.network, &self.buckets, runtime)
         };
         self.shape.brokers().map(machine).collect()
     }
@@ -247,23 +256,23 @@ impl Cluster {
 
     /// The machines that have a broker now.
     pub fn brokers(&self) -> impl Iterator<Item = u8> {
-        let is_one = |machine: &&Machine| matches!(machine.program(), Program::Brokers(_));
-        self.machines().filter(is_one).map(Machine::number)
+        let has_program = |machine: &&Machine| matches!(machine.program(), ServerProgram::Brokers(_));
+        self.machines().filter(has_program).map(Machine::number)
     }
 
     /// The machines with name servers.
     pub fn name_servers(&self) -> impl Iterator<Item = u8> {
-        let is_one = |machine: &&Machine| matches!(machine.program(), Program::NameServer(_));
-        self.machines().filter(is_one).map(Machine::number)
+        let has_program = |machine: &&Machine| matches!(machine.program(), ServerProgram::NameServer(_));
+        self.machines().filter(has_program).map(Machine::number)
     }
 
     /// The broker that leads the first group, or is the master.
     pub fn leader(&self) -> Option<u8> {
-        self.leader_of(Group::FIRST)
+        self.leader_of(BrokerGroup::FIRST)
     }
 
     /// The same for any group.
-    pub fn leader_of(&self, group: Group) -> Option<u8> {
+    pub fn leader_of(&self, group: BrokerGroup) -> Option<u8> {
         if !self.shape.is_raft() || self.brokers().count() == 1 {
             return Some(1);
         }
@@ -277,13 +286,13 @@ impl Cluster {
     }
 
     /// Restarts the processes that have ended and should run. Returns their names and why they ended.
-    pub fn restart_ended(&mut self) -> Vec<(String, String)> {
+    pub fn restart_exited(&mut self) -> Vec<(String, String)> {
         self.machines.values_mut().filter_map(|machine| Some((machine.name(), machine.restart()?))).collect()
     }
 
     /// Undoes the damage that no broker has met, and so none has repaired.
-    pub fn undo_damage(&mut self) {
-        self.machines.values_mut().for_each(Machine::undo_damage);
+    pub fn undo_corruption(&mut self) {
+        self.machines.values_mut().for_each(Machine::undo_corruption);
     }
 
     /// Starts every machine that is off.
@@ -293,11 +302,11 @@ impl Cluster {
 }
 
 /// The keys of the template, and values for those of its placeholders that [`keys`] does not fill.
-fn generated_keys(shape: Shape, group: Group) -> Keys {
+fn generated_keys(shape: ClusterShape, group: BrokerGroup) -> ConfigKeys {
     let mut keys = generated::broker_keys();
     keys.push(("brokerClusterName", "DefaultCluster".to_owned()));
     keys.push(("metricsPromExporterPort", (5_557 + u16::from(group.0)).to_string()));
-    if matches!(shape, Shape::Group(_) | Shape::Groups(_)) {
+    if matches!(shape, ClusterShape::BrokerGroup(_) | ClusterShape::Groups(_)) {
         keys.push(("preferredLeaderIds", format!("n{}", group.0 + 1)));
         keys.push(("raftGroupAddress", String::new()));
     } else {
@@ -311,7 +320,13 @@ fn open_to_all() -> (&'static str, String) {
     ("openToAll", "true".to_owned())
 }
 
-fn keys(shape: Shape, group: Group, number: u8, names: &str, host: impl Fn(u8) -> String) -> Keys {
+fn keys(
+    shape: ClusterShape,
+    group: BrokerGroup,
+    number: u8,
+    names: &str,
+    host: impl Fn(u8) -> String,
+) -> ConfigKeys {
     let mut keys = vec![
         ("brokerName", group.name()),
         ("listenPort", group.address(number).port().to_string()),
@@ -336,7 +351,7 @@ fn keys(shape: Shape, group: Group, number: u8, names: &str, host: impl Fn(u8) -
         ("transactionCheckMax", "1000".to_owned()),
     ];
     match shape {
-        Shape::Group(_) | Shape::Groups(_) => {
+        ClusterShape::BrokerGroup(_) | ClusterShape::Groups(_) => {
             let peers: Vec<String> = shape
                 .brokers()
                 .map(|n| format!("n{n}-{}:{}", host(n), group.raft_address(n).port()))
@@ -350,11 +365,11 @@ fn keys(shape: Shape, group: Group, number: u8, names: &str, host: impl Fn(u8) -
                 // An eighth of the usual heartbeats shows as much, and saves most of the work of an idle group.
                 ("raftHeartbeatInterval", "400".to_owned()),
                 ("raftElectionTimeoutMin", "1000".to_owned()),
-                ("raftElectionTimeoutMax", ELECTION_MAX.as_millis().to_string()),
+                ("raftElectionTimeoutMax", ELECTION_TIMEOUT_MAX.as_millis().to_string()),
             ]);
         }
-        Shape::Single | Shape::Founding(_) => {}
-        Shape::Pair => keys.extend([
+        ClusterShape::Single | ClusterShape::Founding(_) => {}
+        ClusterShape::Pair => keys.extend([
             ("brokerId", (number - 1).to_string()),
             ("brokerRole", if number == 1 { "SYNC_MASTER" } else { "SLAVE" }.to_owned()),
         ]),
@@ -368,9 +383,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_generated_replica_has_every_key_of_the_template() {
-        let mut cluster = Cluster::new(Shape::Group(3), 1, Keys::new(), &Runtime::simulated(1, BEGIN_MS));
+        let mut cluster = SimCluster::new(
+            ClusterShape::BrokerGroup(3),
+            1,
+            ConfigKeys::new(),
+            &Runtime::simulated(1, START_TIME_MS),
+        );
         cluster.use_generated_settings();
-        let keys = BTreeMap::from_iter(cluster.keys_of(cluster.shape, Group::FIRST, 1));
+        let keys = BTreeMap::from_iter(cluster.keys_of(cluster.shape, BrokerGroup::FIRST, 1));
         for key in generated::variable_broker_keys() {
             assert!(keys.contains_key(key), "give {key} a value in generated_keys");
         }

@@ -7,9 +7,9 @@ use super::machine::address;
 
 /// One broker name: a Raft group, or a master and its slave. They count from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Group(pub u8);
+pub struct BrokerGroup(pub u8);
 
-impl Group {
+impl BrokerGroup {
     /// The one that every cluster has.
     pub const FIRST: Self = Self(0);
 

@@ -6,50 +6,50 @@ use std::sync::{Arc, Weak};
 
 use broker::BrokerParts;
 use daemon::Shutdown;
-use disk::{Disk, OpenHow, replace_file};
+use disk::{Disk, OpenMode, replace_file};
 use doubles::MemDisk;
 use doubles::MemoryBucket;
 use net::{MemoryNetwork, Network};
 use parking_lot::Mutex;
-use runtime::{Process, Runtime};
+use runtime::{Runtime, SimulatedProcess};
 
-use super::damage::Damage;
-use super::group::Group;
-use super::process_disk::{Access, ProcessDisk};
-use super::program::{Environment, Half, Program, config_of};
+use super::corruption::DiskCorruption;
+use super::group::BrokerGroup;
+use super::process_disk::{DiskAccess, ProcessDisk};
+use super::program::{ServerEnvironment, ServerProgram, StoreDirectory, config_of};
 
 /// The machine.
 #[derive(Debug)]
 pub struct Machine {
     number: u8,
-    program: Program,
+    program: ServerProgram,
     network: MemoryNetwork,
     /// Its clock and its random numbers, which continue while it is off.
     runtime: Runtime,
     disk: MemDisk,
-    damage: Damage,
+    corruption: DiskCorruption,
     /// The bucket of each broker name.
     buckets: Vec<MemoryBucket>,
-    life: Option<Life>,
+    incarnation: Option<Incarnation>,
     /// Whether its process is started again when it ends, as a service manager does.
-    is_kept_up: bool,
-    starts: Starts,
+    auto_restart: bool,
+    starts: StartCounts,
 }
 
 /// How often a machine's process has started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Starts {
+pub struct StartCounts {
     /// In all.
-    pub all: u32,
+    pub total: u32,
     /// After an end without a shutdown.
     pub after_crash: u32,
 }
 
 /// One life of the process, from its start to its end.
 #[derive(Debug)]
-struct Life {
-    process: Process,
-    access: Arc<Access>,
+struct Incarnation {
+    process: SimulatedProcess,
+    access: Arc<DiskAccess>,
     shutdown: Shutdown,
     brokers: Arc<Mutex<Vec<Weak<BrokerParts>>>>,
     /// Whether it was started without one of its directories.
@@ -70,25 +70,25 @@ impl Machine {
     /// A machine that is off, with an empty disk.
     pub(super) fn new(
         number: u8,
-        program: Program,
+        program: ServerProgram,
         network: &MemoryNetwork,
         buckets: &[MemoryBucket],
         runtime: Runtime,
     ) -> Self {
         let disk = MemDisk::with_clock(Arc::clone(runtime.clock()));
         let (network, buckets) = (network.clone(), buckets.to_vec());
-        let damage = Damage::default();
+        let corruption = DiskCorruption::default();
         Self {
             number,
             program,
             network,
             runtime,
             disk,
-            damage,
+            corruption,
             buckets,
-            life: None,
-            is_kept_up: false,
-            starts: Starts::default(),
+            incarnation: None,
+            auto_restart: false,
+            starts: StartCounts::default(),
         }
     }
 
@@ -100,38 +100,38 @@ impl Machine {
     /// The name of its log.
     pub fn name(&self) -> String {
         match self.program {
-            Program::NameServer(_) => format!("name-server-{}", self.number),
-            Program::Brokers(_) => format!("broker-{}", self.number),
+            ServerProgram::NameServer(_) => format!("name-server-{}", self.number),
+            ServerProgram::Brokers(_) => format!("broker-{}", self.number),
         }
     }
 
     /// Its program.
-    pub fn program(&self) -> &Program {
+    pub fn program(&self) -> &ServerProgram {
         &self.program
     }
 
     /// Runs another program from the next start on.
-    pub(super) fn install(&mut self, program: Program) {
+    pub(super) fn install(&mut self, program: ServerProgram) {
         self.program = program;
     }
 
     /// Sets a key of this machine's brokers from their next start on.
     pub fn configure(&mut self, key: &'static str, value: &str) {
         self.use_default(key);
-        let Program::Brokers(all) = &mut self.program else { return };
+        let ServerProgram::Brokers(all) = &mut self.program else { return };
         all.iter_mut().for_each(|keys| keys.push((key, value.to_owned())));
     }
 
     /// Leaves a key of this machine's brokers out from their next start on.
     pub fn use_default(&mut self, key: &str) {
-        let Program::Brokers(all) = &mut self.program else { return };
+        let ServerProgram::Brokers(all) = &mut self.program else { return };
         all.iter_mut().for_each(|keys| keys.retain(|(known, _)| *known != key));
     }
 
     /// Ends the process and replaces the disk by an empty one.
     pub fn replace_disk(&mut self) {
         self.unmount();
-        self.damage = Damage::default();
+        self.corruption = DiskCorruption::default();
     }
 
     /// The same for a disk that may return, and is returned.
@@ -141,25 +141,25 @@ impl Machine {
 
     /// Runs `mqbroker restore` for its first broker, on its empty disk.
     pub async fn restore(&self) -> Result<(), String> {
-        let Program::Brokers(all) = &self.program else { return Ok(()) };
+        let ServerProgram::Brokers(all) = &self.program else { return Ok(()) };
         let config = config_of(&all[0]).map_err(|error| error.to_string())?;
         let network = Network::Memory { network: self.network.clone(), host: address(self.number) };
         let (disk, runtime) = (Arc::new(self.disk.clone()), self.runtime.clone());
-        let start = broker::Start { disk, runtime, network, ..broker::Start::new(config) };
+        let start = broker::StartParams { disk, runtime, network, ..broker::StartParams::new(config) };
         let restored = broker::restore_store(&start, &(Arc::new(self.buckets[0].clone()) as _)).await;
         restored.map(drop).map_err(|error| format!("the restore fails: {error}"))
     }
 
     /// Runs `mqbroker --beginNewGroup` for its first broker, which must not run. Returns the new generation.
-    pub fn begin_new_group(&self) -> impl Future<Output = Result<u64, String>> + use<> {
-        let Program::Brokers(all) = &self.program else { unreachable!("only brokers have stores") };
+    pub fn start_new_group(&self) -> impl Future<Output = Result<u64, String>> + use<> {
+        let ServerProgram::Brokers(all) = &self.program else { unreachable!("only brokers have stores") };
         let (config, host) = (config_of(&all[0]), address(self.number));
         self.network.power_on(host);
         let network = Network::Memory { network: self.network.clone(), host };
         let (disk, runtime) = (Arc::new(self.disk.clone()), self.runtime.clone());
         async move {
             let config = config.map_err(|error| error.to_string())?;
-            let start = broker::Start { disk, runtime, network, ..broker::Start::new(config) };
+            let start = broker::StartParams { disk, runtime, network, ..broker::StartParams::new(config) };
             broker::force_recovery(&start, broker::RecoveryOptions::default())
                 .await
                 .map_err(|error| error.to_string())
@@ -169,8 +169,11 @@ impl Machine {
     /// A disk with a copy of a name server's files, or of the first group's store without the key index, which a start builds again.
     pub fn copy_disk(&self) -> MemDisk {
         let copy = MemDisk::with_clock(Arc::clone(self.runtime.clock()));
-        let root =
-            if matches!(self.program, Program::NameServer(_)) { "/".to_owned() } else { Group::FIRST.root() };
+        let root = if matches!(self.program, ServerProgram::NameServer(_)) {
+            "/".to_owned()
+        } else {
+            BrokerGroup::FIRST.root()
+        };
         copy_directory(&self.disk, &copy, Path::new(&root)).expect("both disks are sound");
         copy
     }
@@ -194,18 +197,18 @@ impl Machine {
     /// Flips a bit of a file.
     pub fn flip_bit(&mut self, path: &Path, position: u64) {
         tracing::info!(machine = self.number, path = %path.display(), position, "a bit is flipped");
-        self.damage.flip(&self.disk, path, position);
+        self.corruption.flip_bit(&self.disk, path, position);
     }
 
     /// Makes the block of a file that has this position unreadable.
     pub fn lose_block(&mut self, path: &Path, position: u64) {
         tracing::info!(machine = self.number, path = %path.display(), position, "a block is lost");
-        self.damage.lose(&self.disk, path, position);
+        self.corruption.lose_block(&self.disk, path, position);
     }
 
     /// Undoes those of both that are still there.
-    pub(super) fn undo_damage(&mut self) {
-        self.damage.undo(&self.disk);
+    pub(super) fn undo_corruption(&mut self) {
+        self.corruption.undo(&self.disk);
     }
 
     /// Starts the process unless it runs, and from now on restarts it whenever it ends.
@@ -214,39 +217,39 @@ impl Machine {
     }
 
     /// The same, but this one start finds a directory empty.
-    pub fn start_without(&mut self, half: Half) {
-        self.start_as(Some(half));
+    pub fn start_without(&mut self, directory: StoreDirectory) {
+        self.start_as(Some(directory));
     }
 
     /// Kills a process that runs without one of its directories, so that the next one has both.
     pub fn mount(&mut self) {
-        if self.life.as_ref().is_some_and(|life| life.is_unmounted) {
+        if self.incarnation.as_ref().is_some_and(|incarnation| incarnation.is_unmounted) {
             self.kill();
         }
     }
 
-    fn start_as(&mut self, missing: Option<Half>) {
-        self.is_kept_up = true;
+    fn start_as(&mut self, missing: Option<StoreDirectory>) {
+        self.auto_restart = true;
         if self.is_running() {
             return;
         }
-        self.starts.all += 1;
-        self.starts.after_crash += u32::from(self.end_reason().is_some_and(|reason| reason != STOPPED));
-        let (access, shutdown, brokers) = (Arc::new(Access::default()), Shutdown::new(), Arc::default());
-        let (cut_off, network, host) = (Arc::clone(&access), self.network.clone(), address(self.number));
-        let process = Process::new(&self.name(), move |reason| {
-            cut_off.end();
+        self.starts.total += 1;
+        self.starts.after_crash += u32::from(self.exit_reason().is_some_and(|reason| reason != STOPPED));
+        let (access, shutdown, brokers) = (Arc::new(DiskAccess::default()), Shutdown::new(), Arc::default());
+        let (exit_access, network, host) = (Arc::clone(&access), self.network.clone(), address(self.number));
+        let process = SimulatedProcess::new(&self.name(), move |reason| {
+            exit_access.mark_exited();
             // A system closes the connections of a process that ends. A system without power cannot.
-            if cut_off.is_power_cut() {
+            if exit_access.is_power_cut() {
                 network.power_off(host);
             } else if reason == STOPPED {
-                network.leave(host);
+                network.shut_down_host(host);
             } else {
                 network.crash(host);
             }
         });
         self.network.power_on(host);
-        let place = Environment {
+        let environment = ServerEnvironment {
             disk: Arc::new(ProcessDisk { disk: self.disk.clone(), access: Arc::clone(&access) }),
             runtime: self.runtime.clone(),
             network: Network::Memory { network: self.network.clone(), host },
@@ -254,91 +257,92 @@ impl Machine {
             buckets: self.buckets.clone(),
             brokers: Arc::clone(&brokers),
         };
-        let main = missing.into_iter().fold(self.program.clone(), Program::without).run(place);
+        let main = missing.into_iter().fold(self.program.clone(), ServerProgram::without).run(environment);
         process.spawn(async move {
-            let ended = match main.await {
+            let reason = match main.await {
                 Ok(()) => STOPPED.to_owned(),
                 Err(error) => format!("refused to run: {error}"),
             };
-            Process::exit_simulated(&ended);
+            SimulatedProcess::exit_simulated(&reason);
         });
-        self.life = Some(Life { process, access, shutdown, brokers, is_unmounted: missing.is_some() });
+        self.incarnation =
+            Some(Incarnation { process, access, shutdown, brokers, is_unmounted: missing.is_some() });
     }
 
     /// From now on the process is not restarted when it ends.
-    pub fn keep_down(&mut self) {
-        self.is_kept_up = false;
+    pub fn disable_restart(&mut self) {
+        self.auto_restart = false;
     }
 
     /// Kills the process, and does not restart it.
     pub fn take_down(&mut self) {
-        self.keep_down();
+        self.disable_restart();
         self.kill();
     }
 
     /// Restarts the process if it has ended and should run. Returns why it ended.
     pub(super) fn restart(&mut self) -> Option<String> {
-        let reason = self.end_reason().filter(|_| self.is_kept_up)?;
+        let reason = self.exit_reason().filter(|_| self.auto_restart)?;
         self.start();
         Some(reason)
     }
 
     /// Whether a process runs, which includes its start and its stop.
     pub fn is_running(&self) -> bool {
-        self.life.as_ref().is_some_and(|life| !life.process.is_ended())
+        self.incarnation.as_ref().is_some_and(|incarnation| !incarnation.process.is_ended())
     }
 
     /// How often its process has started.
-    pub fn starts(&self) -> Starts {
+    pub fn starts(&self) -> StartCounts {
         self.starts
     }
 
     /// Why the last process ended, if one did.
-    pub fn end_reason(&self) -> Option<String> {
-        self.life.as_ref()?.process.end_reason()
+    pub fn exit_reason(&self) -> Option<String> {
+        self.incarnation.as_ref()?.process.end_reason()
     }
 
     /// The running broker of the first group, once it has started.
     pub fn broker(&self) -> Option<Arc<BrokerParts>> {
-        self.broker_of(Group::FIRST)
+        self.broker_of(BrokerGroup::FIRST)
     }
 
     /// The same for any group.
-    pub fn broker_of(&self, group: Group) -> Option<Arc<BrokerParts>> {
-        let life = self.life.as_ref().filter(|life| !life.process.is_ended())?;
-        life.brokers.lock().get(usize::from(group.0))?.upgrade()
+    pub fn broker_of(&self, group: BrokerGroup) -> Option<Arc<BrokerParts>> {
+        let incarnation = self.incarnation.as_ref().filter(|incarnation| !incarnation.process.is_ended())?;
+        incarnation.brokers.lock().get(usize::from(group.0))?.upgrade()
     }
 
     /// Asks the process to stop, as SIGTERM does.
     pub fn stop(&self) {
-        self.with_life(|life| life.shutdown.request());
+        self.with_incarnation(|incarnation| incarnation.shutdown.request());
     }
 
     /// Ends the process at once, as SIGKILL does: its writes stay, synced or not.
     pub fn kill(&self) {
-        self.with_life(|life| life.process.end(KILLED));
+        self.with_incarnation(|incarnation| incarnation.process.end(KILLED));
     }
 
     /// Kills the process after so many more changes of its disk, in the middle of its work.
     pub fn kill_after(&self, changes: u64) {
-        self.with_life(|life| life.access.end_after(changes));
+        self.with_incarnation(|incarnation| incarnation.access.kill_after(changes));
     }
 
     /// Kills the process in its next write to the first group's log that is longer than this, after about so many bytes.
     pub fn kill_in_write(&self, bytes: u64) {
-        self.with_life(|life| life.access.end_in_write(bytes));
+        self.with_incarnation(|incarnation| incarnation.access.kill_in_write(bytes));
     }
 
     /// Ends the process, and loses some of the unsynced writes completely and some in part, as the seed determines.
     pub fn cut_power(&self, seed: u64) {
-        self.with_life(|life| life.access.cut_power());
+        self.with_incarnation(|incarnation| incarnation.access.cut_power());
         self.kill();
         self.disk.crash_with(seed);
     }
 
     /// The same, and all unsynced writes are lost.
     pub fn cut_power_before_writeback(&self) {
-        self.with_life(|life| life.access.cut_power());
+        self.with_incarnation(|incarnation| incarnation.access.cut_power());
         self.kill();
         self.disk.crash();
     }
@@ -353,12 +357,12 @@ impl Machine {
 
     /// Pauses the process, as SIGSTOP does, or resumes it.
     pub fn pause(&self, is_paused: bool) {
-        self.with_life(|life| life.process.pause(is_paused));
+        self.with_incarnation(|incarnation| incarnation.process.pause(is_paused));
     }
 
-    fn with_life(&self, action: impl FnOnce(&Life)) {
-        if let Some(life) = &self.life {
-            action(life);
+    fn with_incarnation(&self, action: impl FnOnce(&Incarnation)) {
+        if let Some(incarnation) = &self.incarnation {
+            action(incarnation);
         }
     }
 }
@@ -370,8 +374,8 @@ fn copy_directory(from: &MemDisk, to: &MemDisk, directory: &Path) -> std::io::Re
         if entry.is_directory {
             copy_directory(from, to, &path)?;
         } else {
-            let bytes = from.open(&path, OpenHow::Read)?.read_bytes(0, entry.bytes as usize)?;
-            let file = to.open(&path, OpenHow::Create)?;
+            let bytes = from.open(&path, OpenMode::Read)?.read_bytes(0, entry.bytes as usize)?;
+            let file = to.open(&path, OpenMode::Create)?;
             file.write_at(0, &bytes)?;
             file.sync_data()?;
         }
@@ -384,6 +388,6 @@ const KILLED: &str = "killed";
 const STOPPED: &str = "stopped";
 
 /// Whether a process that ended for this reason did so by itself.
-pub fn is_own_end(reason: &str) -> bool {
+pub fn is_self_exit(reason: &str) -> bool {
     !reason.starts_with(KILLED) && reason != STOPPED
 }

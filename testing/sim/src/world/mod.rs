@@ -3,14 +3,16 @@
 //! The servers are the product, unchanged. Everything runs on one thread and on simulated time, and depends only on the seed.
 
 mod cluster;
-mod damage;
+mod corruption;
 mod group;
 mod machine;
 mod process_disk;
 mod program;
 
-pub use cluster::{BEGIN_MS, BUCKET_LATENCY, Cluster, ELECTION_MAX, SEGMENT_BYTES, Shape};
-pub use damage::{BLOCK_BYTES, read};
-pub use group::Group;
-pub use machine::{Machine, Starts, address, host_name, is_own_end};
-pub use program::{Half, Keys, Program, UNMOUNTED};
+pub use cluster::{
+    BUCKET_LATENCY, ClusterShape, ELECTION_TIMEOUT_MAX, SEGMENT_BYTES, START_TIME_MS, SimCluster,
+};
+pub use corruption::{BLOCK_BYTES, read_range};
+pub use group::BrokerGroup;
+pub use machine::{Machine, StartCounts, address, host_name, is_self_exit};
+pub use program::{ConfigKeys, ServerProgram, StoreDirectory, UNMOUNTED};

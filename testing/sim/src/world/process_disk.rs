@@ -9,17 +9,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, Space};
+use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, DiskSpace, OpenMode};
 use doubles::MemDisk;
-use runtime::Process;
+use runtime::SimulatedProcess;
 
-use super::damage::BLOCK_BYTES;
-use super::group::Group;
+use super::corruption::BLOCK_BYTES;
+use super::group::BrokerGroup;
 
 /// The access of a process to its machine's disk.
 #[derive(Debug)]
-pub(super) struct Access {
-    is_ended: AtomicBool,
+pub(super) struct DiskAccess {
+    has_exited: AtomicBool,
     /// Whether the process ends because its machine loses its power.
     is_power_cut: AtomicBool,
     /// Changes until the process is killed; the largest number means never.
@@ -28,18 +28,18 @@ pub(super) struct Access {
     write_bytes_max: AtomicU64,
 }
 
-impl Default for Access {
+impl Default for DiskAccess {
     fn default() -> Self {
-        let [is_ended, is_power_cut] = [false, false].map(AtomicBool::new);
+        let [has_exited, is_power_cut] = [false, false].map(AtomicBool::new);
         let [changes_left, write_bytes_max] = [u64::MAX; 2].map(AtomicU64::new);
-        Self { is_ended, is_power_cut, changes_left, write_bytes_max }
+        Self { has_exited, is_power_cut, changes_left, write_bytes_max }
     }
 }
 
-impl Access {
+impl DiskAccess {
     /// Notes that the process has ended.
-    pub(super) fn end(&self) {
-        self.is_ended.store(true, Ordering::Relaxed);
+    pub(super) fn mark_exited(&self) {
+        self.has_exited.store(true, Ordering::Relaxed);
     }
 
     /// Notes that the process is about to end because the power is cut.
@@ -53,12 +53,12 @@ impl Access {
     }
 
     /// Kills the process before it changes the disk once more than so many times.
-    pub(super) fn end_after(&self, changes: u64) {
+    pub(super) fn kill_after(&self, changes: u64) {
         self.changes_left.store(changes, Ordering::Relaxed);
     }
 
     /// Kills the process at the first block boundary that lies more than so many bytes into a write to its log.
-    pub(super) fn end_in_write(&self, bytes: u64) {
+    pub(super) fn kill_in_write(&self, bytes: u64) {
         self.write_bytes_max.store(bytes, Ordering::Relaxed);
     }
 
@@ -66,10 +66,10 @@ impl Access {
     fn may_change(&self) -> bool {
         match self.changes_left.load(Ordering::Relaxed) {
             u64::MAX => {}
-            0 => Process::exit_simulated("killed while it changed its disk"),
+            0 => SimulatedProcess::exit_simulated("killed while it changed its disk"),
             left => self.changes_left.store(left - 1, Ordering::Relaxed),
         }
-        !self.is_ended.load(Ordering::Relaxed)
+        !self.has_exited.load(Ordering::Relaxed)
     }
 
     /// The answer to an ended process: success, so that no task panics while it is dropped.
@@ -82,7 +82,7 @@ impl Access {
 #[derive(Debug, Clone)]
 pub(super) struct ProcessDisk {
     pub(super) disk: MemDisk,
-    pub(super) access: Arc<Access>,
+    pub(super) access: Arc<DiskAccess>,
 }
 
 impl Disk for ProcessDisk {
@@ -90,8 +90,8 @@ impl Disk for ProcessDisk {
         self.access.change(|| self.disk.create_dir_all(path))
     }
 
-    fn make_dirs(&self, path: &Path) -> io::Result<()> {
-        self.access.change(|| self.disk.make_dirs(path))
+    fn create_dir_all_unsynced(&self, path: &Path) -> io::Result<()> {
+        self.access.change(|| self.disk.create_dir_all_unsynced(path))
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<DirectoryEntry>> {
@@ -102,12 +102,12 @@ impl Disk for ProcessDisk {
         self.disk.metadata(path)
     }
 
-    fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn DiskFile>> {
-        let makes_it = !matches!(how, OpenHow::Read | OpenHow::Write);
-        if makes_it && !self.access.may_change() {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        let creates_file = !matches!(how, OpenMode::Read | OpenMode::Write);
+        if creates_file && !self.access.may_change() {
             return Err(io::Error::new(io::ErrorKind::BrokenPipe, "the process has ended"));
         }
-        let is_log = path.starts_with(Group::FIRST.commit_log());
+        let is_log = path.starts_with(BrokerGroup::FIRST.commit_log());
         Ok(Arc::new(ProcessFile {
             file: self.disk.open(path, how)?,
             is_log,
@@ -148,18 +148,18 @@ impl Disk for ProcessDisk {
         self.disk.exists(path)
     }
 
-    fn space(&self, path: &Path) -> io::Result<Space> {
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         self.disk.space(path)
     }
 
-    fn life(&self, path: &Path) -> Option<u128> {
-        self.disk.life(path)
+    fn mount_epoch(&self, path: &Path) -> Option<u128> {
+        self.disk.mount_epoch(path)
     }
 
     /// A machine runs one process, which loses its locks when it ends.
     fn lock(&self, path: &Path) -> io::Result<DiskLock> {
-        self.open(path, OpenHow::Create)?;
-        Ok(DiskLock::holding(()))
+        self.open(path, OpenMode::Create)?;
+        Ok(DiskLock::from_guard(()))
     }
 }
 
@@ -167,7 +167,7 @@ impl Disk for ProcessDisk {
 struct ProcessFile {
     file: Arc<dyn DiskFile>,
     is_log: bool,
-    access: Arc<Access>,
+    access: Arc<DiskAccess>,
 }
 
 impl DiskFile for ProcessFile {
@@ -178,13 +178,13 @@ impl DiskFile for ProcessFile {
     fn write_vectored_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()> {
         self.access.change(|| {
             let limit = position.saturating_add(self.access.write_bytes_max.load(Ordering::Relaxed));
-            let kept = limit
+            let written_bytes = limit
                 .checked_next_multiple_of(BLOCK_BYTES)
                 .map_or(usize::MAX, |end| (end - position) as usize);
-            if self.is_log && kept < slices.iter().map(|slice| slice.len()).sum::<usize>() {
+            if self.is_log && written_bytes < slices.iter().map(|slice| slice.len()).sum::<usize>() {
                 let bytes = slices.iter().flat_map(|slice| slice.iter().copied());
-                self.file.write_at(position, &Vec::from_iter(bytes.take(kept)))?;
-                Process::exit_simulated("killed in a write to its log");
+                self.file.write_at(position, &Vec::from_iter(bytes.take(written_bytes)))?;
+                SimulatedProcess::exit_simulated("killed in a write to its log");
             }
             self.file.write_vectored_at(position, slices)
         })

@@ -1,18 +1,18 @@
 //! Clusters with the settings that `mqadmin initCluster` writes.
 
-use sim::run::{Comeback, Liveness, Names, Outsider, Scenario};
-use sim::world::Shape;
-use workloads::workload::Kind;
+use sim::run::{Liveness, MinorityFault, NameServerFault, RejoinDisk, Scenario};
+use sim::world::ClusterShape;
+use workloads::workload::WorkloadKind;
 
 use crate::episodes::assert_no_findings;
 
 /// A Raft group with those settings, and without faults.
 fn generated(seed: u64) -> Scenario {
     Scenario {
-        shape: Shape::Group(3),
+        shape: ClusterShape::BrokerGroup(3),
         is_generated: true,
         has_late_names: false,
-        workload: Kind::Log,
+        workload: WorkloadKind::Log,
         expires: false,
         is_async: false,
         has_library: false,
@@ -25,13 +25,13 @@ fn generated(seed: u64) -> Scenario {
         last_fault: None,
         episodes: Vec::new(),
         liveness: None,
-        ..Scenario::of(seed)
+        ..Scenario::from_seed(seed)
     }
 }
 
 #[test]
 fn a_third_of_the_seeds_have_the_generated_settings() {
-    let count = (0..3_000).filter(|seed| Scenario::of(*seed).is_generated).count();
+    let count = (0..3_000).filter(|seed| Scenario::from_seed(*seed).is_generated).count();
     assert!(count >= 1_000, "{count} of 3,000 seeds");
 }
 
@@ -45,10 +45,10 @@ fn a_first_start_with_late_host_names_gives_three_voters_and_blames_no_volume() 
 #[test]
 fn a_majority_that_may_not_delete_early_serves_above_its_disk_limit_and_keeps_its_log() {
     let liveness = Liveness {
-        outsider: Outsider::Crashing,
-        names: [Names::Sound; 2],
+        outsider: MinorityFault::Crashing,
+        names: [NameServerFault::Sound; 2],
         tears: false,
-        comeback: Comeback::EmptyDisk,
+        comeback: RejoinDisk::EmptyDisk,
         deletes_early: false,
     };
     assert_no_findings(&Scenario { liveness: Some(liveness), ..generated(1) });
@@ -56,7 +56,7 @@ fn a_majority_that_may_not_delete_early_serves_above_its_disk_limit_and_keeps_it
 
 #[test]
 fn a_consumer_group_finds_its_backlog_after_a_long_weekend() {
-    for shape in [Shape::Single, Shape::Pair, Shape::Group(3)] {
+    for shape in [ClusterShape::Single, ClusterShape::Pair, ClusterShape::BrokerGroup(3)] {
         let is_generated = shape.is_raft();
         assert_no_findings(&Scenario { shape, is_generated, has_backlog: true, ..generated(1) });
     }

@@ -7,6 +7,6 @@ mod failover;
 mod generated;
 mod large_tables;
 mod liveness;
-mod repeated_sends;
+mod regressions;
 mod runs;
-mod seen_by_seeds;
+mod send_retries;

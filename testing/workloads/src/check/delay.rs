@@ -5,20 +5,20 @@ use std::collections::{BTreeMap, HashMap};
 
 use super::incidents::STALLS;
 use super::{Excuse, Finding, Incidents};
-use crate::history::{Call, Operation, Outcome};
+use crate::history::{Call, OpOutcome, Operation};
 
 /// What the mode promises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DelayRules {
     /// The most messages that one failure repeats; `None` where only the time limits them.
-    pub repeats_max: Option<u64>,
+    pub duplicates_max: Option<u64>,
     /// A classic broker saves its progress within this time, in microseconds.
-    pub saved_within_us: u64,
+    pub save_interval_us: u64,
     /// How much earlier than due a delivery may be, for clocks that differ, in microseconds.
-    pub early_us: u64,
+    pub clock_skew_us: u64,
     /// Only the last messages before a fault may be delivered again: before any message that is due this long after their first
     /// delivery, in microseconds. `None` where more may.
-    pub repeated_within_us: Option<u64>,
+    pub duplicate_window_us: Option<u64>,
 }
 
 /// When a message was delivered, and its queue and offset.
@@ -33,64 +33,67 @@ pub fn check(operations: &[Operation], incidents: &Incidents, rules: DelayRules)
             delivered.entry(value).or_default().push((operation.invoked, (queue, offset)));
         }
     }
-    let due_so_far = due_so_far(operations, &delivered);
+    let latest_due_times = latest_due_times(operations, &delivered);
     let mut lateness = Vec::new();
-    let mut repeats = Repeats { incidents, rules, counts: HashMap::new() };
+    let mut budget = DuplicateBudget { incidents, rules, counts: HashMap::new() };
     let mut acked = 0;
     for operation in operations {
         let Call::SendDelayed { value, delay_ms } = operation.call else { continue };
-        acked += u64::from(operation.outcome == Outcome::Ok);
+        acked += u64::from(operation.outcome == OpOutcome::Ok);
         let times = delivered.remove(&value).unwrap_or_default();
         let Some(first) = times.iter().map(|(at, _)| *at).min() else {
-            if operation.outcome == Outcome::Ok {
-                finding.anomaly("never delivered", || {
+            if operation.outcome == OpOutcome::Ok {
+                finding.add_anomaly("never delivered", || {
                     format!("value {value}, due {delay_ms} ms after {} us", operation.invoked)
                 });
             }
             continue;
         };
-        if operation.outcome == Outcome::Fail {
-            finding.anomaly("refused but delivered", || format!("value {value}"));
+        if operation.outcome == OpOutcome::Fail {
+            finding.add_anomaly("refused but delivered", || format!("value {value}"));
         }
         let due = operation.invoked + delay_ms * 1_000;
-        if first + rules.early_us < due {
-            finding
-                .anomaly("too early", || format!("value {value} came {} us before it was due", due - first));
+        if first + rules.clock_skew_us < due {
+            finding.add_anomaly("too early", || {
+                format!("value {value} came {} us before it was due", due - first)
+            });
         }
         lateness.push(first.saturating_sub(due));
         // A consumer may get one message again, and only its first sight counts.
-        let places: BTreeMap<(u32, u64), u64> =
-            times.into_iter().rev().map(|(at, place)| (place, at)).collect();
-        for ((place, seen), again) in places.iter().zip(places.values().skip(1)) {
-            let excuse = repeats.excuse(due_so_far[place], *seen, *again);
-            finding.documented(excuse, "delivered as two messages", || {
-                format!("value {value}, due at {due} us, came at {seen} and at {again} us")
+        let locations: BTreeMap<(u32, u64), u64> =
+            times.into_iter().rev().map(|(at, location)| (location, at)).collect();
+        for ((location, first_at), again_at) in locations.iter().zip(locations.values().skip(1)) {
+            let excuse = budget.excuse(latest_due_times[location], *first_at, *again_at);
+            finding.add_violation(excuse, "delivered as two messages", || {
+                format!("value {value}, due at {due} us, came at {first_at} and at {again_at} us")
             });
         }
-        let apart = places.keys().next_back().map_or(0, |last| due_so_far[last].saturating_sub(first));
-        if rules.repeated_within_us.is_some_and(|within| apart > within) {
-            let seconds = apart / 1_000_000;
-            finding.anomaly("delivered again much later", || format!("value {value}, after {seconds} s"));
+        let gap = locations.keys().next_back().map_or(0, |last| latest_due_times[last].saturating_sub(first));
+        if rules.duplicate_window_us.is_some_and(|window| gap > window) {
+            let seconds = gap / 1_000_000;
+            finding.add_anomaly("delivered again much later", || format!("value {value}, after {seconds} s"));
         }
     }
     for value in delivered.keys() {
-        finding.anomaly("phantom", || format!("value {value} was never sent"));
+        finding.add_anomaly("phantom", || format!("value {value} was never sent"));
     }
-    finding.figure("acknowledged", acked);
+    finding.set_metric("acknowledged", acked);
     if acked == 0 {
-        finding.doubt("nothing acknowledged", || "a run that wrote nothing proves nothing".to_owned());
+        finding.add_inconclusive("nothing acknowledged", || {
+            "a run that wrote nothing proves nothing".to_owned()
+        });
     }
     lateness.sort_unstable();
     if let Some(last) = lateness.last() {
-        finding.figure("late at most, ms", last / 1_000);
-        finding.figure("late in the middle, ms", lateness[lateness.len() / 2] / 1_000);
+        finding.set_metric("late at most, ms", last / 1_000);
+        finding.set_metric("late in the middle, ms", lateness[lateness.len() / 2] / 1_000);
     }
     finding
 }
 
 /// For each queue and offset, the latest due time of the messages up to it. Unlike the time at which a reader sees a message, it does not
 /// grow while the cluster is down or the reader's replica lags.
-fn due_so_far(
+fn latest_due_times(
     operations: &[Operation],
     delivered: &HashMap<u64, Vec<Delivery>>,
 ) -> BTreeMap<(u32, u64), u64> {
@@ -98,7 +101,7 @@ fn due_so_far(
     for operation in operations {
         let Call::SendDelayed { value, delay_ms } = operation.call else { continue };
         let due = operation.invoked + delay_ms * 1_000;
-        dues.extend(delivered.get(&value).into_iter().flatten().map(|(_, place)| (*place, due)));
+        dues.extend(delivered.get(&value).into_iter().flatten().map(|(_, location)| (*location, due)));
     }
     let mut latest: HashMap<u32, u64> = HashMap::new();
     for ((queue, _), due) in &mut dues {
@@ -110,24 +113,24 @@ fn due_so_far(
 }
 
 /// Charges each second message to the failure that explains it.
-struct Repeats<'a> {
+struct DuplicateBudget<'a> {
     incidents: &'a Incidents,
     rules: DelayRules,
     /// The repeats of each failure, by its beginning.
     counts: HashMap<u64, u64>,
 }
 
-impl Repeats<'_> {
+impl DuplicateBudget<'_> {
     /// Why a message that was delivered between `due` and `seen` may come `again`.
-    fn excuse(&mut self, due: u64, seen: u64, again: u64) -> Option<Excuse> {
-        let losses = self.incidents.losses(0, due..=seen, again, self.rules.saved_within_us);
+    fn excuse(&mut self, due: u64, first_at: u64, again_at: u64) -> Option<Excuse> {
+        let losses = self.incidents.lossy_outages(0, due..=first_at, again_at, self.rules.save_interval_us);
         let losses = losses.map(|outage| (outage.from, Excuse::DelayUnsaved));
-        let stalls = self.incidents.faults(STALLS, due, seen).filter(|_| !self.incidents.mode.is_raft());
+        let stalls = self.incidents.faults(STALLS, due, first_at).filter(|_| !self.incidents.mode.is_raft());
         let stalls = stalls.map(|stall| (stall.from, Excuse::DelayRetried));
-        losses.chain(stalls).find_map(|(began, excuse)| {
-            let count = self.counts.entry(began).or_default();
+        losses.chain(stalls).find_map(|(started, excuse)| {
+            let count = self.counts.entry(started).or_default();
             *count += 1;
-            excuse.when(self.rules.repeats_max.is_none_or(|max| *count <= max))
+            excuse.when(self.rules.duplicates_max.is_none_or(|max| *count <= max))
         })
     }
 }
@@ -136,22 +139,22 @@ impl Repeats<'_> {
 mod tests {
     use super::*;
     use crate::check::{OutageKind, Verdict};
-    use crate::history::Answer;
+    use crate::history::Response;
     use crate::view::Mode;
 
-    const CALM: DelayRules = DelayRules {
-        repeats_max: None,
-        saved_within_us: 10_000_000,
-        early_us: 1_000,
-        repeated_within_us: None,
+    const BASE_RULES: DelayRules = DelayRules {
+        duplicates_max: None,
+        save_interval_us: 10_000_000,
+        clock_skew_us: 1_000,
+        duplicate_window_us: None,
     };
 
     fn check(operations: &[Operation], rules: DelayRules) -> Finding {
         super::check(operations, &Incidents::none(Mode::Raft), rules)
     }
 
-    fn operation(invoked: u64, outcome: Outcome, call: Call) -> Operation {
-        let answer = Some(Answer::Done);
+    fn operation(invoked: u64, outcome: OpOutcome, call: Call) -> Operation {
+        let response = Some(Response::Done);
         Operation {
             op: 0,
             process: 0,
@@ -159,56 +162,61 @@ mod tests {
             returned: Some(invoked + 1),
             outcome,
             call,
-            answer,
+            response,
             error: None,
         }
     }
 
-    fn send(value: u64, outcome: Outcome) -> Operation {
+    fn send(value: u64, outcome: OpOutcome) -> Operation {
         operation(0, outcome, Call::SendDelayed { value, delay_ms: 1_000 })
     }
 
     fn consume(value: u64, at: u64, offset: u64) -> Operation {
-        operation(at, Outcome::Ok, Call::Consume { consumer: 0, queue: 0, offset, value })
+        operation(at, OpOutcome::Ok, Call::Consume { consumer: 0, queue: 0, offset, value })
     }
 
     #[test]
     fn in_time_is_valid_and_lateness_is_measured() {
         let finding =
-            check(&[send(1, Outcome::Ok), consume(1, 1_200_000, 0), consume(1, 1_300_000, 0)], CALM);
+            check(&[send(1, OpOutcome::Ok), consume(1, 1_200_000, 0), consume(1, 1_300_000, 0)], BASE_RULES);
         assert_eq!(finding.verdict, Verdict::Valid);
-        assert_eq!(finding.of("late at most, ms"), 200);
+        assert_eq!(finding.count_of("late at most, ms"), 200);
     }
 
     #[test]
     fn too_early_never_and_phantom_are_caught() {
-        assert_eq!(check(&[send(1, Outcome::Ok), consume(1, 900_000, 0)], CALM).of("too early"), 1);
-        assert_eq!(check(&[send(1, Outcome::Ok)], CALM).of("never delivered"), 1);
         assert_eq!(
-            check(&[send(1, Outcome::Fail), consume(1, 1_200_000, 0)], CALM).of("refused but delivered"),
+            check(&[send(1, OpOutcome::Ok), consume(1, 900_000, 0)], BASE_RULES).count_of("too early"),
+            1
+        );
+        assert_eq!(check(&[send(1, OpOutcome::Ok)], BASE_RULES).count_of("never delivered"), 1);
+        assert_eq!(
+            check(&[send(1, OpOutcome::Fail), consume(1, 1_200_000, 0)], BASE_RULES)
+                .count_of("refused but delivered"),
             1
         );
         assert_eq!(
-            check(&[send(1, Outcome::Ok), consume(1, 1_200_000, 0), consume(2, 1, 1)], CALM).of("phantom"),
+            check(&[send(1, OpOutcome::Ok), consume(1, 1_200_000, 0), consume(2, 1, 1)], BASE_RULES)
+                .count_of("phantom"),
             1
         );
     }
 
     #[test]
-    fn more_second_messages_than_allowed_are_invalid() {
-        let run = [send(1, Outcome::Ok), consume(1, 1_200_000, 0), consume(1, 1_300_000, 1)];
-        assert_eq!(check(&run, CALM).verdict, Verdict::Invalid);
+    fn more_duplicates_than_allowed_are_invalid() {
+        let run = [send(1, OpOutcome::Ok), consume(1, 1_200_000, 0), consume(1, 1_300_000, 1)];
+        assert_eq!(check(&run, BASE_RULES).verdict, Verdict::Invalid);
         let failover = Incidents::none(Mode::Raft).with_outage(OutageKind::Failover, 1_250_000, 1_260_000);
-        let one = DelayRules { repeats_max: Some(1), repeated_within_us: Some(100_000), ..CALM };
+        let one = DelayRules { duplicates_max: Some(1), duplicate_window_us: Some(100_000), ..BASE_RULES };
         assert_eq!(super::check(&run, &failover, one).verdict, Verdict::Valid);
         let third = [&run[..], &[consume(1, 1_400_000, 2)]].concat();
-        assert_eq!(super::check(&third, &failover, one).of("delivered as two messages"), 1);
+        assert_eq!(super::check(&third, &failover, one).count_of("delivered as two messages"), 1);
     }
 
     #[test]
     fn only_a_failure_just_after_a_delivery_repeats_it() {
-        let run = [send(1, Outcome::Ok), consume(1, 1_200_000, 0), consume(1, 20_000_000, 1)];
-        let is_valid = |incidents| super::check(&run, &incidents, CALM).verdict == Verdict::Valid;
+        let run = [send(1, OpOutcome::Ok), consume(1, 1_200_000, 0), consume(1, 20_000_000, 1)];
+        let is_valid = |incidents| super::check(&run, &incidents, BASE_RULES).verdict == Verdict::Valid;
         let outage = |mode, kind, at| is_valid(Incidents::none(mode).with_outage(kind, at, at));
         assert_eq!(
             [4_200_000, 4_200_001].map(|at| outage(Mode::Raft, OutageKind::Failover, at)),
@@ -232,16 +240,16 @@ mod tests {
 
     #[test]
     fn a_second_delivery_is_late_if_it_follows_a_message_that_was_due_much_later() {
-        let rules = DelayRules { repeated_within_us: Some(100_000), ..CALM };
+        let rules = DelayRules { duplicate_window_us: Some(100_000), ..BASE_RULES };
         let late = |other_due_ms, other_offset, second_offset| {
             let run = [
-                send(1, Outcome::Ok),
-                operation(0, Outcome::Ok, Call::SendDelayed { value: 2, delay_ms: other_due_ms }),
+                send(1, OpOutcome::Ok),
+                operation(0, OpOutcome::Ok, Call::SendDelayed { value: 2, delay_ms: other_due_ms }),
                 consume(1, 1_200_000, 0),
                 consume(2, 9_000_000, other_offset),
                 consume(1, 9_000_000, second_offset),
             ];
-            check(&run, rules).of("delivered again much later")
+            check(&run, rules).count_of("delivered again much later")
         };
         assert_eq!([late(1_300, 1, 2), late(1_301, 1, 2)], [0, 1]);
         assert_eq!(late(8_000, 2, 1), 0, "after an outage the second delivery comes first");

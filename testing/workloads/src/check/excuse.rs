@@ -79,8 +79,8 @@ excuses! {
 
 impl Excuse {
     /// This excuse, if its condition holds.
-    pub fn when(self, holds: bool) -> Option<Self> {
-        holds.then_some(self)
+    pub fn when(self, condition: bool) -> Option<Self> {
+        condition.then_some(self)
     }
 }
 

@@ -5,18 +5,18 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::finding::Finding;
-use crate::history::{Call, Operation, Outcome};
+use crate::history::{Call, OpOutcome, Operation};
 
 /// Judges a run with an ordered consumer group.
 pub fn check(operations: &[Operation]) -> Finding {
     let mut finding = Finding::new("fifo");
     let mut group_of: HashMap<u64, u32> = HashMap::new();
     // The messages of each group that are stored and not acknowledged.
-    let mut open: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
-    for operation in operations.iter().filter(|operation| operation.outcome == Outcome::Ok) {
+    let mut unacked: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
+    for operation in operations.iter().filter(|operation| operation.outcome == OpOutcome::Ok) {
         if let Call::SendOrdered { stream, value } = operation.call {
             group_of.insert(value, stream);
-            open.entry(stream).or_default().insert(value);
+            unacked.entry(stream).or_default().insert(value);
         }
     }
     // Who holds each message, and until when.
@@ -24,21 +24,21 @@ pub fn check(operations: &[Operation]) -> Finding {
     for operation in operations {
         match operation.call {
             // It may count from now on.
-            Call::Acknowledge { value, .. } if operation.outcome != Outcome::Fail => {
-                if let Some(open) = group_of.get(&value).and_then(|group| open.get_mut(group)) {
-                    open.remove(&value);
+            Call::Acknowledge { value, .. } if operation.outcome != OpOutcome::Fail => {
+                if let Some(unacked) = group_of.get(&value).and_then(|group| unacked.get_mut(group)) {
+                    unacked.remove(&value);
                 }
             }
             Call::Consume { consumer, value, .. } => {
-                finding.count("deliveries");
+                finding.increment("deliveries");
                 let earlier =
-                    group_of.get(&value).and_then(|group| open.get(group)?.range(..value).next_back());
-                let is_same_hand = |earlier: &u64| {
+                    group_of.get(&value).and_then(|group| unacked.get(group)?.range(..value).next_back());
+                let is_same_consumer = |earlier: &u64| {
                     held.get(earlier)
-                        .is_some_and(|(by, until)| *by == consumer && operation.invoked <= *until)
+                        .is_some_and(|(owner, until)| *owner == consumer && operation.invoked <= *until)
                 };
-                if let Some(earlier) = earlier.filter(|earlier| !is_same_hand(earlier)) {
-                    finding.anomaly("delivered behind an unacknowledged message", || {
+                if let Some(earlier) = earlier.filter(|earlier| !is_same_consumer(earlier)) {
+                    finding.add_anomaly("delivered behind an unacknowledged message", || {
                         format!("{consumer} got {value} at {} us, and {earlier} is open", operation.invoked)
                     });
                 }
@@ -54,7 +54,7 @@ pub fn check(operations: &[Operation]) -> Finding {
 mod tests {
     use super::*;
 
-    fn operation(call: Call, invoked: u64, outcome: Outcome) -> Operation {
+    fn operation(call: Call, invoked: u64, outcome: OpOutcome) -> Operation {
         Operation {
             op: invoked,
             process: 0,
@@ -62,36 +62,36 @@ mod tests {
             returned: Some(invoked + 5),
             outcome,
             call,
-            answer: None,
+            response: None,
             error: None,
         }
     }
 
     fn send(value: u64) -> Operation {
-        operation(Call::SendOrdered { stream: 1, value }, value, Outcome::Ok)
+        operation(Call::SendOrdered { stream: 1, value }, value, OpOutcome::Ok)
     }
 
-    fn get(consumer: u32, value: u64, at: u64) -> Operation {
-        operation(Call::Consume { consumer, queue: 0, offset: value, value }, at, Outcome::Ok)
+    fn deliver(consumer: u32, value: u64, at: u64) -> Operation {
+        operation(Call::Consume { consumer, queue: 0, offset: value, value }, at, OpOutcome::Ok)
     }
 
-    fn done(value: u64, at: u64, outcome: Outcome) -> Operation {
+    fn ack(value: u64, at: u64, outcome: OpOutcome) -> Operation {
         operation(Call::Acknowledge { queue: 0, offset: value, value }, at, outcome)
     }
 
     #[test]
-    fn a_group_goes_on_only_behind_acknowledged_messages() {
-        let behind = |then: &[Operation]| {
-            let history = [&[send(1), send(2), get(0, 1, 100)], then].concat();
-            check(&history).of("delivered behind an unacknowledged message")
+    fn a_group_advances_only_past_acknowledged_messages() {
+        let count_violations = |then: &[Operation]| {
+            let history = [&[send(1), send(2), deliver(0, 1, 100)], then].concat();
+            check(&history).count_of("delivered behind an unacknowledged message")
         };
         // In one delivery, after an acknowledgement, and after one that may have counted.
-        assert_eq!(behind(&[get(0, 2, 100)]), 0);
-        assert_eq!(behind(&[done(1, 101, Outcome::Ok), get(1, 2, 110)]), 0);
-        assert_eq!(behind(&[done(1, 101, Outcome::Unknown), get(1, 2, 110)]), 0);
+        assert_eq!(count_violations(&[deliver(0, 2, 100)]), 0);
+        assert_eq!(count_violations(&[ack(1, 101, OpOutcome::Ok), deliver(1, 2, 110)]), 0);
+        assert_eq!(count_violations(&[ack(1, 101, OpOutcome::Unknown), deliver(1, 2, 110)]), 0);
         // To another consumer, to the same one after it left the first message, and after a refused acknowledgement.
-        assert_eq!(behind(&[get(1, 2, 101)]), 1);
-        assert_eq!(behind(&[get(0, 2, 110)]), 1);
-        assert_eq!(behind(&[done(1, 101, Outcome::Fail), get(1, 2, 110)]), 1);
+        assert_eq!(count_violations(&[deliver(1, 2, 101)]), 1);
+        assert_eq!(count_violations(&[deliver(0, 2, 110)]), 1);
+        assert_eq!(count_violations(&[ack(1, 101, OpOutcome::Fail), deliver(1, 2, 110)]), 1);
     }
 }

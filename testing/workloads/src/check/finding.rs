@@ -29,7 +29,8 @@ pub struct Finding {
     /// Its verdict.
     pub verdict: Verdict,
     /// Counts of what was checked and of what was wrong, by name.
-    pub figures: BTreeMap<String, u64>,
+    #[serde(rename = "figures")]
+    pub metrics: BTreeMap<String, u64>,
     /// The first few anomalies and doubts as sentences.
     pub details: Vec<String>,
     /// The first few observations that break no promise.
@@ -46,7 +47,7 @@ impl Finding {
         Self {
             checker: checker.to_owned(),
             verdict: Verdict::Valid,
-            figures: BTreeMap::new(),
+            metrics: BTreeMap::new(),
             details: Vec::new(),
             remarks: Vec::new(),
             excused: BTreeMap::new(),
@@ -54,55 +55,55 @@ impl Finding {
     }
 
     /// Notes how many of something there were.
-    pub fn figure(&mut self, name: &str, value: u64) {
-        self.figures.insert(name.to_owned(), value);
+    pub fn set_metric(&mut self, name: &str, value: u64) {
+        self.metrics.insert(name.to_owned(), value);
     }
 
     /// Counts one more of something.
-    pub fn count(&mut self, name: &str) {
-        *self.figures.entry(name.to_owned()).or_insert(0) += 1;
+    pub fn increment(&mut self, name: &str) {
+        *self.metrics.entry(name.to_owned()).or_insert(0) += 1;
     }
 
     /// A broken promise, by its kind.
-    pub fn anomaly(&mut self, kind: &str, detail: impl FnOnce() -> String) {
+    pub fn add_anomaly(&mut self, kind: &str, detail: impl FnOnce() -> String) {
         self.verdict = Verdict::Invalid;
-        self.count(kind);
-        self.detail(kind, detail);
+        self.increment(kind);
+        self.add_detail(kind, detail);
     }
 
     /// Adds a reason why the verdict is unknown.
-    pub fn doubt(&mut self, kind: &str, detail: impl FnOnce() -> String) {
+    pub fn add_inconclusive(&mut self, kind: &str, detail: impl FnOnce() -> String) {
         self.verdict = self.verdict.max(Verdict::Unknown);
-        self.count(kind);
-        self.detail(kind, detail);
+        self.increment(kind);
+        self.add_detail(kind, detail);
     }
 
     /// Adds a remark that breaks no promise.
-    pub fn remark(&mut self, kind: &str, detail: impl FnOnce() -> String) {
-        self.count(kind);
+    pub fn add_remark(&mut self, kind: &str, detail: impl FnOnce() -> String) {
+        self.increment(kind);
         if self.remarks.len() < DETAILS_MAX {
             self.remarks.push(format!("{kind}: {}", detail()));
         }
     }
 
     /// Counts one more use of an excuse.
-    pub fn excuse(&mut self, excuse: Excuse) {
+    pub fn record_excuse(&mut self, excuse: Excuse) {
         *self.excused.entry(excuse).or_default() += 1;
     }
 
     /// Adds a broken rule. With an excuse it is described and counted, but is no anomaly.
-    pub fn documented(&mut self, excuse: Option<Excuse>, kind: &str, detail: impl FnOnce() -> String) {
+    pub fn add_violation(&mut self, excuse: Option<Excuse>, kind: &str, detail: impl FnOnce() -> String) {
         if let Some(excuse) = excuse {
-            self.excuse(excuse);
-            self.remark(&format!("{kind} (as documented)"), detail);
+            self.record_excuse(excuse);
+            self.add_remark(&format!("{kind} (as documented)"), detail);
         } else {
-            self.anomaly(kind, detail);
+            self.add_anomaly(kind, detail);
         }
     }
 
     /// How many anomalies of a kind there were.
-    pub fn of(&self, kind: &str) -> u64 {
-        self.figures.get(kind).copied().unwrap_or(0)
+    pub fn count_of(&self, kind: &str) -> u64 {
+        self.metrics.get(kind).copied().unwrap_or(0)
     }
 
     /// Why the run fails, as sentences. Empty exactly if the verdict is valid.
@@ -114,8 +115,8 @@ impl Finding {
         }
     }
 
-    fn detail(&mut self, kind: &str, detail: impl FnOnce() -> String) {
-        if self.details.len() < DETAILS_MAX || self.of(kind) == 1 {
+    fn add_detail(&mut self, kind: &str, detail: impl FnOnce() -> String) {
+        if self.details.len() < DETAILS_MAX || self.count_of(kind) == 1 {
             self.details.push(format!("{kind}: {}", detail()));
         }
     }
@@ -135,34 +136,34 @@ mod tests {
         assert_eq!(overall(&[]), Verdict::Unknown);
         let valid = Finding::new("a");
         let mut unknown = Finding::new("b");
-        unknown.doubt("timeout", || "too long".to_owned());
+        unknown.add_inconclusive("timeout", || "too long".to_owned());
         let mut invalid = Finding::new("c");
-        invalid.anomaly("lost", || "1".to_owned());
+        invalid.add_anomaly("lost", || "1".to_owned());
         assert_eq!(overall(std::slice::from_ref(&valid)), Verdict::Valid);
         assert_eq!(overall(&[valid.clone(), unknown.clone()]), Verdict::Unknown);
         assert_eq!(overall(&[unknown, invalid, valid]), Verdict::Invalid);
     }
 
     #[test]
-    fn details_are_few_and_counts_are_whole() {
+    fn details_are_capped_and_counts_are_complete() {
         let mut finding = Finding::new("a");
         for index in 0..1_000 {
-            finding.anomaly("lost", || index.to_string());
+            finding.add_anomaly("lost", || index.to_string());
         }
-        assert_eq!(finding.of("lost"), 1_000);
+        assert_eq!(finding.count_of("lost"), 1_000);
         assert_eq!(finding.details.len(), DETAILS_MAX);
     }
 
     #[test]
-    fn the_verdict_decides_however_much_was_noted_before_an_anomaly() {
+    fn an_anomaly_is_reported_however_many_remarks_precede_it() {
         let mut finding = Finding::new("a");
-        (0..100).for_each(|_| finding.documented(Some(Excuse::NoSlave), "twice", String::new));
+        (0..100).for_each(|_| finding.add_violation(Some(Excuse::NoSlave), "twice", String::new));
         assert_eq!(finding.failures(), [""; 0]);
         assert_eq!(finding.excused, [(Excuse::NoSlave, 100)].into());
-        finding.documented(None, "twice", || "7".to_owned());
+        finding.add_violation(None, "twice", || "7".to_owned());
         assert_eq!(finding.failures(), ["a: twice: 7"]);
-        (0..100).for_each(|_| finding.doubt("timeout", String::new));
-        finding.anomaly("lost", || "8".to_owned());
+        (0..100).for_each(|_| finding.add_inconclusive("timeout", String::new));
+        finding.add_anomaly("lost", || "8".to_owned());
         assert_eq!(finding.failures().last().unwrap(), "a: lost: 8");
         finding.details.clear();
         assert_eq!(finding.failures(), ["a: Invalid"]);

@@ -6,19 +6,19 @@
 use std::collections::HashMap;
 
 use super::log::LogHistory;
-use super::spans::{Effect, Span};
+use super::spans::{FaultEffect, FaultSpan};
 use super::{Excuse, Finding, Incidents};
 
 /// A fault may be recorded so much later than it began.
-const NOTED_LATE_US: u64 = 2_000_000;
+const RECORDING_DELAY_US: u64 = 2_000_000;
 
 /// What a mode promises about losses at a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Promise {
+pub enum Durability {
     /// Nothing acknowledged is ever lost.
-    KeepsAll,
+    NoLoss,
     /// Messages that were acknowledged in this time before the fault may be lost.
-    MayLoseLast {
+    MayLoseTail {
         /// Length of the window.
         window_ms: u64,
     },
@@ -26,9 +26,13 @@ pub enum Promise {
 
 /// When power cuts began and ended, and the faults beside them, which may have kept a broker from flushing since they began.
 pub fn power_cuts(incidents: &Incidents) -> Vec<u64> {
-    let counts = |span: &&Span| {
+    let counts = |span: &&FaultSpan| {
         span.effect.is_some()
-            && incidents.has(&[Effect::PowerCut], span.from, span.to.saturating_add(NOTED_LATE_US))
+            && incidents.has_fault(
+                &[FaultEffect::PowerCut],
+                span.from,
+                span.to.saturating_add(RECORDING_DELAY_US),
+            )
     };
     incidents
         .spans
@@ -40,39 +44,43 @@ pub fn power_cuts(incidents: &Incidents) -> Vec<u64> {
 }
 
 /// Removes the documented losses from a history, and reports their number and age.
-pub fn excuse(mut history: LogHistory, promise: Promise, faults: &[u64]) -> (LogHistory, Finding) {
+pub fn excuse_losses(
+    mut history: LogHistory,
+    durability: Durability,
+    faults: &[u64],
+) -> (LogHistory, Finding) {
     let mut finding = Finding::new("documented loss");
-    let Promise::MayLoseLast { window_ms } = promise else { return (history, finding) };
-    let mut kept: HashMap<u64, ()> = HashMap::new();
+    let Durability::MayLoseTail { window_ms } = durability else { return (history, finding) };
+    let mut present: HashMap<u64, ()> = HashMap::new();
     for drain in &history.drains {
-        kept.extend(drain.values.iter().flatten().map(|value| (*value, ())));
+        present.extend(drain.values.iter().flatten().map(|value| (*value, ())));
     }
     let (mut lost, mut oldest) = (0_u64, 0_u64);
-    for sent in &mut history.sent {
-        let (Some(returned), Some(_)) = (sent.returned, sent.placed) else { continue };
-        if kept.contains_key(&sent.value) {
+    for sent in &mut history.sends {
+        let (Some(returned), Some(_)) = (sent.returned, sent.placement) else { continue };
+        if present.contains_key(&sent.value) {
             continue;
         }
         let age = faults
             .iter()
-            .filter(|at| returned <= **at + NOTED_LATE_US)
+            .filter(|at| returned <= **at + RECORDING_DELAY_US)
             .map(|at| at.saturating_sub(returned))
             .min();
         if let Some(age) = age.filter(|age| *age <= window_ms * 1_000) {
-            sent.placed = None;
+            sent.placement = None;
             sent.returned = None;
             lost += 1;
-            finding.excuse(Excuse::PowerCut);
+            finding.record_excuse(Excuse::PowerCut);
             oldest = oldest.max(age);
         }
     }
-    finding.figure("lost as documented", lost);
-    finding.figure("oldest lost, ms before the fault", oldest / 1_000);
-    finding.figure("window, ms", window_ms);
+    finding.set_metric("lost as documented", lost);
+    finding.set_metric("oldest lost, ms before the fault", oldest / 1_000);
+    finding.set_metric("window, ms", window_ms);
     if lost > 0 {
         // Readers may have seen the lost messages, and new messages have their offsets.
         let last = faults.iter().copied().max().unwrap_or(0);
-        history.seen.retain(|seen| seen.invoked > last + NOTED_LATE_US);
+        history.reads.retain(|seen| seen.invoked > last + RECORDING_DELAY_US);
     }
     (history, finding)
 }
@@ -81,41 +89,41 @@ pub fn excuse(mut history: LogHistory, promise: Promise, faults: &[u64]) -> (Log
 mod tests {
     use super::*;
     use crate::check::Verdict;
-    use crate::check::log::{Drain, LogRules, Sent, check};
-    use crate::history::Placed;
+    use crate::check::log::{Drain, LogRules, SendOp, check};
+    use crate::history::Placement;
 
     fn run(returned: u64) -> LogHistory {
-        let sent = |value, offset, returned| Sent {
+        let sent = |value, offset, returned| SendOp {
             value,
             queue: 0,
             invoked: returned - 1,
             returned: Some(returned),
-            placed: Some(Placed { queue: 0, offset, physical: offset }),
+            placement: Some(Placement { queue: 0, offset, physical: offset }),
             refused: false,
         };
         LogHistory {
-            sent: vec![sent(1, 0, 10), sent(2, 1, returned)],
-            seen: vec![],
+            sends: vec![sent(1, 0, 10), sent(2, 1, returned)],
+            reads: vec![],
             drains: vec![Drain { source: "n0".to_owned(), queue: 0, first: 0, values: vec![Some(1)] }],
         }
     }
 
     #[test]
     fn a_loss_inside_the_window_is_measured_and_one_outside_stays_a_loss() {
-        let promise = Promise::MayLoseLast { window_ms: 500 };
-        let (excused, finding) = excuse(run(9_900_000), promise, &[10_000_000]);
-        assert_eq!(finding.of("lost as documented"), 1);
-        assert_eq!(finding.of("oldest lost, ms before the fault"), 100);
+        let durability = Durability::MayLoseTail { window_ms: 500 };
+        let (excused, finding) = excuse_losses(run(9_900_000), durability, &[10_000_000]);
+        assert_eq!(finding.count_of("lost as documented"), 1);
+        assert_eq!(finding.count_of("oldest lost, ms before the fault"), 100);
         assert_eq!(check(&excused, LogRules::default()).verdict, Verdict::Valid);
-        let (kept, finding) = excuse(run(9_000_000), promise, &[10_000_000]);
-        assert_eq!(finding.of("lost as documented"), 0);
-        assert_eq!(check(&kept, LogRules::default()).verdict, Verdict::Invalid);
+        let (unchanged, finding) = excuse_losses(run(9_000_000), durability, &[10_000_000]);
+        assert_eq!(finding.count_of("lost as documented"), 0);
+        assert_eq!(check(&unchanged, LogRules::default()).verdict, Verdict::Invalid);
     }
 
     #[test]
-    fn who_promises_all_is_excused_nothing() {
-        let (kept, _) = excuse(run(9_999_999), Promise::KeepsAll, &[10_000_000]);
-        assert_eq!(kept, run(9_999_999));
+    fn a_mode_without_loss_is_excused_nothing() {
+        let (unchanged, _) = excuse_losses(run(9_999_999), Durability::NoLoss, &[10_000_000]);
+        assert_eq!(unchanged, run(9_999_999));
     }
 
     #[test]

@@ -7,26 +7,28 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::incidents::{SECOND, STALLS};
 use super::{Excuse, Finding, Incidents};
-use crate::history::{Call, Operation, Outcome};
+use crate::history::{Call, OpOutcome, Operation};
 
 /// A consumer gets a lock at most so much later than the broker grants it: the timeout of a request.
-const GRANTED_WITHIN: u64 = 2 * SECOND;
+const LOCK_GRANT_DELAY_MAX: u64 = 2 * SECOND;
 
 /// Judges the order of deliveries.
 pub fn check(operations: &[Operation]) -> Finding {
     let mut finding = Finding::new("order");
-    let mut stream_of: HashMap<u64, (u32, Outcome)> = HashMap::new();
-    let mut waiting: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
+    let mut stream_of: HashMap<u64, (u32, OpOutcome)> = HashMap::new();
+    let mut undelivered: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
     for operation in operations {
         let Call::SendOrdered { stream, value } = operation.call else { continue };
         stream_of.insert(value, (stream, operation.outcome));
-        if operation.outcome == Outcome::Ok {
-            waiting.entry(stream).or_default().insert(value);
+        if operation.outcome == OpOutcome::Ok {
+            undelivered.entry(stream).or_default().insert(value);
         }
     }
-    finding.figure("acknowledged", waiting.values().map(|values| values.len() as u64).sum());
-    if waiting.is_empty() {
-        finding.doubt("nothing acknowledged", || "a run that wrote nothing proves nothing".to_owned());
+    finding.set_metric("acknowledged", undelivered.values().map(|values| values.len() as u64).sum());
+    if undelivered.is_empty() {
+        finding.add_inconclusive("nothing acknowledged", || {
+            "a run that wrote nothing proves nothing".to_owned()
+        });
     }
     let mut consumed: Vec<&Operation> =
         operations.iter().filter(|operation| matches!(operation.call, Call::Consume { .. })).collect();
@@ -34,23 +36,23 @@ pub fn check(operations: &[Operation]) -> Finding {
     for operation in &consumed {
         let Call::Consume { value, .. } = operation.call else { continue };
         let Some((stream, outcome)) = stream_of.get(&value).copied() else {
-            finding.anomaly("phantom", || format!("value {value} was never sent"));
+            finding.add_anomaly("phantom", || format!("value {value} was never sent"));
             continue;
         };
-        if outcome == Outcome::Fail {
-            finding.anomaly("refused but delivered", || format!("value {value}"));
+        if outcome == OpOutcome::Fail {
+            finding.add_anomaly("refused but delivered", || format!("value {value}"));
         }
-        let missing = waiting.entry(stream).or_default();
+        let missing = undelivered.entry(stream).or_default();
         missing.remove(&value);
         if let Some(earlier) = missing.range(..value).next_back() {
-            finding.anomaly("out of order", || {
+            finding.add_anomaly("out of order", || {
                 format!("stream {stream}: {value} was handed out before {earlier}")
             });
         }
     }
-    for (stream, values) in &waiting {
+    for (stream, values) in &undelivered {
         for value in values {
-            finding.anomaly("never delivered", || format!("stream {stream}: {value}"));
+            finding.add_anomaly("never delivered", || format!("stream {stream}: {value}"));
         }
     }
     finding
@@ -60,21 +62,21 @@ pub fn check(operations: &[Operation]) -> Finding {
 /// life, so no clock of a run ends one.
 pub fn check_locks(operations: &[Operation], incidents: &Incidents) -> Finding {
     let mut finding = Finding::new("locks");
-    let mut inside: HashMap<u32, Vec<&Operation>> = HashMap::new();
+    let mut active: HashMap<u32, Vec<&Operation>> = HashMap::new();
     for second in operations {
         let (Call::Lock { queue } | Call::Consume { queue, .. }) = second.call else { continue };
-        let inside = inside.entry(queue).or_default();
-        inside.retain(|first| first.returned.is_some_and(|left| left > second.invoked));
+        let active = active.entry(queue).or_default();
+        active.retain(|first| first.returned.is_some_and(|released_at| released_at > second.invoked));
         // A consumption rests on its consumer's lock, which is the oldest of its operations here.
-        let since = inside.first().map_or(0, |oldest| oldest.invoked.saturating_sub(GRANTED_WITHIN));
-        if let Some(first) = inside.iter().find(|first| first.process != second.process) {
-            let is_lost = incidents.has(STALLS, since, second.invoked)
+        let since = active.first().map_or(0, |oldest| oldest.invoked.saturating_sub(LOCK_GRANT_DELAY_MAX));
+        if let Some(first) = active.iter().find(|first| first.process != second.process) {
+            let is_lost = incidents.has_fault(STALLS, since, second.invoked)
                 && incidents.restarts().any(|outage| since <= outage.to && outage.from <= second.invoked);
-            finding.documented(Excuse::LocksLost.when(is_lost), "two consumers in one queue", || {
+            finding.add_violation(Excuse::LocksLost.when(is_lost), "two consumers in one queue", || {
                 format!("{} and {} in queue {queue} at {} us", first.process, second.process, second.invoked)
             });
         }
-        inside.push(second);
+        active.push(second);
     }
     finding
 }
@@ -83,24 +85,33 @@ pub fn check_locks(operations: &[Operation], incidents: &Incidents) -> Finding {
 mod tests {
     use super::*;
     use crate::check::{OutageKind, Verdict};
-    use crate::history::Answer;
+    use crate::history::Response;
     use crate::view::Mode;
 
-    fn send(value: u64, outcome: Outcome) -> Operation {
+    fn send(value: u64, outcome: OpOutcome) -> Operation {
         operation(value, 2 * value, outcome, Call::SendOrdered { stream: 1, value })
     }
 
     fn consume(consumer: u32, value: u64, at: u64) -> Operation {
-        operation(value, at, Outcome::Ok, Call::Consume { consumer, queue: 0, offset: value, value })
+        operation(value, at, OpOutcome::Ok, Call::Consume { consumer, queue: 0, offset: value, value })
     }
 
-    fn operation(op: u64, invoked: u64, outcome: Outcome, call: Call) -> Operation {
-        let answer = Some(Answer::Done);
-        Operation { op, process: 0, invoked, returned: Some(invoked + 5), outcome, call, answer, error: None }
+    fn operation(op: u64, invoked: u64, outcome: OpOutcome, call: Call) -> Operation {
+        let response = Some(Response::Done);
+        Operation {
+            op,
+            process: 0,
+            invoked,
+            returned: Some(invoked + 5),
+            outcome,
+            call,
+            response,
+            error: None,
+        }
     }
 
     fn sends() -> Vec<Operation> {
-        vec![send(1, Outcome::Ok), send(2, Outcome::Unknown), send(3, Outcome::Ok)]
+        vec![send(1, OpOutcome::Ok), send(2, OpOutcome::Unknown), send(3, OpOutcome::Ok)]
     }
 
     #[test]
@@ -114,29 +125,31 @@ mod tests {
     fn a_skipped_or_lost_value_is_caught() {
         let mut run = sends();
         run.extend([consume(0, 3, 100), consume(0, 1, 110)]);
-        assert_eq!(check(&run).of("out of order"), 1);
+        assert_eq!(check(&run).count_of("out of order"), 1);
         let mut run = sends();
         run.push(consume(0, 1, 100));
-        assert_eq!(check(&run).of("never delivered"), 1);
+        assert_eq!(check(&run).count_of("never delivered"), 1);
         let mut run = sends();
         run.extend([consume(0, 1, 100), consume(0, 3, 110), consume(0, 7, 120)]);
-        assert_eq!(check(&run).of("phantom"), 1);
+        assert_eq!(check(&run).count_of("phantom"), 1);
     }
 
     #[test]
     fn two_consumers_share_a_queue_only_across_the_restart_of_a_classic_broker_that_could_not_save() {
         let at = 10 * SECOND;
         for call in [Call::Lock { queue: 0 }, consume(0, 1, 0).call] {
-            let of = |process, at| Operation { process, ..operation(0, at, Outcome::Ok, call.clone()) };
+            let operation_of =
+                |process, at| Operation { process, ..operation(0, at, OpOutcome::Ok, call.clone()) };
             let shared = |after, mode, kind, outage| {
                 let incidents = Incidents::none(mode).with_outage(kind, outage, outage);
-                let saved = check_locks(&[of(0, at), of(1, at + 4)], &incidents);
-                assert_eq!(saved.of("two consumers in one queue"), 1);
+                let saved = check_locks(&[operation_of(0, at), operation_of(1, at + 4)], &incidents);
+                assert_eq!(saved.count_of("two consumers in one queue"), 1);
                 let incidents = incidents.with_fault("FullDisk", &[0], at - SECOND, at + SECOND);
-                check_locks(&[of(0, at), of(1, at + after)], &incidents).of("two consumers in one queue")
+                check_locks(&[operation_of(0, at), operation_of(1, at + after)], &incidents)
+                    .count_of("two consumers in one queue")
             };
             assert_eq!([4, 5].map(|after| shared(after, Mode::Raft, OutageKind::Failover, at + 1)), [1, 0]);
-            let restarts = [at - GRANTED_WITHIN - 1, at + 1, at + 5];
+            let restarts = [at - LOCK_GRANT_DELAY_MAX - 1, at + 1, at + 5];
             assert_eq!(
                 restarts.map(|outage| shared(4, Mode::SingleSync, OutageKind::Restart, outage)),
                 [1, 0, 1]

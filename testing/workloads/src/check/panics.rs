@@ -3,7 +3,7 @@
 use super::finding::Finding;
 
 /// The words that a program prints when it panics or aborts.
-const MARKS: &[&str] = &[
+const PANIC_PATTERNS: &[&str] = &[
     "panicked at",
     "fatal runtime error",
     "has overflowed its stack",
@@ -20,37 +20,37 @@ pub struct ServerLog {
     /// All that it printed; `None` if the file is gone.
     pub text: Option<String>,
     /// Ends that the harness did not cause: how the server ended, and whether a fault of that time explains it.
-    pub ends: Vec<(String, bool)>,
+    pub exits: Vec<(String, bool)>,
 }
 
 /// The first line that reports a panic or an abort.
 pub fn first_panic(text: &str) -> Option<&str> {
-    text.lines().find(|line| MARKS.iter().any(|mark| line.contains(mark)))
+    text.lines().find(|line| PANIC_PATTERNS.iter().any(|pattern| line.contains(pattern)))
 }
 
 /// Judges the logs of all servers.
 pub fn check(logs: &[ServerLog]) -> Finding {
     let mut finding = Finding::new("panics");
     if logs.is_empty() {
-        finding.doubt("no log", || "there was no server to read from".to_owned());
+        finding.add_inconclusive("no log", || "there was no server to read from".to_owned());
     }
     for log in logs {
         let Some(text) = &log.text else {
-            finding.doubt("log is missing", || log.member.clone());
+            finding.add_inconclusive("log is missing", || log.member.clone());
             continue;
         };
-        finding.figure(&format!("lines of {}", log.member), text.lines().count() as u64);
-        for line in text.lines().filter(|line| MARKS.iter().any(|mark| line.contains(mark))) {
-            finding.anomaly("panic", || {
+        finding.set_metric(&format!("lines of {}", log.member), text.lines().count() as u64);
+        for line in text.lines().filter(|line| PANIC_PATTERNS.iter().any(|pattern| line.contains(pattern))) {
+            finding.add_anomaly("panic", || {
                 format!("{}: {}", log.member, line.chars().take(300).collect::<String>())
             });
         }
-        for (how, explained) in &log.ends {
-            let detail = || format!("{}: {how}", log.member);
+        for (exit_status, explained) in &log.exits {
+            let detail = || format!("{}: {exit_status}", log.member);
             if *explained {
-                finding.remark("ended under a fault that demands it", detail);
+                finding.add_remark("ended under a fault that demands it", detail);
             } else {
-                finding.anomaly("ended by itself", detail);
+                finding.add_anomaly("ended by itself", detail);
             }
         }
     }
@@ -62,16 +62,17 @@ mod tests {
     use super::*;
     use crate::check::Verdict;
 
-    fn log(text: Option<&str>, ends: &[(&str, bool)]) -> ServerLog {
-        let ends = ends.iter().map(|(how, explained)| ((*how).to_owned(), *explained)).collect();
-        ServerLog { member: "n0".to_owned(), text: text.map(str::to_owned), ends }
+    fn log(text: Option<&str>, exits: &[(&str, bool)]) -> ServerLog {
+        let exits =
+            exits.iter().map(|(exit_status, explained)| ((*exit_status).to_owned(), *explained)).collect();
+        ServerLog { member: "n0".to_owned(), text: text.map(str::to_owned), exits }
     }
 
     #[test]
-    fn panics_and_unexplained_ends_are_invalid_and_a_missing_log_is_unknown() {
+    fn panics_and_unexplained_exits_are_invalid_and_a_missing_log_is_unknown() {
         assert_eq!(check(&[log(Some("all is well"), &[])]).verdict, Verdict::Valid);
-        assert_eq!(check(&[log(Some("thread 'x' panicked at src/a.rs:1:1:"), &[])]).of("panic"), 1);
-        assert_eq!(check(&[log(Some(""), &[("exit 101", false)])]).of("ended by itself"), 1);
+        assert_eq!(check(&[log(Some("thread 'x' panicked at src/a.rs:1:1:"), &[])]).count_of("panic"), 1);
+        assert_eq!(check(&[log(Some(""), &[("exit 101", false)])]).count_of("ended by itself"), 1);
         assert_eq!(check(&[log(Some(""), &[("exit 1", true)])]).verdict, Verdict::Valid);
         assert_eq!(check(&[log(None, &[])]).verdict, Verdict::Unknown);
         assert_eq!(check(&[]).verdict, Verdict::Unknown);

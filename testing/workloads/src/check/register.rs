@@ -10,7 +10,7 @@ use std::time::Duration;
 use porcupine_rs::{CheckResult, Model, Operation as Interval, check_operations_timeout};
 
 use super::{Excuse, Finding, Incidents};
-use crate::history::{Answer, Call, Event, Key, Operation, Outcome};
+use crate::history::{Call, Event, OpOutcome, Operation, RegisterKey, Response};
 
 /// Bounds of the search.
 #[derive(Clone, Copy, Debug)]
@@ -50,19 +50,19 @@ impl Model for Register {
         (None, false)
     }
 
-    fn step(&(held, is_restarted): &Self::State, op: &Self::Op) -> (bool, Self::State) {
+    fn step(&(current, is_restarted): &Self::State, op: &Self::Op) -> (bool, Self::State) {
         match *op {
             RegisterOp::Write(value) => (true, (Some(value), false)),
-            RegisterOp::Read(value) => (value == held, (value, false)),
-            RegisterOp::Restart => (true, (held, true)),
-            RegisterOp::ReadOld(value) => (value == held || is_restarted, (value, false)),
+            RegisterOp::Read(value) => (value == current, (value, false)),
+            RegisterOp::Restart => (true, (current, true)),
+            RegisterOp::ReadOld(value) => (value == current || is_restarted, (value, false)),
         }
     }
 }
 
 /// One operation whose outcome is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Certain {
+struct ResolvedOp {
     process: u32,
     invoked: u64,
     returned: u64,
@@ -72,75 +72,85 @@ struct Certain {
 /// Judges every register of a run.
 pub fn check(operations: &[Operation], incidents: &Incidents, limits: SearchLimits) -> Finding {
     let mut finding = Finding::new("register");
-    let mut keys: BTreeMap<&Key, Vec<&Operation>> = BTreeMap::new();
+    let mut keys: BTreeMap<&RegisterKey, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
         if let Call::Write { key, .. } | Call::Read { key } = &operation.call {
             keys.entry(key).or_default().push(operation);
         }
     }
-    finding.figure("registers", keys.len() as u64);
+    finding.set_metric("registers", keys.len() as u64);
     if keys.is_empty() {
-        finding.doubt("no register", || "nothing was written or read".to_owned());
+        finding.add_inconclusive("no register", || "nothing was written or read".to_owned());
     }
     let mut total = 0;
     for (key, operations) in keys {
         let may_go_back = incidents.restarts().next().is_some() && !key.is_topic();
-        let certain = resolve(key, &operations, may_go_back, &mut finding);
-        total += certain.len() as u64;
-        if certain.len() > limits.operations_max {
-            finding.doubt("too long to search", || format!("{} operations on {}", certain.len(), key.0));
+        let resolved = resolve(key, &operations, may_go_back, &mut finding);
+        total += resolved.len() as u64;
+        if resolved.len() > limits.operations_max {
+            finding.add_inconclusive("too long to search", || {
+                format!("{} operations on {}", resolved.len(), key.0)
+            });
             continue;
         }
-        let search = |certain: &[Certain]| check_operations_timeout(&intervals(certain), limits.timeout);
-        let (mut result, mut excuse) = (search(&certain), None);
+        let search = |resolved: &[ResolvedOp]| check_operations_timeout(&intervals(resolved), limits.timeout);
+        let (mut result, mut excuse) = (search(&resolved), None);
         for wider in [Excuse::OffsetPastEnd, Excuse::OffsetUnsaved] {
             if may_go_back && matches!(result, CheckResult::Illegal) {
-                (result, excuse) = (search(&with_restarts(&certain, incidents, wider)), Some(wider));
+                (result, excuse) = (search(&with_restarts(&resolved, incidents, wider)), Some(wider));
             }
         }
         match result {
-            CheckResult::Ok => excuse.into_iter().for_each(|excuse| finding.excuse(excuse)),
-            CheckResult::Illegal => finding.anomaly("not linearizable", || format!("register {}", key.0)),
-            CheckResult::Unknown => finding.doubt("search ran out of time", || format!("register {}", key.0)),
+            CheckResult::Ok => excuse.into_iter().for_each(|excuse| finding.record_excuse(excuse)),
+            CheckResult::Illegal => finding.add_anomaly("not linearizable", || format!("register {}", key.0)),
+            CheckResult::Unknown => {
+                finding.add_inconclusive("search ran out of time", || format!("register {}", key.0))
+            }
         }
     }
-    finding.figure("operations", total);
+    finding.set_metric("operations", total);
     finding
 }
 
 /// Adds the restarts of a classic master to the operations on an offset. Each may set it to 0, the end of a queue without messages. With
 /// `OffsetUnsaved`, a crash may also bring back a value that only unsaved writes had replaced.
-fn with_restarts(certain: &[Certain], incidents: &Incidents, excuse: Excuse) -> Vec<Certain> {
-    let writes = || certain.iter().filter(|one| matches!(one.op, RegisterOp::Write(_)));
-    let may_be_saved = |value: Option<u64>, read: &Certain| {
+fn with_restarts(resolved: &[ResolvedOp], incidents: &Incidents, excuse: Excuse) -> Vec<ResolvedOp> {
+    let writes = || resolved.iter().filter(|entry| matches!(entry.op, RegisterOp::Write(_)));
+    let may_be_saved = |value: Option<u64>, read: &ResolvedOp| {
         let written = writes().find(|write| Some(write.op) == value.map(RegisterOp::Write));
-        let is_later = |write: &&Certain| written.is_none_or(|written| written.returned < write.invoked);
+        let is_later = |write: &&ResolvedOp| written.is_none_or(|written| written.returned < write.invoked);
         let mut since = writes().filter(is_later).filter(|write| write.returned < read.invoked);
         written.is_none_or(|written| written.invoked <= read.returned)
-            && since.all(|write| incidents.classic_may_forget(write.returned, read.returned))
+            && since.all(|write| incidents.classic_may_lose(write.returned, read.returned))
     };
-    let widen = |one: &Certain| match one.op {
+    let widen = |entry: &ResolvedOp| match entry.op {
         RegisterOp::Read(value)
-            if value == Some(0) || excuse == Excuse::OffsetUnsaved && may_be_saved(value, one) =>
+            if value == Some(0) || excuse == Excuse::OffsetUnsaved && may_be_saved(value, entry) =>
         {
             // It is unknown which process has answered a read during an outage.
-            let is_during =
-                incidents.restarts().any(|outage| outage.from <= one.returned && one.invoked <= outage.to);
-            (!is_during).then_some(Certain { op: RegisterOp::ReadOld(value), ..*one })
+            let is_during = incidents
+                .restarts()
+                .any(|outage| outage.from <= entry.returned && entry.invoked <= outage.to);
+            (!is_during).then_some(ResolvedOp { op: RegisterOp::ReadOld(value), ..*entry })
         }
-        _ => Some(*one),
+        _ => Some(*entry),
     };
     let restart =
-        |at| Certain { process: Event::NEMESIS, invoked: at, returned: at, op: RegisterOp::Restart };
-    certain.iter().filter_map(widen).chain(incidents.restarts().map(|outage| restart(outage.to))).collect()
+        |at| ResolvedOp { process: Event::NEMESIS, invoked: at, returned: at, op: RegisterOp::Restart };
+    resolved.iter().filter_map(widen).chain(incidents.restarts().map(|outage| restart(outage.to))).collect()
 }
 
 /// Decides every unknown outcome, and reports reads of values that were never written.
-fn resolve(key: &Key, operations: &[&Operation], may_go_back: bool, finding: &mut Finding) -> Vec<Certain> {
+fn resolve(
+    key: &RegisterKey,
+    operations: &[&Operation],
+    may_go_back: bool,
+    finding: &mut Finding,
+) -> Vec<ResolvedOp> {
     let mut first_read: HashMap<u64, u64> = HashMap::new();
-    let mut certain = Vec::new();
+    let mut resolved = Vec::new();
     for operation in operations {
-        let (Some(Answer::Value(value)), Some(returned)) = (&operation.answer, operation.returned) else {
+        let (Some(Response::Value(value)), Some(returned)) = (&operation.response, operation.returned) else {
             continue;
         };
         if let Some(value) = value {
@@ -148,51 +158,51 @@ fn resolve(key: &Key, operations: &[&Operation], may_go_back: bool, finding: &mu
             *first = returned.min(*first);
         }
         let op = RegisterOp::Read(*value);
-        certain.push(Certain { process: operation.process, invoked: operation.invoked, returned, op });
+        resolved.push(ResolvedOp { process: operation.process, invoked: operation.invoked, returned, op });
     }
-    let mut writes: HashMap<u64, Outcome> = HashMap::new();
+    let mut writes: HashMap<u64, OpOutcome> = HashMap::new();
     for operation in operations {
         let Call::Write { value, .. } = operation.call else { continue };
         if writes.insert(value, operation.outcome).is_some() {
-            finding.doubt("value written twice", || format!("{value} to {}", key.0));
+            finding.add_inconclusive("value written twice", || format!("{value} to {}", key.0));
         }
         let returned = match (operation.outcome, operation.returned, first_read.get(&value)) {
-            (Outcome::Ok, Some(returned), _) => returned,
-            (Outcome::Unknown, _, Some(first)) => *first,
-            (Outcome::Ok, None, _) | (Outcome::Unknown, _, None) | (Outcome::Fail, _, _) => continue,
+            (OpOutcome::Ok, Some(returned), _) => returned,
+            (OpOutcome::Unknown, _, Some(first)) => *first,
+            (OpOutcome::Ok, None, _) | (OpOutcome::Unknown, _, None) | (OpOutcome::Fail, _, _) => continue,
         };
         if returned < operation.invoked {
-            finding.anomaly("read before it was written", || format!("{value} of {}", key.0));
+            finding.add_anomaly("read before it was written", || format!("{value} of {}", key.0));
             continue;
         }
         let op = RegisterOp::Write(value);
-        certain.push(Certain { process: operation.process, invoked: operation.invoked, returned, op });
+        resolved.push(ResolvedOp { process: operation.process, invoked: operation.invoked, returned, op });
     }
     for value in first_read.keys() {
         match writes.get(value) {
             // The search decides whether a restart explains it.
             None if may_go_back && *value == 0 => {}
-            None => finding.anomaly("phantom", || format!("{value} of {} was never written", key.0)),
-            Some(Outcome::Fail) => {
-                finding.anomaly("refused but kept", || format!("{value} of {} was refused", key.0));
+            None => finding.add_anomaly("phantom", || format!("{value} of {} was never written", key.0)),
+            Some(OpOutcome::Fail) => {
+                finding.add_anomaly("refused but kept", || format!("{value} of {} was refused", key.0));
             }
-            Some(Outcome::Ok | Outcome::Unknown) => {}
+            Some(OpOutcome::Ok | OpOutcome::Unknown) => {}
         }
     }
-    certain
+    resolved
 }
 
 /// A return and an invocation in the same microsecond are taken as concurrent: no false alarm.
-fn intervals(certain: &[Certain]) -> Vec<Interval<Register>> {
+fn intervals(resolved: &[ResolvedOp]) -> Vec<Interval<Register>> {
     let time = |micros: u64, half: i64| i64::try_from(micros).unwrap_or(i64::MAX / 4) * 2 + half;
-    let interval = |one: &Certain| Interval {
-        client_id: Some(one.process),
-        call_time: time(one.invoked, 0),
-        return_time: time(one.returned, 1),
-        op: one.op,
+    let interval = |entry: &ResolvedOp| Interval {
+        client_id: Some(entry.process),
+        call_time: time(entry.invoked, 0),
+        return_time: time(entry.returned, 1),
+        op: entry.op,
         metadata: None,
     };
-    certain.iter().map(interval).collect()
+    resolved.iter().map(interval).collect()
 }
 
 #[cfg(test)]

@@ -20,29 +20,31 @@ pub struct ReplicaDigest {
     /// Digest of each block, block 0 beginning at position 0; blocks before `first` are 0.
     pub blocks: Vec<u64>,
     /// Errors in the records.
-    pub faults: Vec<String>,
+    pub errors: Vec<String>,
     /// Queue offsets that two messages of the log have.
-    pub repeats: Vec<String>,
+    pub duplicate_offsets: Vec<String>,
 }
 
 /// Judges all replicas against the first.
 pub fn check(replicas: &[ReplicaDigest]) -> Finding {
     let mut finding = Finding::new("replicas");
     let Some(longest) = replicas.iter().max_by_key(|replica| replica.end) else {
-        finding.doubt("no replica was read", || "the files are gone".to_owned());
+        finding.add_inconclusive("no replica was read", || "the files are gone".to_owned());
         return finding;
     };
-    finding.figure("replicas", replicas.len() as u64);
-    finding.figure("bytes compared", longest.end);
+    finding.set_metric("replicas", replicas.len() as u64);
+    finding.set_metric("bytes compared", longest.end);
     for replica in replicas {
-        for fault in &replica.faults {
-            finding.anomaly("a record is torn", || format!("{}: {fault}", replica.name));
+        for error in &replica.errors {
+            finding.add_anomaly("a record is torn", || format!("{}: {error}", replica.name));
         }
-        for repeat in &replica.repeats {
-            finding.anomaly("a queue offset was given out twice", || format!("{}: {repeat}", replica.name));
+        for duplicate in &replica.duplicate_offsets {
+            finding.add_anomaly("a queue offset was given out twice", || {
+                format!("{}: {duplicate}", replica.name)
+            });
         }
         if replica.end != longest.end {
-            finding.anomaly("replicas end differently", || {
+            finding.add_anomaly("replicas end differently", || {
                 format!("{} at {}, {} at {}", replica.name, replica.end, longest.name, longest.end)
             });
         }
@@ -53,7 +55,7 @@ pub fn check(replicas: &[ReplicaDigest]) -> Finding {
         for block in first..last {
             let index = usize::try_from(block).unwrap_or(usize::MAX);
             if replica.blocks.get(index) != longest.blocks.get(index) {
-                finding.anomaly("replicas differ", || {
+                finding.add_anomaly("replicas differ", || {
                     format!(
                         "{} and {} between {} and {}",
                         replica.name,
@@ -80,8 +82,8 @@ mod tests {
             first,
             end,
             blocks: blocks.to_vec(),
-            faults: vec![],
-            repeats: vec![],
+            errors: vec![],
+            duplicate_offsets: vec![],
         }
     }
 
@@ -96,17 +98,18 @@ mod tests {
     fn one_other_block_or_end_or_a_torn_record_is_invalid() {
         let whole = replica("n0", 0, 3 * BLOCK_BYTES, &[1, 2, 3]);
         assert_eq!(
-            check(&[whole.clone(), replica("n1", 0, 3 * BLOCK_BYTES, &[1, 9, 3])]).of("replicas differ"),
+            check(&[whole.clone(), replica("n1", 0, 3 * BLOCK_BYTES, &[1, 9, 3])])
+                .count_of("replicas differ"),
             1
         );
         assert_eq!(
             check(&[whole.clone(), replica("n1", 0, 2 * BLOCK_BYTES, &[1, 2])])
-                .of("replicas end differently"),
+                .count_of("replicas end differently"),
             1
         );
         let mut torn = whole.clone();
-        torn.faults.push("record at 5".to_owned());
-        assert_eq!(check(&[whole, torn]).of("a record is torn"), 1);
+        torn.errors.push("record at 5".to_owned());
+        assert_eq!(check(&[whole, torn]).count_of("a record is torn"), 1);
         assert_eq!(check(&[]).verdict, Verdict::Unknown);
     }
 }

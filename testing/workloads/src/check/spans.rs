@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{FaultNote, FaultPhase};
+use crate::history::{FaultPhase, FaultRecord};
 use crate::view::Member;
 
 /// What a fault does, as far as the guarantees distinguish it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Effect {
+pub(super) enum FaultEffect {
     /// A broker's process ends without a shutdown.
     Crash,
     /// The same, and its disk loses what was not synced.
@@ -31,43 +31,43 @@ pub(super) enum Effect {
 }
 
 /// The faults of each effect: the simulator's without their targets, and then those of `jepsen`, where `*` stands for any ending.
-const EFFECTS: [(Effect, &str); 9] = [
+const EFFECTS: [(FaultEffect, &str); 9] = [
     (
-        Effect::Crash,
+        FaultEffect::Crash,
         "Kill KillMidway KillInStop KillInStart FailedSync Unreadable FlippedBit DamagedLogs DamagedQueues \
          SegmentsRemoved WrongClock Unmounted QueueFilesLost StaleTables SnapshotFromReplay OtherKeys Replace \
          Emptied VolumeMissing LeftBehind Found kill-* fsync-eio-* wipe-follower unmount-follower \
          bitflip-follower truncate-follower stale-follower unreadable-follower replace-replica retention-lag \
          found-group take-over two-take-overs",
     ),
-    (Effect::PowerCut, "PowerCut ElectorsPowerCut DamagedEnd power-* only-a-majority"),
-    (Effect::Stop, "Stop stop-* rolling-*"),
-    (Effect::Transfer, "Transfer move-site"),
+    (FaultEffect::PowerCut, "PowerCut ElectorsPowerCut DamagedEnd power-* only-a-majority"),
+    (FaultEffect::Stop, "Stop stop-* rolling-*"),
+    (FaultEffect::Transfer, "Transfer move-site"),
     (
-        Effect::Cut,
+        FaultEffect::Cut,
         "Partition LeaderAlone OneWay LeaderHalfDeaf LeaderElected partition-* lossy-links reset-storm half-open",
     ),
     (
-        Effect::Lag,
+        FaultEffect::Lag,
         "Pause Swapping HangingLeader SlowLinks SlowMachine pause-* slow-links slow-leader thin-links",
     ),
-    (Effect::SlowDisk, "SlowDisk SlowSyncs Overload HangingDisk fsync-slow-*"),
-    (Effect::FullDisk, "FullDisk Neighbour disk-full-*"),
-    (Effect::Clock, FaultNote::CLOCK_JUMP),
+    (FaultEffect::SlowDisk, "SlowDisk SlowSyncs Overload HangingDisk fsync-slow-*"),
+    (FaultEffect::FullDisk, "FullDisk Neighbour disk-full-*"),
+    (FaultEffect::Clock, FaultRecord::CLOCK_JUMP),
 ];
 
 /// One fault, in microseconds since the run began.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Span {
+pub(super) struct FaultSpan {
     pub(super) nemesis: String,
-    pub(super) effect: Option<Effect>,
+    pub(super) effect: Option<FaultEffect>,
     pub(super) nodes: Vec<Member>,
     pub(super) from: u64,
     /// The largest number if it never ended.
     pub(super) to: u64,
 }
 
-impl Span {
+impl FaultSpan {
     /// Whether it lasted at some time between these two.
     pub(super) fn overlaps(&self, from: u64, to: u64) -> bool {
         self.from <= to && from <= self.to
@@ -75,12 +75,15 @@ impl Span {
 }
 
 /// The faults that struck, by their numbers.
-pub(super) fn spans(faults: &[(u64, FaultNote)]) -> Vec<Span> {
-    let mut spans: BTreeMap<u32, Span> = BTreeMap::new();
-    for (at, FaultNote { id, nemesis, phase, nodes, .. }) in faults.iter().cloned() {
+pub(super) fn spans(faults: &[(u64, FaultRecord)]) -> Vec<FaultSpan> {
+    let mut spans: BTreeMap<u32, FaultSpan> = BTreeMap::new();
+    for (at, FaultRecord { id, nemesis, phase, nodes, .. }) in faults.iter().cloned() {
         match phase {
             FaultPhase::Installed | FaultPhase::Indeterminate => {
-                spans.insert(id, Span { effect: effect(&nemesis), nemesis, nodes, from: at, to: u64::MAX });
+                spans.insert(
+                    id,
+                    FaultSpan { effect: effect(&nemesis), nemesis, nodes, from: at, to: u64::MAX },
+                );
             }
             FaultPhase::Healed => _ = spans.entry(id).and_modify(|span| span.to = at),
             FaultPhase::Skipped => {}
@@ -89,10 +92,11 @@ pub(super) fn spans(faults: &[(u64, FaultNote)]) -> Vec<Span> {
     spans.into_values().collect()
 }
 
-fn effect(nemesis: &str) -> Option<Effect> {
+fn effect(nemesis: &str) -> Option<FaultEffect> {
     let (kind, target) = nemesis.split_once('(').unwrap_or((nemesis, ""));
-    let is_it = |name: &str| name.strip_suffix('*').map_or(name == kind, |prefix| kind.starts_with(prefix));
-    let (effect, _) = EFFECTS.iter().find(|(_, names)| names.split(' ').any(is_it))?;
+    let matches_kind =
+        |name: &str| name.strip_suffix('*').map_or(name == kind, |prefix| kind.starts_with(prefix));
+    let (effect, _) = EFFECTS.iter().find(|(_, names)| names.split(' ').any(matches_kind))?;
     (target != "NameServer)").then_some(*effect)
 }
 
@@ -102,15 +106,15 @@ mod tests {
 
     #[test]
     fn only_named_faults_of_brokers_have_an_effect() {
-        assert_eq!(["Kill(Any)", "kill-follower", "Found"].map(effect), [Some(Effect::Crash); 3]);
+        assert_eq!(["Kill(Any)", "kill-follower", "Found"].map(effect), [Some(FaultEffect::Crash); 3]);
         assert_eq!(["Kill(NameServer)", "KillSoftly", "Reconfigure(All)", ""].map(effect), [None; 4]);
     }
 
     #[test]
     fn a_skipped_fault_has_no_span() {
-        let note = |phase| {
-            (1, FaultNote { id: 1, nemesis: "kill-all".into(), phase, nodes: vec![], what: String::new() })
+        let record = |phase| {
+            (1, FaultRecord { id: 1, nemesis: "kill-all".into(), phase, nodes: vec![], what: String::new() })
         };
-        assert_eq!(spans(&[FaultPhase::Skipped, FaultPhase::Healed].map(note)), []);
+        assert_eq!(spans(&[FaultPhase::Skipped, FaultPhase::Healed].map(record)), []);
     }
 }

@@ -4,62 +4,70 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::Finding;
-use crate::history::{Answer, Call, Operation};
+use crate::history::{Call, Operation, Response};
 
 /// One answer of a replica.
 #[derive(Clone, Copy, Debug)]
-struct Sight {
+struct TermObservation {
     invoked: u64,
     returned: u64,
     term: u64,
-    leads: bool,
+    is_leader: bool,
 }
 
 /// Judges the records of a run's observers. Replicas in `robbed` lost their disks, and may have forgotten their terms.
-pub fn check(operations: &[Operation], robbed: &BTreeSet<u32>) -> Finding {
+pub fn check(operations: &[Operation], replaced_disks: &BTreeSet<u32>) -> Finding {
     let mut finding = Finding::new("terms");
-    let mut sights: BTreeMap<u32, Vec<Sight>> = BTreeMap::new();
+    let mut observations: BTreeMap<u32, Vec<TermObservation>> = BTreeMap::new();
     for operation in operations {
-        if let (Call::ReplicaState { node }, Some(Answer::ReplicaState { term, leads }), Some(returned)) =
-            (&operation.call, &operation.answer, operation.returned)
+        if let (
+            Call::ReplicaState { node },
+            Some(Response::ReplicaState { term, leads: is_leader }),
+            Some(returned),
+        ) = (&operation.call, &operation.response, operation.returned)
         {
-            let sight = Sight { invoked: operation.invoked, returned, term: *term, leads: *leads };
-            sights.entry(*node).or_default().push(sight);
+            let observation =
+                TermObservation { invoked: operation.invoked, returned, term: *term, is_leader: *is_leader };
+            observations.entry(*node).or_default().push(observation);
         }
     }
     let mut masters: BTreeMap<u64, BTreeSet<u32>> = BTreeMap::new();
-    for (node, sights) in &mut sights {
-        finding.figure(&format!("answers of n{node}"), sights.len() as u64);
-        if !robbed.contains(node) {
-            goes_on(*node, sights, &mut finding);
+    for (node, observations) in &mut observations {
+        finding.set_metric(&format!("answers of n{node}"), observations.len() as u64);
+        if !replaced_disks.contains(node) {
+            check_monotonic(*node, observations, &mut finding);
         }
-        for sight in sights.iter().filter(|sight| sight.leads) {
-            masters.entry(sight.term).or_default().insert(*node);
+        for observation in observations.iter().filter(|observation| observation.is_leader) {
+            masters.entry(observation.term).or_default().insert(*node);
         }
     }
-    finding.figure("terms with a master", masters.len() as u64);
+    finding.set_metric("terms with a master", masters.len() as u64);
     for (term, nodes) in masters.iter().filter(|(_, nodes)| nodes.len() > 1) {
-        finding.anomaly("two masters in one term", || format!("term {term}: {nodes:?}"));
+        finding.add_anomaly("two masters in one term", || format!("term {term}: {nodes:?}"));
     }
-    if sights.is_empty() {
-        finding.doubt("nothing was seen", || "no replica said in which term it is".to_owned());
+    if observations.is_empty() {
+        finding.add_inconclusive("nothing was seen", || "no replica said in which term it is".to_owned());
     }
     finding
 }
 
 /// If a request began after another answer arrived, its own answer never has a lower term.
-fn goes_on(node: u32, sights: &mut [Sight], finding: &mut Finding) {
-    let mut answered: Vec<(u64, u64)> = sights.iter().map(|sight| (sight.returned, sight.term)).collect();
-    answered.sort_unstable();
-    sights.sort_by_key(|sight| sight.invoked);
-    let (mut known, mut floor) = (answered.iter().peekable(), 0);
-    for sight in sights.iter() {
-        while let Some((_, term)) = known.next_if(|(returned, _)| *returned < sight.invoked) {
-            floor = floor.max(*term);
+fn check_monotonic(node: u32, observations: &mut [TermObservation], finding: &mut Finding) {
+    let mut by_return: Vec<(u64, u64)> =
+        observations.iter().map(|observation| (observation.returned, observation.term)).collect();
+    by_return.sort_unstable();
+    observations.sort_by_key(|observation| observation.invoked);
+    let (mut known, mut term_min) = (by_return.iter().peekable(), 0);
+    for observation in observations.iter() {
+        while let Some((_, term)) = known.next_if(|(returned, _)| *returned < observation.invoked) {
+            term_min = term_min.max(*term);
         }
-        if sight.term < floor {
-            finding.anomaly("a term went back", || {
-                format!("n{node} was in term {floor} and is in term {} at {} us", sight.term, sight.returned)
+        if observation.term < term_min {
+            finding.add_anomaly("a term went back", || {
+                format!(
+                    "n{node} was in term {term_min} and is in term {} at {} us",
+                    observation.term, observation.returned
+                )
             });
             return;
         }
@@ -70,39 +78,50 @@ fn goes_on(node: u32, sights: &mut [Sight], finding: &mut Finding) {
 mod tests {
     use super::*;
     use crate::check::Verdict;
-    use crate::history::Outcome;
+    use crate::history::OpOutcome;
 
     const NONE: BTreeSet<u32> = BTreeSet::new();
 
-    fn saw(node: u32, at: u64, term: u64, leads: bool) -> Operation {
+    fn observed(node: u32, at: u64, term: u64, is_leader: bool) -> Operation {
         Operation {
             op: at,
             process: node,
             invoked: at,
             returned: Some(at + 5),
-            outcome: Outcome::Ok,
+            outcome: OpOutcome::Ok,
             call: Call::ReplicaState { node },
-            answer: Some(Answer::ReplicaState { term, leads }),
+            response: Some(Response::ReplicaState { term, leads: is_leader }),
             error: None,
         }
     }
 
     #[test]
     fn terms_that_rise_and_change_masters_are_valid() {
-        let run = [saw(0, 10, 1, true), saw(1, 10, 1, false), saw(1, 20, 2, true), saw(0, 30, 2, false)];
+        let run = [
+            observed(0, 10, 1, true),
+            observed(1, 10, 1, false),
+            observed(1, 20, 2, true),
+            observed(0, 30, 2, false),
+        ];
         let finding = check(&run, &NONE);
         assert_eq!(finding.verdict, Verdict::Valid);
-        assert_eq!(finding.of("terms with a master"), 2);
+        assert_eq!(finding.count_of("terms with a master"), 2);
         // An old master that was frozen may still answer that it leads.
-        assert_eq!(check(&[saw(1, 20, 2, true), saw(0, 30, 1, true)], &NONE).verdict, Verdict::Valid);
+        assert_eq!(
+            check(&[observed(1, 20, 2, true), observed(0, 30, 1, true)], &NONE).verdict,
+            Verdict::Valid
+        );
         assert_eq!(check(&[], &NONE).verdict, Verdict::Unknown);
     }
 
     #[test]
-    fn a_term_that_goes_back_is_caught_unless_the_disk_was_taken_away() {
-        let run = [saw(0, 10, 4, false), saw(0, 20, 3, false)];
-        assert_eq!(check(&run, &NONE).of("a term went back"), 1);
-        assert_eq!(check(&[saw(0, 10, 4, false), saw(0, 12, 3, false)], &NONE).verdict, Verdict::Valid);
+    fn a_term_that_goes_back_is_caught_unless_the_disk_was_replaced() {
+        let run = [observed(0, 10, 4, false), observed(0, 20, 3, false)];
+        assert_eq!(check(&run, &NONE).count_of("a term went back"), 1);
+        assert_eq!(
+            check(&[observed(0, 10, 4, false), observed(0, 12, 3, false)], &NONE).verdict,
+            Verdict::Valid
+        );
         assert_eq!(check(&run, &BTreeSet::from([0])).verdict, Verdict::Valid);
         assert_eq!(check(&run, &BTreeSet::from([1])).verdict, Verdict::Invalid);
     }
@@ -110,7 +129,8 @@ mod tests {
     #[test]
     fn two_masters_in_one_term_are_caught() {
         assert_eq!(
-            check(&[saw(0, 10, 4, true), saw(1, 90, 4, true)], &NONE).of("two masters in one term"),
+            check(&[observed(0, 10, 4, true), observed(1, 90, 4, true)], &NONE)
+                .count_of("two masters in one term"),
             1
         );
     }

@@ -6,14 +6,14 @@
 use std::collections::BTreeSet;
 
 /// What an operation does to the state, and what it must find.
-pub(crate) trait Step<S> {
+pub(crate) trait Transition<S> {
     /// The state after it, or `None` if it cannot happen in this state.
     fn apply(&self, state: &S) -> Option<S>;
 }
 
 /// One operation with its interval; `returned` is `None` if it may take effect at any later time or never.
 #[derive(Clone, Debug)]
-pub(crate) struct Timed<O> {
+pub(crate) struct TimedOp<O> {
     pub(crate) invoked: u64,
     pub(crate) returned: Option<u64>,
     pub(crate) step: O,
@@ -21,39 +21,40 @@ pub(crate) struct Timed<O> {
 
 /// Whether some order of all returned operations, and of any of the unreturned ones, is legal
 /// and ends in a state that `accept` likes.
-pub(crate) fn linearizable<S: Clone + Ord, O: Step<S>>(
-    operations: &[Timed<O>],
+pub(crate) fn linearizable<S: Clone + Ord, O: Transition<S>>(
+    operations: &[TimedOp<O>],
     state: &S,
     accept: &dyn Fn(&S) -> bool,
 ) -> bool {
     search(operations, &mut vec![false; operations.len()], state, accept, &mut BTreeSet::new())
 }
 
-fn search<S: Clone + Ord, O: Step<S>>(
-    operations: &[Timed<O>],
+fn search<S: Clone + Ord, O: Transition<S>>(
+    operations: &[TimedOp<O>],
     done: &mut Vec<bool>,
     state: &S,
     accept: &dyn Fn(&S) -> bool,
-    tried: &mut BTreeSet<(Vec<bool>, S)>,
+    visited: &mut BTreeSet<(Vec<bool>, S)>,
 ) -> bool {
     // Concurrent reads lead to the same place in each of their orders.
-    if !tried.insert((done.clone(), state.clone())) {
+    if !visited.insert((done.clone(), state.clone())) {
         return false;
     }
     let open = |index: &usize| !done[*index];
-    let must: Vec<usize> =
+    let required: Vec<usize> =
         (0..operations.len()).filter(open).filter(|index| operations[*index].returned.is_some()).collect();
-    if must.is_empty() && accept(state) {
+    if required.is_empty() && accept(state) {
         return true;
     }
-    let first_return = must.iter().filter_map(|index| operations[*index].returned).min().unwrap_or(u64::MAX);
+    let first_return =
+        required.iter().filter_map(|index| operations[*index].returned).min().unwrap_or(u64::MAX);
     for index in 0..operations.len() {
         if done[index] || operations[index].invoked > first_return {
             continue;
         }
         if let Some(next) = operations[index].step.apply(state) {
             done[index] = true;
-            if search(operations, done, &next, accept, tried) {
+            if search(operations, done, &next, accept, visited) {
                 return true;
             }
             done[index] = false;

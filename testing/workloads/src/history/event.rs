@@ -11,7 +11,7 @@ pub const QUEUES_PER_NAME: u32 = 1_000;
 /// The kind of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
+pub enum EventKind {
     /// The client is about to send the request.
     Invoke,
     /// The server acknowledged the request.
@@ -26,9 +26,9 @@ pub enum Kind {
 
 /// What is being written or read, for registers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Key(pub String);
+pub struct RegisterKey(pub String);
 
-impl Key {
+impl RegisterKey {
     /// A consumer group's offset in a queue.
     pub fn offset(group: &str, queue: u32) -> Self {
         Self(format!("offset of {group} in queue {queue}"))
@@ -77,7 +77,8 @@ pub enum Call {
         /// Whether it is a commit; else it is a rollback.
         commits: bool,
         /// Whether a checker says so; else the sender does.
-        answers_check: bool,
+        #[serde(rename = "answers_check")]
+        from_check: bool,
     },
     /// Append a value that belongs to an ordered stream.
     SendOrdered {
@@ -105,14 +106,14 @@ pub enum Call {
     /// Write a register.
     Write {
         /// The register.
-        key: Key,
+        key: RegisterKey,
         /// Unique among the writes of the key.
         value: u64,
     },
     /// Read a register.
     Read {
         /// The register.
-        key: Key,
+        key: RegisterKey,
     },
     /// Ask a replica in which term it is and whether it leads.
     ReplicaState {
@@ -185,7 +186,7 @@ impl Call {
 
 /// The place of an acknowledged message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Placed {
+pub struct Placement {
     /// Dense number of the queue the server names.
     pub queue: u32,
     /// Queue offset.
@@ -197,12 +198,12 @@ pub struct Placed {
 /// What the server answered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
+pub enum Response {
     /// To a send.
-    Placed(Placed),
+    Placed(Placement),
     /// To a pull: offset and value of each message, and the end that the server claimed.
     Batch {
-        /// The messages; a value that cannot be understood is [`Answer::GARBLED`].
+        /// The messages; a value that cannot be understood is [`Response::GARBLED`].
         items: Vec<(u64, u64)>,
         /// One past the last offset, as the server sees it.
         end: u64,
@@ -226,7 +227,7 @@ pub enum Answer {
     Done,
 }
 
-impl Answer {
+impl Response {
     /// The value of a body that no workload sent.
     pub const GARBLED: u64 = u64::MAX;
 }
@@ -247,7 +248,7 @@ pub enum FaultPhase {
 
 /// A fault in the history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FaultNote {
+pub struct FaultRecord {
     /// Number of the fault in the plan; phases of one fault share it.
     pub id: u32,
     /// Name of the nemesis.
@@ -270,22 +271,23 @@ pub struct Event {
     /// Number of the operation; its invocation and its completion share it.
     pub op: u64,
     /// Invocation, completion or fault.
-    pub kind: Kind,
+    pub kind: EventKind,
     /// On an invocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub call: Option<Call>,
     /// On an `ok`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub answer: Option<Answer>,
+    #[serde(rename = "answer")]
+    pub response: Option<Response>,
     /// On a `fail` or an `info`: why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// On a fault.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fault: Option<FaultNote>,
+    pub fault: Option<FaultRecord>,
 }
 
-impl FaultNote {
+impl FaultRecord {
     /// The nemesis that sets wall clocks forwards or back. Times that a broker measures with them may be wrong by as much.
     pub const CLOCK_JUMP: &'static str = "clock-jump";
     /// The beginning of the names of the nemeses that remove files of queues.
@@ -304,14 +306,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_is_one_line_and_comes_back_as_it_was() {
+    fn an_event_is_one_line_and_round_trips() {
         let event = Event {
             at: 1,
             process: 2,
             op: 3,
-            kind: Kind::Ok,
+            kind: EventKind::Ok,
             call: None,
-            answer: Some(Answer::Batch { items: vec![(7, 8)], end: 9, min: 0 }),
+            response: Some(Response::Batch { items: vec![(7, 8)], end: 9, min: 0 }),
             error: None,
             fault: None,
         };

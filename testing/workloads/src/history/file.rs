@@ -14,26 +14,26 @@ use super::recorder::Recorder;
 use crate::error::{Error, Result};
 
 /// Events that may wait for the disk.
-const WAITING_MAX: usize = 65_536;
+const CHANNEL_CAPACITY: usize = 65_536;
 
 /// The thread that owns the file.
 #[derive(Debug)]
-pub struct Writing {
+pub struct HistoryWriter {
     path: PathBuf,
     thread: JoinHandle<std::io::Result<u64>>,
 }
 
-impl Writing {
+impl HistoryWriter {
     /// Begins a history in this file; time 0 is now.
-    pub fn begin(path: &Path) -> Result<(Recorder, Self)> {
-        let failed = |source| Error::File { doing: "creating", path: path.to_owned(), source };
+    pub fn create(path: &Path) -> Result<(Recorder, Self)> {
+        let failed = |source| Error::File { action: "creating", path: path.to_owned(), source };
         let file = File::create(path).map_err(failed)?;
-        let (sender, receiver) = sync_channel::<Event>(WAITING_MAX);
+        let (sender, receiver) = sync_channel::<Event>(CHANNEL_CAPACITY);
         let thread = std::thread::Builder::new().name("history".to_owned()).spawn(move || {
             let mut out = BufWriter::with_capacity(1 << 20, file);
             let mut written = 0;
             for event in receiver {
-                put(&mut out, [&event])?;
+                write_events(&mut out, [&event])?;
                 written += 1;
             }
             out.flush()?;
@@ -47,7 +47,7 @@ impl Writing {
     pub fn finish(self) -> Result<u64> {
         let written = self.thread.join().map_err(|_| std::io::Error::other("the history thread panicked"));
         written.and_then(|inner| inner).map_err(|source| Error::File {
-            doing: "writing",
+            action: "writing",
             path: self.path,
             source,
         })
@@ -56,12 +56,15 @@ impl Writing {
 
 /// Writes a history that is complete, in the same form.
 pub fn write(path: &Path, events: &[Event]) -> Result<()> {
-    let failed = |source| Error::File { doing: "writing", path: path.to_owned(), source };
+    let failed = |source| Error::File { action: "writing", path: path.to_owned(), source };
     let mut out = BufWriter::new(File::create(path).map_err(failed)?);
-    put(&mut out, events).and_then(|()| out.flush()).map_err(failed)
+    write_events(&mut out, events).and_then(|()| out.flush()).map_err(failed)
 }
 
-fn put<'a>(out: &mut impl Write, events: impl IntoIterator<Item = &'a Event>) -> std::io::Result<()> {
+fn write_events<'a>(
+    out: &mut impl Write,
+    events: impl IntoIterator<Item = &'a Event>,
+) -> std::io::Result<()> {
     for event in events {
         serde_json::to_writer(&mut *out, event)?;
         out.write_all(b"\n")?;
@@ -71,7 +74,7 @@ fn put<'a>(out: &mut impl Write, events: impl IntoIterator<Item = &'a Event>) ->
 
 /// Reads a history back.
 pub fn read(path: &Path) -> Result<Vec<Event>> {
-    let failed = |source| Error::File { doing: "reading", path: path.to_owned(), source };
+    let failed = |source| Error::File { action: "reading", path: path.to_owned(), source };
     let file = BufReader::new(File::open(path).map_err(failed)?);
     let mut events = Vec::new();
     for (index, line) in file.lines().enumerate() {
@@ -86,25 +89,25 @@ pub fn read(path: &Path) -> Result<Vec<Event>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Answer, Call, Ended, Outcome, pair};
+    use crate::history::{Call, Completion, OpOutcome, Response, pair_events};
 
     #[test]
     fn a_recorded_history_reads_back_in_order() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("history.jsonl");
-        let (recorder, writing) = Writing::begin(&path).unwrap();
+        let (recorder, writer) = HistoryWriter::create(&path).unwrap();
         let first = recorder.invoke(0, Call::Send { queue: 0, value: 1 });
         let second = recorder.invoke(1, Call::Tail { queue: 0, node: 0 });
-        recorder.complete(1, second, &Ended::Ok(Answer::End(0)));
-        recorder.complete(0, first, &Ended::Fail("refused".to_owned()));
+        recorder.complete(1, second, &Completion::Ok(Response::End(0)));
+        recorder.complete(0, first, &Completion::Fail("refused".to_owned()));
         drop(recorder);
-        assert_eq!(writing.finish().unwrap(), 4);
+        assert_eq!(writer.finish().unwrap(), 4);
         let events = read(&path).unwrap();
         write(&path, &events).unwrap();
         assert_eq!(read(&path).unwrap(), events);
-        let (operations, faults) = pair(events).unwrap();
+        let (operations, faults) = pair_events(events).unwrap();
         assert!(faults.is_empty());
-        assert_eq!(operations[0].outcome, Outcome::Fail);
-        assert_eq!(operations[1].answer, Some(Answer::End(0)));
+        assert_eq!(operations[0].outcome, OpOutcome::Fail);
+        assert_eq!(operations[1].response, Some(Response::End(0)));
     }
 }

@@ -11,7 +11,7 @@ pub enum LightCall {
         /// The number of the group.
         group: usize,
         /// What happens with the set.
-        action: SetAction,
+        action: SubscriptionAction,
         /// The lite topics.
         queues: Vec<u32>,
     },
@@ -68,7 +68,7 @@ pub enum LightCall {
 /// What a request does with a client's set of lite topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum SetAction {
+pub enum SubscriptionAction {
     /// PARTIAL_ADD, which evicts the other clients of an exclusive group.
     Add,
     /// PARTIAL_REMOVE.

@@ -8,8 +8,10 @@ mod light;
 mod operation;
 mod recorder;
 
-pub use event::{Answer, Call, Event, FaultNote, FaultPhase, Key, Kind, Placed, QUEUES_PER_NAME};
-pub use file::{Writing, read, write};
-pub use light::{LightCall, LightMessage, SetAction};
-pub use operation::{Faults, Operation, Outcome, pair};
-pub use recorder::{Ended, Recorded, Recorder};
+pub use event::{
+    Call, Event, EventKind, FaultPhase, FaultRecord, Placement, QUEUES_PER_NAME, RegisterKey, Response,
+};
+pub use file::{HistoryWriter, read, write};
+pub use light::{LightCall, LightMessage, SubscriptionAction};
+pub use operation::{Faults, OpOutcome, Operation, pair_events};
+pub use recorder::{Completion, EventBuffer, Recorder};

@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 
-use super::event::{Answer, Call, Event, FaultNote, Kind};
+use super::event::{Call, Event, EventKind, FaultRecord, Response};
 use crate::error::{Error, Result};
 
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum OpOutcome {
     /// It was acknowledged.
     Ok,
     /// It certainly never took effect.
@@ -28,56 +28,58 @@ pub struct Operation {
     /// When the client knew of its end; for an unknown outcome, when the client gave up.
     pub returned: Option<u64>,
     /// How it ended.
-    pub outcome: Outcome,
+    pub outcome: OpOutcome,
     /// The request.
     pub call: Call,
     /// The answer.
-    pub answer: Option<Answer>,
+    pub response: Option<Response>,
     /// Why it failed.
     pub error: Option<String>,
 }
 
 /// Every phase of every fault, with its time.
-pub type Faults = Vec<(u64, FaultNote)>;
+pub type Faults = Vec<(u64, FaultRecord)>;
 
 /// Joins the events of a history, in the order of invocation. An operation that never completed has an unknown outcome.
-pub fn pair(events: impl IntoIterator<Item = Event>) -> Result<(Vec<Operation>, Faults)> {
+pub fn pair_events(events: impl IntoIterator<Item = Event>) -> Result<(Vec<Operation>, Faults)> {
     let mut operations: Vec<Operation> = Vec::new();
     let mut open: HashMap<u64, usize> = HashMap::new();
     let mut faults = Vec::new();
     for event in events {
         match event.kind {
-            Kind::Fault => faults.extend(event.fault.map(|note| (event.at, note))),
-            Kind::Invoke => {
-                let call = event
-                    .call
-                    .ok_or(Error::HistoryTorn { op: event.op, fault: "was invoked without a call" })?;
+            EventKind::Fault => faults.extend(event.fault.map(|record| (event.at, record))),
+            EventKind::Invoke => {
+                let call = event.call.ok_or(Error::InconsistentHistory {
+                    op: event.op,
+                    problem: "was invoked without a call",
+                })?;
                 if open.insert(event.op, operations.len()).is_some() {
-                    return Err(Error::HistoryTorn { op: event.op, fault: "was invoked twice" });
+                    return Err(Error::InconsistentHistory { op: event.op, problem: "was invoked twice" });
                 }
                 operations.push(Operation {
                     op: event.op,
                     process: event.process,
                     invoked: event.at,
                     returned: None,
-                    outcome: Outcome::Unknown,
+                    outcome: OpOutcome::Unknown,
                     call,
-                    answer: None,
+                    response: None,
                     error: None,
                 });
             }
-            Kind::Ok | Kind::Fail | Kind::Info => {
-                let at = open
-                    .remove(&event.op)
-                    .ok_or(Error::HistoryTorn { op: event.op, fault: "completed without being open" })?;
+            EventKind::Ok | EventKind::Fail | EventKind::Info => {
+                let at = open.remove(&event.op).ok_or(Error::InconsistentHistory {
+                    op: event.op,
+                    problem: "completed without being open",
+                })?;
                 let operation = &mut operations[at];
                 operation.returned = Some(event.at);
-                operation.answer = event.answer;
+                operation.response = event.response;
                 operation.error = event.error;
                 operation.outcome = match event.kind {
-                    Kind::Ok => Outcome::Ok,
-                    Kind::Fail => Outcome::Fail,
-                    Kind::Info | Kind::Invoke | Kind::Fault => Outcome::Unknown,
+                    EventKind::Ok => OpOutcome::Ok,
+                    EventKind::Fail => OpOutcome::Fail,
+                    EventKind::Info | EventKind::Invoke | EventKind::Fault => OpOutcome::Unknown,
                 };
             }
         }
@@ -89,25 +91,36 @@ pub fn pair(events: impl IntoIterator<Item = Event>) -> Result<(Vec<Operation>, 
 mod tests {
     use super::*;
 
-    fn event(at: u64, op: u64, kind: Kind) -> Event {
-        let call = (kind == Kind::Invoke).then_some(Call::Send { queue: 0, value: op });
-        Event { at, process: 0, op, kind, call, answer: None, error: None, fault: None }
+    fn event(at: u64, op: u64, kind: EventKind) -> Event {
+        let call = (kind == EventKind::Invoke).then_some(Call::Send { queue: 0, value: op });
+        Event { at, process: 0, op, kind, call, response: None, error: None, fault: None }
     }
 
     #[test]
-    fn what_never_completes_is_unknown() {
-        let (operations, _) =
-            pair([event(1, 1, Kind::Invoke), event(2, 2, Kind::Invoke), event(3, 1, Kind::Ok)]).unwrap();
-        assert_eq!(operations[0].outcome, Outcome::Ok);
+    fn an_operation_that_never_completes_is_unknown() {
+        let (operations, _) = pair_events([
+            event(1, 1, EventKind::Invoke),
+            event(2, 2, EventKind::Invoke),
+            event(3, 1, EventKind::Ok),
+        ])
+        .unwrap();
+        assert_eq!(operations[0].outcome, OpOutcome::Ok);
         assert_eq!(operations[0].returned, Some(3));
-        assert_eq!(operations[1].outcome, Outcome::Unknown);
+        assert_eq!(operations[1].outcome, OpOutcome::Unknown);
         assert_eq!(operations[1].returned, None);
     }
 
     #[test]
     fn a_history_that_contradicts_itself_is_refused() {
-        assert!(pair([event(1, 1, Kind::Ok)]).is_err());
-        assert!(pair([event(1, 1, Kind::Invoke), event(2, 1, Kind::Invoke)]).is_err());
-        assert!(pair([event(1, 1, Kind::Invoke), event(2, 1, Kind::Ok), event(3, 1, Kind::Fail)]).is_err());
+        assert!(pair_events([event(1, 1, EventKind::Ok)]).is_err());
+        assert!(pair_events([event(1, 1, EventKind::Invoke), event(2, 1, EventKind::Invoke)]).is_err());
+        assert!(
+            pair_events([
+                event(1, 1, EventKind::Invoke),
+                event(2, 1, EventKind::Ok),
+                event(3, 1, EventKind::Fail)
+            ])
+            .is_err()
+        );
     }
 }

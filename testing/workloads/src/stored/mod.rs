@@ -1,7 +1,7 @@
 //! Reads the files of brokers without the brokers' code.
 
-mod log_walk;
+mod log_scanner;
 mod record;
 
-pub use log_walk::{Found, LogWalk, drains};
-pub use record::{Kept, light_records, records, split_records};
+pub use log_scanner::{LogContents, LogScanner, drains};
+pub use record::{StoredMessage, light_records, records, split_records};

@@ -1,6 +1,6 @@
 //! Parses one stored message with separate code, because the code under test must not judge its own files.
 
-use crate::history::Answer;
+use crate::history::Response;
 use crate::workload::body;
 
 /// Magic of a record, version 1 and 2.
@@ -8,7 +8,7 @@ pub(super) const RECORD_MAGICS: [u32; 2] = [0xdaa3_20a7, 0xdaa3_20ab];
 
 /// One message, as far as checkers care.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct StoredMessage {
     /// Its topic.
     pub topic: String,
     /// Its queue.
@@ -17,20 +17,20 @@ pub struct Kept {
     pub offset: u64,
     /// The physical offset that the record itself has.
     pub physical: u64,
-    /// Its value, or [`Answer::GARBLED`].
+    /// Its value, or [`Response::GARBLED`].
     pub value: u64,
 }
 
 /// Reads the parts of a record that checkers need. The layout is RocketMQ's, big-endian; `None` if its lengths do not fit.
-pub(super) fn parse(record: &[u8]) -> Option<Kept> {
-    parse_with_properties(record).map(|(kept, _)| kept)
+pub(super) fn parse(record: &[u8]) -> Option<StoredMessage> {
+    parse_with_properties(record).map(|(message, _)| message)
 }
 
-fn parse_with_properties(record: &[u8]) -> Option<(Kept, &[u8])> {
+fn parse_with_properties(record: &[u8]) -> Option<(StoredMessage, &[u8])> {
     let sys_flag = u32_at(record, 36)?;
-    let born = if sys_flag & 0x10 == 0 { 8 } else { 20 };
-    let stored = if sys_flag & 0x20 == 0 { 8 } else { 20 };
-    let body_length_at = 48 + born + 8 + stored + 4 + 8;
+    let born_host_bytes = if sys_flag & 0x10 == 0 { 8 } else { 20 };
+    let store_host_bytes = if sys_flag & 0x20 == 0 { 8 } else { 20 };
+    let body_length_at = 48 + born_host_bytes + 8 + store_host_bytes + 4 + 8;
     let body_length = u32_at(record, body_length_at)? as usize;
     let body_bytes = record.get(body_length_at + 4..body_length_at + 4 + body_length)?;
     let topic_at = body_length_at + 4 + body_length;
@@ -40,41 +40,43 @@ fn parse_with_properties(record: &[u8]) -> Option<(Kept, &[u8])> {
         (usize::from(u16::from_be_bytes([*record.get(topic_at)?, *record.get(topic_at + 1)?])), topic_at + 2)
     };
     let topic = std::str::from_utf8(record.get(topic_at..topic_at + topic_length)?).ok()?;
-    let kept = Kept {
+    let message = StoredMessage {
         topic: topic.to_owned(),
         queue: u32_at(record, 12)?,
         offset: u64_at(record, 20)?,
         physical: u64_at(record, 28)?,
-        value: body::value(body_bytes).unwrap_or(Answer::GARBLED),
+        value: body::decode(body_bytes).unwrap_or(Response::GARBLED),
     };
-    Some((kept, record.get(topic_at + topic_length + 2..).unwrap_or_default()))
+    Some((message, record.get(topic_at + topic_length + 2..).unwrap_or_default()))
 }
 
 /// The records of a pull's body, back to back; `None` if they do not fit it.
-pub fn records(body: &[u8]) -> Option<Vec<Kept>> {
+pub fn records(body: &[u8]) -> Option<Vec<StoredMessage>> {
     split_records(body)?.into_iter().map(parse).collect()
 }
 
 /// The light queues of a message, each with its offset there.
-type Places = Vec<(String, u64)>;
+type LightOffsets = Vec<(String, u64)>;
 
 /// The same, each with the light queues and offsets that its properties name.
-pub fn light_records(body: &[u8]) -> Option<Vec<(Kept, Places)>> {
-    let with_places = |record| {
-        let (kept, properties) = parse_with_properties(record)?;
+pub fn light_records(body: &[u8]) -> Option<Vec<(StoredMessage, LightOffsets)>> {
+    let with_offsets = |record| {
+        let (message, properties) = parse_with_properties(record)?;
         let properties = std::str::from_utf8(properties).ok()?;
         let list = |name: &str| {
             let value =
                 properties.split('\u{2}').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('\u{1}'));
             value.unwrap_or_default().split(',')
         };
-        let places = list("INNER_MULTI_DISPATCH").zip(list("INNER_MULTI_QUEUE_OFFSET"));
+        let light_offsets = list("INNER_MULTI_DISPATCH").zip(list("INNER_MULTI_QUEUE_OFFSET"));
         Some((
-            kept,
-            places.filter_map(|(name, offset)| Some((name.to_owned(), offset.parse().ok()?))).collect(),
+            message,
+            light_offsets
+                .filter_map(|(name, offset)| Some((name.to_owned(), offset.parse().ok()?)))
+                .collect(),
         ))
     };
-    split_records(body)?.into_iter().map(with_places).collect()
+    split_records(body)?.into_iter().map(with_offsets).collect()
 }
 
 /// The bytes of each record of a pull's body; `None` if they do not fit it.
@@ -91,7 +93,7 @@ pub fn split_records(body: &[u8]) -> Option<Vec<&[u8]>> {
 }
 
 /// The number at a position; 0 behind the end.
-pub(super) fn word(bytes: &[u8], at: usize) -> u32 {
+pub(super) fn u32_or_zero(bytes: &[u8], at: usize) -> u32 {
     u32_at(bytes, at).unwrap_or(0)
 }
 

@@ -40,7 +40,7 @@ pub struct ClusterView {
 
 impl ClusterView {
     /// The end of the name of a topic that is deleted and created again, so that its offsets begin at 0 again.
-    pub const MADE_AGAIN: &'static str = "Again";
+    pub const RECREATED_SUFFIX: &'static str = "Again";
 
     /// The numbers of the brokers.
     pub fn members(&self) -> impl Iterator<Item = Member> + use<> {

@@ -8,7 +8,7 @@ pub enum Mode {
     /// The same with ASYNC_FLUSH.
     RaftAsync,
     /// One master, SYNC_FLUSH, until a fault makes its store the beginning of a group of three.
-    Founding,
+    Bootstrapping,
     /// One master, ASYNC_FLUSH.
     SingleAsync,
     /// One master, SYNC_FLUSH.
@@ -24,7 +24,7 @@ impl Mode {
     pub const ALL: [(&'static str, Self); 7] = [
         ("raft", Self::Raft),
         ("raft-async", Self::RaftAsync),
-        ("founding", Self::Founding),
+        ("founding", Self::Bootstrapping),
         ("single-async", Self::SingleAsync),
         ("single-sync", Self::SingleSync),
         ("async-master", Self::AsyncMaster),
@@ -37,14 +37,14 @@ impl Mode {
     }
 
     /// The mode of that name.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, mode)| *mode)
     }
 
     /// How many brokers it has by default.
     pub fn replicas(self) -> u32 {
         match self {
-            Self::Raft | Self::RaftAsync | Self::Founding => 3,
+            Self::Raft | Self::RaftAsync | Self::Bootstrapping => 3,
             Self::SingleAsync | Self::SingleSync => 1,
             Self::AsyncMaster | Self::SyncMaster => 2,
         }
@@ -52,7 +52,7 @@ impl Mode {
 
     /// Whether replicas elect their master.
     pub fn is_raft(self) -> bool {
-        matches!(self, Self::Raft | Self::RaftAsync | Self::Founding)
+        matches!(self, Self::Raft | Self::RaftAsync | Self::Bootstrapping)
     }
 
     /// Whether a slave follows a master.
@@ -61,8 +61,8 @@ impl Mode {
     }
 
     /// Whether an acknowledgement waits for the disk.
-    pub fn syncs(self) -> bool {
-        matches!(self, Self::Raft | Self::Founding | Self::SingleSync)
+    pub fn is_sync_flush(self) -> bool {
+        matches!(self, Self::Raft | Self::Bootstrapping | Self::SingleSync)
     }
 }
 
@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn every_mode_has_a_name_of_its_own() {
         for (name, mode) in Mode::ALL {
-            assert_eq!(Mode::named(name), Some(mode));
+            assert_eq!(Mode::from_name(name), Some(mode));
             assert_eq!(mode.name(), name);
         }
     }

@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use protocol::{RemotingCommand, RequestCode};
 
-use super::field::{Field, Target};
-use super::wire::Wire;
-use crate::Dice;
+use super::broker_client::BrokerClient;
+use super::context::{BrokerSelector, WorkloadContext};
+use crate::Rng;
 use crate::check::register::{SearchLimits, check};
 use crate::check::{Excuse, Finding, Incidents, Verdict};
-use crate::history::{Call, Ended, Key, Operation, Outcome};
+use crate::history::{Call, Completion, OpOutcome, Operation, RegisterKey};
 use crate::view::ClusterView;
 
 /// Time between two steps.
-const RESTS: Duration = Duration::from_millis(50);
+const STEP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The beginning of the registers' names.
-const PROGRESS: &str = "progress in ";
+const KEY_PREFIX: &str = "progress in ";
 
 /// Requests of tools about a whole broker.
-const QUESTIONS: &[RequestCode] = &[
+const ADMIN_QUERIES: &[RequestCode] = &[
     RequestCode::GetAllConsumerOffset,
     RequestCode::GetAllDelayOffset,
     RequestCode::GetAllSubscriptionGroupConfig,
@@ -36,31 +36,31 @@ const QUESTIONS: &[RequestCode] = &[
 ];
 
 /// Administers a cluster until the lanes end.
-pub async fn administer(field: Field) {
-    let dice = field.dice.fork("administration");
-    let mut tool = Tool {
-        wire: field.wire(),
-        process: field.process(),
-        target: Target::new(&field.cluster, false, dice.fork("target")),
-        choice: dice.fork("choice"),
-        field: field.clone(),
+pub async fn administer(ctx: WorkloadContext) {
+    let rng = ctx.rng.fork("administration");
+    let mut admin = AdminClient {
+        client: ctx.new_client(),
+        process: ctx.new_process_id(),
+        selector: BrokerSelector::new(&ctx.cluster, false, rng.fork("target")),
+        rng: rng.fork("choice"),
+        ctx: ctx.clone(),
     };
     let mut name = 0;
-    while !field.stopped() {
+    while !ctx.is_stopped() {
         // A request without an answer may take effect later, and would look like an error of the next topic of that name.
-        while tool.use_topic(&format!("{name}{}", ClusterView::MADE_AGAIN)).await {}
+        while admin.use_topic(&format!("{name}{}", ClusterView::RECREATED_SUFFIX)).await {}
         name += 1;
     }
 }
 
 /// Judges the registers of these topics and groups.
 pub fn check_administration(operations: &[Operation], incidents: &Incidents) -> Finding {
-    let is_progress = |operation: &&Operation| match &operation.call {
-        Call::Write { key, .. } | Call::Read { key } => key.0.starts_with(PROGRESS),
+    let is_admin_register = |operation: &&Operation| match &operation.call {
+        Call::Write { key, .. } | Call::Read { key } => key.0.starts_with(KEY_PREFIX),
         _ => false,
     };
     let has_light_queues = operations.iter().any(|operation| matches!(operation.call, Call::Light(_)));
-    let mut operations: Vec<Operation> = operations.iter().filter(is_progress).cloned().collect();
+    let mut operations: Vec<Operation> = operations.iter().filter(is_admin_register).cloned().collect();
     if operations.is_empty() {
         return Finding::new("administration");
     }
@@ -69,115 +69,115 @@ pub fn check_administration(operations: &[Operation], incidents: &Incidents) -> 
     if let (Verdict::Invalid, Some(lost)) = (finding.verdict, lost) {
         // A loss epoch may have begun (docs/adr/0069), and this client commits without pulling.
         let may_be_ignored = |commit: &&mut Operation| {
-            commit.call.is_write() && commit.outcome == Outcome::Ok && commit.returned >= Some(lost)
+            commit.call.is_write() && commit.outcome == OpOutcome::Ok && commit.returned >= Some(lost)
         };
-        operations.iter_mut().filter(may_be_ignored).for_each(|commit| commit.outcome = Outcome::Unknown);
+        operations.iter_mut().filter(may_be_ignored).for_each(|commit| commit.outcome = OpOutcome::Unknown);
         finding = check(&operations, incidents, SearchLimits::default());
-        finding.excuse(Excuse::CommitIgnored);
+        finding.record_excuse(Excuse::CommitIgnored);
     }
     Finding { checker: "administration".to_owned(), ..finding }
 }
 
-struct Tool {
-    field: Field,
-    wire: Wire,
+struct AdminClient {
+    ctx: WorkloadContext,
+    client: BrokerClient,
     process: u32,
-    target: Target,
-    choice: Dice,
+    selector: BrokerSelector,
+    rng: Rng,
 }
 
-impl Tool {
+impl AdminClient {
     /// Creates a topic and a group, uses them, and deletes one of them or both. Returns whether all requests were answered, so that the
     /// names can be used again.
     async fn use_topic(&mut self, name: &str) -> bool {
         let (topic, group) = (format!("Made{name}"), format!("Users{name}"));
-        let queues = self.choice.between(1, 4);
-        let made = self.wire.set_topic(self.target.next(), &topic, queues).await;
-        let is_made = self.is_done(&made) && {
-            let made = self.wire.make_group(self.target.next(), &group).await;
-            self.is_done(&made)
+        let queues = self.rng.between(1, 4);
+        let created = self.client.set_topic(self.selector.next(), &topic, queues).await;
+        let is_created = self.check_ok(&created) && {
+            let created = self.client.create_group(self.selector.next(), &group).await;
+            self.check_ok(&created)
         };
-        if !is_made {
-            self.field.rest(RESTS).await;
+        if !is_created {
+            self.ctx.pause(STEP_INTERVAL).await;
             return false;
         }
-        let life = self.field.recorder.next_op();
-        let key = Key(format!("{PROGRESS}{topic}, its life {life}"));
-        let mut is_answered = self.read(&topic, &group, &key).await;
-        for offset in 1..=self.choice.between(1, 4) {
-            let value = u64::from(self.process) << 32 | self.field.recorder.next_op();
+        let incarnation = self.ctx.recorder.next_op();
+        let key = RegisterKey(format!("{KEY_PREFIX}{topic}, its life {incarnation}"));
+        let mut all_succeeded = self.read(&topic, &group, &key).await;
+        for offset in 1..=self.rng.between(1, 4) {
+            let value = u64::from(self.process) << 32 | self.ctx.recorder.next_op();
             let sent =
-                self.wire.send_to(self.target.next(), &topic, 0, value, self.field.body_bytes, "").await;
-            if !self.is_done(&sent) {
+                self.client.send_to(self.selector.next(), &topic, 0, value, self.ctx.body_bytes, "").await;
+            if !self.check_ok(&sent) {
                 // The offset would lie past the end of the queue. A classic broker sets it back when it starts, to a value that the
                 // checker may know as refused.
-                is_answered = false;
+                all_succeeded = false;
                 break;
             }
             let call = Call::Write { key: key.clone(), value: offset };
-            let commit = self.wire.commit_in(self.target.next(), &topic, &group, 0, offset);
-            let ended = self.field.record(self.process, call, commit).await;
-            is_answered &= self.is_done(&ended);
-            if self.choice.chance(50) {
-                self.ask().await;
+            let commit = self.client.commit_in(self.selector.next(), &topic, &group, 0, offset);
+            let completion = self.ctx.record(self.process, call, commit).await;
+            all_succeeded &= self.check_ok(&completion);
+            if self.rng.chance(50) {
+                self.send_query().await;
             }
-            self.field.rest(RESTS).await;
+            self.ctx.pause(STEP_INTERVAL).await;
         }
-        is_answered &= self.read(&topic, &group, &key).await;
-        if !is_answered || self.field.stopped() {
+        all_succeeded &= self.read(&topic, &group, &key).await;
+        if !all_succeeded || self.ctx.is_stopped() {
             return false;
         }
-        let which = self.choice.below(3);
+        let which = self.rng.below(3);
         if which != 0 {
-            let deleted = self.wire.delete_group(self.target.next(), &group).await;
-            is_answered &= self.is_done(&deleted);
+            let deleted = self.client.delete_group(self.selector.next(), &group).await;
+            all_succeeded &= self.check_ok(&deleted);
         }
         if which != 1 {
-            let deleted = self.wire.delete_topic(self.target.next(), &topic).await;
-            is_answered &= self.is_done(&deleted);
+            let deleted = self.client.delete_topic(self.selector.next(), &topic).await;
+            all_succeeded &= self.check_ok(&deleted);
         }
-        is_answered
+        all_succeeded
     }
 
-    async fn read(&mut self, topic: &str, group: &str, key: &Key) -> bool {
-        let ask = self.wire.committed_in(self.target.next(), topic, group, 0);
-        let ended = self.field.record(self.process, Call::Read { key: key.clone() }, ask).await;
-        self.is_done(&ended)
+    async fn read(&mut self, topic: &str, group: &str, key: &RegisterKey) -> bool {
+        let query = self.client.query_offset_in(self.selector.next(), topic, group, 0);
+        let completion = self.ctx.record(self.process, Call::Read { key: key.clone() }, query).await;
+        self.check_ok(&completion)
     }
 
     /// Sends a request of a tool, whose answer is not checked.
-    async fn ask(&mut self) {
-        let request = match self.choice.pick(QUESTIONS) {
+    async fn send_query(&mut self) {
+        let request = match self.rng.pick(ADMIN_QUERIES) {
             Some(code) => RemotingCommand::request(*code),
             None => return,
         };
-        let ended = self.wire.ask(self.target.next(), request).await;
-        self.target.learn(&ended);
+        let completion = self.client.execute(self.selector.next(), request).await;
+        self.selector.record_outcome(&completion);
     }
 
-    fn is_done(&mut self, ended: &Ended) -> bool {
-        self.target.learn(ended);
-        matches!(ended, Ended::Ok(_))
+    fn check_ok(&mut self, completion: &Completion) -> bool {
+        self.selector.record_outcome(completion);
+        matches!(completion, Completion::Ok(_))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Answer, LightCall};
+    use crate::history::{LightCall, Response};
     use crate::view::Mode;
 
     #[test]
     fn a_commit_may_be_ignored_only_after_a_classic_broker_has_lost_its_light_queues() {
-        let done = |at, call, answer| {
-            let (returned, outcome, answer) = (Some(at), Outcome::Ok, Some(answer));
-            Operation { op: at, process: 0, invoked: at, returned, outcome, call, answer, error: None }
+        let operation = |at, call, response| {
+            let (returned, outcome, response) = (Some(at), OpOutcome::Ok, Some(response));
+            Operation { op: at, process: 0, invoked: at, returned, outcome, call, response, error: None }
         };
-        let key = || Key(PROGRESS.to_owned());
+        let key = || RegisterKey(KEY_PREFIX.to_owned());
         let run = [
-            done(1, Call::Light(LightCall::Pop { group: 0 }), Answer::Done),
-            done(5, Call::Write { key: key(), value: 1 }, Answer::Done),
-            done(9, Call::Read { key: key() }, Answer::Value(None)),
+            operation(1, Call::Light(LightCall::Pop { group: 0 }), Response::Done),
+            operation(5, Call::Write { key: key(), value: 1 }, Response::Done),
+            operation(9, Call::Read { key: key() }, Response::Value(None)),
         ];
         let is_valid = |run: &[Operation], mode, at| {
             let incidents = Incidents::none(mode).with_fault("QueueFilesLost(Any)", &[0], at, at);

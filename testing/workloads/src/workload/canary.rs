@@ -7,22 +7,22 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::wire::{Extra, Popped, Wire};
-use crate::history::{Answer, Ended};
+use super::broker_client::{BrokerClient, MessageDelay, PoppedMessage};
+use crate::history::{Completion, Response};
 use crate::view::{ClusterView, Member};
 
 /// The longest time without an acknowledged send: an election, the checks after which a full follower has space again, and
 /// this client's timeouts.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// How late a delivery may be: the response to a pop may be lost before a pause.
-const LATE_MAX: Duration = Duration::from_secs(30);
-const INVISIBLE: Duration = Duration::from_secs(3);
+const LATENESS_MAX: Duration = Duration::from_secs(30);
+const INVISIBLE_TIME: Duration = Duration::from_secs(3);
 /// The pauses after a round that has succeeded, and after a failure.
-const ROUND: Duration = Duration::from_secs(1);
-const RETRY: Duration = Duration::from_millis(200);
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+const FAILOVER_DELAY: Duration = Duration::from_millis(200);
 /// How long the messages wait that retention has to move.
-const RETRY_WAITS: Duration = Duration::from_secs(600);
-const TIMER_WAITS: Duration = Duration::from_secs(75);
+const POP_RETRY_DELAY: Duration = Duration::from_secs(600);
+const TIMER_DELAY: Duration = Duration::from_secs(75);
 
 const TOPIC: &str = "Canary";
 /// The topic of the messages that only fill the log.
@@ -35,30 +35,30 @@ const BODY_BYTES: usize = 64;
 pub struct Canary {
     /// How much it adds to the log in each round, which takes a second.
     pub bulk_bytes: usize,
-    wire: Wire,
-    brokers: Member,
-    at: Member,
+    client: BrokerClient,
+    broker_count: Member,
+    current_broker: Member,
     last_value: u64,
-    owed: Owed,
-    retry: Retry,
+    deadlines: Deadlines,
+    retry: PopRetry,
 }
 
 /// The message that waits for its retry.
 #[derive(Debug)]
-enum Retry {
+enum PopRetry {
     None,
     /// The next one that is popped.
-    Wanted,
-    Waiting(Popped),
+    Requested,
+    Pending(PoppedMessage),
     /// It is about to be made visible.
-    Due(Popped),
+    Due(PoppedMessage),
 }
 
 /// What the cluster owes its client.
 #[derive(Debug)]
-struct Owed {
+struct Deadlines {
     /// When the last round succeeded.
-    served: Instant,
+    last_success: Instant,
     /// When each acknowledged value is due that has not arrived.
     due: BTreeMap<u64, Instant>,
     /// The latest failure at each broker since `served`.
@@ -71,43 +71,45 @@ impl Canary {
     pub async fn new(view: &ClusterView, bulk_bytes: usize) -> Result<Self, String> {
         let mut canary = Self {
             bulk_bytes,
-            wire: Wire::new(Arc::new(ClusterView { topic: TOPIC.to_owned(), ..view.clone() })),
-            brokers: view.members().count() as Member,
-            at: 0,
+            client: BrokerClient::new(Arc::new(ClusterView { topic: TOPIC.to_owned(), ..view.clone() })),
+            broker_count: view.members().count() as Member,
+            current_broker: 0,
             // An earlier canary may have left messages.
             last_value: view.runtime.unix_ms().unsigned_abs(),
-            owed: Owed::from(Instant::now()),
-            retry: Retry::None,
+            deadlines: Deadlines::from(Instant::now()),
+            retry: PopRetry::None,
         };
-        while let Err(why) = canary.prepare().await {
-            canary.fail_over(why).await;
-            canary.owed.check(Instant::now())?;
+        while let Err(reason) = canary.prepare().await {
+            canary.fail_over(reason).await;
+            canary.deadlines.check(Instant::now())?;
         }
         Ok(canary)
     }
 
-    /// Demands service until `is_done`, which has to come within this time. `what` names it, as in "retention deletes a segment".
-    pub async fn demand(
+    /// Demands service until `check_ok`, which has to come within this time. `what` names it, as in "retention deletes a segment".
+    pub async fn require_service_until(
         &mut self,
-        what: &str,
-        within: Duration,
+        description: &str,
+        timeout: Duration,
         mut is_done: impl FnMut(&Self) -> bool,
     ) -> Result<(), String> {
-        let deadline = Instant::now() + within;
+        let deadline = Instant::now() + timeout;
         loop {
             let is_served = self.round().await;
-            self.owed.check(Instant::now()).map_err(|why| format!("before {what}: {why}"))?;
+            self.deadlines
+                .check(Instant::now())
+                .map_err(|reason| format!("before {description}: {reason}"))?;
             if is_served && is_done(self) {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                return Err(format!("it takes over {within:?} until {what}"));
+                return Err(format!("it takes over {timeout:?} until {description}"));
             }
         }
     }
 
     /// Goes on for this time while there may be no majority.
-    pub async fn endure(&mut self, time: Duration) {
+    pub async fn run_for(&mut self, time: Duration) {
         let end = Instant::now() + time;
         while Instant::now() < end {
             self.round().await;
@@ -115,148 +117,164 @@ impl Canary {
     }
 
     /// Notes that there is a majority again. All that is owed is due from now on.
-    pub fn majority_is_back(&mut self) {
-        self.owed.postpone_to(Instant::now());
+    pub fn on_majority_restored(&mut self) {
+        self.deadlines.postpone_to(Instant::now());
     }
 
     /// Leaves a timer and a POP retry in the log, which retention has to move. Returns a position behind both.
-    pub async fn leave_waiting(&mut self) -> Result<u64, String> {
-        self.retry = Retry::Wanted;
-        self.demand("a message fails", LATE_MAX, |canary| matches!(canary.retry, Retry::Waiting(_))).await?;
+    pub async fn leave_pending_messages(&mut self) -> Result<u64, String> {
+        self.retry = PopRetry::Requested;
+        self.require_service_until("a message fails", LATENESS_MAX, |canary| {
+            matches!(canary.retry, PopRetry::Pending(_))
+        })
+        .await?;
         loop {
-            match self.send(Extra { delay_level: 0, delay_ms: TIMER_WAITS.as_millis() as u64 }).await {
+            match self.send(MessageDelay { delay_level: 0, delay_ms: TIMER_DELAY.as_millis() as u64 }).await {
                 Ok(position) => return Ok(position + 1),
-                Err(why) => self.fail_over(why).await,
+                Err(reason) => self.fail_over(reason).await,
             }
-            self.owed.check(Instant::now())?;
+            self.deadlines.check(Instant::now())?;
         }
     }
 
     /// Demands every message that was acknowledged until now, also those that were left waiting.
-    pub async fn collect(&mut self) -> Result<(), String> {
-        if let Retry::Waiting(message) = &self.retry {
-            self.owed.due.insert(message.value, Instant::now());
-            self.retry = Retry::Due(message.clone());
+    pub async fn drain(&mut self) -> Result<(), String> {
+        if let PopRetry::Pending(message) = &self.retry {
+            self.deadlines.due.insert(message.value, Instant::now());
+            self.retry = PopRetry::Due(message.clone());
         }
         let last = self.last_value;
-        let has_all = |canary: &Self| canary.owed.due.range(..=last).next().is_none();
-        self.demand("all messages are delivered", TIMER_WAITS + 2 * LATE_MAX, has_all).await
+        let has_all = |canary: &Self| canary.deadlines.due.range(..=last).next().is_none();
+        self.require_service_until("all messages are delivered", TIMER_DELAY + 2 * LATENESS_MAX, has_all)
+            .await
     }
 
     /// The longest time without service while it was demanded.
     pub fn longest_pause(&self) -> Duration {
-        self.owed.longest_pause
+        self.deadlines.longest_pause
     }
 
     async fn prepare(&self) -> Result<(), String> {
         for topic in [TOPIC, BULK_TOPIC] {
-            answer(self.wire.set_topic(self.at, topic, 1).await)?;
+            into_result(self.client.set_topic(self.current_broker, topic, 1).await)?;
         }
-        answer(self.wire.make_group(self.at, GROUP).await).map(drop)
+        into_result(self.client.create_group(self.current_broker, GROUP).await).map(drop)
     }
 
     /// Returns whether all of its requests succeeded.
     async fn round(&mut self) -> bool {
-        if let Err(why) = self.exchange().await {
-            self.fail_over(why).await;
+        if let Err(reason) = self.send_and_consume().await {
+            self.fail_over(reason).await;
             return false;
         }
-        sleep(ROUND).await;
-        self.owed.served = Instant::now();
-        self.owed.failures.clear();
+        sleep(ROUND_INTERVAL).await;
+        self.deadlines.last_success = Instant::now();
+        self.deadlines.failures.clear();
         true
     }
 
-    async fn exchange(&mut self) -> Result<(), String> {
+    async fn send_and_consume(&mut self) -> Result<(), String> {
         let (delay_level, delay_ms) = [(0, 0), (1, 0), (0, 0), (0, 2_000)][(self.last_value % 4) as usize];
-        self.send(Extra { delay_level, delay_ms }).await?;
-        for message in self.wire.pop(self.at, TOPIC, GROUP, INVISIBLE).await.ok_or("a pop fails")? {
+        self.send(MessageDelay { delay_level, delay_ms }).await?;
+        for message in
+            self.client.pop(self.current_broker, TOPIC, GROUP, INVISIBLE_TIME).await.ok_or("a pop fails")?
+        {
             self.consume(message).await?;
         }
-        if let Retry::Due(message) = &self.retry {
-            self.hide(message, ROUND).await?;
-            self.retry = Retry::None;
+        if let PopRetry::Due(message) = &self.retry {
+            self.hide(message, ROUND_INTERVAL).await?;
+            self.retry = PopRetry::None;
         }
-        answer(self.wire.send_to(self.at, BULK_TOPIC, 0, self.last_value, self.bulk_bytes, "").await)
-            .map(drop)
+        into_result(
+            self.client
+                .send_to(self.current_broker, BULK_TOPIC, 0, self.last_value, self.bulk_bytes, "")
+                .await,
+        )
+        .map(drop)
     }
 
-    async fn consume(&mut self, message: Popped) -> Result<(), String> {
-        self.owed.due.remove(&message.value);
-        let fails = match &self.retry {
-            Retry::None => false,
-            Retry::Wanted => true,
+    async fn consume(&mut self, message: PoppedMessage) -> Result<(), String> {
+        self.deadlines.due.remove(&message.value);
+        let should_fail = match &self.retry {
+            PopRetry::None => false,
+            PopRetry::Requested => true,
             // A leader that fails may forget the last invisible times.
-            Retry::Waiting(waiting) => waiting.value == message.value,
-            Retry::Due(due) => {
+            PopRetry::Pending(pending) => pending.value == message.value,
+            PopRetry::Due(due) => {
                 if due.value == message.value {
-                    self.retry = Retry::None;
+                    self.retry = PopRetry::None;
                 }
                 false
             }
         };
-        if fails {
+        if should_fail {
             // If the request fails, no receipt of this message is known to be valid.
-            self.retry = Retry::Wanted;
-            self.retry = Retry::Waiting(self.hide(&message, RETRY_WAITS).await?);
+            self.retry = PopRetry::Requested;
+            self.retry = PopRetry::Pending(self.hide(&message, POP_RETRY_DELAY).await?);
             return Ok(());
         }
-        answer(self.wire.acknowledge(self.at, TOPIC, GROUP, &message).await).map(drop)
+        into_result(self.client.acknowledge(self.current_broker, TOPIC, GROUP, &message).await).map(drop)
     }
 
-    async fn hide(&self, message: &Popped, time: Duration) -> Result<Popped, &'static str> {
-        self.wire.hide(self.at, GROUP, message, time).await.ok_or("a change of the invisible time fails")
+    async fn hide(&self, message: &PoppedMessage, time: Duration) -> Result<PoppedMessage, &'static str> {
+        self.client
+            .hide(self.current_broker, GROUP, message, time)
+            .await
+            .ok_or("a change of the invisible time fails")
     }
 
     /// Returns the message's position in the log.
-    async fn send(&mut self, extra: Extra) -> Result<u64, String> {
+    async fn send(&mut self, delay: MessageDelay) -> Result<u64, String> {
         self.last_value += 1;
-        match answer(self.wire.send(self.at, 0, self.last_value, BODY_BYTES, extra).await)? {
-            Answer::Placed(placed) => {
-                self.owed.due.insert(self.last_value, Instant::now() + Duration::from_millis(extra.delay_ms));
-                Ok(placed.physical)
+        match into_result(self.client.send(self.current_broker, 0, self.last_value, BODY_BYTES, delay).await)?
+        {
+            Response::Placed(placement) => {
+                self.deadlines
+                    .due
+                    .insert(self.last_value, Instant::now() + Duration::from_millis(delay.delay_ms));
+                Ok(placement.physical)
             }
             other => unreachable!("a send is acknowledged with {other:?}"),
         }
     }
 
-    async fn fail_over(&mut self, why: String) {
-        self.owed.failures.insert(self.at, why);
-        self.at = (self.at + 1) % self.brokers;
-        sleep(RETRY).await;
+    async fn fail_over(&mut self, reason: String) {
+        self.deadlines.failures.insert(self.current_broker, reason);
+        self.current_broker = (self.current_broker + 1) % self.broker_count;
+        sleep(FAILOVER_DELAY).await;
     }
 }
 
-impl From<Instant> for Owed {
-    fn from(served: Instant) -> Self {
-        Self { served, due: BTreeMap::new(), failures: BTreeMap::new(), longest_pause: Duration::ZERO }
+impl From<Instant> for Deadlines {
+    fn from(last_success: Instant) -> Self {
+        Self { last_success, due: BTreeMap::new(), failures: BTreeMap::new(), longest_pause: Duration::ZERO }
     }
 }
 
-impl Owed {
+impl Deadlines {
     fn postpone_to(&mut self, now: Instant) {
-        self.served = now;
+        self.last_success = now;
         self.due.values_mut().for_each(|due| *due = now.max(*due));
     }
 
     fn check(&mut self, now: Instant) -> Result<(), String> {
-        self.longest_pause = self.longest_pause.max(now - self.served);
-        if now > self.served + PAUSE_MAX {
+        self.longest_pause = self.longest_pause.max(now - self.last_success);
+        if now > self.last_success + PAUSE_MAX {
             return Err(format!("no broker serves for {PAUSE_MAX:?}: {:?}", self.failures.values()));
         }
-        match self.due.iter().find(|(_, due)| now > **due + LATE_MAX) {
+        match self.due.iter().find(|(_, due)| now > **due + LATENESS_MAX) {
             Some((value, _)) => {
-                Err(format!("value {value} is not delivered within {LATE_MAX:?} of its time"))
+                Err(format!("value {value} is not delivered within {LATENESS_MAX:?} of its time"))
             }
             None => Ok(()),
         }
     }
 }
 
-fn answer(ended: Ended) -> Result<Answer, String> {
-    match ended {
-        Ended::Ok(answer) => Ok(answer),
-        Ended::Fail(why) | Ended::Unknown(why) => Err(why),
+fn into_result(completion: Completion) -> Result<Response, String> {
+    match completion {
+        Completion::Ok(response) => Ok(response),
+        Completion::Fail(reason) | Completion::Unknown(reason) => Err(reason),
     }
 }
 
@@ -266,20 +284,30 @@ mod tests {
 
     #[test]
     fn a_pause_beyond_the_limit_is_a_finding() {
-        let began = Instant::now();
-        let mut owed = Owed::from(began);
-        assert_eq!(owed.check(began + PAUSE_MAX), Ok(()));
-        assert!(owed.check(began + PAUSE_MAX + RETRY).unwrap_err().starts_with("no broker serves"));
+        let started = Instant::now();
+        let mut deadlines = Deadlines::from(started);
+        assert_eq!(deadlines.check(started + PAUSE_MAX), Ok(()));
+        assert!(
+            deadlines
+                .check(started + PAUSE_MAX + FAILOVER_DELAY)
+                .unwrap_err()
+                .starts_with("no broker serves")
+        );
     }
 
     #[test]
     fn a_time_without_a_majority_postpones_a_delivery_and_does_not_cancel_it() {
-        let began = Instant::now();
-        let (mut owed, back) = (Owed::from(began), began + 2 * LATE_MAX);
-        owed.due.insert(7, began);
-        owed.postpone_to(back);
-        owed.served = back + LATE_MAX;
-        assert_eq!(owed.check(back + LATE_MAX), Ok(()));
-        assert!(owed.check(back + LATE_MAX + RETRY).unwrap_err().starts_with("value 7 is not delivered"));
+        let started = Instant::now();
+        let (mut deadlines, back) = (Deadlines::from(started), started + 2 * LATENESS_MAX);
+        deadlines.due.insert(7, started);
+        deadlines.postpone_to(back);
+        deadlines.last_success = back + LATENESS_MAX;
+        assert_eq!(deadlines.check(back + LATENESS_MAX), Ok(()));
+        assert!(
+            deadlines
+                .check(back + LATENESS_MAX + FAILOVER_DELAY)
+                .unwrap_err()
+                .starts_with("value 7 is not delivered")
+        );
     }
 }

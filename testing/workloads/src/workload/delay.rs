@@ -2,76 +2,76 @@
 
 use std::time::Duration;
 
-use super::field::{Field, Target};
+use super::broker_client::MessageDelay;
+use super::context::{BrokerSelector, WorkloadContext};
 use super::log::prepare_topic;
-use super::pace::Pace;
-use super::wire::Extra;
-use super::{Boxed, Run, Workload, reader};
-use crate::Dice;
+use super::pacer::Pacer;
+use super::{BoxFuture, CompletedRun, Workload, reader};
+use crate::Rng;
 use crate::check::Finding;
 use crate::check::delay::{DelayRules, check};
 use crate::check::log::Drain;
-use crate::history::{Answer, Call, Ended};
+use crate::history::{Call, Completion, Response};
 
 /// The first levels of the run's `messageDelayLevel`, in milliseconds.
 const LEVELS_MS: [u64; 3] = [1_000, 2_000, 5_000];
 
 /// After the last fault, the last message is due this much later at most.
-const DRAIN_WAITS: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// All members have one clock, whose timestamps are rounded to a millisecond.
-const EARLY_US: u64 = 1_000;
+const CLOCK_SKEW_US: u64 = 1_000;
 
 /// The longest delay of a message that is delayed by time, in milliseconds.
-const TIME_MAX_MS: u64 = 8_000;
+const DELAY_MAX_MS: u64 = 8_000;
 
 /// The number of messages that a broker delivers before it saves its progress. They may be delivered again when it dies. Source:
 /// `broker/src/timer`.
 const TIMERS_BATCH: u64 = 2_048;
 
 /// A classic broker saves the progress of its delay levels this often. Source: `flushDelayOffsetInterval`.
-const LEVELS_SAVED_WITHIN_US: u64 = 10_000_000;
+const LEVEL_SAVE_INTERVAL_US: u64 = 10_000_000;
 
 /// The next leader repeats deliveries before it delivers messages that are due this much later.
-const REPEATED_WITHIN_US: u64 = 15_000_000;
+const DUPLICATE_WINDOW_US: u64 = 15_000_000;
 
 #[derive(Debug)]
 pub(super) struct DelayWorkload {
-    pub(super) by: DelayedBy,
+    pub(super) kind: DelayKind,
 }
 
 /// The property that sets a message's delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DelayedBy {
+pub(super) enum DelayKind {
     /// RocketMQ's delay level.
     Level,
     /// TIMER_DELAY_MS.
     Time,
 }
 
-impl DelayedBy {
+impl DelayKind {
     /// Draws the next message's delay in milliseconds, and its properties.
-    fn draw(self, choice: &mut Dice) -> (u64, Extra) {
+    fn random_delay(self, choices: &mut Rng) -> (u64, MessageDelay) {
         match self {
             Self::Level => {
-                let level = usize::try_from(choice.below(LEVELS_MS.len() as u64)).unwrap_or(0);
+                let level = usize::try_from(choices.below(LEVELS_MS.len() as u64)).unwrap_or(0);
                 let delay_level = u32::try_from(level).unwrap_or(0) + 1;
-                (LEVELS_MS[level], Extra { delay_level, ..Extra::default() })
+                (LEVELS_MS[level], MessageDelay { delay_level, ..MessageDelay::default() })
             }
             Self::Time => {
-                let delay_ms = 1 + choice.below(TIME_MAX_MS);
-                (delay_ms, Extra { delay_ms, ..Extra::default() })
+                let delay_ms = 1 + choices.below(DELAY_MAX_MS);
+                (delay_ms, MessageDelay { delay_ms, ..MessageDelay::default() })
             }
         }
     }
 
     fn rules(self) -> DelayRules {
-        let rules = DelayRules { early_us: EARLY_US, ..DelayRules::default() };
+        let rules = DelayRules { clock_skew_us: CLOCK_SKEW_US, ..DelayRules::default() };
         match self {
-            Self::Level => DelayRules { saved_within_us: LEVELS_SAVED_WITHIN_US, ..rules },
+            Self::Level => DelayRules { save_interval_us: LEVEL_SAVE_INTERVAL_US, ..rules },
             Self::Time => DelayRules {
-                repeats_max: Some(TIMERS_BATCH),
-                repeated_within_us: Some(REPEATED_WITHIN_US),
+                duplicates_max: Some(TIMERS_BATCH),
+                duplicate_window_us: Some(DUPLICATE_WINDOW_US),
                 ..rules
             },
         }
@@ -79,83 +79,84 @@ impl DelayedBy {
 }
 
 impl Workload for DelayWorkload {
-    fn prepare(&self, field: &Field) -> Boxed<bool> {
-        prepare_topic(field.clone())
+    fn prepare(&self, ctx: &WorkloadContext) -> BoxFuture<bool> {
+        prepare_topic(ctx.clone())
     }
 
-    fn lanes(&self, field: &Field) -> Vec<Boxed<()>> {
-        let count = Pace::lanes(field.rate);
-        let writers = super::lanes(0..count, |lane| write(field.clone(), self.by, lane, count));
-        let listeners = super::lanes(0..field.cluster.queues, |queue| listen(field.clone(), queue));
+    fn workers(&self, ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
+        let count = Pacer::worker_count(ctx.rate);
+        let writers = super::box_workers(0..count, |worker| write(ctx.clone(), self.kind, worker, count));
+        let listeners = super::box_workers(0..ctx.cluster.queues, |queue| listen(ctx.clone(), queue));
         writers.chain(listeners).collect()
     }
 
-    fn drain(&self, field: &Field) -> Boxed<Result<Vec<Drain>, String>> {
-        let field = field.clone();
+    fn drain(&self, ctx: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>> {
+        let ctx = ctx.clone();
         Box::pin(async move {
-            listen_until_all_are_seen(&field).await;
+            listen_until_drained(&ctx).await;
             Ok(Vec::new())
         })
     }
 
-    fn reads_files(&self) -> bool {
+    fn drains_from_files(&self) -> bool {
         false
     }
 
-    fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        vec![check(run.operations, &run.incidents, self.by.rules())]
+    fn check(&self, run: CompletedRun<'_>) -> Vec<Finding> {
+        vec![check(run.operations, &run.incidents, self.kind.rules())]
     }
 }
 
 /// Follows all queues until every acknowledged value has been delivered, or the last message is overdue.
-pub(super) async fn listen_until_all_are_seen(field: &Field) {
-    field.run_until_all_are_seen(DRAIN_WAITS, field.cluster.queues, listen).await;
+pub(super) async fn listen_until_drained(ctx: &WorkloadContext) {
+    ctx.run_until_drained(DRAIN_TIMEOUT, ctx.cluster.queues, listen).await;
 }
 
-async fn write(field: Field, by: DelayedBy, lane: u32, lanes: u32) {
-    let (wire, process) = (field.wire(), field.process());
-    let dice = field.dice.fork(&format!("writer {lane}"));
-    let mut pace = Pace::new(field.rate, lanes, lane, dice.fork("pace"));
-    let mut target = Target::new(&field.cluster, lane % 4 == 1, dice.fork("target"));
-    let mut choice = dice.fork("choice");
+async fn write(ctx: WorkloadContext, kind: DelayKind, worker: u32, worker_count: u32) {
+    let (client, process) = (ctx.new_client(), ctx.new_process_id());
+    let rng = ctx.rng.fork(&format!("writer {worker}"));
+    let mut pacer = Pacer::new(ctx.rate, worker_count, worker, rng.fork("pace"));
+    let mut selector = BrokerSelector::new(&ctx.cluster, worker % 4 == 1, rng.fork("target"));
+    let mut choices = rng.fork("choice");
     let mut sequence = 0;
-    while field.next_turn(&mut pace).await {
+    while ctx.wait_for_next_op(&mut pacer).await {
         let value = u64::from(process) << 32 | sequence;
         sequence += 1;
-        let queue = u32::try_from(choice.below(u64::from(field.cluster.queues))).unwrap_or(0);
-        let (delay_ms, extra) = by.draw(&mut choice);
+        let queue = u32::try_from(choices.below(u64::from(ctx.cluster.queues))).unwrap_or(0);
+        let (delay_ms, delay) = kind.random_delay(&mut choices);
         let call = Call::SendDelayed { value, delay_ms };
-        let ended = field
-            .record(process, call, wire.send(target.next(), queue, value, field.body_bytes, extra))
+        let completion = ctx
+            .record(process, call, client.send(selector.next(), queue, value, ctx.body_bytes, delay))
             .await;
-        if matches!(ended, Ended::Ok(_)) {
-            field.acknowledged(value);
+        if matches!(completion, Completion::Ok(_)) {
+            ctx.record_acked_send(value);
         }
-        target.learn(&ended);
+        selector.record_outcome(&completion);
     }
 }
 
 /// Follows a queue; each message is a consumption.
-pub(super) async fn listen(field: Field, queue: u32) {
-    let process = field.process();
-    let mut target = Target::new(&field.cluster, false, field.dice.fork(&format!("listener {queue}")));
-    let recording = field.clone();
+pub(super) async fn listen(ctx: WorkloadContext, queue: u32) {
+    let process = ctx.new_process_id();
+    let mut selector = BrokerSelector::new(&ctx.cluster, false, ctx.rng.fork(&format!("listener {queue}")));
+    let consumer_ctx = ctx.clone();
     let consume = move |items: &[(u64, u64)]| {
         for &(offset, value) in items {
-            let op =
-                recording.recorder.invoke(process, Call::Consume { consumer: process, queue, offset, value });
-            recording.recorder.complete(process, op, &Ended::Ok(Answer::Done));
-            recording.seen(value);
+            let op = consumer_ctx
+                .recorder
+                .invoke(process, Call::Consume { consumer: process, queue, offset, value });
+            consumer_ctx.recorder.complete(process, op, &Completion::Ok(Response::Done));
+            consumer_ctx.record_delivery(value);
         }
     };
-    let mut turns = 0_u32;
-    let at = move || {
+    let mut pulls = 0_u32;
+    let pick_broker = move || {
         // This reader ignores the results of its pulls, and changes its broker now and then instead.
-        turns += 1;
-        if turns.is_multiple_of(50) {
-            target.turn();
+        pulls += 1;
+        if pulls.is_multiple_of(50) {
+            selector.switch();
         }
-        target.next()
+        selector.next()
     };
-    reader::follow(field, queue, at, consume).await;
+    reader::follow(ctx, queue, pick_broker, consume).await;
 }

@@ -3,139 +3,145 @@
 
 use std::time::Duration;
 
-use super::field::{Field, Target};
-use super::pace::Pace;
-use super::wire::Extra;
-use super::{Boxed, Run, Workload, reader};
+use super::broker_client::MessageDelay;
+use super::context::{BrokerSelector, WorkloadContext};
+use super::pacer::Pacer;
+use super::{BoxFuture, CompletedRun, Workload, reader};
 use crate::check::log::{Drain, LogHistory, LogRules};
 use crate::check::{Finding, log, loss};
-use crate::history::{Call, Ended};
+use crate::history::{Call, Completion};
 use crate::view::Member;
 
 /// Lanes that ask for tails, and how often each does.
-const TAIL_LANES: u32 = 2;
-const TAILS_A_SECOND: u32 = 40;
+const TAIL_WORKERS: u32 = 2;
+const TAIL_READS_PER_SECOND: u32 = 40;
 
 /// One lane in this many takes a random broker each time: followers must serve too.
-const WANDERER_EVERY: u32 = 4;
+const RANDOM_BROKER_ONE_IN: u32 = 4;
 
 /// The time between two sends to each broker, and so the precision with which recovery is measured.
-const PULSE: Duration = Duration::from_millis(50);
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(super) struct LogWorkload;
 
 impl Workload for LogWorkload {
-    fn prepare(&self, field: &Field) -> Boxed<bool> {
-        prepare_topic(field.clone())
+    fn prepare(&self, ctx: &WorkloadContext) -> BoxFuture<bool> {
+        prepare_topic(ctx.clone())
     }
 
-    fn lanes(&self, field: &Field) -> Vec<Boxed<()>> {
-        let mut lanes: Vec<Boxed<()>> = Vec::new();
-        let count = Pace::lanes(field.rate);
-        lanes.extend(super::lanes(0..count, |lane| write(field.clone(), lane, count)));
-        if field.cluster.mode.is_raft() {
-            lanes.extend(super::lanes(field.cluster.members(), |member| pulse(field.clone(), member)));
+    fn workers(&self, ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
+        let mut workers: Vec<BoxFuture<()>> = Vec::new();
+        let count = Pacer::worker_count(ctx.rate);
+        workers.extend(super::box_workers(0..count, |worker| write(ctx.clone(), worker, count)));
+        if ctx.cluster.mode.is_raft() {
+            workers.extend(super::box_workers(ctx.cluster.members(), |member| {
+                probe_recovery(ctx.clone(), member)
+            }));
         }
-        lanes.extend(super::lanes(0..TAIL_LANES, |lane| ask_tails(field.clone(), lane)));
-        for queue in 0..field.cluster.queues {
-            let mut target =
-                Target::new(&field.cluster, queue % 2 == 1, field.dice.fork(&format!("reader {queue}")));
-            let at = move || target.next();
-            lanes.push(Box::pin(reader::follow(field.clone(), queue, at, |_| {})));
+        workers.extend(super::box_workers(0..TAIL_WORKERS, |worker| read_tails(ctx.clone(), worker)));
+        for queue in 0..ctx.cluster.queues {
+            let mut selector =
+                BrokerSelector::new(&ctx.cluster, queue % 2 == 1, ctx.rng.fork(&format!("reader {queue}")));
+            let pick_broker = move || selector.next();
+            workers.push(Box::pin(reader::follow(ctx.clone(), queue, pick_broker, |_| {})));
         }
-        lanes
+        workers
     }
 
-    fn drain(&self, field: &Field) -> Boxed<Result<Vec<Drain>, String>> {
-        let field = field.clone();
+    fn drain(&self, ctx: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>> {
+        let ctx = ctx.clone();
         Box::pin(async move {
-            let mut drains = reader::drain(&field, "consumer", 0).await?;
-            if field.cluster.mode.is_raft() {
-                for member in field.cluster.members().filter(|member| *member != 0) {
-                    drains.extend(reader::drain(&field, &format!("consumer at n{member}"), member).await?);
+            let mut drains = reader::drain(&ctx, "consumer", 0).await?;
+            if ctx.cluster.mode.is_raft() {
+                for member in ctx.cluster.members().filter(|member| *member != 0) {
+                    drains.extend(reader::drain(&ctx, &format!("consumer at n{member}"), member).await?);
                 }
             }
             Ok(drains)
         })
     }
 
-    fn reads_files(&self) -> bool {
+    fn drains_from_files(&self) -> bool {
         true
     }
 
-    fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        let rules = LogRules { retention: run.retention, exact_tails: true, ..run.gaps() };
+    fn check(&self, run: CompletedRun<'_>) -> Vec<Finding> {
+        let rules = LogRules { retention: run.retention, linearizable_tails: true, ..run.gap_rules() };
         let history = LogHistory::from_operations(run.operations, run.drains);
-        let (history, documented) = loss::excuse(history, run.promise, &loss::power_cuts(&run.incidents));
-        vec![log::check(&history, rules), documented]
+        let (history, loss_finding) =
+            loss::excuse_losses(history, run.durability, &loss::power_cuts(&run.incidents));
+        vec![log::check(&history, rules), loss_finding]
     }
 }
 
 /// Creates the run's topic, for every workload that sends.
-pub(super) fn prepare_topic(field: Field) -> Boxed<bool> {
+pub(super) fn prepare_topic(ctx: WorkloadContext) -> BoxFuture<bool> {
     Box::pin(async move {
-        let Some(leader) = field.probe.leader().await else { return false };
-        field.probe.make_topic(leader, &field.cluster.topic, field.cluster.queues).await
+        let Some(leader) = ctx.probe.leader().await else { return false };
+        ctx.probe.create_topic(leader, &ctx.cluster.topic, ctx.cluster.queues).await
     })
 }
 
 /// Makes a consumer group, and then the run's topic.
-pub(super) fn prepare_group_and_topic(field: Field, group: &'static str) -> Boxed<bool> {
+pub(super) fn prepare_group_and_topic(ctx: WorkloadContext, group: &'static str) -> BoxFuture<bool> {
     Box::pin(async move {
-        let Some(leader) = field.probe.leader().await else { return false };
-        let made = field.wire().make_group(leader, group).await;
-        matches!(made, Ended::Ok(_)) && prepare_topic(field).await
+        let Some(leader) = ctx.probe.leader().await else { return false };
+        let created = ctx.new_client().create_group(leader, group).await;
+        matches!(created, Completion::Ok(_)) && prepare_topic(ctx).await
     })
 }
 
-async fn write(field: Field, lane: u32, lanes: u32) {
-    let (wire, process) = (field.wire(), field.process());
-    let dice = field.dice.fork(&format!("writer {lane}"));
-    let mut pace = Pace::new(field.rate, lanes, lane, dice.fork("pace"));
-    let mut target = Target::new(&field.cluster, lane % WANDERER_EVERY == 1, dice.fork("target"));
-    let mut choice = dice.fork("queue");
+async fn write(ctx: WorkloadContext, worker: u32, worker_count: u32) {
+    let (client, process) = (ctx.new_client(), ctx.new_process_id());
+    let rng = ctx.rng.fork(&format!("writer {worker}"));
+    let mut pacer = Pacer::new(ctx.rate, worker_count, worker, rng.fork("pace"));
+    let mut selector =
+        BrokerSelector::new(&ctx.cluster, worker % RANDOM_BROKER_ONE_IN == 1, rng.fork("target"));
+    let mut choices = rng.fork("queue");
     let mut sequence = 0;
-    while field.next_turn(&mut pace).await {
+    while ctx.wait_for_next_op(&mut pacer).await {
         let value = u64::from(process) << 32 | sequence;
         sequence += 1;
-        let queue = u32::try_from(choice.below(u64::from(field.cluster.queues))).unwrap_or(0);
-        let send = wire.send(target.next(), queue, value, field.body_bytes, Extra::default());
-        target.learn(&field.record(process, Call::Send { queue, value }, send).await);
+        let queue = u32::try_from(choices.below(u64::from(ctx.cluster.queues))).unwrap_or(0);
+        let send = client.send(selector.next(), queue, value, ctx.body_bytes, MessageDelay::default());
+        selector.record_outcome(&ctx.record(process, Call::Send { queue, value }, send).await);
     }
 }
 
-/// One send to one broker every [`PULSE`], whether or not the ones before were answered: the first success after a fault is the time of
+/// One send to one broker every [`PROBE_INTERVAL`], whether or not the ones before were answered: the first success after a fault is the time of
 /// recovery, even while lanes still wait.
-async fn pulse(field: Field, member: Member) {
-    let (wire, process) = (field.wire(), field.process());
-    let mut choice = field.dice.fork(&format!("pulse {member}"));
+async fn probe_recovery(ctx: WorkloadContext, member: Member) {
+    let (client, process) = (ctx.new_client(), ctx.new_process_id());
+    let mut choices = ctx.rng.fork(&format!("pulse {member}"));
     let mut sends = tokio::task::JoinSet::new();
     let mut sequence = 0;
-    while !field.stopped() {
+    while !ctx.is_stopped() {
         let value = u64::from(process) << 32 | sequence;
         sequence += 1;
-        let queue = u32::try_from(choice.below(u64::from(field.cluster.queues))).unwrap_or(0);
-        let (wire, sending) = (wire.clone(), field.clone());
+        let queue = u32::try_from(choices.below(u64::from(ctx.cluster.queues))).unwrap_or(0);
+        let (client, send_ctx) = (client.clone(), ctx.clone());
         sends.spawn(async move {
-            let send = wire.send(member, queue, value, sending.body_bytes, Extra::default());
-            sending.record(process, Call::Send { queue, value }, send).await;
+            let send = client.send(member, queue, value, send_ctx.body_bytes, MessageDelay::default());
+            send_ctx.record(process, Call::Send { queue, value }, send).await;
         });
         while sends.try_join_next().is_some() {}
-        field.rest(PULSE).await;
+        ctx.pause(PROBE_INTERVAL).await;
     }
     while sends.join_next().await.is_some() {}
 }
 
-async fn ask_tails(field: Field, lane: u32) {
-    let (wire, process) = (field.wire(), field.process());
-    let dice = field.dice.fork(&format!("tail {lane}"));
-    let mut pace = Pace::new(TAILS_A_SECOND / field.calm, 1, 0, dice.fork("pace"));
-    let mut target = Target::new(&field.cluster, lane.is_multiple_of(2), dice.fork("target"));
-    let mut choice = dice.fork("queue");
-    while field.next_turn(&mut pace).await {
-        let queue = u32::try_from(choice.below(u64::from(field.cluster.queues))).unwrap_or(0);
-        let node = target.next();
-        target.learn(&field.record(process, Call::Tail { queue, node }, wire.tail(node, queue)).await);
+async fn read_tails(ctx: WorkloadContext, worker: u32) {
+    let (client, process) = (ctx.new_client(), ctx.new_process_id());
+    let rng = ctx.rng.fork(&format!("tail {worker}"));
+    let mut pacer = Pacer::new(TAIL_READS_PER_SECOND / ctx.pause_factor, 1, 0, rng.fork("pace"));
+    let mut selector = BrokerSelector::new(&ctx.cluster, worker.is_multiple_of(2), rng.fork("target"));
+    let mut choices = rng.fork("queue");
+    while ctx.wait_for_next_op(&mut pacer).await {
+        let queue = u32::try_from(choices.below(u64::from(ctx.cluster.queues))).unwrap_or(0);
+        let node = selector.next();
+        selector.record_outcome(
+            &ctx.record(process, Call::Tail { queue, node }, client.max_offset(node, queue)).await,
+        );
     }
 }

@@ -2,99 +2,99 @@
 //! exactly once and its outcome is known.
 //!
 //! A workload starts lanes that run until the stop signal, drains when all faults are healed, and passes the finished history to its
-//! checkers. A new workload is one file and one line in [`Kind::make`].
+//! checkers. A new workload is one file and one line in [`WorkloadKind::build`].
 
 mod administration;
+mod allocation;
 pub mod body;
+mod broker_client;
 mod canary;
+mod context;
 mod delay;
-mod field;
 mod grpc;
 mod lite;
 mod log;
 mod observer;
 mod order;
-mod pace;
+mod pacer;
 mod pop;
 mod queue;
 mod reader;
 mod register;
-mod shares;
 mod tiered;
 mod transaction;
-mod wire;
 
 use std::future::Future;
 use std::pin::Pin;
 
 pub use administration::{administer, check_administration};
+pub use broker_client::{BrokerClient, MessageDelay};
 pub use canary::Canary;
-pub use field::{Field, Tally};
+pub use context::{OpCounters, WorkloadContext};
 pub use observer::observe;
-pub use wire::{Extra, Wire};
 
 use crate::check::log::{Drain, LogRules};
-use crate::check::loss::Promise;
+use crate::check::loss::Durability;
 use crate::check::{Finding, Incidents};
-use crate::history::{FaultNote, Operation};
+use crate::history::{FaultRecord, Operation};
 use crate::view::Mode;
 
 /// The future of a lane or a drain.
-pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// One lane for each item of `of`.
-fn lanes<T, L: Future<Output = ()> + Send + 'static>(
-    of: impl IntoIterator<Item = T>,
-    lane: impl Fn(T) -> L,
-) -> impl Iterator<Item = Boxed<()>> {
-    of.into_iter().map(move |one| Box::pin(lane(one)) as Boxed<()>)
+fn box_workers<T, L: Future<Output = ()> + Send + 'static>(
+    items: impl IntoIterator<Item = T>,
+    worker: impl Fn(T) -> L,
+) -> impl Iterator<Item = BoxFuture<()>> {
+    items.into_iter().map(move |item| Box::pin(worker(item)) as BoxFuture<()>)
 }
 
 /// A finished run, as its workload's checkers get it.
 #[derive(Debug)]
-pub struct Run<'a> {
+pub struct CompletedRun<'a> {
     /// The mode that was run.
     pub mode: Mode,
     /// All operations.
     pub operations: &'a [Operation],
     /// All faults.
-    pub faults: &'a [(u64, FaultNote)],
+    pub faults: &'a [(u64, FaultRecord)],
     /// What happened to the brokers.
     pub incidents: Incidents,
     /// The messages that every source has at the end.
     pub drains: Vec<Drain>,
     /// What the mode promises under these faults.
-    pub promise: Promise,
+    pub durability: Durability,
     /// Old messages may be gone.
     pub retention: bool,
     /// Whether a broker that may have lost messages can leave offsets out.
-    pub leaves_out: bool,
+    pub allows_gaps: bool,
 }
 
-impl Run<'_> {
+impl CompletedRun<'_> {
     /// The rules for offsets without a message.
-    fn gaps(&self) -> LogRules {
-        LogRules { leaves_out: self.leaves_out, has_group_gaps: self.mode.is_raft(), ..LogRules::default() }
+    fn gap_rules(&self) -> LogRules {
+        LogRules { allows_gaps: self.allows_gaps, has_group_gaps: self.mode.is_raft(), ..LogRules::default() }
     }
 }
 
 /// One workload.
 pub trait Workload: Send + Sync {
     /// Creates the topics and groups that the lanes need. `false`: try again.
-    fn prepare(&self, field: &Field) -> Boxed<bool>;
+    fn prepare(&self, ctx: &WorkloadContext) -> BoxFuture<bool>;
     /// The lanes, which run until the field's stop signal.
-    fn lanes(&self, field: &Field) -> Vec<Boxed<()>>;
+    fn workers(&self, ctx: &WorkloadContext) -> Vec<BoxFuture<()>>;
     /// Runs when all faults are healed: reads until nothing is left to read. `Err` has the reason why it cannot.
-    fn drain(&self, field: &Field) -> Boxed<Result<Vec<Drain>, String>>;
+    fn drain(&self, ctx: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>>;
     /// Whether messages of the topic in the replicas' files are drains too.
-    fn reads_files(&self) -> bool;
+    fn drains_from_files(&self) -> bool;
     /// The verdicts.
-    fn check(&self, run: Run<'_>) -> Vec<Finding>;
+    fn check(&self, run: CompletedRun<'_>) -> Vec<Finding>;
 }
 
 /// The workloads by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum WorkloadKind {
     /// Unique values to many queues, readers everywhere.
     Log,
     /// Consumer offsets and topic configurations as registers.
@@ -125,7 +125,7 @@ pub enum Kind {
     Tiered,
 }
 
-impl Kind {
+impl WorkloadKind {
     /// Every workload with its name on the command line.
     pub const ALL: [(&'static str, Self); 14] = [
         ("log", Self::Log),
@@ -165,18 +165,18 @@ impl Kind {
     }
 
     /// The workload of that name.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind)
     }
 
     /// Makes it.
-    pub fn make(self) -> Box<dyn Workload> {
+    pub fn build(self) -> Box<dyn Workload> {
         match self {
             Self::Log => Box::new(log::LogWorkload),
             Self::Register => Box::new(register::RegisterWorkload),
             Self::Queue => Box::new(queue::QueueWorkload),
-            Self::Delay => Box::new(delay::DelayWorkload { by: delay::DelayedBy::Level }),
-            Self::Timer => Box::new(delay::DelayWorkload { by: delay::DelayedBy::Time }),
+            Self::Delay => Box::new(delay::DelayWorkload { kind: delay::DelayKind::Level }),
+            Self::Timer => Box::new(delay::DelayWorkload { kind: delay::DelayKind::Time }),
             Self::Order => Box::new(order::OrderWorkload),
             Self::Pop => Box::new(pop::PopWorkload),
             Self::Transaction => Box::<transaction::TransactionWorkload>::default(),

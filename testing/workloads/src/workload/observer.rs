@@ -5,17 +5,17 @@
 
 use std::time::Duration;
 
-use super::field::Field;
+use super::context::WorkloadContext;
 use crate::view::Member;
 
 /// Time between two requests to a replica.
-const PERIOD: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Polls one replica until the lanes end.
-pub async fn observe(field: Field, member: Member) {
-    let process = field.process();
-    while !field.stopped() {
-        field.probe.note_state(&field.recorder, process, member).await;
-        field.rest(PERIOD).await;
+pub async fn observe(ctx: WorkloadContext, member: Member) {
+    let process = ctx.new_process_id();
+    while !ctx.is_stopped() {
+        ctx.probe.record_state(&ctx.recorder, process, member).await;
+        ctx.pause(POLL_INTERVAL).await;
     }
 }

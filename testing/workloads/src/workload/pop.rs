@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::field::{Field, Target};
+use super::broker_client::{BrokerClient, PoppedMessage};
+use super::context::{BrokerSelector, WorkloadContext};
 use super::log::prepare_group_and_topic;
-use super::pace::Pace;
+use super::pacer::Pacer;
 use super::queue::write;
-use super::wire::{Popped, Wire};
-use super::{Boxed, Run, Workload};
-use crate::Dice;
+use super::{BoxFuture, CompletedRun, Workload};
+use crate::Rng;
 use crate::check::log::Drain;
 use crate::check::{Finding, pop};
-use crate::history::{Call, Ended};
+use crate::history::{Call, Completion};
 use crate::view::ClusterView;
 
 const GROUP: &str = "JepsenPop";
@@ -23,210 +23,221 @@ const GROUP: &str = "JepsenPop";
 const CONSUMERS: u32 = 4;
 
 /// No other consumer gets a message for so long.
-const INVISIBLE: Duration = Duration::from_secs(6);
+const INVISIBLE_TIME: Duration = Duration::from_secs(6);
 
 /// A consumer gets its messages at most so much later than the broker pops them.
-const HEARD_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// After the last fault, everything must be delivered within this.
-const DRAIN_WAITS: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time between two topics of the same name.
-const MADE_AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RECREATE_DELAY: Duration = Duration::from_millis(100);
 
 /// Queues of topics that are created again have numbers from here on, so that no two topics share one.
-const MADE_AGAIN: u32 = 1_000;
+const RECREATED_QUEUE_BASE: u32 = 1_000;
 
 /// Messages of such a topic.
-const MESSAGES: u64 = 12;
+const MESSAGES_PER_GENERATION: u64 = 12;
 
 #[derive(Debug)]
 pub(super) struct PopWorkload;
 
 impl Workload for PopWorkload {
-    fn prepare(&self, field: &Field) -> Boxed<bool> {
-        prepare_group_and_topic(field.clone(), GROUP)
+    fn prepare(&self, ctx: &WorkloadContext) -> BoxFuture<bool> {
+        prepare_group_and_topic(ctx.clone(), GROUP)
     }
 
-    fn lanes(&self, field: &Field) -> Vec<Boxed<()>> {
-        let count = Pace::lanes(field.rate);
-        let writers = super::lanes(0..count, |lane| write(field.clone(), lane, count));
-        let consumers = super::lanes(0..CONSUMERS, |lane| consume(field.clone(), lane, false));
-        let mut lanes: Vec<_> = writers.chain(consumers).collect();
-        lanes.push(Box::pin(make_again(field.clone())));
-        lanes
+    fn workers(&self, ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
+        let count = Pacer::worker_count(ctx.rate);
+        let writers = super::box_workers(0..count, |worker| write(ctx.clone(), worker, count));
+        let consumers = super::box_workers(0..CONSUMERS, |worker| consume(ctx.clone(), worker, false));
+        let mut workers: Vec<_> = writers.chain(consumers).collect();
+        workers.push(Box::pin(recreate_topics(ctx.clone())));
+        workers
     }
 
-    fn drain(&self, field: &Field) -> Boxed<Result<Vec<Drain>, String>> {
-        field.clone().drain_by(DRAIN_WAITS, CONSUMERS, |field, lane| consume(field, 100 + lane, true))
+    fn drain(&self, ctx: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>> {
+        ctx.clone().drain_with(DRAIN_TIMEOUT, CONSUMERS, |ctx, worker| consume(ctx, 100 + worker, true))
     }
 
-    fn reads_files(&self) -> bool {
+    fn drains_from_files(&self) -> bool {
         false
     }
 
-    fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        let rules = pop::PopRules::new(INVISIBLE - HEARD_WITHIN);
+    fn check(&self, run: CompletedRun<'_>) -> Vec<Finding> {
+        let rules = pop::PopRules::new(INVISIBLE_TIME - RESPONSE_DELAY_MAX);
         vec![pop::check(run.operations, &run.incidents, rules)]
     }
 }
 
 /// Pops and acknowledges messages. It skips one in ten, unless this is the drain.
-async fn consume(field: Field, lane: u32, is_end: bool) {
-    let dice = field.dice.fork(&format!("popper {lane}"));
-    let mut consumer = Consumer::new(&field, lane % 2 == 1, &dice);
-    let topic = field.cluster.topic.clone();
-    while !field.stopped() {
-        if is_end {
+async fn consume(ctx: WorkloadContext, worker: u32, is_drain: bool) {
+    let rng = ctx.rng.fork(&format!("popper {worker}"));
+    let mut consumer = PopConsumer::new(&ctx, worker % 2 == 1, &rng);
+    let topic = ctx.cluster.topic.clone();
+    while !ctx.is_stopped() {
+        if is_drain {
             // The lane that alone consumed this topic has ended.
-            let again = made_again(&field);
-            for message in &consumer.pop(&again).await {
-                consumer.answer(&again, 0, message, false).await;
+            let recreated = recreated_topic(&ctx);
+            for message in &consumer.pop(&recreated).await {
+                consumer.ack_or_skip(&recreated, 0, message, false).await;
             }
         }
-        let got = consumer.pop(&topic).await;
-        for message in &got {
-            let is_left = !is_end && consumer.dice.chance(10);
-            consumer.answer(&topic, 0, message, is_left).await;
+        let messages = consumer.pop(&topic).await;
+        for message in &messages {
+            let should_skip = !is_drain && consumer.rng.chance(10);
+            consumer.ack_or_skip(&topic, 0, message, should_skip).await;
         }
-        if got.is_empty() {
-            field.rest(Duration::from_millis(30)).await;
+        if messages.is_empty() {
+            ctx.pause(Duration::from_millis(30)).await;
         }
     }
 }
 
 /// One consumer that begins late, if at all, and pops hardly faster than the producers send.
-pub(super) async fn consume_late(field: Field) {
-    let mut dice = field.dice.fork("late popper");
-    let mut consumer = Consumer::new(&field, dice.chance(50), &dice);
-    field.rest(Duration::from_millis(dice.between(2_000, 10_000))).await;
-    while !field.stopped() {
-        for message in &consumer.pop(&field.cluster.topic).await {
-            let is_left = dice.chance(10);
-            consumer.answer(&field.cluster.topic, 0, message, is_left).await;
+pub(super) async fn consume_late(ctx: WorkloadContext) {
+    let mut rng = ctx.rng.fork("late popper");
+    let mut consumer = PopConsumer::new(&ctx, rng.chance(50), &rng);
+    ctx.pause(Duration::from_millis(rng.between(2_000, 10_000))).await;
+    while !ctx.is_stopped() {
+        for message in &consumer.pop(&ctx.cluster.topic).await {
+            let should_skip = rng.chance(10);
+            consumer.ack_or_skip(&ctx.cluster.topic, 0, message, should_skip).await;
         }
-        field.rest(Duration::from_millis(100)).await;
+        ctx.pause(Duration::from_millis(100)).await;
     }
 }
 
-struct Consumer {
-    field: Field,
-    wire: Wire,
+struct PopConsumer {
+    ctx: WorkloadContext,
+    client: BrokerClient,
     process: u32,
-    target: Target,
-    dice: Dice,
+    selector: BrokerSelector,
+    rng: Rng,
 }
 
-impl Consumer {
-    fn new(field: &Field, wanders: bool, dice: &Dice) -> Self {
+impl PopConsumer {
+    fn new(ctx: &WorkloadContext, is_random: bool, rng: &Rng) -> Self {
         Self {
-            wire: field.wire(),
-            process: field.process(),
-            target: Target::new(&field.cluster, wanders, dice.fork("target")),
-            dice: dice.fork("leaves"),
-            field: field.clone(),
+            client: ctx.new_client(),
+            process: ctx.new_process_id(),
+            selector: BrokerSelector::new(&ctx.cluster, is_random, rng.fork("target")),
+            rng: rng.fork("leaves"),
+            ctx: ctx.clone(),
         }
     }
 
-    async fn pop(&mut self, topic: &str) -> Vec<(u64, Popped)> {
-        let member = self.target.next();
-        let Some(got) = self.wire.pop(member, topic, GROUP, INVISIBLE).await else {
-            self.target.turn();
+    async fn pop(&mut self, topic: &str) -> Vec<(u64, PoppedMessage)> {
+        let member = self.selector.next();
+        let Some(messages) = self.client.pop(member, topic, GROUP, INVISIBLE_TIME).await else {
+            self.selector.switch();
             return Vec::new();
         };
         // The consumer holds a message from its pop to its acknowledgement.
-        let mut held = Vec::with_capacity(got.len());
-        for message in got {
-            let Popped { queue, offset, value, .. } = message;
-            let queue =
-                if *topic == *self.field.cluster.topic { queue } else { MADE_AGAIN + generation(value) };
+        let mut held = Vec::with_capacity(messages.len());
+        for message in messages {
+            let PoppedMessage { queue, offset, value, .. } = message;
+            let queue = if *topic == *self.ctx.cluster.topic {
+                queue
+            } else {
+                RECREATED_QUEUE_BASE + generation(value)
+            };
             let call = Call::Consume { consumer: self.process, queue, offset, value };
-            held.push((self.field.recorder.invoke(self.process, call), message));
+            held.push((self.ctx.recorder.invoke(self.process, call), message));
         }
         held
     }
 
     /// Acknowledges a message, or skips it, so that another consumer gets it.
-    async fn answer(&mut self, topic: &str, tries: u32, (op, message): &(u64, Popped), is_left: bool) {
-        let mut ended = Ended::Fail("it was left alone".to_owned());
-        if !is_left {
-            ended = self.wire.acknowledge(self.target.next(), topic, GROUP, message).await;
-            for _ in 0..tries {
-                if matches!(ended, Ended::Ok(_)) {
+    async fn ack_or_skip(
+        &mut self,
+        topic: &str,
+        retries: u32,
+        (op, message): &(u64, PoppedMessage),
+        should_skip: bool,
+    ) {
+        let mut completion = Completion::Fail("it was left alone".to_owned());
+        if !should_skip {
+            completion = self.client.acknowledge(self.selector.next(), topic, GROUP, message).await;
+            for _ in 0..retries {
+                if matches!(completion, Completion::Ok(_)) {
                     break;
                 }
-                self.target.turn();
-                ended = self.wire.acknowledge(self.target.next(), topic, GROUP, message).await;
+                self.selector.switch();
+                completion = self.client.acknowledge(self.selector.next(), topic, GROUP, message).await;
             }
         }
-        if matches!(ended, Ended::Ok(_)) {
-            self.field.seen(message.value);
+        if matches!(completion, Completion::Ok(_)) {
+            self.ctx.record_delivery(message.value);
         } else {
-            self.target.turn();
+            self.selector.switch();
         }
-        self.field.recorder.complete(self.process, *op, &ended);
+        self.ctx.recorder.complete(self.process, *op, &completion);
     }
 }
 
 /// The number of the topic to which a value was sent.
 fn generation(value: u64) -> u32 {
-    u32::try_from((value & 0xffff_ffff) / MESSAGES).unwrap_or(0)
+    u32::try_from((value & 0xffff_ffff) / MESSAGES_PER_GENERATION).unwrap_or(0)
 }
 
-fn made_again(field: &Field) -> String {
-    format!("{}{}", field.cluster.topic, ClusterView::MADE_AGAIN)
+fn recreated_topic(ctx: &WorkloadContext) -> String {
+    format!("{}{}", ctx.cluster.topic, ClusterView::RECREATED_SUFFIX)
 }
 
 /// Creates one topic after the other with the same name. Messages of the last one are acknowledged in the next, which must have no effect
 /// there.
-async fn make_again(field: Field) {
-    let topic = made_again(&field);
-    let dice = field.dice.fork("made again");
-    let mut consumer = Consumer::new(&field, false, &dice);
+async fn recreate_topics(ctx: WorkloadContext) {
+    let topic = recreated_topic(&ctx);
+    let rng = ctx.rng.fork("made again");
+    let mut consumer = PopConsumer::new(&ctx, false, &rng);
     let (mut sequence, mut late) = (0, Vec::new());
-    while !field.stopped() {
-        let member = consumer.target.next();
-        if !matches!(consumer.wire.set_topic(member, &topic, 1).await, Ended::Ok(_)) {
-            consumer.target.turn();
-            field.rest(Duration::from_millis(100)).await;
+    while !ctx.is_stopped() {
+        let member = consumer.selector.next();
+        if !matches!(consumer.client.set_topic(member, &topic, 1).await, Completion::Ok(_)) {
+            consumer.selector.switch();
+            ctx.pause(Duration::from_millis(100)).await;
             continue;
         }
         let mut missing = Vec::new();
-        for _ in 0..MESSAGES {
+        for _ in 0..MESSAGES_PER_GENERATION {
             let value = u64::from(consumer.process) << 32 | sequence;
-            let queue = MADE_AGAIN + generation(value);
+            let queue = RECREATED_QUEUE_BASE + generation(value);
             sequence += 1;
-            let send = consumer.wire.send_to(consumer.target.next(), &topic, 0, value, field.body_bytes, "");
-            let ended = field.record(consumer.process, Call::Send { queue, value }, send).await;
-            if matches!(ended, Ended::Ok(_)) {
+            let send =
+                consumer.client.send_to(consumer.selector.next(), &topic, 0, value, ctx.body_bytes, "");
+            let completion = ctx.record(consumer.process, Call::Send { queue, value }, send).await;
+            if matches!(completion, Completion::Ok(_)) {
                 missing.push(value);
-                field.acknowledged(value);
+                ctx.record_acked_send(value);
             }
-            consumer.target.learn(&ended);
+            consumer.selector.record_outcome(&completion);
         }
         for message in late.drain(..) {
-            let _ = consumer.wire.acknowledge(consumer.target.next(), &topic, GROUP, &message).await;
+            let _ = consumer.client.acknowledge(consumer.selector.next(), &topic, GROUP, &message).await;
         }
         // The topic is deleted when its consumer has got every message, so that a message that is still missing was never delivered.
-        let deadline = Instant::now() + DRAIN_WAITS;
-        while !missing.is_empty() && Instant::now() < deadline && !field.stopped() {
-            let got = consumer.pop(&topic).await;
-            for message in &got {
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        while !missing.is_empty() && Instant::now() < deadline && !ctx.is_stopped() {
+            let messages = consumer.pop(&topic).await;
+            for message in &messages {
                 missing.retain(|value| *value != message.1.value);
-                consumer.answer(&topic, 3, message, false).await;
+                consumer.ack_or_skip(&topic, 3, message, false).await;
                 late.push(message.1.clone());
             }
-            if got.is_empty() {
+            if messages.is_empty() {
                 tokio::time::sleep(Duration::from_millis(30)).await;
             }
         }
-        if field.stopped() {
+        if ctx.is_stopped() {
             return;
         }
-        if !matches!(consumer.wire.delete_topic(consumer.target.next(), &topic).await, Ended::Ok(_)) {
+        if !matches!(consumer.client.delete_topic(consumer.selector.next(), &topic).await, Completion::Ok(_))
+        {
             // The topic may still exist. Then the next messages follow these.
-            consumer.target.turn();
+            consumer.selector.switch();
         }
-        field.rest(MADE_AGAIN_AFTER).await;
+        ctx.pause(RECREATE_DELAY).await;
     }
 }

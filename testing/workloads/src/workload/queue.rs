@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::field::{Field, Target};
+use super::allocation::allocate_queues;
+use super::broker_client::{BrokerClient, MessageDelay};
+use super::context::{BrokerSelector, WorkloadContext};
 use super::log::prepare_group_and_topic;
-use super::pace::Pace;
-use super::shares::shares;
-use super::wire::{Extra, Wire};
-use super::{Boxed, Run, Workload};
-use crate::Dice;
+use super::pacer::Pacer;
+use super::{BoxFuture, CompletedRun, Workload};
+use crate::Rng;
 use crate::check::log::Drain;
 use crate::check::{Finding, queue};
-use crate::history::{Answer, Call, Ended, Key};
+use crate::history::{Call, Completion, RegisterKey, Response};
 
 const GROUP: &str = "JepsenConsumers";
 
@@ -22,110 +22,111 @@ const GROUP: &str = "JepsenConsumers";
 const CONSUMERS: u32 = 3;
 
 /// How often a consumer sends a heartbeat and reads the group's members.
-const REBALANCES: Duration = Duration::from_millis(1_000);
+const REBALANCE_INTERVAL: Duration = Duration::from_millis(1_000);
 
 /// How often it commits.
-const COMMITS: Duration = Duration::from_millis(300);
+const COMMIT_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A consumer lives about this long. Then it ends without unregistering, and another one begins.
-const LIFE: Duration = Duration::from_secs(15);
+const MEAN_LIFETIME: Duration = Duration::from_secs(15);
 
 /// After the last fault, everything must be delivered within this.
-const DRAIN_WAITS: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct QueueWorkload;
 
 impl Workload for QueueWorkload {
-    fn prepare(&self, field: &Field) -> Boxed<bool> {
-        prepare_group_and_topic(field.clone(), GROUP)
+    fn prepare(&self, ctx: &WorkloadContext) -> BoxFuture<bool> {
+        prepare_group_and_topic(ctx.clone(), GROUP)
     }
 
-    fn lanes(&self, field: &Field) -> Vec<Boxed<()>> {
-        let count = Pace::lanes(field.rate);
-        let writers = super::lanes(0..count, |lane| write(field.clone(), lane, count));
-        writers.chain(super::lanes(0..CONSUMERS, |lane| consume(field.clone(), lane))).collect()
+    fn workers(&self, ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
+        let count = Pacer::worker_count(ctx.rate);
+        let writers = super::box_workers(0..count, |worker| write(ctx.clone(), worker, count));
+        writers.chain(super::box_workers(0..CONSUMERS, |worker| consume(ctx.clone(), worker))).collect()
     }
 
-    fn drain(&self, field: &Field) -> Boxed<Result<Vec<Drain>, String>> {
-        field.clone().drain_by(DRAIN_WAITS, CONSUMERS, |field, lane| consume(field, 100 + lane))
+    fn drain(&self, ctx: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>> {
+        ctx.clone().drain_with(DRAIN_TIMEOUT, CONSUMERS, |ctx, worker| consume(ctx, 100 + worker))
     }
 
-    fn reads_files(&self) -> bool {
+    fn drains_from_files(&self) -> bool {
         false
     }
 
-    fn check(&self, run: Run<'_>) -> Vec<Finding> {
+    fn check(&self, run: CompletedRun<'_>) -> Vec<Finding> {
         vec![queue::check(run.operations, &run.incidents)]
     }
 }
 
 /// Sends unique values to random queues, and notes which of them were acknowledged.
-pub(super) async fn write(field: Field, lane: u32, lanes: u32) {
-    let (wire, process) = (field.wire(), field.process());
-    let dice = field.dice.fork(&format!("writer {lane}"));
-    let mut pace = Pace::new(field.rate, lanes, lane, dice.fork("pace"));
-    let mut target = Target::new(&field.cluster, lane % 4 == 1, dice.fork("target"));
-    let mut choice = dice.fork("queue");
+pub(super) async fn write(ctx: WorkloadContext, worker: u32, worker_count: u32) {
+    let (client, process) = (ctx.new_client(), ctx.new_process_id());
+    let rng = ctx.rng.fork(&format!("writer {worker}"));
+    let mut pacer = Pacer::new(ctx.rate, worker_count, worker, rng.fork("pace"));
+    let mut selector = BrokerSelector::new(&ctx.cluster, worker % 4 == 1, rng.fork("target"));
+    let mut choices = rng.fork("queue");
     let mut sequence = 0;
-    while field.next_turn(&mut pace).await {
+    while ctx.wait_for_next_op(&mut pacer).await {
         let value = u64::from(process) << 32 | sequence;
         sequence += 1;
-        let queue = u32::try_from(choice.below(u64::from(field.cluster.queues))).unwrap_or(0);
-        let send = wire.send(target.next(), queue, value, field.body_bytes, Extra::default());
-        let ended = field.record(process, Call::Send { queue, value }, send).await;
-        if matches!(ended, Ended::Ok(_)) {
-            field.acknowledged(value);
+        let queue = u32::try_from(choices.below(u64::from(ctx.cluster.queues))).unwrap_or(0);
+        let send = client.send(selector.next(), queue, value, ctx.body_bytes, MessageDelay::default());
+        let completion = ctx.record(process, Call::Send { queue, value }, send).await;
+        if matches!(completion, Completion::Ok(_)) {
+            ctx.record_acked_send(value);
         }
-        target.learn(&ended);
+        selector.record_outcome(&completion);
     }
 }
 
 /// Lives of one consumer, one after the other.
-async fn consume(field: Field, lane: u32) {
-    let mut dice = field.dice.fork(&format!("consumer {lane}"));
-    let mut life = 0;
-    while !field.stopped() {
-        life += 1;
-        let span = LIFE.mul_f64(0.5 + f64::from(u32::try_from(dice.below(1_000)).unwrap_or(0)) / 1_000.0);
-        let name = format!("10.78.0.{lane}@{lane}#{life}");
-        let mut consumer = Consumer::new(&field, name, dice.fork("life"));
-        consumer.live(Instant::now() + span).await;
+async fn consume(ctx: WorkloadContext, worker: u32) {
+    let mut rng = ctx.rng.fork(&format!("consumer {worker}"));
+    let mut incarnation = 0;
+    while !ctx.is_stopped() {
+        incarnation += 1;
+        let lifetime =
+            MEAN_LIFETIME.mul_f64(0.5 + f64::from(u32::try_from(rng.below(1_000)).unwrap_or(0)) / 1_000.0);
+        let name = format!("10.78.0.{worker}@{worker}#{incarnation}");
+        let mut consumer = PullConsumer::new(&ctx, name, rng.fork("life"));
+        consumer.run(Instant::now() + lifetime).await;
     }
 }
 
 /// One consumer, from its first heartbeat to its silent end.
-struct Consumer {
-    field: Field,
-    wire: Wire,
+struct PullConsumer {
+    ctx: WorkloadContext,
+    client: BrokerClient,
     process: u32,
     name: String,
-    target: Target,
+    selector: BrokerSelector,
     /// Next offset of each owned queue.
     owned: BTreeMap<u32, u64>,
     /// What was committed last of each owned queue.
     committed: BTreeMap<u32, u64>,
 }
 
-impl Consumer {
-    fn new(field: &Field, name: String, dice: Dice) -> Self {
+impl PullConsumer {
+    fn new(ctx: &WorkloadContext, name: String, rng: Rng) -> Self {
         Self {
-            field: field.clone(),
-            wire: field.wire(),
-            process: field.process(),
+            ctx: ctx.clone(),
+            client: ctx.new_client(),
+            process: ctx.new_process_id(),
             name,
-            target: Target::new(&field.cluster, false, dice),
+            selector: BrokerSelector::new(&ctx.cluster, false, rng),
             owned: BTreeMap::new(),
             committed: BTreeMap::new(),
         }
     }
 
-    async fn live(&mut self, until: Instant) {
-        let (mut rebalance_at, mut commit_at) = (Instant::now(), Instant::now() + COMMITS);
-        while Instant::now() < until && !self.field.stopped() {
+    async fn run(&mut self, until: Instant) {
+        let (mut rebalance_at, mut commit_at) = (Instant::now(), Instant::now() + COMMIT_INTERVAL);
+        while Instant::now() < until && !self.ctx.is_stopped() {
             if Instant::now() >= rebalance_at {
                 self.rebalance().await;
-                rebalance_at = Instant::now() + REBALANCES;
+                rebalance_at = Instant::now() + REBALANCE_INTERVAL;
             }
             let mut idle = true;
             for queue in self.owned.keys().copied().collect::<Vec<_>>() {
@@ -133,10 +134,10 @@ impl Consumer {
             }
             if Instant::now() >= commit_at {
                 self.commit().await;
-                commit_at = Instant::now() + COMMITS;
+                commit_at = Instant::now() + COMMIT_INTERVAL;
             }
             if idle {
-                self.field.rest(Duration::from_millis(30)).await;
+                self.ctx.pause(Duration::from_millis(30)).await;
             }
         }
         // Half of the consumers end without committing their last offsets.
@@ -146,52 +147,53 @@ impl Consumer {
     }
 
     async fn rebalance(&mut self) {
-        let member = self.target.next();
-        if !matches!(self.wire.heartbeat(member, &self.name, GROUP).await, Ended::Ok(_)) {
-            self.target.turn();
+        let member = self.selector.next();
+        if !matches!(self.client.heartbeat(member, &self.name, GROUP).await, Completion::Ok(_)) {
+            self.selector.switch();
             return;
         }
-        let Some(members) = self.wire.group_members(member, GROUP).await else { return };
-        let mine = shares(&members, &self.name, self.field.cluster.queues);
-        let given_up: Vec<u32> = self.owned.keys().copied().filter(|queue| !mine.contains(queue)).collect();
-        for queue in given_up {
+        let Some(members) = self.client.group_members(member, GROUP).await else { return };
+        let assigned = allocate_queues(&members, &self.name, self.ctx.cluster.queues);
+        let revoked: Vec<u32> =
+            self.owned.keys().copied().filter(|queue| !assigned.contains(queue)).collect();
+        for queue in revoked {
             self.commit_queue(queue).await;
             self.owned.remove(&queue);
             self.committed.remove(&queue);
         }
-        for queue in mine {
+        for queue in assigned {
             if !self.owned.contains_key(&queue) {
-                self.take(queue).await;
+                self.acquire_queue(queue).await;
             }
         }
     }
 
     /// A new owner begins at the group's offset.
-    async fn take(&mut self, queue: u32) {
-        let member = self.target.next();
-        let ask = self.wire.committed(member, GROUP, queue);
-        let ended = self.field.record(self.process, Call::Read { key: key(queue) }, ask).await;
-        match ended {
-            Ended::Ok(Answer::Value(offset)) => {
+    async fn acquire_queue(&mut self, queue: u32) {
+        let member = self.selector.next();
+        let query = self.client.query_offset(member, GROUP, queue);
+        let completion = self.ctx.record(self.process, Call::Read { key: key(queue) }, query).await;
+        match completion {
+            Completion::Ok(Response::Value(offset)) => {
                 self.owned.insert(queue, offset.unwrap_or(0));
             }
-            _ => self.target.turn(),
+            _ => self.selector.switch(),
         }
     }
 
     /// Pulls and "consumes" once. Returns whether there were messages.
     async fn pull(&mut self, queue: u32) -> bool {
         let Some(next) = self.owned.get(&queue).copied() else { return false };
-        let ended = self.wire.pull(self.target.next(), GROUP, queue, next).await;
-        let Ended::Ok(Answer::Batch { items, .. }) = ended else {
-            self.target.turn();
+        let completion = self.client.pull(self.selector.next(), GROUP, queue, next).await;
+        let Completion::Ok(Response::Batch { items, .. }) = completion else {
+            self.selector.switch();
             return false;
         };
         for &(offset, value) in &items {
             let call = Call::Consume { consumer: self.process, queue, offset, value };
-            let op = self.field.recorder.invoke(self.process, call);
-            self.field.recorder.complete(self.process, op, &Ended::Ok(Answer::Done));
-            self.field.seen(value);
+            let op = self.ctx.recorder.invoke(self.process, call);
+            self.ctx.recorder.complete(self.process, op, &Completion::Ok(Response::Done));
+            self.ctx.record_delivery(value);
             self.owned.insert(queue, offset + 1);
         }
         !items.is_empty()
@@ -210,26 +212,26 @@ impl Consumer {
         }
         let call = Call::Write { key: key(queue), value: offset };
         // Two of three consumers do not wait for an answer, as RocketMQ's do.
-        let (member, waits) = (self.target.next(), self.process.is_multiple_of(3));
-        let ended = if waits {
-            self.field.record(self.process, call, self.wire.commit(member, GROUP, queue, offset)).await
+        let (member, waits) = (self.selector.next(), self.process.is_multiple_of(3));
+        let completion = if waits {
+            self.ctx.record(self.process, call, self.client.commit(member, GROUP, queue, offset)).await
         } else {
-            self.field.record(self.process, call, self.wire.commit_oneway(member, GROUP, queue, offset)).await
+            self.ctx.record(self.process, call, self.client.commit_oneway(member, GROUP, queue, offset)).await
         };
-        let is_told = match ended {
-            Ended::Ok(_) => true,
+        let is_sent = match completion {
+            Completion::Ok(_) => true,
             // A consumer that does not wait never learns the outcome.
-            Ended::Unknown(_) => !waits,
-            Ended::Fail(_) => false,
+            Completion::Unknown(_) => !waits,
+            Completion::Fail(_) => false,
         };
-        if is_told {
+        if is_sent {
             self.committed.insert(queue, offset);
         } else {
-            self.target.turn();
+            self.selector.switch();
         }
     }
 }
 
-fn key(queue: u32) -> Key {
-    Key(format!("offset of queue {queue}"))
+fn key(queue: u32) -> RegisterKey {
+    RegisterKey(format!("offset of queue {queue}"))
 }

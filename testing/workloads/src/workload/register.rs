@@ -5,110 +5,114 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::field::{Field, Target};
+use super::context::{BrokerSelector, WorkloadContext};
 use super::log::prepare_topic;
-use super::pace::Pace;
-use super::{Boxed, Run, Workload};
+use super::pacer::Pacer;
+use super::{BoxFuture, CompletedRun, Workload};
 use crate::check::Finding;
 use crate::check::log::Drain;
 use crate::check::register::{SearchLimits, check};
-use crate::history::{Answer, Call, Ended, Key};
+use crate::history::{Call, Completion, RegisterKey, Response};
 
 /// Lanes. With more, the search takes too long.
-const LANES: u32 = 6;
+const WORKERS: u32 = 6;
 
 /// Operations a second at most, whatever the run's rate is.
 const RATE_MAX: u32 = 400;
 
 /// Operations on one register before the lanes use the next.
-const LIFE: u64 = 600;
+const OPS_PER_REGISTER: u64 = 600;
 
 /// After a failed operation, a lane reads so often before it writes again.
-const READS_FIRST: u32 = 2;
+const READS_AFTER_FAILURE: u32 = 2;
 
 /// How many registers are in use at once.
-const WIDTH: u64 = 4;
+const ACTIVE_REGISTERS: u64 = 4;
 
 #[derive(Debug)]
 pub(super) struct RegisterWorkload;
 
 impl Workload for RegisterWorkload {
-    fn prepare(&self, field: &Field) -> Boxed<bool> {
-        prepare_topic(field.clone())
+    fn prepare(&self, ctx: &WorkloadContext) -> BoxFuture<bool> {
+        prepare_topic(ctx.clone())
     }
 
-    fn lanes(&self, field: &Field) -> Vec<Boxed<()>> {
-        let shared = Arc::new(Shared::default());
-        super::lanes(0..LANES, |lane| work(field.clone(), shared.clone(), lane)).collect()
+    fn workers(&self, ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
+        let shared = Arc::new(SharedCounters::default());
+        super::box_workers(0..WORKERS, |worker| run_worker(ctx.clone(), shared.clone(), worker)).collect()
     }
 
-    fn drain(&self, _field: &Field) -> Boxed<Result<Vec<Drain>, String>> {
+    fn drain(&self, _field: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>> {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    fn reads_files(&self) -> bool {
+    fn drains_from_files(&self) -> bool {
         false
     }
 
-    fn check(&self, run: Run<'_>) -> Vec<Finding> {
+    fn check(&self, run: CompletedRun<'_>) -> Vec<Finding> {
         vec![check(run.operations, &run.incidents, SearchLimits::default())]
     }
 }
 
 /// The state that the lanes share.
 #[derive(Debug, Default)]
-struct Shared {
+struct SharedCounters {
     operations: AtomicU64,
     values: AtomicU64,
 }
 
-async fn work(field: Field, shared: Arc<Shared>, lane: u32) {
-    let (wire, process) = (field.wire(), field.process());
-    let dice = field.dice.fork(&format!("register {lane}"));
-    let mut pace = Pace::new(field.rate.min(RATE_MAX), LANES, lane, dice.fork("pace"));
-    let mut target = Target::new(&field.cluster, lane % 3 == 1, dice.fork("target"));
-    let mut choice = dice.fork("choice");
-    let mut made = std::collections::BTreeSet::new();
-    let mut reads_first = 0_u32;
-    while field.next_turn(&mut pace).await {
-        let epoch = shared.operations.fetch_add(1, Ordering::Relaxed) / (LIFE * WIDTH);
+async fn run_worker(ctx: WorkloadContext, shared: Arc<SharedCounters>, worker: u32) {
+    let (client, process) = (ctx.new_client(), ctx.new_process_id());
+    let rng = ctx.rng.fork(&format!("register {worker}"));
+    let mut pacer = Pacer::new(ctx.rate.min(RATE_MAX), WORKERS, worker, rng.fork("pace"));
+    let mut selector = BrokerSelector::new(&ctx.cluster, worker % 3 == 1, rng.fork("target"));
+    let mut choices = rng.fork("choice");
+    let mut created_groups = std::collections::BTreeSet::new();
+    let mut reads_left = 0_u32;
+    while ctx.wait_for_next_op(&mut pacer).await {
+        let epoch = shared.operations.fetch_add(1, Ordering::Relaxed) / (OPS_PER_REGISTER * ACTIVE_REGISTERS);
         // A value that a crash lost shows only in a read before the next write.
-        let number = if reads_first > 0 { u64::from(lane) } else { choice.below(WIDTH) };
-        let register = Register::numbered(epoch, number % WIDTH);
+        let number = if reads_left > 0 { u64::from(worker) } else { choices.below(ACTIVE_REGISTERS) };
+        let register = Register::new(epoch, number % ACTIVE_REGISTERS);
         // The group must be known before an offset of it can be; that is not part of the register.
         if let Register::Offset { group, .. } = &register
-            && !made.contains(group)
+            && !created_groups.contains(group)
         {
-            if let Ended::Ok(Answer::Done) = wire.make_group(target.next(), group).await {
-                made.insert(group.clone());
+            if let Completion::Ok(Response::Done) = client.create_group(selector.next(), group).await {
+                created_groups.insert(group.clone());
             } else {
-                target.turn();
+                selector.switch();
             }
             continue;
         }
-        let (key, node) = (register.key(), target.next());
-        let ended = if choice.chance(50) && reads_first == 0 {
+        let (key, node) = (register.key(), selector.next());
+        let completion = if choices.chance(50) && reads_left == 0 {
             let value = register.value(shared.values.fetch_add(1, Ordering::Relaxed) + 1);
             let call = Call::Write { key, value };
             match &register {
                 Register::Offset { group, queue } => {
-                    field.record(process, call, wire.commit(node, group, *queue, value)).await
+                    ctx.record(process, call, client.commit(node, group, *queue, value)).await
                 }
                 Register::Topic { topic } => {
-                    field.record(process, call, wire.set_topic(node, topic, value)).await
+                    ctx.record(process, call, client.set_topic(node, topic, value)).await
                 }
             }
         } else {
             let call = Call::Read { key };
             match &register {
                 Register::Offset { group, queue } => {
-                    field.record(process, call, wire.committed(node, group, *queue)).await
+                    ctx.record(process, call, client.query_offset(node, group, *queue)).await
                 }
-                Register::Topic { topic } => field.record(process, call, wire.get_topic(node, topic)).await,
+                Register::Topic { topic } => ctx.record(process, call, client.get_topic(node, topic)).await,
             }
         };
-        reads_first = if matches!(ended, Ended::Ok(_)) { reads_first.saturating_sub(1) } else { READS_FIRST };
-        target.learn(&ended);
+        reads_left = if matches!(completion, Completion::Ok(_)) {
+            reads_left.saturating_sub(1)
+        } else {
+            READS_AFTER_FAILURE
+        };
+        selector.record_outcome(&completion);
     }
 }
 
@@ -120,7 +124,7 @@ enum Register {
 }
 
 impl Register {
-    fn numbered(epoch: u64, number: u64) -> Self {
+    fn new(epoch: u64, number: u64) -> Self {
         match number {
             0 => Self::Topic { topic: format!("JepsenRegister-{epoch}") },
             queue => Self::Offset {
@@ -130,19 +134,19 @@ impl Register {
         }
     }
 
-    fn key(&self) -> Key {
+    fn key(&self) -> RegisterKey {
         match self {
-            Self::Offset { group, queue } => Key::offset(group, *queue),
-            Self::Topic { topic } => Key::queues(topic),
+            Self::Offset { group, queue } => RegisterKey::offset(group, *queue),
+            Self::Topic { topic } => RegisterKey::queues(topic),
         }
     }
 
     /// Offsets may be any number. A topic may not have ten thousand queues, so its values repeat, but not within the life of one topic,
-    /// which is [`LIFE`] times [`WIDTH`] operations.
+    /// which is [`OPS_PER_REGISTER`] times [`ACTIVE_REGISTERS`] operations.
     fn value(&self, value: u64) -> u64 {
         match self {
             Self::Offset { .. } => value,
-            Self::Topic { .. } => (value % (2 * LIFE * WIDTH)) + 1,
+            Self::Topic { .. } => (value % (2 * OPS_PER_REGISTER * ACTIVE_REGISTERS)) + 1,
         }
     }
 }

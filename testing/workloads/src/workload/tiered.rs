@@ -10,51 +10,51 @@ use std::time::Duration;
 use protocol::{RemotingCommand, RequestCode};
 use tokio::time::{Instant, sleep};
 
-use super::field::{Field, Target};
-use super::pace::Pace;
-use super::reader::{self, READERS};
-use super::wire::{SUCCESS, Wire, number};
-use super::{Boxed, Run, Workload, body, pop};
-use crate::Dice;
+use super::broker_client::{BrokerClient, SUCCESS, ext_u64};
+use super::context::{BrokerSelector, WorkloadContext};
+use super::pacer::Pacer;
+use super::reader::{self, READER_GROUP};
+use super::{BoxFuture, CompletedRun, Workload, body, pop};
+use crate::Rng;
 use crate::check::log::{self, Drain, LogHistory};
 use crate::check::{Excuse, Finding, Incidents};
-use crate::history::{Answer, Call, Ended, Placed};
-use crate::stored::{Kept, records};
+use crate::history::{Call, Completion, Placement, Response};
+use crate::stored::{StoredMessage, records};
 use crate::view::{Member, topic_request};
 
 /// Lanes that replay queues. Every second one has a tag filter.
-const REPLAYS: u32 = 2;
+const REPLAY_WORKERS: u32 = 2;
 /// The pause of a slow reader, before the factor `calm`.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Look-ups are for messages that are so old that every leader has them, even a deposed one.
-const LOOKED_UP_AFTER_MS: i64 = 60_000;
+const LOOKUP_AGE_MIN_MS: i64 = 60_000;
 /// The last look-ups are for one message in so many.
-const LOOKED_UP_EVERY: usize = 40;
+const LOOKUP_ONE_IN: usize = 40;
 /// By how much the clocks of two machines differ without a fault.
-const CLOCKS_DIFFER_MS: i64 = 2;
+const CLOCK_SKEW_MS: i64 = 2;
 /// After the last fault, a read must succeed within this time.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// The tag of one message in eight.
-const RARE: &str = "Rare";
+const RARE_TAG: &str = "Rare";
 /// The anomaly of an offset that has no message, and that no acknowledgement has named.
 const HOLE: &str = "hole";
 
 #[derive(Debug, Default)]
 pub(super) struct TieredWorkload {
-    shared: Arc<Mutex<Shared>>,
+    observations: Arc<Mutex<Observations>>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct Observations {
     /// By queue and offset.
-    acknowledged: BTreeMap<(u32, u64), Acknowledged>,
+    acknowledged: BTreeMap<(u32, u64), AckedMessage>,
     anomalies: Vec<Anomaly>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Acknowledged {
+struct AckedMessage {
     value: u64,
-    placed: Placed,
+    placed: Placement,
     /// The wall clock before and after its send.
     between_ms: (i64, i64),
     /// The same on the clock of the history.
@@ -66,26 +66,26 @@ struct Anomaly {
     kind: &'static str,
     detail: String,
     at: u64,
-    unless: Option<Unless>,
+    cause: Option<PossibleCause>,
 }
 
 /// What may explain an anomaly.
 #[derive(Clone, Copy, Debug)]
-enum Unless {
+enum PossibleCause {
     IndexLost,
     /// Around a send between these times.
     ClockJumped((u64, u64)),
 }
 
 impl Anomaly {
-    fn gap_excuse(&self, leaves_out: bool) -> Option<Excuse> {
-        Excuse::OffsetGap.when(leaves_out && self.kind == HOLE)
+    fn gap_excuse(&self, allows_gaps: bool) -> Option<Excuse> {
+        Excuse::OffsetGap.when(allows_gaps && self.kind == HOLE)
     }
 
     fn excuse(&self, incidents: &Incidents) -> Option<Excuse> {
-        match self.unless? {
-            Unless::IndexLost => Excuse::IndexRebuilt.when(incidents.may_rebuild_index(self.at)),
-            Unless::ClockJumped((from, to)) => {
+        match self.cause? {
+            PossibleCause::IndexLost => Excuse::IndexRebuilt.when(incidents.may_rebuild_index(self.at)),
+            PossibleCause::ClockJumped((from, to)) => {
                 Excuse::TimesUnordered.when(incidents.may_disorder_times(from, to, self.at))
             }
         }
@@ -93,106 +93,122 @@ impl Anomaly {
 }
 
 impl Workload for TieredWorkload {
-    fn prepare(&self, field: &Field) -> Boxed<bool> {
-        let field = field.clone();
+    fn prepare(&self, ctx: &WorkloadContext) -> BoxFuture<bool> {
+        let ctx = ctx.clone();
         Box::pin(async move {
-            let Some(leader) = field.probe.leader().await else { return false };
+            let Some(leader) = ctx.probe.leader().await else { return false };
             // Other topics may expire in the object store at once.
-            let topic = topic_request(&field.cluster.topic, field.cluster.queues.into());
-            let made = field.wire().ask(leader, topic.with_ext("attributes", "+reserve.time=72")).await;
-            matches!(made, Ended::Ok(_)) && pop::PopWorkload.prepare(&field).await
+            let topic = topic_request(&ctx.cluster.topic, ctx.cluster.queues.into());
+            let created =
+                ctx.new_client().execute(leader, topic.with_ext("attributes", "+reserve.time=72")).await;
+            matches!(created, Completion::Ok(_)) && pop::PopWorkload.prepare(&ctx).await
         })
     }
 
-    fn lanes(&self, field: &Field) -> Vec<Boxed<()>> {
-        let count = Pace::lanes(field.rate);
-        let client = |name: String| Client::new(field, &self.shared, &name);
-        let writers = super::lanes(0..count, |lane| client(format!("writer {lane}")).write(lane, count));
-        let replays = super::lanes(0..REPLAYS, |lane| client(format!("replay {lane}")).replay(lane % 2 == 1));
-        let mut lanes: Vec<_> = writers.chain(replays).collect();
-        lanes.push(Box::pin(client("look-ups".to_owned()).look_up_old_messages()));
-        lanes.push(Box::pin(pop::consume_late(field.clone())));
-        lanes
+    fn workers(&self, ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
+        let count = Pacer::worker_count(ctx.rate);
+        let client = |name: String| TieredClient::new(ctx, &self.observations, &name);
+        let writers =
+            super::box_workers(0..count, |worker| client(format!("writer {worker}")).write(worker, count));
+        let replays = super::box_workers(0..REPLAY_WORKERS, |worker| {
+            client(format!("replay {worker}")).replay(worker % 2 == 1)
+        });
+        let mut workers: Vec<_> = writers.chain(replays).collect();
+        workers.push(Box::pin(client("look-ups".to_owned()).look_up_old_messages()));
+        workers.push(Box::pin(pop::consume_late(ctx.clone())));
+        workers
     }
 
-    fn drain(&self, field: &Field) -> Boxed<Result<Vec<Drain>, String>> {
-        let (mut client, popped) = (Client::new(field, &self.shared, "drain"), pop::PopWorkload.drain(field));
-        let field = field.clone();
+    fn drain(&self, ctx: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>> {
+        let (mut client, popped) =
+            (TieredClient::new(ctx, &self.observations, "drain"), pop::PopWorkload.drain(ctx));
+        let ctx = ctx.clone();
         Box::pin(async move {
             let mut drains = popped.await?;
-            for member in field.cluster.members() {
-                drains.extend(reader::drain(&field, &format!("consumer at n{member}"), member).await?);
+            for member in ctx.cluster.members() {
+                drains.extend(reader::drain(&ctx, &format!("consumer at n{member}"), member).await?);
             }
             client.drain().await?;
             Ok(drains)
         })
     }
 
-    fn reads_files(&self) -> bool {
+    fn drains_from_files(&self) -> bool {
         false
     }
 
-    fn check(&self, mut run: Run<'_>) -> Vec<Finding> {
+    fn check(&self, mut run: CompletedRun<'_>) -> Vec<Finding> {
         let mut finding = Finding::new("tiered");
-        let anomalies = std::mem::take(&mut lock(&self.shared).anomalies);
+        let anomalies = std::mem::take(&mut lock(&self.observations).anomalies);
         for anomaly in anomalies {
-            let excuse = anomaly.gap_excuse(run.leaves_out).or_else(|| anomaly.excuse(&run.incidents));
-            finding.documented(excuse, anomaly.kind, || anomaly.detail);
+            let excuse = anomaly.gap_excuse(run.allows_gaps).or_else(|| anomaly.excuse(&run.incidents));
+            finding.add_violation(excuse, anomaly.kind, || anomaly.detail);
         }
         let history = LogHistory::from_operations(run.operations, std::mem::take(&mut run.drains));
-        let mut findings = vec![log::check(&history, run.gaps()), finding];
+        let mut findings = vec![log::check(&history, run.gap_rules()), finding];
         findings.extend(pop::PopWorkload.check(run));
         findings
     }
 }
 
 /// One lane.
-struct Client {
-    field: Field,
-    wire: Wire,
-    target: Target,
-    dice: Dice,
-    shared: Arc<Mutex<Shared>>,
+struct TieredClient {
+    ctx: WorkloadContext,
+    client: BrokerClient,
+    selector: BrokerSelector,
+    rng: Rng,
+    observations: Arc<Mutex<Observations>>,
 }
 
-impl Client {
-    fn new(field: &Field, shared: &Arc<Mutex<Shared>>, name: &str) -> Self {
-        let mut dice = field.dice.fork(name);
-        let target = Target::new(&field.cluster, dice.chance(50), dice.fork("target"));
-        Self { field: field.clone(), wire: field.wire(), target, dice, shared: Arc::clone(shared) }
+impl TieredClient {
+    fn new(ctx: &WorkloadContext, observations: &Arc<Mutex<Observations>>, name: &str) -> Self {
+        let mut rng = ctx.rng.fork(name);
+        let selector = BrokerSelector::new(&ctx.cluster, rng.chance(50), rng.fork("target"));
+        Self {
+            ctx: ctx.clone(),
+            client: ctx.new_client(),
+            selector,
+            rng,
+            observations: Arc::clone(observations),
+        }
     }
 
     /// Sends messages whose size, tag and key follow from their values.
-    async fn write(mut self, lane: u32, lanes: u32) {
-        let (field, process) = (self.field.clone(), self.field.process());
-        let mut pace = Pace::new(field.rate, lanes, lane, self.dice.fork("pace"));
+    async fn write(mut self, worker: u32, worker_count: u32) {
+        let (ctx, process) = (self.ctx.clone(), self.ctx.new_process_id());
+        let mut pacer = Pacer::new(ctx.rate, worker_count, worker, self.rng.fork("pace"));
         let mut value = u64::from(process) << 32;
-        while field.next_turn(&mut pace).await {
+        while ctx.wait_for_next_op(&mut pacer).await {
             value += 1;
-            let (queue, before_ms) = (self.any_queue(), field.cluster.runtime.unix_ms());
-            let bytes = body::BYTES_MIN + Dice::new(value).below(2 * field.body_bytes as u64) as usize;
+            let (queue, before_ms) = (self.random_queue(), ctx.cluster.runtime.unix_ms());
+            let bytes = body::BYTES_MIN + Rng::new(value).below(2 * ctx.body_bytes as u64) as usize;
             let properties = format!("TAGS\u{1}{}\u{2}KEYS\u{1}key-{value}\u{2}", tag(value));
-            let send = self.wire.send_with(self.target.next(), queue, value, bytes, &properties);
-            let invoked = field.recorder.now();
-            let ended = field.record(process, Call::Send { queue, value }, send).await;
-            if let Ended::Ok(Answer::Placed(placed)) = ended {
-                field.acknowledged(value);
-                let between_ms = (before_ms, field.cluster.runtime.unix_ms());
-                let message =
-                    Acknowledged { value, placed, between_ms, sent: (invoked, field.recorder.now()) };
-                lock(&self.shared).acknowledged.insert((queue, placed.offset), message);
+            let send =
+                self.client.send_with_properties(self.selector.next(), queue, value, bytes, &properties);
+            let invoked = ctx.recorder.now();
+            let completion = ctx.record(process, Call::Send { queue, value }, send).await;
+            if let Completion::Ok(Response::Placed(placement)) = completion {
+                ctx.record_acked_send(value);
+                let between_ms = (before_ms, ctx.cluster.runtime.unix_ms());
+                let message = AckedMessage {
+                    value,
+                    placed: placement,
+                    between_ms,
+                    sent: (invoked, ctx.recorder.now()),
+                };
+                lock(&self.observations).acknowledged.insert((queue, placement.offset), message);
             }
-            self.target.learn(&ended);
+            self.selector.record_outcome(&completion);
         }
     }
 
     /// Reads one queue after the other from offset 0, each for some time.
     async fn replay(mut self, is_filtered: bool) {
-        while !self.field.stopped() {
-            let (queue, mut from) = (self.any_queue(), 0);
-            for _ in 0..self.dice.between(5, 30) {
-                self.field.rest(PAUSE).await;
-                if self.field.stopped() {
+        while !self.ctx.is_stopped() {
+            let (queue, mut from) = (self.random_queue(), 0);
+            for _ in 0..self.rng.between(5, 30) {
+                self.ctx.pause(PAUSE).await;
+                if self.ctx.is_stopped() {
                     return;
                 }
                 from = self.pull(queue, from, is_filtered).await.unwrap_or(from);
@@ -201,32 +217,32 @@ impl Client {
     }
 
     async fn look_up_old_messages(mut self) {
-        while !self.field.stopped() {
-            let old_ms = self.field.cluster.runtime.unix_ms() - LOOKED_UP_AFTER_MS;
+        while !self.ctx.is_stopped() {
+            let old_ms = self.ctx.cluster.runtime.unix_ms() - LOOKUP_AGE_MIN_MS;
             let mut old = self.acknowledged();
             old.retain(|message| message.between_ms.1 < old_ms);
-            if let Some(message) = self.dice.pick(&old) {
+            if let Some(message) = self.rng.pick(&old) {
                 self.look_up(message).await;
             }
-            self.field.rest(2 * PAUSE).await;
+            self.ctx.pause(2 * PAUSE).await;
         }
     }
 
     /// Replays every queue with the filter, and looks up messages of all ages. Every read must succeed now.
     async fn drain(&mut self) -> Result<(), String> {
         let all = self.acknowledged();
-        for queue in 0..self.field.cluster.queues {
+        for queue in 0..self.ctx.cluster.queues {
             let Some(last) = all.iter().rfind(|message| message.placed.queue == queue) else { continue };
-            let (mut from, deadline) = (0, Instant::now() + ANSWERED_WITHIN);
+            let (mut from, deadline) = (0, Instant::now() + READ_TIMEOUT);
             while from <= last.placed.offset {
                 from = self.pull(queue, from, true).await.unwrap_or(from);
-                wait(deadline, || format!("a filtered replay of queue {queue} stops at {from}")).await?;
+                back_off(deadline, || format!("a filtered replay of queue {queue} stops at {from}")).await?;
             }
         }
-        for message in all.iter().step_by(LOOKED_UP_EVERY) {
-            let deadline = Instant::now() + ANSWERED_WITHIN;
+        for message in all.iter().step_by(LOOKUP_ONE_IN) {
+            let deadline = Instant::now() + READ_TIMEOUT;
             while !self.look_up(message).await {
-                wait(deadline, || format!("look-ups of {:?} fail", message.placed)).await?;
+                back_off(deadline, || format!("look-ups of {:?} fail", message.placed)).await?;
             }
         }
         Ok(())
@@ -234,94 +250,109 @@ impl Client {
 
     /// Pulls once, and returns the next offset.
     async fn pull(&mut self, queue: u32, from: u64, is_filtered: bool) -> Option<u64> {
-        let request = Wire::pull_request(&self.field.cluster.topic, READERS, queue, from);
-        let request = if is_filtered { request.with_ext("subscription", RARE) } else { request };
-        let member = self.target.next();
-        let answer = self.wire.call(member, request).await.ok();
-        let Some((next, answer)) =
-            answer.and_then(|answer| Some((number(&answer, "nextBeginOffset")?, answer)))
+        let request = BrokerClient::pull_request(&self.ctx.cluster.topic, READER_GROUP, queue, from);
+        let request = if is_filtered { request.with_ext("subscription", RARE_TAG) } else { request };
+        let member = self.selector.next();
+        let response = self.client.call(member, request).await.ok();
+        let Some((next, response)) =
+            response.and_then(|response| Some((ext_u64(&response, "nextBeginOffset")?, response)))
         else {
-            self.target.turn();
+            self.selector.switch();
             return None;
         };
-        let place = format!("a pull of {queue}/{from} at n{member} (code {}, next {next})", answer.code);
-        if let Some(min @ 1..) = number(&answer, "minOffset") {
-            self.note("beginning is gone", format!("{place} begins at {min}"), None);
+        let description =
+            format!("a pull of {queue}/{from} at n{member} (code {}, next {next})", response.code);
+        if let Some(min @ 1..) = ext_u64(&response, "minOffset") {
+            self.add_anomaly("beginning is gone", format!("{description} begins at {min}"), None);
         }
-        let Some(got) = records(&answer.body) else {
-            self.note("wrong bytes", format!("{place} has no whole records"), None);
+        let Some(messages) = records(&response.body) else {
+            self.add_anomaly("wrong bytes", format!("{description} has no whole records"), None);
             return None;
         };
-        let is_wanted = |value: u64| !is_filtered || tag(value) == RARE;
-        let known =
-            |offset: u64| lock(&self.shared).acknowledged.get(&(queue, offset)).map(|known| known.value);
-        let is_right = |kept: &Kept| {
-            (kept.topic == self.field.cluster.topic
-                && kept.queue == queue
-                && (from..next).contains(&kept.offset))
-                && (kept.value != Answer::GARBLED && is_wanted(kept.value))
-                && known(kept.offset).is_none_or(|value| value == kept.value)
+        let matches_filter = |value: u64| !is_filtered || tag(value) == RARE_TAG;
+        let known = |offset: u64| {
+            lock(&self.observations).acknowledged.get(&(queue, offset)).map(|known| known.value)
         };
-        if let Some(wrong) = got.iter().find(|kept| !is_right(kept)) {
-            self.note("wrong bytes", format!("{place} has {wrong:?}"), None);
+        let is_valid = |record: &StoredMessage| {
+            (record.topic == self.ctx.cluster.topic
+                && record.queue == queue
+                && (from..next).contains(&record.offset))
+                && (record.value != Response::GARBLED && matches_filter(record.value))
+                && known(record.offset).is_none_or(|value| value == record.value)
+        };
+        if let Some(wrong) = messages.iter().find(|record| !is_valid(record)) {
+            self.add_anomaly("wrong bytes", format!("{description} has {wrong:?}"), None);
         }
-        let mut lacking = (from..next).filter(|offset| got.iter().all(|kept| kept.offset != *offset));
-        if let Some(offset) = lacking.clone().find(|offset| known(*offset).is_some_and(is_wanted)) {
-            self.note("skipped", format!("{place} lacks offset {offset}"), None);
-        } else if let Some(offset) = lacking.next().filter(|_| !is_filtered) {
-            self.note(HOLE, format!("{place} lacks offset {offset}"), None);
+        let mut missing =
+            (from..next).filter(|offset| messages.iter().all(|record| record.offset != *offset));
+        if let Some(offset) = missing.clone().find(|offset| known(*offset).is_some_and(matches_filter)) {
+            self.add_anomaly("skipped", format!("{description} lacks offset {offset}"), None);
+        } else if let Some(offset) = missing.next().filter(|_| !is_filtered) {
+            self.add_anomaly(HOLE, format!("{description} lacks offset {offset}"), None);
         }
         Some(next)
     }
 
     /// Looks a message up by id, key and time. Returns whether all requests succeeded.
-    async fn look_up(&mut self, message: &Acknowledged) -> bool {
-        let member = self.target.next();
+    async fn look_up(&mut self, message: &AckedMessage) -> bool {
+        let member = self.selector.next();
         let outcomes = [
-            self.by_id(member, message).await,
-            self.by_key(member, message).await,
-            self.by_time(member, message).await,
+            self.look_up_by_id(member, message).await,
+            self.look_up_by_key(member, message).await,
+            self.look_up_by_time(member, message).await,
         ];
-        let is_answered = outcomes.iter().all(Option::is_some);
-        if !is_answered {
-            self.target.turn();
+        let all_succeeded = outcomes.iter().all(Option::is_some);
+        if !all_succeeded {
+            self.selector.switch();
         }
-        is_answered
+        all_succeeded
     }
 
-    async fn by_id(&self, member: Member, message: &Acknowledged) -> Option<()> {
+    async fn look_up_by_id(&self, member: Member, message: &AckedMessage) -> Option<()> {
         let request = RemotingCommand::request(RequestCode::ViewMessageById);
-        let answer =
-            self.ask(member, request.with_ext("offset", &message.placed.physical.to_string())).await?;
-        let found = records(&answer.body).unwrap_or_default();
-        if !matches!(&found[..], [kept] if message.is(kept)) {
-            self.note("wrong bytes", format!("the id of {message:?} finds {found:?} at n{member}"), None);
+        let response =
+            self.call(member, request.with_ext("offset", &message.placed.physical.to_string())).await?;
+        let found = records(&response.body).unwrap_or_default();
+        if !matches!(&found[..], [record] if message.matches(record)) {
+            self.add_anomaly(
+                "wrong bytes",
+                format!("the id of {message:?} finds {found:?} at n{member}"),
+                None,
+            );
         }
         Some(())
     }
 
-    async fn by_key(&self, member: Member, message: &Acknowledged) -> Option<()> {
+    async fn look_up_by_key(&self, member: Member, message: &AckedMessage) -> Option<()> {
         let is_unique = message.placed.offset.is_multiple_of(2);
-        let key = if is_unique { Wire::key(message.value) } else { format!("key-{}", message.value) };
-        let found = self.wire.find(member, &key).await?;
+        let key = if is_unique {
+            BrokerClient::unique_key(message.value)
+        } else {
+            format!("key-{}", message.value)
+        };
+        let found = self.client.query_by_key(member, &key).await?;
         if found.is_empty() {
             // A broker answers from a local index that it is still rebuilding.
-            let unless = Some(Unless::IndexLost);
-            self.note("not found by key", format!("{key} of {message:?} at n{member}"), unless);
-        } else if !matches!(&found[..], [kept] if message.is(kept)) {
-            self.note("wrong bytes", format!("{key} of {message:?} finds {found:?} at n{member}"), None);
+            let cause = Some(PossibleCause::IndexLost);
+            self.add_anomaly("not found by key", format!("{key} of {message:?} at n{member}"), cause);
+        } else if !matches!(&found[..], [record] if message.matches(record)) {
+            self.add_anomaly(
+                "wrong bytes",
+                format!("{key} of {message:?} finds {found:?} at n{member}"),
+                None,
+            );
         }
         Some(())
     }
 
-    async fn by_time(&self, member: Member, message: &Acknowledged) -> Option<()> {
-        let Placed { queue, offset, .. } = message.placed;
+    async fn look_up_by_time(&self, member: Member, message: &AckedMessage) -> Option<()> {
+        let Placement { queue, offset, .. } = message.placed;
         let (before_ms, after_ms) = message.between_ms;
-        let first = self.offset_at(member, queue, before_ms - CLOCKS_DIFFER_MS).await?;
-        let found = first..self.offset_at(member, queue, after_ms + CLOCKS_DIFFER_MS).await?;
+        let first = self.offset_at(member, queue, before_ms - CLOCK_SKEW_MS).await?;
+        let found = first..self.offset_at(member, queue, after_ms + CLOCK_SKEW_MS).await?;
         if !found.contains(&offset) {
             let detail = format!("the times of {message:?} have the offsets {found:?} at n{member}");
-            self.note("not found by time", detail, Some(Unless::ClockJumped(message.sent)));
+            self.add_anomaly("not found by time", detail, Some(PossibleCause::ClockJumped(message.sent)));
         }
         Some(())
     }
@@ -330,61 +361,61 @@ impl Client {
         let request = RemotingCommand::request(RequestCode::SearchOffsetByTimestamp)
             .with_ext("queueId", &queue.to_string())
             .with_ext("timestamp", &time_ms.to_string());
-        number(&self.ask(member, request).await?, "offset")
+        ext_u64(&self.call(member, request).await?, "offset")
     }
 
     /// The successful answer to a request about the topic.
-    async fn ask(&self, member: Member, request: RemotingCommand) -> Option<RemotingCommand> {
-        let answer = self.wire.call(member, request.with_ext("topic", &self.field.cluster.topic)).await;
-        answer.ok().filter(|answer| answer.code == SUCCESS)
+    async fn call(&self, member: Member, request: RemotingCommand) -> Option<RemotingCommand> {
+        let response = self.client.call(member, request.with_ext("topic", &self.ctx.cluster.topic)).await;
+        response.ok().filter(|response| response.code == SUCCESS)
     }
 
-    fn any_queue(&mut self) -> u32 {
-        self.dice.below(self.field.cluster.queues.into()) as u32
+    fn random_queue(&mut self) -> u32 {
+        self.rng.below(self.ctx.cluster.queues.into()) as u32
     }
 
-    fn acknowledged(&self) -> Vec<Acknowledged> {
-        lock(&self.shared).acknowledged.values().copied().collect()
+    fn acknowledged(&self) -> Vec<AckedMessage> {
+        lock(&self.observations).acknowledged.values().copied().collect()
     }
 
-    fn note(&self, kind: &'static str, detail: String, unless: Option<Unless>) {
-        let at = self.field.recorder.now();
+    fn add_anomaly(&self, kind: &'static str, detail: String, cause: Option<PossibleCause>) {
+        let at = self.ctx.recorder.now();
         let detail = format!("{detail}, at {at} us");
-        lock(&self.shared).anomalies.push(Anomaly { kind, detail, at, unless });
+        lock(&self.observations).anomalies.push(Anomaly { kind, detail, at, cause });
     }
 }
 
-impl Acknowledged {
-    fn is(&self, kept: &Kept) -> bool {
-        let Kept { value, queue, offset, physical, .. } = *kept;
-        (value, Placed { queue, offset, physical }) == (self.value, self.placed)
+impl AckedMessage {
+    fn matches(&self, record: &StoredMessage) -> bool {
+        let StoredMessage { value, queue, offset, physical, .. } = *record;
+        (value, Placement { queue, offset, physical }) == (self.value, self.placed)
     }
 }
 
 fn tag(value: u64) -> &'static str {
-    if value.is_multiple_of(8) { RARE } else { "Common" }
+    if value.is_multiple_of(8) { RARE_TAG } else { "Common" }
 }
 
 /// Pauses before the next attempt, or fails after the deadline.
-async fn wait(deadline: Instant, error: impl FnOnce() -> String) -> Result<(), String> {
+async fn back_off(deadline: Instant, error: impl FnOnce() -> String) -> Result<(), String> {
     sleep(PAUSE).await;
     if Instant::now() < deadline { Ok(()) } else { Err(error()) }
 }
 
-fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(observations: &Mutex<Observations>) -> MutexGuard<'_, Observations> {
+    observations.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::FaultNote;
+    use crate::history::FaultRecord;
     use crate::view::Mode;
 
     const SECOND: u64 = 1_000_000;
 
-    fn anomaly(second: u64, unless: Unless) -> Anomaly {
-        Anomaly { kind: "", detail: String::new(), at: second * SECOND, unless: Some(unless) }
+    fn anomaly(second: u64, cause: PossibleCause) -> Anomaly {
+        Anomaly { kind: "", detail: String::new(), at: second * SECOND, cause: Some(cause) }
     }
 
     fn fault(nemesis: &str) -> Incidents {
@@ -394,7 +425,7 @@ mod tests {
     #[test]
     fn a_key_may_be_missed_only_until_a_lost_index_is_rebuilt() {
         let is_excused =
-            |at, incidents: &Incidents| anomaly(at, Unless::IndexLost).excuse(incidents).is_some();
+            |at, incidents: &Incidents| anomaly(at, PossibleCause::IndexLost).excuse(incidents).is_some();
         let lost = fault("QueueFilesLost(Any)");
         assert_eq!([49, 50, 75, 76].map(|at| is_excused(at, &lost)), [false, true, true, false]);
         assert!(!is_excused(50, &fault("Kill(Any)")));
@@ -404,17 +435,17 @@ mod tests {
 
     #[test]
     fn only_a_message_from_around_a_jump_may_be_missed_by_time() {
-        let jump = fault(FaultNote::CLOCK_JUMP);
+        let jump = fault(FaultRecord::CLOCK_JUMP);
         let is_excused = |sent: u64| {
-            anomaly(200, Unless::ClockJumped((sent * SECOND, sent * SECOND))).excuse(&jump).is_some()
+            anomaly(200, PossibleCause::ClockJumped((sent * SECOND, sent * SECOND))).excuse(&jump).is_some()
         };
         assert_eq!([38, 39, 77, 78].map(is_excused), [false, true, true, false]);
     }
 
     #[test]
     fn a_gap_excuses_no_skipped_message() {
-        let excuse = |kind, leaves_out| {
-            Anomaly { kind, detail: String::new(), at: 0, unless: None }.gap_excuse(leaves_out)
+        let excuse = |kind, allows_gaps| {
+            Anomaly { kind, detail: String::new(), at: 0, cause: None }.gap_excuse(allows_gaps)
         };
         assert_eq!(excuse(HOLE, true), Some(Excuse::OffsetGap));
         assert_eq!([excuse(HOLE, false), excuse("skipped", true)], [None; 2]);

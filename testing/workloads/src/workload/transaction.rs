@@ -11,23 +11,23 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use protocol::header::CheckTransactionStateRequestHeader;
 use protocol::message::MessageView;
-use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, trireme_fields};
 use remoting::{Connection, Handler};
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::delay::{listen, listen_until_all_are_seen};
-use super::field::{Field, Target};
+use super::broker_client::{BrokerClient, classify_error};
+use super::context::{BrokerSelector, WorkloadContext};
+use super::delay::{listen, listen_until_drained};
 use super::log::prepare_topic;
-use super::pace::Pace;
-use super::wire::{Wire, refused};
-use super::{Boxed, Run, Workload, body};
+use super::pacer::Pacer;
+use super::{BoxFuture, CompletedRun, Workload, body};
 use crate::check::Finding;
 use crate::check::log::Drain;
 use crate::check::loss::power_cuts;
 use crate::check::transaction::check;
-use crate::history::{Answer, Call, Ended, Placed};
+use crate::history::{Call, Completion, Placement, Response};
 use crate::view::Member;
 
 const GROUP: &str = "JepsenTransactions";
@@ -35,11 +35,11 @@ const COMMIT: i32 = 8;
 const ROLLBACK: i32 = 12;
 
 /// How often producers send a heartbeat to all brokers.
-const HEARTBEAT: Duration = Duration::from_millis(500);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The longest local transaction, from the beginning of its send. A simulated broker checks back after a second and then every second,
 /// and at once if its clock has jumped.
-const SLOW_MS_MAX: u64 = 1_900;
+const LOCAL_TRANSACTION_MS_MAX: u64 = 1_900;
 
 #[derive(Debug, Default)]
 pub(super) struct TransactionWorkload {
@@ -47,7 +47,7 @@ pub(super) struct TransactionWorkload {
 }
 
 /// How long the checker waits for the acknowledgement of a rollback.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What senders and the checker share.
 #[derive(Debug, Default)]
@@ -58,20 +58,20 @@ struct Rows {
     /// The values whose local transactions have committed.
     saved: BTreeSet<u64>,
     /// For each value, the rollbacks of the checker that have not failed.
-    denials: BTreeMap<u64, u32>,
+    check_rollbacks: BTreeMap<u64, u32>,
     /// The values that the drain waits for.
     awaited: BTreeSet<u64>,
     /// The half messages, by value and position, whose rollback by the checker was acknowledged.
-    repeated: BTreeSet<(u64, u64)>,
+    acked_rollbacks: BTreeSet<(u64, u64)>,
 }
 
 impl Database {
     /// Lets the drain wait for a saved value, unless a rollback of the checker may have decided.
-    fn expect_delivery(&self, field: &Field, value: u64, is_committed: bool) {
+    fn expect_delivery(&self, ctx: &WorkloadContext, value: u64, is_committed: bool) {
         let mut rows = self.rows();
-        let is_due = is_committed || rows.denials.get(&value).is_none_or(|count| *count == 0);
+        let is_due = is_committed || rows.check_rollbacks.get(&value).is_none_or(|count| *count == 0);
         if is_due && rows.saved.contains(&value) && rows.awaited.insert(value) {
-            field.acknowledged(value);
+            ctx.record_acked_send(value);
         }
     }
 
@@ -82,8 +82,8 @@ impl Database {
 
 /// Answers the brokers' checks.
 #[derive(Debug, Clone)]
-struct Checker {
-    field: Field,
+struct TransactionChecker {
+    ctx: WorkloadContext,
     database: Arc<Database>,
 }
 
@@ -93,89 +93,93 @@ fn decision(value: u64) -> i32 {
 }
 
 impl Workload for TransactionWorkload {
-    fn prepare(&self, field: &Field) -> Boxed<bool> {
-        prepare_topic(field.clone())
+    fn prepare(&self, ctx: &WorkloadContext) -> BoxFuture<bool> {
+        prepare_topic(ctx.clone())
     }
 
-    fn lanes(&self, field: &Field) -> Vec<Boxed<()>> {
-        let count = Pace::lanes(field.rate);
-        let producers =
-            super::lanes(0..count, |lane| produce(field.clone(), Arc::clone(&self.database), lane, count));
-        let listeners = super::lanes(0..field.cluster.queues, |queue| listen(field.clone(), queue));
-        let mut lanes: Vec<_> = producers.chain(listeners).collect();
-        lanes.push(Box::pin(answer_questions(field.clone(), Arc::clone(&self.database))));
-        lanes
+    fn workers(&self, ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
+        let count = Pacer::worker_count(ctx.rate);
+        let producers = super::box_workers(0..count, |worker| {
+            produce(ctx.clone(), Arc::clone(&self.database), worker, count)
+        });
+        let listeners = super::box_workers(0..ctx.cluster.queues, |queue| listen(ctx.clone(), queue));
+        let mut workers: Vec<_> = producers.chain(listeners).collect();
+        workers.push(Box::pin(serve_checks(ctx.clone(), Arc::clone(&self.database))));
+        workers
     }
 
-    fn drain(&self, field: &Field) -> Boxed<Result<Vec<Drain>, String>> {
-        let (field, database) = (field.clone(), Arc::clone(&self.database));
+    fn drain(&self, ctx: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>> {
+        let (ctx, database) = (ctx.clone(), Arc::clone(&self.database));
         Box::pin(async move {
             // Producers must stay connected, because brokers check back about open transactions.
             let (stop, receiver) = runtime::watch::channel(false);
-            let mut answering = field.clone();
-            answering.stop = receiver;
-            let answering = tokio::spawn(answer_questions(answering, database));
-            listen_until_all_are_seen(&field).await;
+            let mut responder = ctx.clone();
+            responder.stop = receiver;
+            let responder = tokio::spawn(serve_checks(responder, database));
+            listen_until_drained(&ctx).await;
             let _ = stop.send(true);
-            let _ = answering.await;
+            let _ = responder.await;
             Ok(Vec::new())
         })
     }
 
-    fn reads_files(&self) -> bool {
+    fn drains_from_files(&self) -> bool {
         false
     }
 
-    fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        vec![check(run.operations, run.promise, &power_cuts(&run.incidents))]
+    fn check(&self, run: CompletedRun<'_>) -> Vec<Finding> {
+        vec![check(run.operations, run.durability, &power_cuts(&run.incidents))]
     }
 }
 
-async fn produce(field: Field, database: Arc<Database>, lane: u32, lanes: u32) {
-    let (wire, process) = (field.wire(), field.process());
-    let dice = field.dice.fork(&format!("producer {lane}"));
-    let mut pace = Pace::new(field.rate, lanes, lane, dice.fork("pace"));
-    let mut target = Target::new(&field.cluster, lane % 4 == 1, dice.fork("target"));
-    let mut other = Target::new(&field.cluster, true, dice.fork("other"));
-    let mut choice = dice.fork("choice");
+async fn produce(ctx: WorkloadContext, database: Arc<Database>, worker: u32, worker_count: u32) {
+    let (client, process) = (ctx.new_client(), ctx.new_process_id());
+    let rng = ctx.rng.fork(&format!("producer {worker}"));
+    let mut pacer = Pacer::new(ctx.rate, worker_count, worker, rng.fork("pace"));
+    let mut selector = BrokerSelector::new(&ctx.cluster, worker % 4 == 1, rng.fork("target"));
+    let mut other = BrokerSelector::new(&ctx.cluster, true, rng.fork("other"));
+    let mut choices = rng.fork("choice");
     let mut sequence = 0;
     let mut slow = JoinSet::new();
-    while field.next_turn(&mut pace).await {
+    while ctx.wait_for_next_op(&mut pacer).await {
         let value = u64::from(process) << 32 | sequence;
         sequence += 1;
-        let queue = u32::try_from(choice.below(u64::from(field.cluster.queues))).unwrap_or(0);
-        let (at, commits) = (target.next(), decision(value) == COMMIT);
+        let queue = u32::try_from(choices.below(u64::from(ctx.cluster.queues))).unwrap_or(0);
+        let (broker, commits) = (selector.next(), decision(value) == COMMIT);
         let call = Call::SendHalf { value, commits };
         // Real clusters may have brokers that take a checker's rollback for final at once.
-        let is_simulated = field.cluster.runtime.is_simulated();
+        let is_simulated = ctx.cluster.runtime.is_simulated();
         if commits && !is_simulated {
             database.rows().saved.insert(value);
         }
-        let began = Instant::now();
-        let sending = send_half(&wire, at, queue, value, field.body_bytes);
-        let ended = field.record(process, call, sending).await;
-        target.learn(&ended);
-        let Ended::Ok(Answer::Placed(half)) = ended else { continue };
-        let ends_at = match choice.below(3) {
+        let started = Instant::now();
+        let sending = send_half(&client, broker, queue, value, ctx.body_bytes);
+        let completion = ctx.record(process, call, sending).await;
+        selector.record_outcome(&completion);
+        let Completion::Ok(Response::Placed(half)) = completion else { continue };
+        let end_brokers = match choices.below(3) {
             // The producer leaves the transaction open, and the broker checks back.
             0 => Vec::new(),
-            1 => vec![at],
-            _ => vec![at, other.next()],
+            1 => vec![broker],
+            _ => vec![broker, other.next()],
         };
-        let (field, wire, database) = (field.clone(), wire.clone(), Arc::clone(&database));
+        let (ctx, client, database) = (ctx.clone(), client.clone(), Arc::clone(&database));
         let finish = async move {
             if commits {
                 database.rows().saved.insert(value);
             }
-            let end = |at| {
-                let call = Call::EndHalf { value, commits, answers_check: false };
-                record(&field, call, wire.ask(at, end_request(half, decision(value))))
+            let end = |broker| {
+                let call = Call::EndHalf { value, commits, from_check: false };
+                record(&ctx, call, client.execute(broker, end_request(half, decision(value))))
             };
-            let ends = join_all(ends_at.into_iter().map(end)).await;
-            database.expect_delivery(&field, value, ends.iter().any(|end| matches!(end, Ended::Ok(_))));
+            let ends = join_all(end_brokers.into_iter().map(end)).await;
+            database.expect_delivery(&ctx, value, ends.iter().any(|end| matches!(end, Completion::Ok(_))));
         };
-        if is_simulated && choice.chance(25) {
-            let saved_at = began + Duration::from_millis(SLOW_MS_MAX - choice.below(SLOW_MS_MAX / 2));
+        if is_simulated && choices.chance(25) {
+            let saved_at = started
+                + Duration::from_millis(
+                    LOCAL_TRANSACTION_MS_MAX - choices.below(LOCAL_TRANSACTION_MS_MAX / 2),
+                );
             slow.spawn(async move {
                 tokio::time::sleep_until(saved_at).await;
                 finish.await;
@@ -188,20 +192,26 @@ async fn produce(field: Field, database: Arc<Database>, lane: u32, lanes: u32) {
 }
 
 /// Puts the end of a transaction into the history. The tally counts only sends.
-async fn record(field: &Field, call: Call, request: impl Future<Output = Ended>) -> Ended {
-    let process = field.process();
-    let op = field.recorder.invoke(process, call);
-    let ended = request.await;
-    field.recorder.complete(process, op, &ended);
-    ended
+async fn record(ctx: &WorkloadContext, call: Call, request: impl Future<Output = Completion>) -> Completion {
+    let process = ctx.new_process_id();
+    let op = ctx.recorder.invoke(process, call);
+    let completion = request.await;
+    ctx.recorder.complete(process, op, &completion);
+    completion
 }
 
-async fn send_half(wire: &Wire, at: Member, queue: u32, value: u64, bytes: usize) -> Ended {
-    let more = format!("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}{GROUP}\u{2}");
-    wire.send_with(at, queue, value, bytes, &more).await
+async fn send_half(
+    client: &BrokerClient,
+    broker: Member,
+    queue: u32,
+    value: u64,
+    bytes: usize,
+) -> Completion {
+    let properties = format!("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}{GROUP}\u{2}");
+    client.send_with_properties(broker, queue, value, bytes, &properties).await
 }
 
-fn end_request(half: Placed, decision: i32) -> RemotingCommand {
+fn end_request(half: Placement, decision: i32) -> RemotingCommand {
     RemotingCommand::request(RequestCode::EndTransaction)
         .with_ext("producerGroup", GROUP)
         .with_ext("tranStateTableOffset", &half.offset.to_string())
@@ -211,60 +221,61 @@ fn end_request(half: Placed, decision: i32) -> RemotingCommand {
 }
 
 /// A producer that is connected to all brokers, and answers when they check back.
-async fn answer_questions(field: Field, database: Arc<Database>) {
-    let wire = Wire::answering(field.cluster.clone(), Arc::new(Checker { field: field.clone(), database }));
-    while !field.stopped() {
-        for member in field.cluster.members() {
+async fn serve_checks(ctx: WorkloadContext, database: Arc<Database>) {
+    let client = BrokerClient::with_handler(
+        ctx.cluster.clone(),
+        Arc::new(TransactionChecker { ctx: ctx.clone(), database }),
+    );
+    while !ctx.is_stopped() {
+        for member in ctx.cluster.members() {
             let body = json!({
                 "clientID": "deciding", "consumerDataSet": [], "producerDataSet": [{ "groupName": GROUP }],
             });
             let request = RemotingCommand::request(RequestCode::HeartBeat);
-            let _ = wire.ask(member, request.with_body(body.to_string().into_bytes())).await;
+            let _ = client.execute(member, request.with_body(body.to_string().into_bytes())).await;
         }
-        field.rest(HEARTBEAT).await;
+        ctx.pause(HEARTBEAT_INTERVAL).await;
     }
 }
 
-impl Checker {
+impl TransactionChecker {
     /// Rolls back, and sends a commit after the acknowledgement: the answer to a check that was held up.
-    async fn deny(self, connection: Arc<Connection>, value: u64, half: Placed) {
+    async fn roll_back_then_commit(self, connection: Arc<Connection>, value: u64, half: Placement) {
         let rollback = async {
-            match connection.call(answer(half, ROLLBACK), ANSWER_WITHIN).await {
-                Ok(response) if response.ext_fields.contains(own_fields::WITHOUT_EFFECT) => {
-                    Ended::Fail("it is committed".to_owned())
+            match connection.call(check_response(half, ROLLBACK), ROLLBACK_TIMEOUT).await {
+                Ok(response) if response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT) => {
+                    Completion::Fail("it is committed".to_owned())
                 }
-                Ok(response) if ResponseCode::Success == response.code => Ended::Ok(Answer::Done),
-                Ok(response) => refused(&response),
-                Err(error) if error.is_unsent() => Ended::Fail(error.to_string()),
-                Err(error) => Ended::Unknown(error.to_string()),
+                Ok(response) if ResponseCode::Success == response.code => Completion::Ok(Response::Done),
+                Ok(response) => classify_error(&response),
+                Err(error) if error.is_unsent() => Completion::Fail(error.to_string()),
+                Err(error) => Completion::Unknown(error.to_string()),
             }
         };
-        match record(&self.field, Call::EndHalf { value, commits: false, answers_check: true }, rollback)
-            .await
-        {
-            Ended::Ok(_) => {
-                self.database.rows().repeated.insert((value, half.physical));
-                let _ = connection.oneway(answer(half, COMMIT));
+        match record(&self.ctx, Call::EndHalf { value, commits: false, from_check: true }, rollback).await {
+            Completion::Ok(_) => {
+                self.database.rows().acked_rollbacks.insert((value, half.physical));
+                let _ = connection.oneway(check_response(half, COMMIT));
             }
-            Ended::Fail(_) => {
-                self.database.rows().denials.entry(value).and_modify(|count| *count -= 1);
-                self.database.expect_delivery(&self.field, value, false);
+            Completion::Fail(_) => {
+                self.database.rows().check_rollbacks.entry(value).and_modify(|count| *count -= 1);
+                self.database.expect_delivery(&self.ctx, value, false);
             }
-            Ended::Unknown(_) => {}
+            Completion::Unknown(_) => {}
         }
     }
 }
 
-fn answer(half: Placed, decision: i32) -> RemotingCommand {
+fn check_response(half: Placement, decision: i32) -> RemotingCommand {
     end_request(half, decision).with_ext("fromTransactionCheck", "true")
 }
 
-impl Handler for Checker {
+impl Handler for TransactionChecker {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         for request in requests.drain(..).filter(|request| RequestCode::CheckTransactionState == request.code)
         {
             let Ok(header) = request.header::<CheckTransactionStateRequestHeader>() else { continue };
-            let value = MessageView::parse(&request.body).ok().and_then(|message| body::value(message.body));
+            let value = MessageView::parse(&request.body).ok().and_then(|message| body::decode(message.body));
             let (Some(value), Ok(offset), Ok(physical)) = (
                 value,
                 u64::try_from(header.tran_state_table_offset),
@@ -272,16 +283,16 @@ impl Handler for Checker {
             ) else {
                 continue;
             };
-            let half = Placed { queue: 0, offset, physical };
+            let half = Placement { queue: 0, offset, physical };
             let mut rows = self.database.rows();
             // If an answer is lost, the broker checks back again.
-            if rows.saved.contains(&value) || rows.repeated.contains(&(value, physical)) {
-                let _ = connection.oneway(answer(half, COMMIT));
-            } else if self.field.cluster.runtime.is_simulated() {
-                *rows.denials.entry(value).or_default() += 1;
-                tokio::spawn(self.clone().deny(Arc::clone(connection), value, half));
+            if rows.saved.contains(&value) || rows.acked_rollbacks.contains(&(value, physical)) {
+                let _ = connection.oneway(check_response(half, COMMIT));
+            } else if self.ctx.cluster.runtime.is_simulated() {
+                *rows.check_rollbacks.entry(value).or_default() += 1;
+                tokio::spawn(self.clone().roll_back_then_commit(Arc::clone(connection), value, half));
             } else {
-                let _ = connection.oneway(answer(half, ROLLBACK));
+                let _ = connection.oneway(check_response(half, ROLLBACK));
             }
         }
     }

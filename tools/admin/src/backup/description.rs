@@ -6,7 +6,7 @@ use std::path::Path;
 pub(super) const FILE: &str = "backup.json";
 
 /// When the backup began.
-pub(super) fn began(backup: &Path) -> Option<String> {
+pub(super) fn start_time(backup: &Path) -> Option<String> {
     read(backup)?["began"].as_str().map(str::to_owned)
 }
 

@@ -12,37 +12,37 @@ use std::path::{Path, PathBuf};
 use diagnostics::BULK_READ_BYTES;
 use ring::digest::{Context, SHA256};
 
-use super::copy::checksum_line;
-use super::log_copy::{DIRECTORY, name, name_in_backup};
-use super::source::Source;
-use super::sources::{FileVersion, Segment, Sources};
+use super::file_copy::checksum_line;
+use super::log_copy::{LOG_DIRECTORY, segment_name, segment_path_in_backup};
+use super::segment_sources::{BackupSegment, FileVersion, SegmentSources};
+use super::source::BackupSource;
 
 /// The result of [`link_unchanged`].
 #[derive(Default)]
-pub(super) struct Links {
+pub(super) struct LinkedSegments {
     /// The linked segments, by their first offset.
-    pub(super) segments: BTreeMap<u64, Segment>,
+    pub(super) segments: BTreeMap<u64, BackupSegment>,
     /// What is wrong with each file of an earlier backup that was not linked because it is corrupt.
-    pub(super) defects: Vec<String>,
+    pub(super) corrupt_files: Vec<String>,
 }
 
 /// Links segments that end at or before `end` into `target`. `earlier` has the newest backup last.
 pub(super) async fn link_unchanged(
-    source: &Source<'_>,
+    source: &BackupSource<'_>,
     earlier: &[PathBuf],
     target: &Path,
     end: u64,
-) -> io::Result<Links> {
+) -> io::Result<LinkedSegments> {
     let shares_disk = fs::metadata(target)?.dev() == fs::metadata(&source.log_directory)?.dev();
-    let mut links = Links::default();
-    for (start, (path, segment)) in unchanged(source, earlier, end) {
-        let name = name_in_backup(start);
+    let mut links = LinkedSegments::default();
+    for (start, (path, segment)) in unchanged_segments(source, earlier, end) {
+        let name = segment_path_in_backup(start);
         let link = target.join(&name);
         // The segment is copied if the file system has no links, or the earlier backup is on another one.
         if fs::hard_link(&path, &link).is_err() {
             continue;
         }
-        let defect = match digest(&link, shares_disk.then_some(source))
+        let problem = match digest_file(&link, shares_disk.then_some(source))
             .await
             .map(|digest| checksum_line(digest, &name))
         {
@@ -53,33 +53,37 @@ pub(super) async fn link_unchanged(
             Ok(_) => "does not match its checksum".to_owned(),
             Err(error) => format!("cannot be read ({error})"),
         };
-        links.defects.push(format!("{} {defect}", path.display()));
+        links.corrupt_files.push(format!("{} {problem}", path.display()));
         fs::remove_file(&link)?;
     }
     Ok(links)
 }
 
 /// The newest copy of each segment that has not changed in the store since it was copied.
-fn unchanged(source: &Source<'_>, earlier: &[PathBuf], end: u64) -> BTreeMap<u64, (PathBuf, Segment)> {
-    let mut found = BTreeMap::new();
+fn unchanged_segments(
+    source: &BackupSource<'_>,
+    earlier: &[PathBuf],
+    end: u64,
+) -> BTreeMap<u64, (PathBuf, BackupSegment)> {
+    let mut segments = BTreeMap::new();
     // A symbolic link could lead into a store.
-    for backup in earlier.iter().filter(|backup| !backup.join(DIRECTORY).is_symlink()) {
-        let Some(sources) = Sources::read(backup, &source.owner) else { continue };
+    for backup in earlier.iter().filter(|backup| !backup.join(LOG_DIRECTORY).is_symlink()) {
+        let Some(sources) = SegmentSources::read(backup, &source.owner) else { continue };
         for (start, segment) in sources.segments {
-            let live = fs::metadata(source.log_directory.join(name(start))).ok();
-            let Some(version) = live.as_ref().and_then(FileVersion::of) else { continue };
-            let path = backup.join(name_in_backup(start));
+            let live = fs::metadata(source.log_directory.join(segment_name(start))).ok();
+            let Some(version) = live.as_ref().and_then(FileVersion::from_metadata) else { continue };
+            let path = backup.join(segment_path_in_backup(start));
             let is_file = fs::symlink_metadata(&path).is_ok_and(|file| file.is_file());
             if is_file && segment.source == Some(version) && start + version.bytes <= end {
-                found.insert(start, (path, segment));
+                segments.insert(start, (path, segment));
             }
         }
     }
-    found
+    segments
 }
 
 /// Reads a whole file, within the budget for bulk reads of the broker that uses the same disk.
-async fn digest(path: &Path, mut broker: Option<&Source<'_>>) -> io::Result<Context> {
+async fn digest_file(path: &Path, mut broker: Option<&BackupSource<'_>>) -> io::Result<Context> {
     let mut file = File::open(path)?;
     let mut digest = Context::new(&SHA256);
     let mut buffer = vec![0; BULK_READ_BYTES];

@@ -12,8 +12,8 @@ use disk::{Disk, DiskLock, RealDisk};
 use tokio::time::{Instant, sleep};
 
 /// How long a command waits for another one to take its locks.
-const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
-const INTERVAL: Duration = Duration::from_millis(20);
+const DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Tries to lock each of these names. `WouldBlock` means that another command has the name.
 ///
@@ -23,13 +23,13 @@ pub(super) async fn lock_names(directory: &Path, names: &[&str]) -> Vec<io::Resu
         // The backup of each name reports the error.
         drop(fs::create_dir_all(directory));
     }
-    let give_up = Instant::now() + TURN_WAIT_MAX;
-    let _turn = loop {
+    let deadline = Instant::now() + DIRECTORY_LOCK_TIMEOUT;
+    let _directory_lock = loop {
         match RealDisk.lock(&directory.join(".backup.lock")) {
-            Err(error) if error.kind() == ErrorKind::WouldBlock && Instant::now() < give_up => {
-                sleep(INTERVAL).await;
+            Err(error) if error.kind() == ErrorKind::WouldBlock && Instant::now() < deadline => {
+                sleep(RETRY_INTERVAL).await;
             }
-            turn => break turn,
+            result => break result,
         }
     };
     names.iter().map(|name| RealDisk.lock(&directory.join(format!(".backup-{name}.lock")))).collect()

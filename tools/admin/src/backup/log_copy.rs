@@ -13,10 +13,10 @@ use std::time::SystemTime;
 use anyhow::{Context, ensure};
 use disk::{RealDisk, Segments};
 
-use super::copy::FileCopy;
-use super::sources::{FileVersion, Segment};
+use super::file_copy::FileCopy;
+use super::segment_sources::{BackupSegment, FileVersion};
 
-pub(super) const DIRECTORY: &str = "commitlog";
+pub(super) const LOG_DIRECTORY: &str = "commitlog";
 
 pub(super) struct LogCopy {
     source: PathBuf,
@@ -27,14 +27,14 @@ pub(super) struct LogCopy {
     start: u64,
     end: u64,
     /// The segments before `end`, whether copied or linked.
-    complete: BTreeMap<u64, Segment>,
+    complete: BTreeMap<u64, BackupSegment>,
     /// The segments that earlier backups share, also those after `end`.
-    linked: BTreeMap<u64, Segment>,
+    linked: BTreeMap<u64, BackupSegment>,
     /// The segment that holds `end`.
-    last: Option<Unfinished>,
+    last: Option<PartialSegment>,
 }
 
-struct Unfinished {
+struct PartialSegment {
     copy: FileCopy,
     /// The time of the segment's last write, by which it expires.
     modified: SystemTime,
@@ -43,7 +43,7 @@ struct Unfinished {
 }
 
 /// The positions of the segments in a directory, in order.
-pub(super) fn segments(directory: &Path) -> io::Result<Vec<u64>> {
+pub(super) fn segment_starts(directory: &Path) -> io::Result<Vec<u64>> {
     let mut starts = Vec::new();
     for entry in fs::read_dir(directory)? {
         starts.extend(entry?.file_name().to_str().and_then(|name| name.parse::<u64>().ok()));
@@ -52,17 +52,17 @@ pub(super) fn segments(directory: &Path) -> io::Result<Vec<u64>> {
     Ok(starts)
 }
 
-pub(super) fn name(start: u64) -> String {
+pub(super) fn segment_name(start: u64) -> String {
     format!("{start:020}")
 }
 
-pub(super) fn name_in_backup(start: u64) -> String {
-    format!("{DIRECTORY}/{}", name(start))
+pub(super) fn segment_path_in_backup(start: u64) -> String {
+    format!("{LOG_DIRECTORY}/{}", segment_name(start))
 }
 
 impl LogCopy {
     pub fn new(source: &Path, backup: &Path) -> io::Result<Self> {
-        fs::create_dir(backup.join(DIRECTORY))?;
+        fs::create_dir(backup.join(LOG_DIRECTORY))?;
         let (source, backup) = (source.to_owned(), backup.to_owned());
         Ok(Self {
             source,
@@ -77,7 +77,7 @@ impl LogCopy {
     }
 
     /// Takes the segments that were linked into the backup. The copy skips them if they are still unchanged when it reaches them.
-    pub fn use_links(&mut self, linked: BTreeMap<u64, Segment>) {
+    pub fn use_links(&mut self, linked: BTreeMap<u64, BackupSegment>) {
         self.linked = linked;
     }
 
@@ -104,8 +104,8 @@ impl LogCopy {
         while self.end < end {
             let segment = self.last.as_ref().map_or(self.end, |last| self.end - last.copy.len);
             if !self.copy_segment(segment, end)? {
-                let first = segments(&self.source)?.first().copied().filter(|first| *first > segment);
-                let path = self.source.join(name(segment));
+                let first = segment_starts(&self.source)?.first().copied().filter(|first| *first > segment);
+                let path = self.source.join(segment_name(segment));
                 self.discard_before(
                     first.with_context(|| format!("{} is missing or too short", path.display()))?,
                 )?;
@@ -117,7 +117,7 @@ impl LogCopy {
     /// Copies what the segment has before `end`; false if it is gone. A broker shortens or overwrites a file
     /// only after the file has lost its name.
     fn copy_segment(&mut self, segment: u64, end: u64) -> anyhow::Result<bool> {
-        let path = self.source.join(name(segment));
+        let path = self.source.join(segment_name(segment));
         let mut file = match File::open(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
             file => file.with_context(|| format!("cannot read {}", path.display()))?,
@@ -131,7 +131,7 @@ impl LogCopy {
             ensure!(metadata.len() > 0, "{} is empty", path.display());
             self.segment_bytes = metadata.len();
         }
-        let version = FileVersion::of(&metadata);
+        let version = FileVersion::from_metadata(&metadata);
         if let Some(linked) = self.linked.get(&segment).filter(|linked| linked.source == version) {
             self.complete.insert(segment, linked.clone());
             self.end = segment + self.segment_bytes;
@@ -140,30 +140,30 @@ impl LogCopy {
         self.linked.remove(&segment);
         let (mut copy, source) = match self.last.take() {
             Some(last) => (last.copy, last.source),
-            None => (FileCopy::create(&self.backup, &name_in_backup(segment))?, version),
+            None => (FileCopy::create(&self.backup, &segment_path_in_backup(segment))?, version),
         };
-        let wanted = (end - segment).min(self.segment_bytes);
+        let target_len = (end - segment).min(self.segment_bytes);
         file.seek(SeekFrom::Start(copy.len))?;
-        copy.append(file.take(wanted - copy.len))?;
+        copy.append(file.take(target_len - copy.len))?;
         self.end = segment + copy.len;
-        let is_whole = copy.len == wanted && path.try_exists()?;
-        if is_whole && copy.len == self.segment_bytes {
+        let is_complete = copy.len == target_len && path.try_exists()?;
+        if is_complete && copy.len == self.segment_bytes {
             let checksum_line = copy.finish(0, Some(metadata.modified()?))?;
-            self.complete.insert(segment, Segment { checksum_line, source });
+            self.complete.insert(segment, BackupSegment { checksum_line, source });
         } else {
-            self.last = Some(Unfinished { copy, modified: metadata.modified()?, source });
+            self.last = Some(PartialSegment { copy, modified: metadata.modified()?, source });
         }
-        Ok(is_whole)
+        Ok(is_complete)
     }
 
     fn discard_before(&mut self, start: u64) -> io::Result<()> {
         if start <= self.start {
             return Ok(());
         }
-        let directory = self.backup.join(DIRECTORY);
+        let directory = self.backup.join(LOG_DIRECTORY);
         let expired: Vec<u64> =
-            segments(&directory)?.into_iter().filter(|segment| *segment < start).collect();
-        expired.iter().try_for_each(|segment| fs::remove_file(directory.join(name(*segment))))?;
+            segment_starts(&directory)?.into_iter().filter(|segment| *segment < start).collect();
+        expired.iter().try_for_each(|segment| fs::remove_file(directory.join(segment_name(*segment))))?;
         self.last.take_if(|last| self.end - last.copy.len < start);
         self.complete = self.complete.split_off(&start);
         self.linked = self.linked.split_off(&start);
@@ -177,16 +177,16 @@ impl LogCopy {
             self.linked.range(self.end..).next().is_none(),
             "its log became shorter during the backup: try again"
         );
-        if let Some(Unfinished { copy, modified, .. }) = self.last.take() {
+        if let Some(PartialSegment { copy, modified, .. }) = self.last.take() {
             let start = self.end - copy.len;
             let checksum_line = copy.finish(self.segment_bytes, Some(modified))?;
-            self.complete.insert(start, Segment { checksum_line, source: None });
+            self.complete.insert(start, BackupSegment { checksum_line, source: None });
         }
         Ok(())
     }
 
     /// The segments of the finished copy.
-    pub fn complete(&self) -> &BTreeMap<u64, Segment> {
+    pub fn complete_segments(&self) -> &BTreeMap<u64, BackupSegment> {
         &self.complete
     }
 
@@ -201,26 +201,31 @@ impl LogCopy {
     }
 
     /// Where entries and records begin that are damaged in one segment of the finished copy.
-    pub fn damage(&self, segment: u64) -> anyhow::Result<Vec<u64>> {
-        let copy = Segments::open_whole(Arc::new(RealDisk), self.backup.join(DIRECTORY), self.segment_bytes)?;
-        Ok(store::find_damage(&copy, segment..self.end.min(segment + self.segment_bytes))?)
+    pub fn find_corruption(&self, segment: u64) -> anyhow::Result<Vec<u64>> {
+        let copy = Segments::open_only_copy(
+            Arc::new(RealDisk),
+            self.backup.join(LOG_DIRECTORY),
+            self.segment_bytes,
+        )?;
+        Ok(store::find_corruption(&copy, segment..self.end.min(segment + self.segment_bytes))?)
     }
 
     /// Copies one segment of the finished copy again.
-    pub fn copy_again(&mut self, segment: u64) -> anyhow::Result<()> {
-        let (path, wanted) = (self.source.join(name(segment)), self.segment_bytes.min(self.end - segment));
+    pub fn recopy_segment(&mut self, segment: u64) -> anyhow::Result<()> {
+        let (path, target_len) =
+            (self.source.join(segment_name(segment)), self.segment_bytes.min(self.end - segment));
         let file = File::open(&path).with_context(|| format!("cannot read {}", path.display()))?;
         let metadata = file.metadata()?;
-        let mut copy = FileCopy::create(&self.backup, &name_in_backup(segment))?;
-        copy.append(file.take(wanted))?;
+        let mut copy = FileCopy::create(&self.backup, &segment_path_in_backup(segment))?;
+        copy.append(file.take(target_len))?;
         ensure!(
-            copy.len == wanted && path.try_exists()?,
+            copy.len == target_len && path.try_exists()?,
             "{} has expired meanwhile: try again",
             path.display()
         );
         let checksum_line = copy.finish(self.segment_bytes, Some(metadata.modified()?))?;
-        let source = FileVersion::of(&metadata).filter(|_| wanted == self.segment_bytes);
-        self.complete.insert(segment, Segment { checksum_line, source });
+        let source = FileVersion::from_metadata(&metadata).filter(|_| target_len == self.segment_bytes);
+        self.complete.insert(segment, BackupSegment { checksum_line, source });
         Ok(())
     }
 }
@@ -234,7 +239,7 @@ mod tests {
     #[test]
     fn a_copy_that_retention_overtakes_continues_without_a_hole() {
         let (source, backup) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-        let path = |start| source.path().join(name(start));
+        let path = |start| source.path().join(segment_name(start));
         for (start, content) in [(0, "aaaa"), (4, "bbbb"), (8, "cccc"), (12, "dddd"), (16, "eeee")] {
             fs::write(path(start), content).unwrap();
         }
@@ -245,38 +250,46 @@ mod tests {
         assert!(log.extend(12, 18).unwrap());
         log.finish().unwrap();
         assert_eq!((log.range(), log.copied_starts()), ((12, 18), vec![12, 16]));
-        let directory = backup.path().join(DIRECTORY);
-        let content = |start| fs::read_to_string(directory.join(name(start))).unwrap();
-        assert_eq!(segments(&directory).unwrap().into_iter().map(content).collect::<String>(), "ddddee\0\0");
+        let directory = backup.path().join(LOG_DIRECTORY);
+        let content = |start| fs::read_to_string(directory.join(segment_name(start))).unwrap();
+        assert_eq!(
+            segment_starts(&directory).unwrap().into_iter().map(content).collect::<String>(),
+            "ddddee\0\0"
+        );
     }
 
     #[test]
     fn a_segment_that_is_replaced_after_it_was_linked_is_copied_and_the_shared_file_stays() {
         let [source, earlier, backup] = [(); 3].map(|()| TempDir::new().unwrap());
-        [0, 4, 8].into_iter().for_each(|start| fs::write(source.path().join(name(start)), "aaaa").unwrap());
+        [0, 4, 8]
+            .into_iter()
+            .for_each(|start| fs::write(source.path().join(segment_name(start)), "aaaa").unwrap());
         let mut first = LogCopy::new(source.path(), earlier.path()).unwrap();
         assert!(first.extend(0, 12).unwrap());
         let mut log = LogCopy::new(source.path(), backup.path()).unwrap();
-        for name in [0, 4, 8].map(name_in_backup) {
+        for name in [0, 4, 8].map(segment_path_in_backup) {
             fs::hard_link(earlier.path().join(&name), backup.path().join(&name)).unwrap();
         }
-        log.use_links(first.complete().clone());
+        log.use_links(first.complete_segments().clone());
         assert_eq!(log.bytes_to_copy(4, 14), 2);
         fs::write(source.path().join("new"), "bbbb").unwrap();
-        fs::rename(source.path().join("new"), source.path().join(name(8))).unwrap();
+        fs::rename(source.path().join("new"), source.path().join(segment_name(8))).unwrap();
 
         assert!(log.extend(4, 12).unwrap());
         log.finish().unwrap();
         assert_eq!((log.linked_bytes(), log.copied_starts()), (4, vec![8]));
-        assert_eq!(segments(&backup.path().join(DIRECTORY)).unwrap(), [4, 8]);
-        let content = |backup: &TempDir| fs::read_to_string(backup.path().join(name_in_backup(8))).unwrap();
+        assert_eq!(segment_starts(&backup.path().join(LOG_DIRECTORY)).unwrap(), [4, 8]);
+        let content =
+            |backup: &TempDir| fs::read_to_string(backup.path().join(segment_path_in_backup(8))).unwrap();
         assert_eq!([&earlier, &backup].map(content), ["aaaa", "bbbb"]);
     }
 
     #[test]
     fn a_segment_that_is_missing_between_others_is_an_error() {
         let (source, backup) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-        [0, 8].into_iter().for_each(|start| fs::write(source.path().join(name(start)), "aaaa").unwrap());
+        [0, 8]
+            .into_iter()
+            .for_each(|start| fs::write(source.path().join(segment_name(start)), "aaaa").unwrap());
         assert!(LogCopy::new(source.path(), backup.path()).unwrap().extend(0, 12).is_err());
     }
 }

@@ -11,21 +11,21 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use disk::DiskLock;
 
-use super::copy::CHECKSUMS;
+use super::file_copy::CHECKSUMS_FILE;
 
 /// A directory that is deleted unless it is published.
-pub(super) struct Partial {
+pub(super) struct PartialBackup {
     /// Where the files go.
     pub path: PathBuf,
     /// `<name>.partial`. It tells a repeated command that this name is unfinished.
-    mark: PathBuf,
+    marker: PathBuf,
     /// Whether the mark stays, because an earlier command has left it and the name is still unfinished.
-    pub keeps_mark: bool,
+    pub keeps_marker: bool,
     /// The lock of the mark, which also holds where the name cannot be locked.
     _lock: File,
 }
 
-pub(super) fn partial_of(directory: &Path, name: &str) -> PathBuf {
+pub(super) fn partial_path(directory: &Path, name: &str) -> PathBuf {
     directory.join(format!("{name}.partial"))
 }
 
@@ -35,42 +35,42 @@ pub(super) fn create_partial(partial: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(partial)
 }
 
-impl Partial {
+impl PartialBackup {
     /// Creates the directory, and deletes what an interrupted command has left. `lock` is the outcome of locking the name.
-    pub fn take(directory: &Path, name: &str, lock: &io::Result<DiskLock>) -> anyhow::Result<Self> {
-        let mark = partial_of(directory, name);
-        Self::take_in(&mark, lock).with_context(|| format!("cannot create {}", mark.display()))
+    pub fn acquire(directory: &Path, name: &str, lock: &io::Result<DiskLock>) -> anyhow::Result<Self> {
+        let marker = partial_path(directory, name);
+        Self::acquire_in(&marker, lock).with_context(|| format!("cannot create {}", marker.display()))
     }
 
-    fn take_in(mark: &Path, name_lock: &io::Result<DiskLock>) -> anyhow::Result<Self> {
-        const BUSY: &str =
+    fn acquire_in(marker: &Path, name_lock: &io::Result<DiskLock>) -> anyhow::Result<Self> {
+        const BUSY_MESSAGE: &str =
             "another backup is writing to it, on this machine or another one, so this one has not run";
-        ensure!(!name_lock.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock), BUSY);
-        ensure!(!mark.is_symlink(), "it is a symbolic link: remove it");
-        let keeps_mark = mark.exists();
-        create_partial(mark)?;
-        let left = fs::read_dir(mark)?.collect::<io::Result<Vec<_>>>()?;
-        let lock = File::open(mark)?;
+        ensure!(!name_lock.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock), BUSY_MESSAGE);
+        ensure!(!marker.is_symlink(), "it is a symbolic link: remove it");
+        let keeps_marker = marker.exists();
+        create_partial(marker)?;
+        let leftovers = fs::read_dir(marker)?.collect::<io::Result<Vec<_>>>()?;
+        let lock = File::open(marker)?;
         match lock.try_lock() {
-            Err(TryLockError::WouldBlock) => bail!(BUSY),
-            Err(error) if name_lock.is_err() && !left.is_empty() => {
+            Err(TryLockError::WouldBlock) => bail!(BUSY_MESSAGE),
+            Err(error) if name_lock.is_err() && !leftovers.is_empty() => {
                 bail!("it exists, and cannot be locked ({error}): remove it if no other backup runs")
             }
             _ => {}
         }
-        let unused_path = || mark.join(format!("{:016x}", runtime::Runtime::system().random()));
-        for entry in left {
-            let doomed = unused_path();
-            fs::rename(entry.path(), &doomed)?;
-            if doomed.symlink_metadata()?.is_dir() {
-                fs::remove_dir_all(&doomed)?;
+        let unused_path = || marker.join(format!("{:016x}", runtime::Runtime::system().random()));
+        for entry in leftovers {
+            let trash_path = unused_path();
+            fs::rename(entry.path(), &trash_path)?;
+            if trash_path.symlink_metadata()?.is_dir() {
+                fs::remove_dir_all(&trash_path)?;
             } else {
-                fs::remove_file(&doomed)?;
+                fs::remove_file(&trash_path)?;
             }
         }
         let path = unused_path();
         create_partial(&path)?;
-        Ok(Self { path, mark: mark.to_owned(), keeps_mark, _lock: lock })
+        Ok(Self { path, marker: marker.to_owned(), keeps_marker, _lock: lock })
     }
 
     /// Gives the backup its name, durably, if it has every file that it lists.
@@ -84,19 +84,19 @@ impl Partial {
                 )
             })
         };
-        for line in io::read_to_string(open(CHECKSUMS)?)?.lines() {
+        for line in io::read_to_string(open(CHECKSUMS_FILE)?)?.lines() {
             open(line.split_once("  ").map_or(line, |(_, name)| name))?;
         }
         rename_durably(&self.path, target)
     }
 }
 
-impl Drop for Partial {
+impl Drop for PartialBackup {
     fn drop(&mut self) {
         // The next command deletes what remains.
         drop(fs::remove_dir_all(&self.path));
-        if !self.keeps_mark {
-            drop(fs::remove_dir(&self.mark));
+        if !self.keeps_marker {
+            drop(fs::remove_dir(&self.marker));
         }
     }
 }
@@ -119,37 +119,38 @@ pub(super) fn rename_durably(from: &Path, to: &Path) -> anyhow::Result<()> {
 mod tests {
     use tempfile::TempDir;
 
-    use super::super::copy::FileCopy;
+    use super::super::file_copy::FileCopy;
     use super::*;
 
     #[test]
     fn a_backup_gets_its_name_only_with_every_listed_file() {
         let directory = TempDir::new().unwrap();
         let target = directory.path().join("run/a");
-        let partial = Partial::take(directory.path(), "a", &Ok(DiskLock::holding(()))).unwrap();
+        let partial = PartialBackup::acquire(directory.path(), "a", &Ok(DiskLock::from_guard(()))).unwrap();
         let write = |name, content: &str| FileCopy::write(&partial.path, name, content.as_bytes()).unwrap();
-        write(CHECKSUMS, &write("raft/vote", "vote"));
+        write(CHECKSUMS_FILE, &write("raft/vote", "vote"));
         fs::remove_file(partial.path.join("raft/vote")).unwrap();
         assert!(partial.publish(&target).unwrap_err().to_string().contains("raft/vote has vanished"));
         assert!(!target.exists());
         write("raft/vote", "vote");
         partial.publish(&target).unwrap();
         drop(partial);
-        assert!(target.join("raft/vote").exists() && !partial_of(directory.path(), "a").exists());
+        assert!(target.join("raft/vote").exists() && !partial_path(directory.path(), "a").exists());
     }
 
     #[test]
-    fn of_two_commands_that_no_lock_separates_the_later_one_succeeds() {
+    fn the_later_of_two_commands_succeeds_without_locks() {
         let directory = TempDir::new().unwrap();
         let target = directory.path().join("a");
-        let take = || Partial::take(directory.path(), "a", &Ok(DiskLock::holding(()))).unwrap();
-        let earlier = take();
+        let acquire =
+            || PartialBackup::acquire(directory.path(), "a", &Ok(DiskLock::from_guard(()))).unwrap();
+        let earlier = acquire();
         earlier._lock.unlock().unwrap();
-        let lost = FileCopy::write(&earlier.path, "file", &b"earlier"[..]).unwrap();
-        let later = take();
-        let kept = FileCopy::write(&later.path, "file", &b"later"[..]).unwrap();
-        for (partial, line) in [(&earlier, lost), (&later, kept)] {
-            FileCopy::write(&partial.path, CHECKSUMS, line.as_bytes()).unwrap();
+        let earlier_line = FileCopy::write(&earlier.path, "file", &b"earlier"[..]).unwrap();
+        let later = acquire();
+        let later_line = FileCopy::write(&later.path, "file", &b"later"[..]).unwrap();
+        for (partial, line) in [(&earlier, earlier_line), (&later, later_line)] {
+            FileCopy::write(&partial.path, CHECKSUMS_FILE, line.as_bytes()).unwrap();
         }
         assert!(earlier.publish(&target).is_err());
         drop(earlier);

@@ -13,18 +13,18 @@ use anyhow::Context;
 use disk::DiskLock;
 use jiff::Timestamp;
 
-use super::damaged::damaged_of;
+use super::corrupt::corrupt_copy_path;
 use super::description;
-use super::partial::Partial;
-use super::source::Source;
-use super::sources::Sources;
+use super::partial::PartialBackup;
+use super::segment_sources::SegmentSources;
+use super::source::BackupSource;
 
 /// These names sort by time, and have no colon, which `scp` and `rsync` would take for the end of a host.
 const RUN_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 /// A backup has this empty file until its run has backed up every name. `SHA256SUMS` does not list it.
-pub(super) const UNCOUNTED: &str = "run-incomplete";
+pub(super) const RUN_INCOMPLETE_MARKER: &str = "run-incomplete";
 
-pub(super) struct Series<'a> {
+pub(super) struct BackupSeries<'a> {
     directory: &'a Path,
     keep: NonZeroUsize,
     /// The directory of this run. It is created with its first complete backup.
@@ -32,12 +32,12 @@ pub(super) struct Series<'a> {
 }
 
 /// The directory of a run that began at this time.
-pub(super) fn run_at(directory: &Path, time: Timestamp) -> PathBuf {
+pub(super) fn run_path(directory: &Path, time: Timestamp) -> PathBuf {
     directory.join(time.strftime(RUN_FORMAT).to_string())
 }
 
 /// The directories of all runs, the newest last.
-pub(super) fn runs(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn list_runs(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut runs = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -51,9 +51,9 @@ pub(super) fn runs(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(runs)
 }
 
-impl<'a> Series<'a> {
-    pub async fn begin_run(directory: &'a Path, keep: NonZeroUsize) -> Self {
-        let run = || run_at(directory, Timestamp::now());
+impl<'a> BackupSeries<'a> {
+    pub async fn start_run(directory: &'a Path, keep: NonZeroUsize) -> Self {
+        let run = || run_path(directory, Timestamp::now());
         if run().exists() {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
@@ -61,37 +61,39 @@ impl<'a> Series<'a> {
     }
 
     /// The backups and damaged copies of this broker from earlier runs, the newest last.
-    pub fn earlier(&self, source: &Source<'_>) -> io::Result<Vec<PathBuf>> {
-        let runs = runs(self.directory)?.into_iter().filter(|run| *run < self.run);
-        let backups = runs.flat_map(|run| [damaged_of(&run, &source.name), run.join(&source.name)]);
+    pub fn earlier_backups(&self, source: &BackupSource<'_>) -> io::Result<Vec<PathBuf>> {
+        let runs = list_runs(self.directory)?.into_iter().filter(|run| *run < self.run);
+        let backups = runs.flat_map(|run| [corrupt_copy_path(&run, &source.name), run.join(&source.name)]);
         let is_own = |backup: &PathBuf| {
             !backup.is_symlink()
-                && Sources::read(backup, &source.owner).is_some_and(|sources| sources.is_of_series)
+                && SegmentSources::read(backup, &source.owner).is_some_and(|sources| sources.in_series)
         };
         Ok(backups.filter(is_own).collect())
     }
 
     /// Lets this run's backup of a broker count as one of those to keep.
-    pub fn count(&self, source: &Source<'_>) -> anyhow::Result<()> {
+    pub fn mark_run_complete(&self, source: &BackupSource<'_>) -> anyhow::Result<()> {
         let backup = self.run.join(&source.name);
-        let path = backup.join(UNCOUNTED);
+        let path = backup.join(RUN_INCOMPLETE_MARKER);
         let removed = fs::remove_file(&path).and_then(|()| File::open(&backup)?.sync_all());
         removed.with_context(|| format!("cannot delete {}", path.display()))
     }
 
     /// Deletes what is older than the backups to keep of a broker that this run has backed up, and returns it.
-    pub fn delete_surplus(
+    pub fn prune(
         &self,
-        source: &Source<'_>,
+        source: &BackupSource<'_>,
         lock: &io::Result<DiskLock>,
     ) -> anyhow::Result<Vec<PathBuf>> {
         let new = self.run.join(&source.name);
         let new_end = description::log_end(&new).context("cannot read backup.json of the new backup")?;
-        let mut surplus = self.earlier(source)?;
+        let mut surplus = self.earlier_backups(source)?;
         surplus.push(new);
-        let oldest_kept =
-            (0..surplus.len()).rev().filter(|at| counts(&surplus[*at], source)).nth(self.keep.get() - 1);
-        surplus.truncate(oldest_kept.unwrap_or(0));
+        let oldest_retained = (0..surplus.len())
+            .rev()
+            .filter(|at| counts_toward_retention(&surplus[*at], source))
+            .nth(self.keep.get() - 1);
+        surplus.truncate(oldest_retained.unwrap_or(0));
         // A broker whose log has become shorter has lost messages, and these backups may have the only copy.
         surplus.retain(|backup| description::log_end(backup).is_some_and(|end| end <= new_end));
         for backup in &surplus {
@@ -102,19 +104,19 @@ impl<'a> Series<'a> {
     }
 
     /// The copies that failed commands have left, and that newer ones replace. The oldest comes first.
-    pub fn dispensable(&self, source: &Source<'_>) -> io::Result<Vec<PathBuf>> {
-        let earlier = self.earlier(source)?;
-        let copies = earlier.iter().map(|copy| {
-            let is_damaged = !copy.ends_with(&source.name);
-            let is_of_failed_run = is_damaged || copy.join(UNCOUNTED).exists();
-            Earlier { is_damaged, is_of_failed_run, log_end: description::log_end(copy) }
+    pub fn reclaimable_copies(&self, source: &BackupSource<'_>) -> io::Result<Vec<PathBuf>> {
+        let earlier_backups = self.earlier_backups(source)?;
+        let copies = earlier_backups.iter().map(|copy| {
+            let is_corrupt = !copy.ends_with(&source.name);
+            let is_from_failed_run = is_corrupt || copy.join(RUN_INCOMPLETE_MARKER).exists();
+            EarlierBackup { is_corrupt, is_from_failed_run, log_end: description::log_end(copy) }
         });
-        Ok(dispensable(&Vec::from_iter(copies)).map(|at| earlier[at].clone()).collect())
+        Ok(reclaimable_indexes(&Vec::from_iter(copies)).map(|at| earlier_backups[at].clone()).collect())
     }
 
     /// Moves the backup into the unfinished directory first, which the next run empties if this one is killed.
     pub fn delete(&self, backup: &Path, name: &str, lock: &io::Result<DiskLock>) -> anyhow::Result<()> {
-        let partial = Partial::take(self.directory, name, lock)?;
+        let partial = PartialBackup::acquire(self.directory, name, lock)?;
         fs::rename(backup, partial.path.join(name))?;
         let run = backup.parent().expect("a backup lies in the directory of its run");
         File::open(run)?.sync_all()?;
@@ -125,26 +127,26 @@ impl<'a> Series<'a> {
 }
 
 /// Whether this copy is one of the backups to keep.
-fn counts(backup: &Path, source: &Source<'_>) -> bool {
-    backup.ends_with(&source.name) && backup.join(UNCOUNTED).try_exists().is_ok_and(|has| !has)
+fn counts_toward_retention(backup: &Path, source: &BackupSource<'_>) -> bool {
+    backup.ends_with(&source.name) && backup.join(RUN_INCOMPLETE_MARKER).try_exists().is_ok_and(|has| !has)
 }
 
 /// An earlier backup, or a damaged copy.
-struct Earlier {
-    is_damaged: bool,
-    is_of_failed_run: bool,
+struct EarlierBackup {
+    is_corrupt: bool,
+    is_from_failed_run: bool,
     log_end: Option<u64>,
 }
 
 /// Each copy of a failed run whose log ends no later than that of a newer copy. The copies are oldest first. Only a sound backup
 /// stands in for a sound one.
-fn dispensable(copies: &[Earlier]) -> impl Iterator<Item = usize> {
+fn reclaimable_indexes(copies: &[EarlierBackup]) -> impl Iterator<Item = usize> {
     (0..copies.len()).filter(|&at| {
         let copy = &copies[at];
-        let replaces = |newer: &Earlier| {
-            (copy.is_damaged || !newer.is_damaged) && copy.log_end.is_some() && newer.log_end >= copy.log_end
+        let replaces = |newer: &EarlierBackup| {
+            (copy.is_corrupt || !newer.is_corrupt) && copy.log_end.is_some() && newer.log_end >= copy.log_end
         };
-        copy.is_of_failed_run && copies[at + 1..].iter().any(replaces)
+        copy.is_from_failed_run && copies[at + 1..].iter().any(replaces)
     })
 }
 
@@ -153,14 +155,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_costs_only_copies_of_failed_runs_that_newer_ones_replace() {
-        let good = |end| Earlier { is_damaged: false, is_of_failed_run: false, log_end: Some(end) };
-        let failed = |end| Earlier { is_of_failed_run: true, ..good(end) };
-        let damaged = |end| Earlier { is_damaged: true, ..failed(end) };
-        let of = |copies: &[Earlier]| Vec::from_iter(dispensable(copies));
-        assert!(of(&[good(1), good(2), good(3), failed(4)]).is_empty());
-        assert_eq!(of(&[good(1), failed(2), failed(3), failed(4)]), [1, 2]);
-        assert_eq!(of(&[good(1), failed(2), damaged(3), damaged(4)]), [2]);
-        assert!(of(&[failed(9), failed(2)]).is_empty(), "the broker has lost messages");
+    fn a_full_disk_reclaims_only_superseded_copies_of_failed_runs() {
+        let good = |end| EarlierBackup { is_corrupt: false, is_from_failed_run: false, log_end: Some(end) };
+        let failed = |end| EarlierBackup { is_from_failed_run: true, ..good(end) };
+        let corrupt = |end| EarlierBackup { is_corrupt: true, ..failed(end) };
+        let reclaimable = |copies: &[EarlierBackup]| Vec::from_iter(reclaimable_indexes(copies));
+        assert!(reclaimable(&[good(1), good(2), good(3), failed(4)]).is_empty());
+        assert_eq!(reclaimable(&[good(1), failed(2), failed(3), failed(4)]), [1, 2]);
+        assert_eq!(reclaimable(&[good(1), failed(2), corrupt(3), corrupt(4)]), [2]);
+        assert!(reclaimable(&[failed(9), failed(2)]).is_empty(), "the broker has lost messages");
     }
 }

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-use super::copy::FileCopy;
-use super::log_copy::segments;
+use super::file_copy::FileCopy;
+use super::log_copy::segment_starts;
 
 /// What is copied. Consume queues and the index are left out: the first start rebuilds them from the log. So are the
 /// runs of the light queues, but not their ends.
-const COPIED: [&str; 10] = [
+const INCLUDED_PATHS: [&str; 10] = [
     "broker-name",
     "checkpoint",
     "config",
@@ -30,11 +30,11 @@ const COPIED: [&str; 10] = [
     "timers",
 ];
 /// A restore checks every entry of the log, and writes these anew.
-const LEFT_OUT: &str = "raft/recovery_checkpoints";
+const EXCLUDED_PATH: &str = "raft/recovery_checkpoints";
 /// A replica has one of these for each segment, which can be more than a process may hold open. They are only ever replaced.
-const OPENED_LATER: &str = "raft/snapshots/boundary-";
+const DEFERRED_PREFIX: &str = "raft/snapshots/boundary-";
 const ATTEMPTS_MAX: u32 = 1_000;
-const PAUSE: Duration = Duration::from_millis(3);
+const RETRY_DELAY: Duration = Duration::from_millis(3);
 
 /// Names with their inodes, and the start of the log.
 type Listing = (Vec<(String, u64)>, u64);
@@ -42,24 +42,25 @@ type Listing = (Vec<(String, u64)>, u64);
 /// Replaces the small files of the backup. Returns their checksum lines, and where the log began at their moment.
 pub(super) fn copy(root: &Path, log_directory: &Path, backup: &Path) -> anyhow::Result<(Vec<String>, u64)> {
     for _ in 0..ATTEMPTS_MAX {
-        let unless_changed = |error: io::Error| match error.kind() {
+        let ignore_if_changed = |error: io::Error| match error.kind() {
             ErrorKind::NotFound if log_directory.exists() => Ok(()),
             _ => Err(error).with_context(|| format!("cannot read the store {}", root.display())),
         };
-        let opened = open_all(root, log_directory).or_else(|error| unless_changed(error).map(|()| None))?;
-        let Some(Moment { opened, later, log_start }) = opened else {
-            std::thread::sleep(PAUSE);
+        let opened =
+            open_all(root, log_directory).or_else(|error| ignore_if_changed(error).map(|()| None))?;
+        let Some(FileSnapshot { opened, deferred, log_start }) = opened else {
+            std::thread::sleep(RETRY_DELAY);
             continue;
         };
         list(backup)?.iter().try_for_each(|(name, _)| fs::remove_file(backup.join(name)))?;
         // These come first, oldest first, because retention deletes them in that order.
         let mut lines = Vec::new();
-        for (name, inode) in &later {
-            let file = open(root, name, *inode).or_else(|error| unless_changed(error).map(|()| None))?;
+        for (name, inode) in &deferred {
+            let file = open(root, name, *inode).or_else(|error| ignore_if_changed(error).map(|()| None))?;
             let Some(content) = file else { break };
             lines.push(FileCopy::write(backup, name, content)?);
         }
-        if lines.len() == later.len() {
+        if lines.len() == deferred.len() {
             for (name, content) in opened {
                 lines.push(FileCopy::write(backup, &name, content)?);
             }
@@ -70,7 +71,7 @@ pub(super) fn copy(root: &Path, log_directory: &Path, backup: &Path) -> anyhow::
 }
 
 /// About how many bytes `copy` writes.
-pub(super) fn bytes(root: &Path) -> io::Result<u64> {
+pub(super) fn total_bytes(root: &Path) -> io::Result<u64> {
     for _ in 0..ATTEMPTS_MAX {
         match list(root) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -84,28 +85,29 @@ pub(super) fn bytes(root: &Path) -> io::Result<u64> {
 }
 
 /// The files of one moment.
-struct Moment {
+struct FileSnapshot {
     opened: Vec<(String, io::Take<File>)>,
     /// The names and inodes of the others.
-    later: Vec<(String, u64)>,
+    deferred: Vec<(String, u64)>,
     log_start: u64,
 }
 
 /// `None` if a name changed meanwhile.
-fn open_all(root: &Path, log_directory: &Path) -> io::Result<Option<Moment>> {
-    let listing =
-        || io::Result::<Listing>::Ok((list(root)?, segments(log_directory)?.first().copied().unwrap_or(0)));
+fn open_all(root: &Path, log_directory: &Path) -> io::Result<Option<FileSnapshot>> {
+    let listing = || {
+        io::Result::<Listing>::Ok((list(root)?, segment_starts(log_directory)?.first().copied().unwrap_or(0)))
+    };
     let before = listing()?;
-    let mut moment = Moment { opened: Vec::new(), later: Vec::new(), log_start: before.1 };
+    let mut snapshot = FileSnapshot { opened: Vec::new(), deferred: Vec::new(), log_start: before.1 };
     for (name, inode) in &before.0 {
-        if name.starts_with(OPENED_LATER) {
-            moment.later.push((name.clone(), *inode));
+        if name.starts_with(DEFERRED_PREFIX) {
+            snapshot.deferred.push((name.clone(), *inode));
         } else {
             let Some(content) = open(root, name, *inode)? else { return Ok(None) };
-            moment.opened.push((name.clone(), content));
+            snapshot.opened.push((name.clone(), content));
         }
     }
-    Ok((listing()? == before).then_some(moment))
+    Ok((listing()? == before).then_some(snapshot))
 }
 
 /// A file up to its present end; `None` if it was replaced.
@@ -123,7 +125,7 @@ fn list(root: &Path) -> io::Result<Vec<(String, u64)>> {
             let name = format!("{directory}{}", entry?.file_name().to_string_lossy());
             let top = name.split(['/', '.']).next().unwrap_or_default();
             let is_run = top == "light" && name.ends_with(".run");
-            if !COPIED.contains(&top) || name == LEFT_OUT || name.ends_with(".tmp") || is_run {
+            if !INCLUDED_PATHS.contains(&top) || name == EXCLUDED_PATH || name.ends_with(".tmp") || is_run {
                 continue;
             }
             match fs::metadata(root.join(&name))? {

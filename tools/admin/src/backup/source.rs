@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep};
 use crate::session::Session;
 
 /// Time between two requests for a replica's status.
-const INTERVAL: Duration = Duration::from_millis(50);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) struct Source<'a> {
+pub(super) struct BackupSource<'a> {
     session: &'a Session,
     address: String,
     timeout: Duration,
@@ -51,9 +51,9 @@ pub(super) fn is_local(address: &str) -> bool {
         .any(|address| Network::Tcp.has_ip(address.ip()))
 }
 
-impl<'a> Source<'a> {
+impl<'a> BackupSource<'a> {
     /// Reads the broker's configuration. `store` replaces its root directory.
-    pub async fn of(
+    pub async fn connect(
         session: &'a Session,
         address: String,
         store: Option<&Path>,
@@ -61,7 +61,7 @@ impl<'a> Source<'a> {
     ) -> anyhow::Result<Self> {
         // The same path on this machine may be the store of another replica.
         ensure!(store.is_some() || is_local(&address), "it runs on another machine: run the command there");
-        let response = session.ask(&address, RemotingCommand::request(RequestCode::GetBrokerConfig)).await?;
+        let response = session.call(&address, RemotingCommand::request(RequestCode::GetBrokerConfig)).await?;
         let settings = Properties::parse_bytes(&response.body)?;
         let setting =
             |key: &str| settings.get(key).map(str::trim).with_context(|| format!("it has no setting {key}"));
@@ -88,15 +88,15 @@ impl<'a> Source<'a> {
         check_in_use(&root)?;
         let node = is_replica.then(|| setting("dLegerSelfId")).transpose()?.map(str::to_owned);
         let limit = |key| anyhow::Ok(DiskLimit { key, percent: setting(key)?.parse()? });
-        let (deleting, refusing) =
+        let (delete_limit, reject_limit) =
             (limit("diskSpaceCleanForciblyRatio")?, limit("diskSpaceWarningLevelRatio")?);
         let deletes_first =
-            setting("cleanFileForciblyEnable")? == "true" && deleting.percent < refusing.percent;
-        let disk_limit = if deletes_first { deleting } else { refusing };
+            setting("cleanFileForciblyEnable")? == "true" && delete_limit.percent < reject_limit.percent;
+        let disk_limit = if deletes_first { delete_limit } else { reject_limit };
         let cluster = setting("brokerClusterName")?.to_owned();
         let owner = if is_replica {
             let status: RaftStatusBody =
-                session.body_of(&address, RemotingCommand::request(RequestCode::RaftStatus)).await?;
+                session.fetch_body(&address, RemotingCommand::request(RequestCode::RaftStatus)).await?;
             format!("{cluster} {}", status.group_id)
         } else {
             format!("{cluster} {}", configured.display())
@@ -115,9 +115,9 @@ impl<'a> Source<'a> {
                 .peers
                 .iter()
                 .filter(|peer| peer.node != status.node && !peer.broker_address.is_empty());
-            join_all(others.map(|peer| self.session.exchange(&peer.broker_address, request()))).await;
+            join_all(others.map(|peer| self.session.call_unchecked(&peer.broker_address, request()))).await;
         }
-        let response = self.session.exchange(&self.address, request()).await;
+        let response = self.session.call_unchecked(&self.address, request()).await;
         // A user who may only read can still make backups.
         drop(self.session.take_denial());
         let reason = match response {
@@ -125,7 +125,7 @@ impl<'a> Source<'a> {
             Ok(response) => response.remark.unwrap_or_default(),
             Err(error) => error.to_string(),
         };
-        crate::complain(&format!(
+        crate::print_stderr(&format!(
             "the backup of {} is complete, but rocketmq_backup_age_seconds does not count it: {reason}\n",
             self.name
         ));
@@ -135,13 +135,13 @@ impl<'a> Source<'a> {
     pub async fn read_at(&self, position: u64) -> anyhow::Result<()> {
         let header = ViewMessageRequestHeader { topic: None, offset: i64::try_from(position)? };
         let request = RemotingCommand::request_with(RequestCode::ViewMessageById, &header);
-        Ok(self.session.exchange(&self.address, request).await.map(drop)?)
+        Ok(self.session.call_unchecked(&self.address, request).await.map(drop)?)
     }
 
     /// Waits until the replica's budget for bulk reads allows the next part of the copy. Returns false if the broker has no budget.
     pub async fn reserve_bulk_read(&self) -> bool {
         let request = RemotingCommand::request(RequestCode::ReserveBulkRead);
-        self.node.is_some() && self.session.ask(&self.address, request).await.is_ok()
+        self.node.is_some() && self.session.call(&self.address, request).await.is_ok()
     }
 
     /// Waits until a replica has applied everything that its group has acknowledged, and returns the term. Until the term ends, the
@@ -150,15 +150,15 @@ impl<'a> Source<'a> {
         if self.node.is_none() {
             return Ok(None);
         }
-        let give_up = Instant::now() + self.timeout;
+        let deadline = Instant::now() + self.timeout;
         loop {
-            match self.catch_up_once(give_up).await {
+            match self.catch_up_once(deadline).await {
                 Ok(term) => {
                     // A follower without space for its missing segments reports that it is ready.
                     self.check_complete(&self.status(&self.address).await?).await?;
                     return Ok(Some(term));
                 }
-                Err(error) if Instant::now() >= give_up => {
+                Err(error) if Instant::now() >= deadline => {
                     if let Ok(status) = self.status(&self.address).await {
                         self.check_complete(&status).await?;
                     }
@@ -166,14 +166,14 @@ impl<'a> Source<'a> {
                         error.context("cannot confirm that the replica has all acknowledged messages")
                     );
                 }
-                Err(_) => sleep(4 * INTERVAL).await,
+                Err(_) => sleep(4 * STATUS_POLL_INTERVAL).await,
             }
         }
     }
 
     /// Refuses a replica that may lack the oldest segments of its group, and names those that have them.
     async fn check_complete(&self, replica: &RaftStatusBody) -> anyhow::Result<()> {
-        let Some(defect) = defect(&replica.state) else { return Ok(()) };
+        let Some(reason) = incomplete_reason(&replica.state) else { return Ok(()) };
         let mut complete = Vec::new();
         for peer in replica.peers.iter().filter(|peer| peer.node != replica.node) {
             let status = self.status(&peer.broker_address).await;
@@ -186,29 +186,29 @@ impl<'a> Source<'a> {
         } else {
             format!("run the command on the machine of a complete replica: {}", complete.join(" or "))
         };
-        bail!("replica {} is {}, and {defect}; {advice}", replica.node, replica.state)
+        bail!("replica {} is {}, and {reason}; {advice}", replica.node, replica.state)
     }
 
-    async fn catch_up_once(&self, give_up: Instant) -> anyhow::Result<i64> {
+    async fn catch_up_once(&self, deadline: Instant) -> anyhow::Result<i64> {
         let ready = || RemotingCommand::request(RequestCode::Ready);
-        self.session.ask(&self.address, ready()).await?;
+        self.session.call(&self.address, ready()).await?;
         let replica = self.status(&self.address).await?;
         let peer =
             replica.peers.iter().find(|peer| peer.node == replica.leader).context("it has no leader")?;
         let address = if replica.leader == replica.node { &self.address } else { &peer.broker_address };
         // A leader is ready only under its lease, so no other one has acknowledged anything.
-        self.session.ask(address, ready()).await?;
+        self.session.call(address, ready()).await?;
         let leader = self.status(address).await?;
         ensure!(leader.ready, "its leader has changed");
-        let applied = self.applied(leader.last, leader.term, give_up).await?;
+        let applied = self.wait_for_applied(leader.last, leader.term, deadline).await?;
         applied.map(|_| leader.term).context("its leader has changed")
     }
 
     /// A position that the log had not passed when this was called, and before which it never changes; `None` if the term has ended.
-    pub async fn final_end(&self, term: Option<i64>) -> anyhow::Result<Option<u64>> {
+    pub async fn stable_log_end(&self, term: Option<i64>) -> anyhow::Result<Option<u64>> {
         let Some(term) = term else {
             let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
-            let info: KVTable = self.session.body_of(&self.address, request).await?;
+            let info: KVTable = self.session.fetch_body(&self.address, request).await?;
             let end = info.table.get("commitLogMaxOffset").and_then(|end| end.parse().ok());
             return end.map(Some).context("it reports no commitLogMaxOffset");
         };
@@ -217,11 +217,16 @@ impl<'a> Source<'a> {
             return Ok(None);
         }
         let last = self.status(&self.address).await?.last;
-        self.applied(last, term, Instant::now() + self.timeout).await
+        self.wait_for_applied(last, term, Instant::now() + self.timeout).await
     }
 
     /// Waits until the replica has applied an entry of this term, and returns the applied position; `None` in a later term.
-    async fn applied(&self, index: i64, term: i64, give_up: Instant) -> anyhow::Result<Option<u64>> {
+    async fn wait_for_applied(
+        &self,
+        index: i64,
+        term: i64,
+        deadline: Instant,
+    ) -> anyhow::Result<Option<u64>> {
         loop {
             let status = self.status(&self.address).await?;
             if status.term > term {
@@ -231,22 +236,22 @@ impl<'a> Source<'a> {
                 return Ok(Some(u64::try_from(status.applied_position)?));
             }
             ensure!(
-                Instant::now() < give_up,
+                Instant::now() < deadline,
                 "it has applied entry {} of {index}: see mqadmin raftStatus",
                 status.applied
             );
-            sleep(INTERVAL).await;
+            sleep(STATUS_POLL_INTERVAL).await;
         }
     }
 
     async fn status(&self, address: &str) -> anyhow::Result<RaftStatusBody> {
-        Ok(self.session.body_of(address, RemotingCommand::request(RequestCode::RaftStatus)).await?)
+        Ok(self.session.fetch_body(address, RemotingCommand::request(RequestCode::RaftStatus)).await?)
     }
 }
 
 /// Refuses a directory that no running broker has locked.
 fn check_in_use(root: &Path) -> anyhow::Result<()> {
-    let lock = File::open(root.join(store_dir::mark::LOCK));
+    let lock = File::open(root.join(store_dir::marker::LOCK));
     let lock = lock.with_context(|| format!("cannot read the store {} as this user", root.display()))?;
     match lock.try_lock_shared() {
         Err(TryLockError::WouldBlock) => Ok(()),
@@ -256,7 +261,7 @@ fn check_in_use(root: &Path) -> anyhow::Result<()> {
 }
 
 /// Why a replica in this state must not be copied.
-fn defect(state: &str) -> Option<&'static str> {
+fn incomplete_reason(state: &str) -> Option<&'static str> {
     match state {
         "incomplete" => Some("lacks the oldest messages of its group"),
         // A replica reports only one state, and these hide `incomplete`.
@@ -271,7 +276,11 @@ mod tests {
 
     #[test]
     fn a_state_that_can_hide_missing_segments_is_refused() {
-        assert!(["incomplete", "disputed", "diverged"].into_iter().all(|state| defect(state).is_some()));
-        assert_eq!(["consistent", "unchecked"].map(defect), [None; 2]);
+        assert!(
+            ["incomplete", "disputed", "diverged"]
+                .into_iter()
+                .all(|state| incomplete_reason(state).is_some())
+        );
+        assert_eq!(["consistent", "unchecked"].map(incomplete_reason), [None; 2]);
     }
 }

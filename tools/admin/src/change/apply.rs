@@ -10,8 +10,8 @@ use protocol::header::{DeleteKVConfigRequestHeader, DeleteTopicFromNamesrvReques
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
 use super::error::ChangeError;
-use super::plan::Plan;
-use super::targets::{Master, Missed, NAME_SERVER, Targets};
+use super::plan::ChangePlan;
+use super::targets::{ChangeTargets, MissedBroker, NAME_SERVER, TargetMaster};
 use crate::error::AdminError;
 use crate::session::Session;
 use crate::topics::{self, ORDER_NAMESPACE};
@@ -22,20 +22,20 @@ const BATCH_MAX: usize = 100;
 /// Where a plan was applied, and where not.
 #[derive(Debug)]
 #[must_use = "a broker name may have missed the change"]
-pub struct Outcome {
+pub struct ApplyOutcome {
     /// The broker names that have taken all their requests. One that needed none is not among them.
-    pub applied: Vec<Applied>,
+    pub applied: Vec<AppliedBroker>,
     /// The broker names that lack the change, or a part of it.
-    pub missed: Vec<Missed>,
+    pub missed: Vec<MissedBroker>,
     /// The harm that was confirmed, with its figures at the moment of the change.
-    pub harms: Vec<String>,
+    pub impacts: Vec<String>,
     /// The parts of order configurations that were written, as in `broker-a:8;broker-b:8`.
     pub(crate) orders: Vec<String>,
 }
 
 /// A broker name that has a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedBroker {
     /// Its name.
     pub broker: String,
     /// The address of its leader or master.
@@ -46,8 +46,8 @@ pub struct Applied {
 
 /// The requests for one broker name.
 #[derive(Debug)]
-pub(super) struct Work {
-    master: Master,
+pub(super) struct BrokerWork {
+    master: TargetMaster,
     /// With the changes of their attributes, as requests have them.
     pub groups: Vec<SubscriptionGroupConfig>,
     pub topics: Vec<TopicConfig>,
@@ -59,58 +59,60 @@ pub(super) struct Work {
 #[derive(Debug)]
 pub(super) struct NameServerWork {
     cluster: Option<String>,
-    is_single: bool,
-    pub orders: Vec<Order>,
+    is_single_broker: bool,
+    pub orders: Vec<OrderConfUpdate>,
     /// The topics whose routes and order configurations go.
     pub deleted: Vec<String>,
     /// The servers that delete them for the session's user.
-    route_keepers: Vec<String>,
+    route_servers: Vec<String>,
 }
 
 /// The new write queues in the order configuration of a topic.
 #[derive(Debug)]
-pub(super) struct Order {
+pub(super) struct OrderConfUpdate {
     pub topic: String,
     /// Whether it is created if the topic has none. In a whole cluster, the other broker names then leave it.
-    pub is_set: bool,
+    pub creates_conf: bool,
     /// By broker name.
     pub queues: Vec<(String, i32)>,
 }
 
-impl Plan {
+impl ChangePlan {
     /// Makes the changes at all broker names at once. Fails only if a confirmation is missing, and then changes nothing.
-    pub async fn apply(self, session: &Session, is_confirmed: bool) -> Result<Outcome, ChangeError> {
+    pub async fn apply(self, session: &Session, is_confirmed: bool) -> Result<ApplyOutcome, ChangeError> {
         let Self { warnings, mut missed, mut work, name_servers, .. } = self;
-        let harms =
-            Vec::from_iter(warnings.into_iter().filter(|one| one.needs_confirmation).map(|one| one.text));
-        if !harms.is_empty() && !is_confirmed {
-            return Err(ChangeError::Unconfirmed { warnings: harms });
+        let impacts =
+            Vec::from_iter(warnings.into_iter().filter(|item| item.needs_confirmation).map(|item| item.text));
+        if !impacts.is_empty() && !is_confirmed {
+            return Err(ChangeError::Unconfirmed { warnings: impacts });
         }
         work.retain(|work| !work.is_empty());
         let sent = join_all(Vec::from_iter(work.iter().map(|work| work.send(session)))).await;
         let mut applied = Vec::new();
         let mut without_topics = Vec::new();
-        for (Work { master: Master { broker, address, .. }, .. }, (has_topics, sent)) in
+        for (BrokerWork { master: TargetMaster { broker, address, .. }, .. }, (has_topics, sent)) in
             work.into_iter().zip(sent)
         {
             without_topics.extend((!has_topics).then(|| broker.clone()));
             match sent {
-                Ok(remarks) => applied.push(Applied { broker, address, remarks }),
-                Err(error) => missed.push(Missed { broker, error }),
+                Ok(remarks) => applied.push(AppliedBroker { broker, address, remarks }),
+                Err(error) => missed.push(MissedBroker { broker, error }),
             }
         }
         let (mut orders, is_complete) = (Vec::new(), missed.is_empty());
-        let followed = async {
+        let name_server_result = async {
             for order in &name_servers.orders {
-                orders.extend(name_servers.write_order(session, order, &without_topics, is_complete).await?);
+                orders.extend(
+                    name_servers.write_order_conf(session, order, &without_topics, is_complete).await?,
+                );
             }
             if applied.is_empty() { Ok(()) } else { name_servers.delete_routes(session).await }
         };
-        if let Err(error) = followed.await {
-            missed.retain(|one| one.broker != NAME_SERVER);
-            missed.push(Missed { broker: NAME_SERVER.to_owned(), error });
+        if let Err(error) = name_server_result.await {
+            missed.retain(|item| item.broker != NAME_SERVER);
+            missed.push(MissedBroker { broker: NAME_SERVER.to_owned(), error });
         }
-        Ok(Outcome { applied, missed, harms, orders })
+        Ok(ApplyOutcome { applied, missed, impacts, orders })
     }
 
     /// The topic of the last request, for a command that prints it.
@@ -124,19 +126,19 @@ impl Plan {
     }
 }
 
-impl Outcome {
+impl ApplyOutcome {
     /// The broker names that have the change, or an error if any has missed it.
-    pub fn complete(self) -> Result<Vec<Applied>, ChangeError> {
+    pub fn into_result(self) -> Result<Vec<AppliedBroker>, ChangeError> {
         if self.missed.is_empty() {
             return Ok(self.applied);
         }
-        let applied = self.applied.into_iter().map(|one| one.broker).collect();
+        let applied = self.applied.into_iter().map(|applied| applied.broker).collect();
         Err(ChangeError::Incomplete { applied, missed: self.missed })
     }
 }
 
-impl Work {
-    pub fn new(master: &Master) -> Self {
+impl BrokerWork {
+    pub fn new(master: &TargetMaster) -> Self {
         Self { master: master.clone(), groups: Vec::new(), topics: Vec::new(), requests: Vec::new() }
     }
 
@@ -154,7 +156,7 @@ impl Work {
     async fn send(&self, session: &Session) -> (bool, Result<Vec<(String, String)>, AdminError>) {
         match self.send_configs(session).await {
             Ok(()) => (true, self.send_requests(session).await),
-            Err(error) => (error.is_silence(), Err(error)),
+            Err(error) => (error.is_unavailable(), Err(error)),
         }
     }
 
@@ -177,7 +179,7 @@ impl Work {
     async fn send_requests(&self, session: &Session) -> Result<Vec<(String, String)>, AdminError> {
         let mut remarks = Vec::new();
         for (address, request) in &self.requests {
-            let remark = session.ask(address, request.clone()).await?.remark.filter(|text| !text.is_empty());
+            let remark = session.call(address, request.clone()).await?.remark.filter(|text| !text.is_empty());
             remarks.extend(remark.map(|text| (address.clone(), text)));
         }
         remarks.dedup();
@@ -193,30 +195,30 @@ impl Work {
         single: fn(&C) -> RemotingCommand,
     ) -> Result<(), AdminError> {
         if configs.len() > 1 {
-            match session.ask(&self.master.address, list).await {
-                Err(error) if error.is(ResponseCode::RequestCodeNotSupported) => {}
+            match session.call(&self.master.address, list).await {
+                Err(error) if error.has_code(ResponseCode::RequestCodeNotSupported) => {}
                 response => return response.map(drop),
             }
         }
         for config in configs {
-            session.ask(&self.master.address, single(config)).await?;
+            session.call(&self.master.address, single(config)).await?;
         }
         Ok(())
     }
 }
 
 impl NameServerWork {
-    pub fn new(targets: &Targets) -> Self {
-        let Targets { cluster, is_single, .. } = targets.clone();
-        Self { cluster, is_single, orders: Vec::new(), deleted: Vec::new(), route_keepers: Vec::new() }
+    pub fn new(targets: &ChangeTargets) -> Self {
+        let ChangeTargets { cluster, is_single_broker, .. } = targets.clone();
+        Self { cluster, is_single_broker, orders: Vec::new(), deleted: Vec::new(), route_servers: Vec::new() }
     }
 
     /// Checks that all name servers respond and accept the session's user, so that a deletion does not stop halfway.
-    pub async fn prepare(&mut self, session: &Session, work: &[Work]) -> Result<(), ChangeError> {
+    pub async fn prepare(&mut self, session: &Session, work: &[BrokerWork]) -> Result<(), ChangeError> {
         if let Some((topic, first)) = self.deleted.first().zip(work.first()) {
-            let keepers =
+            let servers =
                 topics::check_deletion(session, std::slice::from_ref(&first.master.address), topic).await;
-            self.route_keepers = keepers.map_err(ChangeError::RouteKept)?;
+            self.route_servers = servers.map_err(ChangeError::RouteNotDeletable)?;
         }
         Ok(())
     }
@@ -227,12 +229,12 @@ impl NameServerWork {
             let route = DeleteTopicFromNamesrvRequestHeader { topic: topic.as_str().into(), cluster_name };
             let order =
                 DeleteKVConfigRequestHeader { namespace: ORDER_NAMESPACE.into(), key: topic.as_str().into() };
-            for address in &self.route_keepers {
+            for address in &self.route_servers {
                 session
-                    .ask(address, RemotingCommand::request_with(RequestCode::DeleteTopicInNamesrv, &route))
+                    .call(address, RemotingCommand::request_with(RequestCode::DeleteTopicInNamesrv, &route))
                     .await?;
                 session
-                    .ask(address, RemotingCommand::request_with(RequestCode::DeleteKvConfig, &order))
+                    .call(address, RemotingCommand::request_with(RequestCode::DeleteKvConfig, &order))
                     .await?;
             }
         }
@@ -240,31 +242,32 @@ impl NameServerWork {
     }
 
     /// Writes the queues of the broker names that have not refused their topics, and returns that part of the order configuration.
-    async fn write_order(
+    async fn write_order_conf(
         &self,
         session: &Session,
-        order: &Order,
-        refusing: &[String],
+        order: &OrderConfUpdate,
+        refusing_brokers: &[String],
         is_complete: bool,
     ) -> Result<Option<String>, AdminError> {
-        let mut whole = match topics::order_conf(session, &order.topic).await {
-            Ok(_) if order.is_set && is_complete && !self.is_single => String::new(),
-            Ok(Some(known)) => known,
-            known if order.is_set => known?.unwrap_or_default(),
+        let mut conf = match topics::order_conf(session, &order.topic).await {
+            Ok(_) if order.creates_conf && is_complete && !self.is_single_broker => String::new(),
+            Ok(Some(existing)) => existing,
+            existing if order.creates_conf => existing?.unwrap_or_default(),
             _ => return Ok(None),
         };
-        let mut part = String::new();
+        let mut written = String::new();
         for (broker, queues) in &order.queues {
-            if !refusing.contains(broker) {
-                let broker = if self.is_single { session.name_of(broker).await? } else { broker.clone() };
-                part = topics::with_broker(&part, &broker, *queues);
-                whole = topics::with_broker(&whole, &broker, *queues);
+            if !refusing_brokers.contains(broker) {
+                let broker =
+                    if self.is_single_broker { session.name_of(broker).await? } else { broker.clone() };
+                written = topics::with_broker_queues(&written, &broker, *queues);
+                conf = topics::with_broker_queues(&conf, &broker, *queues);
             }
         }
-        if !part.is_empty() {
-            topics::put_value(session, ORDER_NAMESPACE, &order.topic, &whole).await?;
+        if !written.is_empty() {
+            topics::put_kv_config(session, ORDER_NAMESPACE, &order.topic, &conf).await?;
         }
-        Ok((!part.is_empty()).then_some(part))
+        Ok((!written.is_empty()).then_some(written))
     }
 }
 

@@ -1,34 +1,34 @@
 //! Why a change was not made, or not everywhere.
 
-use super::targets::Missed;
+use super::targets::MissedBroker;
 use crate::error::AdminError;
 
 /// Why a change failed. Only after `Incomplete` has anything changed. `what` names a resource, as in `topic orders`.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
     /// A resource that was to be created exists.
-    #[error("{what} exists already")]
-    Exists {
+    #[error("{resource} exists already")]
+    AlreadyExists {
         /// The resource.
-        what: String,
+        resource: String,
     },
     /// No broker that responds has the resource.
-    #[error("{what} does not exist")]
-    Unknown {
+    #[error("{resource} does not exist")]
+    NotFound {
         /// The resource.
-        what: String,
+        resource: String,
     },
     /// The brokers keep the resource for themselves.
-    #[error("{what} belongs to the system, and cannot be changed here")]
-    System {
+    #[error("{resource} belongs to the system, and cannot be changed here")]
+    SystemResource {
         /// The resource.
-        what: String,
+        resource: String,
     },
     /// A name or value is not allowed.
-    #[error("{what}: {reason}")]
+    #[error("{resource}: {reason}")]
     Invalid {
         /// The resource.
-        what: String,
+        resource: String,
         /// The value, and what is allowed.
         reason: String,
     },
@@ -39,32 +39,32 @@ pub enum ChangeError {
         warnings: Vec<String>,
     },
     /// Some broker names lack the change.
-    #[error("{}", incomplete(applied, missed))]
+    #[error("{}", incomplete_message(applied, missed))]
     Incomplete {
         /// The broker names that have it.
         applied: Vec<String>,
         /// The others.
-        missed: Vec<Missed>,
+        missed: Vec<MissedBroker>,
     },
     /// The name server lists no broker.
     #[error("no broker is registered at the name server: start one, and check its namesrvAddr")]
     NoBroker,
     /// The deletion of a route would fail after the brokers have deleted the topic.
     #[error("nothing was deleted: {0}")]
-    RouteKept(#[source] AdminError),
+    RouteNotDeletable(#[source] AdminError),
     /// The name server failed, or every broker did.
     #[error("{0}")]
     Admin(#[from] AdminError),
 }
 
 impl ChangeError {
-    pub(super) fn invalid(what: &str, reason: impl ToString) -> Self {
-        Self::Invalid { what: what.to_owned(), reason: reason.to_string() }
+    pub(super) fn invalid(resource: &str, reason: impl ToString) -> Self {
+        Self::Invalid { resource: resource.to_owned(), reason: reason.to_string() }
     }
 }
 
-fn incomplete(applied: &[String], missed: &[Missed]) -> String {
-    let missed = Vec::from_iter(missed.iter().map(Missed::to_string)).join(", ");
+fn incomplete_message(applied: &[String], missed: &[MissedBroker]) -> String {
+    let missed = Vec::from_iter(missed.iter().map(MissedBroker::to_string)).join(", ");
     let applied =
         if applied.is_empty() { String::new() } else { format!(" It is on {}.", applied.join(", ")) };
     format!(

@@ -52,7 +52,7 @@ pub struct TopicFields {
     #[serde(deserialize_with = "attributes")]
     pub attributes: BTreeMap<String, Option<String>>,
     /// The limit of sends at each broker name.
-    pub send_limit: Option<Rates>,
+    pub send_limit: Option<SendRates>,
     /// The values of single broker names.
     #[serde(deserialize_with = "by_name")]
     pub brokers: BTreeMap<String, Self>,
@@ -130,9 +130,9 @@ pub struct UserFields {
     pub user_status: Option<String>,
     /// Rules to add, or to replace those for the same resources. The key without a value is an empty list.
     #[serde(deserialize_with = "present")]
-    pub rules: Option<Vec<Rule>>,
+    pub rules: Option<Vec<AclRule>>,
     /// The limit of sends at each broker name.
-    pub send_limit: Option<Rates>,
+    pub send_limit: Option<SendRates>,
     /// The values of single broker names.
     #[serde(deserialize_with = "by_name")]
     pub brokers: BTreeMap<String, Self>,
@@ -141,7 +141,7 @@ pub struct UserFields {
 /// What a user may or may not do with one resource.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Rule {
+pub struct AclRule {
     /// Such as `Topic:orders`, `Group:billing*` or `*`.
     pub resource: String,
     /// Such as `Pub`, `Sub`, `Get` or `All`.
@@ -158,7 +158,7 @@ pub struct Rule {
 /// A send limit. A rate of 0 is unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Rates {
+pub struct SendRates {
     /// Messages a second.
     pub messages: Option<u64>,
     /// Bytes a second.
@@ -166,7 +166,7 @@ pub struct Rates {
 }
 
 /// What the fields of all kinds of resources can do.
-pub(crate) trait Fields: Clone + Default + Serialize {
+pub(crate) trait ResourceFields: Clone + Default + Serialize {
     /// The resource as one broker has it.
     type Config: Clone + PartialEq;
 
@@ -174,13 +174,13 @@ pub(crate) trait Fields: Clone + Default + Serialize {
     fn brokers(&self) -> &BTreeMap<String, Self>;
 
     /// All fields of a resource.
-    fn of(config: &Self::Config) -> Self;
+    fn from_config(config: &Self::Config) -> Self;
 
     /// A new resource, before these fields are set.
-    fn blank(&self, name: &str) -> Self::Config;
+    fn default_config(&self, name: &str) -> Self::Config;
 
     /// Sets the fields that are named. The error says which value is not allowed.
-    fn set(&self, config: &mut Self::Config) -> Result<(), String>;
+    fn apply_to(&self, config: &mut Self::Config) -> Result<(), String>;
 
     /// These fields as one broker name takes them, before its own values are set.
     fn for_broker(&self, _broker: &str) -> Self {
@@ -188,7 +188,7 @@ pub(crate) trait Fields: Clone + Default + Serialize {
     }
 
     /// These fields, and then those of one broker name.
-    fn at(&self, broker: &str) -> impl Iterator<Item = &Self> {
+    fn layers_for(&self, broker: &str) -> impl Iterator<Item = &Self> {
         [self].into_iter().chain(self.brokers().get(broker))
     }
 }
@@ -218,7 +218,7 @@ fn customized() -> String {
     "CUSTOMIZED".to_owned()
 }
 
-fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<Rule>>, D::Error> {
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<AclRule>>, D::Error> {
     Ok(Some(Option::deserialize(deserializer)?.unwrap_or_default()))
 }
 
@@ -231,7 +231,7 @@ macro_rules! set_named {
 pub(super) use set_named;
 
 /// The fields that have a value, as files and plans show them.
-pub(crate) fn shown(fields: &impl Serialize) -> serde_json::Map<String, Value> {
+pub(crate) fn non_null_fields(fields: &impl Serialize) -> serde_json::Map<String, Value> {
     fn without_nulls(value: &mut Value) {
         match value {
             Value::Object(members) => {
@@ -250,7 +250,7 @@ pub(crate) fn shown(fields: &impl Serialize) -> serde_json::Map<String, Value> {
 }
 
 /// Attributes as RocketMQ's tools write them: `+name` or `name` sets one, and `-name` removes it.
-pub(crate) fn unsigned(signed: BTreeMap<String, String>) -> Attributes {
+pub(crate) fn parse_signed_attributes(signed: BTreeMap<String, String>) -> Attributes {
     let entry = |(name, value): (String, String)| match name.strip_prefix('-') {
         Some(name) => (name.to_owned(), None),
         None => (name.trim_start_matches('+').to_owned(), Some(value)),
@@ -258,8 +258,8 @@ pub(crate) fn unsigned(signed: BTreeMap<String, String>) -> Attributes {
     signed.into_iter().map(entry).collect()
 }
 
-pub(super) fn set_attributes(named: &Attributes, attributes: &mut BTreeMap<String, String>) {
-    for (name, value) in named {
+pub(super) fn set_attributes(changes: &Attributes, attributes: &mut BTreeMap<String, String>) {
+    for (name, value) in changes {
         match value {
             Some(value) => attributes.insert(name.clone(), value.clone()),
             None => attributes.remove(name),
@@ -278,9 +278,9 @@ pub(super) fn signed_changes(
     set.chain(removed.map(|name| (format!("-{name}"), String::new()))).collect()
 }
 
-impl Rule {
+impl AclRule {
     /// The rules of an ACL.
-    pub(crate) fn all_of(acl: AclInfo) -> Vec<Self> {
+    pub(crate) fn from_acl(acl: AclInfo) -> Vec<Self> {
         let mut rules = Vec::new();
         for PolicyInfo { entries, policy_type } in acl.policies {
             let is_default = PolicyType::from_name(policy_type.as_deref()) == PolicyType::Default;
@@ -296,7 +296,7 @@ impl Rule {
     }
 
     /// The ACL of a request that sets these rules.
-    pub(super) fn acl<'a>(user: &str, rules: impl Iterator<Item = &'a Self> + Clone) -> AclInfo {
+    pub(super) fn to_acl<'a>(user: &str, rules: impl Iterator<Item = &'a Self> + Clone) -> AclInfo {
         let entry = |rule: &Self| PolicyEntryInfo {
             actions: rule.actions.clone(),
             decision: Some(rule.decision.clone()),
@@ -317,8 +317,8 @@ impl Rule {
 
     /// What tells the rules of one user apart, however the resource is spelt.
     pub(crate) fn key(&self) -> String {
-        let resource =
-            Resource::parse(&self.resource).map_or_else(|| self.resource.clone(), |one| one.to_string());
+        let resource = Resource::parse(&self.resource)
+            .map_or_else(|| self.resource.clone(), |parsed| parsed.to_string());
         match self.kind() {
             PolicyType::Custom => resource,
             PolicyType::Default => format!("{resource} (Default)"),
@@ -326,7 +326,7 @@ impl Rule {
     }
 
     /// The rule as a broker stores it. Refuses what a broker would drop silently, or store with another meaning.
-    pub(super) fn stored(&self) -> Result<Self, String> {
+    pub(super) fn normalized(&self) -> Result<Self, String> {
         let Self { resource, actions, policy_type, .. } = self;
         let is_exact = |parsed: Resource| {
             let has_name = parsed.pattern == ResourcePattern::Any || !parsed.name.is_empty();
@@ -349,9 +349,9 @@ impl Rule {
         {
             return Err(format!("invalid policyType {kind:?} for {resource}: expected Custom or Default"));
         }
-        let acl = Acl::read(&Self::acl("", [self].into_iter()));
+        let acl = Acl::from_info(&Self::to_acl("", [self].into_iter()));
         let acl = acl.map_err(|error| format!("invalid rule for {resource}: {error}"))?;
-        Ok(Self::all_of(acl.info("")).remove(0))
+        Ok(Self::from_acl(acl.info("")).remove(0))
     }
 }
 
@@ -359,9 +359,9 @@ impl Rule {
 mod tests {
     use super::*;
 
-    fn stored(resource: &str, action: &str, source: &[&str]) -> Result<Rule, String> {
+    fn stored(resource: &str, action: &str, source: &[&str]) -> Result<AclRule, String> {
         let rule = serde_json::json!({"resource": resource, "actions": ["Pub", action], "decision": "deny", "sourceIps": source});
-        serde_json::from_value::<Rule>(rule).unwrap().stored()
+        serde_json::from_value::<AclRule>(rule).unwrap().normalized()
     }
 
     #[test]

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use protocol::RemotingCommand;
-use protocol::own_fields::FORMER_PASSWORD_TTL;
+use protocol::trireme_fields::FORMER_PASSWORD_TTL;
 
-use crate::doctor::words::span;
+use crate::doctor::formatting::format_duration;
 
 /// The time that an application has to move to a new password. The manual and the console state it too.
 const TTL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// When a former password ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Expiry {
+pub(crate) enum PasswordExpiry {
     /// Only when it is dropped.
     Never,
     /// At this time, in milliseconds since 1970.
@@ -28,7 +28,7 @@ pub(super) fn with_ttl(request: RemotingCommand) -> RemotingCommand {
 
 /// How a plan shows that the present password becomes the former one.
 pub(super) fn plan_line() -> String {
-    format!("formerPassword: (the present password), expires in {}", span(TTL.as_millis() as i64))
+    format!("formerPassword: (the present password), expires in {}", format_duration(TTL.as_millis() as i64))
 }
 
 /// The time of an expiry, as in `2027-01-16T19:30:00Z`.

@@ -8,23 +8,23 @@ use protocol::topic;
 use serde::de::{Deserialize, Deserializer, Error};
 use serde_json::Value;
 
-use super::draft::{Draft, Edit};
 use super::error::ChangeError;
-use super::fields::{Fields, GroupFields, RetryPolicy, set_attributes, set_named, signed_changes};
-use super::{Kind, Wanted};
+use super::fields::{GroupFields, ResourceFields, RetryPolicy, set_attributes, set_named, signed_changes};
+use super::plan_builder::{PlanBuilder, ResourceEdit};
+use super::{ResourceKind, ResourceSpec};
 use crate::export::is_system_group;
 
 /// The end of every error about a retry policy.
-const EXAMPLES: &str = r#"write delays in milliseconds, as {"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": [20000, 60000]}} or {"type": "EXPONENTIAL", "exponentialRetryPolicy": {"initial": 5000, "max": 60000, "multiplier": 2}}"#;
+const RETRY_POLICY_EXAMPLES: &str = r#"write delays in milliseconds, as {"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": [20000, 60000]}} or {"type": "EXPONENTIAL", "exponentialRetryPolicy": {"initial": 5000, "max": 60000, "multiplier": 2}}"#;
 
-impl Fields for GroupFields {
+impl ResourceFields for GroupFields {
     type Config = SubscriptionGroupConfig;
 
     fn brokers(&self) -> &BTreeMap<String, Self> {
         &self.brokers
     }
 
-    fn of(config: &SubscriptionGroupConfig) -> Self {
+    fn from_config(config: &SubscriptionGroupConfig) -> Self {
         Self {
             consume_enable: Some(config.consume_enable),
             consume_from_min_enable: Some(config.consume_from_min_enable),
@@ -33,7 +33,7 @@ impl Fields for GroupFields {
             consume_timeout_minute: Some(config.consume_timeout_minute),
             retry_queue_nums: Some(config.retry_queue_nums),
             retry_max_times: Some(config.retry_max_times),
-            group_retry_policy: Some(RetryPolicy::of(&config.group_retry_policy)),
+            group_retry_policy: Some(RetryPolicy::from_protocol(&config.group_retry_policy)),
             broker_id: Some(config.broker_id),
             which_broker_when_consume_slowly: Some(config.which_broker_when_consume_slowly),
             notify_consumer_ids_changed_enable: Some(config.notify_consumer_ids_changed_enable),
@@ -48,11 +48,11 @@ impl Fields for GroupFields {
         }
     }
 
-    fn blank(&self, name: &str) -> SubscriptionGroupConfig {
+    fn default_config(&self, name: &str) -> SubscriptionGroupConfig {
         SubscriptionGroupConfig::new(name)
     }
 
-    fn set(&self, config: &mut SubscriptionGroupConfig) -> Result<(), String> {
+    fn apply_to(&self, config: &mut SubscriptionGroupConfig) -> Result<(), String> {
         set_named!(self, config, consume_enable, consume_from_min_enable, consume_broadcast_enable);
         set_named!(
             self,
@@ -71,13 +71,13 @@ impl Fields for GroupFields {
         );
         set_named!(self, config, group_sys_flag);
         // An export has the policy that a broker has, also one with delays that it ignores.
-        if let Some(wanted) = &self.group_retry_policy
-            && *wanted != RetryPolicy::of(&config.group_retry_policy)
+        if let Some(desired) = &self.group_retry_policy
+            && *desired != RetryPolicy::from_protocol(&config.group_retry_policy)
         {
             let policy = &mut config.group_retry_policy;
-            policy.kind = wanted.checked_kind().map_err(invalid_policy)?;
-            set_json(&mut policy.customized_retry_policy, wanted.customized_retry_policy.as_ref())?;
-            set_json(&mut policy.exponential_retry_policy, wanted.exponential_retry_policy.as_ref())?;
+            policy.kind = desired.checked_kind().map_err(invalid_policy)?;
+            set_json(&mut policy.customized_retry_policy, desired.customized_retry_policy.as_ref())?;
+            set_json(&mut policy.exponential_retry_policy, desired.exponential_retry_policy.as_ref())?;
         }
         if let Some(subscriptions) = &self.subscription_data_set {
             set_json(&mut config.subscription_data_set, Some(subscriptions))?;
@@ -88,7 +88,7 @@ impl Fields for GroupFields {
 }
 
 impl RetryPolicy {
-    fn of(policy: &GroupRetryPolicy) -> Self {
+    fn from_protocol(policy: &GroupRetryPolicy) -> Self {
         Self {
             kind: policy.kind.name().to_owned(),
             customized_retry_policy: to_serde(policy.customized_retry_policy.as_ref()),
@@ -104,21 +104,25 @@ impl RetryPolicy {
 
     /// The type, unless a broker would ignore some of the delays. It stores any JSON.
     fn checked_kind(&self) -> Result<GroupRetryPolicyType, String> {
-        let Self { kind, customized_retry_policy: listed, exponential_retry_policy: growing } = self;
+        let Self { kind, customized_retry_policy: customized, exponential_retry_policy: exponential } = self;
         let is_number = |value: &Value| value.as_i64().is_some_and(|number| number >= 0);
         let is_list =
             |value: &Value| value.as_array().is_some_and(|all| !all.is_empty() && all.iter().all(is_number));
-        check_members(listed.as_ref(), |key, value| key == "next" && is_list(value))?;
-        check_members(growing.as_ref(), |key, value| {
+        check_members(customized.as_ref(), |key, value| key == "next" && is_list(value))?;
+        check_members(exponential.as_ref(), |key, value| {
             ["initial", "max", "multiplier"].contains(&key) && is_number(value)
         })?;
-        let known = GroupRetryPolicyType::from_name(kind).ok_or_else(|| format!("unknown type {kind:?}"))?;
-        let (own, other) =
-            if known == GroupRetryPolicyType::Exponential { (growing, listed) } else { (listed, growing) };
-        if own.is_none() && other.is_some() {
+        let parsed_kind =
+            GroupRetryPolicyType::from_name(kind).ok_or_else(|| format!("unknown type {kind:?}"))?;
+        let (own_delays, other_delays) = if parsed_kind == GroupRetryPolicyType::Exponential {
+            (exponential, customized)
+        } else {
+            (customized, exponential)
+        };
+        if own_delays.is_none() && other_delays.is_some() {
             return Err(format!("the type {kind} ignores the delays of the other type"));
         }
-        Ok(known)
+        Ok(parsed_kind)
     }
 }
 
@@ -131,25 +135,27 @@ pub(super) fn retry_policy<'de, D: Deserializer<'de>>(
 }
 
 fn invalid_policy(reason: impl std::fmt::Display) -> String {
-    format!("invalid groupRetryPolicy ({reason}): {EXAMPLES}")
+    format!("invalid groupRetryPolicy ({reason}): {RETRY_POLICY_EXAMPLES}")
 }
 
-impl Draft<'_> {
-    pub(super) fn put_group(&mut self, wanted: &Wanted<GroupFields>) -> Result<(), ChangeError> {
-        let Wanted { name, mode, .. } = wanted;
-        let what = &Kind::Group.what(name);
+impl PlanBuilder<'_> {
+    pub(super) fn put_group(&mut self, spec: &ResourceSpec<GroupFields>) -> Result<(), ChangeError> {
+        let ResourceSpec { name, mode, .. } = spec;
+        let resource = &ResourceKind::Group.label(name);
         self.check_not_system_group(name)?;
-        let edits = self.edits(what, wanted, |own| own.groups.get(name))?;
-        Self::check_new(what, *mode, &edits)?;
-        self.warn_if_spread(what, *mode, &edits);
+        let edits = self.build_edits(resource, spec, |state| state.groups.get(name))?;
+        Self::check_new(resource, *mode, &edits)?;
+        self.warn_if_spread(resource, *mode, &edits);
         for edit in &edits {
             if edit.is_change() || !self.is_strict() {
-                check(edit).map_err(|reason| ChangeError::invalid(what, reason))?;
-                self.record_edit::<GroupFields>(what, edit, &SubscriptionGroupConfig::new(name));
-                self.warn_if_unread(edit.at);
+                validate_group(edit).map_err(|reason| ChangeError::invalid(resource, reason))?;
+                self.record_edit::<GroupFields>(resource, edit, &SubscriptionGroupConfig::new(name));
+                self.warn_if_unread(edit.index);
                 let attributes =
-                    signed_changes(edit.before.map(|known| &known.attributes), &edit.after.attributes);
-                self.work[edit.at].groups.push(SubscriptionGroupConfig { attributes, ..edit.after.clone() });
+                    signed_changes(edit.before.map(|existing| &existing.attributes), &edit.after.attributes);
+                self.work[edit.index]
+                    .groups
+                    .push(SubscriptionGroupConfig { attributes, ..edit.after.clone() });
             }
         }
         Ok(())
@@ -157,14 +163,16 @@ impl Draft<'_> {
 
     pub(super) fn check_not_system_group(&self, name: &str) -> Result<(), ChangeError> {
         if self.is_strict() && is_system_group(name) {
-            return Err(ChangeError::System { what: Kind::Group.what(name) });
+            return Err(ChangeError::SystemResource { resource: ResourceKind::Group.label(name) });
         }
         Ok(())
     }
 }
 
 /// Refuses what a broker would, before any other resource of the plan has changed.
-fn check(Edit { after, .. }: &Edit<'_, SubscriptionGroupConfig>) -> Result<(), String> {
+fn validate_group(
+    ResourceEdit { after, .. }: &ResourceEdit<'_, SubscriptionGroupConfig>,
+) -> Result<(), String> {
     topic::validate_group(&after.group_name).map_err(|error| error.to_string())?;
     if !(0..=topic::QUEUES_MAX).contains(&after.retry_queue_nums) {
         return Err(format!(

@@ -1,59 +1,59 @@
 //! The one way to change a topic, consumer group, user or rule, for `mqadmin` and the console.
 //!
-//! A [`Change`] names the fields that it changes. [`Plan::make`] reads what the [`Targets`] have, and finds the differences and
-//! whom they would harm. [`Plan::apply`] sends the requests, and its [`Outcome`] names each broker name that it has missed.
+//! A [`ResourceChange`] names the fields that it changes. [`ChangePlan::make`] reads what the [`ChangeTargets`] have, and finds the differences and
+//! whom they would harm. [`ChangePlan::apply`] sends the requests, and its [`ApplyOutcome`] names each broker name that it has missed.
 //!
 //! Always true: a field that is not named keeps its value, a plan with an error changes nothing, and a repeat completes the rest.
 
-mod absent_names;
+mod absent_brokers;
+mod acl_rules;
 mod apply;
+pub(crate) mod cluster_state;
 mod deletion;
 mod deny_rules;
-mod draft;
 mod error;
 pub(crate) mod fields;
 pub(crate) mod former_password;
 mod group;
-pub(crate) mod holdings;
-mod order;
+mod impact;
+mod order_conf;
 mod plan;
-mod rules;
+mod plan_builder;
 mod send_limit;
 mod targets;
 mod topic;
-mod usage;
 pub(crate) mod user;
 
-pub use apply::{Applied, Outcome};
+pub use apply::{AppliedBroker, ApplyOutcome};
 use auth::PolicyType;
-use config::Limited;
+use config::LimitScope;
 pub use error::ChangeError;
-pub use fields::{GroupFields, Rates, RetryPolicy, Rule, TopicFields, UserFields};
-pub(crate) use order::{OrderConf, read_orders};
-pub use plan::{Difference, Plan, Verb, Warning};
+pub use fields::{AclRule, GroupFields, RetryPolicy, SendRates, TopicFields, UserFields};
+pub(crate) use impact::fetch_usage;
+pub(crate) use order_conf::{OrderConfMode, read_order_confs};
+pub use plan::{ChangePlan, ChangeVerb, PlanWarning, ResourceDiff};
 use protocol::Secret;
-pub use targets::{Missed, Targets};
-pub(crate) use usage::usage_at;
+pub use targets::{ChangeTargets, MissedBroker};
 
 /// A change of one resource.
 #[derive(Debug, Clone)]
 #[allow(clippy::large_enum_variant, reason = "nearly all changes of a long list are of the large variants")]
-pub enum Change {
+pub enum ResourceChange {
     /// Creates or changes a topic.
-    Topic(Wanted<TopicFields>),
+    Topic(ResourceSpec<TopicFields>),
     /// Creates or changes a consumer group.
-    Group(Wanted<GroupFields>),
+    Group(ResourceSpec<GroupFields>),
     /// Creates or changes a user. A rule replaces the user's rule for the same resource. The other rules stay, except with
-    /// [`Mode::Put`].
-    User(Wanted<UserFields>),
+    /// [`WriteMode::Put`].
+    User(ResourceSpec<UserFields>),
     /// Changes the send limit of a topic or user, which need not exist.
     SendLimit {
         /// Whether the name is a topic's or a user's.
-        of: Limited,
+        scope: LimitScope,
         /// The name.
         name: String,
         /// The new rates.
-        rates: Rates,
+        rates: SendRates,
     },
     /// Gives a user a new password, and keeps the present one valid until it is dropped.
     AddPassword {
@@ -104,23 +104,23 @@ pub enum Change {
 
 /// What a topic, consumer group or user is to be.
 #[derive(Debug, Clone)]
-pub struct Wanted<F> {
+pub struct ResourceSpec<F> {
     /// Its name.
     pub name: String,
     /// Whether it may or must exist.
-    pub mode: Mode,
+    pub mode: WriteMode,
     /// The fields that change.
     pub fields: F,
     /// The caller's own defaults, for a resource that no broker name has.
     pub(crate) defaults: Option<Box<F>>,
     /// What happens to a topic's order configuration at the name servers.
-    pub(crate) order_conf: OrderConf,
+    pub(crate) order_conf: OrderConfMode,
 }
 
-impl<F> Wanted<F> {
+impl<F> ResourceSpec<F> {
     /// A resource with these fields.
-    pub fn new(name: impl Into<String>, mode: Mode, fields: F) -> Self {
-        Self { name: name.into(), mode, fields, defaults: None, order_conf: OrderConf::Follow }
+    pub fn new(name: impl Into<String>, mode: WriteMode, fields: F) -> Self {
+        Self { name: name.into(), mode, fields, defaults: None, order_conf: OrderConfMode::Follow }
     }
 
     /// The same with other defaults for a new resource.
@@ -131,7 +131,7 @@ impl<F> Wanted<F> {
 
 /// Whether a resource may or must exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
+pub enum WriteMode {
     /// It must not exist, except at the broker names that an earlier attempt has reached.
     Create,
     /// It must exist, and is changed only where it does.
@@ -142,7 +142,7 @@ pub enum Mode {
 
 /// The kinds of resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ResourceKind {
     /// A topic.
     Topic,
     /// A consumer group.
@@ -151,9 +151,9 @@ pub enum Kind {
     User,
 }
 
-impl Kind {
+impl ResourceKind {
     /// How plans and errors name a resource: `topic orders`.
-    pub fn what(self, name: &str) -> String {
+    pub fn label(self, name: &str) -> String {
         match self {
             Self::Topic => format!("topic {name}"),
             Self::Group => format!("consumer group {name}"),

@@ -2,35 +2,35 @@
 
 use std::fmt;
 
-use super::apply::{NameServerWork, Work};
-use super::deletion::position_of;
-use super::draft::Draft;
+use super::apply::{BrokerWork, NameServerWork};
+use super::cluster_state::{ClusterState, TableSelection};
+use super::deletion::offsets_label;
 use super::error::ChangeError;
-use super::holdings::{Needs, Survey};
-use super::targets::{Missed, NAME_SERVER, Targets};
-use super::{Change, Kind, Mode, Wanted, absent_names, order, usage};
+use super::plan_builder::PlanBuilder;
+use super::targets::{ChangeTargets, MissedBroker, NAME_SERVER};
+use super::{ResourceChange, ResourceKind, ResourceSpec, WriteMode, absent_brokers, impact, order_conf};
 use crate::session::Session;
 
 /// The requests that make some changes. It is true when it is made, so apply it at once.
 #[derive(Debug)]
-pub struct Plan {
+pub struct ChangePlan {
     /// What would change, in the order of the changes.
-    pub differences: Vec<Difference>,
+    pub differences: Vec<ResourceDiff>,
     /// What the operator should know first.
-    pub warnings: Vec<Warning>,
+    pub warnings: Vec<PlanWarning>,
     /// The broker names that the changes concern, and that are down or could not be read. The plan has nothing for them.
-    pub missed: Vec<Missed>,
-    pub(super) work: Vec<Work>,
+    pub missed: Vec<MissedBroker>,
+    pub(super) work: Vec<BrokerWork>,
     pub(super) name_servers: NameServerWork,
 }
 
 /// How one resource changes at some broker names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Difference {
+pub struct ResourceDiff {
     /// What happens to it.
-    pub verb: Verb,
+    pub verb: ChangeVerb,
     /// The resource, as in `topic orders`.
-    pub what: String,
+    pub resource: String,
     /// The fields, as in `perm: 6 -> 4`. No password is among the values.
     pub fields: Vec<String>,
     /// The broker names.
@@ -39,7 +39,7 @@ pub struct Difference {
 
 /// What happens to a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verb {
+pub enum ChangeVerb {
     /// It is new.
     Create,
     /// Some fields change.
@@ -50,7 +50,7 @@ pub enum Verb {
 
 /// A consequence of a change that its author may not have meant. The console's pages send it back as their confirmation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Warning {
+pub struct PlanWarning {
     /// One or more sentences, without the last full stop.
     pub text: String,
     /// Whether it harms a client or a message, so that the plan is applied only with a confirmation.
@@ -63,21 +63,21 @@ pub struct Warning {
     pub has_consumers: bool,
 }
 
-impl Warning {
+impl PlanWarning {
     /// One that `mqadmin` only prints.
-    pub fn note(text: String) -> Self {
+    pub fn advisory(text: String) -> Self {
         Self { subject: text.clone(), text, ..Self::default() }
     }
 
     /// One that needs a confirmation.
-    pub fn harm(text: String) -> Self {
-        Self { needs_confirmation: true, ..Self::note(text) }
+    pub fn blocking(text: String) -> Self {
+        Self { needs_confirmation: true, ..Self::advisory(text) }
     }
 }
 
 /// Whose rules a plan follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Style {
+pub(super) enum PlanStyle {
     /// Only differences are sent, and every value is checked first.
     Strict,
     /// As RocketMQ's commands do, it sends a request that changes nothing too, needs no permission to read, and lets the broker
@@ -85,69 +85,77 @@ pub(super) enum Style {
     Command,
 }
 
-impl Plan {
+impl ChangePlan {
     /// Reads what the brokers have, and compares it with the changes. Changes nothing.
-    pub async fn make(session: &Session, targets: &Targets, changes: &[Change]) -> Result<Self, ChangeError> {
-        let survey = Survey::read(session, targets, &needs(targets, changes, Style::Strict)).await?;
-        Self::of_survey(session, targets, survey, changes).await
+    pub async fn build(
+        session: &Session,
+        targets: &ChangeTargets,
+        changes: &[ResourceChange],
+    ) -> Result<Self, ChangeError> {
+        let cluster_state =
+            ClusterState::read(session, targets, &required_tables(targets, changes, PlanStyle::Strict))
+                .await?;
+        Self::from_state(session, targets, cluster_state, changes).await
     }
 
     /// The same for a caller that has read the brokers already.
-    pub(crate) async fn of_survey(
+    pub(crate) async fn from_state(
         session: &Session,
-        targets: &Targets,
-        survey: Survey,
-        changes: &[Change],
+        targets: &ChangeTargets,
+        cluster_state: ClusterState,
+        changes: &[ResourceChange],
     ) -> Result<Self, ChangeError> {
-        Self::in_style(session, targets, survey, changes, Style::Strict).await
+        Self::build_with_style(session, targets, cluster_state, changes, PlanStyle::Strict).await
     }
 
     /// The plan of one of RocketMQ's commands.
-    pub(crate) async fn of_command(
+    pub(crate) async fn for_command(
         session: &Session,
-        targets: &Targets,
-        changes: &[Change],
+        targets: &ChangeTargets,
+        changes: &[ResourceChange],
     ) -> Result<Self, ChangeError> {
-        let survey = Survey::read(session, targets, &needs(targets, changes, Style::Command)).await?;
-        Self::in_style(session, targets, survey, changes, Style::Command).await
+        let cluster_state =
+            ClusterState::read(session, targets, &required_tables(targets, changes, PlanStyle::Command))
+                .await?;
+        Self::build_with_style(session, targets, cluster_state, changes, PlanStyle::Command).await
     }
 
-    async fn in_style(
+    async fn build_with_style(
         session: &Session,
-        targets: &Targets,
-        Survey { mut holdings, mut missed }: Survey,
-        changes: &[Change],
-        style: Style,
+        targets: &ChangeTargets,
+        ClusterState { brokers: mut states, mut missed }: ClusterState,
+        changes: &[ResourceChange],
+        style: PlanStyle,
     ) -> Result<Self, ChangeError> {
-        for own in holdings.iter_mut().filter(|own| own.denial.is_some()) {
-            super::topic::fill_from_routes(session, own, changes).await;
+        for state in states.iter_mut().filter(|state| state.denial.is_some()) {
+            super::topic::fill_from_routes(session, state, changes).await;
         }
-        let unaffected = absent_names::take_unaffected(session, &holdings, changes, &mut missed).await?;
-        let of_absent = absent_warnings(session, changes, &missed).await?;
-        let compared = Vec::from_iter(changes.iter().filter_map(order::compared_topic));
-        if let Err(error) = order::read_orders(session, targets, &mut holdings, compared).await {
-            missed.push(Missed { broker: NAME_SERVER.to_owned(), error });
+        let unaffected = absent_brokers::take_unaffected(session, &states, changes, &mut missed).await?;
+        let absence_warnings = absent_warnings(session, changes, &missed).await?;
+        let compared = Vec::from_iter(changes.iter().filter_map(order_conf::topic_to_compare));
+        if let Err(error) = order_conf::read_order_confs(session, targets, &mut states, compared).await {
+            missed.push(MissedBroker { broker: NAME_SERVER.to_owned(), error });
         }
-        let mut draft = Draft::new(targets, &holdings, style);
-        match changes.iter().try_for_each(|change| draft.add(change)) {
+        let mut builder = PlanBuilder::new(targets, &states, style);
+        match changes.iter().try_for_each(|change| builder.add(change)) {
             // A broker name that was missed may have the resource.
-            Err(ChangeError::Unknown { .. }) if !missed.is_empty() => {
+            Err(ChangeError::NotFound { .. }) if !missed.is_empty() => {
                 return Err(ChangeError::Incomplete { applied: Vec::new(), missed });
             }
-            added => added?,
+            result => result?,
         }
-        draft.add_send_limits();
-        let Draft { differences, mut warnings, work, mut name_servers, risks, .. } = draft;
+        builder.add_send_limits();
+        let PlanBuilder { differences, mut warnings, work, mut name_servers, risks, .. } = builder;
         name_servers.prepare(session, &work).await?;
-        warnings.extend(usage::warnings(session, &risks).await);
-        warnings.extend(of_absent);
-        if differences.iter().any(|difference| difference.verb != Verb::Delete) {
-            warnings.extend(unaffected.iter().map(|name| absent_names::left_out(name)));
+        warnings.extend(impact::assess_risks(session, &risks).await);
+        warnings.extend(absence_warnings);
+        if differences.iter().any(|difference| difference.verb != ChangeVerb::Delete) {
+            warnings.extend(unaffected.iter().map(|name| absent_brokers::exclusion_warning(name)));
         }
         // A pipeline that has nothing to change must not fail for ever because of a name that was retired.
-        if differences.is_empty() && style == Style::Strict {
-            let unchanged = absent_names::take_unaffected(session, &holdings, &[], &mut missed).await?;
-            warnings.extend(unchanged.iter().map(|name| absent_names::left_out(name)));
+        if differences.is_empty() && style == PlanStyle::Strict {
+            let unchanged = absent_brokers::take_unaffected(session, &states, &[], &mut missed).await?;
+            warnings.extend(unchanged.iter().map(|name| absent_brokers::exclusion_warning(name)));
         }
         Ok(Self { differences, warnings, missed, work, name_servers })
     }
@@ -156,80 +164,85 @@ impl Plan {
 /// A broker name that was missed may have unread messages of what is deleted, or the topic that is to be new.
 async fn absent_warnings(
     session: &Session,
-    changes: &[Change],
-    missed: &[Missed],
-) -> Result<Vec<Warning>, ChangeError> {
+    changes: &[ResourceChange],
+    missed: &[MissedBroker],
+) -> Result<Vec<PlanWarning>, ChangeError> {
     let mut warnings = Vec::new();
     for change in changes.iter().filter(|_| !missed.is_empty()) {
-        let what = match change {
-            Change::DeleteTopic { name } => Kind::Topic.what(name),
-            Change::DeleteGroup { name, .. } => Kind::Group.what(name),
-            Change::DeleteOffsets { group, topic } => position_of(group, topic),
-            Change::Topic(Wanted { name, mode: Mode::Create, .. }) => {
+        let resource = match change {
+            ResourceChange::DeleteTopic { name } => ResourceKind::Topic.label(name),
+            ResourceChange::DeleteGroup { name, .. } => ResourceKind::Group.label(name),
+            ResourceChange::DeleteOffsets { group, topic } => offsets_label(group, topic),
+            ResourceChange::Topic(ResourceSpec { name, mode: WriteMode::Create, .. }) => {
                 let routed = session.brokers_of(name).await.unwrap_or_default();
-                if missed.iter().any(|one| routed.contains_key(&one.broker))
-                    || !session.lost_with(name).await?.is_empty()
+                if missed.iter().any(|missed_broker| routed.contains_key(&missed_broker.broker))
+                    || !session.lost_brokers_with_topic(name).await?.is_empty()
                 {
-                    return Err(ChangeError::Exists { what: Kind::Topic.what(name) });
+                    return Err(ChangeError::AlreadyExists { resource: ResourceKind::Topic.label(name) });
                 }
                 continue;
             }
             _ => continue,
         };
-        warnings.extend(missed.iter().map(|one| {
-            let text = format!("{what} would be deleted, and may have unread messages on {one}");
-            Warning { subject: format!("{what} on {}", one.broker), ..Warning::harm(text) }
+        warnings.extend(missed.iter().map(|missed_broker| {
+            let text =
+                format!("{resource} would be deleted, and may have unread messages on {missed_broker}");
+            PlanWarning {
+                subject: format!("{resource} on {}", missed_broker.broker),
+                ..PlanWarning::blocking(text)
+            }
         }));
     }
     Ok(warnings)
 }
 
-fn needs(targets: &Targets, changes: &[Change], style: Style) -> Needs {
-    let is_strict = style == Style::Strict;
-    let mut needs = Needs { tolerates_denial: !is_strict, ..Needs::default() };
+fn required_tables(targets: &ChangeTargets, changes: &[ResourceChange], style: PlanStyle) -> TableSelection {
+    let is_strict = style == PlanStyle::Strict;
+    let mut tables = TableSelection { tolerates_denial: !is_strict, ..TableSelection::default() };
     for change in changes {
         match change {
-            Change::Topic(wanted) => {
+            ResourceChange::Topic(spec) => {
                 // The table also tells which topics are the system's.
-                needs.topics |= is_strict || changes.len() > 1;
-                needs.topic = Some(wanted.name.clone());
-                let mut all = wanted.fields.brokers.values().chain([&wanted.fields]);
-                needs.send_limits |= all.any(|fields| fields.send_limit.is_some());
+                tables.topics |= is_strict || changes.len() > 1;
+                tables.topic = Some(spec.name.clone());
+                let mut layers = spec.fields.brokers.values().chain([&spec.fields]);
+                tables.send_limits |= layers.any(|fields| fields.send_limit.is_some());
             }
-            Change::Group(_) => needs.groups = true,
-            Change::User(wanted) => {
+            ResourceChange::Group(_) => tables.groups = true,
+            ResourceChange::User(spec) => {
                 // A repeated creation leaves out the broker names that have the user.
-                let is_creation = wanted.mode == Mode::Create && wanted.fields.rules.is_none();
-                needs.users |= is_strict || (is_creation && targets.masters.len() > 1);
-                needs.users |= wanted.fields.is_only_password || wanted.fields.user_status.is_some();
+                let is_creation = spec.mode == WriteMode::Create && spec.fields.rules.is_none();
+                tables.users |= is_strict || (is_creation && targets.masters.len() > 1);
+                tables.users |= spec.fields.is_only_password || spec.fields.user_status.is_some();
                 // The broker names that lack the user get it with its rules.
-                needs.rules |= is_strict && is_creation;
+                tables.rules |= is_strict && is_creation;
                 // These also tell whether a broker has former passwords.
-                needs.send_limits |= is_strict && wanted.fields.has_password();
-                for fields in wanted.fields.brokers.values().chain([&wanted.fields]) {
+                tables.send_limits |= is_strict && spec.fields.has_password();
+                for fields in spec.fields.brokers.values().chain([&spec.fields]) {
                     // A promotion to super user disables the user's `Deny` rules.
-                    needs.rules |= is_strict && (fields.rules.is_some() || fields.user_type.is_some());
-                    needs.send_limits |= fields.send_limit.is_some();
+                    tables.rules |= is_strict && (fields.rules.is_some() || fields.user_type.is_some());
+                    tables.send_limits |= fields.send_limit.is_some();
                 }
             }
-            Change::SendLimit { .. } => (needs.send_limits, needs.tolerates_denial) = (true, false),
-            Change::AddPassword { .. } | Change::DropFormerPassword { .. } | Change::DeleteOffsets { .. } => {
+            ResourceChange::SendLimit { .. } => (tables.send_limits, tables.tolerates_denial) = (true, false),
+            ResourceChange::AddPassword { .. }
+            | ResourceChange::DropFormerPassword { .. }
+            | ResourceChange::DeleteOffsets { .. } => {}
+            ResourceChange::DeleteTopic { .. } => {
+                (tables.topics, tables.groups, tables.send_limits) = (true, true, true)
             }
-            Change::DeleteTopic { .. } => {
-                (needs.topics, needs.groups, needs.send_limits) = (true, true, true)
+            ResourceChange::DeleteGroup { .. } => (tables.topics, tables.groups) = (true, true),
+            ResourceChange::DeleteUser { .. } => {
+                (tables.users, tables.send_limits) = (true, true);
+                tables.rules |= is_strict;
             }
-            Change::DeleteGroup { .. } => (needs.topics, needs.groups) = (true, true),
-            Change::DeleteUser { .. } => {
-                (needs.users, needs.send_limits) = (true, true);
-                needs.rules |= is_strict;
-            }
-            Change::DeleteRule { .. } => (needs.users, needs.rules) = (true, true),
+            ResourceChange::DeleteRule { .. } => (tables.users, tables.rules) = (true, true),
         }
     }
-    needs
+    tables
 }
 
-impl Verb {
+impl ChangeVerb {
     /// `create`, `update` or `delete`.
     pub fn name(self) -> &'static str {
         match self {
@@ -240,18 +253,18 @@ impl Verb {
     }
 }
 
-impl fmt::Display for Difference {
+impl fmt::Display for ResourceDiff {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {} on {}", self.verb.name(), self.what, self.brokers.join(", "))?;
+        write!(out, "{} {} on {}", self.verb.name(), self.resource, self.brokers.join(", "))?;
         self.fields.iter().try_for_each(|field| write!(out, "\n    {field}"))
     }
 }
 
 /// The console's tasks move between threads.
-const _: fn(&Session, &[Change]) = |session, changes| {
+const _: fn(&Session, &[ResourceChange]) = |session, changes| {
     fn is_send(_: impl Send) {}
     is_send(async {
-        let targets = Targets::of(session, None).await?;
-        Plan::make(session, &targets, changes).await?.apply(session, false).await
+        let targets = ChangeTargets::for_cluster(session, None).await?;
+        ChangePlan::build(session, &targets, changes).await?.apply(session, false).await
     });
 };

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::absent;
+use crate::absent_brokers;
 use crate::error::AdminError;
 use crate::session::{MASTER_ID, Session};
 
@@ -14,74 +14,77 @@ pub(super) const NAME_SERVER: &str = "the name server";
 
 /// The broker names of a change.
 #[derive(Debug, Clone)]
-pub struct Targets {
+pub struct ChangeTargets {
     /// The cluster; `None` for all clusters, and for a single broker.
     pub(super) cluster: Option<String>,
     /// Whether it is one process, which is known only by its address.
-    pub(super) is_single: bool,
-    pub(super) masters: Vec<Master>,
+    pub(super) is_single_broker: bool,
+    pub(super) masters: Vec<TargetMaster>,
     /// The broker names without a leader or master.
     pub(super) down: Vec<String>,
 }
 
 /// The leader or master of a broker name.
 #[derive(Debug, Clone)]
-pub(crate) struct Master {
+pub(crate) struct TargetMaster {
     pub broker: String,
     pub address: String,
     /// The addresses of its slaves or followers.
-    pub others: Vec<String>,
+    pub replicas: Vec<String>,
 }
 
 /// A broker name that lacks a change, or a part of it.
 #[derive(Debug)]
-pub struct Missed {
+pub struct MissedBroker {
     /// The broker name, or `the name server`.
     pub broker: String,
     /// The reason.
     pub error: AdminError,
 }
 
-impl fmt::Display for Missed {
+impl fmt::Display for MissedBroker {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.error {
-            AdminError::BrokerUnknown { .. } => out.write_str(&absent::described(&self.broker)),
+            AdminError::BrokerUnknown { .. } => out.write_str(&absent_brokers::describe_absent(&self.broker)),
             error => write!(out, "{} ({error})", self.broker),
         }
     }
 }
 
-impl Targets {
+impl ChangeTargets {
     /// All broker names of one cluster, or of all clusters, as the name server knows them now.
-    pub async fn of(session: &Session, cluster: Option<&str>) -> Result<Self, AdminError> {
-        let (info, lost) = session.members(cluster).await?;
+    pub async fn for_cluster(session: &Session, cluster: Option<&str>) -> Result<Self, AdminError> {
+        let (info, lost) = session.cluster_members(cluster).await?;
         let listed = info.broker_addr_table.into_iter().map(|(name, broker)| (name, broker.broker_addrs));
-        let all = lost.into_iter().map(|name| (name, BTreeMap::new())).chain(listed).collect();
-        Ok(Self::listed(cluster, all))
+        let by_broker = lost.into_iter().map(|name| (name, BTreeMap::new())).chain(listed).collect();
+        Ok(Self::from_addresses(cluster, by_broker))
     }
 
     /// The same for a caller that has asked the name servers: the addresses of all processes, by broker name and id.
-    pub fn listed(cluster: Option<&str>, all: BTreeMap<String, BTreeMap<i64, String>>) -> Self {
+    pub fn from_addresses(cluster: Option<&str>, by_broker: BTreeMap<String, BTreeMap<i64, String>>) -> Self {
         let (mut masters, mut down) = (Vec::new(), Vec::new());
-        for (broker, mut addresses) in all {
+        for (broker, mut addresses) in by_broker {
             match addresses.remove(&MASTER_ID) {
-                Some(address) => {
-                    masters.push(Master { broker, address, others: addresses.into_values().collect() })
-                }
+                Some(address) => masters.push(TargetMaster {
+                    broker,
+                    address,
+                    replicas: addresses.into_values().collect(),
+                }),
                 None => down.push(broker),
             }
         }
-        Self { cluster: cluster.map(str::to_owned), is_single: false, masters, down }
+        Self { cluster: cluster.map(str::to_owned), is_single_broker: false, masters, down }
     }
 
     /// The process at this address. No name server is asked.
     pub(crate) fn single(address: &str) -> Self {
-        let master = Master { broker: address.to_owned(), address: address.to_owned(), others: Vec::new() };
-        Self { cluster: None, is_single: true, masters: vec![master], down: Vec::new() }
+        let master =
+            TargetMaster { broker: address.to_owned(), address: address.to_owned(), replicas: Vec::new() };
+        Self { cluster: None, is_single_broker: true, masters: vec![master], down: Vec::new() }
     }
 
     /// Whether this broker name is among them.
-    pub(super) fn has(&self, broker: &str) -> bool {
+    pub(super) fn contains(&self, broker: &str) -> bool {
         self.masters.iter().map(|master| &master.broker).chain(&self.down).any(|name| name == broker)
     }
 }

@@ -2,33 +2,33 @@
 
 use std::collections::BTreeMap;
 
-use config::Limited;
+use config::LimitScope;
 use config::topic_attributes::Attribute;
 use protocol::body::{TopicConfig, TopicFilterType};
 use protocol::{perm, sys_flag, topic};
 
-use super::draft::{Draft, Edit};
+use super::cluster_state::BrokerResourceState;
 use super::error::ChangeError;
-use super::fields::{Fields, TopicFields, set_attributes, set_named, signed_changes};
-use super::holdings::Holdings;
-use super::usage::Risk;
-use super::{Change, Kind, Wanted};
+use super::fields::{ResourceFields, TopicFields, set_attributes, set_named, signed_changes};
+use super::impact::ChangeRisk;
+use super::plan_builder::{PlanBuilder, ResourceEdit};
+use super::{ResourceChange, ResourceKind, ResourceSpec};
 use crate::session::Session;
 use crate::topics::{self, is_ordered, is_static};
 
 /// Queues of a topic for which no number is given. Source: RocketMQ `UpdateTopicSubCommand`.
-const QUEUES: i32 = 8;
+const DEFAULT_QUEUES: i32 = 8;
 /// All bits of a permission.
 const PERM_MAX: i32 = perm::PRIORITY | perm::READ | perm::WRITE | perm::INHERIT;
 
-impl Fields for TopicFields {
+impl ResourceFields for TopicFields {
     type Config = TopicConfig;
 
     fn brokers(&self) -> &BTreeMap<String, Self> {
         &self.brokers
     }
 
-    fn of(config: &TopicConfig) -> Self {
+    fn from_config(config: &TopicConfig) -> Self {
         Self {
             read_queue_nums: Some(config.read_queue_nums),
             write_queue_nums: Some(config.write_queue_nums),
@@ -45,25 +45,25 @@ impl Fields for TopicFields {
         }
     }
 
-    fn blank(&self, name: &str) -> TopicConfig {
-        let queues = self.queues.unwrap_or(QUEUES);
+    fn default_config(&self, name: &str) -> TopicConfig {
+        let queues = self.queues.unwrap_or(DEFAULT_QUEUES);
         TopicConfig::new(name, queues, queues, perm::READ | perm::WRITE)
     }
 
     /// The read queues only grow, so they must never get a number that the broker name replaces.
     fn for_broker(&self, broker: &str) -> Self {
-        let mut all = self.clone();
-        let Some(own) = all.brokers.get_mut(broker) else { return all };
-        all.queues = own.queues.or(all.queues);
-        if own.queues.or(own.write_queue_nums).is_some() {
-            all.write_queue_nums = None;
-            let inherited = all.read_queue_nums.filter(|_| own.queues.is_none());
-            own.read_queue_nums = own.read_queue_nums.or(inherited);
+        let mut fields = self.clone();
+        let Some(overrides) = fields.brokers.get_mut(broker) else { return fields };
+        fields.queues = overrides.queues.or(fields.queues);
+        if overrides.queues.or(overrides.write_queue_nums).is_some() {
+            fields.write_queue_nums = None;
+            let inherited = fields.read_queue_nums.filter(|_| overrides.queues.is_none());
+            overrides.read_queue_nums = overrides.read_queue_nums.or(inherited);
         }
-        all
+        fields
     }
 
-    fn set(&self, config: &mut TopicConfig) -> Result<(), String> {
+    fn apply_to(&self, config: &mut TopicConfig) -> Result<(), String> {
         // Consumers would get no message from a write queue above the read queues.
         for queues in [self.queues, self.write_queue_nums].into_iter().flatten() {
             (config.read_queue_nums, config.write_queue_nums) = (queues.max(config.read_queue_nums), queues);
@@ -82,58 +82,58 @@ impl Fields for TopicFields {
     }
 }
 
-impl Draft<'_> {
-    pub(super) fn put_topic(&mut self, wanted: &Wanted<TopicFields>) -> Result<(), ChangeError> {
-        let Wanted { name, mode, fields, .. } = wanted;
-        let what = &Kind::Topic.what(name);
+impl PlanBuilder<'_> {
+    pub(super) fn put_topic(&mut self, spec: &ResourceSpec<TopicFields>) -> Result<(), ChangeError> {
+        let ResourceSpec { name, mode, fields, .. } = spec;
+        let resource = &ResourceKind::Topic.label(name);
         self.check_not_system_topic(name)?;
-        let mut edits = self.edits(what, wanted, |own| own.topics.get(name))?;
+        let mut edits = self.build_edits(resource, spec, |overrides| overrides.topics.get(name))?;
         // Only RocketMQ's updateStaticTopic puts a static topic on another broker name.
         edits.retain(|edit| edit.before.is_some() || !is_static(&edit.after) || !self.has_topic(name));
-        Self::check_new(what, *mode, &edits)?;
-        self.warn_if_spread(what, *mode, &edits);
+        Self::check_new(resource, *mode, &edits)?;
+        self.warn_if_spread(resource, *mode, &edits);
         for edit in &edits {
-            self.check_topic(edit, fields).map_err(|reason| ChangeError::invalid(what, reason))?;
-            self.record_edit::<TopicFields>(what, edit, &TopicFields::default().blank(name));
+            self.check_topic(edit, fields).map_err(|reason| ChangeError::invalid(resource, reason))?;
+            self.record_edit::<TopicFields>(resource, edit, &TopicFields::default().default_config(name));
             if edit.is_change() || !self.is_strict() {
-                self.warn_if_unread(edit.at);
-                self.warn_of_queues(edit);
+                self.warn_if_unread(edit.index);
+                self.check_queue_changes(edit);
                 let attributes =
-                    signed_changes(edit.before.map(|known| &known.attributes), &edit.after.attributes);
-                self.work[edit.at].topics.push(TopicConfig { attributes, ..edit.after.clone() });
+                    signed_changes(edit.before.map(|existing| &existing.attributes), &edit.after.attributes);
+                self.work[edit.index].topics.push(TopicConfig { attributes, ..edit.after.clone() });
             }
         }
-        for Edit { at, .. } in &edits {
-            for rates in fields.at(self.broker(*at)).filter_map(|fields| fields.send_limit) {
-                self.put_send_limit(*at, Limited::Topic, name, rates)?;
+        for ResourceEdit { index, .. } in &edits {
+            for rates in fields.layers_for(self.broker_name(*index)).filter_map(|fields| fields.send_limit) {
+                self.put_send_limit(*index, LimitScope::Topic, name, rates)?;
             }
         }
-        self.put_order(wanted, &edits);
-        self.note_moved_keys(name, &edits);
+        self.put_order_conf(spec, &edits);
+        self.record_moved_keys(name, &edits);
         Ok(())
     }
 
     fn has_topic(&self, name: &str) -> bool {
-        self.holdings.iter().any(|own| own.topics.contains_key(name))
+        self.states.iter().any(|state| state.topics.contains_key(name))
     }
 
     /// RocketMQ's commands leave this to the broker, whose `validateSystemTopicWhenUpdateTopic` may allow it.
     pub(super) fn check_not_system_topic(&self, name: &str) -> Result<(), ChangeError> {
         let is_system =
-            topics::is_system(name) || self.holdings.iter().any(|own| own.system_topics.contains(name));
+            topics::is_system(name) || self.states.iter().any(|state| state.system_topics.contains(name));
         if self.is_strict() && is_system {
-            return Err(ChangeError::System { what: Kind::Topic.what(name) });
+            return Err(ChangeError::SystemResource { resource: ResourceKind::Topic.label(name) });
         }
         Ok(())
     }
 
     /// Refuses what a broker would, before any other resource of the plan has changed.
-    fn check_topic(&self, edit: &Edit<'_, TopicConfig>, fields: &TopicFields) -> Result<(), String> {
-        let Edit { at, before, after } = edit;
+    fn check_topic(&self, edit: &ResourceEdit<'_, TopicConfig>, fields: &TopicFields) -> Result<(), String> {
+        let ResourceEdit { index, before, after } = edit;
         if before.is_none() {
             topic::validate(&after.topic_name).map_err(|error| error.to_string())?;
         }
-        let order_queues = fields.order_queues_at(self.broker(*at));
+        let order_queues = fields.order_queues_at(self.broker_name(*index));
         if order_queues.is_some() && !after.order {
             return Err("orderQueueNums needs order: true".to_owned());
         }
@@ -149,7 +149,7 @@ impl Draft<'_> {
         }
         // The broker of a command may be RocketMQ's, which has more attributes.
         let is_new =
-            |name: &String, value| before.and_then(|known| known.attributes.get(name)) != Some(value);
+            |name: &String, value| before.and_then(|existing| existing.attributes.get(name)) != Some(value);
         for (name, value) in
             after.attributes.iter().filter(|(name, value)| self.is_strict() && is_new(name, *value))
         {
@@ -161,10 +161,10 @@ impl Draft<'_> {
         Ok(())
     }
 
-    fn warn_of_queues(&mut self, Edit { at, before, after }: &Edit<'_, TopicConfig>) {
+    fn check_queue_changes(&mut self, ResourceEdit { index, before, after }: &ResourceEdit<'_, TopicConfig>) {
         let TopicConfig { topic_name: name, read_queue_nums: read, write_queue_nums: write, .. } = after;
-        let is_resized =
-            before.is_none_or(|known| (known.read_queue_nums, known.write_queue_nums) != (*read, *write));
+        let is_resized = before
+            .is_none_or(|existing| (existing.read_queue_nums, existing.write_queue_nums) != (*read, *write));
         if is_resized && write > read {
             self.warn(format!(
                 "topic {name} has more write queues ({write}) than read queues ({read}): consumers get no messages from \
@@ -177,31 +177,31 @@ impl Draft<'_> {
             |config: &TopicConfig| if perm::is_readable(config.perm) { config.read_queue_nums } else { 0 };
         let queues = readable(after)..before.map_or(0, readable);
         if !queues.is_empty() {
-            let master = self.holdings[*at].master.clone();
-            self.risks.push(Risk::HiddenQueues { topic: name.clone(), master, queues });
+            let master = self.states[*index].master.clone();
+            self.risks.push(ChangeRisk::HiddenQueues { topic: name.clone(), master, queues });
         }
     }
 
     /// A producer chooses the queue of a key from all write queues of the route, so any change of them moves keys.
-    fn note_moved_keys(&mut self, name: &str, edits: &[Edit<'_, TopicConfig>]) {
+    fn record_moved_keys(&mut self, name: &str, edits: &[ResourceEdit<'_, TopicConfig>]) {
         let writable =
             |config: &TopicConfig| if perm::is_writable(config.perm) { config.write_queue_nums } else { 0 };
         let before = Vec::from_iter(edits.iter().map(|edit| edit.before.map_or(0, writable)));
         let after = Vec::from_iter(edits.iter().map(|edit| writable(&edit.after)));
         let is_new = edits.iter().all(|edit| edit.before.is_none());
         if before == after
-            || (is_new && !self.targets.is_single)
+            || (is_new && !self.targets.is_single_broker)
             || !edits.iter().any(|edit| is_ordered(edit.before.unwrap_or(&edit.after)))
         {
             return;
         }
-        let has_same_queues = |edit: &Edit<'_, TopicConfig>| {
-            edit.before.is_some_and(|known| known.write_queue_nums == edit.after.write_queue_nums)
+        let has_same_queues = |edit: &ResourceEdit<'_, TopicConfig>| {
+            edit.before.is_some_and(|existing| existing.write_queue_nums == edit.after.write_queue_nums)
         };
         let (before, after) = (before.iter().sum(), after.iter().sum());
-        self.risks.push(Risk::MovedKeys {
+        self.risks.push(ChangeRisk::MovedKeys {
             topic: name.to_owned(),
-            addresses: edits.iter().map(|edit| self.holdings[edit.at].master.address.clone()).collect(),
+            addresses: edits.iter().map(|edit| self.states[edit.index].master.address.clone()).collect(),
             before,
             after,
             is_pause: after == 0 || (before == 0 && edits.iter().all(has_same_queues)),
@@ -210,19 +210,25 @@ impl Draft<'_> {
 }
 
 /// Takes the queues and permission of topics from their routes, for a broker that has not shown them.
-pub(super) async fn fill_from_routes(session: &Session, own: &mut Holdings, changes: &[Change]) {
+pub(super) async fn fill_from_routes(
+    session: &Session,
+    state: &mut BrokerResourceState,
+    changes: &[ResourceChange],
+) {
     for change in changes {
-        let Change::Topic(Wanted { name, .. }) = change else { continue };
+        let ResourceChange::Topic(ResourceSpec { name, .. }) = change else { continue };
         let Ok(route) = session.route(name).await else { continue };
         let broker = route
             .broker_datas
             .iter()
-            .find(|one| one.broker_addrs.values().any(|at| *at == own.master.address));
+            .find(|data| data.broker_addrs.values().any(|address| *address == state.master.address));
         let queues = broker
-            .and_then(|broker| route.queue_datas.iter().find(|one| one.broker_name == broker.broker_name));
+            .and_then(|broker| route.queue_datas.iter().find(|data| data.broker_name == broker.broker_name));
         if let Some(queues) = queues {
             let config = TopicConfig::new(name, queues.read_queue_nums, queues.write_queue_nums, queues.perm);
-            own.topics.insert(name.clone(), TopicConfig { topic_sys_flag: queues.topic_sys_flag, ..config });
+            state
+                .topics
+                .insert(name.clone(), TopicConfig { topic_sys_flag: queues.topic_sys_flag, ..config });
         }
     }
 }
@@ -240,7 +246,7 @@ mod tests {
     use super::*;
 
     fn changed(fields: &TopicFields, mut config: TopicConfig) -> TopicConfig {
-        fields.set(&mut config).unwrap();
+        fields.apply_to(&mut config).unwrap();
         config
     }
 
@@ -259,11 +265,16 @@ mod tests {
             write_queue_nums: Some(write),
             ..TopicFields::default()
         };
-        let read = |all: TopicFields, own: Option<TopicFields>| {
-            let all =
-                TopicFields { brokers: own.map(|own| ("a".to_owned(), own)).into_iter().collect(), ..all };
-            let known = TopicConfig::new("t", 8, 8, 6);
-            all.for_broker("a").at("a").fold(known, |config, fields| changed(fields, config)).read_queue_nums
+        let read = |all: TopicFields, overrides: Option<TopicFields>| {
+            let all = TopicFields {
+                brokers: overrides.map(|overrides| ("a".to_owned(), overrides)).into_iter().collect(),
+                ..all
+            };
+            let existing = TopicConfig::new("t", 8, 8, 6);
+            all.for_broker("a")
+                .layers_for("a")
+                .fold(existing, |config, fields| changed(fields, config))
+                .read_queue_nums
         };
         assert_eq!(
             [queues(None, 16), queues(None, 4), queues(Some(8), 16)].map(|all| read(all, None)),
@@ -275,12 +286,15 @@ mod tests {
 
     #[test]
     fn one_number_of_queues_for_both_hides_no_messages() {
-        let queues = |number, known: Option<TopicConfig>| {
+        let queues = |number, existing: Option<TopicConfig>| {
             let fields = TopicFields { queues: Some(number), ..TopicFields::default() };
-            let config = changed(&fields, known.unwrap_or_else(|| fields.blank("t")));
+            let config = changed(&fields, existing.unwrap_or_else(|| fields.default_config("t")));
             (config.read_queue_nums, config.write_queue_nums)
         };
-        let known = || Some(TopicConfig::new("t", 8, 4, 6));
-        assert_eq!([queues(2, known()), queues(16, known()), queues(3, None)], [(8, 2), (16, 16), (3, 3)]);
+        let existing = || Some(TopicConfig::new("t", 8, 4, 6));
+        assert_eq!(
+            [queues(2, existing()), queues(16, existing()), queues(3, None)],
+            [(8, 2), (16, 16), (3, 3)]
+        );
     }
 }

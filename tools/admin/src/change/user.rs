@@ -4,21 +4,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::Limited;
+use config::LimitScope;
 use protocol::body::{AclInfo, Body, UserInfo};
 use protocol::header::{AclRequestHeader, UserRequestHeader};
-use protocol::own_fields::REPLACED_BY_HAND;
+use protocol::trireme_fields::REPLACED_BY_HAND;
 use protocol::{RemotingCommand, RequestCode, Secret};
 
-use super::draft::{Draft, Edit, field_line};
+use super::acl_rules::edit_rules;
 use super::error::ChangeError;
-use super::fields::{Fields, Rule, UserFields};
-use super::former_password::{self, Expiry, with_ttl};
-use super::plan::{Verb, Warning};
-use super::rules::edit_rules;
-use super::usage::Risk;
-use super::{Kind, Mode, Wanted};
-use crate::signatures::Ended;
+use super::fields::{AclRule, ResourceFields, UserFields};
+use super::former_password::{self, PasswordExpiry, with_ttl};
+use super::impact::ChangeRisk;
+use super::plan::{ChangeVerb, PlanWarning};
+use super::plan_builder::{PlanBuilder, ResourceEdit, field_line};
+use super::{ResourceKind, ResourceSpec, WriteMode};
+use crate::signatures::Revocation;
 
 pub(crate) const SUPER: &str = "Super";
 pub(crate) const NORMAL: &str = "Normal";
@@ -27,53 +27,56 @@ const DISABLE: &str = "disable";
 
 /// A user with its rules, as one broker has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Account {
+pub(crate) struct UserAccount {
     pub user_type: String,
     pub user_status: String,
     /// A broker shows it only to a super user.
     pub password: Option<Secret>,
     pub former_password: Option<Secret>,
     /// When the former password ends. A broker shows that to every user who may read the account.
-    pub expiry: Expiry,
+    pub expiry: PasswordExpiry,
     /// Whether an operator has replaced the expiring password, and not a resource file.
     pub is_replaced_by_hand: bool,
-    /// By [`Rule::key`].
-    pub rules: BTreeMap<String, Rule>,
+    /// By [`AclRule::key`].
+    pub rules: BTreeMap<String, AclRule>,
 }
 
-impl Account {
-    pub fn of(user: UserInfo) -> Self {
+impl UserAccount {
+    pub fn from_info(user: UserInfo) -> Self {
         Self {
             user_type: user.user_type.unwrap_or_else(|| NORMAL.to_owned()),
             user_status: user.user_status.unwrap_or_else(|| ENABLE.to_owned()),
             password: user.password,
             former_password: user.former_password,
-            expiry: user.former_password_expiry_ms.map_or(Expiry::Never, Expiry::At),
+            expiry: user.former_password_expiry_ms.map_or(PasswordExpiry::Never, PasswordExpiry::At),
             is_replaced_by_hand: user.is_replaced_by_hand == Some(true),
             rules: BTreeMap::new(),
         }
     }
 
     /// Whether this is one of its passwords.
-    fn has(&self, password: &Secret) -> bool {
-        self.password.iter().chain(&self.former_password).any(|own| own == password)
+    fn has_password(&self, password: &Secret) -> bool {
+        self.password.iter().chain(&self.former_password).any(|candidate| candidate == password)
     }
 
     /// Whether this password is valid, and does not expire.
-    pub fn keeps(&self, password: &Secret) -> bool {
-        self.password.as_ref() == Some(password) || (self.has(password) && self.expiry == Expiry::Never)
+    pub fn has_lasting_password(&self, password: &Secret) -> bool {
+        self.password.as_ref() == Some(password)
+            || (self.has_password(password) && self.expiry == PasswordExpiry::Never)
     }
 
     /// What a change into `after` takes away from clients. A new password may end both of those that the broker hides.
-    pub fn ended_by(&self, after: &Self) -> Option<Ended> {
-        let ends = |password: &Option<Secret>| password.as_ref().is_some_and(|password| !after.has(password));
-        match (ends(&self.password), ends(&self.former_password)) {
+    pub fn revoked_by(&self, after: &Self) -> Option<Revocation> {
+        let is_revoked = |password: &Option<Secret>| {
+            password.as_ref().is_some_and(|password| !after.has_password(password))
+        };
+        match (is_revoked(&self.password), is_revoked(&self.former_password)) {
             _ if self.user_status == DISABLE => None,
-            _ if after.user_status == DISABLE => Some(Ended::User),
-            _ if self.password.is_none() => after.password.as_ref().map(|_| Ended::Both),
-            (true, true) => Some(Ended::Both),
-            (true, false) => Some(Ended::Current),
-            (false, true) => Some(Ended::Former),
+            _ if after.user_status == DISABLE => Some(Revocation::User),
+            _ if self.password.is_none() => after.password.as_ref().map(|_| Revocation::BothPasswords),
+            (true, true) => Some(Revocation::BothPasswords),
+            (true, false) => Some(Revocation::CurrentPassword),
+            (false, true) => Some(Revocation::FormerPassword),
             (false, false) => None,
         }
     }
@@ -86,14 +89,14 @@ impl UserFields {
     }
 }
 
-impl Fields for UserFields {
-    type Config = Account;
+impl ResourceFields for UserFields {
+    type Config = UserAccount;
 
     fn brokers(&self) -> &BTreeMap<String, Self> {
         &self.brokers
     }
 
-    fn of(account: &Account) -> Self {
+    fn from_config(account: &UserAccount) -> Self {
         Self {
             user_type: Some(account.user_type.clone()),
             user_status: Some(account.user_status.clone()),
@@ -102,43 +105,43 @@ impl Fields for UserFields {
         }
     }
 
-    fn blank(&self, _name: &str) -> Account {
-        Account::of(UserInfo::default())
+    fn default_config(&self, _name: &str) -> UserAccount {
+        UserAccount::from_info(UserInfo::default())
     }
 
     fn for_broker(&self, broker: &str) -> Self {
-        let own = self.brokers.get(broker).and_then(|own| own.password.clone());
-        Self { password: own.or_else(|| self.password.clone()), ..self.clone() }
+        let overrides = self.brokers.get(broker).and_then(|overrides| overrides.password.clone());
+        Self { password: overrides.or_else(|| self.password.clone()), ..self.clone() }
     }
 
-    fn set(&self, account: &mut Account) -> Result<(), String> {
+    fn apply_to(&self, account: &mut UserAccount) -> Result<(), String> {
         let was_disabled = account.user_status == DISABLE;
-        set_word(&mut account.user_type, "userType", self.user_type.as_deref(), [SUPER, NORMAL])?;
-        set_word(&mut account.user_status, "userStatus", self.user_status.as_deref(), [ENABLE, DISABLE])?;
+        set_choice(&mut account.user_type, "userType", self.user_type.as_deref(), [SUPER, NORMAL])?;
+        set_choice(&mut account.user_status, "userStatus", self.user_status.as_deref(), [ENABLE, DISABLE])?;
         if let Some(password) = &self.password {
             if password.is_blank() {
                 return Err("the password must not be blank".to_owned());
             }
             if self.is_only_password {
                 (account.password, account.former_password) = (Some(password.clone()), None);
-            } else if !account.keeps(password) {
+            } else if !account.has_lasting_password(password) {
                 // An expiring password becomes the current one again: a deployment that was rolled back still needs it next week.
                 // No client signs as a disabled user, whose password may have leaked.
-                let present = account.password.replace(password.clone());
-                account.former_password = present.filter(|_| !was_disabled);
+                let previous = account.password.replace(password.clone());
+                account.former_password = previous.filter(|_| !was_disabled);
                 if account.former_password.is_some() {
-                    account.expiry = Expiry::AfterTtl;
+                    account.expiry = PasswordExpiry::AfterTtl;
                 }
             }
         }
-        let mut named = BTreeSet::new();
+        let mut seen_keys = BTreeSet::new();
         for rule in self.rules.iter().flatten() {
             let key = rule.key();
             // A broker keeps some rules that it would be wrong to write anew.
             if account.rules.get(&key) != Some(rule) {
-                account.rules.insert(key.clone(), rule.stored()?);
+                account.rules.insert(key.clone(), rule.normalized()?);
             }
-            if let Some(key) = named.replace(key) {
+            if let Some(key) = seen_keys.replace(key) {
                 return Err(format!("two rules are for {key}, and a broker keeps only one"));
             }
         }
@@ -146,115 +149,132 @@ impl Fields for UserFields {
     }
 }
 
-impl Draft<'_> {
-    pub(super) fn put_user(&mut self, wanted: &Wanted<UserFields>) -> Result<(), ChangeError> {
-        let Wanted { name, mode, fields, .. } = wanted;
-        let what = &Kind::User.what(name);
-        if !self.is_strict() && (*mode == Mode::Update || fields.rules.is_some()) {
-            self.update_user_unread(wanted);
+impl PlanBuilder<'_> {
+    pub(super) fn put_user(&mut self, spec: &ResourceSpec<UserFields>) -> Result<(), ChangeError> {
+        let ResourceSpec { name, mode, fields, .. } = spec;
+        let resource = &ResourceKind::User.label(name);
+        if !self.is_strict() && (*mode == WriteMode::Update || fields.rules.is_some()) {
+            self.update_user_without_read(spec);
             return Ok(());
         }
-        let mut edits = self.edits(what, wanted, |own| own.users.get(name))?;
-        edits.iter_mut().for_each(|edit| self.complete(wanted, edit));
+        let mut edits = self.build_edits(resource, spec, |state| state.users.get(name))?;
+        edits.iter_mut().for_each(|edit| self.finalize_edit(spec, edit));
         if !self.is_strict() && edits.iter().all(|edit| edit.before.is_some()) {
             // The broker decides: a Raft group accepts the same user again.
-            self.send_to_all(&request(RequestCode::AuthCreateUser, &info(name, fields)));
+            self.send_to_all(&user_request(RequestCode::AuthCreateUser, &user_info(name, fields)));
             return Ok(());
         }
-        let has_other_password = |edit: &&Edit<'_, Account>| {
-            edit.before.is_some_and(|known| known.password != edit.after.password)
+        let has_other_password = |edit: &&ResourceEdit<'_, UserAccount>| {
+            edit.before.is_some_and(|existing| existing.password != edit.after.password)
         };
         if let Some(edit) = edits.iter().find(has_other_password)
-            && *mode == Mode::Create
+            && *mode == WriteMode::Create
             && edits.iter().any(|edit| edit.before.is_none())
         {
-            let reason = format!("it has another password on {}: give that one", self.broker(edit.at));
-            return Err(ChangeError::invalid(what, reason));
+            let reason =
+                format!("it has another password on {}: give that one", self.broker_name(edit.index));
+            return Err(ChangeError::invalid(resource, reason));
         }
-        Self::check_new(what, *mode, &edits)?;
-        self.guard(
+        Self::check_new(resource, *mode, &edits)?;
+        self.guard_revocation(
             name,
-            edits.iter().filter_map(|edit| Some((edit.at, edit.before?.ended_by(&edit.after)?))),
+            edits.iter().filter_map(|edit| Some((edit.index, edit.before?.revoked_by(&edit.after)?))),
         );
-        self.guard_denials(name, *mode, &edits);
-        if *mode == Mode::Put && edits.iter().any(restores_password_replaced_by_hand) {
-            self.warnings.push(Warning::harm(format!(
+        self.guard_deny_rules(name, *mode, &edits);
+        if *mode == WriteMode::Put && edits.iter().any(restores_password_replaced_by_hand) {
+            self.warnings.push(PlanWarning::blocking(format!(
                 "user {name} would get back the password that an operator has replaced, and its present one would expire. Put the \
                  present password into the file's secret"
             )));
         }
-        edits.iter().try_for_each(|edit| self.edit_user(wanted, edit))?;
-        for Edit { at, .. } in &edits {
-            for rates in fields.at(self.broker(*at)).filter_map(|fields| fields.send_limit) {
-                self.put_send_limit(*at, Limited::User, name, rates)?;
+        edits.iter().try_for_each(|edit| self.edit_user(spec, edit))?;
+        for ResourceEdit { index, .. } in &edits {
+            for rates in fields.layers_for(self.broker_name(*index)).filter_map(|fields| fields.send_limit) {
+                self.put_send_limit(*index, LimitScope::User, name, rates)?;
             }
         }
         Ok(())
     }
 
     /// Adds to an edit what depends on its broker name, and drops the rules that a file does not list.
-    fn complete(&mut self, Wanted { mode, fields, .. }: &Wanted<UserFields>, edit: &mut Edit<'_, Account>) {
-        let Edit { at, before, after } = edit;
+    fn finalize_edit(
+        &mut self,
+        ResourceSpec { mode, fields, .. }: &ResourceSpec<UserFields>,
+        edit: &mut ResourceEdit<'_, UserAccount>,
+    ) {
+        let ResourceEdit { index, before, after } = edit;
         // RocketMQ's brokers have neither send limits nor former passwords.
-        if self.is_strict() && fields.has_password() && self.holdings[*at].send_limits.is_empty() {
+        if self.is_strict() && fields.has_password() && self.states[*index].send_limits.is_empty() {
             after.former_password = None;
         }
         // A file is applied again and again, and must not replace a password that it cannot compare.
-        let is_hidden = before.is_some_and(|known| known.password.is_none());
-        if is_hidden && *mode != Mode::Update && after.password.take().is_some() && *mode == Mode::Put {
+        let is_hidden = before.is_some_and(|existing| existing.password.is_none());
+        if is_hidden
+            && *mode != WriteMode::Update
+            && after.password.take().is_some()
+            && *mode == WriteMode::Put
+        {
             let text = "the passwords of users that exist stay as they are, because brokers show passwords only to an \
                         authenticated super user. Change them with mqadmin updateUser";
             self.warn(text.to_owned());
         }
-        let lists = Vec::from_iter(fields.at(self.broker(*at)).filter_map(|fields| fields.rules.as_ref()));
-        if *mode == Mode::Put && !lists.is_empty() {
-            let listed = BTreeSet::from_iter(lists.into_iter().flatten().map(Rule::key));
+        let lists = Vec::from_iter(
+            fields.layers_for(self.broker_name(*index)).filter_map(|fields| fields.rules.as_ref()),
+        );
+        if *mode == WriteMode::Put && !lists.is_empty() {
+            let listed = BTreeSet::from_iter(lists.into_iter().flatten().map(AclRule::key));
             after.rules.retain(|key, _| listed.contains(key));
         }
     }
 
     /// The requests about users change only what they name, so a command needs no permission to read. The two requests that set
     /// rules do the same, but a white list may have only one.
-    fn update_user_unread(&mut self, Wanted { name, mode, fields, .. }: &Wanted<UserFields>) {
+    fn update_user_without_read(
+        &mut self,
+        ResourceSpec { name, mode, fields, .. }: &ResourceSpec<UserFields>,
+    ) {
         let code =
-            if *mode == Mode::Create { RequestCode::AuthCreateAcl } else { RequestCode::AuthUpdateAcl };
+            if *mode == WriteMode::Create { RequestCode::AuthCreateAcl } else { RequestCode::AuthUpdateAcl };
         self.send_to_all(&match &fields.rules {
-            Some(rules) => acl_request(code, &Rule::acl(name, rules.iter())),
-            None => request(RequestCode::AuthUpdateUser, &info(name, fields)),
+            Some(rules) => acl_request(code, &AclRule::to_acl(name, rules.iter())),
+            None => user_request(RequestCode::AuthUpdateUser, &user_info(name, fields)),
         });
-        let ended = self.holdings.iter().enumerate().filter_map(|(at, own)| {
-            let before =
-                own.users.get(name).cloned().or_else(|| own.denial.as_ref().map(|_| fields.blank(name)))?;
+        let revoked = self.states.iter().enumerate().filter_map(|(index, state)| {
+            let before = state
+                .users
+                .get(name)
+                .cloned()
+                .or_else(|| state.denial.as_ref().map(|_| fields.default_config(name)))?;
             let mut after = before.clone();
             // The broker judges the values, and ignores a type that it does not know.
-            let _ = UserFields { user_type: None, ..fields.clone() }.set(&mut after);
-            Some((at, before.ended_by(&after)?))
+            let _ = UserFields { user_type: None, ..fields.clone() }.apply_to(&mut after);
+            Some((index, before.revoked_by(&after)?))
         });
-        self.guard(name, ended);
+        self.guard_revocation(name, revoked);
     }
 
     fn edit_user(
         &mut self,
-        Wanted { name, mode, fields, .. }: &Wanted<UserFields>,
-        Edit { at, before, after }: &Edit<'_, Account>,
+        ResourceSpec { name, mode, fields, .. }: &ResourceSpec<UserFields>,
+        ResourceEdit { index, before, after }: &ResourceEdit<'_, UserAccount>,
     ) -> Result<(), ChangeError> {
-        let what = &Kind::User.what(name);
+        let resource = &ResourceKind::User.label(name);
         let verb = match before {
-            Some(_) => Verb::Update,
+            Some(_) => ChangeVerb::Update,
             None if name.is_empty() || name.trim() != name => {
                 return Err(ChangeError::invalid(
-                    what,
+                    resource,
                     "the name must not be empty, or begin or end with a space",
                 ));
             }
             None if after.password.is_none() => {
-                return Err(ChangeError::invalid(what, "a new user needs a password"));
+                return Err(ChangeError::invalid(resource, "a new user needs a password"));
             }
-            None => Verb::Create,
+            None => ChangeVerb::Create,
         };
-        let blank = fields.blank(name);
+        let blank = fields.default_config(name);
         let before = before.unwrap_or(&blank);
-        let (work, mut lines) = (&mut self.work[*at], Vec::new());
+        let (work, mut lines) = (&mut self.work[*index], Vec::new());
         let mut changed = |field, before: &String, after: &String| {
             lines.extend((before != after).then(|| field_line(verb, field, before, after)));
             (before != after).then(|| after.clone())
@@ -262,74 +282,77 @@ impl Draft<'_> {
         let mut user = UserInfo {
             user_type: changed("userType", &before.user_type, &after.user_type),
             user_status: changed("userStatus", &before.user_status, &after.user_status),
-            ..named(name)
+            ..user_named(name)
         };
         if fields.is_only_password || before.password != after.password {
             lines.push("password: (new)".to_owned());
             user.password.clone_from(&after.password);
         }
         let is_hidden = before.password.is_none();
-        if verb == Verb::Create {
-            work.push(creation(std::mem::replace(&mut user, named(name)), after));
+        if verb == ChangeVerb::Create {
+            work.push(create_request(std::mem::replace(&mut user, user_named(name)), after));
         } else if !fields.is_only_password
             && (is_hidden || after.former_password.is_some())
             && let Some(password) = user.password.take()
         {
             lines.push(former_password::plan_line());
             if before.former_password.as_ref().is_some_and(|former| *former != password) {
-                work.push(request(RequestCode::DropFormerPassword, &named(name)));
+                work.push(user_request(RequestCode::DropFormerPassword, &user_named(name)));
             }
-            let added = UserInfo { password: Some(password), ..named(name) };
-            let add = with_ttl(request(RequestCode::AddPassword, &added));
-            work.push(if *mode == Mode::Put { add } else { add.with_ext(REPLACED_BY_HAND, "true") });
+            let added = UserInfo { password: Some(password), ..user_named(name) };
+            let add = with_ttl(user_request(RequestCode::AddPassword, &added));
+            work.push(if *mode == WriteMode::Put { add } else { add.with_ext(REPLACED_BY_HAND, "true") });
         }
         lines.extend(edit_rules(work, verb, name, before, after)?);
         // A super user becomes a normal one only when it has its rules.
-        if user != named(name) {
-            work.push(request(RequestCode::AuthUpdateUser, &user));
+        if user != user_named(name) {
+            work.push(user_request(RequestCode::AuthUpdateUser, &user));
         }
         if !lines.is_empty() {
-            self.record(verb, what, lines, *at);
+            self.record(verb, resource, lines, *index);
         }
         Ok(())
     }
 
     /// Has the brokers asked who still signs with what ends at them, by their positions in `holdings`.
-    fn guard(&mut self, user: &str, ended: impl IntoIterator<Item = (usize, Ended)>) {
-        let mut places = BTreeMap::<Ended, Vec<String>>::new();
-        for (at, ended) in ended {
-            places.entry(ended).or_default().push(self.holdings[at].master.address.clone());
+    fn guard_revocation(&mut self, user: &str, revoked: impl IntoIterator<Item = (usize, Revocation)>) {
+        let mut addresses_by_revocation = BTreeMap::<Revocation, Vec<String>>::new();
+        for (index, revoked) in revoked {
+            addresses_by_revocation
+                .entry(revoked)
+                .or_default()
+                .push(self.states[index].master.address.clone());
         }
-        for (ended, addresses) in places {
+        for (revoked, addresses) in addresses_by_revocation {
             let (user, down) = (user.to_owned(), self.targets.down.clone());
-            self.risks.push(Risk::Signatures { user, ended, addresses, down });
+            self.risks.push(ChangeRisk::RevokedCredentials { user, revoked, addresses, down });
         }
     }
 
     pub(super) fn add_password(&mut self, name: &str, password: &Secret) {
-        let user = UserInfo { password: Some(password.clone()), ..named(name) };
-        self.send_to_all(&request(RequestCode::AddPassword, &user));
+        let user = UserInfo { password: Some(password.clone()), ..user_named(name) };
+        self.send_to_all(&user_request(RequestCode::AddPassword, &user));
     }
 
     pub(super) fn drop_former_password(&mut self, name: &str) {
-        self.send_to_all(&request(RequestCode::DropFormerPassword, &named(name)));
-        self.guard(name, (0..self.holdings.len()).map(|at| (at, Ended::Former)));
+        self.send_to_all(&user_request(RequestCode::DropFormerPassword, &user_named(name)));
+        self.guard_revocation(name, (0..self.states.len()).map(|index| (index, Revocation::FormerPassword)));
     }
 
     pub(super) fn delete_user(&mut self, name: &str) -> Result<(), ChangeError> {
-        let what = Kind::User.what(name);
-        if self.is_strict() && !self.holdings.iter().any(|own| own.users.contains_key(name)) {
-            return Err(ChangeError::Unknown { what });
+        let resource = ResourceKind::User.label(name);
+        if self.is_strict() && !self.states.iter().any(|state| state.users.contains_key(name)) {
+            return Err(ChangeError::NotFound { resource });
         }
-        self.record_deletion(&what, |own| own.users.contains_key(name));
-        for (at, own) in self.holdings.iter().enumerate() {
-            if !self.is_strict() && own.denial.is_none() && !own.users.contains_key(name) {
-                self.warn(format!("{what} does not exist on {}", own.master.address));
+        self.record_deletion(&resource, |state| state.users.contains_key(name));
+        for (index, state) in self.states.iter().enumerate() {
+            if !self.is_strict() && state.denial.is_none() && !state.users.contains_key(name) {
+                self.warn(format!("{resource} does not exist on {}", state.master.address));
             }
-            self.remove_send_limit(at, Limited::User, name);
+            self.remove_send_limit(index, LimitScope::User, name);
         }
-        self.send_to_all(&request(RequestCode::AuthDeleteUser, &named(name)));
-        self.guard(name, (0..self.holdings.len()).map(|at| (at, Ended::User)));
+        self.send_to_all(&user_request(RequestCode::AuthDeleteUser, &user_named(name)));
+        self.guard_revocation(name, (0..self.states.len()).map(|index| (index, Revocation::User)));
         Ok(())
     }
 
@@ -339,7 +362,9 @@ impl Draft<'_> {
 }
 
 /// Whether a file has a stale secret. If a file has replaced that password, this is a rollback of its deployment instead.
-fn restores_password_replaced_by_hand(Edit { before, after, .. }: &Edit<'_, Account>) -> bool {
+fn restores_password_replaced_by_hand(
+    ResourceEdit { before, after, .. }: &ResourceEdit<'_, UserAccount>,
+) -> bool {
     before.is_some_and(|before| {
         before.is_replaced_by_hand
             && before.former_password.is_some()
@@ -348,35 +373,35 @@ fn restores_password_replaced_by_hand(Edit { before, after, .. }: &Edit<'_, Acco
 }
 
 /// A broker would ignore an unknown word.
-fn set_word(field: &mut String, name: &str, word: Option<&str>, allowed: [&str; 2]) -> Result<(), String> {
-    let Some(word) = word else { return Ok(()) };
-    let found = allowed.into_iter().find(|one| one.eq_ignore_ascii_case(word));
+fn set_choice(field: &mut String, name: &str, value: Option<&str>, allowed: [&str; 2]) -> Result<(), String> {
+    let Some(value) = value else { return Ok(()) };
+    let found = allowed.into_iter().find(|choice| choice.eq_ignore_ascii_case(value));
     *field =
-        found.ok_or_else(|| format!("{name} must be {}, got {word:?}", allowed.join(" or ")))?.to_owned();
+        found.ok_or_else(|| format!("{name} must be {}, got {value:?}", allowed.join(" or ")))?.to_owned();
     Ok(())
 }
 
-fn named(name: &str) -> UserInfo {
+fn user_named(name: &str) -> UserInfo {
     UserInfo { username: name.to_owned(), ..UserInfo::default() }
 }
 
 /// The request that creates a user. A former password that it has at other broker names expires here as it does there.
-fn creation(user: UserInfo, account: &Account) -> RemotingCommand {
+fn create_request(user: UserInfo, account: &UserAccount) -> RemotingCommand {
     let mut user = UserInfo { former_password: account.former_password.clone(), ..user };
-    if let Expiry::At(expiry_ms) = account.expiry {
+    if let PasswordExpiry::At(expiry_ms) = account.expiry {
         user.former_password_expiry_ms = Some(expiry_ms);
     }
-    let creation = request(RequestCode::AuthCreateUser, &user);
-    if account.expiry == Expiry::AfterTtl { with_ttl(creation) } else { creation }
+    let create = user_request(RequestCode::AuthCreateUser, &user);
+    if account.expiry == PasswordExpiry::AfterTtl { with_ttl(create) } else { create }
 }
 
-fn info(name: &str, fields: &UserFields) -> UserInfo {
+fn user_info(name: &str, fields: &UserFields) -> UserInfo {
     let UserFields { password, user_type, user_status, .. } = fields.clone();
-    UserInfo { password, user_type, user_status, ..named(name) }
+    UserInfo { password, user_type, user_status, ..user_named(name) }
 }
 
 /// The name in a subject such as `User:shop`.
-pub(crate) fn user_of(subject: &str) -> Option<&str> {
+pub(crate) fn username_in_subject(subject: &str) -> Option<&str> {
     subject
         .split_once(':')
         .filter(|(kind, name)| kind.eq_ignore_ascii_case("User") && !name.is_empty())
@@ -384,7 +409,7 @@ pub(crate) fn user_of(subject: &str) -> Option<&str> {
 }
 
 /// A request about a user.
-pub(crate) fn request(code: RequestCode, user: &UserInfo) -> RemotingCommand {
+pub(crate) fn user_request(code: RequestCode, user: &UserInfo) -> RemotingCommand {
     let header = UserRequestHeader { username: Some((&*user.username).into()) };
     RemotingCommand::request_with(code, &header).with_body(user.encode())
 }

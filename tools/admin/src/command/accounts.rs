@@ -13,9 +13,9 @@ use protocol::header::{
 use protocol::json::Json;
 use protocol::{RemotingCommand, RequestCode, Text};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::text::time_seconds;
 
 const BROKER: Opt =
@@ -38,21 +38,21 @@ pub(crate) const UPDATE: Command = Command {
         Opt::value("g", "groupPerms", "eg: groupD=DENY,groupD=SUB"),
         Opt::boolean("m", "admin", "whether it is an administrator (true|false) [default: false]"),
     ],
-    run: |call| Box::pin(update(call)),
+    run: |ctx| Box::pin(update(ctx)),
 };
 
 pub(crate) const DELETE: Command = Command {
     name: "deleteAclConfig",
     about: "Delete an account of RocketMQ 4.",
     options: &[BROKER, CLUSTER, ACCOUNT],
-    run: |call| Box::pin(delete(call)),
+    run: |ctx| Box::pin(delete(ctx)),
 };
 
 pub(crate) const VERSION: Command = Command {
     name: "clusterAclConfigVersion",
     about: "Show when each broker's account files last changed.",
     options: &[BROKER, CLUSTER.or_only_cluster()],
-    run: |call| Box::pin(versions(call)),
+    run: |ctx| Box::pin(versions(ctx)),
 };
 
 pub(crate) const WHITE_LIST: Command = Command {
@@ -63,39 +63,39 @@ pub(crate) const WHITE_LIST: Command = Command {
         CLUSTER,
         Opt::value("g", "globalWhiteRemoteAddresses", "all of them, eg: 10.10.103.*,192.168.0.*").required(),
     ],
-    run: |call| Box::pin(update_white_list(call)),
+    run: |ctx| Box::pin(update_white_list(ctx)),
 };
 
 pub(crate) const GET: Command = Command {
     name: "getAclConfig",
     about: "Show the accounts of RocketMQ 4.",
     options: &[BROKER, CLUSTER.or_only_cluster()],
-    run: |call| Box::pin(get(call)),
+    run: |ctx| Box::pin(get(ctx)),
 };
 
-async fn update(call: Call<'_>) -> anyhow::Result<()> {
-    let text = |key| call.given.value(key).map(Text::from);
+async fn update(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let text = |key| ctx.args.value(key).map(Text::from);
     let header = CreateAccessConfigRequestHeader {
-        access_key: call.given.need("a").into(),
+        access_key: ctx.args.required("a").into(),
         secret_key: text("s"),
         white_remote_address: text("w"),
-        admin: call.given.truth("m").unwrap_or(false),
+        admin: ctx.args.boolean("m").unwrap_or(false),
         default_topic_perm: text("i"),
         default_group_perm: text("u"),
         topic_perms: text("t"),
         group_perms: text("g"),
     };
-    for address in call.brokers().await? {
+    for address in ctx.brokers().await? {
         let request = RemotingCommand::request_with(RequestCode::UpdateAndCreateAclConfig, &header);
-        call.session.ask(&address, request).await?;
-        writeln!(call.out, "create or update plain access config to {address} success.")?;
+        ctx.session.call(&address, request).await?;
+        writeln!(ctx.out, "create or update plain access config to {address} success.")?;
     }
-    writeln!(call.out, "{}", shown(&header))?;
+    writeln!(ctx.out, "{}", account_summary(&header))?;
     Ok(())
 }
 
 /// Java's `PlainAccessConfig.toString`, which leaves the secret out.
-fn shown(account: &CreateAccessConfigRequestHeader) -> String {
+fn account_summary(account: &CreateAccessConfigRequestHeader) -> String {
     let text = |text: &Option<Text>| text.as_deref().unwrap_or("null").to_owned();
     let list = |list: &Option<Text>| {
         list.as_deref().map_or_else(|| "null".to_owned(), |list| java_list(list.split(',')))
@@ -119,40 +119,42 @@ fn java_list<'a>(list: impl Iterator<Item = &'a str>) -> String {
     format!("[{}]", words.join(", "))
 }
 
-async fn delete(call: Call<'_>) -> anyhow::Result<()> {
-    let access_key = call.given.need("a");
+async fn delete(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let access_key = ctx.args.required("a");
     let mut may_exist = false;
-    for address in call.brokers().await? {
+    for address in ctx.brokers().await? {
         let request = RemotingCommand::request(RequestCode::GetBrokerClusterAclConfig);
-        let known = call.session.body_of::<GetBrokerClusterAclConfigResponseBody>(&address, request).await;
-        may_exist |= !known
-            .is_ok_and(|known| known.plain_access_configs.iter().all(|one| one.access_key != access_key));
+        let acl_config =
+            ctx.session.fetch_body::<GetBrokerClusterAclConfigResponseBody>(&address, request).await;
+        may_exist |= !acl_config.is_ok_and(|acl_config| {
+            acl_config.plain_access_configs.iter().all(|account| account.access_key != access_key)
+        });
         let header = DeleteAccessConfigRequestHeader { access_key: access_key.into() };
         let request = RemotingCommand::request_with(RequestCode::DeleteAclConfig, &header);
-        call.session.ask(&address, request).await?;
-        writeln!(call.out, "delete plain access config account from {address} success.")?;
+        ctx.session.call(&address, request).await?;
+        writeln!(ctx.out, "delete plain access config account from {address} success.")?;
     }
     if !may_exist {
         crate::warn(&format!("account {access_key} does not exist"));
     }
-    writeln!(call.out, "account's accesskey is:{access_key}")?;
+    writeln!(ctx.out, "account's accesskey is:{access_key}")?;
     Ok(())
 }
 
-async fn update_white_list(call: Call<'_>) -> anyhow::Result<()> {
+async fn update_white_list(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let header = UpdateGlobalWhiteAddrsConfigRequestHeader {
-        global_white_addrs: call.given.need("g").into(),
+        global_white_addrs: ctx.args.required("g").into(),
         acl_file_full_path: None,
     };
-    for address in call.brokers().await? {
+    for address in ctx.brokers().await? {
         let request = RemotingCommand::request_with(RequestCode::UpdateGlobalWhiteAddrsConfig, &header);
-        call.session.ask(&address, request).await?;
-        writeln!(call.out, "update global white remote addresses to {address} success.")?;
+        ctx.session.call(&address, request).await?;
+        writeln!(ctx.out, "update global white remote addresses to {address} success.")?;
     }
     Ok(())
 }
 
-async fn versions(call: Call<'_>) -> anyhow::Result<()> {
+async fn versions(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let names = [
         "#Cluster Name",
         "#Broker Name",
@@ -161,57 +163,61 @@ async fn versions(call: Call<'_>) -> anyhow::Result<()> {
         "#AclConfigVersionNum",
         "#AclLastUpdateTime",
     ];
-    call.out.heading(&row(names))?;
-    for address in call.brokers().await? {
+    ctx.out.heading(&row(names))?;
+    for address in ctx.brokers().await? {
         let request = RemotingCommand::request(RequestCode::GetBrokerClusterAclInfo);
-        let answer: GetBrokerAclConfigResponseHeader = call.session.header_of(&address, request).await?;
-        for (path, version) in files(&answer)? {
-            let text = version_row(&answer, &path, &version, &call.session.zone);
-            let shown = Shown::body(&version).text("path", &path).text("brokerAddr", &answer.broker_addr);
-            call.out.show(&text, shown.text("brokerName", &answer.broker_name))?;
+        let response: GetBrokerAclConfigResponseHeader = ctx.session.fetch_header(&address, request).await?;
+        for (path, version) in acl_file_versions(&response)? {
+            let text = version_row(&response, &path, &version, &ctx.session.zone);
+            let json =
+                JsonObject::from_body(&version).text("path", &path).text("brokerAddr", &response.broker_addr);
+            ctx.out.show(&text, json.text("brokerName", &response.broker_name))?;
         }
     }
     Ok(())
 }
 
 /// Each file with its version. Brokers before 4.9.3 have one file, and their answer does not name it.
-fn files(answer: &GetBrokerAclConfigResponseHeader) -> anyhow::Result<BTreeMap<String, DataVersion>> {
-    match &answer.all_acl_file_version {
+fn acl_file_versions(
+    response: &GetBrokerAclConfigResponseHeader,
+) -> anyhow::Result<BTreeMap<String, DataVersion>> {
+    match &response.all_acl_file_version {
         Some(all) => Ok(BTreeMap::from_json(all.as_bytes())?),
-        None => Ok([(String::new(), DataVersion::decode(answer.version.as_bytes())?)].into()),
+        None => Ok([(String::new(), DataVersion::decode(response.version.as_bytes())?)].into()),
     }
 }
 
 fn version_row(
-    answer: &GetBrokerAclConfigResponseHeader,
+    response: &GetBrokerAclConfigResponseHeader,
     path: &str,
     version: &DataVersion,
     zone: &TimeZone,
 ) -> String {
     let (counter, time) = (version.counter.to_string(), time_seconds(version.timestamp, zone));
-    row([&answer.cluster_name, &answer.broker_name, &answer.broker_addr, path, &counter, &time])
+    row([&response.cluster_name, &response.broker_name, &response.broker_addr, path, &counter, &time])
 }
 
 fn row([cluster, broker, address, path, counter, time]: [&str; 6]) -> String {
     format!("{cluster:<16}  {broker:<22}  {address:<22}  {path:<20}  {counter:<22}  {time:<22}\n")
 }
 
-async fn get(call: Call<'_>) -> anyhow::Result<()> {
-    for address in call.brokers().await? {
+async fn get(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    for address in ctx.brokers().await? {
         let request = RemotingCommand::request(RequestCode::GetBrokerClusterAclConfig);
-        let known: GetBrokerClusterAclConfigResponseBody = call.session.body_of(&address, request).await?;
-        call.out.show(&listed(&known), Shown::body(&known).text("brokerAddr", &address))?;
+        let config: GetBrokerClusterAclConfigResponseBody = ctx.session.fetch_body(&address, request).await?;
+        ctx.out
+            .show(&acl_config_text(&config), JsonObject::from_body(&config).text("brokerAddr", &address))?;
     }
     Ok(())
 }
 
-fn listed(known: &GetBrokerClusterAclConfigResponseBody) -> String {
-    let white_list = java_list(known.global_white_addrs.iter().map(String::as_str));
-    let accounts: String = known.plain_access_configs.iter().map(account).collect();
+fn acl_config_text(acl_config: &GetBrokerClusterAclConfigResponseBody) -> String {
+    let white_list = java_list(acl_config.global_white_addrs.iter().map(String::as_str));
+    let accounts: String = acl_config.plain_access_configs.iter().map(account_text).collect();
     format!("\n{:<20}: {white_list}\n\naccounts:\n{accounts}", "globalWhiteRemoteAddresses")
 }
 
-fn account(account: &PlainAccessConfig) -> String {
+fn account_text(account: &PlainAccessConfig) -> String {
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
     let list = |list: &Option<Vec<String>>| {
         list.as_ref().map_or_else(String::new, |list| java_list(list.iter().map(String::as_str)))
@@ -243,11 +249,11 @@ mod tests {
             topic_perms: Some(vec!["topicA=DENY".to_owned(), "topicB=PUB|SUB".to_owned()]),
             ..PlainAccessConfig::default()
         };
-        let known = GetBrokerClusterAclConfigResponseBody {
+        let acl_config = GetBrokerClusterAclConfigResponseBody {
             global_white_addrs: vec!["10.10.103.*".to_owned(), "192.168.0.*".to_owned()],
             plain_access_configs: vec![config],
         };
-        let text = listed(&known);
+        let text = acl_config_text(&acl_config);
         assert!(text.starts_with("\nglobalWhiteRemoteAddresses: [10.10.103.*, 192.168.0.*]\n\naccounts:\n  accessKey         : RocketMQ\n"));
         assert!(text.contains("  whiteRemoteAddress: \n  admin             : false\n"), "{text}");
         assert!(
@@ -259,15 +265,19 @@ mod tests {
     #[test]
     fn versions_of_old_and_new_brokers_are_read() {
         let version = DataVersion { counter: 3, ..DataVersion::default() };
-        let one = GetBrokerAclConfigResponseHeader {
+        let old_header = GetBrokerAclConfigResponseHeader {
             version: Text::from(&*String::from_utf8_lossy(&version.encode())),
             ..GetBrokerAclConfigResponseHeader::default()
         };
-        assert_eq!(files(&one).unwrap(), [(String::new(), version)].into());
+        assert_eq!(acl_file_versions(&old_header).unwrap(), [(String::new(), version)].into());
         let all = BTreeMap::from([("/conf/plain_acl.yml".to_owned(), version)]);
         let all_text = Some(Text::from(&*String::from_utf8_lossy(&all.to_json())));
         assert_eq!(
-            files(&GetBrokerAclConfigResponseHeader { all_acl_file_version: all_text, ..one }).unwrap(),
+            acl_file_versions(&GetBrokerAclConfigResponseHeader {
+                all_acl_file_version: all_text,
+                ..old_header
+            })
+            .unwrap(),
             all
         );
     }

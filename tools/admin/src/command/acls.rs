@@ -6,11 +6,11 @@ use protocol::header::{AclRequestHeader, ListAclsRequestHeader};
 use protocol::json::Json;
 use protocol::{RemotingCommand, RequestCode};
 
-use crate::call::{Call, Command};
-use crate::change::user::{acl_request, user_of};
-use crate::change::{Change, Mode, Rule, UserFields, Wanted};
-use crate::options::{Given, Opt};
-use crate::output::{Output, Shown};
+use crate::change::user::{acl_request, username_in_subject};
+use crate::change::{AclRule, ResourceChange, ResourceSpec, UserFields, WriteMode};
+use crate::command_context::{Command, CommandContext};
+use crate::options::{Opt, ParsedArgs};
+use crate::output::{JsonObject, Output};
 
 const BROKER: Opt = Opt::broker("b", "brokerAddr", "at this broker").one_of();
 const CLUSTER: Opt = Opt::value("c", "clusterName", "at every master of this cluster").one_of();
@@ -29,28 +29,28 @@ pub(crate) const CREATE: Command = Command {
     name: "createAcl",
     about: "Create a user's ACL.",
     options: OPTIONS,
-    run: |call| Box::pin(change(call, Mode::Create, "create")),
+    run: |ctx| Box::pin(put_rules(ctx, WriteMode::Create, "create")),
 };
 
 pub(crate) const UPDATE: Command = Command {
     name: "updateAcl",
     about: "Update a user's ACL.",
     options: OPTIONS,
-    run: |call| Box::pin(change(call, Mode::Update, "update")),
+    run: |ctx| Box::pin(put_rules(ctx, WriteMode::Update, "update")),
 };
 
 pub(crate) const DELETE: Command = Command {
     name: "deleteAcl",
     about: "Delete a user's ACL, or its entry for one resource.",
     options: &[BROKER, CLUSTER, SUBJECT, Opt::value("r", "resources", "the resource [default: all]")],
-    run: |call| Box::pin(delete(call)),
+    run: |ctx| Box::pin(delete(ctx)),
 };
 
 pub(crate) const GET: Command = Command {
     name: "getAcl",
     about: "Show a user's ACL.",
     options: &[BROKER, CLUSTER.or_only_cluster(), SUBJECT],
-    run: |call| Box::pin(get(call)),
+    run: |ctx| Box::pin(get(ctx)),
 };
 
 pub(crate) const LIST: Command = Command {
@@ -62,7 +62,7 @@ pub(crate) const LIST: Command = Command {
         Opt::value("s", "subject", "only users with this in their names"),
         Opt::value("r", "resource", "only resources with this in their names"),
     ],
-    run: |call| Box::pin(list(call)),
+    run: |ctx| Box::pin(list(ctx)),
 };
 
 pub(crate) const COPY: Command = Command {
@@ -73,35 +73,35 @@ pub(crate) const COPY: Command = Command {
         Opt::broker("t", "toBroker", "the target broker").required(),
         Opt::value("s", "subjects", "the users, separated by commas [default: all]"),
     ],
-    run: |call| Box::pin(copy(call)),
+    run: |ctx| Box::pin(copy(ctx)),
 };
 
 /// A creation adds to the user's rules, as an update does.
-async fn change(mut call: Call<'_>, mode: Mode, word: &str) -> anyhow::Result<()> {
-    let words = |key| call.given.value(key).map(split).unwrap_or_default();
-    let rule = |resource| Rule {
+async fn put_rules(mut ctx: CommandContext<'_>, mode: WriteMode, verb: &str) -> anyhow::Result<()> {
+    let words = |key| ctx.args.value(key).map(split).unwrap_or_default();
+    let rule = |resource| AclRule {
         resource,
         actions: words("a"),
-        decision: call.given.need("d").to_owned(),
+        decision: ctx.args.required("d").to_owned(),
         source_ips: words("i"),
         policy_type: None,
     };
     let fields =
         UserFields { rules: Some(words("r").into_iter().map(rule).collect()), ..UserFields::default() };
-    let change = Change::User(Wanted::new(user(call.given)?, mode, fields));
-    call.change(&[change], |address| format!("{word} acl to {address} success.")).await
+    let change = ResourceChange::User(ResourceSpec::new(username(ctx.args)?, mode, fields));
+    ctx.apply_changes(&[change], |address| format!("{verb} acl to {address} success.")).await
 }
 
-async fn delete(mut call: Call<'_>) -> anyhow::Result<()> {
+async fn delete(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
     // RocketMQ's tool deletes all rules for an empty resource too.
-    let resource = call.given.value("r").filter(|resource| !resource.is_empty()).map(str::to_owned);
-    let change = Change::DeleteRule { user: user(call.given)?, resource, policy_type: None };
-    call.change(&[change], |address| format!("delete acl to {address} success.")).await
+    let resource = ctx.args.value("r").filter(|resource| !resource.is_empty()).map(str::to_owned);
+    let change = ResourceChange::DeleteRule { user: username(ctx.args)?, resource, policy_type: None };
+    ctx.apply_changes(&[change], |address| format!("delete acl to {address} success.")).await
 }
 
-fn user(given: &Given) -> anyhow::Result<String> {
-    let subject = given.need("s");
-    user_of(subject)
+fn username(args: &ParsedArgs) -> anyhow::Result<String> {
+    let subject = args.required("s");
+    username_in_subject(subject)
         .map(str::to_owned)
         .with_context(|| format!("the subject must be User:name, got {subject:?}"))
 }
@@ -110,38 +110,42 @@ fn split(text: &str) -> Vec<String> {
     text.split(',').map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
-async fn get(call: Call<'_>) -> anyhow::Result<()> {
-    for address in call.masters().await? {
-        let found = acl_at(&call, &address, call.given.need("s")).await?;
-        print(call.out, found.as_slice())?;
+async fn get(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    for address in ctx.masters().await? {
+        let found = fetch_acl(&ctx, &address, ctx.args.required("s")).await?;
+        print(ctx.out, found.as_slice())?;
     }
     Ok(())
 }
 
-async fn acl_at(call: &Call<'_>, address: &str, subject: &str) -> anyhow::Result<Option<AclInfo>> {
+async fn fetch_acl(
+    ctx: &CommandContext<'_>,
+    address: &str,
+    subject: &str,
+) -> anyhow::Result<Option<AclInfo>> {
     let header = AclRequestHeader { subject: Some(subject.into()), policy_type: None, resource: None };
-    let answer =
-        call.session.ask(address, RemotingCommand::request_with(RequestCode::AuthGetAcl, &header)).await?;
-    Ok(if answer.body.is_empty() { None } else { Some(AclInfo::from_json(&answer.body)?) })
+    let response =
+        ctx.session.call(address, RemotingCommand::request_with(RequestCode::AuthGetAcl, &header)).await?;
+    Ok(if response.body.is_empty() { None } else { Some(AclInfo::from_json(&response.body)?) })
 }
 
-async fn list(call: Call<'_>) -> anyhow::Result<()> {
-    for address in call.masters().await? {
-        let found = all(&call, &address).await?;
-        print(call.out, &found)?;
+async fn list(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    for address in ctx.masters().await? {
+        let found = fetch_acls(&ctx, &address).await?;
+        print(ctx.out, &found)?;
     }
     Ok(())
 }
 
-async fn all(call: &Call<'_>, address: &str) -> anyhow::Result<Vec<AclInfo>> {
-    let filter = |key| call.given.value(key).filter(|_| call.given.has("b") || call.given.has("c"));
+async fn fetch_acls(ctx: &CommandContext<'_>, address: &str) -> anyhow::Result<Vec<AclInfo>> {
+    let filter = |key| ctx.args.value(key).filter(|_| ctx.args.has("b") || ctx.args.has("c"));
     let header = ListAclsRequestHeader {
         subject_filter: filter("s").map(Into::into),
         resource_filter: filter("r").map(Into::into),
     };
-    let answer =
-        call.session.ask(address, RemotingCommand::request_with(RequestCode::AuthListAcl, &header)).await?;
-    Ok(if answer.body.is_empty() { Vec::new() } else { Vec::from_json(&answer.body)? })
+    let response =
+        ctx.session.call(address, RemotingCommand::request_with(RequestCode::AuthListAcl, &header)).await?;
+    Ok(if response.body.is_empty() { Vec::new() } else { Vec::from_json(&response.body)? })
 }
 
 fn print(out: &mut dyn Output, acls: &[AclInfo]) -> anyhow::Result<()> {
@@ -159,7 +163,10 @@ fn print(out: &mut dyn Output, acls: &[AclInfo]) -> anyhow::Result<()> {
                     &entry.source_ips.as_ref().map(|hosts| hosts.join(",")).unwrap_or_default(),
                     entry.decision.as_deref().unwrap_or_default(),
                 ]);
-                out.show(&text, Shown::body(entry).text("policyType", kind).text("subject", subject))?;
+                out.show(
+                    &text,
+                    JsonObject::from_body(entry).text("policyType", kind).text("subject", subject),
+                )?;
             }
         }
     }
@@ -170,15 +177,15 @@ fn row([subject, kind, resource, actions, host, decision]: [&str; 6]) -> String 
     format!("{subject:<16}  {kind:<10}  {resource:<22}  {actions:<20}  {host:<24}  {decision:<10}\n")
 }
 
-async fn copy(call: Call<'_>) -> anyhow::Result<()> {
-    let (from, to) = (call.given.need("f"), call.given.need("t"));
-    let mut acls = all(&call, from).await?;
-    if let Some(subjects) = call.given.value("s") {
+async fn copy(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (from, to) = (ctx.args.required("f"), ctx.args.required("t"));
+    let mut acls = fetch_acls(&ctx, from).await?;
+    if let Some(subjects) = ctx.args.value("s") {
         acls.retain(|acl| split(subjects).iter().any(|subject| acl.subject.as_deref() == Some(subject)));
     }
     for acl in acls {
-        call.session.ask(to, acl_request(RequestCode::AuthUpdateAcl, &acl)).await?;
-        writeln!(call.out, "copy acl of {} from {from} to {to} success.", acl.subject.unwrap_or_default())?;
+        ctx.session.call(to, acl_request(RequestCode::AuthUpdateAcl, &acl)).await?;
+        writeln!(ctx.out, "copy acl of {} from {from} to {to} success.", acl.subject.unwrap_or_default())?;
     }
     Ok(())
 }

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::tz::TimeZone;
 use protocol::body::{ConsumeStatsList, MessageQueue, OffsetWrapper};
 use protocol::header::GetConsumeStatsInBrokerHeader;
-use protocol::{RemotingCommand, RequestCode, own_fields};
+use protocol::{RemotingCommand, RequestCode, trireme_fields};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
+use crate::concurrency::BatchedLookups;
 use crate::options::Opt;
-use crate::output::Shown;
-use crate::overlap::Lookups;
-use crate::text::{front, time_seconds};
+use crate::output::JsonObject;
+use crate::text::{time_seconds, truncate};
 
 pub(crate) const COMMAND: Command = Command {
     name: "brokerConsumeStats",
@@ -22,24 +22,25 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("l", "level", "only queues with at least this lag"),
         Opt::boolean("o", "order", "only ordered topics (true|false)"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let header = GetConsumeStatsInBrokerHeader { is_order: call.given.truth("o").unwrap_or_default() };
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let header = GetConsumeStatsInBrokerHeader { is_order: ctx.args.boolean("o").unwrap_or_default() };
     let request = RemotingCommand::request_with(RequestCode::GetBrokerConsumeStats, &header)
-        .with_ext(own_fields::COMMITTED_OFFSETS, "true");
-    let (session, address) = (call.session, call.given.need("b"));
-    let list: ConsumeStatsList = session.body_of(address, request).await?;
-    let level = call.given.number("l")?.unwrap_or(0);
+        .with_ext(trireme_fields::COMMITTED_OFFSETS, "true");
+    let (session, address) = (ctx.session, ctx.args.required("b"));
+    let list: ConsumeStatsList = session.fetch_body(address, request).await?;
+    let level = ctx.args.number("l")?.unwrap_or(0);
     let untimed = rows(&list).into_iter().filter(|(_, queue, offsets)| lags_without_time(queue, offsets));
     let queues: BTreeSet<&MessageQueue> = untimed.map(|(_, queue, _)| queue).collect();
-    let mut lookups = Lookups::new(session, queues, |queue| crate::offsets::min(session, address, queue));
+    let mut lookups =
+        BatchedLookups::new(session, queues, |queue| crate::offsets::min(session, address, queue));
     let mut min_offsets = BTreeMap::new();
     while let Some((queue, min)) = lookups.next().await {
         min_offsets.insert(queue, min.unwrap_or(0));
     }
-    call.out.show(&table(&list, &min_offsets, level, &call.session.zone), Shown::body(&list))?;
+    ctx.out.show(&table(&list, &min_offsets, level, &ctx.session.zone), JsonObject::from_body(&list))?;
     Ok(())
 }
 
@@ -87,9 +88,9 @@ fn table(
         };
         text += &format!(
             "{:<64}  {:<64}  {:<32}  {:<4}  {:<20}  {:<20}  {diff:<20}  {last}\n",
-            front(&queue.topic, 64),
-            front(group, 64),
-            front(&queue.broker_name, 32),
+            truncate(&queue.topic, 64),
+            truncate(group, 64),
+            truncate(&queue.broker_name, 32),
             queue.queue_id,
             offsets.broker_offset,
             offsets.consumer_offset,

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use protocol::body::KVTable;
 use protocol::{RemotingCommand, RequestCode};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 
 pub(crate) const COMMAND: Command = Command {
     name: "brokerStatus",
@@ -16,23 +16,23 @@ pub(crate) const COMMAND: Command = Command {
         Opt::broker("b", "brokerAddr", "of this broker").one_of(),
         Opt::value("c", "clusterName", "of every broker of this cluster").one_of().or_only_cluster(),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let name_each = !call.given.has("b");
-    for address in call.brokers().await? {
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let shows_address = !ctx.args.has("b");
+    for address in ctx.brokers().await? {
         let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
-        let figures: KVTable = call.session.body_of(&address, request).await?;
-        let text = lines(name_each.then_some(address.as_str()), &figures.table);
-        call.out.show(&text, Shown::body(&figures.table).text("brokerAddr", &address))?;
+        let stats: KVTable = ctx.session.fetch_body(&address, request).await?;
+        let text = lines(shows_address.then_some(address.as_str()), &stats.table);
+        ctx.out.show(&text, JsonObject::from_body(&stats.table).text("brokerAddr", &address))?;
     }
     Ok(())
 }
 
-fn lines(address: Option<&str>, figures: &BTreeMap<String, String>) -> String {
+fn lines(address: Option<&str>, stats: &BTreeMap<String, String>) -> String {
     let prefix = address.map_or_else(String::new, |address| format!("{address:<24} "));
-    figures.iter().map(|(key, value)| format!("{prefix}{key:<32}: {value}\n")).collect()
+    stats.iter().map(|(key, value)| format!("{prefix}{key:<32}: {value}\n")).collect()
 }
 
 #[cfg(test)]
@@ -41,18 +41,18 @@ mod tests {
 
     /// Printed by RocketMQ 5.3.3.
     #[test]
-    fn a_figure_is_rocketmqs_line() {
-        let figures = [
+    fn a_metric_is_rocketmqs_line() {
+        let stats = [
             ("ackThreadPoolQueueHeadWaitTimeMills".to_owned(), "0".to_owned()),
             ("bootTimestamp".to_owned(), "1".to_owned()),
         ]
         .into();
         assert_eq!(
-            lines(None, &figures),
+            lines(None, &stats),
             "ackThreadPoolQueueHeadWaitTimeMills: 0\nbootTimestamp                   : 1\n"
         );
         assert_eq!(
-            lines(Some("127.0.0.1:20911"), &figures).lines().nth(1),
+            lines(Some("127.0.0.1:20911"), &stats).lines().nth(1),
             Some("127.0.0.1:20911          bootTimestamp                   : 1")
         );
     }

@@ -2,11 +2,11 @@
 
 use client::Message;
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
-use crate::sending::{Sending, millis, note_denial};
-use crate::text::fixed;
+use crate::output::JsonObject;
+use crate::text::java_fixed;
+use crate::tool_producer::{ToolProducer, millis, record_denial};
 
 pub(crate) const COMMAND: Command = Command {
     name: "checkMsgSendRT",
@@ -16,47 +16,49 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("a", "amount", "how many messages [default: 100]"),
         Opt::value("s", "size", "bytes of each [default: 128]"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// Source: RocketMQ `CheckMsgSendRTCommand`.
-const MESSAGES: usize = 100;
-const BYTES: usize = 128;
+const DEFAULT_COUNT: usize = 100;
+const DEFAULT_BODY_BYTES: usize = 128;
 const GROUP: &str = "TOOLS_PRODUCER";
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let producer = Sending::start(call.session, GROUP).await?;
-    let measured = measure(&mut call, &producer).await;
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let producer = ToolProducer::start(ctx.session, GROUP).await?;
+    let result = measure(&mut ctx, &producer).await;
     producer.stop().await;
-    measured
+    result
 }
 
-async fn measure(call: &mut Call<'_>, producer: &Sending) -> anyhow::Result<()> {
-    let topic = call.given.need("t");
-    let count = call.given.number("a")?.unwrap_or(MESSAGES);
-    let body = "a".repeat(call.given.number("s")?.unwrap_or(BYTES));
+async fn measure(ctx: &mut CommandContext<'_>, producer: &ToolProducer) -> anyhow::Result<()> {
+    let topic = ctx.args.required("t");
+    let count = ctx.args.number("a")?.unwrap_or(DEFAULT_COUNT);
+    let body = "a".repeat(ctx.args.number("s")?.unwrap_or(DEFAULT_BODY_BYTES));
     let queues = producer.queues(topic).await?;
-    call.out.heading(&line("#Broker Name", "#QID", "#Send Result", "#RT"))?;
+    ctx.out.heading(&line("#Broker Name", "#QID", "#Send Result", "#RT"))?;
     let mut total = 0;
     let mut has_sent = false;
-    for (at, queue) in queues.iter().cycle().take(count).enumerate() {
-        let (sent, cost) = producer.send(Message::new(topic, body.clone()), Some(queue)).await;
+    for (index, queue) in queues.iter().cycle().take(count).enumerate() {
+        let (sent, elapsed) = producer.send(Message::new(topic, body.clone()), Some(queue)).await;
         match &sent {
             Ok(_) => has_sent = true,
-            Err(error) => note_denial(call.session, error),
+            Err(error) => record_denial(ctx.session, error),
         }
-        let cost = millis(cost);
+        let elapsed = millis(elapsed);
         // The first message includes the time to connect.
-        total += if at == 0 { 0 } else { cost };
+        total += if index == 0 { 0 } else { elapsed };
         let (id, success) = (queue.queue_id.to_string(), sent.is_ok().to_string());
-        let shown = Shown::body(queue).value("success", &sent.is_ok()).value("rtMillis", &cost);
-        call.out.show(&line(&queue.broker_name, &id, &success, &cost.to_string()), shown)?;
+        let json = JsonObject::from_body(queue).value("success", &sent.is_ok()).value("rtMillis", &elapsed);
+        ctx.out.show(&line(&queue.broker_name, &id, &success, &elapsed.to_string()), json)?;
     }
     let average = average(total, count);
-    call.out
-        .show(&format!("Avg RT: {}\n", fixed(average, 2)), Shown::default().value("avgRtMillis", &average))?;
+    ctx.out.show(
+        &format!("Avg RT: {}\n", java_fixed(average, 2)),
+        JsonObject::default().value("avgRtMillis", &average),
+    )?;
     if !has_sent {
-        call.session.fail_on_denial()?;
+        ctx.session.fail_on_denial()?;
     }
     Ok(())
 }
@@ -67,6 +69,6 @@ pub(super) fn average(total_ms: i64, count: usize) -> f64 {
     if count < 2 { 0.0 } else { total_ms as f64 / (count - 1) as f64 }
 }
 
-fn line(broker: &str, queue: &str, success: &str, cost: &str) -> String {
-    format!("{broker:<32}  {queue:<4}  {success:<20}    {cost}\n")
+fn line(broker: &str, queue: &str, success: &str, elapsed: &str) -> String {
+    format!("{broker:<32}  {queue:<4}  {success:<20}    {elapsed}\n")
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use protocol::body::{ClusterInfo, KVTable};
 use protocol::{RemotingCommand, RequestCode};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
+use crate::concurrency::call_all;
 use crate::options::Opt;
-use crate::output::Shown;
-use crate::overlap::ask_all;
-use crate::text::{fixed, now_millis};
+use crate::output::JsonObject;
+use crate::text::{java_fixed, now_millis};
 
 pub(crate) const COMMAND: Command = Command {
     name: "clusterList",
@@ -20,54 +20,55 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("i", "interval", "refresh interval in seconds"),
         Opt::value("c", "clusterName", "only this cluster"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 const MS_PER_HOUR: f64 = 3_600_000.0;
 /// The width of the column in RocketMQ's tool. Our versions are longer.
 const VERSION_WIDTH_MIN: usize = 16;
 
-type Figures = BTreeMap<String, String>;
+type RuntimeStats = BTreeMap<String, String>;
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let interval: Option<u64> = call.given.number("i")?;
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let interval: Option<u64> = ctx.args.number("i")?;
     loop {
-        let info = call.session.cluster_info().await?;
-        let session = call.session;
+        let info = ctx.session.cluster_info().await?;
+        let session = ctx.session;
         let rows =
-            ask_all(replicas(&info, call.given.value("c")), |(cluster, broker, id, address)| async move {
+            call_all(replicas(&info, ctx.args.value("c")), |(cluster, broker, id, address)| async move {
                 let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
                 // A broker that does not answer, or denies the request, stays in the list with empty metrics: scripts wait for its row.
-                let metrics = session.body_of::<KVTable>(&address, request).await.unwrap_or_default().table;
+                let metrics =
+                    session.fetch_body::<KVTable>(&address, request).await.unwrap_or_default().table;
                 (cluster, broker, id, address, metrics)
             });
         let rows = rows.await;
-        let versions = rows.iter().filter_map(|(.., figures)| figures.get("brokerVersionDesc"));
+        let versions = rows.iter().filter_map(|(.., stats)| stats.get("brokerVersionDesc"));
         let version_width = versions.map(String::len).fold(VERSION_WIDTH_MIN, usize::max);
-        let header = if call.given.has("m") { totals_header() } else { load_header(version_width) };
-        call.out.heading(&header)?;
-        for (cluster, broker, id, address, figures) in rows {
-            let line = match call.given.has("m") {
-                true => totals_line(&cluster, &broker, &figures),
-                false => load_line(&cluster, &broker, id, &address, &figures, now_millis(), version_width),
+        let header = if ctx.args.has("m") { totals_header() } else { load_header(version_width) };
+        ctx.out.heading(&header)?;
+        for (cluster, broker, id, address, stats) in rows {
+            let line = match ctx.args.has("m") {
+                true => totals_line(&cluster, &broker, &stats),
+                false => load_line(&cluster, &broker, id, &address, &stats, now_millis(), version_width),
             };
-            let shown = Shown::default().text("cluster", &cluster).text("brokerName", &broker);
-            let shown = shown.value("brokerId", &id).text("brokerAddr", &address);
-            call.out.show(&line, shown.value("runtimeInfo", &figures))?;
+            let json = JsonObject::default().text("cluster", &cluster).text("brokerName", &broker);
+            let json = json.value("brokerId", &id).text("brokerAddr", &address);
+            ctx.out.show(&line, json.value("runtimeInfo", &stats))?;
         }
-        call.out.flush()?;
+        ctx.out.flush()?;
         let Some(seconds) = interval.filter(|seconds| *seconds > 0) else {
             return Ok(());
         };
-        call.session.warn_of_denial();
-        call.session.absences.warn();
+        ctx.session.warn_of_denial();
+        ctx.session.absent_brokers.warn_if_any();
         tokio::time::sleep(Duration::from_secs(seconds)).await;
     }
 }
 
 /// Cluster, broker name, broker id and address of every process.
 fn replicas(info: &ClusterInfo, only: Option<&str>) -> Vec<(String, String, i64, String)> {
-    let mut found = Vec::new();
+    let mut replicas = Vec::new();
     for (cluster, names) in &info.cluster_addr_table {
         if only.is_some_and(|only| only != cluster) {
             continue;
@@ -76,10 +77,10 @@ fn replicas(info: &ClusterInfo, only: Option<&str>) -> Vec<(String, String, i64,
             let entry = |(id, address): (&i64, &String)| {
                 (cluster.clone(), broker.broker_name.clone(), *id, address.clone())
             };
-            found.extend(broker.broker_addrs.iter().map(entry));
+            replicas.extend(broker.broker_addrs.iter().map(entry));
         }
     }
-    found
+    replicas
 }
 
 fn load_header(version_width: usize) -> String {
@@ -105,24 +106,24 @@ fn load_line(
     broker: &str,
     id: i64,
     address: &str,
-    figures: &Figures,
+    stats: &RuntimeStats,
     now: i64,
     version_width: usize,
 ) -> String {
-    let text = |key: &str| figures.get(key).map_or("", String::as_str);
+    let text = |key: &str| stats.get(key).map_or("", String::as_str);
     let number = |key: &str| text(key).parse::<f64>().unwrap_or_default();
     // Three spans separated by blanks: the first is the last ten seconds.
     let rate = |key: &str| text(key).split(' ').next().and_then(|first| first.parse().ok()).unwrap_or(0.0);
-    let or_n = |key: &str| figures.get(key).map_or("N", String::as_str);
+    let or_n = |key: &str| stats.get(key).map_or("N", String::as_str);
     let incoming = format!(
         "{:>9}({},{}ms)",
-        fixed(rate("putTps"), 2),
+        java_fixed(rate("putTps"), 2),
         text("sendThreadPoolQueueSize"),
         text("sendThreadPoolQueueHeadWaitTimeMills")
     );
     let outgoing = format!(
         "{:>9}({},{}ms|{},{}ms)",
-        fixed(rate("getTransferredTps"), 2),
+        java_fixed(rate("getTransferredTps"), 2),
         text("pullThreadPoolQueueSize"),
         text("pullThreadPoolQueueHeadWaitTimeMills"),
         or_n("ackThreadPoolQueueSize"),
@@ -132,9 +133,9 @@ fn load_line(
         "{}-{}({}w, {}, {})",
         number("timerReadBehind"),
         number("timerOffsetBehind"),
-        fixed(number("timerCongestNum") / 10_000.0, 1),
-        fixed(number("timerEnqueueTps"), 1),
-        fixed(number("timerDequeueTps"), 1)
+        java_fixed(number("timerCongestNum") / 10_000.0, 1),
+        java_fixed(number("timerEnqueueTps"), 1),
+        java_fixed(number("timerDequeueTps"), 1)
     );
     let hours = match text("earliestMessageTimeStamp").parse::<i64>() {
         #[expect(clippy::cast_precision_loss, reason = "hours are shown with two decimals")]
@@ -146,8 +147,8 @@ fn load_line(
          {:<12}  {:<8}  {:>10}\n",
         text("brokerVersionDesc"),
         text("pageCacheLockTimeMills"),
-        fixed(hours, 2),
-        fixed(number("commitLogDiskRatio"), 4),
+        java_fixed(hours, 2),
+        java_fixed(number("commitLogDiskRatio"), 4),
         text("brokerActive") == "true",
     )
 }
@@ -159,8 +160,8 @@ fn totals_header() -> String {
     )
 }
 
-fn totals_line(cluster: &str, broker: &str, figures: &Figures) -> String {
-    let number = |key: &str| figures.get(key).and_then(|text| text.parse::<i64>().ok()).unwrap_or_default();
+fn totals_line(cluster: &str, broker: &str, stats: &RuntimeStats) -> String {
+    let number = |key: &str| stats.get(key).and_then(|text| text.parse::<i64>().ok()).unwrap_or_default();
     let between = |from: &str, to: &str| number(to).saturating_sub(number(from));
     format!(
         "{cluster:<16}  {broker:<32} {:>14} {:>14} {:>14} {:>14}\n",
@@ -175,14 +176,14 @@ fn totals_line(cluster: &str, broker: &str, figures: &Figures) -> String {
 mod tests {
     use super::*;
 
-    fn figures(pairs: &[(&str, &str)]) -> Figures {
+    fn stats(pairs: &[(&str, &str)]) -> RuntimeStats {
         pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
     }
 
     /// Printed by RocketMQ 5.3.3.
     #[test]
     fn the_load_of_a_broker_is_rocketmqs_line() {
-        let figures = figures(&[
+        let stats = stats(&[
             ("brokerActive", "true"),
             ("brokerVersionDesc", "V5_3_3"),
             ("putTps", "0.099 0.0 "),
@@ -214,7 +215,7 @@ mod tests {
                 "broker-a",
                 0,
                 "127.0.0.1:20911",
-                &figures,
+                &stats,
                 1_795_376_193_000,
                 VERSION_WIDTH_MIN
             ),
@@ -225,8 +226,8 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_says_nothing_is_still_listed() {
-        let line = load_line("C", "b", 1, "h:1", &Figures::new(), 0, VERSION_WIDTH_MIN);
+    fn an_unresponsive_broker_is_still_listed() {
+        let line = load_line("C", "b", 1, "h:1", &RuntimeStats::new(), 0, VERSION_WIDTH_MIN);
         assert!(line.starts_with("C                       b                       1     h:1 "), "{line}");
         assert!(line.ends_with("false\n"), "{line}");
     }
@@ -239,7 +240,7 @@ mod tests {
             "#Cluster Name     #Broker Name                       #InTotalYest  #OutTotalYest  #InTotalToday #OutTotalToday\n"
         );
         assert_eq!(
-            totals_line("DefaultCluster", "broker-a", &figures(&[("msgPutTotalTodayNow", "1")])),
+            totals_line("DefaultCluster", "broker-a", &stats(&[("msgPutTotalTodayNow", "1")])),
             "DefaultCluster    broker-a                                      0              0              1              0\n"
         );
     }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use anyhow::bail;
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::commands::all;
 use crate::options::{HELP, JSON, NAME_SERVERS, Opt};
 
@@ -12,18 +12,18 @@ pub(crate) const COMMAND: Command = Command {
     name: "completion",
     about: "Print a script with which bash, zsh or fish completes commands and options.",
     options: &[Opt::value("s", "shell", "bash, zsh or fish").required()],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let script = match call.given.need("s") {
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let script = match ctx.args.required("s") {
         "bash" => bash(),
         // zsh reads bash's completions.
         "zsh" => format!("autoload -U +X bashcompinit && bashcompinit\n{}", bash()),
         "fish" => fish(),
         other => bail!("unknown shell {other}: expected bash, zsh or fish"),
     };
-    write!(call.out, "{script}")?;
+    write!(ctx.out, "{script}")?;
     Ok(())
 }
 

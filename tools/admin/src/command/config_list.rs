@@ -8,16 +8,16 @@ use encoding_rs::UTF_8;
 use protocol::json::{self, Json, Value};
 use serde::de::DeserializeOwned;
 
-use crate::change::fields::{Fields, shown};
+use crate::change::fields::{ResourceFields, non_null_fields};
 
 /// Each entry as RocketMQ reads it, and the fields that it names. `table` is the member of an export that has the entries, and
 /// `Export` the type of such a file.
 pub(super) fn read<F, Export: Json>(file: &[u8], table: &str) -> Result<Vec<(F::Config, F)>, String>
 where
-    F: Fields<Config: Json + Default> + DeserializeOwned,
+    F: ResourceFields<Config: Json + Default> + DeserializeOwned,
 {
-    if let Some(mistake) = json_file::null_numbers::<F::Config>(file).into_iter().next() {
-        return Err(mistake);
+    if let Some(error) = json_file::null_numbers::<F::Config>(file).into_iter().next() {
+        return Err(error);
     }
     // Only these errors know the line of a wrong value.
     match json_file::is_list(file) {
@@ -28,9 +28,9 @@ where
         Value::Array(entries) => entries,
         export => members(export.field(table)).iter().map(|(_, entry)| entry.clone()).collect(),
     };
-    let blank = json::parse(&F::Config::default().to_json()).map_err(|error| error.to_string())?;
+    let default_config = json::parse(&F::Config::default().to_json()).map_err(|error| error.to_string())?;
     // A default has no `subscriptionDataSet`, because it is null.
-    let known = Vec::from_iter(keys(&blank).chain(["subscriptionDataSet"]));
+    let known = Vec::from_iter(keys(&default_config).chain(["subscriptionDataSet"]));
     let read_entry = |entry: Value| {
         if let Some(key) = keys(&entry).find(|key| !known.iter().any(|known| known.eq_ignore_ascii_case(key)))
         {
@@ -38,9 +38,9 @@ where
             return Err(format!("line {}: unknown key {key}{hint}", line_of(file, key)));
         }
         let config = F::Config::read(entry.clone()).map_err(|error| error.to_string())?;
-        let mut named = shown(&F::of(&config));
-        named.retain(|name, _| entry.field(name).is_some_and(|value| !value.is_null()));
-        Ok((config, serde_json::from_value(named.into()).map_err(|error| error.to_string())?))
+        let mut present_fields = non_null_fields(&F::from_config(&config));
+        present_fields.retain(|name, _| entry.field(name).is_some_and(|value| !value.is_null()));
+        Ok((config, serde_json::from_value(present_fields.into()).map_err(|error| error.to_string())?))
     };
     entries.into_iter().map(read_entry).collect()
 }
@@ -83,12 +83,12 @@ mod tests {
 
     #[test]
     fn an_entry_of_a_list_or_an_export_names_only_its_keys() {
-        let named = vec![GroupFields { retry_max_times: Some(3), ..GroupFields::default() }];
+        let present_fields = vec![GroupFields { retry_max_times: Some(3), ..GroupFields::default() }];
         for text in [
             "\u{feff} [{\"groupName\":\"A\",\r\n\"retryMaxTimes\":3}]",
             r#"{"subscriptionGroupTable":{"A":{"groupName":"A","RetryMaxTimes":"3"}}}"#,
         ] {
-            assert_eq!(groups(text).as_ref(), Ok(&named), "{text}");
+            assert_eq!(groups(text).as_ref(), Ok(&present_fields), "{text}");
         }
     }
 

@@ -6,7 +6,7 @@ use protocol::header::ConsumeMessageDirectlyResultRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 
 use crate::groups;
-use crate::messages::Found;
+use crate::messages::LocatedMessage;
 use crate::session::Session;
 
 /// Sends the request through the broker to which the client is connected, and shows the client's answer.
@@ -14,7 +14,7 @@ pub(super) async fn consume(
     session: &Session,
     group: &str,
     client: &str,
-    Found { broker, message, .. }: &Found,
+    LocatedMessage { broker, message, .. }: &LocatedMessage,
 ) -> anyhow::Result<String> {
     let brokers = groups::brokers(session, group, Some(&message.topic)).await?;
     let (name, address) = brokers
@@ -31,7 +31,7 @@ pub(super) async fn consume(
         group_sys_flag: None,
     };
     let request = RemotingCommand::request_with(RequestCode::ConsumeMessageDirectly, &header);
-    let result: ConsumeMessageDirectlyResult = session.body_of(address, request).await?;
+    let result: ConsumeMessageDirectlyResult = session.fetch_body(address, request).await?;
     Ok(text(&result))
 }
 

@@ -3,8 +3,8 @@
 use anyhow::bail;
 use protocol::body::MessageQueue;
 
-use crate::call::{Call, Command};
-use crate::message_text::{printed, shown};
+use crate::command_context::{Command, CommandContext};
+use crate::message_text::{print_line, to_json_object};
 use crate::offsets::{self, PullStatus, queue_text};
 use crate::options::Opt;
 use crate::text::{now_millis, parse_time};
@@ -30,14 +30,14 @@ pub(crate) const COMMAND: Command = Command {
         ),
         Opt::value("c", "MessageNumber", "how many of each queue at most [default: 128]"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// Messages of each queue. Source: RocketMQ `ConsumeMessageCommand`.
 const MESSAGES_MAX: i64 = 128;
 
 /// What to print of each queue.
-struct Wanted {
+struct PrintRange {
     offset: Option<i64>,
     from: Option<i64>,
     to: Option<i64>,
@@ -46,39 +46,39 @@ struct Wanted {
     is_one_queue: bool,
 }
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let (given, now) = (call.given, now_millis());
-    let time = |key: &str| given.value(key).map(|text| parse_time(text, now, &call.session.zone)).transpose();
-    let wanted = Wanted {
-        offset: given.number("o")?,
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (args, now) = (ctx.args, now_millis());
+    let time = |key: &str| args.value(key).map(|text| parse_time(text, now, &ctx.session.zone)).transpose();
+    let range = PrintRange {
+        offset: args.number("o")?,
         from: time("s")?,
         to: time("e")?,
-        count: given.number("c")?.unwrap_or(MESSAGES_MAX),
-        is_one_queue: given.has("i"),
+        count: args.number("c")?.unwrap_or(MESSAGES_MAX),
+        is_one_queue: args.has("i"),
     };
-    let queue: Option<i32> = given.number("i")?;
-    wanted.check(given.has("b"), queue.is_some(), now)?;
-    let topic = given.need("t");
-    let route = call.session.route(topic).await?;
-    let addresses = crate::session::reachable(&route);
-    let mut is_any = false;
-    for one in offsets::readable_queues(topic, &route) {
-        let is_wanted = given.value("b").is_none_or(|broker| broker == one.broker_name)
-            && queue.is_none_or(|queue| queue == one.queue_id);
-        if let Some(address) = addresses.get(&one.broker_name).filter(|_| is_wanted) {
-            is_any = true;
-            print_queue(&mut call, address, &one, &wanted).await?;
+    let queue: Option<i32> = args.number("i")?;
+    range.validate(args.has("b"), queue.is_some(), now)?;
+    let topic = args.required("t");
+    let route = ctx.session.route(topic).await?;
+    let addresses = crate::session::broker_addresses(&route);
+    let mut has_queue = false;
+    for message_queue in offsets::readable_queues(topic, &route) {
+        let is_selected = args.value("b").is_none_or(|broker| broker == message_queue.broker_name)
+            && queue.is_none_or(|queue| queue == message_queue.queue_id);
+        if let Some(address) = addresses.get(&message_queue.broker_name).filter(|_| is_selected) {
+            has_queue = true;
+            print_queue(&mut ctx, address, &message_queue, &range).await?;
         }
     }
-    if !is_any {
+    if !has_queue {
         bail!("topic {topic} has no such queue");
     }
     Ok(())
 }
 
-impl Wanted {
+impl PrintRange {
     /// The line for a queue that has more messages than were printed. RocketMQ has both spellings.
-    fn cut_line(&self, queue: &MessageQueue) -> String {
+    fn truncation_line(&self, queue: &MessageQueue) -> String {
         match self.is_one_queue {
             true => format!("The oldler {} message will be provided", self.count),
             false => {
@@ -87,7 +87,7 @@ impl Wanted {
         }
     }
 
-    fn check(&self, has_broker: bool, has_queue: bool, now: i64) -> anyhow::Result<()> {
+    fn validate(&self, has_broker: bool, has_queue: bool, now: i64) -> anyhow::Result<()> {
         if self.count <= 0 {
             bail!("Please input a positive messageNumber!");
         }
@@ -111,37 +111,37 @@ impl Wanted {
 }
 
 async fn print_queue(
-    call: &mut Call<'_>,
+    ctx: &mut CommandContext<'_>,
     address: &str,
     queue: &MessageQueue,
-    wanted: &Wanted,
+    range: &PrintRange,
 ) -> anyhow::Result<()> {
-    let session = call.session;
+    let session = ctx.session;
     let mut from = offsets::min(session, address, queue).await?;
     let mut to = offsets::max(session, address, queue).await?;
-    if let Some(time) = wanted.from {
+    if let Some(time) = range.from {
         from = offsets::at_time(session, address, queue, time).await?;
     }
-    if let Some(time) = wanted.to {
+    if let Some(time) = range.to {
         to = offsets::at_time(session, address, queue, time).await?;
     }
-    if let Some(offset) = wanted.offset {
+    if let Some(offset) = range.offset {
         if offset > to {
-            call.out.heading(&format!("{} no matched msg, offset={offset}\n", queue_text(queue)))?;
+            ctx.out.heading(&format!("{} no matched msg, offset={offset}\n", queue_text(queue)))?;
             return Ok(());
         }
         from = offset.max(from);
     }
-    if to - from > wanted.count {
-        call.out.heading(&(wanted.cut_line(queue) + "\n"))?;
-        to = from + wanted.count - 1;
+    if to - from > range.count {
+        ctx.out.heading(&(range.truncation_line(queue) + "\n"))?;
+        to = from + range.count - 1;
     }
-    print_from(call, address, queue, from, to).await
+    print_from(ctx, address, queue, from, to).await
 }
 
 /// Prints the messages from one offset to another, both included.
 async fn print_from(
-    call: &mut Call<'_>,
+    ctx: &mut CommandContext<'_>,
     address: &str,
     queue: &MessageQueue,
     from: i64,
@@ -149,28 +149,27 @@ async fn print_from(
 ) -> anyhow::Result<()> {
     let mut offset = from;
     while offset <= to {
-        let pulled = offsets::pull(call.session, address, queue, "*", offset, to - offset + 1).await?;
+        let pulled = offsets::pull(ctx.session, address, queue, "*", offset, to - offset + 1).await?;
         let (name, status) = (queue_text(queue), pulled.status.name());
         match pulled.status {
-            PullStatus::Found => {
-                call.out.heading("Consume ok\n")?;
+            PullStatus::LocatedMessage => {
+                ctx.out.heading("Consume ok\n")?;
                 for message in &pulled.messages {
-                    call.out.show(&printed(&queue.broker_name, message, true), shown(message))?;
+                    ctx.out.show(&print_line(&queue.broker_name, message, true), to_json_object(message))?;
                 }
             }
             PullStatus::NoMatchedMessage => {
-                call.out.heading(&format!("{name} no matched msg. status={status}, offset={offset}\n"))?;
+                ctx.out.heading(&format!("{name} no matched msg. status={status}, offset={offset}\n"))?;
             }
             PullStatus::NoNewMessage | PullStatus::OffsetIllegal => {
-                call.out
-                    .heading(&format!("{name} print msg finished. status={status}, offset={offset}\n"))?;
+                ctx.out.heading(&format!("{name} print msg finished. status={status}, offset={offset}\n"))?;
                 return Ok(());
             }
         }
-        if pulled.next <= offset {
+        if pulled.next_offset <= offset {
             bail!("{name}: a pull at offset {offset} did not advance; run the command again");
         }
-        offset = pulled.next;
+        offset = pulled.next_offset;
     }
     Ok(())
 }
@@ -180,26 +179,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_makes_no_sense_is_told_in_rocketmqs_words() {
-        let check = |wanted: Wanted, has_broker, has_queue| {
-            wanted.check(has_broker, has_queue, 100).err().map(|error| error.to_string())
+    fn invalid_options_get_rocketmqs_errors() {
+        let check = |range: PrintRange, has_broker, has_queue| {
+            range.validate(has_broker, has_queue, 100).err().map(|error| error.to_string())
         };
-        let wanted = |offset, from, to, count| Wanted { offset, from, to, count, is_one_queue: false };
-        assert_eq!(check(wanted(None, None, None, 1), false, false), None);
+        let range = |offset, from, to, count| PrintRange { offset, from, to, count, is_one_queue: false };
+        assert_eq!(check(range(None, None, None, 1), false, false), None);
         assert_eq!(
-            check(wanted(None, None, None, 0), false, false).unwrap(),
+            check(range(None, None, None, 0), false, false).unwrap(),
             "Please input a positive messageNumber!"
         );
         assert_eq!(
-            check(wanted(None, None, None, 1), false, true).unwrap(),
+            check(range(None, None, None, 1), false, true).unwrap(),
             "Please set the brokerName before queueId!"
         );
         assert_eq!(
-            check(wanted(Some(1), None, None, 1), true, false).unwrap(),
+            check(range(Some(1), None, None, 1), true, false).unwrap(),
             "Please set queueId before offset!"
         );
-        assert!(check(wanted(None, Some(101), None, 1), false, false).is_some());
-        assert!(check(wanted(None, None, Some(101), 1), false, false).is_some());
-        assert!(check(wanted(None, Some(50), Some(40), 1), false, false).is_some());
+        assert!(check(range(None, Some(101), None, 1), false, false).is_some());
+        assert!(check(range(None, None, Some(101), 1), false, false).is_some());
+        assert!(check(range(None, Some(50), Some(40), 1), false, false).is_some());
     }
 }

@@ -2,9 +2,9 @@
 
 use protocol::body::ConsumerConnection;
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::{groups, version};
 
 pub(crate) const COMMAND: Command = Command {
@@ -14,19 +14,19 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("g", "consumerGroup", "name of the group").required(),
         Opt::broker("b", "brokerAddr", "ask this broker only"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let group = call.given.need("g");
-    let connection = match call.given.value("b") {
-        Some(address) => groups::connection_at(call.session, address, group).await?,
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let group = ctx.args.required("g");
+    let connection = match ctx.args.value("b") {
+        Some(address) => groups::connection_at(ctx.session, address, group).await?,
         None => {
-            let brokers = groups::brokers(call.session, group, None).await?;
-            groups::connection(call.session, &brokers, group).await?
+            let brokers = groups::brokers(ctx.session, group, None).await?;
+            groups::connection(ctx.session, &brokers, group).await?
         }
     };
-    call.out.show(&table(&connection), Shown::body(&connection).text("consumerGroup", group))?;
+    ctx.out.show(&table(&connection), JsonObject::from_body(&connection).text("consumerGroup", group))?;
     Ok(())
 }
 
@@ -35,8 +35,13 @@ fn table(connection: &ConsumerConnection) -> String {
         format!("{id:<36} {address:<22} {language:<10} {version}\n")
     };
     let mut text = row("#ClientId", "#ClientAddr", "#Language", "#Version");
-    for one in &connection.connection_set {
-        text += &row(&one.client_id, &one.client_addr, one.language.name(), &version::name(one.version));
+    for member in &connection.connection_set {
+        text += &row(
+            &member.client_id,
+            &member.client_addr,
+            member.language.name(),
+            &version::name(member.version),
+        );
     }
     text += "\nBelow is subscription:\n";
     text += &format!("{:<20} {}\n", "#Topic", "#SubExpression");
@@ -47,7 +52,7 @@ fn table(connection: &ConsumerConnection) -> String {
     text += &format!("MessageModel: {}\n", connection.message_model.map_or("null", |model| model.name()));
     text + &format!(
         "ConsumeFromWhere: {}\n",
-        connection.consume_from_where.map_or("null", |place| place.name())
+        connection.consume_from_where.map_or("null", |from_where| from_where.name())
     )
 }
 

@@ -6,13 +6,13 @@ use jiff::tz::TimeZone;
 use protocol::body::{ConsumeStats, ConsumeType, ConsumerConnection, MessageQueue, OffsetWrapper};
 use protocol::{ResponseCode, topic};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
+use crate::concurrency::BatchedLookups;
 use crate::error::AdminError;
 use crate::options::Opt;
-use crate::output::Shown;
-use crate::overlap::Lookups;
+use crate::output::JsonObject;
 use crate::session::Session;
-use crate::text::{fixed, front, time_seconds};
+use crate::text::{java_fixed, time_seconds, truncate};
 use crate::{groups, lite, topics, version};
 
 pub(crate) const COMMAND: Command = Command {
@@ -28,49 +28,49 @@ pub(crate) const COMMAND: Command = Command {
             "ask the brokers of this cluster; for a light queue, name its parent topic",
         ),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    match call.given.value("g") {
-        Some(group) => one_group(call, group).await,
-        None => all_groups(call).await,
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    match ctx.args.value("g") {
+        Some(group) => one_group(ctx, group).await,
+        None => all_groups(ctx).await,
     }
 }
 
-async fn one_group(call: Call<'_>, group: &str) -> anyhow::Result<()> {
-    let topic = call.given.value("t");
-    let brokers = match call.given.value("c") {
-        Some(cluster) => call.session.brokers_of(cluster).await?,
-        None => groups::brokers(call.session, group, topic).await?,
+async fn one_group(ctx: CommandContext<'_>, group: &str) -> anyhow::Result<()> {
+    let topic = ctx.args.value("t");
+    let brokers = match ctx.args.value("c") {
+        Some(cluster) => ctx.session.brokers_of(cluster).await?,
+        None => groups::brokers(ctx.session, group, topic).await?,
     };
-    let stats = groups::stats(call.session, &brokers, group, topic).await?;
-    let clients = match call.given.truth("s") {
-        Some(true) => Some(clients(&call, &brokers, group).await),
+    let stats = groups::stats(ctx.session, &brokers, group, topic).await?;
+    let clients = match ctx.args.boolean("s") {
+        Some(true) => Some(client_ips_by_queue(&ctx, &brokers, group).await),
         _ => None,
     };
-    let text = table(&stats, clients.as_ref(), &call.session.zone);
-    call.out.show(&text, Shown::body(&stats).text("consumerGroup", group))?;
+    let text = table(&stats, clients.as_ref(), &ctx.session.zone);
+    ctx.out.show(&text, JsonObject::from_body(&stats).text("consumerGroup", group))?;
     Ok(())
 }
 
 /// The address of the client that has each queue; queues of clients that do not answer are missing.
-async fn clients(
-    call: &Call<'_>,
+async fn client_ips_by_queue(
+    ctx: &CommandContext<'_>,
     brokers: &BTreeMap<String, String>,
     group: &str,
 ) -> BTreeMap<MessageQueue, String> {
-    let mut found = BTreeMap::new();
+    let mut client_ips = BTreeMap::new();
     for address in brokers.values() {
-        let Ok(connection) = groups::connection_at(call.session, address, group).await else { continue };
+        let Ok(connection) = groups::connection_at(ctx.session, address, group).await else { continue };
         for member in connection.connection_set {
-            let asked = groups::running_info(call.session, address, group, &member.client_id, false).await;
-            let Ok(info) = asked else { continue };
+            let response = groups::running_info(ctx.session, address, group, &member.client_id, false).await;
+            let Ok(info) = response else { continue };
             let ip = member.client_id.split('@').next().unwrap_or_default().to_owned();
-            found.extend(info.mq_table.into_keys().map(|queue| (queue, ip.clone())));
+            client_ips.extend(info.mq_table.into_keys().map(|queue| (queue, ip.clone())));
         }
     }
-    found
+    client_ips
 }
 
 fn table(stats: &ConsumeStats, clients: Option<&BTreeMap<MessageQueue, String>>, zone: &TimeZone) -> String {
@@ -100,8 +100,8 @@ fn table(stats: &ConsumeStats, clients: Option<&BTreeMap<MessageQueue, String>>,
         });
         text += &format!(
             "{:<64}  {:<32}  {:<4}  {:<20}  {:<20}  {ip}{diff:<20} {inflight:<20} {last}\n",
-            front(&queue.topic, 64),
-            front(&queue.broker_name, 32),
+            truncate(&queue.topic, 64),
+            truncate(&queue.broker_name, 32),
             queue.queue_id,
             offsets.broker_offset,
             offsets.consumer_offset,
@@ -109,36 +109,36 @@ fn table(stats: &ConsumeStats, clients: Option<&BTreeMap<MessageQueue, String>>,
     }
     text + &format!(
         "\nConsume TPS: {}\nConsume Diff Total: {diff_total}\nConsume Inflight Total: {inflight_total}\n",
-        fixed(stats.consume_tps, 2)
+        java_fixed(stats.consume_tps, 2)
     )
 }
 
-async fn all_groups(call: Call<'_>) -> anyhow::Result<()> {
-    call.out.heading(&format!(
+async fn all_groups(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    ctx.out.heading(&format!(
         "{:<64}  {:<6}  {:<24} {:<5}  {:<14}  {:<7}  #Diff Total\n",
         "#Group", "#Count", "#Version", "#Type", "#Model", "#TPS"
     ))?;
-    let names = topics::all(call.session).await?.topic_list.into_iter();
+    let names = topics::all(ctx.session).await?.topic_list.into_iter();
     let by_retry_topic = |name: String| Some((name.strip_prefix(topic::RETRY_PREFIX)?.to_owned(), name));
     let mut routes: BTreeMap<String, String> = names.filter_map(by_retry_topic).collect();
     // A lite group needs no retry topic.
-    routes.extend(lite::parents_of_groups(call.session).await);
+    routes.extend(lite::parents_of_groups(ctx.session).await);
     let mut is_empty = true;
-    let session = call.session;
-    let mut lookups = Lookups::new(session, &routes, |(group, name)| progress(session, group, name));
+    let session = ctx.session;
+    let mut lookups = BatchedLookups::new(session, &routes, |(group, name)| progress(session, group, name));
     while let Some(((group, _), progress)) = lookups.next().await {
         // An error about one group must not hide the others.
         let Ok((stats, connection)) = progress else { continue };
-        let shown = Shown::default()
+        let json = JsonObject::default()
             .text("consumerGroup", group)
             .value("members", &connection.connection_set)
             .value("consumeTps", &stats.consume_tps)
             .value("diffTotal", &diff_total(&stats));
-        call.out.show(&group_line(group, &stats, &connection), shown)?;
+        ctx.out.show(&group_line(group, &stats, &connection), json)?;
         is_empty = false;
     }
     if is_empty {
-        call.session.fail_on_denial()?;
+        ctx.session.fail_on_denial()?;
     }
     Ok(())
 }
@@ -155,7 +155,7 @@ async fn progress(
         groups::connection(session, &brokers, group),
     );
     let connection = match connection {
-        Err(error) if error.is(ResponseCode::ConsumerNotOnline) => ConsumerConnection::default(),
+        Err(error) if error.has_code(ResponseCode::ConsumerNotOnline) => ConsumerConnection::default(),
         connection => connection?,
     };
     Ok((stats?, connection))
@@ -179,7 +179,7 @@ fn group_line(group: &str, stats: &ConsumeStats, connection: &ConsumerConnection
     let tps = stats.consume_tps as i64;
     format!(
         "{:<64}  {:<6}  {:<24} {kind:<5}  {model:<14}  {tps:<7}  {diff}\n",
-        front(group, 64),
+        truncate(group, 64),
         members.len(),
         oldest.map_or_else(|| "OFFLINE".to_owned(), version::name),
     )
@@ -226,7 +226,7 @@ mod tests {
 
     /// Printed by RocketMQ 5.3.3.
     #[test]
-    fn the_clients_have_a_column_when_asked_for() {
+    fn the_clients_have_a_column_on_request() {
         let clients = [(MessageQueue::new("TopicA", "broker-a", 0), "192.0.2.2".to_owned())].into();
         let text = table(&stats(), Some(&clients), &TimeZone::UTC);
         let mut lines = text.lines();

@@ -5,9 +5,9 @@ use std::path::Path;
 use anyhow::Context;
 use protocol::body::ConsumerRunningInfo;
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::running_info::{is_same_subscription, stuck_queues, text};
 use crate::text::now_millis;
 use crate::{groups, version};
@@ -21,12 +21,12 @@ pub(crate) const COMMAND: Command = Command {
         Opt::broker("b", "brokerAddr", "ask this broker"),
         Opt::flag("s", "jstack", "also show the member's thread stacks"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let (session, group) = (call.session, call.given.need("g"));
-    let address = match call.given.value("b") {
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (session, group) = (ctx.session, ctx.args.required("g"));
+    let address = match ctx.args.value("b") {
         Some(address) => address.to_owned(),
         None => {
             let brokers = groups::brokers(session, group, None).await?;
@@ -36,26 +36,26 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
                 .with_context(|| format!("consumer group {group} not found on any broker"))?
         }
     };
-    let with_stacks = call.given.has("s");
-    if let Some(client) = call.given.value("i") {
+    let with_stacks = ctx.args.has("s");
+    if let Some(client) = ctx.args.value("i") {
         let info = groups::running_info(session, &address, group, client, with_stacks).await?;
-        call.out.show(&text(&info, &session.zone), Shown::body(&info).text("clientId", client))?;
+        ctx.out.show(&text(&info, &session.zone), JsonObject::from_body(&info).text("clientId", client))?;
         return Ok(());
     }
     let connection = groups::connection_at(session, &address, group).await?;
     let heading =
         format!("{:<10} {:<40} {:<20} #ConsumerRunningInfoFile\n", "#Index", "#ClientId", "#Version");
-    call.out.heading(&heading)?;
+    ctx.out.heading(&heading)?;
     let (now, mut members) = (now_millis(), Vec::new());
-    for (at, member) in (1..).zip(connection.connection_set) {
+    for (index, member) in (1..).zip(connection.connection_set) {
         let (client, version) = (member.client_id, version::name(member.version));
         let info = groups::running_info(session, &address, group, &client, with_stacks).await?;
         let file = write_file(now, &client, &text(&info, &session.zone))?;
-        let shown = Shown::body(&info).text("clientId", &client).text("version", &version);
-        call.out.show(&format!("{at:<10} {client:<40} {version:<20} {file}\n"), shown)?;
+        let json = JsonObject::from_body(&info).text("clientId", &client).text("version", &version);
+        ctx.out.show(&format!("{index:<10} {client:<40} {version:<20} {file}\n"), json)?;
         members.push((client, info));
     }
-    write!(call.out, "{}", verdict(&members, now))?;
+    write!(ctx.out, "{}", analysis_text(&members, now))?;
     Ok(())
 }
 
@@ -68,7 +68,7 @@ fn write_file(now: i64, client: &str, text: &str) -> anyhow::Result<String> {
     Ok(path)
 }
 
-fn verdict(members: &[(String, ConsumerRunningInfo)], now: i64) -> String {
+fn analysis_text(members: &[(String, ConsumerRunningInfo)], now: i64) -> String {
     if members.is_empty() {
         return String::new();
     }

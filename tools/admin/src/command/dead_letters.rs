@@ -3,16 +3,16 @@
 use anyhow::{anyhow, ensure};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::call::{Call, Command};
-use crate::dead_letters::{DeadLetters, Outcome, Resend};
-use crate::doctor::words::several;
+use crate::command_context::{Command, CommandContext};
+use crate::concurrency::call_all;
+use crate::dead_letters::{DeadLetterQueue, ResendMode, ResendOutcome};
+use crate::doctor::formatting::pluralize;
 use crate::groups;
-use crate::messages::Found;
+use crate::message_history::original_topic;
+use crate::messages::LocatedMessage;
 use crate::options::Opt;
-use crate::output::Shown;
-use crate::overlap::ask_all;
+use crate::output::JsonObject;
 use crate::procedure::DRY_RUN;
-use crate::story::topic_of;
 use crate::text::time_seconds;
 
 pub(crate) const COMMAND: Command = Command {
@@ -26,33 +26,33 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("", "through", "with -b: only those up to and including this offset"),
         DRY_RUN,
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let Call { session, given, .. } = call;
-    ensure!(!(given.has("resend") && given.has("dismiss")), "give either --resend or --dismiss, not both");
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let CommandContext { session, args, .. } = ctx;
+    ensure!(!(args.has("resend") && args.has("dismiss")), "give either --resend or --dismiss, not both");
     ensure!(
-        given.has("b") || !given.has("through"),
+        args.has("b") || !args.has("through"),
         "--through needs -b, because each broker has its own offsets"
     );
-    let end = given.number::<i64>("through")?.map_or(i64::MAX, |last| last.saturating_add(1));
-    let group = given.need("g");
+    let end = args.number::<i64>("through")?.map_or(i64::MAX, |last| last.saturating_add(1));
+    let group = args.required("g");
     // A broker that fails does not keep the dead letters of the others from their group.
     let mut failures = Vec::new();
     let mut queues = Vec::new();
-    let masters = if given.has("b") { call.masters().await? } else { session.masters(None).await? };
-    let responses = ask_all(masters, |address| async move {
-        let here = DeadLetters::at(session, &address, group).await;
-        here.map_err(|error| format!("the dead letters at {address} are left out: {error}"))
+    let masters = if args.has("b") { ctx.masters().await? } else { session.masters(None).await? };
+    let responses = call_all(masters, |address| async move {
+        let broker_queues = DeadLetterQueue::fetch_all(session, &address, group).await;
+        broker_queues.map_err(|error| format!("the dead letters at {address} are left out: {error}"))
     });
     for response in responses.await {
         match response {
-            Ok(mut here) => queues.append(&mut here),
+            Ok(mut broker_queues) => queues.append(&mut broker_queues),
             Err(failure) => failures.push(failure),
         }
     }
-    failures.extend(session.absences.fail().err().map(|error| error.to_string()));
+    failures.extend(session.absent_brokers.ensure_none().err().map(|error| error.to_string()));
     if queues.is_empty() && failures.is_empty() {
         // This fails for a mistyped name, which must not look like a group without dead letters.
         groups::brokers(session, group, None).await?;
@@ -60,10 +60,10 @@ async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
     queues.iter_mut().for_each(|letters| letters.open.end = letters.open.end.min(end));
     queues.retain(|letters| !letters.open.is_empty());
     if queues.is_empty() && failures.is_empty() {
-        call.out.heading(&format!("No open dead letters of group {group} were found.\n"))?;
-    } else if !given.has("dismiss") {
-        let last = if given.has("resend") { "#Result" } else { "#Keys" };
-        call.out.heading(&line([
+        ctx.out.heading(&format!("No open dead letters of group {group} were found.\n"))?;
+    } else if !args.has("dismiss") {
+        let last = if args.has("resend") { "#Result" } else { "#Keys" };
+        ctx.out.heading(&line([
             "#Broker",
             "#Offset",
             "#Dead-lettered",
@@ -73,11 +73,11 @@ async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
             last,
         ]))?;
     }
-    if given.has("resend") || given.has("dismiss") {
-        failures.extend(close_all(&mut call, queues).await?);
+    if args.has("resend") || args.has("dismiss") {
+        failures.extend(close_all(&mut ctx, queues).await?);
     } else {
         for letters in queues {
-            letters.list(session, |letter| show(&mut call, letter, None)).await?;
+            letters.list(session, |letter| show(&mut ctx, letter, None)).await?;
         }
     }
     ensure!(failures.is_empty(), "{}", failures.join("; "));
@@ -85,7 +85,10 @@ async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
 }
 
 /// Resends or dismisses the dead letters of each queue, and returns the failures.
-async fn close_all(call: &mut Call<'_>, queues: Vec<DeadLetters>) -> anyhow::Result<Vec<String>> {
+async fn close_all(
+    ctx: &mut CommandContext<'_>,
+    queues: Vec<DeadLetterQueue>,
+) -> anyhow::Result<Vec<String>> {
     // A signal that ended the process would leave the lock behind, and an operator could not run the command again at once.
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut failures = Vec::new();
@@ -94,35 +97,35 @@ async fn close_all(call: &mut Call<'_>, queues: Vec<DeadLetters>) -> anyhow::Res
             biased;
             _ = interrupt.recv() => None,
             _ = terminate.recv() => None,
-            outcome = close(call, &mut letters) => Some(outcome),
+            outcome = close(ctx, &mut letters) => Some(outcome),
         };
-        letters.unlock(call.session).await;
+        letters.unlock(ctx.session).await;
         let outcome = outcome.ok_or_else(|| anyhow!("interrupted: run the command again to continue"))?;
         failures.extend(outcome.err().map(|error| format!("{}: {error}", letters.queue.broker_name)));
     }
     Ok(failures)
 }
 
-async fn close(call: &mut Call<'_>, letters: &mut DeadLetters) -> anyhow::Result<()> {
-    if !call.given.has(DRY_RUN.key()) {
-        letters.lock(call.session).await?;
+async fn close(ctx: &mut CommandContext<'_>, letters: &mut DeadLetterQueue) -> anyhow::Result<()> {
+    if !ctx.args.has(DRY_RUN.key()) {
+        letters.lock(ctx.session).await?;
     }
-    if call.given.has("dismiss") { dismiss(call, letters).await } else { resend(call, letters).await }
+    if ctx.args.has("dismiss") { dismiss(ctx, letters).await } else { resend(ctx, letters).await }
 }
 
-async fn resend(call: &mut Call<'_>, letters: &mut DeadLetters) -> anyhow::Result<()> {
-    let how = if call.given.has(DRY_RUN.key()) { Resend::DryRun } else { Resend::Once };
+async fn resend(ctx: &mut CommandContext<'_>, letters: &mut DeadLetterQueue) -> anyhow::Result<()> {
+    let mode = if ctx.args.has(DRY_RUN.key()) { ResendMode::DryRun } else { ResendMode::Once };
     let mut offset = letters.open.start;
-    while let Some(letter) = letters.next(call.session, &mut offset).await? {
-        let result = match letters.resend(call.session, &letter, how).await? {
-            Outcome::Resent if how == Resend::DryRun => "would be resent".to_owned(),
-            Outcome::Resent => "resent".to_owned(),
-            Outcome::AlreadyResent => "already resent".to_owned(),
-            Outcome::Uncertain(reason) => format!("uncertain: {reason}"),
-            Outcome::Refused(reason) => format!("refused: {reason}"),
+    while let Some(letter) = letters.read_next(ctx.session, &mut offset).await? {
+        let result = match letters.resend(ctx.session, &letter, mode).await? {
+            ResendOutcome::Resent if mode == ResendMode::DryRun => "would be resent".to_owned(),
+            ResendOutcome::Resent => "resent".to_owned(),
+            ResendOutcome::AlreadyResent => "already resent".to_owned(),
+            ResendOutcome::Uncertain(reason) => format!("uncertain: {reason}"),
+            ResendOutcome::Refused(reason) => format!("refused: {reason}"),
         };
-        show(call, &letter, Some(&result))?;
-        call.out.flush()?;
+        show(ctx, &letter, Some(&result))?;
+        ctx.out.flush()?;
     }
     let first = letters.open.start;
     ensure!(
@@ -134,46 +137,46 @@ async fn resend(call: &mut Call<'_>, letters: &mut DeadLetters) -> anyhow::Resul
     Ok(())
 }
 
-async fn dismiss(call: &mut Call<'_>, letters: &mut DeadLetters) -> anyhow::Result<()> {
+async fn dismiss(ctx: &mut CommandContext<'_>, letters: &mut DeadLetterQueue) -> anyhow::Result<()> {
     let open = letters.open.clone();
-    let result = if call.given.has(DRY_RUN.key()) {
+    let result = if ctx.args.has(DRY_RUN.key()) {
         "would be dismissed"
     } else {
-        letters.dismiss_before(call.session, open.end).await?;
+        letters.dismiss_before(ctx.session, open.end).await?;
         "dismissed"
     };
     let count = open.end - open.start;
     let broker = &letters.queue.broker_name;
     let text =
-        format!("{broker}: {} {result}, from offset {} on\n", several(count, "dead letter"), open.start);
-    let shown = Shown::default().text("brokerName", broker).value("queueOffset", &open.start);
-    Ok(call.out.show(&text, shown.value("count", &count).text("result", result))?)
+        format!("{broker}: {} {result}, from offset {} on\n", pluralize(count, "dead letter"), open.start);
+    let json = JsonObject::default().text("brokerName", broker).value("queueOffset", &open.start);
+    Ok(ctx.out.show(&text, json.value("count", &count).text("result", result))?)
 }
 
-fn show(call: &mut Call<'_>, letter: &Found, result: Option<&str>) -> std::io::Result<()> {
+fn show(ctx: &mut CommandContext<'_>, letter: &LocatedMessage, result: Option<&str>) -> std::io::Result<()> {
     let message = &letter.message;
     let keys = message.keys().collect::<Vec<_>>().join(" ");
     let text = line([
         &letter.broker,
         &message.queue_offset.to_string(),
-        &time_seconds(message.store_timestamp, &call.session.zone),
-        topic_of(message),
+        &time_seconds(message.store_timestamp, &ctx.session.zone),
+        original_topic(message),
         &message.reconsume_times.to_string(),
         &message.message_id(),
         result.unwrap_or(&keys),
     ]);
-    let mut shown = Shown::default()
+    let mut json = JsonObject::default()
         .text("brokerName", &letter.broker)
         .value("queueOffset", &message.queue_offset.cast_signed())
         .value("storeTimestamp", &message.store_timestamp)
-        .text("topic", topic_of(message))
+        .text("topic", original_topic(message))
         .value("attempts", &i64::from(message.reconsume_times))
         .text("msgId", &message.message_id())
         .text("keys", &keys);
     if let Some(result) = result {
-        shown = shown.text("result", result);
+        json = json.text("result", result);
     }
-    call.out.show(&text, shown)
+    ctx.out.show(&text, json)
 }
 
 fn line([broker, offset, time, topic, attempts, id, last]: [&str; 7]) -> String {

@@ -4,9 +4,9 @@ use anyhow::ensure;
 use protocol::body::TopicList;
 use protocol::{RemotingCommand, RequestCode};
 
-use super::changing::completed;
-use crate::call::{Call, Command};
-use crate::change::Change;
+use super::apply_changes::ensure_complete;
+use crate::change::ResourceChange;
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 
 pub(crate) const COMMAND: Command = Command {
@@ -19,34 +19,34 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("t", "topic", "name of the topic").required(),
         Opt::flag("", "force", "although the group has consumers or unread messages in the topic"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let (group, topic) = (call.given.need("g"), call.given.need("t"));
-    let change = Change::DeleteOffsets { group: group.to_owned(), topic: topic.to_owned() };
-    let outcome = call.apply(call.plan(&[change]).await?).await?;
-    call.print_harms(&outcome)?;
-    let mut keeping = Vec::new();
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (group, topic) = (ctx.args.required("g"), ctx.args.required("t"));
+    let change = ResourceChange::DeleteOffsets { group: group.to_owned(), topic: topic.to_owned() };
+    let outcome = ctx.apply(ctx.plan(&[change]).await?).await?;
+    ctx.print_impacts(&outcome)?;
+    let mut still_present_at = Vec::new();
     // RocketMQ's brokers acknowledge the request too, and keep the offsets.
     for address in outcome.applied.iter().map(|applied| applied.address.as_str()) {
         let request = RemotingCommand::request(RequestCode::QueryTopicsByConsumer).with_ext("group", group);
-        let consumed: TopicList = call.session.body_of(address, request).await?;
+        let consumed: TopicList = ctx.session.fetch_body(address, request).await?;
         if consumed.topic_list.contains(topic) {
-            keeping.push(address.to_owned());
+            still_present_at.push(address.to_owned());
         } else {
             writeln!(
-                call.out,
+                ctx.out,
                 "delete offsets of group [{group}] in topic [{topic}] from broker [{address}] success."
             )?;
         }
     }
-    completed(outcome)?;
+    ensure_complete(outcome)?;
     ensure!(
-        keeping.is_empty(),
+        still_present_at.is_empty(),
         "consumer group {group} still has offsets in topic {topic} at {}: stop its consumers of that topic, and repeat this. Only \
          Trireme's brokers delete them",
-        keeping.join(", ")
+        still_present_at.join(", ")
     );
     Ok(())
 }

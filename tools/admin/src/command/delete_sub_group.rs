@@ -1,7 +1,7 @@
 //! `deleteSubGroup`: deletes a consumer group, with its offsets, retries and dead letters.
 
-use crate::call::{Call, Command};
-use crate::change::Change;
+use crate::change::ResourceChange;
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 
 pub(crate) const COMMAND: Command = Command {
@@ -14,17 +14,19 @@ pub(crate) const COMMAND: Command = Command {
         Opt::boolean("r", "removeOffset", "also delete its offsets (true|false) [default: true]"),
         Opt::flag("", "force", "although it has consumers, unread messages or open dead letters"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let group = call.given.need("g");
-    let cluster = call.given.value("c").filter(|_| !call.given.has("b"));
-    let of = cluster.map(|cluster| format!(" in cluster [{cluster}]")).unwrap_or_default();
-    let change =
-        Change::DeleteGroup { name: group.to_owned(), keeps_offsets: call.given.truth("r") == Some(false) };
-    call.change(&[change], |address| {
-        format!("delete subscription group [{group}] from broker [{address}]{of} success.")
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let group = ctx.args.required("g");
+    let cluster = ctx.args.value("c").filter(|_| !ctx.args.has("b"));
+    let scope_text = cluster.map(|cluster| format!(" in cluster [{cluster}]")).unwrap_or_default();
+    let change = ResourceChange::DeleteGroup {
+        name: group.to_owned(),
+        keeps_offsets: ctx.args.boolean("r") == Some(false),
+    };
+    ctx.apply_changes(&[change], |address| {
+        format!("delete subscription group [{group}] from broker [{address}]{scope_text} success.")
     })
     .await
 }

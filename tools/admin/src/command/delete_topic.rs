@@ -2,9 +2,9 @@
 
 use protocol::ResponseCode;
 
-use super::changing::completed;
-use crate::call::{Call, Command};
-use crate::change::Change;
+use super::apply_changes::ensure_complete;
+use crate::change::ResourceChange;
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 use crate::{topics, warn};
 
@@ -16,25 +16,25 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("c", "clusterName", "from this cluster").required(),
         Opt::flag("", "force", "although it is in use or has unread messages"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let (topic, cluster) = (call.given.need("t"), call.given.need("c"));
-    let is_missing = match call.session.route(topic).await {
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (topic, cluster) = (ctx.args.required("t"), ctx.args.required("c"));
+    let is_missing = match ctx.session.route(topic).await {
         Ok(route) => route.broker_datas.iter().all(|broker| broker.cluster != cluster),
-        Err(error) => error.is(ResponseCode::TopicNotExist),
+        Err(error) => error.has_code(ResponseCode::TopicNotExist),
     };
-    let plan = call.plan(&[Change::DeleteTopic { name: topic.to_owned() }]).await?;
-    let outcome = call.apply(plan).await?;
-    call.print_harms(&outcome)?;
-    completed(outcome)?;
+    let plan = ctx.plan(&[ResourceChange::DeleteTopic { name: topic.to_owned() }]).await?;
+    let outcome = ctx.apply(plan).await?;
+    ctx.print_impacts(&outcome)?;
+    ensure_complete(outcome)?;
     // A light queue has no route.
-    if is_missing && !protocol::light::is_light(topic) {
-        let hint = topics::hint(call.session, topic).await;
+    if is_missing && !protocol::light_queue::is_light(topic) {
+        let hint = topics::hint(ctx.session, topic).await;
         warn(&format!("topic {topic} does not exist in cluster {cluster}{hint}"));
     }
-    writeln!(call.out, "delete topic [{topic}] from cluster [{cluster}] success.")?;
-    writeln!(call.out, "delete topic [{topic}] from NameServer success.")?;
+    writeln!(ctx.out, "delete topic [{topic}] from cluster [{cluster}] success.")?;
+    writeln!(ctx.out, "delete topic [{topic}] from NameServer success.")?;
     Ok(())
 }

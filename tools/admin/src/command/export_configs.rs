@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use protocol::{RemotingCommand, RequestCode};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::export;
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::text::properties;
 
 pub(crate) const COMMAND: Command = Command {
@@ -17,7 +17,7 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("c", "clusterName", "name of the cluster").required().or_only_cluster(),
         Opt::value("f", "filePath", "directory of configs.json [default: /tmp/rocketmq/export]"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// Source: RocketMQ 5.3.3 `ExportConfigsCommand`.
@@ -40,26 +40,26 @@ const KEYS: &[&str] = &[
     "autoCreateSubscriptionGroup",
 ];
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let (mut configs, mut masters, mut slaves) = (BTreeMap::new(), 0, 0);
-    for broker in call.session.cluster(call.given.need("c")).await? {
-        let Some(address) = &call.session.master_in(&broker) else { continue };
+    for broker in ctx.session.cluster(ctx.args.required("c")).await? {
+        let Some(address) = &ctx.session.master_address(&broker) else { continue };
         masters += 1;
         slaves += i64::try_from(broker.broker_addrs.len()).unwrap_or(i64::MAX) - 1;
         let request = RemotingCommand::request(RequestCode::GetBrokerConfig);
-        let answer = call.session.ask(address, request).await?;
-        configs.insert(broker.broker_name, chosen(&String::from_utf8_lossy(&answer.body)));
+        let response = ctx.session.call(address, request).await?;
+        configs.insert(broker.broker_name, exported_settings(&String::from_utf8_lossy(&response.body)));
     }
-    let name_servers = i64::try_from(call.session.name_servers()?.len()).unwrap_or(i64::MAX);
+    let name_servers = i64::try_from(ctx.session.name_servers()?.len()).unwrap_or(i64::MAX);
     let scale: BTreeMap<String, i64> =
         [("masterBrokerSize", masters), ("namesrvSize", name_servers), ("slaveBrokerSize", slaves)]
             .map(|(name, count)| (name.to_owned(), count))
             .into();
-    let content = Shown::default().value("brokerConfigs", &configs).value("clusterScale", &scale);
-    export::write(&mut call, "configs.json", content)
+    let content = JsonObject::default().value("brokerConfigs", &configs).value("clusterScale", &scale);
+    export::write(&mut ctx, "configs.json", content)
 }
 
-fn chosen(config: &str) -> BTreeMap<String, String> {
+fn exported_settings(config: &str) -> BTreeMap<String, String> {
     let pairs = properties(config).map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
     pairs.filter(|(key, _)| KEYS.contains(&key.as_str())).collect()
 }

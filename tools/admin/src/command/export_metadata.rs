@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use protocol::body::{SubscriptionGroupConfig, TopicConfig};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::export::{self, user_groups, user_topics};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::text::now_millis;
 
 pub(crate) const COMMAND: Command = Command {
@@ -23,20 +23,20 @@ pub(crate) const COMMAND: Command = Command {
         Opt::flag("g", "subscriptionGroup", "only consumer groups"),
         Opt::flag("s", "specialTopic", "retry and dead letter topics too"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let (with_topics, with_groups) = (!call.given.has("g") || call.given.has("t"), !call.given.has("t"));
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (with_topics, with_groups) = (!ctx.args.has("g") || ctx.args.has("t"), !ctx.args.has("t"));
     let mut topics = BTreeMap::new();
     let mut groups = BTreeMap::new();
-    for address in call.masters().await? {
-        let found = user_topics(call.session, &address, call.given.has("s")).await?;
+    for address in ctx.masters().await? {
+        let found = user_topics(ctx.session, &address, ctx.args.has("s")).await?;
         found.topic_config_table.into_values().for_each(|topic| add_topic(&mut topics, topic));
-        let found = user_groups(call.session, &address).await?;
+        let found = user_groups(ctx.session, &address).await?;
         found.subscription_group_table.into_values().for_each(|group| add_group(&mut groups, group));
     }
-    let mut content = Shown::default().value("exportTime", &now_millis());
+    let mut content = JsonObject::default().value("exportTime", &now_millis());
     if with_groups {
         content = content.value("subscriptionGroupTable", &groups);
     }
@@ -48,20 +48,20 @@ async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
         (true, false) => "topic.json",
         _ => "subscriptionGroup.json",
     };
-    export::write(&mut call, name, content)
+    export::write(&mut ctx, name, content)
 }
 
 fn add_topic(topics: &mut BTreeMap<String, TopicConfig>, mut topic: TopicConfig) {
-    if let Some(known) = topics.get(&topic.topic_name) {
-        topic.read_queue_nums += known.read_queue_nums;
-        topic.write_queue_nums += known.write_queue_nums;
+    if let Some(existing) = topics.get(&topic.topic_name) {
+        topic.read_queue_nums += existing.read_queue_nums;
+        topic.write_queue_nums += existing.write_queue_nums;
     }
     topics.insert(topic.topic_name.clone(), topic);
 }
 
 fn add_group(groups: &mut BTreeMap<String, SubscriptionGroupConfig>, mut group: SubscriptionGroupConfig) {
-    if let Some(known) = groups.get(&group.group_name) {
-        group.retry_queue_nums += known.retry_queue_nums;
+    if let Some(existing) = groups.get(&group.group_name) {
+        group.retry_queue_nums += existing.retry_queue_nums;
     }
     groups.insert(group.group_name.clone(), group);
 }

@@ -7,11 +7,11 @@ use protocol::header::ViewBrokerStatsDataRequestHeader;
 use protocol::{RemotingCommand, RequestCode, topic};
 
 use super::stats_all::day_total;
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
+use crate::concurrency::BatchedLookups;
 use crate::export::{self, user_groups, user_topics};
 use crate::options::Opt;
-use crate::output::Shown;
-use crate::overlap::Lookups;
+use crate::output::JsonObject;
 use crate::session::Session;
 use crate::text::properties;
 use crate::{groups, version};
@@ -23,7 +23,7 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("c", "clusterName", "name of the cluster").required().or_only_cluster(),
         Opt::value("f", "filePath", "directory of metrics.json [default: /tmp/rocketmq/export]"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// Version of RocketMQ that the report names: the one whose protocol we speak.
@@ -31,7 +31,7 @@ const VERSION: i32 = 479;
 
 /// Messages a second and a day, of one broker or of all.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-struct Load {
+struct BrokerLoad {
     tps: [f64; 4],
     day: [i64; 4],
 }
@@ -42,81 +42,82 @@ const TOTAL_TPS: [&str; 4] =
     ["totalNormalInTps", "totalNormalOutTps", "totalTransInTps", "totalScheduleInTps"];
 const DAY: [&str; 4] = ["normalOneDayInNum", "normalOneDayOutNum", "transOneDayInNum", "scheduleOneDayInNum"];
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let (mut total, mut report) = (Load::default(), Shown::default());
-    for broker in call.session.cluster(call.given.need("c")).await? {
-        let Some(address) = &call.session.master_in(&broker) else { continue };
-        let (load, of_broker) = of_broker(call.session, address).await?;
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (mut total, mut report) = (BrokerLoad::default(), JsonObject::default());
+    for broker in ctx.session.cluster(ctx.args.required("c")).await? {
+        let Some(address) = &ctx.session.master_address(&broker) else { continue };
+        let (load, broker_json) = broker_report(ctx.session, address).await?;
         total.add(&load);
-        report = report.object(&broker.broker_name, of_broker);
+        report = report.object(&broker.broker_name, broker_json);
     }
-    let all = Shown::default()
-        .object("totalOneDayNum", total.day_shown())
-        .object("totalTps", total.tps_shown(TOTAL_TPS));
-    let content = Shown::default().object("evaluateReport", report).object("totalData", all);
-    export::write(&mut call, "metrics.json", content)
+    let totals = JsonObject::default()
+        .object("totalOneDayNum", total.day_json())
+        .object("totalTps", total.tps_json(TOTAL_TPS));
+    let content = JsonObject::default().object("evaluateReport", report).object("totalData", totals);
+    export::write(&mut ctx, "metrics.json", content)
 }
 
-async fn of_broker(session: &Session, address: &str) -> anyhow::Result<(Load, Shown)> {
+async fn broker_report(session: &Session, address: &str) -> anyhow::Result<(BrokerLoad, JsonObject)> {
     let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
-    let figures = session.body_of::<KVTable>(address, request).await?.table;
-    let answer = session.ask(address, RemotingCommand::request(RequestCode::GetBrokerConfig)).await?;
-    let config = String::from_utf8_lossy(&answer.body);
+    let stats = session.fetch_body::<KVTable>(address, request).await?.table;
+    let response = session.call(address, RemotingCommand::request(RequestCode::GetBrokerConfig)).await?;
+    let config = String::from_utf8_lossy(&response.body);
     let groups = user_groups(session, address).await?;
     let topics = user_topics(session, address, false).await?.topic_config_table;
-    let transactions = statistic(session, address, topic::TRANSACTION_HALF).await;
-    let delayed = statistic(session, address, topic::SCHEDULE).await;
-    let load = load(&figures, &transactions, &delayed);
+    let transactions = put_stats(session, address, topic::TRANSACTION_HALF).await;
+    let delayed = put_stats(session, address, topic::SCHEDULE).await;
+    let load = compute_load(&stats, &transactions, &delayed);
 
-    let copied = |shown: Shown, name: &str| {
-        figures.get(name).iter().fold(shown, |shown, value| shown.text(name, value))
+    let copy_stat = |json: JsonObject, name: &str| {
+        stats.get(name).iter().fold(json, |json, value| json.text(name, value))
     };
     let threads = properties(&config).find(|(key, _)| key.trim() == "clientCallbackExecutorThreads");
     let environment =
-        threads.iter().fold(Shown::default(), |shown, (_, value)| shown.text("cpuNum", value.trim()));
-    let disk = copied(copied(Shown::default(), "commitLogDiskRatio"), "consumeQueueDiskRatio");
+        threads.iter().fold(JsonObject::default(), |json, (_, value)| json.text("cpuNum", value.trim()));
+    let disk = copy_stat(copy_stat(JsonObject::default(), "commitLogDiskRatio"), "consumeQueueDiskRatio");
     let size = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
-    let mut quota = Shown::default()
+    let mut quota = JsonObject::default()
         .object("diskRatio", disk)
         .value("groupSize", &size(groups.subscription_group_table.len()));
-    if let Some(bytes) = figures.get("putMessageAverageSize") {
+    if let Some(bytes) = stats.get("putMessageAverageSize") {
         quota = quota.text("messageAverageSize", bytes);
     }
     let quota = quota
-        .object("oneDayNum", load.day_shown())
+        .object("oneDayNum", load.day_json())
         .value("topicSize", &size(topics.len()))
-        .object("tps", load.tps_shown(TPS));
-    let versions = Shown::default()
+        .object("tps", load.tps_json(TPS));
+    let versions = JsonObject::default()
         .value("clientInfo", &clients(session, address, &groups).await)
         .text("rocketmqVersion", &version::name(VERSION));
-    let shown = Shown::default()
-        .object("runtimeEnv", copied(environment, "totalMemKBytes"))
+    let json = JsonObject::default()
+        .object("runtimeEnv", copy_stat(environment, "totalMemKBytes"))
         .object("runtimeQuota", quota)
         .object("runtimeVersion", versions);
-    Ok((load, shown))
+    Ok((load, json))
 }
 
 /// The messages that producers sent to a topic; zeros when the broker does not count them.
-async fn statistic(session: &Session, address: &str, topic: &str) -> BrokerStatsData {
+async fn put_stats(session: &Session, address: &str, topic: &str) -> BrokerStatsData {
     let header =
         ViewBrokerStatsDataRequestHeader { stats_name: "TOPIC_PUT_NUMS".into(), stats_key: topic.into() };
     let request = RemotingCommand::request_with(RequestCode::ViewBrokerStatsData, &header);
-    session.body_of(address, request).await.unwrap_or_default()
+    session.fetch_body(address, request).await.unwrap_or_default()
 }
 
-fn load(
-    figures: &BTreeMap<String, String>,
+fn compute_load(
+    stats: &BTreeMap<String, String>,
     transactions: &BrokerStatsData,
     delayed: &BrokerStatsData,
-) -> Load {
+) -> BrokerLoad {
     // Three spans separated by blanks: the first is the last ten seconds.
     let rate =
-        |key: &str| figures.get(key).and_then(|text| text.split(' ').next()?.parse().ok()).unwrap_or(0.0);
-    let total = |key: &str| figures.get(key).and_then(|text| text.parse::<i64>().ok()).unwrap_or_default();
-    let yesterday = |what: &str| {
-        total(&format!("msg{what}TotalTodayMorning")) - total(&format!("msg{what}TotalYesterdayMorning"))
+        |key: &str| stats.get(key).and_then(|text| text.split(' ').next()?.parse().ok()).unwrap_or(0.0);
+    let total = |key: &str| stats.get(key).and_then(|text| text.parse::<i64>().ok()).unwrap_or_default();
+    let yesterday = |direction: &str| {
+        total(&format!("msg{direction}TotalTodayMorning"))
+            - total(&format!("msg{direction}TotalYesterdayMorning"))
     };
-    Load {
+    BrokerLoad {
         tps: [
             rate("putTps"),
             rate("getTransferredTps"),
@@ -131,29 +132,30 @@ fn load(
 async fn clients(session: &Session, address: &str, groups: &SubscriptionGroupWrapper) -> Vec<String> {
     let mut found = BTreeSet::new();
     let names = groups.subscription_group_table.keys();
-    let mut lookups = Lookups::new(session, names, |group| groups::connection_at(session, address, group));
+    let mut lookups =
+        BatchedLookups::new(session, names, |group| groups::connection_at(session, address, group));
     while let Some((_, connection)) = lookups.next().await {
         let Ok(connection) = connection else { continue };
-        let client = |one: &protocol::body::Connection| {
-            format!("{}%{}", one.language.name(), version::name(one.version))
+        let client = |member: &protocol::body::Connection| {
+            format!("{}%{}", member.language.name(), version::name(member.version))
         };
         found.extend(connection.connection_set.iter().map(client));
     }
     found.into_iter().collect()
 }
 
-impl Load {
+impl BrokerLoad {
     fn add(&mut self, other: &Self) {
-        self.tps.iter_mut().zip(other.tps).for_each(|(all, one)| *all += one);
-        self.day.iter_mut().zip(other.day).for_each(|(all, one)| *all += one);
+        self.tps.iter_mut().zip(other.tps).for_each(|(total, value)| *total += value);
+        self.day.iter_mut().zip(other.day).for_each(|(total, value)| *total += value);
     }
 
-    fn tps_shown(&self, names: [&str; 4]) -> Shown {
-        names.iter().zip(&self.tps).fold(Shown::default(), |shown, (name, tps)| shown.value(name, tps))
+    fn tps_json(&self, names: [&str; 4]) -> JsonObject {
+        names.iter().zip(&self.tps).fold(JsonObject::default(), |json, (name, tps)| json.value(name, tps))
     }
 
-    fn day_shown(&self) -> Shown {
-        DAY.iter().zip(&self.day).fold(Shown::default(), |shown, (name, count)| shown.value(name, count))
+    fn day_json(&self) -> JsonObject {
+        DAY.iter().zip(&self.day).fold(JsonObject::default(), |json, (name, count)| json.value(name, count))
     }
 }
 
@@ -163,16 +165,16 @@ mod tests {
 
     #[test]
     fn the_load_is_the_last_ten_seconds_and_yesterday() {
-        let figures = [
+        let stats = [
             ("putTps", "1.5 0.5 0.1"),
             ("getTransferredTps", "2.0 0.0 0.0"),
             ("msgPutTotalTodayMorning", "12"),
             ("msgPutTotalYesterdayMorning", "5"),
         ];
-        let figures = figures.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let stats = stats.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         let none = BrokerStatsData::default();
-        let load = load(&figures, &none, &none);
-        assert_eq!(load, Load { tps: [1.5, 2.0, 0.0, 0.0], day: [7, 0, 0, 0] });
+        let load = compute_load(&stats, &none, &none);
+        assert_eq!(load, BrokerLoad { tps: [1.5, 2.0, 0.0, 0.0], day: [7, 0, 0, 0] });
         let mut total = load;
         total.add(&load);
         assert_eq!(total.day[0], 14);

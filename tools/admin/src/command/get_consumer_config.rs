@@ -2,28 +2,29 @@
 
 use protocol::body::SubscriptionGroupConfig;
 
-use crate::call::{Call, Command};
-use crate::groups::{known_at, policy_text};
+use crate::command_context::{Command, CommandContext};
+use crate::groups::{config_at, policy_text};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::text::java_map;
 
 pub(crate) const COMMAND: Command = Command {
     name: "getConsumerConfig",
     about: "Show the configuration of a consumer group.",
     options: &[Opt::value("g", "groupName", "name of the group").required()],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let group = call.given.need("g");
-    for broker in call.session.cluster_info().await?.broker_addr_table.values() {
-        let Some(address) = &call.session.master_in(broker) else { continue };
-        let Some(config) = &known_at(call.session, address, group).await? else { continue };
-        let rule = "=============================";
-        let text = format!("{rule}{}:{}{rule}\n", broker.cluster, broker.broker_name) + &lines(config);
-        let shown = Shown::body(config).text("cluster", &broker.cluster);
-        call.out.show(&text, shown.text("brokerName", &broker.broker_name))?;
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let group = ctx.args.required("g");
+    for broker in ctx.session.cluster_info().await?.broker_addr_table.values() {
+        let Some(address) = &ctx.session.master_address(broker) else { continue };
+        let Some(config) = &config_at(ctx.session, address, group).await? else { continue };
+        let separator = "=============================";
+        let text =
+            format!("{separator}{}:{}{separator}\n", broker.cluster, broker.broker_name) + &lines(config);
+        let json = JsonObject::from_body(config).text("cluster", &broker.cluster);
+        ctx.out.show(&text, json.text("brokerName", &broker.broker_name))?;
     }
     Ok(())
 }

@@ -6,10 +6,10 @@ use jiff::tz::TimeZone;
 use protocol::body::HARuntimeInfo;
 use protocol::{RemotingCommand, RequestCode};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
-use crate::text::{fixed, time_millis};
+use crate::output::JsonObject;
+use crate::text::{java_fixed, time_millis};
 
 pub(crate) const COMMAND: Command = Command {
     name: "haStatus",
@@ -19,20 +19,20 @@ pub(crate) const COMMAND: Command = Command {
         Opt::broker("b", "brokerAddr", "of this broker").one_of(),
         Opt::value("i", "interval", "refresh interval in seconds"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let interval: Option<u64> = call.given.number("i")?;
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let interval: Option<u64> = ctx.args.number("i")?;
     loop {
-        for address in call.masters().await? {
+        for address in ctx.masters().await? {
             let request = RemotingCommand::request(RequestCode::GetBrokerHaStatus);
-            let info: HARuntimeInfo = call.session.body_of(&address, request).await?;
+            let info: HARuntimeInfo = ctx.session.fetch_body(&address, request).await?;
             let text =
-                if info.master { of_master(&address, &info) } else { of_slave(&info, &call.session.zone) };
-            call.out.show(&text, Shown::body(&info).text("brokerAddr", &address))?;
+                if info.master { master_text(&address, &info) } else { slave_text(&info, &ctx.session.zone) };
+            ctx.out.show(&text, JsonObject::from_body(&info).text("brokerAddr", &address))?;
         }
-        call.out.flush()?;
+        ctx.out.flush()?;
         let Some(seconds) = interval.filter(|seconds| *seconds > 0) else { return Ok(()) };
         tokio::time::sleep(Duration::from_secs(seconds)).await;
     }
@@ -40,10 +40,10 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
 
 #[expect(clippy::cast_precision_loss, reason = "a speed is shown with two decimals")]
 fn kilobytes(bytes: i64) -> String {
-    fixed(bytes as f64 / 1024.0, 2)
+    java_fixed(bytes as f64 / 1024.0, 2)
 }
 
-fn of_master(address: &str, info: &HARuntimeInfo) -> String {
+fn master_text(address: &str, info: &HARuntimeInfo) -> String {
     let mut text = format!(
         "\n#MasterAddr\t{address}\n#MasterCommitLogMaxOffset\t{}\n#SlaveNum\t{}\n#InSyncSlaveNum\t{}\n",
         info.master_commit_log_max_offset,
@@ -68,7 +68,7 @@ fn of_master(address: &str, info: &HARuntimeInfo) -> String {
     text
 }
 
-fn of_slave(info: &HARuntimeInfo, zone: &TimeZone) -> String {
+fn slave_text(info: &HARuntimeInfo, zone: &TimeZone) -> String {
     let client = &info.ha_client_runtime_info;
     let lines = [
         format!("\n#MasterAddr\t{}", client.master_addr.as_deref().unwrap_or("null")),
@@ -112,7 +112,7 @@ mod tests {
 #SlaveAddr                        #SlaveAckOffset             #Diff #TransferSpeed(KB/s)          #Status #TransferFromWhere
 127.0.0.1:45648                   260                             0             0.01               OK              260
 ";
-        assert_eq!(of_master("127.0.0.1:20911", &info), expected);
+        assert_eq!(master_text("127.0.0.1:20911", &info), expected);
     }
 
     /// Printed by RocketMQ 5.3.3.
@@ -138,6 +138,6 @@ mod tests {
 #LastWriteTime\t2026-11-22 19:37:01,011
 #MasterFlushOffset\t0
 ";
-        assert_eq!(of_slave(&info, &TimeZone::UTC), expected);
+        assert_eq!(slave_text(&info, &TimeZone::UTC), expected);
     }
 }

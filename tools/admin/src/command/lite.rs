@@ -9,14 +9,14 @@ use anyhow::{Context, ensure};
 use jiff::tz::TimeZone;
 use protocol::body::{Body, GetLiteClientInfoResponseBody, GetLiteGroupInfoResponseBody, LiteLagInfo};
 use protocol::header::{GetLiteClientInfoRequestHeader, TriggerLiteDispatchRequestHeader};
-use protocol::{RemotingCommand, RequestCode, light};
+use protocol::{RemotingCommand, RequestCode, light_queue};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::error::AdminError;
 use crate::lite;
 use crate::options::Opt;
-use crate::output::Shown;
-use crate::text::{front, now_millis, time_millis};
+use crate::output::JsonObject;
+use crate::text::{now_millis, time_millis, truncate};
 
 const PARENT: Opt = Opt::value("p", "parentTopic", "name of the parent topic").required();
 const GROUP: Opt = Opt::value("g", "group", "name of the lite group").required();
@@ -29,14 +29,14 @@ pub(crate) const BROKER_INFO: Command = Command {
         Opt::value("c", "cluster", "of every master of this cluster").one_of().or_only_cluster(),
         Opt::flag("d", "showDetail", "also show the parent topics and their groups"),
     ],
-    run: |call| Box::pin(broker_info(call)),
+    run: |ctx| Box::pin(broker_info(ctx)),
 };
 
 pub(crate) const PARENT_INFO: Command = Command {
     name: "getParentTopicInfo",
     about: "Show the expiration, the number of lite topics and the groups of a parent topic.",
     options: &[PARENT],
-    run: |call| Box::pin(parent_info(call)),
+    run: |ctx| Box::pin(parent_info(ctx)),
 };
 
 pub(crate) const TOPIC_INFO: Command = Command {
@@ -47,7 +47,7 @@ pub(crate) const TOPIC_INFO: Command = Command {
         Opt::value("l", "liteTopic", "name of the lite topic").required(),
         Opt::flag("s", "showClientId", "also list the subscribers"),
     ],
-    run: |call| Box::pin(topic_info(call)),
+    run: |ctx| Box::pin(topic_info(ctx)),
 };
 
 pub(crate) const CLIENT_INFO: Command = Command {
@@ -59,7 +59,7 @@ pub(crate) const CLIENT_INFO: Command = Command {
         Opt::value("c", "clientId", "id of the client").required(),
         Opt::flag("s", "showDetail", "also list its lite topics, at most 1000"),
     ],
-    run: |call| Box::pin(client_info(call)),
+    run: |ctx| Box::pin(client_info(ctx)),
 };
 
 pub(crate) const GROUP_INFO: Command = Command {
@@ -71,7 +71,7 @@ pub(crate) const GROUP_INFO: Command = Command {
         Opt::value("l", "liteTopic", "only in this lite topic"),
         Opt::value("k", "topK", "lite topics of each broker in a ranking, at most 100 [default: 20]"),
     ],
-    run: |call| Box::pin(group_info(call)),
+    run: |ctx| Box::pin(group_info(ctx)),
 };
 
 pub(crate) const DISPATCH: Command = Command {
@@ -83,23 +83,23 @@ pub(crate) const DISPATCH: Command = Command {
         Opt::value("c", "clientId", "for this client; Trireme looks for all clients of the group"),
         Opt::broker_name("b", "brokerName", "only at this broker"),
     ],
-    run: |call| Box::pin(dispatch(call)),
+    run: |ctx| Box::pin(dispatch(ctx)),
 };
 
 /// Source: RocketMQ 5.5.0 `GetLiteClientInfoRequestHeader.maxCount`.
-const NAMES_MAX: i32 = 1_000;
+const LITE_TOPICS_MAX: i32 = 1_000;
 /// Source: RocketMQ 5.5.0 `GetLiteGroupInfoSubCommand`.
-const RANKS: i32 = 20;
+const DEFAULT_TOP_K: i32 = 20;
 
 /// The first error of a broker.
 #[derive(Default)]
-struct Failure(Option<anyhow::Error>);
+struct FirstError(Option<anyhow::Error>);
 
-impl Failure {
+impl FirstError {
     /// The response of a broker, if it has given one.
-    fn unless<T>(
+    fn check<T>(
         &mut self,
-        call: &mut Call<'_>,
+        ctx: &mut CommandContext<'_>,
         broker: &str,
         response: Result<T, AdminError>,
     ) -> std::io::Result<Option<T>> {
@@ -107,17 +107,17 @@ impl Failure {
             Ok(body) => Ok(Some(body)),
             Err(error) => {
                 self.0.get_or_insert_with(|| error.into());
-                writeln!(call.out, "[{broker}] error.").map(|()| None)
+                writeln!(ctx.out, "[{broker}] error.").map(|()| None)
             }
         }
     }
 
-    fn end(self) -> anyhow::Result<()> {
+    fn into_result(self) -> anyhow::Result<()> {
         self.0.map_or(Ok(()), Err)
     }
 }
 
-async fn broker_info(mut call: Call<'_>) -> anyhow::Result<()> {
+async fn broker_info(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
     const WIDTHS: [usize; 9] = [30, 17, 10, 14, 20, 17, 15, 18, 15];
     const TITLES: [&str; 9] = [
         "#Broker",
@@ -130,11 +130,11 @@ async fn broker_info(mut call: Call<'_>) -> anyhow::Result<()> {
         "#OffsetTableSize",
         "#eventMapSize",
     ];
-    let (masters, mut failure) = (call.masters().await?, Failure::default());
-    call.out.heading(&row(WIDTHS, TITLES.map(str::to_owned), "\n"))?;
+    let (masters, mut first_error) = (ctx.masters().await?, FirstError::default());
+    ctx.out.heading(&row(WIDTHS, TITLES.map(str::to_owned), "\n"))?;
     for address in masters {
-        let response = lite::broker_at(call.session, &address).await;
-        let Some(info) = failure.unless(&mut call, &address, response)? else { continue };
+        let response = lite::broker_at(ctx.session, &address).await;
+        let Some(info) = first_error.check(&mut ctx, &address, response)? else { continue };
         let cells = [
             address.clone(),
             info.store_type.clone(),
@@ -147,133 +147,140 @@ async fn broker_info(mut call: Call<'_>) -> anyhow::Result<()> {
             info.event_map_size.to_string(),
         ];
         let mut text = row(WIDTHS, cells, "\n");
-        if call.given.has("d") {
+        if ctx.args.has("d") {
             text += &format!("Topic Meta: {}\n", String::from_utf8_lossy(&info.topic_meta.encode()));
             text += &format!("Group Meta: {}\n\n", String::from_utf8_lossy(&info.group_meta.encode()));
         }
-        call.out.show(&text, Shown::body(&info).text("brokerAddr", &address))?;
+        ctx.out.show(&text, JsonObject::from_body(&info).text("brokerAddr", &address))?;
     }
-    failure.end()
+    first_error.into_result()
 }
 
-async fn parent_info(mut call: Call<'_>) -> anyhow::Result<()> {
+async fn parent_info(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
     const WIDTHS: [usize; 5] = [50, 8, 14, 14, 100];
     const TITLES: [&str; 5] = ["#Broker Name", "#TTL", "#Lite Count", "#LMQ NUM", "#GROUPS"];
-    let (parent, brokers, mut failure) = (call.given.need("p"), brokers(&call).await?, Failure::default());
-    call.out.heading(&format!("Parent Topic Info: [{parent}]\n"))?;
-    call.out.heading(&row(WIDTHS, TITLES.map(str::to_owned), " \n"))?;
+    let (parent, brokers, mut first_error) =
+        (ctx.args.required("p"), brokers(&ctx).await?, FirstError::default());
+    ctx.out.heading(&format!("Parent Topic Info: [{parent}]\n"))?;
+    ctx.out.heading(&row(WIDTHS, TITLES.map(str::to_owned), " \n"))?;
     for (broker, address) in brokers {
-        let response = lite::parent_at(call.session, &address, parent).await;
-        let Some(info) = failure.unless(&mut call, &broker, response)? else { continue };
+        let response = lite::parent_at(ctx.session, &address, parent).await;
+        let Some(info) = first_error.check(&mut ctx, &broker, response)? else { continue };
         let cells = [
-            front(&broker, 40).to_owned(),
+            truncate(&broker, 40).to_owned(),
             info.ttl.to_string(),
             info.lite_topic_count.to_string(),
             info.lmq_num.to_string(),
-            info.groups.clone().map_or_else(|| "null".to_owned(), list),
+            info.groups.clone().map_or_else(|| "null".to_owned(), java_list),
         ];
-        call.out.show(&row(WIDTHS, cells, " \n"), Shown::body(&info).text("brokerName", &broker))?;
+        ctx.out.show(&row(WIDTHS, cells, " \n"), JsonObject::from_body(&info).text("brokerName", &broker))?;
     }
-    failure.end()
+    first_error.into_result()
 }
 
-async fn topic_info(mut call: Call<'_>) -> anyhow::Result<()> {
+async fn topic_info(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
     const WIDTHS: [usize; 6] = [50, 14, 14, 30, 12, 18];
     const TITLES: [&str; 6] =
         ["#Broker Name", "#MinOffset", "#MaxOffset", "#LastUpdate", "#Sharding", "#SubClientCount"];
-    let (parent, name) = (call.given.need("p"), call.given.need("l"));
-    let (brokers, mut failure) = (brokers(&call).await?, Failure::default());
-    call.out
-        .heading(&format!("Lite Topic Info: [{parent}] [{name}] [{}]\n", light::queue_of(parent, name)))?;
-    call.out.heading(&row(WIDTHS, TITLES.map(str::to_owned), " \n"))?;
+    let (parent, name) = (ctx.args.required("p"), ctx.args.required("l"));
+    let (brokers, mut first_error) = (brokers(&ctx).await?, FirstError::default());
+    ctx.out.heading(&format!(
+        "Lite Topic Info: [{parent}] [{name}] [{}]\n",
+        light_queue::queue_of(parent, name)
+    ))?;
+    ctx.out.heading(&row(WIDTHS, TITLES.map(str::to_owned), " \n"))?;
     for (broker, address) in brokers {
-        let response = lite::topic_at(call.session, &address, parent, name).await;
-        let Some(info) = failure.unless(&mut call, &broker, response)? else { continue };
+        let response = lite::topic_at(ctx.session, &address, parent, name).await;
+        let Some(info) = first_error.check(&mut ctx, &broker, response)? else { continue };
         let cells = [
-            front(&broker, 40).to_owned(),
+            truncate(&broker, 40).to_owned(),
             info.topic_offset.min_offset.to_string(),
             info.topic_offset.max_offset.to_string(),
-            time_or(info.topic_offset.last_update_timestamp, "-", &call.session.zone),
+            time_or(info.topic_offset.last_update_timestamp, "-", &ctx.session.zone),
             info.sharding_to_broker.to_string(),
             info.subscriber.len().to_string(),
         ];
         let mut text = row(WIDTHS, cells, " \n");
-        if call.given.has("s") {
-            text += &list(info.subscriber.iter().map(|one| format!("{}@{}", one.client_id, one.group)));
+        if ctx.args.has("s") {
+            text += &java_list(
+                info.subscriber
+                    .iter()
+                    .map(|subscriber| format!("{}@{}", subscriber.client_id, subscriber.group)),
+            );
             text.push('\n');
         }
-        call.out.show(&text, Shown::body(&info).text("brokerName", &broker))?;
+        ctx.out.show(&text, JsonObject::from_body(&info).text("brokerName", &broker))?;
     }
-    failure.end()
+    first_error.into_result()
 }
 
-async fn client_info(mut call: Call<'_>) -> anyhow::Result<()> {
+async fn client_info(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
     const WIDTHS: [usize; 4] = [30, 20, 30, 30];
     const TITLES: [&str; 4] = ["#Broker", "#LiteTopicCount", "#LastAccessTime", "#LastConsumeTime"];
-    let [parent, group, client] = ["p", "g", "c"].map(|key| call.given.need(key));
-    let (brokers, mut failure) = (brokers(&call).await?, Failure::default());
-    call.out.heading(&format!("Lite Client Info: [{parent}] [{group}] [{client}]\n"))?;
-    call.out.heading(&row(WIDTHS, TITLES.map(str::to_owned), " \n"))?;
+    let [parent, group, client] = ["p", "g", "c"].map(|key| ctx.args.required(key));
+    let (brokers, mut first_error) = (brokers(&ctx).await?, FirstError::default());
+    ctx.out.heading(&format!("Lite Client Info: [{parent}] [{group}] [{client}]\n"))?;
+    ctx.out.heading(&row(WIDTHS, TITLES.map(str::to_owned), " \n"))?;
     let header = GetLiteClientInfoRequestHeader {
         parent_topic: parent.into(),
         group: group.into(),
         client_id: client.into(),
-        max_count: NAMES_MAX,
+        max_count: LITE_TOPICS_MAX,
     };
     for (broker, address) in brokers {
         let request = RemotingCommand::request_with(RequestCode::GetLiteClientInfo, &header);
-        let response = call.session.body_of::<GetLiteClientInfoResponseBody>(&address, request).await;
-        let Some(info) = failure.unless(&mut call, &broker, response)? else { continue };
+        let response = ctx.session.fetch_body::<GetLiteClientInfoResponseBody>(&address, request).await;
+        let Some(info) = first_error.check(&mut ctx, &broker, response)? else { continue };
         let cells = [
             broker.clone(),
             if info.lite_topic_count > 0 { info.lite_topic_count.to_string() } else { "N/A".to_owned() },
-            time_or(info.last_access_time, "N/A", &call.session.zone),
-            time_or(info.last_consume_time, "N/A", &call.session.zone),
+            time_or(info.last_access_time, "N/A", &ctx.session.zone),
+            time_or(info.last_consume_time, "N/A", &ctx.session.zone),
         ];
         let mut text = row(WIDTHS, cells, " \n");
-        if let Some(names) = info.lite_topic_set.clone().filter(|_| call.given.has("s")) {
-            text += &format!("Lite Topics: {}\n\n", list(names));
+        if let Some(names) = info.lite_topic_set.clone().filter(|_| ctx.args.has("s")) {
+            text += &format!("Lite Topics: {}\n\n", java_list(names));
         }
-        call.out.show(&text, Shown::body(&info).text("brokerName", &broker))?;
+        ctx.out.show(&text, JsonObject::from_body(&info).text("brokerName", &broker))?;
     }
-    failure.end()
+    first_error.into_result()
 }
 
-async fn group_info(mut call: Call<'_>) -> anyhow::Result<()> {
+async fn group_info(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
     const WIDTHS: [usize; 5] = [50, 16, 16, 16, 30];
     const TITLES: [&str; 5] = ["#Broker Name", "#BrokerOffset", "#ConsumeOffset", "#LagCount", "#LastUpdate"];
-    let (parent, group, zone) = (call.given.need("p"), call.given.need("g"), &call.session.zone);
-    let lite_topic = call.given.value("l").filter(|name| !name.is_empty());
-    let ranks = call.given.number("k")?.unwrap_or(RANKS);
-    let (brokers, mut failure, mut all) = (brokers(&call).await?, Failure::default(), Vec::new());
-    call.out.heading(&format!("Lite Group Info: [{group}] [{parent}]\n"))?;
+    let (parent, group, zone) = (ctx.args.required("p"), ctx.args.required("g"), &ctx.session.zone);
+    let lite_topic = ctx.args.value("l").filter(|name| !name.is_empty());
+    let top_k = ctx.args.number("k")?.unwrap_or(DEFAULT_TOP_K);
+    let (brokers, mut first_error, mut all) = (brokers(&ctx).await?, FirstError::default(), Vec::new());
+    ctx.out.heading(&format!("Lite Group Info: [{group}] [{parent}]\n"))?;
     if lite_topic.is_some() {
-        call.out.heading(&row(WIDTHS, TITLES.map(str::to_owned), "\n"))?;
+        ctx.out.heading(&row(WIDTHS, TITLES.map(str::to_owned), "\n"))?;
     }
     for (broker, address) in brokers {
-        let response = lite::group_at(call.session, &address, group, lite_topic, ranks).await;
-        let Some(info) = failure.unless(&mut call, &broker, response)? else { continue };
+        let response = lite::group_at(ctx.session, &address, group, lite_topic, top_k).await;
+        let Some(info) = first_error.check(&mut ctx, &broker, response)? else { continue };
         let [end, offset, lag, last] = match &info.lite_topic_offset_wrapper {
-            Some(at) => [
-                at.broker_offset.to_string(),
-                at.consumer_offset.to_string(),
-                at.lag().to_string(),
-                time_or(at.last_timestamp, "-", zone),
+            Some(offsets) => [
+                offsets.broker_offset.to_string(),
+                offsets.consumer_offset.to_string(),
+                offsets.lag().to_string(),
+                time_or(offsets.last_timestamp, "-", zone),
             ],
             None => ["-"; 4].map(str::to_owned),
         };
         let line = lite_topic.map(|_| row(WIDTHS, [broker.clone(), end, offset, lag, last], "\n"));
-        call.out.show(&line.unwrap_or_default(), Shown::body(&info).text("brokerName", &broker))?;
+        ctx.out.show(&line.unwrap_or_default(), JsonObject::from_body(&info).text("brokerName", &broker))?;
         all.push(info);
     }
     // A total of no broker would read as "no lag".
     if !all.is_empty() {
-        call.out.heading(&totals(&all, now_millis()))?;
+        ctx.out.heading(&totals(&all, now_millis()))?;
         if lite_topic.is_none() {
-            call.out.heading(&rankings(&all, zone))?;
+            ctx.out.heading(&rankings(&all, zone))?;
         }
     }
-    failure.end()
+    first_error.into_result()
 }
 
 fn totals(all: &[GetLiteGroupInfoResponseBody], now_ms: i64) -> String {
@@ -305,29 +312,29 @@ fn rankings(all: &[GetLiteGroupInfoResponseBody], zone: &TimeZone) -> String {
     )
 }
 
-async fn dispatch(call: Call<'_>) -> anyhow::Result<()> {
-    let (parent, group, only) = (call.given.need("p"), call.given.need("g"), call.given.value("b"));
-    let (mut brokers, mut failure) = (brokers(&call).await?, Failure::default());
+async fn dispatch(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (parent, group, only) = (ctx.args.required("p"), ctx.args.required("g"), ctx.args.value("b"));
+    let (mut brokers, mut first_error) = (brokers(&ctx).await?, FirstError::default());
     brokers.retain(|name, _| only.is_none_or(|only| only == name));
     ensure!(!brokers.is_empty(), "-b selects no broker of {parent}: see mqadmin topicRoute");
-    call.out.heading(&format!("Group And Topic Info: [{group}] [{parent}]\n\n"))?;
-    let client_id = call.given.value("c").map(Into::into);
+    ctx.out.heading(&format!("Group And Topic Info: [{group}] [{parent}]\n\n"))?;
+    let client_id = ctx.args.value("c").map(Into::into);
     let header = TriggerLiteDispatchRequestHeader { group: group.into(), client_id };
     for (broker, address) in brokers {
         let request = RemotingCommand::request_with(RequestCode::TriggerLiteDispatch, &header);
-        let error = call.session.ask(&address, request).await.err();
+        let error = ctx.session.call(&address, request).await.err();
         let result = if error.is_none() { "dispatched" } else { "error" };
-        let shown = Shown::default().text("brokerName", &broker).text("result", result);
-        call.out.show(&format!("{broker:<30} {result:<12}\n"), shown)?;
-        failure.0 = failure.0.or_else(|| error.map(Into::into));
+        let json = JsonObject::default().text("brokerName", &broker).text("result", result);
+        ctx.out.show(&format!("{broker:<30} {result:<12}\n"), json)?;
+        first_error.0 = first_error.0.or_else(|| error.map(Into::into));
     }
-    failure.end()
+    first_error.into_result()
 }
 
 /// The address of each broker of the parent topic, by its name.
-async fn brokers(call: &Call<'_>) -> anyhow::Result<BTreeMap<String, String>> {
-    let parent = call.given.need("p");
-    call.session.brokers_of(parent).await.with_context(|| format!("topic {parent}"))
+async fn brokers(ctx: &CommandContext<'_>) -> anyhow::Result<BTreeMap<String, String>> {
+    let parent = ctx.args.required("p");
+    ctx.session.brokers_of(parent).await.with_context(|| format!("topic {parent}"))
 }
 
 fn row<const N: usize>(widths: [usize; N], cells: [String; N], end: &str) -> String {
@@ -337,7 +344,7 @@ fn row<const N: usize>(widths: [usize; N], cells: [String; N], end: &str) -> Str
 }
 
 /// A list as Java shows it.
-fn list(items: impl IntoIterator<Item = String>) -> String {
+fn java_list(items: impl IntoIterator<Item = String>) -> String {
     format!("[{}]", Vec::from_iter(items).join(", "))
 }
 

@@ -2,8 +2,8 @@
 
 use protocol::body::MessageQueue;
 
-use super::print_msg_by_queue::{Range, print_range};
-use crate::call::{Call, Command};
+use super::print_msg_by_queue::{QueuePrintRange, print_range};
+use crate::command_context::{Command, CommandContext};
 use crate::offsets;
 use crate::options::Opt;
 use crate::text::{now_millis, parse_time};
@@ -28,48 +28,47 @@ pub(crate) const COMMAND: Command = Command {
         Opt::boolean("d", "printBody", "whether to print bodies (true|false) [default: true]"),
         Opt::value("l", "lmqParentTopic", "for a light queue: use the route of this parent topic"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let given = call.given;
-    let time = |key: &str| {
-        given.value(key).map(|text| parse_time(text, now_millis(), &call.session.zone)).transpose()
-    };
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let args = ctx.args;
+    let time =
+        |key: &str| args.value(key).map(|text| parse_time(text, now_millis(), &ctx.session.zone)).transpose();
     let (from, to) = (time("b")?, time("e")?);
-    let topic = given.need("t");
-    let route = call.session.route(given.value("l").unwrap_or(topic)).await?;
-    let addresses = crate::session::reachable(&route);
+    let topic = args.required("t");
+    let route = ctx.session.route(args.value("l").unwrap_or(topic)).await?;
+    let addresses = crate::session::broker_addresses(&route);
     for queue in offsets::readable_queues(topic, &route) {
         let Some(address) = addresses.get(&queue.broker_name) else { continue };
-        let range = range(&call, address, &queue, from, to).await?;
+        let range = offset_range(&ctx, address, &queue, from, to).await?;
         let (from, to, name) = (range.from, range.to, offsets::queue_text(&queue));
-        call.out.heading(&format!("minOffset={from}, maxOffset={to}, {name}\n"))?;
-        print_range(&mut call, address, &queue, &range).await?;
-        call.out.heading("--------------------------------------------------------\n")?;
+        ctx.out.heading(&format!("minOffset={from}, maxOffset={to}, {name}\n"))?;
+        print_range(&mut ctx, address, &queue, &range).await?;
+        ctx.out.heading("--------------------------------------------------------\n")?;
     }
     Ok(())
 }
 
 /// The offsets of a queue between two times.
-pub(super) async fn range(
-    call: &Call<'_>,
+pub(super) async fn offset_range(
+    ctx: &CommandContext<'_>,
     address: &str,
     queue: &MessageQueue,
     from: Option<i64>,
     to: Option<i64>,
-) -> anyhow::Result<Range> {
-    Ok(Range {
+) -> anyhow::Result<QueuePrintRange> {
+    Ok(QueuePrintRange {
         from: match from {
-            Some(time) => offsets::at_time(call.session, address, queue, time).await?,
-            None => offsets::min(call.session, address, queue).await?,
+            Some(time) => offsets::at_time(ctx.session, address, queue, time).await?,
+            None => offsets::min(ctx.session, address, queue).await?,
         },
         to: match to {
-            Some(time) => offsets::at_time(call.session, address, queue, time).await?,
-            None => offsets::max(call.session, address, queue).await?,
+            Some(time) => offsets::at_time(ctx.session, address, queue, time).await?,
+            None => offsets::max(ctx.session, address, queue).await?,
         },
         show_messages: true,
-        show_body: call.given.truth("d").unwrap_or(true),
+        show_body: ctx.args.boolean("d").unwrap_or(true),
         counts: None,
     })
 }

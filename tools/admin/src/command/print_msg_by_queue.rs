@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use anyhow::bail;
 use protocol::body::MessageQueue;
 
-use super::print_msg::range;
-use crate::call::{Call, Command};
-use crate::message_text::{printed, shown};
+use super::print_msg::offset_range;
+use crate::command_context::{Command, CommandContext};
+use crate::message_text::{print_line, to_json_object};
 use crate::offsets::{self, PullStatus};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::text::{now_millis, parse_time};
 
 pub(crate) const COMMAND: Command = Command {
@@ -37,12 +37,12 @@ pub(crate) const COMMAND: Command = Command {
         Opt::boolean("d", "printBody", "whether to print bodies (true|false) [default: false]"),
         Opt::boolean("f", "calculate", "whether to count by tag (true|false) [default: false]"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// What to print of one queue.
 #[derive(Debug)]
-pub(super) struct Range {
+pub(super) struct QueuePrintRange {
     /// First offset.
     pub from: i64,
     /// Offset after the last.
@@ -55,42 +55,41 @@ pub(super) struct Range {
     pub counts: Option<RefCell<BTreeMap<String, i64>>>,
 }
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let given = call.given;
-    let time = |key: &str| {
-        given.value(key).map(|text| parse_time(text, now_millis(), &call.session.zone)).transpose()
-    };
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let args = ctx.args;
+    let time =
+        |key: &str| args.value(key).map(|text| parse_time(text, now_millis(), &ctx.session.zone)).transpose();
     let (from, to) = (time("b")?, time("e")?);
-    let queue = MessageQueue::new(given.need("t"), given.need("a"), given.need_number("i")?);
-    let address = call.session.address_of(&queue.broker_name).await?;
-    let range = Range {
-        show_messages: given.truth("p").unwrap_or_default(),
-        show_body: given.truth("d").unwrap_or_default(),
-        counts: given.truth("f").unwrap_or_default().then(RefCell::default),
-        ..range(&call, &address, &queue, from, to).await?
+    let queue = MessageQueue::new(args.required("t"), args.required("a"), args.required_number("i")?);
+    let address = ctx.session.address_of(&queue.broker_name).await?;
+    let range = QueuePrintRange {
+        show_messages: args.boolean("p").unwrap_or_default(),
+        show_body: args.boolean("d").unwrap_or_default(),
+        counts: args.boolean("f").unwrap_or_default().then(RefCell::default),
+        ..offset_range(&ctx, &address, &queue, from, to).await?
     };
-    print_range(&mut call, &address, &queue, &range).await?;
+    print_range(&mut ctx, &address, &queue, &range).await?;
     if let Some(counts) = range.counts {
         let counts = counts.into_inner();
-        call.out.show(&tag_lines(&counts), Shown::default().value("tags", &counts))?;
+        ctx.out.show(&tag_lines(&counts), JsonObject::default().value("tags", &counts))?;
     }
     Ok(())
 }
 
 /// Prints a range of a queue to its end.
 pub(super) async fn print_range(
-    call: &mut Call<'_>,
+    ctx: &mut CommandContext<'_>,
     address: &str,
     queue: &MessageQueue,
-    range: &Range,
+    range: &QueuePrintRange,
 ) -> anyhow::Result<()> {
-    let expression = call.given.value("s").unwrap_or("*");
+    let expression = ctx.args.value("s").unwrap_or("*");
     let mut offset = range.from;
     while offset < range.to {
         let pulled =
-            offsets::pull(call.session, address, queue, expression, offset, range.to - offset).await?;
+            offsets::pull(ctx.session, address, queue, expression, offset, range.to - offset).await?;
         match pulled.status {
-            PullStatus::Found | PullStatus::NoMatchedMessage => {}
+            PullStatus::LocatedMessage | PullStatus::NoMatchedMessage => {}
             PullStatus::NoNewMessage | PullStatus::OffsetIllegal => return Ok(()),
         }
         for message in &pulled.messages {
@@ -99,17 +98,17 @@ pub(super) async fn print_range(
                 *counts.borrow_mut().entry(tag).or_default() += 1;
             }
             if range.show_messages {
-                let text = printed(&queue.broker_name, message, range.show_body);
-                call.out.show(&text, shown(message))?;
+                let text = print_line(&queue.broker_name, message, range.show_body);
+                ctx.out.show(&text, to_json_object(message))?;
             }
         }
-        if pulled.next <= offset {
+        if pulled.next_offset <= offset {
             bail!(
                 "{}: a pull at offset {offset} did not advance; run the command again",
                 offsets::queue_text(queue)
             );
         }
-        offset = pulled.next;
+        offset = pulled.next_offset;
     }
     Ok(())
 }

@@ -5,9 +5,9 @@ use protocol::body::{Connection, ProducerConnection};
 use protocol::header::GetProducerConnectionListRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::version;
 
 pub(crate) const COMMAND: Command = Command {
@@ -17,29 +17,29 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("g", "producerGroup", "name of the group").required(),
         Opt::value("t", "topic", "a topic that it sends to").required(),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let topic = call.given.need("t");
-    let header = GetProducerConnectionListRequestHeader { producer_group: call.given.need("g").into() };
-    let brokers = call.session.brokers_of(topic).await?;
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let topic = ctx.args.required("t");
+    let header = GetProducerConnectionListRequestHeader { producer_group: ctx.args.required("g").into() };
+    let brokers = ctx.session.brokers_of(topic).await?;
     let address = brokers.values().next().with_context(|| format!("topic {topic} has no broker"))?;
     let request = RemotingCommand::request_with(RequestCode::GetProducerConnectionList, &header);
-    let connection: ProducerConnection = call.session.body_of(address, request).await?;
-    for (at, one) in connection.connection_set.iter().enumerate() {
-        call.out.show(&line(at + 1, one), Shown::body(one))?;
+    let connection: ProducerConnection = ctx.session.fetch_body(address, request).await?;
+    for (index, producer) in connection.connection_set.iter().enumerate() {
+        ctx.out.show(&line(index + 1, producer), JsonObject::from_body(producer))?;
     }
     Ok(())
 }
 
-fn line(number: usize, one: &Connection) -> String {
+fn line(number: usize, producer: &Connection) -> String {
     format!(
         "{number:04}  {:<32} {:<22} {:<8} {}\n",
-        one.client_id,
-        one.client_addr,
-        one.language.name(),
-        version::name(one.version)
+        producer.client_id,
+        producer.client_addr,
+        producer.language.name(),
+        version::name(producer.version)
     )
 }
 
@@ -52,14 +52,14 @@ mod tests {
     /// Printed by RocketMQ 5.3.3.
     #[test]
     fn a_producer_is_rocketmqs_line() {
-        let one = Connection {
+        let producer = Connection {
             client_addr: "127.0.0.1:39956".to_owned(),
             client_id: "192.0.2.2@prod".to_owned(),
             language: LanguageCode::Java,
             version: 479,
         };
         assert_eq!(
-            line(1, &one),
+            line(1, &producer),
             "0001  192.0.2.2@prod                   127.0.0.1:39956        JAVA     V5_3_3\n"
         );
     }

@@ -5,10 +5,10 @@ use protocol::body::{ConsumeQueueData, QueryConsumeQueueResponseBody};
 use protocol::header::QueryConsumeQueueRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
-use crate::pretty;
+use crate::output::JsonObject;
+use crate::pretty_json;
 
 pub(crate) const COMMAND: Command = Command {
     name: "queryCq",
@@ -21,40 +21,41 @@ pub(crate) const COMMAND: Command = Command {
         Opt::broker("b", "broker", "the broker"),
         Opt::value("g", "consumer", "also evaluate this group's filter"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-const UNITS: i32 = 10;
-const RULE: &str = "======================================\n";
+const DEFAULT_UNITS: i32 = 10;
+const SEPARATOR: &str = "======================================\n";
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let (given, topic) = (call.given, call.given.need("t"));
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (args, topic) = (ctx.args, ctx.args.required("t"));
     let header = QueryConsumeQueueRequestHeader {
         topic: Some(topic.into()),
-        queue_id: given.need_number("q")?,
-        index: given.need_number("i")?,
-        count: given.number("c")?.unwrap_or(UNITS),
-        consumer_group: given.value("g").map(Into::into),
+        queue_id: args.required_number("q")?,
+        index: args.required_number("i")?,
+        count: args.number("c")?.unwrap_or(DEFAULT_UNITS),
+        consumer_group: args.value("g").map(Into::into),
     };
-    let address = match given.value("b") {
+    let address = match args.value("b") {
         Some(address) => address.to_owned(),
-        None => call.session.brokers_of(topic).await?.into_values().next().context("No topic route data!")?,
+        None => ctx.session.brokers_of(topic).await?.into_values().next().context("No topic route data!")?,
     };
     let request = RemotingCommand::request_with(RequestCode::QueryConsumeQueue, &header);
-    let units: QueryConsumeQueueResponseBody = call.session.body_of(&address, request).await?;
-    call.out.show(&text(&units, header.index), Shown::body(&units))?;
+    let units: QueryConsumeQueueResponseBody = ctx.session.fetch_body(&address, request).await?;
+    ctx.out.show(&text(&units, header.index), JsonObject::from_body(&units))?;
     Ok(())
 }
 
 fn text(units: &QueryConsumeQueueResponseBody, index: i64) -> String {
     let mut text = String::new();
     if let Some(subscription) = &units.subscription_data {
-        text += &format!("Subscription data: \n{}\n{RULE}", pretty::body(subscription));
-        text += &format!("Filter data: \n{}\n{RULE}", units.filter_data.as_deref().unwrap_or("null"));
+        text += &format!("Subscription data: \n{}\n{SEPARATOR}", pretty_json::body(subscription));
+        text += &format!("Filter data: \n{}\n{SEPARATOR}", units.filter_data.as_deref().unwrap_or("null"));
     }
-    text += &format!("Queue data: \nmax: {}, min: {}\n{RULE}", units.max_queue_index, units.min_queue_index);
-    for (at, unit) in (index..).zip(units.queue_data.iter().flatten()) {
-        text += &format!("idx: {at}\n{}\n{RULE}", unit_text(unit));
+    text +=
+        &format!("Queue data: \nmax: {}, min: {}\n{SEPARATOR}", units.max_queue_index, units.min_queue_index);
+    for (index, unit) in (index..).zip(units.queue_data.iter().flatten()) {
+        text += &format!("idx: {index}\n{}\n{SEPARATOR}", unit_text(unit));
     }
     text
 }

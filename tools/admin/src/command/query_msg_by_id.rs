@@ -6,12 +6,12 @@ use protocol::properties::{self, Properties};
 use protocol::topic;
 
 use super::consume_directly;
-use crate::call::{Call, Command};
-use crate::messages::Found;
+use crate::command_context::{Command, CommandContext};
+use crate::messages::LocatedMessage;
 use crate::options::Opt;
 use crate::output::Output;
-use crate::sending::{self, Sending};
 use crate::session::Session;
+use crate::tool_producer::{self, ToolProducer};
 use crate::{message_text, messages, track};
 
 pub(crate) const COMMAND: Command = Command {
@@ -31,31 +31,37 @@ pub(crate) const COMMAND: Command = Command {
             "ask the brokers of this cluster; for a light queue, name its parent topic",
         ),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// Source: RocketMQ `QueryMsgByIdSubCommand`.
 const RESEND_GROUP: &str = "ReSendMsgById";
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let (given, ids) = (call.given, call.given.need("i"));
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (args, ids) = (ctx.args, ctx.args.required("i"));
     for id in ids.split(',').map(str::trim).filter(|id| !id.is_empty()) {
-        let found = messages::by_id(call.session, given.need("t"), given.value("c"), id);
+        let found = messages::by_id(ctx.session, args.required("t"), args.value("c"), id);
         let found = match found.await {
             Ok(found) => found,
             Err(error) => {
-                return Err(super::waiting::explain(call.session, given.need("t"), id, error.into()).await);
+                return Err(super::pending_messages::explain_not_found(
+                    ctx.session,
+                    args.required("t"),
+                    id,
+                    error.into(),
+                )
+                .await);
             }
         };
         let message = &found.message;
-        match (given.value("g"), given.value("d"), given.truth("s")) {
+        match (args.value("g"), args.value("d"), args.boolean("s")) {
             (Some(group), Some(client), _) => {
-                let result = consume_directly::consume(call.session, group, client, &found).await?;
-                writeln!(call.out, "{result}")?;
+                let result = consume_directly::consume(ctx.session, group, client, &found).await?;
+                writeln!(ctx.out, "{result}")?;
             }
-            (_, _, Some(true)) => send_again(call.session, id, message, call.out).await?,
+            (_, _, Some(true)) => resend(ctx.session, id, message, ctx.out).await?,
             // With `-s false` RocketMQ's tool does nothing. This one shows the message.
-            _ => show(call.session, &found, given.has("f"), call.out).await?,
+            _ => show(ctx.session, &found, args.has("f"), ctx.out).await?,
         }
     }
     Ok(())
@@ -63,7 +69,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
 
 /// Sends a copy: a new message with the same body, tag, keys and properties of its own. That of a half message goes to the topic
 /// that its commit would have delivered it to.
-async fn send_again(
+async fn resend(
     session: &Session,
     id: &str,
     message: &MessageExt,
@@ -78,22 +84,22 @@ async fn send_again(
     let mut copy = Message::new(destination.unwrap_or(&message.topic), message.body.clone());
     copy.flag = message.flag;
     // The copy keeps the unique key, as with RocketMQ's producer, so that a query by this id finds it too.
-    let own = [properties::TAGS, properties::KEYS, properties::UNIQ_KEY];
-    let is_kept = |name: &str| own.contains(&name) || !properties::SYSTEM_NAMES.contains(&name);
-    copy.properties = message.properties.iter().filter(|(name, _)| is_kept(name)).collect::<Properties>();
-    let producer = Sending::start(session, RESEND_GROUP).await?;
+    let resent_names = [properties::TAGS, properties::KEYS, properties::UNIQ_KEY];
+    let is_resent = |name: &str| resent_names.contains(&name) || !properties::SYSTEM_NAMES.contains(&name);
+    copy.properties = message.properties.iter().filter(|(name, _)| is_resent(name)).collect::<Properties>();
+    let producer = ToolProducer::start(session, RESEND_GROUP).await?;
     let (sent, _) = producer.send(copy, None).await;
     producer.stop().await;
     let sent = sent?;
-    let text = format!("prepare resend msg. originalMsgId={id}{}\n", sending::result_text(&sent));
-    out.show(&text, sending::shown(&sent).text("originalMsgId", id))?;
+    let text = format!("prepare resend msg. originalMsgId={id}{}\n", tool_producer::result_text(&sent));
+    out.show(&text, tool_producer::to_json_object(&sent).text("originalMsgId", id))?;
     Ok(())
 }
 
 /// Prints a message with the file of its body and what each group did with it.
 pub(super) async fn show(
     session: &Session,
-    found: &Found,
+    found: &LocatedMessage,
     with_body: bool,
     out: &mut dyn Output,
 ) -> anyhow::Result<()> {
@@ -106,12 +112,16 @@ pub(super) async fn show(
     }
     let tracks = track::all(session, found).await?;
     text += &tracks_text(&tracks);
-    out.show(&text, message_text::shown(message).list("tracks", tracks.iter().map(track::Track::shown)))?;
+    out.show(
+        &text,
+        message_text::to_json_object(message)
+            .list("tracks", tracks.iter().map(track::MessageTrack::to_json_object)),
+    )?;
     Ok(())
 }
 
 /// The tracks below a message.
-pub(super) fn tracks_text(tracks: &[track::Track]) -> String {
-    let lines: String = tracks.iter().map(track::Track::line).collect();
+pub(super) fn tracks_text(tracks: &[track::MessageTrack]) -> String {
+    let lines: String = tracks.iter().map(track::MessageTrack::line).collect();
     if lines.is_empty() { "\n\nWARN: No Consumer\n".to_owned() } else { format!("\n\n{lines}") }
 }

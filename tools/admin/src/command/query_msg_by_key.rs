@@ -4,9 +4,9 @@ use anyhow::bail;
 use protocol::header::QueryMessageRequestHeader;
 use protocol::message::MessageExt;
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
+use crate::concurrency::call_all;
 use crate::options::Opt;
-use crate::overlap::ask_all;
 use crate::session::Session;
 use crate::text::parse_time;
 use crate::{lite, message_text, messages};
@@ -34,38 +34,40 @@ pub(crate) const COMMAND: Command = Command {
             "ask the brokers of this cluster; for a light queue, name its parent topic",
         ),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// Messages shown at most. Source: RocketMQ `QueryMsgByKeySubCommand`.
 const MESSAGES_MAX: i32 = 64;
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let (given, zone) = (call.given, &call.session.zone);
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (args, zone) = (ctx.args, &ctx.session.zone);
     let now = crate::text::now_millis();
     let time =
-        |key: &str, default: i64| given.value(key).map_or(Ok(default), |text| parse_time(text, now, zone));
+        |key: &str, default: i64| args.value(key).map_or(Ok(default), |text| parse_time(text, now, zone));
     let header = QueryMessageRequestHeader {
-        topic: lite::stored_topic(given.need("t"), given.value("c")).into(),
-        key: given.need("k").into(),
-        max_num: given.number("m")?.unwrap_or(MESSAGES_MAX),
+        topic: lite::stored_topic(args.required("t"), args.value("c")).into(),
+        key: args.required("k").into(),
+        max_num: args.number("m")?.unwrap_or(MESSAGES_MAX),
         begin_timestamp: time("b", 0)?,
         end_timestamp: time("e", i64::MAX)?,
     };
-    let found = query(call.session, &header, given.value("c")).await?;
-    let known = found.iter().map(MessageExt::message_id).collect();
-    let waiting = super::waiting::describe(call.session, &header, false, known).await.unwrap_or_default();
-    if found.is_empty() && !waiting.is_empty() {
-        bail!(waiting.join("\n"));
+    let found = query(ctx.session, &header, args.value("c")).await?;
+    let known_ids = found.iter().map(MessageExt::message_id).collect();
+    let pending = super::pending_messages::describe_pending(ctx.session, &header, false, known_ids)
+        .await
+        .unwrap_or_default();
+    if found.is_empty() && !pending.is_empty() {
+        bail!(pending.join("\n"));
     }
-    waiting.iter().for_each(|sentence| crate::warn(sentence));
+    pending.iter().for_each(|line| crate::warn(line));
     if found.is_empty() {
         bail!("no message of topic {} has the key {}", header.topic, header.key);
     }
-    call.out.heading(&format!("{:<50} {:>4} {:>40}\n", "#Message ID", "#QID", "#Offset"))?;
+    ctx.out.heading(&format!("{:<50} {:>4} {:>40}\n", "#Message ID", "#QID", "#Offset"))?;
     for message in &found {
         let line = line(message.message_id(), message.queue_id, message.queue_offset) + "\n";
-        call.out.show(&line, message_text::shown(message))?;
+        ctx.out.show(&line, message_text::to_json_object(message))?;
     }
     Ok(())
 }
@@ -83,16 +85,16 @@ pub(super) async fn query(
     let mut found = Vec::new();
     let brokers = session.brokers_of(cluster.unwrap_or(&header.topic)).await?;
     let responses =
-        ask_all(&brokers, |(broker, address)| messages::query_at(session, broker, address, header, false));
-    for (broker, here) in brokers.keys().zip(responses.await) {
-        let here = here?;
-        if usize::try_from(header.max_num).is_ok_and(|max| here.len() >= max) {
+        call_all(&brokers, |(broker, address)| messages::query_at(session, broker, address, header, false));
+    for (broker, matches) in brokers.keys().zip(responses.await) {
+        let matches = matches?;
+        if usize::try_from(header.max_num).is_ok_and(|max| matches.len() >= max) {
             crate::warn(&format!(
                 "broker {broker} may have more messages with the key than the latest {}; ask for more, or for an earlier time with -e",
-                here.len()
+                matches.len()
             ));
         }
-        found.extend(here.into_iter().map(|found| found.message));
+        found.extend(matches.into_iter().map(|found| found.message));
     }
     found.sort_by_key(|message| message.store_timestamp);
     Ok(found)

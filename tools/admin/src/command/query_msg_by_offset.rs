@@ -4,8 +4,8 @@ use anyhow::bail;
 use protocol::body::MessageQueue;
 
 use super::query_msg_by_id;
-use crate::call::{Call, Command};
-use crate::messages::Found;
+use crate::command_context::{Command, CommandContext};
+use crate::messages::LocatedMessage;
 use crate::options::Opt;
 use crate::{lite, offsets};
 
@@ -19,18 +19,18 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("o", "offset", "offset in the queue").required(),
         Opt::value("f", "bodyFormat", "also print the body, in this character set (UTF-8)"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let (broker, offset) = (call.given.need("b"), call.given.need_number("o")?);
-    let queue = MessageQueue::new(call.given.need("t"), broker, call.given.need_number("i")?);
-    let address = call.session.address_of(broker).await?;
-    let pulled = offsets::pull(call.session, &address, &queue, "*", offset, 1).await?;
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (broker, offset) = (ctx.args.required("b"), ctx.args.required_number("o")?);
+    let queue = MessageQueue::new(ctx.args.required("t"), broker, ctx.args.required_number("i")?);
+    let address = ctx.session.address_of(broker).await?;
+    let pulled = offsets::pull(ctx.session, &address, &queue, "*", offset, 1).await?;
     match pulled.messages.into_iter().find(|message| lite::offset_in(&queue.topic, message) == Some(offset)) {
         Some(message) => {
-            let found = Found { broker: broker.to_owned(), address, message };
-            query_msg_by_id::show(call.session, &found, call.given.has("f"), call.out).await
+            let found = LocatedMessage { broker: broker.to_owned(), address, message };
+            query_msg_by_id::show(ctx.session, &found, ctx.args.has("f"), ctx.out).await
         }
         None => bail!("{} has no message at offset {offset}", offsets::queue_text(&queue)),
     }

@@ -4,7 +4,7 @@ use anyhow::anyhow;
 
 use super::consume_directly;
 use super::query_msg_by_id::tracks_text;
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 use crate::{message_text, messages, track};
 
@@ -23,36 +23,36 @@ pub(crate) const COMMAND: Command = Command {
             "ask the brokers of this cluster; for a light queue, name its parent topic",
         ),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let (topic, id) = (call.given.need("t"), call.given.need("i"));
-    let cluster = call.given.value("c");
-    let found = if call.given.has("a") {
-        messages::by_unique_key(call.session, topic, cluster, id).await?
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (topic, id) = (ctx.args.required("t"), ctx.args.required("i"));
+    let cluster = ctx.args.value("c");
+    let found = if ctx.args.has("a") {
+        messages::by_unique_key(ctx.session, topic, cluster, id).await?
     } else {
-        messages::latest_by_unique_key(call.session, topic, cluster, id).await?
+        messages::latest_by_unique_key(ctx.session, topic, cluster, id).await?
     };
     let Some(first) = found.first() else {
-        let unknown = anyhow!("no message of topic {topic} has the unique key {id}");
-        return Err(super::waiting::explain(call.session, topic, id, unknown).await);
+        let not_found = anyhow!("no message of topic {topic} has the unique key {id}");
+        return Err(super::pending_messages::explain_not_found(ctx.session, topic, id, not_found).await);
     };
-    if let (Some(group), Some(client)) = (call.given.value("g"), call.given.value("d")) {
-        writeln!(call.out, "{}", consume_directly::consume(call.session, group, client, first).await?)?;
+    if let (Some(group), Some(client)) = (ctx.args.value("g"), ctx.args.value("d")) {
+        writeln!(ctx.out, "{}", consume_directly::consume(ctx.session, group, client, first).await?)?;
         return Ok(());
     }
-    let shown = if call.given.has("a") { found.len() } else { 1 };
-    for (at, found) in found[..shown].iter().enumerate() {
+    let count = if ctx.args.has("a") { found.len() } else { 1 };
+    for (index, found) in found[..count].iter().enumerate() {
         let message = &found.message;
-        let suffix = if at == 0 { String::new() } else { format!("_{at}") };
+        let suffix = if index == 0 { String::new() } else { format!("_{index}") };
         let path = message_text::save_body(message, &suffix)?;
-        let fields = message_text::fields(message, &call.session.zone);
-        let tracks = track::all(call.session, found).await?;
+        let fields = message_text::fields(message, &ctx.session.zone);
+        let tracks = track::all(ctx.session, found).await?;
         let text =
             format!("{fields}{:<20} {}\n{}", "Message Body Path:", path.display(), tracks_text(&tracks));
-        let tracks = tracks.iter().map(track::Track::shown);
-        call.out.show(&text, message_text::shown(message).list("tracks", tracks))?;
+        let tracks = tracks.iter().map(track::MessageTrack::to_json_object);
+        ctx.out.show(&text, message_text::to_json_object(message).list("tracks", tracks))?;
     }
     Ok(())
 }

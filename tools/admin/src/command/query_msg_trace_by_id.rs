@@ -8,11 +8,11 @@ use protocol::header::QueryMessageRequestHeader;
 use protocol::topic;
 
 use super::query_msg_by_key;
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::text::{now_millis, parse_time, time_seconds};
-use crate::trace::{self, Trace, TraceType};
+use crate::trace::{self, TraceRecord, TraceType};
 
 pub(crate) const COMMAND: Command = Command {
     name: "queryMsgTraceById",
@@ -32,45 +32,45 @@ pub(crate) const COMMAND: Command = Command {
         ),
         Opt::value("c", "maxNum", "how many messages with traces at most [default: 64]"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// Source: RocketMQ `QueryMsgTraceByIdSubCommand`.
 const MESSAGES_MAX: i32 = 64;
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let (given, id) = (call.given, call.given.need("i"));
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (args, id) = (ctx.args, ctx.args.required("i"));
     let time = |key: &str, default: i64| {
-        given.value(key).map_or(Ok(default), |text| parse_time(text, now_millis(), &call.session.zone))
+        args.value(key).map_or(Ok(default), |text| parse_time(text, now_millis(), &ctx.session.zone))
     };
     let header = QueryMessageRequestHeader {
-        topic: given.value("t").unwrap_or(topic::TRACE).into(),
+        topic: args.value("t").unwrap_or(topic::TRACE).into(),
         key: id.into(),
-        max_num: given.number("c")?.unwrap_or(MESSAGES_MAX),
+        max_num: args.number("c")?.unwrap_or(MESSAGES_MAX),
         begin_timestamp: time("b", 0)?,
         end_timestamp: time("e", i64::MAX)?,
     };
-    let found = query_msg_by_key::query(call.session, &header, None).await?;
-    let traces: Vec<Trace> = found.iter().flat_map(|message| trace::read(message, id)).collect();
+    let found = query_msg_by_key::query(ctx.session, &header, None).await?;
+    let traces: Vec<TraceRecord> = found.iter().flat_map(|message| trace::read(message, id)).collect();
     if traces.is_empty() {
         bail!("topic {} has no trace of message {id}", header.topic);
     }
-    let shown = Shown::default().text("msgId", id).list("traces", traces.iter().map(trace_shown));
-    call.out.show(&text(&traces, &call.session.zone), shown)?;
+    let json = JsonObject::default().text("msgId", id).list("traces", traces.iter().map(trace_json));
+    ctx.out.show(&text(&traces, &ctx.session.zone), json)?;
     Ok(())
 }
 
-fn text(traces: &[Trace], zone: &TimeZone) -> String {
+fn text(traces: &[TraceRecord], zone: &TimeZone) -> String {
     let row = |cells: [&str; 6]| {
-        let [kind, group, host, time, cost, status] = cells;
-        format!("{kind:<10} {group:<20} {host:<20} {time:<20} {cost:<10} {status:<10}\n")
+        let [kind, group, host, time, elapsed, status] = cells;
+        format!("{kind:<10} {group:<20} {host:<20} {time:<20} {elapsed:<10} {status:<10}\n")
     };
-    let line = |kind, trace: &Trace| {
-        let (time, cost) = (time_seconds(trace.timestamp, zone), format!("{}ms", trace.cost_ms));
-        row([kind, &trace.group, &trace.client_host, &time, &cost, status(trace)])
+    let line = |kind, trace: &TraceRecord| {
+        let (time, elapsed) = (time_seconds(trace.timestamp, zone), format!("{}ms", trace.cost_ms));
+        row([kind, &trace.group, &trace.client_host, &time, &elapsed, status(trace)])
     };
     let mut text = String::new();
-    let mut consumed: BTreeMap<&str, Vec<&Trace>> = BTreeMap::new();
+    let mut consumed: BTreeMap<&str, Vec<&TraceRecord>> = BTreeMap::new();
     for trace in traces {
         if trace.kind == TraceType::Pub {
             text += &row(["#Type", "#ProducerGroup", "#ClientHost", "#SendTime", "#CostTimes", "#Status"]);
@@ -79,21 +79,21 @@ fn text(traces: &[Trace], zone: &TimeZone) -> String {
             consumed.entry(&trace.group).or_default().push(trace);
         }
     }
-    for of_group in consumed.values() {
+    for group_traces in consumed.values() {
         text += &row(["#Type", "#ConsumerGroup", "#ClientHost", "#ConsumerTime", "#CostTimes", "#Status"]);
-        text.extend(of_group.iter().map(|trace| line("Sub", trace)));
+        text.extend(group_traces.iter().map(|trace| line("Sub", trace)));
         text += "\n";
     }
     text
 }
 
-fn status(trace: &Trace) -> &'static str {
+fn status(trace: &TraceRecord) -> &'static str {
     if trace.is_success { "success" } else { "failed" }
 }
 
-fn trace_shown(trace: &Trace) -> Shown {
+fn trace_json(trace: &TraceRecord) -> JsonObject {
     let kind = if trace.kind == TraceType::Pub { "Pub" } else { "Sub" };
-    Shown::default()
+    JsonObject::default()
         .text("type", kind)
         .text("group", &trace.group)
         .text("clientHost", &trace.client_host)
@@ -109,7 +109,7 @@ mod tests {
     /// Printed by RocketMQ 5.3.3.
     #[test]
     fn the_tables_are_rocketmqs() {
-        let trace = |kind, group: &str| Trace {
+        let trace = |kind, group: &str| TraceRecord {
             kind,
             group: group.to_owned(),
             client_host: "127.0.0.1".to_owned(),

@@ -7,12 +7,12 @@ use protocol::body::RaftStatusBody;
 use protocol::{RemotingCommand, RequestCode};
 use raft_rules::{GroupView, diagnose};
 
-use crate::broker_options::waiting;
-use crate::call::{Call, Command};
-use crate::doctor::words::one_line;
+use crate::broker_options::waiting_replicas;
+use crate::command_context::{Command, CommandContext};
+use crate::doctor::formatting::one_line;
 use crate::error::AdminError;
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::peer_address::is_address_of;
 use crate::session::Session;
 
@@ -24,72 +24,72 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("c", "clusterName", "every replica of this cluster").one_of().or_only_cluster(),
         Opt::flag("", "short", "print one line for each replica"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let mut failed = None;
-    let mut silent = Vec::new();
+    let mut unresponsive = Vec::new();
     let mut responding = BTreeSet::new();
-    let mut addresses = VecDeque::from(replicas(&call).await?);
+    let mut addresses = VecDeque::from(replicas(&ctx).await?);
     let mut known: BTreeSet<String> = addresses.iter().cloned().collect();
-    let is_short = call.given.has("short");
+    let is_short = ctx.args.has("short");
     let gap = if is_short { "" } else { "\n" };
     if is_short {
-        call.out
+        ctx.out
             .heading(&columns(["#Group", "#Replica", "#Address", "#Leader", "#Term", "#Applied", "#Role"]))?;
     }
     while let Some(address) = addresses.pop_front() {
         let request = RemotingCommand::request(RequestCode::RaftStatus);
-        match call.session.body_of::<RaftStatusBody>(&address, request).await {
+        match ctx.session.fetch_body::<RaftStatusBody>(&address, request).await {
             Ok(status) => {
                 // A standby that a name server still lists has responded under its host name.
                 if !responding.insert((status.group.clone(), status.node.clone())) && status.is_standby() {
                     continue;
                 }
-                if !call.given.has("b") {
+                if !ctx.args.has("b") {
                     let standbys = status.standby_addresses().map(str::to_owned);
                     addresses.extend(standbys.filter(|standby| known.insert(standby.clone())));
                     if is_short {
                         // The name servers drop a replica that is down. The long form shows it among the peers.
                         let members =
                             status.peers.iter().filter(|peer| peer.alive == "no" && !peer.is_standby);
-                        silent.extend(members.map(|peer| (status.group.clone(), peer.clone())));
+                        unresponsive.extend(members.map(|peer| (status.group.clone(), peer.clone())));
                     }
                 }
-                let shown = Shown::body(&status).text("brokerAddr", &address);
+                let json = JsonObject::from_body(&status).text("brokerAddr", &address);
                 let text = if is_short { line(&address, &status) } else { text(&address, &status) };
-                call.out.show(&text, shown)?;
+                ctx.out.show(&text, json)?;
             }
             Err(AdminError::Refused { .. })
-                if !call.given.has("b") && is_classic(call.session, &address).await =>
+                if !ctx.args.has("b") && is_classic(ctx.session, &address).await =>
             {
-                call.out.heading(&format!("#Broker\t{address} is not in a Raft group\n{gap}"))?;
+                ctx.out.heading(&format!("#Broker\t{address} is not in a Raft group\n{gap}"))?;
             }
             // When one replica does not answer, the operator needs the others' view most.
             Err(error) => {
-                let reported = waiting(call.session).await;
-                let needs = reported.iter().find(|view| view.own.address == address).and_then(diagnose);
-                let state = match needs.map(|needs| one_line(&needs.to_string())) {
-                    Some(needs) if is_short => format!("waits: {needs}"),
-                    Some(needs) => format!("waits\n#Needs\t{needs}"),
+                let reported = waiting_replicas(ctx.session).await;
+                let diagnosis = reported.iter().find(|view| view.own.address == address).and_then(diagnose);
+                let state = match diagnosis.map(|diagnosis| one_line(&diagnosis.to_string())) {
+                    Some(diagnosis) if is_short => format!("waits: {diagnosis}"),
+                    Some(diagnosis) => format!("waits\n#Needs\t{diagnosis}"),
                     None => format!("no answer: {error}"),
                 };
                 if is_short {
-                    write!(call.out, "{}", columns(["-", "-", &address, "-", "-", "-", &state]))?;
+                    write!(ctx.out, "{}", columns(["-", "-", &address, "-", "-", "-", &state]))?;
                 } else {
-                    writeln!(call.out, "#Replica\t{address}\t{state}\n")?;
+                    writeln!(ctx.out, "#Replica\t{address}\t{state}\n")?;
                 }
                 failed = Some(error);
             }
         }
     }
-    silent.retain(|(group, peer)| !responding.contains(&(group.clone(), peer.node.clone())));
+    unresponsive.retain(|(group, peer)| !responding.contains(&(group.clone(), peer.node.clone())));
     for (group, peer) in
-        silent.iter().filter(|(_, peer)| !known.iter().any(|address| is_address_of(peer, address)))
+        unresponsive.iter().filter(|(_, peer)| !known.iter().any(|address| is_address_of(peer, address)))
     {
         let address = or_none(&peer.broker_address);
-        call.out.heading(&columns([
+        ctx.out.heading(&columns([
             group,
             &peer.node,
             address,
@@ -103,14 +103,15 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
 }
 
 /// The addresses that the options name, with those of the replicas that wait and are in no route.
-async fn replicas(call: &Call<'_>) -> anyhow::Result<Vec<String>> {
-    let listed = call.brokers().await;
-    if call.given.has("b") {
+async fn replicas(ctx: &CommandContext<'_>) -> anyhow::Result<Vec<String>> {
+    let listed = ctx.brokers().await;
+    if ctx.args.has("b") {
         return listed;
     }
-    let is_meant = |view: &GroupView| call.given.value("c") == Some(view.own.cluster.as_str());
-    let mut unlisted =
-        Vec::from_iter(waiting(call.session).await.into_iter().filter(is_meant).map(|view| view.own.address));
+    let is_in_cluster = |view: &GroupView| ctx.args.value("c") == Some(view.own.cluster.as_str());
+    let mut unlisted = Vec::from_iter(
+        waiting_replicas(ctx.session).await.into_iter().filter(is_in_cluster).map(|view| view.own.address),
+    );
     let listed = if unlisted.is_empty() { listed? } else { listed.unwrap_or_default() };
     unlisted.retain(|address| !listed.contains(address));
     Ok([listed, unlisted].concat())
@@ -118,7 +119,7 @@ async fn replicas(call: &Call<'_>) -> anyhow::Result<Vec<String>> {
 
 async fn is_classic(session: &Session, address: &str) -> bool {
     session
-        .settings_of(address)
+        .fetch_settings(address)
         .await
         .is_ok_and(|settings| settings.get("enableDLegerCommitLog") == Some("false"))
 }
@@ -195,12 +196,12 @@ fn text(address: &str, status: &RaftStatusBody) -> String {
         "#Node", "#RaftAddr", "#BrokerAddr", "#Votes", "#Alive", "#Matched", "#Behind"
     );
     for peer in &status.peers {
-        let (matched, behind) = match peer.matched {
+        let (matched, lag) = match peer.matched {
             0.. => (peer.matched.to_string(), (status.last - peer.matched).max(0).to_string()),
             _ => ("-".to_owned(), "-".to_owned()),
         };
         text += &format!(
-            "{:<16}  {:<22}  {:<22}  {:<8} {:<8} {matched:>16} {behind:>16}\n",
+            "{:<16}  {:<22}  {:<22}  {:<8} {:<8} {matched:>16} {lag:>16}\n",
             peer.node,
             peer.address,
             or_none(&peer.broker_address),
@@ -222,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_peer_has_a_line_with_how_far_it_is_behind() {
+    fn every_peer_has_a_line_with_its_lag() {
         let peer = |node: &str, matched, is_voter| RaftPeerStatus {
             address: format!("{node}:40911"),
             broker_address: String::new(),

@@ -5,7 +5,7 @@ use net::ClientTls;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use remoting::RemotingError;
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::error::AdminError;
 use crate::options::Opt;
 use crate::session::Session;
@@ -14,27 +14,27 @@ pub(crate) const COMMAND: Command = Command {
     name: "ready",
     about: "Check that a server is ready: a replica must vote and have caught up. Needs no user.",
     options: &[Opt::process("a", "address", "host:port of a broker or a name server").required()],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let address = call.given.need("a");
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let address = ctx.args.required("a");
     let request = || RemotingCommand::request(RequestCode::Ready);
-    let answer = match call.session.exchange(address, request()).await {
+    let response = match ctx.session.call_unchecked(address, request()).await {
         // A port that enforces TLS closes a plain connection. The request has no secret, so any certificate will do.
         Err(closed @ AdminError::Remoting(RemotingError::Closed { .. })) => {
             let session = Session::start(None, Some(ClientTls::trusting_everybody()), None);
-            let answer = session.exchange(address, request()).await;
+            let response = session.call_unchecked(address, request()).await;
             session.stop().await;
-            answer.with_context(|| format!("{closed}; with TLS and no client certificate"))?
+            response.with_context(|| format!("{closed}; with TLS and no client certificate"))?
         }
-        answer => answer?,
+        response => response?,
     };
-    call.session.take_denial();
-    if !is_ready(answer.code) {
-        bail!("{address} is not ready: {}", answer.remark.as_deref().unwrap_or_default());
+    ctx.session.take_denial();
+    if !is_ready(response.code) {
+        bail!("{address} is not ready: {}", response.remark.as_deref().unwrap_or_default());
     }
-    writeln!(call.out, "{address} is ready.")?;
+    writeln!(ctx.out, "{address} is ready.")?;
     Ok(())
 }
 

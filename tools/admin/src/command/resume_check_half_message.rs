@@ -6,14 +6,14 @@ use diagnostics::{ParkedTransaction, ParkedTransactions};
 use protocol::header::{EndTransactionRequestHeader, ResumeCheckHalfMessageRequestHeader};
 use protocol::message::MessageExt;
 use protocol::message_id::OffsetMessageId;
-use protocol::{RemotingCommand, RequestCode, own_fields, properties, sys_flag, topic};
+use protocol::{RemotingCommand, RequestCode, properties, sys_flag, topic, trireme_fields};
 
-use crate::call::{Call, Command};
-use crate::doctor::words::span;
+use crate::command_context::{Command, CommandContext};
+use crate::concurrency::call_all;
+use crate::doctor::formatting::format_duration;
 use crate::messages;
 use crate::options::Opt;
-use crate::output::Shown;
-use crate::overlap::ask_all;
+use crate::output::JsonObject;
 use crate::procedure::DRY_RUN;
 use crate::session::Session;
 use crate::text::now_millis;
@@ -23,7 +23,7 @@ pub(crate) const COMMAND: Command = Command {
     about: "List, check again, commit or dismiss transactions that exceeded transactionCheckMax.",
     options: &[
         Opt {
-            takes_bare_word: true,
+            is_positional: true,
             ..Opt::value("i", "msgId", "offset message id; several with commas").one_of()
         },
         Opt::flag("", "all", "all of them; with --dryRun, list them").one_of(),
@@ -33,77 +33,82 @@ pub(crate) const COMMAND: Command = Command {
         Opt::flag("", "dismiss", "roll them back without asking a producer"),
         DRY_RUN,
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// What the operator wants for a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Action {
+enum TransactionAction {
     Resume,
     Commit,
     Dismiss,
 }
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let Call { session, given, .. } = call;
-    let action = match (given.has("commit"), given.has("dismiss")) {
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let CommandContext { session, args, .. } = ctx;
+    let action = match (args.has("commit"), args.has("dismiss")) {
         (true, true) => bail!("give either --commit or --dismiss, not both"),
-        (true, false) => Action::Commit,
-        (false, true) => Action::Dismiss,
-        (false, false) => Action::Resume,
+        (true, false) => TransactionAction::Commit,
+        (false, true) => TransactionAction::Dismiss,
+        (false, false) => TransactionAction::Resume,
     };
-    let Some(ids) = given.value("i") else {
+    let Some(ids) = args.value("i") else {
         ensure!(
-            action != Action::Commit,
+            action != TransactionAction::Commit,
             "--commit needs -i, because some of the transactions may have failed"
         );
-        return run_all(&mut call, action).await;
+        return run_all(&mut ctx, action).await;
     };
-    ensure!(!["all", "t", "b"].iter().any(|key| given.has(key)), "give either -i, or --all with -t and -b");
+    ensure!(!["all", "t", "b"].iter().any(|key| args.has(key)), "give either -i, or --all with -t and -b");
     for id in ids.split(',').map(str::trim).filter(|id| !id.is_empty()) {
-        let found = messages::by_place(session, None, OffsetMessageId::parse(id)?).await?;
+        let found = messages::by_offset_id(session, None, OffsetMessageId::parse(id)?).await?;
         ensure!(
-            action == Action::Resume || found.message.topic == topic::TRANSACTION_HALF,
+            action == TransactionAction::Resume || found.message.topic == topic::TRANSACTION_HALF,
             "{id} is not the id of a half message; use an id that --all --dryRun lists"
         );
-        act_on_each(&mut call, &found.address, action, &[described(id, &found.message)]).await?;
+        apply_action_to_all(&mut ctx, &found.address, action, &[to_parked_transaction(id, &found.message)])
+            .await?;
     }
     Ok(())
 }
 
 /// A broker that fails does not keep the transactions of the others undecided.
-async fn run_all(call: &mut Call<'_>, action: Action) -> anyhow::Result<()> {
-    let session = call.session;
-    let masters = if call.given.has("b") { call.masters().await? } else { session.masters(None).await? };
+async fn run_all(ctx: &mut CommandContext<'_>, action: TransactionAction) -> anyhow::Result<()> {
+    let session = ctx.session;
+    let masters = if ctx.args.has("b") { ctx.masters().await? } else { session.masters(None).await? };
     let (mut count, mut failures) = (0, Vec::new());
     for address in masters {
-        match run_at(call, &address, action).await {
-            Ok(here) => count += here,
+        match run_at(ctx, &address, action).await {
+            Ok(broker_count) => count += broker_count,
             Err(error) => failures.push(format!("{address}: {error:#}")),
         }
     }
-    failures.extend(session.absences.fail().err().map(|error| error.to_string()));
+    failures.extend(session.absent_brokers.ensure_none().err().map(|error| error.to_string()));
     ensure!(failures.is_empty(), "{}", failures.join("; "));
     if count == 0 {
-        call.out.heading("No parked transactions were found.\n")?;
+        ctx.out.heading("No parked transactions were found.\n")?;
     }
     Ok(())
 }
 
 /// Acts on the parked transactions of one master, and returns their number.
-async fn run_at(call: &mut Call<'_>, address: &str, action: Action) -> anyhow::Result<usize> {
+async fn run_at(
+    ctx: &mut CommandContext<'_>,
+    address: &str,
+    action: TransactionAction,
+) -> anyhow::Result<usize> {
     let (mut count, mut next) = (0, Some(0_u64));
     while let Some(from) = next {
         let request = RemotingCommand::request(RequestCode::GetMessageStates)
             .with_ext("topic", topic::TRANSACTION_CHECK_MAX_TIME)
             .with_ext("queueId", "0")
             .with_ext("queueOffset", &from.to_string());
-        let response = call.session.ask(address, request).await;
+        let response = ctx.session.call(address, request).await;
         let response =
             response.context("failed to list its parked transactions, which only Trireme's brokers do")?;
         let mut list: ParkedTransactions = serde_json::from_slice(&response.body)?;
-        list.transactions.retain(|parked| call.given.value("t").is_none_or(|topic| parked.topic == topic));
-        act_on_each(call, address, action, &list.transactions).await?;
+        list.transactions.retain(|parked| ctx.args.value("t").is_none_or(|topic| parked.topic == topic));
+        apply_action_to_all(ctx, address, action, &list.transactions).await?;
         count += list.transactions.len();
         next = list.next;
     }
@@ -111,45 +116,46 @@ async fn run_at(call: &mut Call<'_>, address: &str, action: Action) -> anyhow::R
 }
 
 /// Prints a line for each transaction that has succeeded, and returns the first failure.
-async fn act_on_each(
-    call: &mut Call<'_>,
+async fn apply_action_to_all(
+    ctx: &mut CommandContext<'_>,
     address: &str,
-    action: Action,
+    action: TransactionAction,
     transactions: &[ParkedTransaction],
 ) -> anyhow::Result<()> {
-    let (session, is_dry) = (call.session, call.given.has(DRY_RUN.key()));
-    let outcomes = ask_all(transactions, |parked| async move {
-        if is_dry { Ok(()) } else { act(session, address, action, parked).await }
+    let (session, is_dry) = (ctx.session, ctx.args.has(DRY_RUN.key()));
+    let outcomes = call_all(transactions, |parked| async move {
+        if is_dry { Ok(()) } else { apply_action(session, address, action, parked).await }
     });
     let outcomes = outcomes.await;
     let result = match (action, is_dry) {
-        (Action::Resume, false) => "producers will be asked about",
-        (Action::Resume, true) => "producers would be asked about",
-        (Action::Commit, false) => "committed",
-        (Action::Commit, true) => "would commit",
-        (Action::Dismiss, false) => "dismissed",
-        (Action::Dismiss, true) => "would dismiss",
+        (TransactionAction::Resume, false) => "producers will be asked about",
+        (TransactionAction::Resume, true) => "producers would be asked about",
+        (TransactionAction::Commit, false) => "committed",
+        (TransactionAction::Commit, true) => "would commit",
+        (TransactionAction::Dismiss, false) => "dismissed",
+        (TransactionAction::Dismiss, true) => "would dismiss",
     };
     for (parked, _) in transactions.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok()) {
         let ParkedTransaction { id, topic, producer_group, offset_id, age_ms, .. } = parked;
         let text = format!(
             "{result} {offset_id}: message {id} of topic {topic}, producer group {producer_group}, stored {} ago\n",
-            span(*age_ms)
+            format_duration(*age_ms)
         );
-        let shown = Shown::default().text("offsetMsgId", offset_id).text("msgId", id).text("topic", topic);
-        call.out.show(&text, shown.text("producerGroup", producer_group).value("ageMs", age_ms))?;
+        let json =
+            JsonObject::default().text("offsetMsgId", offset_id).text("msgId", id).text("topic", topic);
+        ctx.out.show(&text, json.text("producerGroup", producer_group).value("ageMs", age_ms))?;
     }
     outcomes.into_iter().collect()
 }
 
-async fn act(
+async fn apply_action(
     session: &Session,
     address: &str,
-    action: Action,
+    action: TransactionAction,
     parked: &ParkedTransaction,
 ) -> anyhow::Result<()> {
     let id = parked.offset_id.as_str();
-    let end = |commit_or_rollback| {
+    let end_request = |commit_or_rollback| {
         let header = EndTransactionRequestHeader {
             topic: Some(parked.topic.as_str().into()),
             producer_group: parked.producer_group.as_str().into(),
@@ -162,23 +168,23 @@ async fn act(
         anyhow::Ok(RemotingCommand::request_with(RequestCode::EndTransaction, &header))
     };
     let request = match action {
-        Action::Resume => {
+        TransactionAction::Resume => {
             let header = ResumeCheckHalfMessageRequestHeader { topic: None, msg_id: Some(id.into()) };
             RemotingCommand::request_with(RequestCode::ResumeCheckHalfMessage, &header)
         }
-        Action::Commit => end(sys_flag::TRANSACTION_COMMIT)?,
-        Action::Dismiss => end(sys_flag::TRANSACTION_ROLLBACK)?,
+        TransactionAction::Commit => end_request(sys_flag::TRANSACTION_COMMIT)?,
+        TransactionAction::Dismiss => end_request(sys_flag::TRANSACTION_ROLLBACK)?,
     };
-    let response = session.ask(address, request).await?;
+    let response = session.call(address, request).await?;
     ensure!(
-        !response.ext_fields.contains(own_fields::WITHOUT_EFFECT),
+        !response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT),
         "the transaction of {id} has already ended with the opposite outcome"
     );
     Ok(())
 }
 
 /// A half message, or its copy in TRANS_CHECK_MAX_TIME_TOPIC.
-fn described(offset_id: &str, message: &MessageExt) -> ParkedTransaction {
+fn to_parked_transaction(offset_id: &str, message: &MessageExt) -> ParkedTransaction {
     let property = |name| message.properties.get(name).unwrap_or_default().to_owned();
     ParkedTransaction {
         id: message.message_id(),

@@ -4,10 +4,10 @@ use anyhow::bail;
 use client::{Message, MessageQueue, SendResult};
 use protocol::topic;
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::sending::{self, Sending, millis, status_name};
 use crate::text::now_millis;
+use crate::tool_producer::{self, ToolProducer, millis, status_name};
 use crate::trace;
 
 pub(crate) const COMMAND: Command = Command {
@@ -22,59 +22,59 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("i", "qid", "the queue, with -b"),
         Opt::boolean("m", "msgTraceEnable", "whether to write a trace, for queryMsgTraceById (true|false)"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// The producer group of tools. Source: RocketMQ `SendMessageCommand` takes a new one each time.
 const GROUP: &str = "TOOLS_PRODUCER";
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let given = call.given;
-    let queue = match (given.value("b"), given.number("i")?) {
-        (Some(broker), Some(id)) => Some(MessageQueue::new(given.need("t"), broker, id)),
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let args = ctx.args;
+    let queue = match (args.value("b"), args.number("i")?) {
+        (Some(broker), Some(id)) => Some(MessageQueue::new(args.required("t"), broker, id)),
         (None, Some(_)) => bail!("Broker name must be set if the queue is chosen!"),
         (_, None) => None,
     };
-    let mut message = Message::new(given.need("t"), given.need("p").as_bytes().to_vec());
-    if let Some(keys) = given.value("k") {
+    let mut message = Message::new(args.required("t"), args.required("p").as_bytes().to_vec());
+    if let Some(keys) = args.value("k") {
         message = message.with_keys(&[keys]);
     }
-    if let Some(tag) = given.value("c") {
+    if let Some(tag) = args.value("c") {
         message = message.with_tag(tag);
     }
-    let producer = Sending::start(call.session, GROUP).await?;
-    let (sent, cost) = producer.send(message, queue.as_ref()).await;
+    let producer = ToolProducer::start(ctx.session, GROUP).await?;
+    let (sent, elapsed) = producer.send(message, queue.as_ref()).await;
     let traced = match &sent {
-        Ok(sent) if given.truth("m") == Some(true) => {
-            let record = trace_message(&call, sent, millis(cost));
+        Ok(sent) if args.boolean("m") == Some(true) => {
+            let record = trace_message(&ctx, sent, millis(elapsed));
             producer.send(record, None).await.0.map(drop)
         }
         _ => Ok(()),
     };
     producer.stop().await;
     let sent = sent?;
-    call.out.heading(&line("#Broker Name", "#QID", "#Send Result", "#MsgId"))?;
+    ctx.out.heading(&line("#Broker Name", "#QID", "#Send Result", "#MsgId"))?;
     let queue_id = sent.queue.queue_id.to_string();
     let line = line(&sent.queue.broker_name, &queue_id, status_name(sent.status), sent.message_id());
-    call.out.show(&line, sending::shown(&sent))?;
+    ctx.out.show(&line, tool_producer::to_json_object(&sent))?;
     Ok(traced?)
 }
 
 /// What RocketMQ's producers write into the trace topic about a message.
-fn trace_message(call: &Call<'_>, sent: &SendResult, cost_ms: i64) -> Message {
-    let (given, id) = (call.given, sent.message_id());
-    let keys = given.value("k").unwrap_or_default();
+fn trace_message(ctx: &CommandContext<'_>, sent: &SendResult, cost_ms: i64) -> Message {
+    let (args, id) = (ctx.args, sent.message_id());
+    let keys = args.value("k").unwrap_or_default();
     let offset_message_id = sent.offset_message_ids.first().map_or("", String::as_str);
     let store_host = protocol::message_id::OffsetMessageId::parse(offset_message_id);
-    let record = trace::record(&trace::Sent {
+    let record = trace::encode_record(&trace::PubTrace {
         timestamp: now_millis() - cost_ms,
         group: GROUP,
         topic: &sent.queue.topic,
         message_id: id,
-        tags: given.value("c").unwrap_or_default(),
+        tags: args.value("c").unwrap_or_default(),
         keys,
-        store_host: &store_host.map_or_else(|_| String::new(), |place| place.store_host.to_string()),
-        body_bytes: given.need("p").len(),
+        store_host: &store_host.map_or_else(|_| String::new(), |offset_id| offset_id.store_host.to_string()),
+        body_bytes: args.required("p").len(),
         cost_ms,
         offset_message_id,
         client_host: "",

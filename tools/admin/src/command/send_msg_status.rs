@@ -2,9 +2,9 @@
 
 use client::Message;
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::sending::{self, Sending, millis};
+use crate::tool_producer::{self, ToolProducer, millis};
 
 pub(crate) const COMMAND: Command = Command {
     name: "sendMsgStatus",
@@ -14,32 +14,33 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("s", "messageSize", "bytes of each message [default: 128]"),
         Opt::value("c", "count", "how many messages [default: 50]"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// Source: RocketMQ `SendMsgStatusCommand`.
-const MESSAGES: usize = 50;
-const BYTES: usize = 128;
-const WORDS: &str = "hello jodie";
+const DEFAULT_COUNT: usize = 50;
+const DEFAULT_BODY_BYTES: usize = 128;
+const BODY_PATTERN: &str = "hello jodie";
 const GROUP: &str = "PID_SMSC";
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let producer = Sending::start(call.session, GROUP).await?;
-    let sent = send(&mut call, &producer).await;
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let producer = ToolProducer::start(ctx.session, GROUP).await?;
+    let sent = send(&mut ctx, &producer).await;
     producer.stop().await;
     sent
 }
 
-async fn send(call: &mut Call<'_>, producer: &Sending) -> anyhow::Result<()> {
-    let broker = call.given.need("b");
-    let body = WORDS.repeat(call.given.number("s")?.unwrap_or(BYTES).div_ceil(WORDS.len()));
+async fn send(ctx: &mut CommandContext<'_>, producer: &ToolProducer) -> anyhow::Result<()> {
+    let broker = ctx.args.required("b");
+    let body =
+        BODY_PATTERN.repeat(ctx.args.number("s")?.unwrap_or(DEFAULT_BODY_BYTES).div_ceil(BODY_PATTERN.len()));
     // The first message includes the time to connect and is not shown.
-    producer.send(Message::new(broker, WORDS), None).await.0?;
-    for _ in 0..call.given.number("c")?.unwrap_or(MESSAGES) {
-        let (sent, cost) = producer.send(Message::new(broker, body.clone()), None).await;
-        let (sent, cost) = (sent?, millis(cost));
-        let text = format!("rt={cost}ms, SendResult={}\n", sending::result_text(&sent));
-        call.out.show(&text, sending::shown(&sent).value("rtMillis", &cost))?;
+    producer.send(Message::new(broker, BODY_PATTERN), None).await.0?;
+    for _ in 0..ctx.args.number("c")?.unwrap_or(DEFAULT_COUNT) {
+        let (sent, elapsed) = producer.send(Message::new(broker, body.clone()), None).await;
+        let (sent, elapsed) = (sent?, millis(elapsed));
+        let text = format!("rt={elapsed}ms, SendResult={}\n", tool_producer::result_text(&sent));
+        ctx.out.show(&text, tool_producer::to_json_object(&sent).value("rtMillis", &elapsed))?;
     }
     Ok(())
 }

@@ -4,8 +4,8 @@ use anyhow::bail;
 use protocol::body::{Body, SetMessageRequestModeRequestBody};
 use protocol::{RemotingCommand, RequestCode};
 
-use crate::call::{Call, Command};
-use crate::doctor::words::several;
+use crate::command_context::{Command, CommandContext};
+use crate::doctor::formatting::pluralize;
 use crate::groups;
 use crate::options::Opt;
 
@@ -20,56 +20,56 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("m", "mode", "PULL or POP").required(),
         Opt::value("q", "popShareQueueNum", "how many more queues each consumer pops from, 0 for all"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let mode = call.given.need("m").to_uppercase();
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let mode = ctx.args.required("m").to_uppercase();
     if !matches!(mode.as_str(), "PULL" | "POP") {
         bail!("invalid mode {mode}: expected PULL or POP");
     }
     let body = SetMessageRequestModeRequestBody {
-        consumer_group: call.given.need("g").to_owned(),
-        topic: call.given.need("t").to_owned(),
-        pop_share_queue_num: call.given.number("q")?.unwrap_or(0),
+        consumer_group: ctx.args.required("g").to_owned(),
+        topic: ctx.args.required("t").to_owned(),
+        pop_share_queue_num: ctx.args.number("q")?.unwrap_or(0),
         mode,
     };
     let request = RemotingCommand::request(RequestCode::SetMessageRequestMode).with_body(body.encode());
-    let masters = call.masters().await?;
+    let masters = ctx.masters().await?;
     if body.mode == "PULL" {
-        announce_repeats(&mut call, &masters, &body).await?;
+        warn_of_redeliveries(&mut ctx, &masters, &body).await?;
     }
     for address in masters {
-        call.session.ask(&address, request.clone()).await?;
-        writeln!(call.out, "set consume mode to {address} success.")?;
+        ctx.session.call(&address, request.clone()).await?;
+        writeln!(ctx.out, "set consume mode to {address} success.")?;
     }
     let SetMessageRequestModeRequestBody { consumer_group, mode, pop_share_queue_num, topic } = body;
     writeln!(
-        call.out,
+        ctx.out,
         "topic[{topic}] group[{consumer_group}] consume mode[{mode}] popShareQueueNum[{pop_share_queue_num}]"
     )?;
     Ok(())
 }
 
 /// A consumer that pulls begins at the committed offset, which rests at the oldest open message of a group that pops.
-async fn announce_repeats(
-    call: &mut Call<'_>,
+async fn warn_of_redeliveries(
+    ctx: &mut CommandContext<'_>,
     masters: &[String],
     body: &SetMessageRequestModeRequestBody,
 ) -> anyhow::Result<()> {
-    let mut repeated = 0;
+    let mut redelivered = 0;
     for address in masters {
         // A broker may refuse this for a group that has never consumed.
-        let stats = groups::stats_at(call.session, address, &body.consumer_group, Some(&body.topic)).await;
+        let stats = groups::stats_at(ctx.session, address, &body.consumer_group, Some(&body.topic)).await;
         let queues = stats.unwrap_or_default().offset_table.into_values();
-        repeated += queues.filter_map(|offsets| offsets.acknowledged).sum::<i64>();
+        redelivered += queues.filter_map(|offsets| offsets.acknowledged).sum::<i64>();
     }
-    if repeated > 0 {
+    if redelivered > 0 {
         writeln!(
-            call.out,
+            ctx.out,
             "A consumer that pulls will get {} again, because it begins at the oldest unacknowledged one. \
              To avoid that, let the group pop until mqadmin consumerProgress shows no lag.",
-            several(repeated, "acknowledged message")
+            pluralize(redelivered, "acknowledged message")
         )?;
     }
     Ok(())

@@ -1,9 +1,9 @@
 //! `skipAccumulatedMessage`: takes a group to the end of every queue.
 
-use super::reset_offset_by_time::{shown, table};
-use crate::call::{Call, Command};
+use super::reset_offset_by_time::{table, to_json_object};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::reset::{AT_END, Reset};
+use crate::reset::{AT_END, OffsetReset};
 
 pub(crate) const COMMAND: Command = Command {
     name: "skipAccumulatedMessage",
@@ -14,19 +14,19 @@ pub(crate) const COMMAND: Command = Command {
         Opt::boolean("f", "force", "force the reset (true|false) [default: true]"),
         Opt::value("c", "cluster", "at the brokers of this cluster"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let given = call.given;
-    let reset = Reset {
-        group: given.need("g"),
-        topic: given.need("t"),
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let args = ctx.args;
+    let reset = OffsetReset {
+        group: args.required("g"),
+        topic: args.required("t"),
         timestamp: AT_END,
-        is_force: given.truth("f").unwrap_or(true),
-        cluster: given.value("c"),
+        is_force: args.boolean("f").unwrap_or(true),
+        cluster: args.value("c"),
     };
-    let done = reset.all_queues(call.session).await?;
-    call.out.show(&table(&done), shown(&done))?;
+    let new_offsets = reset.reset_all_queues(ctx.session).await?;
+    ctx.out.show(&table(&new_offsets), to_json_object(&new_offsets))?;
     Ok(())
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use protocol::body::{ConsumeStats, MessageQueue, OffsetWrapper};
 use protocol::topic;
 
-use crate::call::{Call, Command};
-use crate::output::Shown;
+use crate::command_context::{Command, CommandContext};
+use crate::output::JsonObject;
 use crate::running_info::{is_same_subscription, stuck_queues};
 use crate::session::Session;
 use crate::text::now_millis;
@@ -19,16 +19,16 @@ pub(crate) const COMMAND: Command = Command {
     name: "startMonitoring",
     about: "Report lagging and stuck consumer groups every minute.",
     options: &[],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// Source: RocketMQ `MonitorConfig.roundInterval`.
-const ROUND: Duration = Duration::from_secs(60);
-const RULE: &str = "=========================================";
+const ROUND_INTERVAL: Duration = Duration::from_secs(60);
+const SEPARATOR: &str = "=========================================";
 
 /// What a group has not consumed of a topic.
 #[derive(Debug, Default, PartialEq)]
-struct Undone {
+struct UndoneMessages {
     total: i64,
     /// In the queue that has most.
     single_queue: i64,
@@ -36,42 +36,42 @@ struct Undone {
     delay_ms: i64,
 }
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     loop {
-        call.out.heading(&format!("[MONITOR] {RULE}beginRound\n"))?;
-        for name in topics::all(call.session).await?.topic_list.iter().filter(|name| topic::is_retry(name)) {
+        ctx.out.heading(&format!("[MONITOR] {SEPARATOR}beginRound\n"))?;
+        for name in topics::all(ctx.session).await?.topic_list.iter().filter(|name| topic::is_retry(name)) {
             // An error about one group must not hide the others.
-            if let Ok(lines) = of_group(call.session, name).await {
-                for (text, shown) in lines {
-                    call.out.show(&text, shown)?;
+            if let Ok(lines) = group_report(ctx.session, name).await {
+                for (text, json) in lines {
+                    ctx.out.show(&text, json)?;
                 }
             }
         }
-        call.out.heading(&format!("[MONITOR] {RULE}endRound\n"))?;
-        call.out.flush()?;
-        call.session.warn_of_denial();
-        call.session.absences.warn();
-        tokio::time::sleep(ROUND).await;
+        ctx.out.heading(&format!("[MONITOR] {SEPARATOR}endRound\n"))?;
+        ctx.out.flush()?;
+        ctx.session.warn_of_denial();
+        ctx.session.absent_brokers.warn_if_any();
+        tokio::time::sleep(ROUND_INTERVAL).await;
     }
 }
 
 /// The lines about one group. A group without connected members is an error.
-async fn of_group(session: &Session, retry_topic: &str) -> anyhow::Result<Vec<(String, Shown)>> {
+async fn group_report(session: &Session, retry_topic: &str) -> anyhow::Result<Vec<(String, JsonObject)>> {
     let group = &retry_topic[topic::RETRY_PREFIX.len()..];
     let brokers = session.brokers_of(retry_topic).await?;
     let connection = groups::connection(session, &brokers, group).await?;
     let stats = groups::stats(session, &brokers, group, None).await?;
     let mut lines = Vec::new();
     for (topic, queues) in by_topic(&stats) {
-        let mut undone = Undone::default();
+        let mut undone = UndoneMessages::default();
         for (queue, offsets) in queues {
             let newest = match brokers.get(&queue.broker_name).filter(|_| offsets.last_timestamp > 0) {
-                Some(address) => newest(session, address, queue, offsets.broker_offset).await,
+                Some(address) => newest_store_time(session, address, queue, offsets.broker_offset).await,
                 None => None,
             };
             undone.add(offsets, newest);
         }
-        lines.push(undone.shown(group, topic));
+        lines.push(undone.report(group, topic));
     }
     let mut members = Vec::new();
     for member in connection.connection_set {
@@ -86,7 +86,7 @@ async fn of_group(session: &Session, retry_topic: &str) -> anyhow::Result<Vec<(S
     let notify = |event: &str| {
         let text =
             format!("[MONITOR]  [NOTIFY] reportConsumerRunningInfo: ConsumerGroup: {group}, {event}\n");
-        (text, Shown::default().text("consumerGroup", group).text("notify", event))
+        (text, JsonObject::default().text("consumerGroup", group).text("notify", event))
     };
     if !is_same_subscription(&members) {
         lines.push(notify("Subscription different"));
@@ -108,32 +108,32 @@ fn by_topic(stats: &ConsumeStats) -> BTreeMap<&str, Vec<(&MessageQueue, &OffsetW
 }
 
 /// When the newest message of a queue was stored.
-async fn newest(session: &Session, address: &str, queue: &MessageQueue, end: i64) -> Option<i64> {
+async fn newest_store_time(session: &Session, address: &str, queue: &MessageQueue, end: i64) -> Option<i64> {
     let pulled = offsets::pull(session, address, queue, "*", end - 1, 1).await.ok()?;
     pulled.messages.first().map(|message| message.store_timestamp)
 }
 
-impl Undone {
+impl UndoneMessages {
     fn add(&mut self, offsets: &OffsetWrapper, newest: Option<i64>) {
-        let behind = offsets.lag().max(0);
-        self.total += behind;
-        self.single_queue = self.single_queue.max(behind);
+        let lag = offsets.lag().max(0);
+        self.total += lag;
+        self.single_queue = self.single_queue.max(lag);
         self.delay_ms = self.delay_ms.max(newest.map_or(0, |newest| newest - offsets.last_timestamp));
     }
 
-    fn shown(&self, group: &str, topic: &str) -> (String, Shown) {
+    fn report(&self, group: &str, topic: &str) -> (String, JsonObject) {
         let Self { total, single_queue, delay_ms } = self;
         let text = format!(
             "[MONITOR] reportUndoneMsgs: UndoneMsgs [consumerGroup={group}, topic={topic}, undoneMsgsTotal={total}, \
              undoneMsgsSingleMQ={single_queue}, undoneMsgsDelayTimeMills={delay_ms}]\n"
         );
-        let shown = Shown::default()
+        let json = JsonObject::default()
             .text("consumerGroup", group)
             .text("topic", topic)
             .value("undoneMsgsTotal", total)
             .value("undoneMsgsSingleMQ", single_queue)
             .value("undoneMsgsDelayTimeMills", delay_ms);
-        (text, shown)
+        (text, json)
     }
 }
 
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_undone_is_summed_over_the_queues() {
+    fn undone_messages_are_summed_over_the_queues() {
         let offsets = |broker_offset, consumer_offset, last_timestamp| OffsetWrapper {
             broker_offset,
             consumer_offset,
@@ -150,13 +150,13 @@ mod tests {
             pull_offset: 0,
             ..OffsetWrapper::default()
         };
-        let mut undone = Undone::default();
+        let mut undone = UndoneMessages::default();
         undone.add(&offsets(10, 4, 1_000), Some(1_500));
         undone.add(&offsets(3, 5, 0), None);
         undone.add(&offsets(2, 1, 900), Some(1_000));
-        assert_eq!(undone, Undone { total: 7, single_queue: 6, delay_ms: 500 });
+        assert_eq!(undone, UndoneMessages { total: 7, single_queue: 6, delay_ms: 500 });
         assert!(
-            undone.shown("CG", "T").0.contains("UndoneMsgs [consumerGroup=CG, topic=T, undoneMsgsTotal=7, ")
+            undone.report("CG", "T").0.contains("UndoneMsgs [consumerGroup=CG, topic=T, undoneMsgsTotal=7, ")
         );
     }
 }

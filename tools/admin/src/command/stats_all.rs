@@ -6,13 +6,13 @@ use protocol::body::BrokerStatsData;
 use protocol::header::ViewBrokerStatsDataRequestHeader;
 use protocol::{RemotingCommand, RequestCode, topic};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
+use crate::concurrency::{BatchedLookups, call_all};
 use crate::groups;
 use crate::options::Opt;
-use crate::output::Shown;
-use crate::overlap::{Lookups, ask_all};
+use crate::output::JsonObject;
 use crate::session::Session;
-use crate::text::{fixed, front};
+use crate::text::{java_fixed, truncate};
 use crate::topics;
 
 pub(crate) const COMMAND: Command = Command {
@@ -22,7 +22,7 @@ pub(crate) const COMMAND: Command = Command {
         Opt::flag("a", "activeTopic", "only what had traffic in the last day"),
         Opt::value("t", "topic", "only this topic"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// Messages a second now, and messages of a day.
@@ -32,57 +32,57 @@ struct Traffic {
     day: i64,
 }
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    call.out.heading(&(header() + "\n"))?;
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    ctx.out.heading(&(header() + "\n"))?;
     let mut is_empty = true;
-    let (session, only_active) = (call.session, call.given.has("a"));
+    let (session, only_active) = (ctx.session, ctx.args.has("a"));
     let mut names = topics::all(session).await?.topic_list;
-    names.retain(|name| call.given.value("t").is_none_or(|topic| topic == name));
+    names.retain(|name| ctx.args.value("t").is_none_or(|topic| topic == name));
     names.retain(|name| !topic::is_retry(name) && !topic::is_dlq(name));
-    let mut lookups = Lookups::new(session, &names, |name| rows(session, name, only_active));
+    let mut lookups = BatchedLookups::new(session, &names, |name| rows(session, name, only_active));
     while let Some((_, rows)) = lookups.next().await {
         // A topic may be deleted while the command runs.
         for row in rows.unwrap_or_default() {
-            call.out.show(&row.line(), row.shown())?;
+            ctx.out.show(&row.line(), row.to_json_object())?;
             is_empty = false;
         }
     }
     if is_empty {
-        call.session.fail_on_denial()?;
+        ctx.session.fail_on_denial()?;
     }
     Ok(())
 }
 
 /// One group of a topic, or a topic that has none.
-struct Row {
+struct StatsRow {
     topic: String,
     group: Option<String>,
     /// Messages that the group has not consumed yet.
-    left: i64,
+    lag: i64,
     incoming: Traffic,
     outgoing: Traffic,
 }
 
-async fn rows(session: &Session, topic: &str, only_active: bool) -> anyhow::Result<Vec<Row>> {
+async fn rows(session: &Session, topic: &str, only_active: bool) -> anyhow::Result<Vec<StatsRow>> {
     let brokers = &session.brokers_of(topic).await?;
     let (incoming, groups) = tokio::join!(
         traffic(session, brokers, "TOPIC_PUT_NUMS", topic),
-        topics::consumed_by(session, brokers, topic),
+        topics::consumer_groups(session, brokers, topic),
     );
     let groups = groups?;
-    let row = |group, left, outgoing| Row { topic: topic.to_owned(), group, left, incoming, outgoing };
+    let row = |group, lag, outgoing| StatsRow { topic: topic.to_owned(), group, lag, incoming, outgoing };
     if groups.is_empty() {
         let is_shown = !only_active || incoming.day > 0;
         return Ok(if is_shown { vec![row(None, 0, Traffic::default())] } else { Vec::new() });
     }
-    let mut lookups = Lookups::new(session, &groups, |group| async move {
+    let mut lookups = BatchedLookups::new(session, &groups, |group| async move {
         let outgoing = traffic(session, brokers, "GROUP_GET_NUMS", &format!("{topic}@{group}")).await;
         if only_active && incoming.day == 0 && outgoing.day == 0 {
             return None;
         }
         let stats = groups::stats(session, brokers, group, Some(topic)).await.unwrap_or_default();
-        let left = stats.offset_table.values().map(|offsets| offsets.lag().max(0));
-        Some(row(Some(group.clone()), left.sum(), outgoing))
+        let lag = stats.offset_table.values().map(|offsets| offsets.lag().max(0));
+        Some(row(Some(group.clone()), lag.sum(), outgoing))
     });
     let mut rows = Vec::new();
     while let Some((_, row)) = lookups.next().await {
@@ -96,7 +96,7 @@ async fn traffic(session: &Session, brokers: &BTreeMap<String, String>, name: &s
     let header = ViewBrokerStatsDataRequestHeader { stats_name: name.into(), stats_key: key.into() };
     let request = || RemotingCommand::request_with(RequestCode::ViewBrokerStatsData, &header);
     let responses =
-        ask_all(brokers.values(), |address| session.body_of::<BrokerStatsData>(address, request()));
+        call_all(brokers.values(), |address| session.fetch_body::<BrokerStatsData>(address, request()));
     let mut all = Traffic::default();
     for stats in responses.await.into_iter().flatten() {
         all.tps += stats.stats_minute.tps;
@@ -118,31 +118,30 @@ fn header() -> String {
     )
 }
 
-impl Row {
+impl StatsRow {
     fn line(&self) -> String {
-        let Self { topic, left, incoming, outgoing, .. } = self;
+        let Self { topic, lag, incoming, outgoing, .. } = self;
         let (tps, day) = match self.group {
-            Some(_) => (fixed(outgoing.tps, 2), outgoing.day.to_string()),
+            Some(_) => (java_fixed(outgoing.tps, 2), outgoing.day.to_string()),
             None => (String::new(), "NO_CONSUMER".to_owned()),
         };
         format!(
-            "{:<64}  {:<64} {left:>12} {:>11} {tps:>11} {:>14} {day:>14}\n",
-            front(topic, 64),
-            front(self.group.as_deref().unwrap_or_default(), 64),
-            fixed(incoming.tps, 2),
+            "{:<64}  {:<64} {lag:>12} {:>11} {tps:>11} {:>14} {day:>14}\n",
+            truncate(topic, 64),
+            truncate(self.group.as_deref().unwrap_or_default(), 64),
+            java_fixed(incoming.tps, 2),
             incoming.day,
         )
     }
 
-    fn shown(&self) -> Shown {
-        let shown = Shown::default()
+    fn to_json_object(&self) -> JsonObject {
+        let json = JsonObject::default()
             .text("topic", &self.topic)
             .value("inTps", &self.incoming.tps)
             .value("inMsg24Hour", &self.incoming.day);
-        let Some(group) = &self.group else { return shown };
-        shown
-            .text("consumerGroup", group)
-            .value("accumulation", &self.left)
+        let Some(group) = &self.group else { return json };
+        json.text("consumerGroup", group)
+            .value("accumulation", &self.lag)
             .value("outTps", &self.outgoing.tps)
             .value("outMsg24Hour", &self.outgoing.day)
     }
@@ -163,7 +162,7 @@ mod tests {
         );
         let line = |group: Option<&str>, incoming, outgoing| {
             let group = group.map(str::to_owned);
-            Row { topic: "TopicA".to_owned(), group, left: 0, incoming, outgoing }.line()
+            StatsRow { topic: "TopicA".to_owned(), group, lag: 0, incoming, outgoing }.line()
         };
         assert_eq!(
             line(Some("CG"), Traffic { tps: 0.066, day: 4 }, Traffic { tps: 0.25, day: 5 }),

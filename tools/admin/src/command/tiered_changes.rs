@@ -7,10 +7,10 @@ use diagnostics::TieredChange;
 use protocol::{RemotingCommand, RequestCode};
 use runtime::Runtime;
 
-use crate::call::{Call, Command};
-use crate::doctor::words::one_line;
+use crate::command_context::{Command, CommandContext};
+use crate::doctor::formatting::one_line;
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::session::Session;
 
 const BROKER: Opt = Opt::broker("b", "brokerAddr", "at this broker").one_of();
@@ -21,7 +21,7 @@ pub(crate) const SHORTEN: Command = Command {
     name: "shortenTieredRetention",
     about: "Put a lowered retention of the object store into force, after showing what would go.",
     options: &[BROKER, CLUSTER, YES],
-    run: |call| Box::pin(run(call, "shorten")),
+    run: |ctx| Box::pin(run(ctx, "shorten")),
 };
 
 pub(crate) const UNDELETE: Command = Command {
@@ -34,42 +34,42 @@ pub(crate) const UNDELETE: Command = Command {
         Opt::flag("", "deleted", "with -t: append the messages that it had before it was deleted"),
         YES,
     ],
-    run: |call| Box::pin(undelete(call)),
+    run: |ctx| Box::pin(undelete(ctx)),
 };
 
 pub(crate) const TAKE_OVER: Command = Command {
     name: "takeOverTiered",
     about: "Let a restored broker write to its prefix in the object store, in place of the original.",
     options: &[BROKER, CLUSTER, YES],
-    run: |call| Box::pin(run(call, "takeOver")),
+    run: |ctx| Box::pin(run(ctx, "takeOver")),
 };
 
-async fn undelete(call: Call<'_>) -> anyhow::Result<()> {
-    match (call.given.has("deleted"), call.given.has("t")) {
+async fn undelete(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    match (ctx.args.has("deleted"), ctx.args.has("t")) {
         (true, false) => bail!("option --deleted needs -t"),
-        (true, true) => run(call, "copyDeleted").await,
-        (false, _) => run(call, "undelete").await,
+        (true, true) => run(ctx, "copyDeleted").await,
+        (false, _) => run(ctx, "undelete").await,
     }
 }
 
-async fn run(call: Call<'_>, action: &str) -> anyhow::Result<()> {
-    let (applies, mut failed) = (call.given.has("yes"), None);
-    for address in call.masters().await? {
+async fn run(ctx: CommandContext<'_>, action: &str) -> anyhow::Result<()> {
+    let (applies, mut failed) = (ctx.args.has("yes"), None);
+    for address in ctx.masters().await? {
         let request = RemotingCommand::request(RequestCode::ChangeTieredStorage)
             .with_ext("action", action)
-            .with_ext("topic", call.given.value("t").unwrap_or_default())
+            .with_ext("topic", ctx.args.value("t").unwrap_or_default())
             .with_ext("apply", &applies.to_string())
             .with_ext("id", &Runtime::system().random().to_string());
-        match until_ended(call.session, &address, request).await {
+        match poll_until_done(ctx.session, &address, request).await {
             Ok(change) => {
-                let shown = Shown::default().text("brokerAddr", &address).value("applied", &applies);
-                let shown = shown.value("steps", &change.steps).value("notes", &change.notes);
-                call.out.show(&text(&address, &change, applies), shown)?;
+                let json = JsonObject::default().text("brokerAddr", &address).value("applied", &applies);
+                let json = json.value("steps", &change.steps).value("notes", &change.notes);
+                ctx.out.show(&text(&address, &change, applies), json)?;
             }
             // The other brokers have prefixes of their own.
             Err(error) => {
                 if let Some(earlier) = failed.replace(error) {
-                    writeln!(call.out, "{earlier:#}")?;
+                    writeln!(ctx.out, "{earlier:#}")?;
                 }
             }
         }
@@ -77,14 +77,14 @@ async fn run(call: Call<'_>, action: &str) -> anyhow::Result<()> {
     failed.map_or(Ok(()), Err)
 }
 
-async fn until_ended(
+async fn poll_until_done(
     session: &Session,
     address: &str,
     first: RemotingCommand,
 ) -> anyhow::Result<TieredChange> {
     let mut request = first.clone();
     loop {
-        let response = session.ask(address, request).await?;
+        let response = session.call(address, request).await?;
         let change: TieredChange = serde_json::from_slice(&response.body).context("unreadable response")?;
         if !change.is_running {
             return Ok(change);

@@ -1,13 +1,13 @@
 //! `tieredStatus`: what each broker name keeps in its object store and on its disks. Trireme's own.
 
 use anyhow::Context;
-use diagnostics::{Diagnostics, Tiered};
+use diagnostics::{Diagnostics, TieredFacts};
 use protocol::{RemotingCommand, RequestCode};
 
-use crate::call::{Call, Command};
-use crate::doctor::words::{one_line, several, size, span};
+use crate::command_context::{Command, CommandContext};
+use crate::doctor::formatting::{format_duration, one_line, pluralize, size};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::session::Session;
 
 pub(crate) const COMMAND: Command = Command {
@@ -17,71 +17,71 @@ pub(crate) const COMMAND: Command = Command {
         Opt::broker("b", "brokerAddr", "as this broker sees it").one_of(),
         Opt::value("c", "clusterName", "every broker of this cluster").one_of().or_only_cluster(),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let mut failed = None;
-    for (name, addresses) in brokers(&call).await? {
-        call.out.heading(&format!("#Broker\t{}\n", name.as_ref().unwrap_or(&addresses[0])))?;
+    for (name, addresses) in brokers(&ctx).await? {
+        ctx.out.heading(&format!("#Broker\t{}\n", name.as_ref().unwrap_or(&addresses[0])))?;
         let mut has_summary = false;
         for address in &addresses {
-            let shown = Shown::default().text("brokerAddr", address);
-            let shown = name.iter().fold(shown, |shown, name| shown.text("brokerName", name));
-            match status(call.session, address).await {
+            let json = JsonObject::default().text("brokerAddr", address);
+            let json = name.iter().fold(json, |json, name| json.text("brokerName", name));
+            match fetch_status(ctx.session, address).await {
                 Ok(Some(tiered)) => {
                     if !std::mem::replace(&mut has_summary, true) {
-                        call.out.heading(&summary(&tiered))?;
+                        ctx.out.heading(&summary(&tiered))?;
                     }
-                    call.out.show(&local(address, &tiered), json(shown, &tiered))?;
+                    ctx.out.show(&local_text(address, &tiered), add_json_members(json, &tiered))?;
                 }
                 Ok(None) => {
                     let text = format!("#Local\t{address}\ttiered storage is off\n");
-                    call.out.show(&text, shown.text("state", "off"))?;
+                    ctx.out.show(&text, json.text("state", "off"))?;
                 }
                 // The other replicas may know why this one does not respond.
                 Err(error) => {
-                    writeln!(call.out, "#Local\t{address}\tno answer: {error}")?;
+                    writeln!(ctx.out, "#Local\t{address}\tno answer: {error}")?;
                     failed = Some(error);
                 }
             }
         }
-        call.out.heading("\n")?;
+        ctx.out.heading("\n")?;
     }
     failed.map_or(Ok(()), |error| Err(error).context("not every broker responded"))
 }
 
 /// Each broker name with its addresses, the leader's or master's first. `-b` needs no name server, and so has no name.
-async fn brokers(call: &Call<'_>) -> anyhow::Result<Vec<(Option<String>, Vec<String>)>> {
-    let Some(cluster) = call.given.value("c") else { return Ok(vec![(None, call.brokers().await?)]) };
-    let listed = call.session.cluster(cluster).await?.into_iter();
+async fn brokers(ctx: &CommandContext<'_>) -> anyhow::Result<Vec<(Option<String>, Vec<String>)>> {
+    let Some(cluster) = ctx.args.value("c") else { return Ok(vec![(None, ctx.brokers().await?)]) };
+    let listed = ctx.session.cluster(cluster).await?.into_iter();
     let listed = listed.filter(|broker| !broker.broker_addrs.is_empty());
     Ok(listed.map(|broker| (Some(broker.broker_name), broker.broker_addrs.into_values().collect())).collect())
 }
 
-pub(crate) async fn status(session: &Session, address: &str) -> anyhow::Result<Option<Tiered>> {
-    let response = session.ask(address, RemotingCommand::request(RequestCode::GetDiagnostics)).await?;
+pub(crate) async fn fetch_status(session: &Session, address: &str) -> anyhow::Result<Option<TieredFacts>> {
+    let response = session.call(address, RemotingCommand::request(RequestCode::GetDiagnostics)).await?;
     Ok(serde_json::from_slice::<Diagnostics>(&response.body)?.tiered)
 }
 
 /// The lines that hold for the whole broker name.
-fn summary(tiered: &Tiered) -> String {
+fn summary(tiered: &TieredFacts) -> String {
     let location = if tiered.location.is_empty() { "none" } else { &tiered.location };
-    let mut text = format!("#ObjectStore\t{location}\n#Uploaded\t{}", several(tiered.objects, "object"));
+    let mut text = format!("#ObjectStore\t{location}\n#Uploaded\t{}", pluralize(tiered.objects, "object"));
     if tiered.objects > 0 {
         let (from, to) = (tiered.uploaded_from, tiered.uploaded_to);
         text += &format!(", {}, positions {from} to {to}", size(tiered.object_bytes));
     }
     if let Some(ms) = tiered.oldest_ms {
-        text += &format!(", the oldest message is {} old", span(ms));
+        text += &format!(", the oldest message is {} old", format_duration(ms));
     }
     text += &format!("\n#Behind\t{}", size(tiered.behind_bytes));
     if tiered.behind_bytes > 0 {
-        text += &format!(", no upload for {}", span(tiered.behind_ms));
+        text += &format!(", no upload for {}", format_duration(tiered.behind_ms));
     }
     if let Some((hours, grace_hours)) = tiered.kept_hours.zip(tiered.grace_hours) {
-        let kept = if hours == u64::MAX { "no limit".to_owned() } else { format!("{hours} h") };
-        text += &format!("\n#Retention\t{kept}, removed objects stay for {grace_hours} h");
+        let retention = if hours == u64::MAX { "no limit".to_owned() } else { format!("{hours} h") };
+        text += &format!("\n#Retention\t{retention}, removed objects stay for {grace_hours} h");
     }
     for shorter in &tiered.shorter_settings {
         text += &format!("\n#NotInForce\t{}; see shortenTieredRetention", one_line(shorter));
@@ -90,7 +90,7 @@ fn summary(tiered: &Tiered) -> String {
 }
 
 /// The lines of one process.
-fn local(address: &str, tiered: &Tiered) -> String {
+fn local_text(address: &str, tiered: &TieredFacts) -> String {
     let (from, to) = (tiered.local_from, tiered.local_to);
     let mut text =
         format!("#Local\t{address}\t{}, positions {from} to {to}\n", size(to.saturating_sub(from)));
@@ -105,7 +105,7 @@ fn local(address: &str, tiered: &Tiered) -> String {
     text
 }
 
-fn state(tiered: &Tiered) -> &'static str {
+fn state(tiered: &TieredFacts) -> &'static str {
     match (tiered.is_disabled, tiered.location.is_empty()) {
         (true, _) => "disabled",
         (false, true) => "unconfigured",
@@ -114,8 +114,8 @@ fn state(tiered: &Tiered) -> &'static str {
     }
 }
 
-fn json(shown: Shown, tiered: &Tiered) -> Shown {
-    let mut shown = shown.text("state", state(tiered)).text("location", &tiered.location);
+fn add_json_members(json: JsonObject, tiered: &TieredFacts) -> JsonObject {
+    let mut json = json.text("state", state(tiered)).text("location", &tiered.location);
     let signed = |number: u64| i64::try_from(number).ok();
     let numbers = [
         ("objects", signed(tiered.objects)),
@@ -131,12 +131,12 @@ fn json(shown: Shown, tiered: &Tiered) -> Shown {
         ("graceHours", tiered.grace_hours.and_then(signed)),
     ];
     for (name, number) in numbers {
-        shown = number.iter().fold(shown, |shown, number| shown.value(name, number));
+        json = number.iter().fold(json, |json, number| json.value(name, number));
     }
     for (name, error) in [("uploadError", &tiered.upload_error), ("readError", &tiered.read_error)] {
-        shown = error.iter().fold(shown, |shown, error| shown.text(name, error));
+        json = error.iter().fold(json, |json, error| json.text(name, error));
     }
-    shown
+    json
 }
 
 #[cfg(test)]
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn the_text_says_what_is_where_and_what_fails() {
-        let tiered = Tiered {
+        let tiered = TieredFacts {
             location: "s3://mq/DefaultCluster/broker-a".to_owned(),
             objects: 3,
             object_bytes: 3 << 29,
@@ -156,7 +156,7 @@ mod tests {
             behind_bytes: 1 << 30,
             behind_ms: 300_000,
             upload_error: Some("503\nSlowDown".to_owned()),
-            ..Tiered::default()
+            ..TieredFacts::default()
         };
         let expected = "\
 #ObjectStore\ts3://mq/DefaultCluster/broker-a
@@ -165,7 +165,7 @@ mod tests {
 #Local\th:1\t2.5 GiB, positions 2147483648 to 4831838208
 #UploadError\th:1\t503\\u{a}SlowDown
 ";
-        assert_eq!(summary(&tiered) + &local("h:1", &tiered), expected);
-        assert!(local("h:1", &Tiered::default()).ends_with("#State\th:1\tunconfigured\n"));
+        assert_eq!(summary(&tiered) + &local_text("h:1", &tiered), expected);
+        assert!(local_text("h:1", &TieredFacts::default()).ends_with("#State\th:1\tunconfigured\n"));
     }
 }

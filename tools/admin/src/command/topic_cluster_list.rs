@@ -2,22 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 
 pub(crate) const COMMAND: Command = Command {
     name: "topicClusterList",
     about: "List the clusters that have a topic.",
     options: &[Opt::value("t", "topic", "name of the topic").required()],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let route = call.session.route(call.given.need("t")).await?;
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let route = ctx.session.route(ctx.args.required("t")).await?;
     let clusters: BTreeSet<String> = route.broker_datas.into_iter().map(|broker| broker.cluster).collect();
     for cluster in clusters {
-        call.out.show(&format!("{cluster}\n"), Shown::default().text("cluster", &cluster))?;
+        ctx.out.show(&format!("{cluster}\n"), JsonObject::default().text("cluster", &cluster))?;
     }
     Ok(())
 }

@@ -2,10 +2,10 @@
 
 use protocol::body::{QueueData, TopicRouteData};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
-use crate::pretty;
+use crate::output::JsonObject;
+use crate::pretty_json;
 use crate::text::java_map;
 
 pub(crate) const COMMAND: Command = Command {
@@ -15,19 +15,19 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("t", "topic", "name of the topic").required(),
         Opt::flag("l", "list", "as a table instead of JSON"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let route = call.session.route(call.given.need("t")).await?;
-    let text = if call.given.has("l") { table(&route) } else { pretty::body(&route) + "\n" };
-    call.out.show(&text, Shown::body(&route))?;
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let route = ctx.session.route(ctx.args.required("t")).await?;
+    let text = if ctx.args.has("l") { table(&route) } else { pretty_json::body(&route) + "\n" };
+    ctx.out.show(&text, JsonObject::from_body(&route))?;
     Ok(())
 }
 
 fn table(route: &TopicRouteData) -> String {
     let mut brokers: Vec<_> = route.broker_datas.iter().collect();
-    brokers.sort_by(|one, other| one.broker_name.cmp(&other.broker_name));
+    brokers.sort_by(|item, other| item.broker_name.cmp(&other.broker_name));
     let row = |cells: [&str; 6]| {
         let [cluster, broker, addresses, read, write, perm] = cells;
         format!("{cluster:<45} {broker:<32} {addresses:<50} {read:<10} {write:<11} {perm:<5}\n")
@@ -35,8 +35,8 @@ fn table(route: &TopicRouteData) -> String {
     let mut text = row(["#ClusterName", "#BrokerName", "#BrokerAddrs", "#ReadQueue", "#WriteQueue", "#Perm"]);
     let (mut read, mut write) = (0, 0);
     for broker in brokers {
-        let has = |data: &&QueueData| data.broker_name == broker.broker_name;
-        let Some(queues) = route.queue_datas.iter().find(has) else { continue };
+        let has_broker = |data: &&QueueData| data.broker_name == broker.broker_name;
+        let Some(queues) = route.queue_datas.iter().find(has_broker) else { continue };
         read += queues.read_queue_nums;
         write += queues.write_queue_nums;
         text += &row([

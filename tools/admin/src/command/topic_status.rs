@@ -3,11 +3,11 @@
 use jiff::tz::TimeZone;
 use protocol::body::TopicStatsTable;
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
+use crate::concurrency::call_all;
 use crate::options::Opt;
-use crate::output::Shown;
-use crate::overlap::ask_all;
-use crate::text::{double, front, time_millis};
+use crate::output::JsonObject;
+use crate::text::{java_double, time_millis, truncate};
 use crate::topics;
 
 pub(crate) const COMMAND: Command = Command {
@@ -21,19 +21,19 @@ pub(crate) const COMMAND: Command = Command {
             "ask the brokers of this cluster; for a light queue, name its parent topic",
         ),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let topic = call.given.need("t");
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let topic = ctx.args.required("t");
     let mut all = TopicStatsTable::default();
-    let brokers = call.session.brokers_of(call.given.value("c").unwrap_or(topic)).await?;
-    for one in ask_all(brokers.values(), |address| topics::stats_at(call.session, address, topic)).await {
-        let one = one?;
-        all.offset_table.extend(one.offset_table);
-        all.topic_put_tps += one.topic_put_tps;
+    let brokers = ctx.session.brokers_of(ctx.args.value("c").unwrap_or(topic)).await?;
+    for item in call_all(brokers.values(), |address| topics::stats_at(ctx.session, address, topic)).await {
+        let item = item?;
+        all.offset_table.extend(item.offset_table);
+        all.topic_put_tps += item.topic_put_tps;
     }
-    call.out.show(&table(&all, &call.session.zone), Shown::body(&all).text("topic", topic))?;
+    ctx.out.show(&table(&all, &ctx.session.zone), JsonObject::from_body(&all).text("topic", topic))?;
     Ok(())
 }
 
@@ -49,13 +49,13 @@ fn table(stats: &TopicStatsTable, zone: &TimeZone) -> String {
         };
         text += &format!(
             "{:<32}  {:<4}  {:<20}  {:<20}    {updated}\n",
-            front(&queue.broker_name, 32),
+            truncate(&queue.broker_name, 32),
             queue.queue_id,
             offsets.min_offset,
             offsets.max_offset,
         );
     }
-    text + &format!("\nTopic Put TPS: {}\n", double(stats.topic_put_tps))
+    text + &format!("\nTopic Put TPS: {}\n", java_double(stats.topic_put_tps))
 }
 
 #[cfg(test)]

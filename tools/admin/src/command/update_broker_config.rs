@@ -3,7 +3,7 @@
 use anyhow::bail;
 use protocol::{RemotingCommand, RequestCode};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 
 pub(crate) const COMMAND: Command = Command {
@@ -17,27 +17,27 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("v", "value", "its new value"),
         Opt::flag("", "unset", "instead of -v: return to the value that the broker was started with"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let key = call.given.need("k");
-    let body = match (call.given.value("v"), call.given.has("unset")) {
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let key = ctx.args.required("k");
+    let body = match (ctx.args.value("v"), ctx.args.has("unset")) {
         (Some(value), false) => format!("{key}={value}\n"),
         (None, true) => format!("-{key}=\n"),
         _ => bail!("give either a value with -v, or --unset"),
     };
-    let addresses = match call.given.truth("a") {
-        Some(true) => call.brokers().await?,
-        _ => call.masters().await?,
+    let addresses = match ctx.args.boolean("a") {
+        Some(true) => ctx.brokers().await?,
+        _ => ctx.masters().await?,
     };
     for address in addresses {
         let request = RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(body.clone());
-        let answer = call.session.ask(&address, request).await?;
-        writeln!(call.out, "update broker config success, {address}")?;
+        let response = ctx.session.call(&address, request).await?;
+        writeln!(ctx.out, "update broker config success, {address}")?;
         // The remark names the keys that are in force and those that wait for the next start. RocketMQ's broker sends none.
-        if let Some(remark) = answer.remark {
-            writeln!(call.out, "{remark}")?;
+        if let Some(remark) = response.remark {
+            writeln!(ctx.out, "{remark}")?;
         }
     }
     Ok(())

@@ -3,7 +3,7 @@
 use daemon::suggestion;
 use protocol::{RemotingCommand, RequestCode};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 use crate::{text, warn};
 
@@ -14,25 +14,25 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("k", "key", "the key").required(),
         Opt::value("v", "value", "its new value").required(),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let (key, value) = (call.given.need("k"), call.given.need("v"));
-    let name_servers = call.session.name_servers()?;
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (key, value) = (ctx.args.required("k"), ctx.args.required("v"));
+    let name_servers = ctx.session.name_servers()?;
     for address in name_servers {
         let request = RemotingCommand::request(RequestCode::UpdateNamesrvConfig);
-        call.session.ask(address, request.with_body(format!("{key}={value}\n"))).await?;
+        ctx.session.call(address, request.with_body(format!("{key}={value}\n"))).await?;
     }
-    warn_if_unknown(&call, key).await;
-    writeln!(call.out, "update name server config success![{}]\n{key} : {value}", name_servers.join(", "))?;
+    warn_if_unknown(&ctx, key).await;
+    writeln!(ctx.out, "update name server config success![{}]\n{key} : {value}", name_servers.join(", "))?;
     Ok(())
 }
 
 /// Name servers accept a key that they do not know, as in RocketMQ.
-async fn warn_if_unknown(call: &Call<'_>, key: &str) {
+async fn warn_if_unknown(ctx: &CommandContext<'_>, key: &str) {
     let request = RemotingCommand::request(RequestCode::GetNamesrvConfig);
-    let Ok(response) = call.session.ask_name_server(request).await else { return };
+    let Ok(response) = ctx.session.call_name_server(request).await else { return };
     let settings = String::from_utf8_lossy(&response.body);
     let keys = || text::properties(&settings).map(|(key, _)| key.trim());
     if keys().all(|known| known != key) {

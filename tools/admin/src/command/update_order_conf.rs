@@ -4,7 +4,7 @@ use anyhow::{Context, bail};
 use protocol::header::DeleteKVConfigRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 use crate::topics::{self, ORDER_NAMESPACE};
 
@@ -16,30 +16,30 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("v", "orderConf", "with put: broker-a:4;broker-b:4"),
         Opt::value("m", "method", "get, put or delete").required(),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let (session, topic) = (call.session, call.given.need("t"));
-    match call.given.need("m") {
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (session, topic) = (ctx.session, ctx.args.required("t"));
+    match ctx.args.required("m") {
         "get" => {
             let conf = topics::order_conf(session, topic)
                 .await?
                 .with_context(|| format!("topic {topic} has no order configuration"))?;
-            writeln!(call.out, "get orderConf success. topic=[{topic}], orderConf=[{conf}]")?;
+            writeln!(ctx.out, "get orderConf success. topic=[{topic}], orderConf=[{conf}]")?;
         }
         "put" => {
-            let conf = call.given.value("v").context("please set orderConf with option -v.")?;
-            topics::put_value(session, ORDER_NAMESPACE, topic, conf).await?;
-            writeln!(call.out, "update orderConf success. topic=[{topic}], orderConf=[{conf}]")?;
+            let conf = ctx.args.value("v").context("please set orderConf with option -v.")?;
+            topics::put_kv_config(session, ORDER_NAMESPACE, topic, conf).await?;
+            writeln!(ctx.out, "update orderConf success. topic=[{topic}], orderConf=[{conf}]")?;
         }
         "delete" => {
             let header = DeleteKVConfigRequestHeader { namespace: ORDER_NAMESPACE.into(), key: topic.into() };
             for address in session.name_servers()? {
                 let request = RemotingCommand::request_with(RequestCode::DeleteKvConfig, &header);
-                session.ask(address, request).await?;
+                session.call(address, request).await?;
             }
-            writeln!(call.out, "delete orderConf success. topic=[{topic}]")?;
+            writeln!(ctx.out, "delete orderConf success. topic=[{topic}]")?;
         }
         other => bail!("invalid method {other}: expected get, put or delete"),
     }

@@ -1,12 +1,12 @@
 //! `updateSendLimit`: changes one limit in the setting `sendLimits`. Trireme's own.
 
 use anyhow::{bail, ensure};
-use config::{Limited, SEND_LIMITS, SendLimit, SendLimits};
-use daemon::Value;
+use config::{LimitScope, SEND_LIMITS, SendLimit, SendLimits};
+use daemon::ConfigValue;
 
-use super::changing::completed;
-use crate::call::{Call, Command};
-use crate::change::{Change, Plan, Rates, Targets};
+use super::apply_changes::ensure_complete;
+use crate::change::{ChangePlan, ChangeTargets, ResourceChange, SendRates};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 
 pub(crate) const COMMAND: Command = Command {
@@ -20,42 +20,43 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("m", "messages", "messages a second; 0 removes this limit"),
         Opt::value("s", "bytes", "bytes a second; 0 removes this limit"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let (of, name) = match (call.given.value("t"), call.given.value("u")) {
-        (Some(topic), None) => (Limited::Topic, topic),
-        (None, Some(user)) => (Limited::User, user),
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (scope, name) = match (ctx.args.value("t"), ctx.args.value("u")) {
+        (Some(topic), None) => (LimitScope::Topic, topic),
+        (None, Some(user)) => (LimitScope::User, user),
         _ => bail!("give either a topic with -t or a user with -u"),
     };
-    let (messages, bytes) = (call.given.number::<u64>("m")?, call.given.number::<u64>("s")?);
+    let (messages, bytes) = (ctx.args.number::<u64>("m")?, ctx.args.number::<u64>("s")?);
     ensure!(messages.or(bytes).is_some(), "give messages a second with -m, bytes a second with -s, or both");
-    let change = Change::SendLimit { of, name: name.to_owned(), rates: Rates { messages, bytes } };
+    let change =
+        ResourceChange::SendLimit { scope, name: name.to_owned(), rates: SendRates { messages, bytes } };
     let mut outcome =
-        call.apply(Plan::of_command(call.session, &targets(&call).await?, &[change]).await?).await?;
+        ctx.apply(ChangePlan::for_command(ctx.session, &targets(&ctx).await?, &[change]).await?).await?;
     for applied in &mut outcome.applied {
-        let settings = call.session.settings_of(&applied.address).await?;
+        let settings = ctx.session.fetch_settings(&applied.address).await?;
         let limits = settings.get(SEND_LIMITS).and_then(SendLimits::parse).unwrap_or_default();
-        let rates = limits.get(of, name).map_or_else(|| "no limit".to_owned(), SendLimit::rates);
+        let rates = limits.get(scope, name).map_or_else(|| "no limit".to_owned(), SendLimit::rates);
         for (address, remark) in applied.remarks.drain(..) {
-            writeln!(call.out, "{address}: {} {name}: {rates} ({remark})", of.name())?;
+            writeln!(ctx.out, "{address}: {} {name}: {rates} ({remark})", scope.name())?;
         }
     }
-    if of == Limited::Topic && call.given.has("c") && call.session.route(name).await.is_err() {
-        writeln!(call.out, "Note: the topic {name} does not exist now.")?;
+    if scope == LimitScope::Topic && ctx.args.has("c") && ctx.session.route(name).await.is_err() {
+        writeln!(ctx.out, "Note: the topic {name} does not exist now.")?;
     }
-    completed(outcome)
+    ensure_complete(outcome)
 }
 
 /// A replica stands for its leader: a follower's list may be old, and would replace that of the group.
-async fn targets(call: &Call<'_>) -> anyhow::Result<Targets> {
-    let session = call.session;
-    if let Some(address) = call.given.value("b")
-        && session.settings_of(address).await?.get("enableDLegerCommitLog") == Some("true")
+async fn targets(ctx: &CommandContext<'_>) -> anyhow::Result<ChangeTargets> {
+    let session = ctx.session;
+    if let Some(address) = ctx.args.value("b")
+        && session.fetch_settings(address).await?.get("enableDLegerCommitLog") == Some("true")
         && let Ok(leader) = async { session.address_of(&session.name_of(address).await?).await }.await
     {
-        return Ok(Targets::single(&leader));
+        return Ok(ChangeTargets::single(&leader));
     }
-    call.targets().await
+    ctx.targets().await
 }

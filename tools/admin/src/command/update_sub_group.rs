@@ -2,13 +2,13 @@
 
 use anyhow::Context;
 
-use super::changing::completed;
-use crate::call::{Call, Command};
-use crate::change::fields::unsigned;
-use crate::change::{Change, GroupFields, Mode, RetryPolicy, Wanted};
+use super::apply_changes::ensure_complete;
+use crate::change::fields::parse_signed_attributes;
+use crate::change::{GroupFields, ResourceChange, ResourceSpec, RetryPolicy, WriteMode};
+use crate::command_context::{Command, CommandContext};
 use crate::groups::config_text;
-use crate::options::{Given, Opt};
-use crate::output::Shown;
+use crate::options::{Opt, ParsedArgs};
+use crate::output::JsonObject;
 use crate::topics::parse_attributes;
 
 pub(crate) const COMMAND: Command = Command {
@@ -34,46 +34,49 @@ pub(crate) const COMMAND: Command = Command {
         ),
         Opt::value("", "attributes", "attributes: +a=b,+c=d,-e"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     // Broadcasting and beginning at the smallest offset are off unless asked for. Source: RocketMQ `UpdateSubGroupSubCommand`.
     let defaults = GroupFields {
         consume_broadcast_enable: Some(false),
         consume_from_min_enable: Some(false),
         ..GroupFields::default()
     };
-    let wanted = Wanted::new(call.given.need("g"), Mode::Put, fields(call.given)?).with_defaults(defaults);
-    let plan = call.plan(&[Change::Group(wanted)]).await?;
+    let spec =
+        ResourceSpec::new(ctx.args.required("g"), WriteMode::Put, fields(ctx.args)?).with_defaults(defaults);
+    let plan = ctx.plan(&[ResourceChange::Group(spec)]).await?;
     let config = plan.last_group().context("no broker name can take the consumer group")?.clone();
-    let outcome = call.apply(plan).await?;
+    let outcome = ctx.apply(plan).await?;
     for applied in &outcome.applied {
-        writeln!(call.out, "create subscription group to {} success.", applied.address)?;
+        writeln!(ctx.out, "create subscription group to {} success.", applied.address)?;
     }
     if !outcome.applied.is_empty() {
-        call.out.show(&(config_text(&config) + "\n"), Shown::body(&config))?;
+        ctx.out.show(&(config_text(&config) + "\n"), JsonObject::from_body(&config))?;
     }
-    completed(outcome)
+    ensure_complete(outcome)
 }
 
-fn fields(given: &Given) -> anyhow::Result<GroupFields> {
+fn fields(args: &ParsedArgs) -> anyhow::Result<GroupFields> {
     Ok(GroupFields {
-        consume_enable: given.truth("s"),
-        consume_from_min_enable: given.truth("m"),
-        consume_broadcast_enable: given.truth("d"),
-        consume_message_orderly: given.truth("o"),
-        notify_consumer_ids_changed_enable: given.truth("a"),
-        retry_queue_nums: given.number("q")?,
-        retry_max_times: given.number("r")?,
-        broker_id: given.number("i")?,
-        which_broker_when_consume_slowly: given.number("w")?,
-        group_retry_policy: given
+        consume_enable: args.boolean("s"),
+        consume_from_min_enable: args.boolean("m"),
+        consume_broadcast_enable: args.boolean("d"),
+        consume_message_orderly: args.boolean("o"),
+        notify_consumer_ids_changed_enable: args.boolean("a"),
+        retry_queue_nums: args.number("q")?,
+        retry_max_times: args.number("r")?,
+        broker_id: args.number("i")?,
+        which_broker_when_consume_slowly: args.number("w")?,
+        group_retry_policy: args
             .value("p")
             .map(RetryPolicy::parse)
             .transpose()
             .map_err(anyhow::Error::msg)?,
-        attributes: unsigned(given.value("attributes").map(parse_attributes).unwrap_or_default()),
+        attributes: parse_signed_attributes(
+            args.value("attributes").map(parse_attributes).unwrap_or_default(),
+        ),
         ..GroupFields::default()
     })
 }
@@ -84,7 +87,7 @@ mod tests {
 
     fn parsed(line: &str) -> anyhow::Result<GroupFields> {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        fields(&Given::parse(COMMAND.options, &words).map_err(|misuse| anyhow::anyhow!("{misuse}"))?)
+        fields(&ParsedArgs::parse(COMMAND.options, &words).map_err(|error| anyhow::anyhow!("{error}"))?)
     }
 
     #[test]

@@ -4,9 +4,9 @@ use anyhow::{Context, anyhow, bail};
 use protocol::body::SubscriptionGroupWrapper;
 
 use super::config_list;
-use crate::call::{Call, Command};
-use crate::change::fields::unsigned;
-use crate::change::{Change, GroupFields, Mode, Wanted};
+use crate::change::fields::parse_signed_attributes;
+use crate::change::{GroupFields, ResourceChange, ResourceSpec, WriteMode};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 
 pub(crate) const COMMAND: Command = Command {
@@ -17,11 +17,11 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("c", "clusterName", "at every master of this cluster").one_of().or_only_cluster(),
         Opt::value("f", "filename", "a JSON list of groups, or what exportMetadata -b -g wrote").required(),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let path = call.given.need("f");
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let path = ctx.args.required("f");
     let text = std::fs::read(path).with_context(|| format!("reading {path}"))?;
     let entries = config_list::read::<GroupFields, SubscriptionGroupWrapper>(&text, "subscriptionGroupTable");
     let entries = entries.map_err(|reason| anyhow!("{path} is not a JSON list of groups: {reason}"))?;
@@ -29,13 +29,13 @@ async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
         bail!("{path} lists no group");
     }
     let changes = Vec::from_iter(entries.into_iter().map(|(config, fields)| {
-        let fields = GroupFields { attributes: unsigned(config.attributes), ..fields };
-        Change::Group(Wanted::new(config.group_name, Mode::Put, fields))
+        let fields = GroupFields { attributes: parse_signed_attributes(config.attributes), ..fields };
+        ResourceChange::Group(ResourceSpec::new(config.group_name, WriteMode::Put, fields))
     }));
     // RocketMQ's tool has two sentences for this too.
-    let what = if call.given.has("b") { "group config" } else { "subscription group config" };
+    let what = if ctx.args.has("b") { "group config" } else { "subscription group config" };
     let success = |address: &str| {
         format!("submit batch of {what} to {address} success, please check the result later.")
     };
-    call.change(&changes, success).await
+    ctx.apply_changes(&changes, success).await
 }

@@ -2,13 +2,13 @@
 
 use anyhow::Context;
 
-use super::changing::{FORCE, completed};
+use super::apply_changes::{FORCE, ensure_complete};
 use super::tiered_status;
-use crate::call::{Call, Command};
-use crate::change::fields::unsigned;
-use crate::change::{Change, Mode, OrderConf, TopicFields, Wanted};
+use crate::change::fields::parse_signed_attributes;
+use crate::change::{OrderConfMode, ResourceChange, ResourceSpec, TopicFields, WriteMode};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::session::Session;
 use crate::topics::{config_text, parse_attributes};
 use crate::warn;
@@ -33,50 +33,52 @@ pub(crate) const COMMAND: Command = Command {
         Opt::boolean("s", "hasUnitSub", "whether units subscribe to it (true|false)"),
         FORCE,
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let given = call.given;
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let args = ctx.args;
     let fields = TopicFields {
-        read_queue_nums: given.number("r")?,
-        write_queue_nums: given.number("w")?,
-        perm: given.number("p")?,
-        order: given.truth("o"),
-        unit: given.truth("u"),
-        has_unit_sub: given.truth("s"),
-        attributes: unsigned(given.value("a").map(parse_attributes).unwrap_or_default()),
+        read_queue_nums: args.number("r")?,
+        write_queue_nums: args.number("w")?,
+        perm: args.number("p")?,
+        order: args.boolean("o"),
+        unit: args.boolean("u"),
+        has_unit_sub: args.boolean("s"),
+        attributes: parse_signed_attributes(args.value("a").map(parse_attributes).unwrap_or_default()),
         ..TopicFields::default()
     };
     let sets_reserve_time = matches!(fields.attributes.get("reserve.time"), Some(Some(_)));
-    let order_conf = if fields.order.is_some() { OrderConf::Set } else { OrderConf::Follow };
-    let wanted = Wanted { order_conf, ..Wanted::new(given.need("t"), Mode::Put, fields) };
-    let plan = call.plan(&[Change::Topic(wanted)]).await?;
+    let order_conf = if fields.order.is_some() { OrderConfMode::Set } else { OrderConfMode::Follow };
+    let spec = ResourceSpec { order_conf, ..ResourceSpec::new(args.required("t"), WriteMode::Put, fields) };
+    let plan = ctx.plan(&[ResourceChange::Topic(spec)]).await?;
     let config = plan.last_topic().context("no broker name can take the topic")?.clone();
-    let outcome = call.apply(plan).await?;
-    let masters = Vec::from_iter(outcome.applied.iter().map(|one| one.address.clone()));
+    let outcome = ctx.apply(plan).await?;
+    let masters = Vec::from_iter(outcome.applied.iter().map(|applied| applied.address.clone()));
     let mut created = String::new();
     for address in &masters {
         if sets_reserve_time {
-            warn_of_reserve_time(call.session, address).await;
+            warn_of_reserve_time(ctx.session, address).await;
         }
         created += &format!("create topic to {address} success.\n");
     }
-    let of = if given.has("b") { "broker" } else { "cluster" };
-    let ordered =
-        outcome.orders.first().map(|conf| format!("set {of} orderConf. isOrder=true, orderConf=[{conf}]\n"));
+    let scope_text = if args.has("b") { "broker" } else { "cluster" };
+    let ordered = outcome
+        .orders
+        .first()
+        .map(|conf| format!("set {scope_text} orderConf. isOrder=true, orderConf=[{conf}]\n"));
     let ordered = ordered.unwrap_or_default();
-    let lines = if given.has("b") { ordered + &created } else { created + &ordered };
+    let lines = if args.has("b") { ordered + &created } else { created + &ordered };
     if !masters.is_empty() {
-        let shown = Shown::body(&config).value("brokerAddrs", &masters);
-        call.out.show(&format!("{lines}{}\n", config_text(&config)), shown)?;
+        let json = JsonObject::from_body(&config).value("brokerAddrs", &masters);
+        ctx.out.show(&format!("{lines}{}\n", config_text(&config)), json)?;
     }
-    completed(outcome)
+    ensure_complete(outcome)
 }
 
 /// RocketMQ too accepts the attribute without tiered storage.
 async fn warn_of_reserve_time(session: &Session, address: &str) {
-    if let Ok(None) = tiered_status::status(session, address).await {
+    if let Ok(None) = tiered_status::fetch_status(session, address).await {
         warn(&format!(
             "reserve.time has no effect at {address}, which has no tiered storage: messages expire after fileReservedTime"
         ));

@@ -4,11 +4,11 @@ use anyhow::{Context, anyhow, bail};
 use config::json_file;
 use protocol::body::{TopicConfig, TopicConfigSerializeWrapper};
 
-use super::changing::FORCE;
+use super::apply_changes::FORCE;
 use super::config_list;
-use crate::call::{Call, Command};
-use crate::change::fields::{Fields, unsigned};
-use crate::change::{Change, Mode, OrderConf, TopicFields, Wanted};
+use crate::change::fields::{ResourceFields, parse_signed_attributes};
+use crate::change::{OrderConfMode, ResourceChange, ResourceSpec, TopicFields, WriteMode};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 
 pub(crate) const COMMAND: Command = Command {
@@ -20,28 +20,26 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("f", "filename", "a JSON list of topics, or what exportMetadata -b -t wrote").required(),
         FORCE,
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let path = call.given.need("f");
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let path = ctx.args.required("f");
     let text = std::fs::read(path).with_context(|| format!("reading {path}"))?;
     let entries = config_list::read::<TopicFields, TopicConfigSerializeWrapper>(&text, "topicConfigTable");
     let entries = entries.map_err(|reason| anyhow!("{path} is not a JSON list of topics: {reason}"))?;
-    json_file::invalid_message_types(&text)
-        .iter()
-        .for_each(|mistake| crate::warn(&format!("{path}: {mistake}")));
+    json_file::invalid_message_types(&text).iter().for_each(|error| crate::warn(&format!("{path}: {error}")));
     if entries.is_empty() {
         bail!("{path} lists no topic");
     }
     let changes = Vec::from_iter(entries.into_iter().map(|(config, fields)| {
-        let fields = TopicFields { attributes: unsigned(config.attributes), ..fields };
-        let defaults = TopicFields::of(&TopicConfig::default());
-        let wanted = Wanted::new(config.topic_name, Mode::Put, fields).with_defaults(defaults);
-        Change::Topic(Wanted { order_conf: OrderConf::Keep, ..wanted })
+        let fields = TopicFields { attributes: parse_signed_attributes(config.attributes), ..fields };
+        let defaults = TopicFields::from_config(&TopicConfig::default());
+        let spec = ResourceSpec::new(config.topic_name, WriteMode::Put, fields).with_defaults(defaults);
+        ResourceChange::Topic(ResourceSpec { order_conf: OrderConfMode::Keep, ..spec })
     }));
     let success = |address: &str| {
         format!("submit batch of topic config to {address} success, please check the result later.")
     };
-    call.change(&changes, success).await
+    ctx.apply_changes(&changes, success).await
 }

@@ -2,9 +2,9 @@
 
 use protocol::body::TopicRouteData;
 
-use super::changing::{FORCE, completed};
-use crate::call::{Call, Command};
-use crate::change::{Change, Mode, TopicFields, Wanted};
+use super::apply_changes::{FORCE, ensure_complete};
+use crate::change::{ResourceChange, ResourceSpec, TopicFields, WriteMode};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 use crate::topics::config_text;
 
@@ -18,32 +18,35 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("p", "perm", "permission: 2 write, 4 read, 6 both").required(),
         FORCE,
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let (topic, perm) = (call.given.need("t"), call.given.need_number("p")?);
-    let route = call.session.route(topic).await?;
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (topic, perm) = (ctx.args.required("t"), ctx.args.required_number("p")?);
+    let route = ctx.session.route(topic).await?;
     let fields = TopicFields { perm: Some(perm), ..TopicFields::default() };
-    let plan = call.plan(&[Change::Topic(Wanted::new(topic, Mode::Update, fields))]).await?;
-    let config = plan.last_topic().filter(|_| call.given.has("b")).map(config_text);
-    let outcome = call.apply(plan).await?;
-    for address in outcome.applied.iter().map(|one| &one.address) {
+    let plan =
+        ctx.plan(&[ResourceChange::Topic(ResourceSpec::new(topic, WriteMode::Update, fields))]).await?;
+    let config = plan.last_topic().filter(|_| ctx.args.has("b")).map(config_text);
+    let outcome = ctx.apply(plan).await?;
+    for address in outcome.applied.iter().map(|applied| &applied.address) {
         match perm_at(&route, address) {
-            Some(before) if before == perm => writeln!(call.out, "new perm equals to the old one!")?,
+            Some(before) if before == perm => writeln!(ctx.out, "new perm equals to the old one!")?,
             before => {
                 let from = before.map(|before| format!(" from {before}")).unwrap_or_default();
-                writeln!(call.out, "update topic perm{from} to {perm} in {address} success.")?;
-                config.iter().try_for_each(|config| writeln!(call.out, "{config}."))?;
+                writeln!(ctx.out, "update topic perm{from} to {perm} in {address} success.")?;
+                config.iter().try_for_each(|config| writeln!(ctx.out, "{config}."))?;
             }
         }
     }
-    completed(outcome)
+    ensure_complete(outcome)
 }
 
 /// The permission of the topic at the broker with this address.
 fn perm_at(route: &TopicRouteData, address: &str) -> Option<i32> {
-    let broker =
-        route.broker_datas.iter().find(|broker| broker.broker_addrs.values().any(|own| own == address))?;
+    let broker = route
+        .broker_datas
+        .iter()
+        .find(|broker| broker.broker_addrs.values().any(|listed| listed == address))?;
     route.queue_datas.iter().find(|queues| queues.broker_name == broker.broker_name).map(|queues| queues.perm)
 }

@@ -8,13 +8,13 @@ use protocol::header::{ListUsersRequestHeader, UserRequestHeader};
 use protocol::json::Json;
 use protocol::{RemotingCommand, RequestCode, Secret};
 
-use crate::call::{Call, Command};
 use crate::change::former_password::expiry_text;
-use crate::change::user::{Account, request};
-use crate::change::{Change, Mode, UserFields, Wanted};
-use crate::doctor::words::span;
-use crate::options::{Given, Opt};
-use crate::output::Shown;
+use crate::change::user::{UserAccount, user_request};
+use crate::change::{ResourceChange, ResourceSpec, UserFields, WriteMode};
+use crate::command_context::{Command, CommandContext};
+use crate::doctor::formatting::format_duration;
+use crate::options::{Opt, ParsedArgs};
+use crate::output::JsonObject;
 use crate::{signatures, warn};
 
 const BROKER: Opt = Opt::broker("b", "brokerAddr", "at this broker").one_of();
@@ -37,7 +37,7 @@ pub(crate) const CREATE: Command = Command {
         Opt::value("p", "password", "password, or - to read it from standard input").required(),
         KIND,
     ],
-    run: |call| Box::pin(create(call)),
+    run: |ctx| Box::pin(create(ctx)),
 };
 
 pub(crate) const UPDATE: Command = Command {
@@ -54,21 +54,21 @@ pub(crate) const UPDATE: Command = Command {
         Opt::flag("", "dropFormerPassword", "end the former password, unless it is in use"),
         FORCE,
     ],
-    run: |call| Box::pin(update(call)),
+    run: |ctx| Box::pin(update(ctx)),
 };
 
 pub(crate) const DELETE: Command = Command {
     name: "deleteUser",
     about: "Delete a user and their ACL, unless the user is in use.",
     options: &[BROKER, CLUSTER, NAME, Opt::flag("", "force", "delete the user although it may be in use")],
-    run: |call| Box::pin(delete(call)),
+    run: |ctx| Box::pin(delete(ctx)),
 };
 
 pub(crate) const GET: Command = Command {
     name: "getUser",
     about: "Show a user, and when each of its passwords last signed.",
     options: &[BROKER, CLUSTER.or_only_cluster(), NAME, SHOW_PASSWORDS],
-    run: |call| Box::pin(show(call)),
+    run: |ctx| Box::pin(show(ctx)),
 };
 
 pub(crate) const LIST: Command = Command {
@@ -80,7 +80,7 @@ pub(crate) const LIST: Command = Command {
         Opt::value("f", "filter", "only those with this in their names"),
         SHOW_PASSWORDS,
     ],
-    run: |call| Box::pin(show(call)),
+    run: |ctx| Box::pin(show(ctx)),
 };
 
 pub(crate) const COPY: Command = Command {
@@ -92,49 +92,50 @@ pub(crate) const COPY: Command = Command {
         Opt::value("u", "usernames", "user names, separated by commas [default: all]"),
         FORCE,
     ],
-    run: |call| Box::pin(copy(call)),
+    run: |ctx| Box::pin(copy(ctx)),
 };
 
-async fn create(mut call: Call<'_>) -> anyhow::Result<()> {
-    let change = Change::User(Wanted::new(call.given.need("u"), Mode::Create, fields(call.given)?));
-    call.change(&[change], |address| format!("create user to {address} success.")).await
+async fn create(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let change =
+        ResourceChange::User(ResourceSpec::new(ctx.args.required("u"), WriteMode::Create, fields(ctx.args)?));
+    ctx.apply_changes(&[change], |address| format!("create user to {address} success.")).await
 }
 
-async fn update(mut call: Call<'_>) -> anyhow::Result<()> {
-    let (given, user) = (call.given, call.given.need("u").to_owned());
-    let changes_rights = given.has("t") || given.has("s");
-    let change = if given.has("dropFormerPassword") {
+async fn update(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (args, user) = (ctx.args, ctx.args.required("u").to_owned());
+    let changes_permissions = args.has("t") || args.has("s");
+    let change = if args.has("dropFormerPassword") {
         ensure!(
-            !given.has("p") && !changes_rights && !given.has("keepFormerPassword"),
+            !args.has("p") && !changes_permissions && !args.has("keepFormerPassword"),
             "--dropFormerPassword changes nothing else: leave out -p, -t, -s and --keepFormerPassword"
         );
-        Change::DropFormerPassword { user }
-    } else if given.has("keepFormerPassword") {
-        let password = fields(given)?.password.filter(|_| !changes_rights);
+        ResourceChange::DropFormerPassword { user }
+    } else if args.has("keepFormerPassword") {
+        let password = fields(args)?.password.filter(|_| !changes_permissions);
         let password = password.context("--keepFormerPassword needs -p, and takes neither -t nor -s")?;
-        Change::AddPassword { user, password }
+        ResourceChange::AddPassword { user, password }
     } else {
-        let fields = UserFields { is_only_password: given.has("p"), ..fields(given)? };
-        Change::User(Wanted::new(user, Mode::Update, fields))
+        let fields = UserFields { is_only_password: args.has("p"), ..fields(args)? };
+        ResourceChange::User(ResourceSpec::new(user, WriteMode::Update, fields))
     };
-    call.change(&[change], |address| format!("update user to {address} success.")).await
+    ctx.apply_changes(&[change], |address| format!("update user to {address} success.")).await
 }
 
-async fn delete(mut call: Call<'_>) -> anyhow::Result<()> {
-    let change = Change::DeleteUser { name: call.given.need("u").to_owned() };
-    call.change(&[change], |address| format!("delete user to {address} success.")).await
+async fn delete(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let change = ResourceChange::DeleteUser { name: ctx.args.required("u").to_owned() };
+    ctx.apply_changes(&[change], |address| format!("delete user to {address} success.")).await
 }
 
-fn fields(given: &Given) -> anyhow::Result<UserFields> {
-    let text = |key| given.value(key).map(str::to_owned);
-    let password = text("p").map(password).transpose()?.map(Secret::new);
+fn fields(args: &ParsedArgs) -> anyhow::Result<UserFields> {
+    let text = |key| args.value(key).map(str::to_owned);
+    let password = text("p").map(read_password).transpose()?.map(Secret::new);
     Ok(UserFields { password, user_type: text("t"), user_status: text("s"), ..UserFields::default() })
 }
 
 /// Other users of a machine can see a command line, but not standard input.
-fn password(typed: String) -> anyhow::Result<String> {
-    if typed != "-" {
-        return Ok(typed);
+fn read_password(input: String) -> anyhow::Result<String> {
+    if input != "-" {
+        return Ok(input);
     }
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
@@ -144,36 +145,37 @@ fn password(typed: String) -> anyhow::Result<String> {
     Ok(line.trim().to_owned())
 }
 
-async fn show(call: Call<'_>) -> anyhow::Result<()> {
-    let name = call.given.value("u");
-    for address in call.masters().await? {
+async fn show(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let name = ctx.args.value("u");
+    for address in ctx.masters().await? {
         let users = match name {
-            Some(name) => get(&call, &address, name).await?.into_iter().collect(),
-            None => list(&call, &address, call.given.value("f")).await?,
+            Some(name) => get(&ctx, &address, name).await?.into_iter().collect(),
+            None => list(&ctx, &address, ctx.args.value("f")).await?,
         };
-        let all = signatures::of_broker(call.session, &address, name).await?;
-        if !all.unasked.is_empty() {
-            warn(&format!("#LastSigned lacks the clients of {}", all.unasked.join(", ")));
+        let report = signatures::fetch_last_signatures(ctx.session, &address, name).await?;
+        if !report.missing_brokers.is_empty() {
+            warn(&format!("#LastSigned lacks the clients of {}", report.missing_brokers.join(", ")));
         }
         let mut by_user = BTreeMap::<String, Vec<LastSignature>>::new();
-        for signature in all.signatures {
+        for signature in report.signatures {
             by_user.entry(signature.username.clone()).or_default().push(signature);
         }
-        call.out.heading(&row(["#UserName", "#Password", "#UserType", "#UserStatus", "#LastSigned"]))?;
+        ctx.out.heading(&row(["#UserName", "#Password", "#UserType", "#UserStatus", "#LastSigned"]))?;
         for mut user in users {
-            if !call.given.has("showPasswords") {
+            if !ctx.args.has("showPasswords") {
                 user.password = None;
                 user.former_password = None;
             }
             let signatures = by_user.remove(&user.username).unwrap_or_default();
             // The former password of the brokers' user is in their files, and not in the table.
-            let has_former = all.with_former_password.contains(&user.username)
-                || signatures::last(&signatures, &[PasswordKind::Former]).is_some();
-            let last = PasswordKind::ALL.iter().filter_map(|kind| signatures::last(&signatures, &[*kind]));
-            let shown = Shown::body(&user).value("hasFormerPassword", &has_former);
-            call.out.show(
+            let has_former = report.with_former_password.contains(&user.username)
+                || signatures::last_signature(&signatures, &[PasswordKind::Former]).is_some();
+            let last =
+                PasswordKind::ALL.iter().filter_map(|kind| signatures::last_signature(&signatures, &[*kind]));
+            let json = JsonObject::from_body(&user).value("hasFormerPassword", &has_former);
+            ctx.out.show(
                 &rows(&user, &signatures, has_former),
-                shown.list("lastSignatures", last.map(Shown::body)),
+                json.list("lastSignatures", last.map(JsonObject::from_body)),
             )?;
         }
     }
@@ -182,8 +184,8 @@ async fn show(call: Call<'_>) -> anyhow::Result<()> {
 
 /// The row of a user. With two passwords, a row for each follows.
 fn rows(user: &UserInfo, signatures: &[LastSignature], has_former: bool) -> String {
-    let signed = |passwords: &[PasswordKind]| match signatures::last(signatures, passwords) {
-        Some(last) => format!("{} ago from {}", span(last.age_ms), last.client),
+    let signed = |passwords: &[PasswordKind]| match signatures::last_signature(signatures, passwords) {
+        Some(last) => format!("{} ago from {}", format_duration(last.age_ms), last.client),
         None => "-".to_owned(),
     };
     let password = user.password.as_ref().map_or(HIDDEN, Secret::reveal);
@@ -204,25 +206,29 @@ fn row([name, password, kind, status, signed]: [&str; 5]) -> String {
     format!("{name:<16}  {password:<22}  {kind:<22}  {status:<22}  {signed}\n")
 }
 
-async fn get(call: &Call<'_>, address: &str, name: &str) -> anyhow::Result<Option<UserInfo>> {
+async fn get(ctx: &CommandContext<'_>, address: &str, name: &str) -> anyhow::Result<Option<UserInfo>> {
     let header = UserRequestHeader { username: Some(name.into()) };
-    let answer =
-        call.session.ask(address, RemotingCommand::request_with(RequestCode::AuthGetUser, &header)).await?;
-    Ok(if answer.body.is_empty() { None } else { Some(UserInfo::from_json(&answer.body)?) })
+    let response =
+        ctx.session.call(address, RemotingCommand::request_with(RequestCode::AuthGetUser, &header)).await?;
+    Ok(if response.body.is_empty() { None } else { Some(UserInfo::from_json(&response.body)?) })
 }
 
-async fn list(call: &Call<'_>, address: &str, filter: Option<&str>) -> anyhow::Result<Vec<UserInfo>> {
+async fn list(
+    ctx: &CommandContext<'_>,
+    address: &str,
+    filter: Option<&str>,
+) -> anyhow::Result<Vec<UserInfo>> {
     let header = ListUsersRequestHeader { filter: filter.map(Into::into) };
-    let answer =
-        call.session.ask(address, RemotingCommand::request_with(RequestCode::AuthListUser, &header)).await?;
-    Ok(if answer.body.is_empty() { Vec::new() } else { Vec::from_json(&answer.body)? })
+    let response =
+        ctx.session.call(address, RemotingCommand::request_with(RequestCode::AuthListUser, &header)).await?;
+    Ok(if response.body.is_empty() { Vec::new() } else { Vec::from_json(&response.body)? })
 }
 
 /// Copies users from one broker to another, and updates those that exist there.
-async fn copy(call: Call<'_>) -> anyhow::Result<()> {
-    let (from, to) = (call.given.need("f"), call.given.need("t"));
-    let mut users = list(&call, from, None).await?;
-    if let Some(names) = call.given.value("u") {
+async fn copy(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (from, to) = (ctx.args.required("f"), ctx.args.required("t"));
+    let mut users = list(&ctx, from, None).await?;
+    if let Some(names) = ctx.args.value("u") {
         users.retain(|user| names.split(',').any(|name| name.trim() == user.username));
     }
     let mut copies = Vec::new();
@@ -230,19 +236,20 @@ async fn copy(call: Call<'_>) -> anyhow::Result<()> {
         if user.password.is_none() {
             bail!("{from} returns passwords only to a super user: put its credentials in tools.yml");
         }
-        let known = get(&call, to, &user.username).await?.map(Account::of);
-        if let Some(ended) = known.as_ref().and_then(|known| known.ended_by(&Account::of(user.clone())))
-            && !call.given.has("force")
-            && let Some(harm) =
-                signatures::use_of(call.session, &[to.to_owned()], &[], &user.username, ended).await
+        let existing = get(&ctx, to, &user.username).await?.map(UserAccount::from_info);
+        if let Some(revoked) =
+            existing.as_ref().and_then(|existing| existing.revoked_by(&UserAccount::from_info(user.clone())))
+            && !ctx.args.has("force")
+            && let Some(impact) =
+                signatures::in_use_reason(ctx.session, &[to.to_owned()], &[], &user.username, revoked).await
         {
-            bail!("{harm}. Nothing was changed: give --force to do it anyway");
+            bail!("{impact}. Nothing was changed: give --force to do it anyway");
         }
-        copies.push((known.map_or(RequestCode::AuthCreateUser, |_| RequestCode::AuthUpdateUser), user));
+        copies.push((existing.map_or(RequestCode::AuthCreateUser, |_| RequestCode::AuthUpdateUser), user));
     }
     for (code, user) in copies {
-        call.session.ask(to, request(code, &user)).await?;
-        writeln!(call.out, "copy user of {} from {from} to {to} success.", user.username)?;
+        ctx.session.call(to, user_request(code, &user)).await?;
+        writeln!(ctx.out, "copy user of {} from {from} to {to} success.", user.username)?;
     }
     Ok(())
 }

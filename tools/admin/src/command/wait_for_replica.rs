@@ -11,21 +11,21 @@ use raft_rules::Quorum;
 use remoting::RemotingError;
 use tokio::time::{Instant, sleep};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::error::AdminError;
 use crate::options::Opt;
 use crate::topic_brokers::is_transient;
 
 /// Time between two requests to the replica and its leader.
-const INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time between two reports of what the command waits for.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// A replica is ready once it has the log. For so long after that it may still be applying it, and have former passwords.
-const APPLIED_WITHIN: Duration = Duration::from_secs(30);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the command waits by default for a replica that neither starts nor copies.
-const STALL_MAX: Duration = Duration::from_secs(600);
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The same for one that does. The Helm chart allows a start as long.
-const WAIT_MAX: Duration = Duration::from_secs(6 * 3_600);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 /// Sets `MQBROKER_OPTIONS` for the broker's systemd unit.
 const OPTIONS_FILE: &str = "/etc/default/mqbroker";
 
@@ -34,26 +34,26 @@ pub(crate) const COMMAND: Command = Command {
     about: "Wait until a replica votes and has caught up with its leader.",
     options: &[
         Opt {
-            takes_bare_word: true,
+            is_positional: true,
             ..Opt::process("b", "brokerAddr", "address of the replica [default: all of this machine]")
         },
         Opt::flag("", "others", "wait until the other voters are a majority without it"),
         Opt::value("t", "timeout", "timeout in seconds [default: 600 without progress, 6 hours in all]"),
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
-    let addresses = match call.given.value("b") {
+async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let addresses = match ctx.args.value("b") {
         Some(address) => vec![address.to_owned()],
         None => local_replicas().context("cannot find the replicas of this machine, so name one with -b")?,
     };
-    let timeout = call.given.number("t")?.map(Duration::from_secs);
+    let timeout = ctx.args.number("t")?.map(Duration::from_secs);
     for address in &addresses {
-        if call.given.has("others") {
-            wait_for_others(&mut call, address, timeout.unwrap_or(STALL_MAX)).await?;
+        if ctx.args.has("others") {
+            wait_for_others(&mut ctx, address, timeout.unwrap_or(STALL_TIMEOUT)).await?;
         } else {
-            wait(&mut call, address, timeout).await?;
+            wait(&mut ctx, address, timeout).await?;
         }
     }
     Ok(())
@@ -88,19 +88,23 @@ fn local_replicas() -> anyhow::Result<Vec<String>> {
     Ok(addresses)
 }
 
-async fn wait_for_others(call: &mut Call<'_>, address: &str, timeout: Duration) -> anyhow::Result<()> {
+async fn wait_for_others(
+    ctx: &mut CommandContext<'_>,
+    address: &str,
+    timeout: Duration,
+) -> anyhow::Result<()> {
     let deadline = Instant::now() + timeout;
-    while let Some(reason) = why_needed(call, address).await? {
+    while let Some(reason) = stop_blocker(ctx, address).await? {
         ensure!(Instant::now() < deadline, "do not stop {address}: {reason}. See mqadmin raftStatus");
-        sleep(INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
-    writeln!(call.out, "{address} can be stopped.")?;
+    writeln!(ctx.out, "{address} can be stopped.")?;
     Ok(())
 }
 
 /// Why the replica's group could lose its majority with it. Only a voter that says that it is ready counts.
-async fn why_needed(call: &Call<'_>, address: &str) -> Result<Option<String>, AdminError> {
-    let replica = match status(call, address).await {
+async fn stop_blocker(ctx: &CommandContext<'_>, address: &str) -> Result<Option<String>, AdminError> {
+    let replica = match status(ctx, address).await {
         Ok(replica) => replica,
         // A replica that does not run is part of no majority.
         Err(AdminError::Remoting(RemotingError::Connect { source, .. }))
@@ -115,35 +119,37 @@ async fn why_needed(call: &Call<'_>, address: &str) -> Result<Option<String>, Ad
     let mut ready = 0;
     for peer in voters.iter().filter(|peer| peer.node != replica.node && !peer.broker_address.is_empty()) {
         let response =
-            call.session.ask(&peer.broker_address, RemotingCommand::request(RequestCode::Ready)).await;
+            ctx.session.call(&peer.broker_address, RemotingCommand::request(RequestCode::Ready)).await;
         ready += usize::from(response.is_ok());
     }
     let reason = format!("without it, {} has only {ready} of {} voters ready", replica.group, voters.len());
-    Ok((!voters.is_empty() && !Quorum::of(voters.len()).is_met_by(ready)).then_some(reason))
+    Ok((!voters.is_empty() && !Quorum::for_voters(voters.len()).is_met_by(ready)).then_some(reason))
 }
 
-async fn wait(call: &mut Call<'_>, address: &str, timeout: Option<Duration>) -> anyhow::Result<()> {
-    let mut deadline = Deadline::new(timeout, Instant::now());
-    let (mut wanted, mut report_at) = (None, Instant::now() + SILENCE_MAX);
+async fn wait(ctx: &mut CommandContext<'_>, address: &str, timeout: Option<Duration>) -> anyhow::Result<()> {
+    let mut deadline = ProgressDeadline::new(timeout, Instant::now());
+    let (mut target_index, mut report_at) = (None, Instant::now() + REPORT_INTERVAL);
     // The replica may have become ready just before the first request.
-    let (mut was_refused, mut behind_at) = (false, call.session.is_signed().then(Instant::now));
+    let (mut was_refused, mut last_lagging_at) = (false, ctx.session.is_signed().then(Instant::now));
     loop {
-        if call.session.is_signed() && is_behind(call, address).await {
-            behind_at = Some(Instant::now());
+        if ctx.session.is_signed() && is_lagging(ctx, address).await {
+            last_lagging_at = Some(Instant::now());
         }
-        let may_lack_user = behind_at.is_some_and(|at: Instant| at.elapsed() < APPLIED_WITHIN);
+        let may_miss_user = last_lagging_at.is_some_and(|at: Instant| at.elapsed() < APPLY_TIMEOUT);
         // A replica that starts does not answer yet, and one whose leader died has none for a moment.
-        let replica = status(call, address).await;
-        deadline.note(&replica, Instant::now());
-        let reason = match async { progress(call, &replica?).await }.await {
-            Ok(Some(progress)) => match *wanted.get_or_insert(progress.leader) - progress.replica {
+        let replica = status(ctx, address).await;
+        deadline.record_progress(&replica, Instant::now());
+        let reason = match async { fetch_last_indexes(ctx, &replica?).await }.await {
+            Ok(Some(progress)) => match *target_index.get_or_insert(progress.leader) - progress.replica {
                 ..=0 => break,
                 missing => format!("it lacks {missing} log entries"),
             },
             Ok(None) => "it has no vote or no leader".to_owned(),
-            Err(error) if is_transient(&error) && !error.is(ResponseCode::SystemError) => error.to_string(),
+            Err(error) if is_transient(&error) && !error.has_code(ResponseCode::SystemError) => {
+                error.to_string()
+            }
             // A replica knows the users of its group only when it has caught up.
-            Err(error) if error.is(ResponseCode::NoPermission) && may_lack_user => {
+            Err(error) if error.has_code(ResponseCode::NoPermission) && may_miss_user => {
                 if !std::mem::replace(&mut was_refused, true) {
                     report_at = Instant::now();
                 }
@@ -155,75 +161,82 @@ async fn wait(call: &mut Call<'_>, address: &str, timeout: Option<Duration>) -> 
             bail!("timed out waiting for {address} to catch up: see mqadmin raftStatus ({reason})");
         }
         if Instant::now() >= report_at {
-            crate::complain(&format!("waiting for {address}: {reason}\n"));
-            report_at = Instant::now() + SILENCE_MAX;
+            crate::print_stderr(&format!("waiting for {address}: {reason}\n"));
+            report_at = Instant::now() + REPORT_INTERVAL;
         }
-        sleep(INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
-    call.session.take_denial();
-    writeln!(call.out, "{address} has caught up.")?;
+    ctx.session.take_denial();
+    writeln!(ctx.out, "{address} has caught up.")?;
     Ok(())
 }
 
 /// When the command gives up.
-struct Deadline {
+struct ProgressDeadline {
     at: Instant,
     /// No progress postpones it beyond this.
-    latest: Instant,
+    limit: Instant,
     /// The last log index that the replica has reported.
-    last: Option<i64>,
+    last_index: Option<i64>,
 }
 
-impl Deadline {
+impl ProgressDeadline {
     fn new(timeout: Option<Duration>, now: Instant) -> Self {
-        Self { at: now + timeout.unwrap_or(STALL_MAX), latest: now + timeout.unwrap_or(WAIT_MAX), last: None }
+        Self {
+            at: now + timeout.unwrap_or(STALL_TIMEOUT),
+            limit: now + timeout.unwrap_or(TOTAL_TIMEOUT),
+            last_index: None,
+        }
     }
 
     /// Postpones the default while the replica is opening its store, or its log grows.
-    fn note(&mut self, status: &Result<RaftStatusBody, AdminError>, now: Instant) {
+    fn record_progress(&mut self, status: &Result<RaftStatusBody, AdminError>, now: Instant) {
         let has_progress = match status {
-            Ok(status) => self.last.replace(status.last) != Some(status.last),
-            Err(error) => error.is(ResponseCode::ServiceNotAvailable),
+            Ok(status) => self.last_index.replace(status.last) != Some(status.last),
+            Err(error) => error.has_code(ResponseCode::ServiceNotAvailable),
         };
         if has_progress {
-            self.at = (now + STALL_MAX).clamp(self.at, self.latest);
+            self.at = (now + STALL_TIMEOUT).clamp(self.at, self.limit);
         }
     }
 }
 
 /// Whether the replica does not say that it is ready. The request needs no user.
-async fn is_behind(call: &Call<'_>, address: &str) -> bool {
-    let response = call.session.ask(address, RemotingCommand::request(RequestCode::Ready)).await;
+async fn is_lagging(ctx: &CommandContext<'_>, address: &str) -> bool {
+    let response = ctx.session.call(address, RemotingCommand::request(RequestCode::Ready)).await;
     response.is_err_and(|error| is_transient(&error))
 }
 
 /// The last log index of each.
 #[derive(Debug, PartialEq, Eq)]
-struct Progress {
+struct LastIndexes {
     replica: i64,
     leader: i64,
 }
 
 /// How far the replica is; `None` as long as it has no leader, or waits for its vote.
-async fn progress(call: &Call<'_>, replica: &RaftStatusBody) -> Result<Option<Progress>, AdminError> {
+async fn fetch_last_indexes(
+    ctx: &CommandContext<'_>,
+    replica: &RaftStatusBody,
+) -> Result<Option<LastIndexes>, AdminError> {
     if replica.leader == replica.node {
-        return Ok(seen_by(replica, &replica.node));
+        return Ok(indexes_at_leader(replica, &replica.node));
     }
     let leader = replica.peers.iter().find(|peer| peer.node == replica.leader);
     let Some(leader) = leader.filter(|leader| !leader.broker_address.is_empty()) else { return Ok(None) };
-    Ok(seen_by(&status(call, &leader.broker_address).await?, &replica.node))
+    Ok(indexes_at_leader(&status(ctx, &leader.broker_address).await?, &replica.node))
 }
 
-async fn status(call: &Call<'_>, address: &str) -> Result<RaftStatusBody, AdminError> {
-    call.session.body_of(address, RemotingCommand::request(RequestCode::RaftStatus)).await
+async fn status(ctx: &CommandContext<'_>, address: &str) -> Result<RaftStatusBody, AdminError> {
+    ctx.session.fetch_body(address, RemotingCommand::request(RequestCode::RaftStatus)).await
 }
 
 /// The progress of one member, as its leader reports it.
-fn seen_by(leader: &RaftStatusBody, node: &str) -> Option<Progress> {
+fn indexes_at_leader(leader: &RaftStatusBody, node: &str) -> Option<LastIndexes> {
     let member =
         leader.peers.iter().find(|peer| peer.node == node && peer.matched >= 0 && peer.alive != "no");
     let member = member.filter(|peer| peer.is_voter || peer.is_standby)?;
-    leader.ready.then_some(Progress { replica: member.matched, leader: leader.last })
+    leader.ready.then_some(LastIndexes { replica: member.matched, leader: leader.last })
 }
 
 #[cfg(test)]
@@ -246,22 +259,22 @@ mod tests {
             peers: vec![peer("n0", 9, true), peer("n1", 7, true), peer("n2", 9, false), peer("n3", -1, true)],
             ..RaftStatusBody::default()
         };
-        assert_eq!(seen_by(&leader, "n0"), Some(Progress { replica: 9, leader: 9 }));
-        assert_eq!(seen_by(&leader, "n1"), Some(Progress { replica: 7, leader: 9 }));
-        assert_eq!(seen_by(&leader, "n2"), None);
-        assert_eq!(seen_by(&leader, "n3"), None);
+        assert_eq!(indexes_at_leader(&leader, "n0"), Some(LastIndexes { replica: 9, leader: 9 }));
+        assert_eq!(indexes_at_leader(&leader, "n1"), Some(LastIndexes { replica: 7, leader: 9 }));
+        assert_eq!(indexes_at_leader(&leader, "n2"), None);
+        assert_eq!(indexes_at_leader(&leader, "n3"), None);
         leader.ready = false;
-        assert_eq!(seen_by(&leader, "n0"), None);
+        assert_eq!(indexes_at_leader(&leader, "n0"), None);
     }
 
     #[test]
     fn the_default_timeout_counts_from_the_last_progress() {
-        let began = Instant::now();
-        let at = |seconds| began + Duration::from_secs(seconds);
+        let started_at = Instant::now();
+        let at = |seconds| started_at + Duration::from_secs(seconds);
         let refused = |code: ResponseCode| Err(AdminError::refused("a:1", RemotingCommand::response(code)));
         let has = |last| Ok(RaftStatusBody { last, ..RaftStatusBody::default() });
-        let mut default = Deadline::new(None, began);
-        let mut fixed = Deadline::new(Some(Duration::from_secs(5)), began);
+        let mut default = ProgressDeadline::new(None, started_at);
+        let mut fixed = ProgressDeadline::new(Some(Duration::from_secs(5)), started_at);
         for (now, status, expected) in [
             (100, refused(ResponseCode::SystemBusy), 600),
             (500, refused(ResponseCode::ServiceNotAvailable), 1_100),
@@ -270,8 +283,8 @@ mod tests {
             (1_500, has(8), 2_100),
             (21_500, has(9), 21_600),
         ] {
-            default.note(&status, at(now));
-            fixed.note(&status, at(now));
+            default.record_progress(&status, at(now));
+            fixed.record_progress(&status, at(now));
             assert_eq!((default.at, fixed.at), (at(expected), at(5)), "at {now} s");
         }
     }

@@ -7,7 +7,7 @@ use protocol::header::{
 };
 use protocol::{Header, RemotingCommand, RequestCode};
 
-use crate::call::{Call, Command};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 
 const OPTIONS: &[Opt] = &[Opt::broker_name("b", "brokerName", "the broker").required()];
@@ -16,11 +16,11 @@ pub(crate) const WIPE: Command = Command {
     name: "wipeWritePerm",
     about: "Remove the write permission from all topics of a broker.",
     options: OPTIONS,
-    run: |call| {
-        let header = WipeWritePermOfBrokerRequestHeader { broker_name: call.given.need("b").into() };
+    run: |ctx| {
+        let header = WipeWritePermOfBrokerRequestHeader { broker_name: ctx.args.required("b").into() };
         let request = RemotingCommand::request_with(RequestCode::WipeWritePermOfBroker, &header);
-        let count = |done: WipeWritePermOfBrokerResponseHeader| done.wipe_topic_count;
-        Box::pin(send_to_all(call, "wipe", request, count))
+        let count = |header: WipeWritePermOfBrokerResponseHeader| header.wipe_topic_count;
+        Box::pin(send_to_all(ctx, "wipe", request, count))
     },
 };
 
@@ -28,30 +28,30 @@ pub(crate) const ADD: Command = Command {
     name: "addWritePerm",
     about: "Restore the write permissions that wipeWritePerm has removed.",
     options: OPTIONS,
-    run: |call| {
-        let header = AddWritePermOfBrokerRequestHeader { broker_name: call.given.need("b").into() };
+    run: |ctx| {
+        let header = AddWritePermOfBrokerRequestHeader { broker_name: ctx.args.required("b").into() };
         let request = RemotingCommand::request_with(RequestCode::AddWritePermOfBroker, &header);
-        let count = |done: AddWritePermOfBrokerResponseHeader| done.add_topic_count;
-        Box::pin(send_to_all(call, "add", request, count))
+        let count = |header: AddWritePermOfBrokerResponseHeader| header.add_topic_count;
+        Box::pin(send_to_all(ctx, "add", request, count))
     },
 };
 
 /// Sends `request` to every name server, also after one has failed. `verb` begins the line for each, `count` reads how many topics
 /// changed.
 async fn send_to_all<H: Header>(
-    call: Call<'_>,
+    ctx: CommandContext<'_>,
     verb: &str,
     request: RemotingCommand,
     count: fn(H) -> i32,
 ) -> anyhow::Result<()> {
-    let broker = call.given.need("b");
+    let broker = ctx.args.required("b");
     let mut failed = None;
-    for address in call.session.name_servers()? {
-        let what = format!("{verb} write perm of broker[{broker}] in name server[{address}]");
-        match call.session.header_of::<H>(address, request.clone()).await {
-            Ok(done) => writeln!(call.out, "{what} OK, {}", count(done))?,
+    for address in ctx.session.name_servers()? {
+        let action = format!("{verb} write perm of broker[{broker}] in name server[{address}]");
+        match ctx.session.fetch_header::<H>(address, request.clone()).await {
+            Ok(header) => writeln!(ctx.out, "{action} OK, {}", count(header))?,
             Err(error) => {
-                writeln!(call.out, "{what} Failed")?;
+                writeln!(ctx.out, "{action} Failed")?;
                 failed = Some(error);
             }
         }

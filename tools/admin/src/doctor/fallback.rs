@@ -8,7 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use std::vec::IntoIter;
 
-use diagnostics::{Consumer, Message, Parked, Progress, QueueLag, Retry, Throughput, filter_text};
+use diagnostics::{
+    ConsumerFacts, GroupProgress, MessageSummary, ParkedMessages, QueueLag, RetriedMessage, Throughput,
+    filter_text,
+};
 use futures_util::stream::{self, Buffered, Collect, Iter, StreamExt};
 use protocol::body::{
     ConsumeStatsList, ConsumeType, ConsumerConnection, ConsumerRunningInfo, MessageModel, MessageQueue,
@@ -20,121 +23,126 @@ use protocol::header::{
     QueryConsumeQueueRequestHeader, QueryConsumerOffsetResponseHeader, ViewMessageRequestHeader,
 };
 use protocol::message::MessageExt;
-use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields, properties, topic};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, properties, topic, trireme_fields};
 
-use super::collect::Server;
-use super::rules::Options;
-use super::snapshot::{Failure, Process, Tables};
+use super::collect::ServerClient;
+use super::rules::DoctorOptions;
+use super::snapshot::{BrokerMetadata, ProcessSnapshot, RequestFailure};
 use crate::groups::is_system_group;
-use crate::offsets::consumed_request;
+use crate::offsets::consumer_offset_request;
 use crate::text::now_millis;
 
 /// Requests in flight to one broker.
-const AT_ONCE: usize = 32;
+const REQUEST_CONCURRENCY: usize = 32;
 /// The most consumers that are asked about themselves, and the most messages of each kind that are read.
-const ASKED_MAX: usize = 256;
+const QUERIES_MAX: usize = 256;
 /// The most waiting messages that are read of each delay level.
-const OF_LEVEL_MAX: i64 = 8;
+const MESSAGES_PER_LEVEL_MAX: i64 = 8;
 /// Consumers commit their offsets every five seconds.
-const SECOND_LOOK_AFTER: Duration = Duration::from_secs(6);
+const RESAMPLE_DELAY: Duration = Duration::from_secs(6);
 
 /// A message that a filter excludes counts as lag until the waiting pull ends.
 const PULL_WAIT_MS: i64 = 15_000;
 
 /// By group and topic, and by queue.
-type Offsets = BTreeMap<(String, String), BTreeMap<u32, OffsetWrapper>>;
+type GroupOffsets = BTreeMap<(String, String), BTreeMap<u32, OffsetWrapper>>;
 /// The client that has locked a queue, by group, topic and queue.
-type Locks = BTreeMap<(String, String, u32), String>;
+type QueueLockOwners = BTreeMap<(String, String, u32), String>;
 
 /// Adds consumers and messages to `tables`.
-pub(super) async fn complete(
-    server: Server<'_>,
-    leader: &Process,
-    tables: &mut Tables,
-    options: &Options,
-) -> Result<(), Failure> {
-    let offsets = offsets(server).await?;
-    let groups: Vec<String> = tables
+pub(super) async fn fill_metadata(
+    server: ServerClient<'_>,
+    leader: &ProcessSnapshot,
+    metadata: &mut BrokerMetadata,
+    options: &DoctorOptions,
+) -> Result<(), RequestFailure> {
+    let offsets = fetch_offsets(server).await?;
+    let groups: Vec<String> = metadata
         .groups
         .subscription_group_table
         .keys()
         .filter(|group| !is_system_group(group))
         .cloned()
         .collect();
-    let found = each(groups.iter().map(|group| consumers(server, group))).await;
+    let found = run_concurrently(groups.iter().map(|group| fetch_consumers(server, group))).await;
     for (group, consumers) in groups.into_iter().zip(found) {
         let consumers = consumers?;
         if !consumers.is_empty() {
-            tables.consumers.insert(group, consumers);
+            metadata.consumers.insert(group, consumers);
         }
     }
-    let mut progress: Vec<Progress> = offsets.iter().map(|(key, queues)| progress(key, queues)).collect();
+    let mut progress: Vec<GroupProgress> =
+        offsets.iter().map(|(key, queues)| group_progress(key, queues)).collect();
     progress.sort_by_key(|progress| Reverse(progress.lag));
-    tables.messages.is_truncated = !find_waiting(server, &mut progress).await;
+    metadata.messages.is_truncated = !read_first_unconsumed(server, &mut progress).await;
     let patience_ms = options.patience_ms();
-    let is_suspect = |progress: &Progress| {
-        tables.consumers.contains_key(&progress.group)
+    let is_suspect = |progress: &GroupProgress| {
+        metadata.consumers.contains_key(&progress.group)
             && progress.queues.iter().any(|queue| queue.stalled_ms >= patience_ms / 2)
     };
     if progress.iter().any(is_suspect) {
-        let pause = SECOND_LOOK_AFTER.min(options.patience);
+        let pause = RESAMPLE_DELAY.min(options.patience);
         tokio::time::sleep(pause).await;
-        let later = self::offsets(server).await?;
-        progress.iter_mut().for_each(|progress| compare(progress, (&offsets, &later), pause));
+        let later = self::fetch_offsets(server).await?;
+        progress.iter_mut().for_each(|progress| apply_second_sample(progress, (&offsets, &later), pause));
     }
     let stalled: BTreeSet<&String> =
         progress.iter().filter(|one| is_suspect(one)).map(|one| &one.group).collect();
-    let locks = ask_consumers(server, leader, tables, &stalled).await;
-    for Progress { group, topic, queues, .. } in &mut progress {
-        let mut filters =
-            tables.consumers.get(group).into_iter().flatten().filter_map(|one| one.subscriptions.get(topic));
-        let excused_ms = if filters.any(|filter| filter != "*") { PULL_WAIT_MS } else { 0 };
+    let locks = query_consumers(server, leader, metadata, &stalled).await;
+    for GroupProgress { group, topic, queues, .. } in &mut progress {
+        let mut filters = metadata
+            .consumers
+            .get(group)
+            .into_iter()
+            .flatten()
+            .filter_map(|one| one.subscriptions.get(topic));
+        let grace_ms = if filters.any(|filter| filter != "*") { PULL_WAIT_MS } else { 0 };
         for queue in queues {
-            queue.age_ms = queue.age_ms.filter(|age_ms| *age_ms >= 2 * excused_ms);
-            queue.stalled_ms = (queue.stalled_ms - excused_ms).max(0);
+            queue.age_ms = queue.age_ms.filter(|age_ms| *age_ms >= 2 * grace_ms);
+            queue.stalled_ms = (queue.stalled_ms - grace_ms).max(0);
             queue.holder = locks.get(&(group.clone(), topic.clone(), queue.queue)).cloned();
             queue.is_ordered = queue.holder.is_some();
         }
     }
-    tables.messages.progress = progress;
-    tables.messages.retries = retries(server, leader).await;
+    metadata.messages.progress = progress;
+    metadata.messages.retries = fetch_retries(server, leader).await;
     let names: Vec<&String> =
-        tables.topics.keys().filter(|name| topic::is_dlq(name)).take(ASKED_MAX).collect();
-    let letters = each(names.iter().map(|name| parked(server, name))).await;
+        metadata.topics.keys().filter(|name| topic::is_dlq(name)).take(QUERIES_MAX).collect();
+    let dead_letters = run_concurrently(names.iter().map(|name| fetch_dead_letters(server, name))).await;
     let groups = names.iter().map(|name| name[topic::DLQ_PREFIX.len()..].to_owned());
-    tables.messages.dead_letters =
-        groups.zip(letters).filter_map(|(group, parked)| Some((group, parked?))).collect();
+    metadata.messages.dead_letters =
+        groups.zip(dead_letters).filter_map(|(group, parked)| Some((group, parked?))).collect();
     Ok(())
 }
 
 /// Runs the requests, some at a time. The results have their order.
-fn each<F: Future>(
+fn run_concurrently<F: Future>(
     requests: impl Iterator<Item = F>,
 ) -> Collect<Buffered<Iter<IntoIter<F>>>, Vec<F::Output>> {
     // Collected first: a lazy iterator would be part of the future, and bind it to one thread.
-    stream::iter(requests.collect::<Vec<F>>()).buffered(AT_ONCE).collect()
+    stream::iter(requests.collect::<Vec<F>>()).buffered(REQUEST_CONCURRENCY).collect()
 }
 
-async fn offsets(server: Server<'_>) -> Result<Offsets, Failure> {
+async fn fetch_offsets(server: ServerClient<'_>) -> Result<GroupOffsets, RequestFailure> {
     let header = GetConsumeStatsInBrokerHeader { is_order: false };
     let list: ConsumeStatsList = server
-        .body(
+        .fetch_body(
             RemotingCommand::request_with(RequestCode::GetBrokerConsumeStats, &header)
-                .with_ext(own_fields::COMMITTED_OFFSETS, "true"),
+                .with_ext(trireme_fields::COMMITTED_OFFSETS, "true"),
         )
         .await?;
-    let mut all = Offsets::new();
-    for (group, of_topics) in list.consume_stats_list.into_iter().flatten() {
-        for (queue, offsets) in of_topics.into_iter().flat_map(|stats| stats.offset_table) {
-            let of_topic = all.entry((group.clone(), queue.topic.to_string())).or_default();
-            of_topic.insert(queue.queue_id.unsigned_abs(), offsets);
+    let mut all = GroupOffsets::new();
+    for (group, topic_stats) in list.consume_stats_list.into_iter().flatten() {
+        for (queue, offsets) in topic_stats.into_iter().flat_map(|stats| stats.offset_table) {
+            let topic_offsets = all.entry((group.clone(), queue.topic.to_string())).or_default();
+            topic_offsets.insert(queue.queue_id.unsigned_abs(), offsets);
         }
     }
     Ok(all)
 }
 
-fn progress((group, topic): &(String, String), queues: &BTreeMap<u32, OffsetWrapper>) -> Progress {
-    let moved = queues.iter().filter(|(_, offsets)| offsets.consumer_offset != offsets.broker_offset);
+fn group_progress((group, topic): &(String, String), queues: &BTreeMap<u32, OffsetWrapper>) -> GroupProgress {
+    let lagging = queues.iter().filter(|(_, offsets)| offsets.consumer_offset != offsets.broker_offset);
     let lag = |(queue, offsets): (&u32, &OffsetWrapper)| QueueLag {
         queue: *queue,
         offset: offsets.consumer_offset,
@@ -144,13 +152,16 @@ fn progress((group, topic): &(String, String), queues: &BTreeMap<u32, OffsetWrap
         in_flight: offsets.lag().max(0),
         ..QueueLag::default()
     };
-    let queues: Vec<QueueLag> = moved.map(lag).collect();
+    let queues: Vec<QueueLag> = lagging.map(lag).collect();
     let lag = queues.iter().map(|queue| queue.lag).sum();
-    Progress { group: group.clone(), topic: topic.clone(), lag, queues, ..Progress::default() }
+    GroupProgress { group: group.clone(), topic: topic.clone(), lag, queues, ..GroupProgress::default() }
 }
 
 /// The members of a group. The only member's subscriptions are the group's.
-async fn consumers(server: Server<'_>, group: &str) -> Result<Vec<Consumer>, Failure> {
+async fn fetch_consumers(
+    server: ServerClient<'_>,
+    group: &str,
+) -> Result<Vec<ConsumerFacts>, RequestFailure> {
     let header = GetConsumerConnectionListRequestHeader { consumer_group: group.into() };
     let response = server
         .exchange(RemotingCommand::request_with(RequestCode::GetConsumerConnectionList, &header))
@@ -158,56 +169,59 @@ async fn consumers(server: Server<'_>, group: &str) -> Result<Vec<Consumer>, Fai
     if ResponseCode::ConsumerNotOnline == response.code {
         return Ok(Vec::new());
     }
-    let group: ConsumerConnection = server.decode(&server.success(response)?)?;
+    let group: ConsumerConnection = server.decode(&server.require_success(response)?)?;
     let subscriptions = group.subscription_table.values().filter(|_| group.connection_set.len() == 1);
-    let consumers = group.connection_set.iter().map(|connection| Consumer {
+    let consumers = group.connection_set.iter().map(|connection| ConsumerFacts {
         id: connection.client_id.clone(),
         address: connection.client_addr.clone(),
         is_pull: group.consume_type == Some(ConsumeType::ConsumeActively),
         is_broadcasting: group.message_model == Some(MessageModel::Broadcasting),
-        subscriptions: filters(subscriptions.clone()),
-        ..Consumer::default()
+        subscriptions: filters_by_topic(subscriptions.clone()),
+        ..ConsumerFacts::default()
     });
     Ok(consumers.collect())
 }
 
-fn filters<'a>(subscriptions: impl Iterator<Item = &'a SubscriptionData>) -> BTreeMap<String, String> {
-    let own = subscriptions.filter(|data| !topic::is_retry(&data.topic));
-    own.map(|data| (data.topic.clone(), filter_text(data.is_tag(), &data.sub_string))).collect()
+fn filters_by_topic<'a>(
+    subscriptions: impl Iterator<Item = &'a SubscriptionData>,
+) -> BTreeMap<String, String> {
+    let non_retry = subscriptions.filter(|data| !topic::is_retry(&data.topic));
+    non_retry.map(|data| (data.topic.clone(), filter_text(data.is_tag(), &data.sub_string))).collect()
 }
 
 /// Asks the members of stalled groups, and of groups with several members, for their subscriptions and locks.
-async fn ask_consumers(
-    server: Server<'_>,
-    leader: &Process,
-    tables: &mut Tables,
+async fn query_consumers(
+    server: ServerClient<'_>,
+    leader: &ProcessSnapshot,
+    metadata: &mut BrokerMetadata,
     stalled: &BTreeSet<&String>,
-) -> Locks {
+) -> QueueLockOwners {
     let mut clients = BTreeMap::<String, Vec<String>>::new();
-    for (group, members) in &tables.consumers {
+    for (group, members) in &metadata.consumers {
         if members.len() > 1 || stalled.contains(group) {
             members
                 .iter()
                 .for_each(|member| clients.entry(member.id.clone()).or_default().push(group.clone()));
         }
     }
-    let infos =
-        each(clients.iter().take(ASKED_MAX).map(|(client, groups)| running_infos(server, client, groups)))
-            .await;
+    let infos = run_concurrently(
+        clients.iter().take(QUERIES_MAX).map(|(client, groups)| fetch_running_infos(server, client, groups)),
+    )
+    .await;
     let mut infos: BTreeMap<(String, String), ConsumerRunningInfo> = infos.into_iter().flatten().collect();
     let broker = leader.settings.get("brokerName").map_or("", String::as_str);
-    let mut locks = Locks::new();
-    let groups = tables.consumers.iter_mut();
+    let mut locks = QueueLockOwners::new();
+    let groups = metadata.consumers.iter_mut();
     for (group, member) in
         groups.flat_map(|(group, members)| members.iter_mut().map(move |member| (group, member)))
     {
         let Some(info) = infos.remove(&(group.clone(), member.id.clone())) else {
-            if clients.get(&member.id).is_some_and(|asked| asked.contains(group)) {
-                tables.silent_consumers.insert(member.id.clone());
+            if clients.get(&member.id).is_some_and(|queried_groups| queried_groups.contains(group)) {
+                metadata.unresponsive_consumers.insert(member.id.clone());
             }
             continue;
         };
-        member.subscriptions = filters(info.subscription_set.iter());
+        member.subscriptions = filters_by_topic(info.subscription_set.iter());
         // A consumer that pops has no queues of its own, like one that speaks gRPC.
         member.is_grpc =
             !info.properties.contains_key("PROP_CONSUMER_START_TIMESTAMP") || !info.mq_pop_table.is_empty();
@@ -229,8 +243,8 @@ async fn ask_consumers(
 
 /// Asks one client about its groups, by group and client id. It gets one request at a time, and none after a failure: a burst of them can
 /// make a Java client miss its own deadlines and reconnect.
-async fn running_infos(
-    server: Server<'_>,
+async fn fetch_running_infos(
+    server: ServerClient<'_>,
     client: &str,
     groups: &[String],
 ) -> Vec<((String, String), ConsumerRunningInfo)> {
@@ -242,41 +256,47 @@ async fn running_infos(
             jstack_enable: false,
         };
         let request = RemotingCommand::request_with(RequestCode::GetConsumerRunningInfo, &header);
-        let Ok(info) = server.body(request).await else { break };
+        let Ok(info) = server.fetch_body(request).await else { break };
         infos.push(((group.clone(), client.to_owned()), info));
     }
     infos
 }
 
 /// Reads the first waiting message of the queues with lag; false if there are too many. Each counts as stalled since it was stored.
-async fn find_waiting(server: Server<'_>, progress: &mut [Progress]) -> bool {
+async fn read_first_unconsumed(server: ServerClient<'_>, progress: &mut [GroupProgress]) -> bool {
     let mut lagging = Vec::new();
-    for Progress { topic, queues, .. } in progress {
+    for GroupProgress { topic, queues, .. } in progress {
         let topic = &*topic;
         lagging.extend(queues.iter_mut().filter(|queue| queue.lag > 0).map(|queue| (topic, queue)));
     }
-    let is_complete = lagging.len() <= ASKED_MAX;
-    lagging.truncate(ASKED_MAX);
-    let messages =
-        each(lagging.iter().map(|(topic, queue)| message_at(server, topic, queue.queue, queue.offset))).await;
+    let is_complete = lagging.len() <= QUERIES_MAX;
+    lagging.truncate(QUERIES_MAX);
+    let messages = run_concurrently(
+        lagging.iter().map(|(topic, queue)| message_at(server, topic, queue.queue, queue.offset)),
+    )
+    .await;
     for ((_, queue), message) in lagging.into_iter().zip(messages) {
         let Some(message) = message else { continue };
         let age_ms = (now_millis() - message.store_timestamp).max(0);
-        (queue.age_ms, queue.stalled_ms, queue.message) = (Some(age_ms), age_ms, Some(described(&message)));
+        (queue.age_ms, queue.stalled_ms, queue.message) = (Some(age_ms), age_ms, Some(summarize(&message)));
     }
     is_complete
 }
 
 /// Takes rates and stalls from two looks at the offsets.
-fn compare(progress: &mut Progress, (before, after): (&Offsets, &Offsets), pause: Duration) {
+fn apply_second_sample(
+    progress: &mut GroupProgress,
+    (before, after): (&GroupOffsets, &GroupOffsets),
+    pause: Duration,
+) {
     let key = (progress.group.clone(), progress.topic.clone());
     let (Some(before), Some(after)) = (before.get(&key), after.get(&key)) else { return };
-    let grown = |of: fn(&OffsetWrapper) -> i64| {
-        after.values().map(of).sum::<i64>() - before.values().map(of).sum::<i64>()
+    let growth = |offset_of: fn(&OffsetWrapper) -> i64| {
+        after.values().map(offset_of).sum::<i64>() - before.values().map(offset_of).sum::<i64>()
     };
     let ms = i64::try_from(pause.as_millis()).unwrap_or(i64::MAX);
-    let consumed = grown(|offsets| offsets.broker_offset - offsets.lag());
-    progress.recent = Throughput { ms, produced: grown(|offsets| offsets.broker_offset), consumed };
+    let consumed = growth(|offsets| offsets.broker_offset - offsets.lag());
+    progress.recent = Throughput { ms, produced: growth(|offsets| offsets.broker_offset), consumed };
     progress.minute = progress.recent.clone();
     for queue in &mut progress.queues {
         let has_moved = after.get(&queue.queue).is_none_or(|offsets| offsets.consumer_offset != queue.offset);
@@ -289,33 +309,35 @@ fn compare(progress: &mut Progress, (before, after): (&Offsets, &Offsets), pause
 }
 
 /// The latest messages that wait in a delay level for their third or a later attempt.
-async fn retries(server: Server<'_>, leader: &Process) -> Vec<Retry> {
+async fn fetch_retries(server: ServerClient<'_>, leader: &ProcessSnapshot) -> Vec<RetriedMessage> {
     let levels = leader.runtime.iter().filter_map(|(key, value)| {
         let queue = key.strip_prefix("scheduleMessageOffset_")?.parse::<u32>().ok()?.checked_sub(1)?;
         let (delivered, end) = value.split_once(',')?;
         let (delivered, end): (i64, i64) = (delivered.parse().ok()?, end.parse().ok()?);
-        Some((delivered.max(end - OF_LEVEL_MAX)..end).map(move |offset| (queue, offset)))
+        Some((delivered.max(end - MESSAGES_PER_LEVEL_MAX)..end).map(move |offset| (queue, offset)))
     });
-    let waiting =
-        each(levels.flatten().map(|(queue, offset)| message_at(server, topic::SCHEDULE, queue, offset)))
-            .await;
+    let pending = run_concurrently(
+        levels.flatten().map(|(queue, offset)| message_at(server, topic::SCHEDULE, queue, offset)),
+    )
+    .await;
     let retry = |message: MessageExt| {
         let group =
             message.properties.get(properties::REAL_TOPIC)?.strip_prefix(topic::RETRY_PREFIX)?.to_owned();
         let failures = u32::try_from(message.reconsume_times).ok().filter(|failures| *failures >= 2)?;
-        Some(Retry { group, message: described(&message), failures, holder: None })
+        Some(RetriedMessage { group, message: summarize(&message), failures, holder: None })
     };
-    waiting.into_iter().flatten().filter_map(retry).collect()
+    pending.into_iter().flatten().filter_map(retry).collect()
 }
 
-async fn parked(server: Server<'_>, topic: &str) -> Option<Parked> {
+async fn fetch_dead_letters(server: ServerClient<'_>, topic: &str) -> Option<ParkedMessages> {
     let header = GetMaxOffsetRequestHeader { topic: topic.into(), ..GetMaxOffsetRequestHeader::default() };
     let response =
-        server.ask(RemotingCommand::request_with(RequestCode::GetMaxOffset, &header)).await.ok()?;
+        server.call(RemotingCommand::request_with(RequestCode::GetMaxOffset, &header)).await.ok()?;
     let end = response.header::<GetMaxOffsetResponseHeader>().ok()?.offset;
     let units = units_at(server, topic, 0, end - 1).await?;
-    let response =
-        server.ask(consumed_request(topic::DEAD_LETTERS_GROUP, &MessageQueue::new(topic, "", 0))).await;
+    let response = server
+        .call(consumer_offset_request(topic::DEAD_LETTERS_GROUP, &MessageQueue::new(topic, "", 0)))
+        .await;
     let position =
         response.ok().and_then(|response| response.header::<QueryConsumerOffsetResponseHeader>().ok());
     let count = end - position.map_or(0, |position| position.offset).max(units.min_queue_index);
@@ -323,9 +345,9 @@ async fn parked(server: Server<'_>, topic: &str) -> Option<Parked> {
         return None;
     }
     let latest = first_message(server, topic, units).await?;
-    Some(Parked {
+    Some(ParkedMessages {
         count,
-        latest: described(&latest),
+        latest: summarize(&latest),
         latest_offset_id: latest.offset_message_id(),
         latest_ago_ms: now_millis() - latest.store_timestamp,
         is_undecided: false,
@@ -333,12 +355,12 @@ async fn parked(server: Server<'_>, topic: &str) -> Option<Parked> {
 }
 
 /// Reads a message without a pull, which would count as consumption.
-async fn message_at(server: Server<'_>, topic: &str, queue: u32, offset: i64) -> Option<MessageExt> {
+async fn message_at(server: ServerClient<'_>, topic: &str, queue: u32, offset: i64) -> Option<MessageExt> {
     first_message(server, topic, units_at(server, topic, queue, offset).await?).await
 }
 
 async fn units_at(
-    server: Server<'_>,
+    server: ServerClient<'_>,
     topic: &str,
     queue: u32,
     index: i64,
@@ -350,11 +372,11 @@ async fn units_at(
         count: 1,
         consumer_group: None,
     };
-    server.body(RemotingCommand::request_with(RequestCode::QueryConsumeQueue, &header)).await.ok()
+    server.fetch_body(RemotingCommand::request_with(RequestCode::QueryConsumeQueue, &header)).await.ok()
 }
 
 async fn first_message(
-    server: Server<'_>,
+    server: ServerClient<'_>,
     topic: &str,
     units: QueryConsumeQueueResponseBody,
 ) -> Option<MessageExt> {
@@ -363,16 +385,16 @@ async fn first_message(
         offset: units.queue_data?.first()?.physic_offset,
     };
     let response =
-        server.ask(RemotingCommand::request_with(RequestCode::ViewMessageById, &header)).await.ok()?;
+        server.call(RemotingCommand::request_with(RequestCode::ViewMessageById, &header)).await.ok()?;
     MessageExt::decode(&response.body).ok()
 }
 
-fn described(message: &MessageExt) -> Message {
-    let sent_to = message.properties.get(properties::RETRY_TOPIC);
-    let position = i64::try_from(message.queue_offset).ok().filter(|_| sent_to.is_none());
-    Message {
+fn summarize(message: &MessageExt) -> MessageSummary {
+    let original_topic = message.properties.get(properties::RETRY_TOPIC);
+    let position = i64::try_from(message.queue_offset).ok().filter(|_| original_topic.is_none());
+    MessageSummary {
         id: message.message_id(),
-        topic: sent_to.unwrap_or(&message.topic).to_owned(),
+        topic: original_topic.unwrap_or(&message.topic).to_owned(),
         position: position.map(|offset| (message.queue_id.unsigned_abs(), offset)),
     }
 }

@@ -4,14 +4,14 @@ use std::fmt::{self, Display};
 
 use serde::Serialize;
 
-use super::words::{one_line, quoted, several};
+use super::formatting::{one_line, pluralize, shell_quote};
 
 /// The rules whose findings say that a server could not be asked.
-const UNASKED: [&str; 6] =
+const UNCHECKED_RULES: [&str; 6] =
     ["name-server-down", "broker-down", "no-master", "broker-unreachable", "replica-down", "incomplete"];
 
 /// Stands between a command and the host on which it has to run.
-pub(super) const ON_HOST: &str = "  # on ";
+pub(super) const HOST_SEPARATOR: &str = "  # on ";
 
 /// How bad a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -36,14 +36,14 @@ impl Severity {
     }
 
     /// This severity if `is_certain`, else a note.
-    pub(super) fn once(self, is_certain: bool) -> Self {
-        if is_certain { self } else { Self::Note }
+    pub(super) fn or_note_unless(self, is_confirmed: bool) -> Self {
+        if is_confirmed { self } else { Self::Note }
     }
 }
 
 /// What a finding is about.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Subject<'a> {
+pub(super) struct FindingSubject<'a> {
     pub group: Option<&'a str>,
     pub topic: Option<&'a str>,
     pub broker: Option<&'a str>,
@@ -52,7 +52,7 @@ pub(super) struct Subject<'a> {
     pub server: Option<String>,
 }
 
-impl<'a> Subject<'a> {
+impl<'a> FindingSubject<'a> {
     pub fn group(group: &'a str) -> Self {
         Self { group: Some(group), ..Self::default() }
     }
@@ -62,7 +62,7 @@ impl<'a> Subject<'a> {
     }
 
     pub fn broker(broker: &'a str) -> Self {
-        Self::default().at(broker)
+        Self::default().on_broker(broker)
     }
 
     pub fn server(server: String) -> Self {
@@ -73,7 +73,7 @@ impl<'a> Subject<'a> {
         Self { topic: Some(topic), ..self }
     }
 
-    pub fn at(self, broker: &'a str) -> Self {
+    pub fn on_broker(self, broker: &'a str) -> Self {
         Self { broker: Some(broker), ..self }
     }
 
@@ -126,7 +126,7 @@ impl Finding {
     pub(super) fn new(
         severity: Severity,
         rule: &'static str,
-        subject: Subject<'_>,
+        subject: FindingSubject<'_>,
         summary: impl Display,
     ) -> Self {
         Self {
@@ -146,7 +146,7 @@ impl Finding {
 
     /// The error for a message whose story cannot be told.
     pub(crate) fn message_not_found(id: &str, error: &impl Display) -> Self {
-        let subject = Subject::server(format!("message {id}"));
+        let subject = FindingSubject::server(format!("message {id}"));
         let mut finding = Self::new(Severity::Error, "message-not-found", subject, error);
         finding.advice("check the id, and give its topic with -t. If the send failed, or the message has expired, no broker has it.");
         finding
@@ -164,7 +164,8 @@ impl Finding {
 
     /// Adds a command of `mqadmin` with its options.
     pub(super) fn mqadmin(&mut self, command: &str, options: &[(&str, &dyn Display)]) -> &mut Self {
-        let options = options.iter().map(|(name, value)| format!(" {name} {}", quoted(&value.to_string())));
+        let options =
+            options.iter().map(|(name, value)| format!(" {name} {}", shell_quote(&value.to_string())));
         self.commands.push(one_line(&format!("mqadmin {command}{}", options.collect::<String>())));
         self
     }
@@ -172,18 +173,18 @@ impl Finding {
     /// Adds a command that loses messages wholesale, as a comment.
     pub(super) fn last_resort(&mut self, command: &str) -> &mut Self {
         self.commands.push(one_line(command));
-        self.commented_out()
+        self.comment_out_last()
     }
 
     /// Makes the last command a comment, so that pasting all commands neither loses messages nor repeats them.
-    pub(super) fn commented_out(&mut self) -> &mut Self {
+    pub(super) fn comment_out_last(&mut self) -> &mut Self {
         self.commands.last_mut().expect("a command was added").insert_str(0, "# ");
         self
     }
 
     /// Adds a command that has to run on another machine. `pods` needs a line for each new program.
-    pub(super) fn on_host(&mut self, host: &str, command: &str) -> &mut Self {
-        self.commands.push(one_line(&format!("{command}{ON_HOST}{host}")));
+    pub(super) fn host_command(&mut self, host: &str, command: &str) -> &mut Self {
+        self.commands.push(one_line(&format!("{command}{HOST_SEPARATOR}{host}")));
         self
     }
 }
@@ -207,17 +208,17 @@ impl Display for Finding {
 }
 
 /// The state of what was examined, in one sentence. `whole` is what that is, such as "The cluster".
-pub fn headline(whole: &str, findings: &[Finding]) -> String {
+pub fn headline(target: &str, findings: &[Finding]) -> String {
     let count = |severity| findings.iter().filter(|finding| finding.severity == severity).count();
     match (count(Severity::Error), count(Severity::Warning)) {
-        (0, 0) if findings.iter().any(|finding| UNASKED.contains(&finding.rule)) => {
-            format!("{whole} has no errors or warnings, but not everything could be checked.")
+        (0, 0) if findings.iter().any(|finding| UNCHECKED_RULES.contains(&finding.rule)) => {
+            format!("{target} has no errors or warnings, but not everything could be checked.")
         }
-        (0, 0) => format!("{whole} is healthy."),
-        (0, warnings) => format!("{whole} has {}.", several(warnings, "warning")),
-        (errors, 0) => format!("{whole} has {}.", several(errors, "error")),
+        (0, 0) => format!("{target} is healthy."),
+        (0, warnings) => format!("{target} has {}.", pluralize(warnings, "warning")),
+        (errors, 0) => format!("{target} has {}.", pluralize(errors, "error")),
         (errors, warnings) => {
-            format!("{whole} has {} and {}.", several(errors, "error"), several(warnings, "warning"))
+            format!("{target} has {} and {}.", pluralize(errors, "error"), pluralize(warnings, "warning"))
         }
     }
 }

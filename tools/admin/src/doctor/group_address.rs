@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use daemon::Properties;
 use net::{Network, Resolver};
-use protocol::own_fields::{EXTERNAL_ADDRESS, GROUP_ADDRESS, GROUP_EXTERNAL_ADDRESS};
+use protocol::trireme_fields::{EXTERNAL_ADDRESS, GROUP_ADDRESS, GROUP_EXTERNAL_ADDRESS};
 use protocol::{RemotingCommand, RequestCode};
 
-use super::collect::Server;
-use super::snapshot::{Broker, Failure};
+use super::collect::ServerClient;
+use super::snapshot::{BrokerSnapshot, RequestFailure};
 use crate::session::Session;
 
 /// The doctor has just connected to the replicas, so their names need no new lookup.
@@ -16,45 +16,48 @@ const LOOKUP_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A group's address that does not lead to its group.
 #[derive(Debug, Clone)]
-pub(super) struct BadAddress {
+pub(super) struct BadGroupAddress {
     /// The key that sets it.
     pub key: &'static str,
     pub address: String,
     /// Which broker responded there.
-    pub reached: Result<String, Failure>,
+    pub responder: Result<String, RequestFailure>,
     /// Whether a replica of the group runs on this machine. Some balancers cannot be reached from their own targets.
-    pub is_tried_from_replica: bool,
+    pub is_probed_from_replica: bool,
 }
 
 /// Tries the address for the side that this program is on: the other one need not be reachable from here.
-pub(super) async fn try_address(session: &Session, broker: &Broker) -> Option<BadAddress> {
+pub(super) async fn probe_group_address(
+    session: &Session,
+    broker: &BrokerSnapshot,
+) -> Option<BadGroupAddress> {
     let leader = broker.leader()?;
     let setting =
         |key: &str| leader.settings.get(key).map(|value| value.trim()).filter(|value| !value.is_empty());
-    let is_outside = setting(EXTERNAL_ADDRESS) == Some(leader.address.as_str());
-    let key = if is_outside { GROUP_EXTERNAL_ADDRESS } else { GROUP_ADDRESS };
+    let is_external = setting(EXTERNAL_ADDRESS) == Some(leader.address.as_str());
+    let key = if is_external { GROUP_EXTERNAL_ADDRESS } else { GROUP_ADDRESS };
     let address = setting(key)?;
     let response =
-        Server { session, address }.ask(RemotingCommand::request(RequestCode::GetBrokerConfig)).await;
-    let there = response
+        ServerClient { session, address }.call(RemotingCommand::request(RequestCode::GetBrokerConfig)).await;
+    let remote_settings = response
         .map(|response| Properties::parse(&String::from_utf8_lossy(&response.body)).unwrap_or_default());
-    if there.as_ref().is_ok_and(|there| is_replica_of(broker, there)) {
+    if remote_settings.as_ref().is_ok_and(|remote_settings| is_replica_of(broker, remote_settings)) {
         return None;
     }
-    let reached = there.map(|there| {
+    let responder = remote_settings.map(|remote_settings| {
         let [name, cluster, host, port] = ["brokerName", "brokerClusterName", "brokerIP1", "listenPort"]
-            .map(|key| there.get(key).unwrap_or_default());
+            .map(|key| remote_settings.get(key).unwrap_or_default());
         format!("{name} of cluster {cluster}, at {host}:{port}")
     });
-    Some(BadAddress {
+    Some(BadGroupAddress {
         key,
         address: address.to_owned(),
-        reached,
-        is_tried_from_replica: runs_here(broker).await,
+        responder,
+        is_probed_from_replica: has_local_replica(broker).await,
     })
 }
 
-async fn runs_here(broker: &Broker) -> bool {
+async fn has_local_replica(broker: &BrokerSnapshot) -> bool {
     for process in &broker.processes {
         let addresses = Resolver::System.addresses(&process.address, LOOKUP_AGE_MAX).await;
         if addresses.iter().any(|address| Network::Tcp.has_ip(address.ip())) {
@@ -65,7 +68,7 @@ async fn runs_here(broker: &Broker) -> bool {
 }
 
 /// Whether a broker with these settings belongs to a group. Another installation may have the same names.
-fn is_replica_of(broker: &Broker, settings: &Properties) -> bool {
+fn is_replica_of(broker: &BrokerSnapshot, settings: &Properties) -> bool {
     broker.processes.iter().any(|process| {
         let has_same = |keys: &[&str]| {
             keys.iter().all(|key| process.settings.get(*key).map(String::as_str) == settings.get(key))

@@ -1,10 +1,10 @@
 //! The commands of findings on Kubernetes, where a server has no systemd, no packages and no shell.
 
-use super::finding::{Finding, ON_HOST};
-use super::words::quoted;
+use super::finding::{Finding, HOST_SEPARATOR};
+use super::formatting::shell_quote;
 
 /// How a command for a machine begins, and what `kubectl` does with a pod instead. A StatefulSet recreates a deleted pod.
-const FOR_PODS: [(&str, Option<&str>); 10] = [
+const KUBECTL_EQUIVALENTS: [(&str, Option<&str>); 10] = [
     ("mqbroker -c CONFIGURATION_OF_", Some("describe pod")),
     ("systemctl start ", Some("describe pod")),
     ("systemctl restart ", Some("delete pod")),
@@ -21,19 +21,20 @@ const FOR_PODS: [(&str, Option<&str>); 10] = [
 impl Finding {
     /// Replaces the commands for hosts that are pods. A doctor that runs in a pod takes every host for one.
     pub(super) fn adapt_to_pods(&mut self, is_in_pod: bool) {
-        self.commands = self.commands.iter().filter_map(|command| adapted(command, is_in_pod)).collect();
+        self.commands =
+            self.commands.iter().filter_map(|command| adapt_command(command, is_in_pod)).collect();
     }
 }
 
 /// The command to print in place of this one, if there is any.
-fn adapted(command: &str, is_in_pod: bool) -> Option<String> {
-    let known = FOR_PODS.iter().find(|(start, _)| command.starts_with(start));
-    let (Some(&(_, action)), Some((_, host))) = (known, command.rsplit_once(ON_HOST)) else {
+fn adapt_command(command: &str, is_in_pod: bool) -> Option<String> {
+    let equivalent = KUBECTL_EQUIVALENTS.iter().find(|(start, _)| command.starts_with(start));
+    let (Some(&(_, action)), Some((_, host))) = (equivalent, command.rsplit_once(HOST_SEPARATOR)) else {
         return Some(command.to_owned());
     };
     match Vec::from_iter(host.split('.'))[..] {
         [pod, _service, namespace, "svc"] | [pod, _service, namespace, "svc", "cluster", "local"] => {
-            Some(format!("kubectl -n {} {} {}", quoted(namespace), action?, quoted(pod)))
+            Some(format!("kubectl -n {} {} {}", shell_quote(namespace), action?, shell_quote(pod)))
         }
         _ if is_in_pod => Some(format!("kubectl {} POD  # the pod of {host}", action?)),
         _ => Some(command.to_owned()),

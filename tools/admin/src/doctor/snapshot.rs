@@ -5,21 +5,21 @@ use std::str::FromStr;
 
 use auth::Acl;
 use diagnostics::{
-    Consumer, Departed, Diagnostics, LostBroker, Messages, NameServerFacts, Refusal, Tiered,
-    UnreachableLeader,
+    ConsumerFacts, DepartedBroker, Diagnostics, LostBroker, MessageFacts, NameServerFacts, Refusal,
+    TieredFacts, UnreachableLeader,
 };
 use protocol::body::{BrokerData, HARuntimeInfo, RaftStatusBody, SubscriptionGroupWrapper, TopicConfig};
-use protocol::own_fields::GROUP_ADDRESS;
 use protocol::topic::is_internal;
+use protocol::trireme_fields::GROUP_ADDRESS;
 use raft_rules::GroupView;
 
-use super::group_address::BadAddress;
+use super::group_address::BadGroupAddress;
 
 /// Everything that the rules know.
 #[derive(Debug, Clone, Default)]
-pub struct Snapshot {
-    pub(super) name_servers: Vec<NameServer>,
-    pub(super) brokers: Vec<Broker>,
+pub struct ClusterSnapshot {
+    pub(super) name_servers: Vec<NameServerSnapshot>,
+    pub(super) brokers: Vec<BrokerSnapshot>,
     /// The broker names that no name server lists any more.
     pub(super) lost: BTreeMap<String, LostBroker>,
     /// When it was taken, in milliseconds since 1970.
@@ -28,7 +28,7 @@ pub struct Snapshot {
     pub(super) is_in_pod: bool,
 }
 
-impl Snapshot {
+impl ClusterSnapshot {
     /// When it was taken, in milliseconds since 1970.
     pub fn at_ms(&self) -> i64 {
         self.at_ms
@@ -40,7 +40,7 @@ impl Snapshot {
     }
 
     /// The last process of each lost broker name, and those that have left a listed one within `ms`: cluster, broker name and address.
-    pub fn absent(&self, ms: i64) -> impl Iterator<Item = (&str, &str, &str)> {
+    pub fn absent_processes(&self, ms: i64) -> impl Iterator<Item = (&str, &str, &str)> {
         let lost = self.lost.iter().map(|(name, lost)| (&*lost.cluster, name.as_str(), &*lost.address));
         lost.chain(self.departed().filter_map(move |(_, address, departed)| {
             let broker = self.brokers.iter().find(|broker| broker.name == departed.broker)?;
@@ -60,14 +60,14 @@ impl Snapshot {
     }
 
     /// The processes that report tiered storage: the broker name, the address, and the report.
-    pub fn tiered(&self) -> impl Iterator<Item = (&str, &str, &Tiered)> {
-        self.diagnosed().filter_map(|(broker, process, diagnostics)| {
+    pub fn tiered(&self) -> impl Iterator<Item = (&str, &str, &TieredFacts)> {
+        self.process_diagnostics().filter_map(|(broker, process, diagnostics)| {
             Some((broker.name.as_str(), process.address.as_str(), diagnostics.tiered.as_ref()?))
         })
     }
 
     /// The processes that have left a name server recently: the addresses of that name server and of the process, and how it left.
-    pub(super) fn departed(&self) -> impl Iterator<Item = (&str, &str, &Departed)> {
+    pub(super) fn departed(&self) -> impl Iterator<Item = (&str, &str, &DepartedBroker)> {
         self.name_servers.iter().flat_map(|server| {
             let departed = server.routes.iter().flat_map(|routes| &routes.departed);
             departed.map(|(address, departed)| (server.address.as_str(), address.as_str(), departed))
@@ -75,8 +75,8 @@ impl Snapshot {
     }
 
     /// What the replicas that wait have told each name server.
-    pub(super) fn waiting(&self) -> impl Iterator<Item = &GroupView> {
-        self.name_servers.iter().flat_map(|server| &server.routes).flat_map(|routes| &routes.waiting)
+    pub(super) fn waiting_replicas(&self) -> impl Iterator<Item = &GroupView> {
+        self.name_servers.iter().flat_map(|server| &server.routes).flat_map(|routes| &routes.waiting_replicas)
     }
 
     /// The name servers that reported their own state, with their addresses.
@@ -87,27 +87,31 @@ impl Snapshot {
     }
 
     /// The brokers whose leader responded.
-    pub(super) fn served(&self) -> impl Iterator<Item = (&Broker, &Tables)> + Clone {
-        self.brokers.iter().filter_map(|broker| Some((broker, broker.tables.as_ref()?)))
+    pub(super) fn broker_metadata(&self) -> impl Iterator<Item = (&BrokerSnapshot, &BrokerMetadata)> + Clone {
+        self.brokers.iter().filter_map(|broker| Some((broker, broker.metadata.as_ref()?)))
     }
 
     /// The processes that returned diagnostics.
-    pub(super) fn diagnosed(&self) -> impl Iterator<Item = (&Broker, &Process, &Diagnostics)> {
-        let processes =
-            self.brokers.iter().flat_map(|broker| broker.processes.iter().map(move |one| (broker, one)));
+    pub(super) fn process_diagnostics(
+        &self,
+    ) -> impl Iterator<Item = (&BrokerSnapshot, &ProcessSnapshot, &Diagnostics)> {
+        let processes = self
+            .brokers
+            .iter()
+            .flat_map(|broker| broker.processes.iter().map(move |process| (broker, process)));
         processes.filter_map(|(broker, process)| Some((broker, process, process.diagnostics.as_ref()?)))
     }
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct NameServer {
+pub(super) struct NameServerSnapshot {
     pub address: String,
-    pub routes: Result<Routes, Failure>,
+    pub routes: Result<NameServerState, RequestFailure>,
 }
 
 /// What one name server knows.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Routes {
+pub(super) struct NameServerState {
     pub brokers: BTreeMap<String, BrokerData>,
     /// `None` if it does not list its topics.
     pub topics: Option<BTreeSet<String>>,
@@ -116,7 +120,7 @@ pub(super) struct Routes {
     /// The broker names that have left it; `None` from RocketMQ.
     pub lost: Option<BTreeMap<String, LostBroker>>,
     /// The processes that have left it recently, by address. They may have registered again.
-    pub departed: BTreeMap<String, Departed>,
+    pub departed: BTreeMap<String, DepartedBroker>,
     /// The processes whose id another one has taken: the broker name by address.
     pub displaced: BTreeMap<String, String>,
     /// Its own state; `None` from RocketMQ.
@@ -124,20 +128,20 @@ pub(super) struct Routes {
     /// What it has refused recently.
     pub refusals: Vec<Refusal>,
     /// The replicas that wait, listed or not.
-    pub waiting: Vec<GroupView>,
+    pub waiting_replicas: Vec<GroupView>,
     /// What `apply --no-restart` has recorded for a replica, such as `n0-mq0`: the time in milliseconds, and the keys that it lacks.
     pub pending_settings: BTreeMap<String, String>,
 }
 
 /// Why a request had no result.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Failure {
-    pub kind: FailureKind,
+pub(super) struct RequestFailure {
+    pub kind: RequestFailureKind,
     pub text: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FailureKind {
+pub(super) enum RequestFailureKind {
     /// There is no connection, or the server is shutting down.
     Down,
     /// The server has accepted the connection, and closed it.
@@ -152,37 +156,37 @@ pub(super) enum FailureKind {
     Other,
 }
 
-impl Failure {
+impl RequestFailure {
     /// Whether a shutdown of the server would explain it.
     pub fn may_be_shutdown(&self) -> bool {
-        matches!(self.kind, FailureKind::Down | FailureKind::Closed)
+        matches!(self.kind, RequestFailureKind::Down | RequestFailureKind::Closed)
     }
 }
 
 /// All processes of one broker name.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Broker {
+pub(super) struct BrokerSnapshot {
     pub cluster: String,
     pub name: String,
     /// The listed processes that responded, and the standbys.
-    pub processes: Vec<Process>,
+    pub processes: Vec<ProcessSnapshot>,
     /// The others, by address.
-    pub unreachable: BTreeMap<String, Failure>,
+    pub unreachable: BTreeMap<String, RequestFailure>,
     /// The processes that responded, and whose id another one has taken.
-    pub displaced: Vec<Process>,
+    pub displaced: Vec<ProcessSnapshot>,
     /// What its leader knows.
-    pub tables: Option<Tables>,
+    pub metadata: Option<BrokerMetadata>,
     /// The rules of the users who were recently refused a permission, by user.
     pub acls: BTreeMap<String, Acl>,
     /// What could not be asked of the processes that responded.
-    pub gaps: Vec<String>,
+    pub failed_checks: Vec<String>,
     /// The address of its Raft group, if that does not lead to it.
-    pub bad_address: Option<BadAddress>,
+    pub bad_group_address: Option<BadGroupAddress>,
 }
 
-impl Broker {
+impl BrokerSnapshot {
     /// The followers that cannot reach the leader which the doctor has reached. A report from another term concerns a failover.
-    pub(super) fn unable_to_forward(&self) -> impl Iterator<Item = (&Process, &UnreachableLeader)> {
+    pub(super) fn forwarding_failures(&self) -> impl Iterator<Item = (&ProcessSnapshot, &UnreachableLeader)> {
         // A full port refuses a follower's check, and keeps the connection over which it forwards.
         let leader = self.leader().filter(|leader| leader.fast_address.is_none());
         let term = leader.and_then(|leader| leader.raft.as_ref()).map(|status| status.term);
@@ -193,13 +197,13 @@ impl Broker {
     }
 
     /// The Raft leader, or the master.
-    pub fn leader(&self) -> Option<&Process> {
+    pub fn leader(&self) -> Option<&ProcessSnapshot> {
         let leaders = self.processes.iter().filter(|process| process.is_leader());
         leaders.max_by_key(|process| process.raft.as_ref().map(|raft| raft.term))
     }
 
     /// The replica with this id, if it responded. Its group may know it by another address than the name servers do.
-    pub fn replica(&self, node: &str) -> Option<&Process> {
+    pub fn replica(&self, node: &str) -> Option<&ProcessSnapshot> {
         self.processes.iter().find(|process| process.raft.as_ref().is_some_and(|raft| raft.node == node))
     }
 
@@ -214,8 +218,8 @@ impl Broker {
     }
 
     /// Whether it uploads the messages of this topic.
-    pub fn uploads(&self, topic: &str) -> bool {
-        !is_internal(topic) && self.leader().and_then(Process::tiered).is_some()
+    pub fn uploads_topic(&self, topic: &str) -> bool {
+        !is_internal(topic) && self.leader().and_then(ProcessSnapshot::tiered).is_some()
     }
 
     /// Whether it has objects that its leader does not read.
@@ -227,11 +231,11 @@ impl Broker {
 
     /// For how many hours the unread messages of a topic stay readable; `None` if that is unknown, or unlimited.
     pub fn retention_hours(&self, topic: &str) -> Option<i64> {
-        let local: i64 = self.setting("fileReservedTime")?;
+        let local_hours: i64 = self.setting("fileReservedTime")?;
         let facts = self.leader().and_then(|leader| leader.diagnostics.as_ref());
-        let in_log = facts.is_none_or(|facts| !facts.disk.keeps_unread).then_some(local);
-        if !self.uploads(topic) {
-            return in_log;
+        let log_hours = facts.is_none_or(|facts| !facts.disk.keeps_unread).then_some(local_hours);
+        if !self.uploads_topic(topic) {
+            return log_hours;
         }
         // Settings alone do not shorten the retention in the object store.
         let tiered = facts.and_then(|facts| facts.tiered.as_ref());
@@ -240,22 +244,23 @@ impl Broker {
         {
             return None;
         }
-        let config = self.tables.as_ref().and_then(|tables| tables.topics.get(topic));
-        let own = config.and_then(|config| config.attributes.get("reserve.time")?.parse::<i64>().ok());
-        let uploaded =
-            own.filter(|hours| *hours > 0).or_else(|| self.setting("tieredStoreFileReservedTime"))?;
-        if uploaded > local { Some(uploaded) } else { in_log }
+        let config = self.metadata.as_ref().and_then(|metadata| metadata.topics.get(topic));
+        let topic_hours =
+            config.and_then(|config| config.attributes.get("reserve.time")?.parse::<i64>().ok());
+        let tiered_hours =
+            topic_hours.filter(|hours| *hours > 0).or_else(|| self.setting("tieredStoreFileReservedTime"))?;
+        if tiered_hours > local_hours { Some(tiered_hours) } else { log_hours }
     }
 
     /// Whether one of its processes restarted within this time.
     pub fn restarted_within(&self, ms: i64) -> bool {
-        self.processes.iter().any(|process| process.restarted_ms.is_some_and(|ago_ms| ago_ms < ms))
+        self.processes.iter().any(|process| process.restarted_ago_ms.is_some_and(|ago_ms| ago_ms < ms))
     }
 }
 
 /// One broker process.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Process {
+pub(super) struct ProcessSnapshot {
     pub address: String,
     /// The address of its fast (VIP) port, if it was asked there because its main port closes new connections.
     pub fast_address: Option<String>,
@@ -271,14 +276,14 @@ pub(super) struct Process {
     /// `None` from RocketMQ's brokers.
     pub diagnostics: Option<Diagnostics>,
     /// Whether it does not know GET_DIAGNOSTICS.
-    pub is_without_diagnostics: bool,
+    pub diagnostics_unsupported: bool,
     /// By how much its clock is ahead of this machine's: at least, and at most.
     pub clock_ahead_ms: Option<(i64, i64)>,
     /// The time since its startup, if it had messages before that.
-    pub restarted_ms: Option<i64>,
+    pub restarted_ago_ms: Option<i64>,
 }
 
-impl Process {
+impl ProcessSnapshot {
     pub fn is_leader(&self) -> bool {
         self.raft.as_ref().map_or(self.is_listed_master, |raft| raft.ready)
     }
@@ -288,13 +293,13 @@ impl Process {
     }
 
     /// Its tiered storage, if it has an object store and uses it.
-    pub fn tiered(&self) -> Option<&Tiered> {
+    pub fn tiered(&self) -> Option<&TieredFacts> {
         let tiered = self.diagnostics.as_ref()?.tiered.as_ref()?;
         (!tiered.is_disabled && !tiered.location.is_empty()).then_some(tiered)
     }
 
     /// `replica n0 (host:port)`, `master host:port` or `slave host:port`.
-    pub fn title(&self) -> String {
+    pub fn label(&self) -> String {
         match &self.raft {
             Some(raft) if raft.is_standby() => format!("standby {} ({})", raft.node, self.address),
             Some(raft) => format!("replica {} ({})", raft.node, self.address),
@@ -314,12 +319,12 @@ impl Process {
 
 /// The topics, groups and messages of one broker name.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Tables {
+pub(super) struct BrokerMetadata {
     pub topics: BTreeMap<String, TopicConfig>,
     pub groups: SubscriptionGroupWrapper,
     /// The consumers that are connected to the leader, by group.
-    pub consumers: BTreeMap<String, Vec<Consumer>>,
+    pub consumers: BTreeMap<String, Vec<ConsumerFacts>>,
     /// The ids of consumers that were asked about themselves and did not respond.
-    pub silent_consumers: BTreeSet<String>,
-    pub messages: Messages,
+    pub unresponsive_consumers: BTreeSet<String>,
+    pub messages: MessageFacts,
 }

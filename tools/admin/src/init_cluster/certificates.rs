@@ -26,25 +26,25 @@ use rustls::server::ParsedCertificate;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::directory::{Directory, PUBLIC, SECRET};
-use super::plan::{Plan, joined};
+use super::directory::{ClusterDirectory, PUBLIC_MODE, SECRET_MODE};
+use super::plan::{ClusterPlan, join_with};
 use super::secrets::random_hex;
 use crate::warn;
 
-pub(super) const AUTHORITY: &str = "etc/rocketmq/ca.pem";
-pub(super) const CERTIFICATE: &str = "etc/rocketmq/server.pem";
-pub(super) const KEY: &str = "etc/rocketmq/server.key";
-const AUTHORITY_KEY: &str = "secrets/ca.key";
-const AUTHORITY_CERTIFICATE: &str = "secrets/ca.pem";
+pub(super) const CA_PATH: &str = "etc/rocketmq/ca.pem";
+pub(super) const CERTIFICATE_PATH: &str = "etc/rocketmq/server.pem";
+pub(super) const KEY_PATH: &str = "etc/rocketmq/server.key";
+const CA_KEY_PATH: &str = "secrets/ca.key";
+const CA_CERTIFICATE_PATH: &str = "secrets/ca.pem";
 /// What the machines and the clients trust since the last run.
-pub(super) const TRUSTED: &str = "application/ca.pem";
+pub(super) const TRUSTED_CA_PATH: &str = "application/ca.pem";
 const DAY: Duration = Duration::from_secs(24 * 3_600);
-const AUTHORITY_DAYS: u32 = 20 * 365;
-const MACHINE_DAYS: u32 = 2 * 365;
+const CA_VALIDITY_DAYS: u32 = 20 * 365;
+const MACHINE_VALIDITY_DAYS: u32 = 2 * 365;
 
 /// The runs that replace the CA. After each one, machines and clients with its files accept those with the files before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum AuthorityChange {
+pub(super) enum CaRotationPhase {
     /// `ca.pem` gets the new CA too, and the certificates stay.
     TrustBoth,
     /// The machines get the new certificates, and `ca.pem` keeps the former CA.
@@ -54,48 +54,52 @@ pub(super) enum AuthorityChange {
 }
 
 /// A machine's certificate and private key, in PEM.
-struct Pair {
+struct KeyPairPem {
     host: String,
     certificate: String,
     key: String,
 }
 
 /// Signs a new certificate for each machine's key, with a new CA for a new cluster. Returns when the certificates expire.
-pub(super) async fn issue(directory: &mut Directory, plan: &Plan, is_new: bool) -> anyhow::Result<Date> {
+pub(super) async fn issue(
+    directory: &mut ClusterDirectory,
+    plan: &ClusterPlan,
+    is_new: bool,
+) -> anyhow::Result<Date> {
     if is_new {
         let key = new_key()?;
-        directory.add(AUTHORITY_KEY, key.serialize_pem(), SECRET);
-        directory.add(AUTHORITY_CERTIFICATE, authority_params(plan)?.self_signed(&key)?.pem(), PUBLIC);
+        directory.add(CA_KEY_PATH, key.serialize_pem(), SECRET_MODE);
+        directory.add(CA_CERTIFICATE_PATH, ca_params(plan)?.self_signed(&key)?.pem(), PUBLIC_MODE);
     }
-    let issuer = Issuer::new(authority_params(plan)?, read_key(directory, AUTHORITY_KEY)?);
+    let issuer = Issuer::new(ca_params(plan)?, read_key(directory, CA_KEY_PATH)?);
     for (set, host) in plan.sets.iter().flat_map(|set| set.hosts().map(move |host| (set, host))) {
-        let key_path = format!("{host}/{KEY}");
+        let key_path = format!("{host}/{KEY_PATH}");
         if directory.read(&key_path)?.is_none() {
-            directory.add(&key_path, new_key()?.serialize_pem(), SECRET);
+            directory.add(&key_path, new_key()?.serialize_pem(), SECRET_MODE);
         }
         // The clients for Python and Node.js check the name that they connect to.
         let address = set.address.as_ref().map(ToString::to_string);
         let names = [host.to_owned()].into_iter().chain(address).chain(set.former_address.clone()).collect();
-        let mut params = params("Trireme server", names, MACHINE_DAYS)?;
+        let mut params = params("Trireme server", names, MACHINE_VALIDITY_DAYS)?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let certificate = params.signed_by(&read_key(directory, &key_path)?, &issuer)?;
-        directory.add(format!("{host}/{CERTIFICATE}"), certificate.pem(), PUBLIC);
+        directory.add(format!("{host}/{CERTIFICATE_PATH}"), certificate.pem(), PUBLIC_MODE);
     }
-    let authority = directory.require(AUTHORITY_CERTIFICATE)?;
-    trust(directory, plan, &authority).await
+    let ca_pem = directory.require(CA_CERTIFICATE_PATH)?;
+    distribute_ca(directory, plan, &ca_pem).await
 }
 
 /// Copies the operator's own certificates, as far as a running cluster can take them. Returns when the first certificate expires.
-pub(super) async fn copy(
-    directory: &mut Directory,
-    plan: &Plan,
-    former: Option<&Plan>,
+pub(super) async fn copy_supplied(
+    directory: &mut ClusterDirectory,
+    plan: &ClusterPlan,
+    previous: Option<&ClusterPlan>,
     source: &Path,
-) -> anyhow::Result<(Date, Option<AuthorityChange>)> {
+) -> anyhow::Result<(Date, Option<CaRotationPhase>)> {
     let read = |name: &str| -> anyhow::Result<String> {
         let path = source.join(name);
         let text = std::fs::read_to_string(&path)
@@ -110,88 +114,97 @@ pub(super) async fn copy(
     let mut supplied = Vec::new();
     for host in plan.hosts() {
         let key = read(&format!("{host}.key"))?;
-        supplied.push(Pair { host: host.to_owned(), certificate: read(&format!("{host}.pem"))?, key });
+        supplied.push(KeyPairPem { host: host.to_owned(), certificate: read(&format!("{host}.pem"))?, key });
     }
-    let mut authority = read("ca.pem")?;
-    verify(&supplied, &authority).await?;
-    supplied.iter().for_each(|pair| warn_of_missing_names(pair, plan, former));
+    let mut ca_pem = read("ca.pem")?;
+    verify(&supplied, &ca_pem).await?;
+    supplied.iter().for_each(|pair| warn_of_missing_names(pair, plan, previous));
 
-    let trusted = directory.read(TRUSTED)?.or(directory.read("admin/conf/ca.pem")?);
+    let trusted = directory.read(TRUSTED_CA_PATH)?.or(directory.read("admin/conf/ca.pem")?);
     let mut change = None;
-    if let Some((former, trusted)) = former.zip(trusted).filter(|(_, trusted)| *trusted != authority) {
-        let present = Vec::from_iter(former.hosts().filter_map(|host| read_pair(directory, host).ok()));
+    if let Some((previous, trusted)) = previous.zip(trusted).filter(|(_, trusted)| *trusted != ca_pem) {
+        let current = Vec::from_iter(previous.hosts().filter_map(|host| read_pair(directory, host).ok()));
         // With expired certificates, no connection is left to protect.
-        let is_working = verify(&present, &trusted).await.is_ok();
+        let is_working = verify(&current, &trusted).await.is_ok();
         if is_working && verify(&supplied, &trusted).await.is_err() {
             ensure!(
-                plan == former,
+                plan == previous,
                 "these certificates are from a new certificate authority: change to it first, with only --out and --certificates"
             );
-            let expiry = trust(directory, plan, &format!("{}\n{authority}", trusted.trim_end())).await?;
-            return Ok((expiry, Some(AuthorityChange::TrustBoth)));
+            let expiry = distribute_ca(directory, plan, &format!("{}\n{ca_pem}", trusted.trim_end())).await?;
+            return Ok((expiry, Some(CaRotationPhase::TrustBoth)));
         }
-        change = Some(AuthorityChange::Complete);
-        if is_working && verify(&present, &authority).await.is_err() {
-            authority = trusted;
-            change = Some(AuthorityChange::NewCertificates);
+        change = Some(CaRotationPhase::Complete);
+        if is_working && verify(&current, &ca_pem).await.is_err() {
+            ca_pem = trusted;
+            change = Some(CaRotationPhase::NewCertificates);
         }
     }
-    for Pair { host, certificate, key } in supplied {
-        if let Some(former) = directory.read(&format!("{host}/{KEY}"))?.filter(|former| *former != key) {
-            directory.add(format!("secrets/former-{host}-{}.key", random_hex::<4>()?), former, SECRET);
+    for KeyPairPem { host, certificate, key } in supplied {
+        if let Some(previous) =
+            directory.read(&format!("{host}/{KEY_PATH}"))?.filter(|previous| *previous != key)
+        {
+            directory.add(format!("secrets/former-{host}-{}.key", random_hex::<4>()?), previous, SECRET_MODE);
         }
-        directory.add(format!("{host}/{KEY}"), key, SECRET);
-        directory.add(format!("{host}/{CERTIFICATE}"), certificate, PUBLIC);
+        directory.add(format!("{host}/{KEY_PATH}"), key, SECRET_MODE);
+        directory.add(format!("{host}/{CERTIFICATE_PATH}"), certificate, PUBLIC_MODE);
     }
-    Ok((trust(directory, plan, &authority).await?, change))
+    Ok((distribute_ca(directory, plan, &ca_pem).await?, change))
 }
 
 /// Checks the certificate in one machine's directory against the CA in another.
-pub(super) async fn check(holder: &Directory, truster: &Directory) -> anyhow::Result<Date> {
-    let pair = Pair { host: "this machine".to_owned(), ..read_pair(holder, ".")? };
-    Box::pin(verify(&[pair], &truster.require(AUTHORITY)?)).await
+pub(super) async fn check(
+    certificate_dir: &ClusterDirectory,
+    ca_dir: &ClusterDirectory,
+) -> anyhow::Result<Date> {
+    let pair = KeyPairPem { host: "this machine".to_owned(), ..read_pair(certificate_dir, ".")? };
+    Box::pin(verify(&[pair], &ca_dir.require(CA_PATH)?)).await
 }
 
-pub(super) fn lacks_name(certificate: &str, name: &str) -> bool {
+pub(super) fn is_missing_name(certificate: &str, name: &str) -> bool {
     let Ok(der) = CertificateDer::from_pem_slice(certificate.as_bytes()) else { return false };
     let Ok(parsed) = ParsedCertificate::try_from(&der) else { return false };
     ServerName::try_from(name).is_ok_and(|name| verify_server_name(&parsed, &name).is_err())
 }
 
 /// This is no error, because servers and remoting clients check no name. Clients use the former address until they have moved.
-fn warn_of_missing_names(pair: &Pair, plan: &Plan, former: Option<&Plan>) {
-    let Pair { host, certificate, .. } = pair;
-    let sets = former.into_iter().chain([plan]).flat_map(|plan| &plan.sets);
-    let addresses = sets.filter(|set| set.hosts().any(|known| known == host)).flat_map(|set| &set.address);
+fn warn_of_missing_names(pair: &KeyPairPem, plan: &ClusterPlan, previous: Option<&ClusterPlan>) {
+    let KeyPairPem { host, certificate, .. } = pair;
+    let sets = previous.into_iter().chain([plan]).flat_map(|plan| &plan.sets);
+    let addresses = sets.filter(|set| set.hosts().any(|other| other == host)).flat_map(|set| &set.address);
     let mut names = BTreeSet::from_iter(addresses.map(ToString::to_string).chain([host.clone()]));
-    names.retain(|name| lacks_name(certificate, name));
+    names.retain(|name| is_missing_name(certificate, name));
     if !names.is_empty() {
         warn(&format!(
             "{host}.pem does not name {}. Clients that check names cannot connect there, such as Prometheus and the gRPC clients \
              for Python and Node.js: extend its subjectAltName before you install it",
-            joined(names, " or ")
+            join_with(names, " or ")
         ));
     }
 }
 
 /// Gives the CA's certificate to servers and clients, and checks the machines' certificates against it.
-async fn trust(directory: &mut Directory, plan: &Plan, authority: &str) -> anyhow::Result<Date> {
+async fn distribute_ca(
+    directory: &mut ClusterDirectory,
+    plan: &ClusterPlan,
+    ca_pem: &str,
+) -> anyhow::Result<Date> {
     let mut pairs = Vec::new();
     for host in plan.hosts() {
         pairs.push(read_pair(directory, host)?);
-        directory.add(format!("{host}/{AUTHORITY}"), authority, PUBLIC);
+        directory.add(format!("{host}/{CA_PATH}"), ca_pem, PUBLIC_MODE);
     }
-    for path in ["admin/conf/ca.pem", "monitoring/ca.pem", TRUSTED] {
-        directory.add(path, authority, PUBLIC);
+    for path in ["admin/conf/ca.pem", "monitoring/ca.pem", TRUSTED_CA_PATH] {
+        directory.add(path, ca_pem, PUBLIC_MODE);
     }
-    verify(&pairs, authority).await
+    verify(&pairs, ca_pem).await
 }
 
 /// Returns when the first of the certificates expires.
-async fn verify(pairs: &[Pair], authority: &str) -> anyhow::Result<Date> {
-    let trusted = TrustedCertificates::from_pem(authority.as_bytes()).context("ca.pem cannot be used")?;
+async fn verify(pairs: &[KeyPairPem], ca_pem: &str) -> anyhow::Result<Date> {
+    let trusted = TrustedCertificates::from_pem(ca_pem.as_bytes()).context("ca.pem cannot be used")?;
     let mut expiry = Timestamp::MAX;
-    for Pair { host, certificate, key } in pairs {
+    for KeyPairPem { host, certificate, key } in pairs {
         let identity = Identity::from_pem(certificate.as_bytes(), key.as_bytes(), None)
             .with_context(|| format!("the certificate and key of {host} cannot be used"))?;
         handshake(&identity, &trusted).await.with_context(|| {
@@ -229,8 +242,8 @@ async fn handshake(identity: &Identity, trusted: &TrustedCertificates) -> anyhow
 }
 
 /// A later run signs under the same name, so the name must stay the same in every release.
-fn authority_params(plan: &Plan) -> anyhow::Result<CertificateParams> {
-    let mut params = params(&format!("Trireme CA {}", plan.id), Vec::new(), AUTHORITY_DAYS)?;
+fn ca_params(plan: &ClusterPlan) -> anyhow::Result<CertificateParams> {
+    let mut params = params(&format!("Trireme CA {}", plan.id), Vec::new(), CA_VALIDITY_DAYS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)
@@ -253,11 +266,15 @@ fn new_key() -> anyhow::Result<KeyPair> {
     Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
 }
 
-fn read_pair(directory: &Directory, host: &str) -> anyhow::Result<Pair> {
-    let certificate = directory.require(&format!("{host}/{CERTIFICATE}"))?;
-    Ok(Pair { host: host.to_owned(), certificate, key: directory.require(&format!("{host}/{KEY}"))? })
+fn read_pair(directory: &ClusterDirectory, host: &str) -> anyhow::Result<KeyPairPem> {
+    let certificate = directory.require(&format!("{host}/{CERTIFICATE_PATH}"))?;
+    Ok(KeyPairPem {
+        host: host.to_owned(),
+        certificate,
+        key: directory.require(&format!("{host}/{KEY_PATH}"))?,
+    })
 }
 
-fn read_key(directory: &Directory, path: &str) -> anyhow::Result<KeyPair> {
+fn read_key(directory: &ClusterDirectory, path: &str) -> anyhow::Result<KeyPair> {
     KeyPair::from_pem(&directory.require(path)?).with_context(|| format!("{path} has no usable private key"))
 }

@@ -10,28 +10,28 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
-use super::plan::Group;
+use super::plan::RaftGroupPlan;
 
-pub(super) const PUBLIC: u32 = 0o644;
-pub(super) const SECRET: u32 = 0o600;
-pub(super) const SCRIPT: u32 = 0o755;
-type Contents = (Vec<u8>, u32);
+pub(super) const PUBLIC_MODE: u32 = 0o644;
+pub(super) const SECRET_MODE: u32 = 0o600;
+pub(super) const SCRIPT_MODE: u32 = 0o755;
+type FileContents = (Vec<u8>, u32);
 
 /// The directory, as it will be after [`Self::write`].
-pub(super) struct Directory {
+pub(super) struct ClusterDirectory {
     root: PathBuf,
     /// The path of each file, with its next bytes and mode, or with nothing if it is removed.
-    pending: Vec<(String, Option<Contents>)>,
+    pending: Vec<(String, Option<FileContents>)>,
 }
 
 /// A file, by its path within the directory.
-pub(super) struct File {
+pub(super) struct GeneratedFile {
     pub path: String,
     pub text: String,
     pub mode: u32,
 }
 
-impl Directory {
+impl ClusterDirectory {
     pub fn new(root: &str) -> Self {
         Self { root: root.into(), pending: Vec::new() }
     }
@@ -78,11 +78,11 @@ impl Directory {
     }
 
     pub fn read(&self, path: &str) -> anyhow::Result<Option<String>> {
-        Ok(self.read_bytes(path)?.map(|bytes| daemon::text_of_file(&bytes).into_owned()))
+        Ok(self.read_bytes(path)?.map(|bytes| daemon::decode_file(&bytes).into_owned()))
     }
 
     pub fn read_bytes(&self, path: &str) -> anyhow::Result<Option<Vec<u8>>> {
-        if let Some((_, next)) = self.pending.iter().rfind(|(known, _)| known == path) {
+        if let Some((_, next)) = self.pending.iter().rfind(|(pending_path, _)| pending_path == path) {
             return Ok(next.clone().map(|(bytes, _)| bytes));
         }
         let path = self.root.join(path);
@@ -94,7 +94,7 @@ impl Directory {
     }
 
     /// A value in the file of a replica, where the operator may have edited it. In a conflict, the offered value counts.
-    pub fn setting(&self, host: &str, group: &Group, key: &str) -> Option<String> {
+    pub fn setting(&self, host: &str, group: &RaftGroupPlan, key: &str) -> Option<String> {
         let path = format!("{host}/etc/trireme/{}.conf", group.file_name());
         let text = [format!("{path}.new"), path].iter().find_map(|path| self.read(path).ok()?)?;
         Some(daemon::Properties::parse(&text).ok()?.get(key)?.trim().to_owned())
@@ -119,19 +119,19 @@ impl Directory {
     pub fn write(self) -> anyhow::Result<()> {
         for (path, next) in &self.pending {
             let path = self.root.join(path);
-            replace(&path, next.as_ref()).with_context(|| format!("cannot write {}", path.display()))?;
+            replace_file(&path, next.as_ref()).with_context(|| format!("cannot write {}", path.display()))?;
         }
         Ok(())
     }
 }
 
-impl File {
+impl GeneratedFile {
     pub fn new(path: impl Into<String>, text: impl Into<String>, mode: u32) -> Self {
         Self { path: path.into(), text: text.into(), mode }
     }
 }
 
-fn replace(path: &Path, next: Option<&Contents>) -> io::Result<()> {
+fn replace_file(path: &Path, next: Option<&FileContents>) -> io::Result<()> {
     let Some((bytes, mode)) = next else {
         path.exists().then(|| fs::remove_file(path)).transpose()?;
         // This ends at the first directory that is not empty.

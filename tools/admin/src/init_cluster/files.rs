@@ -3,40 +3,57 @@
 //! Always true: the same plan and passwords give the same configuration, and the files in `/etc/trireme` are the same on all
 //! machines of a set.
 
-use super::directory::{Directory, File, PUBLIC, SCRIPT, SECRET};
+use super::directory::{ClusterDirectory, GeneratedFile, PUBLIC_MODE, SCRIPT_MODE, SECRET_MODE};
 use super::haproxy;
-use super::plan::{CONSOLE_METRICS_PORT, Group, MachineSet, Plan, file_name_of, joined};
+use super::plan::{CONSOLE_METRICS_PORT, ClusterPlan, MachineSet, RaftGroupPlan, group_file_name, join_with};
 use super::secrets::{EXAMPLE_FILE, Passwords};
-use super::tasks::Tasks;
+use super::tasks::ApplyTasks;
 use super::users::{self, USERS_FILE};
 
 /// The text for each `{{name}}`. Of two texts for a name, the first one counts.
-type Values<'a> = Vec<(&'a str, String)>;
+type TemplateValues<'a> = Vec<(&'a str, String)>;
 
 /// A file that has the name of its template, in this directory.
 macro_rules! template {
     ($directory:literal, $name:literal, $mode:ident) => {
-        File::new(concat!($directory, $name), include_str!(concat!("templates/", $name)), $mode)
+        GeneratedFile::new(concat!($directory, $name), include_str!(concat!("templates/", $name)), $mode)
     };
 }
 
-pub(super) fn all(plan: &Plan, passwords: &Passwords, tasks: &Tasks, edited: &Directory) -> Vec<File> {
-    let cluster = values_of_cluster(plan, passwords);
+pub(super) fn generate(
+    plan: &ClusterPlan,
+    passwords: &Passwords,
+    tasks: &ApplyTasks,
+    edited: &ClusterDirectory,
+) -> Vec<GeneratedFile> {
+    let cluster = cluster_values(plan, passwords);
     let mut files = vec![users::generated(USERS_FILE, passwords)];
-    let mut add = |directory: &str, templates: Vec<File>, own: Values<'_>| {
-        let values = [own, cluster.clone()].concat();
-        for File { path, text, mode } in templates {
-            files.push(File { path: format!("{directory}{path}"), text: filled(&text, &values), mode });
+    let mut add = |directory: &str, templates: Vec<GeneratedFile>, extra_values: TemplateValues<'_>| {
+        let values = [extra_values, cluster.clone()].concat();
+        for GeneratedFile { path, text, mode } in templates {
+            files.push(GeneratedFile {
+                path: format!("{directory}{path}"),
+                text: render(&text, &values),
+                mode,
+            });
         }
     };
-    add("", of_clients(plan), vec![("ca_file", "ca.pem".to_owned())]);
+    add("", client_templates(plan), vec![("ca_file", "ca.pem".to_owned())]);
     for set in &plan.sets {
         for (position, host) in set.hosts().enumerate() {
             let has_run = plan.groups_on(set).filter(|group| tasks.has_run(&group.name));
-            let founded = joined(has_run.map(|group| where_it_runs(plan, group, host, edited)), "\n");
-            add(&format!("{host}/"), of_machine(set), values_of_machine(plan, set, position, founded));
+            let bootstrapped =
+                join_with(has_run.map(|group| placement_line(plan, group, host, edited)), "\n");
+            add(
+                &format!("{host}/"),
+                machine_templates(set),
+                machine_values(plan, set, position, bootstrapped),
+            );
             for group in plan.groups_on(set) {
-                let file = File { path: group.file_name() + ".conf", ..template!("", "broker.conf", SECRET) };
+                let file = GeneratedFile {
+                    path: group.file_name() + ".conf",
+                    ..template!("", "broker.conf", SECRET_MODE)
+                };
                 let values = vec![
                     ("name", group.name.clone()),
                     ("port", group.port().to_string()),
@@ -56,7 +73,7 @@ pub(super) fn all(plan: &Plan, passwords: &Passwords, tasks: &Tasks, edited: &Di
     files
 }
 
-pub(super) fn filled(template: &str, values: &[(&str, impl AsRef<str>)]) -> String {
+pub(super) fn render(template: &str, values: &[(&str, impl AsRef<str>)]) -> String {
     let mut text = template.to_owned();
     for (name, value) in values {
         text = text.replace(&format!("{{{{{name}}}}}"), value.as_ref());
@@ -64,60 +81,65 @@ pub(super) fn filled(template: &str, values: &[(&str, impl AsRef<str>)]) -> Stri
     text
 }
 
-fn of_clients(plan: &Plan) -> Vec<File> {
-    let mut environment = template!("application/", "env", SECRET);
+fn client_templates(plan: &ClusterPlan) -> Vec<GeneratedFile> {
+    let mut environment = template!("application/", "env", SECRET_MODE);
     if let Some(standbys) = plan.sets_of(&plan.groups[0]).find(|set| plan.is_standby(set)) {
         environment.text += "# The endpoint after the standbys have taken over.\n";
         environment.text += &format!("export STANDBY_ENDPOINTS='{}:8081'\n", standbys.endpoint());
     }
     vec![
         environment,
-        template!("admin/conf/", "mqadmin.properties", PUBLIC),
-        template!("admin/conf/", "tools.yml", SECRET),
-        template!("admin/", "create-example", SCRIPT),
-        File::new(EXAMPLE_FILE, "MQ_PASSWORD='{{example}}'\n", SECRET),
-        template!("monitoring/", "prometheus.yml", PUBLIC),
-        File::new("monitoring/alerts.yml", include_str!("../../../../deploy/monitoring/alerts.yml"), PUBLIC),
+        template!("admin/conf/", "mqadmin.properties", PUBLIC_MODE),
+        template!("admin/conf/", "tools.yml", SECRET_MODE),
+        template!("admin/", "create-example", SCRIPT_MODE),
+        GeneratedFile::new(EXAMPLE_FILE, "MQ_PASSWORD='{{example}}'\n", SECRET_MODE),
+        template!("monitoring/", "prometheus.yml", PUBLIC_MODE),
+        GeneratedFile::new(
+            "monitoring/alerts.yml",
+            include_str!("../../../../deploy/monitoring/alerts.yml"),
+            PUBLIC_MODE,
+        ),
     ]
 }
 
-fn of_machine(set: &MachineSet) -> Vec<File> {
+fn machine_templates(set: &MachineSet) -> Vec<GeneratedFile> {
     let mut files = vec![
-        template!("", "install", SCRIPT),
-        template!("", "start", SCRIPT),
-        template!("", "restart", SCRIPT),
-        template!("", "upgrade", SCRIPT),
-        template!("", "import", SCRIPT),
-        template!("", "broker-password", SCRIPT),
+        template!("", "install", SCRIPT_MODE),
+        template!("", "start", SCRIPT_MODE),
+        template!("", "restart", SCRIPT_MODE),
+        template!("", "upgrade", SCRIPT_MODE),
+        template!("", "import", SCRIPT_MODE),
+        template!("", "broker-password", SCRIPT_MODE),
         // The script `install` gives these to the Raft groups.
-        File::new(".password-of-admin", "{{admin}}\n", SECRET),
-        File::new(".password-of-broker", "{{broker}}\n", SECRET),
+        GeneratedFile::new(".password-of-admin", "{{admin}}\n", SECRET_MODE),
+        GeneratedFile::new(".password-of-broker", "{{broker}}\n", SECRET_MODE),
         // A machine without a name server gets this file too, so that a mistaken start opens nothing.
-        template!("etc/trireme/", "namesrv.conf", SECRET),
-        template!("etc/rocketmq/", "tls.properties", PUBLIC),
-        template!("etc/default/", "mqbroker", PUBLIC),
-        template!("etc/default/", "trireme", PUBLIC),
-        template!("etc/systemd/system/mqbroker.service.d/", "stores.conf", PUBLIC),
-        template!("root/.trireme/conf/", "mqadmin.properties", PUBLIC),
-        template!("root/.trireme/conf/", "tools.yml", SECRET),
+        template!("etc/trireme/", "namesrv.conf", SECRET_MODE),
+        template!("etc/rocketmq/", "tls.properties", PUBLIC_MODE),
+        template!("etc/default/", "mqbroker", PUBLIC_MODE),
+        template!("etc/default/", "trireme", PUBLIC_MODE),
+        template!("etc/systemd/system/mqbroker.service.d/", "stores.conf", PUBLIC_MODE),
+        template!("root/.trireme/conf/", "mqadmin.properties", PUBLIC_MODE),
+        template!("root/.trireme/conf/", "tools.yml", SECRET_MODE),
         // This file lies apart, because `install` leaves a console alone that was configured by hand.
-        template!("console/", "console.conf", SECRET),
+        template!("console/", "console.conf", SECRET_MODE),
     ];
     if set.virtual_ip().is_some() {
         files.extend([
-            template!("etc/keepalived/", "keepalived.conf", PUBLIC),
-            template!("etc/keepalived/", "virtual-ip.nft", PUBLIC),
-            template!("etc/systemd/system/mqbroker.service.d/", "virtual-ip.conf", PUBLIC),
-            template!("usr/libexec/keepalived/", "trireme-ready", SCRIPT),
+            template!("etc/keepalived/", "keepalived.conf", PUBLIC_MODE),
+            template!("etc/keepalived/", "virtual-ip.nft", PUBLIC_MODE),
+            template!("etc/systemd/system/mqbroker.service.d/", "virtual-ip.conf", PUBLIC_MODE),
+            template!("usr/libexec/keepalived/", "trireme-ready", SCRIPT_MODE),
         ]);
     }
     files
 }
 
-fn values_of_cluster<'a>(plan: &Plan, passwords: &'a Passwords) -> Values<'a> {
+fn cluster_values<'a>(plan: &ClusterPlan, passwords: &'a Passwords) -> TemplateValues<'a> {
     let groups = || plan.groups.iter();
-    let metrics = |group| plan.sets_of(group).flat_map(|set| set.at_port(Group::metrics_port(group)));
-    let consoles = plan.sets.iter().flat_map(|set| set.at_port(CONSOLE_METRICS_PORT));
+    let metrics =
+        |group| plan.sets_of(group).flat_map(|set| set.addresses(RaftGroupPlan::metrics_port(group)));
+    let consoles = plan.sets.iter().flat_map(|set| set.addresses(CONSOLE_METRICS_PORT));
     let mut values = vec![
         ("id", plan.id.clone()),
         ("cluster", plan.cluster_name.clone()),
@@ -125,12 +147,12 @@ fn values_of_cluster<'a>(plan: &Plan, passwords: &'a Passwords) -> Values<'a> {
         ("name_servers", plan.name_servers()),
         ("endpoint", plan.main_set().endpoint()),
         ("mode", if plan.allows_plain_clients { "permissive" } else { "enforcing" }.to_owned()),
-        ("all_hosts", joined(plan.hosts(), " ")),
-        ("broker_names", joined(groups().map(|group| &group.name), " ")),
-        ("removed", joined(plan.removed.keys().map(|name| file_name_of(name)), " ")),
-        ("voters", joined(groups().flat_map(|group| plan.voters(group).at_port(group.port())), " ")),
-        ("metrics", joined(groups().flat_map(metrics), "\n          - ")),
-        ("consoles", joined(consoles, "\n          - ")),
+        ("all_hosts", join_with(plan.hosts(), " ")),
+        ("broker_names", join_with(groups().map(|group| &group.name), " ")),
+        ("removed", join_with(plan.removed.keys().map(|name| group_file_name(name)), " ")),
+        ("voters", join_with(groups().flat_map(|group| plan.voters(group).addresses(group.port())), " ")),
+        ("metrics", join_with(groups().flat_map(metrics), "\n          - ")),
+        ("consoles", join_with(consoles, "\n          - ")),
         ("users", include_str!("templates/users.conf").trim().to_owned()),
     ];
     values.extend(passwords.iter().map(|(user, password)| (user, password.to_owned())));
@@ -138,31 +160,49 @@ fn values_of_cluster<'a>(plan: &Plan, passwords: &'a Passwords) -> Values<'a> {
 }
 
 /// A line for the script `start`: the Raft group's name, its store on this host, and its replicas.
-fn where_it_runs(plan: &Plan, group: &Group, host: &str, edited: &Directory) -> String {
-    let port = |own| edited.setting(own, group, "listenPort").unwrap_or_else(|| group.port().to_string());
-    let replicas = plan.sets_of(group).flat_map(MachineSet::hosts).map(|own| format!("{own}:{}", port(own)));
+fn placement_line(
+    plan: &ClusterPlan,
+    group: &RaftGroupPlan,
+    host: &str,
+    edited: &ClusterDirectory,
+) -> String {
+    let port = |replica_host| {
+        edited.setting(replica_host, group, "listenPort").unwrap_or_else(|| group.port().to_string())
+    };
+    let replicas = plan
+        .sets_of(group)
+        .flat_map(MachineSet::hosts)
+        .map(|replica_host| format!("{replica_host}:{}", port(replica_host)));
     let store = edited.setting(host, group, "storePathRootDir").unwrap_or_else(|| plan.store(group));
-    format!("{} {store} {}", group.name, joined(replicas, " "))
+    format!("{} {store} {}", group.name, join_with(replicas, " "))
 }
 
-fn values_of_machine(plan: &Plan, set: &MachineSet, position: usize, founded: String) -> Values<'static> {
+fn machine_values(
+    plan: &ClusterPlan,
+    set: &MachineSet,
+    position: usize,
+    bootstrapped: String,
+) -> TemplateValues<'static> {
     let machine = &set.machines[position];
     let groups = || plan.groups_on(set);
     let name_server = if set.has_name_servers() { "mqnamesrv " } else { "" };
     vec![
         ("host", machine.host.clone()),
         ("number", machine.number.to_string()),
-        ("zone", joined(set.zones.get(position).map(|zone| format!(" --set rocketmq.zone={zone}")), "")),
-        ("neighbours", joined(set.hosts(), " ")),
-        ("host_names", joined(set.hosts(), ";")),
+        ("zone", join_with(set.zones.get(position).map(|zone| format!(" --set rocketmq.zone={zone}")), "")),
+        ("neighbours", join_with(set.hosts(), " ")),
+        ("host_names", join_with(set.hosts(), ";")),
         ("units", format!("{name_server}mqbroker{}", set.virtual_ip().map_or("", |_| " keepalived"))),
         ("ports", plan.ports(set)),
-        ("oldest", joined(groups().take(1).map(Group::file_name), "")),
-        ("stores", joined(groups().map(|group| plan.store(group)), " ")),
-        ("files", joined(groups().map(|group| format!("-c /etc/trireme/{}.conf", group.file_name())), " ")),
-        ("founded", founded),
-        ("virtual_ip", joined(set.virtual_ip(), "")),
-        ("router_id", joined(set.router_id(), "")),
+        ("oldest", join_with(groups().take(1).map(RaftGroupPlan::file_name), "")),
+        ("stores", join_with(groups().map(|group| plan.store(group)), " ")),
+        (
+            "files",
+            join_with(groups().map(|group| format!("-c /etc/trireme/{}.conf", group.file_name())), " "),
+        ),
+        ("founded", bootstrapped),
+        ("virtual_ip", join_with(set.virtual_ip(), "")),
+        ("router_id", join_with(set.router_id(), "")),
         ("priority", (200 - 40 * position).to_string()),
         ("ca_file", String::new()),
     ]

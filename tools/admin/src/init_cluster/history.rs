@@ -5,16 +5,21 @@
 use anyhow::Result;
 use daemon::Properties;
 
-use super::directory::{Directory, SECRET};
+use super::directory::{ClusterDirectory, SECRET_MODE};
 use super::merge::checksum;
-use super::plan::Plan;
-use super::update::Update;
+use super::plan::ClusterPlan;
+use super::update::DirectoryUpdate;
 
 /// In a machine's directory: the cluster's id, its versions, and the checksum of each file that awaits a merge.
 pub(super) const HISTORY_FILE: &str = ".history";
 
 /// Adds the versions to the records of this run, and gives them to each machine and balancer. `last` has those of the last run.
-pub(super) fn record(files: &mut Directory, plan: &Plan, last: &Properties, run: &mut Update) -> Result<()> {
+pub(super) fn record(
+    files: &mut ClusterDirectory,
+    plan: &ClusterPlan,
+    last: &Properties,
+    update: &mut DirectoryUpdate,
+) -> Result<()> {
     let mut contents = String::new();
     for host in plan.hosts() {
         for path in files.machine_files(host)?.iter().filter(|path| !path.ends_with("/server.pem")) {
@@ -28,14 +33,14 @@ pub(super) fn record(files: &mut Directory, plan: &Plan, last: &Properties, run:
     }
     for host in plan.directories() {
         let mut history = Properties::from_iter([("cluster", &plan.id), ("versions", &versions)]);
-        for (path, _) in &run.unmerged {
-            if let Some(own) = path.strip_prefix(&format!("{host}/")) {
-                history.insert(format!("unmerged.{own}"), checksum(&files.require(path)?));
+        for (path, _) in &update.unmerged {
+            if let Some(relative_path) = path.strip_prefix(&format!("{host}/")) {
+                history.insert(format!("unmerged.{relative_path}"), checksum(&files.require(path)?));
             }
         }
-        files.add(format!("{host}/{HISTORY_FILE}"), history.to_text(), SECRET);
+        files.add(format!("{host}/{HISTORY_FILE}"), history.to_text(), SECRET_MODE);
     }
-    run.records.insert("versions", versions);
-    run.records.insert("contents", contents);
+    update.records.insert("versions", versions);
+    update.records.insert("contents", contents);
     Ok(())
 }

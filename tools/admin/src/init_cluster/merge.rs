@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use daemon::{Properties, text_of_file};
+use daemon::{Properties, decode_file};
 use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 
-use super::plan::joined;
+use super::plan::join_with;
 
 /// What conflicts in a file that has no keys.
 const WHOLE_TEXT: &str = "its text";
@@ -25,41 +25,50 @@ pub(super) const FORMERLY_GENERATED: [(&str, &str); 4] = [
 
 /// The text from which both sides have started. A merge only compares with it, so checksums are enough.
 #[derive(Default)]
-pub(super) struct Base {
-    text: String,
+pub(super) struct MergeBase {
+    text_checksum: String,
     /// Of the text without its comments.
-    pub settings: String,
-    values: BTreeMap<String, String>,
+    pub settings_checksum: String,
+    value_checksums: BTreeMap<String, String>,
 }
 
 /// The result of [`merge`].
-pub(super) struct Merged {
+pub(super) struct MergeResult {
     /// The file with all changes that do not conflict.
     pub bytes: Vec<u8>,
     /// The keys that conflict.
     pub conflicts: Vec<String>,
     /// The text for `FILE.new`, in which the new values also replace the conflicting ones.
-    pub offer: Vec<u8>,
+    pub proposed: Vec<u8>,
 }
 
-impl Base {
-    pub fn of(path: &str, text: &str) -> Self {
-        let settings = if has_keys(path) { Properties::parse(text).ok() } else { None }.unwrap_or_default();
+impl MergeBase {
+    pub fn from_text(path: &str, text: &str) -> Self {
+        let settings =
+            if is_properties_file(path) { Properties::parse(text).ok() } else { None }.unwrap_or_default();
         let values = settings.iter().map(|(key, value)| (key.to_owned(), checksum(value.trim()))).collect();
-        Self { text: checksum(text), settings: of_settings(text), values }
+        Self {
+            text_checksum: checksum(text),
+            settings_checksum: settings_checksum(text),
+            value_checksums: values,
+        }
     }
 
     /// Reads what [`Self::record`] has written.
-    pub fn recorded(records: &Properties, path: &str) -> Option<Self> {
+    pub fn from_records(records: &Properties, path: &str) -> Option<Self> {
         let (text, settings) = records.get(&format!("checksum.{path}"))?.split_once(',')?;
         let pairs = records.get(&format!("values.{path}")).unwrap_or_default().split(',');
         let values = pairs.filter_map(|pair| pair.split_once(':')).map(|(key, sum)| (key.into(), sum.into()));
-        Some(Self { text: text.to_owned(), settings: settings.to_owned(), values: values.collect() })
+        Some(Self {
+            text_checksum: text.to_owned(),
+            settings_checksum: settings.to_owned(),
+            value_checksums: values.collect(),
+        })
     }
 
     /// Reads the record of a file, and removes it.
-    pub fn take(records: &mut Properties, path: &str) -> Option<Self> {
-        let base = Self::recorded(records, path);
+    pub fn remove_record(records: &mut Properties, path: &str) -> Option<Self> {
+        let base = Self::from_records(records, path);
         for kind in ["checksum", "values"] {
             records.remove(&format!("{kind}.{path}"));
         }
@@ -71,87 +80,101 @@ impl Base {
     }
 
     pub fn record(&self, records: &mut Properties, path: &str) {
-        records.insert(format!("checksum.{path}"), format!("{},{}", self.text, self.settings));
+        records
+            .insert(format!("checksum.{path}"), format!("{},{}", self.text_checksum, self.settings_checksum));
         self.record_values(records, path);
     }
 
     pub fn record_values(&self, records: &mut Properties, path: &str) {
-        if !self.values.is_empty() {
-            let pairs = self.values.iter().map(|(key, sum)| format!("{key}:{sum}"));
-            records.insert(format!("values.{path}"), joined(pairs, ","));
+        if !self.value_checksums.is_empty() {
+            let pairs = self.value_checksums.iter().map(|(key, sum)| format!("{key}:{sum}"));
+            records.insert(format!("values.{path}"), join_with(pairs, ","));
         }
     }
 
     /// Makes these keys conflict until both sides agree.
-    pub fn dispute<'a>(&mut self, keys: impl Iterator<Item = &'a str>) {
-        self.settings.clear();
-        self.values.extend(keys.map(|key| (key.to_owned(), String::new())));
+    pub fn mark_conflicting<'a>(&mut self, keys: impl Iterator<Item = &'a str>) {
+        self.settings_checksum.clear();
+        self.value_checksums.extend(keys.map(|key| (key.to_owned(), String::new())));
     }
 
     pub fn has_text(&self, text: &str) -> bool {
-        self.text == checksum(text) || self.text == checksum(&text.replace("\r\n", "\n"))
+        self.text_checksum == checksum(text) || self.text_checksum == checksum(&text.replace("\r\n", "\n"))
     }
 
     pub fn has_value(&self, key: &str, value: Option<&str>) -> bool {
-        self.values.get(key) == value.map(checksum).as_ref()
+        self.value_checksums.get(key) == value.map(checksum).as_ref()
     }
 }
 
 /// Gives the file `own` what `wanted` has changed since `base`.
-pub(super) fn merge(path: &str, own: &[u8], base: &Base, wanted: &[u8]) -> anyhow::Result<Merged> {
-    let whole = |bytes: &[u8], conflicts| Merged { bytes: bytes.to_vec(), conflicts, offer: wanted.to_vec() };
-    let own_text = text_of_file(own);
-    if base.has_text(&own_text) {
-        return Ok(whole(wanted, Vec::new()));
+pub(super) fn merge(
+    path: &str,
+    local: &[u8],
+    base: &MergeBase,
+    desired: &[u8],
+) -> anyhow::Result<MergeResult> {
+    let whole_file = |bytes: &[u8], conflicts| MergeResult {
+        bytes: bytes.to_vec(),
+        conflicts,
+        proposed: desired.to_vec(),
+    };
+    let local_text = decode_file(local);
+    if base.has_text(&local_text) {
+        return Ok(whole_file(desired, Vec::new()));
     }
-    if !has_keys(path) {
-        let settings = of_settings(&text_of_file(wanted));
-        let agrees = settings == base.settings || settings == of_settings(&own_text);
-        return Ok(whole(own, Vec::from_iter((!agrees).then(|| WHOLE_TEXT.to_owned()))));
+    if !is_properties_file(path) {
+        let settings = settings_checksum(&decode_file(desired));
+        let agrees = settings == base.settings_checksum || settings == settings_checksum(&local_text);
+        return Ok(whole_file(local, Vec::from_iter((!agrees).then(|| WHOLE_TEXT.to_owned()))));
     }
-    let present = Properties::parse_bytes(own)?;
-    let wanted = Properties::parse_bytes(wanted)?;
-    let keys = BTreeSet::from_iter(present.iter().chain(wanted.iter()).map(|(key, _)| key));
-    let is_new = |key: &&str| !base.has_value(key, value(&wanted, key));
-    let differing = keys.into_iter().filter(|key| value(&wanted, key) != value(&present, key)).filter(is_new);
+    let current = Properties::parse_bytes(local)?;
+    let desired = Properties::parse_bytes(desired)?;
+    let keys = BTreeSet::from_iter(current.iter().chain(desired.iter()).map(|(key, _)| key));
+    let is_new = |key: &&str| !base.has_value(key, trimmed_value(&desired, key));
+    let differing = keys
+        .into_iter()
+        .filter(|key| trimmed_value(&desired, key) != trimmed_value(&current, key))
+        .filter(is_new);
     let (changes, mut conflicts): (Vec<&str>, Vec<&str>) =
-        differing.partition(|key| base.has_value(key, value(&present, key)));
+        differing.partition(|key| base.has_value(key, trimmed_value(&current, key)));
     // The operator's own value of such a setting stays.
     for (key, generated) in FORMERLY_GENERATED {
-        if base.has_value(key, Some(generated)) && wanted.get(key).is_none() {
+        if base.has_value(key, Some(generated)) && desired.get(key).is_none() {
             conflicts.retain(|conflict| *conflict != key);
         }
     }
-    let bytes = with_values(own, &changes, &wanted)?;
-    let offer = with_values(&bytes, &conflicts, &wanted)?;
-    Ok(Merged { bytes, conflicts: conflicts.into_iter().map(str::to_owned).collect(), offer })
+    let bytes = with_values(local, &changes, &desired)?;
+    let proposed = with_values(&bytes, &conflicts, &desired)?;
+    Ok(MergeResult { bytes, conflicts: conflicts.into_iter().map(str::to_owned).collect(), proposed })
 }
 
 /// The file with the values that `source` has for these keys. A key that `source` lacks is removed.
 pub(super) fn with_values(file: &[u8], keys: &[&str], source: &Properties) -> anyhow::Result<Vec<u8>> {
-    let present = Properties::parse_bytes(file)?;
+    let current = Properties::parse_bytes(file)?;
     let mut differing = keys.to_vec();
-    differing.retain(|key| value(&present, key) != value(source, key));
+    differing.retain(|key| trimmed_value(&current, key) != trimmed_value(source, key));
     if differing.is_empty() {
         return Ok(file.to_vec());
     }
-    let changes = Properties::from_iter(differing.iter().filter_map(|key| Some((*key, value(source, key)?))));
+    let changes =
+        Properties::from_iter(differing.iter().filter_map(|key| Some((*key, trimmed_value(source, key)?))));
     let bytes = Properties::edit_bytes_removing(file, &changes, &differing)?;
     let result = Properties::parse_bytes(&bytes)?;
     ensure!(
-        keys.iter().all(|key| value(&result, key) == value(source, key)),
+        keys.iter().all(|key| trimmed_value(&result, key) == trimmed_value(source, key)),
         "its last line ends in a backslash, which would join the next setting to it: remove the backslash"
     );
     Ok(bytes)
 }
 
 /// A value as the servers read it.
-pub(super) fn value<'a>(settings: &'a Properties, key: &str) -> Option<&'a str> {
+pub(super) fn trimmed_value<'a>(settings: &'a Properties, key: &str) -> Option<&'a str> {
     settings.get(key).map(str::trim)
 }
 
 /// Whether the file consists of keys and values.
-pub(super) fn has_keys(path: &str) -> bool {
+pub(super) fn is_properties_file(path: &str) -> bool {
     match path.rsplit('/').nth(1) {
         Some("default") => true,
         Some("trireme" | "console") if path.ends_with(".conf") => true,
@@ -164,7 +187,7 @@ pub(super) fn checksum(text: &str) -> String {
 }
 
 /// A new comment is no reason to merge a file by hand.
-pub(super) fn of_settings(text: &str) -> String {
+pub(super) fn settings_checksum(text: &str) -> String {
     let lines = text.lines().filter(|line| !line.is_empty() && !line.trim_start().starts_with('#'));
-    checksum(&joined(lines, "\n"))
+    checksum(&join_with(lines, "\n"))
 }

@@ -12,11 +12,12 @@ mod directory;
 mod files;
 mod haproxy;
 mod history;
+mod legacy_formats;
 mod merge;
-mod migrations;
+mod option_values;
 mod plan;
 mod plan_file;
-mod revision;
+mod planner;
 mod script;
 mod secrets;
 pub(crate) mod stage;
@@ -24,20 +25,19 @@ mod steps;
 mod tasks;
 mod update;
 mod users;
-mod values;
 
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use daemon::Properties;
 
-use self::certificates::{AUTHORITY, AuthorityChange, CERTIFICATE, KEY};
-use self::directory::{Directory, SCRIPT, SECRET};
-use self::plan::{MachineSet, Plan, joined};
+use self::certificates::{CA_PATH, CERTIFICATE_PATH, CaRotationPhase, KEY_PATH};
+use self::directory::{ClusterDirectory, SCRIPT_MODE, SECRET_MODE};
+use self::plan::{ClusterPlan, MachineSet, join_with};
 use self::plan_file::PLAN_FILE;
-use self::revision::Revision;
-use self::tasks::{TASKS_FILE, Tasks, checksums};
-use crate::call::{Call, Command};
+use self::planner::Planner;
+use self::tasks::{ApplyTasks, TASKS_FILE, checksums};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 use crate::warn;
 
@@ -64,9 +64,9 @@ pub(crate) const COMMAND: Command = Command {
     run: |call| Box::pin(run(call)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let given = call.given;
-    let out = given.need("out");
+async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
+    let given = call.args;
+    let out = given.required("out");
     ensure!(
         !given.has("n"),
         "-n cannot be used, because a generated cluster has name servers of its own: docs/deploy/move-in.md says how a generated \
@@ -75,54 +75,56 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     for key in COMMAND.options.iter().filter(|option| option.takes_value).map(Opt::key) {
         ensure!(given.value(key) != Some(""), "--{key} is empty: give it a value, or leave it out");
     }
-    let mut directory = Directory::new(out);
+    let mut directory = ClusterDirectory::new(out);
     let invalid = || format!("{out}/{PLAN_FILE} is not valid");
     let text = directory.read(PLAN_FILE)?;
     let mut records = Properties::parse(text.as_deref().unwrap_or_default()).with_context(invalid)?;
     let last = text.map(|_| plan_file::read(&mut records)).transpose().with_context(invalid)?;
     let last = last.as_ref();
     match last {
-        Some(last) => migrations::convert_directory(&mut directory, last, &mut records)?,
+        Some(last) => legacy_formats::convert_directory(&mut directory, last, &mut records)?,
         None => {
             directory.ensure_empty()?;
             secrets::create(&mut directory)?;
         }
     }
     let passwords = secrets::read(&directory)?;
-    let mut tasks = Tasks::default();
+    let mut tasks = ApplyTasks::default();
     if let Some(last) = last {
         let written = secrets::last_written(&directory, last.main_host(), &passwords);
         let written = checksums(&records, &written, &directory);
-        tasks = Tasks::read(&mut directory, last, written)?;
-        users::gather(&mut directory, last, &passwords, &mut records)?;
+        tasks = ApplyTasks::read(&mut directory, last, written)?;
+        users::merge_copies(&mut directory, last, &passwords, &mut records)?;
     }
     let applied = &tasks.applied;
-    let mut plan = Revision { given, applied, tasks: &tasks }.plan(last)?;
+    let mut plan = Planner { given, applied, tasks: &tasks }.plan(last)?;
     let planned = last.map(|last| tasks.changes(last)).unwrap_or_default();
     let used = [applied.directories(), plan.directories()].concat();
-    for unused in last.map(Plan::directories).unwrap_or_default().iter().filter(|name| !used.contains(name)) {
-        let unrecorded = [AUTHORITY, CERTIFICATE, KEY, history::HISTORY_FILE];
+    for unused in
+        last.map(ClusterPlan::directories).unwrap_or_default().iter().filter(|name| !used.contains(name))
+    {
+        let unrecorded = [CA_PATH, CERTIFICATE_PATH, KEY_PATH, history::HISTORY_FILE];
         unrecorded.iter().for_each(|path| directory.remove(format!("{unused}/{path}")));
     }
-    let (expiry, round) = match given.value("certificates") {
-        Some(source) => certificates::copy(&mut directory, &plan, last, Path::new(source)).await?,
+    let (expiry, ca_phase) = match given.value("certificates") {
+        Some(source) => certificates::copy_supplied(&mut directory, &plan, last, Path::new(source)).await?,
         None => (certificates::issue(&mut directory, &plan, last.is_none()).await?, None),
     };
-    plan.has_own_certificates |= given.has("certificates") && round != Some(AuthorityChange::TrustBoth);
-    let wanted = files::all(&plan, &passwords, &tasks, &directory);
-    let mut update = update::update(&mut directory, &records, wanted)?;
-    users::copy(&mut directory, &plan, last)?;
+    plan.has_own_certificates |= given.has("certificates") && ca_phase != Some(CaRotationPhase::TrustBoth);
+    let desired = files::generate(&plan, &passwords, &tasks, &directory);
+    let mut update = update::update(&mut directory, &records, desired)?;
+    users::distribute(&mut directory, &plan, last)?;
     history::record(&mut directory, &plan, &records, &mut update)?;
-    let may_follow = tasks.derive(&plan, &checksums(&update.records, &passwords, &directory), round);
+    let can_proceed = tasks.derive(&plan, &checksums(&update.records, &passwords, &directory), ca_phase);
     ensure!(
-        may_follow,
+        can_proceed,
         "the last round of changing the certificate authority is not finished: first run {out}/apply"
     );
-    let script = steps::script(out, &plan, &tasks, &directory);
-    directory.add(TASKS_FILE, serde_json::to_string(&tasks)?, SECRET);
-    directory.add("apply", script.apply(tasks.run), SCRIPT);
+    let script = steps::build_script(out, &plan, &tasks, &directory);
+    directory.add(TASKS_FILE, serde_json::to_string(&tasks)?, SECRET_MODE);
+    directory.add("apply", script.apply_script(tasks.run), SCRIPT_MODE);
     // The plan comes last, so that a run that is interrupted can be repeated. Its checksums could confirm a guessed password.
-    directory.add(PLAN_FILE, plan_file::text(&plan, &update.records), SECRET);
+    directory.add(PLAN_FILE, plan_file::text(&plan, &update.records), SECRET_MODE);
     directory.write()?;
 
     for zone in plan.voting_sets().filter_map(MachineSet::zone_with_majority) {
@@ -141,7 +143,7 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         update.unmerged.is_empty(),
         "you have edited settings that must change now. Before you take the steps above, merge each FILE.new into its FILE, and \
          delete it:{}",
-        joined(update.unmerged.iter().map(|(path, keys)| format!(" {out}/{path}.new ({keys})")), "")
+        join_with(update.unmerged.iter().map(|(path, keys)| format!(" {out}/{path}.new ({keys})")), "")
     );
     Ok(())
 }

@@ -15,13 +15,13 @@ pub(super) const CONSOLE_METRICS_PORT: u16 = 5560;
 
 /// A cluster.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Plan {
+pub(super) struct ClusterPlan {
     /// Tells this cluster from others, in the name of its CA and on its machines.
     pub id: String,
     pub cluster_name: String,
     /// In the order in which they were added.
     pub sets: Vec<MachineSet>,
-    pub groups: Vec<Group>,
+    pub groups: Vec<RaftGroupPlan>,
     /// The number of each removed Raft group, whose stores may still be on the machines.
     pub removed: BTreeMap<String, u16>,
     pub data_directory: String,
@@ -34,12 +34,12 @@ pub(super) struct Plan {
 /// Three or five machines that have replicas of the same Raft groups.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct MachineSet {
-    /// Its position in [`Plan::sets`].
+    /// Its position in [`ClusterPlan::sets`].
     pub index: usize,
     pub machines: Vec<Machine>,
     /// The zone of each machine, or none at all.
     pub zones: Vec<String>,
-    pub address: Option<Address>,
+    pub address: Option<ClientAddress>,
     /// The address before the last change. The certificates keep that name for the clients that have not moved yet.
     pub former_address: Option<String>,
     /// The second site has a replica of every Raft group.
@@ -56,14 +56,14 @@ pub(super) struct Machine {
 
 /// What leads clients to a live replica.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(super) enum Address {
+pub(super) enum ClientAddress {
     VirtualIp(Ipv4Addr),
     LoadBalancer(String),
 }
 
 /// A Raft group, whose ports are the same on every machine.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Group {
+pub(super) struct RaftGroupPlan {
     pub name: String,
     /// The index of its machines at the first site.
     pub set: usize,
@@ -71,37 +71,37 @@ pub(super) struct Group {
     pub number: u16,
 }
 
-impl Plan {
+impl ClusterPlan {
     /// Adds a Raft group on free ports, by default under a new name. A removed group that is named again gets its former ports.
     pub fn add_group(&mut self, set: usize, name: Option<String>) -> anyhow::Result<()> {
         let used = || self.groups.iter().map(|group| &group.name).chain(self.removed.keys());
         let mut names = ('a'..='z').map(|letter| format!("broker-{letter}"));
-        let name = name.or_else(|| names.find(|name| used().all(|old| file_name_of(old) != *name)));
+        let name = name.or_else(|| names.find(|name| used().all(|old| group_file_name(old) != *name)));
         let name = name.context("all names up to broker-z have been used: give --broker-names")?;
-        let file_name = file_name_of(&name);
+        let file_name = group_file_name(&name);
         let is_free = self.groups.iter().all(|group| group.file_name() != file_name);
         ensure!(is_free, "two Raft groups would have {file_name}.conf: choose another broker name");
-        let former = self.removed.remove(&name);
+        let previous = self.removed.remove(&name);
         let unused = (0..GROUPS_MAX).filter(|number| self.removed.values().all(|old| old != number));
-        let number = (former.into_iter().chain(unused).chain(0..GROUPS_MAX))
+        let number = (previous.into_iter().chain(unused).chain(0..GROUPS_MAX))
             .find(|number| self.groups.iter().all(|group| group.number != *number))
             .with_context(|| format!("this command writes at most {GROUPS_MAX} Raft groups"))?;
-        self.groups.push(Group { name, set, number });
+        self.groups.push(RaftGroupPlan { name, set, number });
         Ok(())
     }
 
-    pub fn group(&self, name: &str) -> Option<&Group> {
+    pub fn group(&self, name: &str) -> Option<&RaftGroupPlan> {
         self.groups.iter().find(|group| group.name == name)
     }
 
     pub fn set_of(&self, host: &str) -> Option<&MachineSet> {
-        self.sets.iter().find(|set| set.hosts().any(|known| known == host))
+        self.sets.iter().find(|set| set.hosts().any(|other| other == host))
     }
 
     /// What this plan has for a set of another plan. Each site has one set with name servers, whatever its machines are.
-    pub fn version_of(&self, set: &MachineSet) -> Option<&MachineSet> {
-        let of_site = self.sets.iter().find(|own| own.is_second_site == set.is_second_site);
-        if set.has_name_servers() { of_site } else { set.hosts().find_map(|host| self.set_of(host)) }
+    pub fn corresponding_set(&self, set: &MachineSet) -> Option<&MachineSet> {
+        let site_set = self.sets.iter().find(|candidate| candidate.is_second_site == set.is_second_site);
+        if set.has_name_servers() { site_set } else { set.hosts().find_map(|host| self.set_of(host)) }
     }
 
     pub fn hosts(&self) -> impl Iterator<Item = &str> {
@@ -112,12 +112,12 @@ impl Plan {
         self.sets.iter().flat_map(|set| &set.machines)
     }
 
-    pub fn groups_on<'a>(&'a self, set: &'a MachineSet) -> impl Iterator<Item = &'a Group> {
-        self.groups.iter().filter(|group| set.has(group))
+    pub fn groups_on<'a>(&'a self, set: &'a MachineSet) -> impl Iterator<Item = &'a RaftGroupPlan> {
+        self.groups.iter().filter(|group| set.has_group(group))
     }
 
-    pub fn sets_of<'a>(&'a self, group: &'a Group) -> impl Iterator<Item = &'a MachineSet> {
-        self.sets.iter().filter(|set| set.has(group))
+    pub fn sets_of<'a>(&'a self, group: &'a RaftGroupPlan) -> impl Iterator<Item = &'a MachineSet> {
+        self.sets.iter().filter(|set| set.has_group(group))
     }
 
     pub fn is_standby(&self, set: &MachineSet) -> bool {
@@ -128,7 +128,7 @@ impl Plan {
         self.sets.iter().filter(|set| !self.is_standby(set))
     }
 
-    pub fn voters<'a>(&'a self, group: &'a Group) -> &'a MachineSet {
+    pub fn voters<'a>(&'a self, group: &'a RaftGroupPlan) -> &'a MachineSet {
         self.sets_of(group).find(|set| !self.is_standby(set)).expect("one site votes")
     }
 
@@ -147,7 +147,7 @@ impl Plan {
         let mut balancers = Vec::new();
         for set in &self.sets {
             let Some(host) = set.load_balancer() else { continue };
-            if balancers.iter().all(|(known, _)| *known != host) {
+            if balancers.iter().all(|(other, _)| *other != host) {
                 let suffix = if set.index == 0 { String::new() } else { format!("-{host}") };
                 balancers.push((host, format!("load-balancer{suffix}")));
             }
@@ -160,36 +160,36 @@ impl Plan {
         self.hosts().map(str::to_owned).chain(self.balancers().into_iter().map(|(_, name)| name)).collect()
     }
 
-    pub fn sets_behind<'a>(&'a self, balancer: &'a str) -> impl Iterator<Item = &'a MachineSet> {
+    pub fn sets_for_balancer<'a>(&'a self, balancer: &'a str) -> impl Iterator<Item = &'a MachineSet> {
         self.sets.iter().filter(move |set| set.load_balancer() == Some(balancer))
     }
 
     /// The value of `namesrvAddr`.
     pub fn name_servers(&self) -> String {
         let sets = self.sets.iter().filter(|set| set.has_name_servers());
-        joined(sets.flat_map(|set| set.at_port(9876)), ";")
+        join_with(sets.flat_map(|set| set.addresses(9876)), ";")
     }
 
     /// The value of `dLegerPeers` on these machines. A leader would give a vote to each new replica that it lists, and standbys
     /// that listed only themselves would found a group. So voters list their own site, and standbys list both.
-    pub fn peers(&self, set: &MachineSet, group: &Group) -> String {
+    pub fn peers(&self, set: &MachineSet, group: &RaftGroupPlan) -> String {
         let listed = [self.voters(group)].into_iter().chain(self.is_standby(set).then_some(set));
         let peer = |machine: &Machine| format!("n{}-{}:{}", machine.number, machine.host, group.raft_port());
-        joined(listed.flat_map(|set| &set.machines).map(peer), ";")
+        join_with(listed.flat_map(|set| &set.machines).map(peer), ";")
     }
 
     /// The groups of a set of machines take turns.
-    pub fn preferred_leader<'a>(&self, set: &'a MachineSet, group: &Group) -> &'a Machine {
+    pub fn preferred_leader<'a>(&self, set: &'a MachineSet, group: &RaftGroupPlan) -> &'a Machine {
         let earlier = self.groups_on(set).take_while(|other| *other != group).count();
         &set.machines[earlier % set.machines.len()]
     }
 
     /// The ports of the Raft groups on these machines, as words for a shell.
     pub fn ports(&self, set: &MachineSet) -> String {
-        joined(self.groups_on(set).map(Group::port), " ")
+        join_with(self.groups_on(set).map(RaftGroupPlan::port), " ")
     }
 
-    pub fn store(&self, group: &Group) -> String {
+    pub fn store(&self, group: &RaftGroupPlan) -> String {
         format!("{}/{}", self.data_directory, group.file_name())
     }
 }
@@ -200,7 +200,7 @@ impl MachineSet {
     }
 
     /// `host:port` of each machine.
-    pub fn at_port(&self, port: u16) -> impl Iterator<Item = String> {
+    pub fn addresses(&self, port: u16) -> impl Iterator<Item = String> {
         self.hosts().map(move |host| format!("{host}:{port}"))
     }
 
@@ -210,7 +210,7 @@ impl MachineSet {
     }
 
     pub fn virtual_ip(&self) -> Option<Ipv4Addr> {
-        if let Some(Address::VirtualIp(ip)) = self.address { Some(ip) } else { None }
+        if let Some(ClientAddress::VirtualIp(ip)) = self.address { Some(ip) } else { None }
     }
 
     /// keepalived's `virtual_router_id`.
@@ -219,17 +219,17 @@ impl MachineSet {
     }
 
     pub fn load_balancer(&self) -> Option<&str> {
-        if let Some(Address::LoadBalancer(host)) = &self.address { Some(host) } else { None }
+        if let Some(ClientAddress::LoadBalancer(host)) = &self.address { Some(host) } else { None }
     }
 
     /// The value of `raftGroupAddress`.
-    pub fn group_address(&self, group: &Group) -> String {
+    pub fn group_address(&self, group: &RaftGroupPlan) -> String {
         self.address.as_ref().map(|host| format!("{host}:{}", group.port())).unwrap_or_default()
     }
 
     /// The host for gRPC clients.
     pub fn endpoint(&self) -> String {
-        self.address.as_ref().map_or_else(|| self.machines[0].host.clone(), Address::to_string)
+        self.address.as_ref().map_or_else(|| self.machines[0].host.clone(), ClientAddress::to_string)
     }
 
     pub fn zone_with_majority(&self) -> Option<&String> {
@@ -237,12 +237,12 @@ impl MachineSet {
         zones.iter().find(|zone| zones.iter().filter(|other| other == zone).count() * 2 > zones.len())
     }
 
-    pub fn has(&self, group: &Group) -> bool {
+    pub fn has_group(&self, group: &RaftGroupPlan) -> bool {
         self.is_second_site || self.index == group.set
     }
 }
 
-impl Group {
+impl RaftGroupPlan {
     pub fn port(&self) -> u16 {
         10911 + 10 * self.number
     }
@@ -257,11 +257,11 @@ impl Group {
     }
 
     pub fn file_name(&self) -> String {
-        file_name_of(&self.name)
+        group_file_name(&self.name)
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for ClientAddress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::VirtualIp(ip) => ip.fmt(out),
@@ -271,10 +271,10 @@ impl fmt::Display for Address {
 }
 
 /// The name of a Raft group's store, and of its file without `.conf`. The manual's commands find both as `broker-*`.
-pub(super) fn file_name_of(group: &str) -> String {
+pub(super) fn group_file_name(group: &str) -> String {
     format!("broker-{}", group.strip_prefix("broker-").unwrap_or(group))
 }
 
-pub(super) fn joined(items: impl IntoIterator<Item = impl ToString>, separator: &str) -> String {
+pub(super) fn join_with(items: impl IntoIterator<Item = impl ToString>, separator: &str) -> String {
     Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(separator)
 }

@@ -5,23 +5,23 @@
 use anyhow::{Context, ensure};
 use daemon::Properties;
 
-use super::migrations;
-use super::plan::{GROUPS_MAX, Machine, MachineSet, Plan, joined};
-use super::revision::{DEFAULT_CLUSTER, parse_address};
-use super::values::{parse_data_directory, parse_host, parse_hosts, parse_name, parse_zones};
+use super::legacy_formats;
+use super::option_values::{parse_data_directory, parse_host, parse_hosts, parse_name, parse_zones};
+use super::plan::{ClusterPlan, GROUPS_MAX, Machine, MachineSet, join_with};
+use super::planner::{DEFAULT_CLUSTER, parse_address};
 
 pub(super) const PLAN_FILE: &str = "cluster.properties";
 /// The format of the directory. The first two have no number.
 const FORMAT: &str = "3";
 
-pub(super) fn read(stored: &mut Properties) -> anyhow::Result<Plan> {
+pub(super) fn read(stored: &mut Properties) -> anyhow::Result<ClusterPlan> {
     let format = stored.get("format").unwrap_or(FORMAT);
     ensure!(format == FORMAT, "a later release has written the format {format}: use that release's mqadmin");
-    migrations::convert_plan(stored)?;
+    legacy_formats::convert_plan(stored)?;
     let value = |key: &str| stored.get(key).unwrap_or_default();
-    let indexes = (0..).take_while(|index| *index == 0 || stored.get(&key_of(*index, "hosts")).is_some());
+    let indexes = (0..).take_while(|index| *index == 0 || stored.get(&set_key(*index, "hosts")).is_some());
     let sets = indexes.map(|index| read_set(stored, index)).collect::<anyhow::Result<Vec<_>>>()?;
-    let mut plan = Plan {
+    let mut plan = ClusterPlan {
         id: parse_name(value("id")).context("id")?,
         cluster_name: parse_name(stored.get("cluster-name").unwrap_or(DEFAULT_CLUSTER))?,
         data_directory: parse_data_directory(value("data-dir"))?,
@@ -29,7 +29,7 @@ pub(super) fn read(stored: &mut Properties) -> anyhow::Result<Plan> {
         has_own_certificates: value("certificates") == "supplied",
         second_site_votes: value("second-site-votes") == "true" && sets.iter().any(|set| set.is_second_site),
         sets,
-        ..Plan::default()
+        ..ClusterPlan::default()
     };
     for (position, number) in value("group-numbers").split(',').enumerate() {
         let item = |key: &str| stored.get(key).and_then(|list| list.split(',').nth(position));
@@ -46,7 +46,7 @@ pub(super) fn read(stored: &mut Properties) -> anyhow::Result<Plan> {
 }
 
 /// The text of the file, which also keeps the checksums.
-pub(super) fn text(plan: &Plan, checksums: &Properties) -> String {
+pub(super) fn text(plan: &ClusterPlan, checksums: &Properties) -> String {
     let mut stored = Properties::from_iter([
         ("format", FORMAT.to_owned()),
         ("id", plan.id.clone()),
@@ -55,22 +55,25 @@ pub(super) fn text(plan: &Plan, checksums: &Properties) -> String {
         ("allow-plain-clients", plan.allows_plain_clients.to_string()),
         ("certificates", if plan.has_own_certificates { "supplied" } else { "generated" }.to_owned()),
         ("second-site-votes", plan.second_site_votes.to_string()),
-        ("group-numbers", joined(plan.groups.iter().map(|group| group.number), ",")),
-        ("removed-groups", joined(plan.removed.iter().map(|(name, number)| format!("{name}:{number}")), ",")),
-        ("broker-names", joined(plan.groups.iter().map(|group| &group.name), ",")),
-        ("group-sets", joined(plan.groups.iter().map(|group| group.set), ",")),
+        ("group-numbers", join_with(plan.groups.iter().map(|group| group.number), ",")),
+        (
+            "removed-groups",
+            join_with(plan.removed.iter().map(|(name, number)| format!("{name}:{number}")), ","),
+        ),
+        ("broker-names", join_with(plan.groups.iter().map(|group| &group.name), ",")),
+        ("group-sets", join_with(plan.groups.iter().map(|group| group.set), ",")),
     ]);
     for set in &plan.sets {
         for (key, value) in [
-            ("hosts", joined(set.hosts(), ",")),
-            ("replicas", joined(set.machines.iter().map(|machine| machine.number), ",")),
+            ("hosts", join_with(set.hosts(), ",")),
+            ("replicas", join_with(set.machines.iter().map(|machine| machine.number), ",")),
             ("zones", set.zones.join(",")),
-            ("virtual-ip", joined(set.virtual_ip(), "")),
-            ("load-balancer", joined(set.load_balancer(), "")),
-            ("former-address", joined(&set.former_address, "")),
+            ("virtual-ip", join_with(set.virtual_ip(), "")),
+            ("load-balancer", join_with(set.load_balancer(), "")),
+            ("former-address", join_with(&set.former_address, "")),
             ("second-site", set.is_second_site.to_string()),
         ] {
-            stored.insert(key_of(set.index, key), value);
+            stored.insert(set_key(set.index, key), value);
         }
     }
     let heading = "# mqadmin initCluster reads this file when it runs again. Do not edit it.";
@@ -78,7 +81,7 @@ pub(super) fn text(plan: &Plan, checksums: &Properties) -> String {
 }
 
 fn read_set(stored: &Properties, index: usize) -> anyhow::Result<MachineSet> {
-    let value = |key: &str| stored.get(&key_of(index, key)).filter(|value| !value.is_empty());
+    let value = |key: &str| stored.get(&set_key(index, key)).filter(|value| !value.is_empty());
     let hosts = parse_hosts(value("hosts").unwrap_or_default()).context("hosts")?;
     let replicas = value("replicas").unwrap_or_default();
     let numbers = Vec::from_iter(replicas.split(',').filter_map(|number| number.parse::<u16>().ok()));
@@ -94,6 +97,6 @@ fn read_set(stored: &Properties, index: usize) -> anyhow::Result<MachineSet> {
     })
 }
 
-fn key_of(set: usize, key: &str) -> String {
+fn set_key(set: usize, key: &str) -> String {
     if set == 0 { key.to_owned() } else { format!("set{set}.{key}") }
 }

@@ -1,13 +1,13 @@
 //! Fills in the template `steps`, and keeps the result in two forms: the text that `initCluster` prints, and the script `apply`.
 
-use raft_rules::quoted;
+use raft_rules::shell_quote;
 
-use super::files::filled;
-use super::plan::joined;
+use super::files::render;
+use super::plan::join_with;
 
 /// Both forms of the steps so far.
 #[derive(Default)]
-pub(super) struct Script {
+pub(super) struct ApplyScript {
     /// The directory, as a word for a shell.
     pub out: String,
     pub printed: String,
@@ -15,19 +15,19 @@ pub(super) struct Script {
     pub notes: String,
 }
 
-impl Script {
+impl ApplyScript {
     /// Adds a text of the template that needs no values.
     pub fn add(&mut self, id: &str, hosts: &[&str]) {
-        self.fill(id, hosts, &[]);
+        self.add_with(id, hosts, &[]);
     }
 
     /// A step with commands is left out if it has no machines, or its `commands` are empty. A `name` becomes part of its id.
-    pub fn fill(&mut self, id: &str, hosts: &[&str], values: &[(&str, &str)]) {
+    pub fn add_with(&mut self, id: &str, hosts: &[&str], values: &[(&str, &str)]) {
         let template = include_str!("templates/steps");
         let text = template.split("\n== ").find_map(|text| text.strip_prefix(id)?.strip_prefix(' '));
         let (list, words) = (hosts.join(", "), hosts.join(" "));
         let shared = [("out", &*self.out), ("hosts", &list), ("machines", &words)];
-        let text = filled(text.expect("the template has every id").trim_end(), &[values, &shared].concat());
+        let text = render(text.expect("the template has every id").trim_end(), &[values, &shared].concat());
         let (heading, body) = text.split_once('\n').expect("every step has a text");
         let (kind, title) = heading.split_once(' ').unwrap_or((heading, ""));
         let order = if hosts.len() > 1 { " one after the other," } else { "" };
@@ -41,8 +41,9 @@ impl Script {
             _ => format!("\n{body}\n"),
         };
         let name = values.iter().filter(|(key, _)| *key == "name").map(|(_, name)| *name);
-        let id = joined([id].into_iter().chain(name), "-");
-        self.steps += &format!("    step {kind} {id} '{words}' {} <<'END'\n{body}\nEND\n", quoted(title));
+        let id = join_with([id].into_iter().chain(name), "-");
+        self.steps +=
+            &format!("    step {kind} {id} '{words}' {} <<'END'\n{body}\nEND\n", shell_quote(title));
     }
 
     pub fn text(&self) -> String {
@@ -53,7 +54,7 @@ impl Script {
         )
     }
 
-    pub fn apply(&self, run: u64) -> String {
+    pub fn apply_script(&self, run: u64) -> String {
         let text = include_str!("templates/apply").replace("{{run}}", &run.to_string());
         text.replace("{{notes}}\n", &self.notes).replace("    : '{{steps}}'\n", &self.steps)
     }

@@ -5,8 +5,8 @@ use daemon::Properties;
 use data_encoding::HEXLOWER;
 use ring::rand::{SecureRandom, SystemRandom};
 
-use super::directory::{Directory, SECRET};
-use super::users::COPY;
+use super::directory::{ClusterDirectory, SECRET_MODE};
+use super::users::MACHINE_COPY_PATH;
 
 pub(super) const PASSWORDS_FILE: &str = "secrets/passwords.properties";
 /// The line of `application/env` with the password of `example`. An owner may edit `env`, but not this file.
@@ -17,18 +17,18 @@ const USERS: [&str; 4] = ["admin", "broker", "example", "operator"];
 pub(super) type Passwords = Properties;
 
 /// Creates the passwords of a new cluster.
-pub(super) fn create(directory: &mut Directory) -> anyhow::Result<()> {
+pub(super) fn create(directory: &mut ClusterDirectory) -> anyhow::Result<()> {
     let mut text = "# The password of each user. No server reads this file.\n".to_owned();
     for user in USERS {
         text += &format!("{user}={}\n", random_hex::<16>()?);
     }
-    directory.add(PASSWORDS_FILE, text, SECRET);
+    directory.add(PASSWORDS_FILE, text, SECRET_MODE);
     Ok(())
 }
 
-pub(super) fn read(directory: &Directory) -> anyhow::Result<Passwords> {
+pub(super) fn read(directory: &ClusterDirectory) -> anyhow::Result<Passwords> {
     let stored = Properties::parse(&directory.require(PASSWORDS_FILE)?).context(PASSWORDS_FILE)?;
-    let of = |user: &'static str| {
+    let password_of = |user: &'static str| {
         let password = stored.get(user).unwrap_or_default();
         let is_literal = |letter: char| letter.is_ascii_graphic() && !"'\"\\".contains(letter);
         ensure!(
@@ -37,16 +37,16 @@ pub(super) fn read(directory: &Directory) -> anyhow::Result<Passwords> {
         );
         Ok((user, password))
     };
-    USERS.into_iter().map(of).collect()
+    USERS.into_iter().map(password_of).collect()
 }
 
 /// The passwords in the files of the last run. They differ after the operator has changed one in `secrets`.
-pub(super) fn last_written(files: &Directory, host: &str, now: &Passwords) -> Passwords {
-    let mut written = now.clone();
+pub(super) fn last_written(files: &ClusterDirectory, host: &str, current: &Passwords) -> Passwords {
+    let mut written = current.clone();
     for (user, path, before, after) in [
         ("admin", format!("{host}/etc/trireme/namesrv.conf"), r#""admin","password":""#, "\""),
         ("broker", format!("{host}/etc/trireme/namesrv.conf"), r#""broker","secretKey":""#, "\""),
-        ("operator", format!("{host}/{COPY}"), "\noperator=", ",1"),
+        ("operator", format!("{host}/{MACHINE_COPY_PATH}"), "\noperator=", ",1"),
         ("example", EXAMPLE_FILE.to_owned(), "MQ_PASSWORD='", "'"),
     ] {
         let text = files.read(&path).ok().flatten().unwrap_or_default();

@@ -3,26 +3,26 @@
 //! Always true: a directory that lacks a change which the machine has stages nothing. After a conflict, only offers are staged.
 
 use anyhow::{Context, bail, ensure};
-use daemon::{Properties, text_of_file};
+use daemon::{Properties, decode_file};
 
-use super::certificates::{self, CERTIFICATE, KEY};
-use super::directory::{Directory, SECRET};
+use super::certificates::{self, CERTIFICATE_PATH, KEY_PATH};
+use super::directory::{ClusterDirectory, SECRET_MODE};
 use super::history::HISTORY_FILE;
-use super::merge::{Base, Merged, checksum, has_keys, merge, value, with_values};
-use super::migrations::{self, has_earlier_offer};
+use super::legacy_formats::{self, has_legacy_new_file};
+use super::merge::{MergeBase, MergeResult, checksum, is_properties_file, merge, trimmed_value, with_values};
 use super::users;
-use crate::call::{Call, Command};
-use crate::options::{Given, Opt};
+use crate::command_context::{Command, CommandContext};
+use crate::options::{Opt, ParsedArgs};
 use crate::warn;
 
 /// Says which replica a machine is, and which version of the directory it has.
-const MARK: &str = "etc/default/trireme-installed";
+const INSTALLED_MARKER: &str = "etc/default/trireme-installed";
 /// The configuration files as the directory had them at the last installation.
-pub(super) const BASES: &str = "var/lib/trireme-install";
+pub(super) const MERGE_BASES_DIR: &str = "var/lib/trireme-install";
 /// A leader adds every replica that its file lists. So these keys follow a change of the Raft group, and never precede it.
-pub(super) const MEMBER_KEYS: [&str; 2] = [PEERS, PREFERRED];
-const PEERS: &str = "dLegerPeers";
-const PREFERRED: &str = "preferredLeaderIds";
+pub(super) const MEMBER_KEYS: [&str; 2] = [PEERS_KEY, PREFERRED_LEADER_KEY];
+const PEERS_KEY: &str = "dLegerPeers";
+const PREFERRED_LEADER_KEY: &str = "preferredLeaderIds";
 pub(super) const OLD_COPY_ADVICE: &str = "Use the newest copy of the directory. To renew the certificates from this copy, add \
     --certificates-only. If the newest copy is lost, see \"An old copy\" in docs/deploy/generated-files.md";
 
@@ -42,29 +42,30 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 pub(super) struct Installation<'a> {
-    given: &'a Given,
-    pub source: Directory,
-    pub machine: Directory,
+    given: &'a ParsedArgs,
+    pub source: ClusterDirectory,
+    pub machine: ClusterDirectory,
     /// The paths in `source`.
     pub files: Vec<String>,
     history: Properties,
-    mark: Option<String>,
+    marker: Option<String>,
 }
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let given = call.given;
-    let source = Directory::new(given.need("from"));
-    let machine = Directory::new(given.value("root").unwrap_or("/"));
+async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
+    let given = call.args;
+    let source = ClusterDirectory::new(given.required("from"));
+    let machine = ClusterDirectory::new(given.value("root").unwrap_or("/"));
     let history = Properties::parse(&source.require(HISTORY_FILE)?)?;
     let files = source.machine_files(".")?;
-    let installation = Installation { given, mark: machine.read(MARK)?, source, machine, files, history };
-    let mut staged = Directory::new(given.need("out"));
+    let installation =
+        Installation { given, marker: machine.read(INSTALLED_MARKER)?, source, machine, files, history };
+    let mut staged = ClusterDirectory::new(given.required("out"));
     staged.ensure_empty()?;
     if given.has("certificates-only") {
         installation.stage_certificates(&mut staged).await?;
     } else {
         if !given.has("accept-copy") {
-            installation.check_descent().await?;
+            installation.check_ancestry().await?;
         }
         certificates::check(&installation.source, &installation.source).await?;
         installation.stage_all(&mut staged)?;
@@ -73,81 +74,89 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
 }
 
 impl Installation<'_> {
-    async fn stage_certificates(&self, staged: &mut Directory) -> anyhow::Result<()> {
-        ensure!(self.mark.is_some(), "this machine has no installation, so it needs more than certificates");
+    async fn stage_certificates(&self, staged: &mut ClusterDirectory) -> anyhow::Result<()> {
+        ensure!(
+            self.marker.is_some(),
+            "this machine has no installation, so it needs more than certificates"
+        );
         certificates::check(&self.source, &self.machine).await.context(
             "this machine does not trust the new certificate: run initCluster with the present --certificates, then \
              apply --done all, and initCluster with them again",
         )?;
-        let present = self.machine.read(CERTIFICATE)?.unwrap_or_default();
-        let renewed = self.source.require(CERTIFICATE)?;
+        let current = self.machine.read(CERTIFICATE_PATH)?.unwrap_or_default();
+        let renewed = self.source.require(CERTIFICATE_PATH)?;
         for path in self.machine.paths_in("etc/trireme")?.iter().filter(|path| path.ends_with(".conf")) {
             let settings = Properties::parse(&self.machine.require(path)?)?;
-            let address = value(&settings, "raftGroupAddress").and_then(|address| address.split_once(':'));
+            let address =
+                trimmed_value(&settings, "raftGroupAddress").and_then(|address| address.split_once(':'));
             let Some((host, _)) = address else { continue };
             ensure!(
-                !certificates::lacks_name(&renewed, host) || certificates::lacks_name(&present, host),
+                !certificates::is_missing_name(&renewed, host)
+                    || certificates::is_missing_name(&current, host),
                 "clients connect to {host}, which the new certificate does not name: give initCluster that --virtual-ip or \
                  --load-balancer"
             );
         }
-        for path in [KEY, CERTIFICATE] {
-            staged.add(path, self.source.require(path)?, SECRET);
+        for path in [KEY_PATH, CERTIFICATE_PATH] {
+            staged.add(path, self.source.require(path)?, SECRET_MODE);
         }
         Ok(())
     }
 
-    async fn check_descent(&self) -> anyhow::Result<()> {
+    async fn check_ancestry(&self) -> anyhow::Result<()> {
         let cluster = format!("cluster {},", self.history.get("cluster").unwrap_or_default());
-        let Some(mark) = self.mark.as_ref().filter(|mark| mark.starts_with(&cluster)) else { return Ok(()) };
-        let Some(installed) = mark.lines().find_map(|line| line.strip_prefix("version ")) else {
-            return migrations::check_descent(self).await;
+        let Some(marker) = self.marker.as_ref().filter(|marker| marker.starts_with(&cluster)) else {
+            return Ok(());
+        };
+        let Some(installed) = marker.lines().find_map(|line| line.strip_prefix("version ")) else {
+            return legacy_formats::check_ancestry(self).await;
         };
         ensure!(
-            self.history.get("versions").unwrap_or_default().split(' ').any(|known| known == installed),
+            self.history.get("versions").unwrap_or_default().split(' ').any(|version| version == installed),
             "this directory does not descend from the installed version {installed}, so it would undo later changes. \
              {OLD_COPY_ADVICE}"
         );
         Ok(())
     }
 
-    fn stage_all(&self, staged: &mut Directory) -> anyhow::Result<()> {
-        let mut offers = Directory::new(self.given.need("out"));
+    fn stage_all(&self, staged: &mut ClusterDirectory) -> anyhow::Result<()> {
+        let mut conflict_files = ClusterDirectory::new(self.given.required("out"));
         let mut unmerged = String::new();
         for path in &self.files {
-            let target = target_of(path);
-            let wanted = self.source.read_bytes(path)?.unwrap_or_default();
+            let target = install_path(path);
+            let desired = self.source.read_bytes(path)?.unwrap_or_default();
             // A copy over an earlier copy keeps a FILE.new that the operator has deleted.
             ensure!(
-                self.history.get(&format!("unmerged.{path}")) != Some(&*checksum(&text_of_file(&wanted)))
+                self.history.get(&format!("unmerged.{path}")) != Some(&*checksum(&decode_file(&desired)))
                     || self.source.read(&format!("{path}.new"))?.is_none(),
                 "merge {path}.new into its file, and delete it. Then run mqadmin initCluster again"
             );
             if [".key", ".pem", "/mqadmin.properties"].iter().any(|end| path.ends_with(end)) {
-                staged.add(target, wanted, SECRET);
+                staged.add(target, desired, SECRET_MODE);
                 continue;
             }
-            let merged = self.merged(path, &wanted).with_context(|| format!("cannot merge /{target}"))?;
-            if path == users::COPY {
+            let merged =
+                self.merge_file(path, &desired).with_context(|| format!("cannot merge /{target}"))?;
+            if path == users::MACHINE_COPY_PATH {
                 users::check(&format!("/{target}"), &merged.bytes)?;
             }
             // The operator ends a conflict by deleting FILE.new, whichever value the file has then.
-            let offered = format!("{BASES}/{path}.offered");
-            let is_decided = self.machine.read_bytes(&offered)?.as_ref() == Some(&wanted)
+            let offered_path = format!("{MERGE_BASES_DIR}/{path}.offered");
+            let is_resolved = self.machine.read_bytes(&offered_path)?.as_ref() == Some(&desired)
                 && !self.machine.has(&format!("{target}.new"));
-            if merged.conflicts.is_empty() || is_decided {
-                staged.add(target, merged.bytes, SECRET);
-                staged.add(format!("{BASES}/{path}"), self.next_base(path, wanted)?, SECRET);
+            if merged.conflicts.is_empty() || is_resolved {
+                staged.add(target, merged.bytes, SECRET_MODE);
+                staged.add(format!("{MERGE_BASES_DIR}/{path}"), self.next_base(path, desired)?, SECRET_MODE);
             } else {
                 unmerged += &format!(" /{target}.new ({})", merged.conflicts.join(", "));
-                offers.add(format!("{target}.new"), merged.offer, SECRET);
-                if !has_earlier_offer(&self.machine, path) {
-                    offers.add(offered, wanted, SECRET);
+                conflict_files.add(format!("{target}.new"), merged.proposed, SECRET_MODE);
+                if !has_legacy_new_file(&self.machine, path) {
+                    conflict_files.add(offered_path, desired, SECRET_MODE);
                 }
             }
         }
         if !unmerged.is_empty() {
-            offers.write()?;
+            conflict_files.write()?;
             bail!(
                 "the directory and this machine have changed the same settings. Merge each FILE.new into its FILE, and \
                  delete it:{unmerged}"
@@ -156,88 +165,100 @@ impl Installation<'_> {
         Ok(())
     }
 
-    fn merged(&self, path: &str, wanted: &[u8]) -> anyhow::Result<Merged> {
-        let target = target_of(path);
-        let whole = |bytes: &[u8]| Merged { bytes: bytes.to_vec(), conflicts: Vec::new(), offer: Vec::new() };
-        let mut own = self.machine.read_bytes(&target)?.unwrap_or_default();
-        let offered = if has_keys(path) { Properties::parse_bytes(wanted)? } else { Properties::new() };
-        if let Some(id) = unlisted_leader(&offered, &offered) {
+    fn merge_file(&self, path: &str, desired: &[u8]) -> anyhow::Result<MergeResult> {
+        let target = install_path(path);
+        let whole_file =
+            |bytes: &[u8]| MergeResult { bytes: bytes.to_vec(), conflicts: Vec::new(), proposed: Vec::new() };
+        let mut local = self.machine.read_bytes(&target)?.unwrap_or_default();
+        let incoming =
+            if is_properties_file(path) { Properties::parse_bytes(desired)? } else { Properties::new() };
+        if let Some(id) = unlisted_leader(&incoming, &incoming) {
             bail!(
-                "{PREFERRED} names {id}, which {PEERS} lacks, so the broker would not start. Correct that key in the directory, and \
+                "{PREFERRED_LEADER_KEY} names {id}, which {PEERS_KEY} lacks, so the broker would not start. Correct that key in the directory, and \
                  run mqadmin initCluster again"
             );
         }
-        if own.is_empty() || self.mark.is_none() || is_sample(&target, &own)? {
-            return Ok(whole(wanted));
+        if local.is_empty() || self.marker.is_none() || is_sample(&target, &local)? {
+            return Ok(whole_file(desired));
         }
-        let mut wanted = wanted.to_vec();
-        if has_keys(path) {
-            let present = Properties::parse_bytes(&own)?;
+        let mut desired = desired.to_vec();
+        if is_properties_file(path) {
+            let current = Properties::parse_bytes(&local)?;
             if self.given.has("members") {
                 // The machine keeps a preferred leader of its own, unless the directory has a new one or that replica has left.
-                let is_gone = unlisted_leader(&present, &offered).is_some();
-                let is_same = |base: Properties| value(&base, PREFERRED) == value(&offered, PREFERRED);
-                let keeps_leader = !is_gone && self.base(path)?.is_some_and(is_same);
-                own = with_values(&own, if keeps_leader { &[PEERS] } else { &MEMBER_KEYS }, &offered)?;
-            } else if self.holds_members_back(&present, &offered) {
-                wanted = with_values(&wanted, &MEMBER_KEYS, &present)?;
+                let has_leader_left = unlisted_leader(&current, &incoming).is_some();
+                let is_same = |base: Properties| {
+                    trimmed_value(&base, PREFERRED_LEADER_KEY)
+                        == trimmed_value(&incoming, PREFERRED_LEADER_KEY)
+                };
+                let keeps_leader = !has_leader_left && self.base(path)?.is_some_and(is_same);
+                local =
+                    with_values(&local, if keeps_leader { &[PEERS_KEY] } else { &MEMBER_KEYS }, &incoming)?;
+            } else if self.defers_membership_change(&current, &incoming) {
+                desired = with_values(&desired, &MEMBER_KEYS, &current)?;
             }
         }
         if self.given.has("overwrite") {
-            return Ok(whole(&wanted));
+            return Ok(whole_file(&desired));
         }
-        let copy = self.machine.read(&format!("{BASES}/{path}"))?;
-        let base = match copy.or(migrations::copy_of_0_6(&self.source, path)?) {
-            None if path == users::COPY => return Ok(whole(&users::completed(&own, &wanted)?)),
+        let copy = self.machine.read(&format!("{MERGE_BASES_DIR}/{path}"))?;
+        let base = match copy.or(legacy_formats::copy_of_0_6(&self.source, path)?) {
+            None if path == users::MACHINE_COPY_PATH => {
+                return Ok(whole_file(&users::with_missing_users(&local, &desired)?));
+            }
             None if path.starts_with("console/") => {
                 warn(&format!("/{target} was written by hand, and is kept"));
-                return Ok(whole(&own));
+                return Ok(whole_file(&local));
             }
-            Some(text) if !has_earlier_offer(&self.machine, path) => Base::of(path, &text),
-            _ => Base::default(),
+            Some(text) if !has_legacy_new_file(&self.machine, path) => MergeBase::from_text(path, &text),
+            _ => MergeBase::default(),
         };
-        let merged = merge(path, &own, &base, &wanted)?;
+        let merged = merge(path, &local, &base, &desired)?;
         // The directory has taken this machine's users over. With another text, the file would count as edited for good.
-        let is_taken_over = path == users::COPY
-            && !base.has_text(&text_of_file(&wanted))
-            && users::agree(&merged.bytes, &wanted);
-        Ok(if is_taken_over { whole(&wanted) } else { merged })
+        let is_adopted = path == users::MACHINE_COPY_PATH
+            && !base.has_text(&decode_file(&desired))
+            && users::are_equivalent(&merged.bytes, &desired);
+        Ok(if is_adopted { whole_file(&desired) } else { merged })
     }
 
     /// Whether the replica has a store, and its Raft group has yet to get the offered peers.
-    fn holds_members_back(&self, present: &Properties, offered: &Properties) -> bool {
+    fn defers_membership_change(&self, current: &Properties, incoming: &Properties) -> bool {
         let has_log = |store: &str| self.machine.has(&format!("{}/commitlog", store.trim_start_matches('/')));
-        value(present, "storePathRootDir").is_some_and(has_log)
-            && value(present, PEERS) != value(offered, PEERS)
+        trimmed_value(current, "storePathRootDir").is_some_and(has_log)
+            && trimmed_value(current, PEERS_KEY) != trimmed_value(incoming, PEERS_KEY)
     }
 
     /// The settings that the directory had at the last installation.
     pub fn base(&self, path: &str) -> anyhow::Result<Option<Properties>> {
-        let text = self.machine.read(&format!("{BASES}/{path}"))?;
+        let text = self.machine.read(&format!("{MERGE_BASES_DIR}/{path}"))?;
         Ok(text.map(|text| Properties::parse(&text)).transpose()?)
     }
 
     /// The base of the next merge. It has a new preferred leader only when the machine has taken it.
-    fn next_base(&self, path: &str, wanted: Vec<u8>) -> anyhow::Result<Vec<u8>> {
-        let Some(own) = self.machine.read_bytes(&target_of(path))?.filter(|_| has_keys(path)) else {
-            return Ok(wanted);
+    fn next_base(&self, path: &str, desired: Vec<u8>) -> anyhow::Result<Vec<u8>> {
+        let Some(local) = self.machine.read_bytes(&install_path(path))?.filter(|_| is_properties_file(path))
+        else {
+            return Ok(desired);
         };
-        let (present, offered) = (Properties::parse_bytes(&own)?, Properties::parse_bytes(&wanted)?);
-        if self.given.has("members") || !self.holds_members_back(&present, &offered) {
-            return Ok(wanted);
+        let (current, incoming) = (Properties::parse_bytes(&local)?, Properties::parse_bytes(&desired)?);
+        if self.given.has("members") || !self.defers_membership_change(&current, &incoming) {
+            return Ok(desired);
         }
-        with_values(&wanted, &[PREFERRED], &self.base(path)?.unwrap_or(present))
+        with_values(&desired, &[PREFERRED_LEADER_KEY], &self.base(path)?.unwrap_or(current))
     }
 }
 
 /// A preferred leader of `preferring` that is none of the peers of `listing`.
 fn unlisted_leader<'a>(preferring: &'a Properties, listing: &Properties) -> Option<&'a str> {
-    let peers = value(listing, PEERS)?;
+    let peers = trimmed_value(listing, PEERS_KEY)?;
     let is_listed = |id: &str| peers.split(';').any(|peer| peer.trim().split('-').next() == Some(id));
-    value(preferring, PREFERRED)?.split([';', ',']).map(str::trim).find(|id| !id.is_empty() && !is_listed(id))
+    trimmed_value(preferring, PREFERRED_LEADER_KEY)?
+        .split([';', ','])
+        .map(str::trim)
+        .find(|id| !id.is_empty() && !is_listed(id))
 }
 
-pub(super) fn target_of(path: &str) -> String {
+pub(super) fn install_path(path: &str) -> String {
     path.strip_prefix("console/").map_or_else(|| path.to_owned(), |name| format!("etc/trireme/{name}"))
 }
 

@@ -3,14 +3,14 @@
 //! Always true: after a conflict, every run fails until the file has the new value, or the operator has deleted `FILE.new`.
 
 use anyhow::{Context, Result};
-use daemon::{Properties, text_of_file};
+use daemon::{Properties, decode_file};
 
-use super::directory::{Directory, File};
-use super::merge::{Base, merge, of_settings};
+use super::directory::{ClusterDirectory, GeneratedFile};
+use super::merge::{MergeBase, merge, settings_checksum};
 
 /// The result of [`update`].
 #[derive(Default)]
-pub(super) struct Update {
+pub(super) struct DirectoryUpdate {
     /// What the next run needs.
     pub records: Properties,
     /// The path of each file that has a `FILE.new` beside it, and what conflicts.
@@ -18,10 +18,15 @@ pub(super) struct Update {
 }
 
 /// `stored` has the records of the last run.
-pub(super) fn update(directory: &mut Directory, stored: &Properties, wanted: Vec<File>) -> Result<Update> {
-    let mut update = Update::default();
-    for path in Base::recorded_paths(stored).filter(|path| wanted.iter().all(|file| file.path != *path)) {
-        let base = Base::recorded(stored, path).unwrap_or_default();
+pub(super) fn update(
+    directory: &mut ClusterDirectory,
+    stored: &Properties,
+    desired: Vec<GeneratedFile>,
+) -> Result<DirectoryUpdate> {
+    let mut update = DirectoryUpdate::default();
+    for path in MergeBase::recorded_paths(stored).filter(|path| desired.iter().all(|file| file.path != *path))
+    {
+        let base = MergeBase::from_records(stored, path).unwrap_or_default();
         directory.remove(format!("{path}.new"));
         // An edited file stays, and is merged again if its plan returns.
         match directory.read(path)? {
@@ -29,31 +34,31 @@ pub(super) fn update(directory: &mut Directory, stored: &Properties, wanted: Vec
             _ => directory.remove(path),
         }
     }
-    for File { path, text, mode } in wanted {
-        let beside = format!("{path}.new");
+    for GeneratedFile { path, text, mode } in desired {
+        let new_path = format!("{path}.new");
         let conflicts_key = format!("conflicts.{path}");
-        let mut base = Base::recorded(stored, &path).unwrap_or_default();
-        Base::of(&path, &text).record(&mut update.records, &path);
-        if directory.read(&beside)?.is_some() {
+        let mut base = MergeBase::from_records(stored, &path).unwrap_or_default();
+        MergeBase::from_text(&path, &text).record(&mut update.records, &path);
+        if directory.read(&new_path)?.is_some() {
             match stored.get(&conflicts_key) {
-                Some(keys) => base.dispute(keys.split(", ")),
+                Some(keys) => base.mark_conflicting(keys.split(", ")),
                 // Without a record of what conflicts, every difference does.
-                None => base = Base::default(),
+                None => base = MergeBase::default(),
             }
         }
-        let found = directory.read_bytes(&path)?;
-        let own = found.as_ref().map_or_else(|| text.as_bytes(), Vec::as_slice);
-        let merged = merge(&path, own, &base, text.as_bytes()).context(format!("cannot merge {path}"))?;
+        let existing = directory.read_bytes(&path)?;
+        let local = existing.as_ref().map_or_else(|| text.as_bytes(), Vec::as_slice);
+        let merged = merge(&path, local, &base, text.as_bytes()).context(format!("cannot merge {path}"))?;
         if merged.bytes != text.as_bytes() {
-            update.records.insert(format!("edited.{path}"), of_settings(&text_of_file(&merged.bytes)));
+            update.records.insert(format!("edited.{path}"), settings_checksum(&decode_file(&merged.bytes)));
         }
-        if found.as_ref() != Some(&merged.bytes) {
+        if existing.as_ref() != Some(&merged.bytes) {
             directory.add(path.clone(), merged.bytes, mode);
         }
         if merged.conflicts.is_empty() {
-            directory.remove(beside);
+            directory.remove(new_path);
         } else {
-            directory.add(beside, merged.offer, mode);
+            directory.add(new_path, merged.proposed, mode);
             update.records.insert(conflicts_key, merged.conflicts.join(", "));
             update.unmerged.push((path, merged.conflicts.join(", ")));
         }

@@ -6,47 +6,52 @@
 use anyhow::{Result, anyhow, ensure};
 use daemon::Properties;
 
-use super::directory::{Directory, File, SECRET};
-use super::files::filled;
-use super::merge::{Base, merge, value, with_values};
-use super::plan::Plan;
+use super::directory::{ClusterDirectory, GeneratedFile, SECRET_MODE};
+use super::files::render;
+use super::merge::{MergeBase, merge, trimmed_value, with_values};
+use super::plan::ClusterPlan;
 use super::secrets::Passwords;
 use crate::console_users::parse;
 
 pub(super) const USERS_FILE: &str = "secrets/console-users.properties";
 /// In a machine's directory.
-pub(super) const COPY: &str = "console/console-users.properties";
+pub(super) const MACHINE_COPY_PATH: &str = "console/console-users.properties";
 /// The text that the copies last got, by which an edited copy differs from an outdated one.
 const COPIED_FILE: &str = "secrets/.console-users-copied";
 
 /// The file before any edit.
-pub(super) fn generated(path: &str, passwords: &Passwords) -> File {
+pub(super) fn generated(path: &str, passwords: &Passwords) -> GeneratedFile {
     let operator = ("operator", passwords.get("operator").unwrap_or_default());
-    File::new(path, filled(include_str!("templates/console-users.properties"), &[operator]), SECRET)
+    GeneratedFile::new(
+        path,
+        render(include_str!("templates/console-users.properties"), &[operator]),
+        SECRET_MODE,
+    )
 }
 
 /// Merges the edits of the copies into the one file. Releases up to 0.10.0 had only the copies, each with a record of its own.
-pub(super) fn gather(
-    directory: &mut Directory,
-    last: &Plan,
+pub(super) fn merge_copies(
+    directory: &mut ClusterDirectory,
+    last: &ClusterPlan,
     passwords: &Passwords,
     records: &mut Properties,
 ) -> Result<()> {
     let generated = generated(USERS_FILE, passwords).text;
-    if Base::recorded(records, USERS_FILE).is_none() {
-        Base::of(USERS_FILE, &generated).record(records, USERS_FILE);
+    if MergeBase::from_records(records, USERS_FILE).is_none() {
+        MergeBase::from_text(USERS_FILE, &generated).record(records, USERS_FILE);
     }
     let copied = directory.read(COPIED_FILE)?;
-    let found = directory.read_bytes(USERS_FILE)?.or(directory.read_bytes(COPIED_FILE)?);
-    let mut users = found.unwrap_or_else(|| generated.into_bytes());
-    for path in last.hosts().map(|host| format!("{host}/{COPY}")) {
-        let recorded = Base::take(records, &path);
-        let base = copied.as_ref().map(|text| Base::of(&path, text)).or(recorded).unwrap_or_default();
-        let Some(own) = directory.read_bytes(&path)? else { continue };
-        if !base.has_text(&daemon::text_of_file(&own)) {
-            check(&path, &own)?;
+    let existing = directory.read_bytes(USERS_FILE)?.or(directory.read_bytes(COPIED_FILE)?);
+    let mut users = existing.unwrap_or_else(|| generated.into_bytes());
+    for path in last.hosts().map(|host| format!("{host}/{MACHINE_COPY_PATH}")) {
+        let recorded = MergeBase::remove_record(records, &path);
+        let base =
+            copied.as_ref().map(|text| MergeBase::from_text(&path, text)).or(recorded).unwrap_or_default();
+        let Some(local) = directory.read_bytes(&path)? else { continue };
+        if !base.has_text(&daemon::decode_file(&local)) {
+            check(&path, &local)?;
         }
-        let merged = merge(&path, &own, &base, &users)?;
+        let merged = merge(&path, &local, &base, &users)?;
         ensure!(
             merged.conflicts.is_empty(),
             "{path} has another line for {} than {USERS_FILE}, another machine's copy or passwords.properties has got since the \
@@ -55,21 +60,25 @@ pub(super) fn gather(
         );
         users = merged.bytes;
     }
-    directory.add(USERS_FILE, users, SECRET);
+    directory.add(USERS_FILE, users, SECRET_MODE);
     Ok(())
 }
 
 /// Gives each machine of the plan a copy of the file, and removes the copies of the machines that have left.
-pub(super) fn copy(directory: &mut Directory, plan: &Plan, last: Option<&Plan>) -> Result<()> {
+pub(super) fn distribute(
+    directory: &mut ClusterDirectory,
+    plan: &ClusterPlan,
+    last: Option<&ClusterPlan>,
+) -> Result<()> {
     let users = directory.read_bytes(USERS_FILE)?.unwrap_or_default();
     check(USERS_FILE, &users)?;
-    for host in last.into_iter().flat_map(Plan::hosts).filter(|host| plan.set_of(host).is_none()) {
-        directory.remove(format!("{host}/{COPY}"));
+    for host in last.into_iter().flat_map(ClusterPlan::hosts).filter(|host| plan.set_of(host).is_none()) {
+        directory.remove(format!("{host}/{MACHINE_COPY_PATH}"));
     }
     for host in plan.hosts() {
-        directory.add(format!("{host}/{COPY}"), users.clone(), SECRET);
+        directory.add(format!("{host}/{MACHINE_COPY_PATH}"), users.clone(), SECRET_MODE);
     }
-    directory.add(COPIED_FILE, users, SECRET);
+    directory.add(COPIED_FILE, users, SECRET_MODE);
     Ok(())
 }
 
@@ -79,13 +88,17 @@ pub(super) fn check(path: &str, users: &[u8]) -> Result<()> {
 }
 
 /// A file that was written by hand, with the wanted users that it lacks.
-pub(super) fn completed(own: &[u8], wanted: &[u8]) -> Result<Vec<u8>> {
-    let (present, wanted) = (Properties::parse_bytes(own)?, Properties::parse_bytes(wanted)?);
-    let names = wanted.iter().map(|(name, _)| name);
-    with_values(own, &Vec::from_iter(names.filter(|name| value(&present, name).is_none())), &wanted)
+pub(super) fn with_missing_users(local: &[u8], desired: &[u8]) -> Result<Vec<u8>> {
+    let (current, desired) = (Properties::parse_bytes(local)?, Properties::parse_bytes(desired)?);
+    let names = desired.iter().map(|(name, _)| name);
+    with_values(
+        local,
+        &Vec::from_iter(names.filter(|name| trimmed_value(&current, name).is_none())),
+        &desired,
+    )
 }
 
 /// Whether two files differ only in their comments, blanks and order.
-pub(super) fn agree(one: &[u8], other: &[u8]) -> bool {
-    parse(one).is_ok_and(|users| parse(other) == Ok(users))
+pub(super) fn are_equivalent(left: &[u8], right: &[u8]) -> bool {
+    parse(left).is_ok_and(|users| parse(right) == Ok(users))
 }

@@ -10,34 +10,34 @@ use protocol::message::MessageExt;
 use protocol::{Bytes, RemotingCommand};
 
 use crate::error::AdminError;
-use crate::messages::{Found, SAME_KEY_MAX, query_request, read_query};
+use crate::messages::{LocatedMessage, UNIQUE_KEY_RESULTS_MAX, query_request, read_query};
 use crate::session::Session;
 
 /// A request covers at most so many index files, so that a slow disk can respond in time.
 pub(super) const FILES_MAX: u64 = 256;
 /// How far the clocks of two brokers may differ before a search misses a later copy.
-const CLOCKS_DIFFER_MS: i64 = 3_600_000;
+const CLOCK_SKEW_MAX_MS: i64 = 3_600_000;
 /// A response with this many bytes may lack older copies.
 const FULL_PAGE_BYTES: usize = 2 << 20;
 
 /// Where and when a message was stored. Its retries, dead letters and traces come later.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stored<'a> {
+pub(crate) struct StoreLocation<'a> {
     pub(crate) broker: &'a str,
     pub(crate) position: u64,
     pub(crate) time_ms: i64,
 }
 
-impl<'a> Stored<'a> {
-    pub(crate) fn of(found: &'a Found) -> Self {
-        let Found { broker, message, .. } = found;
+impl<'a> StoreLocation<'a> {
+    pub(crate) fn from_message(found: &'a LocatedMessage) -> Self {
+        let LocatedMessage { broker, message, .. } = found;
         Self { broker, position: message.physical_offset, time_ms: message.store_timestamp }
     }
 }
 
 /// A search, and how far it has come.
 #[derive(Debug)]
-pub(crate) struct Cursor {
+pub(crate) struct SearchCursor {
     pub(super) broker: String,
     address: String,
     pub(crate) header: QueryMessageRequestHeader,
@@ -51,7 +51,7 @@ pub(crate) struct Cursor {
     keeps_bodies: bool,
 }
 
-impl Cursor {
+impl SearchCursor {
     /// Searches the whole log, and drops the messages' bodies.
     pub(crate) fn new(broker: &str, address: &str, topic: &str, key: &str) -> Self {
         Self {
@@ -60,7 +60,7 @@ impl Cursor {
             header: QueryMessageRequestHeader {
                 topic: topic.into(),
                 key: key.into(),
-                max_num: SAME_KEY_MAX,
+                max_num: UNIQUE_KEY_RESULTS_MAX,
                 begin_timestamp: 0,
                 end_timestamp: i64::MAX,
             },
@@ -82,38 +82,45 @@ impl Cursor {
     }
 
     /// Lets the broker skip what is older than a message. Only on another broker does that depend on a clock.
-    pub(crate) fn since(mut self, first: Stored<'_>) -> Self {
+    pub(crate) fn since(mut self, first: StoreLocation<'_>) -> Self {
         if self.broker == first.broker {
             self.from = first.position;
         } else {
-            self.header.begin_timestamp = first.time_ms.saturating_sub(CLOCKS_DIFFER_MS).max(0);
+            self.header.begin_timestamp = first.time_ms.saturating_sub(CLOCK_SKEW_MAX_MS).max(0);
         }
         self
     }
 
     /// Searches all that is left.
-    pub(crate) async fn rest(mut self, session: &Session) -> Result<Vec<Found>, AdminError> {
+    pub(crate) async fn search_remaining(
+        mut self,
+        session: &Session,
+    ) -> Result<Vec<LocatedMessage>, AdminError> {
         let mut found = Vec::new();
         while self.before.is_some() {
             found.append(&mut self.step(session, FILES_MAX).await?);
         }
-        super::sort(&mut found);
+        super::sort_and_dedup(&mut found);
         Ok(found)
     }
 
     /// Calls `each` with the messages of one response for the whole search.
-    pub(crate) async fn each(
+    pub(crate) async fn for_each(
         &self,
         session: &Session,
         is_unique: bool,
-        each: impl FnMut(MessageExt),
+        on_message: impl FnMut(MessageExt),
     ) -> Result<(), AdminError> {
-        self.ask(session, self.request(&self.header, is_unique), each).await.map(drop)
+        self.query(session, self.request(&self.header, is_unique), on_message).await.map(drop)
     }
 
     /// Searches the next index files. A response has only the newest copies, so a full one is followed by a query for older ones.
     /// An error ends the search.
-    pub(super) async fn step(&mut self, session: &Session, files: u64) -> Result<Vec<Found>, AdminError> {
+    pub(super) async fn step(
+        &mut self,
+        session: &Session,
+        files: u64,
+    ) -> Result<Vec<LocatedMessage>, AdminError> {
         let Some(before) = self.before.take() else { return Ok(Vec::new()) };
         let mut header = self.header.clone();
         let mut copies = BTreeMap::new();
@@ -123,7 +130,7 @@ impl Cursor {
                 .request(&header, true)
                 .with_ext("searchBefore", &before.to_string())
                 .with_ext("searchFiles", &files.to_string());
-            let known = copies.len();
+            let count_before = copies.len();
             let mut count = 0;
             let mut bytes = 0;
             let mut oldest = header.end_timestamp;
@@ -136,9 +143,9 @@ impl Cursor {
                 }
                 copies.insert(message.physical_offset, message);
             };
-            next_before = next_before.max(self.ask(session, request, add).await?);
-            let has_new = copies.len() > known;
-            let is_full = count >= SAME_KEY_MAX || bytes >= FULL_PAGE_BYTES;
+            next_before = next_before.max(self.query(session, request, add).await?);
+            let has_new = copies.len() > count_before;
+            let is_full = count >= UNIQUE_KEY_RESULTS_MAX || bytes >= FULL_PAGE_BYTES;
             // Such a broker would be asked forever.
             let ignores_time = !has_new && copies.values().all(|copy| copy.store_timestamp > oldest);
             if !is_full || ignores_time || self.keeps_bodies {
@@ -147,7 +154,8 @@ impl Cursor {
             header.end_timestamp = if has_new { oldest } else { oldest - 1 };
         }
         self.before = next_before.filter(|next| *next < before);
-        let found = |message| Found { broker: self.broker.clone(), address: self.address.clone(), message };
+        let found =
+            |message| LocatedMessage { broker: self.broker.clone(), address: self.address.clone(), message };
         Ok(copies.into_values().map(found).collect())
     }
 
@@ -158,13 +166,13 @@ impl Cursor {
     }
 
     /// Returns the position before which the search continues.
-    async fn ask(
+    async fn query(
         &self,
         session: &Session,
         request: RemotingCommand,
-        each: impl FnMut(MessageExt),
+        on_message: impl FnMut(MessageExt),
     ) -> Result<Option<u64>, AdminError> {
-        let outcome = read_query(session, &self.address, request, each).await?;
+        let outcome = read_query(session, &self.address, request, on_message).await?;
         if let Some(reason) = outcome.partial {
             crate::warn(&format!("{}: {reason}", self.address));
         }

@@ -9,7 +9,7 @@ use protocol::message_id::UniqueKey;
 /// The id of a 5.x client counts seconds from the start of 2021 in UTC. Source: rocketmq-clients `MessageIdCodec`.
 const EPOCH_SECONDS: i64 = 1_609_459_200;
 /// A broker usually stores a message within this time of the one in its id.
-const NEAR_MS: i64 = 2_000;
+const TOLERANCE_MS: i64 = 2_000;
 
 /// The store times that the message with this id probably has, in ms. A 4.x client counts from the start of the month in its own
 /// time zone, which is probably `zone` or UTC.
@@ -22,7 +22,7 @@ pub(crate) fn likely_times(id: &str, now: Timestamp, zone: &TimeZone) -> Vec<Ran
         Err(_) => time_in_5x_id(id).into_iter().collect(),
     };
     times.dedup();
-    times.into_iter().map(|time| time - NEAR_MS..=time + NEAR_MS).collect()
+    times.into_iter().map(|time| time - TOLERANCE_MS..=time + TOLERANCE_MS).collect()
 }
 
 /// The last time that was so long after the start of a month.
@@ -31,7 +31,7 @@ fn latest_in_month(month_millis: u32, now: &ZonedDateTime) -> Option<i64> {
     let last_month = this_month.yesterday().ok()?.first_of_month().ok()?;
     let times =
         [this_month, last_month].map(|start| start.timestamp().as_millisecond() + i64::from(month_millis));
-    times.into_iter().find(|time| *time <= now.timestamp().as_millisecond() + NEAR_MS)
+    times.into_iter().find(|time| *time <= now.timestamp().as_millisecond() + TOLERANCE_MS)
 }
 
 /// The id has a version of 1 byte, an address of 6, a process of 2, the seconds in 4, and a counter of 4.
@@ -51,7 +51,7 @@ mod tests {
             let times = likely_times(id, now, &TimeZone::fixed(jiff::tz::offset(hours)));
             times
                 .iter()
-                .map(|near| Timestamp::from_millisecond(near.end() - NEAR_MS).unwrap().to_string())
+                .map(|window| Timestamp::from_millisecond(window.end() - TOLERANCE_MS).unwrap().to_string())
                 .collect()
         };
         let after_hours = |hours: u32| format!("0A000001ABCD12345678{:08X}0001", hours * 3_600_000);

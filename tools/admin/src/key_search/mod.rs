@@ -11,33 +11,33 @@ use jiff::Timestamp;
 use protocol::ResponseCode;
 
 use self::cursor::FILES_MAX;
-pub(crate) use self::cursor::{Cursor, Stored};
+pub(crate) use self::cursor::{SearchCursor, StoreLocation};
 pub(crate) use self::id_time::likely_times;
+use crate::concurrency::call_all;
 use crate::error::AdminError;
-use crate::messages::{Found, SAME_KEY_MAX};
-use crate::overlap::ask_all;
+use crate::messages::{LocatedMessage, UNIQUE_KEY_RESULTS_MAX};
 use crate::session::Session;
 
 /// Runs cursors, and remembers the brokers that have failed, so that it waits for each only once.
-pub(crate) struct Search<'a> {
+pub(crate) struct KeySearch<'a> {
     session: &'a Session,
     failed: BTreeSet<String>,
     /// The last failure of a broker.
     pub(crate) failure: Option<AdminError>,
 }
 
-impl<'a> Search<'a> {
+impl<'a> KeySearch<'a> {
     pub(crate) fn new(session: &'a Session) -> Self {
         Self { session, failed: BTreeSet::new(), failure: None }
     }
 
     /// Moves all cursors back in growing steps, until the messages that they have found are enough. A producer may have repeated
     /// its send, so the search then continues up to an index file without a further copy. Returns the messages, oldest first.
-    pub(crate) async fn backwards(
+    pub(crate) async fn search_backwards(
         &mut self,
-        mut cursors: Vec<Cursor>,
-        is_enough: impl Fn(&[Found]) -> bool,
-    ) -> Vec<Found> {
+        mut cursors: Vec<SearchCursor>,
+        is_enough: impl Fn(&[LocatedMessage]) -> bool,
+    ) -> Vec<LocatedMessage> {
         let mut found = Vec::new();
         let mut files = 1;
         loop {
@@ -47,45 +47,45 @@ impl<'a> Search<'a> {
             if cursors.is_empty() || (had_enough && !is_local) {
                 return found;
             }
-            let known = found.len();
+            let count_before = found.len();
             // Tiered storage is slow, so it comes after all local files.
             let due = cursors.iter_mut().filter(|cursor| !is_local || cursor.before > Some(0)).collect();
             found.append(&mut self.step(due, if had_enough { 1 } else { files }).await);
-            sort(&mut found);
-            if had_enough && (found.len() == known || found.len() >= SAME_KEY_MAX as usize) {
+            sort_and_dedup(&mut found);
+            if had_enough && (found.len() == count_before || found.len() >= UNIQUE_KEY_RESULTS_MAX as usize) {
                 return found;
             }
             files = FILES_MAX.min(2 * files);
         }
     }
 
-    /// Completes what [`Self::backwards`] has `found` of a message that was sent to `topic`.
-    pub(crate) async fn complete(
+    /// Completes what [`Self::search_backwards`] has `found` of a message that was sent to `topic`.
+    pub(crate) async fn find_remaining(
         &mut self,
-        mut found: Vec<Found>,
+        mut found: Vec<LocatedMessage>,
         brokers: &BTreeMap<String, String>,
         topic: &str,
         key: &str,
-    ) -> Vec<Found> {
+    ) -> Vec<LocatedMessage> {
         let Some(oldest_ms) = found.first().map(|copy| copy.message.store_timestamp) else {
             // The topic may have been deleted. This search also reports that the user may not read it.
-            let mut cursors = cursors(brokers, &[topic], key);
+            let mut cursors = new_cursors(brokers, &[topic], key);
             cursors.iter_mut().for_each(|cursor| cursor.is_queued_only = false);
-            return self.backwards(cursors, |found| !found.is_empty()).await;
+            return self.search_backwards(cursors, |found| !found.is_empty()).await;
         };
         // A message that is sent again much later still has the time of its first send in its id.
         for window in likely_times(key, Timestamp::now(), &self.session.zone) {
             if *window.end() < oldest_ms {
-                let mut cursors = cursors(brokers, &[topic], key);
+                let mut cursors = new_cursors(brokers, &[topic], key);
                 cursors.iter_mut().for_each(|cursor| cursor.set_times(&window));
-                found.append(&mut self.backwards(cursors, |found| !found.is_empty()).await);
+                found.append(&mut self.search_backwards(cursors, |found| !found.is_empty()).await);
             }
         }
-        sort(&mut found);
+        sort_and_dedup(&mut found);
         found
     }
 
-    async fn step(&mut self, cursors: Vec<&mut Cursor>, files: u64) -> Vec<Found> {
+    async fn step(&mut self, cursors: Vec<&mut SearchCursor>, files: u64) -> Vec<LocatedMessage> {
         // A broker's first query shows whether it responds.
         let mut brokers = BTreeSet::new();
         let (first, rest): (Vec<_>, Vec<_>) =
@@ -94,12 +94,12 @@ impl<'a> Search<'a> {
         let mut found = Vec::new();
         for mut cursors in [first, rest] {
             cursors.retain(|cursor| !self.failed.contains(&cursor.broker));
-            let outcomes = ask_all(&mut cursors, |cursor| cursor.step(session, files)).await;
+            let outcomes = call_all(&mut cursors, |cursor| cursor.step(session, files)).await;
             for (cursor, outcome) in cursors.iter().zip(outcomes) {
                 match outcome {
-                    Ok(mut here) => found.append(&mut here),
+                    Ok(mut matches) => found.append(&mut matches),
                     // A user may be allowed to read only some topics.
-                    Err(error) if error.is(ResponseCode::NoPermission) && cursor.is_queued_only => {}
+                    Err(error) if error.has_code(ResponseCode::NoPermission) && cursor.is_queued_only => {}
                     Err(error) => {
                         self.failed.insert(cursor.broker.clone());
                         self.failure = Some(error);
@@ -112,19 +112,24 @@ impl<'a> Search<'a> {
 }
 
 /// A cursor for each of these topics on each broker, for messages with their bodies. `brokers` has addresses by name.
-pub(crate) fn cursors(brokers: &BTreeMap<String, String>, topics: &[&str], key: &str) -> Vec<Cursor> {
+pub(crate) fn new_cursors(
+    brokers: &BTreeMap<String, String>,
+    topics: &[&str],
+    key: &str,
+) -> Vec<SearchCursor> {
     let mut cursors = Vec::new();
     for (broker, address) in brokers {
-        cursors.extend(topics.iter().map(|topic| Cursor::new(broker, address, topic, key).with_bodies()));
+        cursors
+            .extend(topics.iter().map(|topic| SearchCursor::new(broker, address, topic, key).with_bodies()));
     }
     cursors
 }
 
 /// Sorts copies, oldest first, and removes those that were found twice.
-pub(crate) fn sort(copies: &mut Vec<Found>) {
-    fn order(found: &Found) -> (i64, u64, &str) {
+pub(crate) fn sort_and_dedup(copies: &mut Vec<LocatedMessage>) {
+    fn sort_key(found: &LocatedMessage) -> (i64, u64, &str) {
         (found.message.store_timestamp, found.message.physical_offset, &found.broker)
     }
-    copies.sort_by(|one, other| order(one).cmp(&order(other)));
-    copies.dedup_by(|one, other| order(one) == order(other));
+    copies.sort_by(|one, other| sort_key(one).cmp(&sort_key(other)));
+    copies.dedup_by(|one, other| sort_key(one) == sort_key(other));
 }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::body::ConsumeType;
 use protocol::{LanguageCode, topic, version};
 
-use super::facts::Tables;
-use super::finding::{Finding, Level, some_of};
+use super::facts::MasterMetadata;
+use super::finding::{FindingLevel, MigrationFinding, format_names};
 use crate::export::is_system_group;
 
 /// The oldest Java client of docs/compatibility.md. Source: RocketMQ `MQVersion.V4_9_0`.
@@ -14,38 +14,46 @@ const JAVA_VERSION_MIN: i32 = 393;
 /// RocketMQ's proxies in cluster mode tell each other of their clients through this topic.
 const PROXY_TOPIC: &str = "DefaultHeartBeatSyncerTopic";
 
-pub(super) fn examine(tables: &Tables) -> Vec<Finding> {
-    let mut findings = untested(tables);
-    let mut add = |level, message: String| findings.push(Finding::new(level, "client", message));
-    let popping = popping_groups(tables);
-    if tables.has_popped || !popping.is_empty() {
-        let who = if popping.is_empty() { "consumers".to_owned() } else { some_of(popping) };
+pub(super) fn check(metadata: &MasterMetadata) -> Vec<MigrationFinding> {
+    let mut findings = untested_clients(metadata);
+    let mut add = |level, message: String| findings.push(MigrationFinding::new(level, "client", message));
+    let popping = popping_groups(metadata);
+    if metadata.has_popped || !popping.is_empty() {
+        let who = if popping.is_empty() { "consumers".to_owned() } else { format_names(popping) };
         let advice =
             "Trireme redelivers what they have not acknowledged at RocketMQ, and counts its attempts from 0";
-        add(Level::Note, format!("{who} pop messages. {advice}"));
+        add(FindingLevel::Note, format!("{who} pop messages. {advice}"));
     }
-    if tables.topics.topic_config_table.contains_key(PROXY_TOPIC) {
+    if metadata.topics.topic_config_table.contains_key(PROXY_TOPIC) {
         let advice = "compare them with docs/compatibility.md";
-        add(Level::Unchecked, format!("a broker does not see the clients behind RocketMQ's proxy; {advice}"));
+        add(
+            FindingLevel::Unchecked,
+            format!("a broker does not see the clients behind RocketMQ's proxy; {advice}"),
+        );
     }
-    let absent =
-        tables.consumers.iter().filter(|(group, connection)| connection.is_none() && !is_system_group(group));
-    let absent = some_of(absent.map(|(group, _)| group.as_str()));
+    let absent = metadata
+        .consumers
+        .iter()
+        .filter(|(group, connection)| connection.is_none() && !is_system_group(group));
+    let absent = format_names(absent.map(|(group, _)| group.as_str()));
     if !absent.is_empty() {
-        add(Level::Note, format!("no consumer of {absent} is connected, so their clients were not seen"));
+        add(
+            FindingLevel::Note,
+            format!("no consumer of {absent} is connected, so their clients were not seen"),
+        );
     }
     findings
 }
 
 /// One finding for each language and version.
-fn untested(tables: &Tables) -> Vec<Finding> {
-    let consumers = tables.consumers.iter().flat_map(|(group, connection)| {
+fn untested_clients(metadata: &MasterMetadata) -> Vec<MigrationFinding> {
+    let consumers = metadata.consumers.iter().flat_map(|(group, connection)| {
         connection
             .iter()
             .flat_map(|all| &all.connection_set)
             .map(move |one| (one.language, one.version, group))
     });
-    let producers = tables.producers.data.iter();
+    let producers = metadata.producers.data.iter();
     let producers =
         producers.flat_map(|(group, all)| all.iter().map(move |one| (one.language, one.version, group)));
     let mut groups = BTreeMap::<_, BTreeSet<&str>>::new();
@@ -55,17 +63,17 @@ fn untested(tables: &Tables) -> Vec<Finding> {
         }
     }
     let finding = |((language, number), groups)| {
-        let (version, groups) = (version::name(number), some_of(groups));
+        let (version, groups) = (version::name(number), format_names(groups));
         let message =
             format!("{language} {version} is not tested with Trireme; try it first. Groups: {groups}");
-        Finding::new(Level::Difference, "client", message)
+        MigrationFinding::new(FindingLevel::Difference, "client", message)
     };
     groups.into_iter().map(finding).collect()
 }
 
 /// The groups that say that they pop, or have a retry topic of POP: `%RETRY%group_topic` or `%RETRY%group+topic`.
-fn popping_groups(tables: &Tables) -> BTreeSet<&str> {
-    let (topics, groups) = (&tables.topics.topic_config_table, &tables.groups.subscription_group_table);
+fn popping_groups(metadata: &MasterMetadata) -> BTreeSet<&str> {
+    let (topics, groups) = (&metadata.topics.topic_config_table, &metadata.groups.subscription_group_table);
     let retried = topics.keys().filter_map(|name| name.strip_prefix(topic::RETRY_PREFIX));
     let with_retry_topic = retried.filter(|name| !groups.contains_key(*name)).filter_map(|name| {
         let splits = name.match_indices(['_', '+']).map(|(at, _)| (&name[..at], &name[at + 1..]));
@@ -74,7 +82,7 @@ fn popping_groups(tables: &Tables) -> BTreeSet<&str> {
             .map(|(group, _)| group)
             .next()
     });
-    let connected = tables.consumers.iter().filter(|(_, connection)| {
+    let connected = metadata.consumers.iter().filter(|(_, connection)| {
         connection.as_ref().is_some_and(|connection| connection.consume_type == Some(ConsumeType::ConsumePop))
     });
     with_retry_topic.chain(connected.map(|(group, _)| group.as_str())).collect()
@@ -86,8 +94,8 @@ mod tests {
 
     use super::*;
 
-    fn messages(tables: &Tables) -> Vec<String> {
-        examine(tables)
+    fn messages(metadata: &MasterMetadata) -> Vec<String> {
+        check(metadata)
             .into_iter()
             .map(|finding| format!("{} {}", finding.level.name(), finding.message))
             .collect()
@@ -107,13 +115,13 @@ mod tests {
             ("away", None),
             ("TOOLS_CONSUMER", None),
         ];
-        let mut tables = Tables {
+        let mut metadata = MasterMetadata {
             consumers: consumers.map(|(name, one)| (name.to_owned(), one)).into(),
-            ..Tables::default()
+            ..MasterMetadata::default()
         };
         let old = ProducerInfo { language: LanguageCode::Java, version: 373, ..ProducerInfo::default() };
-        tables.producers.data.insert("old".to_owned(), vec![old]);
-        let [native, old, away] = &messages(&tables)[..] else { panic!("{:#?}", messages(&tables)) };
+        metadata.producers.data.insert("old".to_owned(), vec![old]);
+        let [native, old, away] = &messages(&metadata)[..] else { panic!("{:#?}", messages(&metadata)) };
         assert!(native.starts_with("difference CPP ") && native.ends_with("Groups: native"), "{native}");
         assert!(old.starts_with("difference JAVA V4_8_0 ") && old.ends_with("Groups: old"), "{old}");
         assert!(away.starts_with("note no consumer of away is"), "{away}");
@@ -121,13 +129,13 @@ mod tests {
 
     #[test]
     fn pop_shows_in_its_retry_topics_and_a_proxy_hides_its_clients() {
-        let mut tables = Tables::default();
+        let mut metadata = MasterMetadata::default();
         for name in ["t_1", "%RETRY%a_b_t_1", "%RETRY%c+t_1", "%RETRY%d_t_1", PROXY_TOPIC] {
-            tables.topics.topic_config_table.insert(name.to_owned(), TopicConfig::default());
+            metadata.topics.topic_config_table.insert(name.to_owned(), TopicConfig::default());
         }
-        tables.groups.subscription_group_table =
+        metadata.groups.subscription_group_table =
             ["a_b", "c", "d", "d_t_1"].map(|name| (name.to_owned(), Default::default())).into();
-        let [pop, proxy] = &messages(&tables)[..] else { panic!("{:#?}", messages(&tables)) };
+        let [pop, proxy] = &messages(&metadata)[..] else { panic!("{:#?}", messages(&metadata)) };
         assert!(pop.starts_with("note a_b, c pop messages"), "{pop}");
         assert!(proxy.starts_with("unchecked a broker does not see"), "{proxy}");
     }

@@ -13,39 +13,39 @@ use protocol::topic::REVIVE_PREFIX;
 use protocol::{RemotingCommand, RequestCode};
 
 use super::filters;
-use super::finding::{Finding, Level};
-use super::holdings::Holdings;
+use super::finding::{FindingLevel, MigrationFinding};
+use super::replicated_state::ReplicatedState;
 use crate::session::{MASTER_ID, Session};
 use crate::{AdminError, groups, text, topics};
 
 /// What the processes of one broker name said.
 #[derive(Debug, Default)]
-pub(super) struct Facts {
+pub(super) struct MigrationFacts {
     pub(super) broker: BrokerData,
     /// The master first.
-    pub(super) processes: Vec<Process>,
+    pub(super) processes: Vec<BrokerProcess>,
     /// `None` for a Trireme broker, and without a master that answers.
-    pub(super) tables: Option<Tables>,
-    pub(super) unanswered: Vec<Finding>,
+    pub(super) metadata: Option<MasterMetadata>,
+    pub(super) unchecked: Vec<MigrationFinding>,
 }
 
 /// One master, slave or replica.
 #[derive(Debug, Default)]
-pub(super) struct Process {
+pub(super) struct BrokerProcess {
     pub(super) id: i64,
     pub(super) address: String,
     pub(super) version: Option<String>,
     /// All keys with their values, defaults too.
-    pub(super) keys: Option<Properties>,
+    pub(super) settings: Option<Properties>,
     /// The offsets of its commit log.
     pub(super) log: Option<Range<i64>>,
-    /// Only of the [`Facts::successors`] and their master.
-    pub(super) holdings: Option<Holdings>,
+    /// Only of the [`MigrationFacts::trireme_slaves`] and their master.
+    pub(super) replicated_state: Option<ReplicatedState>,
 }
 
 /// What the master knows. A part that it did not tell is empty.
 #[derive(Debug, Default)]
-pub(super) struct Tables {
+pub(super) struct MasterMetadata {
     pub(super) topics: TopicConfigAndMappingSerializeWrapper,
     pub(super) groups: SubscriptionGroupWrapper,
     /// By group; `None` for one without a connected consumer.
@@ -54,151 +54,165 @@ pub(super) struct Tables {
     /// Whether its log has a trace of POP.
     pub(super) has_popped: bool,
     /// The findings about the filters that the members of consumer groups report.
-    pub(super) of_filters: Vec<Finding>,
+    pub(super) filter_findings: Vec<MigrationFinding>,
 }
 
-impl Facts {
+impl MigrationFacts {
     /// The keys of the master, or else of another process.
-    pub(super) fn keys(&self) -> Option<&Properties> {
-        self.processes.iter().find_map(|process| process.keys.as_ref())
+    pub(super) fn settings(&self) -> Option<&Properties> {
+        self.processes.iter().find_map(|process| process.settings.as_ref())
     }
 
     /// The value of one of these keys; empty if there is none.
-    pub(super) fn key(&self, name: &str) -> &str {
-        self.keys().and_then(|keys| keys.get(name)).unwrap_or_default()
+    pub(super) fn setting(&self, name: &str) -> &str {
+        self.settings().and_then(|settings| settings.get(name)).unwrap_or_default()
     }
 
-    pub(super) fn master(&self) -> Option<&Process> {
+    pub(super) fn master(&self) -> Option<&BrokerProcess> {
         self.processes.iter().find(|process| process.id == MASTER_ID)
     }
 
     /// The Trireme slaves of a RocketMQ master.
-    pub(super) fn successors(&self) -> impl Iterator<Item = &Process> {
-        let has_moved = self.master().is_none_or(Process::is_trireme);
-        self.processes.iter().filter(move |process| !has_moved && process.is_trireme())
+    pub(super) fn trireme_slaves(&self) -> impl Iterator<Item = &BrokerProcess> {
+        let has_migrated = self.master().is_none_or(BrokerProcess::is_trireme);
+        self.processes.iter().filter(move |process| !has_migrated && process.is_trireme())
     }
 }
 
-impl Process {
+impl BrokerProcess {
     pub(super) fn is_trireme(&self) -> bool {
         self.version.as_ref().is_some_and(|version| version.starts_with("Trireme"))
     }
 }
 
 /// The brokers that any name server knows, by name.
-pub(super) async fn brokers(session: &Session) -> (BTreeMap<String, BrokerData>, Vec<Finding>) {
+pub(super) async fn list_brokers(session: &Session) -> (BTreeMap<String, BrokerData>, Vec<MigrationFinding>) {
     let addresses = match session.name_servers() {
         Ok(addresses) => addresses,
         Err(error) => {
-            return (BTreeMap::new(), vec![Finding::new(Level::Unchecked, "cluster", error.to_string())]);
+            return (
+                BTreeMap::new(),
+                vec![MigrationFinding::new(FindingLevel::Unchecked, "cluster", error.to_string())],
+            );
         }
     };
-    let (mut brokers, mut unanswered) = (BTreeMap::<String, BrokerData>::new(), Vec::new());
-    let asking = addresses
+    let (mut brokers, mut unchecked) = (BTreeMap::<String, BrokerData>::new(), Vec::new());
+    let requests = addresses
         .iter()
         .map(|address| get::<ClusterInfo>(session, address, RequestCode::GetBrokerClusterInfo));
-    for (address, info) in addresses.iter().zip(join_all(asking).await) {
+    for (address, info) in addresses.iter().zip(join_all(requests).await) {
         let what = format!("the brokers of name server {address}");
         for (name, broker) in
-            noted(&mut unanswered, "cluster", &what, info).unwrap_or_default().broker_addr_table
+            ok_or_record(&mut unchecked, "cluster", &what, info).unwrap_or_default().broker_addr_table
         {
-            let known = brokers.entry(name).or_insert_with(|| broker.clone());
+            let existing = brokers.entry(name).or_insert_with(|| broker.clone());
             for (id, address) in broker.broker_addrs {
-                if !known.broker_addrs.values().any(|known| *known == address) {
-                    known.broker_addrs.entry(id).or_insert(address);
+                if !existing.broker_addrs.values().any(|existing| *existing == address) {
+                    existing.broker_addrs.entry(id).or_insert(address);
                 }
             }
         }
     }
-    (brokers, unanswered)
+    (brokers, unchecked)
 }
 
 /// Asks all processes of a broker name.
-pub(super) async fn of(session: &Session, broker: BrokerData) -> Facts {
-    let mut facts = Facts::default();
+pub(super) async fn collect(session: &Session, broker: BrokerData) -> MigrationFacts {
+    let mut facts = MigrationFacts::default();
     for (&id, address) in &broker.broker_addrs {
-        let (runtime, keys) = tokio::join!(
+        let (runtime, settings) = tokio::join!(
             get::<KVTable>(session, address, RequestCode::GetBrokerRuntimeInfo),
-            session.ask(address, RemotingCommand::request(RequestCode::GetBrokerConfig)),
+            session.call(address, RemotingCommand::request(RequestCode::GetBrokerConfig)),
         );
-        let runtime = noted(&mut facts.unanswered, "broker", &format!("the version of {address}"), runtime);
-        let keys = noted(&mut facts.unanswered, "key", &format!("the keys of {address}"), keys);
+        let runtime =
+            ok_or_record(&mut facts.unchecked, "broker", &format!("the version of {address}"), runtime);
+        let settings = ok_or_record(&mut facts.unchecked, "key", &format!("the keys of {address}"), settings);
         // RocketMQ reports -1 for an empty log.
         let offset = |name: &str| Some(runtime.as_ref()?.table.get(name)?.parse::<i64>().ok()?.max(0));
-        facts.processes.push(Process {
+        facts.processes.push(BrokerProcess {
             log: offset("commitLogMinOffset").zip(offset("commitLogMaxOffset")).map(|(min, max)| min..max),
-            holdings: None,
+            replicated_state: None,
             id,
             address: address.clone(),
             version: runtime.and_then(|mut runtime| runtime.table.remove("brokerVersionDesc")),
             // RocketMQ does not escape these values, as it would in a file.
-            keys: keys.map(|answer| text::properties(&String::from_utf8_lossy(&answer.body)).collect()),
+            settings: settings
+                .map(|response| text::properties(&String::from_utf8_lossy(&response.body)).collect()),
         });
     }
-    if facts.successors().next().is_some() {
+    if facts.trireme_slaves().next().is_some() {
         // The master last, so that no slave has fetched newer tables.
         for process in facts.processes.iter_mut().rev().filter(|one| one.id == MASTER_ID || one.is_trireme())
         {
-            let Some(keys) = &process.keys else { continue };
-            let holdings =
-                Holdings::of(session, &process.address, |name| keys.get(name).unwrap_or_default()).await;
+            let Some(settings) = &process.settings else { continue };
+            let replicated_state = ReplicatedState::fetch(session, &process.address, |name| {
+                settings.get(name).unwrap_or_default()
+            })
+            .await;
             let what = format!("the tables of {}", process.address);
-            process.holdings = noted(&mut facts.unanswered, "slave", &what, holdings);
+            process.replicated_state = ok_or_record(&mut facts.unchecked, "slave", &what, replicated_state);
         }
     }
     match facts.master().map(|master| (master.is_trireme(), master.address.clone())) {
         Some((true, _)) => {}
         Some((false, address)) => {
-            facts.tables = Some(tables(session, &address, &broker.cluster, &mut facts.unanswered).await);
+            facts.metadata =
+                Some(fetch_metadata(session, &address, &broker.cluster, &mut facts.unchecked).await);
         }
         None => {
             let message = "topics, groups and clients: no master is registered; start it, and check again";
-            facts.unanswered.push(Finding::new(Level::Unchecked, "broker", message));
+            facts.unchecked.push(MigrationFinding::new(FindingLevel::Unchecked, "broker", message));
         }
     }
-    Facts { broker, ..facts }
+    MigrationFacts { broker, ..facts }
 }
 
-async fn tables(session: &Session, address: &str, cluster: &str, unanswered: &mut Vec<Finding>) -> Tables {
+async fn fetch_metadata(
+    session: &Session,
+    address: &str,
+    cluster: &str,
+    unchecked: &mut Vec<MigrationFinding>,
+) -> MasterMetadata {
     let (topics, groups, producers) = tokio::join!(
         get(session, address, RequestCode::GetAllTopicConfig),
         get(session, address, RequestCode::GetAllSubscriptionGroupConfig),
         get(session, address, RequestCode::GetAllProducerInfo),
     );
-    let mut tables = Tables {
-        topics: noted(unanswered, "topic", "the topics", topics).unwrap_or_default(),
-        groups: noted(unanswered, "group", "the consumer groups and their clients", groups)
+    let mut metadata = MasterMetadata {
+        topics: ok_or_record(unchecked, "topic", "the topics", topics).unwrap_or_default(),
+        groups: ok_or_record(unchecked, "group", "the consumer groups and their clients", groups)
             .unwrap_or_default(),
-        producers: noted(unanswered, "client", "the producers", producers).unwrap_or_default(),
-        ..Tables::default()
+        producers: ok_or_record(unchecked, "client", "the producers", producers).unwrap_or_default(),
+        ..MasterMetadata::default()
     };
-    let consumers = groups::connections_at(session, address, &tables.groups).await;
-    tables.consumers = noted(unanswered, "client", "the consumers", consumers).unwrap_or_default();
-    tables.of_filters = filters::of_members(session, address, &tables).await;
+    let consumers = groups::connections_at(session, address, &metadata.groups).await;
+    metadata.consumers = ok_or_record(unchecked, "client", "the consumers", consumers).unwrap_or_default();
+    metadata.filter_findings = filters::check_members(session, address, &metadata).await;
     let revive_topic = format!("{REVIVE_PREFIX}{cluster}");
-    if tables.topics.topic_config_table.contains_key(&revive_topic) {
+    if metadata.topics.topic_config_table.contains_key(&revive_topic) {
         let stats = topics::stats_at(session, address, &revive_topic).await;
-        let queues =
-            noted(unanswered, "client", "whether consumers pop", stats).unwrap_or_default().offset_table;
-        tables.has_popped = queues.values().any(|queue| queue.max_offset > queue.min_offset);
+        let queues = ok_or_record(unchecked, "client", "whether consumers pop", stats)
+            .unwrap_or_default()
+            .offset_table;
+        metadata.has_popped = queues.values().any(|queue| queue.max_offset > queue.min_offset);
     }
-    tables
+    metadata
 }
 
 async fn get<B: Body>(session: &Session, address: &str, code: RequestCode) -> Result<B, AdminError> {
-    session.body_of(address, RemotingCommand::request(code)).await
+    session.fetch_body(address, RemotingCommand::request(code)).await
 }
 
 /// The answer, or else a finding about what is missing.
-fn noted<T>(
-    unanswered: &mut Vec<Finding>,
+fn ok_or_record<T>(
+    unchecked: &mut Vec<MigrationFinding>,
     subject: &'static str,
     what: &str,
-    answer: Result<T, AdminError>,
+    response: Result<T, AdminError>,
 ) -> Option<T> {
-    let note = |error| {
-        let reason = crate::sentence(&anyhow::Error::from(error));
-        unanswered.push(Finding::new(Level::Unchecked, subject, format!("{what}: {reason}")));
+    let record = |error| {
+        let reason = crate::error_line(&anyhow::Error::from(error));
+        unchecked.push(MigrationFinding::new(FindingLevel::Unchecked, subject, format!("{what}: {reason}")));
     };
-    answer.map_err(note).ok()
+    response.map_err(record).ok()
 }

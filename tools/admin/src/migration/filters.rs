@@ -6,30 +6,34 @@ use diagnostics::filter_text;
 use futures_util::{StreamExt, stream};
 use protocol::body::{ConsumerRunningInfo, MessageModel};
 
-use super::facts::Tables;
-use super::finding::{Finding, Level, some_of};
+use super::facts::MasterMetadata;
+use super::finding::{FindingLevel, MigrationFinding, format_names};
 use crate::groups;
 use crate::session::Session;
 
 /// How many members are asked at a time.
-const MEMBERS_AT_ONCE: usize = 16;
+const MEMBER_CONCURRENCY: usize = 16;
 
 /// Asks the members themselves, because RocketMQ keeps only one filter for a group and topic. Not all clients respond.
-pub(super) async fn of_members(session: &Session, address: &str, tables: &Tables) -> Vec<Finding> {
-    let mut asking = Vec::new();
-    for (group, connection) in &tables.consumers {
+pub(super) async fn check_members(
+    session: &Session,
+    address: &str,
+    metadata: &MasterMetadata,
+) -> Vec<MigrationFinding> {
+    let mut requests = Vec::new();
+    for (group, connection) in &metadata.consumers {
         let sharing = connection.iter().filter(|connection| {
             connection.connection_set.len() > 1
                 && connection.message_model != Some(MessageModel::Broadcasting)
         });
         for member in sharing.flat_map(|connection| &connection.connection_set) {
-            asking.push(async move {
+            requests.push(async move {
                 (group, groups::running_info(session, address, group, &member.client_id, false).await.ok())
             });
         }
     }
     // All groups at once, because a member that does not respond takes a whole timeout.
-    let responses: Vec<_> = stream::iter(asking).buffer_unordered(MEMBERS_AT_ONCE).collect().await;
+    let responses: Vec<_> = stream::iter(requests).buffer_unordered(MEMBER_CONCURRENCY).collect().await;
     let mut by_group = BTreeMap::<_, Vec<_>>::new();
     for (group, response) in responses {
         by_group.entry(group).or_default().push(response);
@@ -39,25 +43,25 @@ pub(super) async fn of_members(session: &Session, address: &str, tables: &Tables
         if responses.iter().any(Option::is_none) {
             let message =
                 format!("{group}: not all members report their filters; make sure that they have the same");
-            findings.push(Finding::new(Level::Note, "group", message));
+            findings.push(MigrationFinding::new(FindingLevel::Note, "group", message));
         }
-        findings.extend(examine(group, &Vec::from_iter(responses.into_iter().flatten())));
+        findings.extend(check_group(group, &Vec::from_iter(responses.into_iter().flatten())));
     }
     findings
 }
 
-fn examine(group: &str, members: &[ConsumerRunningInfo]) -> Vec<Finding> {
+fn check_group(group: &str, members: &[ConsumerRunningInfo]) -> Vec<MigrationFinding> {
     let mut topics = BTreeMap::<&str, BTreeSet<String>>::new();
     for data in members.iter().flat_map(|member| &member.subscription_set) {
         let filter = filter_text(data.is_tag(), &data.sub_string);
         topics.entry(&data.topic).or_default().insert(format!("{filter:?}"));
     }
     let finding = |(topic, filters): (&str, BTreeSet<String>)| {
-        let filters = some_of(filters.iter().map(String::as_str));
+        let filters = format_names(filters.iter().map(String::as_str));
         let message = format!(
             "{group}: its members have different filters for {topic}: {filters}. Trireme stops each member before a message that only others want; give them the same filter, or groups of their own"
         );
-        Finding::new(Level::Difference, "group", message)
+        MigrationFinding::new(FindingLevel::Difference, "group", message)
     };
     topics.into_iter().filter(|(_, filters)| filters.len() > 1).map(finding).collect()
 }
@@ -74,8 +78,8 @@ mod tests {
             subscription_set: Vec::from_iter(SubscriptionData::of_tags("T", tags, 0)),
             ..ConsumerRunningInfo::default()
         };
-        assert_eq!(examine("G", &["A||B", "B || A"].map(member)), []);
-        let [finding] = &examine("G", &["A", "B"].map(member))[..] else { panic!("one finding") };
+        assert_eq!(check_group("G", &["A||B", "B || A"].map(member)), []);
+        let [finding] = &check_group("G", &["A", "B"].map(member))[..] else { panic!("one finding") };
         assert!(finding.message.starts_with(r#"G: its members have different filters for T: "A", "B"."#));
     }
 }

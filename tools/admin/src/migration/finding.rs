@@ -2,7 +2,7 @@
 
 /// What a finding means for the move, the worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Level {
+pub(super) enum FindingLevel {
     /// Trireme would not start, or would not serve this.
     Blocker,
     /// The cluster did not say.
@@ -13,7 +13,7 @@ pub(super) enum Level {
     Note,
 }
 
-impl Level {
+impl FindingLevel {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Blocker => "blocker",
@@ -26,21 +26,21 @@ impl Level {
 
 /// What was found, and what to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Finding {
-    pub(super) level: Level,
+pub(super) struct MigrationFinding {
+    pub(super) level: FindingLevel,
     /// `cluster`, `broker`, `slave`, `key`, `topic`, `group` or `client`.
     pub(super) subject: &'static str,
     pub(super) message: String,
 }
 
-impl Finding {
-    pub(super) fn new(level: Level, subject: &'static str, message: impl Into<String>) -> Self {
+impl MigrationFinding {
+    pub(super) fn new(level: FindingLevel, subject: &'static str, message: impl Into<String>) -> Self {
         Self { level, subject, message: message.into() }
     }
 }
 
 /// The first few of some names, and how many more there are.
-pub(super) fn some_of<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+pub(super) fn format_names<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let mut names = names.into_iter();
     let first = names.by_ref().take(5).collect::<Vec<_>>().join(", ");
     match names.count() {

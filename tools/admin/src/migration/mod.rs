@@ -7,23 +7,23 @@ mod clients;
 mod facts;
 mod filters;
 mod finding;
-mod holdings;
-mod keys;
+mod metadata;
 mod mode;
-mod tables;
+mod replicated_state;
+mod settings;
 mod takeover;
 
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, stream};
 
-use self::facts::Facts;
-use self::finding::{Finding, Level};
-use self::mode::Mode;
-use crate::call::{Call, Command};
-use crate::command::doctor::Verdict;
+use self::facts::MigrationFacts;
+use self::finding::{FindingLevel, MigrationFinding};
+use self::mode::BrokerMode;
+use crate::command::doctor::ExitWithCode;
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 
 pub(crate) const COMMAND: Command = Command {
     name: "checkMigration",
@@ -33,41 +33,48 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 /// How many broker names are asked at a time.
-const BROKERS_AT_ONCE: usize = 4;
+const BROKER_CONCURRENCY: usize = 4;
 /// The most findings of one subject and level that are printed as text for a broker name.
 const PRINTED_MAX: usize = 40;
 
-async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
+async fn run(mut call: CommandContext<'_>) -> anyhow::Result<()> {
     let session = call.session;
-    let (mut brokers, mut findings) = facts::brokers(session).await;
-    if let Some(cluster) = call.given.value("c") {
+    let (mut brokers, mut findings) = facts::list_brokers(session).await;
+    if let Some(cluster) = call.args.value("c") {
         brokers.retain(|_, broker| broker.cluster == cluster);
     }
     // A name server that fails is among the findings already.
-    drop(session.members(call.given.value("c")).await);
-    let absent = session.absences.take().into_values();
-    findings.extend(
-        absent.map(|name| Finding::new(Level::Unchecked, "cluster", format!("the check lacks {name}"))),
-    );
+    drop(session.cluster_members(call.args.value("c")).await);
+    let absent = session.absent_brokers.take().into_values();
+    findings.extend(absent.map(|name| {
+        MigrationFinding::new(FindingLevel::Unchecked, "cluster", format!("the check lacks {name}"))
+    }));
     if brokers.is_empty() {
-        findings.push(Finding::new(Level::Unchecked, "cluster", "no broker was found; check -n and -c"));
+        findings.push(MigrationFinding::new(
+            FindingLevel::Unchecked,
+            "cluster",
+            "no broker was found; check -n and -c",
+        ));
     }
-    print(&mut call, "", &findings)?;
+    print_findings(&mut call, "", &findings)?;
     let mut all = stream::iter(brokers.into_values())
-        .map(|broker| facts::of(session, broker))
-        .buffered(BROKERS_AT_ONCE);
+        .map(|broker| facts::collect(session, broker))
+        .buffered(BROKER_CONCURRENCY);
     let mut count = 0;
     while let Some(facts) = all.next().await {
-        let own = examine(&facts);
+        let broker_findings = check_broker(&facts);
         print_broker(&mut call, &facts)?;
-        print(&mut call, &facts.broker.broker_name, &own)?;
+        print_findings(&mut call, &facts.broker.broker_name, &broker_findings)?;
         call.out.heading("\n")?;
-        findings.extend(own);
+        findings.extend(broker_findings);
         count += 1;
     }
-    let of = |level| findings.iter().filter(|finding| finding.level == level).count();
-    let (blockers, unchecked, differences) =
-        (of(Level::Blocker), of(Level::Unchecked), of(Level::Difference));
+    let count_of = |level| findings.iter().filter(|finding| finding.level == level).count();
+    let (blockers, unchecked, differences) = (
+        count_of(FindingLevel::Blocker),
+        count_of(FindingLevel::Unchecked),
+        count_of(FindingLevel::Difference),
+    );
     let (status, code) = match (blockers, unchecked, differences) {
         (0, 0, 0) => ("ready", 0),
         (0, 0, _) => ("differences", 1),
@@ -77,34 +84,36 @@ async fn run(mut call: Call<'_>) -> anyhow::Result<()> {
     let message = format!(
         "Broker names: {count}. Blockers: {blockers}. Not checked: {unchecked}. Differences: {differences}."
     );
-    call.out
-        .show(&format!("{message}\n"), Shown::default().text("status", status).text("message", &message))?;
-    if code == 0 { Ok(()) } else { Err(Verdict(code).into()) }
+    call.out.show(
+        &format!("{message}\n"),
+        JsonObject::default().text("status", status).text("message", &message),
+    )?;
+    if code == 0 { Ok(()) } else { Err(ExitWithCode(code).into()) }
 }
 
 /// The findings of one broker name, the worst first.
-fn examine(facts: &Facts) -> Vec<Finding> {
-    let mut findings = facts.unanswered.clone();
-    findings.extend(mode::examine(facts));
-    findings.extend(keys::examine(facts));
-    findings.extend(takeover::examine(facts));
-    if let Some(tables) = &facts.tables {
-        findings.extend(tables::examine(tables, facts.keys()));
-        findings.extend(clients::examine(tables));
-        findings.extend(tables.of_filters.iter().cloned());
+fn check_broker(facts: &MigrationFacts) -> Vec<MigrationFinding> {
+    let mut findings = facts.unchecked.clone();
+    findings.extend(mode::check(facts));
+    findings.extend(settings::check(facts));
+    findings.extend(takeover::check(facts));
+    if let Some(metadata) = &facts.metadata {
+        findings.extend(metadata::check(metadata, facts.settings()));
+        findings.extend(clients::check(metadata));
+        findings.extend(metadata.filter_findings.iter().cloned());
     }
     findings.sort_by_key(|finding| finding.level);
     findings
 }
 
-fn print_broker(call: &mut Call<'_>, facts: &Facts) -> anyhow::Result<()> {
-    let (broker, mode) = (&facts.broker, Mode::of(facts));
+fn print_broker(call: &mut CommandContext<'_>, facts: &MigrationFacts) -> anyhow::Result<()> {
+    let (broker, mode) = (&facts.broker, BrokerMode::detect(facts));
     let mut text = format!("{} in {}: {}\n", broker.broker_name, broker.cluster, mode.name());
     let mut processes = Vec::new();
     for process in &facts.processes {
         let version = process.version.as_deref().unwrap_or("unknown version");
         text += &format!("  id {} at {}, {version}\n", process.id, process.address);
-        let shown = Shown::default().value("brokerId", &process.id).text("address", &process.address);
+        let shown = JsonObject::default().value("brokerId", &process.id).text("address", &process.address);
         processes.push(shown.text("version", version));
     }
     let (steps, import_steps) = (mode.steps(facts), mode.import_steps(facts));
@@ -118,19 +127,24 @@ fn print_broker(call: &mut Call<'_>, facts: &Facts) -> anyhow::Result<()> {
     for (number, step) in (1..).zip(&import_steps) {
         text += &format!("    step {number}: {step}\n");
     }
-    let shown = Shown::default().text("brokerName", &broker.broker_name).text("cluster", &broker.cluster);
+    let shown =
+        JsonObject::default().text("brokerName", &broker.broker_name).text("cluster", &broker.cluster);
     let shown = shown.text("mode", mode.name()).list("processes", processes).value("steps", &steps);
     Ok(call.out.show(&text, shown.value("importSteps", &import_steps))?)
 }
 
-fn print(call: &mut Call<'_>, broker: &str, findings: &[Finding]) -> anyhow::Result<()> {
+fn print_findings(
+    call: &mut CommandContext<'_>,
+    broker: &str,
+    findings: &[MigrationFinding],
+) -> anyhow::Result<()> {
     let indent = if broker.is_empty() { "" } else { "  " };
     let mut counts = BTreeMap::<_, usize>::new();
-    for Finding { level, subject, message } in findings {
+    for MigrationFinding { level, subject, message } in findings {
         let count = counts.entry((level, subject)).or_default();
         *count += 1;
         let line = format!("{indent}{}: {subject}: {message}\n", level.name());
-        let shown = Shown::default().text("brokerName", broker).text("level", level.name());
+        let shown = JsonObject::default().text("brokerName", broker).text("level", level.name());
         call.out.show(
             if *count <= PRINTED_MAX { &line } else { "" },
             shown.text("subject", subject).text("message", message),

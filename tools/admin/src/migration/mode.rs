@@ -1,7 +1,7 @@
 //! The mode of a RocketMQ broker, and the steps that move it, as docs/deploy/move-in.md and docs/migration.md have them. Pure.
 
-use super::facts::{Facts, Process};
-use super::finding::{Finding, Level};
+use super::facts::{BrokerProcess, MigrationFacts};
+use super::finding::{FindingLevel, MigrationFinding};
 
 /// The keys that belong to the controller mode.
 const CONTROLLER_KEYS: [&str; 3] = ["enableControllerMode", "controllerAddr", "allAckInSyncStateSet"];
@@ -12,7 +12,7 @@ const IMPORTED_KEYS: [&str; 4] =
 
 /// How a broker name keeps and replicates its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(super) enum BrokerMode {
     /// A master, with or without slaves.
     Classic,
     /// The same with its tables in RocksDB.
@@ -25,12 +25,12 @@ pub(super) enum Mode {
     Unknown,
 }
 
-impl Mode {
-    pub(super) fn of(facts: &Facts) -> Self {
-        let is_on = |key| facts.key(key).eq_ignore_ascii_case("true");
-        if facts.keys().is_none() {
+impl BrokerMode {
+    pub(super) fn detect(facts: &MigrationFacts) -> Self {
+        let is_on = |key| facts.setting(key).eq_ignore_ascii_case("true");
+        if facts.settings().is_none() {
             Self::Unknown
-        } else if facts.processes.iter().all(Process::is_trireme) {
+        } else if facts.processes.iter().all(BrokerProcess::is_trireme) {
             Self::Trireme
         } else if is_on("enableDLegerCommitLog") {
             Self::DLedger
@@ -55,7 +55,7 @@ impl Mode {
     }
 
     /// Whether the steps of this mode deal with a key, so that it is no finding.
-    pub(super) fn replaces(self, key: &str) -> bool {
+    pub(super) fn handles_key(self, key: &str) -> bool {
         match self {
             Self::Controller => IMPORTED_KEYS.contains(&key) || CONTROLLER_KEYS.contains(&key),
             Self::Classic | Self::DLedger | Self::RocksDb => IMPORTED_KEYS.contains(&key),
@@ -64,17 +64,17 @@ impl Mode {
     }
 
     /// The way that the manual recommends, because no send fails. A Trireme slave shows that its promotion was chosen instead.
-    pub(super) fn steps(self, facts: &Facts) -> Vec<String> {
+    pub(super) fn steps(self, facts: &MigrationFacts) -> Vec<String> {
         let master = facts.master().map_or("the master", |master| &master.address);
         let name = &facts.broker.broker_name;
         match self {
-            Self::Classic if facts.successors().next().is_some() => vec![
+            Self::Classic if facts.trireme_slaves().next().is_some() => vec![
                 "correct what this command finds about the Trireme slave".to_owned(),
                 format!("run: mqadmin updateBrokerConfig -b {master} -k brokerPermission -v 4"),
                 "repeat this command until it says that the slave is ready".to_owned(),
                 format!(
                     "stop both, and start the slave with brokerId=0, brokerRole={} and the master's address",
-                    facts.key("brokerRole")
+                    facts.setting("brokerRole")
                 ),
             ],
             Self::Classic | Self::RocksDb | Self::DLedger | Self::Controller => vec![
@@ -93,13 +93,13 @@ impl Mode {
     /// The other way, which brings the messages along.
     ///
     /// No slave or follower may outlive its master: it would give POP and gRPC consumers acknowledged messages again every 5 s.
-    pub(super) fn import_steps(self, facts: &Facts) -> Vec<String> {
+    pub(super) fn import_steps(self, facts: &MigrationFacts) -> Vec<String> {
         let master = facts.master().map_or("the master", |master| &master.address);
         let follow = format!("beside {master}, run: mqbroker import -c broker.conf --follow");
         let finish = "run: mqbroker import -c broker.conf";
         let join = "on each other replica, run it with --join and the position that it printed".to_owned();
         match self {
-            Self::Classic if facts.successors().next().is_some() => Vec::new(),
+            Self::Classic if facts.trireme_slaves().next().is_some() => Vec::new(),
             Self::Classic => vec![
                 "copy each broker's file to trireme.conf. For a Raft group of three machines, add enableDLegerCommitLog, \
                  dLegerGroup, dLegerPeers and dLegerSelfId (docs/migration.md)"
@@ -136,37 +136,37 @@ impl Mode {
 }
 
 /// What the steps of the mode leave out.
-pub(super) fn examine(facts: &Facts) -> Vec<Finding> {
-    let (mode, mut findings) = (Mode::of(facts), Vec::new());
-    let peers = facts.key("dLegerPeers").split(';').filter(|peer| !peer.trim().is_empty()).count();
-    if mode == Mode::DLedger && peers > facts.processes.len() {
+pub(super) fn check(facts: &MigrationFacts) -> Vec<MigrationFinding> {
+    let (mode, mut findings) = (BrokerMode::detect(facts), Vec::new());
+    let peers = facts.setting("dLegerPeers").split(';').filter(|peer| !peer.trim().is_empty()).count();
+    if mode == BrokerMode::DLedger && peers > facts.processes.len() {
         let message = format!(
             "only {} of {peers} replicas are registered; an absent one may have the newest log",
             facts.processes.len()
         );
-        findings.push(Finding::new(Level::Unchecked, "broker", message));
+        findings.push(MigrationFinding::new(FindingLevel::Unchecked, "broker", message));
     }
-    let checks_users = facts.key("authenticationEnabled").eq_ignore_ascii_case("true");
-    let stores_users = !facts.key("authenticationMetadataProvider").trim().is_empty();
-    if mode != Mode::Trireme && stores_users && !checks_users {
-        findings.push(Finding::new(Level::Difference, "broker", config::USERS_OF_PROXY));
+    let checks_users = facts.setting("authenticationEnabled").eq_ignore_ascii_case("true");
+    let stores_users = !facts.setting("authenticationMetadataProvider").trim().is_empty();
+    if mode != BrokerMode::Trireme && stores_users && !checks_users {
+        findings.push(MigrationFinding::new(FindingLevel::Difference, "broker", config::PROXY_USERS_WARNING));
     }
-    if !matches!(mode, Mode::Trireme | Mode::Unknown) {
-        let has_users = checks_users || facts.key("aclEnable").eq_ignore_ascii_case("true");
+    if !matches!(mode, BrokerMode::Trireme | BrokerMode::Unknown) {
+        let has_users = checks_users || facts.setting("aclEnable").eq_ignore_ascii_case("true");
         let servers = if has_users { "name server" } else { "broker, name server and proxy" };
         let message = format!(
             "without users, Trireme serves only its own machine. Add the line openToAll=true to the file of each new {servers}, \
              or turn on users there"
         );
-        findings.push(Finding::new(Level::Note, "broker", message));
+        findings.push(MigrationFinding::new(FindingLevel::Note, "broker", message));
     }
     findings
 }
 
 /// `storeType` is a list. Version 2 of the configuration is in RocksDB with any type.
-fn has_rocksdb(facts: &Facts) -> bool {
-    facts.key("storeType").to_ascii_lowercase().contains("rocksdb")
-        || facts.key("configManagerVersion").eq_ignore_ascii_case("v2")
+fn has_rocksdb(facts: &MigrationFacts) -> bool {
+    facts.setting("storeType").to_ascii_lowercase().contains("rocksdb")
+        || facts.setting("configManagerVersion").eq_ignore_ascii_case("v2")
 }
 
 #[cfg(test)]
@@ -174,38 +174,38 @@ mod tests {
     use super::*;
     use crate::text;
 
-    fn facts(keys: &str) -> Facts {
-        let process = Process {
+    fn facts(keys: &str) -> MigrationFacts {
+        let process = BrokerProcess {
             address: "m:1".to_owned(),
-            keys: Some(text::properties(keys).collect()),
-            ..Process::default()
+            settings: Some(text::properties(keys).collect()),
+            ..BrokerProcess::default()
         };
-        Facts { processes: vec![process], ..Facts::default() }
+        MigrationFacts { processes: vec![process], ..MigrationFacts::default() }
     }
 
     #[test]
     fn the_keys_decide_the_mode_and_its_steps() {
         for (keys, mode, step) in [
-            ("storeType=default", Mode::Classic, "stop the slaves first"),
-            ("storeType=default;defaultRocksDB", Mode::RocksDb, "beside m:1, run: mqbroker import"),
-            ("enableDLegerCommitLog=true\nstoreType=defaultRocksDB", Mode::DLedger, "--join"),
-            ("enableControllerMode=true", Mode::Controller, "replace enableControllerMode"),
+            ("storeType=default", BrokerMode::Classic, "stop the slaves first"),
+            ("storeType=default;defaultRocksDB", BrokerMode::RocksDb, "beside m:1, run: mqbroker import"),
+            ("enableDLegerCommitLog=true\nstoreType=defaultRocksDB", BrokerMode::DLedger, "--join"),
+            ("enableControllerMode=true", BrokerMode::Controller, "replace enableControllerMode"),
         ] {
-            assert_eq!(Mode::of(&facts(keys)), mode);
+            assert_eq!(BrokerMode::detect(&facts(keys)), mode);
             assert!(mode.import_steps(&facts(keys)).join("\n").contains(step), "{keys}");
             let recommended = mode.steps(&facts(keys)).join("\n");
             assert!(recommended.contains("mqadmin drainBroker"), "{recommended}");
             assert!(!recommended.contains("mqbroker import"), "{recommended}");
         }
-        assert_eq!(Mode::of(&Facts::default()), Mode::Unknown);
+        assert_eq!(BrokerMode::detect(&MigrationFacts::default()), BrokerMode::Unknown);
     }
 
     #[test]
-    fn each_new_server_without_users_is_told_the_line_that_it_needs() {
+    fn each_new_server_without_users_gets_the_line_that_it_needs() {
         for (keys, servers) in
             [("aclEnable=false", "broker, name server"), ("aclEnable=true", "name server,")]
         {
-            let [note] = &examine(&facts(keys))[..] else { panic!("one finding for {keys}") };
+            let [note] = &check(&facts(keys))[..] else { panic!("one finding for {keys}") };
             assert!(
                 note.message.contains(&format!("openToAll=true to the file of each new {servers}")),
                 "{note:?}"
@@ -214,10 +214,10 @@ mod tests {
     }
 
     #[test]
-    fn an_absent_replica_is_not_passed() {
-        let found = examine(&facts("enableDLegerCommitLog=true\ndLegerPeers=n0-a:1;n1-b:1;n2-c:1"));
+    fn an_absent_replica_is_reported_as_unchecked() {
+        let found = check(&facts("enableDLegerCommitLog=true\ndLegerPeers=n0-a:1;n1-b:1;n2-c:1"));
         assert!(
-            matches!(&found[..], [one, _] if one.level == Level::Unchecked && one.message.contains("1 of 3")),
+            matches!(&found[..], [one, _] if one.level == FindingLevel::Unchecked && one.message.contains("1 of 3")),
             "{found:?}"
         );
     }

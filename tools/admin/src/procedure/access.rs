@@ -10,18 +10,18 @@ use protocol::RequestCode;
 use protocol::body::{AclInfo, GetBrokerClusterAclConfigResponseBody, SessionCredentials, UserInfo};
 use protocol::json::Json;
 
-use super::make::{Make, status};
-use super::step::{Step, differing};
-use super::{joined, optional};
-use crate::change::user::{acl_request, request};
+use super::broker_kind::{BrokerKind, fetch_status};
+use super::copy_step::{CopyStep, differing_entries};
+use super::{fetch_optional, join_commas};
+use crate::change::user::{acl_request, user_request};
 use crate::error::AdminError;
 use crate::session::Session;
 use crate::signatures::configured_by;
 
 /// The first release of RocketMQ that ignores `aclEnable`.
-const FIRST_WITHOUT_ACCOUNTS: [u32; 3] = [5, 3, 3];
+const FIRST_VERSION_WITHOUT_ACCOUNTS: [u32; 3] = [5, 3, 3];
 
-pub(super) struct Access {
+pub(super) struct AccessTables {
     address: String,
     /// `None` if it keeps no users.
     users: Option<Vec<UserInfo>>,
@@ -33,18 +33,18 @@ pub(super) struct Access {
     /// Whether it checks accounts, and has no request that lists them, like RocketMQ 4.9.8 and 5.2.0 to 5.3.2.
     hides_accounts: bool,
     /// The users that must stay: the one that this command signs as, and the super users of its configuration file.
-    needed: BTreeSet<String>,
+    required_users: BTreeSet<String>,
 }
 
-impl Access {
-    pub async fn of(
+impl AccessTables {
+    pub async fn fetch(
         session: &Session,
         address: &str,
-        make: Make,
+        broker_kind: BrokerKind,
         settings: &Properties,
     ) -> Result<Self, AdminError> {
         let accounts: Option<GetBrokerClusterAclConfigResponseBody> = match settings.get("aclEnable") {
-            Some("true") => optional(session, address, RequestCode::GetBrokerClusterAclConfig).await?,
+            Some("true") => fetch_optional(session, address, RequestCode::GetBrokerClusterAclConfig).await?,
             _ => Some(GetBrokerClusterAclConfigResponseBody::default()),
         };
         let hides_accounts = accounts.is_none() && !ignores_accounts(session, address).await?;
@@ -56,27 +56,34 @@ impl Access {
             checks_acls: settings.get("authorizationEnabled") == Some("true"),
             accounts: accounts.into_iter().map(|account| account.access_key).collect(),
             hides_accounts,
-            needed: session.user().map(str::to_owned).into_iter().chain(named_users(settings)).collect(),
+            required_users: session
+                .user()
+                .map(str::to_owned)
+                .into_iter()
+                .chain(configured_users(settings))
+                .collect(),
         };
-        let keeps = |what: &str| match make {
-            Make::Trireme => true,
-            Make::RocketMq4 => false,
+        let stores = |what: &str| match broker_kind {
+            BrokerKind::Trireme => true,
+            BrokerKind::RocketMq4 => false,
             // It has each table only with a provider, and otherwise responds with an error.
-            Make::RocketMq5 => {
+            BrokerKind::RocketMq5 => {
                 settings.get(&format!("{what}Enabled")) == Some("true")
                     || settings.get(&format!("{what}MetadataProvider")).is_some_and(|class| !class.is_empty())
             }
         };
-        if keeps("authentication") {
-            access.users = optional(session, address, RequestCode::AuthListUser).await?;
+        if stores("authentication") {
+            access.users = fetch_optional(session, address, RequestCode::AuthListUser).await?;
         }
-        if keeps("authorization") {
-            access.acls = optional(session, address, RequestCode::AuthListAcl).await?;
+        if stores("authorization") {
+            access.acls = fetch_optional(session, address, RequestCode::AuthListAcl).await?;
         }
         // Trireme masks its credentials in the settings, but says for each user whether a key of its file names it.
-        for user in access.users.iter().flatten().filter(|user| make == Make::Trireme && is_super(user)) {
+        for user in
+            access.users.iter().flatten().filter(|user| broker_kind == BrokerKind::Trireme && is_super(user))
+        {
             if !configured_by(session, &[address.to_owned()], &user.username).await.is_empty() {
-                access.needed.insert(user.username.clone());
+                access.required_users.insert(user.username.clone());
             }
         }
         Ok(access)
@@ -93,7 +100,7 @@ impl Access {
     }
 
     /// Whether it has a user of this name that may do anything.
-    fn serves(&self, name: &str) -> bool {
+    fn has_authorized_user(&self, name: &str) -> bool {
         let is_allowed =
             |user: &UserInfo| !self.checks_acls || is_super(user) || self.has(&format!("User:{name}"));
         self.users.iter().flatten().any(|user| user.username == name && is_allowed(user))
@@ -113,19 +120,22 @@ impl Access {
     }
 
     /// The steps that give it the users and ACLs of the others. A user stands in for the account of its name, and the reverse.
-    pub fn missing(&self, sources: &[&Self], notes: &mut Vec<String>) -> anyhow::Result<Vec<Step>> {
+    pub fn missing_steps(&self, sources: &[&Self], notes: &mut Vec<String>) -> anyhow::Result<Vec<CopyStep>> {
         notes.extend(self.compare_accounts(sources)?);
         // A broker that returns has what was revoked in its absence, and an update of an ACL removes no resource.
-        let theirs = BTreeSet::from_iter(sources.iter().flat_map(|source| source.grants()));
-        let surplus = &(&self.grants() - &theirs) - &self.needed;
-        if !surplus.is_empty() && !theirs.is_empty() && !sources.iter().any(|source| source.has_accounts()) {
+        let source_grants = BTreeSet::from_iter(sources.iter().flat_map(|source| source.grants()));
+        let surplus = &(&self.grants() - &source_grants) - &self.required_users;
+        if !surplus.is_empty()
+            && !source_grants.is_empty()
+            && !sources.iter().any(|source| source.has_accounts())
+        {
             notes.push(format!(
                 "only it has these users and rules, so delete those there that you have revoked: {}",
-                joined(surplus)
+                join_commas(surplus)
             ));
         }
-        let users = self.users(sources)?.if_possible(self.users.is_some(), notes);
-        let acls = self.acls(sources).if_possible(self.acls.is_some(), notes);
+        let users = self.user_step(sources)?.if_applicable(self.users.is_some(), notes);
+        let acls = self.acl_step(sources).if_applicable(self.acls.is_some(), notes);
         Ok(users.into_iter().chain(acls).collect())
     }
 
@@ -134,14 +144,14 @@ impl Access {
         let remedy = "give it aclEnable=true and the plain_acl.yml of the others, or users with the names and passwords of the \
                       accounts, and their ACLs";
         let accounts = sources.iter().flat_map(|source| source.accounts.difference(&self.accounts));
-        let lacking = BTreeSet::from_iter(accounts.filter(|name| !self.serves(name)));
+        let missing = BTreeSet::from_iter(accounts.filter(|name| !self.has_authorized_user(name)));
         ensure!(
-            lacking.is_empty() || self.hides_accounts,
+            missing.is_empty() || self.hides_accounts,
             "it lacks the accounts {}, whose secrets no request returns: {remedy}",
-            joined(&lacking)
+            join_commas(&missing)
         );
         let hiding = sources.iter().chain([&self]).filter(|one| one.hides_accounts);
-        let hiding = joined(hiding.map(|one| &one.address));
+        let hiding = join_commas(hiding.map(|one| &one.address));
         if hiding.is_empty() {
             return Ok(None);
         }
@@ -156,7 +166,7 @@ impl Access {
         )))
     }
 
-    fn users(&self, sources: &[&Self]) -> anyhow::Result<Step> {
+    fn user_step(&self, sources: &[&Self]) -> anyhow::Result<CopyStep> {
         let is_same = |own: &UserInfo, other: &UserInfo| {
             // Only a super user gets passwords.
             let passwords = own.password.as_ref().zip(other.password.as_ref());
@@ -167,53 +177,54 @@ impl Access {
                     || own.former_password == other.former_password)
         };
         let all = sources.iter().flat_map(|source| source.users.iter().flatten());
-        let mut found = differing(self.users.iter().flatten(), all, |user| user.username.clone(), is_same);
+        let mut outdated =
+            differing_entries(self.users.iter().flatten(), all, |user| user.username.clone(), is_same);
         if self.users.is_none() {
-            found.retain(|name, _| !self.accounts.contains(name));
+            outdated.retain(|name, _| !self.accounts.contains(name));
             // Super users are those of the other brokers and their tools.
             let refused =
-                Vec::from_iter(found.values().filter(|user| !is_super(user)).map(|user| &user.username));
+                Vec::from_iter(outdated.values().filter(|user| !is_super(user)).map(|user| &user.username));
             ensure!(
                 self.accounts.is_empty() || refused.is_empty(),
                 "it would refuse the users {}: give each an account in its plain_acl.yml, or delete the user",
-                joined(refused)
+                join_commas(refused)
             );
         }
         let mut entries = Vec::new();
-        for (name, user) in found {
-            let is_there = self.has(&name);
+        for (name, user) in outdated {
+            let exists = self.has(&name);
             ensure!(
-                is_there || user.password.is_some() || self.users.is_none(),
+                exists || user.password.is_some() || self.users.is_none(),
                 "it lacks the user {name}, and a broker returns passwords only to a super user, with authenticationEnabled=true: \
                  put one into tools.yml, or run mqadmin createUser -b {} -u {name}",
                 self.address
             );
-            let code = if is_there { RequestCode::AuthUpdateUser } else { RequestCode::AuthCreateUser };
-            entries.push((name, request(code, user)));
+            let code = if exists { RequestCode::AuthUpdateUser } else { RequestCode::AuthCreateUser };
+            entries.push((name, user_request(code, user)));
         }
-        Ok(Step::of("user", entries.into_iter()))
+        Ok(CopyStep::new("user", entries.into_iter()))
     }
 
-    fn acls(&self, sources: &[&Self]) -> Step {
+    fn acl_step(&self, sources: &[&Self]) -> CopyStep {
         let all = sources.iter().flat_map(|source| source.acls.iter().flatten());
         let subject = |acl: &AclInfo| acl.subject.clone().unwrap_or_default();
-        let found = differing(self.acls.iter().flatten(), all, subject, PartialEq::eq);
-        Step::of(
+        let outdated = differing_entries(self.acls.iter().flatten(), all, subject, PartialEq::eq);
+        CopyStep::new(
             "ACL",
-            found.into_iter().map(|(name, acl)| (name, acl_request(RequestCode::AuthUpdateAcl, acl))),
+            outdated.into_iter().map(|(name, acl)| (name, acl_request(RequestCode::AuthUpdateAcl, acl))),
         )
     }
 }
 
 /// A broker reports the keys of its file, also those that its release no longer reads.
 async fn ignores_accounts(session: &Session, address: &str) -> Result<bool, AdminError> {
-    let version = status(session, address).await?.remove("brokerVersionDesc").unwrap_or_default();
+    let version = fetch_status(session, address).await?.remove("brokerVersionDesc").unwrap_or_default();
     let numbers = version.split(['V', '_']).filter_map(|part| part.parse::<u32>().ok());
-    Ok(numbers.ge(FIRST_WITHOUT_ACCOUNTS))
+    Ok(numbers.ge(FIRST_VERSION_WITHOUT_ACCOUNTS))
 }
 
 /// The first super user and the broker's own user, as far as these settings show them.
-fn named_users(settings: &Properties) -> impl Iterator<Item = String> {
+fn configured_users(settings: &Properties) -> impl Iterator<Item = String> {
     let value = |key: &str| settings.get(key).unwrap_or_default().as_bytes();
     let initial = UserInfo::from_json(value("initAuthenticationUser")).map(|user| user.username);
     let inner = SessionCredentials::from_json(value("innerClientAuthenticationCredentials"));

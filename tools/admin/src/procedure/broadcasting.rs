@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
-use diagnostics::Consumer;
+use diagnostics::ConsumerFacts;
 use protocol::ResponseCode;
 use protocol::body::BrokerData;
 
@@ -16,7 +16,7 @@ pub(super) async fn lag(
     session: &Session,
     broker: &BrokerData,
     group: &str,
-    consumer: &Consumer,
+    consumer: &ConsumerFacts,
 ) -> anyhow::Result<u64> {
     ensure!(!consumer.subscriptions.is_empty(), "its topics are unknown");
     let address = master_of(broker)?;
@@ -25,11 +25,12 @@ pub(super) async fn lag(
     reported.retain(|queue, _| *queue.broker_name == *broker.broker_name);
     let mut lag = 0;
     for topic in consumer.subscriptions.keys() {
-        let own = reported.iter().filter(|(queue, _)| *queue.topic == **topic);
-        let offsets =
-            BTreeMap::from_iter(own.map(|(queue, progress)| (queue.queue_id, progress.commit_offset)));
-        let stored = match queues::of(session, address, topic, offsets.keys().copied()).await {
-            Err(error) if error.is(ResponseCode::TopicNotExist) => continue,
+        let topic_queues = reported.iter().filter(|(queue, _)| *queue.topic == **topic);
+        let offsets = BTreeMap::from_iter(
+            topic_queues.map(|(queue, progress)| (queue.queue_id, progress.commit_offset)),
+        );
+        let stored = match queues::fetch_ranges(session, address, topic, offsets.keys().copied()).await {
+            Err(error) if error.has_code(ResponseCode::TopicNotExist) => continue,
             stored => stored?,
         };
         lag += stored.iter().map(|(id, queue)| queues::lag(queue, offsets.get(id).copied())).sum::<u64>();

@@ -7,28 +7,28 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use diagnostics::{GroupLag, GroupsByTopic, Undelivered};
+use diagnostics::{GroupLag, GroupsByTopic, UndeliveredMessages};
 use protocol::body::{BrokerData, TopicRouteData};
 use protocol::header::route_request;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, perm, topic};
 use tokio::time::{Instant, sleep};
 
-use super::make::Make;
-use super::neighbours::{Holdings, Neighbours};
-use super::progress::{Progress, lag_line, shortened, waiting};
-use super::rocketmq::Consumers;
-use super::timers::{SEARCH, Timers};
+use super::broker_kind::BrokerKind;
+use super::other_brokers::{BrokerState, OtherBrokers};
+use super::progress::{ProgressReporter, lag_line, pending_lines, truncate_lines};
+use super::rocketmq::ConsumerState;
+use super::timers::{SEARCH_LINE_PREFIX, TimerCounter};
 use super::{
-    BROKER, DRY_RUN, PERMISSION, broadcasting, go, joined, master_of, order_note, rocketmq, say,
-    set_permission, slaves_of,
+    BROKER, DRY_RUN, PERMISSION_KEY, broadcasting, go_consumers, join_commas, master_of,
+    order_config_warning, print_line, rocketmq, set_permission, slaves_of,
 };
-use crate::broker_options::find;
-use crate::call::{Call, Command};
-use crate::doctor::words::several;
+use crate::broker_options::find_broker;
+use crate::command_context::{Command, CommandContext};
+use crate::concurrency::BatchedLookups;
+use crate::doctor::formatting::pluralize;
+use crate::error_line;
 use crate::options::Opt;
 use crate::output::Output;
-use crate::overlap::Lookups;
-use crate::sentence;
 use crate::session::{MASTER_ID, Session};
 use crate::topics::{is_ordered, is_static};
 
@@ -54,140 +54,142 @@ pub(crate) const COMMAND: Command = Command {
 /// RocketMQ's producers refresh their routes every 30 s, and the broker takes their sends until then.
 const QUIET_SECONDS: u32 = 40;
 /// The time between two counts.
-const INTERVAL: Duration = Duration::from_secs(1);
+const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// The least time between two questions to the neighbours while messages are left.
-const PERIOD: Duration = Duration::from_secs(10);
+const OTHER_BROKERS_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-struct Drain<'a> {
+struct BrokerDrain<'a> {
     session: &'a Session,
     name: String,
     ignored: BTreeSet<&'a str>,
-    neighbours: Neighbours,
-    timers: Timers,
+    other_brokers: OtherBrokers,
+    timers: TimerCounter,
     /// The groups whose Go consumers were at the closed broker before the command. The operator has accepted their loss.
-    accepted: BTreeSet<String>,
+    accepted_go_groups: BTreeSet<String>,
     /// The permission that the broker had, if the command has taken it away.
-    revoked: Option<i32>,
+    revoked_permission: Option<i32>,
 }
 
 /// One count.
-struct Count {
-    make: Make,
-    counted: Undelivered,
+struct DrainCount {
+    broker_kind: BrokerKind,
+    undelivered: UndeliveredMessages,
     /// A line for each thing that the drain waits for.
-    left: Vec<String>,
+    remaining: Vec<String>,
     /// Only of RocketMQ, and without the Go consumers of ignored groups.
-    consumers: Consumers,
+    consumers: ConsumerState,
 }
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let Call { session, given, out } = call;
+async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
+    let CommandContext { session, args: given, out } = call;
     let seconds = |seconds: u32| Duration::from_secs(seconds.into());
     let quiet = seconds(given.number("quietTime")?.unwrap_or(QUIET_SECONDS));
-    let give_up = given.number("t")?.map(|timeout| Instant::now() + seconds(timeout));
-    let broker = find(session, given.need("b")).await?;
+    let deadline = given.number("t")?.map(|timeout| Instant::now() + seconds(timeout));
+    let broker = find_broker(session, given.required("b")).await?;
     let ignored = given.value("ignoreGroups").unwrap_or_default().split(',').map(str::trim).collect();
-    let neighbours = Neighbours::of(session, &broker).await?;
-    let mut drain = Drain {
+    let other_brokers = OtherBrokers::fetch(session, &broker).await?;
+    let mut drain = BrokerDrain {
         session,
         name: broker.broker_name.clone(),
         ignored,
-        neighbours,
-        timers: Timers::default(),
-        accepted: BTreeSet::new(),
-        revoked: None,
+        other_brokers,
+        timers: TimerCounter::default(),
+        accepted_go_groups: BTreeSet::new(),
+        revoked_permission: None,
     };
-    let Count { make, counted, left, consumers } = drain.count(&broker).await?;
-    let (name, closed) = (&broker.broker_name, counted.permission & !perm::WRITE);
-    let is_open = perm::is_writable(counted.permission);
-    if !is_open && !consumers.of_go.is_empty() {
-        say(out, format!("Note: {}", go::loss(name, &consumers.of_go)))?;
-        drain.accepted.clone_from(&consumers.of_go);
+    let DrainCount { broker_kind, undelivered, remaining, consumers } = drain.count(&broker).await?;
+    let (name, closed) = (&broker.broker_name, undelivered.permission & !perm::WRITE);
+    let is_open = perm::is_writable(undelivered.permission);
+    if !is_open && !consumers.go_groups.is_empty() {
+        print_line(out, format!("Note: {}", go_consumers::loss_warning(name, &consumers.go_groups)))?;
+        drain.accepted_go_groups.clone_from(&consumers.go_groups);
     }
     if given.has("check") {
         let open = is_open.then(|| "it takes sends".to_owned());
         // The wait below finishes a search that one count could not.
-        let left = Vec::from_iter(left.into_iter().filter(|line| !line.starts_with(SEARCH)));
-        let reasons = joined(open.into_iter().chain(shortened(&left)));
+        let remaining =
+            Vec::from_iter(remaining.into_iter().filter(|line| !line.starts_with(SEARCH_LINE_PREFIX)));
+        let reasons = join_commas(open.into_iter().chain(truncate_lines(&remaining)));
         ensure!(reasons.is_empty(), "{name} is not drained ({reasons}): run mqadmin drainBroker -b {name}");
-        drain.wait(out, quiet, give_up).await?;
-        return say(out, format!("{name} is drained."));
+        drain.wait(out, quiet, deadline).await?;
+        return print_line(out, format!("{name} is drained."));
     }
-    say(out, format!("Plan for {name}:"))?;
-    say(
+    print_line(out, format!("Plan for {name}:"))?;
+    print_line(
         out,
-        format!("  1. Close it to producers: {PERMISSION}={closed}. mqadmin addBroker opens it again."),
+        format!("  1. Close it to producers: {PERMISSION_KEY}={closed}. mqadmin addBroker opens it again."),
     )?;
-    say(
+    print_line(
         out,
         "  2. Wait until its groups have consumed everything, and no retry, delayed message or transaction waits.",
     )?;
-    say(out, format!("  3. Wait until it has stored no message for {} s.", quiet.as_secs()))?;
-    let own = Holdings::of(session, master_of(&broker)?).await?;
+    print_line(out, format!("  3. Wait until it has stored no message for {} s.", quiet.as_secs()))?;
+    let state = BrokerState::fetch(session, master_of(&broker)?).await?;
     let ordered = Vec::from_iter(
-        own.topics.values().filter(|config| is_ordered(config)).map(|config| &config.topic_name),
+        state.topics.values().filter(|config| is_ordered(config)).map(|config| &config.topic_name),
     );
     if !ordered.is_empty() {
-        say(
+        print_line(
             out,
             format!(
                 "Note: the keys of these topics move to other queues, which can break their order: {}",
-                joined(ordered)
+                join_commas(ordered)
             ),
         )?;
     }
-    if let Some(note) = order_note(session, name).await {
-        say(out, note)?;
+    if let Some(note) = order_config_warning(session, name).await {
+        print_line(out, note)?;
     }
-    rocketmq::notes_on_stop(&broker, make).try_for_each(|note| say(out, note))?;
-    drain.name_what_stays(out, &own, &counted)?;
+    rocketmq::shutdown_warnings(&broker, broker_kind).try_for_each(|note| print_line(out, note))?;
+    drain.print_abandoned(out, &state, &undelivered)?;
     let is_confirmed = given.has("abandonTopics") || !is_open;
-    let cut_off = if is_confirmed { Vec::new() } else { drain.topics_cut_off(&own).await? };
-    let mut refusals = Vec::from_iter((!cut_off.is_empty()).then(|| {
+    let stranded_topics =
+        if is_confirmed { Vec::new() } else { drain.topics_without_other_broker(&state).await? };
+    let mut refusals = Vec::from_iter((!stranded_topics.is_empty()).then(|| {
         format!(
             "{name} stays open, because sends to these topics would fail: {}. Give each to another broker name with \
              mqadmin updateTopic -b NAME -t TOPIC, or all with mqadmin addBroker -b NAME -f {name}. To give them up, add --abandonTopics",
-            joined(cut_off)
+            join_commas(stranded_topics)
         )
     }));
-    refusals.extend(go::refusal_to_close(name, &consumers.of_go).filter(|_| is_open));
+    refusals.extend(go_consumers::refusal_to_close(name, &consumers.go_groups).filter(|_| is_open));
     for refusal in refusals {
         ensure!(given.has(DRY_RUN.key()), refusal);
-        say(out, format!("Note: {refusal}"))?;
+        print_line(out, format!("Note: {refusal}"))?;
     }
     if given.has(DRY_RUN.key()) {
-        say(out, if left.is_empty() { "Nothing waits now." } else { "Waiting now:" })?;
-        left.iter().try_for_each(|line| say(out, format!("  {line}")))?;
-        return say(out, "Nothing was changed.");
+        print_line(out, if remaining.is_empty() { "Nothing waits now." } else { "Waiting now:" })?;
+        remaining.iter().try_for_each(|line| print_line(out, format!("  {line}")))?;
+        return print_line(out, "Nothing was changed.");
     }
-    if is_open && make != Make::Trireme {
-        drain.meet_offline_groups(out, &counted, &consumers, give_up).await?;
+    if is_open && broker_kind != BrokerKind::Trireme {
+        drain.wait_for_offline_groups(out, &undelivered, &consumers, deadline).await?;
     }
-    drain.permit(out, make, closed).await?;
-    drain.revoked = is_open.then_some(counted.permission);
-    say(out, format!("{name} is closed to producers."))?;
-    let counted = drain.wait(out, quiet, give_up).await?;
-    let own = Holdings::of(session, master_of(&find(session, name).await?)?).await?;
-    drain.name_what_stays(out, &own, &counted)?;
-    if own.topics.values().any(is_ordered) {
-        say(
+    drain.set_permission_on_all(out, broker_kind, closed).await?;
+    drain.revoked_permission = is_open.then_some(undelivered.permission);
+    print_line(out, format!("{name} is closed to producers."))?;
+    let undelivered = drain.wait(out, quiet, deadline).await?;
+    let state = BrokerState::fetch(session, master_of(&find_broker(session, name).await?)?).await?;
+    drain.print_abandoned(out, &state, &undelivered)?;
+    if state.topics.values().any(is_ordered) {
+        print_line(
             out,
             "Note: gRPC endpoints that sent no ordered or lite message during the drain keep such keys for it. Restart them after its stop.",
         )?;
     }
-    rocketmq::notes_on_stop(&broker, make).try_for_each(|note| say(out, note))?;
-    say(out, format!("Done: {name} has nothing left to deliver, and can be stopped."))
+    rocketmq::shutdown_warnings(&broker, broker_kind).try_for_each(|note| print_line(out, note))?;
+    print_line(out, format!("Done: {name} has nothing left to deliver, and can be stopped."))
 }
 
-impl Drain<'_> {
+impl BrokerDrain<'_> {
     /// The topics whose producers can send now, and could not without this broker name.
-    async fn topics_cut_off<'h>(&self, own: &'h Holdings) -> anyhow::Result<Vec<&'h str>> {
+    async fn topics_without_other_broker<'h>(&self, state: &'h BrokerState) -> anyhow::Result<Vec<&'h str>> {
         let mut names = Vec::new();
-        let topics = own.topics.iter().filter(|(name, _)| !topic::is_retry(name) && !topic::is_dlq(name));
-        let mut lookups = Lookups::new(self.session, topics, |(name, _)| self.session.route(name));
+        let topics = state.topics.iter().filter(|(name, _)| !topic::is_retry(name) && !topic::is_dlq(name));
+        let mut lookups = BatchedLookups::new(self.session, topics, |(name, _)| self.session.route(name));
         while let Some(((name, config), route)) = lookups.next().await {
             let route = match route {
-                Err(error) if error.is(ResponseCode::TopicNotExist) => continue,
+                Err(error) if error.has_code(ResponseCode::TopicNotExist) => continue,
                 route => route?,
             };
             let has_master = |name: &&String| {
@@ -200,18 +202,24 @@ impl Drain<'_> {
                 .queue_datas
                 .iter()
                 .filter(|queues| perm::is_writable(queues.perm) && queues.write_queue_nums > 0);
-            let takers = Vec::from_iter(writable.map(|queues| &queues.broker_name).filter(has_master));
-            if takers.contains(&&self.name) && (takers.len() == 1 || is_static(config)) {
+            let writable_brokers =
+                Vec::from_iter(writable.map(|queues| &queues.broker_name).filter(has_master));
+            if writable_brokers.contains(&&self.name) && (writable_brokers.len() == 1 || is_static(config)) {
                 names.push(name.as_str());
             }
         }
         Ok(names)
     }
 
-    async fn permit(&self, out: &mut dyn Output, make: Make, permission: i32) -> anyhow::Result<()> {
-        let broker = find(self.session, &self.name).await?;
+    async fn set_permission_on_all(
+        &self,
+        out: &mut dyn Output,
+        broker_kind: BrokerKind,
+        permission: i32,
+    ) -> anyhow::Result<()> {
+        let broker = find_broker(self.session, &self.name).await?;
         // RocketMQ replicates no setting, and a slave that replaces the master must not take sends.
-        for slave in slaves_of(&broker).filter(|_| make != Make::Trireme) {
+        for slave in slaves_of(&broker).filter(|_| broker_kind != BrokerKind::Trireme) {
             set_permission(self.session, out, slave, permission).await?;
         }
         set_permission(self.session, out, master_of(&broker)?, permission).await
@@ -219,50 +227,59 @@ impl Drain<'_> {
 
     /// Waits until each offline group with a lag has shown that it has no Go consumers. A group behind a proxy stays offline, and
     /// shows that by consuming. The drain would have to wait for these groups anyway.
-    async fn meet_offline_groups(
+    async fn wait_for_offline_groups(
         &mut self,
         out: &mut dyn Output,
-        first: &Undelivered,
-        at_first: &Consumers,
-        give_up: Option<Instant>,
+        initial: &UndeliveredMessages,
+        initial_consumers: &ConsumerState,
+        deadline: Option<Instant>,
     ) -> anyhow::Result<()> {
         let key = |lag: &GroupLag| format!("{}@{}", lag.topic, lag.group);
         let offline =
-            first.lags.iter().filter(|lag| !lag.is_online && !self.ignored.contains(lag.group.as_str()));
+            initial.lags.iter().filter(|lag| !lag.is_online && !self.ignored.contains(lag.group.as_str()));
         let mut awaited = BTreeSet::from_iter(offline.map(key));
-        let mut progress = Progress::new("Waiting before it is closed, for:", give_up);
+        let mut progress = ProgressReporter::new("Waiting before it is closed, for:", deadline);
         while !awaited.is_empty() {
-            let counting = async { self.count(&find(self.session, &self.name).await?).await };
-            let left = match counting.await {
-                Err(error) => vec![format!("cannot count: {}", sentence(&error))],
-                Ok(Count { make, mut counted, consumers, .. }) => {
-                    if let Some(refusal) = go::refusal_to_close(&self.name, &consumers.of_go) {
+            let counting = async { self.count(&find_broker(self.session, &self.name).await?).await };
+            let remaining = match counting.await {
+                Err(error) => vec![format!("cannot count: {}", error_line(&error))],
+                Ok(DrainCount { broker_kind, mut undelivered, consumers, .. }) => {
+                    if let Some(refusal) = go_consumers::refusal_to_close(&self.name, &consumers.go_groups) {
                         bail!(refusal);
                     }
-                    awaited.retain(|key| consumers.offsets.get(key) == at_first.offsets.get(key));
-                    counted.lags.retain(|lag| !lag.is_online && awaited.contains(&key(lag)));
-                    awaited = counted.lags.iter().map(key).collect();
-                    counted.lags.iter().map(|lag| lag_line(lag, make, counted.permission)).collect()
+                    awaited.retain(|key| consumers.offsets.get(key) == initial_consumers.offsets.get(key));
+                    undelivered.lags.retain(|lag| !lag.is_online && awaited.contains(&key(lag)));
+                    awaited = undelivered.lags.iter().map(key).collect();
+                    undelivered
+                        .lags
+                        .iter()
+                        .map(|lag| lag_line(lag, broker_kind, undelivered.permission))
+                        .collect()
                 }
             };
             if !awaited.is_empty() {
-                progress.report(out, left, || format!("{} is not drained, and stays open", self.name))?;
-                sleep(INTERVAL).await;
+                progress
+                    .report(out, remaining, || format!("{} is not drained, and stays open", self.name))?;
+                sleep(COUNT_INTERVAL).await;
             }
         }
         Ok(())
     }
 
     /// Fails if Go consumers have come to a closed broker of RocketMQ. It then opens the broker, if it has closed it.
-    async fn stop_for_go(&self, out: &mut dyn Output, count: &Count) -> anyhow::Result<()> {
-        let groups = &count.consumers.of_go - &self.accepted;
+    async fn abort_on_go_consumers(&self, out: &mut dyn Output, count: &DrainCount) -> anyhow::Result<()> {
+        let groups = &count.consumers.go_groups - &self.accepted_go_groups;
         if groups.is_empty() {
             return Ok(());
         }
-        let failure = format!("{} is not drained, because {}", self.name, go::loss(&self.name, &groups));
-        if let Some(permission) = self.revoked {
-            self.permit(out, count.make, permission).await.context(failure.clone())?;
-            say(out, format!("{} is open to producers again.", self.name))?;
+        let failure = format!(
+            "{} is not drained, because {}",
+            self.name,
+            go_consumers::loss_warning(&self.name, &groups)
+        );
+        if let Some(permission) = self.revoked_permission {
+            self.set_permission_on_all(out, count.broker_kind, permission).await.context(failure.clone())?;
+            print_line(out, format!("{} is open to producers again.", self.name))?;
         }
         bail!(failure)
     }
@@ -272,73 +289,77 @@ impl Drain<'_> {
         &mut self,
         out: &mut dyn Output,
         quiet: Duration,
-        give_up: Option<Instant>,
-    ) -> anyhow::Result<Undelivered> {
+        deadline: Option<Instant>,
+    ) -> anyhow::Result<UndeliveredMessages> {
         // The broker's sum of messages, and since when it has been that while no route led producers there.
-        let mut still: Option<(u64, Instant)> = None;
-        let mut ask_at = Instant::now();
-        let mut progress = Progress::new("Waiting for:", give_up);
+        let mut quiet_since: Option<(u64, Instant)> = None;
+        let mut refresh_at = Instant::now();
+        let mut progress = ProgressReporter::new("Waiting for:", deadline);
         loop {
-            let (began, asks) = (Instant::now(), Instant::now() >= ask_at);
-            if asks {
-                ask_at = began + PERIOD;
+            let (started_at, is_refresh_due) = (Instant::now(), Instant::now() >= refresh_at);
+            if is_refresh_due {
+                refresh_at = started_at + OTHER_BROKERS_REFRESH_INTERVAL;
             }
-            let left = match self.look(asks).await {
+            let remaining = match self.poll(is_refresh_due).await {
                 Err(error) => {
-                    still = None;
-                    vec![format!("cannot count: {}", sentence(&error))]
+                    quiet_since = None;
+                    vec![format!("cannot count: {}", error_line(&error))]
                 }
                 Ok((count, open_routes)) => {
                     let name = &self.name;
                     ensure!(
-                        !perm::is_writable(count.counted.permission),
+                        !perm::is_writable(count.undelivered.permission),
                         "{name} was opened to producers again: repeat the command"
                     );
-                    self.stop_for_go(out, &count).await?;
-                    let Count { counted, mut left, .. } = count;
-                    let since = still.filter(|(stored, _)| *stored == counted.stored).map(|(_, since)| since);
-                    still =
-                        open_routes.is_empty().then(|| (counted.stored, since.unwrap_or_else(Instant::now)));
-                    left.extend(open_routes);
-                    if left.is_empty() && since.is_some_and(|since| began >= since + quiet) {
-                        if asks {
-                            return Ok(counted);
+                    self.abort_on_go_consumers(out, &count).await?;
+                    let DrainCount { undelivered, mut remaining, .. } = count;
+                    let since = quiet_since
+                        .filter(|(stored, _)| *stored == undelivered.stored)
+                        .map(|(_, since)| since);
+                    quiet_since = open_routes
+                        .is_empty()
+                        .then(|| (undelivered.stored, since.unwrap_or_else(Instant::now)));
+                    remaining.extend(open_routes);
+                    if remaining.is_empty() && since.is_some_and(|since| started_at >= since + quiet) {
+                        if is_refresh_due {
+                            return Ok(undelivered);
                         }
                         // The last count is one with the groups that the neighbours have now.
-                        ask_at = began;
+                        refresh_at = started_at;
                         continue;
                     }
-                    if left.is_empty() {
+                    if remaining.is_empty() {
                         vec![format!("{} s without a new message", quiet.as_secs())]
                     } else {
-                        left
+                        remaining
                     }
                 }
             };
-            progress.report(out, left, || {
+            progress.report(out, remaining, || {
                 format!("{} is not drained, and stays closed to producers", self.name)
             })?;
-            sleep(INTERVAL).await;
+            sleep(COUNT_INTERVAL).await;
         }
     }
 
     /// A count at the present leader, and a line for each name server that may still lead producers there.
-    async fn look(&mut self, asks_neighbours: bool) -> anyhow::Result<(Count, Vec<String>)> {
-        let broker = find(self.session, &self.name).await?;
-        if asks_neighbours {
-            self.neighbours = Neighbours::of(self.session, &broker).await?;
+    async fn poll(&mut self, refresh_other_brokers: bool) -> anyhow::Result<(DrainCount, Vec<String>)> {
+        let broker = find_broker(self.session, &self.name).await?;
+        if refresh_other_brokers {
+            self.other_brokers = OtherBrokers::fetch(self.session, &broker).await?;
         }
         let mut open_routes = Vec::new();
         for address in self.session.name_servers()? {
             // Every broker has the topic that is named after its cluster.
-            match self.session.body_of::<TopicRouteData>(address, route_request(&broker.cluster)).await {
+            match self.session.fetch_body::<TopicRouteData>(address, route_request(&broker.cluster)).await {
                 Ok(route) => {
-                    let mut own = route.queue_datas.iter().filter(|queues| queues.broker_name == self.name);
-                    if own.any(|queues| perm::is_writable(queues.perm)) {
+                    let mut broker_queues =
+                        route.queue_datas.iter().filter(|queues| queues.broker_name == self.name);
+                    if broker_queues.any(|queues| perm::is_writable(queues.perm)) {
                         open_routes.push(format!("name server {address} still routes producers to it"));
                     }
                 }
-                Err(error) if error.is(ResponseCode::TopicNotExist) => {}
+                Err(error) if error.has_code(ResponseCode::TopicNotExist) => {}
                 Err(error) => open_routes
                     .push(format!("name server {address} may still route producers to it: {error}")),
             }
@@ -346,69 +367,73 @@ impl Drain<'_> {
         Ok((self.count(&broker).await?, open_routes))
     }
 
-    async fn count(&mut self, broker: &BrokerData) -> anyhow::Result<Count> {
+    async fn count(&mut self, broker: &BrokerData) -> anyhow::Result<DrainCount> {
         let address = master_of(broker)?;
-        let elsewhere = self.neighbours.consuming();
-        let make = Make::of(self.session, address).await?;
-        let (counted, mut left, mut consumers) = match make {
-            Make::Trireme => {
-                (undelivered(self.session, address, &elsewhere).await?, Vec::new(), Consumers::default())
-            }
-            _ => rocketmq::count(self.session, address, make, &elsewhere, &mut self.timers).await?,
+        let elsewhere = self.other_brokers.groups_by_topic();
+        let broker_kind = BrokerKind::detect(self.session, address).await?;
+        let (undelivered, mut remaining, mut consumers) = match broker_kind {
+            BrokerKind::Trireme => (
+                fetch_undelivered(self.session, address, &elsewhere).await?,
+                Vec::new(),
+                ConsumerState::default(),
+            ),
+            _ => rocketmq::count(self.session, address, broker_kind, &elsewhere, &mut self.timers).await?,
         };
-        consumers.of_go.retain(|group| !self.ignored.contains(group.as_str()));
-        left.extend(waiting(&counted, make, &self.ignored));
+        consumers.go_groups.retain(|group| !self.ignored.contains(group.as_str()));
+        remaining.extend(pending_lines(&undelivered, broker_kind, &self.ignored));
         for (group, consumers) in
-            counted.broadcasting.iter().filter(|(group, _)| !self.ignored.contains(group.as_str()))
+            undelivered.broadcasting.iter().filter(|(group, _)| !self.ignored.contains(group.as_str()))
         {
             for consumer in consumers {
                 let who = format!("broadcasting consumer {} of group {group}", consumer.id);
                 match broadcasting::lag(self.session, broker, group, consumer).await {
                     Ok(0) => {}
-                    Ok(lag) => left.push(format!("{} for {who}", several(lag, "message"))),
-                    Err(error) => left.push(format!("{who} (see --ignoreGroups): {}", sentence(&error))),
+                    Ok(lag) => remaining.push(format!("{} for {who}", pluralize(lag, "message"))),
+                    Err(error) => {
+                        remaining.push(format!("{who} (see --ignoreGroups): {}", error_line(&error)))
+                    }
                 }
             }
         }
-        left.extend(self.neighbours.failures.iter().cloned());
-        Ok(Count { make, counted, left, consumers })
+        remaining.extend(self.other_brokers.failures.iter().cloned());
+        Ok(DrainCount { broker_kind, undelivered, remaining, consumers })
     }
 
     /// Names all that no consumer will get, and that goes with the broker name.
-    fn name_what_stays(
+    fn print_abandoned(
         &self,
         out: &mut dyn Output,
-        own: &Holdings,
-        counted: &Undelivered,
+        state: &BrokerState,
+        undelivered: &UndeliveredMessages,
     ) -> anyhow::Result<()> {
-        let messages = |count: u64| several(count, "message");
-        let dead = counted.dead_letters.iter().map(|(group, count)| {
+        let messages = |count: u64| pluralize(count, "message");
+        let dead = undelivered.dead_letters.iter().map(|(group, count)| {
             format!(
                 "{} of group {group}, in topic {}",
-                several(*count, "dead letter"),
+                pluralize(*count, "dead letter"),
                 topic::dlq_topic(group)
             )
         });
         let mut lines: Vec<String> = dead.collect();
-        if counted.expired_transactions > 0 {
-            let count = several(counted.expired_transactions, "transaction");
+        if undelivered.expired_transactions > 0 {
+            let count = pluralize(undelivered.expired_transactions, "transaction");
             lines.push(format!(
                 "{count} that no producer ended, in topic {}",
                 topic::TRANSACTION_CHECK_MAX_TIME
             ));
         }
         lines.extend(
-            counted.unread.iter().map(|(name, count)| {
+            undelivered.unread.iter().map(|(name, count)| {
                 format!("{} of topic {name}, which no group consumes", messages(*count))
             }),
         );
-        let ignored = counted.lags.iter().filter(|lag| self.ignored.contains(lag.group.as_str()));
+        let ignored = undelivered.lags.iter().filter(|lag| self.ignored.contains(lag.group.as_str()));
         lines.extend(ignored.map(|lag| {
             format!("{} of topic {} for the ignored group {}", messages(lag.messages), lag.topic, lag.group)
         }));
-        let elsewhere = self.neighbours.topics();
+        let elsewhere = self.other_brokers.topics();
         for (name, config) in
-            own.topics.iter().filter(|(name, _)| !topic::is_retry(name) && !topic::is_dlq(name))
+            state.topics.iter().filter(|(name, _)| !topic::is_retry(name) && !topic::is_dlq(name))
         {
             if is_static(config) {
                 lines.push(format!("queues of the static topic {name}: sends to them fail"));
@@ -417,22 +442,22 @@ impl Drain<'_> {
             }
         }
         if !lines.is_empty() {
-            say(
+            print_line(
                 out,
                 format!("Only on {}, and lost with it (mqadmin tail -e --json exports a topic):", self.name),
             )?;
         }
-        lines.iter().try_for_each(|line| say(out, format!("  {line}")))
+        lines.iter().try_for_each(|line| print_line(out, format!("  {line}")))
     }
 }
 
-async fn undelivered(
+async fn fetch_undelivered(
     session: &Session,
     address: &str,
     elsewhere: &GroupsByTopic,
-) -> anyhow::Result<Undelivered> {
+) -> anyhow::Result<UndeliveredMessages> {
     let request =
         RemotingCommand::request(RequestCode::GetUndelivered).with_body(serde_json::to_vec(elsewhere)?);
-    let response = session.ask(address, request).await?;
+    let response = session.call(address, request).await?;
     serde_json::from_slice(&response.body).with_context(|| format!("the response of {address} is malformed"))
 }

@@ -11,11 +11,11 @@ use protocol::header::ForgetBrokerRequestHeader;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use raft_rules::KnownGroup;
 
-use super::{DRY_RUN, joined, order_note, say};
-use crate::call::{Call, Command};
-use crate::doctor::words::span;
+use super::{DRY_RUN, join_commas, order_config_warning, print_line};
+use crate::command_context::{Command, CommandContext};
+use crate::doctor::formatting::format_duration;
 use crate::options::Opt;
-use crate::session::{lost_in, lost_request, read_body};
+use crate::session::{lost_brokers_request, parse_lost_brokers, read_body};
 
 pub(crate) const COMMAND: Command = Command {
     name: "forgetBroker",
@@ -25,21 +25,21 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 /// What one name server is to forget.
-struct Record<'a> {
+struct NameServerRecord<'a> {
     name_server: &'a str,
     /// Whether it knows a Raft group without a leader, or keeps a master waiting. Otherwise it only knows that the broker has left.
-    is_awaited: bool,
+    is_blocking: bool,
     description: String,
 }
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let Call { session, given, out } = call;
-    let name = given.need("b");
-    let (mut remembering, mut others, mut failures, mut running) = (Vec::new(), Vec::new(), Vec::new(), None);
+async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
+    let CommandContext { session, args: given, out } = call;
+    let name = given.required("b");
+    let (mut records, mut others, mut failures, mut running) = (Vec::new(), Vec::new(), Vec::new(), None);
     let mut unaware = Vec::new();
-    let name_servers = session.each_name_server().await?;
+    let name_servers = session.resolve_name_servers().await?;
     for address in &name_servers {
-        let response = match session.ask(address, lost_request()).await {
+        let response = match session.call(address, lost_brokers_request()).await {
             Ok(response) => response,
             Err(error) => {
                 failures.push(error.to_string());
@@ -51,11 +51,11 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         let mut groups: BTreeMap<String, KnownGroup> = groups.unwrap_or_default();
         // Replicas without a leader may be waiting for this command.
         let group = groups.remove(name).filter(|group| !group.has_leader);
-        let mut lost = lost_in(&response);
-        let left = lost
+        let mut lost = parse_lost_brokers(&response);
+        let departure = lost
             .remove(name)
-            .map(|lost| format!("It left {} ago, from {}.", span(lost.ago_ms), lost.address));
-        let known = group.map(|group| {
+            .map(|lost| format!("It left {} ago, from {}.", format_duration(lost.ago_ms), lost.address));
+        let group_text = group.map(|group| {
             let messages = if group.is_empty { "It had no message" } else { "This gives up its messages" };
             format!("It was {}, and had committed {}. {messages}.", group.identity, group.committed)
         });
@@ -65,17 +65,22 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         let waiting = refused_master(&response, name).filter(|_| !has_master).map(|master| {
             format!("The master at {master} gets the name. This gives up the messages of the store that had it last.")
         });
-        let is_awaited = group.is_some() || waiting.is_some();
-        let registered = brokers.get(name).filter(|_| !is_awaited);
+        let is_blocking = group.is_some() || waiting.is_some();
+        let registered = brokers.get(name).filter(|_| !is_blocking);
         if let Some(broker) = registered {
-            running = Some((address, joined(broker.broker_addrs.values())));
+            running = Some((address, join_commas(broker.broker_addrs.values())));
         }
-        let facts =
-            Vec::from_iter(left.filter(|_| registered.is_none()).into_iter().chain(known).chain(waiting));
+        let facts = Vec::from_iter(
+            departure.filter(|_| registered.is_none()).into_iter().chain(group_text).chain(waiting),
+        );
         if facts.is_empty() {
             unaware.push(address);
         } else {
-            remembering.push(Record { name_server: address, is_awaited, description: facts.join(" ") });
+            records.push(NameServerRecord {
+                name_server: address,
+                is_blocking,
+                description: facts.join(" "),
+            });
         }
         others.extend(lost.into_keys().chain(groups.into_keys()));
     }
@@ -83,35 +88,33 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         unaware.clear();
     }
     // A name server that missed this command before still refuses the group that runs now.
-    if let Some((address, processes)) =
-        running.filter(|_| !remembering.iter().any(|record| record.is_awaited))
-    {
+    if let Some((address, processes)) = running.filter(|_| !records.iter().any(|record| record.is_blocking)) {
         bail!(
             "{name} is registered at {address}, with {processes}: drain it with mqadmin drainBroker, and stop it. A name server drops a \
              machine that is gone within two minutes"
         );
     }
-    if !remembering.is_empty() {
-        say(out, format!("Plan for {name}:"))?;
+    if !records.is_empty() {
+        print_line(out, format!("Plan for {name}:"))?;
     }
-    for Record { name_server, description, .. } in &remembering {
-        say(out, format!("  Name server {name_server} forgets it. {description}"))?;
+    for NameServerRecord { name_server, description, .. } in &records {
+        print_line(out, format!("  Name server {name_server} forgets it. {description}"))?;
     }
-    if let Some(note) = order_note(session, name).await {
-        say(out, note)?;
+    if let Some(note) = order_config_warning(session, name).await {
+        print_line(out, note)?;
     }
-    let is_dry = given.has(DRY_RUN.key());
+    let is_dry_run = given.has(DRY_RUN.key());
     let header = ForgetBrokerRequestHeader { broker_name: name.into() };
     let request = RemotingCommand::request_with(RequestCode::ForgetBroker, &header);
     // An endpoint may remember the name for longer than the name server that it asks.
-    for address in unaware.into_iter().filter(|_| !is_dry) {
-        let error = session.ask(address, request.clone()).await.err();
-        let error = error.filter(|error| !error.is(ResponseCode::RequestCodeNotSupported));
+    for address in unaware.into_iter().filter(|_| !is_dry_run) {
+        let error = session.call(address, request.clone()).await.err();
+        let error = error.filter(|error| !error.has_code(ResponseCode::RequestCodeNotSupported));
         failures.extend(error.map(|error| error.to_string()));
     }
-    for &Record { name_server: address, .. } in remembering.iter().filter(|_| !is_dry) {
-        match session.ask(address, request.clone()).await {
-            Ok(_) => say(out, format!("{address} has forgotten {name}."))?,
+    for &NameServerRecord { name_server: address, .. } in records.iter().filter(|_| !is_dry_run) {
+        match session.call(address, request.clone()).await {
+            Ok(_) => print_line(out, format!("{address} has forgotten {name}."))?,
             Err(error) => failures.push(error.to_string()),
         }
     }
@@ -120,9 +123,9 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         "not every name server has forgotten {name}; repeat the command: {}",
         failures.join("; ")
     );
-    let end = if is_dry {
+    let end = if is_dry_run {
         "Nothing was changed.".to_owned()
-    } else if remembering.is_empty() {
+    } else if records.is_empty() {
         format!(
             "No name server remembers {name}{}",
             suggestion::hint(name, others.iter().map(String::as_str))
@@ -130,12 +133,12 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     } else {
         "Done. The keys of its ordered topics move to the other broker names.".to_owned()
     };
-    say(out, end)
+    print_line(out, end)
 }
 
 /// The address of a master that this name server refuses under the name.
 fn refused_master(response: &RemotingCommand, name: &str) -> Option<String> {
     let refused: BTreeMap<String, String> =
         serde_json::from_str(response.ext_fields.get(DISPLACED_BROKERS)?).ok()?;
-    refused.into_iter().find_map(|(address, of)| (of == name).then_some(address))
+    refused.into_iter().find_map(|(address, broker_name)| (broker_name == name).then_some(address))
 }

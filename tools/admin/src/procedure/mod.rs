@@ -6,17 +6,17 @@
 mod access;
 pub(crate) mod add;
 mod broadcasting;
+mod broker_kind;
+mod copy_step;
 pub(crate) mod drain;
 pub(crate) mod forget;
-mod go;
-mod make;
-mod neighbours;
+mod go_consumers;
+mod metadata;
+mod other_brokers;
 mod progress;
 mod queues;
 mod rocketmq;
 mod settings;
-mod step;
-mod tables;
 mod timers;
 
 use std::fmt::Display;
@@ -37,15 +37,15 @@ const BROKER: Opt = Opt::broker_name("b", "brokerName", "the broker").required()
 pub(crate) const DRY_RUN: Opt = Opt::flag("", "dryRun", "show the plan, and change nothing");
 
 /// The key by which a broker name takes sends.
-const PERMISSION: &str = "brokerPermission";
+const PERMISSION_KEY: &str = "brokerPermission";
 
 /// Prints a line at once. For other commands a closed pipe is no failure; here exit code 0 would mean that the procedure is done.
-fn say(out: &mut dyn Output, line: impl Display) -> anyhow::Result<()> {
+fn print_line(out: &mut dyn Output, line: impl Display) -> anyhow::Result<()> {
     let printed = writeln!(out, "{line}").and_then(|()| out.flush());
     printed.map_err(|error| anyhow!("cannot print the progress ({error}): repeat the command"))
 }
 
-fn joined<T: Display>(items: impl IntoIterator<Item = T>) -> String {
+fn join_commas<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
@@ -63,21 +63,21 @@ fn slaves_of(broker: &BrokerData) -> impl Iterator<Item = &String> {
 /// A table, or `None` if the broker does not know the request. RocketMQ leaves out the body of an empty one.
 ///
 /// Up to 4.9.0, RocketMQ does not respond to an unknown request, so a caller must not ask it for a table of RocketMQ 5.
-async fn optional<B: Body + Default>(
+async fn fetch_optional<B: Body + Default>(
     session: &Session,
     address: &str,
     code: RequestCode,
 ) -> Result<Option<B>, AdminError> {
-    match session.ask(address, RemotingCommand::request(code)).await {
+    match session.call(address, RemotingCommand::request(code)).await {
         Ok(response) if response.body.is_empty() => Ok(Some(B::default())),
         Ok(response) => read_body(address, &response).map(Some),
-        Err(error) if error.is(ResponseCode::RequestCodeNotSupported) => Ok(None),
+        Err(error) if error.has_code(ResponseCode::RequestCodeNotSupported) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 /// The request that changes one setting.
-fn setting(key: &str, value: String) -> RemotingCommand {
+fn update_setting_request(key: &str, value: String) -> RemotingCommand {
     let body = Properties::from_iter([(key, value)]).to_text();
     RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(body)
 }
@@ -89,31 +89,31 @@ async fn set_permission(
     address: &str,
     permission: i32,
 ) -> anyhow::Result<()> {
-    let request = setting(PERMISSION, permission.to_string());
-    let response = session.ask(address, request).await;
-    note_if_temporary(
+    let request = update_setting_request(PERMISSION_KEY, permission.to_string());
+    let response = session.call(address, request).await;
+    warn_if_temporary(
         out,
         address,
-        response.with_context(|| format!("cannot set {PERMISSION}={permission}"))?,
+        response.with_context(|| format!("cannot set {PERMISSION_KEY}={permission}"))?,
     )
 }
 
 /// Passes on a broker's remark that it cannot keep a changed setting.
-fn note_if_temporary(out: &mut dyn Output, address: &str, response: RemotingCommand) -> anyhow::Result<()> {
+fn warn_if_temporary(out: &mut dyn Output, address: &str, response: RemotingCommand) -> anyhow::Result<()> {
     let temporary = response.remark.filter(|remark| remark.contains("until the next start"));
-    temporary.map_or(Ok(()), |remark| say(out, format!("Note: at {address}, {remark}")))
+    temporary.map_or(Ok(()), |remark| print_line(out, format!("Note: at {address}, {remark}")))
 }
 
 /// A note on the topics whose order configuration names the broker: their producers follow that, whatever the routes say.
-async fn order_note(session: &Session, name: &str) -> Option<String> {
+async fn order_config_warning(session: &Session, name: &str) -> Option<String> {
     let header = GetKVListByNamespaceRequestHeader { namespace: ORDER_NAMESPACE.into() };
     let request = RemotingCommand::request_with(RequestCode::GetKvListByNamespace, &header);
-    let mut all = session.name_server_body::<KVTable>(request).await.ok()?.table;
+    let mut all = session.fetch_name_server_body::<KVTable>(request).await.ok()?.table;
     all.retain(|_, conf| conf.split(';').any(|part| part.split(':').next() == Some(name)));
     (!all.is_empty()).then(|| {
         format!(
             "Note: take {name} out of the order configuration of {}, or sends fail: mqadmin updateOrderConf",
-            joined(all.keys())
+            join_commas(all.keys())
         )
     })
 }

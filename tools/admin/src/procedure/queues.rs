@@ -16,26 +16,26 @@ use crate::{offsets, topics};
 const UNITS_MAX: i32 = 5_000;
 
 /// By queue id.
-pub(super) type Queues = BTreeMap<i32, Range<i64>>;
+pub(super) type QueueRanges = BTreeMap<i32, Range<i64>>;
 
 /// The queues that the broker reports for a topic, and those with these ids. RocketMQ 4 reports only the write queues.
-pub(super) async fn of(
+pub(super) async fn fetch_ranges(
     session: &Session,
     address: &str,
     topic: &str,
     ids: impl IntoIterator<Item = i32>,
-) -> Result<Queues, AdminError> {
+) -> Result<QueueRanges, AdminError> {
     let reported = topics::stats_at(session, address, topic).await?.offset_table.into_iter();
-    let mut all: Queues =
+    let mut all: QueueRanges =
         reported.map(|(queue, ends)| (queue.queue_id, ends.min_offset..ends.max_offset)).collect();
     for id in Vec::from_iter(ids.into_iter().filter(|id| *id >= 0 && !all.contains_key(id))) {
-        all.insert(id, one(session, address, topic, id).await?);
+        all.insert(id, fetch_range(session, address, topic, id).await?);
     }
     Ok(all)
 }
 
 /// One queue, also of a topic that is not in the broker's table.
-pub(super) async fn one(
+pub(super) async fn fetch_range(
     session: &Session,
     address: &str,
     topic: &str,
@@ -46,7 +46,7 @@ pub(super) async fn one(
 }
 
 /// The next units of a queue from an offset on, at least one.
-pub(super) async fn units(
+pub(super) async fn fetch_units(
     session: &Session,
     address: &str,
     topic: &str,
@@ -61,7 +61,7 @@ pub(super) async fn units(
         consumer_group: None,
     };
     let request = RemotingCommand::request_with(RequestCode::QueryConsumeQueue, &header);
-    let response: QueryConsumeQueueResponseBody = session.body_of(address, request).await?;
+    let response: QueryConsumeQueueResponseBody = session.fetch_body(address, request).await?;
     let units = response.queue_data.filter(|units| !units.is_empty());
     units.with_context(|| format!("it does not return offset {offset} of queue {id} of {topic}"))
 }

@@ -6,19 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use anyhow::Context;
-use diagnostics::{Consumer, GroupLag, GroupsByTopic, Undelivered};
+use diagnostics::{ConsumerFacts, GroupLag, GroupsByTopic, UndeliveredMessages};
 use protocol::body::{BrokerData, ConsumerConnection, MessageModel};
 use protocol::{tags, topic};
 
-use super::make::{Make, number, status};
-use super::neighbours::Holdings;
-use super::queues::{self, Queues, lag};
-use super::timers::Timers;
-use super::{PERMISSION, go, slaves_of};
-use crate::doctor::words::several;
+use super::broker_kind::{BrokerKind, fetch_status, status_number};
+use super::other_brokers::BrokerState;
+use super::queues::{self, QueueRanges, lag};
+use super::timers::TimerCounter;
+use super::{PERMISSION_KEY, go_consumers, slaves_of};
+use crate::concurrency::BatchedLookups;
+use crate::doctor::formatting::pluralize;
 use crate::error::AdminError;
 use crate::groups;
-use crate::overlap::Lookups;
 use crate::session::Session;
 use crate::topics::is_static;
 
@@ -26,7 +26,7 @@ use crate::topics::is_static;
 /// `MixAll.CID_SYS_RMQ_TRANS`.
 const TRANSACTION_GROUP: &str = "CID_RMQ_SYS_TRANS";
 /// Source: RocketMQ 5.5.0 `TopicValidator`.
-const HALF_TOPIC_OF_ROCKSDB: &str = "RMQ_SYS_ROCKSDB_TRANS_HALF_TOPIC";
+const ROCKSDB_HALF_TOPIC: &str = "RMQ_SYS_ROCKSDB_TRANS_HALF_TOPIC";
 /// The tag of a record in the revive log that stands for popped messages. Source: RocketMQ `PopAckConstants.CK_TAG`.
 pub(super) const CHECKPOINT_TAG: &str = "ck";
 
@@ -35,21 +35,21 @@ pub(super) const DEAD_LETTERS_HINT: &str =
     ". If a message keeps failing, run addBroker, wait for its dead letter, and drain again";
 
 /// The responses from which one count is made.
-struct Facts<'a> {
+struct RocketMqFacts<'a> {
     session: &'a Session,
-    own: Holdings,
+    state: BrokerState,
     status: BTreeMap<String, String>,
     /// By topic, those of the system included.
-    queues: BTreeMap<String, Queues>,
+    queues: BTreeMap<String, QueueRanges>,
     /// By group, if it is online.
     consumers: BTreeMap<String, ConsumerConnection>,
 }
 
 /// What a broker says about its consumers.
 #[derive(Default)]
-pub(super) struct Consumers {
-    /// The groups of [`go::groups`].
-    pub of_go: BTreeSet<String>,
+pub(super) struct ConsumerState {
+    /// The groups of [`go_consumers::groups`].
+    pub go_groups: BTreeSet<String>,
     /// By `topic@group` and queue.
     pub offsets: BTreeMap<String, BTreeMap<i32, i64>>,
 }
@@ -58,69 +58,82 @@ pub(super) struct Consumers {
 pub(super) async fn count(
     session: &Session,
     address: &str,
-    make: Make,
+    broker_kind: BrokerKind,
     elsewhere: &GroupsByTopic,
-    timers: &mut Timers,
-) -> anyhow::Result<(Undelivered, Vec<String>, Consumers)> {
-    let facts = Facts::of(session, address).await?;
-    let mut left = Vec::new();
-    if number(&facts.status, "dispatchBehindBytes")? > 0 {
-        left.push("messages that it has stored, and not yet put into their queues".to_owned());
+    timers: &mut TimerCounter,
+) -> anyhow::Result<(UndeliveredMessages, Vec<String>, ConsumerState)> {
+    let facts = RocketMqFacts::fetch(session, address).await?;
+    let mut remaining = Vec::new();
+    if status_number(&facts.status, "dispatchBehindBytes")? > 0 {
+        remaining.push("messages that it has stored, and not yet put into their queues".to_owned());
     }
-    let halves = queues::one(session, address, topic::TRANSACTION_HALF, 0).await?;
-    let halves = lag(&halves, facts.offset(TRANSACTION_GROUP, topic::TRANSACTION_HALF, 0));
-    if halves > 0 {
-        left.push(format!("up to {}, until its next check", several(halves, "open transaction")));
+    let half_messages = queues::fetch_range(session, address, topic::TRANSACTION_HALF, 0).await?;
+    let half_messages = lag(&half_messages, facts.offset(TRANSACTION_GROUP, topic::TRANSACTION_HALF, 0));
+    if half_messages > 0 {
+        remaining
+            .push(format!("up to {}, until its next check", pluralize(half_messages, "open transaction")));
     }
-    if make == Make::RocketMq5 {
-        left.extend(timers.left(session, &facts.own).await?);
-        left.extend(facts.pops().await?);
+    if broker_kind == BrokerKind::RocketMq5 {
+        remaining.extend(timers.remaining_line(session, &facts.state).await?);
+        remaining.extend(facts.pending_pops_line().await?);
     }
-    left.extend(facts.unknown());
-    let mut counted = facts.lags(elsewhere);
-    counted.permission =
-        facts.own.permission().with_context(|| format!("it does not report its {PERMISSION}"))?;
-    counted.delayed = facts.delayed().await?;
-    counted.expired_transactions = facts.messages_in(topic::TRANSACTION_CHECK_MAX_TIME);
+    remaining.extend(facts.uncountable_lines());
+    let mut undelivered = facts.lags(elsewhere);
+    undelivered.permission =
+        facts.state.permission().with_context(|| format!("it does not report its {PERMISSION_KEY}"))?;
+    undelivered.delayed = facts.count_delayed().await?;
+    undelivered.expired_transactions = facts.messages_in(topic::TRANSACTION_CHECK_MAX_TIME);
     // Last, so that it has grown if a message has moved on during the count. An empty log ends at -1.
-    counted.stored = number(&status(session, address).await?, "commitLogMaxOffset")?.max(0).unsigned_abs();
-    Ok((counted, left, Consumers { of_go: go::groups(&facts.consumers), offsets: facts.own.offsets }))
+    undelivered.stored =
+        status_number(&fetch_status(session, address).await?, "commitLogMaxOffset")?.max(0).unsigned_abs();
+    Ok((
+        undelivered,
+        remaining,
+        ConsumerState { go_groups: go_consumers::groups(&facts.consumers), offsets: facts.state.offsets },
+    ))
 }
 
 /// What the stop of a drained broker does to gRPC clients. A broker does not tell whether it has a proxy or such clients.
-pub(super) fn notes_on_stop(broker: &BrokerData, make: Make) -> impl Iterator<Item = &'static str> {
+pub(super) fn shutdown_warnings(
+    broker: &BrokerData,
+    broker_kind: BrokerKind,
+) -> impl Iterator<Item = &'static str> {
     let proxy = "Note: if it runs with --enable-proxy, the endpoint of its gRPC clients ends with it. Before you stop it, restart \
                  them with the endpoint of a RocketMQ proxy that runs by itself. Trireme's endpoint serves them only after the \
                  last broker of RocketMQ has stopped.";
     let slaves = "Note: stop its slaves first. Without their master, they give POP and gRPC consumers old messages again and again.";
     let has_slaves = slaves_of(broker).next().is_some();
-    [Some(proxy), has_slaves.then_some(slaves)].into_iter().flatten().filter(move |_| make == Make::RocketMq5)
+    [Some(proxy), has_slaves.then_some(slaves)]
+        .into_iter()
+        .flatten()
+        .filter(move |_| broker_kind == BrokerKind::RocketMq5)
 }
 
-impl<'a> Facts<'a> {
-    async fn of(session: &'a Session, address: &str) -> Result<Self, AdminError> {
-        let status = status(session, address).await?;
-        let own = Holdings::of(session, address).await?;
+impl<'a> RocketMqFacts<'a> {
+    async fn fetch(session: &'a Session, address: &str) -> Result<Self, AdminError> {
+        let status = fetch_status(session, address).await?;
+        let state = BrokerState::fetch(session, address).await?;
         // A topic that was shrunk may have messages in queues that it no longer has.
         let mut ids = BTreeMap::<&str, BTreeSet<i32>>::new();
-        for (name, config) in own.topics.iter().chain(&own.system_topics) {
+        for (name, config) in state.topics.iter().chain(&state.system_topics) {
             ids.entry(name).or_default().extend(0..config.read_queue_nums);
         }
-        for (key, offsets) in &own.offsets {
+        for (key, offsets) in &state.offsets {
             if let Some(ids) = key.split_once('@').and_then(|(name, _)| ids.get_mut(name)) {
                 ids.extend(offsets.keys());
             }
         }
-        let lookups =
-            Lookups::new(session, &ids, |(name, ids)| queues::of(session, address, name, ids.clone()));
-        let found = lookups.all().await?.into_iter();
+        let lookups = BatchedLookups::new(session, &ids, |(name, ids)| {
+            queues::fetch_ranges(session, address, name, ids.clone())
+        });
+        let found = lookups.try_collect().await?.into_iter();
         let queues = found.map(|((name, _), queues)| ((*name).to_owned(), queues)).collect();
-        let consumers = consumers(session, &own).await?;
-        Ok(Self { session, own, status, queues, consumers })
+        let consumers = consumers(session, &state).await?;
+        Ok(Self { session, state, status, queues, consumers })
     }
 
     fn offset(&self, group: &str, topic: &str, queue: i32) -> Option<i64> {
-        self.own.offsets.get(&format!("{topic}@{group}"))?.get(&queue).copied()
+        self.state.offsets.get(&format!("{topic}@{group}"))?.get(&queue).copied()
     }
 
     fn lag_of(&self, group: &str, topic: &str) -> u64 {
@@ -133,62 +146,66 @@ impl<'a> Facts<'a> {
     }
 
     /// The part of the count that is about consumer groups.
-    fn lags(&self, elsewhere: &GroupsByTopic) -> Undelivered {
-        let mut counted = Undelivered::default();
-        let mut consuming = elsewhere.clone();
-        for (name, group) in self.own.offsets.keys().filter_map(|key| key.split_once('@')) {
+    fn lags(&self, elsewhere: &GroupsByTopic) -> UndeliveredMessages {
+        let mut undelivered = UndeliveredMessages::default();
+        let mut groups_by_topic = elsewhere.clone();
+        for (name, group) in self.state.offsets.keys().filter_map(|key| key.split_once('@')) {
             // A deleted group keeps its offsets.
-            if self.own.groups.subscription_group_table.contains_key(group) {
-                consuming.entry(name.to_owned()).or_default().insert(group.to_owned());
+            if self.state.groups.subscription_group_table.contains_key(group) {
+                groups_by_topic.entry(name.to_owned()).or_default().insert(group.to_owned());
             }
         }
         for (group, members) in &self.consumers {
             let is_broadcasting = members.message_model == Some(MessageModel::Broadcasting);
             for name in members.subscription_table.keys() {
-                consuming.entry(name.clone()).or_default().extend((!is_broadcasting).then(|| group.clone()));
+                groups_by_topic
+                    .entry(name.clone())
+                    .or_default()
+                    .extend((!is_broadcasting).then(|| group.clone()));
             }
             if is_broadcasting {
-                counted.broadcasting.insert(group.clone(), broadcasting(members));
+                undelivered.broadcasting.insert(group.clone(), broadcasting_consumers(members));
             }
         }
-        for name in self.own.topics.keys().filter(|name| self.messages_in(name) > 0) {
+        for name in self.state.topics.keys().filter(|name| self.messages_in(name) > 0) {
             if let Some(group) = name.strip_prefix(topic::DLQ_PREFIX) {
                 let open = self.lag_of(topic::DEAD_LETTERS_GROUP, name);
-                counted.dead_letters.extend((open > 0).then(|| (group.to_owned(), open)));
-            } else if !consuming.contains_key(name) {
-                match self.group_of_retries(name) {
+                undelivered.dead_letters.extend((open > 0).then(|| (group.to_owned(), open)));
+            } else if !groups_by_topic.contains_key(name) {
+                match self.retry_topic_group(name) {
                     // The group has stopped before its first retry.
-                    Some(group) => drop(consuming.insert(name.clone(), [group.clone()].into())),
-                    None => drop(counted.unread.insert(name.clone(), self.messages_in(name))),
+                    Some(group) => drop(groups_by_topic.insert(name.clone(), [group.clone()].into())),
+                    None => drop(undelivered.unread.insert(name.clone(), self.messages_in(name))),
                 }
             }
         }
-        for (name, groups) in consuming.iter().filter(|(name, _)| !topic::is_internal(name)) {
+        for (name, groups) in groups_by_topic.iter().filter(|(name, _)| !topic::is_internal(name)) {
             let lags = groups.iter().map(|group| GroupLag {
                 group: group.clone(),
                 topic: name.clone(),
                 messages: self.lag_of(group, name),
                 is_online: self.consumers.contains_key(group),
             });
-            counted.lags.extend(lags.filter(|lag| lag.messages > 0));
+            undelivered.lags.extend(lags.filter(|lag| lag.messages > 0));
         }
-        counted
+        undelivered
     }
 
     /// The group that reads this retry topic, unless it was deleted. For POP, a topic name follows the group.
-    fn group_of_retries(&self, name: &str) -> Option<&String> {
+    fn retry_topic_group(&self, name: &str) -> Option<&String> {
         let name = name.strip_prefix(topic::RETRY_PREFIX)?;
         let is_rest = |rest: &str| rest.is_empty() || rest.starts_with(['_', '+']);
-        let groups = self.own.groups.subscription_group_table.keys();
+        let groups = self.state.groups.subscription_group_table.keys();
         groups.filter(|group| name.strip_prefix(*group).is_some_and(is_rest)).max_by_key(|group| group.len())
     }
 
     /// The status lacks a delay level until RocketMQ has looked at its first message, so the ends are those of the queues.
-    async fn delayed(&self) -> anyhow::Result<u64> {
+    async fn count_delayed(&self) -> anyhow::Result<u64> {
         let levels =
-            self.own.settings.get("messageDelayLevel").unwrap_or_default().split_whitespace().count();
+            self.state.settings.get("messageDelayLevel").unwrap_or_default().split_whitespace().count();
         let levels =
-            queues::of(self.session, &self.own.address, topic::SCHEDULE, 0..levels.try_into()?).await?;
+            queues::fetch_ranges(self.session, &self.state.address, topic::SCHEDULE, 0..levels.try_into()?)
+                .await?;
         let delivered = |id: i32| {
             let offsets = self.status.get(&format!("scheduleMessageOffset_{}", id + 1))?;
             offsets.split_once(',')?.0.parse().ok()
@@ -197,7 +214,7 @@ impl<'a> Facts<'a> {
     }
 
     /// RocketMQ commits the offset of a message when it is popped. A timer then brings a checkpoint into the revive log.
-    async fn pops(&self) -> anyhow::Result<Option<String>> {
+    async fn pending_pops_line(&self) -> anyhow::Result<Option<String>> {
         for (name, queues) in self.queues.iter().filter(|(name, _)| name.starts_with(topic::REVIVE_PREFIX)) {
             for (&id, queue) in queues {
                 let next =
@@ -218,7 +235,8 @@ impl<'a> Facts<'a> {
         mut records: Range<i64>,
     ) -> anyhow::Result<bool> {
         while !records.is_empty() {
-            let units = queues::units(self.session, &self.own.address, name, queue_id, records.start).await?;
+            let units =
+                queues::fetch_units(self.session, &self.state.address, name, queue_id, records.start).await?;
             if units.iter().any(|unit| unit.tags_code == tags::tags_code(CHECKPOINT_TAG)) {
                 return Ok(true);
             }
@@ -228,8 +246,8 @@ impl<'a> Facts<'a> {
     }
 
     /// A line for each kind of message that it may have, and that no request counts.
-    fn unknown(&self) -> Vec<String> {
-        let is_on = |key| self.own.settings.get(key) == Some("true");
+    fn uncountable_lines(&self) -> Vec<String> {
+        let is_on = |key| self.state.settings.get(key) == Some("true");
         let mut kinds = Vec::new();
         if is_on("popConsumerKVServiceInit") {
             kinds.push(
@@ -238,7 +256,7 @@ impl<'a> Facts<'a> {
                     .to_owned(),
             );
         }
-        if self.messages_in(HALF_TOPIC_OF_ROCKSDB) > 0 {
+        if self.messages_in(ROCKSDB_HALF_TOPIC) > 0 {
             kinds.push(
                 "open transactions in RocksDB: set transWriteOriginTransHalfEnable=true, and wait until the older ones have expired"
                     .to_owned(),
@@ -249,7 +267,7 @@ impl<'a> Facts<'a> {
                 "messages in light queues and lite topics: set enableLmq=false when their consumers have finished".to_owned(),
             );
         }
-        let topics = self.own.topics.iter();
+        let topics = self.state.topics.iter();
         let statics = topics.filter(|(name, config)| is_static(config) && self.messages_in(name) > 0);
         kinds.extend(statics.map(|(name, _)| {
             format!("messages of the static topic {name}: delete it there when its consumers have finished")
@@ -261,20 +279,20 @@ impl<'a> Facts<'a> {
 /// The members of each group that is online. The broker does not see those behind a proxy.
 pub(super) async fn consumers(
     session: &Session,
-    own: &Holdings,
+    state: &BrokerState,
 ) -> Result<BTreeMap<String, ConsumerConnection>, AdminError> {
-    let found = groups::connections_at(session, &own.address, &own.groups).await?;
+    let found = groups::connections_at(session, &state.address, &state.groups).await?;
     Ok(found.into_iter().filter_map(|(group, members)| Some((group, members?))).collect())
 }
 
 /// RocketMQ keeps one set of subscriptions for all members of a group.
-fn broadcasting(members: &ConsumerConnection) -> Vec<Consumer> {
+fn broadcasting_consumers(members: &ConsumerConnection) -> Vec<ConsumerFacts> {
     let subscriptions =
         members.subscription_table.iter().map(|(name, data)| (name.clone(), data.sub_string.clone()));
-    let consumers = members.connection_set.iter().map(|connection| Consumer {
+    let consumers = members.connection_set.iter().map(|connection| ConsumerFacts {
         id: connection.client_id.clone(),
         subscriptions: subscriptions.clone().collect(),
-        ..Consumer::default()
+        ..ConsumerFacts::default()
     });
     consumers.collect()
 }

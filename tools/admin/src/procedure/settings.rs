@@ -9,12 +9,12 @@ use config::safe_defaults::{replacement, risk};
 use config::{Config, SEND_LIMITS};
 use daemon::Properties;
 
-use super::PERMISSION;
+use super::PERMISSION_KEY;
 
 /// The procedure sets these in steps of their own.
-const SET_ELSEWHERE: [&str; 2] = [PERMISSION, SEND_LIMITS];
+const SET_ELSEWHERE: [&str; 2] = [PERMISSION_KEY, SEND_LIMITS];
 /// Only a file has these, and they should be equal nevertheless.
-const IN_FILES: [&str; 6] = [
+const FILE_ONLY_KEYS: [&str; 6] = [
     "aclEnable",
     "authenticationEnabled",
     "authorizationEnabled",
@@ -26,55 +26,57 @@ const IN_FILES: [&str; 6] = [
 const NEVER_COPIED: [&str; 2] = ["tieredStoreAcceptLoss", "timerStopDequeue"];
 
 #[derive(Debug, Default)]
-pub(super) struct Differences {
+pub(super) struct SettingDifferences {
     pub copied: Properties,
     /// A sentence about each difference that stays.
     pub notes: Vec<String>,
 }
 
 /// A value is copied if the others agree on it, it replaces a default, it needs no restart, and it loses no messages.
-pub(super) fn compare(own: &Properties, others: &[&Properties], keeps_own: bool) -> Differences {
-    let (defaults, mut found) = (Config::default(), Differences::default());
+pub(super) fn compare(own: &Properties, others: &[&Properties], keeps_own: bool) -> SettingDifferences {
+    let (defaults, mut differences) = (Config::default(), SettingDifferences::default());
     let black_list = Vec::from_iter(own.get("configBlackList").unwrap_or_default().split(';').map(str::trim));
     for (key, value) in own.iter().filter(|(key, _)| !SET_ELSEWHERE.contains(key)) {
-        let theirs = BTreeSet::from_iter(others.iter().filter_map(|other| other.get(key)));
-        let is_same = theirs.contains(value);
+        let other_values = BTreeSet::from_iter(others.iter().filter_map(|other| other.get(key)));
+        let is_same = other_values.contains(value);
         let advised = |other: &str| replacement(key, other).unwrap_or_else(|| other.to_owned());
-        let theirs = BTreeSet::from_iter(theirs.into_iter().map(advised));
-        if theirs.is_empty()
+        let other_values = BTreeSet::from_iter(other_values.into_iter().map(advised));
+        if other_values.is_empty()
             || is_same
-            || theirs.contains(value)
-            || !(defaults.is_shared(key) || IN_FILES.contains(&key))
+            || other_values.contains(value)
+            || !(defaults.is_shared(key) || FILE_ONLY_KEYS.contains(&key))
         {
             continue;
         }
         let is_default = defaults.value(key).as_deref() == Some(value);
-        if let Some((other, risk)) = theirs.iter().find_map(|other| Some((other, risk(key, other)?))) {
-            let kept = if is_default { "the safe default".to_owned() } else { format!("{key}={value}") };
-            found.notes.push(format!("others have {key}={other}, with which {risk}: it keeps {kept}"));
+        if let Some((other, risk)) = other_values.iter().find_map(|other| Some((other, risk(key, other)?))) {
+            let current = if is_default { "the safe default".to_owned() } else { format!("{key}={value}") };
+            differences
+                .notes
+                .push(format!("others have {key}={other}, with which {risk}: it keeps {current}"));
             continue;
         }
         let is_dynamic = defaults.is_shared(key) && defaults.is_live(key) && !black_list.contains(&key);
         let may_copy = is_dynamic && is_default && !keeps_own && !NEVER_COPIED.contains(&key);
-        match &Vec::from_iter(theirs)[..] {
+        match &Vec::from_iter(other_values)[..] {
             // A broker of RocketMQ may have a value that is invalid here.
             [agreed]
                 if may_copy && defaults.with(&Properties::from_iter([(key, agreed.as_str())])).is_ok() =>
             {
-                found.copied.insert(key, agreed.as_str());
+                differences.copied.insert(key, agreed.as_str());
             }
-            theirs => {
+            other_values => {
                 let how = if is_dynamic {
                     "run mqadmin updateBrokerConfig"
                 } else {
                     "edit its file and restart it"
                 };
-                let theirs = theirs.join(" or ");
-                found.notes.push(format!(
-                    "the others have {key}={theirs}, and it has {key}={value}: to change that, {how}"
+                let other_values = other_values.join(" or ");
+                differences.notes.push(format!(
+                    "the others have {key}={other_values}, and it has {key}={value}: to change that, {how}"
                 ));
             }
         }
     }
-    found
+    differences
 }

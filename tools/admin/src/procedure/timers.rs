@@ -13,87 +13,91 @@ use protocol::message::MessageView;
 use protocol::{RemotingCommand, RequestCode, properties, tags, topic};
 use tokio::time::Instant;
 
-use super::make::{number, status};
-use super::neighbours::Holdings;
+use super::broker_kind::{fetch_status, status_number};
+use super::other_brokers::BrokerState;
 use super::queues;
 use super::rocketmq::{CHECKPOINT_TAG, DEAD_LETTERS_HINT};
-use crate::doctor::words::several;
+use crate::doctor::formatting::pluralize;
 use crate::session::Session;
 
 /// The tags of the timers that POP sets for itself. They are never cancelled. Source: RocketMQ `PopAckConstants`.
-const TAGS_OF_POP: [&str; 3] = [CHECKPOINT_TAG, "ack", "bAck"];
+const POP_TAGS: [&str; 3] = [CHECKPOINT_TAG, "ack", "bAck"];
 /// Requests for records in flight to the broker.
-const AT_ONCE: usize = 32;
+const READ_CONCURRENCY: usize = 32;
 /// How long one count reads records. The next count continues there.
-const READING_MAX: Duration = Duration::from_secs(5);
+const READ_TIME_MAX: Duration = Duration::from_secs(5);
 /// How the line begins that stands for unread records. It names no message, and a further count may end it.
-pub(super) const SEARCH: &str = "this command to search";
+pub(super) const SEARCH_LINE_PREFIX: &str = "this command to search";
 
 /// What has been read of the timer topic.
 #[derive(Default)]
-pub(super) struct Timers {
+pub(super) struct TimerCounter {
     /// The offset of the first record that has not been read.
-    next: i64,
+    next_offset: i64,
     /// By delivery time and unique key, until that time.
-    pending: BTreeMap<(i64, String), Records>,
+    pending: BTreeMap<(i64, String), TimerKeyCounts>,
 }
 
 /// The records that have one delivery time and one unique key.
 #[derive(Default)]
-struct Records {
+struct TimerKeyCounts {
     has_message: bool,
     cancellations: i64,
 }
 
-impl Timers {
+impl TimerCounter {
     /// A line about the timers that the drain waits for.
-    pub async fn left(&mut self, session: &Session, own: &Holdings) -> anyhow::Result<Option<String>> {
-        let address = &own.address;
-        let stored = queues::one(session, address, topic::TIMER, 0).await?;
+    pub async fn remaining_line(
+        &mut self,
+        session: &Session,
+        state: &BrokerState,
+    ) -> anyhow::Result<Option<String>> {
+        let address = &state.address;
+        let stored = queues::fetch_range(session, address, topic::TIMER, 0).await?;
         if stored.is_empty() {
             return Ok(None);
         }
-        if let Some(reason) = why_unknown(own) {
+        if let Some(reason) = uncountable_reason(state) {
             return Ok(Some(format!("an unknown number of messages with a delivery time: {reason}")));
         }
         // Before the status, so that no cancellation is forgotten while the status still has it.
-        let read_until = read_until(session, address).await?;
-        let status = status(session, address).await?;
-        let behind = number(&status, "timerOffsetBehind")?.abs();
-        let mut in_wheel = number(&status, "timerCongestNum")?;
+        let delivered_until = fetch_delivered_until(session, address).await?;
+        let status = fetch_status(session, address).await?;
+        let offset_lag = status_number(&status, "timerOffsetBehind")?.abs();
+        let mut in_wheel = status_number(&status, "timerCongestNum")?;
         // While RocketMQ admits to timers, the drain waits anyway.
-        if behind == 0 && in_wheel <= 0 {
-            self.pending.retain(|(due, _), _| *due >= read_until);
-            self.next = self.next.max(stored.start);
-            let pause_at = Instant::now() + READING_MAX;
-            while self.next < stored.end {
+        if offset_lag == 0 && in_wheel <= 0 {
+            self.pending.retain(|(due, _), _| *due >= delivered_until);
+            self.next_offset = self.next_offset.max(stored.start);
+            let pause_at = Instant::now() + READ_TIME_MAX;
+            while self.next_offset < stored.end {
                 if Instant::now() >= pause_at {
-                    let unread = several(stored.end - self.next, "record");
-                    return Ok(Some(format!("{SEARCH} {unread} for cancelled timers")));
+                    let unread = pluralize(stored.end - self.next_offset, "record");
+                    return Ok(Some(format!("{SEARCH_LINE_PREFIX} {unread} for cancelled timers")));
                 }
-                self.read(session, address, read_until).await?;
+                self.read(session, address, delivered_until).await?;
             }
-            in_wheel += self.pending.values().map(Records::cancellations_in_vain).sum::<i64>();
+            in_wheel += self.pending.values().map(TimerKeyCounts::unmatched_cancellations).sum::<i64>();
         }
-        let waiting = in_wheel.abs() + behind;
+        let waiting = in_wheel.abs() + offset_lag;
         Ok((waiting > 0).then(|| {
             format!(
                 "{}, of messages with a delivery time and of POP{DEAD_LETTERS_HINT}",
-                several(waiting, "timer")
+                pluralize(waiting, "timer")
             )
         }))
     }
 
     /// Reads the next records. A failure changes nothing.
-    async fn read(&mut self, session: &Session, address: &str, read_until: i64) -> anyhow::Result<()> {
-        let units = queues::units(session, address, topic::TIMER, 0, self.next).await?;
-        let of_pop = TAGS_OF_POP.map(tags::tags_code);
-        let of_applications = units.iter().filter(|unit| !of_pop.contains(&unit.tags_code));
-        let positions = Vec::from_iter(of_applications.map(|unit| unit.physic_offset));
-        let asking = stream::iter(positions).map(|position| Timer::at(session, address, position));
-        let found: Vec<Timer> = asking.buffer_unordered(AT_ONCE).try_collect().await?;
-        self.next += i64::try_from(units.len())?;
-        for timer in found.into_iter().filter(|timer| timer.due >= read_until) {
+    async fn read(&mut self, session: &Session, address: &str, delivered_until: i64) -> anyhow::Result<()> {
+        let units = queues::fetch_units(session, address, topic::TIMER, 0, self.next_offset).await?;
+        let pop_tag_codes = POP_TAGS.map(tags::tags_code);
+        let user_units = units.iter().filter(|unit| !pop_tag_codes.contains(&unit.tags_code));
+        let positions = Vec::from_iter(user_units.map(|unit| unit.physic_offset));
+        let requests = stream::iter(positions).map(|position| TimerRecord::fetch(session, address, position));
+        let found: Vec<TimerRecord> = requests.buffer_unordered(READ_CONCURRENCY).try_collect().await?;
+        self.next_offset += i64::try_from(units.len())?;
+        for timer in found.into_iter().filter(|timer| timer.due >= delivered_until) {
             let records = self.pending.entry((timer.due, timer.key)).or_default();
             records.has_message |= !timer.is_cancellation;
             records.cancellations += i64::from(timer.is_cancellation);
@@ -102,25 +106,25 @@ impl Timers {
     }
 }
 
-impl Records {
-    fn cancellations_in_vain(&self) -> i64 {
+impl TimerKeyCounts {
+    fn unmatched_cancellations(&self) -> i64 {
         (self.cancellations - i64::from(self.has_message)).max(0)
     }
 }
 
 /// One record of the timer topic.
-struct Timer {
+struct TimerRecord {
     due: i64,
     /// The unique key of the message, or of the message that it cancels.
     key: String,
     is_cancellation: bool,
 }
 
-impl Timer {
-    async fn at(session: &Session, address: &str, position: i64) -> anyhow::Result<Self> {
+impl TimerRecord {
+    async fn fetch(session: &Session, address: &str, position: i64) -> anyhow::Result<Self> {
         let header = ViewMessageRequestHeader { topic: Some(topic::TIMER.into()), offset: position };
         let request = RemotingCommand::request_with(RequestCode::ViewMessageById, &header);
-        let response = session.ask(address, request).await?;
+        let response = session.call(address, request).await?;
         let record = MessageView::parse(&response.body)?;
         // Later releases put the topic and a plus before the key.
         let cancelled = record.property(properties::TIMER_DEL_UNIQKEY).and_then(|key| key.rsplit('+').next());
@@ -134,15 +138,15 @@ impl Timer {
 }
 
 /// The time before which the broker has delivered all timers. Source: RocketMQ `TimerCheckpoint.encode`.
-async fn read_until(session: &Session, address: &str) -> anyhow::Result<i64> {
-    let response = session.ask(address, RemotingCommand::request(RequestCode::GetTimerCheckPoint)).await?;
+async fn fetch_delivered_until(session: &Session, address: &str) -> anyhow::Result<i64> {
+    let response = session.call(address, RemotingCommand::request(RequestCode::GetTimerCheckPoint)).await?;
     let time = response.body.first_chunk().map(|bytes| i64::from_be_bytes(*bytes));
     time.with_context(|| format!("the timer checkpoint of {address} is malformed"))
 }
 
 /// The setting with which the status does not count all timers, and what to do.
-fn why_unknown(own: &Holdings) -> Option<&'static str> {
-    let is = |key, value| own.settings.get(key) == Some(value);
+fn uncountable_reason(state: &BrokerState) -> Option<&'static str> {
+    let is = |key, value| state.settings.get(key) == Some(value);
     if is("timerWheelEnable", "false") {
         Some("restart it with timerWheelEnable=true")
     } else if is("timerRocksDBEnable", "true") {

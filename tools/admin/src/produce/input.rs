@@ -18,8 +18,8 @@ use protocol::properties::{self as names, PROPERTIES_BYTES_MAX};
 use protocol::{Bytes, sys_flag};
 use tokio::sync::mpsc;
 
-use crate::message_json::{Keys, MessageJson, check_property};
-use crate::options::{Given, JSON};
+use crate::message_json::{MessageJson, MessageKeys, check_property};
+use crate::options::{JSON, ParsedArgs};
 use crate::warn;
 
 /// Source: RocketMQ 5.3.3 `DefaultMQProducer.maxMessageSize`.
@@ -34,11 +34,11 @@ const CHUNK_LINES_MAX: usize = 4_096;
 /// Source: RocketMQ 5.3.3 `CompressionType.ZLIB`.
 const ZLIB: u8 = 3;
 /// The byte order mark of UTF-8, which is no part of the first body.
-const UTF_8_MARK: &[u8] = "\u{feff}".as_bytes();
+const UTF_8_BOM: &[u8] = "\u{feff}".as_bytes();
 
 /// A message that is ready to be sent.
 #[derive(Debug)]
-pub(super) struct Outgoing {
+pub(super) struct OutgoingMessage {
     /// The number of its line, from 1.
     pub line: u64,
     /// As it will be stored.
@@ -51,7 +51,7 @@ pub(super) struct Outgoing {
 }
 
 /// What the options say about the lines.
-pub(super) struct Input {
+pub(super) struct InputReader {
     is_json: bool,
     keeps_ids: bool,
     body_bytes_max: usize,
@@ -66,21 +66,21 @@ pub(super) struct Input {
     empty_lines: u64,
 }
 
-impl Input {
-    pub fn new(given: &Given) -> anyhow::Result<Self> {
-        let text = |key| given.value(key).map(str::to_owned);
+impl InputReader {
+    pub fn new(args: &ParsedArgs) -> anyhow::Result<Self> {
+        let text = |key| args.value(key).map(str::to_owned);
         let property = |pair: &str| {
             let (name, value) =
                 pair.split_once('=').with_context(|| format!("-p takes a=b,c=d, got {pair:?}"))?;
             anyhow::Ok((name.trim().to_owned(), value.to_owned()))
         };
-        let pairs = given.value("p").into_iter().flat_map(|pairs| pairs.split(','));
-        let body_bytes_max = given.number("maxMessageSize")?.unwrap_or(BODY_BYTES_DEFAULT);
+        let pairs = args.value("p").into_iter().flat_map(|pairs| pairs.split(','));
+        let body_bytes_max = args.number("maxMessageSize")?.unwrap_or(BODY_BYTES_DEFAULT);
         ensure!(body_bytes_max <= BODY_BYTES_MAX, "--maxMessageSize must be at most {BODY_BYTES_MAX}");
         let random = RandomState::new().hash_one(0_u8);
         Ok(Self {
-            is_json: given.has(JSON.key()),
-            keeps_ids: !given.has("newIds"),
+            is_json: args.has(JSON.key()),
+            keeps_ids: !args.has("newIds"),
             body_bytes_max,
             tags: text("c"),
             keys: text("k"),
@@ -99,7 +99,7 @@ impl Input {
     }
 
     /// Reads standard input on a thread that ends with the process, because a read cannot be cancelled. An error is the last item.
-    pub fn read_in_background(self) -> io::Result<mpsc::Receiver<anyhow::Result<Vec<Outgoing>>>> {
+    pub fn read_in_background(self) -> io::Result<mpsc::Receiver<anyhow::Result<Vec<OutgoingMessage>>>> {
         let (chunks, receiver) = mpsc::channel(1);
         let read = move || self.read(io::stdin(), |chunk| chunks.blocking_send(chunk).is_ok());
         std::thread::Builder::new().name("stdin".to_owned()).spawn(read)?;
@@ -107,28 +107,30 @@ impl Input {
     }
 
     /// Passes on the messages whenever the next line would have to be waited for, until `pass` returns false.
-    fn read(mut self, from: impl Read, mut pass: impl FnMut(anyhow::Result<Vec<Outgoing>>) -> bool) {
+    fn read(mut self, from: impl Read, mut emit: impl FnMut(anyhow::Result<Vec<OutgoingMessage>>) -> bool) {
         let mut reader = BufReader::with_capacity(CHUNK_BYTES, from);
         let mut chunk = Vec::new();
         let error = loop {
             self.lines += 1;
-            match self.read_line(&mut reader).and_then(|line| line.map(|line| self.message(line)).transpose())
+            match self
+                .read_line(&mut reader)
+                .and_then(|line| line.map(|line| self.parse_line(line)).transpose())
             {
                 Ok(Some(message)) => chunk.extend(message),
                 Ok(None) => break None,
                 Err(error) => break Some(error.context(format!("line {}", self.lines))),
             }
-            let is_due = chunk.len() >= CHUNK_LINES_MAX || !reader.buffer().contains(&b'\n');
-            if is_due && !pass(Ok(std::mem::take(&mut chunk))) {
+            let should_emit = chunk.len() >= CHUNK_LINES_MAX || !reader.buffer().contains(&b'\n');
+            if should_emit && !emit(Ok(std::mem::take(&mut chunk))) {
                 return;
             }
         };
         if self.empty_lines > 0 && !self.is_json {
             warn(&format!("skipped empty lines: {}", self.empty_lines));
         }
-        pass(Ok(chunk));
+        emit(Ok(chunk));
         if let Some(error) = error {
-            pass(Err(error));
+            emit(Err(error));
         }
     }
 
@@ -137,17 +139,17 @@ impl Input {
         let max = self.body_bytes_max;
         let line_max = if self.is_json { ESCAPED_BYTES * (max + 2 * PROPERTIES_BYTES_MAX) } else { max };
         let mut line = Vec::new();
-        if reader.take((line_max + UTF_8_MARK.len() + 2) as u64).read_until(b'\n', &mut line)? == 0 {
+        if reader.take((line_max + UTF_8_BOM.len() + 2) as u64).read_until(b'\n', &mut line)? == 0 {
             return Ok(None);
         }
         if self.lines == 1
-            && let Some((encoding, mark_bytes)) = Encoding::for_bom(&line)
+            && let Some((encoding, bom_bytes)) = Encoding::for_bom(&line)
         {
             ensure!(
                 encoding == UTF_8,
                 "the input begins with the byte order mark of UTF-16: convert it with iconv -f UTF-16 -t UTF-8"
             );
-            line.drain(..mark_bytes);
+            line.drain(..bom_bytes);
         }
         if line.pop_if(|last| *last == b'\n').is_some() {
             line.pop_if(|last| *last == b'\r');
@@ -157,8 +159,8 @@ impl Input {
     }
 
     /// The message of a line; `None` for an empty one.
-    fn message(&mut self, line: Vec<u8>) -> anyhow::Result<Option<Outgoing>> {
-        let text = line.strip_prefix(UTF_8_MARK).unwrap_or(&line);
+    fn parse_line(&mut self, line: Vec<u8>) -> anyhow::Result<Option<OutgoingMessage>> {
+        let text = line.strip_prefix(UTF_8_BOM).unwrap_or(&line);
         if line.is_empty() || (self.is_json && text.trim_ascii().is_empty()) {
             self.empty_lines += 1;
             return Ok(None);
@@ -166,21 +168,21 @@ impl Input {
         if self.is_json {
             let mut json = MessageJson::parse(text)?;
             let body = json.take_body()?;
-            return self.outgoing(json, body).map(Some);
+            return self.build_message(json, body).map(Some);
         }
         if self.lines == 1 && MessageJson::parse(text).is_ok_and(|json| json.queue_offset.is_some()) {
             warn(
                 "the input looks like an export, and each whole line becomes a body: use --json to import it",
             );
         }
-        self.outgoing(MessageJson::default(), line).map(Some)
+        self.build_message(MessageJson::default(), line).map(Some)
     }
 
-    fn outgoing(&mut self, mut json: MessageJson, body: Vec<u8>) -> anyhow::Result<Outgoing> {
+    fn build_message(&mut self, mut json: MessageJson, body: Vec<u8>) -> anyhow::Result<OutgoingMessage> {
         let (bytes, max) = (body.len(), self.body_bytes_max);
         ensure!(bytes <= max, "the body has {bytes} bytes, the limit is {max} (--maxMessageSize)");
         json.tags = json.tags.or_else(|| self.tags.clone());
-        json.keys = json.keys.or_else(|| self.keys.clone().map(Keys::Text));
+        json.keys = json.keys.or_else(|| self.keys.clone().map(MessageKeys::Text));
         json.message_group = json.message_group.or_else(|| self.message_group.clone());
         json.properties.get_or_insert_default().extend(self.properties.clone());
         let mut properties = json.to_properties()?.to_text();
@@ -201,7 +203,7 @@ impl Input {
             "the body does not fit into a request of {FRAME_BYTES_MAX} bytes"
         );
         let sys_flag = |kind| sys_flag::COMPRESSED | (i32::from(kind) << 8 & sys_flag::COMPRESSION_MASK);
-        Ok(Outgoing {
+        Ok(OutgoingMessage {
             line: self.lines,
             body: body.into(),
             properties,
@@ -226,9 +228,9 @@ mod tests {
     /// The bodies with the numbers of their lines, and the error.
     fn read(options: &str, input: impl Read) -> (Vec<(u64, Bytes)>, Option<String>) {
         let words: Vec<String> = format!("-t T {options}").split_whitespace().map(str::to_owned).collect();
-        let given = Given::parse(super::super::COMMAND.options, &words).unwrap();
+        let args = ParsedArgs::parse(super::super::COMMAND.options, &words).unwrap();
         let (mut bodies, mut error) = (Vec::new(), None);
-        Input::new(&given).unwrap().read(input, |chunk| {
+        InputReader::new(&args).unwrap().read(input, |chunk| {
             match chunk {
                 Ok(chunk) => bodies.extend(chunk.into_iter().map(|message| (message.line, message.body))),
                 Err(reason) => error = Some(format!("{reason:#}")),

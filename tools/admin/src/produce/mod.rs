@@ -4,20 +4,20 @@
 //! different queues are in flight together, so an outage can leave holes; the error then lists the lines.
 
 mod input;
-mod placement;
 mod progress;
+mod queue_selector;
 mod sender;
 
 use anyhow::{anyhow, ensure};
 use protocol::topic;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::input::Input;
-use self::placement::Placement;
-use self::sender::Sender;
-use crate::call::{Call, Command};
+use self::input::InputReader;
+use self::queue_selector::QueueSelector;
+use self::sender::BatchSender;
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::topic_brokers::{TIMEOUT, TopicBrokers};
 
 pub(crate) const COMMAND: Command = Command {
@@ -39,18 +39,18 @@ pub(crate) const COMMAND: Command = Command {
         Opt::value("", "maxMessageSize", "the longest body in bytes [default: 4194304]"),
         TIMEOUT,
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let (given, topic) = (call.given, call.given.need("t"));
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let (args, topic) = (ctx.args, ctx.args.required("t"));
     topic::validate(topic)?;
-    let input = Input::new(given)?;
-    let brokers = TopicBrokers::to_send(call.session, topic, given).await?;
+    let input = InputReader::new(args)?;
+    let brokers = TopicBrokers::for_sending(ctx.session, topic, args).await?;
     // A topic that the first message creates has no route of its own yet.
-    let route = call.session.route_for_keys(topic).await.unwrap_or_else(|_| brokers.route().clone());
-    let placement = Placement::new(topic, &route, given.value("b"), given.number("i")?)?;
-    let sender = Sender::new(&brokers, placement);
+    let route = ctx.session.route_for_keys(topic).await.unwrap_or_else(|_| brokers.route().clone());
+    let selector = QueueSelector::new(topic, &route, args.value("b"), args.number("i")?)?;
+    let sender = BatchSender::new(&brokers, selector);
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let send_all = async {
         let mut chunks = input.read_in_background()?;
@@ -66,10 +66,10 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
         outcome = send_all => outcome,
     };
     let progress = sender.into_progress();
-    outcome.map_err(|error| anyhow!("{}. {progress}", crate::sentence(&error)))?;
+    outcome.map_err(|error| anyhow!("{}. {progress}", crate::error_line(&error)))?;
     let sent = progress.messages;
     let text = format!("Sent {sent} message{} to {topic}.\n", if sent == 1 { "" } else { "s" });
-    call.out.show(&text, Shown::default().text("topic", topic).value("sent", &sent))?;
+    ctx.out.show(&text, JsonObject::default().text("topic", topic).value("sent", &sent))?;
     ensure!(
         progress.unconfirmed == 0,
         "{} messages are stored, but a disk or a slave did not confirm them",

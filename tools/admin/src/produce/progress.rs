@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct SendProgress {
     /// The messages that brokers have acknowledged.
     pub messages: i64,
     /// Those of them that a disk or a slave did not confirm in time.
@@ -17,7 +17,7 @@ pub(super) struct Progress {
     unknown: BTreeSet<u64>,
 }
 
-impl Progress {
+impl SendProgress {
     pub fn add_pending(&mut self, line: u64) {
         self.pending.insert(line);
     }
@@ -43,7 +43,7 @@ impl Progress {
     }
 }
 
-impl fmt::Display for Progress {
+impl fmt::Display for SendProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.messages {
             0 if self.unknown.is_empty() => return write!(f, "Nothing was sent."),
@@ -56,9 +56,9 @@ impl fmt::Display for Progress {
                 self.last
             )?,
         }
-        let holes = ranges(self.pending.range(..self.last));
-        if !holes.is_empty() {
-            write!(f, " except {holes}")?;
+        let gaps = ranges(self.pending.range(..self.last));
+        if !gaps.is_empty() {
+            write!(f, " except {gaps}")?;
         }
         if !self.unknown.is_empty() {
             write!(f, "; the outcome is unknown for lines {}", ranges(&self.unknown))?;
@@ -82,8 +82,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holes_and_unknown_outcomes_are_listed() {
-        let mut progress = Progress::default();
+    fn gaps_and_unknown_outcomes_are_listed() {
+        let mut progress = SendProgress::default();
         (1..=9).for_each(|line| progress.add_pending(line));
         assert_eq!(progress.to_string(), "Nothing was sent.");
         progress.acknowledge([1, 2, 5, 7].into_iter(), true);

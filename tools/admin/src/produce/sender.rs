@@ -11,84 +11,88 @@ use futures_util::stream::{self, StreamExt};
 use protocol::body::MessageQueue;
 use protocol::header::SendMessageRequestHeader;
 use protocol::message::{BatchMessage, encode_batch_message};
-use protocol::{BytesMut, RemotingCommand, RequestCode, ResponseCode, own_fields, properties, topic};
+use protocol::{BytesMut, RemotingCommand, RequestCode, ResponseCode, properties, topic, trireme_fields};
 
-use super::input::Outgoing;
-use super::placement::{Placement, Target};
-use super::progress::Progress;
+use super::input::OutgoingMessage;
+use super::progress::SendProgress;
+use super::queue_selector::{QueueSelector, QueueTarget};
 use crate::error::AdminError;
 use crate::text::now_millis;
-use crate::topic_brokers::{NEW_TOPIC_QUEUES, Retries, TopicBrokers};
+use crate::topic_brokers::{NEW_TOPIC_QUEUES, RetryTimer, TopicBrokers};
 
 /// The producer group of tools.
 const GROUP: &str = "TOOLS_PRODUCER";
 /// The most bytes of bodies and properties in one batch.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// How many queues have a request in flight.
-const REQUESTS_MAX: usize = 32;
+const SEND_CONCURRENCY: usize = 32;
 
-pub(super) struct Sender<'a> {
+pub(super) struct BatchSender<'a> {
     brokers: &'a TopicBrokers<'a>,
-    placement: RefCell<Placement>,
-    progress: RefCell<Progress>,
+    selector: RefCell<QueueSelector>,
+    progress: RefCell<SendProgress>,
     /// The longest body, and the longest properties, that a broker has accepted.
-    accepted: Cell<(usize, usize)>,
+    accepted_sizes_max: Cell<(usize, usize)>,
     /// Shrinks when a broker refuses a batch.
     batch_bytes_max: Cell<usize>,
     has_failed: Cell<bool>,
 }
 
-impl<'a> Sender<'a> {
-    pub fn new(brokers: &'a TopicBrokers<'a>, placement: Placement) -> Self {
+impl<'a> BatchSender<'a> {
+    pub fn new(brokers: &'a TopicBrokers<'a>, selector: QueueSelector) -> Self {
         Self {
             brokers,
-            placement: placement.into(),
+            selector: selector.into(),
             progress: RefCell::default(),
-            accepted: Cell::default(),
+            accepted_sizes_max: Cell::default(),
             batch_bytes_max: BATCH_BYTES_MAX.into(),
             has_failed: Cell::default(),
         }
     }
 
-    pub fn into_progress(self) -> Progress {
+    pub fn into_progress(self) -> SendProgress {
         self.progress.into_inner()
     }
 
     /// Sends these messages, and returns when all are acknowledged.
-    pub async fn send(&self, messages: Vec<Outgoing>) -> anyhow::Result<()> {
-        let mut together = Vec::new();
+    pub async fn send(&self, messages: Vec<OutgoingMessage>) -> anyhow::Result<()> {
+        let mut concurrent = Vec::new();
         for message in messages {
             let (body, properties) = (message.body.len(), message.properties.len());
-            let (body_max, properties_max) = self.accepted.get();
+            let (body_max, properties_max) = self.accepted_sizes_max.get();
             if body <= body_max && properties <= properties_max {
-                together.push(message);
+                concurrent.push(message);
                 continue;
             }
-            self.send_together(std::mem::take(&mut together)).await?;
-            self.send_together(vec![message]).await?;
-            self.accepted.set((body.max(body_max), properties.max(properties_max)));
+            self.send_concurrently(std::mem::take(&mut concurrent)).await?;
+            self.send_concurrently(vec![message]).await?;
+            self.accepted_sizes_max.set((body.max(body_max), properties.max(properties_max)));
         }
-        self.send_together(together).await
+        self.send_concurrently(concurrent).await
     }
 
     /// After a failure the requests in flight are awaited, so that their outcome is known.
-    async fn send_together(&self, messages: Vec<Outgoing>) -> anyhow::Result<()> {
-        let mut queues = BTreeMap::<Target, Vec<Outgoing>>::new();
+    async fn send_concurrently(&self, messages: Vec<OutgoingMessage>) -> anyhow::Result<()> {
+        let mut queues = BTreeMap::<QueueTarget, Vec<OutgoingMessage>>::new();
         for message in messages {
             self.progress.borrow_mut().add_pending(message.line);
-            queues.entry(self.placement.borrow_mut().target(&message)).or_default().push(message);
+            queues.entry(self.selector.borrow_mut().select(&message)).or_default().push(message);
         }
         let sends = stream::iter(&queues).map(|(target, messages)| self.send_in_order(*target, messages));
-        sends.buffer_unordered(REQUESTS_MAX).fold(Ok(()), async |first, next| first.and(next)).await
+        sends.buffer_unordered(SEND_CONCURRENCY).fold(Ok(()), async |first, next| first.and(next)).await
     }
 
-    async fn send_in_order(&self, target: Target, mut messages: &[Outgoing]) -> anyhow::Result<()> {
+    async fn send_in_order(
+        &self,
+        target: QueueTarget,
+        mut messages: &[OutgoingMessage],
+    ) -> anyhow::Result<()> {
         while !messages.is_empty() && !self.has_failed.get() {
             let (batch, rest) = messages.split_at(self.batch_len(messages));
             match self.deliver(target, batch).await {
                 Ok(()) => messages = rest,
                 // The broker's maxMessageSize also limits a batch.
-                Err(error) if batch.len() > 1 && error.is(ResponseCode::MessageIllegal) => {
+                Err(error) if batch.len() > 1 && error.has_code(ResponseCode::MessageIllegal) => {
                     self.batch_bytes_max.set(batch.iter().map(size).sum::<usize>() / 2);
                 }
                 Err(error) => {
@@ -101,9 +105,9 @@ impl<'a> Sender<'a> {
     }
 
     /// How many of these messages go into the next request. Compression and priority are attributes of a whole request.
-    fn batch_len(&self, messages: &[Outgoing]) -> usize {
+    fn batch_len(&self, messages: &[OutgoingMessage]) -> usize {
         let mut bytes = 0;
-        let fits = |message: &&Outgoing| {
+        let fits = |message: &&OutgoingMessage| {
             bytes += size(message);
             bytes <= self.batch_bytes_max.get()
                 && message.sys_flag == 0
@@ -113,11 +117,11 @@ impl<'a> Sender<'a> {
     }
 
     /// Sends one request until it is acknowledged. After an unknown outcome it stays with its broker name, which recognises the retry.
-    async fn deliver(&self, mut target: Target, batch: &[Outgoing]) -> Result<(), AdminError> {
+    async fn deliver(&self, mut target: QueueTarget, batch: &[OutgoingMessage]) -> Result<(), AdminError> {
         let lines = || batch.iter().map(|message| message.line);
-        let (retries, mut is_unknown) = (Retries::begin(), false);
+        let (timer, mut is_unknown) = (RetryTimer::start(), false);
         loop {
-            let queue = self.placement.borrow().queue(target.queue).clone();
+            let queue = self.selector.borrow().queue(target.queue).clone();
             self.progress.borrow_mut().set_unknown(lines(), true);
             let error = match self.attempt(&queue, batch, is_unknown).await {
                 Ok(is_confirmed) => {
@@ -128,12 +132,12 @@ impl<'a> Sender<'a> {
             };
             is_unknown |= match &error {
                 AdminError::Remoting(error) => !error.is_unsent(),
-                refusal => refusal.is(ResponseCode::SystemError),
+                refusal => refusal.has_code(ResponseCode::SystemError),
             };
             self.progress.borrow_mut().set_unknown(lines(), is_unknown);
-            self.brokers.prepare_retry(&retries, &queue.broker_name, error).await?;
+            self.brokers.prepare_retry(&timer, &queue.broker_name, error).await?;
             if target.is_movable && !is_unknown {
-                target.queue = self.placement.borrow().alternative(target.queue);
+                target.queue = self.selector.borrow().alternative(target.queue);
             }
         }
     }
@@ -142,16 +146,16 @@ impl<'a> Sender<'a> {
     async fn attempt(
         &self,
         queue: &MessageQueue,
-        batch: &[Outgoing],
+        batch: &[OutgoingMessage],
         is_retry: bool,
     ) -> Result<bool, AdminError> {
         use ResponseCode::{FlushDiskTimeout, FlushSlaveTimeout, SlaveNotAvailable, Success};
         let address = self.brokers.address(&queue.broker_name)?;
         let mut request = request(queue, batch)?;
         if is_retry {
-            request = request.with_ext(own_fields::ID_PER_SEND, "1");
+            request = request.with_ext(trireme_fields::ID_PER_SEND, "1");
         }
-        let response = self.brokers.session.exchange(&address, request).await?;
+        let response = self.brokers.session.call_unchecked(&address, request).await?;
         match response.response_code() {
             Some(Success) => Ok(true),
             Some(FlushDiskTimeout | FlushSlaveTimeout | SlaveNotAvailable) => Ok(false),
@@ -160,11 +164,11 @@ impl<'a> Sender<'a> {
     }
 }
 
-fn size(message: &Outgoing) -> usize {
+fn size(message: &OutgoingMessage) -> usize {
     message.body.len() + message.properties.len()
 }
 
-fn request(queue: &MessageQueue, batch: &[Outgoing]) -> Result<RemotingCommand, AdminError> {
+fn request(queue: &MessageQueue, batch: &[OutgoingMessage]) -> Result<RemotingCommand, AdminError> {
     let header = |flag, sys_flag, properties: &str| SendMessageRequestHeader {
         producer_group: GROUP.into(),
         topic: queue.topic.as_str().into(),
@@ -185,13 +189,13 @@ fn request(queue: &MessageQueue, batch: &[Outgoing]) -> Result<RemotingCommand, 
     let request = |code, header| {
         RemotingCommand::request_with::<SendMessageRequestHeader>(code, &header).with_ext("lo", "false")
     };
-    if let [one] = batch {
-        let header = header(one.flag, one.sys_flag, &one.properties);
-        return Ok(request(RequestCode::SendMessageV2, header).with_body(one.body.clone()));
+    if let [message] = batch {
+        let header = header(message.flag, message.sys_flag, &message.properties);
+        return Ok(request(RequestCode::SendMessageV2, header).with_body(message.body.clone()));
     }
     let mut body = BytesMut::new();
-    for Outgoing { flag, body: one, properties, .. } in batch {
-        encode_batch_message(&BatchMessage { flag: *flag, body: one, properties }, &mut body)?;
+    for OutgoingMessage { flag, body: message, properties, .. } in batch {
+        encode_batch_message(&BatchMessage { flag: *flag, body: message, properties }, &mut body)?;
     }
     Ok(request(RequestCode::SendBatchMessage, header(0, 0, "")).with_body(body.freeze()))
 }

@@ -3,27 +3,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use config::Limited;
+use config::LimitScope;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::call::{Call, Command};
-use crate::change::fields::{Fields, shown};
-use crate::change::holdings::{Holdings, Needs, Survey};
-use crate::change::{GroupFields, Missed, Rates, Targets, TopicFields, UserFields, read_orders};
+use crate::change::cluster_state::{BrokerResourceState, ClusterState, TableSelection};
+use crate::change::fields::{ResourceFields, non_null_fields};
+use crate::change::{
+    ChangeTargets, GroupFields, MissedBroker, SendRates, TopicFields, UserFields, read_order_confs,
+};
+use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
-use crate::output::Shown;
+use crate::output::JsonObject;
 use crate::warn;
 
 pub(crate) const COMMAND: Command = Command {
     name: "exportResources",
     about: "Print the topics, consumer groups, users and rules as YAML, without passwords.",
     options: &[Opt::value("c", "clusterName", "of this cluster").required().or_only_cluster()],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// The fields that an entry has even with their default values, so that `applyResources` notices when they drift.
-const ALWAYS: [&str; 11] = [
+const ALWAYS_EXPORTED: [&str; 11] = [
     "readQueueNums",
     "writeQueueNums",
     "perm",
@@ -37,44 +39,46 @@ const ALWAYS: [&str; 11] = [
     "rules",
 ];
 
-type Entry = Map<String, Value>;
+type ExportEntry = Map<String, Value>;
 
 #[derive(Serialize)]
-struct Export<'a> {
-    topics: BTreeMap<&'a str, Entry>,
-    groups: BTreeMap<&'a str, Entry>,
-    users: BTreeMap<&'a str, Entry>,
+struct ResourceExport<'a> {
+    topics: BTreeMap<&'a str, ExportEntry>,
+    groups: BTreeMap<&'a str, ExportEntry>,
+    users: BTreeMap<&'a str, ExportEntry>,
 }
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let targets = Targets::of(call.session, call.given.value("c")).await?;
-    let mut survey = Survey::read(call.session, &targets, &Needs::all()).await?;
-    let names = Vec::from_iter(survey.topic_names().into_iter().map(str::to_owned));
-    if let Err(error) = read_orders(call.session, &targets, &mut survey.holdings, names).await {
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let targets = ChangeTargets::for_cluster(ctx.session, ctx.args.value("c")).await?;
+    let mut cluster_state = ClusterState::read(ctx.session, &targets, &TableSelection::all()).await?;
+    let names = Vec::from_iter(cluster_state.topic_names().into_iter().map(str::to_owned));
+    if let Err(error) = read_order_confs(ctx.session, &targets, &mut cluster_state.brokers, names).await {
         warn(&format!("a name server has not shown its order configurations: {error}"));
     }
-    let export = Export {
-        topics: section(&survey, survey.topic_names(), |own, name| {
-            let config = own.topics.get(name)?;
+    let export = ResourceExport {
+        topics: section(&cluster_state, cluster_state.topic_names(), |state, name| {
+            let config = state.topics.get(name)?;
             Some(TopicFields {
-                order_queue_nums: own.other_order_queues(config),
-                send_limit: rates(own, Limited::Topic, name),
-                ..TopicFields::of(config)
+                order_queue_nums: state.custom_order_queues(config),
+                send_limit: send_rates(state, LimitScope::Topic, name),
+                ..TopicFields::from_config(config)
             })
         }),
-        groups: section(&survey, survey.group_names(), |own, name| own.groups.get(name).map(GroupFields::of)),
-        users: section(&survey, survey.user_names(), |own, name| {
+        groups: section(&cluster_state, cluster_state.group_names(), |state, name| {
+            state.groups.get(name).map(GroupFields::from_config)
+        }),
+        users: section(&cluster_state, cluster_state.user_names(), |state, name| {
             Some(UserFields {
-                send_limit: rates(own, Limited::User, name),
-                ..UserFields::of(own.users.get(name)?)
+                send_limit: send_rates(state, LimitScope::User, name),
+                ..UserFields::from_config(state.users.get(name)?)
             })
         }),
     };
-    let lacking =
-        survey.missed.iter().map(|missed| format!("# Incomplete: {} was not read.\n", missed.broker));
-    let text = String::from_iter(lacking) + &serde_saphyr::to_string(&export)?;
-    call.out.show(&text, Shown::body(&protocol::json::parse(&serde_json::to_vec(&export)?)?))?;
-    let missed = Vec::from_iter(survey.missed.iter().map(Missed::to_string));
+    let incomplete_lines =
+        cluster_state.missed.iter().map(|missed| format!("# Incomplete: {} was not read.\n", missed.broker));
+    let text = String::from_iter(incomplete_lines) + &serde_saphyr::to_string(&export)?;
+    ctx.out.show(&text, JsonObject::from_body(&protocol::json::parse(&serde_json::to_vec(&export)?)?))?;
+    let missed = Vec::from_iter(cluster_state.missed.iter().map(MissedBroker::to_string));
     ensure!(
         missed.is_empty(),
         "the export lacks {}. Repeat it when every broker name serves",
@@ -83,18 +87,20 @@ async fn run(call: Call<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn section<'a, F: Fields>(
-    survey: &Survey,
+fn section<'a, F: ResourceFields>(
+    cluster_state: &ClusterState,
     names: BTreeSet<&'a str>,
-    fields_at: impl Fn(&Holdings, &str) -> Option<F>,
-) -> BTreeMap<&'a str, Entry> {
-    let mut defaults = shown(&F::of(&F::default().blank("")));
-    defaults.retain(|name, _| !ALWAYS.contains(&name.as_str()));
+    fields_at: impl Fn(&BrokerResourceState, &str) -> Option<F>,
+) -> BTreeMap<&'a str, ExportEntry> {
+    let mut defaults = non_null_fields(&F::from_config(&F::default().default_config("")));
+    defaults.retain(|name, _| !ALWAYS_EXPORTED.contains(&name.as_str()));
     let entry = |name: &'a str| {
-        let at = |own: &Holdings| Some((own.master.broker.clone(), shown(&fields_at(own, name)?)));
-        let by_broker = Vec::from_iter(survey.holdings.iter().filter_map(at));
-        let is_everywhere = by_broker.len() == survey.holdings.len();
-        let mut entry = joined(by_broker, is_everywhere);
+        let entry_at = |state: &BrokerResourceState| {
+            Some((state.master.broker.clone(), non_null_fields(&fields_at(state, name)?)))
+        };
+        let by_broker = Vec::from_iter(cluster_state.brokers.iter().filter_map(entry_at));
+        let is_everywhere = by_broker.len() == cluster_state.brokers.len();
+        let mut entry = merge_entries(by_broker, is_everywhere);
         entry.retain(|name, value| defaults.get(name) != Some(value));
         (name, entry)
     };
@@ -102,17 +108,17 @@ fn section<'a, F: Fields>(
 }
 
 /// The fields that are the same at all broker names. `brokers` has the others, and says where a resource is that some names lack.
-fn joined(mut by_broker: Vec<(String, Entry)>, is_everywhere: bool) -> Entry {
+fn merge_entries(mut by_broker: Vec<(String, ExportEntry)>, is_everywhere: bool) -> ExportEntry {
     let mut common = by_broker[0].1.clone();
-    common.retain(|name, value| by_broker.iter().all(|(_, own)| own.get(name) == Some(value)));
-    by_broker.iter_mut().for_each(|(_, own)| own.retain(|name, _| !common.contains_key(name)));
-    if !is_everywhere || by_broker.iter().any(|(_, own)| !own.is_empty()) {
+    common.retain(|name, value| by_broker.iter().all(|(_, entry)| entry.get(name) == Some(value)));
+    by_broker.iter_mut().for_each(|(_, entry)| entry.retain(|name, _| !common.contains_key(name)));
+    if !is_everywhere || by_broker.iter().any(|(_, entry)| !entry.is_empty()) {
         common.insert("brokers".to_owned(), Value::from_iter(by_broker));
     }
     common
 }
 
-fn rates(own: &Holdings, of: Limited, name: &str) -> Option<Rates> {
-    let limit = own.send_limits.first()?.1.get(of, name)?;
-    Some(Rates { messages: Some(limit.messages), bytes: Some(limit.bytes) })
+fn send_rates(state: &BrokerResourceState, scope: LimitScope, name: &str) -> Option<SendRates> {
+    let limit = state.send_limits.first()?.1.get(scope, name)?;
+    Some(SendRates { messages: Some(limit.messages), bytes: Some(limit.bytes) })
 }

@@ -14,36 +14,36 @@ use serde::Deserialize;
 use serde_saphyr::Spanned;
 
 use super::yaml::{self, TEXT_MIB_MAX};
-use crate::change::{GroupFields, Kind, TopicFields, UserFields};
+use crate::change::{GroupFields, ResourceKind, TopicFields, UserFields};
 
 /// The resources of one kind by name; `None` if no file has their section.
 pub(super) type Section<F> = Option<BTreeMap<String, F>>;
 
-/// The file and line of each resource, by [`Kind::what`].
-type Places = HashMap<String, String>;
+/// The file and line of each resource, by [`ResourceKind::label`].
+type Locations = HashMap<String, String>;
 
 /// A section of one document. A name without a value has no fields.
-type Entries<F> = Option<HashMap<Spanned<String>, Option<F>>>;
+type SectionEntries<F> = Option<HashMap<Spanned<String>, Option<F>>>;
 
 /// What all files say together.
 #[derive(Debug, Default)]
-pub(super) struct Resources {
+pub(super) struct ResourceFiles {
     pub topics: Section<TopicFields>,
     pub groups: Section<GroupFields>,
     pub users: Section<UserFields>,
-    pub places: Places,
+    pub locations: Locations,
 }
 
 /// One YAML document.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Document {
-    topics: Entries<TopicFields>,
-    groups: Entries<GroupFields>,
-    users: Entries<UserFields>,
+    topics: SectionEntries<TopicFields>,
+    groups: SectionEntries<GroupFields>,
+    users: SectionEntries<UserFields>,
 }
 
-impl Resources {
+impl ResourceFiles {
     /// Reads these files, and the YAML files in and below these directories. `-` is standard input.
     pub fn read<'a>(paths: impl IntoIterator<Item = &'a str>) -> anyhow::Result<Self> {
         let mut all = Self::default();
@@ -57,19 +57,21 @@ impl Resources {
             }
             let files = files_at(Path::new(path)).with_context(|| format!("reading {path}"))?;
             ensure!(!files.is_empty(), "the directory {path} has no file whose name ends with .yaml or .yml");
-            files.iter().try_for_each(|file| all.add_file(file, &text_of(file)?))?;
+            files.iter().try_for_each(|file| all.add_file(file, &read_file(file)?))?;
         }
-        ensure!(!all.places.is_empty(), "the files list no topic, consumer group or user");
+        ensure!(!all.locations.is_empty(), "the files list no topic, consumer group or user");
         Ok(all)
     }
 
     fn add_file(&mut self, file: &Path, text: &str) -> anyhow::Result<()> {
         let documents = yaml::documents(text).map_err(|error| anyhow!("{}, {error}", file.display()))?;
         for Document { topics, groups, users } in documents {
-            let places = &mut self.places;
-            add(&mut self.topics, places, (Kind::Topic, file), topics, |_| Ok(()))?;
-            add(&mut self.groups, places, (Kind::Group, file), groups, |_| Ok(()))?;
-            add(&mut self.users, places, (Kind::User, file), users, |fields| read_password(fields, file))?;
+            let locations = &mut self.locations;
+            add(&mut self.topics, locations, (ResourceKind::Topic, file), topics, |_| Ok(()))?;
+            add(&mut self.groups, locations, (ResourceKind::Group, file), groups, |_| Ok(()))?;
+            add(&mut self.users, locations, (ResourceKind::User, file), users, |fields| {
+                read_password(fields, file)
+            })?;
         }
         Ok(())
     }
@@ -78,21 +80,22 @@ impl Resources {
 /// Adds the entries of a document to their section, after `complete` has added what they refer to.
 fn add<F: Default>(
     section: &mut Section<F>,
-    places: &mut Places,
-    (kind, file): (Kind, &Path),
-    entries: Entries<F>,
+    locations: &mut Locations,
+    (kind, file): (ResourceKind, &Path),
+    entries: SectionEntries<F>,
     complete: impl Fn(&mut F) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let Some(mut entries) = entries.map(Vec::from_iter) else { return Ok(()) };
     entries.sort_by_key(|(name, _)| name.defined.line());
     let section = section.get_or_insert_default();
     for (Spanned { value: name, defined, .. }, fields) in entries {
-        let (what, place) = (kind.what(&name), format!("{}, line {}", file.display(), defined.line()));
-        if let Some(first) = places.insert(what.clone(), place.clone()) {
-            bail!("{first}: {what} is also in {place}: keep one of the two");
+        let (resource, location) =
+            (kind.label(&name), format!("{}, line {}", file.display(), defined.line()));
+        if let Some(first) = locations.insert(resource.clone(), location.clone()) {
+            bail!("{first}: {resource} is also in {location}: keep one of the two");
         }
         let mut fields = fields.unwrap_or_default();
-        complete(&mut fields).with_context(|| format!("{place}: {what}"))?;
+        complete(&mut fields).with_context(|| format!("{location}: {resource}"))?;
         section.insert(name, fields);
     }
     Ok(())
@@ -106,14 +109,14 @@ fn read_password(fields: &mut UserFields, file: &Path) -> anyhow::Result<()> {
         (Some(name), None) => {
             Some(std::env::var(name).ok().context("the variable of passwordEnv is not set")?)
         }
-        (None, Some(name)) => Some(text_of(&file.with_file_name("").join(name))?),
+        (None, Some(name)) => Some(read_file(&file.with_file_name("").join(name))?),
         (None, None) => None,
     };
     fields.password = text.map(|text| Secret::new(text.trim()));
     fields.brokers.values_mut().try_for_each(|fields| read_password(fields, file))
 }
 
-fn text_of(file: &Path) -> anyhow::Result<String> {
+fn read_file(file: &Path) -> anyhow::Result<String> {
     read_text(File::open(file)).with_context(|| format!("reading {}", file.display()))
 }
 

@@ -4,25 +4,36 @@
 
 use std::collections::BTreeSet;
 
-use super::files::{Resources, Section};
-use crate::change::Change;
-use crate::change::holdings::Survey;
+use super::files::{ResourceFiles, Section};
+use crate::change::ResourceChange;
+use crate::change::cluster_state::ClusterState;
 use crate::change::user::SUPER;
 
 /// The deletions of `--prune`. `own_user` signs the requests.
-pub(super) fn deletions(resources: &Resources, survey: &Survey, own_user: Option<&str>) -> Vec<Change> {
+pub(super) fn deletions(
+    resources: &ResourceFiles,
+    cluster_state: &ClusterState,
+    own_user: Option<&str>,
+) -> Vec<ResourceChange> {
     let mut changes = Vec::new();
-    for name in unlisted(&resources.groups, survey.group_names()) {
-        changes.push(Change::DeleteGroup { name, keeps_offsets: false });
+    for name in unlisted(&resources.groups, cluster_state.group_names()) {
+        changes.push(ResourceChange::DeleteGroup { name, keeps_offsets: false });
     }
-    changes
-        .extend(unlisted(&resources.topics, survey.topic_names()).map(|name| Change::DeleteTopic { name }));
+    changes.extend(
+        unlisted(&resources.topics, cluster_state.topic_names())
+            .map(|name| ResourceChange::DeleteTopic { name }),
+    );
     // The users of brokers, name servers and operators are super users.
     let is_super = |name: &str| {
-        survey.holdings.iter().any(|own| own.users.get(name).is_some_and(|user| user.user_type == SUPER))
+        cluster_state
+            .brokers
+            .iter()
+            .any(|state| state.users.get(name).is_some_and(|user| user.user_type == SUPER))
     };
-    for name in unlisted(&resources.users, survey.user_names()) {
-        changes.extend((!is_super(&name) && own_user != Some(&name)).then_some(Change::DeleteUser { name }));
+    for name in unlisted(&resources.users, cluster_state.user_names()) {
+        changes.extend(
+            (!is_super(&name) && own_user != Some(&name)).then_some(ResourceChange::DeleteUser { name }),
+        );
     }
     changes
 }

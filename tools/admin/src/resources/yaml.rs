@@ -14,45 +14,45 @@ pub(super) const TEXT_MIB_MAX: usize = 32;
 /// The limit of nesting. A rule of one broker name is at the seventh level.
 const DEPTH_MAX: usize = 32;
 /// The most keys, values and brackets that the aliases of one file repeat.
-const REPEATED_MAX: usize = 1_000_000;
+const ALIAS_EVENTS_MAX: usize = 1_000_000;
 /// The most characters of a wrong value that an error quotes.
-const SHOWN_CHARS_MAX: usize = 40;
+const QUOTED_CHARS_MAX: usize = 40;
 
 /// The documents of a text, without the empty ones.
 pub(super) fn documents<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, String> {
     // The size of the text limits these counts.
-    let any = usize::MAX;
+    let unlimited = usize::MAX;
     // This preset reads `yes`, `007` and `1_000` as texts, which exports do not quote.
     let options = serde_saphyr::serde_yaml! {
         duplicate_keys: DuplicateKeyPolicy::Error,
         merge_keys: MergeKeyPolicy::Merge,
         skip_null_documents: true,
         with_snippet: false,
-        alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: REPEATED_MAX },
+        alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: ALIAS_EVENTS_MAX },
         budget: serde_saphyr::budget! {
             max_depth: DEPTH_MAX, max_total_scalar_bytes: TEXT_MIB_MAX << 20, enforce_alias_anchor_ratio: false,
-            max_events: any, max_nodes: any, max_aliases: any, max_anchors: any, max_merge_keys: any, max_documents: any,
+            max_events: unlimited, max_nodes: unlimited, max_aliases: unlimited, max_anchors: unlimited, max_merge_keys: unlimited, max_documents: unlimited,
         },
     };
     serde_saphyr::from_str_multiple_with_options(text, options).map_err(|error| {
         let error = error.original_error();
         let line = error.location().map_or(1, |at| at.line());
-        format!("line {line}: {}", reason(error, &Token::of(error, text)))
+        format!("line {line}: {}", reason(error, &ErrorToken::at_error(error, text)))
     })
 }
 
 /// The key or value at which the parser reports an error.
 #[derive(Default)]
-struct Token<'a> {
+struct ErrorToken<'a> {
     /// As it is written, with its quotes.
     written: &'a str,
     /// The rest of the file.
     after: &'a str,
 }
 
-impl<'a> Token<'a> {
+impl<'a> ErrorToken<'a> {
     /// Empty if the error has no location.
-    fn of(error: &Error, text: &'a str) -> Self {
+    fn at_error(error: &Error, text: &'a str) -> Self {
         let located = || {
             let span = error.location()?.span();
             let rest = text.get(span.byte_offset()? as usize..)?;
@@ -63,27 +63,27 @@ impl<'a> Token<'a> {
     }
 
     /// The start of the token, with its invisible characters as escapes.
-    fn shown(&self) -> String {
-        let shown = |sign: char| {
-            if "\"'".contains(sign) { sign.to_string() } else { sign.escape_debug().to_string() }
+    fn excerpt(&self) -> String {
+        let escape = |ch: char| {
+            if "\"'".contains(ch) { ch.to_string() } else { ch.escape_debug().to_string() }
         };
-        self.written.chars().take(SHOWN_CHARS_MAX).map(shown).collect()
+        self.written.chars().take(QUOTED_CHARS_MAX).map(escape).collect()
     }
 }
 
 /// The parser's own message, except where that would quote a password, name a Rust type or use the parser's internal terms. Each case
 /// states only what the parser has reported.
-fn reason(error: &Error, token: &Token<'_>) -> String {
+fn reason(error: &Error, token: &ErrorToken<'_>) -> String {
     match error {
         Error::SerdeUnknownField { field, expected, .. } => unknown_key(field, expected, token),
         Error::InvalidBooleanStrict { .. } | Error::InvalidScalar { ty: "boolean", .. } => {
-            format!("expected true or false without quotes, got {}", token.shown())
+            format!("expected true or false without quotes, got {}", token.excerpt())
         }
         Error::InvalidScalar { ty: "i32" | "i64", .. } => {
-            format!("expected a whole number in range, without quotes, got {}", token.shown())
+            format!("expected a whole number in range, without quotes, got {}", token.excerpt())
         }
         Error::InvalidScalar { ty: "u64", .. } => {
-            format!("expected a whole number of 0 or more, without quotes, got {}", token.shown())
+            format!("expected a whole number of 0 or more, without quotes, got {}", token.excerpt())
         }
         Error::SerdeInvalidType { expected, .. } | Error::SerdeInvalidValue { expected, .. } => {
             format!("expected {expected}")
@@ -95,15 +95,15 @@ fn reason(error: &Error, token: &Token<'_>) -> String {
         Error::Unexpected { expected: "string scalar", .. } => {
             "expected a single value here, not a list or keys".to_owned()
         }
-        Error::Budget { .. } | Error::AliasReplayLimitExceeded { .. } => limits(),
-        Error::ExternalMessage { source, .. } if is_too_deep(source) => limits(),
+        Error::Budget { .. } | Error::AliasReplayLimitExceeded { .. } => limits_message(),
+        Error::ExternalMessage { source, .. } if is_too_deep(source) => limits_message(),
         _ => UserMessageFormatter.format_message(error).into_owned(),
     }
 }
 
 /// A key is quoted only if a colon follows it. Otherwise it may be a password, or contain one.
-fn unknown_key(key: &str, expected: &[&str], token: &Token<'_>) -> String {
-    if let Some(space) = key.chars().find(|sign| sign.is_whitespace() && !sign.is_ascii()) {
+fn unknown_key(key: &str, expected: &[&str], token: &ErrorToken<'_>) -> String {
+    if let Some(space) = key.chars().find(|ch| ch.is_whitespace() && !ch.is_ascii()) {
         let number = u32::from(space);
         return format!(
             "a key contains U+{number:04X}, which is no space in YAML: replace it with a plain space"
@@ -113,9 +113,9 @@ fn unknown_key(key: &str, expected: &[&str], token: &Token<'_>) -> String {
         return "a colon needs a space after it, or it is a part of the key".to_owned();
     }
     let has_colon = token.after.trim_start_matches(' ').starts_with(':');
-    let named = if has_colon { format!(" `{}`", key.escape_debug()) } else { String::new() };
+    let quoted_key = if has_colon { format!(" `{}`", key.escape_debug()) } else { String::new() };
     let hint = suggestion::hint(key, expected.iter().copied());
-    format!("unknown key{named}, expected one of {}{hint}", expected.join(", "))
+    format!("unknown key{quoted_key}, expected one of {}{hint}", expected.join(", "))
 }
 
 fn is_too_deep(source: &ExternalMessageSource) -> bool {
@@ -123,9 +123,9 @@ fn is_too_deep(source: &ExternalMessageSource) -> bool {
     matches!(scan.kind(), ErrorKind::RecursionLimitExceeded)
 }
 
-fn limits() -> String {
+fn limits_message() -> String {
     format!(
-        "a file may have at most {DEPTH_MAX} levels of nesting, and its aliases may repeat at most {REPEATED_MAX} items and \
+        "a file may have at most {DEPTH_MAX} levels of nesting, and its aliases may repeat at most {ALIAS_EVENTS_MAX} items and \
          {TEXT_MIB_MAX} MiB: split it"
     )
 }

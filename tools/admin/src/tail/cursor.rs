@@ -9,41 +9,41 @@ use protocol::header::PullMessageResponseHeader;
 use protocol::message::MessageView;
 use protocol::{Bytes, RemotingCommand, RequestCode, ResponseCode, sys_flag};
 
-use super::start::Start;
+use super::start_position::StartPosition;
 use crate::error::AdminError;
 use crate::topic_brokers::{TopicBrokers, is_transient};
 use crate::{offsets, warn};
 
 /// How long a broker may hold a pull. A session waits twice as long for a response.
-const HOLD_MS: i64 = 5_000;
+const LONG_POLL_TIMEOUT_MS: i64 = 5_000;
 /// The messages that one pull asks for. Brokers return fewer where their limits say so.
-pub(super) const PAGE: i64 = 256;
+pub(super) const PULL_BATCH_MAX: i64 = 256;
 /// The pause after a long poll that brought nothing, in case the broker did not hold it.
-const PAUSE: Duration = Duration::from_millis(50);
+const EMPTY_POLL_DELAY: Duration = Duration::from_millis(50);
 
 /// A stored message. Its body is expanded only when it is printed.
-pub(super) struct Record {
+pub(super) struct PulledRecord {
     pub offset: i64,
     pub store_time: i64,
     pub bytes: Bytes,
 }
 
-pub(super) struct Cursor<'a> {
+pub(super) struct TailCursor<'a> {
     pub brokers: &'a TopicBrokers<'a>,
     pub queue: MessageQueue,
     /// The tag expression.
     expression: &'a str,
     /// The offset of the next pull.
-    pub next: i64,
+    pub next_offset: i64,
     /// The end of the queue when the command began.
-    pub end: i64,
-    pub records: VecDeque<Record>,
+    pub end_offset: i64,
+    pub records: VecDeque<PulledRecord>,
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> TailCursor<'a> {
     pub fn new(brokers: &'a TopicBrokers<'a>, queue: MessageQueue, expression: Option<&'a str>) -> Self {
         let expression = expression.filter(|text| !text.is_empty()).unwrap_or("*");
-        Self { brokers, queue, expression, next: 0, end: 0, records: VecDeque::new() }
+        Self { brokers, queue, expression, next_offset: 0, end_offset: 0, records: VecDeque::new() }
     }
 
     /// The queue as operators write it.
@@ -53,8 +53,8 @@ impl<'a> Cursor<'a> {
 
     /// The store time of the next message before `end`.
     pub async fn next_store_time(&mut self) -> anyhow::Result<Option<i64>> {
-        while self.records.is_empty() && self.next < self.end {
-            self.pull_before(self.end).await?;
+        while self.records.is_empty() && self.next_offset < self.end_offset {
+            self.pull_before(self.end_offset).await?;
         }
         Ok(self.records.front().map(|record| record.store_time))
     }
@@ -62,14 +62,14 @@ impl<'a> Cursor<'a> {
     /// Pulls the next messages before an offset that the queue has reached.
     pub async fn pull_before(&mut self, end: i64) -> anyhow::Result<()> {
         let pulled = self.pull(Some(end)).await;
-        pulled.with_context(|| format!("cannot read {} at offset {}", self.name(), self.next))?;
+        pulled.with_context(|| format!("cannot read {} at offset {}", self.name(), self.next_offset))?;
         self.records.retain(|record| record.offset < end);
-        self.next = self.next.min(end);
+        self.next_offset = self.next_offset.min(end);
         Ok(())
     }
 
     /// Waits for new messages, through outages of any length. A new cursor first seeks to `start`.
-    pub async fn poll(mut self, mut start: Option<Start>) -> anyhow::Result<Self> {
+    pub async fn poll(mut self, mut start: Option<StartPosition>) -> anyhow::Result<Self> {
         while self.records.is_empty() {
             let outcome = match start {
                 Some(position) => position.seek(&mut self).await.map(|()| start = None),
@@ -79,7 +79,7 @@ impl<'a> Cursor<'a> {
                 Err(error) if !is_transient(&error) => {
                     return Err(error).context(format!("cannot read {}", self.name()));
                 }
-                _ if self.records.is_empty() => tokio::time::sleep(PAUSE).await,
+                _ if self.records.is_empty() => tokio::time::sleep(EMPTY_POLL_DELAY).await,
                 _ => {}
             }
         }
@@ -89,10 +89,10 @@ impl<'a> Cursor<'a> {
     /// One successful pull; without `end` a long poll.
     async fn pull(&mut self, end: Option<i64>) -> Result<(), AdminError> {
         let request = async |address: &str| self.pull_at(address, end).await;
-        let (response, next) = self.brokers.ask(&self.queue.broker_name, request).await?;
-        let (name, from) = (|| self.name(), self.next);
+        let (response, next) = self.brokers.call_with_retries(&self.queue.broker_name, request).await?;
+        let (name, from) = (|| self.name(), self.next_offset);
         match response.response_code() {
-            Some(ResponseCode::Success) => self.keep(&response.body)?,
+            Some(ResponseCode::Success) => self.buffer_records(&response.body)?,
             Some(ResponseCode::PullOffsetMoved) if next > from => {
                 warn(&format!("{}: offsets {from} to {} expired before they were read", name(), next - 1));
             }
@@ -101,7 +101,7 @@ impl<'a> Cursor<'a> {
             }
             _ => {}
         }
-        self.next = next;
+        self.next_offset = next;
         Ok(())
     }
 
@@ -110,14 +110,15 @@ impl<'a> Cursor<'a> {
         use ResponseCode::{
             PullNotFound, PullOffsetMoved, PullRetryImmediately, ServiceNotAvailable, Success,
         };
-        let mut header = offsets::pull_header(&self.queue, self.expression, self.next);
-        header.max_msg_nums = end.map_or(PAGE, |end| (end - self.next).min(PAGE)) as i32;
+        let mut header = offsets::pull_header(&self.queue, self.expression, self.next_offset);
+        header.max_msg_nums =
+            end.map_or(PULL_BATCH_MAX, |end| (end - self.next_offset).min(PULL_BATCH_MAX)) as i32;
         if end.is_none() {
             header.sys_flag |= sys_flag::pull::SUSPEND;
-            header.suspend_timeout_millis = HOLD_MS;
+            header.suspend_timeout_millis = LONG_POLL_TIMEOUT_MS;
         }
         let request = RemotingCommand::request_with(RequestCode::PullMessage, &header);
-        let response = self.brokers.session.exchange(address, request).await?;
+        let response = self.brokers.session.call_unchecked(address, request).await?;
         if !matches!(
             response.response_code(),
             Some(Success | PullNotFound | PullRetryImmediately | PullOffsetMoved)
@@ -128,7 +129,7 @@ impl<'a> Cursor<'a> {
         match response.header::<PullMessageResponseHeader>() {
             Err(source) => Err(AdminError::Header { peer, source }),
             // A replica that lags must not end an export early.
-            Ok(header) if end.is_some() && header.next_begin_offset <= self.next => {
+            Ok(header) if end.is_some() && header.next_begin_offset <= self.next_offset => {
                 let remark = format!("the queue ends at offset {} there", header.max_offset);
                 Err(AdminError::Refused { peer, code: ServiceNotAvailable.number(), remark })
             }
@@ -137,14 +138,15 @@ impl<'a> Cursor<'a> {
     }
 
     /// Keeps the records of a response. Brokers compare only the hashes of tags.
-    fn keep(&mut self, body: &Bytes) -> Result<(), AdminError> {
-        let is_wanted = |tag: &str| self.expression.split("||").any(|wanted| wanted.trim() == tag);
+    fn buffer_records(&mut self, body: &Bytes) -> Result<(), AdminError> {
+        let is_subscribed =
+            |tag: &str| self.expression.split("||").any(|subscribed| subscribed.trim() == tag);
         for view in MessageView::iter(body) {
             let view = view?;
-            if self.expression == "*" || view.tags().is_some_and(is_wanted) {
+            if self.expression == "*" || view.tags().is_some_and(is_subscribed) {
                 let offset = i64::try_from(view.queue_offset).unwrap_or(i64::MAX);
                 let bytes = body.slice_ref(view.bytes);
-                self.records.push_back(Record { offset, store_time: view.store_timestamp, bytes });
+                self.records.push_back(PulledRecord { offset, store_time: view.store_timestamp, bytes });
             }
         }
         Ok(())

@@ -5,7 +5,7 @@
 
 mod cursor;
 mod printer;
-mod start;
+mod start_position;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -19,12 +19,12 @@ use protocol::perm;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
-use self::cursor::Cursor;
-use self::printer::Printer;
-use self::start::Start;
-use crate::call::{Call, Command};
-use crate::options::{Given, Opt};
-use crate::session::{MASTER_ID, address_in};
+use self::cursor::TailCursor;
+use self::printer::MessagePrinter;
+use self::start_position::StartPosition;
+use crate::command_context::{Command, CommandContext};
+use crate::options::{Opt, ParsedArgs};
+use crate::session::{MASTER_ID, preferred_address};
 use crate::text::now_millis;
 use crate::topic_brokers::{TIMEOUT, TopicBrokers};
 use crate::{offsets, warn};
@@ -48,51 +48,51 @@ pub(crate) const COMMAND: Command = Command {
         Opt::flag("v", "verbose", "print time, queue, offset, id and properties above each body"),
         TIMEOUT,
     ],
-    run: |call| Box::pin(run(call)),
+    run: |ctx| Box::pin(run(ctx)),
 };
 
 /// How many queues are asked at once.
-const REQUESTS_MAX: usize = 32;
+const REQUEST_CONCURRENCY: usize = 32;
 /// How often a running `tail` looks for new queues.
-const ROUTE_INTERVAL: Duration = Duration::from_secs(3);
+const ROUTE_REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
-async fn run(call: Call<'_>) -> anyhow::Result<()> {
-    let given = call.given;
-    if given.value("n").is_some_and(|value| value.parse::<u64>().is_ok()) {
+async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
+    let args = ctx.args;
+    if args.value("n").is_some_and(|value| value.parse::<u64>().is_ok()) {
         bail!("-n takes the addresses of name servers: use --last for a number of messages");
     }
-    let began = now_millis();
-    let start = Start::parse(given, began, &call.session.zone)?;
-    let mut printer = Printer::new(call.out, given, &call.session.zone)?;
-    let brokers = TopicBrokers::of(call.session, given.need("t"), given).await?;
+    let started_at = now_millis();
+    let start = StartPosition::parse(args, started_at, &ctx.session.zone)?;
+    let mut printer = MessagePrinter::new(ctx.out, args, &ctx.session.zone)?;
+    let brokers = TopicBrokers::for_existing_topic(ctx.session, args.required("t"), args).await?;
     let work = async {
-        let mut cursors = start.cursors(&brokers, queues(&brokers, given)?, given.value("s")).await?;
+        let mut cursors = start.cursors(&brokers, queues(&brokers, args)?, args.value("s")).await?;
         warn_of_unreadable_queues(&brokers);
-        if given.has("e") {
-            warn_of_slaves(&brokers, given.value("b")).await;
+        if args.has("e") {
+            warn_of_slaves(&brokers, args.value("b")).await;
         }
         // An export fails at its end instead.
-        if !given.has("e") && !given.has("b") {
-            call.session.absences.warn();
+        if !args.has("e") && !args.has("b") {
+            ctx.session.absent_brokers.warn_if_any();
         }
         print_stored(&mut cursors, &mut printer).await?;
         printer.flush()?;
-        if given.has("e") {
+        if args.has("e") {
             Ok(())
         } else {
-            follow(&brokers, given, start.or_since(began), cursors, &mut printer).await
+            follow(&brokers, args, start.for_new_queue(started_at), cursors, &mut printer).await
         }
     };
     tokio::select! {
         biased;
         outcome = work => outcome,
-        () = reader_gone() => Ok(()),
+        () = stdout_closed() => Ok(()),
     }
 }
 
 /// The readable queues that the options select.
-fn queues(brokers: &TopicBrokers<'_>, given: &Given) -> anyhow::Result<Vec<MessageQueue>> {
-    let (topic, broker, id) = (brokers.topic, given.value("b"), given.number::<i32>("i")?);
+fn queues(brokers: &TopicBrokers<'_>, args: &ParsedArgs) -> anyhow::Result<Vec<MessageQueue>> {
+    let (topic, broker, id) = (brokers.topic, args.value("b"), args.number::<i32>("i")?);
     let mut queues = offsets::readable_queues(topic, &brokers.route());
     ensure!(!queues.is_empty(), "topic {topic} has no readable queue: see mqadmin topicRoute");
     queues.retain(|queue| {
@@ -117,8 +117,9 @@ fn warn_of_unreadable_queues(brokers: &TopicBrokers<'_>) {
 async fn warn_of_slaves(brokers: &TopicBrokers<'_>, only: Option<&str>) {
     let all = brokers.route().broker_datas.clone();
     for broker in all.iter().filter(|broker| only.is_none_or(|name| name == broker.broker_name)) {
-        if let Some(address) = address_in(broker).filter(|_| !broker.broker_addrs.contains_key(&MASTER_ID))
-            && let Ok(settings) = brokers.session.settings_of(&address).await
+        if let Some(address) =
+            preferred_address(broker).filter(|_| !broker.broker_addrs.contains_key(&MASTER_ID))
+            && let Ok(settings) = brokers.session.fetch_settings(&address).await
             && settings.get("enableDLegerCommitLog") == Some("false")
         {
             warn(&format!(
@@ -130,18 +131,22 @@ async fn warn_of_slaves(brokers: &TopicBrokers<'_>, only: Option<&str>) {
 }
 
 /// Prints the messages up to each queue's end at the start, oldest first.
-async fn print_stored(cursors: &mut [Cursor<'_>], printer: &mut Printer<'_>) -> anyhow::Result<()> {
-    let first = stream::iter(cursors.iter_mut()).map(Cursor::next_store_time).buffered(REQUESTS_MAX);
+async fn print_stored(
+    cursors: &mut [TailCursor<'_>],
+    printer: &mut MessagePrinter<'_>,
+) -> anyhow::Result<()> {
+    let first =
+        stream::iter(cursors.iter_mut()).map(TailCursor::next_store_time).buffered(REQUEST_CONCURRENCY);
     let first: Vec<Option<i64>> = first.try_collect().await?;
     let mut heads: BinaryHeap<_> =
-        first.into_iter().zip(0..).filter_map(|(time, at)| Some(Reverse((time?, at)))).collect();
-    while let Some(Reverse((_, at))) = heads.pop() {
-        let cursor: &mut Cursor<'_> = &mut cursors[at];
+        first.into_iter().zip(0..).filter_map(|(time, index)| Some(Reverse((time?, index)))).collect();
+    while let Some(Reverse((_, index))) = heads.pop() {
+        let cursor: &mut TailCursor<'_> = &mut cursors[index];
         printer.print_next(cursor)?;
         if printer.is_done() {
             break;
         }
-        heads.extend(cursor.next_store_time().await?.map(|time| Reverse((time, at))));
+        heads.extend(cursor.next_store_time().await?.map(|time| Reverse((time, index))));
     }
     Ok(())
 }
@@ -149,21 +154,21 @@ async fn print_stored(cursors: &mut [Cursor<'_>], printer: &mut Printer<'_>) -> 
 /// Prints messages as they arrive. A queue that joins the route later is read from `start`.
 async fn follow<'a>(
     brokers: &'a TopicBrokers<'a>,
-    given: &'a Given,
-    start: Start,
-    cursors: Vec<Cursor<'a>>,
-    printer: &mut Printer<'_>,
+    args: &'a ParsedArgs,
+    start: StartPosition,
+    cursors: Vec<TailCursor<'a>>,
+    printer: &mut MessagePrinter<'_>,
 ) -> anyhow::Result<()> {
     let mut known: BTreeSet<MessageQueue> = cursors.iter().map(|cursor| cursor.queue.clone()).collect();
     let mut polls: FuturesUnordered<_> = cursors.into_iter().map(|cursor| cursor.poll(None)).collect();
-    let mut refresh = tokio::time::interval(ROUTE_INTERVAL);
+    let mut refresh = tokio::time::interval(ROUTE_REFRESH_INTERVAL);
     while !printer.is_done() {
         tokio::select! {
             biased;
             _ = refresh.tick() => {
                 brokers.refresh().await;
-                let new = queues(brokers, given).unwrap_or_default().into_iter().filter(|queue| known.insert(queue.clone()));
-                polls.extend(new.map(|queue| Cursor::new(brokers, queue, given.value("s")).poll(Some(start))));
+                let new = queues(brokers, args).unwrap_or_default().into_iter().filter(|queue| known.insert(queue.clone()));
+                polls.extend(new.map(|queue| TailCursor::new(brokers, queue, args.value("s")).poll(Some(start))));
             }
             Some(polled) = polls.next() => {
                 let mut cursor = polled?;
@@ -177,7 +182,7 @@ async fn follow<'a>(
 }
 
 /// Ends when the reader of a pipe has closed it, so that `tail | head` also ends on a quiet topic.
-async fn reader_gone() {
+async fn stdout_closed() {
     // A file cannot be watched, and has no reader.
     match std::io::stdout().as_fd().try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked) {
         Ok(stdout) if stdout.ready(Interest::ERROR).await.is_ok() => {}

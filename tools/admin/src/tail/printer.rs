@@ -5,33 +5,33 @@ use std::io;
 use jiff::tz::TimeZone;
 use protocol::message::MessageExt;
 
-use super::cursor::Cursor;
-use crate::message_json::{self, Keys, MessageJson};
-use crate::options::{Given, JSON};
+use super::cursor::TailCursor;
+use crate::message_json::{self, MessageJson, MessageKeys};
+use crate::options::{JSON, ParsedArgs};
 use crate::output::Output;
 use crate::text::time_millis;
 use crate::warn;
 
-pub(super) struct Printer<'a> {
+pub(super) struct MessagePrinter<'a> {
     out: &'a mut dyn Output,
     zone: &'a TimeZone,
     is_json: bool,
     is_verbose: bool,
     /// How many more messages to print; `None` without a limit.
-    left: Option<u64>,
+    remaining: Option<u64>,
     /// Whether the warning about bodies that are not one line of text is still to be given.
-    warns: bool,
+    should_warn: bool,
 }
 
-impl<'a> Printer<'a> {
-    pub fn new(out: &'a mut dyn Output, given: &Given, zone: &'a TimeZone) -> anyhow::Result<Self> {
-        let (is_json, is_verbose) = (given.has(JSON.key()), given.has("v"));
-        Ok(Self { out, zone, is_json, is_verbose, left: given.number("c")?, warns: !is_verbose })
+impl<'a> MessagePrinter<'a> {
+    pub fn new(out: &'a mut dyn Output, args: &ParsedArgs, zone: &'a TimeZone) -> anyhow::Result<Self> {
+        let (is_json, is_verbose) = (args.has(JSON.key()), args.has("v"));
+        Ok(Self { out, zone, is_json, is_verbose, remaining: args.number("c")?, should_warn: !is_verbose })
     }
 
     /// Whether `--count` is reached.
     pub fn is_done(&self) -> bool {
-        self.left == Some(0)
+        self.remaining == Some(0)
     }
 
     pub fn flush(&mut self) -> io::Result<()> {
@@ -39,13 +39,15 @@ impl<'a> Printer<'a> {
     }
 
     /// Prints the cursor's next record; false if there is none, or if the count is reached.
-    pub fn print_next(&mut self, cursor: &mut Cursor<'_>) -> anyhow::Result<bool> {
+    pub fn print_next(&mut self, cursor: &mut TailCursor<'_>) -> anyhow::Result<bool> {
         let Some(record) = cursor.records.pop_front().filter(|_| !self.is_done()) else { return Ok(false) };
-        self.left = self.left.map(|left| left - 1);
+        self.remaining = self.remaining.map(|remaining| remaining - 1);
         let (message, raw_compression) = message_json::decode(&record.bytes)?;
         if self.is_json {
-            let json =
-                MessageJson { raw_compression, ..MessageJson::of(&cursor.queue.broker_name, &message) };
+            let json = MessageJson {
+                raw_compression,
+                ..MessageJson::from_message(&cursor.queue.broker_name, &message)
+            };
             self.out.json_line(&json.to_line())?;
             return Ok(true);
         }
@@ -53,9 +55,9 @@ impl<'a> Printer<'a> {
             writeln!(self.out, "{}", header(cursor, &message, self.zone))?;
         }
         let is_line =
-            |text: &str| !text.is_empty() && !text.contains(|one: char| one.is_control() && one != '\t');
-        if self.warns && !std::str::from_utf8(&message.body).is_ok_and(is_line) {
-            self.warns = false;
+            |text: &str| !text.is_empty() && !text.contains(|ch: char| ch.is_control() && ch != '\t');
+        if self.should_warn && !std::str::from_utf8(&message.body).is_ok_and(is_line) {
+            self.should_warn = false;
             warn("a body is not one line of text: use --json to keep it unchanged");
         }
         writeln!(self.out, "{}", String::from_utf8_lossy(&message.body))?;
@@ -63,9 +65,9 @@ impl<'a> Printer<'a> {
     }
 }
 
-fn header(cursor: &Cursor<'_>, message: &MessageExt, zone: &TimeZone) -> String {
-    let json = MessageJson::of(&cursor.queue.broker_name, message);
-    let keys = json.keys.as_ref().map(Keys::to_text);
+fn header(cursor: &TailCursor<'_>, message: &MessageExt, zone: &TimeZone) -> String {
+    let json = MessageJson::from_message(&cursor.queue.broker_name, message);
+    let keys = json.keys.as_ref().map(MessageKeys::to_text);
     let members =
         [("id", json.msg_id), ("tags", json.tags), ("keys", keys), ("messageGroup", json.message_group)];
     let members = members.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));

@@ -2,7 +2,7 @@
 
 use admin::session::Session;
 use auth::Credentials;
-use broker::{Broker, Config, Start};
+use broker::{Broker, Config, StartParams};
 use daemon::Properties;
 use protocol::header::{
     CreateAccessConfigRequestHeader, DeleteAccessConfigRequestHeader,
@@ -12,7 +12,7 @@ use protocol::{RemotingCommand, RequestCode};
 use tempfile::TempDir;
 
 /// A broker whose clients on this machine need no account.
-async fn start(directory: &TempDir, more: &[(&str, &str)]) -> Broker {
+async fn start(directory: &TempDir, extra: &[(&str, &str)]) -> Broker {
     let accounts = directory.path().join("plain_acl.yml");
     std::fs::write(&accounts, "globalWhiteRemoteAddresses:\n- 127.0.0.1\n").unwrap();
     let mut keys = Properties::new();
@@ -23,8 +23,8 @@ async fn start(directory: &TempDir, more: &[(&str, &str)]) -> Broker {
     {
         keys.insert(key, value);
     }
-    more.iter().for_each(|(key, value)| keys.insert(*key, *value));
-    Broker::start(Start::new(Config::parse(&keys).unwrap().0)).await.unwrap()
+    extra.iter().for_each(|(key, value)| keys.insert(*key, *value));
+    Broker::start(StartParams::new(Config::parse(&keys).unwrap().0)).await.unwrap()
 }
 
 /// What mqadmin prints to standard output, and whether it succeeded.
@@ -40,38 +40,47 @@ async fn mqadmin(line: String) -> (bool, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_account_is_there_with_its_rights_after_the_command_that_makes_it() {
+async fn an_account_exists_with_its_permissions_after_the_command_that_creates_it() {
     let directory = TempDir::new().unwrap();
     let broker = start(&directory, &[("aclEnable", "true")]).await;
-    let at = format!("-b {}", broker.local_addr());
-    let (done, said) = mqadmin(format!(
-        "updateAclConfig {at} -a shop-one -s 12345678 -i DENY -t TopicA=PUB|SUB,TopicB=SUB -m false"
+    let target = format!("-b {}", broker.local_addr());
+    let (succeeded, printed) = mqadmin(format!(
+        "updateAclConfig {target} -a shop-one -s 12345678 -i DENY -t TopicA=PUB|SUB,TopicB=SUB -m false"
     ))
     .await;
-    assert!(done && said.starts_with("create or update plain access config to 127.0.0.1:"), "{said}");
-    assert!(said.ends_with("topicPerms=[TopicA=PUB|SUB, TopicB=SUB], groupPerms=null}\n"), "{said}");
-    let kept = || std::fs::read_to_string(directory.path().join("plain_acl.yml")).unwrap();
     assert!(
-        kept().contains("- accessKey: \"shop-one\"") && kept().contains("- \"TopicA=PUB|SUB\""),
+        succeeded && printed.starts_with("create or update plain access config to 127.0.0.1:"),
+        "{printed}"
+    );
+    assert!(printed.ends_with("topicPerms=[TopicA=PUB|SUB, TopicB=SUB], groupPerms=null}\n"), "{printed}");
+    let file_text = || std::fs::read_to_string(directory.path().join("plain_acl.yml")).unwrap();
+    assert!(
+        file_text().contains("- accessKey: \"shop-one\"") && file_text().contains("- \"TopicA=PUB|SUB\""),
         "{}",
-        kept()
+        file_text()
     );
 
     // A broker that kept an unknown permission would deny what the operator meant to allow.
-    assert!(!mqadmin(format!("updateAclConfig {at} -a shop-one -s 12345678 -t TopicA=PUBSUB")).await.0);
-    assert!(!kept().contains("PUBSUB"), "{}", kept());
+    assert!(!mqadmin(format!("updateAclConfig {target} -a shop-one -s 12345678 -t TopicA=PUBSUB")).await.0);
+    assert!(!file_text().contains("PUBSUB"), "{}", file_text());
 
-    let (done, said) = mqadmin(format!("getAclConfig {at}")).await;
-    assert!(done && said.contains("accessKey         : shop-one\n"), "{said}");
-    let (done, said) = mqadmin(format!("updateGlobalWhiteAddr {at} -g 127.0.0.1,10.0.0.*")).await;
-    assert!(done && said.starts_with("update global white remote addresses to 127.0.0.1:"), "{said}");
-    let (done, said) = mqadmin(format!("clusterAclConfigVersion {at}")).await;
-    assert!(done && said.lines().nth(1).is_some_and(|line| line.contains("plain_acl.yml  2 ")), "{said}");
+    let (succeeded, printed) = mqadmin(format!("getAclConfig {target}")).await;
+    assert!(succeeded && printed.contains("accessKey         : shop-one\n"), "{printed}");
+    let (succeeded, printed) = mqadmin(format!("updateGlobalWhiteAddr {target} -g 127.0.0.1,10.0.0.*")).await;
+    assert!(
+        succeeded && printed.starts_with("update global white remote addresses to 127.0.0.1:"),
+        "{printed}"
+    );
+    let (succeeded, printed) = mqadmin(format!("clusterAclConfigVersion {target}")).await;
+    assert!(
+        succeeded && printed.lines().nth(1).is_some_and(|line| line.contains("plain_acl.yml  2 ")),
+        "{printed}"
+    );
     // The command's first name in RocketMQ 4.9.
-    let (done, said) = mqadmin(format!("deleteAccessConfig {at} -a shop-one")).await;
-    assert!(done && said.ends_with("account's accesskey is:shop-one\n"), "{said}");
-    assert!(!kept().contains("shop-one") && kept().contains("10.0.0.*"), "{}", kept());
-    assert!(!mqadmin(format!("deleteAclConfig {at} -a shop-one")).await.0, "there is no such account");
+    let (succeeded, printed) = mqadmin(format!("deleteAccessConfig {target} -a shop-one")).await;
+    assert!(succeeded && printed.ends_with("account's accesskey is:shop-one\n"), "{printed}");
+    assert!(!file_text().contains("shop-one") && file_text().contains("10.0.0.*"), "{}", file_text());
+    assert!(!mqadmin(format!("deleteAclConfig {target} -a shop-one")).await.0, "there is no such account");
     broker.stop().await.unwrap();
 }
 
@@ -89,7 +98,7 @@ async fn a_broker_with_users_names_the_commands_that_serve_them() {
     let credentials = Credentials::new("admin", "admin-secret");
     let session = Session::start(Some(""), None, Some(credentials));
     let account = CreateAccessConfigRequestHeader { access_key: "shop".into(), ..Default::default() };
-    let gone = DeleteAccessConfigRequestHeader { access_key: "shop".into() };
+    let deletion = DeleteAccessConfigRequestHeader { access_key: "shop".into() };
     let hosts = UpdateGlobalWhiteAddrsConfigRequestHeader {
         global_white_addrs: "10.0.0.*".into(),
         acl_file_full_path: None,
@@ -99,7 +108,7 @@ async fn a_broker_with_users_names_the_commands_that_serve_them() {
             RemotingCommand::request_with(RequestCode::UpdateAndCreateAclConfig, &account),
             "mqadmin createUser",
         ),
-        (RemotingCommand::request_with(RequestCode::DeleteAclConfig, &gone), "mqadmin deleteUser"),
+        (RemotingCommand::request_with(RequestCode::DeleteAclConfig, &deletion), "mqadmin deleteUser"),
         (
             RemotingCommand::request_with(RequestCode::UpdateGlobalWhiteAddrsConfig, &hosts),
             "mqadmin createAcl",
@@ -107,16 +116,16 @@ async fn a_broker_with_users_names_the_commands_that_serve_them() {
         (RemotingCommand::request(RequestCode::GetBrokerClusterAclInfo), "mqadmin listUser"),
         (RemotingCommand::request(RequestCode::GetBrokerClusterAclConfig), "mqadmin listUser"),
     ];
-    for (request, instead) in requests {
-        let refused = session.ask(&address, request).await.unwrap_err().to_string();
-        assert!(refused.contains(instead), "{refused}");
+    for (request, alternative) in requests {
+        let refused = session.call(&address, request).await.unwrap_err().to_string();
+        assert!(refused.contains(alternative), "{refused}");
     }
     session.stop().await;
     broker.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_default_right_of_a_migrated_account_can_be_deleted() {
+async fn the_default_permission_of_a_migrated_account_can_be_deleted() {
     let directory = TempDir::new().unwrap();
     let file = directory.path().join("migrated.yml").display().to_string();
     std::fs::write(
@@ -134,11 +143,11 @@ async fn the_default_right_of_a_migrated_account_can_be_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repeated_deletion_of_a_named_right_does_not_grant_the_wider_default() {
+async fn a_repeated_deletion_of_a_named_permission_does_not_grant_the_wider_default() {
     let directory = TempDir::new().unwrap();
     let file = directory.path().join("migrated.yml").display().to_string();
-    let rights = "  defaultTopicPerm: PUB|SUB\n  topicPerms: [pay=SUB]\n";
-    std::fs::write(&file, format!("accounts:\n- accessKey: shop-app\n  secretKey: 12345678\n{rights}"))
+    let permissions = "  defaultTopicPerm: PUB|SUB\n  topicPerms: [pay=SUB]\n";
+    std::fs::write(&file, format!("accounts:\n- accessKey: shop-app\n  secretKey: 12345678\n{permissions}"))
         .unwrap();
     let broker = start(&directory, &[("migrateAuthFromV1Enabled", "true"), ("plainAclFile", &file)]).await;
     let options = format!("-b {} -s User:shop-app", broker.local_addr());

@@ -10,19 +10,19 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use protocol::header::{PullMessageRequestHeader, PullMessageResponseHeader};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
-use crate::terminal::{Terminal, eventually, numbers};
+use crate::cli_fixture::{CliFixture, eventually, numbered_lines};
 
 /// Segments that expire at once, and frequent checkpoints.
-const BUSY: &[(&str, &str)] = &[("fileReservedTime", "0"), ("flushIntervalConsumeQueue", "10")];
+const BUSY_SETTINGS: &[(&str, &str)] = &[("fileReservedTime", "0"), ("flushIntervalConsumeQueue", "10")];
 
 /// The end of a topic's only queue.
-fn queue_end(terminal: &Terminal, topic: &str) -> i64 {
-    let status = terminal.succeed(&format!("topicStatus -t {topic}"), b"");
+fn queue_end(cli: &CliFixture, topic: &str) -> i64 {
+    let status = cli.succeed(&format!("topicStatus -t {topic}"), b"");
     status.lines().nth(1).unwrap().split_whitespace().nth(3).unwrap().parse().unwrap()
 }
 
 /// The response code of a consumer's pull, and the offset at which it is told to continue.
-fn pull(terminal: &Terminal, offset: i64) -> (Option<ResponseCode>, i64) {
+fn pull(cli: &CliFixture, offset: i64) -> (Option<ResponseCode>, i64) {
     let header = PullMessageRequestHeader {
         consumer_group: "billing".into(),
         topic: "kept".into(),
@@ -32,72 +32,71 @@ fn pull(terminal: &Terminal, offset: i64) -> (Option<ResponseCode>, i64) {
         subscription: Some("*".into()),
         ..PullMessageRequestHeader::default()
     };
-    let response = terminal.runtime.block_on(async {
+    let response = cli.runtime.block_on(async {
         let request = RemotingCommand::request_with(RequestCode::PullMessage, &header);
-        let address = terminal.brokers[0].local_addr().to_string();
-        admin::session::Session::start(None, None, None).exchange(&address, request).await.unwrap()
+        let address = cli.brokers[0].local_addr().to_string();
+        admin::session::Session::start(None, None, None).call_unchecked(&address, request).await.unwrap()
     });
     (response.response_code(), response.header::<PullMessageResponseHeader>().unwrap().next_begin_offset)
 }
 
 /// Backs a broker up while it takes sends and deletes segments, and restores it.
 fn back_up_and_restore(kind: &str, settings: &[(&str, &str)]) {
-    let settings = &[BUSY, settings].concat();
-    let mut terminal = Terminal::start(&["a"], settings);
-    ["expired", "load", "kept"].iter().for_each(|topic| terminal.create_topic(topic, 1));
-    terminal.succeed("produce -t expired", numbers(0..7).as_bytes());
+    let settings = &[BUSY_SETTINGS, settings].concat();
+    let mut cli = CliFixture::start(&["a"], settings);
+    ["expired", "load", "kept"].iter().for_each(|topic| cli.create_topic(topic, 1));
+    cli.succeed("produce -t expired", numbered_lines(0..7).as_bytes());
     let rounds = AtomicU32::new(0);
     let acknowledged = std::thread::scope(|scope| {
         let backup = scope.spawn(|| {
             eventually("segments expire", || rounds.load(Relaxed) >= 6);
-            let acknowledged = queue_end(&terminal, "load");
-            let busy = terminal.run("backup -c DefaultCluster -d busy", b"");
-            assert!(busy.code == 0 && busy.out.contains(kind), "{busy:?}");
+            let acknowledged = queue_end(&cli, "load");
+            let busy = cli.run("backup -c DefaultCluster -d busy", b"");
+            assert!(busy.code == 0 && busy.stdout.contains(kind), "{busy:?}");
             acknowledged
         });
         while !backup.is_finished() {
-            terminal.succeed("produce -t load", format!("{}\n", "x".repeat(50_000)).repeat(80).as_bytes());
-            terminal.succeed("deleteExpiredCommitLog", b"");
+            cli.succeed("produce -t load", format!("{}\n", "x".repeat(50_000)).repeat(80).as_bytes());
+            cli.succeed("deleteExpiredCommitLog", b"");
             rounds.fetch_add(1, Relaxed);
         }
         backup.join().unwrap()
     });
-    terminal.succeed("produce -t kept", numbers(0..100).as_bytes());
-    terminal.succeed("backup -c DefaultCluster -d quiet", b"");
-    assert!(terminal.run("backup -c DefaultCluster -d quiet", b"").errors.contains("exists already"));
+    cli.succeed("produce -t kept", numbered_lines(0..100).as_bytes());
+    cli.succeed("backup -c DefaultCluster -d quiet", b"");
+    assert!(cli.run("backup -c DefaultCluster -d quiet", b"").stderr.contains("exists already"));
 
     // Only the test deletes segments from here on.
     let settings = &[settings, &[("fileReservedTime", "72")][..]].concat();
-    restore_by_hand(&mut terminal, "busy", settings);
+    restore_manually(&mut cli, "busy", settings);
     // The backup can hold a deletion that was decided and not yet carried out. It must not happen during the read.
-    terminal.succeed("deleteExpiredCommitLog", b"");
-    let offsets = terminal.succeed("tail -t load -e --json", b"");
+    cli.succeed("deleteExpiredCommitLog", b"");
+    let offsets = cli.succeed("tail -t load -e --json", b"");
     let offset = |line: &str| {
         serde_json::from_str::<serde_json::Value>(line).unwrap()["queueOffset"].as_i64().unwrap()
     };
-    let (offsets, end): (BTreeSet<i64>, _) =
-        (offsets.lines().map(offset).collect(), queue_end(&terminal, "load"));
+    let (offsets, end): (BTreeSet<i64>, _) = (offsets.lines().map(offset).collect(), queue_end(&cli, "load"));
     assert!(
         end >= acknowledged && offsets.iter().copied().eq(end - offsets.len() as i64..end),
         "{offsets:?} {end}"
     );
-    assert_eq!(queue_end(&terminal, "expired"), 7);
+    assert_eq!(queue_end(&cli, "expired"), 7);
 
-    terminal.stop_broker();
-    eventually("the broker is not listed", || terminal.run("topicStatus -t kept", b"").code != 0);
-    assert!(restore(&terminal, "--backup quiet --replace", settings));
-    terminal.start_broker("a", settings);
-    eventually("the topics have routes", || terminal.run("topicStatus -t kept", b"").code == 0);
-    terminal.succeed("produce -t kept", numbers(100..200).as_bytes());
-    assert_eq!(terminal.succeed("tail -t kept -e", b""), numbers(0..200));
+    cli.stop_broker();
+    eventually("the broker is not listed", || cli.run("topicStatus -t kept", b"").code != 0);
+    assert!(restore(&cli, "--backup quiet --replace", settings));
+    cli.start_broker("a", settings);
+    eventually("the topics have routes", || cli.run("topicStatus -t kept", b"").code == 0);
+    cli.succeed("produce -t kept", numbered_lines(100..200).as_bytes());
+    assert_eq!(cli.succeed("tail -t kept -e", b""), numbered_lines(0..200));
     // This consumer had read 50 messages that the backup lacks.
-    assert_eq!(pull(&terminal, 150), (Some(ResponseCode::PullOffsetMoved), 100));
+    assert_eq!(pull(&cli, 150), (Some(ResponseCode::PullOffsetMoved), 100));
 }
 
 /// Whether `mqbroker restore` succeeds for the broker `a`.
-pub fn restore(terminal: &Terminal, options: &str, settings: &[(&str, &str)]) -> bool {
-    let directory = terminal.directory.path();
-    std::fs::write(directory.join("a.conf"), terminal.config("a", settings).to_text()).unwrap();
+pub fn restore(cli: &CliFixture, options: &str, settings: &[(&str, &str)]) -> bool {
+    let directory = cli.directory.path();
+    std::fs::write(directory.join("a.conf"), cli.config("a", settings).to_text()).unwrap();
     let word =
         |word: &str| if word.starts_with('-') { word.into() } else { directory.join(word).into_os_string() };
     let words = ["-c", "a.conf"].into_iter().chain(options.split(' ')).map(word);
@@ -107,23 +106,23 @@ pub fn restore(terminal: &Terminal, options: &str, settings: &[(&str, &str)]) ->
 
 #[test]
 fn a_restore_deletes_nothing_before_all_checks_have_passed_and_continues_after_a_kill() {
-    let mut terminal = Terminal::start(&["a"], &[]);
-    terminal.create_topic("kept", 1);
-    terminal.succeed("produce kept", b"old\n");
+    let mut cli = CliFixture::start(&["a"], &[]);
+    cli.create_topic("kept", 1);
+    cli.succeed("produce kept", b"old\n");
     for directory in ["good", "rotten", "cut", "a/inside"] {
-        terminal.succeed(&format!("backup -d {directory}"), b"");
+        cli.succeed(&format!("backup -d {directory}"), b"");
     }
-    terminal.succeed("produce kept", b"new\n");
-    assert!(!restore(&terminal, "--backup good --replace", &[]), "the broker runs");
-    terminal.stop_broker();
-    eventually("the broker is not listed", || terminal.run("topicStatus kept", b"").code != 0);
-    let path = |name: &str| terminal.directory.path().join(name);
+    cli.succeed("produce kept", b"new\n");
+    assert!(!restore(&cli, "--backup good --replace", &[]), "the broker runs");
+    cli.stop_broker();
+    eventually("the broker is not listed", || cli.run("topicStatus kept", b"").code != 0);
+    let path = |name: &str| cli.directory.path().join(name);
     let log = File::options().write(true).open(path("rotten/a/commitlog/00000000000000000000")).unwrap();
     log.write_all_at(b"rot", 90).unwrap();
     let sums = std::fs::read_to_string(path("cut/a/SHA256SUMS")).unwrap();
     std::fs::write(path("cut/a/SHA256SUMS"), sums.trim_end().rsplit_once('\n').unwrap().0).unwrap();
     for options in ["--backup a/inside --replace", "--backup good --replace"] {
-        assert!(!restore(&terminal, options, &[]), "a backup lies in the store");
+        assert!(!restore(&cli, options, &[]), "a backup lies in the store");
     }
     std::fs::remove_dir_all(path("a/inside")).unwrap();
     let [drill, log] = ["drill", "a/commitlog"].map(|name| path(name).display().to_string());
@@ -142,97 +141,97 @@ fn a_restore_deletes_nothing_before_all_checks_have_passed_and_continues_after_a
         ("--rejoin", &[]),
         ("--rejoin", &[("brokerRole", "SLAVE"), ("brokerId", "1")]),
     ] {
-        assert!(!restore(&terminal, options, settings), "{options} {settings:?}");
+        assert!(!restore(&cli, options, settings), "{options} {settings:?}");
     }
-    assert!(restore(&terminal, "--backup good --replace --dryRun", &[]));
-    let apart = [("storePathRootDir", &*drill), ("storePathCommitLog", &*log)];
-    assert!(restore(&terminal, "--backup good --replace --deleteLog a/commitlog --dryRun", &apart));
-    let (mark, log) = (path("a/restoring"), path("a/commitlog"));
-    let expect = |terminal: &mut Terminal, messages: &str| {
-        terminal.start_broker("a", &[]);
-        eventually("the messages are there", || terminal.run("tail kept -e", b"").out == messages);
-        terminal.stop_broker();
-        eventually("the broker is not listed", || terminal.run("topicStatus kept", b"").code != 0);
+    assert!(restore(&cli, "--backup good --replace --dryRun", &[]));
+    let separate_paths = [("storePathRootDir", &*drill), ("storePathCommitLog", &*log)];
+    assert!(restore(&cli, "--backup good --replace --deleteLog a/commitlog --dryRun", &separate_paths));
+    let (marker, log) = (path("a/restoring"), path("a/commitlog"));
+    let expect = |cli: &mut CliFixture, messages: &str| {
+        cli.start_broker("a", &[]);
+        eventually("the messages are there", || cli.run("tail kept -e", b"").stdout == messages);
+        cli.stop_broker();
+        eventually("the broker is not listed", || cli.run("topicStatus kept", b"").code != 0);
     };
-    expect(&mut terminal, "old\nnew\n");
+    expect(&mut cli, "old\nnew\n");
     // What a kill leaves after the first write.
-    std::fs::write(mark, log.to_str().unwrap()).unwrap();
-    assert!(restore(&terminal, "--backup good", &[]));
-    expect(&mut terminal, "old\n");
+    std::fs::write(marker, log.to_str().unwrap()).unwrap();
+    assert!(restore(&cli, "--backup good", &[]));
+    expect(&mut cli, "old\n");
 }
 
 #[test]
 fn a_corrupt_backup_leaves_a_new_machine_unable_to_start_until_a_good_one_is_restored() {
-    let mut terminal = Terminal::start(&["a"], &[]);
-    terminal.create_topic("kept", 1);
-    terminal.succeed("produce kept", b"old\n");
-    terminal.succeed("backup -d good", b"");
-    terminal.succeed("backup -d rotten", b"");
-    terminal.stop_broker();
-    eventually("the broker is not listed", || terminal.run("topicStatus kept", b"").code != 0);
-    let path = |name: &str| terminal.directory.path().join(name);
+    let mut cli = CliFixture::start(&["a"], &[]);
+    cli.create_topic("kept", 1);
+    cli.succeed("produce kept", b"old\n");
+    cli.succeed("backup -d good", b"");
+    cli.succeed("backup -d rotten", b"");
+    cli.stop_broker();
+    eventually("the broker is not listed", || cli.run("topicStatus kept", b"").code != 0);
+    let path = |name: &str| cli.directory.path().join(name);
     std::fs::remove_dir_all(path("a")).unwrap();
     let log = File::options().write(true).open(path("rotten/a/commitlog/00000000000000000000")).unwrap();
     log.write_all_at(b"rot", 90).unwrap();
-    assert!(!restore(&terminal, "--backup rotten --dryRun", &[]) && !path("a/restoring").exists());
-    assert!(!restore(&terminal, "--backup rotten", &[]) && path("a/restoring").exists());
-    assert!(restore(&terminal, "--backup good", &[]));
-    terminal.start_broker("a", &[]);
-    eventually("the backup is served", || terminal.run("tail kept -e", b"").out == "old\n");
+    assert!(!restore(&cli, "--backup rotten --dryRun", &[]) && !path("a/restoring").exists());
+    assert!(!restore(&cli, "--backup rotten", &[]) && path("a/restoring").exists());
+    assert!(restore(&cli, "--backup good", &[]));
+    cli.start_broker("a", &[]);
+    eventually("the backup is served", || cli.run("tail kept -e", b"").stdout == "old\n");
 }
 
 #[test]
 fn a_store_is_replaced_although_only_one_of_its_two_paths_has_a_symbolic_link() {
-    let mut terminal = Terminal::start(&["a"], &[]);
-    terminal.create_topic("kept", 1);
-    terminal.succeed("produce kept", b"old\n");
-    terminal.succeed("backup -d good", b"");
-    let directory = terminal.directory.path().to_owned();
+    let mut cli = CliFixture::start(&["a"], &[]);
+    cli.create_topic("kept", 1);
+    cli.succeed("produce kept", b"old\n");
+    cli.succeed("backup -d good", b"");
+    let directory = cli.directory.path().to_owned();
     std::os::unix::fs::symlink("a", directory.join("root")).unwrap();
     std::os::unix::fs::symlink("a/commitlog", directory.join("log")).unwrap();
     for paths in [["root", "a/commitlog"], ["a", "root/commitlog"], ["a", "log"]] {
         let [root, log] = paths.map(|path| directory.join(path).display().to_string());
         let settings = [("storePathRootDir", &*root), ("storePathCommitLog", &*log)];
-        terminal.succeed("produce kept", b"new\n");
-        terminal.stop_broker();
-        eventually("the broker is not listed", || terminal.run("topicStatus kept", b"").code != 0);
-        assert!(restore(&terminal, "--backup good --replace", &settings), "{paths:?}");
-        terminal.start_broker("a", &settings);
-        eventually("the backup is served", || terminal.run("tail kept -e", b"").out == "old\n");
+        cli.succeed("produce kept", b"new\n");
+        cli.stop_broker();
+        eventually("the broker is not listed", || cli.run("topicStatus kept", b"").code != 0);
+        assert!(restore(&cli, "--backup good --replace", &settings), "{paths:?}");
+        cli.start_broker("a", &settings);
+        eventually("the backup is served", || cli.run("tail kept -e", b"").stdout == "old\n");
     }
 }
 
 #[test]
-fn a_store_is_given_up_only_for_that_of_a_restored_master() {
-    let mut terminal = Terminal::start(&["a"], &[]);
-    terminal.create_topic("kept", 1);
-    terminal.succeed("produce kept", b"old\n");
-    terminal.succeed("backup -d good", b"");
-    terminal.stop_broker();
-    let copy = terminal.directory.path().join("copy");
-    std::fs::rename(terminal.directory.path().join("a"), &copy).unwrap();
-    terminal.start_broker("a", &[]);
+fn a_store_is_discarded_only_for_that_of_a_restored_master() {
+    let mut cli = CliFixture::start(&["a"], &[]);
+    cli.create_topic("kept", 1);
+    cli.succeed("produce kept", b"old\n");
+    cli.succeed("backup -d good", b"");
+    cli.stop_broker();
+    let copy = cli.directory.path().join("copy");
+    std::fs::rename(cli.directory.path().join("a"), &copy).unwrap();
+    cli.start_broker("a", &[]);
     let root = copy.display().to_string();
     let slave = [("brokerRole", "SLAVE"), ("brokerId", "1"), ("storePathRootDir", &*root)];
-    terminal.create_topic("kept", 1);
-    terminal.succeed("produce kept", b"new\n");
+    cli.create_topic("kept", 1);
+    cli.succeed("produce kept", b"new\n");
     let log = copy.join("commitlog/00000000000000000000");
-    assert!(!restore(&terminal, "--rejoin", &slave) && log.exists(), "the master began empty");
+    assert!(!restore(&cli, "--rejoin", &slave) && log.exists(), "the master began empty");
 
-    terminal.stop_broker();
+    cli.stop_broker();
     // The link goes with the store, before the backup is copied.
-    std::os::unix::fs::symlink("../good", terminal.directory.path().join("a/backups")).unwrap();
-    eventually("the backup is restored", || restore(&terminal, "--backup a/backups --replace", &[]));
-    terminal.start_broker("a", &[]);
-    eventually("the slave's store is deleted", || restore(&terminal, "--rejoin", &slave));
+    std::os::unix::fs::symlink("../good", cli.directory.path().join("a/backups")).unwrap();
+    eventually("the backup is restored", || restore(&cli, "--backup a/backups --replace", &[]));
+    cli.start_broker("a", &[]);
+    eventually("the slave's store is deleted", || restore(&cli, "--rejoin", &slave));
     assert!(!log.exists());
 }
 
-fn restore_by_hand(terminal: &mut Terminal, backup: &str, settings: &[(&str, &str)]) {
-    terminal.stop_broker();
-    let store = terminal.directory.path().join("a");
+fn restore_manually(cli: &mut CliFixture, backup: &str, settings: &[(&str, &str)]) {
+    cli.stop_broker();
+    let store = cli.directory.path().join("a");
     std::fs::remove_dir_all(&store).unwrap();
-    std::fs::rename(terminal.directory.path().join(backup).join("a"), &store).unwrap();
+    std::fs::rename(cli.directory.path().join(backup).join("a"), &store).unwrap();
     assert!(
         Command::new("sha256sum")
             .args(["--quiet", "-c", "SHA256SUMS"])
@@ -241,85 +240,85 @@ fn restore_by_hand(terminal: &mut Terminal, backup: &str, settings: &[(&str, &st
             .unwrap()
             .success()
     );
-    let config = terminal.config("a", settings);
+    let config = cli.config("a", settings);
     if config.get("dLegerSelfId").is_some() {
-        let start = broker::Start::new(broker::Config::parse(&config).unwrap().0);
-        let refusal = terminal.runtime.block_on(async { broker::Broker::start(start).await }).err().unwrap();
+        let start = broker::StartParams::new(broker::Config::parse(&config).unwrap().0);
+        let refusal = cli.runtime.block_on(async { broker::Broker::start(start).await }).err().unwrap();
         assert!(refusal.to_string().contains("--beginNewGroup"), "{refusal}");
         let options = config.iter().map(|(key, value)| format!("--set={key}={value}"));
         let words = ["mqbroker", "--beginNewGroup"].map(str::to_owned).into_iter().chain(options);
         assert_eq!(broker::run_command(words.map(OsString::from)), ExitCode::SUCCESS);
     }
-    terminal.start_broker("a", settings);
-    eventually("the topics have routes", || terminal.run("topicStatus -t kept", b"").code == 0);
+    cli.start_broker("a", settings);
+    eventually("the topics have routes", || cli.run("topicStatus -t kept", b"").code == 0);
 }
 
 #[test]
 fn a_backup_of_a_cluster_fails_for_a_broker_name_that_is_down_and_copies_the_others() {
-    let mut terminal = Terminal::start(&["a", "b"], &[]);
-    terminal.create_topic("kept", 1);
-    terminal.stop_broker();
-    eventually("b is not listed", || terminal.run("clusterList", b"").out.lines().count() == 2);
-    let backup = terminal.run("backup -c DefaultCluster -d partial", b"");
-    assert!(backup.code == 1 && backup.errors.contains("no backup of b"), "{backup:?}");
-    assert!(terminal.directory.path().join("partial/a/backup.json").exists());
-    assert_eq!(terminal.run("backup -d partial", b"").code, 1);
-    terminal.start_broker("b", &[]);
-    assert_completed_once(&terminal, "partial", "a");
+    let mut cli = CliFixture::start(&["a", "b"], &[]);
+    cli.create_topic("kept", 1);
+    cli.stop_broker();
+    eventually("b is not listed", || cli.run("clusterList", b"").stdout.lines().count() == 2);
+    let backup = cli.run("backup -c DefaultCluster -d partial", b"");
+    assert!(backup.code == 1 && backup.stderr.contains("no backup of b"), "{backup:?}");
+    assert!(cli.directory.path().join("partial/a/backup.json").exists());
+    assert_eq!(cli.run("backup -d partial", b"").code, 1);
+    cli.start_broker("b", &[]);
+    assert_completed_once(&cli, "partial", "a");
 }
 
 /// A repeated backup of `a` and `b` keeps one of them, and says how old that is. The next one is refused.
-fn assert_completed_once(terminal: &Terminal, directory: &str, kept: &str) {
-    let (line, path) = (format!("backup -d {directory}"), terminal.directory.path().join(directory));
-    let description = std::fs::read(path.join(kept).join("backup.json")).unwrap();
+fn assert_completed_once(cli: &CliFixture, directory: &str, retained: &str) {
+    let (line, path) = (format!("backup -d {directory}"), cli.directory.path().join(directory));
+    let description = std::fs::read(path.join(retained).join("backup.json")).unwrap();
     let description: serde_json::Value = serde_json::from_slice(&description).unwrap();
-    let repeated = terminal.run(&line, b"");
+    let repeated = cli.run(&line, b"");
     assert!(
-        repeated.code == 0 && repeated.errors.contains(description["began"].as_str().unwrap()),
+        repeated.code == 0 && repeated.stderr.contains(description["began"].as_str().unwrap()),
         "{repeated:?}"
     );
-    let again = terminal.run(&line, b"");
-    assert!(again.code == 1 && again.errors.matches("exists already").count() == 2, "{again:?}");
+    let again = cli.run(&line, b"");
+    assert!(again.code == 1 && again.stderr.matches("exists already").count() == 2, "{again:?}");
     let names = ["a/SHA256SUMS", "b/SHA256SUMS", "a.partial", "b.partial"];
     assert_eq!(names.map(|name| path.join(name).exists()), [true, true, false, false]);
 }
 
 #[test]
 fn a_backup_whose_first_copy_failed_is_repeated_and_an_older_one_is_not_kept_for_it() {
-    let terminal = Terminal::start(&["a", "b"], &[]);
-    terminal.create_topic("kept", 1);
+    let cli = CliFixture::start(&["a", "b"], &[]);
+    cli.create_topic("kept", 1);
     for body in ["first", "transfer", "last"] {
-        terminal.succeed(&format!("sendMessage -t kept -b a -i 0 -p {body}"), b"");
+        cli.succeed(&format!("sendMessage -t kept -b a -i 0 -p {body}"), b"");
     }
-    terminal.succeed("backup -b b -d older", b"");
-    let path = terminal.directory.path().join("a/commitlog/00000000000000000000");
+    cli.succeed("backup -b b -d older", b"");
+    let path = cli.directory.path().join("a/commitlog/00000000000000000000");
     let (log, mut head) = (File::options().read(true).write(true).open(path).unwrap(), [0; 4096]);
     log.read_exact_at(&mut head, 0).unwrap();
     let at = head.windows(8).position(|bytes| bytes == b"transfer").unwrap() as u64;
     log.write_all_at(b"T", at).unwrap();
     for line in ["backup -d new", "backup -b a -d new", "backup -d older"] {
-        let failed = terminal.run(line, b"");
-        assert!(failed.code == 1 && failed.errors.contains("corrupt"), "{failed:?}");
+        let failed = cli.run(line, b"");
+        assert!(failed.code == 1 && failed.stderr.contains("corrupt"), "{failed:?}");
     }
     log.write_all_at(b"t", at).unwrap();
-    assert_completed_once(&terminal, "new", "b");
-    let older = terminal.run("backup -d older", b"");
-    assert!(older.code == 1 && older.errors.contains("older/b exists already"), "{older:?}");
+    assert_completed_once(&cli, "new", "b");
+    let older = cli.run("backup -d older", b"");
+    assert!(older.code == 1 && older.stderr.contains("older/b exists already"), "{older:?}");
 }
 
 #[test]
-fn a_backup_of_a_damaged_log_fails_and_does_not_get_its_name() {
-    let terminal = Terminal::start(&["a"], &[]);
-    terminal.create_topic("kept", 1);
-    terminal.succeed("produce -t kept", b"first\ntransfer 1000\nlast\n");
-    let path = terminal.directory.path().join("a/commitlog/00000000000000000000");
+fn a_backup_of_a_corrupt_log_fails_and_does_not_get_its_final_name() {
+    let cli = CliFixture::start(&["a"], &[]);
+    cli.create_topic("kept", 1);
+    cli.succeed("produce -t kept", b"first\ntransfer 1000\nlast\n");
+    let path = cli.directory.path().join("a/commitlog/00000000000000000000");
     let (log, mut head) = (File::options().read(true).write(true).open(path).unwrap(), [0; 4096]);
     log.read_exact_at(&mut head, 0).unwrap();
     let at = head.windows(4).position(|bytes| bytes == b"r 10").unwrap();
     log.write_all_at(b"3", at as u64 + 2).unwrap();
-    let backup = terminal.run("backup -c DefaultCluster -d copy", b"");
-    assert!(backup.code == 1 && backup.errors.contains("corrupt at 1 positions"), "{backup:?}");
-    let exists = |name: &str| terminal.directory.path().join("copy").join(name).exists();
+    let backup = cli.run("backup -c DefaultCluster -d copy", b"");
+    assert!(backup.code == 1 && backup.stderr.contains("corrupt at 1 positions"), "{backup:?}");
+    let exists = |name: &str| cli.directory.path().join("copy").join(name).exists();
     assert_eq!(["a", "a.partial", "a.damaged/SHA256SUMS"].map(exists), [false, false, true]);
 }
 
@@ -328,7 +327,7 @@ fn a_backup_of_a_busy_master_is_restored() {
     back_up_and_restore("classic master", &[]);
 }
 
-pub fn as_only_replica(test: impl FnOnce(&[(&str, &str)])) {
+pub fn with_single_replica(test: impl FnOnce(&[(&str, &str)])) {
     let peers = format!("n0-127.0.0.1:{}", crate::ports::free_port());
     test(&[
         ("enableDLegerCommitLog", "true"),
@@ -340,90 +339,88 @@ pub fn as_only_replica(test: impl FnOnce(&[(&str, &str)])) {
 
 #[test]
 fn a_backup_of_a_busy_replica_is_restored() {
-    as_only_replica(|raft| back_up_and_restore("replica n0", raft));
+    with_single_replica(|raft| back_up_and_restore("replica n0", raft));
 }
 
 #[test]
-fn a_replicas_store_is_given_up_only_for_a_later_generation() {
-    as_only_replica(|raft| {
-        let mut terminal = Terminal::start(&["a"], raft);
-        terminal.create_topic("kept", 1);
-        terminal.succeed("produce kept", b"old\n");
-        terminal.succeed("backup -d good", b"");
-        let path = terminal.directory.path().to_owned();
-        let rejoins = |terminal: &Terminal, store: &str| {
+fn a_replicas_store_is_discarded_only_for_a_later_generation() {
+    with_single_replica(|raft| {
+        let mut cli = CliFixture::start(&["a"], raft);
+        cli.create_topic("kept", 1);
+        cli.succeed("produce kept", b"old\n");
+        cli.succeed("backup -d good", b"");
+        let path = cli.directory.path().to_owned();
+        let rejoins = |cli: &CliFixture, store: &str| {
             let root = path.join(store).display().to_string();
-            restore(terminal, "--rejoin", &[raft, &[("storePathRootDir", &*root)]].concat())
+            restore(cli, "--rejoin", &[raft, &[("storePathRootDir", &*root)]].concat())
         };
         let copy = |to: &str| {
             let copied = Command::new("cp").args(["-a", "a", to]).current_dir(&path).status();
             assert!(copied.unwrap().success());
         };
-        terminal.stop_broker();
+        cli.stop_broker();
         copy("before");
-        terminal.start_broker("a", raft);
-        eventually("the leader serves", || rejoins(&terminal, "empty"));
-        assert!(!rejoins(&terminal, "before") && path.join("before/raft").exists());
+        cli.start_broker("a", raft);
+        eventually("the leader serves", || rejoins(&cli, "empty"));
+        assert!(!rejoins(&cli, "before") && path.join("before/raft").exists());
 
-        terminal.stop_broker();
-        eventually("the backup is restored", || restore(&terminal, "--backup good --replace", raft));
+        cli.stop_broker();
+        eventually("the backup is restored", || restore(&cli, "--backup good --replace", raft));
         copy("after");
-        terminal.start_broker("a", raft);
-        eventually("the earlier generation is given up", || rejoins(&terminal, "before"));
+        cli.start_broker("a", raft);
+        eventually("the earlier generation is given up", || rejoins(&cli, "before"));
         assert!(!path.join("before/raft").exists());
-        assert!(!rejoins(&terminal, "after") && path.join("after/raft").exists());
+        assert!(!rejoins(&cli, "after") && path.join("after/raft").exists());
     });
 }
 
 #[test]
 fn an_interrupted_backup_is_repeated_and_a_running_one_is_left_alone() {
-    let terminal = Terminal::start(&["a", "b"], &[]);
-    terminal.create_topic("kept", 1);
-    terminal.succeed("backup -d monday", b"");
-    let path = |name: &str| terminal.directory.path().join("monday").join(name);
+    let cli = CliFixture::start(&["a", "b"], &[]);
+    cli.create_topic("kept", 1);
+    cli.succeed("backup -d monday", b"");
+    let path = |name: &str| cli.directory.path().join("monday").join(name);
     std::fs::rename(path("b"), path("b.partial")).unwrap();
     std::fs::write(path("b.partial/left"), "").unwrap();
     let running = File::open(path("b.partial")).unwrap();
     running.lock().unwrap();
-    assert!(terminal.run("backup -d monday", b"").errors.contains("another backup is writing"));
+    assert!(cli.run("backup -d monday", b"").stderr.contains("another backup is writing"));
     assert!(path("b.partial/left").exists());
     running.unlock().unwrap();
-    let repeated = terminal.run("backup -d monday", b"");
-    assert!(repeated.code == 0 && repeated.errors.contains("keeping the backup of a"), "{repeated:?}");
+    let repeated = cli.run("backup -d monday", b"");
+    assert!(repeated.code == 0 && repeated.stderr.contains("keeping the backup of a"), "{repeated:?}");
     assert_eq!(["b/SHA256SUMS", "b/left", "b.partial"].map(|name| path(name).exists()), [true, false, false]);
 }
 
 #[test]
 fn a_restore_without_a_file_keeps_the_longer_one_of_two_retentions() {
-    as_only_replica(|raft| {
-        let mut terminal = Terminal::start(&["a"], raft);
-        terminal.create_topic("kept", 1);
+    with_single_replica(|raft| {
+        let mut cli = CliFixture::start(&["a"], raft);
+        cli.create_topic("kept", 1);
         eventually("the log has the setting", || {
-            terminal.run("updateBrokerConfig -b a -k fileReservedTime -v 96", b"").out.contains("overrides")
+            cli.run("updateBrokerConfig -b a -k fileReservedTime -v 96", b"").stdout.contains("overrides")
         });
-        terminal.succeed("backup -d good", b"");
-        let backup = format!("--backup={}", terminal.directory.path().join("good").display());
+        cli.succeed("backup -d good", b"");
+        let backup = format!("--backup={}", cli.directory.path().join("good").display());
         for (configured, expected) in [("720", 720), ("24", 96)] {
-            terminal.stop_broker();
+            cli.stop_broker();
             let settings = &[raft, &[("fileReservedTime", configured)]].concat();
             let mut words = Vec::from(["mqbroker", "restore", "--replace", &backup].map(str::to_owned));
-            words.extend(
-                terminal.config("a", settings).iter().map(|(key, value)| format!("--set={key}={value}")),
-            );
+            words.extend(cli.config("a", settings).iter().map(|(key, value)| format!("--set={key}={value}")));
             eventually("it is restored", || {
                 broker::run_command(words.iter().map(OsString::from)) == ExitCode::SUCCESS
             });
-            let expect = |terminal: &mut Terminal, settings: &[(&str, &str)]| {
-                terminal.start_broker("a", settings);
-                eventually("it serves", || terminal.run("produce kept", b"new\n").code == 0);
+            let expect = |cli: &mut CliFixture, settings: &[(&str, &str)]| {
+                cli.start_broker("a", settings);
+                eventually("it serves", || cli.run("produce kept", b"new\n").code == 0);
                 eventually("the retention is in force", || {
-                    terminal.brokers[0].parts().config.get().store.file_reserved.0 == expected
+                    cli.brokers[0].parts().config.get().store.file_reserved.0 == expected
                 });
             };
-            expect(&mut terminal, settings);
-            terminal.stop_broker();
+            expect(&mut cli, settings);
+            cli.stop_broker();
             // The log has it, for the replicas whose files were not changed.
-            expect(&mut terminal, raft);
+            expect(&mut cli, raft);
         }
     });
 }

@@ -1,11 +1,11 @@
 //! A command changes what it was asked to, whole, and nothing else.
 
-use crate::terminal::{Terminal, eventually};
+use crate::cli_fixture::{CliFixture, eventually};
 
 #[test]
 fn an_omitted_option_keeps_its_value() {
-    let terminal = Terminal::start(&["a"], &[]);
-    for (command, first, then, kept) in [
+    let cli = CliFixture::start(&["a"], &[]);
+    for (command, first, then, expected) in [
         ("updateTopic wide", "-r 16 -w 16", "-a +dedup.window=60", "readQueueNums=16, writeQueueNums=16"),
         ("updateTopic fifo", "-r 1 -w 1 -a +message.type=FIFO", "-p 6", "readQueueNums=1, writeQueueNums=1"),
         ("updateTopic narrow", "-r 2 -w 2", "-r 2", "writeQueueNums=2"),
@@ -16,20 +16,20 @@ fn an_omitted_option_keeps_its_value() {
         ("updateSubGroup audit", "-r 3", "-q 2", "retryQueueNums=2, retryMaxTimes=3"),
         ("updateSubGroup billing", "-o true -q 2", "-r 3", "Orderly=true, retryQueueNums=2, retryMaxTimes=3"),
     ] {
-        terminal.succeed(&format!("{command} {first}"), b"");
-        let out = terminal.succeed(&format!("{command} {then}"), b"");
-        assert!(out.contains(kept), "{out}");
+        cli.succeed(&format!("{command} {first}"), b"");
+        let out = cli.succeed(&format!("{command} {then}"), b"");
+        assert!(out.contains(expected), "{out}");
     }
 }
 
 #[test]
 fn a_list_changes_only_the_keys_of_its_entries_and_nothing_if_one_is_unknown() {
-    let terminal = Terminal::start(&["a"], &[]);
-    terminal.succeed("updateSubGroup ledger -o true", b"");
-    terminal.succeed("updateTopic entries -r 4 -w 4 -a +message.type=FIFO", b"");
+    let cli = CliFixture::start(&["a"], &[]);
+    cli.succeed("updateSubGroup ledger -o true", b"");
+    cli.succeed("updateTopic entries -r 4 -w 4 -a +message.type=FIFO", b"");
     let load = |command: &str, text: &str| {
-        std::fs::write(terminal.directory.path().join("list.json"), text).unwrap();
-        terminal.run(&format!("{command} -f list.json"), b"")
+        std::fs::write(cli.directory.path().join("list.json"), text).unwrap();
+        cli.run(&format!("{command} -f list.json"), b"")
     };
     let groups = r#"[{"groupName":"ledger","retryMaxTimes":30},{"groupName":"new"}]"#;
     assert_eq!(load("updateSubGroupList", groups).code, 0);
@@ -37,10 +37,9 @@ fn a_list_changes_only_the_keys_of_its_entries_and_nothing_if_one_is_unknown() {
     assert_eq!(load("updateTopicList", topics).code, 0);
     let mistyped =
         load("updateSubGroupList", "[{\"groupName\":\"other\"},\n{\"groupName\":\"ledger\",\"retries\":1}]");
-    assert!(mistyped.code == 1 && mistyped.errors.contains("line 2: unknown key retries"), "{mistyped:?}");
+    assert!(mistyped.code == 1 && mistyped.stderr.contains("line 2: unknown key retries"), "{mistyped:?}");
 
-    let all: serde_json::Value =
-        serde_json::from_str(&terminal.succeed("exportResources --json", b"")).unwrap();
+    let all: serde_json::Value = serde_json::from_str(&cli.succeed("exportResources --json", b"")).unwrap();
     let (ledger, entries) = (&all["groups"]["ledger"], &all["topics"]["entries"]);
     assert!(ledger["consumeMessageOrderly"] == true && ledger["retryMaxTimes"] == 30, "{all}");
     assert!(entries["writeQueueNums"] == 4 && entries["attributes"]["dedup.window"] == "600", "{all}");
@@ -49,9 +48,9 @@ fn a_list_changes_only_the_keys_of_its_entries_and_nothing_if_one_is_unknown() {
 
 #[test]
 fn a_change_names_the_broker_name_that_it_has_missed_and_a_repeat_completes_it() {
-    let mut terminal = Terminal::start(&["a", "b"], &[]);
-    terminal.create_topic("former", 1);
-    terminal.stop_broker();
+    let mut cli = CliFixture::start(&["a", "b"], &[]);
+    cli.create_topic("former", 1);
+    cli.stop_broker();
     let lines = [
         "updateTopic orders -r 2 -w 2",
         "updateSubGroup billing -r 3",
@@ -60,15 +59,15 @@ fn a_change_names_the_broker_name_that_it_has_missed_and_a_repeat_completes_it()
         "deleteTopic -c DefaultCluster -t former --force",
     ];
     for line in lines {
-        let ended = terminal.run(line, b"");
-        assert!(ended.code == 1 && ended.errors.contains("not complete on b ("), "{line}: {ended:?}");
-        assert!(ended.errors.contains("It is on a."), "{line}: {ended:?}");
+        let output = cli.run(line, b"");
+        assert!(output.code == 1 && output.stderr.contains("not complete on b ("), "{line}: {output:?}");
+        assert!(output.stderr.contains("It is on a."), "{line}: {output:?}");
     }
-    terminal.start_broker("b", &[]);
+    cli.start_broker("b", &[]);
     for line in lines {
-        assert_eq!(terminal.run(line, b"").code, 0, "{line}");
+        assert_eq!(cli.run(line, b"").code, 0, "{line}");
     }
-    let export = terminal.succeed("exportResources", b"");
+    let export = cli.succeed("exportResources", b"");
     assert!(
         export.contains("Topic:orders") && !export.contains("brokers:") && !export.contains("former"),
         "{export}"
@@ -77,24 +76,24 @@ fn a_change_names_the_broker_name_that_it_has_missed_and_a_repeat_completes_it()
 
 #[test]
 fn a_reset_at_one_broker_leaves_the_backlog_of_the_others() {
-    let terminal = Terminal::start(&["a", "b"], &[]);
-    terminal.create_topic("orders", 1);
-    terminal.succeed("updateSubGroup billing", b"");
+    let cli = CliFixture::start(&["a", "b"], &[]);
+    cli.create_topic("orders", 1);
+    cli.succeed("updateSubGroup billing", b"");
     for broker in ["a", "b", "b"] {
-        terminal.succeed(&format!("sendMessage -t orders -p hello -b {broker} -i 0"), b"");
+        cli.succeed(&format!("sendMessage -t orders -p hello -b {broker} -i 0"), b"");
     }
     for (options, lag) in [("-s start", 3), ("-s end -b a", 2), ("-s end", 0)] {
-        terminal.succeed(&format!("resetOffsetByTime -g billing -t orders {options}"), b"");
+        cli.succeed(&format!("resetOffsetByTime -g billing -t orders {options}"), b"");
         let total = format!("Diff Total: {lag}\n");
-        eventually(options, || terminal.run("consumerProgress -g billing", b"").out.contains(&total));
+        eventually(options, || cli.run("consumerProgress -g billing", b"").stdout.contains(&total));
     }
 }
 
 #[test]
 fn a_deletion_at_a_slave_says_that_the_master_decides() {
-    let mut terminal = Terminal::start(&["a"], &[]);
-    terminal.start_broker("slave", &[("brokerName", "a"), ("brokerId", "1"), ("brokerRole", "SLAVE")]);
-    let slave = terminal.brokers[1].local_addr();
-    let ended = terminal.run(&format!("deleteSubGroup -b {slave} -g billing"), b"");
-    assert!(ended.code == 0 && ended.errors.contains("this is a slave"), "{ended:?}");
+    let mut cli = CliFixture::start(&["a"], &[]);
+    cli.start_broker("slave", &[("brokerName", "a"), ("brokerId", "1"), ("brokerRole", "SLAVE")]);
+    let slave = cli.brokers[1].local_addr();
+    let output = cli.run(&format!("deleteSubGroup -b {slave} -g billing"), b"");
+    assert!(output.code == 0 && output.stderr.contains("this is a slave"), "{output:?}");
 }

@@ -11,7 +11,7 @@ use std::process::Command;
 use daemon::Properties;
 use tempfile::TempDir;
 
-use crate::terminal::{Ended, Terminal, eventually};
+use crate::cli_fixture::{CliFixture, CommandOutput, eventually};
 
 #[path = "init_cluster_apply.rs"]
 mod apply;
@@ -49,28 +49,32 @@ impl Workstation {
     }
 
     /// Runs `mqadmin` as cron does: with no variable but HOME.
-    fn run(&self, line: &str) -> Ended {
+    fn run(&self, line: &str) -> CommandOutput {
         self.run_with(&[], line)
     }
 
-    fn run_with(&self, variables: &[(&str, &str)], line: &str) -> Ended {
+    fn run_with(&self, variables: &[(&str, &str)], line: &str) -> CommandOutput {
         let mut command = Command::new(env!("CARGO_BIN_EXE_mqadmin"));
         command.args(line.split_whitespace()).env_clear().env("HOME", self.0.path());
         let output = command.envs(variables.iter().copied()).current_dir(self.0.path()).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        Ended { code: output.status.code().unwrap(), out: text(output.stdout), errors: text(output.stderr) }
+        CommandOutput {
+            code: output.status.code().unwrap(),
+            stdout: text(output.stdout),
+            stderr: text(output.stderr),
+        }
     }
 
-    fn init(&self, options: &str) -> Ended {
-        let ended = self.run(&format!("initCluster --out cluster {options}"));
-        assert_eq!(ended.code, 0, "{options}: {ended:?}");
-        ended
+    fn init(&self, options: &str) -> CommandOutput {
+        let output = self.run(&format!("initCluster --out cluster {options}"));
+        assert_eq!(output.code, 0, "{options}: {output:?}");
+        output
     }
 
     fn assert_refused(&self, options: &str, reason: &str) {
         let before = self.files();
-        let ended = self.run(&format!("initCluster --out cluster {options}"));
-        assert!(ended.code == 1 && ended.errors.contains(reason), "{options}: {ended:?}");
+        let output = self.run(&format!("initCluster --out cluster {options}"));
+        assert!(output.code == 1 && output.stderr.contains(reason), "{options}: {output:?}");
         assert_eq!(self.files(), before, "{options}");
     }
 
@@ -94,7 +98,7 @@ impl Workstation {
     }
 
     /// Lays the certificates of another cluster out in `own`, as `--certificates` takes them.
-    fn take_certificates_of(&self, other: &Self) -> PathBuf {
+    fn copy_certificates_from(&self, other: &Self) -> PathBuf {
         let own = self.0.path().join("own");
         fs::create_dir_all(&own).unwrap();
         fs::copy(other.path("secrets/ca.pem"), own.join("ca.pem")).unwrap();
@@ -109,7 +113,7 @@ impl Workstation {
 
     /// Each archive has the directory `virtual-ip`. Those up to 0.8.0 have `load-balancer` too, and that of 0.8.0 has two with open tasks.
     /// Their keys and passwords protect nothing.
-    fn of_release(release: &str, directory: &str) -> Self {
+    fn from_release(release: &str, directory: &str) -> Self {
         let workstation = Self::empty();
         let home = workstation.0.path();
         let archive: &[u8] = match release {
@@ -140,8 +144,8 @@ impl Workstation {
     }
 
     fn assert_needs_merge(&self, options: &str, name: &str) {
-        let ended = self.run(&format!("initCluster --out cluster {options}"));
-        assert!(ended.code == 1 && ended.errors.contains(&format!("{name}.new")), "{ended:?}");
+        let output = self.run(&format!("initCluster --out cluster {options}"));
+        assert!(output.code == 1 && output.stderr.contains(&format!("{name}.new")), "{output:?}");
     }
 }
 
@@ -213,10 +217,13 @@ fn a_broker_reads_the_settings_of_the_checklist_and_of_every_option() {
 
 #[test]
 fn the_command_names_the_pause_without_an_address_and_a_zone_that_must_not_fail() {
-    let weak = Workstation::empty().init(&format!("{HOSTS} --zones x,y,y"));
-    assert!(weak.out.contains("up to 33 s") && weak.errors.contains("zone y"), "{weak:?}");
-    let sound = Workstation::empty().init(&format!("{HOSTS} --zones x,y,z --load-balancer lb"));
-    assert!(sound.out.contains("health check") && sound.errors.is_empty(), "{sound:?}");
+    let unbalanced = Workstation::empty().init(&format!("{HOSTS} --zones x,y,y"));
+    assert!(
+        unbalanced.stdout.contains("up to 33 s") && unbalanced.stderr.contains("zone y"),
+        "{unbalanced:?}"
+    );
+    let balanced = Workstation::empty().init(&format!("{HOSTS} --zones x,y,z --load-balancer lb"));
+    assert!(balanced.stdout.contains("health check") && balanced.stderr.is_empty(), "{balanced:?}");
 }
 
 #[test]
@@ -263,7 +270,7 @@ fn a_second_run_changes_only_the_certificates() {
     for options in ["", &options, "--hosts mq2,mq0,mq1"] {
         let before = workstation.files();
         fs::remove_dir_all(workstation.path("mq1/etc/trireme")).unwrap();
-        assert_eq!(workstation.init(options).errors, "");
+        assert_eq!(workstation.init(options).stderr, "");
         for (name, text) in before.into_iter().filter(|(name, _)| name != "apply" && name != ".tasks") {
             assert_eq!(workstation.read(&name) != text, name.ends_with("server.pem"), "{name}");
         }
@@ -293,10 +300,10 @@ fn a_second_run_corrects_how_clients_connect_and_keeps_the_passwords() {
     let file = "mq0/etc/trireme/broker-a.conf";
     let expected = workstation.read(file).replace("10.0.0.9", "10.0.0.8");
     assert!(
-        workstation.init("--virtual-ip 10.0.0.8 --allow-plain-clients").out.contains("restart mqnamesrv")
+        workstation.init("--virtual-ip 10.0.0.8 --allow-plain-clients").stdout.contains("restart mqnamesrv")
     );
-    workstation.finish();
-    assert!(!workstation.init("").out.contains("restart mq"));
+    workstation.mark_steps_done();
+    assert!(!workstation.init("").stdout.contains("restart mq"));
     assert_eq!(workstation.read(file), expected);
     assert!(workstation.read("mq0/etc/rocketmq/tls.properties").contains("mode=permissive"));
     assert!(workstation.files().iter().all(
@@ -310,14 +317,17 @@ fn a_machine_with_another_name_gets_a_new_replica_id_and_the_same_passwords() {
     let file = |host: &str| format!("{host}/etc/trireme/broker-a.conf");
     let expected = workstation.read(&file("mq1")).replace("n1-mq1", "n3-mq3").replace("mq1", "mq3");
     fs::write(workstation.path(&file("mq0")), "edited").unwrap();
-    let ended = workstation.run("initCluster --out cluster --hosts mq0,mq2,mq3");
-    assert!(ended.out.contains("-i n3 -a mq3:40911") && ended.errors.contains(&file("mq0")), "{ended:?}");
+    let output = workstation.run("initCluster --out cluster --hosts mq0,mq2,mq3");
+    assert!(
+        output.stdout.contains("-i n3 -a mq3:40911") && output.stderr.contains(&file("mq0")),
+        "{output:?}"
+    );
     assert_eq!(workstation.read(&file("mq0")), "edited");
     assert_eq!(workstation.read(&file("mq2")), expected);
     assert_eq!(workstation.read(&file("mq3")), expected);
 
     fs::remove_file(workstation.path(&file("mq0"))).unwrap();
-    workstation.finish();
+    workstation.mark_steps_done();
     workstation.init(HOSTS);
     assert!(workstation.read("mq1/etc/default/mqbroker").contains("dLegerSelfId=n4"));
 }
@@ -333,11 +343,11 @@ fn own_certificates_are_checked_and_their_renewal_keeps_the_former_keys() {
         ("ca.pem", "secrets/ca.key", "has a private key"),
         ("mq1.key", key, "key of mq1 cannot be used"),
     ] {
-        fs::copy(second.path(wrong), workstation.take_certificates_of(&first).join(name)).unwrap();
+        fs::copy(second.path(wrong), workstation.copy_certificates_from(&first).join(name)).unwrap();
         workstation.assert_refused(&options, reason);
     }
     for (source, runs) in [(&first, 1), (&second, 3)] {
-        workstation.take_certificates_of(source);
+        workstation.copy_certificates_from(source);
         for _ in 0..runs {
             workstation.init(&options);
         }
@@ -355,8 +365,8 @@ fn mqadmin_finds_its_name_servers_user_and_certificate_authority_without_a_login
     let tls = tls.replace("=/etc", &format!("={}", workstation.path("mq0/etc").display()));
     let mut settings = Properties::parse(&(workstation.read("mq0/etc/trireme/namesrv.conf") + &tls)).unwrap();
     settings.remove("listenPort");
-    let terminal = Terminal::with_name_server(&Vec::from_iter(settings.iter()));
-    let address = terminal.name_server.local_addr().to_string();
+    let cli = CliFixture::with_name_server(&Vec::from_iter(settings.iter()));
+    let address = cli.name_server.local_addr().to_string();
     let own =
         workstation.read("admin/conf/mqadmin.properties").replace("mq0:9876;mq1:9876;mq2:9876", &address);
     fs::write(workstation.path("admin/conf/mqadmin.properties"), &own).unwrap();
@@ -373,29 +383,29 @@ fn mqadmin_finds_its_name_servers_user_and_certificate_authority_without_a_login
     eventually("the archive's mqadmin succeeds", || from_archive().code == 0);
 
     // An error names the file that has caused it.
-    let other = Terminal::with_name_server(&[]);
+    let other = CliFixture::with_name_server(&[]);
     for command in ["topicRoute -t orders", "sendMessage -t orders -p text", "doctor"] {
-        let ended = workstation.run(&format!("{command} -n {}", other.name_server.local_addr()));
+        let output = workstation.run(&format!("{command} -n {}", other.name_server.local_addr()));
         let origin = format!("took caFile from {}/.trireme/conf/mqadmin.properties", home.display());
-        assert!(ended.code != 0 && ended.errors.contains(&origin), "{ended:?}");
+        assert!(output.code != 0 && output.stderr.contains(&origin), "{output:?}");
     }
     eventually("no file is blamed for a topic", || {
-        !workstation.run("topicRoute -t orders").errors.contains("took")
+        !workstation.run("topicRoute -t orders").stderr.contains("took")
     });
     fs::write(home.join(".trireme/conf/tools.yml"), "accessKey: stranger\nsecretKey: 12345678\n").unwrap();
-    eventually("the credentials are blamed", || change().errors.contains(".trireme/conf/tools.yml"));
+    eventually("the credentials are blamed", || change().stderr.contains(".trireme/conf/tools.yml"));
 
     // The working directory goes first, and borrows no credentials.
     fs::create_dir(home.join("conf")).unwrap();
     fs::write(home.join("conf/mqadmin.properties"), own).unwrap();
     fs::copy(workstation.path("secrets/ca.pem"), home.join("conf/ca.pem")).unwrap();
-    eventually("the unsigned request is denied", || change().errors.contains("found no credentials"));
+    eventually("the unsigned request is denied", || change().stderr.contains("found no credentials"));
     fs::copy(Workstation::with_cluster(HOSTS).path("secrets/ca.pem"), home.join("conf/ca.pem")).unwrap();
-    eventually("the server is not trusted", || change().errors.contains("certificate"));
+    eventually("the server is not trusted", || change().stderr.contains("certificate"));
 }
 
 #[test]
-fn the_check_of_keepalived_follows_readyz_and_asks_with_mqadmin_without_it() {
+fn the_check_of_keepalived_follows_readyz_and_falls_back_to_mqadmin() {
     let workstation = Workstation::with_cluster(&format!("{HOSTS} --virtual-ip 10.0.0.9"));
     let script = workstation.read("mq0/usr/libexec/keepalived/trireme-ready");
     for (response, mqadmin, status) in [

@@ -4,43 +4,43 @@ use std::fs;
 use std::process::Command;
 
 use super::{HOSTS, Workstation, assert_in_order};
-use crate::terminal::Ended;
+use crate::cli_fixture::CommandOutput;
 
 /// Records each call with its commands. Those that match `$FAILING` end with `$STATUS`.
-const SSH: &str = r#"ssh() {
+const SSH_STUB: &str = r#"ssh() {
     read -r -d '' text; cat > /dev/null; echo "$* $text" >> ../calls; [[ "$* $text" != *$FAILING* ]] || return "${STATUS:-1}"
 }; export -f ssh"#;
 
 impl Workstation {
     /// Returns the calls of `ssh` too.
-    pub(super) fn apply(&self, options: &str, failing: Option<&str>) -> (Ended, String) {
+    pub(super) fn apply(&self, options: &str, failing: Option<&str>) -> (CommandOutput, String) {
         self.apply_with_status(options, failing, 1)
     }
 
-    fn apply_with_status(&self, options: &str, failing: Option<&str>, status: u8) -> (Ended, String) {
+    fn apply_with_status(&self, options: &str, failing: Option<&str>, status: u8) -> (CommandOutput, String) {
         fs::write(self.path("../calls"), "").unwrap();
         let mut bash = Command::new("bash");
-        bash.args(["-c", &format!("{SSH}; cluster/apply {options}")])
+        bash.args(["-c", &format!("{SSH_STUB}; cluster/apply {options}")])
             .env("STATUS", status.to_string())
             .env("FAILING", failing.unwrap_or("no call"));
         let output = bash.current_dir(self.0.path()).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        let ended = Ended {
+        let output = CommandOutput {
             code: output.status.code().unwrap(),
-            out: text(output.stdout),
-            errors: text(output.stderr),
+            stdout: text(output.stdout),
+            stderr: text(output.stderr),
         };
-        (ended, self.read("../calls"))
+        (output, self.read("../calls"))
     }
 
-    pub(super) fn finish(&self) {
-        let (ended, calls) = self.apply("--done all", None);
-        assert!(ended.code == 0 && calls.is_empty(), "{ended:?}");
+    pub(super) fn mark_steps_done(&self) {
+        let (output, calls) = self.apply("--done all", None);
+        assert!(output.code == 0 && calls.is_empty(), "{output:?}");
     }
 
     fn running() -> Self {
         let workstation = Self::with_cluster(HOSTS);
-        workstation.finish();
+        workstation.mark_steps_done();
         workstation
     }
 }
@@ -49,11 +49,11 @@ impl Workstation {
 fn nothing_changes_without_consent_or_while_a_machine_fails_its_check() {
     let workstation = Workstation::with_cluster(HOSTS);
     for (options, code) in [("--dry-run --yes", 0), ("", 1), ("<<< n", 1)] {
-        let (ended, calls) = workstation.apply(options, None);
-        assert!(ended.code == code && ended.out.contains("/install") && calls.is_empty(), "{ended:?}");
+        let (output, calls) = workstation.apply(options, None);
+        assert!(output.code == code && output.stdout.contains("/install") && calls.is_empty(), "{output:?}");
     }
-    let (ended, calls) = workstation.apply("<<< y", Some("mq2"));
-    assert!(ended.code == 1 && ended.errors.contains("failed on mq2"), "{ended:?}");
+    let (output, calls) = workstation.apply("<<< y", Some("mq2"));
+    assert!(output.code == 1 && output.stderr.contains("failed on mq2"), "{output:?}");
     assert_eq!(calls.matches("ConnectTimeout").count(), 3, "one check of each machine: {calls}");
 }
 
@@ -61,24 +61,24 @@ fn nothing_changes_without_consent_or_while_a_machine_fails_its_check() {
 fn a_run_stops_for_a_person_and_at_a_failure_and_continues_there() {
     let workstation = Workstation::running();
     workstation.init("--groups 2");
-    let (ended, _) = workstation.apply("--yes", None);
-    assert!(ended.code == 3 && ended.errors.contains("--done 1"), "{ended:?}");
-    let (ended, calls) = workstation.apply("--yes --done 1", Some("mq1/restart"));
-    assert!(ended.errors.contains("failed on mq1: restart") && !calls.contains("mq2/restart"), "{ended:?}");
-    let (ended, calls) = workstation.apply("--yes", None);
-    assert!(ended.code == 0 && !ended.out.contains("on mq0: restart mqbroker"), "{ended:?}");
+    let (output, _) = workstation.apply("--yes", None);
+    assert!(output.code == 3 && output.stderr.contains("--done 1"), "{output:?}");
+    let (output, calls) = workstation.apply("--yes --done 1", Some("mq1/restart"));
+    assert!(output.stderr.contains("failed on mq1: restart") && !calls.contains("mq2/restart"), "{output:?}");
+    let (output, calls) = workstation.apply("--yes", None);
+    assert!(output.code == 0 && !output.stdout.contains("on mq0: restart mqbroker"), "{output:?}");
     assert_in_order(&calls, &["mq1/restart", "mq2/restart", "addBroker"]);
     assert_eq!(workstation.apply("--yes", None).1, "");
-    assert!(!workstation.init("").out.contains("addBroker"));
+    assert!(!workstation.init("").stdout.contains("addBroker"));
 }
 
 #[test]
 fn a_machine_that_is_off_keeps_no_other_from_its_certificate() {
     let workstation = Workstation::running();
     workstation.init("");
-    assert!(workstation.apply("--yes", Some("mq1")).0.errors.contains("--certificates-only"));
-    let (ended, calls) = workstation.apply("--yes --certificates-only", Some("mq1"));
-    assert!(ended.code == 1 && ended.errors.contains("failed on mq1."), "{ended:?}");
+    assert!(workstation.apply("--yes", Some("mq1")).0.stderr.contains("--certificates-only"));
+    let (output, calls) = workstation.apply("--yes --certificates-only", Some("mq1"));
+    assert!(output.code == 1 && output.stderr.contains("failed on mq1."), "{output:?}");
     assert_in_order(&calls, &["~/mq0/install --certificates-only", "~/mq2/install --certificates-only"]);
     assert_eq!(workstation.apply("--yes --certificates-only", None).0.code, 0);
 }
@@ -88,10 +88,10 @@ fn an_upgrade_checks_all_machines_first_and_stops_at_the_first_that_fails() {
     let workstation = Workstation::running();
     fs::write(workstation.path("../new.deb"), "").unwrap();
     let upgrade = |failing, status| {
-        let (ended, calls) = workstation.apply_with_status("--yes --package new.deb", failing, status);
+        let (output, calls) = workstation.apply_with_status("--yes --package new.deb", failing, status);
         assert!(!calls.contains("finalize"), "{calls}");
         let upgraded = calls.lines().filter_map(|call| call.split_once("/package; rm ")?.1.split('/').next());
-        (ended.code, Vec::from_iter(upgraded).join(" "))
+        (output.code, Vec::from_iter(upgraded).join(" "))
     };
     assert_eq!(upgrade(Some("mq2/package --check"), 1), (1, String::new()));
     // A lost machine has been replaced under its name, and does not vote yet.
@@ -106,18 +106,18 @@ fn an_upgrade_checks_all_machines_first_and_stops_at_the_first_that_fails() {
 fn an_upgrade_contacts_no_machine_until_a_change_that_it_needs_is_finished() {
     for change in ["", "--hosts mq0,mq1,mq3", "--groups 3", "--remove-group broker-b"] {
         let workstation = Workstation::with_cluster(&format!("{HOSTS} --groups 2"));
-        workstation.finish();
+        workstation.mark_steps_done();
         fs::write(workstation.path("../new.deb"), "").unwrap();
         if change.is_empty() {
             workstation.edit("secrets/passwords.properties", "admin=", "admin=changed");
         }
         workstation.init(change);
-        let (ended, calls) = workstation.apply("--yes --package new.deb", None);
+        let (output, calls) = workstation.apply("--yes --package new.deb", None);
         assert!(
-            ended.code == 1 && ended.errors.contains("without --package") && calls.is_empty(),
-            "{ended:?}"
+            output.code == 1 && output.stderr.contains("without --package") && calls.is_empty(),
+            "{output:?}"
         );
-        workstation.finish();
+        workstation.mark_steps_done();
         assert_eq!(workstation.apply("--yes --package new.deb", None).0.code, 0);
         workstation.init("");
         assert_eq!(workstation.apply("--yes --package new.deb", None).0.code, 0);
@@ -128,8 +128,8 @@ fn an_upgrade_contacts_no_machine_until_a_change_that_it_needs_is_finished() {
 fn a_restart_that_is_declined_stays_open() {
     let workstation = Workstation::running();
     workstation.init("");
-    let (ended, calls) = workstation.apply("--yes --no-restart", None);
-    assert!(ended.code == 0 && ended.out.contains("The next cluster/apply restarts"), "{ended:?}");
+    let (output, calls) = workstation.apply("--yes --no-restart", None);
+    assert!(output.code == 0 && output.stdout.contains("The next cluster/apply restarts"), "{output:?}");
     assert_eq!((calls.matches("/restart\n").count(), calls.matches("/restart --pending").count()), (0, 3));
     assert_in_order(
         &workstation.apply("--yes", None).1,
@@ -141,18 +141,18 @@ fn a_restart_that_is_declined_stays_open() {
 #[test]
 fn a_round_of_changing_the_authority_waits_for_the_last_one() {
     let workstation = Workstation::running();
-    workstation.take_certificates_of(&Workstation::with_cluster(HOSTS));
+    workstation.copy_certificates_from(&Workstation::with_cluster(HOSTS));
     workstation.init("--certificates own");
     workstation.assert_refused("--certificates own", "first run cluster/apply");
-    workstation.finish();
+    workstation.mark_steps_done();
     workstation.init("--certificates own");
 }
 
 #[test]
 fn the_postponed_steps_of_release_0_7_are_kept() {
-    let workstation = Workstation::of_release("0.7.0", "virtual-ip");
+    let workstation = Workstation::from_release("0.7.0", "virtual-ip");
     fs::write(workstation.path(".postponed-steps"), "mqadmin removeReplica -i n7\n").unwrap();
     workstation.init("");
-    let (ended, _) = workstation.apply("--yes", None);
-    assert!(ended.code == 3 && ended.out.contains("-i n7"), "{ended:?}");
+    let (output, _) = workstation.apply("--yes", None);
+    assert!(output.code == 3 && output.stdout.contains("-i n7"), "{output:?}");
 }

@@ -8,7 +8,7 @@ const USERS: &str = "secrets/console-users.properties";
 const MACHINES: [&str; 3] = ["mq0", "mq1", "mq2"];
 
 /// Each machine is a directory beside `cluster`. Of all commands, only the merge of the script `install` runs there.
-const SSH: &str = r#"ssh() {
+const SSH_STUB: &str = r#"ssh() {
     read -r -d '' text; cat > /dev/null
     [[ $text =~ (mq.)/install( --console-users| --check|$) ]] || return 0
     local host=${BASH_REMATCH[1]} mode=${BASH_REMATCH[2]}
@@ -21,11 +21,11 @@ const SSH: &str = r#"ssh() {
     esac
 }; export -f ssh"#;
 
-fn copy_of(host: &str) -> String {
+fn users_copy_path(host: &str) -> String {
     format!("{host}/console/console-users.properties")
 }
 
-fn installed_on(host: &str) -> String {
+fn installed_users_path(host: &str) -> String {
     format!("../{host}/etc/trireme/console-users.properties")
 }
 
@@ -33,9 +33,9 @@ impl Workstation {
     /// Runs `initCluster` and `apply`. Returns the output of `apply`, as an error if that has failed.
     fn roll_out(&self) -> Result<String, String> {
         self.init("");
-        let functions = format!("export MQADMIN='{}'; {SSH}", env!("CARGO_BIN_EXE_mqadmin"));
-        let (is_done, said) = self.on_machine(&functions, "cluster/apply --yes", &[]);
-        if is_done { Ok(said) } else { Err(said) }
+        let functions = format!("export MQADMIN='{}'; {SSH_STUB}", env!("CARGO_BIN_EXE_mqadmin"));
+        let (succeeded, printed) = self.run_script(&functions, "cluster/apply --yes", &[]);
+        if succeeded { Ok(printed) } else { Err(printed) }
     }
 
     fn rolled_out() -> Self {
@@ -51,7 +51,8 @@ impl Workstation {
 
     fn assert_users_everywhere(&self, names: &str) {
         self.assert_users(USERS, names);
-        for path in MACHINES.into_iter().flat_map(|host| [copy_of(host), installed_on(host)]) {
+        for path in MACHINES.into_iter().flat_map(|host| [users_copy_path(host), installed_users_path(host)])
+        {
             assert_eq!(self.read(&path), self.read(USERS), "{path}");
         }
     }
@@ -60,17 +61,17 @@ impl Workstation {
 #[test]
 fn every_machine_of_every_release_gets_a_console_that_prometheus_scrapes() {
     let earlier = ["0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"];
-    let earlier = earlier.map(|release| Workstation::of_release(release, "virtual-ip"));
+    let earlier = earlier.map(|release| Workstation::from_release(release, "virtual-ip"));
     for workstation in earlier.into_iter().chain([Workstation::with_cluster(HOSTS)]) {
-        let steps = workstation.init("--standby-hosts s0,s1,s2 --virtual-ip 10.1.0.9").out;
+        let steps = workstation.init("--standby-hosts s0,s1,s2 --virtual-ip 10.1.0.9").stdout;
         let start = "On mq0, mq1, mq2, s0, s1, s2, one after the other, start the console";
         assert_in_order(&steps, &["addReplica", start, "Open its port 8088"]);
         for host in ["mq0", "mq1", "mq2", "s0", "s1", "s2"] {
             assert!(workstation.read("monitoring/prometheus.yml").contains(&format!("- {host}:5560\n")));
-            assert_eq!(workstation.read(&copy_of(host)), workstation.read(USERS));
+            assert_eq!(workstation.read(&users_copy_path(host)), workstation.read(USERS));
         }
-        workstation.finish();
-        assert!(!workstation.init("").out.contains("8088"));
+        workstation.mark_steps_done();
+        assert!(!workstation.init("").stdout.contains("8088"));
     }
 }
 
@@ -80,9 +81,9 @@ fn a_console_starts_once_and_again_when_its_machine_returns_to_service() {
     let script = workstation.read("mq1/start").replace("/var/lib/trireme-install", ".");
     let starts_console = |is_enabled: bool, words: &[&str]| {
         let functions = format!(r#"systemctl() {{ echo "$*"; [ $1 != is-enabled ] || {is_enabled}; }}"#);
-        let (is_done, said) = workstation.on_machine(&functions, &script, words);
-        assert!(is_done, "{said}");
-        said.contains("enable --now mqconsole")
+        let (succeeded, printed) = workstation.run_script(&functions, &script, words);
+        assert!(succeeded, "{printed}");
+        printed.contains("enable --now mqconsole")
     };
     // Earlier releases recorded the console of the first machine on all machines.
     let id = workstation.settings("cluster.properties").remove("id").unwrap();
@@ -97,8 +98,8 @@ fn a_console_starts_once_and_again_when_its_machine_returns_to_service() {
 #[test]
 fn users_that_were_added_on_machines_reach_the_others_and_outlast_a_replacement() {
     let workstation = Workstation::rolled_out();
-    workstation.append(&installed_on("mq0"), "ann = p:w");
-    workstation.append(&installed_on("mq2"), "# Support.\nbob=$x\\\\ y,1");
+    workstation.append(&installed_users_path("mq0"), "ann = p:w");
+    workstation.append(&installed_users_path("mq2"), "# Support.\nbob=$x\\\\ y,1");
     workstation.append(USERS, "carl=,observer");
     assert_eq!(workstation.roll_out().unwrap().matches("has taken over").count(), 2);
     workstation.assert_users_everywhere("ann bob carl operator");
@@ -108,15 +109,17 @@ fn users_that_were_added_on_machines_reach_the_others_and_outlast_a_replacement(
     assert!(!workstation.roll_out().unwrap().contains("has taken over"));
     workstation.assert_users_everywhere("ann bob carl operator");
     workstation.init("--hosts mq3,mq1,mq2");
-    workstation.assert_users(&copy_of("mq3"), "ann bob carl operator");
-    assert!(!workstation.path(&copy_of("mq0")).exists());
+    workstation.assert_users(&users_copy_path("mq3"), "ann bob carl operator");
+    assert!(!workstation.path(&users_copy_path("mq0")).exists());
 }
 
 #[test]
-fn a_user_that_is_removed_in_any_place_stays_removed_in_all() {
-    for path in [USERS.to_owned(), copy_of("mq1"), installed_on("mq1"), installed_on("mq0")] {
+fn a_user_that_is_removed_from_any_copy_stays_removed_in_all() {
+    for path in
+        [USERS.to_owned(), users_copy_path("mq1"), installed_users_path("mq1"), installed_users_path("mq0")]
+    {
         let workstation = Workstation::rolled_out();
-        workstation.append(&installed_on("mq0"), "ann=pw");
+        workstation.append(&installed_users_path("mq0"), "ann=pw");
         workstation.roll_out().unwrap();
         workstation.edit(&path, "ann=pw\n", "");
         for _ in 0..2 {
@@ -130,11 +133,11 @@ fn a_user_that_is_removed_in_any_place_stays_removed_in_all() {
 fn a_copy_of_the_directory_from_before_a_take_over_removes_no_user() {
     let workstation = Workstation::rolled_out();
     workstation.shell("cp -R cluster safe");
-    workstation.append(&installed_on("mq1"), "ann=pw");
+    workstation.append(&installed_users_path("mq1"), "ann=pw");
     workstation.roll_out().unwrap();
     workstation.shell("rm -r cluster; mv safe cluster");
     assert!(workstation.roll_out().unwrap_err().contains("does not descend"));
-    workstation.assert_users(&installed_on("mq0"), "ann operator");
+    workstation.assert_users(&installed_users_path("mq0"), "ann operator");
 }
 
 #[test]
@@ -143,12 +146,15 @@ fn two_lines_for_one_user_and_a_file_with_an_error_reach_no_other_machine() {
         [("ann=other", "properties.new (ann)"), ("bob=secret,admin", "line 4: unknown role")]
     {
         let workstation = Workstation::rolled_out();
-        workstation.append(&installed_on("mq0"), "ann=pw");
-        workstation.append(&installed_on("mq2"), &format!("\n{line}"));
-        let said = workstation.roll_out().unwrap_err();
-        assert!(said.contains(reason) && !said.contains("== Step") && !said.contains("secret,"), "{said}");
-        workstation.assert_users(&installed_on("mq1"), "operator");
-        workstation.edit(&installed_on("mq2"), line, "");
+        workstation.append(&installed_users_path("mq0"), "ann=pw");
+        workstation.append(&installed_users_path("mq2"), &format!("\n{line}"));
+        let printed = workstation.roll_out().unwrap_err();
+        assert!(
+            printed.contains(reason) && !printed.contains("== Step") && !printed.contains("secret,"),
+            "{printed}"
+        );
+        workstation.assert_users(&installed_users_path("mq1"), "operator");
+        workstation.edit(&installed_users_path("mq2"), line, "");
         workstation.shell("rm -f mq2/etc/trireme/*.new");
         workstation.roll_out().unwrap();
         workstation.assert_users_everywhere("ann operator");
@@ -161,24 +167,24 @@ fn the_directory_refuses_users_with_an_error_or_a_conflict_and_apply_refuses_a_l
     workstation.append(USERS, "ann=pw,admin");
     workstation.assert_refused("", "no console would start with secrets/console-users.properties: line 3");
     workstation.edit(USERS, ",admin", "");
-    let (ended, calls) = workstation.apply("--yes", None);
-    assert!(ended.errors.contains("Run that command again") && calls.is_empty(), "{ended:?}");
-    workstation.append(&copy_of("mq1"), "ann=other");
+    let (output, calls) = workstation.apply("--yes", None);
+    assert!(output.stderr.contains("Run that command again") && calls.is_empty(), "{output:?}");
+    workstation.append(&users_copy_path("mq1"), "ann=other");
     workstation.assert_refused("", "another line for ann");
 }
 
 #[test]
 fn the_edited_users_of_an_earlier_release_are_kept_and_operator_follows_its_password() {
     for release in ["0.7.0", "0.8.0", "0.9.0", "0.10.0"] {
-        let workstation = Workstation::of_release(release, "virtual-ip");
-        workstation.append(&copy_of("mq0"), "ann=pw");
-        workstation.append(&copy_of("mq2"), "bob=pw");
+        let workstation = Workstation::from_release(release, "virtual-ip");
+        workstation.append(&users_copy_path("mq0"), "ann=pw");
+        workstation.append(&users_copy_path("mq2"), "bob=pw");
         for password in ["first", "second"] {
             let former = workstation.settings("secrets/passwords.properties").remove("operator").unwrap();
             workstation.edit("secrets/passwords.properties", &former, password);
             workstation.init("");
-            workstation.assert_users(&copy_of("mq1"), "ann bob operator");
-            workstation.assert_settings(&copy_of("mq1"), &[("operator", &format!("{password},1"))]);
+            workstation.assert_users(&users_copy_path("mq1"), "ann bob operator");
+            workstation.assert_settings(&users_copy_path("mq1"), &[("operator", &format!("{password},1"))]);
         }
     }
 }
@@ -187,7 +193,7 @@ fn the_edited_users_of_an_earlier_release_are_kept_and_operator_follows_its_pass
 fn users_that_were_written_by_hand_keep_their_passwords_and_join_those_of_the_directory() {
     let workstation = Workstation::rolled_out();
     workstation.shell("rm -r mq0/var/lib/trireme-install/console");
-    fs::write(workstation.path(&installed_on("mq0")), "operator=mine,1\nann=pw\n").unwrap();
+    fs::write(workstation.path(&installed_users_path("mq0")), "operator=mine,1\nann=pw\n").unwrap();
     workstation.append(USERS, "bob=pw");
     workstation.roll_out().unwrap();
     workstation.assert_users_everywhere("ann bob operator");
@@ -197,8 +203,8 @@ fn users_that_were_written_by_hand_keep_their_passwords_and_join_those_of_the_di
 #[test]
 fn the_former_password_of_admin_ends_only_after_the_consoles_have_restarted() {
     let workstation = Workstation::with_cluster(HOSTS);
-    workstation.finish();
+    workstation.mark_steps_done();
     workstation.edit("secrets/passwords.properties", "admin=", "admin=changed");
     let order = ["--password admin --keep-former\n", "try-restart mqconsole", "--password admin\n"];
-    assert_in_order(&workstation.init("").out, &order);
+    assert_in_order(&workstation.init("").stdout, &order);
 }

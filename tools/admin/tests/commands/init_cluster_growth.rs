@@ -21,7 +21,7 @@ fn a_directory_of_an_earlier_release_gets_todays_files_and_grows_with_the_same_s
         .chain(["0.9.0", "0.10.0", "0.11.0"].map(|release| (release, "virtual-ip")))
     {
         for options in ["", "--groups 3", "--load-balancer lb2", SECOND_SITE] {
-            let workstation = Workstation::of_release(release, directory);
+            let workstation = Workstation::from_release(release, directory);
             let before = workstation.files();
             workstation.init(options);
             for (name, text) in
@@ -63,12 +63,12 @@ fn without_former_settings(text: &str) -> String {
 #[test]
 fn edits_in_a_directory_of_release_0_6_are_kept() {
     for (from, to) in [("Time=72", "Time=96"), ("Port=5557", "Port=7000"), ("preferredLeaderIds=n0\n", "")] {
-        let workstation = Workstation::of_release("0.6.0", "virtual-ip");
+        let workstation = Workstation::from_release("0.6.0", "virtual-ip");
         let edited = workstation.edit(BROKER_A, from, to);
         workstation.init("");
         assert_eq!(workstation.read(BROKER_A), without_former_settings(&edited));
     }
-    let workstation = Workstation::of_release("0.6.0", "virtual-ip");
+    let workstation = Workstation::from_release("0.6.0", "virtual-ip");
     let outdated = "mq1/etc/keepalived/keepalived.conf";
     let edited = workstation.edit(outdated, "router_id 50", "router_id 7");
     workstation.assert_needs_merge("", outdated);
@@ -77,7 +77,7 @@ fn edits_in_a_directory_of_release_0_6_are_kept() {
 
 #[test]
 fn new_keys_are_p_256_also_under_a_p_384_authority() {
-    let workstation = Workstation::of_release("0.6.0", "virtual-ip");
+    let workstation = Workstation::from_release("0.6.0", "virtual-ip");
     workstation.init(SECOND_SITE);
     let algorithm = |pem: String| rcgen::KeyPair::from_pem(&pem).unwrap().algorithm();
     assert_eq!(algorithm(workstation.read("secrets/ca.key")), &rcgen::PKCS_ECDSA_P384_SHA384);
@@ -93,18 +93,18 @@ fn new_keys_are_p_256_also_under_a_p_384_authority() {
 fn a_change_of_an_edited_key_fails_every_run_until_it_is_merged() {
     let workstation = Workstation::with_cluster(HOSTS);
     let edited = workstation.edit(BROKER_A, "Address=", "Address=mine:1");
-    let beside = format!("{BROKER_A}.new");
+    let new_file = format!("{BROKER_A}.new");
     for options in ["--virtual-ip 10.0.0.9", ""] {
         workstation.assert_needs_merge(options, BROKER_A);
         assert_eq!(workstation.read(BROKER_A), edited);
-        workstation.assert_settings(&beside, &[("raftGroupAddress", "10.0.0.9:10911")]);
+        workstation.assert_settings(&new_file, &[("raftGroupAddress", "10.0.0.9:10911")]);
     }
     let merged = workstation.edit(BROKER_A, "mine:1", "chosen:1");
-    fs::remove_file(workstation.path(&beside)).unwrap();
+    fs::remove_file(workstation.path(&new_file)).unwrap();
     let step = "mq1:10911 -k raftGroupAddress -v 10.0.0.9:10911";
-    assert_eq!(workstation.init("--virtual-ip 10.0.0.9").out.matches(step).count(), 1);
-    workstation.finish();
-    assert!(!workstation.init("").out.contains(step));
+    assert_eq!(workstation.init("--virtual-ip 10.0.0.9").stdout.matches(step).count(), 1);
+    workstation.mark_steps_done();
+    assert!(!workstation.init("").stdout.contains(step));
     assert_eq!(workstation.read(BROKER_A), merged);
 }
 
@@ -112,7 +112,7 @@ fn a_change_of_an_edited_key_fails_every_run_until_it_is_merged() {
 fn a_restart_of_the_balancer_keeps_an_edited_group_address() {
     let workstation = Workstation::with_cluster(&format!("{HOSTS} --load-balancer lb"));
     workstation.edit(BROKER_A, "lb:10911", "outside:10911");
-    let steps = workstation.init("--groups 2").out;
+    let steps = workstation.init("--groups 2").stdout;
     for (host, address) in [("mq0", "outside"), ("mq1", "lb")] {
         assert!(
             steps.contains(&format!("-b {host}:10911 -k raftGroupAddress -v {address}:10911")),
@@ -142,13 +142,13 @@ fn an_edited_file_gets_its_step_once_and_a_comment_gets_none() {
         ),
     ] {
         let workstation = Workstation::with_cluster(&format!("{HOSTS} {address}"));
-        workstation.finish();
+        workstation.mark_steps_done();
         fs::write(workstation.path(file), workstation.read(file) + "# A comment.\n").unwrap();
-        assert!(!workstation.init("").out.contains(step), "{file}");
+        assert!(!workstation.init("").stdout.contains(step), "{file}");
         workstation.edit(file, from, to);
-        assert_in_order(&workstation.init("").out, &[step]);
-        workstation.finish();
-        assert!(!workstation.init("").out.contains(step), "{file}");
+        assert_in_order(&workstation.init("").stdout, &[step]);
+        workstation.mark_steps_done();
+        assert!(!workstation.init("").stdout.contains(step), "{file}");
     }
 }
 
@@ -168,10 +168,10 @@ fn a_changed_password_reaches_every_file() {
 fn the_brokers_password_changes_at_both_sites_before_that_of_the_administrator_and_without_a_step_by_hand() {
     let workstation = Workstation::with_cluster(HOSTS);
     workstation.init("--standby-hosts mq3,mq4,mq5");
-    workstation.finish();
+    workstation.mark_steps_done();
     workstation.edit("secrets/passwords.properties", "broker=", "broker=changed");
     workstation.edit("secrets/passwords.properties", "admin=", "admin=changed");
-    let steps = workstation.init("").out;
+    let steps = workstation.init("").stdout;
     let all = "On mq0, mq1, mq2, mq3, mq4, mq5, one after the other";
     let rounds = [all, "password accept", all, "password sign", "password wait", all, "password drop"];
     assert_in_order(
@@ -183,16 +183,16 @@ fn the_brokers_password_changes_at_both_sites_before_that_of_the_administrator_a
 
 #[test]
 fn a_new_password_of_example_reaches_the_raft_groups() {
-    for workstation in [Workstation::of_release("0.8.0", "virtual-ip"), Workstation::with_cluster(HOSTS)] {
-        assert!(!workstation.init("").out.contains("--password"));
+    for workstation in [Workstation::from_release("0.8.0", "virtual-ip"), Workstation::with_cluster(HOSTS)] {
+        assert!(!workstation.init("").stdout.contains("--password"));
         workstation.edit("secrets/passwords.properties", "example=", "example=changed");
-        assert_in_order(&workstation.init("").out, &["create-example --password", "application/env"]);
+        assert_in_order(&workstation.init("").stdout, &["create-example --password", "application/env"]);
     }
 }
 
 #[test]
 fn a_new_password_merges_with_an_edit_of_another_key() {
-    let earlier = ["0.6.0", "0.7.0"].map(|release| Workstation::of_release(release, "virtual-ip"));
+    let earlier = ["0.6.0", "0.7.0"].map(|release| Workstation::from_release(release, "virtual-ip"));
     for workstation in earlier.into_iter().chain([Workstation::with_cluster(HOSTS)]) {
         let former = workstation.settings("secrets/passwords.properties").remove("admin").unwrap();
         let edited =
@@ -208,14 +208,14 @@ fn a_removed_group_leaves_the_others_their_ports_and_its_store_to_no_new_group()
     let workstation = Workstation::with_cluster(&format!("{HOSTS} --groups 3"));
     workstation.init("--group-hosts a,b,c");
     workstation.init("--group-hosts d,e,f");
-    workstation.finish();
+    workstation.mark_steps_done();
     for _ in 0..2 {
-        let steps = workstation.init("--remove-group broker-b").out;
+        let steps = workstation.init("--remove-group broker-b").stdout;
         assert_in_order(&steps, &["drainBroker -b broker-b --check", "/install", "/restart"]);
     }
     assert!(!workstation.read("mq0/etc/default/mqbroker").contains("broker-b"));
     assert_in_order(
-        &workstation.init("--remove-group broker-d").out,
+        &workstation.init("--remove-group broker-d").stdout,
         &["broker-d --check", "On a, b, c", "disable"],
     );
     // From here on, the removals have begun.
@@ -235,38 +235,38 @@ fn a_removed_group_leaves_the_others_their_ports_and_its_store_to_no_new_group()
     workstation.init("--broker-names broker-c");
     workstation.init("--group-hosts a,b,c --broker-names broker-d");
     assert!(workstation.read("a/etc/default/mqbroker").contains("dLegerSelfId=n3"));
-    assert!(!workstation.init("--broker-names broker-c,broker-b").out.contains("Broker -b broker-b"));
+    assert!(!workstation.init("--broker-names broker-c,broker-b").stdout.contains("Broker -b broker-b"));
     workstation.assert_settings("mq0/etc/trireme/broker-b.conf", &[("listenPort", "10921")]);
 }
 
 #[test]
 fn a_password_can_change_in_the_first_run_after_release_0_6() {
     for user in ["admin", "broker"] {
-        let workstation = Workstation::of_release("0.6.0", "virtual-ip");
+        let workstation = Workstation::from_release("0.6.0", "virtual-ip");
         let passwords = workstation.settings("secrets/passwords.properties");
         let former = passwords.get(user).unwrap();
         workstation.edit("secrets/passwords.properties", former, "another");
-        assert_in_order(&workstation.init("").out, &["--password", "/install", "start --console"]);
+        assert_in_order(&workstation.init("").stdout, &["--password", "/install", "start --console"]);
         for (name, text) in workstation.files() {
             assert!(!text.contains(former) || name.contains(".0.6.0"), "{name}");
         }
-        workstation.finish();
-        let renewal = workstation.init("").out;
+        workstation.mark_steps_done();
+        let renewal = workstation.init("").stdout;
         assert!(!renewal.contains("--password") && !renewal.contains("mqconsole"), "{renewal}");
     }
 }
 
 #[test]
-fn own_certificates_that_lack_a_name_get_a_warning() {
+fn own_certificates_with_a_missing_name_get_a_warning() {
     let workstation = Workstation::with_virtual_ip();
-    workstation.take_certificates_of(&workstation);
-    assert_eq!(workstation.init("--certificates own").errors, "");
-    let errors = workstation.init("--certificates own --load-balancer lb").errors;
+    workstation.copy_certificates_from(&workstation);
+    assert_eq!(workstation.init("--certificates own").stderr, "");
+    let errors = workstation.init("--certificates own --load-balancer lb").stderr;
     assert!(errors.contains("mq1.pem does not name lb."), "{errors}");
 
     let workstation = Workstation::with_virtual_ip();
-    workstation.take_certificates_of(&Workstation::with_cluster(HOSTS));
-    let errors = workstation.init("--certificates own").errors;
+    workstation.copy_certificates_from(&Workstation::with_cluster(HOSTS));
+    let errors = workstation.init("--certificates own").stderr;
     assert!(errors.contains("mq1.pem does not name 10.0.0.9."), "{errors}");
 }
 
@@ -284,10 +284,10 @@ fn a_new_raft_group_leaves_the_present_one_alone_and_opens_last() {
         let workstation = Workstation::with_virtual_ip();
         let unchanged = || [BROKER_A, "application/env"].map(|name| workstation.read(name));
         let before = unchanged();
-        let steps = workstation.init(options).out;
+        let steps = workstation.init(options).stdout;
         assert_in_order(&steps, &["/install", "start", "brokerPermission -v 4", "addBroker -b broker-b"]);
-        workstation.finish();
-        assert!(!workstation.init(options).out.contains("addBroker"), "a repeated run adds nothing");
+        workstation.mark_steps_done();
+        assert!(!workstation.init(options).stdout.contains("addBroker"), "a repeated run adds nothing");
         assert_eq!(unchanged(), before);
         let file = format!("{host}/etc/trireme/broker-b.conf");
         workstation.assert_settings(&file, &[("dLegerPeers", peers), ("raftGroupAddress", address)]);
@@ -298,7 +298,7 @@ fn a_new_raft_group_leaves_the_present_one_alone_and_opens_last() {
 #[test]
 fn new_machines_share_the_balancer_up_to_the_limit_of_raft_groups() {
     let workstation = Workstation::with_cluster(&format!("{HOSTS} --load-balancer lb --groups 3"));
-    let steps = workstation.init("--group-hosts a,b,c --groups 3").out;
+    let steps = workstation.init("--group-hosts a,b,c --groups 3").stdout;
     assert_in_order(
         &steps,
         &["raftGroupAddress -v ''", "reload-or-restart haproxy", "-v lb:10911", "addBroker"],
@@ -318,7 +318,9 @@ fn voters_list_only_their_site_and_standbys_have_their_own_address() {
     let first = "n0-mq0:40911;n1-mq1:40911;n2-mq2:40911";
     let second = "n3-s0:40911;n4-s1:40911;n5-s2:40911";
     let standby = "s0/etc/trireme/broker-a.conf";
-    assert!(workstation.init(SECOND_SITE).out.contains("addReplica --standby -b broker-a -i n3 -a s0:40911"));
+    assert!(
+        workstation.init(SECOND_SITE).stdout.contains("addReplica --standby -b broker-a -i n3 -a s0:40911")
+    );
     let name_servers = ("namesrvAddr", "mq0:9876;mq1:9876;mq2:9876;s0:9876;s1:9876;s2:9876");
     workstation.assert_settings(BROKER_A, &[("dLegerPeers", first), name_servers]);
     let address = ("raftGroupAddress", "10.1.0.9:10911");
@@ -328,22 +330,24 @@ fn voters_list_only_their_site_and_standbys_have_their_own_address() {
         workstation.read("mq0/etc/rocketmq/server.key")
     );
     assert!(
-        workstation.init("--groups 2").out.contains("addReplica --standby -b broker-b -i n3 -a s0:40921")
+        workstation.init("--groups 2").stdout.contains("addReplica --standby -b broker-b -i n3 -a s0:40921")
     );
 
-    workstation.finish();
-    assert!(!workstation.init("--standby-hosts mq0,mq1,mq2").out.contains("addReplica"));
+    workstation.mark_steps_done();
+    assert!(!workstation.init("--standby-hosts mq0,mq1,mq2").stdout.contains("addReplica"));
     workstation.assert_settings(standby, &[("dLegerPeers", second), address]);
     workstation.assert_settings(BROKER_A, &[("dLegerPeers", &format!("{second};{first}"))]);
     assert!(workstation.read("application/env").contains(" ENDPOINTS='10.1.0.9:8081'"));
-    assert!(workstation.init("--hosts mq0,mq1,mq9").out.contains("addReplica --standby -b broker-a -i n6"));
+    assert!(
+        workstation.init("--hosts mq0,mq1,mq9").stdout.contains("addReplica --standby -b broker-a -i n6")
+    );
 }
 
 #[test]
 fn the_steps_replace_a_preferred_leader_and_its_peer_entry_together() {
     let workstation = Workstation::with_cluster(&format!("{HOSTS} --groups 2"));
     let name = "mq0/etc/trireme/broker-b.conf";
-    let steps = workstation.init("--hosts mq0,mq3,mq2").out;
+    let steps = workstation.init("--hosts mq0,mq3,mq2").stdout;
     assert_in_order(
         &steps,
         &["removeReplica -b broker-b", "On mq0, mq2,", "install --members", "/restart namesrvAddr\n"],
@@ -354,7 +358,7 @@ fn the_steps_replace_a_preferred_leader_and_its_peer_entry_together() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn the_import_script_names_the_settings_of_rocketmq_that_the_raft_group_lacks() {
+fn the_import_script_names_the_settings_of_rocketmq_that_are_missing_in_the_raft_group() {
     let workstation = Workstation::with_cluster(HOSTS);
     let script = workstation.read("mq0/import").replace("/etc/trireme", "mq0/etc/trireme");
     let stubs = "id() { echo 0; }; chown() { :; }; runuser() { :; }; mqbroker() { printf '%s\\n' fileReservedTime= flushDiskType=SYNC_FLUSH; }";
@@ -364,33 +368,33 @@ fn the_import_script_names_the_settings_of_rocketmq_that_the_raft_group_lacks() 
         fs::write(workstation.path("old.conf"), text).unwrap();
         let script = format!("exec 2>&1; {stubs}\n{script}");
         let mut bash = Command::new("bash");
-        let ended = bash
+        let output = bash
             .args(["-c", &script, "import", "old.conf"])
             .current_dir(workstation.path(""))
             .output()
             .unwrap();
-        (ended.status.success(), String::from_utf8(ended.stdout).unwrap())
+        (output.status.success(), String::from_utf8(output.stdout).unwrap())
     };
-    let (is_done, said) = import("fileReservedTime=720");
+    let (succeeded, printed) = import("fileReservedTime=720");
     assert!(
-        is_done && said.contains("setting fileReservedTime") && !said.contains("setting flush"),
-        "{said}"
+        succeeded && printed.contains("setting fileReservedTime") && !printed.contains("setting flush"),
+        "{printed}"
     );
-    let (is_done, said) = import("mappedFileSizeCommitLog=8388608");
-    assert!(!is_done && said.contains("Add mappedFileSizeCommitLog=8388608"), "{said}");
+    let (succeeded, printed) = import("mappedFileSizeCommitLog=8388608");
+    assert!(!succeeded && printed.contains("Add mappedFileSizeCommitLog=8388608"), "{printed}");
 }
 
 #[test]
-fn the_replacement_of_the_first_host_asks_the_name_servers_that_know_the_leader() {
-    let steps = Workstation::with_cluster(HOSTS).init("--hosts mq3,mq1,mq2").out;
+fn the_replacement_of_the_first_host_queries_the_name_servers_that_know_the_leader() {
+    let steps = Workstation::with_cluster(HOSTS).init("--hosts mq3,mq1,mq2").stdout;
     assert_in_order(&steps, &["-a mq3:40911 -n 'mq1:9876;mq2:9876'", "-i n0 -n 'mq1:9876;mq2:9876'"]);
 }
 
 #[test]
-fn growth_that_would_harm_the_cluster_is_refused() {
+fn growth_that_would_break_the_cluster_is_refused() {
     let workstation = Workstation::with_virtual_ip();
     workstation.init("--groups 2");
-    workstation.finish();
+    workstation.mark_steps_done();
     for (options, reason) in [
         ("--groups 1", "too few"),
         ("--broker-names broker-a,other", "keeps its name"),
@@ -423,12 +427,12 @@ fn the_names_of_a_rocketmq_cluster_are_kept_in_later_runs() {
 fn a_balancer_replaces_the_virtual_ip_and_plain_clients_can_be_refused_again() {
     let workstation =
         Workstation::with_cluster(&format!("{HOSTS} --virtual-ip 10.0.0.9 --allow-plain-clients"));
-    let steps = workstation.init("--load-balancer lb").out;
+    let steps = workstation.init("--load-balancer lb").stdout;
     assert_in_order(&steps, &["raftGroupAddress -v ''", "restart haproxy", "disable --now keepalived"]);
     workstation.assert_settings(BROKER_A, &[("raftGroupAddress", "lb:10911")]);
     assert!(workstation.files().keys().all(|name| !name.contains("keepalived")));
     assert_in_order(
-        &workstation.init("--allow-plain-clients=false").out,
+        &workstation.init("--allow-plain-clients=false").stdout,
         &["restart mqnamesrv", "/restart raftGroupAddress\n"],
     );
     workstation.assert_settings("mq0/etc/rocketmq/tls.properties", &[("tls.server.mode", "enforcing")]);
@@ -441,18 +445,18 @@ fn a_new_authority_is_trusted_before_its_certificates_are_used_and_a_renewal_tak
     let [old, new] = [&workstation, &company].map(|source| source.read(certificate));
     let authority = company.read("secrets/ca.pem");
     let both = workstation.read("secrets/ca.pem") + &authority;
-    workstation.take_certificates_of(&company);
+    workstation.copy_certificates_from(&company);
     workstation.assert_refused("--certificates own --groups 2", "change to it first");
     for (expected, trusted) in [(&old, &both), (&new, &both), (&new, &authority)] {
-        assert!(workstation.init("--certificates own").out.contains("ca.pem"));
+        assert!(workstation.init("--certificates own").stdout.contains("ca.pem"));
         assert_eq!(workstation.read(certificate), *expected);
         for name in ["application/ca.pem", "mq0/etc/rocketmq/ca.pem"] {
             assert_eq!(workstation.read(name), *trusted);
         }
     }
-    workstation.finish();
+    workstation.mark_steps_done();
     company.init("");
-    workstation.take_certificates_of(&company);
-    assert!(!workstation.init("--certificates own").out.contains("ca.pem"));
+    workstation.copy_certificates_from(&company);
+    assert!(!workstation.init("--certificates own").stdout.contains("ca.pem"));
     assert_eq!(workstation.read(certificate), company.read(certificate));
 }

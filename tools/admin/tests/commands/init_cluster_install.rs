@@ -7,7 +7,7 @@ use super::{BROKER_A, HOSTS, Workstation, paths_in};
 
 /// The files of mq0 lie beside the directory `cluster`.
 const INSTALLED: &str = "../machine/etc/trireme/broker-a.conf";
-const MARK: &str = "../machine/etc/default/trireme-installed";
+const INSTALL_MARKER: &str = "../machine/etc/default/trireme-installed";
 
 impl Workstation {
     fn installed() -> Self {
@@ -25,17 +25,18 @@ impl Workstation {
 
     /// Puts the staged files into place, as the script `install` does as root.
     fn install(&self, options: &str) -> Result<(), String> {
-        let ended = self.run(&format!("stageFiles --from cluster/mq0 --root machine --out staged {options}"));
+        let output =
+            self.run(&format!("stageFiles --from cluster/mq0 --root machine --out staged {options}"));
         self.shell("mkdir -p staged machine; cp -R staged/. machine; rm -r staged");
-        if ended.code != 0 {
-            return Err(ended.errors);
+        if output.code != 0 {
+            return Err(output.stderr);
         }
         if options != "--certificates-only" {
             let history = self.settings("mq0/.history");
             let version = history.get("versions").unwrap().rsplit(' ').next().unwrap();
-            let mark =
+            let marker =
                 format!("cluster {}, replica n0\nversion {version}\n", history.get("cluster").unwrap());
-            fs::write(self.path(MARK), mark).unwrap();
+            fs::write(self.path(INSTALL_MARKER), marker).unwrap();
         }
         Ok(())
     }
@@ -111,10 +112,10 @@ fn a_certificate_from_an_old_copy_must_fit_the_address_and_the_authority() {
 #[test]
 fn a_machine_of_an_earlier_release_takes_its_directory_but_no_older_copy() {
     for (release, is_old_copy) in [("0.6.0", false), ("0.7.0", false), ("0.7.0", true)] {
-        let workstation = Workstation::of_release(release, "virtual-ip");
+        let workstation = Workstation::from_release(release, "virtual-ip");
         workstation.shell("cp -R cluster/mq0 machine");
         let id = workstation.settings("cluster.properties").remove("id").unwrap();
-        fs::write(workstation.path(MARK), format!("cluster {id}, replica n0\n")).unwrap();
+        fs::write(workstation.path(INSTALL_MARKER), format!("cluster {id}, replica n0\n")).unwrap();
         workstation.edit(INSTALLED, "Time=72", "Time=96");
         if release == "0.7.0" {
             let last = if is_old_copy { "machine" } else { "cluster/mq0" };
@@ -138,7 +139,7 @@ fn a_machine_of_an_earlier_release_takes_its_directory_but_no_older_copy() {
 #[test]
 fn an_upgrade_removes_the_settings_that_have_become_defaults_and_keeps_the_operators_own_values() {
     for edited in [None, Some(BROKER_A), Some(INSTALLED)] {
-        let workstation = Workstation::of_release("0.9.0", "virtual-ip");
+        let workstation = Workstation::from_release("0.9.0", "virtual-ip");
         workstation.install("").unwrap();
         if let Some(file) = edited {
             workstation.edit(file, "Time=72", "Time=96");
@@ -247,7 +248,7 @@ fn two_new_values_conflict_until_the_operator_has_chosen_either() {
 }
 
 #[test]
-fn an_offer_that_an_earlier_copy_has_left_blocks_no_merged_file() {
+fn a_new_file_that_an_earlier_copy_has_left_blocks_no_merged_file() {
     let workstation = Workstation::installed();
     workstation.edit(BROKER_A, "Address=", "Address=mine:1");
     workstation.assert_needs_merge("--load-balancer lb", BROKER_A);

@@ -11,11 +11,11 @@ use super::{BROKER_A, HOSTS, Workstation};
 
 impl Workstation {
     /// Runs the text of a script after these functions, which stand for the machine. Returns its success and its output.
-    pub(super) fn on_machine(&self, functions: &str, script: &str, words: &[&str]) -> (bool, String) {
+    pub(super) fn run_script(&self, functions: &str, script: &str, words: &[&str]) -> (bool, String) {
         let mut bash = Command::new("bash");
         bash.args(["-c", &format!("exec 2>&1; {functions}\n{script}"), "script"]).args(words);
-        let ended = bash.current_dir(self.0.path()).env("HOME", self.0.path()).output().unwrap();
-        (ended.status.success(), String::from_utf8(ended.stdout).unwrap())
+        let output = bash.current_dir(self.0.path()).env("HOME", self.0.path()).output().unwrap();
+        (output.status.success(), String::from_utf8(output.stdout).unwrap())
     }
 
     /// The script `start` of a machine whose store has a log or none, and whose peers answer a probe with this status.
@@ -62,8 +62,8 @@ impl Workstation {
             mqbroker() {{ echo mqbroker {installed}; }}; mqadmin() {{ cat status; false; }}"
         );
         let upgrade = self.read("mq0/upgrade").replace("/etc/default/mqbroker", "/dev/null");
-        let (is_done, said) = self.on_machine(&functions, &upgrade, &["archive", "--check"]);
-        if is_done { Ok(()) } else { Err(said) }
+        let (succeeded, printed) = self.run_script(&functions, &upgrade, &["archive", "--check"]);
+        if succeeded { Ok(()) } else { Err(printed) }
     }
 }
 
@@ -79,15 +79,15 @@ fn an_empty_replica_starts_only_if_its_raft_group_is_new_or_serves() {
     ] {
         let workstation = Workstation::with_cluster(HOSTS);
         if has_run {
-            workstation.finish();
+            workstation.mark_steps_done();
         }
         workstation.init("");
         let script = workstation.start_script(has_log, status);
-        let (is_done, said) = workstation.on_machine(functions, &script, &[]);
-        assert_eq!((is_done, said.contains("enable --now mqbroker")), (starts, starts), "{said}");
+        let (succeeded, printed) = workstation.run_script(functions, &script, &[]);
+        assert_eq!((succeeded, printed.contains("enable --now mqbroker")), (starts, starts), "{printed}");
         assert!(
-            said.contains(if starts { "Starting mqbroker" } else { "broker-a has run before" }),
-            "{said}"
+            printed.contains(if starts { "Starting mqbroker" } else { "broker-a has run before" }),
+            "{printed}"
         );
     }
 }
@@ -95,9 +95,9 @@ fn an_empty_replica_starts_only_if_its_raft_group_is_new_or_serves() {
 #[test]
 fn a_raft_group_that_returns_after_its_removal_counts_as_one_that_has_run() {
     let workstation = Workstation::with_cluster(&format!("{HOSTS} --groups 2"));
-    workstation.finish();
+    workstation.mark_steps_done();
     workstation.init("--remove-group broker-b");
-    workstation.finish();
+    workstation.mark_steps_done();
     workstation.init("--broker-names broker-a,broker-b,broker-c");
     let script = workstation.read("mq0/start");
     assert!(
@@ -153,18 +153,20 @@ fn a_rollback_ends_at_release_0_11_and_needs_a_group_version_that_it_reads() {
         workstation.pack_archive(package);
         let checked = workstation.check_upgrade(installed, true, &[("broker-a", 8), ("broker-b", version)]);
         match refusal {
-            Some(reason) => assert!(checked.as_ref().is_err_and(|said| said.contains(reason)), "{checked:?}"),
+            Some(reason) => {
+                assert!(checked.as_ref().is_err_and(|printed| printed.contains(reason)), "{checked:?}")
+            }
             None => assert_eq!(checked, Ok(()), "{package}"),
         }
     }
 }
 
 #[test]
-fn no_files_are_installed_beside_programs_before_release_0_11() {
+fn no_files_are_installed_for_programs_before_release_0_11() {
     let workstation = Workstation::with_cluster(HOSTS);
     let install = workstation.read("mq0/install");
     let (functions, _) = install.split_once("\narchive=''").unwrap();
-    for (release, certificates_only, is_taken) in [
+    for (release, certificates_only, is_accepted) in [
         ("0.9.0", false, false),
         ("0.9.0", true, true),
         ("0.10.0", false, false),
@@ -173,11 +175,11 @@ fn no_files_are_installed_beside_programs_before_release_0_11() {
         workstation.pack_archive(release);
         let script =
             format!("programs=trireme/lib/trireme certificates_only={certificates_only}; check_release");
-        let (is_done, said) = workstation.on_machine(functions, &script, &[]);
+        let (succeeded, printed) = workstation.run_script(functions, &script, &[]);
         assert_eq!(
-            (is_done, said.contains("need release 0.11.0")),
-            (is_taken, !is_taken),
-            "{release}: {said}"
+            (succeeded, printed.contains("need release 0.11.0")),
+            (is_accepted, !is_accepted),
+            "{release}: {printed}"
         );
     }
 }
@@ -187,15 +189,19 @@ fn no_files_are_installed_beside_programs_before_release_0_11() {
 fn an_upgrade_starts_no_empty_replica_of_a_raft_group_that_has_run_and_is_down() {
     let functions = "readlink() { echo /opt/trireme/bin/mqbroker; }; systemctl() { :; }; mqbroker() { echo mqbroker 0.11.0; }
         sleep() { SECONDS=99; }; ./start() { (. ./start.sh); }";
-    for (has_log, status, is_taken) in [(true, 503, true), (false, 200, true), (false, 503, false)] {
+    for (has_log, status, is_accepted) in [(true, 503, true), (false, 200, true), (false, 503, false)] {
         let workstation = Workstation::with_cluster(HOSTS);
-        workstation.finish();
+        workstation.mark_steps_done();
         workstation.init("");
         workstation.pack_archive("0.12.0");
         fs::write(workstation.path("../start.sh"), workstation.start_script(has_log, status)).unwrap();
         let upgrade = workstation.read("mq0/upgrade").replace("/etc/default/mqbroker", "/dev/null");
-        let (is_done, said) = workstation.on_machine(functions, &upgrade, &["archive", "--check"]);
-        assert_eq!((is_done, said.contains("broker-a has run before")), (is_taken, !is_taken), "{said}");
+        let (succeeded, printed) = workstation.run_script(functions, &upgrade, &["archive", "--check"]);
+        assert_eq!(
+            (succeeded, printed.contains("broker-a has run before")),
+            (is_accepted, !is_accepted),
+            "{printed}"
+        );
     }
 }
 
@@ -208,7 +214,7 @@ fn the_steps_that_release_0_8_has_recorded_on_a_machine_get_their_ids() {
     fs::write(workstation.path("../steps"), recorded).unwrap();
     let install = workstation.read("mq0/install");
     let (functions, _) = install.split_once("\narchive=''").unwrap();
-    assert!(workstation.on_machine(functions, "bases=.; migrate_steps", &[]).0);
+    assert!(workstation.run_script(functions, "bases=.; migrate_steps", &[]).0);
     assert_eq!(
         workstation.read("../steps"),
         "id=7 example\nid=7 console-mq0\nid=7 open-broker-b\nid=7 open-broker-c\n"
@@ -218,7 +224,7 @@ fn the_steps_that_release_0_8_has_recorded_on_a_machine_get_their_ids() {
 #[test]
 fn an_empty_replica_looks_for_its_raft_group_at_an_edited_port() {
     let workstation = Workstation::with_cluster(HOSTS);
-    workstation.finish();
+    workstation.mark_steps_done();
     workstation.edit("mq1/etc/trireme/broker-a.conf", "listenPort=10911", "listenPort=12911");
     workstation.init("");
     assert!(workstation.read("mq0/start").contains(" mq0:10911 mq1:12911 mq2:10911'"));
@@ -239,7 +245,7 @@ impl Workstation {
     }
 
     /// Runs a round on that machine. `mqadmin` fails if its first word is `failing`.
-    fn round(&self, round: &str, failing: &str) -> (bool, String) {
+    fn run_round(&self, round: &str, failing: &str) -> (bool, String) {
         let functions = format!(
             r#"systemctl() {{ :; }}; sleep() {{ SECONDS=999; }}; dirname() {{ echo cluster/mq0; }}
             mqadmin() {{ [ "$1" != "{failing}" ]; }}"#
@@ -248,7 +254,7 @@ impl Workstation {
             .read("mq0/broker-password")
             .replace(" /etc/", " machine/etc/")
             .replace("=/run/", "=machine/run/");
-        self.on_machine(&functions, &script.replace(" in {,/var", " in machine{,/var"), &[round])
+        self.run_script(&functions, &script.replace(" in {,/var", " in machine{,/var"), &[round])
     }
 
     fn assert_brokers_passwords(&self, passwords: &str) {
@@ -269,7 +275,7 @@ impl Workstation {
 #[test]
 fn each_round_of_the_brokers_password_restarts_a_machine_once() {
     let workstation = Workstation::with_cluster(HOSTS);
-    workstation.finish();
+    workstation.mark_steps_done();
     let new = "a&/%s*$b";
     let former = workstation.change_brokers_password(new);
     let rounds = [
@@ -278,11 +284,11 @@ fn each_round_of_the_brokers_password_restarts_a_machine_once() {
         ("drop", format!(r#""{new}""#)),
     ];
     for (number, (round, passwords)) in rounds.iter().enumerate() {
-        let (is_done, said) = workstation.round(round, "");
-        assert!(is_done && said.contains("restarted"), "{round}: {said}");
+        let (succeeded, printed) = workstation.run_round(round, "");
+        assert!(succeeded && printed.contains("restarted"), "{round}: {printed}");
         // A later run of initCluster makes apply begin again.
         for (earlier, _) in &rounds[..=number] {
-            assert_eq!(workstation.round(earlier, ""), (true, String::new()), "{earlier} after {round}");
+            assert_eq!(workstation.run_round(earlier, ""), (true, String::new()), "{earlier} after {round}");
         }
         workstation.assert_brokers_passwords(passwords);
     }
@@ -292,15 +298,15 @@ fn each_round_of_the_brokers_password_restarts_a_machine_once() {
 #[test]
 fn the_brokers_password_stays_while_a_replica_is_down_or_the_former_one_signs() {
     let workstation = Workstation::with_cluster(HOSTS);
-    workstation.finish();
+    workstation.mark_steps_done();
     let former = workstation.change_brokers_password("next");
     let assert_refused = |round: &str, failing: &str, reason: &str| {
-        let (is_done, said) = workstation.round(round, failing);
-        assert!(!is_done && said.contains(reason), "{said}");
+        let (succeeded, printed) = workstation.run_round(round, failing);
+        assert!(!succeeded && printed.contains(reason), "{printed}");
     };
     assert_refused("accept", "waitForReplica", "the other replicas must run");
     workstation.assert_brokers_passwords(&format!(r#""{former}""#));
-    assert!(["accept", "sign", "wait"].iter().all(|round| workstation.round(round, "").0));
+    assert!(["accept", "sign", "wait"].iter().all(|round| workstation.run_round(round, "").0));
     assert_refused("wait", "updateUser", "--done broker-password-wait");
     fs::write(workstation.path("mq0/.password-of-broker"), "third\n").unwrap();
     assert_refused("accept", "", "Finish that change first");

@@ -5,7 +5,7 @@ use std::fs;
 use super::{BROKER_A, HOSTS, Workstation, assert_in_order};
 
 /// The broker has the process id in the file `pid`. `log` has the commands with which its Raft group rewrites its file at startup.
-const MACHINE: &str = r#"
+const MACHINE_STUBS: &str = r#"
     systemctl() { case $1 in show) cat pid ;; restart) echo restarted; echo $(($(cat pid) + 1)) > pid; . ./log ;; esac; }
     mqbroker() { cat "$2"; }; mqadmin() { echo "mqadmin $*" >&2; [[ $* != *--others* || ! -e needed ]]; }
     ./start() { :; }; put() { install -D "$1" "$2"; }"#;
@@ -22,9 +22,9 @@ impl Workstation {
         self.shell("mkdir -p staged/machine; cp -R cluster/mq0/etc staged/machine");
         let install = self.read("mq0/install").replace("/run/", "machine/run/").replace("'/%P", "'./%P");
         let (functions, _) = install.split_once("\narchive=''").unwrap();
-        let (is_done, said) =
-            self.on_machine(functions, &format!("{MACHINE}; mark=mark work=staged/ put_staged"), &[]);
-        assert!(is_done, "{said}");
+        let (succeeded, printed) =
+            self.run_script(functions, &format!("{MACHINE_STUBS}; mark=mark work=staged/ put_staged"), &[]);
+        assert!(succeeded, "{printed}");
     }
 
     fn restart_script(&self) -> String {
@@ -32,18 +32,18 @@ impl Workstation {
     }
 
     fn restart(&self, words: &[&str]) -> (bool, String) {
-        self.on_machine(MACHINE, &self.restart_script(), words)
+        self.run_script(MACHINE_STUBS, &self.restart_script(), words)
     }
 
     fn restarts(&self, words: &[&str]) -> bool {
-        let (is_done, said) = self.restart(words);
-        assert!(is_done, "{said}");
-        said.contains("restarted")
+        let (succeeded, printed) = self.restart(words);
+        assert!(succeeded, "{printed}");
+        printed.contains("restarted")
     }
 }
 
 #[test]
-fn a_broker_restarts_once_and_only_for_a_setting_that_it_lacks() {
+fn a_broker_restarts_once_and_only_for_a_setting_that_it_has_not_applied() {
     for (file, from, to, is_needed) in [
         (BROKER_A, "TopicEnable=false", "TopicEnable=true", true),
         (BROKER_A, "autoCreateTopicEnable=false", "", true),
@@ -76,8 +76,8 @@ fn a_broker_keeps_running_if_it_has_the_setting_already_or_its_raft_group_needs_
     assert!(!workstation.restarts(&["namesrvAddr"]) && !workstation.restarts(&[]));
     edit("mq3:9876", "mq4:9876");
     workstation.shell("touch needed");
-    let (is_done, said) = workstation.restart(&[]);
-    assert!(!is_done && !said.contains("restarted"), "{said}");
+    let (succeeded, printed) = workstation.restart(&[]);
+    assert!(!succeeded && !printed.contains("restarted"), "{printed}");
     // The operator has restarted it.
     workstation.shell("rm needed; echo 70 > pid");
     assert!(!workstation.restarts(&[]));
@@ -91,10 +91,10 @@ fn pending_settings_are_named_without_their_values() {
         workstation.edit(BROKER_A, "autoCreate", &format!("{line}\nautoCreate"));
         workstation.put_files();
     }
-    let (is_done, said) = workstation.restart(&["--pending"]);
-    assert!(is_done && !said.contains("restarted") && !said.contains("secret"), "{said}");
+    let (succeeded, printed) = workstation.restart(&["--pending"]);
+    assert!(succeeded && !printed.contains("restarted") && !printed.contains("secret"), "{printed}");
     let keys = " fileReservedTime tieredStoreToken\n";
-    assert_in_order(&said, &["mq0 needs a restart", keys, "PENDING_SETTINGS -k n0-mq0 -v 1", keys]);
+    assert_in_order(&printed, &["mq0 needs a restart", keys, "PENDING_SETTINGS -k n0-mq0 -v 1", keys]);
     assert!(workstation.restarts(&[]));
 }
 
@@ -104,9 +104,9 @@ fn an_edit_replaces_the_value_with_which_the_raft_group_overrides_it() {
     workstation.edit(BROKER_A, "TopicEnable=false", "TopicEnable=true\nfileReservedTime=168");
     workstation.put_files();
     workstation.shell("echo sed -i s/Time=168/Time=96/ machine/etc/trireme/broker-a.conf > log");
-    let (_, said) = workstation.restart(&[]);
-    assert_in_order(&said, &["restarted", "updateBrokerConfig -b broker-a -k fileReservedTime -v 168"]);
-    assert!(!said.contains("autoCreate"), "{said}");
+    let (_, printed) = workstation.restart(&[]);
+    assert_in_order(&printed, &["restarted", "updateBrokerConfig -b broker-a -k fileReservedTime -v 168"]);
+    assert!(!printed.contains("autoCreate"), "{printed}");
 }
 
 #[test]
@@ -115,8 +115,8 @@ fn a_key_that_leaves_the_file_keeps_the_value_of_its_raft_group() {
     let line = "echo fileReservedTime=720 >> machine/etc/trireme/broker-a.conf";
     workstation.shell(&format!("{line}; echo '{line}' > log"));
     workstation.put_files();
-    let (is_done, said) = workstation.restart(&[]);
-    assert!(is_done && !said.contains("updateBrokerConfig"), "{said}");
+    let (succeeded, printed) = workstation.restart(&[]);
+    assert!(succeeded && !printed.contains("updateBrokerConfig"), "{printed}");
 }
 
 #[test]
@@ -127,8 +127,11 @@ fn a_file_that_the_operator_corrects_meanwhile_changes_no_other_replica() {
     let repair =
         "mqadmin() { echo $* >&2; sed -i /bindAddress/d machine/etc/trireme/broker-a.conf; echo 70 > pid; }";
     fs::write(workstation.0.path().join("log"), repair).unwrap();
-    let (is_done, said) = workstation.restart(&[]);
-    assert!(is_done && said.contains("restarted") && !said.contains("updateBrokerConfig"), "{said}");
+    let (succeeded, printed) = workstation.restart(&[]);
+    assert!(
+        succeeded && printed.contains("restarted") && !printed.contains("updateBrokerConfig"),
+        "{printed}"
+    );
 }
 
 #[test]
@@ -139,12 +142,16 @@ fn a_restart_fails_if_no_name_server_lists_the_broker_any_more() {
         workstation.put_files();
         workstation.shell(&format!("touch listed; echo '{is_listed} || rm listed' > log"));
         let functions = format!(
-            "{MACHINE}; sleep() {{ SECONDS=999; }}; mqadmin() {{ [ ! -e listed ] || echo 'a 0 mq0:10911'; }}"
+            "{MACHINE_STUBS}; sleep() {{ SECONDS=999; }}; mqadmin() {{ [ ! -e listed ] || echo 'a 0 mq0:10911'; }}"
         );
-        let restart = || workstation.on_machine(&functions, &workstation.restart_script(), &[]);
+        let restart = || workstation.run_script(&functions, &workstation.restart_script(), &[]);
         // A repeat must not continue with the next machine either.
-        for (is_done, said) in [restart(), restart()] {
-            assert_eq!((is_done, said.contains("Correct namesrvAddr")), (is_listed, !is_listed), "{said}");
+        for (succeeded, printed) in [restart(), restart()] {
+            assert_eq!(
+                (succeeded, printed.contains("Correct namesrvAddr")),
+                (is_listed, !is_listed),
+                "{printed}"
+            );
         }
         workstation.shell("touch listed");
         assert!(restart().0);
@@ -154,7 +161,7 @@ fn a_restart_fails_if_no_name_server_lists_the_broker_any_more() {
 #[test]
 fn the_restart_of_a_name_server_fails_until_it_serves_as_before() {
     let workstation = Workstation::with_running_broker();
-    workstation.finish();
+    workstation.mark_steps_done();
     workstation.edit("mq0/etc/trireme/namesrv.conf", "DISABLE", "PROM");
     workstation.init("");
     let apply = workstation.read("apply").replace("/run/", "machine/run/");
@@ -165,7 +172,7 @@ fn the_restart_of_a_name_server_fails_until_it_serves_as_before() {
             "set -e; sleep() {{ :; }}; mqnamesrv() {{ :; }}; mqadmin() {{ [ -e serving ]; }}
             systemctl() {{ if {serves}; then touch serving; else rm -f serving; fi; }}"
         );
-        workstation.on_machine(&functions, step, &[]).0
+        workstation.run_script(&functions, step, &[]).0
     };
     assert!(restart(false), "it has never served");
     assert_eq!([true, false, false, true].map(restart), [true, false, false, true]);

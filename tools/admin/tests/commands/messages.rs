@@ -13,9 +13,9 @@ use protocol::{BytesMut, RemotingCommand, RequestCode, ResponseCode};
 use remoting::{Connection, Handler, Server, ServerConfig};
 
 /// Answers requests with a function.
-struct Answers<F>(F);
+struct FnHandler<F>(F);
 
-impl<F> Handler for Answers<F>
+impl<F> Handler for FnHandler<F>
 where
     F: Fn(&RemotingCommand) -> RemotingCommand + Send + Sync + 'static,
 {
@@ -26,9 +26,9 @@ where
     }
 }
 
-fn server(answer: impl Fn(&RemotingCommand) -> RemotingCommand + Send + Sync + 'static) -> Server {
+fn server(respond: impl Fn(&RemotingCommand) -> RemotingCommand + Send + Sync + 'static) -> Server {
     let config = ServerConfig::new(([127, 0, 0, 1], 0).into());
-    Server::bind(config, &Network::Tcp, Arc::new(Answers(answer))).unwrap()
+    Server::bind(config, &Network::Tcp, Arc::new(FnHandler(respond))).unwrap()
 }
 
 /// A broker that has one message, stored under this address.
@@ -81,29 +81,29 @@ fn session(name_server: &Server) -> Session {
 
 #[tokio::test]
 async fn a_message_is_found_after_its_brokers_address_went_to_another_broker() {
-    let now_there = empty_broker();
-    let place = OffsetMessageId { store_host: now_there.local_addr(), physical_offset: 0 };
-    let moved = broker(&place.store_host.to_string(), "K");
-    let names = name_server(vec![place.store_host.to_string(), moved.local_addr().to_string()]);
-    let found = messages::by_place(&session(&names), Some("T"), place).await.unwrap();
+    let new_occupant = empty_broker();
+    let offset_id = OffsetMessageId { store_host: new_occupant.local_addr(), physical_offset: 0 };
+    let moved = broker(&offset_id.store_host.to_string(), "K");
+    let namesrv = name_server(vec![offset_id.store_host.to_string(), moved.local_addr().to_string()]);
+    let found = messages::by_offset_id(&session(&namesrv), Some("T"), offset_id).await.unwrap();
     assert_eq!((found.broker.as_str(), found.message.body.as_ref()), ("b1", b"hello".as_slice()));
 }
 
 #[tokio::test]
 async fn a_broker_that_is_listed_by_a_host_name_has_its_messages_too() {
     let own = broker("127.0.0.1:10911", "K");
-    let names = name_server(vec![format!("localhost:{}", own.local_addr().port())]);
-    let place = OffsetMessageId { store_host: "127.0.0.1:10911".parse().unwrap(), physical_offset: 0 };
-    assert!(messages::by_place(&session(&names), None, place).await.is_ok());
+    let namesrv = name_server(vec![format!("localhost:{}", own.local_addr().port())]);
+    let offset_id = OffsetMessageId { store_host: "127.0.0.1:10911".parse().unwrap(), physical_offset: 0 };
+    assert!(messages::by_offset_id(&session(&namesrv), None, offset_id).await.is_ok());
 }
 
 #[tokio::test]
-async fn a_message_is_found_by_its_unique_key_while_another_broker_is_gone() {
+async fn a_message_is_found_by_its_unique_key_while_another_broker_is_down() {
     let key = "7F00000100002A9F0000000000000007";
-    let holder = broker("127.0.0.1:10911", key);
-    let gone = empty_broker().local_addr().to_string();
-    let names = name_server(vec![gone, holder.local_addr().to_string()]);
-    let found = messages::by_id(&session(&names), "T", None, key).await.unwrap();
+    let owner = broker("127.0.0.1:10911", key);
+    let stopped = empty_broker().local_addr().to_string();
+    let namesrv = name_server(vec![stopped, owner.local_addr().to_string()]);
+    let found = messages::by_id(&session(&namesrv), "T", None, key).await.unwrap();
     assert_eq!(found.broker, "b1", "the key looks like a place, and nothing lies there");
-    assert!(messages::by_id(&session(&names), "T", None, "other").await.is_err());
+    assert!(messages::by_id(&session(&namesrv), "T", None, "other").await.is_err());
 }

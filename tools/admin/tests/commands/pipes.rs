@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 
 use serde_json::{Value, json};
 
-use crate::terminal::{Terminal, eventually, numbers};
+use crate::cli_fixture::{CliFixture, eventually, numbered_lines};
 
 /// What the application set in each exported message, by message group and in order.
 fn by_group(export: &str) -> BTreeMap<String, Vec<Value>> {
@@ -30,9 +30,9 @@ fn by_group(export: &str) -> BTreeMap<String, Vec<Value>> {
 
 #[test]
 fn an_export_that_is_imported_loses_nothing() {
-    let terminal = Terminal::start(&["a", "b"], &[]);
-    terminal.create_topic("from", 4);
-    terminal.create_topic("to", 3);
+    let cli = CliFixture::start(&["a", "b"], &[]);
+    cli.create_topic("from", 4);
+    cli.create_topic("to", 3);
     let message = |number: usize| {
         let mut message = json!({
             "msgId": format!("id-{number}"), "tags": "täg", "keys": ["k", number.to_string()], "flag": 7,
@@ -51,20 +51,20 @@ fn an_export_that_is_imported_loses_nothing() {
         .map(message)
         .for_each(|one| sent.entry(one["messageGroup"].to_string()).or_default().push(one));
     let input: Vec<String> = (0..1_000).map(|number| message(number).to_string()).collect();
-    let said = terminal.succeed("produce -t from --json", input.join("\r\n").as_bytes());
-    assert_eq!(said, "{\"topic\":\"from\",\"sent\":1000}\n");
+    let printed = cli.succeed("produce -t from --json", input.join("\r\n").as_bytes());
+    assert_eq!(printed, "{\"topic\":\"from\",\"sent\":1000}\n");
 
-    let export = terminal.succeed("tail -t from -e --json", b"");
+    let export = cli.succeed("tail -t from -e --json", b"");
     assert!(export.contains("\"brokerName\":\"a\"") && export.contains("\"brokerName\":\"b\""));
     assert!(by_group(&export) == sent);
-    terminal.succeed("produce -t to --json", export.as_bytes());
-    assert!(by_group(&terminal.succeed("tail -t to -e --json", b"")) == sent);
-    assert!(!terminal.run("consumerProgress -g TOOLS_CONSUMER", b"").out.contains("from"));
+    cli.succeed("produce -t to --json", export.as_bytes());
+    assert!(by_group(&cli.succeed("tail -t to -e --json", b"")) == sent);
+    assert!(!cli.run("consumerProgress -g TOOLS_CONSUMER", b"").stdout.contains("from"));
 }
 
 #[test]
 fn a_bad_line_ends_the_import_after_the_lines_before_it() {
-    let terminal = Terminal::start(&["a", "b"], &[("maxMessageSize", "1024")]);
+    let cli = CliFixture::start(&["a", "b"], &[("maxMessageSize", "1024")]);
     let good: String =
         (0..300).map(|number| format!("{{\"body\":\"{number}\",\"messageGroup\":\"{number}\"}}\n")).collect();
     let long = |bytes| format!("{{\"body\":\"{}\"}}", "x".repeat(bytes));
@@ -72,29 +72,29 @@ fn a_bad_line_ends_the_import_after_the_lines_before_it() {
     for (topic, bad) in
         [("malformed", "{\"body\":".to_owned()), ("long", long(5 << 20)), ("refused", long(2_000))]
     {
-        terminal.create_topic(topic, 2);
-        let ended =
-            terminal.run(&format!("produce -t {topic} --json"), format!("{good}{bad}\n{good}").as_bytes());
-        assert_eq!((ended.code, ended.out.as_str()), (1, ""));
-        assert!(ended.errors.starts_with("mqadmin produce: line 301: "), "{}", ended.errors);
+        cli.create_topic(topic, 2);
+        let output =
+            cli.run(&format!("produce -t {topic} --json"), format!("{good}{bad}\n{good}").as_bytes());
+        assert_eq!((output.code, output.stdout.as_str()), (1, ""));
+        assert!(output.stderr.starts_with("mqadmin produce: line 301: "), "{}", output.stderr);
         assert!(
-            ended.errors.ends_with("Sent 300 messages: lines 1 to 300. No other line was sent.\n"),
+            output.stderr.ends_with("Sent 300 messages: lines 1 to 300. No other line was sent.\n"),
             "{}",
-            ended.errors
+            output.stderr
         );
-        assert_eq!(terminal.succeed(&format!("tail -t {topic} -e"), b"").lines().count(), 300);
+        assert_eq!(cli.succeed(&format!("tail -t {topic} -e"), b"").lines().count(), 300);
     }
 }
 
 #[test]
-fn tail_begins_and_ends_where_its_options_say() {
-    let terminal = Terminal::start(&["a", "b"], &[]);
-    terminal.create_topic("T", 2);
-    terminal.succeed("produce -t T -b b -i 0 -c old", numbers(0..600).as_bytes());
-    let newest: Value = serde_json::from_str(&terminal.succeed("tail -t T -l 1 -e --json", b"")).unwrap();
+fn tail_starts_and_ends_where_its_options_say() {
+    let cli = CliFixture::start(&["a", "b"], &[]);
+    cli.create_topic("T", 2);
+    cli.succeed("produce -t T -b b -i 0 -c old", numbered_lines(0..600).as_bytes());
+    let newest: Value = serde_json::from_str(&cli.succeed("tail -t T -l 1 -e --json", b"")).unwrap();
     let later = newest["storeTimestamp"].as_i64().unwrap() + 1;
     eventually("the clock advances", || jiff::Timestamp::now().as_millisecond() > later);
-    terminal.succeed("produce -t T -b a -i 1", numbers(600..605).as_bytes());
+    cli.succeed("produce -t T -b a -i 1", numbered_lines(600..605).as_bytes());
     for (options, expected) in [
         ("-e", 0..605),
         ("--from 1h -e", 0..605),
@@ -107,32 +107,31 @@ fn tail_begins_and_ends_where_its_options_say() {
         ("-b a -e", 600..605),
         ("-c 0", 0..0),
     ] {
-        assert_eq!(terminal.succeed(&format!("tail -t T {options}"), b""), numbers(expected), "{options}");
+        assert_eq!(cli.succeed(&format!("tail -t T {options}"), b""), numbered_lines(expected), "{options}");
     }
 }
 
 #[test]
 fn both_commands_outlast_a_restart_and_tail_ends_with_its_reader() {
-    let mut terminal = Terminal::start(&["a"], &[]);
-    terminal.create_topic("T", 2);
-    let (mut tail, mut produce) =
-        (terminal.spawn("tail -t T --from start"), terminal.spawn("produce -t T -g one"));
+    let mut cli = CliFixture::start(&["a"], &[]);
+    cli.create_topic("T", 2);
+    let (mut tail, mut produce) = (cli.spawn("tail -t T --from start"), cli.spawn("produce -t T -g one"));
     let (mut input, mut output) =
         (produce.stdin.take().unwrap(), BufReader::new(tail.stdout.take().unwrap()).lines());
     let mut read = |count| output.by_ref().take(count).map(|line| line.unwrap() + "\n").collect::<String>();
-    input.write_all(numbers(0..100).as_bytes()).unwrap();
-    assert_eq!(read(100), numbers(0..100));
+    input.write_all(numbered_lines(0..100).as_bytes()).unwrap();
+    assert_eq!(read(100), numbered_lines(0..100));
 
     // The broker returns at another address, and a new one joins.
-    terminal.stop_broker();
-    input.write_all(numbers(100..200).as_bytes()).unwrap();
+    cli.stop_broker();
+    input.write_all(numbered_lines(100..200).as_bytes()).unwrap();
     drop(input);
-    terminal.start_broker("a", &[]);
-    assert_eq!(read(100), numbers(100..200));
+    cli.start_broker("a", &[]);
+    assert_eq!(read(100), numbered_lines(100..200));
     assert!(produce.wait().unwrap().success());
-    terminal.start_broker("b", &[]);
-    terminal.create_topic("T", 2);
-    terminal.succeed("produce -t T -b b", b"200");
+    cli.start_broker("b", &[]);
+    cli.create_topic("T", 2);
+    cli.succeed("produce -t T -b b", b"200");
     assert_eq!(read(1), "200\n");
 
     drop(output);

@@ -10,15 +10,15 @@ use protocol::body::{
 use protocol::{LanguageCode, topic};
 use serde_json::json;
 
-use crate::stand_in::{REVIVE_TOPIC, RocketMq, State, TIMER_NOW};
-use crate::terminal::Terminal;
+use crate::cli_fixture::CliFixture;
+use crate::mock_rocketmq::{MockRocketMq, MockState, REVIVE_TOPIC, TIMER_NOW};
 
 const VERSIONS: [&str; 2] = ["V4_9_7", "V5_5_0"];
 const DRAIN: &str = "drainBroker -b r --quietTime 0 -t 300";
 
 /// A broker whose group `billing` has consumed both messages of `orders`.
-fn with_orders(terminal: &Terminal, version: &str) -> RocketMq {
-    let rocketmq = RocketMq::start(terminal, version);
+fn with_orders(cli: &CliFixture, version: &str) -> MockRocketMq {
+    let rocketmq = MockRocketMq::start(cli, version);
     let mut state = rocketmq.state();
     store(&mut state, "orders", 0..2);
     state.groups.insert("billing".to_owned(), SubscriptionGroupConfig::new("billing"));
@@ -27,16 +27,16 @@ fn with_orders(terminal: &Terminal, version: &str) -> RocketMq {
     rocketmq
 }
 
-fn store(state: &mut State, name: &str, offsets: Range<i64>) {
+fn store(state: &mut MockState, name: &str, offsets: Range<i64>) {
     state.topics.insert(name.to_owned(), TopicConfig::new(name, 1, 1, 6));
     state.queues.insert((name.to_owned(), 0), offsets);
 }
 
-fn commit(state: &mut State, key: &str, offset: i64) {
+fn commit(state: &mut MockState, key: &str, offset: i64) {
     state.offsets.entry(key.to_owned()).or_default().insert(0, offset);
 }
 
-fn connect(state: &mut State, language: LanguageCode, version: i32, model: MessageModel) {
+fn connect(state: &mut MockState, language: LanguageCode, version: i32, model: MessageModel) {
     let members = ConsumerConnection {
         connection_set: vec![Connection {
             client_id: "one".to_owned(),
@@ -52,13 +52,13 @@ fn connect(state: &mut State, language: LanguageCode, version: i32, model: Messa
     state.consumers.insert("billing".to_owned(), members);
 }
 
-fn log_pops(state: &mut State, tags: &[&'static str]) {
+fn log_pops(state: &mut MockState, tags: &[&'static str]) {
     state.revive_log = tags.to_vec();
     store(state, REVIVE_TOPIC, 0..tags.len().try_into().unwrap());
     commit(state, &format!("{REVIVE_TOPIC}@{}", topic::REVIVE_GROUP), 0);
 }
 
-fn had_timers(state: &mut State, key: &str, value: &str) {
+fn set_up_timers(state: &mut MockState, key: &str, value: &str) {
     store(state, topic::TIMER, 0..1);
     state.settings.insert(key, value);
 }
@@ -66,11 +66,11 @@ fn had_timers(state: &mut State, key: &str, value: &str) {
 #[test]
 fn an_export_has_the_resources_of_a_broker_of_rocketmq_without_users() {
     for version in VERSIONS {
-        let terminal = Terminal::start(&["a"], &[]);
-        let rocketmq = with_orders(&terminal, version);
-        let ended = rocketmq.run(&terminal, "exportResources --json");
-        assert_eq!(ended.code, 0, "{version}: {ended:?}");
-        let all: serde_json::Value = serde_json::from_str(&ended.out).unwrap();
+        let cli = CliFixture::start(&["a"], &[]);
+        let rocketmq = with_orders(&cli, version);
+        let output = rocketmq.run(&cli, "exportResources --json");
+        assert_eq!(output.code, 0, "{version}: {output:?}");
+        let all: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
         for (section, name) in [("topics", "orders"), ("groups", "billing")] {
             assert_eq!(Vec::from_iter(all[section].as_object().unwrap().keys()), [name], "{version}");
         }
@@ -79,20 +79,20 @@ fn an_export_has_the_resources_of_a_broker_of_rocketmq_without_users() {
 
 #[test]
 fn fewer_read_queues_need_force_at_a_broker_that_does_not_report_their_use() {
-    let terminal = Terminal::start(&["a"], &[]);
-    let rocketmq = with_orders(&terminal, "V4_9_7");
+    let cli = CliFixture::start(&["a"], &[]);
+    let rocketmq = with_orders(&cli, "V4_9_7");
     rocketmq.state().topics.insert("orders".to_owned(), TopicConfig::new("orders", 4, 1, 6));
     let shrink = format!("updateTopic orders -b {} -r 1", rocketmq.address());
-    let refused = rocketmq.run(&terminal, &shrink);
-    assert!(refused.code == 1 && refused.errors.contains("its use is unknown"), "{refused:?}");
-    assert_eq!(rocketmq.run(&terminal, &format!("{shrink} --force")).code, 0);
+    let refused = rocketmq.run(&cli, &shrink);
+    assert!(refused.code == 1 && refused.stderr.contains("its use is unknown"), "{refused:?}");
+    assert_eq!(rocketmq.run(&cli, &format!("{shrink} --force")).code, 0);
 }
 
 #[test]
 fn a_broker_of_rocketmq_that_has_delivered_everything_is_drained_and_its_slave_closed() {
-    let terminal = Terminal::start(&["a"], &[]);
+    let cli = CliFixture::start(&["a"], &[]);
     for version in VERSIONS {
-        let (rocketmq, slave) = (with_orders(&terminal, version), RocketMq::start(&terminal, version));
+        let (rocketmq, slave) = (with_orders(&cli, version), MockRocketMq::start(&cli, version));
         rocketmq.register("r", 1, slave.address());
         let mut state = rocketmq.state();
         log_pops(&mut state, &["ck", "ack", "bAck"]);
@@ -106,20 +106,20 @@ fn a_broker_of_rocketmq_that_has_delivered_everything_is_drained_and_its_slave_c
         store(&mut state, "%RETRY%deleted_orders", 0..1);
         connect(&mut state, LanguageCode::Java, 407, MessageModel::Clustering);
         drop(state);
-        let ended = rocketmq.run(&terminal, DRAIN);
-        assert!(ended.code == 0 && ended.out.contains("1 dead letter of group billing"), "{ended:?}");
+        let output = rocketmq.run(&cli, DRAIN);
+        assert!(output.code == 0 && output.stdout.contains("1 dead letter of group billing"), "{output:?}");
         assert!(!rocketmq.is_open() && !slave.is_open());
         for note in ["--enable-proxy", "stop its slaves first"] {
-            assert_eq!(ended.out.contains(note), version == VERSIONS[1], "{ended:?}");
+            assert_eq!(output.stdout.contains(note), version == VERSIONS[1], "{output:?}");
         }
     }
 }
 
 #[test]
 fn a_drain_of_rocketmq_waits_for_each_kind_of_message_and_for_what_it_cannot_know() {
-    let terminal = Terminal::start(&["a"], &[]);
-    type Case = (&'static str, fn(&mut State));
-    let of_both: [Case; 9] = [
+    let cli = CliFixture::start(&["a"], &[]);
+    type Case = (&'static str, fn(&mut MockState));
+    let common_cases: [Case; 9] = [
         ("1 message of topic orders for group billing", |state| store(state, "orders", 0..3)),
         ("2 messages of topic orders for group billing", |state| {
             // The topic has more read queues than write queues, and the group has no offset in the last one.
@@ -139,85 +139,87 @@ fn a_drain_of_rocketmq_waits_for_each_kind_of_message_and_for_what_it_cannot_kno
         ("unknown number of messages in light queues", |state| state.settings.insert("enableLmq", "true")),
         ("its status has no dispatchBehindBytes", |state| drop(state.status.remove("dispatchBehindBytes"))),
     ];
-    let of_5: [Case; 7] = [
+    let v5_cases: [Case; 7] = [
         ("%RETRY%billing_orders for group billing,", |state| store(state, "%RETRY%billing_orders", 0..1)),
         ("3 timers", |state| {
             store(state, topic::TIMER, 0..3);
             state.status.extend([("timerCongestNum", "2".to_owned()), ("timerOffsetBehind", "1".to_owned())]);
         }),
         ("popped messages that it may deliver again", |state| log_pops(state, &["ck", "ack", "ck", "ack"])),
-        ("those in RocksDB", |state| had_timers(state, "timerRocksDBEnable", "true")),
-        ("with timerWheelEnable=true", |state| had_timers(state, "timerWheelEnable", "false")),
+        ("those in RocksDB", |state| set_up_timers(state, "timerRocksDBEnable", "true")),
+        ("with timerWheelEnable=true", |state| set_up_timers(state, "timerWheelEnable", "false")),
         ("popped messages in RocksDB", |state| state.settings.insert("popConsumerKVServiceInit", "true")),
         ("open transactions in RocksDB", |state| store(state, "RMQ_SYS_ROCKSDB_TRANS_HALF_TOPIC", 0..1)),
     ];
-    for (version, cases) in [(VERSIONS[0], &of_both[..]), (VERSIONS[1], &of_both), (VERSIONS[1], &of_5)] {
-        for (line, bring_about) in cases {
-            let rocketmq = with_orders(&terminal, version);
-            bring_about(&mut rocketmq.state());
-            let ended = rocketmq.run(&terminal, "drainBroker -b r --quietTime 0 -t 0");
-            assert!(ended.code == 1 && ended.errors.contains(line), "{version}, {line}: {ended:?}");
+    for (version, cases) in
+        [(VERSIONS[0], &common_cases[..]), (VERSIONS[1], &common_cases), (VERSIONS[1], &v5_cases)]
+    {
+        for (line, set_up) in cases {
+            let rocketmq = with_orders(&cli, version);
+            set_up(&mut rocketmq.state());
+            let output = rocketmq.run(&cli, "drainBroker -b r --quietTime 0 -t 0");
+            assert!(output.code == 1 && output.stderr.contains(line), "{version}, {line}: {output:?}");
         }
     }
 }
 
 #[test]
 fn a_broker_of_rocketmq_stays_open_while_go_consumers_would_drop_their_retries() {
-    let terminal = Terminal::start(&["a"], &[]);
-    terminal.create_topic("refunds", 1);
-    let rocketmq = with_orders(&terminal, VERSIONS[1]);
+    let cli = CliFixture::start(&["a"], &[]);
+    cli.create_topic("refunds", 1);
+    let rocketmq = with_orders(&cli, VERSIONS[1]);
     connect(&mut rocketmq.state(), LanguageCode::Go, 317, MessageModel::Clustering);
     for line in [DRAIN, "addBroker -b r"] {
-        let ended = rocketmq.run(&terminal, line);
-        assert!(ended.code == 1 && ended.errors.contains("that they fail: billing"), "{ended:?}");
+        let output = rocketmq.run(&cli, line);
+        assert!(output.code == 1 && output.stderr.contains("that they fail: billing"), "{output:?}");
         assert!(rocketmq.is_open());
     }
     // A gRPC client for Go.
     connect(&mut rocketmq.state(), LanguageCode::Go, 413, MessageModel::Clustering);
-    assert_eq!(rocketmq.run(&terminal, DRAIN).code, 0);
+    assert_eq!(rocketmq.run(&cli, DRAIN).code, 0);
 }
 
 #[test]
 fn a_broker_of_rocketmq_stays_open_until_an_offline_group_with_a_lag_consumes() {
-    let terminal = Terminal::start(&["a"], &[]);
-    let rocketmq = with_orders(&terminal, VERSIONS[1]);
+    let cli = CliFixture::start(&["a"], &[]);
+    let rocketmq = with_orders(&cli, VERSIONS[1]);
     store(&mut rocketmq.state(), "orders", 0..7);
-    let ended = rocketmq.run(&terminal, "drainBroker -b r -t 0");
-    assert!(ended.code == 1 && ended.errors.contains("stays open") && rocketmq.is_open(), "{ended:?}");
+    let output = rocketmq.run(&cli, "drainBroker -b r -t 0");
+    assert!(output.code == 1 && output.stderr.contains("stays open") && rocketmq.is_open(), "{output:?}");
     // Its consumers are behind a proxy, and have a backlog.
     store(&mut rocketmq.state(), "orders", 0..1_000);
     rocketmq.state().consuming = Some("orders@billing".to_owned());
-    let ended = rocketmq.run(&terminal, "drainBroker -b r -t 0");
-    assert!(ended.errors.contains("For Go remoting consumers") && !rocketmq.is_open(), "{ended:?}");
+    let output = rocketmq.run(&cli, "drainBroker -b r -t 0");
+    assert!(output.stderr.contains("For Go remoting consumers") && !rocketmq.is_open(), "{output:?}");
 
-    let rocketmq = with_orders(&terminal, VERSIONS[1]);
+    let rocketmq = with_orders(&cli, VERSIONS[1]);
     store(&mut rocketmq.state(), "orders", 0..7);
-    assert_eq!(rocketmq.run(&terminal, &format!("{DRAIN} --ignoreGroups billing")).code, 0);
+    assert_eq!(rocketmq.run(&cli, &format!("{DRAIN} --ignoreGroups billing")).code, 0);
 }
 
 #[test]
 fn go_consumers_that_come_during_a_drain_end_it_unless_the_operator_has_accepted_their_loss() {
-    let terminal = Terminal::start(&["a"], &[]);
-    let rocketmq = with_orders(&terminal, VERSIONS[0]);
+    let cli = CliFixture::start(&["a"], &[]);
+    let rocketmq = with_orders(&cli, VERSIONS[0]);
     let mut state = rocketmq.state();
     connect(&mut state, LanguageCode::Go, 317, MessageModel::Clustering);
     // Go's pull consumer sends failed messages back too.
     state.consumers.get_mut("billing").unwrap().consume_type = Some(ConsumeType::ConsumeActively);
     state.late_consumers = std::mem::take(&mut state.consumers);
     drop(state);
-    let ended = rocketmq.run(&terminal, DRAIN);
+    let output = rocketmq.run(&cli, DRAIN);
     assert!(
-        ended.code == 1 && ended.errors.contains("is closed: billing") && rocketmq.is_open(),
-        "{ended:?}"
+        output.code == 1 && output.stderr.contains("is closed: billing") && rocketmq.is_open(),
+        "{output:?}"
     );
     rocketmq.state().settings.insert("brokerPermission", "4");
-    let ended = rocketmq.run(&terminal, DRAIN);
-    assert!(ended.code == 0 && ended.out.contains("is closed: billing"), "{ended:?}");
+    let output = rocketmq.run(&cli, DRAIN);
+    assert!(output.code == 0 && output.stdout.contains("is closed: billing"), "{output:?}");
 }
 
 #[test]
 fn a_cancellation_that_cancels_nothing_hides_no_timer() {
-    let terminal = Terminal::start(&["a"], &[]);
+    let cli = CliFixture::start(&["a"], &[]);
     let record = |name: &str, key: &str, due_in: i64| {
         format!("{name}\u{1}{key}\u{2}TIMER_OUT_MS\u{1}{}\u{2}", TIMER_NOW + due_in)
     };
@@ -231,69 +233,69 @@ fn a_cancellation_that_cancels_nothing_hides_no_timer() {
         (vec![timer("A", 9), cancel("A", 9), cancel("A", 9)], -1, true),
         (vec![timer("A", -1), timer("B", -1), cancel("A", -1), cancel("A", -1)], 0, true),
     ] {
-        let rocketmq = with_orders(&terminal, VERSIONS[1]);
+        let rocketmq = with_orders(&cli, VERSIONS[1]);
         let mut state = rocketmq.state();
         store(&mut state, topic::TIMER, 0..6);
         state.settings.insert("recallMessageEnable", "true");
         state.status.insert("timerCongestNum", reported.to_string());
         state.timer_log.clone_from(&log);
         drop(state);
-        let ended = rocketmq.run(&terminal, "drainBroker -b r --dryRun");
+        let output = rocketmq.run(&cli, "drainBroker -b r --dryRun");
         let line = if is_drained { "Nothing waits now" } else { "1 timer," };
-        assert!(ended.out.contains(line), "{log:?}: {ended:?}");
+        assert!(output.stdout.contains(line), "{log:?}: {output:?}");
     }
 }
 
 #[test]
 fn a_check_finishes_a_search_for_cancelled_timers_that_outlasts_one_count() {
-    let terminal = Terminal::start(&["a"], &[]);
-    let rocketmq = with_orders(&terminal, VERSIONS[1]);
+    let cli = CliFixture::start(&["a"], &[]);
+    let rocketmq = with_orders(&cli, VERSIONS[1]);
     let mut state = rocketmq.state();
     state.settings.insert("brokerPermission", "4");
     store(&mut state, topic::TIMER, 0..60);
     state.timer_read_time = Duration::from_millis(100);
     drop(state);
-    let ended = rocketmq.run(&terminal, &format!("{DRAIN} --check"));
-    assert!(ended.code == 0 && ended.out.contains("r is drained"), "{ended:?}");
+    let output = rocketmq.run(&cli, &format!("{DRAIN} --check"));
+    assert!(output.code == 0 && output.stdout.contains("r is drained"), "{output:?}");
 }
 
 #[test]
 fn accounts_that_rocketmq_cannot_list_are_not_taken_for_none() {
-    let terminal = Terminal::start(&["a"], &[]);
+    let cli = CliFixture::start(&["a"], &[]);
     let with_accounts = |version| {
-        let rocketmq = RocketMq::start(&terminal, version);
+        let rocketmq = MockRocketMq::start(&cli, version);
         rocketmq.state().settings.insert("aclEnable", "true");
         rocketmq
     };
     // The key is left over from an earlier release.
-    let ended = with_accounts("V5_5_0").run(&terminal, "addBroker -b a --dryRun");
-    assert!(ended.code == 0 && !ended.out.contains("accounts"), "{ended:?}");
+    let output = with_accounts("V5_5_0").run(&cli, "addBroker -b a --dryRun");
+    assert!(output.code == 0 && !output.stdout.contains("accounts"), "{output:?}");
     let rocketmq = with_accounts("V5_3_1");
-    let ended = rocketmq.run(&terminal, "addBroker -b a --dryRun");
-    assert!(ended.code == 1 && ended.errors.contains("cannot list its accounts"), "{ended:?}");
-    terminal.succeed("createUser -u shop -p 12345678", b"");
+    let output = rocketmq.run(&cli, "addBroker -b a --dryRun");
+    assert!(output.code == 1 && output.stderr.contains("cannot list its accounts"), "{output:?}");
+    cli.succeed("createUser -u shop -p 12345678", b"");
     for line in ["addBroker -b a --dryRun", "addBroker -b r --dryRun"] {
-        let ended = rocketmq.run(&terminal, line);
-        assert!(ended.code == 0 && ended.out.contains("the accounts were not compared"), "{ended:?}");
-        assert!(!ended.out.contains("that you have revoked"), "{ended:?}");
+        let output = rocketmq.run(&cli, line);
+        assert!(output.code == 0 && output.stdout.contains("the accounts were not compared"), "{output:?}");
+        assert!(!output.stdout.contains("that you have revoked"), "{output:?}");
     }
 }
 
 #[test]
 fn a_broker_joins_one_of_rocketmq_that_has_no_users() {
     for version in ["V4_9_0", VERSIONS[0], VERSIONS[1]] {
-        let terminal = Terminal::start(&["a"], &[("brokerPermission", "4")]);
-        let rocketmq = with_orders(&terminal, version);
+        let cli = CliFixture::start(&["a"], &[("brokerPermission", "4")]);
+        let rocketmq = with_orders(&cli, version);
         store(&mut rocketmq.state(), "%RETRY%billing+orders", 0..0);
-        let ended = rocketmq.run(&terminal, "addBroker -b a --broadcastWait 0");
+        let output = rocketmq.run(&cli, "addBroker -b a --broadcastWait 0");
         let copied = ["1 topic: orders.", "1 start offset: billing in orders."];
-        assert!(ended.code == 0 && copied.iter().all(|line| ended.out.contains(line)), "{ended:?}");
+        assert!(output.code == 0 && copied.iter().all(|line| output.stdout.contains(line)), "{output:?}");
     }
 }
 
 #[test]
-fn a_broker_of_rocketmq_opens_with_the_tables_that_it_can_keep_and_with_start_offsets() {
-    let terminal = Terminal::start(&["a"], &[]);
+fn a_broker_of_rocketmq_opens_with_the_metadata_that_it_supports_and_with_start_offsets() {
+    let cli = CliFixture::start(&["a"], &[]);
     for line in [
         "updateTopic orders -r 2 -w 2",
         "updateTopic refunds -r 1 -w 1 -a +dedup.window=60",
@@ -301,31 +303,31 @@ fn a_broker_of_rocketmq_opens_with_the_tables_that_it_can_keep_and_with_start_of
         "updateSendLimit -t orders -m 1000",
         "createUser -u shop -p 12345678",
     ] {
-        terminal.succeed(line, b"");
+        cli.succeed(line, b"");
     }
     for name in ["orders", "refunds"] {
-        crate::procedures::commit_in(&terminal, 0, "billing", name, 0);
+        crate::procedures::commit_in(&cli, 0, "billing", name, 0);
     }
     for version in VERSIONS {
-        let rocketmq = with_orders(&terminal, version);
+        let rocketmq = with_orders(&cli, version);
         rocketmq.state().topics.insert("orders".to_owned(), TopicConfig::new("orders", 2, 2, 6));
         rocketmq.state().settings.insert("brokerPermission", "4");
-        let ended = rocketmq.run(&terminal, "addBroker -b r --broadcastWait 0");
+        let output = rocketmq.run(&cli, "addBroker -b r --broadcastWait 0");
         let notes =
             ["keeps no users, so these are left out: shop", "keeps no send limits", "no dedup.window"];
-        assert!(ended.code == 0 && notes.iter().all(|note| ended.out.contains(note)), "{ended:?}");
+        assert!(output.code == 0 && notes.iter().all(|note| output.stdout.contains(note)), "{output:?}");
         assert!(rocketmq.is_open());
         let offsets = json!({"orders@billing": {"0": 2, "1": 0}, "refunds@billing": {"0": 0}});
         assert_eq!(json!(rocketmq.state().offsets), offsets);
-        let again = rocketmq.run(&terminal, "addBroker -b r");
-        assert!(again.out.contains("nothing is missing"), "{again:?}");
+        let again = rocketmq.run(&cli, "addBroker -b r");
+        assert!(again.stdout.contains("nothing is missing"), "{again:?}");
     }
 }
 
 #[test]
 fn a_slave_of_rocketmq_gets_the_users_too() {
-    let terminal = Terminal::start(&["a"], &[]);
-    let [master, slave, source] = [(); 3].map(|()| RocketMq::start(&terminal, VERSIONS[1]));
+    let cli = CliFixture::start(&["a"], &[]);
+    let [master, slave, source] = [(); 3].map(|()| MockRocketMq::start(&cli, VERSIONS[1]));
     master.register("r", 1, slave.address());
     master.register("s", 0, source.address());
     for process in [&master, &slave, &source] {
@@ -335,44 +337,47 @@ fn a_slave_of_rocketmq_gets_the_users_too() {
             .insert("authenticationMetadataProvider", "LocalAuthenticationMetadataProvider");
     }
     source.state().users.push(json!({"username": "shop", "password": "12345678"}));
-    let ended = master.run(&terminal, "addBroker -b r");
-    assert_eq!(ended.code, 0, "{ended:?}");
+    let output = master.run(&cli, "addBroker -b r");
+    assert_eq!(output.code, 0, "{output:?}");
     for process in [&master, &slave] {
         assert_eq!(process.state().users, source.state().users);
     }
 }
 
 #[test]
-fn a_broker_of_rocketmq_that_returns_is_told_of_the_users_that_were_deleted_meanwhile() {
-    let terminal = Terminal::start(&["a"], &[]);
-    terminal.succeed("createUser -u shop -p 12345678", b"");
-    let rocketmq = RocketMq::start(&terminal, VERSIONS[1]);
+fn a_broker_of_rocketmq_that_returns_gets_a_note_about_the_users_deleted_meanwhile() {
+    let cli = CliFixture::start(&["a"], &[]);
+    cli.succeed("createUser -u shop -p 12345678", b"");
+    let rocketmq = MockRocketMq::start(&cli, VERSIONS[1]);
     rocketmq.state().settings.insert("authenticationMetadataProvider", "LocalAuthenticationMetadataProvider");
     rocketmq.state().users.extend(["shop", "former"].map(|name| json!({"username": name})));
-    let ended = rocketmq.run(&terminal, "addBroker -b r --dryRun");
-    assert!(ended.code == 0 && ended.out.contains("that you have revoked: former\n"), "{ended:?}");
+    let output = rocketmq.run(&cli, "addBroker -b r --dryRun");
+    assert!(output.code == 0 && output.stdout.contains("that you have revoked: former\n"), "{output:?}");
 }
 
 #[test]
 fn a_broker_of_rocketmq_opens_only_if_it_keeps_light_queues_like_the_others() {
-    let terminal = Terminal::start(&["a"], &[("enableLmq", "true")]);
-    let rocketmq = RocketMq::start(&terminal, VERSIONS[1]);
+    let cli = CliFixture::start(&["a"], &[("enableLmq", "true")]);
+    let rocketmq = MockRocketMq::start(&cli, VERSIONS[1]);
     rocketmq.state().settings.insert("brokerPermission", "4");
-    let ended = rocketmq.run(&terminal, "addBroker -b r --broadcastWait 0");
-    assert!(ended.code == 1 && ended.errors.contains("enableLmq=true") && !rocketmq.is_open(), "{ended:?}");
+    let output = rocketmq.run(&cli, "addBroker -b r --broadcastWait 0");
+    assert!(
+        output.code == 1 && output.stderr.contains("enableLmq=true") && !rocketmq.is_open(),
+        "{output:?}"
+    );
     rocketmq.state().settings.insert("enableLmq", "true");
-    assert_eq!(rocketmq.run(&terminal, "addBroker -b r --broadcastWait 0").code, 0);
+    assert_eq!(rocketmq.run(&cli, "addBroker -b r --broadcastWait 0").code, 0);
 }
 
 #[test]
-fn a_user_stands_in_for_an_account_only_with_an_acl() {
-    let terminal = crate::denials::start();
-    let rocketmq = RocketMq::start(&terminal, VERSIONS[0]);
+fn a_user_replaces_an_account_only_with_an_acl() {
+    let cli = crate::denials::start();
+    let rocketmq = MockRocketMq::start(&cli, VERSIONS[0]);
     rocketmq.state().settings.insert("aclEnable", "true");
     rocketmq.state().accounts.push(json!({"accessKey": "shop"}));
-    terminal.succeed("createUser -u shop -p 12345678", b"");
-    let ended = rocketmq.run(&terminal, "addBroker -b a --dryRun");
-    assert!(ended.code == 1 && ended.errors.contains("lacks the accounts shop"), "{ended:?}");
-    terminal.succeed("createAcl -s User:shop -r Topic:orders -a Pub -d Allow", b"");
-    assert_eq!(rocketmq.run(&terminal, "addBroker -b a --dryRun").code, 0);
+    cli.succeed("createUser -u shop -p 12345678", b"");
+    let output = rocketmq.run(&cli, "addBroker -b a --dryRun");
+    assert!(output.code == 1 && output.stderr.contains("lacks the accounts shop"), "{output:?}");
+    cli.succeed("createAcl -s User:shop -r Topic:orders -a Pub -d Allow", b"");
+    assert_eq!(rocketmq.run(&cli, "addBroker -b a --dryRun").code, 0);
 }

@@ -15,7 +15,7 @@ use protocol::{BytesMut, RemotingCommand, RequestCode, ResponseCode};
 use remoting::{Connection, Handler, Server, ServerConfig};
 use serde_json::json;
 
-use crate::terminal::Terminal;
+use crate::cli_fixture::CliFixture;
 
 /// The number of topics, of consumer groups and of dead letters.
 const COUNT: usize = 64;
@@ -24,27 +24,28 @@ const LAG: i64 = 7;
 
 /// A name server that is also the only broker.
 #[derive(Default)]
-struct State {
+struct MockState {
     address: String,
     /// The number of requests, by code.
     requests: BTreeMap<i32, usize>,
     /// The responses with routes wait until there are so many.
-    routes_at_once: usize,
+    route_batch_size: usize,
     held: Vec<RemotingCommand>,
     /// So many requests for offsets are refused as busy.
-    busy: usize,
+    busy_responses: usize,
 }
 
-struct Process(Mutex<State>);
+struct MockHandler(Mutex<MockState>);
 
-impl Handler for Process {
+impl Handler for MockHandler {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         let mut state = self.0.lock().unwrap();
         for request in requests.drain(..) {
             *state.requests.entry(request.code).or_default() += 1;
             let response = state.respond(&request).answers(&request);
             state.held.push(response);
-            if request.code != RequestCode::GetRouteInfoByTopic || state.held.len() >= state.routes_at_once {
+            if request.code != RequestCode::GetRouteInfoByTopic || state.held.len() >= state.route_batch_size
+            {
                 for response in state.held.drain(..) {
                     connection.send(response);
                 }
@@ -53,7 +54,7 @@ impl Handler for Process {
     }
 }
 
-impl State {
+impl MockState {
     fn respond(&mut self, request: &RemotingCommand) -> RemotingCommand {
         let broker = BrokerData {
             broker_name: "b".to_owned(),
@@ -74,8 +75,8 @@ impl State {
                 TopicRouteData { broker_datas: vec![broker], ..TopicRouteData::default() }.encode()
             }
             RequestCode::QueryTopicConsumeByWho => json!({"groupList": ["G"]}).to_string().into(),
-            RequestCode::GetConsumeStats if self.busy > 0 => {
-                self.busy -= 1;
+            RequestCode::GetConsumeStats if self.busy_responses > 0 => {
+                self.busy_responses -= 1;
                 return RemotingCommand::response(ResponseCode::SystemBusy);
             }
             RequestCode::GetConsumeStats => {
@@ -86,7 +87,7 @@ impl State {
                 let ends = TopicOffset { max_offset: COUNT.try_into().unwrap(), ..TopicOffset::default() };
                 TopicStatsTable { offset_table: [(queue, ends)].into(), topic_put_tps: 0.0 }.encode()
             }
-            RequestCode::PullMessage => return pulled(request),
+            RequestCode::PullMessage => return pull_response(request),
             RequestCode::GetConsumerConnectionList => {
                 return RemotingCommand::response(ResponseCode::ConsumerNotOnline);
             }
@@ -96,7 +97,7 @@ impl State {
 }
 
 /// As many messages as a pull asks for.
-fn pulled(request: &RemotingCommand) -> RemotingCommand {
+fn pull_response(request: &RemotingCommand) -> RemotingCommand {
     let number = |name: &str| request.ext_fields.get(name).unwrap().parse::<usize>().unwrap();
     let (host, mut records) = (([127, 0, 0, 1], 1).into(), BytesMut::new());
     for _ in 0..number("maxMsgNums") {
@@ -111,21 +112,21 @@ fn pulled(request: &RemotingCommand) -> RemotingCommand {
 }
 
 /// Runs a command. Returns the lines below its heading, and the number of its requests with this code.
-fn run(line: &str, state: State, counted: RequestCode) -> (Vec<String>, usize) {
-    let (terminal, process) = (Terminal::with_name_server(&[]), Arc::new(Process(Mutex::new(state))));
+fn run(line: &str, state: MockState, counted: RequestCode) -> (Vec<String>, usize) {
+    let (cli, handler) = (CliFixture::with_name_server(&[]), Arc::new(MockHandler(Mutex::new(state))));
     let config = ServerConfig::new(([127, 0, 0, 1], 0).into());
     let server =
-        terminal.runtime.block_on(async { Server::bind(config, &Network::Tcp, process.clone()) }).unwrap();
-    process.0.lock().unwrap().address = server.local_addr().to_string();
-    let out = terminal.succeed(&format!("{line} -n {}", server.local_addr()), b"");
-    let count = process.0.lock().unwrap().requests[&counted.number()];
+        cli.runtime.block_on(async { Server::bind(config, &Network::Tcp, handler.clone()) }).unwrap();
+    handler.0.lock().unwrap().address = server.local_addr().to_string();
+    let out = cli.succeed(&format!("{line} -n {}", server.local_addr()), b"");
+    let count = handler.0.lock().unwrap().requests[&counted.number()];
     (out.lines().skip(1).map(str::to_owned).collect(), count)
 }
 
 #[test]
-fn a_list_asks_for_many_routes_at_once_and_for_each_only_once() {
+fn a_list_requests_many_routes_at_once_and_each_only_once() {
     for line in ["statsAll", "topicList -c", "consumerProgress"] {
-        let state = State { routes_at_once: COUNT / 2, ..State::default() };
+        let state = MockState { route_batch_size: COUNT / 2, ..MockState::default() };
         let (rows, routes) = run(line, state, RequestCode::GetRouteInfoByTopic);
         assert_eq!((rows.len(), routes), (COUNT, COUNT), "{line}");
         assert!(rows.is_sorted(), "{line}");
@@ -135,32 +136,33 @@ fn a_list_asks_for_many_routes_at_once_and_for_each_only_once() {
 #[test]
 fn a_broker_that_is_too_busy_for_a_batch_changes_no_line() {
     for line in ["statsAll", "consumerProgress"] {
-        let (expected, calm) = run(line, State::default(), RequestCode::GetConsumeStats);
-        let (rows, busy) = run(line, State { busy: 5, ..State::default() }, RequestCode::GetConsumeStats);
+        let (expected, baseline) = run(line, MockState::default(), RequestCode::GetConsumeStats);
+        let (rows, busy) =
+            run(line, MockState { busy_responses: 5, ..MockState::default() }, RequestCode::GetConsumeStats);
         assert!(rows.iter().all(|row| row.contains(&format!(" {LAG}"))), "{rows:?}");
-        assert_eq!((rows, calm, busy), (expected, COUNT, COUNT + COUNT / 2), "{line}");
+        assert_eq!((rows, baseline, busy), (expected, COUNT, COUNT + COUNT / 2), "{line}");
     }
 }
 
 #[test]
 fn one_pull_lists_many_dead_letters() {
-    let (rows, pulls) = run("deadLetters -g G", State::default(), RequestCode::PullMessage);
+    let (rows, pulls) = run("deadLetters -g G", MockState::default(), RequestCode::PullMessage);
     assert_eq!((rows.len(), pulls), (COUNT, 2));
 }
 
 #[test]
 fn a_broker_sums_the_queues_of_each_group_for_the_console() {
-    let terminal = Terminal::start(&["a"], &[]);
-    terminal.create_topic("T", 3);
-    terminal.succeed("updateSubGroup -c DefaultCluster -g G", b"");
+    let cli = CliFixture::start(&["a"], &[]);
+    cli.create_topic("T", 3);
+    cli.succeed("updateSubGroup -c DefaultCluster -g G", b"");
     for queue in [0, 0, 0, 1, 1] {
-        terminal.succeed(&format!("sendMessage -t T -p x -b a -i {queue}"), b"");
+        cli.succeed(&format!("sendMessage -t T -p x -b a -i {queue}"), b"");
     }
-    let address = &terminal.brokers[0].local_addr().to_string();
-    terminal.runtime.block_on(async {
+    let address = &cli.brokers[0].local_addr().to_string();
+    cli.runtime.block_on(async {
         let session = &Session::start(Some(""), None, None);
         for queue in 0..2 {
-            offsets::set_consumed(session, address, "G", &MessageQueue::new("T", "a", queue), 1)
+            offsets::commit_offset(session, address, "G", &MessageQueue::new("T", "a", queue), 1)
                 .await
                 .unwrap();
         }
@@ -168,7 +170,7 @@ fn a_broker_sums_the_queues_of_each_group_for_the_console() {
         let last = each.values().map(|queue| queue.last_timestamp).max().unwrap();
         let request =
             RemotingCommand::request(RequestCode::GetBrokerConsumeStats).with_ext("isOrder", "false");
-        let response = session.ask(address, request.with_ext("queueSums", "true")).await.unwrap();
+        let response = session.call(address, request.with_ext("queueSums", "true")).await.unwrap();
         assert!(response.ext_fields.contains("queueSums"));
         let list: ConsumeStatsList = read_body(address, &response).unwrap();
         let topics = list.consume_stats_list.iter().find_map(|entry| entry.get("G")).unwrap();

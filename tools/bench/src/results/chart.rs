@@ -20,7 +20,7 @@ pub(super) enum Scale {
     /// By their logarithm.
     Log,
     /// Shares of all messages: 90 %, 99 % and 99.9 % are equally far apart.
-    Share,
+    Quantile,
 }
 
 /// One line.
@@ -48,9 +48,9 @@ struct Axis {
 }
 
 impl Axis {
-    fn of(scale: Scale, values: impl Iterator<Item = f64> + Clone) -> Self {
+    fn new(scale: Scale, values: impl Iterator<Item = f64> + Clone) -> Self {
         let largest = values.clone().fold(0.0, f64::max);
-        let place = |value| place(scale, value);
+        let to_axis = |value| project(scale, value);
         match scale {
             Scale::Linear => {
                 let step = step(largest.max(1e-9) / 4.0);
@@ -69,23 +69,24 @@ impl Axis {
                 let ticks = all.filter(|tick| *tick <= 10_f64.powi(last)).collect();
                 Self { scale, from: f64::from(first), to: f64::from(last), ticks }
             }
-            Scale::Share => {
+            Scale::Quantile => {
                 let all = [0.0, 0.9, 0.99, 0.999, 0.9999, 0.99999, 0.999999];
-                let shown = all.iter().position(|share| *share >= largest).unwrap_or(all.len() - 1).max(1);
+                let shown =
+                    all.iter().position(|quantile| *quantile >= largest).unwrap_or(all.len() - 1).max(1);
                 let ticks = all[..=shown].to_vec();
-                Self { scale, from: 0.0, to: place(all[shown]), ticks }
+                Self { scale, from: 0.0, to: to_axis(all[shown]), ticks }
             }
         }
     }
 
     /// Where a value is between the ends of the axis, from 0 to 1.
-    fn at(&self, value: f64) -> f64 {
-        ((place(self.scale, value) - self.from) / (self.to - self.from)).clamp(0.0, 1.0)
+    fn position(&self, value: f64) -> f64 {
+        ((project(self.scale, value) - self.from) / (self.to - self.from)).clamp(0.0, 1.0)
     }
 
     fn label(&self, value: f64) -> String {
         match self.scale {
-            Scale::Share => format!("{}%", (value * 1e8).round() / 1e6),
+            Scale::Quantile => format!("{}%", (value * 1e8).round() / 1e6),
             _ if value >= 1e6 => format!("{}M", (value / 1e4).round() / 1e2),
             _ if value >= 1e4 => format!("{}k", (value / 10.0).round() / 1e2),
             _ => format!("{}", (value * 1e6).round() / 1e6),
@@ -93,11 +94,11 @@ impl Axis {
     }
 }
 
-fn place(scale: Scale, value: f64) -> f64 {
+fn project(scale: Scale, value: f64) -> f64 {
     match scale {
         Scale::Linear => value,
         Scale::Log => value.max(1e-6).log10(),
-        Scale::Share => -(1.0 - value).max(1e-9).log10(),
+        Scale::Quantile => -(1.0 - value).max(1e-9).log10(),
     }
 }
 
@@ -112,7 +113,7 @@ fn step(least: f64) -> f64 {
 }
 
 /// Fewer points with the same outline: the least and the greatest of each column.
-fn thinned(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
+fn downsample(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let size = points.len().div_ceil(COLUMNS).max(1);
     if size <= 2 {
         return points.to_vec();
@@ -131,9 +132,9 @@ impl Chart {
     pub(super) fn html(&self) -> String {
         let values = |pick: fn(&(f64, f64)) -> f64| self.lines.iter().flat_map(|line| &line.points).map(pick);
         let (x, y) =
-            (Axis::of(self.x.1, values(|point| point.0)), Axis::of(self.y.1, values(|point| point.1)));
-        let right = |value| LEFT + x.at(value) * (WIDTH - LEFT - RIGHT);
-        let down = |value| HEIGHT - BOTTOM - y.at(value) * (HEIGHT - TOP - BOTTOM);
+            (Axis::new(self.x.1, values(|point| point.0)), Axis::new(self.y.1, values(|point| point.1)));
+        let right = |value| LEFT + x.position(value) * (WIDTH - LEFT - RIGHT);
+        let down = |value| HEIGHT - BOTTOM - y.position(value) * (HEIGHT - TOP - BOTTOM);
         let mut svg = format!("<figure><figcaption>{}</figcaption>\n", self.title);
         let _ =
             writeln!(svg, r#"<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img" aria-label="{}">"#, self.title);
@@ -161,7 +162,7 @@ impl Chart {
         for (number, line) in self.lines.iter().enumerate() {
             // A logarithmic axis has no zero, which stands for a second without messages.
             let is_shown = |point: &(f64, f64)| self.y.1 != Scale::Log || point.1 > 0.0;
-            let points = thinned(&line.points.iter().copied().filter(is_shown).collect::<Vec<_>>());
+            let points = downsample(&line.points.iter().copied().filter(is_shown).collect::<Vec<_>>());
             let points = points.iter().map(|(x, y)| format!("{:.1},{:.1}", right(*x), down(*y)));
             let points = points.collect::<Vec<_>>().join(" ");
             let name = escaped(&line.name);
@@ -192,23 +193,23 @@ mod tests {
 
     #[test]
     fn axes_have_round_labels_around_all_values() {
-        let axis = Axis::of(Scale::Linear, [3.0, 870.0].into_iter());
+        let axis = Axis::new(Scale::Linear, [3.0, 870.0].into_iter());
         assert_eq!((axis.ticks, axis.to), (vec![0.0, 500.0, 1000.0], 1000.0));
-        let axis = Axis::of(Scale::Log, [3.0, 420.0, 0.0].into_iter());
+        let axis = Axis::new(Scale::Log, [3.0, 420.0, 0.0].into_iter());
         assert_eq!(
             axis.ticks.iter().map(|tick| axis.label(*tick)).collect::<Vec<_>>(),
             ["1", "10", "100", "1000"]
         );
-        let axis = Axis::of(Scale::Log, [0.3, 0.4].into_iter());
+        let axis = Axis::new(Scale::Log, [0.3, 0.4].into_iter());
         assert_eq!(
             axis.ticks.iter().map(|tick| axis.label(*tick)).collect::<Vec<_>>(),
             ["0.1", "0.2", "0.5", "1"]
         );
-        let axis = Axis::of(Scale::Share, [0.0, 0.9995].into_iter());
+        let axis = Axis::new(Scale::Quantile, [0.0, 0.9995].into_iter());
         assert_eq!(axis.label(axis.ticks[4]), "99.99%");
-        assert!((axis.at(0.99) - 0.5).abs() < 1e-9);
-        for scale in [Scale::Linear, Scale::Log, Scale::Share] {
-            assert!(Axis::of(scale, [0.0].into_iter()).at(0.0).is_finite(), "{scale:?}");
+        assert!((axis.position(0.99) - 0.5).abs() < 1e-9);
+        for scale in [Scale::Linear, Scale::Log, Scale::Quantile] {
+            assert!(Axis::new(scale, [0.0].into_iter()).position(0.0).is_finite(), "{scale:?}");
         }
     }
 
@@ -216,7 +217,7 @@ mod tests {
     fn a_long_line_keeps_its_peaks() {
         let points: Vec<(f64, f64)> =
             (0..86_400).map(|at| (f64::from(at), if at == 777 { 9.0 } else { 1.0 })).collect();
-        let thin = thinned(&points);
+        let thin = downsample(&points);
         assert!(thin.len() <= 2 * COLUMNS && thin.contains(&(777.0, 9.0)));
         assert!(thin.is_sorted_by(|one, next| one.0 <= next.0));
     }

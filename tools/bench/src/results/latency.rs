@@ -10,7 +10,7 @@ const MAX_US: u64 = 3_600_000_000;
 const DIGITS: u8 = 3;
 
 /// An empty histogram of microseconds. Its memory is bounded, and so is its error: 0.1 %.
-pub(crate) fn latencies() -> Histogram<u64> {
+pub(crate) fn new_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, MAX_US, DIGITS).expect("the bounds are valid")
 }
 
@@ -44,7 +44,7 @@ impl From<Latency> for File {
 
 impl From<File> for Latency {
     fn from(file: File) -> Self {
-        let mut histogram = latencies();
+        let mut histogram = new_histogram();
         for (value, count) in file.histogram {
             histogram.saturating_record_n(value, count);
         }
@@ -69,22 +69,22 @@ mod tests {
 
     #[test]
     fn percentiles_are_exact_to_three_digits_up_to_an_hour() {
-        let mut histogram = latencies();
+        let mut histogram = new_histogram();
         (1..=100_000).for_each(|value| histogram.saturating_record(value * 10));
         let percentiles = Latency(histogram).percentiles();
-        for (found, exact) in
+        for (actual, exact) in
             percentiles.into_iter().zip([500_000, 900_000, 990_000, 999_000, 999_900, 1_000_000])
         {
-            assert!(found.abs_diff(exact) * 1_000 <= exact, "{found} {exact}");
+            assert!(actual.abs_diff(exact) * 1_000 <= exact, "{actual} {exact}");
         }
-        let mut histogram = latencies();
+        let mut histogram = new_histogram();
         histogram.saturating_record(u64::MAX);
         assert!(histogram.max() >= MAX_US);
     }
 
     #[test]
     fn a_file_has_enough_for_every_percentile() {
-        let mut histogram = latencies();
+        let mut histogram = new_histogram();
         (0..5_000_u64).for_each(|value| histogram.saturating_record_n(value * value, value % 7 + 1));
         let latency = Latency(histogram);
         let text = serde_json::to_string(&latency).unwrap();

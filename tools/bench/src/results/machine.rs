@@ -15,13 +15,18 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// This machine. What the system does not say stays empty.
-    pub(crate) fn here() -> Self {
+    pub(crate) fn detect() -> Self {
         let read = |path: &str| read_to_string(path).unwrap_or_default();
         let cores = std::thread::available_parallelism().map_or(0, |cores| cores.get() as u32);
-        Self::of(&read("/proc/sys/kernel/osrelease"), &read("/proc/cpuinfo"), &read("/proc/meminfo"), cores)
+        Self::parse(
+            &read("/proc/sys/kernel/osrelease"),
+            &read("/proc/cpuinfo"),
+            &read("/proc/meminfo"),
+            cores,
+        )
     }
 
-    fn of(release: &str, cpus: &str, memory: &str, cores: u32) -> Self {
+    fn parse(release: &str, cpus: &str, memory: &str, cores: u32) -> Self {
         let value = |text: &str, name: &str| {
             let line = text.lines().find_map(|line| line.strip_prefix(name)?.trim_start().strip_prefix(':'));
             line.unwrap_or_default().trim().to_owned()
@@ -39,9 +44,9 @@ mod tests {
     #[test]
     fn the_machine_is_read_from_what_linux_shows() {
         let cpus = "processor\t: 0\nmodel name\t: Some CPU @ 2.5GHz\n\nprocessor\t: 1\nmodel name\t: Some CPU @ 2.5GHz\n";
-        let machine = Machine::of("6.1.0\n", cpus, "MemTotal:       1024 kB\nMemFree: 1 kB\n", 2);
+        let machine = Machine::parse("6.1.0\n", cpus, "MemTotal:       1024 kB\nMemFree: 1 kB\n", 2);
         assert_eq!((machine.cpu.as_str(), machine.memory_bytes), ("Some CPU @ 2.5GHz", 1 << 20));
         assert!(machine.kernel.ends_with(" 6.1.0"));
-        assert_eq!(Machine::of("", "", "", 1).memory_bytes, 0);
+        assert_eq!(Machine::parse("", "", "", 1).memory_bytes, 0);
     }
 }

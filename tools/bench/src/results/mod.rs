@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use table::{Named, compare};
+use table::{NamedRun, compare};
 
-pub(crate) use latency::{Latency, latencies};
+pub(crate) use latency::{Latency, new_histogram};
 pub(crate) use machine::Machine;
 pub(crate) use page::page;
 pub(crate) use text::describe;
@@ -23,13 +23,13 @@ pub(crate) use text::describe;
 /// The format of the file. It grows when a reader of the older one would misunderstand a file.
 pub(crate) const FORMAT: u32 = 1;
 /// A rate is reached when this share of it was acknowledged within the measured time.
-const REACHED: f64 = 0.99;
+const REACHED_RATIO: f64 = 0.99;
 /// A generator whose threads work for this share of the time may be what limits the rate.
-const SATURATED: f64 = 0.9;
+const SATURATED_RATIO: f64 = 0.9;
 
 /// The results of one run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Results {
+pub(crate) struct RunResults {
     /// [`FORMAT`]
     pub(crate) format: u32,
     /// The version of this program.
@@ -49,9 +49,9 @@ pub(crate) struct Results {
     /// Messages that consumers received within the measured time, a second.
     pub(crate) received_per_second: f64,
     /// Of the messages that were due within the measured time.
-    pub(crate) counts: Counts,
+    pub(crate) counts: MessageCounts,
     /// Answers other than success.
-    pub(crate) refusals: Vec<Refusals>,
+    pub(crate) refusals: Vec<RefusalCount>,
     /// The longest time in which a broker acknowledged nothing, in microseconds.
     pub(crate) longest_silence_us: u64,
     /// From the time at which a message was due to its acknowledgement.
@@ -62,16 +62,16 @@ pub(crate) struct Results {
     #[serde(default)]
     pub(crate) late: Option<Latency>,
     /// The measured seconds in their order.
-    pub(crate) series: Vec<Second>,
+    pub(crate) series: Vec<SecondStats>,
     /// The given processes.
-    pub(crate) processes: Vec<Process>,
+    pub(crate) processes: Vec<ProcessUsage>,
     /// This program itself.
-    pub(crate) generator: Process,
+    pub(crate) generator: ProcessUsage,
 }
 
 /// Numbers of messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Counts {
+pub(crate) struct MessageCounts {
     /// Acknowledged.
     pub(crate) sent: u64,
     /// Received by a consumer.
@@ -88,7 +88,7 @@ pub(crate) struct Counts {
     pub(crate) lost_connections: u64,
 }
 
-impl Counts {
+impl MessageCounts {
     /// Adds others.
     pub(crate) fn add(&mut self, other: &Self) {
         self.sent += other.sent;
@@ -103,7 +103,7 @@ impl Counts {
 
 /// Answers with the same response code.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Refusals {
+pub(crate) struct RefusalCount {
     /// The response code.
     pub(crate) code: i32,
     /// How many.
@@ -114,20 +114,20 @@ pub(crate) struct Refusals {
 
 /// One second of the measurement. The last one of a run that was interrupted is shorter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Second {
+pub(crate) struct SecondStats {
     /// Its end, in seconds since the begin of the measurement.
     pub(crate) at: f64,
     pub(crate) acknowledged_per_second: f64,
     pub(crate) received_per_second: f64,
     /// Of the messages that were acknowledged in it.
-    pub(crate) send: Summary,
+    pub(crate) send: LatencySummary,
     /// Of the messages that were received in it.
-    pub(crate) end_to_end: Summary,
+    pub(crate) end_to_end: LatencySummary,
 }
 
 /// Latencies in microseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Summary {
+pub(crate) struct LatencySummary {
     pub(crate) p50_us: u64,
     pub(crate) p99_us: u64,
     pub(crate) max_us: u64,
@@ -135,7 +135,7 @@ pub(crate) struct Summary {
 
 /// What a process used during the measurement.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Process {
+pub(crate) struct ProcessUsage {
     pub(crate) pid: u32,
     pub(crate) name: String,
     /// Of all its threads, in user space and in the kernel.
@@ -146,8 +146,8 @@ pub(crate) struct Process {
 
 /// Prints the results in these files, and writes a page if one is wanted.
 pub(crate) fn report(files: &[PathBuf], html: Option<&Path>) -> anyhow::Result<()> {
-    let read = |file: &PathBuf| Ok((name_of(file), Results::read(file)?));
-    let runs = files.iter().map(read).collect::<anyhow::Result<Vec<Named>>>()?;
+    let read = |file: &PathBuf| Ok((name_of(file), RunResults::read(file)?));
+    let runs = files.iter().map(read).collect::<anyhow::Result<Vec<NamedRun>>>()?;
     match &runs[..] {
         [(_, results)] => print!("{}", describe(results)),
         runs => print!("{}", compare(runs)),
@@ -163,12 +163,12 @@ fn name_of(file: &Path) -> String {
     file.file_stem().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-impl Results {
+impl RunResults {
     /// Reads a file that a run wrote.
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
-        let within = || format!("reading {}", path.display());
-        let bytes = std::fs::read(path).with_context(within)?;
-        Self::parse(&bytes).with_context(within)
+        let context = || format!("reading {}", path.display());
+        let bytes = std::fs::read(path).with_context(context)?;
+        Self::parse(&bytes).with_context(context)
     }
 
     fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
@@ -199,7 +199,7 @@ impl Results {
     }
 
     /// Messages for each CPU second of these processes together.
-    fn per_cpu_second(&self, processes: &[Process]) -> f64 {
+    fn per_cpu_second(&self, processes: &[ProcessUsage]) -> f64 {
         let cpu: f64 = processes.iter().map(|process| process.cpu_seconds).sum();
         self.acknowledged_per_second * self.seconds / cpu.max(0.01)
     }
@@ -208,7 +208,7 @@ impl Results {
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Some(rate) = self.rate()
-            && self.acknowledged_per_second < rate * REACHED
+            && self.acknowledged_per_second < rate * REACHED_RATIO
         {
             warnings.push(format!(
                 "The rate was not reached: {:.0} of {rate:.0} messages a second were acknowledged.",
@@ -217,13 +217,13 @@ impl Results {
         }
         let threads = self.number("threads").max(1) as f64;
         let busy = self.generator.cpu_seconds / self.seconds.max(0.001) / threads;
-        if busy > SATURATED {
+        if busy > SATURATED_RATIO {
             warnings.push(format!(
                 "mqbench itself was busy for {:.0} % of the time, and may have been the limit: give it more --threads.",
                 busy * 100.0
             ));
         }
-        let Counts { sent, received, refused, unanswered, never_sent, .. } = self.counts;
+        let MessageCounts { sent, received, refused, unanswered, never_sent, .. } = self.counts;
         if refused > 0 {
             warnings.push(format!("The brokers refused {refused} messages."));
         }

@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 
 use super::chart::{Chart, Line, Scale, escaped};
-use super::table::{Named, differences, rows};
+use super::table::{NamedRun, differences, rows};
 use super::text::headline;
-use super::{Latency, Second, Summary};
+use super::{Latency, LatencySummary, SecondStats};
 
 const STYLE: &str = "
 :root { color-scheme: light dark; --text: #1f2328; --faint: #59636e; --grid: #d8dee4; --back: #fff;
@@ -27,7 +27,7 @@ th:first-child { text-align: left; font-weight: 400 } small { color: var(--faint
 ";
 
 /// The page for one run or several.
-pub(crate) fn page(runs: &[Named]) -> String {
+pub(crate) fn page(runs: &[NamedRun]) -> String {
     let mut html = String::from(
         "<!DOCTYPE html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n<title>mqbench</title>\n",
@@ -57,7 +57,7 @@ pub(crate) fn page(runs: &[Named]) -> String {
     html
 }
 
-fn table(runs: &[Named], html: &mut String) {
+fn table(runs: &[NamedRun], html: &mut String) {
     html.push_str("<h1>Figures</h1><div class=\"wide\"><table>\n<tr><th></th>");
     for (name, _) in runs {
         let _ = write!(html, "<th>{}</th>", escaped(name));
@@ -82,28 +82,28 @@ fn table(runs: &[Named], html: &mut String) {
 }
 
 /// With one run the lines are its figures; with several each run has a line.
-fn charts(runs: &[Named]) -> Vec<Chart> {
-    type Figure<'a> = &'a dyn Fn(&Second) -> f64;
-    let over_time = |title, unit, scale, figures: &[(&str, Figure<'_>)]| {
-        let figures = if runs.len() == 1 { figures } else { &figures[..1] };
-        let line = |(run, results): &Named, (name, figure): &(&str, Figure<'_>)| Line {
+fn charts(runs: &[NamedRun]) -> Vec<Chart> {
+    type Metric<'a> = &'a dyn Fn(&SecondStats) -> f64;
+    let over_time = |title, unit, scale, metrics: &[(&str, Metric<'_>)]| {
+        let metrics = if runs.len() == 1 { metrics } else { &metrics[..1] };
+        let line = |(run, results): &NamedRun, (name, metric): &(&str, Metric<'_>)| Line {
             name: if runs.len() == 1 { (*name).to_owned() } else { format!("{run}, {name}") },
-            points: results.series.iter().map(|second| (second.at, figure(second))).collect(),
+            points: results.series.iter().map(|second| (second.at, metric(second))).collect(),
         };
         let line = &line;
-        let lines = runs.iter().flat_map(|run| figures.iter().map(move |figure| line(run, figure))).collect();
+        let lines = runs.iter().flat_map(|run| metrics.iter().map(move |metric| line(run, metric))).collect();
         Chart { title, x: ("seconds", Scale::Linear), y: (unit, scale), lines }
     };
     let is_received = runs.iter().any(|(_, results)| results.end_to_end.is_some());
-    let latency = |title, of: fn(&Second) -> &Summary| {
-        let figures: [(&str, Figure<'_>); 3] = [
-            ("p99", &|second| of(second).p99_us as f64 / 1e3),
-            ("p50", &|second| of(second).p50_us as f64 / 1e3),
-            ("max", &|second| of(second).max_us as f64 / 1e3),
+    let latency = |title, select: fn(&SecondStats) -> &LatencySummary| {
+        let metrics: [(&str, Metric<'_>); 3] = [
+            ("p99", &|second| select(second).p99_us as f64 / 1e3),
+            ("p50", &|second| select(second).p50_us as f64 / 1e3),
+            ("max", &|second| select(second).max_us as f64 / 1e3),
         ];
-        over_time(title, "ms", Scale::Log, &figures)
+        over_time(title, "ms", Scale::Log, &metrics)
     };
-    let rates: [(&str, Figure<'_>); 2] = [
+    let rates: [(&str, Metric<'_>); 2] = [
         ("acknowledged", &|second| second.acknowledged_per_second),
         ("received", &|second| second.received_per_second),
     ];
@@ -115,32 +115,32 @@ fn charts(runs: &[Named]) -> Vec<Chart> {
     if is_received {
         charts.push(latency("Latency from end to end", |second| &second.end_to_end));
     }
-    charts.push(by_share(runs));
+    charts.push(quantile_chart(runs));
     charts
 }
 
-fn by_share(runs: &[Named]) -> Chart {
+fn quantile_chart(runs: &[NamedRun]) -> Chart {
     let mut lines = Vec::new();
     for (run, results) in runs {
         for (name, latency) in [("send", Some(&results.send)), ("end to end", results.end_to_end.as_ref())] {
             let Some(latency) = latency else { continue };
             let name = if runs.len() == 1 { name.to_owned() } else { format!("{run}, {name}") };
-            lines.push(Line { name, points: shares(latency) });
+            lines.push(Line { name, points: quantile_points(latency) });
         }
     }
     Chart {
         title: "Latency by share of messages",
-        x: ("share of messages that were at least as fast", Scale::Share),
+        x: ("share of messages that were at least as fast", Scale::Quantile),
         y: ("ms", Scale::Log),
         lines,
     }
 }
 
 /// The latency at each share, in steps that halve towards all messages, down to a single one.
-fn shares(latency: &Latency) -> Vec<(f64, f64)> {
+fn quantile_points(latency: &Latency) -> Vec<(f64, f64)> {
     const STEPS: u32 = 8;
     let count = latency.0.len().max(1) as f64;
     let halvings = (0..).map(|step| 1.0 - 0.5_f64.powf(f64::from(step) / f64::from(STEPS)));
-    let within = halvings.take_while(|share| (1.0 - share) * count >= 1.0);
-    within.map(|share| (share, latency.0.value_at_quantile(share) as f64 / 1e3)).collect()
+    let in_range = halvings.take_while(|quantile| (1.0 - quantile) * count >= 1.0);
+    in_range.map(|quantile| (quantile, latency.0.value_at_quantile(quantile) as f64 / 1e3)).collect()
 }

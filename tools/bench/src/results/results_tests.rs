@@ -2,18 +2,18 @@
 
 use super::*;
 
-fn results() -> Results {
-    let mut send = latencies();
+fn results() -> RunResults {
+    let mut send = new_histogram();
     send.saturating_record_n(200, 9_990);
     send.saturating_record_n(50_000, 10);
     let settings = [("rate", 1_000), ("producers", 4), ("in_flight", 2), ("size", 1_000), ("threads", 1)];
-    let second = |at: u32| Second {
+    let second = |at: u32| SecondStats {
         at: at.into(),
         acknowledged_per_second: 1_000.0,
-        send: Summary { p50_us: 200, p99_us: 210, max_us: 50_000 },
-        ..Second::default()
+        send: LatencySummary { p50_us: 200, p99_us: 210, max_us: 50_000 },
+        ..SecondStats::default()
     };
-    Results {
+    RunResults {
         format: FORMAT,
         version: "1".to_owned(),
         started_unix_ms: 1_700_000_000_000,
@@ -23,25 +23,30 @@ fn results() -> Results {
         seconds: 10.0,
         acknowledged_per_second: 1_000.0,
         received_per_second: 0.0,
-        counts: Counts { sent: 10_000, ..Counts::default() },
-        refusals: vec![Refusals { code: 2, count: 3, remark: "busy".to_owned() }],
+        counts: MessageCounts { sent: 10_000, ..MessageCounts::default() },
+        refusals: vec![RefusalCount { code: 2, count: 3, remark: "busy".to_owned() }],
         longest_silence_us: 50_000,
         send: Latency(send),
         end_to_end: None,
         late: None,
         series: (1..=10).map(second).collect(),
-        processes: vec![Process {
+        processes: vec![ProcessUsage {
             pid: 7,
             name: "mqbroker".to_owned(),
             cpu_seconds: 0.5,
             memory_bytes: 50 << 20,
         }],
-        generator: Process { pid: 8, name: "mqbench".to_owned(), cpu_seconds: 0.2, memory_bytes: 5 << 20 },
+        generator: ProcessUsage {
+            pid: 8,
+            name: "mqbench".to_owned(),
+            cpu_seconds: 0.2,
+            memory_bytes: 5 << 20,
+        },
     }
 }
 
 #[test]
-fn the_text_has_the_figures_of_the_run() {
+fn the_text_has_the_metrics_of_the_run() {
     let text = describe(&results());
     for expected in [
         "4 producers x 2, 1000 B, 1000 msg/s, 10 s\n",
@@ -57,12 +62,12 @@ fn the_text_has_the_figures_of_the_run() {
 }
 
 #[test]
-fn the_report_says_what_makes_the_figures_doubtful() {
+fn the_report_warns_of_what_makes_the_results_unreliable() {
     let mut slow = results();
     slow.acknowledged_per_second = 900.0;
     slow.generator.cpu_seconds = 9.8;
-    slow.counts = Counts { sent: 9_000, never_sent: 1_000, refused: 2, ..slow.counts };
-    slow.end_to_end = Some(Latency(latencies()));
+    slow.counts = MessageCounts { sent: 9_000, never_sent: 1_000, refused: 2, ..slow.counts };
+    slow.end_to_end = Some(Latency(new_histogram()));
     let warnings = slow.warnings();
     assert_eq!(warnings[0], "The rate was not reached: 900 of 1000 messages a second were acknowledged.");
     assert_eq!(warnings.len(), 5, "{warnings:?}");
@@ -74,14 +79,14 @@ fn a_file_gives_the_same_report() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("run.json");
     results().write(&path).unwrap();
-    let read = Results::read(&path).unwrap();
+    let read = RunResults::read(&path).unwrap();
     assert_eq!(read, results());
     assert_eq!(describe(&read), describe(&results()));
 }
 
 #[test]
 fn other_files_are_refused_with_their_reason() {
-    let error = |text: &str| format!("{:#}", Results::parse(text.as_bytes()).unwrap_err());
+    let error = |text: &str| format!("{:#}", RunResults::parse(text.as_bytes()).unwrap_err());
     assert_eq!(error(r#"{"format": 2}"#), "the file has format 2; this program reads format 1");
     assert!(error("[]").starts_with("this is no result of mqbench"));
 }

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use super::text::{headline, mebibytes};
-use super::{Latency, Results};
+use super::{Latency, RunResults};
 
 /// A run and its name.
-pub(crate) type Named = (String, Results);
+pub(crate) type NamedRun = (String, RunResults);
 
 /// One figure of all runs.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Row {
     pub(super) name: String,
     /// Decimal places.
-    pub(super) places: usize,
+    pub(super) decimals: usize,
     pub(super) cells: Vec<Option<f64>>,
 }
 
@@ -26,20 +26,20 @@ impl Row {
             Some(first) if run > 0 && first > 0.0 => format!("x {:.2}", value / first),
             _ => String::new(),
         };
-        (format!("{value:.*}", self.places), ratio)
+        (format!("{value:.*}", self.decimals), ratio)
     }
 }
 
 /// The figures that can be compared.
-pub(super) fn rows(runs: &[Named]) -> Vec<Row> {
-    let row = |name: &str, places, figure: &dyn Fn(&Results) -> Option<f64>| Row {
+pub(super) fn rows(runs: &[NamedRun]) -> Vec<Row> {
+    let row = |name: &str, decimals, metric: &dyn Fn(&RunResults) -> Option<f64>| Row {
         name: name.to_owned(),
-        places,
-        cells: runs.iter().map(|(_, results)| figure(results)).collect(),
+        decimals,
+        cells: runs.iter().map(|(_, results)| metric(results)).collect(),
     };
-    let received = |results: &Results| results.end_to_end.as_ref().map(|_| results.received_per_second);
+    let received = |results: &RunResults| results.end_to_end.as_ref().map(|_| results.received_per_second);
     let mut rows = vec![
-        row("asked for, msg/s", 0, &Results::rate),
+        row("asked for, msg/s", 0, &RunResults::rate),
         row("acknowledged, msg/s", 0, &|results| Some(results.acknowledged_per_second)),
         row("received, msg/s", 0, &received),
     ];
@@ -51,14 +51,14 @@ pub(super) fn rows(runs: &[Named]) -> Vec<Row> {
         let ms = |latency: &Latency| latency.percentiles()[at] as f64 / 1e3;
         rows.push(row(&format!("end to end {name}, ms"), 3, &|results| results.end_to_end.as_ref().map(ms)));
     }
-    let of_processes = |figure: &dyn Fn(&Results) -> f64, results: &Results| {
-        (!results.processes.is_empty()).then(|| figure(results))
+    let if_processes = |metric: &dyn Fn(&RunResults) -> f64, results: &RunResults| {
+        (!results.processes.is_empty()).then(|| metric(results))
     };
-    let per_cpu = |results: &Results| results.per_cpu_second(&results.processes);
-    let memory = |results: &Results| results.processes.iter().map(mebibytes).sum::<f64>();
+    let per_cpu = |results: &RunResults| results.per_cpu_second(&results.processes);
+    let memory = |results: &RunResults| results.processes.iter().map(mebibytes).sum::<f64>();
     rows.extend([
-        row("msg/CPU-s of the processes", 0, &|results| of_processes(&per_cpu, results)),
-        row("memory of the processes, MiB", 1, &|results| of_processes(&memory, results)),
+        row("msg/CPU-s of the processes", 0, &|results| if_processes(&per_cpu, results)),
+        row("memory of the processes, MiB", 1, &|results| if_processes(&memory, results)),
         row("msg/CPU-s of mqbench", 0, &|results| {
             Some(results.per_cpu_second(std::slice::from_ref(&results.generator)))
         }),
@@ -71,11 +71,11 @@ pub(super) fn rows(runs: &[Named]) -> Vec<Row> {
 }
 
 /// The settings in which the runs differ, with the value of each run. The rate is among the figures.
-pub(super) fn differences(runs: &[Named]) -> Vec<(String, Vec<String>)> {
+pub(super) fn differences(runs: &[NamedRun]) -> Vec<(String, Vec<String>)> {
     let names: BTreeSet<&String> =
         runs.iter().flat_map(|(_, results)| results.settings.keys()).filter(|name| *name != "rate").collect();
     let values = |name: &String| {
-        let value = |(_, results): &Named| match results.settings.get(name) {
+        let value = |(_, results): &NamedRun| match results.settings.get(name) {
             Some(serde_json::Value::String(text)) => text.clone(),
             Some(value) => value.to_string(),
             None => "-".to_owned(),
@@ -87,7 +87,7 @@ pub(super) fn differences(runs: &[Named]) -> Vec<(String, Vec<String>)> {
 }
 
 /// The table as text.
-pub(crate) fn compare(runs: &[Named]) -> String {
+pub(crate) fn compare(runs: &[NamedRun]) -> String {
     let mut lines = vec![vec![String::new()]];
     lines[0].extend(runs.iter().map(|(name, _)| name.clone()));
     for (name, values) in differences(runs) {

@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use super::{Latency, Process, Results};
+use super::{Latency, ProcessUsage, RunResults};
 
 /// What the run did, in a few words.
-pub(super) fn headline(results: &Results) -> String {
+pub(super) fn headline(results: &RunResults) -> String {
     let number = |name| results.number(name);
     let is_on = |name| results.settings.get(name).and_then(serde_json::Value::as_bool) == Some(true);
     let mut words = format!("{} producers x {}", number("producers"), number("in_flight"));
@@ -39,7 +39,7 @@ pub(super) fn headline(results: &Results) -> String {
 }
 
 /// The results of one run.
-pub(crate) fn describe(results: &Results) -> String {
+pub(crate) fn describe(results: &RunResults) -> String {
     let mut text = format!("{}\n", headline(results));
     let mut rate = |name: &str, per_second: f64| {
         let megabytes = per_second * results.number("size") as f64 / 1e6;
@@ -93,6 +93,6 @@ pub(crate) fn describe(results: &Results) -> String {
     text
 }
 
-pub(super) fn mebibytes(process: &Process) -> f64 {
+pub(super) fn mebibytes(process: &ProcessUsage) -> f64 {
     process.memory_bytes as f64 / f64::from(1 << 20)
 }

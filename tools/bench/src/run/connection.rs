@@ -9,7 +9,7 @@ use net::{Network, ReadHalf, WriteHalf};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The longest time to connect, and the longest time without a sign of the broker's machine.
-const CONNECT_MAX: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Room for what one read brings.
 const READ_BYTES: usize = 64 * 1024;
 
@@ -26,29 +26,29 @@ pub(crate) struct Connection {
 
 /// What happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Event {
+pub(crate) enum ConnectionEvent {
     /// The kernel took bytes from `out`.
     Written,
     /// Bytes came into `input`.
     Read,
     /// It is time.
-    Alarm,
+    Timeout,
 }
 
 impl Connection {
     /// Connects to `address`.
     pub(crate) async fn open(network: &Network, address: String) -> anyhow::Result<Self> {
-        let connecting = tokio::time::timeout(CONNECT_MAX, network.connect(&address)).await;
-        let within = || format!("connecting to {address}");
-        let stream = connecting.map_err(io::Error::from).and_then(|stream| stream).with_context(within)?;
-        stream.end_when_unacknowledged_for(CONNECT_MAX)?;
+        let connecting = tokio::time::timeout(CONNECT_TIMEOUT, network.connect(&address)).await;
+        let context = || format!("connecting to {address}");
+        let stream = connecting.map_err(io::Error::from).and_then(|stream| stream).with_context(context)?;
+        stream.set_user_timeout(CONNECT_TIMEOUT)?;
         let (reader, writer) = stream.into_split();
         let (input, out) = (BytesMut::new(), BytesMut::with_capacity(READ_BYTES));
         Ok(Self { address, input, out, reader, writer })
     }
 
     /// Waits until bytes were written or read, or until a moment.
-    pub(crate) async fn next(&mut self, until: Instant) -> io::Result<Event> {
+    pub(crate) async fn next_event(&mut self, until: Instant) -> io::Result<ConnectionEvent> {
         for buffer in [&mut self.input, &mut self.out].into_iter().filter(|buffer| buffer.is_empty()) {
             // Thousands of connections that move on through their buffers all touch new pages at the same moment, and hold up the load.
             let _ = buffer.try_reclaim(READ_BYTES);
@@ -59,12 +59,12 @@ impl Connection {
         tokio::select! {
             biased;
             written = self.writer.write_buf(&mut self.out), if !self.out.is_empty() => {
-                if written? == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(Event::Written) }
+                if written? == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(ConnectionEvent::Written) }
             }
             read = self.reader.read_buf(&mut self.input) => {
-                if read? == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(Event::Read) }
+                if read? == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(ConnectionEvent::Read) }
             }
-            () = tokio::time::sleep_until(until.into()) => Ok(Event::Alarm),
+            () = tokio::time::sleep_until(until.into()) => Ok(ConnectionEvent::Timeout),
         }
     }
 }

@@ -10,24 +10,24 @@ use protocol::message::MessageView;
 use protocol::properties::{PropertyFinder, UNIQ_KEY};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, frame, sys_flag};
 
-use super::connection::{Connection, Event};
-use super::load::{Seat, WAIT_MAX_US};
-use super::stamp::Stamp;
-use super::tally::Tally;
-use crate::receipts::each_popped;
+use super::connection::{Connection, ConnectionEvent};
+use super::counters::Counters;
+use super::load::{WAIT_MAX_US, WorkerContext};
+use super::stamp::MessageStamp;
+use crate::receipts::for_each_popped;
 
 /// How long the broker holds a request that finds nothing. Source: RocketMQ `BROKER_SUSPEND_MAX_TIME_MILLIS`.
 const HOLD_MS: i64 = 15_000;
 /// How long a popped message is hidden from other consumers.
 const INVISIBLE_MS: i64 = 60_000;
 /// How long a source rests after a refusal.
-const PAUSE_US: u64 = 20_000;
+const REFUSAL_BACKOFF_US: u64 = 20_000;
 /// The number of acknowledgements: no source has it.
-const ACKNOWLEDGEMENT: i32 = i32::MAX;
+const ACK_OPAQUE: i32 = i32::MAX;
 
 /// Where messages come from.
 #[derive(Debug, Clone)]
-pub(crate) enum Source {
+pub(crate) enum MessageSource {
     /// One queue, from this offset on.
     Pull { topic: usize, queue: u32, offset: i64 },
     /// Any queue of a topic.
@@ -37,26 +37,26 @@ pub(crate) enum Source {
 /// A consumer.
 #[derive(Debug)]
 pub(crate) struct Consumer {
-    seat: Seat,
+    ctx: WorkerContext,
     group: String,
     batch: i32,
     /// With the time until which each rests.
-    sources: Vec<(Source, u64)>,
+    sources: Vec<(MessageSource, u64)>,
     key: PropertyFinder,
 }
 
 impl Consumer {
     /// A consumer of these sources, which asks for `batch` messages at once.
-    pub(crate) fn new(seat: Seat, group: String, batch: i32, sources: Vec<Source>) -> Self {
+    pub(crate) fn new(ctx: WorkerContext, group: String, batch: i32, sources: Vec<MessageSource>) -> Self {
         let sources = sources.into_iter().map(|source| (source, 0)).collect();
-        Self { seat, group, batch, sources, key: PropertyFinder::new(UNIQ_KEY) }
+        Self { ctx, group, batch, sources, key: PropertyFinder::new(UNIQ_KEY) }
     }
 
     /// Receives until it is dropped.
     pub(crate) async fn run(mut self, mut connection: Connection) {
         while self.serve(&mut connection).await.is_err() {
-            self.seat.tally.lock().counts.lost_connections += 1;
-            let Some(next) = self.seat.load.reconnect(&self.seat.target, &self.seat.timeline).await else {
+            self.ctx.counters.lock().counts.lost_connections += 1;
+            let Some(next) = self.ctx.load.reconnect(&self.ctx.target, &self.ctx.timeline).await else {
                 break;
             };
             connection = next;
@@ -66,33 +66,33 @@ impl Consumer {
     /// Returns only with the error that ended the connection.
     async fn serve(&mut self, connection: &mut Connection) -> anyhow::Result<()> {
         for number in 0..self.sources.len() {
-            self.ask(number, &mut connection.out)?;
+            self.send_request(number, &mut connection.out)?;
         }
         loop {
-            let resting = self.sources.iter().map(|(_, until)| *until).filter(|until| *until > 0);
-            let wake = resting.min().unwrap_or_else(|| self.seat.timeline.end() + 10 * WAIT_MAX_US);
-            match connection.next(self.seat.timeline.instant(wake)).await? {
-                Event::Read => self.take_answers(connection)?,
-                Event::Alarm => {
-                    let now = self.seat.timeline.now();
+            let paused = self.sources.iter().map(|(_, until)| *until).filter(|until| *until > 0);
+            let wake = paused.min().unwrap_or_else(|| self.ctx.timeline.end() + 10 * WAIT_MAX_US);
+            match connection.next_event(self.ctx.timeline.instant(wake)).await? {
+                ConnectionEvent::Read => self.handle_responses(connection)?,
+                ConnectionEvent::Timeout => {
+                    let now = self.ctx.timeline.now();
                     for number in 0..self.sources.len() {
                         if (1..=now).contains(&self.sources[number].1) {
-                            self.ask(number, &mut connection.out)?;
+                            self.send_request(number, &mut connection.out)?;
                         }
                     }
                 }
-                Event::Written => {}
+                ConnectionEvent::Written => {}
             }
         }
     }
 
     /// Asks a source for messages.
-    fn ask(&mut self, number: usize, out: &mut BytesMut) -> anyhow::Result<()> {
-        let load = &self.seat.load;
-        let (source, rests_until) = &mut self.sources[number];
-        *rests_until = 0;
+    fn send_request(&mut self, number: usize, out: &mut BytesMut) -> anyhow::Result<()> {
+        let load = &self.ctx.load;
+        let (source, paused_until) = &mut self.sources[number];
+        *paused_until = 0;
         let mut request = match source {
-            Source::Pull { topic, queue, offset } => {
+            MessageSource::Pull { topic, queue, offset } => {
                 let header = PullMessageRequestHeader {
                     consumer_group: self.group.as_str().into(),
                     topic: load.topics[*topic].as_str().into(),
@@ -107,7 +107,7 @@ impl Consumer {
                 };
                 RemotingCommand::request_with(RequestCode::PullMessage, &header)
             }
-            Source::Pop { topic } => {
+            MessageSource::Pop { topic } => {
                 let header = PopMessageRequestHeader {
                     consumer_group: self.group.as_str().into(),
                     topic: load.topics[*topic].as_str().into(),
@@ -128,33 +128,33 @@ impl Consumer {
         Ok(())
     }
 
-    fn take_answers(&mut self, connection: &mut Connection) -> anyhow::Result<()> {
-        let now = self.seat.timeline.now();
-        let tally = self.seat.tally.clone();
-        let mut tally = tally.lock();
-        while let Some(answer) = frame::decode(&mut connection.input)? {
-            if answer.opaque != ACKNOWLEDGEMENT {
-                self.take(answer, now, &mut tally, &mut connection.out)?;
-            } else if answer.response_code() != Some(ResponseCode::Success) {
-                tally.note_refusal(&answer);
+    fn handle_responses(&mut self, connection: &mut Connection) -> anyhow::Result<()> {
+        let now = self.ctx.timeline.now();
+        let counters = self.ctx.counters.clone();
+        let mut counters = counters.lock();
+        while let Some(response) = frame::decode(&mut connection.input)? {
+            if response.opaque != ACK_OPAQUE {
+                self.handle_response(response, now, &mut counters, &mut connection.out)?;
+            } else if response.response_code() != Some(ResponseCode::Success) {
+                counters.record_refusal(&response);
             }
         }
         Ok(())
     }
 
     /// Counts the messages of one answer, and asks again.
-    fn take(
+    fn handle_response(
         &mut self,
-        answer: RemotingCommand,
+        response: RemotingCommand,
         now: u64,
-        tally: &mut Tally,
+        counters: &mut Counters,
         out: &mut BytesMut,
     ) -> anyhow::Result<()> {
-        let number = usize::try_from(answer.opaque)?;
-        let (source, rests_until) = self.sources.get_mut(number).context("an answer to nothing")?;
-        match (source, answer.response_code()) {
+        let number = usize::try_from(response.opaque)?;
+        let (source, paused_until) = self.sources.get_mut(number).context("an answer to nothing")?;
+        match (source, response.response_code()) {
             (
-                Source::Pull { offset, .. },
+                MessageSource::Pull { offset, .. },
                 Some(
                     code @ (ResponseCode::Success
                     | ResponseCode::PullNotFound
@@ -162,46 +162,43 @@ impl Consumer {
                     | ResponseCode::PullOffsetMoved),
                 ),
             ) => {
-                *offset = answer.header::<PullMessageResponseHeader>()?.next_begin_offset;
+                *offset = response.header::<PullMessageResponseHeader>()?.next_begin_offset;
                 if code == ResponseCode::Success {
-                    for message in MessageView::iter(&answer.body) {
-                        self.count(&message?, now, tally);
+                    for message in MessageView::iter(&response.body) {
+                        self.count(&message?, now, counters);
                     }
                 }
             }
-            (Source::Pop { topic }, Some(ResponseCode::Success)) => {
-                let load = &self.seat.load;
-                let names = (
-                    self.group.as_str(),
-                    load.topics[*topic].as_str(),
-                    self.seat.target.broker.name.as_str(),
-                );
-                each_popped(&answer, names, |message, header| {
+            (MessageSource::Pop { topic }, Some(ResponseCode::Success)) => {
+                let load = &self.ctx.load;
+                let names =
+                    (self.group.as_str(), load.topics[*topic].as_str(), self.ctx.target.broker.name.as_str());
+                for_each_popped(&response, names, |message, header| {
                     let mut request = RemotingCommand::request_with(RequestCode::AckMessage, &header);
-                    request.opaque = ACKNOWLEDGEMENT;
+                    request.opaque = ACK_OPAQUE;
                     load.encode(request, out);
-                    self.count(message, now, tally);
+                    self.count(message, now, counters);
                 })?;
             }
-            (Source::Pop { .. }, Some(ResponseCode::PollingTimeout)) => {}
+            (MessageSource::Pop { .. }, Some(ResponseCode::PollingTimeout)) => {}
             _ => {
-                tally.note_refusal(&answer);
-                *rests_until = now + PAUSE_US;
+                counters.record_refusal(&response);
+                *paused_until = now + REFUSAL_BACKOFF_US;
                 return Ok(());
             }
         }
-        self.ask(number, out)
+        self.send_request(number, out)
     }
 
     /// Counts a message, if this run sent it. Its latency ends now, and begins when it was due or, with a delay, when that was over.
-    fn count(&self, message: &MessageView<'_>, now: u64, tally: &mut Tally) {
-        let stamp = self.key.find(message.properties).and_then(Stamp::read);
-        let Some(stamp) = stamp.filter(|stamp| stamp.run == self.seat.load.run) else { return };
-        tally.arrived += 1;
-        if self.seat.timeline.is_measured(stamp.due) {
-            let delay = self.seat.load.shape.delay_us();
-            tally.counts.received += 1;
-            tally.end_to_end.saturating_record(now.saturating_sub(stamp.due + delay));
+    fn count(&self, message: &MessageView<'_>, now: u64, counters: &mut Counters) {
+        let stamp = self.key.find(message.properties).and_then(MessageStamp::read);
+        let Some(stamp) = stamp.filter(|stamp| stamp.run == self.ctx.load.run) else { return };
+        counters.received += 1;
+        if self.ctx.timeline.is_measured(stamp.due) {
+            let delay = self.ctx.load.shape.delay_us();
+            counters.counts.received += 1;
+            counters.end_to_end.saturating_record(now.saturating_sub(stamp.due + delay));
         }
     }
 }

@@ -17,19 +17,19 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::sync::Notify;
 
-use super::bells::Bells;
 use super::connection::Connection;
+use super::counters::Counters;
 use super::load::WAIT_MAX_US;
 use super::observer::Observer;
-use super::processes::Processes;
+use super::pacer::Pacer;
+use super::processes::ProcessMonitor;
 use super::schedule::Schedule;
-use super::stamp::Stamp;
-use super::tally::Tally;
-use super::template::{Shape, Template};
-use super::threads::Threads;
+use super::stamp::MessageStamp;
+use super::template::{RequestShape, SendTemplate};
+use super::threads::LoadThreads;
 use super::timeline::Timeline;
-use crate::pulse::Pulse;
-use crate::results::{Latency, Results, describe};
+use crate::gap_tracker::AckGapTracker;
+use crate::results::{Latency, RunResults, describe};
 
 /// Bounds the memory at a rate that the disk does not reach.
 const IN_FLIGHT: usize = 4096;
@@ -84,32 +84,34 @@ async fn start(directory: &Path, followers: &[String]) -> anyhow::Result<(Child,
     Ok((child, address.context("a process of the floor failed to start")?))
 }
 
-async fn measure(options: &Options, leader: String, pids: &[u32]) -> anyhow::Result<Results> {
-    let (mut processes, mut own) = (Processes::watch(pids)?, Processes::watch(&[std::process::id()])?);
-    let shape = Shape { size: options.size.try_into()?, batch: 1, ..Shape::default() };
-    let template = Template::new("BENCH_RUN", &shape)?;
-    let threads = Threads::start(1)?;
-    let (_, thread) = threads.of(0);
+async fn measure(options: &Options, leader: String, pids: &[u32]) -> anyhow::Result<RunResults> {
+    let (mut processes, mut own) =
+        (ProcessMonitor::watch(pids)?, ProcessMonitor::watch(&[std::process::id()])?);
+    let shape = RequestShape { size: options.size.try_into()?, batch: 1, ..RequestShape::default() };
+    let template = SendTemplate::new("BENCH_RUN", &shape)?;
+    let threads = LoadThreads::start(1)?;
+    let (_, thread) = threads.for_connection(0);
     let open = |address: String| thread.spawn(async move { Connection::open(&Network::Tcp, address).await });
     let producer = open(leader.clone()).await??;
     let consumer = open(leader).await??;
 
     let timeline = Arc::new(Timeline::new(Instant::now(), options.warmup, options.seconds));
-    let (schedule, mut bells) = (Schedule::at_pace(0.0, 1e6 / options.rate as f64), Bells::default());
-    let (tally, pulse) = (Arc::<Mutex<Tally>>::default(), Arc::new(Pulse::starting(timeline.start())));
+    let (schedule, mut pacer) = (Schedule::paced(0.0, 1e6 / options.rate as f64), Pacer::default());
+    let (counters, gaps) =
+        (Arc::<Mutex<Counters>>::default(), Arc::new(AckGapTracker::starting_at(timeline.start())));
     let clients = Clients {
-        bell: bells.add(&schedule),
+        wakeup: pacer.add(&schedule),
         schedule,
-        unacknowledged: UnderWay::new(template.bytes()),
-        undelivered: UnderWay::new(template.bytes()),
+        unacknowledged: InFlightMessages::new(template.bytes()),
+        undelivered: InFlightMessages::new(template.bytes()),
         template,
         timeline: Arc::clone(&timeline),
-        tally: Arc::clone(&tally),
-        pulse: Arc::clone(&pulse),
+        counters: Arc::clone(&counters),
+        gaps: Arc::clone(&gaps),
     };
-    let ringing = thread.spawn(bells.ring(Arc::clone(&timeline)));
+    let pacing = thread.spawn(pacer.run(Arc::clone(&timeline)));
     let sending = [thread.spawn(clients.run(producer, consumer))];
-    let mut observer = Observer::new(timeline, vec![tally], true, false);
+    let mut observer = Observer::new(timeline, vec![counters], true, false);
     observer.observe(&sending, 0, &mut [&mut processes, &mut own]).await;
 
     let settings = [
@@ -119,10 +121,10 @@ async fn measure(options: &Options, leader: String, pids: &[u32]) -> anyhow::Res
         ("size", options.size),
         ("rate", options.rate),
     ];
-    Ok(Results {
+    Ok(RunResults {
         settings: settings.map(|(name, value)| (name.to_owned(), value.into())).into(),
-        longest_silence_us: pulse.longest(),
-        late: Some(Latency(ringing.await??)),
+        longest_silence_us: gaps.longest(),
+        late: Some(Latency(pacing.await??)),
         ..observer.into_results(processes, own)?
     })
 }
@@ -130,22 +132,22 @@ async fn measure(options: &Options, leader: String, pids: &[u32]) -> anyhow::Res
 /// The producer and the consumer.
 struct Clients {
     schedule: Schedule,
-    bell: Arc<Notify>,
-    template: Template,
-    unacknowledged: UnderWay,
-    undelivered: UnderWay,
+    wakeup: Arc<Notify>,
+    template: SendTemplate,
+    unacknowledged: InFlightMessages,
+    undelivered: InFlightMessages,
     timeline: Arc<Timeline>,
-    tally: Arc<Mutex<Tally>>,
-    pulse: Arc<Pulse>,
+    counters: Arc<Mutex<Counters>>,
+    gaps: Arc<AckGapTracker>,
 }
 
 impl Clients {
     /// Returns the producer's connection, whose end would end the leader.
     async fn run(mut self, mut producer: Connection, mut consumer: Connection) -> Connection {
         let is_lost = self.serve(&mut producer, &mut consumer).await.is_err();
-        let (timeline, mut tally) = (&self.timeline, self.tally.lock());
-        tally.counts.lost_connections += u64::from(is_lost);
-        tally.count_left(timeline, self.unacknowledged.due.iter().copied(), &self.schedule, 1);
+        let (timeline, mut counters) = (&self.timeline, self.counters.lock());
+        counters.counts.lost_connections += u64::from(is_lost);
+        counters.count_outstanding(timeline, self.unacknowledged.due.iter().copied(), &self.schedule, 1);
         producer
     }
 
@@ -156,9 +158,14 @@ impl Clients {
             let now = self.timeline.now();
             self.count(now, producer, consumer);
             while self.undelivered.due.len() < IN_FLIGHT
-                && let Some(due) = self.schedule.take(now, end)
+                && let Some(due) = self.schedule.take_due(now, end)
             {
-                self.template.write(0, 0, Stamp { run: 0, producer: 0, due, sequence: 0 }, &mut producer.out);
+                self.template.write(
+                    0,
+                    0,
+                    MessageStamp { run: 0, producer: 0, due, sequence: 0 },
+                    &mut producer.out,
+                );
                 self.unacknowledged.due.push_back(due);
                 self.undelivered.due.push_back(due);
             }
@@ -168,41 +175,41 @@ impl Clients {
             }
             tokio::select! {
                 biased;
-                event = consumer.next(until) => { event?; }
-                event = producer.next(until) => { event?; }
-                () = self.bell.notified() => {}
+                event = consumer.next_event(until) => { event?; }
+                event = producer.next_event(until) => { event?; }
+                () = self.wakeup.notified() => {}
             }
         }
     }
 
     /// Counts what has been read.
     fn count(&mut self, now: u64, producer: &mut Connection, consumer: &mut Connection) {
-        let mut tally = self.tally.lock();
+        let mut counters = self.counters.lock();
         while let Ok(committed) = producer.input.try_get_u64() {
             self.unacknowledged.arrived_bytes = committed;
-            self.pulse.beat(now);
+            self.gaps.record_ack(now);
         }
         while let Some(due) = self.unacknowledged.take_arrived() {
-            tally.acknowledged += 1;
+            counters.acknowledged += 1;
             if self.timeline.is_measured(due) {
-                tally.counts.sent += 1;
-                tally.send.saturating_record(now - due);
+                counters.counts.sent += 1;
+                counters.send.saturating_record(now - due);
             }
         }
         self.undelivered.arrived_bytes += consumer.input.len() as u64;
         consumer.input.clear();
         while let Some(due) = self.undelivered.take_arrived() {
-            tally.arrived += 1;
+            counters.received += 1;
             if self.timeline.is_measured(due) {
-                tally.counts.received += 1;
-                tally.end_to_end.saturating_record(now - due);
+                counters.counts.received += 1;
+                counters.end_to_end.saturating_record(now - due);
             }
         }
     }
 }
 
 /// Messages of one size in a stream of bytes.
-struct UnderWay {
+struct InFlightMessages {
     /// When each was due, the oldest first.
     due: VecDeque<u64>,
     message_bytes: u64,
@@ -210,7 +217,7 @@ struct UnderWay {
     taken_bytes: u64,
 }
 
-impl UnderWay {
+impl InFlightMessages {
     fn new(message_bytes: usize) -> Self {
         Self { due: VecDeque::new(), message_bytes: message_bytes as u64, arrived_bytes: 0, taken_bytes: 0 }
     }

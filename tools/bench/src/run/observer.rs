@@ -10,54 +10,54 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::connection::Connection;
+use super::counters::Counters;
 use super::load::WAIT_MAX_US;
-use super::processes::Processes;
-use super::tally::Tally;
+use super::processes::ProcessMonitor;
 use super::timeline::Timeline;
 use super::unix_micros;
-use crate::results::{FORMAT, Latency, Machine, Refusals, Results, Second, Summary};
+use crate::results::{FORMAT, Latency, LatencySummary, Machine, RefusalCount, RunResults, SecondStats};
 
 const SECOND: u64 = 1_000_000;
 /// How often is looked, after the end, whether the last messages have come.
-const GLANCE: u64 = 20_000;
+const POLL_INTERVAL_US: u64 = 20_000;
 
 /// What a run has counted so far.
 #[derive(Debug)]
 pub(super) struct Observer {
     timeline: Arc<Timeline>,
     /// One for each thread.
-    tallies: Vec<Arc<Mutex<Tally>>>,
+    thread_counters: Vec<Arc<Mutex<Counters>>>,
     /// Changes places with a tally, so that its thread waits for no sum.
-    spare: Tally,
+    spare: Counters,
     /// All that was counted.
-    total: Tally,
+    total: Counters,
     /// Within the measured time, whenever it was due.
     acknowledged: u64,
     /// Within the measured time, whenever it was due.
-    arrived: u64,
-    series: Vec<Second>,
-    taken_at: u64,
-    is_shown: bool,
+    received: u64,
+    series: Vec<SecondStats>,
+    collected_at: u64,
+    shows_progress: bool,
     has_consumers: bool,
 }
 
 impl Observer {
     pub(super) fn new(
         timeline: Arc<Timeline>,
-        tallies: Vec<Arc<Mutex<Tally>>>,
+        thread_counters: Vec<Arc<Mutex<Counters>>>,
         has_consumers: bool,
-        is_shown: bool,
+        shows_progress: bool,
     ) -> Self {
         Self {
             timeline,
-            tallies,
-            spare: Tally::default(),
-            total: Tally::default(),
+            thread_counters,
+            spare: Counters::default(),
+            total: Counters::default(),
             acknowledged: 0,
-            arrived: 0,
+            received: 0,
             series: Vec::new(),
-            taken_at: 0,
-            is_shown,
+            collected_at: 0,
+            shows_progress,
             has_consumers,
         }
     }
@@ -67,102 +67,106 @@ impl Observer {
         &mut self,
         producers: &[JoinHandle<Connection>],
         delay_us: u64,
-        processes: &mut [&mut Processes],
+        processes: &mut [&mut ProcessMonitor],
     ) {
-        let (mut has_begun, mut has_ended) = (false, false);
+        let (mut has_started, mut has_ended) = (false, false);
         loop {
             let now = self.timeline.now();
-            if !has_begun && now >= self.timeline.start() {
-                processes.iter_mut().for_each(|processes| processes.begin());
-                has_begun = true;
+            if !has_started && now >= self.timeline.start() {
+                processes.iter_mut().for_each(|processes| processes.start_measurement());
+                has_started = true;
             }
-            let next = if has_ended { now + GLANCE } else { (now / SECOND + 1) * SECOND };
+            let next = if has_ended { now + POLL_INTERVAL_US } else { (now / SECOND + 1) * SECOND };
             tokio::time::sleep_until(self.timeline.instant(next).into()).await;
             let (now, end) = (self.timeline.now(), self.timeline.end());
-            if has_begun && !has_ended {
+            if has_started && !has_ended {
                 processes.iter_mut().for_each(|processes| processes.read());
             }
             has_ended = now >= end;
             // Asked before the tallies are taken: those of producers that are done lack nothing then.
             let is_sent = has_ended && producers.iter().all(JoinHandle::is_finished);
-            self.take(now);
+            self.collect(now);
             let counts = &self.total.counts;
-            let has_come = !self.has_consumers || counts.received >= counts.sent;
-            if is_sent && (has_come || now >= end + delay_us + WAIT_MAX_US) {
+            let has_received_all = !self.has_consumers || counts.received >= counts.sent;
+            if is_sent && (has_received_all || now >= end + delay_us + WAIT_MAX_US) {
                 return;
             }
         }
     }
 
     /// The results, without what only the caller knows: settings, brokers, silences and the lateness of sends.
-    pub(super) fn into_results(self, processes: Processes, own: Processes) -> anyhow::Result<Results> {
+    pub(super) fn into_results(
+        self,
+        processes: ProcessMonitor,
+        own: ProcessMonitor,
+    ) -> anyhow::Result<RunResults> {
         let (timeline, total) = (self.timeline, self.total);
         let seconds = timeline.end().saturating_sub(timeline.start()) as f64 / SECOND as f64;
         ensure!(seconds > 0.0, "the run was interrupted before the measurement began");
         let refusals = total.refusals.into_iter();
-        Ok(Results {
+        Ok(RunResults {
             format: FORMAT,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             started_unix_ms: (unix_micros() + timeline.start()).saturating_sub(timeline.now()) / 1_000,
-            machine: Machine::here(),
+            machine: Machine::detect(),
             settings: BTreeMap::new(),
             brokers: Vec::new(),
             seconds,
             acknowledged_per_second: self.acknowledged as f64 / seconds,
-            received_per_second: self.arrived as f64 / seconds,
+            received_per_second: self.received as f64 / seconds,
             counts: total.counts,
             refusals: refusals
-                .map(|(code, one)| Refusals { code, count: one.count, remark: one.remark })
+                .map(|(code, one)| RefusalCount { code, count: one.count, remark: one.remark })
                 .collect(),
             longest_silence_us: 0,
             send: Latency(total.send),
             end_to_end: self.has_consumers.then_some(Latency(total.end_to_end)),
             late: None,
             series: self.series,
-            processes: processes.into_figures(),
-            generator: own.into_figures().remove(0),
+            processes: processes.into_usage(),
+            generator: own.into_usage().remove(0),
         })
     }
 
     /// Adds what was counted since the last time.
-    fn take(&mut self, now: u64) {
-        let mut interval = Tally::default();
-        for tally in &self.tallies {
-            std::mem::swap(&mut *tally.lock(), &mut self.spare);
+    fn collect(&mut self, now: u64) {
+        let mut interval = Counters::default();
+        for counters in &self.thread_counters {
+            std::mem::swap(&mut *counters.lock(), &mut self.spare);
             interval.add(&self.spare);
             self.spare.clear();
         }
         self.total.add(&interval);
         let (start, until) = (self.timeline.start(), now.min(self.timeline.end()));
-        let since = self.taken_at;
-        self.taken_at = now;
+        let since = self.collected_at;
+        self.collected_at = now;
         if until <= since {
             return;
         }
         let seconds = (until - since) as f64 / SECOND as f64;
-        let second = Second {
+        let second = SecondStats {
             at: until.saturating_sub(start) as f64 / SECOND as f64,
             acknowledged_per_second: interval.acknowledged as f64 / seconds,
-            received_per_second: interval.arrived as f64 / seconds,
+            received_per_second: interval.received as f64 / seconds,
             send: summary(&interval.send),
             end_to_end: summary(&interval.end_to_end),
         };
         let is_measured = since >= start;
         if is_measured {
             self.acknowledged += interval.acknowledged;
-            self.arrived += interval.arrived;
+            self.received += interval.received;
             self.series.push(second);
         }
-        if self.is_shown {
+        if self.shows_progress {
             // The run goes on when standard error is closed.
             let _ = writeln!(std::io::stderr(), "{}", self.line(&second, is_measured));
         }
     }
 
-    fn line(&self, second: &Second, is_measured: bool) -> String {
+    fn line(&self, second: &SecondStats, is_measured: bool) -> String {
         let when = if is_measured { format!("{:.0} s", second.at) } else { "warm-up".to_owned() };
         let mut line = format!("{when:>8}");
-        let mut add = |name: &str, rate: f64, latency: &Summary| {
+        let mut add = |name: &str, rate: f64, latency: &LatencySummary| {
             line.push_str(&format!("  {name} {rate:>8.0} msg/s"));
             if is_measured {
                 let [p50, p99, max] =
@@ -178,8 +182,8 @@ impl Observer {
     }
 }
 
-fn summary(latencies: &Histogram<u64>) -> Summary {
-    Summary {
+fn summary(latencies: &Histogram<u64>) -> LatencySummary {
+    LatencySummary {
         p50_us: latencies.value_at_quantile(0.5),
         p99_us: latencies.value_at_quantile(0.99),
         max_us: latencies.max(),

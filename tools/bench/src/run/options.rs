@@ -11,8 +11,8 @@ use client::ClientTls;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::brokers::Discovery;
-use super::template::Shape;
+use super::cluster_admin::Discovery;
+use super::template::RequestShape;
 
 /// What `mqbench run --help` ends with.
 pub(crate) const EXAMPLES: &str = "\
@@ -139,7 +139,7 @@ impl Options {
     }
 
     /// Where the brokers are.
-    pub(super) fn place(&self) -> anyhow::Result<Discovery> {
+    pub(super) fn discovery(&self) -> anyhow::Result<Discovery> {
         if let Some(broker) = &self.broker {
             return Ok(Discovery::Broker(broker.clone()));
         }
@@ -166,8 +166,8 @@ impl Options {
     }
 
     /// What each request has.
-    pub(super) fn shape(&self) -> Shape {
-        Shape {
+    pub(super) fn shape(&self) -> RequestShape {
+        RequestShape {
             size: self.size,
             batch: self.batch,
             is_one_way: self.one_way,

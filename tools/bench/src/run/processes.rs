@@ -3,31 +3,31 @@
 use std::time::Duration;
 
 use crate::cpu;
-use crate::results::Process;
+use crate::results::ProcessUsage;
 
 /// Processes that are watched.
 #[derive(Debug)]
-pub(super) struct Processes(Vec<Watched>);
+pub(super) struct ProcessMonitor(Vec<WatchedProcess>);
 
 #[derive(Debug)]
-struct Watched {
-    process: Process,
+struct WatchedProcess {
+    process: ProcessUsage,
     /// CPU time at the begin of the measurement.
     before: Duration,
 }
 
-impl Processes {
+impl ProcessMonitor {
     /// Fails if one does not exist.
     pub(super) fn watch(pids: &[u32]) -> anyhow::Result<Self> {
         let watch = |pid: &u32| {
-            let process = Process { pid: *pid, name: cpu::name(*pid)?, ..Process::default() };
-            Ok(Watched { process, before: cpu::used(&[*pid])? })
+            let process = ProcessUsage { pid: *pid, name: cpu::name(*pid)?, ..ProcessUsage::default() };
+            Ok(WatchedProcess { process, before: cpu::used(&[*pid])? })
         };
         pids.iter().map(watch).collect::<anyhow::Result<_>>().map(Self)
     }
 
     /// The measurement begins.
-    pub(super) fn begin(&mut self) {
+    pub(super) fn start_measurement(&mut self) {
         for watched in &mut self.0 {
             watched.before = cpu::used(&[watched.process.pid]).unwrap_or(watched.before);
         }
@@ -35,7 +35,7 @@ impl Processes {
 
     /// Reads the figures up to now.
     pub(super) fn read(&mut self) {
-        for Watched { process, before } in &mut self.0 {
+        for WatchedProcess { process, before } in &mut self.0 {
             if let (Ok(used), Ok(memory)) = (cpu::used(&[process.pid]), cpu::resident_bytes(process.pid)) {
                 process.cpu_seconds = used.saturating_sub(*before).as_secs_f64();
                 process.memory_bytes = memory;
@@ -44,7 +44,7 @@ impl Processes {
     }
 
     /// The figures that were read last.
-    pub(super) fn into_figures(self) -> Vec<Process> {
+    pub(super) fn into_usage(self) -> Vec<ProcessUsage> {
         self.0.into_iter().map(|watched| watched.process).collect()
     }
 }

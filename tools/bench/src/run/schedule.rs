@@ -30,17 +30,17 @@ impl Pace {
 
 impl Schedule {
     /// Every request is due as soon as it can be sent.
-    pub fn without_pace() -> Self {
+    pub fn unpaced() -> Self {
         Self { pace: None }
     }
 
     /// One request each `interval`, the first of them at `first`.
-    pub fn at_pace(first: f64, interval: f64) -> Self {
+    pub fn paced(first: f64, interval: f64) -> Self {
         Self { pace: Some(Pace { first, interval, taken: 0 }) }
     }
 
     /// Takes the next request if it is due. Returns the time at which it was due.
-    pub fn take(&mut self, now: u64, end: u64) -> Option<u64> {
+    pub fn take_due(&mut self, now: u64, end: u64) -> Option<u64> {
         let Some(pace) = &mut self.pace else { return (now < end).then_some(now) };
         let due = pace.due(pace.taken);
         if due > now || due >= end || now >= end + LATE_MAX {
@@ -90,25 +90,25 @@ mod tests {
 
     #[test]
     fn a_request_is_due_at_its_time_however_late_it_is_taken() {
-        let mut schedule = Schedule::at_pace(50.0, 100.0);
-        assert_eq!(schedule.take(49, END), None);
-        assert_eq!(schedule.take(50, END), Some(50));
-        assert_eq!((schedule.take(50, END), schedule.next_due(END)), (None, Some(150)));
+        let mut schedule = Schedule::paced(50.0, 100.0);
+        assert_eq!(schedule.take_due(49, END), None);
+        assert_eq!(schedule.take_due(50, END), Some(50));
+        assert_eq!((schedule.take_due(50, END), schedule.next_due(END)), (None, Some(150)));
         // The broker did not answer for a while.
-        let late: Vec<_> = std::iter::from_fn(|| schedule.take(460, END)).collect();
+        let late: Vec<_> = std::iter::from_fn(|| schedule.take_due(460, END)).collect();
         assert_eq!(late, [150, 250, 350, 450]);
         assert_eq!([0, 50, 460].map(|now| schedule.due_after(now)), [50, 150, 550].map(Some));
     }
 
     #[test]
     fn due_times_do_not_drift_from_the_rate() {
-        let mut schedule = Schedule::at_pace(0.0, 1e6 / 3.0);
+        let mut schedule = Schedule::paced(0.0, 1e6 / 3.0);
         let end = 3_600_000_000;
         let mut now = 0;
         let mut taken = 0;
         while let Some(due) = schedule.next_due(end) {
             now = due;
-            assert_eq!(schedule.take(now, end), Some(due));
+            assert_eq!(schedule.take_due(now, end), Some(due));
             taken += 1;
         }
         assert_eq!((taken, now), (3 * 3_600, 3_599_666_666));
@@ -117,10 +117,10 @@ mod tests {
 
     #[test]
     fn what_was_due_before_the_end_is_sent_for_a_little_longer_or_counted_as_never_sent() {
-        let mut schedule = Schedule::at_pace(0.0, 10.0);
-        assert_eq!(schedule.take(END + 5, END), Some(0));
+        let mut schedule = Schedule::paced(0.0, 10.0);
+        assert_eq!(schedule.take_due(END + 5, END), Some(0));
         assert!(!schedule.is_over(END + 5, END));
-        assert_eq!(schedule.take(END + LATE_MAX, END), None);
+        assert_eq!(schedule.take_due(END + LATE_MAX, END), None);
         assert!(schedule.is_over(END + LATE_MAX, END));
         let left = schedule.never_taken(END);
         assert_eq!(left[0], (10, 100));
@@ -130,8 +130,8 @@ mod tests {
 
     #[test]
     fn without_a_rate_every_request_is_due_at_once_until_the_end() {
-        let mut schedule = Schedule::without_pace();
-        assert_eq!((schedule.take(7, END), schedule.take(END, END)), (Some(7), None));
+        let mut schedule = Schedule::unpaced();
+        assert_eq!((schedule.take_due(7, END), schedule.take_due(END, END)), (Some(7), None));
         assert!(schedule.is_over(END, END) && schedule.never_taken(END).is_empty());
         assert_eq!(schedule.next_due(END), None);
     }

@@ -10,7 +10,7 @@ pub(crate) const DIGITS: usize = 32;
 
 /// The parts of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Stamp {
+pub(crate) struct MessageStamp {
     /// The run.
     pub(crate) run: u32,
     /// The producer within the run.
@@ -21,7 +21,7 @@ pub(crate) struct Stamp {
     pub(crate) sequence: u32,
 }
 
-impl Stamp {
+impl MessageStamp {
     /// The key's digits.
     pub(crate) fn digits(&self) -> [u8; DIGITS] {
         let bits = u128::from(self.run) << 96
@@ -51,11 +51,11 @@ mod tests {
 
     #[test]
     fn a_key_has_everything_that_went_into_it() {
-        let stamp = Stamp { run: 0xFFFF_0001, producer: 513, due: 86_400_000_000, sequence: u32::MAX };
+        let stamp = MessageStamp { run: 0xFFFF_0001, producer: 513, due: 86_400_000_000, sequence: u32::MAX };
         let digits = stamp.digits();
         let key = std::str::from_utf8(&digits).unwrap();
         assert_eq!(key, "FFFF00010201".to_owned() + "00141DD76000" + "FFFFFFFF");
-        assert_eq!(Stamp::read(key), Some(stamp));
-        assert_eq!((Stamp::read("7F"), Stamp::read(&"x".repeat(DIGITS))), (None, None));
+        assert_eq!(MessageStamp::read(key), Some(stamp));
+        assert_eq!((MessageStamp::read("7F"), MessageStamp::read(&"x".repeat(DIGITS))), (None, None));
     }
 }

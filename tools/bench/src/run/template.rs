@@ -11,7 +11,7 @@ use protocol::header::SendMessageRequestHeader;
 use protocol::message::{BatchMessage, encode_batch_message};
 use protocol::{Header, RemotingCommand, RequestCode, frame, sys_flag};
 
-use super::stamp::{DIGITS, Stamp};
+use super::stamp::{DIGITS, MessageStamp};
 use crate::frames::{GROUP, OPAQUE_FIRST, write_decimal};
 
 /// The key of a template. No letter of a body is among its digits.
@@ -24,7 +24,7 @@ const OPAQUE_DIGITS: usize = 10;
 
 /// What one request has.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Shape {
+pub(crate) struct RequestShape {
     /// Message body size, in bytes.
     pub(crate) size: usize,
     /// Messages in a request.
@@ -37,7 +37,7 @@ pub(crate) struct Shape {
     pub(crate) delay: Option<Duration>,
 }
 
-impl Shape {
+impl RequestShape {
     /// The delay in microseconds; 0 without one.
     pub(crate) fn delay_us(&self) -> u64 {
         self.delay.unwrap_or_default().as_micros() as u64
@@ -46,16 +46,16 @@ impl Shape {
 
 /// The encoded request for one topic.
 #[derive(Debug)]
-pub(crate) struct Template {
+pub(crate) struct SendTemplate {
     bytes: Vec<u8>,
     opaque_at: usize,
     queue_at: usize,
     keys_at: Vec<usize>,
 }
 
-impl Template {
+impl SendTemplate {
     /// Encodes the request as the Java client does, with a JSON header.
-    pub(crate) fn new(topic: &str, shape: &Shape) -> anyhow::Result<Self> {
+    pub(crate) fn new(topic: &str, shape: &RequestShape) -> anyhow::Result<Self> {
         let mut properties = format!("UNIQ_KEY\u{1}{KEY}\u{2}WAIT\u{1}true\u{2}");
         if shape.is_half {
             properties.push_str(&format!("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}{GROUP}\u{2}"));
@@ -87,10 +87,10 @@ impl Template {
             ..SendMessageRequestHeader::default()
         };
         let code = if is_batch { RequestCode::SendBatchMessage } else { RequestCode::SendMessageV2 };
-        Ok(Self::of(code, &header, body, shape.is_one_way))
+        Ok(Self::encode(code, &header, body, shape.is_one_way))
     }
 
-    fn of(code: RequestCode, header: &impl Header, body: BytesMut, is_one_way: bool) -> Self {
+    fn encode(code: RequestCode, header: &impl Header, body: BytesMut, is_one_way: bool) -> Self {
         let mut command = RemotingCommand::request_with(code, header).with_body(body);
         command.opaque = OPAQUE_FIRST;
         if is_one_way {
@@ -113,7 +113,7 @@ impl Template {
     }
 
     /// Appends a request. The messages of a batch have the stamp's sequence and those after it.
-    pub(crate) fn write(&self, number: u32, queue: u32, mut stamp: Stamp, out: &mut BytesMut) {
+    pub(crate) fn write(&self, number: u32, queue: u32, mut stamp: MessageStamp, out: &mut BytesMut) {
         let at = out.len();
         out.extend_from_slice(&self.bytes);
         let frame = &mut out[at..];
@@ -130,7 +130,7 @@ impl Template {
         &self,
         number: u32,
         queue: u32,
-        stamp: Stamp,
+        stamp: MessageStamp,
         credentials: &Credentials,
         out: &mut BytesMut,
     ) -> anyhow::Result<()> {
@@ -161,11 +161,11 @@ mod tests {
 
     use super::*;
 
-    const STAMP: Stamp = Stamp { run: 7, producer: 1, due: 1_000, sequence: 41 };
+    const STAMP: MessageStamp = MessageStamp { run: 7, producer: 1, due: 1_000, sequence: 41 };
 
-    fn written(shape: &Shape) -> RemotingCommand {
+    fn written(shape: &RequestShape) -> RemotingCommand {
         let mut out = BytesMut::new();
-        Template::new("T", shape).unwrap().write(12, 345, STAMP, &mut out);
+        SendTemplate::new("T", shape).unwrap().write(12, 345, STAMP, &mut out);
         let command = frame::decode(&mut out).unwrap().unwrap();
         assert!(out.is_empty());
         command
@@ -173,25 +173,31 @@ mod tests {
 
     #[test]
     fn a_request_has_its_number_queue_and_stamp() {
-        let shape = Shape { size: 100, batch: 1, delay: Some(Duration::from_secs(2)), ..Shape::default() };
+        let shape = RequestShape {
+            size: 100,
+            batch: 1,
+            delay: Some(Duration::from_secs(2)),
+            ..RequestShape::default()
+        };
         let command = written(&shape);
         assert_eq!((command.opaque, command.body.len()), (OPAQUE_FIRST + 12, 100));
         let header: SendMessageRequestHeader = command.header().unwrap();
         let text = header.properties.unwrap();
         assert_eq!((header.queue_id, header.batch), (345, Some(false)));
-        assert_eq!(Stamp::read(properties::get(&text, "UNIQ_KEY").unwrap()), Some(STAMP));
+        assert_eq!(MessageStamp::read(properties::get(&text, "UNIQ_KEY").unwrap()), Some(STAMP));
         assert_eq!(properties::get(&text, "TIMER_DELAY_MS"), Some("2000"));
     }
 
     #[test]
     fn the_messages_of_a_batch_have_keys_of_their_own() {
-        let command = written(&Shape { size: 10, batch: 3, is_one_way: true, ..Shape::default() });
+        let command =
+            written(&RequestShape { size: 10, batch: 3, is_one_way: true, ..RequestShape::default() });
         assert!(command.is_oneway());
         assert_eq!(command.request_code(), Some(RequestCode::SendBatchMessage));
         let sequences = batch_messages(&command.body).map(|message| {
             let message = message.unwrap();
             assert_eq!(message.body.len(), 10);
-            Stamp::read(properties::get(message.properties, "UNIQ_KEY").unwrap()).unwrap().sequence
+            MessageStamp::read(properties::get(message.properties, "UNIQ_KEY").unwrap()).unwrap().sequence
         });
         assert_eq!(sequences.collect::<Vec<_>>(), [41, 42, 43]);
     }
@@ -200,10 +206,11 @@ mod tests {
     fn a_signature_covers_what_was_stamped() {
         let credentials = Credentials::new("user", "secret");
         let mut out = BytesMut::new();
-        let template = Template::new("T", &Shape { size: 10, batch: 1, ..Shape::default() }).unwrap();
+        let template =
+            SendTemplate::new("T", &RequestShape { size: 10, batch: 1, ..RequestShape::default() }).unwrap();
         template.write_signed(12, 345, STAMP, &credentials, &mut out).unwrap();
         let command = frame::decode(&mut out).unwrap().unwrap();
-        assert!(auth::SigningKey::new("secret").has_signed(&command));
+        assert!(auth::SigningKey::new("secret").verify_request(&command));
         assert_eq!(command.opaque, OPAQUE_FIRST + 12);
     }
 }

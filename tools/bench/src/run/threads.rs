@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 /// Running threads. Dropped, they end with everything on them.
 #[derive(Debug)]
-pub(super) struct Threads(Vec<Thread>);
+pub(super) struct LoadThreads(Vec<Thread>);
 
 #[derive(Debug)]
 struct Thread {
@@ -17,7 +17,7 @@ struct Thread {
     thread: Option<JoinHandle<()>>,
 }
 
-impl Threads {
+impl LoadThreads {
     /// Starts so many.
     pub(super) fn start(count: u16) -> io::Result<Self> {
         let start = |number| {
@@ -34,13 +34,13 @@ impl Threads {
     }
 
     /// The thread for the connection with this number.
-    pub(super) fn of(&self, connection: usize) -> (usize, &Handle) {
+    pub(super) fn for_connection(&self, connection: usize) -> (usize, &Handle) {
         let number = connection % self.0.len();
         (number, &self.0[number].handle)
     }
 }
 
-impl Drop for Threads {
+impl Drop for LoadThreads {
     fn drop(&mut self) {
         self.0.iter_mut().for_each(|thread| drop(thread.end.take()));
         for thread in &mut self.0 {

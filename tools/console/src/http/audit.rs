@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use admin::console_users::Role;
+use admin::console_users::ConsoleRole;
 use daemon::CONSOLE_AUDIT;
 use serde_json::{Map, Value};
 use tracing::Span;
@@ -13,14 +13,14 @@ use tracing::Span;
 use crate::error::ConsoleError;
 
 /// The fields that say what a request is about. They come first, because the log truncates a long line.
-const SUBJECTS: [&str; 6] = ["topic", "group", "name", "broker", "id", "text"];
+const SUBJECT_FIELDS: [&str; 6] = ["topic", "group", "name", "broker", "id", "text"];
 /// The fields whose values stay out of the log.
-const HIDDEN: [&str; 6] = ["password", "body", "properties", "keys", "tag", "message_group"];
+const REDACTED_FIELDS: [&str; 6] = ["password", "body", "properties", "keys", "tag", "message_group"];
 /// Enough for the longest name of a topic.
 const CHARS_MAX: usize = 255;
 
 /// The span that adds the user and the address to each line of a request.
-pub(super) fn of_user(user: &str, client: IpAddr) -> Span {
+pub(super) fn user_span(user: &str, client: IpAddr) -> Span {
     tracing::info_span!(target: CONSOLE_AUDIT, "console", user, %client)
 }
 
@@ -33,7 +33,7 @@ pub(super) fn signed_out(user: &str, client: IpAddr) {
 }
 
 /// `change` says what an edit of the file of users has done with one of them.
-pub(super) fn user_edited(user: &str, change: &'static str, role: Role) {
+pub(super) fn user_edited(user: &str, change: &'static str, role: ConsoleRole) {
     tracing::info!(target: CONSOLE_AUDIT, user, ?role, "console user {change}");
 }
 
@@ -48,11 +48,11 @@ pub(super) fn sign_in_refused(user: &str, client: IpAddr, error: &ConsoleError) 
 }
 
 pub(super) fn refused(request: &str, fields: &Map<String, Value>) {
-    tracing::warn!(target: "audit", request = shortened(request), of = ?described(fields), "request refused");
+    tracing::warn!(target: "audit", request = truncate(request), of = ?describe_fields(fields), "request refused");
 }
 
 pub(super) fn read(request: &str, fields: &Map<String, Value>) {
-    tracing::info!(target: CONSOLE_AUDIT, request = shortened(request), of = ?described(fields), "read");
+    tracing::info!(target: CONSOLE_AUDIT, request = truncate(request), of = ?describe_fields(fields), "read");
 }
 
 /// Logs a change before and after it is carried out.
@@ -61,14 +61,14 @@ pub(super) async fn change<T>(
     fields: &Map<String, Value>,
     work: impl Future<Output = Result<T, ConsoleError>>,
 ) -> Result<T, ConsoleError> {
-    let request = shortened(request);
-    let of = described(fields);
+    let request = truncate(request);
+    let of = describe_fields(fields);
     tracing::info!(target: CONSOLE_AUDIT, request, ?of, "change requested");
     let outcome = work.await;
     match &outcome {
         Ok(_) => tracing::info!(target: CONSOLE_AUDIT, request, ?of, "change succeeded"),
         // The parser's error may quote a value.
-        Err(ConsoleError::Body(_)) => {
+        Err(ConsoleError::MalformedBody(_)) => {
             tracing::warn!(target: CONSOLE_AUDIT, request, ?of, "change is malformed")
         }
         Err(error) => {
@@ -79,21 +79,21 @@ pub(super) async fn change<T>(
 }
 
 /// Each field as `name=value`.
-fn described(fields: &Map<String, Value>) -> Vec<String> {
-    let subjects = SUBJECTS.iter().filter_map(|name| fields.get_key_value(*name));
-    let others = fields.iter().filter(|(name, _)| !SUBJECTS.contains(&name.as_str()));
+fn describe_fields(fields: &Map<String, Value>) -> Vec<String> {
+    let subjects = SUBJECT_FIELDS.iter().filter_map(|name| fields.get_key_value(*name));
+    let others = fields.iter().filter(|(name, _)| !SUBJECT_FIELDS.contains(&name.as_str()));
     let field = |(name, value): (&String, &Value)| {
         let value = match value {
-            _ if HIDDEN.contains(&name.as_str()) => "******".to_owned(),
-            Value::String(text) => shortened(text),
-            other => shortened(&other.to_string()),
+            _ if REDACTED_FIELDS.contains(&name.as_str()) => "******".to_owned(),
+            Value::String(text) => truncate(text),
+            other => truncate(&other.to_string()),
         };
-        format!("{}={value}", shortened(name))
+        format!("{}={value}", truncate(name))
     };
     subjects.chain(others).map(field).collect()
 }
 
-fn shortened(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(CHARS_MAX).collect()
 }
 
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     fn logged(fields: &Value) -> Vec<String> {
-        described(fields.as_object().unwrap())
+        describe_fields(fields.as_object().unwrap())
     }
 
     #[test]

@@ -1,18 +1,18 @@
 //! Requests of browsers: the server, the rules for requests, and the files of the pages.
 
-mod answer;
-mod attempts;
+mod access_policy;
+mod assets;
 mod audit;
-mod browsers;
-mod gate;
-mod hurried;
+mod connections;
+mod login_throttle;
 mod query_string;
+mod response;
 mod server;
 mod users;
 mod users_file;
-mod web;
+mod write_timeout;
 
-pub(crate) use gate::{Gate, SignOnProxy};
+pub(crate) use access_policy::{AccessPolicy, SignOnProxy};
 pub(crate) use query_string::QueryString;
-pub(crate) use server::Server;
+pub(crate) use server::HttpServer;
 pub(crate) use users::Users;

@@ -17,7 +17,7 @@ impl QueryString {
         let parts = query.split('&').filter(|part| !part.is_empty());
         let pair = |part: &str| {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
-            (decoded(name), decoded(value))
+            (percent_decode(name), percent_decode(value))
         };
         Self(parts.map(pair).collect())
     }
@@ -33,19 +33,19 @@ impl QueryString {
     }
 
     /// A value that must be there.
-    pub fn need(&self, name: &'static str) -> Result<&str, ConsoleError> {
-        self.text(name).ok_or(ConsoleError::Value { name })
+    pub fn require(&self, name: &'static str) -> Result<&str, ConsoleError> {
+        self.text(name).ok_or(ConsoleError::InvalidParameter { name })
     }
 
     /// A number, if it is there.
     pub fn number<T: FromStr>(&self, name: &'static str) -> Result<Option<T>, ConsoleError> {
-        let parse = |text: &str| text.parse().map_err(|_| ConsoleError::Value { name });
+        let parse = |text: &str| text.parse().map_err(|_| ConsoleError::InvalidParameter { name });
         self.text(name).map(parse).transpose()
     }
 }
 
 /// The text with its percent-encoding decoded. Bytes that are not UTF-8 are replaced.
-fn decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
     let mut at = 0;
@@ -69,14 +69,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_topics_survive_the_way_through_an_address() {
-        let values = QueryString::parse("topic=%25RETRY%25g+1&x=%C3%A4&broken=100%&empty=&n=12");
-        assert_eq!(values.text("topic"), Some("%RETRY%g 1"));
-        assert_eq!(values.text("x"), Some("ä"));
-        assert_eq!(values.text("broken"), Some("100%"));
-        assert_eq!(values.text("empty"), None);
-        assert_eq!(values.number::<u32>("n").unwrap(), Some(12));
-        assert!(values.number::<u32>("x").is_err());
-        assert!(values.need("absent").is_err());
+    fn topic_names_survive_percent_encoding() {
+        let query = QueryString::parse("topic=%25RETRY%25g+1&x=%C3%A4&broken=100%&empty=&n=12");
+        assert_eq!(query.text("topic"), Some("%RETRY%g 1"));
+        assert_eq!(query.text("x"), Some("ä"));
+        assert_eq!(query.text("broken"), Some("100%"));
+        assert_eq!(query.text("empty"), None);
+        assert_eq!(query.number::<u32>("n").unwrap(), Some(12));
+        assert!(query.number::<u32>("x").is_err());
+        assert!(query.require("absent").is_err());
     }
 }

@@ -1,14 +1,14 @@
 //! The HTTP server.
 //!
 //! Always true: heads and bodies have limits in size and time, a browser that keeps the console waiting makes room for others, and only
-//! requests that the rules of [`Gate`] allow are answered.
+//! requests that the rules of [`AccessPolicy`] allow are answered.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use admin::console_users::Role;
+use admin::console_users::ConsoleRole;
 use bytes::Bytes;
 use daemon::Tasks;
 use http_body_util::{BodyExt, Full, Limited};
@@ -18,20 +18,20 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use net::{Accepted, Acceptor, Network, Stream};
+use net::{AcceptedConnection, Acceptor, Network, Stream};
 use serde::{Deserialize, Serialize};
 use tracing::Instrument;
 
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::http::answer::{self, Answer};
+use crate::http::access_policy::{self, AccessPolicy};
+use crate::http::assets;
 use crate::http::audit;
-use crate::http::browsers::{Browser, Browsers, Room};
-use crate::http::gate::{self, Gate};
-use crate::http::hurried::Hurried;
+use crate::http::connections::{BrowserConnection, ConnectionLimiter, MemoryReservation};
 use crate::http::query_string::QueryString;
+use crate::http::response::{self, HttpResponse};
 use crate::http::users::Users;
-use crate::http::web;
+use crate::http::write_timeout::WriteTimeout;
 use crate::pages;
 
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -45,43 +45,43 @@ const REFUSED_BYTES_MAX: usize = 64 << 10;
 /// The longest head, and what is read at a time.
 const BUFFER_BYTES: usize = 64 << 10;
 /// The delay before the response to a refused sign-in.
-const WRONG_PASSWORD_PAUSE: Duration = Duration::from_secs(1);
+const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
 /// The time between two looks at the file of users. A change applies at the second look.
-const USERS_PERIOD: Duration = Duration::from_millis(500);
+const USERS_RELOAD_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A listening console; it stops with the [`Tasks`] that own it.
 #[derive(Debug)]
-pub(crate) struct Server {
+pub(crate) struct HttpServer {
     local: SocketAddr,
 }
 
 /// What the requests share.
 #[derive(Debug)]
-struct Desk {
+struct HttpHandler {
     console: Arc<Console>,
-    gate: Gate,
+    policy: AccessPolicy,
 }
 
-impl Server {
+impl HttpServer {
     /// Listens until `tasks` stop. Must be called on a tokio runtime.
     pub fn start(
         address: SocketAddr,
         network: &Network,
         console: Arc<Console>,
-        gate: Gate,
+        policy: AccessPolicy,
         tasks: &Tasks,
     ) -> Result<Self, ConsoleError> {
         let failed = |source| ConsoleError::Bind { address, source };
         let acceptor = Acceptor::new(network.bind(address).map_err(failed)?, usize::MAX);
         let local = acceptor.local_addr().map_err(failed)?;
-        let (desk, owner) = (Arc::new(Desk { console, gate }), tasks.clone());
-        if desk.gate.users().is_some() {
-            let desk = Arc::clone(&desk);
-            tasks.every("file of users", USERS_PERIOD, move || {
-                desk.gate.users().into_iter().for_each(Users::follow_file)
+        let (handler, owner) = (Arc::new(HttpHandler { console, policy }), tasks.clone());
+        if handler.policy.users().is_some() {
+            let handler = Arc::clone(&handler);
+            tasks.spawn_periodic("file of users", USERS_RELOAD_INTERVAL, move || {
+                handler.policy.users().into_iter().for_each(Users::reload)
             });
         }
-        tasks.until_stopped("console", accept(acceptor, desk, owner));
+        tasks.spawn_until_stopped("console", accept(acceptor, handler, owner));
         Ok(Self { local })
     }
 
@@ -91,36 +91,39 @@ impl Server {
     }
 }
 
-async fn accept(mut acceptor: Acceptor, desk: Arc<Desk>, tasks: Tasks) {
-    let browsers = Arc::new(Browsers::default());
+async fn accept(mut acceptor: Acceptor, handler: Arc<HttpHandler>, tasks: Tasks) {
+    let limiter = Arc::new(ConnectionLimiter::default());
     loop {
-        let Accepted { stream, place } = acceptor.next().await;
-        let Some(browser) = browsers.enter().await else {
+        let AcceptedConnection { stream, permit } = acceptor.accept().await;
+        let Some(browser) = limiter.admit().await else {
             tracing::warn!(peer = %stream.peer(), "connection limit reached; refusing a browser");
             continue;
         };
-        let desk = Arc::clone(&desk);
-        tasks.until_stopped("browser", async move {
-            let _place = place;
-            serve(stream, &desk, &browser).await;
+        let handler = Arc::clone(&handler);
+        tasks.spawn_until_stopped("browser", async move {
+            let _permit = permit;
+            serve(stream, &handler, &browser).await;
         });
     }
 }
 
-async fn serve(stream: Stream, desk: &Desk, browser: &Browser) {
+async fn serve(stream: Stream, handler: &HttpHandler, browser: &BrowserConnection) {
     let peer = stream.peer();
     let (reader, writer) = stream.into_split();
     let client = peer.ip().to_canonical();
     let respond =
-        async |request| Ok::<_, Infallible>(desk.respond(request, client, browser).await.map(Full::new));
+        async |request| Ok::<_, Infallible>(handler.respond(request, client, browser).await.map(Full::new));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(BUFFER_BYTES)
-        .serve_connection(TokioIo::new(Hurried::new(tokio::io::join(reader, writer))), service_fn(respond));
+        .serve_connection(
+            TokioIo::new(WriteTimeout::new(tokio::io::join(reader, writer))),
+            service_fn(respond),
+        );
     tokio::select! {
         biased;
-        () = browser.has_to_leave() => tracing::debug!(%peer, "a browser made room for another one"),
+        () = browser.evicted() => tracing::debug!(%peer, "a browser made room for another one"),
         outcome = connection => {
             if let Err(error) = outcome {
                 tracing::debug!(%peer, %error, "a browser was not answered");
@@ -129,47 +132,52 @@ async fn serve(stream: Stream, desk: &Desk, browser: &Browser) {
     }
 }
 
-impl Desk {
-    async fn respond(&self, request: Request<Incoming>, client: IpAddr, browser: &Browser) -> Answer {
-        let answer = self.answer(request, client, browser).await.unwrap_or_else(|error| {
-            tracing::debug!(%error, "refused");
-            answer::error(&error)
-        });
-        browser.take(answer)
-    }
-
-    async fn answer(
+impl HttpHandler {
+    async fn respond(
         &self,
         request: Request<Incoming>,
         client: IpAddr,
-        browser: &Browser,
-    ) -> Result<Answer, ConsoleError> {
-        self.gate.check_host(request.headers())?;
+        browser: &BrowserConnection,
+    ) -> HttpResponse {
+        let response = self.route(request, client, browser).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "refused");
+            response::error(&error)
+        });
+        browser.track_response(response)
+    }
+
+    async fn route(
+        &self,
+        request: Request<Incoming>,
+        client: IpAddr,
+        browser: &BrowserConnection,
+    ) -> Result<HttpResponse, ConsoleError> {
+        self.policy.check_host(request.headers())?;
         let path = request.uri().path().to_owned();
         if path.starts_with("/api/") {
-            Gate::check_site(request.headers())?;
+            AccessPolicy::check_site(request.headers())?;
         }
         match (request.method(), path.strip_prefix("/api/")) {
             (&Method::GET, None) => {
-                let known = request.headers().get(IF_NONE_MATCH).and_then(|tag| tag.to_str().ok());
-                web::file(&path, known).ok_or(ConsoleError::NoSuchPath { path })
+                let client_etag = request.headers().get(IF_NONE_MATCH).and_then(|tag| tag.to_str().ok());
+                assets::file(&path, client_etag).ok_or(ConsoleError::NoSuchPath { path })
             }
             (&Method::GET, Some("session")) => self.session(&request, client),
-            (&Method::GET, Some(question)) => {
-                let user = self.gate.user(request.headers(), client, Instant::now())?;
-                let values = QueryString::parse(request.uri().query().unwrap_or_default());
-                let _work = browser.work();
-                self.show(user.role, question, &values).instrument(audit::of_user(&user.name, client)).await
+            (&Method::GET, Some(endpoint)) => {
+                let user = self.policy.user(request.headers(), client, Instant::now())?;
+                let query = QueryString::parse(request.uri().query().unwrap_or_default());
+                let _busy = browser.mark_busy();
+                self.show(user.role, endpoint, &query).instrument(audit::user_span(&user.name, client)).await
             }
-            (&Method::POST, Some(order)) => {
-                Gate::check_origin(request.headers())?;
-                match order {
+            (&Method::POST, Some(endpoint)) => {
+                AccessPolicy::check_origin(request.headers())?;
+                match endpoint {
                     "sign-in" => self.sign_in(request, client, browser).await,
                     "sign-out" => Ok(self.sign_out(&request, client)),
-                    order => {
-                        let user = self.gate.user(request.headers(), client, Instant::now())?;
-                        let change = self.change(user.role, request, order, browser);
-                        change.instrument(audit::of_user(&user.name, client)).await
+                    endpoint => {
+                        let user = self.policy.user(request.headers(), client, Instant::now())?;
+                        let change = self.change(user.role, request, endpoint, browser);
+                        change.instrument(audit::user_span(&user.name, client)).await
                     }
                 }
             }
@@ -177,40 +185,48 @@ impl Desk {
         }
     }
 
-    async fn show(&self, role: Role, question: &str, values: &QueryString) -> Result<Answer, ConsoleError> {
-        if !pages::FOR_OBSERVERS.contains(&question) {
-            if role < Role::Reader {
-                audit::refused(question, &values.fields());
+    async fn show(
+        &self,
+        role: ConsoleRole,
+        endpoint: &str,
+        query: &QueryString,
+    ) -> Result<HttpResponse, ConsoleError> {
+        if !pages::OBSERVER_ENDPOINTS.contains(&endpoint) {
+            if role < ConsoleRole::Reader {
+                audit::refused(endpoint, &query.fields());
                 return Err(ConsoleError::ObserverOnly);
             }
-            audit::read(question, &values.fields());
+            audit::read(endpoint, &query.fields());
         }
-        Ok(answer::json(pages::show(&self.console, role, question, values).await?))
+        Ok(response::json(pages::show(&self.console, role, endpoint, query).await?))
     }
 
     async fn change(
         &self,
-        role: Role,
+        role: ConsoleRole,
         request: Request<Incoming>,
-        order: &str,
-        browser: &Browser,
-    ) -> Result<Answer, ConsoleError> {
-        if role < Role::Operator {
-            let body = body(request, REFUSED_BYTES_MAX, browser).await;
-            audit::refused(order, &body.and_then(|(body, _room)| pages::read(&body)).unwrap_or_default());
+        endpoint: &str,
+        browser: &BrowserConnection,
+    ) -> Result<HttpResponse, ConsoleError> {
+        if role < ConsoleRole::Operator {
+            let body = read_body(request, REFUSED_BYTES_MAX, browser).await;
+            audit::refused(
+                endpoint,
+                &body.and_then(|(body, _reservation)| pages::parse_json(&body)).unwrap_or_default(),
+            );
             return Err(ConsoleError::ReadOnly);
         }
-        let (body, _room) = body(request, BODY_BYTES_MAX, browser).await?;
-        let _work = browser.work();
+        let (body, _reservation) = read_body(request, BODY_BYTES_MAX, browser).await?;
+        let _busy = browser.mark_busy();
         // The pages would also take the fields as an array, in which the log could not tell a name from a password.
-        let fields = pages::read(&body)?;
-        let change = Box::pin(pages::change(&self.console, order, &body));
-        Ok(answer::json(audit::change(order, &fields, change).await?))
+        let fields = pages::parse_json(&body)?;
+        let change = Box::pin(pages::change(&self.console, endpoint, &body));
+        Ok(response::json(audit::change(endpoint, &fields, change).await?))
     }
 
-    fn session(&self, request: &Request<Incoming>, client: IpAddr) -> Result<Answer, ConsoleError> {
+    fn session(&self, request: &Request<Incoming>, client: IpAddr) -> Result<HttpResponse, ConsoleError> {
         #[derive(Serialize)]
-        struct Session {
+        struct SessionInfo {
             user: String,
             may_change: bool,
             may_read: bool,
@@ -222,76 +238,80 @@ impl Desk {
             /// Why the file of users is not in force.
             users_refusal: Option<String>,
         }
-        let user = self.gate.user(request.headers(), client, Instant::now())?;
-        let has_users = self.gate.users().is_some();
-        pages::json(&Session {
+        let user = self.policy.user(request.headers(), client, Instant::now())?;
+        let has_users = self.policy.users().is_some();
+        pages::json(&SessionInfo {
             user: user.name,
-            may_change: user.role >= Role::Operator,
-            may_read: user.role >= Role::Reader,
+            may_change: user.role >= ConsoleRole::Operator,
+            may_read: user.role >= ConsoleRole::Reader,
             has_users,
             is_proxied: user.is_proxied,
             version: env!("CARGO_PKG_VERSION"),
-            started: self.console.started,
-            users_refusal: self.gate.users().and_then(Users::refusal),
+            started: self.console.started_ms,
+            users_refusal: self.policy.users().and_then(Users::reload_error),
         })
-        .map(answer::json)
+        .map(response::json)
     }
 
     async fn sign_in(
         &self,
         request: Request<Incoming>,
         client: IpAddr,
-        browser: &Browser,
-    ) -> Result<Answer, ConsoleError> {
+        browser: &BrowserConnection,
+    ) -> Result<HttpResponse, ConsoleError> {
         #[derive(Deserialize)]
-        struct Given {
+        struct SignInRequest {
             name: String,
             password: String,
         }
         let headers = request.headers().clone();
-        let given: Given = pages::read(&body(request, SIGN_IN_BYTES_MAX, browser).await?.0)?;
-        let Some(users) = self.gate.users() else { return Ok(answer::json(b"{}".to_vec())) };
-        match users.sign_in(&given.name, &given.password, Instant::now()) {
+        let credentials: SignInRequest =
+            pages::parse_json(&read_body(request, SIGN_IN_BYTES_MAX, browser).await?.0)?;
+        let Some(users) = self.policy.users() else { return Ok(response::json(b"{}".to_vec())) };
+        match users.sign_in(&credentials.name, &credentials.password, Instant::now()) {
             Ok(token) => {
-                audit::signed_in(&given.name, client, "password");
-                Ok(answer::with_cookie(answer::json(b"{}".to_vec()), &self.gate.cookie(&headers, &token)))
+                audit::signed_in(&credentials.name, client, "password");
+                Ok(response::with_cookie(
+                    response::json(b"{}".to_vec()),
+                    &self.policy.cookie(&headers, &token),
+                ))
             }
             Err(error) => {
                 // Logged before the pause, which a client can end by closing its connection.
-                audit::sign_in_refused(&given.name, client, &error);
-                tokio::time::sleep(WRONG_PASSWORD_PAUSE).await;
+                audit::sign_in_refused(&credentials.name, client, &error);
+                tokio::time::sleep(WRONG_PASSWORD_DELAY).await;
                 Err(error)
             }
         }
     }
 
-    fn sign_out(&self, request: &Request<Incoming>, client: IpAddr) -> Answer {
-        if let (Some(users), Some(token)) = (self.gate.users(), gate::token(request.headers()))
+    fn sign_out(&self, request: &Request<Incoming>, client: IpAddr) -> HttpResponse {
+        if let (Some(users), Some(token)) = (self.policy.users(), access_policy::token(request.headers()))
             && let Some(name) = users.sign_out(token)
         {
             audit::signed_out(&name, client);
         }
-        answer::with_cookie(answer::json(b"{}".to_vec()), &self.gate.cookie(request.headers(), ""))
+        response::with_cookie(response::json(b"{}".to_vec()), &self.policy.cookie(request.headers(), ""))
     }
 }
 
 /// The body of a request, and the memory reserved for it.
-async fn body(
+async fn read_body(
     request: Request<Incoming>,
     bytes_max: usize,
-    browser: &Browser,
-) -> Result<(Bytes, Room), ConsoleError> {
+    browser: &BrowserConnection,
+) -> Result<(Bytes, MemoryReservation), ConsoleError> {
     let size = request.body().size_hint();
     if size.lower() > bytes_max as u64 {
-        return Err(ConsoleError::Body(format!("it has more than {bytes_max} bytes")));
+        return Err(ConsoleError::MalformedBody(format!("it has more than {bytes_max} bytes")));
     }
     let size = size.upper().and_then(|bytes| usize::try_from(bytes).ok());
-    let room = browser.send(size.unwrap_or(bytes_max))?;
+    let reservation = browser.reserve(size.unwrap_or(bytes_max))?;
     let body = Limited::new(request.into_body(), bytes_max).collect();
     match tokio::time::timeout(BODY_TIMEOUT, body).await {
-        Ok(Ok(body)) => Ok((body.to_bytes(), room)),
-        Ok(Err(error)) => Err(ConsoleError::Body(error.to_string())),
-        Err(_) => Err(ConsoleError::Body("it took too long to arrive".to_owned())),
+        Ok(Ok(body)) => Ok((body.to_bytes(), reservation)),
+        Ok(Err(error)) => Err(ConsoleError::MalformedBody(error.to_string())),
+        Err(_) => Err(ConsoleError::MalformedBody("it took too long to arrive".to_owned())),
     }
 }
 
@@ -303,46 +323,47 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::http::browsers::BROWSERS_MAX;
+    use crate::http::connections::CONNECTIONS_MAX;
 
     #[tokio::test]
     async fn a_sign_in_of_more_than_a_few_kib_is_refused_before_it_is_read() {
         let (console, tasks) = (Console::start("127.0.0.1:9", None, None), Tasks::new());
-        let gate = Gate::new(None, Vec::new(), false);
+        let policy = AccessPolicy::new(None, Vec::new(), false);
         let address = ([127, 0, 0, 1], 0).into();
-        let server = Server::start(address, &Network::Tcp, console, gate, &tasks).unwrap();
+        let server = HttpServer::start(address, &Network::Tcp, console, policy, &tasks).unwrap();
         let stream = Network::Tcp.connect(&server.local_addr().to_string()).await.unwrap();
         let (mut reader, mut writer) = stream.into_split();
         let head = "POST /api/sign-in HTTP/1.1\r\nHost: localhost\r\nX-Mqconsole: 1\r\nContent-Type: application/json\r\n";
         writer.write_all(format!("{head}Content-Length: 4097\r\n\r\n").as_bytes()).await.unwrap();
         // Nothing of the body is sent.
-        let mut answer = Vec::new();
-        while answer.last() != Some(&b'}') {
-            answer.push(reader.read_u8().await.unwrap());
+        let mut response = Vec::new();
+        while response.last() != Some(&b'}') {
+            response.push(reader.read_u8().await.unwrap());
         }
-        let answer = String::from_utf8(answer).unwrap();
-        assert!(answer.contains(" 400 ") && answer.contains("more than 4096 bytes"), "{answer}");
+        let response = String::from_utf8(response).unwrap();
+        assert!(response.contains(" 400 ") && response.contains("more than 4096 bytes"), "{response}");
     }
 
     #[tokio::test]
-    async fn one_more_browser_is_answered_while_as_many_as_there_is_room_for_leave_theirs_unread() {
+    async fn a_new_browser_is_served_while_all_connections_have_unread_responses() {
         let network =
             Network::Memory { network: MemoryNetwork::new(1), host: IpAddr::V4(Ipv4Addr::LOCALHOST) };
         let (console, tasks) = (Console::start("127.0.0.1:9", None, None), Tasks::new());
-        let gate = Gate::new(None, Vec::new(), false);
-        let server = Server::start("127.0.0.1:1".parse().unwrap(), &network, console, gate, &tasks).unwrap();
+        let policy = AccessPolicy::new(None, Vec::new(), false);
+        let server =
+            HttpServer::start("127.0.0.1:1".parse().unwrap(), &network, console, policy, &tasks).unwrap();
         let address = server.local_addr().to_string();
-        let ask = async |path: &str| {
+        let send_get = async |path: &str| {
             let (reader, mut writer) = network.connect(&address).await.unwrap().into_split();
             let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
             writer.write_all(request.as_bytes()).await.unwrap();
             (reader, writer)
         };
         let mut others = Vec::new();
-        for _ in 0..BROWSERS_MAX * 2 {
-            others.push(ask("/main.js").await);
+        for _ in 0..CONNECTIONS_MAX * 2 {
+            others.push(send_get("/main.js").await);
         }
-        let (mut reader, _writer) = ask("/").await;
+        let (mut reader, _writer) = send_get("/").await;
         let mut status = [0; 12];
         reader.read_exact(&mut status).await.unwrap();
         assert_eq!(&status, b"HTTP/1.1 200");

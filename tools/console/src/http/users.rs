@@ -12,26 +12,26 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use admin::console_users::{Accounts, Role};
+use admin::console_users::{ConsoleAccounts, ConsoleRole};
 use parking_lot::Mutex;
 
 use crate::error::ConsoleError;
-use crate::http::attempts::Attempts;
 use crate::http::audit;
+use crate::http::login_throttle::LoginThrottle;
 use crate::http::users_file::UsersFile;
 
 /// How long a session lasts.
-const SESSION_MAX: Duration = Duration::from_secs(12 * 3600);
+const SESSION_TTL: Duration = Duration::from_secs(12 * 3600);
 /// Sessions at the same time. One more ends the oldest of the user who has the most.
 const SESSIONS_MAX: usize = 1000;
 
 /// The user who has sent a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct User {
+pub(crate) struct ConsoleUser {
     /// The name.
     pub name: String,
     /// What the user may do.
-    pub role: Role,
+    pub role: ConsoleRole,
     /// Whether a sign-on proxy has named the user, who then has no session here.
     pub is_proxied: bool,
 }
@@ -41,38 +41,38 @@ pub(crate) struct User {
 pub(crate) struct Users {
     file: Mutex<UsersFile>,
     /// One lock, so that parallel requests cannot share an attempt, and no session begins with a password that was just replaced.
-    state: Mutex<State>,
+    state: Mutex<Inner>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    accounts: Accounts,
+struct Inner {
+    accounts: ConsoleAccounts,
     /// The user and the beginning of each session, by token.
     sessions: BTreeMap<String, (String, Instant)>,
     /// When the audit log last recorded that a sign-on proxy had named each user.
     proxied: BTreeMap<String, Instant>,
-    attempts: Attempts,
+    throttle: LoginThrottle,
     /// Why the present content of the file is not in force.
-    refusal: Option<String>,
+    reload_error: Option<String>,
 }
 
 impl Users {
     /// Reads the file.
     pub fn read(path: &Path) -> Result<Self, ConsoleError> {
         let (file, accounts) = UsersFile::open(path)?;
-        Ok(Self { file: Mutex::new(file), state: Mutex::new(State { accounts, ..State::default() }) })
+        Ok(Self { file: Mutex::new(file), state: Mutex::new(Inner { accounts, ..Inner::default() }) })
     }
 
     /// Creates the file with the user `admin` if it does not exist, and returns that user's new password.
-    pub fn make(path: &Path) -> Result<Option<String>, ConsoleError> {
-        let failed = |error: std::io::Error| ConsoleError::Users {
+    pub fn create_file(path: &Path) -> Result<Option<String>, ConsoleError> {
+        let failed = |error: std::io::Error| ConsoleError::UsersFile {
             path: path.display().to_string(),
             reason: format!("cannot be made: {error}"),
         };
         if path.exists() {
             return Ok(None);
         }
-        let password = token().map_err(failed)?;
+        let password = random_token().map_err(failed)?;
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
         let written = file.and_then(|mut file| file.write_all(format!("admin={password},1\n").as_bytes()));
         written.map_err(failed)?;
@@ -80,32 +80,32 @@ impl Users {
     }
 
     /// Looks at the file, and applies a change of it or logs why that is impossible.
-    pub fn follow_file(&self) {
-        match self.file.lock().change() {
+    pub fn reload(&self) {
+        match self.file.lock().poll_change() {
             None => {}
             Some(Ok(accounts)) => {
-                self.state.lock().replace(accounts);
+                self.state.lock().replace_accounts(accounts);
                 tracing::info!(target: "audit", "console users reloaded");
             }
             Some(Err(error)) => {
                 tracing::error!(target: "audit", %error, "failed to reload the console users; keeping the previous ones");
-                self.state.lock().refusal = Some(error.to_string());
+                self.state.lock().reload_error = Some(error.to_string());
             }
         }
     }
 
     /// Why the present content of the file is not in force, if it is not.
-    pub fn refusal(&self) -> Option<String> {
-        self.state.lock().refusal.clone()
+    pub fn reload_error(&self) -> Option<String> {
+        self.state.lock().reload_error.clone()
     }
 
     /// Starts a session for a user, and returns its token.
     pub fn sign_in(&self, name: &str, password: &str, now: Instant) -> Result<String, ConsoleError> {
         let mut state = self.state.lock();
-        state.check(name, password, now)?;
-        let token = token().map_err(ConsoleError::Threads)?;
+        state.check_password(name, password, now)?;
+        let token = random_token().map_err(ConsoleError::Threads)?;
         let sessions = &mut state.sessions;
-        sessions.retain(|_, (_, since)| now.duration_since(*since) < SESSION_MAX);
+        sessions.retain(|_, (_, since)| now.duration_since(*since) < SESSION_TTL);
         if sessions.len() >= SESSIONS_MAX {
             let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
             sessions.values().for_each(|(name, _)| *counts.entry(name).or_default() += 1);
@@ -118,11 +118,11 @@ impl Users {
     }
 
     /// The user whose session has this token.
-    pub fn signed_in(&self, token: &str, now: Instant) -> Option<User> {
+    pub fn session_user(&self, token: &str, now: Instant) -> Option<ConsoleUser> {
         let state = self.state.lock();
         let (name, since) = state.sessions.get(token)?;
         let role = state.accounts.get(name)?.role;
-        (now.duration_since(*since) < SESSION_MAX).then(|| User {
+        (now.duration_since(*since) < SESSION_TTL).then(|| ConsoleUser {
             name: name.clone(),
             role,
             is_proxied: false,
@@ -130,15 +130,15 @@ impl Users {
     }
 
     /// The user whom the sign-on proxy at this address has named. The first request in the time of a session counts as a sign-in.
-    pub fn named_by_proxy(&self, name: &str, proxy: IpAddr, now: Instant) -> Result<User, ConsoleError> {
+    pub fn proxied_user(&self, name: &str, proxy: IpAddr, now: Instant) -> Result<ConsoleUser, ConsoleError> {
         let mut state = self.state.lock();
-        let unlisted = || ConsoleError::Unlisted { name: name.to_owned() };
+        let unlisted = || ConsoleError::UnlistedUser { name: name.to_owned() };
         let role = state.accounts.get(name).ok_or_else(unlisted)?.role;
-        if state.proxied.get(name).is_none_or(|since| now.duration_since(*since) >= SESSION_MAX) {
+        if state.proxied.get(name).is_none_or(|since| now.duration_since(*since) >= SESSION_TTL) {
             state.proxied.insert(name.to_owned(), now);
             audit::signed_in(name, proxy, "proxy");
         }
-        Ok(User { name: name.to_owned(), role, is_proxied: true })
+        Ok(ConsoleUser { name: name.to_owned(), role, is_proxied: true })
     }
 
     /// Ends a session, and returns the name of its user.
@@ -147,48 +147,48 @@ impl Users {
     }
 }
 
-impl State {
+impl Inner {
     /// Checks a password if the name has an attempt left.
-    fn check(&mut self, name: &str, password: &str, now: Instant) -> Result<(), ConsoleError> {
-        if let Some(wait) = self.attempts.wait(name, now) {
+    fn check_password(&mut self, name: &str, password: &str, now: Instant) -> Result<(), ConsoleError> {
+        if let Some(wait) = self.throttle.retry_after(name, now) {
             return Err(ConsoleError::TooManyAttempts { seconds: wait.as_secs() + 1 });
         }
         // An unknown name takes as long as a wrong password.
-        let known = self.accounts.get(name).map_or("", |account| &account.password);
-        if !is_same(known.as_bytes(), password.as_bytes()) || known.is_empty() {
-            self.attempts.fail(name, !known.is_empty(), now);
+        let expected = self.accounts.get(name).map_or("", |account| &account.password);
+        if !constant_time_eq(expected.as_bytes(), password.as_bytes()) || expected.is_empty() {
+            self.throttle.record_failure(name, !expected.is_empty(), now);
             return Err(ConsoleError::WrongPassword);
         }
         Ok(())
     }
 
-    fn replace(&mut self, accounts: Accounts) {
+    fn replace_accounts(&mut self, accounts: ConsoleAccounts) {
         let before = std::mem::replace(&mut self.accounts, accounts);
-        self.refusal = None;
+        self.reload_error = None;
         for (name, old) in before.iter().filter(|(name, _)| !self.accounts.contains_key(*name)) {
             audit::user_edited(name, "removed", old.role);
         }
         for (name, new) in self.accounts.iter().filter(|(name, new)| before.get(*name) != Some(new)) {
             audit::user_edited(name, if before.contains_key(name) { "changed" } else { "added" }, new.role);
         }
-        let stays = |name: &str| {
+        let is_unchanged = |name: &str| {
             before
                 .get(name)
                 .zip(self.accounts.get(name))
                 .is_some_and(|(old, new)| old.password == new.password)
         };
-        self.sessions.retain(|_, (name, _)| stays(name));
-        self.proxied.retain(|name, _| stays(name));
+        self.sessions.retain(|_, (name, _)| is_unchanged(name));
+        self.proxied.retain(|name, _| is_unchanged(name));
     }
 }
 
 /// Compares in a time that does not depend on where the difference is.
-fn is_same(one: &[u8], other: &[u8]) -> bool {
+fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     let differences = one.iter().zip(other).fold(0, |all, (one, other)| all | (one ^ other));
     differences == 0 && one.len() == other.len()
 }
 
-fn token() -> std::io::Result<String> {
+fn random_token() -> std::io::Result<String> {
     let mut bytes = [0; 16];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
@@ -199,7 +199,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
-    use crate::http::attempts::{BURST, INTERVAL};
+    use crate::http::login_throttle::{BURST, REFILL_INTERVAL};
 
     fn users() -> Users {
         let file = tempfile::NamedTempFile::new().unwrap();
@@ -217,13 +217,13 @@ mod tests {
             ["same", "demoted", "changed", "removed"].map(|name| users.sign_in(name, "pw", now).unwrap());
         let roles_after = |text: &str| {
             std::fs::write(&file, text).unwrap();
-            users.follow_file();
-            users.follow_file();
-            tokens.each_ref().map(|token| users.signed_in(token, now).map(|user| user.role))
+            users.reload();
+            users.reload();
+            tokens.each_ref().map(|token| users.session_user(token, now).map(|user| user.role))
         };
-        let reader = Some(Role::Reader);
-        assert_eq!(roles_after("same=pw,admin\n"), [reader, Some(Role::Operator), reader, reader]);
-        let expected = [reader, Some(Role::Observer), None, None];
+        let reader = Some(ConsoleRole::Reader);
+        assert_eq!(roles_after("same=pw,admin\n"), [reader, Some(ConsoleRole::Operator), reader, reader]);
+        let expected = [reader, Some(ConsoleRole::Observer), None, None];
         assert_eq!(roles_after("same=pw\ndemoted=pw,observer\nchanged=new\n"), expected);
         assert!(users.sign_in("changed", "new", now).is_ok());
         assert_eq!(roles_after("same=pw\ndemoted=pw,observer\nchanged=pw\nremoved=pw\n"), expected);
@@ -236,38 +236,38 @@ mod tests {
         assert!(users.sign_in("nobody", "", now).is_err());
         assert!(users.sign_in("empty", "", now).is_err());
         let token = users.sign_in("ann", "se,cret", now).unwrap();
-        let ann = User { name: "ann".to_owned(), role: Role::Operator, is_proxied: false };
-        assert_eq!(users.signed_in(&token, now), Some(ann));
-        assert_eq!(users.signed_in(&token, now + SESSION_MAX), None);
-        assert_eq!(users.signed_in("", now), None);
+        let ann = ConsoleUser { name: "ann".to_owned(), role: ConsoleRole::Operator, is_proxied: false };
+        assert_eq!(users.session_user(&token, now), Some(ann));
+        assert_eq!(users.session_user(&token, now + SESSION_TTL), None);
+        assert_eq!(users.session_user("", now), None);
         users.sign_out(&token);
-        assert_eq!(users.signed_in(&token, now), None);
+        assert_eq!(users.session_user(&token, now), None);
         let token = users.sign_in("bob", "look", now).unwrap();
-        assert_eq!(users.signed_in(&token, now).unwrap().role, Role::Reader);
+        assert_eq!(users.session_user(&token, now).unwrap().role, ConsoleRole::Reader);
     }
 
     #[test]
     fn a_file_of_users_is_made_once_and_others_cannot_read_it() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("users.properties");
-        let password = Users::make(&path).unwrap().expect("there was none");
-        assert_eq!(Users::make(&path).unwrap(), None, "the password stays");
+        let password = Users::create_file(&path).unwrap().expect("there was none");
+        assert_eq!(Users::create_file(&path).unwrap(), None, "the password stays");
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let users = Users::read(&path).unwrap();
         let token = users.sign_in("admin", &password, Instant::now()).unwrap();
-        assert_eq!(users.signed_in(&token, Instant::now()).unwrap().role, Role::Operator);
+        assert_eq!(users.session_user(&token, Instant::now()).unwrap().role, ConsoleRole::Operator);
     }
 
     #[test]
-    fn there_is_an_end_to_sessions() {
+    fn the_number_of_sessions_is_limited() {
         let (users, now) = (users(), Instant::now());
-        let of_another = users.sign_in("ann", "se,cret", now).unwrap();
+        let other_token = users.sign_in("ann", "se,cret", now).unwrap();
         let first = users.sign_in("bob", "look", now).unwrap();
         for _ in 0..SESSIONS_MAX {
             users.sign_in("bob", "look", now + Duration::from_secs(1)).unwrap();
         }
-        assert_eq!(users.signed_in(&first, now), None);
-        assert!(users.signed_in(&of_another, now).is_some());
+        assert_eq!(users.session_user(&first, now), None);
+        assert!(users.session_user(&other_token, now).is_some());
         assert_eq!(users.state.lock().sessions.len(), SESSIONS_MAX);
     }
 
@@ -287,8 +287,8 @@ mod tests {
             assert_eq!(checked, BURST as usize, "{name}");
         }
         assert!(matches!(users.sign_in("ann", "se,cret", now), Err(ConsoleError::TooManyAttempts { .. })));
-        assert!(users.signed_in(&token, now).is_some());
+        assert!(users.session_user(&token, now).is_some());
         assert!(users.sign_in("bob", "look", now).is_ok());
-        assert!(users.sign_in("ann", "se,cret", now + INTERVAL).is_ok());
+        assert!(users.sign_in("ann", "se,cret", now + REFILL_INTERVAL).is_ok());
     }
 }

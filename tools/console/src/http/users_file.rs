@@ -4,49 +4,50 @@
 
 use std::path::{Path, PathBuf};
 
-use admin::console_users::{Accounts, parse};
+use admin::console_users::{ConsoleAccounts, parse};
 
 use crate::error::ConsoleError;
 
 /// The bytes of the file, or why it cannot be read.
-type Content = Result<Vec<u8>, String>;
+type FileContent = Result<Vec<u8>, String>;
 
 /// Follows the file.
 #[derive(Debug)]
 pub(super) struct UsersFile {
     path: PathBuf,
     /// The content at the last look.
-    seen: Content,
+    last_read: FileContent,
     /// The last content that was accepted or refused.
-    judged: Content,
+    last_parsed: FileContent,
 }
 
 impl UsersFile {
     /// Reads the file for the first time.
-    pub fn open(path: &Path) -> Result<(Self, Accounts), ConsoleError> {
-        let seen = read(path);
-        let file = Self { path: path.to_owned(), judged: seen.clone(), seen };
-        let accounts = file.judge()?;
+    pub fn open(path: &Path) -> Result<(Self, ConsoleAccounts), ConsoleError> {
+        let last_read = read(path);
+        let file = Self { path: path.to_owned(), last_parsed: last_read.clone(), last_read };
+        let accounts = file.parse_accounts()?;
         Ok((file, accounts))
     }
 
     /// Looks at the file, and returns each new content once. The content must be the same as at the previous look: a program may still be
     /// writing it.
-    pub fn change(&mut self) -> Option<Result<Accounts, ConsoleError>> {
-        let before = std::mem::replace(&mut self.seen, read(&self.path));
-        (self.seen == before && self.seen != self.judged).then(|| {
-            self.judged = before;
-            self.judge()
+    pub fn poll_change(&mut self) -> Option<Result<ConsoleAccounts, ConsoleError>> {
+        let before = std::mem::replace(&mut self.last_read, read(&self.path));
+        (self.last_read == before && self.last_read != self.last_parsed).then(|| {
+            self.last_parsed = before;
+            self.parse_accounts()
         })
     }
 
-    fn judge(&self) -> Result<Accounts, ConsoleError> {
-        let failed = |reason: String| ConsoleError::Users { path: self.path.display().to_string(), reason };
-        self.judged.clone().and_then(|bytes| parse(&bytes)).map_err(failed)
+    fn parse_accounts(&self) -> Result<ConsoleAccounts, ConsoleError> {
+        let failed =
+            |reason: String| ConsoleError::UsersFile { path: self.path.display().to_string(), reason };
+        self.last_parsed.clone().and_then(|bytes| parse(&bytes)).map_err(failed)
     }
 }
 
-fn read(path: &Path) -> Content {
+fn read(path: &Path) -> FileContent {
     std::fs::read(path).map_err(|error| error.to_string())
 }
 
@@ -61,7 +62,7 @@ mod tests {
         let write = |text: &str| std::fs::write(&path, text).unwrap();
         write("ann=pw");
         let (mut file, _) = UsersFile::open(&path).unwrap();
-        assert!(file.change().is_none());
+        assert!(file.poll_change().is_none());
         for (text, is_valid) in [
             ("ann=other", true),
             ("dev=secret,observer\n", true),
@@ -73,12 +74,12 @@ mod tests {
             ("dev=secret,observer\n", true),
         ] {
             write(text);
-            assert!(file.change().is_none(), "{text:?} may still grow");
-            assert_eq!(file.change().unwrap().is_ok(), is_valid, "{text:?}");
-            assert!(file.change().is_none(), "{text:?} was judged");
+            assert!(file.poll_change().is_none(), "{text:?} may still grow");
+            assert_eq!(file.poll_change().unwrap().is_ok(), is_valid, "{text:?}");
+            assert!(file.poll_change().is_none(), "{text:?} was judged");
         }
         std::fs::remove_file(&path).unwrap();
-        assert!(file.change().is_none());
-        assert!(file.change().unwrap().is_err());
+        assert!(file.poll_change().is_none());
+        assert!(file.poll_change().unwrap().is_err());
     }
 }

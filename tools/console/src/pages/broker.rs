@@ -2,68 +2,72 @@
 
 use std::collections::BTreeMap;
 
-use admin::console_users::Role;
+use admin::console_users::ConsoleRole;
 use serde::Serialize;
 
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::QueryString;
+use crate::monitor::{BrokerEvent, BrokerView, ChartPoint, PageFindings, TopicStatistics};
 use crate::pages::overview::{TieredProcess, group_addresses, tiered, topic_count};
-use crate::pages::sorting::{Key, sort};
-use crate::pages::topics::{Kind, own_names};
-use crate::pages::{Rows, part_of};
-use crate::watch::{BrokerView, Event, Findings, Point, Statistics};
+use crate::pages::sorting::{SortKey, sort};
+use crate::pages::topics::{TopicKind, server_names};
+use crate::pages::{PagedRows, paginate};
 
 #[derive(Debug, Serialize)]
-pub(super) struct Broker {
+pub(super) struct BrokerPage {
     broker: BrokerView,
     #[serde(flatten)]
-    findings: Findings,
-    events: Vec<Event>,
+    findings: PageFindings,
+    events: Vec<BrokerEvent>,
     /// Messages a second in and out: the last quarter of an hour, and the last day.
-    recent: Vec<Point>,
-    day: Vec<Point>,
+    recent: Vec<ChartPoint>,
+    day: Vec<ChartPoint>,
     tiered: Vec<TieredProcess>,
     group_addresses: BTreeMap<String, String>,
     /// The applications' topics.
     #[serde(flatten)]
-    topics: Rows<Topic>,
+    topics: PagedRows<TopicRow>,
 }
 
 /// A topic, with its statistics at this broker if these are known.
 #[derive(Debug, Serialize)]
-struct Topic {
+struct TopicRow {
     name: String,
     #[serde(flatten)]
-    statistics: Option<Statistics>,
+    statistics: Option<TopicStatistics>,
 }
 
 pub(super) async fn show(
     console: &Console,
-    role: Role,
-    values: &QueryString,
-) -> Result<Broker, ConsoleError> {
-    let (name, watched) = (values.need("name")?, &console.watched);
-    let cluster = watched.current_cluster()?;
-    let unknown = || ConsoleError::Unknown { what: "broker", name: name.to_owned() };
+    role: ConsoleRole,
+    query: &QueryString,
+) -> Result<BrokerPage, ConsoleError> {
+    let (name, monitor) = (query.require("name")?, &console.monitor);
+    let cluster = monitor.current_cluster()?;
+    let unknown = || ConsoleError::NotFound { what: "broker", name: name.to_owned() };
     let broker = cluster.brokers.iter().find(|broker| broker.name == name).ok_or_else(unknown)?.clone();
     let (_, late) = topic_count(console, &cluster).await;
-    let names = own_names(console);
-    let topics = watched.topics.at(name).into_iter().filter(|(name, _)| Kind::of(name, &names) == Kind::Own);
-    let mut topics: Vec<Topic> = topics.map(|(name, statistics)| Topic { name, statistics }).collect();
-    sort(&mut topics, values, |topic, column| Key::of_topic(&topic.name, topic.statistics, column));
-    let series = watched.traffic.lock().get(name).cloned().unwrap_or_default();
-    let checkup = watched.checkup.read().clone();
-    let mut events = watched.events.lock().latest();
+    let names = server_names(console);
+    let topics = monitor
+        .topics
+        .on_broker(name)
+        .into_iter()
+        .filter(|(name, _)| TopicKind::classify(name, &names) == TopicKind::Application);
+    let mut topics: Vec<TopicRow> = topics.map(|(name, statistics)| TopicRow { name, statistics }).collect();
+    sort(&mut topics, query, |topic, column| SortKey::for_topic(&topic.name, topic.statistics, column));
+    let series = monitor.traffic.lock().get(name).cloned().unwrap_or_default();
+    let checkup = monitor.checkup.read().clone();
+    let mut events = monitor.events.lock().latest();
     events.retain(|event| event.broker == name);
-    Ok(Broker {
+    Ok(BrokerPage {
         broker,
-        findings: checkup.map(|checkup| checkup.of_broker(name, role)).unwrap_or_default(),
+        findings: checkup.map(|checkup| checkup.for_broker(name, role)).unwrap_or_default(),
         events,
         recent: series.fine(),
         day: series.day(),
         tiered: tiered(console).into_iter().filter(|process| process.broker == name).collect(),
         group_addresses: group_addresses(console),
-        topics: Rows { late, ..part_of(topics, values)? },
+        topics: PagedRows { late, ..paginate(topics, query)? },
     })
 }

@@ -3,30 +3,30 @@
 //! Always true: each request makes a new plan from what the brokers have now. A plan with a warning that the user has not confirmed
 //! changes nothing. A change that misses a broker name fails and names it.
 
-use admin::change::{Change, ChangeError, Plan, Targets, Warning};
+use admin::change::{ChangeError, ChangePlan, ChangeTargets, PlanWarning, ResourceChange};
 use serde::Deserialize;
 
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::pages::directory::Masters;
+use crate::error_causes::describe;
+use crate::pages::metadata_cache::MasterAddresses;
 use crate::pages::{all_brokers, creation};
-use crate::refusal::described;
 
 /// A confirmation covers up to so many times the messages that it showed: the numbers of a busy topic never stand still.
-const GROWTH_MAX: u64 = 2;
+const GROWTH_FACTOR_MAX: u64 = 2;
 /// It covers so many more in any case.
-const SLACK: u64 = 10;
+const GROWTH_SLACK: u64 = 10;
 
 /// The warnings that the dialog has shown, and that its user has accepted.
 #[derive(Debug, Deserialize)]
 pub(super) struct Confirmation {
     #[serde(default)]
-    confirmed: Vec<Warning>,
+    confirmed: Vec<PlanWarning>,
 }
 
 impl Confirmation {
     /// Fails with all warnings if one of them is new, or its harm has grown well beyond what was shown.
-    pub fn check(&self, warnings: &[Warning]) -> Result<(), ConsoleError> {
+    pub fn check(&self, warnings: &[PlanWarning]) -> Result<(), ConsoleError> {
         if warnings.iter().all(|current| self.confirmed.iter().any(|shown| covers(shown, current))) {
             return Ok(());
         }
@@ -34,38 +34,42 @@ impl Confirmation {
     }
 }
 
-fn covers(shown: &Warning, current: &Warning) -> bool {
+fn covers(shown: &PlanWarning, current: &PlanWarning) -> bool {
     shown.subject == current.subject
-        && is_about(shown.messages, current.messages)
+        && is_within_tolerance(shown.messages, current.messages)
         && (shown.has_consumers || !current.has_consumers)
 }
 
 /// Whether a number of messages has not grown well beyond the one that was shown.
-pub(super) fn is_about(shown: u64, current: u64) -> bool {
-    current <= shown.saturating_mul(GROWTH_MAX).saturating_add(SLACK)
+pub(super) fn is_within_tolerance(shown: u64, current: u64) -> bool {
+    current <= shown.saturating_mul(GROWTH_FACTOR_MAX).saturating_add(GROWTH_SLACK)
 }
 
 /// Applies a change at every broker name that responds, and returns the harm that it has done.
 pub(super) async fn apply(
     console: &Console,
-    change: Change,
+    change: ResourceChange,
     confirmation: Confirmation,
 ) -> Result<Vec<String>, ConsoleError> {
     let session = &console.session;
     creation::check_name(&change)?;
-    let mut processes = console.directory.listed_processes(session).await?;
+    let mut processes = console.metadata.listed_processes(session).await?;
     // A name server that has restarted does not know the broker names that were down before.
-    for broker in all_brokers(console, &Masters::new()).into_keys() {
+    for broker in all_brokers(console, &MasterAddresses::new()).into_keys() {
         processes.entry(broker).or_default();
     }
-    let mut plan =
-        Plan::make(session, &Targets::listed(None, processes), std::slice::from_ref(&change)).await?;
-    plan.warnings.extend(creation::warnings(console, &change).await?.into_iter().map(Warning::harm));
+    let mut plan = ChangePlan::build(
+        session,
+        &ChangeTargets::from_addresses(None, processes),
+        std::slice::from_ref(&change),
+    )
+    .await?;
+    plan.warnings.extend(creation::warnings(console, &change).await?.into_iter().map(PlanWarning::blocking));
     confirmation.check(&plan.warnings)?;
     let mut outcome = plan.apply(session, true).await?;
-    let harms = std::mem::take(&mut outcome.harms);
-    outcome.complete()?;
-    Ok(harms)
+    let impacts = std::mem::take(&mut outcome.impacts);
+    outcome.into_result()?;
+    Ok(impacts)
 }
 
 impl From<ChangeError> for ConsoleError {
@@ -74,7 +78,7 @@ impl From<ChangeError> for ConsoleError {
             ChangeError::Admin(error) => Self::Admin(error),
             ChangeError::Incomplete { applied, missed } => Self::Incomplete {
                 applied,
-                reason: missed.first().map(|missed| described(&missed.error)).unwrap_or_default(),
+                reason: missed.first().map(|missed| describe(&missed.error)).unwrap_or_default(),
                 failed: missed.into_iter().map(|missed| missed.broker).collect(),
             },
             error => Self::Change(error),
@@ -87,12 +91,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_confirmation_covers_its_subject_until_the_harm_has_grown_well_beyond_it() {
-        let warning = |subject: &str, messages| Warning { messages, ..Warning::note(subject.to_owned()) };
+    fn a_confirmation_covers_its_subject_until_the_impact_has_grown_well_beyond_it() {
+        let warning =
+            |subject: &str, messages| PlanWarning { messages, ..PlanWarning::advisory(subject.to_owned()) };
         let grows = |shown, current| !covers(&warning("t1", shown), &warning("t1", current));
         assert!(!grows(2, 0) && !grows(2, 9) && !grows(5_000, 8_000));
         assert!(grows(2, 50) && grows(2, 5_002) && grows(5_000, 20_000));
         assert!(!covers(&warning("t1", 2), &warning("t2", 2)));
-        assert!(!covers(&warning("t1", 2), &Warning { has_consumers: true, ..warning("t1", 2) }));
+        assert!(!covers(&warning("t1", 2), &PlanWarning { has_consumers: true, ..warning("t1", 2) }));
     }
 }

@@ -2,58 +2,59 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use admin::overlap::ask_all;
+use admin::concurrency::call_all;
 use protocol::body::{ProducerInfo, ProducerTableInfo};
 use protocol::{RemotingCommand, RequestCode};
 use serde::Serialize;
 
-use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::QueryString;
-use crate::pages::members::{self, Members};
-use crate::pages::sorting::{Key, sort};
-use crate::pages::topics::contains;
-use crate::pages::{Rows, all_brokers, part_of};
-use crate::watch::is_system_group;
+use crate::monitor::is_system_group;
+use crate::pages::members::{self, GroupMembers};
+use crate::pages::sorting::{SortKey, sort};
+use crate::pages::topics::contains_ignore_case;
+use crate::pages::{PagedRows, all_brokers, paginate};
+use crate::response_cache::{LateBrokers, is_unavailable};
 
 /// The group of the producer inside each remoting client. Source: RocketMQ `MixAll.CLIENT_INNER_PRODUCER_GROUP`.
 const INNER_PRODUCER: &str = "CLIENT_INNER_PRODUCER";
 
 /// A group that has members.
 #[derive(Debug, Serialize)]
-pub(super) struct Consumers {
+pub(super) struct ConsumerGroupRow {
     name: String,
     #[serde(flatten)]
-    members: Members,
+    members: GroupMembers,
 }
 
 /// The groups that may have members: all but those that had none at the last poll.
 pub(super) async fn consumers(
     console: &Console,
-    values: &QueryString,
-) -> Result<Rows<Consumers>, ConsoleError> {
-    let list = console.directory.groups(&console.session).await?;
+    query: &QueryString,
+) -> Result<PagedRows<ConsumerGroupRow>, ConsoleError> {
+    let list = console.metadata.groups(&console.session).await?;
     let mut late = list.late.clone();
-    let brokers = &all_brokers(console, &*console.directory.masters(&console.session).await?);
+    let brokers = &all_brokers(console, &*console.metadata.masters(&console.session).await?);
     let is_offline =
-        |name: &str| console.watched.groups.sketch(name).is_some_and(|(view, _)| view.members == Some(0));
-    let is_asked =
-        |name: &String| !is_system_group(name) && contains(name, values.text("text")) && !is_offline(name);
-    let names = list.all.iter().map(|group| group.name.clone()).filter(is_asked);
-    let part = part_of(names.collect(), values)?;
-    let rows = ask_all(part.rows, |name: String| async move {
-        let mut late = Late::default();
-        (Consumers { members: members::of(console, &name, brokers, &mut late).await, name }, late)
+        |name: &str| console.monitor.groups.sparkline(name).is_some_and(|(view, _)| view.members == Some(0));
+    let matches_query = |name: &String| {
+        !is_system_group(name) && contains_ignore_case(name, query.text("text")) && !is_offline(name)
+    };
+    let names = list.all.iter().map(|group| group.name.clone()).filter(matches_query);
+    let part = paginate(names.collect(), query)?;
+    let rows = call_all(part.rows, |name: String| async move {
+        let mut late = LateBrokers::default();
+        (ConsumerGroupRow { members: members::fetch(console, &name, brokers, &mut late).await, name }, late)
     });
-    let (rows, all_late): (Vec<Consumers>, Vec<Late>) = rows.await.into_iter().unzip();
+    let (rows, all_late): (Vec<ConsumerGroupRow>, Vec<LateBrokers>) = rows.await.into_iter().unzip();
     all_late.iter().for_each(|one| late.extend(one));
-    Ok(Rows { total: part.total, rows, late })
+    Ok(PagedRows { total: part.total, rows, late })
 }
 
 /// One client that produces.
 #[derive(Debug, Serialize)]
-pub(super) struct Producer {
+pub(super) struct ProducerRow {
     id: String,
     address: String,
     language: String,
@@ -67,14 +68,14 @@ pub(super) struct Producer {
     seen: i64,
 }
 
-impl Producer {
+impl ProducerRow {
     fn new(info: &ProducerInfo) -> Self {
         let is_grpc = members::is_grpc(&info.client_id);
         Self {
             id: info.client_id.clone(),
             address: info.remote_ip.trim_start_matches('/').to_owned(),
             language: format!("{:?}", info.language),
-            library: (!is_grpc).then(|| members::library(info.version)),
+            library: (!is_grpc).then(|| members::library_version(info.version)),
             is_grpc,
             groups: BTreeSet::new(),
             brokers: BTreeSet::new(),
@@ -86,46 +87,46 @@ impl Producer {
 /// The producers of all brokers, each once.
 pub(super) async fn producers(
     console: &Console,
-    values: &QueryString,
-) -> Result<Rows<Producer>, ConsoleError> {
-    let brokers = all_brokers(console, &*console.directory.masters(&console.session).await?);
-    let answers = ask_all(brokers, |(broker, address)| async move {
+    query: &QueryString,
+) -> Result<PagedRows<ProducerRow>, ConsoleError> {
+    let brokers = all_brokers(console, &*console.metadata.masters(&console.session).await?);
+    let responses = call_all(brokers, |(broker, address)| async move {
         let (request, mut late) =
-            (RemotingCommand::request(RequestCode::GetAllProducerInfo), Late::default());
-        let asked =
-            address.as_ref().map(|address| console.session.body_of::<ProducerTableInfo>(address, request));
-        let table = console.answers.producers.ask(&broker, "", asked, &mut late).await;
+            (RemotingCommand::request(RequestCode::GetAllProducerInfo), LateBrokers::default());
+        let fetch =
+            address.as_ref().map(|address| console.session.fetch_body::<ProducerTableInfo>(address, request));
+        let table = console.responses.producers.fetch(&broker, "", fetch, &mut late).await;
         table
             .as_ref()
             .err()
-            .filter(|error| !is_silence(error))
+            .filter(|error| !is_unavailable(error))
             .iter()
-            .for_each(|error| late.refuse(&broker, error));
+            .for_each(|error| late.record_refusal(&broker, error));
         (broker, table.unwrap_or_default(), late)
     });
-    let (mut all, mut late) = (BTreeMap::<String, Producer>::new(), Late::default());
-    for (broker, table, missing) in answers.await {
+    let (mut all, mut late) = (BTreeMap::<String, ProducerRow>::new(), LateBrokers::default());
+    for (broker, table, missing) in responses.await {
         late.extend(&missing);
         for (group, infos) in table.data.iter().filter(|(group, _)| *group != INNER_PRODUCER) {
             for info in infos {
-                let producer = all.entry(info.client_id.clone()).or_insert_with(|| Producer::new(info));
+                let producer = all.entry(info.client_id.clone()).or_insert_with(|| ProducerRow::new(info));
                 producer.groups.insert(group.clone());
                 producer.brokers.insert(broker.clone());
                 producer.seen = producer.seen.max(info.last_update_timestamp);
             }
         }
     }
-    let is_asked = |producer: &Producer| {
+    let matches_query = |producer: &ProducerRow| {
         let mut names = [&producer.id, &producer.address].into_iter().chain(&producer.groups);
-        names.any(|name| contains(name, values.text("text")))
+        names.any(|name| contains_ignore_case(name, query.text("text")))
     };
-    let mut found: Vec<Producer> = all.into_values().filter(is_asked).collect();
-    sort(&mut found, values, |producer, column| match column {
-        "groups" => Key::text(producer.groups.first().map_or("", String::as_str)),
-        "address" => Key::text(&producer.address),
-        "library" => Key::text(&format!("{} {:?}", producer.language, producer.library)),
-        "seen" => Key::number(producer.seen),
-        _ => Key::text(&producer.id),
+    let mut found: Vec<ProducerRow> = all.into_values().filter(matches_query).collect();
+    sort(&mut found, query, |producer, column| match column {
+        "groups" => SortKey::text(producer.groups.first().map_or("", String::as_str)),
+        "address" => SortKey::text(&producer.address),
+        "library" => SortKey::text(&format!("{} {:?}", producer.language, producer.library)),
+        "seen" => SortKey::number(producer.seen),
+        _ => SortKey::text(&producer.id),
     });
-    Ok(Rows { late, ..part_of(found, values)? })
+    Ok(PagedRows { late, ..paginate(found, query)? })
 }

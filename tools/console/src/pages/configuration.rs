@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use admin::AdminError;
-use admin::console_users::Role;
-use admin::overlap::ask_all;
+use admin::concurrency::call_all;
+use admin::console_users::ConsoleRole;
 use config::Config;
-use daemon::{Properties, Section};
+use daemon::{ConfigSection, Properties};
 use protocol::{RemotingCommand, RequestCode};
 use serde::Serialize;
 
-use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
+use crate::monitor::PageFindings;
 use crate::pages::defaults::defaults;
-use crate::watch::Findings;
+use crate::response_cache::LateBrokers;
 
 /// In the response to GET_BROKER_CONFIG: the values that wait for a restart, as a JSON object.
 const PENDING_SETTINGS: &str = "pendingSettings";
 /// The beginnings of the keys that name a process or its Raft group, or give its addresses, ports and directories.
-const IDENTITY_KEYS: [&str; 16] = [
+const IDENTITY_KEY_PREFIXES: [&str; 16] = [
     "bindAddress",
     "brokerIP",
     "brokerId",
@@ -48,19 +48,19 @@ pub(crate) struct BrokerSettings {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Configuration {
+pub(super) struct ConfigurationPage {
     /// The processes, in the order of each key's values.
-    replicas: Vec<Replica>,
-    keys: Vec<Key>,
+    replicas: Vec<ReplicaColumn>,
+    keys: Vec<SettingRow>,
     /// The processes whose values are old or missing.
-    late: Late,
+    late: LateBrokers,
     /// The findings about settings, such as those that wait for a restart.
     #[serde(flatten)]
-    findings: Findings,
+    findings: PageFindings,
 }
 
 #[derive(Debug, Serialize)]
-struct Replica {
+struct ReplicaColumn {
     broker: String,
     name: String,
     address: String,
@@ -70,7 +70,7 @@ struct Replica {
 
 /// One key everywhere.
 #[derive(Debug, PartialEq, Serialize)]
-struct Key {
+struct SettingRow {
     name: String,
     /// Its meaning; empty for a key that this release does not have.
     description: &'static str,
@@ -90,42 +90,43 @@ struct Key {
     is_identity: bool,
 }
 
-pub(super) async fn show(console: &Console, role: Role) -> Result<Configuration, ConsoleError> {
-    let view = console.watched.current_cluster()?;
-    let (mut replicas, mut late) = (Vec::new(), Late::default());
+pub(super) async fn show(console: &Console, role: ConsoleRole) -> Result<ConfigurationPage, ConsoleError> {
+    let view = console.monitor.current_cluster()?;
+    let (mut replicas, mut late) = (Vec::new(), LateBrokers::default());
     for broker in &view.brokers {
         for absent in
             broker.replicas.iter().filter(|replica| replica.listed_id.is_none() && !replica.is_alive)
         {
             let name = if absent.name.is_empty() { &absent.address } else { &absent.name };
-            late.note(&format!("{} {name}", broker.name), 0);
+            late.record_stale(&format!("{} {name}", broker.name), 0);
         }
         let listed = broker.replicas.iter().filter(|replica| replica.listed_id.is_some());
-        replicas.extend(listed.map(|replica| Replica {
+        replicas.extend(listed.map(|replica| ReplicaColumn {
             broker: broker.name.clone(),
             name: replica.name.clone(),
             address: replica.address.clone(),
             is_foreign: replica.version.starts_with('V'),
         }));
     }
-    let asked = replicas
+    let targets = replicas
         .iter()
         .map(|replica| (replica.address.clone(), format!("{} {}", replica.broker, replica.name)));
-    let answers = ask_all(asked, |(address, name)| async move {
-        let mut late = Late::default();
+    let responses = call_all(targets, |(address, name)| async move {
+        let mut late = LateBrokers::default();
         let configuration = settings_at(console, &address);
-        let answer =
-            console.answers.configurations.ask(&name, &address, Some(configuration), &mut late).await;
-        (answer.unwrap_or_default(), late)
+        let response =
+            console.responses.configurations.fetch(&name, &address, Some(configuration), &mut late).await;
+        (response.unwrap_or_default(), late)
     });
-    let (answers, all_late): (Vec<Arc<BrokerSettings>>, Vec<Late>) = answers.await.into_iter().unzip();
+    let (responses, all_late): (Vec<Arc<BrokerSettings>>, Vec<LateBrokers>) =
+        responses.await.into_iter().unzip();
     all_late.iter().for_each(|one| late.extend(one));
-    let all = replicas.iter().zip(&answers);
+    let all = replicas.iter().zip(&responses);
     let defaults: Vec<Properties> =
         all.map(|(replica, own)| defaults(&replica.address, &own.values)).collect();
     let findings =
-        console.watched.checkup.read().as_ref().map(|checkup| checkup.of_settings(role)).unwrap_or_default();
-    Ok(Configuration { replicas, keys: keys(&answers, &defaults), late, findings })
+        console.monitor.checkup.read().as_ref().map(|checkup| checkup.for_settings(role)).unwrap_or_default();
+    Ok(ConfigurationPage { replicas, keys: keys(&responses, &defaults), late, findings })
 }
 
 pub(super) async fn configuration_at(console: &Console, address: &str) -> Result<Properties, AdminError> {
@@ -134,7 +135,7 @@ pub(super) async fn configuration_at(console: &Console, address: &str) -> Result
 
 async fn settings_at(console: &Console, address: &str) -> Result<BrokerSettings, AdminError> {
     let response =
-        console.session.ask(address, RemotingCommand::request(RequestCode::GetBrokerConfig)).await?;
+        console.session.call(address, RemotingCommand::request(RequestCode::GetBrokerConfig)).await?;
     let pending = response.ext_fields.get(PENDING_SETTINGS).and_then(|all| serde_json::from_str(all).ok());
     Ok(BrokerSettings {
         // A configuration that cannot be parsed is shown as a broker without values.
@@ -146,15 +147,15 @@ async fn settings_at(console: &Console, address: &str) -> Result<BrokerSettings,
 /// The meaning of each key, from the declarations that the broker itself uses.
 fn descriptions() -> BTreeMap<&'static str, &'static str> {
     let Config { broker, store, raft, tls, auth, tiered, .. } = &Config::default();
-    let sections: [&dyn Section; 6] = [broker, store, raft, tls, auth, tiered];
+    let sections: [&dyn ConfigSection; 6] = [broker, store, raft, tls, auth, tiered];
     sections.iter().flat_map(|section| section.keys()).map(|key| (key.name, key.doc)).collect()
 }
 
-fn keys(all: &[Arc<BrokerSettings>], defaults: &[Properties]) -> Vec<Key> {
+fn keys(all: &[Arc<BrokerSettings>], defaults: &[Properties]) -> Vec<SettingRow> {
     let mut table: BTreeMap<&str, Vec<Option<String>>> = BTreeMap::new();
-    for (place, one) in all.iter().enumerate() {
+    for (index, one) in all.iter().enumerate() {
         for (name, value) in one.values.iter() {
-            table.entry(name).or_insert_with(|| vec![None; all.len()])[place] = Some(value.to_owned());
+            table.entry(name).or_insert_with(|| vec![None; all.len()])[index] = Some(value.to_owned());
         }
     }
     let descriptions = descriptions();
@@ -162,11 +163,11 @@ fn keys(all: &[Arc<BrokerSettings>], defaults: &[Properties]) -> Vec<Key> {
         let defaults: Vec<_> =
             defaults.iter().map(|defaults| defaults.get(name).map(str::to_owned)).collect();
         let present = || values.iter().flatten();
-        Key {
+        SettingRow {
             name: name.to_owned(),
             description: descriptions.get(name).copied().unwrap_or_default(),
             pending: all.iter().map(|one| one.pending.get(name).cloned()).collect(),
-            is_identity: IDENTITY_KEYS.iter().any(|start| name.starts_with(start)),
+            is_identity: IDENTITY_KEY_PREFIXES.iter().any(|start| name.starts_with(start)),
             is_changed: values
                 .iter()
                 .zip(&defaults)
@@ -191,9 +192,9 @@ mod tests {
         };
         let all = [parse("a=1\nb=2\nc=3\n"), parse("a=1\nb=4\n")];
         let keys = keys(&all, &[(); 2].map(|()| Properties::parse("a=0\nb=2\n").unwrap()));
-        let marks: Vec<_> =
+        let flags: Vec<_> =
             keys.iter().map(|key| (key.name.as_str(), key.is_changed, key.is_mixed)).collect();
-        assert_eq!(marks, [("a", true, false), ("b", true, true), ("c", false, false)]);
+        assert_eq!(flags, [("a", true, false), ("b", true, true), ("c", false, false)]);
         assert_eq!(keys[2].values, [Some("3".to_owned()), None]);
     }
 }

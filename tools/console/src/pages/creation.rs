@@ -1,7 +1,7 @@
 //! Checks the creation of a topic or consumer group, and warns if it may not give what its author expects.
 
-use admin::change::{Change, Kind, Mode};
-use admin::overlap::ask_all;
+use admin::change::{ResourceChange, ResourceKind, WriteMode};
+use admin::concurrency::call_all;
 use protocol::topic;
 
 use crate::console::Console;
@@ -13,33 +13,41 @@ use crate::pages::down_brokers;
 const LITE_KEYS: [&str; 2] = ["enableLmq", "enableMultiDispatch"];
 
 /// Fails if a change would create a topic or consumer group with an invalid name.
-pub(super) fn check_name(change: &Change) -> Result<(), ConsoleError> {
+pub(super) fn check_name(change: &ResourceChange) -> Result<(), ConsoleError> {
     match change {
-        Change::Topic(new) if new.mode == Mode::Create => Ok(topic::validate(&new.name)?),
-        Change::Group(new) if new.mode == Mode::Create => Ok(topic::validate_group(&new.name)?),
+        ResourceChange::Topic(new) if new.mode == WriteMode::Create => Ok(topic::validate(&new.name)?),
+        ResourceChange::Group(new) if new.mode == WriteMode::Create => Ok(topic::validate_group(&new.name)?),
         _ => Ok(()),
     }
 }
 
 /// The warnings for a change, if it is a creation. A broker name that is down counts with its last list.
-pub(super) async fn warnings(console: &Console, change: &Change) -> Result<Vec<String>, ConsoleError> {
-    let (directory, session) = (&console.directory, &console.session);
+pub(super) async fn warnings(
+    console: &Console,
+    change: &ResourceChange,
+) -> Result<Vec<String>, ConsoleError> {
+    let (metadata, session) = (&console.metadata, &console.session);
     let mut warnings = Vec::new();
     match change {
-        Change::Topic(new) if new.mode == Mode::Create => {
-            let known = directory.topics_with(session, &new.name).await?.find(&new.name);
-            warnings.extend(known.map(|known| spread(&Kind::Topic.what(&new.name), known.at.into_keys())));
+        ResourceChange::Topic(new) if new.mode == WriteMode::Create => {
+            let existing = metadata.topics_including(session, &new.name).await?.find(&new.name);
+            warnings.extend(existing.map(|existing| {
+                already_exists_warning(&ResourceKind::Topic.label(&new.name), existing.configs.into_keys())
+            }));
             if new.fields.attributes.get(topic::MESSAGE_TYPE).and_then(Option::as_deref) == Some("LITE") {
-                warnings.extend(without_lite_topics(console).await?);
+                warnings.extend(lite_disabled_warning(console).await?);
             }
         }
-        Change::Group(new) if new.mode == Mode::Create => {
+        ResourceChange::Group(new) if new.mode == WriteMode::Create => {
             let (what, list) =
-                (Kind::Group.what(&new.name), directory.groups_with(session, &new.name).await?);
-            warnings.extend(list.find(&new.name).map(|known| spread(&what, known.at.into_keys())));
+                (ResourceKind::Group.label(&new.name), metadata.groups_including(session, &new.name).await?);
+            warnings.extend(
+                list.find(&new.name)
+                    .map(|existing| already_exists_warning(&what, existing.configs.into_keys())),
+            );
             // The name servers know the topics of a broker name that is down, but no server knows its groups.
             let mut unknown = [down_brokers(console).await, list.late.unresponsive()].concat();
-            unknown.retain(|broker| !list.late.has_old_data(broker));
+            unknown.retain(|broker| !list.late.has_stale_data(broker));
             unknown.sort();
             unknown.dedup();
             if !unknown.is_empty() {
@@ -55,15 +63,15 @@ pub(super) async fn warnings(console: &Console, change: &Change) -> Result<Vec<S
 }
 
 /// A creation may complete an earlier one that has missed a broker name. It may also spread another team's topic.
-fn spread(what: &str, brokers: impl Iterator<Item = String>) -> String {
+fn already_exists_warning(what: &str, brokers: impl Iterator<Item = String>) -> String {
     let brokers = Vec::from_iter(brokers).join(", ");
     format!("{what} exists already on {brokers}, and would be added to the other broker names")
 }
 
 /// The warning for the parent of lite topics, if a broker name would refuse their messages.
-async fn without_lite_topics(console: &Console) -> Result<Option<String>, ConsoleError> {
-    let masters = console.directory.masters(&console.session).await?;
-    let refusing = ask_all(masters.iter(), |(broker, address)| async move {
+async fn lite_disabled_warning(console: &Console) -> Result<Option<String>, ConsoleError> {
+    let masters = console.metadata.masters(&console.session).await?;
+    let refusing = call_all(masters.iter(), |(broker, address)| async move {
         let settings = configuration_at(console, address).await.ok()?;
         LITE_KEYS.iter().any(|key| settings.get(key) == Some("false")).then(|| broker.clone())
     });

@@ -7,31 +7,32 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use admin::AdminError;
-use admin::dead_letters::{DeadLetters, Outcome, Resend};
-use admin::messages::Found;
+use admin::dead_letters::{DeadLetterQueue, ResendMode, ResendOutcome};
+use admin::messages::LocatedMessage;
 use protocol::topic;
 use serde::{Deserialize, Serialize};
 use tracing::Instrument;
 
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::pages::ranges::Cursor;
+use crate::error_causes::describe;
+use crate::pages::ranges::QueueCursor;
 use crate::pages::{all_brokers, messages};
-use crate::refusal::described;
 
 /// How long one request resends. To resend all, a page repeats the request, and shows the progress in between.
 const BATCH_DURATION: Duration = Duration::from_millis(250);
 
 /// The dead letters that are sent to their group again.
 #[derive(Debug, Deserialize)]
-pub(super) struct Order {
+pub(super) struct ResendRequest {
     group: String,
     /// The offset message id of one message; `None` means all open ones, from `next` on.
-    place: Option<String>,
-    next: Option<Progress>,
+    #[serde(rename = "place")]
+    offset_id: Option<String>,
+    next: Option<ResendCursor>,
     /// The ends of the queues when the dialog counted their dead letters.
     #[serde(default)]
-    before: Cursor,
+    before: QueueCursor,
     /// Whether that one message is sent even if it was resent before.
     #[serde(default)]
     again: bool,
@@ -39,7 +40,7 @@ pub(super) struct Order {
 
 /// The position in a group's dead letters at which the next request continues.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Progress {
+pub(super) struct ResendCursor {
     broker: String,
     queue: i32,
     offset: i64,
@@ -49,7 +50,7 @@ pub(super) struct Progress {
 
 /// What one request has done.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Done {
+pub(super) struct ResendSummary {
     sent: usize,
     /// The messages that were resent before, and not sent again.
     already_sent: usize,
@@ -60,19 +61,19 @@ pub(super) struct Done {
     /// The reason why the last of them stays open.
     warning: Option<String>,
     /// Where the next request continues; `None` when all are sent.
-    next: Option<Progress>,
+    next: Option<ResendCursor>,
     /// The broker names that this request skipped, because they have no master or do not respond.
     down: Vec<String>,
 }
 
-impl Done {
-    fn add(&mut self, outcome: Outcome) {
+impl ResendSummary {
+    fn add(&mut self, outcome: ResendOutcome) {
         match &outcome {
-            Outcome::Resent | Outcome::Uncertain(_) => self.sent += 1,
-            Outcome::AlreadyResent => self.already_sent += 1,
-            Outcome::Refused(_) => self.refused += 1,
+            ResendOutcome::Resent | ResendOutcome::Uncertain(_) => self.sent += 1,
+            ResendOutcome::AlreadyResent => self.already_sent += 1,
+            ResendOutcome::Refused(_) => self.refused += 1,
         }
-        if let Outcome::Uncertain(reason) | Outcome::Refused(reason) = outcome {
+        if let ResendOutcome::Uncertain(reason) | ResendOutcome::Refused(reason) = outcome {
             self.open += 1;
             self.warning = Some(reason);
         }
@@ -81,37 +82,40 @@ impl Done {
 
 /// The dead letters that are closed without a delivery.
 #[derive(Debug, Deserialize)]
-pub(super) struct Dismissal {
+pub(super) struct DismissRequest {
     group: String,
     /// The offset in each queue before which they are. A dead letter that arrives after the page was loaded stays open.
-    before: Cursor,
+    before: QueueCursor,
 }
 
 /// Resends one dead letter, or the next batch of the open ones.
-pub(super) async fn send_again(console: &Arc<Console>, order: Order) -> Result<Done, ConsoleError> {
+pub(super) async fn resend_dead_letters(
+    console: &Arc<Console>,
+    request: ResendRequest,
+) -> Result<ResendSummary, ConsoleError> {
     let console = Arc::clone(console);
     detached(async move {
-        match &order.place {
-            Some(place) => send_one(&console, &order, place).await,
-            None => send_batch(&console, &order).await,
+        match &request.offset_id {
+            Some(offset_id) => send_one(&console, &request, offset_id).await,
+            None => send_batch(&console, &request).await,
         }
     })
     .await
 }
 
 /// Dismisses dead letters, and returns their number. A broker name that fails does not keep the others from it.
-pub(super) async fn dismiss(console: &Arc<Console>, order: Dismissal) -> Result<i64, ConsoleError> {
+pub(super) async fn dismiss(console: &Arc<Console>, request: DismissRequest) -> Result<i64, ConsoleError> {
     let console = Arc::clone(console);
     detached(async move {
         let (mut count, mut applied, mut failed, mut reason) = (0, Vec::new(), Vec::new(), None);
-        for broker in order.before.brokers() {
-            match dismiss_at(&console, broker, &order).await {
-                Ok(here) => {
-                    count += here;
+        for broker in request.before.brokers() {
+            match dismiss_at(&console, broker, &request).await {
+                Ok(dismissed) => {
+                    count += dismissed;
                     applied.push(broker.clone());
                 }
                 Err(error) => {
-                    reason.get_or_insert_with(|| described(&error));
+                    reason.get_or_insert_with(|| describe(&error));
                     failed.push(broker.clone());
                 }
             }
@@ -129,52 +133,56 @@ async fn detached<T: Send + 'static>(work: impl Future<Output = T> + Send + 'sta
     tokio::spawn(Box::pin(work).in_current_span()).await.expect("the task does not panic")
 }
 
-async fn send_one(console: &Console, order: &Order, place: &str) -> Result<Done, ConsoleError> {
-    let permit = console.readers.place().await;
-    let (mut letters, letter) = find(console, &order.group, place).await?;
+async fn send_one(
+    console: &Console,
+    request: &ResendRequest,
+    offset_id: &str,
+) -> Result<ResendSummary, ConsoleError> {
+    let permit = console.read_permits.acquire().await;
+    let (mut letters, letter) = find(console, &request.group, offset_id).await?;
     let sent = async {
         letters.lock(&console.session).await?;
-        if !order.again
+        if !request.again
             && (is_resent(console, &letter) || letters.was_resent(&console.session, &letter).await?)
         {
-            return Ok(Outcome::AlreadyResent);
+            return Ok(ResendOutcome::AlreadyResent);
         }
-        let outcome = resend(console, &mut letters, &letter, Resend::Again).await?;
+        let outcome = resend(console, &mut letters, &letter, ResendMode::Force).await?;
         drop(permit);
         close_resent(console, &mut letters).await;
         Ok::<_, AdminError>(outcome)
     };
     let outcome = sent.await;
     letters.unlock(&console.session).await;
-    let mut done = Done::default();
-    match outcome.map_err(|error| ConsoleError::at(&letter.broker, error))? {
-        Outcome::Refused(reason) => {
-            return Err(AdminError::Redelivery { group: order.group.clone(), reason }.into());
+    let mut summary = ResendSummary::default();
+    match outcome.map_err(|error| ConsoleError::for_broker(&letter.broker, error))? {
+        ResendOutcome::Refused(reason) => {
+            return Err(AdminError::Redelivery { group: request.group.clone(), reason }.into());
         }
-        outcome => done.add(outcome),
+        outcome => summary.add(outcome),
     }
-    Ok(done)
+    Ok(summary)
 }
 
-async fn send_batch(console: &Console, order: &Order) -> Result<Done, ConsoleError> {
-    let mut done = Done::default();
-    let masters = console.directory.latest_masters(&console.session).await?;
+async fn send_batch(console: &Console, request: &ResendRequest) -> Result<ResendSummary, ConsoleError> {
+    let mut summary = ResendSummary::default();
+    let masters = console.metadata.latest_masters(&console.session).await?;
     let mut brokers = all_brokers(console, &masters);
-    brokers.retain(|broker, _| order.next.as_ref().is_none_or(|next| next.broker <= *broker));
+    brokers.retain(|broker, _| request.next.as_ref().is_none_or(|next| next.broker <= *broker));
     for (broker, master) in brokers {
         let response = match master {
-            Some(address) => DeadLetters::at(&console.session, &address, &order.group).await,
+            Some(address) => DeadLetterQueue::fetch_all(&console.session, &address, &request.group).await,
             None => Err(AdminError::BrokerUnknown { broker: broker.clone() }),
         };
-        if response.as_ref().is_err_and(AdminError::is_silence) {
-            done.down.push(broker);
+        if response.as_ref().is_err_and(AdminError::is_unavailable) {
+            summary.down.push(broker);
             continue;
         }
         for mut letters in response? {
             let queue = letters.queue.queue_id;
             let mut from = letters.open.start;
-            letters.open.end = letters.open.end.min(order.before.get(&letters.queue).unwrap_or(i64::MAX));
-            match order.next.as_ref().filter(|next| next.broker == broker) {
+            letters.open.end = letters.open.end.min(request.before.get(&letters.queue).unwrap_or(i64::MAX));
+            match request.next.as_ref().filter(|next| next.broker == broker) {
                 Some(next) if next.queue > queue => continue,
                 Some(next) if next.queue == queue => {
                     from = from.max(next.offset);
@@ -183,29 +191,29 @@ async fn send_batch(console: &Console, order: &Order) -> Result<Done, ConsoleErr
                 _ => {}
             }
             if from < letters.open.end {
-                let outcome = send_from(console, &mut letters, from, &mut done).await;
+                let outcome = send_from(console, &mut letters, from, &mut summary).await;
                 letters.unlock(&console.session).await;
-                let offset = outcome.map_err(|error| ConsoleError::at(&broker, error))?;
-                done.next = Some(Progress { broker, queue, offset, end: Some(letters.open.end) });
-                return Ok(done);
+                let offset = outcome.map_err(|error| ConsoleError::for_broker(&broker, error))?;
+                summary.next = Some(ResendCursor { broker, queue, offset, end: Some(letters.open.end) });
+                return Ok(summary);
             }
         }
     }
-    Ok(done)
+    Ok(summary)
 }
 
 /// Resends the dead letters of one request, and returns the offset at which the next request continues.
 async fn send_from(
     console: &Console,
-    letters: &mut DeadLetters,
+    letters: &mut DeadLetterQueue,
     from: i64,
-    done: &mut Done,
+    summary: &mut ResendSummary,
 ) -> Result<i64, AdminError> {
     letters.lock(&console.session).await?;
-    let (first, began) = (from.max(letters.open.start), Instant::now());
+    let (first, started) = (from.max(letters.open.start), Instant::now());
     let mut offset = first;
-    while offset < letters.open.end && (offset == first || began.elapsed() < BATCH_DURATION) {
-        match send_next(console, letters, offset, done).await {
+    while offset < letters.open.end && (offset == first || started.elapsed() < BATCH_DURATION) {
+        match send_next(console, letters, offset, summary).await {
             Ok(next) => offset = next,
             Err(error) if offset == first => return Err(error),
             // This request reports what it has sent. The next one starts here, and returns the error.
@@ -218,39 +226,39 @@ async fn send_from(
 /// Resends the first dead letter from an offset on, and returns the offset after it.
 async fn send_next(
     console: &Console,
-    letters: &mut DeadLetters,
+    letters: &mut DeadLetterQueue,
     mut offset: i64,
-    done: &mut Done,
+    summary: &mut ResendSummary,
 ) -> Result<i64, AdminError> {
-    let _permit = console.readers.place().await;
-    let Some(letter) = letters.next(&console.session, &mut offset).await? else {
+    let _permit = console.read_permits.acquire().await;
+    let Some(letter) = letters.read_next(&console.session, &mut offset).await? else {
         return Ok(letters.open.end);
     };
-    let how = if is_resent(console, &letter) { Resend::Skip } else { Resend::Once };
-    done.add(resend(console, letters, &letter, how).await?);
+    let mode = if is_resent(console, &letter) { ResendMode::Skip } else { ResendMode::Once };
+    summary.add(resend(console, letters, &letter, mode).await?);
     Ok(offset)
 }
 
 async fn resend(
     console: &Console,
-    letters: &mut DeadLetters,
-    letter: &Found,
-    how: Resend,
-) -> Result<Outcome, AdminError> {
-    let outcome = letters.resend(&console.session, letter, how).await?;
+    letters: &mut DeadLetterQueue,
+    letter: &LocatedMessage,
+    mode: ResendMode,
+) -> Result<ResendOutcome, AdminError> {
+    let outcome = letters.resend(&console.session, letter, mode).await?;
     // A dead letter that is closed needs no record.
     let is_open = letters.open.contains(&letter.message.queue_offset.cast_signed());
-    if is_open && matches!(outcome, Outcome::Resent | Outcome::AlreadyResent) {
+    if is_open && matches!(outcome, ResendOutcome::Resent | ResendOutcome::AlreadyResent) {
         console.resent.add(letter);
     }
     Ok(outcome)
 }
 
 /// Closes the first open dead letters, as far as this console has resent them. If that fails, the next resend closes them.
-async fn close_resent(console: &Console, letters: &mut DeadLetters) {
-    let _permit = console.readers.place().await;
+async fn close_resent(console: &Console, letters: &mut DeadLetterQueue) {
+    let _permit = console.read_permits.acquire().await;
     let (mut offset, mut end) = (letters.open.start, letters.open.start);
-    while let Ok(Some(letter)) = letters.next(&console.session, &mut offset).await
+    while let Ok(Some(letter)) = letters.read_next(&console.session, &mut offset).await
         && is_resent(console, &letter)
     {
         end = offset;
@@ -258,27 +266,31 @@ async fn close_resent(console: &Console, letters: &mut DeadLetters) {
     let _ = letters.dismiss_before(&console.session, end).await;
 }
 
-fn is_resent(console: &Console, Found { broker, message, .. }: &Found) -> bool {
-    console.resent.has(broker, message.store_timestamp, message.physical_offset)
+fn is_resent(console: &Console, LocatedMessage { broker, message, .. }: &LocatedMessage) -> bool {
+    console.resent.contains(broker, message.store_timestamp, message.physical_offset)
 }
 
 /// The dead letter with an offset message id, and its queue.
-async fn find(console: &Console, group: &str, place: &str) -> Result<(DeadLetters, Found), ConsoleError> {
-    let letter = messages::need(console, &topic::dlq_topic(group), place, None).await?;
+async fn find(
+    console: &Console,
+    group: &str,
+    offset_id: &str,
+) -> Result<(DeadLetterQueue, LocatedMessage), ConsoleError> {
+    let letter = messages::require(console, &topic::dlq_topic(group), offset_id, None).await?;
     let address = console.session.address_of(&letter.broker).await?;
-    let mut queues = DeadLetters::at(&console.session, &address, group).await?.into_iter();
+    let mut queues = DeadLetterQueue::fetch_all(&console.session, &address, group).await?.into_iter();
     let message = &letter.message;
     let letters =
         queues.find(|one| one.queue.topic == message.topic && one.queue.queue_id == message.queue_id);
-    let unknown = || ConsoleError::Unknown { what: "dead letter", name: place.to_owned() };
+    let unknown = || ConsoleError::NotFound { what: "dead letter", name: offset_id.to_owned() };
     Ok((letters.ok_or_else(unknown)?, letter))
 }
 
-async fn dismiss_at(console: &Console, broker: &str, order: &Dismissal) -> Result<i64, AdminError> {
+async fn dismiss_at(console: &Console, broker: &str, request: &DismissRequest) -> Result<i64, AdminError> {
     let address = console.session.address_of(broker).await?;
     let mut count = 0;
-    for mut letters in DeadLetters::at(&console.session, &address, &order.group).await? {
-        let Some(end) = order.before.get(&letters.queue).filter(|end| *end > letters.open.start) else {
+    for mut letters in DeadLetterQueue::fetch_all(&console.session, &address, &request.group).await? {
+        let Some(end) = request.before.get(&letters.queue).filter(|end| *end > letters.open.start) else {
             continue;
         };
         let outcome = letters.dismiss_before(&console.session, end).await;

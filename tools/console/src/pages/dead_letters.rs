@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 
-use admin::dead_letters::{self, DeadLetters};
-use admin::overlap::ask_all;
+use admin::concurrency::call_all;
+use admin::dead_letters::{self, DeadLetterQueue};
 use protocol::body::TopicStatsTable;
 use protocol::topic;
 use serde::Serialize;
 
-use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::QueryString;
-use crate::pages::ranges::Cursor;
-use crate::pages::sorting::{Key, sort};
-use crate::pages::topics::{contains, statistics, stats_of};
-use crate::pages::{Rows, all_brokers, down_brokers, part_of};
+use crate::pages::ranges::QueueCursor;
+use crate::pages::sorting::{SortKey, sort};
+use crate::pages::topics::{contains_ignore_case, fetch_stats, statistics};
+use crate::pages::{PagedRows, all_brokers, down_brokers, paginate};
+use crate::response_cache::LateBrokers;
 
 /// A group with dead letters.
 #[derive(Debug, Serialize)]
-pub(super) struct Row {
+pub(super) struct DeadLetterRow {
     group: String,
     topic: String,
     count: i64,
@@ -29,49 +29,54 @@ pub(super) struct Row {
     last: i64,
 }
 
-pub(super) async fn groups(console: &Console, values: &QueryString) -> Result<Rows<Row>, ConsoleError> {
-    let list = console.directory.topics(&console.session).await?;
-    let is_asked = |name: &str| topic::is_dlq(name) && contains(name, values.text("text"));
-    let mut found: Vec<_> = list.all.iter().filter(|topic| is_asked(&topic.name)).collect();
-    sort(&mut found, values, |topic, column| {
-        Key::of_topic(&topic.name, console.watched.topics.statistics(&topic.name), column)
+pub(super) async fn groups(
+    console: &Console,
+    query: &QueryString,
+) -> Result<PagedRows<DeadLetterRow>, ConsoleError> {
+    let list = console.metadata.topics(&console.session).await?;
+    let matches_query = |name: &str| topic::is_dlq(name) && contains_ignore_case(name, query.text("text"));
+    let mut found: Vec<_> = list.all.iter().filter(|topic| matches_query(&topic.name)).collect();
+    sort(&mut found, query, |topic, column| {
+        SortKey::for_topic(&topic.name, console.monitor.topics.statistics(&topic.name), column)
     });
-    let mut part = part_of(found, values)?;
+    let mut part = paginate(found, query)?;
     part.late = list.late.clone();
-    part.late.extend(&Late::missing(&down_brokers(console).await));
-    let rows = ask_all(part.rows.into_iter().cloned(), |topic| async move {
-        let brokers: Vec<String> = topic.at.into_keys().collect();
-        let (stats, late) = stats_of(console, &topic.name, &brokers).await;
+    part.late.extend(&LateBrokers::missing(&down_brokers(console).await));
+    let rows = call_all(part.rows.into_iter().cloned(), |topic| async move {
+        let brokers: Vec<String> = topic.configs.into_keys().collect();
+        let (stats, late) = fetch_stats(console, &topic.name, &brokers).await;
         let statistics = statistics(console, &topic.name, &stats);
         let open = count_open(console, &stats, &late).await;
         (topic.name, statistics, open, late)
     });
     let mut rows = rows.await;
-    sort(&mut rows, values, |(name, statistics, ..), column| Key::of_topic(name, *statistics, column));
+    sort(&mut rows, query, |(name, statistics, ..), column| SortKey::for_topic(name, *statistics, column));
     let rows = rows.into_iter().map(|(name, statistics, open, late)| {
         part.late.extend(&late);
         let (group, statistics) =
             (name.trim_start_matches(topic::DLQ_PREFIX).to_owned(), statistics.unwrap_or_default());
-        Row { group, topic: name, count: statistics.kept, open, last: statistics.last }
+        DeadLetterRow { group, topic: name, count: statistics.message_count, open, last: statistics.last }
     });
-    Ok(Rows { rows: rows.collect(), total: part.total, late: part.late })
+    Ok(PagedRows { rows: rows.collect(), total: part.total, late: part.late })
 }
 
 /// The number of open dead letters in these queues. If a broker does not tell its position, all of its dead letters count.
 pub(super) async fn count_open(
     console: &Console,
     stats: &[(String, Arc<TopicStatsTable>)],
-    late: &Late,
+    late: &LateBrokers,
 ) -> i64 {
-    let masters = console.directory.masters(&console.session).await.unwrap_or_default();
+    let masters = console.metadata.masters(&console.session).await.unwrap_or_default();
     let mut open = 0;
     for (broker, stats) in stats {
-        for (queue, kept) in &stats.offset_table {
-            let position = match masters.get(broker).filter(|_| !late.has(broker)) {
-                Some(address) => dead_letters::position(&console.session, address, queue).await.unwrap_or(0),
+        for (queue, offsets) in &stats.offset_table {
+            let position = match masters.get(broker).filter(|_| !late.contains(broker)) {
+                Some(address) => {
+                    dead_letters::first_open_offset(&console.session, address, queue).await.unwrap_or(0)
+                }
                 None => 0,
             };
-            open += console.resent.count_unsent(queue, position.max(kept.min_offset)..kept.max_offset);
+            open += console.resent.count_unsent(queue, position.max(offsets.min_offset)..offsets.max_offset);
         }
     }
     open
@@ -83,34 +88,34 @@ pub(super) struct OpenCount {
     /// The dead letters that are neither resent nor dismissed.
     open: i64,
     /// The offsets before which they were counted. The dialog's change ends there, so that it covers what was shown.
-    before: Cursor,
+    before: QueueCursor,
     /// The broker names that are not counted.
-    late: Late,
+    late: LateBrokers,
 }
 
 /// Counts the open dead letters of a `group`: all, or those `before` an offset in some of its queues.
-pub(super) async fn count(console: &Console, values: &QueryString) -> Result<OpenCount, ConsoleError> {
-    let (group, before) = (values.need("group")?, Cursor::of(values, "before")?);
-    let is_bounded = values.text("before").is_some();
-    let mut brokers = all_brokers(console, &*console.directory.latest_masters(&console.session).await?);
+pub(super) async fn count(console: &Console, query: &QueryString) -> Result<OpenCount, ConsoleError> {
+    let (group, before) = (query.require("group")?, QueueCursor::from_query(query, "before")?);
+    let is_bounded = query.text("before").is_some();
+    let mut brokers = all_brokers(console, &*console.metadata.latest_masters(&console.session).await?);
     brokers.retain(|broker, _| !is_bounded || before.brokers().any(|named| named == broker));
-    let responses = ask_all(brokers, |(broker, master)| async move {
+    let responses = call_all(brokers, |(broker, master)| async move {
         let Some(address) = master else { return (broker, None) };
-        (broker, Some(DeadLetters::at(&console.session, &address, group).await))
+        (broker, Some(DeadLetterQueue::fetch_all(&console.session, &address, group).await))
     });
     let mut count = OpenCount::default();
     for (broker, response) in responses.await {
         match response {
             Some(Ok(queues)) => {
-                for DeadLetters { queue, open, .. } in queues {
+                for DeadLetterQueue { queue, open, .. } in queues {
                     let bound = if is_bounded { before.get(&queue) } else { Some(open.end) };
                     let end = bound.unwrap_or(0).min(open.end);
                     count.open += console.resent.count_unsent(&queue, open.start..end);
                     count.before.set(&queue, end);
                 }
             }
-            Some(Err(error)) if !error.is_silence() => return Err(error.into()),
-            _ => count.late.note(&broker, 0),
+            Some(Err(error)) if !error.is_unavailable() => return Err(error.into()),
+            _ => count.late.record_stale(&broker, 0),
         }
     }
     Ok(count)

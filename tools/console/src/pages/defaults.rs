@@ -6,9 +6,9 @@ use config::Config;
 use daemon::Properties;
 
 /// Settings from which the defaults of others follow: `haListenPort`, `storePathCommitLog`, `haSlaveFallbehindMax`, `brokerIP1`.
-const SOURCES: [&str; 4] = ["listenPort", ROOT_DIR, "haMaxGapNotInSync", "bindAddress"];
+const SOURCE_KEYS: [&str; 4] = ["listenPort", ROOT_DIR, "haMaxGapNotInSync", "bindAddress"];
 /// Settings whose defaults are the name and the address of the broker's host.
-const OF_HOST: [&str; 2] = ["brokerName", "brokerIP1"];
+const HOST_DEPENDENT_KEYS: [&str; 2] = ["brokerName", "brokerIP1"];
 const ROOT_DIR: &str = "storePathRootDir";
 
 /// The value that each setting would have at the broker with this address and these `values`, if it were not set. A setting is left out
@@ -17,19 +17,19 @@ pub(super) fn defaults(address: &str, values: &Properties) -> Properties {
     let effective = |config: &Config| config.effective(&config.identity(), false);
     let plain = Config::default();
     let mut sources = Properties::new();
-    SOURCES.iter().for_each(|key| values.get(key).iter().for_each(|value| sources.insert(*key, *value)));
+    SOURCE_KEYS.iter().for_each(|key| values.get(key).iter().for_each(|value| sources.insert(*key, *value)));
     let mut defaults = effective(&plain.with(&sources).map_or_else(|_| plain.clone(), |(config, _)| config));
-    let of_sources = effective(&plain);
-    SOURCES.iter().for_each(|key| defaults.insert(*key, of_sources.get(key).unwrap_or_default()));
+    let source_defaults = effective(&plain);
+    SOURCE_KEYS.iter().for_each(|key| defaults.insert(*key, source_defaults.get(key).unwrap_or_default()));
     values.get("brokerIP1").iter().for_each(|ip| defaults.insert("brokerIP2", *ip));
 
     let own_ip = plain.identity().address.ip();
     if !address.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_loopback() || at.ip() == own_ip) {
-        OF_HOST.iter().for_each(|key| drop(defaults.remove(key)));
+        HOST_DEPENDENT_KEYS.iter().for_each(|key| drop(defaults.remove(key)));
     }
     // The default is in the home of the broker's account. Only a path with another end is known to differ from it.
     let root = defaults.remove(ROOT_DIR).unwrap_or_default();
-    let in_home = root.strip_prefix(&daemon::home::OF_STORE.path).unwrap_or(&root);
+    let in_home = root.strip_prefix(&daemon::home::STORE_HOME.path).unwrap_or(&root);
     if values.get(ROOT_DIR).is_some_and(|value| !value.ends_with(in_home)) {
         defaults.insert(ROOT_DIR, format!("$HOME{in_home}"));
     }

@@ -1,32 +1,32 @@
 //! The delayed messages that are not due yet, of all brokers, the earliest first.
 
 use admin::AdminError;
-use admin::overlap::ask_all;
+use admin::concurrency::call_all;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use serde::{Deserialize, Serialize};
 
-use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::QueryString;
-use crate::pages::topics::contains;
+use crate::pages::topics::contains_ignore_case;
+use crate::response_cache::{LateBrokers, is_unavailable};
 
 /// Messages on one page.
-const PAGE: usize = 50;
+const PAGE_SIZE: usize = 50;
 /// The messages that a broker lists at most, and so the pages reach.
 const LISTED_MAX: usize = 1_000;
 
 /// The response to LIST_DELAYED_MESSAGES.
 #[derive(Debug, Deserialize)]
-struct OfBroker {
+struct ListDelayedResponse {
     with_level: u64,
     with_time: u64,
     is_partial: bool,
-    messages: Vec<Pending>,
+    messages: Vec<DelayedRow>,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
-struct Pending {
+struct DelayedRow {
     #[serde(default)]
     broker: String,
     due_ms: i64,
@@ -42,8 +42,8 @@ struct Pending {
 }
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Delayed {
-    rows: Vec<Pending>,
+pub(super) struct DelayedPage {
+    rows: Vec<DelayedRow>,
     has_more: bool,
     /// The pending messages of all topics with a delay level, and with a delivery time.
     with_level: u64,
@@ -54,69 +54,70 @@ pub(super) struct Delayed {
     is_partial: bool,
     /// The brokers that cannot list delayed messages.
     unsupported: Vec<String>,
-    late: Late,
+    late: LateBrokers,
 }
 
 /// One page from the row `from` on, of the topics whose names contain `topic`.
-pub(super) async fn list(console: &Console, values: &QueryString) -> Result<Delayed, ConsoleError> {
-    let from = values.number("from")?.unwrap_or(0_usize).min(LISTED_MAX - PAGE);
-    let count = from + PAGE + 1;
+pub(super) async fn list(console: &Console, query: &QueryString) -> Result<DelayedPage, ConsoleError> {
+    let from = query.number("from")?.unwrap_or(0_usize).min(LISTED_MAX - PAGE_SIZE);
+    let count = from + PAGE_SIZE + 1;
     let mut request =
         RemotingCommand::request(RequestCode::ListDelayedMessages).with_ext("count", &count.to_string());
-    if let Some(topic) = values.text("topic") {
+    if let Some(topic) = query.text("topic") {
         request = request.with_ext("topicPart", topic);
     }
-    let masters = console.directory.masters(&console.session).await?;
-    let responses = ask_all(masters.iter(), |(broker, address)| {
+    let masters = console.metadata.masters(&console.session).await?;
+    let responses = call_all(masters.iter(), |(broker, address)| {
         let request = request.clone();
-        async move { (broker, console.session.ask(address, request).await) }
+        async move { (broker, console.session.call(address, request).await) }
     });
-    let mut all = Delayed::default();
+    let mut all = DelayedPage::default();
     for (broker, response) in responses.await {
         match response {
             Ok(response) => {
-                let mut here: OfBroker = super::read(&response.body)?;
+                let mut listing: ListDelayedResponse = super::parse_json(&response.body)?;
                 // A broker of 0.11.0 ignores `topicPart`, and lists its first messages of all topics.
-                let listed = here.messages.len();
-                here.messages.retain(|row| contains(&row.topic, values.text("topic")));
-                here.is_partial |= listed >= count && here.messages.len() < listed;
-                let is_whole = values.text("topic").is_none()
-                    && !here.is_partial
-                    && here.messages.len() < count.min(LISTED_MAX);
-                all.add(broker, here, is_whole);
+                let listed = listing.messages.len();
+                listing.messages.retain(|row| contains_ignore_case(&row.topic, query.text("topic")));
+                listing.is_partial |= listed >= count && listing.messages.len() < listed;
+                let is_complete = query.text("topic").is_none()
+                    && !listing.is_partial
+                    && listing.messages.len() < count.min(LISTED_MAX);
+                all.add(broker, listing, is_complete);
             }
-            Err(error) => all.note(broker, &error),
+            Err(error) => all.record_error(broker, &error),
         }
     }
     all.rows.sort_by_key(|row| row.due_ms);
-    let is_last = from + PAGE >= LISTED_MAX;
+    let is_last = from + PAGE_SIZE >= LISTED_MAX;
     all.is_partial |= is_last && all.rows.len() >= LISTED_MAX;
-    all.has_more = !is_last && all.rows.len() > from + PAGE;
-    all.rows = all.rows.into_iter().skip(from).take(PAGE).collect();
+    all.has_more = !is_last && all.rows.len() > from + PAGE_SIZE;
+    all.rows = all.rows.into_iter().skip(from).take(PAGE_SIZE).collect();
     Ok(all)
 }
 
-impl Delayed {
+impl DelayedPage {
     /// `is_whole` says that the broker has listed all its pending messages.
-    fn add(&mut self, broker: &str, here: OfBroker, is_whole: bool) {
+    fn add(&mut self, broker: &str, listing: ListDelayedResponse, is_complete: bool) {
         let listed =
-            |has_level| here.messages.iter().filter(|row| row.level.is_some() == has_level).count() as u64;
+            |has_level| listing.messages.iter().filter(|row| row.level.is_some() == has_level).count() as u64;
         let (with_level, with_time) =
-            if is_whole { (listed(true), listed(false)) } else { (here.with_level, here.with_time) };
+            if is_complete { (listed(true), listed(false)) } else { (listing.with_level, listing.with_time) };
         self.with_level += with_level;
         self.with_time += with_time;
-        self.is_estimate |= !is_whole && (with_level, with_time) != (listed(true), listed(false));
-        self.is_partial |= here.is_partial;
-        self.rows.extend(here.messages.into_iter().map(|row| Pending { broker: broker.to_owned(), ..row }));
+        self.is_estimate |= !is_complete && (with_level, with_time) != (listed(true), listed(false));
+        self.is_partial |= listing.is_partial;
+        self.rows
+            .extend(listing.messages.into_iter().map(|row| DelayedRow { broker: broker.to_owned(), ..row }));
     }
 
-    fn note(&mut self, broker: &str, error: &AdminError) {
-        if error.is(ResponseCode::RequestCodeNotSupported) {
+    fn record_error(&mut self, broker: &str, error: &AdminError) {
+        if error.has_code(ResponseCode::RequestCodeNotSupported) {
             self.unsupported.push(broker.to_owned());
-        } else if is_silence(error) {
-            self.late.note(broker, 0);
+        } else if is_unavailable(error) {
+            self.late.record_stale(broker, 0);
         } else {
-            self.late.refuse(broker, error);
+            self.late.record_refusal(broker, error);
         }
     }
 }

@@ -8,23 +8,23 @@ use protocol::message::MessageExt;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::QueryString;
-use crate::pages::listing::SCAN_TIME_MAX;
+use crate::pages::listing::SCAN_TIMEOUT;
 use crate::pages::message_view::ContentFilter;
-use crate::pages::ranges::{self, Bounds, Cursor, Position};
+use crate::pages::ranges::{self, QueueCursor, ReadBounds, StartPosition};
 use crate::pages::{down_brokers, key_query, messages};
+use crate::response_cache::LateBrokers;
 
 /// A part ends with the message that takes it beyond this size.
-const PART_BYTES: usize = 4 << 20;
+const CHUNK_BYTES: usize = 4 << 20;
 /// The most bytes of the messages with one key, which come in one part.
 const BY_KEY_BYTES_MAX: usize = 32 << 20;
 
 /// One part of a download.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Part {
+pub(super) struct DownloadChunk {
     lines: String,
     count: usize,
     /// The `cursor` of the next request, if there is one.
@@ -32,13 +32,13 @@ pub(super) struct Part {
     /// Its `until`.
     until: String,
     /// The brokers whose messages are missing.
-    late: Late,
+    late: LateBrokers,
     /// The brokers that may have more messages with a key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub partial: Vec<String>,
 }
 
-impl Part {
+impl DownloadChunk {
     fn add(&mut self, broker: &str, message: &MessageExt) {
         self.lines += &message_json::line(broker, message);
         self.count += 1;
@@ -46,51 +46,57 @@ impl Part {
 }
 
 /// The next part of the messages that a list with the same values shows on all of its pages.
-pub(super) async fn part(console: &Console, values: &QueryString) -> Result<Part, ConsoleError> {
-    let filter = ContentFilter::new(values.text("filter"));
-    match values.text("by") {
+pub(super) async fn next_chunk(
+    console: &Console,
+    query: &QueryString,
+) -> Result<DownloadChunk, ConsoleError> {
+    let filter = ContentFilter::new(query.text("filter"));
+    match query.text("by") {
         Some("id") => {
-            let (_place, mut part) = (console.readers.place().await, Part::default());
-            let found = messages::by_id(console, values.text("topic"), values.need("text")?, None).await?;
+            let (_permit, mut chunk) = (console.read_permits.acquire().await, DownloadChunk::default());
+            let found = messages::by_id(console, query.text("topic"), query.require("text")?, None).await?;
             match found {
-                Some(found) => part.add(&found.broker, &found.message),
-                None => part.late = Late::missing(&down_brokers(console).await),
+                Some(found) => chunk.add(&found.broker, &found.message),
+                None => chunk.late = LateBrokers::missing(&down_brokers(console).await),
             }
-            Ok(part)
+            Ok(chunk)
         }
-        Some("key") => by_key(console, values.need("topic")?, values.need("text")?, &filter).await,
+        Some("key") => by_key(console, query.require("topic")?, query.require("text")?, &filter).await,
         by => {
-            let (from, to) = (Cursor::of(values, "cursor")?, Cursor::of(values, "until")?);
-            let (time, only) = (values.number("time")?, Position::of(values)?);
-            let bounds = Bounds { time, from, to, only, only_open: by == Some("open"), ..Bounds::default() };
-            of_queues(console, values.need("topic")?, &bounds, &filter).await
+            let (from, to) =
+                (QueueCursor::from_query(query, "cursor")?, QueueCursor::from_query(query, "until")?);
+            let (time, only) = (query.number("time")?, StartPosition::from_query(query)?);
+            let bounds =
+                ReadBounds { time, from, to, only, only_open: by == Some("open"), ..ReadBounds::default() };
+            read_queues(console, query.require("topic")?, &bounds, &filter).await
         }
     }
 }
 
-async fn of_queues(
+async fn read_queues(
     console: &Console,
     topic: &str,
-    bounds: &Bounds,
+    bounds: &ReadBounds,
     filter: &ContentFilter,
-) -> Result<Part, ConsoleError> {
-    let (mut part, mut next, mut until) = (Part::default(), Cursor::default(), Cursor::default());
-    let ranges = ranges::of_topic(console, topic, bounds, &mut part.late).await?;
-    let (deadline, mut is_complete) = (Instant::now() + SCAN_TIME_MAX, true);
+) -> Result<DownloadChunk, ConsoleError> {
+    let (mut chunk, mut next, mut until) =
+        (DownloadChunk::default(), QueueCursor::default(), QueueCursor::default());
+    let ranges = ranges::for_topic(console, topic, bounds, &mut chunk.late).await?;
+    let (deadline, mut is_complete) = (Instant::now() + SCAN_TIMEOUT, true);
     for (broker, range) in ranges {
         let range = range?;
         let (mut position, end) = (range.offsets.start, range.offsets.end);
-        while position < end && part.lines.len() < PART_BYTES && Instant::now() < deadline {
-            let mut left_out = None;
+        while position < end && chunk.lines.len() < CHUNK_BYTES && Instant::now() < deadline {
+            let mut first_omitted = None;
             let add = |message: &MessageExt| {
-                if part.lines.len() >= PART_BYTES {
-                    left_out.get_or_insert_with(|| message.queue_offset.cast_signed());
+                if chunk.lines.len() >= CHUNK_BYTES {
+                    first_omitted.get_or_insert_with(|| message.queue_offset.cast_signed());
                 } else if filter.matches(message) {
-                    part.add(&broker, message);
+                    chunk.add(&broker, message);
                 }
             };
             let after = range.pull(console, position..end, add).await?;
-            position = left_out.unwrap_or(after);
+            position = first_omitted.unwrap_or(after);
         }
         is_complete &= position == end;
         next.set(&range.queue, position);
@@ -99,7 +105,7 @@ async fn of_queues(
     if let Some(broker) = bounds.to.brokers().find(|broker| !until.brokers().any(|known| known == *broker)) {
         return Err(admin::AdminError::BrokerUnknown { broker: broker.clone() }.into());
     }
-    Ok(Part { next: (!is_complete).then(|| next.text()), until: until.text(), ..part })
+    Ok(DownloadChunk { next: (!is_complete).then(|| next.encode()), until: until.encode(), ..chunk })
 }
 
 pub(super) async fn by_key(
@@ -107,23 +113,23 @@ pub(super) async fn by_key(
     topic: &str,
     key: &str,
     filter: &ContentFilter,
-) -> Result<Part, ConsoleError> {
-    let mut part = Part::default();
-    let route = ranges::route(console, topic, &mut part.late).await?;
-    for (broker, address) in session::reachable(&route) {
+) -> Result<DownloadChunk, ConsoleError> {
+    let mut chunk = DownloadChunk::default();
+    let route = ranges::route(console, topic, &mut chunk.late).await?;
+    for (broker, address) in session::broker_addresses(&route) {
         let select = |message: MessageExt| {
             let is_selected = filter.matches(&message);
-            if is_selected && part.lines.len() <= BY_KEY_BYTES_MAX {
-                part.add(&broker, &message);
+            if is_selected && chunk.lines.len() <= BY_KEY_BYTES_MAX {
+                chunk.add(&broker, &message);
             }
             is_selected
         };
-        if key_query::each(console, &address, key_query::header(topic, key), select).await? {
-            part.partial.push(broker);
+        if key_query::for_each(console, &address, key_query::header(topic, key), select).await? {
+            chunk.partial.push(broker);
         }
     }
-    if part.lines.len() > BY_KEY_BYTES_MAX {
+    if chunk.lines.len() > BY_KEY_BYTES_MAX {
         return Err(ConsoleError::DownloadTooLarge { bytes_max: BY_KEY_BYTES_MAX });
     }
-    Ok(part)
+    Ok(chunk)
 }

@@ -2,26 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use admin::change::{self, Change, GroupFields, Mode};
+use admin::change::{self, GroupFields, ResourceChange, WriteMode};
+use admin::concurrency::call_all;
 use admin::groups;
-use admin::overlap::ask_all;
 use protocol::body::{ALL_LITE_TOPICS, SubscriptionGroupConfig};
 use protocol::topic;
 use serde::{Deserialize, Serialize};
 
-use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
+use crate::monitor::{ChartPoint, GroupView};
 use crate::pages::dead_letters::count_open;
-use crate::pages::directory::Masters;
 use crate::pages::lite::search_at;
-use crate::pages::members::{self, Members};
-use crate::pages::topic::Named;
-use crate::pages::topics::stats_of;
-use crate::watch::{GroupView, Point};
+use crate::pages::members::{self, GroupMembers};
+use crate::pages::metadata_cache::MasterAddresses;
+use crate::pages::topic::NameForm;
+use crate::pages::topics::fetch_stats;
+use crate::response_cache::LateBrokers;
 
 #[derive(Debug, Serialize)]
-pub(super) struct Group {
+pub(super) struct GroupPage {
     name: String,
     is_enabled: bool,
     is_ordered: bool,
@@ -29,14 +29,14 @@ pub(super) struct Group {
     retry_max: i32,
     retry_queues: i32,
     /// What can be changed, by broker: they may differ.
-    brokers: BTreeMap<String, Settings>,
+    brokers: BTreeMap<String, GroupSettings>,
     view: Option<GroupView>,
     /// Lag and rate: the last quarter of an hour, and the last day.
-    recent: Vec<Point>,
-    day: Vec<Point>,
-    queues: Vec<Queue>,
+    recent: Vec<ChartPoint>,
+    day: Vec<ChartPoint>,
+    queues: Vec<QueueRow>,
     #[serde(flatten)]
-    members: Members,
+    members: GroupMembers,
     /// Of a lite group: the messages in lite topics that no group reads yet.
     unclaimed: u64,
     /// Dead letters.
@@ -44,20 +44,20 @@ pub(super) struct Group {
     /// Those of them that are neither resent nor dismissed.
     dead_open: i64,
     /// The brokers whose part is old or missing.
-    late: Late,
+    late: LateBrokers,
 }
 
 /// The configuration of the group at one broker.
 #[derive(Debug, Serialize)]
-struct Settings {
+struct GroupSettings {
     is_enabled: bool,
     is_ordered: bool,
     may_broadcast: bool,
     retry_max: i32,
 }
 
-impl Settings {
-    fn of(config: &SubscriptionGroupConfig) -> Self {
+impl GroupSettings {
+    fn from_config(config: &SubscriptionGroupConfig) -> Self {
         Self {
             is_enabled: config.consume_enable,
             is_ordered: config.consume_message_orderly,
@@ -68,7 +68,7 @@ impl Settings {
 }
 
 #[derive(Debug, Serialize)]
-struct Queue {
+struct QueueRow {
     topic: String,
     broker: String,
     id: i32,
@@ -82,24 +82,26 @@ struct Queue {
     member: Option<String>,
 }
 
-pub(super) async fn show(console: &Console, name: &str) -> Result<Group, ConsoleError> {
+pub(super) async fn show(console: &Console, name: &str) -> Result<GroupPage, ConsoleError> {
     let session = &console.session;
-    let list = console.directory.groups_with(session, name).await?;
-    let unknown = || ConsoleError::Unknown { what: "group", name: name.to_owned() };
-    let known = list.find(name).ok_or_else(unknown)?;
-    let masters = console.directory.masters(session).await?;
+    let list = console.metadata.groups_including(session, name).await?;
+    let unknown = || ConsoleError::NotFound { what: "group", name: name.to_owned() };
+    let group = list.find(name).ok_or_else(unknown)?;
+    let masters = console.metadata.masters(session).await?;
     let mut late = list.late.clone();
     // The brokers that have the group, those without a master at the moment too.
-    let brokers =
-        masters.keys().chain(known.at.keys()).map(|broker| (broker.clone(), masters.get(broker).cloned()));
+    let brokers = masters
+        .keys()
+        .chain(group.configs.keys())
+        .map(|broker| (broker.clone(), masters.get(broker).cloned()));
     let brokers: BTreeMap<String, Option<String>> = brokers.collect();
-    let (members, mut queues) = (members::of(console, name, &brokers, &mut late).await, Vec::new());
-    let asked = Vec::from_iter(brokers.iter().map(|(broker, address)| {
+    let (members, mut queues) = (members::fetch(console, name, &brokers, &mut late).await, Vec::new());
+    let requests = Vec::from_iter(brokers.iter().map(|(broker, address)| {
         (broker.clone(), address.as_ref().map(|address| groups::stats_at(session, address, name, None)))
     }));
     // An error of one broker does not hide the answers of the others.
-    for (broker, stats) in console.answers.groups.ask_each(name, asked, &mut late).await {
-        queues.extend(stats.offset_table.iter().map(|(queue, offsets)| Queue {
+    for (broker, stats) in console.responses.groups.fetch_all(name, requests, &mut late).await {
+        queues.extend(stats.offset_table.iter().map(|(queue, offsets)| QueueRow {
             topic: queue.topic.clone(),
             broker: broker.clone(),
             id: queue.queue_id,
@@ -110,20 +112,24 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<Group, Console
             member: members.assigned.get(queue).cloned(),
         }));
     }
-    let (view, series) = console.watched.groups.get(name).unzip();
+    let (view, series) = console.monitor.groups.get(name).unzip();
     let series = series.unwrap_or_default();
     let (dead, dead_open) = dead_letters(console, name).await;
     queues.retain(|queue| !topic::is_dlq(&queue.topic));
     let unclaimed = unclaimed(console, &masters, &queues, &late).await;
-    let config = known.config();
-    Ok(Group {
+    let config = group.config();
+    Ok(GroupPage {
         name: name.to_owned(),
         is_enabled: config.consume_enable,
         is_ordered: config.consume_message_orderly,
         may_broadcast: config.consume_broadcast_enable,
         retry_max: config.retry_max_times,
         retry_queues: config.retry_queue_nums,
-        brokers: known.at.iter().map(|(broker, config)| (broker.clone(), Settings::of(config))).collect(),
+        brokers: group
+            .configs
+            .iter()
+            .map(|(broker, config)| (broker.clone(), GroupSettings::from_config(config)))
+            .collect(),
         view,
         recent: series.fine(),
         day: series.day(),
@@ -137,9 +143,14 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<Group, Console
 }
 
 /// The messages of a lite group's parent that no group reads yet, at the brokers that respond.
-async fn unclaimed(console: &Console, masters: &Masters, queues: &[Queue], late: &Late) -> u64 {
-    let parents = queues.iter().filter(|queue| queue.id == ALL_LITE_TOPICS && !late.has(&queue.broker));
-    let counts = ask_all(Vec::from_iter(parents), |queue| async move {
+async fn unclaimed(
+    console: &Console,
+    masters: &MasterAddresses,
+    queues: &[QueueRow],
+    late: &LateBrokers,
+) -> u64 {
+    let parents = queues.iter().filter(|queue| queue.id == ALL_LITE_TOPICS && !late.contains(&queue.broker));
+    let counts = call_all(Vec::from_iter(parents), |queue| async move {
         let search = search_at(console, masters.get(&queue.broker)?, &queue.topic, "").await.ok()?;
         Some(search.unclaimed)
     });
@@ -149,9 +160,9 @@ async fn unclaimed(console: &Console, masters: &Masters, queues: &[Queue], late:
 /// The number of messages in a group's dead-letter topic, and of the open ones.
 async fn dead_letters(console: &Console, group: &str) -> (i64, i64) {
     let name = topic::dlq_topic(group);
-    let known = console.directory.topics(&console.session).await.ok().and_then(|list| list.find(&name));
-    let brokers: Vec<String> = known.into_iter().flat_map(|known| known.at.into_keys()).collect();
-    let (stats, late) = stats_of(console, &name, &brokers).await;
+    let group = console.metadata.topics(&console.session).await.ok().and_then(|list| list.find(&name));
+    let brokers: Vec<String> = group.into_iter().flat_map(|group| group.configs.into_keys()).collect();
+    let (stats, late) = fetch_stats(console, &name, &brokers).await;
     let open = count_open(console, &stats, &late).await;
     let queues = stats.iter().flat_map(|(_, stats)| stats.offset_table.values());
     (queues.map(|queue| queue.max_offset - queue.min_offset).sum(), open)
@@ -159,25 +170,25 @@ async fn dead_letters(console: &Console, group: &str) -> (i64, i64) {
 
 /// The values of a group that a form sends. An absent one does not change.
 #[derive(Debug, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct GroupForm {
     name: String,
     #[serde(flatten)]
-    everywhere: Values,
+    everywhere: GroupValues,
     /// The values for single brokers, by broker name.
     #[serde(default)]
-    brokers: BTreeMap<String, Values>,
+    brokers: BTreeMap<String, GroupValues>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Values {
+struct GroupValues {
     is_enabled: Option<bool>,
     is_ordered: Option<bool>,
     may_broadcast: Option<bool>,
     retry_max: Option<i32>,
 }
 
-impl Values {
-    fn fields(self) -> GroupFields {
+impl GroupValues {
+    fn into_fields(self) -> GroupFields {
         GroupFields {
             consume_enable: self.is_enabled,
             consume_message_orderly: self.is_ordered,
@@ -189,13 +200,14 @@ impl Values {
 }
 
 /// The change that creates or updates a group.
-pub(super) fn change(wanted: Wanted, mode: Mode) -> Change {
-    let mut fields = wanted.everywhere.fields();
-    fields.brokers = wanted.brokers.into_iter().map(|(broker, values)| (broker, values.fields())).collect();
-    Change::Group(change::Wanted::new(wanted.name, mode, fields))
+pub(super) fn change(form: GroupForm, mode: WriteMode) -> ResourceChange {
+    let mut fields = form.everywhere.into_fields();
+    fields.brokers =
+        form.brokers.into_iter().map(|(broker, values)| (broker, values.into_fields())).collect();
+    ResourceChange::Group(change::ResourceSpec::new(form.name, mode, fields))
 }
 
 /// The change that deletes a group with its offsets, retries and dead letters.
-pub(super) fn deletion(group: Named) -> Change {
-    Change::DeleteGroup { name: group.name, keeps_offsets: false }
+pub(super) fn deletion(group: NameForm) -> ResourceChange {
+    ResourceChange::DeleteGroup { name: group.name, keeps_offsets: false }
 }

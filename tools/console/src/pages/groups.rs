@@ -1,6 +1,6 @@
 //! The list of consumer groups, with their last polled state.
 
-use admin::console_users::Role;
+use admin::console_users::ConsoleRole;
 use admin::doctor::Finding;
 use admin::groups::connection_at;
 use serde::Serialize;
@@ -8,61 +8,68 @@ use serde::Serialize;
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::QueryString;
-use crate::pages::sorting::{Key, sort};
-use crate::pages::topics::contains;
-use crate::pages::{Rows, part_of};
-use crate::watch::{GroupView, Point, is_system_group};
+use crate::monitor::{ChartPoint, GroupView, is_system_group};
+use crate::pages::sorting::{SortKey, sort};
+use crate::pages::topics::contains_ignore_case;
+use crate::pages::{PagedRows, paginate};
 
 /// One line of the list.
 #[derive(Debug, Serialize)]
-pub(super) struct Row {
+pub(super) struct GroupRow {
     name: String,
     is_enabled: bool,
     /// `None` before the first poll.
     seen: Option<GroupView>,
     /// A few points of its lag over time.
-    points: Vec<Point>,
+    points: Vec<ChartPoint>,
     /// The worst of the doctor's findings about it.
     finding: Option<Finding>,
 }
 
 pub(super) async fn show(
     console: &Console,
-    role: Role,
-    values: &QueryString,
-) -> Result<Rows<Row>, ConsoleError> {
-    let list = console.directory.groups(&console.session).await?;
-    let with_system = values.text("kind") == Some("all");
-    let is_asked =
-        |name: &str| (with_system || !is_system_group(name)) && contains(name, values.text("text"));
-    let found = list.all.iter().filter(|group| is_asked(&group.name));
+    role: ConsoleRole,
+    query: &QueryString,
+) -> Result<PagedRows<GroupRow>, ConsoleError> {
+    let list = console.metadata.groups(&console.session).await?;
+    let with_system = query.text("kind") == Some("all");
+    let matches_query = |name: &str| {
+        (with_system || !is_system_group(name)) && contains_ignore_case(name, query.text("text"))
+    };
+    let found = list.all.iter().filter(|group| matches_query(&group.name));
     let mut found: Vec<(&str, bool)> =
         found.map(|group| (&*group.name, group.config().consume_enable)).collect();
-    sort(&mut found, values, |(name, _), column| {
-        let view = console.watched.groups.view(name).unwrap_or_default();
+    sort(&mut found, query, |(name, _), column| {
+        let view = console.monitor.groups.view(name).unwrap_or_default();
         match column {
-            "name" => Key::text(name),
-            "rate" => Key::rate(view.rate),
-            "members" => Key::number(view.members.unwrap_or(0)),
-            _ => Key::number(view.lag),
+            "name" => SortKey::text(name),
+            "rate" => SortKey::rate(view.rate),
+            "members" => SortKey::number(view.members.unwrap_or(0)),
+            _ => SortKey::number(view.lag),
         }
     });
-    let part = part_of(found, values)?;
+    let part = paginate(found, query)?;
     let mut late = list.late.clone();
-    let checkup = console.watched.checkup.read().clone();
+    let checkup = console.monitor.checkup.read().clone();
     let row = |(name, is_enabled): (&str, bool)| {
-        let (seen, points) = console.watched.groups.sketch(name).unzip();
-        seen.iter().for_each(|seen| late.extend(&seen.late));
-        let finding = checkup.as_ref().and_then(|checkup| checkup.worst_of_group(name, role));
-        Row { name: name.to_owned(), is_enabled, seen, points: points.unwrap_or_default(), finding }
+        let (view, points) = console.monitor.groups.sparkline(name).unzip();
+        view.iter().for_each(|view| late.extend(&view.late));
+        let finding = checkup.as_ref().and_then(|checkup| checkup.worst_for_group(name, role));
+        GroupRow {
+            name: name.to_owned(),
+            is_enabled,
+            seen: view,
+            points: points.unwrap_or_default(),
+            finding,
+        }
     };
-    let rows: Vec<Row> = part.rows.into_iter().map(row).collect();
-    if let Some(row) = rows.iter().find(|row| row.seen.as_ref().is_some_and(|seen| seen.members.is_none())) {
+    let rows: Vec<GroupRow> = part.rows.into_iter().map(row).collect();
+    if let Some(row) = rows.iter().find(|row| row.seen.as_ref().is_some_and(|view| view.members.is_none())) {
         // No broker has told the poll about this group. Asking again finds a missing permission.
-        for (broker, address) in &*console.directory.masters(&console.session).await? {
-            let asked = Some(connection_at(&console.session, address, &row.name));
-            let _ = console.answers.members.ask(broker, &row.name, asked, &mut late).await;
+        for (broker, address) in &*console.metadata.masters(&console.session).await? {
+            let request = Some(connection_at(&console.session, address, &row.name));
+            let _ = console.responses.members.fetch(broker, &row.name, request, &mut late).await;
         }
     }
-    Ok(Rows { total: part.total, rows, late })
+    Ok(PagedRows { total: part.total, rows, late })
 }

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use admin::AdminError;
+use admin::message_history::for_each_pending;
 use admin::messages::search_each;
-use admin::story::each_waiting;
 use protocol::header::QueryMessageRequestHeader;
 use protocol::message::MessageExt;
 use tokio::time::Instant;
@@ -15,11 +15,11 @@ use tokio::time::Instant;
 use crate::console::Console;
 
 /// The messages in one response. Source: RocketMQ `MessageStoreConfig.maxMsgsNumBatch`.
-const BATCH: usize = 64;
+const BATCH_MAX: usize = 64;
 /// A query ends when it has selected so many messages.
 const SELECTED_MAX: usize = 256;
 /// It also ends after this time, in which a filter may have selected none.
-const TIME_MAX: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Asks for the latest messages of a topic with a key.
 pub(super) fn header(topic: &str, key: &str) -> QueryMessageRequestHeader {
@@ -27,7 +27,7 @@ pub(super) fn header(topic: &str, key: &str) -> QueryMessageRequestHeader {
         topic: topic.into(),
         key: key.into(),
         // A broker says that it has more only if more were requested.
-        max_num: i32::try_from(BATCH + 1).unwrap_or(i32::MAX),
+        max_num: i32::try_from(BATCH_MAX + 1).unwrap_or(i32::MAX),
         begin_timestamp: 0,
         end_timestamp: i64::MAX,
     }
@@ -35,39 +35,39 @@ pub(super) fn header(topic: &str, key: &str) -> QueryMessageRequestHeader {
 
 /// Calls `select` once with each message, also with those that wait for their time or their commit. Returns whether the broker may
 /// have more.
-pub(super) async fn each(
+pub(super) async fn for_each(
     console: &Console,
     address: &str,
     header: QueryMessageRequestHeader,
     mut select: impl FnMut(MessageExt) -> bool,
 ) -> Result<bool, AdminError> {
-    let (mut known, mut waiting) = (BTreeSet::new(), 0);
+    let (mut seen_ids, mut pending) = (BTreeSet::new(), 0);
     let stored = |message: MessageExt| {
-        known.insert(message.message_id());
+        seen_ids.insert(message.message_id());
         select(message)
     };
-    if each_stored(console, address, header.clone(), stored).await? {
+    if for_each_stored(console, address, header.clone(), stored).await? {
         return Ok(true);
     }
-    let _place = console.readers.place().await;
+    let _permit = console.read_permits.acquire().await;
     let add = |message| {
-        waiting += 1;
+        pending += 1;
         select(message);
     };
-    each_waiting(&console.session, address, &header, false, &mut known, add).await?;
-    Ok(waiting >= BATCH)
+    for_each_pending(&console.session, address, &header, false, &mut seen_ids, add).await?;
+    Ok(pending >= BATCH_MAX)
 }
 
 /// Goes back in time through the messages that are in the topic itself.
-async fn each_stored(
+async fn for_each_stored(
     console: &Console,
     address: &str,
     mut header: QueryMessageRequestHeader,
     mut select: impl FnMut(MessageExt) -> bool,
 ) -> Result<bool, AdminError> {
-    let (deadline, mut seen, mut selected) = (Instant::now() + TIME_MAX, BTreeSet::new(), 0);
+    let (deadline, mut seen, mut selected) = (Instant::now() + QUERY_TIMEOUT, BTreeSet::new(), 0);
     loop {
-        let (known, mut count, mut oldest) = (seen.len(), 0, header.end_timestamp);
+        let (seen_before, mut count, mut oldest) = (seen.len(), 0, header.end_timestamp);
         let add = |message: MessageExt| {
             count += 1;
             oldest = oldest.min(message.store_timestamp);
@@ -75,13 +75,13 @@ async fn each_stored(
                 selected += usize::from(select(message));
             }
         };
-        let _place = console.readers.place().await;
+        let _permit = console.read_permits.acquire().await;
         let remark = search_each(&console.session, address, &header, false, add).await?;
         // RocketMQ's broker cuts its response without a remark.
-        if remark.is_none() && count < BATCH {
+        if remark.is_none() && count < BATCH_MAX {
             return Ok(false);
         }
-        if seen.len() == known || selected >= SELECTED_MAX || Instant::now() >= deadline {
+        if seen.len() == seen_before || selected >= SELECTED_MAX || Instant::now() >= deadline {
             return Ok(true);
         }
         // The response may have ended among the messages of one millisecond.

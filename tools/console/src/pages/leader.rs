@@ -1,6 +1,6 @@
 //! Transfers the leadership of a Raft group.
 
-use admin::change::Warning;
+use admin::change::PlanWarning;
 use config::RaftKeys;
 use protocol::header::RaftTransferLeaderRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
@@ -12,7 +12,7 @@ use crate::pages::changes::Confirmation;
 use crate::pages::configuration::configuration_at;
 
 #[derive(Debug, Deserialize)]
-pub(super) struct NewLeader {
+pub(super) struct TransferRequest {
     /// The address of the new leader.
     address: String,
     /// The name of the new leader.
@@ -22,26 +22,26 @@ pub(super) struct NewLeader {
 }
 
 /// Makes a replica the leader of its group.
-pub(super) async fn transfer(console: &Console, order: NewLeader) -> Result<(), ConsoleError> {
+pub(super) async fn transfer(console: &Console, target: TransferRequest) -> Result<(), ConsoleError> {
     // The request has the console's signature. It goes only to brokers that the name server lists.
-    console.session.name_of(&order.address).await?;
-    order.confirmation.check(warning(console, &order).await?.map(Warning::note).as_slice())?;
-    let header = RaftTransferLeaderRequestHeader { node: Some(order.node.as_str().into()) };
+    console.session.name_of(&target.address).await?;
+    target.confirmation.check(warning(console, &target).await?.map(PlanWarning::advisory).as_slice())?;
+    let header = RaftTransferLeaderRequestHeader { node: Some(target.node.as_str().into()) };
     let request = RemotingCommand::request_with(RequestCode::RaftTransferLeader, &header);
-    console.session.ask(&order.address, request).await?;
+    console.session.call(&target.address, request).await?;
     Ok(())
 }
 
 /// Warns of a new leader whose own configuration makes it transfer the leadership again.
-async fn warning(console: &Console, order: &NewLeader) -> Result<Option<String>, ConsoleError> {
-    let settings = configuration_at(console, &order.address).await?;
+async fn warning(console: &Console, target: &TransferRequest) -> Result<Option<String>, ConsoleError> {
+    let settings = configuration_at(console, &target.address).await?;
     let value = |key| settings.get(key).unwrap_or_default().to_owned();
     let keys = RaftKeys {
         preferred_leaders: value("preferredLeaderIds"),
         preferred_leader: value("preferredLeaderId"),
         ..RaftKeys::default()
     };
-    let (preferred, node) = (keys.preferred(), order.node.as_str());
+    let (preferred, node) = (keys.preferred(), target.node.as_str());
     Ok((!preferred.is_empty() && !preferred.contains(&node)).then(|| {
         format!(
             "the setting preferredLeaderIds names {}, so {node} will transfer the leadership again within seconds",

@@ -1,14 +1,14 @@
 //! Pages of messages: the latest of a topic, the first from a time or an offset on, or those with a key.
 //!
 //! Always true: the memory for a list does not depend on the size of the messages, because only a line of each is kept. The whole console
-//! holds at most [`ANSWERS_MAX`] answers with messages at a time, each with one decompressed body beside it. Both have at most 16 MiB, so
+//! holds at most [`READ_CONCURRENCY`] answers with messages at a time, each with one decompressed body beside it. Both have at most 16 MiB, so
 //! that lists take at most 128 MiB. Pages that follow each other's cursors show every message once.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use admin::overlap::ask_all;
+use admin::concurrency::call_all;
 use admin::{AdminError, session};
 use protocol::header::QueryMessageRequestHeader;
 use protocol::message::MessageExt;
@@ -16,48 +16,48 @@ use serde::Serialize;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
+use crate::monitor::now_ms;
 use crate::pages::key_query;
-use crate::pages::message_view::{ContentFilter, Line};
-use crate::pages::ranges::{self, Bounds, QueueRange};
-use crate::watch::now_ms;
+use crate::pages::message_view::{ContentFilter, MessageRow};
+use crate::pages::ranges::{self, QueueRange, ReadBounds};
+use crate::response_cache::{LateBrokers, is_unavailable};
 
 /// Answers with messages that the whole console holds at a time.
-const ANSWERS_MAX: usize = 4;
+const READ_CONCURRENCY: usize = 4;
 /// Messages that one list shows.
-const LINES_MAX: usize = 64;
+const ROWS_MAX: usize = 64;
 /// Messages that one pull asks for. Source: RocketMQ `pullBatchMaxMessageCount` takes no more.
-const PULLED_MAX: i64 = 32;
+const PULL_BATCH_MAX: i64 = 32;
 /// Messages that one request compares with a filter.
 const SCANNED_MAX: usize = 10_000;
 /// The time after which a request returns what it has found.
-pub(super) const SCAN_TIME_MAX: Duration = Duration::from_secs(2);
+pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The permits for answers that hold messages.
 #[derive(Debug)]
-pub(crate) struct Readers(Semaphore);
+pub(crate) struct ReadPermits(Semaphore);
 
-impl Default for Readers {
+impl Default for ReadPermits {
     fn default() -> Self {
-        Self(Semaphore::new(ANSWERS_MAX))
+        Self(Semaphore::new(READ_CONCURRENCY))
     }
 }
 
-impl Readers {
+impl ReadPermits {
     /// The permit for one answer.
-    pub async fn place(&self) -> SemaphorePermit<'_> {
+    pub async fn acquire(&self) -> SemaphorePermit<'_> {
         self.0.acquire().await.expect("it is never closed")
     }
 }
 
 /// What was found.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Listing {
-    pub rows: Vec<Line>,
+pub(super) struct MessageListing {
+    pub rows: Vec<MessageRow>,
     /// The brokers that did not answer.
-    late: Late,
+    late: LateBrokers,
     /// The brokers that may have more messages with a key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     partial: Vec<String>,
@@ -73,34 +73,34 @@ pub(super) struct Listing {
     remaining: i64,
 }
 
-impl Listing {
+impl MessageListing {
     /// A list without further pages.
-    pub fn whole(rows: Vec<Line>, late: Late) -> Self {
+    pub fn single_page(rows: Vec<MessageRow>, late: LateBrokers) -> Self {
         Self { rows, late, ..Self::default() }
     }
 }
 
 /// Which messages come first.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Order {
+pub(super) enum ScanOrder {
     Latest,
     Earliest,
 }
 
 /// The brokers that did not answer a request for a list.
 #[derive(Default)]
-struct Silences {
-    late: Late,
-    last: Option<ConsoleError>,
+struct UnresponsiveBrokers {
+    late: LateBrokers,
+    last_error: Option<ConsoleError>,
 }
 
-impl Silences {
+impl UnresponsiveBrokers {
     /// The value of an outcome; `None` if its broker is silent, and an error if it has refused.
-    fn pass<T>(&mut self, broker: &str, outcome: Result<T, AdminError>) -> Result<Option<T>, AdminError> {
+    fn check<T>(&mut self, broker: &str, outcome: Result<T, AdminError>) -> Result<Option<T>, AdminError> {
         match outcome {
-            Err(error) if is_silence(&error) => {
-                self.late.note(broker, 0);
-                self.last = Some(ConsoleError::at(broker, error));
+            Err(error) if is_unavailable(&error) => {
+                self.late.record_stale(broker, 0);
+                self.last_error = Some(ConsoleError::for_broker(broker, error));
                 Ok(None)
             }
             outcome => outcome.map(Some),
@@ -108,10 +108,10 @@ impl Silences {
     }
 
     /// The list, or the error of a silent broker if no message was read.
-    fn finish(self, listing: Listing) -> Result<Listing, ConsoleError> {
-        match self.last {
+    fn finish(self, listing: MessageListing) -> Result<MessageListing, ConsoleError> {
+        match self.last_error {
             Some(error) if listing.scanned == 0 => Err(error),
-            _ => Ok(Listing { late: self.late, ..listing }),
+            _ => Ok(MessageListing { late: self.late, ..listing }),
         }
     }
 }
@@ -121,9 +121,9 @@ struct QueueReader {
     /// Its offsets are those that are not pulled yet.
     range: QueueRange,
     /// Messages that are pulled and not taken: store time, offset, and the line of one that passes the filter.
-    pulled: VecDeque<(i64, i64, Option<Line>)>,
+    pulled: VecDeque<(i64, i64, Option<MessageRow>)>,
     /// The number of messages in the next pull. It grows, because most queues add few messages to a page.
-    step: i64,
+    batch_size: i64,
 }
 
 impl QueueReader {
@@ -131,96 +131,98 @@ impl QueueReader {
     async fn fill(
         &mut self,
         console: &Console,
-        order: Order,
+        order: ScanOrder,
         filter: &ContentFilter,
     ) -> Result<(), AdminError> {
         while self.pulled.is_empty() && !self.range.offsets.is_empty() {
             let (start, end) = (self.range.offsets.start, self.range.offsets.end);
             let (from, to) = match order {
-                Order::Latest => (start.max(end - self.step), end),
-                Order::Earliest => (start, end.min(start + self.step)),
+                ScanOrder::Latest => (start.max(end - self.batch_size), end),
+                ScanOrder::Earliest => (start, end.min(start + self.batch_size)),
             };
             let (mut next, mut pulled) = (from, Vec::new());
             while next < to {
                 let add = |message: &MessageExt| {
-                    let line =
-                        filter.matches(message).then(|| Line::new(&self.range.queue.broker_name, message));
+                    let line = filter
+                        .matches(message)
+                        .then(|| MessageRow::new(&self.range.queue.broker_name, message));
                     pulled.push((message.store_timestamp, message.queue_offset.cast_signed(), line));
                 };
                 next = self.range.pull(console, next..to, add).await?;
             }
-            if order == Order::Latest {
+            if order == ScanOrder::Latest {
                 pulled.reverse();
             }
-            self.range.offsets = if order == Order::Latest { start..from } else { to..end };
-            (self.pulled, self.step) = (pulled.into(), (self.step * 2).min(PULLED_MAX));
+            self.range.offsets = if order == ScanOrder::Latest { start..from } else { to..end };
+            (self.pulled, self.batch_size) = (pulled.into(), (self.batch_size * 2).min(PULL_BATCH_MAX));
         }
         Ok(())
     }
 
     /// The offset at which the next page continues, and the number of messages from there on.
-    fn rest(&self, order: Order) -> (i64, i64) {
+    fn resume_point(&self, order: ScanOrder) -> (i64, i64) {
         let (offsets, first) = (&self.range.offsets, self.pulled.front().map(|(_, offset, _)| *offset));
         let position = match order {
-            Order::Latest => first.map_or(offsets.end, |offset| offset + 1),
-            Order::Earliest => first.unwrap_or(offsets.start),
+            ScanOrder::Latest => first.map_or(offsets.end, |offset| offset + 1),
+            ScanOrder::Earliest => first.unwrap_or(offsets.start),
         };
         (position, offsets.end - offsets.start + self.pulled.len() as i64)
     }
 }
 
 /// The first messages of a topic within `bounds` that pass a filter.
-pub(super) async fn of_queues(
+pub(super) async fn read_queues(
     console: &Console,
     topic: &str,
-    (order, bounds): (Order, &Bounds),
+    (order, bounds): (ScanOrder, &ReadBounds),
     filter: &ContentFilter,
-) -> Result<Listing, ConsoleError> {
+) -> Result<MessageListing, ConsoleError> {
     let at = now_ms();
-    let (mut silences, mut head, mut readers) = (Silences::default(), bounds.from.clone(), Vec::new());
-    for (broker, range) in ranges::of_topic(console, topic, bounds, &mut silences.late).await? {
-        if let Some(range) = silences.pass(&broker, range)? {
+    let (mut unresponsive, mut head, mut readers) =
+        (UnresponsiveBrokers::default(), bounds.from.clone(), Vec::new());
+    for (broker, range) in ranges::for_topic(console, topic, bounds, &mut unresponsive.late).await? {
+        if let Some(range) = unresponsive.check(&broker, range)? {
             head.set(&range.queue, range.offsets.end);
-            readers.push(QueueReader { range, pulled: VecDeque::new(), step: 1 });
+            readers.push(QueueReader { range, pulled: VecDeque::new(), batch_size: 1 });
         }
     }
-    let fills = ask_all(&mut readers, |reader| async move {
+    let fills = call_all(&mut readers, |reader| async move {
         let outcome = reader.fill(console, order, filter).await;
         (reader.range.queue.broker_name.clone(), outcome)
     });
     for (broker, outcome) in fills.await {
-        silences.pass(&broker, outcome)?;
+        unresponsive.check(&broker, outcome)?;
     }
-    let mut listing = Listing { head: head.text(), at, ..Listing::default() };
-    let deadline = Instant::now() + SCAN_TIME_MAX;
-    let lines_max = bounds.count.map_or(LINES_MAX, |count| count.clamp(1, LINES_MAX));
-    let has_room = |listing: &Listing| {
+    let mut listing = MessageListing { head: head.encode(), at, ..MessageListing::default() };
+    let deadline = Instant::now() + SCAN_TIMEOUT;
+    let lines_max = bounds.count.map_or(ROWS_MAX, |count| count.clamp(1, ROWS_MAX));
+    let has_budget = |listing: &MessageListing| {
         listing.rows.len() < lines_max && listing.scanned < SCANNED_MAX && Instant::now() < deadline
     };
-    while has_room(&listing)
-        && let Some(index) = first_in(order, &readers)
+    while has_budget(&listing)
+        && let Some(index) = next_reader(order, &readers)
     {
         let reader = &mut readers[index];
         listing.rows.extend(reader.pulled.pop_front().and_then(|(_, _, line)| line));
         listing.scanned += 1;
         let outcome = reader.fill(console, order, filter).await;
-        silences.pass(&reader.range.queue.broker_name, outcome)?;
+        unresponsive.check(&reader.range.queue.broker_name, outcome)?;
     }
-    let mut next = if order == Order::Latest { bounds.to.clone() } else { bounds.from.clone() };
+    let mut next = if order == ScanOrder::Latest { bounds.to.clone() } else { bounds.from.clone() };
     for reader in &readers {
-        let (position, remaining) = reader.rest(order);
+        let (position, remaining) = reader.resume_point(order);
         next.set(&reader.range.queue, position);
         listing.remaining += remaining;
     }
-    listing.next = (listing.remaining > 0).then(|| next.text());
-    silences.finish(listing)
+    listing.next = (listing.remaining > 0).then(|| next.encode());
+    unresponsive.finish(listing)
 }
 
 /// The reader whose next message comes first.
-fn first_in(order: Order, readers: &[QueueReader]) -> Option<usize> {
+fn next_reader(order: ScanOrder, readers: &[QueueReader]) -> Option<usize> {
     let times =
         readers.iter().enumerate().filter_map(|(index, reader)| Some((reader.pulled.front()?.0, index)));
-    let first = if order == Order::Latest { times.max() } else { times.min() };
+    let first = if order == ScanOrder::Latest { times.max() } else { times.min() };
     first.map(|(_, index)| index)
 }
 
@@ -230,22 +232,22 @@ pub(super) async fn by_key(
     topic: &str,
     key: &str,
     filter: &ContentFilter,
-) -> Result<Listing, ConsoleError> {
-    let (header, mut silences) = (&key_query::header(topic, key), Silences::default());
-    let brokers = session::reachable(&*ranges::route(console, topic, &mut silences.late).await?);
-    let outcomes = ask_all(brokers, |(broker, address)| async move {
+) -> Result<MessageListing, ConsoleError> {
+    let (header, mut unresponsive) = (&key_query::header(topic, key), UnresponsiveBrokers::default());
+    let brokers = session::broker_addresses(&*ranges::route(console, topic, &mut unresponsive.late).await?);
+    let outcomes = call_all(brokers, |(broker, address)| async move {
         let outcome = with_key(console, (&broker, &address), header, filter).await;
         (broker, outcome)
     });
-    let mut listing = Listing::default();
+    let mut listing = MessageListing::default();
     for (broker, outcome) in outcomes.await {
-        let (lines, is_partial) = silences.pass(&broker, outcome)?.unwrap_or_default();
+        let (lines, is_partial) = unresponsive.check(&broker, outcome)?.unwrap_or_default();
         listing.partial.extend(is_partial.then_some(broker));
         listing.scanned += lines.len();
         listing.rows.extend(lines.into_iter().flatten());
     }
     listing.rows.sort_by_key(|line| Reverse(line.stored));
-    silences.finish(listing)
+    unresponsive.finish(listing)
 }
 
 /// A line for each message of one broker with a key, `None` for one that the filter excludes, and whether there may be more.
@@ -254,14 +256,14 @@ async fn with_key(
     (broker, address): (&str, &str),
     header: &QueryMessageRequestHeader,
     filter: &ContentFilter,
-) -> Result<(Vec<Option<Line>>, bool), AdminError> {
+) -> Result<(Vec<Option<MessageRow>>, bool), AdminError> {
     let mut lines = Vec::new();
     let select = |message: MessageExt| {
         let is_selected = filter.matches(&message);
-        lines.push(is_selected.then(|| Line::new(broker, &message)));
+        lines.push(is_selected.then(|| MessageRow::new(broker, &message)));
         is_selected
     };
-    let is_partial = key_query::each(console, address, header.clone(), select).await?;
+    let is_partial = key_query::for_each(console, address, header.clone(), select).await?;
     Ok((lines, is_partial))
 }
 
@@ -280,31 +282,31 @@ mod tests {
 
     use super::*;
     use crate::http::QueryString;
-    use crate::pages::ranges::Cursor;
+    use crate::pages::ranges::QueueCursor;
     use crate::test_server::server;
 
     const QUEUES: i32 = 24;
-    const IN_EACH: i64 = 1000;
+    const MESSAGES_PER_QUEUE: i64 = 1000;
 
     /// A broker whose queues got a message each in turn. It counts the messages that it returns.
-    fn answer(request: &RemotingCommand, given: &AtomicUsize) -> Option<RemotingCommand> {
+    fn respond(request: &RemotingCommand, returned: &AtomicUsize) -> Option<RemotingCommand> {
         let success = RemotingCommand::response(ResponseCode::Success);
         match request.request_code()? {
             RequestCode::GetMaxOffset => {
-                Some(success.with_header(&GetMaxOffsetResponseHeader { offset: IN_EACH }))
+                Some(success.with_header(&GetMaxOffsetResponseHeader { offset: MESSAGES_PER_QUEUE }))
             }
             RequestCode::GetMinOffset => Some(success.with_header(&GetMinOffsetResponseHeader { offset: 0 })),
             RequestCode::PullMessage => {
-                let asked: PullMessageRequestHeader = request.header().ok()?;
-                let end = asked.queue_offset + i64::from(asked.max_msg_nums);
+                let query: PullMessageRequestHeader = request.header().ok()?;
+                let end = query.queue_offset + i64::from(query.max_msg_nums);
                 let (host, mut body) = ("127.0.0.1:1".parse().ok()?, BytesMut::new());
-                for offset in asked.queue_offset..end {
+                for offset in query.queue_offset..end {
                     let start = body.len();
-                    let fields = MessageFields::new("T", asked.queue_id, b"large", host, host);
+                    let fields = MessageFields::new("T", query.queue_id, b"large", host, host);
                     encode_record(&fields, &mut body).ok()?;
-                    let stored = offset * i64::from(QUEUES) + i64::from(asked.queue_id);
+                    let stored = offset * i64::from(QUEUES) + i64::from(query.queue_id);
                     patch_record(&mut body[start..], offset.cast_unsigned(), 0, stored);
-                    given.fetch_add(1, Ordering::Relaxed);
+                    returned.fetch_add(1, Ordering::Relaxed);
                 }
                 let header = PullMessageResponseHeader {
                     next_begin_offset: end,
@@ -318,9 +320,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_list_reads_hardly_more_messages_than_it_shows_and_needs_no_new_route() {
-        let given = Arc::new(AtomicUsize::new(0));
-        let counted = Arc::clone(&given);
-        let broker = server(move |request| answer(request, &counted));
+        let returned = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&returned);
+        let broker = server(move |request| respond(request, &counted));
         let route = TopicRouteData {
             broker_datas: vec![BrokerData {
                 broker_name: "b".to_owned(),
@@ -336,37 +338,40 @@ mod tests {
             ..TopicRouteData::default()
         };
         let is_busy = AtomicBool::new(false);
-        let names = server(move |request| {
+        let namesrv = server(move |request| {
             let is_route = request.request_code() == Some(RequestCode::GetRouteInfoByTopic);
             Some(match is_route && !is_busy.swap(true, Ordering::Relaxed) {
                 true => RemotingCommand::response(ResponseCode::Success).with_body(route.encode()),
                 false => RemotingCommand::response(ResponseCode::SystemBusy),
             })
         });
-        let console = Console::start(&names.local_addr().to_string(), None, None);
+        let console = Console::start(&namesrv.local_addr().to_string(), None, None);
         let all = ContentFilter::new(None);
-        let list = of_queues(&console, "T", (Order::Latest, &Bounds::default()), &all).await.unwrap();
+        let list =
+            read_queues(&console, "T", (ScanOrder::Latest, &ReadBounds::default()), &all).await.unwrap();
         let times: Vec<i64> = list.rows.iter().map(|line| line.stored).collect();
-        let end = IN_EACH * i64::from(QUEUES);
+        let end = MESSAGES_PER_QUEUE * i64::from(QUEUES);
         assert_eq!(times, (end - 64..end).rev().collect::<Vec<_>>());
-        assert!(given.load(Ordering::Relaxed) < 256, "{given:?} messages were read");
-        assert_eq!(list.late, Late::default());
-        let again = of_queues(&console, "T", (Order::Latest, &Bounds::default()), &all).await.unwrap();
-        assert!(again.rows.len() == 64 && again.late != Late::default(), "the name server is busy");
+        assert!(returned.load(Ordering::Relaxed) < 256, "{returned:?} messages were read");
+        assert_eq!(list.late, LateBrokers::default());
+        let again =
+            read_queues(&console, "T", (ScanOrder::Latest, &ReadBounds::default()), &all).await.unwrap();
+        assert!(again.rows.len() == 64 && again.late != LateBrokers::default(), "the name server is busy");
 
         // Each page continues exactly where the one before it has ended.
-        for order in [Order::Latest, Order::Earliest] {
-            let (mut bounds, mut times) = (Bounds::default(), Vec::new());
+        for order in [ScanOrder::Latest, ScanOrder::Earliest] {
+            let (mut bounds, mut times) = (ReadBounds::default(), Vec::new());
             for _ in 0..3 {
-                let page = of_queues(&console, "T", (order, &bounds), &all).await.unwrap();
+                let page = read_queues(&console, "T", (order, &bounds), &all).await.unwrap();
                 times.extend(page.rows.iter().map(|line| line.stored));
                 assert_eq!(page.remaining, end - times.len() as i64);
                 let cursor =
-                    Cursor::of(&QueryString::parse(&format!("c={}", page.next.unwrap())), "c").unwrap();
-                *(if order == Order::Latest { &mut bounds.to } else { &mut bounds.from }) = cursor;
+                    QueueCursor::from_query(&QueryString::parse(&format!("c={}", page.next.unwrap())), "c")
+                        .unwrap();
+                *(if order == ScanOrder::Latest { &mut bounds.to } else { &mut bounds.from }) = cursor;
             }
             let expected =
-                (0..times.len() as i64).map(|at| if order == Order::Latest { end - 1 - at } else { at });
+                (0..times.len() as i64).map(|at| if order == ScanOrder::Latest { end - 1 - at } else { at });
             assert_eq!(times, expected.collect::<Vec<_>>());
         }
     }
@@ -375,8 +380,8 @@ mod tests {
     async fn a_list_and_a_download_by_key_name_the_broker_whose_result_is_partial() {
         let success = || RemotingCommand::response(ResponseCode::Success);
         let broker = server(move |request| {
-            let asked: QueryMessageRequestHeader = request.header().ok()?;
-            Some(if asked.key.as_str() == "old" {
+            let query: QueryMessageRequestHeader = request.header().ok()?;
+            Some(if query.key.as_str() == "old" {
                 success().with_remark("the result is partial")
             } else {
                 success()
@@ -390,9 +395,9 @@ mod tests {
             }],
             ..TopicRouteData::default()
         };
-        let names = server(move |_| Some(success().with_body(route.encode())));
+        let namesrv = server(move |_| Some(success().with_body(route.encode())));
         let (console, all) =
-            (Console::start(&names.local_addr().to_string(), None, None), ContentFilter::new(None));
+            (Console::start(&namesrv.local_addr().to_string(), None, None), ContentFilter::new(None));
         for (key, partial) in [("old", vec!["b"]), ("new", vec![])] {
             assert_eq!(by_key(&console, "T", key, &all).await.unwrap().partial, partial);
             assert_eq!(

@@ -4,24 +4,24 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use admin::overlap::ask_all;
+use admin::concurrency::call_all;
 use admin::{AdminError, lite};
 use protocol::body::{GetLiteGroupInfoResponseBody, GetLiteTopicInfoResponseBody, TopicConfig};
-use protocol::{RemotingCommand, RequestCode, light, topic};
+use protocol::{RemotingCommand, RequestCode, light_queue, topic};
 use serde::{Deserialize, Serialize};
 
-use crate::answers::{Late, PATIENCE, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::QueryString;
+use crate::response_cache::{LateBrokers, RESPONSE_TIMEOUT, is_unavailable};
 
 /// The lite topics that are listed for each group.
-const RANKS: u8 = 10;
-/// In GET_PARENT_TOPIC_INFO: the request has a part of a name here, and the response a [`Search`] as JSON.
+const TOP_K: u8 = 10;
+/// In GET_PARENT_TOPIC_INFO: the request has a part of a name here, and the response a [`LiteSearch`] as JSON.
 const LITE_SEARCH: &str = "liteSearch";
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Lite {
+pub(super) struct LitePage {
     /// All LITE topics.
     parents: Vec<String>,
     /// The one that the rest is about; `None` if there is none.
@@ -32,21 +32,21 @@ pub(super) struct Lite {
     /// Why the name that was asked for is none of a lite topic.
     invalid: Option<String>,
     /// The brokers that have the lite topic which was asked for, or get its next message.
-    places: Vec<Place>,
+    places: Vec<LiteLocation>,
     /// The groups in that lite topic, at each of these brokers.
-    readers: Vec<Reader>,
+    readers: Vec<LiteGroupRow>,
     /// Without a name: the lag of each group.
     groups: BTreeMap<String, GroupLag>,
     /// The lite topics whose names contain the one that was asked for.
-    search: Search,
+    search: LiteSearch,
     /// The brokers whose part is missing.
-    late: Late,
+    late: LateBrokers,
 }
 
 /// The result of a search for lite topics.
 #[derive(Debug, Default, Deserialize, Serialize)]
-pub(super) struct Search {
-    found: Vec<Match>,
+pub(super) struct LiteSearch {
+    found: Vec<LiteMatch>,
     /// Whether more lite topics may match.
     is_partial: bool,
     /// The messages in the parent's lite topics that no group reads yet, whatever their names. They are no group's lag.
@@ -54,7 +54,7 @@ pub(super) struct Search {
 }
 
 #[derive(Debug, Deserialize, Serialize)]
-struct Match {
+struct LiteMatch {
     name: String,
     #[serde(default)]
     broker: String,
@@ -64,7 +64,7 @@ struct Match {
 }
 
 #[derive(Debug, Serialize)]
-struct Place {
+struct LiteLocation {
     broker: String,
     /// Whether new messages go to this broker.
     is_chosen: bool,
@@ -75,7 +75,7 @@ struct Place {
 }
 
 #[derive(Debug, Serialize)]
-struct Reader {
+struct LiteGroupRow {
     group: String,
     broker: String,
     offset: Option<i64>,
@@ -83,12 +83,12 @@ struct Reader {
     /// When the first unconsumed message was stored.
     since: i64,
     subscribers: Vec<String>,
-    holder: Option<Holder>,
+    holder: Option<LeaseOwner>,
 }
 
 /// The client that has the open delivery.
 #[derive(Debug, Serialize)]
-struct Holder {
+struct LeaseOwner {
     client: String,
     open: i64,
     until: i64,
@@ -97,11 +97,11 @@ struct Holder {
 #[derive(Debug, Default, Serialize)]
 struct GroupLag {
     lag: i64,
-    longest: Vec<Behind>,
+    longest: Vec<LaggingTopic>,
 }
 
 #[derive(Debug, Serialize)]
-struct Behind {
+struct LaggingTopic {
     name: String,
     broker: String,
     lag: i64,
@@ -109,53 +109,62 @@ struct Behind {
 }
 
 /// What one broker knows.
-struct Part {
+struct BrokerLiteInfo {
     lite_topics: i64,
     expiration_minutes: i64,
-    asked: Option<GetLiteTopicInfoResponseBody>,
+    topic_info: Option<GetLiteTopicInfoResponseBody>,
     groups: Vec<GetLiteGroupInfoResponseBody>,
-    search: Search,
+    search: LiteSearch,
 }
 
 /// The parent `topic`, or else the first one, and in it the lite topic `name`, if the page names one.
-pub(super) async fn show(console: &Console, values: &QueryString) -> Result<Lite, ConsoleError> {
-    let list = console.directory.topics(&console.session).await?;
+pub(super) async fn show(console: &Console, query: &QueryString) -> Result<LitePage, ConsoleError> {
+    let list = console.metadata.topics(&console.session).await?;
     let is_lite =
         |config: &TopicConfig| config.attributes.get(topic::MESSAGE_TYPE).is_some_and(|is| is == "LITE");
-    let parents: Vec<_> = list.all.iter().filter(|known| known.at.values().any(is_lite)).collect();
-    let mut page = Lite {
+    let parents: Vec<_> = list.all.iter().filter(|known| known.configs.values().any(is_lite)).collect();
+    let mut page = LitePage {
         parents: parents.iter().map(|known| known.name.clone()).collect(),
         late: list.late.clone(),
-        ..Lite::default()
+        ..LitePage::default()
     };
-    let wanted = values.text("topic");
-    let Some(parent) = parents.into_iter().find(|known| wanted.is_none_or(|name| name == known.name)) else {
-        return wanted.map_or(Ok(page), |name| {
-            Err(ConsoleError::Unknown { what: "LITE topic", name: name.to_owned() })
+    let requested = query.text("topic");
+    let Some(parent) = parents.into_iter().find(|known| requested.is_none_or(|name| name == known.name))
+    else {
+        return requested.map_or(Ok(page), |name| {
+            Err(ConsoleError::NotFound { what: "LITE topic", name: name.to_owned() })
         });
     };
     page.parent = Some(parent.name.clone());
     page.invalid =
-        values.text("name").and_then(|name| Some(light::validate_lite_topic(name).err()?.to_string()));
-    let name = values.text("name").filter(|_| page.invalid.is_none());
-    let masters = console.directory.masters(&console.session).await?;
-    let responses = ask_all(parent.at.keys(), |broker| {
+        query.text("name").and_then(|name| Some(light_queue::validate_lite_topic(name).err()?.to_string()));
+    let name = query.text("name").filter(|_| page.invalid.is_none());
+    let masters = console.metadata.masters(&console.session).await?;
+    let responses = call_all(parent.configs.keys(), |broker| {
         let address = masters.get(broker);
         async move {
             let Some(address) = address else { return (broker, None) };
-            (broker, tokio::time::timeout(PATIENCE, part(console, address, &parent.name, name)).await.ok())
+            (
+                broker,
+                tokio::time::timeout(
+                    RESPONSE_TIMEOUT,
+                    fetch_broker_info(console, address, &parent.name, name),
+                )
+                .await
+                .ok(),
+            )
         }
     });
     for (broker, response) in responses.await {
         match response {
             Some(Ok(part)) => page.add(broker, part),
-            Some(Err(error)) if !is_silence(&error) => page.late.refuse(broker, &error),
-            _ => page.late.note(broker, 0),
+            Some(Err(error)) if !is_unavailable(&error) => page.late.record_refusal(broker, &error),
+            _ => page.late.record_stale(broker, 0),
         }
     }
     for group in page.groups.values_mut() {
-        group.longest.sort_by_key(|behind| Reverse(behind.lag));
-        group.longest.truncate(RANKS.into());
+        group.longest.sort_by_key(|lagging| Reverse(lagging.lag));
+        group.longest.truncate(TOP_K.into());
     }
     page.search.found.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(page)
@@ -167,71 +176,70 @@ pub(super) async fn search_at(
     address: &str,
     parent: &str,
     text: &str,
-) -> Result<Search, AdminError> {
+) -> Result<LiteSearch, AdminError> {
     let request = RemotingCommand::request(RequestCode::GetParentTopicInfo).with_ext("topic", parent);
-    let response = console.session.ask(address, request.with_ext(LITE_SEARCH, text)).await?;
+    let response = console.session.call(address, request.with_ext(LITE_SEARCH, text)).await?;
     let search = response.ext_fields.get(LITE_SEARCH).and_then(|json| serde_json::from_str(json).ok());
-    Ok(search.unwrap_or_else(|| Search { is_partial: true, ..Search::default() }))
+    Ok(search.unwrap_or_else(|| LiteSearch { is_partial: true, ..LiteSearch::default() }))
 }
 
-async fn part(
+async fn fetch_broker_info(
     console: &Console,
     address: &str,
     parent: &str,
     name: Option<&str>,
-) -> Result<Part, AdminError> {
+) -> Result<BrokerLiteInfo, AdminError> {
     let session = &console.session;
     let info = lite::parent_at(session, address, parent).await?;
-    let asked = match name {
+    let topic_info = match name {
         Some(name) => Some(lite::topic_at(session, address, parent, name).await?),
         None => None,
     };
-    let is_here = asked.as_ref().is_none_or(|one| one.sharding_to_broker || one.topic_offset.max_offset > 0);
+    let is_here =
+        topic_info.as_ref().is_none_or(|one| one.sharding_to_broker || one.topic_offset.max_offset > 0);
     let groups: BTreeSet<String> = info.groups.filter(|_| is_here).unwrap_or_default();
-    let groups =
-        ask_all(
-            groups,
-            |group| async move { lite::group_at(session, address, &group, name, RANKS.into()).await },
-        );
-    Ok(Part {
+    let groups = call_all(groups, |group| async move {
+        lite::group_at(session, address, &group, name, TOP_K.into()).await
+    });
+    Ok(BrokerLiteInfo {
         lite_topics: info.lite_topic_count,
         expiration_minutes: info.ttl,
-        asked: asked.filter(|_| is_here),
+        topic_info: topic_info.filter(|_| is_here),
         groups: groups.await.into_iter().collect::<Result<_, _>>()?,
         search: search_at(console, address, parent, name.unwrap_or_default()).await?,
     })
 }
 
-impl Lite {
-    fn add(&mut self, broker: &str, part: Part) {
+impl LitePage {
+    fn add(&mut self, broker: &str, part: BrokerLiteInfo) {
         self.lite_topics += part.lite_topics;
         self.expiration_minutes = part.expiration_minutes;
         self.search.unclaimed += part.search.unclaimed;
         self.search.is_partial |= part.search.is_partial;
         self.search
             .found
-            .extend(part.search.found.into_iter().map(|one| Match { broker: broker.to_owned(), ..one }));
-        let Some(asked) = part.asked else {
+            .extend(part.search.found.into_iter().map(|one| LiteMatch { broker: broker.to_owned(), ..one }));
+        let Some(topic_info) = part.topic_info else {
             part.groups.into_iter().for_each(|info| self.add_lag(broker, info));
             return;
         };
-        self.places.push(Place {
+        self.places.push(LiteLocation {
             broker: broker.to_owned(),
-            is_chosen: asked.sharding_to_broker,
-            min: asked.topic_offset.min_offset,
-            max: asked.topic_offset.max_offset,
-            last: asked.topic_offset.last_update_timestamp,
+            is_chosen: topic_info.sharding_to_broker,
+            min: topic_info.topic_offset.min_offset,
+            max: topic_info.topic_offset.max_offset,
+            last: topic_info.topic_offset.last_update_timestamp,
         });
         for info in part.groups {
-            let subscribers = asked.subscriber.iter().filter(|one| one.group == info.group);
-            self.readers.push(Reader {
+            let subscribers = topic_info.subscriber.iter().filter(|one| one.group == info.group);
+            self.readers.push(LiteGroupRow {
                 subscribers: subscribers.map(|one| one.client_id.clone()).collect(),
                 group: info.group,
                 broker: broker.to_owned(),
                 offset: info.lite_topic_offset_wrapper.map(|offsets| offsets.consumer_offset),
                 lag: info.total_lag_count.max(0),
                 since: info.earliest_unconsumed_timestamp,
-                holder: info.holder.map(|one| Holder {
+                holder: info.holder.map(|one| LeaseOwner {
                     client: one.client_id,
                     open: one.open,
                     until: one.until_timestamp,
@@ -243,7 +251,7 @@ impl Lite {
     fn add_lag(&mut self, broker: &str, info: GetLiteGroupInfoResponseBody) {
         let group = self.groups.entry(info.group).or_default();
         group.lag += info.total_lag_count.max(0);
-        group.longest.extend(info.lag_count_top_k.into_iter().flatten().map(|one| Behind {
+        group.longest.extend(info.lag_count_top_k.into_iter().flatten().map(|one| LaggingTopic {
             name: one.lite_topic,
             broker: broker.to_owned(),
             lag: one.lag_count,

@@ -5,18 +5,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use admin::concurrency::call_all;
 use admin::groups;
-use admin::overlap::ask_all;
 use diagnostics::filter_text;
 use protocol::body::{Connection, ConsumerRunningInfo, MessageQueue};
 use protocol::{topic, version};
 use serde::Serialize;
 
-use crate::answers::Late;
 use crate::console::Console;
+use crate::response_cache::LateBrokers;
 
 /// A member that takes longer to send its running info is shown without its queues and subscriptions.
-const MEMBER_MAX: Duration = Duration::from_secs(2);
+const RUNNING_INFO_TIMEOUT: Duration = Duration::from_secs(2);
 /// A property of the running info. Source: RocketMQ 5.3.3 `ConsumerRunningInfo`.
 const CLIENT_VERSION: &str = "PROP_CLIENT_VERSION";
 
@@ -25,20 +25,20 @@ type Subscriptions = BTreeMap<String, String>;
 
 /// The members of one group, from all its brokers.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Members {
+pub(super) struct GroupMembers {
     /// `CLUSTERING` or `BROADCASTING`; empty while no member is connected.
     model: String,
     /// Topics and expressions, as the brokers have them.
     subscriptions: BTreeMap<String, String>,
-    members: Vec<Member>,
-    differences: Vec<Difference>,
+    members: Vec<MemberRow>,
+    differences: Vec<SubscriptionDifference>,
     /// The member that each queue is assigned to.
     #[serde(skip)]
     pub assigned: BTreeMap<MessageQueue, String>,
 }
 
 #[derive(Debug, Default, Serialize)]
-struct Member {
+struct MemberRow {
     id: String,
     address: String,
     language: String,
@@ -53,57 +53,58 @@ struct Member {
     /// `None` when it did not report them.
     subscriptions: Option<Subscriptions>,
     /// Whether it was asked for them and did not respond in time.
-    is_silent: bool,
+    #[serde(rename = "is_silent")]
+    timed_out: bool,
     /// Whether its subscriptions are not those that most members have.
     differs: bool,
 }
 
 /// A topic on which the members disagree.
 #[derive(Debug, PartialEq, Serialize)]
-struct Difference {
+struct SubscriptionDifference {
     topic: String,
     /// The most common one first.
-    variants: Vec<Variant>,
+    variants: Vec<FilterVariant>,
 }
 
 #[derive(Debug, PartialEq, Serialize)]
-struct Variant {
+struct FilterVariant {
     /// `None` for members that do not subscribe to the topic.
     filter: Option<String>,
     clients: Vec<String>,
 }
 
 /// Asks the brokers for the members of a group, and the members for their running info. `brokers` has each one's master, if it has one.
-pub(super) async fn of(
+pub(super) async fn fetch(
     console: &Console,
     group: &str,
     brokers: &BTreeMap<String, Option<String>>,
-    late: &mut Late,
-) -> Members {
-    let (mut all, mut known) = (Members::default(), BTreeSet::new());
-    let asked = Vec::from_iter(brokers.iter().map(|(broker, address)| {
-        let asked = address.as_ref().map(|address| groups::connection_at(&console.session, address, group));
-        (broker.clone(), asked)
+    late: &mut LateBrokers,
+) -> GroupMembers {
+    let (mut all, mut seen_ids) = (GroupMembers::default(), BTreeSet::new());
+    let request = Vec::from_iter(brokers.iter().map(|(broker, address)| {
+        let request = address.as_ref().map(|address| groups::connection_at(&console.session, address, group));
+        (broker.clone(), request)
     }));
     // A broker refuses this request for a group without members.
-    for (broker, here) in console.answers.members.ask_each(group, asked, late).await {
+    for (broker, consumers) in console.responses.members.fetch_all(group, request, late).await {
         let address = brokers[&broker].as_deref();
-        here.message_model.iter().for_each(|model| model.name().clone_into(&mut all.model));
-        let subscriptions = here.subscription_table.iter();
+        consumers.message_model.iter().for_each(|model| model.name().clone_into(&mut all.model));
+        let subscriptions = consumers.subscription_table.iter();
         all.subscriptions.extend(subscriptions.map(|(topic, data)| (topic.clone(), data.sub_string.clone())));
         // Two processes with one id are both listed, so ids are compared only with those of other brokers.
-        let new = here.connection_set.iter().filter(|member| !known.contains(&member.client_id));
+        let new = consumers.connection_set.iter().filter(|member| !seen_ids.contains(&member.client_id));
         let new: Vec<Connection> = new.cloned().collect();
-        let infos = ask_all(new, |connection| async move {
+        let infos = call_all(new, |connection| async move {
             let info = running_info(console, address, group, &connection.client_id);
-            (tokio::time::timeout(MEMBER_MAX, info).await, connection)
+            (tokio::time::timeout(RUNNING_INFO_TIMEOUT, info).await, connection)
         });
         for (response, connection) in infos.await {
-            let (is_silent, info) = (response.is_err(), response.ok().flatten());
+            let (timed_out, info) = (response.is_err(), response.ok().flatten());
             let queues = info.iter().flat_map(|info| info.mq_table.keys());
             all.assigned.extend(queues.map(|queue| (queue.clone(), connection.client_id.clone())));
-            known.insert(connection.client_id.clone());
-            all.members.push(Member { is_silent, ..member(connection, info) });
+            seen_ids.insert(connection.client_id.clone());
+            all.members.push(MemberRow { timed_out, ..member(connection, info) });
         }
     }
     all.members.sort_by(|one, other| (&one.id, &one.address).cmp(&(&other.id, &other.address)));
@@ -121,7 +122,7 @@ async fn running_info(
     groups::running_info(&console.session, address?, group, id, false).await.ok()
 }
 
-fn member(connection: Connection, info: Option<ConsumerRunningInfo>) -> Member {
+fn member(connection: Connection, info: Option<ConsumerRunningInfo>) -> MemberRow {
     let is_grpc = is_grpc(&connection.client_id);
     let reported = info.as_ref().and_then(|info| info.properties.get(CLIENT_VERSION)).cloned();
     // For a gRPC client without a telemetry stream the broker responds with the group's subscriptions, and without a version.
@@ -131,13 +132,13 @@ fn member(connection: Connection, info: Option<ConsumerRunningInfo>) -> Member {
         let chosen = info.subscription_set.iter().filter(|data| !topic::is_retry(&data.topic));
         chosen.map(|data| (data.topic.clone(), filter_text(data.is_tag(), &data.sub_string))).collect()
     });
-    Member {
-        library: if is_grpc { reported } else { Some(library(connection.version)) },
+    MemberRow {
+        library: if is_grpc { reported } else { Some(library_version(connection.version)) },
         is_grpc,
         pops: is_grpc || info.as_ref().is_some_and(|info| !info.mq_pop_table.is_empty()),
         queues: info.as_ref().map(|info| info.mq_table.len()),
         subscriptions,
-        is_silent: false,
+        timed_out: false,
         differs: false,
         id: connection.client_id,
         address: connection.client_addr,
@@ -153,12 +154,12 @@ pub(super) fn is_grpc(client_id: &str) -> bool {
 }
 
 /// The version number of a remoting client, as `5.3.3`.
-pub(super) fn library(number: i32) -> String {
+pub(super) fn library_version(number: i32) -> String {
     version::name(number).trim_start_matches('V').replace('_', ".")
 }
 
 /// Marks the members whose subscriptions are not the most common ones; all of them if none are the most common.
-fn mark_outliers(members: &mut [Member]) {
+fn mark_outliers(members: &mut [MemberRow]) {
     let mut counts: BTreeMap<&Subscriptions, usize> = BTreeMap::new();
     members
         .iter()
@@ -166,23 +167,23 @@ fn mark_outliers(members: &mut [Member]) {
         .for_each(|own| *counts.entry(own).or_default() += 1);
     let most = counts.values().copied().max();
     let common: Vec<_> = counts.into_iter().filter(|(_, count)| Some(*count) == most).collect();
-    let usual = if let [(usual, _)] = common[..] { Some(usual.clone()) } else { None };
+    let majority = if let [(majority, _)] = common[..] { Some(majority.clone()) } else { None };
     for member in members {
-        member.differs = member.subscriptions.is_some() && member.subscriptions != usual;
+        member.differs = member.subscriptions.is_some() && member.subscriptions != majority;
     }
 }
 
-fn differences(members: &[Member]) -> Vec<Difference> {
+fn differences(members: &[MemberRow]) -> Vec<SubscriptionDifference> {
     let reported = || members.iter().filter_map(|member| Some((&member.id, member.subscriptions.as_ref()?)));
     let topics: BTreeSet<&String> = reported().flat_map(|(_, own)| own.keys()).collect();
     let difference = |topic: &String| {
         let mut clients: BTreeMap<Option<&String>, Vec<String>> = BTreeMap::new();
         reported().for_each(|(id, own)| clients.entry(own.get(topic)).or_default().push(id.clone()));
         let variants =
-            clients.into_iter().map(|(filter, clients)| Variant { filter: filter.cloned(), clients });
-        let mut variants: Vec<Variant> = variants.collect();
+            clients.into_iter().map(|(filter, clients)| FilterVariant { filter: filter.cloned(), clients });
+        let mut variants: Vec<FilterVariant> = variants.collect();
         variants.sort_by_key(|variant| std::cmp::Reverse(variant.clients.len()));
-        (variants.len() > 1).then(|| Difference { topic: topic.clone(), variants })
+        (variants.len() > 1).then(|| SubscriptionDifference { topic: topic.clone(), variants })
     };
     topics.into_iter().filter_map(difference).collect()
 }
@@ -202,21 +203,21 @@ mod tests {
         }
     }
 
-    fn compared(infos: Vec<(&str, Option<ConsumerRunningInfo>)>) -> (Vec<bool>, Vec<Difference>) {
+    fn compared(infos: Vec<(&str, Option<ConsumerRunningInfo>)>) -> (Vec<bool>, Vec<SubscriptionDifference>) {
         let connection = |id: &str| Connection { client_id: id.to_owned(), ..Connection::default() };
-        let mut members: Vec<Member> =
+        let mut members: Vec<MemberRow> =
             infos.into_iter().map(|(id, info)| member(connection(id), info)).collect();
         mark_outliers(&mut members);
         (members.iter().map(|member| member.differs).collect(), differences(&members))
     }
 
     #[test]
-    fn the_order_of_tags_the_retry_topic_and_silent_members_are_no_difference() {
-        let of_the_group = ConsumerRunningInfo { properties: BTreeMap::new(), ..info(&[("T", "x")]) };
+    fn tag_order_the_retry_topic_and_unresponsive_members_are_no_difference() {
+        let group_fallback = ConsumerRunningInfo { properties: BTreeMap::new(), ..info(&[("T", "x")]) };
         let found = compared(vec![
             ("10.0.0.1@7", Some(info(&[("T", "a||b"), ("%RETRY%g", "*")]))),
             ("host@7@0@k3x", Some(info(&[("T", "b || a")]))),
-            ("host@8@0@k3x", Some(of_the_group)),
+            ("host@8@0@k3x", Some(group_fallback)),
             ("10.0.0.2@7", None),
         ]);
         assert_eq!(found, (vec![false; 4], Vec::new()));
@@ -224,10 +225,10 @@ mod tests {
 
     #[test]
     fn the_member_that_differs_is_marked_and_both_are_in_a_tie() {
-        let usual = || Some(info(&[("T", "a")]));
-        let odd = || Some(info(&[("T", "b"), ("U", "*")]));
-        let (marks, found) = compared(vec![("1", usual()), ("2", odd()), ("3", usual())]);
-        assert_eq!(marks, [false, true, false]);
+        let majority = || Some(info(&[("T", "a")]));
+        let outlier = || Some(info(&[("T", "b"), ("U", "*")]));
+        let (flags, found) = compared(vec![("1", majority()), ("2", outlier()), ("3", majority())]);
+        assert_eq!(flags, [false, true, false]);
         let variants = found.iter().flat_map(|found| found.variants.iter().map(move |one| (found, one)));
         let variants: Vec<_> = variants
             .map(|(found, one)| (found.topic.as_str(), one.filter.as_deref(), one.clients.join("")))
@@ -235,6 +236,6 @@ mod tests {
         let expected =
             [("T", Some("a"), "13"), ("T", Some("b"), "2"), ("U", None, "13"), ("U", Some("*"), "2")];
         assert_eq!(variants, expected.map(|(topic, filter, clients)| (topic, filter, clients.to_owned())));
-        assert_eq!(compared(vec![("1", usual()), ("2", odd())]).0, [true, true]);
+        assert_eq!(compared(vec![("1", majority()), ("2", outlier())]).0, [true, true]);
     }
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use admin::message_history::{is_hidden, original_topic};
 use admin::messages::raw_compression;
-use admin::story::{is_hidden, topic_of};
 use protocol::message::MessageExt;
 use protocol::{properties, topic};
 use serde::Serialize;
 
-use crate::pages::Resent;
+use crate::pages::ResentDeadLetters;
 
 /// Characters of a body in a list.
 const PREVIEW_CHARS: usize = 160;
@@ -19,10 +19,11 @@ const HEX_BYTES_MAX: usize = 4096;
 
 /// A line of a list.
 #[derive(Debug, Serialize)]
-pub(super) struct Line {
+pub(super) struct MessageRow {
     id: String,
     /// The offset message id: it finds the message whatever its unique key is.
-    place: String,
+    #[serde(rename = "place")]
+    offset_id: String,
     topic: String,
     /// The topic that its producer sent it to, which differs for a retry or a dead letter.
     origin: String,
@@ -45,15 +46,15 @@ pub(super) struct Line {
     physical_offset: u64,
 }
 
-impl Line {
+impl MessageRow {
     pub fn new(broker: &str, message: &MessageExt) -> Self {
         let is_half = message.topic == topic::TRANSACTION_HALF
             || message.properties.get(properties::TRANSACTION_PREPARED).is_some();
         Self {
             id: message.message_id(),
-            place: message.offset_message_id(),
+            offset_id: message.offset_message_id(),
             topic: message.topic.clone(),
-            origin: topic_of(message).to_owned(),
+            origin: original_topic(message).to_owned(),
             broker: broker.to_owned(),
             queue: message.queue_id,
             offset: message.queue_offset,
@@ -71,16 +72,16 @@ impl Line {
     }
 
     /// Marks it if it was resent.
-    pub fn mark(&mut self, resent: &Resent) {
-        self.is_resent = resent.has(&self.broker, self.stored, self.physical_offset);
+    pub fn mark_if_resent(&mut self, resent: &ResentDeadLetters) {
+        self.is_resent = resent.contains(&self.broker, self.stored, self.physical_offset);
     }
 }
 
 /// Everything of one message.
 #[derive(Debug, Serialize)]
-pub(super) struct Whole {
+pub(super) struct MessageDetails {
     #[serde(flatten)]
-    line: Line,
+    line: MessageRow,
     born: i64,
     born_host: String,
     store_host: String,
@@ -94,11 +95,11 @@ pub(super) struct Whole {
     hex: Option<String>,
 }
 
-impl Whole {
+impl MessageDetails {
     pub fn new(broker: &str, message: &MessageExt) -> Self {
-        let (body, is_text, is_whole) = body(&message.body);
+        let (body, is_text, is_complete) = body(&message.body);
         Self {
-            line: Line::new(broker, message),
+            line: MessageRow::new(broker, message),
             born: message.born_timestamp,
             born_host: message.born_host.to_string(),
             store_host: message.store_host.to_string(),
@@ -110,7 +111,7 @@ impl Whole {
                 .collect(),
             body,
             is_text,
-            is_whole,
+            is_whole: is_complete,
             hex: is_text.then(|| hex(&message.body)),
         }
     }
@@ -127,8 +128,8 @@ impl ContentFilter {
     }
 
     pub fn matches(&self, message: &MessageExt) -> bool {
-        let Some(wanted) = &self.0 else { return true };
-        let has = |text: &str| text.to_lowercase().contains(wanted);
+        let Some(needle) = &self.0 else { return true };
+        let has = |text: &str| text.to_lowercase().contains(needle);
         let own = [properties::TAGS, properties::KEYS, properties::SHARDING_KEY];
         let in_property = |(name, value): (&str, &str)| match properties::SYSTEM_NAMES.contains(&name) {
             true => own.contains(&name) && has(value),
@@ -141,8 +142,9 @@ impl ContentFilter {
 /// Whether valid UTF-8 is a text. Protobuf often is valid too, but begins with a tag and a length. FIX and coloured log lines have
 /// a few control characters.
 fn is_text(text: &str) -> bool {
-    let is_binary = |sign: &char| sign.is_control() && !matches!(sign, '\t' | '\n' | '\r' | '\u{1b}');
-    text.chars().take(2).all(|sign| !is_binary(&sign))
+    let is_binary =
+        |character: &char| character.is_control() && !matches!(character, '\t' | '\n' | '\r' | '\u{1b}');
+    text.chars().take(2).all(|character| !is_binary(&character))
         && text.chars().filter(is_binary).count() * 4 <= text.len()
 }
 
@@ -192,8 +194,8 @@ mod tests {
         assert_eq!(body(b"\x08\x01\x12\x01a"), ("08 01 12 01 61 ".to_owned(), false, true));
         assert!(body(b"a\tb\r\n").1);
         let long = "ä".repeat(BODY_BYTES_MAX);
-        let (shown, is_text, is_whole) = body(long.as_bytes());
-        assert!(is_text && !is_whole && shown.len() <= BODY_BYTES_MAX);
+        let (shown, is_text, is_complete) = body(long.as_bytes());
+        assert!(is_text && !is_complete && shown.len() <= BODY_BYTES_MAX);
         assert_eq!(preview(&[0, 255]), "2 bytes");
         assert_eq!(preview(long.as_bytes()).chars().count(), PREVIEW_CHARS);
     }

@@ -1,73 +1,78 @@
 //! Finding messages by id, by key, by time and by offset, and the story of one.
 
 use admin::AdminError;
-use admin::messages::Found;
-use admin::story::{self, Record, Story};
+use admin::message_history::{self, MessageCopy, MessageHistory};
+use admin::messages::LocatedMessage;
 use admin::trace::{self, TraceType};
 use protocol::message::MessageExt;
 use protocol::{Bytes, topic};
 use serde::Serialize;
 
-use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::QueryString;
-use crate::pages::listing::{self, Listing, Order};
-use crate::pages::message_view::{ContentFilter, Line, Whole};
-use crate::pages::ranges::{Bounds, Cursor, Position};
+use crate::pages::listing::{self, MessageListing, ScanOrder};
+use crate::pages::message_view::{ContentFilter, MessageDetails, MessageRow};
+use crate::pages::ranges::{QueueCursor, ReadBounds, StartPosition};
 use crate::pages::{down_brokers, key_query};
+use crate::response_cache::{LateBrokers, is_unavailable};
 
 /// Messages of a topic that contain `filter`: `by=id`, `by=key`, `by=time` or `by=offset` (the first from there on), else
 /// the latest. `cursor` is the `next` of the page before, `since` the `head` of a live tail's last answer, and `opened` the `at` of
 /// its first.
-pub(super) async fn find(console: &Console, values: &QueryString) -> Result<Listing, ConsoleError> {
-    let (filter, cursor) = (ContentFilter::new(values.text("filter")), Cursor::of(values, "cursor")?);
-    let (order, bounds) = match values.text("by") {
+pub(super) async fn find(console: &Console, query: &QueryString) -> Result<MessageListing, ConsoleError> {
+    let (filter, cursor) =
+        (ContentFilter::new(query.text("filter")), QueueCursor::from_query(query, "cursor")?);
+    let (order, bounds) = match query.text("by") {
         Some("id") => {
-            let _place = console.readers.place().await;
-            let found = by_id(console, values.text("topic"), values.need("text")?, None).await?;
-            let rows = found.iter().map(|found| Line::new(&found.broker, &found.message)).collect();
+            let _permit = console.read_permits.acquire().await;
+            let found = by_id(console, query.text("topic"), query.require("text")?, None).await?;
+            let rows = found.iter().map(|found| MessageRow::new(&found.broker, &found.message)).collect();
             let down = if found.is_none() { down_brokers(console).await } else { Vec::new() };
-            return Ok(Listing::whole(rows, Late::missing(&down)));
+            return Ok(MessageListing::single_page(rows, LateBrokers::missing(&down)));
         }
         Some("key") => {
-            return listing::by_key(console, values.need("topic")?, values.need("text")?, &filter).await;
+            return listing::by_key(console, query.require("topic")?, query.require("text")?, &filter).await;
         }
         Some("time") => {
-            let time = values.number("time")?.ok_or(ConsoleError::Value { name: "time" })?;
-            (Order::Earliest, Bounds { time: Some(time), from: cursor, ..Bounds::default() })
+            let time = query.number("time")?.ok_or(ConsoleError::InvalidParameter { name: "time" })?;
+            (ScanOrder::Earliest, ReadBounds { time: Some(time), from: cursor, ..ReadBounds::default() })
         }
-        Some("open") => (Order::Earliest, Bounds { only_open: true, from: cursor, ..Bounds::default() }),
-        Some("offset") => {
-            (Order::Earliest, Bounds { only: Position::of(values)?, from: cursor, ..Bounds::default() })
+        Some("open") => {
+            (ScanOrder::Earliest, ReadBounds { only_open: true, from: cursor, ..ReadBounds::default() })
         }
+        Some("offset") => (
+            ScanOrder::Earliest,
+            ReadBounds { only: StartPosition::from_query(query)?, from: cursor, ..ReadBounds::default() },
+        ),
         _ => {
-            let (time, from) = (values.number("opened")?, Cursor::of(values, "since")?);
-            (Order::Latest, Bounds { time, from, to: cursor, ..Bounds::default() })
+            let (time, from) = (query.number("opened")?, QueueCursor::from_query(query, "since")?);
+            (ScanOrder::Latest, ReadBounds { time, from, to: cursor, ..ReadBounds::default() })
         }
     };
-    let bounds = Bounds { count: values.number("count")?, ..bounds };
-    let mut listing = listing::of_queues(console, values.need("topic")?, (order, &bounds), &filter).await?;
-    listing.rows.iter_mut().for_each(|line| line.mark(&console.resent));
+    let bounds = ReadBounds { count: query.number("count")?, ..bounds };
+    let mut listing =
+        listing::read_queues(console, query.require("topic")?, (order, &bounds), &filter).await?;
+    listing.rows.iter_mut().for_each(|line| line.mark_if_resent(&console.resent));
     Ok(listing)
 }
 
 /// One message, its story, and its traces.
 #[derive(Debug, Serialize)]
-pub(super) struct Followed {
-    message: Whole,
+pub(super) struct MessagePage {
+    message: MessageDetails,
     /// `None` if the message's broker did not respond; `story_error` then says why.
-    story: Option<Story>,
+    story: Option<MessageHistory>,
     story_error: Option<String>,
     /// The traces that its clients wrote into the trace topic, if they do that.
-    traces: Vec<Trace>,
+    traces: Vec<TraceRow>,
     /// The brokers whose part is old or missing.
-    late: Late,
+    late: LateBrokers,
 }
 
 /// A record of a trace.
 #[derive(Debug, Serialize)]
-struct Trace {
+struct TraceRow {
     at: i64,
     is_send: bool,
     group: String,
@@ -77,13 +82,18 @@ struct Trace {
 }
 
 /// The traces of a message, the oldest first. `first` is its oldest record.
-async fn traces(console: &Console, id: &str, first: Option<&Record>, late: &mut Late) -> Vec<Trace> {
+async fn traces(
+    console: &Console,
+    id: &str,
+    first: Option<&MessageCopy>,
+    late: &mut LateBrokers,
+) -> Vec<TraceRow> {
     let header = key_query::header(topic::TRACE, id);
     let mut traces = Vec::new();
     // Most clusters have no trace topic.
     for (broker, address) in console.session.brokers_of(topic::TRACE).await.unwrap_or_default() {
         let add = |message: MessageExt| {
-            traces.extend(trace::read(&message, id).into_iter().map(|record| Trace {
+            traces.extend(trace::read(&message, id).into_iter().map(|record| TraceRow {
                 at: record.timestamp,
                 is_send: record.kind == TraceType::Pub,
                 group: record.group,
@@ -92,10 +102,11 @@ async fn traces(console: &Console, id: &str, first: Option<&Record>, late: &mut 
                 is_success: record.is_success,
             }));
         };
-        let _place = console.readers.place().await;
-        let outcome = story::query_since(&console.session, first, &broker, &address, &header, add).await;
-        if outcome.is_err_and(|error| is_silence(&error)) {
-            late.note(&broker, 0);
+        let _permit = console.read_permits.acquire().await;
+        let outcome =
+            message_history::query_since(&console.session, first, &broker, &address, &header, add).await;
+        if outcome.is_err_and(|error| is_unavailable(&error)) {
+            late.record_stale(&broker, 0);
         }
     }
     traces.sort_by_key(|trace| trace.at);
@@ -103,38 +114,38 @@ async fn traces(console: &Console, id: &str, first: Option<&Record>, late: &mut 
 }
 
 /// A message without its story, for a row of a list.
-pub(super) async fn content(console: &Console, values: &QueryString) -> Result<Whole, ConsoleError> {
-    let _place = console.readers.place().await;
-    let found = need(console, values.need("topic")?, values.need("id")?, values.text("key")).await?;
-    Ok(Whole::new(&found.broker, &found.message))
+pub(super) async fn content(console: &Console, query: &QueryString) -> Result<MessageDetails, ConsoleError> {
+    let _permit = console.read_permits.acquire().await;
+    let found = require(console, query.require("topic")?, query.require("id")?, query.text("key")).await?;
+    Ok(MessageDetails::new(&found.broker, &found.message))
 }
 
 /// The message of a topic with this id, and what each group did with it. `key` is its unique key, for when the message is no longer at the
 /// place that the id names.
-pub(super) async fn show(console: &Console, values: &QueryString) -> Result<Followed, ConsoleError> {
-    let (place, topic) = (console.readers.place().await, values.need("topic")?);
-    let mut found = need(console, topic, values.need("id")?, values.text("key")).await?;
-    let mut message = Whole::new(&found.broker, &found.message);
+pub(super) async fn show(console: &Console, query: &QueryString) -> Result<MessagePage, ConsoleError> {
+    let (permit, topic) = (console.read_permits.acquire().await, query.require("topic")?);
+    let mut found = require(console, topic, query.require("id")?, query.text("key")).await?;
+    let mut message = MessageDetails::new(&found.broker, &found.message);
     // The rest needs no body. Without it this answer frees its permit before it asks the brokers about the groups.
     found.message.body = Bytes::new();
-    drop(place);
-    let (story, story_error) = match story::of(&console.session, &found).await {
+    drop(permit);
+    let (story, story_error) = match message_history::for_message(&console.session, &found).await {
         Ok(story) => (Some(story), None),
         Err(error) => (None, Some(ConsoleError::from(error).to_string())),
     };
     // The id that a delayed message gets from its send names the copy that waits in a system topic.
-    let is_waiting_copy = story::is_hidden(&found.message) && found.message.topic != topic;
+    let is_pending_copy = message_history::is_hidden(&found.message) && found.message.topic != topic;
     let in_topic = story.iter().flat_map(|story| &story.records).find(|record| record.topic == topic);
-    if is_waiting_copy && let Some(record) = in_topic {
-        let _permit = console.readers.place().await;
+    if is_pending_copy && let Some(record) = in_topic {
+        let _permit = console.read_permits.acquire().await;
         if let Ok(Some(delivered)) = by_id(console, Some(topic), &record.offset_id, None).await {
-            message = Whole::new(&delivered.broker, &delivered.message);
+            message = MessageDetails::new(&delivered.broker, &delivered.message);
         }
     }
-    let mut late = Late::default();
+    let mut late = LateBrokers::default();
     let first = story.as_ref().and_then(|story| story.records.first());
     let traces = traces(console, &found.message.message_id(), first, &mut late).await;
-    Ok(Followed { message, story, story_error, traces, late })
+    Ok(MessagePage { message, story, story_error, traces, late })
 }
 
 /// A message by its offset message id or its unique key. Without a topic all topics are searched.
@@ -143,9 +154,11 @@ pub(super) async fn by_id(
     topic: Option<&str>,
     id: &str,
     key: Option<&str>,
-) -> Result<Option<Found>, ConsoleError> {
-    let found = match (story::find(&console.session, topic, id).await, key) {
-        (Err(error), Some(key)) => story::find(&console.session, topic, key).await.map_err(|_| error),
+) -> Result<Option<LocatedMessage>, ConsoleError> {
+    let found = match (message_history::find(&console.session, topic, id).await, key) {
+        (Err(error), Some(key)) => {
+            message_history::find(&console.session, topic, key).await.map_err(|_| error)
+        }
         (found, _) => found,
     };
     match found {
@@ -160,17 +173,17 @@ pub(super) async fn by_id(
 }
 
 /// The same, for a message that must exist.
-pub(super) async fn need(
+pub(super) async fn require(
     console: &Console,
     topic: &str,
     id: &str,
     key: Option<&str>,
-) -> Result<Found, ConsoleError> {
+) -> Result<LocatedMessage, ConsoleError> {
     if let Some(found) = by_id(console, Some(topic), id, key).await? {
         return Ok(found);
     }
     Err(match down_brokers(console).await {
-        down if down.is_empty() => ConsoleError::Unknown { what: "message", name: id.to_owned() },
+        down if down.is_empty() => ConsoleError::NotFound { what: "message", name: id.to_owned() },
         down => ConsoleError::MessageUnavailable { id: id.to_owned(), down },
     })
 }

@@ -2,20 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use admin::console_users::Role;
-use diagnostics::Tiered;
+use admin::console_users::ConsoleRole;
+use diagnostics::TieredFacts;
 use serde::Serialize;
 
-use crate::answers::{Late, PATIENCE};
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::pages::topics::{Kind, own_names};
+use crate::error_causes::known_cause;
+use crate::monitor::{BrokerEvent, ChartPoint, ClusterView, GroupView, Notice, PageFindings};
+use crate::pages::topics::{TopicKind, server_names};
 use crate::probe::Availability;
-use crate::refusal::cause;
-use crate::watch::{ClusterView, Event, Findings, GroupView, Notice, Point};
+use crate::response_cache::{LateBrokers, RESPONSE_TIMEOUT};
 
 /// Groups that are shown here: those with the highest lag.
-const GROUPS: usize = 8;
+const GROUPS_MAX: usize = 8;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Overview {
@@ -23,19 +23,19 @@ pub(super) struct Overview {
     /// The state of the cluster in one sentence; `None` while it is unknown.
     headline: Option<String>,
     #[serde(flatten)]
-    findings: Findings,
+    findings: PageFindings,
     notices: Vec<Notice>,
-    events: Vec<Event>,
+    events: Vec<BrokerEvent>,
     /// Messages a second in and out, by broker name.
-    traffic: BTreeMap<String, Vec<Point>>,
+    traffic: BTreeMap<String, Vec<ChartPoint>>,
     /// `None` without the probe.
     availability: Option<Availability>,
-    groups: Vec<Sketched>,
+    groups: Vec<GroupSparkline>,
     /// `None` until a broker has answered.
     topic_count: Option<usize>,
     group_count: usize,
     /// The brokers that did not list their topics. One that refuses the console is not unreachable.
-    late: Late,
+    late: LateBrokers,
     /// The processes with tiered storage, as of the last checkup.
     tiered: Vec<TieredProcess>,
     group_addresses: BTreeMap<String, String>,
@@ -46,41 +46,42 @@ pub(super) struct TieredProcess {
     pub broker: String,
     address: String,
     #[serde(flatten)]
-    status: Tiered,
+    status: TieredFacts,
 }
 
 /// A group with a few points of its lag.
 #[derive(Debug, Serialize)]
-pub(super) struct Sketched {
+pub(super) struct GroupSparkline {
     #[serde(flatten)]
     pub view: GroupView,
-    pub points: Vec<Point>,
+    pub points: Vec<ChartPoint>,
 }
 
-pub(super) async fn show(console: &Console, role: Role) -> Result<Overview, ConsoleError> {
-    let cluster = console.watched.current_cluster()?;
-    let mut groups = console.watched.groups.all();
-    let checkup = console.watched.checkup.read().clone();
+pub(super) async fn show(console: &Console, role: ConsoleRole) -> Result<Overview, ConsoleError> {
+    let cluster = console.monitor.current_cluster()?;
+    let mut groups = console.monitor.groups.all();
+    let checkup = console.monitor.checkup.read().clone();
     let findings = checkup.as_ref().map(|checkup| checkup.all(role)).unwrap_or_default();
     let group_count = groups.len();
     groups.sort_by(|one, other| other.lag.cmp(&one.lag).then_with(|| one.name.cmp(&other.name)));
-    groups.truncate(GROUPS);
-    let sketched = |group: GroupView| console.watched.groups.sketch(&group.name);
-    let groups = groups.into_iter().filter_map(sketched).map(|(view, points)| Sketched { view, points });
+    groups.truncate(GROUPS_MAX);
+    let with_sparkline = |group: GroupView| console.monitor.groups.sparkline(&group.name);
+    let groups =
+        groups.into_iter().filter_map(with_sparkline).map(|(view, points)| GroupSparkline { view, points });
     let (topic_count, late) = topic_count(console, &cluster).await;
     Ok(Overview {
         headline: checkup.map(|checkup| checkup.headline(&cluster)),
         notices: findings.notices(),
         findings,
-        events: console.watched.events.lock().latest(),
+        events: console.monitor.events.lock().latest(),
         traffic: console
-            .watched
+            .monitor
             .traffic
             .lock()
             .iter()
             .map(|(name, series)| (name.clone(), series.fine()))
             .collect(),
-        availability: console.probed.lock().availability(),
+        availability: console.probe_results.lock().availability(),
         groups: groups.collect(),
         topic_count,
         group_count,
@@ -92,16 +93,19 @@ pub(super) async fn show(console: &Console, role: Role) -> Result<Overview, Cons
 }
 
 /// The number of the applications' topics, and the brokers that did not list theirs. A late list does not delay the page.
-pub(super) async fn topic_count(console: &Console, cluster: &ClusterView) -> (Option<usize>, Late) {
-    let mut late = Late::default();
-    match tokio::time::timeout(PATIENCE, console.directory.topics(&console.session)).await {
+pub(super) async fn topic_count(console: &Console, cluster: &ClusterView) -> (Option<usize>, LateBrokers) {
+    let mut late = LateBrokers::default();
+    match tokio::time::timeout(RESPONSE_TIMEOUT, console.metadata.topics(&console.session)).await {
         Ok(Ok(topics)) => {
-            let names = own_names(console);
-            let own = topics.all.iter().filter(|topic| Kind::of(&topic.name, &names) == Kind::Own);
+            let names = server_names(console);
+            let own = topics
+                .all
+                .iter()
+                .filter(|topic| TopicKind::classify(&topic.name, &names) == TopicKind::Application);
             return (Some(own.count()), topics.late.clone());
         }
-        Ok(Err(error)) if cause(&error).is_some() => {
-            cluster.brokers.iter().for_each(|broker| late.refuse(&broker.name, &error));
+        Ok(Err(error)) if known_cause(&error).is_some() => {
+            cluster.brokers.iter().for_each(|broker| late.record_refusal(&broker.name, &error));
         }
         _ => {}
     }
@@ -110,9 +114,9 @@ pub(super) async fn topic_count(console: &Console, cluster: &ClusterView) -> (Op
 
 /// The processes with tiered storage, as of the last checkup.
 pub(super) fn tiered(console: &Console) -> Vec<TieredProcess> {
-    let checkup = console.watched.checkup.read().clone();
+    let checkup = console.monitor.checkup.read().clone();
     let all = checkup.iter().flat_map(|checkup| checkup.snapshot.tiered());
-    let process = |(broker, address, status): (&str, &str, &Tiered)| TieredProcess {
+    let process = |(broker, address, status): (&str, &str, &TieredFacts)| TieredProcess {
         broker: broker.to_owned(),
         address: address.to_owned(),
         status: status.clone(),
@@ -122,7 +126,7 @@ pub(super) fn tiered(console: &Console) -> Vec<TieredProcess> {
 
 /// The addresses of the Raft groups by broker name, as of the last checkup.
 pub(super) fn group_addresses(console: &Console) -> BTreeMap<String, String> {
-    let checkup = console.watched.last_checkup.read().clone();
+    let checkup = console.monitor.last_checkup.read().clone();
     let all = checkup.iter().flat_map(|checkup| checkup.snapshot.group_addresses());
     all.map(|(broker, address)| (broker.to_owned(), address.to_owned())).collect()
 }

@@ -4,18 +4,18 @@
 
 use std::collections::BTreeSet;
 
-use admin::change::{Change, ChangeError, Mode, Rule, UserFields, Wanted};
+use admin::change::{AclRule, ChangeError, ResourceChange, ResourceSpec, UserFields, WriteMode};
 use auth::{PolicyType, Resource};
 use serde::Deserialize;
 
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::pages::all_brokers;
-use crate::pages::users::{Granted, Permission, permissions_of};
+use crate::pages::users::{GrantedPermission, Permission, permissions_of};
 
 /// A permission of a user, as a form sends it. An absent value does not change.
 #[derive(Debug, Deserialize)]
-pub(super) struct Entry {
+pub(super) struct PermissionForm {
     user: String,
     resource: String,
     #[serde(default)]
@@ -27,11 +27,11 @@ pub(super) struct Entry {
     source_ips: Option<Vec<String>>,
 }
 
-impl Entry {
+impl PermissionForm {
     /// The user's permissions for this resource: several if the brokers differ.
-    async fn existing(&self, console: &Console) -> Result<Vec<Granted>, ConsoleError> {
+    async fn existing(&self, console: &Console) -> Result<Vec<GrantedPermission>, ConsoleError> {
         let mut all = permissions_of(console, &self.user).await?;
-        all.retain(|Granted { permission, .. }| {
+        all.retain(|GrantedPermission { permission, .. }| {
             permission.is_default == self.is_default
                 && Resource::parse(&permission.resource) == Resource::parse(&self.resource)
         });
@@ -51,8 +51,8 @@ impl Entry {
         if self.is_default { PolicyType::Default } else { PolicyType::Custom }
     }
 
-    fn grant(self, permission: Permission) -> Change {
-        let rule = Rule {
+    fn grant(self, permission: Permission) -> ResourceChange {
+        let rule = AclRule {
             policy_type: Some(self.policy_type().name().to_owned()),
             resource: self.resource,
             actions: permission.actions.into_iter().collect(),
@@ -60,34 +60,38 @@ impl Entry {
             source_ips: permission.source_ips,
         };
         let fields = UserFields { rules: Some(vec![rule]), ..UserFields::default() };
-        Change::User(Wanted::new(self.user, Mode::Update, fields))
+        ResourceChange::User(ResourceSpec::new(self.user, WriteMode::Update, fields))
     }
 }
 
 /// Fails if the user has a permission for the resource, unless this change repeats one that missed a broker.
-pub(super) async fn creation(console: &Console, entry: Entry) -> Result<Change, ConsoleError> {
-    let brokers = all_brokers(console, &console.directory.listed_masters(&console.session).await?);
-    let is_repeated = |one: &Granted| {
-        one.brokers.len() < brokers.len() && entry.applied_to(one.permission.clone()) == one.permission
+pub(super) async fn creation(
+    console: &Console,
+    form: PermissionForm,
+) -> Result<ResourceChange, ConsoleError> {
+    let brokers = all_brokers(console, &console.metadata.listed_masters(&console.session).await?);
+    let is_repeated = |one: &GrantedPermission| {
+        one.brokers.len() < brokers.len() && form.applied_to(one.permission.clone()) == one.permission
     };
-    if !entry.existing(console).await?.iter().all(is_repeated) {
-        let what = format!("a permission of user {} for {}", entry.user, entry.resource);
-        return Err(ChangeError::Exists { what }.into());
+    if !form.existing(console).await?.iter().all(is_repeated) {
+        let what = format!("a permission of user {} for {}", form.user, form.resource);
+        return Err(ChangeError::AlreadyExists { resource: what }.into());
     }
-    let permission = entry.applied_to(Permission::default());
-    Ok(entry.grant(permission))
+    let permission = form.applied_to(Permission::default());
+    Ok(form.grant(permission))
 }
 
-pub(super) async fn update(console: &Console, entry: Entry) -> Result<Change, ConsoleError> {
-    let is_shown = |one: &Granted| entry.broker.as_ref().is_some_and(|broker| one.brokers.contains(broker));
-    let Some(current) = entry.existing(console).await?.into_iter().max_by_key(is_shown) else {
-        return Err(ConsoleError::NoPermission { user: entry.user, resource: entry.resource });
+pub(super) async fn update(console: &Console, form: PermissionForm) -> Result<ResourceChange, ConsoleError> {
+    let is_shown =
+        |one: &GrantedPermission| form.broker.as_ref().is_some_and(|broker| one.brokers.contains(broker));
+    let Some(current) = form.existing(console).await?.into_iter().max_by_key(is_shown) else {
+        return Err(ConsoleError::NoPermission { user: form.user, resource: form.resource });
     };
-    let permission = entry.applied_to(current.permission);
-    Ok(entry.grant(permission))
+    let permission = form.applied_to(current.permission);
+    Ok(form.grant(permission))
 }
 
-pub(super) fn deletion(entry: Entry) -> Change {
-    let policy_type = Some(entry.policy_type());
-    Change::DeleteRule { user: entry.user, resource: Some(entry.resource), policy_type }
+pub(super) fn deletion(form: PermissionForm) -> ResourceChange {
+    let policy_type = Some(form.policy_type());
+    ResourceChange::DeleteRule { user: form.user, resource: Some(form.resource), policy_type }
 }

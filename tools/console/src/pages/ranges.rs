@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use admin::concurrency::call_all;
 use admin::offsets::{self, PullStatus};
-use admin::overlap::ask_all;
 use admin::{AdminError, dead_letters, session};
 use parking_lot::Mutex;
 use protocol::body::{MessageQueue, TopicRouteData};
@@ -13,28 +13,29 @@ use protocol::message::MessageExt;
 use protocol::{ResponseCode, perm, topic};
 use serde::{Deserialize, Serialize};
 
-use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::QueryString;
 use crate::pages::down_brokers;
+use crate::response_cache::{LateBrokers, is_unavailable};
 
 /// Stands for a queue that a cursor does not know.
-const UNKNOWN: i64 = -1;
+const UNKNOWN_OFFSET: i64 = -1;
 
 /// An offset for each queue: by broker name, in the order of the queue ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub(super) struct Cursor(BTreeMap<String, Vec<i64>>);
+pub(super) struct QueueCursor(BTreeMap<String, Vec<i64>>);
 
-impl Cursor {
+impl QueueCursor {
     /// The cursor in a value of a request; an empty one if there is none.
-    pub fn of(values: &QueryString, name: &'static str) -> Result<Self, ConsoleError> {
-        let parse = |text| serde_json::from_str(text).map(Self).map_err(|_| ConsoleError::Value { name });
-        values.text(name).map_or_else(|| Ok(Self::default()), parse)
+    pub fn from_query(query: &QueryString, name: &'static str) -> Result<Self, ConsoleError> {
+        let parse =
+            |text| serde_json::from_str(text).map(Self).map_err(|_| ConsoleError::InvalidParameter { name });
+        query.text(name).map_or_else(|| Ok(Self::default()), parse)
     }
 
     /// What a page sends back.
-    pub fn text(&self) -> String {
+    pub fn encode(&self) -> String {
         serde_json::to_string(&self.0).unwrap_or_default()
     }
 
@@ -45,7 +46,7 @@ impl Cursor {
 
     pub fn set(&mut self, queue: &MessageQueue, offset: i64) {
         let (offsets, id) = (self.0.entry(queue.broker_name.clone()).or_default(), index(queue));
-        offsets.resize(offsets.len().max(id + 1), UNKNOWN);
+        offsets.resize(offsets.len().max(id + 1), UNKNOWN_OFFSET);
         offsets[id] = offset;
     }
 
@@ -60,12 +61,12 @@ fn index(queue: &MessageQueue) -> usize {
 
 /// Which messages of a topic are read. Without a cursor or a time a queue is read from its first or to its last message.
 #[derive(Debug, Default)]
-pub(super) struct Bounds {
+pub(super) struct ReadBounds {
     pub time: Option<i64>,
-    pub from: Cursor,
-    pub to: Cursor,
+    pub from: QueueCursor,
+    pub to: QueueCursor,
     /// The only queue that is read.
-    pub only: Option<Position>,
+    pub only: Option<StartPosition>,
     /// The messages on one page, if it shall have fewer than usual.
     pub count: Option<usize>,
     /// Whether dead letters that were resent or dismissed are left out.
@@ -74,22 +75,22 @@ pub(super) struct Bounds {
 
 /// A queue, and the offset at which its first page begins.
 #[derive(Debug)]
-pub(super) struct Position {
+pub(super) struct StartPosition {
     broker: String,
     queue: i32,
     offset: i64,
 }
 
-impl Position {
+impl StartPosition {
     /// The position in a request with `by=offset`. Without an offset the queue is read from its first message.
-    pub fn of(values: &QueryString) -> Result<Option<Self>, ConsoleError> {
-        if values.text("by") != Some("offset") {
+    pub fn from_query(query: &QueryString) -> Result<Option<Self>, ConsoleError> {
+        if query.text("by") != Some("offset") {
             return Ok(None);
         }
-        let offset = values.number::<u64>("offset")?.unwrap_or(0);
+        let offset = query.number::<u64>("offset")?.unwrap_or(0);
         Ok(Some(Self {
-            broker: values.need("broker")?.to_owned(),
-            queue: values.number("queue")?.ok_or(ConsoleError::Value { name: "queue" })?,
+            broker: query.require("broker")?.to_owned(),
+            queue: query.number("queue")?.ok_or(ConsoleError::InvalidParameter { name: "queue" })?,
             offset: i64::try_from(offset).unwrap_or(i64::MAX),
         }))
     }
@@ -108,56 +109,60 @@ pub(super) struct QueueRange {
 pub(super) async fn route(
     console: &Console,
     topic: &str,
-    late: &mut Late,
+    late: &mut LateBrokers,
 ) -> Result<Arc<TopicRouteData>, AdminError> {
-    let asked = Some(console.session.route(topic));
+    let request = Some(console.session.route(topic));
     let (route, down) = tokio::join!(
-        console.answers.routes.ask("The name server", topic, asked, late),
+        console.responses.routes.fetch("The name server", topic, request, late),
         down_brokers(console)
     );
     let route = match route {
         // A group has no dead-letter topic before its first dead letter.
-        Err(error) if error.is(ResponseCode::TopicNotExist) && (!down.is_empty() || topic::is_dlq(topic)) => {
+        Err(error)
+            if error.has_code(ResponseCode::TopicNotExist) && (!down.is_empty() || topic::is_dlq(topic)) =>
+        {
             Arc::default()
         }
         route => route?,
     };
-    let reachable = session::reachable(&route);
-    down.iter().filter(|broker| !reachable.contains_key(*broker)).for_each(|broker| late.note(broker, 0));
+    let reachable = session::broker_addresses(&route);
+    down.iter()
+        .filter(|broker| !reachable.contains_key(*broker))
+        .for_each(|broker| late.record_stale(broker, 0));
     Ok(route)
 }
 
 /// The range of each readable queue, or the error of its broker. A page waits for a silent broker once, not for each of its queues.
-pub(super) async fn of_topic(
+pub(super) async fn for_topic(
     console: &Console,
     topic: &str,
-    bounds: &Bounds,
-    late: &mut Late,
+    bounds: &ReadBounds,
+    late: &mut LateBrokers,
 ) -> Result<Vec<(String, Result<QueueRange, AdminError>)>, ConsoleError> {
     let route = route(console, topic, late).await?;
-    let (addresses, silent) = (&session::reachable(&route), &Mutex::new(Vec::<String>::new()));
+    let (addresses, unresponsive) = (&session::broker_addresses(&route), &Mutex::new(Vec::<String>::new()));
     let mut queues = offsets::readable_queues(topic, &route);
     for data in
         route.queue_datas.iter().filter(|data| !perm::is_readable(data.perm) || data.read_queue_nums == 0)
     {
-        late.note_unreadable(&data.broker_name);
+        late.record_unreadable(&data.broker_name);
     }
-    if let Some(Position { broker, queue: id, .. }) = &bounds.only {
+    if let Some(StartPosition { broker, queue: id, .. }) = &bounds.only {
         queues.retain(|queue| queue.broker_name == *broker && queue.queue_id == *id);
         // A broker name that is down is in no route, and `late` names it.
-        if queues.is_empty() && !late.has(broker) {
-            return Err(ConsoleError::Unknown {
+        if queues.is_empty() && !late.contains(broker) {
+            return Err(ConsoleError::NotFound {
                 what: "readable queue",
                 name: format!("{topic}/{broker}/{id}"),
             });
         }
     }
-    let ranges = ask_all(queues, |queue| async move {
+    let ranges = call_all(queues, |queue| async move {
         let broker = queue.broker_name.clone();
-        let address = addresses.get(&broker).filter(|_| !silent.lock().contains(&broker))?;
-        let range = QueueRange::within(console, address, queue, bounds).await;
-        if range.as_ref().is_err_and(is_silence) {
-            silent.lock().push(broker.clone());
+        let address = addresses.get(&broker).filter(|_| !unresponsive.lock().contains(&broker))?;
+        let range = QueueRange::resolve(console, address, queue, bounds).await;
+        if range.as_ref().is_err_and(is_unavailable) {
+            unresponsive.lock().push(broker.clone());
         }
         Some((broker, range))
     });
@@ -165,17 +170,17 @@ pub(super) async fn of_topic(
 }
 
 impl QueueRange {
-    async fn within(
+    async fn resolve(
         console: &Console,
         address: &str,
         queue: MessageQueue,
-        bounds: &Bounds,
+        bounds: &ReadBounds,
     ) -> Result<Self, AdminError> {
         let session = &console.session;
         let (min, max) =
             (offsets::min(session, address, &queue).await?, offsets::max(session, address, &queue).await?);
         let min = if bounds.only_open {
-            min.max(dead_letters::position(session, address, &queue).await?)
+            min.max(dead_letters::first_open_offset(session, address, &queue).await?)
         } else {
             min
         };
@@ -196,16 +201,17 @@ impl QueueRange {
         part: Range<i64>,
         mut each: impl FnMut(&MessageExt),
     ) -> Result<i64, AdminError> {
-        let _place = console.readers.place().await;
+        let _permit = console.read_permits.acquire().await;
         let (session, Range { start, end }) = (&console.session, part);
         // After a gap in the queue a broker continues behind it, perhaps beyond the end.
-        let within = |message: MessageExt| {
+        let visit_in_range = |message: MessageExt| {
             if message.queue_offset.cast_signed() < end {
                 each(&message);
             }
         };
         let (status, next) =
-            offsets::pull_each(session, &self.address, &self.queue, "*", start, end - start, within).await?;
+            offsets::pull_each(session, &self.address, &self.queue, "*", start, end - start, visit_in_range)
+                .await?;
         // Ends a loop of pulls at a broker whose next offset does not grow.
         Ok(if next <= start || status == PullStatus::NoNewMessage { end } else { next.min(end) })
     }

@@ -5,25 +5,25 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use admin::messages::Found;
+use admin::messages::LocatedMessage;
 use parking_lot::Mutex;
 use protocol::body::MessageQueue;
 
 /// The most dead letters that are remembered. The oldest are evicted first.
-const REMEMBERED_MAX: usize = 10_000;
+const ENTRIES_MAX: usize = 10_000;
 
 /// The queue and the queue offset of each.
 #[derive(Debug, Default)]
-pub(crate) struct Resent(Mutex<BTreeMap<LetterId, (MessageQueue, i64)>>);
+pub(crate) struct ResentDeadLetters(Mutex<BTreeMap<DeadLetterId, (MessageQueue, i64)>>);
 
 /// A dead letter's store time, its broker name, and its position in that broker's log.
-type LetterId = (i64, String, u64);
+type DeadLetterId = (i64, String, u64);
 
-impl Resent {
+impl ResentDeadLetters {
     /// Records that a broker has confirmed the redelivery of a dead letter.
-    pub(super) fn add(&self, Found { broker, message, .. }: &Found) {
+    pub(super) fn add(&self, LocatedMessage { broker, message, .. }: &LocatedMessage) {
         let mut all = self.0.lock();
-        if all.len() >= REMEMBERED_MAX {
+        if all.len() >= ENTRIES_MAX {
             all.pop_first();
         }
         let queue = MessageQueue::new(&message.topic, broker, message.queue_id);
@@ -32,7 +32,7 @@ impl Resent {
     }
 
     /// Whether that was recorded.
-    pub(super) fn has(&self, broker: &str, stored: i64, physical_offset: u64) -> bool {
+    pub(super) fn contains(&self, broker: &str, stored: i64, physical_offset: u64) -> bool {
         self.0.lock().contains_key(&(stored, broker.to_owned(), physical_offset))
     }
 

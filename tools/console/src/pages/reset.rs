@@ -5,23 +5,23 @@
 use std::collections::BTreeMap;
 
 use admin::AdminError;
-use admin::overlap::ask_all;
-use admin::reset::{self, AT_END, Reset};
+use admin::concurrency::call_all;
+use admin::reset::{self, AT_END, OffsetReset};
 use protocol::body::QuerySubscriptionResponseBody;
 use protocol::{RemotingCommand, RequestCode};
 use serde::{Deserialize, Serialize};
 
-use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
+use crate::error_causes::describe;
 use crate::http::QueryString;
-use crate::pages::changes::is_about;
+use crate::pages::changes::is_within_tolerance;
 use crate::pages::down_brokers;
-use crate::refusal::described;
+use crate::response_cache::LateBrokers;
 
 /// What a reset does.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Effect {
+pub(super) struct ResetEffect {
     /// Messages that the group gets once more.
     again: u64,
     /// Messages that it never gets.
@@ -29,12 +29,12 @@ pub(super) struct Effect {
     /// Messages that it gets in queues where it has no offset yet.
     #[serde(default)]
     first: u64,
-    queues: Vec<Step>,
+    queues: Vec<QueueResetRow>,
 }
 
 /// One queue of it.
 #[derive(Debug, Serialize, Deserialize)]
-struct Step {
+struct QueueResetRow {
     broker: String,
     id: i32,
     /// The group's position; -1 if it has none.
@@ -46,24 +46,24 @@ struct Step {
 
 /// What a reset would do.
 #[derive(Debug, Serialize)]
-pub(super) struct Preview {
+pub(super) struct PreviewResponse {
     #[serde(flatten)]
-    effect: Effect,
+    effect: ResetEffect,
     /// The group's filter, if a broker knows it. The numbers include the messages that it leaves out.
     filter: Option<String>,
     /// The broker names that the reset would miss.
-    late: Late,
+    late: LateBrokers,
 }
 
 /// A broker name, with its address and its part of a reset.
-type Part = (String, String, reset::Preview);
+type BrokerPreview = (String, String, reset::ResetPreview);
 
-impl Effect {
-    fn add(&mut self, preview: &reset::Preview) {
-        self.again += preview.repeated();
+impl ResetEffect {
+    fn add(&mut self, preview: &reset::ResetPreview) {
+        self.again += preview.redelivered();
         self.skipped += preview.skipped();
         self.first += preview.first_deliveries();
-        self.queues.extend(preview.steps.iter().map(|step| Step {
+        self.queues.extend(preview.queues.iter().map(|step| QueueResetRow {
             broker: step.queue.broker_name.clone(),
             id: step.queue.queue_id,
             now: step.current.unwrap_or(-1),
@@ -72,7 +72,7 @@ impl Effect {
         }));
     }
 
-    fn of(parts: &[Part]) -> Self {
+    fn from_parts(parts: &[BrokerPreview]) -> Self {
         let mut effect = Self::default();
         parts.iter().for_each(|(.., preview)| effect.add(preview));
         effect
@@ -80,28 +80,33 @@ impl Effect {
 
     /// Whether an operator who has confirmed this effect has agreed to the current one.
     fn covers(&self, current: &Self) -> bool {
-        let covers = |shown, current| current == 0 || (shown > 0 && is_about(shown, current));
+        let covers = |shown, current| current == 0 || (shown > 0 && is_within_tolerance(shown, current));
         covers(self.again, current.again) && covers(self.skipped, current.skipped)
     }
 }
 
 /// The effect of a reset to `time`; -1 is the end of each queue.
-pub(super) async fn preview(console: &Console, values: &QueryString) -> Result<Preview, ConsoleError> {
-    let (group, topic) = (values.need("group")?, values.need("topic")?);
-    let timestamp = timestamp_of(values.number("time")?.ok_or(ConsoleError::Value { name: "time" })?);
-    let down = down_holders(console, topic).await;
-    let parts =
-        parts(console, &Reset { group, topic, timestamp, is_force: true, cluster: None }, &down).await?;
-    let filters = ask_all(&parts, |(_, address, _)| filter_at(console, address, group, topic)).await;
+pub(super) async fn preview(console: &Console, query: &QueryString) -> Result<PreviewResponse, ConsoleError> {
+    let (group, topic) = (query.require("group")?, query.require("topic")?);
+    let timestamp =
+        timestamp_of(query.number("time")?.ok_or(ConsoleError::InvalidParameter { name: "time" })?);
+    let down = down_brokers_with_topic(console, topic).await;
+    let parts = preview_brokers(
+        console,
+        &OffsetReset { group, topic, timestamp, is_force: true, cluster: None },
+        &down,
+    )
+    .await?;
+    let filters = call_all(&parts, |(_, address, _)| filter_at(console, address, group, topic)).await;
     let filter = filters.into_iter().flatten().next();
-    Ok(Preview { effect: Effect::of(&parts), filter, late: Late::missing(&down) })
+    Ok(PreviewResponse { effect: ResetEffect::from_parts(&parts), filter, late: LateBrokers::missing(&down) })
 }
 
 /// The group's filter for a topic, as one broker knows it.
 async fn filter_at(console: &Console, address: &str, group: &str, topic: &str) -> Option<String> {
     let request = RemotingCommand::request(RequestCode::QuerySubscriptionByConsumer);
     let request = request.with_ext("group", group).with_ext("topic", topic);
-    let body: QuerySubscriptionResponseBody = console.session.body_of(address, request).await.ok()?;
+    let body: QuerySubscriptionResponseBody = console.session.fetch_body(address, request).await.ok()?;
     match body.subscription_data {
         Some(subscription) => Some(subscription.sub_string),
         None => last_filter_at(console, address, group, topic).await,
@@ -115,31 +120,35 @@ async fn last_filter_at(console: &Console, address: &str, group: &str, topic: &s
         .with_ext("topic", topic)
         .with_ext("queueId", "0")
         .with_ext("queueOffset", "0");
-    let response = console.session.ask(address, request).await.ok()?;
+    let response = console.session.call(address, request).await.ok()?;
     let state: serde_json::Value = serde_json::from_slice(&response.body).ok()?;
     state["subscription"]["expression"].as_str().map(str::to_owned)
 }
 
 /// Fails if a broker does not respond: without its offsets the preview would report that nothing is skipped.
-async fn parts(console: &Console, reset: &Reset<'_>, down: &[String]) -> Result<Vec<Part>, ConsoleError> {
+async fn preview_brokers(
+    console: &Console,
+    reset: &OffsetReset<'_>,
+    down: &[String],
+) -> Result<Vec<BrokerPreview>, ConsoleError> {
     let mut brokers = console.session.brokers_of(reset.topic).await?;
     brokers.retain(|broker, _| !down.contains(broker));
-    let parts = ask_all(brokers, |(broker, address)| async move {
+    let parts = call_all(brokers, |(broker, address)| async move {
         match reset.preview(&console.session, &address, None, None).await {
             Ok(preview) => Ok((broker, address, preview)),
-            Err(error) => Err(ConsoleError::at(&broker, error)),
+            Err(error) => Err(ConsoleError::for_broker(&broker, error)),
         }
     });
     parts.await.into_iter().collect()
 }
 
 /// The broker names that are down, except those whose last list of topics lacked this one.
-async fn down_holders(console: &Console, topic: &str) -> Vec<String> {
+async fn down_brokers_with_topic(console: &Console, topic: &str) -> Vec<String> {
     let mut down = down_brokers(console).await;
-    if let Ok(list) = console.directory.topics(&console.session).await
+    if let Ok(list) = console.metadata.topics(&console.session).await
         && let Some(known) = list.find(topic)
     {
-        down.retain(|broker| known.at.contains_key(broker) || !list.late.has(broker));
+        down.retain(|broker| known.configs.contains_key(broker) || !list.late.contains(broker));
     }
     down
 }
@@ -150,35 +159,44 @@ fn timestamp_of(time: i64) -> i64 {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Order {
+pub(super) struct ResetRequest {
     group: String,
     topic: String,
     time: i64,
     /// The preview that the user has confirmed.
     #[serde(default)]
-    shown: Effect,
+    shown: ResetEffect,
 }
 
 /// Resets the group at every broker name that is up, and returns what that did; `None` if the effect has changed, and nothing was reset.
-pub(super) async fn reset(console: &Console, order: Order) -> Result<Option<Effect>, ConsoleError> {
-    let timestamp = timestamp_of(order.time);
-    let reset = Reset { group: &order.group, topic: &order.topic, timestamp, is_force: true, cluster: None };
-    let mut missed = down_holders(console, &order.topic).await;
-    let mut parts = parts(console, &reset, &missed).await?;
-    let is_known = timestamp != AT_END || keep_shown_ends(&mut parts, &order.shown);
-    if !is_known || !order.shown.covers(&Effect::of(&parts)) {
+pub(super) async fn reset(
+    console: &Console,
+    request: ResetRequest,
+) -> Result<Option<ResetEffect>, ConsoleError> {
+    let timestamp = timestamp_of(request.time);
+    let reset = OffsetReset {
+        group: &request.group,
+        topic: &request.topic,
+        timestamp,
+        is_force: true,
+        cluster: None,
+    };
+    let mut missed = down_brokers_with_topic(console, &request.topic).await;
+    let mut parts = preview_brokers(console, &reset, &missed).await?;
+    let is_known = timestamp != AT_END || clamp_to_previewed_ends(&mut parts, &request.shown);
+    if !is_known || !request.shown.covers(&ResetEffect::from_parts(&parts)) {
         return Ok(None);
     }
-    let (mut done, mut reason) = (Effect::default(), "a broker name is down".to_owned());
+    let (mut done, mut reason) = (ResetEffect::default(), "a broker name is down".to_owned());
     for part in &parts {
         match apply(console, &reset, part).await {
             Ok(()) => done.add(&part.2),
             // A repeat would be refused too.
-            Err(error) if done.queues.is_empty() && missed.is_empty() && !error.is_silence() => {
+            Err(error) if done.queues.is_empty() && missed.is_empty() && !error.is_unavailable() => {
                 return Err(error.into());
             }
             Err(error) => {
-                reason = described(&error);
+                reason = describe(&error);
                 missed.push(part.0.clone());
             }
         }
@@ -191,10 +209,10 @@ pub(super) async fn reset(console: &Console, order: Order) -> Result<Option<Effe
 }
 
 /// Makes each queue end where the preview did, or where its consumer has got since. Returns whether the preview had all queues.
-fn keep_shown_ends(parts: &mut [Part], shown: &Effect) -> bool {
+fn clamp_to_previewed_ends(parts: &mut [BrokerPreview], shown: &ResetEffect) -> bool {
     let ends =
         BTreeMap::from_iter(shown.queues.iter().map(|step| ((step.broker.as_str(), step.id), step.then)));
-    for step in parts.iter_mut().flat_map(|(.., preview)| &mut preview.steps) {
+    for step in parts.iter_mut().flat_map(|(.., preview)| &mut preview.queues) {
         let Some(end) = ends.get(&(step.queue.broker_name.as_str(), step.queue.queue_id)) else {
             return false;
         };
@@ -205,17 +223,18 @@ fn keep_shown_ends(parts: &mut [Part], shown: &Effect) -> bool {
 
 async fn apply(
     console: &Console,
-    reset: &Reset<'_>,
-    (broker, address, preview): &Part,
+    reset: &OffsetReset<'_>,
+    (broker, address, preview): &BrokerPreview,
 ) -> Result<(), AdminError> {
     let session = &console.session;
-    if reset.timestamp != AT_END || preview.steps.is_empty() {
-        return reset.queues_at(session, Some(broker)).await.map(drop);
+    if reset.timestamp != AT_END || preview.queues.is_empty() {
+        return reset.reset_queues_at(session, Some(broker)).await.map(drop);
     }
     // A consumer that has nothing to skip keeps running, and would be taken back.
-    let moved = preview.steps.iter().filter(|step| step.current != Some(step.new) || step.skipped() > 0);
+    let moved = preview.queues.iter().filter(|step| step.current != Some(step.new) || step.skipped() > 0);
     let moved = Vec::from_iter(moved.map(|step| (step.queue.queue_id, step.new)));
-    let outcomes = ask_all(moved, |(id, offset)| reset.one_queue(session, address, id, Some(offset))).await;
+    let outcomes =
+        call_all(moved, |(id, offset)| reset.reset_queue(session, address, id, Some(offset))).await;
     outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
 }
 
@@ -224,13 +243,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_mark_for_the_end_skips_messages() {
+    fn only_the_sentinel_for_the_end_skips_messages() {
         assert_eq!([-28_800_000, AT_END, 5].map(timestamp_of), [0, AT_END, 5]);
     }
 
     #[test]
     fn a_confirmation_covers_neither_a_new_effect_nor_a_much_larger_one() {
-        let effect = |(again, skipped)| Effect { again, skipped, ..Effect::default() };
+        let effect = |(again, skipped)| ResetEffect { again, skipped, ..ResetEffect::default() };
         let covers = |shown, current| effect(shown).covers(&effect(current));
         assert!(covers((5, 0), (9, 0)) && covers((5_000, 3), (7_000, 0)));
         assert!(!covers((5, 0), (305, 0)) && !covers((5, 0), (5, 1)));

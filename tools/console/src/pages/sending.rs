@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin::overlap::ask_all;
-use admin::story::{self, Redelivery};
+use admin::concurrency::call_all;
+use admin::message_history::{self, Redelivery};
 use admin::{message_json, session};
 use client::{ClientError, Message, MessageQueue};
 use protocol::body::TopicRouteData;
@@ -13,16 +13,16 @@ use protocol::message_group::queue_of_group;
 use protocol::{ResponseCode, perm, properties, topic};
 use serde::{Deserialize, Serialize};
 
-use crate::answers::{Late, PATIENCE};
 use crate::console::Console;
 use crate::error::ConsoleError;
+use crate::error_causes::known_cause;
 use crate::pages::configuration::configuration_at;
 use crate::pages::{messages, ranges};
-use crate::refusal::cause;
+use crate::response_cache::{LateBrokers, RESPONSE_TIMEOUT};
 
 /// A message that a page sends. Empty texts and zeros mean none.
 #[derive(Debug, Deserialize)]
-pub(super) struct Written {
+pub(super) struct SendForm {
     topic: String,
     body: String,
     #[serde(default)]
@@ -42,17 +42,18 @@ pub(super) struct Written {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Sent {
+pub(super) struct SendReceipt {
     id: String,
-    place: String,
+    #[serde(rename = "place")]
+    offset_id: String,
     broker: String,
     queue: i32,
     offset: u64,
 }
 
-impl Written {
+impl SendForm {
     fn into_message(self) -> Result<Message, ConsoleError> {
-        let invalid = |reason: String| ConsoleError::Message { reason };
+        let invalid = |reason: String| ConsoleError::InvalidMessage { reason };
         topic::validate(&self.topic)?;
         let kinds = [!self.message_group.is_empty(), self.delay_level > 0, self.delay_seconds > 0];
         if kinds.into_iter().filter(|is_set| *is_set).count() > 1 {
@@ -62,14 +63,17 @@ impl Written {
             return Err(invalid(format!("property name {name:?} is reserved for the system")));
         }
         let keys = self.keys.split_whitespace().collect::<Vec<_>>().join(" ");
-        let own = [
+        let system_properties = [
             (properties::TAGS, self.tag.trim()),
             (properties::KEYS, &keys),
             (properties::SHARDING_KEY, &self.message_group),
         ];
-        let given = self.properties.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let all: Vec<(&str, &str)> =
-            own.into_iter().filter(|(_, value)| !value.is_empty()).chain(given).collect();
+        let user_properties = self.properties.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let all: Vec<(&str, &str)> = system_properties
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty())
+            .chain(user_properties)
+            .collect();
         for (name, value) in &all {
             message_json::check_property(name, value).map_err(|error| invalid(error.to_string()))?;
         }
@@ -84,9 +88,9 @@ impl Written {
 }
 
 /// Sends a message to a topic that exists.
-pub(super) async fn send(console: &Console, written: Written) -> Result<Sent, ConsoleError> {
-    let level = written.delay_level;
-    let message = written.into_message()?;
+pub(super) async fn send(console: &Console, form: SendForm) -> Result<SendReceipt, ConsoleError> {
+    let level = form.delay_level;
+    let message = form.into_message()?;
     let route = writable_route(console, &message.topic).await?;
     check_not_lite(console, &message.topic).await?;
     if level > 0 {
@@ -96,10 +100,10 @@ pub(super) async fn send(console: &Console, written: Written) -> Result<Sent, Co
         Some(group) => Some(queue_for(console, &message.topic, group).await?),
         None => None,
     };
-    let sent = console.send(message, queue.as_ref()).await.map_err(in_plain_words)?;
-    Ok(Sent {
+    let sent = console.send(message, queue.as_ref()).await.map_err(simplify_send_error)?;
+    Ok(SendReceipt {
         id: sent.message_id().to_owned(),
-        place: sent.offset_message_ids.into_iter().next().unwrap_or_default(),
+        offset_id: sent.offset_message_ids.into_iter().next().unwrap_or_default(),
         broker: sent.queue.broker_name,
         queue: sent.queue.queue_id,
         offset: sent.queue_offset,
@@ -107,12 +111,14 @@ pub(super) async fn send(console: &Console, written: Written) -> Result<Sent, Co
 }
 
 /// Reduces a broker's refusal of a message to its reason.
-fn in_plain_words(error: ConsoleError) -> ConsoleError {
+fn simplify_send_error(error: ConsoleError) -> ConsoleError {
     match &error {
         ConsoleError::Client(ClientError::Refused { remark: Some(remark), .. })
-            if cause(remark).is_none() =>
+            if known_cause(remark).is_none() =>
         {
-            ConsoleError::Message { reason: remark.trim_start_matches("timer message illegal, ").to_owned() }
+            ConsoleError::InvalidMessage {
+                reason: remark.trim_start_matches("timer message illegal, ").to_owned(),
+            }
         }
         _ => error,
     }
@@ -120,15 +126,15 @@ fn in_plain_words(error: ConsoleError) -> ConsoleError {
 
 /// The topic's route as it is now. The producer would create a topic that does not exist.
 async fn writable_route(console: &Console, topic: &str) -> Result<Arc<TopicRouteData>, ConsoleError> {
-    let route = match ranges::route(console, topic, &mut Late::default()).await {
-        Err(error) if error.is(ResponseCode::TopicNotExist) => {
-            return Err(ConsoleError::Unknown { what: "topic", name: topic.to_owned() });
+    let route = match ranges::route(console, topic, &mut LateBrokers::default()).await {
+        Err(error) if error.has_code(ResponseCode::TopicNotExist) => {
+            return Err(ConsoleError::NotFound { what: "topic", name: topic.to_owned() });
         }
         route => route?,
     };
     if !route.queue_datas.iter().any(|data| perm::is_writable(data.perm) && data.write_queue_nums > 0) {
         let reason = format!("topic {topic} has no writable queue on a broker that is up");
-        return Err(ConsoleError::Message { reason });
+        return Err(ConsoleError::InvalidMessage { reason });
     }
     Ok(route)
 }
@@ -136,30 +142,30 @@ async fn writable_route(console: &Console, topic: &str) -> Result<Arc<TopicRoute
 /// A message that names no lite topic would stay in their parent, where no lite group reads it.
 async fn check_not_lite(console: &Console, name: &str) -> Result<(), ConsoleError> {
     let known =
-        console.directory.topics_with(&console.session, name).await.ok().and_then(|list| list.find(name));
+        console.metadata.topics_including(&console.session, name).await.ok().and_then(|list| list.find(name));
     let mut kinds = known
         .iter()
-        .flat_map(|known| known.at.values())
+        .flat_map(|known| known.configs.values())
         .filter_map(|config| config.attributes.get(topic::MESSAGE_TYPE));
     if kinds.any(|kind| kind == "LITE") {
         let reason =
             format!("topic {name} is a parent of lite topics, and the console cannot send to one of these");
-        return Err(ConsoleError::Message { reason });
+        return Err(ConsoleError::InvalidMessage { reason });
     }
     Ok(())
 }
 
 /// Refuses a delay level that a broker of the route lacks. That broker would take its highest level instead.
 async fn check_level(console: &Console, route: &TopicRouteData, level: u32) -> Result<(), ConsoleError> {
-    let counts = ask_all(session::reachable(route), |(broker, address)| async move {
+    let counts = call_all(session::broker_addresses(route), |(broker, address)| async move {
         let settings =
-            tokio::time::timeout(PATIENCE, configuration_at(console, &address)).await.ok()?.ok()?;
+            tokio::time::timeout(RESPONSE_TIMEOUT, configuration_at(console, &address)).await.ok()?.ok()?;
         Some((settings.get("messageDelayLevel")?.split_whitespace().count(), broker))
     });
     match counts.await.into_iter().flatten().min() {
         Some((count, broker)) if count < level as usize => {
             let reason = format!("the delay level must be at most {count} on {broker}, got {level}");
-            Err(ConsoleError::Message { reason })
+            Err(ConsoleError::InvalidMessage { reason })
         }
         _ => Ok(()),
     }
@@ -175,35 +181,39 @@ async fn queue_for(console: &Console, topic: &str, group: &str) -> Result<Messag
         .flat_map(|data| (0..data.write_queue_nums).map(|id| (data.broker_name.as_str(), id)))
         .collect();
     let queue = queues.get(queue_of_group(group, queues.len() as u32) as usize);
-    let (broker, id) = queue
-        .ok_or_else(|| ConsoleError::Message { reason: format!("topic {topic} has no writable queue") })?;
+    let (broker, id) = queue.ok_or_else(|| ConsoleError::InvalidMessage {
+        reason: format!("topic {topic} has no writable queue"),
+    })?;
     Ok(MessageQueue::new(topic, *broker, *id))
 }
 
 /// A stored message, and the group that gets it again.
 #[derive(Debug, Deserialize)]
-pub(super) struct Again {
+pub(super) struct RedeliverRequest {
     topic: String,
     id: String,
     group: String,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Redelivered {
+pub(super) struct RedeliverResponse {
     /// Why it may not arrive.
     warning: Option<String>,
 }
 
 /// Redelivers a message.
-pub(super) async fn redeliver(console: &Console, again: Again) -> Result<Redelivered, ConsoleError> {
-    topic::validate_group(&again.group)?;
-    let _place = console.readers.place().await;
-    let found = messages::need(console, &again.topic, &again.id, None).await?;
-    let warning = match story::redeliver(&console.session, &found, &again.group).await? {
+pub(super) async fn redeliver(
+    console: &Console,
+    request: RedeliverRequest,
+) -> Result<RedeliverResponse, ConsoleError> {
+    topic::validate_group(&request.group)?;
+    let _permit = console.read_permits.acquire().await;
+    let found = messages::require(console, &request.topic, &request.id, None).await?;
+    let warning = match message_history::redeliver(&console.session, &found, &request.group).await? {
         Redelivery::Done => None,
         Redelivery::Send { copy, warning } => console.send(copy, None).await.map(|_| warning)?,
     };
-    Ok(Redelivered { warning })
+    Ok(RedeliverResponse { warning })
 }
 
 #[cfg(test)]
@@ -218,9 +228,9 @@ mod tests {
             (r#""tag":"a\u0002DELAY\u00013""#, "U+0002"),
             (r#""message_group":"k","delay_level":1"#, "at most one"),
         ] {
-            let written: Written =
+            let form: SendForm =
                 serde_json::from_str(&format!(r#"{{"topic":"T","body":"b",{fields}}}"#)).unwrap();
-            let error = written.into_message().unwrap_err().to_string();
+            let error = form.into_message().unwrap_err().to_string();
             assert!(error.contains(reason), "{fields}: {error}");
         }
     }

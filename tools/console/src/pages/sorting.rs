@@ -3,16 +3,16 @@
 use std::cmp::Reverse;
 
 use crate::http::QueryString;
-use crate::watch::Statistics;
+use crate::monitor::TopicStatistics;
 
 /// The value of one row in a column. Texts rise, whatever their case, and numbers fall.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Key {
+pub(super) enum SortKey {
     Number(Reverse<i64>),
     Text(String),
 }
 
-impl Key {
+impl SortKey {
     pub fn number(number: impl TryInto<i64>) -> Self {
         Self::Number(Reverse(number.try_into().unwrap_or(i64::MAX)))
     }
@@ -27,10 +27,10 @@ impl Key {
     }
 
     /// The columns that lists of topics have in common; the name for any other.
-    pub fn of_topic(name: &str, statistics: Option<Statistics>, column: &str) -> Self {
+    pub fn for_topic(name: &str, statistics: Option<TopicStatistics>, column: &str) -> Self {
         let statistics = statistics.unwrap_or_default();
         match column {
-            "kept" => Self::number(statistics.kept),
+            "kept" => Self::number(statistics.message_count),
             "rate" => Self::rate(statistics.rate),
             "last" => Self::number(statistics.last),
             _ => Self::text(name),
@@ -39,9 +39,9 @@ impl Key {
 }
 
 /// Sorts rows by `key`, which gets the column's name: an empty one if the request names none. Equal rows keep their order.
-pub(super) fn sort<T>(rows: &mut [T], values: &QueryString, key: impl Fn(&T, &str) -> Key) {
-    let column = values.text("sort").unwrap_or_default();
-    match values.text("reverse") {
+pub(super) fn sort<T>(rows: &mut [T], query: &QueryString, key: impl Fn(&T, &str) -> SortKey) {
+    let column = query.text("sort").unwrap_or_default();
+    match query.text("reverse") {
         Some(_) => rows.sort_by_cached_key(|row| Reverse(key(row, column))),
         None => rows.sort_by_cached_key(|row| key(row, column)),
     }
@@ -52,12 +52,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_rise_numbers_fall_and_equal_rows_keep_their_order() {
+    fn texts_ascend_numbers_descend_and_equal_rows_keep_their_order() {
         let sorted = |query| {
             let mut rows = [("b", 9), ("C", 10), ("a", 9)];
             sort(&mut rows, &QueryString::parse(query), |(name, lag), column| match column {
-                "lag" => Key::number(*lag),
-                _ => Key::text(name),
+                "lag" => SortKey::number(*lag),
+                _ => SortKey::text(name),
             });
             rows.map(|(name, _)| name).concat()
         };

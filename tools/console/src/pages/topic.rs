@@ -2,43 +2,43 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use admin::change::{self, Change, Mode, TopicFields};
+use admin::change::{self, ResourceChange, TopicFields, WriteMode};
 use protocol::body::{GroupList, TopicConfig};
 use protocol::header::QueryTopicConsumeByWhoRequestHeader;
 use protocol::topic::MESSAGE_TYPE;
 use protocol::{RemotingCommand, RequestCode, perm};
 use serde::{Deserialize, Serialize};
 
-use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::pages::topics::{Kind, own_names, statistics, stats_of};
-use crate::watch::{Point, TopicLag};
+use crate::monitor::{ChartPoint, TopicLag};
+use crate::pages::topics::{TopicKind, fetch_stats, server_names, statistics};
+use crate::response_cache::LateBrokers;
 
 #[derive(Debug, Serialize)]
-pub(super) struct Topic {
+pub(super) struct TopicPage {
     name: String,
-    kind: Kind,
+    kind: TopicKind,
     message_type: String,
     read_queues: i32,
     write_queues: i32,
     perm: String,
     is_ordered: bool,
     /// What can be changed, by broker: they may differ.
-    brokers: BTreeMap<String, Settings>,
+    brokers: BTreeMap<String, TopicSettings>,
     rate: f64,
     /// Messages stored and consumed a second: the last quarter of an hour, and the last day.
-    recent: Vec<Point>,
-    day: Vec<Point>,
-    queues: Vec<Queue>,
-    groups: Vec<Consumer>,
+    recent: Vec<ChartPoint>,
+    day: Vec<ChartPoint>,
+    queues: Vec<QueueRow>,
+    groups: Vec<ConsumerRow>,
     /// The brokers whose part is old or missing.
-    late: Late,
+    late: LateBrokers,
 }
 
 /// The configuration of the topic at one broker.
 #[derive(Debug, PartialEq, Serialize)]
-struct Settings {
+struct TopicSettings {
     read_queues: i32,
     write_queues: i32,
     is_readable: bool,
@@ -47,8 +47,8 @@ struct Settings {
     is_ordered: bool,
 }
 
-impl Settings {
-    fn of(config: &TopicConfig) -> Self {
+impl TopicSettings {
+    fn from_config(config: &TopicConfig) -> Self {
         Self {
             read_queues: config.read_queue_nums,
             write_queues: config.write_queue_nums,
@@ -61,7 +61,7 @@ impl Settings {
 }
 
 #[derive(Debug, Serialize)]
-struct Queue {
+struct QueueRow {
     broker: String,
     id: i32,
     min: i64,
@@ -72,7 +72,7 @@ struct Queue {
 
 /// A group that consumes the topic.
 #[derive(Debug, Serialize)]
-struct Consumer {
+struct ConsumerRow {
     name: String,
     /// Its lag; `None` before the first poll.
     #[serde(flatten)]
@@ -80,18 +80,18 @@ struct Consumer {
     members: Option<usize>,
 }
 
-pub(super) async fn show(console: &Console, name: &str) -> Result<Topic, ConsoleError> {
-    let list = console.directory.topics_with(&console.session, name).await?;
-    let unknown = || ConsoleError::Unknown { what: "topic", name: name.to_owned() };
-    let known = list.find(name).ok_or_else(unknown)?;
-    let brokers: Vec<String> = known.at.keys().cloned().collect();
-    let (stats, mut late) = stats_of(console, name, &brokers).await;
+pub(super) async fn show(console: &Console, name: &str) -> Result<TopicPage, ConsoleError> {
+    let list = console.metadata.topics_including(&console.session, name).await?;
+    let unknown = || ConsoleError::NotFound { what: "topic", name: name.to_owned() };
+    let resource = list.find(name).ok_or_else(unknown)?;
+    let brokers: Vec<String> = resource.configs.keys().cloned().collect();
+    let (stats, mut late) = fetch_stats(console, name, &brokers).await;
     // A broker that has never sent its list may have the topic too.
-    for broker in list.late.unresponsive().iter().filter(|broker| !list.late.has_old_data(broker)) {
-        late.note(broker, 0);
+    for broker in list.late.unresponsive().iter().filter(|broker| !list.late.has_stale_data(broker)) {
+        late.record_stale(broker, 0);
     }
     let queues = stats.iter().flat_map(|(broker, stats)| {
-        stats.offset_table.iter().map(|(queue, offset)| Queue {
+        stats.offset_table.iter().map(|(queue, offset)| QueueRow {
             broker: broker.clone(),
             id: queue.queue_id,
             min: offset.min_offset,
@@ -99,19 +99,23 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<Topic, Console
             last: offset.last_update_timestamp,
         })
     });
-    let mut queues: Vec<Queue> = queues.collect();
+    let mut queues: Vec<QueueRow> = queues.collect();
     queues.sort_by(|one, other| (&one.broker, one.id).cmp(&(&other.broker, other.id)));
     let groups = consumers(console, name, &brokers, &mut late).await;
-    let (config, series) = (known.config(), console.watched.topics.series(name));
-    Ok(Topic {
+    let (config, series) = (resource.config(), console.monitor.topics.series(name));
+    Ok(TopicPage {
         name: name.to_owned(),
-        kind: Kind::of(name, &own_names(console)),
+        kind: TopicKind::classify(name, &server_names(console)),
         message_type: config.attributes.get(MESSAGE_TYPE).cloned().unwrap_or_default(),
         read_queues: config.read_queue_nums,
         write_queues: config.write_queue_nums,
         perm: perm::text(config.perm),
         is_ordered: config.order,
-        brokers: known.at.iter().map(|(broker, config)| (broker.clone(), Settings::of(config))).collect(),
+        brokers: resource
+            .configs
+            .iter()
+            .map(|(broker, config)| (broker.clone(), TopicSettings::from_config(config)))
+            .collect(),
         rate: statistics(console, name, &stats).unwrap_or_default().rate,
         recent: series.fine(),
         day: series.day(),
@@ -122,42 +126,47 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<Topic, Console
 }
 
 /// The groups that consume a topic, as these brokers know them.
-async fn consumers(console: &Console, topic: &str, brokers: &[String], late: &mut Late) -> BTreeSet<String> {
-    let masters = console.directory.masters(&console.session).await.unwrap_or_default();
+async fn consumers(
+    console: &Console,
+    topic: &str,
+    brokers: &[String],
+    late: &mut LateBrokers,
+) -> BTreeSet<String> {
+    let masters = console.metadata.masters(&console.session).await.unwrap_or_default();
     let header = QueryTopicConsumeByWhoRequestHeader { topic: topic.into() };
     let request = || RemotingCommand::request_with(RequestCode::QueryTopicConsumeByWho, &header);
-    let asked = Vec::from_iter(brokers.iter().map(|broker| {
-        let asked =
-            masters.get(broker).map(|address| console.session.body_of::<GroupList>(address, request()));
-        (broker.clone(), asked)
+    let fetch = Vec::from_iter(brokers.iter().map(|broker| {
+        let fetch =
+            masters.get(broker).map(|address| console.session.fetch_body::<GroupList>(address, request()));
+        (broker.clone(), fetch)
     }));
-    let lists = console.answers.consumers.ask_each(topic, asked, late).await;
+    let lists = console.responses.consumers.fetch_all(topic, fetch, late).await;
     lists.iter().flat_map(|(_, list)| list.group_list.iter().cloned()).collect()
 }
 
-fn consumer(console: &Console, group: String, topic: &str) -> Consumer {
-    let seen = console.watched.groups.view(&group);
-    let members = seen.as_ref().and_then(|view| view.members);
-    let lag = seen.and_then(|view| view.topics.into_iter().find(|lag| lag.topic == topic));
-    Consumer { name: group, lag, members }
+fn consumer(console: &Console, group: String, topic: &str) -> ConsumerRow {
+    let group_view = console.monitor.groups.view(&group);
+    let members = group_view.as_ref().and_then(|view| view.members);
+    let lag = group_view.and_then(|view| view.topics.into_iter().find(|lag| lag.topic == topic));
+    ConsumerRow { name: group, lag, members }
 }
 
 /// The values of a topic that a form sends. An absent one does not change.
 #[derive(Debug, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct TopicForm {
     name: String,
     /// `NORMAL`, `FIFO`, `DELAY` or `TRANSACTION`; only for a new topic.
     #[serde(default)]
     message_type: String,
     #[serde(flatten)]
-    everywhere: Values,
+    everywhere: TopicValues,
     /// The values for single brokers, by broker name.
     #[serde(default)]
-    brokers: BTreeMap<String, Values>,
+    brokers: BTreeMap<String, TopicValues>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Values {
+struct TopicValues {
     /// Queues to write. Consumers keep reading at least as many as before, so that no message is hidden.
     queues: Option<i32>,
     read_queues: Option<i32>,
@@ -166,8 +175,8 @@ struct Values {
     is_writable: Option<bool>,
 }
 
-impl Values {
-    fn fields(self) -> TopicFields {
+impl TopicValues {
+    fn into_fields(self) -> TopicFields {
         TopicFields {
             queues: self.queues,
             read_queue_nums: self.read_queues,
@@ -180,21 +189,22 @@ impl Values {
 }
 
 /// The change that creates or updates a topic.
-pub(super) fn change(wanted: Wanted, mode: Mode) -> Change {
-    let mut fields = wanted.everywhere.fields();
-    fields.brokers = wanted.brokers.into_iter().map(|(broker, values)| (broker, values.fields())).collect();
-    if !wanted.message_type.is_empty() {
-        fields.attributes.insert(MESSAGE_TYPE.to_owned(), Some(wanted.message_type));
+pub(super) fn change(form: TopicForm, mode: WriteMode) -> ResourceChange {
+    let mut fields = form.everywhere.into_fields();
+    fields.brokers =
+        form.brokers.into_iter().map(|(broker, values)| (broker, values.into_fields())).collect();
+    if !form.message_type.is_empty() {
+        fields.attributes.insert(MESSAGE_TYPE.to_owned(), Some(form.message_type));
     }
-    Change::Topic(change::Wanted::new(wanted.name, mode, fields))
+    ResourceChange::Topic(change::ResourceSpec::new(form.name, mode, fields))
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Named {
+pub(super) struct NameForm {
     pub name: String,
 }
 
 /// The change that deletes a topic with its messages.
-pub(super) fn deletion(topic: Named) -> Change {
-    Change::DeleteTopic { name: topic.name }
+pub(super) fn deletion(topic: NameForm) -> ResourceChange {
+    ResourceChange::DeleteTopic { name: topic.name }
 }

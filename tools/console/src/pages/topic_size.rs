@@ -1,24 +1,24 @@
 //! The bytes of a topic's messages. No broker counts them, since all topics share one log, so the console reads the sizes in the consume
 //! queues: all of them for a small topic, and evenly spread samples for a large one.
 
-use admin::overlap::ask_all;
+use admin::concurrency::call_all;
 use protocol::body::{MessageQueue, QueryConsumeQueueResponseBody};
 use protocol::header::QueryConsumeQueueRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 use serde::Serialize;
 
-use crate::answers::{Late, PATIENCE};
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::pages::topics::stats_of;
+use crate::pages::topics::fetch_stats;
+use crate::response_cache::{LateBrokers, RESPONSE_TIMEOUT};
 
 /// Requests for one size at most.
 const SAMPLES_MAX: i64 = 32;
 /// Messages in one sample.
-const SAMPLE: i64 = 256;
+const SAMPLE_SIZE: i64 = 256;
 
 #[derive(Debug, Serialize)]
-pub(super) struct Size {
+pub(super) struct TopicSize {
     /// What one replica stores, with headers and properties; `None` if no sample could be read.
     bytes: Option<i64>,
     /// Whether every message was counted.
@@ -26,22 +26,22 @@ pub(super) struct Size {
 }
 
 /// A queue's min and max offset.
-type Ends = (i64, i64);
+type OffsetRange = (i64, i64);
 
-pub(super) async fn show(console: &Console, name: &str) -> Result<Size, ConsoleError> {
-    let list = console.directory.topics_with(&console.session, name).await?;
-    let unknown = || ConsoleError::Unknown { what: "topic", name: name.to_owned() };
-    let brokers: Vec<String> = list.find(name).ok_or_else(unknown)?.at.into_keys().collect();
-    let (stats, late) = stats_of(console, name, &brokers).await;
-    let (mut queues, mut ends) = (Vec::new(), Vec::new());
+pub(super) async fn show(console: &Console, name: &str) -> Result<TopicSize, ConsoleError> {
+    let list = console.metadata.topics_including(&console.session, name).await?;
+    let unknown = || ConsoleError::NotFound { what: "topic", name: name.to_owned() };
+    let brokers: Vec<String> = list.find(name).ok_or_else(unknown)?.configs.into_keys().collect();
+    let (stats, late) = fetch_stats(console, name, &brokers).await;
+    let (mut queues, mut ranges) = (Vec::new(), Vec::new());
     for (broker, stats) in &stats {
         for (queue, offsets) in &stats.offset_table {
             queues.push(MessageQueue::new(name, broker, queue.queue_id));
-            ends.push((offsets.min_offset, offsets.max_offset.max(offsets.min_offset)));
+            ranges.push((offsets.min_offset, offsets.max_offset.max(offsets.min_offset)));
         }
     }
-    let (masters, queues) = (&console.directory.masters(&console.session).await?, &queues);
-    let answers = ask_all(samples(&ends), |(at, from, count): (usize, i64, i64)| async move {
+    let (masters, queues) = (&console.metadata.masters(&console.session).await?, &queues);
+    let responses = call_all(samples(&ranges), |(at, from, count): (usize, i64, i64)| async move {
         let header = QueryConsumeQueueRequestHeader {
             topic: Some(name.into()),
             queue_id: queues[at].queue_id,
@@ -51,42 +51,47 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<Size, ConsoleE
         };
         let request = RemotingCommand::request_with(RequestCode::QueryConsumeQueue, &header);
         let address = masters.get(&queues[at].broker_name)?;
-        let asked = console.session.body_of::<QueryConsumeQueueResponseBody>(address, request);
-        let body = tokio::time::timeout(PATIENCE, asked).await.ok()?.ok()?;
+        let fetch = console.session.fetch_body::<QueryConsumeQueueResponseBody>(address, request);
+        let body = tokio::time::timeout(RESPONSE_TIMEOUT, fetch).await.ok()?.ok()?;
         // For messages that only the object store has, a broker returns its first local ones.
         Some((body.queue_data?, from >= body.min_queue_index))
     });
-    let (mut read, mut bytes, mut is_exact) = (0_i128, 0_i128, late == Late::default());
-    for (units, is_in_place) in answers.await.into_iter().flatten() {
-        is_exact &= is_in_place;
+    let (mut read, mut bytes, mut is_exact) = (0_i128, 0_i128, late == LateBrokers::default());
+    for (units, is_local) in responses.await.into_iter().flatten() {
+        is_exact &= is_local;
         for unit in units {
             // RocketMQ fills the beginning of a queue's file with units of the largest size.
             bytes += if unit.physic_size == i32::MAX { 0 } else { i128::from(unit.physic_size) };
             read += 1;
         }
     }
-    let kept = i128::from(kept(&ends));
-    let bytes = if kept == 0 && is_exact { Some(0) } else { (bytes * kept).checked_div(read) };
-    Ok(Size { bytes: bytes.and_then(|bytes| bytes.try_into().ok()), is_exact: is_exact && read == kept })
+    let total = i128::from(message_count(&ranges));
+    let bytes = if total == 0 && is_exact { Some(0) } else { (bytes * total).checked_div(read) };
+    Ok(TopicSize {
+        bytes: bytes.and_then(|bytes| bytes.try_into().ok()),
+        is_exact: is_exact && read == total,
+    })
 }
 
-fn kept(queues: &[Ends]) -> i64 {
+fn message_count(queues: &[OffsetRange]) -> i64 {
     queues.iter().map(|(min, max)| max - min).sum()
 }
 
 /// What to read: the index of a queue, the first offset, and the number of messages.
-fn samples(queues: &[Ends]) -> Vec<(usize, i64, i64)> {
-    let sample = |at: usize, from: i64| (at, from, SAMPLE.min(queues[at].1 - from));
-    let needed: i64 = queues.iter().map(|(min, max)| (max - min + SAMPLE - 1) / SAMPLE).sum();
+fn samples(queues: &[OffsetRange]) -> Vec<(usize, i64, i64)> {
+    let sample = |at: usize, from: i64| (at, from, SAMPLE_SIZE.min(queues[at].1 - from));
+    let needed: i64 = queues.iter().map(|(min, max)| (max - min + SAMPLE_SIZE - 1) / SAMPLE_SIZE).sum();
     let mut found = Vec::new();
     if needed <= SAMPLES_MAX {
         for (at, (min, max)) in queues.iter().enumerate() {
-            found.extend((*min..*max).filter(|from| (from - min) % SAMPLE == 0).map(|from| sample(at, from)));
+            found.extend(
+                (*min..*max).filter(|from| (from - min) % SAMPLE_SIZE == 0).map(|from| sample(at, from)),
+            );
         }
         return found;
     }
     // As if the queues lay end to end: each sample stands for as many messages as any other.
-    let (step, mut ahead) = ((kept(queues) + SAMPLES_MAX - 1) / SAMPLES_MAX, 0);
+    let (step, mut ahead) = ((message_count(queues) + SAMPLES_MAX - 1) / SAMPLES_MAX, 0);
     for (at, (min, max)) in queues.iter().enumerate() {
         while ahead < max - min {
             found.push(sample(at, min + ahead));
@@ -105,8 +110,8 @@ mod tests {
     fn a_small_topic_is_read_whole_and_a_large_one_in_proportion_to_its_queues() {
         assert_eq!(samples(&[(5, 5), (10, 300), (0, 1)]), [(1, 10, 256), (1, 266, 34), (2, 0, 1)]);
         let large = samples(&[(0, 3_000_000), (7, 7), (500, 1_000_500)]);
-        let of_queue = |queue| large.iter().filter(|(at, ..)| *at == queue).count();
-        assert_eq!([0, 1, 2].map(of_queue), [24, 0, 8]);
+        let samples_in = |queue| large.iter().filter(|(at, ..)| *at == queue).count();
+        assert_eq!([0, 1, 2].map(samples_in), [24, 0, 8]);
         assert_eq!(samples(&[(0, 1); 10_000]).len(), 32);
     }
 }

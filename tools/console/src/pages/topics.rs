@@ -3,53 +3,54 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use admin::overlap::ask_all;
+use admin::concurrency::call_all;
 use admin::topics;
 use protocol::body::{TopicConfig, TopicStatsTable};
 use protocol::topic::MESSAGE_TYPE;
 use protocol::{perm, topic};
 use serde::Serialize;
 
-use crate::answers::Late;
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::QueryString;
-use crate::pages::directory::Known;
-use crate::pages::sorting::{Key, sort};
-use crate::pages::{Rows, part_of};
-use crate::watch::Statistics;
+use crate::monitor::TopicStatistics;
+use crate::pages::metadata_cache::Resource;
+use crate::pages::sorting::{SortKey, sort};
+use crate::pages::{PagedRows, paginate};
+use crate::response_cache::LateBrokers;
 
 /// What a topic is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Kind {
+pub(super) enum TopicKind {
     /// Made by and for applications.
-    Own,
+    #[serde(rename = "own")]
+    Application,
     Retry,
     Dead,
     System,
 }
 
-impl Kind {
-    /// `own_names` are those of clusters and brokers, which have a topic each.
-    pub fn of(name: &str, own_names: &BTreeSet<String>) -> Self {
+impl TopicKind {
+    /// `server_names` are those of clusters and brokers, which have a topic each.
+    pub fn classify(name: &str, server_names: &BTreeSet<String>) -> Self {
         match name {
-            _ if own_names.contains(name.trim_end_matches(&format!("_{}", topic::REPLY_SUFFIX))) => {
+            _ if server_names.contains(name.trim_end_matches(&format!("_{}", topic::REPLY_SUFFIX))) => {
                 Self::System
             }
             _ if topic::is_retry(name) => Self::Retry,
             _ if topic::is_dlq(name) => Self::Dead,
             _ if topic::is_system(name) => Self::System,
-            _ => Self::Own,
+            _ => Self::Application,
         }
     }
 }
 
 /// One line of the list.
 #[derive(Debug, Serialize)]
-pub(super) struct Row {
+pub(super) struct TopicRow {
     name: String,
-    kind: Kind,
+    kind: TopicKind,
     /// `NORMAL`, `FIFO`, `DELAY`, `TRANSACTION`, or empty when none was chosen.
     message_type: String,
     read_queues: i32,
@@ -59,71 +60,77 @@ pub(super) struct Row {
     /// Whether these differ in their queues or type. The values above are those of the first.
     is_mixed: bool,
     /// Messages in its queues; `None` if no broker answered.
-    kept: Option<i64>,
+    #[serde(rename = "kept")]
+    message_count: Option<i64>,
     /// Messages in a second.
     rate: f64,
     /// When the last message was stored.
     last: i64,
 }
 
-pub(super) async fn show(console: &Console, values: &QueryString) -> Result<Rows<Row>, ConsoleError> {
-    let list = console.directory.topics(&console.session).await?;
-    let names = own_names(console);
-    let mut found: Vec<_> = list.all.iter().filter(|topic| is_asked(&topic.name, &names, values)).collect();
-    sort(&mut found, values, |topic, column| {
-        key(topic, console.watched.topics.statistics(&topic.name), column)
+pub(super) async fn show(
+    console: &Console,
+    query: &QueryString,
+) -> Result<PagedRows<TopicRow>, ConsoleError> {
+    let list = console.metadata.topics(&console.session).await?;
+    let names = server_names(console);
+    let mut found: Vec<_> =
+        list.all.iter().filter(|topic| matches_query(&topic.name, &names, query)).collect();
+    sort(&mut found, query, |topic, column| {
+        key(topic, console.monitor.topics.statistics(&topic.name), column)
     });
-    let mut part = part_of(found, values)?;
+    let mut part = paginate(found, query)?;
     part.late = list.late.clone();
-    let mut rows = ask_all(part.rows.into_iter().cloned(), |topic| with_statistics(console, topic)).await;
+    let mut rows = call_all(part.rows.into_iter().cloned(), |topic| with_statistics(console, topic)).await;
     // The last poll has chosen the rows, and their statistics are newer.
-    sort(&mut rows, values, |(topic, statistics, _), column| key(topic, *statistics, column));
+    sort(&mut rows, query, |(topic, statistics, _), column| key(topic, *statistics, column));
     let rows = rows.into_iter().map(|(topic, statistics, late)| {
         part.late.extend(&late);
         row(topic, statistics, &names)
     });
-    Ok(Rows { rows: rows.collect(), total: part.total, late: part.late })
+    Ok(PagedRows { rows: rows.collect(), total: part.total, late: part.late })
 }
 
-fn key(topic: &Known<TopicConfig>, statistics: Option<Statistics>, column: &str) -> Key {
+fn key(topic: &Resource<TopicConfig>, statistics: Option<TopicStatistics>, column: &str) -> SortKey {
     match column {
-        "queues" => Key::number(topic.config().write_queue_nums),
-        "type" => Key::text(topic.config().attributes.get(MESSAGE_TYPE).map_or("", String::as_str)),
-        "brokers" => Key::number(topic.at.len()),
-        _ => Key::of_topic(&topic.name, statistics, column),
+        "queues" => SortKey::number(topic.config().write_queue_nums),
+        "type" => SortKey::text(topic.config().attributes.get(MESSAGE_TYPE).map_or("", String::as_str)),
+        "brokers" => SortKey::number(topic.configs.len()),
+        _ => SortKey::for_topic(&topic.name, statistics, column),
     }
 }
 
 /// The names of clusters and brokers.
-pub(super) fn own_names(console: &Console) -> BTreeSet<String> {
-    let view = console.watched.cluster.read().clone();
+pub(super) fn server_names(console: &Console) -> BTreeSet<String> {
+    let view = console.monitor.cluster.read().clone();
     view.brokers.iter().flat_map(|broker| [broker.cluster.clone(), broker.name.clone()]).collect()
 }
 
 /// Whether the topic has the wanted kind, and the wanted part in its name, in upper or lower case.
-fn is_asked(name: &str, own_names: &BTreeSet<String>, values: &QueryString) -> bool {
-    let kind = match values.text("kind") {
+fn matches_query(name: &str, server_names: &BTreeSet<String>, query: &QueryString) -> bool {
+    let kind = match query.text("kind") {
         Some("all") => None,
-        Some("retry") => Some(Kind::Retry),
-        Some("dead") => Some(Kind::Dead),
-        Some("system") => Some(Kind::System),
-        _ => Some(Kind::Own),
+        Some("retry") => Some(TopicKind::Retry),
+        Some("dead") => Some(TopicKind::Dead),
+        Some("system") => Some(TopicKind::System),
+        _ => Some(TopicKind::Application),
     };
-    kind.is_none_or(|kind| kind == Kind::of(name, own_names)) && contains(name, values.text("text"))
+    kind.is_none_or(|kind| kind == TopicKind::classify(name, server_names))
+        && contains_ignore_case(name, query.text("text"))
 }
 
 /// Whether a name has a part, whatever the case.
-pub(super) fn contains(name: &str, part: Option<&str>) -> bool {
+pub(super) fn contains_ignore_case(name: &str, part: Option<&str>) -> bool {
     part.is_none_or(|part| name.to_lowercase().contains(&part.trim().to_lowercase()))
 }
 
 /// A topic with its statistics as they are now; `None` if no broker answered.
 async fn with_statistics(
     console: &Console,
-    topic: Known<TopicConfig>,
-) -> (Known<TopicConfig>, Option<Statistics>, Late) {
-    let brokers: Vec<String> = topic.at.keys().cloned().collect();
-    let (stats, late) = stats_of(console, &topic.name, &brokers).await;
+    topic: Resource<TopicConfig>,
+) -> (Resource<TopicConfig>, Option<TopicStatistics>, LateBrokers) {
+    let brokers: Vec<String> = topic.configs.keys().cloned().collect();
+    let (stats, late) = fetch_stats(console, &topic.name, &brokers).await;
     let statistics = statistics(console, &topic.name, &stats);
     (topic, statistics, late)
 }
@@ -133,45 +140,50 @@ pub(super) fn statistics(
     console: &Console,
     topic: &str,
     stats: &[(String, Arc<TopicStatsTable>)],
-) -> Option<Statistics> {
-    let sum = stats.iter().map(|(_, stats)| Statistics::of(stats)).reduce(Statistics::and)?;
-    Some(Statistics { rate: console.watched.topics.statistics(topic).unwrap_or(sum).rate, ..sum })
+) -> Option<TopicStatistics> {
+    let sum =
+        stats.iter().map(|(_, stats)| TopicStatistics::from_table(stats)).reduce(TopicStatistics::merge)?;
+    Some(TopicStatistics { rate: console.monitor.topics.statistics(topic).unwrap_or(sum).rate, ..sum })
 }
 
-fn row(topic: Known<TopicConfig>, statistics: Option<Statistics>, own_names: &BTreeSet<String>) -> Row {
-    let (config, Statistics { rate, last, .. }) = (topic.config(), statistics.unwrap_or_default());
+fn row(
+    topic: Resource<TopicConfig>,
+    statistics: Option<TopicStatistics>,
+    server_names: &BTreeSet<String>,
+) -> TopicRow {
+    let (config, TopicStatistics { rate, last, .. }) = (topic.config(), statistics.unwrap_or_default());
     let shown = |one: &TopicConfig| {
         (one.read_queue_nums, one.write_queue_nums, one.attributes.get(MESSAGE_TYPE).cloned())
     };
-    Row {
-        is_mixed: topic.at.values().any(|one| shown(one) != shown(config)),
-        kind: Kind::of(&topic.name, own_names),
+    TopicRow {
+        is_mixed: topic.configs.values().any(|one| shown(one) != shown(config)),
+        kind: TopicKind::classify(&topic.name, server_names),
         message_type: config.attributes.get(MESSAGE_TYPE).cloned().unwrap_or_default(),
         read_queues: config.read_queue_nums,
         write_queues: config.write_queue_nums,
         perm: perm::text(config.perm),
-        brokers: topic.at.keys().cloned().collect(),
+        brokers: topic.configs.keys().cloned().collect(),
         name: topic.name,
-        kept: statistics.map(|statistics| statistics.kept),
+        message_count: statistics.map(|statistics| statistics.message_count),
         rate,
         last,
     }
 }
 
 /// The offsets of a topic at each of these brokers that has it, and the brokers whose offsets are old or missing.
-pub(super) async fn stats_of(
+pub(super) async fn fetch_stats(
     console: &Console,
     topic: &str,
     brokers: &[String],
-) -> (Vec<(String, Arc<TopicStatsTable>)>, Late) {
-    let masters = console.directory.masters(&console.session).await.unwrap_or_default();
-    let asked = Vec::from_iter(brokers.iter().map(|broker| {
-        let asked = masters.get(broker).map(|address| topics::stats_at(&console.session, address, topic));
-        (broker.clone(), asked)
+) -> (Vec<(String, Arc<TopicStatsTable>)>, LateBrokers) {
+    let masters = console.metadata.masters(&console.session).await.unwrap_or_default();
+    let request = Vec::from_iter(brokers.iter().map(|broker| {
+        let request = masters.get(broker).map(|address| topics::stats_at(&console.session, address, topic));
+        (broker.clone(), request)
     }));
-    let mut late = Late::default();
+    let mut late = LateBrokers::default();
     // A broker without this topic refuses the request.
-    let found = console.answers.topics.ask_each(topic, asked, &mut late).await;
+    let found = console.responses.topics.fetch_all(topic, request, &mut late).await;
     (found, late)
 }
 
@@ -180,16 +192,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_shows_applications_topics_unless_asked_for_others() {
-        let own_names = ["broker-a".to_owned()].into();
-        let is_asked = |name, query| is_asked(name, &own_names, &QueryString::parse(query));
-        assert!(!is_asked("broker-a", "") && !is_asked("broker-a_REPLY_TOPIC", ""));
-        assert!(is_asked("Orders", "") && is_asked("Orders", "text=ORD") && !is_asked("Orders", "text=x"));
+    fn a_list_shows_application_topics_unless_others_are_requested() {
+        let server_names = ["broker-a".to_owned()].into();
+        let matches_query = |name, query| matches_query(name, &server_names, &QueryString::parse(query));
+        assert!(!matches_query("broker-a", "") && !matches_query("broker-a_REPLY_TOPIC", ""));
         assert!(
-            !is_asked("%RETRY%g", "")
-                && is_asked("%RETRY%g", "kind=retry")
-                && is_asked("%RETRY%g", "kind=all")
+            matches_query("Orders", "")
+                && matches_query("Orders", "text=ORD")
+                && !matches_query("Orders", "text=x")
         );
-        assert!(!is_asked("SCHEDULE_TOPIC_XXXX", "") && is_asked("SCHEDULE_TOPIC_XXXX", "kind=system"));
+        assert!(
+            !matches_query("%RETRY%g", "")
+                && matches_query("%RETRY%g", "kind=retry")
+                && matches_query("%RETRY%g", "kind=all")
+        );
+        assert!(
+            !matches_query("SCHEDULE_TOPIC_XXXX", "") && matches_query("SCHEDULE_TOPIC_XXXX", "kind=system")
+        );
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use admin::AdminError;
-use admin::overlap::ask_all;
+use admin::concurrency::call_all;
 use admin::session::read_body;
 use auth::PolicyType;
 use diagnostics::Diagnostics;
@@ -13,20 +13,20 @@ use protocol::body::{AclInfo, Body, UserInfo};
 use protocol::{RemotingCommand, RequestCode};
 use serde::Serialize;
 
-use crate::answers::{Late, is_silence};
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::http::QueryString;
 use crate::pages::configuration::configuration_at;
-use crate::pages::passwords::{self, Passwords};
-use crate::pages::sorting::{Key, sort};
-use crate::pages::topics::contains;
-use crate::pages::{Rows, all_brokers, part_of};
+use crate::pages::passwords::{self, PasswordUsage};
+use crate::pages::sorting::{SortKey, sort};
+use crate::pages::topics::contains_ignore_case;
+use crate::pages::{PagedRows, all_brokers, paginate};
+use crate::response_cache::{LateBrokers, is_unavailable};
 
 /// What a broker checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Checks {
+enum AuthMode {
     Nothing,
     /// Signatures, but no permissions.
     Users,
@@ -37,9 +37,9 @@ enum Checks {
 
 /// What both pages say about the cluster.
 #[derive(Debug, Serialize)]
-pub(super) struct Page<T> {
+pub(super) struct UsersPage<T> {
     /// By broker name.
-    checks: BTreeMap<String, Checks>,
+    checks: BTreeMap<String, AuthMode>,
     /// The user that signs the console's requests; empty if there is none.
     console_user: String,
     /// The users that sign the brokers' own requests.
@@ -49,21 +49,21 @@ pub(super) struct Page<T> {
 }
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct User {
+pub(super) struct UserRow {
     name: String,
     /// By broker name: they may differ.
-    brokers: BTreeMap<String, Settings>,
+    brokers: BTreeMap<String, UserSettings>,
     /// The brokers that responded and lack the user.
     missing_at: Vec<String>,
     /// Known only if the console's user is a super user.
     passwords_differ: bool,
     /// When its former password expires at the first broker, in milliseconds since 1970.
     former_password_expiry_ms: Option<i64>,
-    permissions: Vec<Granted>,
+    permissions: Vec<GrantedPermission>,
 }
 
 #[derive(Debug, Serialize)]
-struct Settings {
+struct UserSettings {
     is_super: bool,
     is_enabled: bool,
 }
@@ -82,7 +82,7 @@ pub(super) struct Permission {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Granted {
+pub(super) struct GrantedPermission {
     #[serde(flatten)]
     pub permission: Permission,
     /// The brokers that have it.
@@ -90,66 +90,86 @@ pub(super) struct Granted {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct One {
+pub(super) struct UserDetails {
     /// `None` if no broker that responded has the user.
-    user: Option<User>,
-    passwords: Passwords,
-    late: Late,
+    user: Option<UserRow>,
+    passwords: PasswordUsage,
+    late: LateBrokers,
 }
 
 /// The users and policies of one broker.
-type Tables = (Vec<UserInfo>, Vec<AclInfo>);
+type UsersAndAcls = (Vec<UserInfo>, Vec<AclInfo>);
 
-pub(super) async fn list(console: &Console, values: &QueryString) -> Result<Page<Rows<User>>, ConsoleError> {
-    let Page { checks, console_user, inner_users, content: (users, late) } = collect(console).await?;
-    let found = users.into_values().filter(|user| contains(&user.name, values.text("text")));
-    let mut found: Vec<User> = found.collect();
-    sort(&mut found, values, |user, column| match column {
-        "type" => Key::number(user.brokers.values().any(|settings| settings.is_super)),
-        "status" => Key::number(user.brokers.values().any(|settings| !settings.is_enabled)),
-        _ => Key::text(&user.name),
+pub(super) async fn list(
+    console: &Console,
+    query: &QueryString,
+) -> Result<UsersPage<PagedRows<UserRow>>, ConsoleError> {
+    let UsersPage { checks, console_user, inner_users, content: (users, late) } = collect(console).await?;
+    let found = users.into_values().filter(|user| contains_ignore_case(&user.name, query.text("text")));
+    let mut found: Vec<UserRow> = found.collect();
+    sort(&mut found, query, |user, column| match column {
+        "type" => SortKey::number(user.brokers.values().any(|settings| settings.is_super)),
+        "status" => SortKey::number(user.brokers.values().any(|settings| !settings.is_enabled)),
+        _ => SortKey::text(&user.name),
     });
-    Ok(Page { checks, console_user, inner_users, content: Rows { late, ..part_of(found, values)? } })
+    Ok(UsersPage {
+        checks,
+        console_user,
+        inner_users,
+        content: PagedRows { late, ..paginate(found, query)? },
+    })
 }
 
-pub(super) async fn show(console: &Console, name: &str) -> Result<Page<One>, ConsoleError> {
-    let Page { checks, console_user, inner_users, content: (mut users, late) } = collect(console).await?;
+pub(super) async fn show(console: &Console, name: &str) -> Result<UsersPage<UserDetails>, ConsoleError> {
+    let UsersPage { checks, console_user, inner_users, content: (mut users, late) } =
+        collect(console).await?;
     let user = users.remove(name);
-    if user.is_none() && late == Late::default() {
-        return Err(ConsoleError::Unknown { what: "user", name: name.to_owned() });
+    if user.is_none() && late == LateBrokers::default() {
+        return Err(ConsoleError::NotFound { what: "user", name: name.to_owned() });
     }
-    let passwords = passwords::of(console, name).await?;
-    Ok(Page { checks, console_user, inner_users, content: One { user, passwords, late } })
+    let passwords = passwords::fetch(console, name).await?;
+    Ok(UsersPage { checks, console_user, inner_users, content: UserDetails { user, passwords, late } })
 }
 
 /// A user's permissions at the brokers that respond.
-pub(super) async fn permissions_of(console: &Console, name: &str) -> Result<Vec<Granted>, ConsoleError> {
+pub(super) async fn permissions_of(
+    console: &Console,
+    name: &str,
+) -> Result<Vec<GrantedPermission>, ConsoleError> {
     Ok(show(console, name).await?.content.user.map(|user| user.permissions).unwrap_or_default())
 }
 
 /// Asks every broker now: a page about who may do what shows no old state.
-async fn collect(console: &Console) -> Result<Page<(BTreeMap<String, User>, Late)>, ConsoleError> {
-    let brokers = all_brokers(console, &*console.directory.masters(&console.session).await?);
+async fn collect(
+    console: &Console,
+) -> Result<UsersPage<(BTreeMap<String, UserRow>, LateBrokers)>, ConsoleError> {
+    let brokers = all_brokers(console, &*console.metadata.masters(&console.session).await?);
     let inner_users = inner_users(console, &brokers);
-    let answers = ask_all(brokers.clone(), |(broker, address)| async move {
+    let responses = call_all(brokers.clone(), |(broker, address)| async move {
         let Some(address) = address else {
             return (broker.clone(), None, Err(AdminError::BrokerUnknown { broker }));
         };
-        let (checks, tables) = tokio::join!(checks_at(console, &address), tables_at(console, &address));
+        let (checks, tables) =
+            tokio::join!(auth_mode_at(console, &address), users_and_acls_at(console, &address));
         (broker, checks, tables)
     });
-    let (answers, inner_users) = tokio::join!(answers, inner_users);
-    let (mut checks, mut tables, mut late) = (BTreeMap::new(), BTreeMap::new(), Late::default());
-    for (broker, checked, answer) in answers {
-        match answer {
-            Ok(answer) => drop(tables.insert(broker.clone(), answer)),
-            Err(error) if is_silence(&error) => late.note(&broker, 0),
-            Err(error) => late.refuse(&broker, &error),
+    let (responses, inner_users) = tokio::join!(responses, inner_users);
+    let (mut checks, mut tables, mut late) = (BTreeMap::new(), BTreeMap::new(), LateBrokers::default());
+    for (broker, mode, response) in responses {
+        match response {
+            Ok(response) => drop(tables.insert(broker.clone(), response)),
+            Err(error) if is_unavailable(&error) => late.record_stale(&broker, 0),
+            Err(error) => late.record_refusal(&broker, &error),
         }
-        checks.extend(checked.map(|checked| (broker, checked)));
+        checks.extend(mode.map(|mode| (broker, mode)));
     }
     let inner_users = inner_users.into_keys().collect();
-    Ok(Page { checks, console_user: console.user.clone(), inner_users, content: (merged(&tables), late) })
+    Ok(UsersPage {
+        checks,
+        console_user: console.user.clone(),
+        inner_users,
+        content: (merge_users(&tables), late),
+    })
 }
 
 /// The users as which masters sign their own requests, each with a broker name that does. RocketMQ's brokers do not tell.
@@ -157,29 +177,29 @@ pub(super) async fn inner_users(
     console: &Console,
     brokers: &BTreeMap<String, Option<String>>,
 ) -> BTreeMap<String, String> {
-    let users = ask_all(brokers.clone(), |(broker, address)| async move {
+    let users = call_all(brokers.clone(), |(broker, address)| async move {
         let request = RemotingCommand::request(RequestCode::GetDiagnostics);
-        let response = console.session.ask(&address?, request).await.ok()?;
+        let response = console.session.call(&address?, request).await.ok()?;
         Some((serde_json::from_slice::<Diagnostics>(&response.body).ok()?.inner_user?, broker))
     });
     users.await.into_iter().flatten().collect()
 }
 
-async fn checks_at(console: &Console, address: &str) -> Option<Checks> {
+async fn auth_mode_at(console: &Console, address: &str) -> Option<AuthMode> {
     let settings = configuration_at(console, address).await.ok()?;
     let is_on = |key| settings.get(key) == Some("true");
     Some(match (is_on("authenticationEnabled"), is_on("authorizationEnabled")) {
-        (true, true) => Checks::Permissions,
-        (true, false) => Checks::Users,
-        (false, _) if is_on("aclEnable") => Checks::Accounts,
-        (false, _) => Checks::Nothing,
+        (true, true) => AuthMode::Permissions,
+        (true, false) => AuthMode::Users,
+        (false, _) if is_on("aclEnable") => AuthMode::Accounts,
+        (false, _) => AuthMode::Nothing,
     })
 }
 
-async fn tables_at(console: &Console, address: &str) -> Result<Tables, AdminError> {
-    let ask = |code| RemotingCommand::request(code);
-    let users = body_or_none(console, address, ask(RequestCode::AuthListUser)).await?;
-    let acls = body_or_none(console, address, ask(RequestCode::AuthListAcl)).await?;
+async fn users_and_acls_at(console: &Console, address: &str) -> Result<UsersAndAcls, AdminError> {
+    let request_for = |code| RemotingCommand::request(code);
+    let users = body_or_none(console, address, request_for(RequestCode::AuthListUser)).await?;
+    let acls = body_or_none(console, address, request_for(RequestCode::AuthListAcl)).await?;
     Ok((users.unwrap_or_default(), acls.unwrap_or_default()))
 }
 
@@ -189,19 +209,19 @@ async fn body_or_none<B: Body>(
     address: &str,
     request: RemotingCommand,
 ) -> Result<Option<B>, AdminError> {
-    let answer = console.session.ask(address, request).await?;
-    (!answer.body.is_empty()).then(|| read_body(address, &answer)).transpose()
+    let response = console.session.call(address, request).await?;
+    (!response.body.is_empty()).then(|| read_body(address, &response)).transpose()
 }
 
-fn merged(tables: &BTreeMap<String, Tables>) -> BTreeMap<String, User> {
-    let (mut users, mut passwords) = (BTreeMap::<String, User>::new(), BTreeMap::new());
+fn merge_users(tables: &BTreeMap<String, UsersAndAcls>) -> BTreeMap<String, UserRow> {
+    let (mut users, mut passwords) = (BTreeMap::<String, UserRow>::new(), BTreeMap::new());
     let mut granted: BTreeMap<(&str, Permission), Vec<String>> = BTreeMap::new();
     for (broker, (infos, acls)) in tables {
         for info in infos {
             let is = |value: &Option<String>, word| {
                 value.as_deref().is_some_and(|value| value.eq_ignore_ascii_case(word))
             };
-            let settings = Settings {
+            let settings = UserSettings {
                 is_super: is(&info.user_type, "Super"),
                 is_enabled: !is(&info.user_status, "disable"),
             };
@@ -222,7 +242,7 @@ fn merged(tables: &BTreeMap<String, Tables>) -> BTreeMap<String, User> {
     }
     for ((name, permission), brokers) in granted {
         if let Some(user) = users.get_mut(name) {
-            user.permissions.push(Granted { permission, brokers });
+            user.permissions.push(GrantedPermission { permission, brokers });
         }
     }
     for (name, user) in &mut users {
@@ -262,7 +282,7 @@ mod tests {
         let entry = PolicyEntryInfo { resource: Some("Topic:t".to_owned()), ..PolicyEntryInfo::default() };
         let policies = vec![PolicyInfo { entries: vec![entry], policy_type: None }];
         let acl = AclInfo { subject: Some("User:ann".to_owned()), policies };
-        let users = merged(&BTreeMap::from([
+        let users = merge_users(&BTreeMap::from([
             ("a".to_owned(), (vec![user("ann", "secret-1"), user("bob", "secret-3")], Vec::new())),
             ("b".to_owned(), (vec![user("ann", "secret-2")], vec![acl])),
         ]));

@@ -14,20 +14,20 @@ use futures_util::future::{join, join_all};
 use protocol::topic::SELF_TEST;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-use results::Outcome;
-pub(crate) use results::{Availability, Results};
+use results::ProbeOutcome;
+pub(crate) use results::{Availability, ProbeResults};
 
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::watch::now_ms;
+use crate::monitor::now_ms;
 
 /// The time between two attempts, and the longest time that one may take.
-const PERIOD: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts probing, which ends with `tasks`.
 pub(crate) fn start(console: &Arc<Console>, tasks: &Tasks) -> Result<(), ConsoleError> {
     let (client, console) = (Client::start(console.session.client_config()?)?, Arc::clone(console));
-    let probe = Probe::new(&client, PERIOD);
+    let probe = Probe::new(&client, PROBE_INTERVAL);
     tasks.spawn("probe", |shutdown| async move {
         // The two run apart, so that a name server that hangs delays no attempt.
         let work = join(follow_routes(&console, &client), make_attempts(&console, &probe, client.id()));
@@ -37,15 +37,15 @@ pub(crate) fn start(console: &Arc<Console>, tasks: &Tasks) -> Result<(), Console
     Ok(())
 }
 
-fn each_period() -> Interval {
-    let mut interval = tokio::time::interval(PERIOD);
+fn ticker() -> Interval {
+    let mut interval = tokio::time::interval(PROBE_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
     interval
 }
 
 /// Reads the route of a topic that every broker has. While no name server responds, the last route serves, as it does for applications.
 async fn follow_routes(console: &Console, client: &Client) {
-    let mut interval = each_period();
+    let mut interval = ticker();
     loop {
         interval.tick().await;
         let route = match client.routes().refresh(SELF_TEST).await {
@@ -53,36 +53,39 @@ async fn follow_routes(console: &Console, client: &Client) {
             Err(ClientError::NoRoute { .. }) => TopicRouteData::default(),
             Err(_) => continue,
         };
-        let checkup = console.watched.last_checkup.read().clone();
-        let mut results = console.probed.lock();
-        results.note_route(&route, now_ms());
+        let checkup = console.monitor.last_checkup.read().clone();
+        let mut results = console.probe_results.lock();
+        results.record_route(&route, now_ms());
         if let Some(checkup) = checkup {
-            let lost = checkup.snapshot.absent(0).map(|(cluster, broker, _)| (broker, cluster));
-            results.note_lost(&lost.collect(), checkup.at);
+            let lost = checkup.snapshot.absent_processes(0).map(|(cluster, broker, _)| (broker, cluster));
+            results.record_lost(&lost.collect(), checkup.at);
         }
     }
 }
 
 async fn make_attempts(console: &Console, probe: &Probe, client_id: &str) {
-    let mut interval = each_period();
+    let mut interval = ticker();
     loop {
         interval.tick().await;
-        let (at, targets) = (now_ms(), console.probed.lock().targets());
+        let (at, targets) = (now_ms(), console.probe_results.lock().targets());
         // Several consoles send to one queue, so the body names this one.
         let body = format!("{client_id} {at}");
         let attempts = targets.iter().map(|(broker, cluster)| attempt(probe, cluster, broker, &body));
         let outcomes = join_all(attempts).await;
-        console.probed.lock().note_round(at, targets.into_iter().map(|(broker, _)| broker).zip(outcomes));
+        console
+            .probe_results
+            .lock()
+            .record_round(at, targets.into_iter().map(|(broker, _)| broker).zip(outcomes));
     }
 }
 
-async fn attempt(probe: &Probe, cluster: &str, broker: &str, body: &str) -> Outcome {
-    let began = Instant::now();
-    match tokio::time::timeout(PERIOD, probe.round_trip(cluster, broker, body)).await {
-        Ok(Ok(read)) if read == body.as_bytes() => Outcome::Success(began.elapsed()),
-        Ok(Ok(_)) => Outcome::Failure("the acknowledged offset has another message".to_owned()),
-        Ok(Err(error)) if error.is_denial() => Outcome::Denied(error.to_string()),
-        Ok(Err(error)) => Outcome::Failure(error.to_string()),
-        Err(_) => Outcome::Failure("the message did not come back within a second".to_owned()),
+async fn attempt(probe: &Probe, cluster: &str, broker: &str, body: &str) -> ProbeOutcome {
+    let started = Instant::now();
+    match tokio::time::timeout(PROBE_INTERVAL, probe.round_trip(cluster, broker, body)).await {
+        Ok(Ok(read)) if read == body.as_bytes() => ProbeOutcome::Success(started.elapsed()),
+        Ok(Ok(_)) => ProbeOutcome::Failure("the acknowledged offset has another message".to_owned()),
+        Ok(Err(error)) if error.is_denial() => ProbeOutcome::Denied(error.to_string()),
+        Ok(Err(error)) => ProbeOutcome::Failure(error.to_string()),
+        Err(_) => ProbeOutcome::Failure("the message did not come back within a second".to_owned()),
     }
 }

@@ -11,18 +11,18 @@ use protocol::perm;
 use runtime::Histogram;
 use serde::Serialize;
 
-use crate::watch::{Point, Series};
+use crate::monitor::{ChartPoint, TimeSeries};
 
 const BOUNDS_US: &[u64] =
     &[1_000, 2_000, 5_000, 10_000, 20_000, 30_000, 50_000, 100_000, 250_000, 500_000, 1_000_000];
 /// A checkup that begins so long after a broker name was last in a route knows whether that name is lost, or was removed.
-const JUDGED_AFTER_MS: i64 = 30_000;
+const LOSS_DETECTION_DELAY_MS: i64 = 30_000;
 /// After a denial, so many failures in a row are an outage, and no longer a slow broker that would deny the probe again.
 const FAILURES_AFTER_DENIAL: u32 = 5;
 
 /// How one attempt ended.
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(super) enum ProbeOutcome {
     /// The message came back after this time.
     Success(Duration),
     Failure(String),
@@ -32,23 +32,23 @@ pub(super) enum Outcome {
 
 /// What the probe knows.
 #[derive(Debug, Default)]
-pub(crate) struct Results {
-    brokers: BTreeMap<String, Probed>,
+pub(crate) struct ProbeResults {
+    brokers: BTreeMap<String, BrokerProbeStats>,
     /// Of each round: its slowest success in milliseconds, and its failures.
-    rounds: Series,
+    rounds: TimeSeries,
 }
 
 /// One broker name.
 #[derive(Debug)]
-pub(crate) struct Probed {
+pub(crate) struct BrokerProbeStats {
     pub cluster: String,
     pub attempts: u64,
     pub failures: u64,
     /// The times of the successes.
-    pub times: Histogram,
+    pub latencies: Histogram,
     is_open: bool,
     /// When it was last in a route, in milliseconds since 1970.
-    listed: i64,
+    listed_at_ms: i64,
     /// Why the last attempt was no success.
     problem: Option<String>,
     /// The failures since the broker's last response, if that was a denial. The first ones do not count: no attempt could succeed,
@@ -60,7 +60,7 @@ pub(crate) struct Probed {
 #[derive(Debug, Serialize)]
 pub(crate) struct Availability {
     brokers: Vec<BrokerAvailability>,
-    points: Vec<Point>,
+    points: Vec<ChartPoint>,
 }
 
 #[derive(Debug, Serialize)]
@@ -73,21 +73,21 @@ struct BrokerAvailability {
     problem: Option<String>,
 }
 
-impl Results {
+impl ProbeResults {
     /// The broker names, with their counts.
-    pub fn brokers(&self) -> &BTreeMap<String, Probed> {
+    pub fn brokers(&self) -> &BTreeMap<String, BrokerProbeStats> {
         &self.brokers
     }
 
     /// `None` if the probe is off, or knows no broker.
     pub fn availability(&self) -> Option<Availability> {
-        let brokers = self.brokers.iter().map(|(name, probed)| BrokerAvailability {
+        let brokers = self.brokers.iter().map(|(name, stats)| BrokerAvailability {
             name: name.clone(),
-            is_open: probed.is_open,
-            is_denied: probed.failures_since_denial.is_some(),
-            attempts: probed.attempts,
-            failures: probed.failures,
-            problem: probed.problem.clone(),
+            is_open: stats.is_open,
+            is_denied: stats.failures_since_denial.is_some(),
+            attempts: stats.attempts,
+            failures: stats.failures,
+            problem: stats.problem.clone(),
         });
         (!self.brokers.is_empty())
             .then(|| Availability { brokers: brokers.collect(), points: self.rounds.fine() })
@@ -95,86 +95,91 @@ impl Results {
 
     /// The broker names to probe now, each with its cluster.
     pub(super) fn targets(&self) -> Vec<(String, String)> {
-        let open = self.brokers.iter().filter(|(_, probed)| probed.is_open);
-        open.map(|(name, probed)| (name.clone(), probed.cluster.clone())).collect()
+        let open = self.brokers.iter().filter(|(_, stats)| stats.is_open);
+        open.map(|(name, stats)| (name.clone(), stats.cluster.clone())).collect()
     }
 
     /// Notes the route of a topic that every broker has.
-    pub(super) fn note_route(&mut self, route: &TopicRouteData, now: i64) {
+    pub(super) fn record_route(&mut self, route: &TopicRouteData, now: i64) {
         let permissions = route.queue_datas.iter().map(|queues| (&queues.broker_name, queues.perm));
         let permissions = BTreeMap::from_iter(permissions);
         for broker in &route.broker_datas {
             let is_writable = permissions.get(&broker.broker_name).is_some_and(|own| perm::is_writable(*own));
-            let new = || Probed::new(&broker.cluster, is_writable);
-            let probed = self.brokers.entry(broker.broker_name.clone()).or_insert_with(new);
-            probed.listed = now;
+            let new = || BrokerProbeStats::new(&broker.cluster, is_writable);
+            let stats = self.brokers.entry(broker.broker_name.clone()).or_insert_with(new);
+            stats.listed_at_ms = now;
             // A name server may take the write permission from a name that has lost its master. No operator has closed that name.
             if broker.broker_addrs.contains_key(&MASTER_ID) {
-                probed.is_open = is_writable;
+                stats.is_open = is_writable;
             }
         }
     }
 
     /// Notes the broker names, with their clusters, that the checkup of the time `checked` has found lost.
-    pub(super) fn note_lost(&mut self, lost: &BTreeMap<&str, &str>, checked: i64) {
-        self.brokers
-            .retain(|name, probed| checked < probed.listed + JUDGED_AFTER_MS || lost.contains_key(&**name));
+    pub(super) fn record_lost(&mut self, lost: &BTreeMap<&str, &str>, checked_at: i64) {
+        self.brokers.retain(|name, stats| {
+            checked_at < stats.listed_at_ms + LOSS_DETECTION_DELAY_MS || lost.contains_key(&**name)
+        });
         for (name, cluster) in lost {
-            self.brokers.entry((*name).to_owned()).or_insert_with(|| Probed::new(cluster, true));
+            self.brokers.entry((*name).to_owned()).or_insert_with(|| BrokerProbeStats::new(cluster, true));
         }
     }
 
     /// Notes the outcomes, by broker name, of the attempts that began at the time `at`.
-    pub(super) fn note_round(&mut self, at: i64, outcomes: impl IntoIterator<Item = (String, Outcome)>) {
-        let mut round = Point(at, Point::UNKNOWN, 0.0);
+    pub(super) fn record_round(
+        &mut self,
+        at: i64,
+        outcomes: impl IntoIterator<Item = (String, ProbeOutcome)>,
+    ) {
+        let mut round = ChartPoint(at, ChartPoint::UNKNOWN, 0.0);
         for (broker, outcome) in outcomes {
-            let Some(probed) = self.brokers.get_mut(&broker) else { continue };
-            if let (Outcome::Failure(_), Some(failures)) = (&outcome, &mut probed.failures_since_denial) {
+            let Some(stats) = self.brokers.get_mut(&broker) else { continue };
+            if let (ProbeOutcome::Failure(_), Some(failures)) = (&outcome, &mut stats.failures_since_denial) {
                 *failures += 1;
                 if *failures < FAILURES_AFTER_DENIAL {
                     continue;
                 }
             }
             match outcome {
-                Outcome::Success(took) => round.1 = round.1.max(took.as_secs_f32() * 1_000.0),
-                Outcome::Failure(_) => round.2 += 1.0,
-                Outcome::Denied(_) => {}
+                ProbeOutcome::Success(elapsed) => round.1 = round.1.max(elapsed.as_secs_f32() * 1_000.0),
+                ProbeOutcome::Failure(_) => round.2 += 1.0,
+                ProbeOutcome::Denied(_) => {}
             }
-            probed.note(&broker, outcome);
+            stats.record(&broker, outcome);
         }
         self.rounds.add(round);
     }
 }
 
-impl Probed {
+impl BrokerProbeStats {
     fn new(cluster: &str, is_open: bool) -> Self {
-        let (cluster, times) = (cluster.to_owned(), Histogram::new(BOUNDS_US));
+        let (cluster, latencies) = (cluster.to_owned(), Histogram::new(BOUNDS_US));
         Self {
             cluster,
             attempts: 0,
             failures: 0,
-            times,
+            latencies,
             is_open,
-            listed: 0,
+            listed_at_ms: 0,
             problem: None,
             failures_since_denial: None,
         }
     }
 
-    fn note(&mut self, broker: &str, outcome: Outcome) {
-        self.failures_since_denial = matches!(outcome, Outcome::Denied(_)).then_some(0);
+    fn record(&mut self, broker: &str, outcome: ProbeOutcome) {
+        self.failures_since_denial = matches!(outcome, ProbeOutcome::Denied(_)).then_some(0);
         let problem = match outcome {
-            Outcome::Success(took) => {
+            ProbeOutcome::Success(elapsed) => {
                 self.attempts += 1;
-                self.times.add(took);
+                self.latencies.record(elapsed);
                 None
             }
-            Outcome::Failure(problem) => {
+            ProbeOutcome::Failure(problem) => {
                 self.attempts += 1;
                 self.failures += 1;
                 Some(problem)
             }
-            Outcome::Denied(problem) => Some(problem),
+            ProbeOutcome::Denied(problem) => Some(problem),
         };
         match (&self.problem, &problem) {
             (None, Some(problem)) => tracing::warn!(broker, %problem, "the probe fails"),
@@ -207,39 +212,40 @@ mod tests {
         route
     }
 
-    fn targets(results: &Results) -> Vec<String> {
+    fn targets(results: &ProbeResults) -> Vec<String> {
         results.targets().into_iter().map(|(name, _)| name).collect()
     }
 
     #[test]
     fn a_closed_name_is_left_alone_and_one_without_a_master_is_not() {
-        let mut results = Results::default();
-        results.note_route(&route(&[("a", 6, 0), ("b", 6, 0), ("c", 4, 0)]), 1_000);
+        let mut results = ProbeResults::default();
+        results.record_route(&route(&[("a", 6, 0), ("b", 6, 0), ("c", 4, 0)]), 1_000);
         assert_eq!(targets(&results), ["a", "b"]);
-        results.note_route(&route(&[("a", 4, 0), ("b", 4, 1), ("c", 6, 0)]), 2_000);
+        results.record_route(&route(&[("a", 4, 0), ("b", 4, 1), ("c", 6, 0)]), 2_000);
         assert_eq!(targets(&results), ["b", "c"]);
     }
 
     #[test]
-    fn a_name_that_vanishes_is_probed_until_a_checkup_no_longer_misses_it() {
-        let mut results = Results::default();
-        results.note_route(&route(&[("open", 6, 0), ("retired", 4, 0)]), 100_000);
-        results.note_lost(&BTreeMap::new(), 101_000);
+    fn a_name_that_vanishes_is_probed_until_a_checkup_no_longer_reports_it_lost() {
+        let mut results = ProbeResults::default();
+        results.record_route(&route(&[("open", 6, 0), ("retired", 4, 0)]), 100_000);
+        results.record_lost(&BTreeMap::new(), 101_000);
         assert_eq!(targets(&results), ["open"]);
-        results.note_lost(&[("open", "C"), ("retired", "C"), ("unseen", "C")].into(), 200_000);
+        results.record_lost(&[("open", "C"), ("retired", "C"), ("unseen", "C")].into(), 200_000);
         assert_eq!(targets(&results), ["open", "unseen"]);
-        results.note_lost(&BTreeMap::new(), 300_000);
+        results.record_lost(&BTreeMap::new(), 300_000);
         assert!(results.availability().is_none());
     }
 
     #[test]
     fn a_denial_is_shown_and_counts_neither_as_a_success_nor_as_a_failure() {
-        let mut results = Results::default();
-        results.note_route(&route(&[("a", 6, 0)]), 0);
-        let success = Outcome::Success(Duration::from_millis(250));
-        let outcomes = [success, Outcome::Failure("down".to_owned()), Outcome::Denied("who?".to_owned())];
+        let mut results = ProbeResults::default();
+        results.record_route(&route(&[("a", 6, 0)]), 0);
+        let success = ProbeOutcome::Success(Duration::from_millis(250));
+        let outcomes =
+            [success, ProbeOutcome::Failure("down".to_owned()), ProbeOutcome::Denied("who?".to_owned())];
         for (at, outcome) in (1..).zip(outcomes) {
-            results.note_round(at, [("a".to_owned(), outcome)]);
+            results.record_round(at, [("a".to_owned(), outcome)]);
         }
         let expected = serde_json::json!({
             "brokers": [{"name": "a", "is_open": true, "is_denied": true, "attempts": 2, "failures": 1, "problem": "who?"}],
@@ -250,18 +256,18 @@ mod tests {
 
     #[test]
     fn a_timeout_between_denials_is_no_outage_and_a_series_of_failures_is() {
-        let mut results = Results::default();
-        results.note_route(&route(&[("a", 6, 0)]), 0);
+        let mut results = ProbeResults::default();
+        results.record_route(&route(&[("a", 6, 0)]), 0);
         let mut counts_after = |outcome| {
-            results.note_round(1, [("a".to_owned(), outcome)]);
+            results.record_round(1, [("a".to_owned(), outcome)]);
             (results.brokers["a"].attempts, results.brokers["a"].failures)
         };
-        assert_eq!(counts_after(Outcome::Denied("who?".to_owned())), (0, 0));
-        assert_eq!(counts_after(Outcome::Failure("slow".to_owned())), (0, 0));
-        assert_eq!(counts_after(Outcome::Success(Duration::ZERO)), (1, 0));
-        assert_eq!(counts_after(Outcome::Failure("down".to_owned())), (2, 1));
-        counts_after(Outcome::Denied("who?".to_owned()));
-        let failures = [(); 6].map(|()| counts_after(Outcome::Failure("down".to_owned())).1);
+        assert_eq!(counts_after(ProbeOutcome::Denied("who?".to_owned())), (0, 0));
+        assert_eq!(counts_after(ProbeOutcome::Failure("slow".to_owned())), (0, 0));
+        assert_eq!(counts_after(ProbeOutcome::Success(Duration::ZERO)), (1, 0));
+        assert_eq!(counts_after(ProbeOutcome::Failure("down".to_owned())), (2, 1));
+        counts_after(ProbeOutcome::Denied("who?".to_owned()));
+        let failures = [(); 6].map(|()| counts_after(ProbeOutcome::Failure("down".to_owned())).1);
         assert_eq!(failures, [1, 1, 1, 1, 2, 3]);
     }
 }

@@ -7,13 +7,13 @@ pub(crate) const BYTES_MIN: usize = 16;
 
 /// Which message a body is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Known {
+pub(crate) enum BodyCheck {
     /// This message of our run.
-    Ours(u64),
+    Valid(u64),
     /// Of another run on the same store.
     Foreign,
     /// Of our run, but not as it was sent.
-    Damaged,
+    Corrupt,
 }
 
 /// The body of one message.
@@ -27,15 +27,15 @@ pub(crate) fn make(run: u64, number: u64, size: usize) -> Bytes {
 }
 
 /// Reads a body of a run with `count` messages of this size.
-pub(crate) fn read(body: &[u8], run: u64, count: u64, size: usize) -> Known {
+pub(crate) fn read(body: &[u8], run: u64, count: u64, size: usize) -> BodyCheck {
     let word = |at: usize| body.get(at..at + 8).and_then(|word| word.try_into().ok()).map(u64::from_be_bytes);
-    let (Some(its_run), Some(number)) = (word(0), word(8)) else { return Known::Foreign };
-    if its_run != run {
-        return Known::Foreign;
+    let (Some(body_run), Some(number)) = (word(0), word(8)) else { return BodyCheck::Foreign };
+    if body_run != run {
+        return BodyCheck::Foreign;
     }
     // The comparison of two slices is fast in every build.
-    let is_whole = number < count && body == make(run, number, size);
-    if is_whole { Known::Ours(number) } else { Known::Damaged }
+    let is_intact = number < count && body == make(run, number, size);
+    if is_intact { BodyCheck::Valid(number) } else { BodyCheck::Corrupt }
 }
 
 fn filler(number: u64) -> u8 {
@@ -47,17 +47,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_is_known_and_every_damage_is_seen() {
+    fn a_body_is_recognized_and_every_corruption_is_detected() {
         for size in [0, 16, 17, 1024] {
             let body = make(7, 300, size);
-            assert_eq!(read(&body, 7, 301, size), Known::Ours(300));
-            assert_eq!(read(&body, 8, 301, size), Known::Foreign);
-            assert_eq!(read(&body, 7, 300, size), Known::Damaged, "no such number");
-            assert_eq!(read(&[&body[..], b"x"].concat(), 7, 301, size), Known::Damaged);
+            assert_eq!(read(&body, 7, 301, size), BodyCheck::Valid(300));
+            assert_eq!(read(&body, 8, 301, size), BodyCheck::Foreign);
+            assert_eq!(read(&body, 7, 300, size), BodyCheck::Corrupt, "no such number");
+            assert_eq!(read(&[&body[..], b"x"].concat(), 7, 301, size), BodyCheck::Corrupt);
         }
         let mut body = make(7, 300, 1024).to_vec();
         body[1023] ^= 1;
-        assert_eq!(read(&body, 7, 301, 1024), Known::Damaged);
-        assert_eq!(read(b"short", 7, 1, 1024), Known::Foreign);
+        assert_eq!(read(&body, 7, 301, 1024), BodyCheck::Corrupt);
+        assert_eq!(read(b"short", 7, 1, 1024), BodyCheck::Foreign);
     }
 }

@@ -5,21 +5,21 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
-use crate::cluster::{Cluster, GLANCE, ServerId};
-use crate::figures::{self, Figures};
+use crate::cluster::{LocalCluster, POLL_INTERVAL, ServerId};
+use crate::format;
 use crate::screen::Screen;
-use crate::words;
+use crate::stats::{self, BrokerStats};
 
-use super::load::Clock;
+use super::load::DemoClock;
 
-const KILL_AT: u64 = 40;
-const RESTART_AT: u64 = 70;
+const KILL_AT_PERCENT: u64 = 40;
+const RESTART_AT_PERCENT: u64 = 70;
 /// How long the killed replica may take to have everything again.
-const CATCH_UP_MAX: Duration = Duration::from_secs(120);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What there is to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
+enum FailoverPhase {
     Kill,
     Restart { victim: usize },
     Done { victim: usize },
@@ -27,127 +27,144 @@ enum Step {
 
 /// The progress of the demo's failover, which kills the leader and restarts it.
 #[derive(Debug)]
-pub(crate) struct Failover {
-    step: Step,
+pub(crate) struct DemoFailover {
+    phase: FailoverPhase,
     /// When the leader was killed, on the clock of the demo.
-    killed: u64,
+    killed_at: u64,
     /// The term in which it led.
     term: i64,
-    restarted: Instant,
+    restarted_at: Instant,
 }
 
-impl Failover {
+impl DemoFailover {
     pub(crate) fn new() -> Self {
-        Self { step: Step::Kill, killed: 0, term: 0, restarted: Instant::now() }
+        Self { phase: FailoverPhase::Kill, killed_at: 0, term: 0, restarted_at: Instant::now() }
     }
 
     /// When the leader was killed, if it was.
-    pub(crate) fn killed(&self) -> Option<u64> {
-        (self.step != Step::Kill).then_some(self.killed)
+    pub(crate) fn killed_at(&self) -> Option<u64> {
+        (self.phase != FailoverPhase::Kill).then_some(self.killed_at)
     }
 
     /// Does what is due at so many acknowledgements of so many messages.
-    pub(crate) async fn go_on(
+    pub(crate) async fn advance(
         &mut self,
-        cluster: &mut Cluster,
+        cluster: &mut LocalCluster,
         screen: &Screen,
-        clock: Clock,
+        clock: DemoClock,
         (acked, messages): (u64, u64),
     ) -> anyhow::Result<()> {
         let percent = acked * 100 / messages;
-        match self.step {
-            Step::Kill if percent >= KILL_AT => self.kill(cluster, screen, clock, acked).await,
-            Step::Restart { victim } if percent >= RESTART_AT => self.restart(cluster, screen, victim),
-            Step::Kill | Step::Restart { .. } | Step::Done { .. } => Ok(()),
+        match self.phase {
+            FailoverPhase::Kill if percent >= KILL_AT_PERCENT => {
+                self.kill(cluster, screen, clock, acked).await
+            }
+            FailoverPhase::Restart { victim } if percent >= RESTART_AT_PERCENT => {
+                self.restart(cluster, screen, victim)
+            }
+            FailoverPhase::Kill | FailoverPhase::Restart { .. } | FailoverPhase::Done { .. } => Ok(()),
         }
     }
 
     async fn kill(
         &mut self,
-        cluster: &mut Cluster,
+        cluster: &mut LocalCluster,
         screen: &Screen,
-        clock: Clock,
+        clock: DemoClock,
         acked: u64,
     ) -> anyhow::Result<()> {
-        let seen = cluster.figures().await;
+        let replica_stats = cluster.stats().await;
         // A leader that is just being elected is asked for again at the next look.
-        let Some(victim) = figures::leader(&seen) else { return Ok(()) };
-        self.term = term(&seen[victim]);
+        let Some(victim) = stats::leader(&replica_stats) else { return Ok(()) };
+        self.term = term(&replica_stats[victim]);
         let server = cluster.process(ServerId::Broker(victim));
-        self.killed = clock.now();
+        self.killed_at = clock.now();
         server.kill()?;
         let name = &server.name;
-        screen.say(&format!(
+        screen.print(&format!(
             "  {} acknowledged: SIGKILL for {name}, which leads in term {}",
-            words::count(acked),
+            format::count(acked),
             self.term
         ));
-        self.step = Step::Restart { victim };
+        self.phase = FailoverPhase::Restart { victim };
         Ok(())
     }
 
-    fn restart(&mut self, cluster: &mut Cluster, screen: &Screen, victim: usize) -> anyhow::Result<()> {
+    fn restart(&mut self, cluster: &mut LocalCluster, screen: &Screen, victim: usize) -> anyhow::Result<()> {
         let server = cluster.process(ServerId::Broker(victim));
         server.start()?;
-        self.restarted = Instant::now();
-        screen.say(&format!("  {} restarted", server.name));
-        self.step = Step::Done { victim };
+        self.restarted_at = Instant::now();
+        screen.print(&format!("  {} restarted", server.name));
+        self.phase = FailoverPhase::Done { victim };
         Ok(())
     }
 
     /// Once nothing is sent any more: waits until the killed replica has what the others have; returns a report.
-    pub(crate) async fn finish(&mut self, cluster: &mut Cluster, screen: &Screen) -> anyhow::Result<String> {
-        if self.step == Step::Kill {
+    pub(crate) async fn finish(
+        &mut self,
+        cluster: &mut LocalCluster,
+        screen: &Screen,
+    ) -> anyhow::Result<String> {
+        if self.phase == FailoverPhase::Kill {
             bail!("no leader responded, so none was killed");
         }
-        if let Step::Restart { victim } = self.step {
+        if let FailoverPhase::Restart { victim } = self.phase {
             self.restart(cluster, screen, victim)?;
         }
-        let Step::Done { victim } = self.step else { bail!("the killed replica was not restarted") };
-        let deadline = Instant::now() + CATCH_UP_MAX;
+        let FailoverPhase::Done { victim } = self.phase else {
+            bail!("the killed replica was not restarted")
+        };
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let mut target = None;
         loop {
-            if let Some(fallen) = cluster.fallen().first() {
-                bail!("{fallen}");
+            if let Some(exited) = cluster.take_exits().first() {
+                bail!("{exited}");
             }
-            let seen = cluster.figures().await;
-            let leader = figures::leader(&seen);
+            let replica_stats = cluster.stats().await;
+            let leader = stats::leader(&replica_stats);
             // What was committed when nothing was sent any more; later entries are offsets of consumers.
-            target = target.or_else(|| leader.map(|leader| committed(&seen[leader])));
+            target = target.or_else(|| leader.map(|leader| committed(&replica_stats[leader])));
             if let (Some(leader), Some(target)) = (leader, target)
-                && committed(&seen[victim]) >= target
+                && committed(&replica_stats[victim]) >= target
             {
-                return Ok(self.story(cluster, victim, leader, &seen));
+                return Ok(self.describe(cluster, victim, leader, &replica_stats));
             }
             if Instant::now() > deadline {
                 let name = &cluster.layout.brokers[victim].name;
-                bail!("{name} has {}, not {target:?}, after {CATCH_UP_MAX:?}", committed(&seen[victim]));
+                bail!(
+                    "{name} has {}, not {target:?}, after {CATCH_UP_TIMEOUT:?}",
+                    committed(&replica_stats[victim])
+                );
             }
-            tokio::time::sleep(GLANCE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn story(&self, cluster: &Cluster, victim: usize, leader: usize, seen: &[Option<Figures>]) -> String {
+    fn describe(
+        &self,
+        cluster: &LocalCluster,
+        victim: usize,
+        leader: usize,
+        replica_stats: &[Option<BrokerStats>],
+    ) -> String {
         let name = |number: usize| &cluster.layout.brokers[number].name;
-        let back = words::time(u64::try_from(self.restarted.elapsed().as_micros()).unwrap_or(u64::MAX));
+        let catch_up_time =
+            format::time(u64::try_from(self.restarted_at.elapsed().as_micros()).unwrap_or(u64::MAX));
         format!(
-            "{} led in term {}, {} leads in term {}; {} caught up {back} after its restart",
+            "{} led in term {}, {} leads in term {}; {} caught up {catch_up_time} after its restart",
             name(victim),
             self.term,
             name(leader),
-            term(&seen[leader]),
+            term(&replica_stats[leader]),
             name(victim)
         )
     }
 }
 
-fn term(figures: &Option<Figures>) -> i64 {
-    figures.as_ref().and_then(|figures| figures.raft.as_ref()).map_or(0, |raft| raft.term)
+fn term(stats: &Option<BrokerStats>) -> i64 {
+    stats.as_ref().and_then(|stats| stats.raft.as_ref()).map_or(0, |raft| raft.term)
 }
 
-fn committed(figures: &Option<Figures>) -> i64 {
-    figures
-        .as_ref()
-        .and_then(|figures| figures.raft.as_ref())
-        .map_or(-1, |raft| raft.applied.min(raft.committed))
+fn committed(stats: &Option<BrokerStats>) -> i64 {
+    stats.as_ref().and_then(|stats| stats.raft.as_ref()).map_or(-1, |raft| raft.applied.min(raft.committed))
 }

@@ -12,9 +12,9 @@ use client::{
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::body::{self, Known};
-use super::ledger::{Ledger, place};
-use super::run::Plan;
+use super::body::{self, BodyCheck};
+use super::ledger::{Ledger, encode_location};
+use super::run::DemoPlan;
 
 /// Topic and group of all demos; bodies tell the runs apart.
 pub(crate) const TOPIC: &str = "MqlocalDemo";
@@ -24,14 +24,14 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Attempts after an unknown outcome: a killed leader takes the responses with it. The topic deduplicates them.
 const RETRIES: u32 = 100;
 /// Calls of the listener at the same time, and the messages that each is given.
-const LISTENERS: usize = 4;
-const LISTENED: usize = 32;
+const LISTENER_CONCURRENCY: usize = 4;
+const CONSUME_BATCH_MAX: usize = 32;
 
 /// The clock of a demo: microseconds since it began, never 0.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock(Instant);
+pub(crate) struct DemoClock(Instant);
 
-impl Clock {
+impl DemoClock {
     pub(crate) fn start() -> Self {
         Self(Instant::now())
     }
@@ -43,32 +43,32 @@ impl Clock {
 
 /// A running load.
 #[derive(Debug)]
-pub(crate) struct Load {
+pub(crate) struct DemoLoad {
     pub(crate) ledger: Arc<Ledger>,
-    pub(crate) clock: Clock,
+    pub(crate) clock: DemoClock,
     client: Client,
     producer: Arc<Producer>,
     consumer: PushConsumer,
-    lanes: JoinSet<()>,
+    workers: JoinSet<()>,
     /// Why the first send that was given up failed.
     failure: watch::Receiver<Option<String>>,
 }
 
 /// What all lanes share.
 #[derive(Debug)]
-struct Lane {
-    plan: Plan,
+struct SendContext {
+    plan: DemoPlan,
     next: AtomicU64,
     producer: Arc<Producer>,
     ledger: Arc<Ledger>,
-    clock: Clock,
+    clock: DemoClock,
     failure: watch::Sender<Option<String>>,
 }
 
-impl Load {
+impl DemoLoad {
     /// Starts to consume and to send.
-    pub(crate) async fn start(client_config: ClientConfig, plan: Plan) -> anyhow::Result<Self> {
-        let (ledger, clock) = (Arc::new(Ledger::new(plan.messages)), Clock::start());
+    pub(crate) async fn start(client_config: ClientConfig, plan: DemoPlan) -> anyhow::Result<Self> {
+        let (ledger, clock) = (Arc::new(Ledger::new(plan.messages)), DemoClock::start());
         let client = Client::start(client_config)?;
         let consumer = start_consumer(&client, plan, &ledger, clock).await?;
         // What is measured is the broker, not how well bodies compress.
@@ -79,8 +79,8 @@ impl Load {
             ..ProducerConfig::new(GROUP)
         };
         let producer = Arc::new(Producer::start(&client, config)?);
-        let (failure, seen) = watch::channel(None);
-        let lane = Arc::new(Lane {
+        let (failure, failure_receiver) = watch::channel(None);
+        let context = Arc::new(SendContext {
             plan,
             next: AtomicU64::new(0),
             producer: producer.clone(),
@@ -88,17 +88,17 @@ impl Load {
             clock,
             failure,
         });
-        let mut lanes = JoinSet::new();
+        let mut workers = JoinSet::new();
         for _ in 0..plan.in_flight {
-            lanes.spawn(send_on(lane.clone()));
+            workers.spawn(send_loop(context.clone()));
         }
-        Ok(Self { ledger, clock, client, producer, consumer, lanes, failure: seen })
+        Ok(Self { ledger, clock, client, producer, consumer, workers, failure: failure_receiver })
     }
 
     /// Whether every send has an outcome.
     pub(crate) fn is_sent(&mut self) -> bool {
-        while self.lanes.try_join_next().is_some() {}
-        self.lanes.is_empty()
+        while self.workers.try_join_next().is_some() {}
+        self.workers.is_empty()
     }
 
     /// Why the first send that was given up failed, if one was.
@@ -108,7 +108,7 @@ impl Load {
 
     /// Ends what still runs, and leaves the groups.
     pub(crate) async fn stop(mut self) {
-        self.lanes.shutdown().await;
+        self.workers.shutdown().await;
         self.consumer.stop().await;
         if let Some(producer) = Arc::into_inner(self.producer) {
             producer.stop().await;
@@ -119,26 +119,30 @@ impl Load {
 
 async fn start_consumer(
     client: &Client,
-    plan: Plan,
+    plan: DemoPlan,
     ledger: &Arc<Ledger>,
-    clock: Clock,
+    clock: DemoClock,
 ) -> anyhow::Result<PushConsumer> {
     let config = ConsumerConfig {
         from_where: ConsumeFromWhere::ConsumeFromFirstOffset,
-        consume_batch_max: LISTENED,
-        concurrency: LISTENERS,
+        consume_batch_max: CONSUME_BATCH_MAX,
+        concurrency: LISTENER_CONCURRENCY,
         ..ConsumerConfig::new(GROUP).subscribe(TOPIC, "*")
     };
     let ledger = ledger.clone();
     let listen = move |delivery: client::Delivery| {
         let now = clock.now();
         for message in delivery.iter() {
-            match body::read(&message.body, plan.run, plan.messages, plan.size) {
-                Known::Ours(number) => {
-                    ledger.note_consumed(number, now, place(delivery.queue().queue_id, message.queue_offset));
+            match body::read(&message.body, plan.run_id, plan.messages, plan.size) {
+                BodyCheck::Valid(number) => {
+                    ledger.record_consumed(
+                        number,
+                        now,
+                        encode_location(delivery.queue().queue_id, message.queue_offset),
+                    );
                 }
-                Known::Damaged => ledger.note_damaged(),
-                Known::Foreign => {}
+                BodyCheck::Corrupt => ledger.record_corrupt(),
+                BodyCheck::Foreign => {}
             }
         }
         std::future::ready(ConsumeOutcome::Success)
@@ -147,19 +151,19 @@ async fn start_consumer(
 }
 
 /// Sends one message after the other until all are taken.
-async fn send_on(lane: Arc<Lane>) {
+async fn send_loop(context: Arc<SendContext>) {
     loop {
-        let number = lane.next.fetch_add(1, Relaxed);
-        if number >= lane.plan.messages {
+        let number = context.next.fetch_add(1, Relaxed);
+        if number >= context.plan.messages {
             return;
         }
-        let message = Message::new(TOPIC, body::make(lane.plan.run, number, lane.plan.size));
-        lane.ledger.note_sent(number, lane.clock.now());
-        match lane.producer.send(message).await {
-            Ok(_) => lane.ledger.note_acked(number, lane.clock.now()),
+        let message = Message::new(TOPIC, body::make(context.plan.run_id, number, context.plan.size));
+        context.ledger.record_sent(number, context.clock.now());
+        match context.producer.send(message).await {
+            Ok(_) => context.ledger.record_acked(number, context.clock.now()),
             Err(error) => {
-                lane.ledger.note_unknown();
-                lane.failure.send_if_modified(|first| match first {
+                context.ledger.record_unknown();
+                context.failure.send_if_modified(|first| match first {
                     Some(_) => false,
                     None => {
                         *first = Some(error.to_string());

@@ -8,4 +8,4 @@ mod load;
 mod report;
 mod run;
 
-pub(crate) use run::{Plan, run};
+pub(crate) use run::{DemoPlan, run};

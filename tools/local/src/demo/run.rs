@@ -9,13 +9,13 @@ use indicatif::ProgressBar;
 use protocol::body::TopicConfig;
 use protocol::{perm, topic};
 
-use crate::cluster::{Cluster, GLANCE};
-use crate::layout::{CLUSTER_NAME, Shape};
+use crate::cluster::{LocalCluster, POLL_INTERVAL};
+use crate::format;
+use crate::layout::{CLUSTER_NAME, Topology};
 use crate::screen::Screen;
-use crate::words;
 
-use super::failover::Failover;
-use super::load::{Load, TOPIC};
+use super::failover::DemoFailover;
+use super::load::{DemoLoad, TOPIC};
 use super::report;
 
 /// Queues of the topic.
@@ -23,98 +23,103 @@ const QUEUES: i32 = 8;
 /// The dedup window of the topic: longer than a send with all its attempts.
 const DEDUP_SECONDS: u32 = 60;
 /// How long the topic may take to be made and routed.
-const TOPIC_MAX: Duration = Duration::from_secs(10);
+const TOPIC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Without a message for so long, what is missing counts as lost.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Between two lines where there is no terminal.
-const LINE_PERIOD: Duration = Duration::from_secs(1);
+const PRINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a demo does.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct DemoPlan {
     pub(crate) messages: u64,
     /// Bytes of a body.
     pub(crate) size: usize,
     /// Sends under way at the same time.
     pub(crate) in_flight: usize,
     /// Tells the bodies of this run from those of others on the same store.
-    pub(crate) run: u64,
+    pub(crate) run_id: u64,
 }
 
-impl Plan {
+impl DemoPlan {
     pub(crate) fn new(messages: u64, size: usize, in_flight: usize) -> Self {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { messages, size, in_flight, run: u64::try_from(since.as_micros()).unwrap_or(0) }
+        Self { messages, size, in_flight, run_id: u64::try_from(since.as_micros()).unwrap_or(0) }
     }
 }
 
 /// Runs the demo; an error if anything acknowledged was lost, or if it could not be finished.
 pub(crate) async fn run(
-    cluster: &mut Cluster,
+    cluster: &mut LocalCluster,
     screen: &Screen,
-    plan: Plan,
+    plan: DemoPlan,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
-    make_topic(cluster).await?;
-    screen.say(&format!(
+    create_topic(cluster).await?;
+    screen.print(&format!(
         "Sending {} messages of {} bytes to topic {TOPIC}, {} at a time, and consuming them:",
-        words::count(plan.messages),
+        format::count(plan.messages),
         plan.size,
         plan.in_flight
     ));
-    let mut load = Load::start(cluster.client_config.clone(), plan).await?;
-    let mut failover = (cluster.layout.shape == Shape::Group).then(Failover::new);
-    let mut progress = Progress::new(screen, plan.messages);
+    let mut load = DemoLoad::start(cluster.client_config.clone(), plan).await?;
+    let mut failover = (cluster.layout.topology == Topology::Group).then(DemoFailover::new);
+    let mut progress = ProgressDisplay::new(screen, plan.messages);
     let outcome = tokio::select! {
         () = shutdown.requested() => Err(anyhow::anyhow!("interrupted")),
-        outcome = see_through(cluster, screen, &mut load, &mut failover, &mut progress) => outcome,
+        outcome = run_to_completion(cluster, screen, &mut load, &mut failover, &mut progress) => outcome,
     };
     progress.clear();
     let (ledger, failure) = (load.ledger.clone(), load.failure());
     load.stop().await;
-    let story = outcome?;
+    let failover_report = outcome?;
     let summary = ledger.summary();
-    screen.say(&format!("\n{}\n", report::figures(&summary)));
+    screen.print(&format!("\n{}\n", report::summary_table(&summary)));
     if let Some(failure) = failure {
-        screen.say(&format!("first failed send: {failure}"));
+        screen.print(&format!("first failed send: {failure}"));
     }
-    if let (Some(story), Some(killed)) = (story, failover.as_ref().and_then(Failover::killed)) {
-        screen.say(&format!("{}\n{story}", report::gap(killed, ledger.silence(killed))));
+    if let (Some(failover_report), Some(killed_at)) =
+        (failover_report, failover.as_ref().and_then(DemoFailover::killed_at))
+    {
+        screen.print(&format!(
+            "{}\n{failover_report}",
+            report::describe_gap(killed_at, ledger.ack_gap(killed_at))
+        ));
     }
-    let sentence = report::verdict(&summary).map_err(anyhow::Error::msg)?;
-    screen.say(&sentence);
+    let sentence = report::check_summary(&summary).map_err(anyhow::Error::msg)?;
+    screen.print(&sentence);
     Ok(())
 }
 
 /// Until everything is sent, everything acknowledged is consumed, and a killed replica is back.
-async fn see_through(
-    cluster: &mut Cluster,
+async fn run_to_completion(
+    cluster: &mut LocalCluster,
     screen: &Screen,
-    load: &mut Load,
-    failover: &mut Option<Failover>,
-    progress: &mut Progress<'_>,
+    load: &mut DemoLoad,
+    failover: &mut Option<DemoFailover>,
+    progress: &mut ProgressDisplay<'_>,
 ) -> anyhow::Result<Option<String>> {
-    let mut last_news = (0, Instant::now());
+    let mut last_progress = (0, Instant::now());
     loop {
         let (acked, consumed) = (load.ledger.acked(), load.ledger.consumed());
         progress.show(acked, consumed);
-        if let Some(fallen) = cluster.fallen().first() {
-            bail!("{fallen}");
+        if let Some(exited) = cluster.take_exits().first() {
+            bail!("{exited}");
         }
         if let Some(failover) = failover {
-            failover.go_on(cluster, screen, load.clock, (acked, progress.messages)).await?;
+            failover.advance(cluster, screen, load.clock, (acked, progress.messages)).await?;
         }
         let is_sent = load.is_sent();
-        if is_sent && load.ledger.is_settled() {
+        if is_sent && load.ledger.is_all_consumed() {
             break;
         }
-        if last_news.0 != acked + consumed {
-            last_news = (acked + consumed, Instant::now());
-        } else if is_sent && last_news.1.elapsed() > WAIT_MAX {
+        if last_progress.0 != acked + consumed {
+            last_progress = (acked + consumed, Instant::now());
+        } else if is_sent && last_progress.1.elapsed() > STALL_TIMEOUT {
             // The table shows what is missing.
             break;
         }
-        tokio::time::sleep(GLANCE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     progress.show(load.ledger.acked(), load.ledger.consumed());
     match failover {
@@ -124,54 +129,54 @@ async fn see_through(
 }
 
 /// Makes the topic, and waits until the name server has a route to it.
-async fn make_topic(cluster: &Cluster) -> anyhow::Result<()> {
+async fn create_topic(cluster: &LocalCluster) -> anyhow::Result<()> {
     let mut config = TopicConfig::new(TOPIC, QUEUES, QUEUES, perm::READ | perm::WRITE);
     config.attributes.insert(topic::DEDUP_WINDOW.to_owned(), DEDUP_SECONDS.to_string());
     let admin = cluster.admin();
     let start = Instant::now();
     loop {
-        let made: Result<_, ClientError> = async {
+        let created: Result<_, ClientError> = async {
             admin.create_topic(CLUSTER_NAME, &config).await?;
             admin.topic_route(TOPIC).await
         }
         .await;
-        match made {
+        match created {
             Ok(_) => return Ok(()),
-            Err(error) if start.elapsed() > TOPIC_MAX => {
+            Err(error) if start.elapsed() > TOPIC_TIMEOUT => {
                 return Err(error).context("creating the topic of the demo");
             }
-            Err(_) => tokio::time::sleep(GLANCE).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
 /// Two bars on a terminal, a line a second elsewhere.
 #[derive(Debug)]
-struct Progress<'a> {
+struct ProgressDisplay<'a> {
     screen: &'a Screen,
     messages: u64,
     sent: ProgressBar,
     consumed: ProgressBar,
-    began: Instant,
-    said: Instant,
+    started: Instant,
+    last_printed: Instant,
 }
 
-impl<'a> Progress<'a> {
+impl<'a> ProgressDisplay<'a> {
     fn new(screen: &'a Screen, messages: u64) -> Self {
         let (sent, consumed) = (screen.bar("sent", messages), screen.bar("consumed", messages));
-        Self { screen, messages, sent, consumed, began: Instant::now(), said: Instant::now() }
+        Self { screen, messages, sent, consumed, started: Instant::now(), last_printed: Instant::now() }
     }
 
     fn show(&mut self, acked: u64, consumed: u64) {
-        let micros = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         for (bar, number) in [(&self.sent, acked), (&self.consumed, consumed)] {
-            bar.set_message(format!("{}/s", words::count(words::per_second(number, micros))));
+            bar.set_message(format!("{}/s", format::count(format::per_second(number, micros))));
             bar.set_position(number);
         }
-        if !self.screen.is_terminal() && self.said.elapsed() >= LINE_PERIOD {
-            self.said = Instant::now();
-            let [acked, consumed] = [acked, consumed].map(words::count);
-            self.screen.say(&format!("  sent {acked}, consumed {consumed}"));
+        if !self.screen.is_terminal() && self.last_printed.elapsed() >= PRINT_INTERVAL {
+            self.last_printed = Instant::now();
+            let [acked, consumed] = [acked, consumed].map(format::count);
+            self.screen.print(&format!("  sent {acked}, consumed {consumed}"));
         }
     }
 

@@ -15,28 +15,28 @@ use tempfile::TempDir;
 use testkit::wire::Addresses;
 use testkit::{Group, Options, Topic};
 
-use super::ports::Ports;
-use super::replica::Order;
+use super::ports::ReservedPorts;
+use super::replica::ReplicaCommand;
 use super::replica_process::ReplicaProcess;
 use super::scratch_disk::ScratchDisk;
-use super::settings::{self, Settings};
+use super::settings::{self, BrokerSettings};
 
 /// The limit of all advances together: half of the retention time.
 const ADVANCE_YEARS_MAX: i64 = 50;
 const ADVANCE_MS_MAX: i64 = ADVANCE_YEARS_MAX * 365 * 24 * 3_600_000;
 /// How often a command follows the leader to another replica.
-const LEADERS_MAX: usize = 10;
+const LEADER_CHANGES_MAX: usize = 10;
 /// The most topics and groups that are created at a time. Concurrent ones share a registration.
-const CREATED_TOGETHER: usize = 64;
+const CREATE_CONCURRENCY: usize = 64;
 /// How long a stop waits for gRPC clients to see the end of their streams.
-const GRPC_STOP_MAX: Duration = Duration::from_millis(500);
+const GRPC_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Dropping it kills the brokers, and then removes the directory.
 #[derive(Debug)]
 pub(super) struct TestCluster {
     replicas: Vec<ReplicaProcess>,
-    settings: Vec<Settings>,
-    ports: Vec<Ports>,
+    settings: Vec<BrokerSettings>,
+    ports: Vec<ReservedPorts>,
     /// The replica that was last seen to lead, and its term.
     leader: usize,
     term: u64,
@@ -56,12 +56,12 @@ impl TestCluster {
         let path = directory.path();
         let replicas =
             (0..count).map(|number| ReplicaProcess::spawn(path, number)).collect::<Result<_, _>>()?;
-        let ports = (0..count).map(|_| Ports::reserve()).collect::<Result<Vec<_>, _>>()?;
+        let ports = (0..count).map(|_| ReservedPorts::reserve()).collect::<Result<Vec<_>, _>>()?;
         let namesrv = start_name_server(path)?;
         let namesrv_addr = namesrv.local_addr().to_string();
-        let of_replica =
-            |number| settings::of_replica(number, &ports, &namesrv_addr, path, &options.settings);
-        let settings = (0..count).map(of_replica).collect::<Result<Vec<_>, _>>()?;
+        let replica_settings =
+            |number| settings::for_replica(number, &ports, &namesrv_addr, path, &options.settings);
+        let settings = (0..count).map(replica_settings).collect::<Result<Vec<_>, _>>()?;
         settings::parse(&settings[0])?;
         let admin = Admin::new(&Client::start(ClientConfig::new(&namesrv_addr))?);
         let mut cluster =
@@ -110,8 +110,8 @@ impl TestCluster {
             admin.create_group_at(leader, &config).await.with_context(|| format!("creating group {name:?}"))
         };
         // There are more topics than groups.
-        let mut groups = groups.chunks(CREATED_TOGETHER);
-        for topics in configs.chunks(CREATED_TOGETHER) {
+        let mut groups = groups.chunks(CREATE_CONCURRENCY);
+        for topics in configs.chunks(CREATE_CONCURRENCY) {
             let groups = groups.next().unwrap_or_default();
             try_join(
                 try_join_all(topics.iter().map(&create_topic)),
@@ -129,15 +129,17 @@ impl TestCluster {
             "cannot advance the clock by {millis} ms: all advances together must not exceed {ADVANCE_YEARS_MAX} years"
         );
         self.advance_ms = to_ms;
-        let order = Order::AdvanceClock { to_ms };
-        try_join_all(self.replicas.iter_mut().map(|replica| replica.ask(&order))).await?;
-        for _ in 0..LEADERS_MAX {
-            if self.replicas[self.leader].ask(&Order::DeliverDue).await?.is_some() {
+        let command = ReplicaCommand::AdvanceClock { to_ms };
+        try_join_all(self.replicas.iter_mut().map(|replica| replica.call(&command))).await?;
+        for _ in 0..LEADER_CHANGES_MAX {
+            if self.replicas[self.leader].call(&ReplicaCommand::DeliverDue).await?.is_some() {
                 return Ok(());
             }
             self.find_leader(None).await?;
         }
-        bail!("the leader changed {LEADERS_MAX} times before it had delivered the messages that are due")
+        bail!(
+            "the leader changed {LEADER_CHANGES_MAX} times before it had delivered the messages that are due"
+        )
     }
 
     /// The killed replica comes back, and forwards the requests of clients that have not refreshed their routes yet.
@@ -145,7 +147,7 @@ impl TestCluster {
         self.await_all().await?;
         self.find_leader(None).await?;
         let killed = self.leader;
-        self.replicas[killed].ask(&Order::StoreProgress).await?;
+        self.replicas[killed].call(&ReplicaCommand::StoreProgress).await?;
         self.replicas[killed].process.kill()?;
         if self.replicas.len() > 1 {
             self.term += 1;
@@ -157,31 +159,34 @@ impl TestCluster {
     }
 
     pub(super) async fn stop(mut self) {
-        let stopped = join_all(self.replicas.iter_mut().map(|replica| replica.ask(&Order::StopGrpc)));
-        let _ = tokio::time::timeout(GRPC_STOP_MAX, stopped).await;
+        let stopped =
+            join_all(self.replicas.iter_mut().map(|replica| replica.call(&ReplicaCommand::StopGrpc)));
+        let _ = tokio::time::timeout(GRPC_STOP_TIMEOUT, stopped).await;
     }
 
     async fn start_replicas(&mut self, numbers: std::ops::Range<usize>) -> anyhow::Result<()> {
         for number in numbers.clone() {
             let settings = self.settings[number].clone();
-            self.replicas[number].send(&Order::Open { settings, advance_ms: self.advance_ms });
+            self.replicas[number].send(&ReplicaCommand::Open { settings, advance_ms: self.advance_ms });
         }
         let replicas = &mut self.replicas[numbers];
-        try_join_all(replicas.iter_mut().map(ReplicaProcess::answer)).await?;
-        try_join_all(replicas.iter_mut().map(|replica| replica.ask(&Order::Serve))).await.map(drop)
+        try_join_all(replicas.iter_mut().map(ReplicaProcess::recv_response)).await?;
+        try_join_all(replicas.iter_mut().map(|replica| replica.call(&ReplicaCommand::Serve))).await.map(drop)
     }
 
     /// Waits until every replica leads or follows.
     async fn await_all(&mut self) -> anyhow::Result<()> {
-        let order = Order::AwaitRole { term_min: self.term };
-        try_join_all(self.replicas.iter_mut().map(|replica| replica.ask(&order))).await.map(drop)
+        let command = ReplicaCommand::AwaitRole { term_min: self.term };
+        try_join_all(self.replicas.iter_mut().map(|replica| replica.call(&command))).await.map(drop)
     }
 
     /// Waits until a replica leads, in the last known term or a later one, and the name server routes to it.
     async fn find_leader(&mut self, dead: Option<usize>) -> anyhow::Result<()> {
-        let living = (0..self.replicas.len()).filter(|number| Some(*number) != dead);
-        for number in living.cycle().take(LEADERS_MAX * self.replicas.len()) {
-            if let Some(term) = self.replicas[number].ask(&Order::AwaitRole { term_min: self.term }).await? {
+        let alive = (0..self.replicas.len()).filter(|number| Some(*number) != dead);
+        for number in alive.cycle().take(LEADER_CHANGES_MAX * self.replicas.len()) {
+            if let Some(term) =
+                self.replicas[number].call(&ReplicaCommand::AwaitRole { term_min: self.term }).await?
+            {
                 (self.leader, self.term) = (number, term);
                 return Ok(());
             }

@@ -4,7 +4,7 @@
 //! parent ends, the brokers are killed and the directory is removed.
 
 mod cluster;
-mod lines;
+mod json_lines;
 mod ports;
 mod replica;
 mod replica_process;
@@ -22,7 +22,7 @@ use testkit::wire::{Request, Response};
 
 use self::cluster::TestCluster;
 
-const PARENT_CHECK_PERIOD: Duration = Duration::from_millis(200);
+const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A cluster for one unit test. Reads requests as lines of JSON, and ends with its standard input; see docs/testing.md.
 #[derive(Debug, Parser)]
@@ -53,30 +53,30 @@ fn supervise() -> anyhow::Result<()> {
         tokio::select! {
             biased;
             () = shutdown.requested() => Ok(()),
-            () = parent_ends(parent) => Ok(()),
+            () = wait_for_parent_exit(parent) => Ok(()),
             served = serve() => served,
         }
     })
 }
 
 /// A process that the test has forked keeps the standard input open.
-async fn parent_ends(parent: u32) {
+async fn wait_for_parent_exit(parent: u32) {
     while std::os::unix::process::parent_id() == parent {
-        tokio::time::sleep(PARENT_CHECK_PERIOD).await;
+        tokio::time::sleep(PARENT_CHECK_INTERVAL).await;
     }
 }
 
 async fn serve() -> anyhow::Result<()> {
-    let mut requests = lines::read("requests", std::io::stdin(), || {})?;
+    let mut requests = json_lines::read("requests", std::io::stdin(), || {})?;
     let mut cluster = None;
     while let Some(request) = requests.recv().await {
         let outcome = match request {
             Ok(Request::Stop) => break,
-            Ok(request) => carry_out(&mut cluster, request).await,
+            Ok(request) => execute(&mut cluster, request).await,
             Err(error) => Err(anyhow!("invalid request: {error}")),
         };
         let response = outcome.unwrap_or_else(|error| Response::Failed { error: format!("{error:#}") });
-        if lines::write(std::io::stdout(), &response).is_err() {
+        if json_lines::write(std::io::stdout(), &response).is_err() {
             // The test has ended.
             break;
         }
@@ -87,7 +87,7 @@ async fn serve() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn carry_out(cluster: &mut Option<TestCluster>, request: Request) -> anyhow::Result<Response> {
+async fn execute(cluster: &mut Option<TestCluster>, request: Request) -> anyhow::Result<Response> {
     let Some(running) = cluster else {
         let Request::Start(options) = request else { bail!("the first command must be start") };
         return Ok(Response::Done(cluster.insert(TestCluster::start(&options).await?).addresses()));

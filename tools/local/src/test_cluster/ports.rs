@@ -13,40 +13,45 @@ use anyhow::{Context, bail};
 use tokio::net::TcpSocket;
 
 /// The distance of a broker's fast port below its listening port.
-const FAST_PORT_BELOW: u16 = 2;
+const FAST_PORT_OFFSET: u16 = 2;
 /// How many rows of ports are tried.
 const TRIES_MAX: usize = 1_000;
 
 #[derive(Debug)]
-pub(super) struct Ports {
+pub(super) struct ReservedPorts {
     pub(super) listen: u16,
     pub(super) grpc: u16,
     /// For Raft, or for the slaves of a single broker.
     pub(super) replication: u16,
-    _held: [TcpSocket; 5],
+    _sockets: [TcpSocket; 5],
 }
 
-impl Ports {
+impl ReservedPorts {
     pub(super) fn reserve() -> anyhow::Result<Self> {
         for _ in 0..TRIES_MAX {
-            let (guard, of_guard) = hold(0).context("reserving a port on 127.0.0.1")?;
-            if let Ok(ports) = Self::below(guard, of_guard) {
+            let (guard, guard_socket) = reserve_port(0).context("reserving a port on 127.0.0.1")?;
+            if let Ok(ports) = Self::reserve_below(guard, guard_socket) {
                 return Ok(ports);
             }
         }
         bail!("found no free row of ports on 127.0.0.1 in {TRIES_MAX} tries")
     }
 
-    fn below(guard: u16, of_guard: TcpSocket) -> io::Result<Self> {
-        let (grpc, of_grpc) = hold(guard - FAST_PORT_BELOW)?;
-        let (replication, of_replication) = hold(grpc - FAST_PORT_BELOW)?;
-        let (listen, of_listen) = hold(replication - FAST_PORT_BELOW)?;
-        let (_, of_fast) = hold(listen - FAST_PORT_BELOW)?;
-        Ok(Self { listen, grpc, replication, _held: [of_guard, of_grpc, of_replication, of_listen, of_fast] })
+    fn reserve_below(guard: u16, guard_socket: TcpSocket) -> io::Result<Self> {
+        let (grpc, grpc_socket) = reserve_port(guard - FAST_PORT_OFFSET)?;
+        let (replication, replication_socket) = reserve_port(grpc - FAST_PORT_OFFSET)?;
+        let (listen, listen_socket) = reserve_port(replication - FAST_PORT_OFFSET)?;
+        let (_, fast_socket) = reserve_port(listen - FAST_PORT_OFFSET)?;
+        Ok(Self {
+            listen,
+            grpc,
+            replication,
+            _sockets: [guard_socket, grpc_socket, replication_socket, listen_socket, fast_socket],
+        })
     }
 }
 
-fn hold(port: u16) -> io::Result<(u16, TcpSocket)> {
+fn reserve_port(port: u16) -> io::Result<(u16, TcpSocket)> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
     // Only now: with this option the bind would succeed on a port that another cluster has reserved.

@@ -4,22 +4,22 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use broker::{Start, TestBroker};
+use broker::{StartParams, TestBroker};
 use daemon::logging::{self, LogTarget};
 use serde::{Deserialize, Serialize};
 
-use super::lines;
+use super::json_lines;
 use super::scratch_disk::ScratchDisk;
-use super::settings::{self, Settings};
+use super::settings::{self, BrokerSettings};
 
 /// While one thread appends, the other serves the network. More would only slow down the start.
 const NETWORK_THREADS: usize = 2;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Order {
+pub(super) enum ReplicaCommand {
     /// Opens ports and files.
     Open {
-        settings: Settings,
+        settings: BrokerSettings,
         advance_ms: i64,
     },
     /// Completes the start, when all replicas listen.
@@ -37,49 +37,51 @@ pub(super) enum Order {
     StopGrpc,
 }
 
-pub(super) type Answer = Option<u64>;
+pub(super) type ReplicaResponse = Option<u64>;
 
 /// Runs until the standard input ends. An error goes to the log, where the supervising process finds it.
 pub(super) fn run(directory: &Path) -> anyhow::Result<()> {
     let directory = directory.to_owned();
     // The supervising process kills its brokers first. So it was killed itself, and has removed nothing.
-    let orphaned = move || {
+    let on_orphaned = move || {
         // The other brokers do the same, and may still write.
         let _ = (0..10).find(|_| std::fs::remove_dir_all(&directory).is_ok() || !directory.exists());
         std::process::exit(0)
     };
-    let mut orders = lines::read("orders", std::io::stdin(), orphaned)?;
+    let mut commands = json_lines::read("orders", std::io::stdin(), on_orphaned)?;
     logging::start(LogTarget::Stderr)?;
     let mut threads = tokio::runtime::Builder::new_multi_thread();
-    let threads = remoting::event_loop_tick::keep(&mut threads).worker_threads(NETWORK_THREADS).enable_all();
+    let threads =
+        remoting::event_loop_tick::install(&mut threads).worker_threads(NETWORK_THREADS).enable_all();
     threads.thread_name("network").build()?.block_on(async {
-        let Some(Ok(Order::Open { settings, advance_ms })) = orders.recv().await else {
+        let Some(Ok(ReplicaCommand::Open { settings, advance_ms })) = commands.recv().await else {
             bail!("the first order must be Open");
         };
-        let start = Start { disk: Arc::new(ScratchDisk), ..Start::new(settings::parse(&settings)?) };
-        let mut answer: Answer = None;
+        let start =
+            StartParams { disk: Arc::new(ScratchDisk), ..StartParams::new(settings::parse(&settings)?) };
+        let mut response: ReplicaResponse = None;
         let opened = async {
-            let _ = lines::write(std::io::stdout(), &answer);
-            let _serve = orders.recv().await;
+            let _ = json_lines::write(std::io::stdout(), &response);
+            let _serve = commands.recv().await;
         };
         let mut broker = TestBroker::start(start, advance_ms, Box::pin(opened)).await?;
         loop {
             // After a failure the standard input ends, too.
-            let _ = lines::write(std::io::stdout(), &answer);
-            answer = match orders.recv().await.and_then(Result::ok).context("invalid order")? {
-                Order::Open { .. } | Order::Serve => bail!("the broker is running already"),
-                Order::AwaitRole { term_min } => broker.await_role(term_min).await,
-                Order::AdvanceClock { to_ms } => {
+            let _ = json_lines::write(std::io::stdout(), &response);
+            response = match commands.recv().await.and_then(Result::ok).context("invalid order")? {
+                ReplicaCommand::Open { .. } | ReplicaCommand::Serve => bail!("the broker is running already"),
+                ReplicaCommand::AwaitRole { term_min } => broker.await_role(term_min).await,
+                ReplicaCommand::AdvanceClock { to_ms } => {
                     broker.advance_clock_to(to_ms);
                     None
                 }
                 // It fails if another broker leads by now, and the kill may then repeat deliveries.
-                Order::StoreProgress => broker.store_progress().await.ok().map(|()| 0),
-                Order::StopGrpc => {
+                ReplicaCommand::StoreProgress => broker.store_progress().await.ok().map(|()| 0),
+                ReplicaCommand::StopGrpc => {
                     broker.stop_grpc().await;
                     None
                 }
-                Order::DeliverDue => broker.deliver_due().await.then_some(0),
+                ReplicaCommand::DeliverDue => broker.deliver_due().await.then_some(0),
             };
         }
     })

@@ -8,64 +8,64 @@ use std::time::Duration;
 use anyhow::bail;
 use launcher::Process;
 
-use super::lines::{self, Lines};
-use super::replica::{Answer, Order};
-use crate::process::LAST_LINES;
+use super::json_lines::{self, JsonLines};
+use super::replica::{ReplicaCommand, ReplicaResponse};
+use crate::process::LOG_TAIL_LINES;
 
 /// How long a broker may take for one order.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Dropping it kills the process.
 #[derive(Debug)]
 pub(super) struct ReplicaProcess {
     pub(super) process: Process,
-    orders: ChildStdin,
-    answers: Lines<Answer>,
+    commands: ChildStdin,
+    responses: JsonLines<ReplicaResponse>,
     /// The number of orders whose answers have not been read.
-    unanswered: usize,
+    pending: usize,
 }
 
 impl ReplicaProcess {
-    /// Starts the process, which waits for [`Order::Open`].
+    /// Starts the process, which waits for [`ReplicaCommand::Open`].
     pub(super) fn spawn(directory: &Path, number: usize) -> anyhow::Result<Self> {
         let name = format!("n{number}");
         let mut command = Command::new(std::env::current_exe()?);
         command.arg0("mqlocal").args([testkit::wire::MODE, "--replica-in"]).arg(directory);
         let mut process = Process::new(&name, command, directory.join(&name).with_extension("log"));
-        let (orders, answers) = process.start_piped()?;
-        Ok(Self { process, orders, answers: lines::read(&name, answers, || {})?, unanswered: 0 })
+        let (commands, responses) = process.start_piped()?;
+        Ok(Self { process, commands, responses: json_lines::read(&name, responses, || {})?, pending: 0 })
     }
 
-    pub(super) fn send(&mut self, order: &Order) {
+    pub(super) fn send(&mut self, command: &ReplicaCommand) {
         // `answer` reports a process that has ended.
-        let _ = lines::write(&self.orders, order);
-        self.unanswered += 1;
+        let _ = json_lines::write(&self.commands, command);
+        self.pending += 1;
     }
 
     /// The answer to the last order.
-    pub(super) async fn answer(&mut self) -> anyhow::Result<Answer> {
+    pub(super) async fn recv_response(&mut self) -> anyhow::Result<ReplicaResponse> {
         loop {
-            let what = match tokio::time::timeout(ANSWER_MAX, self.answers.recv()).await {
-                Ok(Some(Ok(answer))) => {
-                    self.unanswered -= 1;
-                    if self.unanswered == 0 {
-                        return Ok(answer);
+            let what = match tokio::time::timeout(RESPONSE_TIMEOUT, self.responses.recv()).await {
+                Ok(Some(Ok(response))) => {
+                    self.pending -= 1;
+                    if self.pending == 0 {
+                        return Ok(response);
                     }
                     continue;
                 }
                 Ok(_) => "has ended".to_owned(),
-                Err(_) => format!("has not finished within {ANSWER_MAX:?}"),
+                Err(_) => format!("has not finished within {RESPONSE_TIMEOUT:?}"),
             };
             bail!(
                 "broker {} {what}; its last log lines:\n{}",
                 self.process.name,
-                self.process.last_lines(LAST_LINES)
+                self.process.last_lines(LOG_TAIL_LINES)
             );
         }
     }
 
-    pub(super) async fn ask(&mut self, order: &Order) -> anyhow::Result<Answer> {
-        self.send(order);
-        self.answer().await
+    pub(super) async fn call(&mut self, command: &ReplicaCommand) -> anyhow::Result<ReplicaResponse> {
+        self.send(command);
+        self.recv_response().await
     }
 }

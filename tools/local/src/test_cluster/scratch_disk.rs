@@ -6,18 +6,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, OpenHow, RealDisk, Space};
+use disk::{DirectoryEntry, Disk, DiskFile, DiskLock, DiskSpace, OpenMode, RealDisk};
 
 #[derive(Debug)]
 pub(super) struct ScratchDisk;
 
 impl Disk for ScratchDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        RealDisk.make_dirs(path)
+        RealDisk.create_dir_all_unsynced(path)
     }
 
-    fn make_dirs(&self, path: &Path) -> io::Result<()> {
-        RealDisk.make_dirs(path)
+    fn create_dir_all_unsynced(&self, path: &Path) -> io::Result<()> {
+        RealDisk.create_dir_all_unsynced(path)
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<DirectoryEntry>> {
@@ -28,7 +28,7 @@ impl Disk for ScratchDisk {
         RealDisk.metadata(path)
     }
 
-    fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(ScratchFile(RealDisk.open(path, how)?)))
     }
 
@@ -61,18 +61,18 @@ impl Disk for ScratchDisk {
     }
 
     /// The free space is the whole disk, so that no limit in percent applies before it is really full.
-    fn space(&self, path: &Path) -> io::Result<Space> {
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         let available = RealDisk.space(path)?.available;
-        Ok(Space { total: available, available, used: 0 })
+        Ok(DiskSpace { total: available, available, used: 0 })
     }
 
     /// A restarted replica concludes from an unchanged value that it has lost nothing.
-    fn life(&self, _path: &Path) -> Option<u128> {
+    fn mount_epoch(&self, _path: &Path) -> Option<u128> {
         Some(1)
     }
 
-    fn identity(&self, path: &Path) -> Option<u128> {
-        RealDisk.identity(path)
+    fn file_identity(&self, path: &Path) -> Option<u128> {
+        RealDisk.file_identity(path)
     }
 
     fn lock(&self, path: &Path) -> io::Result<DiskLock> {

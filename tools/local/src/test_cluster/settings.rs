@@ -6,10 +6,10 @@ use std::path::Path;
 use anyhow::{bail, ensure};
 use daemon::Properties;
 
-use super::ports::Ports;
+use super::ports::ReservedPorts;
 use crate::layout::{BROKER_NAME, CLUSTER_NAME};
 
-pub(super) type Settings = BTreeMap<String, String>;
+pub(super) type BrokerSettings = BTreeMap<String, String>;
 
 /// What differs from an ordinary broker, unless the test sets it.
 const DEFAULTS: [(&str, &str); 6] = [
@@ -26,18 +26,18 @@ const DEFAULTS: [(&str, &str); 6] = [
 ];
 
 /// The settings of the broker `number`, among those with these ports.
-pub(super) fn of_replica(
+pub(super) fn for_replica(
     number: usize,
-    ports: &[Ports],
+    ports: &[ReservedPorts],
     namesrv_addr: &str,
     directory: &Path,
-    of_test: &Settings,
-) -> anyhow::Result<Settings> {
+    test_settings: &BrokerSettings,
+) -> anyhow::Result<BrokerSettings> {
     let (own, is_group) = (&ports[number], ports.len() > 1);
     let store = directory.join(format!("n{number}"));
     let peers = launcher::peers(ports.iter().map(|ports| format!("127.0.0.1:{}", ports.replication)));
-    let of_group = |value: String| if is_group { value } else { String::new() };
-    let decided = [
+    let if_group = |value: String| if is_group { value } else { String::new() };
+    let managed = [
         ("brokerClusterName", CLUSTER_NAME.to_owned()),
         ("brokerName", BROKER_NAME.to_owned()),
         ("brokerId", "0".to_owned()),
@@ -50,14 +50,14 @@ pub(super) fn of_replica(
         ("storePathRootDir", store.display().to_string()),
         ("storePathCommitLog", String::new()),
         ("enableDLegerCommitLog", is_group.to_string()),
-        ("dLegerGroup", of_group(BROKER_NAME.to_owned())),
-        ("dLegerPeers", of_group(peers)),
-        ("dLegerSelfId", of_group(format!("n{number}"))),
+        ("dLegerGroup", if_group(BROKER_NAME.to_owned())),
+        ("dLegerPeers", if_group(peers)),
+        ("dLegerSelfId", if_group(format!("n{number}"))),
     ];
-    let mut settings: Settings =
+    let mut settings: BrokerSettings =
         DEFAULTS.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
-    settings.extend(of_test.clone());
-    for (key, value) in decided {
+    settings.extend(test_settings.clone());
+    for (key, value) in managed {
         ensure!(
             settings.insert(key.to_owned(), value).is_none(),
             "{key} is chosen by the test kit; remove it from the settings"
@@ -67,7 +67,7 @@ pub(super) fn of_replica(
 }
 
 /// A key that an ordinary broker would only warn of is an error: a test does not show the log.
-pub(super) fn parse(settings: &Settings) -> anyhow::Result<broker::Config> {
+pub(super) fn parse(settings: &BrokerSettings) -> anyhow::Result<broker::Config> {
     let mut properties = Properties::new();
     settings.iter().for_each(|(key, value)| properties.insert(key, value));
     let (config, bound) = broker::Config::parse(&properties)?;

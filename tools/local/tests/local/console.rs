@@ -12,12 +12,12 @@ use client::{
 use rustix::process::{Pid, Signal, kill_process};
 
 /// What `mqlocal` prints: names, addresses and process ids.
-struct Cluster {
+struct MqlocalCluster {
     child: Child,
     servers: Vec<(String, String, i32)>,
 }
 
-impl Cluster {
+impl MqlocalCluster {
     fn start(directory: &std::path::Path, settings: &str) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_mqlocal"))
             .args(["--free-ports", "--dir"])
@@ -56,7 +56,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for MqlocalCluster {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -83,15 +83,15 @@ async fn consumer(name_server: &str) -> (Client, PushConsumer) {
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn every_page_works_before_and_after_the_leader_is_killed() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(&directory.path().join("data"), "");
-    let home = format!("http://{}/#", cluster.address("console"));
+    let cluster = MqlocalCluster::start(&directory.path().join("data"), "");
+    let base_url = format!("http://{}/#", cluster.address("console"));
     let mut browser = Browser::start(directory.path());
 
-    browser.open(&format!("{home}/"));
+    browser.open(&format!("{base_url}/"));
     // The test does not check the overall state, which also depends on this machine's disk.
     browser.wait_for("document.querySelectorAll('.state.good, .state.calm').length === 3");
     browser.wait_for_text("group address 127.0.0.1:");
-    browser.open(&format!("{home}/topics"));
+    browser.open(&format!("{base_url}/topics"));
     browser.press("New topic");
     browser.fill("name", "orders");
     browser.press("Create");
@@ -108,25 +108,25 @@ async fn every_page_works_before_and_after_the_leader_is_killed() {
     browser.wait_for_text("bad one");
     browser.wait_for("document.querySelector('main').innerText.includes('billing') && document.querySelector('.state.good')");
 
-    browser.open(&format!("{home}/messages?topic=orders&by=key&text=key-1"));
+    browser.open(&format!("{base_url}/messages?topic=orders&by=key&text=key-1"));
     browser.wait_for("document.querySelectorAll('tbody tr').length === 2");
-    browser.open(&format!("{home}/dead-letters"));
+    browser.open(&format!("{base_url}/dead-letters"));
     browser.press("billing");
     browser.press("Resend");
     browser.press("Send");
     browser.wait_for_text("Message resent to");
     // The message becomes a dead letter once more.
-    browser.open(&format!("{home}/dead-letters"));
+    browser.open(&format!("{base_url}/dead-letters"));
     browser.wait_for("document.querySelector('tbody td.number').innerText === '2'");
-    browser.open(&format!("{home}/configuration"));
+    browser.open(&format!("{base_url}/configuration"));
     browser.wait_for_text("dLegerSelfId");
-    browser.open(&format!("{home}/groups"));
+    browser.open(&format!("{base_url}/groups"));
     browser.press("billing");
     browser.wait_for_text("No lag.");
     browser.press("Reset offsets");
     browser.wait_for_text("The group will consume 2 messages again.");
 
-    browser.open(&format!("{home}/"));
+    browser.open(&format!("{base_url}/"));
     browser.wait_for("document.querySelector('.progress.leads')");
     let leader =
         browser.read("document.querySelector('.progress.leads').closest('tr').querySelector('b').innerText");
@@ -144,10 +144,10 @@ async fn every_page_works_before_and_after_the_leader_is_killed() {
         ("configuration", "dLegerSelfId"),
         ("", "Brokers"),
     ] {
-        browser.open(&format!("{home}/{page}"));
+        browser.open(&format!("{base_url}/{page}"));
         browser.wait_for_text(text);
     }
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
     consumer.stop().await;
     tokio::time::timeout(Duration::from_secs(30), client.stop()).await.unwrap();
 }
@@ -156,10 +156,10 @@ async fn every_page_works_before_and_after_the_leader_is_killed() {
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn dead_letters_are_resent_and_dismissed_and_only_open_ones_are_listed() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(&directory.path().join("data"), "");
-    let home = format!("http://{}/#", cluster.address("console"));
+    let cluster = MqlocalCluster::start(&directory.path().join("data"), "");
+    let base_url = format!("http://{}/#", cluster.address("console"));
     let mut browser = Browser::start(directory.path());
-    browser.open(&format!("{home}/topics"));
+    browser.open(&format!("{base_url}/topics"));
     browser.press("New topic");
     browser.fill("name", "orders");
     browser.press("Create");
@@ -171,11 +171,11 @@ async fn dead_letters_are_resent_and_dismissed_and_only_open_ones_are_listed() {
         browser.press("Send");
         browser.wait_for("!document.querySelector('dialog')");
     }
-    let open_at = |browser: &mut Browser, kept: u8, open: u8| {
-        browser.open(&format!("{home}/dead-letters"));
+    let open_at = |browser: &mut Browser, retained: u8, open: u8| {
+        browser.open(&format!("{base_url}/dead-letters"));
         let numbers =
             "String([...document.querySelectorAll('tbody td.number')].map((cell) => cell.innerText))";
-        browser.wait_for(&format!("{numbers} === '{kept},{open}'"));
+        browser.wait_for(&format!("{numbers} === '{retained},{open}'"));
         browser.press("billing");
         browser.wait_for(&format!("document.querySelectorAll('td.preview').length === {open}"));
     };
@@ -187,8 +187,8 @@ async fn dead_letters_are_resent_and_dismissed_and_only_open_ones_are_listed() {
     browser.wait_for_text("1 dead letter dismissed.");
 
     // The two messages fail again after each resend, and are new dead letters then.
-    for kept in [3, 5] {
-        open_at(&mut browser, kept, 2);
+    for retained in [3, 5] {
+        open_at(&mut browser, retained, 2);
         browser.press("Resend all");
         browser.press("Send all");
         browser.wait_for_text("2 messages resent.");
@@ -200,7 +200,7 @@ async fn dead_letters_are_resent_and_dismissed_and_only_open_ones_are_listed() {
     browser.wait_for_text("No open dead letters.");
     browser.press("Show closed too");
     browser.wait_for("document.querySelectorAll('td.preview').length === 7");
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
     consumer.stop().await;
     tokio::time::timeout(Duration::from_secs(30), client.stop()).await.unwrap();
 }
@@ -210,11 +210,11 @@ async fn dead_letters_are_resent_and_dismissed_and_only_open_ones_are_listed() {
 fn a_late_name_server_empties_no_page_and_a_change_keeps_what_it_does_not_name() {
     const STATES: &str = "document.querySelectorAll('.state.good, .state.calm').length === 3";
     let directory = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(&directory.path().join("data"), "");
-    let home = format!("http://{}/#", cluster.address("console"));
+    let cluster = MqlocalCluster::start(&directory.path().join("data"), "");
+    let base_url = format!("http://{}/#", cluster.address("console"));
     let mut browser = Browser::start(directory.path());
 
-    browser.open(&format!("{home}/topics"));
+    browser.open(&format!("{base_url}/topics"));
     browser.press("New topic");
     browser.fill("name", "orders");
     browser.press("Create");
@@ -229,7 +229,7 @@ fn a_late_name_server_empties_no_page_and_a_change_keeps_what_it_does_not_name()
         browser.wait_for("!document.querySelector('dialog')");
     }
 
-    browser.open(&format!("{home}/"));
+    browser.open(&format!("{base_url}/"));
     browser.wait_for(STATES);
     cluster.signal("namesrv", Signal::STOP);
     browser.wait_for_text("the list of brokers is");
@@ -237,29 +237,29 @@ fn a_late_name_server_empties_no_page_and_a_change_keeps_what_it_does_not_name()
     for (page, text) in
         [("topics", "orders"), ("topic/orders", "6 to read"), ("configuration", "dLegerSelfId")]
     {
-        browser.open(&format!("{home}/{page}"));
+        browser.open(&format!("{base_url}/{page}"));
         browser.wait_for_text(text);
     }
     cluster.signal("namesrv", Signal::CONT);
-    browser.open(&format!("{home}/"));
+    browser.open(&format!("{base_url}/"));
     browser.wait_for("!document.body.innerText.includes('the list of brokers is')");
     browser.wait_for(STATES);
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
 }
 
 #[test]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 fn the_console_of_mqlocal_works_with_users() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(&directory.path().join("data"), WITH_USERS);
-    let home = format!("http://{}/#", cluster.address("console"));
+    let cluster = MqlocalCluster::start(&directory.path().join("data"), WITH_USERS);
+    let base_url = format!("http://{}/#", cluster.address("console"));
     let mut browser = Browser::start(directory.path());
-    browser.open(&format!("{home}/"));
+    browser.open(&format!("{base_url}/"));
     browser.wait_for("document.querySelectorAll('.state.good, .state.calm').length === 3");
-    browser.open(&format!("{home}/topics"));
+    browser.open(&format!("{base_url}/topics"));
     browser.press("New topic");
     browser.fill("name", "orders");
     browser.press("Create");
     browser.wait_for_text("orders created");
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
 }

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::browser::Browser;
 use crate::console_messages::{ROWS, download};
-use crate::servers::Servers;
+use crate::servers::TestServers;
 
 const ORDER: &str = r#"{"id":1790123456789012345,"<img src=x>":[0.1000000000000000055,null]}"#;
 const FIRST_CELLS: &str =
@@ -15,8 +15,8 @@ const FIRST_CELLS: &str =
 
 /// Two brokers with the topics `Topics`, `audit` and `orders`. Queue 1 of `orders` at broker-b has 69 numbers, [`ORDER`], and JSON that
 /// is nested 100,000 times. Returns the beginning of a console's addresses.
-async fn start() -> (Servers, Browser, String) {
-    let mut servers = Servers::start();
+async fn start() -> (TestServers, Browser, String) {
+    let mut servers = TestServers::start();
     for name in ["broker-a", "broker-b"] {
         servers.broker(name, "brokerIP1=127.0.0.1");
     }
@@ -44,24 +44,24 @@ async fn start() -> (Servers, Browser, String) {
         producer.send_to(Message::new("orders", body), &queue).await.unwrap();
     }
     client.stop().await;
-    let (home, browser) = (servers.console("console", ""), Browser::start(servers.directory.path()));
-    (servers, browser, home)
+    let (base_url, browser) = (servers.console("console", ""), Browser::start(servers.directory.path()));
+    (servers, browser, base_url)
 }
 
 /// Opens a page anew, so that nothing of the one before it is taken for its content.
-fn open(browser: &mut Browser, home: &str, page: &str, text: &str) {
+fn open(browser: &mut Browser, base_url: &str, page: &str, text: &str) {
     browser.open("about:blank");
-    browser.open(&format!("{home}/{page}"));
+    browser.open(&format!("{base_url}/{page}"));
     browser.wait_for(&format!("document.querySelector('main').innerText.includes({})", json!(text)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_queue_is_read_from_an_offset_rows_expand_lists_sort_and_a_finding_is_shown_once() {
-    let (servers, mut browser, home) = start().await;
-    browser.order("Emulation.setTimezoneOverride", &json!({"timezoneId": "Asia/Kolkata"}));
+    let (servers, mut browser, base_url) = start().await;
+    browser.call("Emulation.setTimezoneOverride", &json!({"timezoneId": "Asia/Kolkata"}));
     let queue = "messages?topic=orders&by=offset&broker=broker-b&queue=1";
-    open(&mut browser, &home, &format!("{queue}&offset=5"), "has offsets 0 to 70");
+    open(&mut browser, &base_url, &format!("{queue}&offset=5"), "has offsets 0 to 70");
     browser.wait_for(&format!("{ROWS} === 64 && document.querySelector('td.preview').innerText === '5'"));
     browser.wait_for(
         r"/^[\d-]{10} [\d:]{8}\.\d{3} UTC\+05:30$/.test(document.querySelector('time').textContent)",
@@ -76,27 +76,32 @@ async fn a_queue_is_read_from_an_offset_rows_expand_lists_sort_and_a_finding_is_
     assert_eq!(browser.read(tree).replace([' ', '\n'], ""), ORDER.replace(' ', ""));
     browser.wait_for("document.querySelectorAll('.json .fold')[1].click() === undefined");
     assert_eq!(browser.read(tree), "{\n  \"id\": 1790123456789012345,\n  \"<img src=x>\": [ … ]\n}");
-    open(&mut browser, &home, &format!("{queue}7"), "queue orders/broker-b/17 does not exist");
+    open(&mut browser, &base_url, &format!("{queue}7"), "queue orders/broker-b/17 does not exist");
 
-    open(&mut browser, &home, "topic/orders", "1790123456789012345");
+    open(&mut browser, &base_url, "topic/orders", "1790123456789012345");
     browser.wait_for(r"/Size\s+[\d.]+ KiB/.test(document.querySelector('.figures').innerText)");
     browser.press("broker-b");
     browser.wait_for_text("Replicas");
     browser.wait_for(r"/orders\s+[\d.]+\s+71\s/.test(document.querySelector('main').innerText)");
-    open(&mut browser, &home, "topics", "orders");
+    open(&mut browser, &base_url, "topics", "orders");
     for (column, order) in [("Topic", "Topics,orders,audit"), ("Retained", "orders,Topics,audit")] {
         browser.press(column);
         browser.wait_for(&format!("{FIRST_CELLS} === '{order}'"));
     }
 
     assert!(servers.mqadmin("updateTopic -c DefaultCluster -t audit -r 2 -w 2 -p 2").0);
-    open(&mut browser, &home, "topic/audit", "topic audit on broker-a and 1 more: consumers cannot read it");
+    open(
+        &mut browser,
+        &base_url,
+        "topic/audit",
+        "topic audit on broker-a and 1 more: consumers cannot read it",
+    );
     // The page may be drawn again just after a click.
     browser.wait_for(
         "document.querySelectorAll('.finding:not([open]) > summary').forEach((one) => one.click()) \
          ?? document.body.innerText.includes('topic audit on broker-b: consumers cannot read it')",
     );
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -105,11 +110,11 @@ async fn a_chinese_phone_has_every_button_on_its_screen_and_names_stay_untransla
     const FITS: &str = "[...document.querySelectorAll('button, .button, input, select')] \
          .every((one) => one.getBoundingClientRect().left >= 0 && one.getBoundingClientRect().right <= 360)";
     const MENU: &str = "document.querySelector('.rail ul').checkVisibility()";
-    let (_servers, mut browser, home) = start().await;
+    let (_servers, mut browser, base_url) = start().await;
     let screen = json!({"width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": true});
-    browser.order("Emulation.setDeviceMetricsOverride", &screen);
+    browser.call("Emulation.setDeviceMetricsOverride", &screen);
     browser
-        .order("Emulation.setUserAgentOverride", &json!({"userAgent": "", "acceptLanguage": "de,zh-CN,en"}));
+        .call("Emulation.setUserAgentOverride", &json!({"userAgent": "", "acceptLanguage": "de,zh-CN,en"}));
     for (page, text) in [
         ("", "broker-b"),
         ("broker/broker-b", "orders"),
@@ -120,7 +125,7 @@ async fn a_chinese_phone_has_every_button_on_its_screen_and_names_stay_untransla
         ("configuration", "listenPort"),
         ("topic/Topics", "暂无消息"),
     ] {
-        open(&mut browser, &home, page, text);
+        open(&mut browser, &base_url, page, text);
         browser.wait_for(FITS);
     }
     assert_eq!(browser.read("document.querySelector('h1').innerText"), "Topics");
@@ -130,5 +135,5 @@ async fn a_chinese_phone_has_every_button_on_its_screen_and_names_stay_untransla
     browser.wait_for(&format!("{MENU} && {FITS}"));
     browser.press("死信");
     browser.wait_for(&format!("!{MENU} && document.title.startsWith('死信')"));
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
 }

@@ -8,16 +8,16 @@ use client::{
 };
 
 use crate::browser::Browser;
-use crate::servers::Servers;
+use crate::servers::TestServers;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn the_client_whose_subscription_differs_is_marked_and_producers_are_listed() {
-    let mut servers = Servers::start();
+    let mut servers = TestServers::start();
     servers.broker("broker-a", "");
-    let home = servers.console("console", "");
+    let base_url = servers.console("console", "");
     let mut browser = Browser::start(servers.directory.path());
-    browser.open(&format!("{home}/topics"));
+    browser.open(&format!("{base_url}/topics"));
     browser.press("New topic");
     browser.fill("name", "orders");
     browser.press("Create");
@@ -35,35 +35,35 @@ async fn the_client_whose_subscription_differs_is_marked_and_producers_are_liste
             PushConsumer::start_concurrent(&client, config, |_: Delivery| async { ConsumeOutcome::Success });
         running.push((consumer.await.unwrap(), client));
     }
-    let till = client("till");
-    let producer = Producer::start(&till, ProducerConfig::new("checkout")).unwrap();
+    let producer_client = client("till");
+    let producer = Producer::start(&producer_client, ProducerConfig::new("checkout")).unwrap();
     producer.send(Message::new("orders", "one")).await.unwrap();
 
     for page in ["consumers", "group/billing"] {
         browser.open("about:blank");
-        browser.open(&format!("{home}/{page}"));
+        browser.open(&format!("{base_url}/{page}"));
         browser.wait_for_text("paid || sent – first, second");
-        let marked = "[...document.querySelectorAll('td .state.bad')].map((mark) => mark.closest('tr').cells[0].innerText)";
-        browser.wait_for(&format!("String({marked}) === 'odd'"));
+        let flagged = "[...document.querySelectorAll('td .state.bad')].map((mark) => mark.closest('tr').cells[0].innerText)";
+        browser.wait_for(&format!("String({flagged}) === 'odd'"));
     }
-    browser.open(&format!("{home}/producers?text=checkout"));
+    browser.open(&format!("{base_url}/producers?text=checkout"));
     browser.wait_for("document.querySelector('tbody').innerText.includes('till') && document.querySelectorAll('tbody tr').length === 1");
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
     for (consumer, client) in running {
         consumer.stop().await;
         client.stop().await;
     }
-    till.stop().await;
+    producer_client.stop().await;
 }
 
 #[test]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 fn only_settings_that_differ_from_their_defaults_are_listed() {
-    let mut servers = Servers::start();
+    let mut servers = TestServers::start();
     servers.broker("broker-a", "fileReservedTime=48\nflushDiskType=SYNC_FLUSH");
-    let home = servers.console("console", "");
+    let base_url = servers.console("console", "");
     let mut browser = Browser::start(servers.directory.path());
-    browser.open(&format!("{home}/configuration"));
+    browser.open(&format!("{base_url}/configuration"));
     browser.wait_for_text("fileReservedTime");
     let listed = browser.read(
         "[...document.querySelectorAll('tbody td:first-child > code')].map((name) => name.innerText).join(' ')",

@@ -11,13 +11,13 @@ use rustix::process::Signal;
 use crate::browser::Browser;
 use crate::console_messages::{ROWS, download};
 use crate::ports::free_port;
-use crate::servers::Servers;
+use crate::servers::TestServers;
 
 const MISSING: &str = "broker-b did not respond: its data is missing";
 const PREVIEWS: &str = "String([...document.querySelectorAll('td.preview')].map((cell) => cell.innerText))";
 
 /// Starts a master with the topic `orders`, and the group `billing` with its topics, and returns its address.
-fn broker(servers: &mut Servers, name: &str) -> String {
+fn broker(servers: &mut TestServers, name: &str) -> String {
     let port = free_port();
     servers.broker(name, &format!("brokerIP1=127.0.0.1\nlistenPort={port}"));
     let address = format!("127.0.0.1:{port}");
@@ -40,11 +40,11 @@ async fn store(address: &str, topic: &str, (tag, body): (&str, &'static str), sy
         ..SendMessageRequestHeader::default()
     };
     let request = RemotingCommand::request_with(RequestCode::SendMessageV2, &header).with_body(body);
-    Session::start(None, None, None).ask(address, request).await.unwrap();
+    Session::start(None, None, None).call(address, request).await.unwrap();
 }
 
-fn resend_all(browser: &mut Browser, home: &str) {
-    browser.open(&format!("{home}/dead-letters/billing"));
+fn resend_all(browser: &mut Browser, base_url: &str) {
+    browser.open(&format!("{base_url}/dead-letters/billing"));
     browser.press("Resend all");
     browser.press("Send all");
 }
@@ -52,15 +52,15 @@ fn resend_all(browser: &mut Browser, home: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_broker_name_that_is_down_is_named_and_its_old_messages_stay_out_of_a_live_tail() {
-    let mut servers = Servers::start();
+    let mut servers = TestServers::start();
     let [a, b] = ["broker-a", "broker-b"].map(|name| broker(&mut servers, name));
     for topic in ["orders", "%DLQ%billing"] {
         store(&a, topic, ("t", "old a"), 0).await;
         store(&b, topic, ("t", "old b"), 0).await;
     }
-    servers.end("broker-b", Signal::TERM);
+    servers.signal_and_wait("broker-b", Signal::TERM);
     // This console has never seen broker-b.
-    let home = servers.console("console", "");
+    let base_url = servers.console("console", "");
     let mut browser = Browser::start(servers.directory.path());
     for page in [
         "messages?by=id&text=old-b",
@@ -69,7 +69,7 @@ async fn a_broker_name_that_is_down_is_named_and_its_old_messages_stay_out_of_a_
         "messages?topic=orders",
     ] {
         browser.open("about:blank");
-        browser.open(&format!("{home}/{page}"));
+        browser.open(&format!("{base_url}/{page}"));
         browser.wait_for_text(MISSING);
     }
     browser.wait_for("URL.createObjectURL = () => location.hash");
@@ -77,35 +77,35 @@ async fn a_broker_name_that_is_down_is_named_and_its_old_messages_stay_out_of_a_
     browser.press("Save file");
     browser.wait_for_text("The file has 1 message, but none of a broker that is down: broker-b.");
     browser.press("Cancel");
-    resend_all(&mut browser, &home);
+    resend_all(&mut browser, &base_url);
     browser.wait_for_text("1 message resent. None were resent from a broker that is down: broker-b.");
     browser.press("Cancel");
 
-    browser.open(&format!("{home}/messages?topic=orders&live=1"));
+    browser.open(&format!("{base_url}/messages?topic=orders&live=1"));
     browser
         .wait_for(&format!("document.body.innerText.includes('Stop live tail') && {PREVIEWS} === 'old a'"));
     servers.start_again("broker-b");
     store(&b, "orders", ("t", "new b"), 0).await;
     browser.wait_for_text("new b");
     assert_eq!(browser.read(PREVIEWS), "new b,old a");
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_body_that_cannot_be_expanded_is_marked_and_hides_no_other_message() {
-    let mut servers = Servers::start();
+    let mut servers = TestServers::start();
     let address = broker(&mut servers, "broker-a");
     for topic in ["orders", "%DLQ%billing"] {
         for (body, sys_flag) in [("first", 0), ("no zlib", sys_flag::COMPRESSED), ("last", 0)] {
             store(&address, topic, ("t", body), sys_flag).await;
         }
     }
-    let home = servers.console("console", "");
+    let base_url = servers.console("console", "");
     let mut browser = Browser::start(servers.directory.path());
     for page in ["messages?topic=orders&by=key&text=k", "messages?topic=orders"] {
         browser.open("about:blank");
-        browser.open(&format!("{home}/{page}"));
+        browser.open(&format!("{base_url}/{page}"));
         browser
             .wait_for(&format!("{ROWS} === 3 && {PREVIEWS}.includes('compressed body cannot be expanded')"));
         let lines = download(&mut browser);
@@ -117,17 +117,17 @@ async fn a_body_that_cannot_be_expanded_is_marked_and_hides_no_other_message() {
     );
     browser.wait_for_text("cannot be expanded. These are the stored bytes.");
     browser.wait_for_text("consumers can see it");
-    resend_all(&mut browser, &home);
+    resend_all(&mut browser, &base_url);
     browser.wait_for_text("2 messages resent, 1 refused");
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
-async fn a_silent_client_and_the_finding_of_its_group_are_named_and_long_texts_stay_small() {
+async fn an_unresponsive_client_and_the_finding_of_its_group_are_named_and_long_texts_stay_small() {
     const FITS: &str = "[...document.querySelectorAll('tr, .finding')].every((one) => one.offsetHeight < 120) \
          && [...document.querySelectorAll('.table')].every((one) => one.scrollWidth <= one.clientWidth)";
-    let mut servers = Servers::start();
+    let mut servers = TestServers::start();
     let address = broker(&mut servers, "broker-a");
     let long = "x".repeat(5_000);
     store(&address, "orders", (&long, "tagged"), 0).await;
@@ -143,7 +143,7 @@ async fn a_silent_client_and_the_finding_of_its_group_are_named_and_long_texts_s
         connection.write_all(&heartbeat).unwrap();
         connection
     });
-    let home = servers.console("console", "");
+    let base_url = servers.console("console", "");
     let mut browser = Browser::start(servers.directory.path());
     for (page, text) in [
         ("groups", "inconsistent subscriptions"),
@@ -152,9 +152,9 @@ async fn a_silent_client_and_the_finding_of_its_group_are_named_and_long_texts_s
         ("messages?topic=orders", "tagged"),
     ] {
         browser.open("about:blank");
-        browser.open(&format!("{home}/{page}"));
+        browser.open(&format!("{base_url}/{page}"));
         browser.wait_for_text(text);
         browser.wait_for(FITS);
     }
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
 }

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use crate::browser::Browser;
-use crate::servers::Servers;
+use crate::servers::TestServers;
 
 pub fn metrics(port: u16) -> String {
     let mut connection = TcpStream::connect(("127.0.0.1", port)).unwrap();
@@ -17,23 +17,23 @@ pub fn metrics(port: u16) -> String {
 #[test]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 fn a_finding_is_in_the_headline_on_its_page_and_in_the_metrics_that_the_alerts_use() {
-    let mut servers = Servers::start();
+    let mut servers = TestServers::start();
     servers.broker("broker-a", "");
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let settings = format!(
         "metricsExporterType=PROM\nmetricsPromExporterHost=127.0.0.1\nmetricsPromExporterPort={port}"
     );
-    let home = servers.console("console", &settings);
+    let base_url = servers.console("console", &settings);
     let mut browser = Browser::start(servers.directory.path());
-    browser.open(&format!("{home}/"));
+    browser.open(&format!("{base_url}/"));
     browser.wait_for_text("The cluster is healthy.");
     assert!(metrics(port).contains("trireme_doctor_findings{severity=\"error\"} 0"), "{}", metrics(port));
 
-    let plant = format!("updateTopic -n {} -c DefaultCluster -t orders -p 2", servers.name_server);
-    let words: Vec<String> = plant.split(' ').map(str::to_owned).collect();
+    let command = format!("updateTopic -n {} -c DefaultCluster -t orders -p 2", servers.name_server);
+    let words: Vec<String> = command.split(' ').map(str::to_owned).collect();
     assert_eq!(admin::run(&words, &mut Vec::new()), std::process::ExitCode::SUCCESS);
     browser.wait_for_text("The cluster has 1 error.");
-    browser.open(&format!("{home}/topic/orders"));
+    browser.open(&format!("{base_url}/topic/orders"));
     browser.wait_for_text("Messages in / s");
     browser.wait_for_text("topic orders on broker-a: consumers cannot read it");
     browser.wait_for("document.querySelector('.finding summary').click() === undefined");
@@ -48,5 +48,5 @@ fn a_finding_is_in_the_headline_on_its_page_and_in_the_metrics_that_the_alerts_u
     for name in names.filter(|name| name.starts_with("trireme_doctor_")) {
         assert!(page.contains(&format!("# TYPE {name} gauge")), "{name} is not in {page}");
     }
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
 }

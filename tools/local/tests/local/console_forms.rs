@@ -1,6 +1,6 @@
 //! The console's forms in a browser, for brokers with users and TLS: what they send, what they warn of, and what they miss.
 
-use admin::change::Warning;
+use admin::change::PlanWarning;
 use admin::session::Session;
 use client::{Client, ClientTls, ConsumeOutcome, ConsumerConfig, Credentials, Delivery, PushConsumer};
 use protocol::header::{SendMessageRequestHeader, UpdateConsumerOffsetRequestHeader};
@@ -11,39 +11,39 @@ use serde_json::{Value, json};
 use crate::browser::Browser;
 use crate::console_users::{AS_ADMIN, WITH_USERS, confirm, post, submit};
 use crate::ports::free_port;
-use crate::servers::Servers;
+use crate::servers::TestServers;
 
 const SECURED: [&str; 2] = [WITH_USERS, "tls.server.mode=enforcing"];
 const PARTIAL: &str = "was applied on broker-a, but not on broker-b";
 
 /// Brokers, their console, and a browser. Requests beside the dialogs stand for a second operator.
-struct Site {
+struct FormsFixture {
     browser: Browser,
-    servers: Servers,
-    home: String,
+    servers: TestServers,
+    base_url: String,
 }
 
-impl Site {
+impl FormsFixture {
     /// The masters `broker-a` and `broker-b`, which accept only TLS and signed requests.
     fn start() -> Self {
-        let mut servers = Servers::start();
+        let mut servers = TestServers::start();
         for name in ["broker-a", "broker-b"] {
             let address = format!("brokerIP1=127.0.0.1\nlistenPort={}", free_port());
             servers.broker(name, &format!("{}\n{address}", SECURED.join("\n")));
         }
-        Self::of(servers)
+        Self::from_servers(servers)
     }
 
-    fn of(mut servers: Servers) -> Self {
-        let home = servers.console("console", &format!("{AS_ADMIN}\ntls.enable=true"));
-        let mut site = Self { browser: Browser::start(servers.directory.path()), servers, home };
-        site.open("");
-        site
+    fn from_servers(mut servers: TestServers) -> Self {
+        let base_url = servers.console("console", &format!("{AS_ADMIN}\ntls.enable=true"));
+        let mut fixture = Self { browser: Browser::start(servers.directory.path()), servers, base_url };
+        fixture.open("");
+        fixture
     }
 
     fn open(&mut self, page: &str) {
         self.browser.open("about:blank");
-        self.browser.open(&format!("{}/{page}", self.home));
+        self.browser.open(&format!("{}/{page}", self.base_url));
         self.browser.wait_for("document.querySelector('main h1')");
     }
 
@@ -66,10 +66,10 @@ impl Site {
     }
 
     /// Submits the dialog, which has to stay open and to say this.
-    fn is_told(&mut self, text: &str) {
+    fn submit_and_expect(&mut self, text: &str) {
         self.browser.wait_for("document.querySelector('dialog [type=submit]:enabled').click() === undefined");
-        let said = "document.querySelector('dialog:has([type=submit]:enabled)').innerText";
-        self.browser.wait_for(&format!("{said}.includes({})", json!(text)));
+        let dialog_text = "document.querySelector('dialog:has([type=submit]:enabled)').innerText";
+        self.browser.wait_for(&format!("{dialog_text}.includes({})", json!(text)));
     }
 
     fn change(&mut self, path: &str, body: &Value) {
@@ -109,7 +109,7 @@ impl Site {
             ..SendMessageRequestHeader::default()
         };
         let send = RemotingCommand::request_with(RequestCode::SendMessageV2, &header).with_body("unread");
-        session.ask(&address, send).await.unwrap();
+        session.call(&address, send).await.unwrap();
         let header = UpdateConsumerOffsetRequestHeader {
             consumer_group: group.into(),
             topic: topic.into(),
@@ -117,7 +117,7 @@ impl Site {
             commit_offset: 0,
         };
         let commit = RemotingCommand::request_with(RequestCode::UpdateConsumerOffset, &header);
-        session.ask(&address, commit).await.unwrap();
+        session.call(&address, commit).await.unwrap();
     }
 
     fn assert_logged(&self, parts: &[&str]) {
@@ -125,174 +125,175 @@ impl Site {
         assert!(log.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{parts:?}\n{log}");
     }
 
-    fn assert_no_complaints(&self) {
-        assert!(self.browser.complaints().is_empty(), "{:#?}", self.browser.complaints());
+    fn assert_no_page_errors(&self) {
+        assert!(self.browser.page_errors().is_empty(), "{:#?}", self.browser.page_errors());
     }
 }
 
 #[test]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 fn a_form_neither_overwrites_what_exists_nor_recreates_what_was_deleted() {
-    let mut site = Site::start();
-    site.dialog("topics", "New topic", &[("name", "orders"), ("queues", "16"), ("message_type", "FIFO")]);
-    submit(&mut site.browser);
-    site.dialog("groups", "New group", &[("name", "billing"), ("is_ordered", "")]);
-    submit(&mut site.browser);
+    let mut fixture = FormsFixture::start();
+    fixture.dialog("topics", "New topic", &[("name", "orders"), ("queues", "16"), ("message_type", "FIFO")]);
+    submit(&mut fixture.browser);
+    fixture.dialog("groups", "New group", &[("name", "billing"), ("is_ordered", "")]);
+    submit(&mut fixture.browser);
 
-    site.dialog("topics", "New topic", &[("name", "orders")]);
-    site.is_told("topic orders exists already");
+    fixture.dialog("topics", "New topic", &[("name", "orders")]);
+    fixture.submit_and_expect("topic orders exists already");
     for name in ["TBW102", "SCHEDULE_TOPIC_XXXX", "DefaultCluster"] {
-        let response = site.browser.read(&post("topic/create", &json!({"name": name, "queues": 2})));
+        let response = fixture.browser.read(&post("topic/create", &json!({"name": name, "queues": 2})));
         assert!(response.starts_with('4'), "{name}: {response}");
     }
-    site.dialog("groups", "New group", &[("name", "billing")]);
-    site.is_told("consumer group billing exists already");
-    assert_eq!(site.setting("topic?name=orders", "write_queues"), json!([16, 16]));
-    assert_eq!(site.setting("group?name=billing", "is_ordered"), json!([true, true]));
+    fixture.dialog("groups", "New group", &[("name", "billing")]);
+    fixture.submit_and_expect("consumer group billing exists already");
+    assert_eq!(fixture.setting("topic?name=orders", "write_queues"), json!([16, 16]));
+    assert_eq!(fixture.setting("group?name=billing", "is_ordered"), json!([true, true]));
 
     for (kind, name, field) in [("topic", "orders", "read_queues"), ("group", "billing", "retry_max")] {
-        site.dialog(&format!("{kind}/{name}"), "Edit", &[(field, "20")]);
-        site.change(&format!("{kind}/delete"), &json!({"name": name}));
-        site.is_told(&format!("{name} does not exist"));
-        assert_eq!(site.read(&format!("{kind}s?text={name}"))["total"], 0);
+        fixture.dialog(&format!("{kind}/{name}"), "Edit", &[(field, "20")]);
+        fixture.change(&format!("{kind}/delete"), &json!({"name": name}));
+        fixture.submit_and_expect(&format!("{name} does not exist"));
+        assert_eq!(fixture.read(&format!("{kind}s?text={name}"))["total"], 0);
     }
-    site.browser
-        .order("Emulation.setUserAgentOverride", &json!({"userAgent": "", "acceptLanguage": "zh-CN"}));
-    site.dialog("topics", "新建主题", &[("name", "orders"), ("queues", "0")]);
-    site.is_told("主题 orders 没有写队列");
-    confirm(&mut site.browser);
-    site.dialog("topics", "新建主题", &[("name", "orders")]);
-    site.is_told("主题 orders 已存在");
-    site.assert_logged(&["change succeeded", "topic/create", "name=orders", "queues=16"]);
-    site.assert_logged(&["change failed", "topic/create", "exists already"]);
-    site.assert_no_complaints();
+    fixture
+        .browser
+        .call("Emulation.setUserAgentOverride", &json!({"userAgent": "", "acceptLanguage": "zh-CN"}));
+    fixture.dialog("topics", "新建主题", &[("name", "orders"), ("queues", "0")]);
+    fixture.submit_and_expect("主题 orders 没有写队列");
+    confirm(&mut fixture.browser);
+    fixture.dialog("topics", "新建主题", &[("name", "orders")]);
+    fixture.submit_and_expect("主题 orders 已存在");
+    fixture.assert_logged(&["change succeeded", "topic/create", "name=orders", "queues=16"]);
+    fixture.assert_logged(&["change failed", "topic/create", "exists already"]);
+    fixture.assert_no_page_errors();
 }
 
 #[test]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 fn an_edit_keeps_what_another_operator_has_changed_meanwhile() {
-    let mut site = Site::start();
-    site.change("topic/create", &json!({"name": "orders"}));
-    site.dialog("topic/orders", "Edit", &[("read_queues", "12")]);
-    site.change("topic", &json!({"name": "orders", "is_writable": false}));
-    submit(&mut site.browser);
-    assert_eq!(site.setting("topic?name=orders", "read_queues"), json!([12, 12]));
-    assert_eq!(site.setting("topic?name=orders", "is_writable"), json!([false, false]));
+    let mut fixture = FormsFixture::start();
+    fixture.change("topic/create", &json!({"name": "orders"}));
+    fixture.dialog("topic/orders", "Edit", &[("read_queues", "12")]);
+    fixture.change("topic", &json!({"name": "orders", "is_writable": false}));
+    submit(&mut fixture.browser);
+    assert_eq!(fixture.setting("topic?name=orders", "read_queues"), json!([12, 12]));
+    assert_eq!(fixture.setting("topic?name=orders", "is_writable"), json!([false, false]));
 
-    site.change("group/create", &json!({"name": "billing"}));
-    site.dialog("group/billing", "Edit", &[("retry_max", "3")]);
-    site.change("group", &json!({"name": "billing", "is_ordered": true}));
-    submit(&mut site.browser);
-    assert_eq!(site.setting("group?name=billing", "retry_max"), json!([3, 3]));
-    assert_eq!(site.setting("group?name=billing", "is_ordered"), json!([true, true]));
+    fixture.change("group/create", &json!({"name": "billing"}));
+    fixture.dialog("group/billing", "Edit", &[("retry_max", "3")]);
+    fixture.change("group", &json!({"name": "billing", "is_ordered": true}));
+    submit(&mut fixture.browser);
+    assert_eq!(fixture.setting("group?name=billing", "retry_max"), json!([3, 3]));
+    assert_eq!(fixture.setting("group?name=billing", "is_ordered"), json!([true, true]));
 
-    site.change("user/create", &json!({"name": "shop", "password": "first-secret"}));
-    site.dialog("user/shop", "Edit", &[("password", "second-secret")]);
-    site.change("user", &json!({"name": "shop", "is_enabled": false}));
-    submit(&mut site.browser);
+    fixture.change("user/create", &json!({"name": "shop", "password": "first-secret"}));
+    fixture.dialog("user/shop", "Edit", &[("password", "second-secret")]);
+    fixture.change("user", &json!({"name": "shop", "is_enabled": false}));
+    submit(&mut fixture.browser);
     let disabled = json!({"is_super": false, "is_enabled": false});
     assert_eq!(
-        site.read("user?name=shop")["user"]["brokers"],
+        fixture.read("user?name=shop")["user"]["brokers"],
         json!({"broker-a": disabled, "broker-b": disabled})
     );
 
     let permission =
         json!({"user": "shop", "resource": "Topic:orders", "actions": ["Pub", "Get"], "decision": "Allow"});
-    site.change("permission/create", &permission);
-    site.dialog("user/shop", "Change", &[("source_ips", "10.0.0.0/8")]);
-    site.change(
+    fixture.change("permission/create", &permission);
+    fixture.dialog("user/shop", "Change", &[("source_ips", "10.0.0.0/8")]);
+    fixture.change(
         "permission",
         &json!({"user": "shop", "resource": "Topic:orders", "actions": ["Sub"], "decision": "Deny"}),
     );
-    site.is_told("would lose the rule Deny Sub on Topic:orders");
-    confirm(&mut site.browser);
-    site.dialog("user/shop", "Add permission", &[("resource", "topic:orders"), ("actions", "")]);
-    site.browser.wait_for_text("and Get too if it broadcasts");
-    site.is_told("exists already");
-    site.fill("resource", "Topic:a*b");
-    site.is_told("Topic:a*b");
-    let kept = json!([{"resource": "Topic:orders", "actions": ["Sub"], "decision": "Deny", "source_ips": ["10.0.0.0/8"],
+    fixture.submit_and_expect("would lose the rule Deny Sub on Topic:orders");
+    confirm(&mut fixture.browser);
+    fixture.dialog("user/shop", "Add permission", &[("resource", "topic:orders"), ("actions", "")]);
+    fixture.browser.wait_for_text("and Get too if it broadcasts");
+    fixture.submit_and_expect("exists already");
+    fixture.fill("resource", "Topic:a*b");
+    fixture.submit_and_expect("Topic:a*b");
+    let retained = json!([{"resource": "Topic:orders", "actions": ["Sub"], "decision": "Deny", "source_ips": ["10.0.0.0/8"],
         "is_default": false, "brokers": ["broker-a", "broker-b"]}]);
-    assert_eq!(site.read("user?name=shop")["user"]["permissions"], kept);
+    assert_eq!(fixture.read("user?name=shop")["user"]["permissions"], retained);
 
-    site.dialog("user/shop", "Edit", &[("is_super", "")]);
-    assert!(!site.browser.read("document.body.innerText").contains("have no effect"));
-    site.is_told("no rule applies to a super user");
-    confirm(&mut site.browser);
-    site.browser.wait_for_text("these permissions have no effect on broker-a, broker-b");
-    site.dialog("user/shop", "Change", &[("decision", "Allow")]);
+    fixture.dialog("user/shop", "Edit", &[("is_super", "")]);
+    assert!(!fixture.browser.read("document.body.innerText").contains("have no effect"));
+    fixture.submit_and_expect("no rule applies to a super user");
+    confirm(&mut fixture.browser);
+    fixture.browser.wait_for_text("these permissions have no effect on broker-a, broker-b");
+    fixture.dialog("user/shop", "Change", &[("decision", "Allow")]);
     let subject = "user shop would lose the rule Deny Sub from 10.0.0.0/8 on Topic:orders";
-    let confirmed = [Warning::harm(subject.to_owned())];
-    site.change(
+    let confirmed = [PlanWarning::blocking(subject.to_owned())];
+    fixture.change(
         "permission/delete",
         &json!({"user": "shop", "resource": "Topic:orders", "confirmed": confirmed}),
     );
-    site.is_told("no broker that responds has a permission of user shop for Topic:orders");
-    assert!(!site.servers.log("console").contains("-secret"));
-    site.assert_no_complaints();
+    fixture.submit_and_expect("no broker that responds has a permission of user shop for Topic:orders");
+    assert!(!fixture.servers.log("console").contains("-secret"));
+    fixture.assert_no_page_errors();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
-async fn a_harmful_change_needs_a_confirmation_that_asks_the_brokers_again() {
-    let mut site = Site::start();
-    site.change("group/create", &json!({"name": "billing"}));
-    site.dialog("topics", "New topic", &[("name", "orders"), ("queues", "0")]);
-    site.is_told("has no write queues");
-    site.fill("queues", "8");
-    submit(&mut site.browser);
+async fn a_harmful_change_needs_a_confirmation_that_queries_the_brokers_again() {
+    let mut fixture = FormsFixture::start();
+    fixture.change("group/create", &json!({"name": "billing"}));
+    fixture.dialog("topics", "New topic", &[("name", "orders"), ("queues", "0")]);
+    fixture.submit_and_expect("has no write queues");
+    fixture.fill("queues", "8");
+    submit(&mut fixture.browser);
 
-    site.dialog("topic/orders", "Edit", &[("read_queues", "4")]);
-    site.is_told("more write queues (8) than read queues (4)");
+    fixture.dialog("topic/orders", "Edit", &[("read_queues", "4")]);
+    fixture.submit_and_expect("more write queues (8) than read queues (4)");
     // The dialog has not shown this message, so its confirmation does not cover it.
-    site.store_unread(7).await;
-    site.fill("is_confirmed", "");
-    site.is_told("this hides 1 unread message of group billing");
-    assert!(site.browser.read("String(document.querySelector('dialog form').checkValidity())") == "false");
-    assert_eq!(site.setting("topic?name=orders", "read_queues"), json!([8, 8]));
-    confirm(&mut site.browser);
-    assert_eq!(site.setting("topic?name=orders", "read_queues"), json!([4, 4]));
-    site.assert_logged(&["change succeeded", "read_queues=4", "confirmed="]);
+    fixture.store_unread(7).await;
+    fixture.fill("is_confirmed", "");
+    fixture.submit_and_expect("this hides 1 unread message of group billing");
+    assert!(fixture.browser.read("String(document.querySelector('dialog form').checkValidity())") == "false");
+    assert_eq!(fixture.setting("topic?name=orders", "read_queues"), json!([8, 8]));
+    confirm(&mut fixture.browser);
+    assert_eq!(fixture.setting("topic?name=orders", "read_queues"), json!([4, 4]));
+    fixture.assert_logged(&["change succeeded", "read_queues=4", "confirmed="]);
 
-    site.dialog("topic/orders", "Edit", &[("read_queues", "8")]);
-    submit(&mut site.browser);
-    site.dialog("topic/orders", "Delete", &[("repeat", "orders")]);
-    site.is_told("it has 1 unread message of group billing");
+    fixture.dialog("topic/orders", "Edit", &[("read_queues", "8")]);
+    submit(&mut fixture.browser);
+    fixture.dialog("topic/orders", "Delete", &[("repeat", "orders")]);
+    fixture.submit_and_expect("it has 1 unread message of group billing");
     for _ in 0..40 {
-        site.store_unread(7).await;
+        fixture.store_unread(7).await;
     }
-    site.fill("is_confirmed", "");
-    site.is_told("it has 41 unread messages of group billing");
+    fixture.fill("is_confirmed", "");
+    fixture.submit_and_expect("it has 41 unread messages of group billing");
     // A busy topic can still be deleted, and the notice has the real number.
-    site.store_unread(7).await;
-    confirm(&mut site.browser);
-    site.browser.wait_for_text("orders deleted. On broker-a, it had 42 unread messages of group billing");
-    site.change("topic/create", &json!({"name": "orders"}));
+    fixture.store_unread(7).await;
+    confirm(&mut fixture.browser);
+    fixture.browser.wait_for_text("orders deleted. On broker-a, it had 42 unread messages of group billing");
+    fixture.change("topic/create", &json!({"name": "orders"}));
 
-    site.change("group/create", &json!({"name": "audit"}));
-    site.dialog("group/audit", "Delete", &[("repeat", "audit")]);
-    let client = Client::start(site.session().client_config().unwrap()).unwrap();
+    fixture.change("group/create", &json!({"name": "audit"}));
+    fixture.dialog("group/audit", "Delete", &[("repeat", "audit")]);
+    let client = Client::start(fixture.session().client_config().unwrap()).unwrap();
     let consume = |_: Delivery| async { ConsumeOutcome::Success };
     let config = ConsumerConfig::new("audit").subscribe("orders", "*");
     let consumer = PushConsumer::start_concurrent(&client, config, consume).await.unwrap();
-    site.browser.wait_for_text("1 member connected");
-    site.is_told("it has 1 connected consumer");
+    fixture.browser.wait_for_text("1 member connected");
+    fixture.submit_and_expect("it has 1 connected consumer");
     consumer.stop().await;
-    confirm(&mut site.browser);
-    assert_eq!(site.read("groups?text=audit")["total"], 0);
-    site.assert_no_complaints();
+    confirm(&mut fixture.browser);
+    assert_eq!(fixture.read("groups?text=audit")["total"], 0);
+    fixture.assert_no_page_errors();
 }
 
 #[test]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 fn a_change_names_the_broker_that_it_missed_and_a_repeat_completes_it() {
-    let mut site = Site::start();
+    let mut fixture = FormsFixture::start();
     for name in ["edited", "deleted"] {
-        site.change("topic/create", &json!({"name": name}));
-        site.change("group/create", &json!({"name": name}));
+        fixture.change("topic/create", &json!({"name": name}));
+        fixture.change("group/create", &json!({"name": name}));
     }
-    site.change("user/create", &json!({"name": "shop", "password": "first-secret"}));
-    site.servers.end("broker-b", Signal::TERM);
+    fixture.change("user/create", &json!({"name": "shop", "password": "first-secret"}));
+    fixture.servers.signal_and_wait("broker-b", Signal::TERM);
     for (page, button, values) in [
         ("topics", "New topic", ("name", "created")),
         ("groups", "New group", ("name", "created")),
@@ -302,27 +303,27 @@ fn a_change_names_the_broker_that_it_missed_and_a_repeat_completes_it() {
         ("topic/deleted", "Delete", ("repeat", "deleted")),
         ("group/deleted", "Delete", ("repeat", "deleted")),
     ] {
-        site.dialog(page, button, &[values]);
+        fixture.dialog(page, button, &[values]);
         if button == "Delete" {
-            site.is_told("may have unread messages on broker-b");
-            site.fill("is_confirmed", "");
+            fixture.submit_and_expect("may have unread messages on broker-b");
+            fixture.fill("is_confirmed", "");
         }
         if page == "user/shop" {
-            site.is_told("shop may be in use");
-            site.fill("is_confirmed", "");
+            fixture.submit_and_expect("shop may be in use");
+            fixture.fill("is_confirmed", "");
         }
-        site.is_told(PARTIAL);
+        fixture.submit_and_expect(PARTIAL);
     }
-    site.assert_logged(&["change failed", "topic/delete", PARTIAL]);
+    fixture.assert_logged(&["change failed", "topic/delete", PARTIAL]);
     // Only the broker name that is down still has the topic and the group.
-    let response = site.browser.read(&post("topic/create", &json!({"name": "deleted"})));
+    let response = fixture.browser.read(&post("topic/create", &json!({"name": "deleted"})));
     assert!(response.contains("exists already"), "{response}");
-    let response = site.browser.read(&post("group", &json!({"name": "deleted", "retry_max": 3})));
+    let response = fixture.browser.read(&post("group", &json!({"name": "deleted", "retry_max": 3})));
     assert!(response.contains("was not applied on broker-b"), "{response}");
 
-    site.servers.start_again("broker-b");
+    fixture.servers.start_again("broker-b");
     // The dialog of the last change is still open.
-    submit(&mut site.browser);
+    submit(&mut fixture.browser);
     for (page, button, values) in [
         ("topics", "New topic", ("name", "created")),
         ("groups", "New group", ("name", "created")),
@@ -331,22 +332,22 @@ fn a_change_names_the_broker_that_it_missed_and_a_repeat_completes_it() {
         ("user/shop", "Edit", ("is_enabled broker-b", "")),
         ("topic/deleted", "Delete", ("repeat", "deleted")),
     ] {
-        site.dialog(page, button, &[values]);
+        fixture.dialog(page, button, &[values]);
         if button.starts_with("New") {
-            site.is_told("created exists already on broker-a");
-            site.fill("is_confirmed", "");
+            fixture.submit_and_expect("created exists already on broker-a");
+            fixture.fill("is_confirmed", "");
         }
-        submit(&mut site.browser);
+        submit(&mut fixture.browser);
     }
-    assert_eq!(site.setting("topic?name=created", "read_queues"), json!([8, 8]));
-    assert_eq!(site.setting("group?name=created", "retry_max"), json!([16, 16]));
-    assert_eq!(site.setting("topic?name=edited", "read_queues"), json!([12, 12]));
-    assert_eq!(site.setting("group?name=edited", "retry_max"), json!([3, 3]));
-    assert_eq!(site.read("user?name=shop")["user"]["brokers"]["broker-b"]["is_enabled"], false);
+    assert_eq!(fixture.setting("topic?name=created", "read_queues"), json!([8, 8]));
+    assert_eq!(fixture.setting("group?name=created", "retry_max"), json!([16, 16]));
+    assert_eq!(fixture.setting("topic?name=edited", "read_queues"), json!([12, 12]));
+    assert_eq!(fixture.setting("group?name=edited", "retry_max"), json!([3, 3]));
+    assert_eq!(fixture.read("user?name=shop")["user"]["brokers"]["broker-b"]["is_enabled"], false);
     for list in ["topics", "groups"] {
-        assert_eq!(site.read(&format!("{list}?text=deleted"))["total"], 0);
+        assert_eq!(fixture.read(&format!("{list}?text=deleted"))["total"], 0);
     }
-    site.assert_no_complaints();
+    fixture.assert_no_page_errors();
 }
 
 #[test]
@@ -355,7 +356,7 @@ fn make_leader_warns_of_a_preferred_leader_and_needs_a_majority() {
     const LEADER: &str =
         "document.querySelector('.progress.leads').closest('tr').querySelector('b').innerText";
     const BUTTONS: &str = "document.querySelectorAll('.broker td.act button')";
-    let mut servers = Servers::start();
+    let mut servers = TestServers::start();
     let peers = ["n0", "n1", "n2"].map(|id| format!("{id}-127.0.0.1:{}", free_port())).join(";");
     let group =
         format!("brokerName=broker-a\nenableDLegerCommitLog=true\ndLegerGroup=broker-a\ndLegerPeers={peers}");
@@ -366,18 +367,20 @@ fn make_leader_warns_of_a_preferred_leader_and_needs_a_majority() {
         );
         servers.broker(id, &format!("{}\n{group}\n{own}", SECURED.join("\n")));
     }
-    let mut site = Site::of(servers);
-    site.browser.wait_for(&format!("{LEADER} !== 'n2' && {BUTTONS}.length === 2"));
+    let mut fixture = FormsFixture::from_servers(servers);
+    fixture.browser.wait_for(&format!("{LEADER} !== 'n2' && {BUTTONS}.length === 2"));
     // The first button is that of the other preferred replica, and the second that of n2.
-    site.browser.wait_for(&format!("{BUTTONS}[0].click() === undefined"));
-    submit(&mut site.browser);
-    site.browser.wait_for(&format!("{BUTTONS}[1].click() === undefined"));
-    site.is_told("preferredLeaderIds names n0, n1, so n2 will transfer the leadership again");
-    confirm(&mut site.browser);
-    site.browser.wait_for_text("n2 is now the leader of broker-a.");
+    fixture.browser.wait_for(&format!("{BUTTONS}[0].click() === undefined"));
+    submit(&mut fixture.browser);
+    fixture.browser.wait_for(&format!("{BUTTONS}[1].click() === undefined"));
+    fixture.submit_and_expect("preferredLeaderIds names n0, n1, so n2 will transfer the leadership again");
+    confirm(&mut fixture.browser);
+    fixture.browser.wait_for_text("n2 is now the leader of broker-a.");
 
-    ["n0", "n2"].iter().for_each(|id| site.servers.end(id, Signal::KILL));
-    site.browser.wait_for("document.querySelectorAll('.broker .state.bad').length >= 2");
-    site.browser.wait_for(&format!("!document.querySelector('.progress.leads') && {BUTTONS}.length === 0"));
-    site.assert_no_complaints();
+    ["n0", "n2"].iter().for_each(|id| fixture.servers.signal_and_wait(id, Signal::KILL));
+    fixture.browser.wait_for("document.querySelectorAll('.broker .state.bad').length >= 2");
+    fixture
+        .browser
+        .wait_for(&format!("!document.querySelector('.progress.leads') && {BUTTONS}.length === 0"));
+    fixture.assert_no_page_errors();
 }

@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::browser::Browser;
 use crate::console_messages::{ROWS, download};
 use crate::ports::free_port;
-use crate::servers::Servers;
+use crate::servers::TestServers;
 
 pub const SECURED: &str = r#"tls.server.mode=enforcing
 authenticationEnabled=true
@@ -32,24 +32,24 @@ pub const STATES: &str =
     "[...document.querySelectorAll('.broker td > .state')].map((one) => one.innerText).sort().join()";
 
 /// Brokers that accept only TLS and signed requests, and a browser.
-pub struct Site {
+pub struct ConsoleFixture {
     pub browser: Browser,
-    pub servers: Servers,
+    pub servers: TestServers,
     pub session: Session,
     /// The beginning of the addresses of the last console that was started.
-    pub home: String,
+    pub base_url: String,
 }
 
-impl Site {
-    pub fn of(servers: Servers) -> Self {
+impl ConsoleFixture {
+    pub fn from_servers(servers: TestServers) -> Self {
         let (tls, user) = (ClientTls::trusting_everybody(), Credentials::new("admin", "admin-secret"));
         let session = Session::start(Some(&servers.name_server), Some(tls), Some(user));
-        Self { browser: Browser::start(servers.directory.path()), servers, session, home: String::new() }
+        Self { browser: Browser::start(servers.directory.path()), servers, session, base_url: String::new() }
     }
 
     /// The replicas `n0`, `n1` and `n2` of `broker-a`, with the topic `orders`.
     pub async fn raft_group() -> Self {
-        let mut servers = Servers::start();
+        let mut servers = TestServers::start();
         let nodes = ["n0", "n1", "n2"];
         let peers = nodes.map(|node| format!("{node}-127.0.0.1:{}", free_port())).join(";");
         let group = format!(
@@ -61,37 +61,39 @@ impl Site {
                 &format!("{SECURED}\n{group}\ndLegerSelfId={node}\nlistenPort={}", free_port()),
             );
         }
-        let site = Self::of(servers);
-        until(async || site.session.replicas("DefaultCluster").await.is_ok_and(|all| all.len() == 3)).await;
-        site.put_topic("broker-a", "orders", 1, READ_WRITE).await;
-        site
+        let fixture = Self::from_servers(servers);
+        wait_until(async || fixture.session.replicas("DefaultCluster").await.is_ok_and(|all| all.len() == 3))
+            .await;
+        fixture.put_topic("broker-a", "orders", 1, READ_WRITE).await;
+        fixture
     }
 
     /// Masters with the topic `orders` and the group `billing`, which has no lag, and their console.
     pub async fn masters(names: &[&str]) -> Self {
-        let mut servers = Servers::start();
+        let mut servers = TestServers::start();
         for name in names {
             servers.broker(name, &format!("{SECURED}\nlistenPort={}", free_port()));
         }
-        let mut site = Self::of(servers);
+        let mut fixture = Self::from_servers(servers);
         for name in names {
             for topic in ["orders", "%DLQ%billing", "%RETRY%billing"] {
-                site.put_topic(name, topic, 1, READ_WRITE).await;
+                fixture.put_topic(name, topic, 1, READ_WRITE).await;
             }
-            let (address, queue) = (site.address(name).await, MessageQueue::new("orders", *name, 0));
+            let (address, queue) = (fixture.address(name).await, MessageQueue::new("orders", *name, 0));
             let create = RemotingCommand::request(RequestCode::UpdateAndCreateSubscriptionGroup);
-            site.session
-                .ask(&address, create.with_body(SubscriptionGroupConfig::new("billing").encode()))
+            fixture
+                .session
+                .call(&address, create.with_body(SubscriptionGroupConfig::new("billing").encode()))
                 .await
                 .unwrap();
-            offsets::set_consumed(&site.session, &address, "billing", &queue, 0).await.unwrap();
+            offsets::commit_offset(&fixture.session, &address, "billing", &queue, 0).await.unwrap();
         }
-        site.console("console", AS_ADMIN);
-        site
+        fixture.console("console", AS_ADMIN);
+        fixture
     }
 
     pub fn console(&mut self, name: &str, settings: &str) {
-        self.home = self.servers.console(name, settings);
+        self.base_url = self.servers.console(name, settings);
     }
 
     pub async fn address(&self, broker: &str) -> String {
@@ -109,12 +111,12 @@ impl Site {
             ..CreateTopicRequestHeader::default()
         };
         let request = RemotingCommand::request_with(RequestCode::UpdateAndCreateTopic, &header);
-        until(async || {
+        wait_until(async || {
             let Ok(address) = self.session.address_of(broker).await else { return false };
-            self.session.ask(&address, request.clone()).await.is_ok()
+            self.session.call(&address, request.clone()).await.is_ok()
         })
         .await;
-        until(async || {
+        wait_until(async || {
             let all = self.session.route(topic).await.unwrap_or_default().queue_datas;
             all.iter()
                 .any(|one| one.broker_name == broker && one.perm == perm && one.write_queue_nums == queues)
@@ -134,13 +136,13 @@ impl Site {
                 ..SendMessageRequestHeader::default()
             };
             let request = RemotingCommand::request_with(RequestCode::SendMessageV2, &header).with_body(body);
-            self.session.ask(&address, request).await.unwrap();
+            self.session.call(&address, request).await.unwrap();
         }
     }
 
     pub async fn committed(&self, broker: &str) -> Option<i64> {
         let queue = MessageQueue::new("orders", broker, 0);
-        offsets::consumed(&self.session, &self.address(broker).await, "billing", &queue).await.unwrap()
+        offsets::consumer_offset(&self.session, &self.address(broker).await, "billing", &queue).await.unwrap()
     }
 
     /// Makes a member of `billing` that filters `orders` by these tags, and pulls nothing. It leaves when the result is stopped.
@@ -154,7 +156,7 @@ impl Site {
         let (tls, user) = (ClientTls::trusting_everybody(), Credentials::new("admin", "admin-secret"));
         let member = Session::start(None, Some(tls), Some(user));
         let heartbeat = RemotingCommand::request(RequestCode::HeartBeat).with_body(body);
-        member.ask(&self.address(broker).await, heartbeat).await.unwrap();
+        member.call(&self.address(broker).await, heartbeat).await.unwrap();
         member
     }
 
@@ -166,10 +168,10 @@ impl Site {
 
     pub fn open(&mut self, page: &str) {
         self.browser.open("about:blank");
-        self.browser.open(&format!("{}/{page}", self.home));
+        self.browser.open(&format!("{}/{page}", self.base_url));
     }
 
-    pub fn shows(&mut self, page: &str, text: &str) {
+    pub fn assert_page_shows(&mut self, page: &str, text: &str) {
         self.open(page);
         self.browser.wait_for_text(text);
     }
@@ -181,7 +183,7 @@ impl Site {
             .wait_for(&format!("({field}.value = '{value}', {field}.dispatchEvent(new Event('change')))"));
     }
 
-    pub fn dialog_says(&mut self, text: &str) {
+    pub fn assert_dialog_shows(&mut self, text: &str) {
         let dialog = "document.querySelector('dialog:has([type=submit]:enabled)')";
         self.browser.wait_for(&format!("{dialog}.innerText.includes({})", json!(text)));
     }
@@ -191,7 +193,7 @@ impl Site {
     }
 
     pub fn finish(self) {
-        assert!(self.browser.complaints().is_empty(), "{:#?}", self.browser.complaints());
+        assert!(self.browser.page_errors().is_empty(), "{:#?}", self.browser.page_errors());
     }
 }
 
@@ -199,9 +201,9 @@ pub fn numbered(numbers: std::ops::Range<u32>) -> impl Iterator<Item = String> {
     numbers.map(|number| format!("order {number}."))
 }
 
-pub async fn until(is_met: impl AsyncFn() -> bool) {
+pub async fn wait_until(condition: impl AsyncFn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
-    while !is_met().await {
+    while !condition().await {
         assert!(Instant::now() < deadline, "the condition never came true");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -219,282 +221,288 @@ fn has_checked(metrics_port: u16) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_lost_majority_shows_at_once_in_an_idle_console_and_in_a_new_one() {
-    let (mut site, port) = (Site::raft_group().await, free_port());
+    let (mut fixture, port) = (ConsoleFixture::raft_group().await, free_port());
     let metrics = format!(
         "metricsExporterType=PROM\nmetricsPromExporterHost=127.0.0.1\nmetricsPromExporterPort={port}"
     );
-    site.console("idle", &format!("{AS_ADMIN}\n{metrics}"));
-    until(async || has_checked(port)).await;
+    fixture.console("idle", &format!("{AS_ADMIN}\n{metrics}"));
+    wait_until(async || has_checked(port)).await;
     for node in ["n1", "n2"] {
-        site.servers.end(node, Signal::KILL);
+        fixture.servers.signal_and_wait(node, Signal::KILL);
     }
-    site.open("");
-    site.browser.wait_for("document.querySelector('.verdict')");
-    let first = site.browser.read(MAIN);
+    fixture.open("");
+    fixture.browser.wait_for("document.querySelector('.verdict')");
+    let first = fixture.browser.read(MAIN);
     assert!(!first.contains("healthy"), "{first}");
-    site.browser.wait_for_text("1 of 3 replicas respond");
-    site.browser.wait_for(&format!("{STATES}.startsWith('no leader,unreachable')"));
-    site.browser.wait_for("/checked \\d+ s ago/.test(document.querySelector('.verdict').innerText)");
-    site.browser.wait_for(
+    fixture.browser.wait_for_text("1 of 3 replicas respond");
+    fixture.browser.wait_for(&format!("{STATES}.startsWith('no leader,unreachable')"));
+    fixture.browser.wait_for("/checked \\d+ s ago/.test(document.querySelector('.verdict').innerText)");
+    fixture.browser.wait_for(
         "document.querySelector('.findings').textContent.includes('mqbroker -c CONFIGURATION_OF_n2')",
     );
 
-    site.console("new", AS_ADMIN);
-    site.open("");
-    site.browser.wait_for(&format!("{STATES}.endsWith(',unreachable,unreachable')"));
-    site.shows("configuration", "broker-a n1 did not respond");
-    site.browser.wait_for_text("broker-a n2 did not respond");
-    site.finish();
+    fixture.console("new", AS_ADMIN);
+    fixture.open("");
+    fixture.browser.wait_for(&format!("{STATES}.endsWith(',unreachable,unreachable')"));
+    fixture.assert_page_shows("configuration", "broker-a n1 did not respond");
+    fixture.browser.wait_for_text("broker-a n2 did not respond");
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_replica_that_hangs_leaves_an_idle_console_its_warning() {
-    let mut site = Site::raft_group().await;
+    let mut fixture = ConsoleFixture::raft_group().await;
     let port = free_port();
-    site.servers.signal("n2", Signal::STOP);
+    fixture.servers.signal("n2", Signal::STOP);
     let metrics = format!(
         "metricsExporterType=PROM\nmetricsPromExporterHost=127.0.0.1\nmetricsPromExporterPort={port}"
     );
-    site.console("idle", &format!("{AS_ADMIN}\n{metrics}"));
-    until(async || has_checked(port)).await;
-    site.open("");
-    site.browser.wait_for("document.querySelector('.verdict')");
-    let first = site.browser.read("document.querySelector('.verdict').innerText");
+    fixture.console("idle", &format!("{AS_ADMIN}\n{metrics}"));
+    wait_until(async || has_checked(port)).await;
+    fixture.open("");
+    fixture.browser.wait_for("document.querySelector('.verdict')");
+    let first = fixture.browser.read("document.querySelector('.verdict').innerText");
     assert!(first.contains("The cluster has") && first.contains("checked"), "{first}");
-    site.finish();
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_forgotten_broker_and_the_former_address_of_a_slave_do_not_count_as_down() {
-    let mut site = Site::masters(&["broker-a", "broker-b"]).await;
+    let mut fixture = ConsoleFixture::masters(&["broker-a", "broker-b"]).await;
     let slave = || {
         format!("{SECURED}\nbrokerName=broker-a\nbrokerId=1\nbrokerRole=SLAVE\nlistenPort={}", free_port())
     };
-    site.servers.broker("slave", &slave());
-    site.open("");
-    site.browser.wait_for(&format!("{STATES}.split(',').length === 3"));
-    site.servers.end("broker-b", Signal::TERM);
-    site.servers.end("slave", Signal::TERM);
-    site.servers.broker("slave", &slave());
-    site.browser.wait_for_text("broker-b did not respond");
-    let create = |site: &mut Site, name: &str| {
+    fixture.servers.broker("slave", &slave());
+    fixture.open("");
+    fixture.browser.wait_for(&format!("{STATES}.split(',').length === 3"));
+    fixture.servers.signal_and_wait("broker-b", Signal::TERM);
+    fixture.servers.signal_and_wait("slave", Signal::TERM);
+    fixture.servers.broker("slave", &slave());
+    fixture.browser.wait_for_text("broker-b did not respond");
+    let create = |fixture: &mut ConsoleFixture, name: &str| {
         let request = json!({"method": "POST", "headers": {"content-type": "application/json", "x-mqconsole": "1"},
             "body": json!({"name": name, "queues": 1}).to_string()});
-        site.browser
+        fixture
+            .browser
             .read(&format!("fetch('/api/topic/create', {request}).then((response) => response.text())"))
     };
-    let response = create(&mut site, "before");
+    let response = create(&mut fixture, "before");
     assert!(response.contains("but not on broker-b"), "{response}");
 
     let forget = RemotingCommand::request(RequestCode::ForgetBroker).with_ext("brokerName", "broker-b");
-    site.session.ask(&site.servers.name_server, forget).await.unwrap();
-    site.browser.wait_for_text("The cluster is healthy");
-    assert_eq!(create(&mut site, "after"), "[]");
-    site.finish();
+    fixture.session.call(&fixture.servers.name_server, forget).await.unwrap();
+    fixture.browser.wait_for_text("The cluster is healthy");
+    assert_eq!(create(&mut fixture, "after"), "[]");
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
-async fn a_failover_shows_no_lag_of_the_whole_log_and_wrong_credentials_no_verdict() {
-    let mut site = Site::raft_group().await;
-    site.store("broker-a", "orders", numbered(0..300)).await;
-    site.console("console", AS_ADMIN);
-    site.open("");
-    site.browser.wait_for(&format!("{STATES} === 'in sync,in sync,leader'"));
+async fn a_failover_shows_no_lag_of_the_whole_log_and_wrong_credentials_no_health_status() {
+    let mut fixture = ConsoleFixture::raft_group().await;
+    fixture.store("broker-a", "orders", numbered(0..300)).await;
+    fixture.console("console", AS_ADMIN);
+    fixture.open("");
+    fixture.browser.wait_for(&format!("{STATES} === 'in sync,in sync,leader'"));
     let leader =
-        site.browser.read("document.querySelector('.leads').closest('tr').querySelector('b').innerText");
-    site.browser.wait_for(&format!("(window.seen = new Set(), setInterval(() => seen.add({STATES}), 20))"));
-    site.servers.end(&leader, Signal::KILL);
-    site.browser.wait_for(&format!("{STATES}.startsWith('in sync,leader,unreachable')"));
-    let seen = site.browser.read("[...seen].join(' | ')");
+        fixture.browser.read("document.querySelector('.leads').closest('tr').querySelector('b').innerText");
+    fixture
+        .browser
+        .wait_for(&format!("(window.seen = new Set(), setInterval(() => seen.add({STATES}), 20))"));
+    fixture.servers.signal_and_wait(&leader, Signal::KILL);
+    fixture.browser.wait_for(&format!("{STATES}.startsWith('in sync,leader,unreachable')"));
+    let seen = fixture.browser.read("[...seen].join(' | ')");
     assert!(!seen.contains("lag:"), "{seen}");
-    assert!(!site.browser.read(MAIN).contains("healthy"));
+    assert!(!fixture.browser.read(MAIN).contains("healthy"));
 
-    site.console("wrong", "tls.enable=true\naccessKey=admin\nsecretKey=guess");
-    site.shows("brokers", "Wrong credentials");
-    let row = site.browser.read("document.querySelector('tbody tr').innerText");
+    fixture.console("wrong", "tls.enable=true\naccessKey=admin\nsecretKey=guess");
+    fixture.assert_page_shows("brokers", "Wrong credentials");
+    let row = fixture.browser.read("document.querySelector('tbody tr').innerText");
     assert!(row.contains("unknown") && !row.contains("classic") && !row.contains("takes no"), "{row}");
-    site.finish();
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
-async fn the_page_of_a_console_that_hangs_or_has_ended_loses_its_verdict() {
+async fn the_page_of_a_console_that_hangs_or_has_exited_loses_its_health_status() {
     const UNKNOWN: &str = "The current state is unknown";
-    let mut site = Site::masters(&["broker-a"]).await;
-    let users = site.servers.directory.path().join("users.properties");
+    let mut fixture = ConsoleFixture::masters(&["broker-a"]).await;
+    let users = fixture.servers.directory.path().join("users.properties");
     std::fs::write(&users, "ann=right\n").unwrap();
-    site.console("https", &format!("{AS_ADMIN}\ntls.server.mode=enforcing\nusersFile={}", users.display()));
-    site.home = site.home.replace("http:", "https:");
-    site.browser.order("Security.setIgnoreCertificateErrors", &json!({"ignore": true}));
-    site.open("");
-    site.browser.wait_for("(document.querySelector('[name=name]').value = 'ann') && (document.querySelector('[name=password]').value = 'right')");
-    site.browser.press("Sign in");
-    site.browser.wait_for_text("; checked");
+    fixture
+        .console("https", &format!("{AS_ADMIN}\ntls.server.mode=enforcing\nusersFile={}", users.display()));
+    fixture.base_url = fixture.base_url.replace("http:", "https:");
+    fixture.browser.call("Security.setIgnoreCertificateErrors", &json!({"ignore": true}));
+    fixture.open("");
+    fixture.browser.wait_for("(document.querySelector('[name=name]').value = 'ann') && (document.querySelector('[name=password]').value = 'right')");
+    fixture.browser.press("Sign in");
+    fixture.browser.wait_for_text("; checked");
 
-    site.servers.signal("https", Signal::STOP);
-    site.browser.wait_for_text("Last updated");
-    site.browser.wait_for_text(&format!("The console does not respond. {UNKNOWN}"));
-    site.browser.wait_for("!document.querySelector('.verdict, .chart, .broker')");
-    site.servers.signal("https", Signal::CONT);
-    site.browser.wait_for_text("; checked");
+    fixture.servers.signal("https", Signal::STOP);
+    fixture.browser.wait_for_text("Last updated");
+    fixture.browser.wait_for_text(&format!("The console does not respond. {UNKNOWN}"));
+    fixture.browser.wait_for("!document.querySelector('.verdict, .chart, .broker')");
+    fixture.servers.signal("https", Signal::CONT);
+    fixture.browser.wait_for_text("; checked");
 
-    site.servers.end("https", Signal::KILL);
-    site.browser.wait_for_text(&format!("Is mqconsole still running? {UNKNOWN}"));
-    site.browser.wait_for("!document.querySelector('.verdict, .chart, .broker')");
-    site.browser.press("Sign out ann");
-    site.browser.wait_for_text("You are still signed in.");
-    site.finish();
+    fixture.servers.signal_and_wait("https", Signal::KILL);
+    fixture.browser.wait_for_text(&format!("Is mqconsole still running? {UNKNOWN}"));
+    fixture.browser.wait_for("!document.querySelector('.verdict, .chart, .broker')");
+    fixture.browser.press("Sign out ann");
+    fixture.browser.wait_for_text("You are still signed in.");
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
-async fn a_reset_asks_the_brokers_again_and_names_the_broker_that_it_missed() {
-    let mut site = Site::masters(&["broker-a", "broker-b"]).await;
-    site.shows("reset/billing", "No change");
-    site.choose("Time", "");
-    site.browser
+async fn a_reset_queries_the_brokers_again_and_names_the_broker_that_it_missed() {
+    let mut fixture = ConsoleFixture::masters(&["broker-a", "broker-b"]).await;
+    fixture.assert_page_shows("reset/billing", "No change");
+    fixture.choose("Time", "");
+    fixture
+        .browser
         .wait_for(&format!("{MAIN}.includes('Enter a time.') && !document.querySelector('main .primary')"));
-    site.choose("Reset to", "end");
-    site.browser.press("Reset offsets");
-    site.dialog_says("No change");
-    site.store("broker-a", "orders", numbered(0..20)).await;
-    site.submit();
-    site.browser.wait_for_text("reset: 0 messages again, 0 messages skipped.");
-    assert_eq!(site.committed("broker-a").await, Some(0));
+    fixture.choose("Reset to", "end");
+    fixture.browser.press("Reset offsets");
+    fixture.assert_dialog_shows("No change");
+    fixture.store("broker-a", "orders", numbered(0..20)).await;
+    fixture.submit();
+    fixture.browser.wait_for_text("reset: 0 messages again, 0 messages skipped.");
+    assert_eq!(fixture.committed("broker-a").await, Some(0));
 
-    site.store("broker-a", "orders", numbered(20..25)).await;
-    site.browser.press("Reset offsets");
-    site.dialog_says("will skip 25 messages");
-    site.dialog_says("billing in orders");
-    site.store("broker-a", "orders", numbered(25..30)).await;
-    site.submit();
-    site.browser.wait_for_text("Offsets of billing reset: 0 messages again, 25 messages skipped.");
-    assert_eq!(site.committed("broker-a").await, Some(25));
+    fixture.store("broker-a", "orders", numbered(20..25)).await;
+    fixture.browser.press("Reset offsets");
+    fixture.assert_dialog_shows("will skip 25 messages");
+    fixture.assert_dialog_shows("billing in orders");
+    fixture.store("broker-a", "orders", numbered(25..30)).await;
+    fixture.submit();
+    fixture.browser.wait_for_text("Offsets of billing reset: 0 messages again, 25 messages skipped.");
+    assert_eq!(fixture.committed("broker-a").await, Some(25));
 
-    site.choose("Reset to", "start");
-    site.browser.wait_for_text("will consume 25 messages again");
-    site.browser.press("Reset offsets");
-    site.dialog_says("will consume 25 messages again");
-    site.store("broker-b", "orders", numbered(0..50)).await;
+    fixture.choose("Reset to", "start");
+    fixture.browser.wait_for_text("will consume 25 messages again");
+    fixture.browser.press("Reset offsets");
+    fixture.assert_dialog_shows("will consume 25 messages again");
+    fixture.store("broker-b", "orders", numbered(0..50)).await;
     let queue = MessageQueue::new("orders", "broker-b", 0);
-    offsets::set_consumed(&site.session, &site.address("broker-b").await, "billing", &queue, 50)
+    offsets::commit_offset(&fixture.session, &fixture.address("broker-b").await, "billing", &queue, 50)
         .await
         .unwrap();
-    site.submit();
-    site.dialog_says("Nothing was reset");
-    site.dialog_says("will consume 75 messages again");
-    assert_eq!(site.committed("broker-a").await, Some(25));
-    site.browser.press("Cancel");
+    fixture.submit();
+    fixture.assert_dialog_shows("Nothing was reset");
+    fixture.assert_dialog_shows("will consume 75 messages again");
+    assert_eq!(fixture.committed("broker-a").await, Some(25));
+    fixture.browser.press("Cancel");
 
     let create = RemotingCommand::request(RequestCode::UpdateAndCreateSubscriptionGroup);
     for broker in ["broker-a", "broker-b"] {
         let create = create.clone().with_body(SubscriptionGroupConfig::new("audit").encode());
-        site.session.ask(&site.address(broker).await, create).await.unwrap();
+        fixture.session.call(&fixture.address(broker).await, create).await.unwrap();
     }
-    site.shows("reset/audit", "no committed offsets yet");
-    site.choose("Topic", "orders");
-    site.choose("Reset to", "end");
-    site.browser.wait_for_text("will skip 80 messages");
-    site.browser.press("Reset offsets");
-    site.dialog_says("will skip 80 messages");
-    site.submit();
-    site.browser.wait_for_text("Offsets of audit reset");
+    fixture.assert_page_shows("reset/audit", "no committed offsets yet");
+    fixture.choose("Topic", "orders");
+    fixture.choose("Reset to", "end");
+    fixture.browser.wait_for_text("will skip 80 messages");
+    fixture.browser.press("Reset offsets");
+    fixture.assert_dialog_shows("will skip 80 messages");
+    fixture.submit();
+    fixture.browser.wait_for_text("Offsets of audit reset");
 
     let subscription = json!({"topic": "orders", "subString": "paid", "subVersion": 1});
     let member =
         json!({"groupName": "billing", "messageModel": "CLUSTERING", "subscriptionDataSet": [subscription]});
     let heartbeat = json!({"clientID": "app", "consumerDataSet": [member]}).to_string();
     let heartbeat = RemotingCommand::request(RequestCode::HeartBeat).with_body(heartbeat);
-    site.session.ask(&site.address("broker-a").await, heartbeat).await.unwrap();
-    site.shows("reset/billing", "its filter paid leaves out");
-    site.choose("Reset to", "end");
-    site.servers.end("broker-b", Signal::KILL);
-    site.browser.wait_for_text("broker-b did not respond");
-    site.browser.press("Reset offsets");
-    site.dialog_says("will skip 5 messages.");
-    site.dialog_says("The reset does not reach broker-b.");
-    site.submit();
-    site.dialog_says("but not on broker-b");
-    assert_eq!(site.committed("broker-a").await, Some(30));
-    site.finish();
+    fixture.session.call(&fixture.address("broker-a").await, heartbeat).await.unwrap();
+    fixture.assert_page_shows("reset/billing", "its filter paid leaves out");
+    fixture.choose("Reset to", "end");
+    fixture.servers.signal_and_wait("broker-b", Signal::KILL);
+    fixture.browser.wait_for_text("broker-b did not respond");
+    fixture.browser.press("Reset offsets");
+    fixture.assert_dialog_shows("will skip 5 messages.");
+    fixture.assert_dialog_shows("The reset does not reach broker-b.");
+    fixture.submit();
+    fixture.assert_dialog_shows("but not on broker-b");
+    assert_eq!(fixture.committed("broker-a").await, Some(30));
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_message_takes_the_current_route_and_a_mistyped_topic_has_no_rows() {
-    let mut site = Site::masters(&["broker-a"]).await;
-    site.put_topic("broker-a", "orders", 64, READ_WRITE).await;
-    let send = |site: &mut Site, level: &str| {
-        site.browser.press("Send a message");
-        site.browser.fill("delay_level", level);
-        site.submit();
+    let mut fixture = ConsoleFixture::masters(&["broker-a"]).await;
+    fixture.put_topic("broker-a", "orders", 64, READ_WRITE).await;
+    let send = |fixture: &mut ConsoleFixture, level: &str| {
+        fixture.browser.press("Send a message");
+        fixture.browser.fill("delay_level", level);
+        fixture.submit();
     };
-    site.shows("messages?topic=orders", "As of");
-    send(&mut site, "0");
-    site.browser.wait_for(&format!("{ROWS} === 1 && !document.querySelector('dialog')"));
-    site.choose("Topic", "ordres");
-    site.browser.wait_for(&format!(
+    fixture.assert_page_shows("messages?topic=orders", "As of");
+    send(&mut fixture, "0");
+    fixture.browser.wait_for(&format!("{ROWS} === 1 && !document.querySelector('dialog')"));
+    fixture.choose("Topic", "ordres");
+    fixture.browser.wait_for(&format!(
         "{MAIN}.includes('ordres') && {ROWS} === 0 && !{MAIN}.includes('Send a message')"
     ));
     let typo = json!({"method": "POST", "headers": {"content-type": "application/json", "x-mqconsole": "1"},
         "body": json!({"topic": "ordres", "body": "b"}).to_string()});
     let response =
-        site.browser.read(&format!("fetch('/api/send', {typo}).then((response) => response.text())"));
+        fixture.browser.read(&format!("fetch('/api/send', {typo}).then((response) => response.text())"));
     assert!(response.contains("topic ordres does not exist"), "{response}");
 
-    site.choose("Topic", "orders");
-    site.put_topic("broker-a", "orders", 1, READ_WRITE).await;
+    fixture.choose("Topic", "orders");
+    fixture.put_topic("broker-a", "orders", 1, READ_WRITE).await;
     for (level, notice) in [("0", "Stored in queue"), ("18", "delivered when it is due")] {
-        send(&mut site, level);
-        site.browser.wait_for(&format!(
+        send(&mut fixture, level);
+        fixture.browser.wait_for(&format!(
             "!document.querySelector('dialog') && document.querySelector('.told').innerText.includes('{notice}')"
         ));
     }
-    send(&mut site, "99");
-    site.dialog_says("the delay level must be at most 18 on broker-a, got 99");
-    site.put_topic("broker-a", "orders", 1, perm::READ).await;
-    site.browser.fill("delay_level", "0");
-    site.submit();
-    site.dialog_says("has no writable queue");
-    site.put_topic("broker-a", "orders", 1, perm::WRITE).await;
-    site.shows("messages?topic=orders", "The topic is not readable on broker-a.");
-    assert!(!site.browser.read(MAIN).contains("No messages found"));
-    site.finish();
+    send(&mut fixture, "99");
+    fixture.assert_dialog_shows("the delay level must be at most 18 on broker-a, got 99");
+    fixture.put_topic("broker-a", "orders", 1, perm::READ).await;
+    fixture.browser.fill("delay_level", "0");
+    fixture.submit();
+    fixture.assert_dialog_shows("has no writable queue");
+    fixture.put_topic("broker-a", "orders", 1, perm::WRITE).await;
+    fixture.assert_page_shows("messages?topic=orders", "The topic is not readable on broker-a.");
+    assert!(!fixture.browser.read(MAIN).contains("No messages found"));
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_second_resend_needs_a_confirmation_and_a_download_has_only_the_open_dead_letters() {
-    let mut site = Site::masters(&["broker-a"]).await;
-    site.store("broker-a", "%DLQ%billing", numbered(0..3)).await;
+    let mut fixture = ConsoleFixture::masters(&["broker-a"]).await;
+    fixture.store("broker-a", "%DLQ%billing", numbered(0..3)).await;
     let (address, retries) =
-        (site.address("broker-a").await, MessageQueue::new("%RETRY%billing", "broker-a", 0));
-    let resend_last = |site: &mut Site| {
-        site.open("dead-letters/billing");
-        site.browser
+        (fixture.address("broker-a").await, MessageQueue::new("%RETRY%billing", "broker-a", 0));
+    let resend_last = |fixture: &mut ConsoleFixture| {
+        fixture.open("dead-letters/billing");
+        fixture
+            .browser
             .wait_for("document.querySelector('tbody tr:last-child .act button').click() === undefined");
-        site.submit();
+        fixture.submit();
     };
-    resend_last(&mut site);
-    site.browser.wait_for_text("Message resent to billing.");
-    resend_last(&mut site);
-    site.dialog_says("was resent before");
-    assert_eq!(offsets::max(&site.session, &address, &retries).await.unwrap(), 1);
-    site.submit();
-    site.browser.wait_for_text("Message resent to billing.");
-    assert_eq!(offsets::max(&site.session, &address, &retries).await.unwrap(), 2);
+    resend_last(&mut fixture);
+    fixture.browser.wait_for_text("Message resent to billing.");
+    resend_last(&mut fixture);
+    fixture.assert_dialog_shows("was resent before");
+    assert_eq!(offsets::max(&fixture.session, &address, &retries).await.unwrap(), 1);
+    fixture.submit();
+    fixture.browser.wait_for_text("Message resent to billing.");
+    assert_eq!(offsets::max(&fixture.session, &address, &retries).await.unwrap(), 2);
 
-    site.browser.press("Dismiss");
-    site.submit();
-    site.browser.wait_for(&format!("{ROWS} === 2 && !document.querySelector('dialog')"));
-    assert_eq!(download(&mut site.browser).len(), 2);
-    site.browser.press("Show closed too");
-    site.browser.wait_for(&format!("{ROWS} === 3"));
-    assert_eq!(download(&mut site.browser).len(), 3);
-    site.finish();
+    fixture.browser.press("Dismiss");
+    fixture.submit();
+    fixture.browser.wait_for(&format!("{ROWS} === 2 && !document.querySelector('dialog')"));
+    assert_eq!(download(&mut fixture.browser).len(), 2);
+    fixture.browser.press("Show closed too");
+    fixture.browser.wait_for(&format!("{ROWS} === 3"));
+    assert_eq!(download(&mut fixture.browser).len(), 3);
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -502,34 +510,34 @@ async fn a_second_resend_needs_a_confirmation_and_a_download_has_only_the_open_d
 async fn a_search_by_key_has_all_messages_or_says_that_there_are_more() {
     const BY_KEY: &str = "messages?topic=orders&by=key&text=k";
     const PARTIAL: &str = "broker-a may have more messages with this key";
-    let mut site = Site::masters(&["broker-a", "broker-b"]).await;
-    site.store("broker-a", "orders", numbered(0..100)).await;
-    site.store("broker-b", "orders", numbered(100..150)).await;
-    site.open(BY_KEY);
-    site.browser.wait_for(&format!("{ROWS} === 150"));
-    assert!(!site.browser.read(MAIN).contains(PARTIAL));
-    assert_eq!(download(&mut site.browser).len(), 150);
-    site.store("broker-a", "orders", numbered(150..450)).await;
-    site.shows(BY_KEY, PARTIAL);
-    site.shows(&format!("{BY_KEY}&filter=order 0."), "1 of 450 messages matched.");
-    site.finish();
+    let mut fixture = ConsoleFixture::masters(&["broker-a", "broker-b"]).await;
+    fixture.store("broker-a", "orders", numbered(0..100)).await;
+    fixture.store("broker-b", "orders", numbered(100..150)).await;
+    fixture.open(BY_KEY);
+    fixture.browser.wait_for(&format!("{ROWS} === 150"));
+    assert!(!fixture.browser.read(MAIN).contains(PARTIAL));
+    assert_eq!(download(&mut fixture.browser).len(), 150);
+    fixture.store("broker-a", "orders", numbered(150..450)).await;
+    fixture.assert_page_shows(BY_KEY, PARTIAL);
+    fixture.assert_page_shows(&format!("{BY_KEY}&filter=order 0."), "1 of 450 messages matched.");
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
-async fn every_list_names_a_broker_that_is_down_and_its_figures_become_unknown() {
+async fn every_list_names_a_broker_that_is_down_and_its_stats_become_unknown() {
     const LAG: &str = "document.querySelector('tbody td.number').innerText";
-    let mut site = Site::masters(&["broker-a", "broker-b"]).await;
-    site.store("broker-a", "orders", numbered(0..3)).await;
-    site.store("broker-b", "orders", numbered(3..7)).await;
-    site.open("groups");
-    site.browser.wait_for(&format!("{LAG} === '7'"));
-    assert!(!site.browser.read(MAIN).contains("did not respond"));
-    site.servers.end("broker-b", Signal::KILL);
-    site.browser.wait_for(&format!("{LAG} === '≥ 3'"));
+    let mut fixture = ConsoleFixture::masters(&["broker-a", "broker-b"]).await;
+    fixture.store("broker-a", "orders", numbered(0..3)).await;
+    fixture.store("broker-b", "orders", numbered(3..7)).await;
+    fixture.open("groups");
+    fixture.browser.wait_for(&format!("{LAG} === '7'"));
+    assert!(!fixture.browser.read(MAIN).contains("did not respond"));
+    fixture.servers.signal_and_wait("broker-b", Signal::KILL);
+    fixture.browser.wait_for(&format!("{LAG} === '≥ 3'"));
 
     // This console has never seen broker-b.
-    site.console("new", AS_ADMIN);
+    fixture.console("new", AS_ADMIN);
     for page in [
         "",
         "brokers",
@@ -542,45 +550,46 @@ async fn every_list_names_a_broker_that_is_down_and_its_figures_become_unknown()
         "consumers",
         "producers",
     ] {
-        site.shows(page, MISSING);
+        fixture.assert_page_shows(page, MISSING);
     }
-    site.shows("brokers", "unknown: no replica reports its state");
-    site.open("configuration");
-    site.browser.wait_for(&format!("/broker-b \\S+ did not respond/.test({MAIN})"));
-    site.finish();
+    fixture.assert_page_shows("brokers", "unknown: no replica reports its state");
+    fixture.open("configuration");
+    fixture.browser.wait_for(&format!("/broker-b \\S+ did not respond/.test({MAIN})"));
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn back_returns_to_the_same_page_and_a_message_is_shown_in_hexadecimal_and_in_chinese() {
     const FIRST: &str = "document.querySelector('tbody a').click() === undefined";
-    let mut site = Site::masters(&["broker-a"]).await;
-    site.store("broker-a", "orders", numbered(0..70).chain(["\u{8}\u{1}\u{12}\u{1}a".to_owned()])).await;
-    site.shows("messages?topic=orders", "7 more.");
-    site.browser.press("Next");
-    site.browser.wait_for_text("Page 2.");
-    site.browser.wait_for(FIRST);
-    site.browser.wait_for_text("consumers can see it");
-    site.browser.press("Download");
-    site.browser.wait_for("document.querySelector('dialog') && history.back() === undefined");
-    site.browser.wait_for(&format!(
+    let mut fixture = ConsoleFixture::masters(&["broker-a"]).await;
+    fixture.store("broker-a", "orders", numbered(0..70).chain(["\u{8}\u{1}\u{12}\u{1}a".to_owned()])).await;
+    fixture.assert_page_shows("messages?topic=orders", "7 more.");
+    fixture.browser.press("Next");
+    fixture.browser.wait_for_text("Page 2.");
+    fixture.browser.wait_for(FIRST);
+    fixture.browser.wait_for_text("consumers can see it");
+    fixture.browser.press("Download");
+    fixture.browser.wait_for("document.querySelector('dialog') && history.back() === undefined");
+    fixture.browser.wait_for(&format!(
         "{MAIN}.includes('Page 2.') && {ROWS} === 7 && !document.querySelector('dialog')"
     ));
-    site.shows("user/50%", "50%");
+    fixture.assert_page_shows("user/50%", "50%");
 
-    site.browser
-        .order("Emulation.setUserAgentOverride", &json!({"userAgent": "", "acceptLanguage": "zh-CN"}));
-    site.open("messages?topic=orders");
-    site.browser.wait_for(FIRST);
-    site.browser.wait_for_text("08 01 12 01 61");
-    site.browser.wait_for_text("消费者可以看到它");
-    site.open("configuration");
-    site.browser.wait_for("document.querySelector('main .empty a').href.includes('which=unknown')");
-    let users = site.servers.directory.path().join("users.properties");
+    fixture
+        .browser
+        .call("Emulation.setUserAgentOverride", &json!({"userAgent": "", "acceptLanguage": "zh-CN"}));
+    fixture.open("messages?topic=orders");
+    fixture.browser.wait_for(FIRST);
+    fixture.browser.wait_for_text("08 01 12 01 61");
+    fixture.browser.wait_for_text("消费者可以看到它");
+    fixture.open("configuration");
+    fixture.browser.wait_for("document.querySelector('main .empty a').href.includes('which=unknown')");
+    let users = fixture.servers.directory.path().join("users.properties");
     std::fs::write(&users, "ann=right\n").unwrap();
-    site.console("closed", &format!("{AS_ADMIN}\nusersFile={}", users.display()));
-    site.open("");
-    site.browser.wait_for("(document.querySelectorAll('.door input').forEach((one) => { one.value = 'ann'; }), document.querySelector('.door button').click() === undefined)");
-    site.browser.wait_for_text("用户名或密码错误");
-    site.finish();
+    fixture.console("closed", &format!("{AS_ADMIN}\nusersFile={}", users.display()));
+    fixture.open("");
+    fixture.browser.wait_for("(document.querySelectorAll('.door input').forEach((one) => { one.value = 'ann'; }), document.querySelector('.door button').click() === undefined)");
+    fixture.browser.wait_for_text("用户名或密码错误");
+    fixture.finish();
 }

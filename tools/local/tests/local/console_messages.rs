@@ -9,29 +9,29 @@ use client::{
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
-use crate::servers::Servers;
+use crate::servers::TestServers;
 
 pub const ROWS: &str = "document.querySelectorAll('tbody tr').length";
 
 /// Two brokers, and a browser in which a user has created the topic `orders` and opened its page.
-fn start() -> (Servers, Browser, String) {
-    let mut servers = Servers::start();
+fn start() -> (TestServers, Browser, String) {
+    let mut servers = TestServers::start();
     for name in ["broker-a", "broker-b"] {
         servers.broker(name, "brokerIP1=127.0.0.1");
     }
-    let home = servers.console("console", "");
+    let base_url = servers.console("console", "");
     let mut browser = Browser::start(servers.directory.path());
-    browser.open(&format!("{home}/"));
+    browser.open(&format!("{base_url}/"));
     browser.wait_for_text("broker-a");
     browser.wait_for_text("broker-b");
-    browser.open(&format!("{home}/topics"));
+    browser.open(&format!("{base_url}/topics"));
     browser.press("New topic");
     browser.fill("name", "orders");
     browser.fill("queues", "4");
     browser.press("Create");
     browser.press("Open");
     browser.wait_for(&format!("{ROWS} === 8"));
-    (servers, browser, home)
+    (servers, browser, base_url)
 }
 
 fn send(browser: &mut Browser, fields: &[(&str, &str)]) {
@@ -62,7 +62,7 @@ pub fn download(browser: &mut Browser) -> Vec<Value> {
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn a_message_is_sent_shown_as_stored_followed_and_redelivered() {
     const BODY: &str = r#"{"id":1790123456789012345,"id":1.50,"text":"\u00e4 <b>{,}","none":[]}"#;
-    let (servers, mut browser, home) = start();
+    let (servers, mut browser, base_url) = start();
     browser.wait_for_text("mixed");
     let client = Client::start(ClientConfig::new(&servers.name_server)).unwrap();
     let config = ConsumerConfig {
@@ -72,8 +72,8 @@ async fn a_message_is_sent_shown_as_stored_followed_and_redelivered() {
     };
     // It accepts only what is redelivered.
     let consumer = PushConsumer::start_concurrent(&client, config, |delivery: Delivery| async move {
-        let is_again = delivery.iter().all(|message| message.properties.contains("RETRY_TOPIC"));
-        if is_again { ConsumeOutcome::Success } else { ConsumeOutcome::Later { delay_level: -1 } }
+        let is_redelivered = delivery.iter().all(|message| message.properties.contains("RETRY_TOPIC"));
+        if is_redelivered { ConsumeOutcome::Success } else { ConsumeOutcome::Later { delay_level: -1 } }
     });
     let consumer = consumer.await.unwrap();
 
@@ -104,10 +104,10 @@ async fn a_message_is_sent_shown_as_stored_followed_and_redelivered() {
     browser.press("Redeliver");
     browser.wait_for("document.querySelector('td .state.good').innerText === 'consumed'");
 
-    browser.open(&format!("{home}/topic/orders"));
+    browser.open(&format!("{base_url}/topic/orders"));
     send(&mut browser, &[("keys", "by-level"), ("delay_level", "18")]);
     send(&mut browser, &[("keys", "by-time"), ("delay_seconds", "3600")]);
-    browser.open(&format!("{home}/delayed"));
+    browser.open(&format!("{base_url}/delayed"));
     browser
         .wait_for("/timer.*by-time[^]*level 18.*by-level/.test(document.querySelector('tbody').innerText)");
     search(&mut browser, "Topic", "other");
@@ -115,7 +115,7 @@ async fn a_message_is_sent_shown_as_stored_followed_and_redelivered() {
     search(&mut browser, "Topic", "orders");
     browser.wait_for("document.querySelector('tbody a').click() === undefined");
     browser.wait_for_text("not delivered to its topic yet");
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
     consumer.stop().await;
     client.stop().await;
 }
@@ -123,7 +123,7 @@ async fn a_message_is_sent_shown_as_stored_followed_and_redelivered() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 async fn messages_are_paged_filtered_tailed_and_downloaded() {
-    let (mut servers, mut browser, home) = start();
+    let (mut servers, mut browser, base_url) = start();
     let client = Client::start(ClientConfig::new(&servers.name_server)).unwrap();
     let producer = Producer::start(&client, ProducerConfig::new("shop")).unwrap();
     // More than one part of a download.
@@ -133,11 +133,11 @@ async fn messages_are_paged_filtered_tailed_and_downloaded() {
             format!("order {number} {} {padding}", if number % 50 == 0 { "Express" } else { "normal" });
         producer.send(Message::new("orders", body)).await.unwrap();
     }
-    browser.open(&format!("{home}/messages?topic=orders"));
+    browser.open(&format!("{base_url}/messages?topic=orders"));
     let mut seen = Vec::new();
-    for (rows, note) in [(64, "86 more."), (64, "Page 2. 22 more."), (22, "Page 3.")] {
+    for (rows, pager_text) in [(64, "86 more."), (64, "Page 2. 22 more."), (22, "Page 3.")] {
         browser.wait_for(&format!(
-            "{ROWS} === {rows} && document.querySelector('.pager span').innerText === '{note}'"
+            "{ROWS} === {rows} && document.querySelector('.pager span').innerText === '{pager_text}'"
         ));
         let bodies = browser
             .read("[...document.querySelectorAll('td.preview')].map((cell) => cell.textContent).join('|')");
@@ -167,6 +167,6 @@ async fn messages_are_paged_filtered_tailed_and_downloaded() {
     browser.wait_for(&format!("{ROWS} === 64 && !document.body.innerText.includes('Send a message')"));
     let status = "fetch('/api/redeliver', { method: 'POST', body: '{}', headers: { 'content-type': 'application/json', 'x-mqconsole': '1' } })";
     assert_eq!(browser.read(&format!("{status}.then((response) => `${{response.status}}`)")), "403");
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
     client.stop().await;
 }

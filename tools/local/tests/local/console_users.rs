@@ -4,7 +4,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
-use crate::servers::Servers;
+use crate::servers::TestServers;
 
 pub const WITH_USERS: &str = r#"authenticationEnabled=true
 authorizationEnabled=true
@@ -35,13 +35,13 @@ pub fn confirm(browser: &mut Browser) {
 #[test]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 fn users_and_permissions_change_at_every_broker_and_no_password_shows() {
-    let mut servers = Servers::start();
+    let mut servers = TestServers::start();
     servers.broker("broker-a", WITH_USERS);
     servers.broker("broker-b", WITH_USERS);
-    let home = servers.console("console", AS_ADMIN);
+    let base_url = servers.console("console", AS_ADMIN);
     let mut browser = Browser::start(servers.directory.path());
 
-    browser.open(&format!("{home}/user/admin"));
+    browser.open(&format!("{base_url}/user/admin"));
     browser.wait_for_text("broker-a, broker-b");
     assert!(browser.read(&post("user/delete", &json!({"name": "admin"}))).contains("would lose its access"));
     for (path, change) in
@@ -80,13 +80,13 @@ fn users_and_permissions_change_at_every_broker_and_no_password_shows() {
     submit(&mut browser);
 
     // The new password is in force, and the user has no permission for the cluster.
-    let of_shop = servers.console("of-shop", "accessKey=<b>shop\nsecretKey=second-secret");
+    let shop_console = servers.console("of-shop", "accessKey=<b>shop\nsecretKey=second-secret");
     for page in ["users", "producers", "groups?kind=all"] {
-        browser.open(&format!("{of_shop}/{page}"));
+        browser.open(&format!("{shop_console}/{page}"));
         browser.wait_for_text("broker-a, broker-b refused a request of this page. Permission denied");
     }
 
-    browser.open(&format!("{home}/users"));
+    browser.open(&format!("{base_url}/users"));
     browser.wait_for_text("Sub on Topic:orders");
     let listed = browser.read("fetch('/api/users').then((response) => response.text())");
     assert!(listed.contains("shop") && !listed.contains("secret"), "{listed}");
@@ -105,7 +105,7 @@ fn users_and_permissions_change_at_every_broker_and_no_password_shows() {
     submit(&mut browser);
     browser.wait_for("document.title.startsWith('Users') && document.querySelector('tbody') && !document.querySelector('main').innerText.includes('shop')");
 
-    servers.end("broker-b", Signal::KILL);
+    servers.signal_and_wait("broker-b", Signal::KILL);
     let partial = browser.read(&post("user/create", &again));
     assert!(partial.contains("applied on broker-a, but not on broker-b"), "{partial}");
     // This console has never seen broker-b.
@@ -123,20 +123,20 @@ fn users_and_permissions_change_at_every_broker_and_no_password_shows() {
     }
     let log = servers.log("console");
     assert!(log.contains("user/create") && !log.contains("-secret"), "{log}");
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
 }
 
 #[test]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 fn every_page_names_missing_and_wrong_credentials() {
-    let mut servers = Servers::start();
+    let mut servers = TestServers::start();
     servers.broker("broker-a", WITH_USERS);
     let mut browser = Browser::start(servers.directory.path());
     for (name, settings, named) in [
         ("none", "", "Missing credentials"),
         ("wrong", "accessKey=admin\nsecretKey=guess", "Wrong credentials"),
     ] {
-        let home = servers.console(name, settings);
+        let base_url = servers.console(name, settings);
         for page in [
             "topics",
             "topic/t",
@@ -149,29 +149,29 @@ fn every_page_names_missing_and_wrong_credentials() {
             "configuration",
         ] {
             browser.open("about:blank");
-            browser.open(&format!("{home}/{page}"));
+            browser.open(&format!("{base_url}/{page}"));
             browser.wait_for_text(named);
         }
-        browser.open(&format!("{home}/"));
+        browser.open(&format!("{base_url}/"));
         browser.wait_for(&format!(
             "document.querySelector('.broker .state').innerText === '{}'",
             named.to_lowercase()
         ));
     }
-    assert!(browser.complaints().is_empty(), "{:#?}", browser.complaints());
+    assert!(browser.page_errors().is_empty(), "{:#?}", browser.page_errors());
 }
 
 #[test]
 #[ignore = "needs chromium; .ci/nightly console runs it"]
 fn guessing_is_limited_and_a_reader_stays_signed_in_and_changes_nothing() {
-    let mut servers = Servers::start();
+    let mut servers = TestServers::start();
     servers.broker("broker-a", "");
     let users = servers.directory.path().join("users.properties");
     std::fs::write(&users, "ann=right\n").unwrap();
-    let home = servers.console("console", &format!("usersFile={}", users.display()));
+    let base_url = servers.console("console", &format!("usersFile={}", users.display()));
     let mut browser = Browser::start(servers.directory.path());
 
-    browser.open(&format!("{home}/users"));
+    browser.open(&format!("{base_url}/users"));
     browser.wait_for("(document.querySelector('[name=name]').value = 'ann') && (document.querySelector('[name=password]').value = 'right')");
     browser.press("Sign in");
     browser.wait_for_text("Authentication is off on broker-a");

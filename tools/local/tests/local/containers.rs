@@ -31,7 +31,7 @@ fn server(name: &str, home: &Path) -> Command {
 }
 
 /// Whether the server has started, and what it has written to stderr until it was stopped or has ended.
-fn outcome(command: &mut Command) -> (bool, String) {
+fn start_and_stop(command: &mut Command) -> (bool, String) {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let has_started = lines.any(|line| line.unwrap().contains("success"));
@@ -44,8 +44,8 @@ fn outcome(command: &mut Command) -> (bool, String) {
 #[test]
 fn the_variable_opens_every_server_unless_a_setting_closes_it() {
     let home = tempfile::tempdir().unwrap();
-    let of_console = server("mqconsole", home.path()).env(OPEN, "true").arg("-p").output().unwrap();
-    assert!(String::from_utf8(of_console.stdout).unwrap().contains("\nopenToAll=false\n"));
+    let console_output = server("mqconsole", home.path()).env(OPEN, "true").arg("-p").output().unwrap();
+    assert!(String::from_utf8(console_output.stdout).unwrap().contains("\nopenToAll=false\n"));
     for name in ["mqnamesrv", "mqbroker", "mqproxy"] {
         let print = |value: &str, options: &[&str]| {
             let output = server(name, home.path()).env(OPEN, value).arg("-p").args(options).output().unwrap();
@@ -67,7 +67,7 @@ fn the_variable_opens_every_server_unless_a_setting_closes_it() {
 }
 
 #[test]
-fn a_closed_server_ends_where_its_image_asks_for_that() {
+fn a_closed_server_exits_where_its_image_requires_that() {
     let home = tempfile::tempdir().unwrap();
     let in_image = |name| {
         let mut command = server(name, home.path());
@@ -75,10 +75,11 @@ fn a_closed_server_ends_where_its_image_asks_for_that() {
         command
     };
     for name in ["mqnamesrv", "mqbroker", "mqproxy"] {
-        let (has_started, said) = outcome(in_image(name).arg("autoCreateTopicEnable=true"));
-        assert!(!has_started && said.lines().count() == 1 && said.contains("openToAll=true"), "{said}");
-        let (has_started, said) = outcome(in_image(name).env(OPEN, "true").arg("--set=openToAll=false"));
-        assert!(!has_started && said.contains("remove openToAll=false"), "{said}");
+        let (has_started, stderr) = start_and_stop(in_image(name).arg("autoCreateTopicEnable=true"));
+        assert!(!has_started && stderr.lines().count() == 1 && stderr.contains("openToAll=true"), "{stderr}");
+        let (has_started, stderr) =
+            start_and_stop(in_image(name).env(OPEN, "true").arg("--set=openToAll=false"));
+        assert!(!has_started && stderr.contains("remove openToAll=false"), "{stderr}");
     }
     assert_eq!(home.path().read_dir().unwrap().count(), 0, "a refused start leaves no file");
     let users = [
@@ -87,18 +88,18 @@ fn a_closed_server_ends_where_its_image_asks_for_that() {
     ];
     for name in ["mqnamesrv", "mqbroker"] {
         for command in [in_image(name).env(OPEN, "true"), in_image(name).args(users)] {
-            let (has_started, said) = outcome(command);
-            assert!(has_started, "{command:?}: {said}");
+            let (has_started, stderr) = start_and_stop(command);
+            assert!(has_started, "{command:?}: {stderr}");
         }
     }
 }
 
 #[test]
-fn the_log_begins_with_the_version_and_who_is_served_and_has_no_harmless_word() {
+fn the_log_starts_with_the_version_and_the_allowed_hosts_and_omits_harmless_arguments() {
     let home = tempfile::tempdir().unwrap();
     for name in ["mqnamesrv", "mqbroker"] {
         let words = ["sh", &format!("./{name}"), "openToAll=true", "--set=noSuchKey=1"];
-        let (has_started, log) = outcome(server(name, home.path()).args(words));
+        let (has_started, log) = start_and_stop(server(name, home.path()).args(words));
         assert!(has_started && log.lines().nth(1).unwrap().contains("serves only its own machine"), "{log}");
         let ignored = Vec::from_iter(log.lines().filter(|line| line.contains("ignoring an argument")));
         assert!(
@@ -112,7 +113,7 @@ fn the_log_begins_with_the_version_and_who_is_served_and_has_no_harmless_word() 
 fn a_server_that_is_opened_and_starts_before_its_name_server_logs_no_warning() {
     let home = tempfile::tempdir().unwrap();
     for name in ["mqnamesrv", "mqbroker", "mqproxy"] {
-        let (has_started, log) = outcome(server(name, home.path()).env(OPEN, "true"));
+        let (has_started, log) = start_and_stop(server(name, home.path()).env(OPEN, "true"));
         assert!(has_started && log.contains("openToAll=true: any client"), "{log}");
         // The state of this machine's disk is no subject of this test.
         assert!(!log.lines().any(|line| line.contains(" WARN ") && !line.contains("disk")), "{log}");
@@ -133,7 +134,7 @@ fn a_health_check_finds_the_startup_in_the_log_files_of_rocketmq() {
         ("mqproxy", "proxy.log", "rocketmq-proxy startup successfully"),
     ] {
         for starts in 1..=2 {
-            let (has_started, log) = outcome(server(name, home.path()).env(BOOT_LOGS, &directories));
+            let (has_started, log) = start_and_stop(server(name, home.path()).env(BOOT_LOGS, &directories));
             assert!(has_started, "{log}");
             let written = fs::read_to_string(logs.join(file)).unwrap();
             assert_eq!(written.matches(expected).count(), starts, "{written}");
@@ -166,10 +167,10 @@ fn an_unwritable_volume_is_reported_with_its_path_its_key_and_the_user() {
         command
             .uid(user)
             .args(setting.map(|path| format!("--set={key}={}", home.path().join(path).display())));
-        let (has_started, said) = outcome(&mut command);
-        let error = said.lines().last().unwrap();
+        let (has_started, stderr) = start_and_stop(&mut command);
+        let error = stderr.lines().last().unwrap();
         for part in [volume.to_str().unwrap(), key, &format!("chown -R {user}")] {
-            assert!(!has_started && error.contains(part), "{part}: {said}");
+            assert!(!has_started && error.contains(part), "{part}: {stderr}");
         }
     }
 }

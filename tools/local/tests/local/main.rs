@@ -20,8 +20,8 @@ mod console_sessions;
 mod console_users;
 mod containers;
 mod doctor;
+mod file_modes;
 mod group_address;
-mod modes;
 mod mqlocal;
 #[path = "../../../admin/tests/commands/ports.rs"]
 mod ports;

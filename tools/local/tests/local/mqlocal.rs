@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 const WITH_USERS: [&str; 4] = ["--set", "authenticationEnabled=true", "--set", "authorizationEnabled=true"];
 
-fn mqlocal(directory: &Path, more: &[&str]) -> Command {
-    group(directory, &[&["--single"], more].concat())
+fn mqlocal(directory: &Path, extra_args: &[&str]) -> Command {
+    group(directory, &[&["--single"], extra_args].concat())
 }
 
-fn group(directory: &Path, more: &[&str]) -> Command {
+fn group(directory: &Path, extra_args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mqlocal"));
-    command.args(["--free-ports", "--dir"]).arg(directory).args(more);
+    command.args(["--free-ports", "--dir"]).arg(directory).args(extra_args);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
@@ -28,12 +28,12 @@ fn text(output: &Output) -> String {
 }
 
 /// A cluster that is ready, and where its servers listen.
-struct Running {
+struct MqlocalProcess {
     child: Child,
     addresses: Vec<String>,
 }
 
-impl Running {
+impl MqlocalProcess {
     fn start(directory: &Path) -> Self {
         let mut child = mqlocal(directory, &[]).spawn().unwrap();
         let mut addresses = Vec::new();
@@ -59,20 +59,20 @@ impl Running {
     }
 
     /// Waits for the end of the process. Returns its status, and its output after it was ready.
-    fn end(&mut self) -> (Option<i32>, String) {
-        let deadline = Instant::now() + WAIT_MAX;
+    fn wait_for_exit(&mut self) -> (Option<i32>, String) {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.child.try_wait().unwrap().is_none() {
             assert!(Instant::now() < deadline, "mqlocal does not end");
             std::thread::sleep(Duration::from_millis(5));
         }
-        let mut said = String::new();
-        self.child.stdout.take().unwrap().read_to_string(&mut said).unwrap();
-        self.child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
-        (self.child.wait().unwrap().code(), said)
+        let mut output_text = String::new();
+        self.child.stdout.take().unwrap().read_to_string(&mut output_text).unwrap();
+        self.child.stderr.take().unwrap().read_to_string(&mut output_text).unwrap();
+        (self.child.wait().unwrap().code(), output_text)
     }
 
     fn wait_until_ports_are_free(&self) {
-        let deadline = Instant::now() + WAIT_MAX;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.addresses.iter().any(|address| TcpStream::connect(address).is_ok()) {
             assert!(Instant::now() < deadline, "a server outlived mqlocal");
             std::thread::sleep(Duration::from_millis(5));
@@ -80,7 +80,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for MqlocalProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -92,31 +92,34 @@ fn a_demo_accounts_for_every_message_and_so_does_the_next_one_on_its_store() {
     let directory = tempfile::tempdir().unwrap();
     for _ in 0..2 {
         let output = mqlocal(directory.path(), &["--demo", "--messages", "2000"]).output().unwrap();
-        let said = text(&output);
-        assert!(output.status.success(), "{said}");
-        assert!(said.contains("every one of 2,000 acknowledged messages was consumed"), "{said}");
-        assert!(said.contains("\n  lost                         0\n"), "{said}");
-        assert!(said.contains("stopped: broker-a, namesrv"), "{said}");
+        let output_text = text(&output);
+        assert!(output.status.success(), "{output_text}");
+        assert!(
+            output_text.contains("every one of 2,000 acknowledged messages was consumed"),
+            "{output_text}"
+        );
+        assert!(output_text.contains("\n  lost                         0\n"), "{output_text}");
+        assert!(output_text.contains("stopped: broker-a, namesrv"), "{output_text}");
     }
 }
 
 #[test]
 fn an_interrupt_stops_everything_in_order() {
     let directory = tempfile::tempdir().unwrap();
-    let mut running = Running::start(directory.path());
+    let mut running = MqlocalProcess::start(directory.path());
     running.signal(Signal::INT);
-    let (status, said) = running.end();
-    assert_eq!(status, Some(0), "{said}");
-    assert!(said.contains("stopped: broker-a, namesrv"), "{said}");
+    let (status, output_text) = running.wait_for_exit();
+    assert_eq!(status, Some(0), "{output_text}");
+    assert!(output_text.contains("stopped: broker-a, namesrv"), "{output_text}");
     running.wait_until_ports_are_free();
 }
 
 #[test]
 fn servers_do_not_outlive_a_killed_mqlocal() {
     let directory = tempfile::tempdir().unwrap();
-    let mut running = Running::start(directory.path());
+    let mut running = MqlocalProcess::start(directory.path());
     running.signal(Signal::KILL);
-    let (status, _) = running.end();
+    let (status, _) = running.wait_for_exit();
     assert_eq!(status, None);
     running.wait_until_ports_are_free();
 }
@@ -124,7 +127,7 @@ fn servers_do_not_outlive_a_killed_mqlocal() {
 /// Returns a function that skips to the next line of the output that contains a text.
 fn line_reader(child: &mut Child) -> impl FnMut(&str) -> String + use<> {
     // A line comes every second.
-    let deadline = Instant::now() + 2 * WAIT_MAX;
+    let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
     move |text: &str| {
         let found = lines.find(|line| line.contains(text) || Instant::now() > deadline);
@@ -135,7 +138,8 @@ fn line_reader(child: &mut Child) -> impl FnMut(&str) -> String + use<> {
 #[test]
 fn two_killed_replicas_and_the_console_are_started_again() {
     let directory = tempfile::tempdir().unwrap();
-    let mut running = Running { child: group(directory.path(), &[]).spawn().unwrap(), addresses: Vec::new() };
+    let mut running =
+        MqlocalProcess { child: group(directory.path(), &[]).spawn().unwrap(), addresses: Vec::new() };
     let mut line_with = line_reader(&mut running.child);
     for row in ["n0 ", "n1 ", "console "].map(&mut line_with) {
         let pid = row.split_whitespace().nth(2).unwrap().parse().unwrap();
@@ -153,7 +157,7 @@ fn two_killed_replicas_and_the_console_are_started_again() {
 fn two_groups_start_without_a_warning_and_the_traffic_of_both_is_counted() {
     let directory = tempfile::tempdir().unwrap();
     let child = group(directory.path(), &["--groups", "2"]).spawn().unwrap();
-    let mut running = Running { child, addresses: Vec::new() };
+    let mut running = MqlocalProcess { child, addresses: Vec::new() };
     let mut line_with = line_reader(&mut running.child);
     let headline = line_with("Trireme: ");
     assert!(headline.contains("2 groups"), "{headline}");
@@ -175,8 +179,8 @@ fn two_groups_start_without_a_warning_and_the_traffic_of_both_is_counted() {
     mqadmin("updateTopic -c DefaultCluster -t orders");
     mqadmin("sendMessage -t orders -p one -b broker-a -i 0");
     mqadmin("sendMessage -t orders -p two -b broker-b -i 0");
-    let figures = line_with("put 2 ");
-    assert!(figures.contains("broker-b: "), "{figures}");
+    let stats_line = line_with("put 2 ");
+    assert!(stats_line.contains("broker-b: "), "{stats_line}");
 }
 
 #[test]
@@ -186,8 +190,8 @@ fn a_demo_runs_on_brokers_with_users() {
         r#"innerClientAuthenticationCredentials={"accessKey":"broker","secretKey":"inner-secret"}"#,
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let more = [&WITH_USERS[..], &["--set", user, "--demo", "--messages", "10"]].concat();
-        let output = mqlocal(directory.path(), &more).output().unwrap();
+        let extra_args = [&WITH_USERS[..], &["--set", user, "--demo", "--messages", "10"]].concat();
+        let output = mqlocal(directory.path(), &extra_args).output().unwrap();
         assert!(output.status.success(), "{}", text(&output));
     }
 }
@@ -196,21 +200,27 @@ fn a_demo_runs_on_brokers_with_users() {
 fn brokers_with_users_whose_settings_name_none_are_reported_with_the_missing_setting() {
     let directory = tempfile::tempdir().unwrap();
     let output = mqlocal(directory.path(), &WITH_USERS).output().unwrap();
-    let said = text(&output);
-    assert!(!output.status.success() && said.contains("innerClientAuthenticationCredentials="), "{said}");
+    let output_text = text(&output);
+    assert!(
+        !output.status.success() && output_text.contains("innerClientAuthenticationCredentials="),
+        "{output_text}"
+    );
 }
 
 #[test]
-fn a_broker_that_cannot_start_is_reported_with_its_own_words() {
+fn a_broker_that_cannot_start_is_reported_with_its_log_tail() {
     let directory = tempfile::tempdir().unwrap();
     let store = directory.path().join("single/broker-a/store");
     std::fs::create_dir_all(&store).unwrap();
     // A file is in the place of the commit log's directory.
     std::fs::write(store.join("commitlog"), "not a directory").unwrap();
     let output = mqlocal(directory.path(), &[]).output().unwrap();
-    let said = text(&output);
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("broker-a exited unexpectedly") && said.contains("\n  | mqbroker: "), "{said}");
+    let output_text = text(&output);
+    assert_eq!(output.status.code(), Some(1), "{output_text}");
+    assert!(
+        output_text.contains("broker-a exited unexpectedly") && output_text.contains("\n  | mqbroker: "),
+        "{output_text}"
+    );
 }
 
 #[test]

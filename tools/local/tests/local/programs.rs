@@ -3,7 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use crate::servers::Servers;
+use crate::servers::TestServers;
 
 const OTHERS: [&str; 7] =
     ["mqnamesrv", "mqbroker", "mqproxy", "mqconsole", "mqadmin", "mqshutdown", "mqbench"];
@@ -51,7 +51,7 @@ fn only_mqadmin_reads_the_home_directory_and_its_error_names_the_file() {
 
 #[test]
 fn the_first_line_of_each_log_has_the_version_and_the_commit() {
-    let mut servers = Servers::start();
+    let mut servers = TestServers::start();
     servers.broker("broker-a", "");
     servers.console("console", "");
     for name in ["namesrv", "broker-a", "console"] {

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use daemon::Section;
+use daemon::ConfigSection;
 
 fn assert_current(page: &str, text: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page);
@@ -15,7 +15,7 @@ fn assert_current(page: &str, text: &str) {
     assert!(is_current, "docs/{page} is out of date: run `UPDATE_REFERENCE=1 cargo test -p local reference`");
 }
 
-fn table(page: &mut String, title: &str, sections: &[&dyn Section], is_shared: impl Fn(&str) -> bool) {
+fn table(page: &mut String, title: &str, sections: &[&dyn ConfigSection], is_shared: impl Fn(&str) -> bool) {
     writeln!(page, "\n## {title}\n\n| key | default | meaning | values | notes |\n|---|---|---|---|---|")
         .unwrap();
     for section in sections {
@@ -25,7 +25,7 @@ fn table(page: &mut String, title: &str, sections: &[&dyn Section], is_shared: i
                 "fileReservedTime" => broker::Config::default().value(key.name).unwrap(),
                 name => section.get(name).unwrap(),
             };
-            let homes = [&daemon::home::OF_STORE, &daemon::home::OF_NAMESRV];
+            let homes = [&daemon::home::STORE_HOME, &daemon::home::NAMESRV_HOME];
             let in_home = homes.iter().find_map(|home| default.strip_prefix(&home.path));
             let default = in_home
                 .filter(|_| key.name.contains("Path"))

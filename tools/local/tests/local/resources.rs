@@ -11,18 +11,18 @@ use serde_json::Value;
 
 use crate::console_users::WITH_USERS;
 use crate::ports::free_port;
-use crate::servers::Servers;
+use crate::servers::TestServers;
 
 /// How long a test waits for a condition.
-const WAIT_MAX: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-fn until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
+fn wait_until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+    let started = Instant::now();
     loop {
         if let Some(result) = attempt() {
             return result;
         }
-        assert!(began.elapsed() < WAIT_MAX, "timed out: {what}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out: {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -38,28 +38,28 @@ fn every_kind() -> String {
 }
 
 /// Writes the resources with a password for each user, and returns the command that applies them.
-fn command(servers: &Servers, resources: &str) -> String {
+fn command(servers: &TestServers, resources: &str) -> String {
     let file = servers.directory.path().join("resources.yaml");
     std::fs::write(&file, resources.replace("    rules:", "    passwordFile: password\n    rules:")).unwrap();
     std::fs::write(file.with_file_name("password"), "user-secret").unwrap();
     format!("applyResources -f {}", file.display())
 }
 
-fn export(servers: &Servers) -> String {
-    until("the export is complete", || {
-        Some(servers.mqadmin("exportResources")).filter(|(is_done, _)| *is_done)
+fn export(servers: &TestServers) -> String {
+    wait_until("the export is complete", || {
+        Some(servers.mqadmin("exportResources")).filter(|(succeeded, _)| *succeeded)
     })
     .1
 }
 
 /// Starts the three replicas of broker-a with these further settings.
-fn spawn_group(servers: &mut Servers, further: &str) {
+fn spawn_group(servers: &mut TestServers, extra_settings: &str) {
     let peers = [0, 1, 2].map(|number| format!("n{number}-127.0.0.1:{}", free_port())).join(";");
     for node in ["n0", "n1", "n2"] {
         let settings = format!(
             "brokerName=broker-a\nbrokerIP1=127.0.0.1\nlistenPort={}\nenableDLegerCommitLog=true\ndLegerGroup=broker-a\n\
              dLegerPeers={peers}\ndLegerSelfId={node}\nnamesrvAddr={}\nstorePathRootDir={}\ngrpcServerPort=0\n\
-             mappedFileSizeCommitLog=8388608\ndiskSpaceWarningLevelRatio=99\nraftElectionTimeoutMin=2000\nraftElectionTimeoutMax=3000\n{further}",
+             mappedFileSizeCommitLog=8388608\ndiskSpaceWarningLevelRatio=99\nraftElectionTimeoutMin=2000\nraftElectionTimeoutMax=3000\n{extra_settings}",
             free_port(),
             servers.name_server,
             servers.directory.path().join(node).display(),
@@ -69,10 +69,10 @@ fn spawn_group(servers: &mut Servers, further: &str) {
 }
 
 /// Starts them without users, and returns the leader.
-fn start_group(servers: &mut Servers) -> String {
+fn start_group(servers: &mut TestServers) -> String {
     spawn_group(servers, "");
     export(servers);
-    until("all replicas run, and one leads", || {
+    wait_until("all replicas run, and one leads", || {
         let (_, out) = servers.mqadmin("raftStatus -c DefaultCluster --json");
         let all: Vec<Value> = out.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let leader = all.iter().find(|one| all.len() == 3 && one["ready"] == true)?;
@@ -82,38 +82,38 @@ fn start_group(servers: &mut Servers) -> String {
 
 #[test]
 fn a_repeat_completes_what_a_killed_leader_has_left_half_applied() {
-    let mut source = Servers::start();
+    let mut source = TestServers::start();
     source.broker("broker-a", "brokerIP1=127.0.0.1");
     export(&source);
     assert!(source.mqadmin(&command(&source, &every_kind())).0);
     let expected = export(&source);
 
-    let mut target = Servers::start();
+    let mut target = TestServers::start();
     let leader = start_group(&mut target);
     let apply = command(&target, &expected);
     let claims_success = std::thread::scope(|scope| {
         let first = scope.spawn(|| target.mqadmin(&apply).0);
-        until("the topic exists", || {
+        wait_until("the topic exists", || {
             (first.is_finished() || target.mqadmin("topicRoute -t orders").0).then_some(())
         });
         target.signal(&leader, Signal::KILL);
         first.join().unwrap()
     });
     assert!(!claims_success || export(&target) == expected);
-    until("a repeat succeeds", || target.mqadmin(&apply).0.then_some(()));
+    wait_until("a repeat succeeds", || target.mqadmin(&apply).0.then_some(()));
     assert_eq!(export(&target), expected);
 }
 
 /// The files of three teams, and a cluster with users.
-struct Pipeline(Servers);
+struct Pipeline(TestServers);
 
 impl Pipeline {
     fn start() -> Self {
-        let mut servers = Servers::start();
+        let mut servers = TestServers::start();
         spawn_group(&mut servers, WITH_USERS);
         let pipeline = Self(servers);
         pipeline.write("conf/tools.yml", "accessKey: admin\nsecretKey: admin-secret\n");
-        until("the group serves", || (pipeline.run("exportResources", "").0 == 0).then_some(()));
+        wait_until("the group serves", || (pipeline.run("exportResources", "").0 == 0).then_some(()));
         pipeline
     }
 
@@ -147,9 +147,9 @@ impl Pipeline {
         (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
     }
 
-    fn expect(&self, options: &str, secret: &str, code: i32, words: &str) {
-        let ended = self.run(&format!("applyResources -f teams/*.yaml {options}"), secret);
-        assert!(ended.0 == code && ended.1.contains(words), "{options}: {ended:?}");
+    fn expect(&self, options: &str, secret: &str, code: i32, expected_text: &str) {
+        let result = self.run(&format!("applyResources -f teams/*.yaml {options}"), secret);
+        assert!(result.0 == code && result.1.contains(expected_text), "{options}: {result:?}");
     }
 
     fn producer(&self, password: &str) -> (Client, Producer) {
@@ -158,22 +158,22 @@ impl Pipeline {
             Client::start(ClientConfig { credentials, ..ClientConfig::new(&self.0.name_server) }).unwrap();
         let producer = Producer::start(
             &client,
-            ProducerConfig { send_timeout: WAIT_MAX, ..ProducerConfig::new("shop") },
+            ProducerConfig { send_timeout: WAIT_TIMEOUT, ..ProducerConfig::new("shop") },
         )
         .unwrap();
         (client, producer)
     }
 
-    async fn admits(&self, password: &str, topic: &str) -> bool {
+    async fn accepts_send(&self, password: &str, topic: &str) -> bool {
         let (_client, producer) = self.producer(password);
         producer.send(Message::new(topic, "probe")).await.is_ok()
     }
 
     /// An instance of the shop. It has sent a message when this returns, and sends until the returned future is awaited.
     async fn instance(&self, password: &str) -> impl Future<Output = ()> + use<> {
-        let ((client, producer), stops) = (self.producer(password), Arc::new(AtomicBool::new(false)));
+        let ((client, producer), stop_flag) = (self.producer(password), Arc::new(AtomicBool::new(false)));
         producer.send(Message::new("shop", "order")).await.unwrap();
-        let is_stopped = Arc::clone(&stops);
+        let is_stopped = Arc::clone(&stop_flag);
         let sends = tokio::spawn(async move {
             while !is_stopped.load(Relaxed) {
                 producer.send(Message::new("shop", "order")).await.unwrap();
@@ -181,7 +181,7 @@ impl Pipeline {
             client.stop().await;
         });
         async move {
-            stops.store(true, Relaxed);
+            stop_flag.store(true, Relaxed);
             sends.await.expect("no send fails");
         }
     }
@@ -196,13 +196,13 @@ async fn a_revocation_a_rotation_and_drift_fail_no_send() {
     pipeline.expect("--dry-run", "first", 2, "9 changes would be applied");
     pipeline.expect("", "first", 0, "Applied 9 changes");
     let old = pipeline.instance("first").await;
-    assert!(pipeline.admits("first", "payroll").await);
+    assert!(pipeline.accepts_send("first", "payroll").await);
 
     pipeline.write_team("shop", &["shop"]);
     pipeline.write_team("billing", &[]);
     pipeline.expect("--dryRun", "first", 2, "rule Topic:billing: Allow Pub -> none");
     pipeline.expect("", "first", 0, "rule Topic:payroll: Allow Pub -> none");
-    assert!(!pipeline.admits("first", "payroll").await);
+    assert!(!pipeline.accepts_send("first", "payroll").await);
 
     pipeline.expect("", "second", 0, "formerPassword: (the present password)");
     let new = pipeline.instance("second").await;
@@ -222,11 +222,11 @@ async fn a_revocation_a_rotation_and_drift_fail_no_send() {
     }
     pipeline.expect("--dryRun", "second", 2, "userType: Super -> Normal");
     pipeline.expect("", "second", 0, "rule Topic:*: Allow All -> none");
-    assert!(!pipeline.admits("second", "payroll").await);
+    assert!(!pipeline.accepts_send("second", "payroll").await);
     pipeline.expect("--dryRun --prune", "second", 0, "The cluster is as the files say");
 
     old.await;
     pipeline.expect("--force", "third", 0, "Applied 1 change");
-    assert!(pipeline.admits("third", "shop").await && !pipeline.admits("first", "shop").await);
+    assert!(pipeline.accepts_send("third", "shop").await && !pipeline.accepts_send("first", "shop").await);
     new.await;
 }

@@ -10,19 +10,19 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-const STARTUP_MAX: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Lets a broker serve on a disk that other programs have nearly filled. A test's own settings come later, and override these.
 const SMALL_STORE: &str = "mappedFileSizeCommitLog=8388608\ndiskMaxUsedSpaceRatio=95\n\
                            diskSpaceCleanForciblyRatio=97\ndiskSpaceWarningLevelRatio=99";
 
 /// The servers of one test; they end with it.
-pub struct Servers {
+pub struct TestServers {
     pub directory: TempDir,
     pub name_server: String,
     children: BTreeMap<String, (Command, Child)>,
 }
 
-impl Servers {
+impl TestServers {
     pub fn start() -> Self {
         Self::start_with("")
     }
@@ -61,7 +61,7 @@ impl Servers {
     }
 
     /// The same, and waits for its end.
-    pub fn end(&mut self, name: &str, signal: Signal) {
+    pub fn signal_and_wait(&mut self, name: &str, signal: Signal) {
         self.signal(name, signal);
         self.children.get_mut(name).unwrap().1.wait().unwrap();
     }
@@ -76,7 +76,7 @@ impl Servers {
     pub fn restart(&mut self, name: &str) {
         let ready = if name == "namesrv" { "boot success" } else { "The console is at" };
         let (port, config) = (self.wait_for(name, ready).port(), self.file(name, "0.conf"));
-        self.end(name, Signal::KILL);
+        self.signal_and_wait(name, Signal::KILL);
         let settings = std::fs::read_to_string(&config).unwrap();
         std::fs::write(&config, settings.replace("listenPort=0", &format!("listenPort={port}"))).unwrap();
         self.respawn(name);
@@ -141,13 +141,13 @@ impl Servers {
             if let Some(address) = words.find_map(|word| word.parse().ok()) {
                 return address;
             }
-            assert!(start.elapsed() < STARTUP_MAX, "{name} did not start:\n{log}");
+            assert!(start.elapsed() < STARTUP_TIMEOUT, "{name} did not start:\n{log}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 }
 
-impl Drop for Servers {
+impl Drop for TestServers {
     fn drop(&mut self) {
         for (_, child) in self.children.values_mut() {
             let _ = child.kill();

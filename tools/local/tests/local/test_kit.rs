@@ -24,21 +24,21 @@ use testkit::{Broker, Error, Options, Topic};
 use tokio::sync::mpsc;
 
 const MQLOCAL: &str = env!("CARGO_BIN_EXE_mqlocal");
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
 /// The delay level of 30 minutes.
 const HALF_HOUR: u32 = 16;
 
 /// A cluster with the topic Orders, of one queue, and the group billing.
-struct Kit {
+struct Fixture {
     broker: Broker,
     client: Client,
     admin: Admin,
     producer: Producer,
 }
 
-impl Kit {
+impl Fixture {
     fn start(options: Options) -> Self {
         let options = options.program(MQLOCAL).topic(Topic { queues: 1, .."Orders".into() }).group("billing");
         let broker = testkit::start(options).unwrap();
@@ -65,7 +65,7 @@ impl Kit {
             .clone()
     }
 
-    async fn ask(&self, request: RemotingCommand) -> RemotingCommand {
+    async fn call(&self, request: RemotingCommand) -> RemotingCommand {
         self.admin.ask_raw(&self.leader().await, request).await.unwrap()
     }
 
@@ -86,7 +86,7 @@ impl Kit {
         let request = RemotingCommand::request_with(RequestCode::PopMessage, &header);
         match self.admin.ask_raw(&self.leader().await, request).await {
             Err(ClientError::Refused { code, .. }) if code == ResponseCode::PollingTimeout.number() => false,
-            answer => !answer.unwrap().body.is_empty(),
+            response => !response.unwrap().body.is_empty(),
         }
     }
 }
@@ -103,13 +103,13 @@ fn now_ms() -> i64 {
     i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap()
 }
 
-fn both_shapes() -> [Options; 2] {
+fn both_topologies() -> [Options; 2] {
     [Options::single(), Options::group_of_three()]
 }
 
-fn until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + WAIT_MAX;
-    while !is_done() {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !condition() {
         assert!(Instant::now() < deadline, "waited in vain until {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -117,48 +117,48 @@ fn until(what: &str, mut is_done: impl FnMut() -> bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delay_of_any_kind_ends_with_the_advance_that_reaches_it_also_after_earlier_advances() {
-    for options in both_shapes() {
-        let kit = Kit::start(options);
+    for options in both_topologies() {
+        let fixture = Fixture::start(options);
         for round in 0..20 {
-            kit.send(order().with_delay_level(HALF_HOUR)).await;
-            kit.send(order().with_delay(30 * MINUTE)).await;
-            kit.send(order().with_delivery_time(now_ms() + 30 * 60_000)).await;
-            kit.advance(25 * MINUTE);
-            assert_eq!(kit.visible("Orders").await, 3 * round);
-            kit.advance(5 * MINUTE);
-            assert_eq!(kit.visible("Orders").await, 3 * round + 3);
+            fixture.send(order().with_delay_level(HALF_HOUR)).await;
+            fixture.send(order().with_delay(30 * MINUTE)).await;
+            fixture.send(order().with_delivery_time(now_ms() + 30 * 60_000)).await;
+            fixture.advance(25 * MINUTE);
+            assert_eq!(fixture.visible("Orders").await, 3 * round);
+            fixture.advance(5 * MINUTE);
+            assert_eq!(fixture.visible("Orders").await, 3 * round + 3);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_advance_delivers_many_batches() {
-    let kit = Kit::start(Options::single());
+    let fixture = Fixture::start(Options::single());
     for _ in 0..100 {
-        kit.send(order().with_delay_level(HALF_HOUR)).await;
+        fixture.send(order().with_delay_level(HALF_HOUR)).await;
     }
-    kit.advance(HOUR);
-    assert_eq!(kit.visible("Orders").await, 100);
+    fixture.advance(HOUR);
+    assert_eq!(fixture.visible("Orders").await, 100);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_push_consumer_gets_16_retries_and_then_the_message_is_a_dead_letter() {
-    let kit = Kit::start(Options::single());
+    let fixture = Fixture::start(Options::single());
     let (sender, mut attempts) = mpsc::unbounded_channel();
     let config = ConsumerConfig {
         from_where: ConsumeFromWhere::ConsumeFromFirstOffset,
         ..ConsumerConfig::new("billing").subscribe("Orders", "*")
     };
-    let consumer = PushConsumer::start_concurrent(&kit.client, config, move |delivery| {
+    let consumer = PushConsumer::start_concurrent(&fixture.client, config, move |delivery| {
         sender.send(delivery[0].reconsume_times).unwrap();
         async { ConsumeOutcome::Later { delay_level: 0 } }
     });
     let consumer = consumer.await.unwrap();
-    kit.send(order()).await;
-    let deadline = Instant::now() + WAIT_MAX;
-    while kit.visible(&topic::dlq_topic("billing")).await == 0 {
+    fixture.send(order()).await;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while fixture.visible(&topic::dlq_topic("billing")).await == 0 {
         assert!(Instant::now() < deadline, "{} attempts", attempts.len());
-        kit.advance(2 * HOUR);
+        fixture.advance(2 * HOUR);
     }
     consumer.stop().await;
     let attempts: Vec<_> = std::iter::from_fn(|| attempts.try_recv().ok()).collect();
@@ -167,29 +167,29 @@ async fn a_push_consumer_gets_16_retries_and_then_the_message_is_a_dead_letter()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_advance_ends_an_invisible_time_and_not_the_lease_of_a_push_consumer() {
-    let kit = Kit::start(Options::single());
-    let pops_at_last = async |held_by| {
+    let fixture = Fixture::start(Options::single());
+    let pops_eventually = async |held_by| {
         // A busy machine can delay a pop for so long that the broker drops it.
         for _ in 0..20 {
-            if kit.pops(held_by).await {
+            if fixture.pops(held_by).await {
                 return true;
             }
         }
         false
     };
-    kit.send(order()).await;
-    assert!(pops_at_last(None).await);
-    kit.advance(5 * MINUTE);
-    assert!(!kit.pops(None).await);
-    kit.advance(5 * MINUTE);
-    assert!(pops_at_last(Some("a push consumer")).await);
-    kit.advance(HOUR);
-    assert!(!kit.pops(None).await);
+    fixture.send(order()).await;
+    assert!(pops_eventually(None).await);
+    fixture.advance(5 * MINUTE);
+    assert!(!fixture.pops(None).await);
+    fixture.advance(5 * MINUTE);
+    assert!(pops_eventually(Some("a push consumer")).await);
+    fixture.advance(HOUR);
+    assert!(!fixture.pops(None).await);
 }
 
-struct Checks(mpsc::UnboundedSender<()>);
+struct CheckListener(mpsc::UnboundedSender<()>);
 
-impl Handler for Checks {
+impl Handler for CheckListener {
     fn handle(&self, _connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         let checks =
             requests.iter().filter(|request| request.code == RequestCode::CheckTransactionState.number());
@@ -204,10 +204,13 @@ async fn each_advance_checks_back_about_an_open_transaction() {
     let slow = Options::single()
         .setting("transactionTimeOut", "3600000")
         .setting("transactionCheckInterval", "3600000");
-    let kit = Kit::start(slow);
+    let fixture = Fixture::start(slow);
     let (sender, mut checks) = mpsc::unbounded_channel();
-    let producer =
-        RemotingClient::new(remoting::ClientConfig::default(), net::Network::Tcp, Arc::new(Checks(sender)));
+    let producer = RemotingClient::new(
+        remoting::ClientConfig::default(),
+        net::Network::Tcp,
+        Arc::new(CheckListener(sender)),
+    );
     let heartbeat = json!({ "clientID": "p", "producerDataSet": [{ "groupName": "PG" }] }).to_string();
     let half = SendMessageRequestHeader {
         producer_group: "PG".into(),
@@ -220,19 +223,19 @@ async fn each_advance_checks_back_about_an_open_transaction() {
     for request in
         [heartbeat, RemotingCommand::request_with(RequestCode::SendMessage, &half).with_body("half")]
     {
-        let answer = producer.call(&kit.leader().await, request, WAIT_MAX).await.unwrap();
-        assert_eq!(answer.code, 0, "{:?}", answer.remark);
+        let response = producer.call(&fixture.leader().await, request, WAIT_TIMEOUT).await.unwrap();
+        assert_eq!(response.code, 0, "{:?}", response.remark);
     }
     for _ in 0..5 {
-        kit.advance(HOUR);
-        tokio::time::timeout(WAIT_MAX, checks.recv()).await.unwrap();
+        fixture.advance(HOUR);
+        tokio::time::timeout(WAIT_TIMEOUT, checks.recv()).await.unwrap();
     }
     assert!(checks.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_advance_of_a_minute_makes_a_checkers_rollback_final() {
-    let kit = Kit::start(Options::single());
+    let fixture = Fixture::start(Options::single());
     for (key, advance) in [("slow", MINUTE / 6), ("late", MINUTE)] {
         let half = SendMessageRequestHeader {
             producer_group: "PG".into(),
@@ -242,7 +245,7 @@ async fn an_advance_of_a_minute_makes_a_checkers_rollback_final() {
             ..SendMessageRequestHeader::default()
         };
         let sent =
-            kit.ask(RemotingCommand::request_with(RequestCode::SendMessage, &half).with_body(key)).await;
+            fixture.call(RemotingCommand::request_with(RequestCode::SendMessage, &half).with_body(key)).await;
         let field = |name| sent.ext_fields.get(name).unwrap();
         let end = |commit_or_rollback, from_transaction_check| {
             let header = EndTransactionRequestHeader {
@@ -253,12 +256,12 @@ async fn an_advance_of_a_minute_makes_a_checkers_rollback_final() {
                 from_transaction_check,
                 ..EndTransactionRequestHeader::default()
             };
-            kit.ask(RemotingCommand::request_with(RequestCode::EndTransaction, &header))
+            fixture.call(RemotingCommand::request_with(RequestCode::EndTransaction, &header))
         };
         assert_eq!(end(sys_flag::TRANSACTION_ROLLBACK, true).await.code, 0);
-        kit.advance(advance);
+        fixture.advance(advance);
         assert_eq!(end(sys_flag::TRANSACTION_COMMIT, false).await.code, 0);
-        assert_eq!(kit.visible("Orders").await, 1, "{key}");
+        assert_eq!(fixture.visible("Orders").await, 1, "{key}");
     }
 }
 
@@ -266,17 +269,17 @@ async fn an_advance_of_a_minute_makes_a_checkers_rollback_final() {
 async fn years_on_the_clock_delete_no_message() {
     let every_hour = (0..24).map(|hour| format!("{hour:02}")).collect::<Vec<_>>().join(";");
     let options = Options::single().setting("deleteWhen", &every_hour).setting("cleanResourceInterval", "10");
-    let kit = Kit::start(options.setting("mappedFileSizeCommitLog", "65536"));
+    let fixture = Fixture::start(options.setting("mappedFileSizeCommitLog", "65536"));
     for _ in 0..400 {
-        kit.send(Message::new("Orders", vec![7; 1_000])).await;
-        kit.advance(30 * 24 * HOUR);
+        fixture.send(Message::new("Orders", vec![7; 1_000])).await;
+        fixture.advance(30 * 24 * HOUR);
     }
-    assert_eq!(kit.admin.offset(&queue("Orders"), Which::First).await.unwrap(), 0);
+    assert_eq!(fixture.admin.offset(&queue("Orders"), Which::First).await.unwrap(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_advance_takes_no_lock_and_deposes_no_leader() {
-    let kit = Kit::start(Options::group_of_three());
+    let fixture = Fixture::start(Options::group_of_three());
     let locks = async |client: &str| {
         let (client_id, consumer_group) = (client.to_owned(), "billing".to_owned());
         let body = LockBatchRequestBody {
@@ -285,49 +288,49 @@ async fn an_advance_takes_no_lock_and_deposes_no_leader() {
             mq_set: [queue("Orders")].into(),
             only_this_broker: false,
         };
-        let answer =
-            kit.ask(RemotingCommand::request(RequestCode::LockBatchMq).with_body(body.encode())).await;
-        !LockBatchResponseBody::decode(&answer.body).unwrap().lock_ok_mq_set.is_empty()
+        let response =
+            fixture.call(RemotingCommand::request(RequestCode::LockBatchMq).with_body(body.encode())).await;
+        !LockBatchResponseBody::decode(&response.body).unwrap().lock_ok_mq_set.is_empty()
     };
     assert!(locks("first").await);
     for _ in 0..5 {
-        kit.advance(HOUR);
+        fixture.advance(HOUR);
         // It waits for as long as a replica does between two looks at its clock.
-        assert!(!kit.pops(None).await);
+        assert!(!fixture.pops(None).await);
     }
     assert!(!locks("second").await);
     for replica in ["n0.log", "n1.log", "n2.log"] {
-        let log = std::fs::read_to_string(kit.broker.directory().join(replica)).unwrap();
+        let log = std::fs::read_to_string(fixture.broker.directory().join(replica)).unwrap();
         assert!(log.contains("replica opened") && !log.contains("clock_jump"), "{log}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_and_the_clock_survive_one_killed_leader_after_the_other() {
-    for options in both_shapes() {
+    for options in both_topologies() {
         let is_group = options.replicas == 3;
-        let kit = Kit::start(options);
+        let fixture = Fixture::start(options);
         for round in 1..=4 {
-            kit.send(order().with_delay_level(HALF_HOUR)).await;
-            kit.send(order().with_delay(30 * MINUTE)).await;
-            kit.advance(20 * MINUTE);
-            let killed = kit.leader().await;
-            kit.broker.kill_leader().unwrap();
-            assert_eq!(kit.leader().await != killed, is_group);
-            kit.advance(10 * MINUTE);
-            assert_eq!(kit.visible("Orders").await, 2 * round);
+            fixture.send(order().with_delay_level(HALF_HOUR)).await;
+            fixture.send(order().with_delay(30 * MINUTE)).await;
+            fixture.advance(20 * MINUTE);
+            let killed = fixture.leader().await;
+            fixture.broker.kill_leader().unwrap();
+            assert_eq!(fixture.leader().await != killed, is_group);
+            fixture.advance(10 * MINUTE);
+            assert_eq!(fixture.visible("Orders").await, 2 * round);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invisible_time_survives_a_kill_that_follows_at_once() {
-    for options in both_shapes() {
-        let kit = Kit::start(options);
-        kit.send(order()).await;
-        while !kit.pops(None).await {}
-        kit.broker.kill_leader().unwrap();
-        assert!(!kit.pops(None).await);
+    for options in both_topologies() {
+        let fixture = Fixture::start(options);
+        fixture.send(order()).await;
+        while !fixture.pops(None).await {}
+        fixture.broker.kill_leader().unwrap();
+        assert!(!fixture.pops(None).await);
     }
 }
 
@@ -377,14 +380,14 @@ fn processes_in(directory: &Path) -> usize {
 }
 
 /// Sends lines to a process, and returns its responses.
-fn converse(child: &mut Child, requests: &[&str]) -> Vec<Value> {
+fn exchange(child: &mut Child, requests: &[&str]) -> Vec<Value> {
     let (input, output) = (child.stdin.as_mut().unwrap(), child.stdout.as_mut().unwrap());
     let mut responses = BufReader::new(output).lines();
-    let ask = |request: &&str| {
+    let call = |request: &&str| {
         writeln!(input, "{request}").unwrap();
         serde_json::from_str(&responses.next().unwrap().unwrap()).unwrap()
     };
-    requests.iter().map(ask).collect()
+    requests.iter().map(call).collect()
 }
 
 #[test]
@@ -398,11 +401,11 @@ fn nothing_is_left_when_the_process_group_of_the_test_or_mqlocal_itself_is_kille
         let mut command = Command::new("sh");
         command.args(["-c", script, MQLOCAL]).process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        let ready = converse(&mut child, &[r#"{"command":"start","replicas":3}"#]).remove(0);
+        let ready = exchange(&mut child, &[r#"{"command":"start","replicas":3}"#]).remove(0);
         let directory = Path::new(ready["directory"].as_str().unwrap());
         assert_eq!((directory.exists(), processes_in(directory)), (true, 3));
         kill(Pid::from_child(&child), Signal::KILL).unwrap();
-        until("all is gone", || processes_in(directory) == 0 && !directory.exists());
+        wait_until("all is gone", || processes_in(directory) == 0 && !directory.exists());
         child.wait().unwrap();
     }
 }
@@ -423,7 +426,7 @@ fn an_invalid_request_gets_an_error_and_the_next_one_is_served() {
         (r#"{"command":"createTopic","name":"A","queues":0}"#, "at least 1 queue"),
         (r#"{"command":"createTopic","name":"A","type":"FIFO"}"#, "namesrvAddr"),
     ];
-    let responses = converse(&mut child, &conversation.map(|(request, _)| request));
+    let responses = exchange(&mut child, &conversation.map(|(request, _)| request));
     for (response, (_, expected)) in responses.iter().zip(conversation) {
         assert!(response.to_string().contains(expected), "{response}");
     }

@@ -93,8 +93,8 @@ fn a_new_store_follows_user_home_an_existing_one_stays_and_the_log_names_it() {
 fn every_server_refuses_a_configuration_file_without_its_option() {
     for name in ["mqbroker", "mqnamesrv", "mqproxy", "mqconsole"] {
         let output = Command::new(PROGRAM).arg0(name).args(["server.conf", "-p"]).output().unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(!output.status.success() && said.contains("c server.conf"), "{name}: {said}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success() && stderr.contains("c server.conf"), "{name}: {stderr}");
     }
 }
 
@@ -106,8 +106,8 @@ fn deleting_the_lock_file_admits_a_second_broker_only_after_the_first_has_ended(
     let mut second = Server(command("broker", home.path()).spawn().unwrap());
     let mut lines = BufReader::new(second.0.stdout.take().unwrap()).lines();
     assert!(!lines.any(|line| line.unwrap().contains("boot success")));
-    let said = std::io::read_to_string(second.0.stderr.take().unwrap()).unwrap();
-    assert!(said.contains("locked by another process") && !lock.exists(), "{said}");
+    let stderr = std::io::read_to_string(second.0.stderr.take().unwrap()).unwrap();
+    assert!(stderr.contains("locked by another process") && !lock.exists(), "{stderr}");
     drop(first);
     Server::start(&mut command("broker", home.path())).stop();
 }
@@ -122,8 +122,8 @@ fn a_broker_with_another_root_gets_a_commit_log_only_after_its_broker_has_ended(
     let mut second = Server(sharing.spawn().unwrap());
     let mut lines = BufReader::new(second.0.stdout.take().unwrap()).lines();
     assert!(!lines.any(|line| line.unwrap().contains("boot success")));
-    let said = std::io::read_to_string(second.0.stderr.take().unwrap()).unwrap();
-    assert!(said.contains("commitlog is locked") && !other.path().join("store/lock").exists(), "{said}");
+    let stderr = std::io::read_to_string(second.0.stderr.take().unwrap()).unwrap();
+    assert!(stderr.contains("commitlog is locked") && !other.path().join("store/lock").exists(), "{stderr}");
     first.stop();
     Server::start(&mut sharing).stop();
 }
@@ -147,9 +147,13 @@ fn every_server_takes_tls_from_each_variable_that_reaches_the_jvm_and_names_what
             command.arg0(name).arg("-p").env_clear().env("NAMESRV_ADDR", "127.0.0.1:9876");
             let output =
                 command.env(variable, "-Dtls.server.mode=enforcing -Drocketmq.a=b").output().unwrap();
-            let [printed, said] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
-            assert!(printed.contains("tls.server.mode=enforcing"), "{name}, {variable}: {printed}{said}");
-            assert!(said.contains("-Drocketmq.a: ") && !said.contains("-Dtls"), "{name}, {variable}: {said}");
+            let [printed, stderr] =
+                [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
+            assert!(printed.contains("tls.server.mode=enforcing"), "{name}, {variable}: {printed}{stderr}");
+            assert!(
+                stderr.contains("-Drocketmq.a: ") && !stderr.contains("-Dtls"),
+                "{name}, {variable}: {stderr}"
+            );
         }
     }
 }

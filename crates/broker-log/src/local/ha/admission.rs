@@ -18,28 +18,28 @@ use crate::LogOwner;
 
 /// How long a slave that offers no proof may take for a signed request. Slaves fetch their master's tables every 10 s, and give up
 /// a silent connection after 20 s.
-const SIGNED_WITHIN: Duration = Duration::from_secs(15);
+const SIGNATURE_TIMEOUT: Duration = Duration::from_secs(15);
 
-const UNSIGNED: &str = "a slave has proved no password, and has signed no request from this address: set its \
+const UNSIGNED_MESSAGE: &str = "a slave has proved no password, and has signed no request from this address: set its \
     innerClientAuthenticationCredentials, or add the address to haTrustedSlaves";
 
 /// The checks of one master.
-pub(super) struct Admission {
+pub(super) struct SlaveAdmission {
     pub(super) config: Arc<Config>,
     pub(super) hosts: Arc<SlaveHosts>,
     pub(super) owner: Arc<dyn LogOwner>,
     pub(super) runtime: Runtime,
 }
 
-impl Admission {
+impl SlaveAdmission {
     /// Whether a slave is served that has offered a proof.
     pub(super) async fn admits_by_proof(
         &self,
-        reading: &mut ReadHalf,
-        writing: &mut WriteHalf,
+        reader: &mut ReadHalf,
+        writer: &mut WriteHalf,
         from: SocketAddr,
     ) -> Result<bool> {
-        let proof = proof::challenge(reading, writing, Challenge::draw(|| self.runtime.random())).await?;
+        let proof = proof::challenge(reader, writer, Challenge::generate(|| self.runtime.random())).await?;
         let checked = self.check(&proof, from.ip().to_canonical());
         match &checked {
             Ok(true) => {}
@@ -51,7 +51,7 @@ impl Admission {
             }
         }
         let is_admitted = checked == Ok(true);
-        proof::conclude(writing, is_admitted).await?;
+        proof::send_result(writer, is_admitted).await?;
         Ok(is_admitted)
     }
 
@@ -59,9 +59,9 @@ impl Admission {
     pub(super) async fn admits_by_host(&self, from: SocketAddr) -> bool {
         let host = from.ip().to_canonical();
         let is_admitted = self.check(&SlaveProof::default(), host) == Ok(true)
-            || tokio::time::timeout(SIGNED_WITHIN, self.hosts.until_signed(host)).await.is_ok();
+            || tokio::time::timeout(SIGNATURE_TIMEOUT, self.hosts.wait_for_signature(host)).await.is_ok();
         if !is_admitted {
-            self.owner.peer_refused(from, &UNSIGNED);
+            self.owner.peer_refused(from, &UNSIGNED_MESSAGE);
         }
         is_admitted
     }

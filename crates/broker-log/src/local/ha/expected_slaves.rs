@@ -5,11 +5,11 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use disk::{DiskError, read_whole, replace_file};
+use disk::{DiskError, read_file, replace_file};
 use store_dir::OwnedStore;
 
 /// A slave counts for so long after it has disconnected, or after the master's start. That covers the restart of a machine.
-pub(super) const AWAY_MAX: Duration = Duration::from_secs(30 * 60);
+pub(super) const DISCONNECTED_TTL: Duration = Duration::from_secs(30 * 60);
 
 const FILE: &str = "slaves";
 
@@ -26,24 +26,24 @@ impl ExpectedSlaves {
     }
 
     /// Notes how many slaves are connected now, and returns how many are expected.
-    pub(super) fn note(&mut self, connected: usize, now: Instant) -> usize {
+    pub(super) fn update(&mut self, connected: usize, now: Instant) -> usize {
         self.last_seen.resize(connected.max(self.last_seen.len()), now);
         self.last_seen[..connected].fill(now);
-        self.last_seen.retain(|seen| now < *seen + AWAY_MAX);
+        self.last_seen.retain(|seen| now < *seen + DISCONNECTED_TTL);
         self.last_seen.len()
     }
 }
 
 /// How many slaves the last master on this store expected. A damaged file counts as one slave.
-pub(in crate::local) fn saved_slaves(directory: &OwnedStore) -> usize {
+pub(in crate::local) fn load_slave_count(directory: &OwnedStore) -> usize {
     let parse = |bytes: Vec<u8>| String::from_utf8(bytes).ok()?.trim().parse::<u8>().ok();
-    match read_whole(&**directory.disk(), &path(directory)) {
+    match read_file(&**directory.disk(), &path(directory)) {
         Ok(None) => 0,
         read => read.ok().flatten().and_then(parse).map_or(1, usize::from),
     }
 }
 
-pub(super) fn save_slaves(directory: &OwnedStore, count: usize) -> Result<(), DiskError> {
+pub(super) fn save_slave_count(directory: &OwnedStore, count: usize) -> Result<(), DiskError> {
     replace_file(&**directory.disk(), &path(directory), format!("{count}\n").as_bytes())
 }
 
@@ -56,14 +56,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_slave_is_expected_until_it_has_been_away_for_half_an_hour() {
-        let began = Instant::now();
-        let mut slaves = ExpectedSlaves::new(1, began);
+    fn each_slave_is_expected_until_it_has_been_disconnected_for_half_an_hour() {
+        let started_at = Instant::now();
+        let mut slaves = ExpectedSlaves::new(1, started_at);
         for (minutes, connected, expected) in
             [(29, 0, 1), (30, 0, 0), (31, 2, 2), (60, 1, 2), (61, 1, 1), (91, 0, 0)]
         {
-            let now = began + Duration::from_secs(60 * minutes);
-            assert_eq!(slaves.note(connected, now), expected, "after {minutes} minutes");
+            let now = started_at + Duration::from_secs(60 * minutes);
+            assert_eq!(slaves.update(connected, now), expected, "after {minutes} minutes");
         }
     }
 }

@@ -4,7 +4,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 /// Offset 8, size 4. Source: RocketMQ 5.3.3 `DefaultHAConnection.TRANSFER_HEADER_SIZE`.
-pub(super) const HEAD_BYTES: usize = 8 + 4;
+pub(super) const HEADER_BYTES: usize = 8 + 4;
 /// A slave's report. Source: RocketMQ 5.3.3 `DefaultHAClient.REPORT_HEADER_SIZE`.
 pub(super) const REPORT_BYTES: usize = 8;
 /// The largest accepted body. A Java slave's read buffer holds 4 MiB, so no master sends more.
@@ -12,56 +12,58 @@ pub(super) const BODY_BYTES_MAX: u32 = 4 << 20;
 
 /// The head of what a master sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct TransferHeader {
     /// Physical offset of the body's first byte.
     pub(super) position: u64,
     /// Bytes of the body.
     pub(super) bytes: u32,
 }
 
-impl Head {
-    pub(super) fn encode(self) -> [u8; HEAD_BYTES] {
-        let mut head = [0; HEAD_BYTES];
-        head[..8].copy_from_slice(&self.position.to_be_bytes());
-        head[8..].copy_from_slice(&self.bytes.to_be_bytes());
-        head
+impl TransferHeader {
+    pub(super) fn encode(self) -> [u8; HEADER_BYTES] {
+        let mut header = [0; HEADER_BYTES];
+        header[..8].copy_from_slice(&self.position.to_be_bytes());
+        header[8..].copy_from_slice(&self.bytes.to_be_bytes());
+        header
     }
 
-    fn decode(mut head: &[u8]) -> Self {
-        Self { position: head.get_u64(), bytes: head.get_u32() }
+    fn decode(mut header: &[u8]) -> Self {
+        Self { position: header.get_u64(), bytes: header.get_u32() }
     }
 }
 
 /// A master claimed a size that no master sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a transfer at {position} claims {bytes} bytes")]
-pub(super) struct Oversized {
+pub(super) struct OversizedTransfer {
     position: u64,
     bytes: u32,
 }
 
 /// Takes one whole transfer off the front of `buffer`, or nothing yet.
-pub(super) fn take_transfer(buffer: &mut BytesMut) -> Result<Option<(Head, Bytes)>, Oversized> {
-    if buffer.len() < HEAD_BYTES {
+pub(super) fn take_transfer(
+    buffer: &mut BytesMut,
+) -> Result<Option<(TransferHeader, Bytes)>, OversizedTransfer> {
+    if buffer.len() < HEADER_BYTES {
         return Ok(None);
     }
-    let head = Head::decode(&buffer[..HEAD_BYTES]);
-    if head.bytes > BODY_BYTES_MAX {
-        return Err(Oversized { position: head.position, bytes: head.bytes });
+    let header = TransferHeader::decode(&buffer[..HEADER_BYTES]);
+    if header.bytes > BODY_BYTES_MAX {
+        return Err(OversizedTransfer { position: header.position, bytes: header.bytes });
     }
-    if buffer.len() < HEAD_BYTES + head.bytes as usize {
-        buffer.reserve(HEAD_BYTES + head.bytes as usize - buffer.len());
+    if buffer.len() < HEADER_BYTES + header.bytes as usize {
+        buffer.reserve(HEADER_BYTES + header.bytes as usize - buffer.len());
         return Ok(None);
     }
-    buffer.advance(HEAD_BYTES);
-    Ok(Some((head, buffer.split_to(head.bytes as usize).freeze())))
+    buffer.advance(HEADER_BYTES);
+    Ok(Some((header, buffer.split_to(header.bytes as usize).freeze())))
 }
 
 /// The newest report in `buffer`, which supersedes the older ones before it.
 pub(super) fn take_report(buffer: &mut BytesMut) -> Option<u64> {
-    let whole = buffer.len() / REPORT_BYTES * REPORT_BYTES;
+    let complete_bytes = buffer.len() / REPORT_BYTES * REPORT_BYTES;
     let mut last = None;
-    let mut reports = buffer.split_to(whole);
+    let mut reports = buffer.split_to(complete_bytes);
     while reports.has_remaining() {
         last = Some(reports.get_u64());
     }
@@ -73,28 +75,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transfer_is_taken_only_when_it_is_whole() {
-        let head = Head { position: 1 << 40, bytes: 3 };
-        let wire = [&head.encode()[..], b"abc"].concat();
+    fn a_transfer_is_decoded_only_when_it_is_complete() {
+        let header = TransferHeader { position: 1 << 40, bytes: 3 };
+        let wire = [&header.encode()[..], b"abc"].concat();
         for cut in 0..wire.len() {
             let mut buffer = BytesMut::from(&wire[..cut]);
             assert_eq!(take_transfer(&mut buffer), Ok(None));
             assert_eq!(buffer.len(), cut);
         }
         let mut buffer = BytesMut::from(&wire[..]);
-        assert_eq!(take_transfer(&mut buffer), Ok(Some((head, Bytes::from_static(b"abc")))));
+        assert_eq!(take_transfer(&mut buffer), Ok(Some((header, Bytes::from_static(b"abc")))));
         assert!(buffer.is_empty());
     }
 
     #[test]
     fn a_transfer_has_the_bytes_that_java_writes() {
-        let head = Head { position: 0x0102_0304_0506_0708, bytes: 0x0a0b_0c0d };
-        assert_eq!(head.encode(), [1, 2, 3, 4, 5, 6, 7, 8, 10, 11, 12, 13]);
+        let header = TransferHeader { position: 0x0102_0304_0506_0708, bytes: 0x0a0b_0c0d };
+        assert_eq!(header.encode(), [1, 2, 3, 4, 5, 6, 7, 8, 10, 11, 12, 13]);
     }
 
     #[test]
-    fn an_impossible_size_is_refused_before_it_is_believed() {
-        let mut buffer = BytesMut::from(&Head { position: 0, bytes: u32::MAX }.encode()[..]);
+    fn an_oversized_transfer_is_refused_before_allocating() {
+        let mut buffer = BytesMut::from(&TransferHeader { position: 0, bytes: u32::MAX }.encode()[..]);
         assert!(take_transfer(&mut buffer).is_err());
     }
 

@@ -6,12 +6,12 @@ use store::{MessageStore, StoreError};
 use tokio::sync::watch;
 
 /// Called with the new end of the log, or with the reason why the bytes could not be appended.
-pub type Appended = Box<dyn FnOnce(Result<u64, StoreError>) + Send>;
+pub type HaAppendCallback = Box<dyn FnOnce(Result<u64, StoreError>) + Send>;
 
 /// A commit log that a master reads and a slave appends to.
 pub trait HaLog: Send + Sync + 'static {
     /// The position of the first byte that is still kept.
-    fn begin(&self) -> u64;
+    fn start(&self) -> u64;
     /// From here on the log waits for its upload to tiered storage.
     fn not_uploaded_from(&self) -> u64 {
         u64::MAX
@@ -21,7 +21,7 @@ pub trait HaLog: Send + Sync + 'static {
     /// One past the last byte that is as safe as the flush mode promises. Only bytes before it are streamed and acknowledged.
     fn readable(&self) -> u64;
     /// Whether the log is known to end after a whole record.
-    fn ends_whole(&self) -> bool;
+    fn ends_at_record_boundary(&self) -> bool;
     /// Size of one file, in bytes.
     fn segment_bytes(&self) -> u64;
     /// Readable bytes from `position`, at most `bytes_max`, not beyond the file they begin in.
@@ -29,7 +29,7 @@ pub trait HaLog: Send + Sync + 'static {
     /// Reports each move of the readable end.
     fn watch_readable(&self) -> watch::Receiver<u64>;
     /// Appends a master's bytes verbatim, back to back; on an empty log `position` may be the start of any file.
-    fn append(&self, position: u64, parts: Vec<Bytes>, done: Appended) -> Result<(), StoreError>;
+    fn append(&self, position: u64, parts: Vec<Bytes>, done: HaAppendCallback) -> Result<(), StoreError>;
 }
 
 /// The store's log.
@@ -43,16 +43,16 @@ impl StoreLog {
     /// Watches the log of this store from now on.
     pub fn new(store: Arc<MessageStore>) -> Self {
         let readable = watch::Sender::new(store.readable());
-        let there = readable.clone();
+        let sender = readable.clone();
         store.on_readable(move |end| {
-            there.send_replace(end);
+            sender.send_replace(end);
         });
         Self { store, readable }
     }
 }
 
 impl HaLog for StoreLog {
-    fn begin(&self) -> u64 {
+    fn start(&self) -> u64 {
         self.store.commit_log_min()
     }
 
@@ -68,7 +68,7 @@ impl HaLog for StoreLog {
         self.store.readable()
     }
 
-    fn ends_whole(&self) -> bool {
+    fn ends_at_record_boundary(&self) -> bool {
         self.store.applied() == self.store.commit_log_max()
     }
 
@@ -84,7 +84,7 @@ impl HaLog for StoreLog {
         self.readable.subscribe()
     }
 
-    fn append(&self, position: u64, parts: Vec<Bytes>, done: Appended) -> Result<(), StoreError> {
+    fn append(&self, position: u64, parts: Vec<Bytes>, done: HaAppendCallback) -> Result<(), StoreError> {
         self.store.append_raw(position, parts, done)
     }
 }

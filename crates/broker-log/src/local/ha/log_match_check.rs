@@ -13,7 +13,7 @@ use bytes::Bytes;
 use protocol::body::{Body, KVTable};
 use protocol::header::ViewMessageRequestHeader;
 use protocol::message::MessageView;
-use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, trireme_fields};
 use remoting::RemotingClient;
 use runtime::Runtime;
 use std::ops::Range;
@@ -23,23 +23,23 @@ use store::MessageStore;
 use tokio::sync::watch;
 
 /// How long the answer may take.
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long name servers may take to report the master's address for clients: a slave with `haMasterAddress` connects sooner.
-const ADDRESS_WITHIN: Duration = Duration::from_secs(3);
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Our last message differs from the master's message at the same position.
 #[derive(Debug, thiserror::Error)]
 #[error("the master's log diverged from this slave's before {position}: this slave needs an empty store")]
-pub(crate) struct Parted {
+pub(crate) struct LogsDiverged {
     position: u64,
 }
 
 /// What a broker says about a position of its log.
-pub(super) enum Shown {
-    Message(Bytes),
+pub(super) enum MessageLookup {
+    Found(Bytes),
     /// No readable message begins there.
-    Nothing,
+    NotFound,
     /// It does not serve this request, or not to this broker.
     Refused,
 }
@@ -67,33 +67,33 @@ impl LogMatchCheck {
     }
 
     /// Refuses a master that has another message at the position of our last one. True when the master has shown the same message.
-    pub(crate) async fn check(&self) -> Result<bool, Parted> {
+    pub(crate) async fn check(&self) -> Result<bool, LogsDiverged> {
         let Some(master) = master_address(&self.address, self.has_name_servers).await else {
             return Ok(false);
         };
-        let Some((position, own)) = self.last_message().await else { return Ok(false) };
+        let Some((position, local)) = self.last_message().await else { return Ok(false) };
         // If it has no message there, its transfer shows the difference.
-        let Some(Shown::Message(theirs)) = message_at(&self.client, &master, position).await else {
+        let Some(MessageLookup::Found(remote)) = message_at(&self.client, &master, position).await else {
             tracing::info!(master, position, "the master does not show this slave's last message");
             return Ok(false);
         };
-        match compare(&own, &theirs) {
-            Compared::Same => Ok(true),
-            Compared::Damaged => {
+        match compare(&local, &remote) {
+            RecordComparison::Same => Ok(true),
+            RecordComparison::Corrupt => {
                 tracing::warn!(
                     position,
                     "the last message is corrupt, here or at the master; skipping the comparison of the logs"
                 );
                 Ok(false)
             }
-            Compared::Different => Err(Parted { position }),
+            RecordComparison::Different => Err(LogsDiverged { position }),
         }
     }
 
     async fn last_message(&self) -> Option<(u64, Bytes)> {
         let store = Arc::clone(&self.store);
         // The message may have to be read from the disk.
-        let read = self.runtime.blocking(move || store.last_message()).await;
+        let read = self.runtime.run_blocking(move || store.last_message()).await;
         read.inspect_err(|error| tracing::warn!(%error, "the last message cannot be read")).ok()?
     }
 
@@ -101,11 +101,11 @@ impl LogMatchCheck {
     pub(super) async fn is_foreign(&self, position: u64, bytes: &[u8]) -> Option<bool> {
         let master = self.address.borrow().clone()?;
         match message_at(&self.client, &master, position).await? {
-            Shown::Message(theirs) => {
-                return Some(theirs.iter().zip(bytes).any(|(theirs, own)| theirs != own));
+            MessageLookup::Found(remote) => {
+                return Some(remote.iter().zip(bytes).any(|(remote, local)| remote != local));
             }
-            Shown::Refused => return Some(false),
-            Shown::Nothing => {}
+            MessageLookup::Refused => return Some(false),
+            MessageLookup::NotFound => {}
         }
         if log_range(&self.client, &master).await.is_some_and(|log| !log.contains(&position)) {
             return Some(true);
@@ -113,73 +113,79 @@ impl LogMatchCheck {
         // A master also sends fillers, damaged messages, and those that it has yet to dispatch. It then has the message before.
         let is_intact = MessageView::parse(bytes).is_ok_and(|message| message.verify_crc().is_ok());
         let Some((last, _)) = self.last_message().await.filter(|_| is_intact) else { return Some(false) };
-        Some(matches!(message_at(&self.client, &master, last).await?, Shown::Nothing))
+        Some(matches!(message_at(&self.client, &master, last).await?, MessageLookup::NotFound))
     }
 }
 
 /// Asks a broker for the message at a position; `None` if it does not respond, or cannot now.
-pub(super) async fn message_at(client: &RemotingClient, broker: &str, position: u64) -> Option<Shown> {
+pub(super) async fn message_at(
+    client: &RemotingClient,
+    broker: &str,
+    position: u64,
+) -> Option<MessageLookup> {
     let header = ViewMessageRequestHeader { offset: i64::try_from(position).ok()?, ..Default::default() };
     let request = RemotingCommand::request_with(RequestCode::ViewMessageById, &header)
-        .with_ext(own_fields::PROVES_ITSELF, "true");
-    let response = client.call(broker, request, ANSWER_WITHIN).await.ok()?;
+        .with_ext(trireme_fields::PROVES_PASSWORD, "true");
+    let response = client.call(broker, request, REQUEST_TIMEOUT).await.ok()?;
     match response.response_code() {
-        Some(ResponseCode::Success) => Some(Shown::Message(response.body)),
-        Some(ResponseCode::SystemError) if !config::is_refusal(&response) => Some(Shown::Nothing),
+        Some(ResponseCode::Success) => Some(MessageLookup::Found(response.body)),
+        Some(ResponseCode::SystemError) if !config::is_denied_response(&response) => {
+            Some(MessageLookup::NotFound)
+        }
         Some(ResponseCode::SystemBusy | ResponseCode::ServiceNotAvailable) => None,
-        _ => Some(Shown::Refused),
+        _ => Some(MessageLookup::Refused),
     }
 }
 
 /// The offsets of a master's log, if it reports them.
 pub(super) async fn log_range(client: &RemotingClient, master: &str) -> Option<Range<u64>> {
     let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo)
-        .with_ext(own_fields::PROVES_ITSELF, "true");
-    let response = client.call(master, request, ANSWER_WITHIN).await.ok()?;
+        .with_ext(trireme_fields::PROVES_PASSWORD, "true");
+    let response = client.call(master, request, REQUEST_TIMEOUT).await.ok()?;
     let statistics = KVTable::decode(&response.body).ok()?.table;
     let offset = |name: &str| statistics.get(name)?.parse::<u64>().ok();
     Some(offset("commitLogMinOffset").unwrap_or(0)..offset("commitLogMaxOffset")?)
 }
 
 /// Whether two messages at the same position show that their logs have parted.
-pub(super) fn have_parted(own: &[u8], theirs: &[u8]) -> bool {
-    compare(own, theirs) == Compared::Different
+pub(super) fn have_diverged(local: &[u8], remote: &[u8]) -> bool {
+    compare(local, remote) == RecordComparison::Different
 }
 
 /// What two messages at the same position say about their logs.
 #[derive(Debug, PartialEq, Eq)]
-enum Compared {
+enum RecordComparison {
     /// It is one message, whatever a disk has damaged in it.
     Same,
     /// One of them is damaged, so they cannot be compared.
-    Damaged,
+    Corrupt,
     Different,
 }
 
-fn compare(own: &[u8], theirs: &[u8]) -> Compared {
-    if own == theirs {
-        return Compared::Same;
+fn compare(local: &[u8], remote: &[u8]) -> RecordComparison {
+    if local == remote {
+        return RecordComparison::Same;
     }
-    let (Ok(own), Ok(theirs)) = (MessageView::parse(own), MessageView::parse(theirs)) else {
-        return Compared::Damaged;
+    let (Ok(local), Ok(remote)) = (MessageView::parse(local), MessageView::parse(remote)) else {
+        return RecordComparison::Corrupt;
     };
     let identity = |message: &MessageView<'_>| {
         (message.physical_offset, message.bytes.len(), message.store_timestamp, message.body_crc)
     };
-    if identity(&own) == identity(&theirs) {
-        Compared::Same
-    } else if own.verify_crc().is_ok() && theirs.verify_crc().is_ok() {
-        Compared::Different
+    if identity(&local) == identity(&remote) {
+        RecordComparison::Same
+    } else if local.verify_crc().is_ok() && remote.verify_crc().is_ok() {
+        RecordComparison::Different
     } else {
-        Compared::Damaged
+        RecordComparison::Corrupt
     }
 }
 
 /// The master's address for clients, as soon as it is known. Without name servers that is now or never.
 async fn master_address(address: &watch::Receiver<Option<String>>, has_name_servers: bool) -> Option<String> {
     let mut address = address.clone();
-    let within = if has_name_servers { ADDRESS_WITHIN } else { Duration::ZERO };
-    let known = tokio::time::timeout(within, address.wait_for(Option::is_some)).await;
+    let timeout = if has_name_servers { ADDRESS_TIMEOUT } else { Duration::ZERO };
+    let known = tokio::time::timeout(timeout, address.wait_for(Option::is_some)).await;
     known.ok()?.ok()?.clone()
 }
 
@@ -191,19 +197,19 @@ mod tests {
 
     /// Found by jepsen (async-master, power-leader): a slave that had just started followed a master whose log had diverged.
     #[tokio::test]
-    async fn a_slave_waits_until_a_name_server_has_said_whom_to_ask() {
+    async fn a_slave_waits_until_a_name_server_reports_the_masters_address() {
         let (sender, address) = watch::channel(None);
         assert_eq!(master_address(&address, false).await, None);
-        let (asked, ()) = tokio::join!(master_address(&address, true), async {
+        let (resolved, ()) = tokio::join!(master_address(&address, true), async {
             tokio::task::yield_now().await;
             sender.send_replace(Some("master:10911".to_owned()));
         });
-        assert_eq!(asked.as_deref(), Some("master:10911"));
+        assert_eq!(resolved.as_deref(), Some("master:10911"));
         assert_eq!(master_address(&address, false).await.as_deref(), Some("master:10911"));
     }
 
     #[test]
-    fn a_bit_that_a_disk_has_flipped_does_not_make_another_log() {
+    fn a_flipped_bit_is_not_a_divergence() {
         let stored = |body: &str, stored_ms| {
             let host = "10.0.0.1:10911".parse().unwrap();
             let mut record = protocol::BytesMut::new();
@@ -212,15 +218,15 @@ mod tests {
             patch_record(&mut record, 3, 700, stored_ms);
             record
         };
-        let own = stored("body", 5);
+        let local = stored("body", 5);
         for other in [stored("bode", 5), stored("body", 6)] {
-            assert_eq!(compare(&own, &other), Compared::Different);
+            assert_eq!(compare(&local, &other), RecordComparison::Different);
         }
-        for at in (0..own.len()).filter(|at| !(28..36).contains(at) && !(56..64).contains(at)) {
-            let mut damaged = own.clone();
-            damaged[at] ^= 1;
-            assert_ne!(compare(&own, &damaged), Compared::Different, "byte {at}");
-            assert_ne!(compare(&damaged, &own), Compared::Different, "byte {at}");
+        for at in (0..local.len()).filter(|at| !(28..36).contains(at) && !(56..64).contains(at)) {
+            let mut corrupt = local.clone();
+            corrupt[at] ^= 1;
+            assert_ne!(compare(&local, &corrupt), RecordComparison::Different, "byte {at}");
+            assert_ne!(compare(&corrupt, &local), RecordComparison::Different, "byte {at}");
         }
     }
 }

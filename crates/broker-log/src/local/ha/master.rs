@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use daemon::Tasks;
-use net::{Accepted, Acceptor, Listener, ReadHalf, Stream, WriteHalf};
+use net::{AcceptedConnection, Acceptor, Listener, ReadHalf, Stream, WriteHalf};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::admission::Admission;
-use super::frame::{self, Head, REPORT_BYTES};
+use super::admission::SlaveAdmission;
+use super::connected_slaves::ConnectedSlaves;
+use super::frame::{self, REPORT_BYTES, TransferHeader};
 use super::log::HaLog;
 use super::proof::OFFER;
-use super::slaves::Slaves;
 
 /// The most connections from slaves. A master has few of them.
 const SLAVES_MAX: usize = 64;
@@ -30,7 +30,7 @@ pub struct HaMasterConfig {
     /// Longest silence towards a slave (`haSendHeartbeatInterval`).
     pub heartbeat: Duration,
     /// Longest silence of a slave (`haHousekeepingInterval`).
-    pub silence_max: Duration,
+    pub idle_timeout: Duration,
     /// Most bytes of one transfer (`haTransferBatchSize`).
     pub transfer_bytes: usize,
 }
@@ -41,11 +41,11 @@ pub type OnReplicated = Arc<dyn Fn() + Send + Sync>;
 /// The listening master.
 pub struct HaMaster {
     log: Arc<dyn HaLog>,
-    slaves: Arc<Slaves>,
+    slaves: Arc<ConnectedSlaves>,
     config: HaMasterConfig,
-    admission: Admission,
-    replicated: OnReplicated,
-    ids: AtomicU64,
+    admission: SlaveAdmission,
+    on_replicated: OnReplicated,
+    next_id: AtomicU64,
 }
 
 impl HaMaster {
@@ -54,49 +54,50 @@ impl HaMaster {
         tasks: &Tasks,
         listener: Listener,
         log: Arc<dyn HaLog>,
-        slaves: Arc<Slaves>,
+        slaves: Arc<ConnectedSlaves>,
         config: HaMasterConfig,
-        admission: Admission,
-        replicated: OnReplicated,
+        admission: SlaveAdmission,
+        on_replicated: OnReplicated,
     ) {
-        let master = Arc::new(Self { log, slaves, config, admission, replicated, ids: AtomicU64::new(1) });
+        let master =
+            Arc::new(Self { log, slaves, config, admission, on_replicated, next_id: AtomicU64::new(1) });
         let connections = tasks.clone();
-        tasks.until_stopped("ha accept", async move {
+        tasks.spawn_until_stopped("ha accept", async move {
             master.accept(Acceptor::new(listener, SLAVES_MAX), &connections).await;
         });
     }
 
     async fn accept(self: &Arc<Self>, mut acceptor: Acceptor, tasks: &Tasks) {
         loop {
-            let Accepted { stream, place } = acceptor.next().await;
+            let AcceptedConnection { stream, permit } = acceptor.accept().await;
             let (master, from) = (self.clone(), stream.peer());
-            tasks.until_stopped(format!("ha slave {from}"), async move {
-                let _place = place;
+            tasks.spawn_until_stopped(format!("ha slave {from}"), async move {
+                let _permit = permit;
                 master.serve(stream, from).await;
             });
         }
     }
 
     async fn serve(&self, stream: Stream, from: SocketAddr) {
-        let id = self.ids.fetch_add(1, Ordering::Relaxed);
-        match self.follow(id, stream, from).await {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        match self.serve_slave(id, stream, from).await {
             Ok(()) => tracing::info!(%from, "slave disconnected"),
             Err(error) => tracing::warn!(%from, %error, "connection to slave lost"),
         }
         self.slaves.remove(id);
-        (self.replicated)();
+        (self.on_replicated)();
     }
 
-    async fn follow(&self, id: u64, stream: Stream, from: SocketAddr) -> std::io::Result<()> {
-        let (mut reading, mut writing) = stream.into_split();
-        let Some(reported) = self.admit(&mut reading, &mut writing, from).await? else { return Ok(()) };
+    async fn serve_slave(&self, id: u64, stream: Stream, from: SocketAddr) -> std::io::Result<()> {
+        let (mut reader, mut writer) = stream.into_split();
+        let Some(reported) = self.admit(&mut reader, &mut writer, from).await? else { return Ok(()) };
         let end = self.log.end();
         if reported > end {
             // Neither log is truncated: only an operator can know which of the two is right.
             tracing::error!(%from, reported, end, "rejecting a slave whose log is longer than the master's");
             return Ok(());
         }
-        let begin = self.log.begin();
+        let begin = self.log.start();
         if reported > 0 && reported < begin {
             tracing::error!(%from, reported, begin, "a slave needs messages that retention has deleted: empty its store");
             return Ok(());
@@ -110,59 +111,59 @@ impl HaMaster {
         };
         tracing::info!(%from, reported, start, "slave connected");
         self.slaves.add(id, from, reported);
-        (self.replicated)();
+        (self.on_replicated)();
         tokio::select! {
             biased;
-            ended = self.read_reports(id, reading) => ended,
-            ended = self.stream_log(id, writing, start) => ended,
+            result = self.read_reports(id, reader) => result,
+            result = self.stream_log(id, writer, start) => result,
         }
     }
 
     /// The slave's first report; `None` when the slave is refused, or closed the connection.
     async fn admit(
         &self,
-        reading: &mut ReadHalf,
-        writing: &mut WriteHalf,
+        reader: &mut ReadHalf,
+        writer: &mut WriteHalf,
         from: SocketAddr,
     ) -> std::io::Result<Option<u64>> {
         let mut first = [0; REPORT_BYTES];
-        match tokio::time::timeout(self.config.silence_max, reading.read_exact(&mut first)).await? {
+        match tokio::time::timeout(self.config.idle_timeout, reader.read_exact(&mut first)).await? {
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(None),
             read => read?,
         };
         if first != OFFER {
             return Ok(self.admission.admits_by_host(from).await.then_some(u64::from_be_bytes(first)));
         }
-        let proven = async {
-            let reported = reading.read_u64().await?;
-            Ok(self.admission.admits_by_proof(reading, writing, from).await?.then_some(reported))
+        let handshake = async {
+            let reported = reader.read_u64().await?;
+            Ok(self.admission.admits_by_proof(reader, writer, from).await?.then_some(reported))
         };
-        tokio::time::timeout(self.config.silence_max, proven).await?
+        tokio::time::timeout(self.config.idle_timeout, handshake).await?
     }
 
     /// Reads reports until the slave leaves or falls silent.
-    async fn read_reports(&self, id: u64, mut reading: ReadHalf) -> std::io::Result<()> {
+    async fn read_reports(&self, id: u64, mut reader: ReadHalf) -> std::io::Result<()> {
         let mut input = BytesMut::with_capacity(4096);
-        while let Some(reported) = self.report(&mut reading, &mut input).await? {
+        while let Some(reported) = self.read_report(&mut reader, &mut input).await? {
             let end = self.log.end();
             if reported > end {
-                let words = format!("a slave acknowledged {reported}, our log ends at {end}");
-                return Err(std::io::Error::other(words));
+                let message = format!("a slave acknowledged {reported}, our log ends at {end}");
+                return Err(std::io::Error::other(message));
             }
             self.slaves.acknowledge(id, reported);
-            (self.replicated)();
+            (self.on_replicated)();
         }
         Ok(())
     }
 
     /// The next report; `None` when the slave closed the connection.
-    async fn report(&self, reading: &mut ReadHalf, input: &mut BytesMut) -> std::io::Result<Option<u64>> {
+    async fn read_report(&self, reader: &mut ReadHalf, input: &mut BytesMut) -> std::io::Result<Option<u64>> {
         loop {
             if let Some(reported) = frame::take_report(input) {
                 return Ok(Some(reported));
             }
             input.reserve(4096);
-            let read = tokio::time::timeout(self.config.silence_max, reading.read_buf(input)).await??;
+            let read = tokio::time::timeout(self.config.idle_timeout, reader.read_buf(input)).await??;
             if read == 0 {
                 return Ok(None);
             }
@@ -170,47 +171,47 @@ impl HaMaster {
     }
 
     /// Streams the log from `next` on, with a heartbeat when there is nothing to send for a while.
-    async fn stream_log(&self, id: u64, mut writing: WriteHalf, mut next: u64) -> std::io::Result<()> {
+    async fn stream_log(&self, id: u64, mut writer: WriteHalf, mut next: u64) -> std::io::Result<()> {
         let mut readable = self.log.watch_readable();
         loop {
             readable.borrow_and_update();
-            let transfers = self.transfers(&mut next).map_err(std::io::Error::other)?;
+            let transfers = self.next_transfers(&mut next).map_err(std::io::Error::other)?;
             if transfers.is_empty() {
                 if tokio::time::timeout(self.config.heartbeat, readable.changed()).await.is_err() {
-                    writing.write_all(&Head { position: next, bytes: 0 }.encode()).await?;
+                    writer.write_all(&TransferHeader { position: next, bytes: 0 }.encode()).await?;
                 }
                 continue;
             }
             let bytes: usize = transfers.iter().map(Bytes::len).sum();
-            write_all(&mut writing, transfers).await?;
-            self.slaves.sent(id, bytes as u64, next);
+            write_all(&mut writer, transfers).await?;
+            self.slaves.record_sent(id, bytes as u64, next);
         }
     }
 
     /// The next transfers, heads and bodies in turn. Advances `next` past them.
-    fn transfers(&self, next: &mut u64) -> Result<Vec<Bytes>, store::StoreError> {
+    fn next_transfers(&self, next: &mut u64) -> Result<Vec<Bytes>, store::StoreError> {
         let end = self.log.readable();
         let mut parts = Vec::new();
         while *next < end && parts.len() < 2 * TRANSFERS_PER_WRITE {
-            let want = usize::try_from(end - *next).unwrap_or(usize::MAX).min(self.config.transfer_bytes);
-            let body = self.log.read(*next, want)?;
+            let len = usize::try_from(end - *next).unwrap_or(usize::MAX).min(self.config.transfer_bytes);
+            let body = self.log.read(*next, len)?;
             if body.is_empty() {
                 break;
             }
-            let head = Head { position: *next, bytes: body.len() as u32 };
+            let header = TransferHeader { position: *next, bytes: body.len() as u32 };
             *next += body.len() as u64;
-            parts.push(Bytes::copy_from_slice(&head.encode()));
+            parts.push(Bytes::copy_from_slice(&header.encode()));
             parts.push(body);
         }
         Ok(parts)
     }
 }
 
-async fn write_all(writing: &mut WriteHalf, mut parts: Vec<Bytes>) -> std::io::Result<()> {
+async fn write_all(writer: &mut WriteHalf, mut parts: Vec<Bytes>) -> std::io::Result<()> {
     let mut first = 0;
     while first < parts.len() {
         let slices: Vec<IoSlice<'_>> = parts[first..].iter().map(|part| IoSlice::new(part)).collect();
-        let mut written = writing.write_vectored(&slices).await?;
+        let mut written = writer.write_vectored(&slices).await?;
         if written == 0 {
             return Err(std::io::ErrorKind::WriteZero.into());
         }

@@ -15,45 +15,45 @@ use runtime::Runtime;
 use store::MessageStore;
 
 /// How long one answer may take.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One slave's view of its master's queues.
 pub(super) struct MasterQueueEnds {
     store: Arc<MessageStore>,
     runtime: Runtime,
     /// The current master, and its topics whose queues it has not reported yet.
-    asked: Option<(String, VecDeque<String>)>,
+    pending: Option<(String, VecDeque<String>)>,
 }
 
 /// Why a question has no result.
-enum Missing {
+enum FetchError {
     /// The master does not know the topic: it was deleted since.
-    Deleted,
+    TopicDeleted,
     /// The master did not answer, or cannot now. The question stays open.
-    Unanswered,
+    Unavailable,
 }
 
 impl MasterQueueEnds {
     pub(super) fn new(store: &Arc<MessageStore>, runtime: &Runtime) -> Self {
-        Self { store: Arc::clone(store), runtime: runtime.clone(), asked: None }
+        Self { store: Arc::clone(store), runtime: runtime.clone(), pending: None }
     }
 
     /// Asks each master once for each topic. A question that a master leaves open is asked again the next time, after the others.
-    pub(super) async fn learn(&mut self, client: &RemotingClient, master: &str) {
-        if self.asked.as_ref().is_none_or(|(asked, _)| asked != master) {
+    pub(super) async fn sync(&mut self, client: &RemotingClient, master: &str) {
+        if self.pending.as_ref().is_none_or(|(known_master, _)| known_master != master) {
             let request = RemotingCommand::request(RequestCode::GetAllTopicConfig);
-            let topics = ask::<TopicConfigSerializeWrapper>(client, master, request).await;
+            let topics = call_master::<TopicConfigSerializeWrapper>(client, master, request).await;
             let Ok(topics) = topics else { return };
-            self.asked = Some((master.to_owned(), topics.topic_config_table.into_keys().collect()));
+            self.pending = Some((master.to_owned(), topics.topic_config_table.into_keys().collect()));
         }
-        let Some((_, open)) = &mut self.asked else { return };
+        let Some((_, pending_topics)) = &mut self.pending else { return };
         let mut ends = Vec::new();
-        while let Some(topic) = open.pop_front() {
+        while let Some(topic) = pending_topics.pop_front() {
             match fetch(client, master, &topic).await {
                 Ok(found) => ends.extend(found),
-                Err(Missing::Deleted) => {}
-                Err(Missing::Unanswered) => {
-                    open.push_back(topic);
+                Err(FetchError::TopicDeleted) => {}
+                Err(FetchError::Unavailable) => {
+                    pending_topics.push_back(topic);
                     break;
                 }
             }
@@ -62,9 +62,9 @@ impl MasterQueueEnds {
             return;
         }
         let store = Arc::clone(&self.store);
-        if let Err(error) = self.runtime.blocking(move || store.note_given_out(ends)).await {
+        if let Err(error) = self.runtime.run_blocking(move || store.record_issued_offsets(ends)).await {
             tracing::error!(%error, "failed to save the master's queue offsets");
-            self.asked = None;
+            self.pending = None;
         }
     }
 }
@@ -74,10 +74,10 @@ async fn fetch(
     client: &RemotingClient,
     master: &str,
     topic: &str,
-) -> Result<Vec<(Arc<str>, u32, u64)>, Missing> {
+) -> Result<Vec<(Arc<str>, u32, u64)>, FetchError> {
     let header = GetTopicStatsInfoRequestHeader { topic: topic.into() };
     let request = RemotingCommand::request_with(RequestCode::GetTopicStatsInfo, &header);
-    let stats: TopicStatsTable = ask(client, master, request).await?;
+    let stats: TopicStatsTable = call_master(client, master, request).await?;
     let topic: Arc<str> = Arc::from(topic);
     let end = |(queue, offsets): (MessageQueue, TopicOffset)| {
         let (queue, end) = (u32::try_from(queue.queue_id).ok()?, u64::try_from(offsets.max_offset).ok()?);
@@ -86,11 +86,16 @@ async fn fetch(
     Ok(stats.offset_table.into_iter().filter_map(end).collect())
 }
 
-async fn ask<T: Body>(client: &RemotingClient, master: &str, request: RemotingCommand) -> Result<T, Missing> {
-    let answer = client.call(master, request, ANSWER_WITHIN).await.map_err(|_| Missing::Unanswered)?;
-    match answer.response_code() {
-        Some(ResponseCode::Success) => T::decode(&answer.body).map_err(|_| Missing::Unanswered),
-        Some(ResponseCode::TopicNotExist) => Err(Missing::Deleted),
-        _ => Err(Missing::Unanswered),
+async fn call_master<T: Body>(
+    client: &RemotingClient,
+    master: &str,
+    request: RemotingCommand,
+) -> Result<T, FetchError> {
+    let response =
+        client.call(master, request, REQUEST_TIMEOUT).await.map_err(|_| FetchError::Unavailable)?;
+    match response.response_code() {
+        Some(ResponseCode::Success) => T::decode(&response.body).map_err(|_| FetchError::Unavailable),
+        Some(ResponseCode::TopicNotExist) => Err(FetchError::TopicDeleted),
+        _ => Err(FetchError::Unavailable),
     }
 }

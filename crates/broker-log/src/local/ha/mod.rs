@@ -4,27 +4,27 @@
 //! failover here: a Raft group provides that.
 
 mod admission;
+mod connected_slaves;
 mod expected_slaves;
 mod frame;
 mod log;
 mod log_match_check;
 mod master;
 mod master_queue_ends;
+mod offset_reporter;
 mod proof;
 mod repair;
-mod reports;
 mod role;
 mod slave;
 mod slave_hosts;
-mod slaves;
 mod start;
 mod state_sync;
 mod status;
-mod sync_wait;
+mod sync_master_watermark;
 
-pub(super) use expected_slaves::saved_slaves;
+pub(super) use expected_slaves::load_slave_count;
 pub(crate) use role::HaRole;
 pub use role::SlaveRole;
-pub(super) use start::Ha;
+pub(super) use start::HaService;
 pub(crate) use start::bind;
 pub(super) use status::runtime_info;

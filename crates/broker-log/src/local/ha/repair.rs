@@ -17,51 +17,51 @@ use protocol::{RemotingCommand, RequestCode};
 use remoting::{NoRequests, RemotingClient};
 use store::{MessageStore, StoreError};
 
-use super::expected_slaves::{AWAY_MAX, ExpectedSlaves, save_slaves};
-use super::log_match_check::{ANSWER_WITHIN, Shown, message_at};
-use super::slaves::Slaves;
+use super::connected_slaves::ConnectedSlaves;
+use super::expected_slaves::{DISCONNECTED_TTL, ExpectedSlaves, save_slave_count};
+use super::log_match_check::{MessageLookup, REQUEST_TIMEOUT, message_at};
 use crate::local::LocalLog;
 
 /// How often the master counts its slaves, and takes the requests of readers.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The slaves must lack a record for so long: one of them may be about to make it visible.
-const LACKING_FOR: Duration = Duration::from_secs(2);
+const MISSING_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two errors about waiting readers, and the pause after a repair that the disk has failed.
-const SAY_AGAIN: Duration = Duration::from_secs(10);
+const ERROR_BACKOFF: Duration = Duration::from_secs(10);
 /// One repair takes so many bytes of neighbouring records. It copies their whole segment.
 const REPAIRED_BYTES_MAX: u64 = 64 << 20;
 
 /// The task of a master that repairs its log.
-pub(super) struct RepairFromSlaves {
+pub(super) struct SlaveRepairTask {
     log: Arc<LocalLog>,
-    connected: Arc<Slaves>,
-    slaves: RemotingClient,
+    connected: Arc<ConnectedSlaves>,
+    slave_client: RemotingClient,
     /// They are no members of the cluster, and may have other certificates or none.
-    name_servers: RemotingClient,
+    name_server_client: RemotingClient,
     /// Since when all slaves have lacked the record at each position.
-    lacking_since: BTreeMap<u64, Instant>,
+    missing_since: BTreeMap<u64, Instant>,
     /// When the master last logged that readers wait.
     logged_at: Option<Instant>,
 }
 
 /// The slaves during one round of requests.
-struct Sources {
+struct RepairSources {
     /// The ids and addresses of the registered slaves that have responded so far.
     responding: BTreeSet<(i64, String)>,
     /// What the master logs about the last slave that has failed.
     failure: Option<String>,
 }
 
-impl RepairFromSlaves {
-    pub(super) fn new(log: &Arc<LocalLog>, connected: &Arc<Slaves>) -> Self {
+impl SlaveRepairTask {
+    pub(super) fn new(log: &Arc<LocalLog>, connected: &Arc<ConnectedSlaves>) -> Self {
         let config = log.config.get();
         let client = |network| RemotingClient::new(config.client_config(), network, Arc::new(NoRequests));
         Self {
             log: Arc::clone(log),
             connected: Arc::clone(connected),
-            slaves: client(log.network.among_members()),
-            name_servers: client(log.network.clone()),
-            lacking_since: BTreeMap::new(),
+            slave_client: client(log.network.among_members()),
+            name_server_client: client(log.network.clone()),
+            missing_since: BTreeMap::new(),
             logged_at: None,
         }
     }
@@ -74,11 +74,11 @@ impl RepairFromSlaves {
         loop {
             log.runtime.grid().sleep(INTERVAL).await;
             let before = count;
-            count = expected.note(self.connected.count(), log.runtime.now());
+            count = expected.update(self.connected.count(), log.runtime.now());
             if count != before {
                 self.expect_slaves(count).await;
             }
-            log.store.keep_for_slaves(if count == 0 {
+            log.store.retain_for_slaves(if count == 0 {
                 u64::MAX
             } else {
                 self.connected.replicated_to(count)
@@ -88,7 +88,7 @@ impl RepairFromSlaves {
                 && let Err(error) = self.repair_all(requested, count).await
             {
                 tracing::error!(%error, "failed to repair the commit log from a slave; will retry. Check this disk");
-                log.runtime.grid().sleep(SAY_AGAIN).await;
+                log.runtime.grid().sleep(ERROR_BACKOFF).await;
             }
         }
     }
@@ -96,13 +96,13 @@ impl RepairFromSlaves {
     async fn expect_slaves(&self, count: usize) {
         self.log.store.offer_repair(count > 0);
         let directory = Arc::clone(&self.log.directory);
-        if let Err(error) = self.log.runtime.blocking(move || save_slaves(&directory, count)).await {
+        if let Err(error) = self.log.runtime.run_blocking(move || save_slave_count(&directory, count)).await {
             tracing::warn!(%error, count, "failed to save the number of slaves; after a restart, reads may skip a corrupt message before a slave has connected");
         }
     }
 
     async fn repair_all(&mut self, requested: BTreeSet<u64>, expected: usize) -> Result<(), StoreError> {
-        let mut sources = Sources { responding: self.registered().await, failure: None };
+        let mut sources = RepairSources { responding: self.registered_slaves().await, failure: None };
         let mut repaired_to = 0;
         for position in requested {
             if position < repaired_to.max(self.log.store.commit_log_min()) {
@@ -111,7 +111,7 @@ impl RepairFromSlaves {
             match self.repair(position, &mut sources).await? {
                 Some(end) => {
                     repaired_to = end;
-                    self.lacking_since.remove(&position);
+                    self.missing_since.remove(&position);
                 }
                 None => self.wait_or_give_up(position, &sources, expected),
             }
@@ -121,15 +121,15 @@ impl RepairFromSlaves {
 
     /// Replaces the damaged record at a position, and the damaged ones right after it. Returns where the last of them ends, or `None`
     /// if no slave has sent the first.
-    async fn repair(&self, position: u64, sources: &mut Sources) -> Result<Option<u64>, StoreError> {
-        let mut damage = self.with_store(move |store| store.damage_at(position)).await?;
+    async fn repair(&self, position: u64, sources: &mut RepairSources) -> Result<Option<u64>, StoreError> {
+        let mut corrupt_range = self.with_store(move |store| store.corrupt_range_at(position)).await?;
         let mut copies = Vec::new();
-        while !damage.is_empty()
-            && damage.start - position < REPAIRED_BYTES_MAX
-            && let Some(copy) = self.fetch(&damage, sources).await?
+        while !corrupt_range.is_empty()
+            && corrupt_range.start - position < REPAIRED_BYTES_MAX
+            && let Some(copy) = self.fetch(&corrupt_range, sources).await?
         {
-            let at = damage.start;
-            damage.start += copy.len() as u64;
+            let at = corrupt_range.start;
+            corrupt_range.start += copy.len() as u64;
             copies.push((at, copy));
         }
         let messages = copies.len();
@@ -142,24 +142,28 @@ impl RepairFromSlaves {
             messages,
             "the commit log was corrupt here, and is repaired from a slave. Check this disk"
         );
-        Ok(Some(damage.start))
+        Ok(Some(corrupt_range.start))
     }
 
     /// An intact copy of the first record of a damaged part. A slave that fails is not asked again in this round.
-    async fn fetch(&self, damage: &Range<u64>, sources: &mut Sources) -> Result<Option<Bytes>, StoreError> {
+    async fn fetch(
+        &self,
+        corrupt_range: &Range<u64>,
+        sources: &mut RepairSources,
+    ) -> Result<Option<Bytes>, StoreError> {
         for slave in sources.responding.clone() {
             let address = &slave.1;
-            let failure = match message_at(&self.slaves, address, damage.start).await {
-                Some(Shown::Message(copy)) => {
-                    let damage = damage.clone();
+            let failure = match message_at(&self.slave_client, address, corrupt_range.start).await {
+                Some(MessageLookup::Found(copy)) => {
+                    let corrupt_range = corrupt_range.clone();
                     let checked = copy.clone();
-                    if self.with_store(move |store| store.is_intact_copy(&damage, &checked)).await? {
+                    if self.with_store(move |store| store.is_intact_copy(&corrupt_range, &checked)).await? {
                         return Ok(Some(copy));
                     }
                     continue;
                 }
-                Some(Shown::Nothing) => continue,
-                Some(Shown::Refused) => format!(
+                Some(MessageLookup::NotFound) => continue,
+                Some(MessageLookup::Refused) => format!(
                     "the slave {address} refuses the master's request. Set the master's \
                      innerClientAuthenticationCredentials to a super user of that slave"
                 ),
@@ -174,19 +178,19 @@ impl RepairFromSlaves {
     }
 
     /// Decides about a record that no slave has sent.
-    fn wait_or_give_up(&mut self, position: u64, sources: &Sources, expected: usize) {
+    fn wait_or_give_up(&mut self, position: u64, sources: &RepairSources, expected: usize) {
         let now = self.log.runtime.now();
         let responding: BTreeSet<i64> = sources.responding.iter().map(|(id, _)| *id).collect();
         if sources.failure.is_none() && responding.len() >= expected {
-            if now >= *self.lacking_since.entry(position).or_insert(now) + LACKING_FOR {
+            if now >= *self.missing_since.entry(position).or_insert(now) + MISSING_TIMEOUT {
                 tracing::error!(position, "a message is corrupt, and no slave has an intact copy");
-                self.lacking_since.remove(&position);
+                self.missing_since.remove(&position);
                 self.log.store.refuse_repair(position);
             }
             return;
         }
-        self.lacking_since.remove(&position);
-        if self.logged_at.is_none_or(|at| now >= at + SAY_AGAIN) {
+        self.missing_since.remove(&position);
+        if self.logged_at.is_none_or(|at| now >= at + ERROR_BACKOFF) {
             self.logged_at = Some(now);
             let missing = format!(
                 "the name servers know {} of this master's {expected} slaves. Start the missing slave",
@@ -197,22 +201,23 @@ impl RepairFromSlaves {
                 "a message is corrupt, and its readers wait for a slave's copy: {}. The master stops waiting for a slave \
                  that has been disconnected for {} minutes",
                 sources.failure.as_ref().unwrap_or(&missing),
-                AWAY_MAX.as_secs() / 60,
+                DISCONNECTED_TTL.as_secs() / 60,
             );
         }
     }
 
     /// The ids and addresses of this master's slaves, as far as any name server knows them.
-    async fn registered(&self) -> BTreeSet<(i64, String)> {
+    async fn registered_slaves(&self) -> BTreeSet<(i64, String)> {
         let config = self.log.config.get();
         let name_servers = config.name_servers_on(&self.log.network).await;
-        let answers = join_all(name_servers.iter().map(|name_server| self.registered_at(name_server))).await;
-        answers.into_iter().flatten().flatten().filter(|(id, _)| *id != 0).collect()
+        let responses =
+            join_all(name_servers.iter().map(|name_server| self.registered_at(name_server))).await;
+        responses.into_iter().flatten().flatten().filter(|(id, _)| *id != 0).collect()
     }
 
     async fn registered_at(&self, name_server: &str) -> Option<BTreeMap<i64, String>> {
         let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo);
-        let response = self.name_servers.call(name_server, request, ANSWER_WITHIN).await.ok()?;
+        let response = self.name_server_client.call(name_server, request, REQUEST_TIMEOUT).await.ok()?;
         let mut brokers = ClusterInfo::decode(&response.body).ok()?.broker_addr_table;
         Some(brokers.remove(&*self.log.identity.broker)?.broker_addrs)
     }
@@ -223,6 +228,6 @@ impl RepairFromSlaves {
         work: impl FnOnce(&MessageStore) -> T + Send + 'static,
     ) -> T {
         let store = Arc::clone(&self.log.store);
-        self.log.runtime.blocking(move || work(&store)).await
+        self.log.runtime.run_blocking(move || work(&store)).await
     }
 }

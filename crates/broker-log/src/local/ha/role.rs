@@ -1,8 +1,8 @@
 //! A broker's role in classic replication, and what it knows of the other side.
 
+use super::connected_slaves::ConnectedSlaves;
 use super::slave::SlaveStatus;
 use super::slave_hosts::SlaveHosts;
-use super::slaves::Slaves;
 use config::Config;
 use std::sync::Arc;
 use std::time::Instant;
@@ -21,7 +21,7 @@ pub(crate) enum HaRole {
 #[derive(Debug)]
 pub(crate) struct MasterRole {
     /// The connected slaves.
-    pub(super) slaves: Arc<Slaves>,
+    pub(super) slaves: Arc<ConnectedSlaves>,
     /// The hosts from which slaves have signed requests.
     pub(in crate::local) hosts: Arc<SlaveHosts>,
     /// The most bytes that a slave may lag and still count as in sync.
@@ -43,7 +43,7 @@ pub struct SlaveRole {
 
 impl HaRole {
     /// The role that the configuration gives.
-    pub(crate) fn of(config: &Config) -> Self {
+    pub(crate) fn from_config(config: &Config) -> Self {
         if config.is_slave() {
             Self::Slave(SlaveRole::new(config.store.ha_master_address.trim()))
         } else {
@@ -69,15 +69,15 @@ impl SlaveRole {
 
     /// Takes the master's addresses from a name server's answer. Empty ones are ignored: the master may be back before any
     /// consumer notices.
-    pub fn learn(&self, address: &str, ha_address: &str) {
-        set(&self.address, address);
+    pub fn set_master_addresses(&self, address: &str, ha_address: &str) {
+        set_if_not_empty(&self.address, address);
         if !self.is_configured {
-            set(&self.ha_address, ha_address);
+            set_if_not_empty(&self.ha_address, ha_address);
         }
     }
 
     /// Whether to ask the name servers soon: this slave has no master.
-    pub fn seeks_master(&self) -> bool {
+    pub fn needs_master(&self) -> bool {
         !self.status.is_connected()
     }
 
@@ -107,14 +107,14 @@ impl SlaveRole {
     }
 }
 
-fn set(known: &watch::Sender<Option<String>>, said: &str) {
-    if said.is_empty() {
+fn set_if_not_empty(current: &watch::Sender<Option<String>>, address: &str) {
+    if address.is_empty() {
         return;
     }
-    known.send_if_modified(|known| {
-        let is_new = known.as_deref() != Some(said);
+    current.send_if_modified(|current| {
+        let is_new = current.as_deref() != Some(address);
         if is_new {
-            *known = Some(said.to_owned());
+            *current = Some(address.to_owned());
         }
         is_new
     });
@@ -125,14 +125,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_name_server_does_not_say_is_not_forgotten() {
+    fn an_address_that_a_name_server_omits_is_retained() {
         let slave = SlaveRole::new("");
         let mut address = slave.ha_address();
-        slave.learn("a:1", "a:2");
-        slave.learn("", "");
+        slave.set_master_addresses("a:1", "a:2");
+        slave.set_master_addresses("", "");
         assert!(address.has_changed().expect("the role lives"));
         assert_eq!(address.borrow_and_update().as_deref(), Some("a:2"));
-        slave.learn("a:1", "a:2");
+        slave.set_master_addresses("a:1", "a:2");
         assert!(!address.has_changed().expect("the role lives"));
         assert_eq!(slave.address().borrow().as_deref(), Some("a:1"));
     }
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn a_configured_address_stays() {
         let slave = SlaveRole::new("b:2");
-        slave.learn("a:1", "a:2");
+        slave.set_master_addresses("a:1", "a:2");
         assert_eq!(slave.ha_address().borrow().as_deref(), Some("b:2"));
         assert_eq!(slave.address().borrow().as_deref(), Some("a:1"));
     }

@@ -21,19 +21,19 @@ use tokio::sync::{oneshot, watch};
 use super::frame;
 use super::log::HaLog;
 use super::log_match_check::LogMatchCheck;
+use super::offset_reporter::OffsetReporter;
 use super::proof;
-use super::reports::Reports;
 
 /// Room for the bytes of one read.
 const READ_BYTES: usize = 256 * 1024;
 
 /// The slave tries a busy log again after this time, even without a notification: an earlier connection may keep it busy, and this
 /// one is not notified of that work's end.
-const BUSY_RETRY: Duration = Duration::from_millis(20);
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The wait after a connection has led to another broker. That one counts this slave as its own while it is connected.
-const OTHER_BROKER_RETRY: Duration = Duration::from_secs(10);
-const OTHER_BROKER: &str = "this address sends a log that is not the master's: correct brokerIP2 and haListenPort in the master's \
+const WRONG_BROKER_BACKOFF: Duration = Duration::from_secs(10);
+const WRONG_BROKER_MESSAGE: &str = "this address sends a log that is not the master's: correct brokerIP2 and haListenPort in the master's \
     file, or haMasterAddress in this one. If this slave has copied that log before, empty its store";
 
 /// The limits that a slave observes.
@@ -42,7 +42,7 @@ pub struct HaSlaveConfig {
     /// Longest silence towards the master (`haSendHeartbeatInterval`).
     pub heartbeat: Duration,
     /// Longest silence of the master (`haHousekeepingInterval`).
-    pub silence_max: Duration,
+    pub idle_timeout: Duration,
     /// Wait before the next try after a failure. RocketMQ waits 5 s.
     pub retry: Duration,
 }
@@ -62,8 +62,8 @@ pub struct SlaveStatus {
     pub(super) last_failure: Mutex<Option<(Instant, String)>>,
     /// Why a table of the master is missing, until all have been copied.
     pub(super) table_error: Mutex<Option<String>>,
-    read_last: Mutex<Option<Instant>>,
-    written_last: Mutex<Option<Instant>>,
+    last_read: Mutex<Option<Instant>>,
+    last_write: Mutex<Option<Instant>>,
 }
 
 impl SlaveStatus {
@@ -100,23 +100,23 @@ impl SlaveStatus {
     }
 
     /// When the master last sent something.
-    pub fn read_last(&self) -> Option<Instant> {
-        *self.read_last.lock()
+    pub fn last_read(&self) -> Option<Instant> {
+        *self.last_read.lock()
     }
 
     /// Notes the time of a report.
-    pub(crate) fn wrote(&self, at: Instant) {
-        *self.written_last.lock() = Some(at);
+    pub(crate) fn record_write(&self, at: Instant) {
+        *self.last_write.lock() = Some(at);
     }
 
     /// When we last reported.
-    pub fn written_last(&self) -> Option<Instant> {
-        *self.written_last.lock()
+    pub fn last_write(&self) -> Option<Instant> {
+        *self.last_write.lock()
     }
 }
 
 /// Called when the connection to the master is lost: another broker may be the master now, and the name servers know which.
-pub type OnLost = Arc<dyn Fn() + Send + Sync>;
+pub type OnDisconnected = Arc<dyn Fn() + Send + Sync>;
 
 /// The slave's task.
 pub(super) struct HaSlave {
@@ -125,10 +125,10 @@ pub(super) struct HaSlave {
     pub(super) status: Arc<SlaveStatus>,
     pub(super) log_match: LogMatchCheck,
     /// Whether `log_match` certainly asks the broker that this slave follows: both addresses came from the name servers.
-    pub(super) asks_master: bool,
+    pub(super) checks_same_master: bool,
     /// Whether the last log that was checked came from another broker than the master.
-    pub(super) met_other_broker: AtomicBool,
-    pub(super) on_lost: OnLost,
+    pub(super) is_wrong_broker: AtomicBool,
+    pub(super) on_disconnected: OnDisconnected,
     /// What this slave proves to its master.
     pub(super) credentials: Option<Credentials>,
     pub(super) network: Network,
@@ -138,7 +138,7 @@ pub(super) struct HaSlave {
 impl HaSlave {
     /// Follows the master whose address `master` holds, until the tasks are stopped.
     pub(super) fn start(self, tasks: &Tasks, mut master: watch::Receiver<Option<String>>) {
-        tasks.until_stopped("ha follow", async move { self.run(&mut master).await });
+        tasks.spawn_until_stopped("ha follow", async move { self.run(&mut master).await });
     }
 
     async fn run(&self, master: &mut watch::Receiver<Option<String>>) {
@@ -151,24 +151,24 @@ impl HaSlave {
                 }
                 continue;
             };
-            let ended = tokio::select! {
+            let result = tokio::select! {
                 biased;
-                ended = self.follow(&address) => ended,
+                result = self.follow(&address) => result,
                 changed = master.changed() => match changed {
                     Ok(()) => Ok(()),
                     Err(_) => return,
                 },
             };
             if self.status.connected.swap(false, Ordering::AcqRel) {
-                (self.on_lost)();
+                (self.on_disconnected)();
                 logged.clear();
             }
-            let retry = if self.met_other_broker.load(Ordering::Relaxed) {
-                OTHER_BROKER_RETRY
+            let retry = if self.is_wrong_broker.load(Ordering::Relaxed) {
+                WRONG_BROKER_BACKOFF
             } else {
                 self.config.retry
             };
-            if let Err(error) = ended {
+            if let Err(error) = result {
                 let error = error.to_string();
                 *self.status.last_failure.lock() = Some((self.clock.now(), format!("{address}: {error}")));
                 if logged != error {
@@ -186,28 +186,29 @@ impl HaSlave {
 
     async fn follow(&self, address: &str) -> std::io::Result<()> {
         let stream = tokio::time::timeout(self.config.retry, self.network.connect(address)).await??;
-        let (mut reading, mut writing) = stream.into_split();
-        self.settle().await;
-        let is_same = self.log_match.check().await.map_err(|parted| {
+        let (mut reader, mut writer) = stream.into_split();
+        self.wait_until_flushed().await;
+        let logs_match = self.log_match.check().await.map_err(|diverged| {
             self.status.refused.fetch_add(1, Ordering::Relaxed);
-            std::io::Error::other(parted)
+            std::io::Error::other(diverged)
         })?;
         let end = self.log.end();
         let mut input = BytesMut::new();
         if let Some(credentials) = &self.credentials {
-            let offered = proof::offer(&mut reading, &mut writing, credentials, end);
-            input = tokio::time::timeout(self.config.silence_max, offered).await??;
+            let offered = proof::offer(&mut reader, &mut writer, credentials, end);
+            input = tokio::time::timeout(self.config.idle_timeout, offered).await??;
         }
-        let reports = Arc::new(Reports::new(writing, Arc::clone(&self.status), Arc::clone(&self.clock), end));
+        let reporter =
+            Arc::new(OffsetReporter::new(writer, Arc::clone(&self.status), Arc::clone(&self.clock), end));
         tracing::info!(master = address, end, "replicating from master");
         *self.status.master.lock() = address.to_owned();
         self.status.connected.store(true, Ordering::Release);
         let (check_later, unchecked) = oneshot::channel();
         tokio::select! {
             biased;
-            ended = self.check_when_possible(unchecked) => ended,
-            ended = self.receive(reading, input, end, is_same, &reports, check_later) => ended,
-            ended = reports.run(self.config.heartbeat) => ended,
+            result = self.check_when_possible(unchecked) => result,
+            result = self.receive(reader, input, end, logs_match, &reporter, check_later) => result,
+            result = reporter.run(self.config.heartbeat) => result,
         }
     }
 
@@ -215,11 +216,11 @@ impl HaSlave {
     async fn check_sender(&self, position: u64, bytes: &[u8]) -> std::io::Result<bool> {
         let is_foreign = self.log_match.is_foreign(position, bytes).await;
         if let Some(is_foreign) = is_foreign {
-            self.met_other_broker.store(is_foreign, Ordering::Relaxed);
+            self.is_wrong_broker.store(is_foreign, Ordering::Relaxed);
         }
-        if self.met_other_broker.load(Ordering::Relaxed) {
+        if self.is_wrong_broker.load(Ordering::Relaxed) {
             self.status.refused.fetch_add(1, Ordering::Relaxed);
-            return Err(std::io::Error::other(OTHER_BROKER));
+            return Err(std::io::Error::other(WRONG_BROKER_MESSAGE));
         }
         Ok(is_foreign.is_some())
     }
@@ -235,7 +236,7 @@ impl HaSlave {
     }
 
     /// Waits until everything that was received before is as safe as the flush mode promises: the first report acknowledges it.
-    async fn settle(&self) {
+    async fn wait_until_flushed(&self) {
         let mut readable = self.log.watch_readable();
         while self.log.readable() < self.log.end() {
             if readable.changed().await.is_err() {
@@ -248,26 +249,26 @@ impl HaSlave {
     /// one, and is stored as it is.
     async fn receive(
         &self,
-        mut reading: ReadHalf,
+        mut reader: ReadHalf,
         mut input: BytesMut,
         mut next: u64,
-        is_same: bool,
-        reports: &Arc<Reports>,
+        logs_match: bool,
+        reporter: &Arc<OffsetReporter>,
         check_later: oneshot::Sender<(u64, Bytes)>,
     ) -> std::io::Result<()> {
         // A master can only be asked about the position of a record.
-        let mut first_check = self.log.ends_whole().then_some(check_later);
-        let mut is_first = !(is_same && self.asks_master) && self.log.ends_whole();
+        let mut first_check = self.log.ends_at_record_boundary().then_some(check_later);
+        let mut is_first = !(logs_match && self.checks_same_master) && self.log.ends_at_record_boundary();
         loop {
             if input.capacity() - input.len() < READ_BYTES / 2 {
                 input.reserve(READ_BYTES);
             }
-            let read = tokio::time::timeout(self.config.silence_max, reading.read_buf(&mut input)).await??;
+            let read = tokio::time::timeout(self.config.idle_timeout, reader.read_buf(&mut input)).await??;
             if read == 0 {
                 // The protocol transfers no reason. The master logs it.
                 return Err(std::io::Error::other("the master closed the connection"));
             }
-            *self.status.read_last.lock() = Some(self.clock.now());
+            *self.status.last_read.lock() = Some(self.clock.now());
             let mut bodies = Vec::new();
             let taken = take_bodies(&mut input, &mut next, &mut is_first, &mut bodies);
             // The sound transfers before a broken one are kept.
@@ -280,7 +281,7 @@ impl HaSlave {
                     let _ = check_later.send((position, first.clone()));
                 }
                 self.status.received.fetch_add(bytes as u64, Ordering::Relaxed);
-                append(&*self.log, position, bodies, reports).await?;
+                append(&*self.log, position, bodies, reporter).await?;
             }
             taken?;
         }
@@ -292,19 +293,19 @@ async fn append(
     log: &dyn HaLog,
     position: u64,
     parts: Vec<Bytes>,
-    reports: &Arc<Reports>,
+    reporter: &Arc<OffsetReporter>,
 ) -> std::io::Result<()> {
     loop {
         // The callback must not keep the connection open until a slow disk has stored the bytes.
-        let weak = Arc::downgrade(reports);
+        let weak = Arc::downgrade(reporter);
         let done = Box::new(move |result: Result<u64, store::StoreError>| {
-            if let Some(reports) = weak.upgrade() {
-                reports.appended(result);
+            if let Some(reporter) = weak.upgrade() {
+                reporter.on_appended(result);
             }
         });
         match log.append(position, parts.clone(), done) {
             Ok(()) => return Ok(()),
-            Err(store::StoreError::Busy { .. }) => reports.taken(BUSY_RETRY).await,
+            Err(store::StoreError::Busy { .. }) => reporter.wait_for_log_progress(BUSY_RETRY_DELAY).await,
             Err(error) => return Err(std::io::Error::other(error)),
         }
     }
@@ -317,8 +318,8 @@ fn take_bodies(
     is_first: &mut bool,
     bodies: &mut Vec<Bytes>,
 ) -> std::io::Result<()> {
-    while let Some((head, body)) = frame::take_transfer(input).map_err(std::io::Error::other)? {
-        let position = head.position;
+    while let Some((header, body)) = frame::take_transfer(input).map_err(std::io::Error::other)? {
+        let position = header.position;
         // An empty slave begins at the master's position.
         if position != *next && *next != 0 {
             return Err(std::io::Error::other(format!(
@@ -329,9 +330,10 @@ fn take_bodies(
         if body.is_empty() {
             continue;
         }
-        if *is_first && !begins_whole(position, &body) {
-            let words = format!("no record begins at {position}: the master's log is not the one we follow");
-            return Err(std::io::Error::other(words));
+        if *is_first && !starts_with_record(position, &body) {
+            let message =
+                format!("no record begins at {position}: the master's log is not the one we follow");
+            return Err(std::io::Error::other(message));
         }
         *is_first = false;
         *next = position + body.len() as u64;
@@ -346,7 +348,7 @@ const PHYSICAL_OFFSET_AT: usize = 28;
 
 /// Whether these bytes begin with a whole record. The protocol does not identify the log; but at the end of ours, a log of
 /// another origin is usually in the middle of a record.
-fn begins_whole(position: u64, body: &[u8]) -> bool {
+fn starts_with_record(position: u64, body: &[u8]) -> bool {
     match record_head(body) {
         RecordHead::Message { .. } => match body.get(PHYSICAL_OFFSET_AT..PHYSICAL_OFFSET_AT + 8) {
             Some(mut own) => own.get_u64() == position,
@@ -365,18 +367,18 @@ mod tests {
     use runtime::SystemClock;
     use store::StoreError;
 
-    use super::super::frame::Head;
-    use super::super::log::Appended;
+    use super::super::frame::TransferHeader;
+    use super::super::log::HaAppendCallback;
     use super::*;
 
     /// A log that is busy with other work for this many appends, and never calls back.
     struct BusyLog {
         busy: AtomicUsize,
-        taken: Mutex<Vec<(u64, Vec<Bytes>)>>,
+        appended: Mutex<Vec<(u64, Vec<Bytes>)>>,
     }
 
     impl HaLog for BusyLog {
-        fn begin(&self) -> u64 {
+        fn start(&self) -> u64 {
             0
         }
 
@@ -388,7 +390,7 @@ mod tests {
             0
         }
 
-        fn ends_whole(&self) -> bool {
+        fn ends_at_record_boundary(&self) -> bool {
             true
         }
 
@@ -404,32 +406,37 @@ mod tests {
             watch::Sender::new(0).subscribe()
         }
 
-        fn append(&self, position: u64, parts: Vec<Bytes>, _done: Appended) -> Result<(), StoreError> {
+        fn append(
+            &self,
+            position: u64,
+            parts: Vec<Bytes>,
+            _done: HaAppendCallback,
+        ) -> Result<(), StoreError> {
             let one_less = |left: usize| left.checked_sub(1);
             if self.busy.try_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok() {
                 return Err(StoreError::Busy { puts: 1, bytes: 1 });
             }
-            self.taken.lock().push((position, parts));
+            self.appended.lock().push((position, parts));
             Ok(())
         }
     }
 
     #[tokio::test]
-    async fn a_log_that_an_earlier_connection_filled_is_tried_again_without_a_notice() {
+    async fn a_log_that_an_earlier_connection_filled_is_retried_without_a_notification() {
         let listener = Network::Tcp.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (_, writing) = Network::Tcp.connect(&address).await.unwrap().into_split();
-        let reports = Arc::new(Reports::new(writing, Arc::default(), Arc::new(SystemClock), 7));
-        let log = BusyLog { busy: AtomicUsize::new(3), taken: Mutex::default() };
-        append(&log, 7, vec![Bytes::from("abc")], &reports).await.unwrap();
-        assert_eq!(*log.taken.lock(), [(7, vec![Bytes::from("abc")])]);
+        let (_, writer) = Network::Tcp.connect(&address).await.unwrap().into_split();
+        let reporter = Arc::new(OffsetReporter::new(writer, Arc::default(), Arc::new(SystemClock), 7));
+        let log = BusyLog { busy: AtomicUsize::new(3), appended: Mutex::default() };
+        append(&log, 7, vec![Bytes::from("abc")], &reporter).await.unwrap();
+        assert_eq!(*log.appended.lock(), [(7, vec![Bytes::from("abc")])]);
     }
 
     #[test]
-    fn what_came_before_a_transfer_that_does_not_continue_it_is_taken() {
+    fn the_transfers_before_a_discontinuous_one_are_kept() {
         let mut input = BytesMut::new();
         for (position, body) in [(10, "abc"), (13, ""), (13, "de"), (99, "never"), (15, "never")] {
-            input.extend_from_slice(&Head { position, bytes: body.len() as u32 }.encode());
+            input.extend_from_slice(&TransferHeader { position, bytes: body.len() as u32 }.encode());
             input.extend_from_slice(body.as_bytes());
         }
         let (mut next, mut bodies) = (10, Vec::new());

@@ -8,16 +8,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use daemon::Saver;
-use disk::{read_whole, replace_file};
+use daemon::FileSaver;
+use disk::{read_file, replace_file};
 use runtime::Runtime;
 use store_dir::OwnedStore;
 use tokio::sync::watch;
 
 /// A signature counts for so long. RocketMQ 5 fetches its master's tables once a minute.
-const TRUSTED_FOR: Duration = Duration::from_secs(5 * 60);
+const TRUST_TTL: Duration = Duration::from_secs(5 * 60);
 /// How often hosts are forgotten, and the shortest time between two writes.
-const PERIOD: Duration = Duration::from_secs(1);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 const FILE: &str = "slave_hosts";
 
@@ -25,25 +25,25 @@ const FILE: &str = "slave_hosts";
 #[derive(Debug, Default)]
 pub(in crate::local) struct SlaveHosts {
     signed: watch::Sender<BTreeMap<IpAddr, Instant>>,
-    saver: Saver,
+    saver: FileSaver,
 }
 
 impl SlaveHosts {
-    pub(in crate::local) fn note(&self, host: IpAddr, now: Instant) {
+    pub(in crate::local) fn record(&self, host: IpAddr, now: Instant) {
         if self.add(host, now) {
-            self.saver.note_change();
+            self.saver.mark_dirty();
         }
     }
 
     /// Returns as soon as this host is one of them.
-    pub(super) async fn until_signed(&self, host: IpAddr) {
+    pub(super) async fn wait_for_signature(&self, host: IpAddr) {
         let mut hosts = self.signed.subscribe();
         let _the_sender_is_alive = hosts.wait_for(|hosts| hosts.contains_key(&host)).await;
     }
 
     /// Adds the hosts of the last run. Without a readable file, their slaves wait until they sign again.
     pub(super) fn load(&self, directory: &OwnedStore, now: Instant) {
-        let saved = read_whole(&**directory.disk(), &directory.facts().root.join(FILE));
+        let saved = read_file(&**directory.disk(), &directory.facts().root.join(FILE));
         let saved = saved.ok().flatten().unwrap_or_default();
         for host in String::from_utf8_lossy(&saved).lines().filter_map(|line| line.parse().ok()) {
             self.add(host, now);
@@ -51,17 +51,17 @@ impl SlaveHosts {
     }
 
     /// Forgets the hosts that no longer sign, and keeps the others in the file. Never returns.
-    pub(super) async fn keep_saved(self: Arc<Self>, directory: Arc<OwnedStore>, runtime: Runtime) {
+    pub(super) async fn run_saver(self: Arc<Self>, directory: Arc<OwnedStore>, runtime: Runtime) {
         let hosts = Arc::clone(&self);
         let path = directory.facts().root.join(FILE);
         let save = move || replace_file(&**directory.disk(), &path, hosts.text().as_bytes());
         let expiring = async {
             loop {
-                runtime.grid().sleep(PERIOD).await;
+                runtime.grid().sleep(EXPIRY_INTERVAL).await;
                 self.expire(runtime.now());
             }
         };
-        tokio::join!(biased; self.saver.run("the hosts of the slaves", PERIOD, &runtime, save), expiring);
+        tokio::join!(biased; self.saver.run("the hosts of the slaves", EXPIRY_INTERVAL, &runtime, save), expiring);
     }
 
     /// Returns whether the host is new.
@@ -70,13 +70,13 @@ impl SlaveHosts {
     }
 
     fn expire(&self, now: Instant) {
-        let has_forgotten = self.signed.send_if_modified(|hosts| {
+        let has_expired = self.signed.send_if_modified(|hosts| {
             let before = hosts.len();
-            hosts.retain(|_, signed| now < *signed + TRUSTED_FOR);
+            hosts.retain(|_, signed| now < *signed + TRUST_TTL);
             hosts.len() < before
         });
-        if has_forgotten {
-            self.saver.note_change();
+        if has_expired {
+            self.saver.mark_dirty();
         }
     }
 
@@ -90,13 +90,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_is_forgotten_five_minutes_after_its_last_signature() {
+    fn a_host_expires_five_minutes_after_its_last_signature() {
         let hosts = SlaveHosts::default();
-        let began = Instant::now();
-        hosts.note([10, 0, 0, 1].into(), began);
-        hosts.note([10, 0, 0, 2].into(), began);
-        hosts.note([10, 0, 0, 2].into(), began + PERIOD);
-        hosts.expire(began + TRUSTED_FOR);
+        let started_at = Instant::now();
+        hosts.record([10, 0, 0, 1].into(), started_at);
+        hosts.record([10, 0, 0, 2].into(), started_at);
+        hosts.record([10, 0, 0, 2].into(), started_at + EXPIRY_INTERVAL);
+        hosts.expire(started_at + TRUST_TTL);
         assert_eq!(hosts.text(), "10.0.0.2\n");
     }
 }

@@ -9,25 +9,25 @@ use config::{BrokerRole, Config};
 use daemon::Tasks;
 use net::{Listener, Network};
 use remoting::{NoRequests, RemotingClient};
-use runtime::Grid;
+use runtime::TickGrid;
 use store::MessageStore;
 
-use super::admission::Admission;
+use super::admission::SlaveAdmission;
 use super::log::{HaLog, StoreLog};
 use super::log_match_check::LogMatchCheck;
 use super::master::{HaMaster, HaMasterConfig, OnReplicated};
-use super::repair::RepairFromSlaves;
+use super::repair::SlaveRepairTask;
 use super::role::{HaRole, MasterRole, SlaveRole};
 use super::slave::{HaSlave, HaSlaveConfig};
 use super::state_sync::StateSync;
-use super::sync_wait::SyncWait;
+use super::sync_master_watermark::SyncMasterWatermark;
 use crate::OperationError;
 use crate::local::LocalLog;
 
 /// The delay before a slave connects to its master again. RocketMQ waits 5 s; a restarted master is back sooner.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often a SYNC_MASTER checks whether its slaves have fallen behind, while its log grows. Otherwise it does so once a second.
-const GAP_LOOK: Duration = Duration::from_millis(100);
+const GAP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Rates are per second.
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -43,8 +43,8 @@ pub(crate) fn bind(
     }
     let ip: IpAddr = config.broker.bind_address.trim().parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
     let configured = config.store.ha_listen_port;
-    let wanted = if configured == 0 { port.saturating_add(1) } else { configured };
-    let address = SocketAddr::new(ip, wanted);
+    let ha_port = if configured == 0 { port.saturating_add(1) } else { configured };
+    let address = SocketAddr::new(ip, ha_port);
     let bound = match network.bind(address) {
         Err(error) if configured == 0 && error.kind() == ErrorKind::AddrInUse => {
             tracing::info!(%address, "haListenPort is in use; serving slaves on a free port");
@@ -53,19 +53,19 @@ pub(crate) fn bind(
         bound => bound,
     };
     let listener = bound.map_err(|source| OperationError::Bind { address, source: Arc::new(source) })?;
-    Ok(Some(listener.restricted_to(config.protection().audience(network))))
+    Ok(Some(listener.restricted_to(config.protection().allowed_hosts(network))))
 }
 
 /// Serves slaves, or follows a master.
-pub(in crate::local) struct Ha;
+pub(in crate::local) struct HaService;
 
-impl Ha {
+impl HaService {
     /// Starts to serve slaves, or to follow a master.
     pub(in crate::local) fn start(tasks: &Tasks, log: &Arc<LocalLog>, listener: Option<Listener>) {
-        let copied = || Arc::new(StoreLog::new(Arc::clone(&log.store))) as Arc<dyn HaLog>;
+        let ha_log = || Arc::new(StoreLog::new(Arc::clone(&log.store))) as Arc<dyn HaLog>;
         match (&log.role, listener) {
-            (HaRole::Master(master), Some(listener)) => serve(tasks, log, master, listener, copied()),
-            (HaRole::Slave(slave), _) => follow(tasks, log, slave, copied()),
+            (HaRole::Master(master), Some(listener)) => serve(tasks, log, master, listener, ha_log()),
+            (HaRole::Slave(slave), _) => follow(tasks, log, slave, ha_log()),
             (HaRole::Master(_), None) => {}
         }
     }
@@ -73,46 +73,46 @@ impl Ha {
 
 fn serve(tasks: &Tasks, local: &Arc<LocalLog>, role: &MasterRole, listener: Listener, log: Arc<dyn HaLog>) {
     let config = local.config.get();
-    let keys = &config.store;
+    let store_keys = &config.store;
     let slaves = Arc::clone(&role.slaves);
-    let replicated: OnReplicated = match keys.broker_role {
+    let on_replicated: OnReplicated = match store_keys.broker_role {
         BrokerRole::SyncMaster => {
-            let needed = (keys.in_sync_replicas.max(2) - 1) as usize;
-            let (store, waited) = (Arc::clone(&local.store), Arc::clone(&slaves));
-            let wait = Arc::new(SyncWait::new(store, waited, role.gap_max, needed));
+            let needed = (store_keys.in_sync_replicas.max(2) - 1) as usize;
+            let (store, awaited_slaves) = (Arc::clone(&local.store), Arc::clone(&slaves));
+            let wait = Arc::new(SyncMasterWatermark::new(store, awaited_slaves, role.gap_max, needed));
             let watch = watch_gap(Arc::clone(&wait), Arc::clone(&local.store), local.runtime.grid());
-            tasks.until_stopped("slaves in sync", watch);
+            tasks.spawn_until_stopped("slaves in sync", watch);
             Arc::new(move || wait.refresh())
         }
         BrokerRole::AsyncMaster | BrokerRole::Slave => Arc::new(|| {}),
     };
     let sampled = Arc::clone(&slaves);
-    tasks.every("rates of slaves", SECOND, move || sampled.sample());
-    tasks.until_stopped("repair from slaves", RepairFromSlaves::new(local, &slaves).run());
+    tasks.spawn_periodic("rates of slaves", SECOND, move || sampled.sample());
+    tasks.spawn_until_stopped("repair from slaves", SlaveRepairTask::new(local, &slaves).run());
     let ha = HaMasterConfig {
-        heartbeat: keys.ha_heartbeat.duration(),
-        silence_max: keys.ha_housekeeping.duration(),
-        transfer_bytes: usize::try_from(keys.ha_transfer.0).unwrap_or(usize::MAX),
+        heartbeat: store_keys.ha_heartbeat.duration(),
+        idle_timeout: store_keys.ha_housekeeping.duration(),
+        transfer_bytes: usize::try_from(store_keys.ha_transfer.0).unwrap_or(usize::MAX),
     };
     if config.peers_need_password() {
         role.hosts.load(&local.directory, local.runtime.now());
-        let saving = Arc::clone(&role.hosts).keep_saved(Arc::clone(&local.directory), local.runtime.clone());
-        tasks.until_stopped("hosts of slaves", saving);
+        let saving = Arc::clone(&role.hosts).run_saver(Arc::clone(&local.directory), local.runtime.clone());
+        tasks.spawn_until_stopped("hosts of slaves", saving);
     }
-    let admission = Admission {
+    let admission = SlaveAdmission {
         config: Arc::clone(&config),
         hosts: Arc::clone(&role.hosts),
         owner: Arc::clone(&local.owner),
         runtime: local.runtime.clone(),
     };
-    HaMaster::start(tasks, listener, log, slaves, ha, admission, replicated);
+    HaMaster::start(tasks, listener, log, slaves, ha, admission, on_replicated);
 }
 
-async fn watch_gap(wait: Arc<SyncWait>, store: Arc<MessageStore>, grid: Grid) {
+async fn watch_gap(wait: Arc<SyncMasterWatermark>, store: Arc<MessageStore>, grid: TickGrid) {
     let mut end = None;
     loop {
         let has_grown = end.replace(store.commit_log_max()) != end;
-        grid.sleep(if has_grown { GAP_LOOK } else { SECOND }).await;
+        grid.sleep(if has_grown { GAP_CHECK_INTERVAL } else { SECOND }).await;
         wait.refresh();
     }
 }
@@ -121,14 +121,14 @@ fn follow(tasks: &Tasks, local: &Arc<LocalLog>, role: &SlaveRole, log: Arc<dyn H
     let config = local.config.get();
     let ha = HaSlaveConfig {
         heartbeat: config.store.ha_heartbeat.duration(),
-        silence_max: config.store.ha_housekeeping.duration(),
-        retry: RETRY,
+        idle_timeout: config.store.ha_housekeeping.duration(),
+        retry: RETRY_DELAY,
     };
     let sampled = Arc::clone(&role.status);
-    tasks.every("rate of the master", SECOND, move || sampled.sample());
+    tasks.spawn_periodic("rate of the master", SECOND, move || sampled.sample());
     let owner = Arc::clone(&local.owner);
     // The answer to a registration has the master's current address.
-    let on_lost = Arc::new(move || owner.topics_changed());
+    let on_disconnected = Arc::new(move || owner.topics_changed());
     let log_match = LogMatchCheck::new(
         &local.store,
         role.address(),
@@ -141,9 +141,9 @@ fn follow(tasks: &Tasks, local: &Arc<LocalLog>, role: &SlaveRole, log: Arc<dyn H
         config: ha,
         status: Arc::clone(&role.status),
         log_match,
-        asks_master: !role.is_configured,
-        met_other_broker: false.into(),
-        on_lost,
+        checks_same_master: !role.is_configured,
+        is_wrong_broker: false.into(),
+        on_disconnected,
         credentials: config.auth.credentials(),
         network: local.network.among_members(),
         clock: Arc::clone(local.runtime.clock()),

@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use daemon::{Shutdown, Tasks};
-use protocol::{RemotingCommand, RequestCode, ResponseCode, own_fields};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, trireme_fields};
 use remoting::{Connection, Handler, RemotingClient, RemotingError};
 use tokio::sync::watch;
 
-use super::log_match_check::{Shown, have_parted, log_range, message_at};
+use super::log_match_check::{MessageLookup, have_diverged, log_range, message_at};
 use super::master_queue_ends::MasterQueueEnds;
 use super::role::SlaveRole;
 use super::slave::SlaveStatus;
@@ -27,22 +27,22 @@ use crate::local::state_files::SyncedTable;
 use crate::state::{TableFile, TableId};
 
 /// Source: RocketMQ 4.9.7 `BrokerController.handleSlaveSynchronize`.
-const PERIOD: Duration = Duration::from_secs(10);
+const SYNC_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay before a master that did not answer is asked again.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often a slave checks whether its log has reached the position that a table needs.
-const REACHED_YET: Duration = Duration::from_millis(100);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long one answer may take. Source: RocketMQ `BrokerOuterAPI.getAllTopicConfig`.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-const REFUSED: &str = "the master refuses this slave a table, which would be missing after a takeover: set \
+const REFUSED_MESSAGE: &str = "the master refuses this slave a table, which would be missing after a takeover: set \
     innerClientAuthenticationCredentials to an account of the master, or add this host to its globalWhiteRemoteAddresses";
 
 /// Refuses all requests: a master sends its slaves none.
 #[derive(Debug)]
-struct Nothing;
+struct RejectAllHandler;
 
-impl Handler for Nothing {
+impl Handler for RejectAllHandler {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         for request in requests.drain(..).filter(|request| !request.is_oneway()) {
             let refusal = RemotingCommand::response(ResponseCode::RequestCodeNotSupported);
@@ -52,7 +52,7 @@ impl Handler for Nothing {
 }
 
 /// Tables of the master that refer to its log.
-struct Fetched {
+struct PendingTables {
     master: String,
     /// The tables refer only to messages before this position.
     until: u64,
@@ -60,7 +60,7 @@ struct Fetched {
 }
 
 /// The master does not return a table that it should have.
-struct Missing;
+struct TableUnavailable;
 
 /// Keeps a slave's tables up to date.
 pub(super) struct StateSync {
@@ -68,7 +68,7 @@ pub(super) struct StateSync {
     client: RemotingClient,
     status: Arc<SlaveStatus>,
     /// Whether the master lacked messages of this slave in the last round.
-    was_lost: AtomicBool,
+    master_had_lost_messages: AtomicBool,
 }
 
 impl StateSync {
@@ -79,25 +79,26 @@ impl StateSync {
         let client = RemotingClient::new(
             log.config.get().client_config(),
             log.network.among_members(),
-            Arc::new(Nothing),
+            Arc::new(RejectAllHandler),
         );
-        let sync = Self { log: Arc::clone(log), client, status, was_lost: AtomicBool::new(false) };
+        let sync =
+            Self { log: Arc::clone(log), client, status, master_had_lost_messages: AtomicBool::new(false) };
         tasks.spawn("state sync", move |shutdown| async move { sync.run(address, shutdown).await });
     }
 
     async fn run(self, mut address: watch::Receiver<Option<String>>, shutdown: Shutdown) {
         // A master that is away for hours is logged once, not every second.
-        let mut was_whole = true;
+        let mut was_complete = true;
         let mut fetched = None;
         let mut queue_ends = MasterQueueEnds::new(&self.log.store, &self.log.runtime);
         loop {
             let master = address.borrow_and_update().clone();
-            let pause = tokio::select! {
+            let delay = tokio::select! {
                 biased;
                 () = shutdown.requested() => return,
-                is_whole = self.fetch_all(master.as_deref(), was_whole, &mut fetched, &mut queue_ends) => {
-                    was_whole = is_whole;
-                    if is_whole { PERIOD } else { RETRY }
+                is_complete = self.fetch_all(master.as_deref(), was_complete, &mut fetched, &mut queue_ends) => {
+                    was_complete = is_complete;
+                    if is_complete { SYNC_INTERVAL } else { RETRY_DELAY }
                 }
             };
             tokio::select! {
@@ -105,8 +106,8 @@ impl StateSync {
                 () = shutdown.requested() => return,
                 // The sender lives as long as the log does.
                 _ = address.changed() => {}
-                () = tokio::time::sleep(pause) => {}
-                () = self.until_own_changes() => {}
+                () = tokio::time::sleep(delay) => {}
+                () = self.wait_for_local_changes() => {}
                 () = self.adopt_when_reached(&mut fetched) => {}
             }
         }
@@ -117,8 +118,8 @@ impl StateSync {
     async fn fetch_all(
         &self,
         master: Option<&str>,
-        is_news: bool,
-        fetched: &mut Option<Fetched>,
+        should_log: bool,
+        fetched: &mut Option<PendingTables>,
         queue_ends: &mut MasterQueueEnds,
     ) -> bool {
         let Some(master) = master else { return true };
@@ -127,70 +128,70 @@ impl StateSync {
             *fetched = None;
         }
         let Ok(has_lost_messages) = self.has_lost_messages(master).await else {
-            if is_news {
+            if should_log {
                 tracing::warn!(master, "the master does not respond; keeping the tables that this slave has");
             }
-            self.note_error(format!("the master does not respond at {master}"));
+            self.record_error(format!("the master does not respond at {master}"));
             return false;
         };
-        if !self.was_lost.swap(has_lost_messages, Relaxed) && has_lost_messages {
+        if !self.master_had_lost_messages.swap(has_lost_messages, Relaxed) && has_lost_messages {
             tracing::warn!(
                 master,
                 "the master lacks this slave's last message; keeping this slave's topics, groups and offsets"
             );
         }
-        let (mut is_whole, mut tables) = (true, Vec::new());
+        let (mut is_complete, mut tables) = (true, Vec::new());
         for table in self.log.files.synced_tables() {
-            is_whole &= self.give_own_changes(master, table, has_lost_messages, fetched).await.is_ok();
+            is_complete &= self.push_local_changes(master, table, has_lost_messages, fetched).await.is_ok();
             // A master that returns on an empty disk must not wipe the only copy of its tables. It still revokes access.
-            let is_kept = has_lost_messages && !matches!(table.id, TableId::Users | TableId::Policies);
-            if is_kept || (table.follows_log && fetched.is_some()) {
+            let keeps_local = has_lost_messages && !matches!(table.id, TableId::Users | TableId::Policies);
+            if keeps_local || (table.depends_on_log && fetched.is_some()) {
                 continue;
             }
-            match self.fetch(master, table, is_news).await {
-                Ok(Some(text)) if table.follows_log => tables.push((table, text)),
-                Ok(Some(text)) => is_whole &= self.adopt(table, text).await,
+            match self.fetch(master, table, should_log).await {
+                Ok(Some(text)) if table.depends_on_log => tables.push((table, text)),
+                Ok(Some(text)) => is_complete &= self.adopt(table, text).await,
                 Ok(None) => {}
-                Err(Missing) => is_whole = false,
+                Err(TableUnavailable) => is_complete = false,
             }
         }
         if !tables.is_empty() {
             // The end is fetched after the tables, so they cannot refer to messages beyond it. Without one they do not wait.
             let until = log_range(&self.client, master).await.map_or(0, |log| log.end);
-            *fetched = Some(Fetched { master: master.to_owned(), until, tables });
+            *fetched = Some(PendingTables { master: master.to_owned(), until, tables });
         }
-        if is_whole {
+        if is_complete {
             *self.status.table_error.lock() = None;
-            queue_ends.learn(&self.client, master).await;
+            queue_ends.sync(&self.client, master).await;
         }
-        is_whole
+        is_complete
     }
 
     /// Records an error for `mqadmin doctor`.
-    fn note_error(&self, error: String) {
+    fn record_error(&self, error: String) {
         *self.status.table_error.lock() = Some(error);
     }
 
     /// Returns soon after a client has changed a table here.
-    async fn until_own_changes(&self) {
+    async fn wait_for_local_changes(&self) {
         loop {
-            tokio::time::sleep(RETRY).await;
-            if self.log.files.files().any(|(_, file)| file.has_own_changes()) {
+            tokio::time::sleep(RETRY_DELAY).await;
+            if self.log.files.files().any(|(_, file)| file.has_local_changes()) {
                 return;
             }
         }
     }
 
     /// Gives the master what clients have changed in this table here. A text that was fetched before is outdated then.
-    async fn give_own_changes(
+    async fn push_local_changes(
         &self,
         master: &str,
         table: SyncedTable,
         has_lost_messages: bool,
-        fetched: &mut Option<Fetched>,
-    ) -> Result<(), Missing> {
+        fetched: &mut Option<PendingTables>,
+    ) -> Result<(), TableUnavailable> {
         let file = || self.log.files.files().find(|(id, _)| *id == table.id).map(|(_, file)| file);
-        if !file().is_some_and(TableFile::has_own_changes) {
+        if !file().is_some_and(TableFile::has_local_changes) {
             return Ok(());
         }
         *fetched = None;
@@ -201,13 +202,18 @@ impl StateSync {
         let requests =
             file().map(|file| file.requests_for_master(&text, has_lost_messages)).unwrap_or_default();
         for request in requests {
-            let answer =
-                self.client.call(master, request.clone(), ANSWER_WITHIN).await.map_err(|_| Missing)?;
-            match answer.response_code() {
+            let response = self
+                .client
+                .call(master, request.clone(), REQUEST_TIMEOUT)
+                .await
+                .map_err(|_| TableUnavailable)?;
+            match response.response_code() {
                 Some(ResponseCode::Success) => {}
-                Some(ResponseCode::SystemBusy | ResponseCode::ServiceNotAvailable) => return Err(Missing),
+                Some(ResponseCode::SystemBusy | ResponseCode::ServiceNotAvailable) => {
+                    return Err(TableUnavailable);
+                }
                 _ => {
-                    let (code, remark) = (answer.code, answer.remark.unwrap_or_default());
+                    let (code, remark) = (response.code, response.remark.unwrap_or_default());
                     tracing::warn!(
                         master,
                         code,
@@ -216,28 +222,28 @@ impl StateSync {
                     );
                 }
             }
-            file().inspect(|file| file.master_answered(&request));
+            file().inspect(|file| file.on_master_response(&request));
         }
         Ok(())
     }
 
     /// Whether the master lacks this slave's last message. It then assigns offsets again that consumers have passed here.
-    async fn has_lost_messages(&self, master: &str) -> Result<bool, Missing> {
+    async fn has_lost_messages(&self, master: &str) -> Result<bool, TableUnavailable> {
         let store = Arc::clone(&self.log.store);
-        let last = self.log.runtime.blocking(move || store.last_message()).await;
-        let Ok(Some((position, own))) = last else { return Ok(false) };
-        Ok(match message_at(&self.client, master, position).await.ok_or(Missing)? {
-            Shown::Message(theirs) => have_parted(&own, &theirs),
-            Shown::Nothing => true,
-            Shown::Refused => false,
+        let last = self.log.runtime.run_blocking(move || store.last_message()).await;
+        let Ok(Some((position, local))) = last else { return Ok(false) };
+        Ok(match message_at(&self.client, master, position).await.ok_or(TableUnavailable)? {
+            MessageLookup::Found(remote) => have_diverged(&local, &remote),
+            MessageLookup::NotFound => true,
+            MessageLookup::Refused => false,
         })
     }
 
     /// Adopts the tables that refer to the log, once this slave's log has reached their position. Never returns.
-    async fn adopt_when_reached(&self, fetched: &mut Option<Fetched>) {
-        let Some(Fetched { until, .. }) = fetched else { return std::future::pending().await };
+    async fn adopt_when_reached(&self, fetched: &mut Option<PendingTables>) {
+        let Some(PendingTables { until, .. }) = fetched else { return std::future::pending().await };
         while self.log.store.commit_log_max() < *until {
-            tokio::time::sleep(REACHED_YET).await;
+            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
         }
         for (table, text) in fetched.take().into_iter().flat_map(|fetched| fetched.tables) {
             self.adopt(table, text).await;
@@ -246,37 +252,42 @@ impl StateSync {
     }
 
     /// The text of a table; `None` when the table is optional and the master lacks it.
-    async fn fetch(&self, master: &str, table: SyncedTable, is_news: bool) -> Result<Option<Bytes>, Missing> {
+    async fn fetch(
+        &self,
+        master: &str,
+        table: SyncedTable,
+        should_log: bool,
+    ) -> Result<Option<Bytes>, TableUnavailable> {
         let SyncedTable { code, is_optional, .. } = table;
-        let mut request = RemotingCommand::request(code).with_ext(own_fields::PROVES_ITSELF, "true");
+        let mut request = RemotingCommand::request(code).with_ext(trireme_fields::PROVES_PASSWORD, "true");
         // Only the master can move the waiting messages that keep this log. One that does not know the field ignores it.
         if let Some(before) =
             self.log.store.pinned_before().filter(|_| code == RequestCode::GetAllDelayOffset)
         {
-            request = request.with_ext(own_fields::HELD_BACK_BEFORE, &before.to_string());
+            request = request.with_ext(trireme_fields::PINNED_BEFORE, &before.to_string());
         }
         match self.call_for_all_pages(master, request).await {
-            Ok(answer) if ResponseCode::Success == answer.code => Ok(Some(answer.body)),
+            Ok(response) if ResponseCode::Success == response.code => Ok(Some(response.body)),
             Ok(_) if is_optional => Ok(None),
-            Ok(answer) => {
-                let what = if config::is_refusal(&answer) {
-                    REFUSED
+            Ok(response) => {
+                let what = if config::is_denied_response(&response) {
+                    REFUSED_MESSAGE
                 } else {
                     "the master does not serve this table"
                 };
-                let (answered, remark) = (answer.code, answer.remark.unwrap_or_default());
-                self.note_error(format!("{what} ({code:?}: {remark})"));
-                if is_news {
+                let (answered, remark) = (response.code, response.remark.unwrap_or_default());
+                self.record_error(format!("{what} ({code:?}: {remark})"));
+                if should_log {
                     tracing::warn!(master, ?code, answered, remark, "{what}");
                 }
-                Err(Missing)
+                Err(TableUnavailable)
             }
             Err(error) => {
-                self.note_error(format!("{code:?}: {error}"));
-                if is_news {
+                self.record_error(format!("{code:?}: {error}"));
+                if should_log {
                     tracing::warn!(master, ?code, %error, "failed to fetch a table from the master");
                 }
-                Err(Missing)
+                Err(TableUnavailable)
             }
         }
     }
@@ -289,20 +300,24 @@ impl StateSync {
     ) -> Result<RemotingCommand, RemotingError> {
         let mut text = Vec::new();
         loop {
-            let answer = self.client.call(master, request.clone(), ANSWER_WITHIN).await?;
-            text.extend_from_slice(&answer.body);
-            let Some(page) = answer.ext_fields.get(own_fields::NEXT_PAGE) else {
-                return Ok(answer.with_body(text));
+            let response = self.client.call(master, request.clone(), REQUEST_TIMEOUT).await?;
+            text.extend_from_slice(&response.body);
+            let Some(page) = response.ext_fields.get(trireme_fields::NEXT_PAGE) else {
+                return Ok(response.with_body(text));
             };
-            request.ext_fields.insert(own_fields::NEXT_PAGE, page);
+            request.ext_fields.insert(trireme_fields::NEXT_PAGE, page);
         }
     }
 
     async fn adopt(&self, SyncedTable { id, code, .. }: SyncedTable, text: Bytes) -> bool {
         let log = Arc::clone(&self.log);
-        match self.log.runtime.blocking(move || log.files.adopt(id, &text)).await {
+        match self.log.runtime.run_blocking(move || log.files.adopt(id, &text)).await {
             Ok(differs) => {
-                self.log.files.files().filter(|(of, _)| *of == id).for_each(|(_, file)| file.adopted());
+                self.log
+                    .files
+                    .files()
+                    .filter(|(file_id, _)| *file_id == id)
+                    .for_each(|(_, file)| file.on_adopted());
                 if differs && code == RequestCode::GetAllTopicConfig {
                     self.log.owner.topics_changed();
                 }
@@ -310,7 +325,7 @@ impl StateSync {
             }
             Err(error) => {
                 tracing::error!(?code, %error, "failed to save a table of the master");
-                self.note_error(format!("cannot save a table: {error}"));
+                self.record_error(format!("cannot save a table: {error}"));
                 false
             }
         }

@@ -19,10 +19,11 @@ pub(in crate::local) fn runtime_info(
     match role {
         HaRole::Master(master) => HARuntimeInfo {
             master: true,
-            in_sync_slave_nums: i32::try_from(master.slaves.in_sync(end, master.gap_max)).unwrap_or(i32::MAX),
+            in_sync_slave_nums: i32::try_from(master.slaves.in_sync_count(end, master.gap_max))
+                .unwrap_or(i32::MAX),
             ha_connection_info: master
                 .slaves
-                .views()
+                .progress()
                 .into_iter()
                 .map(|slave| HAConnectionRuntimeInfo {
                     addr: slave.address.to_string(),
@@ -41,8 +42,8 @@ pub(in crate::local) fn runtime_info(
                 master: false,
                 ha_client_runtime_info: HAClientRuntimeInfo {
                     activated: Some(status.is_connected()),
-                    last_read_timestamp: at_ms(status.read_last(), runtime),
-                    last_write_timestamp: at_ms(status.written_last(), runtime),
+                    last_read_timestamp: at_ms(status.last_read(), runtime),
+                    last_write_timestamp: at_ms(status.last_write(), runtime),
                     master_addr: Some(status.master()),
                     master_flush_offset: 0,
                     max_offset: signed(end),

@@ -3,38 +3,38 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use runtime::{Grid, Next, Work};
+use runtime::{NextStep, TickGrid, Work};
 
-use super::{Effects, Shared};
+use super::{EffectTargets, StateFilesInner};
 
 /// The delay before a failed write of a file is repeated.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The thread that writes.
-pub(super) struct Writer {
-    pub(super) shared: Arc<Shared>,
-    pub(super) effects: Effects,
-    pub(super) due: Vec<Due>,
-    pub(super) grid: Grid,
+pub(super) struct StateFileWriter {
+    pub(super) inner: Arc<StateFilesInner>,
+    pub(super) effects: EffectTargets,
+    pub(super) due: Vec<SaveSchedule>,
+    pub(super) grid: TickGrid,
 }
 
 /// A file, and when to check it next.
-pub(super) struct Due {
+pub(super) struct SaveSchedule {
     pub(super) name: &'static str,
-    pub(super) period: Duration,
+    pub(super) interval: Duration,
     pub(super) at: Instant,
 }
 
-impl Work for Writer {
-    fn step(&mut self, now: Instant) -> Next {
-        self.shared.make_waiting(&self.effects);
+impl Work for StateFileWriter {
+    fn step(&mut self, now: Instant) -> NextStep {
+        self.inner.apply_pending(&self.effects);
         for due in self.due.iter_mut().filter(|due| due.at <= now) {
-            due.at = self.grid.after(now, due.period);
-            if let Err(error) = self.shared.save(due.name) {
+            due.at = self.grid.deadline_after(now, due.interval);
+            if let Err(error) = self.inner.save(due.name) {
                 tracing::error!(file = due.name, %error, "failed to write a table; will retry");
-                due.at = now + due.period.min(RETRY);
+                due.at = now + due.interval.min(RETRY_DELAY);
             }
         }
-        self.due.iter().map(|due| due.at).min().map_or(Next::Woken, Next::At)
+        self.due.iter().map(|due| due.at).min().map_or(NextStep::OnWake, NextStep::At)
     }
 }

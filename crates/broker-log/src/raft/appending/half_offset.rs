@@ -10,12 +10,12 @@ use protocol::message::MessageView;
 use protocol::properties::{NAME_VALUE_SEPARATOR, PROPERTY_SEPARATOR, TRANSACTION_PREPARED_QUEUE_OFFSET};
 
 /// Removes the property from the first record, if that commits a half message at one of these positions.
-pub(in crate::raft) fn remove_if_within(records: &mut BytesMut, positions: &Range<u64>) {
+pub(in crate::raft) fn remove_if_half_in_range(records: &mut BytesMut, positions: &Range<u64>) {
     let Ok(message) = MessageView::parse(&records[..]) else { return };
-    if !message.committed_half().is_some_and(|half| positions.contains(&half)) {
+    if !message.committed_half_offset().is_some_and(|half| positions.contains(&half)) {
         return;
     }
-    let Some(property) = find(message.properties) else { return };
+    let Some(property) = find_property(message.properties) else { return };
     let record_bytes = message.bytes.len();
     let properties_bytes = message.checksum_bytes + message.property_bytes.len();
     // A record begins with its size, and ends with its properties, which follow their own size.
@@ -25,12 +25,12 @@ pub(in crate::raft) fn remove_if_within(records: &mut BytesMut, positions: &Rang
     records[size_at..size_at + 2]
         .copy_from_slice(&((properties_bytes - property.len()) as u16).to_be_bytes());
     records.copy_within(at + property.end.., at + property.start);
-    let left = records.len() - property.len();
-    records.truncate(left);
+    let new_len = records.len() - property.len();
+    records.truncate(new_len);
 }
 
 /// The bytes of the last such property. An earlier one came with the half message.
-fn find(properties: &str) -> Option<Range<usize>> {
+fn find_property(properties: &str) -> Option<Range<usize>> {
     let mut end = properties.len();
     for property in properties.split_inclusive(PROPERTY_SEPARATOR).rev() {
         let start = end - property.len();

@@ -13,47 +13,47 @@ use store::PutResult;
 use crate::{LogError, OnAppended, UnknownCause};
 
 /// How long a put waits for its majority. Source: DLedger's `maxWaitAckMs`, 2,500; clients give up after 3 s.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(2_500);
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// The waiting puts, oldest first.
 #[derive(Default)]
-pub(in crate::raft) struct InFlight {
-    waiting: Mutex<Waiting>,
+pub(in crate::raft) struct InFlightPuts {
+    queue: Mutex<PutQueue>,
 }
 
 /// Numbers rise by one and puts end nearly in order, so a put's place follows from its number.
 #[derive(Default)]
-struct Waiting {
+struct PutQueue {
     /// The number of the first place.
-    first: u64,
+    first_id: u64,
     /// An empty place belongs to a put that ended before an older one. The first place is never empty.
     puts: VecDeque<Option<(Instant, OnAppended)>>,
     /// Puts that took too long, until their outcome is known.
-    overdue: HashMap<u64, Overdue>,
+    overdue: HashMap<u64, OverduePut>,
 }
 
 /// A put whose client was answered without its outcome.
-enum Overdue {
+enum OverduePut {
     /// The client is being answered.
-    Answering,
+    Responding,
     /// The outcome came meanwhile.
-    Ended(Result<PutResult, LogError>),
+    Completed(Result<PutResult, LogError>),
     /// The receiver of the late outcome.
-    Waits(OnAppended),
+    AwaitingOutcome(OnAppended),
 }
 
-impl Waiting {
+impl PutQueue {
     fn add(&mut self, deadline: Instant, done: OnAppended) -> u64 {
         self.puts.push_back(Some((deadline, done)));
-        self.first + self.puts.len() as u64 - 1
+        self.first_id + self.puts.len() as u64 - 1
     }
 
-    fn remove(&mut self, number: u64) -> Option<OnAppended> {
-        let place = usize::try_from(number.checked_sub(self.first)?).ok()?;
-        let (_, done) = self.puts.get_mut(place)?.take()?;
+    fn remove(&mut self, id: u64) -> Option<OnAppended> {
+        let slot = usize::try_from(id.checked_sub(self.first_id)?).ok()?;
+        let (_, done) = self.puts.get_mut(slot)?.take()?;
         while let Some(None) = self.puts.front() {
             self.puts.pop_front();
-            self.first += 1;
+            self.first_id += 1;
         }
         Some(done)
     }
@@ -61,84 +61,84 @@ impl Waiting {
     /// Takes the oldest put if its deadline has passed.
     fn remove_expired(&mut self, now: Instant) -> Option<(u64, OnAppended)> {
         let is_expired = matches!(self.puts.front(), Some(Some((deadline, _))) if *deadline <= now);
-        let number = self.first;
-        let done = if is_expired { self.remove(number) } else { None }?;
-        self.overdue.insert(number, Overdue::Answering);
-        Some((number, done))
+        let id = self.first_id;
+        let done = if is_expired { self.remove(id) } else { None }?;
+        self.overdue.insert(id, OverduePut::Responding);
+        Some((id, done))
     }
 
     /// The receiver of a put's outcome, unless it is overdue and gets the outcome later.
-    fn end(&mut self, number: u64, outcome: &Result<PutResult, LogError>) -> Option<OnAppended> {
-        if let Some(done) = self.remove(number) {
+    fn complete(&mut self, id: u64, outcome: &Result<PutResult, LogError>) -> Option<OnAppended> {
+        if let Some(done) = self.remove(id) {
             return Some(done);
         }
-        match self.overdue.remove(&number)? {
-            Overdue::Waits(late) => Some(late),
-            Overdue::Answering | Overdue::Ended(_) => {
-                self.overdue.insert(number, Overdue::Ended(outcome.clone()));
+        match self.overdue.remove(&id)? {
+            OverduePut::AwaitingOutcome(late) => Some(late),
+            OverduePut::Responding | OverduePut::Completed(_) => {
+                self.overdue.insert(id, OverduePut::Completed(outcome.clone()));
                 None
             }
         }
     }
 }
 
-impl std::fmt::Debug for InFlight {
+impl std::fmt::Debug for InFlightPuts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("InFlight").field("puts", &self.waiting.lock().puts.len()).finish()
+        f.debug_struct("InFlight").field("puts", &self.queue.lock().puts.len()).finish()
     }
 }
 
-impl InFlight {
+impl InFlightPuts {
     /// Adds a put; `end` takes the returned number.
-    pub(in crate::raft) fn begin(&self, done: OnAppended, now: Instant) -> u64 {
-        self.waiting.lock().add(now + ANSWERED_WITHIN, done)
+    pub(in crate::raft) fn register(&self, done: OnAppended, now: Instant) -> u64 {
+        self.queue.lock().add(now + COMMIT_TIMEOUT, done)
     }
 
     /// Passes on the outcome of a put.
-    pub(in crate::raft) fn end(&self, number: u64, outcome: Result<PutResult, LogError>) {
-        let receiver = self.waiting.lock().end(number, &outcome);
+    pub(in crate::raft) fn complete(&self, id: u64, outcome: Result<PutResult, LogError>) {
+        let receiver = self.queue.lock().complete(id, &outcome);
         if let Some(receiver) = receiver {
-            receiver.appended(outcome);
+            receiver.complete(outcome);
         }
     }
 
     /// Whether no put waits.
     pub(in crate::raft) fn is_empty(&self) -> bool {
-        self.waiting.lock().puts.is_empty()
+        self.queue.lock().puts.is_empty()
     }
 
     /// Answers all puts: their outcome is unknown, and stays so.
-    pub(in crate::raft) fn give_up(&self, now: Instant) {
-        self.expire(now + ANSWERED_WITHIN, UnknownCause::LeadershipLost);
-        let overdue: Vec<u64> = self.waiting.lock().overdue.keys().copied().collect();
+    pub(in crate::raft) fn fail_all(&self, now: Instant) {
+        self.expire(now + COMMIT_TIMEOUT, UnknownCause::LeadershipLost);
+        let overdue: Vec<u64> = self.queue.lock().overdue.keys().copied().collect();
         overdue
             .into_iter()
-            .for_each(|number| self.end(number, Err(LogError::Unknown(UnknownCause::LeadershipLost))));
+            .for_each(|id| self.complete(id, Err(LogError::Unknown(UnknownCause::LeadershipLost))));
     }
 
     /// Answers the puts whose deadline has passed.
     pub(in crate::raft) fn expire(&self, now: Instant, cause: UnknownCause) {
         let mut expired = Vec::new();
         {
-            let mut waiting = self.waiting.lock();
-            while let Some(put) = waiting.remove_expired(now) {
+            let mut queue = self.queue.lock();
+            while let Some(put) = queue.remove_expired(now) {
                 expired.push(put);
             }
         }
-        for (number, done) in expired {
-            let late = done.overdue(cause);
-            let mut waiting = self.waiting.lock();
-            let ended = match (waiting.overdue.remove(&number), late) {
-                (Some(Overdue::Ended(outcome)), Some(late)) => Some((outcome, late)),
+        for (id, done) in expired {
+            let late = done.on_timeout(cause);
+            let mut queue = self.queue.lock();
+            let completed = match (queue.overdue.remove(&id), late) {
+                (Some(OverduePut::Completed(outcome)), Some(late)) => Some((outcome, late)),
                 (_, Some(late)) => {
-                    waiting.overdue.insert(number, Overdue::Waits(late));
+                    queue.overdue.insert(id, OverduePut::AwaitingOutcome(late));
                     None
                 }
                 (_, None) => None,
             };
-            drop(waiting);
-            if let Some((outcome, late)) = ended {
-                late.appended(outcome);
+            drop(queue);
+            if let Some((outcome, late)) = completed {
+                late.complete(outcome);
             }
         }
     }
@@ -152,8 +152,8 @@ mod tests {
     use crate::{on_appended, on_appended_or_late};
 
     #[test]
-    fn each_put_is_answered_once_and_in_time() {
-        let in_flight = InFlight::default();
+    fn each_put_gets_one_response_in_time() {
+        let in_flight = InFlightPuts::default();
         let (sender, receiver) = mpsc::channel();
         let now = Instant::now();
         let wait = |name: &'static str| {
@@ -161,34 +161,34 @@ mod tests {
             let done = on_appended(move |outcome| {
                 let _ = sender.send((name, outcome.is_err()));
             });
-            in_flight.begin(done, now)
+            in_flight.register(done, now)
         };
         let (late, quick) = (wait("late"), wait("quick"));
-        in_flight.end(quick, Err(LogError::Busy));
+        in_flight.complete(quick, Err(LogError::Busy));
         assert_eq!(receiver.try_recv(), Ok(("quick", true)));
-        in_flight.expire(now + ANSWERED_WITHIN - Duration::from_millis(1), UnknownCause::CommitTimeout);
+        in_flight.expire(now + COMMIT_TIMEOUT - Duration::from_millis(1), UnknownCause::CommitTimeout);
         assert!(receiver.try_recv().is_err());
-        in_flight.expire(now + ANSWERED_WITHIN, UnknownCause::CommitTimeout);
+        in_flight.expire(now + COMMIT_TIMEOUT, UnknownCause::CommitTimeout);
         assert_eq!(receiver.try_recv(), Ok(("late", true)));
-        in_flight.end(late, Err(LogError::Unknown(UnknownCause::LeadershipLost)));
+        in_flight.complete(late, Err(LogError::Unknown(UnknownCause::LeadershipLost)));
         assert!(receiver.try_recv().is_err(), "answered once");
     }
 
     #[test]
-    fn who_wants_a_late_outcome_gets_it_once() {
-        let in_flight = InFlight::default();
+    fn a_late_outcome_is_delivered_once() {
+        let in_flight = InFlightPuts::default();
         let (sender, receiver) = mpsc::channel();
         let now = Instant::now();
         let put = |name: &'static str| {
             let sender = sender.clone();
             let done = on_appended_or_late(move |outcome| {
-                let answered = sender.clone();
-                let _ = answered.send((name, outcome.is_ok()));
+                let timeout_sender = sender.clone();
+                let _ = timeout_sender.send((name, outcome.is_ok()));
                 Some(on_appended(move |outcome| {
                     let _ = sender.send((name, outcome.is_ok()));
                 }))
             });
-            in_flight.begin(done, now)
+            in_flight.register(done, now)
         };
         let stored = PutResult {
             status: store::PutStatus::Ok,
@@ -197,37 +197,37 @@ mod tests {
             store_timestamp: 0,
         };
         let (late, _lost) = (put("late"), put("lost"));
-        in_flight.expire(now + ANSWERED_WITHIN, UnknownCause::CommitTimeout);
+        in_flight.expire(now + COMMIT_TIMEOUT, UnknownCause::CommitTimeout);
         assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [("late", false), ("lost", false)]);
-        in_flight.end(late, Ok(stored.clone()));
+        in_flight.complete(late, Ok(stored.clone()));
         assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [("late", true)]);
-        in_flight.end(late, Ok(stored));
-        in_flight.give_up(now);
+        in_flight.complete(late, Ok(stored));
+        in_flight.fail_all(now);
         assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [("lost", false)]);
-        assert!(in_flight.waiting.lock().overdue.is_empty());
+        assert!(in_flight.queue.lock().overdue.is_empty());
     }
 
     #[test]
-    fn puts_that_end_out_of_order_leave_no_place_behind() {
-        let in_flight = InFlight::default();
+    fn puts_that_complete_out_of_order_leak_no_slot() {
+        let in_flight = InFlightPuts::default();
         let now = Instant::now();
         let (sender, receiver) = mpsc::channel();
-        let numbers: Vec<u64> = (0..5_u64)
+        let ids: Vec<u64> = (0..5_u64)
             .map(|put| {
                 let sender = sender.clone();
-                in_flight.begin(on_appended(move |_| sender.send(put).expect("the test listens")), now)
+                in_flight.register(on_appended(move |_| sender.send(put).expect("the test listens")), now)
             })
             .collect();
         for put in [3, 1, 4] {
-            in_flight.end(numbers[put], Err(LogError::Stopping));
+            in_flight.complete(ids[put], Err(LogError::Stopping));
         }
-        in_flight.end(numbers[3], Err(LogError::Stopping));
-        assert_eq!(in_flight.waiting.lock().puts.len(), 5);
-        in_flight.end(numbers[0], Err(LogError::Stopping));
-        assert_eq!(in_flight.waiting.lock().puts.len(), 3);
-        in_flight.expire(now + ANSWERED_WITHIN, UnknownCause::CommitTimeout);
-        assert_eq!(in_flight.waiting.lock().puts.len(), 0);
+        in_flight.complete(ids[3], Err(LogError::Stopping));
+        assert_eq!(in_flight.queue.lock().puts.len(), 5);
+        in_flight.complete(ids[0], Err(LogError::Stopping));
+        assert_eq!(in_flight.queue.lock().puts.len(), 3);
+        in_flight.expire(now + COMMIT_TIMEOUT, UnknownCause::CommitTimeout);
+        assert_eq!(in_flight.queue.lock().puts.len(), 0);
         assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [3, 1, 4, 0, 2]);
-        assert_eq!(in_flight.begin(on_appended(|_| ()), now), 5, "numbers are not given twice");
+        assert_eq!(in_flight.register(on_appended(|_| ()), now), 5, "numbers are not given twice");
     }
 }

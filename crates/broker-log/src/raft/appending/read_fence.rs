@@ -10,57 +10,57 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use raft_rules::Quorum;
-use store::Admission;
+use store::AdmissionClass;
 
-use crate::raft::members::questions::Question;
+use crate::raft::members::member_request::MemberRequest;
 use crate::raft::replica::RaftReplica;
 use crate::{BrokerLog, Leadership, LogError, OnApplied};
 
-const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
-const WAITING_MAX: usize = 10_000;
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+const PENDING_MAX: usize = 10_000;
 
 impl RaftReplica {
     /// Calls `done` when this replica is known to lead, and has applied everything that was acknowledged before this call.
     pub fn fence_read(&self, done: OnApplied) {
-        if self.follower_without_room(Admission::Move).is_none() {
+        if self.follower_without_space(AdmissionClass::Move).is_none() {
             return self.fence(done);
         }
-        if self.appends.unconfirmed_reads.lock().len() >= WAITING_MAX {
+        if self.append_state.unconfirmed_reads.lock().len() >= PENDING_MAX {
             return done(Err(LogError::Busy));
         }
-        self.appends.unconfirmed_reads.lock().push(done);
-        self.appends.read_arrived.notify_one();
+        self.append_state.unconfirmed_reads.lock().push(done);
+        self.append_state.read_arrived.notify_one();
     }
 }
 
 /// Runs until it is dropped.
 pub(in crate::raft) async fn confirm_reads(replica: Arc<RaftReplica>) {
     loop {
-        replica.appends.read_arrived.notified().await;
-        let reads = std::mem::take(&mut *replica.appends.unconfirmed_reads.lock());
-        let leads = tokio::time::timeout(CONFIRMED_WITHIN, still_leads(&replica)).await == Ok(true);
+        replica.append_state.read_arrived.notified().await;
+        let reads = std::mem::take(&mut *replica.append_state.unconfirmed_reads.lock());
+        let is_leader = tokio::time::timeout(CONFIRM_TIMEOUT, confirm_leadership(&replica)).await == Ok(true);
         for done in reads {
             // The log may commit again by now.
-            if leads { done(Ok(())) } else { replica.fence(done) }
+            if is_leader { done(Ok(())) } else { replica.fence(done) }
         }
     }
 }
 
-async fn still_leads(replica: &RaftReplica) -> bool {
-    let Leadership::Leads { term } = replica.state.current() else { return false };
+async fn confirm_leadership(replica: &RaftReplica) -> bool {
+    let Leadership::Leader { term } = replica.leader_state.current() else { return false };
     let voters = replica.log.committed_voters();
-    if voters != replica.members(|member| member.is_voter) {
+    if voters != replica.member_ids(|member| member.is_voter) {
         // During a change of the members, a majority of these is no quorum.
         return false;
     }
     let is_in_term = |&node: &u64| async move {
-        if node == replica.number {
+        if node == replica.node_id {
             return replica.log.vote_term() == term;
         }
-        replica.ask(node, Question::Term, CONFIRMED_WITHIN).await == Some(term)
+        replica.query_member(node, MemberRequest::Term, CONFIRM_TIMEOUT).await == Some(term)
     };
-    let answers: FuturesUnordered<_> = voters.iter().map(is_in_term).collect();
-    let majority = Quorum::of(voters.len()).size();
-    let confirming = answers.filter(|confirms| ready(*confirms)).take(majority).count().await;
+    let responses: FuturesUnordered<_> = voters.iter().map(is_in_term).collect();
+    let majority = Quorum::for_voters(voters.len()).size();
+    let confirming = responses.filter(|confirms| ready(*confirms)).take(majority).count().await;
     confirming == majority && replica.log.has_applied_committed()
 }

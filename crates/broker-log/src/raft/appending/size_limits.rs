@@ -13,13 +13,13 @@ use crate::raft::replica::RaftReplica;
 /// The longest body. The rest of a frame is for the rest of the record, and for the header of a request or a response.
 pub const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX - (64 << 10);
 /// The most bytes of a record beside its body: properties, topic and fixed fields.
-const AROUND_BODY_BYTES: usize = PROPERTIES_BYTES_MAX + 1024;
+const RECORD_OVERHEAD_BYTES: usize = PROPERTIES_BYTES_MAX + 1024;
 /// What an entry needs in its segment beside its records.
-const AROUND_RECORDS_BYTES: usize = ENTRY_HEADER_BYTES + FILLER_BYTES;
+const ENTRY_OVERHEAD_BYTES: usize = ENTRY_HEADER_BYTES + FILLER_BYTES;
 
 /// The most bytes of records in one entry. All members have segments of one size, so they have the same limit.
 pub(in crate::raft) fn proposal_bytes_max(segment_bytes: u64) -> usize {
-    (segment_bytes as usize).min(FRAME_BYTES_MAX).saturating_sub(AROUND_RECORDS_BYTES)
+    (segment_bytes as usize).min(FRAME_BYTES_MAX).saturating_sub(ENTRY_OVERHEAD_BYTES)
 }
 
 impl RaftReplica {
@@ -32,7 +32,7 @@ impl RaftReplica {
             return Err(LogError::TooLarge { bytes, bytes_max: BODY_BYTES_MAX as u64 });
         }
         let segment_bytes = self.segments.segment_bytes();
-        if bytes + AROUND_BODY_BYTES > proposal_bytes_max(segment_bytes) {
+        if bytes + RECORD_OVERHEAD_BYTES > proposal_bytes_max(segment_bytes) {
             return Err(LogError::TooLargeForSegment { bytes, segment_bytes });
         }
         Ok(())

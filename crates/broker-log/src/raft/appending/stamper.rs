@@ -10,14 +10,16 @@ use std::time::Instant;
 
 use disk::{Bug, planted};
 use protocol::message;
-use raft_log::{Batch, Placed, Proposal, ProposeError, Stamper, Ticket};
+use raft_log::{CommitLocation, Proposal, ProposalBatch, ProposeError, Stamper, Ticket};
 use smallvec::SmallVec;
-use store::{Admission, ConsumeQueue, MessageStore, PutResult, PutStatus, QueueOffsetAssigner, StoreError};
+use store::{
+    AdmissionClass, ConsumeQueue, MessageStore, PutResult, PutStatus, QueueOffsetAssigner, StoreError,
+};
 
 use super::half_offset;
-use super::in_flight::InFlight;
+use super::in_flight::InFlightPuts;
 use crate::raft::clock::group_clock::GroupClock;
-use crate::{Append, LogError};
+use crate::{LogError, MessageAppend};
 
 /// A put of messages for one queue.
 pub(in crate::raft) struct PutTicket {
@@ -27,48 +29,48 @@ pub(in crate::raft) struct PutTicket {
     is_awaited: bool,
     queue_offset: u64,
     physical_offsets: SmallVec<u64, 1>,
-    in_flight: Arc<InFlight>,
-    number: u64,
+    in_flight: Arc<InFlightPuts>,
+    put_id: u64,
     /// Counts the outcome, with the bytes and the time.
     store: Arc<MessageStore>,
     bytes: usize,
-    began: Instant,
+    started_at: Instant,
 }
 
 /// The proposal for these messages. `None` when the bytes are no records; the put is then answered already.
-pub(in crate::raft) fn proposal(
-    append: Append,
-    in_flight: &Arc<InFlight>,
+pub(in crate::raft) fn make_proposal(
+    append: MessageAppend,
+    in_flight: &Arc<InFlightPuts>,
     store: &Arc<MessageStore>,
     now: Instant,
 ) -> Option<Proposal> {
-    let count = match records(&append.records) {
+    let count = match count_records(&append.records) {
         Ok(count) => count,
         Err(error) => {
-            append.done.appended(Err(error.into()));
+            append.done.complete(Err(error.into()));
             return None;
         }
     };
     let ticket = PutTicket {
         queue: append.queue,
-        is_send: matches!(append.admission, Admission::Send),
+        is_send: matches!(append.admission, AdmissionClass::Send),
         is_awaited: append.is_awaited,
         queue_offset: 0,
         physical_offsets: SmallVec::new(),
         in_flight: Arc::clone(in_flight),
-        number: in_flight.begin(append.done, now),
+        put_id: in_flight.register(append.done, now),
         store: Arc::clone(store),
         bytes: append.records.len(),
-        began: now,
+        started_at: now,
     };
     Some(Proposal { records: append.records, count, ticket: Box::new(ticket) })
 }
 
 /// The number of records that lie back to back in these bytes.
-fn records(bytes: &[u8]) -> Result<u32, StoreError> {
+fn count_records(bytes: &[u8]) -> Result<u32, StoreError> {
     let (mut at, mut count) = (0, 0);
     while at < bytes.len() {
-        let size = record_bytes(&bytes[at..]).ok_or(StoreError::NotRecords { at, bytes: bytes.len() })?;
+        let size = record_bytes(&bytes[at..]).ok_or(StoreError::InvalidRecords { at, bytes: bytes.len() })?;
         at += size;
         count += 1;
     }
@@ -90,27 +92,28 @@ impl Ticket for PutTicket {
         self
     }
 
-    fn is_awaited(&self) -> bool {
+    fn has_deadline(&self) -> bool {
         self.is_awaited
     }
 
-    fn done(self: Box<Self>, outcome: Result<Placed, ProposeError>) {
-        let Self { queue, queue_offset, physical_offsets, in_flight, number, store, bytes, began, .. } =
-            *self;
+    fn complete(self: Box<Self>, outcome: Result<CommitLocation, ProposeError>) {
+        let Self {
+            queue, queue_offset, physical_offsets, in_flight, put_id, store, bytes, started_at, ..
+        } = *self;
         match outcome {
-            Ok(_) => store.count_put(physical_offsets.len(), bytes, began),
-            Err(_) => store.count_refused(),
+            Ok(_) => store.count_put(physical_offsets.len(), bytes, started_at),
+            Err(_) => store.count_rejected(),
         }
-        let outcome = outcome.map_err(LogError::from).map(|placed| PutResult {
+        let outcome = outcome.map_err(LogError::from).map(|location| PutResult {
             status: PutStatus::Ok,
             physical_offsets,
             queue_offset,
-            store_timestamp: i64::try_from(placed.timestamp).unwrap_or(i64::MAX),
+            store_timestamp: i64::try_from(location.timestamp).unwrap_or(i64::MAX),
         });
         if let Err(LogError::Unknown(_)) = outcome {
             tracing::debug!(topic = %queue.topic(), "leadership lost; the outcome of a send is unknown");
         }
-        in_flight.end(number, outcome);
+        in_flight.complete(put_id, outcome);
     }
 }
 
@@ -132,7 +135,7 @@ impl QueueStamper {
     fn stamp_one(&self, earlier: &Range<u64>, position: u64, timestamp: i64, proposal: &mut Proposal) {
         let Some(ticket) = proposal.ticket.as_any().downcast_mut::<PutTicket>() else { return };
         if !ticket.is_send {
-            half_offset::remove_if_within(&mut proposal.records, earlier);
+            half_offset::remove_if_half_in_range(&mut proposal.records, earlier);
             ticket.bytes = proposal.records.len();
         }
         let first = self.offsets.assign(&ticket.queue, u64::from(proposal.count));
@@ -151,11 +154,11 @@ impl QueueStamper {
 }
 
 impl Stamper for QueueStamper {
-    fn stamp(&mut self, _term: u64, position: u64, timestamp: u64, batch: &mut Batch) {
+    fn stamp(&mut self, _term: u64, position: u64, timestamp: u64, batch: &mut ProposalBatch) {
         // Proposals are accepted only once the blank entry of our term is applied, and with it everything before. Only then do the
         // queues end where the log says; when the blank entry was appended, they did not yet.
         if std::mem::take(&mut self.is_stale) && !planted(Bug::QueueOffsetReused) {
-            self.store.forget_assigned_offsets();
+            self.store.clear_assigned_offsets();
         }
         let timestamp = i64::try_from(timestamp).unwrap_or(i64::MAX);
         let segment_start = position - position % self.store.segment_bytes();
@@ -168,14 +171,14 @@ impl Stamper for QueueStamper {
         }
     }
 
-    fn doubt_ms(&self) -> u64 {
-        self.clock.doubt_ms()
+    fn clock_uncertainty_ms(&self) -> u64 {
+        self.clock.uncertainty_ms()
     }
 
     fn reset(&mut self) {
         self.is_stale = true;
         if planted(Bug::QueueOffsetReused) {
-            self.store.forget_assigned_offsets();
+            self.store.clear_assigned_offsets();
         }
     }
 }

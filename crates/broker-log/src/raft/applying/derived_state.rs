@@ -4,23 +4,23 @@
 //! them, or whose files are lost, are rebuilt. Always true: a replica applies its next entry to exactly the state that every other
 //! replica had before that entry.
 
-use disk::{Bug, Rare, Segments, planted, reached};
-use raft_log::{RecoveredLog, Restore, SinkError};
-use store::{KnownEnds, MessageStore};
+use disk::{Bug, Rare, Segments, planted, record_branch};
+use raft_log::{RecoveredLog, SinkError, SnapshotRestore};
+use store::{MessageStore, QueueEndsPolicy};
 
-use super::snapshot::{self, Ends};
-use super::state_file::{Loaded, SavedState};
-use crate::state::CopiedTables;
+use super::snapshot::{self, SnapshotEnds};
+use super::state_file::{LoadedState, SavedState};
+use crate::state::ShadowedTables;
 
 /// The position up to which this replica has applied the log, or up to which that is durable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(in crate::raft) struct Mark {
+pub(in crate::raft) struct AppliedPoint {
     /// `None` as long as the tables are those of a classic store that no entry has changed.
     pub(in crate::raft) index: Option<u64>,
     pub(in crate::raft) position: u64,
 }
 
-impl From<&SavedState> for Mark {
+impl From<&SavedState> for AppliedPoint {
     fn from(saved: &SavedState) -> Self {
         Self { index: saved.index, position: saved.position }
     }
@@ -30,7 +30,7 @@ impl From<&SavedState> for Mark {
 pub(in crate::raft) struct DerivedState<'a> {
     pub(in crate::raft) store: &'a MessageStore,
     pub(in crate::raft) segments: &'a Segments,
-    pub(in crate::raft) tables: &'a CopiedTables,
+    pub(in crate::raft) tables: &'a ShadowedTables,
 }
 
 impl DerivedState<'_> {
@@ -38,9 +38,9 @@ impl DerivedState<'_> {
     /// for a log in the first format, whose replay passes over what the queues have already.
     pub(in crate::raft) fn recover(
         &self,
-        loaded: Option<&Loaded>,
+        loaded: Option<&LoadedState>,
         log: Option<&RecoveredLog>,
-    ) -> Result<Option<Mark>, SinkError> {
+    ) -> Result<Option<AppliedPoint>, SinkError> {
         let (store, log_start) = (self.store, self.segments.start());
         let snapshot = log.and_then(RecoveredLog::snapshot).filter(|_| !planted(Bug::TablesOutliveLog));
         let classic_end = log.and_then(RecoveredLog::classic_end);
@@ -51,60 +51,60 @@ impl DerivedState<'_> {
         let in_log = log_start..=log_end.min(self.segments.end());
         let loaded = loaded
             .filter(|loaded| in_log.contains(&loaded.last().position) || planted(Bug::TablesOutliveLog));
-        let mark = loaded.map(|loaded| Mark::from(loaded.last()));
-        let position = mark.map(|mark| mark.position).or(classic_end).unwrap_or(log_start);
+        let point = loaded.map(|loaded| AppliedPoint::from(loaded.last()));
+        let position = point.map(|point| point.position).or(classic_end).unwrap_or(log_start);
         let is_ahead = store.applied() > position && log.is_some() && !planted(Bug::SnapshotAhead);
         if is_ahead {
-            reached(Rare::QueuesAheadOfTables);
+            record_branch(Rare::QueuesAheadOfTables);
             let queues = store.applied();
             tracing::warn!(queues, tables = position, "the queues are ahead of the tables; rebuilding them");
         }
-        match snapshot.filter(|_| is_ahead || mark.is_none() || store.applied() <= log_start) {
-            Some(snapshot) if mark.is_none() || position < snapshot.next_position => {
-                reached(Rare::StartFromSnapshot);
+        match snapshot.filter(|_| is_ahead || point.is_none() || store.applied() <= log_start) {
+            Some(snapshot) if point.is_none() || position < snapshot.next_position => {
+                record_branch(Rare::StartFromSnapshot);
                 return self.install(&snapshot, log).map(Some);
             }
             Some(snapshot) => {
                 self.rebuild_queues(&snapshot, snapshot::queue_ends(snapshot.state)?, log)?;
             }
-            None if is_ahead => store.reset_queues(log_start, KnownEnds::Kept)?,
+            None if is_ahead => store.reset_queues(log_start, QueueEndsPolicy::Retain)?,
             None => {}
         }
         loaded.map_or(Ok(()), |loaded| loaded.restore(self.tables))?;
         if store.applied() < position {
-            reached(Rare::QueuesBehindTables);
+            record_branch(Rare::QueuesBehindTables);
             let from = store.applied().max(log_start);
             self.apply_log(from, position, log)?;
             if classic_end.is_some() || log.is_none() {
-                store.forget_deleted_topics()?;
+                store.clear_deleted_topics()?;
             }
         }
-        if mark.is_some() {
+        if point.is_some() {
             // The tables were saved after the log was synced. The store may now write the checkpoint that belongs to them.
-            store.log_flushed(position);
+            store.on_log_flushed(position);
         }
-        Ok(mark)
+        Ok(point)
     }
 
     /// Replaces tables and queues by those of a snapshot, whatever they were. Returns its position.
     pub(in crate::raft) fn install(
         &self,
-        snapshot: &Restore<'_>,
+        snapshot: &SnapshotRestore<'_>,
         log: Option<&RecoveredLog>,
-    ) -> Result<Mark, SinkError> {
+    ) -> Result<AppliedPoint, SinkError> {
         let ends = snapshot::restore_snapshot(self.tables, snapshot.state)?;
         self.rebuild_queues(snapshot, ends, log)?;
-        Ok(Mark { index: Some(snapshot.last.index), position: snapshot.next_position })
+        Ok(AppliedPoint { index: Some(snapshot.last.index), position: snapshot.next_position })
     }
 
     /// Rebuilds the queues up to a snapshot, which also knows those whose messages have expired.
     fn rebuild_queues(
         &self,
-        snapshot: &Restore<'_>,
-        ends: Ends,
+        snapshot: &SnapshotRestore<'_>,
+        ends: SnapshotEnds,
         log: Option<&RecoveredLog>,
     ) -> Result<(), SinkError> {
-        self.store.reset_queues(snapshot.first_position, KnownEnds::Forgotten)?;
+        self.store.reset_queues(snapshot.first_position, QueueEndsPolicy::Discard)?;
         self.apply_log(snapshot.first_position, snapshot.next_position, log)?;
         self.store.set_queue_ends(&ends.queues)?;
         Ok(self.store.set_light_ends(ends.light)?)
@@ -113,7 +113,7 @@ impl DerivedState<'_> {
     /// At startup, `log` checks each part just before it is applied, so that the disk reads it once.
     fn apply_log(&self, from: u64, to: u64, log: Option<&RecoveredLog>) -> Result<(), SinkError> {
         let mut checked = Ok(from);
-        let mut is_sound = |position| {
+        let mut is_intact = |position| {
             while let (Some(log), &Ok(end)) = (log, &checked)
                 && end <= position
             {
@@ -121,8 +121,12 @@ impl DerivedState<'_> {
             }
             checked.is_ok()
         };
-        let applied =
-            self.store.apply_checked_log(from, to, &|entry| self.tables.deleted_topics(entry), &mut is_sound);
+        let applied = self.store.apply_checked_log(
+            from,
+            to,
+            &|entry| self.tables.deleted_topics(entry),
+            &mut is_intact,
+        );
         checked?;
         Ok(applied?)
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use store::{ConsumeQueue, LightEnds, MessageStore};
 
-use crate::state::{CopiedTables, Digest, FrozenTables, StateError, encode};
+use crate::state::{Digest, FrozenTables, ShadowedTables, StateError, encode};
 
 /// The version of this format.
 const FORMAT_VERSION: u8 = 1;
@@ -21,13 +21,13 @@ pub type QueueEnds = BTreeMap<String, BTreeMap<u32, i64>>;
 
 /// The ends in a snapshot.
 #[derive(Debug, Default)]
-pub(in crate::raft) struct Ends {
+pub(in crate::raft) struct SnapshotEnds {
     pub(in crate::raft) queues: QueueEnds,
     pub(in crate::raft) light: LightEnds,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Head {
+struct SnapshotHeader {
     queue_ends: QueueEnds,
 }
 
@@ -35,32 +35,32 @@ struct Head {
 pub(in crate::raft) struct FrozenEnds(Vec<(Arc<ConsumeQueue>, u64)>, LightEnds);
 
 impl FrozenEnds {
-    pub(in crate::raft) fn of(store: &MessageStore) -> Self {
+    pub(in crate::raft) fn capture(store: &MessageStore) -> Self {
         let end = |queue: Arc<ConsumeQueue>| {
             let end = queue.max_offset();
             (end > 0).then_some((queue, end))
         };
-        Self(store.queues().into_iter().filter_map(end).collect(), store.light().frozen())
+        Self(store.queues().into_iter().filter_map(end).collect(), store.light().snapshot())
     }
 
     pub(in crate::raft) fn digest(&self) -> Digest {
         let (hash, size) = self.1.digest();
         let queues =
-            self.0.iter().map(|(queue, end)| Digest::of_offset(&[queue.topic()], queue.queue_id(), *end));
+            self.0.iter().map(|(queue, end)| Digest::from_offset(&[queue.topic()], queue.queue_id(), *end));
         queues.sum::<Digest>() + Digest { hash, size }
     }
 }
 
 /// A snapshot before its encoding, which may take long.
-pub(in crate::raft) struct Frozen {
+pub(in crate::raft) struct FrozenSnapshot {
     tables: FrozenTables,
     ends: FrozenEnds,
 }
 
-impl Frozen {
+impl FrozenSnapshot {
     /// Captures the tables and the ends of the queues.
-    pub(in crate::raft) fn new(tables: &CopiedTables, store: &MessageStore) -> Self {
-        Self { tables: tables.freeze(), ends: FrozenEnds::of(store) }
+    pub(in crate::raft) fn new(tables: &ShadowedTables, store: &MessageStore) -> Self {
+        Self { tables: tables.freeze(), ends: FrozenEnds::capture(store) }
     }
 
     pub(in crate::raft) fn encode(self) -> Result<Vec<u8>, StateError> {
@@ -70,17 +70,20 @@ impl Frozen {
                 ends.entry(queue.topic().to_string()).or_default().insert(queue.queue_id(), end);
             }
         }
-        encode_snapshot(self.tables, Ends { queues: ends, light: self.ends.1 })
+        encode_snapshot(self.tables, SnapshotEnds { queues: ends, light: self.ends.1 })
     }
 }
 
 /// Version 1, length of the ends 4, the ends, the tables. With light queues, their length 4 and their ends come before the tables.
-pub(in crate::raft) fn encode_snapshot(tables: FrozenTables, ends: Ends) -> Result<Vec<u8>, StateError> {
-    let Ends { queues, light } = ends;
-    let head = encode(&Head { queue_ends: queues });
+pub(in crate::raft) fn encode_snapshot(
+    tables: FrozenTables,
+    ends: SnapshotEnds,
+) -> Result<Vec<u8>, StateError> {
+    let SnapshotEnds { queues, light } = ends;
+    let header = encode(&SnapshotHeader { queue_ends: queues });
     let mut bytes = vec![if light.is_empty() { FORMAT_VERSION } else { FORMAT_WITH_LIGHT }];
-    bytes.extend_from_slice(&(head.len() as u32).to_be_bytes());
-    bytes.extend_from_slice(&head);
+    bytes.extend_from_slice(&(header.len() as u32).to_be_bytes());
+    bytes.extend_from_slice(&header);
     if !light.is_empty() {
         let at = bytes.len();
         bytes.extend_from_slice(&[0; 4]);
@@ -94,19 +97,22 @@ pub(in crate::raft) fn encode_snapshot(tables: FrozenTables, ends: Ends) -> Resu
 }
 
 /// Replaces the tables by those of a snapshot; returns the ends of the queues.
-pub(in crate::raft) fn restore_snapshot(tables: &CopiedTables, bytes: &[u8]) -> Result<Ends, StateError> {
+pub(in crate::raft) fn restore_snapshot(
+    tables: &ShadowedTables,
+    bytes: &[u8],
+) -> Result<SnapshotEnds, StateError> {
     let (ends, encoded) = split(bytes)?;
     tables.restore(encoded)?;
     Ok(ends)
 }
 
 /// The ends of the queues in a snapshot.
-pub(in crate::raft) fn queue_ends(bytes: &[u8]) -> Result<Ends, StateError> {
+pub(in crate::raft) fn queue_ends(bytes: &[u8]) -> Result<SnapshotEnds, StateError> {
     Ok(split(bytes)?.0)
 }
 
 /// The ends of the queues, and the encoded tables.
-fn split(bytes: &[u8]) -> Result<(Ends, &[u8]), StateError> {
+fn split(bytes: &[u8]) -> Result<(SnapshotEnds, &[u8]), StateError> {
     let torn = || StateError::Torn { at: bytes.len() };
     let (&version, mut rest) = bytes.split_first().ok_or_else(torn)?;
     if version != FORMAT_VERSION && version != FORMAT_WITH_LIGHT {
@@ -116,10 +122,13 @@ fn split(bytes: &[u8]) -> Result<(Ends, &[u8]), StateError> {
         let length = u32::from_be_bytes(*rest.split_off(..4)?.first_chunk()?);
         rest.split_off(..length as usize)
     };
-    let Head { queue_ends } = serde_json::from_slice(part().ok_or_else(torn)?)
+    let SnapshotHeader { queue_ends } = serde_json::from_slice(part().ok_or_else(torn)?)
         .map_err(|error| StateError::Malformed { table: 0, reason: error.to_string() })?;
     let light = if version == FORMAT_WITH_LIGHT { part() } else { Some(&[][..]) };
-    Ok((Ends { queues: queue_ends, light: light.and_then(LightEnds::decode).ok_or_else(torn)? }, rest))
+    Ok((
+        SnapshotEnds { queues: queue_ends, light: light.and_then(LightEnds::decode).ok_or_else(torn)? },
+        rest,
+    ))
 }
 
 #[cfg(test)]
@@ -128,24 +137,28 @@ mod tests {
     use crate::state::test_table::{TestTable, put};
     use crate::state::{Table, TableId, Tables};
 
-    fn tables() -> (Arc<TestTable>, CopiedTables) {
-        let topics = Arc::new(TestTable::kept_before_seen(TableId::Topics, ""));
+    fn tables() -> (Arc<TestTable>, ShadowedTables) {
+        let topics = Arc::new(TestTable::write_ahead(TableId::Topics, ""));
         let tables = Tables::new(vec![topics.clone() as Arc<dyn Table>]);
-        (topics, CopiedTables::new(Arc::new(tables)))
+        (topics, ShadowedTables::new(Arc::new(tables)))
     }
 
     #[test]
-    fn a_replica_that_takes_over_a_snapshot_has_the_tables_and_knows_where_queues_end() {
+    fn a_replica_that_restores_a_snapshot_has_the_tables_and_the_queue_ends() {
         let (_, before) = tables();
         before.apply(vec![put(TableId::Topics, "T", 1)]).unwrap();
         let ends = QueueEnds::from([("T".to_owned(), BTreeMap::from([(0, 7)]))]);
-        let bytes =
-            encode_snapshot(before.freeze(), Ends { queues: ends.clone(), ..Ends::default() }).unwrap();
-        let (taken_over, after) = tables();
+        let bytes = encode_snapshot(
+            before.freeze(),
+            SnapshotEnds { queues: ends.clone(), ..SnapshotEnds::default() },
+        )
+        .unwrap();
+        let (restored, after) = tables();
         assert_eq!(restore_snapshot(&after, &bytes).unwrap().queues, ends);
-        assert_eq!(taken_over.get("T"), Some(1));
+        assert_eq!(restored.get("T"), Some(1));
         assert_eq!(
-            encode_snapshot(after.freeze(), Ends { queues: ends, ..Ends::default() }).unwrap(),
+            encode_snapshot(after.freeze(), SnapshotEnds { queues: ends, ..SnapshotEnds::default() })
+                .unwrap(),
             bytes,
             "the same tables give the same bytes"
         );

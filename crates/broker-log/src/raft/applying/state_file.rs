@@ -12,14 +12,14 @@ use config::Config;
 use disk::{Disk, DiskError, bak_path, read_or_bak};
 use raft_log::SinkError;
 
-use crate::state::{Base, CopiedTables, Extent, Journal, StateError};
+use crate::state::{Journal, JournalBase, SaveExtent, ShadowedTables, StateError};
 
 /// Magic of the file, `TRST`, and its version.
 const MAGIC: [u8; 8] = *b"TRST\0\0\0\x01";
 /// Stands for no index.
 const NO_INDEX: u64 = u64::MAX;
 /// Magic 8, index 8, position 8, checksum of the rest 4.
-const HEAD_BYTES: usize = 8 + 8 + 8 + 4;
+const HEADER_BYTES: usize = 8 + 8 + 8 + 4;
 
 /// The content of the file, or of one save in its journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,21 +34,21 @@ pub(crate) struct SavedState {
 
 /// The file and the saves that follow it.
 #[derive(Debug)]
-pub(crate) struct Loaded {
-    pub(crate) whole: SavedState,
-    later: Vec<SavedState>,
+pub(crate) struct LoadedState {
+    pub(crate) base: SavedState,
+    journaled: Vec<SavedState>,
 }
 
-impl Loaded {
+impl LoadedState {
     /// The last save.
     pub(crate) fn last(&self) -> &SavedState {
-        self.later.last().unwrap_or(&self.whole)
+        self.journaled.last().unwrap_or(&self.base)
     }
 
     /// Gives the tables the state of the last save.
-    pub(crate) fn restore(&self, tables: &CopiedTables) -> Result<(), StateError> {
-        tables.restore(&self.whole.tables)?;
-        tables.continue_with(&self.later.iter().map(|later| &later.tables[..]).collect::<Vec<_>>())
+    pub(crate) fn restore(&self, tables: &ShadowedTables) -> Result<(), StateError> {
+        tables.restore(&self.base.tables)?;
+        tables.apply_journal(&self.journaled.iter().map(|later| &later.tables[..]).collect::<Vec<_>>())
     }
 }
 
@@ -68,11 +68,13 @@ impl StateFile {
     }
 
     /// What was saved; `None` on a new replica.
-    pub(crate) fn load(&mut self) -> Result<Option<Loaded>, DiskError> {
-        let found = read_or_bak(&*self.disk, &self.path, |bytes| Some((decode(bytes)?, Base::of(bytes))))?;
-        let (whole, base) = found.unzip();
+    pub(crate) fn load(&mut self) -> Result<Option<LoadedState>, DiskError> {
+        let found = read_or_bak(&*self.disk, &self.path, |bytes| {
+            Some((decode(bytes)?, JournalBase::from_text(bytes)))
+        })?;
+        let (full, base) = found.unzip();
         let later = self.journal.read(base)?.iter().map_while(|bytes| decode(bytes)).collect();
-        Ok(whole.map(|whole| Loaded { whole, later }))
+        Ok(full.map(|full| LoadedState { base: full, journaled: later }))
     }
 
     /// Removes the file and its copy, durably: the tables are rebuilt from the log.
@@ -93,35 +95,35 @@ impl StateFile {
         &mut self,
         index: Option<u64>,
         position: u64,
-        put_tables: impl FnOnce(&mut Vec<u8>) -> Result<Extent, StateError>,
+        put_tables: impl FnOnce(&mut Vec<u8>) -> Result<SaveExtent, StateError>,
     ) -> Result<(), SinkError> {
-        let mut bytes = vec![0; HEAD_BYTES];
+        let mut bytes = vec![0; HEADER_BYTES];
         let extent = put_tables(&mut bytes)?;
-        put_head(&mut bytes, index, position);
+        put_header(&mut bytes, index, position);
         Ok(match extent {
-            Extent::Whole => self.journal.replace_table(&bytes),
-            Extent::Changes => self.journal.append(&[&bytes]),
+            SaveExtent::Full => self.journal.replace_table(&bytes),
+            SaveExtent::Changes => self.journal.append(&[&bytes]),
         }?)
     }
 }
 
 /// Fills in the header before the tables.
-fn put_head(bytes: &mut [u8], index: Option<u64>, position: u64) {
+fn put_header(bytes: &mut [u8], index: Option<u64>, position: u64) {
     let index = index.unwrap_or(NO_INDEX);
-    let (head, tables) = bytes.split_at_mut(HEAD_BYTES);
+    let (header, tables) = bytes.split_at_mut(HEADER_BYTES);
     let checksum = checksum(index, position, tables);
     let parts = [&MAGIC[..], &index.to_be_bytes(), &position.to_be_bytes(), &checksum.to_be_bytes()];
-    head.copy_from_slice(&parts.concat());
+    header.copy_from_slice(&parts.concat());
 }
 
 fn decode(bytes: &[u8]) -> Option<SavedState> {
-    let (head, tables) = bytes.split_first_chunk::<HEAD_BYTES>()?;
-    let long = |at: usize| Some(u64::from_be_bytes(*head.get(at..)?.first_chunk()?));
+    let (header, tables) = bytes.split_first_chunk::<HEADER_BYTES>()?;
+    let long = |at: usize| Some(u64::from_be_bytes(*header.get(at..)?.first_chunk()?));
     let (index, position) = (long(8)?, long(16)?);
-    let claimed = u32::from_be_bytes(*head.get(24..)?.first_chunk()?);
-    let is_whole = head[..8] == MAGIC && checksum(index, position, tables) == claimed;
+    let stored_checksum = u32::from_be_bytes(*header.get(24..)?.first_chunk()?);
+    let is_intact = header[..8] == MAGIC && checksum(index, position, tables) == stored_checksum;
     let index = (index != NO_INDEX).then_some(index);
-    is_whole.then(|| SavedState { index, position, tables: tables.to_vec() })
+    is_intact.then(|| SavedState { index, position, tables: tables.to_vec() })
 }
 
 fn checksum(index: u64, position: u64, tables: &[u8]) -> u32 {
@@ -147,7 +149,7 @@ mod tests {
         StateFile::new(Arc::new(disk.clone()), &config_at("/store"))
     }
 
-    fn save(file: &mut StateFile, state: &SavedState, extent: Extent) -> Result<(), SinkError> {
+    fn save(file: &mut StateFile, state: &SavedState, extent: SaveExtent) -> Result<(), SinkError> {
         file.save(state.index, state.position, |out| {
             out.extend_from_slice(&state.tables);
             Ok(extent)
@@ -155,14 +157,14 @@ mod tests {
     }
 
     #[test]
-    fn a_power_cut_leaves_a_file_and_all_saves_behind_it_up_to_the_last_finished_one_or_later() {
+    fn a_power_cut_leaves_a_file_and_all_later_saves_at_least_up_to_the_last_finished_one() {
         for seed in 0..100 {
             let disk = MemDisk::new();
             let (mut file, mut finished) = (file_on(&disk), None);
             disk.power_off_after(seed % 50);
             for index in 0..8 {
                 let (extent, bytes) =
-                    if index % 4 == 0 { (Extent::Whole, 70_000) } else { (Extent::Changes, 900) };
+                    if index % 4 == 0 { (SaveExtent::Full, 70_000) } else { (SaveExtent::Changes, 900) };
                 let state = SavedState { index: Some(index), position: 0, tables: vec![7; bytes] };
                 if save(&mut file, &state, extent).is_err() {
                     break;
@@ -171,7 +173,8 @@ mod tests {
             }
             disk.crash_with(seed);
             let loaded = file_on(&disk).load().expect("readable");
-            let saves = loaded.iter().flat_map(|loaded| std::iter::once(&loaded.whole).chain(&loaded.later));
+            let saves =
+                loaded.iter().flat_map(|loaded| std::iter::once(&loaded.base).chain(&loaded.journaled));
             let indexes: Vec<u64> = saves.filter_map(|state| state.index).collect();
             assert!(indexes.last().copied() >= finished, "seed {seed}: {indexes:?}");
             assert!(
@@ -182,17 +185,17 @@ mod tests {
     }
 
     #[test]
-    fn what_was_saved_last_is_loaded_and_a_damaged_file_is_not_believed() {
+    fn the_last_save_is_loaded_and_a_corrupt_file_is_rejected() {
         let mut file = file_on(&MemDisk::new());
         assert!(file.load().expect("readable").is_none());
         let classic = SavedState { index: None, position: 4096, tables: b"tables".to_vec() };
         let state = SavedState { index: Some(7), ..classic.clone() };
         for state in [&classic, &state] {
-            save(&mut file, state, Extent::Whole).expect("kept");
+            save(&mut file, state, SaveExtent::Full).expect("kept");
             assert_eq!(file.load().expect("readable").expect("saved").last(), state);
         }
-        let mut bytes = [&[0; HEAD_BYTES][..], &state.tables].concat();
-        put_head(&mut bytes, state.index, state.position);
+        let mut bytes = [&[0; HEADER_BYTES][..], &state.tables].concat();
+        put_header(&mut bytes, state.index, state.position);
         assert_eq!(decode(&bytes), Some(state.clone()));
         for bit in 0..bytes.len() * 8 {
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -13,46 +13,46 @@ use futures_util::stream::FuturesUnordered;
 use raft_rules::Quorum;
 use runtime::Clock;
 
-use super::group_clock::{UNKNOWN, WRONG_MS};
-use crate::raft::members::questions::Question;
+use super::group_clock::{SKEW_MAX_MS, UNKNOWN};
+use crate::raft::members::member_request::MemberRequest;
 use crate::raft::replica::RaftReplica;
 
 /// An answer that took longer tells too little about a clock.
-const ROUND_TRIP_MAX: Duration = Duration::from_millis(WRONG_MS as u64);
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(SKEW_MAX_MS as u64);
 /// The time between two comparisons, and the same while this clock is wrong or has not been compared.
-const PERIOD: Duration = Duration::from_secs(10);
-const DOUBTED_PERIOD: Duration = Duration::from_secs(1);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
+const UNCONFIRMED_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon a replica asks again whose first comparison may hold up its group.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The time of a group: the median of its voters' clocks; `None` unless a majority of them is known.
 ///
 /// The time of the last message stands in for each unknown clock. So of two clocks that differ the earlier one counts, with which no
 /// message comes early, unless it shows a time that has passed.
 fn group_time(mut clocks: Vec<i64>, voters: usize, last_message_ms: i64) -> Option<i64> {
-    if !Quorum::of(voters).is_met_by(clocks.len()) {
+    if !Quorum::for_voters(voters).is_met_by(clocks.len()) {
         return None;
     }
     clocks.sort_unstable();
     let mut all = clocks.clone();
-    all.resize(voters, last_message_ms.saturating_sub(WRONG_MS));
+    all.resize(voters, last_message_ms.saturating_sub(SKEW_MAX_MS));
     all.sort_unstable();
     let median = all[(voters - 1) / 2];
     clocks.iter().find(|clock| **clock >= median).or_else(|| clocks.last()).copied()
 }
 
 /// Runs until it is dropped.
-pub(in crate::raft) async fn keep_comparing(replica: Arc<RaftReplica>) {
+pub(in crate::raft) async fn run_clock_comparison(replica: Arc<RaftReplica>) {
     let (mut origins, mut due) = (BTreeMap::new(), replica.runtime.now());
     let (clock, mut status) = (&replica.clock, replica.log.status());
-    let mut was_wrong = false;
+    let mut was_skewed = false;
     loop {
         if !*clock.is_compared.borrow() || clock.ahead_ms() != 0 || replica.runtime.now() >= due {
-            due = replica.runtime.now() + PERIOD - DOUBTED_PERIOD / 2;
+            due = replica.runtime.now() + COMPARE_INTERVAL - UNCONFIRMED_INTERVAL / 2;
             compare(&replica, &mut origins).await;
         }
         let ahead_ms = clock.ahead_ms();
-        match (std::mem::replace(&mut was_wrong, ahead_ms != 0), was_wrong) {
+        match (std::mem::replace(&mut was_skewed, ahead_ms != 0), was_skewed) {
             (false, true) => tracing::error!(
                 ahead_ms,
                 "this machine's clock differs from those of its group: the replica uses the group's time, and leaves the \
@@ -63,47 +63,50 @@ pub(in crate::raft) async fn keep_comparing(replica: Arc<RaftReplica>) {
         }
         let has_leader = status.borrow_and_update().leader.is_some();
         if *clock.is_compared.borrow() {
-            replica.runtime.grid().sleep(DOUBTED_PERIOD).await;
+            replica.runtime.grid().sleep(UNCONFIRMED_INTERVAL).await;
         } else if has_leader {
-            tokio::time::sleep(AGAIN_AFTER).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         } else {
-            let _ = tokio::time::timeout(DOUBTED_PERIOD, status.changed()).await;
+            let _ = tokio::time::timeout(UNCONFIRMED_INTERVAL, status.changed()).await;
         }
     }
 }
 
 /// Asks the other voters for their clocks. `origins` has the last answer of each, which counts while that voter is down.
 async fn compare(replica: &RaftReplica, origins: &mut BTreeMap<u64, i64>) {
-    let (clock, voters) = (&replica.clock, replica.members(|member| member.is_voter));
+    let (clock, voters) = (&replica.clock, replica.member_ids(|member| member.is_voter));
     origins.retain(|node, _| voters.contains(node));
-    let ask = |&node: &u64| async move {
-        let asked = clock.now();
-        let reply = if node == replica.number {
+    let query = |&node: &u64| async move {
+        let sent_at = clock.now();
+        let reply = if node == replica.node_id {
             Some(clock.machine.unix_ms())
         } else {
-            replica.ask(node, Question::Clock, ROUND_TRIP_MAX).await
+            replica.query_member(node, MemberRequest::Clock, ROUND_TRIP_MAX).await
         };
-        (node, reply, asked, clock.now().saturating_duration_since(asked))
+        (node, reply, sent_at, clock.now().saturating_duration_since(sent_at))
     };
-    let mut replies: FuturesUnordered<_> = voters.iter().map(ask).collect();
+    let mut replies: FuturesUnordered<_> = voters.iter().map(query).collect();
     let mut replied = 0;
-    while let Some((node, reply, asked, took)) = replies.next().await {
+    while let Some((node, reply, sent_at, took)) = replies.next().await {
         let Some(unix_ms) = reply.filter(|_| took <= ROUND_TRIP_MAX) else { continue };
-        origins.insert(node, clock.origin_of(unix_ms, asked + took / 2));
+        origins.insert(node, clock.origin_of(unix_ms, sent_at + took / 2));
         replied += 1;
-        if Quorum::of(voters.len()).is_met_by(replied) {
-            settle(replica, origins, voters.len());
+        if Quorum::for_voters(voters.len()).is_met_by(replied) {
+            update_group_time(replica, origins, voters.len());
         }
     }
 }
 
-fn settle(replica: &RaftReplica, origins: &BTreeMap<u64, i64>, voters: usize) {
+fn update_group_time(replica: &RaftReplica, origins: &BTreeMap<u64, i64>, voters: usize) {
     let clock = &replica.clock;
     let last_message_ms = clock.origin_of(replica.store.last_store_time(), clock.now());
     let time = |unknown_ms| group_time(origins.values().copied().collect(), voters, unknown_ms);
     let origin_ms = time(last_message_ms);
-    let doubt_ms = origin_ms.zip(time(i64::MAX)).map_or(0, |(origin, latest)| latest.abs_diff(origin));
-    clock.doubt_ms.store(if doubt_ms < WRONG_MS.unsigned_abs() { 0 } else { doubt_ms }, Ordering::Relaxed);
+    let uncertainty_ms = origin_ms.zip(time(i64::MAX)).map_or(0, |(origin, latest)| latest.abs_diff(origin));
+    clock.uncertainty_ms.store(
+        if uncertainty_ms < SKEW_MAX_MS.unsigned_abs() { 0 } else { uncertainty_ms },
+        Ordering::Relaxed,
+    );
     let origin_ms = origin_ms.filter(|_| !planted(Bug::OwnClockTrusted));
     clock.origin_ms.store(origin_ms.unwrap_or(UNKNOWN), Ordering::Relaxed);
     clock.is_compared.send_if_modified(|is_compared| !std::mem::replace(is_compared, true));

@@ -9,7 +9,7 @@ use std::time::Instant;
 use runtime::{Clock, watch};
 
 /// A clock that differs from the group's time by this much is wrong.
-pub(in crate::raft) const WRONG_MS: i64 = 1_000;
+pub(in crate::raft) const SKEW_MAX_MS: i64 = 1_000;
 /// Stands for no time of a group.
 pub(in crate::raft) const UNKNOWN: i64 = i64::MIN;
 
@@ -17,10 +17,10 @@ pub(in crate::raft) const UNKNOWN: i64 = i64::MIN;
 #[derive(Debug)]
 pub struct GroupClock {
     pub(super) machine: Arc<dyn Clock>,
-    began: Instant,
+    started_at: Instant,
     /// The group's time at `began`. The monotonic clock carries it from one comparison to the next.
     pub(super) origin_ms: AtomicI64,
-    pub(super) doubt_ms: AtomicU64,
+    pub(super) uncertainty_ms: AtomicU64,
     pub(in crate::raft) is_compared: watch::Sender<bool>,
 }
 
@@ -28,31 +28,31 @@ impl GroupClock {
     /// A clock that shows the machine's time until a replica compares it.
     pub fn new(machine: Arc<dyn Clock>) -> Self {
         let (origin_ms, is_compared) = (AtomicI64::new(UNKNOWN), watch::Sender::new(false));
-        Self { began: machine.now(), machine, origin_ms, doubt_ms: AtomicU64::new(0), is_compared }
+        Self { started_at: machine.now(), machine, origin_ms, uncertainty_ms: AtomicU64::new(0), is_compared }
     }
 
     /// By how much the machine's clock is ahead of the group's time; 0 if it is right.
     pub fn ahead_ms(&self) -> i64 {
-        self.error_of(self.machine.unix_ms())
+        self.skew_at(self.machine.unix_ms())
     }
 
     /// By how much the group's time may move forward when the unknown clocks are known.
-    pub(in crate::raft) fn doubt_ms(&self) -> u64 {
-        self.doubt_ms.load(Ordering::Relaxed)
+    pub(in crate::raft) fn uncertainty_ms(&self) -> u64 {
+        self.uncertainty_ms.load(Ordering::Relaxed)
     }
 
-    fn error_of(&self, machine_ms: i64) -> i64 {
+    fn skew_at(&self, machine_ms: i64) -> i64 {
         let ahead_ms = match self.origin_ms.load(Ordering::Relaxed) {
             UNKNOWN => 0,
             origin_ms => self.origin_of(machine_ms, self.now()).saturating_sub(origin_ms),
         };
-        if ahead_ms.saturating_abs() < WRONG_MS { 0 } else { ahead_ms }
+        if ahead_ms.saturating_abs() < SKEW_MAX_MS { 0 } else { ahead_ms }
     }
 
     /// What a clock showed at `began`, if it shows `unix_ms` at `at`.
     pub(in crate::raft) fn origin_of(&self, unix_ms: i64, at: Instant) -> i64 {
-        let passed = at.saturating_duration_since(self.began);
-        unix_ms.saturating_sub(i64::try_from(passed.as_millis()).unwrap_or(i64::MAX))
+        let elapsed = at.saturating_duration_since(self.started_at);
+        unix_ms.saturating_sub(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))
     }
 }
 
@@ -63,7 +63,7 @@ impl Clock for GroupClock {
 
     fn unix_ms(&self) -> i64 {
         let machine_ms = self.machine.unix_ms();
-        machine_ms - self.error_of(machine_ms)
+        machine_ms - self.skew_at(machine_ms)
     }
 
     fn hour(&self) -> u8 {

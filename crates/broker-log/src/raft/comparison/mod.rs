@@ -3,8 +3,8 @@
 //! Always true: a replica begins to serve as the leader only after a comparison since its start, and one that differs serves nothing.
 //! It continues to store the log and to vote, so that the group keeps its majority.
 
-mod answer;
 mod compare;
 mod rebuild;
+mod rpc;
 
-pub(super) use compare::{answers, start};
+pub(super) use compare::{handler, start};

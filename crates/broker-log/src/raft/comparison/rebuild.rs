@@ -5,38 +5,38 @@ use std::time::Duration;
 
 use store::StoreError;
 
-use super::answer::ask_state;
-use crate::raft::integrity::standing::Standing;
+use super::rpc::fetch_state;
+use crate::raft::integrity::tracker::IntegrityState;
 use crate::raft::replica::RaftReplica;
 
 /// The pause after an attempt that found no replica with a state to give.
-const AGAIN_AFTER: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The pause after a rebuild that failed: it may have read the whole log.
-const FAILED_PAUSE: Duration = Duration::from_secs(10);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 /// How long this replica's log may take to reach the state that it got.
-const REACHED_WITHIN: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Begins after `pause`, and returns when the state is replaced.
-pub(super) async fn rebuild(replica: &Arc<RaftReplica>, pause: Duration) {
-    tokio::time::sleep(pause).await;
+pub(super) async fn rebuild(replica: &Arc<RaftReplica>, delay: Duration) {
+    tokio::time::sleep(delay).await;
     // A leader's snapshot replaces the state, too.
-    while replica.applier.integrity.status().standing == Standing::Diverged {
-        if let Err(pause) = attempt(replica).await {
-            tokio::time::sleep(pause).await;
+    while replica.applier.integrity.status().state == IntegrityState::Diverged {
+        if let Err(delay) = try_rebuild(replica).await {
+            tokio::time::sleep(delay).await;
         }
     }
 }
 
 /// Tries the other voters in turn. The error is the pause before the next attempt.
-async fn attempt(replica: &Arc<RaftReplica>) -> Result<(), Duration> {
-    let mut pause = AGAIN_AFTER;
+async fn try_rebuild(replica: &Arc<RaftReplica>) -> Result<(), Duration> {
+    let mut delay = RETRY_DELAY;
     for node in replica.log.other_voters() {
-        let Some((index, state)) = ask_state(&replica.log, node).await else { continue };
+        let Some((index, state)) = fetch_state(&replica.log, node).await else { continue };
         let mut status = replica.log.status();
         let is_reached = async { drop(status.wait_for(|status| status.applied >= Some(index)).await) };
-        let _ = tokio::time::timeout(REACHED_WITHIN, is_reached).await;
+        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, is_reached).await;
         let (applier, log, from) = (Arc::clone(&replica.applier), replica.raft_log(), format!("n{node}"));
-        match replica.runtime.blocking(move || applier.rebuild(&log, index, &state)).await {
+        match replica.runtime.run_blocking(move || applier.rebuild(&log, index, &state)).await {
             Ok(true) => {
                 tracing::warn!(
                     index,
@@ -48,7 +48,7 @@ async fn attempt(replica: &Arc<RaftReplica>) -> Result<(), Duration> {
             Ok(false) => {}
             Err(error) if matches!(error.downcast_ref(), Some(StoreError::RepairPending { .. })) => {
                 tracing::warn!(%error, "the rebuild waits for the repair of the log");
-                return Err(AGAIN_AFTER);
+                return Err(RETRY_DELAY);
             }
             Err(error) => {
                 tracing::error!(
@@ -56,9 +56,9 @@ async fn attempt(replica: &Arc<RaftReplica>) -> Result<(), Duration> {
                     "this replica cannot rebuild its consume queues and tables, and tries again. If that fails too, replace it \
                      with an empty disk"
                 );
-                pause = FAILED_PAUSE;
+                delay = FAILURE_BACKOFF;
             }
         }
     }
-    Err(pause)
+    Err(delay)
 }

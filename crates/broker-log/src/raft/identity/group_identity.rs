@@ -10,32 +10,32 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raft_log::Status;
-use raft_rules::{Claim, GroupIdentity, Mark, Standbys};
+use raft_rules::{CommitPoint, GroupClaim, GroupIdentity, Standbys};
 
-use super::naming::Prepared;
-use crate::change;
-use crate::raft::members::questions::Question;
+use super::broker_name_state::PreparedIdentity;
+use crate::commit_changes;
+use crate::raft::members::member_request::MemberRequest;
 use crate::raft::replica::RaftReplica;
 
 /// How often the file is compared with the table, and a leader without an id looks for one.
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl RaftReplica {
     /// The identity of this replica's group.
     pub fn group_identity(&self) -> GroupIdentity {
-        let (announced, kept) = (self.addresses.identity(), self.log.kept_identity());
+        let (announced, persisted) = (self.addresses.identity(), self.log.persisted_identity());
         // A first leader may have drawn an id that never reached the log.
-        let is_void = kept.differs_from(announced) && kept.generation == announced.generation;
-        if is_void { announced } else { announced.or_later(kept) }
+        let is_abandoned = persisted.differs_from(announced) && persisted.generation == announced.generation;
+        if is_abandoned { announced } else { announced.merge(persisted) }
     }
 
     /// What this replica says to the name servers; `None` before it belongs to a group.
-    pub fn claim(&self) -> Option<Claim> {
+    pub fn claim(&self) -> Option<GroupClaim> {
         let status = self.log.status().borrow().clone();
         // A leader that has lost its majority must not defend the name.
         let has_lease = self.log.has_lease();
         self.claim_at(&status)
-            .map(|claim| Claim { committed: claim.committed.filter(|_| has_lease), ..claim })
+            .map(|claim| GroupClaim { committed: claim.committed.filter(|_| has_lease), ..claim })
     }
 
     /// The standbys of this replica's group.
@@ -46,21 +46,22 @@ impl RaftReplica {
 
     /// Whether this replica has applied nothing that a leader has announced, and has no identity of its own.
     pub(in crate::raft) fn is_blank(&self) -> bool {
-        self.addresses.is_empty() && self.log.kept_identity().id == 0
+        self.addresses.is_empty() && self.log.persisted_identity().id == 0
     }
 
-    pub(in crate::raft) fn claim_at(&self, status: &Status) -> Option<Claim> {
-        let Prepared { term, began, is_new, epoch_begun, .. } = *self.naming.prepared.lock();
-        let leads = status.ready && term == status.term;
-        let committed = status.committed.filter(|_| leads).map(|index| Mark { term: status.term, index });
+    pub(in crate::raft) fn claim_at(&self, status: &Status) -> Option<GroupClaim> {
+        let PreparedIdentity { term, start_index, is_new, epoch_term, .. } = *self.name_state.prepared.lock();
+        let is_leader = status.ready && term == status.term;
+        let committed =
+            status.committed.filter(|_| is_leader).map(|index| CommitPoint { term: status.term, index });
         let identity = self.group_identity();
         // A new group has recorded a loss before it drew its id.
-        let lacks_epoch = !is_new && epoch_begun != Some(status.term);
-        (identity.id != 0 || !status.peers.is_empty()).then_some(Claim {
+        let needs_epoch = !is_new && epoch_term != Some(status.term);
+        (identity.id != 0 || !status.peers.is_empty()).then_some(GroupClaim {
             identity,
             committed,
-            began,
-            lacks_epoch,
+            start_index,
+            lacks_epoch: needs_epoch,
             is_empty: self.is_empty(),
         })
     }
@@ -71,7 +72,7 @@ impl RaftReplica {
     }
 
     /// Returns when this replica has stored a message.
-    pub async fn first_message(&self) {
+    pub async fn wait_for_first_message(&self) {
         let mut status = self.log.status();
         while self.is_empty() {
             if status.changed().await.is_err() {
@@ -81,26 +82,26 @@ impl RaftReplica {
     }
 
     /// Gives a store that was imported or restored on purpose an identity that replaces a lost group of its name.
-    pub(in crate::raft) fn begin_with_replacement(&self) {
+    pub(in crate::raft) fn adopt_replacement_identity(&self) {
         if self.log.holds_classic_store() {
             let seconds = self.runtime.unix_ms().unsigned_abs() / 1000;
-            self.keep_identity(GroupIdentity::default().taken_over(0, seconds, self.runtime.random()));
+            self.persist_identity(GroupIdentity::default().taken_over(0, seconds, self.runtime.random()));
         }
     }
 
     /// Completes the identity of a leader: the first one draws the id, and one that knows of a loss counts it.
     pub(in crate::raft) fn prepare_identity(&self, status: &Status) {
         let term = status.term;
-        if self.naming.prepared.lock().term != term {
+        if self.name_state.prepared.lock().term != term {
             self.prepare_name();
         }
-        let mut prepared = self.naming.prepared.lock();
-        prepared.is_new &= !self.state.leads();
+        let mut prepared = self.name_state.prepared.lock();
+        prepared.is_new &= !self.leader_state.is_serving();
         if self.log.loss().is_some() && std::mem::replace(&mut prepared.loss_term, term) != term {
-            self.keep_identity(self.group_identity().after_loss());
+            self.persist_identity(self.group_identity().after_loss());
         }
         if prepared.term != term {
-            (prepared.term, prepared.began) = (term, status.committed.unwrap_or(0));
+            (prepared.term, prepared.start_index) = (term, status.committed.unwrap_or(0));
         }
     }
 
@@ -108,8 +109,8 @@ impl RaftReplica {
     /// offsets, as they do after a loss.
     fn prepare_name(&self) {
         let (predecessor, is_new) = (self.predecessor(), self.has_never_served());
-        self.naming.prepared.lock().is_new = is_new;
-        let is_first_leader = is_new || !self.record.has_had_leader();
+        self.name_state.prepared.lock().is_new = is_new;
+        let is_first_leader = is_new || !self.monitor.has_had_leader();
         // A restore or an import knows best what it has lost.
         if let Some(other) = predecessor.filter(|other| {
             is_first_leader && !other.name_is_unused && !other.is_restored_as(self.group_identity())
@@ -126,7 +127,7 @@ impl RaftReplica {
         }
         if self.is_blank() {
             let generation = predecessor.map_or(0, |other| other.identity.generation);
-            self.keep_identity(GroupIdentity::founded(generation, self.runtime.random()));
+            self.persist_identity(GroupIdentity::bootstrapped(generation, self.runtime.random()));
         }
     }
 
@@ -136,22 +137,24 @@ impl RaftReplica {
         self.is_being_restored() || (self.addresses.is_empty() && is_unused)
     }
 
-    fn keep_identity(&self, identity: GroupIdentity) {
-        if let Err(error) = self.log.keep_identity(identity) {
+    fn persist_identity(&self, identity: GroupIdentity) {
+        if let Err(error) = self.log.persist_identity(identity) {
             tracing::warn!(%error, "failed to save the identity of the group; the log has it too");
         }
     }
 
     /// The identity for a leader that has no id: the one that a member has kept, or else a new one, once every member would keep it.
-    async fn find_identity(&self) -> Option<GroupIdentity> {
-        let others = self.members(|member| member.node != self.number);
+    async fn discover_identity(&self) -> Option<GroupIdentity> {
+        let others = self.member_ids(|member| member.node != self.node_id);
         let replies =
-            join_all(others.iter().map(|node| self.ask::<GroupIdentity>(*node, Question::Identity, PERIOD)))
-                .await;
+            join_all(others.iter().map(|node| {
+                self.query_member::<GroupIdentity>(*node, MemberRequest::Identity, CHECK_INTERVAL)
+            }))
+            .await;
         let (mut identity, mut has_all) = (self.group_identity(), true);
         for reply in replies {
             match reply {
-                Some(kept) => identity = identity.or_later(kept),
+                Some(persisted) => identity = identity.merge(persisted),
                 None => has_all = false,
             }
         }
@@ -160,20 +163,20 @@ impl RaftReplica {
 }
 
 /// Runs until it is dropped.
-pub(in crate::raft) async fn keep_identified(replica: Arc<RaftReplica>) {
+pub(in crate::raft) async fn run_identity_sync(replica: Arc<RaftReplica>) {
     loop {
-        replica.runtime.grid().sleep(PERIOD).await;
+        replica.runtime.grid().sleep(CHECK_INTERVAL).await;
         let identity = replica.group_identity();
-        if identity != replica.log.kept_identity() {
-            let keeping = Arc::clone(&replica);
-            replica.runtime.blocking(move || keeping.keep_identity(identity)).await;
+        if identity != replica.log.persisted_identity() {
+            let task_replica = Arc::clone(&replica);
+            replica.runtime.run_blocking(move || task_replica.persist_identity(identity)).await;
         }
-        let leads = replica.log.status().borrow().ready;
-        if leads
+        let is_leader = replica.log.status().borrow().ready;
+        if is_leader
             && identity.id == 0
             && !replica.addresses.is_empty()
-            && let Some(identity) = replica.find_identity().await
-            && change(&*replica, &[replica.announcement_of(identity)]).await.is_ok()
+            && let Some(identity) = replica.discover_identity().await
+            && commit_changes(&*replica, &[replica.announcement(identity)]).await.is_ok()
         {
             tracing::info!("this is {identity}");
         }

@@ -6,23 +6,23 @@
 use std::time::Duration;
 
 use disk::{Bug, planted};
-use raft_log::Loss;
+use raft_log::DataLoss;
 use tokio::sync::oneshot;
 
 use crate::raft::replica::RaftReplica;
-use crate::state::{Change, entries};
-use crate::{BrokerLog, LogError, Recovery};
+use crate::state::{Change, group_into_entries};
+use crate::{BrokerLog, LogError, RecoveryKind};
 
 /// The changes are a leader's first. After this time with a leader, a follower need not pass the loss on.
-const FOLLOWED_FOR: Duration = Duration::from_secs(5);
+const LOSS_SETTLE_DELAY: Duration = Duration::from_secs(5);
 /// The pause after a change that the log has refused.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl RaftReplica {
     /// Whether the group has begun from a copy of a store, and the owner's changes for that are not in force yet.
     pub fn is_being_restored(&self) -> bool {
         let identity = self.group_identity();
-        matches!(self.log.loss(), Some(Loss::Restore))
+        matches!(self.log.loss(), Some(DataLoss::Restore))
             && identity.restored_in > 0
             && identity.restored_in == identity.generation
     }
@@ -32,56 +32,58 @@ impl RaftReplica {
         let Some(loss) = self.log.loss() else { return Ok(false) };
         tracing::warn!(?loss, "the group may have lost messages that consumers have read");
         let changes = match loss {
-            Loss::PowerCut if planted(Bug::PowerCutReusesOffsets) => Vec::new(),
-            Loss::PowerCut => self.owner.reconcile(&self.store, Recovery::PowerCut),
-            Loss::Restore if self.is_being_restored() => self.owner.reconcile(&self.store, Recovery::Restore),
-            Loss::Restore => self.owner.reconcile(&self.store, Recovery::Copy),
+            DataLoss::PowerCut if planted(Bug::PowerCutReusesOffsets) => Vec::new(),
+            DataLoss::PowerCut => self.owner.reconcile(&self.store, RecoveryKind::PowerCut),
+            DataLoss::Restore if self.is_being_restored() => {
+                self.owner.reconcile(&self.store, RecoveryKind::Restore)
+            }
+            DataLoss::Restore => self.owner.reconcile(&self.store, RecoveryKind::Copy),
         };
-        for changes in entries(changes) {
-            self.change_in_term(&changes).await?;
+        for changes in group_into_entries(changes) {
+            self.commit_with_retry(&changes).await?;
         }
         Ok(true)
     }
 
     /// Begins an epoch for the consumers of another group, once each time that its name is about to pass to this one (docs/adr/0071).
-    pub(in crate::raft) async fn begin_epoch_for_name(&self, term: u64) -> Result<(), LogError> {
+    pub(in crate::raft) async fn start_epoch_for_name(&self, term: u64) -> Result<(), LogError> {
         // Stores that return at the same addresses get those consumers before they get the name.
         let has_returned = self.log.loss().is_some()
             && self
                 .predecessor()
                 .is_some_and(|other| !other.name_is_unused && other.is_unrelated_to(self.group_identity()));
         let due = (has_returned || self.is_offered_name()).then_some(term);
-        if due.is_some() && self.naming.prepared.lock().epoch_begun != due {
+        if due.is_some() && self.name_state.prepared.lock().epoch_term != due {
             tracing::warn!("another group has had this broker name; its consumers will be moved back");
-            self.change_in_term(&self.owner.reconcile(&self.store, Recovery::Succession)).await?;
+            self.commit_with_retry(&self.owner.reconcile(&self.store, RecoveryKind::Succession)).await?;
         }
-        self.naming.prepared.lock().epoch_begun = due;
+        self.name_state.prepared.lock().epoch_term = due;
         Ok(())
     }
 
     /// Makes changes, however long that takes. The log refuses them while the lease has expired, which can return in the same term.
-    pub(in crate::raft) async fn change_in_term(&self, changes: &[Change]) -> Result<(), LogError> {
+    pub(in crate::raft) async fn commit_with_retry(&self, changes: &[Change]) -> Result<(), LogError> {
         loop {
             let (sender, outcome) = oneshot::channel();
             self.propose(changes, Box::new(move |outcome| drop(sender.send(outcome))));
             match outcome.await.unwrap_or(Err(LogError::Stopping)) {
-                Err(LogError::NotLeader { .. }) => tokio::time::sleep(AGAIN_AFTER).await,
+                Err(LogError::NotLeader { .. }) => tokio::time::sleep(RETRY_DELAY).await,
                 outcome => return outcome,
             }
         }
     }
 
     /// Forgets a loss that another replica has responded to.
-    pub(in crate::raft) async fn forget_settled_loss(&self) {
-        let is_settled = |since| self.runtime.now().saturating_duration_since(since) >= FOLLOWED_FOR;
-        if self.log.loss().is_some() && self.state.followed_since().is_some_and(is_settled) {
-            self.forget_loss().await;
+    pub(in crate::raft) async fn clear_settled_loss(&self) {
+        let is_settled = |since| self.runtime.now().saturating_duration_since(since) >= LOSS_SETTLE_DELAY;
+        if self.log.loss().is_some() && self.leader_state.followed_since().is_some_and(is_settled) {
+            self.clear_loss().await;
         }
     }
 
-    pub(in crate::raft) async fn forget_loss(&self) {
+    pub(in crate::raft) async fn clear_loss(&self) {
         let log = self.raft_log();
-        if let Err(error) = self.runtime.blocking(move || log.forget_loss()).await {
+        if let Err(error) = self.runtime.run_blocking(move || log.clear_loss()).await {
             tracing::warn!(%error, "failed to clear the record of a loss; a later leader may respond to it again");
         }
     }

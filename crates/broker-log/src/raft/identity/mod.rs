@@ -1,6 +1,6 @@
 //! Which group this is, and whether it has its broker name.
 
+pub(super) mod broker_name_state;
 pub(super) mod group_identity;
 pub(super) mod loss;
 pub(super) mod name_servers;
-pub(super) mod naming;

@@ -5,15 +5,15 @@ use std::time::Duration;
 use raft_log::{GroupError, Role};
 use tokio::sync::oneshot;
 
-use super::leader_state::Pause;
+use super::leader_state::PauseGuard;
 use crate::BrokerLog;
 use crate::raft::replica::RaftReplica;
 
 /// How long a transfer waits for admitted requests, and for one replica to take over.
-const FINISHED_WITHIN: Duration = Duration::from_millis(300);
-const TAKEN_WITHIN: Duration = Duration::from_millis(300);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(300);
 /// By how much slow disks prolong each of these two steps at most.
-const SLOW_DISKS_MAX: Duration = Duration::from_secs(3);
+const SLOW_DISK_DELAY_MAX: Duration = Duration::from_secs(3);
 
 impl RaftReplica {
     /// Transfers the leadership to the voter `target`. If another replica wins the election, this fails only if `is_named`.
@@ -22,35 +22,35 @@ impl RaftReplica {
     pub(super) async fn transfer_leadership(
         &self,
         target: u64,
-        is_named: bool,
-        within: Duration,
+        is_explicit_target: bool,
+        timeout: Duration,
     ) -> Result<(), GroupError> {
         // The last requests need up to three commits, and the election as many syncs.
-        let commits = (self.log.commit_time() * 3).min(SLOW_DISKS_MAX);
-        let syncs = (self.log.sync_time() * 3).min(SLOW_DISKS_MAX);
-        let deadline = tokio::time::Instant::now() + within + commits + syncs;
+        let commits = (self.log.commit_time() * 3).min(SLOW_DISK_DELAY_MAX);
+        let syncs = (self.log.sync_time() * 3).min(SLOW_DISK_DELAY_MAX);
+        let deadline = tokio::time::Instant::now() + timeout + commits + syncs;
         let mut outcome = Ok(());
-        let mut pause: Option<Pause> = None;
+        let mut pause: Option<PauseGuard> = None;
         loop {
             if !self.is_raft_leader() {
                 // The state of this replica follows in a moment. A request that it admits before would be refused by the log.
-                pause.into_iter().for_each(Pause::keep);
+                pause.into_iter().for_each(PauseGuard::detach);
                 // A replica that took over after our timeout leads all the same.
                 return match outcome {
-                    _ if !is_named => Ok(()),
+                    _ if !is_explicit_target => Ok(()),
                     Err(GroupError::TimedOut) => self.await_election(target, deadline).await,
                     outcome => outcome,
                 };
             }
-            let left = deadline.saturating_duration_since(tokio::time::Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(tokio::time::Instant::now());
+            if remaining.is_zero() {
                 tracing::warn!(target, "leadership transfer timed out");
                 return Err(GroupError::TimedOut);
             }
             // In a new term the pause of the earlier one has ended.
-            pause = Some(self.state.pause());
-            self.finish(left.min(FINISHED_WITHIN + commits)).await;
-            outcome = self.log.transfer_leader(target, left.min(TAKEN_WITHIN)).await;
+            pause = Some(self.leader_state.pause());
+            self.drain(remaining.min(DRAIN_TIMEOUT + commits)).await;
+            outcome = self.log.transfer_leader(target, remaining.min(TRANSFER_TIMEOUT)).await;
             if let Err(error) = &outcome {
                 tracing::debug!(target, %error, "leadership transfer was not accepted; retrying");
             }
@@ -63,7 +63,7 @@ impl RaftReplica {
     }
 
     /// Waits for the next leader, and succeeds if that is `target`. The election of a distant or busy replica outlasts
-    /// `TAKEN_WITHIN`.
+    /// `TRANSFER_TIMEOUT`.
     async fn await_election(&self, target: u64, deadline: tokio::time::Instant) -> Result<(), GroupError> {
         let mut status = self.log.status();
         let elected = status.wait_for(|status| status.leader.is_some());
@@ -74,27 +74,27 @@ impl RaftReplica {
     }
 
     /// Commits what a leader has noted before its log stops. No other replica has taken over.
-    pub(in crate::raft) async fn finish_before_stop(&self) {
+    pub(in crate::raft) async fn drain_before_stop(&self) {
         if self.is_raft_leader() {
-            self.state.pause().keep();
-            self.finish(FINISHED_WITHIN).await;
+            self.leader_state.pause().detach();
+            self.drain(DRAIN_TIMEOUT).await;
         }
     }
 
     /// Waits until all admitted requests are committed, so that the transfer refuses none. The leader must be paused.
-    async fn finish(&self, within: Duration) {
+    async fn drain(&self, timeout: Duration) {
         let done = async {
-            self.state.until_served().await;
-            self.owner.transfer_begins();
+            self.leader_state.drain_requests().await;
+            self.owner.before_leader_transfer();
             let (sender, receiver) = oneshot::channel();
             // Offsets that are noted and not proposed would be lost with the leadership.
             self.fence(Box::new(move |outcome| drop(sender.send(outcome))));
             let _ = receiver.await;
-            while !self.appends.in_flight.is_empty() {
+            while !self.append_state.in_flight.is_empty() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        if tokio::time::timeout(within, done).await.is_err() {
+        if tokio::time::timeout(timeout, done).await.is_err() {
             tracing::debug!("transferring leadership with requests still in flight");
         }
     }

@@ -6,11 +6,11 @@ use crate::Leadership;
 
 /// A step that a change of leadership requires. The steps are in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::raft) enum Act {
+pub(in crate::raft) enum RoleAction {
     /// Stop the leader's own work: the delay service, held pulls, the gate.
     StepDown,
     /// Start the leader's own work, and announce the address for clients to the followers.
-    BeginLeading {
+    StartTerm {
         /// The term of this leader.
         term: u64,
     },
@@ -27,24 +27,24 @@ pub(in crate::raft) fn leadership(
 ) -> Leadership {
     let term = status.term;
     match status.role {
-        Role::Leader if status.ready && may_serve => Leadership::Leads { term },
+        Role::Leader if status.ready && may_serve => Leadership::Leader { term },
         Role::Leader | Role::Candidate | Role::Stopped => Leadership::Leaderless { term },
         Role::Follower | Role::Learner if status.leader.is_some() => {
-            Leadership::Follows { term, leader: leader_address }
+            Leadership::Follower { term, leader: leader_address }
         }
         Role::Follower | Role::Learner => Leadership::Leaderless { term },
     }
 }
 
 /// The steps for a change of the leadership.
-pub(in crate::raft) fn acts(before: &Leadership, after: &Leadership) -> Vec<Act> {
+pub(in crate::raft) fn actions(before: &Leadership, after: &Leadership) -> Vec<RoleAction> {
     match (before, after) {
-        (Leadership::Leads { term: old }, Leadership::Leads { term: new }) if old == new => Vec::new(),
-        (Leadership::Leads { .. }, Leadership::Leads { term }) => {
-            vec![Act::StepDown, Act::BeginLeading { term: *term }, Act::Register]
+        (Leadership::Leader { term: old }, Leadership::Leader { term: new }) if old == new => Vec::new(),
+        (Leadership::Leader { .. }, Leadership::Leader { term }) => {
+            vec![RoleAction::StepDown, RoleAction::StartTerm { term: *term }, RoleAction::Register]
         }
-        (_, Leadership::Leads { term }) => vec![Act::BeginLeading { term: *term }, Act::Register],
-        (Leadership::Leads { .. }, _) => vec![Act::StepDown, Act::Register],
+        (_, Leadership::Leader { term }) => vec![RoleAction::StartTerm { term: *term }, RoleAction::Register],
+        (Leadership::Leader { .. }, _) => vec![RoleAction::StepDown, RoleAction::Register],
         _ => Vec::new(),
     }
 }
@@ -59,8 +59,8 @@ mod tests {
             term: 3,
             leader,
             ready,
-            may_not_vote: false,
-            outcast: None,
+            is_vote_suspended: false,
+            exclusion: None,
             committed: None,
             applied: None,
             applied_position: 0,
@@ -79,7 +79,7 @@ mod tests {
         );
         assert_eq!(
             leadership(&status(Role::Leader, true, Some(1)), true, None),
-            Leadership::Leads { term: 3 }
+            Leadership::Leader { term: 3 }
         );
     }
 
@@ -92,13 +92,13 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_knows_where_to_send_others_once_the_leader_has_said_so() {
+    fn a_follower_knows_the_leaders_address_once_it_is_announced() {
         let follower = status(Role::Follower, false, Some(2));
-        assert_eq!(leadership(&follower, true, None), Leadership::Follows { term: 3, leader: None });
+        assert_eq!(leadership(&follower, true, None), Leadership::Follower { term: 3, leader: None });
         let address = Some("10.0.0.2:10911".to_owned());
         assert_eq!(
             leadership(&follower, true, address.clone()),
-            Leadership::Follows { term: 3, leader: address }
+            Leadership::Follower { term: 3, leader: address }
         );
         assert_eq!(
             leadership(&status(Role::Follower, false, None), true, None),
@@ -111,19 +111,25 @@ mod tests {
     }
 
     #[test]
-    fn a_new_term_of_the_same_leader_is_a_new_beginning() {
-        let (old, new) = (Leadership::Leads { term: 3 }, Leadership::Leads { term: 4 });
-        assert_eq!(acts(&old, &new), [Act::StepDown, Act::BeginLeading { term: 4 }, Act::Register]);
-        assert_eq!(acts(&old, &old), []);
+    fn a_new_term_of_the_same_leader_restarts_the_leaders_work() {
+        let (old, new) = (Leadership::Leader { term: 3 }, Leadership::Leader { term: 4 });
+        assert_eq!(
+            actions(&old, &new),
+            [RoleAction::StepDown, RoleAction::StartTerm { term: 4 }, RoleAction::Register]
+        );
+        assert_eq!(actions(&old, &old), []);
     }
 
     #[test]
-    fn losing_the_lead_shuts_the_gate_before_anything_else() {
+    fn losing_leadership_steps_down_before_anything_else() {
         let after = Leadership::Leaderless { term: 4 };
-        assert_eq!(acts(&Leadership::Leads { term: 3 }, &after), [Act::StepDown, Act::Register]);
         assert_eq!(
-            acts(&after, &Leadership::Leads { term: 5 }),
-            [Act::BeginLeading { term: 5 }, Act::Register]
+            actions(&Leadership::Leader { term: 3 }, &after),
+            [RoleAction::StepDown, RoleAction::Register]
+        );
+        assert_eq!(
+            actions(&after, &Leadership::Leader { term: 5 }),
+            [RoleAction::StartTerm { term: 5 }, RoleAction::Register]
         );
     }
 }

@@ -11,61 +11,61 @@ use std::time::Duration;
 use futures_util::FutureExt;
 
 use crate::raft::replica::RaftReplica;
-use crate::state::Stamp;
+use crate::state::ChangeStamp;
 use crate::{BrokerLog, Leadership, LogError};
 
 /// How often a leader looks whether its broker name is about to pass to its group, if no name server says something new. It is also
 /// the pause after a failed attempt to begin the term.
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Leads until it is dropped, which ends the term. The first poll sets the leadership.
-pub(in crate::raft) async fn lead(replica: Arc<RaftReplica>, term: u64) -> Infallible {
-    replica.owner.leadership_changes();
-    replica.owner.begins_to_lead(&replica.store, replica.appends.first_unanswered(&replica.store));
-    let mut beginning = pin!(begin(&replica, term));
+pub(in crate::raft) async fn run_term(replica: Arc<RaftReplica>, term: u64) -> Infallible {
+    replica.owner.leadership_changed();
+    replica.owner.before_leading(&replica.store, replica.append_state.first_unacknowledged(&replica.store));
+    let mut starting = pin!(start_term(&replica, term));
     // As a rule nothing is missing, and no request has to wait.
-    if beginning.as_mut().now_or_never().is_some() {
-        replica.state.set(Leadership::Leads { term }, replica.runtime.now());
+    if starting.as_mut().now_or_never().is_some() {
+        replica.leader_state.set(Leadership::Leader { term }, replica.runtime.now());
     } else {
-        replica.state.set_paused(Leadership::Leads { term }, replica.runtime.now());
-        beginning.await;
-        replica.state.resume_in(term);
+        replica.leader_state.set_paused(Leadership::Leader { term }, replica.runtime.now());
+        starting.await;
+        replica.leader_state.resume_in(term);
         replica.owner.topics_changed();
     }
     loop {
-        let due = replica.runtime.grid().after(replica.runtime.now(), PERIOD);
-        let _ = tokio::time::timeout_at(due.into(), replica.naming.until_offer_changes()).await;
-        if let Err(error) = replica.begin_epoch_for_name(term).await {
+        let due = replica.runtime.grid().deadline_after(replica.runtime.now(), CHECK_INTERVAL);
+        let _ = tokio::time::timeout_at(due.into(), replica.name_state.wait_for_offer_change()).await;
+        if let Err(error) = replica.start_epoch_for_name(term).await {
             tracing::warn!(%error, "failed to prepare the group for its broker name; will retry");
         }
     }
 }
 
 /// Returns when the term has begun. Each attempt continues after the last step that succeeded.
-async fn begin(replica: &RaftReplica, term: u64) {
+async fn start_term(replica: &RaftReplica, term: u64) {
     let mut has_recorded_loss = false;
-    while let Err(error) = try_to_begin(replica, term, &mut has_recorded_loss).await {
+    while let Err(error) = try_start_term(replica, term, &mut has_recorded_loss).await {
         tracing::error!(
             %error,
             term,
             "the log has refused the changes that begin this term; this leader serves no request until it has made them, and will retry"
         );
-        tokio::time::sleep(PERIOD).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
-async fn try_to_begin(
+async fn try_start_term(
     replica: &RaftReplica,
     term: u64,
     has_recorded_loss: &mut bool,
 ) -> Result<(), LogError> {
-    replica.begin_epoch_for_name(term).await?;
+    replica.start_epoch_for_name(term).await?;
     if !*has_recorded_loss {
         *has_recorded_loss = replica.record_loss().await?;
     }
     announce(replica, term).await?;
     if *has_recorded_loss {
-        replica.forget_loss().await;
+        replica.clear_loss().await;
     }
     Ok(())
 }
@@ -73,18 +73,19 @@ async fn try_to_begin(
 /// Announces the address and the identity, and creates what every broker has. A leader need not wait for its address alone.
 async fn announce(replica: &RaftReplica, term: u64) -> Result<(), LogError> {
     let identity = replica.group_identity();
-    let stamp = Stamp { at_ms: replica.runtime.unix_ms(), term: i64::try_from(term).unwrap_or(i64::MAX) };
-    let mut changes = vec![replica.announcement_of(identity)];
-    changes.extend(replica.owner.founding_changes(stamp));
+    let stamp =
+        ChangeStamp { at_ms: replica.runtime.unix_ms(), term: i64::try_from(term).unwrap_or(i64::MAX) };
+    let mut changes = vec![replica.announcement(identity)];
+    changes.extend(replica.owner.bootstrap_changes(stamp));
     if replica.addresses.is_empty() {
-        changes.extend(replica.owner.first_settings(replica.node_name()));
+        changes.extend(replica.owner.initial_settings(replica.node_name()));
     }
     let is_known = identity == replica.addresses.identity();
     if is_known && changes.len() == 1 {
         replica.propose(&changes, Box::new(drop));
         return Ok(());
     }
-    match replica.change_in_term(&changes).await {
+    match replica.commit_with_retry(&changes).await {
         // Consumers must be able to drain a group whose disks are full.
         Err(LogError::DiskFull) if is_known && !replica.addresses.is_empty() => {
             tracing::warn!(

@@ -8,51 +8,52 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::number_of;
-use raft_log::{Answerer, GroupError, Role, Status};
+use config::parse_node_id;
+use raft_log::{GroupError, NodeAtAddress, Role, Status};
 
 use crate::raft::replica::RaftReplica;
 use crate::{OperationError, ReplicaError};
 
 /// How long a replica without a group waits to hear from a leader before it reports that it is no member.
-const LEADER_WITHIN: Duration = Duration::from_secs(3);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a leader looks for configured peers that its group lacks.
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl RaftReplica {
     /// Checks, before a replica belongs to a group, whether it has the id that its file says, and whether the group exists
     /// already.
-    pub(in crate::raft) async fn check_place(&self) -> Result<(), OperationError> {
+    pub(in crate::raft) async fn check_membership(&self) -> Result<(), OperationError> {
         if is_settled(&self.log.status().borrow()) {
             return Ok(());
         }
-        let answers = self.log.who_answers(self.peer_addresses()).await?;
-        self.check_id(&answers)?;
-        if answers.values().any(|answer| *answer == Answerer::Taken) {
-            self.expect_leader().await;
+        let responses = self.log.probe_members(self.peer_addresses()).await?;
+        self.check_id(&responses)?;
+        if responses.values().any(|response| *response == NodeAtAddress::InUse) {
+            self.wait_for_leader().await;
         }
         Ok(())
     }
 
     /// Waits a moment for the leader of a group that exists. Unless it calls, this replica is no member.
-    pub(in crate::raft) async fn expect_leader(&self) {
+    pub(in crate::raft) async fn wait_for_leader(&self) {
         let mut status = self.log.status();
         let settled = status.wait_for(is_settled);
-        if tokio::time::timeout(LEADER_WITHIN, settled).await.is_err() && self.log.stand_outside() {
+        if tokio::time::timeout(LEADER_TIMEOUT, settled).await.is_err() && self.log.mark_not_a_member() {
             // The status changes a moment later, and the broker's start reads it.
-            let outside = status.wait_for(|status| status.outcast.is_some());
-            drop(tokio::time::timeout(LEADER_WITHIN, outside).await);
+            let outside = status.wait_for(|status| status.exclusion.is_some());
+            drop(tokio::time::timeout(LEADER_TIMEOUT, outside).await);
         }
     }
 
     /// Checks that its own address leads to this replica, and no other address does.
-    fn check_id(&self, answers: &BTreeMap<u64, Answerer>) -> Result<(), OperationError> {
-        let own = self.peer(self.number);
-        let there =
-            answers.iter().find(|(node, answer)| **node != self.number && **answer == Answerer::Itself);
-        if let Some((node, _)) = there {
-            Err(ReplicaError::AtOtherAddress { own, other: self.peer(*node) }.into())
-        } else if matches!(answers.get(&self.number), Some(Answerer::New | Answerer::Taken)) {
+    fn check_id(&self, responses: &BTreeMap<u64, NodeAtAddress>) -> Result<(), OperationError> {
+        let own = self.peer_id(self.node_id);
+        let misrouted = responses
+            .iter()
+            .find(|(node, response)| **node != self.node_id && **response == NodeAtAddress::SelfNode);
+        if let Some((node, _)) = misrouted {
+            Err(ReplicaError::AtOtherAddress { own, other: self.peer_id(*node) }.into())
+        } else if matches!(responses.get(&self.node_id), Some(NodeAtAddress::Empty | NodeAtAddress::InUse)) {
             Err(ReplicaError::IdTaken { own }.into())
         } else {
             Ok(())
@@ -60,68 +61,68 @@ impl RaftReplica {
     }
 
     /// The id of a peer as the file spells it.
-    fn peer(&self, number: u64) -> String {
-        let peer = self.peers.iter().find(|peer| number_of(&peer.id) == Some(number));
+    fn peer_id(&self, number: u64) -> String {
+        let peer = self.peers.iter().find(|peer| parse_node_id(&peer.id) == Some(number));
         peer.map_or_else(|| format!("n{number}"), |peer| peer.id.clone())
     }
 
     /// The configured peers that the group lacks, if this replica leads it.
-    fn lacking(&self, status: &Status) -> BTreeMap<u64, String> {
+    fn missing_peers(&self, status: &Status) -> BTreeMap<u64, String> {
         if status.role != Role::Leader || !status.ready || !self.log.can_be_copied() {
             return BTreeMap::new();
         }
-        let mut lacking = self.peer_addresses();
-        lacking.retain(|number, _| status.peers.iter().all(|peer| peer.node != *number));
-        lacking
+        let mut missing = self.peer_addresses();
+        missing.retain(|number, _| status.peers.iter().all(|peer| peer.node != *number));
+        missing
     }
 
-    async fn take_in_new(&self, lacking: BTreeMap<u64, String>) -> Result<BTreeSet<u64>, GroupError> {
-        let answers = self.log.who_answers(lacking.clone()).await?;
-        let (mut taken_in, mut taken) = (BTreeSet::new(), BTreeSet::new());
-        for (number, answer) in answers {
-            match answer {
+    async fn add_empty_peers(&self, missing: BTreeMap<u64, String>) -> Result<BTreeSet<u64>, GroupError> {
+        let responses = self.log.probe_members(missing.clone()).await?;
+        let (mut added, mut occupied) = (BTreeSet::new(), BTreeSet::new());
+        for (number, response) in responses {
+            match response {
                 // An operator may have added it meanwhile, as a standby.
-                Answerer::New if self.log.store_of(number).is_some() => {}
-                Answerer::New => {
-                    self.add_reader(number, &lacking[&number]).await?;
-                    taken_in.insert(number);
+                NodeAtAddress::Empty if self.log.store_of(number).is_some() => {}
+                NodeAtAddress::Empty => {
+                    self.add_compatible_member(number, &missing[&number]).await?;
+                    added.insert(number);
                 }
-                Answerer::Taken => drop(taken.insert(number)),
-                Answerer::Nobody | Answerer::Itself => {}
+                NodeAtAddress::InUse => drop(occupied.insert(number)),
+                NodeAtAddress::Absent | NodeAtAddress::SelfNode => {}
             }
         }
-        if !taken_in.is_empty() {
-            tracing::info!(members = ?taken_in, "added the missing peers of dLegerPeers to the group");
+        if !added.is_empty() {
+            tracing::info!(members = ?added, "added the missing peers of dLegerPeers to the group");
         }
-        Ok(taken)
+        Ok(occupied)
     }
 }
 
 /// Whether the replica belongs to a group, has heard from a leader, or already reports why it stays outside.
 fn is_settled(status: &Status) -> bool {
-    !status.peers.is_empty() || status.leader.is_some() || status.outcast.is_some()
+    !status.peers.is_empty() || status.leader.is_some() || status.exclusion.is_some()
 }
 
 /// Runs until it is dropped.
-pub(in crate::raft) async fn take_in(replica: Arc<RaftReplica>) {
+pub(in crate::raft) async fn run_peer_admission(replica: Arc<RaftReplica>) {
     let mut logged = BTreeSet::new();
     loop {
-        replica.runtime.grid().sleep(PERIOD).await;
-        let lacking = replica.lacking(&replica.log.status().borrow());
-        if lacking.is_empty() {
+        replica.runtime.grid().sleep(CHECK_INTERVAL).await;
+        let missing = replica.missing_peers(&replica.log.status().borrow());
+        if missing.is_empty() {
             continue;
         }
-        match replica.take_in_new(lacking).await {
+        match replica.add_empty_peers(missing).await {
             // Their stores may be needed for repairs.
             Ok(_) if replica.log.unchecked_bytes().is_some() => {}
-            Ok(taken) if taken != logged => {
-                if !taken.is_empty() {
+            Ok(occupied) if occupied != logged => {
+                if !occupied.is_empty() {
                     tracing::error!(
-                        peers = ?taken,
+                        peers = ?occupied,
                         "dLegerPeers names replicas that are not members and have messages or a group of their own, so nothing is replicated to them: move their stores away, and they will join"
                     );
                 }
-                logged = taken;
+                logged = occupied;
             }
             Ok(_) => {}
             Err(error) => tracing::info!(%error, "some peers of dLegerPeers have not joined the group yet"),

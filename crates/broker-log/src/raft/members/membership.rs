@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use protocol::body::{RaftPeerStatus, RaftStatusBody};
 use raft_log::{GroupError, Role};
-use raft_rules::{GroupIdentity, Reason, rank};
+use raft_rules::{GroupIdentity, TransferReason, rank};
 
-use super::replica_addresses::GroupFact;
-use crate::raft::integrity::{IntegrityStatus, Standing};
+use super::replica_addresses::AddressChange;
+use crate::raft::integrity::{IntegrityState, IntegrityStatus};
 use crate::raft::replica::RaftReplica;
 use crate::raft::version::version_table::version_max;
 use crate::state::Change;
-use crate::{BrokerLog, Leadership, LogError, OperationError, ReplicaError, change};
+use crate::{BrokerLog, Leadership, LogError, OperationError, ReplicaError, commit_changes};
 
 /// How long the election may take that ends a leadership transfer.
-const ELECTED_WITHIN: Duration = Duration::from_secs(3);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a change of members is retried.
-const INSIST_FOR: Duration = Duration::from_secs(5);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new member may take until it votes. `mqadmin` waits ten seconds for the answer.
-const ADDED_WITHIN: Duration = Duration::from_secs(8);
-const INSIST_AGAIN: Duration = Duration::from_millis(100);
+const ADD_MEMBER_TIMEOUT: Duration = Duration::from_secs(8);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long the entries may take that are on their way to a follower that keeps up.
-const IN_FLIGHT_FOR: Duration = Duration::from_millis(500);
+const IN_FLIGHT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A standby that is further behind has not caught up.
 const STANDBY_LAG_MAX: Duration = Duration::from_secs(2);
 const CATCHING_UP: &str = "is still catching up with its leader";
@@ -33,12 +33,12 @@ impl RaftReplica {
         let index = |index: Option<u64>| index.and_then(|index| i64::try_from(index).ok()).unwrap_or(-1);
         let signed = |position: u64| i64::try_from(position).unwrap_or(i64::MAX);
         let name = |number: u64| format!("n{number}");
-        let behind = |index: u64| signed(self.log.bytes_behind(index));
+        let behind = |index: u64| signed(self.log.bytes_after(index));
         let peer = |peer: &raft_log::PeerStatus| RaftPeerStatus {
             address: peer.address.clone(),
             alive: peer.is_alive.map_or("", |is_alive| if is_alive { "yes" } else { "no" }).to_owned(),
             behind_bytes: peer.matched.map_or(-1, behind),
-            broker_address: self.addresses.of(peer.node).unwrap_or_default(),
+            broker_address: self.addresses.get(peer.node).unwrap_or_default(),
             is_standby: peer.is_standby,
             is_voter: peer.is_voter,
             matched: index(peer.matched),
@@ -47,10 +47,10 @@ impl RaftReplica {
         let (applied, applied_position) = self.log.applied();
         let (last, committed) = with_applied(status.last, status.committed, applied);
         let (integrity, identity) = (self.integrity(), self.group_identity());
-        let lag = status.is_standby(self.number).then(|| self.log.lag());
+        let lag = status.is_standby(self.node_id).then(|| self.log.lag());
         let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
         let cause = self.review_obstacles();
-        let obstacle = if self.state.leads() { cause } else { self.log.obstacle() };
+        let obstacle = if self.leader_state.is_serving() { cause } else { self.log.obstacle() };
         RaftStatusBody {
             applied: index(applied),
             applied_position: signed(applied_position),
@@ -59,7 +59,7 @@ impl RaftReplica {
             digest_index: index(integrity.digest.map(|(index, _)| index)),
             first_position: signed(status.first_position),
             generation: signed(identity.generation),
-            group: self.name.clone(),
+            group: self.group_name.clone(),
             group_id: if identity.id == 0 { String::new() } else { format!("{:016x}", identity.id) },
             group_version: self.group_version().0.into(),
             group_version_max: version_max(&self.config.get().raft).0.into(),
@@ -67,13 +67,13 @@ impl RaftReplica {
             last: index(last),
             last_position: signed(status.last_position.max(applied_position)),
             leader: status.leader.map(name).unwrap_or_default(),
-            leader_silence_millis: lag.map_or(0, |lag| millis(lag.silence)),
-            needs: self.needs().unwrap_or_default(),
-            node: name(self.number),
+            leader_silence_millis: lag.map_or(0, |lag| millis(lag.leader_idle_time)),
+            needs: self.required_action().unwrap_or_default(),
+            node: name(self.node_id),
             obstacle: obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default(),
-            on_probation: status.may_not_vote,
+            on_probation: status.is_vote_suspended,
             peers: status.peers.iter().map(peer).collect(),
-            rank: rank(obstacle, self.preferred().contains(&self.number)).to_string(),
+            rank: rank(obstacle, self.preferred_leaders().contains(&self.node_id)).to_string(),
             ready: self.has_lease(),
             rebuilds: signed(integrity.rebuilds),
             role: match status.role {
@@ -85,12 +85,14 @@ impl RaftReplica {
                 Role::Stopped => "STOPPED",
             }
             .to_owned(),
-            state: match integrity.standing {
-                Standing::Unchecked | Standing::Consistent if self.missing_bytes() > 0 => "incomplete",
-                Standing::Unchecked => "unchecked",
-                Standing::Consistent => "consistent",
-                Standing::Disputed => "disputed",
-                Standing::Diverged => "diverged",
+            state: match integrity.state {
+                IntegrityState::Unchecked | IntegrityState::Consistent if self.missing_bytes() > 0 => {
+                    "incomplete"
+                }
+                IntegrityState::Unchecked => "unchecked",
+                IntegrityState::Consistent => "consistent",
+                IntegrityState::Disputed => "disputed",
+                IntegrityState::Diverged => "diverged",
             }
             .to_owned(),
             term: i64::try_from(status.term).unwrap_or(i64::MAX),
@@ -111,29 +113,29 @@ impl RaftReplica {
     ///
     /// A follower knows how many entries it lacks, and not their size. So it must show that they are few bytes: it waits a moment
     /// for those that its leader has now.
-    pub async fn lacks_for_restart(&self) -> Option<&'static str> {
-        if let Some(what) = self.lacks() {
-            return Some(what);
+    pub async fn restart_blocker(&self) -> Option<&'static str> {
+        if let Some(blocker) = self.known_restart_blocker() {
+            return Some(blocker);
         }
-        let (mut status, wanted) = (self.log.status(), self.log.leader_last());
-        let has_all = |status: &raft_log::Status| status.role != Role::Follower || status.last >= wanted;
+        let (mut status, leader_last) = (self.log.status(), self.log.leader_last());
+        let has_all = |status: &raft_log::Status| status.role != Role::Follower || status.last >= leader_last;
         let has_all = async { drop(status.wait_for(has_all).await) };
-        match tokio::time::timeout(IN_FLIGHT_FOR, has_all).await {
-            Ok(()) => self.lacks(),
+        match tokio::time::timeout(IN_FLIGHT_TIMEOUT, has_all).await {
+            Ok(()) => self.known_restart_blocker(),
             Err(_) => Some(CATCHING_UP),
         }
     }
 
     /// The same as far as it is known without a wait: a follower may lack few entries of any size.
-    pub fn lacks(&self) -> Option<&'static str> {
+    pub fn known_restart_blocker(&self) -> Option<&'static str> {
         let status = self.log.status().borrow().clone();
         match status.role {
             Role::Stopped => Some("does not vote"),
-            Role::Learner if !status.is_standby(self.number) => Some("does not vote"),
-            _ if status.may_not_vote || status.outcast.is_some() => Some("does not vote"),
+            Role::Learner if !status.is_standby(self.node_id) => Some("does not vote"),
+            _ if status.is_vote_suspended || status.exclusion.is_some() => Some("does not vote"),
             _ if self.is_joining() => Some(CATCHING_UP),
-            _ if self.integrity().standing.differs() => Some("has diverged from another replica"),
-            _ if self.missing_bytes() > 0 && !self.has_served_version() => {
+            _ if self.integrity().state.differs() => Some("has diverged from another replica"),
+            _ if self.missing_bytes() > 0 && !self.has_supported_version() => {
                 Some("cannot serve below group version 8: upgrade the other replicas too")
             }
             _ if self.missing_bytes() > 0
@@ -144,11 +146,15 @@ impl RaftReplica {
             Role::Learner if self.log.lag().behind.is_some_and(|lag| lag <= STANDBY_LAG_MAX) => None,
             Role::Learner => Some(CATCHING_UP),
             Role::Leader if status.ready && !self.log.has_lease() => Some("has no majority"),
-            Role::Leader if self.state.is_beginning() => Some("has not begun its term yet"),
-            Role::Leader if status.ready && matches!(self.state.current(), Leadership::Leads { .. }) => None,
+            Role::Leader if self.leader_state.is_starting_term() => Some("has not begun its term yet"),
+            Role::Leader
+                if status.ready && matches!(self.leader_state.current(), Leadership::Leader { .. }) =>
+            {
+                None
+            }
             Role::Leader | Role::Candidate => Some("has no leader yet"),
             Role::Follower if status.leader.is_none() => Some("has no leader yet"),
-            Role::Follower if self.log.leader_went_silent(status.term) => {
+            Role::Follower if self.log.leader_was_unresponsive(status.term) => {
                 Some("does not hear from its leader")
             }
             Role::Follower if self.log.is_near_leader() => None,
@@ -159,66 +165,69 @@ impl RaftReplica {
     /// Adds a member, or accepts a member's new store in the place of the old one. The member first copies the log and then votes,
     /// and this succeeds when it votes. A copy that takes longer continues in the background, and the error reports its progress.
     pub async fn add_replica(&self, number: u64, address: &str) -> Result<(), OperationError> {
-        self.report_copy(number, self.insist(|| self.add_reader(number, address))).await
+        self.await_catch_up(number, self.retry_while_leader(|| self.add_compatible_member(number, address)))
+            .await
     }
 
     /// The same for a member that never votes. This succeeds when it has caught up.
     pub async fn add_standby(&self, number: u64, address: &str) -> Result<(), OperationError> {
         let add = || async {
-            self.check_reader(number, address).await?;
+            self.check_compatible(number, address).await?;
             self.log.add_standby(number, address).await
         };
-        self.report_copy(number, self.insist(add)).await
+        self.await_catch_up(number, self.retry_while_leader(add)).await
     }
 
     /// Makes a member a standby, or a voter.
     pub async fn set_standby(&self, number: u64, is_standby: bool) -> Result<(), OperationError> {
-        self.report_copy(number, self.insist(|| self.log.set_standby(number, is_standby))).await
+        self.await_catch_up(number, self.retry_while_leader(|| self.log.set_standby(number, is_standby)))
+            .await
     }
 
     /// Waits a while for a change that ends when this member has copied the log.
-    async fn report_copy(
+    async fn await_catch_up(
         &self,
         number: u64,
         adding: impl Future<Output = Result<(), GroupError>>,
     ) -> Result<(), OperationError> {
-        if let Ok(added) = tokio::time::timeout(ADDED_WITHIN, adding).await {
+        if let Ok(added) = tokio::time::timeout(ADD_MEMBER_TIMEOUT, adding).await {
             return Ok(added?);
         }
         let status = self.log.status().borrow().clone();
         let Some(peer) = status.peers.iter().find(|peer| peer.node == number) else {
             return Err(GroupError::TimedOut.into());
         };
-        let left_bytes = peer.matched.map(|index| self.log.bytes_behind(index));
+        let remaining_bytes = peer.matched.map(|index| self.log.bytes_after(index));
         let log_bytes = status.last_position.saturating_sub(status.first_position);
         if peer.is_standby {
-            return Err(ReplicaError::StandbyCopies { node: number, left_bytes, log_bytes }.into());
+            return Err(ReplicaError::StandbyCatchingUp { node: number, remaining_bytes, log_bytes }.into());
         }
-        Err(ReplicaError::LearnerCopies { node: number, left_bytes, log_bytes }.into())
+        Err(ReplicaError::LearnerCatchingUp { node: number, remaining_bytes, log_bytes }.into())
     }
 
     /// Removes a member, whether it has a vote or not.
     pub async fn remove_replica(&self, number: u64) -> Result<(), OperationError> {
-        let _no_rejoining = self.member_change.0.lock().await;
-        Ok(self.insist(|| self.log.remove_member(number)).await?)
+        let _no_rejoining = self.membership_lock.0.lock().await;
+        Ok(self.retry_while_leader(|| self.log.remove_member(number)).await?)
     }
 
     /// Transfers the leadership to this member, or to the best one.
-    pub async fn move_lead(&self, to: Option<u64>) -> Result<(), OperationError> {
+    pub async fn transfer_leader(&self, to: Option<u64>) -> Result<(), OperationError> {
         let leader = self.log.status().borrow().leader;
         match to {
-            _ if leader != Some(self.number) => Err(GroupError::NotLeader { leader }.into()),
-            Some(to) if to == self.number => Ok(()),
-            to => Ok(self.step_down(Reason::Command, to).await.map(drop)?),
+            _ if leader != Some(self.node_id) => Err(GroupError::NotLeader { leader }.into()),
+            Some(to) if to == self.node_id => Ok(()),
+            to => Ok(self.step_down(TransferReason::Command, to).await.map(drop)?),
         }
     }
 
     /// Says that a preferred replica will take the leadership from the successor of this one, if that is so.
-    pub async fn undoing_of_transfer(&self) -> Option<String> {
-        let preferred = self.preferred();
+    pub async fn transfer_reversal_warning(&self) -> Option<String> {
+        let preferred = self.preferred_leaders();
         let first = preferred.first()?;
         let mut status = self.log.status();
-        let elected = tokio::time::timeout(ELECTED_WITHIN, status.wait_for(|status| status.leader.is_some()));
+        let elected =
+            tokio::time::timeout(ELECTION_TIMEOUT, status.wait_for(|status| status.leader.is_some()));
         let leader = elected.await.ok()?.ok()?.leader.filter(|leader| !preferred.contains(leader))?;
         Some(format!(
             "preferredLeaderIds names n{first} and not n{leader}, so this transfer is undone once a preferred replica is healthy and \
@@ -228,7 +237,7 @@ impl RaftReplica {
     }
 
     /// Lets this replica vote again, although it may lack acknowledged entries.
-    pub async fn trust(&self) -> Result<(), OperationError> {
+    pub async fn force_vote_eligibility(&self) -> Result<(), OperationError> {
         tracing::warn!(
             "trusted by an operator: this replica votes, although it may lack acknowledged entries"
         );
@@ -237,12 +246,12 @@ impl RaftReplica {
 
     /// Announces the address to which a replica sends its clients. A replica does so itself once it has a leader.
     pub async fn announce(&self, node: u64, address: String) -> Result<(), LogError> {
-        change(self, &[GroupFact::announcement(node, address, None).into()]).await
+        commit_changes(self, &[AddressChange::announcement(node, address, None).into()]).await
     }
 
     /// Announces the address of this replica, which leads.
     pub async fn announce_own_address(&self) -> Result<(), LogError> {
-        self.announce(self.number, self.address().to_string()).await
+        self.announce(self.node_id, self.address().to_string()).await
     }
 
     /// The Raft addresses of the other members. One in `dLegerPeers` counts before the one in the log.
@@ -251,19 +260,19 @@ impl RaftReplica {
         for peer in &self.log.status().borrow().peers {
             members.entry(peer.node).or_insert_with(|| peer.address.clone());
         }
-        members.remove(&self.number);
+        members.remove(&self.node_id);
         members.into_values().collect()
     }
 
     /// The change with which a leader announces its address, and the group's identity.
-    pub(in crate::raft) fn announcement_of(&self, identity: GroupIdentity) -> Change {
+    pub(in crate::raft) fn announcement(&self, identity: GroupIdentity) -> Change {
         let identity = (identity != GroupIdentity::default()).then_some(identity);
-        GroupFact::announcement(self.number, self.address().to_string(), identity).into()
+        AddressChange::announcement(self.node_id, self.address().to_string(), identity).into()
     }
 
     /// Whether the group knows the address for this replica's clients.
     pub fn is_announced(&self) -> bool {
-        self.addresses.of(self.number) == Some(self.address().to_string())
+        self.addresses.get(self.node_id) == Some(self.address().to_string())
     }
 
     /// Whether a later generation has taken the group over, so that this replica takes no part in anything.
@@ -288,44 +297,44 @@ impl RaftReplica {
 
     /// This replica's name in its group.
     pub fn node_name(&self) -> String {
-        format!("n{}", self.number)
+        format!("n{}", self.node_id)
     }
 
     /// Retries as long as no other replica leads. A leader that lacked contact to a majority for a moment refuses changes of
     /// members, and so does one with another change in progress. A half-made change would be hard for an operator to understand.
-    async fn insist<T, F>(&self, change: impl Fn() -> F) -> Result<T, GroupError>
+    async fn retry_while_leader<T, F>(&self, change: impl Fn() -> F) -> Result<T, GroupError>
     where
         F: Future<Output = Result<T, GroupError>>,
     {
-        let deadline = tokio::time::Instant::now() + INSIST_FOR;
+        let deadline = tokio::time::Instant::now() + RETRY_TIMEOUT;
         loop {
             let error = match change().await {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
-            let may_pass = match &error {
-                GroupError::NotLeader { leader } => leader.is_none_or(|leader| leader == self.number),
+            let is_retriable = match &error {
+                GroupError::NotLeader { leader } => leader.is_none_or(|leader| leader == self.node_id),
                 GroupError::Refused(_) | GroupError::TimedOut => true,
                 GroupError::AlreadyFormed
                 | GroupError::TooFewMembers { .. }
                 | GroupError::HasRecords { .. }
                 | GroupError::AwaitsImport { .. }
-                | GroupError::DataAbsent { .. }
-                | GroupError::Witnessed
+                | GroupError::DataOwnerAbsent { .. }
+                | GroupError::MayExistElsewhere
                 | GroupError::Deleted { .. }
                 | GroupError::Unrepaired(_)
                 | GroupError::PeerUnreachable { .. }
-                | GroupError::PeerUnproven { .. }
+                | GroupError::PeerAuthFailed { .. }
                 | GroupError::TooOld(_)
                 | GroupError::Invalid(_)
                 | GroupError::Stopped
                 | GroupError::Log(_) => false,
             };
-            if !may_pass || tokio::time::Instant::now() >= deadline {
+            if !is_retriable || tokio::time::Instant::now() >= deadline {
                 return Err(error);
             }
             tracing::info!(%error, "membership change is not complete yet");
-            tokio::time::sleep(INSIST_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

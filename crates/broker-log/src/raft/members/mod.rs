@@ -1,10 +1,10 @@
 //! The members of the group, and what they ask each other.
 
-pub(super) mod answers;
-pub(super) mod change_lock;
+pub(super) mod bootstrap;
 pub(super) mod configured_peers;
-pub(super) mod founding;
+pub(super) mod member_request;
 pub(super) mod membership;
-pub(super) mod questions;
+pub(super) mod membership_lock;
 pub(super) mod rejoining;
 pub(super) mod replica_addresses;
+pub(super) mod request_handler;

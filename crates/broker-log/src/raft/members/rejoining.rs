@@ -7,28 +7,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_log::{GroupError, OtherStore, PeerStatus};
+use raft_log::{GroupError, PeerStatus, ReplacementStore};
 
 use crate::raft::replica::RaftReplica;
 
 /// How often a leader greets its silent members.
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
-pub(in crate::raft) async fn keep_taking_back(replica: Arc<RaftReplica>) {
+pub(in crate::raft) async fn run_readmission(replica: Arc<RaftReplica>) {
     let mut logged = BTreeMap::new();
     loop {
-        replica.runtime.grid().sleep(PERIOD).await;
-        if !replica.state.leads() || !replica.log.has_lease() {
+        replica.runtime.grid().sleep(CHECK_INTERVAL).await;
+        if !replica.leader_state.is_serving() || !replica.log.has_lease() {
             continue;
         }
-        let mut silent = replica.log.status().borrow().peers.clone();
-        silent.retain(|peer| peer.is_alive == Some(false));
-        let answers = join_all(silent.iter().map(|peer| replica.log.other_store_of(peer.node))).await;
+        let mut unreachable = replica.log.status().borrow().peers.clone();
+        unreachable.retain(|peer| peer.is_alive == Some(false));
+        let responses =
+            join_all(unreachable.iter().map(|peer| replica.log.probe_replacement_store(peer.node))).await;
         let before = std::mem::take(&mut logged);
-        for (peer, answer) in silent.iter().zip(answers) {
-            let Ok(Some(store)) = answer else { continue };
-            let Err(error) = take_back(&replica, peer, store).await else { continue };
+        for (peer, response) in unreachable.iter().zip(responses) {
+            let Ok(Some(store)) = response else { continue };
+            let Err(error) = readmit(&replica, peer, store).await else { continue };
             let error = error.to_string();
             if before.get(&peer.node) != Some(&error) {
                 tracing::warn!(node = peer.node, %error, "a member with another store cannot rejoin yet");
@@ -38,14 +39,18 @@ pub(in crate::raft) async fn keep_taking_back(replica: Arc<RaftReplica>) {
     }
 }
 
-async fn take_back(replica: &RaftReplica, peer: &PeerStatus, store: OtherStore) -> Result<(), GroupError> {
-    let OtherStore::Acceptable(store) = store else {
-        let why =
+async fn readmit(
+    replica: &RaftReplica,
+    peer: &PeerStatus,
+    store: ReplacementStore,
+) -> Result<(), GroupError> {
+    let ReplacementStore::Acceptable(store) = store else {
+        let reason =
             "its store may hold the messages of another group. Move that store away, and the replica joins";
-        return Err(GroupError::Invalid(why.to_owned()));
+        return Err(GroupError::Invalid(reason.to_owned()));
     };
-    replica.check_reader(peer.node, &peer.address).await?;
-    let _no_removal = replica.member_change.0.lock().await;
+    replica.check_compatible(peer.node, &peer.address).await?;
+    let _no_removal = replica.membership_lock.0.lock().await;
     replica.log.replace_store(peer.node, store).await?;
     tracing::warn!(
         node = peer.node,

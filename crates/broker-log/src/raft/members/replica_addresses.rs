@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::GroupVersion;
 use crate::raft::retention::log_start::LogStart;
-use crate::raft::version::version_table::readable;
+use crate::raft::version::version_table::check_readable;
 use crate::state::{Change, Digest, Effect, StateError, Table, TableId, decode, encode};
 
 /// The table's number in the log.
@@ -24,7 +24,7 @@ const UNDECIDED: GroupVersion = GroupVersion(0);
 
 /// One change of the group's own facts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::raft) enum GroupFact {
+pub(in crate::raft) enum AddressChange {
     /// A replica announces the address for its clients.
     Announced {
         node: u64,
@@ -43,20 +43,20 @@ pub(in crate::raft) enum GroupFact {
     Inherited,
 }
 
-impl GroupFact {
+impl AddressChange {
     pub(in crate::raft) fn announcement(node: u64, address: String, identity: Option<GroupIdentity>) -> Self {
         Self::Announced { node, address, version: None, identity, presumed_start: None }
     }
 }
 
-impl From<GroupFact> for Change {
-    fn from(fact: GroupFact) -> Self {
-        Self::new(TABLE, &fact)
+impl From<AddressChange> for Change {
+    fn from(update: AddressChange) -> Self {
+        Self::new(TABLE, &update)
     }
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct Known {
+struct AddressesState {
     /// Node → `host:port` of its broker.
     addresses: BTreeMap<u64, String>,
     has_inherited: bool,
@@ -72,7 +72,7 @@ struct Known {
 /// The table.
 #[derive(Debug, Default)]
 pub struct ReplicaAddresses {
-    known: RwLock<Known>,
+    state: RwLock<AddressesState>,
     /// Notified when a replica has announced itself.
     pub(in crate::raft) announced: Notify,
     log_start: Arc<LogStart>,
@@ -85,39 +85,39 @@ impl ReplicaAddresses {
     }
 
     /// The address for a node's clients, if it was ever announced.
-    pub(in crate::raft) fn of(&self, node: u64) -> Option<String> {
-        self.known.read().addresses.get(&node).cloned()
+    pub(in crate::raft) fn get(&self, node: u64) -> Option<String> {
+        self.state.read().addresses.get(&node).cloned()
     }
 
     /// The addresses of some replicas.
-    pub(in crate::raft) fn of_all(&self, is_wanted: impl Fn(u64) -> bool) -> Vec<String> {
-        let known = self.known.read();
-        known
+    pub(in crate::raft) fn matching(&self, filter: impl Fn(u64) -> bool) -> Vec<String> {
+        let state = self.state.read();
+        state
             .addresses
             .iter()
-            .filter(|(node, _)| is_wanted(**node))
+            .filter(|(node, _)| filter(**node))
             .map(|(_, address)| address.clone())
             .collect()
     }
 
     /// Whether no replica has led the group yet.
     pub(in crate::raft) fn is_empty(&self) -> bool {
-        self.known.read().addresses.is_empty()
+        self.state.read().addresses.is_empty()
     }
 
     /// The version that an earlier release has founded the group with.
     pub(in crate::raft) fn version(&self) -> Option<GroupVersion> {
-        self.known.read().version
+        self.state.read().version
     }
 
     /// The latest identity that a leader has announced.
     pub(in crate::raft) fn identity(&self) -> GroupIdentity {
-        self.known.read().identity.unwrap_or_default()
+        self.state.read().identity.unwrap_or_default()
     }
 
     /// Whether one of the addresses fits.
-    pub(in crate::raft) fn any(&self, fits: impl Fn(&str) -> bool) -> bool {
-        self.known.read().addresses.values().any(|address| fits(address))
+    pub(in crate::raft) fn any(&self, predicate: impl Fn(&str) -> bool) -> bool {
+        self.state.read().addresses.values().any(|address| predicate(address))
     }
 }
 
@@ -127,37 +127,37 @@ impl Table for ReplicaAddresses {
     }
 
     fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
-        let fact = decode(TABLE, change)?;
-        let mut known = self.known.write();
-        match fact {
-            GroupFact::Announced { node, address, version, identity, presumed_start } => {
-                known.identity = known.identity.into_iter().chain(identity).reduce(GroupIdentity::or_later);
-                let announced = known.version.into_iter().chain(version.map(readable).transpose()?);
-                known.version = announced.min_by_key(|version| (*version == UNDECIDED, *version));
-                known.presumed_start = presumed_start.or(known.presumed_start).filter(|start| *start > 0);
-                self.log_start.presume(known.presumed_start.unwrap_or(0));
-                known.addresses.insert(node, address);
+        let update = decode(TABLE, change)?;
+        let mut state = self.state.write();
+        match update {
+            AddressChange::Announced { node, address, version, identity, presumed_start } => {
+                state.identity = state.identity.into_iter().chain(identity).reduce(GroupIdentity::merge);
+                let announced = state.version.into_iter().chain(version.map(check_readable).transpose()?);
+                state.version = announced.min_by_key(|version| (*version == UNDECIDED, *version));
+                state.presumed_start = presumed_start.or(state.presumed_start).filter(|start| *start > 0);
+                self.log_start.presume(state.presumed_start.unwrap_or(0));
+                state.addresses.insert(node, address);
                 self.announced.notify_one();
             }
-            GroupFact::Inherited => known.has_inherited = true,
+            AddressChange::Inherited => state.has_inherited = true,
         }
         Ok(vec![Effect::DigestDue])
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        encode(&*self.known.read())
+        encode(&*self.state.read())
     }
 
     /// Only the addresses: a replica forgets the fields that its release does not know.
     fn digest(&self) -> Digest {
-        Digest::of(&encode(&self.known.read().addresses))
+        Digest::from_bytes(&encode(&self.state.read().addresses))
     }
 
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
-        let known: Known = decode(TABLE, snapshot)?;
-        known.version.map(readable).transpose()?;
-        self.log_start.presume(known.presumed_start.unwrap_or(0));
-        *self.known.write() = known;
+        let state: AddressesState = decode(TABLE, snapshot)?;
+        state.version.map(check_readable).transpose()?;
+        self.log_start.presume(state.presumed_start.unwrap_or(0));
+        *self.state.write() = state;
         self.announced.notify_one();
         Ok(())
     }

@@ -9,7 +9,7 @@ use crate::raft::replica::RaftReplica;
 use crate::{OperationError, ReplicaError};
 
 /// The pause after a rebuild that failed, as it does until damage in the fetched segments is repaired.
-const FAILED_PAUSE: Duration = Duration::from_secs(2);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The segments that were fetched so far, newest first. They join the log together, because the queues are rebuilt after that.
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ impl Backfill {
         &mut self,
         replica: &RaftReplica,
         first_retained: u64,
-        room_bytes: u64,
+        free_bytes: u64,
     ) -> Result<(), OperationError> {
         let (segments, end) = (&replica.segments, replica.retained().start);
         let size = segments.segment_bytes();
@@ -34,44 +34,45 @@ impl Backfill {
             from..fetched.last().map_or(end, StagedSegment::start)
         };
         let bytes = missing(&self.0).end.saturating_sub(missing(&self.0).start);
-        if bytes > room_bytes {
+        if bytes > free_bytes {
             return Err(ReplicaError::NoSpaceToBackfill { bytes }.into());
         }
         while !missing(&self.0).is_empty() {
             let (segments, start) = (Arc::clone(segments), missing(&self.0).end - size);
-            let staged = replica.runtime.blocking(move || segments.stage(start)).await.map_err(of_disk)?;
+            let staged =
+                replica.runtime.run_blocking(move || segments.stage(start)).await.map_err(disk_error)?;
             if let Err(error) = replica.log.fetch_segment(staged.clone()).await {
                 Self(vec![staged]).discard(replica).await;
                 return Err(error.into());
             }
             self.0.push(staged);
         }
-        self.join(replica).await
+        self.prepend_fetched(replica).await
     }
 
-    async fn join(&mut self, replica: &RaftReplica) -> Result<(), OperationError> {
+    async fn prepend_fetched(&mut self, replica: &RaftReplica) -> Result<(), OperationError> {
         let Some(first_position) = self.0.last().map(StagedSegment::start) else { return Ok(()) };
         let (applier, fetched) = (Arc::clone(&replica.applier), self.0.clone());
-        let joined = replica.runtime.blocking(move || applier.prepend(&fetched)).await;
+        let prepended = replica.runtime.run_blocking(move || applier.prepend(&fetched)).await;
         replica.log_start.notify();
-        let own = joined.map_err(ReplicaError::of_state)?;
+        let local_state = prepended.map_err(ReplicaError::from_state_error)?;
         self.0.clear();
         tracing::warn!(
             first_position,
             "fetched missing segments from other members; rebuilding the consume queues"
         );
         // Otherwise the replica takes the state of another one, as after any divergence. All of them may be fetching at once.
-        let Some((index, state)) = own else { return Ok(()) };
+        let Some((index, state)) = local_state else { return Ok(()) };
         let state = Arc::new(state);
         loop {
             let (applier, log, state) =
                 (Arc::clone(&replica.applier), replica.raft_log(), Arc::clone(&state));
-            let Err(error) = replica.runtime.blocking(move || applier.rebuild(&log, index, &state)).await
+            let Err(error) = replica.runtime.run_blocking(move || applier.rebuild(&log, index, &state)).await
             else {
                 return Ok(());
             };
             tracing::warn!(%error, "failed to rebuild the consume queues; will retry");
-            tokio::time::sleep(FAILED_PAUSE).await;
+            tokio::time::sleep(FAILURE_BACKOFF).await;
         }
     }
 
@@ -79,13 +80,13 @@ impl Backfill {
     pub(super) async fn discard(&mut self, replica: &RaftReplica) {
         for staged in std::mem::take(&mut self.0) {
             let segments = Arc::clone(&replica.segments);
-            if let Err(error) = replica.runtime.blocking(move || segments.discard(&staged)).await {
+            if let Err(error) = replica.runtime.run_blocking(move || segments.discard(&staged)).await {
                 tracing::debug!(%error, "the next start removes this file");
             }
         }
     }
 }
 
-fn of_disk(error: DiskError) -> OperationError {
+fn disk_error(error: DiskError) -> OperationError {
     OperationError::Disk(Arc::new(error))
 }

@@ -6,14 +6,14 @@ use std::ops::Range;
 use disk::{Bug, planted};
 use raft_rules::Quorum;
 use serde::{Deserialize, Serialize};
-use store::{Expiry, PinnedSegments};
+use store::{ExpiryBounds, PinnedSegments};
 
-use crate::raft::retention::group_room::EvictionPermit;
+use crate::raft::retention::group_space::EvictionPermit;
 
 /// What one member says about its log and its disk. The limits for a deletion are starts of segments.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::raft) struct Report {
+pub(in crate::raft) struct RetentionReport {
     /// The member that has answered.
     #[serde(skip)]
     pub(super) node: u64,
@@ -22,21 +22,27 @@ pub(in crate::raft) struct Report {
     /// The start of the group's log, as far as it knows.
     pub(super) start: u64,
     /// The part of the log that it retains. The name is that of the JSON field.
-    pub(super) held: Range<u64>,
+    #[serde(rename = "held")]
+    pub(super) retained: Range<u64>,
     /// The end of its log, with the entries that are not committed.
     pub(super) written: u64,
     /// The position up to which its disk lets the log grow.
-    pub(super) room_until: u64,
+    #[serde(rename = "room_until")]
+    pub(super) writable_until: u64,
     /// Whether it leads.
-    pub(super) leads: bool,
+    #[serde(rename = "leads")]
+    pub(super) is_leader: bool,
     /// Whether the replica wants to delete expired segments now, because of `deleteWhen` or the usage of its disk.
     pub(super) is_due: bool,
     /// Whether its disk is so full that a single broker would delete early, or refuse messages.
-    pub(super) is_short: bool,
+    #[serde(rename = "is_short")]
+    pub(super) is_low_on_space: bool,
     /// Whether its disk needs the space of expired segments, also of those with unread messages.
-    pub(super) is_filling: bool,
+    #[serde(rename = "is_filling")]
+    pub(super) is_under_pressure: bool,
     /// Everything before this has to go for its disk to take its next segment.
-    pub(super) crowded_before: u64,
+    #[serde(rename = "crowded_before")]
+    pub(super) pressure_before: u64,
     /// Whether it has no fixed `fileReservedTime`.
     pub(super) keeps_unread: bool,
     /// Everything before this has expired, by its settings.
@@ -54,11 +60,11 @@ pub(in crate::raft) struct Report {
 
 /// The reports that one replica has collected.
 #[derive(Debug)]
-pub(in crate::raft) struct Reports {
-    pub(super) own: Report,
+pub(in crate::raft) struct RetentionReports {
+    pub(super) own: RetentionReport,
     /// Those of the voters that have answered, its own among them if it votes.
-    pub(in crate::raft) of_voters: Vec<Report>,
-    pub(super) of_learners: Vec<Report>,
+    pub(in crate::raft) voter_reports: Vec<RetentionReport>,
+    pub(super) learner_reports: Vec<RetentionReport>,
     /// The number of voters in the committed membership, and of all members.
     pub(in crate::raft) voters: usize,
     pub(super) members: usize,
@@ -71,31 +77,31 @@ pub(in crate::raft) struct Reports {
     pub(super) unconsumed_from: u64,
 }
 
-impl Reports {
-    fn all(&self) -> impl Iterator<Item = &Report> {
-        self.of_voters.iter().chain(&self.of_learners)
+impl RetentionReports {
+    fn all(&self) -> impl Iterator<Item = &RetentionReport> {
+        self.voter_reports.iter().chain(&self.learner_reports)
     }
 
-    pub(in crate::raft) fn are_of_majority(&self) -> bool {
-        Quorum::of(self.voters).is_met_by(self.of_voters.len())
+    pub(in crate::raft) fn has_quorum(&self) -> bool {
+        Quorum::for_voters(self.voters).is_met_by(self.voter_reports.len())
     }
 
-    pub(in crate::raft) fn are_of_all(&self) -> bool {
+    pub(in crate::raft) fn is_complete(&self) -> bool {
         self.all().count() == self.members
     }
 
-    pub(super) fn of_leader(&self) -> Option<&Report> {
+    pub(super) fn leader_report(&self) -> Option<&RetentionReport> {
         self.all().find(|report| Some(report.node) == self.leader)
     }
 
     /// Returns the highest position that a majority of all voters reaches. A voter that did not respond counts as 0.
-    fn of_majority(&self, position: impl Fn(&Report) -> u64) -> u64 {
-        reached_by_majority(self.of_voters.iter().map(position), self.voters)
+    fn quorum_position(&self, position: impl Fn(&RetentionReport) -> u64) -> u64 {
+        reached_by_majority(self.voter_reports.iter().map(position), self.voters)
     }
 
     /// Whether a majority reports that it is short of space.
-    fn is_short(&self) -> bool {
-        self.of_majority(|report| report.is_short.into()) > 0
+    fn is_majority_low_on_space(&self) -> bool {
+        self.quorum_position(|report| report.is_low_on_space.into()) > 0
     }
 
     /// Whether this replica moves the start of the log: it is the leader, and no member knows a later term.
@@ -105,160 +111,170 @@ impl Reports {
 
     /// The start of the log that the leader or a majority reports. The word of one follower deletes nothing.
     pub(super) fn decided_start(&self) -> u64 {
-        self.of_majority(|report| report.start).max(self.of_leader().map_or(0, |leader| leader.start))
+        self.quorum_position(|report| report.start).max(self.leader_report().map_or(0, |leader| leader.start))
     }
 
     /// Whether a majority would delete everything that this replica would, by their settings and clocks.
     pub(super) fn agree_on_expiry(&self) -> bool {
-        self.of_majority(|report| report.expired_before) >= self.own.expired_before
+        self.quorum_position(|report| report.expired_before) >= self.own.expired_before
             && self.keeps_unread() == self.own.keeps_unread
     }
 
     /// Whether the group lacks a fixed retention. As for any expiry, the leader and a majority must both have one.
     pub(super) fn keeps_unread(&self) -> bool {
-        self.own.keeps_unread || self.of_majority(|report| (!report.keeps_unread).into()) == 0
+        self.own.keeps_unread || self.quorum_position(|report| (!report.keeps_unread).into()) == 0
     }
 
     /// The input of the rule that a classic store follows too. `asked` says that an operator wants a deletion, at any hour.
-    fn expiry(&self, asked: bool) -> Expiry {
+    fn expiry(&self, is_manual: bool) -> ExpiryBounds {
         // A majority may not have applied a longer `fileReservedTime` yet.
-        let expired_before = self.of_majority(|report| report.expired_before).min(self.own.expired_before);
+        let expired_before =
+            self.quorum_position(|report| report.expired_before).min(self.own.expired_before);
         // One member's need is enough, or an abandoned consumer group would fill the smallest disk.
-        let needs = self.all().filter(|report| report.is_filling).map(|report| report.crowded_before);
-        Expiry {
+        let needs = self.all().filter(|report| report.is_under_pressure).map(|report| report.pressure_before);
+        ExpiryBounds {
             expired_before,
-            is_due: asked || self.all().any(|report| report.is_due),
+            is_due: is_manual || self.all().any(|report| report.is_due),
             unread_from: self.unconsumed_from,
             uploaded_before: self.own.uploaded_before,
-            crowded_before: needs.max().unwrap_or(0),
+            reclaim_before: needs.max().unwrap_or(0),
         }
     }
 
     /// Where the log would start if nothing had to be kept.
-    pub(super) fn wanted(&self, asked: bool) -> u64 {
-        let needed = if planted(Bug::SilentVoterIsFull) && self.of_voters.len() < self.voters {
-            self.of_voters.iter().map(|report| self.need_of(report)).max().unwrap_or(0)
+    pub(super) fn desired_start(&self, is_manual: bool) -> u64 {
+        let needed = if planted(Bug::SilentVoterIsFull) && self.voter_reports.len() < self.voters {
+            self.voter_reports.iter().map(|report| self.required_start(report)).max().unwrap_or(0)
         } else {
-            self.of_majority(|report| self.need_of(report))
+            self.quorum_position(|report| self.required_start(report))
         };
-        needed.max(self.expiry(asked).delete_before())
+        needed.max(self.expiry(is_manual).delete_before())
     }
 
     /// A full follower may not have applied `cleanFileForciblyEnable=false`.
-    fn need_of(&self, report: &Report) -> u64 {
+    fn required_start(&self, report: &RetentionReport) -> u64 {
         if self.deletes_early { report.needed_before } else { 0 }
     }
 
     /// Where the log starts from now on, unless it starts later already.
-    pub(super) fn trim_position(&self, asked: bool) -> u64 {
-        self.wanted(asked).min(self.of_majority(|report| report.keep_from)).min(self.own.keep_from)
+    pub(super) fn trim_position(&self, is_manual: bool) -> u64 {
+        self.desired_start(is_manual)
+            .min(self.quorum_position(|report| report.keep_from))
+            .min(self.own.keep_from)
     }
 
     /// Whether this replica is short of space while the majority is not, so that nothing is deleted for it.
-    pub(super) fn is_short_alone(&self) -> bool {
-        self.own.is_short && self.are_of_majority() && !self.is_short()
+    pub(super) fn is_low_on_space_alone(&self) -> bool {
+        self.own.is_low_on_space && self.has_quorum() && !self.is_majority_low_on_space()
     }
 
     /// The request to move the waiting messages before this position. The leader's own disk may be the largest.
     pub(super) fn pinned_segments(&self, before: u64) -> PinnedSegments {
-        let is_forced = self.of_voters.iter().any(|report| report.needed_before >= before);
-        let is_short = self.is_short();
+        let is_forced = self.voter_reports.iter().any(|report| report.needed_before >= before);
+        let is_low_on_space = self.is_majority_low_on_space();
         let expiry = self.expiry(false);
         let reach =
-            if expiry.crowded_before >= before { expiry.dispensable_before().max(before) } else { before };
-        PinnedSegments { before, reach: if is_forced && is_short { u64::MAX } else { reach }, is_short }
+            if expiry.reclaim_before >= before { expiry.reclaimable_before().max(before) } else { before };
+        PinnedSegments {
+            before,
+            horizon: if is_forced && is_low_on_space { u64::MAX } else { reach },
+            is_low_on_space,
+        }
     }
 
-    fn of_other_voters(&self) -> impl Iterator<Item = &Report> {
-        self.of_voters.iter().filter(|report| report.node != self.own.node)
+    fn other_voter_reports(&self) -> impl Iterator<Item = &RetentionReport> {
+        self.voter_reports.iter().filter(|report| report.node != self.own.node)
     }
 
     /// How much of this replica's log a majority has stored without it. `known` is the last result: a silent voter keeps its log.
     pub(super) fn stored_by_others(&self, known: u64) -> u64 {
-        if self.voters < 3 || self.of_other_voters().any(|report| self.is_incomplete(report)) {
+        if self.voters < 3 || self.other_voter_reports().any(|report| self.is_incomplete(report)) {
             return 0;
         }
         // An entry for which this disk has no room was committed by others, and they have the entries before it.
-        if self.of_other_voters().any(|report| self.own.room_until < report.held.end) {
-            return known.max(self.own.held.end);
+        if self.other_voter_reports().any(|report| self.own.writable_until < report.retained.end) {
+            return known.max(self.own.retained.end);
         }
-        let seen = self.of_majority(|report| if report.node == self.own.node { 0 } else { report.held.end });
-        known.max(seen.min(self.own.held.end))
+        let seen =
+            self.quorum_position(|report| if report.node == self.own.node { 0 } else { report.retained.end });
+        known.max(seen.min(self.own.retained.end))
     }
 
-    fn is_incomplete(&self, report: &Report) -> bool {
-        report.held.start > report.start.max(self.decided_start())
+    fn is_incomplete(&self, report: &RetentionReport) -> bool {
+        report.retained.start > report.start.max(self.decided_start())
     }
 
     /// The position before which this leader lets a full follower evict: what that disk needs, as far as the leader and a majority
     /// of `voters` may have it. Only the follower remembers what a silent voter had stored.
-    pub(super) fn eviction_of(&self, node: u64, voters: &[u64]) -> u64 {
+    pub(super) fn eviction_limit(&self, node: u64, voters: &[u64]) -> u64 {
         let report_of = |node: u64| self.all().find(|report| report.node == node);
-        let stored = |report: &Report| if self.is_incomplete(report) { 0 } else { report.held.end };
+        let stored =
+            |report: &RetentionReport| if self.is_incomplete(report) { 0 } else { report.retained.end };
         let others = voters.iter().filter(|voter| **voter != node);
         let others = others.map(|voter| report_of(*voter).map_or(u64::MAX, stored));
-        let needed = report_of(node).map_or(0, |report| self.need_of(report)).max(self.wanted(false));
+        let needed =
+            report_of(node).map_or(0, |report| self.required_start(report)).max(self.desired_start(false));
         needed.min(stored(&self.own)).min(reached_by_majority(others, voters.len()))
     }
 
     /// Whether a member has some of this part of the log.
     pub(super) fn any_retains(&self, part: Range<u64>) -> bool {
-        self.all().any(|report| report.held.start.max(part.start) < report.held.end.min(part.end))
+        self.all().any(|report| report.retained.start.max(part.start) < report.retained.end.min(part.end))
     }
 
     /// Whether a majority of the voters has the log from this position on.
     pub(super) fn majority_retains(&self, start: u64) -> bool {
-        let holders = self.of_voters.iter().filter(|report| report.held.start <= start);
-        Quorum::of(self.voters).is_met_by(holders.count())
+        let retaining = self.voter_reports.iter().filter(|report| report.retained.start <= start);
+        Quorum::for_voters(self.voters).is_met_by(retaining.count())
     }
 
     /// The first position from which the members that have answered retain the log without a gap, up to this replica's own part.
     pub(super) fn first_retained(&self) -> u64 {
-        self.first_without_gap(|report| report.held.end)
+        self.first_without_gap(|report| report.retained.end)
     }
 
     /// Treats the members that have not applied the log up to this position as if they had not answered.
-    pub(in crate::raft) fn keep_applied_to(&mut self, position: u64) {
-        self.of_voters.retain(|report| report.held.end >= position);
-        self.of_learners.retain(|report| report.held.end >= position);
+    pub(in crate::raft) fn retain_applied_to(&mut self, position: u64) {
+        self.voter_reports.retain(|report| report.retained.end >= position);
+        self.learner_reports.retain(|report| report.retained.end >= position);
     }
 
     /// Like [`Self::first_retained`], with the entries that the members have not applied yet, as after their start.
     pub(in crate::raft) fn first_written(&self) -> u64 {
-        self.first_without_gap(|report| report.held.end.max(report.written))
+        self.first_without_gap(|report| report.retained.end.max(report.written))
     }
 
-    fn first_without_gap(&self, end_of: impl Fn(&Report) -> u64) -> u64 {
-        let mut parts: Vec<Range<u64>> = self.all().map(|report| report.held.start..end_of(report)).collect();
+    fn first_without_gap(&self, end_of: impl Fn(&RetentionReport) -> u64) -> u64 {
+        let mut parts: Vec<Range<u64>> =
+            self.all().map(|report| report.retained.start..end_of(report)).collect();
         parts.sort_unstable_by_key(|part| Reverse(part.start));
-        parts.iter().fold(
-            self.own.held.start,
-            |first, part| if part.end >= first { first.min(part.start) } else { first },
-        )
+        parts.iter().fold(self.own.retained.start, |first, part| {
+            if part.end >= first { first.min(part.start) } else { first }
+        })
     }
 }
 
 /// Returns the highest of these positions that more than half of so many voters reach; 0 if there are too few.
 fn reached_by_majority(positions: impl Iterator<Item = u64>, voters: usize) -> u64 {
-    Quorum::of(voters).reached_by(positions).unwrap_or(0)
+    Quorum::for_voters(voters).majority_value(positions).unwrap_or(0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const HEALTHY: Report = Report {
+    const HEALTHY: RetentionReport = RetentionReport {
         node: 0,
         term: 3,
         start: 0,
-        held: 0..1_000,
+        retained: 0..1_000,
         written: 1_000,
-        room_until: u64::MAX,
-        leads: false,
+        writable_until: u64::MAX,
+        is_leader: false,
         is_due: false,
-        is_short: false,
-        is_filling: false,
-        crowded_before: 0,
+        is_low_on_space: false,
+        is_under_pressure: false,
+        pressure_before: 0,
         keeps_unread: false,
         eviction: None,
         expired_before: 0,
@@ -268,14 +284,15 @@ mod tests {
     };
 
     /// The first one is the leader's own.
-    fn of_three(reports: &[Report]) -> Reports {
-        let of_voters =
-            Vec::from_iter((0..).zip(reports).map(|(node, report)| Report { node, ..report.clone() }));
+    fn three_reports(reports: &[RetentionReport]) -> RetentionReports {
+        let voter_reports = Vec::from_iter(
+            (0..).zip(reports).map(|(node, report)| RetentionReport { node, ..report.clone() }),
+        );
         let own = reports[0].clone();
-        Reports {
+        RetentionReports {
             own,
-            of_voters,
-            of_learners: Vec::new(),
+            voter_reports,
+            learner_reports: Vec::new(),
             voters: 3,
             members: 3,
             leader: Some(0),
@@ -285,133 +302,148 @@ mod tests {
         }
     }
 
-    fn short(needed_before: u64) -> Report {
-        Report { is_due: true, is_short: true, needed_before, ..HEALTHY }
+    fn low_on_space(needed_before: u64) -> RetentionReport {
+        RetentionReport { is_due: true, is_low_on_space: true, needed_before, ..HEALTHY }
     }
 
-    fn expired(expired_before: u64) -> Report {
-        Report { expired_before, ..HEALTHY }
+    fn expired(expired_before: u64) -> RetentionReport {
+        RetentionReport { expired_before, ..HEALTHY }
     }
 
     #[test]
-    fn unexpired_segments_go_only_as_far_as_a_majority_needs() {
-        assert_eq!(of_three(&[short(900), HEALTHY, HEALTHY]).trim_position(true), 0);
-        assert_eq!(of_three(&[short(900), HEALTHY]).trim_position(true), 0);
-        assert_eq!(of_three(&[short(900)]).trim_position(true), 0);
-        assert_eq!(of_three(&[HEALTHY, short(900), short(200)]).trim_position(false), 200);
-        assert!(of_three(&[short(900), HEALTHY, HEALTHY]).is_short_alone());
-        assert!(!of_three(&[short(900), HEALTHY, short(0)]).is_short_alone());
+    fn unexpired_segments_are_deleted_only_as_far_as_a_majority_needs() {
+        assert_eq!(three_reports(&[low_on_space(900), HEALTHY, HEALTHY]).trim_position(true), 0);
+        assert_eq!(three_reports(&[low_on_space(900), HEALTHY]).trim_position(true), 0);
+        assert_eq!(three_reports(&[low_on_space(900)]).trim_position(true), 0);
+        assert_eq!(three_reports(&[HEALTHY, low_on_space(900), low_on_space(200)]).trim_position(false), 200);
+        assert!(three_reports(&[low_on_space(900), HEALTHY, HEALTHY]).is_low_on_space_alone());
+        assert!(!three_reports(&[low_on_space(900), HEALTHY, low_on_space(0)]).is_low_on_space_alone());
     }
 
     #[test]
     fn half_of_the_voters_are_no_majority() {
-        assert_eq!(Reports { voters: 2, ..of_three(&[short(900), HEALTHY]) }.trim_position(false), 0);
-        assert_eq!(Reports { voters: 2, ..of_three(&[short(900), short(200)]) }.trim_position(false), 200);
         assert_eq!(
-            Reports { voters: 4, ..of_three(&[short(900), short(900), HEALTHY]) }.trim_position(false),
+            RetentionReports { voters: 2, ..three_reports(&[low_on_space(900), HEALTHY]) }
+                .trim_position(false),
+            0
+        );
+        assert_eq!(
+            RetentionReports { voters: 2, ..three_reports(&[low_on_space(900), low_on_space(200)]) }
+                .trim_position(false),
+            200
+        );
+        assert_eq!(
+            RetentionReports { voters: 4, ..three_reports(&[low_on_space(900), low_on_space(900), HEALTHY]) }
+                .trim_position(false),
             0
         );
     }
 
     #[test]
     fn only_the_leader_of_the_latest_term_decides_and_by_its_own_setting() {
-        let full = || of_three(&[HEALTHY, short(900), short(900)]);
+        let full = || three_reports(&[HEALTHY, low_on_space(900), low_on_space(900)]);
         assert!(full().may_decide());
-        assert!(!Reports { leader: Some(1), is_elected: false, ..full() }.may_decide());
-        assert!(!of_three(&[short(900), Report { term: 4, ..short(900) }]).may_decide());
-        assert_eq!(Reports { deletes_early: false, ..full() }.trim_position(true), 0);
+        assert!(!RetentionReports { leader: Some(1), is_elected: false, ..full() }.may_decide());
+        assert!(
+            !three_reports(&[low_on_space(900), RetentionReport { term: 4, ..low_on_space(900) }])
+                .may_decide()
+        );
+        assert_eq!(RetentionReports { deletes_early: false, ..full() }.trim_position(true), 0);
     }
 
     #[test]
     fn a_start_counts_when_the_leader_or_a_majority_reports_it() {
-        let at = |start| Report { start, ..HEALTHY };
-        assert_eq!(of_three(&[at(100), at(100), at(900)]).decided_start(), 100);
-        assert_eq!(of_three(&[at(900), at(100), at(100)]).decided_start(), 900);
-        assert_eq!(of_three(&[at(100), at(500), at(900)]).decided_start(), 500);
+        let at = |start| RetentionReport { start, ..HEALTHY };
+        assert_eq!(three_reports(&[at(100), at(100), at(900)]).decided_start(), 100);
+        assert_eq!(three_reports(&[at(900), at(100), at(100)]).decided_start(), 900);
+        assert_eq!(three_reports(&[at(100), at(500), at(900)]).decided_start(), 500);
     }
 
     #[test]
-    fn one_short_disk_beside_a_silent_voter_moves_and_dead_letters_no_retry() {
-        assert!(!of_three(&[HEALTHY, short(900)]).pinned_segments(300).is_short);
-        assert!(of_three(&[short(900), short(900)]).pinned_segments(300).is_short);
+    fn one_full_disk_and_an_unreachable_voter_move_and_dead_letter_no_retry() {
+        assert!(!three_reports(&[HEALTHY, low_on_space(900)]).pinned_segments(300).is_low_on_space);
+        assert!(three_reports(&[low_on_space(900), low_on_space(900)]).pinned_segments(300).is_low_on_space);
     }
 
-    fn blocked() -> Report {
-        Report { room_until: 1_000, ..short(200) }
+    fn blocked() -> RetentionReport {
+        RetentionReport { writable_until: 1_000, ..low_on_space(200) }
     }
 
     #[test]
     fn a_replica_counts_only_on_copies_that_a_majority_of_others_has_stored() {
-        let retaining = |held| Report { held, ..HEALTHY };
+        let retaining = |retained| RetentionReport { retained, ..HEALTHY };
         for (others, stored) in [
             (vec![HEALTHY, retaining(0..700)], 700),
             (vec![HEALTHY], 300),
             (vec![retaining(0..1_001)], 1_000),
             (vec![retaining(0..1_001), retaining(100..1_001)], 0),
         ] {
-            assert_eq!(of_three(&[vec![blocked()], others].concat()).stored_by_others(300), stored);
+            assert_eq!(three_reports(&[vec![blocked()], others].concat()).stored_by_others(300), stored);
         }
-        assert_eq!(Reports { voters: 2, ..of_three(&[blocked(), HEALTHY]) }.stored_by_others(300), 0);
+        assert_eq!(
+            RetentionReports { voters: 2, ..three_reports(&[blocked(), HEALTHY]) }.stored_by_others(300),
+            0
+        );
     }
 
     #[test]
     fn a_follower_may_evict_only_what_its_disk_needs_and_the_other_voters_may_have() {
-        let retaining = |held| Report { held, ..HEALTHY };
+        let retaining = |retained| RetentionReport { retained, ..HEALTHY };
         for (reports, before) in [
             (vec![HEALTHY, blocked()], 200),
             (vec![HEALTHY, blocked(), retaining(0..100)], 100),
             (vec![HEALTHY, blocked(), retaining(100..1_000)], 0),
             (vec![retaining(100..1_000), blocked()], 0),
         ] {
-            assert_eq!(of_three(&reports).eviction_of(1, &[0, 1, 2]), before, "{reports:?}");
+            assert_eq!(three_reports(&reports).eviction_limit(1, &[0, 1, 2]), before, "{reports:?}");
         }
-        let reports = of_three(&[HEALTHY, blocked()]);
-        assert_eq!(reports.eviction_of(1, &[0, 1]), 0);
-        assert_eq!(Reports { deletes_early: false, ..reports }.eviction_of(1, &[0, 1, 2]), 0);
+        let reports = three_reports(&[HEALTHY, blocked()]);
+        assert_eq!(reports.eviction_limit(1, &[0, 1]), 0);
+        assert_eq!(RetentionReports { deletes_early: false, ..reports }.eviction_limit(1, &[0, 1, 2]), 0);
     }
 
     #[test]
     fn a_learner_decides_nothing() {
-        let reports = Reports {
-            of_learners: vec![short(900)],
+        let reports = RetentionReports {
+            learner_reports: vec![low_on_space(900)],
             members: 4,
-            ..of_three(&[short(900), HEALTHY, HEALTHY])
+            ..three_reports(&[low_on_space(900), HEALTHY, HEALTHY])
         };
         assert_eq!(reports.trim_position(true), 0);
     }
 
     #[test]
     fn a_segment_has_expired_when_the_leader_and_a_majority_say_so() {
-        assert_eq!(of_three(&[expired(900), expired(300), expired(100)]).trim_position(true), 300);
-        assert_eq!(of_three(&[expired(100), expired(900), expired(900)]).trim_position(true), 100);
-        assert_eq!(of_three(&[expired(300), expired(300), HEALTHY]).trim_position(false), 0);
-        assert_eq!(of_three(&[expired(300), expired(300), short(900)]).trim_position(false), 300);
+        assert_eq!(three_reports(&[expired(900), expired(300), expired(100)]).trim_position(true), 300);
+        assert_eq!(three_reports(&[expired(100), expired(900), expired(900)]).trim_position(true), 100);
+        assert_eq!(three_reports(&[expired(300), expired(300), HEALTHY]).trim_position(false), 0);
+        assert_eq!(three_reports(&[expired(300), expired(300), low_on_space(900)]).trim_position(false), 300);
     }
 
     #[test]
     fn unread_messages_expire_only_if_the_leader_and_a_majority_have_a_fixed_retention() {
-        let unset = || Report { keeps_unread: true, ..HEALTHY };
-        assert!(of_three(&[unset(), HEALTHY, HEALTHY]).keeps_unread());
-        assert!(of_three(&[HEALTHY, unset(), unset()]).keeps_unread());
-        assert!(!of_three(&[HEALTHY, unset(), unset()]).agree_on_expiry());
-        assert!(!of_three(&[HEALTHY, HEALTHY, unset()]).keeps_unread());
+        let unset = || RetentionReport { keeps_unread: true, ..HEALTHY };
+        assert!(three_reports(&[unset(), HEALTHY, HEALTHY]).keeps_unread());
+        assert!(three_reports(&[HEALTHY, unset(), unset()]).keeps_unread());
+        assert!(!three_reports(&[HEALTHY, unset(), unset()]).agree_on_expiry());
+        assert!(!three_reports(&[HEALTHY, HEALTHY, unset()]).keeps_unread());
     }
 
-    fn crowded(crowded_before: u64) -> Report {
-        Report { is_filling: true, crowded_before, ..expired(900) }
+    fn under_pressure(pressure_before: u64) -> RetentionReport {
+        RetentionReport { is_under_pressure: true, pressure_before, ..expired(900) }
     }
 
     #[test]
-    fn unread_messages_go_as_far_as_the_most_crowded_disk_needs_and_not_for_the_hour_of_deletion() {
+    fn unread_messages_are_deleted_as_far_as_the_fullest_disk_needs_and_not_at_the_deletion_hour() {
         for (others, position) in [
-            ([Report { is_due: true, ..expired(900) }, expired(900)], 100),
-            ([crowded(300), expired(900)], 300),
-            ([crowded(300), crowded(500)], 500),
-            ([crowded(5_000), expired(900)], 900),
+            ([RetentionReport { is_due: true, ..expired(900) }, expired(900)], 100),
+            ([under_pressure(300), expired(900)], 300),
+            ([under_pressure(300), under_pressure(500)], 500),
+            ([under_pressure(5_000), expired(900)], 900),
         ] {
-            let reports = of_three(&[&[expired(900)][..], &others].concat());
+            let reports = three_reports(&[&[expired(900)][..], &others].concat());
             assert_eq!(
-                Reports { unconsumed_from: 100, ..reports }.trim_position(false),
+                RetentionReports { unconsumed_from: 100, ..reports }.trim_position(false),
                 position,
                 "{others:?}"
             );
@@ -419,45 +451,49 @@ mod tests {
     }
 
     #[test]
-    fn one_crowded_disk_deletes_unexpired_segments_only_if_they_are_uploaded() {
+    fn one_disk_under_pressure_deletes_unexpired_segments_only_if_they_are_uploaded() {
         for (uploaded_before, need, position) in [(0, 300, 0), (200, 300, 200), (900, 300, 300)] {
-            let reports = of_three(&[Report { uploaded_before, ..HEALTHY }, HEALTHY, crowded(need)]);
+            let reports = three_reports(&[
+                RetentionReport { uploaded_before, ..HEALTHY },
+                HEALTHY,
+                under_pressure(need),
+            ]);
             assert_eq!(reports.trim_position(false), position, "{uploaded_before}, {need}");
         }
     }
 
     #[test]
-    fn waiting_messages_pin_the_log_even_for_a_majority_that_is_short() {
-        let waiting = Report { keep_from: 100, ..short(900) };
-        let reports = of_three(&[short(900), waiting.clone(), waiting]);
-        assert_eq!((reports.wanted(false), reports.trim_position(false)), (900, 100));
+    fn pending_messages_pin_the_log_even_if_a_majority_is_low_on_space() {
+        let pending = RetentionReport { keep_from: 100, ..low_on_space(900) };
+        let reports = three_reports(&[low_on_space(900), pending.clone(), pending]);
+        assert_eq!((reports.desired_start(false), reports.trim_position(false)), (900, 100));
     }
 
     #[test]
     fn a_restarted_member_counts_with_the_entries_that_it_has_not_applied() {
-        let retaining = |held| Report { held, ..HEALTHY };
-        let restarted = Report { written: 800, ..retaining(100..200) };
-        assert_eq!(of_three(&[retaining(500..900), restarted]).first_written(), 100);
-        let lagging = Report { written: 200, ..retaining(100..200) };
-        assert_eq!(of_three(&[retaining(500..900), lagging]).first_written(), 500);
+        let retaining = |retained| RetentionReport { retained, ..HEALTHY };
+        let restarted = RetentionReport { written: 800, ..retaining(100..200) };
+        assert_eq!(three_reports(&[retaining(500..900), restarted]).first_written(), 100);
+        let lagging = RetentionReport { written: 200, ..retaining(100..200) };
+        assert_eq!(three_reports(&[retaining(500..900), lagging]).first_written(), 500);
     }
 
     #[test]
     fn only_a_part_that_reaches_the_own_log_can_be_fetched() {
-        let retaining = |held| Report { held, ..HEALTHY };
+        let retaining = |retained| RetentionReport { retained, ..HEALTHY };
         assert_eq!(
-            of_three(&[retaining(500..900), retaining(300..900), retaining(100..300)]).first_retained(),
+            three_reports(&[retaining(500..900), retaining(300..900), retaining(100..300)]).first_retained(),
             100
         );
         assert_eq!(
-            of_three(&[retaining(500..900), retaining(300..900), retaining(0..200)]).first_retained(),
+            three_reports(&[retaining(500..900), retaining(300..900), retaining(0..200)]).first_retained(),
             300
         );
     }
 
     #[test]
     fn an_eviction_is_encoded_as_in_the_last_release() {
-        let report: Report = serde_json::from_str(r#"{"eviction":[2,900]}"#).unwrap();
+        let report: RetentionReport = serde_json::from_str(r#"{"eviction":[2,900]}"#).unwrap();
         assert_eq!(report.eviction, Some(EvictionPermit { node: 2, before: 900 }));
         assert_eq!(serde_json::to_value(report).unwrap()["eviction"], serde_json::json!([2, 900]));
     }

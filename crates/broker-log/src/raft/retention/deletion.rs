@@ -16,10 +16,10 @@ const RESERVED_SNAPSHOTS: u64 = 3;
 const START_FILE: &str = "deleted";
 
 /// Learns again that a leader has decided what the last process deleted. Otherwise the group would wait for those segments.
-pub(super) async fn recall_start(replica: &RaftReplica) {
-    let file = PositionFile::of(replica, START_FILE);
-    let start = replica.runtime.blocking(move || file.read()).await;
-    replica.log_start.learn(start.min(replica.segments.start()));
+pub(super) async fn restore_start(replica: &RaftReplica) {
+    let file = PositionFile::new(replica, START_FILE);
+    let start = replica.runtime.run_blocking(move || file.read()).await;
+    replica.log_start.advance(start.min(replica.segments.start()));
 }
 
 /// Returns the number of deleted segments.
@@ -36,7 +36,7 @@ pub(super) async fn delete_up_to(replica: &RaftReplica, position: u64) -> Result
     let deleted =
         if position > replica.segments.start() { delete_before(replica, position).await } else { Ok(0) };
     let (reserve, log) = (Arc::clone(&replica.reserve), Arc::clone(&replica.log));
-    replica.runtime.blocking(move || reserve.refill(RESERVED_SNAPSHOTS * log.snapshot_bytes())).await;
+    replica.runtime.run_blocking(move || reserve.refill(RESERVED_SNAPSHOTS * log.snapshot_bytes())).await;
     deleted
 }
 
@@ -46,10 +46,10 @@ async fn delete_before(replica: &RaftReplica, position: u64) -> Result<usize, Op
     // A restart applies the entries again that the saved tables lack. A save may need more space than the reserve has, so a full
     // disk first loses the segments that need none.
     let second_segment = replica.segments.start() + replica.segments.segment_bytes();
-    let (start, file) = (replica.log_start.get(), PositionFile::of(replica, START_FILE));
+    let (start, file) = (replica.log_start.get(), PositionFile::new(replica, START_FILE));
     let is_unrecorded = start > replica.log_start.recorded();
     let save = move || {
-        let (expired_before, is_full) = (store.expired_before(position), reserve.release_if_short());
+        let (expired_before, is_full) = (store.expired_before(position), reserve.release_if_disk_full());
         if is_unrecorded {
             file.write(start);
         }
@@ -58,15 +58,15 @@ async fn delete_before(replica: &RaftReplica, position: u64) -> Result<usize, Op
             _ => applier.save().map(|()| (position, expired_before)),
         }
     };
-    let saved = replica.runtime.blocking(save).await;
-    let (position, expired_before) = saved.map_err(ReplicaError::of_state)?;
+    let saved = replica.runtime.run_blocking(save).await;
+    let (position, expired_before) = saved.map_err(ReplicaError::from_state_error)?;
     let dropped = replica.log.expire_before(position).await?;
     if !dropped.is_empty() {
         // The group still has the segments that this replica evicts.
         let early = dropped.iter().filter(|segment| (expired_before..start).contains(segment)).count();
-        replica.store.tell_deleted(dropped.len(), early);
+        replica.store.report_deleted(dropped.len(), early);
     }
     let store = Arc::clone(&replica.store);
-    replica.runtime.blocking(move || store.trim_to_log()).await?;
+    replica.runtime.run_blocking(move || store.trim_to_log()).await?;
     Ok(dropped.len())
 }

@@ -2,7 +2,7 @@
 //!
 //! Always true: a majority has stored what is evicted, without this replica, and the leader has it now.
 
-use super::decision::Reports;
+use super::decision::RetentionReports;
 use super::deletion::delete_up_to;
 use super::position_file::PositionFile;
 use crate::OperationError;
@@ -17,7 +17,7 @@ pub(super) struct Eviction {
     /// A majority has stored the segments before this position, without this replica. `None` until the file was read.
     replicated_before: Option<u64>,
     /// Whether the leader had asked at the last check. A quick restart of another replica should cost no copy.
-    was_asked: bool,
+    was_requested: bool,
 }
 
 impl Eviction {
@@ -25,16 +25,17 @@ impl Eviction {
     pub(super) async fn run(
         &mut self,
         replica: &RaftReplica,
-        reports: &Reports,
+        reports: &RetentionReports,
     ) -> Result<bool, OperationError> {
-        let limit = self.learn(replica, reports).await.min(replica.store.not_uploaded_from());
-        let asked = reports
-            .of_leader()
+        let limit =
+            self.update_replicated_before(replica, reports).await.min(replica.store.not_uploaded_from());
+        let permit = reports
+            .leader_report()
             .and_then(|leader| leader.eviction)
-            .filter(|permit| permit.node == replica.number);
-        let before = replica.segments.segment_start(asked.map_or(0, |permit| permit.before.min(limit)));
-        let was_asked = std::mem::replace(&mut self.was_asked, asked.is_some());
-        if !was_asked || before <= replica.segments.start().max(replica.log_start.get()) {
+            .filter(|permit| permit.node == replica.node_id);
+        let before = replica.segments.segment_start(permit.map_or(0, |permit| permit.before.min(limit)));
+        let was_requested = std::mem::replace(&mut self.was_requested, permit.is_some());
+        if !was_requested || before <= replica.segments.start().max(replica.log_start.get()) {
             return Ok(false);
         }
         tracing::warn!(
@@ -48,17 +49,17 @@ impl Eviction {
     }
 
     /// Returns the new `replicated_before`.
-    async fn learn(&mut self, replica: &RaftReplica, reports: &Reports) -> u64 {
-        let file = PositionFile::of(replica, FILE);
+    async fn update_replicated_before(&mut self, replica: &RaftReplica, reports: &RetentionReports) -> u64 {
+        let file = PositionFile::new(replica, FILE);
         let known = if let Some(known) = self.replicated_before {
             known
         } else {
             let file = file.clone();
-            replica.runtime.blocking(move || file.read()).await
+            replica.runtime.run_blocking(move || file.read()).await
         };
         let position = replica.segments.segment_start(reports.stored_by_others(known));
         if position != known {
-            replica.runtime.blocking(move || file.write(position)).await;
+            replica.runtime.run_blocking(move || file.write(position)).await;
         }
         *self.replicated_before.insert(position)
     }

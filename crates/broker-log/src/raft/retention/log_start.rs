@@ -62,7 +62,7 @@ impl LogStart {
     }
 
     /// Notes what a leader has decided.
-    pub(in crate::raft) fn learn(&self, position: u64) {
+    pub(in crate::raft) fn advance(&self, position: u64) {
         if self.known.fetch_max(position, Ordering::AcqRel) < position {
             self.notify();
         }
@@ -87,7 +87,7 @@ impl Table for LogStart {
     fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
         let position = decode(TABLE, change)?;
         self.recorded.fetch_max(position, Ordering::AcqRel);
-        self.learn(position);
+        self.advance(position);
         Ok(Vec::new())
     }
 

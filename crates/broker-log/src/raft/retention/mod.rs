@@ -9,11 +9,11 @@ mod check;
 mod decision;
 mod deletion;
 mod eviction;
-mod group_room;
+mod group_space;
 pub(super) mod log_start;
 mod position_file;
 mod reporting;
 pub(super) mod retention_state;
 
 pub(super) use check::{decide_on_request, delete_on_request, run_retention};
-pub(super) use reporting::{Expired, collect, own_report, watch_followers};
+pub(super) use reporting::{ExpiryScope, collect_reports, own_report, watch_followers};

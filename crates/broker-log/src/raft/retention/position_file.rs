@@ -4,8 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use disk::{Disk, OpenHow, read_whole};
-use store_dir::mark;
+use disk::{Disk, OpenMode, read_file};
+use store_dir::marker;
 
 use crate::raft::replica::RaftReplica;
 
@@ -18,15 +18,15 @@ pub(super) struct PositionFile {
 }
 
 impl PositionFile {
-    pub(super) fn of(replica: &RaftReplica, name: &'static str) -> Self {
-        let directory = replica.config.get().root_dir().join(mark::RAFT);
+    pub(super) fn new(replica: &RaftReplica, name: &'static str) -> Self {
+        let directory = replica.config.get().root_dir().join(marker::RAFT);
         Self { disk: Arc::clone(replica.directory.disk()), directory, name }
     }
 
     /// Returns 0 if the file is missing or damaged.
     pub(super) fn read(&self) -> u64 {
         let bytes =
-            read_whole(&*self.disk, &self.directory.join(self.name)).ok().flatten().unwrap_or_default();
+            read_file(&*self.disk, &self.directory.join(self.name)).ok().flatten().unwrap_or_default();
         let position = bytes.first_chunk().copied().map(u64::from_be_bytes);
         position.filter(|position| bytes == encode(*position)).unwrap_or(0)
     }
@@ -34,7 +34,7 @@ impl PositionFile {
     /// Writes in place, which a full disk allows.
     pub(super) fn write(&self, position: u64) {
         let write = || -> io::Result<()> {
-            let file = self.disk.open(&self.directory.join(self.name), OpenHow::Create)?;
+            let file = self.disk.open(&self.directory.join(self.name), OpenMode::Create)?;
             file.write_at(0, &encode(position))?;
             file.sync_data()?;
             self.disk.sync_dir(&self.directory)
@@ -56,14 +56,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_position_outlives_a_power_cut_and_a_damaged_one_is_not_used() {
+    fn the_position_survives_a_power_cut_and_a_corrupt_one_is_not_used() {
         let disk = MemDisk::new();
         let file = PositionFile { disk: Arc::new(disk.clone()), directory: "/".into(), name: "position" };
         assert_eq!(file.read(), 0);
         file.write(700);
         disk.crash();
         assert_eq!(file.read(), 700);
-        disk.open("/position".as_ref(), OpenHow::Write).unwrap().write_at(0, &[1]).unwrap();
+        disk.open("/position".as_ref(), OpenMode::Write).unwrap().write_at(0, &[1]).unwrap();
         assert_eq!(file.read(), 0);
     }
 }

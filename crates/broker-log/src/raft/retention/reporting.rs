@@ -4,71 +4,72 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use store::{Admission, DiskLevel};
+use store::{AdmissionClass, DiskLevel};
 
-use super::decision::{Report, Reports};
+use super::decision::{RetentionReport, RetentionReports};
 use crate::OperationError;
-use crate::raft::members::questions::Question;
+use crate::raft::members::member_request::MemberRequest;
 use crate::raft::replica::RaftReplica;
-use crate::raft::retention::group_room::EvictionPermit;
+use crate::raft::retention::group_space::EvictionPermit;
 
 /// How long a member may take for its report.
-const REPORTED_WITHIN: Duration = Duration::from_secs(1);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the leader looks at its followers' room.
-const ROOM_PERIOD: Duration = Duration::from_secs(1);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many of its expired segments a replica reports. A leader deletes no more than its own report has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::raft) enum Expired {
+pub(in crate::raft) enum ExpiryScope {
     /// Those that one periodic check deletes.
     OneBatch,
     All,
 }
 
 /// This replica's report for another member, which may be deleting at an operator's request.
-pub(in crate::raft) async fn own_report(replica: &RaftReplica) -> Result<Report, OperationError> {
-    report_with(replica, Expired::All).await
+pub(in crate::raft) async fn own_report(replica: &RaftReplica) -> Result<RetentionReport, OperationError> {
+    report_with(replica, ExpiryScope::All).await
 }
 
-async fn report_with(replica: &RaftReplica, expired: Expired) -> Result<Report, OperationError> {
+async fn report_with(replica: &RaftReplica, scope: ExpiryScope) -> Result<RetentionReport, OperationError> {
     let is_current = (replica.elected_term().is_some() || replica.log.is_near_leader())
         && replica.owner.uses_group_settings();
     let store = Arc::clone(&replica.store);
     let measure = move || {
         let pressure = store.disk_pressure()?;
-        let limit = if expired == Expired::All { u64::MAX } else { pressure.pass_end };
+        let limit = if scope == ExpiryScope::All { u64::MAX } else { pressure.pass_end };
         // A replica that is behind may have missed a longer `fileReservedTime`. Full disks can keep all replicas from catching up.
         let expired_before =
-            if is_current || pressure.usage.is_short() { store.expired_before(limit) } else { 0 };
+            if is_current || pressure.usage.is_low_on_space() { store.expired_before(limit) } else { 0 };
         let uploaded_before = store.uploaded_before();
-        let keep_from = store.applied().min(store.waiting_from()).min(store.not_uploaded_from());
+        let keep_from = store.applied().min(store.first_pending_position()).min(store.not_uploaded_from());
         Ok::<_, OperationError>((pressure, expired_before, uploaded_before, keep_from))
     };
-    let (pressure, expired_before, uploaded_before, keep_from) = replica.runtime.blocking(measure).await?;
-    let is_on_time = *replica.clock.is_compared.borrow() && replica.clock.ahead_ms() == 0;
+    let (pressure, expired_before, uploaded_before, keep_from) =
+        replica.runtime.run_blocking(measure).await?;
+    let is_clock_correct = *replica.clock.is_compared.borrow() && replica.clock.ahead_ms() == 0;
     let status = replica.log.status().borrow().clone();
-    let crowded_before = pressure.crowded_before.max(needed_by_followers(replica, status.last_position));
-    let report = Report {
-        node: replica.number,
+    let pressure_before = pressure.reclaim_before.max(needed_by_followers(replica, status.last_position));
+    let report = RetentionReport {
+        node: replica.node_id,
         term: status.term,
         start: replica.log_start.get(),
-        held: replica.retained(),
+        retained: replica.retained(),
         written: status.last_position,
-        room_until: pressure.room_until,
-        leads: status.ready,
-        is_due: pressure.usage.level() > DiskLevel::Normal || (pressure.is_hour && is_on_time),
-        is_short: pressure.usage.is_short(),
-        is_filling: crowded_before > 0 && !replica.retention.is_rescue,
-        crowded_before,
+        writable_until: pressure.writable_until,
+        is_leader: status.ready,
+        is_due: pressure.usage.level() > DiskLevel::Normal || (pressure.is_delete_hour && is_clock_correct),
+        is_low_on_space: pressure.usage.is_low_on_space(),
+        is_under_pressure: pressure_before > 0 && !replica.retention.is_rescue,
+        pressure_before,
         keeps_unread: replica.config.get().keeps_unread(),
         expired_before,
-        needed_before: pressure.needed_before,
+        needed_before: pressure.forced_before,
         uploaded_before,
         keep_from: replica.segments.segment_start(keep_from),
-        eviction: *replica.retention.group_room.eviction.lock(),
+        eviction: *replica.retention.group_space.eviction.lock(),
     };
     Ok(if replica.retention.is_rescue {
-        Report { expired_before: 0, needed_before: 0, ..report }
+        RetentionReport { expired_before: 0, needed_before: 0, ..report }
     } else {
         report
     })
@@ -79,36 +80,37 @@ async fn report_with(replica: &RaftReplica, expired: Expired) -> Result<Report, 
 fn needed_by_followers(replica: &RaftReplica, log_end: u64) -> u64 {
     let segment_bytes = replica.segments.segment_bytes();
     let is_blocking =
-        replica.retention.room_limit().is_some_and(|limit| limit.room_until < log_end + segment_bytes);
-    if is_blocking && replica.has_room() { replica.segments.start() + segment_bytes } else { 0 }
+        replica.retention.space_limit().is_some_and(|limit| limit.writable_until < log_end + segment_bytes);
+    if is_blocking && replica.has_space() { replica.segments.start() + segment_bytes } else { 0 }
 }
 
 /// Asks all members for their reports. `expired` applies to that of this replica.
-pub(in crate::raft) async fn collect(
+pub(in crate::raft) async fn collect_reports(
     replica: &RaftReplica,
-    expired: Expired,
-) -> Result<Reports, OperationError> {
-    let members = replica.members(|_| true);
-    let ask = |&node: &u64| async move {
-        let report: Report = replica.ask(node, Question::Retention, REPORTED_WITHIN).await?;
-        replica.retention.group_room.note_report(node, report.room_until);
-        Some(Report { node, ..report })
+    scope: ExpiryScope,
+) -> Result<RetentionReports, OperationError> {
+    let members = replica.member_ids(|_| true);
+    let fetch = |&node: &u64| async move {
+        let report: RetentionReport =
+            replica.query_member(node, MemberRequest::Retention, REPORT_TIMEOUT).await?;
+        replica.retention.group_space.record_report(node, report.writable_until);
+        Some(RetentionReport { node, ..report })
     };
-    let answers = join_all(members.iter().filter(|node| **node != replica.number).map(ask)).await;
+    let responses = join_all(members.iter().filter(|node| **node != replica.node_id).map(fetch)).await;
     // Last, so that it has the settings of now although this process was paused meanwhile.
-    let own = report_with(replica, expired).await?;
-    let own_if_member = members.contains(&replica.number).then(|| own.clone());
+    let own = report_with(replica, scope).await?;
+    let own_if_member = members.contains(&replica.node_id).then(|| own.clone());
     let voters = replica.log.committed_voters();
-    let reports = answers.into_iter().flatten().chain(own_if_member);
-    let (of_voters, of_learners) = reports.partition(|report| voters.contains(&report.node));
-    Ok(Reports {
+    let reports = responses.into_iter().flatten().chain(own_if_member);
+    let (voter_reports, learner_reports) = reports.partition(|report| voters.contains(&report.node));
+    Ok(RetentionReports {
         leader: replica.log.status().borrow().leader,
         is_elected: replica.elected_term() == Some(own.term),
         deletes_early: replica.owner.uses_group_settings() && replica.config.get().store.clean_forcibly,
         unconsumed_from: u64::MAX,
         own,
-        of_voters,
-        of_learners,
+        voter_reports,
+        learner_reports,
         voters: voters.len(),
         members: members.len(),
     })
@@ -116,20 +118,23 @@ pub(in crate::raft) async fn collect(
 
 /// Keeps the leader's limit for appends up to date, and lets the follower that sets it evict. Runs until it is dropped.
 pub(in crate::raft) async fn watch_followers(replica: Arc<RaftReplica>) {
-    let room = &replica.retention.group_room;
+    let space = &replica.retention.group_space;
     let update = || {
         let status = replica.log.status().borrow().clone();
-        room.update(&status, replica.number, replica.segments.segment_bytes(), replica.runtime.now());
+        space.update(&status, replica.node_id, replica.segments.segment_bytes(), replica.runtime.now());
     };
     let mut logged = None;
     loop {
-        replica.runtime.grid().sleep(ROOM_PERIOD).await;
+        replica.runtime.grid().sleep(SPACE_CHECK_INTERVAL).await;
         update();
         // Near the limit, the reports of the last check are too old.
-        let reports =
-            if room.limit().is_some() { collect(&replica, Expired::OneBatch).await.ok() } else { None };
+        let reports = if space.limit().is_some() {
+            collect_reports(&replica, ExpiryScope::OneBatch).await.ok()
+        } else {
+            None
+        };
         update();
-        let full = replica.follower_without_room(Admission::Send);
+        let full = replica.follower_without_space(AdmissionClass::Send);
         match (std::mem::replace(&mut logged, full), full) {
             (None, Some(node)) => tracing::error!(
                 "the disk is full on replica n{node}, and the group has no majority without it: messages are refused. Run \
@@ -141,10 +146,11 @@ pub(in crate::raft) async fn watch_followers(replica: Arc<RaftReplica>) {
             _ => {}
         }
         // An eviction helps only if the leader's own disk takes what the follower cannot.
-        let blocking = if replica.has_room() { full } else { replica.follower_without_room(Admission::Move) };
-        let voters = replica.members(|member| member.is_voter);
-        *room.eviction.lock() = blocking
+        let blocking =
+            if replica.has_space() { full } else { replica.follower_without_space(AdmissionClass::Move) };
+        let voters = replica.member_ids(|member| member.is_voter);
+        *space.eviction.lock() = blocking
             .zip(reports)
-            .map(|(node, reports)| EvictionPermit { node, before: reports.eviction_of(node, &voters) });
+            .map(|(node, reports)| EvictionPermit { node, before: reports.eviction_limit(node, &voters) });
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::group_room::{GroupRoom, RoomLimit};
+use super::group_space::{GroupSpace, SpaceLimit};
 
 /// The state of `retention`.
 #[derive(Debug, Default)]
@@ -12,9 +12,9 @@ pub(in crate::raft) struct RetentionState {
     /// Whether the store was superseded, and runs so that its messages can be read. Retention deletes none of them.
     pub(super) is_rescue: bool,
     /// Written by `check`.
-    pub(super) is_short_alone: AtomicBool,
+    pub(super) is_low_on_space_alone: AtomicBool,
     /// Written by `reporting`.
-    pub(super) group_room: GroupRoom,
+    pub(super) group_space: GroupSpace,
 }
 
 impl RetentionState {
@@ -23,12 +23,12 @@ impl RetentionState {
     }
 
     /// Whether this replica's disk is short of space while those of the majority are not.
-    pub(in crate::raft) fn is_short_alone(&self) -> bool {
-        self.is_short_alone.load(Ordering::Relaxed)
+    pub(in crate::raft) fn is_low_on_space_alone(&self) -> bool {
+        self.is_low_on_space_alone.load(Ordering::Relaxed)
     }
 
     /// How far the log can grow, if this replica leads and its log is near that limit.
-    pub(in crate::raft) fn room_limit(&self) -> Option<RoomLimit> {
-        self.group_room.limit()
+    pub(in crate::raft) fn space_limit(&self) -> Option<SpaceLimit> {
+        self.group_space.limit()
     }
 }

@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use config::Config;
 use disk::{Bug, Disk, planted};
-use store::{Hooks, StoreError};
-use store_dir::{OwnedStore, Refusal, mark};
+use store::{StoreError, StoreHooks};
+use store_dir::{OwnedStore, StoreRefusal, marker};
 
 use crate::local::StateFiles;
 use crate::raft::applying::state_file::StateFile;
-use crate::state::{Extent, Tables};
-use crate::{LogOwner, OperationError, Recovery, ReplicaError, StoreOrigin};
+use crate::state::{SaveExtent, Tables};
+use crate::{LogOwner, OperationError, RecoveryKind, ReplicaError, StoreKind};
 
 /// Turns a classic store into a replica's in place: recovers it once more as a classic one, and saves its tables where a replica
 /// expects its own. Returns the end of the store. Each start repeats this until a group has adopted the store, because it may have
 /// been used as a classic one again in between.
-pub(in crate::raft) fn inherit(
+pub(in crate::raft) fn convert_classic_store(
     config: &Config,
     directory: &OwnedStore,
-    hooks: &Hooks,
+    hooks: &StoreHooks,
     tables: &Arc<Tables>,
     owner: &dyn LogOwner,
 ) -> Result<u64, OperationError> {
@@ -28,27 +28,27 @@ pub(in crate::raft) fn inherit(
     }
     let classic = directory.open_store(hooks.clone());
     let classic = classic.map_err(|error| match error {
-        StoreError::GroupLog { position } => {
-            Refusal::RaftFilesLost { path: config.root_dir().join(mark::RAFT), position }.into()
+        StoreError::RaftOwnedLog { position } => {
+            StoreRefusal::RaftFilesLost { path: config.root_dir().join(marker::RAFT), position }.into()
         }
         error => OperationError::from(error),
     })?;
     let end = classic.commit_log_max();
     if end > 0 {
         StateFiles::open(Arc::clone(disk), config, Arc::clone(tables), Arc::clone(&classic))?;
-        owner.store_opened(&classic, StoreOrigin::Classic)?;
+        owner.store_opened(&classic, StoreKind::Classic)?;
         // The group knows nothing of a gap that a queue has yet to leave.
-        let recovery = match (Recovery::from(directory.facts().origin), classic.settle_gaps()?) {
-            (Recovery::Restart | Recovery::Import, true) => Recovery::Copy,
+        let recovery = match (RecoveryKind::from(directory.facts().origin), classic.resolve_gaps()?) {
+            (RecoveryKind::Restart | RecoveryKind::Import, true) => RecoveryKind::Copy,
             (recovery, _) => recovery,
         };
         let mut changes = owner.reconcile(&classic, recovery);
         changes.extend(owner.inherited_changes(&classic));
-        tables.apply(&changes).map_err(ReplicaError::of_state)?;
+        tables.apply(&changes).map_err(ReplicaError::from_state_error)?;
     }
     classic.close()?;
     if end > 0 && !planted(Bug::ClassicTablesUnsaved) {
-        keep_classic_tables(config, disk, tables, end)?;
+        persist_classic_tables(config, disk, tables, end)?;
         tracing::info!(end, "converting a classic store to a replica");
     }
     Ok(end)
@@ -68,7 +68,7 @@ pub(in crate::raft) fn warn_of_copied_tables(config: &Config, disk: &dyn Disk) {
     }
 }
 
-pub(in crate::raft) fn keep_classic_tables(
+pub(in crate::raft) fn persist_classic_tables(
     config: &Config,
     disk: &Arc<dyn Disk>,
     tables: &Tables,
@@ -76,8 +76,8 @@ pub(in crate::raft) fn keep_classic_tables(
 ) -> Result<(), OperationError> {
     let put_tables = |out: &mut Vec<u8>| {
         out.extend(tables.snapshot());
-        Ok(Extent::Whole)
+        Ok(SaveExtent::Full)
     };
     let saved = StateFile::new(Arc::clone(disk), config).save(None, position, put_tables);
-    Ok(saved.map_err(ReplicaError::of_state)?)
+    Ok(saved.map_err(ReplicaError::from_state_error)?)
 }

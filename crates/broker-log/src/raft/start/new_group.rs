@@ -7,22 +7,22 @@ use bytes::Bytes;
 use config::Config;
 use disk::Disk;
 use net::Network;
-use raft_log::{NewGroup, Surveyed};
+use raft_log::{NewGroupOptions, TakeOverPollResult};
 use raft_rules::{Diagnosis, GroupIdentity, TakeOverRefused, diagnose};
 use runtime::Runtime;
-use store::Record;
-use store_dir::{Facts, Origin, OwnedStore, Purpose, StoreDir, decide, mark};
+use store::StoredRecord;
+use store_dir::{OpenPurpose, OwnedStore, StoreDir, StoreFacts, StoreProvenance, decide, marker};
 
+use super::log_starter::LogStarter;
 use super::salvage::salvage;
-use super::start_log::LogParts;
-use crate::raft::keys::replica_of;
+use crate::raft::replica_config::configured_replica;
 use crate::raft::status::diagnosis::configured_facts;
-use crate::raft::version::migrations::{LegacyState, bring_up_to_date};
+use crate::raft::version::migrations::{LegacyState, convert_legacy_log};
 use crate::{OperationError, ReplicaError};
 
 /// The replica that begins a new group.
 #[derive(Clone, Copy)]
-pub struct NewGroupParts<'a> {
+pub struct NewGroupParams<'a> {
     /// Its configuration.
     pub config: &'a Config,
     /// Time and random numbers.
@@ -34,23 +34,23 @@ pub struct NewGroupParts<'a> {
     /// The latest generation that the name servers know.
     pub known_generation: u64,
     /// Whether damaged entries may be given up.
-    pub salvages: bool,
+    pub allows_salvage: bool,
 }
 
 /// A take-over that the other members do not allow.
 #[derive(Debug)]
-pub struct Refused {
+pub struct TakeOverRefusal {
     /// Why.
-    pub why: TakeOverRefused,
+    pub reason: TakeOverRefused,
     /// What the group needs once this replica runs again.
     pub diagnosis: Option<Box<Diagnosis>>,
 }
 
 /// What the answers of the other members decide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asking {
+pub enum TakeOverMode {
     /// Whether the store may take over.
-    First,
+    Normal,
     /// The same, but it is refused only if it is superseded.
     Forced,
     /// Whether it is superseded, and may become a separate group. It never takes over.
@@ -59,7 +59,7 @@ pub enum Asking {
 
 /// The group that a store has begun.
 #[derive(Debug, Clone, Copy)]
-pub struct Recovered {
+pub struct NewGroupInfo {
     /// The number of its entries.
     pub entries: u64,
     /// Its identity.
@@ -76,15 +76,15 @@ pub struct Recovered {
 #[derive(Debug)]
 pub struct TakeOver<Store> {
     store: Store,
-    plan: Box<Plan>,
+    plan: Box<TakeOverPlan>,
 }
 
 #[derive(Debug)]
-struct Plan {
+struct TakeOverPlan {
     config: Config,
     runtime: Runtime,
     network: Network,
-    asking: Asking,
+    mode: TakeOverMode,
     known_generation: u64,
     /// A member that could repair the log.
     survivor: Option<u64>,
@@ -97,70 +97,74 @@ struct Plan {
 /// Asks the other members whether the store may begin a new group, and fetches the last entries if one of them has more.
 pub async fn plan_take_over(
     mut directory: StoreDir,
-    parts: NewGroupParts<'_>,
-    asking: Asking,
-) -> Result<Result<TakeOver<StoreDir>, Refused>, OperationError> {
-    let NewGroupParts { config, runtime, network, legacy_format, known_generation, salvages } = parts;
+    parts: NewGroupParams<'_>,
+    mode: TakeOverMode,
+) -> Result<Result<TakeOver<StoreDir>, TakeOverRefusal>, OperationError> {
+    let NewGroupParams { config, runtime, network, legacy_format, known_generation, allows_salvage } = parts;
     if !config.raft.enabled {
         return Err(ReplicaError::NotAReplica.into());
     }
     let broker = config.identity().broker;
-    let replica = replica_of(config, &broker)?;
-    let purpose = Purpose::BeginGroup(&replica);
-    let open =
-        |disk: &Arc<dyn Disk>, facts: &Facts| LogParts::open(config, &broker, disk, facts, runtime, network);
+    let replica = configured_replica(config, &broker)?;
+    let purpose = OpenPurpose::NewGroup(&replica);
+    let open = |disk: &Arc<dyn Disk>, facts: &StoreFacts| {
+        LogStarter::open(config, &broker, disk, facts, runtime, network)
+    };
     if decide(directory.facts(), purpose)?.converts_log {
         let owned = directory.own(purpose)?;
-        bring_up_to_date(&owned, &open(owned.disk(), owned.facts())?, legacy_format)?;
-        directory = owned.look_again();
+        convert_legacy_log(&owned, &open(owned.disk(), owned.facts())?, legacy_format)?;
+        directory = owned.reload();
     }
 
     // Opening a log completes what a crash has interrupted. The store stays as it is until the members have answered.
     let facts = directory.facts();
-    let stopped = LogParts {
+    let starter = LogStarter {
         facts: configured_facts(config, &config.identity()),
         ..open(&directory.overlay(), facts)?
     };
-    let (log_config, is_backup) = (stopped.repair_config(), facts.origin == Origin::Backup);
-    let salvages = salvages && asking == Asking::First;
-    let Surveyed { mut survey, view, may_check_later } = raft_log::survey(
+    let (log_config, is_backup) = (starter.repair_config(), facts.origin == StoreProvenance::Backup);
+    let allows_salvage = allows_salvage && mode == TakeOverMode::Normal;
+    let TakeOverPollResult { mut poll, view, may_check_later } = raft_log::poll_members(
         &log_config,
-        &stopped.disk,
-        &stopped.segments,
+        &starter.disk,
+        &starter.segments,
         is_backup,
         known_generation,
-        salvages,
+        allows_salvage,
     )
     .await?;
     let mut missing = Vec::new();
-    if asking == Asking::First
-        && let Err(TakeOverRefused::BetterSurvivor { node, theirs, .. }) = survey.may_take_over()
+    if mode == TakeOverMode::Normal
+        && let Err(TakeOverRefused::BetterSurvivor { node, remote_index, .. }) = poll.may_take_over()
         && let Some(entries) =
-            raft_log::missing_entries(&log_config, &stopped.disk, &stopped.segments, node, theirs).await?
+            raft_log::missing_entries(&log_config, &starter.disk, &starter.segments, node, remote_index)
+                .await?
     {
-        survey.last = survey.survivors.iter().filter_map(|survivor| survivor.last).max();
+        poll.last = poll.survivors.iter().filter_map(|survivor| survivor.last).max();
         missing = entries;
     }
-    let refused = match asking {
-        Asking::First => survey.may_take_over().err(),
-        Asking::Forced => survey.superseded_by.map(|generation| TakeOverRefused::Superseded { generation }),
-        Asking::Rescue if survey.superseded_by.is_some() || facts.is_rescue => None,
-        Asking::Rescue => Some(TakeOverRefused::NotRetired),
+    let refused = match mode {
+        TakeOverMode::Normal => poll.may_take_over().err(),
+        TakeOverMode::Forced => {
+            poll.superseded_by.map(|generation| TakeOverRefused::Superseded { generation })
+        }
+        TakeOverMode::Rescue if poll.superseded_by.is_some() || facts.is_rescue => None,
+        TakeOverMode::Rescue => Some(TakeOverRefused::NotRetired),
     };
-    if let Some(why) = refused {
-        return Ok(Err(Refused { why, diagnosis: diagnose(&view).map(Box::new) }));
+    if let Some(reason) = refused {
+        return Ok(Err(TakeOverRefusal { reason, diagnosis: diagnose(&view).map(Box::new) }));
     }
-    drop(stopped);
-    let may_repair = asking == Asking::First && view.own.damage.is_none();
-    let survivor = survey.survivors.first().filter(|_| may_repair).map(|survivor| survivor.node);
+    drop(starter);
+    let may_repair = mode == TakeOverMode::Normal && view.own.corruption.is_none();
+    let survivor = poll.survivors.first().filter(|_| may_repair).map(|survivor| survivor.node);
     let (config, runtime, network) = (config.clone(), runtime.clone(), network.clone());
     // No client waits for a rescue.
-    let is_unchecked = may_check_later && asking != Asking::Rescue;
-    let plan = Box::new(Plan {
+    let is_unchecked = may_check_later && mode != TakeOverMode::Rescue;
+    let plan = Box::new(TakeOverPlan {
         config,
         runtime,
         network,
-        asking,
+        mode,
         known_generation,
         survivor,
         missing,
@@ -169,9 +173,9 @@ pub async fn plan_take_over(
     Ok(Ok(TakeOver { store: directory, plan }))
 }
 
-impl Plan {
-    fn open<'a>(&'a self, broker: &'a str, store: &OwnedStore) -> Result<LogParts<'a>, OperationError> {
-        LogParts::open(&self.config, broker, store.disk(), store.facts(), &self.runtime, &self.network)
+impl TakeOverPlan {
+    fn open<'a>(&'a self, broker: &'a str, store: &OwnedStore) -> Result<LogStarter<'a>, OperationError> {
+        LogStarter::open(&self.config, broker, store.disk(), store.facts(), &self.runtime, &self.network)
     }
 }
 
@@ -187,11 +191,11 @@ impl TakeOver<StoreDir> {
     ) -> Result<Result<TakeOver<OwnedStore>, TakeOverRefused>, OperationError> {
         let Self { store, mut plan } = self;
         let broker = plan.config.identity().broker;
-        let store = store.own(Purpose::BeginGroup(&replica_of(&plan.config, &broker)?))?;
+        let store = store.own(OpenPurpose::NewGroup(&configured_replica(&plan.config, &broker)?))?;
         let parts = plan.open(&broker, &store)?;
         let is_unchecked = plan.is_unchecked
             && lost.is_none()
-            && raft_log::has_sound_end(&parts.repair_config(), &parts.disk, &parts.segments)?;
+            && raft_log::has_intact_tail(&parts.repair_config(), &parts.disk, &parts.segments)?;
         let salvaged = match lost {
             None if is_unchecked => Ok(()),
             Some(mut lost) => salvage(&parts, plan.survivor, is_copy_checked, Some(&mut lost))?,
@@ -205,27 +209,27 @@ impl TakeOver<StoreDir> {
 
 impl TakeOver<OwnedStore> {
     /// Makes the store the beginning of a new group.
-    pub fn begin(self) -> Result<Recovered, OperationError> {
+    pub fn start_group(self) -> Result<NewGroupInfo, OperationError> {
         let Self { store, plan } = self;
         let broker = plan.config.identity().broker;
-        let (parts, is_rescue) = (plan.open(&broker, &store)?, plan.asking == Asking::Rescue);
-        let new = NewGroup {
-            is_backup: store.facts().origin == Origin::Backup,
-            is_forced: plan.asking == Asking::Forced,
+        let (parts, is_rescue) = (plan.open(&broker, &store)?, plan.mode == TakeOverMode::Rescue);
+        let new = NewGroupOptions {
+            is_backup: store.facts().origin == StoreProvenance::Backup,
+            is_forced: plan.mode == TakeOverMode::Forced,
             is_rescue,
             is_unchecked: plan.is_unchecked,
             known_generation: plan.known_generation,
             missing: &plan.missing,
         };
         if is_rescue {
-            store.add_mark(mark::RESCUE, b"")?;
+            store.add_marker(marker::RESCUE, b"")?;
         }
-        let begun = raft_log::begin_new_group(&parts.log_config(), &parts.disk, &parts.segments, new)?;
-        store.remove_mark(mark::BACKUP)?;
-        let last_message_ms = begun.last_records.and_then(|records| last_store_time(&records));
-        Ok(Recovered {
-            entries: begun.entries,
-            identity: begun.identity,
+        let started = raft_log::start_new_group(&parts.log_config(), &parts.disk, &parts.segments, new)?;
+        store.remove_marker(marker::BACKUP)?;
+        let last_message_ms = started.last_records.and_then(|records| last_store_time(&records));
+        Ok(NewGroupInfo {
+            entries: started.entries,
+            identity: started.identity,
             is_rescue,
             is_unchecked: plan.is_unchecked,
             last_message_ms,
@@ -235,7 +239,7 @@ impl TakeOver<OwnedStore> {
 
 fn last_store_time(mut records: &[u8]) -> Option<i64> {
     let mut last = None;
-    while let Some(record) = Record::parse(records) {
+    while let Some(record) = StoredRecord::parse(records) {
         (last, records) = (Some(record.store_timestamp), &records[record.bytes.len()..]);
     }
     last

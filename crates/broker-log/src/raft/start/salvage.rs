@@ -8,29 +8,29 @@ use std::path::Path;
 use std::sync::Arc;
 
 use disk::{Disk, Segments};
-use raft_log::{CopyCheck, LogError, Lost, Salvage};
+use raft_log::{CopyCheck, LogError, LostRange, Salvage};
 use raft_rules::TakeOverRefused;
-use store::Record;
+use store::StoredRecord;
 
-use super::start_log::{LogParts, is_record};
+use super::log_starter::{LogStarter, is_record};
 use crate::OperationError;
 use crate::raft::applying::state_file::StateFile;
 
 /// Begins the check of a replica's log that is about to be copied. `directory` has its Raft files.
 pub fn check_copy(disk: &dyn Disk, directory: &Path, segments: Segments) -> Option<CopyCheck> {
-    CopyCheck::begin(disk, directory, segments, is_record)
+    CopyCheck::new(disk, directory, segments, is_record)
 }
 
 /// Checks the whole log. Damage is an error, unless there is a `report` for what is given up. With a `survivor` that may have
 /// a sound copy, nothing is given up. `is_copy_checked` is the result of a [`CopyCheck`] that has just ended.
 pub(in crate::raft) fn salvage(
-    parts: &LogParts<'_>,
+    parts: &LogStarter<'_>,
     survivor: Option<u64>,
     is_copy_checked: bool,
     report: Option<&mut dyn FnMut(&str)>,
 ) -> Result<Result<(), TakeOverRefused>, OperationError> {
     let config = parts.repair_config();
-    if let Some((position, _)) = raft_log::damage(&config, &parts.disk, &parts.segments)? {
+    if let Some((position, _)) = raft_log::find_corruption(&config, &parts.disk, &parts.segments)? {
         parts.complete_deletion(&config, position);
     } else if is_copy_checked {
         return Ok(Ok(()));
@@ -43,12 +43,12 @@ pub(in crate::raft) fn salvage(
         let position = first.positions.start;
         if let Some(node) = survivor {
             salvage.leave_to_repair()?;
-            return Ok(Err(TakeOverRefused::Damaged { node, position }));
+            return Ok(Err(TakeOverRefused::Corrupt { node, position }));
         }
         let Some(report) = report else {
-            return Err(LogError::LastCopy { position }.into());
+            return Err(LogError::LastCopyCorrupt { position }.into());
         };
-        for Lost { positions, indexes } in &lost {
+        for LostRange { positions, indexes } in &lost {
             let entries = match indexes {
                 None => "the last entries".to_owned(),
                 Some(indexes) if indexes.start + 1 == indexes.end => format!("entry {}", indexes.start),
@@ -83,9 +83,9 @@ fn list_messages(
         let bytes = segments.salvage(at, (end - at) as usize)?;
         for (from, position) in (0..bytes.len()).zip(at..) {
             if let Some(record) =
-                Record::parse(&bytes[from..]).filter(|record| record.physical_offset == position)
+                StoredRecord::parse(&bytes[from..]).filter(|record| record.physical_offset == position)
             {
-                let Record { queue_id, queue_offset, .. } = record;
+                let StoredRecord { queue_id, queue_offset, .. } = record;
                 let topic = record.topic_text().escape_debug();
                 report(&format!(
                     "  message of topic {topic}, queue {queue_id}, offset {queue_offset}, at {position}"

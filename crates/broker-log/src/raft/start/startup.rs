@@ -5,40 +5,40 @@
 use std::sync::Arc;
 
 use config::{Config, Identity, LiveConfig, RaftPeer};
-use disk::{Bug, Reserve, Segments, planted};
+use disk::{Bug, DiskReserve, Segments, planted};
 use net::Network;
-use raft_log::{BulkBudget, RaftLog, RecoveredLog, Waiting, is_of_group};
+use raft_log::{BulkBudget, RaftLog, RecoveredLog, WaitDiagnostics, belongs_to_group};
 use runtime::Runtime;
-use store::{Hooks, MessageStore};
-use store_dir::{Origin, OwnedStore, mark};
+use store::{MessageStore, StoreHooks};
+use store_dir::{OwnedStore, StoreProvenance, marker};
 
-use super::classic_store::{inherit, keep_classic_tables, warn_of_copied_tables};
-use super::start_log::{LogParts, open_segments};
+use super::classic_store::{convert_classic_store, persist_classic_tables, warn_of_copied_tables};
+use super::log_starter::{LogStarter, open_segments};
 use crate::local::StateFiles;
-use crate::raft::appending::appends::Appends;
-use crate::raft::applying::apply::Applier;
+use crate::raft::appending::append_state::AppendState;
+use crate::raft::applying::applier::Applier;
 use crate::raft::applying::state_file::StateFile;
 use crate::raft::clock::group_clock::GroupClock;
-use crate::raft::identity::naming::Naming;
+use crate::raft::identity::broker_name_state::BrokerNameState;
 use crate::raft::leading::leader_state::LeaderState;
-use crate::raft::leading::succession::Succession;
-use crate::raft::members::change_lock::ChangeLock;
+use crate::raft::leading::succession::SuccessionState;
+use crate::raft::members::membership_lock::MembershipLock;
 use crate::raft::members::replica_addresses::ReplicaAddresses;
 use crate::raft::replica::RaftReplica;
 use crate::raft::retention::log_start::LogStart;
 use crate::raft::retention::retention_state::RetentionState;
 use crate::raft::status::diagnosis::configured_facts;
-use crate::raft::status::group_record::GroupRecord;
+use crate::raft::status::group_monitor::GroupMonitor;
 use crate::raft::version::version_table::VersionTable;
 use crate::state::Tables;
-use crate::{BrokerLog, LogOwner, OperationError, ReplicaError, StoreOrigin};
+use crate::{BrokerLog, LogOwner, OperationError, ReplicaError, StoreKind};
 
 /// What a replica is made of.
 pub(crate) struct ReplicaParts {
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) identity: Identity,
     pub(crate) directory: Arc<OwnedStore>,
-    pub(crate) hooks: Hooks,
+    pub(crate) hooks: StoreHooks,
     pub(crate) tables: Arc<Tables>,
     pub(crate) addresses: Arc<ReplicaAddresses>,
     pub(crate) version: Arc<VersionTable>,
@@ -47,14 +47,14 @@ pub(crate) struct ReplicaParts {
     pub(crate) owner: Arc<dyn LogOwner>,
     pub(crate) runtime: Runtime,
     pub(crate) network: Network,
-    pub(crate) reserve: Arc<Reserve>,
-    pub(crate) waiting: Waiting,
+    pub(crate) reserve: Arc<DiskReserve>,
+    pub(crate) wait_diagnostics: WaitDiagnostics,
     pub(crate) bulk_budget: Arc<BulkBudget>,
 }
 
 /// A log that runs, and what is derived from it.
-struct Started {
-    number: u64,
+struct StartedLog {
+    node_id: u64,
     peers: Vec<RaftPeer>,
     segments: Arc<Segments>,
     log: Arc<RaftLog>,
@@ -73,30 +73,30 @@ impl RaftReplica {
         // The log stamps the messages, so it has the store's clock.
         let (broker, runtime) = (&parts.identity.broker, &parts.hooks.runtime);
         let owner = Arc::clone(&parts.owner);
-        let stopped = LogParts {
-            on_unproven: Some(Arc::new(move |peer, reason| owner.peer_refused(peer, reason))),
+        let starter = LogStarter {
+            on_auth_failure: Some(Arc::new(move |peer, reason| owner.peer_refused(peer, reason))),
             prefix_end,
             facts: configured_facts(&config, &parts.identity),
-            waiting: parts.waiting.clone(),
+            wait_diagnostics: parts.wait_diagnostics.clone(),
             bulk_budget: Arc::clone(&parts.bulk_budget),
-            ..LogParts::open(&config, broker, disk, facts, runtime, &parts.network)?
+            ..LogStarter::open(&config, broker, disk, facts, runtime, &parts.network)?
         };
-        stopped.repair_if_damaged().await?;
-        let (recovered, store, applier) = stopped.open_repaired(|| parts.recover(&stopped)).await?;
-        parts.owner.store_opened(&store, StoreOrigin::Group { classic_until: prefix_end })?;
+        starter.repair_if_corrupt().await?;
+        let (recovered, store, applier) = starter.open_with_repair(|| parts.recover(&starter)).await?;
+        parts.owner.store_opened(&store, StoreKind::Group { classic_until: prefix_end })?;
 
         let opened_at = store.applied();
-        let log = Arc::new(stopped.start(recovered, &store, &applier, &parts.clock).await?);
-        let LogParts { number, peers, segments, .. } = stopped;
-        tracing::info!(group = config.raft.group, node = number, address = %parts.identity.address, "replica opened");
+        let log = Arc::new(starter.start(recovered, &store, &applier, &parts.clock).await?);
+        let LogStarter { node_id, peers, segments, .. } = starter;
+        tracing::info!(group = config.raft.group, node = node_id, address = %parts.identity.address, "replica opened");
         let replica =
-            parts.assemble(&config, Started { number, peers, segments, log, store, applier, opened_at });
-        if facts.is_import || facts.origin == Origin::Restored {
-            replica.begin_with_replacement();
+            parts.assemble(&config, StartedLog { node_id, peers, segments, log, store, applier, opened_at });
+        if facts.is_import || facts.origin == StoreProvenance::Restored {
+            replica.adopt_replacement_identity();
         }
 
         replica.warn_of_version();
-        if let Err(error) = replica.check_place().await {
+        if let Err(error) = replica.check_membership().await {
             replica.close().await?;
             return Err(error);
         }
@@ -111,11 +111,15 @@ impl ReplicaParts {
         // The log records which group it belongs to; the existence of the directory proves nothing.
         if facts.has_raft_directory
             && (planted(Bug::DirectoryMeansGroup)
-                || is_of_group(&facts.root.join(mark::RAFT), disk, &open_segments(config, disk, facts)?)?)
+                || belongs_to_group(
+                    &facts.root.join(marker::RAFT),
+                    disk,
+                    &open_segments(config, disk, facts)?,
+                )?)
         {
             return Ok(0);
         }
-        let end = inherit(config, &self.directory, &self.hooks, &self.tables, &*self.owner)?;
+        let end = convert_classic_store(config, &self.directory, &self.hooks, &self.tables, &*self.owner)?;
         if end == 0 {
             warn_of_copied_tables(config, &**disk);
         }
@@ -125,11 +129,11 @@ impl ReplicaParts {
     /// Recovers the log, then the queues, then the tables: each relies on those before it.
     fn recover(
         &self,
-        stopped: &LogParts<'_>,
+        starter: &LogStarter<'_>,
     ) -> Result<(RecoveredLog, Arc<MessageStore>, Arc<Applier>), OperationError> {
-        let LogParts { config, disk, segments, .. } = stopped;
+        let LogStarter { config, disk, segments, .. } = starter;
         let (tables, owner) = (Arc::clone(&self.tables), Arc::clone(&self.owner));
-        let recovered = stopped.recover(&self.log_start)?;
+        let recovered = starter.recover(&self.log_start)?;
         let store = self.directory.open_store_on(segments, self.hooks.clone())?;
         let mut file = StateFile::new(Arc::clone(disk), config);
         if let Some(end) = recovered.classic_end()
@@ -138,29 +142,29 @@ impl ReplicaParts {
         {
             // A release that kept the classic tables in memory was killed before it saved them.
             StateFiles::open(Arc::clone(disk), config, Arc::clone(&tables), Arc::clone(&store))?;
-            keep_classic_tables(config, disk, &tables, end)?;
+            persist_classic_tables(config, disk, &tables, end)?;
         }
         let applier =
             Applier::open(Arc::clone(&store), Arc::clone(segments), tables, file, owner, Some(&recovered));
-        let applier = applier.map_err(ReplicaError::of_state)?;
-        recovered.check_applied(applier.continues_behind().unwrap_or(0))?;
+        let applier = applier.map_err(ReplicaError::from_state_error)?;
+        recovered.check_applied(applier.applied_index().unwrap_or(0))?;
         Ok((recovered, store, applier))
     }
 
-    fn assemble(self, config: &Config, started: Started) -> Arc<RaftReplica> {
-        let Started { number, peers, segments, log, store, applier, opened_at } = started;
+    fn assemble(self, config: &Config, started: StartedLog) -> Arc<RaftReplica> {
+        let StartedLog { node_id, peers, segments, log, store, applier, opened_at } = started;
         Arc::new(RaftReplica {
-            appends: Appends::new(Arc::clone(&log), opened_at, self.runtime.now()),
+            append_state: AppendState::new(Arc::clone(&log), opened_at, self.runtime.now()),
             applier,
             clock: self.clock,
-            naming: Naming::new(config.name_servers()),
-            state: Arc::new(LeaderState::new()),
-            succession: Succession::new(),
-            member_change: ChangeLock::default(),
+            name_state: BrokerNameState::new(config.name_servers()),
+            leader_state: Arc::new(LeaderState::new()),
+            succession: SuccessionState::new(),
+            membership_lock: MembershipLock::default(),
             retention: RetentionState::new(self.directory.facts().is_rescue),
-            record: GroupRecord::new(self.waiting),
-            name: config.raft.group.clone(),
-            number,
+            monitor: GroupMonitor::new(self.wait_diagnostics),
+            group_name: config.raft.group.clone(),
+            node_id,
             peers,
             config: self.config,
             address: self.identity.address.into(),

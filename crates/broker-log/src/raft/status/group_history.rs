@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::Leadership;
 
 /// How often the replicas' progress is sampled to compute their speed.
-const SPEED_PERIOD: Duration = Duration::from_secs(1);
+const RATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A change of leaders that clients could notice.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -25,15 +25,15 @@ pub struct Failover {
 #[derive(Debug, Default)]
 pub(in crate::raft) struct GroupHistory {
     /// The last term with a leader.
-    led_term: Option<u64>,
+    last_leader_term: Option<u64>,
     leaderless_since: Option<Instant>,
     pub(in crate::raft) failover: Failover,
-    speeds: Speeds,
+    rates: ReplicationRates,
 }
 
 /// The position of each replica a second ago, and the bytes that it received in that second.
 #[derive(Debug, Default)]
-struct Speeds {
+struct ReplicationRates {
     sampled: Option<Instant>,
     positions: BTreeMap<u64, u64>,
     bytes_per_second: BTreeMap<u64, u64>,
@@ -41,17 +41,17 @@ struct Speeds {
 
 impl GroupHistory {
     /// The bytes that a replica has received in the last second.
-    pub(in crate::raft) fn speed_of(&self, node: u64) -> u64 {
-        self.speeds.bytes_per_second.get(&node).copied().unwrap_or_default()
+    pub(in crate::raft) fn rate_of(&self, node: u64) -> u64 {
+        self.rates.bytes_per_second.get(&node).copied().unwrap_or_default()
     }
 
     /// Whether this replica has led or followed since its start.
     pub(in crate::raft) fn has_had_leader(&self) -> bool {
-        self.led_term.is_some()
+        self.last_leader_term.is_some()
     }
 
-    /// Notes the current leadership. `last_transfer` is the last term whose leader began to hand over.
-    pub(in crate::raft) fn note_leadership(
+    /// Notes the current leadership. `last_transfer_term` is the last term whose leader began to hand over.
+    pub(in crate::raft) fn record_leadership(
         &mut self,
         leadership: &Leadership,
         last_transfer: Option<u64>,
@@ -60,38 +60,38 @@ impl GroupHistory {
     ) {
         match leadership {
             Leadership::Leaderless { .. } => drop(self.leaderless_since.get_or_insert(now)),
-            Leadership::Leads { term } | Leadership::Follows { term, .. } => {
+            Leadership::Leader { term } | Leadership::Follower { term, .. } => {
                 let since = self.leaderless_since.take();
-                if let Some(before) = self.led_term.replace(*term).filter(|before| before != term) {
+                if let Some(before) = self.last_leader_term.replace(*term).filter(|before| before != term) {
                     let took = since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
                     let unplanned = self.failover.unplanned + u64::from(last_transfer < Some(before));
                     self.failover =
                         Failover { at_ms: now_ms, took, count: self.failover.count + 1, unplanned };
                 }
             }
-            Leadership::Copies => {}
+            Leadership::Slave => {}
         }
     }
 
     /// Samples the replicas' positions, at most once a second.
-    pub(in crate::raft) fn note_positions(
+    pub(in crate::raft) fn record_positions(
         &mut self,
         positions: impl FnOnce() -> BTreeMap<u64, u64>,
         now: Instant,
     ) {
-        let speeds = &mut self.speeds;
-        let passed = speeds.sampled.map(|sampled| now.saturating_duration_since(sampled));
-        if passed.is_some_and(|passed| passed < SPEED_PERIOD) {
+        let rates = &mut self.rates;
+        let elapsed = rates.sampled.map(|sampled| now.saturating_duration_since(sampled));
+        if elapsed.is_some_and(|elapsed| elapsed < RATE_INTERVAL) {
             return;
         }
         let positions = positions();
-        let seconds = passed.unwrap_or(SPEED_PERIOD).as_secs_f64();
-        let speed = |(node, position): (&u64, &u64)| {
-            let before = speeds.positions.get(node).copied().unwrap_or(*position);
+        let seconds = elapsed.unwrap_or(RATE_INTERVAL).as_secs_f64();
+        let rate = |(node, position): (&u64, &u64)| {
+            let before = rates.positions.get(node).copied().unwrap_or(*position);
             (*node, (position.saturating_sub(before) as f64 / seconds) as u64)
         };
-        speeds.bytes_per_second = positions.iter().map(speed).collect();
-        (speeds.positions, speeds.sampled) = (positions, Some(now));
+        rates.bytes_per_second = positions.iter().map(rate).collect();
+        (rates.positions, rates.sampled) = (positions, Some(now));
     }
 }
 
@@ -101,30 +101,40 @@ mod tests {
 
     #[test]
     fn a_failover_is_counted_when_a_new_leader_is_known_and_the_first_leader_is_none() {
-        let (mut history, begin) = (GroupHistory::default(), Instant::now());
-        let mut note = |leadership: &Leadership, at_ms: u64| {
-            history.note_leadership(leadership, Some(1), begin + Duration::from_millis(at_ms), at_ms as i64);
+        let (mut history, start) = (GroupHistory::default(), Instant::now());
+        let mut record = |leadership: &Leadership, at_ms: u64| {
+            history.record_leadership(
+                leadership,
+                Some(1),
+                start + Duration::from_millis(at_ms),
+                at_ms as i64,
+            );
             history.failover
         };
         let leaderless = Leadership::Leaderless { term: 1 };
-        note(&leaderless, 0);
-        assert_eq!(note(&Leadership::Leads { term: 1 }, 300), Failover::default());
-        note(&leaderless, 5_000);
-        note(&leaderless, 5_100);
-        let follows = Leadership::Follows { term: 2, leader: None };
+        record(&leaderless, 0);
+        assert_eq!(record(&Leadership::Leader { term: 1 }, 300), Failover::default());
+        record(&leaderless, 5_000);
+        record(&leaderless, 5_100);
+        let follows = Leadership::Follower { term: 2, leader: None };
         let expected = Failover { at_ms: 5_250, took: Duration::from_millis(250), count: 1, unplanned: 0 };
-        assert_eq!(note(&follows, 5_250), expected);
-        assert_eq!(note(&follows, 9_000), expected);
+        assert_eq!(record(&follows, 5_250), expected);
+        assert_eq!(record(&follows, 9_000), expected);
         let expected = Failover { at_ms: 9_500, took: Duration::ZERO, count: 2, unplanned: 1 };
-        assert_eq!(note(&Leadership::Leads { term: 3 }, 9_500), expected, "no time without a known leader");
+        assert_eq!(
+            record(&Leadership::Leader { term: 3 }, 9_500),
+            expected,
+            "no time without a known leader"
+        );
     }
 
     #[test]
-    fn speeds_are_bytes_of_the_last_second() {
-        let (mut history, begin) = (GroupHistory::default(), Instant::now());
+    fn rates_are_bytes_of_the_last_second() {
+        let (mut history, start) = (GroupHistory::default(), Instant::now());
         for (at_ms, position) in [(0, 1_000), (500, 1_500), (2_000, 5_000)] {
-            history.note_positions(|| BTreeMap::from([(1, position)]), begin + Duration::from_millis(at_ms));
+            history
+                .record_positions(|| BTreeMap::from([(1, position)]), start + Duration::from_millis(at_ms));
         }
-        assert_eq!(history.speeds.bytes_per_second[&1], 2_000);
+        assert_eq!(history.rates.bytes_per_second[&1], 2_000);
     }
 }

@@ -11,7 +11,7 @@ use crate::raft::replica::RaftReplica;
 impl RaftReplica {
     /// The last failover.
     pub fn failover(&self) -> Failover {
-        self.record.history.lock().failover
+        self.monitor.history.lock().failover
     }
 
     /// The end of each replica's log, as far as it is known here.
@@ -20,36 +20,36 @@ impl RaftReplica {
         let status = self.log.status().borrow().clone();
         let mut positions: BTreeMap<u64, u64> =
             status.peers.iter().filter_map(|peer| Some((peer.node, self.position_of(peer, end)?))).collect();
-        positions.insert(self.number, end);
+        positions.insert(self.node_id, end);
         positions
     }
 
     fn position_of(&self, peer: &PeerStatus, end: u64) -> Option<u64> {
-        Some(end.saturating_sub(self.log.bytes_behind(peer.matched?)))
+        Some(end.saturating_sub(self.log.bytes_after(peer.matched?)))
     }
 
     /// The group in the form of a master with slaves, which RocketMQ's tools ask for.
-    pub(in crate::raft) fn as_master_and_slaves(&self) -> HARuntimeInfo {
+    pub(in crate::raft) fn ha_runtime_info(&self) -> HARuntimeInfo {
         let end = self.store.commit_log_max();
         let status = self.log.status().borrow().clone();
-        let speed = |node: u64| signed(self.record.history.lock().speed_of(node));
+        let rate = |node: u64| signed(self.monitor.history.lock().rate_of(node));
         let info = HARuntimeInfo { master_commit_log_max_offset: signed(end), ..HARuntimeInfo::default() };
         if status.role != Role::Leader {
-            let leader = status.leader.filter(|leader| *leader != self.number);
+            let leader = status.leader.filter(|leader| *leader != self.node_id);
             // A follower is in constant contact with its leader: after a moment of silence it would start an election.
-            let heard = if leader.is_some() { self.runtime.unix_ms() } else { 0 };
+            let last_contact_ms = if leader.is_some() { self.runtime.unix_ms() } else { 0 };
             return HARuntimeInfo {
                 master: false,
                 ha_client_runtime_info: HAClientRuntimeInfo {
                     activated: Some(leader.is_some()),
-                    last_read_timestamp: heard,
-                    last_write_timestamp: heard,
+                    last_read_timestamp: last_contact_ms,
+                    last_write_timestamp: last_contact_ms,
                     master_addr: Some(
-                        leader.and_then(|leader| self.addresses.of(leader)).unwrap_or_default(),
+                        leader.and_then(|leader| self.addresses.get(leader)).unwrap_or_default(),
                     ),
                     master_flush_offset: 0,
                     max_offset: signed(end),
-                    transferred_byte_in_second: speed(self.number),
+                    transferred_byte_in_second: rate(self.node_id),
                 },
                 ..info
             };
@@ -59,17 +59,17 @@ impl RaftReplica {
             let acknowledged = self.position_of(peer, end).unwrap_or_default();
             let behind = end.saturating_sub(acknowledged);
             HAConnectionRuntimeInfo {
-                addr: self.addresses.of(peer.node).unwrap_or_else(|| peer.address.clone()),
+                addr: self.addresses.get(peer.node).unwrap_or_else(|| peer.address.clone()),
                 diff: signed(behind),
                 in_sync: peer.is_voter && behind < gap_max,
                 slave_ack_offset: signed(acknowledged),
                 transfer_from_where: signed(acknowledged),
-                transferred_byte_in_second: speed(peer.node),
+                transferred_byte_in_second: rate(peer.node),
             }
         };
         // Only replicas that answer are listed, like the connected slaves of a master.
         let alive =
-            status.peers.iter().filter(|peer| peer.node != self.number && peer.is_alive == Some(true));
+            status.peers.iter().filter(|peer| peer.node != self.node_id && peer.is_alive == Some(true));
         let followers: Vec<_> = alive.map(follower).collect();
         let in_sync = followers.iter().filter(|follower| follower.in_sync).count();
         HARuntimeInfo {

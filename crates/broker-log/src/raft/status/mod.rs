@@ -2,5 +2,5 @@
 
 pub(super) mod diagnosis;
 pub(super) mod group_history;
-pub(super) mod group_record;
+pub(super) mod group_monitor;
 pub(super) mod group_view;

@@ -8,17 +8,17 @@ mod group_version;
 
 use std::sync::Arc;
 
-use raft_log::{ApplySink, LegacyLog, SinkError, Translate};
-use store::{Hooks, MessageStore, NoListener};
+use raft_log::{ApplySink, LegacyLog, SinkError, TranslateLegacy};
+use store::{MessageStore, NoopListener, StoreHooks};
 use store_dir::OwnedStore;
 
 pub(in crate::raft) use self::group_version::{raise_version, settle_log_start};
-use crate::raft::applying::apply::{Applier, Sink};
-use crate::raft::applying::snapshot::{Ends, QueueEnds, encode_snapshot};
+use crate::raft::applying::applier::{Applier, ApplierSink};
+use crate::raft::applying::snapshot::{QueueEnds, SnapshotEnds, encode_snapshot};
 use crate::raft::applying::state_file::StateFile;
-use crate::raft::start::start_log::LogParts;
-use crate::state::{Change, CopiedTables, Stamp, StateError, Tables, encode_changes};
-use crate::{LogOwner, OperationError, ReplicaError, StoreOrigin};
+use crate::raft::start::log_starter::LogStarter;
+use crate::state::{Change, ChangeStamp, ShadowedTables, StateError, Tables, encode_changes};
+use crate::{LogOwner, OperationError, ReplicaError, StoreKind};
 
 /// One command of the first format, as its reader understands it.
 #[derive(Debug, Clone, PartialEq)]
@@ -38,28 +38,28 @@ pub trait LegacyState {
 }
 
 /// The broker does not run during the command, so no part of it follows the log.
-pub(in crate::raft) struct NoOwner;
+pub(in crate::raft) struct NoopOwner;
 
-impl LogOwner for NoOwner {
-    fn store_opened(&self, _: &Arc<MessageStore>, _: StoreOrigin) -> Result<(), OperationError> {
+impl LogOwner for NoopOwner {
+    fn store_opened(&self, _: &Arc<MessageStore>, _: StoreKind) -> Result<(), OperationError> {
         Ok(())
     }
-    fn founding_changes(&self, _: Stamp) -> Vec<Change> {
+    fn bootstrap_changes(&self, _: ChangeStamp) -> Vec<Change> {
         Vec::new()
     }
-    fn reconcile(&self, _: &MessageStore, _: crate::Recovery) -> Vec<Change> {
+    fn reconcile(&self, _: &MessageStore, _: crate::RecoveryKind) -> Vec<Change> {
         Vec::new()
     }
-    fn noted_changes(&self) -> Vec<Change> {
+    fn take_buffered_changes(&self) -> Vec<Change> {
         Vec::new()
     }
-    fn leadership_changes(&self) {}
+    fn leadership_changed(&self) {}
     fn topics_changed(&self) {}
 }
 
-struct Translation<'a>(&'a dyn LegacyState);
+struct LegacyStateTranslator<'a>(&'a dyn LegacyState);
 
-impl Translate for Translation<'_> {
+impl TranslateLegacy for LegacyStateTranslator<'_> {
     fn command(&self, command: &[u8]) -> Result<Vec<u8>, SinkError> {
         Ok(match self.0.read(command)? {
             LegacyCommand::Changes(changes) => encode_changes(&changes),
@@ -69,33 +69,33 @@ impl Translate for Translation<'_> {
 
     /// The state is the shortest list of commands that leads to it, each after its length.
     fn state(&self, state: &[u8]) -> Result<Vec<u8>, SinkError> {
-        let (tables, mut ends) = (CopiedTables::new(Arc::new(self.0.tables())), QueueEnds::new());
+        let (tables, mut ends) = (ShadowedTables::new(Arc::new(self.0.tables())), QueueEnds::new());
         let mut at = 0;
         while at < state.len() {
             let torn = StateError::Torn { at };
             let Some(length) = state[at..].first_chunk::<4>() else { return Err(torn.into()) };
-            let begin = at + length.len();
-            let Some(command) = state.get(begin..begin + u32::from_be_bytes(*length) as usize) else {
+            let start = at + length.len();
+            let Some(command) = state.get(start..start + u32::from_be_bytes(*length) as usize) else {
                 return Err(torn.into());
             };
             match self.0.read(command)? {
                 LegacyCommand::Changes(changes) => drop(tables.apply(changes)?),
                 LegacyCommand::QueueEnds(more) => ends.extend(more),
             }
-            at = begin + command.len();
+            at = start + command.len();
         }
         // An entry without a name distinguishes a group without queues from a snapshot that does not list them.
         if ends.remove("").is_none() {
             return Err("the log's snapshot does not say where the queues end".into());
         }
-        Ok(encode_snapshot(tables.freeze(), Ends { queues: ends, ..Ends::default() })?)
+        Ok(encode_snapshot(tables.freeze(), SnapshotEnds { queues: ends, ..SnapshotEnds::default() })?)
     }
 }
 
 /// Converts the files of a log in the first format to today's, if this is one. Its entries then are the beginning of a log.
-pub(in crate::raft) fn bring_up_to_date(
+pub(in crate::raft) fn convert_legacy_log(
     directory: &OwnedStore,
-    parts: &LogParts<'_>,
+    parts: &LogStarter<'_>,
     state: &dyn LegacyState,
 ) -> Result<(), OperationError> {
     let (config, disk, segments) = (parts.config, &parts.disk, &parts.segments);
@@ -103,22 +103,22 @@ pub(in crate::raft) fn bring_up_to_date(
     let Some(log) = log? else { return Ok(()) };
     // The next write to the store returns the error too, and then the command fails.
     let fatal = |error: &store::StoreError| tracing::error!(%error, "the store failed");
-    let hooks = Hooks::new(Arc::new(NoListener), Arc::new(fatal), parts.runtime.clone());
+    let hooks = StoreHooks::new(Arc::new(NoopListener), Arc::new(fatal), parts.runtime.clone());
     let store = directory.open_store_on(segments, hooks)?;
     let mut file = StateFile::new(Arc::clone(disk), config);
     // The log has everything that the file of the tables contains.
     let saved = file.load().ok().flatten();
-    if saved.is_none_or(|saved| state.tables().restore(&saved.whole.tables).is_err()) {
+    if saved.is_none_or(|saved| state.tables().restore(&saved.base.tables).is_err()) {
         file.remove().map_err(|error| OperationError::Disk(Arc::new(error)))?;
     }
     let tables = Arc::new(state.tables());
     let applier =
-        Applier::open(Arc::clone(&store), Arc::clone(segments), tables, file, Arc::new(NoOwner), None);
-    let applier = applier.map_err(ReplicaError::of_state)?;
-    let mut sink = Sink::new(Arc::clone(&applier));
-    log.replay(&mut sink, &Translation(state))?;
-    applier.save_whole().map_err(ReplicaError::of_state)?;
-    let state = sink.system_state().and_then(|encode| encode()).map_err(ReplicaError::of_state)?;
+        Applier::open(Arc::clone(&store), Arc::clone(segments), tables, file, Arc::new(NoopOwner), None);
+    let applier = applier.map_err(ReplicaError::from_state_error)?;
+    let mut sink = ApplierSink::new(Arc::clone(&applier));
+    log.replay(&mut sink, &LegacyStateTranslator(state))?;
+    applier.save_full().map_err(ReplicaError::from_state_error)?;
+    let state = sink.system_state().and_then(|encode| encode()).map_err(ReplicaError::from_state_error)?;
     store.close()?;
     Ok(log.replace_files(state)?)
 }

@@ -10,47 +10,49 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raft_log::GroupError;
-use raft_rules::{Quorum, Reason};
+use raft_rules::{Quorum, TransferReason};
 
 use super::migrations;
 use super::version_table::{VersionTable, version_max};
-use crate::error::too_old;
+use crate::error::too_old_message;
 use crate::raft::replica::RaftReplica;
 use crate::raft::retention::log_start::LogStart;
 use crate::state::Change;
-use crate::{BrokerLog, GroupVersion, LogError, OperationError, ReplicaError, change};
+use crate::{BrokerLog, GroupVersion, LogError, OperationError, ReplicaError, commit_changes};
 
 /// How often a replica checks the version of its group.
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after an attempt to set the version.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// By node, the latest version that it reads.
-type Answers = BTreeMap<u64, Result<GroupVersion, GroupError>>;
+type MemberVersions = BTreeMap<u64, Result<GroupVersion, GroupError>>;
 
 impl RaftReplica {
     /// Raises the version to the latest that this release reads. After that no replica can go back to a release that does not read it.
     pub async fn finalize_upgrade(&self) -> Result<(), OperationError> {
         let latest = GroupVersion::LATEST;
-        let stays = self.group_version();
-        if stays >= latest {
+        let current = self.group_version();
+        if current >= latest {
             return Ok(());
         }
-        if !self.has_served_version() {
+        if !self.has_supported_version() {
             return Err(LogError::NotLeader { leader: None }.into());
         }
-        for (node, answer) in self.ask_versions(BTreeMap::new()).await {
-            let version =
-                answer.map_err(|error| ReplicaError::UpgradeUnanswered { stays, source: Arc::new(error) })?;
+        for (node, response) in self.fetch_versions(BTreeMap::new()).await {
+            let version = response.map_err(|error| ReplicaError::UpgradeMemberUnreachable {
+                current,
+                source: Arc::new(error),
+            })?;
             if version < latest {
-                return Err(ReplicaError::UpgradeUnreadable { stays, node, version }.into());
+                return Err(ReplicaError::UpgradeMemberTooOld { current, node, version }.into());
             }
         }
         Ok(self.set_version(&[VersionTable::raise(latest)]).await?)
     }
 
     /// Whether the group has a version at which this release serves, as far as this replica has applied the log.
-    pub(in crate::raft) fn has_served_version(&self) -> bool {
+    pub(in crate::raft) fn has_supported_version(&self) -> bool {
         self.group_version() >= GroupVersion::V8
     }
 
@@ -63,7 +65,7 @@ impl RaftReplica {
                 "raftGroupVersionMax is {allowed}, but the group has version {version} already, and cannot go back. Remove that key: with \
                  it, this replica would not rejoin with an empty store"
             );
-        } else if !self.has_served_version() && !self.addresses.is_empty() {
+        } else if !self.has_supported_version() && !self.addresses.is_empty() {
             tracing::warn!(
                 "the group has version {version}, and this release leads only from version 8 on. It raises the group once a majority \
                  runs, and no running member is too old or has another password. Upgrade all replicas together: no release before \
@@ -73,55 +75,59 @@ impl RaftReplica {
     }
 
     /// Adds a member, unless it cannot read the log.
-    pub(in crate::raft) async fn add_reader(&self, node: u64, address: &str) -> Result<(), GroupError> {
-        self.check_reader(node, address).await?;
+    pub(in crate::raft) async fn add_compatible_member(
+        &self,
+        node: u64,
+        address: &str,
+    ) -> Result<(), GroupError> {
+        self.check_compatible(node, address).await?;
         self.log.add_learner(node, address).await
     }
 
     /// Refuses a future member that cannot read the log.
-    pub(in crate::raft) async fn check_reader(&self, node: u64, address: &str) -> Result<(), GroupError> {
+    pub(in crate::raft) async fn check_compatible(&self, node: u64, address: &str) -> Result<(), GroupError> {
         let needed = self.group_version();
-        if node != self.number {
+        if node != self.node_id {
             let version = GroupVersion(self.log.version_max_of(node, address).await?);
             if version < needed {
-                return Err(GroupError::TooOld(too_old(node, version, needed)));
+                return Err(GroupError::TooOld(too_old_message(node, version, needed)));
             }
         }
         Ok(())
     }
 
     /// Asks all members, and these future members.
-    async fn ask_versions(&self, mut nodes: BTreeMap<u64, String>) -> Answers {
+    async fn fetch_versions(&self, mut nodes: BTreeMap<u64, String>) -> MemberVersions {
         nodes.extend(self.log.status().borrow().peers.iter().map(|peer| (peer.node, peer.address.clone())));
-        nodes.remove(&self.number);
+        nodes.remove(&self.node_id);
         let own = version_max(&self.config.get().raft);
         let versions = nodes.iter().map(|(node, address)| self.log.version_max_of(*node, address));
-        let versions = join_all(versions).await.into_iter().map(|answer| answer.map(GroupVersion));
-        nodes.keys().copied().zip(versions).chain([(self.number, Ok(own))]).collect()
+        let versions = join_all(versions).await.into_iter().map(|response| response.map(GroupVersion));
+        nodes.keys().copied().zip(versions).chain([(self.node_id, Ok(own))]).collect()
     }
 
     /// Gives a new group its version, or raises an old one. Absent members do not count, so that a majority can serve.
-    async fn set_served_version(&self) -> Result<(), OperationError> {
+    async fn set_supported_version(&self) -> Result<(), OperationError> {
         let is_new = self.addresses.is_empty();
         // A group that begins with a classic store has only one member at first.
-        let future = if is_new { self.peer_addresses() } else { BTreeMap::new() };
-        let mut answers = self.ask_versions(future).await;
+        let future_members = if is_new { self.peer_addresses() } else { BTreeMap::new() };
+        let mut responses = self.fetch_versions(future_members).await;
         // Version 8 shuts out a member with another password, and cannot be undone. A new group has nothing to lose by that.
-        let is_unproven =
-            |_: &u64, answer: &mut _| !is_new && matches!(answer, Err(GroupError::PeerUnproven { .. }));
-        if let Some((_, Err(error))) = answers.extract_if(.., is_unproven).next() {
-            return Err(ReplicaError::UpgradeUnproven {
-                stays: self.group_version(),
+        let is_unauthenticated =
+            |_: &u64, response: &mut _| !is_new && matches!(response, Err(GroupError::PeerAuthFailed { .. }));
+        if let Some((_, Err(error))) = responses.extract_if(.., is_unauthenticated).next() {
+            return Err(ReplicaError::UpgradeAuthFailed {
+                current: self.group_version(),
                 source: Arc::new(error),
             }
             .into());
         }
-        let version = match lowest_version(&answers, &self.log.committed_voters()) {
+        let version = match lowest_version(&responses, &self.log.committed_voters()) {
             Ok(version) => version,
             Err(error) => {
                 // A member of an earlier release serves at the group's version.
                 let old = if let ReplicaError::MemberTooOld { node, .. } = error { Some(node) } else { None };
-                if let Err(error) = self.step_down(Reason::OldVersion, old).await {
+                if let Err(error) = self.step_down(TransferReason::OldVersion, old).await {
                     tracing::debug!(%error, "leadership transfer has not succeeded yet");
                 }
                 return Err(error.into());
@@ -137,53 +143,53 @@ impl RaftReplica {
     }
 
     async fn set_version(&self, changes: &[Change]) -> Result<(), LogError> {
-        change(self, changes).await?;
+        commit_changes(self, changes).await?;
         tracing::info!(version = %self.group_version(), "group version set");
         Ok(())
     }
 }
 
 /// Has each leader of a group without a version at which it serves set one. Runs until it is dropped.
-pub(in crate::raft) async fn keep_version_served(replica: Arc<RaftReplica>) {
+pub(in crate::raft) async fn run_version_upgrade(replica: Arc<RaftReplica>) {
     let mut status = replica.log.status();
     let mut logged = String::new();
     loop {
-        if replica.has_served_version() {
-            replica.runtime.grid().sleep(PERIOD).await;
+        if replica.has_supported_version() {
+            replica.runtime.grid().sleep(CHECK_INTERVAL).await;
             continue;
         }
-        if status.wait_for(|status| status.ready || replica.has_served_version()).await.is_err() {
+        if status.wait_for(|status| status.ready || replica.has_supported_version()).await.is_err() {
             return;
         }
         // Tables that are about to be replaced may lack the version.
-        if !replica.has_served_version()
-            && replica.applier.integrity.is_sound()
-            && let Err(error) = replica.set_served_version().await
+        if !replica.has_supported_version()
+            && replica.applier.integrity.is_intact()
+            && let Err(error) = replica.set_supported_version().await
             && error.to_string() != logged
         {
             logged = error.to_string();
             tracing::warn!(%error, "this replica does not serve as the leader until it has set the group's version; will retry");
         }
-        tokio::time::sleep(AGAIN_AFTER).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// The latest version that all of those that have answered read. They must be a majority of the voters.
-fn lowest_version(answers: &Answers, voters: &[u64]) -> Result<GroupVersion, ReplicaError> {
+fn lowest_version(responses: &MemberVersions, voters: &[u64]) -> Result<GroupVersion, ReplicaError> {
     let mut lowest = GroupVersion::LATEST;
-    let mut answering = 0;
-    for (&node, answer) in answers {
-        let Ok(version) = *answer else { continue };
+    let mut responding = 0;
+    for (&node, response) in responses {
+        let Ok(version) = *response else { continue };
         if version < GroupVersion::V8 {
             return Err(ReplicaError::MemberTooOld { node, version });
         }
         lowest = lowest.min(version);
-        answering += usize::from(voters.contains(&node));
+        responding += usize::from(voters.contains(&node));
     }
-    if Quorum::of(voters.len()).is_met_by(answering) {
+    if Quorum::for_voters(voters.len()).is_met_by(responding) {
         Ok(lowest)
     } else {
-        Err(ReplicaError::NoMajorityToRaise { answering, voters: voters.len() })
+        Err(ReplicaError::NoMajorityToUpgrade { responding, voters: voters.len() })
     }
 }
 
@@ -193,21 +199,23 @@ mod tests {
 
     /// Node 3 has no vote.
     fn lowest_of(versions: [Option<u32>; 4]) -> Result<u32, String> {
-        let answer = |version: Option<u32>| version.map(GroupVersion).ok_or(GroupError::TimedOut);
-        let answers = (0..).zip(versions.map(answer)).collect();
-        lowest_version(&answers, &[0, 1, 2]).map(|version| version.0).map_err(|error| error.to_string())
+        let response = |version: Option<u32>| version.map(GroupVersion).ok_or(GroupError::TimedOut);
+        let responses = (0..).zip(versions.map(response)).collect();
+        lowest_version(&responses, &[0, 1, 2]).map(|version| version.0).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn the_lowest_answer_counts_once_a_majority_of_the_voters_has_answered() {
+    fn the_lowest_version_counts_once_a_majority_of_the_voters_has_responded() {
         assert_eq!(lowest_of([Some(8), Some(8), None, None]), Ok(8));
         assert_eq!(lowest_of([Some(8), Some(9), Some(9), Some(9)]), Ok(8));
-        assert!(lowest_of([Some(8), None, None, Some(8)]).is_err_and(|said| said.contains("1 of 3 voters")));
+        assert!(
+            lowest_of([Some(8), None, None, Some(8)]).is_err_and(|error| error.contains("1 of 3 voters"))
+        );
     }
 
     #[test]
     fn a_running_member_that_cannot_read_version_8_keeps_the_group_at_its_version() {
-        let said = lowest_of([Some(8), Some(8), Some(7), None]).unwrap_err();
-        assert!(said.starts_with("n2 reads group versions up to 7, not 8: upgrade it"), "{said}");
+        let error = lowest_of([Some(8), Some(8), Some(7), None]).unwrap_err();
+        assert!(error.starts_with("n2 reads group versions up to 7, not 8: upgrade it"), "{error}");
     }
 }

@@ -49,7 +49,7 @@ impl Table for VersionTable {
     }
 
     fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
-        self.0.fetch_max(readable(decode(TABLE, change)?)?.0, Ordering::AcqRel);
+        self.0.fetch_max(check_readable(decode(TABLE, change)?)?.0, Ordering::AcqRel);
         Ok(Vec::new())
     }
 
@@ -58,13 +58,13 @@ impl Table for VersionTable {
     }
 
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
-        self.0.store(readable(decode(TABLE, snapshot)?)?.0, Ordering::Release);
+        self.0.store(check_readable(decode(TABLE, snapshot)?)?.0, Ordering::Release);
         Ok(())
     }
 }
 
 /// Refuses the version of a later release.
-pub(in crate::raft) fn readable(found: GroupVersion) -> Result<GroupVersion, StateError> {
+pub(in crate::raft) fn check_readable(found: GroupVersion) -> Result<GroupVersion, StateError> {
     if found <= GroupVersion::LATEST { Ok(found) } else { Err(StateError::GroupVersion { found }) }
 }
 

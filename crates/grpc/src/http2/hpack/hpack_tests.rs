@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 
 /// The fields of a block as lines, or the error.
-fn read(decoder: &mut Decoder<()>, block: &[u8]) -> Result<String, HpackError> {
+fn read(decoder: &mut HpackDecoder<()>, block: &[u8]) -> Result<String, HpackError> {
     let mut lines = Vec::new();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     decoder.decode(block, |name, value, ()| lines.push(format!("{}: {}", text(name), text(value))))?;
@@ -19,7 +19,7 @@ fn bytes(hex: &str) -> Vec<u8> {
 
 /// Blocks of one connection: the bytes, the fields, and the size of the table after them.
 fn check(blocks: &[(&str, &str, usize)]) {
-    let mut decoder = Decoder::default();
+    let mut decoder = HpackDecoder::default();
     for (block, fields, size) in blocks {
         assert_eq!(read(&mut decoder, &bytes(block)).as_deref(), Ok(*fields));
         assert_eq!(decoder.table.size(), *size, "{fields}");
@@ -28,11 +28,11 @@ fn check(blocks: &[(&str, &str, usize)]) {
 
 #[test]
 fn numbers_have_any_length() {
-    assert_eq!(number(&mut &[0b0000_1010][..], 5), Ok(10));
-    assert_eq!(number(&mut &[0b0001_1111, 0b1001_1010, 0b0000_1010][..], 5), Ok(1337));
-    assert_eq!(number(&mut &[42][..], 8), Ok(42));
-    assert_eq!(number(&mut &[0x1f, 0x80, 0x80, 0x80, 0x80, 0x80, 1][..], 5), Err(HpackError::Number));
-    assert_eq!(number(&mut &[0x1f, 0x80][..], 5), Err(HpackError::Torn));
+    assert_eq!(decode_integer(&mut &[0b0000_1010][..], 5), Ok(10));
+    assert_eq!(decode_integer(&mut &[0b0001_1111, 0b1001_1010, 0b0000_1010][..], 5), Ok(1337));
+    assert_eq!(decode_integer(&mut &[42][..], 8), Ok(42));
+    assert_eq!(decode_integer(&mut &[0x1f, 0x80, 0x80, 0x80, 0x80, 0x80, 1][..], 5), Err(HpackError::Number));
+    assert_eq!(decode_integer(&mut &[0x1f, 0x80][..], 5), Err(HpackError::Truncated));
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn texts_may_be_huffman_codes() {
 }
 
 #[test]
-fn a_small_table_forgets_the_oldest_fields() {
+fn a_small_table_evicts_the_oldest_fields() {
     let date = "date: Mon, 21 Oct 2013 20:13:21 GMT";
     let location = "location: https://www.example.com";
     check(&[
@@ -86,19 +86,19 @@ fn a_small_table_forgets_the_oldest_fields() {
 
 #[test]
 fn a_table_grows_to_its_limit_and_only_before_the_first_field() {
-    let read = |block: &[u8]| read(&mut Decoder::default(), block);
+    let read = |block: &[u8]| read(&mut HpackDecoder::default(), block);
     assert_eq!(read(&[0x20, 0x3f, 0xe1, 0x1f, 0x82]).as_deref(), Ok(":method: GET"));
     assert_eq!(read(&[0x3f, 0xe2, 0x1f]), Err(HpackError::TableSize(4097)));
     assert_eq!(read(&[0x82, 0x20]), Err(HpackError::TableSize(0)));
     assert_eq!(read(&[0x80]), Err(HpackError::Index(0)));
     assert_eq!(read(&[0xbe]), Err(HpackError::Index(62)));
-    assert_eq!(read(&[0x41, 5, b'a']), Err(HpackError::Torn));
+    assert_eq!(read(&[0x41, 5, b'a']), Err(HpackError::Truncated));
 }
 
 proptest! {
     #[test]
     fn random_bytes_do_not_panic(blocks: Vec<Vec<u8>>) {
-        let mut decoder = Decoder::default();
+        let mut decoder = HpackDecoder::default();
         for block in blocks {
             let _ = read(&mut decoder, &block);
             prop_assert!(decoder.table.size() <= TABLE_BYTES_MAX);

@@ -18,42 +18,42 @@ const LENGTHS: [u8; 257] = [
     30,
 ];
 
-const END: u16 = 256;
+const END_OF_STRING: u16 = 256;
 const LENGTH_MAX: usize = 30;
 /// Codes up to this length are found by their first byte. Text has few others.
 const SHORT_MAX: usize = 8;
 
 /// The symbols by length, and where the codes of each length begin.
-struct Code {
+struct HuffmanCode {
     symbols: [u16; 257],
     /// For each length: its first code, the number of its codes, and the place of their symbols.
     first: [u32; LENGTH_MAX + 1],
     count: [u32; LENGTH_MAX + 1],
-    place: [usize; LENGTH_MAX + 1],
+    symbol_index: [usize; LENGTH_MAX + 1],
     /// For each byte, the symbol of the short code that it begins with, and the code's length; 0 for a longer one.
     short: [(u8, u8); 256],
 }
 
-static CODE: Code = Code::new();
+static CODE: HuffmanCode = HuffmanCode::new();
 
-impl Code {
+impl HuffmanCode {
     const fn new() -> Self {
         let mut code = Self {
             symbols: [0; 257],
             first: [0; LENGTH_MAX + 1],
             count: [0; LENGTH_MAX + 1],
-            place: [0; LENGTH_MAX + 1],
+            symbol_index: [0; LENGTH_MAX + 1],
             short: [(0, 0); 256],
         };
-        let (mut length, mut next, mut place) = (1, 0_u32, 0);
+        let (mut length, mut next, mut symbol_index) = (1, 0_u32, 0);
         while length <= LENGTH_MAX {
             next <<= 1;
             code.first[length] = next;
-            code.place[length] = place;
+            code.symbol_index[length] = symbol_index;
             let mut symbol = 0;
             while symbol < LENGTHS.len() {
                 if LENGTHS[symbol] as usize == length {
-                    code.symbols[place] = symbol as u16;
+                    code.symbols[symbol_index] = symbol as u16;
                     if length <= SHORT_MAX {
                         let (from, to) = (next << (SHORT_MAX - length), (next + 1) << (SHORT_MAX - length));
                         let mut byte = from;
@@ -62,7 +62,7 @@ impl Code {
                             byte += 1;
                         }
                     }
-                    place += 1;
+                    symbol_index += 1;
                     next += 1;
                     code.count[length] += 1;
                 }
@@ -82,20 +82,20 @@ impl Code {
         for length in SHORT_MAX + 1..LENGTH_MAX {
             let nth = (bits >> (32 - length)).wrapping_sub(self.first[length]);
             if nth < self.count[length] {
-                return (self.symbols[self.place[length] + nth as usize], length);
+                return (self.symbols[self.symbol_index[length] + nth as usize], length);
             }
         }
         let nth = (bits >> 2).wrapping_sub(self.first[LENGTH_MAX]).min(self.count[LENGTH_MAX] - 1);
-        (self.symbols[self.place[LENGTH_MAX] + nth as usize], LENGTH_MAX)
+        (self.symbols[self.symbol_index[LENGTH_MAX] + nth as usize], LENGTH_MAX)
     }
 }
 
 /// The most bytes that a code of so many bytes stands for: no symbol has less than five bits.
-pub(super) fn text_bytes_max(coded_bytes: usize) -> usize {
+pub(super) fn decoded_bytes_max(coded_bytes: usize) -> usize {
     coded_bytes * 8 / 5
 }
 
-/// Writes the text that `coded` stands for into `out`, which has [`text_bytes_max`], and returns it.
+/// Writes the text that `coded` stands for into `out`, which has [`decoded_bytes_max`], and returns it.
 pub(super) fn decode<'t>(coded: &[u8], out: &'t mut [u8]) -> Result<&'t [u8], HpackError> {
     let mut written = 0;
     let mut rest = coded.iter();
@@ -118,7 +118,7 @@ pub(super) fn decode<'t>(coded: &[u8], out: &'t mut [u8]) -> Result<&'t [u8], Hp
             let is_padding = aligned == u32::MAX && count < 8;
             return if is_padding { Ok(&out[..written]) } else { Err(HpackError::Huffman) };
         }
-        if symbol == END {
+        if symbol == END_OF_STRING {
             return Err(HpackError::Huffman);
         }
         out[written] = symbol as u8;
@@ -137,9 +137,9 @@ mod tests {
         let mut bits = String::new();
         for byte in text {
             let length = usize::from(LENGTHS[usize::from(*byte)]);
-            let of_length =
+            let same_length =
                 (0..*byte).filter(|other| LENGTHS[usize::from(*other)] == LENGTHS[usize::from(*byte)]);
-            let code = CODE.first[length] + of_length.count() as u32;
+            let code = CODE.first[length] + same_length.count() as u32;
             bits.push_str(&format!("{code:0length$b}"));
         }
         bits.push_str(&"1".repeat((8 - bits.len() % 8) % 8));
@@ -150,15 +150,15 @@ mod tests {
     }
 
     fn decoded(coded: &[u8]) -> Result<Vec<u8>, HpackError> {
-        decode(coded, &mut vec![0; text_bytes_max(coded.len())]).map(<[u8]>::to_vec)
+        decode(coded, &mut vec![0; decoded_bytes_max(coded.len())]).map(<[u8]>::to_vec)
     }
 
     #[test]
     fn padding_has_less_than_eight_bits_and_they_are_ones() {
         // "a" is 00011.
         assert_eq!(decoded(&[0b0001_1111]), Ok(b"a".to_vec()));
-        for wrong in [&[0b0001_1110][..], &[0b0001_1111, 0xff], &[0xff], &[0xff; 4], &[0xff; 8]] {
-            assert_eq!(decoded(wrong), Err(HpackError::Huffman), "{wrong:?}");
+        for invalid in [&[0b0001_1110][..], &[0b0001_1111, 0xff], &[0xff], &[0xff; 4], &[0xff; 8]] {
+            assert_eq!(decoded(invalid), Err(HpackError::Huffman), "{invalid:?}");
         }
         assert_eq!(decoded(&[]), Ok(Vec::new()));
     }

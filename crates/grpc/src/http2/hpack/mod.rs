@@ -8,7 +8,7 @@ mod table;
 
 use smallvec::SmallVec;
 
-use table::Table;
+use table::HeaderTable;
 
 /// The limit of the client's table, unless the server names another one. Source: RFC 9113, 6.5.2.
 const TABLE_BYTES_MAX: usize = 4096;
@@ -17,7 +17,7 @@ const TABLE_BYTES_MAX: usize = 4096;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HpackError {
     #[error("the block of headers ends within a field")]
-    Torn,
+    Truncated,
     #[error("a number in the headers is too large")]
     Number,
     #[error("no table has the field {0}")]
@@ -29,22 +29,22 @@ pub(crate) enum HpackError {
 }
 
 /// A text that was written in this block. Most fit without an allocation.
-type Text = SmallVec<u8, 128>;
+type StringBuffer = SmallVec<u8, 128>;
 
 /// Reads the headers of one connection. A client names most fields by their place in its table, so the reader may leave a note of type `N`
 /// with each, and need not look at its bytes again.
 #[derive(Debug)]
-pub(crate) struct Decoder<N> {
-    table: Table<N>,
+pub(crate) struct HpackDecoder<N> {
+    table: HeaderTable<N>,
 }
 
-impl<N: Copy + Default> Default for Decoder<N> {
+impl<N: Copy + Default> Default for HpackDecoder<N> {
     fn default() -> Self {
-        Self { table: Table::new(TABLE_BYTES_MAX) }
+        Self { table: HeaderTable::new(TABLE_BYTES_MAX) }
     }
 }
 
-impl<N: Copy + Default> Decoder<N> {
+impl<N: Copy + Default> HpackDecoder<N> {
     /// Passes the name and the value of each field of a block to `field`, with the note that it left when the field was new.
     pub(crate) fn decode(
         &mut self,
@@ -55,19 +55,19 @@ impl<N: Copy + Default> Decoder<N> {
         let mut is_first = true;
         while let Some(first) = rest.first().copied() {
             if first & 0x80 != 0 {
-                let index = number(&mut rest, 7)?;
-                let (name, value, mut note) = self.table.get(index).ok_or(HpackError::Index(index))?;
-                field(name, value, &mut note);
+                let index = decode_integer(&mut rest, 7)?;
+                let (name, value, mut annotation) = self.table.get(index).ok_or(HpackError::Index(index))?;
+                field(name, value, &mut annotation);
             } else if first & 0xe0 == 0x20 {
-                let size = number(&mut rest, 5)?;
+                let size = decode_integer(&mut rest, 5)?;
                 if size > TABLE_BYTES_MAX || !is_first {
                     return Err(HpackError::TableSize(size));
                 }
                 self.table.resize(size);
                 continue;
             } else {
-                let is_kept = first & 0x40 != 0;
-                self.literal(&mut rest, is_kept, &mut field)?;
+                let is_indexed = first & 0x40 != 0;
+                self.decode_literal(&mut rest, is_indexed, &mut field)?;
             }
             is_first = false;
         }
@@ -75,40 +75,40 @@ impl<N: Copy + Default> Decoder<N> {
     }
 
     /// A field whose value, and perhaps its name, is in the block.
-    fn literal(
+    fn decode_literal(
         &mut self,
         rest: &mut &[u8],
-        is_kept: bool,
+        is_indexed: bool,
         field: &mut impl FnMut(&[u8], &[u8], &mut N),
     ) -> Result<(), HpackError> {
-        let index = number(rest, if is_kept { 6 } else { 4 })?;
-        let mut buffer = Text::new();
+        let index = decode_integer(rest, if is_indexed { 6 } else { 4 })?;
+        let mut buffer = StringBuffer::new();
         let name = match index {
-            0 => text(rest, &mut buffer)?,
+            0 => decode_string(rest, &mut buffer)?,
             _ => self.table.get(index).ok_or(HpackError::Index(index))?.0,
         };
-        let mut value = Text::new();
-        let value = text(rest, &mut value)?;
-        let mut note = N::default();
-        field(name, value, &mut note);
-        if is_kept {
+        let mut value = StringBuffer::new();
+        let value = decode_string(rest, &mut value)?;
+        let mut annotation = N::default();
+        field(name, value, &mut annotation);
+        if is_indexed {
             // The new field may push out the one that it has its name from.
-            let name = Text::from(name);
-            self.table.insert(&name, value, note);
+            let name = StringBuffer::from(name);
+            self.table.insert(&name, value, annotation);
         }
         Ok(())
     }
 }
 
 /// A number that begins in the lowest bits of the next byte. Source: RFC 7541, 5.1.
-fn number(rest: &mut &[u8], bits: u32) -> Result<usize, HpackError> {
-    let (first, mut after) = rest.split_first().ok_or(HpackError::Torn)?;
+fn decode_integer(rest: &mut &[u8], bits: u32) -> Result<usize, HpackError> {
+    let (first, mut after) = rest.split_first().ok_or(HpackError::Truncated)?;
     let max = (1_usize << bits) - 1;
     let mut number = usize::from(*first) & max;
     if number == max {
         let mut shift = 0;
         loop {
-            let (byte, left) = after.split_first().ok_or(HpackError::Torn)?;
+            let (byte, left) = after.split_first().ok_or(HpackError::Truncated)?;
             after = left;
             // No valid number in a block is larger than 2^28.
             if shift > 21 {
@@ -126,15 +126,18 @@ fn number(rest: &mut &[u8], bits: u32) -> Result<usize, HpackError> {
 }
 
 /// The next text, which is in the block or, after it was decoded, in `buffer`. Source: RFC 7541, 5.2.
-fn text<'t, 'b: 't>(rest: &mut &'b [u8], buffer: &'t mut Text) -> Result<&'t [u8], HpackError> {
-    let is_coded = rest.first().is_some_and(|first| first & 0x80 != 0);
-    let length = number(rest, 7)?;
-    let (text, after) = rest.split_at_checked(length).ok_or(HpackError::Torn)?;
+fn decode_string<'t, 'b: 't>(
+    rest: &mut &'b [u8],
+    buffer: &'t mut StringBuffer,
+) -> Result<&'t [u8], HpackError> {
+    let is_huffman = rest.first().is_some_and(|first| first & 0x80 != 0);
+    let length = decode_integer(rest, 7)?;
+    let (text, after) = rest.split_at_checked(length).ok_or(HpackError::Truncated)?;
     *rest = after;
-    if !is_coded {
+    if !is_huffman {
         return Ok(text);
     }
-    let bytes = huffman::text_bytes_max(text.len());
+    let bytes = huffman::decoded_bytes_max(text.len());
     *buffer = std::iter::repeat_n(0, bytes).collect();
     huffman::decode(text, buffer)
 }

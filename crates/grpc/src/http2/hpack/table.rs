@@ -30,7 +30,7 @@ type Field<'a, N> = (&'a [u8], &'a [u8], N);
 
 /// Both tables, behind one index.
 #[derive(Debug)]
-pub(super) struct Table<N> {
+pub(super) struct HeaderTable<N> {
     /// The entries' names and values, one after the other, the oldest first.
     bytes: Vec<u8>,
     /// How many bytes were removed before these.
@@ -49,7 +49,7 @@ struct Entry<N> {
     at: u64,
     name: u32,
     value: u32,
-    note: N,
+    annotation: N,
 }
 
 impl<N> Entry<N> {
@@ -58,7 +58,7 @@ impl<N> Entry<N> {
     }
 }
 
-impl<N: Copy + Default> Table<N> {
+impl<N: Copy + Default> HeaderTable<N> {
     pub(super) fn new(size_max: usize) -> Self {
         Self { bytes: Vec::new(), removed: 0, entries: VecDeque::new(), size: 0, size_max }
     }
@@ -72,27 +72,27 @@ impl<N: Copy + Default> Table<N> {
         let entry = self.entries.get(self.entries.len().checked_sub(nth - STATIC.len() + 1)?)?;
         let field = &self.bytes[(entry.at - self.removed) as usize..][..entry.bytes()];
         let (name, value) = field.split_at(entry.name as usize);
-        Some((name, value, entry.note))
+        Some((name, value, entry.annotation))
     }
 
     /// Adds a field, and removes the oldest ones that it leaves no room for. One that is larger than the table empties it.
-    pub(super) fn insert(&mut self, name: &[u8], value: &[u8], note: N) {
+    pub(super) fn insert(&mut self, name: &[u8], value: &[u8], annotation: N) {
         let size = name.len() + value.len() + ENTRY_BYTES;
         self.shrink_to(self.size_max.saturating_sub(size));
         if size > self.size_max {
             return;
         }
-        let gone =
+        let evicted =
             self.entries.front().map_or(self.bytes.len(), |oldest| (oldest.at - self.removed) as usize);
-        if gone > self.bytes.len() / 2 {
-            self.bytes.drain(..gone);
-            self.removed += gone as u64;
+        if evicted > self.bytes.len() / 2 {
+            self.bytes.drain(..evicted);
+            self.removed += evicted as u64;
         }
         let at = self.removed + self.bytes.len() as u64;
         self.bytes.extend_from_slice(name);
         self.bytes.extend_from_slice(value);
         // The table is smaller than 4 GiB.
-        self.entries.push_back(Entry { at, name: name.len() as u32, value: value.len() as u32, note });
+        self.entries.push_back(Entry { at, name: name.len() as u32, value: value.len() as u32, annotation });
         self.size += size;
     }
 
@@ -121,8 +121,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_fields_push_out_the_oldest() {
-        let mut table = Table::new(3 * (ENTRY_BYTES + 2));
+    fn new_fields_evict_the_oldest() {
+        let mut table = HeaderTable::new(3 * (ENTRY_BYTES + 2));
         for nth in b'a'..=b'z' {
             table.insert(&[nth], &[nth], nth);
         }

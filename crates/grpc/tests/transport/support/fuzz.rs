@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use grpc::{Connections, Limits};
+use grpc::{ConnectionHandler, RequestLimits};
 use peak_alloc::PeakAlloc;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::io::AsyncWriteExt;
 
 use super::raw::*;
-use super::{Echo, serve_connections};
+use super::{EchoService, serve_connections};
 
 const BUDGET: usize = 4 << 20;
 const INTERNAL: u32 = 2;
@@ -28,10 +28,10 @@ const METHODS: [&str; 17] = [
 /// the connection says why, and the budget is free again afterwards.
 fn exchange(bytes: &[u8]) -> Vec<Frame> {
     run(async {
-        let limits = Limits { memory_bytes_max: BUDGET, message_bytes_max: 1 << 20 };
-        let connections = Connections::new(Arc::new(Echo::default()), limits);
+        let limits = RequestLimits { memory_bytes_max: BUDGET, message_bytes_max: 1 << 20 };
+        let connections = ConnectionHandler::new(Arc::new(EchoService::default()), limits);
         let (server, network) = serve_connections(connections.clone());
-        let mut client = Client::to(&server, &network).await.opened().await;
+        let mut client = RawClient::connect(&server, &network).await.handshake().await;
         // The server may close the connection, or stop reading, before the end.
         let _ = tokio::time::timeout(Duration::from_secs(1), client.writer.write_all(bytes)).await;
         let mut frames = Vec::new();
@@ -62,9 +62,10 @@ pub fn http2(data: &[u8]) {
 pub fn hpack(data: &[u8]) {
     let block = &data[..data.len().min(16 << 10)];
     let (first, second) = block.split_at(block.len() / 2);
-    let whole = |stream| frame(HEADERS, WHOLE | END, stream, block);
-    let cut =
-        |stream| [frame(HEADERS, END, stream, first), frame(CONTINUATION, WHOLE, stream, second)].concat();
+    let whole = |stream| frame(HEADERS, END_HEADERS | END_STREAM, stream, block);
+    let cut = |stream| {
+        [frame(HEADERS, END_STREAM, stream, first), frame(CONTINUATION, END_HEADERS, stream, second)].concat()
+    };
     assert_eq!(exchange(&[whole(1), whole(3)].concat()), exchange(&[cut(1), cut(3)].concat()));
 }
 

@@ -13,50 +13,49 @@ use std::time::Duration;
 use futures_util::{FutureExt, StreamExt, stream};
 use grpc::messages::*;
 use grpc::{
-    Admission, Answer, Arrival, Call, Commands, Connections, Endpoint, Ends, GrpcError, Limits,
-    MessagingService, Pieces,
+    Admission, CallContext, CommandStream, ConnectionAddrs, ConnectionHandler, Endpoint, GrpcError,
+    MessageStream, MessagingService, ReadReceipt, RequestLimits, ResponseFuture,
 };
 use grpc::{Server, ServerConfig};
 use net::{MemoryNetwork, Network};
 
 #[derive(Debug, Clone, Default)]
-pub struct Echo {
+pub struct EchoService {
     /// Held by each heartbeat that is being served.
-    pub served: Arc<()>,
+    pub in_flight: Arc<()>,
     /// The number of messages that consumers were given.
-    pub given: Arc<AtomicUsize>,
+    pub delivered: Arc<AtomicUsize>,
     /// Those of the receives of the client `watched`.
-    pub arrivals: Arc<Mutex<Vec<Option<Arrival>>>>,
+    pub read_receipts: Arc<Mutex<Vec<Option<ReadReceipt>>>>,
 }
 
-impl Endpoint for Echo {
-    fn connected(&self, _: Ends) -> Arc<dyn MessagingService> {
+impl Endpoint for EchoService {
+    fn connected(&self, _: ConnectionAddrs) -> Arc<dyn MessagingService> {
         Arc::new(self.clone())
     }
 }
 
 /// Methods that keep their request for a second, and say nothing.
-macro_rules! silent {
+macro_rules! default_responses {
     ($($name:ident $request:ident $response:ident,)*) => {
-        $(fn $name(self: Arc<Self>, _: Call, request: $request) -> Answer<$response> {
-            tokio::time::sleep(Duration::from_secs(1)).map(move |()| { let _kept = request; $response::default() }).boxed()
+        $(fn $name(self: Arc<Self>, _: CallContext, request: $request) -> ResponseFuture<$response> {
+            tokio::time::sleep(Duration::from_secs(1)).map(move |()| { let _keep_on_panic = request; $response::default() }).boxed()
         })*
     };
 }
 
-impl MessagingService for Echo {
+impl MessagingService for EchoService {
     /// Refuses the client `stranger`, and decides about `late` and `late stranger` after a second.
-    fn admit(&self, call: &Call) -> Admission {
+    fn admit(&self, call: &CallContext) -> Admission {
         let id = call.client_id().unwrap_or_default();
-        let outcome =
-            if id.ends_with("stranger") { Err(Status::new(Code::Unauthorized, id)) } else { Ok(()) };
+        let result = if id.ends_with("stranger") { Err(Status::new(Code::Unauthorized, id)) } else { Ok(()) };
         if !id.starts_with("late") {
-            return Admission::Now(outcome);
+            return Admission::Now(result);
         }
-        Admission::Later(tokio::time::sleep(Duration::from_secs(1)).map(|()| outcome).boxed())
+        Admission::Later(tokio::time::sleep(Duration::from_secs(1)).map(|()| result).boxed())
     }
 
-    silent! {
+    default_responses! {
         query_route QueryRouteRequest QueryRouteResponse,
         query_assignment QueryAssignmentRequest QueryAssignmentResponse,
         ack_message AckMessageRequest AckMessageResponse,
@@ -73,10 +72,14 @@ impl MessagingService for Echo {
     }
 
     /// Answers with the client's id, after the time that its group names.
-    fn heartbeat(self: Arc<Self>, call: Call, request: HeartbeatRequest) -> Answer<HeartbeatResponse> {
-        let served = Arc::clone(&self.served);
+    fn heartbeat(
+        self: Arc<Self>,
+        call: CallContext,
+        request: HeartbeatRequest,
+    ) -> ResponseFuture<HeartbeatResponse> {
+        let in_flight = Arc::clone(&self.in_flight);
         async move {
-            let _served = served;
+            let _in_flight = in_flight;
             let ms = request.group.map_or(0, |group| group.name.parse::<u32>().unwrap_or(0));
             tokio::time::sleep(Duration::from_millis(ms.into())).await;
             HeartbeatResponse { status: Some(Status::new(Code::Ok, call.client_id().unwrap_or_default())) }
@@ -85,7 +88,11 @@ impl MessagingService for Echo {
     }
 
     /// Answers with the length of each body.
-    fn send_message(self: Arc<Self>, _: Call, request: SendMessageRequest) -> Answer<SendMessageResponse> {
+    fn send_message(
+        self: Arc<Self>,
+        _: CallContext,
+        request: SendMessageRequest,
+    ) -> ResponseFuture<SendMessageResponse> {
         let entry = |message: &Message| SendResultEntry {
             offset: message.body.len() as i64,
             ..SendResultEntry::default()
@@ -97,48 +104,56 @@ impl MessagingService for Echo {
     /// Answers with as many messages as the batch.
     fn receive_message(
         self: Arc<Self>,
-        call: Call,
+        call: CallContext,
         request: ReceiveMessageRequest,
-    ) -> Pieces<ReceiveMessageResponse> {
+    ) -> MessageStream<ReceiveMessageResponse> {
         if call.client_id() == Some("watched") {
-            self.arrivals.lock().unwrap().push(call.arrival());
+            self.read_receipts.lock().unwrap().push(call.read_receipt());
         }
         let message = Message { body: vec![7; 100_000].into(), ..Message::default() };
-        let given = Arc::clone(&self.given);
-        let piece = move |_| {
-            given.fetch_add(1, Ordering::Relaxed);
+        let delivered = Arc::clone(&self.delivered);
+        let to_response = move |_| {
+            delivered.fetch_add(1, Ordering::Relaxed);
             let content = receive_message_response::Content::Message(Box::new(message.clone()));
             ReceiveMessageResponse { content: Some(content) }
         };
-        stream::iter(0..request.batch_size.min(64)).map(piece).boxed()
+        stream::iter(0..request.batch_size.min(64)).map(to_response).boxed()
     }
 
-    fn pull_message(self: Arc<Self>, _: Call, _: PullMessageRequest) -> Pieces<PullMessageResponse> {
+    fn pull_message(
+        self: Arc<Self>,
+        _: CallContext,
+        _: PullMessageRequest,
+    ) -> MessageStream<PullMessageResponse> {
         stream::empty().boxed()
     }
 
     /// Returns each command, and refuses one without a status.
-    fn telemetry(self: Arc<Self>, _: Call, commands: Commands) -> Pieces<Result<TelemetryCommand, String>> {
-        let answer = |command: Result<TelemetryCommand, GrpcError>| match command {
+    fn telemetry(
+        self: Arc<Self>,
+        _: CallContext,
+        commands: CommandStream,
+    ) -> MessageStream<Result<TelemetryCommand, String>> {
+        let echo = |command: Result<TelemetryCommand, GrpcError>| match command {
             Ok(command) if command.status.is_some() => Ok(command),
             _ => Err("no status".to_owned()),
         };
-        commands.map(answer).boxed()
+        commands.map(echo).boxed()
     }
 }
 
-/// A server of [`Echo`].
-pub fn serve(limits: Limits) -> (Server, Network) {
-    serve_with(Echo::default(), limits)
+/// A server of [`EchoService`].
+pub fn serve(limits: RequestLimits) -> (Server, Network) {
+    serve_with(EchoService::default(), limits)
 }
 
-/// The same with an [`Echo`] that the test can look at.
-pub fn serve_with(echo: Echo, limits: Limits) -> (Server, Network) {
-    serve_connections(Connections::new(Arc::new(echo), limits))
+/// The same with an [`EchoService`] that the test can look at.
+pub fn serve_with(echo: EchoService, limits: RequestLimits) -> (Server, Network) {
+    serve_connections(ConnectionHandler::new(Arc::new(echo), limits))
 }
 
 /// The same with connections that the test can look at.
-pub fn serve_connections(connections: Connections) -> (Server, Network) {
+pub fn serve_connections(connections: ConnectionHandler) -> (Server, Network) {
     let network = Network::Memory { network: MemoryNetwork::new(1), host: IpAddr::V4(Ipv4Addr::LOCALHOST) };
     let config = ServerConfig {
         drain_max: Duration::from_secs(30),

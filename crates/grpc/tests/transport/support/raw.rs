@@ -1,7 +1,7 @@
 //! A client that writes and reads frames of HTTP/2.
 
 use grpc::messages::*;
-use grpc::{Limits, Server};
+use grpc::{RequestLimits, Server};
 use net::{Network, ReadHalf, WriteHalf};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -19,8 +19,8 @@ pub const CONTINUATION: u8 = 9;
 
 /// Flags.
 pub const ACK: u8 = 1;
-pub const END: u8 = 1;
-pub const WHOLE: u8 = 4;
+pub const END_STREAM: u8 = 1;
+pub const END_HEADERS: u8 = 4;
 pub const PADDED: u8 = 8;
 pub const HAS_PRIORITY: u8 = 0x20;
 
@@ -30,7 +30,7 @@ pub const FLOW_CONTROL: u32 = 3;
 pub const STREAM_CLOSED: u32 = 5;
 pub const FRAME_SIZE: u32 = 6;
 pub const COMPRESSION: u32 = 9;
-pub const CALM: u32 = 11;
+pub const ENHANCE_YOUR_CALM: u32 = 11;
 
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -82,7 +82,7 @@ pub fn prefixed(is_compressed: bool, message: &[u8]) -> Vec<u8> {
 
 /// A whole request.
 pub fn request(stream: u32, headers: &[u8], body: &[u8]) -> Vec<u8> {
-    [frame(HEADERS, WHOLE, stream, headers), frame(DATA, END, stream, body)].concat()
+    [frame(HEADERS, END_HEADERS, stream, headers), frame(DATA, END_STREAM, stream, body)].concat()
 }
 
 /// The body of a heartbeat that is answered after so many milliseconds.
@@ -96,35 +96,35 @@ pub fn call(stream: u32, ms: u32) -> Vec<u8> {
 }
 
 /// A client that writes what the test says.
-pub struct Client {
+pub struct RawClient {
     pub reader: ReadHalf,
     pub writer: WriteHalf,
     pub _server: Option<Server>,
 }
 
-impl Client {
+impl RawClient {
     pub async fn new() -> Self {
-        Self::of(super::Echo::default()).await
+        Self::with_service(super::EchoService::default()).await
     }
 
-    pub async fn of(echo: super::Echo) -> Self {
-        let (server, network) = super::serve_with(echo, Limits::default());
-        let client = Self::to(&server, &network).await;
+    pub async fn with_service(echo: super::EchoService) -> Self {
+        let (server, network) = super::serve_with(echo, RequestLimits::default());
+        let client = Self::connect(&server, &network).await;
         Self { _server: Some(server), ..client }
     }
 
     /// One of several clients of a server.
-    pub async fn to(server: &Server, network: &Network) -> Self {
+    pub async fn connect(server: &Server, network: &Network) -> Self {
         let (reader, writer) = network.connect(&server.local_addr().to_string()).await.unwrap().into_split();
         Self { reader, writer, _server: None }
     }
 
     /// The same after the first frames of both sides.
     pub async fn open() -> Self {
-        Self::new().await.opened().await
+        Self::new().await.handshake().await
     }
 
-    pub async fn opened(self) -> Self {
+    pub async fn handshake(self) -> Self {
         let mut client = self;
         client.write(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await;
         let first: Vec<u8> =
@@ -155,7 +155,7 @@ impl Client {
     pub async fn end_of_stream(&mut self) -> Frame {
         loop {
             let frame = self.next().await;
-            if frame.kind == RST_STREAM || frame.kind == HEADERS && frame.flags & END != 0 {
+            if frame.kind == RST_STREAM || frame.kind == HEADERS && frame.flags & END_STREAM != 0 {
                 return frame;
             }
         }
@@ -173,7 +173,7 @@ impl Client {
     }
 
     /// The connection still works.
-    pub async fn still_answers(&mut self, stream: u32) {
+    pub async fn assert_still_serves(&mut self, stream: u32) {
         self.write(&call(stream, 0)).await;
         let end = self.end_of_stream().await;
         assert_eq!((end.kind, end.stream), (HEADERS, stream));
@@ -186,7 +186,7 @@ pub fn receive(stream: u32, messages: i32) -> Vec<u8> {
     request(stream, &headers("ReceiveMessage", &[]), &prefixed(false, &receive.encode_to_vec()))
 }
 
-pub fn frame_of_window(stream: u32, bytes: u32) -> Vec<u8> {
+pub fn window_update(stream: u32, bytes: u32) -> Vec<u8> {
     frame(WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes())
 }
 

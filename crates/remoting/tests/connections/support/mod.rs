@@ -22,30 +22,34 @@ pub fn request(opaque: i32, body: impl Into<Bytes>) -> RemotingCommand {
     command
 }
 
-pub fn answer(request: &RemotingCommand) -> RemotingCommand {
+pub fn echo_response(request: &RemotingCommand) -> RemotingCommand {
     RemotingCommand::response(ResponseCode::Success).answers(request).with_body(request.body.clone())
 }
 
-pub fn bytes_of(command: &RemotingCommand) -> BytesMut {
+pub fn encode_frame(command: &RemotingCommand) -> BytesMut {
     let mut out = BytesMut::new();
     frame::encode(command, &mut out);
     out
 }
 
-type Answering = Box<dyn Fn(&Arc<Connection>, &mut Vec<RemotingCommand>) + Send + Sync>;
+type HandleFn = Box<dyn Fn(&Arc<Connection>, &mut Vec<RemotingCommand>) + Send + Sync>;
 
 /// Answers as the test has set, and remembers connections.
 pub struct TestHandler {
-    answering: Answering,
-    pub seen: Mutex<Vec<Arc<Connection>>>,
+    handle_fn: HandleFn,
+    pub connections: Mutex<Vec<Arc<Connection>>>,
     pub closed: AtomicUsize,
 }
 
 impl TestHandler {
     pub fn new(
-        answering: impl Fn(&Arc<Connection>, &mut Vec<RemotingCommand>) + Send + Sync + 'static,
+        handle_fn: impl Fn(&Arc<Connection>, &mut Vec<RemotingCommand>) + Send + Sync + 'static,
     ) -> Arc<Self> {
-        Arc::new(Self { answering: Box::new(answering), seen: Mutex::default(), closed: AtomicUsize::new(0) })
+        Arc::new(Self {
+            handle_fn: Box::new(handle_fn),
+            connections: Mutex::default(),
+            closed: AtomicUsize::new(0),
+        })
     }
 
     /// Sends every request back.
@@ -53,7 +57,7 @@ impl TestHandler {
         Self::new(|connection, requests| {
             for request in requests.drain(..) {
                 if !request.is_oneway() {
-                    connection.send(answer(&request));
+                    connection.send(echo_response(&request));
                 }
             }
         })
@@ -67,12 +71,12 @@ impl TestHandler {
 impl Handler for TestHandler {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         {
-            let mut seen = self.seen.lock();
-            if !seen.iter().any(|known| known.id() == connection.id()) {
-                seen.push(connection.clone());
+            let mut connections = self.connections.lock();
+            if !connections.iter().any(|existing| existing.id() == connection.id()) {
+                connections.push(connection.clone());
             }
         }
-        (self.answering)(connection, requests);
+        (self.handle_fn)(connection, requests);
     }
 
     fn closed(&self, _connection: &Arc<Connection>) {
@@ -93,13 +97,13 @@ pub fn serve_with(handler: &Arc<TestHandler>, limits: ConnectionLimits) -> Serve
 }
 
 /// A peer that writes and reads frames itself.
-pub struct Peer {
+pub struct RawPeer {
     pub stream: TcpStream,
     buffer: BytesMut,
 }
 
-impl Peer {
-    pub async fn to(server: &Server) -> Self {
+impl RawPeer {
+    pub async fn connect(server: &Server) -> Self {
         let stream = TcpStream::connect(server.local_addr()).await.unwrap();
         Self { stream, buffer: BytesMut::new() }
     }
@@ -109,7 +113,7 @@ impl Peer {
     }
 
     pub async fn send(&mut self, command: &RemotingCommand) {
-        self.write(&bytes_of(command)).await;
+        self.write(&encode_frame(command)).await;
     }
 
     /// The next frame; `None` when the other end closed.
@@ -130,7 +134,7 @@ impl Peer {
 }
 
 /// Waits until `condition` holds.
-pub async fn until(what: &str, condition: impl Fn() -> bool) {
+pub async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let waited = tokio::time::timeout(TIMEOUT, async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(2)).await;

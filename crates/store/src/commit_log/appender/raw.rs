@@ -6,7 +6,7 @@ use bytes::Bytes;
 use disk::DiskError;
 
 use super::CommitLogAppender;
-use crate::commit_log::append_queue::RawDone;
+use crate::commit_log::append_queue::RawCallback;
 use crate::commit_log::group_commit::AppendedBatch;
 use crate::config::FlushDiskType;
 use crate::error::StoreError;
@@ -18,7 +18,7 @@ use crate::state::LogEnd;
 pub(super) struct RawRun {
     parts: Vec<Bytes>,
     pub(super) bytes: u64,
-    done: Vec<RawDone>,
+    done: Vec<RawCallback>,
 }
 
 impl CommitLogAppender {
@@ -29,7 +29,7 @@ impl CommitLogAppender {
     }
 
     /// Lets an empty log begin at the segment with which the master begins.
-    fn begin_at(&mut self, position: u64) {
+    fn start_at(&mut self, position: u64) {
         tracing::info!(position, "starting the log at the master's newest segment");
         self.end = LogEnd { position, last_record: position, timestamp: self.end.timestamp };
         self.flush.restart_at(position);
@@ -37,17 +37,23 @@ impl CommitLogAppender {
     }
 
     /// Takes a master's bytes that continue the log, or refuses them.
-    pub(super) fn gather_raw(&mut self, run: &mut RawRun, position: u64, parts: Vec<Bytes>, done: RawDone) {
+    pub(super) fn buffer_raw(
+        &mut self,
+        run: &mut RawRun,
+        position: u64,
+        parts: Vec<Bytes>,
+        done: RawCallback,
+    ) {
         let end = self.end.position + run.bytes;
         if position != end {
-            let may_begin = run.bytes == 0 && self.is_empty();
-            if !may_begin {
+            let may_start = run.bytes == 0 && self.is_empty();
+            if !may_start {
                 return done(Err(StoreError::NotContiguous { position, end }));
             }
             if !position.is_multiple_of(self.state.segments.segment_bytes()) {
-                return done(Err(self.state.other_segment_size(position)));
+                return done(Err(self.state.size_mismatch_error(position)));
             }
-            self.begin_at(position);
+            self.start_at(position);
         }
         run.bytes += parts.iter().map(|part| part.len() as u64).sum::<u64>();
         run.parts.extend(parts);
@@ -60,7 +66,7 @@ impl CommitLogAppender {
             return;
         }
         if let Err(error) = self.write_parts(&run.parts) {
-            let error = self.clear_up(error);
+            let error = self.discard_failed_write(error);
             return run.done.into_iter().for_each(|done| done(Err(error.clone())));
         }
         self.end.position += run.bytes;
@@ -74,24 +80,24 @@ impl CommitLogAppender {
     /// Writes bytes at the log's end, with one call per segment.
     fn write_parts(&self, parts: &[Bytes]) -> Result<(), DiskError> {
         let segment_bytes = self.state.segments.segment_bytes();
-        let mut begin = self.end.position;
-        let mut end = begin;
+        let mut start = self.end.position;
+        let mut end = start;
         let mut slices = Vec::with_capacity(parts.len());
         for part in parts {
             let mut rest = &part[..];
             while !rest.is_empty() {
                 let left = usize::try_from(segment_bytes - end % segment_bytes).unwrap_or(usize::MAX);
-                let (now, later) = rest.split_at(rest.len().min(left));
-                slices.push(IoSlice::new(now));
-                end += now.len() as u64;
-                rest = later;
-                if now.len() == left {
-                    self.state.segments.write_at(begin, &slices)?;
+                let (chunk, remainder) = rest.split_at(rest.len().min(left));
+                slices.push(IoSlice::new(chunk));
+                end += chunk.len() as u64;
+                rest = remainder;
+                if chunk.len() == left {
+                    self.state.segments.write_at(start, &slices)?;
                     slices.clear();
-                    begin = end;
+                    start = end;
                 }
             }
         }
-        if slices.is_empty() { Ok(()) } else { self.state.segments.write_at(begin, &slices) }
+        if slices.is_empty() { Ok(()) } else { self.state.segments.write_at(start, &slices) }
     }
 }

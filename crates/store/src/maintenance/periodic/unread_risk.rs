@@ -3,46 +3,49 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use super::pressure::time_of;
+use super::pressure::segment_start_time;
 use crate::maintenance::disk_usage::DiskUsage;
 use crate::maintenance::retention::RetentionConfig;
+use crate::pending::QueuePositions;
 use crate::state::StoreState;
-use crate::waiting::QueuePositions;
 
 /// A message expires soon in the last part (1/3) of its retention.
-const LAST_PART: i64 = 3;
+const EXPIRY_SOON_DIVISOR: i64 = 3;
 /// The search for unread messages rests so many times as long as it took, and at least this long.
-const SEARCH_REST: u32 = 100;
-const SEARCH_REST_MIN: Duration = Duration::from_secs(60);
+const SEARCH_BACKOFF_FACTOR: u32 = 100;
+const SEARCH_BACKOFF_MIN: Duration = Duration::from_secs(60);
 
 /// Keeps `StoreState::is_unread_at_risk` up to date.
 #[derive(Debug, Default)]
 pub(super) struct UnreadRisk {
-    rests_until: Option<Instant>,
+    next_search_at: Option<Instant>,
 }
 
 impl UnreadRisk {
     /// Searches the consumer offsets only if the disk and the age of the log leave a risk open.
-    pub(super) fn review(&mut self, state: &StoreState, config: &RetentionConfig, usage: &DiskUsage) {
-        let (segments, began) = (&state.segments, state.now());
-        let old_ms = state.hooks.runtime.unix_ms() - config.reserved_ms() / LAST_PART * (LAST_PART - 1);
+    pub(super) fn update(&mut self, state: &StoreState, config: &RetentionConfig, usage: &DiskUsage) {
+        let (segments, started_at) = (&state.segments, state.now());
+        let old_ms = state.hooks.runtime.unix_ms()
+            - config.reserved_ms() / EXPIRY_SOON_DIVISOR * (EXPIRY_SOON_DIVISOR - 1);
         let is_old = |start: u64| {
             let end = start.saturating_add(segments.segment_bytes());
-            end < state.applied() && time_of(segments, end).is_some_and(|ms| ms <= old_ms)
+            end < state.applied() && segment_start_time(segments, end).is_some_and(|ms| ms <= old_ms)
         };
         // The read segments before an unread one make room first.
-        let is_near = |read_bytes: u64| usage.uncrowded_bytes.saturating_add(read_bytes) < usage.near_bytes;
+        let is_near =
+            |read_bytes: u64| usage.headroom_bytes.saturating_add(read_bytes) < usage.headroom_warn_bytes;
         let start = segments.start();
-        if !(config.keeps_unread && is_near(0) && (state.is_tiered() || is_old(start))) {
+        if !(config.retains_unread && is_near(0) && (state.is_tiered() || is_old(start))) {
             state.is_unread_at_risk.store(false, Relaxed);
-            self.rests_until = None;
-        } else if self.rests_until.is_none_or(|until| began >= until) {
+            self.next_search_at = None;
+        } else if self.next_search_at.is_none_or(|until| started_at >= until) {
             let first = state.unconsumed_from();
             // The age of a message that has left the disk is not known here.
             let is_at_risk = first < start || (is_near(first - start) && is_old(first));
             state.is_unread_at_risk.store(is_at_risk, Relaxed);
             let ended = state.now();
-            self.rests_until = Some(ended + ((ended - began) * SEARCH_REST).max(SEARCH_REST_MIN));
+            self.next_search_at =
+                Some(ended + ((ended - started_at) * SEARCH_BACKOFF_FACTOR).max(SEARCH_BACKOFF_MIN));
         }
     }
 }

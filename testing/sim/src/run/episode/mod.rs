@@ -3,7 +3,7 @@
 //! A power cut under ASYNC_FLUSH may take acknowledged messages, and a reset brings acknowledged ones back. The checkers of the
 //! workloads allow neither, so each episode has its own topic and judges what was acknowledged after its fault.
 
-mod damage;
+mod corruption;
 mod identity;
 mod replay;
 
@@ -12,25 +12,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use doubles::Moment;
-use net::Link;
+use doubles::HookPhase;
+use net::LinkDelay;
 use parking_lot::Mutex;
 use protocol::{RemotingCommand, RequestCode};
 use tokio::time::{sleep, timeout};
-use workloads::Dice;
-use workloads::history::{Answer, Ended};
+use workloads::Rng;
+use workloads::history::{Completion, Response};
 use workloads::stored::records;
 use workloads::view::{ClusterView, Member, Probe};
-use workloads::workload::{Extra, Wire};
+use workloads::workload::{BrokerClient, MessageDelay};
 
-use crate::fault::{Step, reach, refill};
-use crate::world::{Cluster, Machine, Shape, address};
+use crate::fault::{UploadStep, reach_upload_step, refill};
+use crate::world::{ClusterShape, Machine, SimCluster, address};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The pause before a failed request is repeated.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// An episode ends within this time.
-const ENDS_WITHIN: Duration = Duration::from_secs(180);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(180);
 /// How many of a hundred runs that allow it have an episode about the identity of the group.
 const IDENTITY_PERCENT: u64 = 60;
 /// The size of every body.
@@ -38,9 +38,9 @@ const BODY_BYTES: usize = 64;
 /// The consumer group of all episodes.
 const GROUP: &str = "Episodes";
 /// The values of messages that are sent after the fault.
-const LATER: std::ops::Range<u64> = 1_000_000..1_000_020;
+const POST_FAULT_VALUES: std::ops::Range<u64> = 1_000_000..1_000_020;
 /// A timer that is due after the next change of the leader.
-const TIMER: Extra = Extra { delay_level: 0, delay_ms: 15_000 };
+const TIMER: MessageDelay = MessageDelay { delay_level: 0, delay_ms: 15_000 };
 
 /// One episode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,19 +76,19 @@ pub enum Episode {
 
 impl Episode {
     /// The episodes of a run, in their order.
-    pub(super) fn draw(mut dice: Dice, shape: Shape, is_async: bool) -> Vec<Self> {
+    pub(super) fn draw(mut rng: Rng, shape: ClusterShape, is_async: bool) -> Vec<Self> {
         // A slave that has more than its master stops following (docs/guarantees.md).
         let chances = [
             (Self::CutDeletion, if shape.is_raft() { 15 } else { 0 }),
             (Self::Reset, 15),
-            (Self::PowerLoss, if is_async && shape != Shape::Pair { 60 } else { 0 }),
+            (Self::PowerLoss, if is_async && shape != ClusterShape::Pair { 60 } else { 0 }),
             (Self::Move, if shape.is_raft() { 15 } else { 0 }),
         ];
-        chances.into_iter().filter(|(_, percent)| dice.chance(*percent)).map(|(episode, _)| episode).collect()
+        chances.into_iter().filter(|(_, percent)| rng.chance(*percent)).map(|(episode, _)| episode).collect()
     }
 
     /// At most one of those that put the identity of a single group at risk.
-    pub(super) fn draw_for_identity(mut dice: Dice, is_async: bool) -> Option<Self> {
+    pub(super) fn draw_for_identity(mut rng: Rng, is_async: bool) -> Option<Self> {
         let all = [
             Self::TakeOver,
             Self::DamagedTakeOver,
@@ -97,13 +97,13 @@ impl Episode {
             Self::OldDisk,
             Self::TwoPowerCuts,
         ];
-        let episode = *dice.pick(&all[..all.len() - usize::from(!is_async)])?;
-        dice.chance(IDENTITY_PERCENT).then_some(episode)
+        let episode = *rng.pick(&all[..all.len() - usize::from(!is_async)])?;
+        rng.chance(IDENTITY_PERCENT).then_some(episode)
     }
 
     /// At most one of those that damage a message just before a group derives something from it.
-    pub(super) fn draw_for_copies(mut dice: Dice) -> Option<Self> {
-        *dice.pick(&[Some(Self::DamagedHalf), Some(Self::DamagedRebuild), None])?
+    pub(super) fn draw_for_copies(mut rng: Rng) -> Option<Self> {
+        *rng.pick(&[Some(Self::DamagedHalf), Some(Self::DamagedRebuild), None])?
     }
 
     /// Whether two generations of the group may run meanwhile, each with its own terms.
@@ -114,37 +114,37 @@ impl Episode {
     /// Carries it out, and returns its finding. All machines run afterwards.
     pub(super) async fn run(
         self,
-        cluster: &Mutex<Cluster>,
+        cluster: &Mutex<SimCluster>,
         view: &ClusterView,
-        dice: &Dice,
+        rng: &Rng,
     ) -> Option<String> {
         let name = format!("{self:?}");
         // The offsets of a recreated topic may begin at 0 again.
-        let suffix = if self == Self::CutDeletion { ClusterView::MADE_AGAIN } else { "" };
-        let stage = Stage::new(cluster, view, &format!("{name}{suffix}"));
-        let mut dice = dice.fork(&name);
-        let played = async {
-            stage.prepare().await;
+        let suffix = if self == Self::CutDeletion { ClusterView::RECREATED_SUFFIX } else { "" };
+        let ctx = EpisodeContext::new(cluster, view, &format!("{name}{suffix}"));
+        let mut rng = rng.fork(&name);
+        let scenario = async {
+            ctx.prepare().await;
             match self {
-                Self::CutDeletion => stage.cut_deletion().await,
+                Self::CutDeletion => ctx.interrupted_deletion().await,
                 Self::Reset => {
-                    stage.reset(&mut dice).await?;
-                    Stage::new(cluster, view, "Replay").replay(&mut dice).await
+                    ctx.reset(&mut rng).await?;
+                    EpisodeContext::new(cluster, view, "Replay").replay(&mut rng).await
                 }
-                Self::PowerLoss => stage.power_loss(&mut dice).await,
-                Self::UploadPowerLoss => stage.upload_power_loss(&mut dice).await,
-                Self::Move => stage.move_site(&mut dice).await,
-                Self::TakeOver => stage.take_over(&mut dice).await,
-                Self::DamagedTakeOver => stage.damaged_take_over(&mut dice).await,
-                Self::TwoTakeOvers => stage.two_take_overs(&mut dice).await,
-                Self::MissingVolumes => stage.missing_volumes(&mut dice).await,
-                Self::OldDisk => stage.old_disk().await,
-                Self::TwoPowerCuts => stage.two_power_cuts(&mut dice).await,
-                Self::DamagedHalf => stage.damaged_half(&mut dice).await,
-                Self::DamagedRebuild => stage.damaged_rebuild(&mut dice).await,
+                Self::PowerLoss => ctx.power_loss(&mut rng).await,
+                Self::UploadPowerLoss => ctx.upload_power_loss(&mut rng).await,
+                Self::Move => ctx.move_site(&mut rng).await,
+                Self::TakeOver => ctx.take_over(&mut rng).await,
+                Self::DamagedTakeOver => ctx.corrupt_take_over(&mut rng).await,
+                Self::TwoTakeOvers => ctx.two_take_overs(&mut rng).await,
+                Self::MissingVolumes => ctx.missing_volumes(&mut rng).await,
+                Self::OldDisk => ctx.old_disk().await,
+                Self::TwoPowerCuts => ctx.two_power_cuts(&mut rng).await,
+                Self::DamagedHalf => ctx.corrupt_half_message(&mut rng).await,
+                Self::DamagedRebuild => ctx.corrupt_rebuild(&mut rng).await,
             }
         };
-        let outcome = timeout(ENDS_WITHIN, played)
+        let outcome = timeout(FINISH_TIMEOUT, scenario)
             .await
             .unwrap_or_else(|_| Err("the cluster does not serve".to_owned()));
         cluster.lock().start_all();
@@ -155,29 +155,34 @@ impl Episode {
 }
 
 /// The cluster, and the client of one topic with one queue.
-struct Stage<'a> {
-    cluster: &'a Mutex<Cluster>,
+struct EpisodeContext<'a> {
+    cluster: &'a Mutex<SimCluster>,
     view: Arc<ClusterView>,
-    wire: Wire,
+    client: BrokerClient,
     probe: Probe,
 }
 
-impl<'a> Stage<'a> {
-    fn new(cluster: &'a Mutex<Cluster>, view: &ClusterView, topic: &str) -> Self {
+impl<'a> EpisodeContext<'a> {
+    fn new(cluster: &'a Mutex<SimCluster>, view: &ClusterView, topic: &str) -> Self {
         let view = Arc::new(ClusterView { topic: topic.to_owned(), ..view.clone() });
-        Self { cluster, wire: Wire::new(Arc::clone(&view)), probe: Probe::new(Arc::clone(&view)), view }
+        Self {
+            cluster,
+            client: BrokerClient::new(Arc::clone(&view)),
+            probe: Probe::new(Arc::clone(&view)),
+            view,
+        }
     }
 
     async fn prepare(&self) {
-        self.insist(async |at| self.wire.set_topic(at, &self.view.topic, 1).await).await;
-        self.insist(async |at| self.wire.make_group(at, GROUP).await).await;
+        self.retry_at_leader(async |member| self.client.set_topic(member, &self.view.topic, 1).await).await;
+        self.retry_at_leader(async |member| self.client.create_group(member, GROUP).await).await;
     }
 
-    async fn cut_deletion(&self) -> Result<(), String> {
-        self.send_all(0..3, Extra::default()).await;
-        self.insist(async |at| self.wire.commit(at, GROUP, 0, 2).await).await;
+    async fn interrupted_deletion(&self) -> Result<(), String> {
+        self.send_all(0..3, MessageDelay::default()).await;
+        self.retry_at_leader(async |member| self.client.commit(member, GROUP, 0, 2).await).await;
         let leader = self.leader().await;
-        let (at, topic) = (Member::from(leader - 1), &self.view.topic);
+        let (member, topic) = (Member::from(leader - 1), &self.view.topic);
         let (network, brokers) = {
             let cluster = self.cluster.lock();
             (
@@ -190,149 +195,162 @@ impl<'a> Stage<'a> {
         let in_flight = async {
             sleep(Duration::from_millis(20)).await;
             tokio::join!(
-                self.wire.send(at, 0, 3, BODY_BYTES, Extra::default()),
-                self.wire.commit(at, GROUP, 0, 3)
+                self.client.send(member, 0, 3, BODY_BYTES, MessageDelay::default()),
+                self.client.commit(member, GROUP, 0, 3)
             )
         };
-        let requests = async { tokio::join!(self.wire.delete_topic(at, topic), in_flight) };
+        let requests = async { tokio::join!(self.client.delete_topic(member, topic), in_flight) };
         let _ = timeout(SECOND / 4, requests).await;
-        self.on(&[leader], |machine| machine.kill());
-        brokers.iter().for_each(|other| network.mend(address(*other), address(leader)));
-        if self.insist(async |at| self.wire.get_topic(at, topic).await).await != Answer::Value(None) {
+        self.on_machines(&[leader], |machine| machine.kill());
+        brokers.iter().for_each(|other| network.repair(address(*other), address(leader)));
+        if self.retry_at_leader(async |member| self.client.get_topic(member, topic).await).await
+            != Response::Value(None)
+        {
             // The deletion did not survive its leader.
             return Ok(());
         }
         self.prepare().await;
-        if let Answer::Value(Some(offset)) =
-            self.insist(async |at| self.wire.committed(at, GROUP, 0).await).await
+        if let Response::Value(Some(offset)) =
+            self.retry_at_leader(async |member| self.client.query_offset(member, GROUP, 0).await).await
         {
             return Err(format!("the new topic has the old offset {offset}"));
         }
-        self.send_all(LATER, Extra::default()).await;
-        let begin = self.ask(self.request(RequestCode::QueryConsumerOffset), &[0, 22]).await;
-        let mut offset =
-            number(&begin, "offset").ok_or("a new consumer would begin at the end of the new topic")?;
-        all_later(&self.consume(&mut offset).await, "message")
+        self.send_all(POST_FAULT_VALUES, MessageDelay::default()).await;
+        let start = self.call_until_code(self.request(RequestCode::QueryConsumerOffset), &[0, 22]).await;
+        let mut offset = numeric_field(&start, "offset")
+            .ok_or("a new consumer would begin at the end of the new topic")?;
+        check_all_delivered(&self.consume(&mut offset).await, "message")
     }
 
-    async fn reset(&self, dice: &mut Dice) -> Result<(), String> {
-        self.send_all(LATER, Extra::default()).await;
-        let (at, topic) = (Member::from(self.leader().await - 1), &self.view.topic);
-        let held = self.wire.pop(at, topic, GROUP, 3_600 * SECOND).await.unwrap_or_default();
-        for message in held.iter().filter(|_| dice.chance(70)) {
-            self.wire.acknowledge(at, topic, GROUP, message).await;
+    async fn reset(&self, rng: &mut Rng) -> Result<(), String> {
+        self.send_all(POST_FAULT_VALUES, MessageDelay::default()).await;
+        let (member, topic) = (Member::from(self.leader().await - 1), &self.view.topic);
+        let held = self.client.pop(member, topic, GROUP, 3_600 * SECOND).await.unwrap_or_default();
+        for message in held.iter().filter(|_| rng.chance(70)) {
+            self.client.acknowledge(member, topic, GROUP, message).await;
         }
-        sleep(Duration::from_millis(dice.below(8_000))).await;
+        sleep(Duration::from_millis(rng.below(8_000))).await;
         let reset = self.request(RequestCode::InvokeBrokerToResetOffset).with_ext("group", GROUP);
-        self.ask(reset.with_ext("timestamp", "0").with_ext("isForce", "true").with_ext("offset", "0"), &[0])
-            .await;
-        sleep(Duration::from_millis(dice.below(2_000))).await;
-        let (leader, is_orderly) = (self.leader().await, dice.chance(50));
-        self.on(&[leader], |machine| if is_orderly { machine.stop() } else { machine.kill() });
+        self.call_until_code(
+            reset.with_ext("timestamp", "0").with_ext("isForce", "true").with_ext("offset", "0"),
+            &[0],
+        )
+        .await;
+        sleep(Duration::from_millis(rng.below(2_000))).await;
+        let (leader, is_orderly) = (self.leader().await, rng.chance(50));
+        self.on_machines(&[leader], |machine| if is_orderly { machine.stop() } else { machine.kill() });
         sleep(10 * SECOND).await;
         let mut popped = BTreeSet::new();
         loop {
-            let at = Member::from(self.leader().await - 1);
+            let member = Member::from(self.leader().await - 1);
             // Retention keeps a popped message until after its invisible time, and the run's last fault may need the space.
-            match self.wire.pop(at, topic, GROUP, 10 * SECOND).await {
-                Some(more) if more.is_empty() => return all_later(&popped, "message of the reset group"),
+            match self.client.pop(member, topic, GROUP, 10 * SECOND).await {
+                Some(more) if more.is_empty() => {
+                    return check_all_delivered(&popped, "message of the reset group");
+                }
                 Some(more) => popped.extend(more.iter().map(|message| message.value)),
-                None => sleep(RETRY).await,
+                None => sleep(RETRY_DELAY).await,
             }
         }
     }
 
-    async fn power_loss(&self, dice: &mut Dice) -> Result<(), String> {
-        let timers = Stage::new(self.cluster, &self.view, "PowerLossTimers");
+    async fn power_loss(&self, rng: &mut Rng) -> Result<(), String> {
+        let timers = EpisodeContext::new(self.cluster, &self.view, "PowerLossTimers");
         timers.prepare().await;
         // A classic master moves consumers to their stored offsets.
-        self.insist(async |at| self.wire.commit(at, GROUP, 0, 0).await).await;
+        self.retry_at_leader(async |index| self.client.commit(index, GROUP, 0, 0).await).await;
         sleep(3 * SECOND).await;
         let mut offset = 0;
-        for value in 0..dice.between(1, 200) {
-            self.send_all(value..value + 1, Extra::default()).await;
+        for value in 0..rng.between(1, 200) {
+            self.send_all(value..value + 1, MessageDelay::default()).await;
             timers.send_all(value..value + 1, TIMER).await;
             self.consume(&mut offset).await;
         }
         let leader = self.leader().await;
         let mut machines: Vec<u8> = self.cluster.lock().brokers().collect();
-        if dice.chance(30) {
+        if rng.chance(30) {
             // This follower keeps its power, and lacks the last messages.
-            let spared = machines.iter().position(|machine| *machine != leader).map(|at| machines.remove(at));
-            self.on(spared.as_slice(), |machine| machine.kill());
-            self.send_all(1_000..1_010, Extra::default()).await;
+            let spared =
+                machines.iter().position(|machine| *machine != leader).map(|index| machines.remove(index));
+            self.on_machines(spared.as_slice(), |machine| machine.kill());
+            self.send_all(1_000..1_010, MessageDelay::default()).await;
             self.consume(&mut offset).await;
         }
-        self.on(&machines, |machine| {
-            machine.cut_power(dice.roll());
-            machine.set_boot_id(dice.roll());
+        self.on_machines(&machines, |machine| {
+            machine.cut_power(rng.next_u64());
+            machine.set_boot_id(rng.next_u64());
         });
         sleep(SECOND).await;
-        if dice.chance(50) {
+        if rng.chance(50) {
             self.consume(&mut offset).await;
         }
-        timers.send_all(LATER, TIMER).await;
-        if dice.chance(50) {
+        timers.send_all(POST_FAULT_VALUES, TIMER).await;
+        if rng.chance(50) {
             self.change_leader().await;
         }
-        self.send_all(LATER, Extra::default()).await;
-        all_later(&self.consume(&mut offset).await, "message")?;
+        self.send_all(POST_FAULT_VALUES, MessageDelay::default()).await;
+        check_all_delivered(&self.consume(&mut offset).await, "message")?;
         self.change_leader().await;
         sleep(Duration::from_millis(TIMER.delay_ms) + 10 * SECOND).await;
-        all_later(&timers.consume(&mut 0).await, "timer")
+        check_all_delivered(&timers.consume(&mut 0).await, "timer")
     }
 
-    async fn upload_power_loss(&self, dice: &mut Dice) -> Result<(), String> {
-        let step = if dice.chance(70) { Step::Manifest } else { Step::Object };
-        reach(self.cluster, &self.view, Moment::After, step).await.ok_or("a full segment is not uploaded")?;
+    async fn upload_power_loss(&self, rng: &mut Rng) -> Result<(), String> {
+        let step = if rng.chance(70) { UploadStep::Manifest } else { UploadStep::Object };
+        reach_upload_step(self.cluster, &self.view, HookPhase::After, step)
+            .await
+            .ok_or("a full segment is not uploaded")?;
         let machines: Vec<u8> = self.cluster.lock().brokers().collect();
-        self.on(&machines, |machine| {
-            machine.cut_power(dice.roll());
-            machine.set_boot_id(dice.roll());
+        self.on_machines(&machines, |machine| {
+            machine.cut_power(rng.next_u64());
+            machine.set_boot_id(rng.next_u64());
         });
-        self.send_all(LATER, Extra::default()).await;
+        self.send_all(POST_FAULT_VALUES, MessageDelay::default()).await;
         refill(self.cluster, &self.view).await;
         Ok(())
     }
 
-    async fn move_site(&self, dice: &mut Dice) -> Result<(), String> {
+    async fn move_site(&self, rng: &mut Rng) -> Result<(), String> {
         let mut near = Vec::from_iter(self.cluster.lock().brokers());
-        let far = near.remove(dice.below(near.len() as u64) as usize);
+        let far = near.remove(rng.below(near.len() as u64) as usize);
         let network = self.cluster.lock().network().clone();
-        let set_distance = |link: Option<Link>| {
+        let set_distance = |link: Option<LinkDelay>| {
             for (from, to) in near.iter().flat_map(|near| [(*near, far), (far, *near)]) {
-                network.set_link_between(address(from), address(to), link);
+                network.set_link_delay_between(address(from), address(to), link);
             }
         };
-        let delay = Duration::from_millis(dice.between(1, 60));
+        let delay = Duration::from_millis(rng.between(1, 60));
         tracing::info!(far, ?delay, "the group moves");
-        set_distance(Some(Link { delay_min: delay, delay_max: delay }));
+        set_distance(Some(LinkDelay { delay_min: delay, delay_max: delay }));
         let (names, is_over) =
             (Vec::from_iter(near.iter().map(|node| format!("n{node}"))), AtomicBool::new(false));
         let moving = async {
-            let moved = self.probe.move_there_and_back(&names, &format!("n{far}"), 2 * SECOND).await;
+            let moved = self.probe.move_site_and_back(&names, &format!("n{far}"), 2 * SECOND).await;
             is_over.store(true, Ordering::Relaxed);
             moved
         };
-        let (moved, delivered) = tokio::join!(moving, self.deliver_once(&is_over));
+        let (moved, delivered) = tokio::join!(moving, self.check_delivered_once(&is_over));
         set_distance(None);
         moved.and(delivered)
     }
 
     /// Sends and pops until `is_over`. Each send must be acknowledged, and each message must come once.
-    async fn deliver_once(&self, is_over: &AtomicBool) -> Result<(), String> {
+    async fn check_delivered_once(&self, is_over: &AtomicBool) -> Result<(), String> {
         let (topic, mut sent, mut popped) = (&self.view.topic, 0, BTreeSet::new());
         loop {
-            let (at, is_last) = (Member::from(self.leader().await - 1), is_over.load(Ordering::Relaxed));
-            match self.wire.send(at, 0, sent, BODY_BYTES, Extra::default()).await {
-                Ended::Ok(_) => sent += 1,
+            let (member, is_last) = (Member::from(self.leader().await - 1), is_over.load(Ordering::Relaxed));
+            match self.client.send(member, 0, sent, BODY_BYTES, MessageDelay::default()).await {
+                Completion::Ok(_) => sent += 1,
                 failed => return Err(format!("send {sent} fails: {failed:?}")),
             }
-            for message in self.wire.pop(at, topic, GROUP, 10 * SECOND).await.ok_or("a pop fails")? {
+            for message in self.client.pop(member, topic, GROUP, 10 * SECOND).await.ok_or("a pop fails")? {
                 if !popped.insert(message.value) {
                     return Err(format!("message {} is delivered twice", message.value));
                 }
-                self.insist(async |at| self.wire.acknowledge(at, topic, GROUP, &message).await).await;
+                self.retry_at_leader(async |member| {
+                    self.client.acknowledge(member, topic, GROUP, &message).await
+                })
+                .await;
             }
             if is_last {
                 return match (0..sent).find(|value| !popped.contains(value)) {
@@ -346,17 +364,18 @@ impl<'a> Stage<'a> {
 
     async fn change_leader(&self) {
         let leader = self.leader().await;
-        self.on(&[leader], |machine| {
-            machine.keep_down();
+        self.on_machines(&[leader], |machine| {
+            machine.disable_restart();
             machine.kill();
         });
         sleep(4 * SECOND).await;
-        self.on(&[leader], Machine::start);
+        self.on_machines(&[leader], Machine::start);
     }
 
-    async fn send_all(&self, values: std::ops::Range<u64>, extra: Extra) {
+    async fn send_all(&self, values: std::ops::Range<u64>, delay: MessageDelay) {
         for value in values {
-            self.insist(async |at| self.wire.send(at, 0, value, BODY_BYTES, extra).await).await;
+            self.retry_at_leader(async |member| self.client.send(member, 0, value, BODY_BYTES, delay).await)
+                .await;
         }
     }
 
@@ -370,10 +389,10 @@ impl<'a> Stage<'a> {
             let zeros = ["commitOffset", "suspendTimeoutMillis", "subVersion"].map(|key| (key, "0"));
             let pull =
                 fields.into_iter().chain(zeros).fold(pull, |pull, (key, value)| pull.with_ext(key, value));
-            let answer = self.ask(pull, &[0, 19, 20, 21]).await;
-            values.extend(records(&answer.body).into_iter().flatten().map(|kept| kept.value));
-            *offset = number(&answer, "nextBeginOffset").unwrap_or(*offset);
-            if answer.code == 19 {
+            let response = self.call_until_code(pull, &[0, 19, 20, 21]).await;
+            values.extend(records(&response.body).into_iter().flatten().map(|message| message.value));
+            *offset = numeric_field(&response, "nextBeginOffset").unwrap_or(*offset);
+            if response.code == 19 {
                 return values;
             }
         }
@@ -385,22 +404,22 @@ impl<'a> Stage<'a> {
     }
 
     /// Repeats a request at the leader until its response has one of these codes.
-    async fn ask(&self, request: RemotingCommand, codes: &[i32]) -> RemotingCommand {
+    async fn call_until_code(&self, request: RemotingCommand, codes: &[i32]) -> RemotingCommand {
         loop {
             let address = self.view.broker(Member::from(self.leader().await - 1));
-            match self.probe.ask(address, request.clone()).await {
-                Some(answer) if codes.contains(&answer.code) => return answer,
-                Some(_) | None => sleep(RETRY).await,
+            match self.probe.call(address, request.clone()).await {
+                Some(response) if codes.contains(&response.code) => return response,
+                Some(_) | None => sleep(RETRY_DELAY).await,
             }
         }
     }
 
     /// Repeats a call at the leader until it succeeds.
-    async fn insist(&self, call: impl AsyncFn(Member) -> Ended) -> Answer {
+    async fn retry_at_leader(&self, call: impl AsyncFn(Member) -> Completion) -> Response {
         loop {
             match call(Member::from(self.leader().await - 1)).await {
-                Ended::Ok(answer) => return answer,
-                Ended::Fail(_) | Ended::Unknown(_) => sleep(RETRY).await,
+                Completion::Ok(response) => return response,
+                Completion::Fail(_) | Completion::Unknown(_) => sleep(RETRY_DELAY).await,
             }
         }
     }
@@ -410,22 +429,26 @@ impl<'a> Stage<'a> {
             if let Some(leader) = self.cluster.lock().leader() {
                 return leader;
             }
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// A process that ends is restarted within a second, unless it is kept down.
-    fn on(&self, machines: &[u8], mut action: impl FnMut(&mut Machine)) {
+    fn on_machines(&self, machines: &[u8], mut action: impl FnMut(&mut Machine)) {
         let mut cluster = self.cluster.lock();
         machines.iter().for_each(|number| action(cluster.machine_mut(*number)));
     }
 }
 
-fn number(answer: &RemotingCommand, key: &str) -> Option<u64> {
-    answer.ext_fields.get(key)?.parse().ok()
+fn numeric_field(response: &RemotingCommand, key: &str) -> Option<u64> {
+    response.ext_fields.get(key)?.parse().ok()
 }
 
-fn all_later(delivered: &BTreeSet<u64>, what: &str) -> Result<(), String> {
-    let missing = LATER.filter(|value| !delivered.contains(value)).count();
-    if missing == 0 { Ok(()) } else { Err(format!("{what} never delivered: {missing} of {}", LATER.count())) }
+fn check_all_delivered(delivered: &BTreeSet<u64>, what: &str) -> Result<(), String> {
+    let missing = POST_FAULT_VALUES.filter(|value| !delivered.contains(value)).count();
+    if missing == 0 {
+        Ok(())
+    } else {
+        Err(format!("{what} never delivered: {missing} of {}", POST_FAULT_VALUES.count()))
+    }
 }

@@ -5,10 +5,10 @@
 
 use std::path::Path;
 
-use disk::{Disk, OpenHow};
-use workloads::Dice;
+use disk::{Disk, OpenMode};
+use workloads::Rng;
 
-use crate::world::{Group, Machine, SEGMENT_BYTES};
+use crate::world::{BrokerGroup, Machine, SEGMENT_BYTES};
 
 const BALLAST: &str = "/ballast";
 /// `diskSpaceCleanForciblyRatio`, and a usage just below `diskSpaceWarningLevelRatio`.
@@ -30,13 +30,13 @@ pub(super) struct DiskSize {
 impl DiskSize {
     /// The sizes of three machines, whose stores have up to so many bytes now. The middle one decides what the group keeps. The
     /// smallest may be too small for that, and fills up.
-    pub(super) fn draw(dice: &mut Dice, used: u64) -> [Self; 3] {
-        let total = dice.between(40, 50).max(used / SEGMENT_BYTES * 5 / 4);
-        let middle = *dice.pick(&[0, 0, 0, 0, 0, 1, 2, 8]).expect("there are sizes");
-        let largest = middle + if dice.chance(70) { total / 3 } else { 0 };
+    pub(super) fn draw(rng: &mut Rng, used: u64) -> [Self; 3] {
+        let total = rng.between(40, 50).max(used / SEGMENT_BYTES * 5 / 4);
+        let middle = *rng.pick(&[0, 0, 0, 0, 0, 1, 2, 8]).expect("there are sizes");
+        let largest = middle + if rng.chance(70) { total / 3 } else { 0 };
         let mut sizes =
             [0, middle, largest].map(|more| Self { total: total + more, log: SEGMENTS_MIN + more });
-        dice.shuffle(&mut sizes);
+        rng.shuffle(&mut sizes);
         sizes
     }
 
@@ -49,34 +49,34 @@ impl DiskSize {
     }
 
     /// Whether a log of so many segments fits, with space to grow between two checks.
-    pub(super) fn holds(self, segments: u64) -> bool {
+    pub(super) fn can_hold(self, segments: u64) -> bool {
         segments + 2 <= self.log + self.total * (100 - LIMIT_PERCENT) / 100
     }
 
     /// Gives a disk this size. A log that is too long for it shrinks in steps, so that sends go on. Returns whether this was the last.
-    pub(super) fn approach(self, machine: &Machine) -> bool {
+    pub(super) fn resize_step(self, machine: &Machine) -> bool {
         let (disk, total) = (machine.disk(), self.total * SEGMENT_BYTES);
         disk.set_capacity(None);
-        let ballast = disk.open(Path::new(BALLAST), OpenHow::Create).expect("the disk is sound");
-        let own = used(machine) - ballast.len().expect("the disk is sound");
-        let beside_log = own - segments(machine).len() as u64 * SEGMENT_BYTES;
-        let at_limit = beside_log + self.log * SEGMENT_BYTES + SEGMENT_BYTES / 2;
-        let wanted = (total * LIMIT_PERCENT / 100).saturating_sub(at_limit);
-        let bytes = wanted.min((total * WRITABLE_PERCENT / 100).saturating_sub(own));
+        let ballast = disk.open(Path::new(BALLAST), OpenMode::Create).expect("the disk is sound");
+        let own = used_bytes(machine) - ballast.len().expect("the disk is sound");
+        let other_bytes = own - segment_starts(machine).len() as u64 * SEGMENT_BYTES;
+        let at_limit = other_bytes + self.log * SEGMENT_BYTES + SEGMENT_BYTES / 2;
+        let target = (total * LIMIT_PERCENT / 100).saturating_sub(at_limit);
+        let bytes = target.min((total * WRITABLE_PERCENT / 100).saturating_sub(own));
         let written = ballast.set_len(bytes).and_then(|()| ballast.sync_data());
         written.and_then(|()| disk.sync_dir(Path::new("/"))).expect("the disk is sound");
         disk.set_capacity(Some(total));
-        bytes == wanted
+        bytes == target
     }
 }
 
 /// The bytes on a machine's disk.
-pub(super) fn used(machine: &Machine) -> u64 {
+pub(super) fn used_bytes(machine: &Machine) -> u64 {
     machine.disk().space(Path::new("/")).map_or(0, |space| space.used)
 }
 
 /// Where the segments on a machine's disk begin.
-pub(super) fn segments(machine: &Machine) -> Vec<u64> {
-    let files = machine.disk().list(&Group::FIRST.commit_log()).unwrap_or_default();
+pub(super) fn segment_starts(machine: &Machine) -> Vec<u64> {
+    let files = machine.disk().list(&BrokerGroup::FIRST.commit_log()).unwrap_or_default();
     files.iter().filter_map(|file| file.name.parse().ok()).collect()
 }

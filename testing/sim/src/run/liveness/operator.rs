@@ -10,20 +10,23 @@ use tokio::time::{Instant, sleep};
 
 use super::REPLICAS;
 use super::disks::DiskSize;
-use crate::run::deletions::ReplicaDisk;
-use crate::world::{Cluster, Group, SEGMENT_BYTES};
+use crate::run::deletion_bound::ReplicaDisk;
+use crate::world::{BrokerGroup, SEGMENT_BYTES, SimCluster};
 
-const LOOKS_AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A follower that can evict has done so by then.
-const ACTS_AFTER: Duration = Duration::from_secs(6);
+const OPERATOR_DELAY: Duration = Duration::from_secs(6);
 /// A replica whose disk holds the log has its vote by then.
-const LEARNER_STUCK_AFTER: Duration = Duration::from_secs(30);
+const LEARNER_STUCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs until it is dropped.
-pub(super) async fn grow_needed_disks(cluster: &Mutex<Cluster>, sizes: &Mutex<[DiskSize; 3]>) -> Infallible {
+pub(super) async fn grow_needed_disks(
+    cluster: &Mutex<SimCluster>,
+    sizes: &Mutex<[DiskSize; 3]>,
+) -> Infallible {
     let mut refused_since = None;
     loop {
-        sleep(LOOKS_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
         let cluster = cluster.lock();
         let Some((leader, full)) =
             REPLICAS.into_iter().find_map(|leader| Some((leader, needed_disk(&cluster, leader)?)))
@@ -34,44 +37,46 @@ pub(super) async fn grow_needed_disks(cluster: &Mutex<Cluster>, sizes: &Mutex<[D
         let mut sizes = sizes.lock();
         let larger = sizes[usize::from(leader - 1)];
         let size = &mut sizes[usize::from(full - 1)];
-        if refused_since.get_or_insert_with(Instant::now).elapsed() >= ACTS_AFTER && size.log < larger.log {
+        if refused_since.get_or_insert_with(Instant::now).elapsed() >= OPERATOR_DELAY && size.log < larger.log
+        {
             tracing::info!(machine = full, "the operator grows a disk");
             *size = larger;
-            size.approach(cluster.machine(full));
+            size.resize_step(cluster.machine(full));
         }
     }
 }
 
 /// The group deletes nothing for a replica without a vote, so a disk that is too small for the voters' log has to grow.
-pub(super) fn grow_disk_of_learner(cluster: &Cluster, learner: u8, returned: Instant) {
+pub(super) fn grow_disk_of_learner(cluster: &SimCluster, learner: u8, returned: Instant) {
     let is_stuck = || {
         let leader = cluster.leader()?;
         let status = cluster.machine(leader).broker()?.raft_log()?.status().borrow().clone();
         let is_voter = status.peers.iter().find(|peer| peer.node == u64::from(learner))?.is_voter;
-        let disk = |number| ReplicaDisk::of(cluster, Group::FIRST, number);
+        let disk = |number| ReplicaDisk::for_replica(cluster, BrokerGroup::FIRST, number);
         Some(
             !is_voter && disk(leader)?.needed_before() == 0 && disk(learner)?.space.available < SEGMENT_BYTES,
         )
     };
-    if returned.elapsed() >= LEARNER_STUCK_AFTER && is_stuck() == Some(true) {
+    if returned.elapsed() >= LEARNER_STUCK_TIMEOUT && is_stuck() == Some(true) {
         tracing::info!(machine = learner, "the operator grows the disk of a replica without a vote");
         cluster.machine(learner).disk().set_capacity(None);
     }
 }
 
 /// The follower for which this leader refuses sends, if the disks show that it is right.
-fn needed_disk(cluster: &Cluster, leader: u8) -> Option<u8> {
+fn needed_disk(cluster: &SimCluster, leader: u8) -> Option<u8> {
     let broker = cluster.machine(leader).broker()?;
     let full = broker.full_follower()? as u8;
     let third = REPLICAS.into_iter().find(|number| ![leader, full].contains(number))?;
-    let disk = |number| ReplicaDisk::of(cluster, Group::FIRST, number);
+    let disk = |number| ReplicaDisk::for_replica(cluster, BrokerGroup::FIRST, number);
     let status = broker.raft_log()?.status().borrow().clone();
     // A replica whose syncs hang applies what the others have committed, and confirms none of it.
     let is_third_stalled = cluster.machine(third).runtime().are_steps_delayed()
         && status.peers.iter().any(|peer| peer.node == u64::from(third) && peer.matched < status.last);
-    let is_third_away = is_third_stalled
+    let is_third_unavailable = is_third_stalled
         || cluster.machine(third).broker().is_none_or(|third| third.store.applied() < broker.store.applied())
         || status.peers.iter().any(|peer| peer.is_alive == Some(false));
     let is_leader_below_limit = disk(leader)?.needed_before() == 0;
-    (is_third_away && is_leader_below_limit && disk(full)?.space.available < SEGMENT_BYTES).then_some(full)
+    (is_third_unavailable && is_leader_below_limit && disk(full)?.space.available < SEGMENT_BYTES)
+        .then_some(full)
 }

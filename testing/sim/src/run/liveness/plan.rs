@@ -1,25 +1,25 @@
 //! What a seed determines of its liveness phase.
 
-use workloads::Dice;
+use workloads::Rng;
 
 /// The plan of the phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Liveness {
     /// The fault that stays on the replica outside the majority.
-    pub outsider: Outsider,
+    pub outsider: MinorityFault,
     /// The same for each name server.
-    pub names: [Names; 2],
+    pub names: [NameServerFault; 2],
     /// Whether a replica of the majority ends in the middle of a write to its log.
     pub tears: bool,
     /// How the outsider returns in the end.
-    pub comeback: Comeback,
+    pub comeback: RejoinDisk,
     /// Whether the brokers get `cleanFileForciblyEnable=true`. Otherwise they keep the generated setting, and may delete nothing.
     pub deletes_early: bool,
 }
 
 /// The lasting fault of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outsider {
+pub enum MinorityFault {
     /// Its process has ended, and its machine refuses connections.
     Down,
     /// Its machine has no power.
@@ -44,7 +44,7 @@ pub enum Outsider {
 
 /// The lasting state of a name server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Names {
+pub enum NameServerFault {
     /// It works.
     Sound,
     /// It restarts from an old copy of its disk.
@@ -61,7 +61,7 @@ pub enum Names {
 
 /// The disk with which a replica returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Comeback {
+pub enum RejoinDisk {
     /// Its own.
     OwnDisk,
     /// An empty one.
@@ -71,22 +71,24 @@ pub enum Comeback {
 }
 
 impl Liveness {
-    pub(in crate::run) fn draw(dice: &mut Dice, is_generated: bool) -> Self {
-        use Names::{Blank, Foreign, Gone, Silent, Sound, Stale};
-        use Outsider::{Crashing, Crowded, Dark, Deaf, Down, Frozen, HalfConnected, Hanging, Isolated, Mute};
+    pub(in crate::run) fn draw(rng: &mut Rng, is_generated: bool) -> Self {
+        use MinorityFault::{
+            Crashing, Crowded, Dark, Deaf, Down, Frozen, HalfConnected, Hanging, Isolated, Mute,
+        };
+        use NameServerFault::{Blank, Foreign, Gone, Silent, Sound, Stale};
         Self {
             outsider: one_of(
-                dice,
+                rng,
                 &[Down, Dark, Frozen, Isolated, Deaf, Mute, HalfConnected, Hanging, Crowded, Crashing],
             ),
-            names: [(); 2].map(|()| one_of(dice, &[Sound, Stale, Blank, Foreign, Silent, Gone])),
-            tears: dice.chance(50),
-            comeback: one_of(dice, &[Comeback::OwnDisk, Comeback::EmptyDisk, Comeback::LateMount]),
-            deletes_early: !is_generated || dice.chance(60),
+            names: [(); 2].map(|()| one_of(rng, &[Sound, Stale, Blank, Foreign, Silent, Gone])),
+            tears: rng.chance(50),
+            comeback: one_of(rng, &[RejoinDisk::OwnDisk, RejoinDisk::EmptyDisk, RejoinDisk::LateMount]),
+            deletes_early: !is_generated || rng.chance(60),
         }
     }
 }
 
-fn one_of<T: Copy>(dice: &mut Dice, choices: &[T]) -> T {
-    *dice.pick(choices).expect("there are choices")
+fn one_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    *rng.pick(choices).expect("there are choices")
 }

@@ -2,32 +2,32 @@
 
 use std::time::Duration;
 
-use sim::world::{Shape, address};
+use sim::world::{ClusterShape, address};
 use tokio::time::sleep;
-use workloads::history::Ended;
+use workloads::history::Completion;
 use workloads::view::Member;
-use workloads::workload::Extra;
+use workloads::workload::MessageDelay;
 
 use super::with_client;
 
 /// Only the producer can decide whether a duplicate is acceptable.
 #[test]
 fn a_follower_does_not_repeat_a_send_whose_response_was_lost() {
-    with_client(Shape::Group(3), async |cluster, wire| {
+    with_client(ClusterShape::BrokerGroup(3), async |cluster, client| {
         let leader = cluster.leader().expect("a leader");
         let follower = leader % 3 + 1;
-        let send = |value| wire.send(Member::from(follower - 1), 0, value, 100, Extra::default());
-        assert!(matches!(send(1).await, Ended::Ok(_)));
+        let send = |value| client.send(Member::from(follower - 1), 0, value, 100, MessageDelay::default());
+        assert!(matches!(send(1).await, Completion::Ok(_)));
         let (network, from, to) = (cluster.network(), address(leader), address(follower));
         network.cut_one_way(from, to);
         let reset = async {
             sleep(Duration::from_millis(100)).await;
             network.refuse(from, to);
-            network.mend(from, to);
+            network.repair(from, to);
         };
         let (sent, ()) = tokio::join!(send(2), reset);
         sleep(Duration::from_secs(5)).await;
         assert_eq!(cluster.machine(leader).broker().expect("it runs").store.max_offset("T", 0), 2);
-        assert!(matches!(sent, Ended::Unknown(_)), "{sent:?}");
+        assert!(matches!(sent, Completion::Unknown(_)), "{sent:?}");
     });
 }

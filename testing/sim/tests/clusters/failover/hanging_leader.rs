@@ -2,29 +2,29 @@
 
 use std::time::Duration;
 
-use sim::world::{Cluster, Group};
+use sim::world::{BrokerGroup, SimCluster};
 use tokio::time::sleep;
 
-use super::sick_leader::Producer;
-use super::{next_leader, term, with_group};
+use super::unhealthy_leader::BackgroundProducer;
+use super::{term, wait_for_new_leader, with_group};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn hang(cluster: &Cluster, machine: u8, hangs: bool) {
-    cluster.network().set_hanging(Group::FIRST.address(machine), hangs);
+fn set_hanging(cluster: &SimCluster, machine: u8, hangs: bool) {
+    cluster.network().set_hanging(BrokerGroup::FIRST.address(machine), hangs);
 }
 
 #[test]
 fn followers_replace_a_leader_that_does_not_respond() {
     with_group(async |cluster, leader| {
-        let producer = Producer::start(cluster, 1 + leader % 3).await;
+        let producer = BackgroundProducer::start(cluster, 1 + leader % 3).await;
         let before = term(cluster);
-        hang(cluster, leader, true);
-        next_leader(cluster, leader).await;
+        set_hanging(cluster, leader, true);
+        wait_for_new_leader(cluster, leader).await;
         sleep(20 * SECOND).await;
         assert_eq!(term(cluster), before + 1);
-        let silence = producer.longest_silence();
-        assert!(silence < 10 * SECOND, "{silence:?}");
+        let gap = producer.longest_ack_gap();
+        assert!(gap < 10 * SECOND, "{gap:?}");
     });
 }
 
@@ -33,9 +33,9 @@ fn a_leader_that_responds_late_stays() {
     with_group(async |cluster, leader| {
         let before = term(cluster);
         for _ in 0..10 {
-            hang(cluster, leader, true);
+            set_hanging(cluster, leader, true);
             sleep(4 * SECOND).await;
-            hang(cluster, leader, false);
+            set_hanging(cluster, leader, false);
             sleep(SECOND / 100).await;
         }
         assert_eq!((cluster.leader(), term(cluster)), (Some(leader), before));
@@ -43,11 +43,11 @@ fn a_leader_that_responds_late_stays() {
 }
 
 #[test]
-fn a_single_follower_deposes_no_leader_and_goes_on_acknowledging() {
+fn a_single_follower_deposes_no_leader_and_keeps_acknowledging() {
     with_group(async |cluster, leader| {
         let before = term(cluster);
         cluster.machine_mut(1 + leader % 3).take_down();
-        hang(cluster, leader, true);
+        set_hanging(cluster, leader, true);
         sleep(30 * SECOND).await;
         assert!(cluster.machine(leader).broker().expect("it runs").has_lease());
         assert_eq!(term(cluster), before);
@@ -58,7 +58,7 @@ fn a_single_follower_deposes_no_leader_and_goes_on_acknowledging() {
 fn replicas_that_reach_no_client_port_of_each_other_keep_their_leader() {
     with_group(async |cluster, leader| {
         let before = term(cluster);
-        cluster.brokers().for_each(|machine| hang(cluster, machine, true));
+        cluster.brokers().for_each(|machine| set_hanging(cluster, machine, true));
         sleep(30 * SECOND).await;
         assert_eq!((cluster.leader(), term(cluster)), (Some(leader), before));
     });
@@ -76,10 +76,10 @@ fn a_preferred_leader_that_hangs_gets_the_leadership_back_only_when_it_responds(
         sleep(30 * SECOND).await;
         assert_eq!(cluster.leader(), Some(preferred));
         let before = term(cluster);
-        hang(cluster, preferred, true);
+        set_hanging(cluster, preferred, true);
         sleep(150 * SECOND).await;
         assert_eq!(term(cluster), before + 1);
-        hang(cluster, preferred, false);
+        set_hanging(cluster, preferred, false);
         sleep(10 * SECOND).await;
         assert_eq!(cluster.leader(), Some(preferred));
     });
@@ -88,11 +88,11 @@ fn a_preferred_leader_that_hangs_gets_the_leadership_back_only_when_it_responds(
 #[test]
 fn a_planned_stop_hands_no_leadership_to_the_replica_that_was_replaced() {
     with_group(async |cluster, replaced| {
-        hang(cluster, replaced, true);
-        let (_, second) = next_leader(cluster, replaced).await;
+        set_hanging(cluster, replaced, true);
+        let (_, second) = wait_for_new_leader(cluster, replaced).await;
         sleep(2 * SECOND).await;
         cluster.machine(second).stop();
-        assert_eq!(next_leader(cluster, second).await.1, 6 - replaced - second);
+        assert_eq!(wait_for_new_leader(cluster, second).await.1, 6 - replaced - second);
     });
 }
 
@@ -101,12 +101,12 @@ fn a_new_group_whose_replicas_never_reach_a_client_port_keeps_its_first_leader()
     with_group(async |cluster, _| {
         for number in 1..=3 {
             cluster.machine(number).kill();
-            hang(cluster, number, true);
+            set_hanging(cluster, number, true);
         }
         sleep(SECOND).await;
         (1..=3).for_each(|number| cluster.machine_mut(number).replace_disk());
         cluster.start_all();
-        let (_, leader) = next_leader(cluster, 0).await;
+        let (_, leader) = wait_for_new_leader(cluster, 0).await;
         let before = term(cluster);
         sleep(30 * SECOND).await;
         assert_eq!((cluster.leader(), term(cluster)), (Some(leader), before));

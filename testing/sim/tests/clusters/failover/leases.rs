@@ -3,87 +3,91 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sim::world::{Cluster, address};
+use sim::world::{SimCluster, address};
 use tokio::time::sleep;
-use workloads::history::Ended;
+use workloads::history::Completion;
 use workloads::view::Member;
-use workloads::workload::{Extra, Wire};
+use workloads::workload::{BrokerClient, MessageDelay};
 
-use super::{LEASE, next_leader, with_group};
+use super::{LEASE, wait_for_new_leader, with_group};
 
-const INVISIBLE: Duration = Duration::from_secs(60);
+const INVISIBLE_TIME: Duration = Duration::from_secs(60);
 
-fn followers(cluster: &Cluster, leader: u8) -> Vec<u8> {
+fn followers(cluster: &SimCluster, leader: u8) -> Vec<u8> {
     cluster.brokers().filter(|number| *number != leader).collect()
 }
 
 /// A client of a group that has the topic `T` with one message, and the consumer group `G`.
-async fn client(cluster: &Cluster, leader: u8) -> (Wire, Member) {
-    let (wire, at) =
-        (Wire::new(Arc::new(cluster.view(cluster.machine(leader).runtime()))), Member::from(leader - 1));
-    assert!(matches!(wire.set_topic(at, "T", 1).await, Ended::Ok(_)));
-    assert!(matches!(wire.make_group(at, "G").await, Ended::Ok(_)));
-    assert!(matches!(wire.send(at, 0, 1, 100, Extra::default()).await, Ended::Ok(_)));
-    (wire, at)
+async fn prepare_client(cluster: &SimCluster, leader: u8) -> (BrokerClient, Member) {
+    let (client, at) = (
+        BrokerClient::new(Arc::new(cluster.view(cluster.machine(leader).runtime()))),
+        Member::from(leader - 1),
+    );
+    assert!(matches!(client.set_topic(at, "T", 1).await, Completion::Ok(_)));
+    assert!(matches!(client.create_group(at, "G").await, Completion::Ok(_)));
+    assert!(matches!(client.send(at, 0, 1, 100, MessageDelay::default()).await, Completion::Ok(_)));
+    (client, at)
 }
 
 #[test]
 fn a_leader_that_is_cut_off_serves_no_pop_and_no_acknowledgement_after_an_election_timeout() {
     with_group(async |cluster, leader| {
-        let (wire, at) = client(cluster, leader).await;
-        let popped = wire.pop(at, "T", "G", INVISIBLE).await.expect("it leads");
-        assert!(matches!(wire.send(at, 0, 2, 100, Extra::default()).await, Ended::Ok(_)));
+        let (client, at) = prepare_client(cluster, leader).await;
+        let popped = client.pop(at, "T", "G", INVISIBLE_TIME).await.expect("it leads");
+        assert!(matches!(client.send(at, 0, 2, 100, MessageDelay::default()).await, Completion::Ok(_)));
         followers(cluster, leader)
             .iter()
             .for_each(|other| cluster.network().cut(address(leader), address(*other)));
         sleep(LEASE).await;
-        let (again, acknowledged) =
-            tokio::join!(wire.pop(at, "T", "G", INVISIBLE), wire.acknowledge(at, "T", "G", &popped[0]));
-        assert!(again.is_none() && !matches!(acknowledged, Ended::Ok(_)), "{acknowledged:?}");
+        let (again, acknowledged) = tokio::join!(
+            client.pop(at, "T", "G", INVISIBLE_TIME),
+            client.acknowledge(at, "T", "G", &popped[0])
+        );
+        assert!(again.is_none() && !matches!(acknowledged, Completion::Ok(_)), "{acknowledged:?}");
     });
 }
 
 #[test]
 fn a_leader_that_was_replaced_during_a_pause_serves_no_pop_that_came_meanwhile() {
     with_group(async |cluster, leader| {
-        let (wire, at) = client(cluster, leader).await;
+        let (client, at) = prepare_client(cluster, leader).await;
         cluster.machine(leader).pause(true);
         followers(cluster, leader)
             .iter()
             .for_each(|other| cluster.network().cut(address(leader), address(*other)));
-        next_leader(cluster, leader).await;
+        wait_for_new_leader(cluster, leader).await;
         let resume = async {
             sleep(Duration::from_millis(10)).await;
             cluster.machine(leader).pause(false);
         };
-        assert!(tokio::join!(wire.pop(at, "T", "G", INVISIBLE), resume).0.is_none());
+        assert!(tokio::join!(client.pop(at, "T", "G", INVISIBLE_TIME), resume).0.is_none());
     });
 }
 
 #[test]
-fn a_leader_whose_majority_returns_answers_what_has_waited_and_forgets_no_delivery() {
+fn a_leader_whose_majority_returns_serves_the_pending_requests_and_loses_no_delivery() {
     with_group(async |cluster, leader| {
-        let (wire, at) = client(cluster, leader).await;
-        let popped = wire.pop(at, "T", "G", INVISIBLE).await.expect("it leads");
+        let (client, at) = prepare_client(cluster, leader).await;
+        let popped = client.pop(at, "T", "G", INVISIBLE_TIME).await.expect("it leads");
         let others = followers(cluster, leader);
         others.iter().for_each(|other| cluster.network().cut_one_way(address(*other), address(leader)));
         // No heartbeat follows one that is unanswered. This entry keeps the followers from electing until the cut is mended.
         let send = async {
             sleep(LEASE * 2 / 3).await;
-            wire.send(at, 0, 2, 100, Extra::default()).await
+            client.send(at, 0, 2, 100, MessageDelay::default()).await
         };
         let pop = async {
             sleep(LEASE + LEASE / 10).await;
-            wire.pop(at, "T", "G", INVISIBLE).await
+            client.pop(at, "T", "G", INVISIBLE_TIME).await
         };
-        let mend = async {
+        let repair = async {
             sleep(LEASE * 4 / 3).await;
-            others.iter().for_each(|other| cluster.network().mend(address(*other), address(leader)));
+            others.iter().for_each(|other| cluster.network().repair(address(*other), address(leader)));
         };
-        let (sent, again, ()) = tokio::join!(send, pop, mend);
-        assert!(matches!(sent, Ended::Ok(_)), "{sent:?}");
+        let (sent, again, ()) = tokio::join!(send, pop, repair);
+        assert!(matches!(sent, Completion::Ok(_)), "{sent:?}");
         assert!(again.expect("it leads").iter().all(|message| message.offset != popped[0].offset));
-        assert!(matches!(wire.acknowledge(at, "T", "G", &popped[0]).await, Ended::Ok(_)));
+        assert!(matches!(client.acknowledge(at, "T", "G", &popped[0]).await, Completion::Ok(_)));
         assert_eq!(cluster.leader(), Some(leader));
     });
 }
@@ -99,7 +103,7 @@ fn a_leader_stays_when_a_firewall_refuses_one_follower_after_the_other_and_is_re
         for follower in followers(cluster, leader) {
             cluster.network().refuse(address(leader), address(follower));
             sleep(10 * LEASE).await;
-            cluster.network().mend(address(leader), address(follower));
+            cluster.network().repair(address(leader), address(follower));
             sleep(10 * LEASE).await;
         }
         cluster.machine(leader).pause(true);
@@ -107,9 +111,9 @@ fn a_leader_stays_when_a_firewall_refuses_one_follower_after_the_other_and_is_re
         cluster.machine(leader).pause(false);
         sleep(10 * LEASE).await;
         assert_eq!((cluster.leader(), status.borrow().term), (Some(leader), term));
-        cluster.machine_mut(leader).keep_down();
+        cluster.machine_mut(leader).disable_restart();
         cluster.machine(leader).kill();
-        let (took, _) = next_leader(cluster, leader).await;
-        assert!(took < Duration::from_millis(100), "{took:?}");
+        let (elapsed, _) = wait_for_new_leader(cluster, leader).await;
+        assert!(elapsed < Duration::from_millis(100), "{elapsed:?}");
     });
 }

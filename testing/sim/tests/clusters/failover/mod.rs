@@ -1,26 +1,26 @@
 //! How long a group has no leader, and events after which a leader must stay leader.
 
-mod damage;
+mod bootstrap;
+mod corruption;
 mod forwarding;
-mod founding;
 mod full_disks;
 mod hanging_leader;
 mod leases;
-mod sick_leader;
 mod slow_disks;
+mod unhealthy_leader;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use net::Link;
+use net::LinkDelay;
 use protocol::{RemotingCommand, RequestCode};
 use runtime::Runtime;
-use sim::world::{Cluster, Shape, address};
+use sim::world::{ClusterShape, SimCluster, address};
 use tokio::time::Instant;
-use workloads::Dice;
-use workloads::history::Ended;
+use workloads::Rng;
+use workloads::history::Completion;
 use workloads::view::Member;
-use workloads::workload::{Extra, Wire};
+use workloads::workload::{BrokerClient, MessageDelay};
 
 /// The timeouts of a group by default. The last one is also the length of a leader's lease.
 const TIMEOUTS: [(&str, &str); 3] =
@@ -28,14 +28,15 @@ const TIMEOUTS: [(&str, &str); 3] =
 const LEASE: Duration = Duration::from_millis(300);
 
 /// Runs a test with a group of three that has had a leader for a while.
-fn with_group(test: impl AsyncFn(&mut Cluster, u8)) {
+fn with_group(test: impl AsyncFn(&mut SimCluster, u8)) {
     for seed in 0..10 {
         let tokio = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         tokio.expect("a runtime").block_on(async {
             let keys = TIMEOUTS.map(|(key, value)| (key, value.to_owned())).to_vec();
-            let mut cluster = Cluster::new(Shape::Group(3), 1, keys, &Runtime::simulated(seed, 0));
+            let mut cluster =
+                SimCluster::new(ClusterShape::BrokerGroup(3), 1, keys, &Runtime::simulated(seed, 0));
             cluster.start_all();
-            let (_, leader) = next_leader(&cluster, 0).await;
+            let (_, leader) = wait_for_new_leader(&cluster, 0).await;
             tokio::time::sleep(Duration::from_secs(5)).await;
             test(&mut cluster, leader).await;
             cluster.machines().for_each(|machine| machine.kill());
@@ -46,69 +47,70 @@ fn with_group(test: impl AsyncFn(&mut Cluster, u8)) {
 
 /// Runs a test with a cluster that has had a leader or a master for a while, and a client. It has the topic `T` and the consumer group
 /// `G`. Messages expire at once, and are deleted when a disk is full.
-fn with_client(shape: Shape, test: impl AsyncFnOnce(&mut Cluster, &Wire)) {
+fn with_client(shape: ClusterShape, test: impl AsyncFnOnce(&mut SimCluster, &BrokerClient)) {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     tokio.expect("a runtime").block_on(async {
         let runtime = Runtime::simulated(1, 0);
-        let mut cluster = Cluster::new(shape, 1, vec![("fileReservedTime", "0".to_owned())], &runtime);
+        let mut cluster = SimCluster::new(shape, 1, vec![("fileReservedTime", "0".to_owned())], &runtime);
         cluster.start_all();
         tokio::time::sleep(Duration::from_secs(10)).await;
-        let wire = Wire::new(Arc::new(cluster.view(&runtime)));
-        assert!(matches!(wire.set_topic(leader(&cluster), "T", 1).await, Ended::Ok(_)));
-        assert!(matches!(wire.make_group(leader(&cluster), "G").await, Ended::Ok(_)));
-        test(&mut cluster, &wire).await;
+        let client = BrokerClient::new(Arc::new(cluster.view(&runtime)));
+        assert!(matches!(client.set_topic(leader(&cluster), "T", 1).await, Completion::Ok(_)));
+        assert!(matches!(client.create_group(leader(&cluster), "G").await, Completion::Ok(_)));
+        test(&mut cluster, &client).await;
         cluster.machines().for_each(|machine| machine.kill());
         tokio::time::sleep(Duration::from_millis(1)).await;
     });
 }
 
-fn leader(cluster: &Cluster) -> Member {
+fn leader(cluster: &SimCluster) -> Member {
     Member::from(cluster.leader().expect("a leader") - 1)
 }
 
 /// The latest term of a running replica.
-fn term(cluster: &Cluster) -> u64 {
+fn term(cluster: &SimCluster) -> u64 {
     let logs = cluster.brokers().filter_map(|machine| cluster.machine(machine).broker()?.raft_log());
     logs.map(|log| log.status().borrow().term).max().expect("a replica runs")
 }
 
 /// Sends messages of this size to the leader.
-async fn send(cluster: &Cluster, wire: &Wire, count: u64, bytes: usize) {
+async fn send(cluster: &SimCluster, client: &BrokerClient, count: u64, bytes: usize) {
     for value in 0..count {
-        let sent = wire.send(leader(cluster), 0, value + bytes as u64, bytes, Extra::default()).await;
-        assert!(matches!(sent, Ended::Ok(_)), "{sent:?}");
+        let sent =
+            client.send(leader(cluster), 0, value + bytes as u64, bytes, MessageDelay::default()).await;
+        assert!(matches!(sent, Completion::Ok(_)), "{sent:?}");
     }
 }
 
 /// Waits for a leader that is not this machine; returns how long that took.
-async fn next_leader(cluster: &Cluster, last: u8) -> (Duration, u8) {
-    let began = Instant::now();
+async fn wait_for_new_leader(cluster: &SimCluster, last: u8) -> (Duration, u8) {
+    let started = Instant::now();
     loop {
         match cluster.leader() {
-            Some(leader) if leader != last => return (began.elapsed(), leader),
+            Some(leader) if leader != last => return (started.elapsed(), leader),
             _ => tokio::time::sleep(Duration::from_millis(1)).await,
         }
-        assert!(began.elapsed() < Duration::from_secs(60), "there is no other leader");
+        assert!(started.elapsed() < Duration::from_secs(60), "there is no other leader");
     }
 }
 
 #[test]
 fn a_killed_leader_is_replaced_before_its_lease_is_over() {
     with_group(async |cluster, leader| {
-        cluster.machine_mut(leader).keep_down();
+        cluster.machine_mut(leader).disable_restart();
         cluster.machine(leader).kill();
-        let (took, _) = next_leader(cluster, leader).await;
-        assert!(took < Duration::from_millis(100), "{took:?}");
+        let (elapsed, _) = wait_for_new_leader(cluster, leader).await;
+        assert!(elapsed < Duration::from_millis(100), "{elapsed:?}");
     });
 }
 
 #[test]
 fn a_leader_without_power_is_replaced_when_its_lease_is_over() {
     with_group(async |cluster, leader| {
-        cluster.machine_mut(leader).keep_down();
+        cluster.machine_mut(leader).disable_restart();
         cluster.machine(leader).cut_power(7);
-        let (took, _) = next_leader(cluster, leader).await;
-        assert!(took < LEASE + Duration::from_millis(100), "{took:?}");
+        let (elapsed, _) = wait_for_new_leader(cluster, leader).await;
+        assert!(elapsed < LEASE + Duration::from_millis(100), "{elapsed:?}");
     });
 }
 
@@ -129,38 +131,38 @@ fn a_leader_that_only_one_follower_has_lost_keeps_the_lead() {
         let follower = cluster.brokers().find(|number| *number != leader).expect("there are three");
         cluster.network().cut(address(leader), address(follower));
         tokio::time::sleep(Duration::from_secs(5)).await;
-        cluster.network().mend(address(leader), address(follower));
+        cluster.network().repair(address(leader), address(follower));
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(cluster.leader(), Some(leader));
     });
 }
 
 /// Pauses, and bursts in which packets are lost, so that the system sends them again after 200 ms or more.
-async fn keeps_its_leader_beside_a_busy_machine(cluster: &Cluster, leader: u8, time: Duration) {
-    let (end, mut dice) = (Instant::now() + time, Dice::new(7));
-    let lossy = Link { delay_min: Duration::from_millis(1), delay_max: Duration::from_millis(250) };
+async fn assert_leader_survives_busy_machine(cluster: &SimCluster, leader: u8, time: Duration) {
+    let (end, mut rng) = (Instant::now() + time, Rng::new(7));
+    let lossy = LinkDelay { delay_min: Duration::from_millis(1), delay_max: Duration::from_millis(250) };
     while Instant::now() < end {
-        let number = 1 + dice.below(3) as u8;
-        let trouble = Duration::from_millis(dice.between(1, 300));
-        if dice.below(2) == 0 {
+        let number = 1 + rng.below(3) as u8;
+        let disruption = Duration::from_millis(rng.between(1, 300));
+        if rng.below(2) == 0 {
             cluster.machine(number).pause(true);
-            tokio::time::sleep(trouble).await;
+            tokio::time::sleep(disruption).await;
             cluster.machine(number).pause(false);
         } else {
             let other = address(1 + number % 3);
-            cluster.network().set_link_between(address(number), other, Some(lossy));
-            tokio::time::sleep(trouble).await;
-            cluster.network().set_link_between(address(number), other, None);
+            cluster.network().set_link_delay_between(address(number), other, Some(lossy));
+            tokio::time::sleep(disruption).await;
+            cluster.network().set_link_delay_between(address(number), other, None);
         }
         assert_eq!(cluster.leader(), Some(leader), "{:?} before the end", end - Instant::now());
-        tokio::time::sleep(Duration::from_millis(dice.between(0, 2_000))).await;
+        tokio::time::sleep(Duration::from_millis(rng.between(0, 2_000))).await;
     }
 }
 
 #[test]
 fn a_busy_machine_changes_no_leader() {
     with_group(async |cluster, leader| {
-        keeps_its_leader_beside_a_busy_machine(cluster, leader, Duration::from_secs(60)).await;
+        assert_leader_survives_busy_machine(cluster, leader, Duration::from_secs(60)).await;
     });
 }
 
@@ -168,13 +170,13 @@ fn a_busy_machine_changes_no_leader() {
 #[ignore = "takes minutes: the groups run for twelve hours together"]
 fn a_busy_machine_changes_no_leader_in_twelve_hours() {
     with_group(async |cluster, leader| {
-        keeps_its_leader_beside_a_busy_machine(cluster, leader, Duration::from_secs(12 * 360)).await;
+        assert_leader_survives_busy_machine(cluster, leader, Duration::from_secs(12 * 360)).await;
     });
 }
 
 #[test]
 fn a_replica_that_starts_400_ms_away_serves_as_the_leader() {
-    with_client(Shape::Group(3), async |cluster, wire| {
+    with_client(ClusterShape::BrokerGroup(3), async |cluster, client| {
         let far = 3;
         delay_links(cluster, far, Duration::from_millis(200));
         // The manual asks for timeouts in proportion to the round trip.
@@ -187,18 +189,18 @@ fn a_replica_that_starts_400_ms_away_serves_as_the_leader() {
         tokio::time::sleep(LEASE).await;
         cluster.start_all();
         tokio::time::sleep(Duration::from_secs(30)).await;
-        let (_, leader) = next_leader(cluster, 0).await;
+        let (_, leader) = wait_for_new_leader(cluster, 0).await;
         let log = cluster.machine(leader).broker().and_then(|broker| broker.raft_log()).expect("it runs");
         log.transfer_leader(far.into(), Duration::from_secs(10)).await.expect("the replica is elected");
         tokio::time::sleep(Duration::from_secs(10)).await;
         assert_eq!(cluster.leader(), Some(far));
-        send(cluster, wire, 3, 100).await;
+        send(cluster, client, 3, 100).await;
     });
 }
 
 #[test]
 fn a_transfer_to_a_replica_200_ms_away_reports_its_success() {
-    with_client(Shape::Group(3), async |cluster, wire| {
+    with_client(ClusterShape::BrokerGroup(3), async |cluster, client| {
         for number in 1..=3 {
             let machine = cluster.machine_mut(number);
             machine.configure("raftElectionTimeoutMin", "3000");
@@ -208,24 +210,24 @@ fn a_transfer_to_a_replica_200_ms_away_reports_its_success() {
         tokio::time::sleep(LEASE).await;
         cluster.start_all();
         tokio::time::sleep(Duration::from_secs(30)).await;
-        let (_, leader) = next_leader(cluster, 0).await;
+        let (_, leader) = wait_for_new_leader(cluster, 0).await;
         let far = leader % 3 + 1;
         delay_links(cluster, far, Duration::from_millis(100));
         tokio::time::sleep(Duration::from_secs(10)).await;
         let transfer =
             RemotingCommand::request(RequestCode::RaftTransferLeader).with_ext("node", &format!("n{far}"));
-        assert!(matches!(wire.ask(Member::from(leader - 1), transfer).await, Ended::Ok(_)));
+        assert!(matches!(client.execute(Member::from(leader - 1), transfer).await, Completion::Ok(_)));
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(cluster.leader(), Some(far));
     });
 }
 
 /// Delays the packets between one broker and the others, in each direction.
-fn delay_links(cluster: &Cluster, far: u8, delay: Duration) {
+fn delay_links(cluster: &SimCluster, far: u8, delay: Duration) {
     for other in cluster.brokers().filter(|other| *other != far) {
         for (from, to) in [(far, other), (other, far)] {
-            let link = Link { delay_min: delay, delay_max: delay };
-            cluster.network().set_link_between(address(from), address(to), Some(link));
+            let link = LinkDelay { delay_min: delay, delay_max: delay };
+            cluster.network().set_link_delay_between(address(from), address(to), Some(link));
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use protocol::ResponseCode;
 
-use crate::stage::*;
+use crate::fixture::*;
 
 everywhere!(a_stall_of_two_seconds_refuses_no_send, a_send_that_waits_too_long_is_refused_and_not_stored);
 
@@ -14,34 +14,40 @@ const SENDS: u64 = 48;
 const BYTES: usize = 256 << 10;
 
 /// Sends all at once, while the disks stand still for so long. Returns the codes of the responses.
-async fn send_during_stall(site: &Site, stall: Duration) -> Vec<Option<i32>> {
-    let delay = |delay| site.machines(FIRST).iter().for_each(|machine| machine.runtime().delay_steps(delay));
+async fn send_during_stall(cluster: &TestCluster, stall: Duration) -> Vec<Option<i32>> {
+    let delay =
+        |delay| cluster.machines(BROKER_A).iter().for_each(|machine| machine.runtime().delay_steps(delay));
     delay(stall);
     let recover = async {
         tokio::time::sleep(stall).await;
         delay(Duration::ZERO);
     };
-    tokio::join!(biased; recover, join_all((0..SENDS).map(|_| site.send_elsewhere(FIRST, BYTES)))).1
+    tokio::join!(biased; recover, join_all((0..SENDS).map(|_| cluster.send_filler(BROKER_A, BYTES)))).1
 }
 
-fn stored(site: &Site) -> u64 {
-    site.leader(FIRST).and_then(|leader| leader.broker()).expect("a leader").store.max_offset("Elsewhere", 0)
+fn stored(cluster: &TestCluster) -> u64 {
+    cluster
+        .leader(BROKER_A)
+        .and_then(|leader| leader.broker())
+        .expect("a leader")
+        .store
+        .max_offset("Elsewhere", 0)
 }
 
-async fn a_stall_of_two_seconds_refuses_no_send(cell: Cell) {
-    let site = cell.start().await;
-    let codes = send_during_stall(&site, Duration::from_secs(2)).await;
+async fn a_stall_of_two_seconds_refuses_no_send(cell: MatrixCell) {
+    let cluster = cell.start().await;
+    let codes = send_during_stall(&cluster, Duration::from_secs(2)).await;
     assert!(codes.iter().all(|code| *code == Some(0)), "{codes:?}");
 }
 
-async fn a_send_that_waits_too_long_is_refused_and_not_stored(cell: Cell) {
-    let site = cell.start().await;
-    let before = stored(&site);
-    let codes = send_during_stall(&site, Duration::from_secs(4)).await;
+async fn a_send_that_waits_too_long_is_refused_and_not_stored(cell: MatrixCell) {
+    let cluster = cell.start().await;
+    let before = stored(&cluster);
+    let codes = send_during_stall(&cluster, Duration::from_secs(4)).await;
     let refused =
         codes.iter().filter(|code| **code == Some(ResponseCode::ServiceNotAvailable as i32)).count() as u64;
     assert!(refused >= SENDS / 2, "{codes:?}");
-    pass(10).await;
-    assert!(stored(&site) - before <= SENDS - refused, "{codes:?}");
-    site.send("later").await;
+    sleep_secs(10).await;
+    assert!(stored(&cluster) - before <= SENDS - refused, "{codes:?}");
+    cluster.send("later").await;
 }

@@ -8,7 +8,7 @@ use protocol::topic::TRANSACTION_CHECK_MAX_TIME;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
 
 use super::full_disk::TIERED;
-use crate::stage::*;
+use crate::fixture::*;
 
 everywhere!(
     a_parked_transaction_pins_no_segment_and_stays_until_it_is_decided,
@@ -21,49 +21,52 @@ everywhere!(
     a_promoted_slave_has_the_parked_transactions,
 );
 
-const OF_PAYMENTS: Consumer = Consumer { topics: &[Site::PAYMENTS], ..Consumer::ALL };
-const OFTEN: (&str, &str) = ("transactionCheckInterval", "2000");
+const PAYMENTS_CONSUMER: ConsumerSpec =
+    ConsumerSpec { topics: &[TestCluster::PAYMENTS], ..ConsumerSpec::ALL };
+const FREQUENT_CHECKS: (&str, &str) = ("transactionCheckInterval", "2000");
 
 /// A site with one parked transaction, whose producer is gone.
-async fn with_parked(cell: Cell) -> Site {
-    let site = cell.start_with(&[OFTEN]).await;
-    park(&site).await;
-    site
+async fn with_parked(cell: MatrixCell) -> TestCluster {
+    let cluster = cell.start_with(&[FREQUENT_CHECKS]).await;
+    park(&cluster).await;
+    cluster
 }
 
-async fn park(site: &Site) {
-    let shop = site.transactional(Decision::Unknown).await;
-    site.begin(&shop, "paid").await;
-    until("it is parked", async || reported(site).await == 1).await;
+async fn park(cluster: &TestCluster) {
+    let shop = cluster.start_transaction_producer(Decision::Unknown).await;
+    cluster.begin_transaction(&shop, "paid").await;
+    wait_until("it is parked", async || reported_count(cluster).await == 1).await;
     shop.kill();
-    pass(SAVED).await;
+    sleep_secs(OFFSETS_SAVED_SECS).await;
 }
 
 /// The number of undecided transactions that the doctor learns of.
-async fn reported(site: &Site) -> i64 {
-    let parked = site.diagnostics().await.messages.expect("a leader reports them").expired_transactions;
+async fn reported_count(cluster: &TestCluster) -> i64 {
+    let parked = cluster.diagnostics().await.messages.expect("a leader reports them").expired_transactions;
     parked.filter(|parked| parked.is_undecided).map_or(0, |parked| parked.count)
 }
 
-async fn listed(site: &Site) -> Vec<ParkedTransaction> {
+async fn list_parked(cluster: &TestCluster) -> Vec<ParkedTransaction> {
     let request = RemotingCommand::request(RequestCode::GetMessageStates)
         .with_ext("topic", TRANSACTION_CHECK_MAX_TIME)
         .with_ext("queueId", "0")
         .with_ext("queueOffset", "0");
-    serde_json::from_slice::<ParkedTransactions>(&site.ask(request).await.body).expect("a list").transactions
+    serde_json::from_slice::<ParkedTransactions>(&cluster.call_leaders(request).await.body)
+        .expect("a list")
+        .transactions
 }
 
 /// What `mqadmin resumeCheckHalfMessage --all` does.
-async fn resume_all(site: &Site) {
-    for parked in listed(site).await {
+async fn resume_all(cluster: &TestCluster) {
+    for parked in list_parked(cluster).await {
         let request = RemotingCommand::request(RequestCode::ResumeCheckHalfMessage);
-        site.ask(request.with_ext("msgId", &parked.offset_id)).await;
+        cluster.call_leaders(request.with_ext("msgId", &parked.offset_id)).await;
     }
 }
 
 /// What that command does with `--dismiss`.
-async fn dismiss_all(site: &Site) {
-    for parked in listed(site).await {
+async fn dismiss_all(cluster: &TestCluster) {
+    for parked in list_parked(cluster).await {
         let position = OffsetMessageId::parse(&parked.offset_id).expect("an id").physical_offset;
         let request = RemotingCommand::request(RequestCode::EndTransaction)
             .with_ext("producerGroup", &parked.producer_group)
@@ -71,125 +74,127 @@ async fn dismiss_all(site: &Site) {
             .with_ext("commitLogOffset", &position.to_string())
             .with_ext("commitOrRollback", &sys_flag::TRANSACTION_ROLLBACK.to_string())
             .with_ext("msgId", &parked.offset_id);
-        site.ask(request).await;
+        cluster.call_leaders(request).await;
     }
 }
 
 /// Starts a producer whose checker commits, and resumes the checks.
-async fn expect_delivery(site: &Site) {
-    let _repaired = site.transactional(Decision::Commit).await;
-    site.consume(OF_PAYMENTS).await;
-    resume_all(site).await;
-    site.expect(BILLING, "paid").await;
-    assert_eq!(reported(site).await, 0);
+async fn expect_delivery(cluster: &TestCluster) {
+    let _repaired = cluster.start_transaction_producer(Decision::Commit).await;
+    cluster.start_consumer(PAYMENTS_CONSUMER).await;
+    resume_all(cluster).await;
+    cluster.expect(BILLING, "paid").await;
+    assert_eq!(reported_count(cluster).await, 0);
 }
 
-async fn a_parked_transaction_pins_no_segment_and_stays_until_it_is_decided(cell: Cell) {
-    let mut site = with_parked(cell).await;
-    let first = listed(&site).await.remove(0);
+async fn a_parked_transaction_pins_no_segment_and_stays_until_it_is_decided(cell: MatrixCell) {
+    let mut cluster = with_parked(cell).await;
+    let first = list_parked(&cluster).await.remove(0);
     for outage in [Outage::KillLeader, Outage::PowerCutOfAll] {
-        site.expect_deleted(site.expire().await).await;
-        site.outage(outage).await;
-        let [moved] = &listed(&site).await[..] else { panic!("not listed once after {outage:?}") };
+        cluster.expect_deleted(cluster.expire().await).await;
+        cluster.inject_outage(outage).await;
+        let [moved] = &list_parked(&cluster).await[..] else { panic!("not listed once after {outage:?}") };
         assert_eq!(moved.id, first.id);
         assert!(moved.age_ms > 72 * 3_600_000, "a move does not reset its age: {moved:?}");
     }
-    expect_delivery(&site).await;
-    site.expect_nothing_for(BILLING, 30).await;
+    expect_delivery(&cluster).await;
+    cluster.expect_nothing_for(BILLING, 30).await;
 }
 
-async fn the_sender_commits_a_parked_transaction_once_after_it_has_moved(cell: Cell) {
-    let site = cell.start_with(&[OFTEN]).await;
-    let shop = site.transactional(Decision::Unknown).await;
-    let half = site.begin(&shop, "paid").await;
-    until("it is parked", async || reported(&site).await == 1).await;
-    site.expect_deleted(site.expire().await).await;
-    site.consume(OF_PAYMENTS).await;
-    pass(30).await;
+async fn the_sender_commits_a_parked_transaction_once_after_it_has_moved(cell: MatrixCell) {
+    let cluster = cell.start_with(&[FREQUENT_CHECKS]).await;
+    let shop = cluster.start_transaction_producer(Decision::Unknown).await;
+    let half = cluster.begin_transaction(&shop, "paid").await;
+    wait_until("it is parked", async || reported_count(&cluster).await == 1).await;
+    cluster.expect_deleted(cluster.expire().await).await;
+    cluster.start_consumer(PAYMENTS_CONSUMER).await;
+    sleep_secs(30).await;
     assert_eq!(shop.checks().len(), 15, "a move starts no checks");
-    site.end(&half, Decision::Commit).await;
-    site.end(&half, Decision::Commit).await;
-    site.expect(BILLING, "paid").await;
-    site.expect_nothing_for(BILLING, 30).await;
-    assert_eq!(reported(&site).await, 0);
+    cluster.end_transaction(&half, Decision::Commit).await;
+    cluster.end_transaction(&half, Decision::Commit).await;
+    cluster.expect(BILLING, "paid").await;
+    cluster.expect_nothing_for(BILLING, 30).await;
+    assert_eq!(reported_count(&cluster).await, 0);
 }
 
-async fn an_id_from_before_the_move_resumes_no_second_transaction(cell: Cell) {
-    let site = cell.start().await;
-    let shop = site.transactional(Decision::Unknown).await;
-    site.begin(&shop, "paid").await;
+async fn an_id_from_before_the_move_resumes_no_second_transaction(cell: MatrixCell) {
+    let cluster = cell.start().await;
+    let shop = cluster.start_transaction_producer(Decision::Unknown).await;
+    cluster.begin_transaction(&shop, "paid").await;
     // The half message expires, and its record in the next segment does not.
-    let position = site.finish_segment().await;
-    pass(300).await;
-    until("it is parked", async || reported(&site).await == 1).await;
+    let position = cluster.finish_segment().await;
+    sleep_secs(300).await;
+    wait_until("it is parked", async || reported_count(&cluster).await == 1).await;
     shop.kill();
-    site.skip_days_until(4).await;
-    site.expect_deleted(position).await;
-    let store = &site.leader(FIRST).and_then(|machine| machine.broker()).expect("a leader").store;
+    cluster.skip_days_until(4).await;
+    cluster.expect_deleted(position).await;
+    let store = &cluster.leader(BROKER_A).and_then(|machine| machine.broker()).expect("a leader").store;
     let record =
         store.message_in_queue(TRANSACTION_CHECK_MAX_TIME, 0, 0).expect("readable").expect("a record");
     let id = MessageView::parse(&record).expect("a record").offset_message_id().text();
 
-    let _repaired = site.transactional(Decision::Commit).await;
-    site.consume(OF_PAYMENTS).await;
-    site.ask(RemotingCommand::request(RequestCode::ResumeCheckHalfMessage).with_ext("msgId", &id)).await;
-    site.expect(BILLING, "paid").await;
-    assert_eq!(reported(&site).await, 0);
+    let _repaired = cluster.start_transaction_producer(Decision::Commit).await;
+    cluster.start_consumer(PAYMENTS_CONSUMER).await;
+    cluster
+        .call_leaders(RemotingCommand::request(RequestCode::ResumeCheckHalfMessage).with_ext("msgId", &id))
+        .await;
+    cluster.expect(BILLING, "paid").await;
+    assert_eq!(reported_count(&cluster).await, 0);
 }
 
-async fn a_dismissed_transaction_stays_so_after_a_crash(cell: Cell) {
-    let mut site = with_parked(cell).await;
-    dismiss_all(&site).await;
-    site.outage(Outage::KillAll).await;
-    assert_eq!(reported(&site).await, 0);
-    site.consume(OF_PAYMENTS).await;
-    site.expect_deleted(site.expire().await).await;
-    site.expect(BILLING, "").await;
+async fn a_dismissed_transaction_stays_so_after_a_crash(cell: MatrixCell) {
+    let mut cluster = with_parked(cell).await;
+    dismiss_all(&cluster).await;
+    cluster.inject_outage(Outage::KillAll).await;
+    assert_eq!(reported_count(&cluster).await, 0);
+    cluster.start_consumer(PAYMENTS_CONSUMER).await;
+    cluster.expect_deleted(cluster.expire().await).await;
+    cluster.expect(BILLING, "").await;
 }
 
-async fn a_parked_transaction_ends_with_its_topic(cell: Cell) {
-    let site = with_parked(cell).await;
-    site.delete_topic(Site::PAYMENTS).await;
-    site.expect_deleted(site.expire().await).await;
-    assert_eq!(reported(&site).await, 0);
+async fn a_parked_transaction_ends_with_its_topic(cell: MatrixCell) {
+    let cluster = with_parked(cell).await;
+    cluster.delete_topic(TestCluster::PAYMENTS).await;
+    cluster.expect_deleted(cluster.expire().await).await;
+    assert_eq!(reported_count(&cluster).await, 0);
 }
 
-async fn a_parked_transaction_stops_no_send_with_tiered_storage(cell: Cell) {
-    let site = cell.start_with(&[&TIERED[..], &[OFTEN]].concat()).await;
-    park(&site).await;
-    let position = site.finish_segment().await;
+async fn a_parked_transaction_stops_no_send_with_tiered_storage(cell: MatrixCell) {
+    let cluster = cell.start_with(&[&TIERED[..], &[FREQUENT_CHECKS]].concat()).await;
+    park(&cluster).await;
+    let position = cluster.finish_segment().await;
     // A slave learns of the upload.
-    pass(2 * SAVED).await;
+    sleep_secs(2 * OFFSETS_SAVED_SECS).await;
     // Only the uploaded segment takes the disks above the limit for sends.
-    site.fill_disks(90).await;
-    site.expect_deleted(position).await;
-    until("sends are accepted", async || site.takes_messages(FIRST).await).await;
-    assert_eq!(reported(&site).await, 1);
-    expect_delivery(&site).await;
+    cluster.fill_disks(90).await;
+    cluster.expect_deleted(position).await;
+    wait_until("sends are accepted", async || cluster.accepts_sends(BROKER_A).await).await;
+    assert_eq!(reported_count(&cluster).await, 1);
+    expect_delivery(&cluster).await;
 }
 
-async fn a_resumed_transaction_survives_a_restart(cell: Cell) {
-    let mut site = with_parked(cell).await;
-    resume_all(&site).await;
-    site.outage(Outage::RollingRestart).await;
-    expect_delivery(&site).await;
+async fn a_resumed_transaction_survives_a_restart(cell: MatrixCell) {
+    let mut cluster = with_parked(cell).await;
+    resume_all(&cluster).await;
+    cluster.inject_outage(Outage::RollingRestart).await;
+    expect_delivery(&cluster).await;
 }
 
-async fn a_promoted_slave_has_the_parked_transactions(cell: Cell) {
+async fn a_promoted_slave_has_the_parked_transactions(cell: MatrixCell) {
     let reason = "If the master is gone for good, stop the slave";
     if cell.is_exempt(cell.mode != Mode::Pair, "deploy/master-slave.md", reason) {
         return;
     }
-    let mut site = with_parked(cell).await;
-    site.expect_deleted(site.expire().await).await;
-    pass(2 * SAVED).await;
-    site.machines_mut(FIRST).remove(0).cut_power_before_writeback();
-    site.stop_name(FIRST).await;
-    let slave = &mut site.machines_mut(FIRST)[0];
+    let mut cluster = with_parked(cell).await;
+    cluster.expect_deleted(cluster.expire().await).await;
+    sleep_secs(2 * OFFSETS_SAVED_SECS).await;
+    cluster.machines_mut(BROKER_A).remove(0).cut_power_before_writeback();
+    cluster.stop_broker_name(BROKER_A).await;
+    let slave = &mut cluster.machines_mut(BROKER_A)[0];
     slave.configure("brokerId", "0");
     slave.configure("brokerRole", "ASYNC_MASTER");
-    site.start_name(FIRST).await;
-    pass(ROUTES).await;
-    assert_eq!(reported(&site).await, 1);
-    expect_delivery(&site).await;
+    cluster.start_broker_name(BROKER_A).await;
+    sleep_secs(ROUTE_REFRESH_SECS).await;
+    assert_eq!(reported_count(&cluster).await, 1);
+    expect_delivery(&cluster).await;
 }

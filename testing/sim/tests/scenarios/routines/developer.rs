@@ -7,7 +7,7 @@ use disk::Disk;
 use protocol::{RemotingCommand, RequestCode};
 use tokio::time::Instant;
 
-use crate::stage::*;
+use crate::fixture::*;
 
 everywhere!(
     deletes_the_store,
@@ -23,173 +23,177 @@ everywhere!(
 );
 
 /// A site whose running consumer has got some messages.
-async fn in_use(cell: Cell) -> Site {
-    let site = cell.start().await;
-    site.consume(Consumer::ALL).await;
-    site.send(&numbered("old", 6)).await;
-    site.expect(BILLING, &numbered("old", 6)).await;
-    pass(SAVED).await;
-    site
+async fn in_use(cell: MatrixCell) -> TestCluster {
+    let cluster = cell.start().await;
+    cluster.start_consumer(ConsumerSpec::ALL).await;
+    cluster.send(&numbered("old", 6)).await;
+    cluster.expect(BILLING, &numbered("old", 6)).await;
+    sleep_secs(OFFSETS_SAVED_SECS).await;
+    cluster
 }
 
 /// Starts the brokers on empty stores. A master serves at once. Replicas wait until the name server has forgotten their messages.
-async fn start_empty(site: &mut Site) {
-    if site.cell.mode == Mode::Raft {
-        site.machines_mut(FIRST).iter_mut().for_each(|machine| machine.start());
-        pass(20).await;
-        assert!(!site.takes_messages(FIRST).await, "empty replicas wait");
-        site.ask_name_server(RequestCode::ForgetBroker, FIRST).await;
+async fn start_empty(cluster: &mut TestCluster) {
+    if cluster.cell.mode == Mode::Raft {
+        cluster.machines_mut(BROKER_A).iter_mut().for_each(|machine| machine.start());
+        sleep_secs(20).await;
+        assert!(!cluster.accepts_sends(BROKER_A).await, "empty replicas wait");
+        cluster.call_name_server(RequestCode::ForgetBroker, BROKER_A).await;
     }
-    let began = Instant::now();
-    site.start_name(FIRST).await;
-    assert!(began.elapsed().as_secs() < 15, "{:?}", began.elapsed());
-    site.create_topic(ORDERS, 2).await;
+    let started = Instant::now();
+    cluster.start_broker_name(BROKER_A).await;
+    assert!(started.elapsed().as_secs() < 15, "{:?}", started.elapsed());
+    cluster.create_topic(ORDERS, 2).await;
 }
 
 /// The clients have kept running.
-async fn expect_new_messages(site: &Site) {
-    site.send("one two").await;
-    site.expect(BILLING, "one two").await;
+async fn expect_new_messages(cluster: &TestCluster) {
+    cluster.send("one two").await;
+    cluster.expect(BILLING, "one two").await;
 }
 
-async fn delete_stores(site: &mut Site) {
-    site.stop_name(FIRST).await;
-    for machine in site.machines(FIRST) {
-        machine.disk().remove_dir_all(Path::new(&FIRST.root())).expect("there was a store");
+async fn delete_stores(cluster: &mut TestCluster) {
+    cluster.stop_broker_name(BROKER_A).await;
+    for machine in cluster.machines(BROKER_A) {
+        machine.disk().remove_dir_all(Path::new(&BROKER_A.root())).expect("there was a store");
     }
-    start_empty(site).await;
+    start_empty(cluster).await;
 }
 
-async fn deletes_the_store(cell: Cell) {
-    let mut site = in_use(cell).await;
-    delete_stores(&mut site).await;
-    expect_new_messages(&site).await;
+async fn deletes_the_store(cell: MatrixCell) {
+    let mut cluster = in_use(cell).await;
+    delete_stores(&mut cluster).await;
+    expect_new_messages(&cluster).await;
 }
 
 /// A site with new stores, whose one queue has three messages. A pop that starts at the end would get only the last one.
-async fn after_a_loss(cell: Cell) -> Site {
-    let mut site = cell.start_with(&[("initPopOffsetByCheckMsgInMem", "false")]).await;
-    delete_stores(&mut site).await;
-    site.create_topic(ORDERS, 1).await;
-    pass(ROUTES).await;
-    site.send("one two three").await;
-    site
+async fn after_a_loss(cell: MatrixCell) -> TestCluster {
+    let mut cluster = cell.start_with(&[("initPopOffsetByCheckMsgInMem", "false")]).await;
+    delete_stores(&mut cluster).await;
+    cluster.create_topic(ORDERS, 1).await;
+    sleep_secs(ROUTE_REFRESH_SECS).await;
+    cluster.send("one two three").await;
+    cluster
 }
 
-async fn deletes_the_store_beside_a_consumer_that_is_away_for_a_weekend(cell: Cell) {
-    let mut site = after_a_loss(cell).await;
-    site.skip(Duration::from_hours(60));
-    site.outage(Outage::KillAll).await;
+async fn deletes_the_store_beside_a_consumer_that_is_away_for_a_weekend(cell: MatrixCell) {
+    let mut cluster = after_a_loss(cell).await;
+    cluster.skip_time(Duration::from_hours(60));
+    cluster.inject_outage(Outage::KillAll).await;
     if cell.protocol == Protocol::Pull {
-        assert_eq!(site.read_from(2).await, (Vec::new(), 0), "an offset of the lost log is moved back");
+        assert_eq!(cluster.read_from(2).await, (Vec::new(), 0), "an offset of the lost log is moved back");
     }
-    site.consume(Consumer::ALL).await;
-    site.expect(BILLING, "one two three").await;
+    cluster.start_consumer(ConsumerSpec::ALL).await;
+    cluster.expect(BILLING, "one two three").await;
 }
 
-async fn changes_the_path_of_the_store(cell: Cell) {
-    let mut site = in_use(cell).await;
-    site.stop_name(FIRST).await;
-    site.machines_mut(FIRST).iter_mut().for_each(|machine| machine.configure("storePathRootDir", "/data"));
-    start_empty(&mut site).await;
-    expect_new_messages(&site).await;
+async fn changes_the_path_of_the_store(cell: MatrixCell) {
+    let mut cluster = in_use(cell).await;
+    cluster.stop_broker_name(BROKER_A).await;
+    cluster
+        .machines_mut(BROKER_A)
+        .iter_mut()
+        .for_each(|machine| machine.configure("storePathRootDir", "/data"));
+    start_empty(&mut cluster).await;
+    expect_new_messages(&cluster).await;
 }
 
 /// Stops the brokers, and starts them with another path. They get no message.
-async fn try_path(site: &mut Site, path: &str) {
-    site.stop_name(FIRST).await;
-    for machine in site.machines_mut(FIRST) {
+async fn try_path(cluster: &mut TestCluster, path: &str) {
+    cluster.stop_broker_name(BROKER_A).await;
+    for machine in cluster.machines_mut(BROKER_A) {
         machine.configure("storePathRootDir", path);
         machine.start();
     }
-    pass(20).await;
+    sleep_secs(20).await;
 }
 
-async fn changes_the_path_of_the_store_and_back(cell: Cell) {
-    let mut site = in_use(cell).await;
-    try_path(&mut site, "/data").await;
-    try_path(&mut site, &FIRST.root()).await;
-    assert!(site.takes_messages(FIRST).await);
-    expect_new_messages(&site).await;
+async fn changes_the_path_of_the_store_and_back(cell: MatrixCell) {
+    let mut cluster = in_use(cell).await;
+    try_path(&mut cluster, "/data").await;
+    try_path(&mut cluster, &BROKER_A.root()).await;
+    assert!(cluster.accepts_sends(BROKER_A).await);
+    expect_new_messages(&cluster).await;
 }
 
-async fn changes_the_path_before_the_first_message(cell: Cell) {
-    let mut site = cell.start().await;
-    site.wipe().await;
-    try_path(&mut site, "/first").await;
-    try_path(&mut site, "/data").await;
-    site.create_topic(ORDERS, 1).await;
-    pass(ROUTES).await;
-    site.send("one two three").await;
-    expect_no_epoch(&site).await;
+async fn changes_the_path_before_the_first_message(cell: MatrixCell) {
+    let mut cluster = cell.start().await;
+    cluster.wipe().await;
+    try_path(&mut cluster, "/first").await;
+    try_path(&mut cluster, "/data").await;
+    cluster.create_topic(ORDERS, 1).await;
+    sleep_secs(ROUTE_REFRESH_SECS).await;
+    cluster.send("one two three").await;
+    expect_no_epoch(&cluster).await;
 }
 
 /// Checks that a job continues at its own offset, and that the leader reports no epoch. The one queue has three messages.
-async fn expect_no_epoch(site: &Site) {
-    if site.cell.protocol != Protocol::Pop {
+async fn expect_no_epoch(cluster: &TestCluster) {
+    if cluster.cell.protocol != Protocol::Pop {
         for _ in 0..2 {
-            assert_eq!(site.read_from(2).await, (vec!["three".to_owned()], 3));
+            assert_eq!(cluster.read_from(2).await, (vec!["three".to_owned()], 3));
         }
     }
-    let runtime = site.ask(RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo)).await.body;
+    let runtime =
+        cluster.call_leaders(RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo)).await.body;
     assert!(!String::from_utf8_lossy(&runtime).contains("commitLogRestoredOffset"));
 }
 
-async fn creates_a_container_again_with_its_volume(cell: Cell) {
-    let mut site = in_use(cell).await;
-    site.send_due_in("kept", 60).await;
-    let former = site.replace_machines(FIRST).await;
-    for (machine, mut former) in site.machines_mut(FIRST).iter_mut().zip(former) {
+async fn creates_a_container_again_with_its_volume(cell: MatrixCell) {
+    let mut cluster = in_use(cell).await;
+    cluster.send_due_in("kept", 60).await;
+    let former = cluster.replace_machines(BROKER_A).await;
+    for (machine, mut former) in cluster.machines_mut(BROKER_A).iter_mut().zip(former) {
         machine.swap_disk(former.unmount());
         // The store remembers its name.
         machine.use_default("brokerName");
     }
-    let began = Instant::now();
-    site.start_name(FIRST).await;
-    assert!(began.elapsed().as_secs() < 15, "{:?}", began.elapsed());
-    site.expect(BILLING, "kept").await;
-    expect_new_messages(&site).await;
+    let started = Instant::now();
+    cluster.start_broker_name(BROKER_A).await;
+    assert!(started.elapsed().as_secs() < 15, "{:?}", started.elapsed());
+    cluster.expect(BILLING, "kept").await;
+    expect_new_messages(&cluster).await;
 }
 
-async fn creates_a_container_again_without_a_volume(cell: Cell) {
-    let mut site = in_use(cell).await;
-    site.replace_machines(FIRST).await;
-    start_empty(&mut site).await;
-    pass(ROUTES).await;
-    expect_new_messages(&site).await;
+async fn creates_a_container_again_without_a_volume(cell: MatrixCell) {
+    let mut cluster = in_use(cell).await;
+    cluster.replace_machines(BROKER_A).await;
+    start_empty(&mut cluster).await;
+    sleep_secs(ROUTE_REFRESH_SECS).await;
+    expect_new_messages(&cluster).await;
 }
 
 /// The new broker is named after its new host.
-async fn creates_a_container_again_without_a_volume_or_a_name(cell: Cell) {
-    let mut site = in_use(cell).await;
-    site.stop_name(FIRST).await;
-    site.add_name(SECOND).await;
-    site.create_topic(ORDERS, 2).await;
-    pass(ROUTES).await;
-    expect_new_messages(&site).await;
+async fn creates_a_container_again_without_a_volume_or_a_name(cell: MatrixCell) {
+    let mut cluster = in_use(cell).await;
+    cluster.stop_broker_name(BROKER_A).await;
+    cluster.add_broker_name(BROKER_B).await;
+    cluster.create_topic(ORDERS, 2).await;
+    sleep_secs(ROUTE_REFRESH_SECS).await;
+    expect_new_messages(&cluster).await;
 }
 
-async fn kills_a_consumer_and_starts_it_with_another_tag(cell: Cell) {
-    let site = cell.start().await;
-    site.consume(Consumer::of("old")).await.kill();
-    site.consume(Consumer::of("new")).await;
-    let began = Instant::now();
-    site.send("new-1 new-2").await;
-    site.expect(BILLING, "new-1 new-2").await;
-    assert!(began.elapsed().as_secs() < 5, "{:?}", began.elapsed());
+async fn kills_a_consumer_and_starts_it_with_another_tag(cell: MatrixCell) {
+    let cluster = cell.start().await;
+    cluster.start_consumer(ConsumerSpec::with_filter("old")).await.kill();
+    cluster.start_consumer(ConsumerSpec::with_filter("new")).await;
+    let started = Instant::now();
+    cluster.send("new-1 new-2").await;
+    cluster.expect(BILLING, "new-1 new-2").await;
+    assert!(started.elapsed().as_secs() < 5, "{:?}", started.elapsed());
     // The killed consumer's filter counts for a minute.
-    site.send("old-1 old-2 new-3 new-4").await;
-    site.expect(BILLING, "new-3 new-4").await;
-    assert!(began.elapsed().as_secs() < 80, "{:?}", began.elapsed());
+    cluster.send("old-1 old-2 new-3 new-4").await;
+    cluster.expect(BILLING, "new-3 new-4").await;
+    assert!(started.elapsed().as_secs() < 80, "{:?}", started.elapsed());
 }
 
-async fn uses_a_laptop_whose_disk_is_four_fifths_full(cell: Cell) {
-    let mut site = cell.start().await;
-    site.fill_disks(80).await;
-    site.send("unread").await;
-    site.finish_segment().await;
-    site.outage(Outage::RollingRestart).await;
-    site.consume(Consumer::ALL).await;
-    site.expect(BILLING, "unread").await;
-    expect_new_messages(&site).await;
+async fn uses_a_laptop_whose_disk_is_four_fifths_full(cell: MatrixCell) {
+    let mut cluster = cell.start().await;
+    cluster.fill_disks(80).await;
+    cluster.send("unread").await;
+    cluster.finish_segment().await;
+    cluster.inject_outage(Outage::RollingRestart).await;
+    cluster.start_consumer(ConsumerSpec::ALL).await;
+    cluster.expect(BILLING, "unread").await;
+    expect_new_messages(&cluster).await;
 }

@@ -2,45 +2,45 @@
 
 use super::SECOND;
 use crate::check::Incidents;
-use crate::check::spans::{Effect, Span};
-use crate::history::FaultNote;
+use crate::check::spans::{FaultEffect, FaultSpan};
+use crate::history::FaultRecord;
 
 /// So long after a fault, its requests and their invisible times are over.
-const AFTERMATH: u64 = 12 * SECOND;
+const GRACE_PERIOD: u64 = 12 * SECOND;
 /// The same for a clock that was ahead.
-const CLOCK_AFTERMATH: u64 = 37 * SECOND;
+const CLOCK_GRACE_PERIOD: u64 = 37 * SECOND;
 /// So long after a disk was full, a group may get nothing from the segments that retention wanted to delete (docs/adr/0056).
 const RETENTION_PAUSE: u64 = 33 * SECOND;
 
 impl Incidents {
     /// The end of each fault between these two times in which a classic master may have lost the ends of its queues.
     /// A replica also has them in its snapshot.
-    pub(super) fn ends_lost(&self, from: u64, to: u64) -> impl Iterator<Item = u64> {
-        let is_loss = |span: &&Span| {
+    pub(super) fn queue_end_losses(&self, from: u64, to: u64) -> impl Iterator<Item = u64> {
+        let is_loss = |span: &&FaultSpan| {
             !self.mode.is_raft()
                 && span.nodes.contains(&0)
-                && span.nemesis.starts_with(FaultNote::QUEUE_FILES_LOST)
+                && span.nemesis.starts_with(FaultRecord::QUEUE_FILES_LOST)
         };
-        self.faults(&[Effect::Crash], from, to).filter(is_loss).map(|span| span.to)
+        self.faults(&[FaultEffect::Crash], from, to).filter(is_loss).map(|span| span.to)
     }
 
     /// From when on a classic master may have rebuilt its light queues, because files of its queues were lost or damaged.
     pub(crate) fn light_queues_rebuilt(&self) -> Option<u64> {
-        let of_master = self.spans.iter().filter(|span| !self.mode.is_raft() && span.nodes.contains(&0));
-        let harms = |span: &&Span| {
-            span.nemesis.starts_with(FaultNote::QUEUE_FILES_LOST) || span.nemesis == "DamagedQueues"
+        let master_faults = self.spans.iter().filter(|span| !self.mode.is_raft() && span.nodes.contains(&0));
+        let corrupts_queues = |span: &&FaultSpan| {
+            span.nemesis.starts_with(FaultRecord::QUEUE_FILES_LOST) || span.nemesis == "DamagedQueues"
         };
-        of_master.filter(harms).map(|span| span.from).min()
+        master_faults.filter(corrupts_queues).map(|span| span.from).min()
     }
 
     /// Whether retention may have paused a group between these two times.
     pub(super) fn may_pause_groups(&self, from: u64, to: u64) -> bool {
-        self.has(&[Effect::FullDisk], from.saturating_sub(RETENTION_PAUSE), to)
+        self.has_fault(&[FaultEffect::FullDisk], from.saturating_sub(RETENTION_PAUSE), to)
     }
 
     /// Whether no fault has an effect between these two times.
-    pub(super) fn is_calm(&self, from: u64, to: u64) -> bool {
-        !self.spans.iter().any(|span| span.overlaps(from.saturating_sub(AFTERMATH), to))
-            && !self.has(&[Effect::Clock], from.saturating_sub(CLOCK_AFTERMATH), to)
+    pub(super) fn is_fault_free(&self, from: u64, to: u64) -> bool {
+        !self.spans.iter().any(|span| span.overlaps(from.saturating_sub(GRACE_PERIOD), to))
+            && !self.has_fault(&[FaultEffect::Clock], from.saturating_sub(CLOCK_GRACE_PERIOD), to)
     }
 }

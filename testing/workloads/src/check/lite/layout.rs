@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 /// The numbers of the lite topics whose parent has no expiration.
-pub const LASTING: Range<u32> = 0..24;
+pub const NON_EXPIRING: Range<u32> = 0..24;
 /// The numbers of those that expire.
 pub const EXPIRING: Range<u32> = 100..124;
 /// The number of the plain light queue.
@@ -12,7 +12,7 @@ pub const PLAIN: u32 = 200;
 /// The invisible time of a pop.
 pub const INVISIBLE_MS: u64 = 6_000;
 /// The longest time for which a consumer has a message hidden.
-pub const HIDDEN_MAX_MS: u64 = 9_000;
+pub const INVISIBLE_MAX_MS: u64 = 9_000;
 /// How long a heartbeat keeps a push consumer's delivery hidden.
 pub const LEASE_MS: u64 = 50_000;
 /// How long a new leader leaves it to that consumer.
@@ -24,11 +24,11 @@ pub const EXPIRATION_MS: u64 = 60_000;
 /// `liteTtlCheckInterval`.
 pub const EXPIRY_CHECK_MS: u64 = 200;
 /// `liteSubscriptionCheckTimeoutMills`.
-pub const SILENCE_MAX_MS: u64 = 70_000;
+pub const SUBSCRIPTION_TIMEOUT_MS: u64 = 70_000;
 
 /// How the clients of a group share lite topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Model {
+pub enum SubscriptionModel {
     /// Any subscriber gets the next delivery.
     Shared,
     /// A new subscriber evicts the others.
@@ -39,11 +39,11 @@ pub enum Model {
 
 /// A lite group.
 #[derive(Debug)]
-pub struct Group {
+pub struct LiteGroup {
     /// Its name.
     pub name: &'static str,
     /// Its model.
-    pub model: Model,
+    pub model: SubscriptionModel,
     /// The lite topics of its parent.
     pub queues: Range<u32>,
     /// How many clients it has at a time.
@@ -53,13 +53,49 @@ pub struct Group {
 }
 
 /// All groups. A history names them by their index.
-pub static GROUPS: [Group; 6] = [
-    Group { name: "LiteShared", model: Model::Shared, queues: LASTING, clients: 2, is_push: false },
-    Group { name: "LiteExclusive", model: Model::Exclusive, queues: LASTING, clients: 3, is_push: false },
-    Group { name: "LiteWildcard", model: Model::Wildcard, queues: LASTING, clients: 2, is_push: false },
-    Group { name: "ExpiringShared", model: Model::Shared, queues: EXPIRING, clients: 1, is_push: false },
-    Group { name: "ExpiringWildcard", model: Model::Wildcard, queues: EXPIRING, clients: 1, is_push: false },
-    Group { name: "LitePush", model: Model::Wildcard, queues: LASTING, clients: 4, is_push: true },
+pub static GROUPS: [LiteGroup; 6] = [
+    LiteGroup {
+        name: "LiteShared",
+        model: SubscriptionModel::Shared,
+        queues: NON_EXPIRING,
+        clients: 2,
+        is_push: false,
+    },
+    LiteGroup {
+        name: "LiteExclusive",
+        model: SubscriptionModel::Exclusive,
+        queues: NON_EXPIRING,
+        clients: 3,
+        is_push: false,
+    },
+    LiteGroup {
+        name: "LiteWildcard",
+        model: SubscriptionModel::Wildcard,
+        queues: NON_EXPIRING,
+        clients: 2,
+        is_push: false,
+    },
+    LiteGroup {
+        name: "ExpiringShared",
+        model: SubscriptionModel::Shared,
+        queues: EXPIRING,
+        clients: 1,
+        is_push: false,
+    },
+    LiteGroup {
+        name: "ExpiringWildcard",
+        model: SubscriptionModel::Wildcard,
+        queues: EXPIRING,
+        clients: 1,
+        is_push: false,
+    },
+    LiteGroup {
+        name: "LitePush",
+        model: SubscriptionModel::Wildcard,
+        queues: NON_EXPIRING,
+        clients: 4,
+        is_push: true,
+    },
 ];
 
 /// The keys that the brokers need.
@@ -69,7 +105,7 @@ pub fn broker_keys() -> Vec<(&'static str, String)> {
         ("enableMultiDispatch", "true".to_owned()),
         ("minLiteTTl", "2000".to_owned()),
         ("liteTtlCheckInterval", EXPIRY_CHECK_MS.to_string()),
-        ("liteSubscriptionCheckTimeoutMills", SILENCE_MAX_MS.to_string()),
+        ("liteSubscriptionCheckTimeoutMills", SUBSCRIPTION_TIMEOUT_MS.to_string()),
         ("liteSubscriptionCheckInterval", "5000".to_owned()),
     ]
 }

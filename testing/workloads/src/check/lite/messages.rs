@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::layout::{EXPIRATION_MS, EXPIRING};
-use super::{got, returned};
+use super::{messages_of, return_time};
 use crate::check::{Excuse, Finding, Incidents};
-use crate::history::{Answer, Call, LightCall, LightMessage, Operation, Outcome};
+use crate::history::{Call, LightCall, LightMessage, OpOutcome, Operation, Response};
 
 /// A message that its producer or a consumer knows to be stored.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stored {
+pub(super) struct KnownMessage {
     pub(super) value: u64,
     /// It was stored after this time.
     pub(super) sent: u64,
@@ -20,44 +20,54 @@ pub(super) struct Stored {
 }
 
 /// The messages of one light queue, by their positions in the log.
-pub(super) type Queue = BTreeMap<u64, Stored>;
+pub(super) type QueueMessages = BTreeMap<u64, KnownMessage>;
 
 /// The messages of all light queues.
-pub(super) struct Messages<'a> {
-    queues: BTreeMap<u32, Queue>,
+pub(super) struct KnownMessages<'a> {
+    queues: BTreeMap<u32, QueueMessages>,
     /// Positions at which the log of a replica began, each with a time at which it still began earlier.
     log_starts: Vec<(u64, u64)>,
     incidents: &'a Incidents,
 }
 
-impl<'a> Messages<'a> {
+impl<'a> KnownMessages<'a> {
     /// Collects them, and reports those that consumers should not have got.
-    pub(super) fn of(operations: &[Operation], incidents: &'a Incidents, finding: &mut Finding) -> Self {
+    pub(super) fn new(operations: &[Operation], incidents: &'a Incidents, finding: &mut Finding) -> Self {
         let mut messages = Self { queues: BTreeMap::new(), log_starts: log_starts(operations), incidents };
         let mut sends: HashMap<(u32, u64), &Operation> = HashMap::new();
         for send in operations {
             let Call::Send { queue, value } = send.call else { continue };
             sends.insert((queue, value), send);
-            if let Some(Answer::Placed(placed)) = send.answer {
-                finding.count("acknowledged");
-                let stored = Stored { value, sent: send.invoked, known: returned(send), offset: None };
-                messages.add(queue, placed.physical, stored, finding);
+            if let Some(Response::Placed(placement)) = send.response {
+                finding.increment("acknowledged");
+                let stored =
+                    KnownMessage { value, sent: send.invoked, known: return_time(send), offset: None };
+                messages.add(queue, placement.physical, stored, finding);
             }
         }
-        if finding.of("acknowledged") == 0 {
-            finding.doubt("nothing acknowledged", || "a run that wrote nothing proves nothing".to_owned());
+        if finding.count_of("acknowledged") == 0 {
+            finding.add_inconclusive("nothing acknowledged", || {
+                "a run that wrote nothing proves nothing".to_owned()
+            });
         }
-        for (read, message) in operations.iter().flat_map(|read| got(read).iter().map(move |one| (read, one)))
+        for (read, message) in
+            operations.iter().flat_map(|read| messages_of(read).iter().map(move |one| (read, one)))
         {
             let LightMessage { queue, offset, position, value } = *message;
             match sends.get(&(queue, value)) {
-                None => finding.anomaly("phantom", || format!("{message:?} was never sent to this queue")),
-                Some(send) if send.outcome == Outcome::Fail => {
-                    finding.anomaly("refused but delivered", || format!("{message:?}"));
+                None => {
+                    finding.add_anomaly("phantom", || format!("{message:?} was never sent to this queue"))
+                }
+                Some(send) if send.outcome == OpOutcome::Fail => {
+                    finding.add_anomaly("refused but delivered", || format!("{message:?}"));
                 }
                 Some(send) => {
-                    let stored =
-                        Stored { value, sent: send.invoked, known: returned(read), offset: Some(offset) };
+                    let stored = KnownMessage {
+                        value,
+                        sent: send.invoked,
+                        known: return_time(read),
+                        offset: Some(offset),
+                    };
                     messages.add(queue, position, stored, finding);
                 }
             }
@@ -65,18 +75,19 @@ impl<'a> Messages<'a> {
         messages
     }
 
-    fn add(&mut self, queue: u32, position: u64, new: Stored, finding: &mut Finding) {
+    fn add(&mut self, queue: u32, position: u64, new: KnownMessage, finding: &mut Finding) {
         let stored = self.queues.entry(queue).or_default().entry(position).or_insert(new);
         stored.known = stored.known.min(new.known);
         stored.offset = stored.offset.or(new.offset);
         if stored.value != new.value || new.offset.is_some_and(|offset| stored.offset != Some(offset)) {
-            finding
-                .anomaly("a message changed", || format!("queue {queue} at {position}: {stored:?}, {new:?}"));
+            finding.add_anomaly("a message changed", || {
+                format!("queue {queue} at {position}: {stored:?}, {new:?}")
+            });
         }
     }
 
-    pub(super) fn of_queue(&self, queue: u32) -> &Queue {
-        static EMPTY: Queue = Queue::new();
+    pub(super) fn in_queue(&self, queue: u32) -> &QueueMessages {
+        static EMPTY: QueueMessages = QueueMessages::new();
         self.queues.get(&queue).unwrap_or(&EMPTY)
     }
 
@@ -88,16 +99,16 @@ impl<'a> Messages<'a> {
             for pair in seen.windows(2).filter(|pair| pair[1].1 <= pair[0].1) {
                 let ((earlier, reached), (later, offset)) = (pair[0], pair[1]);
                 if self.may_expire_between(*queue, earlier, later) {
-                    finding.count("expiries");
+                    finding.increment("expiries");
                     continue;
                 }
                 // Without its files and without a message in the log, nothing says where a queue ended.
-                let mut losses = self.incidents.ends_lost(stored[&earlier].sent, stored[&later].known);
+                let mut losses = self.incidents.queue_end_losses(stored[&earlier].sent, stored[&later].known);
                 if losses.any(|at| self.may_be_deleted(earlier, at)) {
-                    finding.excuse(Excuse::QueueEndLost);
+                    finding.record_excuse(Excuse::QueueEndLost);
                     continue;
                 }
-                finding.anomaly("a light offset was given out twice", || {
+                finding.add_anomaly("a light offset was given out twice", || {
                     format!("queue {queue} has offset {reached} at {earlier}, and {offset} at {later}")
                 });
             }
@@ -106,12 +117,12 @@ impl<'a> Messages<'a> {
 
     /// Whether the queue may have been without a new message for its expiration time, somewhere between these two positions.
     pub(super) fn may_expire_between(&self, queue: u32, earlier: u64, later: u64) -> bool {
-        let between = self.of_queue(queue).range(earlier..=later.max(earlier)).map(|(_, stored)| stored);
+        let between = self.in_queue(queue).range(earlier..=later.max(earlier)).map(|(_, stored)| stored);
         between.clone().zip(between.skip(1)).any(|(last, next)| self.may_expire_by(queue, last, next.known))
     }
 
     /// Whether a queue with this last message may have expired by that time.
-    pub(super) fn may_expire_by(&self, queue: u32, last: &Stored, at: u64) -> bool {
+    pub(super) fn may_expire_by(&self, queue: u32, last: &KnownMessage, at: u64) -> bool {
         // Brokers count whole milliseconds.
         let due = last.sent + 1_000 * (EXPIRATION_MS - 1);
         EXPIRING.contains(&queue)
@@ -127,11 +138,11 @@ impl<'a> Messages<'a> {
 fn log_starts(operations: &[Operation]) -> Vec<(u64, u64)> {
     let mut last: HashMap<u32, (u64, u64)> = HashMap::new();
     let mut starts = Vec::new();
-    for asked in operations {
-        if let (Call::Light(LightCall::LogStart { node }), Some(Answer::End(start))) =
-            (&asked.call, &asked.answer)
+    for operation in operations {
+        if let (Call::Light(LightCall::LogStart { node }), Some(Response::End(start))) =
+            (&operation.call, &operation.response)
         {
-            let (before, at) = last.insert(*node, (*start, asked.invoked)).unwrap_or_default();
+            let (before, at) = last.insert(*node, (*start, operation.invoked)).unwrap_or_default();
             starts.extend((*start > before).then_some((*start, at)));
         }
     }

@@ -17,34 +17,34 @@ use std::collections::HashMap;
 
 use self::deliveries::GroupHistory;
 use self::layout::{GROUPS, PLAIN};
-use self::messages::Messages;
+use self::messages::KnownMessages;
 use super::incidents::SECOND;
 use super::{Finding, Incidents};
-use crate::history::{Answer, Call, LightCall, LightMessage, Operation};
+use crate::history::{Call, LightCall, LightMessage, Operation, Response};
 
 /// Judges a run. No fault makes a Raft group forget a delivery, an acknowledgement or a subscription.
 pub fn check(operations: &[Operation], incidents: &Incidents) -> Finding {
     let mut finding = Finding::new("lite");
-    let messages = Messages::of(operations, incidents, &mut finding);
+    let messages = KnownMessages::new(operations, incidents, &mut finding);
     messages.check_offsets(&mut finding);
     for group in 0..GROUPS.len() {
-        GroupHistory::of(group, operations, &messages, incidents).check(&mut finding);
+        GroupHistory::new(group, operations, &messages, incidents).check(&mut finding);
     }
     check_pulls(operations, &messages, &mut finding);
     finding
 }
 
 /// A reader of the plain light queue passes no message that the log still has.
-fn check_pulls(operations: &[Operation], messages: &Messages<'_>, finding: &mut Finding) {
-    let stored = messages.of_queue(PLAIN);
+fn check_pulls(operations: &[Operation], messages: &KnownMessages<'_>, finding: &mut Finding) {
+    let stored = messages.in_queue(PLAIN);
     let mut unread_from: HashMap<u32, u64> = HashMap::new();
     for pull in operations.iter().filter(|pull| matches!(pull.call, Call::Light(LightCall::Pull { .. }))) {
         let from = unread_from.entry(pull.process).or_default();
-        for message in got(pull) {
-            finding.count("pulled");
-            let passed = stored.range(*from..message.position.max(*from));
-            for (position, _) in passed.filter(|(at, _)| !messages.may_be_deleted(**at, returned(pull))) {
-                finding.anomaly("passed by a pull", || {
+        for message in messages_of(pull) {
+            finding.increment("pulled");
+            let skipped = stored.range(*from..message.position.max(*from));
+            for (position, _) in skipped.filter(|(at, _)| !messages.may_be_deleted(**at, return_time(pull))) {
+                finding.add_anomaly("passed by a pull", || {
                     format!("the message at {position}, in {:?} at {} us", pull.call, pull.invoked)
                 });
             }
@@ -54,14 +54,16 @@ fn check_pulls(operations: &[Operation], messages: &Messages<'_>, finding: &mut 
 }
 
 /// The messages that a pop or a pull returned.
-fn got(operation: &Operation) -> &[LightMessage] {
-    match &operation.answer {
-        Some(Answer::Light(_)) if matches!(operation.call, Call::Light(LightCall::DeadLetters { .. })) => &[],
-        Some(Answer::Light(messages)) => messages,
+fn messages_of(operation: &Operation) -> &[LightMessage] {
+    match &operation.response {
+        Some(Response::Light(_)) if matches!(operation.call, Call::Light(LightCall::DeadLetters { .. })) => {
+            &[]
+        }
+        Some(Response::Light(messages)) => messages,
         _ => &[],
     }
 }
 
-fn returned(operation: &Operation) -> u64 {
+fn return_time(operation: &Operation) -> u64 {
     operation.returned.unwrap_or(u64::MAX)
 }

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::history::{Answer, Call, Operation, Outcome, Placed};
+use crate::history::{Call, OpOutcome, Operation, Placement, Response};
 
 /// One send.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sent {
+pub struct SendOp {
     /// Unique in the run.
     pub value: u64,
     /// The queue that was asked for.
@@ -16,14 +16,14 @@ pub struct Sent {
     /// When it was acknowledged or refused; `None` if the outcome is unknown.
     pub returned: Option<u64>,
     /// Its place, if acknowledged.
-    pub placed: Option<Placed>,
+    pub placement: Option<Placement>,
     /// It was definitely refused.
     pub refused: bool,
 }
 
 /// One successful read of messages or of the end of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct ReadOp {
     /// The reader: a message that one reader got must not be missing for it later.
     pub session: u64,
     /// The queue.
@@ -37,7 +37,7 @@ pub struct Seen {
     /// One past the last offset, as the server reported it.
     pub end: u64,
     /// Whether the end is promised to be the newest (a tail read), not just one that was true at some time.
-    pub exact: bool,
+    pub is_tail_read: bool,
 }
 
 /// The messages that one source has of one queue at the end of the run.
@@ -57,9 +57,9 @@ pub struct Drain {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogHistory {
     /// All sends.
-    pub sent: Vec<Sent>,
+    pub sends: Vec<SendOp>,
     /// All successful reads.
-    pub seen: Vec<Seen>,
+    pub reads: Vec<ReadOp>,
     /// All final drains.
     pub drains: Vec<Drain>,
 }
@@ -70,10 +70,10 @@ pub struct LogRules {
     /// Old messages may be gone.
     pub retention: bool,
     /// Tail reads are linearizable.
-    pub exact_tails: bool,
+    pub linearizable_tails: bool,
     /// A queue may leave out offsets. Where an acknowledgement does not wait for the disk, a killed broker cannot always distinguish its
     /// end from a power cut, and continues above all offsets that consumers may have seen.
-    pub leaves_out: bool,
+    pub allows_gaps: bool,
     /// The gaps are those of a Raft group: all replicas have the same, and none is short.
     pub has_group_gaps: bool,
 }
@@ -84,15 +84,15 @@ impl LogHistory {
         let mut history = Self { drains, ..Self::default() };
         for operation in operations {
             match &operation.call {
-                Call::Send { queue, value } => history.sent.push(sent(operation, *queue, *value)),
+                Call::Send { queue, value } => history.sends.push(to_send_op(operation, *queue, *value)),
                 Call::Pull { queue, .. } => {
-                    if let Some(Answer::Batch { items, end, .. }) = &operation.answer {
-                        history.seen.extend(seen(operation, *queue, items.clone(), *end, false));
+                    if let Some(Response::Batch { items, end, .. }) = &operation.response {
+                        history.reads.extend(to_read_op(operation, *queue, items.clone(), *end, false));
                     }
                 }
                 Call::Tail { queue, .. } => {
-                    if let Some(Answer::End(end)) = operation.answer {
-                        history.seen.extend(seen(operation, *queue, Vec::new(), end, true));
+                    if let Some(Response::End(end)) = operation.response {
+                        history.reads.extend(to_read_op(operation, *queue, Vec::new(), end, true));
                     }
                 }
                 Call::SendDelayed { .. }
@@ -115,30 +115,36 @@ impl LogHistory {
     }
 }
 
-fn sent(operation: &Operation, queue: u32, value: u64) -> Sent {
-    let placed = match operation.answer {
-        Some(Answer::Placed(placed)) if operation.outcome == Outcome::Ok => Some(placed),
+fn to_send_op(operation: &Operation, queue: u32, value: u64) -> SendOp {
+    let placement = match operation.response {
+        Some(Response::Placed(placement)) if operation.outcome == OpOutcome::Ok => Some(placement),
         _ => None,
     };
-    let known = operation.outcome != Outcome::Unknown;
-    Sent {
+    let known = operation.outcome != OpOutcome::Unknown;
+    SendOp {
         value,
         queue,
         invoked: operation.invoked,
         returned: operation.returned.filter(|_| known),
-        placed,
-        refused: operation.outcome == Outcome::Fail,
+        placement,
+        refused: operation.outcome == OpOutcome::Fail,
     }
 }
 
-fn seen(operation: &Operation, queue: u32, items: Vec<(u64, u64)>, end: u64, exact: bool) -> Option<Seen> {
-    Some(Seen {
+fn to_read_op(
+    operation: &Operation,
+    queue: u32,
+    items: Vec<(u64, u64)>,
+    end: u64,
+    is_tail_read: bool,
+) -> Option<ReadOp> {
+    Some(ReadOp {
         session: u64::from(operation.process),
         queue,
         invoked: operation.invoked,
         returned: operation.returned?,
         items,
         end,
-        exact,
+        is_tail_read,
     })
 }

@@ -13,25 +13,27 @@
 //! Rules 1 to 4 are in `places`, 5 and 6 in `moments`; both treat unknown outcomes by rule 7.
 
 mod input;
-mod moments;
+mod ordering;
 mod positions;
 
-pub use input::{Drain, LogHistory, LogRules, Seen, Sent};
+pub use input::{Drain, LogHistory, LogRules, ReadOp, SendOp};
 
 use crate::check::Finding;
 
 /// Judges a history.
 pub fn check(history: &LogHistory, rules: LogRules) -> Finding {
     let mut finding = Finding::new("log");
-    let acked = history.sent.iter().filter(|sent| sent.placed.is_some()).count();
-    finding.figure("sends", history.sent.len() as u64);
-    finding.figure("acknowledged", acked as u64);
-    finding.figure("reads", history.seen.len() as u64);
+    let acked = history.sends.iter().filter(|sent| sent.placement.is_some()).count();
+    finding.set_metric("sends", history.sends.len() as u64);
+    finding.set_metric("acknowledged", acked as u64);
+    finding.set_metric("reads", history.reads.len() as u64);
     if acked == 0 {
-        finding.doubt("nothing acknowledged", || "a run that wrote nothing proves nothing".to_owned());
+        finding.add_inconclusive("nothing acknowledged", || {
+            "a run that wrote nothing proves nothing".to_owned()
+        });
     }
-    let places = positions::check(history, rules, &mut finding);
-    moments::check(history, &places, rules, &mut finding);
+    let positions = positions::check(history, rules, &mut finding);
+    ordering::check(history, &positions, rules, &mut finding);
     finding
 }
 

@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::input::{Drain, LogHistory, LogRules, Sent};
+use super::input::{Drain, LogHistory, LogRules, SendOp};
 use crate::check::Finding;
-use crate::history::Answer;
+use crate::history::Response;
 
 /// The final log of one queue: the union of all drains, which rule 2 says are equal.
 #[derive(Debug, Default)]
-pub(super) struct Truth {
+pub(super) struct FinalLog {
     first: u64,
     values: Vec<Option<u64>>,
 }
 
-impl Truth {
+impl FinalLog {
     /// One past the last offset.
     pub(super) fn end(&self) -> u64 {
         self.first + self.values.len() as u64
@@ -29,61 +29,63 @@ impl Truth {
 #[derive(Debug, Default)]
 pub(super) struct Positions {
     /// The final log of each queue.
-    pub(super) truths: BTreeMap<u32, Truth>,
+    pub(super) final_logs: BTreeMap<u32, FinalLog>,
     /// Queue and offset of each value.
-    pub(super) of_value: HashMap<u64, (u32, u64)>,
+    pub(super) by_value: HashMap<u64, (u32, u64)>,
 }
 
 pub(super) fn check(history: &LogHistory, rules: LogRules, finding: &mut Finding) -> Positions {
-    let by_value: HashMap<u64, &Sent> = history.sent.iter().map(|sent| (sent.value, sent)).collect();
-    let mut places = Positions { truths: truths(history, rules, finding), of_value: HashMap::new() };
-    locate(&mut places, &by_value, finding);
-    acknowledgements(history, &places, rules, finding);
-    reads(history, &places, &by_value, finding);
-    places
+    let by_value: HashMap<u64, &SendOp> = history.sends.iter().map(|send| (send.value, send)).collect();
+    let mut positions =
+        Positions { final_logs: merge_drains(history, rules, finding), by_value: HashMap::new() };
+    locate(&mut positions, &by_value, finding);
+    check_acks(history, &positions, rules, finding);
+    check_reads(history, &positions, &by_value, finding);
+    positions
 }
 
 /// Rule 2: the union of the drains of each queue, and their differences.
-fn truths(history: &LogHistory, rules: LogRules, finding: &mut Finding) -> BTreeMap<u32, Truth> {
-    let mut truths: BTreeMap<u32, Truth> = BTreeMap::new();
+fn merge_drains(history: &LogHistory, rules: LogRules, finding: &mut Finding) -> BTreeMap<u32, FinalLog> {
+    let mut final_logs: BTreeMap<u32, FinalLog> = BTreeMap::new();
     for drain in &history.drains {
         let end = drain.first + drain.values.len() as u64;
-        let truth =
-            truths.entry(drain.queue).or_insert_with(|| Truth { first: drain.first, values: Vec::new() });
-        let first = truth.first.min(drain.first);
-        let mut values = vec![None; usize::try_from(truth.end().max(end) - first).unwrap_or(0)];
-        place(&mut values, first, truth.first, &truth.values);
-        *truth = Truth { first, values };
+        let final_log = final_logs
+            .entry(drain.queue)
+            .or_insert_with(|| FinalLog { first: drain.first, values: Vec::new() });
+        let first = final_log.first.min(drain.first);
+        let mut values = vec![None; usize::try_from(final_log.end().max(end) - first).unwrap_or(0)];
+        copy_values(&mut values, first, final_log.first, &final_log.values);
+        *final_log = FinalLog { first, values };
     }
     for drain in &history.drains {
-        let Some(truth) = truths.get_mut(&drain.queue) else { continue };
+        let Some(final_log) = final_logs.get_mut(&drain.queue) else { continue };
         let end = drain.first + drain.values.len() as u64;
-        if end != truth.end() {
-            let whole = truth.end();
-            finding.anomaly("drains end differently", || {
-                format!("queue {} ends at {end} in {}, elsewhere at {whole}", drain.queue, drain.source)
+        if end != final_log.end() {
+            let final_end = final_log.end();
+            finding.add_anomaly("drains end differently", || {
+                format!("queue {} ends at {end} in {}, elsewhere at {final_end}", drain.queue, drain.source)
             });
         }
         if drain.first > 0 && !rules.retention {
-            finding.anomaly("beginning is gone", || {
+            finding.add_anomaly("beginning is gone", || {
                 format!("queue {} begins at {} in {}", drain.queue, drain.first, drain.source)
             });
         }
         for (offset, value) in (drain.first..).zip(&drain.values) {
             let Some(value) = *value else {
-                if rules.leaves_out {
-                    finding.count("left out");
+                if rules.allows_gaps {
+                    finding.increment("left out");
                     continue;
                 }
-                finding.anomaly("hole", || {
+                finding.add_anomaly("hole", || {
                     format!("queue {} has nothing at {offset} in {}", drain.queue, drain.source)
                 });
                 continue;
             };
-            let index = usize::try_from(offset - truth.first).unwrap_or(usize::MAX);
-            match truth.values[index] {
-                None => truth.values[index] = Some(value),
-                Some(other) if other != value => finding.anomaly("drains differ", || {
+            let index = usize::try_from(offset - final_log.first).unwrap_or(usize::MAX);
+            match final_log.values[index] {
+                None => final_log.values[index] = Some(value),
+                Some(other) if other != value => finding.add_anomaly("drains differ", || {
                     format!(
                         "queue {} offset {offset}: {value} in {}, {other} elsewhere",
                         drain.queue, drain.source
@@ -93,14 +95,14 @@ fn truths(history: &LogHistory, rules: LogRules, finding: &mut Finding) -> BTree
             }
         }
     }
-    if rules.leaves_out && rules.has_group_gaps {
-        group_gaps(history, &truths, finding);
+    if rules.allows_gaps && rules.has_group_gaps {
+        check_group_gaps(history, &final_logs, finding);
     }
-    truths
+    final_logs
 }
 
 /// Holds the offsets that drains lack against the gaps that a group leaves.
-fn group_gaps(history: &LogHistory, truths: &BTreeMap<u32, Truth>, finding: &mut Finding) {
+fn check_group_gaps(history: &LogHistory, final_logs: &BTreeMap<u32, FinalLog>, finding: &mut Finding) {
     /// Source: docs/adr/0069.
     const GAP_MIN: usize = 1_024;
     for Drain { source, queue, first, values } in &history.drains {
@@ -109,15 +111,17 @@ fn group_gaps(history: &LogHistory, truths: &BTreeMap<u32, Truth>, finding: &mut
             let offsets = from..from + part.len() as u64;
             // Retention may have taken the beginning of a gap.
             let is_short = part.len() < GAP_MIN && from > *first;
-            if part[0].is_none() && (is_short || offsets.clone().any(|at| truths[queue].at(at).is_some())) {
-                finding.anomaly("hole", || format!("queue {queue} has nothing at {offsets:?} in {source}"));
+            if part[0].is_none() && (is_short || offsets.clone().any(|at| final_logs[queue].at(at).is_some()))
+            {
+                finding
+                    .add_anomaly("hole", || format!("queue {queue} has nothing at {offsets:?} in {source}"));
             }
             from = offsets.end;
         }
     }
 }
 
-fn place(into: &mut [Option<u64>], first: u64, at: u64, values: &[Option<u64>]) {
+fn copy_values(into: &mut [Option<u64>], first: u64, at: u64, values: &[Option<u64>]) {
     let start = usize::try_from(at - first).unwrap_or(usize::MAX);
     for (slot, value) in into.iter_mut().skip(start).zip(values) {
         *slot = *value;
@@ -125,142 +129,169 @@ fn place(into: &mut [Option<u64>], first: u64, at: u64, values: &[Option<u64>]) 
 }
 
 /// Rules 1 and 4 on the final log: each value once, sent, not refused, in its own queue.
-fn locate(places: &mut Positions, by_value: &HashMap<u64, &Sent>, finding: &mut Finding) {
-    for (queue, truth) in &places.truths {
-        for (offset, value) in (truth.first..).zip(&truth.values) {
+fn locate(positions: &mut Positions, by_value: &HashMap<u64, &SendOp>, finding: &mut Finding) {
+    for (queue, final_log) in &positions.final_logs {
+        for (offset, value) in (final_log.first..).zip(&final_log.values) {
             let Some(value) = *value else { continue };
-            if value == Answer::GARBLED {
-                finding.anomaly("garbled", || {
+            if value == Response::GARBLED {
+                finding.add_anomaly("garbled", || {
                     format!("queue {queue} offset {offset} holds what no producer could send")
                 });
                 continue;
             }
-            if let Some((other_queue, other)) = places.of_value.insert(value, (*queue, offset)) {
-                finding.anomaly("duplicate", || {
+            if let Some((other_queue, other)) = positions.by_value.insert(value, (*queue, offset)) {
+                finding.add_anomaly("duplicate", || {
                     format!("value {value} stands at {other_queue}/{other} and at {queue}/{offset}")
                 });
             }
-            origin(value, *queue, offset, by_value, finding);
+            check_origin(value, *queue, offset, by_value, finding);
         }
     }
 }
 
-fn origin(value: u64, queue: u32, offset: u64, by_value: &HashMap<u64, &Sent>, finding: &mut Finding) {
+fn check_origin(
+    value: u64,
+    queue: u32,
+    offset: u64,
+    by_value: &HashMap<u64, &SendOp>,
+    finding: &mut Finding,
+) {
     match by_value.get(&value) {
-        None => finding.anomaly("phantom", || format!("value {value} at {queue}/{offset} was never sent")),
-        Some(sent) if sent.refused => {
-            finding.anomaly("refused but kept", || format!("value {value} at {queue}/{offset} was refused"));
+        None => {
+            finding.add_anomaly("phantom", || format!("value {value} at {queue}/{offset} was never sent"))
         }
-        Some(sent) if sent.queue != queue => finding.anomaly("wrong queue", || {
-            format!("value {value} was sent to queue {} and stands at {queue}/{offset}", sent.queue)
+        Some(send) if send.refused => {
+            finding
+                .add_anomaly("refused but kept", || format!("value {value} at {queue}/{offset} was refused"));
+        }
+        Some(send) if send.queue != queue => finding.add_anomaly("wrong queue", || {
+            format!("value {value} was sent to queue {} and stands at {queue}/{offset}", send.queue)
         }),
         Some(_) => {}
     }
 }
 
 /// Rule 3, and rule 1 on the acknowledgements themselves.
-fn acknowledgements(history: &LogHistory, places: &Positions, rules: LogRules, finding: &mut Finding) {
+fn check_acks(history: &LogHistory, positions: &Positions, rules: LogRules, finding: &mut Finding) {
     let mut acked: BTreeMap<u32, BTreeMap<u64, (u64, bool)>> = BTreeMap::new();
     let mut physicals: HashMap<u64, u64> = HashMap::new();
-    for sent in &history.sent {
-        let Some(placed) = sent.placed else { continue };
-        if placed.queue != sent.queue {
-            finding.anomaly("wrong queue", || {
+    for send in &history.sends {
+        let Some(placement) = send.placement else { continue };
+        if placement.queue != send.queue {
+            finding.add_anomaly("wrong queue", || {
                 format!(
                     "value {} was sent to queue {}, acknowledged in {}",
-                    sent.value, sent.queue, placed.queue
+                    send.value, send.queue, placement.queue
                 )
             });
         }
-        let Some(truth) = places.truths.get(&placed.queue) else {
-            finding.doubt("not drained", || format!("queue {} has no final drain", placed.queue));
+        let Some(final_log) = positions.final_logs.get(&placement.queue) else {
+            finding
+                .add_inconclusive("not drained", || format!("queue {} has no final drain", placement.queue));
             continue;
         };
-        if placed.offset < truth.first && rules.retention {
-            finding.count("older than what is kept");
+        if placement.offset < final_log.first && rules.retention {
+            finding.increment("older than what is kept");
             continue;
         }
-        let kept = truth.at(placed.offset) == Some(sent.value);
+        let is_present = final_log.at(placement.offset) == Some(send.value);
         if let Some((other, _)) =
-            acked.entry(placed.queue).or_default().insert(placed.offset, (sent.value, kept))
+            acked.entry(placement.queue).or_default().insert(placement.offset, (send.value, is_present))
         {
-            finding.anomaly("one offset acknowledged twice", || {
-                format!("{}/{} for {other} and for {}", placed.queue, placed.offset, sent.value)
+            finding.add_anomaly("one offset acknowledged twice", || {
+                format!("{}/{} for {other} and for {}", placement.queue, placement.offset, send.value)
             });
         }
-        if let Some(other) = physicals.insert(placed.physical, sent.value) {
-            finding.anomaly("one position acknowledged twice", || {
-                format!("physical offset {} for {other} and for {}", placed.physical, sent.value)
+        if let Some(other) = physicals.insert(placement.physical, send.value) {
+            finding.add_anomaly("one position acknowledged twice", || {
+                format!("physical offset {} for {other} and for {}", placement.physical, send.value)
             });
         }
-        if !kept && let Some((queue, offset)) = places.of_value.get(&sent.value) {
-            finding.anomaly("moved", || {
+        if !is_present && let Some((queue, offset)) = positions.by_value.get(&send.value) {
+            finding.add_anomaly("moved", || {
                 format!(
                     "value {} acknowledged at {}/{}, stands at {queue}/{offset}",
-                    sent.value, placed.queue, placed.offset
+                    send.value, placement.queue, placement.offset
                 )
             });
         }
     }
     for (queue, offsets) in &acked {
-        lost(*queue, offsets, places, finding);
+        report_losses(*queue, offsets, positions, finding);
     }
 }
 
 /// Acknowledged messages that are missing, by the part of the queue in which they are missing. A lost end suggests a missing sync or a
 /// truncation, a lost middle a corruption, and a lost beginning retention.
-fn lost(queue: u32, offsets: &BTreeMap<u64, (u64, bool)>, places: &Positions, finding: &mut Finding) {
-    let first_kept = offsets.iter().find(|(_, (_, kept))| *kept).map(|(offset, _)| *offset);
-    let last_kept = offsets.iter().rev().find(|(_, (_, kept))| *kept).map(|(offset, _)| *offset);
-    for (offset, (value, kept)) in offsets {
-        if *kept || places.of_value.contains_key(value) {
+fn report_losses(
+    queue: u32,
+    offsets: &BTreeMap<u64, (u64, bool)>,
+    positions: &Positions,
+    finding: &mut Finding,
+) {
+    let first_present = offsets.iter().find(|(_, (_, is_present))| *is_present).map(|(offset, _)| *offset);
+    let last_present =
+        offsets.iter().rev().find(|(_, (_, is_present))| *is_present).map(|(offset, _)| *offset);
+    for (offset, (value, is_present)) in offsets {
+        if *is_present || positions.by_value.contains_key(value) {
             continue;
         }
-        let kind = match (first_kept, last_kept) {
+        let kind = match (first_present, last_present) {
             (Some(first), _) if *offset < first => "lost at the beginning",
             (_, Some(last)) if *offset < last => "lost in the middle",
             _ => "lost at the end",
         };
-        finding.count("lost");
-        let instead = places.truths.get(&queue).and_then(|truth| truth.at(*offset));
-        finding.anomaly(kind, || {
+        finding.increment("lost");
+        let instead = positions.final_logs.get(&queue).and_then(|final_log| final_log.at(*offset));
+        finding.add_anomaly(kind, || {
             format!("value {value} acknowledged at {queue}/{offset}, there is {instead:?}")
         });
     }
 }
 
 /// Rules 1, 2, 4 and 6 on the reads during the run.
-fn reads(history: &LogHistory, places: &Positions, by_value: &HashMap<u64, &Sent>, finding: &mut Finding) {
+fn check_reads(
+    history: &LogHistory,
+    positions: &Positions,
+    by_value: &HashMap<u64, &SendOp>,
+    finding: &mut Finding,
+) {
     let mut messages = 0;
-    for seen in &history.seen {
-        let Some(truth) = places.truths.get(&seen.queue) else {
-            if !seen.items.is_empty() {
-                finding.doubt("not drained", || format!("queue {} has no final drain", seen.queue));
+    for read in &history.reads {
+        let Some(final_log) = positions.final_logs.get(&read.queue) else {
+            if !read.items.is_empty() {
+                finding
+                    .add_inconclusive("not drained", || format!("queue {} has no final drain", read.queue));
             }
             continue;
         };
-        if seen.end > truth.end() {
-            finding.anomaly("end was seen too far", || {
-                format!("queue {} was said to end at {}, it ends at {}", seen.queue, seen.end, truth.end())
+        if read.end > final_log.end() {
+            finding.add_anomaly("end was seen too far", || {
+                format!(
+                    "queue {} was said to end at {}, it ends at {}",
+                    read.queue,
+                    read.end,
+                    final_log.end()
+                )
             });
         }
-        for &(offset, value) in &seen.items {
+        for &(offset, value) in &read.items {
             messages += 1;
-            if value == Answer::GARBLED {
-                finding.anomaly("garbled", || format!("a read of {}/{offset}", seen.queue));
+            if value == Response::GARBLED {
+                finding.add_anomaly("garbled", || format!("a read of {}/{offset}", read.queue));
                 continue;
             }
-            if truth.at(offset) == Some(value) || offset < truth.first {
+            if final_log.at(offset) == Some(value) || offset < final_log.first {
                 continue;
             }
             if !by_value.contains_key(&value) {
-                origin(value, seen.queue, offset, by_value, finding);
+                check_origin(value, read.queue, offset, by_value, finding);
             }
-            let now = truth.at(offset);
-            finding.anomaly("read what was not committed", || {
-                format!("{}/{offset} was {value} at {} us, finally it is {now:?}", seen.queue, seen.returned)
+            let now = final_log.at(offset);
+            finding.add_anomaly("read what was not committed", || {
+                format!("{}/{offset} was {value} at {} us, finally it is {now:?}", read.queue, read.returned)
             });
         }
     }
-    finding.figure("messages read", messages);
+    finding.set_metric("messages read", messages);
 }

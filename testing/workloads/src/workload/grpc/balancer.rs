@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use grpc::{Client, GrpcError};
 use tokio::io::DuplexStream;
 
-use crate::Dice;
+use crate::Rng;
 use crate::view::{ClusterView, Member};
 
 /// One client's connections to the endpoints.
@@ -15,11 +15,11 @@ pub(super) struct Balancer {
     cluster: Arc<ClusterView>,
     client_id: String,
     endpoints: Vec<Member>,
-    state: Mutex<State>,
+    state: Mutex<Inner>,
 }
 
-struct State {
-    dice: Dice,
+struct Inner {
+    rng: Rng,
     last: Option<Member>,
     connections: BTreeMap<Member, Client>,
 }
@@ -30,9 +30,9 @@ impl Balancer {
         cluster: &Arc<ClusterView>,
         endpoints: impl IntoIterator<Item = Member>,
         client_id: String,
-        dice: Dice,
+        rng: Rng,
     ) -> Self {
-        let state = Mutex::new(State { dice, last: None, connections: BTreeMap::new() });
+        let state = Mutex::new(Inner { rng, last: None, connections: BTreeMap::new() });
         Self { cluster: Arc::clone(cluster), client_id, endpoints: endpoints.into_iter().collect(), state }
     }
 
@@ -41,7 +41,7 @@ impl Balancer {
         let mut state = self.state();
         let others: Vec<Member> =
             self.endpoints.iter().copied().filter(|one| Some(*one) != state.last).collect();
-        let next = state.dice.pick(&others).copied().or(state.last).unwrap_or_default();
+        let next = state.rng.pick(&others).copied().or(state.last).unwrap_or_default();
         *state.last.insert(next)
     }
 
@@ -58,11 +58,11 @@ impl Balancer {
     }
 
     /// The address of the next call's endpoint, and a connection that leads only to the other end of a pipe.
-    pub(super) async fn dead_end(&self) -> Result<(String, Client, DuplexStream), GrpcError> {
+    pub(super) async fn connect_to_pipe(&self) -> Result<(String, Client, DuplexStream), GrpcError> {
         let address = self.cluster.broker(self.next()).to_string();
-        let (near, far) = tokio::io::duplex(1 << 16);
-        let client = Client::over(near, &address, &self.client_id).await?;
-        Ok((address, self.signed(client), far))
+        let (client_end, server_end) = tokio::io::duplex(1 << 16);
+        let client = Client::with_connection(client_end, &address, &self.client_id).await?;
+        Ok((address, self.signed(client), server_end))
     }
 
     /// Uses a new connection for further calls to an endpoint. The old one closes when its calls have ended.
@@ -77,7 +77,7 @@ impl Balancer {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Inner> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use super::breaks::Breaks;
-use super::simple_consumer::{HELD_ALONE, SimpleConsumer};
+use super::connection_faults::ConnectionFaults;
+use super::simple_consumer::{EXCLUSIVE_TIME, SimpleConsumer};
 use super::{prepare, producer};
 use crate::check::log::Drain;
-use crate::check::{Finding, fifo, order, pop, repeats};
-use crate::workload::field::Field;
-use crate::workload::{Boxed, Run, Workload, lanes};
+use crate::check::{Finding, duplicates, fifo, order, pop};
+use crate::workload::context::WorkloadContext;
+use crate::workload::{BoxFuture, CompletedRun, Workload, box_workers};
 
 const GROUP: &str = "JepsenFifo";
 
@@ -17,44 +17,44 @@ const GROUP: &str = "JepsenFifo";
 const CONSUMERS: u32 = 3;
 
 /// For how long a consumer hides a message that takes long.
-const HIDDEN: Duration = Duration::from_secs(15);
+const EXTENDED_INVISIBLE_TIME: Duration = Duration::from_secs(15);
 
-/// After the last fault, everything must be consumed within this. A delivery that its consumer left blocks its queue for [`HIDDEN`].
-const DRAIN_WAITS: Duration = Duration::from_secs(60);
+/// After the last fault, everything must be consumed within this. A delivery that its consumer left blocks its queue for [`EXTENDED_INVISIBLE_TIME`].
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(in crate::workload) struct FifoWorkload;
 
 impl Workload for FifoWorkload {
-    fn prepare(&self, field: &Field) -> Boxed<bool> {
-        prepare(field.clone(), "FIFO", GROUP, true)
+    fn prepare(&self, ctx: &WorkloadContext) -> BoxFuture<bool> {
+        prepare(ctx.clone(), "FIFO", GROUP, true)
     }
 
-    fn lanes(&self, field: &Field) -> Vec<Boxed<()>> {
-        let mut all = producer::of_groups(field);
-        all.extend(lanes(0..CONSUMERS, |lane| consume(field.clone(), lane, false)));
+    fn workers(&self, ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
+        let mut all = producer::ordered_workers(ctx);
+        all.extend(box_workers(0..CONSUMERS, |worker| consume(ctx.clone(), worker, false)));
         all
     }
 
-    fn drain(&self, field: &Field) -> Boxed<Result<Vec<Drain>, String>> {
-        field.clone().consume_by(DRAIN_WAITS, CONSUMERS, |field, lane| consume(field, lane, true))
+    fn drain(&self, ctx: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>> {
+        ctx.clone().drain_strictly_with(DRAIN_TIMEOUT, CONSUMERS, |ctx, worker| consume(ctx, worker, true))
     }
 
-    fn reads_files(&self) -> bool {
+    fn drains_from_files(&self) -> bool {
         false
     }
 
-    fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        check(&run, HELD_ALONE)
+    fn check(&self, run: CompletedRun<'_>) -> Vec<Finding> {
+        check(&run, EXCLUSIVE_TIME)
     }
 }
 
 /// Judges a run with an ordered group whose consumers have each message to themselves for at least `held_alone`.
-pub(super) fn check(run: &Run<'_>, held_alone: Duration) -> Vec<Finding> {
-    let rules = pop::PopRules::new(held_alone);
+pub(super) fn check(run: &CompletedRun<'_>, exclusive_time: Duration) -> Vec<Finding> {
+    let rules = pop::PopRules::new(exclusive_time);
     let rules = pop::PopRules {
-        is_effect_known: true,
-        has_names: true,
+        rejects_stale_acks: true,
+        has_broker_names: true,
         is_delivery_logged: run.mode.is_raft(),
         is_ordered: true,
         ..rules
@@ -63,29 +63,29 @@ pub(super) fn check(run: &Run<'_>, held_alone: Duration) -> Vec<Finding> {
         order::check(run.operations),
         fifo::check(run.operations),
         pop::check(run.operations, &run.incidents, rules),
-        repeats::check(run.operations, &run.incidents),
+        duplicates::check(run.operations, &run.incidents),
     ]
 }
 
-async fn consume(field: Field, lane: u32, is_end: bool) {
-    let mut dice = field.dice.fork(&format!("fifo consumer {lane}, {is_end}"));
-    let mut consumer = SimpleConsumer::start(&field, &field.cluster.topic, GROUP, dice.fork("balancer"))
-        .with_breaks((!is_end).then(|| Breaks::new(dice.fork("breaks"))));
-    while !field.stopped() {
-        for held in consumer.receive().await {
-            let luck = if is_end { 100 } else { dice.below(100) };
-            if luck < 2 {
+async fn consume(ctx: WorkloadContext, worker: u32, is_drain: bool) {
+    let mut rng = ctx.rng.fork(&format!("fifo consumer {worker}, {is_drain}"));
+    let mut consumer = SimpleConsumer::start(&ctx, &ctx.cluster.topic, GROUP, rng.fork("balancer"))
+        .with_faults((!is_drain).then(|| ConnectionFaults::new(rng.fork("breaks"))));
+    while !ctx.is_stopped() {
+        for message in consumer.receive().await {
+            let roll = if is_drain { 100 } else { rng.below(100) };
+            if roll < 2 {
                 break;
             }
-            if luck < 6 {
+            if roll < 6 {
                 // The message takes longer than it is hidden.
-                tokio::time::sleep(Duration::from_secs(dice.between(1, 6))).await;
-                if !held.hide(HIDDEN).await {
+                tokio::time::sleep(Duration::from_secs(rng.between(1, 6))).await;
+                if !message.hide(EXTENDED_INVISIBLE_TIME).await {
                     break;
                 }
-                tokio::time::sleep(Duration::from_secs(dice.between(3, 12))).await;
+                tokio::time::sleep(Duration::from_secs(rng.between(3, 12))).await;
             }
-            if !held.acknowledge().await {
+            if !message.acknowledge().await {
                 break;
             }
         }

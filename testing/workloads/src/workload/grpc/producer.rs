@@ -2,92 +2,92 @@
 
 use grpc::messages::{ClientType, Encoding, Message, MessageType, Resource, SystemProperties, Timestamp};
 
-use super::caller::Caller;
+use super::grpc_client::GrpcClient;
 use super::session::Session;
-use crate::history::{Call, Ended};
-use crate::workload::field::Field;
-use crate::workload::pace::Pace;
-use crate::workload::{Boxed, Wire, body, lanes};
+use crate::history::{Call, Completion};
+use crate::workload::context::WorkloadContext;
+use crate::workload::pacer::Pacer;
+use crate::workload::{BoxFuture, BrokerClient, body, box_workers};
 
 /// How often a message is sent at most. Source: RocketMQ's 5.x clients, `ProducerBuilder.setMaxAttempts`.
 const ATTEMPTS_MAX: usize = 3;
 
 /// One message in this many has a message group, which an ordinary consumer group ignores.
-const GROUPED_EVERY: u64 = 4;
+const GROUPED_ONE_IN: u64 = 4;
 
 /// Producers of messages with and without a message group.
-pub(super) fn of_any(field: &Field) -> Vec<Boxed<()>> {
-    let count = Pace::lanes(field.rate);
-    let group = |value: u64| value.is_multiple_of(GROUPED_EVERY).then(|| format!("group {}", value % 16));
+pub(super) fn mixed_workers(ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
+    let count = Pacer::worker_count(ctx.rate);
+    let group = |value: u64| value.is_multiple_of(GROUPED_ONE_IN).then(|| format!("group {}", value % 16));
     let send = |value| Call::Send { queue: 0, value };
-    lanes(0..count, |lane| produce(field.clone(), (lane, count), group, send)).collect()
+    box_workers(0..count, |worker| produce(ctx.clone(), (worker, count), group, send)).collect()
 }
 
 /// Producers of one message group each.
-pub(super) fn of_groups(field: &Field) -> Vec<Boxed<()>> {
-    let count = Pace::lanes(field.rate);
+pub(super) fn ordered_workers(ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
+    let count = Pacer::worker_count(ctx.rate);
     let producer = |stream| {
         let group = move |_| Some(format!("group {stream}"));
-        produce(field.clone(), (stream, count), group, move |value| Call::SendOrdered { stream, value })
+        produce(ctx.clone(), (stream, count), group, move |value| Call::SendOrdered { stream, value })
     };
-    lanes(0..count, producer).collect()
+    box_workers(0..count, producer).collect()
 }
 
 /// Sends unique values until the lanes end. `message_group` chooses the group of each message, if it has one; `call` is what the history
 /// says of it.
 async fn produce(
-    field: Field,
-    (lane, lanes): (u32, u32),
+    ctx: WorkloadContext,
+    (worker, worker_count): (u32, u32),
     message_group: impl Fn(u64) -> Option<String>,
     call: impl Fn(u64) -> Call,
 ) {
-    let process = field.process();
-    let dice = field.dice.fork(&format!("producer {lane}"));
-    let mut pace = Pace::new(field.rate, lanes, lane, dice.fork("pace"));
+    let process = ctx.new_process_id();
+    let rng = ctx.rng.fork(&format!("producer {worker}"));
+    let mut pacer = Pacer::new(ctx.rate, worker_count, worker, rng.fork("pace"));
     let id = format!("producer-{process}");
-    let caller = Caller::new(&field.cluster, field.cluster.members(), id, dice.fork("balancer"));
-    let _session = Session::start(&caller, ClientType::Producer, &field.cluster.topic, None);
+    let client = GrpcClient::new(&ctx.cluster, ctx.cluster.members(), id, rng.fork("balancer"));
+    let _session = Session::start(&client, ClientType::Producer, &ctx.cluster.topic, None);
     let mut sequence = 0;
-    while field.next_turn(&mut pace).await {
+    while ctx.wait_for_next_op(&mut pacer).await {
         let value = u64::from(process) << 32 | sequence;
         sequence += 1;
-        let message = message(&field, value, message_group(value));
-        let ended = field.record(process, call(value), send(&caller, &message)).await;
-        if matches!(ended, Ended::Ok(_)) {
-            field.acknowledged(value);
+        let message = message(&ctx, value, message_group(value));
+        let completion = ctx.record(process, call(value), send(&client, &message)).await;
+        if matches!(completion, Completion::Ok(_)) {
+            ctx.record_acked_send(value);
         }
     }
 }
 
 /// Sends a message to one endpoint after the other until one acknowledges it.
-async fn send(caller: &Caller, message: &Message) -> Ended {
-    let mut outcome = Ended::Fail("it was not sent".to_owned());
+async fn send(client: &GrpcClient, message: &Message) -> Completion {
+    let mut outcome = Completion::Fail("it was not sent".to_owned());
     for _ in 0..ATTEMPTS_MAX {
-        match caller.send(message.clone()).await {
-            done @ Ended::Ok(_) => return done,
+        match client.send(message.clone()).await {
+            done @ Completion::Ok(_) => return done,
             // An attempt of unknown outcome may have stored the message, whatever became of the others.
-            unknown @ Ended::Unknown(_) => outcome = unknown,
-            refused @ Ended::Fail(_) if !matches!(outcome, Ended::Unknown(_)) => outcome = refused,
-            Ended::Fail(_) => {}
+            unknown @ Completion::Unknown(_) => outcome = unknown,
+            refused @ Completion::Fail(_) if !matches!(outcome, Completion::Unknown(_)) => outcome = refused,
+            Completion::Fail(_) => {}
         }
     }
     outcome
 }
 
-fn message(field: &Field, value: u64, message_group: Option<String>) -> Message {
+fn message(ctx: &WorkloadContext, value: u64, message_group: Option<String>) -> Message {
     let kind = if message_group.is_some() { MessageType::Fifo } else { MessageType::Normal };
     let system = SystemProperties {
-        message_id: Wire::key(value),
+        message_id: BrokerClient::unique_key(value),
         message_type: kind as i32,
         body_encoding: Encoding::Identity as i32,
-        born_timestamp: Some(Timestamp::from_ms(field.cluster.runtime.unix_ms())),
+        born_timestamp: Some(Timestamp::from_ms(ctx.cluster.runtime.unix_ms())),
         message_group,
         ..SystemProperties::default()
     };
     Message {
-        topic: Some(Resource::named(&field.cluster.topic)),
+        topic: Some(Resource::named(&ctx.cluster.topic)),
         system_properties: Some(system),
-        body: body::encode(value, field.body_bytes).into(),
+        body: body::encode(value, ctx.body_bytes).into(),
         ..Message::default()
     }
 }

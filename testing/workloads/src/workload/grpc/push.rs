@@ -7,14 +7,14 @@ use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::consumer::InHand;
-use super::push_consumer::{HELD_ALONE, PushConsumer};
+use super::consumer::InFlightMessage;
+use super::push_consumer::{EXCLUSIVE_TIME, PushConsumer};
 use super::{fifo, prepare, producer, receive};
-use crate::Dice;
+use crate::Rng;
 use crate::check::log::Drain;
 use crate::check::{Finding, leases};
-use crate::workload::field::Field;
-use crate::workload::{Boxed, Run, Workload, lanes};
+use crate::workload::context::WorkloadContext;
+use crate::workload::{BoxFuture, CompletedRun, Workload, box_workers};
 
 const GROUP: &str = "JepsenPush";
 
@@ -22,7 +22,7 @@ const GROUP: &str = "JepsenPush";
 const CONSUMERS: u32 = 2;
 
 /// After the last fault, everything must be consumed within this: a lease, and some time to spare.
-const DRAIN_WAITS: Duration = Duration::from_secs(90);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::workload) struct PushWorkload {
@@ -30,66 +30,68 @@ pub(in crate::workload) struct PushWorkload {
 }
 
 impl Workload for PushWorkload {
-    fn prepare(&self, field: &Field) -> Boxed<bool> {
-        prepare(field.clone(), if self.is_ordered { "FIFO" } else { "MIXED" }, GROUP, self.is_ordered)
+    fn prepare(&self, ctx: &WorkloadContext) -> BoxFuture<bool> {
+        prepare(ctx.clone(), if self.is_ordered { "FIFO" } else { "MIXED" }, GROUP, self.is_ordered)
     }
 
-    fn lanes(&self, field: &Field) -> Vec<Boxed<()>> {
-        let mut all = if self.is_ordered { producer::of_groups(field) } else { producer::of_any(field) };
-        all.extend(lanes(0..CONSUMERS, |lane| self.consume(field.clone(), lane, false)));
+    fn workers(&self, ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
+        let mut all =
+            if self.is_ordered { producer::ordered_workers(ctx) } else { producer::mixed_workers(ctx) };
+        all.extend(box_workers(0..CONSUMERS, |worker| self.consume(ctx.clone(), worker, false)));
         all
     }
 
-    fn drain(&self, field: &Field) -> Boxed<Result<Vec<Drain>, String>> {
+    fn drain(&self, ctx: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>> {
         let workload = *self;
-        field.clone().drain_by(DRAIN_WAITS, CONSUMERS, move |field, lane| workload.consume(field, lane, true))
+        ctx.clone()
+            .drain_with(DRAIN_TIMEOUT, CONSUMERS, move |ctx, worker| workload.consume(ctx, worker, true))
     }
 
-    fn reads_files(&self) -> bool {
+    fn drains_from_files(&self) -> bool {
         false
     }
 
-    fn check(&self, run: Run<'_>) -> Vec<Finding> {
+    fn check(&self, run: CompletedRun<'_>) -> Vec<Finding> {
         let mut findings = vec![leases::check(run.operations, &run.incidents, self.is_ordered)];
         let check = if self.is_ordered { fifo::check } else { receive::check };
-        findings.extend(check(&run, HELD_ALONE));
+        findings.extend(check(&run, EXCLUSIVE_TIME));
         findings
     }
 }
 
 impl PushWorkload {
     /// Runs one consumer after the other. That of the drain acknowledges everything at once, and stays.
-    async fn consume(self, field: Field, lane: u32, is_end: bool) {
-        let mut dice = field.dice.fork(&format!("push consumer {lane}, {is_end}"));
-        let (mut stop, mut vanished) = (field.stop.clone(), JoinSet::new());
-        while !field.stopped() {
-            let mut consumer = PushConsumer::start(&field, GROUP, Dice::new(dice.roll()), !is_end);
+    async fn consume(self, ctx: WorkloadContext, worker: u32, is_drain: bool) {
+        let mut rng = ctx.rng.fork(&format!("push consumer {worker}, {is_drain}"));
+        let (mut stop, mut lost_hosts) = (ctx.stop.clone(), JoinSet::new());
+        while !ctx.is_stopped() {
+            let mut consumer = PushConsumer::start(&ctx, GROUP, Rng::new(rng.next_u64()), !is_drain);
             // A long life shows leases that heartbeats renew for a message that the consumer does not hold.
-            let seconds = if dice.chance(60) { dice.between(5, 60) } else { dice.between(100, 400) };
-            let listener = |messages| self.listen(messages, (!is_end).then_some(&mut dice));
+            let seconds = if rng.chance(60) { rng.between(5, 60) } else { rng.between(100, 400) };
+            let listener = |messages| self.listen(messages, (!is_drain).then_some(&mut rng));
             let is_stopped = tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => true,
-                () = sleep(Duration::from_secs(seconds)), if !is_end => false,
+                () = sleep(Duration::from_secs(seconds)), if !is_drain => false,
                 () = consumer.consume(listener) => false,
             };
-            match dice.below(3) {
+            match rng.below(3) {
                 0 if !is_stopped => consumer.kill(),
-                1 if !is_stopped => _ = vanished.spawn(consumer.vanish()),
+                1 if !is_stopped => _ = lost_hosts.spawn(consumer.lose_host()),
                 _ => consumer.terminate().await,
             }
         }
     }
 
     /// Works on the messages of one response: one after the other in an ordered group, or else side by side.
-    fn listen(self, messages: Vec<InHand>, mut dice: Option<&mut Dice>) -> Boxed<()> {
-        let work = |held: InHand| {
-            let (time, retry_after) = dice.as_deref_mut().map(|dice| self.plan(dice)).unwrap_or_default();
+    fn listen(self, messages: Vec<InFlightMessage>, mut rng: Option<&mut Rng>) -> BoxFuture<()> {
+        let work = |message: InFlightMessage| {
+            let (time, retry_after) = rng.as_deref_mut().map(|rng| self.plan(rng)).unwrap_or_default();
             async move {
                 sleep(time).await;
                 match retry_after {
-                    Some(pause) => held.hide(pause).await,
-                    None => held.acknowledge().await,
+                    Some(pause) => message.hide(pause).await,
+                    None => message.acknowledge().await,
                 }
             }
         };
@@ -106,10 +108,10 @@ impl PushWorkload {
     }
 
     /// How long the listener works on a message, and when the message shall come again if the listener fails.
-    fn plan(self, dice: &mut Dice) -> (Duration, Option<Duration>) {
-        let luck = dice.below(1_000);
-        let mut seconds = |from, to| Duration::from_secs(dice.between(from, to));
-        match (self.is_ordered, luck) {
+    fn plan(self, rng: &mut Rng) -> (Duration, Option<Duration>) {
+        let roll = rng.below(1_000);
+        let mut seconds = |from, to| Duration::from_secs(rng.between(from, to));
+        match (self.is_ordered, roll) {
             // A slow message of an ordered group blocks its queue, and a failed one is retried by the client alone.
             (true, 0..4) | (false, 0..20) => (seconds(62, 80), None),
             (true, 4..100) | (false, 20..200) => (seconds(1, 8), None),

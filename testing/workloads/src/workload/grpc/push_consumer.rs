@@ -9,29 +9,30 @@ use futures_util::stream::FuturesUnordered;
 use grpc::messages::MessageQueue;
 use tokio::time::sleep;
 
-use super::breaks::{Break, Breaks};
-use super::caller::{WAIT_MAX, Wanted};
-use super::consumer::{Consumer, InHand, RETRY_AFTER};
-use crate::Dice;
+use super::connection_faults::{ConnectionFault, ConnectionFaults};
+use super::consumer::{GrpcConsumer, InFlightMessage, RETRY_DELAY};
+use super::grpc_client::{REQUEST_TIMEOUT, ReceiveOptions};
+use crate::Rng;
 use crate::check::leases::FIRST_LEASE;
-use crate::history::{Answer, Call, Ended};
-use crate::workload::Boxed;
-use crate::workload::field::Field;
+use crate::history::{Call, Completion, Response};
+use crate::workload::BoxFuture;
+use crate::workload::context::WorkloadContext;
 
 /// How long a receive waits for a message.
-const POLLING: Duration = Duration::from_secs(20);
+const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// For so long no other consumer gets a message, even without heartbeats, counted from when its consumer has it.
-pub(super) const HELD_ALONE: Duration = FIRST_LEASE.saturating_sub(WAIT_MAX).saturating_sub(POLLING);
+pub(super) const EXCLUSIVE_TIME: Duration =
+    FIRST_LEASE.saturating_sub(REQUEST_TIMEOUT).saturating_sub(POLL_TIMEOUT);
 
-const ASSIGNMENTS_EVERY: Duration = Duration::from_secs(5);
+const ASSIGNMENT_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct PushConsumer {
-    consumer: Arc<Consumer>,
-    receives: FuturesUnordered<Boxed<(Assignment, Vec<InHand>)>>,
-    breaks: Option<Breaks>,
+    consumer: Arc<GrpcConsumer>,
+    receives: FuturesUnordered<BoxFuture<(Assignment, Vec<InFlightMessage>)>>,
+    faults: Option<ConnectionFaults>,
     /// Whether a receive that has failed is repeated as the same attempt, as Python's client does and Go's does not.
-    repeats_attempts: bool,
+    reuses_attempt_id: bool,
 }
 
 /// A queue that the consumer receives from.
@@ -40,32 +41,33 @@ struct Assignment {
     /// Its position among the consumer's assignments.
     number: usize,
     attempts: u64,
-    repeats_attempts: bool,
+    reuses_attempt_id: bool,
 }
 
 impl PushConsumer {
     /// A consumer of the run's topic.
-    pub(super) fn start(field: &Field, group: &'static str, mut dice: Dice, has_breaks: bool) -> Self {
-        let topic = field.cluster.topic.clone();
-        let wanted = Wanted { topic, group, count_max: 32, invisible: None, polling: POLLING };
-        let (breaks, repeats_attempts) =
-            (has_breaks.then(|| Breaks::new(Dice::new(dice.roll()))), dice.chance(70));
+    pub(super) fn start(ctx: &WorkloadContext, group: &'static str, mut rng: Rng, has_faults: bool) -> Self {
+        let topic = ctx.cluster.topic.clone();
+        let options =
+            ReceiveOptions { topic, group, count_max: 32, invisible: None, poll_timeout: POLL_TIMEOUT };
+        let (faults, reuses_attempt_id) =
+            (has_faults.then(|| ConnectionFaults::new(Rng::new(rng.next_u64()))), rng.chance(70));
         Self {
-            consumer: Consumer::start(field, wanted, dice),
+            consumer: GrpcConsumer::start(ctx, options, rng),
             receives: FuturesUnordered::new(),
-            breaks,
-            repeats_attempts,
+            faults,
+            reuses_attempt_id,
         }
     }
 
     /// Passes the messages of each response to `listener`, and never returns. Dropping the future abandons the messages in progress.
-    pub(super) async fn consume(&mut self, mut listener: impl FnMut(Vec<InHand>) -> Boxed<()>) {
-        let Self { consumer, receives, breaks, repeats_attempts } = self;
+    pub(super) async fn consume(&mut self, mut listener: impl FnMut(Vec<InFlightMessage>) -> BoxFuture<()>) {
+        let Self { consumer, receives, faults, reuses_attempt_id } = self;
         let query = |pause| {
             let consumer = Arc::clone(consumer);
             Box::pin(async move {
                 sleep(pause).await;
-                consumer.caller.assignments(&consumer.wanted).await.unwrap_or_default()
+                consumer.client.assignments(&consumer.options).await.unwrap_or_default()
             })
         };
         let (mut queried, mut assigned) = (query(Duration::ZERO), Vec::new());
@@ -76,18 +78,18 @@ impl PushConsumer {
                 Some(()) = in_progress.next() => {}
                 Some((assignment, messages)) = receives.next() => {
                     in_progress.push(listener(messages));
-                    receives.push(Box::pin(receive(Arc::clone(consumer), assignment, breaks.as_mut().and_then(Breaks::next))));
+                    receives.push(Box::pin(receive(Arc::clone(consumer), assignment, faults.as_mut().and_then(ConnectionFaults::next))));
                 }
                 queues = &mut queried => {
                     for queue in queues {
                         if !assigned.contains(&queue) {
                             let number = assigned.len();
-                            let assignment = Assignment { queue: queue.clone(), number, attempts: 0, repeats_attempts: *repeats_attempts };
+                            let assignment = Assignment { queue: queue.clone(), number, attempts: 0, reuses_attempt_id: *reuses_attempt_id };
                             receives.push(Box::pin(receive(Arc::clone(consumer), assignment, None)));
                             assigned.push(queue);
                         }
                     }
-                    queried = query(ASSIGNMENTS_EVERY);
+                    queried = query(ASSIGNMENT_INTERVAL);
                 }
             }
         }
@@ -95,14 +97,14 @@ impl PushConsumer {
 
     /// The process is killed, and its connections close.
     pub(super) fn kill(self) {
-        let Consumer { field, process, .. } = &*self.consumer;
-        let op = field.recorder.invoke(*process, Call::Disconnect { is_announced: false });
-        field.recorder.complete(*process, op, &Ended::Ok(Answer::Done));
+        let GrpcConsumer { ctx, process, .. } = &*self.consumer;
+        let op = ctx.recorder.invoke(*process, Call::Disconnect { is_announced: false });
+        ctx.recorder.complete(*process, op, &Completion::Ok(Response::Done));
     }
 
     /// The machine dies, and its connections stay open until the future is dropped. The receives in flight still take messages.
-    pub(super) fn vanish(mut self) -> impl Future<Output = ()> {
-        self.consumer.session.silence();
+    pub(super) fn lose_host(mut self) -> impl Future<Output = ()> {
+        self.consumer.session.stop_calls();
         async move {
             while self.receives.next().await.is_some() {}
             std::future::pending().await
@@ -112,22 +114,22 @@ impl PushConsumer {
     /// The application closes the consumer, which cancels its receives and calls NotifyClientTermination.
     pub(super) async fn terminate(mut self) {
         self.receives.clear();
-        let Consumer { field, caller, session, process, wanted } = &*self.consumer;
-        session.silence();
-        field.record(*process, Call::Disconnect { is_announced: true }, caller.terminate(wanted.group)).await;
+        let GrpcConsumer { ctx, client, session, process, options } = &*self.consumer;
+        session.stop_calls();
+        ctx.record(*process, Call::Disconnect { is_announced: true }, client.terminate(options.group)).await;
     }
 }
 
 async fn receive(
-    consumer: Arc<Consumer>,
+    consumer: Arc<GrpcConsumer>,
     mut assignment: Assignment,
-    breaks: Option<Break>,
-) -> (Assignment, Vec<InHand>) {
+    faults: Option<ConnectionFault>,
+) -> (Assignment, Vec<InFlightMessage>) {
     let attempt = format!("{}-{}", assignment.number, assignment.attempts);
-    let received = consumer.receive(&assignment.queue, &attempt, breaks).await;
-    assignment.attempts += u64::from(received.is_some() || !assignment.repeats_attempts);
+    let received = consumer.receive(&assignment.queue, &attempt, faults).await;
+    assignment.attempts += u64::from(received.is_some() || !assignment.reuses_attempt_id);
     if received.is_none() {
-        sleep(RETRY_AFTER * consumer.field.calm).await;
+        sleep(RETRY_DELAY * consumer.ctx.pause_factor).await;
     }
     (assignment, received.unwrap_or_default())
 }

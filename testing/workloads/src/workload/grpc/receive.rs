@@ -5,118 +5,119 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::consumer::InHand;
-use super::simple_consumer::{HELD_ALONE, SimpleConsumer};
+use super::consumer::InFlightMessage;
+use super::simple_consumer::{EXCLUSIVE_TIME, SimpleConsumer};
 use super::{prepare, producer};
 use crate::check::log::Drain;
-use crate::check::{Finding, pop, repeats};
-use crate::workload::field::Field;
-use crate::workload::{Boxed, Run, Workload, lanes};
+use crate::check::{Finding, duplicates, pop};
+use crate::workload::context::WorkloadContext;
+use crate::workload::{BoxFuture, CompletedRun, Workload, box_workers};
 
 const GROUP: &str = "JepsenReceivers";
 /// The group that consumes the dead letters of [`GROUP`].
-const UNDERTAKERS: &str = "JepsenUndertakers";
+const DLQ_GROUP: &str = "JepsenUndertakers";
 
 /// Consumers of the group.
 const CONSUMERS: u32 = 3;
 
 /// For how long a consumer hides a message that takes long.
-const HIDDEN: Duration = Duration::from_secs(20);
+const EXTENDED_INVISIBLE_TIME: Duration = Duration::from_secs(20);
 
 /// After the last fault, everything must be consumed within this: a message that was hidden just before comes again after a third of it.
-const DRAIN_WAITS: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(in crate::workload) struct ReceiveWorkload;
 
 impl Workload for ReceiveWorkload {
-    fn prepare(&self, field: &Field) -> Boxed<bool> {
-        prepare(field.clone(), "MIXED", GROUP, false)
+    fn prepare(&self, ctx: &WorkloadContext) -> BoxFuture<bool> {
+        prepare(ctx.clone(), "MIXED", GROUP, false)
     }
 
-    fn lanes(&self, field: &Field) -> Vec<Boxed<()>> {
-        let mut all = producer::of_any(field);
-        all.extend(lanes(0..=CONSUMERS, |lane| consume(field.clone(), lane, false)));
+    fn workers(&self, ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
+        let mut all = producer::mixed_workers(ctx);
+        all.extend(box_workers(0..=CONSUMERS, |worker| consume(ctx.clone(), worker, false)));
         all
     }
 
-    fn drain(&self, field: &Field) -> Boxed<Result<Vec<Drain>, String>> {
-        field.clone().consume_by(DRAIN_WAITS, CONSUMERS + 1, |field, lane| consume(field, lane, true))
+    fn drain(&self, ctx: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>> {
+        ctx.clone()
+            .drain_strictly_with(DRAIN_TIMEOUT, CONSUMERS + 1, |ctx, worker| consume(ctx, worker, true))
     }
 
-    fn reads_files(&self) -> bool {
+    fn drains_from_files(&self) -> bool {
         false
     }
 
-    fn check(&self, run: Run<'_>) -> Vec<Finding> {
-        check(&run, HELD_ALONE)
+    fn check(&self, run: CompletedRun<'_>) -> Vec<Finding> {
+        check(&run, EXCLUSIVE_TIME)
     }
 }
 
 /// Judges a run with an ordinary group whose consumers have each message to themselves for at least `held_alone`.
-pub(super) fn check(run: &Run<'_>, held_alone: Duration) -> Vec<Finding> {
-    let rules = pop::PopRules::new(held_alone);
-    let rules = pop::PopRules { is_effect_known: true, has_names: true, ..rules };
-    vec![pop::check(run.operations, &run.incidents, rules), repeats::check(run.operations, &run.incidents)]
+pub(super) fn check(run: &CompletedRun<'_>, exclusive_time: Duration) -> Vec<Finding> {
+    let rules = pop::PopRules::new(exclusive_time);
+    let rules = pop::PopRules { rejects_stale_acks: true, has_broker_names: true, ..rules };
+    vec![pop::check(run.operations, &run.incidents, rules), duplicates::check(run.operations, &run.incidents)]
 }
 
 /// What a consumer still does with a message that it has in hand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
+enum Action {
     Acknowledge,
     Forward,
     /// Hides it for longer, and acknowledges it so much later.
     Hide(Duration),
     /// Wants it again after a second.
-    GiveBack,
+    Nack,
 }
 
 /// Receives messages and answers for them. The last lane consumes the dead letters.
-async fn consume(field: Field, lane: u32, is_end: bool) {
-    let mut dice = field.dice.fork(&format!("receiver {lane}, {is_end}"));
-    let is_undertaker = lane == CONSUMERS;
-    let mut consumer = if is_undertaker {
-        SimpleConsumer::start(&field, &format!("%DLQ%{GROUP}"), UNDERTAKERS, dice.fork("balancer"))
+async fn consume(ctx: WorkloadContext, worker: u32, is_drain: bool) {
+    let mut rng = ctx.rng.fork(&format!("receiver {worker}, {is_drain}"));
+    let is_dlq_consumer = worker == CONSUMERS;
+    let mut consumer = if is_dlq_consumer {
+        SimpleConsumer::start(&ctx, &format!("%DLQ%{GROUP}"), DLQ_GROUP, rng.fork("balancer"))
     } else {
-        SimpleConsumer::start(&field, &field.cluster.topic, GROUP, dice.fork("balancer"))
+        SimpleConsumer::start(&ctx, &ctx.cluster.topic, GROUP, rng.fork("balancer"))
     };
-    let mut in_hand: Vec<(Instant, Step, InHand)> = Vec::new();
-    while !field.stopped() {
-        for held in consumer.receive().await {
-            if is_end || is_undertaker {
-                held.acknowledge().await;
+    let mut in_flight: Vec<(Instant, Action, InFlightMessage)> = Vec::new();
+    while !ctx.is_stopped() {
+        for message in consumer.receive().await {
+            if is_drain || is_dlq_consumer {
+                message.acknowledge().await;
                 continue;
             }
-            if let Some((after, step)) = plan(&mut dice) {
-                in_hand.push((Instant::now() + after, step, held));
+            if let Some((after, action)) = plan(&mut rng) {
+                in_flight.push((Instant::now() + after, action, message));
             }
         }
         let now = Instant::now();
-        let due: Vec<_> = in_hand.extract_if(.., |(at, ..)| *at <= now).collect();
-        for (_, step, held) in due {
-            match step {
-                Step::Acknowledge => _ = held.acknowledge().await,
-                Step::Forward => held.forward().await,
-                Step::Hide(rest) if held.hide(HIDDEN).await => {
-                    in_hand.push((Instant::now() + rest, Step::Acknowledge, held));
+        let due: Vec<_> = in_flight.extract_if(.., |(at, ..)| *at <= now).collect();
+        for (_, action, message) in due {
+            match action {
+                Action::Acknowledge => _ = message.acknowledge().await,
+                Action::Forward => message.forward().await,
+                Action::Hide(rest) if message.hide(EXTENDED_INVISIBLE_TIME).await => {
+                    in_flight.push((Instant::now() + rest, Action::Acknowledge, message));
                 }
-                Step::Hide(_) => {}
-                Step::GiveBack => _ = held.hide(Duration::from_secs(1)).await,
+                Action::Hide(_) => {}
+                Action::Nack => _ = message.hide(Duration::from_secs(1)).await,
             }
         }
     }
 }
 
 /// What a consumer does with a message, and after which time; `None` leaves it alone.
-fn plan(dice: &mut crate::Dice) -> Option<(Duration, Step)> {
-    let seconds = |dice: &mut crate::Dice, from, to| Duration::from_millis(dice.between(from, to) * 1_000);
-    Some(match dice.below(100) {
-        0..60 => (Duration::ZERO, Step::Acknowledge),
-        60..65 => (Duration::ZERO, Step::Forward),
-        65..70 => (Duration::ZERO, Step::GiveBack),
+fn plan(rng: &mut crate::Rng) -> Option<(Duration, Action)> {
+    let seconds = |rng: &mut crate::Rng, from, to| Duration::from_millis(rng.between(from, to) * 1_000);
+    Some(match rng.below(100) {
+        0..60 => (Duration::ZERO, Action::Acknowledge),
+        60..65 => (Duration::ZERO, Action::Forward),
+        65..70 => (Duration::ZERO, Action::Nack),
         // Some of these come too late.
-        70..80 => (seconds(dice, 3, 12), Step::Acknowledge),
-        80..95 => (seconds(dice, 1, 7), Step::Hide(seconds(dice, 5, 18))),
+        70..80 => (seconds(rng, 3, 12), Action::Acknowledge),
+        80..95 => (seconds(rng, 1, 7), Action::Hide(seconds(rng, 5, 18))),
         _ => return None,
     })
 }

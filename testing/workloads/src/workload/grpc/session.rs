@@ -14,12 +14,12 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::caller::Caller;
+use super::grpc_client::GrpcClient;
 
-const HEARTBEAT_EVERY: Duration = Duration::from_secs(10);
-const ROUTE_EVERY: Duration = Duration::from_secs(30);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+const ROUTE_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause before a telemetry stream is reopened, or a route that the client still lacks is queried again.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A client's background calls. Dropping it ends them, and closes the telemetry stream.
 pub(super) struct Session {
@@ -30,29 +30,34 @@ pub(super) struct Session {
 
 impl Session {
     /// Starts the calls of a client of this topic. A producer has no group.
-    pub(super) fn start(caller: &Caller, kind: ClientType, topic: &str, group: Option<&'static str>) -> Self {
+    pub(super) fn start(
+        client: &GrpcClient,
+        kind: ClientType,
+        topic: &str,
+        group: Option<&'static str>,
+    ) -> Self {
         let (routes, route) = watch::channel(Vec::new());
         let is_alive = Arc::new(AtomicBool::new(true));
-        let (caller, topic, runs) = (caller.clone(), topic.to_owned(), Arc::clone(&is_alive));
+        let (client, topic, is_running) = (client.clone(), topic.to_owned(), Arc::clone(&is_alive));
         let task = tokio::spawn(async move {
             let query_routes = async {
-                while runs.load(Relaxed) {
-                    if let Some(queues) = caller.route(&topic).await {
+                while is_running.load(Relaxed) {
+                    if let Some(queues) = client.route(&topic).await {
                         routes.send_replace(queues);
                     }
                     let has_route = !routes.borrow().is_empty();
-                    sleep(if has_route { ROUTE_EVERY } else { RETRY_AFTER }).await;
+                    sleep(if has_route { ROUTE_INTERVAL } else { RETRY_DELAY }).await;
                 }
             };
             let keep_stream = async {
-                while runs.load(Relaxed) {
-                    caller.telemetry(settings(kind, &topic, group)).await;
-                    sleep(RETRY_AFTER).await;
+                while is_running.load(Relaxed) {
+                    client.telemetry(settings(kind, &topic, group)).await;
+                    sleep(RETRY_DELAY).await;
                 }
             };
             let send_heartbeats = async {
-                while runs.load(Relaxed) {
-                    tokio::join!(biased; caller.heartbeat(kind, group), sleep(HEARTBEAT_EVERY));
+                while is_running.load(Relaxed) {
+                    tokio::join!(biased; client.heartbeat(kind, group), sleep(HEARTBEAT_INTERVAL));
                 }
             };
             join3(query_routes, keep_stream, send_heartbeats).await;
@@ -66,7 +71,7 @@ impl Session {
     }
 
     /// Makes no further calls. The telemetry stream stays open, as that of a dead client does behind a load balancer.
-    pub(super) fn silence(&self) {
+    pub(super) fn stop_calls(&self) {
         self.is_alive.store(false, Relaxed);
     }
 }

@@ -3,57 +3,59 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::breaks::Breaks;
-use super::caller::{WAIT_MAX, Wanted};
-use super::consumer::{Consumer, InHand, RETRY_AFTER};
-use crate::Dice;
-use crate::workload::field::Field;
+use super::connection_faults::ConnectionFaults;
+use super::consumer::{GrpcConsumer, InFlightMessage, RETRY_DELAY};
+use super::grpc_client::{REQUEST_TIMEOUT, ReceiveOptions};
+use crate::Rng;
+use crate::workload::context::WorkloadContext;
 
 /// The shortest time for which the broker hides a message.
-const INVISIBLE: Duration = Duration::from_secs(10);
+const INVISIBLE_TIME: Duration = Duration::from_secs(10);
 
 /// How long a receive waits for a message.
-const POLLING: Duration = Duration::from_secs(2);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// For so long no other consumer gets a message, counted from when its consumer has it: the answer may be on its way for the rest of the
 /// invisible time.
-pub(super) const HELD_ALONE: Duration = INVISIBLE.saturating_sub(WAIT_MAX).saturating_sub(POLLING);
+pub(super) const EXCLUSIVE_TIME: Duration =
+    INVISIBLE_TIME.saturating_sub(REQUEST_TIMEOUT).saturating_sub(POLL_TIMEOUT);
 
 pub(super) struct SimpleConsumer {
-    consumer: Arc<Consumer>,
+    consumer: Arc<GrpcConsumer>,
     /// The number of receives that had a response.
     attempts: usize,
-    breaks: Option<Breaks>,
+    faults: Option<ConnectionFaults>,
 }
 
 impl SimpleConsumer {
     /// A consumer of the run's topic, or of a topic with its dead letters.
-    pub(super) fn start(field: &Field, topic: &str, group: &'static str, dice: Dice) -> Self {
-        let wanted = Wanted {
+    pub(super) fn start(ctx: &WorkloadContext, topic: &str, group: &'static str, rng: Rng) -> Self {
+        let options = ReceiveOptions {
             topic: topic.to_owned(),
             group,
             count_max: 16,
-            invisible: Some(INVISIBLE),
-            polling: POLLING,
+            invisible: Some(INVISIBLE_TIME),
+            poll_timeout: POLL_TIMEOUT,
         };
-        Self { consumer: Consumer::start(field, wanted, dice), attempts: 0, breaks: None }
+        Self { consumer: GrpcConsumer::start(ctx, options, rng), attempts: 0, faults: None }
     }
 
     /// The same consumer, some of whose connections break.
-    pub(super) fn with_breaks(self, breaks: Option<Breaks>) -> Self {
-        Self { breaks, ..self }
+    pub(super) fn with_faults(self, faults: Option<ConnectionFaults>) -> Self {
+        Self { faults, ..self }
     }
 
     /// Receives messages. A receive without a response is repeated as the same attempt.
-    pub(super) async fn receive(&mut self) -> Vec<InHand> {
-        let (route, breaks) = (self.consumer.session.route(), self.breaks.as_mut().and_then(Breaks::next));
+    pub(super) async fn receive(&mut self) -> Vec<InFlightMessage> {
+        let (route, faults) =
+            (self.consumer.session.route(), self.faults.as_mut().and_then(ConnectionFaults::next));
         if let Some(queue) = route.get(self.attempts % route.len().max(1))
-            && let Some(received) = self.consumer.receive(queue, &self.attempts.to_string(), breaks).await
+            && let Some(received) = self.consumer.receive(queue, &self.attempts.to_string(), faults).await
         {
             self.attempts += 1;
             return received;
         }
-        self.consumer.field.rest(RETRY_AFTER).await;
+        self.consumer.ctx.pause(RETRY_DELAY).await;
         Vec::new()
     }
 }

@@ -15,113 +15,115 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use tokio::time::timeout;
 
-use super::field::Field;
+use super::context::WorkloadContext;
 use super::log::prepare_topic;
-use super::{Boxed, Run, Workload, lanes};
-use crate::check::lite::layout::{EXPIRING, GROUPS, INHERITED_LEASE_MS, LASTING, PLAIN};
+use super::{BoxFuture, CompletedRun, Workload, box_workers};
+use crate::check::lite::layout::{EXPIRING, GROUPS, INHERITED_LEASE_MS, NON_EXPIRING, PLAIN};
 use crate::check::log::Drain;
 use crate::check::{Finding, lite};
-use crate::history::Ended;
+use crate::history::Completion;
 
 /// The drain ends within this time, so that none of its messages expires.
-const DRAIN_MAX: Duration = Duration::from_secs(55);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(55);
 /// Push consumers, whose lite topics do not expire, then get this long: a lease outlasts its consumer.
-const LEASES_END_WITHIN: Duration = Duration::from_secs(90);
+const LEASE_DRAIN_TIMEOUT: Duration = Duration::from_secs(90);
 /// The pause before the drain repeats a request.
-const ASKS_AGAIN: Duration = Duration::from_millis(300);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Debug)]
 pub(super) struct LiteWorkload;
 
 impl Workload for LiteWorkload {
-    fn prepare(&self, field: &Field) -> Boxed<bool> {
-        let field = field.clone();
+    fn prepare(&self, ctx: &WorkloadContext) -> BoxFuture<bool> {
+        let ctx = ctx.clone();
         Box::pin(async move {
-            let Some(leader) = field.probe.leader().await else { return false };
-            let wire = field.wire();
-            for request in requests::creations(&field.cluster) {
-                if !matches!(wire.ask(leader, request).await, Ended::Ok(_)) {
+            let Some(leader) = ctx.probe.leader().await else { return false };
+            let client = ctx.new_client();
+            for request in requests::create_requests(&ctx.cluster) {
+                if !matches!(client.execute(leader, request).await, Completion::Ok(_)) {
                     return false;
                 }
             }
-            prepare_topic(field).await
+            prepare_topic(ctx).await
         })
     }
 
-    fn lanes(&self, field: &Field) -> Vec<Boxed<()>> {
+    fn workers(&self, ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
         let clients =
-            (0..GROUPS.len()).flat_map(|group| (0..GROUPS[group].clients).map(move |lane| (group, lane)));
+            (0..GROUPS.len()).flat_map(|group| (0..GROUPS[group].clients).map(move |worker| (group, worker)));
         let mut all: Vec<_> =
-            lanes(0..producer::LANES, |lane| producer::write(field.clone(), lane)).collect();
-        all.push(Box::pin(producer::write_near_expiries(field.clone())));
-        all.extend(lanes(clients, |(group, lane)| consumer::consume(field.clone(), group, lane)));
-        all.push(Box::pin(reader::follow(field.clone())));
-        all.extend(lanes(field.cluster.members(), |member| reader::watch_log_start(field.clone(), member)));
+            box_workers(0..producer::WORKERS, |worker| producer::write(ctx.clone(), worker)).collect();
+        all.push(Box::pin(producer::write_near_expiries(ctx.clone())));
+        all.extend(box_workers(clients, |(group, worker)| consumer::consume(ctx.clone(), group, worker)));
+        all.push(Box::pin(reader::follow(ctx.clone())));
+        all.extend(box_workers(ctx.cluster.members(), |member| reader::watch_log_start(ctx.clone(), member)));
         all
     }
 
-    fn drain(&self, field: &Field) -> Boxed<Result<Vec<Drain>, String>> {
-        let field = field.clone();
+    fn drain(&self, ctx: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>> {
+        let ctx = ctx.clone();
         Box::pin(async move {
-            let (mut undone, mut last) = (None, BTreeMap::new());
-            let _ = timeout(DRAIN_MAX, drain(&field, &mut last, &mut undone)).await;
+            let (mut unfinished, mut last) = (None, BTreeMap::new());
+            let _ = timeout(DRAIN_TIMEOUT, drain(&ctx, &mut last, &mut unfinished)).await;
             for group in (0..GROUPS.len()).filter(|_| !last.is_empty()) {
                 if GROUPS[group].is_push {
-                    drain_leased(&field, group, &last).await;
+                    drain_leased(&ctx, group, &last).await;
                 }
-                if timeout(DRAIN_MAX, reader::read_dead_letters(&field, group)).await.is_err() {
-                    undone = Some("the dead letters were not read");
+                if timeout(DRAIN_TIMEOUT, reader::read_dead_letters(&ctx, group)).await.is_err() {
+                    unfinished = Some("the dead letters were not read");
                 }
             }
-            for member in field.cluster.members() {
-                reader::note_log_start(&field, &field.wire(), field.process(), member).await;
+            for member in ctx.cluster.members() {
+                reader::record_log_start(&ctx, &ctx.new_client(), ctx.new_process_id(), member).await;
             }
             // The checker names what a group has not got.
-            undone.map_or_else(|| Ok(Vec::new()), |undone| Err(format!("{undone} within {DRAIN_MAX:?}")))
+            unfinished.map_or_else(
+                || Ok(Vec::new()),
+                |unfinished| Err(format!("{unfinished} within {DRAIN_TIMEOUT:?}")),
+            )
         })
     }
 
-    fn reads_files(&self) -> bool {
+    fn drains_from_files(&self) -> bool {
         false
     }
 
-    fn check(&self, run: Run<'_>) -> Vec<Finding> {
+    fn check(&self, run: CompletedRun<'_>) -> Vec<Finding> {
         vec![lite::check(run.operations, &run.incidents)]
     }
 }
 
 /// Sends a last message to each queue, and reads up to it in each group and at each replica. `undone` says what is still missing.
-async fn drain(field: &Field, last: &mut BTreeMap<u32, u64>, undone: &mut Option<&'static str>) {
-    *undone = Some("the last messages were not acknowledged");
-    *last = producer::write_last(field, LASTING.chain(EXPIRING).chain([PLAIN]).collect()).await;
-    *undone = Some("the plain light queue was not read to its end");
+async fn drain(ctx: &WorkloadContext, last: &mut BTreeMap<u32, u64>, unfinished: &mut Option<&'static str>) {
+    *unfinished = Some("the last messages were not acknowledged");
+    *last = producer::write_last(ctx, NON_EXPIRING.chain(EXPIRING).chain([PLAIN]).collect()).await;
+    *unfinished = Some("the plain light queue was not read to its end");
     let last = &*last;
-    let groups = (0..GROUPS.len())
-        .filter(|group| !GROUPS[*group].is_push)
-        .map(|group| drain_group(field, group, last));
+    let groups =
+        (0..GROUPS.len()).filter(|group| !GROUPS[*group].is_push).map(|group| drain_group(ctx, group, last));
     let pulls = async {
-        for member in field.cluster.members().filter(|member| *member == 0 || field.cluster.mode.is_raft()) {
-            reader::read_up_to(field, member, last[&PLAIN]).await;
+        for member in ctx.cluster.members().filter(|member| *member == 0 || ctx.cluster.mode.is_raft()) {
+            reader::read_up_to(ctx, member, last[&PLAIN]).await;
         }
-        *undone = None;
+        *unfinished = None;
     };
     join(join_all(groups), pulls).await;
 }
 
 /// The preferred leader may return during the drain. A new leader lets each lease begin again, so only then is there more time.
-async fn drain_leased(field: &Field, group: usize, last: &BTreeMap<u32, u64>) {
-    let mut drained = pin!(drain_group(field, group, last));
-    let (term, in_time) = join(latest_term(field), timeout(LEASES_END_WITHIN, &mut drained)).await;
-    if in_time.is_err() && term.is_some() && latest_term(field).await > term {
+async fn drain_leased(ctx: &WorkloadContext, group: usize, last: &BTreeMap<u32, u64>) {
+    let mut drained = pin!(drain_group(ctx, group, last));
+    let (term, in_time) = join(latest_term(ctx), timeout(LEASE_DRAIN_TIMEOUT, &mut drained)).await;
+    if in_time.is_err() && term.is_some() && latest_term(ctx).await > term {
         let _ = timeout(Duration::from_millis(INHERITED_LEASE_MS), drained).await;
     }
 }
 
-async fn latest_term(field: &Field) -> Option<u64> {
-    field.probe.replica_states().await.into_iter().map(|(_, state)| state.term).max()
+async fn latest_term(ctx: &WorkloadContext) -> Option<u64> {
+    ctx.probe.replica_states().await.into_iter().map(|(_, state)| state.term).max()
 }
 
-async fn drain_group(field: &Field, group: usize, last: &BTreeMap<u32, u64>) {
+async fn drain_group(ctx: &WorkloadContext, group: usize, last: &BTreeMap<u32, u64>) {
     let values = GROUPS[group].queues.clone().map(|queue| last[&queue]).collect();
-    consumer::consume_up_to(field, group, values).await;
+    consumer::consume_up_to(ctx, group, values).await;
 }

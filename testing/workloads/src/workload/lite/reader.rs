@@ -5,121 +5,129 @@ use std::time::Duration;
 use protocol::{RemotingCommand, RequestCode};
 use serde_json::Value;
 
-use super::ASKS_AGAIN;
-use super::requests::{PLAIN_QUEUE, messages};
+use super::RETRY_INTERVAL;
+use super::requests::{PLAIN_QUEUE, parse_messages};
 use crate::check::lite::layout::GROUPS;
-use crate::history::{Answer, Call, Ended, LightCall, LightMessage};
+use crate::history::{Call, Completion, LightCall, LightMessage, Response};
 use crate::view::Member;
-use crate::workload::field::{Field, Target};
-use crate::workload::wire::{Wire, number, refused};
+use crate::workload::broker_client::{BrokerClient, classify_error, ext_u64};
+use crate::workload::context::{BrokerSelector, WorkloadContext};
 
 /// The pause between two pulls.
-const RESTS: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause between two requests for the start of a log.
-const WATCHES: Duration = Duration::from_millis(200);
+const LOG_START_INTERVAL: Duration = Duration::from_millis(200);
 /// The codes of a pull that was served: found, not found, retry, offset moved.
-const SERVED: [i32; 4] = [0, 19, 20, 21];
+const PULL_OK_CODES: [i32; 4] = [0, 19, 20, 21];
 const NOT_FOUND: i32 = 19;
 const TOPIC_UNKNOWN: i32 = 17;
 
 /// Follows the queue at any replica. Now and then it begins again, and so reads what a broker has only in files.
-pub(super) async fn follow(field: Field) {
-    let mut dice = field.dice.fork("light reader");
-    let mut target = Target::new(&field.cluster, true, dice.fork("target"));
-    let mut reader = Reader::new(&field);
-    while !field.stopped() {
-        reader.pull(target.next()).await;
-        if dice.chance(3) {
-            (reader.process, reader.next) = (field.process(), 0);
+pub(super) async fn follow(ctx: WorkloadContext) {
+    let mut rng = ctx.rng.fork("light reader");
+    let mut selector = BrokerSelector::new(&ctx.cluster, true, rng.fork("target"));
+    let mut reader = LightQueueReader::new(&ctx);
+    while !ctx.is_stopped() {
+        reader.pull(selector.next()).await;
+        if rng.chance(3) {
+            (reader.process, reader.next) = (ctx.new_process_id(), 0);
         }
-        field.rest(RESTS).await;
+        ctx.pause(POLL_INTERVAL).await;
     }
 }
 
 /// Reads the queue at one replica from its beginning to the message with this value.
-pub(super) async fn read_up_to(field: &Field, member: Member, value: u64) {
-    let mut reader = Reader::new(field);
+pub(super) async fn read_up_to(ctx: &WorkloadContext, member: Member, value: u64) {
+    let mut reader = LightQueueReader::new(ctx);
     loop {
-        let got = reader.pull(member).await;
-        if got.iter().any(|message| message.value == value) {
+        let messages = reader.pull(member).await;
+        if messages.iter().any(|message| message.value == value) {
             return;
         }
-        if got.is_empty() {
-            tokio::time::sleep(ASKS_AGAIN).await;
+        if messages.is_empty() {
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
 /// Reads the dead letter queue of a group at the leader.
-pub(super) async fn read_dead_letters(field: &Field, group: usize) {
-    let (wire, topic) = (field.wire(), format!("%DLQ%{}", GROUPS[group].name));
+pub(super) async fn read_dead_letters(ctx: &WorkloadContext, group: usize) {
+    let (client, topic) = (ctx.new_client(), format!("%DLQ%{}", GROUPS[group].name));
     let request = async {
         let (mut all, mut next) = (Vec::new(), 0);
         loop {
-            let Some(leader) = field.probe.leader().await else {
-                tokio::time::sleep(ASKS_AGAIN).await;
+            let Some(leader) = ctx.probe.leader().await else {
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             };
-            match wire.call(leader, Wire::pull_request(&topic, "DeadLetters", 0, next)).await {
-                Ok(answer) if [NOT_FOUND, TOPIC_UNKNOWN].contains(&answer.code) => {
-                    return Ended::Ok(Answer::Light(all));
+            match client.call(leader, BrokerClient::pull_request(&topic, "DeadLetters", 0, next)).await {
+                Ok(response) if [NOT_FOUND, TOPIC_UNKNOWN].contains(&response.code) => {
+                    return Completion::Ok(Response::Light(all));
                 }
-                Ok(answer) if SERVED.contains(&answer.code) => {
-                    next = number(&answer, "nextBeginOffset").unwrap_or(next);
-                    all.extend(messages(&answer.body));
-                    tokio::time::sleep(RESTS).await;
+                Ok(response) if PULL_OK_CODES.contains(&response.code) => {
+                    next = ext_u64(&response, "nextBeginOffset").unwrap_or(next);
+                    all.extend(parse_messages(&response.body));
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
-                _ => tokio::time::sleep(ASKS_AGAIN).await,
+                _ => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     };
-    field.record(field.process(), Call::Light(LightCall::DeadLetters { group }), request).await;
+    ctx.record(ctx.new_process_id(), Call::Light(LightCall::DeadLetters { group }), request).await;
 }
 
 /// Records where a replica's log begins, so that the checker knows what retention has deleted, and when.
-pub(super) async fn watch_log_start(field: Field, member: Member) {
-    let (wire, process) = (field.wire(), field.process());
-    while !field.stopped() {
-        note_log_start(&field, &wire, process, member).await;
-        field.rest(WATCHES).await;
+pub(super) async fn watch_log_start(ctx: WorkloadContext, member: Member) {
+    let (client, process) = (ctx.new_client(), ctx.new_process_id());
+    while !ctx.is_stopped() {
+        record_log_start(&ctx, &client, process, member).await;
+        ctx.pause(LOG_START_INTERVAL).await;
     }
 }
 
-pub(super) async fn note_log_start(field: &Field, wire: &Wire, process: u32, node: Member) {
+pub(super) async fn record_log_start(
+    ctx: &WorkloadContext,
+    client: &BrokerClient,
+    process: u32,
+    node: Member,
+) {
     let request = async {
-        let answer = wire.call(node, RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo)).await;
-        let body = answer.ok().and_then(|answer| serde_json::from_slice::<Value>(&answer.body).ok());
+        let response = client.call(node, RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo)).await;
+        let body = response.ok().and_then(|response| serde_json::from_slice::<Value>(&response.body).ok());
         let start = body.and_then(|body| body["table"]["commitLogMinOffset"].as_str()?.parse().ok());
-        start.map_or_else(|| Ended::Unknown("no answer".to_owned()), |start| Ended::Ok(Answer::End(start)))
+        start.map_or_else(
+            || Completion::Unknown("no answer".to_owned()),
+            |start| Completion::Ok(Response::End(start)),
+        )
     };
-    field.record(process, Call::Light(LightCall::LogStart { node }), request).await;
+    ctx.record(process, Call::Light(LightCall::LogStart { node }), request).await;
 }
 
-struct Reader<'a> {
-    field: &'a Field,
-    wire: Wire,
+struct LightQueueReader<'a> {
+    ctx: &'a WorkloadContext,
+    client: BrokerClient,
     process: u32,
     next: u64,
 }
 
-impl<'a> Reader<'a> {
-    fn new(field: &'a Field) -> Self {
-        Self { field, wire: field.wire(), process: field.process(), next: 0 }
+impl<'a> LightQueueReader<'a> {
+    fn new(ctx: &'a WorkloadContext) -> Self {
+        Self { ctx, client: ctx.new_client(), process: ctx.new_process_id(), next: 0 }
     }
 
     async fn pull(&mut self, node: Member) -> Vec<LightMessage> {
-        let (from, Self { field, wire, process, next }) = (self.next, self);
+        let (from, Self { ctx, client, process, next }) = (self.next, self);
         let request = async {
-            match wire.call(node, Wire::pull_request(PLAIN_QUEUE, "%LMQ%reader", 0, from)).await {
-                Ok(answer) if SERVED.contains(&answer.code) => {
-                    *next = number(&answer, "nextBeginOffset").unwrap_or(from);
-                    Ended::Ok(Answer::Light(messages(&answer.body)))
+            match client.call(node, BrokerClient::pull_request(PLAIN_QUEUE, "%LMQ%reader", 0, from)).await {
+                Ok(response) if PULL_OK_CODES.contains(&response.code) => {
+                    *next = ext_u64(&response, "nextBeginOffset").unwrap_or(from);
+                    Completion::Ok(Response::Light(parse_messages(&response.body)))
                 }
-                Ok(answer) => refused(&answer),
-                Err(ended) => ended,
+                Ok(response) => classify_error(&response),
+                Err(completion) => completion,
             }
         };
-        let ended = field.record(*process, Call::Light(LightCall::Pull { from, node }), request).await;
-        if let Ended::Ok(Answer::Light(got)) = ended { got } else { Vec::new() }
+        let completion = ctx.record(*process, Call::Light(LightCall::Pull { from, node }), request).await;
+        if let Completion::Ok(Response::Light(messages)) = completion { messages } else { Vec::new() }
     }
 }

@@ -3,68 +3,69 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use diagnostics::{Consumer, FilterSkip, SQL_PREFIX};
+use diagnostics::{ConsumerFacts, FilterSkip, SQL_PREFIX};
 use protocol::body::TopicConfig;
 use protocol::{perm, topic};
 
 use super::filter_wait::{FilterWait, filter_changes};
-use super::{Exam, Group};
+use super::{ConsumerGroup, RuleContext};
 use crate::doctor::finding::Severity::{Error, Note, Warning};
-use crate::doctor::finding::{Finding, Subject};
-use crate::doctor::words::{list, several, span};
+use crate::doctor::finding::{Finding, FindingSubject};
+use crate::doctor::formatting::{format_duration, format_list, pluralize};
 
 /// A filter is suspect when it matches none of this many messages.
 const UNMATCHED_MIN: u32 = 10;
 /// The most variants of subscriptions that a finding shows.
 const VARIANTS_MAX: usize = 5;
 
-pub(super) fn check(exam: &mut Exam<'_>) {
-    for (name, group) in exam.groups.iter().filter(|(_, group)| !group.consumers.is_empty()) {
-        duplicates(exam, name);
-        own_offsets(exam, name);
-        disagreement(exam, name, group);
-        unknown_topics(exam, name, group);
+pub(super) fn check(ctx: &mut RuleContext<'_>) {
+    for (name, group) in ctx.groups.iter().filter(|(_, group)| !group.consumers.is_empty()) {
+        check_duplicate_ids(ctx, name);
+        check_local_offsets(ctx, name);
+        check_subscriptions(ctx, name, group);
+        check_unknown_topics(ctx, name, group);
         // The consumers of a lite group share lite topics, and need no queues.
         if group.parent.is_none() {
-            too_many(exam, name, group);
+            check_idle_consumers(ctx, name, group);
         }
-        unmatched(exam, name, group);
+        check_unmatched_filters(ctx, name, group);
     }
-    skipped(exam);
+    check_filter_skips(ctx);
 }
 
 /// Reports the messages that a group has skipped although a member wanted them, or had just left.
-fn skipped(exam: &mut Exam<'_>) {
-    let mut found = BTreeMap::<(&str, &str), Vec<&FilterSkip>>::new();
-    let skips = exam.snapshot.served().flat_map(|(_, tables)| &tables.messages.filter_skips);
-    for skip in skips.filter(|skip| exam.groups.contains_key(skip.group.as_str())) {
-        found.entry((&skip.group, &skip.topic)).or_default().push(skip);
+fn check_filter_skips(ctx: &mut RuleContext<'_>) {
+    let mut by_group_topic = BTreeMap::<(&str, &str), Vec<&FilterSkip>>::new();
+    let skips = ctx.snapshot.broker_metadata().flat_map(|(_, metadata)| &metadata.messages.filter_skips);
+    for skip in skips.filter(|skip| ctx.groups.contains_key(skip.group.as_str())) {
+        by_group_topic.entry((&skip.group, &skip.topic)).or_default().push(skip);
     }
-    for ((name, topic), skips) in found {
+    for ((name, topic), skips) in by_group_topic {
         let from_ms = skips.iter().map(|skip| skip.oldest_stored_ms).min().unwrap_or(0);
         let ago_ms = skips.iter().map(|skip| skip.ago_ms).min().unwrap_or(0);
         let summary = "members may have skipped messages that the filter of another member wants";
-        let absent = skips.iter().map(|skip| skip.absent_filter.as_ref()).reduce(Option::and).flatten();
-        let cause = match absent {
+        let absent_filter =
+            skips.iter().map(|skip| skip.absent_filter.as_ref()).reduce(Option::and).flatten();
+        let cause = match absent_filter {
             Some(filter) => format!("no member has had the filter \"{filter}\" since, which is normal after a rollback or the removal of a tag"),
             None => "the filters still differed after filterChangeWaitSeconds, or one of them had no member for a while".to_owned(),
         };
-        exam.add(Warning.once(absent.is_none()), "skipped-by-old-filter", Subject::group(name).in_topic(topic), summary)
-            .evidence(format!("{cause}; the group passed the last such message {} ago", span(ago_ms)))
+        ctx.add(Warning.or_note_unless(absent_filter.is_none()), "skipped-by-old-filter", FindingSubject::group(name).in_topic(topic), summary)
+            .evidence(format!("{cause}; the group passed the last such message {} ago", format_duration(ago_ms)))
             .advice("once all consumers have a filter that wants them, the last command brings the messages back, and repeats all others since the first of them. Run it only when the dry run skips 0 messages: it would move a queue with an older backlog forward.")
             .mqadmin("resetOffsetByTime --dryRun", &[("-g", &name), ("-t", &topic), ("-s", &from_ms)])
-            .commented_out()
+            .comment_out_last()
             .mqadmin("resetOffsetByTime", &[("-g", &name), ("-t", &topic), ("-s", &from_ms)])
-            .commented_out();
+            .comment_out_last();
     }
 }
 
 /// Names the consumers that a restored broker cannot always move back.
-fn own_offsets(exam: &mut Exam<'_>, name: &str) {
+fn check_local_offsets(ctx: &mut RuleContext<'_>, name: &str) {
     let (mut brokers, mut ids) = (BTreeSet::new(), BTreeSet::new());
-    for (broker, tables) in exam.snapshot.served() {
+    for (broker, metadata) in ctx.snapshot.broker_metadata() {
         if broker.leader().is_some_and(|leader| leader.runtime.contains_key("commitLogRestoredOffset")) {
-            let consumers = tables.consumers.get(name).into_iter().flatten();
+            let consumers = metadata.consumers.get(name).into_iter().flatten();
             for consumer in consumers.filter(|consumer| consumer.is_broadcasting || consumer.is_pull) {
                 brokers.insert(&broker.name);
                 ids.insert(&consumer.id);
@@ -74,54 +75,61 @@ fn own_offsets(exam: &mut Exam<'_>, name: &str) {
     if !ids.is_empty() {
         let summary = format!(
             "its consumers keep their own offsets, and can skip messages since the restore of {}",
-            list(brokers.iter())
+            format_list(brokers.iter())
         );
-        exam.add(Note, "own-offsets-after-restore", Subject::group(name), summary)
-            .evidence(format!("clients: {}", list(ids.iter())))
+        ctx.add(Note, "own-offsets-after-restore", FindingSubject::group(name), summary)
+            .evidence(format!("clients: {}", format_list(ids.iter())))
             .advice("if they have offsets from before the restore, restart them without those, from the time of the restore.");
     }
 }
 
-fn duplicates(exam: &mut Exam<'_>, name: &str) {
-    let mut found = BTreeMap::<&str, Vec<&Consumer>>::new();
-    for (broker, tables) in exam.snapshot.served() {
-        let mut by_id = BTreeMap::<&str, Vec<&Consumer>>::new();
-        let consumers = tables.consumers.get(name).into_iter().flatten();
+fn check_duplicate_ids(ctx: &mut RuleContext<'_>, name: &str) {
+    let mut duplicates = BTreeMap::<&str, Vec<&ConsumerFacts>>::new();
+    for (broker, metadata) in ctx.snapshot.broker_metadata() {
+        let mut by_id = BTreeMap::<&str, Vec<&ConsumerFacts>>::new();
+        let consumers = metadata.consumers.get(name).into_iter().flatten();
         consumers.for_each(|consumer| by_id.entry(&consumer.id).or_default().push(consumer));
-        for (id, at_leader) in by_id.into_iter().filter(|(_, same)| same.len() > 1) {
+        for (id, at_leader) in by_id.into_iter().filter(|(_, connections)| connections.len() > 1) {
             // One client has a second connection to the replica to which the group's address leads it, but to no other.
             let reports = broker.processes.iter().filter_map(|process| process.diagnostics.as_ref());
             let at_replicas = reports.filter_map(|report| report.consumers.get(name));
             let at_replicas =
                 at_replicas.map(|all| all.iter().filter(|one| one.id == id).collect::<Vec<_>>());
-            let known = std::iter::once(at_leader).chain(at_replicas).filter(|same| !same.is_empty());
-            found.extend(known.min_by_key(Vec::len).filter(|same| same.len() > 1).map(|same| (id, same)));
+            let per_replica =
+                std::iter::once(at_leader).chain(at_replicas).filter(|connections| !connections.is_empty());
+            duplicates.extend(
+                per_replica
+                    .min_by_key(Vec::len)
+                    .filter(|connections| connections.len() > 1)
+                    .map(|connections| (id, connections)),
+            );
         }
     }
-    for (id, same) in found {
+    for (id, connections) in duplicates {
         // After a reconnect the broker may still have the old connection, which sends no more heartbeats.
-        let newest_ms = same.iter().filter_map(|consumer| consumer.joined_ms).min().unwrap_or(i64::MAX);
-        let alive = same.iter().filter(|consumer| consumer.silent_ms <= newest_ms).count();
-        let heard = same.iter().filter(|consumer| consumer.silent_ms < 35_000).count();
-        let shares_queues = same.iter().any(|consumer| !consumer.is_broadcasting);
-        let severity = if alive > 1 && shares_queues { Error } else { Warning.once(heard > 1) };
+        let newest_ms =
+            connections.iter().filter_map(|consumer| consumer.joined_ms).min().unwrap_or(i64::MAX);
+        let alive = connections.iter().filter(|consumer| consumer.silent_ms <= newest_ms).count();
+        let recently_active = connections.iter().filter(|consumer| consumer.silent_ms < 35_000).count();
+        let shares_queues = connections.iter().any(|consumer| !consumer.is_broadcasting);
+        let severity =
+            if alive > 1 && shares_queues { Error } else { Warning.or_note_unless(recently_active > 1) };
         let summary = format!(
             "{} consumers have the client id {id}: they take the same queues, and other queues get no consumer",
-            same.len()
+            connections.len()
         );
-        exam.add(severity, "duplicate-client-id", Subject::group(name), summary)
-            .evidence(format!("connected from {}", list(same.iter().map(|consumer| &consumer.address))))
+        ctx.add(severity, "duplicate-client-id", FindingSubject::group(name), summary)
+            .evidence(format!("connected from {}", format_list(connections.iter().map(|consumer| &consumer.address))))
             .advice("give each process its own instance name (setInstanceName, or -Drocketmq.client.name), and restart it.")
             .mqadmin("consumerConnection", &[("-g", &name)]);
     }
 }
 
 /// Reports members that differ, together with the waits that this causes.
-fn disagreement<'a>(exam: &mut Exam<'a>, name: &str, group: &Group<'a>) {
-    let waits = FilterWait::all(exam.snapshot, name, group);
-    let retries_wait =
-        filter_changes(exam.snapshot, name).iter().any(|change| topic::is_retry(&change.topic));
-    if let Some(finding) = inconsistent(exam, name, group) {
+fn check_subscriptions<'a>(ctx: &mut RuleContext<'a>, name: &str, group: &ConsumerGroup<'a>) {
+    let waits = FilterWait::for_group(ctx.snapshot, name, group);
+    let retries_wait = filter_changes(ctx.snapshot, name).iter().any(|change| topic::is_retry(&change.topic));
+    if let Some(finding) = report_inconsistent_subscriptions(ctx, name, group) {
         if retries_wait {
             finding.evidence("a retry waits until a member with its topic is assigned the retry queue");
         }
@@ -133,15 +141,19 @@ fn disagreement<'a>(exam: &mut Exam<'a>, name: &str, group: &Group<'a>) {
     }
     // A gRPC client that has reconnected names its filter only in its receives, and a filter outlasts a member that was killed.
     for wait in &waits {
-        let subject = Subject::group(name).in_topic(wait.topic);
+        let subject = FindingSubject::group(name).in_topic(wait.topic);
         let summary = "its members wait for each other, because their filters differ";
-        wait.explain(exam.add(wait.severity(), "inconsistent-subscriptions", subject, summary));
+        wait.explain(ctx.add(wait.severity(), "inconsistent-subscriptions", subject, summary));
     }
 }
 
-fn inconsistent<'e>(exam: &'e mut Exam<'_>, name: &str, group: &Group<'_>) -> Option<&'e mut Finding> {
+fn report_inconsistent_subscriptions<'e>(
+    ctx: &'e mut RuleContext<'_>,
+    name: &str,
+    group: &ConsumerGroup<'_>,
+) -> Option<&'e mut Finding> {
     type Variant<'a> = (bool, &'a BTreeMap<String, String>);
-    let mut variants = BTreeMap::<Variant<'_>, Vec<&Consumer>>::new();
+    let mut variants = BTreeMap::<Variant<'_>, Vec<&ConsumerFacts>>::new();
     for consumer in group.consumers.values().filter(|consumer| !consumer.subscriptions.is_empty()) {
         variants.entry((consumer.is_broadcasting, &consumer.subscriptions)).or_default().push(consumer);
     }
@@ -149,52 +161,67 @@ fn inconsistent<'e>(exam: &'e mut Exam<'_>, name: &str, group: &Group<'_>) -> Op
     // The majority is taken to be right; among equals, the one that was there first.
     variants
         .sort_by_key(|(_, members)| Reverse((members.len(), members.iter().map(|one| one.joined_ms).max())));
-    let [((usual_broadcasts, usual), most), others @ ..] = &variants[..] else { return None };
-    let (_, odd) = others.first()?;
-    let ids = |members: &[&Consumer]| list(members.iter().map(|consumer| &consumer.id));
-    let differences = |(broadcasts, own): Variant<'_>| {
-        let topics: BTreeSet<&String> = own.keys().chain(usual.keys()).collect();
-        let of_topics = topics.into_iter().filter_map(|topic| match (own.get(topic), usual.get(topic)) {
-            (Some(own), Some(usual)) if own == usual => None,
-            (Some(own), Some(usual)) => Some(format!("filters {topic} by \"{own}\" instead of \"{usual}\"")),
-            (Some(_), None) => Some(format!("also subscribes to {topic}")),
-            (None, _) => Some(format!("does not subscribe to {topic}")),
-        });
-        let model = if broadcasts { "broadcasts" } else { "does not broadcast" };
-        list((broadcasts != *usual_broadcasts).then(|| model.to_owned()).into_iter().chain(of_topics))
+    let [((majority_broadcasts, majority), majority_members), others @ ..] = &variants[..] else {
+        return None;
     };
-    let filters_differ = others.iter().any(|((_, own), _)| {
-        own.iter().any(|(topic, filter)| usual.get(topic).is_some_and(|other| other != filter))
+    let (_, minority) = others.first()?;
+    let ids = |members: &[&ConsumerFacts]| format_list(members.iter().map(|consumer| &consumer.id));
+    let differences = |(broadcasts, subscriptions): Variant<'_>| {
+        let topics: BTreeSet<&String> = subscriptions.keys().chain(majority.keys()).collect();
+        let topic_differences =
+            topics.into_iter().filter_map(|topic| match (subscriptions.get(topic), majority.get(topic)) {
+                (Some(subscriptions), Some(majority)) if subscriptions == majority => None,
+                (Some(subscriptions), Some(majority)) => {
+                    Some(format!("filters {topic} by \"{subscriptions}\" instead of \"{majority}\""))
+                }
+                (Some(_), None) => Some(format!("also subscribes to {topic}")),
+                (None, _) => Some(format!("does not subscribe to {topic}")),
+            });
+        let model = if broadcasts { "broadcasts" } else { "does not broadcast" };
+        format_list(
+            (broadcasts != *majority_broadcasts)
+                .then(|| model.to_owned())
+                .into_iter()
+                .chain(topic_differences),
+        )
+    };
+    let filters_differ = others.iter().any(|((_, subscriptions), _)| {
+        subscriptions.iter().any(|(topic, filter)| majority.get(topic).is_some_and(|other| other != filter))
     });
     // Consumers that choose their topics themselves leave no queue unassigned.
-    let is_assigned = !group.pops() && group.consumers.values().any(|consumer| !consumer.is_pull);
+    let is_assigned = !group.uses_pop() && group.consumers.values().any(|consumer| !consumer.is_pull);
     let severity = if filters_differ || is_assigned { Error } else { Warning };
-    let summary = format!("inconsistent subscriptions: client {} {}", ids(odd), differences(others[0].0));
-    let finding = exam.add(severity, "inconsistent-subscriptions", Subject::group(name), summary);
-    let filters = list(usual.iter().map(|(topic, filter)| format!("{topic} \"{filter}\"")));
-    finding.evidence(format!("{} ({}): {filters}", several(most.len(), "other client"), ids(most)));
+    let summary =
+        format!("inconsistent subscriptions: client {} {}", ids(minority), differences(others[0].0));
+    let finding = ctx.add(severity, "inconsistent-subscriptions", FindingSubject::group(name), summary);
+    let filters = format_list(majority.iter().map(|(topic, filter)| format!("{topic} \"{filter}\"")));
+    finding.evidence(format!(
+        "{} ({}): {filters}",
+        pluralize(majority_members.len(), "other client"),
+        ids(majority_members)
+    ));
     for (variant, members) in others.iter().skip(1).take(VARIANTS_MAX) {
         finding.evidence(format!("client {} {}", ids(members), differences(*variant)));
     }
     finding
         .advice("the group skips or never gets messages. Give all its consumers the same subscriptions, or move those that differ to a group of their own.")
-        .mqadmin("consumerStatus", &[("-g", &name), ("-i", &odd[0].id)]);
+        .mqadmin("consumerStatus", &[("-g", &name), ("-i", &minority[0].id)]);
     Some(finding)
 }
 
-fn unknown_topics(exam: &mut Exam<'_>, name: &str, group: &Group<'_>) {
-    let snapshot = exam.snapshot;
-    if snapshot.served().count() < snapshot.brokers.len() {
+fn check_unknown_topics(ctx: &mut RuleContext<'_>, name: &str, group: &ConsumerGroup<'_>) {
+    let snapshot = ctx.snapshot;
+    if snapshot.broker_metadata().count() < snapshot.brokers.len() {
         return;
     }
-    for topic in group.subscribed() {
+    for topic in group.subscribed_topics() {
         if !topic.starts_with(protocol::topic::LMQ_PREFIX)
-            && snapshot.served().all(|(_, tables)| !tables.topics.contains_key(topic))
+            && snapshot.broker_metadata().all(|(_, metadata)| !metadata.topics.contains_key(topic))
         {
-            exam.add(
+            ctx.add(
                 Warning,
                 "unknown-topic",
-                Subject::group(name).in_topic(topic),
+                FindingSubject::group(name).in_topic(topic),
                 "its consumers subscribe to a topic that does not exist",
             )
             .advice("correct the name in the consumers, or create the topic:")
@@ -203,62 +230,72 @@ fn unknown_topics(exam: &mut Exam<'_>, name: &str, group: &Group<'_>) {
     }
 }
 
-fn too_many(exam: &mut Exam<'_>, name: &str, group: &Group<'_>) {
-    let snapshot = exam.snapshot;
+fn check_idle_consumers(ctx: &mut RuleContext<'_>, name: &str, group: &ConsumerGroup<'_>) {
+    let snapshot = ctx.snapshot;
     let is_ordered = || {
-        let mut configs =
-            snapshot.served().filter_map(|(_, tables)| tables.groups.subscription_group_table.get(name));
+        let mut configs = snapshot
+            .broker_metadata()
+            .filter_map(|(_, metadata)| metadata.groups.subscription_group_table.get(name));
         configs.any(|config| config.consume_message_orderly)
     };
     let count = group.consumers.values().filter(|consumer| !consumer.is_broadcasting).count();
-    if count < 2 || (group.pops() && !is_ordered()) || snapshot.served().count() < snapshot.brokers.len() {
+    if count < 2
+        || (group.uses_pop() && !is_ordered())
+        || snapshot.broker_metadata().count() < snapshot.brokers.len()
+    {
         return;
     }
-    let holders = |topic| {
-        snapshot.served().filter_map(move |(broker, tables)| Some((broker, tables.topics.get::<str>(topic)?)))
+    let topic_configs = |topic| {
+        snapshot
+            .broker_metadata()
+            .filter_map(move |(broker, metadata)| Some((broker, metadata.topics.get::<str>(topic)?)))
     };
     let queues = |topic| {
-        let readable = holders(topic).filter(|(_, config)| perm::is_readable(config.perm));
+        let readable = topic_configs(topic).filter(|(_, config)| perm::is_readable(config.perm));
         readable.map(|(_, config)| config.read_queue_nums.unsigned_abs() as usize).sum::<usize>()
     };
     // Each topic's queues go to the first consumers, so those beyond the widest topic have nothing at all.
-    let Some((most, topic)) = group.subscribed().into_iter().map(|topic| (queues(topic), topic)).max() else {
+    let Some((queues_max, topic)) =
+        group.subscribed_topics().into_iter().map(|topic| (queues(topic), topic)).max()
+    else {
         return;
     };
-    if !(1..count).contains(&most) {
+    if !(1..count).contains(&queues_max) {
         return;
     }
     let summary = format!(
         "more consumers than queues: {count} consumers share {}, which leaves {} idle",
-        several(most, "queue"),
-        count - most
+        pluralize(queues_max, "queue"),
+        count - queues_max
     );
     let finding =
-        exam.add(Warning, "more-consumers-than-queues", Subject::group(name).in_topic(topic), summary);
-    if !group.pops() {
+        ctx.add(Warning, "more-consumers-than-queues", FindingSubject::group(name).in_topic(topic), summary);
+    if !group.uses_pop() {
         finding.evidence(format!(
             "idle with the default allocation: {}",
-            list(group.consumers.keys().skip(most))
+            format_list(group.consumers.keys().skip(queues_max))
         ));
     }
     finding.advice(
         "run fewer consumers, or add queues. The keys of an ordered topic then move, which needs --force.",
     );
-    let each = i32::try_from(count.div_ceil(holders(topic).count())).unwrap_or(i32::MAX);
-    for (broker, config) in holders(topic).filter(|(_, config)| config.read_queue_nums < each) {
-        let write_queue_nums = each.max(config.write_queue_nums);
-        finding.put_topic(
+    let queues_per_broker = i32::try_from(count.div_ceil(topic_configs(topic).count())).unwrap_or(i32::MAX);
+    for (broker, config) in
+        topic_configs(topic).filter(|(_, config)| config.read_queue_nums < queues_per_broker)
+    {
+        let write_queue_nums = queues_per_broker.max(config.write_queue_nums);
+        finding.suggest_update_topic(
             broker,
             &TopicConfig { read_queue_nums: write_queue_nums, write_queue_nums, ..config.clone() },
         );
     }
 }
 
-fn unmatched(exam: &mut Exam<'_>, name: &str, group: &Group<'_>) {
-    for (topic, parts) in &group.progress {
-        let has_messages = parts
-            .iter()
-            .filter(|(_, tables, _)| tables.messages.topics.get(*topic).is_some_and(|used| used.stored > 0));
+fn check_unmatched_filters(ctx: &mut RuleContext<'_>, name: &str, group: &ConsumerGroup<'_>) {
+    for (topic, per_broker) in &group.progress {
+        let has_messages = per_broker.iter().filter(|(_, metadata, _)| {
+            metadata.messages.topics.get(*topic).is_some_and(|activity| activity.stored > 0)
+        });
         let Some(all) = has_messages.map(|(.., one)| one.unmatched.as_ref()).collect::<Option<Vec<_>>>()
         else {
             continue;
@@ -270,17 +307,17 @@ fn unmatched(exam: &mut Exam<'_>, name: &str, group: &Group<'_>) {
         // Another case, or another separator than `||`.
         let mut words = filter.split(['|', ',', ';', ' ']).filter(|word| !is_sql && !word.is_empty());
         let is_typo = words.any(|word| tags.iter().any(|tag| tag.eq_ignore_ascii_case(word)));
-        let is_settled = parts.iter().all(|(broker, ..)| !exam.is_settling(broker));
-        let severity = Warning.once(is_typo || (sampled >= UNMATCHED_MIN && is_settled));
+        let is_stable = per_broker.iter().all(|(broker, ..)| !ctx.recently_restarted(broker));
+        let severity = Warning.or_note_unless(is_typo || (sampled >= UNMATCHED_MIN && is_stable));
         let summary = format!(
             "the filter \"{filter}\" matches nothing: none of the latest {}",
-            several(sampled, "message")
+            pluralize(sampled, "message")
         );
         let finding =
-            exam.add(severity, "filter-matches-nothing", Subject::group(name).in_topic(topic), summary);
+            ctx.add(severity, "filter-matches-nothing", FindingSubject::group(name).in_topic(topic), summary);
         if !is_sql {
             let shown = |tag: &&str| if tag.is_empty() { "no tag".to_owned() } else { format!("\"{tag}\"") };
-            finding.evidence(format!("they have: {}", list(tags.iter().map(shown))));
+            finding.evidence(format!("they have: {}", format_list(tags.iter().map(shown))));
         }
         let hint = if is_sql {
             "property names and values are case-sensitive"
@@ -290,6 +327,6 @@ fn unmatched(exam: &mut Exam<'_>, name: &str, group: &Group<'_>) {
         finding
             .advice(format!("correct the filter in the consumers: {hint}. Then rewind the group, if it needs the skipped messages:"))
             .mqadmin("resetOffsetByTime", &[("-g", &name), ("-t", topic), ("-s", &0)])
-            .commented_out();
+            .comment_out_last();
     }
 }

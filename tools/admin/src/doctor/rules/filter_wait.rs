@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use diagnostics::FilterChange;
 use protocol::topic::is_retry;
 
-use super::Group;
+use super::ConsumerGroup;
 use crate::doctor::finding::{Finding, Severity};
-use crate::doctor::snapshot::Snapshot;
-use crate::doctor::words::{list, span};
+use crate::doctor::formatting::{format_duration, format_list};
+use crate::doctor::snapshot::ClusterSnapshot;
 
 /// The wait of one group in one topic, on all brokers.
 #[derive(Debug, Default)]
@@ -21,23 +21,27 @@ pub(super) struct FilterWait<'a> {
     /// The filters that no other one includes.
     widest: BTreeSet<&'a str>,
     /// The time until the first broker ends the wait; `None` if no broker does.
-    left_ms: Option<i64>,
+    remaining_ms: Option<i64>,
 }
 
 /// The topics in which a group's members leave messages to each other, on each broker.
-pub(super) fn filter_changes<'a>(snapshot: &'a Snapshot, name: &str) -> Vec<&'a FilterChange> {
-    let all = snapshot.served().flat_map(|(_, tables)| &tables.messages.filter_changes);
+pub(super) fn filter_changes<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Vec<&'a FilterChange> {
+    let all = snapshot.broker_metadata().flat_map(|(_, metadata)| &metadata.messages.filter_changes);
     all.filter(|change| change.group == name).collect()
 }
 
 impl<'a> FilterWait<'a> {
     /// The waits of a group, without that in its retry topic, which follows from different topics.
-    pub(super) fn all(snapshot: &'a Snapshot, name: &str, group: &Group<'a>) -> Vec<Self> {
+    pub(super) fn for_group(
+        snapshot: &'a ClusterSnapshot,
+        name: &str,
+        group: &ConsumerGroup<'a>,
+    ) -> Vec<Self> {
         let mut waits = BTreeMap::<&str, Self>::new();
         for change in filter_changes(snapshot, name).into_iter().filter(|change| !is_retry(&change.topic)) {
             let wait = waits.entry(&change.topic).or_default();
             wait.topic = &change.topic;
-            wait.left_ms = wait.left_ms.into_iter().chain(change.left_ms).min();
+            wait.remaining_ms = wait.remaining_ms.into_iter().chain(change.left_ms).min();
             for filter in &change.awaited {
                 wait.widest.insert(filter);
                 wait.members.entry(filter).or_default();
@@ -58,16 +62,16 @@ impl<'a> FilterWait<'a> {
 
     /// The wait ends by itself unless at least two filters have members.
     pub(super) fn severity(&self) -> Severity {
-        if self.with_members().count() > 1 { Severity::Error } else { Severity::Warning }
+        if self.filters_with_members().count() > 1 { Severity::Error } else { Severity::Warning }
     }
 
     /// Adds the members to stop, and the advice.
     pub(super) fn explain(&self, finding: &mut Finding) {
         let topic = self.topic;
-        let limit = match self.left_ms {
-            Some(left_ms) => format!(
+        let limit = match self.remaining_ms {
+            Some(remaining_ms) => format!(
                 "in {}, filterChangeWaitSeconds ends the wait, and the group skips such messages",
-                span(left_ms)
+                format_duration(remaining_ms)
             ),
             None => "the wait has no limit".to_owned(),
         };
@@ -77,17 +81,18 @@ impl<'a> FilterWait<'a> {
         for (filter, _) in self.members.iter().filter(|(_, ids)| ids.is_empty()) {
             finding.evidence(format!("no connected consumer has the filter \"{filter}\", which ends a minute after it was last seen"));
         }
-        let Some(kept) = self.filter_to_keep().filter(|_| self.severity() == Severity::Error) else {
+        let Some(kept_filter) = self.filter_to_keep().filter(|_| self.severity() == Severity::Error) else {
             finding.advice("the group continues by itself, and then skips the messages that only such a filter wants. If it needs them, start a consumer with that filter now.");
             return;
         };
-        let others = self.with_members().filter(|(filter, _)| *filter != kept).flat_map(|(_, ids)| ids);
+        let others =
+            self.filters_with_members().filter(|(filter, _)| *filter != kept_filter).flat_map(|(_, ids)| ids);
         finding.evidence(format!(
-            "members to stop: {}; their filter for {topic} is not \"{kept}\"",
-            list(others)
+            "members to stop: {}; their filter for {topic} is not \"{kept_filter}\"",
+            format_list(others)
         ));
-        if self.widest.iter().eq([&kept]) {
-            finding.advice(format!("finish the deployment, or stop these members: the others want all of their messages. To remove a tag instead, stop {}; the group then skips that tag.", list(&self.members[kept])));
+        if self.widest.iter().eq([&kept_filter]) {
+            finding.advice(format!("finish the deployment, or stop these members: the others want all of their messages. To remove a tag instead, stop {}; the group then skips that tag.", format_list(&self.members[kept_filter])));
         } else {
             finding.advice("finish the deployment, or stop these members; the group then skips the messages that only they want. If they are another service, first copy the offsets to a consumer group of its own, with mqadmin cloneGroupOffset.");
         }
@@ -95,13 +100,13 @@ impl<'a> FilterWait<'a> {
 
     /// The widest filter with the most members; among equals, the one that was there first.
     fn filter_to_keep(&self) -> Option<&'a str> {
-        let best = self.with_members().max_by_key(|(filter, ids)| {
+        let best = self.filters_with_members().max_by_key(|(filter, ids)| {
             (self.widest.contains(filter), ids.len(), self.joined_ms.get(filter).copied())
         });
         best.map(|(filter, _)| filter)
     }
 
-    fn with_members(&self) -> impl Iterator<Item = (&'a str, &BTreeSet<&'a str>)> {
+    fn filters_with_members(&self) -> impl Iterator<Item = (&'a str, &BTreeSet<&'a str>)> {
         self.members.iter().filter(|(_, ids)| !ids.is_empty()).map(|(filter, ids)| (*filter, ids))
     }
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use diagnostics::FormerPassword;
 
-use super::Exam;
+use super::RuleContext;
+use crate::doctor::finding::FindingSubject;
 use crate::doctor::finding::Severity::Warning;
-use crate::doctor::finding::Subject;
-use crate::doctor::snapshot::Broker;
-use crate::doctor::words::{list, span};
+use crate::doctor::formatting::{format_duration, format_list};
+use crate::doctor::snapshot::BrokerSnapshot;
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
 /// A client that signs with a former password needs an operator from this long before the expiry. Earlier, a rollout may be running.
@@ -17,43 +17,43 @@ const WARNING_LEAD_MS: i64 = 3 * DAY_MS;
 const USE_TTL_MS: i64 = 3 * DAY_MS / 2;
 
 /// What one broker process reports about a former password.
-struct Report<'a> {
-    broker: &'a Broker,
+struct PasswordReport<'a> {
+    broker: &'a BrokerSnapshot,
     address: &'a str,
     password: &'a FormerPassword,
 }
 
-pub(super) fn check(exam: &mut Exam<'_>) {
-    let snapshot = exam.snapshot;
-    let mut by_user = BTreeMap::<(&str, &str), Vec<Report<'_>>>::new();
-    for (broker, process, diagnostics) in snapshot.diagnosed() {
+pub(super) fn check(ctx: &mut RuleContext<'_>) {
+    let snapshot = ctx.snapshot;
+    let mut by_user = BTreeMap::<(&str, &str), Vec<PasswordReport<'_>>>::new();
+    for (broker, process, diagnostics) in snapshot.process_diagnostics() {
         for password in &diagnostics.former_passwords {
-            let report = Report { broker, address: &process.address, password };
+            let report = PasswordReport { broker, address: &process.address, password };
             by_user.entry((&broker.cluster, &password.user)).or_default().push(report);
         }
     }
     for ((_, user), reports) in by_user {
-        check_user(exam, user, &reports);
+        check_user(ctx, user, &reports);
     }
 }
 
-fn check_user(exam: &mut Exam<'_>, user: &str, reports: &[Report<'_>]) {
+fn check_user(ctx: &mut RuleContext<'_>, user: &str, reports: &[PasswordReport<'_>]) {
     let expires_in_ms = reports.iter().filter_map(|report| report.password.expires_in_ms).min();
     let uses = reports.iter().filter_map(|report| report.password.last_use.as_ref());
     let last_use = uses.min_by_key(|last| last.ago_ms);
     let will_lock_out = expires_in_ms.is_some_and(|ms| ms < WARNING_LEAD_MS)
         && last_use.is_some_and(|last| last.ago_ms < USE_TTL_MS);
     let summary = match expires_in_ms {
-        Some(ms) => format!("its former password is still valid, and expires in {}", span(ms)),
+        Some(ms) => format!("its former password is still valid, and expires in {}", format_duration(ms)),
         None => "its former password is still valid, and does not expire".to_owned(),
     };
-    let subject = Subject::server(format!("user {user}"));
-    let finding = exam.add(Warning.once(will_lock_out), "former-password", subject, summary);
+    let subject = FindingSubject::server(format!("user {user}"));
+    let finding = ctx.add(Warning.or_note_unless(will_lock_out), "former-password", subject, summary);
     if let Some(last) = last_use {
-        finding.evidence(format!("{} signed with it {} ago", last.client, span(last.ago_ms)));
+        finding.evidence(format!("{} signed with it {} ago", last.client, format_duration(last.ago_ms)));
     }
     let without_expiry = reports.iter().filter(|report| report.password.expires_in_ms.is_none());
-    let without_expiry = list(without_expiry.map(|report| report.address));
+    let without_expiry = format_list(without_expiry.map(|report| report.address));
     if expires_in_ms.is_some() && !without_expiry.is_empty() {
         finding.evidence(format!("it has no expiry at {without_expiry}"));
     }
@@ -64,5 +64,5 @@ fn check_user(exam: &mut Exam<'_>, user: &str, reports: &[Report<'_>]) {
     // The drop would lock out a client that signs only now and then, so pasting all commands must not run it.
     finding.advice("when all clients have the new password, you can drop the former one.");
     let cluster = &reports[0].broker.cluster;
-    finding.mqadmin("updateUser --dropFormerPassword", &[("-c", cluster), ("-u", &user)]).commented_out();
+    finding.mqadmin("updateUser --dropFormerPassword", &[("-c", cluster), ("-u", &user)]).comment_out_last();
 }

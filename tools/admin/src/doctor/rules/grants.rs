@@ -7,11 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::IpAddr;
 
-use auth::{Acl, Action, Actions, Decision, PolicyEntry, PolicyType, Requested, Resource, ResourceType};
+use auth::{
+    Acl, Action, Actions, PolicyDecision, PolicyEntry, PolicyType, Resource, ResourceAccess, ResourceType,
+};
 use diagnostics::Refusal;
 
 use crate::doctor::finding::Finding;
-use crate::doctor::snapshot::Broker;
+use crate::doctor::snapshot::BrokerSnapshot;
 
 /// The most commands of one finding.
 const COMMANDS_MAX: usize = 10;
@@ -30,7 +32,7 @@ pub(super) struct Grant {
 pub(super) type Grants<'a> = BTreeMap<(&'a str, &'a str), Grant>;
 
 /// What these refusals of one user still lack.
-pub(super) fn missing<'a>(refusals: impl Iterator<Item = (&'a Broker, &'a Refusal)>) -> Grants<'a> {
+pub(super) fn missing<'a>(refusals: impl Iterator<Item = (&'a BrokerSnapshot, &'a Refusal)>) -> Grants<'a> {
     let mut grants = Grants::new();
     for (broker, refusal) in refusals {
         let (Some(acl), Ok(host)) = (broker.acls.get(&refusal.user), refusal.host.parse::<IpAddr>()) else {
@@ -40,12 +42,12 @@ pub(super) fn missing<'a>(refusals: impl Iterator<Item = (&'a Broker, &'a Refusa
             let (Some(resource), Some(action)) = (single_resource(text), Action::from_name(action)) else {
                 continue;
             };
-            let wanted = Requested {
+            let access = ResourceAccess {
                 kind: resource.kind,
                 name: resource.name.as_str().into(),
-                actions: Actions::of(&[action]),
+                actions: Actions::from_slice(&[action]),
             };
-            if acl.decide(&wanted, host) != Some(Decision::Allow) {
+            if acl.decide(&access, host) != Some(PolicyDecision::Allow) {
                 grants
                     .entry((broker.cluster.as_str(), text.as_str()))
                     .or_default()
@@ -70,7 +72,7 @@ pub(super) fn advise(finding: &mut Finding, user: &str, grants: &Grants<'_>) {
         }
         finding.mqadmin("createAcl", &options);
         if grant.needs_review {
-            finding.commented_out().evidence(format!(
+            finding.comment_out_last().evidence(format!(
                 "the command for {resource} is a comment, because it overrides a Deny rule or a list of addresses, or allows changes of the cluster"
             ));
         }
@@ -85,23 +87,24 @@ impl Grant {
         // A migrated account has such a rule where its right for this resource was narrower than its default.
         self.needs_review |= acl
             .entries(PolicyType::Default)
-            .any(|entry| entry.resource == *resource && entry.decision == Decision::Deny);
-        for entry in
-            acl.entries(PolicyType::Custom).filter(|entry| entry.resource.has(resource.kind, &resource.name))
+            .any(|entry| entry.resource == *resource && entry.decision == PolicyDecision::Deny);
+        for entry in acl
+            .entries(PolicyType::Custom)
+            .filter(|entry| entry.resource.matches(resource.kind, &resource.name))
         {
-            if entry.resource == *resource && entry.decision == Decision::Allow {
-                self.keep(entry, host);
+            if entry.resource == *resource && entry.decision == PolicyDecision::Allow {
+                self.merge_existing(entry, host);
             } else {
-                self.needs_review |= entry.decision == Decision::Deny || !entry.hosts.is_empty();
+                self.needs_review |= entry.decision == PolicyDecision::Deny || !entry.hosts.is_empty();
             }
         }
     }
 
     /// Keeps what the replaced rule allows, and admits this host.
-    fn keep(&mut self, replaced: &PolicyEntry, host: IpAddr) {
+    fn merge_existing(&mut self, replaced: &PolicyEntry, host: IpAddr) {
         self.actions.extend(&replaced.actions);
         self.hosts.extend(replaced.hosts.iter().map(|range| range.text().to_owned()));
-        if !replaced.hosts.is_empty() && !replaced.hosts.iter().any(|range| range.has(host)) {
+        if !replaced.hosts.is_empty() && !replaced.hosts.iter().any(|range| range.contains(host)) {
             self.hosts.insert(host.to_string());
             self.needs_review = true;
         }
@@ -110,6 +113,6 @@ impl Grant {
 
 /// The name comes from a client, and must not become a pattern, a list or another name in `createAcl`.
 fn single_resource(text: &str) -> Option<Resource> {
-    let is_special = |one: char| matches!(one, '*' | ',') || one.is_whitespace() || one.is_control();
+    let is_special = |ch: char| matches!(ch, '*' | ',') || ch.is_whitespace() || ch.is_control();
     Resource::parse(text).filter(|resource| !resource.name.is_empty() && !text.contains(is_special))
 }

@@ -5,44 +5,49 @@ use std::collections::BTreeMap;
 use protocol::body::{FORBIDDEN_TO_READ, SubscriptionGroupConfig};
 use protocol::topic;
 
-use super::{Exam, Group};
+use super::{ConsumerGroup, RuleContext};
+use crate::doctor::finding::FindingSubject;
 use crate::doctor::finding::Severity::{Error, Note, Warning};
-use crate::doctor::finding::Subject;
-use crate::doctor::snapshot::{Broker, Tables};
-use crate::doctor::words::{list, several};
+use crate::doctor::formatting::{format_list, pluralize};
+use crate::doctor::snapshot::{BrokerMetadata, BrokerSnapshot};
 use crate::groups::is_system_group;
 
 /// A group on one broker.
-type Held<'a> = (&'a Broker, &'a SubscriptionGroupConfig);
+type GroupOnBroker<'a> = (&'a BrokerSnapshot, &'a SubscriptionGroupConfig);
 
-pub(super) fn check(exam: &mut Exam<'_>) {
-    let mut groups = BTreeMap::<&str, Vec<Held<'_>>>::new();
-    for (broker, tables) in exam.snapshot.served() {
-        let own = tables.groups.subscription_group_table.iter().filter(|(name, _)| !is_system_group(name));
-        own.for_each(|(name, config)| groups.entry(name).or_default().push((broker, config)));
+pub(super) fn check(ctx: &mut RuleContext<'_>) {
+    let mut groups = BTreeMap::<&str, Vec<GroupOnBroker<'_>>>::new();
+    for (broker, metadata) in ctx.snapshot.broker_metadata() {
+        let user_groups =
+            metadata.groups.subscription_group_table.iter().filter(|(name, _)| !is_system_group(name));
+        user_groups.for_each(|(name, config)| groups.entry(name).or_default().push((broker, config)));
     }
-    let unused = Group::default();
-    for (name, held) in groups {
-        let group = exam.groups.get(name).unwrap_or(&unused);
-        missing(exam, name, group, &held);
-        disabled(exam, name, group, &held);
-        differing(exam, name, &held);
-        unordered(exam, name, group, held[0]);
+    let unused = ConsumerGroup::default();
+    for (name, configs) in groups {
+        let group = ctx.groups.get(name).unwrap_or(&unused);
+        check_missing(ctx, name, group, &configs);
+        check_disabled(ctx, name, group, &configs);
+        check_config_mismatch(ctx, name, &configs);
+        check_fifo_without_order(ctx, name, group, configs[0]);
     }
 }
 
 /// For a group that the operator has named.
-pub(super) fn check_asked(exam: &mut Exam<'_>, name: &str) {
-    if !exam.snapshot.served().any(|(_, tables)| tables.groups.subscription_group_table.contains_key(name)) {
-        let cluster = &exam.snapshot.brokers[0].cluster;
-        exam.add(Error, "unknown-group", Subject::group(name), "exists on no broker that responded")
+pub(super) fn check_requested(ctx: &mut RuleContext<'_>, name: &str) {
+    if !ctx
+        .snapshot
+        .broker_metadata()
+        .any(|(_, metadata)| metadata.groups.subscription_group_table.contains_key(name))
+    {
+        let cluster = &ctx.snapshot.brokers[0].cluster;
+        ctx.add(Error, "unknown-group", FindingSubject::group(name), "exists on no broker that responded")
             .advice("check the name, or create it:")
             .mqadmin("updateSubGroup", &[("-c", cluster), ("-g", &name)]);
-    } else if !exam.groups.contains_key(name) {
-        exam.add(
+    } else if !ctx.groups.contains_key(name) {
+        ctx.add(
             Warning,
             "no-consumers",
-            Subject::group(name),
+            FindingSubject::group(name),
             "no consumer is connected, and the group has never consumed",
         )
         .advice("start its consumers.");
@@ -50,86 +55,113 @@ pub(super) fn check_asked(exam: &mut Exam<'_>, name: &str) {
 }
 
 /// Whether the broker refuses this group's reads of this topic.
-pub(super) fn is_forbidden(tables: &Tables, group: &str, topic: &str) -> bool {
-    let bits = tables.groups.forbidden_table.as_ref().and_then(|table| table.get(group)?.get(topic));
+pub(super) fn is_forbidden(metadata: &BrokerMetadata, group: &str, topic: &str) -> bool {
+    let bits = metadata.groups.forbidden_table.as_ref().and_then(|table| table.get(group)?.get(topic));
     bits.is_some_and(|bits| bits & FORBIDDEN_TO_READ != 0)
 }
 
-fn missing(exam: &mut Exam<'_>, name: &str, group: &Group<'_>, held: &[Held<'_>]) {
-    let (topics, (_, config)) = (group.topics(), held[0]);
-    for (broker, tables) in
-        exam.snapshot.served().filter(|(_, one)| !one.groups.subscription_group_table.contains_key(name))
+fn check_missing(
+    ctx: &mut RuleContext<'_>,
+    name: &str,
+    group: &ConsumerGroup<'_>,
+    configs: &[GroupOnBroker<'_>],
+) {
+    let (topics, (_, config)) = (group.topics(), configs[0]);
+    for (broker, metadata) in ctx
+        .snapshot
+        .broker_metadata()
+        .filter(|(_, metadata)| !metadata.groups.subscription_group_table.contains_key(name))
     {
-        let here: Vec<&str> =
-            topics.iter().copied().filter(|topic| tables.topics.contains_key(*topic)).collect();
-        let is_neighbour = held.iter().any(|(holder, _)| holder.cluster == broker.cluster);
-        if here.is_empty() && !(topics.is_empty() && is_neighbour) {
+        let local_topics: Vec<&str> =
+            topics.iter().copied().filter(|topic| metadata.topics.contains_key(*topic)).collect();
+        let is_in_same_cluster = configs.iter().any(|(owner, _)| owner.cluster == broker.cluster);
+        if local_topics.is_empty() && !(topics.is_empty() && is_in_same_cluster) {
             continue;
         }
-        let stored: i64 =
-            here.iter().filter_map(|topic| tables.messages.topics.get(*topic)).map(|used| used.stored).sum();
+        let stored: i64 = local_topics
+            .iter()
+            .filter_map(|topic| metadata.messages.topics.get(*topic))
+            .map(|activity| activity.stored)
+            .sum();
         let (severity, effect) = match broker.setting("autoCreateSubscriptionGroup") {
-            Some(false) if here.is_empty() => (Warning, "its consumers will be refused there"),
+            Some(false) if local_topics.is_empty() => (Warning, "its consumers will be refused there"),
             Some(false) => (Error, "its consumers are refused there"),
             _ if config.consume_message_orderly => {
                 (Warning, "its first consumer creates it there without order")
             }
             _ => (
-                Warning.once(stored > 0 && group.consumers.is_empty()),
+                Warning.or_note_unless(stored > 0 && group.consumers.is_empty()),
                 "its first consumer creates it there with default settings",
             ),
         };
-        let finding = exam.add(
+        let finding = ctx.add(
             severity,
             "group-missing",
-            Subject::group(name).at(&broker.name),
+            FindingSubject::group(name).on_broker(&broker.name),
             format!("the group is missing on this broker: {effect}"),
         );
-        finding.evidence(format!("it exists on {}", list(held.iter().map(|(holder, _)| &holder.name))));
+        finding
+            .evidence(format!("it exists on {}", format_list(configs.iter().map(|(owner, _)| &owner.name))));
         if stored > 0 {
-            finding.evidence(format!("{} of {} stored there", several(stored, "message"), list(&here)));
+            finding.evidence(format!(
+                "{} of {} stored there",
+                pluralize(stored, "message"),
+                format_list(&local_topics)
+            ));
         }
-        finding.advice("create it:").put_group(broker, config);
+        finding.advice("create it:").suggest_update_group(broker, config);
     }
 }
 
-fn disabled(exam: &mut Exam<'_>, name: &str, group: &Group<'_>, held: &[Held<'_>]) {
-    let is_wanted =
-        !group.consumers.is_empty() || group.progress.values().flatten().any(|(.., one)| one.lag > 0);
-    let severity = if is_wanted { Error } else { Warning };
-    let disabled: Vec<&Held<'_>> = held.iter().filter(|(_, config)| !config.consume_enable).collect();
+fn check_disabled(
+    ctx: &mut RuleContext<'_>,
+    name: &str,
+    group: &ConsumerGroup<'_>,
+    configs: &[GroupOnBroker<'_>],
+) {
+    let is_in_use = !group.consumers.is_empty()
+        || group.progress.values().flatten().any(|(.., progress)| progress.lag > 0);
+    let severity = if is_in_use { Error } else { Warning };
+    let disabled: Vec<&GroupOnBroker<'_>> =
+        configs.iter().filter(|(_, config)| !config.consume_enable).collect();
     if !disabled.is_empty() {
-        let summary =
-            format!("consumption is disabled on {}", list(disabled.iter().map(|(broker, _)| &broker.name)));
-        let finding = exam
-            .add(severity, "group-disabled", Subject::group(name), summary)
+        let summary = format!(
+            "consumption is disabled on {}",
+            format_list(disabled.iter().map(|(broker, _)| &broker.name))
+        );
+        let finding = ctx
+            .add(severity, "group-disabled", FindingSubject::group(name), summary)
             .advice("unless that is intended, enable it:");
         for (broker, config) in disabled {
-            finding.put_group(broker, &SubscriptionGroupConfig { consume_enable: true, ..(*config).clone() });
+            finding.suggest_update_group(
+                broker,
+                &SubscriptionGroupConfig { consume_enable: true, ..(*config).clone() },
+            );
         }
     }
     let broadcasts = group.consumers.values().any(|consumer| consumer.is_broadcasting);
-    let refusing: Vec<&Held<'_>> =
-        held.iter().filter(|(_, config)| broadcasts && !config.consume_broadcast_enable).collect();
+    let refusing: Vec<&GroupOnBroker<'_>> =
+        configs.iter().filter(|(_, config)| broadcasts && !config.consume_broadcast_enable).collect();
     if !refusing.is_empty() {
         let summary = format!(
             "its consumers broadcast, which is disabled on {}",
-            list(refusing.iter().map(|(broker, _)| &broker.name))
+            format_list(refusing.iter().map(|(broker, _)| &broker.name))
         );
-        let finding = exam.add(Error, "group-disabled", Subject::group(name), summary).advice("allow it:");
+        let finding =
+            ctx.add(Error, "group-disabled", FindingSubject::group(name), summary).advice("allow it:");
         for (broker, config) in refusing {
-            finding.put_group(
+            finding.suggest_update_group(
                 broker,
                 &SubscriptionGroupConfig { consume_broadcast_enable: true, ..(*config).clone() },
             );
         }
     }
-    for (topic, parts) in &group.progress {
-        for (broker, ..) in parts.iter().filter(|(_, tables, _)| is_forbidden(tables, name, topic)) {
-            exam.add(
+    for (topic, per_broker) in &group.progress {
+        for (broker, ..) in per_broker.iter().filter(|(_, metadata, _)| is_forbidden(metadata, name, topic)) {
+            ctx.add(
                 severity,
                 "group-disabled",
-                Subject::group(name).in_topic(topic).at(&broker.name),
+                FindingSubject::group(name).in_topic(topic).on_broker(&broker.name),
                 "the group is forbidden to read this topic",
             )
             .advice("lift the ban with updateAndGetGroupReadForbidden of RocketMQ's admin API.");
@@ -137,49 +169,54 @@ fn disabled(exam: &mut Exam<'_>, name: &str, group: &Group<'_>, held: &[Held<'_>
     }
 }
 
-fn differing(exam: &mut Exam<'_>, name: &str, held: &[Held<'_>]) {
+fn check_config_mismatch(ctx: &mut RuleContext<'_>, name: &str, configs: &[GroupOnBroker<'_>]) {
     let behaviour =
         |config: &SubscriptionGroupConfig| (config.consume_message_orderly, config.retry_max_times);
-    let count = |config| held.iter().filter(|(_, other)| behaviour(other) == behaviour(config)).count();
+    let count = |config| configs.iter().filter(|(_, other)| behaviour(other) == behaviour(config)).count();
     // A broker that creates a group by itself does so without order.
-    let usual = held
+    let majority = configs
         .iter()
         .map(|(_, config)| *config)
         .max_by_key(|config| (config.consume_message_orderly, count(config)));
-    let Some(usual) = usual.filter(|usual| count(usual) < held.len()) else { return };
+    let Some(majority) = majority.filter(|majority| count(majority) < configs.len()) else { return };
     let finding =
-        exam.add(Warning, "group-differs", Subject::group(name), "its settings differ between brokers");
+        ctx.add(Warning, "group-differs", FindingSubject::group(name), "its settings differ between brokers");
     finding.advice("make them equal, for example so:");
-    for (broker, config) in held {
+    for (broker, config) in configs {
         let (is_ordered, retries) = behaviour(config);
         finding.evidence(format!(
             "{}: consumeMessageOrderly={is_ordered}, retryMaxTimes={retries}",
             broker.name
         ));
-        if behaviour(config) != behaviour(usual) {
-            finding.put_group(broker, usual);
+        if behaviour(config) != behaviour(majority) {
+            finding.suggest_update_group(broker, majority);
         }
     }
 }
 
 /// gRPC consumers get messages in order only if their group says so.
-fn unordered(exam: &mut Exam<'_>, name: &str, group: &Group<'_>, (_, config): Held<'_>) {
+fn check_fifo_without_order(
+    ctx: &mut RuleContext<'_>,
+    name: &str,
+    group: &ConsumerGroup<'_>,
+    (_, config): GroupOnBroker<'_>,
+) {
     if config.consume_message_orderly || !group.consumers.values().any(|consumer| consumer.is_grpc) {
         return;
     }
-    for (topic, parts) in &group.progress {
+    for (topic, per_broker) in &group.progress {
         let kind =
-            parts[0].1.topics.get(*topic).and_then(|config| config.attributes.get(topic::MESSAGE_TYPE));
+            per_broker[0].1.topics.get(*topic).and_then(|config| config.attributes.get(topic::MESSAGE_TYPE));
         if kind.is_some_and(|kind| kind == "FIFO") {
             let ordered = SubscriptionGroupConfig { consume_message_orderly: true, ..config.clone() };
-            let finding = exam.add(
+            let finding = ctx.add(
                 Note,
                 "fifo-without-order",
-                Subject::group(name).in_topic(topic),
+                FindingSubject::group(name).in_topic(topic),
                 "consumes a FIFO topic without order",
             );
             finding.advice("if the order matters:");
-            parts.iter().for_each(|(broker, ..)| _ = finding.put_group(broker, &ordered));
+            per_broker.iter().for_each(|(broker, ..)| _ = finding.suggest_update_group(broker, &ordered));
         }
     }
 }

@@ -3,17 +3,18 @@
 mod consumers;
 mod disk_space;
 mod filter_wait;
-mod fixes;
+mod fix_commands;
 mod former_passwords;
 mod grants;
 mod group_address;
 mod groups;
 mod lag;
 mod lite;
-mod machines;
 mod messages;
 mod name_servers;
+mod processes;
 mod queue_limits;
+mod raft_diagnosis;
 mod refusals;
 mod replication;
 mod security;
@@ -22,24 +23,23 @@ mod standbys;
 mod tiered;
 mod topics;
 mod unknown_settings;
-mod waits;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::time::Duration;
 
-use diagnostics::{Consumer, Progress, UnknownSettings};
+use diagnostics::{ConsumerFacts, GroupProgress, UnknownSettings};
 use protocol::topic;
 
-use super::finding::{Finding, Severity, Subject};
-use super::snapshot::{Broker, Snapshot, Tables};
-use super::words::{one_line, quoted};
+use super::finding::{Finding, FindingSubject, Severity};
+use super::formatting::{one_line, shell_quote};
+use super::snapshot::{BrokerMetadata, BrokerSnapshot, ClusterSnapshot};
 use crate::groups::is_system_group;
 
 /// How the rules judge.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct DoctorOptions {
     /// How long a stall or an outage may last before it is more than a note. The rules' other times are multiples of it.
     pub patience: Duration,
     /// The name servers for `-n` in suggested commands, if these need the option.
@@ -48,7 +48,7 @@ pub struct Options {
     pub console_unknown_settings: UnknownSettings,
 }
 
-impl Default for Options {
+impl Default for DoctorOptions {
     fn default() -> Self {
         // Java's consumers wait 15 s in a pull and commit their offsets every 5 s.
         Self {
@@ -59,48 +59,48 @@ impl Default for Options {
     }
 }
 
-impl Options {
+impl DoctorOptions {
     pub(super) fn patience_ms(&self) -> i64 {
         i64::from(u32::try_from(self.patience.as_millis()).unwrap_or(u32::MAX))
     }
 }
 
 /// All findings, the worst first. Among equals, causes stand before their effects.
-pub fn examine(snapshot: &Snapshot, options: &Options) -> Vec<Finding> {
-    let groups = groups_of(snapshot);
-    let mut exam =
-        Exam { snapshot, groups: &groups, patience_ms: options.patience_ms(), findings: Vec::new() };
-    name_servers::check(&mut exam);
-    waits::check(&mut exam);
-    replication::check(&mut exam);
-    standbys::check(&mut exam);
-    group_address::check(&mut exam);
-    tiered::check(&mut exam);
-    disk_space::check(&mut exam);
-    security::check(&mut exam);
-    former_passwords::check(&mut exam);
-    machines::check(&mut exam);
-    topics::check(&mut exam);
-    groups::check(&mut exam);
-    lite::check(&mut exam);
-    consumers::check(&mut exam);
-    lag::check(&mut exam);
-    messages::check(&mut exam);
-    settings::check(&mut exam);
-    unknown_settings::check(&mut exam, &options.console_unknown_settings);
-    refusals::check(&mut exam);
-    exam.findings.iter_mut().for_each(|finding| finding.adapt_to_pods(snapshot.is_in_pod));
-    finish(exam.findings, options)
+pub fn evaluate(snapshot: &ClusterSnapshot, options: &DoctorOptions) -> Vec<Finding> {
+    let groups = consumer_groups(snapshot);
+    let mut ctx =
+        RuleContext { snapshot, groups: &groups, patience_ms: options.patience_ms(), findings: Vec::new() };
+    name_servers::check(&mut ctx);
+    raft_diagnosis::check(&mut ctx);
+    replication::check(&mut ctx);
+    standbys::check(&mut ctx);
+    group_address::check(&mut ctx);
+    tiered::check(&mut ctx);
+    disk_space::check(&mut ctx);
+    security::check(&mut ctx);
+    former_passwords::check(&mut ctx);
+    processes::check(&mut ctx);
+    topics::check(&mut ctx);
+    groups::check(&mut ctx);
+    lite::check(&mut ctx);
+    consumers::check(&mut ctx);
+    lag::check(&mut ctx);
+    messages::check(&mut ctx);
+    settings::check(&mut ctx);
+    unknown_settings::check(&mut ctx, &options.console_unknown_settings);
+    refusals::check(&mut ctx);
+    ctx.findings.iter_mut().for_each(|finding| finding.adapt_to_pods(snapshot.is_in_pod));
+    finish(ctx.findings, options)
 }
 
-fn finish(mut findings: Vec<Finding>, options: &Options) -> Vec<Finding> {
+fn finish(mut findings: Vec<Finding>, options: &DoctorOptions) -> Vec<Finding> {
     findings.sort_by_key(|finding| Reverse(finding.severity));
     if let Some(name_servers) = &options.name_servers {
         let commands = findings.iter_mut().flat_map(|finding| &mut finding.commands);
         for command in commands.filter(|command| {
             command.trim_start_matches("# ").starts_with("mqadmin ") && !command.contains(" -n ")
         }) {
-            *command += &one_line(&format!(" -n {}", quoted(name_servers)));
+            *command += &one_line(&format!(" -n {}", shell_quote(name_servers)));
         }
     }
     findings
@@ -108,64 +108,69 @@ fn finish(mut findings: Vec<Finding>, options: &Options) -> Vec<Finding> {
 
 /// A topic, a group, or a group in a topic.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Scope<'a> {
+pub struct FindingScope<'a> {
     /// The topic.
     pub topic: Option<&'a str>,
     /// The consumer group.
     pub group: Option<&'a str>,
 }
 
-impl Scope<'_> {
+impl FindingScope<'_> {
     /// The findings that concern this scope: its own, those of the topics that the group consumes or the groups that consume the topic,
     /// and those of the servers.
-    pub fn select(&self, snapshot: &Snapshot, findings: &[Finding]) -> Vec<Finding> {
-        let groups = groups_of(snapshot);
-        let consumes =
-            |group: &str, topic: &str| groups.get(group).is_some_and(|known| known.topics().contains(topic));
-        let concerns = |finding: &&Finding| {
+    pub fn select(&self, snapshot: &ClusterSnapshot, findings: &[Finding]) -> Vec<Finding> {
+        let groups = consumer_groups(snapshot);
+        let consumes = |group: &str, topic: &str| {
+            groups.get(group).is_some_and(|consumer_group| consumer_group.topics().contains(topic))
+        };
+        let is_in_scope = |finding: &&Finding| {
             let (group, topic) =
                 (finding.group.as_deref(), finding.topic.as_deref().filter(|name| !topic::is_retry(name)));
-            let fits_topic = self.topic.is_none_or(|wanted| match topic {
-                Some(topic) => topic == wanted,
-                None => group.is_none_or(|group| self.group == Some(group) || consumes(group, wanted)),
+            let matches_topic = self.topic.is_none_or(|selected| match topic {
+                Some(topic) => topic == selected,
+                None => group.is_none_or(|group| self.group == Some(group) || consumes(group, selected)),
             });
-            let fits_group = self.group.is_none_or(|wanted| match group {
-                Some(group) => group == wanted,
-                None => topic.is_none_or(|topic| self.topic == Some(topic) || consumes(wanted, topic)),
+            let matches_group = self.group.is_none_or(|selected| match group {
+                Some(group) => group == selected,
+                None => topic.is_none_or(|topic| self.topic == Some(topic) || consumes(selected, topic)),
             });
-            fits_topic && fits_group
+            matches_topic && matches_group
         };
-        findings.iter().filter(concerns).cloned().collect()
+        findings.iter().filter(is_in_scope).cloned().collect()
     }
 
     /// All findings of this scope, with those that matter only to an operator who asks about it, such as that it does not exist.
-    pub fn examine(&self, snapshot: &Snapshot, options: &Options) -> Vec<Finding> {
-        let groups = groups_of(snapshot);
-        let mut exam =
-            Exam { snapshot, groups: &groups, patience_ms: options.patience_ms(), findings: Vec::new() };
-        if snapshot.served().next().is_some() {
-            self.topic.into_iter().for_each(|topic| topics::check_asked(&mut exam, topic));
-            self.group.into_iter().for_each(|group| groups::check_asked(&mut exam, group));
+    pub fn evaluate(&self, snapshot: &ClusterSnapshot, options: &DoctorOptions) -> Vec<Finding> {
+        let groups = consumer_groups(snapshot);
+        let mut ctx = RuleContext {
+            snapshot,
+            groups: &groups,
+            patience_ms: options.patience_ms(),
+            findings: Vec::new(),
+        };
+        if snapshot.broker_metadata().next().is_some() {
+            self.topic.into_iter().for_each(|topic| topics::check_requested(&mut ctx, topic));
+            self.group.into_iter().for_each(|group| groups::check_requested(&mut ctx, group));
         }
-        exam.findings.extend(self.select(snapshot, &examine(snapshot, options)));
-        finish(exam.findings, options)
+        ctx.findings.extend(self.select(snapshot, &evaluate(snapshot, options)));
+        finish(ctx.findings, options)
     }
 }
 
 /// One application of the rules.
-struct Exam<'a> {
-    snapshot: &'a Snapshot,
-    groups: &'a Groups<'a>,
+struct RuleContext<'a> {
+    snapshot: &'a ClusterSnapshot,
+    groups: &'a ConsumerGroups<'a>,
     patience_ms: i64,
     findings: Vec<Finding>,
 }
 
-impl Exam<'_> {
+impl RuleContext<'_> {
     fn add(
         &mut self,
         severity: Severity,
         rule: &'static str,
-        subject: Subject<'_>,
+        subject: FindingSubject<'_>,
         summary: impl Display,
     ) -> &mut Finding {
         self.findings.push(Finding::new(severity, rule, subject, summary));
@@ -173,28 +178,28 @@ impl Exam<'_> {
     }
 
     /// Whether the broker restarted so recently that clients may not have registered again: they send heartbeats every 30 s.
-    fn is_settling(&self, broker: &Broker) -> bool {
+    fn recently_restarted(&self, broker: &BrokerSnapshot) -> bool {
         broker.restarted_within(self.patience_ms * 9 / 4)
     }
 }
 
 /// The groups of applications that have consumers, offsets or a parent topic, by name.
-type Groups<'a> = BTreeMap<&'a str, Group<'a>>;
+type ConsumerGroups<'a> = BTreeMap<&'a str, ConsumerGroup<'a>>;
 
 /// One consumer group, on all brokers.
 #[derive(Default)]
-struct Group<'a> {
+struct ConsumerGroup<'a> {
     /// By client id.
-    consumers: BTreeMap<&'a str, &'a Consumer>,
+    consumers: BTreeMap<&'a str, &'a ConsumerFacts>,
     /// By topic.
-    progress: BTreeMap<&'a str, Vec<(&'a Broker, &'a Tables, &'a Progress)>>,
+    progress: BTreeMap<&'a str, Vec<(&'a BrokerSnapshot, &'a BrokerMetadata, &'a GroupProgress)>>,
     /// The topic that a lite group is bound to.
     parent: Option<&'a str>,
 }
 
-impl<'a> Group<'a> {
+impl<'a> ConsumerGroup<'a> {
     /// The topics that its consumers subscribe to.
-    fn subscribed(&self) -> BTreeSet<&'a str> {
+    fn subscribed_topics(&self) -> BTreeSet<&'a str> {
         self.consumers
             .values()
             .flat_map(|consumer| consumer.subscriptions.keys().map(String::as_str))
@@ -203,37 +208,39 @@ impl<'a> Group<'a> {
 
     /// The same, and those in which it has offsets or lite topics, without its retry topic.
     fn topics(&self) -> BTreeSet<&'a str> {
-        let mut topics = self.subscribed();
+        let mut topics = self.subscribed_topics();
         topics.extend(self.progress.keys().filter(|name| !topic::is_retry(name)));
         topics.extend(self.parent);
         topics
     }
 
     /// Whether any consumer gets messages of any queue, rather than having queues of its own.
-    fn pops(&self) -> bool {
+    fn uses_pop(&self) -> bool {
         self.consumers.values().any(|consumer| consumer.is_grpc)
             || self.progress.values().flatten().any(|(_, _, progress)| progress.is_pop)
     }
 }
 
-fn groups_of(snapshot: &Snapshot) -> Groups<'_> {
-    let mut groups = Groups::new();
-    let of_leaders = snapshot.served().flat_map(|(_, tables)| &tables.consumers);
-    for (name, consumers) in of_leaders.chain(snapshot.diagnosed().flat_map(|(.., known)| &known.consumers)) {
+fn consumer_groups(snapshot: &ClusterSnapshot) -> ConsumerGroups<'_> {
+    let mut groups = ConsumerGroups::new();
+    let leader_consumers = snapshot.broker_metadata().flat_map(|(_, metadata)| &metadata.consumers);
+    for (name, consumers) in
+        leader_consumers.chain(snapshot.process_diagnostics().flat_map(|(.., entry)| &entry.consumers))
+    {
         for consumer in consumers {
-            let known = groups.entry(name).or_default().consumers.entry(&consumer.id).or_insert(consumer);
-            if known.subscriptions.is_empty() {
-                *known = consumer;
+            let entry = groups.entry(name).or_default().consumers.entry(&consumer.id).or_insert(consumer);
+            if entry.subscriptions.is_empty() {
+                *entry = consumer;
             }
         }
     }
-    for (broker, tables) in snapshot.served() {
-        for (name, parent) in lite::bound_groups(tables) {
+    for (broker, metadata) in snapshot.broker_metadata() {
+        for (name, parent) in lite::bound_groups(metadata) {
             groups.entry(name).or_default().parent = Some(parent);
         }
-        for progress in &tables.messages.progress {
-            let of_topic = groups.entry(&progress.group).or_default().progress.entry(&progress.topic);
-            of_topic.or_default().push((broker, tables, progress));
+        for progress in &metadata.messages.progress {
+            let topic_progress = groups.entry(&progress.group).or_default().progress.entry(&progress.topic);
+            topic_progress.or_default().push((broker, metadata, progress));
         }
     }
     groups.retain(|name, _| !is_system_group(name));

@@ -1,38 +1,42 @@
 //! Rules about a group that is beyond a limit of a queue: its first offset, its end, or the most unacknowledged messages.
 
-use super::Exam;
-use super::lag::{BACKLOG_MIN, Case};
+use super::RuleContext;
+use super::lag::{BACKLOG_MIN, GroupTopicLag};
 use crate::doctor::finding::Severity::{Error, Warning};
-use crate::doctor::words::several;
+use crate::doctor::formatting::pluralize;
 
-pub(super) fn out_of_range(exam: &mut Exam<'_>, case: &Case<'_>) {
-    let queues = case.parts.iter().flat_map(|(broker, _, progress)| {
+pub(super) fn check_offset_range(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) {
+    let queues = group_lag.per_broker.iter().flat_map(|(broker, _, progress)| {
         progress.queues.iter().map(move |queue| (*broker, *progress, queue))
     });
     for (broker, progress, queue) in queues.clone().filter(|(.., queue)| queue.offset > queue.max) {
         // A follower may show a consumer the latest messages before its leader has applied them.
-        if queue.offset - queue.max >= BACKLOG_MIN || progress.idle_ms >= exam.patience_ms / 2 {
+        if queue.offset - queue.max >= BACKLOG_MIN || progress.idle_ms >= ctx.patience_ms / 2 {
             let summary = format!(
                 "its offset {} is beyond the queue's end {}: it may skip new messages",
                 queue.offset, queue.max
             );
-            exam.add(
+            ctx.add(
                 Warning,
                 "offset-out-of-range",
-                case.subject().at(&broker.name).queue(queue.queue),
+                group_lag.subject().on_broker(&broker.name).queue(queue.queue),
                 summary,
             )
             .advice("move it back to the end:")
-            .move_to(broker, (case.name, case.topic, queue.queue), queue.max);
+            .suggest_offset_reset(
+                broker,
+                (group_lag.name, group_lag.topic, queue.queue),
+                queue.max,
+            );
         }
     }
     let expired: Vec<_> = queues.filter(|(.., queue)| queue.offset < queue.min).collect();
     if !expired.is_empty() {
         let count: i64 = expired.iter().map(|(.., queue)| queue.min - queue.offset).sum();
         let summary =
-            format!("retention has deleted {} before the group consumed them", several(count, "message"));
-        let finding = exam.add(Warning, "offset-out-of-range", case.subject(), summary);
-        let is_uploaded = expired.iter().any(|(broker, ..)| broker.uploads(case.topic));
+            format!("retention has deleted {} before the group consumed them", pluralize(count, "message"));
+        let finding = ctx.add(Warning, "offset-out-of-range", group_lag.subject(), summary);
+        let is_uploaded = expired.iter().any(|(broker, ..)| broker.uploads_topic(group_lag.topic));
         let prevention = if is_uploaded {
             "Raise the topic's reserve.time"
         } else {
@@ -47,25 +51,25 @@ pub(super) fn out_of_range(exam: &mut Exam<'_>, case: &Case<'_>) {
             );
         }
         for (broker, _, queue) in expired {
-            finding.move_to(broker, (case.name, case.topic, queue.queue), queue.min);
+            finding.suggest_offset_reset(broker, (group_lag.name, group_lag.topic, queue.queue), queue.min);
         }
     }
 }
 
 /// Reports the queues that deliver nothing new because they, or their group, have too many unacknowledged messages; false if
 /// there are none.
-pub(super) fn unacknowledged(exam: &mut Exam<'_>, case: &Case<'_>) -> bool {
-    let before = exam.findings.len();
-    for (broker, _, progress) in case.parts {
-        if let Some(open) = progress.queues.iter().find_map(|queue| queue.used_share) {
+pub(super) fn check_unacked_limit(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) -> bool {
+    let before = ctx.findings.len();
+    for (broker, _, progress) in group_lag.per_broker {
+        if let Some(unacked) = progress.queues.iter().find_map(|queue| queue.used_share) {
             let summary = format!(
-                "it gets no new messages: its {open} unacknowledged ones use up its share of the broker's memory"
+                "it gets no new messages: its {unacked} unacknowledged ones use up its share of the broker's memory"
             );
-            exam.add(Error, "unacknowledged-limit", case.subject().at(&broker.name), summary)
+            ctx.add(Error, "unacknowledged-limit", group_lag.subject().on_broker(&broker.name), summary)
                 .evidence("messages of all its topics count, also those that wait for a retry")
                 .evidence("the share shrinks when other groups hold many: see rocketmq_consumer_inflight_messages")
                 .advice("let the consumers acknowledge messages before they receive more, or give every replica more memory.")
-                .mqadmin("consumerProgress", &[("-g", &case.name)]);
+                .mqadmin("consumerProgress", &[("-g", &group_lag.name)]);
             continue;
         }
         for (queue, limit) in
@@ -74,11 +78,11 @@ pub(super) fn unacknowledged(exam: &mut Exam<'_>, case: &Case<'_>) -> bool {
             let summary = format!(
                 "it gets no new messages: the queue has reached the limit of {limit} unacknowledged ones"
             );
-            exam.add(Error, "unacknowledged-limit", case.subject().at(&broker.name).queue(queue), summary)
+            ctx.add(Error, "unacknowledged-limit", group_lag.subject().on_broker(&broker.name).queue(queue), summary)
                 .evidence("messages that wait for a retry count too")
                 .advice("let the consumers acknowledge messages before they receive more, or spread the messages over more queues.")
-                .mqadmin("consumerProgress", &[("-g", &case.name), ("-t", &case.topic)]);
+                .mqadmin("consumerProgress", &[("-g", &group_lag.name), ("-t", &group_lag.topic)]);
         }
     }
-    exam.findings.len() > before
+    ctx.findings.len() > before
 }

@@ -6,15 +6,15 @@ use daemon::suggestion::nearest;
 use diagnostics::{Refusal, RefusalKind, SECOND_GROUP};
 use protocol::{RequestCode, topic};
 
-use super::{Exam, grants};
+use super::{RuleContext, grants};
 use crate::doctor::finding::Severity::{Error, Warning};
-use crate::doctor::finding::{Finding, Severity, Subject};
-use crate::doctor::snapshot::Broker;
-use crate::doctor::words::{list, several, span};
+use crate::doctor::finding::{Finding, FindingSubject, Severity};
+use crate::doctor::formatting::{format_duration, format_list, pluralize};
+use crate::doctor::snapshot::BrokerSnapshot;
 use crate::groups::is_system_group;
 
 /// The rules whose findings explain that a setting disallows a request.
-const SETTINGS: [&str; 6] = [
+const SETTING_RULES: [&str; 6] = [
     "group-disabled",
     "topic-permission",
     "broker-permission",
@@ -23,80 +23,86 @@ const SETTINGS: [&str; 6] = [
     "lite-quota",
 ];
 /// The rules whose errors explain that a broker cannot serve.
-const OUTAGES: [&str; 6] =
+const OUTAGE_RULES: [&str; 6] =
     ["no-quorum", "no-master", "disk-full", "replica-down", "read-fails", "inconsistent-subscriptions"];
 
 /// A server that has refused.
 #[derive(Clone, Copy)]
-enum Server<'a> {
-    Broker(&'a Broker),
+enum RefusingServer<'a> {
+    Broker(&'a BrokerSnapshot),
     NameServer(&'a str),
 }
 
 /// Refusals that make one finding, the latest first. It is never empty.
-struct Series<'a>(Vec<(Server<'a>, &'a Refusal)>);
+struct RefusalSeries<'a>(Vec<(RefusingServer<'a>, &'a Refusal)>);
 
-pub(super) fn check(exam: &mut Exam<'_>) {
-    let snapshot = exam.snapshot;
-    let of_brokers = snapshot.diagnosed().flat_map(|(broker, _, known)| {
-        known.refusals.iter().chain(&known.other_refusals).map(move |one| (Server::Broker(broker), one))
+pub(super) fn check(ctx: &mut RuleContext<'_>) {
+    let snapshot = ctx.snapshot;
+    let broker_refusals = snapshot.process_diagnostics().flat_map(|(broker, _, diagnostics)| {
+        diagnostics
+            .refusals
+            .iter()
+            .chain(&diagnostics.other_refusals)
+            .map(move |refusal| (RefusingServer::Broker(broker), refusal))
     });
-    let of_name_servers = snapshot.name_servers.iter().flat_map(|server| {
+    let name_server_refusals = snapshot.name_servers.iter().flat_map(|server| {
         let refusals = server.routes.iter().flat_map(|routes| &routes.refusals);
-        refusals.map(|one| (Server::NameServer(&server.address), one))
+        refusals.map(|refusal| (RefusingServer::NameServer(&server.address), refusal))
     });
     // Java's clients repeat their rarest requests every 30 s.
-    let is_current = |one: &Refusal| {
-        matches!(one.kind, RefusalKind::Login | RefusalKind::OtherMachine)
-            || one.ago_ms < exam.patience_ms * 2
+    let is_current = |refusal: &Refusal| {
+        matches!(refusal.kind, RefusalKind::Login | RefusalKind::OtherMachine)
+            || refusal.ago_ms < ctx.patience_ms * 2
     };
     // The consoles' probe meets every outage, and its own alert reports that. What is wrong with its user is still a finding.
-    let is_of_probe = |one: &Refusal| {
-        one.topic == topic::PROBE && !matches!(one.kind, RefusalKind::Login | RefusalKind::OldPassword)
+    let is_probe = |refusal: &Refusal| {
+        refusal.topic == topic::PROBE
+            && !matches!(refusal.kind, RefusalKind::Login | RefusalKind::OldPassword)
     };
     let mut all = BTreeMap::<_, Vec<_>>::new();
-    for (server, one) in
-        of_brokers.chain(of_name_servers).filter(|(_, one)| is_current(one) && !is_of_probe(one))
+    for (server, refusal) in broker_refusals
+        .chain(name_server_refusals)
+        .filter(|(_, refusal)| is_current(refusal) && !is_probe(refusal))
     {
-        all.entry((one.kind, key(server, one))).or_default().push((server, one));
+        all.entry((refusal.kind, grouping_key(server, refusal))).or_default().push((server, refusal));
     }
     for ((kind, _), mut refusals) in all {
-        refusals.sort_by_key(|(_, one)| one.ago_ms);
-        let series = Series(refusals);
+        refusals.sort_by_key(|(_, refusal)| refusal.ago_ms);
+        let series = RefusalSeries(refusals);
         match kind {
-            RefusalKind::Login => logins(exam, &series),
-            RefusalKind::OldPassword => old_password(exam, &series),
-            RefusalKind::Invalid => invalid(exam, &series),
-            RefusalKind::UnknownTopic => unknown_topic(exam, &series),
-            RefusalKind::UnknownGroup => unknown_group(exam, series),
-            RefusalKind::Disallowed => disallowed(exam, &series),
-            RefusalKind::SendLimit => limited(exam, &series),
-            RefusalKind::Late => late(exam, &series),
-            RefusalKind::Unsupported => unsupported(exam, &series),
-            RefusalKind::Connection => connections(exam, &series),
-            RefusalKind::OtherMachine => other_machines(exam, &series),
-            RefusalKind::Peer => peers(exam, &series),
-            RefusalKind::Registration => registration(exam, &series),
-            RefusalKind::Transient => unavailable(exam, &series),
+            RefusalKind::Login => report_logins(ctx, &series),
+            RefusalKind::OldPassword => report_old_password(ctx, &series),
+            RefusalKind::Invalid => report_invalid(ctx, &series),
+            RefusalKind::UnknownTopic => report_unknown_topic(ctx, &series),
+            RefusalKind::UnknownGroup => report_unknown_group(ctx, series),
+            RefusalKind::Disallowed => report_disallowed(ctx, &series),
+            RefusalKind::SendLimit => report_send_limit(ctx, &series),
+            RefusalKind::Late => report_late_acks(ctx, &series),
+            RefusalKind::Unsupported => report_unsupported(ctx, &series),
+            RefusalKind::Connection => report_connections(ctx, &series),
+            RefusalKind::OtherMachine => report_remote_hosts(ctx, &series),
+            RefusalKind::Peer => report_peers(ctx, &series),
+            RefusalKind::Registration => report_registration(ctx, &series),
+            RefusalKind::Transient => report_unavailable(ctx, &series),
         }
     }
 }
 
 /// What refusals of one kind must share to make one finding.
-fn key<'a>(server: Server<'a>, one: &'a Refusal) -> [&'a str; 3] {
-    match one.kind {
-        RefusalKind::Login | RefusalKind::OldPassword => [&one.user, "", ""],
+fn grouping_key<'a>(server: RefusingServer<'a>, refusal: &'a Refusal) -> [&'a str; 3] {
+    match refusal.kind {
+        RefusalKind::Login | RefusalKind::OldPassword => [&refusal.user, "", ""],
         RefusalKind::Peer => [server.name(), "", ""],
-        RefusalKind::UnknownTopic => [&one.topic, "", ""],
-        RefusalKind::UnknownGroup | RefusalKind::Registration => [&one.group, "", ""],
-        RefusalKind::SendLimit => [&one.topic, &one.user, &one.code],
+        RefusalKind::UnknownTopic => [&refusal.topic, "", ""],
+        RefusalKind::UnknownGroup | RefusalKind::Registration => [&refusal.group, "", ""],
+        RefusalKind::SendLimit => [&refusal.topic, &refusal.user, &refusal.code],
         RefusalKind::OtherMachine => [server.name(), "", ""],
-        RefusalKind::Unsupported | RefusalKind::Connection => [server.name(), &one.request, ""],
-        _ => [&one.topic, &one.group, &one.code],
+        RefusalKind::Unsupported | RefusalKind::Connection => [server.name(), &refusal.request, ""],
+        _ => [&refusal.topic, &refusal.group, &refusal.code],
     }
 }
 
-impl<'a> Server<'a> {
+impl<'a> RefusingServer<'a> {
     fn name(self) -> &'a str {
         match self {
             Self::Broker(broker) => &broker.name,
@@ -104,93 +110,102 @@ impl<'a> Server<'a> {
         }
     }
 
-    fn broker(self) -> Option<&'a Broker> {
+    fn broker(self) -> Option<&'a BrokerSnapshot> {
         if let Self::Broker(broker) = self { Some(broker) } else { None }
     }
 }
 
-impl<'a> Series<'a> {
-    fn last(&self) -> &'a Refusal {
+impl<'a> RefusalSeries<'a> {
+    fn latest(&self) -> &'a Refusal {
         self.0[0].1
     }
 
-    fn brokers(&self) -> impl Iterator<Item = &'a Broker> {
+    fn brokers(&self) -> impl Iterator<Item = &'a BrokerSnapshot> {
         self.0.iter().filter_map(|(server, _)| server.broker())
     }
 
     /// Whether the refusals have gone on for longer than a client needs to learn of a change.
-    fn is_repeated(&self, exam: &Exam<'_>) -> bool {
-        self.0.iter().any(|(_, one)| one.lasted_ms >= exam.patience_ms / 2)
+    fn is_repeated(&self, ctx: &RuleContext<'_>) -> bool {
+        self.0.iter().any(|(_, refusal)| refusal.lasted_ms >= ctx.patience_ms / 2)
     }
 
     /// Whether they still go on, and have filled more seconds than some failovers or rebalances in a row.
-    fn is_persistent(&self, exam: &Exam<'_>) -> bool {
-        let is_dense = |one: &Refusal| i64::from(one.seconds) * 1_000 > exam.patience_ms / 2;
-        self.0.iter().any(|(_, one)| is_dense(one) && one.ago_ms < exam.patience_ms / 2)
+    fn is_persistent(&self, ctx: &RuleContext<'_>) -> bool {
+        let is_dense = |refusal: &Refusal| i64::from(refusal.seconds) * 1_000 > ctx.patience_ms / 2;
+        self.0.iter().any(|(_, refusal)| is_dense(refusal) && refusal.ago_ms < ctx.patience_ms / 2)
     }
 
     /// Whether one of their brokers has just restarted or changed its leader.
-    fn is_after_outage(&self, exam: &Exam<'_>) -> bool {
+    fn is_after_outage(&self, ctx: &RuleContext<'_>) -> bool {
         self.brokers().any(|broker| {
             let reports = broker.processes.iter().filter_map(|process| process.diagnostics.as_ref());
-            let failover_ms = reports.filter_map(|known| known.replication.failover_ago_ms).min();
-            exam.is_settling(broker) || failover_ms.is_some_and(|ms| ms < exam.patience_ms * 2)
+            let failover_ms = reports.filter_map(|diagnostics| diagnostics.replication.failover_ago_ms).min();
+            ctx.recently_restarted(broker) || failover_ms.is_some_and(|ms| ms < ctx.patience_ms * 2)
         })
     }
 
     /// Whether one of these rules has found their cause.
-    fn is_explained(&self, exam: &Exam<'_>, rules: &[&str], severity: Severity) -> bool {
-        let Refusal { topic, group, .. } = self.last();
-        let fits = |named: &Option<String>, own: &str| named.as_ref().is_none_or(|named| named == own);
-        exam.findings.iter().any(|finding| {
-            let is_here = self.brokers().any(|broker| fits(&finding.broker, &broker.name));
-            let is_about = fits(&finding.group, group) && fits(&finding.topic, topic);
+    fn is_explained(&self, ctx: &RuleContext<'_>, rules: &[&str], severity: Severity) -> bool {
+        let Refusal { topic, group, .. } = self.latest();
+        let is_match = |named: &Option<String>, own: &str| named.as_ref().is_none_or(|named| named == own);
+        ctx.findings.iter().any(|finding| {
+            let is_here = self.brokers().any(|broker| is_match(&finding.broker, &broker.name));
+            let is_about = is_match(&finding.group, group) && is_match(&finding.topic, topic);
             finding.severity >= severity && rules.contains(&finding.rule) && is_here && is_about
         })
     }
 
     /// The topic and group that the requests name, and the server if there is only one.
-    fn subject(&self) -> Subject<'a> {
+    fn subject(&self) -> FindingSubject<'a> {
         let (server, last) = self.0[0];
         let named = |name: &'a str| Some(name).filter(|name| !name.is_empty());
-        let subject = Subject { topic: named(&last.topic), group: named(&last.group), ..Subject::default() };
+        let subject = FindingSubject {
+            topic: named(&last.topic),
+            group: named(&last.group),
+            ..FindingSubject::default()
+        };
         match server {
             _ if self.0.iter().any(|(other, _)| other.name() != server.name()) => subject,
-            Server::Broker(broker) => subject.at(&broker.name),
-            Server::NameServer(address) => {
-                Subject { server: Some(format!("name server {address}")), ..subject }
+            RefusingServer::Broker(broker) => subject.on_broker(&broker.name),
+            RefusingServer::NameServer(address) => {
+                FindingSubject { server: Some(format!("name server {address}")), ..subject }
             }
         }
     }
 
     /// `35 requests refused, from 10.0.0.7, the last 1 s ago`.
-    fn facts(&self, noun: &str, verb: &str) -> String {
-        let count: u64 = self.0.iter().map(|(_, one)| one.count).sum();
-        let hosts = self.0.iter().flat_map(|(_, one)| one.other_hosts.iter().chain([&one.host]));
-        let (hosts, ago) = (list(BTreeSet::from_iter(hosts)), span(self.last().ago_ms));
-        format!("{} {verb}, from {hosts}, the last {ago} ago", several(count, noun))
+    fn summary(&self, noun: &str, verb: &str) -> String {
+        let count: u64 = self.0.iter().map(|(_, refusal)| refusal.count).sum();
+        let hosts = self.0.iter().flat_map(|(_, refusal)| refusal.other_hosts.iter().chain([&refusal.host]));
+        let (hosts, ago) = (format_list(BTreeSet::from_iter(hosts)), format_duration(self.latest().ago_ms));
+        format!("{} {verb}, from {hosts}, the last {ago} ago", pluralize(count, noun))
     }
 
     /// What the last client was told.
     fn response(&self) -> String {
-        let Refusal { request, code, user, reason, .. } = self.last();
+        let Refusal { request, code, user, reason, .. } = self.latest();
         let user = if user.is_empty() { String::new() } else { format!(" of user {user}") };
         format!("{request}{user} got {code}: {}", reason.trim()).trim_end_matches([':', ' ']).to_owned()
     }
 
-    fn report<'e>(&self, exam: &'e mut Exam<'_>, severity: Severity, rule: &'static str) -> &'e mut Finding {
-        exam.add(severity, rule, self.subject(), self.facts("request", "refused")).evidence(self.response())
+    fn report<'e>(
+        &self,
+        ctx: &'e mut RuleContext<'_>,
+        severity: Severity,
+        rule: &'static str,
+    ) -> &'e mut Finding {
+        ctx.add(severity, rule, self.subject(), self.summary("request", "refused")).evidence(self.response())
     }
 }
 
-fn logins(exam: &mut Exam<'_>, series: &Series<'_>) {
-    let Refusal { user, reason, ago_ms, .. } = series.last();
+fn report_logins(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
+    let Refusal { user, reason, ago_ms, .. } = series.latest();
     let who = if user.is_empty() { "clients without a user".to_owned() } else { format!("user {user}") };
-    let severity = Warning.once(*ago_ms < exam.patience_ms * 6);
-    let summary = series.facts("request", "refused");
-    let finding = exam.add(severity, "refused-logins", Subject::server(who), summary).evidence(reason);
-    let of_brokers = series.0.iter().filter_map(|(server, one)| Some((server.broker()?, *one)));
-    let grants = grants::missing(of_brokers);
+    let severity = Warning.or_note_unless(*ago_ms < ctx.patience_ms * 6);
+    let summary = series.summary("request", "refused");
+    let finding = ctx.add(severity, "refused-logins", FindingSubject::server(who), summary).evidence(reason);
+    let broker_refusals = series.0.iter().filter_map(|(server, refusal)| Some((server.broker()?, *refusal)));
+    let grants = grants::missing(broker_refusals);
     if user.is_empty() {
         finding.advice("give these clients credentials.");
     } else if !grants.is_empty() {
@@ -206,19 +221,20 @@ fn logins(exam: &mut Exam<'_>, series: &Series<'_>) {
 }
 
 /// During a correct change of a password, clients such as the console use the old one until their restart.
-fn old_password(exam: &mut Exam<'_>, series: &Series<'_>) {
-    let severity = Warning.once(series.0.iter().any(|(_, one)| one.lasted_ms >= exam.patience_ms * 6));
-    let subject = Subject::server(format!("user {}", series.last().user));
-    exam.add(severity, "old-password", subject, series.facts("request", "with the replaced password"))
+fn report_old_password(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
+    let severity =
+        Warning.or_note_unless(series.0.iter().any(|(_, refusal)| refusal.lasted_ms >= ctx.patience_ms * 6));
+    let subject = FindingSubject::server(format!("user {}", series.latest().user));
+    ctx.add(severity, "old-password", subject, series.summary("request", "with the replaced password"))
         .advice("the brokers refuse them. Give the clients on these hosts the new password, unless they have it by now.");
 }
 
-fn invalid(exam: &mut Exam<'_>, series: &Series<'_>) {
-    let severity = if series.is_repeated(exam) { Error } else { Warning };
-    let finding = series.report(exam, severity, "refused-requests");
-    let Refusal { request, code, .. } = series.last();
+fn report_invalid(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
+    let severity = if series.is_repeated(ctx) { Error } else { Warning };
+    let finding = series.report(ctx, severity, "refused-requests");
+    let Refusal { request, code, .. } = series.latest();
     let is_send = request.starts_with("SEND_");
-    let has_no_filters = |broker: &Broker| broker.setting("enablePropertyFilter") == Some(false);
+    let has_no_filters = |broker: &BrokerSnapshot| broker.setting("enablePropertyFilter") == Some(false);
     if !is_send && code == "SYSTEM_ERROR" && series.brokers().any(has_no_filters) {
         finding.evidence("SQL92 filters need enablePropertyFilter=true");
     }
@@ -229,22 +245,22 @@ fn invalid(exam: &mut Exam<'_>, series: &Series<'_>) {
     });
 }
 
-fn disallowed(exam: &mut Exam<'_>, series: &Series<'_>) {
-    if !series.is_explained(exam, &SETTINGS, Warning) {
-        let severity = Warning.once(series.is_repeated(exam));
-        series.report(exam, severity, "refused-requests").advice(
+fn report_disallowed(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
+    if !series.is_explained(ctx, &SETTING_RULES, Warning) {
+        let severity = Warning.or_note_unless(series.is_repeated(ctx));
+        series.report(ctx, severity, "refused-requests").advice(
             "correct the client, or the setting that stands against it. After a change, clients need 30 s to get the new route.",
         );
     }
 }
 
-fn unavailable(exam: &mut Exam<'_>, series: &Series<'_>) {
+fn report_unavailable(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
     // A broker that has started refuses a consumer's pulls until its next heartbeat, for up to 30 s.
-    if series.is_persistent(exam)
-        && !series.is_after_outage(exam)
-        && !series.is_explained(exam, &OUTAGES, Error)
+    if series.is_persistent(ctx)
+        && !series.is_after_outage(ctx)
+        && !series.is_explained(ctx, &OUTAGE_RULES, Error)
     {
-        let finding = series.report(exam, Warning, "refused-requests");
+        let finding = series.report(ctx, Warning, "refused-requests");
         finding.advice(
             "this has lasted for longer than a failover or a rebalance. See the broker's load and its log.",
         );
@@ -254,46 +270,55 @@ fn unavailable(exam: &mut Exam<'_>, series: &Series<'_>) {
     }
 }
 
-fn unknown_topic(exam: &mut Exam<'_>, series: &Series<'_>) {
-    let (snapshot, name) = (exam.snapshot, series.last().topic.as_str());
-    let topics = || snapshot.served().flat_map(|(_, tables)| tables.topics.keys().map(String::as_str));
-    let is_reported =
-        exam.findings.iter().any(|one| one.rule == "unknown-topic" && one.topic.as_deref() == Some(name));
+fn report_unknown_topic(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
+    let (snapshot, name) = (ctx.snapshot, series.latest().topic.as_str());
+    let topics =
+        || snapshot.broker_metadata().flat_map(|(_, metadata)| metadata.topics.keys().map(String::as_str));
+    let is_reported = ctx
+        .findings
+        .iter()
+        .any(|finding| finding.rule == "unknown-topic" && finding.topic.as_deref() == Some(name));
     // A broker that is restarting, or cannot be asked, may have it.
-    let is_unsure = snapshot.served().count() < snapshot.brokers.len()
-        || snapshot.lost.values().any(|lost| lost.ago_ms < exam.patience_ms);
+    let is_unsure = snapshot.broker_metadata().count() < snapshot.brokers.len()
+        || snapshot.lost.values().any(|lost| lost.ago_ms < ctx.patience_ms);
     let Some(first) = snapshot.brokers.first().filter(|_| !is_unsure && !is_reported) else { return };
-    if name.is_empty() || topic::is_optional(name) || topics().any(|known| known == name) {
+    if name.is_empty() || topic::is_optional(name) || topics().any(|existing| existing == name) {
         return;
     }
     // Tools ask name servers too, but only once, and for the trace topic with each message that they show.
     let is_trace = name == topic::TRACE;
-    if is_trace && !series.is_persistent(exam) {
+    if is_trace && !series.is_persistent(ctx) {
         return;
     }
-    let severity = Warning.once(series.brokers().next().is_some() || series.is_repeated(exam));
-    let finding = exam
-        .add(severity, "unknown-topic", Subject::topic(name), "clients ask for it, but it does not exist")
-        .evidence(series.facts("request", "refused"));
+    let severity = Warning.or_note_unless(series.brokers().next().is_some() || series.is_repeated(ctx));
+    let finding = ctx
+        .add(
+            severity,
+            "unknown-topic",
+            FindingSubject::topic(name),
+            "clients ask for it, but it does not exist",
+        )
+        .evidence(series.summary("request", "refused"));
     if is_trace {
         finding.advice("their message traces are lost. Set traceTopicEnable=true on a broker and restart it, or turn tracing off in the clients.");
         return;
     }
-    if let Some(similar) = nearest(name, topics().filter(|known| !topic::is_optional(known))) {
+    if let Some(similar) = nearest(name, topics().filter(|existing| !topic::is_optional(existing))) {
         finding.evidence(format!("a topic with a similar name exists: {similar}"));
     }
     if !snapshot.lost.is_empty() {
-        finding.evidence(format!("it may be on a broker that is down: {}", list(snapshot.lost.keys())));
+        finding
+            .evidence(format!("it may be on a broker that is down: {}", format_list(snapshot.lost.keys())));
     }
     finding
         .advice("correct the name or the namespace in the clients, or create the topic:")
         .mqadmin("updateTopic", &[("-c", &first.cluster), ("-t", &name)]);
 }
 
-fn unknown_group<'a>(exam: &mut Exam<'a>, mut series: Series<'a>) {
-    let name = series.last().group.as_str();
-    let refuses_it = |broker: &Broker| {
-        let groups = broker.tables.as_ref().map(|tables| &tables.groups.subscription_group_table);
+fn report_unknown_group<'a>(ctx: &mut RuleContext<'a>, mut series: RefusalSeries<'a>) {
+    let name = series.latest().group.as_str();
+    let refuses_it = |broker: &BrokerSnapshot| {
+        let groups = broker.metadata.as_ref().map(|metadata| &metadata.groups.subscription_group_table);
         groups.is_some_and(|groups| !groups.contains_key(name))
             && broker.setting("autoCreateSubscriptionGroup") == Some(false)
     };
@@ -301,27 +326,27 @@ fn unknown_group<'a>(exam: &mut Exam<'a>, mut series: Series<'a>) {
     let Some(broker) = series.brokers().next().filter(|_| !name.is_empty() && !is_system_group(name)) else {
         return;
     };
-    if !series.is_explained(exam, &["group-missing"], Warning) {
-        let severity = if series.is_repeated(exam) { Error } else { Warning };
+    if !series.is_explained(ctx, &["group-missing"], Warning) {
+        let severity = if series.is_repeated(ctx) { Error } else { Warning };
         let summary = "its consumers get no messages: the group does not exist";
-        exam.add(severity, "unknown-group", Subject::group(name), summary)
-            .evidence(series.facts("request", "refused"))
+        ctx.add(severity, "unknown-group", FindingSubject::group(name), summary)
+            .evidence(series.summary("request", "refused"))
             .advice("autoCreateSubscriptionGroup is false. Correct the name in the consumers, or create the group:")
             .mqadmin("updateSubGroup", &[("-c", &broker.cluster), ("-g", &name)]);
     }
 }
 
-fn limited(exam: &mut Exam<'_>, series: &Series<'_>) {
-    let severity = Warning.once(series.is_repeated(exam));
-    exam.add(severity, "send-limit", series.subject(), series.facts("send", "over a limit"))
+fn report_send_limit(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
+    let severity = Warning.or_note_unless(series.is_repeated(ctx));
+    ctx.add(severity, "send-limit", series.subject(), series.summary("send", "over a limit"))
         .evidence(series.response())
         .advice("slow these producers down, or raise the limit with mqadmin updateSendLimit.");
 }
 
-fn late(exam: &mut Exam<'_>, series: &Series<'_>) {
+fn report_late_acks(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
     // Clients repeat the acknowledgements whose responses they have lost.
-    let severity = Warning.once(series.is_repeated(exam) && !series.is_after_outage(exam));
-    let (noun, advice) = if series.last().request == RequestCode::EndTransaction.name() {
+    let severity = Warning.or_note_unless(series.is_repeated(ctx) && !series.is_after_outage(ctx));
+    let (noun, advice) = if series.latest().request == RequestCode::EndTransaction.name() {
         (
             "transaction outcome",
             "a check had ended them the other way. The producer's checker must return UNKNOWN while its transaction runs.",
@@ -332,69 +357,78 @@ fn late(exam: &mut Exam<'_>, series: &Series<'_>) {
             "the invisible time was over, so their messages are delivered again. Lengthen it, or receive fewer messages at a time.",
         )
     };
-    exam.add(severity, "late-acknowledgements", series.subject(), series.facts(noun, "came too late"))
+    ctx.add(severity, "late-acknowledgements", series.subject(), series.summary(noun, "came too late"))
         .advice(advice);
 }
 
-fn unsupported(exam: &mut Exam<'_>, series: &Series<'_>) {
-    let of_name_servers = [RequestCode::GetRouteInfoByTopic, RequestCode::RegisterBroker];
-    if of_name_servers.iter().any(|code| code.name() == series.last().request) {
+fn report_unsupported(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
+    let name_server_codes = [RequestCode::GetRouteInfoByTopic, RequestCode::RegisterBroker];
+    if name_server_codes.iter().any(|code| code.name() == series.latest().request) {
         series
-            .report(exam, Warning, "refused-requests")
+            .report(ctx, Warning, "refused-requests")
             .advice("these hosts take this broker for a name server. Correct their namesrvAddr; name servers listen on port 9876.");
-    } else if series.is_repeated(exam) {
+    } else if series.is_repeated(ctx) {
         // RocketMQ's dashboards and brokers probe for features.
         series
-            .report(exam, Severity::Note, "refused-requests")
+            .report(ctx, Severity::Note, "refused-requests")
             .advice("check the client's address. docs/compatibility.md lists the features that are missing.");
     }
 }
 
-fn connections(exam: &mut Exam<'_>, series: &Series<'_>) {
-    let severity = Warning.once(series.is_repeated(exam));
-    exam.add(severity, "refused-connections", series.subject(), series.facts("connection", "refused"))
-        .evidence(&series.last().reason)
+fn report_connections(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
+    let severity = Warning.or_note_unless(series.is_repeated(ctx));
+    ctx.add(severity, "refused-connections", series.subject(), series.summary("connection", "refused"))
+        .evidence(&series.latest().reason)
         .advice("check the port, the protocol and the TLS settings of these clients. Block hosts that you do not know.");
 }
 
-fn other_machines(exam: &mut Exam<'_>, series: &Series<'_>) {
-    let severity = Warning.once(series.last().ago_ms < exam.patience_ms * 6);
-    exam.add(severity, "refused-machines", series.subject(), series.facts("request", "refused"))
-        .evidence(&series.last().reason)
+fn report_remote_hosts(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
+    let severity = Warning.or_note_unless(series.latest().ago_ms < ctx.patience_ms * 6);
+    ctx.add(severity, "refused-machines", series.subject(), series.summary("request", "refused"))
+        .evidence(&series.latest().reason)
         .advice(
             "if these hosts are yours, turn on users or set openToAll=true for the server, and restart it.",
         );
 }
 
-fn peers(exam: &mut Exam<'_>, series: &Series<'_>) {
-    let severity = Warning.once(series.is_repeated(exam));
-    exam.add(severity, "unproven-peer", series.subject(), series.facts("replication connection", "refused"))
-        .evidence(&series.last().reason)
+fn report_peers(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
+    let severity = Warning.or_note_unless(series.is_repeated(ctx));
+    ctx.add(severity, "unproven-peer", series.subject(), series.summary("replication connection", "refused"))
+        .evidence(&series.latest().reason)
         .advice("give every slave and replica the same innerClientAuthenticationCredentials. Stop a process that you do not know.");
 }
 
-fn registration(exam: &mut Exam<'_>, series: &Series<'_>) {
-    let Refusal { group: broker, reason, code, ago_ms, .. } = series.last();
-    let subject = if broker.is_empty() { series.subject() } else { Subject::broker(broker) };
+fn report_registration(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
+    let Refusal { group: broker, reason, code, ago_ms, .. } = series.latest();
+    let subject = if broker.is_empty() { series.subject() } else { FindingSubject::broker(broker) };
     if code == SECOND_GROUP {
         // Without a leader the diagnosis says which group to keep.
-        if exam.findings.iter().any(|one| one.rule == "no-quorum" && one.broker.as_ref() == Some(broker)) {
+        if ctx
+            .findings
+            .iter()
+            .any(|finding| finding.rule == "no-quorum" && finding.broker.as_ref() == Some(broker))
+        {
             return;
         }
         // Its leader tries again every two seconds.
-        let is_refused = *ago_ms < exam.patience_ms / 4;
+        let is_refused = *ago_ms < ctx.patience_ms / 4;
         let summary = if is_refused {
             "a second Raft group claims this name, and the name servers refuse it".to_owned()
         } else {
-            format!("a second Raft group claimed this name, and was last refused {} ago", span(*ago_ms))
+            format!(
+                "a second Raft group claimed this name, and was last refused {} ago",
+                format_duration(*ago_ms)
+            )
         };
-        exam.add(Error.once(is_refused), "registration-conflict", subject, summary).evidence(reason).advice(
-            "keep its stores. While it is refused, mqadmin raftStatus on its leader says what to do.",
-        );
+        ctx.add(Error.or_note_unless(is_refused), "registration-conflict", subject, summary)
+            .evidence(reason)
+            .advice(
+                "keep its stores. While it is refused, mqadmin raftStatus on its leader says what to do.",
+            );
         return;
     }
-    let severity = Error.once(series.is_repeated(exam));
-    exam.add(severity, "registration-conflict", subject, series.facts("registration", "conflicted"))
+    let severity = Error.or_note_unless(series.is_repeated(ctx));
+    ctx.add(severity, "registration-conflict", subject, series.summary("registration", "conflicted"))
         .evidence(reason)
         .advice(
             "routes lack a broker's messages. Give each master its own brokerName, and each slave brokerRole=SLAVE and its own \

@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use config::Config;
-use diagnostics::Replication;
+use diagnostics::ReplicationFacts;
 use protocol::body::{RaftPeerStatus, RaftStatusBody};
 
-use super::Exam;
+use super::RuleContext;
+use crate::doctor::finding::FindingSubject;
 use crate::doctor::finding::Severity::{Error, Note, Warning};
-use crate::doctor::finding::Subject;
-use crate::doctor::snapshot::{Broker, Process, Snapshot};
-use crate::doctor::words::{host, list, size, span};
+use crate::doctor::formatting::{format_duration, format_list, host_of, size};
+use crate::doctor::snapshot::{BrokerSnapshot, ClusterSnapshot, ProcessSnapshot};
 use crate::peer_address::is_address_of;
 
 /// A replica that lacks so much is behind, if its leader does not say for how long it has been.
 const BEHIND_BYTES: i64 = 16 << 20;
 /// Settings that each replica has in its own file, and that should be the same nevertheless.
-const EQUAL_IN_FILES: [&str; 16] = [
+const MATCHING_FILE_KEYS: [&str; 16] = [
     "aclEnable",
     "authenticationEnabled",
     "authorizationEnabled",
@@ -36,47 +36,47 @@ const EQUAL_IN_FILES: [&str; 16] = [
     "tls.server.mode",
 ];
 /// Settings that depend on the site.
-const OWN_OF_STANDBYS: [&str; 4] =
+const STANDBY_SPECIFIC_KEYS: [&str; 4] =
     ["preferredLeaderId", "preferredLeaderIds", "raftGroupAddress", "raftGroupExternalAddress"];
 /// Settings in which a slave often differs from its master on purpose.
-const OWN_OF_SLAVES: [&str; 2] = ["brokerPermission", "flushDiskType"];
+const SLAVE_SPECIFIC_KEYS: [&str; 2] = ["brokerPermission", "flushDiskType"];
 
-pub(super) fn check(exam: &mut Exam<'_>) {
+pub(super) fn check(ctx: &mut RuleContext<'_>) {
     let config = Config::default();
-    for broker in &exam.snapshot.brokers {
+    for broker in &ctx.snapshot.brokers {
         if broker.processes.iter().any(|process| process.raft.is_some()) {
-            raft_group(exam, broker);
+            check_raft_group(ctx, broker);
         } else {
-            master_and_slaves(exam, broker);
+            check_master_and_slaves(ctx, broker);
         }
-        versions(exam, broker);
-        settings(exam, broker, &config);
+        check_versions(ctx, broker);
+        check_settings(ctx, broker, &config);
     }
 }
 
-fn subject(broker: &Broker, title: String) -> Subject<'_> {
-    Subject { server: Some(title), ..Subject::broker(&broker.name) }
+fn subject(broker: &BrokerSnapshot, title: String) -> FindingSubject<'_> {
+    FindingSubject { server: Some(title), ..FindingSubject::broker(&broker.name) }
 }
 
-fn lasted(process: &Process) -> Option<&Replication> {
+fn replication_facts(process: &ProcessSnapshot) -> Option<&ReplicationFacts> {
     process.diagnostics.as_ref().map(|diagnostics| &diagnostics.replication)
 }
 
-fn raft_group(exam: &mut Exam<'_>, broker: &Broker) {
+fn check_raft_group(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
     if let Some((leader, status)) = broker.leader().and_then(|leader| Some((leader, leader.raft.as_ref()?))) {
         for peer in status.peers.iter().filter(|peer| peer.node != status.node && !peer.is_standby) {
-            follower(exam, broker, (leader, status), peer);
+            check_follower(ctx, broker, (leader, status), peer);
         }
     }
     for process in &broker.processes {
-        process.raft.iter().for_each(|status| own_state(exam, broker, process, status));
+        process.raft.iter().for_each(|status| check_replica_state(ctx, broker, process, status));
     }
-    for (process, leader) in broker.unable_to_forward() {
+    for (process, leader) in broker.forwarding_failures() {
         // No route leads clients to a standby.
         let severity = if process.is_standby() { Note } else { Error };
         let summary =
             format!("cannot forward the requests of its clients to the leader at {}", leader.address);
-        exam.add(severity, "forwarding-fails", subject(broker, process.title()), summary)
+        ctx.add(severity, "forwarding-fails", subject(broker, process.label()), summary)
             .evidence(&leader.error)
             .advice(
                 "if that is not the leader's address, correct the leader's brokerIP1 or what it resolves to there, and restart the \
@@ -86,37 +86,37 @@ fn raft_group(exam: &mut Exam<'_>, broker: &Broker) {
 }
 
 /// A member as its leader sees it.
-fn follower(
-    exam: &mut Exam<'_>,
-    broker: &Broker,
-    (leader, status): (&Process, &RaftStatusBody),
+fn check_follower(
+    ctx: &mut RuleContext<'_>,
+    broker: &BrokerSnapshot,
+    (leader, status): (&ProcessSnapshot, &RaftStatusBody),
     peer: &RaftPeerStatus,
 ) {
-    let address = address_of(exam.snapshot, broker, status, peer);
+    let address = address_of(ctx.snapshot, broker, status, peer);
     let subject = subject(broker, format!("replica {} ({address})", peer.node));
-    let since = |of: fn(&Replication) -> &BTreeMap<String, i64>| {
-        lasted(leader).map(|known| of(known).get(&peer.node).copied().unwrap_or(0))
+    let since = |select: fn(&ReplicationFacts) -> &BTreeMap<String, i64>| {
+        replication_facts(leader).map(|facts| select(facts).get(&peer.node).copied().unwrap_or(0))
     };
-    let for_ms = |ms: Option<i64>| ms.map(|ms| format!(" for {}", span(ms))).unwrap_or_default();
-    let runs = broker.replica(&peer.node).is_some()
-        || exam.snapshot.waiting().any(|view| {
-            view.own.broker == broker.name && Some(view.own.node) == config::number_of(&peer.node)
+    let for_ms = |ms: Option<i64>| ms.map(|ms| format!(" for {}", format_duration(ms))).unwrap_or_default();
+    let is_running = broker.replica(&peer.node).is_some()
+        || ctx.snapshot.waiting_replicas().any(|view| {
+            view.own.broker == broker.name && Some(view.own.node) == config::parse_node_id(&peer.node)
         });
-    let (down_ms, behind_ms) = (since(|known| &known.down_ms), since(|known| &known.behind_ms));
-    let has_lasted = |ms: Option<i64>| ms.is_none_or(|ms| ms >= exam.patience_ms);
-    let is_planned = is_in_planned_stop(exam, broker, address);
+    let (down_ms, behind_ms) = (since(|facts| &facts.down_ms), since(|facts| &facts.behind_ms));
+    let has_lasted = |ms: Option<i64>| ms.is_none_or(|ms| ms >= ctx.patience_ms);
+    let is_planned = is_in_planned_stop(ctx, broker, address);
     // Behind a slow link a replica is silent for seconds between its responses.
-    let is_slow = runs && !has_lasted(down_ms) && has_lasted(behind_ms) && peer.matched < status.last;
+    let is_slow = is_running && !has_lasted(down_ms) && has_lasted(behind_ms) && peer.matched < status.last;
     if peer.alive == "no" && !is_slow {
         let alive = status.peers.iter().filter(|peer| peer.is_voter && peer.alive == "yes").count();
         let voters = status.peers.iter().filter(|peer| peer.is_voter).count();
-        let severity = Warning.once(has_lasted(down_ms) && !is_planned);
+        let severity = Warning.or_note_unless(has_lasted(down_ms) && !is_planned);
         let summary = format!("down{}; {alive} of {voters} replicas are left", for_ms(down_ms));
-        let finding = exam.add(severity, "replica-down", subject, summary);
+        let finding = ctx.add(severity, "replica-down", subject, summary);
         if is_planned {
             finding.evidence("it was stopped in order; its process may still be waiting for clients");
         }
-        if runs {
+        if is_running {
             finding.advice(format!(
                 "it runs, but does not respond to its leader on {}: check that port, its disk and its log.",
                 peer.address
@@ -124,32 +124,32 @@ fn follower(
         } else {
             finding
                 .advice("start it. If its machine is gone for good, replace it (docs/operate/replace-a-machine.md).")
-                .on_host(host(&peer.address), "systemctl start mqbroker");
+                .host_command(host_of(&peer.address), "systemctl start mqbroker");
         }
         return;
     }
-    if behind_ms.map_or(peer.behind_bytes > BEHIND_BYTES, |ms| ms >= exam.patience_ms / 4)
+    if behind_ms.map_or(peer.behind_bytes > BEHIND_BYTES, |ms| ms >= ctx.patience_ms / 4)
         && peer.matched < status.last
     {
-        let is_lasting = has_lasted(behind_ms) && !exam.is_settling(broker) && !is_planned;
+        let is_persistent = has_lasted(behind_ms) && !ctx.recently_restarted(broker) && !is_planned;
         let entries = status.last - peer.matched.max(0);
         let summary = format!(
             "behind its leader{}, by {entries} entries ({} KiB)",
             for_ms(behind_ms),
             peer.behind_bytes.max(0) >> 10
         );
-        exam.add(Warning.once(is_lasting), "replica-behind", subject, summary)
+        ctx.add(Warning.or_note_unless(is_persistent), "replica-behind", subject, summary)
             .advice("check its disk and its network. Restart no other replica until this returns:")
             .mqadmin("waitForReplica", &[("-b", &address)]);
     } else if !peer.is_voter {
-        exam.add(Note, "replica-not-voting", subject, "is copying the log, and votes when it has caught up");
+        ctx.add(Note, "replica-not-voting", subject, "is copying the log, and votes when it has caught up");
     }
 }
 
 /// The address under which a member is registered, or was last. Without one, the address by which its group knows it.
 fn address_of<'a>(
-    snapshot: &'a Snapshot,
-    broker: &'a Broker,
+    snapshot: &'a ClusterSnapshot,
+    broker: &'a BrokerSnapshot,
     status: &RaftStatusBody,
     peer: &'a RaftPeerStatus,
 ) -> &'a str {
@@ -172,19 +172,24 @@ fn address_of<'a>(
 
 /// Whether a replica has unregistered so recently that its restart may still be in progress. It stops at once as a follower, but its
 /// process ends only when its replicas of other groups have waited for their clients, for up to `handOverWaitTimeSeconds`.
-fn is_in_planned_stop(exam: &Exam<'_>, broker: &Broker, address: &str) -> bool {
+fn is_in_planned_stop(ctx: &RuleContext<'_>, broker: &BrokerSnapshot, address: &str) -> bool {
     let wait_ms = broker.setting::<u32>("handOverWaitTimeSeconds").map_or(0, |wait| i64::from(wait) * 1_000);
-    let departures = exam.snapshot.departed().filter(|(_, departed, _)| *departed == address);
+    let departures = ctx.snapshot.departed().filter(|(_, departed, _)| *departed == address);
     let mut stops = departures.filter_map(|(.., departed)| departed.unregistered_ago_ms);
-    stops.any(|ago_ms| ago_ms < wait_ms + exam.patience_ms)
+    stops.any(|ago_ms| ago_ms < wait_ms + ctx.patience_ms)
 }
 
 /// A replica as it sees itself.
-fn own_state(exam: &mut Exam<'_>, broker: &Broker, process: &Process, status: &RaftStatusBody) {
-    let subject = || subject(broker, process.title());
+fn check_replica_state(
+    ctx: &mut RuleContext<'_>,
+    broker: &BrokerSnapshot,
+    process: &ProcessSnapshot,
+    status: &RaftStatusBody,
+) {
+    let subject = || subject(broker, process.label());
     match status.state.as_str() {
         "diverged" => {
-            _ = exam
+            _ = ctx
                 .add(
                     Error,
                     "replica-diverged",
@@ -197,7 +202,7 @@ fn own_state(exam: &mut Exam<'_>, broker: &Broker, process: &Process, status: &R
                 .mqadmin("waitForReplica", &[("-b", &process.address)])
         }
         "disputed" => {
-            _ = exam
+            _ = ctx
                 .add(
                     Error,
                     "replica-diverged",
@@ -210,7 +215,7 @@ fn own_state(exam: &mut Exam<'_>, broker: &Broker, process: &Process, status: &R
         "incomplete" if broker.leader().is_some() => {
             let bytes = process.diagnostics.as_ref().map_or(0, |facts| facts.replication.missing_bytes);
             let summary = format!("lacks the first {} of its group's log, and serves nothing", size(bytes));
-            exam.add(Error, "replica-incomplete", subject(), summary)
+            ctx.add(Error, "replica-incomplete", subject(), summary)
                 .advice("it fetches that part when its disk has room and a replica that has it runs. See its log, and wait for it.")
                 .mqadmin("waitForReplica", &[("-b", &process.address)]);
         }
@@ -219,14 +224,14 @@ fn own_state(exam: &mut Exam<'_>, broker: &Broker, process: &Process, status: &R
                 "diverged from its group and rebuilt itself; rebuilds since its startup: {}",
                 status.rebuilds
             );
-            exam.add(Warning, "replica-diverged", subject(), summary)
+            ctx.add(Warning, "replica-diverged", subject(), summary)
                 .advice("its log says what differed. Check its disk; a restart clears this finding.")
-                .on_host(host(&process.address), "journalctl -u mqbroker --grep diverged");
+                .host_command(host_of(&process.address), "journalctl -u mqbroker --grep diverged");
         }
         _ => {}
     }
     if status.on_probation && broker.leader().is_some() {
-        exam.add(
+        ctx.add(
             Note,
             "replica-not-voting",
             subject(),
@@ -235,17 +240,19 @@ fn own_state(exam: &mut Exam<'_>, broker: &Broker, process: &Process, status: &R
     }
 }
 
-fn master_and_slaves(exam: &mut Exam<'_>, broker: &Broker) {
+fn check_master_and_slaves(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
     let Some(master) = broker.leader() else {
         if broker.unreachable.is_empty() {
-            let slaves = list(broker.processes.iter().map(|process| &process.address));
-            let alone_ms =
-                |slave| lasted(slave).map_or(i64::MAX, |known| known.without_master_ms.unwrap_or(0));
-            let is_lasting = broker.processes.iter().any(|slave| alone_ms(slave) >= exam.patience_ms);
-            exam.add(
-                Error.once(is_lasting),
+            let slaves = format_list(broker.processes.iter().map(|process| &process.address));
+            let disconnected_ms = |slave| {
+                replication_facts(slave).map_or(i64::MAX, |facts| facts.without_master_ms.unwrap_or(0))
+            };
+            let is_persistent =
+                broker.processes.iter().any(|slave| disconnected_ms(slave) >= ctx.patience_ms);
+            ctx.add(
+                Error.or_note_unless(is_persistent),
                 "no-master",
-                Subject::broker(&broker.name),
+                FindingSubject::broker(&broker.name),
                 "has no master, so it accepts no messages",
             )
             .evidence(format!("its slaves still serve consumers: {slaves}"))
@@ -255,30 +262,32 @@ fn master_and_slaves(exam: &mut Exam<'_>, broker: &Broker) {
     };
     let is_sync = master.setting::<String>("brokerRole").is_some_and(|role| role == "SYNC_MASTER");
     let slaves = master.ha.as_ref().map(|ha| &ha.ha_connection_info[..]);
-    let alone_ms = lasted(master).and_then(|known| known.without_slave_ms);
-    if slaves.is_some_and(<[_]>::is_empty) && (is_sync || alone_ms.is_some()) {
-        let is_lasting = lasted(master).is_none() || alone_ms.is_some_and(|ms| ms >= exam.patience_ms);
+    let disconnected_ms = replication_facts(master).and_then(|facts| facts.without_slave_ms);
+    if slaves.is_some_and(<[_]>::is_empty) && (is_sync || disconnected_ms.is_some()) {
+        let is_persistent =
+            replication_facts(master).is_none() || disconnected_ms.is_some_and(|ms| ms >= ctx.patience_ms);
         let (severity, effect) = if is_sync {
             (Error, "sends get SLAVE_NOT_AVAILABLE")
         } else {
             (Warning, "new messages have no copy")
         };
-        let since = alone_ms.map(|ms| format!(" for {}", span(ms))).unwrap_or_default();
-        exam.add(
-            severity.once(is_lasting),
+        let since = disconnected_ms.map(|ms| format!(" for {}", format_duration(ms))).unwrap_or_default();
+        ctx.add(
+            severity.or_note_unless(is_persistent),
             "replica-down",
-            subject(broker, master.title()),
+            subject(broker, master.label()),
             format!("no slave{since}: {effect}"),
         )
         .advice("start the slave, and check that it reaches the master's haListenPort.")
         .mqadmin("haStatus", &[("-b", &master.address)]);
     }
     for slave in slaves.unwrap_or_default() {
-        let behind_ms = lasted(master).map(|known| known.behind_ms.get(&slave.addr).copied().unwrap_or(0));
-        if behind_ms.map_or(slave.diff > BEHIND_BYTES, |ms| ms >= exam.patience_ms) {
+        let behind_ms =
+            replication_facts(master).map(|facts| facts.behind_ms.get(&slave.addr).copied().unwrap_or(0));
+        if behind_ms.map_or(slave.diff > BEHIND_BYTES, |ms| ms >= ctx.patience_ms) {
             let summary = format!("behind its master by {} KiB", slave.diff >> 10);
-            exam.add(
-                Warning.once(!exam.is_settling(broker)),
+            ctx.add(
+                Warning.or_note_unless(!ctx.recently_restarted(broker)),
                 "replica-behind",
                 subject(broker, format!("slave {}", slave.addr)),
                 summary,
@@ -288,13 +297,15 @@ fn master_and_slaves(exam: &mut Exam<'_>, broker: &Broker) {
         }
     }
     for slave in broker.processes.iter().filter(|process| !process.is_listed_master) {
-        older_messages(exam, broker, master, slave);
-        if let Some(ms) =
-            lasted(slave).and_then(|known| known.without_master_ms).filter(|ms| *ms >= exam.patience_ms)
+        check_slave_log_start(ctx, broker, master, slave);
+        if let Some(ms) = replication_facts(slave)
+            .and_then(|facts| facts.without_master_ms)
+            .filter(|ms| *ms >= ctx.patience_ms)
         {
-            let summary = format!("has not replicated for {}: it is not connected to its master", span(ms));
-            let finding = exam.add(Warning, "replica-behind", subject(broker, slave.title()), summary);
-            if let Some(error) = lasted(slave).and_then(|known| known.slave_error.as_ref()) {
+            let summary =
+                format!("has not replicated for {}: it is not connected to its master", format_duration(ms));
+            let finding = ctx.add(Warning, "replica-behind", subject(broker, slave.label()), summary);
+            if let Some(error) = replication_facts(slave).and_then(|facts| facts.slave_error.as_ref()) {
                 finding.evidence(error);
             }
             finding
@@ -304,25 +315,30 @@ fn master_and_slaves(exam: &mut Exam<'_>, broker: &Broker) {
     }
     for other in broker.processes.iter().filter(|one| one.is_listed_master && one.address != master.address) {
         let summary = format!("has two masters: {} and {}", master.address, other.address);
-        exam.add(Error, "two-masters", Subject::broker(&broker.name), summary)
+        ctx.add(Error, "two-masters", FindingSubject::broker(&broker.name), summary)
             .advice("stop one of them, or give it another brokerName.");
     }
 }
 
 /// A master sends an empty slave only its newest segment and what follows.
-fn older_messages(exam: &mut Exam<'_>, broker: &Broker, master: &Process, slave: &Process) {
-    let begin = |process: &Process| process.statistic::<u64>("commitLogMinOffset");
-    let Some((of_master, of_slave)) = begin(master).zip(begin(slave)) else { return };
+fn check_slave_log_start(
+    ctx: &mut RuleContext<'_>,
+    broker: &BrokerSnapshot,
+    master: &ProcessSnapshot,
+    slave: &ProcessSnapshot,
+) {
+    let log_start = |process: &ProcessSnapshot| process.statistic::<u64>("commitLogMinOffset");
+    let Some((master_start, slave_start)) = log_start(master).zip(log_start(slave)) else { return };
     let uploaded_to = slave.tiered().and_then(|_| master.tiered()).map_or(0, |tiered| tiered.uploaded_to);
-    let missing = of_slave.saturating_sub(of_master.max(uploaded_to));
+    let missing = slave_start.saturating_sub(master_start.max(uploaded_to));
     // Each of the two deletes expired segments by itself. What the slave lacks is older than its first message.
     let first_ms = slave.statistic::<i64>("earliestMessageTimeStamp").filter(|ms| *ms > 0);
-    let kept_ms = master.setting::<i64>("fileReservedTime").unwrap_or(72).saturating_mul(3_600_000);
-    let is_expired = first_ms.is_some_and(|ms| exam.snapshot.at_ms - ms >= kept_ms);
+    let retention_ms = master.setting::<i64>("fileReservedTime").unwrap_or(72).saturating_mul(3_600_000);
+    let is_expired = first_ms.is_some_and(|ms| ctx.snapshot.at_ms - ms >= retention_ms);
     if missing > 0 && !is_expired {
         let summary =
             format!("lacks the first {} of its master's log: those messages have no copy", size(missing));
-        exam.add(Warning, "replica-incomplete", subject(broker, slave.title()), summary).advice(
+        ctx.add(Warning, "replica-incomplete", subject(broker, slave.label()), summary).advice(
             "this ends when they expire. To have them now, give the slave an empty store with a copy of the master's completed \
              commit log files (docs/deploy/master-slave.md, \"Copy the older log files\").",
         );
@@ -330,34 +346,37 @@ fn older_messages(exam: &mut Exam<'_>, broker: &Broker, master: &Process, slave:
 }
 
 /// Whether the broker may be in a rolling restart, in which its replicas differ for some minutes.
-pub(super) fn is_rolling(exam: &Exam<'_>, broker: &Broker) -> bool {
-    broker.restarted_within(exam.patience_ms * 6)
+pub(super) fn is_in_rolling_restart(ctx: &RuleContext<'_>, broker: &BrokerSnapshot) -> bool {
+    broker.restarted_within(ctx.patience_ms * 6)
 }
 
 /// What tells releases apart; a later one is greater.
-fn release(process: &Process) -> (bool, Vec<u64>, i64) {
+fn release_key(process: &ProcessSnapshot) -> (bool, Vec<u64>, i64) {
     let version = process.runtime.get("brokerVersionDesc").map_or("", String::as_str);
     let numbers = version.split(|one: char| !one.is_ascii_digit()).filter_map(|number| number.parse().ok());
-    (!process.is_without_diagnostics, numbers.collect(), process.statistic("brokerVersion").unwrap_or(0))
+    (!process.diagnostics_unsupported, numbers.collect(), process.statistic("brokerVersion").unwrap_or(0))
 }
 
-fn versions(exam: &mut Exam<'_>, broker: &Broker) {
-    let Some(newest) = broker.processes.iter().max_by_key(|process| release(process)) else { return };
-    let name = |process: &Process| {
+fn check_versions(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
+    let Some(newest) = broker.processes.iter().max_by_key(|process| release_key(process)) else { return };
+    let name = |process: &ProcessSnapshot| {
         let version = process.runtime.get("brokerVersionDesc").map_or("", String::as_str).replace('_', " ");
-        if process.is_without_diagnostics { format!("{version} without diagnostics") } else { version }
+        if process.diagnostics_unsupported { format!("{version} without diagnostics") } else { version }
     };
-    for older in broker.processes.iter().filter(|process| release(process) < release(newest)) {
-        let summary = format!("runs an older version than {}", newest.title());
-        exam.add(
-            Warning.once(!is_rolling(exam, broker)),
+    for older in broker.processes.iter().filter(|process| release_key(process) < release_key(newest)) {
+        let summary = format!("runs an older version than {}", newest.label());
+        ctx.add(
+            Warning.or_note_unless(!is_in_rolling_restart(ctx, broker)),
             "replica-version",
-            subject(broker, older.title()),
+            subject(broker, older.label()),
             summary,
         )
         .evidence(format!("{}, and {}", name(older), name(newest)))
         .advice("upgrade it.")
-        .on_host(host(&older.address), "dpkg -i trireme_*.deb && systemctl restart mqnamesrv mqbroker");
+        .host_command(
+            host_of(&older.address),
+            "dpkg -i trireme_*.deb && systemctl restart mqnamesrv mqbroker",
+        );
     }
     let statuses = || broker.processes.iter().filter_map(|process| process.raft.as_ref());
     let supported = statuses().map(|status| status.group_version_max).min().unwrap_or(0);
@@ -367,47 +386,51 @@ fn versions(exam: &mut Exam<'_>, broker: &Broker) {
     {
         let summary =
             format!("is at group version {}, and all replicas support {supported}", status.group_version);
-        exam.add(Note, "upgrade-not-finalized", Subject::broker(&broker.name), summary)
+        ctx.add(Note, "upgrade-not-finalized", FindingSubject::broker(&broker.name), summary)
             .advice("when no rollback is needed any more:")
             .mqadmin("finalizeUpgrade", &[("-b", &broker.address())]);
     }
 }
 
-fn settings(exam: &mut Exam<'_>, broker: &Broker, config: &Config) {
+fn check_settings(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot, config: &Config) {
     let Some(first) = broker.leader().or_else(|| broker.processes.first()) else { return };
     // After a restore, a standby is no member until it is added again.
-    let is_outside = |process: &Process| {
+    let is_non_member = |process: &ProcessSnapshot| {
         let statuses = broker.leader().and_then(|leader| leader.raft.as_ref()).zip(process.raft.as_ref());
         statuses.is_some_and(|(leader, own)| leader.peers.iter().all(|peer| peer.node != own.node))
     };
     for key in first.settings.keys() {
         // Other releases have other defaults, and the site of a standby has its own preferred leader and address.
-        let is_alike = |process: &&Process| {
-            release(process) == release(first)
-                && !((process.is_standby() || is_outside(process)) && OWN_OF_STANDBYS.contains(&key.as_str()))
+        let is_comparable = |process: &&ProcessSnapshot| {
+            release_key(process) == release_key(first)
+                && !((process.is_standby() || is_non_member(process))
+                    && STANDBY_SPECIFIC_KEYS.contains(&key.as_str()))
         };
-        let alike = || broker.processes.iter().filter(is_alike);
-        let values: BTreeSet<&String> = alike().filter_map(|process| process.settings.get(key)).collect();
-        if values.len() < 2 || (first.raft.is_none() && OWN_OF_SLAVES.contains(&key.as_str())) {
+        let comparable = || broker.processes.iter().filter(is_comparable);
+        let values: BTreeSet<&String> =
+            comparable().filter_map(|process| process.settings.get(key)).collect();
+        if values.len() < 2 || (first.raft.is_none() && SLAVE_SPECIFIC_KEYS.contains(&key.as_str())) {
             continue;
         }
         let is_shared = config.is_shared(key);
-        if !is_shared && !EQUAL_IN_FILES.contains(&key.as_str()) {
+        if !is_shared && !MATCHING_FILE_KEYS.contains(&key.as_str()) {
             continue;
         }
-        let having = |value: &String| {
-            alike().filter(|process| process.settings.get(key) == Some(value)).collect::<Vec<_>>()
+        let processes_with = |value: &String| {
+            comparable().filter(|process| process.settings.get(key) == Some(value)).collect::<Vec<_>>()
         };
-        let usual =
-            values.iter().copied().max_by_key(|value| (having(value).len(), *value == &first.settings[key]));
-        let Some(usual) = usual else { continue };
+        let majority = values
+            .iter()
+            .copied()
+            .max_by_key(|value| (processes_with(value).len(), *value == &first.settings[key]));
+        let Some(majority) = majority else { continue };
         let summary = format!("the setting {key} differs between its replicas");
-        let severity = Warning.once(!is_rolling(exam, broker));
-        let finding = exam.add(severity, "settings-differ", Subject::broker(&broker.name), summary);
+        let severity = Warning.or_note_unless(!is_in_rolling_restart(ctx, broker));
+        let finding = ctx.add(severity, "settings-differ", FindingSubject::broker(&broker.name), summary);
         for value in &values {
             finding.evidence(format!(
                 "{key}={value} on {}",
-                list(having(value).into_iter().map(Process::title))
+                format_list(processes_with(value).into_iter().map(ProcessSnapshot::label))
             ));
         }
         finding.advice(if config.is_local(key) {
@@ -415,12 +438,14 @@ fn settings(exam: &mut Exam<'_>, broker: &Broker, config: &Config) {
         } else {
             "choose one value, such as that of most replicas:"
         });
-        for odd in alike().filter(|process| process.settings.get(key).is_some_and(|value| value != usual)) {
+        for outlier in
+            comparable().filter(|process| process.settings.get(key).is_some_and(|value| value != majority))
+        {
             if !config.is_local(key) {
-                finding.put_setting(&odd.address, key, usual);
+                finding.suggest_setting(&outlier.address, key, majority);
             }
             if !config.is_live(key) {
-                finding.on_host(host(&odd.address), "systemctl restart mqbroker");
+                finding.host_command(host_of(&outlier.address), "systemctl restart mqbroker");
             }
         }
     }

@@ -3,92 +3,100 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::{Config, Limited, SEND_LIMITS, SendLimit, SendLimits};
-use daemon::Value;
-use diagnostics::Overridden;
+use config::{Config, LimitScope, SEND_LIMITS, SendLimit, SendLimits};
+use daemon::ConfigValue;
+use diagnostics::OverriddenSetting;
 
-use super::Exam;
+use super::RuleContext;
+use crate::doctor::finding::FindingSubject;
 use crate::doctor::finding::Severity::{Note, Warning};
-use crate::doctor::finding::Subject;
-use crate::doctor::snapshot::{Broker, Process, Snapshot};
-use crate::doctor::words::{list, quoted};
+use crate::doctor::formatting::{format_list, shell_quote};
+use crate::doctor::snapshot::{BrokerSnapshot, ClusterSnapshot, ProcessSnapshot};
 
-pub(super) fn check(exam: &mut Exam<'_>) {
-    let snapshot = exam.snapshot;
-    let mut limits = BTreeMap::<String, (SendLimit, Vec<&Broker>)>::new();
+pub(super) fn check(ctx: &mut RuleContext<'_>) {
+    let snapshot = ctx.snapshot;
+    let mut limits = BTreeMap::<String, (SendLimit, Vec<&BrokerSnapshot>)>::new();
     for broker in &snapshot.brokers {
-        overridden(exam, broker);
-        pending(exam, broker);
-        let own = broker.setting::<String>(SEND_LIMITS).and_then(|text| SendLimits::parse(&text));
-        for limit in own.iter().flat_map(SendLimits::all) {
+        check_overridden(ctx, broker);
+        check_pending(ctx, broker);
+        let broker_limits = broker.setting::<String>(SEND_LIMITS).and_then(|text| SendLimits::parse(&text));
+        for limit in broker_limits.iter().flat_map(SendLimits::all) {
             limits.entry(limit.to_string()).or_insert_with(|| (limit.clone(), Vec::new())).1.push(broker);
         }
     }
-    limits.values().for_each(|(limit, brokers)| send_limit(exam, limit, brokers));
+    limits.values().for_each(|(limit, brokers)| report_send_limit(ctx, limit, brokers));
 }
 
-fn send_limit(exam: &mut Exam<'_>, limit: &SendLimit, brokers: &[&Broker]) {
-    let knows_users = |broker: &&Broker| {
+fn report_send_limit(ctx: &mut RuleContext<'_>, limit: &SendLimit, brokers: &[&BrokerSnapshot]) {
+    let has_authentication = |broker: &&BrokerSnapshot| {
         ["authenticationEnabled", "aclEnable"].iter().any(|key| broker.setting(key) == Some(true))
     };
-    let is_void = limit.of == Limited::User && !brokers.iter().all(knows_users);
-    let subject = match limit.of {
-        Limited::Topic => Subject::topic(&limit.name),
-        Limited::User => Subject::server(format!("user {}", limit.name)),
+    let is_ineffective = limit.scope == LimitScope::User && !brokers.iter().all(has_authentication);
+    let subject = match limit.scope {
+        LimitScope::Topic => FindingSubject::topic(&limit.name),
+        LimitScope::User => FindingSubject::server(format!("user {}", limit.name)),
     };
-    let names = list(brokers.iter().map(|broker| &broker.name));
+    let names = format_list(brokers.iter().map(|broker| &broker.name));
     let summary = format!("its sends are limited to {} on each of: {names}", limit.rates());
-    let finding = exam.add(if is_void { Warning } else { Note }, "send-limit", subject, summary);
-    if is_void {
+    let finding = ctx.add(if is_ineffective { Warning } else { Note }, "send-limit", subject, summary);
+    if is_ineffective {
         finding.advice("the limit has no effect without authentication. Turn users on, or limit topics.");
     }
 }
 
-fn overridden(exam: &mut Exam<'_>, broker: &Broker) {
-    let mut by_key = BTreeMap::<&str, Vec<(&Process, &Overridden)>>::new();
+fn check_overridden(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
+    let mut by_key = BTreeMap::<&str, Vec<(&ProcessSnapshot, &OverriddenSetting)>>::new();
     for process in &broker.processes {
-        for (key, values) in process.diagnostics.iter().flat_map(|known| &known.overridden_settings) {
+        for (key, values) in
+            process.diagnostics.iter().flat_map(|diagnostics| &diagnostics.overridden_settings)
+        {
             by_key.entry(key).or_default().push((process, values));
         }
     }
     for (key, replicas) in by_key {
-        let Overridden { given, shared } = replicas[0].1;
+        let OverriddenSetting { given, shared } = replicas[0].1;
         // A default was probably not chosen, and one replica alone may have been down when the setting was changed.
         let default = Config::default().value(key);
         let chosen = replicas.iter().filter(|(_, values)| default.as_ref() != Some(&values.given)).count();
-        let severity = Warning.once(chosen * 2 > broker.processes.len());
+        let severity = Warning.or_note_unless(chosen * 2 > broker.processes.len());
         let summary =
             format!("{key}={given} of its configuration is ignored: the group's log has {key}={shared}");
         let starts =
-            replicas.iter().map(|(process, values)| format!("{} with {}", process.title(), values.given));
-        exam.add(severity, "setting-overridden", Subject::broker(&broker.name), summary)
-            .evidence(format!("started: {}", list(starts)))
+            replicas.iter().map(|(process, values)| format!("{} with {}", process.label(), values.given));
+        ctx.add(severity, "setting-overridden", FindingSubject::broker(&broker.name), summary)
+            .evidence(format!("started: {}", format_list(starts)))
             .advice("updateBrokerConfig has set it. Put that value into the configuration, or return to the configuration's:")
-            .last_resort(&format!("mqadmin updateBrokerConfig -b {} -k {key} --unset", quoted(broker.address())));
+            .last_resort(&format!("mqadmin updateBrokerConfig -b {} -k {key} --unset", shell_quote(broker.address())));
     }
 }
 
-fn pending(exam: &mut Exam<'_>, broker: &Broker) {
+fn check_pending(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
     let mut keys = BTreeSet::new();
     let mut replicas = Vec::new();
     for process in &broker.processes {
-        let mut own = pending_keys(exam.snapshot, process);
-        own.extend(process.diagnostics.iter().flat_map(|known| &known.pending_settings).map(String::as_str));
-        if !own.is_empty() {
-            replicas.push(process.title());
+        let mut process_keys = pending_keys(ctx.snapshot, process);
+        process_keys.extend(
+            process
+                .diagnostics
+                .iter()
+                .flat_map(|diagnostics| &diagnostics.pending_settings)
+                .map(String::as_str),
+        );
+        if !process_keys.is_empty() {
+            replicas.push(process.label());
         }
-        keys.extend(own);
+        keys.extend(process_keys);
     }
     if !keys.is_empty() {
-        let summary = format!("its machines have settings that wait for a restart: {}", list(keys));
-        exam.add(Warning, "setting-pending", Subject::broker(&broker.name), summary)
-            .evidence(format!("not restarted: {}", list(replicas)))
+        let summary = format!("its machines have settings that wait for a restart: {}", format_list(keys));
+        ctx.add(Warning, "setting-pending", FindingSubject::broker(&broker.name), summary)
+            .evidence(format!("not restarted: {}", format_list(replicas)))
             .advice("restart them one after the other. After apply --no-restart, run apply again without that option.");
     }
 }
 
 /// The keys that were recorded for this replica after its startup. Both times are from its machine's clock.
-fn pending_keys<'a>(snapshot: &'a Snapshot, process: &Process) -> Vec<&'a str> {
+fn pending_keys<'a>(snapshot: &'a ClusterSnapshot, process: &ProcessSnapshot) -> Vec<&'a str> {
     let own_peer =
         process.raft.as_ref().zip(process.settings.get("dLegerPeers")).and_then(|(raft, peers)| {
             let mut names = peers.split(';').filter_map(|peer| peer.trim().split(':').next());

@@ -6,100 +6,106 @@ use daemon::suggestion::nearest;
 use protocol::body::TopicConfig;
 use protocol::{perm, topic};
 
-use super::{Exam, Group};
+use super::{ConsumerGroup, RuleContext};
+use crate::doctor::finding::FindingSubject;
 use crate::doctor::finding::Severity::{Error, Note, Warning};
-use crate::doctor::finding::Subject;
-use crate::doctor::snapshot::{Broker, Tables};
-use crate::doctor::words::{list, several};
+use crate::doctor::formatting::{format_list, pluralize};
+use crate::doctor::snapshot::{BrokerMetadata, BrokerSnapshot};
 use crate::topics::is_system;
 
 /// Fewer recent messages than this say nothing about their distribution.
 const HOT_MESSAGES_MIN: i64 = 100;
 
 /// A topic on one broker.
-type Held<'a> = (&'a Broker, &'a Tables, &'a TopicConfig);
+type TopicOnBroker<'a> = (&'a BrokerSnapshot, &'a BrokerMetadata, &'a TopicConfig);
 
 /// The topics of all groups.
-struct Consumed<'a> {
+struct ConsumedTopics<'a> {
     topics: BTreeSet<&'a str>,
     /// Those that connected consumers subscribe to.
     subscribed: BTreeSet<&'a str>,
 }
 
-pub(super) fn check(exam: &mut Exam<'_>) {
-    let snapshot = exam.snapshot;
-    let of_servers: BTreeSet<&str> =
+pub(super) fn check(ctx: &mut RuleContext<'_>) {
+    let snapshot = ctx.snapshot;
+    let server_names: BTreeSet<&str> =
         snapshot.brokers.iter().flat_map(|broker| [&*broker.name, &*broker.cluster]).collect();
-    let is_own = |name: &str| {
+    let is_user_topic = |name: &str| {
         let server =
             name.strip_suffix(topic::REPLY_SUFFIX).and_then(|rest| rest.strip_suffix('_')).unwrap_or(name);
-        !(is_system(name) || topic::is_retry(name) || topic::is_dlq(name) || of_servers.contains(server))
+        !(is_system(name) || topic::is_retry(name) || topic::is_dlq(name) || server_names.contains(server))
     };
-    let mut topics = BTreeMap::<&str, Vec<Held<'_>>>::new();
-    for (broker, tables) in snapshot.served() {
-        for (name, config) in tables.topics.iter().filter(|(name, _)| is_own(name)) {
-            topics.entry(name).or_default().push((broker, tables, config));
+    let mut topics = BTreeMap::<&str, Vec<TopicOnBroker<'_>>>::new();
+    for (broker, metadata) in snapshot.broker_metadata() {
+        for (name, config) in metadata.topics.iter().filter(|(name, _)| is_user_topic(name)) {
+            topics.entry(name).or_default().push((broker, metadata, config));
         }
     }
-    let consumed = Consumed {
-        topics: exam.groups.values().flat_map(Group::topics).collect(),
-        subscribed: exam.groups.values().flat_map(Group::subscribed).collect(),
+    let consumed = ConsumedTopics {
+        topics: ctx.groups.values().flat_map(ConsumerGroup::topics).collect(),
+        subscribed: ctx.groups.values().flat_map(ConsumerGroup::subscribed_topics).collect(),
     };
-    for (name, held) in topics {
-        for &one in &held {
-            unreadable_queues(exam, one);
-            permission(exam, one, &held);
+    for (name, configs) in topics {
+        for &one in &configs {
+            check_unreadable_queues(ctx, one);
+            check_permission(ctx, one, &configs);
         }
-        partial(exam, name, &held);
-        types(exam, name, &held);
-        hot_queue(exam, name, &held);
-        unconsumed(exam, name, &consumed);
+        check_missing_on_brokers(ctx, name, &configs);
+        check_message_types(ctx, name, &configs);
+        check_hot_queue(ctx, name, &configs);
+        check_unconsumed(ctx, name, &consumed);
     }
 }
 
 /// For a topic that the operator has named.
-pub(super) fn check_asked(exam: &mut Exam<'_>, name: &str) {
-    let mut served = exam.snapshot.served();
-    if !served.any(|(_, tables)| tables.topics.contains_key(name)) {
-        let cluster = &exam.snapshot.brokers[0].cluster;
-        exam.add(Error, "unknown-topic", Subject::topic(name), "exists on no broker that responded")
+pub(super) fn check_requested(ctx: &mut RuleContext<'_>, name: &str) {
+    let mut served = ctx.snapshot.broker_metadata();
+    if !served.any(|(_, metadata)| metadata.topics.contains_key(name)) {
+        let cluster = &ctx.snapshot.brokers[0].cluster;
+        ctx.add(Error, "unknown-topic", FindingSubject::topic(name), "exists on no broker that responded")
             .advice("check the name, or create it:")
             .mqadmin("updateTopic", &[("-c", cluster), ("-t", &name)]);
-    } else if !exam.groups.values().any(|group| group.topics().contains(name)) {
-        exam.add(
+    } else if !ctx.groups.values().any(|group| group.topics().contains(name)) {
+        ctx.add(
             Note,
             "topic-unconsumed",
-            Subject::topic(name),
+            FindingSubject::topic(name),
             "no consumer group subscribes to it or has offsets in it",
         );
     }
 }
 
-fn recent_messages(exam: &Exam<'_>, name: &str) -> i64 {
-    let used = exam.snapshot.served().filter_map(|(_, tables)| tables.messages.topics.get(name));
-    used.flat_map(|used| &used.recent).sum()
+fn recent_messages(ctx: &RuleContext<'_>, name: &str) -> i64 {
+    let activity =
+        ctx.snapshot.broker_metadata().filter_map(|(_, metadata)| metadata.messages.topics.get(name));
+    activity.flat_map(|activity| &activity.recent).sum()
 }
 
 /// A broker that creates topics by itself refuses no mistyped name.
-fn unconsumed(exam: &mut Exam<'_>, name: &str, consumed: &Consumed<'_>) {
+fn check_unconsumed(ctx: &mut RuleContext<'_>, name: &str, consumed: &ConsumedTopics<'_>) {
     if consumed.topics.contains(name) {
         return;
     }
-    let count = recent_messages(exam, name);
+    let count = recent_messages(ctx, name);
     if count == 0 {
         return;
     }
     let Some(other) = consumed.subscribed.iter().find(|other| is_mistyped(name, other)) else { return };
-    let is_starved = recent_messages(exam, other) == 0;
-    let is_settled = !exam.snapshot.brokers.iter().any(|broker| exam.is_settling(broker));
+    let is_starved = recent_messages(ctx, other) == 0;
+    let is_stable = !ctx.snapshot.brokers.iter().any(|broker| ctx.recently_restarted(broker));
     let summary =
-        format!("got {} in the last minutes, but no consumer group reads it", several(count, "message"));
-    exam.add(Warning.once(is_starved && is_settled), "topic-unconsumed", Subject::topic(name), summary)
-        .evidence(format!(
-            "consumers subscribe to {other}{}",
-            if is_starved { ", which gets nothing" } else { "" }
-        ))
-        .advice("check the topic's name and the namespace in its producers, and in those consumers.");
+        format!("got {} in the last minutes, but no consumer group reads it", pluralize(count, "message"));
+    ctx.add(
+        Warning.or_note_unless(is_starved && is_stable),
+        "topic-unconsumed",
+        FindingSubject::topic(name),
+        summary,
+    )
+    .evidence(format!(
+        "consumers subscribe to {other}{}",
+        if is_starved { ", which gets nothing" } else { "" }
+    ))
+    .advice("check the topic's name and the namespace in its producers, and in those consumers.");
 }
 
 /// Whether two names differ only in their namespace or by a slip of the pen. Numbered topics are meant to differ.
@@ -110,48 +116,54 @@ fn is_mistyped(one: &str, other: &str) -> bool {
     one == other || (is_near() && letters(one) != letters(other))
 }
 
-fn unreadable_queues(exam: &mut Exam<'_>, (broker, tables, config): Held<'_>) {
+fn check_unreadable_queues(ctx: &mut RuleContext<'_>, (broker, metadata, config): TopicOnBroker<'_>) {
     let (name, read, write) = (config.topic_name.as_str(), config.read_queue_nums, config.write_queue_nums);
-    let used = tables.messages.topics.get(name);
+    let activity = metadata.messages.topics.get(name);
     if write > read {
-        let stranded = used.map_or(0, |used| used.unreadable);
+        let stranded = activity.map_or(0, |activity| activity.unreadable);
         let summary = format!(
             "has {write} write queues but {read} read queues: no consumer gets the messages of queues {read} to {}",
             write - 1
         );
-        let finding = exam.add(
+        let finding = ctx.add(
             if stranded > 0 { Error } else { Warning },
             "unreadable-queues",
-            Subject::topic(name).at(&broker.name),
+            FindingSubject::topic(name).on_broker(&broker.name),
             summary,
         );
         if stranded > 0 {
-            finding.evidence(format!("{} stored there", several(stranded, "message")));
+            finding.evidence(format!("{} stored there", pluralize(stranded, "message")));
         }
         finding
             .advice("make all queues readable:")
-            .put_topic(broker, &TopicConfig { read_queue_nums: write, ..config.clone() });
-    } else if used.is_some_and(|used| used.unreadable > 0) {
-        let progress = tables.messages.progress.iter().filter(|progress| progress.topic == name);
+            .suggest_update_topic(broker, &TopicConfig { read_queue_nums: write, ..config.clone() });
+    } else if activity.is_some_and(|activity| activity.unreadable > 0) {
+        let progress = metadata.messages.progress.iter().filter(|progress| progress.topic == name);
         let queues =
             progress.flat_map(|progress| progress.queues.iter().map(move |queue| (&progress.group, queue)));
-        let left: Vec<_> = queues
+        let undrained: Vec<_> = queues
             .filter(|(_, queue)| queue.age_ms.is_some() && queue.queue >= read.unsigned_abs())
             .collect();
-        let Some(last) = left.iter().filter_map(|(_, queue)| i32::try_from(queue.queue).ok()).max() else {
+        let Some(last) = undrained.iter().filter_map(|(_, queue)| i32::try_from(queue.queue).ok()).max()
+        else {
             return;
         };
         let summary = format!("was shrunk to {read} read queues before the others were drained");
-        let lags =
-            left.iter().map(|(group, queue)| format!("{} in queue {} for {group}", queue.lag, queue.queue));
-        exam.add(Error, "unreadable-queues", Subject::topic(name).at(&broker.name), summary)
-            .evidence(format!("unconsumed: {}", list(lags)))
+        let lags = undrained
+            .iter()
+            .map(|(group, queue)| format!("{} in queue {} for {group}", queue.lag, queue.queue));
+        ctx.add(Error, "unreadable-queues", FindingSubject::topic(name).on_broker(&broker.name), summary)
+            .evidence(format!("unconsumed: {}", format_list(lags)))
             .advice("make the queues readable until they are drained:")
-            .put_topic(broker, &TopicConfig { read_queue_nums: last + 1, ..config.clone() });
+            .suggest_update_topic(broker, &TopicConfig { read_queue_nums: last + 1, ..config.clone() });
     }
 }
 
-fn permission(exam: &mut Exam<'_>, (broker, _, config): Held<'_>, all: &[Held<'_>]) {
+fn check_permission(
+    ctx: &mut RuleContext<'_>,
+    (broker, _, config): TopicOnBroker<'_>,
+    all: &[TopicOnBroker<'_>],
+) {
     let is_writable = |config: &TopicConfig| perm::is_writable(config.perm) && config.write_queue_nums > 0;
     let (severity, effect) = if !perm::is_readable(config.perm) {
         (Error, "consumers cannot read it")
@@ -162,104 +174,120 @@ fn permission(exam: &mut Exam<'_>, (broker, _, config): Held<'_>, all: &[Held<'_
     } else {
         (Error, "producers cannot send to it")
     };
-    let subject = Subject::topic(&config.topic_name).at(&broker.name);
-    exam.add(
+    let subject = FindingSubject::topic(&config.topic_name).on_broker(&broker.name);
+    ctx.add(
         severity,
         "topic-permission",
         subject,
         format!("{effect}: its permission is {}", perm::text(config.perm)),
     )
     .advice("unless that is intended, allow reading and writing:")
-    .put_topic(broker, &TopicConfig { perm: config.perm | perm::READ | perm::WRITE, ..config.clone() });
+    .suggest_update_topic(
+        broker,
+        &TopicConfig { perm: config.perm | perm::READ | perm::WRITE, ..config.clone() },
+    );
 }
 
-fn partial(exam: &mut Exam<'_>, name: &str, held: &[Held<'_>]) {
-    let lacks = |(broker, tables): &(&Broker, &Tables)| {
-        !tables.topics.contains_key(name)
-            && held.iter().any(|(holder, ..)| holder.cluster == broker.cluster)
+fn check_missing_on_brokers(ctx: &mut RuleContext<'_>, name: &str, configs: &[TopicOnBroker<'_>]) {
+    let is_missing = |(broker, metadata): &(&BrokerSnapshot, &BrokerMetadata)| {
+        !metadata.topics.contains_key(name)
+            && configs.iter().any(|(owner, ..)| owner.cluster == broker.cluster)
             && broker.setting("brokerPermission").is_none_or(perm::is_writable)
     };
-    let lacking: Vec<&Broker> = exam.snapshot.served().filter(lacks).map(|(broker, _)| broker).collect();
-    if lacking.is_empty() {
+    let missing_on: Vec<&BrokerSnapshot> =
+        ctx.snapshot.broker_metadata().filter(is_missing).map(|(broker, _)| broker).collect();
+    if missing_on.is_empty() {
         return;
     }
-    let (having, without) =
-        (list(held.iter().map(|(broker, ..)| &broker.name)), list(lacking.iter().map(|broker| &broker.name)));
-    let finding = exam.add(
+    let (having, without) = (
+        format_list(configs.iter().map(|(broker, ..)| &broker.name)),
+        format_list(missing_on.iter().map(|broker| &broker.name)),
+    );
+    let finding = ctx.add(
         Warning,
         "topic-on-some-brokers",
-        Subject::topic(name),
+        FindingSubject::topic(name),
         format!("is on {having}, but not on {without}"),
     );
     finding.advice(
         "unless that is intended, create it there. The keys of an ordered topic then move, which needs --force.",
     );
-    lacking.iter().for_each(|broker| _ = finding.put_topic(broker, held[0].2));
+    missing_on.iter().for_each(|broker| _ = finding.suggest_update_topic(broker, configs[0].2));
 }
 
 fn message_type(config: &TopicConfig) -> &str {
     config.attributes.get(topic::MESSAGE_TYPE).map_or("NORMAL", String::as_str)
 }
 
-fn types(exam: &mut Exam<'_>, name: &str, held: &[Held<'_>]) {
-    let count = |kind: &str| held.iter().filter(|(.., config)| message_type(config) == kind).count();
-    let Some(usual) = held.iter().map(|(.., config)| message_type(config)).max_by_key(|kind| count(kind))
+fn check_message_types(ctx: &mut RuleContext<'_>, name: &str, configs: &[TopicOnBroker<'_>]) {
+    let count = |kind: &str| configs.iter().filter(|(.., config)| message_type(config) == kind).count();
+    let Some(majority) =
+        configs.iter().map(|(.., config)| message_type(config)).max_by_key(|kind| count(kind))
     else {
         return;
     };
-    if count(usual) == held.len() {
+    if count(majority) == configs.len() {
         return;
     }
-    let each =
-        list(held.iter().map(|(broker, _, config)| format!("{} on {}", message_type(config), broker.name)));
-    let finding = exam.add(
+    let per_broker = format_list(
+        configs.iter().map(|(broker, _, config)| format!("{} on {}", message_type(config), broker.name)),
+    );
+    let finding = ctx.add(
         Warning,
         "topic-differs",
-        Subject::topic(name),
-        format!("its message type differs between brokers: {each}"),
+        FindingSubject::topic(name),
+        format!("its message type differs between brokers: {per_broker}"),
     );
     finding.advice("choose one type, such as that of most brokers:");
-    for (broker, _, config) in held.iter().filter(|(.., config)| message_type(config) != usual) {
-        let attributes = [(topic::MESSAGE_TYPE.to_owned(), usual.to_owned())].into();
-        finding.put_topic(broker, &TopicConfig { attributes, ..(*config).clone() });
+    for (broker, _, config) in configs.iter().filter(|(.., config)| message_type(config) != majority) {
+        let attributes = [(topic::MESSAGE_TYPE.to_owned(), majority.to_owned())].into();
+        finding.suggest_update_topic(broker, &TopicConfig { attributes, ..(*config).clone() });
     }
 }
 
-fn hot_queue(exam: &mut Exam<'_>, name: &str, held: &[Held<'_>]) {
-    let recent = held
+fn check_hot_queue(ctx: &mut RuleContext<'_>, name: &str, configs: &[TopicOnBroker<'_>]) {
+    let recent = configs
         .iter()
-        .filter_map(|(broker, tables, _)| Some((*broker, &tables.messages.topics.get(name)?.recent)));
+        .filter_map(|(broker, metadata, _)| Some((*broker, &metadata.messages.topics.get(name)?.recent)));
     let recent = recent
         .flat_map(|(broker, counts)| (0..).zip(counts).map(move |(queue, count)| (broker, queue, *count)));
     let total: i64 = recent.clone().map(|(.., count)| count).sum();
-    let queues: i64 = held.iter().map(|(.., config)| i64::from(config.write_queue_nums)).sum();
+    let queues: i64 = configs.iter().map(|(.., config)| i64::from(config.write_queue_nums)).sum();
     let Some((broker, queue, count)) = recent.max_by_key(|(.., count)| *count) else { return };
     // A topic with priorities has a queue for each.
-    if total < HOT_MESSAGES_MIN || queues < 2 || message_type(held[0].2) == "PRIORITY" {
+    if total < HOT_MESSAGES_MIN || queues < 2 || message_type(configs[0].2) == "PRIORITY" {
         return;
     }
     let percent = count * 100 / total;
     if percent < (300 / queues).clamp(50, 90) {
         return;
     }
-    let progress = exam.groups.iter().filter_map(|(group, known)| Some((*group, known.progress.get(name)?)));
-    let lags = progress.filter_map(|(group, parts)| {
-        let (.., progress) = parts.iter().find(|(other, ..)| other.name == broker.name)?;
+    let progress = ctx
+        .groups
+        .iter()
+        .filter_map(|(group, consumer_group)| Some((*group, consumer_group.progress.get(name)?)));
+    let lags = progress.filter_map(|(group, per_broker)| {
+        let (.., progress) = per_broker.iter().find(|(other, ..)| other.name == broker.name)?;
         let lag =
-            progress.queues.iter().find(|lag| lag.queue == queue && lag.age_ms >= Some(exam.patience_ms))?;
-        Some(format!("{group} by {}", several(lag.lag, "message")))
+            progress.queues.iter().find(|lag| lag.queue == queue && lag.age_ms >= Some(ctx.patience_ms))?;
+        Some(format!("{group} by {}", pluralize(lag.lag, "message")))
     });
     let lags: Vec<String> = lags.collect();
-    let severity = Warning.once(
-        (percent >= 80 || !lags.is_empty()) && !exam.snapshot.brokers.iter().any(|one| exam.is_settling(one)),
+    let severity = Warning.or_note_unless(
+        (percent >= 80 || !lags.is_empty())
+            && !ctx.snapshot.brokers.iter().any(|one| ctx.recently_restarted(one)),
     );
     let summary = format!(
         "hot queue: it got {percent} % of the topic's last {total} messages, as one of {queues} queues"
     );
-    let finding =
-        exam.add(severity, "hot-queue", Subject::topic(name).at(&broker.name).queue(queue), summary);
+    let finding = ctx.add(
+        severity,
+        "hot-queue",
+        FindingSubject::topic(name).on_broker(&broker.name).queue(queue),
+        summary,
+    );
     if !lags.is_empty() {
-        finding.evidence(format!("groups that lag in it: {}", list(lags)));
+        finding.evidence(format!("groups that lag in it: {}", format_list(lags)));
     }
     finding
         .advice("its producers use one sharding key or message group for most messages. Choose a key with more values; more queues do not help.")

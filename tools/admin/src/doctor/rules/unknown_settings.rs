@@ -4,37 +4,37 @@ use std::collections::BTreeMap;
 
 use diagnostics::UnknownSettings;
 
-use super::Exam;
+use super::RuleContext;
+use crate::doctor::finding::FindingSubject;
 use crate::doctor::finding::Severity::{Note, Warning};
-use crate::doctor::finding::Subject;
-use crate::doctor::words::list;
+use crate::doctor::formatting::format_list;
 
 const RULE: &str = "setting-unknown";
 
-pub(super) fn check(exam: &mut Exam<'_>, of_console: &UnknownSettings) {
-    let snapshot = exam.snapshot;
+pub(super) fn check(ctx: &mut RuleContext<'_>, console_settings: &UnknownSettings) {
+    let snapshot = ctx.snapshot;
     for broker in &snapshot.brokers {
         // Replicas usually have the same file, and then share their findings.
         let mut processes = BTreeMap::<&UnknownSettings, Vec<String>>::new();
         for process in &broker.processes {
             if let Some(diagnostics) = &process.diagnostics {
-                processes.entry(&diagnostics.unknown_settings).or_default().push(process.title());
+                processes.entry(&diagnostics.unknown_settings).or_default().push(process.label());
             }
         }
-        for (unknown, titles) in processes {
-            report(exam, &Subject::broker(&broker.name), &list(titles), unknown);
+        for (unknown, labels) in processes {
+            report(ctx, &FindingSubject::broker(&broker.name), &format_list(labels), unknown);
         }
     }
     for (address, facts) in snapshot.name_server_facts() {
         let server = format!("name server {address}");
-        report(exam, &Subject::server(server.clone()), &server, &facts.unknown_settings);
+        report(ctx, &FindingSubject::server(server.clone()), &server, &facts.unknown_settings);
     }
-    report(exam, &Subject::server("console".to_owned()), "this console", of_console);
+    report(ctx, &FindingSubject::server("console".to_owned()), "this console", console_settings);
 }
 
 /// A key that resembles a known one is probably mistyped, and a warning. Any other may belong to a plug-in or to another release of
 /// RocketMQ, so those keys share one note.
-fn report(exam: &mut Exam<'_>, subject: &Subject<'_>, servers: &str, unknown: &UnknownSettings) {
+fn report(ctx: &mut RuleContext<'_>, subject: &FindingSubject<'_>, servers: &str, unknown: &UnknownSettings) {
     let mut others = Vec::new();
     for (key, nearest) in unknown {
         let Some(nearest) = nearest else {
@@ -42,12 +42,12 @@ fn report(exam: &mut Exam<'_>, subject: &Subject<'_>, servers: &str, unknown: &U
             continue;
         };
         let summary = format!("the unknown key {key} has no effect; did you mean {nearest}?");
-        exam.add(Warning, RULE, subject.clone(), summary)
+        ctx.add(Warning, RULE, subject.clone(), summary)
             .evidence(format!("in the configuration of: {servers}"))
             .advice("correct or remove the key in the configuration file or in --set, and restart.");
     }
     if !others.is_empty() {
-        exam.add(Note, RULE, subject.clone(), format!("unknown keys have no effect: {}", list(others)))
+        ctx.add(Note, RULE, subject.clone(), format!("unknown keys have no effect: {}", format_list(others)))
             .evidence(format!("in the configuration of: {servers}"))
             .advice("remove them, or find the right keys in docs/configuration.md.");
     }

@@ -3,69 +3,69 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin::doctor::{Finding, Options, Severity, collect, examine};
+use admin::doctor::{DoctorOptions, Finding, Severity, collect, evaluate};
 use admin::session::Session;
 use auth::Credentials;
 use doubles::MemDisk;
 use protocol::{RemotingCommand, RequestCode};
 
-use super::cluster::{Cluster, name_server_with, until};
+use super::cluster::{TestCluster, name_server_with, retry_until_ok};
 
 const AUTHENTICATION: (&str, &str) = ("authenticationEnabled", "true");
-const INNER: (&str, &str) =
+const INNER_CREDENTIALS: (&str, &str) =
     ("innerClientAuthenticationCredentials", r#"{"accessKey":"inner","secretKey":"old"}"#);
 const OLD_ADMIN: (&str, &str) = ("initAuthenticationUser", r#"{"username":"admin","password":"old"}"#);
 const NEW_ADMIN: (&str, &str) = ("initAuthenticationUser", r#"{"username":"admin","password":"new"}"#);
 /// The test's mqadmin has no user, so the requests that create users and rules need none.
-const UNSIGNED: &str = "3001,3006";
+const UNSIGNED_CODES: &str = "3001,3006";
 
 /// One broker with the user `shop`, and a name server for each of these administrators.
-async fn cluster(administrators: &[(&str, &str)]) -> Cluster {
-    let name_servers = administrators
-        .iter()
-        .map(|user| name_server_with(0, &[AUTHENTICATION, INNER, *user], Arc::new(MemDisk::new())));
-    let mut cluster = Cluster::of_name_servers(name_servers.collect());
+async fn cluster(administrators: &[(&str, &str)]) -> TestCluster {
+    let name_servers = administrators.iter().map(|user| {
+        name_server_with(0, &[AUTHENTICATION, INNER_CREDENTIALS, *user], Arc::new(MemDisk::new()))
+    });
+    let mut cluster = TestCluster::with_name_servers(name_servers.collect());
     let keys = [
         AUTHENTICATION,
-        INNER,
+        INNER_CREDENTIALS,
         OLD_ADMIN,
         ("authorizationEnabled", "true"),
-        ("authenticationWhitelist", UNSIGNED),
-        ("authorizationWhitelist", UNSIGNED),
+        ("authenticationWhitelist", UNSIGNED_CODES),
+        ("authorizationWhitelist", UNSIGNED_CODES),
     ];
-    cluster.add(cluster.start_of("broker-a", &keys)).await;
+    cluster.start_broker(cluster.start_params("broker-a", &keys)).await;
     cluster.succeed("createUser -c DefaultCluster -u shop -p old").await;
     cluster
 }
 
-fn session(cluster: &Cluster, user: &str, password: &str) -> Session {
+fn session(cluster: &TestCluster, user: &str, password: &str) -> Session {
     Session::start(Some(&cluster.addresses), None, Some(Credentials::new(user, password)))
 }
 
 /// Waits for a finding of this rule, and returns all findings about access. No refusal ages during a test.
-async fn findings(cluster: &Cluster, password: &str, rule: &str) -> Vec<Finding> {
+async fn findings(cluster: &TestCluster, password: &str, rule: &str) -> Vec<Finding> {
     let session = session(cluster, "admin", password);
-    let options = Options { patience: Duration::from_secs(300), ..Options::default() };
-    until(async || {
-        let mut findings = examine(&collect(&session, &options, None).await, &options);
+    let options = DoctorOptions { patience: Duration::from_secs(300), ..DoctorOptions::default() };
+    retry_until_ok(async || {
+        let mut findings = evaluate(&collect(&session, &options, None).await, &options);
         findings.retain(|one| ["refused-logins", "old-password"].contains(&one.rule));
         if findings.iter().any(|one| one.rule == rule) { Ok(findings) } else { Err(findings) }
     })
     .await
 }
 
-async fn change_password(cluster: &Cluster, user: &str) {
+async fn change_password(cluster: &TestCluster, user: &str) {
     let request = RemotingCommand::request(RequestCode::AuthUpdateUser).with_ext("username", user);
     let request = request.with_body(r#"{"password":"new"}"#);
-    session(cluster, "admin", "old").ask(&cluster.address(0), request).await.unwrap();
+    session(cluster, "admin", "old").call(&cluster.address(0), request).await.unwrap();
 }
 
 /// Whether a pull of `shop` in the consumer group `billing` passes the check of permissions.
-async fn may_pull(cluster: &Cluster, password: &str, topic: &str) -> bool {
+async fn may_pull(cluster: &TestCluster, password: &str, topic: &str) -> bool {
     let request = RemotingCommand::request(RequestCode::PullMessage);
     let request = request.with_ext("topic", topic).with_ext("consumerGroup", "billing");
-    let response = session(cluster, "shop", password).exchange(&cluster.address(0), request).await;
-    !auth::is_refusal(&response.unwrap())
+    let response = session(cluster, "shop", password).call_unchecked(&cluster.address(0), request).await;
+    !auth::is_denied_response(&response.unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,7 +97,7 @@ async fn the_commands_for_a_refused_request_grant_it_and_keep_what_was_allowed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_name_server_that_a_password_change_forgot_is_named() {
+async fn the_name_server_that_a_password_change_missed_is_named() {
     let cluster = cluster(&[NEW_ADMIN, OLD_ADMIN]).await;
     change_password(&cluster, "admin").await;
     let found = findings(&cluster, "new", "old-password").await;
@@ -119,15 +119,15 @@ async fn a_broker_with_the_old_password_of_the_brokers_is_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_old_password_of_the_brokers_is_a_note_while_they_restart() {
-    let mut cluster = Cluster::empty(1);
+    let mut cluster = TestCluster::empty(1);
     // The test's mqadmin creates a topic and sends.
-    let keys = [AUTHENTICATION, INNER, OLD_ADMIN, ("authenticationWhitelist", "10,17,310")];
-    let start = cluster.start_of("broker-a", &keys);
-    cluster.add(start.clone()).await;
+    let keys = [AUTHENTICATION, INNER_CREDENTIALS, OLD_ADMIN, ("authenticationWhitelist", "10,17,310")];
+    let start = cluster.start_params("broker-a", &keys);
+    cluster.start_broker(start.clone()).await;
     cluster.succeed(&format!("updateTopic -b {} -t orders", cluster.address(0))).await;
     cluster.succeed("sendMessage -t orders -p paid").await;
     cluster.brokers.remove(0).stop().await.unwrap();
-    cluster.add(start).await;
+    cluster.start_broker(start).await;
     change_password(&cluster, "inner").await;
     assert_eq!(findings(&cluster, "old", "old-password").await[0].severity, Severity::Note);
 }
@@ -142,10 +142,10 @@ async fn a_replaced_password_is_a_note_until_it_lasts_and_a_wrong_one_is_a_warni
     assert_eq!(Vec::from_iter(found.iter().map(|one| one.severity)), [Severity::Note]);
 
     let admin = session(&cluster, "admin", "old");
-    let impatient = Options { patience: Duration::from_millis(500), ..Options::default() };
-    until(async || {
+    let short_patience = DoctorOptions { patience: Duration::from_millis(500), ..DoctorOptions::default() };
+    retry_until_ok(async || {
         may_pull(&cluster, "old", "orders").await;
-        let found = examine(&collect(&admin, &impatient, None).await, &impatient);
+        let found = evaluate(&collect(&admin, &short_patience, None).await, &short_patience);
         let is_warned =
             found.iter().any(|one| one.rule == "old-password" && one.severity == Severity::Warning);
         if is_warned { Ok(()) } else { Err(found) }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use broker::{Broker, Config, Start};
+use broker::{Broker, Config, StartParams};
 use client::{
     Client, ClientConfig, ConsumeFromWhere, ConsumerConfig, Message, MessageQueue, Producer, ProducerConfig,
 };
@@ -20,7 +20,7 @@ use crate::ports::free_port;
 /// How long a test waits for a condition.
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
-pub struct Cluster {
+pub struct TestCluster {
     pub name_servers: Vec<NameServer>,
     pub brokers: Vec<Broker>,
     /// The value of `-n`.
@@ -31,12 +31,12 @@ pub struct Cluster {
 
 /// What the doctor printed with `--json`.
 #[derive(Debug)]
-pub struct Report {
+pub struct DoctorReport {
     pub code: ExitCode,
     pub findings: Vec<Value>,
 }
 
-impl Report {
+impl DoctorReport {
     /// The findings above a note.
     pub fn alarms(&self) -> Vec<&Value> {
         self.findings.iter().filter(|finding| finding["severity"] != "note").collect()
@@ -47,21 +47,21 @@ pub fn name_server(port: u16) -> NameServer {
     name_server_with(port, &[], Arc::new(MemDisk::new()))
 }
 
-pub fn name_server_with(port: u16, more: &[(&str, &str)], disk: Arc<MemDisk>) -> NameServer {
+pub fn name_server_with(port: u16, extra: &[(&str, &str)], disk: Arc<MemDisk>) -> NameServer {
     let mut config = namesrv::Config::default();
     let keys =
         [("bindAddress", "127.0.0.1"), ("listenPort", &port.to_string()), ("kvConfigPath", "/kv.json")];
-    config.update(&Properties::from_iter(keys.iter().chain(more).copied())).unwrap();
+    config.update(&Properties::from_iter(keys.iter().chain(extra).copied())).unwrap();
     NameServer::start(config, &Runtime::system(), &Network::Tcp, disk).unwrap()
 }
 
 /// Asks until there is a result. A failure shows the last attempt.
-pub async fn until<T, E: std::fmt::Debug>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
-    let began = Instant::now();
+pub async fn retry_until_ok<T, E: std::fmt::Debug>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let started = Instant::now();
     loop {
         match attempt().await {
             Ok(result) => return result,
-            Err(last) => assert!(began.elapsed() < WAIT_MAX, "{last:#?}"),
+            Err(last) => assert!(started.elapsed() < WAIT_MAX, "{last:#?}"),
         }
         tokio::time::sleep(Duration::from_millis(250)).await;
     }
@@ -72,34 +72,34 @@ pub fn text<'a>(finding: &'a Value, field: &str) -> &'a str {
     finding[field].as_str().unwrap()
 }
 
-impl Cluster {
+impl TestCluster {
     /// Name servers without brokers.
     pub fn empty(name_servers: usize) -> Self {
-        Self::of_name_servers((0..name_servers).map(|_| name_server(free_port())).collect())
+        Self::with_name_servers((0..name_servers).map(|_| name_server(free_port())).collect())
     }
 
-    pub fn of_name_servers(name_servers: Vec<NameServer>) -> Self {
+    pub fn with_name_servers(name_servers: Vec<NameServer>) -> Self {
         let addresses: Vec<String> = name_servers.iter().map(|one| one.local_addr().to_string()).collect();
         Self { name_servers, brokers: Vec::new(), addresses: addresses.join(";"), patience: 2 }
     }
 
     /// The masters broker-a, broker-b and so on.
-    pub async fn of_masters(count: usize, more: &[(&str, &str)]) -> Self {
+    pub async fn with_masters(count: usize, extra: &[(&str, &str)]) -> Self {
         let mut cluster = Self::empty(1);
         for name in ["broker-a", "broker-b", "broker-c"].into_iter().take(count) {
-            cluster.add(cluster.start_of(name, more)).await;
+            cluster.start_broker(cluster.start_params(name, extra)).await;
         }
         cluster
     }
 
     /// One master with the topic `orders`.
     pub async fn with_orders(queues: u32) -> Self {
-        let cluster = Self::of_masters(1, &[("messageDelayLevel", "1s 1s 1s 1s 1s 1h")]).await;
+        let cluster = Self::with_masters(1, &[("messageDelayLevel", "1s 1s 1s 1s 1s 1h")]).await;
         cluster.run(&format!("updateTopic -c DefaultCluster -t orders -r {queues} -w {queues}")).await;
         cluster
     }
 
-    pub fn start_of(&self, name: &str, more: &[(&str, &str)]) -> Start {
+    pub fn start_params(&self, name: &str, extra: &[(&str, &str)]) -> StartParams {
         let (port, grpc_port) = (free_port().to_string(), free_port().to_string());
         let mut keys = Properties::from_iter([
             ("brokerName", name),
@@ -113,14 +113,14 @@ impl Cluster {
             ("mappedFileSizeConsumeQueue", "60000"),
             ("handOverWaitTimeSeconds", "1"),
         ]);
-        more.iter().for_each(|(key, value)| keys.insert(*key, *value));
+        extra.iter().for_each(|(key, value)| keys.insert(*key, *value));
         let (config, bound) = Config::parse(&keys).unwrap();
         assert!(bound.unknown.is_empty(), "{:?}", bound.unknown);
-        Start { disk: Arc::new(MemDisk::new()), ..Start::new(config) }
+        StartParams { disk: Arc::new(MemDisk::new()), ..StartParams::new(config) }
     }
 
     /// What the three replicas of broker-a are started with.
-    pub fn starts_of_group(&self) -> Vec<Start> {
+    pub fn group_start_params(&self) -> Vec<StartParams> {
         let peers = [0, 1, 2].map(|number| format!("n{number}-127.0.0.1:{}", free_port())).join(";");
         let replica = |id| {
             let keys = [
@@ -131,12 +131,12 @@ impl Cluster {
                 ("raftElectionTimeoutMin", "600"),
                 ("raftElectionTimeoutMax", "1200"),
             ];
-            self.start_of("broker-a", &keys)
+            self.start_params("broker-a", &keys)
         };
         ["n0", "n1", "n2"].map(replica).into()
     }
 
-    pub async fn add(&mut self, start: Start) {
+    pub async fn start_broker(&mut self, start: StartParams) {
         self.brokers.push(Broker::start(start).await.unwrap());
     }
 
@@ -146,11 +146,9 @@ impl Cluster {
 
     /// Runs mqadmin, which has a runtime of its own. Words may be in single quotes.
     pub async fn mqadmin(&self, line: &str) -> (ExitCode, String) {
-        let pieces = line.split('\'').enumerate();
-        let words =
-            pieces.flat_map(
-                |(at, piece)| if at % 2 == 1 { vec![piece] } else { piece.split_whitespace().collect() },
-            );
+        let parts = line.split('\'').enumerate();
+        let words = parts
+            .flat_map(|(at, part)| if at % 2 == 1 { vec![part] } else { part.split_whitespace().collect() });
         let mut words: Vec<String> = words.map(str::to_owned).collect();
         if !words.iter().any(|word| word == "-n") {
             words.extend(["-n".to_owned(), self.addresses.clone()]);
@@ -170,7 +168,7 @@ impl Cluster {
 
     /// Repeats a command until it succeeds. A Raft group refuses changes during an election.
     pub async fn succeed(&self, line: &str) -> String {
-        until(async || match self.mqadmin(line).await {
+        retry_until_ok(async || match self.mqadmin(line).await {
             (code, out) if code == ExitCode::SUCCESS => Ok(out),
             (_, out) => Err(format!("{line}: {out}")),
         })
@@ -179,7 +177,7 @@ impl Cluster {
 
     /// Waits until a replica knows the address of its leader, which the leader announces when it begins to serve.
     pub async fn await_leader(&self, address: &str) {
-        until(async || {
+        retry_until_ok(async || {
             let out = self.succeed(&format!("raftStatus --json -b {address}")).await;
             let status: Value = serde_json::from_str(&out).unwrap();
             let is_announced = |peer: &Value| peer["node"] == status["leader"] && peer["brokerAddress"] != "";
@@ -189,15 +187,15 @@ impl Cluster {
         .await;
     }
 
-    pub async fn doctor(&self, options: &str) -> Report {
+    pub async fn doctor(&self, options: &str) -> DoctorReport {
         let (code, out) = self.mqadmin(&format!("doctor --json -p {} {options}", self.patience)).await;
         let lines = out.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-        Report { code, findings: lines.filter(|line| line["rule"].is_string()).collect() }
+        DoctorReport { code, findings: lines.filter(|line| line["rule"].is_string()).collect() }
     }
 
     /// Waits for a finding of this rule and severity. No other rule may report an error then.
-    pub async fn expect(&self, severity: &str, rule: &str) -> Value {
-        until(async || {
+    pub async fn expect_finding(&self, severity: &str, rule: &str) -> Value {
+        retry_until_ok(async || {
             let report = self.doctor("").await;
             let found = report
                 .findings
@@ -215,8 +213,8 @@ impl Cluster {
     }
 
     /// Waits until nothing is above a note.
-    pub async fn expect_health(&self) {
-        until(async || {
+    pub async fn expect_healthy(&self) {
+        retry_until_ok(async || {
             let report = self.doctor("").await;
             if report.alarms().is_empty() && report.code == ExitCode::SUCCESS { Ok(()) } else { Err(report) }
         })
@@ -224,7 +222,7 @@ impl Cluster {
     }
 
     /// Runs the commands of a finding, and returns their output. One that moves offsets must be a comment, and runs without its `#`.
-    pub async fn paste(&self, finding: &Value) -> String {
+    pub async fn run_advice(&self, finding: &Value) -> String {
         let mut out = String::new();
         for command in finding["commands"].as_array().unwrap() {
             let command = command.as_str().unwrap();
@@ -235,11 +233,11 @@ impl Cluster {
     }
 
     pub fn client(&self, id: &str) -> Client {
-        let often = Duration::from_millis(300);
+        let interval = Duration::from_millis(300);
         let config = ClientConfig {
             client_id: id.to_owned(),
-            heartbeat: often,
-            route_poll: often,
+            heartbeat: interval,
+            route_poll: interval,
             ..ClientConfig::new(&self.addresses)
         };
         Client::start(config).unwrap()
@@ -262,14 +260,14 @@ impl Cluster {
 }
 
 /// A consumer of `billing` whose periods are as much shorter as the doctor's patience is.
-pub fn billing(topic: &str, filter: &str) -> ConsumerConfig {
-    let often = Duration::from_millis(100);
+pub fn billing_config(topic: &str, filter: &str) -> ConsumerConfig {
+    let interval = Duration::from_millis(100);
     ConsumerConfig {
         from_where: ConsumeFromWhere::ConsumeFromFirstOffset,
-        persist: often,
-        rebalance: often * 3,
-        suspend: often,
-        hold_max: often * 5,
+        persist: interval,
+        rebalance: interval * 3,
+        suspend: interval,
+        hold_max: interval * 5,
         ..ConsumerConfig::new("billing").subscribe(topic, filter)
     }
 }

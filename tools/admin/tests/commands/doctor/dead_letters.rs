@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use admin::dead_letters::{DeadLetters, Outcome, Resend};
+use admin::dead_letters::{DeadLetterQueue, ResendMode, ResendOutcome};
 use admin::offsets;
 use admin::session::Session;
 use protocol::body::MessageQueue;
@@ -13,30 +13,30 @@ use protocol::message_id::OffsetMessageId;
 use protocol::{RemotingCommand, RequestCode};
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, text, until};
+use super::cluster::{TestCluster, retry_until_ok, text};
 
 /// Two masters, and a consumer of `billing` that wants the tag `t` and pulls nothing.
-struct Billing {
-    cluster: Cluster,
+struct DeadLetterFixture {
+    cluster: TestCluster,
     session: Session,
 }
 
 /// The rows that `deadLetters` prints with these options, and whether it has succeeded.
-pub async fn rows(cluster: &Cluster, options: &str) -> (Vec<Value>, bool) {
+pub async fn rows(cluster: &TestCluster, options: &str) -> (Vec<Value>, bool) {
     let (code, out) = cluster.mqadmin(&format!("deadLetters -g billing --json {options}")).await;
     (out.lines().map(|line| serde_json::from_str(line).unwrap()).collect(), code == ExitCode::SUCCESS)
 }
 
 /// Checks the results of the rows, without their reasons, and whether the command has succeeded.
-pub async fn expect(cluster: &Cluster, options: &str, results: &[&str], succeeds: bool) {
+pub async fn expect_results(cluster: &TestCluster, options: &str, results: &[&str], succeeds: bool) {
     let (rows, has_succeeded) = rows(cluster, options).await;
-    let seen: Vec<&str> = rows.iter().filter_map(|row| text(row, "result").split(':').next()).collect();
-    assert_eq!((seen.as_slice(), has_succeeded), (results, succeeds), "{options}: {rows:?}");
+    let actual: Vec<&str> = rows.iter().filter_map(|row| text(row, "result").split(':').next()).collect();
+    assert_eq!((actual.as_slice(), has_succeeded), (results, succeeds), "{options}: {rows:?}");
 }
 
-impl Billing {
+impl DeadLetterFixture {
     async fn start() -> Self {
-        let cluster = Cluster::of_masters(2, &[]).await;
+        let cluster = TestCluster::with_masters(2, &[]).await;
         cluster.run("updateTopic -c DefaultCluster -t orders -r 1 -w 1").await;
         cluster.run("updateSubGroup -c DefaultCluster -g billing").await;
         Self { cluster, session: Session::start(None, None, None) }
@@ -56,12 +56,12 @@ impl Billing {
         let body = json!({"clientID": "c", "consumerDataSet": [consumer], "producerDataSet": []});
         for broker in 0..2 {
             let request = RemotingCommand::request(RequestCode::HeartBeat).with_body(body.to_string());
-            self.session.ask(&self.cluster.address(broker), request).await.unwrap();
+            self.session.call(&self.cluster.address(broker), request).await.unwrap();
         }
     }
 
     /// Sends a message, and makes it a dead letter. All have one unique key, as from a producer that reuses its message object.
-    async fn fail(&self, broker: usize, tag: &str, body: &str) {
+    async fn send_dead_letter(&self, broker: usize, tag: &str, body: &str) {
         let header = SendMessageRequestHeader {
             producer_group: "shop".into(),
             topic: "orders".into(),
@@ -71,12 +71,12 @@ impl Billing {
         let request =
             RemotingCommand::request_with(RequestCode::SendMessageV2, &header).with_body(body.to_owned());
         let sent: SendMessageResponseHeader =
-            self.session.header_of(&self.cluster.address(broker), request).await.unwrap();
+            self.session.fetch_header(&self.cluster.address(broker), request).await.unwrap();
         self.send_back(broker, OffsetMessageId::parse(&sent.msg_id).unwrap().physical_offset).await;
     }
 
     async fn send_back(&self, broker: usize, position: u64) {
-        let open = self.open().await;
+        let open = self.open_count().await;
         let header = ConsumerSendMsgBackRequestHeader {
             offset: position.cast_signed(),
             group: "billing".into(),
@@ -84,18 +84,18 @@ impl Billing {
             ..ConsumerSendMsgBackRequestHeader::default()
         };
         let request = RemotingCommand::request_with(RequestCode::ConsumerSendMsgBack, &header);
-        self.session.ask(&self.cluster.address(broker), request).await.unwrap();
-        until(async || (self.open().await > open).then_some(()).ok_or("no dead letter")).await;
+        self.session.call(&self.cluster.address(broker), request).await.unwrap();
+        retry_until_ok(async || (self.open_count().await > open).then_some(()).ok_or("no dead letter")).await;
     }
 
-    async fn open(&self) -> usize {
+    async fn open_count(&self) -> usize {
         rows(&self.cluster, "").await.0.len()
     }
 
     /// Waits until the retry topic of a broker has these bodies, and returns the position of the last one.
     async fn expect_retries(&self, broker: usize, bodies: &[&str]) -> u64 {
         let queue = MessageQueue::new("%RETRY%billing", "", 0);
-        until(async || {
+        retry_until_ok(async || {
             let pulled =
                 offsets::pull(&self.session, &self.cluster.address(broker), &queue, "*", 0, 32).await;
             let all = pulled.unwrap().messages;
@@ -108,98 +108,105 @@ impl Billing {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resend_closes_its_dead_letters_and_the_next_one_delivers_only_new_ones() {
-    let billing = Billing::start().await;
-    let cluster = &billing.cluster;
+    let fixture = DeadLetterFixture::start().await;
+    let cluster = &fixture.cluster;
     let large = "x".repeat(5_000);
-    billing.join().await;
+    fixture.join().await;
     for (broker, body) in [(0, "one"), (0, "two"), (1, large.as_str())] {
-        billing.fail(broker, "t", body).await;
+        fixture.send_dead_letter(broker, "t", body).await;
     }
     let (listed, _) = rows(cluster, "").await;
     assert_eq!((text(&listed[0], "topic"), &listed[0]["attempts"]), ("orders", &json!(1)));
-    expect(cluster, "--resend --dryRun", &["would be resent"; 3], true).await;
-    expect(cluster, "--dismiss --dryRun", &["would be dismissed"; 2], true).await;
-    expect(cluster, "--resend", &["resent"; 3], true).await;
-    billing.expect_retries(1, &[&large]).await;
+    expect_results(cluster, "--resend --dryRun", &["would be resent"; 3], true).await;
+    expect_results(cluster, "--dismiss --dryRun", &["would be dismissed"; 2], true).await;
+    expect_results(cluster, "--resend", &["resent"; 3], true).await;
+    fixture.expect_retries(1, &[&large]).await;
     assert!(cluster.doctor("").await.findings.iter().all(|finding| finding["rule"] != "dead-letters"));
 
-    billing.send_back(0, billing.expect_retries(0, &["one", "two"]).await).await;
+    fixture.send_back(0, fixture.expect_retries(0, &["one", "two"]).await).await;
     assert!(!cluster.run("brokerConsumeStats -b broker-a").await.contains("%DLQ%"), "a position has no lag");
-    expect(cluster, "--resend", &["resent"], true).await;
-    billing.expect_retries(0, &["one", "two", "two"]).await;
+    expect_results(cluster, "--resend", &["resent"], true).await;
+    fixture.expect_retries(0, &["one", "two", "two"]).await;
 
     // The position is where an interruption before its commit would have left it.
     cluster
         .run("resetOffsetByTime -g CID_RMQ_SYS_DEAD_LETTERS -t %DLQ%billing -b broker-a -q 0 -o 2 -s now")
         .await;
-    expect(cluster, "--resend", &["already resent"], true).await;
-    assert_eq!(billing.open().await, 0);
+    expect_results(cluster, "--resend", &["already resent"], true).await;
+    assert_eq!(fixture.open_count().await, 0);
     assert_ne!(cluster.mqadmin("deadLetters -g biling").await.0, ExitCode::SUCCESS);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_dead_letter_stays_open_and_the_later_ones_are_delivered_once() {
-    let billing = Billing::start().await;
-    let cluster = &billing.cluster;
-    billing.join().await;
+    let fixture = DeadLetterFixture::start().await;
+    let cluster = &fixture.cluster;
+    fixture.join().await;
     for (tag, body) in [("t", "first"), ("unwanted", "second"), ("t", "third")] {
-        billing.fail(0, tag, body).await;
+        fixture.send_dead_letter(0, tag, body).await;
     }
-    expect(cluster, "--resend", &["resent", "refused", "resent"], false).await;
-    assert_eq!(billing.open().await, 2);
+    expect_results(cluster, "--resend", &["resent", "refused", "resent"], false).await;
+    assert_eq!(fixture.open_count().await, 2);
     let drain = "drainBroker broker-a --dryRun";
     assert!(cluster.run(drain).await.contains("2 dead letters of group billing"));
     assert!(cluster.brokers[0].parts().offsets.groups_of("%DLQ%billing").is_empty());
     assert!(!cluster.mqadmin("consumerProgress -g CID_RMQ_SYS_DEAD_LETTERS").await.1.contains("%DLQ%"));
-    expect(cluster, "--dismiss -b broker-a --through 1", &["dismissed"], true).await;
-    expect(cluster, "--resend", &["already resent"], true).await;
-    assert_eq!(billing.open().await, 0);
+    expect_results(cluster, "--dismiss -b broker-a --through 1", &["dismissed"], true).await;
+    expect_results(cluster, "--resend", &["already resent"], true).await;
+    assert_eq!(fixture.open_count().await, 0);
     assert!(!cluster.run(drain).await.contains("dead letter"));
-    billing.expect_retries(0, &["first", "third"]).await;
+    fixture.expect_retries(0, &["first", "third"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_letter_stays_open_until_its_copy_is_stored_where_a_consumer_reads_it() {
-    let mut billing = Billing::start().await;
-    billing.fail(0, "t", "early").await;
-    expect(&billing.cluster, "--resend", &["uncertain"], false).await;
-    billing.join().await;
-    expect(&billing.cluster, "--resend", &["already resent"], true).await;
+    let mut fixture = DeadLetterFixture::start().await;
+    fixture.send_dead_letter(0, "t", "early").await;
+    expect_results(&fixture.cluster, "--resend", &["uncertain"], false).await;
+    fixture.join().await;
+    expect_results(&fixture.cluster, "--resend", &["already resent"], true).await;
 
-    billing.fail(0, "t", "late").await;
+    fixture.send_dead_letter(0, "t", "late").await;
     let accept_from = "updateBrokerConfig -b broker-a -k startAcceptSendRequestTimeStamp -v";
-    billing.cluster.run(&format!("{accept_from} 99999999999999")).await;
-    expect(&billing.cluster, "--resend", &[], false).await;
-    billing.cluster.run(&format!("{accept_from} 0")).await;
-    billing.cluster.run("updateBrokerConfig -b broker-a -k brokerPermission -v 4").await;
-    expect(&billing.cluster, "--resend", &["resent"], true).await;
-    billing.expect_retries(0, &["early", "late"]).await;
+    fixture.cluster.run(&format!("{accept_from} 99999999999999")).await;
+    expect_results(&fixture.cluster, "--resend", &[], false).await;
+    fixture.cluster.run(&format!("{accept_from} 0")).await;
+    fixture.cluster.run("updateBrokerConfig -b broker-a -k brokerPermission -v 4").await;
+    expect_results(&fixture.cluster, "--resend", &["resent"], true).await;
+    fixture.expect_retries(0, &["early", "late"]).await;
 
-    billing.cluster.brokers.pop().unwrap().stop().await.unwrap();
-    expect(&billing.cluster, "", &[], false).await;
+    fixture.cluster.brokers.pop().unwrap().stop().await.unwrap();
+    expect_results(&fixture.cluster, "", &[], false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn overlapping_tools_resend_each_dead_letter_once() {
-    let billing = Billing::start().await;
+    let fixture = DeadLetterFixture::start().await;
     let (cluster, session) =
-        (&billing.cluster, &Session::start(Some(&billing.cluster.addresses), None, None));
-    billing.join().await;
+        (&fixture.cluster, &Session::start(Some(&fixture.cluster.addresses), None, None));
+    fixture.join().await;
     for body in ["one", "two"] {
-        billing.fail(0, "t", body).await;
+        fixture.send_dead_letter(0, "t", body).await;
     }
-    let open = async || DeadLetters::at(session, &cluster.address(0), "billing").await.unwrap().remove(0);
+    let open =
+        async || DeadLetterQueue::fetch_all(session, &cluster.address(0), "billing").await.unwrap().remove(0);
     let (mut first, mut second) = (open().await, open().await);
-    let letter = second.next(session, &mut 0).await.unwrap().unwrap();
+    let letter = second.read_next(session, &mut 0).await.unwrap().unwrap();
 
     first.lock(session).await.unwrap();
-    tokio::join!(expect(cluster, "--resend", &[], false), expect(cluster, "--dismiss", &[], false));
-    assert_eq!(billing.open().await, 2);
+    tokio::join!(
+        expect_results(cluster, "--resend", &[], false),
+        expect_results(cluster, "--dismiss", &[], false)
+    );
+    assert_eq!(fixture.open_count().await, 2);
     first.unlock(session).await;
-    expect(cluster, "--resend", &["resent"; 2], true).await;
+    expect_results(cluster, "--resend", &["resent"; 2], true).await;
 
     // This tool has read the position before that run. It must neither send the dead letter nor move the position back.
-    assert_eq!(second.resend(session, &letter, Resend::Once).await.unwrap(), Outcome::AlreadyResent);
-    assert_eq!(billing.open().await, 0);
-    billing.expect_retries(0, &["one", "two"]).await;
+    assert_eq!(
+        second.resend(session, &letter, ResendMode::Once).await.unwrap(),
+        ResendOutcome::AlreadyResent
+    );
+    assert_eq!(fixture.open_count().await, 0);
+    fixture.expect_retries(0, &["one", "two"]).await;
 }

@@ -10,12 +10,12 @@ use protocol::{RemotingCommand, RequestCode, properties};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::cluster::{Cluster, text, until};
+use super::cluster::{TestCluster, retry_until_ok, text};
 
 /// One master with the parent `chat` and its lite group `agents`.
-async fn chat(more: &[(&str, &str)]) -> Cluster {
-    let keys = [&[("enableLmq", "true"), ("enableMultiDispatch", "true")], more].concat();
-    let cluster = Cluster::of_masters(1, &keys).await;
+async fn start_lite_cluster(extra: &[(&str, &str)]) -> TestCluster {
+    let keys = [&[("enableLmq", "true"), ("enableMultiDispatch", "true")], extra].concat();
+    let cluster = TestCluster::with_masters(1, &keys).await;
     cluster
         .run("updateTopic -c DefaultCluster -t chat -a +message.type=LITE,+lite.topic.expiration=60")
         .await;
@@ -24,7 +24,7 @@ async fn chat(more: &[(&str, &str)]) -> Cluster {
 }
 
 /// Sends one message for each value of a property, and returns their ids.
-async fn send(cluster: &Cluster, topic: &str, property: &str, values: &[&str]) -> Vec<String> {
+async fn send(cluster: &TestCluster, topic: &str, property: &str, values: &[&str]) -> Vec<String> {
     let client = cluster.client("producer");
     let producer = Producer::start(&client, ProducerConfig::new("shop")).unwrap();
     let mut ids = Vec::new();
@@ -38,15 +38,15 @@ async fn send(cluster: &Cluster, topic: &str, property: &str, values: &[&str]) -
     ids
 }
 
-async fn ask(cluster: &Cluster, request: RemotingCommand) -> RemotingCommand {
+async fn call(cluster: &TestCluster, request: RemotingCommand) -> RemotingCommand {
     let session = Session::start(None, None, None);
-    let response = session.ask(&cluster.address(0), request).await.unwrap();
+    let response = session.call(&cluster.address(0), request).await.unwrap();
     session.stop().await;
     response
 }
 
 /// Changes the set of the client `c1`.
-async fn subscribe(cluster: &Cluster, action: LiteSubscriptionAction, names: &[&str]) {
+async fn subscribe(cluster: &TestCluster, action: LiteSubscriptionAction, names: &[&str]) {
     let change = LiteSubscription {
         action,
         client_id: "c1".to_owned(),
@@ -56,11 +56,11 @@ async fn subscribe(cluster: &Cluster, action: LiteSubscriptionAction, names: &[&
         ..LiteSubscription::default()
     };
     let body = LiteSubscriptionCtlRequestBody { subscription_set: vec![change] };
-    ask(cluster, RemotingCommand::request(RequestCode::LiteSubscriptionCtl).with_body(body.encode())).await;
+    call(cluster, RemotingCommand::request(RequestCode::LiteSubscriptionCtl).with_body(body.encode())).await;
 }
 
 /// Takes one message as the client `c1`, and returns the time of the delivery.
-async fn pop(cluster: &Cluster) -> i64 {
+async fn pop(cluster: &TestCluster) -> i64 {
     let header = PopLiteMessageRequestHeader {
         client_id: "c1".into(),
         consumer_group: "agents".into(),
@@ -72,17 +72,17 @@ async fn pop(cluster: &Cluster) -> i64 {
         attempt_id: None,
         leased: None,
     };
-    let response = ask(cluster, RemotingCommand::request_with(RequestCode::PopLiteMessage, &header)).await;
+    let response = call(cluster, RemotingCommand::request_with(RequestCode::PopLiteMessage, &header)).await;
     response.header::<PopLiteMessageResponseHeader>().unwrap().pop_time
 }
 
 /// Acknowledges the first message of `a`.
-async fn acknowledge(cluster: &Cluster, pop_time: i64) {
+async fn acknowledge(cluster: &TestCluster, pop_time: i64) {
     end_delivery(cluster, RequestCode::AckMessage, pop_time).await;
 }
 
 /// Ends the delivery of that message with a request of this code.
-async fn end_delivery(cluster: &Cluster, code: RequestCode, pop_time: i64) {
+async fn end_delivery(cluster: &TestCluster, code: RequestCode, pop_time: i64) {
     let handle = format!("0 {pop_time} 600000 999 0 broker-a 0 0");
     let mut request = RemotingCommand::request(code).with_ext("extraInfo", &handle);
     let fields = [
@@ -95,10 +95,10 @@ async fn end_delivery(cluster: &Cluster, code: RequestCode, pop_time: i64) {
     for (key, value) in fields {
         request = request.with_ext(key, value);
     }
-    ask(cluster, request).await;
+    call(cluster, request).await;
 }
 
-async fn metrics(cluster: &Cluster) -> String {
+async fn metrics(cluster: &TestCluster) -> String {
     let address = cluster.brokers[0].parts().metrics_address().unwrap();
     let (mut stream, mut page) = (tokio::net::TcpStream::connect(address).await.unwrap(), String::new());
     stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
@@ -107,44 +107,44 @@ async fn metrics(cluster: &Cluster) -> String {
 }
 
 /// The words of the first line that begins with this one.
-fn words<'a>(out: &'a str, first: &str) -> Vec<&'a str> {
+fn row_cells<'a>(out: &'a str, first: &str) -> Vec<&'a str> {
     let mut lines = out.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     lines.find(|words| words.first() == Some(&first)).unwrap_or_else(|| panic!("no line of {first}: {out}"))
 }
 
 /// Waits until the output of a command has this text.
-async fn expect_output(cluster: &Cluster, line: &str, wanted: &str) -> String {
-    until(async || {
+async fn expect_output(cluster: &TestCluster, line: &str, expected: &str) -> String {
+    retry_until_ok(async || {
         let out = cluster.run(line).await;
-        if out.contains(wanted) { Ok(out) } else { Err(out) }
+        if out.contains(expected) { Ok(out) } else { Err(out) }
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_commands_show_a_lite_topic_with_its_subscriber_and_its_holder() {
-    let cluster = chat(&[]).await;
+async fn the_commands_show_a_lite_topic_with_its_subscriber_and_its_lease_owner() {
+    let cluster = start_lite_cluster(&[]).await;
     let ids = send(&cluster, "chat", properties::LITE_TOPIC, &["b", "a", "a", "a"]).await;
     subscribe(&cluster, LiteSubscriptionAction::PartialAdd, &["a"]).await;
     let pop_time = pop(&cluster).await;
 
     let out = cluster.run("getBrokerLiteInfo -c DefaultCluster -d").await;
-    assert_eq!(words(&out, &cluster.address(0))[1..6], ["default", "10000000", "2", "1", "1"]);
+    assert_eq!(row_cells(&out, &cluster.address(0))[1..6], ["default", "10000000", "2", "1", "1"]);
     assert!(out.ends_with("Topic Meta: {\"chat\":60}\nGroup Meta: {\"chat\":[\"agents\"]}\n\n"), "{out}");
     let out = cluster.run("getParentTopicInfo -p chat").await;
-    assert_eq!(words(&out, "broker-a")[1..], ["60", "2", "2", "[agents]"]);
+    assert_eq!(row_cells(&out, "broker-a")[1..], ["60", "2", "2", "[agents]"]);
     let out = cluster.run("getLiteTopicInfo -p chat -l a -s").await;
-    let row = words(&out, "broker-a");
+    let row = row_cells(&out, "broker-a");
     assert_eq!([row[1], row[2], row[5], row[6]], ["0", "3", "true", "1"]);
     assert!(out.ends_with("[c1@agents]\n"), "{out}");
     let out = cluster.run("getLiteClientInfo -p chat -g agents -c c1 -s").await;
-    assert!(words(&out, "broker-a")[1] == "1" && out.contains("Lite Topics: [%LMQ%$chat$a]"), "{out}");
+    assert!(row_cells(&out, "broker-a")[1] == "1" && out.contains("Lite Topics: [%LMQ%$chat$a]"), "{out}");
     assert_eq!(
-        words(&cluster.run("getLiteClientInfo -p chat -g agents -c c2").await, "broker-a")[1..],
+        row_cells(&cluster.run("getLiteClientInfo -p chat -g agents -c c2").await, "broker-a")[1..],
         ["N/A"; 3]
     );
     assert_eq!(
-        words(&cluster.run("triggerLiteDispatch -p chat -g agents").await, "broker-a")[1],
+        row_cells(&cluster.run("triggerLiteDispatch -p chat -g agents").await, "broker-a")[1],
         "dispatched"
     );
 
@@ -158,7 +158,7 @@ async fn the_commands_show_a_lite_topic_with_its_subscriber_and_its_holder() {
 
     acknowledge(&cluster, pop_time).await;
     let out = cluster.run("getLiteGroupInfo -p chat -g agents -l a").await;
-    assert_eq!(words(&out, "broker-a")[1..4], ["3", "1", "2"]);
+    assert_eq!(row_cells(&out, "broker-a")[1..4], ["3", "1", "2"]);
     assert!(track(1).await.contains("the group is past it in lite topic a"));
 }
 
@@ -169,7 +169,7 @@ async fn the_lag_of_a_lite_group_is_that_of_its_lite_topics_and_not_of_the_paren
         ("metricsPromExporterPort", "0"),
         ("metricsPromExporterHost", "127.0.0.1"),
     ];
-    let cluster = chat(&keys).await;
+    let cluster = start_lite_cluster(&keys).await;
     let attributes = "+lite.bind.topic=chat,+lite.sub.wildcard=true";
     cluster.run(&format!("updateSubGroup -c DefaultCluster -g audit --attributes {attributes}")).await;
     send(&cluster, "chat", properties::LITE_TOPIC, &["b", "a", "a", "a", "c", "c"]).await;
@@ -180,14 +180,14 @@ async fn the_lag_of_a_lite_group_is_that_of_its_lite_topics_and_not_of_the_paren
     let out =
         expect_output(&cluster, "consumerProgress -g agents", "Diff Total: 2\nConsume Inflight Total: 1")
             .await;
-    assert_eq!(words(&out, "chat")[1..5], ["broker-a", "-1", "3", "1"]);
-    assert_eq!(words(&cluster.run("consumerProgress").await, "audit").last(), Some(&"6"));
+    assert_eq!(row_cells(&out, "chat")[1..5], ["broker-a", "-1", "3", "1"]);
+    assert_eq!(row_cells(&cluster.run("consumerProgress").await, "audit").last(), Some(&"6"));
     let out = cluster.run("getLiteGroupInfo -p chat -g audit -k 2").await;
     assert!(out.contains("Total Lag Count: 6\n"), "{out}");
-    assert_eq!([&words(&out, "1")[1..3], &words(&out, "2")[1..3]], [["a", "3"], ["c", "2"]]);
+    assert_eq!([&row_cells(&out, "1")[1..3], &row_cells(&out, "2")[1..3]], [["a", "3"], ["c", "2"]]);
     assert_eq!(out.lines().filter(|line| line.starts_with("3 ")).count(), 0);
     let page = metrics(&cluster).await;
-    for (name, label, wanted) in [
+    for (name, label, expected) in [
         ("lmq_number", "", 3.0),
         ("lite_topic_number", "chat", 3.0),
         ("lite_subscriptions", "", 1.0),
@@ -201,24 +201,24 @@ async fn the_lag_of_a_lite_group_is_that_of_its_lite_topics_and_not_of_the_paren
             page.lines().find(|line| line.starts_with(&format!("rocketmq_{name}{{")) && line.contains(label));
         assert_eq!(
             line.and_then(|line| line.rsplit_once(' ')?.1.parse().ok()),
-            Some(wanted),
+            Some(expected),
             "{name}: {page}"
         );
     }
     assert!(!page.contains("%LMQ%$"), "{page}");
 
-    let finding = cluster.expect("warning", "lite-no-clients").await;
+    let finding = cluster.expect_finding("warning", "lite-no-clients").await;
     assert!(
         text(&finding, "group") == "audit" && text(&finding, "summary").contains("lag 6 in 3 lite topics")
     );
-    assert!(cluster.paste(&finding).await.contains("Total Lag Count: 6\n"));
+    assert!(cluster.run_advice(&finding).await.contains("Total Lag Count: 6\n"));
     cluster.run("deleteSubGroup -c DefaultCluster -g audit --force").await;
-    cluster.expect_health().await;
+    cluster.expect_healthy().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_about_what_is_not_lite_fails() {
-    let cluster = chat(&[]).await;
+    let cluster = start_lite_cluster(&[]).await;
     cluster.run("updateTopic -c DefaultCluster -t orders").await;
     cluster.run("updateSubGroup -c DefaultCluster -g billing").await;
     for line in [
@@ -235,14 +235,14 @@ async fn a_command_about_what_is_not_lite_fails() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_light_queue_is_read_and_reset_through_the_route_of_its_parent() {
-    let cluster = chat(&[]).await;
+    let cluster = start_lite_cluster(&[]).await;
     cluster.run("updateTopic -c DefaultCluster -t orders").await;
     let ids =
         send(&cluster, "orders", properties::INNER_MULTI_DISPATCH, &["%LMQ%x", "%LMQ%x,%LMQ%y", "%LMQ%y"])
             .await;
 
     assert_eq!(
-        words(&cluster.run("topicStatus -t %LMQ%y -c orders").await, "broker-a")[1..4],
+        row_cells(&cluster.run("topicStatus -t %LMQ%y -c orders").await, "broker-a")[1..4],
         ["0", "0", "2"]
     );
     let out = cluster.run("printMsg -t %LMQ%y -l orders").await;
@@ -252,57 +252,62 @@ async fn a_light_queue_is_read_and_reset_through_the_route_of_its_parent() {
     cluster.run(&format!("queryMsgById -t %LMQ%y -c orders -i {}", ids[2])).await;
     cluster.run("resetOffsetByTime -g %LMQ%g -t %LMQ%y -c orders -s -1").await;
     let out = cluster.run("consumerProgress -g %LMQ%g -t %LMQ%y -c orders").await;
-    assert_eq!(words(&out, "%LMQ%y")[1..5], ["broker-a", "0", "2", "2"]);
+    assert_eq!(row_cells(&out, "%LMQ%y")[1..5], ["broker-a", "0", "2", "2"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_reset_of_one_queue_stores_no_offset() {
-    let cluster = chat(&[]).await;
+    let cluster = start_lite_cluster(&[]).await;
     let reset = format!("resetOffsetByTime -g agents -t chat -b {} -q 0 -o 0 -s now", cluster.address(0));
     assert_ne!(cluster.mqadmin(&reset).await.0, ExitCode::SUCCESS);
-    let offsets = ask(&cluster, RemotingCommand::request(RequestCode::GetAllConsumerOffset)).await;
+    let offsets = call(&cluster, RemotingCommand::request(RequestCode::GetAllConsumerOffset)).await;
     assert!(!String::from_utf8_lossy(&offsets.body).contains("chat@agents"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_doctor_finds_keys_that_are_off_and_parents_that_are_none() {
-    let cluster = chat(&[]).await;
+async fn the_doctor_finds_disabled_settings_and_invalid_parents() {
+    let cluster = start_lite_cluster(&[]).await;
     cluster.run("updateBrokerConfig -c DefaultCluster -k enableLmq -v false").await;
-    cluster.paste(&cluster.expect("error", "lite-unavailable").await).await;
-    cluster.expect_health().await;
+    cluster.run_advice(&cluster.expect_finding("error", "lite-unavailable").await).await;
+    cluster.expect_healthy().await;
 
     cluster.run("deleteTopic -c DefaultCluster -t chat").await;
-    cluster.paste(&cluster.expect("warning", "lite-parent").await).await;
-    cluster.expect_health().await;
+    cluster.run_advice(&cluster.expect_finding("warning", "lite-parent").await).await;
+    cluster.expect_healthy().await;
 
     cluster.run("deleteTopic -c DefaultCluster -t chat").await;
     cluster.run("updateTopic -c DefaultCluster -t chat").await;
-    assert!(cluster.paste(&cluster.expect("error", "lite-parent").await).await.contains("Topic Meta: {}"));
+    assert!(
+        cluster
+            .run_advice(&cluster.expect_finding("error", "lite-parent").await)
+            .await
+            .contains("Topic Meta: {}")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_doctor_finds_quotas_that_are_reached() {
     let keys =
         [("enableLmqQuota", "true"), ("maxLmqConsumeQueueNum", "10"), ("maxLiteSubscriptionCount", "2")];
-    let cluster = chat(&keys).await;
+    let cluster = start_lite_cluster(&keys).await;
     send(&cluster, "chat", properties::LITE_TOPIC, &["a", "b", "c", "d", "e", "f", "g", "h", "i"]).await;
-    let finding = cluster.expect("warning", "lite-quota").await;
+    let finding = cluster.expect_finding("warning", "lite-quota").await;
     assert!(text(&finding, "summary").starts_with("has 9 of at most 10 light queues"));
-    cluster.paste(&finding).await;
-    cluster.expect_health().await;
+    cluster.run_advice(&finding).await;
+    cluster.expect_healthy().await;
 
     subscribe(&cluster, LiteSubscriptionAction::CompleteAdd, &["a", "b"]).await;
-    cluster.paste(&cluster.expect("error", "lite-quota").await).await;
-    cluster.expect_health().await;
+    cluster.run_advice(&cluster.expect_finding("error", "lite-quota").await).await;
+    cluster.expect_healthy().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resend_to_a_lite_group_is_refused_with_the_reason() {
-    let cluster = chat(&[]).await;
+    let cluster = start_lite_cluster(&[]).await;
     send(&cluster, "chat", properties::LITE_TOPIC, &["a"]).await;
     subscribe(&cluster, LiteSubscriptionAction::PartialAdd, &["a"]).await;
     end_delivery(&cluster, RequestCode::ForwardToDeadLetters, pop(&cluster).await).await;
-    let code = until(async || {
+    let code = retry_until_ok(async || {
         let (code, out) = cluster.mqadmin("deadLetters -g agents --resend --json").await;
         if out.contains("it consumes each lite topic in order") { Ok(code) } else { Err(out) }
     })

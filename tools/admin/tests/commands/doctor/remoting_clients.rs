@@ -7,7 +7,7 @@ use client::{
     Client, ConsumeOutcome, ConsumerConfig, Delivery, Message, Producer, ProducerConfig, PushConsumer,
 };
 
-use super::cluster::{Cluster, billing, text, until};
+use super::cluster::{TestCluster, billing_config, retry_until_ok, text};
 
 /// Fails on the body `bad`, and hangs in `hang`.
 async fn handle(delivery: Delivery) -> ConsumeOutcome {
@@ -18,7 +18,7 @@ async fn handle(delivery: Delivery) -> ConsumeOutcome {
     }
 }
 
-async fn consumer(cluster: &Cluster, id: &str, config: ConsumerConfig) -> (Client, PushConsumer) {
+async fn consumer(cluster: &TestCluster, id: &str, config: ConsumerConfig) -> (Client, PushConsumer) {
     let client = cluster.client(id);
     let consumer = PushConsumer::start_concurrent(&client, config, handle).await.unwrap();
     (client, consumer)
@@ -26,11 +26,12 @@ async fn consumer(cluster: &Cluster, id: &str, config: ConsumerConfig) -> (Clien
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blocked_ordered_queue_names_its_message_and_client_and_the_command_unblocks_it() {
-    let cluster = Cluster::with_orders(2).await;
+    let cluster = TestCluster::with_orders(2).await;
     let ids = cluster.send(1, "t", &["good", "bad", "good"]).await;
     let client = cluster.client("10.0.0.7@4711");
-    let _consumer = PushConsumer::start_orderly(&client, billing("orders", "*"), handle).await.unwrap();
-    let finding = cluster.expect("error", "blocked-queue").await;
+    let _consumer =
+        PushConsumer::start_orderly(&client, billing_config("orders", "*"), handle).await.unwrap();
+    let finding = cluster.expect_finding("error", "blocked-queue").await;
     assert_eq!(finding["subject"], "group billing, orders/broker-a/1");
     assert!(
         text(&finding, "summary")
@@ -45,27 +46,27 @@ async fn a_blocked_ordered_queue_names_its_message_and_client_and_the_command_un
     cluster.run("updateTopic -c DefaultCluster -t other").await;
     assert_eq!(cluster.doctor("-t other").await.code, ExitCode::SUCCESS);
 
-    assert!(cluster.paste(&finding).await.contains("bad"), "the message is shown before it is skipped");
-    cluster.expect_health().await;
+    assert!(cluster.run_advice(&finding).await.contains("bad"), "the message is shown before it is skipped");
+    cluster.expect_healthy().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_poison_message_is_named_with_its_attempts() {
-    let cluster = Cluster::with_orders(2).await;
+    let cluster = TestCluster::with_orders(2).await;
     let ids = cluster.send(1, "t", &["good", "bad", "good"]).await;
-    let _consumer = consumer(&cluster, "c", billing("orders", "*")).await;
-    let finding = cluster.expect("warning", "poison-message").await;
+    let _consumer = consumer(&cluster, "c", billing_config("orders", "*")).await;
+    let finding = cluster.expect_finding("warning", "poison-message").await;
     assert_eq!(finding["subject"], "group billing, orders/broker-a/1");
     assert!(
         text(&finding, "summary").contains(&format!("{} keeps failing (offset 1, attempt ", ids[1])),
         "{finding}"
     );
-    assert!(cluster.paste(&finding).await.contains("bad"));
+    assert!(cluster.run_advice(&finding).await.contains("bad"));
 
     let (code, out) = cluster.mqadmin(&format!("doctor -i {}", ids[1])).await;
-    let (story, findings) = out.split_once("WARNING group billing").unwrap();
+    let (history, findings) = out.split_once("WARNING group billing").unwrap();
     assert!(
-        story.contains("billing") && story.contains("retrying") && findings.contains("[poison-message]"),
+        history.contains("billing") && history.contains("retrying") && findings.contains("[poison-message]"),
         "{out}"
     );
     assert_eq!(code, ExitCode::from(1));
@@ -74,38 +75,39 @@ async fn a_poison_message_is_named_with_its_attempts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letters_are_counted() {
-    let cluster = Cluster::with_orders(1).await;
+    let cluster = TestCluster::with_orders(1).await;
     let ids = cluster.send(0, "t", &["bad"]).await;
     let _consumer =
-        consumer(&cluster, "c", ConsumerConfig { reconsume_times_max: 0, ..billing("orders", "*") }).await;
-    let finding = cluster.expect("warning", "dead-letters").await;
+        consumer(&cluster, "c", ConsumerConfig { reconsume_times_max: 0, ..billing_config("orders", "*") })
+            .await;
+    let finding = cluster.expect_finding("warning", "dead-letters").await;
     assert!(
         text(&finding, "summary").starts_with("1 dead letter,")
             && text(&finding, "summary").contains(&ids[0])
     );
-    assert!(cluster.paste(&finding).await.contains(&ids[0]));
+    assert!(cluster.run_advice(&finding).await.contains(&ids[0]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consumer_that_hangs_in_a_message_is_stuck() {
-    let cluster = Cluster::with_orders(1).await;
+    let cluster = TestCluster::with_orders(1).await;
     let ids = cluster.send(0, "t", &["good", "hang", "good"]).await;
-    let _consumer = consumer(&cluster, "c", billing("orders", "*")).await;
-    let finding = cluster.expect("error", "consumer-stuck").await;
+    let _consumer = consumer(&cluster, "c", billing_config("orders", "*")).await;
+    let finding = cluster.expect_finding("error", "consumer-stuck").await;
     assert!(text(&finding, "summary").contains(&format!("{} (offset 1, client c)", ids[1])), "{finding}");
-    cluster.paste(&finding).await;
+    cluster.run_advice(&finding).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_whose_subscription_differs_is_named() {
-    let cluster = Cluster::with_orders(4).await;
-    let _usual = (
-        consumer(&cluster, "a", billing("orders", "paid || sent")).await,
-        consumer(&cluster, "b", billing("orders", "sent||paid")).await,
+    let cluster = TestCluster::with_orders(4).await;
+    let _majority = (
+        consumer(&cluster, "a", billing_config("orders", "paid || sent")).await,
+        consumer(&cluster, "b", billing_config("orders", "sent||paid")).await,
     );
-    cluster.expect_health().await;
-    let (client, odd) = consumer(&cluster, "c", billing("orders", "paid")).await;
-    let finding = cluster.expect("error", "inconsistent-subscriptions").await;
+    cluster.expect_healthy().await;
+    let (client, outlier) = consumer(&cluster, "c", billing_config("orders", "paid")).await;
+    let finding = cluster.expect_finding("error", "inconsistent-subscriptions").await;
     assert_eq!(
         finding["summary"],
         r#"inconsistent subscriptions: client c filters orders by "paid" instead of "paid || sent""#
@@ -115,43 +117,44 @@ async fn the_client_whose_subscription_differs_is_named() {
         evidence.contains("the wait has no limit") && evidence.contains("members to stop: c;"),
         "{finding}"
     );
-    cluster.paste(&finding).await;
-    odd.stop().await;
+    cluster.run_advice(&finding).await;
+    outlier.stop().await;
     client.stop().await;
-    cluster.expect_health().await;
+    cluster.expect_healthy().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_services_in_one_group_the_later_one_is_to_stop() {
-    let cluster = Cluster::with_orders(2).await;
-    let _first = consumer(&cluster, "payments", billing("orders", "paid")).await;
-    cluster.expect_health().await;
-    let _second = consumer(&cluster, "refunds", billing("orders", "refunded")).await;
-    let finding = cluster.expect("error", "inconsistent-subscriptions").await;
+    let cluster = TestCluster::with_orders(2).await;
+    let _first = consumer(&cluster, "payments", billing_config("orders", "paid")).await;
+    cluster.expect_healthy().await;
+    let _second = consumer(&cluster, "refunds", billing_config("orders", "refunded")).await;
+    let finding = cluster.expect_finding("error", "inconsistent-subscriptions").await;
     assert!(finding["evidence"].to_string().contains("members to stop: refunds;"), "{finding}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_brings_back_what_an_old_filter_has_skipped_after_the_wait() {
-    let cluster = Cluster::with_orders(1).await;
+    let cluster = TestCluster::with_orders(1).await;
     let set_wait = "updateBrokerConfig -c DefaultCluster -k filterChangeWaitSeconds -v";
     cluster.run(&format!("{set_wait} 600")).await;
-    let (old_client, old) = consumer(&cluster, "a", billing("orders", "paid")).await;
-    cluster.expect_health().await;
+    let (old_client, old) = consumer(&cluster, "a", billing_config("orders", "paid")).await;
+    cluster.expect_healthy().await;
     let (sender, mut handled) = tokio::sync::mpsc::unbounded_channel();
     let report = move |delivery: Delivery| {
         sender.send(delivery[0].body.clone()).unwrap();
         std::future::ready(ConsumeOutcome::Success)
     };
     let client = cluster.client("b");
-    let _new =
-        PushConsumer::start_concurrent(&client, billing("orders", "paid || sent"), report).await.unwrap();
-    let finding = cluster.expect("error", "inconsistent-subscriptions").await;
+    let _new = PushConsumer::start_concurrent(&client, billing_config("orders", "paid || sent"), report)
+        .await
+        .unwrap();
+    let finding = cluster.expect_finding("error", "inconsistent-subscriptions").await;
     assert!(text(&finding, "advice").contains("finish the deployment"), "{finding}");
     assert!(finding["evidence"].to_string().contains("members to stop: a;"), "{finding}");
     cluster.send(0, "sent", &["wanted"]).await;
     cluster.run(&format!("{set_wait} 1")).await;
-    let skipped = until(async || {
+    let skipped = retry_until_ok(async || {
         let report = cluster.doctor("").await;
         let found = report.findings.iter().find(|one| one["rule"] == "skipped-by-old-filter").cloned();
         found.ok_or(report)
@@ -159,62 +162,63 @@ async fn the_command_brings_back_what_an_old_filter_has_skipped_after_the_wait()
     .await;
     old.stop().await;
     old_client.stop().await;
-    cluster.paste(&skipped).await;
-    assert_eq!(&until(async || handled.try_recv()).await[..], b"wanted");
-    cluster.expect_health().await;
+    cluster.run_advice(&skipped).await;
+    assert_eq!(&retry_until_ok(async || handled.try_recv()).await[..], b"wanted");
+    cluster.expect_healthy().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_consumers_get_queues_by_the_command() {
-    let cluster = Cluster::with_orders(1).await;
+    let cluster = TestCluster::with_orders(1).await;
     let _consumers = (
-        consumer(&cluster, "a", billing("orders", "*")).await,
-        consumer(&cluster, "b", billing("orders", "*")).await,
+        consumer(&cluster, "a", billing_config("orders", "*")).await,
+        consumer(&cluster, "b", billing_config("orders", "*")).await,
     );
-    let finding = cluster.expect("warning", "more-consumers-than-queues").await;
+    let finding = cluster.expect_finding("warning", "more-consumers-than-queues").await;
     assert_eq!(finding["evidence"][0], "idle with the default allocation: b");
-    cluster.paste(&finding).await;
-    cluster.expect_health().await;
+    cluster.run_advice(&finding).await;
+    cluster.expect_healthy().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_processes_with_one_client_id_are_found() {
-    let cluster = Cluster::with_orders(2).await;
+    let cluster = TestCluster::with_orders(2).await;
     let _twins = (
-        consumer(&cluster, "twin", billing("orders", "*")).await,
-        consumer(&cluster, "twin", billing("orders", "*")).await,
+        consumer(&cluster, "twin", billing_config("orders", "*")).await,
+        consumer(&cluster, "twin", billing_config("orders", "*")).await,
     );
-    let finding = cluster.expect("error", "duplicate-client-id").await;
+    let finding = cluster.expect_finding("error", "duplicate-client-id").await;
     assert!(text(&finding, "summary").starts_with("2 consumers have the client id twin"), "{finding}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_without_consumers_hears_when_retention_overtakes_it() {
-    let cluster = Cluster::with_orders(1).await;
+async fn a_group_without_consumers_is_warned_of_when_retention_overtakes_it() {
+    let cluster = TestCluster::with_orders(1).await;
     cluster.run("updateBrokerConfig -c DefaultCluster -k fileReservedTime -v 72").await;
     cluster.run("updateSubGroup -c DefaultCluster -g billing").await;
     cluster.run("resetOffsetByTime -g billing -t orders -s 0").await;
     cluster.send(0, "t", &["good", "good"]).await;
-    let finding = cluster.expect("warning", "no-consumers").await;
+    let finding = cluster.expect_finding("warning", "no-consumers").await;
     assert!(text(&finding, "summary").contains("lag 2,"), "{finding}");
     assert!(
         finding["evidence"][0].as_str().unwrap().starts_with("retention overtakes it in 2 days"),
         "{finding}"
     );
-    let _consumer = consumer(&cluster, "c", billing("orders", "*")).await;
-    cluster.expect_health().await;
+    let _consumer = consumer(&cluster, "c", billing_config("orders", "*")).await;
+    cluster.expect_healthy().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consumer_that_is_slower_than_its_producer_is_not_called_stuck() {
-    let cluster = Cluster::with_orders(1).await;
+    let cluster = TestCluster::with_orders(1).await;
     cluster.run("updateBrokerConfig -c DefaultCluster -k fileReservedTime -v 72").await;
     let client = cluster.client("c");
     let slowly = async |_| {
         tokio::time::sleep(Duration::from_millis(200)).await;
         ConsumeOutcome::Success
     };
-    let _consumer = PushConsumer::start_orderly(&client, billing("orders", "*"), slowly).await.unwrap();
+    let _consumer =
+        PushConsumer::start_orderly(&client, billing_config("orders", "*"), slowly).await.unwrap();
     let producer = Producer::start(&client, ProducerConfig::new("shop")).unwrap();
     let produce = async {
         loop {
@@ -224,7 +228,7 @@ async fn a_consumer_that_is_slower_than_its_producer_is_not_called_stuck() {
     };
     let finding = tokio::select! {
         biased;
-        finding = cluster.expect("warning", "slow-consumers") => finding,
+        finding = cluster.expect_finding("warning", "slow-consumers") => finding,
         never = produce => never,
     };
     assert!(finding["evidence"][0].as_str().unwrap().starts_with("retention overtakes it in "), "{finding}");
@@ -232,33 +236,33 @@ async fn a_consumer_that_is_slower_than_its_producer_is_not_called_stuck() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_filter_that_matches_nothing_shows_the_tags_that_exist() {
-    let cluster = Cluster::with_orders(1).await;
-    let _consumer = consumer(&cluster, "c", billing("orders", "Paid")).await;
+    let cluster = TestCluster::with_orders(1).await;
+    let _consumer = consumer(&cluster, "c", billing_config("orders", "Paid")).await;
     cluster.send(0, "paid", &["good"; 3]).await;
-    let finding = cluster.expect("warning", "filter-matches-nothing").await;
+    let finding = cluster.expect_finding("warning", "filter-matches-nothing").await;
     assert_eq!(finding["evidence"][0], r#"they have: "paid""#);
     cluster.send(0, "Paid", &["good"]).await;
-    cluster.expect_health().await;
+    cluster.expect_healthy().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscription_to_a_topic_that_does_not_exist_is_found() {
-    let cluster = Cluster::with_orders(1).await;
-    let _consumer = consumer(&cluster, "c", billing("orders", "*").subscribe("oders", "*")).await;
-    let finding = cluster.expect("warning", "unknown-topic").await;
+    let cluster = TestCluster::with_orders(1).await;
+    let _consumer = consumer(&cluster, "c", billing_config("orders", "*").subscribe("oders", "*")).await;
+    let finding = cluster.expect_finding("warning", "unknown-topic").await;
     assert_eq!(finding["topic"], "oders");
-    cluster.paste(&finding).await;
-    cluster.expect_health().await;
+    cluster.run_advice(&finding).await;
+    cluster.expect_healthy().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disabled_group_explains_its_own_lag() {
-    let cluster = Cluster::with_orders(1).await;
+    let cluster = TestCluster::with_orders(1).await;
     cluster.run("updateSubGroup -c DefaultCluster -g billing -s false -r 3").await;
     cluster.send(0, "t", &["good"]).await;
-    let (_client, consumer) = consumer(&cluster, "c", billing("orders", "*")).await;
-    let finding = cluster.expect("error", "group-disabled").await;
-    assert!(cluster.paste(&finding).await.contains("retryMaxTimes=3"), "the other settings stay");
+    let (_client, consumer) = consumer(&cluster, "c", billing_config("orders", "*")).await;
+    let finding = cluster.expect_finding("error", "group-disabled").await;
+    assert!(cluster.run_advice(&finding).await.contains("retryMaxTimes=3"), "the other settings stay");
     let has_consumed = async || {
         consumer
             .queues()
@@ -267,6 +271,6 @@ async fn a_disabled_group_explains_its_own_lag() {
             .map(drop)
             .ok_or("no progress")
     };
-    until(has_consumed).await;
-    cluster.expect_health().await;
+    retry_until_ok(has_consumed).await;
+    cluster.expect_healthy().await;
 }

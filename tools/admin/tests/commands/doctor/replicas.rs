@@ -12,17 +12,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::cluster::{Cluster, text, until};
-use super::servers::group;
+use super::cluster::{TestCluster, retry_until_ok, text};
+use super::servers::start_group;
 
 /// The number of a replica that does not lead.
-async fn follower(cluster: &Cluster) -> usize {
+async fn find_follower(cluster: &TestCluster) -> usize {
     let leader = || cluster.brokers.iter().position(|broker| broker.parts().has_lease());
-    (until(async || leader().ok_or("no leader")).await + 1) % 3
+    (retry_until_ok(async || leader().ok_or("no leader")).await + 1) % 3
 }
 
 /// Sends messages of this size until the doctor warns by this rule.
-async fn expect_under_load(cluster: &Cluster, rule: &str, body_bytes: usize) -> Value {
+async fn expect_under_load(cluster: &TestCluster, rule: &str, body_bytes: usize) -> Value {
     let client = cluster.client("producer");
     let config = ProducerConfig { compress_bytes_min: usize::MAX, ..ProducerConfig::new("shop") };
     let producer = Producer::start(&client, config).unwrap();
@@ -34,7 +34,7 @@ async fn expect_under_load(cluster: &Cluster, rule: &str, body_bytes: usize) -> 
     };
     tokio::select! {
         biased;
-        finding = cluster.expect("warning", rule) => finding,
+        finding = cluster.expect_finding("warning", rule) => finding,
         finding = produce => finding,
     }
 }
@@ -48,21 +48,21 @@ fn assert_names(finding: &Value, replica: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_whose_queues_differ_is_named() {
-    let (mut cluster, starts) = group(1, |_| {}).await;
-    let odd = follower(&cluster).await;
+    let (mut cluster, params) = start_group(1, |_| {}).await;
+    let diverged = find_follower(&cluster).await;
     let ends = BTreeMap::from([("Stray".to_owned(), BTreeMap::from([(0, 5)]))]);
-    cluster.brokers[odd].parts().store.set_queue_ends(&ends).unwrap();
+    cluster.brokers[diverged].parts().store.set_queue_ends(&ends).unwrap();
     // A replica that starts asks for a comparison.
-    let other = (odd + 1) % 3;
+    let other = (diverged + 1) % 3;
     cluster.brokers.remove(other).stop().await.unwrap();
-    cluster.brokers.push(Broker::start(starts[other].clone()).await.unwrap());
-    assert_names(&cluster.expect("warning", "replica-diverged").await, odd);
+    cluster.brokers.push(Broker::start(params[other].clone()).await.unwrap());
+    assert_names(&cluster.expect_finding("warning", "replica-diverged").await, diverged);
 }
 
 /// Ends the hang of a disk when it is dropped. A test that fails could not end otherwise.
-struct Released<'a>(&'a MemDisk);
+struct UnstallGuard<'a>(&'a MemDisk);
 
-impl Drop for Released<'_> {
+impl Drop for UnstallGuard<'_> {
     fn drop(&mut self) {
         self.0.stall_syncs(false);
     }
@@ -71,18 +71,19 @@ impl Drop for Released<'_> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_whose_disk_hangs_is_named() {
     let disks = [(); 3].map(|()| Arc::new(MemDisk::new()));
-    let (cluster, _) =
-        group(1, |starts| starts.iter_mut().zip(&disks).for_each(|(start, disk)| start.disk = disk.clone()))
-            .await;
-    let hung = follower(&cluster).await;
+    let (cluster, _) = start_group(1, |params| {
+        params.iter_mut().zip(&disks).for_each(|(start, disk)| start.disk = disk.clone())
+    })
+    .await;
+    let hung = find_follower(&cluster).await;
     disks[hung].stall_syncs(true);
-    let _released = Released(&disks[hung]);
+    let _guard = UnstallGuard(&disks[hung]);
     assert_names(&expect_under_load(&cluster, "disk-slow", 10).await, hung);
 }
 
 /// Forwards connections. While `is_slow`, it passes 64 KiB towards the server every three seconds, which is longer than a leader
 /// takes a silent member for alive.
-async fn link(listener: TcpListener, server: String, is_slow: watch::Receiver<bool>) {
+async fn slow_proxy(listener: TcpListener, server: String, is_slow: watch::Receiver<bool>) {
     while let Ok((client, _)) = listener.accept().await {
         let Ok(server) = TcpStream::connect(&server).await else { continue };
         let ((mut requests, mut to_client), (mut responses, mut to_server)) =
@@ -103,16 +104,16 @@ async fn link(listener: TcpListener, server: String, is_slow: watch::Receiver<bo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_behind_a_slow_link_is_behind_until_the_link_recovers() {
+async fn a_replica_with_a_slow_link_lags_until_the_link_recovers() {
     let (set_slow, is_slow) = watch::channel(false);
     // The others reach n2 at another address of this machine, where the link listens.
-    let (mut cluster, _) = group(1, |starts| {
-        let peers = starts[0].config.raft.peers.clone();
+    let (mut cluster, _) = start_group(1, |params| {
+        let peers = params[0].config.raft.peers.clone();
         let own = peers.split_once("n2-").unwrap().1;
         let listener = std::net::TcpListener::bind(own.replace("127.0.0.1", "127.0.0.2")).unwrap();
         listener.set_nonblocking(true).unwrap();
-        tokio::spawn(link(TcpListener::from_std(listener).unwrap(), own.to_owned(), is_slow));
-        for start in starts {
+        tokio::spawn(slow_proxy(TcpListener::from_std(listener).unwrap(), own.to_owned(), is_slow));
+        for start in params {
             start.config.raft.peers = peers.replace("n2-127.0.0.1", "n2-127.0.0.2");
         }
     })
@@ -121,12 +122,12 @@ async fn a_replica_behind_a_slow_link_is_behind_until_the_link_recovers() {
     cluster.succeed(&format!("transferLeader -b {} -i n0", cluster.address(0))).await;
     // A leader that connects over the slow link would begin with a request that is too large for it.
     cluster.succeed("sendMessage -t orders -b broker-a -i 0 -p first").await;
-    until(async || {
+    retry_until_ok(async || {
         (cluster.brokers[2].parts().store.max_offset("orders", 0) > 0).then_some(()).ok_or("n2 lags")
     })
     .await;
     set_slow.send(true).unwrap();
     assert_names(&expect_under_load(&cluster, "replica-behind", 4_000).await, 2);
     set_slow.send(false).unwrap();
-    cluster.expect_health().await;
+    cluster.expect_healthy().await;
 }

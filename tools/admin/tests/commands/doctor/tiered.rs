@@ -3,24 +3,24 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use broker::Start;
+use broker::StartParams;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::cluster::{Cluster, text, until};
+use super::cluster::{TestCluster, retry_until_ok, text};
 
 /// Waits until `tieredStatus --json` of the only broker fulfils a condition.
-async fn status_when(cluster: &Cluster, holds: impl Fn(&Value) -> bool) -> Value {
-    until(async || {
+async fn await_status(cluster: &TestCluster, condition: impl Fn(&Value) -> bool) -> Value {
+    retry_until_ok(async || {
         let out = cluster.run("tieredStatus -c DefaultCluster --json").await;
         let status: Value = serde_json::from_str(&out).unwrap();
-        if holds(&status) { Ok(status) } else { Err(status) }
+        if condition(&status) { Ok(status) } else { Err(status) }
     })
     .await
 }
 
 /// A metric of the only broker, by the end of its name.
-fn metric(cluster: &Cluster, name: &str) -> Option<f64> {
+fn metric(cluster: &TestCluster, name: &str) -> Option<f64> {
     let mut connection = TcpStream::connect(cluster.brokers[0].parts().metrics_address().unwrap()).unwrap();
     connection.write_all(b"GET /metrics HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").unwrap();
     let mut page = String::new();
@@ -30,11 +30,11 @@ fn metric(cluster: &Cluster, name: &str) -> Option<f64> {
 }
 
 /// Sends a little more than one segment of messages that the producer does not compress.
-async fn fill_a_segment(cluster: &Cluster) {
+async fn fill_a_segment(cluster: &TestCluster) {
     cluster.send(0, "a", &["x".repeat(4_000).as_str(); 300]).await;
 }
 
-const PAGE: [(&str, &str); 3] = [
+const METRICS_KEYS: [(&str, &str); 3] = [
     ("metricsExporterType", "PROM"),
     ("metricsPromExporterPort", "0"),
     ("metricsPromExporterHost", "127.0.0.1"),
@@ -42,19 +42,19 @@ const PAGE: [(&str, &str); 3] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_without_tiered_storage_says_so_and_has_none_of_its_metrics() {
-    let cluster = Cluster::of_masters(1, &PAGE).await;
+    let cluster = TestCluster::with_masters(1, &METRICS_KEYS).await;
     let out = cluster.run("tieredStatus -c DefaultCluster").await;
     assert_eq!(out, format!("#Broker\tbroker-a\n#Local\t{}\ttiered storage is off\n\n", cluster.address(0)));
     assert!(metric(&cluster, "topic_number").is_some());
     assert_eq!(metric(&cluster, "tiered_store_disabled"), None);
     cluster.run("updateTopic -c DefaultCluster -t audit -a +reserve.time=8760").await;
-    cluster.expect("warning", "reserve-time-unused").await;
+    cluster.expect_finding("warning", "reserve-time-unused").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uploads_and_an_outage_of_the_object_store_show_in_the_command_the_doctor_and_the_metrics() {
     let directory = TempDir::new().unwrap();
-    let [store, bucket, away] = ["store", "bucket", "away"].map(|name| directory.path().join(name));
+    let [store, bucket, moved] = ["store", "bucket", "away"].map(|name| directory.path().join(name));
     let keys = [
         ("storePathRootDir", store.to_str().unwrap()),
         ("messageStorePlugIn", "org.apache.rocketmq.tieredstore.TieredMessageStore"),
@@ -69,19 +69,23 @@ async fn uploads_and_an_outage_of_the_object_store_show_in_the_command_the_docto
         ("diskSpaceCleanForciblyRatio", "99"),
         ("diskSpaceWarningLevelRatio", "99"),
     ];
-    let mut cluster = Cluster::empty(1);
-    cluster.add(Start::new(cluster.start_of("broker-a", &[&keys[..], &PAGE].concat()).config)).await;
+    let mut cluster = TestCluster::empty(1);
+    cluster
+        .start_broker(StartParams::new(
+            cluster.start_params("broker-a", &[&keys[..], &METRICS_KEYS].concat()).config,
+        ))
+        .await;
     let address = cluster.address(0);
     cluster.run("updateTopic -c DefaultCluster -t orders -r 1 -w 1").await;
     cluster.run("updateSubGroup -c DefaultCluster -g billing").await;
     cluster.send(0, "a", &["first"]).await;
     cluster.run(&format!("resetOffsetByTime -g billing -t orders -b {address} -q 0 -o 0 -s now")).await;
     fill_a_segment(&cluster).await;
-    status_when(&cluster, |status| status["objects"] == 1 && status["behindBytes"] == 0).await;
+    await_status(&cluster, |status| status["objects"] == 1 && status["behindBytes"] == 0).await;
     // Retention waits until the list of objects and a checkpoint are on the disk.
-    until(async || {
+    retry_until_ok(async || {
         cluster.run("deleteExpiredCommitLog -c DefaultCluster").await;
-        let status = status_when(&cluster, |_| true).await;
+        let status = await_status(&cluster, |_| true).await;
         if status["localFrom"] == 1 << 20 { Ok(()) } else { Err(status) }
     })
     .await;
@@ -90,7 +94,7 @@ async fn uploads_and_an_outage_of_the_object_store_show_in_the_command_the_docto
     assert!(metric(&cluster, "tiered_store_provider_upload_bytes_total") > Some(0.0));
 
     // The group's next message is only in the object store: it waits, and is not lost.
-    let waiting = cluster.expect("warning", "no-consumers").await;
+    let waiting = cluster.expect_finding("warning", "no-consumers").await;
     assert!(text(&waiting, "summary").contains("lag 301,"), "{waiting}");
     assert!(
         waiting["evidence"][0].as_str().unwrap().starts_with("retention overtakes it in 2 days"),
@@ -101,7 +105,7 @@ async fn uploads_and_an_outage_of_the_object_store_show_in_the_command_the_docto
 
     // A shorter retention waits for its command, which first shows what would go.
     cluster.run(&format!("updateBrokerConfig -b {address} -k tieredStoreFileReservedTime -v 0")).await;
-    let plan = cluster.paste(&cluster.expect("warning", "tiered-retention-differs").await).await;
+    let plan = cluster.run_advice(&cluster.expect_finding("warning", "tiered-retention-differs").await).await;
     assert!(plan.contains("messages of topic orders") && plan.contains("Nothing was changed"), "{plan}");
     cluster.run(&format!("updateBrokerConfig -b {address} -k tieredStoreFileReservedTime -v 72")).await;
     for command in ["shortenTieredRetention", "undeleteTiered", "takeOverTiered"] {
@@ -110,28 +114,28 @@ async fn uploads_and_an_outage_of_the_object_store_show_in_the_command_the_docto
     }
 
     // A file in the place of the directory makes every request fail.
-    std::fs::rename(&bucket, &away).unwrap();
+    std::fs::rename(&bucket, &moved).unwrap();
     std::fs::write(&bucket, "").unwrap();
     fill_a_segment(&cluster).await;
-    let failing = cluster.expect("warning", "tiered-uploads-fail").await;
-    assert!(cluster.paste(&failing).await.contains("#UploadError\t"));
+    let failing = cluster.expect_finding("warning", "tiered-uploads-fail").await;
+    assert!(cluster.run_advice(&failing).await.contains("#UploadError\t"));
     assert_eq!(metric(&cluster, "tiered_store_upload_failing"), Some(1.0));
     assert_eq!(metric(&cluster, "tiered_store_dispatch_behind"), Some(f64::from(1 << 20)));
 
     std::fs::remove_file(&bucket).unwrap();
-    std::fs::rename(&away, &bucket).unwrap();
-    status_when(&cluster, |status| status["objects"] == 2 && status["uploadError"].is_null()).await;
+    std::fs::rename(&moved, &bucket).unwrap();
+    await_status(&cluster, |status| status["objects"] == 2 && status["uploadError"].is_null()).await;
 
     // Without the object store, retention would overtake the group, which is another error.
     cluster.run("deleteSubGroup -c DefaultCluster -g billing --force").await;
     cluster.run(&format!("updateBrokerConfig -b {address} -k tieredStorageLevel -v DISABLE")).await;
-    cluster.paste(&cluster.expect("warning", "tiered-disabled").await).await;
-    status_when(&cluster, |status| status["state"] == "on").await;
+    cluster.run_advice(&cluster.expect_finding("warning", "tiered-disabled").await).await;
+    await_status(&cluster, |status| status["state"] == "on").await;
 
-    std::fs::rename(&bucket, &away).unwrap();
+    std::fs::rename(&bucket, &moved).unwrap();
     let _ = cluster.mqadmin("queryMsgByOffset -t orders -b broker-a -i 0 -o 1").await;
-    let failing = cluster.expect("error", "tiered-reads-fail").await;
-    assert!(cluster.paste(&failing).await.contains("#ReadError\t"));
+    let failing = cluster.expect_finding("error", "tiered-reads-fail").await;
+    assert!(cluster.run_advice(&failing).await.contains("#ReadError\t"));
     assert_eq!(metric(&cluster, "tiered_store_read_failing"), Some(1.0));
     cluster.brokers.remove(0).stop().await.unwrap();
 }

@@ -8,17 +8,17 @@ use std::process::{Child, Command, Stdio};
 use serde_json::{Value, json};
 
 /// How long a page may take to show what a test waits for.
-const PAGE_MAX_MS: u32 = 60_000;
+const PAGE_TIMEOUT_MS: u32 = 60_000;
 
 /// A browser with one page; it ends with the test.
 pub struct Browser {
     child: Child,
-    orders: File,
-    answers: BufReader<File>,
+    commands: File,
+    responses: BufReader<File>,
     session: String,
     last_id: u64,
     /// Errors of the page's scripts.
-    complaints: Vec<String>,
+    page_errors: Vec<String>,
 }
 
 impl Browser {
@@ -38,24 +38,24 @@ impl Browser {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let orders = File::options().write(true).open(&pipes[0]).unwrap();
-        let answers = BufReader::new(File::open(&pipes[1]).unwrap());
+        let commands = File::options().write(true).open(&pipes[0]).unwrap();
+        let responses = BufReader::new(File::open(&pipes[1]).unwrap());
         let mut browser =
-            Self { child, orders, answers, session: String::new(), last_id: 0, complaints: Vec::new() };
-        let target = browser.order("Target.createTarget", &json!({"url": "about:blank"}));
+            Self { child, commands, responses, session: String::new(), last_id: 0, page_errors: Vec::new() };
+        let target = browser.call("Target.createTarget", &json!({"url": "about:blank"}));
         let attach = json!({"targetId": target["targetId"], "flatten": true});
         browser.session =
-            browser.order("Target.attachToTarget", &attach)["sessionId"].as_str().unwrap().to_owned();
-        browser.order("Runtime.enable", &json!({}));
-        browser.order("Log.enable", &json!({}));
+            browser.call("Target.attachToTarget", &attach)["sessionId"].as_str().unwrap().to_owned();
+        browser.call("Runtime.enable", &json!({}));
+        browser.call("Log.enable", &json!({}));
         browser
     }
 
     /// Calls a method of the DevTools protocol.
-    pub fn order(&mut self, method: &str, parameters: &Value) -> Value {
-        let mut answer = self.exchange(method, parameters);
-        assert!(answer["error"].is_null(), "{method}: {}", answer["error"]);
-        answer["result"].take()
+    pub fn call(&mut self, method: &str, parameters: &Value) -> Value {
+        let mut response = self.exchange(method, parameters);
+        assert!(response["error"].is_null(), "{method}: {}", response["error"]);
+        response["result"].take()
     }
 
     fn exchange(&mut self, method: &str, parameters: &Value) -> Value {
@@ -64,28 +64,28 @@ impl Browser {
         if !self.session.is_empty() {
             message["sessionId"] = json!(self.session);
         }
-        self.orders.write_all(format!("{message}\0").as_bytes()).unwrap();
+        self.commands.write_all(format!("{message}\0").as_bytes()).unwrap();
         loop {
             let mut bytes = Vec::new();
-            self.answers.read_until(0, &mut bytes).unwrap();
+            self.responses.read_until(0, &mut bytes).unwrap();
             assert_eq!(bytes.pop(), Some(0), "the browser has ended");
-            let answer: Value = serde_json::from_slice(&bytes).unwrap();
-            if answer["id"] == json!(self.last_id) {
-                return answer;
+            let response: Value = serde_json::from_slice(&bytes).unwrap();
+            if response["id"] == json!(self.last_id) {
+                return response;
             }
-            self.note(&answer);
+            self.record_event(&response);
         }
     }
 
     /// Keeps the errors of scripts, and the requests that the browser refused them. Responses with an error status are how the console
     /// reports errors.
-    fn note(&mut self, event: &Value) {
+    fn record_event(&mut self, event: &Value) {
         match event["method"].as_str() {
-            Some("Runtime.exceptionThrown") => self.complaints.push(event["params"].to_string()),
+            Some("Runtime.exceptionThrown") => self.page_errors.push(event["params"].to_string()),
             Some("Log.entryAdded") => {
                 let entry = &event["params"]["entry"];
                 if entry["level"] == "error" && entry["source"] != "network" {
-                    self.complaints.push(entry.to_string());
+                    self.page_errors.push(entry.to_string());
                 }
             }
             _ => {}
@@ -94,20 +94,20 @@ impl Browser {
 
     /// Goes to an address.
     pub fn open(&mut self, address: &str) {
-        self.order("Page.navigate", &json!({"url": address}));
+        self.call("Page.navigate", &json!({"url": address}));
     }
 
     /// Waits until the script's value is true, and fails with what the page shows instead.
     pub fn wait_for(&mut self, script: &str) {
-        let waiting = format!(
+        let poll_script = format!(
             "new Promise((done) => {{ const start = Date.now(); const look = () => {{ let met = false; \
              try {{ met = Boolean({script}); }} catch {{}} \
-             if (met || Date.now() - start > {PAGE_MAX_MS}) done(met ? '' : location.href + '\\n' + document.body?.innerText); \
+             if (met || Date.now() - start > {PAGE_TIMEOUT_MS}) done(met ? '' : location.href + '\\n' + document.body?.innerText); \
              else setTimeout(look, 50); }}; look(); }})"
         );
         // A script ends with an error, or without a result, when the browser leaves its page.
         for _ in 0..10 {
-            let parameters = json!({"expression": waiting, "awaitPromise": true, "returnByValue": true});
+            let parameters = json!({"expression": poll_script, "awaitPromise": true, "returnByValue": true});
             let outcome = self.try_evaluate(&parameters);
             if let Some(shown) = outcome {
                 assert!(shown.is_empty(), "never came true: {script}\nthe page shows:\n{shown}");
@@ -118,8 +118,8 @@ impl Browser {
     }
 
     fn try_evaluate(&mut self, parameters: &Value) -> Option<String> {
-        let answer = self.exchange("Runtime.evaluate", parameters);
-        answer["result"]["result"]["value"].as_str().map(str::to_owned)
+        let response = self.exchange("Runtime.evaluate", parameters);
+        response["result"]["result"]["value"].as_str().map(str::to_owned)
     }
 
     /// The text that a script finds, or promises.
@@ -135,12 +135,12 @@ impl Browser {
 
     /// Presses the button or follows the link with this text.
     pub fn press(&mut self, text: &str) {
-        let found = format!(
+        let element = format!(
             "[...document.querySelectorAll('dialog[open] button, dialog[open] a, button, a')].find((one) => one.textContent.trim() === {})",
             json!(text)
         );
         // One script finds and presses it: a link in a notice is gone after a few seconds.
-        self.wait_for(&format!("{found}.click() === undefined"));
+        self.wait_for(&format!("{element}.click() === undefined"));
     }
 
     /// Writes into the field of a dialog with this name.
@@ -151,8 +151,8 @@ impl Browser {
     }
 
     /// The errors of scripts so far.
-    pub fn complaints(&self) -> &[String] {
-        &self.complaints
+    pub fn page_errors(&self) -> &[String] {
+        &self.page_errors
     }
 }
 

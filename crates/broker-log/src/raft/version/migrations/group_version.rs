@@ -10,27 +10,27 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::raft::members::replica_addresses::GroupFact;
+use crate::raft::members::replica_addresses::AddressChange;
 use crate::raft::replica::RaftReplica;
 use crate::raft::retention::log_start::LogStart;
-use crate::raft::retention::{Expired, collect};
+use crate::raft::retention::{ExpiryScope, collect_reports};
 use crate::raft::version::version_table::VersionTable;
 use crate::state::Change;
-use crate::{BrokerLog, GroupVersion, OperationError, ReplicaError, change};
+use crate::{BrokerLog, GroupVersion, OperationError, ReplicaError, commit_changes};
 
 /// From this version on, the log has its start.
-const RECORDS_START: GroupVersion = GroupVersion(5);
+const LOG_START_VERSION: GroupVersion = GroupVersion(5);
 /// How often a leader asks the members where their logs start, until all have reported.
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The entry that raises the group. Tiered storage records the retention of its manifest itself, before it changes the bucket.
 pub(in crate::raft) async fn raise_version(replica: &RaftReplica) -> Result<Vec<Change>, OperationError> {
     let mut changes = vec![VersionTable::raise(GroupVersion::V8)];
-    if replica.group_version() < RECORDS_START {
-        let reports = collect(replica, Expired::OneBatch).await?;
-        if !reports.are_of_majority() {
-            let answering = reports.of_voters.len();
-            return Err(ReplicaError::NoMajorityToRaise { answering, voters: reports.voters }.into());
+    if replica.group_version() < LOG_START_VERSION {
+        let reports = collect_reports(replica, ExpiryScope::OneBatch).await?;
+        if !reports.has_quorum() {
+            let responding = reports.voter_reports.len();
+            return Err(ReplicaError::NoMajorityToUpgrade { responding, voters: reports.voters }.into());
         }
         changes.push(presume(replica, reports.first_written()));
     }
@@ -43,24 +43,24 @@ pub(in crate::raft) async fn settle_log_start(replica: Arc<RaftReplica>) {
     loop {
         let before = presumed_start(&replica);
         let applied = replica.retained().end;
-        replica.runtime.grid().sleep(PERIOD).await;
+        replica.runtime.grid().sleep(CHECK_INTERVAL).await;
         if before.is_none() || !replica.log.status().borrow().ready {
             continue;
         }
-        let Ok(mut reports) = collect(&replica, Expired::OneBatch).await else { continue };
+        let Ok(mut reports) = collect_reports(&replica, ExpiryScope::OneBatch).await else { continue };
         // A member of an earlier release stops at the version, and the group would wait for its segments.
-        reports.keep_applied_to(applied);
+        reports.retain_applied_to(applied);
         let Some(presumed) = presumed_start(&replica) else { continue };
         let start = reports.first_written().min(presumed);
-        let changes = if reports.are_of_all() {
+        let changes = if reports.is_complete() {
             vec![LogStart::record(start), presume(&replica, 0)]
         } else if start < presumed {
             vec![presume(&replica, start)]
         } else {
             continue;
         };
-        if change(&*replica, &changes).await.is_ok() {
-            tracing::info!(start, is_final = reports.are_of_all(), "the start of the group's log is set");
+        if commit_changes(&*replica, &changes).await.is_ok() {
+            tracing::info!(start, is_final = reports.is_complete(), "the start of the group's log is set");
         }
     }
 }
@@ -73,8 +73,8 @@ fn presumed_start(replica: &RaftReplica) -> Option<u64> {
 /// The change that presumes a start; with 0, none.
 fn presume(replica: &RaftReplica, start: u64) -> Change {
     let address = replica.address().to_string();
-    GroupFact::Announced {
-        node: replica.number,
+    AddressChange::Announced {
+        node: replica.node_id,
         address,
         version: None,
         identity: None,

@@ -25,7 +25,9 @@ fn late_commits_at_any_replica_are_one_finding_whose_command_delivers_each_once(
 #[test]
 fn a_queue_at_the_limit_of_unacknowledged_messages_is_no_stuck_consumer() {
     let found = |reached_limit| {
-        rules(|broker| lag(broker, QueueLag { reached_limit, ..waiting(90_000, 90_000) }, (0, 0)))
+        fired_rules(|broker| {
+            set_lag(broker, QueueLag { reached_limit, ..lagging_queue(90_000, 90_000) }, (0, 0))
+        })
     };
     assert_eq!(found(Some(1_000_000)), [(Error, "unacknowledged-limit")]);
     assert_eq!(found(None)[0].1, "consumer-stuck");
@@ -33,26 +35,26 @@ fn a_queue_at_the_limit_of_unacknowledged_messages_is_no_stuck_consumer() {
 
 #[test]
 fn a_group_that_has_used_up_its_share_of_the_memory_is_no_stuck_consumer() {
-    let queue = || QueueLag { used_share: Some(503_000), ..waiting(90_000, 90_000) };
-    assert_eq!(rules(|broker| lag(broker, queue(), (0, 0))), [(Error, "unacknowledged-limit")]);
+    let queue = || QueueLag { used_share: Some(503_000), ..lagging_queue(90_000, 90_000) };
+    assert_eq!(fired_rules(|broker| set_lag(broker, queue(), (0, 0))), [(Error, "unacknowledged-limit")]);
 }
 
 #[test]
 fn the_group_that_has_lost_its_consumers_last_comes_first() {
     let found = findings(|broker| {
-        let tables = broker.tables.as_mut().unwrap();
+        let metadata = broker.metadata.as_mut().unwrap();
         for (group, ms) in [("abandoned", 900_000), ("new", 30_000), ("older", 60_000)] {
-            tables
+            metadata
                 .groups
                 .subscription_group_table
                 .insert(group.to_owned(), SubscriptionGroupConfig::new(group));
-            let (group, topic, queues) = (group.to_owned(), "orders".to_owned(), vec![waiting(ms, ms)]);
-            tables.messages.progress.push(Progress {
+            let (group, topic, queues) = (group.to_owned(), "orders".to_owned(), vec![lagging_queue(ms, ms)]);
+            metadata.messages.progress.push(GroupProgress {
                 group,
                 topic,
                 queues,
                 lag: 5_000,
-                ..Progress::default()
+                ..GroupProgress::default()
             });
         }
     });
@@ -64,7 +66,7 @@ fn the_group_that_has_lost_its_consumers_last_comes_first() {
 fn open_transactions_without_a_producer_name_the_clients_that_reconnect_late() {
     let found = findings(|broker| {
         let open = OpenTransactions { count: 1, age_ms: 60_000, ..OpenTransactions::default() };
-        broker.tables.as_mut().unwrap().messages.transactions.push(open);
+        broker.metadata.as_mut().unwrap().messages.transactions.push(open);
     });
     let [finding] = &found[..] else { panic!("one finding: {found:?}") };
     assert_eq!((finding.severity, finding.rule), (Warning, "open-transactions"));

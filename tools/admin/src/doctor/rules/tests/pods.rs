@@ -4,15 +4,15 @@ use super::*;
 
 /// The commands for a replica and a name server that are down on this host.
 fn commands(host: &str, is_in_pod: bool) -> Vec<String> {
-    let mut snapshot = Snapshot { is_in_pod, ..healthy() };
-    let failure = Failure { kind: FailureKind::TimedOut, text: String::new() };
-    snapshot.name_servers.push(NameServer { address: format!("{host}:9876"), routes: Err(failure) });
+    let mut snapshot = ClusterSnapshot { is_in_pod, ..healthy_snapshot() };
+    let failure = RequestFailure { kind: RequestFailureKind::TimedOut, text: String::new() };
+    snapshot.name_servers.push(NameServerSnapshot { address: format!("{host}:9876"), routes: Err(failure) });
     let broker = &mut snapshot.brokers[0];
     broker.processes.pop();
     let peer = &mut status(broker, 0).peers[2];
     peer.alive = "no".to_owned();
     peer.address = format!("{host}:40911");
-    examine(&snapshot, &Options::default()).into_iter().flat_map(|finding| finding.commands).collect()
+    evaluate(&snapshot, &DoctorOptions::default()).into_iter().flat_map(|finding| finding.commands).collect()
 }
 
 #[test]
@@ -28,8 +28,8 @@ fn a_pod_gets_kubectl_and_a_machine_gets_systemctl() {
 
 #[test]
 fn a_pod_gets_no_command_that_installs_a_package() {
-    let mut snapshot = Snapshot { is_in_pod: true, ..healthy() };
-    snapshot.brokers[0].processes[2].is_without_diagnostics = true;
-    let found = examine(&snapshot, &Options::default());
+    let mut snapshot = ClusterSnapshot { is_in_pod: true, ..healthy_snapshot() };
+    snapshot.brokers[0].processes[2].diagnostics_unsupported = true;
+    let found = evaluate(&snapshot, &DoctorOptions::default());
     assert!(found[0].rule == "replica-version" && found[0].commands.is_empty(), "{found:?}");
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 /// The advised transfers when the three replicas have these ranks. A replica without one is down.
-fn transfers(ranks: [&str; 3], change: impl FnOnce(&mut Broker)) -> Vec<String> {
+fn transfers(ranks: [&str; 3], change: impl FnOnce(&mut BrokerSnapshot)) -> Vec<String> {
     let found = findings(|broker| {
         diagnostics(broker).disk.median_put_ms = 500;
         for (number, rank) in ranks.into_iter().enumerate().rev() {
@@ -36,7 +36,8 @@ fn no_transfer_is_advised_that_would_not_help() {
     ] {
         assert_eq!(transfers(ranks, |_| {}), [""; 0], "{ranks:?}");
     }
-    let slow_follower =
-        |broker: &mut Broker| broker.processes[1].diagnostics.as_mut().unwrap().disk.slow_seconds = 30;
+    let slow_follower = |broker: &mut BrokerSnapshot| {
+        broker.processes[1].diagnostics.as_mut().unwrap().disk.slow_seconds = 30
+    };
     assert_eq!(transfers(["healthy"; 3], slow_follower), [""; 0]);
 }

@@ -23,7 +23,7 @@ fn a_mistyped_key_of_all_replicas_is_one_warning_with_the_nearest_key() {
 
 #[test]
 fn keys_that_resemble_no_known_one_leave_the_cluster_healthy() {
-    let found = rules(|broker| {
+    let found = fired_rules(|broker| {
         diagnostics(broker).unknown_settings =
             ["abortFile", "ourPlugIn"].map(|key| (key.to_owned(), None)).into();
     });
@@ -32,10 +32,13 @@ fn keys_that_resemble_no_known_one_leave_the_cluster_healthy() {
 
 #[test]
 fn the_keys_of_name_servers_and_of_the_console_are_reported_too() {
-    let mut snapshot = healthy();
+    let mut snapshot = healthy_snapshot();
     let facts = NameServerFacts { unknown_settings: mistyped(), ..NameServerFacts::default() };
     snapshot.name_servers[0].routes.as_mut().unwrap().facts = Some(facts);
-    let found = examine(&snapshot, &Options { console_unknown_settings: mistyped(), ..Options::default() });
+    let found = evaluate(
+        &snapshot,
+        &DoctorOptions { console_unknown_settings: mistyped(), ..DoctorOptions::default() },
+    );
     let subjects = Vec::from_iter(found.iter().map(|finding| finding.subject.as_str()));
     assert_eq!(subjects, ["name server ns:1", "console"]);
 }

@@ -8,23 +8,23 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use broker::{Broker, RecoveryOptions, Start, force_recovery};
+use broker::{Broker, RecoveryOptions, StartParams, force_recovery};
 use client::{Message, Producer, ProducerConfig};
-use disk::{Disk, OpenHow};
+use disk::{Disk, OpenMode};
 use doubles::MemDisk;
-use raft_rules::{GroupView, Place, ReplicaFacts, diagnose};
+use raft_rules::{GroupView, MembershipStatus, ReplicaFacts, diagnose};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
-use super::cluster::{Cluster, text, until};
+use super::cluster::{TestCluster, retry_until_ok, text};
 
 const FIRST_SEGMENT: &str = "/store/commitlog/00000000000000000000";
-const ALL: [usize; 3] = [0, 1, 2];
+const ALL_REPLICAS: [usize; 3] = [0, 1, 2];
 
 /// Three replicas. The "file" in the commands for each is its number.
-struct Site {
-    cluster: Cluster,
-    starts: Vec<Start>,
+struct GroupFixture {
+    cluster: TestCluster,
+    params: Vec<StartParams>,
     /// The start of a replica that waits for a repair does not end.
     running: BTreeMap<usize, JoinHandle<Broker>>,
     /// For each message, an entry at or before which the log has it.
@@ -42,59 +42,59 @@ fn copy(from: &dyn Disk, to: &MemDisk, directory: &Path) {
         if entry.is_directory {
             copy(from, to, &path);
         } else if let Ok(bytes) =
-            from.open(&path, OpenHow::Read).and_then(|file| file.read_bytes(0, entry.bytes as usize))
+            from.open(&path, OpenMode::Read).and_then(|file| file.read_bytes(0, entry.bytes as usize))
         {
-            to.open(&path, OpenHow::Create).unwrap().write_at(0, &bytes).unwrap();
+            to.open(&path, OpenMode::Create).unwrap().write_at(0, &bytes).unwrap();
         }
     }
 }
 
-impl Site {
+impl GroupFixture {
     fn new() -> Self {
-        Self::on(Cluster::empty(1))
+        Self::with_cluster(TestCluster::empty(1))
     }
 
-    fn on(cluster: Cluster) -> Self {
-        let mut site =
-            Self { cluster, starts: Vec::new(), running: BTreeMap::new(), acknowledged: Vec::new() };
-        site.add_machines();
-        site
+    fn with_cluster(cluster: TestCluster) -> Self {
+        let mut group =
+            Self { cluster, params: Vec::new(), running: BTreeMap::new(), acknowledged: Vec::new() };
+        group.add_replicas();
+        group
     }
 
     /// Three empty replicas of broker-a that name only each other.
-    fn add_machines(&mut self) {
-        for mut start in self.cluster.starts_of_group() {
-            start.config.start_options = Some(vec!["-c".to_owned(), self.starts.len().to_string()]);
-            self.starts.push(start);
+    fn add_replicas(&mut self) {
+        for mut start in self.cluster.group_start_params() {
+            start.config.start_options = Some(vec!["-c".to_owned(), self.params.len().to_string()]);
+            self.params.push(start);
         }
     }
 
     /// Every replica has messages 0 to 2.
     async fn serving() -> Self {
-        let mut site = Self::new();
-        site.start(&ALL);
-        site.await_leader(&ALL).await;
-        site.succeed(&format!("updateTopic -b {} -t orders -r 1 -w 1", site.address(0))).await;
-        site.send(3).await;
-        site
+        let mut group = Self::new();
+        group.start(&ALL_REPLICAS);
+        group.await_leader(&ALL_REPLICAS).await;
+        group.succeed(&format!("updateTopic -b {} -t orders -r 1 -w 1", group.address(0))).await;
+        group.send(3).await;
+        group
     }
 
     /// A stopped group in which n1 lacks messages 3 to 5.
     async fn with_n1_behind() -> Self {
-        let mut site = Self::serving().await;
-        site.stop(&[1]).await;
-        site.send(3).await;
-        site.stop(&[0, 2]).await;
-        site
+        let mut group = Self::serving().await;
+        group.stop(&[1]).await;
+        group.send(3).await;
+        group.stop(&[0, 2]).await;
+        group
     }
 
     fn address(&self, number: usize) -> String {
-        format!("127.0.0.1:{}", self.starts[number].config.broker.listen_port)
+        format!("127.0.0.1:{}", self.params[number].config.broker.listen_port)
     }
 
     fn start(&mut self, numbers: &[usize]) {
         for &number in numbers {
-            let starting = Broker::start(self.starts[number].clone());
+            let starting = Broker::start(self.params[number].clone());
             self.running.insert(number, tokio::spawn(async { starting.await.unwrap() }));
         }
     }
@@ -111,8 +111,8 @@ impl Site {
                 Ok(broker) => broker.stop().await.unwrap(),
                 Err(error) => assert!(error.is_cancelled(), "{error}"),
             }
-            let port = self.starts[*number].config.broker.listen_port;
-            until(async || crate::ports::is_free(port).then_some(()).ok_or(port)).await;
+            let port = self.params[*number].config.broker.listen_port;
+            retry_until_ok(async || crate::ports::is_free(port).then_some(()).ok_or(port)).await;
         }
     }
 
@@ -143,58 +143,58 @@ impl Site {
             last = last.max(self.last_index(number).await);
         }
         for &number in self.running.keys() {
-            until(async || (self.last_index(number).await >= last).then_some(()).ok_or(last)).await;
+            retry_until_ok(async || (self.last_index(number).await >= last).then_some(()).ok_or(last)).await;
         }
         self.acknowledged.resize(numbers.end, last);
     }
 
-    fn copy_of(&self, number: usize) -> Arc<MemDisk> {
+    fn copy_disk(&self, number: usize) -> Arc<MemDisk> {
         let disk = MemDisk::new();
-        copy(&*self.starts[number].disk, &disk, Path::new("/store"));
+        copy(&*self.params[number].disk, &disk, Path::new("/store"));
         Arc::new(disk)
     }
 
     /// A start reads the whole log then, and finds its damage. Otherwise a reader does.
-    fn forget_checkpoints(&self, number: usize) {
-        let (disk, directory) = (&self.starts[number].disk, Path::new("/store/raft/recovery_checkpoints"));
+    fn remove_checkpoints(&self, number: usize) {
+        let (disk, directory) = (&self.params[number].disk, Path::new("/store/raft/recovery_checkpoints"));
         disk.list(directory)
             .unwrap()
             .iter()
             .for_each(|entry| disk.remove(&directory.join(&entry.name)).unwrap());
     }
 
-    fn damage(&mut self, number: usize, message: usize) {
-        let (disk, path, body) = (self.copy_of(number), Path::new(FIRST_SEGMENT), body(message));
-        let bytes = disk.open(path, OpenHow::Read).unwrap().read_bytes(0, 1 << 20).unwrap();
-        disk.damage(
+    fn corrupt(&mut self, number: usize, message: usize) {
+        let (disk, path, body) = (self.copy_disk(number), Path::new(FIRST_SEGMENT), body(message));
+        let bytes = disk.open(path, OpenMode::Read).unwrap().read_bytes(0, 1 << 20).unwrap();
+        disk.corrupt(
             path,
             bytes.windows(body.len()).position(|bytes| bytes == body.as_bytes()).unwrap() as u64,
         );
-        self.starts[number].disk = disk;
+        self.params[number].disk = disk;
     }
 
     /// Waits for a finding of this rule that has all these words.
-    async fn finding(&self, rule: &str, words: &[&str]) -> Value {
-        until(async || {
+    async fn await_finding(&self, rule: &str, words: &[&str]) -> Value {
+        retry_until_ok(async || {
             let report = self.cluster.doctor("").await;
-            let is_it =
+            let is_match =
                 |one: &&Value| one["rule"] == rule && words.iter().all(|word| one.to_string().contains(word));
-            report.findings.iter().find(is_it).cloned().ok_or(report)
+            report.findings.iter().find(is_match).cloned().ok_or(report)
         })
         .await
     }
 
-    async fn finding_of_any_rule(&self, words: &[&str]) -> Value {
-        until(async || {
+    async fn await_any_finding(&self, words: &[&str]) -> Value {
+        retry_until_ok(async || {
             let report = self.cluster.doctor("").await;
-            let is_it = |one: &&Value| words.iter().all(|word| one.to_string().contains(word));
-            report.findings.iter().find(is_it).cloned().ok_or(report)
+            let is_match = |one: &&Value| words.iter().all(|word| one.to_string().contains(word));
+            report.findings.iter().find(is_match).cloned().ok_or(report)
         })
         .await
     }
 
     /// Runs the commands of a finding, those of its last resort too.
-    async fn follow(&mut self, finding: &Value) {
+    async fn follow_advice(&mut self, finding: &Value) {
         let commands = finding["commands"].as_array().unwrap();
         assert!(!commands.is_empty(), "{finding}");
         for command in commands {
@@ -213,21 +213,21 @@ impl Site {
                 Vec::from_iter(self.running.keys().copied().filter(|one| stops_all || *one == number));
             self.stop(&stopped).await;
             if line.starts_with("mv /store/* ") {
-                self.starts[number].disk = Arc::new(MemDisk::new());
+                self.params[number].disk = Arc::new(MemDisk::new());
             } else {
                 let flags = line.strip_prefix(&format!(
                     "on 127.0.0.1: mqbroker -c {number} --beginNewGroup --brokerName broker-a"
                 ));
                 assert!(matches!(flags, Some("" | " --salvage")), "{line}");
                 let options = RecoveryOptions { salvage: flags != Some(""), ..RecoveryOptions::default() };
-                force_recovery(&self.starts[number], options).await.unwrap();
+                force_recovery(&self.params[number], options).await.unwrap();
             }
             self.start(&[number]);
         }
     }
 
     /// The acknowledged messages that the group lacks once it takes new ones.
-    async fn lost(&self) -> Vec<usize> {
+    async fn lost_messages(&self) -> Vec<usize> {
         self.succeed("sendMessage -t orders -p after-the-recovery").await;
         let stored = self.succeed("printMsg -t orders").await;
         assert!(stored.contains("after-the-recovery"), "{stored}");
@@ -235,29 +235,30 @@ impl Site {
     }
 
     /// Follows the finding. Exactly the `damaged` messages are lost, and those after the entry that it names; returns the latter.
-    async fn recover(&mut self, finding: &Value, damaged: &[usize]) -> Vec<usize> {
+    async fn recover(&mut self, finding: &Value, corrupted: &[usize]) -> Vec<usize> {
         let loss = text(finding, "advice").rsplit_once("That loses").unwrap().1;
-        assert_eq!(loss.contains("damaged entries"), !damaged.is_empty(), "{finding}");
-        let kept: u64 =
+        assert_eq!(loss.contains("damaged entries"), !corrupted.is_empty(), "{finding}");
+        let last_retained: u64 =
             loss.split_once("after entry ").unwrap().1.split_once(',').unwrap().0.parse().unwrap();
-        let later =
-            Vec::from_iter((0..self.acknowledged.len()).filter(|number| self.acknowledged[*number] > kept));
-        self.follow(finding).await;
-        assert_eq!(self.lost().await, [damaged, &later[..]].concat(), "{finding}");
+        let later = Vec::from_iter(
+            (0..self.acknowledged.len()).filter(|number| self.acknowledged[*number] > last_retained),
+        );
+        self.follow_advice(finding).await;
+        assert_eq!(self.lost_messages().await, [corrupted, &later[..]].concat(), "{finding}");
         later
     }
 
     /// What `--beginNewGroup` says when it refuses this replica, which then runs again.
-    async fn refusal(&mut self, number: usize) -> String {
+    async fn recovery_refusal(&mut self, number: usize) -> String {
         self.stop(&[number]).await;
-        let refused = force_recovery(&self.starts[number], RecoveryOptions::default()).await.unwrap_err();
+        let refused = force_recovery(&self.params[number], RecoveryOptions::default()).await.unwrap_err();
         self.start(&[number]);
         refused.to_string()
     }
 
     /// Waits until `raftStatus` has these words for this replica.
-    async fn status_says(&self, number: usize, words: &str) {
-        until(async || {
+    async fn await_status(&self, number: usize, words: &str) {
+        retry_until_ok(async || {
             let (_, out) = self.cluster.mqadmin(&format!("raftStatus -b {}", self.address(number))).await;
             if out.contains("#Needs") && out.contains(words) { Ok(()) } else { Err(out) }
         })
@@ -267,298 +268,307 @@ impl Site {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_replicas_that_return_from_a_power_cut_are_trusted() {
-    let mut site = Site::serving().await;
+    let mut group = GroupFixture::serving().await;
     for number in [0, 1] {
-        let (disk, boot_id) = (site.copy_of(number), Path::new("/proc/sys/kernel/random/boot_id"));
+        let (disk, boot_id) = (group.copy_disk(number), Path::new("/proc/sys/kernel/random/boot_id"));
         disk.create_dir_all(boot_id.parent().unwrap()).unwrap();
         disk::replace_file(&*disk, boot_id, b"the next boot").unwrap();
-        site.starts[number].disk = disk;
+        group.params[number].disk = disk;
     }
-    site.stop(&ALL).await;
-    site.start(&[0, 1]);
-    site.status_says(1, "mqadmin trustReplica").await;
-    let refusal = site.refusal(0).await;
-    assert!(refusal.contains(&format!("mqadmin trustReplica -b {}", site.address(0))), "{refusal}");
-    site.status_says(0, "mqadmin trustReplica").await;
-    let finding = site.finding("no-quorum", &["2 of 3", "start n2"]).await;
-    assert!(site.recover(&finding, &[]).await.is_empty());
+    group.stop(&ALL_REPLICAS).await;
+    group.start(&[0, 1]);
+    group.await_status(1, "mqadmin trustReplica").await;
+    let refusal = group.recovery_refusal(0).await;
+    assert!(refusal.contains(&format!("mqadmin trustReplica -b {}", group.address(0))), "{refusal}");
+    group.await_status(0, "mqadmin trustReplica").await;
+    let finding = group.await_finding("no-quorum", &["2 of 3", "start n2"]).await;
+    assert!(group.recover(&finding, &[]).await.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_waits_for_a_repair_is_salvaged_and_its_lagging_peer_does_not_take_over() {
-    let site = Site::with_n1_behind().await;
-    site.forget_checkpoints(0);
-    salvage_beside_lagging_peer(site).await;
+    let group = GroupFixture::with_n1_behind().await;
+    group.remove_checkpoints(0);
+    salvage_with_lagging_peer(group).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_cannot_replicate_a_damaged_entry_is_salvaged() {
-    salvage_beside_lagging_peer(Site::with_n1_behind().await).await;
+async fn a_leader_that_cannot_replicate_a_corrupt_entry_is_salvaged() {
+    salvage_with_lagging_peer(GroupFixture::with_n1_behind().await).await;
 }
 
-async fn salvage_beside_lagging_peer(mut site: Site) {
-    site.damage(0, 4);
-    site.start(&[0, 1]);
+async fn salvage_with_lagging_peer(mut group: GroupFixture) {
+    group.corrupt(0, 4);
+    group.start(&[0, 1]);
     for number in [0, 1] {
-        site.status_says(number, "mqbroker -c 0 --beginNewGroup --brokerName broker-a --salvage").await;
+        group.await_status(number, "mqbroker -c 0 --beginNewGroup --brokerName broker-a --salvage").await;
     }
-    let refusal = site.refusal(1).await;
+    let refusal = group.recovery_refusal(1).await;
     assert!(refusal.contains("n0 runs and waits for a repair") && refusal.contains("--salvage"), "{refusal}");
-    site.status_says(1, "--salvage").await;
-    let finding = site.finding("no-quorum", &["2 of 3", "n0 runs and waits for a repair"]).await;
-    assert!(site.recover(&finding, &[4]).await.is_empty());
+    group.await_status(1, "--salvage").await;
+    let finding = group.await_finding("no-quorum", &["2 of 3", "n0 runs and waits for a repair"]).await;
+    assert!(group.recover(&finding, &[4]).await.is_empty());
 
-    site.finding("too-few-voters", &["has 1 voter"]).await;
-    let finding = site.finding("replica-needs-operator", &["n1 is retired"]).await;
-    site.follow(&finding).await;
-    site.finding("too-few-voters", &["has 2 voters"]).await;
+    group.await_finding("too-few-voters", &["has 1 voter"]).await;
+    let finding = group.await_finding("replica-needs-operator", &["n1 is retired"]).await;
+    group.follow_advice(&finding).await;
+    group.await_finding("too-few-voters", &["has 2 voters"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_replica_in_no_route_is_found_and_loses_nothing_when_a_peer_starts() {
-    let mut site = Site::with_n1_behind().await;
-    site.damage(0, 4);
-    site.forget_checkpoints(0);
-    site.start(&[0]);
-    site.finding("no-quorum", &["1 of 3", "waits for a repair", "start n1 and n2"]).await;
-    assert!(!format!("{:?}", site.cluster.doctor("").await).contains("forgetBroker"));
-    site.start(&[2]);
-    assert!(site.lost().await.is_empty());
+async fn a_corrupt_replica_in_no_route_is_found_and_loses_nothing_when_a_peer_starts() {
+    let mut group = GroupFixture::with_n1_behind().await;
+    group.corrupt(0, 4);
+    group.remove_checkpoints(0);
+    group.start(&[0]);
+    group.await_finding("no-quorum", &["1 of 3", "waits for a repair", "start n1 and n2"]).await;
+    assert!(!format!("{:?}", group.cluster.doctor("").await).contains("forgetBroker"));
+    group.start(&[2]);
+    assert!(group.lost_messages().await.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_entry_that_is_damaged_on_every_replica_is_given_up() {
-    let mut site = Site::serving().await;
-    site.stop(&ALL).await;
-    for number in ALL {
-        site.damage(number, 1);
-        site.forget_checkpoints(number);
+async fn an_entry_that_is_corrupt_on_every_replica_is_discarded() {
+    let mut group = GroupFixture::serving().await;
+    group.stop(&ALL_REPLICAS).await;
+    for number in ALL_REPLICAS {
+        group.corrupt(number, 1);
+        group.remove_checkpoints(number);
     }
-    site.start(&ALL);
-    let finding = site.finding("no-quorum", &["3 of 3", "--salvage"]).await;
-    assert!(site.recover(&finding, &[1]).await.is_empty());
+    group.start(&ALL_REPLICAS);
+    let finding = group.await_finding("no-quorum", &["3 of 3", "--salvage"]).await;
+    assert!(group.recover(&finding, &[1]).await.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_replica_takes_over_and_loses_what_was_announced() {
-    let mut site = Site::with_n1_behind().await;
-    site.start(&[1]);
-    let finding = site.finding("no-quorum", &["1 of 3", "start n0 and n2"]).await;
+    let mut group = GroupFixture::with_n1_behind().await;
+    group.start(&[1]);
+    let finding = group.await_finding("no-quorum", &["1 of 3", "start n0 and n2"]).await;
     assert!(!finding.to_string().contains("forgetBroker"), "{finding}");
-    assert_eq!(site.recover(&finding, &[]).await, [3, 4, 5]);
+    assert_eq!(group.recover(&finding, &[]).await, [3, 4, 5]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn beside_two_emptied_replicas_the_one_with_its_store_takes_over() {
-    let mut site = Site::with_n1_behind().await;
-    site.starts[..2].iter_mut().for_each(|start| start.disk = Arc::new(MemDisk::new()));
-    site.start(&ALL);
-    let finding = site.finding("no-quorum", &["restart n0 and n1 with the right volume"]).await;
-    assert!(site.recover(&finding, &[]).await.is_empty());
+async fn with_two_emptied_replicas_the_one_with_its_store_takes_over() {
+    let mut group = GroupFixture::with_n1_behind().await;
+    group.params[..2].iter_mut().for_each(|start| start.disk = Arc::new(MemDisk::new()));
+    group.start(&ALL_REPLICAS);
+    let finding = group.await_finding("no-quorum", &["restart n0 and n1 with the right volume"]).await;
+    assert!(group.recover(&finding, &[]).await.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_copies_of_the_disks_serve_without_what_the_name_server_saw() {
-    for (returning, command) in [(&ALL[..], "forgetBroker"), (&ALL[..2], "trustReplica")] {
-        let mut site = Site::serving().await;
-        site.stop(&ALL).await;
-        let copies = ALL.map(|number| site.copy_of(number));
-        site.start(&ALL);
-        site.send(3).await;
-        site.stop(&ALL).await;
-        for (start, copy) in site.starts.iter_mut().zip(copies) {
+    for (returning, command) in [(&ALL_REPLICAS[..], "forgetBroker"), (&ALL_REPLICAS[..2], "trustReplica")] {
+        let mut group = GroupFixture::serving().await;
+        group.stop(&ALL_REPLICAS).await;
+        let copies = ALL_REPLICAS.map(|number| group.copy_disk(number));
+        group.start(&ALL_REPLICAS);
+        group.send(3).await;
+        group.stop(&ALL_REPLICAS).await;
+        for (start, copy) in group.params.iter_mut().zip(copies) {
             start.disk = copy;
             start.config.store.flush_disk_type = config::FlushDiskType::SyncFlush;
         }
-        site.start(returning);
-        let finding = site.finding("no-quorum", &["the name servers saw the group commit", command]).await;
-        assert_eq!(site.recover(&finding, &[]).await, [3, 4, 5]);
+        group.start(returning);
+        let finding =
+            group.await_finding("no-quorum", &["the name servers saw the group commit", command]).await;
+        assert_eq!(group.recover(&finding, &[]).await, [3, 4, 5]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_that_a_drill_has_superseded_gets_its_name_back() {
-    let mut site = Site::serving().await;
-    site.stop(&ALL).await;
-    force_recovery(&site.starts[2], RecoveryOptions::default()).await.unwrap();
-    site.start(&[2]);
-    assert!(site.lost().await.is_empty());
-    site.stop(&[2]).await;
-    site.start(&[0, 1]);
-    let finding = site.finding("no-quorum", &["2 of 3", "was a drill"]).await;
-    site.follow(&finding).await;
-    assert!(site.lost().await.is_empty());
+    let mut group = GroupFixture::serving().await;
+    group.stop(&ALL_REPLICAS).await;
+    force_recovery(&group.params[2], RecoveryOptions::default()).await.unwrap();
+    group.start(&[2]);
+    assert!(group.lost_messages().await.is_empty());
+    group.stop(&[2]).await;
+    group.start(&[0, 1]);
+    let finding = group.await_finding("no-quorum", &["2 of 3", "was a drill"]).await;
+    group.follow_advice(&finding).await;
+    assert!(group.lost_messages().await.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_group_asks_for_its_peers_and_for_one_broker_name() {
-    let mut site = Site::new();
-    site.start(&[0]);
-    let finding = site.finding("no-quorum", &["1 of 3", "not founded yet", "start n1 and n2"]).await;
+    let mut group = GroupFixture::new();
+    group.start(&[0]);
+    let finding = group.await_finding("no-quorum", &["1 of 3", "not founded yet", "start n1 and n2"]).await;
     assert!(!finding.to_string().contains("beginNewGroup"), "{finding}");
-    let right = site.starts[1].config.clone();
-    site.starts[1].config.broker.broker_name = "broker-b".to_owned();
-    site.start(&[1]);
-    site.finding("no-quorum", &["give all replicas the same brokerName"]).await;
-    site.status_says(1, "has another brokerName").await;
-    site.stop(&[1]).await;
-    site.starts[1] = Start { disk: Arc::new(MemDisk::new()), ..Start::new(right) };
-    site.start(&[1, 2]);
-    site.succeed(&format!("updateTopic -b {} -t orders", site.address(0))).await;
+    let correct = group.params[1].config.clone();
+    group.params[1].config.broker.broker_name = "broker-b".to_owned();
+    group.start(&[1]);
+    group.await_finding("no-quorum", &["give all replicas the same brokerName"]).await;
+    group.await_status(1, "has another brokerName").await;
+    group.stop(&[1]).await;
+    group.params[1] = StartParams { disk: Arc::new(MemDisk::new()), ..StartParams::new(correct) };
+    group.start(&[1, 2]);
+    group.succeed(&format!("updateTopic -b {} -t orders", group.address(0))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replicas_that_lack_the_first_segment_give_up_its_messages() {
-    let mut site = Site::serving().await;
-    site.succeed(&format!("updateTopic -b {} -t filler", site.address(0))).await;
-    let client = site.cluster.client("producer");
+async fn replicas_without_the_first_segment_discard_its_messages() {
+    let mut group = GroupFixture::serving().await;
+    group.succeed(&format!("updateTopic -b {} -t filler", group.address(0))).await;
+    let client = group.cluster.client("producer");
     let config = ProducerConfig { compress_bytes_min: usize::MAX, ..ProducerConfig::new("shop") };
     let producer = Producer::start(&client, config).unwrap();
     for _ in 0..7 {
-        until(async || producer.send(Message::new("filler", vec![b'x'; 1 << 20])).await).await;
+        retry_until_ok(async || producer.send(Message::new("filler", vec![b'x'; 1 << 20])).await).await;
     }
     client.stop().await;
-    site.send(3).await;
-    site.stop(&ALL).await;
-    site.starts.iter().for_each(|start| start.disk.remove(Path::new(FIRST_SEGMENT)).unwrap());
-    site.start(&[0, 1]);
-    let finding = site.finding("no-quorum", &["That loses all messages in the oldest segments"]).await;
-    site.follow(&finding).await;
-    assert_eq!(site.lost().await, [0, 1, 2]);
+    group.send(3).await;
+    group.stop(&ALL_REPLICAS).await;
+    group.params.iter().for_each(|start| start.disk.remove(Path::new(FIRST_SEGMENT)).unwrap());
+    group.start(&[0, 1]);
+    let finding = group.await_finding("no-quorum", &["That loses all messages in the oldest segments"]).await;
+    group.follow_advice(&finding).await;
+    assert_eq!(group.lost_messages().await, [0, 1, 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_its_group_does_not_know_is_added() {
-    let mut site = Site::new();
-    let peers = &mut site.starts[0].config.raft.peers;
+    let mut group = GroupFixture::new();
+    let peers = &mut group.params[0].config.raft.peers;
     peers.truncate(peers.find(';').unwrap());
-    site.start(&[0]);
-    site.succeed(&format!("updateTopic -b {} -t orders", site.address(0))).await;
-    site.start(&[1]);
-    let finding = site.finding("replica-needs-operator", &["n1 is not a member"]).await;
-    site.follow(&finding).await;
-    site.succeed(&format!("waitForReplica -b {}", site.address(1))).await;
+    group.start(&[0]);
+    group.succeed(&format!("updateTopic -b {} -t orders", group.address(0))).await;
+    group.start(&[1]);
+    let finding = group.await_finding("replica-needs-operator", &["n1 is not a member"]).await;
+    group.follow_advice(&finding).await;
+    group.succeed(&format!("waitForReplica -b {}", group.address(1))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_on_every_replica_is_given_up_whether_or_not_their_starts_find_it() {
-    let mut site = Site::serving().await;
-    site.stop(&ALL).await;
-    ALL.into_iter().for_each(|number| site.damage(number, 1));
-    site.start(&ALL);
-    for number in ALL {
-        site.status_says(number, "--salvage").await;
+async fn corruption_on_every_replica_is_discarded_whether_or_not_startup_detects_it() {
+    let mut group = GroupFixture::serving().await;
+    group.stop(&ALL_REPLICAS).await;
+    ALL_REPLICAS.into_iter().for_each(|number| group.corrupt(number, 1));
+    group.start(&ALL_REPLICAS);
+    for number in ALL_REPLICAS {
+        group.await_status(number, "--salvage").await;
     }
     // The group usually serves. A replica that has to apply the entry again does not start.
-    let finding = site.finding_of_any_rule(&["--salvage"]).await;
-    site.follow(&finding).await;
-    assert_eq!(site.lost().await, [1]);
+    let finding = group.await_any_finding(&["--salvage"]).await;
+    group.follow_advice(&finding).await;
+    assert_eq!(group.lost_messages().await, [1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replicas_that_do_not_reach_each_other_give_nothing_up() {
-    let mut site = Site::new();
-    let right = site.starts.clone();
+async fn replicas_that_do_not_reach_each_other_discard_nothing() {
+    let mut group = GroupFixture::new();
+    let correct = group.params.clone();
     // First as a new group, then with messages.
     for _ in 0..2 {
-        for (own, start) in site.starts.iter_mut().enumerate() {
-            let mut peers = ALL.map(|number| format!("n{number}-127.0.0.1:{}", crate::ports::free_port()));
+        for (own, start) in group.params.iter_mut().enumerate() {
+            let mut peers =
+                ALL_REPLICAS.map(|number| format!("n{number}-127.0.0.1:{}", crate::ports::free_port()));
             peers[own] = start.config.raft.peers.split(';').nth(own).unwrap().to_owned();
             start.config.raft.peers = peers.join(";");
         }
-        site.start(&ALL);
-        let finding = site.finding("no-quorum", &["3 of 3", "do not reach each other", "Raft ports"]).await;
+        group.start(&ALL_REPLICAS);
+        let finding =
+            group.await_finding("no-quorum", &["3 of 3", "do not reach each other", "Raft ports"]).await;
         assert!(!text(&finding, "advice").contains("Only if"), "{finding}");
-        site.stop(&ALL).await;
-        site.starts.clone_from(&right);
-        site.start(&ALL);
-        site.succeed(&format!("updateTopic -b {} -t orders -r 1 -w 1", site.address(0))).await;
-        site.send(1).await;
-        assert!(site.lost().await.is_empty());
-        site.stop(&ALL).await;
+        group.stop(&ALL_REPLICAS).await;
+        group.params.clone_from(&correct);
+        group.start(&ALL_REPLICAS);
+        group.succeed(&format!("updateTopic -b {} -t orders -r 1 -w 1", group.address(0))).await;
+        group.send(1).await;
+        assert!(group.lost_messages().await.is_empty());
+        group.stop(&ALL_REPLICAS).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_group_names_the_setting_in_which_its_running_replicas_differ() {
-    let mut site = Site::new();
-    let right = site.starts.clone();
+    let mut group = GroupFixture::new();
+    let correct = group.params.clone();
     for number in [1, 2] {
-        site.starts[number].config.raft.group = format!("group-{number}");
+        group.params[number].config.raft.group = format!("group-{number}");
     }
-    site.start(&ALL);
-    site.finding("no-quorum", &["3 of 3", "give all replicas the same brokerName or dLegerGroup"]).await;
-    site.stop(&[1, 2]).await;
-    site.starts = right;
-    site.start(&[1, 2]);
-    site.succeed(&format!("updateTopic -b {} -t orders", site.address(0))).await;
+    group.start(&ALL_REPLICAS);
+    group
+        .await_finding("no-quorum", &["3 of 3", "give all replicas the same brokerName or dLegerGroup"])
+        .await;
+    group.stop(&[1, 2]).await;
+    group.params = correct;
+    group.start(&[1, 2]);
+    group.succeed(&format!("updateTopic -b {} -t orders", group.address(0))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_replicas_get_a_known_name_and_the_former_group_gets_it_back() {
-    let mut site = Site::serving().await;
-    site.stop(&ALL).await;
-    site.add_machines();
-    site.start(&[3, 4]);
-    let finding =
-        site.finding("no-quorum", &["2 of 3", "the right volume", "That loses all its messages"]).await;
-    site.follow(&finding).await;
-    site.succeed(&format!("updateTopic -b {} -t orders", site.address(3))).await;
-    assert_eq!(site.lost().await, [0, 1, 2]);
+    let mut group = GroupFixture::serving().await;
+    group.stop(&ALL_REPLICAS).await;
+    group.add_replicas();
+    group.start(&[3, 4]);
+    let finding = group
+        .await_finding("no-quorum", &["2 of 3", "the right volume", "That loses all its messages"])
+        .await;
+    group.follow_advice(&finding).await;
+    group.succeed(&format!("updateTopic -b {} -t orders", group.address(3))).await;
+    assert_eq!(group.lost_messages().await, [0, 1, 2]);
 
     // Only a group that was refused beside the other one needs a command.
-    site.start(&ALL);
-    site.finding("registration-conflict", &["a second Raft group"]).await;
-    site.succeed(&format!("updateTopic -b {} -t registered-afterwards", site.address(3))).await;
-    site.succeed("topicRoute -t registered-afterwards").await;
-    site.stop(&[3, 4]).await;
-    let finding = site.finding_of_any_rule(&["this one is to have the name"]).await;
-    site.follow(&finding).await;
-    assert!(site.lost().await.is_empty());
+    group.start(&ALL_REPLICAS);
+    group.await_finding("registration-conflict", &["a second Raft group"]).await;
+    group.succeed(&format!("updateTopic -b {} -t registered-afterwards", group.address(3))).await;
+    group.succeed("topicRoute -t registered-afterwards").await;
+    group.stop(&[3, 4]).await;
+    let finding = group.await_any_finding(&["this one is to have the name"]).await;
+    group.follow_advice(&finding).await;
+    assert!(group.lost_messages().await.is_empty());
     // So patient a doctor remembers the refusals.
-    site.cluster.patience = 20;
-    assert_eq!(site.finding("registration-conflict", &["was last refused"]).await["severity"], "note");
+    group.cluster.patience = 20;
+    assert_eq!(group.await_finding("registration-conflict", &["was last refused"]).await["severity"], "note");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_replica_joins_again() {
-    let mut site = Site::serving().await;
-    site.stop(&[2]).await;
-    site.succeed(&format!("removeReplica -b {} -i n2", site.address(0))).await;
-    site.start(&[2]);
-    let finding = site.finding("replica-needs-operator", &["n2 was removed"]).await;
-    site.follow(&finding).await;
-    site.succeed(&format!("waitForReplica -b {}", site.address(2))).await;
-    assert!(site.lost().await.is_empty());
+    let mut group = GroupFixture::serving().await;
+    group.stop(&[2]).await;
+    group.succeed(&format!("removeReplica -b {} -i n2", group.address(0))).await;
+    group.start(&[2]);
+    let finding = group.await_finding("replica-needs-operator", &["n2 was removed"]).await;
+    group.follow_advice(&finding).await;
+    group.succeed(&format!("waitForReplica -b {}", group.address(2))).await;
+    assert!(group.lost_messages().await.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_with_messages_of_its_own_joins_without_them() {
-    let mut site = Site::new();
-    let classic = Start { disk: Arc::clone(&site.starts[2].disk), ..site.cluster.start_of("broker-a", &[]) };
+    let mut group = GroupFixture::new();
+    let classic = StartParams {
+        disk: Arc::clone(&group.params[2].disk),
+        ..group.cluster.start_params("broker-a", &[])
+    };
     let classic = Broker::start(classic).await.unwrap();
-    site.succeed(&format!("updateTopic -b {} -t own", classic.local_addr())).await;
-    site.succeed("sendMessage -t own -p mine").await;
+    group.succeed(&format!("updateTopic -b {} -t own", classic.local_addr())).await;
+    group.succeed("sendMessage -t own -p mine").await;
     classic.stop().await.unwrap();
-    site.start(&[0, 1]);
-    site.succeed(&format!("updateTopic -b {} -t orders", site.address(0))).await;
-    site.start(&[2]);
-    let finding = site.finding("replica-needs-operator", &["messages of its own"]).await;
-    site.finding("replica-down", &["it runs"]).await;
-    site.follow(&finding).await;
-    site.succeed(&format!("waitForReplica -b {}", site.address(2))).await;
+    group.start(&[0, 1]);
+    group.succeed(&format!("updateTopic -b {} -t orders", group.address(0))).await;
+    group.start(&[2]);
+    let finding = group.await_finding("replica-needs-operator", &["messages of its own"]).await;
+    group.await_finding("replica-down", &["it runs"]).await;
+    group.follow_advice(&finding).await;
+    group.succeed(&format!("waitForReplica -b {}", group.address(2))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_takes_over_when_the_voters_are_gone() {
-    let mut site = Site::serving().await;
-    site.stop(&[2]).await;
-    site.succeed(&format!("updateReplica -b {} -i n2 --standby true", site.address(0))).await;
-    site.start(&[2]);
-    site.send(3).await;
-    site.stop(&[0, 1]).await;
-    let finding = site.finding("no-quorum", &["start n0 and n1", "stop n2"]).await;
-    assert!(site.recover(&finding, &[]).await.is_empty());
+    let mut group = GroupFixture::serving().await;
+    group.stop(&[2]).await;
+    group.succeed(&format!("updateReplica -b {} -i n2 --standby true", group.address(0))).await;
+    group.start(&[2]);
+    group.send(3).await;
+    group.stop(&[0, 1]).await;
+    let finding = group.await_finding("no-quorum", &["start n0 and n1", "stop n2"]).await;
+    assert!(group.recover(&finding, &[]).await.is_empty());
 }
 
 #[test]
@@ -568,7 +578,7 @@ fn a_store_is_moved_away_and_its_volume_stays_in_place() {
     std::fs::create_dir(&volume).unwrap();
     std::os::unix::fs::symlink(&volume, &store).unwrap();
     let own = ReplicaFacts {
-        place: Place::Retired,
+        membership: MembershipStatus::Retired,
         options: Some(Vec::new()),
         directories: vec![store.display().to_string()],
         ..ReplicaFacts::default()
@@ -578,7 +588,7 @@ fn a_store_is_moved_away_and_its_volume_stays_in_place() {
         std::fs::write(volume.join("checkpoint"), "").unwrap();
         assert!(std::process::Command::new("sh").args(["-c", &line]).status().unwrap().success(), "{line}");
         assert_eq!(store.read_dir().unwrap().count(), 0);
-        let beside = machine.path().read_dir().unwrap().map(|entry| entry.unwrap().path());
-        assert_eq!(beside.filter(|path| path.join("checkpoint").exists()).count(), moved);
+        let siblings = machine.path().read_dir().unwrap().map(|entry| entry.unwrap().path());
+        assert_eq!(siblings.filter(|path| path.join("checkpoint").exists()).count(), moved);
     }
 }

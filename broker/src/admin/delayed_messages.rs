@@ -1,0 +1,176 @@
+//! LIST_DELAYED_MESSAGES: the messages that wait for a delay level or a delivery time, in the order in which they are due.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use protocol::message::MessageView;
+use protocol::{RequestCode, properties as names, topic};
+use serde::Serialize;
+use store::ConsumeQueue;
+use timer::TimerSnapshot;
+
+use crate::error::BrokerError;
+use crate::log::LogError;
+use crate::message::PurgeIndex;
+use crate::parts::BrokerParts;
+use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success, unsigned};
+
+/// The most messages in one response.
+const LISTED_MAX: usize = 1_000;
+/// The most messages of one delay level, and the most timers, that a search for one topic reads.
+const SCANNED_MAX: usize = 50_000;
+/// The most characters of a tag, or of the keys, in a response.
+const TEXT_CHARS_MAX: usize = 200;
+
+/// The response.
+#[derive(Debug, Default, Serialize)]
+struct DelayedListing {
+    /// Pending messages of all topics that have a delay level. Purged messages count until they are due, here and below.
+    with_level: u64,
+    /// Those that have a delivery time. A recalled message and its recall count until they are due.
+    with_time: u64,
+    /// Whether the search for a topic stopped at its limit.
+    is_partial: bool,
+    messages: Vec<DelayedMessage>,
+}
+
+#[derive(Debug, Serialize)]
+struct DelayedMessage {
+    due_ms: i64,
+    /// `None` for a delivery time.
+    level: Option<u32>,
+    topic: String,
+    id: String,
+    offset_id: String,
+    stored_ms: i64,
+    tag: String,
+    keys: String,
+    size: usize,
+}
+
+pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
+    vec![HandlerSpec::new(RequestCode::ListDelayedMessages, Access::Read, Runner::task(parts, list))]
+}
+
+/// The first `count` messages, of one `topic`, or of the topics whose names contain `topicPart` in any case.
+async fn list(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
+    let count = request.field::<usize>("count")?.min(LISTED_MAX);
+    let topic = request.command.ext_fields.get("topic").map(str::to_owned);
+    let topic_part = request.command.ext_fields.get("topicPart").unwrap_or_default().to_lowercase();
+    let timers = parts.timers.snapshot().await?;
+    let task_parts = Arc::clone(&parts);
+    let search = move || {
+        let mut search = DelayedSearch {
+            purges: &task_parts.writer.purges,
+            topic,
+            topic_part,
+            count,
+            listing: DelayedListing::default(),
+        };
+        search.scan_levels(&task_parts)?;
+        if let Some((backlog, timers)) = timers {
+            search.listing.with_time = backlog;
+            search.scan_timers(timers)?;
+        }
+        Ok::<_, BrokerError>(search.listing)
+    };
+    let listing = parts.scans.run(request.caller.connection_id(), 0, search).await;
+    Ok(success().with_body(crate::state::encode(&listing.map_err(|_| LogError::Busy)??)))
+}
+
+/// Each delay level with its queue, and the offsets of the messages that wait in it. A level that `messageDelayLevel` no longer has
+/// keeps its messages until it is configured again.
+pub(super) fn pending_in_levels(
+    parts: &BrokerParts,
+) -> impl Iterator<Item = (u32, Arc<ConsumeQueue>, Range<u64>)> {
+    parts.store.queues_of(topic::SCHEDULE).into_iter().map(|queue| {
+        let level = queue.queue_id().saturating_add(1);
+        let first = parts.delays.get(level).map_or(0, unsigned).max(queue.min_offset());
+        let end = queue.max_offset();
+        (level, queue, first.min(end)..end)
+    })
+}
+
+/// The number of messages that wait for a delay level.
+pub(super) fn count_in_levels(parts: &BrokerParts) -> u64 {
+    pending_in_levels(parts).map(|(.., backlog)| backlog.end - backlog.start).sum()
+}
+
+struct DelayedSearch<'a> {
+    purges: &'a PurgeIndex,
+    topic: Option<String>,
+    /// In lower case.
+    topic_part: String,
+    count: usize,
+    listing: DelayedListing,
+}
+
+impl DelayedSearch<'_> {
+    fn scan_levels(&mut self, parts: &BrokerParts) -> Result<(), BrokerError> {
+        self.listing.with_level = count_in_levels(parts);
+        for (level, queue, backlog) in pending_in_levels(parts) {
+            for (scanned, offset) in backlog.enumerate() {
+                let Some(record) = parts.store.message_in_queue(topic::SCHEDULE, queue.queue_id(), offset)?
+                else {
+                    continue;
+                };
+                // The consume queue has the due time in the field for the tag.
+                let Some(unit) = queue.unit(offset)? else { continue };
+                if !self.add(&record, unit.tags_code, Some(level), scanned)? {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn scan_timers(&mut self, timers: TimerSnapshot) -> Result<(), BrokerError> {
+        for (scanned, timer) in timers.enumerate() {
+            if !self.add(&timer.message, timer.due_ms, None, scanned)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a message if it is among the first. Returns whether one that is due later may still be.
+    fn add(
+        &mut self,
+        record: &[u8],
+        due_ms: i64,
+        level: Option<u32>,
+        scanned: usize,
+    ) -> Result<bool, BrokerError> {
+        let messages = &mut self.listing.messages;
+        let index = messages.partition_point(|listed| listed.due_ms <= due_ms);
+        if index >= self.count {
+            return Ok(false);
+        }
+        if scanned >= SCANNED_MAX {
+            self.listing.is_partial = true;
+            return Ok(false);
+        }
+        let message = MessageView::parse(record)?;
+        let topic = message.property(names::REAL_TOPIC).unwrap_or_default();
+        let is_selected = self.topic.as_deref().is_none_or(|name| name == topic)
+            && topic.to_lowercase().contains(&self.topic_part);
+        if is_selected && !self.purges.is_purged(record) {
+            let text =
+                |name| message.property(name).unwrap_or_default().chars().take(TEXT_CHARS_MAX).collect();
+            let pending = DelayedMessage {
+                due_ms,
+                level,
+                topic: topic.to_owned(),
+                id: text(names::UNIQ_KEY),
+                offset_id: message.offset_message_id().text(),
+                stored_ms: message.store_timestamp,
+                tag: text(names::TAGS),
+                keys: text(names::KEYS),
+                size: message.body.len(),
+            };
+            messages.insert(index, pending);
+            messages.truncate(self.count);
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,144 @@
+//! The leader's users and policies, by which a replica checks requests while its own may be outdated (docs/adr/0082).
+//!
+//! Always true: the copy is fetched only while requests need it, and never enters the replica's own tables.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use auth::UserType;
+use parking_lot::Mutex;
+use protocol::body::{Body, UserInfo};
+use protocol::{RemotingCommand, RequestCode, ResponseCode};
+use runtime::Runtime;
+use tokio::sync::Notify;
+
+use super::policies::PolicyTable;
+use super::users::UserTable;
+use crate::request::Forwarder;
+use crate::state::{Table, TableFile};
+
+/// How long a copy admits requests. The next one is fetched after half of that, so that steady requests do not wait.
+const CACHE_TTL: Duration = Duration::from_secs(1);
+/// How long a copy is kept that no request asks for. Clients send a heartbeat every 30 s.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause after a fetch that has reached no leader.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Users, and their policies.
+#[derive(Clone)]
+pub(super) struct AuthTables {
+    pub(super) users: Arc<UserTable>,
+    pub(super) policies: Arc<PolicyTable>,
+}
+
+impl AuthTables {
+    fn changes(&self) -> u64 {
+        self.users.revision() + self.policies.revision()
+    }
+
+    /// Reads the leader's responses. The error is a reason for the log.
+    fn from_responses(users: &RemotingCommand, policies: &RemotingCommand) -> Result<Self, String> {
+        let read = |table: &dyn Table, response: &RemotingCommand| {
+            if ResponseCode::Success != response.code {
+                return Err(response.remark.clone().unwrap_or_default());
+            }
+            table.restore(&response.body).map_err(|error| error.to_string())
+        };
+        let tables =
+            Self { users: Arc::new(UserTable::new(false)), policies: Arc::new(PolicyTable::new(false)) };
+        read(&*tables.users, users)?;
+        read(&*tables.policies, policies)?;
+        Ok(tables)
+    }
+}
+
+struct CachedTables {
+    tables: Arc<AuthTables>,
+    at: Instant,
+    /// How often the replica's own tables had changed before the fetch. A later change may be newer than the copy.
+    own_changes: u64,
+}
+
+/// A replica's copy of its leader's tables.
+#[derive(Default)]
+pub(super) struct LeaderAuthCache {
+    cached: Mutex<Option<CachedTables>>,
+    refresh_needed: Notify,
+}
+
+impl LeaderAuthCache {
+    /// The copy, if it may admit a request. Has the next one fetched when that is due.
+    pub(super) fn get_valid(&self, own: &AuthTables, now: Instant) -> Option<Arc<AuthTables>> {
+        self.younger_than(CACHE_TTL / 2, own, now).or_else(|| {
+            self.refresh_needed.notify_one();
+            self.younger_than(CACHE_TTL, own, now)
+        })
+    }
+
+    /// The last copy, whatever its age.
+    pub(super) fn last(&self) -> Option<Arc<AuthTables>> {
+        self.cached.lock().as_ref().map(|cached| Arc::clone(&cached.tables))
+    }
+
+    /// Waits until a copy is wanted, and tries once to fetch it. `inner` is the user of the brokers.
+    pub(super) async fn refresh(
+        &self,
+        own: &AuthTables,
+        inner: &str,
+        forwarder: &Forwarder,
+        runtime: &Runtime,
+    ) {
+        if tokio::time::timeout(IDLE_TIMEOUT, self.refresh_needed.notified()).await.is_err() {
+            *self.cached.lock() = None;
+            self.refresh_needed.notified().await;
+        }
+        if self.younger_than(CACHE_TTL / 2, own, runtime.now()).is_some() {
+            return;
+        }
+        let own_changes = own.changes();
+        let fetch = |code| async move {
+            let response = forwarder.call_leader(RemotingCommand::request(code)).await;
+            response.filter(|response| ResponseCode::ServiceNotAvailable != response.code)
+        };
+        let (Some(users), Some(policies)) =
+            tokio::join!(fetch(RequestCode::AuthListUser), fetch(RequestCode::AuthListAcl))
+        else {
+            return tokio::time::sleep(RETRY_DELAY).await;
+        };
+        let own = own.clone();
+        let inner = inner.to_owned();
+        let read = move || match AuthTables::from_responses(&users, &policies) {
+            Err(_) if has_auth_disabled(&users, &inner) => Ok(own),
+            read => read,
+        };
+        match runtime.run_blocking(read).await {
+            Ok(tables) => {
+                *self.cached.lock() =
+                    Some(CachedTables { tables: Arc::new(tables), at: runtime.now(), own_changes })
+            }
+            Err(reason) => {
+                tracing::warn!(
+                    reason,
+                    "cannot read the leader's users, so this replica serves no user until it has caught up: check that \
+                     innerClientAuthenticationCredentials names a super user"
+                );
+                tokio::time::sleep(CACHE_TTL).await;
+            }
+        }
+    }
+
+    fn younger_than(&self, age: Duration, own: &AuthTables, now: Instant) -> Option<Arc<AuthTables>> {
+        let is_fresh = |cached: &&CachedTables| now < cached.at + age && cached.own_changes == own.changes();
+        self.cached.lock().as_ref().filter(is_fresh).map(|cached| Arc::clone(&cached.tables))
+    }
+}
+
+/// Whether the leader has hidden the passwords from a super user. It does so while a rolling restart turns authentication on, and
+/// it still serves every client itself.
+fn has_auth_disabled(response: &RemotingCommand, inner: &str) -> bool {
+    let users = Vec::<UserInfo>::decode(&response.body).unwrap_or_default();
+    let inner = users.iter().find(|user| user.username == inner);
+    inner.is_some_and(|user| {
+        user.user_type.as_deref() == Some(UserType::Super.name()) && user.password.is_none()
+    })
+}

@@ -1,0 +1,112 @@
+//! The offsets that consumers have reported, until the log collects them.
+
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+
+use super::queue_offset::{NONE, QueueOffset};
+use super::{OffsetCommit, OffsetTable, QueueKey, commit_all, committed};
+use crate::state::Change;
+
+/// The most noted offsets that are taken at a time: about 16 MB.
+pub(super) const FLUSH_BATCH_MAX: usize = 32_768;
+
+impl OffsetTable {
+    /// Notes a group's offset, for the next change that the log collects.
+    pub fn buffer(&self, group: &str, topic: &str, queue: u32, offset: i64) {
+        self.buffer_with(group, topic, queue, |slot| slot.buffer(offset));
+    }
+
+    /// The same only if the group has no offset in the queue, neither a committed nor a noted one.
+    pub(crate) fn buffer_if_absent(&self, group: &str, topic: &str, queue: u32, offset: i64) {
+        self.buffer_with(group, topic, queue, |slot| slot.buffer_if_absent(offset));
+    }
+
+    fn buffer_with(&self, group: &str, topic: &str, queue: u32, update: impl Fn(&QueueOffset) -> bool) {
+        if self.pending_reset(group, topic, queue).is_some() {
+            return;
+        }
+        let is_first = match self.with_slot(group, topic, queue, &update) {
+            Some(is_first) => is_first,
+            None if !self.admits(group, topic) => false,
+            None => self.add_slot(group, topic, queue, &update),
+        };
+        if is_first && let Some(name) = self.queue_key(group, topic, queue) {
+            self.buffered.lock().push_back(name);
+            self.activity.signal();
+        }
+    }
+
+    /// Notes an offset that a consumer may have sent long ago: it never moves an offset back.
+    pub fn buffer_if_greater(&self, group: &str, topic: &str, queue: u32, offset: i64) {
+        if self.newest(group, topic, queue) < Some(offset) {
+            self.buffer(group, topic, queue, offset);
+        }
+    }
+
+    /// The greater one of the noted and the committed offset.
+    pub(crate) fn newest(&self, group: &str, topic: &str, queue: u32) -> Option<i64> {
+        self.with_slot(group, topic, queue, QueueOffset::newest).filter(|offset| *offset != NONE)
+    }
+
+    /// Whether the group has a noted or committed offset in any queue of the topic.
+    pub(crate) fn has_any(&self, group: &str, topic: &str) -> bool {
+        let groups = self.groups.read();
+        let queues = groups.get(group).and_then(|topics| topics.get(topic));
+        queues.is_some_and(|queues| queues.values().any(|slot| slot.newest() != NONE))
+    }
+
+    /// Takes the oldest notes; the result is empty when there are none. The next calls take the rest. Notes of groups that
+    /// are not `accepted` are dropped.
+    pub(crate) fn take_buffered(&self, accepted: impl Fn(&str) -> bool) -> Vec<Change> {
+        let mut buffered = std::mem::take(&mut *self.buffered.lock());
+        let taken: Vec<QueueKey> = buffered.drain(..buffered.len().min(FLUSH_BATCH_MAX)).collect();
+        if !buffered.is_empty() {
+            let mut since = self.buffered.lock();
+            buffered.append(&mut since);
+            *since = buffered;
+            self.activity.signal();
+        }
+        let commit = |(group, topic, queue): QueueKey| {
+            let offset = self.with_slot(&group, &topic, queue, QueueOffset::take_buffered)?;
+            if !accepted(&group) {
+                self.discard_and_prune(&group, &topic, queue);
+                return None;
+            }
+            let commit = OffsetCommit { group: group.to_string(), topic: topic.to_string(), queue, offset };
+            (offset != NONE).then_some(commit)
+        };
+        commit_all(taken.into_iter().filter_map(commit).collect())
+    }
+
+    /// Called when the leader changes: drops offsets that consumers reported to the old leader, and that it did not commit.
+    pub(crate) fn clear_buffered(&self) {
+        self.first_pulls.clear();
+        self.buffered.lock().clear();
+        for group in self.group_names() {
+            let groups = self.groups.read();
+            for slot in groups.get(&group).into_iter().flat_map(HashMap::values).flat_map(HashMap::values) {
+                slot.clear_buffered();
+            }
+        }
+    }
+
+    /// Drops an offset that consumers reported before a reset, or before another change by an operator.
+    pub(super) fn discard_buffered(&self, group: &str, topic: &str, queue: u32) {
+        self.with_slot(group, topic, queue, QueueOffset::clear_reported);
+    }
+
+    /// The same, and removes the group's queues of this topic if none of them has a committed offset.
+    pub(super) fn discard_and_prune(&self, group: &str, topic: &str, queue: u32) {
+        self.discard_buffered(group, topic, queue);
+        let mut groups = self.groups.write();
+        let Some(topics) = groups.get_mut(group) else { return };
+        if topics.get(topic).is_some_and(|queues| committed(queues).is_empty()) {
+            self.slot_count
+                .fetch_sub(topics.remove(topic).map_or(0, |queues| queues.len()), Ordering::Relaxed);
+            self.by_topic.lock().remove(&(topic.into(), group.into()));
+        }
+        if topics.is_empty() {
+            groups.remove(group);
+        }
+    }
+}

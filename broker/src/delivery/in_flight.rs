@@ -1,0 +1,138 @@
+//! Messages that were appended together, and their outcome.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use runtime::Wake;
+
+use crate::error::BrokerError;
+use crate::log::{LogError, OnAppended, on_appended, on_appended_or_late};
+
+/// Messages that are being appended.
+#[derive(Debug)]
+pub(crate) struct InFlightAppends(Arc<Mutex<Inner>>);
+
+#[derive(Debug)]
+struct Inner {
+    /// The number of messages without an outcome, plus one until all are appended.
+    remaining: usize,
+    results: AppendResults,
+}
+
+/// The outcome of all messages.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AppendResults {
+    /// The numbers of the messages that were not stored, as far as it is known.
+    pub(crate) failed: Vec<usize>,
+    /// The last error.
+    pub(crate) error: Option<LogError>,
+    /// The highest queue offset after a stored message.
+    pub(crate) end: u64,
+}
+
+/// Whether the messages behind one that was refused are still appended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FailurePolicy {
+    Continue,
+    /// They count as failed too, so that none overtakes the refused one.
+    Stop,
+}
+
+impl InFlightAppends {
+    /// Calls `append` for each of these messages, and `wake` when the outcome is known. A message that can never be
+    /// stored is left out: everything after it would wait for it forever. `physical_offset` says in the broker's log which one it is.
+    pub(crate) fn start(
+        indexes: impl ExactSizeIterator<Item = usize>,
+        after_failure: FailurePolicy,
+        wake: &Wake,
+        physical_offset: impl Fn(usize) -> u64,
+        append: impl Fn(usize, OnAppended) -> Result<(), BrokerError>,
+    ) -> Self {
+        let state = Inner { remaining: indexes.len() + 1, results: AppendResults::default() };
+        let state = Arc::new(Mutex::new(state));
+        for index in indexes {
+            let failure = state.lock().results.error.clone();
+            if let (Some(error), FailurePolicy::Stop) = (failure, after_failure) {
+                complete_one(&state, Err((index, error)), wake);
+                continue;
+            }
+            let (shared, position) = ((Arc::clone(&state), wake.clone()), physical_offset(index));
+            let done = on_appended(move |outcome| {
+                let outcome = match outcome {
+                    Ok(put) => Ok(put.queue_offset + 1),
+                    Err(error) if error.is_final() => {
+                        log_skipped(position, &error);
+                        Ok(0)
+                    }
+                    Err(error) => Err((index, error)),
+                };
+                complete_one(&shared.0, outcome, &shared.1);
+            });
+            // An entry that is slow to commit is still in the log, so each retry would deliver its message once more.
+            let done = on_appended_or_late(move |outcome| {
+                if matches!(outcome, Err(LogError::Unknown(_))) {
+                    return Some(done);
+                }
+                done.complete(outcome);
+                None
+            });
+            if let Err(error) = append(index, done) {
+                log_skipped(position, &error);
+                complete_one(&state, Ok(0), wake);
+            }
+        }
+        complete_one(&state, Ok(0), wake);
+        Self(state)
+    }
+
+    /// The outcome, once it is known for all messages.
+    pub(crate) fn results(&self) -> Option<AppendResults> {
+        let state = self.0.lock();
+        (state.remaining == 0).then(|| state.results.clone())
+    }
+}
+
+fn complete_one(state: &Mutex<Inner>, outcome: Result<u64, (usize, LogError)>, wake: &Wake) {
+    let mut state = state.lock();
+    state.remaining -= 1;
+    match outcome {
+        Ok(end) => state.results.end = state.results.end.max(end),
+        Err((index, error)) => {
+            state.results.failed.push(index);
+            state.results.error = Some(error);
+        }
+    }
+    if state.remaining == 0 {
+        wake.wake();
+    }
+}
+
+fn log_skipped(physical_offset: u64, error: &dyn std::fmt::Display) {
+    tracing::error!(physical_offset, %error, "skipping a delayed message that can never be delivered");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    /// The messages that were passed to a log that refuses the second one, and those that count as failed.
+    fn appended_and_failed(after_failure: FailurePolicy) -> (Vec<usize>, Vec<usize>) {
+        let appended = RefCell::new(Vec::new());
+        let append = |index, done: OnAppended| {
+            appended.borrow_mut().push(index);
+            let final_error = LogError::Store(store::StoreError::InvalidRecords { at: 0, bytes: 0 });
+            done.complete(Err(if index == 1 { LogError::DiskFull } else { final_error }));
+            Ok(())
+        };
+        let appends = InFlightAppends::start(0..4, after_failure, &Wake::default(), |_| 0, append);
+        (appended.into_inner(), appends.results().unwrap().failed)
+    }
+
+    #[test]
+    fn no_message_overtakes_one_that_has_to_be_retried() {
+        assert_eq!(appended_and_failed(FailurePolicy::Stop), (vec![0, 1], vec![1, 2, 3]));
+        assert_eq!(appended_and_failed(FailurePolicy::Continue), (vec![0, 1, 2, 3], vec![1]));
+    }
+}

@@ -1,0 +1,80 @@
+//! What the clients of one connection want and get, which decides whether a process that is cut off dismisses them (docs/adr/0091).
+//!
+//! Always true: a connection stays while it is served, and while it carries only heartbeats and queries of routes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use grpc::CallContext;
+use protocol::{RemotingCommand, RequestCode};
+use tokio::time::{Instant, sleep};
+
+use super::endpoint_state::EndpointState;
+use crate::health::UNSERVED_TIMEOUT;
+
+/// How often the process, and then each of its connections, is looked at.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the clients of one connection have wanted and got since it was last looked at.
+#[derive(Debug, Default)]
+pub(super) struct ConnectionActivity {
+    has_called: AtomicBool,
+    was_served: AtomicBool,
+    /// Each open receive has a clone.
+    receives: Arc<()>,
+}
+
+impl ConnectionActivity {
+    pub(super) fn record_call(&self, call: &CallContext) {
+        if !matches!(call.method(), Some("Heartbeat" | "QueryRoute" | "Telemetry")) {
+            self.has_called.store(true, Relaxed);
+        }
+    }
+
+    /// Records the success of a request for which [`moves_messages`] holds.
+    pub(super) fn record_served(&self) {
+        self.was_served.store(true, Relaxed);
+    }
+
+    /// A receive keeps this while it is open. One that a lost leader holds fails only after its polling time.
+    pub(super) fn track_receive(&self) -> Arc<()> {
+        Arc::clone(&self.receives)
+    }
+
+    /// Returns when the connection has wanted a leader in vain for too long, while the process is cut off.
+    pub(super) async fn wait_until_unserved(&self, shared: &EndpointState) {
+        let mut is_cut_off = shared.is_cut_off.subscribe();
+        loop {
+            // `shared` has the sender.
+            drop(is_cut_off.wait_for(|cut_off| *cut_off).await);
+            self.has_called.store(false, Relaxed);
+            self.was_served.store(false, Relaxed);
+            let mut unserved_since = None;
+            while shared.parts.health.sheds_clients() {
+                let has_called =
+                    self.has_called.swap(false, Relaxed) || Arc::strong_count(&self.receives) > 1;
+                if self.was_served.swap(false, Relaxed) {
+                    unserved_since = None;
+                } else if has_called {
+                    unserved_since.get_or_insert_with(Instant::now);
+                }
+                if unserved_since.is_some_and(|unserved_since| unserved_since.elapsed() >= UNSERVED_TIMEOUT) {
+                    return;
+                }
+                // Without the boxes, the future of every connection would be larger.
+                Box::pin(sleep(CHECK_INTERVAL)).await;
+            }
+            Box::pin(sleep(CHECK_INTERVAL)).await;
+        }
+    }
+}
+
+/// Whether the success of this request shows that its client is served.
+pub(super) fn moves_messages(request: &RemotingCommand) -> bool {
+    use RequestCode::{PopLiteMessage, PopMessage, PullMessage, SendBatchMessage, SendMessageV2};
+    matches!(
+        request.request_code(),
+        Some(SendMessageV2 | SendBatchMessage | PopMessage | PopLiteMessage | PullMessage)
+    )
+}

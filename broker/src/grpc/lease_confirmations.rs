@@ -1,0 +1,131 @@
+//! Confirms the deliveries that have reached their push consumer, so that its heartbeats renew them (docs/adr/0042).
+//!
+//! Always true: a delivery is confirmed only after the other end of the connection has read its whole response. Most are acknowledged
+//! within a second, and cost no request.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use daemon::Tasks;
+use futures_util::{StreamExt, stream};
+use grpc::ReadReceipt;
+use parking_lot::Mutex;
+use runtime::Runtime;
+
+use super::client::GrpcClient;
+use super::leases;
+use super::lite::ConsumeSource;
+use super::status::CallResult;
+use crate::pop::LeaseAction;
+
+/// The invisible time of a push consumer's message until it is renewed. It outlasts the 30 s between two heartbeats of Rust's client.
+/// A long poll of a dead connection may take a message 20 s after the break, and that returns within a minute of the break too.
+pub(super) const FIRST_LEASE: Duration = Duration::from_secs(37);
+/// How long a delivery waits for its acknowledgement before it is confirmed, and how often that is checked.
+const CONFIRM_DELAY: Duration = Duration::from_secs(1);
+/// The most confirmations in flight.
+const IN_FLIGHT_MAX: usize = 256;
+
+/// The written deliveries that are not confirmed yet, by client id.
+#[derive(Debug, Default)]
+pub(super) struct LeaseConfirmations(Mutex<BTreeMap<Arc<str>, ContextsByHandle>>);
+
+/// A handle is in the response to each copy of a receive, and one of them may be on a dead connection.
+type ContextsByHandle = BTreeMap<String, Vec<Arc<DeliveryContext>>>;
+
+/// What the messages of one response have in common.
+#[derive(Debug)]
+pub(super) struct DeliveryContext {
+    pub(super) client: Arc<GrpcClient>,
+    pub(super) broker: Arc<str>,
+    pub(super) group: String,
+    pub(super) topic: String,
+    pub(super) source: ConsumeSource,
+    /// When the broker's response came.
+    pub(super) popped_at: Instant,
+    /// `None` behind nginx, where a response that is written counts as arrived. Also for a simple consumer.
+    pub(super) read_receipt: Option<ReadReceipt>,
+}
+
+impl DeliveryContext {
+    /// Confirms or returns some of its messages.
+    pub(super) async fn report(&self, action: LeaseAction, handles: &[String]) -> CallResult<()> {
+        leases::report(&self.client, (&self.broker, &self.group), self.source, action, (&self.topic, handles))
+            .await
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        self.popped_at + CONFIRM_DELAY <= now && self.read_receipt.as_ref().is_none_or(ReadReceipt::is_read)
+    }
+}
+
+/// A response, and the handles of its unacknowledged messages.
+type Confirmation = (Arc<DeliveryContext>, Vec<String>);
+
+impl LeaseConfirmations {
+    /// Confirms these deliveries once they have arrived, unless their consumer acknowledges them first.
+    pub(super) fn add(&self, (context, handles): Confirmation) {
+        let mut clients = self.0.lock();
+        let pending = clients.entry(Arc::clone(&context.client.id)).or_default();
+        for handle in handles {
+            pending.entry(handle).or_default().push(Arc::clone(&context));
+        }
+    }
+
+    /// The consumer no longer holds this message.
+    pub(super) fn remove(&self, client: &GrpcClient, handle: &str) {
+        if let Some(pending) = self.0.lock().get_mut(&client.id) {
+            pending.remove(handle);
+        }
+    }
+
+    /// Sends the confirmations, until the tasks stop.
+    pub(super) fn start(self: &Arc<Self>, tasks: &Tasks, runtime: &Runtime) {
+        let (confirmations, runtime) = (Arc::clone(self), runtime.clone());
+        tasks.spawn("confirmations of gRPC deliveries", |shutdown| async move {
+            let confirm_all = async {
+                loop {
+                    tokio::time::sleep(CONFIRM_DELAY).await;
+                    let due = stream::iter(confirmations.take_due(runtime.now()));
+                    due.for_each_concurrent(IN_FLIGHT_MAX, |due| confirmations.confirm(due, &runtime)).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = shutdown.requested() => {}
+                () = confirm_all => {}
+            }
+            confirmations.0.lock().clear();
+        });
+    }
+
+    fn take_due(&self, now: Instant) -> Vec<Confirmation> {
+        let mut due: Vec<Confirmation> = Vec::new();
+        self.0.lock().retain(|_, pending| {
+            let first = due.len();
+            pending.retain(|handle, contexts| {
+                // A proxy has read the copies for all connections of the client, and any of those may be the live one.
+                while let Some(context) = contexts.iter().find(|context| context.is_due(now)).cloned() {
+                    contexts.retain(|other| other.client.proxy_connection != context.client.proxy_connection);
+                    match due[first..].iter_mut().find(|(other, _)| Arc::ptr_eq(other, &context)) {
+                        Some((_, handles)) => handles.push(handle.clone()),
+                        None => due.push((context, vec![handle.clone()])),
+                    }
+                }
+                contexts.retain(|context| now < context.popped_at + FIRST_LEASE);
+                !contexts.is_empty()
+            });
+            !pending.is_empty()
+        });
+        due
+    }
+
+    /// A confirmation that fails is repeated for as long as the first lease lasts.
+    async fn confirm(&self, (context, handles): Confirmation, runtime: &Runtime) {
+        let has_failed = context.report(LeaseAction::Confirm, &handles).await.is_err();
+        if has_failed && runtime.now() < context.popped_at + FIRST_LEASE {
+            self.add((context, handles));
+        }
+    }
+}

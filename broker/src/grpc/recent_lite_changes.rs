@@ -1,0 +1,51 @@
+//! Keeps a client's whole set of lite topics from undoing its last partial changes.
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+use protocol::body::{LiteSubscription, LiteSubscriptionAction as Action};
+
+use super::status::CallResult;
+
+/// The most names of partial changes that are kept for one client.
+const RECENT_MAX: usize = 256;
+
+/// The last partial changes of a client on one connection. A client changes its own set only when it has the response, and sends
+/// COMPLETE_ADD from a timer. One that arrives before that response would undo the change for 30 s.
+#[derive(Debug, Default)]
+pub(super) struct RecentLiteChanges {
+    /// Makes COMPLETE_ADD wait for earlier changes, and later ones for it.
+    order: tokio::sync::RwLock<()>,
+    /// Each name, and whether it was added.
+    names: Mutex<VecDeque<(String, bool)>>,
+}
+
+impl RecentLiteChanges {
+    /// Passes a change to `apply`, which returns it. COMPLETE_ADD includes the partial changes that it has waited for.
+    pub(super) async fn apply_in_order<F: Future<Output = CallResult<LiteSubscription>>>(
+        &self,
+        mut change: LiteSubscription,
+        apply: impl FnOnce(LiteSubscription) -> F,
+    ) -> CallResult<()> {
+        if matches!(change.action, Action::PartialAdd | Action::PartialRemove) {
+            let _order = self.order.read().await;
+            let change = apply(change).await?;
+            let (mut names, is_added) = (self.names.lock(), change.action == Action::PartialAdd);
+            let changed = change.lite_topic_set.into_iter().take(RECENT_MAX);
+            names.extend(changed.map(|name| (name, is_added)));
+            let excess = names.len().saturating_sub(RECENT_MAX);
+            names.drain(..excess);
+            return Ok(());
+        }
+        self.names.lock().clear();
+        let _order = self.order.write().await;
+        let names = std::mem::take(&mut *self.names.lock());
+        for (name, is_added) in names {
+            if change.action == Action::CompleteAdd {
+                change.lite_topic_set.retain(|other| *other != name);
+                change.lite_topic_set.extend(is_added.then_some(name));
+            }
+        }
+        apply(change).await.map(drop)
+    }
+}

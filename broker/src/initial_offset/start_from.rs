@@ -1,0 +1,65 @@
+//! Where in a queue a new consumer group starts.
+
+use protocol::body::ConsumeFromWhere;
+use store::MessageStore;
+
+use crate::config::Config;
+use crate::store_config::read_limits;
+
+/// Where a new group starts in the queues of a topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StartFrom {
+    /// At the first message.
+    First,
+    /// At the last message before its mark. Source: RocketMQ `PopMessageProcessor.getInitOffset`.
+    Last,
+    /// At its mark.
+    End,
+    /// The consumer chooses in each queue, but no later than its mark.
+    ConsumerChoice,
+}
+
+impl StartFrom {
+    /// What a push consumer's heartbeat says.
+    pub(crate) fn from_consume_from_where(from: ConsumeFromWhere) -> Self {
+        match from {
+            ConsumeFromWhere::ConsumeFromFirstOffset | ConsumeFromWhere::ConsumeFromMinOffset => Self::First,
+            ConsumeFromWhere::ConsumeFromTimestamp => Self::ConsumerChoice,
+            _ => Self::End,
+        }
+    }
+
+    /// The place that another broker name has announced.
+    pub(super) fn from_name(name: &str) -> Option<Self> {
+        [Self::Last, Self::End, Self::ConsumerChoice].into_iter().find(|start_from| start_from.name() == name)
+    }
+
+    /// Its name in requests to other broker names.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Last => "last",
+            Self::End => "end",
+            Self::First | Self::ConsumerChoice => "chosen",
+        }
+    }
+}
+
+/// Whether a queue holds all messages that it ever had, and the first one is recent.
+pub(crate) fn is_fresh_queue(store: &MessageStore, config: &Config, topic: &str, queue: u32) -> bool {
+    let readable = store.min_offset(topic, queue);
+    let Some(queue) = store.find_queue(topic, queue) else { return true };
+    // Messages in flight during the deletion of a topic make the next queue of that name begin above 0.
+    let min = queue.min_offset();
+    let has_expired =
+        |before| queue.unit(before).is_ok_and(|unit| unit.is_some_and(|unit| unit.is_message()));
+    if readable < min || min.checked_sub(1).is_some_and(has_expired) {
+        return false;
+    }
+    // Messages this near to the end of the log are assumed to be in memory.
+    let memory_span = read_limits(config).memory_span;
+    match queue.unit(min) {
+        Ok(Some(unit)) => unit.physical_offset.saturating_add(memory_span) > store.commit_log_max(),
+        Ok(None) => queue.max_offset() == 0,
+        Err(_) => false,
+    }
+}

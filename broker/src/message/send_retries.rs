@@ -1,0 +1,424 @@
+//! Sends that a client may repeat because it got no answer.
+//!
+//! A producer gives a message its unique key with the first attempt, and keeps it for all others. It keeps the key also when a
+//! program sends the same object again on purpose, and then both are to be stored. The difference is the answer: a client repeats
+//! only what was not answered. Always true: a send whose answer may have been written to a living connection is never known as
+//! certainly unanswered.
+//!
+//! The keys of sends in progress lie in a table of fixed size that takes no lock, because every send passes it. Positions of
+//! unanswered messages are few. Both know hashes only: the log has the messages, and a look into it decides.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// How long an unanswered message is known. RocketMQ's clients ask for their routes every 30 s (`pollNameServerInterval`), so a
+/// program that tries again finds a new leader within that time.
+pub(crate) const UNACKED_TTL: Duration = Duration::from_secs(60);
+/// The most unanswered messages that are known; beyond it the oldest are forgotten.
+pub(crate) const UNACKED_MAX: usize = 100_000;
+/// So many messages find memory when a new leader notes them, without a request to the system.
+const PREALLOCATED: usize = 28_000;
+/// How long a repeated send waits for the end of the first one: clients give up after 3 s.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Places for sends in progress, four of them in one line of the processor's cache.
+const CACHE_LINES: usize = 4_096;
+/// So many keys that programs repeat on purpose are known, a power of two.
+const DELIBERATE_KEYS: usize = 64;
+/// The origin of a send whose client no longer waits.
+const NO_CONNECTION: u64 = 0;
+/// How many lines are searched. Further sends in progress are not known.
+const LINES_SEARCHED: usize = 4;
+
+/// The hash of a message's unique key. Never 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct KeyHash(u64);
+
+/// The connection that a send came over, as a hash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct ConnectionHash(u64);
+
+/// A send in progress. It must be passed to [`SendRetryTracker::finish`].
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct InFlightSend(Option<usize>);
+
+impl InFlightSend {
+    /// A send that no client repeats, or that found no place: no other send waits for it.
+    pub(crate) fn untracked() -> Self {
+        Self(None)
+    }
+}
+
+/// Whether a stored message got no answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UnackedReason {
+    /// Its client had gone, or got an error. The send had so many messages.
+    Undelivered { messages: u32 },
+    /// The broker that stored it ended at that time, before or after its answer.
+    InDoubt,
+}
+
+/// Where an unanswered message lies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct UnackedSend {
+    pub(crate) position: u64,
+    pub(crate) reason: UnackedReason,
+    since: Instant,
+}
+
+/// The sends that a client may repeat.
+#[derive(Debug)]
+pub(crate) struct SendRetryTracker {
+    lines: Box<[CacheLine]>,
+    /// Keys that programs send again and again on purpose, each at the place that its hash names; 0 for none.
+    deliberate_keys: [AtomicU64; DELIBERATE_KEYS],
+    /// The number of repeated sends that wait for the end of the first one.
+    waiters: AtomicUsize,
+    ended: Notify,
+    unacked: Mutex<UnackedSends>,
+    /// The number of known messages, so that a send usually takes no lock.
+    unacked_count: AtomicUsize,
+    /// The number of sends that got the place of an earlier one.
+    merged: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+#[repr(align(64))]
+struct CacheLine([Slot; 4]);
+
+/// A place is free while its key is 0.
+#[derive(Debug, Default)]
+struct Slot {
+    key: AtomicU64,
+    origin: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct UnackedSends {
+    by_key: HashMap<KeyHash, UnackedSend>,
+    /// Keys in the order in which they became known.
+    by_age: VecDeque<(Instant, KeyHash)>,
+}
+
+const HASH_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
+
+fn fold(value: u64) -> u64 {
+    let product = u128::from(value) * u128::from(HASH_MULTIPLIER);
+    product as u64 ^ (product >> 64) as u64
+}
+
+impl KeyHash {
+    pub(crate) fn new(unique_key: &str) -> Self {
+        let (words, rest) = unique_key.as_bytes().as_chunks::<8>();
+        let mut hash = words.iter().fold(unique_key.len() as u64 ^ HASH_MULTIPLIER, |hash, word| {
+            fold(hash ^ u64::from_le_bytes(*word))
+        });
+        for byte in rest {
+            hash = fold(hash ^ u64::from(*byte));
+        }
+        Self(hash | 1)
+    }
+
+    /// The hash of both texts.
+    pub(crate) fn combine(self, other: &str) -> Self {
+        Self((fold(self.0) ^ Self::new(other).0) | 1)
+    }
+}
+
+impl ConnectionHash {
+    /// The connection with this number. A follower forwards the sends of many clients over one; their addresses differ.
+    pub(crate) fn new(connection: u64, client: SocketAddr) -> Self {
+        let ip = match client {
+            SocketAddr::V4(client) => u64::from(client.ip().to_bits()),
+            SocketAddr::V6(client) => (client.ip().to_bits() as u64) ^ (client.ip().to_bits() >> 64) as u64,
+        };
+        Self(fold(connection ^ HASH_MULTIPLIER) ^ (ip << 16) ^ u64::from(client.port()))
+    }
+}
+
+impl Default for SendRetryTracker {
+    fn default() -> Self {
+        Self {
+            lines: (0..CACHE_LINES).map(|_| CacheLine::default()).collect(),
+            deliberate_keys: [const { AtomicU64::new(0) }; DELIBERATE_KEYS],
+            waiters: AtomicUsize::new(0),
+            ended: Notify::new(),
+            unacked: Mutex::default(),
+            unacked_count: AtomicUsize::new(0),
+            merged: AtomicU64::new(0),
+        }
+    }
+}
+
+impl SendRetryTracker {
+    /// Takes the memory that a new leader needs to note the messages of its predecessor. Its clients wait meanwhile, and memory that
+    /// the system must clear first, or get from a hypervisor, can take longer than the election.
+    pub(crate) fn preallocate(&self, now: Instant) {
+        let mut unacked = self.unacked.lock();
+        let UnackedSends { by_key, by_age } = &mut *unacked;
+        if by_key.is_empty() {
+            let message = UnackedSend { position: 0, reason: UnackedReason::InDoubt, since: now };
+            // The system gives memory when it is written.
+            by_key.extend((1..=PREALLOCATED as u64).map(|key| (KeyHash(key), message)));
+            by_age.extend((1..=PREALLOCATED as u64).map(|key| (now, KeyHash(key))));
+            by_key.clear();
+            by_age.clear();
+        }
+    }
+
+    /// Begins a send. `None` means that it may repeat another one: either that is still in progress and came over another
+    /// connection, or it was not answered.
+    pub(crate) fn start(&self, key: KeyHash, origin: ConnectionHash) -> Option<InFlightSend> {
+        if self.unacked_count.load(Ordering::Relaxed) > 0 && self.unacked.lock().by_key.contains_key(&key) {
+            return None;
+        }
+        self.start_in_flight(key, origin)
+    }
+
+    /// The same for a send that is compared with the known messages. `None` means that one with its key is in progress.
+    pub(crate) fn start_in_flight(&self, key: KeyHash, origin: ConnectionHash) -> Option<InFlightSend> {
+        if self.is_deliberate(key) {
+            return Some(InFlightSend::untracked());
+        }
+        for line in lines_of(key) {
+            let slots = &self.lines[line].0;
+            // Another thread may take the free place first.
+            while let Some(free) = free_slot(slots, key, origin)? {
+                let slot = &slots[free];
+                if slot.key.compare_exchange(0, key.0, Ordering::SeqCst, Ordering::Relaxed).is_ok() {
+                    slot.origin.store(origin.0, Ordering::Relaxed);
+                    return Some(InFlightSend(Some(line * 4 + free)));
+                }
+            }
+        }
+        Some(InFlightSend::untracked())
+    }
+
+    /// Has any further send with this key wait, also one over the same connection: the client no longer waits for this one.
+    pub(crate) fn detach_client(&self, send: &InFlightSend) {
+        if let Some(number) = send.0 {
+            self.lines[number / 4].0[number % 4].origin.store(NO_CONNECTION, Ordering::SeqCst);
+        }
+    }
+
+    /// Ends a send. What is known of its message must be noted before.
+    pub(crate) fn finish(&self, send: InFlightSend) {
+        let Some(number) = send.0 else { return };
+        self.lines[number / 4].0[number % 4].key.store(0, Ordering::SeqCst);
+        if self.waiters.load(Ordering::SeqCst) > 0 {
+            self.ended.notify_waiters();
+        }
+    }
+
+    /// Waits until no send with this key is in progress that came over another connection. Returns false when that takes too long.
+    pub(crate) async fn wait_until_finished(&self, key: KeyHash, origin: ConnectionHash) -> bool {
+        let _waiter = WaiterGuard::new(&self.waiters);
+        let ended = async {
+            loop {
+                let next = self.ended.notified();
+                if self.is_deliberate(key) || !self.is_in_flight(key, origin) {
+                    return;
+                }
+                next.await;
+            }
+        };
+        tokio::time::timeout(FIRST_ATTEMPT_TIMEOUT, ended).await.is_ok()
+    }
+
+    /// Notes that two clients sent a message with this key at the same time, and that the first one got its answer. Further sends of
+    /// it wait for no other.
+    pub(crate) fn mark_deliberate(&self, key: KeyHash) {
+        self.deliberate_keys[key.0 as usize / 2 % DELIBERATE_KEYS].store(key.0, Ordering::Relaxed);
+    }
+
+    fn is_deliberate(&self, key: KeyHash) -> bool {
+        self.deliberate_keys[key.0 as usize / 2 % DELIBERATE_KEYS].load(Ordering::Relaxed) == key.0
+    }
+
+    fn is_in_flight(&self, key: KeyHash, origin: ConnectionHash) -> bool {
+        lines_of(key).any(|line| free_slot(&self.lines[line].0, key, origin).is_none())
+    }
+
+    /// Notes a stored message that may have got no answer.
+    pub(crate) fn record_unacked(&self, key: KeyHash, position: u64, reason: UnackedReason, now: Instant) {
+        let mut unacked = self.unacked.lock();
+        let UnackedSends { by_key, by_age } = &mut *unacked;
+        by_key.insert(key, UnackedSend { position, reason, since: now });
+        by_age.push_back((now, key));
+        if by_age.len() > UNACKED_MAX {
+            unacked.evict_oldest();
+        }
+        self.unacked_count.store(unacked.by_key.len(), Ordering::Relaxed);
+    }
+
+    /// Takes the unanswered message with this key: one send at most is merged with it.
+    pub(crate) fn take_unacked(&self, key: KeyHash) -> Option<UnackedSend> {
+        let mut unacked = self.unacked.lock();
+        let taken = unacked.by_key.remove(&key);
+        self.unacked_count.store(unacked.by_key.len(), Ordering::Relaxed);
+        taken
+    }
+
+    /// Forgets all messages: another leader may have answered their retries.
+    pub(crate) fn clear(&self) {
+        let mut unacked = self.unacked.lock();
+        unacked.by_key.clear();
+        unacked.by_age.clear();
+        self.unacked_count.store(0, Ordering::Relaxed);
+    }
+
+    /// Forgets what has been known for long enough.
+    pub(crate) fn expire(&self, now: Instant) {
+        if self.unacked_count.load(Ordering::Relaxed) == 0 {
+            return;
+        }
+        let mut unacked = self.unacked.lock();
+        while unacked.by_age.front().is_some_and(|(since, _)| *since + UNACKED_TTL <= now) {
+            unacked.evict_oldest();
+        }
+        self.unacked_count.store(unacked.by_key.len(), Ordering::Relaxed);
+    }
+
+    /// Counts a send that got the place of an earlier one.
+    pub(crate) fn count_merged(&self) {
+        self.merged.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The number of sends that got the place of an earlier one.
+    pub(crate) fn merged(&self) -> u64 {
+        self.merged.load(Ordering::Relaxed)
+    }
+}
+
+/// The lines in which a key can be.
+fn lines_of(key: KeyHash) -> impl Iterator<Item = usize> {
+    let first = (key.0 >> 32) as usize;
+    (first..first + LINES_SEARCHED).map(|line| line % CACHE_LINES)
+}
+
+/// The free place of a line, if it has one; `None` when a send with this key is there that came over another connection. A client
+/// repeats a send over a new connection. Over the same one a program sends an object twice.
+fn free_slot(slots: &[Slot; 4], key: KeyHash, origin: ConnectionHash) -> Option<Option<usize>> {
+    let mut free = None;
+    for (number, slot) in slots.iter().enumerate() {
+        match slot.key.load(Ordering::SeqCst) {
+            0 => free = Some(number),
+            taken if taken == key.0 && slot.origin.load(Ordering::Relaxed) != origin.0 => return None,
+            _ => {}
+        }
+    }
+    Some(free)
+}
+
+impl UnackedSends {
+    fn evict_oldest(&mut self) {
+        // A key that was noted again since has a later time.
+        if let Some((since, key)) = self.by_age.pop_front()
+            && self.by_key.get(&key).is_some_and(|unacked| unacked.since == since)
+        {
+            self.by_key.remove(&key);
+        }
+    }
+}
+
+/// Counts a repeated send that waits.
+struct WaiterGuard<'a>(&'a AtomicUsize);
+
+impl<'a> WaiterGuard<'a> {
+    fn new(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Ordering::SeqCst);
+        Self(count)
+    }
+}
+
+impl Drop for WaiterGuard<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UNDELIVERED: UnackedReason = UnackedReason::Undelivered { messages: 1 };
+
+    fn key(number: usize) -> KeyHash {
+        KeyHash::new(&format!("7F0000010FA2{number:020X}"))
+    }
+
+    #[test]
+    fn an_in_flight_key_is_visible_to_other_connections_until_its_send_ends() {
+        let sends = SendRetryTracker::default();
+        let (one, other) = (ConnectionHash(1), ConnectionHash(2));
+        let start = |number, origin| sends.start(key(number), origin);
+        let first: Vec<_> = (0..1_000).map(|number| start(number, one).expect("it is new")).collect();
+        for number in 0..1_000 {
+            assert!(start(number, other).is_none());
+        }
+        let twice = start(0, one).expect("a program sends it twice");
+        first.into_iter().for_each(|send| sends.finish(send));
+        assert!(start(0, other).is_none());
+        sends.finish(twice);
+        for number in 0..1_000 {
+            sends.finish(start(number, other).expect("the first one has ended"));
+        }
+        assert!(sends.lines.iter().flat_map(|line| &line.0).all(|slot| slot.key.load(Ordering::SeqCst) == 0));
+    }
+
+    #[test]
+    fn a_deliberately_repeated_key_waits_for_no_other_send() {
+        let sends = SendRetryTracker::default();
+        let first = sends.start(key(1), ConnectionHash(1)).expect("it is new");
+        assert!(sends.start(key(1), ConnectionHash(2)).is_none());
+        sends.mark_deliberate(key(1));
+        let all: Vec<_> =
+            (2..100).map(|origin| sends.start(key(1), ConnectionHash(origin)).expect("it goes on")).collect();
+        all.into_iter().for_each(|send| sends.finish(send));
+        sends.finish(first);
+        sends.record_unacked(key(1), 7, UNDELIVERED, Instant::now());
+        assert!(
+            sends.start(key(1), ConnectionHash(1)).is_none(),
+            "an unanswered message is compared all the same"
+        );
+    }
+
+    #[test]
+    fn sends_beyond_the_last_slot_proceed_untracked() {
+        let sends = SendRetryTracker::default();
+        let send = |number| sends.start(key(number), ConnectionHash(1)).expect("it is new");
+        let all: Vec<_> = (0..CACHE_LINES * 5).map(send).collect();
+        let tracked = all.iter().filter(|send| send.0.is_some()).count();
+        assert!((CACHE_LINES * 3..=CACHE_LINES * 4).contains(&tracked), "{tracked}");
+        all.into_iter().for_each(|send| sends.finish(send));
+    }
+
+    #[test]
+    fn unacked_messages_expire_and_are_limited_in_number() {
+        let (sends, start) = (SendRetryTracker::default(), Instant::now());
+        let position = |number| sends.unacked.lock().by_key.get(&key(number)).map(|unacked| unacked.position);
+        sends.record_unacked(key(0), 7, UNDELIVERED, start);
+        assert!(sends.start(key(0), ConnectionHash(1)).is_none());
+        sends.record_unacked(key(1), 8, UnackedReason::InDoubt, start);
+        sends.record_unacked(key(2), 9, UNDELIVERED, start);
+        assert_eq!(
+            (sends.take_unacked(key(2)).map(|unacked| unacked.reason), sends.take_unacked(key(2))),
+            (Some(UNDELIVERED), None)
+        );
+        let later = start + UNACKED_TTL / 2;
+        sends.record_unacked(key(0), 10, UNDELIVERED, later);
+        sends.expire(start + UNACKED_TTL);
+        assert_eq!((position(0), position(1)), (Some(10), None));
+        sends.expire(later + UNACKED_TTL);
+        assert_eq!((position(0), sends.unacked_count.load(Ordering::Relaxed)), (None, 0));
+        for number in 0..=UNACKED_MAX {
+            sends.record_unacked(key(number), number as u64, UNDELIVERED, later);
+        }
+        assert_eq!((position(0), sends.unacked_count.load(Ordering::Relaxed)), (None, UNACKED_MAX));
+    }
+}

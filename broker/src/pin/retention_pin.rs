@@ -1,0 +1,77 @@
+//! The waiting messages of all features, and the unread messages, as the store sees them.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use store::{LocalQueues, PendingMessages, PinnedSegments, QueuePositions, UnreadMessages};
+use tokio::sync::Notify;
+
+use super::unread::UnreadTracker;
+use crate::feature::Features;
+
+/// The floor of one broker.
+#[derive(Debug)]
+pub(crate) struct RetentionPin {
+    features: Features,
+    pub(crate) unread: UnreadTracker,
+    /// Whether the features have their tables. Until then any message may be waiting or unread.
+    is_loaded: AtomicBool,
+    /// The most urgent, and then the furthest, segments that retention has found pinned since the mover last looked.
+    pinned: Mutex<Option<PinnedSegments>>,
+    move_requested: Notify,
+}
+
+impl RetentionPin {
+    pub(crate) fn new(features: Features, unread: UnreadTracker) -> Self {
+        Self {
+            features,
+            unread,
+            is_loaded: AtomicBool::new(false),
+            pinned: Mutex::default(),
+            move_requested: Notify::new(),
+        }
+    }
+
+    pub(super) fn mark_loaded(&self) {
+        self.is_loaded.store(true, Ordering::Release);
+    }
+
+    /// Waits until retention finds pinned segments.
+    pub(super) async fn wait_for_pinned(&self) -> PinnedSegments {
+        loop {
+            if let Some(pinned) = self.pinned.lock().take() {
+                return pinned;
+            }
+            self.move_requested.notified().await;
+        }
+    }
+}
+
+impl PendingMessages for RetentionPin {
+    fn first_position(&self, queues: &dyn QueuePositions) -> u64 {
+        if !self.is_loaded.load(Ordering::Acquire) {
+            return 0;
+        }
+        self.features.iter().map(|feature| feature.first_pending_position(queues)).min().unwrap_or(u64::MAX)
+    }
+
+    fn move_forward(&self, pinned: PinnedSegments) {
+        let mut current = self.pinned.lock();
+        *current = current
+            .filter(|current| {
+                (current.is_low_on_space, current.before) > (pinned.is_low_on_space, pinned.before)
+            })
+            .or(Some(pinned));
+        self.move_requested.notify_one();
+    }
+}
+
+impl UnreadMessages for RetentionPin {
+    fn first_position(&self, log: &dyn LocalQueues) -> u64 {
+        if self.is_loaded.load(Ordering::Acquire) { self.unread.first_position(log) } else { 0 }
+    }
+
+    fn will_delete(&self, log: &dyn LocalQueues, before: u64) {
+        self.unread.record_deletion(log, before);
+    }
+}

@@ -1,0 +1,69 @@
+//! The result of a pop.
+
+use std::mem::take;
+
+use bytes::Bytes;
+use progress::LeaseOwner;
+
+use super::tag_set::TagSet;
+
+/// The result of a pop.
+#[derive(Debug)]
+pub(crate) enum PopResult {
+    Messages(PopDelivery),
+    /// There are messages, and the request takes none.
+    Available,
+    Empty,
+    /// Its attempt id has had its delivery.
+    AttemptFinished,
+    /// Too many pops wait already.
+    Full,
+}
+
+/// Messages, with the data that their consumer needs to acknowledge them.
+#[derive(Debug, Default)]
+pub(crate) struct PopDelivery {
+    /// The time of the delivery, in milliseconds since 1970.
+    pub(crate) popped_ms: i64,
+    /// How long no other consumer gets the messages.
+    pub(crate) invisible_ms: i64,
+    /// The push consumer that holds the messages.
+    pub(super) owner: LeaseOwner,
+    /// Whether the group is an ordered one.
+    pub(crate) is_ordered: bool,
+    /// The number of messages that are still available.
+    pub(crate) rest_count: u64,
+    /// Stored messages, by queue.
+    pub(super) messages: Vec<Bytes>,
+    pub(super) bytes: usize,
+    /// For each message the number of its earlier deliveries.
+    pub(super) counts: Vec<u32>,
+    /// Whether a message was delivered before, although its count is 0.
+    pub(super) has_uncounted: bool,
+    /// Each queue with the offsets of its messages.
+    pub(super) offsets: Vec<(u32, Vec<u64>)>,
+}
+
+impl PopDelivery {
+    pub(super) fn add(&mut self, message: Bytes, count: u32) {
+        self.bytes += message.len();
+        self.messages.push(message);
+        self.counts.push(count);
+    }
+
+    /// Leaves the redeliveries with other tags out of the response. They stay open, for the member that wanted them.
+    pub(super) fn withhold_others(&mut self, tags: &TagSet) {
+        if tags.is_empty() {
+            return;
+        }
+        let mut all = take(&mut self.messages).into_iter().zip(take(&mut self.counts));
+        self.bytes = 0;
+        for (queue, mut offsets) in take(&mut self.offsets) {
+            offsets.retain(|_| {
+                let filter = all.next().filter(|(record, _)| tags.matches(record));
+                filter.map(|(record, count)| self.add(record, count)).is_some()
+            });
+            self.offsets.push((queue, offsets));
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! The tags that a consumer wants, by their text. A queue has only their hashes.
+
+use protocol::message::MessageView;
+use protocol::tags::TagExpression;
+
+/// Sorted; empty for all messages.
+#[derive(Debug, Default)]
+pub(crate) struct TagSet(Box<[String]>);
+
+impl From<TagExpression> for TagSet {
+    fn from(expression: TagExpression) -> Self {
+        Self(expression.tags.into())
+    }
+}
+
+impl TagSet {
+    /// Those of an expression. One that is missing or malformed names none.
+    pub(crate) fn parse(expression: Option<&str>) -> Self {
+        expression.and_then(|text| TagExpression::parse(text).ok()).map(Self::from).unwrap_or_default()
+    }
+
+    /// Whether every message matches.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether a record has one of them. One that cannot be read is not skipped.
+    pub(crate) fn matches(&self, record: &[u8]) -> bool {
+        let contains = |tag: &str| self.0.binary_search_by(|one| one.as_str().cmp(tag)).is_ok();
+        let is_other = |message: MessageView<'_>| !message.tags().is_some_and(contains);
+        self.is_empty() || !MessageView::parse(record).is_ok_and(is_other)
+    }
+}

@@ -1,0 +1,164 @@
+//! The two sides of a comparison, and where the message at an offset of RocketMQ's queue is in this broker's.
+
+use bytes::Bytes;
+use import::RocketMqState;
+use protocol::message::MessageView;
+use store::ConsumeQueueUnit;
+
+use crate::error::BrokerError;
+use crate::parts::BrokerParts;
+
+/// What to do about a difference that no setting causes.
+pub(super) const DRAIN_HINT: &str = "Let that finish at RocketMQ, or import another replica";
+
+pub(super) struct ComparedBrokers<'a> {
+    pub(super) trireme: &'a BrokerParts,
+    pub(super) rocketmq: &'a RocketMqState<'a>,
+}
+
+/// The message that RocketMQ has at an offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MessageLocation {
+    /// At this place of our queue.
+    At(u64),
+    /// It has expired.
+    Expired,
+    /// It does not exist, or is not copied yet.
+    BeyondEnd,
+    /// The log has it, and our queue does not.
+    Missing,
+}
+
+/// How a reader of a queue continues after the move.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct LagComparison {
+    /// The messages that it has yet to get.
+    pub(super) pending: u64,
+    /// Those of them that RocketMQ would not deliver.
+    pub(super) repeated: u64,
+    /// Those that only RocketMQ would deliver, at least.
+    pub(super) skipped: u64,
+}
+
+impl ComparedBrokers<'_> {
+    /// The record at a place, with the offset that RocketMQ gave it.
+    pub(super) fn record(
+        &self,
+        topic: &str,
+        queue_id: u32,
+        queue_offset: u64,
+    ) -> Result<Option<Bytes>, BrokerError> {
+        let position = self.position(topic, queue_id, queue_offset)?;
+        Ok(position.map(|position| self.trireme.store.message_at(position)).transpose()?.flatten())
+    }
+
+    fn position(&self, topic: &str, queue_id: u32, queue_offset: u64) -> Result<Option<u64>, BrokerError> {
+        let queue = self.trireme.store.find_queue(topic, queue_id);
+        let Some(queue) =
+            queue.filter(|queue| (queue.min_offset()..queue.max_offset()).contains(&queue_offset))
+        else {
+            return Ok(None);
+        };
+        Ok(queue.unit(queue_offset)?.filter(ConsumeQueueUnit::is_message).map(|unit| unit.physical_offset))
+    }
+
+    pub(super) fn find(
+        &self,
+        topic: &str,
+        queue_id: u32,
+        offset: u64,
+    ) -> Result<MessageLocation, BrokerError> {
+        if !self.rocketmq.has_queue_files {
+            return self.find_by_stored_offset(topic, queue_id, offset);
+        }
+        let store = &self.trireme.store;
+        let position = self.rocketmq.position(topic, queue_id, offset)?;
+        let Some(position) = position.filter(|position| *position < store.applied()) else {
+            return Ok(MessageLocation::BeyondEnd);
+        };
+        if self.position(topic, queue_id, offset)? == Some(position) {
+            return Ok(MessageLocation::At(offset));
+        }
+        let record = if position < store.commit_log_min() { None } else { store.message_at(position)? };
+        let is_in_queue = |record: Bytes| {
+            MessageView::parse(&record)
+                .is_ok_and(|message| (message.topic, message.queue_id.cast_unsigned()) == (topic, queue_id))
+        };
+        if !record.is_some_and(is_in_queue) {
+            // A unit that a truncation has left behind names no message.
+            return Ok(if position <= store.commit_log_min() {
+                MessageLocation::Expired
+            } else {
+                MessageLocation::BeyondEnd
+            });
+        }
+        let queue_offset = store
+            .find_queue(topic, queue_id)
+            .map(|queue| store.logical_offset_of(&queue, position))
+            .transpose()?;
+        Ok(queue_offset.flatten().map_or(MessageLocation::Missing, MessageLocation::At))
+    }
+
+    /// A queue in RocksDB has each message at the offset that it bears.
+    fn find_by_stored_offset(
+        &self,
+        topic: &str,
+        queue_id: u32,
+        offset: u64,
+    ) -> Result<MessageLocation, BrokerError> {
+        let (store, mut queue_offset) = (&self.trireme.store, offset);
+        if offset < store.min_offset(topic, queue_id) {
+            return Ok(MessageLocation::Expired);
+        }
+        while queue_offset < store.max_offset(topic, queue_id) {
+            let record = self.record(topic, queue_id, queue_offset)?;
+            match record.as_deref().map(MessageView::parse).transpose()?.map(|message| message.queue_offset) {
+                Some(stored_offset) if stored_offset >= offset => {
+                    return Ok(MessageLocation::At(queue_offset));
+                }
+                Some(stored_offset) => queue_offset += offset - stored_offset,
+                None => queue_offset += 1,
+            }
+        }
+        Ok(MessageLocation::BeyondEnd)
+    }
+
+    /// The place of the first message that RocketMQ has from an offset on; `None` if our queue lacks it.
+    pub(super) fn first_from(
+        &self,
+        topic: &str,
+        queue_id: u32,
+        offset: u64,
+    ) -> Result<Option<u64>, BrokerError> {
+        let store = &self.trireme.store;
+        Ok(match self.find(topic, queue_id, offset)? {
+            MessageLocation::At(queue_offset) => Some(queue_offset),
+            MessageLocation::Expired => {
+                Some(offset.max(store.min_offset(topic, queue_id)).min(store.max_offset(topic, queue_id)))
+            }
+            MessageLocation::BeyondEnd => Some(store.max_offset(topic, queue_id)),
+            MessageLocation::Missing => None,
+        })
+    }
+
+    /// Compares a reader that RocketMQ has at the offset `theirs`, and this broker at the place `ours`.
+    pub(super) fn compare_lag(
+        &self,
+        topic: &str,
+        queue_id: u32,
+        rocketmq_offset: u64,
+        trireme_offset: u64,
+    ) -> Result<LagComparison, BrokerError> {
+        let end = self.trireme.store.max_offset(topic, queue_id);
+        let trireme_offset = trireme_offset.max(self.trireme.store.min_offset(topic, queue_id)).min(end);
+        let lag = LagComparison { pending: end - trireme_offset, ..LagComparison::default() };
+        Ok(match self.first_from(topic, queue_id, rocketmq_offset)? {
+            Some(next) => LagComparison {
+                repeated: next.saturating_sub(trireme_offset),
+                skipped: trireme_offset.saturating_sub(next),
+                ..lag
+            },
+            None => LagComparison { skipped: 1, ..lag },
+        })
+    }
+}

@@ -1,0 +1,112 @@
+//! Where the waiting messages lie in the log. The timer store knows which ones wait, and only the queue knows their positions.
+
+use protocol::message::MessageView;
+use protocol::topic::TIMER;
+use roaring::RoaringTreemap;
+use store::{MessageStore, StoreError};
+use timer::TimerSnapshot;
+
+use super::entry::TimerEntry;
+use super::feature::TimerFeature;
+use super::progress::TimerProgress;
+use super::queue_reader::{READ_MAX, position_after, read_queue};
+
+/// The timers that wait, each by its position in the timer store.
+#[derive(Debug)]
+pub(crate) struct PendingTimers(RoaringTreemap);
+
+impl PendingTimers {
+    /// Visits all timers.
+    pub(crate) fn from_snapshot(snapshot: Option<TimerSnapshot>) -> Self {
+        Self(snapshot.into_iter().flatten().map(|timer| timer.position).collect())
+    }
+
+    /// Calls `found` with the position and the size of each one that lies before a position of the log, itself or as a copy.
+    pub(crate) fn for_each_before(
+        &self,
+        store: &MessageStore,
+        progress: &TimerProgress,
+        before: u64,
+        visit: &mut dyn FnMut(u64, u32),
+    ) -> Result<(), StoreError> {
+        let mut remaining = self.0.clone();
+        let mut scan = QueueScan { next: progress.needed_from(), end: store.max_offset(TIMER, 0), before };
+        while !remaining.is_empty() && !scan.is_done() {
+            scan.advance(store, &mut |timer, message| {
+                if remaining.remove(timer) {
+                    visit(message.physical_offset, message.bytes.len() as u32);
+                }
+            })?;
+        }
+        Ok(())
+    }
+}
+
+impl TimerFeature {
+    /// The place from which on no message counts as delivered by the RocketMQ broker that wrote the store.
+    pub(crate) fn rocketmq_read_offset(&self) -> u64 {
+        self.rocketmq.delivered(i64::MAX).map_or(0, |delivered| delivered.added_through / position_after(0))
+    }
+
+    /// Calls `found` with each message that this RocketMQ broker had not delivered. It reads the whole queue.
+    pub(crate) fn for_each_pending(
+        &self,
+        store: &MessageStore,
+        now_ms: i64,
+        visit: &mut dyn FnMut(&MessageView<'_>),
+    ) -> Result<(), StoreError> {
+        let delivered = self.rocketmq.delivered(now_ms);
+        let mut scan =
+            QueueScan { next: store.min_offset(TIMER, 0), end: store.max_offset(TIMER, 0), before: u64::MAX };
+        while !scan.is_done() {
+            scan.advance(store, &mut |position, message| {
+                if let Some(TimerEntry::Waits { due_ms, .. } | TimerEntry::Again { due_ms, .. }) =
+                    TimerEntry::parse(message)
+                    && delivered.is_none_or(|known| due_ms > known.due_ms || position > known.added_through)
+                {
+                    visit(message);
+                }
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// A walk over the queue, up to an offset or a position of the log, whichever comes first.
+#[derive(Debug)]
+pub(super) struct QueueScan {
+    /// The first queue offset that was not visited.
+    pub(super) next: u64,
+    pub(super) end: u64,
+    pub(super) before: u64,
+}
+
+impl QueueScan {
+    pub(super) fn is_done(&self) -> bool {
+        self.next >= self.end
+    }
+
+    /// Reads some messages, and calls `found` for those that began to wait, with their positions in the timer store.
+    pub(super) fn advance(
+        &mut self,
+        store: &MessageStore,
+        visit: &mut dyn FnMut(u64, &MessageView<'_>),
+    ) -> Result<(), StoreError> {
+        let read = read_queue(store, self.next, READ_MAX)?;
+        for message in read.slices.iter().flat_map(|slice| MessageView::iter(slice)).flatten() {
+            if message.physical_offset >= self.before || message.queue_offset >= self.end {
+                self.end = self.end.min(message.queue_offset);
+                break;
+            }
+            match TimerEntry::parse(&message) {
+                Some(TimerEntry::Waits { .. } | TimerEntry::Again { .. }) => {
+                    visit(position_after(message.queue_offset), &message);
+                }
+                Some(TimerEntry::Copy { origin, .. }) => visit(origin, &message),
+                Some(TimerEntry::Recall { .. } | TimerEntry::Progress(_)) | None => {}
+            }
+        }
+        self.next = read.next_begin_offset.max(self.next + 1).min(self.end);
+        Ok(())
+    }
+}

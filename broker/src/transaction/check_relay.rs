@@ -1,0 +1,75 @@
+//! A follower checks back with its own producers on behalf of the leader. A producer stays connected to the last leader until it
+//! fetches its routes again, and behind a load balancer it may be connected to any replica.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use daemon::Tasks;
+use protocol::{RemotingCommand, RequestCode, ResponseCode, frame};
+
+use super::checker::TransactionChecker;
+use super::pending_checks::CheckOffer;
+use crate::request::Forwarder;
+
+/// How often a follower fetches checks from the leader.
+const FETCH_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two portions while the leader has more checks. It leaves most of the leader's network to replication.
+const BATCH_DELAY: Duration = Duration::from_millis(50);
+
+/// Starts to fetch checks. Without other replicas this does nothing.
+pub(crate) fn start_check_relay(
+    tasks: &Tasks,
+    transaction_checker: &Arc<TransactionChecker>,
+    forwarder: &Arc<Forwarder>,
+) {
+    if !transaction_checker.transactions.writer.log.has_peers() {
+        return;
+    }
+    let (transaction_checker, forwarder) = (Arc::clone(transaction_checker), Arc::clone(forwarder));
+    tasks.spawn_until_stopped("transaction checks of the leader", async move {
+        let mut has_offered = false;
+        loop {
+            transaction_checker.transactions.writer.runtime.grid().sleep(FETCH_INTERVAL).await;
+            let mut round = 0;
+            while !transaction_checker.transactions.writer.log.is_leader()
+                && relay_checks(&transaction_checker, &forwarder, round, &mut has_offered).await
+            {
+                round += 1;
+                tokio::time::sleep(BATCH_DELAY).await;
+            }
+        }
+    });
+}
+
+/// Fetches one portion of checks, and returns whether the leader may have more.
+async fn relay_checks(
+    transaction_checker: &TransactionChecker,
+    forwarder: &Forwarder,
+    round: usize,
+    has_offered: &mut bool,
+) -> bool {
+    let mut lines: Vec<String> = transaction_checker.offers().iter().map(CheckOffer::to_string).collect();
+    // One empty fetch tells the leader that the last producer has left.
+    if lines.is_empty() && !std::mem::take(has_offered) {
+        return false;
+    }
+    *has_offered = !lines.is_empty();
+    // The leader serves the lines in this order, so they take turns at being the first.
+    let first = round.checked_rem(lines.len()).unwrap_or(0);
+    lines.rotate_left(first);
+    let command = RemotingCommand::request(RequestCode::TakeTransactionChecks).with_body(lines.join("\n"));
+    let Some(response) = forwarder.call_leader(command).await else { return false };
+    if response.response_code() != Some(ResponseCode::Success) {
+        return false;
+    }
+    let mut frames = BytesMut::from(&response.body[..]);
+    while let Ok(Some(check)) = frame::decode(&mut frames) {
+        match transaction_checker.relay(check) {
+            Ok(true) => {}
+            Ok(false) => tracing::debug!("a producer left before it was asked about its transaction"),
+            Err(error) => tracing::warn!(%error, "malformed transaction check from the leader"),
+        }
+    }
+    !response.body.is_empty()
+}

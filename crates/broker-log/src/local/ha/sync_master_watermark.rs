@@ -1,0 +1,57 @@
+//! What the sends of a SYNC_MASTER wait for: one watermark for all of them, and whether there is a slave to wait for at all.
+//!
+//! Always true: the store learns the mode first and the watermark after it, so that no send of a new mode is answered with the
+//! position of an old slave. Called when a slave connects, disconnects or acknowledges, and periodically, because a slave that
+//! falls behind sends nothing.
+
+use super::connected_slaves::ConnectedSlaves;
+use parking_lot::Mutex;
+use remoting::write_batching;
+use std::sync::Arc;
+use store::{MessageStore, ReplicationMode};
+
+/// The waits of one SYNC_MASTER.
+#[derive(Debug)]
+pub struct SyncMasterWatermark {
+    store: Arc<MessageStore>,
+    slaves: Arc<ConnectedSlaves>,
+    gap_max: u64,
+    /// How many slaves must have a message.
+    slaves_needed: usize,
+    mode: Mutex<ReplicationMode>,
+}
+
+impl SyncMasterWatermark {
+    /// Makes sends wait for a slave from now on; at first there is none.
+    pub fn new(
+        store: Arc<MessageStore>,
+        slaves: Arc<ConnectedSlaves>,
+        gap_max: u64,
+        slaves_needed: usize,
+    ) -> Self {
+        store.set_replication(ReplicationMode::Unavailable);
+        Self { store, slaves, gap_max, slaves_needed, mode: Mutex::new(ReplicationMode::Unavailable) }
+    }
+
+    /// Updates the mode and the watermark from the slaves' state.
+    pub fn refresh(&self) {
+        let current_mode = self.slaves.replication(self.store.commit_log_max(), self.gap_max);
+        {
+            let mut mode = self.mode.lock();
+            if *mode != current_mode {
+                *mode = current_mode;
+                self.store.set_replication(current_mode);
+                match current_mode {
+                    ReplicationMode::Awaited => tracing::info!("a slave is in sync; sends wait for it"),
+                    ReplicationMode::Unavailable | ReplicationMode::Off => {
+                        tracing::warn!("no slave is in sync; sends return SLAVE_NOT_AVAILABLE");
+                    }
+                }
+            }
+        }
+        if current_mode == ReplicationMode::Awaited {
+            // This completes sends of many connections. This thread writes their answers instead of waking each connection's task.
+            write_batching::run(|| self.store.on_replicated(self.slaves.replicated_to(self.slaves_needed)));
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Opens the log that the configuration asks for. Only this file chooses between the two implementations.
+
+use std::sync::Arc;
+
+use config::{Config, Identity, LiveConfig};
+use disk::DiskReserve;
+use net::{Listener, Network};
+use raft_log::BulkBudget;
+use runtime::Runtime;
+use store::{MessageStore, StoreHooks};
+use store_dir::{OwnedStore, ServeMode};
+
+use super::broker_log::BrokerLog;
+use super::error::OperationError;
+use super::local::{self, HaRole, LocalLog, LocalLogParts, StateFiles};
+use super::owner::{LogOwner, StoreKind};
+use super::raft::{
+    self, GroupClock, LogStart, RaftReplica, ReplicaAddresses, ReplicaParts, VersionTable, WaitDiagnostics,
+};
+use crate::state::Tables;
+
+/// The reserve of a store is this part of a segment, and no less than these bytes. It holds a checkpoint, and new files of some queues.
+const RESERVE_DIVISOR: u64 = 16;
+const RESERVE_BYTES_MIN: u64 = 1 << 20;
+
+/// Ports that a log listens on and that this broker registers. They are bound before the registration.
+#[derive(Debug, Default)]
+pub struct LogPorts {
+    ha: Option<Listener>,
+    /// What a replica that waits shows on its ports and to the name servers, also before its log is open.
+    pub wait_diagnostics: WaitDiagnostics,
+}
+
+impl LogPorts {
+    /// Binds them; `port` is the one that clients connect to.
+    pub fn bind(config: &Config, port: u16, network: &Network) -> Result<Self, OperationError> {
+        // A replica has no slaves. Its Raft port is configured, and bound when its log starts.
+        let ha =
+            if config.raft.enabled { None } else { local::bind_ha(config, port, &network.among_members())? };
+        Ok(Self { ha, wait_diagnostics: WaitDiagnostics::default() })
+    }
+
+    /// The port for slaves, if this broker accepts any.
+    pub fn ha_port(&self) -> Option<u16> {
+        self.ha.as_ref().and_then(|listener| listener.local_addr().ok()).map(|address| address.port())
+    }
+}
+
+/// What a log is opened with.
+pub struct OpenParams {
+    /// The configuration, as it changes.
+    pub config: Arc<LiveConfig>,
+    /// The broker's name and addresses.
+    pub identity: Identity,
+    /// The store, owned in order to serve it.
+    pub directory: Arc<OwnedStore>,
+    /// What the store calls.
+    pub hooks: StoreHooks,
+    /// Everything that the log keeps besides messages.
+    pub tables: Arc<Tables>,
+    /// One of the tables: a replica's log looks up in it where the other replicas serve clients.
+    pub addresses: Arc<ReplicaAddresses>,
+    /// One of the tables: the version of a replica's group.
+    pub version: Arc<VersionTable>,
+    /// One of the tables: the start of the log of a replica's group.
+    pub log_start: Arc<LogStart>,
+    /// The clock of the store, which a replica compares with those of its group.
+    pub clock: Arc<GroupClock>,
+    /// The broker.
+    pub owner: Arc<dyn LogOwner>,
+    /// The source of time, threads and random numbers.
+    pub runtime: Runtime,
+    /// Makes connections.
+    pub network: Network,
+    /// The budget of the process for bulk reads, to which a replica reports its commits.
+    pub bulk_budget: Arc<BulkBudget>,
+    /// The ports that are bound already.
+    pub ports: LogPorts,
+}
+
+/// An open log, and the store that its messages are read through.
+pub struct OpenedLog {
+    /// The log.
+    pub log: Arc<dyn BrokerLog>,
+    /// The store.
+    pub store: Arc<MessageStore>,
+}
+
+/// What the store of this configuration is served as.
+pub fn mode(config: &Config, identity: &Identity) -> Result<ServeMode, OperationError> {
+    if config.raft.enabled {
+        return Ok(ServeMode::Replica(raft::configured_replica(config, &identity.broker)?));
+    }
+    Ok(if config.is_slave() { ServeMode::Slave } else { ServeMode::Master })
+}
+
+/// Opens files, recovers from a crash, and fills the tables. On a full disk that takes space from the reserve. The log releases the
+/// directory when it is closed.
+pub async fn open(params: OpenParams) -> Result<OpenedLog, OperationError> {
+    let (config, runtime, directory) =
+        (params.config.get(), params.runtime.clone(), Arc::clone(&params.directory));
+    let bytes = (config.store.commit_log_segment.0 / RESERVE_DIVISOR).max(RESERVE_BYTES_MIN);
+    let reserve = Arc::new(DiskReserve::new(Arc::clone(directory.disk()), &config.root_dir(), bytes));
+    let (is_released, log_reserve) = (reserve.release_if_disk_full(), Arc::clone(&reserve));
+    let opened = if config.raft.enabled {
+        open_replica(params, log_reserve).await
+    } else {
+        runtime.run_blocking(|| open_local(params, log_reserve)).await
+    };
+    if opened.is_ok() || is_released {
+        reserve.refill(0);
+    }
+    let opened = opened.inspect_err(|_| directory.release())?;
+    directory.remove_accept_log_marker()?;
+    Ok(opened)
+}
+
+async fn open_replica(params: OpenParams, reserve: Arc<DiskReserve>) -> Result<OpenedLog, OperationError> {
+    let replica = RaftReplica::open(ReplicaParts {
+        config: params.config,
+        identity: params.identity,
+        directory: params.directory,
+        hooks: params.hooks,
+        tables: params.tables,
+        addresses: params.addresses,
+        version: params.version,
+        log_start: params.log_start,
+        clock: params.clock,
+        owner: params.owner,
+        runtime: params.runtime,
+        network: params.network.among_members(),
+        wait_diagnostics: params.ports.wait_diagnostics,
+        bulk_budget: params.bulk_budget,
+        reserve,
+    })
+    .await?;
+    Ok(OpenedLog { store: Arc::clone(replica.store()), log: replica })
+}
+
+fn open_local(params: OpenParams, reserve: Arc<DiskReserve>) -> Result<OpenedLog, OperationError> {
+    let OpenParams { config, identity, directory, hooks, tables, owner, runtime, network, ports, .. } =
+        params;
+    let keys = config.get();
+    let store = directory.open_store(hooks)?;
+    let files = StateFiles::open(Arc::clone(directory.disk()), &keys, tables, Arc::clone(&store))?;
+    owner.store_opened(&store, StoreKind::Classic)?;
+    let log = LocalLog::open(LocalLogParts {
+        store: Arc::clone(&store),
+        files,
+        owner,
+        role: HaRole::from_config(&keys),
+        identity,
+        config,
+        runtime,
+        network,
+        ha_listener: ports.ha,
+        reserve,
+        directory,
+    })?;
+    Ok(OpenedLog { log, store })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use disk::{Disk, replace_file};
+    use doubles::MemDisk;
+    use store_dir::{OpenPurpose, StoreDir, decide};
+
+    use super::*;
+    use crate::store_config::store_config;
+
+    /// Where a checkpoint of this broker has its mark.
+    const MARKER_OFFSET: usize = 2048;
+
+    fn disk_with(files: &[&str]) -> MemDisk {
+        let disk = MemDisk::new();
+        for file in files {
+            let path = Path::new("/store").join(file);
+            disk.create_dir_all(path.parent().unwrap()).unwrap();
+            replace_file(&disk, &path, b"bytes").unwrap();
+        }
+        disk
+    }
+
+    /// The error for these files in the classic modes, and in Raft mode.
+    fn open_errors(disk: &MemDisk) -> [Option<String>; 2] {
+        [false, true].map(|enabled| {
+            let mut config = Config::default();
+            config.store.root_dir = "/store".to_owned();
+            config.raft.enabled = enabled;
+            (config.raft.peers, config.raft.self_id) = ("n0-127.0.0.1:40911".to_owned(), "n0".to_owned());
+            let directory = StoreDir::lock(&(Arc::new(disk.clone()) as _), store_config(&config)).unwrap();
+            let mode = mode(&config, &config.identity()).unwrap();
+            let error = decide(directory.facts(), OpenPurpose::Serve(&mode)).err()?;
+            let text = error.to_string();
+            assert!(!text.contains('\n') && text.contains("/store"), "{text}");
+            Some(text)
+        })
+    }
+
+    #[test]
+    fn a_store_of_javas_dledger_is_refused() {
+        let files = ["dledger-n0/data/00000000000000000000", "consumequeue/T/0/00000000000000000000"];
+        for open_errors in open_errors(&disk_with(&files)) {
+            assert!(
+                open_errors
+                    .is_some_and(|text| text.contains("dledger-n0") && text.contains("mqbroker import"))
+            );
+        }
+        let empty = disk_with(&["abort", "commitlog/00000000000000000000"]);
+        empty.create_dir_all(Path::new("/store/dledger-n0/data")).unwrap();
+        assert_eq!(open_errors(&empty), [None, None], "DLedger wrote nothing");
+    }
+
+    #[test]
+    fn a_store_that_this_broker_has_served_stays_its_own() {
+        let disk = disk_with(&["dledger-n0/data/00000000000000000000"]);
+        let checkpoint = [&[0; MARKER_OFFSET][..], b"TRIREME9"].concat();
+        replace_file(&disk, Path::new("/store/checkpoint"), &checkpoint).unwrap();
+        assert_eq!(open_errors(&disk), [None, None]);
+    }
+
+    #[test]
+    fn tables_in_rocksdb_are_not_mistaken_for_empty_ones() {
+        let open_errors = |files: &[&str]| {
+            open_errors(&disk_with(files)).map(|open_errors| open_errors.unwrap_or_default())
+        };
+        for text in open_errors(&["config/topics/CURRENT"]) {
+            assert!(text.ends_with("-p /store/config -t topics -e /store/config/topics.json"), "{text}");
+        }
+        for text in
+            open_errors(&["config/metadata/CURRENT", "config/topics.json", "config/consumerOffset.json.bak"])
+        {
+            assert!(text.contains("subscriptionGroup.json"), "{text}");
+        }
+        assert!(open_errors(&["consumequeue/CURRENT"]).iter().all(|text| text.contains("topics.json")));
+        let written = ["config/topics/CURRENT", "consumequeue/CURRENT", "config/topics.json"];
+        assert_eq!(open_errors(&written), ["", ""], "they were written to files");
+    }
+
+    #[test]
+    fn a_store_of_controller_mode_becomes_a_replicas_only_after_it_has_served_as_a_classic_one() {
+        let disk =
+            disk_with(&["epochFileCheckpoint", "brokerIdentity", "abort", "commitlog/00000000000000000000"]);
+        let [classic, replica] = open_errors(&disk);
+        assert_eq!(classic, None);
+        assert!(
+            replica.is_some_and(|text| text.contains("controller mode") && text.contains("mqbroker import"))
+        );
+        let checkpoint = [&[0; MARKER_OFFSET][..], b"TRIREME9"].concat();
+        replace_file(&disk, Path::new("/store/checkpoint"), &checkpoint).unwrap();
+        assert_eq!(open_errors(&disk), [None, None]);
+    }
+}

@@ -1,0 +1,70 @@
+//! What a replica keeps about the proposals that it makes as a leader.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use raft_log::RaftLog;
+use remoting::event_loop_tick::{self, DeferredWork};
+use store::MessageStore;
+use tokio::sync::Notify;
+
+use super::ack_watermark::AckWatermark;
+use super::in_flight::InFlightPuts;
+use crate::OnApplied;
+
+/// The state of `appending`.
+pub(in crate::raft) struct AppendState {
+    /// Messages whose outcome is not known yet.
+    pub(in crate::raft) in_flight: Arc<InFlightPuts>,
+    /// The reads that wait for a confirmation of the leadership while the log cannot commit. `read_fence` takes them.
+    pub(super) unconfirmed_reads: Mutex<Vec<OnApplied>>,
+    pub(super) read_arrived: Notify,
+    /// Locked while noted changes are taken and proposed, so that an older note never overtakes a newer one.
+    pub(super) flush_lock: Mutex<()>,
+    /// Submits the proposals of a network thread's tick.
+    submit_at_tick_end: DeferredWork,
+    /// Where the log was applied when this replica started.
+    opened_at: u64,
+    ack_watermark: Mutex<AckWatermark>,
+}
+
+impl AppendState {
+    pub(in crate::raft) fn new(log: Arc<RaftLog>, opened_at: u64, now: Instant) -> Self {
+        Self {
+            in_flight: Arc::default(),
+            unconfirmed_reads: Mutex::default(),
+            read_arrived: Notify::new(),
+            flush_lock: Mutex::default(),
+            submit_at_tick_end: Arc::new(move || log.submit_queued()),
+            opened_at,
+            ack_watermark: Mutex::new(AckWatermark::new(opened_at, now)),
+        }
+    }
+
+    /// Has the queued proposals submitted. Those that have arrived together share an entry: woken at once, the log's thread would
+    /// give the first one its own.
+    pub(in crate::raft) fn submit_queued(&self) {
+        if !event_loop_tick::defer(&self.submit_at_tick_end) {
+            (self.submit_at_tick_end)();
+        }
+    }
+
+    /// Records up to where the log is committed, while there is a leader.
+    pub(in crate::raft) fn record_commit(&self, position: u64, now: Instant) {
+        self.ack_watermark.lock().record_commit(position, now);
+    }
+
+    /// Messages after this position may have got no answer from the last leader.
+    pub(in crate::raft) fn first_unacknowledged(&self, store: &MessageStore) -> u64 {
+        let watermark = self.ack_watermark.lock().position();
+        if watermark > self.opened_at {
+            return watermark;
+        }
+        // This replica saw no leader answer since it started: what its last run left counts. Only such a leader has to read for that.
+        store.unacknowledged_before(watermark).unwrap_or_else(|error| {
+            tracing::warn!(%error, "deduplication is incomplete; retried sends may be stored twice");
+            watermark
+        })
+    }
+}

@@ -1,0 +1,90 @@
+//! Proposes what consumers report without waiting for an answer, such as offsets.
+//!
+//! Notes are split into entries of limited size. Always true: notes that the log refuses, or may or may not have, are noted again.
+//! A note is proposed in the term in which it was made, and in no later one.
+
+use std::sync::{Arc, OnceLock};
+
+use raft_log::{CommitLocation, ProposeError, Ticket};
+
+use crate::raft::applying::applier::Applier;
+use crate::raft::replica::RaftReplica;
+use crate::state::{Change, encode_changes, group_into_entries};
+use crate::{BUFFERED_BATCHES_MAX, Leadership, LogError, OnApplied};
+
+/// One entry with notes.
+struct BufferedTicket {
+    applier: Arc<Applier>,
+    changes: Vec<Change>,
+    /// The first failure among the entries before it.
+    first_error: Arc<OnceLock<LogError>>,
+    done: Option<OnApplied>,
+}
+
+impl Ticket for BufferedTicket {
+    fn as_any(&mut self) -> &mut dyn std::any::Any {
+        self
+    }
+
+    fn complete(self: Box<Self>, outcome: Result<CommitLocation, ProposeError>) {
+        let Self { applier, changes, first_error, done } = *self;
+        if let Err(error) = outcome {
+            applier.rebuffer(&changes);
+            let _ = first_error.set(error.into());
+        }
+        if let Some(done) = done {
+            done(first_error.get().cloned().map_or(Ok(()), Err));
+        }
+    }
+}
+
+impl RaftReplica {
+    /// Proposes the oldest notes.
+    pub(in crate::raft) fn propose_buffered(&self) {
+        let _flush_guard = self.append_state.flush_lock.lock();
+        // Read before the notes are taken: notes of an older term are already dropped by now.
+        let Leadership::Leader { term } = self.leader_state.current() else { return };
+        let first_error = Arc::default();
+        for changes in group_into_entries(self.owner.take_buffered_changes()) {
+            self.propose_entry(term, changes, &first_error, None);
+        }
+    }
+
+    /// Proposes all notes, and calls `done` when everything that was proposed before is in force. The last notes share the entry
+    /// of the fence.
+    pub(in crate::raft) fn propose_buffered_with_fence(&self, done: OnApplied) {
+        let _flush_guard = self.append_state.flush_lock.lock();
+        let Leadership::Leader { term } = self.leader_state.current() else {
+            return done(Err(LogError::NotLeader { leader: None }));
+        };
+        let (first_error, mut last) = (Arc::default(), Vec::new());
+        for _ in 0..BUFFERED_BATCHES_MAX {
+            let buffered = self.owner.take_buffered_changes();
+            if buffered.is_empty() || OnceLock::get(&first_error).is_some() {
+                self.applier.rebuffer(&buffered);
+                break;
+            }
+            for next in group_into_entries(buffered) {
+                let before = std::mem::replace(&mut last, next);
+                if !before.is_empty() {
+                    self.propose_entry(term, before, &first_error, None);
+                }
+            }
+        }
+        self.propose_entry(term, last, &first_error, Some(done));
+    }
+
+    fn propose_entry(
+        &self,
+        term: u64,
+        changes: Vec<Change>,
+        first_error: &Arc<OnceLock<LogError>>,
+        done: Option<OnApplied>,
+    ) {
+        let command = encode_changes(&changes);
+        let (applier, first_error) = (Arc::clone(&self.applier), Arc::clone(first_error));
+        let ticket = BufferedTicket { applier, changes, first_error, done };
+        self.log.queue_system(Some(term), &command, Box::new(ticket));
+        self.append_state.submit_queued();
+    }
+}

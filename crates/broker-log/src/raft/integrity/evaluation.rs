@@ -1,0 +1,314 @@
+//! Decides from the answers of the other voters whether this replica has the group's state: a pure function.
+//!
+//! Always true: replicas that have the same reports come to the same conclusion, and at least one of them serves. A state is given
+//! up only for that of a majority, or when every voter has reported and there is no majority.
+
+use std::collections::BTreeMap;
+
+use raft_rules::Quorum;
+use serde::{Deserialize, Serialize};
+
+use crate::state::{Digest, TableId};
+
+/// A replica's state at one index.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::raft) struct DigestReport {
+    pub(in crate::raft) queues: Digest,
+    /// By the tables' numbers, without the empty ones.
+    pub(in crate::raft) tables: BTreeMap<u8, Digest>,
+    /// The last entry since the replica's start that did not fit its state.
+    #[serde(rename = "misfit")]
+    pub(in crate::raft) mismatch_index: Option<u64>,
+    /// Whether no comparison has followed that entry yet.
+    pub(in crate::raft) is_in_doubt: bool,
+    /// Whether the replica has agreed with others since its state was loaded.
+    pub(in crate::raft) has_agreed: bool,
+}
+
+impl DigestReport {
+    /// All digests in one number.
+    pub(in crate::raft) fn hash(&self) -> u64 {
+        (self.queues + self.tables.values().copied().sum()).hash
+    }
+
+    /// Whether `other` shows that this state is right. An entry that only this replica had to force into a queue may leave it with
+    /// the right end and without the messages before it.
+    fn is_confirmed_by(&self, other: &Self) -> bool {
+        (self.queues, &self.tables) == (other.queues, &other.tables)
+            && (!self.is_in_doubt || self.mismatch_index == other.mismatch_index)
+    }
+
+    /// Without a majority the state with the highest rank serves: one that others have confirmed and that was not
+    /// loaded since, then the one with more messages, then with larger tables.
+    fn rank(&self, node: u64) -> impl Ord {
+        let tables: Digest = self.tables.values().copied().sum();
+        (self.has_agreed, self.queues.size, !self.is_in_doubt, tables.size, node)
+    }
+
+    /// What differs, for the log.
+    fn differences(&self, other: &Self) -> Vec<String> {
+        let mut tables: Vec<u8> = self.tables.keys().chain(other.tables.keys()).copied().collect();
+        tables.sort_unstable();
+        tables.dedup();
+        tables.retain(|table| self.tables.get(table) != other.tables.get(table));
+        let name = |table: u8| {
+            TableId::try_from(table).map_or_else(|_| format!("table {table}"), |id| format!("{id:?}"))
+        };
+        let queues = (self.queues != other.queues || tables.is_empty()).then(|| "consume queues".to_owned());
+        queues.into_iter().chain(tables.into_iter().map(name)).collect()
+    }
+}
+
+/// What a voter says about an index.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::raft) enum DigestResponse {
+    Report(DigestReport),
+    /// It has not applied the entry yet, or cannot be reached.
+    NotYet,
+    /// The voter is already past the entry, and has kept no digest for it.
+    #[serde(rename = "Passed")]
+    AlreadyPast,
+    /// It has no digest to compare with: it rebuilds its state, or runs another release.
+    Abstains,
+}
+
+/// The outcome of a comparison.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::raft) enum ComparisonResult {
+    Agrees,
+    /// A majority runs, and no other replica of it has a digest with a higher rank.
+    Unopposed,
+    /// The state of `node` has a higher rank, and a voter that could decide between them has not reported.
+    Outranked {
+        node: u64,
+        differences: Vec<String>,
+    },
+    /// This replica's state is not that of `node`, which counts.
+    Differs {
+        node: u64,
+        differences: Vec<String>,
+    },
+}
+
+/// How far the asking has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::raft) enum PollProgress {
+    /// Some voters are still being asked.
+    InProgress,
+    /// Each was asked once.
+    AllPolled,
+    /// Those that have no answer yet are not waited for any longer.
+    TimedOut,
+}
+
+/// Judges the report of `node` in a group of `voters`; `None` while the answers allow no verdict.
+pub(in crate::raft) fn evaluate(
+    (node, own): (u64, &DigestReport),
+    responses: &[(u64, DigestResponse)],
+    voters: usize,
+    progress: PollProgress,
+) -> Option<ComparisonResult> {
+    let is_majority = |count: usize| Quorum::for_voters(voters).is_met_by(count);
+    let mut reports = vec![(node, own)];
+    for (other, response) in responses {
+        if let DigestResponse::Report(report) = response {
+            reports.push((*other, report));
+        }
+    }
+    let support = |candidate: &DigestReport| {
+        reports.iter().filter(|(_, other)| candidate.is_confirmed_by(other)).count()
+    };
+    if is_majority(support(own)) {
+        return Some(ComparisonResult::Agrees);
+    }
+    let follow = |(node, best): &(u64, &DigestReport)| match own.is_confirmed_by(best) {
+        true => ComparisonResult::Agrees,
+        false => ComparisonResult::Differs { node: *node, differences: own.differences(best) },
+    };
+    if let Some(best) = reports.iter().find(|(_, report)| is_majority(support(report))) {
+        return Some(follow(best));
+    }
+    let count = |kind: DigestResponse| responses.iter().filter(|(_, response)| *response == kind).count();
+    let responded = reports.len() + count(DigestResponse::Abstains);
+    if progress == PollProgress::InProgress
+        || !is_majority(responded)
+        || count(DigestResponse::AlreadyPast) > 0
+    {
+        return None;
+    }
+    if reports.len() == 1 {
+        return Some(ComparisonResult::Unopposed);
+    }
+    let is_split = support(own) < reports.len();
+    if is_split && responded < voters && progress < PollProgress::TimedOut {
+        return None;
+    }
+    let best = reports.iter().max_by_key(|(node, report)| (support(report), report.rank(*node)))?;
+    Some(match follow(best) {
+        ComparisonResult::Differs { node, differences } if reports.len() < voters => {
+            ComparisonResult::Outranked { node, differences }
+        }
+        ComparisonResult::Agrees if is_split => ComparisonResult::Unopposed,
+        result => result,
+    })
+}
+
+/// Judges the report of a standby, which counts in no majority.
+pub(in crate::raft) fn evaluate_standby(
+    own: &DigestReport,
+    responses: &[(u64, DigestResponse)],
+    voters: usize,
+    progress: PollProgress,
+) -> Option<ComparisonResult> {
+    let reports = responses.iter().filter_map(|(node, response)| match response {
+        DigestResponse::Report(report) => Some((*node, report)),
+        DigestResponse::NotYet | DigestResponse::AlreadyPast | DigestResponse::Abstains => None,
+    });
+    let support = |candidate: &DigestReport| {
+        reports.clone().filter(|(_, other)| candidate.is_confirmed_by(other)).count()
+    };
+    let quorum = Quorum::for_voters(voters);
+    if quorum.is_met_by(support(own)) {
+        return Some(ComparisonResult::Agrees);
+    }
+    if let Some((node, best)) = reports.clone().find(|(_, report)| quorum.is_met_by(support(report))) {
+        return Some(ComparisonResult::Differs { node, differences: own.differences(best) });
+    }
+    (progress == PollProgress::TimedOut && support(own) == reports.count().max(1))
+        .then_some(ComparisonResult::Unopposed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_end(end: u64) -> DigestReport {
+        DigestReport { queues: Digest::from_offset(&["T"], 0, end), ..DigestReport::default() }
+    }
+
+    fn evaluate_three(
+        own: &DigestReport,
+        others: [DigestResponse; 2],
+        progress: PollProgress,
+    ) -> Option<ComparisonResult> {
+        let responses: Vec<_> = (1..).zip(others).collect();
+        evaluate((0, own), &responses, 3, progress)
+    }
+
+    fn differs_from(node: u64) -> Option<ComparisonResult> {
+        Some(ComparisonResult::Differs { node, differences: vec!["consume queues".to_owned()] })
+    }
+
+    #[test]
+    fn the_majority_decides_as_soon_as_there_is_one() {
+        let report = |end| DigestResponse::Report(with_end(end));
+        assert_eq!(
+            evaluate_three(&with_end(5), [report(5), DigestResponse::NotYet], PollProgress::InProgress),
+            Some(ComparisonResult::Agrees)
+        );
+        assert_eq!(
+            evaluate_three(&with_end(9), [report(5), report(5)], PollProgress::InProgress),
+            differs_from(1)
+        );
+        assert_eq!(
+            evaluate((0, &with_end(5)), &[], 1, PollProgress::InProgress),
+            Some(ComparisonResult::Agrees)
+        );
+    }
+
+    #[test]
+    fn a_replica_that_reaches_no_majority_decides_nothing() {
+        for others in [
+            [DigestResponse::NotYet, DigestResponse::NotYet],
+            [DigestResponse::AlreadyPast, DigestResponse::Abstains],
+        ] {
+            assert_eq!(evaluate_three(&with_end(5), others, PollProgress::TimedOut), None);
+        }
+    }
+
+    #[test]
+    fn of_two_replicas_that_differ_the_one_with_more_messages_serves_and_both_states_wait_for_the_third() {
+        let others = |end| [DigestResponse::Report(with_end(end)), DigestResponse::NotYet];
+        assert_eq!(evaluate_three(&with_end(0), others(5), PollProgress::AllPolled), None);
+        let outranked =
+            Some(ComparisonResult::Outranked { node: 1, differences: vec!["consume queues".to_owned()] });
+        assert_eq!(evaluate_three(&with_end(0), others(5), PollProgress::TimedOut), outranked);
+        assert_eq!(
+            evaluate_three(&with_end(5), others(0), PollProgress::TimedOut),
+            Some(ComparisonResult::Unopposed)
+        );
+    }
+
+    #[test]
+    fn a_confirmed_state_outranks_a_larger_one_that_was_just_loaded() {
+        let (confirmed, loaded) = (DigestReport { has_agreed: true, ..with_end(3) }, with_end(5));
+        let against = |other: &DigestReport| [DigestResponse::Report(other.clone()), DigestResponse::NotYet];
+        let outranked =
+            Some(ComparisonResult::Outranked { node: 1, differences: vec!["consume queues".to_owned()] });
+        assert_eq!(
+            evaluate_three(&confirmed, against(&loaded), PollProgress::TimedOut),
+            Some(ComparisonResult::Unopposed)
+        );
+        assert_eq!(evaluate_three(&loaded, against(&confirmed), PollProgress::TimedOut), outranked);
+    }
+
+    #[test]
+    fn of_three_replicas_that_all_differ_the_one_with_most_messages_is_kept() {
+        let report = |end| DigestResponse::Report(with_end(end));
+        assert_eq!(
+            evaluate_three(&with_end(1), [report(2), report(3)], PollProgress::AllPolled),
+            differs_from(2)
+        );
+        assert_eq!(
+            evaluate_three(&with_end(4), [report(2), report(3)], PollProgress::AllPolled),
+            Some(ComparisonResult::Unopposed)
+        );
+    }
+
+    #[test]
+    fn replicas_that_abstain_do_not_keep_a_replica_from_leading() {
+        let others = || [DigestResponse::Abstains, DigestResponse::NotYet];
+        assert_eq!(evaluate_three(&with_end(5), others(), PollProgress::InProgress), None);
+        assert_eq!(
+            evaluate_three(&with_end(5), others(), PollProgress::AllPolled),
+            Some(ComparisonResult::Unopposed)
+        );
+    }
+
+    #[test]
+    fn an_entry_that_only_one_replica_could_not_fit_shows_that_it_differs_although_the_ends_are_equal() {
+        let forced = DigestReport { mismatch_index: Some(7), is_in_doubt: true, ..with_end(5) };
+        let both = |report: &DigestReport| {
+            [DigestResponse::Report(report.clone()), DigestResponse::Report(report.clone())]
+        };
+        assert_eq!(evaluate_three(&forced, both(&with_end(5)), PollProgress::AllPolled), differs_from(1));
+        assert_eq!(
+            evaluate_three(&forced, both(&forced), PollProgress::AllPolled),
+            Some(ComparisonResult::Agrees)
+        );
+        assert_eq!(
+            evaluate_three(&with_end(5), both(&forced), PollProgress::AllPolled),
+            Some(ComparisonResult::Agrees)
+        );
+    }
+
+    #[test]
+    fn a_standby_follows_the_majority_of_the_voters_and_adds_nothing_to_it() {
+        let [small, large] = [1, 2]
+            .map(|size| DigestReport { queues: Digest { size, hash: size }, ..DigestReport::default() });
+        let result = |reports: &[&DigestReport], voters| {
+            let responses = Vec::from_iter(
+                (0..).zip(reports.iter().map(|&report| DigestResponse::Report(report.clone()))),
+            );
+            evaluate_standby(&large, &responses, voters, PollProgress::TimedOut)
+        };
+        assert!(matches!(result(&[&small], 1), Some(ComparisonResult::Differs { node: 0, .. })));
+        assert!(matches!(
+            result(&[&large, &small, &small], 3),
+            Some(ComparisonResult::Differs { node: 1, .. })
+        ));
+        assert_eq!(result(&[&large, &small, &large], 3), Some(ComparisonResult::Agrees));
+        assert_eq!(result(&[&large], 3), Some(ComparisonResult::Unopposed));
+        assert_eq!([result(&[&large, &small], 3), result(&[], 3)], [None, None]);
+    }
+}

@@ -1,0 +1,200 @@
+//! What a replica knows about its own state: whether it is the group's, and the latest points of comparison.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use runtime::watch;
+use store::MessageStore;
+use tokio::sync::Notify;
+
+use super::digest_point::DigestPoint;
+use super::evaluation::DigestReport;
+use crate::state::ShadowedTables;
+
+/// How many points are kept for replicas that ask later.
+const POINTS_MAX: usize = 4;
+
+/// Whether a replica's queues and tables are those of its group.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum IntegrityState {
+    /// They were not compared since a start, a snapshot, or an entry that did not fit them.
+    #[default]
+    Unchecked,
+    /// They passed the last comparison.
+    Consistent,
+    /// They differ from another replica's, and there is no majority for either. They are kept until there is one.
+    Disputed,
+    /// They differ, and are rebuilt.
+    Diverged,
+}
+
+impl IntegrityState {
+    /// Whether the replica serves nothing from its state.
+    pub fn differs(self) -> bool {
+        matches!(self, Self::Disputed | Self::Diverged)
+    }
+}
+
+/// The comparisons of a replica since its start, for operators.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct IntegrityStatus {
+    /// The outcome.
+    pub state: IntegrityState,
+    /// The index and the digest of the last comparison that this replica passed.
+    pub digest: Option<(u64, u64)>,
+    /// When that was, in milliseconds since 1970.
+    pub compared_ms: i64,
+    /// How often its state differed.
+    pub divergences: u64,
+    /// How often it has rebuilt its state.
+    pub rebuilds: u64,
+}
+
+#[derive(Default)]
+pub(in crate::raft) struct IntegrityInner {
+    pub(in crate::raft) status: IntegrityStatus,
+    /// What each report says besides its digests.
+    base_report: DigestReport,
+    pub(in crate::raft) points: VecDeque<Arc<DigestPoint>>,
+    /// Whether a comparison runs.
+    pub(in crate::raft) is_comparing: bool,
+}
+
+/// Shared between the thread that applies entries, the comparisons, and the requests.
+pub(in crate::raft) struct IntegrityTracker {
+    inner: watch::Sender<IntegrityInner>,
+    /// Read on each pull of a follower.
+    is_readable: AtomicBool,
+    /// Asks a leader for an entry at which all replicas take a digest.
+    pub(in crate::raft) point_requested: Notify,
+}
+
+impl Default for IntegrityTracker {
+    fn default() -> Self {
+        let inner = watch::Sender::new(IntegrityInner::default());
+        Self { inner, is_readable: AtomicBool::new(true), point_requested: Notify::new() }
+    }
+}
+
+impl IntegrityTracker {
+    pub(in crate::raft) fn status(&self) -> IntegrityStatus {
+        self.inner.borrow().status
+    }
+
+    /// Whether nothing suggests that the state is wrong.
+    pub(in crate::raft) fn is_readable(&self) -> bool {
+        self.is_readable.load(Ordering::Acquire)
+    }
+
+    /// Whether the state may be saved. A disputed one is: retention needs that, however long the dispute lasts.
+    pub(in crate::raft) fn is_intact(&self) -> bool {
+        let inner = self.inner.borrow();
+        inner.status.state != IntegrityState::Diverged && !inner.base_report.is_in_doubt
+    }
+
+    pub(in crate::raft) fn subscribe(&self) -> watch::Receiver<IntegrityInner> {
+        self.inner.subscribe()
+    }
+
+    /// Captures the state after the entry `index`.
+    pub(in crate::raft) fn capture(&self, index: u64, tables: &ShadowedTables, store: &MessageStore) {
+        let base_report = self.inner.borrow().base_report.clone();
+        let point = Arc::new(DigestPoint::capture(index, base_report, tables, store));
+        self.update(|inner| {
+            if inner.points.len() == POINTS_MAX {
+                inner.points.pop_front();
+            }
+            inner.points.push_back(point);
+        });
+    }
+
+    /// Notes that the entry `index` did not fit the state. Either the entry is wrong or the state; the next comparison shows which.
+    pub(in crate::raft) fn mark_in_doubt(&self, index: u64) {
+        self.update(|inner| {
+            (inner.base_report.mismatch_index, inner.base_report.is_in_doubt) = (Some(index), true);
+            if inner.status.state == IntegrityState::Consistent {
+                inner.status.state = IntegrityState::Unchecked;
+            }
+        });
+    }
+
+    pub(in crate::raft) fn set_comparing(&self, is_comparing: bool) {
+        self.update(|inner| inner.is_comparing = is_comparing);
+    }
+
+    /// Notes that the state passed the comparison at `point`. That says nothing about a state that was replaced or doubted since.
+    pub(in crate::raft) fn record_pass(
+        &self,
+        point: &Arc<DigestPoint>,
+        report: &DigestReport,
+        is_confirmed: bool,
+        now_ms: i64,
+    ) {
+        self.update(|inner| {
+            if inner.has_point(point) && inner.base_report.mismatch_index == report.mismatch_index {
+                inner.base_report.is_in_doubt = false;
+                inner.base_report.has_agreed |= is_confirmed;
+                inner.status.state = IntegrityState::Consistent;
+                if is_confirmed {
+                    inner.status.digest = Some((point.index, report.hash()));
+                    inner.status.compared_ms = now_ms;
+                }
+            }
+        });
+    }
+
+    /// Whether the state at `point` is the one that this replica has continued from.
+    pub(in crate::raft) fn has_point(&self, point: &Arc<DigestPoint>) -> bool {
+        self.inner.borrow().has_point(point)
+    }
+
+    /// Notes that another replica's state serves in place of this one's.
+    pub(in crate::raft) fn mark_disputed(&self) {
+        self.update(|inner| {
+            if inner.status.state != IntegrityState::Diverged {
+                inner.status.state = IntegrityState::Disputed;
+            }
+        });
+    }
+
+    /// Notes that the state is wrong.
+    pub(in crate::raft) fn mark_diverged(&self) {
+        self.update(|inner| {
+            inner.status.divergences += u64::from(inner.status.state != IntegrityState::Diverged);
+            inner.status.state = IntegrityState::Diverged;
+            inner.points.clear();
+        });
+    }
+
+    /// Notes that the state is rebuilt although it has not diverged: the log has gained earlier segments.
+    pub(in crate::raft) fn mark_for_rebuild(&self) {
+        self.update(|inner| inner.status.state = IntegrityState::Diverged);
+    }
+
+    /// Notes that another replica's state has replaced this one's.
+    pub(in crate::raft) fn mark_replaced(&self) {
+        self.update(|inner| {
+            inner.status.rebuilds += u64::from(inner.status.state == IntegrityState::Diverged);
+            inner.status.state = IntegrityState::Unchecked;
+            inner.base_report = DigestReport::default();
+            inner.points.clear();
+        });
+    }
+
+    fn update(&self, update: impl FnOnce(&mut IntegrityInner)) {
+        self.inner.send_if_modified(|inner| {
+            update(inner);
+            let is_readable = !inner.status.state.differs() && !inner.base_report.is_in_doubt;
+            self.is_readable.store(is_readable, Ordering::Release);
+            true
+        });
+    }
+}
+
+impl IntegrityInner {
+    fn has_point(&self, point: &Arc<DigestPoint>) -> bool {
+        self.status.state != IntegrityState::Diverged
+            && self.points.iter().any(|retained| Arc::ptr_eq(retained, point))
+    }
+}

@@ -1,0 +1,139 @@
+//! A follower supports its leader only while that leader responds on its client port (docs/adr/0030). A leader's log has a thread of
+//! its own, whose heartbeats go on while the network threads hang.
+//!
+//! Always true: a follower withdraws its support only while a majority of the voters complain of the same leader. A follower complains
+//! only if it could serve itself, and gets a response from another voter's client port.
+
+use std::convert::Infallible;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use net::Network;
+use protocol::{RemotingCommand, RequestCode, trireme_fields};
+use raft_log::Status;
+use raft_rules::{LeaderRank, Quorum, rank};
+use remoting::{ClientConfig, NoRequests, RemotingClient, RemotingError};
+
+use crate::raft::members::member_request::MemberRequest;
+use crate::raft::replica::RaftReplica;
+
+/// How often a follower probes its leader, and how long other probes and questions may take.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a leader may take to respond, plus four syncs. Clients have given up by then.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
+/// The pause after a refused connection, and between two counts of the complaints.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+struct LeaderProber {
+    replica: Arc<RaftReplica>,
+    client: RemotingClient,
+}
+
+/// Runs until it is dropped.
+pub(in crate::raft) async fn run_leader_probe(replica: Arc<RaftReplica>, network: Network) {
+    let client = RemotingClient::new(ClientConfig::default(), network, Arc::new(NoRequests));
+    let prober = LeaderProber { replica, client };
+    let LeaderProber { replica, .. } = &prober;
+    let mut status = replica.log.status();
+    loop {
+        replica.runtime.grid().sleep(PROBE_INTERVAL).await;
+        let deposed = *replica.succession.deposed.lock();
+        if let Some(node) = deposed
+            && prober.probe(node, PROBE_INTERVAL).await
+        {
+            *replica.succession.deposed.lock() = None;
+        }
+        let followed = |status: &Status| {
+            let leader = status.leader.filter(|leader| *leader != replica.node_id)?;
+            (!status.is_standby(replica.node_id)).then_some((status.term, leader))
+        };
+        let Some((term, leader)) = followed(&status.borrow()) else { continue };
+        tokio::select! {
+            biased;
+            () = async { drop(status.wait_for(|status| followed(status) != Some((term, leader))).await) } => {}
+            () = prober.probe_leader(term, leader) => {}
+        }
+        *replica.succession.complaint_term.lock() = None;
+        replica.log.set_rejected_term(None);
+    }
+}
+
+impl LeaderProber {
+    /// Returns when the leader responds.
+    async fn probe_leader(&self, term: u64, leader: u64) {
+        let leader_timeout = LEADER_TIMEOUT + self.replica.log.sync_time() * 4;
+        if self.replica.addresses.get(leader).is_none() {
+            return;
+        }
+        // The first probe also fails if this process was paused, or if a firewall has forgotten its connection.
+        if self.probe(leader, leader_timeout).await || self.probe(leader, PROBE_INTERVAL).await {
+            return;
+        }
+        let until_response = async { while !self.probe(leader, leader_timeout).await {} };
+        tokio::select! {
+            biased;
+            () = until_response => {}
+            never = self.complain(term, leader) => match never {},
+        }
+    }
+
+    async fn complain(&self, term: u64, leader: u64) -> Infallible {
+        let replica = &self.replica;
+        let mut is_logged = false;
+        loop {
+            let voters = replica.member_ids(|member| member.is_voter);
+            let others = || voters.iter().copied().filter(|node| ![leader, replica.node_id].contains(node));
+            let reaches_another =
+                join_all(others().map(|node| self.probe(node, PROBE_INTERVAL))).await.contains(&true);
+            let can_serve = rank(replica.log.obstacle(), false) >= LeaderRank::Unhealthy;
+            let complaint =
+                (reaches_another && can_serve && voters.contains(&replica.node_id)).then_some(term);
+            *replica.succession.complaint_term.lock() = complaint;
+            let responses = join_all(
+                others()
+                    .map(|node| replica.query_member::<u64>(node, MemberRequest::Complaint, PROBE_INTERVAL)),
+            )
+            .await;
+            let agreeing = responses.into_iter().filter(|response| *response == complaint).count();
+            let unsupported = complaint.filter(|_| Quorum::for_voters(voters.len()).is_met_by(1 + agreeing));
+            replica.log.set_rejected_term(unsupported);
+            if unsupported.is_some() && !std::mem::replace(&mut is_logged, true) {
+                *replica.succession.deposed.lock() = Some(leader);
+                tracing::warn!(
+                    "a majority gets no response from the client port of its leader n{leader}, and elects another one. Check that \
+                     replica's process, its brokerIP1 and the firewall"
+                );
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Whether a network thread of this member shows itself in time. A member that could not announce its address does not.
+    async fn probe(&self, node: u64, timeout: Duration) -> bool {
+        let Some(address) = self.replica.addresses.get(node) else { return false };
+        // This request needs no user, and counts in no metric.
+        let probe = RemotingCommand::request(RequestCode::Ready)
+            .with_ext(trireme_fields::FORWARDS_SIGNATURES, "true");
+        let until_response = async {
+            while !shows_liveness(&self.client.call(&address, probe.clone(), timeout).await) {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        };
+        let is_responsive = tokio::time::timeout(timeout, until_response).await.is_ok();
+        self.client.connected(&address).filter(|_| !is_responsive).inspect(|connection| connection.close());
+        is_responsive
+    }
+}
+
+/// A broker that starts, or has all the connections that it allows, closes a new one.
+fn shows_liveness(outcome: &Result<RemotingCommand, RemotingError>) -> bool {
+    match outcome {
+        Ok(_) | Err(RemotingError::Closed { .. }) => true,
+        Err(RemotingError::Connect { source, .. }) => {
+            matches!(source.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset)
+        }
+        Err(_) => false,
+    }
+}

@@ -1,0 +1,77 @@
+//! The replicas of a new group form it.
+
+use std::time::Duration;
+
+use config::parse_node_id;
+use raft_log::{BootstrapQuorum, GroupError};
+use store_dir::StoreProvenance;
+
+use crate::raft::replica::RaftReplica;
+
+/// How long a new group waits for all of its members before a majority forms it.
+const ALL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long each member waits for the member before it to form the group.
+const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(1);
+/// How often a group that is not formed yet is checked.
+const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+impl RaftReplica {
+    /// Forms the group unless another replica has. At first the first of the peers forms it with all of them. When one does not
+    /// answer, any of them forms it with a majority, and the missing one joins when it starts. A replica with a classic store
+    /// forms the group itself, begins alone, and adds the others.
+    pub(in crate::raft) async fn bootstrap(&self) {
+        let mut numbers: Vec<u64> = self.peers.iter().filter_map(|peer| parse_node_id(&peer.id)).collect();
+        numbers.sort_unstable();
+        let rank = numbers.iter().position(|number| *number == self.node_id).unwrap_or_default();
+        // The members take turns: two that form the group at once are safe, but cost one more election.
+        let majority_deadline = self.runtime.now() + ALL_MEMBERS_TIMEOUT + BOOTSTRAP_STAGGER * rank as u32;
+        let mut status = self.log.status();
+        let mut logged = String::new();
+        loop {
+            let has_missing_members = self.log.has_initial_members_to_add(numbers.iter().copied());
+            if !status.borrow_and_update().peers.is_empty() && !has_missing_members {
+                return;
+            }
+            let bootstrap = if self.runtime.now() >= majority_deadline {
+                BootstrapQuorum::Majority
+            } else {
+                BootstrapQuorum::Everybody
+            };
+            let is_first = rank == 0 || has_missing_members || self.log.holds_classic_store();
+            if is_first || bootstrap == BootstrapQuorum::Majority {
+                let outcome = self.log.initialize(self.peer_addresses(), bootstrap).await;
+                if matches!(outcome, Err(GroupError::AlreadyFormed)) {
+                    // The group may have been down when this replica started.
+                    self.wait_for_leader().await;
+                }
+                match outcome {
+                    Ok(()) => tracing::info!(group = self.group_name, ?bootstrap, "the group is formed"),
+                    Err(error) if logged == error.to_string() => tracing::debug!(%error, "not formed yet"),
+                    Err(error) => {
+                        logged = error.to_string();
+                        match error {
+                            GroupError::AlreadyFormed => tracing::info!(
+                                "the group exists already; waiting for its leader. If all of that group is lost, empty the store of each replica"
+                            ),
+                            GroupError::HasRecords { .. }
+                                if self.directory.facts().is_import && self.log.holds_classic_store() =>
+                            {
+                                tracing::error!(
+                                    %error,
+                                    "two replicas were imported. Keep the newer one; on the other, delete the new store and run mqbroker import --join"
+                                )
+                            }
+                            GroupError::HasRecords { .. }
+                                if self.directory.facts().origin == StoreProvenance::Restored =>
+                            {
+                                tracing::error!(%error, "two replicas have a store. Restore only one, and empty the stores of the others")
+                            }
+                            error => tracing::info!(%error, "the group cannot be formed yet"),
+                        }
+                    }
+                }
+            }
+            let _ = tokio::time::timeout(BOOTSTRAP_POLL_INTERVAL, status.changed()).await;
+        }
+    }
+}

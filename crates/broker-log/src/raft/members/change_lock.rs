@@ -1,5 +1,0 @@
-//! Keeps a removed member from being taken back.
-
-/// The state of `members`: locked while a member's store is replaced, or the member is removed.
-#[derive(Debug, Default)]
-pub(in crate::raft) struct ChangeLock(pub(super) tokio::sync::Mutex<()>);

@@ -1,0 +1,5 @@
+//! Keeps a removed member from being taken back.
+
+/// The state of `members`: locked while a member's store is replaced, or the member is removed.
+#[derive(Debug, Default)]
+pub(in crate::raft) struct MembershipLock(pub(super) tokio::sync::Mutex<()>);

@@ -1,0 +1,87 @@
+//! The buffers that a thread lends to the connection that it runs.
+//!
+//! A connection that sleeps has no buffers. A new one for each time that it wakes would lie in memory that the processor's caches do not
+//! hold, so the connections of a thread share a few.
+//!
+//! Always true: a buffer for reads has exactly the size that was asked for, whether it is new or not. So a request that is kept pins no
+//! more than its own connection would, and a simulation reads the same parts in every run.
+
+use std::cell::RefCell;
+
+use bytes::BytesMut;
+
+/// The room for one read is a power of two between these.
+pub(super) const READ_BYTES_MIN: usize = 4 << 10;
+pub(super) const READ_BYTES_MAX: usize = 128 << 10;
+const READ_SIZES: usize = (READ_BYTES_MAX / READ_BYTES_MIN).ilog2() as usize + 1;
+
+/// A larger buffer for writes is freed.
+const WRITE_BYTES_MAX: usize = 128 << 10;
+
+#[derive(Default)]
+struct BufferPool {
+    /// One of each size.
+    for_reads: [Option<BytesMut>; READ_SIZES],
+    for_writes: BytesMut,
+}
+
+thread_local! {
+    static POOL: RefCell<BufferPool> = RefCell::default();
+}
+
+fn size_class(bytes: usize) -> usize {
+    (bytes / READ_BYTES_MIN).ilog2() as usize
+}
+
+/// An empty buffer with room for so many bytes.
+pub(super) fn take_read_buffer(bytes: usize) -> BytesMut {
+    let pooled = POOL.with_borrow_mut(|pooled| pooled.for_reads[size_class(bytes)].take());
+    pooled.unwrap_or_else(|| BytesMut::with_capacity(bytes))
+}
+
+/// Takes back an empty buffer, if it has this size and no request still lies in it.
+pub(super) fn recycle_read_buffer(mut buffer: BytesMut, bytes: usize) {
+    if buffer.try_reclaim(bytes) && buffer.capacity() == bytes {
+        POOL.with_borrow_mut(|pool| pool.for_reads[size_class(bytes)] = Some(buffer));
+    }
+}
+
+/// An empty buffer of any size.
+pub(super) fn take_write_buffer() -> BytesMut {
+    POOL.with_borrow_mut(|pool| std::mem::take(&mut pool.for_writes))
+}
+
+/// Takes back a buffer whose bytes have left.
+pub(super) fn recycle_write_buffer(mut buffer: BytesMut) {
+    // Asking for more than is left moves the buffer back to its start.
+    let _ = buffer.try_reclaim(buffer.capacity() + 1);
+    if buffer.capacity() <= WRITE_BYTES_MAX {
+        POOL.with_borrow_mut(|pool| pool.for_writes = buffer);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_buffer_is_reused_unless_a_request_refers_to_it() {
+        let read = |bytes| {
+            let mut buffer = take_read_buffer(bytes);
+            assert_eq!((buffer.len(), buffer.capacity()), (0, bytes));
+            buffer.extend_from_slice(b"request");
+            let request = buffer.split().freeze();
+            (request, buffer)
+        };
+        for bytes in [READ_BYTES_MIN, READ_BYTES_MAX] {
+            let (request, buffer) = read(bytes);
+            let first = request.as_ptr();
+            drop(request);
+            recycle_read_buffer(buffer, bytes);
+            let (retained, buffer) = read(bytes);
+            assert_eq!(retained.as_ptr(), first);
+            recycle_read_buffer(buffer, bytes);
+            assert_ne!(read(bytes).0.as_ptr(), first);
+        }
+    }
+}

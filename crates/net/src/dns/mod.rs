@@ -1,0 +1,11 @@
+//! Host names: the one place that looks them up (docs/adr/0081).
+
+#[cfg(test)]
+mod dns_tests;
+mod lookups;
+mod memory_dns;
+mod resolver;
+
+pub use memory_dns::DnsFault;
+pub(crate) use memory_dns::MemoryDns;
+pub use resolver::{Resolver, connect_tcp};

@@ -1,0 +1,45 @@
+//! The push consumer that holds a popped message. The log records it with the delivery.
+
+use serde::{Deserialize, Serialize};
+
+/// A hash of a client's id; 0 if the client did not name itself. All releases must compute the same one, because it is in the log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct LeaseOwner(u64);
+
+impl LeaseOwner {
+    /// No client holds the message, and its last delivery does not count as an attempt. Earlier releases take this for a client,
+    /// and count the attempt.
+    pub const SUSPENDED: Self = Self(u64::MAX);
+
+    /// FNV-1a with 64 bits.
+    pub fn from_client_id(client_id: Option<&str>) -> Self {
+        let add = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+        client_id.map_or(Self(0), |id| Self(id.bytes().fold(0xcbf2_9ce4_8422_2325, add).max(1)))
+    }
+
+    /// Whether the client did not name itself.
+    pub fn is_unnamed(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether this stands for a client.
+    pub fn is_client(self) -> bool {
+        !self.is_unnamed() && self != Self::SUSPENDED
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_owner_hash_is_the_same_in_all_releases() {
+        let named = LeaseOwner::from_client_id(Some("host@7@1@abc"));
+        assert_eq!(named, LeaseOwner::from_client_id(Some("host@7@1@abc")));
+        assert_ne!(named, LeaseOwner::from_client_id(Some("host@7@1@abd")));
+        assert_eq!(LeaseOwner::from_client_id(None), LeaseOwner::default());
+        // Source: the reference implementation's vectors for "" and "a".
+        assert_eq!(LeaseOwner::from_client_id(Some("")), LeaseOwner(0xcbf2_9ce4_8422_2325));
+        assert_eq!(LeaseOwner::from_client_id(Some("a")), LeaseOwner(0xaf63_dc4c_8601_ec8c));
+    }
+}

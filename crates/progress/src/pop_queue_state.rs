@@ -1,0 +1,130 @@
+//! One queue of a group that pops, whether in order or not. A group may change from one to the other.
+
+use crate::{AckAction, AckLookup, Deliveries, Delivery, FifoQueue, LeaseOwner};
+
+/// How a group consumes a queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PopQueueState {
+    /// Each message by itself.
+    Ordinary(Deliveries),
+    /// One delivery at a time.
+    Ordered(FifoQueue),
+}
+
+impl PopQueueState {
+    /// The group's consumer offset.
+    pub fn first_unacked(&self) -> u64 {
+        match self {
+            Self::Ordinary(deliveries) => deliveries.first_unacked(),
+            Self::Ordered(queue) => queue.first_unacked(),
+        }
+    }
+
+    /// The offset after the last message that consumers of the group got.
+    pub fn delivered_end(&self) -> u64 {
+        match self {
+            Self::Ordinary(deliveries) => deliveries.next(),
+            Self::Ordered(queue) => queue.end(),
+        }
+    }
+
+    /// The messages that are not done, with their last delivery.
+    pub fn all_unacked(&self) -> Box<dyn Iterator<Item = (u64, Delivery)> + '_> {
+        self.unacked_from(0)
+    }
+
+    /// The same from this offset on.
+    pub fn unacked_from(&self, from: u64) -> Box<dyn Iterator<Item = (u64, Delivery)> + '_> {
+        match self {
+            Self::Ordinary(deliveries) => Box::new(deliveries.unacked_from(from)),
+            Self::Ordered(queue) => Box::new(queue.unacked().filter(move |(offset, _)| *offset >= from)),
+        }
+    }
+
+    /// The delivery of a message at this time, if that is its last one and the message is not done.
+    pub fn unacked_delivery(&self, offset: u64, popped_ms: i64) -> Option<Delivery> {
+        let found = match self {
+            Self::Ordinary(deliveries) => deliveries.unacked_from(offset).next(),
+            Self::Ordered(queue) => queue.unacked().find(|(at, _)| *at == offset),
+        };
+        found.filter(|(at, last)| (*at, last.popped_ms) == (offset, popped_ms)).map(|(_, last)| last)
+    }
+
+    /// Takes an answer to the delivery of this message at this time.
+    pub fn apply_ack(&mut self, offset: u64, popped_ms: i64, action: AckAction, now_ms: i64) -> AckLookup {
+        match self {
+            Self::Ordinary(deliveries) => deliveries.apply_ack(offset, popped_ms, action, now_ms),
+            Self::Ordered(queue) => {
+                AckLookup::Resolved(queue.last.apply_ack(offset, popped_ms, action, now_ms))
+            }
+        }
+    }
+
+    /// Whether the consumer offset says everything.
+    pub fn is_idle(&self) -> bool {
+        match self {
+            Self::Ordinary(deliveries) => deliveries.is_idle(),
+            Self::Ordered(queue) => queue.first_unacked() == queue.end(),
+        }
+    }
+
+    /// Whether the messages that consumers hold keep new ones back.
+    pub fn is_blocked(&self, now_ms: i64) -> bool {
+        match self {
+            Self::Ordinary(deliveries) => deliveries.is_full(),
+            Self::Ordered(queue) => queue.last.visible_ms() > now_ms,
+        }
+    }
+
+    /// When a pop may get a message that is invisible now.
+    pub fn next_due(&self) -> Option<i64> {
+        match self {
+            Self::Ordinary(deliveries) => deliveries.next_due(),
+            Self::Ordered(queue) => queue.last.unacked().next().map(|_| queue.last.visible_ms()),
+        }
+    }
+
+    /// Whether a pop with this attempt id gets messages now, of a queue with this end.
+    pub fn has_available(&mut self, attempt: Option<&str>, now_ms: i64, end: u64) -> bool {
+        match self {
+            Self::Ordinary(deliveries) => deliveries.available(now_ms, end) > 0,
+            Self::Ordered(queue) => {
+                let is_with_consumer =
+                    queue.last.unacked().next().is_some_and(|first| first.held_by != LeaseOwner::SUSPENDED);
+                queue.first_unacked() < end
+                    && (queue.last.visible_ms() <= now_ms
+                        || is_with_consumer && queue.is_same_attempt(attempt))
+            }
+        }
+    }
+
+    /// Marks everything before this offset as done.
+    pub fn ack_before(&mut self, offset: u64) {
+        match self {
+            Self::Ordinary(deliveries) => deliveries.ack_before(offset),
+            Self::Ordered(queue) => queue.ack_before(offset),
+        }
+    }
+
+    /// The state for an ordinary group. Consumers keep the messages that they hold.
+    pub fn make_ordinary(&mut self) -> &mut Deliveries {
+        if let Self::Ordered(queue) = self {
+            *self = Self::Ordinary(Deliveries::with_unacked(queue.end(), queue.unacked()));
+        }
+        match self {
+            Self::Ordinary(deliveries) => deliveries,
+            Self::Ordered(_) => unreachable!("it was made an ordinary one above"),
+        }
+    }
+
+    /// The state for an ordered group. Messages that consumers hold block the queue.
+    pub fn make_ordered(&mut self) -> &mut FifoQueue {
+        if let Self::Ordinary(deliveries) = self {
+            *self = Self::Ordered(FifoQueue::from_deliveries(deliveries));
+        }
+        match self {
+            Self::Ordered(queue) => queue,
+            Self::Ordinary(_) => unreachable!("it was made an ordered one above"),
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! The whole seconds on which slow periodic work falls, so that one wake-up of a thread serves all of it.
+
+use std::time::{Duration, Instant};
+
+use tokio::time::Sleep;
+
+/// The whole seconds since one instant of the monotonic clock.
+#[derive(Debug, Clone, Copy)]
+pub struct TickGrid {
+    origin: Instant,
+}
+
+impl TickGrid {
+    /// A grid that begins at this time. [`Runtime::grid`](crate::Runtime::grid) is the one that a server's work shares.
+    pub fn new(origin: Instant) -> Self {
+        Self { origin }
+    }
+
+    /// The end of a period that begins now. A period of whole seconds ends on the nearest second of the grid, which is at most half a
+    /// second earlier or later. Any other period keeps its length.
+    pub fn deadline_after(self, now: Instant, period: Duration) -> Instant {
+        let end = now + period;
+        if period.is_zero() || period.subsec_nanos() != 0 || now < self.origin {
+            return end;
+        }
+        self.origin + Duration::from_secs((end - self.origin + Duration::from_millis(500)).as_secs())
+    }
+
+    /// Sleeps until [`Self::deadline_after`].
+    pub fn sleep(self, period: Duration) -> Sleep {
+        tokio::time::sleep_until(self.deadline_after(tokio::time::Instant::now().into_std(), period).into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whole_seconds_end_on_the_grid_and_other_periods_keep_their_length() {
+        let origin = Instant::now();
+        let ms = Duration::from_millis;
+        for (now, period, end) in [
+            (3, 1_000, 1_000),
+            (499, 1_000, 1_000),
+            (500, 1_000, 2_000),
+            (2_001, 5_000, 7_000),
+            (3, 200, 203),
+            (3, 0, 3),
+        ] {
+            assert_eq!(TickGrid::new(origin).deadline_after(origin + ms(now), ms(period)), origin + ms(end));
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! The entries of a Raft group's log, as far as a reader of messages needs them: an entry's checksum covers every byte of its records.
+//!
+//! A record does not name its entry, so a search goes back from the record to a header that bears its own position. A body may hold
+//! bytes that look like such a header. Always true: only an entry that matches its checksum vouches for a record.
+//!
+//! One entry may hold a megabyte of records of many queues. It is read whole once, and the running checksum is noted between its
+//! records. Each later read checks only its own record against these notes.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use crc_fast::{CrcAlgorithm, Digest};
+use disk::Segments;
+use memchr::memmem::Finder;
+use parking_lot::RwLock;
+use protocol::message::{
+    ENTRY_HEADER_BYTES, ENTRY_KIND_AT, ENTRY_KIND_MESSAGES, FILLER_BYTES_MIN, MAGIC_ENTRY, RecordHead,
+    physical_offset, record_head,
+};
+
+use super::log_reader::SPACER;
+use super::record::{read_u32, read_u64};
+use crate::error::StoreError;
+
+/// The places of an entry header's fields. Source: `raft-log/src/storage/entry_header.rs`.
+const MAGIC_AT: usize = 4;
+const CRC_AT: usize = 8;
+const CHECKED_FROM: usize = 12;
+const POSITION_AT: usize = 40;
+const CRC: CrcAlgorithm = CrcAlgorithm::Crc32Iscsi;
+
+/// How far a search goes back: more than two of the largest entries, so that it finds the one before a damaged header.
+const SEARCH_BYTES_MAX: u64 = 32 << 20;
+/// A search reads this much first, and then eight times as much in each step.
+const STEP_BYTES_MIN: u64 = 128;
+const STEP_BYTES_MAX: u64 = 256 << 10;
+
+/// A smaller entry is read whole each time.
+const CACHED_BYTES_MIN: u64 = 8 << 10;
+/// The memory of all notes: four million records.
+const CACHE_BYTES_MAX: usize = 32 << 20;
+/// The memory of an entry beside its notes.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
+
+const MAGIC_BYTES: [u8; 4] = MAGIC_ENTRY.to_be_bytes();
+static MAGIC: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(&MAGIC_BYTES));
+
+/// The entries that readers have verified.
+#[derive(Debug)]
+pub(crate) struct EntryVerifier {
+    /// No entry begins before this position.
+    classic_to: AtomicU64,
+    cache: RwLock<EntryCache>,
+}
+
+#[derive(Debug, Default)]
+struct EntryCache {
+    by_start: BTreeMap<u64, Arc<VerifiedEntry>>,
+    /// Their starts, the one that was verified first at the front.
+    order: VecDeque<u64>,
+    bytes: usize,
+}
+
+/// What lies around a position of the log.
+#[derive(Debug)]
+pub(crate) enum Enclosing {
+    /// An entry that matched its checksum some time ago, and has the wanted record.
+    Cached(Arc<VerifiedEntry>),
+    /// An entry that matches its checksum now.
+    Verified(Arc<VerifiedEntry>),
+    /// The unused end of a segment.
+    Filler,
+    /// The records of a classic store.
+    Classic,
+    /// Entries, but no sound one. The repair has to begin at this position.
+    Corrupt(u64),
+}
+
+/// An entry that has matched its checksum.
+#[derive(Debug)]
+pub(crate) struct VerifiedEntry {
+    start: u64,
+    /// Before each record and behind the last: the place in the entry, and the running checksum there.
+    running_crcs: Box<[(u32, u32)]>,
+}
+
+impl EntryVerifier {
+    pub(crate) fn new(segments: &Segments) -> Self {
+        let classic_to = if segments.is_only_copy() { u64::MAX } else { 0 };
+        Self { classic_to: AtomicU64::new(classic_to), cache: RwLock::default() }
+    }
+
+    /// Forgets everything: a replica's log may have been replaced.
+    pub(crate) fn clear(&self, segments: &Segments) {
+        self.classic_to.store(Self::new(segments).classic_to.into_inner(), Ordering::Relaxed);
+        *self.cache.write() = EntryCache::default();
+    }
+
+    /// What lies around a record of `len` bytes. The position must be in the written part of the log.
+    pub(crate) fn find_enclosing(
+        &self,
+        segments: &Segments,
+        position: u64,
+        len: usize,
+    ) -> Result<Enclosing, StoreError> {
+        let classic_to = self.classic_to.load(Ordering::Relaxed);
+        if position < classic_to {
+            return Ok(Enclosing::Classic);
+        }
+        if let Some((_, entry)) = self.cache.read().by_start.range(..=position).next_back()
+            && entry.has_record(position, len)
+        {
+            return Ok(Enclosing::Cached(Arc::clone(entry)));
+        }
+        let start = segments.segment_start(position);
+        let segment_end = start + segments.segment_bytes();
+        let search_start = start.max(classic_to).max(position.saturating_sub(SEARCH_BYTES_MAX));
+        // Where the nearest entry claims to end.
+        let mut nearest_end = None;
+        let (mut to, mut step) = (position + 1, STEP_BYTES_MIN);
+        while to > search_start {
+            let from = search_start.max(to.saturating_sub(step));
+            for (entry_start, end) in find_headers(segments, from, to)?.into_iter().rev() {
+                nearest_end.get_or_insert(end);
+                if (position + 1..=segment_end).contains(&end)
+                    && let Some(entry) = VerifiedEntry::verify(
+                        entry_start,
+                        &read(segments, entry_start, (end - entry_start) as usize)?,
+                    )
+                {
+                    return Ok(Enclosing::Verified(self.cache_entry(entry, end)));
+                }
+            }
+            (to, step) = (from, (step * 8).min(STEP_BYTES_MAX));
+        }
+        let classic_to = match nearest_end {
+            Some(end) if end <= position && is_filler(segments, end)? => return Ok(Enclosing::Filler),
+            Some(_) => return Ok(Enclosing::Corrupt(position)),
+            None if starts_with_record(segments, segment_end)? => segment_end,
+            None if starts_with_record(segments, start)? => position + 1,
+            None => return Ok(Enclosing::Corrupt(search_start)),
+        };
+        self.classic_to.fetch_max(classic_to, Ordering::Relaxed);
+        Ok(Enclosing::Classic)
+    }
+
+    fn cache_entry(&self, entry: VerifiedEntry, end: u64) -> Arc<VerifiedEntry> {
+        let entry = Arc::new(entry);
+        let has_several = entry.running_crcs.len() > 2;
+        if !has_several || end - entry.start < CACHED_BYTES_MIN {
+            return entry;
+        }
+        let mut cache = self.cache.write();
+        if cache.by_start.insert(entry.start, Arc::clone(&entry)).is_none() {
+            cache.order.push_back(entry.start);
+            cache.bytes += entry.memory_bytes();
+        }
+        while cache.bytes > CACHE_BYTES_MAX
+            && let Some(oldest) = cache.order.pop_front()
+        {
+            let freed = cache.by_start.remove(&oldest).map_or(0, |oldest| oldest.memory_bytes());
+            cache.bytes -= freed;
+        }
+        entry
+    }
+}
+
+impl VerifiedEntry {
+    /// `None` unless these bytes are an entry that matches its checksum.
+    fn verify(start: u64, bytes: &[u8]) -> Option<Self> {
+        let mut digest = Digest::new(CRC);
+        digest.update(bytes.get(CHECKED_FROM..ENTRY_HEADER_BYTES)?);
+        let mut at = ENTRY_HEADER_BYTES;
+        let mut running_crcs = vec![(at as u32, digest.get_state() as u32)];
+        while bytes[ENTRY_KIND_AT] == ENTRY_KIND_MESSAGES
+            && let RecordHead::Message { len: len @ 1.. } = record_head(&bytes[at..])
+            && let Some(record) = bytes[at..].get(..len as usize)
+        {
+            digest.update(record);
+            at += record.len();
+            running_crcs.push((at as u32, digest.get_state() as u32));
+        }
+        digest.update(&bytes[at..]);
+        (read_u32(bytes, CRC_AT) == Some(digest.finalize() as u32))
+            .then(|| Self { start, running_crcs: running_crcs.into() })
+    }
+
+    /// Whether a record of this size begins at a position.
+    pub(crate) fn has_record(&self, position: u64, len: usize) -> bool {
+        self.checksums(position, len).is_some()
+    }
+
+    /// Whether these are the bytes of its record at a position.
+    pub(crate) fn verifies(&self, position: u64, record: &[u8]) -> bool {
+        self.checksums(position, record.len()).is_some_and(|(before, after)| {
+            let mut digest = Digest::new_with_init_state(CRC, before.into());
+            digest.update(record);
+            digest.get_state() as u32 == after
+        })
+    }
+
+    /// The running checksum before a record, and behind it.
+    fn checksums(&self, position: u64, len: usize) -> Option<(u32, u32)> {
+        let at = u32::try_from(position.checked_sub(self.start)?).ok()?;
+        let nth = self.running_crcs.binary_search_by_key(&at, |(at, _)| *at).ok()?;
+        let (end, after) = *self.running_crcs.get(nth + 1)?;
+        ((end - at) as usize == len).then_some((self.running_crcs[nth].1, after))
+    }
+
+    fn memory_bytes(&self) -> usize {
+        ENTRY_OVERHEAD_BYTES + size_of_val(&*self.running_crcs)
+    }
+}
+
+/// Whether the entry of `len` bytes at a position matches its checksum.
+pub(super) fn is_intact_entry(segments: &Segments, position: u64, len: u32) -> Result<bool, StoreError> {
+    let left = segments.segment_bytes() - position % segments.segment_bytes();
+    if !(ENTRY_HEADER_BYTES as u64..=left).contains(&u64::from(len)) {
+        return Ok(false);
+    }
+    let bytes = segments.salvage(position, len as usize)?;
+    Ok(read_u32(&bytes, CRC_AT) == Some(crc_fast::checksum(CRC, &bytes[CHECKED_FROM..]) as u32))
+}
+
+/// Called at a damaged entry. Fails while another replica may have it. Otherwise this is the last copy, and each of its records counts
+/// as far as its own fields can tell.
+pub(crate) fn handle_corrupt_entry(segments: &Segments, position: u64) -> Result<(), StoreError> {
+    if segments.request_repair(position) {
+        return Err(StoreError::RepairPending { position });
+    }
+    tracing::error!(position, "an entry of the log is corrupt, and has no other copy. Check this disk");
+    Ok(())
+}
+
+/// Where entries begin, and claim to end, whose headers begin in `from..to` of one segment and bear their own positions.
+fn find_headers(segments: &Segments, from: u64, to: u64) -> Result<Vec<(u64, u64)>, StoreError> {
+    let segment_end = segments.segment_start(from) + segments.segment_bytes();
+    let bytes = read(segments, from, (segment_end.min(to + ENTRY_HEADER_BYTES as u64) - from) as usize)?;
+    let header = |magic: usize| {
+        let at = magic.checked_sub(MAGIC_AT)?;
+        let entry_start = read_u64(&bytes, at + POSITION_AT)
+            .filter(|position| *position == from + at as u64 && *position < to)?;
+        Some((entry_start, entry_start + u64::from(read_u32(&bytes, at)?)))
+    };
+    Ok(MAGIC.find_iter(&bytes).filter_map(header).collect())
+}
+
+/// As [`Segments::salvage`], but the disk does not read ahead.
+fn read(segments: &Segments, position: u64, len: usize) -> Result<Bytes, StoreError> {
+    let read = segments.read_cached_or_exact(position, len);
+    Ok(read.or_else(|_| segments.salvage(position, len))?)
+}
+
+fn is_filler(segments: &Segments, position: u64) -> Result<bool, StoreError> {
+    let left = segments.segment_bytes() - position % segments.segment_bytes();
+    Ok(left < FILLER_BYTES_MIN as u64
+        || matches!(record_head(&segments.salvage(position, FILLER_BYTES_MIN)?), RecordHead::Filler { .. }))
+}
+
+/// Whether a classic store has begun this segment. One wrong bit leaves either the magic or the position.
+fn starts_with_record(segments: &Segments, start: u64) -> Result<bool, StoreError> {
+    if start >= segments.end() {
+        return Ok(false);
+    }
+    let head = segments.salvage(start, SPACER.len())?;
+    Ok(match record_head(&head) {
+        RecordHead::Message { .. } => true,
+        RecordHead::Unknown { magic, .. } if magic != MAGIC_ENTRY => {
+            head.starts_with(&SPACER[..FILLER_BYTES_MIN])
+                || head.ends_with(&SPACER[FILLER_BYTES_MIN..])
+                || physical_offset(&head) == Some(start)
+        }
+        _ => false,
+    })
+}

@@ -1,0 +1,49 @@
+//! Where the visible log and all queues end at one moment: what a checkpoint says.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use crate::consume_queue::{ConsumeQueue, QueueEnd, QueueList};
+use crate::state::{LogEnd, StoreState};
+
+/// The ends of the log and of all queues at one moment.
+#[derive(Debug)]
+pub struct EndsSnapshot {
+    pub(crate) log: LogEnd,
+    /// The first offsets of the queues are those of a log that begins here, or later.
+    pub(crate) log_start: u64,
+    queues: QueueList,
+    /// Where each of the queues ends.
+    ends: Vec<QueueEnd>,
+}
+
+impl EndsSnapshot {
+    /// Reads the ends. `stop` is called just before the moment, and its result is returned.
+    pub(crate) fn capture<T>(state: &StoreState, stop: impl FnOnce() -> T) -> (Self, T) {
+        let log_start = state.trimmed_to.load(Ordering::Acquire);
+        // Producers wait during the moment. So the queues are read before it, and again only if they have grown since.
+        let before = state.queues.list();
+        let mut ends: Vec<QueueEnd> = before.iter().map(|queue| queue.current_end()).collect();
+        let stopped = stop();
+        let (log, queues) = state.with_log_end(|log| {
+            state.light.seal_if_due(log.position, state.segments.segment_start(log.position));
+            let queues = state.queues.list();
+            if Arc::ptr_eq(&before, &queues) {
+                let grown = queues.iter().zip(&mut ends).filter(|(queue, end)| queue.max_offset() != end.end);
+                grown.for_each(|(queue, end)| *end = queue.current_end());
+            } else {
+                ends = queues.iter().map(|queue| queue.current_end()).collect();
+            }
+            (log, queues)
+        });
+        (Self { log, log_start, queues, ends }, stopped)
+    }
+
+    /// The queues that have or had messages, except those of these topics, and where each of them ends.
+    pub(crate) fn queues_without(self, topics: &HashSet<&str>) -> (Vec<Arc<ConsumeQueue>>, Vec<QueueEnd>) {
+        let is_included =
+            |end: &QueueEnd| end.end > 0 && (topics.is_empty() || !topics.contains(&*end.topic));
+        self.queues.iter().cloned().zip(self.ends).filter(|(_, end)| is_included(end)).unzip()
+    }
+}

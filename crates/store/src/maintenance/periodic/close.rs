@@ -1,0 +1,60 @@
+//! The last steps of a store that closes.
+//!
+//! A complete close leaves every unit in its queue's files, where RocketMQ and the first release look for it. A short close opens no
+//! file of a short queue: its checkpoint buffers the units (docs/adr/0033). Always true: a checkpoint says "closed" only if the next start
+//! need not blank what a crash left in the files.
+
+use std::collections::HashSet;
+use std::sync::atomic::Ordering;
+
+use super::{CHECK_BATCH_QUEUES, CheckpointKind, INDIVIDUAL_SYNCS_MAX, Maintenance};
+use crate::error::StoreError;
+
+/// A close is complete if that needs the files of no more queues than so many checkpoints write: by default 4,096, in about a second.
+const COMPLETE_CLOSE_FACTOR: usize = 16;
+
+impl Maintenance {
+    /// Makes the coming close a short one, unless a complete one is quick too.
+    pub(crate) fn request_fast_close(&self) {
+        let queues = self.state.queues.list();
+        let mut incomplete = queues.iter().filter(|queue| queue.unwritten() > 0 || !queue.is_verified());
+        let complete_max = self.state.config.checkpoint_queues.saturating_mul(COMPLETE_CLOSE_FACTOR);
+        if incomplete.nth(complete_max).is_some() {
+            self.is_fast_close.store(true, Ordering::Release);
+        }
+    }
+
+    /// Whether a short close is coming. Work on the files of many queues then ends early.
+    pub(crate) fn is_fast_close(&self) -> bool {
+        self.is_fast_close.load(Ordering::Acquire)
+    }
+
+    /// Stores the last checkpoint. The background work must have ended.
+    pub(crate) fn close(&self) -> Result<(), StoreError> {
+        let queues = &self.state.queues;
+        self.state.exposed.iter().try_for_each(|exposed| exposed.close(queues))?;
+        let kind = if self.is_fast_close() {
+            CheckpointKind::FastClose {
+                is_blanked: !queues.list().iter().any(|queue| queue.has_stale_units()),
+            }
+        } else {
+            self.write_out()?;
+            while self.check_queue_batch(CHECK_BATCH_QUEUES) {}
+            CheckpointKind::CompleteClose
+        };
+        if kind.is_closed() {
+            self.sync_blanked()?;
+        }
+        self.state.light.seal_next();
+        self.store_checkpoint(&HashSet::new(), kind)
+    }
+
+    /// Makes durable what was blanked behind the ends of the queues after a crash: after a clean stop a Java broker would read it.
+    fn sync_blanked(&self) -> Result<(), StoreError> {
+        let blanked = self.state.queues.filter(|queue| queue.has_unsynced_blanks());
+        if blanked.len() > INDIVIDUAL_SYNCS_MAX {
+            return self.sync_file_system(&blanked);
+        }
+        blanked.iter().try_for_each(|queue| queue.sync_blanked())
+    }
+}

@@ -1,0 +1,198 @@
+//! Makes sure that an offset which a consumer has seen never shows another message later, even if the message is lost in a power cut
+//! or stays behind on a lost master.
+//!
+//! Always true: before a message that is not on the disk is handed out, a file on the disk has a bound above its offset. Bounds are
+//! set far ahead, and the maintenance raises them before they are reached: as a rule a read compares two numbers.
+
+use std::collections::HashSet;
+use std::sync::atomic::Ordering;
+
+use parking_lot::Mutex;
+
+use crate::config::FlushDiskType;
+use crate::consume_queue::{ConsumeQueue, OffsetBounds, OffsetBoundsFile, QueueBounds, QueueEnd, QueueTable};
+use crate::error::{StoreError, ignore_disk_full};
+use crate::state::StoreState;
+
+/// A bound is at least this far ahead. After a power cut this many offsets may have no message.
+const AHEAD_MIN: u64 = 256;
+/// A bound is at most this far ahead, in a queue of which millions of messages are read in a second.
+const AHEAD_MAX: u64 = 1 << 18;
+
+/// The bounds of all queues.
+#[derive(Debug)]
+pub(crate) struct ExposedOffsets {
+    file: OffsetBoundsFile,
+    /// Changes when the machine boots or the file system is mounted, after which unsynced data may be lost.
+    mount_epoch: Option<u128>,
+    /// What the file says.
+    persisted: Mutex<OffsetBounds>,
+}
+
+impl ExposedOffsets {
+    /// Reads the bounds that were stored before. If a power cut may have come since, all offsets that were shown count as given out.
+    pub(crate) fn open(
+        file: OffsetBoundsFile,
+        mount_epoch: Option<u128>,
+        is_crash: bool,
+    ) -> Result<Self, StoreError> {
+        let mut persisted = file.load()?;
+        if is_crash && (mount_epoch.is_none() || persisted.mount_epoch != mount_epoch) {
+            for (queue, bound) in &persisted.exposed {
+                let known = persisted.issued.entry(queue.clone()).or_default();
+                *known = (*bound).max(*known);
+            }
+        }
+        Ok(Self { file, mount_epoch, persisted: Mutex::new(persisted) })
+    }
+
+    /// Lets queues go on above all offsets that were given out.
+    pub(crate) fn resume_queues(&self, queues: &QueueTable) -> Result<(), StoreError> {
+        let mut persisted = self.persisted.lock();
+        for ((topic, queue_id), bound) in &persisted.issued {
+            let queue = queues.get_or_create(topic, *queue_id)?;
+            let end = queue.max_offset();
+            if end < *bound {
+                tracing::warn!(%topic, queue_id, end, bound, "consumers may have seen lost messages; the queue continues after their offsets");
+                queue.resume_at(*bound);
+            }
+        }
+        remove_reached(&mut persisted.issued, queues);
+        Ok(())
+    }
+
+    /// Notes offsets that a master gave out, durably.
+    pub(crate) fn record_issued_offsets(
+        &self,
+        issued: QueueBounds,
+        queues: &QueueTable,
+    ) -> Result<(), StoreError> {
+        let mut persisted = self.persisted.lock();
+        let mut next = persisted.clone();
+        for (queue, bound) in issued {
+            let known = next.issued.entry(queue).or_default();
+            *known = bound.max(*known);
+        }
+        remove_reached(&mut next.issued, queues);
+        self.replace(&mut persisted, next)
+    }
+
+    /// Forgets topics that were deleted: their queues begin anew.
+    pub(crate) fn remove_topics(&self, topics: &HashSet<&str>) -> Result<(), StoreError> {
+        let mut persisted = self.persisted.lock();
+        let mut next = persisted.clone();
+        next.exposed.retain(|(known, _), _| !topics.contains(&**known));
+        next.issued.retain(|(known, _), _| !topics.contains(&**known));
+        self.replace(&mut persisted, next)
+    }
+
+    /// Stores that everything shown is on the disk, when the store closes.
+    pub(crate) fn close(&self, queues: &QueueTable) -> Result<(), StoreError> {
+        let mut persisted = self.persisted.lock();
+        let mut next = OffsetBounds { exposed: QueueBounds::new(), ..persisted.clone() };
+        remove_reached(&mut next.issued, queues);
+        self.replace(&mut persisted, next)
+    }
+
+    /// Raises the bounds of all queues whose last messages are not on the disk, unless `is_done`. A bound that is far enough ahead
+    /// stays, so that a slow queue needs a new one once in hundreds of messages.
+    fn raise(&self, queues: &QueueTable, flushed: u64, is_done: &dyn Fn() -> bool) -> Result<(), StoreError> {
+        let mut persisted = self.persisted.lock();
+        if is_done() {
+            return Ok(());
+        }
+        let mut next = OffsetBounds {
+            mount_epoch: self.mount_epoch,
+            exposed: QueueBounds::new(),
+            issued: persisted.issued.clone(),
+        };
+        let mut raised = Vec::new();
+        for queue in queues.filter(|_| true) {
+            let mut bound = queue.exposed_bound.load(Ordering::SeqCst);
+            let QueueEnd { topic, queue_id, end, log_end, .. } = queue.current_end();
+            if queue.is_near_bound() || (bound <= end && log_end > flushed) {
+                bound = end + queue.next_bound_distance().clamp(AHEAD_MIN, AHEAD_MAX);
+                raised.push((queue, end, bound));
+            }
+            if bound > end {
+                next.exposed.insert((topic, queue_id), bound);
+            }
+        }
+        remove_reached(&mut next.issued, queues);
+        self.replace(&mut persisted, next)?;
+        for (queue, end, bound) in raised {
+            queue.exposed_end.store(end, Ordering::Relaxed);
+            queue.exposed_bound.store(bound, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+
+    fn replace(&self, persisted: &mut OffsetBounds, next: OffsetBounds) -> Result<(), StoreError> {
+        if next != *persisted {
+            self.file.store(&next)?;
+            *persisted = next;
+        }
+        Ok(())
+    }
+}
+
+/// Removes the bounds that queues have passed.
+fn remove_reached(bounds: &mut QueueBounds, queues: &QueueTable) {
+    bounds.retain(|(topic, queue_id), bound| {
+        queues.find(topic, *queue_id).is_none_or(|queue| queue.max_offset() < *bound)
+    });
+}
+
+impl StoreState {
+    /// Called before messages up to `next` of a queue are handed out, of which the last ends at `log_end`.
+    pub(crate) fn before_expose(
+        &self,
+        queue: &ConsumeQueue,
+        next: u64,
+        log_end: u64,
+    ) -> Result<(), StoreError> {
+        if self.config.flush == FlushDiskType::Sync || next <= queue.exposed_bound.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        // A filter leads its consumer past messages that it does not get.
+        let log_end = if next >= queue.max_offset() { queue.log_end() } else { log_end };
+        match &self.exposed {
+            Some(exposed) if log_end > self.flushed() => {
+                let is_done = || next <= queue.exposed_bound.load(Ordering::SeqCst);
+                // A full disk still serves messages.
+                ignore_disk_full(
+                    exposed.raise(&self.queues, self.flushed(), &is_done),
+                    "the bounds of offsets",
+                )
+            }
+            Some(_) => Ok(()),
+            None => ignore_disk_full(self.before_expose_raft(queue, next), "the log"),
+        }
+    }
+
+    /// Raises the bounds of queues that come near theirs, so that no reader has to wait for it.
+    pub(crate) fn raise_bounds(&self) -> Result<(), StoreError> {
+        let is_near = || !self.queues.filter(|queue| queue.is_near_bound()).is_empty();
+        match &self.exposed {
+            Some(exposed) if is_near() => exposed.raise(&self.queues, self.flushed(), &|| false),
+            Some(_) => Ok(()),
+            None => ignore_disk_full(self.raise_bounds_raft(), "the log"),
+        }
+    }
+}
+
+impl ConsumeQueue {
+    /// How far ahead the next bound is set: four times as far as the queue grew since the last one.
+    fn next_bound_distance(&self) -> u64 {
+        let has_bound = self.exposed_bound.load(Ordering::Relaxed) > 0;
+        let grown = self.max_offset().saturating_sub(self.exposed_end.load(Ordering::Relaxed));
+        if has_bound { grown.saturating_mul(4) } else { 0 }
+    }
+
+    /// Whether the queue has gone more than half of the way to its bound.
+    pub(crate) fn is_near_bound(&self) -> bool {
+        let bound = self.exposed_bound.load(Ordering::Relaxed);
+        let half = (bound - self.exposed_end.load(Ordering::Relaxed).min(bound)) / 2;
+        bound > 0 && self.max_offset() + half > bound
+    }
+}

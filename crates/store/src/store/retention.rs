@@ -1,0 +1,135 @@
+//! What waiting and unread messages keep from retention, and the space that waiting ones may use to get out of its way.
+
+use std::sync::atomic::Ordering;
+
+use crate::error::StoreError;
+use crate::maintenance::disk_usage::DiskUsage;
+use crate::pending::{AdmissionClass, PinnedSegments, QueuePositions};
+use crate::state::OnDiskPressure;
+use crate::store::MessageStore;
+use crate::unread::LocalQueues;
+
+impl MessageStore {
+    /// The position of the first message that still waits: for a delay level, a delivery time, a redelivery or the end of its
+    /// transaction. `u64::MAX` without any. It may block briefly, and works on followers and slaves too.
+    pub fn first_pending_position(&self) -> u64 {
+        self.state.first_pending_position()
+    }
+
+    /// Notes that retention wants to delete everything before `position`, and that waiting messages pin it. Returns at once:
+    /// the leader or master moves them forward in the background.
+    pub fn move_pending_before(&self, position: u64) {
+        self.move_pending(PinnedSegments { before: position, horizon: position, is_low_on_space: false });
+    }
+
+    /// The same for a deletion that the disks of other replicas may need.
+    pub fn move_pending(&self, pinned: PinnedSegments) {
+        self.state.move_pending(pinned);
+    }
+
+    /// Notes that waiting messages have moved, so that a crowded disk gets their segments at once.
+    pub fn on_pending_moved(&self) {
+        self.state.request_check();
+    }
+
+    /// The position before which the last check of this disk would have deleted the log, if waiting messages kept it from that.
+    pub fn pinned_before(&self) -> Option<u64> {
+        self.state.pinned_before()
+    }
+
+    /// The positions of the queues' messages.
+    pub fn queue_positions(&self) -> &dyn QueuePositions {
+        &*self.state
+    }
+
+    /// The positions of the queues' messages on this disk.
+    pub fn local_queues(&self) -> &dyn LocalQueues {
+        &*self.state
+    }
+
+    /// The first segment with an unread message; `u64::MAX` without any. It visits all consumer offsets.
+    pub fn unconsumed_from(&self) -> u64 {
+        self.state.unconsumed_from()
+    }
+
+    /// Reports the unread messages that a deletion for a crowded disk is about to take (Raft mode). It visits all consumer offsets.
+    pub fn report_unconsumed_before(&self, position: u64) {
+        self.state.report_unconsumed_before(position);
+    }
+
+    /// The bytes of expired segments that may stay for unread messages, as of the last check. They go when the disk is crowded.
+    pub fn retained_expired_bytes(&self) -> u64 {
+        self.state.retained_expired_end.load(Ordering::Relaxed).saturating_sub(self.state.segments.start())
+    }
+
+    /// Whether unread messages expire soon, on a disk that will soon need their space.
+    pub fn is_unread_at_risk(&self) -> bool {
+        self.state.is_unread_at_risk.load(Ordering::Relaxed)
+    }
+
+    /// Calls `crowded` whenever a check finds that this disk needs the space of expired or uploaded segments (Raft mode). The call
+    /// must return at once. Only the first caller's function is kept.
+    pub fn on_disk_pressure(&self, callback: impl Fn() + Send + Sync + 'static) {
+        self.state.on_disk_pressure.get_or_init(|| OnDiskPressure(Box::new(callback)));
+    }
+
+    /// Tiered storage has all that is still needed of the segments before this position; 0 without it.
+    pub fn uploaded_before(&self) -> u64 {
+        self.state.uploaded_before()
+    }
+
+    /// Keeps the uploaded segments from this position on for a slave, until sends would be refused.
+    pub fn retain_for_slaves(&self, position: u64) {
+        self.state.slaves_need_from.store(position, Ordering::Relaxed);
+    }
+
+    /// Nothing may expire in tiered storage from this position on. That is the start of the log, unless unread messages have left
+    /// the disk early: they stay as far as the disk could hold them now. It visits all consumer offsets.
+    pub fn tiered_retain_from(&self) -> Result<u64, StoreError> {
+        let (start, keeps_unread) = (self.state.segments.start(), self.state.retention.read().retains_unread);
+        if !keeps_unread || start == 0 || self.unconsumed_from() >= start {
+            return Ok(start);
+        }
+        let headroom = self.disk_usage()?.headroom_bytes;
+        Ok(start.saturating_sub(headroom - headroom % self.segment_bytes()))
+    }
+
+    /// Whether the disk has room for an append of this kind.
+    #[inline]
+    pub fn admits(&self, admission: AdmissionClass) -> bool {
+        !self.is_disk_full()
+            || match admission {
+                AdmissionClass::Send => false,
+                AdmissionClass::Delivery => self.has_space_for_deliveries(),
+                AdmissionClass::Move => true,
+            }
+    }
+
+    /// Measures the disk itself: deliveries can fill it between two checks of the maintenance.
+    pub fn has_space_for_deliveries(&self) -> bool {
+        self.disk_usage().is_ok_and(|usage| usage.accepts_deliveries)
+    }
+
+    /// Measures how full the disk is.
+    pub fn disk_usage(&self) -> Result<DiskUsage, StoreError> {
+        self.maintenance.disk_usage()
+    }
+
+    /// Why no append of this kind is taken now.
+    pub(super) fn refusal(&self, admission: AdmissionClass) -> Option<StoreError> {
+        if self.state.is_failed() {
+            return Some(StoreError::ShuttingDown);
+        }
+        let used_percent = self.state.disk_full.load(Ordering::Acquire);
+        (used_percent > 0 && !self.admits(admission)).then_some(StoreError::DiskFull { used_percent })
+    }
+
+    /// Reports a message that a reader found damaged. Fails with [`StoreError::RepairPending`] if another replica can repair it:
+    /// the reader must not skip it then.
+    pub fn report_corruption(&self, position: u64) -> Result<(), StoreError> {
+        if self.state.segments.request_repair(position) {
+            return Err(StoreError::RepairPending { position });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,66 @@
+//! The threads of tiered storage: downloads, compression and TLS never run on one that serves connections.
+
+use std::io;
+use std::panic::resume_unwind;
+
+use runtime::{Runtime, in_current_process};
+use tokio::runtime::{Builder, Handle};
+use tokio::task::JoinHandle;
+
+/// An upload may keep one of them busy.
+const THREADS: usize = 2;
+
+/// An event loop of its own; in a simulation that of the caller.
+#[derive(Debug)]
+pub struct TieredExecutor {
+    handle: Handle,
+    owned_runtime: Option<tokio::runtime::Runtime>,
+}
+
+/// A task that ends when this is dropped.
+struct AbortOnDrop<T>(JoinHandle<T>);
+
+impl TieredExecutor {
+    /// Starts the threads.
+    pub fn start(runtime: &Runtime) -> io::Result<Self> {
+        if runtime.is_simulated() {
+            return Ok(Self { handle: Handle::current(), owned_runtime: None });
+        }
+        let owned_runtime =
+            Builder::new_multi_thread().worker_threads(THREADS).thread_name("tiered").enable_all().build()?;
+        Ok(Self { handle: owned_runtime.handle().clone(), owned_runtime: Some(owned_runtime) })
+    }
+
+    /// Starts work that ends by itself.
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.handle.spawn(in_current_process(work));
+    }
+
+    /// Starts work at once, and returns its end. Dropping that abandons the work.
+    pub fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = T> + Send + use<T, F> {
+        let mut task = AbortOnDrop(self.handle.spawn(in_current_process(work)));
+        async move {
+            match (&mut task.0).await.map_err(tokio::task::JoinError::try_into_panic) {
+                Ok(result) => result,
+                Err(Ok(panic)) => resume_unwind(panic),
+                // The threads end, and their owner with them.
+                Err(Err(_)) => std::future::pending().await,
+            }
+        }
+    }
+}
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Drop for TieredExecutor {
+    fn drop(&mut self) {
+        self.owned_runtime.take().into_iter().for_each(tokio::runtime::Runtime::shutdown_background);
+    }
+}

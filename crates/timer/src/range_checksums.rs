@@ -1,0 +1,71 @@
+//! Checksums of any parts of a file, at a small cost for each, however long it is.
+//!
+//! Behind damage a record may begin at any byte, and what stands there may claim any length. A checksum over each such claim
+//! would read the rest of the file again and again.
+
+use crc32fast::Hasher;
+
+/// The distance between two places up to which the checksum is known.
+const STEP_BYTES: usize = 1024;
+
+/// What is known of a file from one place on.
+#[derive(Debug, Clone)]
+pub(crate) struct RangeChecksums {
+    start: usize,
+    /// The checksums from `start` on, of no step, of one, of two, ….
+    steps: Vec<u32>,
+}
+
+impl RangeChecksums {
+    /// Parts before `start` cannot be asked for.
+    pub(crate) fn new(start: usize) -> Self {
+        Self { start, steps: vec![0] }
+    }
+
+    /// The CRC-32 of `bytes[from..to]`. These must always be the same bytes.
+    pub(crate) fn crc_of(&mut self, bytes: &[u8], from: usize, to: usize) -> u32 {
+        // A checksum is the sum of that of the beginning, followed by zeros, and that of the rest.
+        let mut prefix = Hasher::new_with_initial(self.prefix_crc(bytes, from));
+        prefix.combine(&Hasher::new_with_initial_len(0, (to - from) as u64));
+        self.prefix_crc(bytes, to) ^ prefix.finalize()
+    }
+
+    fn prefix_crc(&mut self, bytes: &[u8], end: usize) -> u32 {
+        let bytes = &bytes[self.start..end];
+        let (steps, rest) = bytes.as_chunks::<STEP_BYTES>();
+        for step in steps.iter().skip(self.steps.len() - 1) {
+            let before = self.steps.last().copied().unwrap_or_default();
+            self.steps.push(extend_crc(before, step));
+        }
+        extend_crc(self.steps[steps.len()], rest)
+    }
+}
+
+fn extend_crc(before: u32, bytes: &[u8]) -> u32 {
+    let mut hasher = Hasher::new_with_initial(before);
+    hasher.update(bytes);
+    hasher.finalize()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_part_has_its_own_checksum() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let bytes: Vec<u8> = (0..10 * STEP_BYTES).map(|_| random.u8(..)).collect();
+        for start in [0, 5, 3 * STEP_BYTES] {
+            let mut checksums = RangeChecksums::new(start);
+            for _ in 0..500 {
+                let from = random.usize(start..=bytes.len());
+                let to = random.usize(from..=bytes.len());
+                assert_eq!(
+                    checksums.crc_of(&bytes, from, to),
+                    crc32fast::hash(&bytes[from..to]),
+                    "{from}..{to}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! The thread or the tasks on which a log runs. In production each log has a thread with a tokio runtime of its own, so that a
+//! flood of clients elsewhere in the process cannot hold up an election. In a simulation it consists of tasks beside everything
+//! else.
+
+use std::io;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use runtime::Runtime;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::consensus::async_runtime::SimulatedTasks;
+use crate::error::{GroupError, LogError};
+
+/// How long the thread waits for disk work when it ends.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The nice value of the log's thread.
+const NICE: i32 = -10;
+
+/// Where a log runs.
+#[derive(Debug)]
+pub(crate) enum LogExecutor {
+    Thread { runtime: Handle, thread: Mutex<Option<LogThread>> },
+    Simulated(SimulatedTasks),
+}
+
+/// A log's thread, and the channel that ends it.
+#[derive(Debug)]
+pub(crate) struct LogThread {
+    stop: oneshot::Sender<()>,
+    handle: std::thread::JoinHandle<()>,
+}
+
+/// Raises the priority of the calling thread. On an overloaded machine a leader otherwise cannot send its heartbeats in time, and
+/// the group changes its leader again and again (docs/adr/0028).
+fn raise_priority() {
+    if let Err(error) = rustix::process::nice(NICE) {
+        tracing::info!(
+            %error,
+            "the log's thread runs with normal priority: the group may change its leader when this machine is overloaded. To \
+             avoid that, allow the process a nice value of {NICE} (LimitNICE, or CAP_SYS_NICE)"
+        );
+    }
+}
+
+impl LogExecutor {
+    /// Runs `start` on the log's thread, and returns what it started.
+    pub(crate) async fn start<T: Send + 'static>(
+        runtime: &Runtime,
+        has_priority: bool,
+        start: BoxFuture<'static, Result<T, LogError>>,
+    ) -> Result<(Self, T), LogError> {
+        if runtime.is_simulated() {
+            let tasks = SimulatedTasks::new(runtime.clone());
+            let started = tasks.run(start).await;
+            if started.is_err() {
+                tasks.abort();
+            }
+            return Ok((Self::Simulated(tasks), started?));
+        }
+        let spawn_error = |source: io::Error| LogError::Network { action: "start a thread", source };
+        let (sender, receiver) = oneshot::channel();
+        let (stop, stopped) = oneshot::channel();
+        let run = move || {
+            let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => runtime,
+                Err(source) => {
+                    let _ = sender.send(Err(LogError::Network { action: "start a runtime", source }));
+                    return;
+                }
+            };
+            let handle = runtime.handle().clone();
+            runtime.block_on(async move {
+                let started = start.await;
+                // Not earlier: threads that `start` creates would inherit the priority.
+                if has_priority {
+                    raise_priority();
+                }
+                let is_started = started.is_ok();
+                let is_received = sender.send(started.map(|started| (handle, started))).is_ok();
+                if is_started && is_received {
+                    let _ = stopped.await;
+                }
+            });
+            runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+        };
+        let handle =
+            std::thread::Builder::new().name("raft-log".to_owned()).spawn(run).map_err(spawn_error)?;
+        let started = receiver.await;
+        let (runtime, started) =
+            started.map_err(|_| LogError::Raft("the thread died while starting".to_owned()))??;
+        Ok((Self::Thread { runtime, thread: Mutex::new(Some(LogThread { stop, handle })) }, started))
+    }
+
+    /// Runs a future on the log's thread, whatever runtime the caller is on.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, GroupError> {
+        let work: BoxFuture<'static, T> = Box::pin(work);
+        let handle = match self {
+            Self::Thread { runtime, .. } => runtime.spawn(work),
+            Self::Simulated(tasks) => tasks.spawn(work),
+        };
+        handle.await.map_err(|_| GroupError::Stopped)
+    }
+
+    /// Ends everything that runs for the log. Nothing of it is left when this returns, or, in a simulation, after the next wait.
+    pub(crate) fn stop(&self) {
+        match self {
+            Self::Thread { thread, .. } => {
+                if let Some(LogThread { stop, handle }) = thread.lock().take() {
+                    let _ = stop.send(());
+                    if handle.thread().id() != std::thread::current().id() {
+                        let _ = handle.join();
+                    }
+                }
+            }
+            Self::Simulated(tasks) => tasks.abort(),
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! Decides which callers this node talks to.
+//!
+//! Always true: once this node belongs to a group, only a caller that proves that it belongs to the same group can change
+//! anything here. A stranger learns neither the group's name nor the identity of a store. The proof is an identity that only
+//! members get: the caller's own, if this node knows it as a member's; or this node's, for a member that joined while this
+//! node was away. A founder whose attempt has failed belongs to no group yet: a leader learns its identity, as that of an empty store.
+
+use raft_rules::{LeaderRank, LogContent, accepts_bootstrapper};
+
+use crate::membership::log_content::{log_content, uncommitted_content};
+use crate::membership::replica::ReplicaState;
+use crate::net::handshake::{Channel, HandshakeRefusal, Hello, Welcome};
+use crate::status::Exclusion;
+use crate::storage::entry_header::{EntryId, FORMAT_VERSION};
+
+/// Judges a caller's first frame.
+pub(crate) fn check_hello(hello: &Hello, replica: &ReplicaState) -> Result<Welcome, HandshakeRefusal> {
+    let manifest = replica.log.manifest();
+    if hello.group != manifest.group {
+        return Err(HandshakeRefusal::UnknownPeer);
+    }
+    if hello.format != FORMAT_VERSION {
+        return Err(HandshakeRefusal::Format { caller: hello.format, peer: FORMAT_VERSION });
+    }
+    if hello.segment_bytes != manifest.segment_bytes {
+        return Err(HandshakeRefusal::SegmentBytes {
+            caller: hello.segment_bytes,
+            peer: manifest.segment_bytes,
+        });
+    }
+    // Only this node calls with this store as its own.
+    let is_itself = hello.from_store == manifest.store;
+    if hello.to != manifest.node {
+        return Err(if is_itself {
+            HandshakeRefusal::SelfConnection
+        } else {
+            HandshakeRefusal::WrongNode { requested: hello.to }
+        });
+    }
+    let (is_formed, known_store) = {
+        let members = replica.members.read();
+        (!members.is_empty(), members.get(&hello.from).map(|member| member.store))
+    };
+    let is_known = known_store.is_some_and(|store| store != 0 && store == hello.from_store);
+    let knows_own_store = hello.to_store != 0 && hello.to_store == manifest.store;
+    if !is_itself && let Some(response) = check_take_over(hello, replica, is_known, knows_own_store) {
+        return response;
+    }
+    let is_trusted = !is_formed || is_known || knows_own_store || is_itself;
+    // A caller that names an earlier store of this node belongs to a group. One that names this store may only try to form one.
+    if hello.acked.is_some() || (hello.to_store != 0 && !knows_own_store) {
+        replica.record_member_data(hello.from, true);
+    }
+    if is_trusted && hello.to_store != 0 && !knows_own_store {
+        replica.exclude(Exclusion::StoreReplaced);
+        return Err(HandshakeRefusal::StoreReplaced);
+    }
+    if hello.channel != Channel::Handshake {
+        match known_store {
+            // A new member that copies the log meets old members first. The leader may have begun a new group since.
+            Some(_) if knows_own_store && (!replica.is_member() || replica.is_standby(manifest.node)) => {}
+            // This node may have missed that the caller's store was replaced. If instead the caller is the replaced store, it lacks
+            // the committed entry that took its vote, and Raft does not elect it.
+            Some(store) if knows_own_store && store != 0 => {}
+            // The caller may have won a race to found the group, or may have joined just after it.
+            Some(0)
+                if knows_own_store
+                    && log_content(&replica.log).is_some_and(LogContent::accepts_contender) => {}
+            // A member whose store the group does not know yet may have been in another group. But while this node holds no
+            // more than its own first entry, its attempt to form a group may have failed, and it talks to every caller.
+            Some(0) if replica.log.last().is_some_and(|last| last.index > 0) => {
+                return Err(HandshakeRefusal::CallerUnknown);
+            }
+            Some(0) => {}
+            Some(store) if store != hello.from_store => return Err(HandshakeRefusal::CallerReplaced),
+            Some(_) | None if !is_trusted => return Err(HandshakeRefusal::UnknownPeer),
+            Some(_) | None => {}
+        }
+    }
+    let may_be_bootstrapping = hello.channel == Channel::Handshake && hello.to_store == 0 && !is_itself;
+    if may_be_bootstrapping && !accepts_bootstrapper(replica.awaits_import(), hello.acked.is_some()) {
+        return Err(HandshakeRefusal::AwaitsImport);
+    }
+    if should_yield(hello, replica) {
+        // Leaders of every release admit a store whose log ends with entry 0. Their entries replace this node's blank ones too.
+        let first = EntryId { term: 0, node: manifest.node, index: 0 };
+        return Ok(Welcome { store: manifest.store, is_formed, last: Some(first), ..Welcome::default() });
+    }
+    if !is_trusted {
+        // A caller that wants to form a group of this name must learn that there is one.
+        return Ok(Welcome { is_formed, ..Welcome::default() });
+    }
+    let acked = replica.acked.get(hello.from_store);
+    // Only a caller that knows which store it calls can have looked up what that store acknowledged to it.
+    if knows_own_store && !is_itself {
+        replica.compare_acked(hello.from, hello.acked);
+    }
+    // Two replicas that copy a store must not form a group without it while its leader is down.
+    let is_copying = replica.copy_source().is_some_and(|leader| leader != hello.from);
+    Ok(Welcome {
+        store: manifest.store,
+        is_formed: is_formed || is_copying,
+        has_records: replica.log.has_unadopted_records(),
+        last: replica.log.last(),
+        acked,
+        can_lead: replica.rank() >= LeaderRank::Healthy,
+    })
+}
+
+/// Whether another member with data asks for this store's identity, and this node has only tried to found the group.
+fn should_yield(hello: &Hello, replica: &ReplicaState) -> bool {
+    let seeks_store = hello.channel == Channel::Handshake && hello.to_store == 0 && hello.acked.is_some();
+    let is_other_member = hello.from != replica.node && replica.members.read().contains_key(&hello.from);
+    let may_yield =
+        |content: LogContent| content.may_be_overwritten(replica.eligibility.is_missing_entries());
+    seeks_store && is_other_member && uncommitted_content(&replica.log).is_some_and(may_yield)
+}
+
+/// The answer to a call that crosses a take-over; `None` for any other.
+fn check_take_over(
+    hello: &Hello,
+    replica: &ReplicaState,
+    is_known: bool,
+    knows_own_store: bool,
+) -> Option<Result<Welcome, HandshakeRefusal>> {
+    let group = &replica.group_file;
+    let superseded = || Some(Err(HandshakeRefusal::Superseded { generation: group.latest_generation() }));
+    match (hello.channel, group.superseded_by()) {
+        (Channel::Retire { generation } | Channel::Repair { generation }, _)
+            if knows_own_store || group.has_former_store(hello.to_store) =>
+        {
+            let supplies_repairs = matches!(hello.channel, Channel::Repair { .. })
+                && knows_own_store
+                && group.identity().is_retired_by(generation)
+                && generation >= group.latest_generation();
+            replica.observe_generation(generation);
+            // The other retired members pass the news on too. Only the store that has taken over knows what it needs.
+            if !is_known {
+                replica.repair_duty.record_call(supplies_repairs);
+            }
+            let welcome = Welcome { store: hello.to_store, is_formed: true, ..Welcome::default() };
+            if supplies_repairs { Some(Ok(welcome)) } else { superseded() }
+        }
+        (Channel::Retire { .. } | Channel::Repair { .. }, _) => Some(Err(HandshakeRefusal::UnknownPeer)),
+        _ if group.has_superseded(hello.from_store) => superseded(),
+        (_, None) => None,
+        _ if is_known => superseded(),
+        // Empty replicas must not found a group beside the new generation.
+        (Channel::Handshake, Some(_)) => Some(Ok(Welcome { is_formed: true, ..Welcome::default() })),
+        (_, Some(_)) => Some(Err(HandshakeRefusal::UnknownPeer)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::membership::vote_eligibility::PreviousRun;
+    use crate::storage::members::Member;
+    use crate::storage::vote::Vote;
+    use crate::test_replica::TestReplica;
+
+    /// Node 2 of a group, which knows node 1 by its store 7.
+    fn formed() -> ReplicaState {
+        let replica = TestReplica::new(2).replica(PreviousRun::Member);
+        replica.members.write().insert(1, Member::new(String::new(), 7));
+        replica
+    }
+
+    fn hello(
+        replica: &ReplicaState,
+        (from, from_store): (u64, u128),
+        to_store: u128,
+        channel: Channel,
+    ) -> Hello {
+        let manifest = replica.log.manifest();
+        Hello {
+            format: FORMAT_VERSION,
+            segment_bytes: manifest.segment_bytes,
+            group: manifest.group,
+            from,
+            from_store,
+            to: manifest.node,
+            to_store,
+            channel,
+            acked: None,
+        }
+    }
+
+    #[test]
+    fn a_caller_that_does_not_know_whom_it_calls_does_not_confirm_that_nothing_is_missing() {
+        let replica = formed();
+        *replica.voters.write() = Some([1, 2].into());
+        check_hello(&hello(&replica, (1, 7), 0, Channel::Handshake), &replica).unwrap();
+        assert!(replica.eligibility.awaits_confirmation());
+        let store = replica.log.manifest().store;
+        check_hello(&hello(&replica, (1, 7), store, Channel::Handshake), &replica).unwrap();
+        assert!(replica.eligibility.may_vote());
+    }
+
+    #[test]
+    fn a_node_that_calls_itself_learns_it_at_its_own_address_and_at_that_of_another() {
+        let replica = formed();
+        let store = replica.log.manifest().store;
+        let to_itself = hello(&replica, (2, store), 0, Channel::Handshake);
+        assert_eq!(check_hello(&to_itself, &replica).unwrap().store, store);
+        assert_eq!(
+            check_hello(&Hello { to: 3, ..to_itself.clone() }, &replica),
+            Err(HandshakeRefusal::SelfConnection)
+        );
+        let other = Hello { to: 3, from_store: 9, ..to_itself };
+        assert_eq!(check_hello(&other, &replica), Err(HandshakeRefusal::WrongNode { requested: 3 }));
+    }
+
+    #[test]
+    fn a_replica_that_copies_a_store_forms_no_group_without_its_leader() {
+        let replica = TestReplica::new(2).replica(PreviousRun::New);
+        let is_group_known = |from| {
+            check_hello(&hello(&replica, (from, 9), 0, Channel::Handshake), &replica).unwrap().is_formed
+        };
+        assert!(!is_group_known(1) && !is_group_known(3));
+        replica.log.save_vote(Vote { term: 1, node: 1, is_committed: true }).unwrap();
+        assert!(is_group_known(3) && replica.is_formed());
+        // The leader may have lost its record of this member, and adds it again.
+        assert!(!is_group_known(1));
+    }
+
+    #[test]
+    fn a_caller_with_a_store_that_this_log_does_not_name_yet_is_served_if_it_knows_this_store() {
+        let replica = formed();
+        let store = replica.log.manifest().store;
+        let renewed = hello(&replica, (1, 8), store, Channel::Append);
+        check_hello(&renewed, &replica).unwrap();
+        replica.members.write().insert(2, Member::new(String::new(), store));
+        check_hello(&renewed, &replica).unwrap();
+        assert_eq!(
+            check_hello(&Hello { to_store: 0, ..renewed }, &replica),
+            Err(HandshakeRefusal::CallerReplaced)
+        );
+    }
+
+    #[test]
+    fn only_a_caller_that_knows_this_store_and_a_later_generation_retires_it() {
+        let replica = formed();
+        let store = replica.log.manifest().store;
+        let retire = |generation, store| {
+            check_hello(&hello(&replica, (9, 9), store, Channel::Retire { generation }), &replica)
+        };
+        assert_eq!(retire(5, 0), Err(HandshakeRefusal::UnknownPeer));
+        assert_eq!(retire(5, 4), Err(HandshakeRefusal::UnknownPeer));
+        assert_eq!(retire(0, store), Err(HandshakeRefusal::Superseded { generation: 0 }));
+        assert_eq!(replica.exclusion(), None);
+        assert_eq!(retire(5, store), Err(HandshakeRefusal::Superseded { generation: 5 }));
+        assert_eq!(replica.exclusion(), Some(Exclusion::Retired { generation: 5 }));
+        let member_hello = hello(&replica, (1, 7), store, Channel::Append);
+        assert_eq!(check_hello(&member_hello, &replica), Err(HandshakeRefusal::Superseded { generation: 5 }));
+    }
+
+    #[test]
+    fn a_retired_store_supplies_repairs_only_to_the_latest_generation_and_until_that_has_checked_its_log() {
+        let replica = formed();
+        let store = replica.log.manifest().store;
+        let call = |from, to_store, channel| {
+            let response = check_hello(&hello(&replica, from, to_store, channel), &replica);
+            (
+                response.map(drop),
+                replica.repair_duty.is_active(replica.runtime.now() + Duration::from_secs(60)),
+            )
+        };
+        let (repair, retire) = (Channel::Repair { generation: 5 }, Channel::Retire { generation: 5 });
+        let superseded = Err(HandshakeRefusal::Superseded { generation: 5 });
+        assert_eq!(call((9, 9), 0, repair), (Err(HandshakeRefusal::UnknownPeer), false));
+        assert_eq!(call((9, 9), 4, repair), (Err(HandshakeRefusal::UnknownPeer), false));
+        assert_eq!(replica.exclusion(), None);
+        assert_eq!(call((9, 9), store, repair), (Ok(()), true));
+        assert_eq!(replica.exclusion(), Some(Exclusion::Retired { generation: 5 }));
+        assert_eq!(call((1, 7), store, retire), (superseded.clone(), true));
+        assert_eq!(call((9, 9), store, retire), (superseded.clone(), false));
+        assert_eq!(call((8, 8), store, Channel::Repair { generation: 4 }), (superseded, false));
+    }
+
+    #[test]
+    fn an_unknown_peer_changes_nothing_and_learns_nothing() {
+        let replica = formed();
+        let store = replica.log.manifest().store;
+        for channel in [Channel::Append, Channel::Control] {
+            for unknown_peer in [(1, 8), (9, 9)] {
+                assert!(check_hello(&hello(&replica, unknown_peer, 0, channel), &replica).is_err());
+                assert!(check_hello(&hello(&replica, unknown_peer, 5, channel), &replica).is_err());
+            }
+            // A member by its own store, and one that joined while this node was away and got the identity from the leader.
+            check_hello(&hello(&replica, (1, 7), 0, channel), &replica).unwrap();
+            check_hello(&hello(&replica, (9, 9), store, channel), &replica).unwrap();
+        }
+        let welcome = check_hello(&hello(&replica, (9, 9), 0, Channel::Handshake), &replica).unwrap();
+        assert_eq!(welcome, Welcome { is_formed: true, ..Welcome::default() });
+        let other = Hello { group: "other".to_owned(), ..hello(&replica, (1, 7), 0, Channel::Handshake) };
+        assert_eq!(check_hello(&other, &replica), Err(HandshakeRefusal::UnknownPeer));
+    }
+}

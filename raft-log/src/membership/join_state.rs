@@ -1,0 +1,57 @@
+//! What a store knows of a group that has not made it a member yet.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::status::Exclusion;
+
+/// A group with a majority takes a replaced store in within this time.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The way of this store into its group.
+#[derive(Debug, Default)]
+pub(crate) struct JoinState {
+    /// Why the store is outside, and since when.
+    excluded: Mutex<Option<(Exclusion, Instant)>>,
+    is_in_progress: AtomicBool,
+}
+
+impl JoinState {
+    /// Notes why the group does not treat this store as a member. Returns whether that is new.
+    pub(crate) fn exclude(&self, reason: Exclusion, now: Instant) -> bool {
+        let mut excluded = self.excluded.lock();
+        let is_new = match (excluded.map(|(known, _)| known), reason) {
+            (Some(Exclusion::StoreReplaced), Exclusion::NotAMember)
+            | (Some(Exclusion::HoldsRecords), Exclusion::StoreReplaced) => false,
+            (known, _) => known != Some(reason),
+        };
+        if is_new {
+            *excluded = Some((reason, now));
+        }
+        is_new
+    }
+
+    /// The reason, if an operator has to act. It ends when the store is taken in.
+    pub(crate) fn exclusion(&self, is_admitted: impl FnOnce() -> bool, now: Instant) -> Option<Exclusion> {
+        let mut excluded = self.excluded.lock();
+        excluded.take_if(|_| is_admitted());
+        let (reason, since) = (*excluded)?;
+        (reason != Exclusion::StoreReplaced || now >= since + ADMISSION_TIMEOUT).then_some(reason)
+    }
+
+    /// Notes that the members in this store's log, if there are any, do not name it.
+    pub(crate) fn record_not_listed(&self, is_formed: bool) {
+        self.is_in_progress.store(is_formed || self.excluded.lock().is_some(), Relaxed);
+    }
+
+    /// Notes that this store has applied members that name it.
+    pub(crate) fn record_joined(&self) {
+        self.is_in_progress.store(false, Relaxed);
+    }
+
+    pub(crate) fn is_in_progress(&self) -> bool {
+        self.is_in_progress.load(Relaxed)
+    }
+}

@@ -1,0 +1,58 @@
+//! Files whose existence says something, such as that a take-over has left work to do (docs/adr/0071). Earlier releases ignore them.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use disk::{Disk, DiskError};
+
+use crate::error::LogError;
+use crate::storage::slot_file::SlotFile;
+
+/// This store has taken over, and has not found all of its log sound yet. Meanwhile no reader skips damage, and the members that it
+/// has superseded are asked to repair it. The record is the position up to which the log is sound.
+pub(crate) const LOG_CHECK: &str = "log_check";
+/// The store that has superseded this one still checks its log.
+pub(crate) const REPAIR_DUTY: &str = "repair_duty";
+
+/// One such file. The default has no disk, and is not set.
+#[derive(Debug, Default)]
+pub(crate) struct MarkerFile {
+    file: Option<(Arc<dyn Disk>, PathBuf)>,
+    is_set: AtomicBool,
+}
+
+/// The file of a mark, and its record.
+type OpenedSlotFile = (SlotFile, Option<Vec<u8>>);
+
+impl MarkerFile {
+    /// Looks for the file in the log's directory.
+    pub(crate) fn open(disk: Arc<dyn Disk>, directory: &Path, name: &str) -> Self {
+        let path = directory.join(name);
+        Self { is_set: disk.exists(&path).into(), file: Some((disk, path)) }
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        self.is_set.load(Ordering::Relaxed)
+    }
+
+    /// `None` if the mark is not set.
+    pub(crate) fn read(&self) -> Option<Result<OpenedSlotFile, LogError>> {
+        let (disk, path) = self.file.as_ref().filter(|_| self.is_set())?;
+        Some(SlotFile::open(&**disk, path))
+    }
+
+    /// Sets the mark durably, with position 0 as its record. After an error it holds until the process ends.
+    pub(crate) fn set(&self) -> Result<(), LogError> {
+        self.is_set.store(true, Ordering::Relaxed);
+        let Some((mut file, _)) = self.read().transpose()? else { return Ok(()) };
+        Ok(file.write(&0_u64.to_be_bytes(), true)?)
+    }
+
+    /// The removal is not synced: after a power cut, the work is found done again.
+    pub(crate) fn clear(&self) -> Result<(), LogError> {
+        let was_set = self.is_set.swap(false, Ordering::Relaxed);
+        let Some((disk, path)) = self.file.as_ref().filter(|_| was_set) else { return Ok(()) };
+        Ok(disk.remove(path).map_err(|error| DiskError::io("remove", path, error))?)
+    }
+}

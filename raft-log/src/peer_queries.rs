@@ -1,0 +1,78 @@
+//! Questions that the owner of one member's log asks the owner of another's. They travel over the members' own connections, which
+//! strangers cannot use. The owner also learns here whose answers make a majority, and in which term.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use openraft::async_runtime::watch::WatchReceiver;
+use thiserror::Error;
+
+use crate::membership::replica::QueryHandler;
+use crate::net::handshake::{CallError, Channel};
+use crate::raft_log::RaftLog;
+
+/// How long a member may take to accept the connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A member cannot be reached, or is not ready to answer.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("it does not answer: {reason}")]
+pub struct QueryError {
+    /// What went wrong.
+    pub reason: String,
+}
+
+impl RaftLog {
+    /// The voters of the last committed membership. During a change these are the old and the new ones.
+    pub fn committed_voters(&self) -> Vec<u64> {
+        let metrics = self.changes.0.metrics();
+        metrics.borrow_watched().committed_membership_config.membership().voter_ids().collect()
+    }
+
+    /// Whether every entry is applied that this node knows to be committed.
+    pub fn has_applied_committed(&self) -> bool {
+        let committed = self.changes.0.metrics().borrow_watched().local_committed;
+        committed.map(|id| id.index) <= self.replica.applied.index()
+    }
+
+    /// The term of this node's last vote. This node has helped to elect no leader of a later term.
+    pub fn vote_term(&self) -> u64 {
+        self.replica.log.vote().map_or(0, |vote| vote.term)
+    }
+
+    /// Sets what answers the other members, once.
+    pub fn set_query_handler(&self, handler: Arc<dyn QueryHandler>) {
+        self.replica.query_handler.lock().get_or_insert(handler);
+    }
+
+    /// The other members that vote.
+    pub fn other_voters(&self) -> Vec<u64> {
+        self.replica.other_voters().into_iter().map(|(node, _)| node).collect()
+    }
+
+    /// Asks the owner of another member's log. The question is small, and may arrive twice. The answer may be as large as a snapshot.
+    pub fn query_member(
+        &self,
+        node: u64,
+        query: Vec<u8>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Vec<u8>, QueryError>> {
+        let (replica, dialer) = (Arc::clone(&self.replica), self.dialer.clone());
+        let pool = Arc::clone(&self.connection_pool);
+        let request = async move {
+            let member = replica.members.read().get(&node).cloned().ok_or(CallError::UnknownStore)?;
+            pool.retain(&replica.members.read());
+            let connect = async {
+                let acked = replica.acked.get(member.store);
+                Ok(dialer.connect(node, &member, Channel::Control, acked, CONNECT_TIMEOUT).await?.0)
+            };
+            pool.query(&member, connect, query, timeout).await
+        };
+        Box::pin(async move {
+            let failed = |reason: String| QueryError { reason };
+            let response = self.executor.run(request).await.map_err(|error| failed(error.to_string()))?;
+            response.map_err(|error| failed(error.to_string()))
+        })
+    }
+}

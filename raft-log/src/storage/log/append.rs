@@ -1,0 +1,79 @@
+//! Appends to a log in three steps, so that the second can be repeated: on a full disk the plan waits until there is
+//! room.
+
+use disk::{Bug, planted};
+
+use super::LocalLog;
+use crate::error::LogError;
+use crate::storage::append_plan::AppendPlan;
+use crate::storage::entry::NewEntry;
+use crate::storage::flush::FlushMode;
+use crate::storage::stamper::Stamper;
+
+impl LocalLog {
+    /// Appends entries. `written` is called with the log's new end before the flusher reports this part as durable.
+    pub(crate) fn append(
+        &self,
+        entries: impl IntoIterator<Item = NewEntry>,
+        stamper: &mut dyn Stamper,
+        on_written: impl FnOnce(u64),
+    ) -> Result<(), LogError> {
+        let plan = self.plan(entries, stamper)?;
+        self.write(&plan)?;
+        self.commit(plan, on_written);
+        Ok(())
+    }
+
+    /// Begins to append entries: gives each its position.
+    pub(crate) fn plan(
+        &self,
+        entries: impl IntoIterator<Item = NewEntry>,
+        stamper: &mut dyn Stamper,
+    ) -> Result<AppendPlan, LogError> {
+        let (segment_bytes, now) = (self.segments.segment_bytes(), self.runtime.unix_ms());
+        let mut plan = AppendPlan::after(&self.tail.read(), segment_bytes, now);
+        for entry in entries {
+            if planted(Bug::TruncateForgotten) && self.last().is_some_and(|last| entry.id.index <= last.index)
+            {
+                continue;
+            }
+            plan.add(entry, stamper)?;
+        }
+        Ok(plan)
+    }
+
+    /// Writes entries where they were planned. If that fails the log is unchanged, and the write may be repeated.
+    pub(crate) fn write(&self, plan: &AppendPlan) -> Result<(), LogError> {
+        plan.write(&self.segments)?;
+        if self.flusher.mode == FlushMode::Sync {
+            self.segments.prefill_after(plan.span(), self.node);
+        }
+        Ok(())
+    }
+
+    /// Ends an append: the written entries belong to the log. `written` is called with the log's new end before the
+    /// flusher reports this part as durable.
+    pub(crate) fn commit(&self, plan: AppendPlan, on_written: impl FnOnce(u64)) {
+        self.flusher.on_appended(self.extend(plan, on_written));
+    }
+
+    /// The same as `commit`, but a quick sync is left to the caller, which must then call `sync_appended`. Returns whether it is.
+    pub(crate) fn commit_unsynced(&self, plan: AppendPlan, on_written: impl FnOnce(u64)) -> bool {
+        self.flusher.on_appended_inline(self.extend(plan, on_written))
+    }
+
+    /// Syncs what `commit_unsynced` has left.
+    pub(crate) fn sync_appended(&self) {
+        self.flusher.sync_appended();
+    }
+
+    fn extend(&self, plan: AppendPlan, on_written: impl FnOnce(u64)) -> u64 {
+        let end = {
+            let mut tail = self.tail.write();
+            plan.commit(&mut tail);
+            tail.end
+        };
+        on_written(end);
+        end
+    }
+}

@@ -1,0 +1,146 @@
+//! Opens a log: reads its small files, finds out what the segments hold, and where the log therefore ends.
+//!
+//! Always true: the manifest describes how the last run ended until the caller has drawn its conclusions and calls
+//! `record_start`, which it does before anything is appended. A saved commit index counts only as far as its entries are still
+//! there.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk::{Disk, Segments, boot_id, create_and_sync_dir};
+use parking_lot::{Mutex, RwLock};
+use runtime::Runtime;
+
+use super::{LocalLog, LogTail};
+use crate::error::LogError;
+use crate::stage_latencies::StageLatencies;
+use crate::storage::codec;
+use crate::storage::entry_header::EntryId;
+use crate::storage::flush::{FlushMode, Flusher, OnFlushed};
+use crate::storage::manifest::{Manifest, ManifestFile, ManifestSpec};
+use crate::storage::recovery::{self, ScanResult};
+use crate::storage::recovery_checkpoints::RecoveryCheckpoints;
+use crate::storage::slot_file::SlotFile;
+use crate::storage::vote::VoteFile;
+
+/// The input to open a log.
+pub(crate) struct LogOptions {
+    pub(crate) node: u64,
+    pub(crate) runtime: Runtime,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) directory: PathBuf,
+    pub(crate) segments: Arc<Segments>,
+    pub(crate) spec: ManifestSpec,
+    pub(crate) flush: FlushMode,
+    pub(crate) flush_interval: Duration,
+    pub(crate) on_flushed: OnFlushed,
+}
+
+impl LocalLog {
+    /// Opens and recovers a log.
+    pub(crate) fn open(options: LogOptions) -> Result<Self, LogError> {
+        let LogOptions { node, runtime, disk, directory, segments, spec, .. } = options;
+        create_and_sync_dir(&*disk, &directory)?;
+        let mut manifest = ManifestFile::open(&runtime, &*disk, &directory, &spec, &segments)?;
+        let (mut durable_watermark, watermark) = SlotFile::open(&*disk, &directory.join("durable"))?;
+        let before = manifest.manifest.clone();
+        if before.is_resetting {
+            segments.clear()?;
+            durable_watermark.write(&0_u64.to_be_bytes(), true)?;
+        }
+        let durable = if before.is_resetting { 0 } else { decode_position(watermark.as_deref()) };
+        let checkpoints = RecoveryCheckpoints::open(disk.clone(), directory.join("recovery_checkpoints"))?;
+        let mut scanned = ScanResult::at(before.start_cursor());
+        if before.is_resetting {
+            drop(checkpoints.remove_from(0)?);
+        } else {
+            checkpoints.advance(&segments, &mut scanned)?;
+        }
+        let from = scanned.end;
+        let durable = durable.max(from);
+        let scanned = recovery::scan_to_end(&segments, scanned, durable)?;
+        if scanned.end < segments.end() && scanned.end >= segments.start() {
+            segments.truncate(scanned.end)?;
+        }
+        if durable < scanned.end {
+            // These bytes are in the page cache, and perhaps not on the disk: a sync may have failed.
+            segments.rewrite(durable, scanned.end)?;
+        }
+        let vote = VoteFile::open(&*disk, &directory.join("vote"))?;
+        let (committed_file, committed) = SlotFile::open(&*disk, &directory.join("committed"))?;
+        let committed = committed.map(|bytes| codec::decode("commit index", &bytes)).transpose()?;
+        let lost_power = !before.is_clean && before.boot_id != boot_id(&*disk);
+        if before.is_resetting {
+            manifest.replace(&*disk, Manifest { is_resetting: false, ..before.clone() })?;
+        }
+        let durable_watermark = Arc::new(Mutex::new(durable_watermark));
+        let mode = (options.flush, options.flush_interval);
+        let stages = Arc::<StageLatencies>::default();
+        let flusher = Flusher::start(
+            &runtime,
+            mode,
+            scanned.end,
+            segments.clone(),
+            durable_watermark.clone(),
+            stages.clone(),
+            options.on_flushed,
+        )?;
+        let tail = LogTail {
+            index: scanned.index,
+            first: scanned.first,
+            last: scanned.last,
+            last_crc: scanned.last_crc,
+            end: scanned.end,
+            purged: before.purged,
+            purged_crc: before.purged_crc,
+            first_position: before.first_position,
+        };
+        tracing::info!(from, end = tail.end, last = ?tail.last, purged = ?tail.purged, lost_power, "log recovered");
+        let log = Self {
+            node,
+            runtime,
+            disk,
+            segments,
+            manifest: RwLock::new(manifest.manifest.clone()),
+            manifest_file: Mutex::new(manifest),
+            vote,
+            committed: Mutex::new((committed_file, None)),
+            durable_watermark,
+            tail: RwLock::new(tail),
+            verify_below: 0.into(),
+            flusher,
+            stages,
+            checkpoints,
+            lost_power,
+            is_copy_interrupted: before.is_resetting && before.purged.is_none(),
+        };
+        let committed = log.drop_checkpoints_if_corrupt(log.trusted_commit(committed))?;
+        log.committed.lock().1 = committed;
+        Ok(log)
+    }
+
+    /// Notes, durably, the boot and flush mode in which the log runs from now on. The manifest then no longer shows an earlier
+    /// power cut: everything that follows from it must be durable by now.
+    pub(crate) fn record_start(&self, flush: FlushMode) -> Result<(), LogError> {
+        let boot_id = boot_id(&*self.disk);
+        let is_clean = flush == FlushMode::Sync;
+        self.change_manifest(|manifest| Manifest { boot_id, is_clean, ..manifest })
+    }
+
+    /// How far the log is committed for certain: up to the saved commit index, unless the log lost its tail since.
+    fn trusted_commit(&self, saved: Option<EntryId>) -> Result<Option<EntryId>, LogError> {
+        let (Some(saved), Some(last)) = (saved, self.last()) else { return Ok(self.purged()) };
+        if self.header(saved.index)?.is_some_and(|found| found.id == saved) {
+            return Ok(Some(saved));
+        }
+        // Entries that the same leader appended before a committed one are committed as well; of any others nothing is known.
+        let is_prefix = last.index < saved.index && (last.term, last.node) == (saved.term, saved.node);
+        Ok(if is_prefix { Some(last) } else { self.purged() })
+    }
+}
+
+/// Reads the durable mark of a closed log.
+pub(crate) fn decode_position(record: Option<&[u8]>) -> u64 {
+    record.and_then(|record| record.first_chunk()).map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}

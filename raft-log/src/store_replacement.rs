@@ -1,0 +1,106 @@
+//! A leader takes in the store that answers in the place of a member's known one (docs/adr/0071).
+//!
+//! Always true: the member stays a member, and each step follows from the log, so any later leader continues. Only an empty store or an
+//! earlier one of this group is taken in: the leader's log replaces what that store holds.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use raft_rules::{RecordedMember, RejoinStep};
+
+use crate::error::GroupError;
+use crate::membership::members_with_data::HAS_DATA;
+use crate::membership::replica::ReplicaState;
+use crate::net::handshake::{Channel, Dialer};
+use crate::raft_log::RaftLog;
+use crate::storage::members::{Member, MembersAt};
+
+/// How long a member may take to answer a greeting.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A store that answers at a member's address, and is not the one that the group knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplacementStore {
+    /// It is empty, or was this member's before. This is its identity.
+    Acceptable(u128),
+    /// It holds messages that may not be this group's.
+    Foreign,
+}
+
+impl RaftLog {
+    /// Greets a member. `None` if its known store answers, or none.
+    pub fn probe_replacement_store(
+        &self,
+        node: u64,
+    ) -> BoxFuture<'_, Result<Option<ReplacementStore>, GroupError>> {
+        let (replica, dialer) = (self.replica.clone(), self.dialer.clone());
+        Box::pin(self.executor.run(async move { find_replacement_store(&replica, dialer, node).await }))
+    }
+
+    /// Makes this store the member's. It has no vote when this returns, and gets one when it has caught up, unless it is a standby.
+    pub fn replace_store(&self, node: u64, store: u128) -> BoxFuture<'_, Result<(), GroupError>> {
+        Box::pin(async move {
+            loop {
+                let MembersAt { id, members } = self.changes.members()?;
+                let (Ok([mut voters]), mut nodes) = (<[_; 1]>::try_from(members.voters), members.nodes)
+                else {
+                    return Err(GroupError::Refused("another change of the voters is under way".to_owned()));
+                };
+                let Some(member) = nodes.get_mut(&node) else {
+                    return Err(GroupError::Invalid(format!("n{node} is not a member of this group")));
+                };
+                match (RecordedMember { store: member.store, has_vote: voters.contains(&node) })
+                    .next_step(store)
+                {
+                    None => return Ok(()),
+                    Some(RejoinStep::RemoveVote) => {
+                        // This member does not answer, so these are also a majority of the voters that remain.
+                        self.check_majority(&voters).await?;
+                        voters.remove(&node);
+                        member.is_standby = false;
+                    }
+                    Some(RejoinStep::RecordStore) => member.store = store,
+                }
+                self.executor.run(self.changes.clone().replace_members(id, voters, nodes)).await??;
+            }
+        })
+    }
+
+    /// Whether there is a group, and this store has yet to apply its log up to the entry that makes it a member.
+    pub fn is_joining(&self) -> bool {
+        self.replica.join_state.is_in_progress()
+    }
+}
+
+/// A store of a group shows its identity only to a store that its own log names, and so proves which group it is of. This leader's
+/// store may be newer than that log, so the leader also asks in the name of each other member.
+async fn find_replacement_store(
+    replica: &ReplicaState,
+    dialer: Dialer,
+    node: u64,
+) -> Option<ReplacementStore> {
+    let known = replica.members.read().get(&node).filter(|member| member.store != 0)?.clone();
+    let any_store = Member::new(known.address, 0);
+    let mut dialers = vec![dialer.clone()];
+    for (other, member) in replica.other_members() {
+        dialers.extend((other != node).then(|| Dialer {
+            node: other,
+            store: member.store,
+            ..dialer.clone()
+        }));
+    }
+    for dialer in dialers {
+        let (_, welcome) = dialer
+            .connect(node, &any_store, Channel::Handshake, Some(HAS_DATA), RESPONSE_TIMEOUT)
+            .await
+            .ok()?;
+        if welcome.store == known.store {
+            return None;
+        }
+        let copies_from_another = welcome.is_formed && welcome.last.is_none();
+        if welcome.store != 0 && !welcome.has_records && !copies_from_another {
+            return Some(ReplacementStore::Acceptable(welcome.store));
+        }
+    }
+    Some(ReplacementStore::Foreign)
+}

@@ -1,0 +1,269 @@
+//! Asks the members of a stopped log whether it may take their group over, and for the entries that it lacks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use disk::{Disk, Segments};
+use futures_util::future::{BoxFuture, join, join_all};
+use raft_rules::{
+    GroupView, LogCorruption, LogEnd, MembershipStatus, ReplicaActivity, ReplicaFacts, SurvivingMember,
+    TakeOverFacts,
+};
+
+use crate::config::RaftLogConfig;
+use crate::error::LogError;
+use crate::membership::group_file::GroupFile;
+use crate::membership::new_group::is_copy;
+use crate::net::facts::fetch_group_view;
+use crate::net::handshake::{CallError, Channel, Dialer, HandshakeRefusal};
+use crate::repair::offline::dialer_for_stopped;
+use crate::repair::peer_log::{FetchFailure, PeerLog, fetch};
+use crate::repair::salvage::Salvage;
+use crate::repair::stopped_log::StoppedLog;
+use crate::storage::entry_header::EntryKind;
+use crate::storage::members::Member;
+use crate::storage::recovery::ScanCursor;
+
+/// How long a member may take to answer. One that is only slow must not count as dead.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The most bytes of missing entries, which are held in memory until every store of a take-over has been checked.
+const MISSING_BYTES_MAX: u64 = 256 << 20;
+
+/// What a stopped log has found out.
+#[derive(Debug, Default)]
+pub struct TakeOverPollResult {
+    /// For the decision.
+    pub poll: TakeOverFacts,
+    /// What this replica would see if it ran. It names damage only if no survivor can repair any of it.
+    pub view: GroupView,
+    /// Whether every member that runs would repair this log after its take-over. None does that for a copy of a store.
+    pub may_check_later: bool,
+}
+
+/// Greets the members that the log names, and the configured peers. The log may be damaged, and does not change.
+/// `known_generation` is the latest that the name servers know. Before a salvage the whole log is read.
+pub fn poll_members<'a>(
+    config: &'a RaftLogConfig,
+    disk: &'a Arc<dyn Disk>,
+    segments: &'a Arc<Segments>,
+    is_backup: bool,
+    known_generation: u64,
+    is_salvage: bool,
+) -> BoxFuture<'a, Result<TakeOverPollResult, LogError>> {
+    Box::pin(async move {
+        let Some(mut log) = StoppedLog::open(config, disk, segments)? else {
+            return Ok(TakeOverPollResult::default());
+        };
+        if is_backup {
+            // Any member that responds refuses a backup, whatever the two logs hold.
+            log.skip_to_last_boundary()?;
+        }
+        let corruption = log.find_corruption()?;
+        let (members, mut own) =
+            log.facts(corruption.map_or(log.scanned.end, |corruption| corruption.until))?;
+        let file = GroupFile::open(disk.clone(), &config.directory);
+        // While the voters change, the new ones count.
+        let voters = members.voters.last().cloned().unwrap_or_default();
+        let mut poll = TakeOverFacts {
+            voters: voters.len(),
+            is_voter: voters.contains(&config.node),
+            is_backup,
+            last: log.scanned.last.filter(|_| corruption.is_none()).map(LogEnd::from),
+            survivors: Vec::new(),
+            older_segments_on: None,
+            superseded_by: file.superseded_by(),
+            outdated_by: Some(known_generation).filter(|known| file.identity().is_retired_by(*known)),
+        };
+        let dialer = dialer_for_stopped(config, &log);
+        let is_copy = is_copy(&members, config, is_backup);
+        let mut others = members.nodes;
+        others.retain(|node, member| {
+            *node != config.node
+                && member.store != 0
+                && (!is_copy || config.peer_addresses.contains_key(node))
+        });
+        let calls = others
+            .iter()
+            .map(|(node, member)| dialer.connect(*node, member, Channel::Handshake, None, RESPONSE_TIMEOUT));
+        own.peers.retain(|peer| !is_copy || config.peer_addresses.contains_key(&peer.node));
+        let (responses, mut view) =
+            join(join_all(calls), fetch_group_view(&dialer, own, &others, |_| None)).await;
+        let mut unknown = BTreeMap::from_iter(config.peer_addresses.clone());
+        unknown.retain(|node, _| *node != config.node && !others.contains_key(node));
+        for ((&node, member), response) in others.iter().zip(responses) {
+            match response {
+                Ok((_, welcome)) => {
+                    let last = welcome.last.map(LogEnd::from);
+                    poll.survivors.push(SurvivingMember { node, is_voter: voters.contains(&node), last });
+                }
+                // A backup is restored after any number of take-overs, and would retire the store that has taken over.
+                Err(CallError::Refused(HandshakeRefusal::Superseded { .. })) if is_backup => {
+                    poll.survivors.push(SurvivingMember { node, is_voter: false, last: None });
+                }
+                Err(CallError::Refused(HandshakeRefusal::Superseded { generation }))
+                    if file.identity().is_retired_by(generation) =>
+                {
+                    poll.superseded_by = poll.superseded_by.max(Some(generation));
+                }
+                // It runs, and may have more than this log.
+                Err(CallError::Refused(HandshakeRefusal::AuthFailed { has_data: true })) => {
+                    return Err(LogError::MemberAuthFailed { node });
+                }
+                Err(CallError::Refused(HandshakeRefusal::StoreReplaced)) => {
+                    unknown.insert(node, member.address.clone());
+                }
+                Err(_) => {
+                    let awaiting_repair = view
+                        .others
+                        .iter()
+                        .find(|facts| facts.node == node && facts.activity == ReplicaActivity::AwaitsRepair);
+                    let is_voter = voters.contains(&node) && corruption.is_none();
+                    poll.survivors
+                        .extend(awaiting_repair.map(|facts| corrupt_survivor(facts, is_voter, &log)));
+                }
+            }
+        }
+        let unknown = unknown.into_iter().map(|(node, address)| (node, Member::new(address, 0)));
+        let unknown = BTreeMap::from_iter(unknown);
+        let later =
+            join_all(unknown.iter().map(|(node, member)| probe_newer_member(&dialer, *node, member))).await;
+        poll.survivors.extend(later.into_iter().flatten());
+        others.extend(unknown);
+        if let Some(position) = segments.start().checked_sub(segments.segment_bytes()) {
+            for node in Vec::from_iter(poll.survivors.iter().map(|survivor| survivor.node)) {
+                if has_position(&dialer, node, &others[&node], position).await {
+                    poll.older_segments_on = Some(node);
+                }
+            }
+        }
+        others.retain(|node, _| poll.survivors.iter().any(|survivor| survivor.node == *node));
+        let mut sources =
+            Vec::from_iter(others.into_iter().map(|(node, member)| PeerLog::new(node, member, None)));
+        // An earlier take-over has not checked this log yet, so the members that it has superseded can repair it too.
+        let mut superseded = PeerLog::superseded_from_disk(disk, &config.directory);
+        superseded.retain(|_| !is_copy);
+        let responses = join_all(superseded.iter().map(|peer| peer.is_running(&dialer))).await;
+        for (peer, _) in superseded.into_iter().zip(responses).filter(|(_, responses)| *responses) {
+            poll.survivors.push(SurvivingMember { node: peer.node, is_voter: false, last: None });
+            sources.push(peer);
+        }
+        let mut holes = Vec::from_iter(
+            corruption.map(|corruption| ScanCursor { position: corruption.position, ..log.scanned.cursor() }),
+        );
+        if is_salvage && poll.older_segments_on.is_none() && !poll.survivors.is_empty() {
+            let lost =
+                Salvage::plan(config, disk, segments)?.map(|salvage| salvage.lost()).unwrap_or_default();
+            let starts = lost.iter().map(|lost| lost.positions.start);
+            holes.extend(
+                starts.filter(|start| corruption.is_none() || *start != log.scanned.end).map(ScanCursor::at),
+            );
+        }
+        view.own.corruption = unrepairable_corruption(&dialer, &log, sources, &holes).await;
+        if view.own.corruption.is_some() {
+            view.own.activity = ReplicaActivity::AwaitsRepair;
+            if is_salvage {
+                // Starting this replica would give the group no vote.
+                (poll.is_voter, poll.last) = (false, view.own.last);
+            }
+        }
+        let would_repair = |facts: &ReplicaFacts| {
+            facts.membership != MembershipStatus::Member || facts.supplies_repairs.is_some()
+        };
+        Ok(TakeOverPollResult {
+            poll,
+            may_check_later: !is_copy && view.others.iter().all(would_repair),
+            view,
+        })
+    })
+}
+
+/// A member that waits for a repair. It will vote only if this log can repair it.
+fn corrupt_survivor(facts: &ReplicaFacts, is_voter: bool, log: &StoppedLog<'_>) -> SurvivingMember {
+    let is_repairable = facts
+        .corruption
+        .as_ref()
+        .is_none_or(|corruption| corruption.position < log.scanned.end && !corruption.is_shared);
+    // A member that names no last entry may have more.
+    let next = log.scanned.last.map(|last| LogEnd { index: last.index + 1, ..LogEnd::from(last) });
+    SurvivingMember { node: facts.node, is_voter: is_voter && is_repairable, last: facts.last.or(next) }
+}
+
+/// The first of these holes, if each survivor says of each that it has no copy.
+async fn unrepairable_corruption(
+    dialer: &Dialer,
+    log: &StoppedLog<'_>,
+    survivors: Vec<PeerLog>,
+    holes: &[ScanCursor],
+) -> Option<LogCorruption> {
+    let mut corruption = LogCorruption { position: holes.first()?.position, is_shared: false };
+    for mut peer in survivors {
+        for hole in holes {
+            match peer.fetch_item(dialer, &log.scanner, *hole).await.err()? {
+                FetchFailure::NoCopy => corruption.is_shared = true,
+                FetchFailure::NeverStored { .. } | FetchFailure::MayDiffer => {}
+                FetchFailure::Unreachable(_)
+                | FetchFailure::RetiredUnreachable(_)
+                | FetchFailure::Superseded
+                | FetchFailure::Deleted { .. } => return None,
+            }
+        }
+    }
+    Some(corruption)
+}
+
+/// Fetches the entries by which the log of a survivor, whose last index is `last`, continues this one. The log does not change.
+///
+/// `None` if the logs have diverged or the entries are too many. Also if they change the members, or the survivor has got more
+/// meanwhile: the survey may then have missed a live majority.
+pub fn missing_entries<'a>(
+    config: &'a RaftLogConfig,
+    disk: &'a Arc<dyn Disk>,
+    segments: &'a Arc<Segments>,
+    node: u64,
+    last: u64,
+) -> BoxFuture<'a, Result<Option<Vec<Bytes>>, LogError>> {
+    Box::pin(async move {
+        let Some(mut log) = StoppedLog::open(config, disk, segments)? else { return Ok(None) };
+        if log.find_corruption()?.is_some() {
+            return Ok(None);
+        }
+        let Some(member) = log.members(log.scanned.end)?.nodes.remove(&node) else { return Ok(None) };
+        let (dialer, mut peer) = (dialer_for_stopped(config, &log), PeerLog::new(node, member, None));
+        let (mut cursor, mut entries) = (log.scanned.cursor(), Vec::new());
+        while cursor.position - log.scanned.end <= MISSING_BYTES_MAX {
+            let item = match peer.fetch_item(&dialer, &log.scanner, cursor).await {
+                Ok((item, _)) => item,
+                Err(FetchFailure::NeverStored { .. })
+                    if !entries.is_empty() && cursor.last.is_some_and(|id| id.index == last) =>
+                {
+                    return Ok(Some(entries));
+                }
+                Err(_) => break,
+            };
+            cursor = item.next;
+            match item.header {
+                Some(header) if header.kind == EntryKind::Membership || header.id.index > last => break,
+                Some(_) => entries.push(item.bytes),
+                None => {}
+            }
+        }
+        Ok(None)
+    })
+}
+
+/// Whether the member can supply this position of the log.
+async fn has_position(dialer: &Dialer, node: u64, member: &Member, position: u64) -> bool {
+    match dialer.connect(node, member, Channel::Control, None, RESPONSE_TIMEOUT).await {
+        Ok((mut connection, _)) => fetch(&mut connection, position, 1).await.is_ok(),
+        Err(_) => false,
+    }
+}
+
+/// A member that has joined, or got a new store, while this one was away. It shows its last entry only to a store of its own group.
+async fn probe_newer_member(dialer: &Dialer, node: u64, member: &Member) -> Option<SurvivingMember> {
+    let (_, welcome) = dialer.connect(node, member, Channel::Handshake, None, RESPONSE_TIMEOUT).await.ok()?;
+    let last = welcome.last.filter(|_| welcome.is_formed)?;
+    Some(SurvivingMember { node, is_voter: false, last: Some(last.into()) })
+}

@@ -1,0 +1,52 @@
+//! Copies whose log is damaged. Each may be the only copy of all other messages, so none replaces another.
+//!
+//! The newest is `<name>.damaged`. An earlier one moves into a directory that is named by its time, like that of a run.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::anyhow;
+use jiff::{SignedDuration, Timestamp};
+
+use super::partial::{PartialBackup, rename_durably};
+use super::series::run_path;
+use super::{LISTED_MAX, description};
+
+pub(super) fn corrupt_copy_path(directory: &Path, name: &str) -> PathBuf {
+    directory.join(format!("{name}.damaged"))
+}
+
+/// Keeps a copy that is damaged at these positions. Returns the error of its backup.
+pub(super) fn retain_copy(
+    partial: &PartialBackup,
+    directory: &Path,
+    name: &str,
+    corrupt_positions: &[u64],
+) -> anyhow::Error {
+    let retained_path = corrupt_copy_path(directory, name);
+    let outcome = match move_aside(directory, name).and_then(|()| partial.publish(&retained_path)) {
+        Ok(()) => format!("The copy with the damage is {}", retained_path.display()),
+        Err(error) => {
+            format!("The copy cannot be kept as {}: {}", retained_path.display(), crate::error_line(&error))
+        }
+    };
+    let (count, listed) =
+        (corrupt_positions.len(), &corrupt_positions[..corrupt_positions.len().min(LISTED_MAX)]);
+    anyhow!(
+        "its commit log is corrupt at {count} positions {listed:?}, and was not repaired: check its disk, and back up another replica if \
+         there is one. {outcome}"
+    )
+}
+
+fn move_aside(directory: &Path, name: &str) -> anyhow::Result<()> {
+    let earlier = corrupt_copy_path(directory, name);
+    if !earlier.exists() {
+        return Ok(());
+    }
+    let started_at = description::start_time(&earlier).and_then(|started_at| started_at.parse().ok());
+    let mut time = started_at.unwrap_or_else(Timestamp::now);
+    let path_at = |time| corrupt_copy_path(&run_path(directory, time), name);
+    while path_at(time).exists() {
+        time = time.checked_add(SignedDuration::from_secs(1))?;
+    }
+    rename_durably(&earlier, &path_at(time))
+}

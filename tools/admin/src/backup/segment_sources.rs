@@ -1,0 +1,68 @@
+//! The file `sources.json` of a backup: which files of the store its segments were copied from (docs/adr/0045). A restore does not
+//! use it.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+pub(super) const FILE: &str = "sources.json";
+pub(super) const FORMAT: u32 = 1;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct SegmentSources {
+    pub format: u32,
+    /// Tells this broker from others with the same name.
+    pub owner: String,
+    /// Whether `--keep` has made the backup, and may delete it.
+    #[serde(rename = "isOfSeries")]
+    pub in_series: bool,
+    /// By their positions in the log.
+    pub segments: BTreeMap<u64, BackupSegment>,
+}
+
+/// A segment in a backup.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct BackupSegment {
+    /// Its line of `SHA256SUMS`.
+    pub checksum_line: String,
+    /// The store's file before its first byte was read; `None` if only a part of that file was copied.
+    pub source: Option<FileVersion>,
+}
+
+/// Identifies the content of a file without reading it. The kernel sets the change time at every write, and no program can set it
+/// back. The device is left out, because its number can change when a volume is attached again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct FileVersion {
+    inode: u64,
+    pub bytes: u64,
+    /// Seconds and nanoseconds.
+    changed: (i64, i64),
+    modified: (i64, i64),
+}
+
+impl FileVersion {
+    /// `None` on a file system that counts whole seconds, where two versions of a file can have the same time.
+    pub fn from_metadata(file: &Metadata) -> Option<Self> {
+        (file.ctime_nsec() != 0).then(|| Self {
+            inode: file.ino(),
+            bytes: file.len(),
+            changed: (file.ctime(), file.ctime_nsec()),
+            modified: (file.mtime(), file.mtime_nsec()),
+        })
+    }
+}
+
+impl SegmentSources {
+    /// Reads the file of a backup of this owner. A directory on which a broker has started is a store, and no longer a backup.
+    pub fn read(backup: &Path, owner: &str) -> Option<Self> {
+        let sources: Self = serde_json::from_slice(&fs::read(backup.join(FILE)).ok()?).ok()?;
+        let is_store = backup.join(store_dir::marker::LOCK).try_exists().ok()?;
+        (sources.format == FORMAT && sources.owner == owner && !is_store).then_some(sources)
+    }
+}

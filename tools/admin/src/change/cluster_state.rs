@@ -1,0 +1,225 @@
+//! What each broker name has before a change.
+//!
+//! Always true: a table is read once from each broker name, however many resources change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config::{SEND_LIMITS, SendLimits};
+use daemon::{ConfigValue, Properties};
+use futures_util::future::join_all;
+use protocol::body::{
+    AclInfo, Body, SubscriptionGroupConfig, SubscriptionGroupWrapper, TopicConfig, UserInfo,
+};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, topic};
+
+use super::error::ChangeError;
+use super::fields::AclRule;
+use super::targets::{ChangeTargets, MissedBroker, TargetMaster};
+use super::user::{UserAccount, username_in_subject};
+use crate::error::AdminError;
+use crate::session::{Session, read_body};
+use crate::{export, topics};
+
+/// The tables to read.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TableSelection {
+    pub topics: bool,
+    /// The one topic that is read if the table is not.
+    pub topic: Option<String>,
+    pub groups: bool,
+    pub users: bool,
+    pub rules: bool,
+    pub send_limits: bool,
+    /// Whether a table that the user may not read counts as empty. A white list or a rule may allow only the change.
+    pub tolerates_denial: bool,
+}
+
+impl TableSelection {
+    /// Every table.
+    pub fn all() -> Self {
+        Self { topics: true, groups: true, users: true, rules: true, send_limits: true, ..Self::default() }
+    }
+}
+
+/// What the broker names have, as far as they respond.
+#[derive(Debug)]
+pub(crate) struct ClusterState {
+    pub brokers: Vec<BrokerResourceState>,
+    pub missed: Vec<MissedBroker>,
+}
+
+/// The tables of one broker name. Those that were not needed are empty.
+#[derive(Debug)]
+pub(crate) struct BrokerResourceState {
+    pub master: TargetMaster,
+    pub topics: BTreeMap<String, TopicConfig>,
+    /// The names of the topics that belong to the system.
+    pub system_topics: BTreeSet<String>,
+    /// By topic with an order configuration: the queues that each name server lists for this broker name, if it has one.
+    pub order_queues: BTreeMap<String, Vec<Option<i32>>>,
+    pub groups: BTreeMap<String, SubscriptionGroupConfig>,
+    pub users: BTreeMap<String, UserAccount>,
+    /// By address: the master's, and then those of its slaves, which have their own. Empty for a broker of RocketMQ.
+    pub send_limits: Vec<(String, SendLimits)>,
+    /// The refusal of a table that therefore counts as empty.
+    pub denial: Option<AdminError>,
+}
+
+impl ClusterState {
+    /// Reads all broker names at once. Fails if none can be read.
+    pub async fn read(
+        session: &Session,
+        targets: &ChangeTargets,
+        tables: &TableSelection,
+    ) -> Result<Self, ChangeError> {
+        let reads = Vec::from_iter(
+            targets.masters.iter().map(|master| BrokerResourceState::read(session, master, tables)),
+        );
+        let (mut states, mut missed) = (Vec::new(), Vec::new());
+        for (master, read) in targets.masters.iter().zip(join_all(reads).await) {
+            match read {
+                Ok(read) => states.push(read),
+                Err(error) => missed.push(MissedBroker { broker: master.broker.clone(), error }),
+            }
+        }
+        for broker in &targets.down {
+            missed.push(MissedBroker {
+                broker: broker.clone(),
+                error: AdminError::BrokerUnknown { broker: broker.clone() },
+            });
+        }
+        if states.is_empty() {
+            return Err(missed.into_iter().next().map_or(ChangeError::NoBroker, |first| first.error.into()));
+        }
+        Ok(Self { brokers: states, missed })
+    }
+
+    /// The topics of applications. A retry or dead letter topic belongs to its consumer group, and only RocketMQ's tool creates a
+    /// static topic.
+    pub fn topic_names(&self) -> BTreeSet<&str> {
+        let is_system = |name: &str| self.brokers.iter().any(|state| state.system_topics.contains(name));
+        let all = self
+            .brokers
+            .iter()
+            .flat_map(|state| &state.topics)
+            .filter(|(_, config)| !topics::is_static(config));
+        let names = all.map(|(name, _)| name.as_str());
+        names.filter(|name| !topic::is_retry(name) && !topic::is_dlq(name) && !is_system(name)).collect()
+    }
+
+    /// The consumer groups of applications.
+    pub fn group_names(&self) -> BTreeSet<&str> {
+        let names = self.brokers.iter().flat_map(|state| state.groups.keys().map(String::as_str));
+        names.filter(|name| !export::is_system_group(name)).collect()
+    }
+
+    /// All users.
+    pub fn user_names(&self) -> BTreeSet<&str> {
+        self.brokers.iter().flat_map(|state| state.users.keys().map(String::as_str)).collect()
+    }
+}
+
+impl BrokerResourceState {
+    async fn read(
+        session: &Session,
+        master: &TargetMaster,
+        tables: &TableSelection,
+    ) -> Result<Self, AdminError> {
+        let mut state = Self {
+            master: master.clone(),
+            topics: BTreeMap::new(),
+            system_topics: BTreeSet::new(),
+            order_queues: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            users: BTreeMap::new(),
+            send_limits: Vec::new(),
+            denial: None,
+        };
+        match state.read_tables(session, tables).await {
+            Err(error) if tables.tolerates_denial && error.has_code(ResponseCode::NoPermission) => {
+                session.take_denial();
+                state.denial = Some(error);
+            }
+            read => read?,
+        }
+        Ok(state)
+    }
+
+    async fn read_tables(&mut self, session: &Session, tables: &TableSelection) -> Result<(), AdminError> {
+        let address = &self.master.address;
+        if tables.topics {
+            let (all, system) = export::all_topics(session, address).await?;
+            (self.topics, self.system_topics) = (all.topic_config_table, system);
+        } else if let Some(name) = &tables.topic {
+            self.topics.extend(
+                topics::config_at(session, address, name).await?.map(|config| (name.clone(), config)),
+            );
+        }
+        if tables.groups {
+            let request = RemotingCommand::request(RequestCode::GetAllSubscriptionGroupConfig);
+            let all: SubscriptionGroupWrapper = session.fetch_body(address, request).await?;
+            self.groups = all.subscription_group_table;
+        }
+        if tables.users {
+            let users: Vec<UserInfo> = fetch_list(session, address, RequestCode::AuthListUser).await?;
+            self.users =
+                users.into_iter().map(|user| (user.username.clone(), UserAccount::from_info(user))).collect();
+        }
+        if tables.rules {
+            for acl in fetch_list::<AclInfo>(session, address, RequestCode::AuthListAcl).await? {
+                let name =
+                    acl.subject.as_deref().and_then(username_in_subject).unwrap_or_default().to_owned();
+                let rules = AclRule::from_acl(acl).into_iter().map(|rule| (rule.key(), rule));
+                self.users.entry(name).and_modify(|account| account.rules = rules.collect());
+            }
+        }
+        if tables.send_limits {
+            let settings = session.fetch_settings(address).await?;
+            self.system_topics.extend(settings.get("msgTraceTopicName").map(str::to_owned));
+            self.send_limits = read_send_limits(session, &self.master, &settings).await?;
+        }
+        Ok(())
+    }
+}
+
+/// A list of users or rules. Its response has no body if it is empty, and RocketMQ refuses it while its authentication is off.
+async fn fetch_list<T>(session: &Session, address: &str, code: RequestCode) -> Result<Vec<T>, AdminError>
+where
+    Vec<T>: Body,
+{
+    let response = match session.call(address, RemotingCommand::request(code)).await {
+        Err(error)
+            if error.has_code(ResponseCode::RequestCodeNotSupported)
+                || error.has_code(ResponseCode::SystemError) =>
+        {
+            let has_users =
+                session.fetch_settings(address).await?.get("authenticationEnabled") == Some("true");
+            return if has_users { Err(error) } else { Ok(Vec::new()) };
+        }
+        response => response?,
+    };
+    if response.body.is_empty() { Ok(Vec::new()) } else { read_body(address, &response) }
+}
+
+/// Of a Raft group only the leader is asked: a follower's list may be old, and would replace that of the group. Slaves have their
+/// own, and may become the master.
+async fn read_send_limits(
+    session: &Session,
+    master: &TargetMaster,
+    master_settings: &Properties,
+) -> Result<Vec<(String, SendLimits)>, AdminError> {
+    let limits_in = |settings: &Properties| settings.get(SEND_LIMITS).and_then(SendLimits::parse);
+    let Some(limits) = limits_in(master_settings) else { return Ok(Vec::new()) };
+    let mut all = vec![(master.address.clone(), limits)];
+    if master_settings.get("enableDLegerCommitLog") == Some("true") {
+        return Ok(all);
+    }
+    for address in &master.replicas {
+        match session.fetch_settings(address).await {
+            // A slave that has just stopped must not keep a change from its master.
+            Err(error) if error.is_unavailable() => {}
+            settings => all.extend(limits_in(&settings?).map(|limits| (address.clone(), limits))),
+        }
+    }
+    Ok(all)
+}

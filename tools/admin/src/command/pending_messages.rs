@@ -1,0 +1,52 @@
+//! What a lookup says about a message that is stored, but not yet in its topic.
+
+use std::collections::BTreeSet;
+
+use protocol::header::QueryMessageRequestHeader;
+use protocol::message::MessageExt;
+use protocol::topic;
+
+use crate::error::AdminError;
+use crate::message_history;
+use crate::messages::UNIQUE_KEY_RESULTS_MAX;
+use crate::session::Session;
+
+/// A sentence for each delayed or half message that a query would find later, unless its id is known.
+pub(super) async fn describe_pending(
+    session: &Session,
+    header: &QueryMessageRequestHeader,
+    is_unique: bool,
+    mut known_ids: BTreeSet<String>,
+) -> Result<Vec<String>, AdminError> {
+    let mut descriptions = Vec::new();
+    for address in session.brokers_of(&header.topic).await?.values() {
+        let add = |copy: MessageExt| {
+            let event = if copy.topic == topic::TRANSACTION_HALF { "commit" } else { "delivery time" };
+            descriptions.push(format!(
+                "message {id} is stored, and reaches topic {topic} only with its {event}; for its state, run mqadmin doctor -t {topic} -i {id}",
+                id = copy.message_id(),
+                topic = header.topic
+            ));
+        };
+        message_history::for_each_pending(session, address, header, is_unique, &mut known_ids, add).await?;
+    }
+    Ok(descriptions)
+}
+
+/// The error of a lookup by id that has found nothing in the topic: that the message waits, or else `unknown`.
+pub(super) async fn explain_not_found(
+    session: &Session,
+    topic: &str,
+    id: &str,
+    not_found: anyhow::Error,
+) -> anyhow::Error {
+    let header = QueryMessageRequestHeader {
+        topic: topic.into(),
+        key: id.into(),
+        max_num: UNIQUE_KEY_RESULTS_MAX,
+        begin_timestamp: 0,
+        end_timestamp: i64::MAX,
+    };
+    let descriptions = describe_pending(session, &header, true, BTreeSet::new()).await.unwrap_or_default();
+    descriptions.into_iter().next().map_or(not_found, anyhow::Error::msg)
+}

@@ -1,0 +1,148 @@
+//! Raft groups and replicas that wait. `raft_rules::diagnose` says why and what to do; this file gathers its facts.
+
+use std::collections::BTreeSet;
+
+use raft_rules::{
+    Diagnosis, DiagnosisCause, GroupView, ReplicaActivity, ReplicaFacts, ShellCommand, diagnose,
+};
+
+use super::RuleContext;
+use crate::doctor::finding::Severity::{Error, Warning};
+use crate::doctor::finding::{Finding, FindingSubject};
+use crate::doctor::formatting::{format_duration, host_of, one_line, pluralize};
+use crate::doctor::snapshot::ProcessSnapshot;
+
+/// A group without a leader for so long is not in an ordinary election.
+const ELECTION_MS: i64 = 3_000;
+
+pub(super) fn check(ctx: &mut RuleContext<'_>) {
+    let snapshot = ctx.snapshot;
+    let listed = snapshot.brokers.iter().map(|broker| &broker.name);
+    for name in BTreeSet::from_iter(listed.chain(snapshot.waiting_replicas().map(|view| &view.own.broker))) {
+        let broker = snapshot.brokers.iter().find(|broker| broker.name == *name);
+        let processes = broker.map_or(&[][..], |broker| &broker.processes);
+        let mut views = Vec::from_iter(processes.iter().filter_map(|process| process.view.clone()));
+        for reported in snapshot.waiting_replicas().filter(|view| view.own.broker == *name) {
+            if views.iter().all(|view| view.own.address != reported.own.address) {
+                views.push(reported.clone());
+            }
+        }
+        match views.iter().find(|view| view.own.activity == ReplicaActivity::Serves) {
+            Some(leader) => views.iter().for_each(|view| check_replica_with_leader(ctx, view, &leader.own)),
+            None => check_leaderless_group(ctx, &views, processes),
+        }
+    }
+}
+
+fn check_leaderless_group(ctx: &mut RuleContext<'_>, views: &[GroupView], processes: &[ProcessSnapshot]) {
+    let Some(mut view) = GroupView::merge(views) else { return };
+    // A follower needs a moment to miss its leader.
+    for replica in view
+        .others
+        .iter_mut()
+        .chain([&mut view.own])
+        .filter(|replica| replica.activity == ReplicaActivity::Follows)
+    {
+        replica.activity = ReplicaActivity::Waits;
+    }
+    let Some(diagnosis) = diagnose(&view) else { return };
+    let diagnostics = processes.iter().filter_map(|process| process.diagnostics.as_ref());
+    let waited_ms = i64::try_from(view.own.waited_ms).ok().filter(|ms| *ms > 0);
+    let leaderless_ms = diagnostics
+        .clone()
+        .filter_map(|diagnostics| diagnostics.replication.leaderless_ms)
+        .min()
+        .or(waited_ms);
+    let is_electing = diagnosis.cause == DiagnosisCause::Electing
+        && leaderless_ms.is_none_or(|ms| ms < ELECTION_MS)
+        && diagnostics.clone().count() > 0;
+    let since = leaderless_ms.map(|ms| format!(" for {}", format_duration(ms))).unwrap_or_default();
+    let (present, voters) = view.voter_counts();
+    let summary =
+        format!("no leader{since}, so it accepts no messages: {present} of {voters} replicas respond");
+    let finding = ctx.add(
+        Error.or_note_unless(!is_electing),
+        "no-quorum",
+        FindingSubject::broker(&view.own.broker),
+        summary,
+    );
+    match diagnostics.clone().find_map(|diagnostics| diagnostics.disk.full_follower.as_ref()) {
+        Some(node) => _ = finding.advice(format!(
+            "the elected leader cannot commit, because the disk of {node} is full. Follow the advice for that disk."
+        )),
+        None => {
+            if diagnosis.cause == DiagnosisCause::NoMajority && view.own.options.is_some() {
+                finding.suggest_starting_absent(&view);
+            }
+            finding.add_diagnosis(&diagnosis);
+        }
+    }
+}
+
+fn check_replica_with_leader(ctx: &mut RuleContext<'_>, view: &GroupView, leader: &ReplicaFacts) {
+    // The replicas of a second group with this name reach no member of the first, which cannot be given up while it serves.
+    let is_foreign = view.own.objection.is_some() && view.own.waited_ms > 0;
+    let not_bootstrapped =
+        diagnose(view).filter(|diagnosis| is_foreign && diagnosis.cause == DiagnosisCause::NotBootstrapped);
+    let not_bootstrapped = not_bootstrapped.map(|diagnosis| Diagnosis { last_resort: None, ..diagnosis });
+    let mut view = view.clone();
+    if view.own != *leader {
+        view.others.retain(|other| other.node != leader.node);
+        view.others.push(leader.clone());
+    }
+    let (Some(diagnosis), own) = (diagnose(&view).or(not_bootstrapped), &view.own) else { return };
+    let group = FindingSubject::broker(&own.broker);
+    let finding = if diagnosis.cause == DiagnosisCause::TooFewVoters {
+        let voters = pluralize(view.voter_counts().1, "voter");
+        ctx.add(
+            Warning,
+            "too-few-voters",
+            group,
+            format!("has {voters}, so it survives the loss of no replica"),
+        )
+    } else {
+        let subject =
+            FindingSubject { server: Some(format!("replica n{} ({})", own.node, own.address)), ..group };
+        let summary = match diagnosis.cause {
+            DiagnosisCause::Corrupt => "waits for a repair",
+            DiagnosisCause::NameRefused => "is in no route",
+            _ => "takes no part in its group",
+        };
+        ctx.add(Warning, "replica-needs-operator", subject, summary)
+    };
+    finding.add_diagnosis(&diagnosis);
+}
+
+impl Finding {
+    /// The diagnosis has such commands only for the packaged service, because no replica knows the files of another one.
+    fn suggest_starting_absent(&mut self, view: &GroupView) {
+        let members = view.own.peers.iter().filter(|peer| peer.is_member);
+        for peer in members.filter(|peer| view.all().all(|replica| replica.node != peer.node)) {
+            self.host_command(
+                host_of(&peer.address),
+                &format!("mqbroker -c CONFIGURATION_OF_n{}", peer.node),
+            );
+        }
+    }
+
+    fn add_diagnosis(&mut self, diagnosis: &Diagnosis) {
+        let hint = diagnosis
+            .last_resort
+            .as_ref()
+            .map_or("", |_| " For that, run the commands that are commented out.");
+        self.evidence(&diagnosis.reason).advice(diagnosis.advice() + hint);
+        for ShellCommand { host, line } in &diagnosis.step.commands {
+            match host {
+                Some(host) => _ = self.host_command(host, line),
+                None => self.commands.push(one_line(line)),
+            }
+        }
+        for ShellCommand { host, line } in
+            diagnosis.last_resort.iter().flat_map(|resort| &resort.step.commands)
+        {
+            self.last_resort(
+                &host.as_ref().map_or_else(|| line.clone(), |host| format!("on {host}: {line}")),
+            );
+        }
+    }
+}

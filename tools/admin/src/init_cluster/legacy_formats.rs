@@ -1,0 +1,237 @@
+//! Reads the directories and the machines of earlier releases. A directory is converted when a run reads it.
+//!
+//! Releases 0.6.0 and 0.7.0 recorded no versions, and no checksums of single values. Release 0.6.0 recorded no checksums at all. Its
+//! file is untouched if it has the fixed lines of one of that release's templates, and the plan's values in its other lines.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+use daemon::Properties;
+
+use super::certificates::{self, CA_PATH};
+use super::directory::{ClusterDirectory, GeneratedFile, SECRET_MODE};
+use super::files;
+use super::merge::{FORMERLY_GENERATED, MergeBase, checksum, is_properties_file, trimmed_value};
+use super::plan::{ClusterPlan, Machine, join_with};
+use super::secrets::{self, EXAMPLE_FILE, PASSWORDS_FILE};
+use super::stage::{Installation, MEMBER_KEYS, MERGE_BASES_DIR, OLD_COPY_ADVICE, install_path};
+use super::tasks::{ApplyTask, ApplyTasks};
+use super::users;
+
+/// Release 0.7.0 kept the steps of a failed run here.
+const POSTPONED_FILE: &str = ".postponed-steps";
+/// In a machine's directory: the checksums of what such a release had last generated there.
+const ADOPTED_FILE: &str = ".adopted";
+/// How the lines begin that had a placeholder, separated by `|`.
+const VARIABLE_LINES: &str = "# A replica of|# Copies the files|identity=|host=|hosts=|data=|stores=|virtual_ip=|ports=|\
+    brokers=|brokerName=|namesrvAddr=|listenPort=|storePathRootDir=|dLegerGroup=|dLegerPeers=|preferredLeaderIds=|\
+    raftGroupAddress=|metricsPromExporterPort=|initAuthenticationUser=|innerClient|export NAMESRV_ADDR=|export ENDPOINTS=|\
+    export MQ_PASSWORD=|caFile=|secretKey:|MQBROKER_OPTIONS=|RequiresMountsFor=|ReadWritePaths=|tls.server.mode=|\
+    virtual_router_id |priority |ip saddr |listen |bind |backend |server |use-server ";
+
+/// The checksum of each template's [`fixed_lines`].
+const TEMPLATE_CHECKSUMS: &str = "3488560cbdcf3a8b 450886e1ae30fbb6 8a0f8670dbf787e0 ef620afe4d34a826 ac7c24981ee16a2c \
+    c44db5a1c114bfa7 e8446b7b784bedae f56880db55a4d01b c4e2985c9d7d30ce 015ed51d9da75d7d \
+    4a0df4cd9d35a8c2 9cf44156b25a48de 113ef8128e41dfbb dc456e2cfe549977 a3f56c89f4874752";
+
+/// The files whose settings or commands have changed since. An edited one needs a merge.
+const OUTDATED_FILES: &str =
+    "install|create-example|keepalived.conf|trireme-ready|haproxy.cfg|resets.nft|virtual-ip.nft";
+
+/// Numbers the Raft groups of a plan that only counts them.
+pub(super) fn convert_plan(stored: &mut Properties) -> Result<()> {
+    if stored.get("group-numbers").is_none() {
+        let count: u8 = stored.get("groups").unwrap_or_default().parse().context("groups")?;
+        stored.insert("group-numbers", join_with(0..count, ","));
+    }
+    Ok(())
+}
+
+/// Gives the directory the files and the records that today's run of this plan would have left.
+pub(super) fn convert_directory(
+    directory: &mut ClusterDirectory,
+    plan: &ClusterPlan,
+    records: &mut Properties,
+) -> Result<()> {
+    // The oldest directories have no files for the console.
+    let passwords = directory.require(PASSWORDS_FILE)?;
+    if Properties::parse(&passwords).context(PASSWORDS_FILE)?.get("operator").is_none() {
+        let text = format!("{}\noperator={}\n", passwords.trim_end(), secrets::random_hex::<16>()?);
+        directory.add(PASSWORDS_FILE, text, SECRET_MODE);
+    }
+    // Releases up to 0.8.0 wrote the password of `example` only into `env`, where an owner may have put another one.
+    let env = directory.read("application/env")?.unwrap_or_default();
+    let is_generated =
+        MergeBase::from_records(records, "application/env").is_some_and(|base| base.has_text(&env));
+    let line = env.split_inclusive('\n').find_map(|line| line.get(line.find("MQ_PASSWORD=")?..));
+    if let Some(line) = line.filter(|_| is_generated && !directory.has(EXAMPLE_FILE)) {
+        MergeBase::from_text(EXAMPLE_FILE, line).record(records, EXAMPLE_FILE);
+        directory.add(EXAMPLE_FILE, line, SECRET_MODE);
+    }
+    if records.get("format").is_none() {
+        complete_legacy_records(directory, plan, records)?;
+    }
+    Ok(())
+}
+
+/// Takes the steps that release 0.7.0 has postponed out of the directory.
+pub(super) fn take_postponed_steps(directory: &mut ClusterDirectory) -> Result<Option<ApplyTask>> {
+    let steps = directory.read(POSTPONED_FILE)?;
+    directory.remove(POSTPONED_FILE);
+    Ok(steps.map(ApplyTask::Postponed))
+}
+
+/// The plan before the machines and Raft groups that the open tasks of release 0.8.0 add. Those tasks do not say where a removed
+/// Raft group was, or which of several new machines replaces which, so such changes count as begun.
+pub(super) fn plan_before(tasks: &ApplyTasks, last: &ClusterPlan) -> ClusterPlan {
+    let (mut plan, mut retired) = (last.clone(), BTreeMap::new());
+    for task in &tasks.open {
+        match task {
+            ApplyTask::AddGroup(name) => plan.groups.retain(|group| group.name != *name),
+            ApplyTask::Retire { host, number, .. } => _ = retired.insert(*number, host.clone()),
+            ApplyTask::Bootstrap | ApplyTask::RemoveGroup { .. } | ApplyTask::ExchangeSites => {
+                return last.clone();
+            }
+            _ => {}
+        }
+    }
+    let join = |group: &str, host: &str| ApplyTask::Join { group: group.into(), host: host.into() };
+    let joins = |host: &str| plan.groups.iter().any(|group| tasks.has(&join(&group.name, host)));
+    plan.sets.retain(|set| !set.hosts().all(joins) && plan.groups.iter().any(|group| set.has_group(group)));
+    let new = plan.sets.iter_mut().flat_map(|set| &mut set.machines).find(|machine| joins(&machine.host));
+    if let Some((machine, (number, host))) = new.zip(retired.pop_first()) {
+        *machine = Machine { host, number };
+    }
+    if retired.is_empty() { plan } else { last.clone() }
+}
+
+/// Completes the records of release 0.6.0 or 0.7.0 from today's templates.
+fn complete_legacy_records(
+    directory: &mut ClusterDirectory,
+    plan: &ClusterPlan,
+    records: &mut Properties,
+) -> Result<()> {
+    let written = secrets::last_written(directory, plan.main_host(), &secrets::read(directory)?);
+    let mut previous = files::generate(plan, &written, &ApplyTasks::default(), directory);
+    previous.extend(
+        plan.hosts().map(|host| users::generated(&format!("{host}/{}", users::MACHINE_COPY_PATH), &written)),
+    );
+    for file in previous.iter_mut().filter(|file| file.path.contains("/etc/trireme/broker-")) {
+        file.text.extend(FORMERLY_GENERATED.map(|(key, value)| format!("{key}={value}\n")));
+    }
+    if MergeBase::recorded_paths(records).next().is_none() {
+        *records = checksums_of_0_6(directory, plan, &previous)?;
+    }
+    previous
+        .iter()
+        .for_each(|file| MergeBase::from_text(&file.path, &file.text).record_values(records, &file.path));
+    for host in plan.hosts() {
+        let mut adopted = Properties::new();
+        for file in &previous {
+            if let Some(path) = file.path.strip_prefix(&format!("{host}/")) {
+                MergeBase::from_text(path, &file.text).record(&mut adopted, path);
+            }
+        }
+        directory.add(format!("{host}/{ADOPTED_FILE}"), adopted.to_text(), SECRET_MODE);
+    }
+    Ok(())
+}
+
+/// Recognises an old copy on a machine without a version: it still has a generated value that the machine's directory had replaced.
+pub(super) async fn check_ancestry(installation: &Installation<'_>) -> Result<()> {
+    let Installation { source, machine, files, .. } = installation;
+    let adopted = Properties::parse(&source.read(ADOPTED_FILE)?.unwrap_or_default())?;
+    for path in files.iter().filter(|path| is_properties_file(path)) {
+        let Some(generated) = MergeBase::from_records(&adopted, path) else { continue };
+        let mut desired = Properties::from_iter(FORMERLY_GENERATED);
+        Properties::parse(&source.require(path)?)?.iter().for_each(|(key, value)| desired.insert(key, value));
+        let last = installation.base(path)?.unwrap_or_default();
+        for (key, _) in last.iter().filter(|(key, _)| !MEMBER_KEYS.contains(key)) {
+            ensure!(
+                trimmed_value(&last, key) == trimmed_value(&desired, key)
+                    || !generated.has_value(key, trimmed_value(&desired, key)),
+                "this directory would undo a later change of {key} in /{}. {OLD_COPY_ADVICE}",
+                install_path(path)
+            );
+        }
+    }
+    ensure!(
+        certificates::check(machine, source).await.is_ok()
+            || certificates::check(machine, machine).await.is_err(),
+        "this directory would undo a later change of /{CA_PATH}. {OLD_COPY_ADVICE}"
+    );
+    Ok(())
+}
+
+/// Whether release 0.7.0 has left a `FILE.new` on the machine. It recorded the offered text as installed, so the base is unknown.
+pub(super) fn has_legacy_new_file(machine: &ClusterDirectory, path: &str) -> bool {
+    machine.has(&format!("{}.new", install_path(path)))
+        && !machine.has(&format!("{MERGE_BASES_DIR}/{path}.offered"))
+}
+
+/// The file as release 0.6.0 has installed it. That release kept no copies on the machine.
+pub(super) fn copy_of_0_6(source: &ClusterDirectory, path: &str) -> Result<Option<String>> {
+    source.read(&format!(".0.6.0/{path}"))
+}
+
+/// Returns the checksums that release 0.6.0 would have recorded. `former` has the files of its plan, from today's templates.
+///
+/// Its `install` kept no copy of what it installed, which today's script needs for a merge. So each host's directory gets one.
+fn checksums_of_0_6(
+    directory: &mut ClusterDirectory,
+    plan: &ClusterPlan,
+    previous: &[GeneratedFile],
+) -> Result<Properties> {
+    let mut checksums = Properties::new();
+    for file in previous {
+        let Some(existing) = directory.read(&file.path)? else { continue };
+        if is_unedited(&existing, file) {
+            MergeBase::from_text(&file.path, &existing).record(&mut checksums, &file.path);
+        } else if !OUTDATED_FILES.split('|').any(|name| file.path.ends_with(name)) {
+            MergeBase::from_text(&file.path, &file.text).record(&mut checksums, &file.path);
+        }
+        let Some((host, path)) = file.path.split_once('/') else { continue };
+        let copy = format!("{host}/.0.6.0/{path}");
+        if plan.set_of(host).is_some() && path.contains('/') && directory.read(&copy)?.is_none() {
+            directory.add(copy, existing, SECRET_MODE);
+        }
+    }
+    Ok(checksums)
+}
+
+fn is_unedited(existing: &str, current: &GeneratedFile) -> bool {
+    // The values in a script only repeat the plan, and today's scripts have other variables.
+    let is_script = existing.starts_with("#!");
+    let mut values = existing.lines().filter(|line| variable_start(line).is_some() && !line.starts_with('#'));
+    TEMPLATE_CHECKSUMS.contains(&checksum(&fixed_lines(existing)))
+        && (is_script
+            || values.all(|line| current.text.lines().any(|desired| has_same_values(line, desired))))
+}
+
+/// Compares a line of the release with one of today. HAProxy's lines have other options by now.
+fn has_same_values(line: &str, current: &str) -> bool {
+    match variable_start(line) {
+        Some("server ") => {
+            format!("{current} ").starts_with(&format!("{} ", line.trim_end_matches(" no-check")))
+        }
+        _ => line == current || line == "backend brokers",
+    }
+}
+
+/// The text without its values, and without the repetitions for several machines and Raft groups.
+fn fixed_lines(text: &str) -> String {
+    let mut lines = Vec::new();
+    for line in text.lines().filter(|line| !line.is_empty()) {
+        match variable_start(line) {
+            Some(start) if lines.contains(&start) => {}
+            start => lines.push(start.unwrap_or(line)),
+        }
+    }
+    lines.join("\n")
+}
+
+fn variable_start(line: &str) -> Option<&'static str> {
+    let line = line.trim_start();
+    let is_virtual_ip = line.starts_with(|first: char| first.is_ascii_digit());
+    VARIABLE_LINES.split('|').find(|start| line.starts_with(start)).or_else(|| is_virtual_ip.then_some(""))
+}

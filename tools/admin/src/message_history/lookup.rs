@@ -1,0 +1,136 @@
+//! Finds the copy of a message with which its story begins.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use protocol::header::QueryMessageRequestHeader;
+use protocol::message::MessageExt;
+use protocol::message_id::OffsetMessageId;
+use protocol::{ResponseCode, topic};
+
+use super::origin::{HIDDEN_TOPICS, destination, is_hidden, is_recall, original_topic};
+use crate::error::AdminError;
+use crate::key_search::{KeySearch, StoreLocation, likely_times, new_cursors};
+use crate::messages::{self, LocatedMessage};
+use crate::session::{Session, preferred_address};
+use crate::topics;
+
+/// A message by any id. The unique key of a 4.x client looks like an offset message id, so both are tried.
+pub(super) async fn find(
+    session: &Session,
+    topic: Option<&str>,
+    id: &str,
+) -> Result<LocatedMessage, AdminError> {
+    let mut search = KeySearch::new(session);
+    if let Ok(position) = OffsetMessageId::parse(id) {
+        // With any topic in the request, a broker returns the message's offset in its queue instead of the one in its log.
+        match messages::by_offset_id(session, topic, position).await {
+            Ok(found) if topic.is_some() => return Ok(found),
+            Ok(found) => return messages::by_offset_id(session, Some(&found.message.topic), position).await,
+            // Every broker refuses a position at which it has no message.
+            Err(error) if error.has_code(ResponseCode::SystemError) => {}
+            Err(error) => search.failure = Some(error),
+        }
+    }
+    let all = session.cluster_info().await?.broker_addr_table;
+    let brokers = all
+        .values()
+        .filter_map(|broker| Some((broker.broker_name.clone(), preferred_address(broker)?)))
+        .collect();
+    let mut lookup = MessageLookup { search, brokers, key: id };
+    let copies = match topic {
+        Some(topic) => lookup.in_topic(topic).await,
+        None => lookup.in_all_topics(session).await?,
+    };
+    let Some(copy) = copies.into_iter().min_by_key(|copy| is_hidden(&copy.message)) else {
+        return Err(lookup
+            .search
+            .failure
+            .unwrap_or_else(|| AdminError::MessageUnknown { id: id.to_owned() }));
+    };
+    let topic = topic.unwrap_or_else(|| original_topic(&copy.message));
+    if copy.message.topic == topic {
+        return Ok(copy);
+    }
+    Ok(lookup.original(&copy, topic).await.unwrap_or(copy))
+}
+
+/// Calls `each` with the delayed and half messages of one broker that a query would find once they reach its topic. It skips the
+/// ids in `known`, and adds the others. A rolled-back or recalled message counts too: only its story tells the difference.
+pub async fn for_each_pending(
+    session: &Session,
+    address: &str,
+    header: &QueryMessageRequestHeader,
+    is_unique: bool,
+    seen_ids: &mut BTreeSet<String>,
+    mut on_message: impl FnMut(MessageExt),
+) -> Result<(), AdminError> {
+    for hidden in HIDDEN_TOPICS {
+        let hidden_header = QueryMessageRequestHeader { topic: hidden.into(), ..header.clone() };
+        let add = |copy: MessageExt| {
+            let is_pending =
+                is_hidden(&copy) && !is_recall(&copy) && destination(&copy) == header.topic.as_str();
+            if is_pending && seen_ids.insert(copy.message_id()) {
+                on_message(copy);
+            }
+        };
+        // A user may have the permission for the topic only.
+        if let Err(error) = messages::search_each(session, address, &hidden_header, is_unique, add).await
+            && !error.has_code(ResponseCode::NoPermission)
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+struct MessageLookup<'a> {
+    search: KeySearch<'a>,
+    /// Addresses by broker name.
+    brokers: BTreeMap<String, String>,
+    key: &'a str,
+}
+
+impl MessageLookup<'_> {
+    /// The latest copies that are in a topic or wait for it, oldest first.
+    async fn in_topic(&mut self, topic: &str) -> Vec<LocatedMessage> {
+        let is_match =
+            |copy: &LocatedMessage| copy.message.topic == topic || original_topic(&copy.message) == topic;
+        let cursors = new_cursors(&self.brokers, &[&[topic][..], &HIDDEN_TOPICS].concat(), self.key);
+        let should_stop =
+            |found: &[LocatedMessage]| found.iter().any(|copy| is_match(copy) && !is_recall(&copy.message));
+        let mut found = self.search.search_backwards(cursors, should_stop).await;
+        found.retain(is_match);
+        self.search.find_remaining(found, &self.brokers, topic, self.key).await
+    }
+
+    /// The same for any topic. Each topic costs its own reads, so the time in the id is tried before the whole log.
+    async fn in_all_topics(&mut self, session: &Session) -> Result<Vec<LocatedMessage>, AdminError> {
+        let all = topics::all(session).await?.topic_list;
+        let mut names: Vec<&str> = all.iter().map(String::as_str).collect();
+        names.retain(|name| !topic::is_retry(name) && !HIDDEN_TOPICS.contains(name));
+        names.extend(HIDDEN_TOPICS);
+        let mut windows = likely_times(self.key, Timestamp::now(), &session.zone);
+        windows.push(0..=i64::MAX);
+        for window in windows {
+            let mut cursors = new_cursors(&self.brokers, &names, self.key);
+            cursors.iter_mut().for_each(|cursor| cursor.set_times(&window));
+            let should_stop = |found: &[LocatedMessage]| found.iter().any(|copy| !is_recall(&copy.message));
+            let found = self.search.search_backwards(cursors, should_stop).await;
+            if !found.is_empty() {
+                return Ok(found);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// The message in `topic`. It is newer than a copy that waits for that topic, and older than a retry or a dead letter.
+    async fn original(&mut self, copy: &LocatedMessage, topic: &str) -> Option<LocatedMessage> {
+        let mut cursors = new_cursors(&self.brokers, &[topic], self.key);
+        if destination(&copy.message) == topic {
+            cursors =
+                cursors.into_iter().map(|cursor| cursor.since(StoreLocation::from_message(copy))).collect();
+        }
+        self.search.search_backwards(cursors, |found| !found.is_empty()).await.into_iter().next()
+    }
+}

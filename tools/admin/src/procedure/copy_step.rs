@@ -1,0 +1,54 @@
+//! One step of `addBroker`: the entries of a table that a broker lacks, and the requests that give them to it.
+
+use std::collections::BTreeMap;
+
+use protocol::RemotingCommand;
+
+use crate::doctor::formatting::{format_list, pluralize};
+
+/// What is copied of one table.
+pub(super) struct CopyStep {
+    /// What one entry is called.
+    pub noun: &'static str,
+    pub names: Vec<String>,
+    pub requests: Vec<RemotingCommand>,
+}
+
+impl CopyStep {
+    pub fn new(noun: &'static str, entries: impl Iterator<Item = (String, RemotingCommand)>) -> Self {
+        let (names, requests) = entries.unzip();
+        Self { noun, names, requests }
+    }
+
+    pub fn count_text(&self) -> String {
+        pluralize(self.names.len(), self.noun)
+    }
+
+    /// The step, if it has something to do and the broker has its table. Without the table, it becomes a note.
+    pub fn if_applicable(self, has_table: bool, notes: &mut Vec<String>) -> Option<Self> {
+        if !has_table && !self.names.is_empty() {
+            notes.push(format!(
+                "it keeps no {}s, so these are left out: {}",
+                self.noun,
+                format_list(&self.names)
+            ));
+        }
+        (has_table && !self.names.is_empty()).then_some(self)
+    }
+}
+
+/// By name, the first entry of the others where the own one is missing, or is like none of theirs.
+pub(super) fn differing_entries<'t, T: 't>(
+    own: impl IntoIterator<Item = &'t T>,
+    others: impl Iterator<Item = &'t T>,
+    name_of: impl Fn(&T) -> String,
+    is_same: impl Fn(&T, &T) -> bool,
+) -> BTreeMap<String, &'t T> {
+    let own: BTreeMap<String, &T> = own.into_iter().map(|entry| (name_of(entry), entry)).collect();
+    let mut all = BTreeMap::<String, Vec<&T>>::new();
+    others.for_each(|entry| all.entry(name_of(entry)).or_default().push(entry));
+    all.retain(|name, entries| {
+        own.get(name).is_none_or(|own| !entries.iter().any(|entry| is_same(own, entry)))
+    });
+    all.into_iter().map(|(name, entries)| (name, entries[0])).collect()
+}

@@ -1,0 +1,41 @@
+//! Go's remoting consumers at a broker of RocketMQ. A closed broker refuses retries, and that client takes the refusal for a success.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::LanguageCode;
+use protocol::body::{Connection, ConsumerConnection, MessageModel};
+
+use super::{PERMISSION_KEY, join_commas};
+
+/// The version with which RocketMQ's proxy registers gRPC clients. Source: RocketMQ `MQVersion.Version.V5_0_0`.
+const GRPC_CLIENT_VERSION: i32 = 413;
+
+/// The groups that have such a consumer. One that broadcasts has no retries.
+pub(super) fn groups(consumers: &BTreeMap<String, ConsumerConnection>) -> BTreeSet<String> {
+    let is_go = |connection: &Connection| {
+        connection.language == LanguageCode::Go && connection.version < GRPC_CLIENT_VERSION
+    };
+    let retrying =
+        consumers.iter().filter(|(_, members)| members.message_model != Some(MessageModel::Broadcasting));
+    let affected = retrying.filter(|(_, members)| members.connection_set.iter().any(is_go));
+    affected.map(|(group, _)| group.clone()).collect()
+}
+
+/// The reason to leave a broker open, if there are such groups.
+pub(super) fn refusal_to_close(name: &str, groups: &BTreeSet<String>) -> Option<String> {
+    (!groups.is_empty()).then(|| format!(
+        "{name} stays open, because a closed broker of RocketMQ refuses retries, and the Go consumers of these groups would then \
+         drop each message that they fail: {}. To accept that, first run mqadmin updateBrokerConfig -b {name} -k {PERMISSION_KEY} -v 4. \
+         An import needs no drain: see docs/migration.md",
+        join_commas(groups)
+    ))
+}
+
+/// What the operator must know about such groups at a broker that is closed.
+pub(super) fn loss_warning(name: &str, groups: &BTreeSet<String>) -> String {
+    format!(
+        "the Go consumers of these groups drop each message that they fail while {name} is closed: {}. To deliver those messages \
+         again, open it with mqadmin addBroker -b {name}, and take the groups back with mqadmin resetOffsetByTime",
+        join_commas(groups)
+    )
+}

@@ -1,0 +1,102 @@
+//! What the connections of one thread count, until the run takes it from them each second.
+
+use std::collections::BTreeMap;
+
+use hdrhistogram::Histogram;
+use protocol::RemotingCommand;
+
+use super::schedule::Schedule;
+use super::timeline::Timeline;
+use crate::results::{MessageCounts, new_histogram};
+
+/// What was counted within some time.
+#[derive(Debug)]
+pub(crate) struct Counters {
+    /// Messages acknowledged, whenever they were due.
+    pub(crate) acknowledged: u64,
+    /// Messages that came to consumers, whenever they were due.
+    pub(crate) received: u64,
+    /// Of the messages that are measured.
+    pub(crate) counts: MessageCounts,
+    /// From the time at which a measured message was due to its acknowledgement.
+    pub(crate) send: Histogram<u64>,
+    /// From the time at which a measured message was due to its consumer.
+    pub(crate) end_to_end: Histogram<u64>,
+    /// Answers other than success, by response code.
+    pub(crate) refusals: BTreeMap<i32, Refusal>,
+}
+
+/// Answers with one response code.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    pub(crate) count: u64,
+    /// The text of the first.
+    pub(crate) remark: String,
+}
+
+impl Default for Counters {
+    fn default() -> Self {
+        Self {
+            acknowledged: 0,
+            received: 0,
+            counts: MessageCounts::default(),
+            send: new_histogram(),
+            end_to_end: new_histogram(),
+            refusals: BTreeMap::new(),
+        }
+    }
+}
+
+impl Counters {
+    /// Counts an answer other than success.
+    pub(crate) fn record_refusal(&mut self, response: &RemotingCommand) {
+        let refusal = self.refusals.entry(response.code).or_default();
+        if refusal.count == 0 {
+            refusal.remark = response.remark.clone().unwrap_or_default();
+        }
+        refusal.count += 1;
+    }
+
+    /// Counts the requests of a producer that has ended: those without an answer by their due times, and those that it never sent. They
+    /// have waited until now at least. Without them the worst latencies would be missing.
+    pub(crate) fn count_outstanding(
+        &mut self,
+        timeline: &Timeline,
+        unacknowledged: impl Iterator<Item = u64>,
+        schedule: &Schedule,
+        batch: u64,
+    ) {
+        let now = timeline.now();
+        for due in unacknowledged.filter(|due| timeline.is_measured(*due)) {
+            self.counts.unanswered += batch;
+            self.send.saturating_record_n(now.saturating_sub(due), batch);
+        }
+        for (due, requests) in schedule.never_taken(timeline.end()) {
+            if timeline.is_measured(due) {
+                self.counts.never_sent += requests * batch;
+                self.send.saturating_record_n(now.saturating_sub(due), requests * batch);
+            }
+        }
+    }
+
+    /// Adds what another one counted.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.acknowledged += other.acknowledged;
+        self.received += other.received;
+        self.counts.add(&other.counts);
+        self.send.add(&other.send).expect("the bounds are the same");
+        self.end_to_end.add(&other.end_to_end).expect("the bounds are the same");
+        for (code, refusal) in &other.refusals {
+            let sum = self.refusals.entry(*code).or_insert_with(|| Refusal { count: 0, ..refusal.clone() });
+            sum.count += refusal.count;
+        }
+    }
+
+    /// Starts again from zero. The histograms keep their memory.
+    pub(crate) fn clear(&mut self) {
+        (self.acknowledged, self.received, self.counts) = (0, 0, MessageCounts::default());
+        self.send.reset();
+        self.end_to_end.reset();
+        self.refusals.clear();
+    }
+}

@@ -1,0 +1,12 @@
+//! Follows the name servers and brokers from poll to poll: who leads, who lags, at which rates, and what changed.
+//!
+//! It only describes. Whether something is wrong is decided by the rules of [`admin::doctor`].
+
+mod absent;
+mod events;
+mod rates;
+mod view;
+
+pub(crate) use events::{BrokerEvent, EventLog};
+pub(crate) use rates::CounterRates;
+pub(crate) use view::{BrokerView, ClusterView, ReplicaView, poll_cluster};

@@ -1,0 +1,377 @@
+//! The masters, topics and consumer groups of the cluster, cached for a few seconds, and longer while no server answers.
+//!
+//! Always true: many pages that need a list at the same time cost the brokers one request, and neither an election nor a late answer
+//! empties a list. A broker's last answer stays for as long as the name servers list it, and ten minutes longer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use admin::AdminError;
+use admin::concurrency::call_all;
+use admin::session::{Session, read_body};
+use diagnostics::{LOST_BROKERS, LostBroker};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use protocol::body::{
+    ClusterInfo, SubscriptionGroupConfig, SubscriptionGroupWrapper, TopicConfig, TopicConfigSerializeWrapper,
+};
+use protocol::{RemotingCommand, RequestCode};
+use tokio::sync::Mutex;
+
+use crate::monitor::now_ms;
+use crate::response_cache::{LateBrokers, RESPONSE_TIMEOUT, is_unavailable};
+
+/// How old the list of masters may be: a failover should show soon.
+const MASTERS_TTL: Duration = Duration::from_secs(2);
+/// The same for topics and groups, whose lists can be long.
+const LISTS_TTL: Duration = Duration::from_secs(10);
+/// How long the lists of a broker stay that no name server lists.
+const UNLISTED_TTL_MS: i64 = 10 * 60_000;
+/// For a list that is older, pages wait until the request itself times out, because a long list may take its time.
+const FALLBACK_AGE_MAX_MS: i64 = 60_000;
+const MASTER_ID: i64 = 0;
+
+/// The address of each broker that accepts messages, by broker name.
+pub(crate) type MasterAddresses = BTreeMap<String, String>;
+
+/// The addresses of all broker processes, by broker name and id.
+pub(crate) type ProcessAddresses = BTreeMap<String, BTreeMap<i64, String>>;
+
+/// A topic or consumer group, as it is configured at each broker that has it.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Resource<C> {
+    pub name: String,
+    pub configs: BTreeMap<String, C>,
+}
+
+impl<C> Resource<C> {
+    /// Its configuration at the first broker.
+    pub fn config(&self) -> &C {
+        self.configs.values().next().expect("what is known is known of a broker")
+    }
+}
+
+/// All topics, or all groups.
+#[derive(Debug)]
+pub(crate) struct ResourceList<C> {
+    /// By name.
+    pub all: Vec<Resource<C>>,
+    /// The brokers whose part is old or missing.
+    pub late: LateBrokers,
+}
+
+impl<C: Clone> ResourceList<C> {
+    /// The one with this name.
+    pub fn find(&self, name: &str) -> Option<Resource<C>> {
+        self.all.iter().find(|resource| resource.name == name).cloned()
+    }
+}
+
+/// The cached lists.
+#[derive(Debug, Default)]
+pub(crate) struct MetadataCache {
+    masters: Cached<MasterAddresses>,
+    /// The broker names that had no master in the last list of masters.
+    masterless: parking_lot::Mutex<BTreeSet<String>>,
+    topics: ListCache<TopicConfig>,
+    groups: ListCache<SubscriptionGroupConfig>,
+}
+
+/// The lists of one kind: merged, and as each broker sent its own.
+#[derive(Debug)]
+struct ListCache<C> {
+    merged: Cached<ResourceList<C>>,
+    by_broker: Mutex<BrokerLists<C>>,
+}
+
+/// Each broker's configurations by name, and when it sent them.
+type BrokerLists<C> = BTreeMap<String, (i64, BTreeMap<String, C>)>;
+
+impl<C> Default for ListCache<C> {
+    fn default() -> Self {
+        Self { merged: Cached::default(), by_broker: Mutex::default() }
+    }
+}
+
+#[derive(Debug)]
+struct Cached<T>(Mutex<Option<(Instant, Arc<T>)>>);
+
+impl<T> Default for Cached<T> {
+    fn default() -> Self {
+        Self(Mutex::new(None))
+    }
+}
+
+impl<T> Cached<T> {
+    /// The cached value while it is fresh, else the result of `load`, or the old value if that fails.
+    async fn get(
+        &self,
+        ttl: Duration,
+        load: impl Future<Output = Result<T, AdminError>>,
+    ) -> Result<Arc<T>, AdminError> {
+        let mut cached = self.0.lock().await;
+        if let Some((_, value)) = cached.as_ref().filter(|(since, _)| since.elapsed() < ttl) {
+            return Ok(Arc::clone(value));
+        }
+        match (load.await, cached.as_mut()) {
+            (Ok(value), _) => {
+                let value = Arc::new(value);
+                *cached = Some((Instant::now(), Arc::clone(&value)));
+                Ok(value)
+            }
+            (Err(error), Some((since, value))) => {
+                tracing::debug!(%error, "the last known list serves on");
+                // The old value counts as fresh again: a page needs the list several times, and would wait each time.
+                *since = Instant::now();
+                Ok(Arc::clone(value))
+            }
+            (Err(error), None) => Err(error),
+        }
+    }
+
+    /// Makes the next call ask the brokers. The old value stays for when they do not answer.
+    async fn invalidate(&self) {
+        if let Some((since, _)) = self.0.lock().await.as_mut() {
+            *since = since.checked_sub(LISTS_TTL).unwrap_or(*since);
+        }
+    }
+}
+
+impl<C: Clone> ListCache<C> {
+    /// Asks each master for its part. For a master that does not answer, its last part counts.
+    async fn get<F>(
+        &self,
+        masters: &MasterAddresses,
+        fetch: impl Fn(String) -> F,
+    ) -> Result<Arc<ResourceList<C>>, AdminError>
+    where
+        F: Future<Output = Result<BTreeMap<String, C>, AdminError>>,
+    {
+        let load = async {
+            let mut by_broker = self.by_broker.lock().await;
+            let is_recent = |broker: &String| {
+                by_broker.get(broker).is_some_and(|(at, _)| now_ms() - at < FALLBACK_AGE_MAX_MS)
+            };
+            let requests =
+                masters.iter().map(|(broker, address)| (is_recent(broker), fetch(address.clone())));
+            let requests: Vec<(bool, F)> = requests.collect();
+            let responses = call_all(requests, |(is_recent, response)| async move {
+                if is_recent {
+                    tokio::time::timeout(RESPONSE_TIMEOUT, response).await.ok()
+                } else {
+                    Some(response.await)
+                }
+            });
+            merge_responses(&mut by_broker, masters.keys().zip(responses.await), now_ms())
+        };
+        self.merged.get(LISTS_TTL, load).await
+    }
+}
+
+/// Merges the masters' answers with the last parts of the other brokers. `None` is an answer that took too long.
+fn merge_responses<'a, C: Clone>(
+    by_broker: &mut BrokerLists<C>,
+    responses: impl Iterator<Item = (&'a String, Option<Result<BTreeMap<String, C>, AdminError>>)>,
+    now: i64,
+) -> Result<ResourceList<C>, AdminError> {
+    let (mut late, mut listed, mut failure) = (LateBrokers::default(), Vec::new(), None);
+    for (broker, response) in responses {
+        listed.push(broker);
+        match &response {
+            Some(Ok(_)) => {}
+            Some(Err(error)) if !is_unavailable(error) => late.record_refusal(broker, error),
+            _ => late.record_stale(broker, by_broker.get(broker).map_or(0, |(at, _)| *at)),
+        }
+        match response {
+            Some(Ok(part)) => drop(by_broker.insert(broker.clone(), (now, part))),
+            Some(Err(error)) => failure = Some(error),
+            None => {}
+        }
+    }
+    if let Some(error) = failure.filter(|_| by_broker.is_empty()) {
+        return Err(error);
+    }
+    by_broker.retain(|broker, (at, _)| listed.contains(&broker) || now - *at < UNLISTED_TTL_MS);
+    let mut all: BTreeMap<&String, BTreeMap<String, C>> = BTreeMap::new();
+    for (broker, (at, part)) in by_broker.iter() {
+        if !listed.contains(&broker) {
+            late.record_stale(broker, *at);
+        }
+        for (name, config) in part {
+            all.entry(name).or_default().insert(broker.clone(), config.clone());
+        }
+    }
+    Ok(ResourceList {
+        all: all.into_iter().map(|(name, at)| Resource { name: name.clone(), configs: at }).collect(),
+        late,
+    })
+}
+
+/// The topics of one broker, asked now.
+async fn topics_at(session: &Session, address: String) -> Result<BTreeMap<String, TopicConfig>, AdminError> {
+    let request = RemotingCommand::request(RequestCode::GetAllTopicConfig);
+    Ok(session.fetch_body::<TopicConfigSerializeWrapper>(&address, request).await?.topic_config_table)
+}
+
+/// The consumer groups of one broker, asked now.
+async fn groups_at(
+    session: &Session,
+    address: String,
+) -> Result<BTreeMap<String, SubscriptionGroupConfig>, AdminError> {
+    let request = RemotingCommand::request(RequestCode::GetAllSubscriptionGroupConfig);
+    Ok(session.fetch_body::<SubscriptionGroupWrapper>(&address, request).await?.subscription_group_table)
+}
+
+/// The processes that a name server lists. A broker name that it has lost has none.
+async fn processes_at(session: &Session, address: &str) -> Result<ProcessAddresses, AdminError> {
+    let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo).with_ext(LOST_BROKERS, "true");
+    let response = session.call(address, request).await?;
+    let lost = response.ext_fields.get(LOST_BROKERS).and_then(|lost| serde_json::from_str(lost).ok());
+    let lost: BTreeMap<String, LostBroker> = lost.unwrap_or_default();
+    let mut all: ProcessAddresses = lost.into_keys().map(|broker| (broker, BTreeMap::new())).collect();
+    let listed = read_body::<ClusterInfo>(address, &response)?.broker_addr_table.into_values();
+    all.extend(listed.map(|broker| (broker.broker_name, broker.broker_addrs)));
+    Ok(all)
+}
+
+/// The masters among these processes.
+fn masters_in(all: &ProcessAddresses) -> MasterAddresses {
+    all.iter()
+        .filter_map(|(broker, addresses)| Some((broker.clone(), addresses.get(&MASTER_ID)?.clone())))
+        .collect()
+}
+
+impl MetadataCache {
+    /// The address of each broker that accepts messages, by broker name.
+    pub async fn masters(&self, session: &Session) -> Result<Arc<MasterAddresses>, AdminError> {
+        let is_cached = self.masters.0.lock().await.is_some();
+        let load = async {
+            let request = self.listed_masters(session);
+            if !is_cached {
+                return request.await;
+            }
+            tokio::time::timeout(RESPONSE_TIMEOUT, request).await.unwrap_or(Err(AdminError::NoNameServer))
+        };
+        self.masters.get(MASTERS_TTL, load).await
+    }
+
+    /// The same, asked of the name servers now: changes need the current masters.
+    pub async fn listed_masters(&self, session: &Session) -> Result<MasterAddresses, AdminError> {
+        Ok(masters_in(&self.listed_processes(session).await?))
+    }
+
+    /// The same, but the cached masters if the name servers are late.
+    pub async fn latest_masters(&self, session: &Session) -> Result<Arc<MasterAddresses>, AdminError> {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, self.listed_masters(session)).await {
+            Ok(Ok(masters)) => Ok(Arc::new(masters)),
+            _ => self.masters(session).await,
+        }
+    }
+
+    /// All broker processes, asked of the name servers now. The first answer that lists a master counts, because a name server that
+    /// has just started lists none. The error is that of the last server.
+    pub async fn listed_processes(&self, session: &Session) -> Result<ProcessAddresses, AdminError> {
+        let requests = session.name_servers()?.iter().map(|address| processes_at(session, address));
+        let (mut responses, mut outcome) =
+            (FuturesUnordered::from_iter(requests), Err(AdminError::NoNameServer));
+        while let Some(response) = responses.next().await {
+            if response.is_ok() || outcome.is_err() {
+                outcome = response;
+            }
+            if outcome.as_ref().is_ok_and(|all| !masters_in(all).is_empty()) {
+                break;
+            }
+        }
+        let all = outcome?;
+        let masterless = all.iter().filter(|(_, addresses)| !addresses.contains_key(&MASTER_ID));
+        *self.masterless.lock() = masterless.map(|(broker, _)| broker.clone()).collect();
+        Ok(all)
+    }
+
+    /// The broker names that had no master when the masters were last listed.
+    pub fn masterless(&self) -> BTreeSet<String> {
+        self.masterless.lock().clone()
+    }
+
+    /// All topics.
+    pub async fn topics(&self, session: &Session) -> Result<Arc<ResourceList<TopicConfig>>, AdminError> {
+        let masters = self.masters(session).await?;
+        self.topics.get(&masters, |address| topics_at(session, address)).await
+    }
+
+    /// All consumer groups.
+    pub async fn groups(
+        &self,
+        session: &Session,
+    ) -> Result<Arc<ResourceList<SubscriptionGroupConfig>>, AdminError> {
+        let masters = self.masters(session).await?;
+        self.groups.get(&masters, |address| groups_at(session, address)).await
+    }
+
+    /// All topics, asked of the brokers now if the cached list lacks this one. It may have just been created.
+    pub async fn topics_including(
+        &self,
+        session: &Session,
+        name: &str,
+    ) -> Result<Arc<ResourceList<TopicConfig>>, AdminError> {
+        if self.topics(session).await?.find(name).is_none() {
+            self.topics.merged.invalidate().await;
+        }
+        self.topics(session).await
+    }
+
+    /// All consumer groups, likewise.
+    pub async fn groups_including(
+        &self,
+        session: &Session,
+        name: &str,
+    ) -> Result<Arc<ResourceList<SubscriptionGroupConfig>>, AdminError> {
+        if self.groups(session).await?.find(name).is_none() {
+            self.groups.merged.invalidate().await;
+        }
+        self.groups(session).await
+    }
+
+    /// Makes the next calls ask the servers again.
+    pub async fn invalidate(&self) {
+        self.masters.invalidate().await;
+        self.topics.merged.invalidate().await;
+        self.groups.merged.invalidate().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_cached_value_is_served_while_no_server_responds() {
+        let list = Cached::<u32>::default();
+        assert!(list.get(LISTS_TTL, async { Err(AdminError::NoNameServer) }).await.is_err());
+        assert_eq!(*list.get(LISTS_TTL, async { Ok(1) }).await.unwrap(), 1);
+        assert_eq!(*list.get(LISTS_TTL, async { Ok(2) }).await.unwrap(), 1, "it is fresh");
+        list.invalidate().await;
+        assert_eq!(*list.get(LISTS_TTL, async { Err(AdminError::NoNameServer) }).await.unwrap(), 1);
+        let fetch = async { panic!("a page waits for a silent server once") };
+        assert_eq!(*list.get(LISTS_TTL, fetch).await.unwrap(), 1);
+        list.invalidate().await;
+        assert_eq!(*list.get(LISTS_TTL, async { Ok(3) }).await.unwrap(), 3);
+    }
+
+    #[test]
+    fn a_broker_that_is_late_or_elects_a_leader_keeps_its_topics_in_the_list() {
+        let (a, b) = ("a".to_owned(), "b".to_owned());
+        let part = |name: &str| Some(Ok(BTreeMap::from([(name.to_owned(), 8)])));
+        let mut by_broker = BrokerLists::new();
+        let names =
+            |list: ResourceList<i32>| list.all.into_iter().map(|resource| resource.name).collect::<Vec<_>>();
+        let mut merge = |responses: Vec<_>, now| merge_responses(&mut by_broker, responses.into_iter(), now);
+        assert_eq!(names(merge(vec![(&a, part("A")), (&b, part("B"))], 1).unwrap()), ["A", "B"]);
+        let late = merge(vec![(&a, part("A")), (&b, None)], 2).unwrap();
+        assert_ne!(late.late, LateBrokers::default());
+        assert_eq!(names(late), ["A", "B"]);
+        assert_eq!(names(merge(vec![(&a, part("A2"))], 3).unwrap()), ["A2", "B"], "b has no master now");
+        assert_eq!(names(merge(Vec::new(), 4).unwrap()), ["A2", "B"], "the name server was just started");
+        assert_eq!(names(merge(vec![(&a, part("A"))], UNLISTED_TTL_MS + 2).unwrap()), ["A"], "b is gone");
+    }
+}

@@ -1,0 +1,370 @@
+//! The last answers of each broker, which pages show while the broker is late.
+//!
+//! Always true: a missing answer changes no value. The broker's last answer stays, with its time, until it is too old.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use admin::AdminError;
+use admin::concurrency::call_all;
+use parking_lot::Mutex;
+use protocol::body::{
+    ConsumeStats, ConsumerConnection, GroupList, ProducerTableInfo, TopicRouteData, TopicStatsTable,
+};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::error_causes::{explain, known_cause};
+use crate::monitor::now_ms;
+use crate::pages::BrokerSettings;
+
+/// How long a page waits for a broker whose last answer is known.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The age at which the last answer of a broker that does not respond is too old to be shown. An election takes less.
+pub(crate) const AGE_MAX_MS: i64 = 30_000;
+/// Queues, groups, members or keys in the answers of one kind that are remembered: about 20 MiB.
+const WEIGHT_MAX: usize = 100_000;
+
+/// Whether the server did not answer or cannot answer now, so that its last answer may still hold. Every other refusal is an answer.
+pub(crate) fn is_unavailable(error: &AdminError) -> bool {
+    error.is_unavailable()
+}
+
+/// The brokers whose part of a page is old or missing.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct LateBrokers(BTreeMap<String, DataGap>);
+
+/// What a page lacks of one broker. Of two gaps the page shows the lesser in this order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(untagged)]
+enum DataGap {
+    /// The broker refused a request, for this reason.
+    Refused(String),
+    /// The topic cannot be read at this broker. It is `null` in JSON.
+    Unreadable,
+    /// The broker did not answer. The time is that of the answer that is shown; 0 if there is none.
+    Since(i64),
+}
+
+impl LateBrokers {
+    /// Brokers of which a page has no data.
+    pub fn missing<'a>(brokers: impl IntoIterator<Item = &'a String>) -> Self {
+        Self(brokers.into_iter().map(|broker| (broker.clone(), DataGap::Since(0))).collect())
+    }
+
+    /// Notes that the statistics of a broker are from the time `since`.
+    pub fn record_stale(&mut self, broker: &str, since: i64) {
+        self.add(broker, DataGap::Since(since));
+    }
+
+    /// Notes that a broker refused a request.
+    pub fn record_refusal(&mut self, broker: &str, error: &AdminError) {
+        self.add(broker, DataGap::Refused(explain(error)));
+    }
+
+    /// Records that the page's topic has no readable queue at a broker.
+    pub fn record_unreadable(&mut self, broker: &str) {
+        self.add(broker, DataGap::Unreadable);
+    }
+
+    /// Whether all data of a broker are missing.
+    pub fn is_incomplete(&self) -> bool {
+        self.0.values().any(|gap| *gap <= DataGap::Since(0))
+    }
+
+    /// The brokers that did not respond.
+    pub fn unresponsive(&self) -> Vec<String> {
+        self.0
+            .iter()
+            .filter(|(_, gap)| matches!(gap, DataGap::Since(_)))
+            .map(|(broker, _)| broker.clone())
+            .collect()
+    }
+
+    /// Whether the page has an earlier response of a broker in place of a current one.
+    pub fn has_stale_data(&self, broker: &str) -> bool {
+        self.0.get(broker).is_some_and(|gap| *gap > DataGap::Since(0))
+    }
+
+    /// Whether the part of a broker is old or missing.
+    pub fn contains(&self, broker: &str) -> bool {
+        self.0.contains_key(broker)
+    }
+
+    /// Adds what another part of the page noted.
+    pub fn extend(&mut self, other: &Self) {
+        other.0.iter().for_each(|(broker, gap)| self.add(broker, gap.clone()));
+    }
+
+    fn add(&mut self, broker: &str, gap: DataGap) {
+        if self.0.get(broker).is_none_or(|known| gap < *known) {
+            self.0.insert(broker.to_owned(), gap);
+        }
+    }
+}
+
+/// The last answers of every broker.
+#[derive(Debug, Default)]
+pub(crate) struct ResponseCaches {
+    pub topics: ResponseCache<TopicStatsTable>,
+    pub consumers: ResponseCache<GroupList>,
+    pub groups: ResponseCache<ConsumeStats>,
+    pub members: ResponseCache<ConsumerConnection>,
+    pub producers: ResponseCache<ProducerTableInfo>,
+    pub configurations: ResponseCache<BrokerSettings>,
+    /// Routes, from any name server.
+    pub routes: ResponseCache<TopicRouteData>,
+}
+
+/// The limits on what is remembered of one kind of answer.
+pub(crate) trait Cacheable {
+    /// The age up to which it stands in for a missing answer.
+    const AGE_MAX_MS: i64 = AGE_MAX_MS;
+
+    /// Queues, groups, members or keys in it.
+    fn weight(&self) -> usize;
+}
+
+impl Cacheable for TopicStatsTable {
+    fn weight(&self) -> usize {
+        self.offset_table.len()
+    }
+}
+
+impl Cacheable for GroupList {
+    fn weight(&self) -> usize {
+        self.group_list.len()
+    }
+}
+
+impl Cacheable for ConsumeStats {
+    fn weight(&self) -> usize {
+        self.offset_table.len()
+    }
+}
+
+impl Cacheable for ConsumerConnection {
+    fn weight(&self) -> usize {
+        self.connection_set.len() + self.subscription_table.len()
+    }
+}
+
+impl Cacheable for ProducerTableInfo {
+    fn weight(&self) -> usize {
+        self.data.values().map(Vec::len).sum()
+    }
+}
+
+impl Cacheable for TopicRouteData {
+    /// A route only says whom to ask, and no page shows it.
+    const AGE_MAX_MS: i64 = i64::MAX;
+
+    fn weight(&self) -> usize {
+        self.queue_datas.len() + self.broker_datas.len()
+    }
+}
+
+impl Cacheable for BrokerSettings {
+    fn weight(&self) -> usize {
+        self.values.iter().count()
+    }
+}
+
+/// Answers of one kind, by broker and by the topic or group that they are about.
+#[derive(Debug)]
+pub(crate) struct ResponseCache<T>(Mutex<Inner<T>>);
+
+#[derive(Debug)]
+struct Inner<T> {
+    responses: BTreeMap<(String, String), (i64, Arc<T>)>,
+    weight: usize,
+    /// When a broker last did not answer: a page with many requests waits for it only once.
+    unresponsive_since: BTreeMap<String, Instant>,
+}
+
+impl<T> Default for ResponseCache<T> {
+    fn default() -> Self {
+        Self(Mutex::new(Inner { responses: BTreeMap::new(), weight: 0, unresponsive_since: BTreeMap::new() }))
+    }
+}
+
+impl<T: Cacheable> ResponseCache<T> {
+    /// Calls [`Self::fetch`] for several brokers at once, and leaves out those for which it fails.
+    pub async fn fetch_all(
+        &self,
+        subject: &str,
+        request: Vec<(String, Option<impl Future<Output = Result<T, AdminError>>>)>,
+        late: &mut LateBrokers,
+    ) -> Vec<(String, Arc<T>)> {
+        let responses = call_all(request, |(broker, request)| async move {
+            let mut late = LateBrokers::default();
+            (self.fetch(&broker, subject, request, &mut late).await, broker, late)
+        });
+        let mut found = Vec::new();
+        for (response, broker, gaps) in responses.await {
+            late.extend(&gaps);
+            found.extend(response.map(|response| (broker, response)));
+        }
+        found
+    }
+
+    /// The result of `asked`, or the broker's last answer if it does not answer. It fails when the broker refuses, or has not answered for long.
+    /// `asked` is `None` for a broker whose address no name server lists.
+    pub async fn fetch(
+        &self,
+        broker: &str,
+        subject: &str,
+        request: Option<impl Future<Output = Result<T, AdminError>>>,
+        late: &mut LateBrokers,
+    ) -> Result<Arc<T>, AdminError> {
+        let key = (broker.to_owned(), subject.to_owned());
+        let cached = self.0.lock().responses.get(&key).cloned();
+        let was_unresponsive = self
+            .0
+            .lock()
+            .unresponsive_since
+            .get(broker)
+            .is_some_and(|since| since.elapsed() < RESPONSE_TIMEOUT);
+        let response = match request {
+            None => None,
+            Some(_) if cached.is_some() && was_unresponsive => None,
+            Some(request) if cached.is_some() => tokio::time::timeout(RESPONSE_TIMEOUT, request).await.ok(),
+            Some(request) => Some(request.await),
+        };
+        let has_responded = response
+            .as_ref()
+            .is_some_and(|response| response.as_ref().err().is_none_or(|error| !is_unavailable(error)));
+        if has_responded {
+            self.0.lock().unresponsive_since.remove(broker);
+        } else if !was_unresponsive {
+            self.0.lock().unresponsive_since.insert(broker.to_owned(), Instant::now());
+        }
+        match (response, cached.filter(|(since, _)| now_ms() - since <= T::AGE_MAX_MS)) {
+            (Some(Ok(response)), _) => {
+                let response = Arc::new(response);
+                self.0.lock().put(key, Arc::clone(&response));
+                Ok(response)
+            }
+            (Some(Err(error)), _) if !is_unavailable(&error) => {
+                self.0.lock().remove(&key);
+                // Other refusals say that the broker has no such topic, group or member.
+                if known_cause(&error).is_some() {
+                    late.record_refusal(broker, &error);
+                }
+                Err(error)
+            }
+            (_, Some((since, response))) => {
+                late.record_stale(broker, since);
+                Ok(response)
+            }
+            (response, None) => {
+                late.record_stale(broker, 0);
+                let unknown = || AdminError::BrokerUnknown { broker: broker.to_owned() };
+                Err(response.and_then(Result::err).unwrap_or_else(unknown))
+            }
+        }
+    }
+}
+
+impl<T: Cacheable> Inner<T> {
+    fn put(&mut self, key: (String, String), response: Arc<T>) {
+        self.remove(&key);
+        self.weight += 1 + response.weight();
+        self.responses.insert(key, (now_ms(), response));
+        while self.weight > WEIGHT_MAX && self.responses.len() > 1 {
+            let oldest = self.responses.iter().min_by_key(|(_, (at, _))| *at).map(|(key, _)| key.clone());
+            oldest.iter().for_each(|key| self.remove(key));
+        }
+    }
+
+    fn remove(&mut self, key: &(String, String)) {
+        if let Some((_, response)) = self.responses.remove(key) {
+            self.weight -= 1 + response.weight();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::ResponseCode;
+
+    use protocol::body::{MessageQueue, TopicOffset};
+
+    use super::*;
+
+    fn stats(queues: i32) -> TopicStatsTable {
+        let queue = |id| (MessageQueue::new("T", "b", id), TopicOffset::default());
+        TopicStatsTable { offset_table: (0..queues).map(queue).collect(), ..TopicStatsTable::default() }
+    }
+
+    fn refused(code: ResponseCode) -> AdminError {
+        AdminError::Refused { peer: "b".to_owned(), code: code.number(), remark: String::new() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_response_keeps_the_cached_one_and_reports_its_age() {
+        let cache = ResponseCache::<TopicStatsTable>::default();
+        let mut late = LateBrokers::default();
+        let first = cache.fetch("b", "T", Some(async { Ok(stats(4)) }), &mut late).await.unwrap();
+        assert_eq!((first.offset_table.len(), &late), (4, &LateBrokers::default()));
+        let never = Some(std::future::pending());
+        assert_eq!(*cache.fetch("b", "T", never, &mut late).await.unwrap(), *first);
+        assert!(late.0["b"] > DataGap::Since(0));
+        let busy = Some(async { Err(refused(ResponseCode::SystemBusy)) });
+        assert_eq!(*cache.fetch("b", "T", busy, &mut late).await.unwrap(), *first);
+        let moving = None::<std::future::Ready<_>>;
+        assert_eq!(*cache.fetch("b", "T", moving, &mut late).await.unwrap(), *first);
+        tokio::time::advance(RESPONSE_TIMEOUT).await;
+        let deleted = Some(async { Err(refused(ResponseCode::TopicNotExist)) });
+        assert!(cache.fetch("b", "T", deleted, &mut late).await.is_err(), "that is an answer");
+        let nothing = None::<std::future::Ready<_>>;
+        assert!(cache.fetch("b", "T", nothing, &mut late).await.is_err());
+        assert_eq!(late.0["b"], DataGap::Since(0));
+    }
+
+    #[tokio::test]
+    async fn a_page_queries_its_brokers_concurrently_and_records_the_missing_ones() {
+        let (cache, mut late) = (ResponseCache::<TopicStatsTable>::default(), LateBrokers::default());
+        let barrier = &tokio::sync::Barrier::new(2);
+        let request = |queues| async move {
+            barrier.wait().await;
+            Ok(stats(queues))
+        };
+        let [a, b, c] = ["a", "b", "c"].map(str::to_owned);
+        let brokers = vec![(a.clone(), Some(request(1))), (b.clone(), None), (c.clone(), Some(request(3)))];
+        let found = cache.fetch_all("T", brokers, &mut late).await;
+        assert_eq!(found, [(a, stats(1).into()), (c, stats(3).into())]);
+        assert_eq!(late, LateBrokers::missing([&b]));
+    }
+
+    #[tokio::test]
+    async fn a_response_that_is_too_old_counts_as_missing() {
+        let (cache, mut late) = (ResponseCache::<TopicStatsTable>::default(), LateBrokers::default());
+        cache.fetch("b", "T", Some(async { Ok(stats(4)) }), &mut late).await.unwrap();
+        cache.0.lock().responses.values_mut().for_each(|(at, _)| *at -= AGE_MAX_MS + 1);
+        assert!(cache.fetch("b", "T", None::<std::future::Ready<_>>, &mut late).await.is_err());
+        assert!(late.is_incomplete());
+    }
+
+    #[tokio::test]
+    async fn a_page_learns_of_refused_credentials() {
+        let (cache, mut late) = (ResponseCache::<TopicStatsTable>::default(), LateBrokers::default());
+        let (code, remark) = (ResponseCode::NoPermission.number(), auth::AuthError::NoUser.to_string());
+        let refusal = Some(async { Err(AdminError::Refused { peer: "b".to_owned(), code, remark }) });
+        assert!(cache.fetch("b", "T", refusal, &mut late).await.is_err());
+        late.record_stale("b", 7);
+        assert!(serde_json::to_string(&late).unwrap().starts_with(r#"{"b":"Missing credentials"#));
+    }
+
+    #[tokio::test]
+    async fn the_cache_has_a_size_limit() {
+        let (cache, mut late) = (ResponseCache::default(), LateBrokers::default());
+        for topic in 0..30 {
+            let request = Some(async { Ok(stats(10_000)) });
+            cache.fetch("b", &topic.to_string(), request, &mut late).await.unwrap();
+        }
+        let inner = cache.0.lock();
+        assert!(inner.weight <= WEIGHT_MAX && inner.responses.len() == 9, "{}", inner.responses.len());
+    }
+}
